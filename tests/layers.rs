@@ -44,12 +44,12 @@ const AROUND_KAFKAS_INTERFACE: &[&str] = &[
     "queen_ephemeral",
     "queen_fabric::lane",
     "queen_fabric::port",
-    "queen_log::engine",
-    "queen_log::kafka::groups::GroupJob",
-    "queen_log::kafka::groups::GroupOutcome",
-    "queen_log::read",
-    "queen_log::request",
-    "queen_log::store",
+    "queen_log",
+    "queen_model::kafka::groups::GroupJob",
+    "queen_model::kafka::groups::GroupOutcome",
+    "queen_model::read",
+    "queen_model::request",
+    "queen_model::store",
     "queen_store",
 ];
 
@@ -294,7 +294,7 @@ fn the_facade_reaches_no_store_and_nothing_of_the_broker_uses_it() {
         for (line, path) in layers.paths(module, source) {
             let names = |banned: &str| banned.split("::").eq(path.iter().take(banned.split("::").count()));
             let banned: &[&str] = match module[0] {
-                "facade" => &["queen_contracts::store", "queen_ephemeral", "queen_log::engine", "queen_log::store"],
+                "facade" => &["queen_contracts::store", "queen_ephemeral", "queen_log", "queen_model::store"],
                 _ => &["crate::facade"],
             };
             found.extend(
@@ -313,23 +313,24 @@ fn a_way_around_kafkas_interface_is_found_however_it_is_written() {
         ("crate::shard", "fn f(shard: &super::super::super::shard::Shard) {}"),
         ("crate::shard", "use crate::Node;"),
         ("crate::shard", "use crate::*;"),
-        ("queen_log::request", "use queen_log::{id::QueueId, request::{self as log, Answer}};"),
-        ("queen_log::request", "fn f() { ask(::queen_log::request::Request::Produce(parts)); }"),
-        ("queen_log::read", "fn f() { assert!(matches!(answer, queen_log::read::ReadAnswer::Topics(_))); }"),
-        ("queen_log::engine", "use queen_log as log;"),
-        ("queen_log::kafka::groups::GroupJob", "use queen_log::kafka::groups::*;"),
-        ("queen_log::kafka::groups::GroupJob", "use queen_log::kafka::{self};"),
+        ("queen_model::request", "use queen_model::{id::QueueId, request::{self as log, Answer}};"),
+        ("queen_model::request", "fn f() { ask(::queen_model::request::Request::Produce(parts)); }"),
+        ("queen_model::read", "fn f() { assert!(matches!(answer, queen_model::read::ReadAnswer::Topics(_))); }"),
+        ("queen_log", "use queen_log as log;"),
+        ("queen_model::kafka::groups::GroupJob", "use queen_model::kafka::groups::*;"),
+        ("queen_model::kafka::groups::GroupJob", "use queen_model::kafka::{self};"),
         ("queen_contracts::store", "use queen_contracts::store::StoreAsk;"),
         ("queen_fabric::port", "struct Lane(queen_fabric::port::Port<P>);"),
     ] {
         assert_eq!(layers.ways_around(&handler, source).first(), Some(&(1, reached)), "{source}");
     }
-    let allowed = "use crate::{KafkaConfig, net::budget::Charge}; pub(crate) use queen_log::kafka::request::TopicRow;";
+    let allowed =
+        "use crate::{KafkaConfig, net::budget::Charge}; pub(crate) use queen_model::kafka::request::TopicRow;";
     assert_eq!(layers.ways_around(&handler, allowed), []);
     // The implementation over the store role is what the check has to keep out of the handlers.
     let real = include_str!("../shards/data/src/shard/kafka/storage.rs");
     let found: Vec<_> = layers.ways_around(&handler, real).into_iter().map(|(_, reached)| reached).collect();
-    assert!(found.contains(&"crate::shard") && found.contains(&"queen_log::request"), "{found:?}");
+    assert!(found.contains(&"crate::shard") && found.contains(&"queen_model::request"), "{found:?}");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The row of a compacted segment: its layout, and the body that has to fit it.
 
-use queen_log::{
+use queen_model::{
     id::Uuid,
     row::SegmentRow,
     segment::{

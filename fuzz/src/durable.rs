@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use queen_log::kafka::topic_tag::TopicTag;
+use queen_model::kafka::topic_tag::TopicTag;
 use queen_wire::{
     body::BodyError,
     durable::{

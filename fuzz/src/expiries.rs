@@ -1,6 +1,6 @@
 //! The stored counts of a cursor's expired leases.
 
-use queen_log::expiries::Expiries;
+use queen_model::expiries::Expiries;
 
 /// Any bytes are read without a panic, can be counted on, and keep their meaning when they are stored again.
 ///

@@ -1,6 +1,6 @@
 //! What a broker reads of a facade: its keys, which anybody may have written, and the output of its child.
 
-use queen_log::kafka::facade_keys::{Group, Live, Offset, Width};
+use queen_model::kafka::facade_keys::{Group, Live, Offset, Width};
 use queen_wire::terminal::{LINE_BYTES_MAX, Lines};
 
 /// Reads the first line as a key and the rest as its value. What is accepted has that key, and keeps its meaning when it

@@ -1,6 +1,6 @@
 //! Kafka's frames and batches. Whatever decodes can be encoded, and then decodes to the same message.
 
-use queen_log::kafka::{
+use queen_model::kafka::{
     batch::{BatchWriter, HEADER_BYTES, RecordBatch},
     compression::{self, Codec, QUICK_PLAIN_BYTES},
     scan::RecordOutline,

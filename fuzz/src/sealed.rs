@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use queen_log::{
+use queen_model::{
     encryption::{Key, KeyRing, OpenError, Purpose, TRAILER_BYTES, is_sealed, key_of, key_of_body},
     id::Uuid,
     row::SegmentRow,

@@ -1,6 +1,6 @@
 //! The keys for encryption at rest.
 
-use queen_log::encryption::{Key, KeyRing, MalformedKey};
+use queen_model::encryption::{Key, KeyRing, MalformedKey};
 use queen_runtime as rt;
 
 use super::{Secret, SettingError};

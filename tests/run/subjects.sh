@@ -42,7 +42,7 @@ is_wanted() {
     examples/* | tests/client/* | tests/live_client | */test_client.py | */test_dying_clients.py | */test_pipeline.py) subject=clients ;;
     */mesh/* | */cluster/* | */peer/* | */peers/* | */test_cluster.py | */test_rolling_restart.py) subject=mesh ;;
     shards/store/* | */bucket/* | */storage/* | */database/* | */full_disk/* | */failed_sync/* | */old_snapshot/*) subject=storage ;;
-    */log/* | */durab* | */consumer_groups/* | */dead_letters/* | */exactly_once/* | */restart/* | */shared_lists/*) subject=durable ;;
+    */log/* | */model/* | */durab* | */consumer_groups/* | */dead_letters/* | */exactly_once/* | */restart/* | */shared_lists/*) subject=durable ;;
     */ephemeral/* | */request_reply/* | */parked/* | */round_trips/*) subject=ephemeral ;;
     */auth/* | */jwks/* | */tenants/* | */secrets/* | */tls/* | */test_tls.py) subject=access ;;
     src/* | */operator* | */lib/input/* | */doctor/* | */boot/* | */health/* | */observability/* | */slow/*) subject=operator ;;

@@ -8,7 +8,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use queen_log::kafka::batch::{BatchRecord, BatchWriter, RecordBatch};
+use queen_model::kafka::batch::{BatchRecord, BatchWriter, RecordBatch};
 use queen_wire::kafka::{
     self, Api, ErrorCode, Records, RequestBody, ResponseBody, api_versions, create_topics, delete_topics, fetch,
     incremental_alter_configs, list_offsets, produce, sasl_authenticate, sasl_handshake,

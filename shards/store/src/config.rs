@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use queen_contracts::Features;
-use queen_log::request::Start;
+use queen_model::request::Start;
 
 use crate::{SpoolConfig, database::DatabaseConfig};
 
@@ -17,9 +17,9 @@ pub struct StoreConfig {
     /// Where old bodies move, and when.
     pub tier: Option<crate::TierConfig>,
     /// The keys of encrypted queues and of the spool.
-    pub keys: queen_log::encryption::KeyRing,
+    pub keys: queen_model::encryption::KeyRing,
     /// What is wrong with the key that was given, if there are none for that reason.
-    pub malformed_key: Option<queen_log::encryption::MalformedKey>,
+    pub malformed_key: Option<queen_model::encryption::MalformedKey>,
     /// Whether every queue is encrypted, whatever clients say.
     pub requires_encryption: bool,
     /// Where pushes wait while the database cannot take them, and when they do.

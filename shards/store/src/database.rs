@@ -2,7 +2,7 @@
 //!
 //! There are two databases: SQLite on threads of its own, and PostgreSQL on the executor of the store role. The role
 //! opens one at boot, [starts](DatabaseInit::start) it on its executor, sends it numbered [jobs](Job) and collects the
-//! outcomes. The databases know nothing about the meaning of rows. [`queen_log::store`] specifies what they must do.
+//! outcomes. The databases know nothing about the meaning of rows. [`queen_model::store`] specifies what they must do.
 
 use std::{
     fmt,
@@ -16,7 +16,7 @@ use queen_contracts::{
     store::{Declaration, DiskUsage, StoreFault},
     tier::TierFigures,
 };
-use queen_log::{
+use queen_model::{
     encryption::KeyRing,
     kafka::{convert::Conversion, epochs::Restart},
     store::{Done, StoreFailure, Work},
@@ -222,7 +222,7 @@ impl Database {
         }
     }
 
-    /// The last event in which [cached](queen_log::store::Batch::may_be_cached) commits may have been lost. It is known here
+    /// The last event in which [cached](queen_model::store::Batch::may_be_cached) commits may have been lost. It is known here
     /// before any outcome from after it.
     #[must_use]
     pub fn last_restart(&self) -> Restart {
@@ -257,7 +257,7 @@ impl Database {
 
     /// What this broker's compaction has done.
     #[must_use]
-    pub fn compaction(&self) -> queen_log::compaction::Figures {
+    pub fn compaction(&self) -> queen_model::compaction::Figures {
         self.outcomes().compaction()
     }
 

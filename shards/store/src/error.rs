@@ -1,6 +1,6 @@
 //! Errors that keep the store from opening.
 
-use queen_log::encryption::MalformedKey;
+use queen_model::encryption::MalformedKey;
 
 use crate::{disk, postgres::error::PostgresError, spool::SpoolError, sqlite::error::SqliteError};
 

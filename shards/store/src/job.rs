@@ -2,7 +2,7 @@
 
 use queen_contracts::{Control, ControlAsk, DurableUsage, Features, store::Declaration};
 use queen_ids::{QueueKey, TenantId};
-use queen_log::store::{Done, StoreFailure, Work};
+use queen_model::store::{Done, StoreFailure, Work};
 
 use crate::{
     encryption::{KeyJob, KeyOutcome},

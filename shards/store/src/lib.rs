@@ -2,7 +2,7 @@
 //! ephemeral queues, and the operators' switches and grants.
 //!
 //! Data shards send requests over a [`Port`](queen_fabric::port::Port). The [role](run) passes them to the pure
-//! [log](queen_log::engine::Log), and the log's work to a [`Database`]: SQLite on threads of its own, or PostgreSQL.
+//! [log](queen_log::Log), and the log's work to a [`Database`]: SQLite on threads of its own, or PostgreSQL.
 //! Nothing in the role blocks. Open the store from a thread that is not pinned to a core, since new threads inherit the
 //! pinning.
 
@@ -43,7 +43,7 @@ pub use postgres::{
     PostgresConfig, PostgresConfigError, PostgresOptions, PostgresServer, SslMode, SyntaxError, TlsError,
     UnknownSslMode, error::PostgresError,
 };
-pub use queen_log::{
+pub use queen_model::{
     encryption::{Key, KeyRing, MalformedKey},
     request::Start,
 };

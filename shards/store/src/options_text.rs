@@ -1,7 +1,7 @@
 //! A queue's options as JSON text, the form in which both databases store them. Other programs can read it, and new
 //! options need no migration.
 
-use queen_log::options::{QueueOptions, TopicOptions};
+use queen_model::options::{QueueOptions, TopicOptions};
 use serde_json::{Map, Value, json};
 
 /// Marks the queues that no earlier release has written. Those releases drop it when they configure a queue.
@@ -66,7 +66,7 @@ options! {
 }
 
 /// Whether a queue with these options removes old messages. This is stored in a column of its own, for
-/// [`Load::RetentionQueues`](queen_log::store::Load::RetentionQueues).
+/// [`Load::RetentionQueues`](queen_model::store::Load::RetentionQueues).
 pub(crate) fn retains(options: &QueueOptions) -> bool {
     options.age_limit_s().or(options.consumed_age_limit_s()).is_some() || options.size_limit_bytes().is_some()
 }
@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn a_queue_from_an_earlier_release_stays_one_when_its_options_are_replaced() {
-        let replace = queen_log::options::OptionsPatch { replace: true, ..Default::default() };
+        let replace = queen_model::options::OptionsPatch { replace: true, ..Default::default() };
         let (replaced, ..) = replace.apply(&read("{\"lease_s\": 7}"), "", "");
         assert!(read(&write(&replaced)).topic.is_from_earlier_release);
     }

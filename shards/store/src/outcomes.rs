@@ -24,7 +24,7 @@ struct State {
     is_disk_usage_new: bool,
     /// Goes out with the next disk usage.
     body_files: BodyFiles,
-    compaction: queen_log::compaction::Figures,
+    compaction: queen_model::compaction::Figures,
     /// Wakes the role's task while it waits.
     waker: Option<Waker>,
 }
@@ -38,7 +38,7 @@ impl Outcomes {
             disk_usage: None,
             is_disk_usage_new: false,
             body_files: BodyFiles::default(),
-            compaction: queen_log::compaction::Figures::default(),
+            compaction: queen_model::compaction::Figures::default(),
             waker: None,
         }))
     }
@@ -90,12 +90,12 @@ impl Outcomes {
     }
 
     /// Sets what compaction has done.
-    pub(crate) fn set_compaction(&self, figures: queen_log::compaction::Figures) {
+    pub(crate) fn set_compaction(&self, figures: queen_model::compaction::Figures) {
         self.lock().compaction = figures;
     }
 
     /// What compaction has done.
-    pub(crate) fn compaction(&self) -> queen_log::compaction::Figures {
+    pub(crate) fn compaction(&self) -> queen_model::compaction::Figures {
         self.lock().compaction
     }
 

@@ -5,7 +5,7 @@
 //!
 //! - The newest segment of a partition is never removed. Once all its messages are below the log's start, its data is
 //!   emptied.
-//! - The segments back to the newest snapshot of [producers](queen_log::kafka::producers) stay in the same way, for
+//! - The segments back to the newest snapshot of [producers](queen_model::kafka::producers) stay in the same way, for
 //!   their tails.
 //! - SQLite has one writer, and removes the others at once.
 //! - PostgreSQL removes them only [`REMOVAL_DELAY_US`] after the log's start has moved past them. No statement runs that
@@ -16,7 +16,7 @@
 //!
 //! An aborted transaction's range goes when the segment with its marker may, or would if it were not the newest.
 //!
-//! A partition's row also has the size of its log, as far as a [step](queen_log::retention::Trim) has measured it. Appends
+//! A partition's row also has the size of its log, as far as a [step](queen_model::retention::Trim) has measured it. Appends
 //! do not write that row. Whatever moves the start subtracts the segments that it passes.
 
 /// The time between moving the start of a log and removing the segments below it.

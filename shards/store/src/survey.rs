@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use queen_contracts::observation::Backlog;
 use queen_ids::TenantId;
-use queen_log::id::QueueId;
+use queen_model::id::QueueId;
 
 /// One page of partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! The columns of a [transaction's row](queen_log::kafka::transactions::TransactionRow) that are more than a number, in
+//! The columns of a [transaction's row](queen_model::kafka::transactions::TransactionRow) that are more than a number, in
 //! the form in which both databases store them.
 //!
 //! ```text
@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-use queen_log::{
+use queen_model::{
     id::Uuid,
     kafka::{
         groups::Ranges,

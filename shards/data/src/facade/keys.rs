@@ -4,7 +4,7 @@
 
 use std::collections::HashSet;
 
-use queen_log::kafka::facade_keys::{NAMESPACE, PREFIX};
+use queen_model::kafka::facade_keys::{NAMESPACE, PREFIX};
 use queen_wire::{
     json::write::{Value, element, member},
     time,

@@ -7,7 +7,7 @@
 use std::{cell::Cell, time::Duration};
 
 use queen_kafka::registry::Timing;
-use queen_log::kafka::{facade_keys, groups::NodeRow};
+use queen_model::kafka::{facade_keys, groups::NodeRow};
 use queen_runtime as rt;
 use serde::{Deserialize, Serialize};
 

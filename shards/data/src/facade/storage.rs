@@ -5,7 +5,7 @@ use std::{collections::HashMap, rc::Rc, sync::Arc, time::Duration};
 use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
 use queen_kafka::topic::StoredOffsets;
-use queen_log::{
+use queen_model::{
     id::{PartitionId, QueueId},
     kafka::{
         groups::{GroupId, GroupWrite, NodeRow, Presence, TakenGroup, Takeover},

@@ -9,7 +9,7 @@ use std::{
 
 use queen_auth::Identity;
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     key::{Change, KeyOp},
     permit,
 };

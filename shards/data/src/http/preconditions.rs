@@ -1,7 +1,7 @@
 //! `If-Match` and the other conditional headers. The routes of one key obey them, and no other request with one of them
 //! changes anything.
 
-use queen_log::key::{Change, KeyName, KeyOp};
+use queen_model::key::{Change, KeyName, KeyOp};
 use queen_wire::{
     durable::{Preconditions, Tags},
     http::{Method, Request},

@@ -2,7 +2,7 @@
 
 use std::{cell::RefCell, collections::HashMap, time::Instant};
 
-use queen_log::kafka::request::{ConsumeEntry, PartitionBatches, PartitionKey};
+use queen_model::kafka::request::{ConsumeEntry, PartitionBatches, PartitionKey};
 
 use super::storage::{Credential, PerPartition, Refusal, Storage};
 

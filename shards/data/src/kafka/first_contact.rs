@@ -15,7 +15,7 @@ use std::{
 use futures_util::{StreamExt, TryStreamExt, stream};
 use queen_ids::TenantId;
 use queen_kafka::topic::{DefaultWidth, check_name};
-use queen_log::{
+use queen_model::{
     kafka::request::{TopicRow, TopicUpdate},
     options::{Indexing, TopicOptions, TopicPatch},
     row::QueueRow,

@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::future::{Either, select};
 use queen_kafka::registry::{Membership, RegistryStatus, Timing, View};
-use queen_log::kafka::groups::NodeRow;
+use queen_model::kafka::groups::NodeRow;
 use queen_runtime as rt;
 use rustix::process::{Signal, getpid, kill_process};
 

@@ -7,7 +7,7 @@ use queen_auth::Roles;
 use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
 use queen_kafka::topic::StoredOffsets;
-use queen_log::{
+use queen_model::{
     id::{PartitionId, QueueId},
     kafka::{
         groups::{GroupId, GroupWrite, NodeRow, Presence, TakenGroup, Takeover},
@@ -451,7 +451,7 @@ pub(crate) trait Storage: 'static {
     ) -> Result<Option<TransactionRow>, Refusal>;
 
     /// The next page after `after` of the transactional ids, by name. The last one has fewer than
-    /// [`PAGE_ROWS`](queen_log::kafka::transactions::PAGE_ROWS).
+    /// [`PAGE_ROWS`](queen_model::kafka::transactions::PAGE_ROWS).
     async fn list_transactions(
         &self,
         credential: &Credential,

@@ -17,7 +17,7 @@ use std::{
 
 use futures_util::future::{Either, select};
 use queen_kafka::topic::{DefaultWidth, Topic, TopicRef, check_name};
-use queen_log::{
+use queen_model::{
     kafka::request::TopicUpdate,
     options::{Indexing, QueueOptions, TopicOptions},
     row::QueueRow,

@@ -8,7 +8,7 @@ use std::{
 };
 
 use queen_kafka::topic::TopicRef;
-use queen_log::kafka::TOPICS_LISTED_MAX;
+use queen_model::kafka::TOPICS_LISTED_MAX;
 use queen_runtime as rt;
 
 use super::{

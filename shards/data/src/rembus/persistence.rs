@@ -9,7 +9,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use queen_contracts::store::store_id_ops;
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     key::{Change, Expiry, KeyName, KeyOp, KeyRange, KeyResult},
     request::{Answer, Failure, Request},
     transaction::{TransactionOutcome, TransactionRequest},

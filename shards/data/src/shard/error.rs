@@ -3,7 +3,7 @@
 use std::fmt;
 
 use queen_ephemeral::{ConfigureError, PopError, PushError};
-use queen_log::request::Failure;
+use queen_model::request::Failure;
 use queen_wire::body::BodyError;
 
 /// Makes [`Code`] and its table.

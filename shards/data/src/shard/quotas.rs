@@ -14,7 +14,7 @@ use queen_contracts::{
     control::{Control, DurableLimits},
 };
 use queen_ids::TenantId;
-use queen_log::{quota::RESERVED_BYTES_MIN, request::PushPart};
+use queen_model::{quota::RESERVED_BYTES_MIN, request::PushPart};
 
 use crate::{
     kafka::storage::Debt,

@@ -3,9 +3,11 @@
 use std::{sync::Arc, time::Instant};
 
 use queen_ids::TenantId;
-pub use queen_log::histogram::{TIME_BOUNDS_US, TimeHistogram};
-use queen_log::kafka::transactions::OpenTransactions;
-pub use queen_log::latencies::Latencies;
+use queen_model::kafka::transactions::OpenTransactions;
+pub use queen_model::{
+    histogram::{TIME_BOUNDS_US, TimeHistogram},
+    latencies::Latencies,
+};
 
 use crate::ranking::Ranking;
 
@@ -98,13 +100,13 @@ pub struct StoreOverview {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoreFigures {
     /// Timers.
-    pub timers: queen_log::timer::TimerFigures,
+    pub timers: queen_model::timer::TimerFigures,
     /// Kafka's compaction.
-    pub compaction: queen_log::compaction::Figures,
+    pub compaction: queen_model::compaction::Figures,
     /// The segments that readers have lately found damaged.
     pub damaged_segments: u64,
     /// The keys of encryption.
-    pub encryption: queen_log::encryption::EncryptionStatus,
+    pub encryption: queen_model::encryption::EncryptionStatus,
     /// Object storage, if this broker has a bucket.
     pub tier: Option<crate::tier::TierFigures>,
 }

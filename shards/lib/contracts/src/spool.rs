@@ -1,6 +1,6 @@
 //! What data shards learn of the spool, which keeps pushes on the broker's disk while the database cannot take them.
 
-use queen_log::id::Uuid;
+use queen_model::id::Uuid;
 
 /// The state of a broker's spool.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

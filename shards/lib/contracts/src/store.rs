@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use queen_fabric::port::Protocol;
 use queen_ids::{QueueKey, TenantId};
-use queen_log::{
+use queen_model::{
     key::{Change, Expiry, KeyName, KeyOp},
     request::{Answer, PushRequest, Request},
 };

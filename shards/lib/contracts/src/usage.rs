@@ -2,7 +2,7 @@
 
 use std::ops::{AddAssign, Sub};
 
-use queen_log::{kafka::request::ProducePart, request::PushPart};
+use queen_model::{kafka::request::ProducePart, request::PushPart};
 
 /// What a tenant has asked of durable queues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,10 +28,10 @@ impl DurableUsage {
 
     /// The messages that a transaction pushes or schedules.
     #[must_use]
-    pub fn of_transaction(transaction: &queen_log::transaction::TransactionRequest) -> Self {
+    pub fn of_transaction(transaction: &queen_model::transaction::TransactionRequest) -> Self {
         let mut usage = Self::of_messages(&transaction.pushes);
         for op in &transaction.timers.ops {
-            if let queen_log::timer::TimerOp::Schedule { message, .. } = op {
+            if let queen_model::timer::TimerOp::Schedule { message, .. } = op {
                 usage += Self { requests: 0, messages: 1, bytes: message.bytes() };
             }
         }

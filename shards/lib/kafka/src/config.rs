@@ -4,7 +4,7 @@
 
 use std::{borrow::Cow, collections::BTreeMap, convert::Infallible};
 
-use queen_log::{
+use queen_model::{
     compaction,
     kafka::time::AHEAD_MAX_MS,
     options::{self, Change, OptionsPatch, QueueOptions, TopicPatch},

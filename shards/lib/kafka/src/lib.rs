@@ -1,6 +1,6 @@
 //! The rules of the Kafka protocol as pure logic: no I/O, no clock, no runtime.
 //!
-//! [`queen_wire::kafka`] reads and writes the messages, [`queen_log::kafka`] stores the batches, and the data shards have
+//! [`queen_wire::kafka`] reads and writes the messages, [`queen_model::kafka`] stores the batches, and the data shards have
 //! the connections. This crate decides what is valid, what is allowed and what a session remembers.
 
 pub mod access;

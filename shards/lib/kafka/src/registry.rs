@@ -6,7 +6,7 @@
 
 use std::{fmt, ops::Range};
 
-use queen_log::kafka::groups::NodeRow;
+use queen_model::kafka::groups::NodeRow;
 use queen_wire::kafka::ErrorCode;
 
 use crate::cluster::{Address, Cluster, KafkaNode};

@@ -10,7 +10,7 @@
 use std::{collections::VecDeque, mem};
 
 use hashbrown::{HashMap, HashSet};
-use queen_log::kafka::request::Watermarks;
+use queen_model::kafka::request::Watermarks;
 use queen_wire::kafka::{
     ErrorCode,
     fetch::{Request, RequestPartition, RequestTopic},

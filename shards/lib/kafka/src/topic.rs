@@ -3,7 +3,7 @@
 use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 
 use hashbrown::HashMap;
-use queen_log::{
+use queen_model::{
     id::{self, QueueId},
     kafka::{
         epochs::LeaderEpochs,

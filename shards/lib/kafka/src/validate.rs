@@ -3,7 +3,7 @@
 //! Every batch is opened. A single one that consumers cannot read would stop all of them, and its producer is the only
 //! one who can be told.
 
-use queen_log::kafka::{
+use queen_model::kafka::{
     batch::{HEADER_BYTES, MAGIC, MAGIC_AT, NO_TIME, RecordBatch},
     compression::{Codec, DecodeError, QUICK_PLAIN_BYTES},
     producers::SEQUENCE_MAX,
@@ -14,7 +14,7 @@ use crate::{KafkaError, config::BatchRules};
 
 const RECORDS_MAX: u32 = 1_000_000;
 
-pub use queen_log::kafka::compression::fit_memory_limit;
+pub use queen_model::kafka::compression::fit_memory_limit;
 
 /// The size of a record without key, value and headers.
 const RECORD_BYTES_MIN: usize = 7;
@@ -216,7 +216,7 @@ pub fn settle_time(batch: RecordBatch<'_>, time_max_ms: i64, rules: BatchRules, 
 
 #[cfg(test)]
 mod tests {
-    use queen_log::{
+    use queen_model::{
         kafka::{
             batch::{BatchRecord, BatchWriter, marker},
             transactions::{Decision, ProducerEpoch},

@@ -1,7 +1,7 @@
 //! Directed tests of the transaction coordinator's rules.
 
 use queen_kafka::transaction::{Refusal::*, *};
-use queen_log::{
+use queen_model::{
     id::QueueId,
     kafka::{
         request::PartitionKey,

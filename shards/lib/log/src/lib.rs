@@ -1,40 +1,603 @@
-//! The durable queue engine as pure logic: no I/O, no clock, no runtime.
+//! The durable log as a state machine: requests and time in, work for a store and answers out. No I/O, no clock,
+//! no runtime. [`queen_model`] has the requests, the rows and the work.
 //!
-//! A queue has partitions. A partition is a log of messages with offsets from 0. In each partition, a consumer group
-//! has one cursor and at most one lease.
+//! The log caches rows and uses optimistic concurrency: each write names the version of the row that it replaces. It
+//! answers once the writes are durable.
 //!
-//! The [`Log`](engine::Log) takes [requests](request), asks the [store] for the [rows](row) that it needs, gives it the
-//! writes, and answers once they are durable. It caches rows and uses optimistic concurrency: each write names the
-//! version of the row that it replaces. If another broker has changed the row first, the store skips the write; the log
-//! then reads the row again and retries.
+//! ```text
+//! submit(request) ──► ready ──► step: missing rows are read or created ──► waiting ──► ready again
+//!                                │ all rows are cached: its writes go into the next batch
+//!                                ▼
+//!                     one batch, one commit ──► done: the cache is updated, operations are answered or continue
+//! ```
+//!
+//! A step takes the rows that it needs from the [cache](rows::cache), or requests them from the store and waits. A waiting operation
+//! locks nothing. A batch locks what it writes: an append locks its partition, a claim or an ack its cursor. Other
+//! operations wait until the batch is committed, so writes are only planned on rows that no other batch of this node is
+//! changing. If another broker changes a row meanwhile, the store skips the write; the log reads the row again, and the
+//! operation continues from there.
+//!
+//! Requests that arrive while all commits are in flight collect in the next batch. No timer delays a batch.
+//!
+//! [`Log`] is made of parts, such as [operations](ops::operations), [jobs](ops::jobs), [commits](writes::commits) and
+//! [bundles](writes::bundles). The fields of a part are private to
+//! its module, and the steps change them through its methods. A new concern gets a part of its own, and its rules go
+//! into `check_invariants`, which the simulation calls between turns.
 
-pub mod browse;
-pub mod bundle;
-pub mod compaction;
-pub mod encryption;
-pub mod engine;
-pub mod expiries;
-pub mod groups;
-pub mod histogram;
-pub mod id;
-pub mod kafka;
-pub mod key;
-pub mod latencies;
-pub mod letter;
-mod number;
-pub mod options;
-pub mod permit;
-pub mod placement;
-pub mod quota;
-pub mod read;
-pub mod record;
-pub mod request;
-pub mod retention;
-pub mod row;
-pub mod segment;
-pub mod store;
-pub mod stored;
-pub mod summary;
-pub mod timer;
-pub mod trace;
-pub mod transaction;
+mod admin;
+mod appends;
+mod changed_queues;
+#[cfg(feature = "invariants")]
+mod check;
+mod groups;
+mod kafka;
+mod ops;
+mod peers;
+mod pops;
+mod reads;
+mod reports;
+mod retention;
+mod rows;
+mod timers;
+mod transactions;
+mod writes;
+
+use std::{mem, sync::Arc};
+
+use queen_model::{
+    id::Uuid,
+    placement::PlacementRule,
+    read::Read,
+    request::{Answer, Failure, Request, Start},
+    row::QueueRow,
+    store::{Admin, JobId, Load, Work},
+    trace::NewTrace,
+};
+
+use self::{
+    appends::produce::{Lines, ProduceOp},
+    groups::{changes::ChangeOp, group::Group, members::KafkaMembers, positions::GroupsOp},
+    kafka::{
+        kafka_transactions::{KafkaTransactions, Task},
+        losses::Losses,
+        topics::{CreateTopicOp, TopicOp, Topics},
+    },
+    ops::{
+        clock::StoreClock,
+        deadlines::Deadlines,
+        jobs::{Job, Jobs},
+        kind::{AckOp, FetchOp, Kind, PopOp, PushOp, RequeueOp},
+        operations::Operations,
+        waitlists::Waitlists,
+    },
+    peers::refresh::Refresh,
+    pops::leases::Leases,
+    reads::{answer_room::AnswerRoom, read_ahead::ReadAhead},
+    reports::Reports,
+    retention::Retention,
+    rows::{
+        cache::Cache,
+        room::Room,
+        table::{GroupSlot, Table},
+    },
+    timers::Timers,
+    transactions::{locks::Locks, transaction::TransactionOp},
+    writes::{bundles::Bundles, commits::Commits},
+};
+pub use self::{
+    ops::operations::OpKey,
+    peers::hints::{News, PeerHint},
+    reads::damage::DamagedSegment,
+};
+
+/// Configuration of a [`Log`].
+#[derive(Clone, Copy, Debug)]
+pub struct LogConfig {
+    /// Size of the cache in bytes: of segments, and up to half of it of the rows of queues, partitions and groups. The
+    /// index of transaction ids gets a quarter as much in addition.
+    pub cache_bytes: usize,
+    /// Maximum number of concurrent commits.
+    pub commits_max: usize,
+    /// Maximum number of concurrent operations, including those that wait for messages. Further ones are refused.
+    pub ops_max: usize,
+    /// Maximum number of a tenant's unfinished Kafka transactions. Those that other brokers begin count a second later.
+    pub transactions_open_max: usize,
+    /// Timeout of operations that do not wait for messages, in microseconds. After it they are answered with a failure.
+    pub timeout_us: u64,
+    /// The shortest and the longest interval, in microseconds, between two requests for other brokers' changes while an
+    /// operation waits. `None` if no other broker uses the store.
+    pub refresh_intervals_us: Option<(u64, u64)>,
+    /// Whether to collect news for other brokers about what is written here, see [`Log::take_news`].
+    pub tells: bool,
+    /// Maximum payload size in bytes of a pop, or of one entry of a fetch. The first message is always delivered.
+    pub answer_bytes_max: usize,
+    /// Where a new group starts if the pop that creates it does not say.
+    pub default_start: Start,
+    /// Which names are stored together.
+    pub placement: PlacementRule,
+    /// Random seed for ids and versions. It has to be a different one for every start.
+    pub seed: u64,
+}
+
+/// The log of one node. `T` is the token that identifies whom to answer.
+///
+/// The caller [submits](Self::submit) requests and reports [outcomes](Self::done) in any order. Then it calls
+/// [`turn`](Self::turn), takes the [work](Self::take_work) and the [answers](Self::take_answers), and calls it again by
+/// [`next_time_us`](Self::next_time_us).
+pub struct Log<T> {
+    config: LogConfig,
+    requires_encryption: bool,
+    mono_us: u64,
+    clock: StoreClock,
+    random: u64,
+
+    // What is known of the store's rows.
+    cache: Cache,
+    groups: Table<GroupSlot, Group>,
+    leases: Leases,
+    room: Room,
+    topics: Topics,
+    kafka_members: KafkaMembers,
+    kafka_transactions: KafkaTransactions,
+
+    // The operations, and what they wait for.
+    ops: Operations<T>,
+    deadlines: Deadlines,
+    waitlists: Waitlists,
+    lines: Lines,
+    locks: Locks,
+    answer_room: AnswerRoom,
+
+    // The work for the store.
+    jobs: Jobs,
+    commits: Commits,
+    bundles: Bundles,
+    read_ahead: ReadAhead,
+    refresh: Refresh,
+    retention: Retention,
+    losses: Losses,
+    timers: Timers,
+
+    reports: Reports,
+    counters: Counters,
+}
+
+/// Counters for metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counters {
+    /// Committed batches.
+    pub batches: u64,
+    /// Appended segments.
+    pub appends: u64,
+    /// Stored messages.
+    pub messages_in: u64,
+    /// Duplicate messages.
+    pub duplicates: u64,
+    /// Delivered messages.
+    pub messages_out: u64,
+    /// Records that Kafka's consumers have fetched.
+    pub records_fetched: u64,
+    /// Claims that were committed together with the messages that they claim.
+    pub claims_on_append: u64,
+    /// Appends and cursor writes that were skipped because another broker had written first.
+    pub conflicts: u64,
+    /// Segments that were read from the store.
+    pub segments_loaded: u64,
+    /// Loads of segments that were started before anybody asked for them.
+    pub loads_ahead: u64,
+    /// Dead letters.
+    pub dead: u64,
+    /// Messages that retention has removed, or clients have deleted.
+    pub retained: u64,
+    /// Kafka transactions that this broker has decided to commit.
+    pub transactions_committed: u64,
+    /// Those that it has decided to abort, for whatever reason.
+    pub transactions_aborted: u64,
+    /// Those of them whose time was over.
+    pub transactions_timed_out: u64,
+}
+
+/// Current memory use and load.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// Size of the cached segments in bytes.
+    pub segment_bytes: usize,
+    /// Indexed transaction ids.
+    pub indexed_ids: usize,
+    /// Cached queues.
+    pub queues: usize,
+    /// Cached partitions.
+    pub partitions: usize,
+    /// Operations in progress, including those that wait for messages.
+    pub ops: usize,
+    /// Commits in flight.
+    pub commits: usize,
+}
+
+/// The result of a step.
+#[expect(clippy::large_enum_variant, reason = "it lives on the stack, between a step and its caller")]
+enum StepResult {
+    /// The operation waits, is parked, or is in a batch.
+    Pending,
+    /// The operation only needs room in the next batch.
+    Stalled,
+    /// The operation is finished.
+    Answer(Answer),
+}
+
+impl<T: Copy> Log<T> {
+    /// Creates an empty log, which reads rows when it first needs them.
+    #[must_use]
+    pub fn new(config: LogConfig) -> Self {
+        Self {
+            config,
+            requires_encryption: false,
+            mono_us: 0,
+            clock: StoreClock::default(),
+            random: config.seed | 1,
+            cache: Cache::default(),
+            groups: Table::default(),
+            leases: Leases::default(),
+            room: Room::new(config.cache_bytes),
+            topics: Topics::default(),
+            kafka_members: KafkaMembers::default(),
+            kafka_transactions: KafkaTransactions::default(),
+            ops: Operations::new(),
+            deadlines: Deadlines::default(),
+            waitlists: Waitlists::default(),
+            lines: Lines::default(),
+            locks: Locks::default(),
+            answer_room: AnswerRoom::default(),
+            jobs: Jobs::default(),
+            commits: Commits::new(config.commits_max),
+            bundles: Bundles::new(config.refresh_intervals_us.is_some()),
+            read_ahead: ReadAhead::default(),
+            refresh: Refresh::default(),
+            retention: Retention::default(),
+            losses: Losses::default(),
+            timers: Timers::new((config.seed | 1).cast_signed()),
+            reports: Reports::default(),
+            counters: Counters::default(),
+        }
+    }
+
+    /// Submits a request. Its answer comes out of a later [`turn`](Self::turn), together with `token`.
+    pub fn submit(&mut self, token: T, request: Request, mono_us: u64) -> OpKey {
+        self.mono_us = mono_us;
+        let due_us = mono_us + self.config.timeout_us;
+        let timeout_us = self.config.timeout_us;
+        let watch = |op: TopicOp| {
+            let due_us = op.until_us + timeout_us;
+            (Kind::Topic(op), due_us)
+        };
+        let (kind, due_us) = match request {
+            Request::Push(request) => (Kind::Push(PushOp::new(request)), due_us),
+            Request::Pop(request) => {
+                let due_us = if request.wait_ms > 0 { mono_us + request.wait_ms * 1000 } else { due_us };
+                (Kind::Pop(Box::new(PopOp::new(request))), due_us)
+            }
+            Request::Ack(request) => (Kind::Ack(AckOp::new(request)), due_us),
+            Request::Transaction(request) => (Kind::Transaction(Box::new(TransactionOp::new(*request))), due_us),
+            Request::Requeue { tenant, group, lease, partitions } => {
+                (Kind::Requeue(RequeueOp { tenant, group, lease, partitions, was_delivered: false }), due_us)
+            }
+            Request::Abandon { tenant, group, lease, partitions } => {
+                (Kind::Requeue(RequeueOp { tenant, group, lease, partitions, was_delivered: true }), due_us)
+            }
+            Request::Fetch(request) => {
+                let due_us = if request.max_wait_ms > 0 { mono_us + request.max_wait_ms * 1000 } else { due_us };
+                let (last, awaited) = (Vec::new(), Vec::new());
+                (Kind::Fetch(FetchOp { request, refreshed: false, last, awaited, lacks_bucket: false }), due_us)
+            }
+            Request::Produce(request) => (Kind::Produce(ProduceOp::new(request)), due_us),
+            Request::Consume(request) => (Kind::Consume(request), due_us),
+            Request::Topic(request) => watch(TopicOp::new(request, mono_us)),
+            Request::TaggedTopic(request) => watch(self.tagged_topic_op(request)),
+            Request::Queue { tenant, name } => (Kind::Queue(tenant, name), due_us),
+            Request::CreateTopic { tenant, name, options } => {
+                (Kind::CreateTopic(CreateTopicOp { tenant, name, options, ids: Vec::new() }), due_us)
+            }
+            Request::CreatePartitions(tenant, partitions) => (Kind::CreatePartitions(tenant, partitions), due_us),
+            Request::KafkaGroups(job) => (Kind::Admin(Admin::KafkaGroups(Arc::new(job))), due_us),
+            Request::KafkaTransaction(request) => (Kind::KafkaTransaction(Box::new(Task::Request(*request))), due_us),
+            Request::Extend(request) => (Kind::Extend(request), due_us),
+            Request::Configure { tenant, queue, patch } => {
+                let id = self.new_id();
+                (Kind::Admin(Admin::Configure { id, must_exist: false, tenant, name: queue, patch }), due_us)
+            }
+            Request::ConfigureTopic(row, patch) => {
+                let QueueRow { id, tenant, name, .. } = *row;
+                (Kind::Admin(Admin::Configure { id, must_exist: true, tenant, name, patch }), due_us)
+            }
+            Request::Delete { tenant, queue } => (Kind::Admin(Admin::Delete { tenant, name: queue }), due_us),
+            Request::DeleteRecords(deletion) => (Kind::Admin(Admin::DeleteRecords(Arc::new(deletion))), due_us),
+            Request::Timers(load) => (Kind::Timers(Box::new(load)), due_us),
+            Request::Read(read) => (Kind::Read(Some(read)), due_us),
+            Request::Groups(request) => (Kind::Groups(Box::new(GroupsOp::new(request))), due_us),
+            Request::ChangeGroup(change) => (Kind::ChangeGroup(Box::new(ChangeOp::new(change))), due_us),
+            Request::Trace { tenant, trace } => {
+                let new = NewTrace { id: self.new_id(), tenant, trace: *trace };
+                (Kind::Admin(Admin::Trace(Arc::new(new))), due_us)
+            }
+        };
+        let key = self.ops.insert(Some(token), kind, due_us, self.jobs.last());
+        if self.ops.len() > self.config.ops_max {
+            self.finish(key, Answer::Failed(Failure::Overloaded));
+        } else {
+            self.launch(key);
+            self.await_room(key);
+        }
+        key
+    }
+
+    /// Starts an operation of the log's own, which has no client.
+    fn spawn(&mut self, kind: Kind) {
+        let key = self.ops.insert(None, kind, self.mono_us + self.config.timeout_us, self.jobs.last());
+        self.launch(key);
+    }
+
+    /// Queues a new operation for its first step.
+    fn launch(&mut self, key: OpKey) {
+        let op = &mut self.ops[key];
+        if let Kind::Produce(produce) = &mut op.kind {
+            (0..produce.parts.len()).for_each(|part| self.lines.join(key, produce, part));
+        }
+        self.deadlines.set(op.due_us, key);
+        self.ops.make_ready(key);
+    }
+
+    /// Cancels an operation whose client is gone. A pop or a fetch that waits for messages is answered without any. A
+    /// pop whose claims are being committed is answered when that is done, and with autoAck when they are
+    /// taken back. All other operations run to their end.
+    pub fn cancel(&mut self, key: OpKey, mono_us: u64) {
+        self.mono_us = mono_us;
+        let Some(op) = self.ops.get_mut(key) else { return };
+        match &mut op.kind {
+            // If the commit yields no messages, the pop must not wait for others.
+            Kind::Pop(pop) if op.committing => (pop.request.wait_ms, op.is_cancelled) = (0, true),
+            Kind::Pop(pop) if pop.request.auto_ack => {
+                let nothing = Answer::Popped(pop.empty());
+                self.finish(key, nothing);
+            }
+            Kind::Pop(pop) if pop.request.wait_ms > 0 => self.finish_early(key),
+            Kind::Fetch(fetch) if fetch.request.max_wait_ms > 0 => self.finish_early(key),
+            Kind::Topic(_) | Kind::Consume(_) => self.finish_early(key),
+            _ => {}
+        }
+    }
+
+    /// Runs everything that can run now. Afterwards, new work is in [`take_work`](Self::take_work) and new answers are
+    /// in [`take_answers`](Self::take_answers).
+    pub fn turn(&mut self, mono_us: u64) {
+        self.mono_us = mono_us;
+        self.pass_deadlines();
+        if self.waitlists.store_retry_due_us().is_some_and(|due_us| due_us <= mono_us) {
+            self.store_is_back(mono_us);
+        }
+        if !self.clock.is_known() {
+            // No lease can be judged before the store's time is known.
+            let is_wanted = self.ops.has_ready() || self.own_work_due_us().is_some_and(|due_us| due_us <= mono_us);
+            if is_wanted && self.clock.begin_request() {
+                // Read the horizon first, so that all rows are read after it.
+                self.start(Job::Horizon, Work::Load(Load::Changed { since_us: i64::MAX, limit: 0 }));
+            }
+            return;
+        }
+        for queue in self.cache.take_zombies() {
+            self.forget_queue(queue);
+        }
+        if self.can_plan_writes() {
+            self.ops.resume_stalled();
+        }
+        while let Some(key) = self.ops.pop_ready() {
+            let op = &self.ops[key];
+            if op.waits() > 0 || op.committing {
+                continue;
+            }
+            match self.step(key) {
+                StepResult::Pending => {}
+                StepResult::Stalled => self.ops.stall(key),
+                StepResult::Answer(answer) => self.finish(key, answer),
+            }
+        }
+        self.jobs.emit_creates(mono_us);
+        self.emit_commit();
+        self.emit_bundles();
+        self.emit_key_reads();
+        self.emit_kafka_transactions();
+        self.emit_losses();
+        self.emit_read_ahead();
+        self.start_refresh();
+        self.start_retention();
+        self.look_for_timers();
+        self.evict();
+        self.cache.shrink(self.room.segment_bytes_max(self.config.cache_bytes));
+    }
+
+    /// Takes the new work for the store.
+    pub fn take_work(&mut self) -> Vec<(JobId, Work)> {
+        self.jobs.take_work()
+    }
+
+    /// Takes the new answers.
+    pub fn take_answers(&mut self) -> Vec<(T, Answer)> {
+        self.ops.take_answers()
+    }
+
+    /// When [`turn`](Self::turn) has to be called at the latest, on the monotonic clock in microseconds.
+    #[must_use]
+    pub fn next_time_us(&self) -> Option<u64> {
+        if !self.clock.is_known() {
+            // Until the store's time is known, only deadlines pass, and only one request for the time is in flight.
+            let own_work = self.own_work_due_us().filter(|_| !self.clock.is_requested());
+            return [self.deadlines.next_us(), own_work, self.waitlists.store_retry_due_us()]
+                .into_iter()
+                .flatten()
+                .min();
+        }
+        let group = self.deadlines.next_group_us().map(|at_us| self.clock.mono_of(at_us, self.mono_us));
+        let due = [
+            self.deadlines.next_us(),
+            group,
+            self.refresh.due_us(),
+            self.retention.due_us(),
+            self.losses.due_us(),
+            self.timers.due_us(),
+            self.kafka_transactions.due_us(),
+            self.commits.next_due_us(self.mono_us),
+            self.waitlists.store_retry_due_us(),
+        ];
+        due.into_iter().flatten().min()
+    }
+
+    /// When the log first needs the store's time, if no request comes.
+    fn own_work_due_us(&self) -> Option<u64> {
+        let due = [self.retention.round_due_us(), self.kafka_transactions.census_due_us(), self.timers.due_us()];
+        due.into_iter().flatten().min()
+    }
+
+    /// Returns the counters.
+    #[must_use]
+    pub fn counters(&self) -> Counters {
+        self.counters
+    }
+
+    /// Returns the current memory use and load.
+    #[must_use]
+    pub fn usage(&self) -> Usage {
+        let (segment_bytes, indexed_ids, queues, partitions) = self.cache.usage();
+        Usage { segment_bytes, indexed_ids, queues, partitions, ops: self.ops.len(), commits: self.commits.in_flight() }
+    }
+
+    fn step(&mut self, key: OpKey) -> StepResult {
+        if self.clock.is_old(self.mono_us) {
+            match self.ops[key].kind {
+                // The store gives messages their timestamps itself. Only ids that contain a time wait, in `known_ids`.
+                Kind::Push(_) | Kind::Produce(_) | Kind::Read(_) | Kind::Admin(_) => self.read(Load::Clock),
+                Kind::Consume(_) | Kind::Queue(..) | Kind::Topic(_) => {}
+                // Any other operation may judge a lease.
+                _ => {
+                    self.need(key, Load::Clock);
+                    return StepResult::Pending;
+                }
+            }
+        }
+        if let Some(step) = self.await_answer_room(key) {
+            return step;
+        }
+        if let Some(paced) = &mut self.ops[key].paced {
+            paced.begin_step();
+        }
+        // Taken out, so that the step can borrow `self`. It reaches the rest of its operation through `self.ops`.
+        let mut kind = mem::replace(&mut self.ops[key].kind, Kind::Read(None));
+        let step = match &mut kind {
+            Kind::Push(push) => self.step_push(key, push),
+            Kind::Pop(pop) => self.step_pop(key, pop),
+            Kind::Ack(ack) => self.step_ack(key, ack),
+            Kind::Transaction(tx) => self.step_transaction(key, tx),
+            Kind::Requeue(requeue) => self.step_requeue(key, requeue),
+            Kind::Fetch(fetch) => self.step_fetch(key, fetch),
+            Kind::Produce(produce) => self.step_produce(key, produce),
+            Kind::Consume(request) => self.step_consume(key, request),
+            Kind::Queue(tenant, name) => self.step_queue(key, *tenant, name),
+            Kind::Topic(topic) => self.step_topic(key, topic),
+            Kind::CreateTopic(create) => self.step_create_topic(key, create),
+            Kind::CreatePartitions(tenant, partitions) => self.step_create_partitions(key, *tenant, partitions),
+            Kind::KafkaTransaction(task) => self.step_kafka_transaction(key, task),
+            Kind::Admin(admin) => self.start_admin(key, admin.clone()),
+            Kind::Extend(extend) => self.step_extend(key, *extend),
+            Kind::Read(read) => self.start_read(key, read.take()),
+            Kind::Timers(load) => {
+                self.start(Job::Read(key), Work::Load(Load::Timers((**load).clone())));
+                StepResult::Pending
+            }
+            Kind::Groups(groups) => match groups.take_kafka_job() {
+                Some(job) => self.start_admin(key, job),
+                None => self.start_read(key, Some(Read::Positions(groups.page()))),
+            },
+            Kind::ChangeGroup(change) => self.step_change(key, change),
+        };
+        self.ops[key].kind = kind;
+        step
+    }
+
+    /// Answers an operation and removes it.
+    fn finish(&mut self, key: OpKey, answer: Answer) {
+        let Some((kind, due_us)) = self.ops.answer(key, answer) else { return };
+        self.deadlines.clear(due_us, key);
+        self.leave_room(key);
+        match kind {
+            Kind::Pop(pop) => self.wake_next(&pop.groups),
+            Kind::Produce(produce) => self.produce_ended(key, &produce),
+            Kind::Fetch(fetch) => self.waitlists.remove_fetch(key, &fetch.awaited),
+            Kind::Topic(topic) => self.end_watch(key, &topic),
+            Kind::Transaction(tx) => {
+                let TransactionOp { locks, firing, .. } = *tx;
+                self.unlock(locks);
+                if let Some(firing) = firing {
+                    self.firing_ended(*firing);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Answers an operation that has timed out or was cancelled. If it waits for messages, it gets what there is;
+    /// otherwise it fails.
+    fn finish_early(&mut self, key: OpKey) {
+        let Some(op) = self.ops.get_mut(key).filter(|op| !op.committing) else { return };
+        let answer = match &mut op.kind {
+            Kind::Ack(ack) => Answer::Acked(ack.unavailable()),
+            Kind::Produce(produce) => produce.answer(),
+            Kind::Pop(pop) if pop.request.wait_ms > 0 => Answer::Popped(pop.empty()),
+            Kind::Fetch(fetch) if fetch.request.max_wait_ms > 0 && !fetch.last.is_empty() => {
+                Answer::Fetched(mem::take(&mut fetch.last))
+            }
+            _ => Answer::Failed(Failure::Unavailable("no answer in time".into())),
+        };
+        self.finish(key, answer);
+    }
+
+    fn start(&mut self, job: Job, work: Work) -> JobId {
+        self.jobs.start(job, work, self.mono_us)
+    }
+
+    /// Whether other brokers may write to the store.
+    fn is_store_shared(&self) -> bool {
+        self.config.refresh_intervals_us.is_some()
+    }
+
+    fn now_us(&self) -> i64 {
+        self.clock.now_us(self.mono_us)
+    }
+
+    fn now_s(&self) -> u64 {
+        self.now_us().max(0).cast_unsigned() / 1_000_000
+    }
+
+    /// Draws a random number (xorshift64*). No number comes twice.
+    fn draw(&mut self) -> u64 {
+        self.random ^= self.random >> 12;
+        self.random ^= self.random << 25;
+        self.random ^= self.random >> 27;
+        self.random.wrapping_mul(0x2545_f491_4f6c_dd1d)
+    }
+
+    fn new_id(&mut self) -> Uuid {
+        let bits = u128::from(self.draw()) << 64 | u128::from(self.draw());
+        Uuid::v7(self.now_us().max(0) as u64 / 1000, bits)
+    }
+
+    fn new_version(&mut self) -> i64 {
+        (self.draw() >> 1) as i64
+    }
+}
+
+impl<T> std::fmt::Debug for Log<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Log")
+            .field("ops", &self.ops.len())
+            .field("commits", &self.commits.in_flight())
+            .finish_non_exhaustive()
+    }
+}

@@ -4,8 +4,8 @@
 #[path = "simulation/store/mod.rs"]
 mod store;
 
-use queen_log::{
-    engine::{Log, LogConfig},
+use queen_log::{Log, LogConfig};
+use queen_model::{
     placement::placement_of,
     request::Start,
     store::{Done, StoreFailure, Work},

@@ -6,8 +6,8 @@ mod store;
 
 use peak_alloc::PeakAlloc;
 use queen_ids::TenantId;
-use queen_log::{
-    engine::{Log, LogConfig},
+use queen_log::{Log, LogConfig};
+use queen_model::{
     options::{Change, OptionsPatch},
     placement::placement_of,
     record::{Record, Records},

@@ -36,7 +36,7 @@ fn first_word(text: &str) -> &str {
 
 #[test]
 fn the_fields_of_the_logs_parts_are_private() {
-    let structs = structs(Path::new("src/engine"));
+    let structs = structs(Path::new("src"));
     let log = structs.iter().find(|found| found.name == "Log").expect("the log");
     let types: Vec<_> = log.fields.iter().filter_map(|field| Some(first_word(field.split_once(": ")?.1))).collect();
     assert!(types.contains(&"Commits"), "the parts are found: {types:?}");

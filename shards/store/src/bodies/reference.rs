@@ -4,10 +4,10 @@
 //! reference := format:u8 0x02 raw_bytes:varint at:varint sum:u64le
 //! ```
 //!
-//! It begins like a [stored body](queen_log::segment), with form 2. So whatever reads only the format or the size of the
+//! It begins like a [stored body](queen_model::segment), with form 2. So whatever reads only the format or the size of the
 //! messages needs no holder.
 
-use queen_log::{
+use queen_model::{
     record::{Reader, put_varint},
     segment::Format,
 };

@@ -8,8 +8,8 @@
 
 use std::ops::Range;
 
-pub(crate) use queen_log::compaction::RowVersion;
-use queen_log::{compaction::Rewritten, row::SegmentRow, stored::StoredBody};
+pub(crate) use queen_model::compaction::RowVersion;
+use queen_model::{compaction::Rewritten, row::SegmentRow, stored::StoredBody};
 
 /// A read ends with the row that brings it to this size. Commits wait for the write that follows.
 pub(crate) const READ_BYTES: u64 = 2 * 1024 * 1024;

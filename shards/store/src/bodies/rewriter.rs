@@ -14,7 +14,7 @@ use std::{
 };
 
 use queen_contracts::{ControlAsk, Feature};
-use queen_log::{
+use queen_model::{
     compaction::Policy,
     encryption::KeyRing,
     store::{Admin, Create, Work},

@@ -3,7 +3,7 @@
 use std::{ops::Range, sync::Arc};
 
 use queen_contracts::Features;
-use queen_log::{
+use queen_model::{
     compaction::{Head, Outline},
     id::{PartitionId, QueueId},
     kafka::transactions::AbortedRange,
@@ -25,7 +25,7 @@ pub(crate) struct PartitionState {
     pub(crate) name: Arc<str>,
     /// Its `snapshot_base` is 0, unless it was read for a claim.
     pub(crate) head: Head,
-    /// The stored [`Progress`](queen_log::compaction::Progress).
+    /// The stored [`Progress`](queen_model::compaction::Progress).
     pub(crate) progress: Option<String>,
 }
 
@@ -46,7 +46,7 @@ pub(crate) trait Site {
     /// The features that are on.
     fn features(&mut self) -> Result<Features, StoreFailure>;
 
-    /// A [page](queen_log::retention::QUEUES_PER_PAGE) of the queues whose options are `LIKE` a pattern, by id.
+    /// A [page](queen_model::retention::QUEUES_PER_PAGE) of the queues whose options are `LIKE` a pattern, by id.
     fn queues(&mut self, pattern: &'static str, after: QueueId) -> Result<Vec<QueueRow>, StoreFailure>;
 
     /// A page of a queue's partitions, by number.
@@ -58,7 +58,7 @@ pub(crate) trait Site {
     /// Some consecutive rows that hold these offsets, from the first on that reaches beyond the start of the log.
     fn segments(&mut self, partition: PartitionId, offsets: Range<u64>) -> Result<Vec<StoredSegment>, StoreFailure>;
 
-    /// As [`Load::Aborted`](queen_log::store::Load::Aborted).
+    /// As [`Load::Aborted`](queen_model::store::Load::Aborted).
     fn aborted(&mut self, partition: PartitionId, from: u64) -> Result<Vec<AbortedRange>, StoreFailure>;
 
     /// The times from which the groups start that have no cursor in a partition.

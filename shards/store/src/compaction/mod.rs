@@ -1,4 +1,4 @@
-//! Drives Kafka's compaction, on either database. [`queen_log::compaction`] has the rules.
+//! Drives Kafka's compaction, on either database. [`queen_model::compaction`] has the rules.
 //!
 //! A round looks at every partition of every compacted topic, and compacts those that are due, one after the other. Every
 //! broker makes rounds, and none leads: a [claim](Claim) in the partition's row decides which of them does the work.
@@ -14,7 +14,7 @@ use std::{
 };
 
 use queen_contracts::Feature;
-use queen_log::{
+use queen_model::{
     compaction::{Backlog, Figures, Limits, Policy, Progress, Reason, Run, Step},
     encryption::KeyRing,
     id::{PartitionId, QueueId},

@@ -2,7 +2,7 @@
 
 use std::{ops::Range, time::Instant};
 
-use queen_log::{
+use queen_model::{
     compaction::{Figures, Outline, Rewritten, Row, Rows},
     encryption::KeyRing,
     id::PartitionId,

@@ -1,4 +1,4 @@
-//! Encryption at rest, as far as both databases share it. [`queen_log::encryption`] has the keys and the sealed forms.
+//! Encryption at rest, as far as both databases share it. [`queen_model::encryption`] has the keys and the sealed forms.
 //!
 //! ```text
 //! payloads  seals what a commit writes, and opens what a job has read
@@ -21,7 +21,7 @@ mod rotation;
 
 use std::time::Duration;
 
-use queen_log::{options::QueueOptions, row::QueueRow};
+use queen_model::{options::QueueOptions, row::QueueRow};
 
 pub use self::{
     job::{Copies, KeyJob, KeyOutcome, KeyTable, LetterCopy, QueueKeyRow, Seal, TimerCopy},

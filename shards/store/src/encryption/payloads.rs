@@ -2,7 +2,7 @@
 //!
 //! The log gets either plain payloads or a failure that names the missing key. It never sees a gap.
 
-use queen_log::{
+use queen_model::{
     bundle::Bundle,
     encryption::{KeyRing, MissingKey, OpenError, Purpose, is_sealed},
     id::QueueId,

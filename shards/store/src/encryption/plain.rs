@@ -6,7 +6,7 @@
 use std::{collections::HashSet, hash::Hash, sync::Arc};
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     id::{PartitionId, QueueId},
     row::DeadLetter,
     store::{Append, Work},

@@ -13,7 +13,7 @@ use std::{
 };
 
 use queen_contracts::Feature;
-use queen_log::{
+use queen_model::{
     encryption::{self, KeyId, KeyRing, Purpose},
     id::{PartitionId, Uuid},
     row::SegmentRow,

@@ -8,7 +8,7 @@ use std::{
 use futures_util::future::{try_join, try_join3};
 use hashbrown::HashMap;
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     groups::{GroupAction, GroupChange, GroupChanged, GroupStep},
     kafka::{
         facade_keys::{self, GROUPS_PREFIX, Group, LIVE_PREFIX, Live, OFFSETS_PREFIX, group_offsets_prefix, stage_key},

@@ -3,7 +3,7 @@
 use std::{ops::ControlFlow, sync::Arc};
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     kafka::facade_keys::{NAMESPACE, Offset},
     key::{KeyName, KeyRange, KeyRow},
     row::QueueRow,

@@ -1,4 +1,4 @@
-//! The offsets that [facades keep in keys](queen_log::kafka::facade_keys), beside the cursors of the same groups. These
+//! The offsets that [facades keep in keys](queen_model::kafka::facade_keys), beside the cursors of the same groups. These
 //! rules hold on every database, which only provides [`Tables`].
 //!
 //! Of a key and a cursor, the later commit counts: the key, if it was written after the cursor last moved. The store's
@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     groups::{ChangedGroup, GroupChanged, GroupStep, Positions, PositionsPage},
     id::{PartitionId, QueueId},
     kafka::groups::{GroupJob, GroupOutcome, OffsetRow, Ranges},

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use hashbrown::HashMap;
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     groups::{ChangedGroup, GroupAction, GroupChange, GroupStep},
     id::{PartitionId, QueueId},
     kafka::{
@@ -132,7 +132,7 @@ pub(super) async fn indexable<T: Tables>(tables: &T, queue: &QueueRow) -> Result
 }
 
 /// How a queue's partitions get their indexes. If that is not stored yet, their names decide, as in
-/// [`TopicRow::indexing`](queen_log::kafka::request::TopicRow::indexing).
+/// [`TopicRow::indexing`](queen_model::kafka::request::TopicRow::indexing).
 pub(super) fn indexing(queue: &QueueRow, partitions: &[Partition]) -> Indexing {
     let is_numbered = || partitions.is_empty() || partitions.iter().any(|row| index_of(&row.name).is_some());
     queue.options.topic.indexing.unwrap_or_else(|| if is_numbered() { Indexing::Numbered } else { Indexing::Ranked })

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, ops::ControlFlow, sync::Arc};
 use hashbrown::{HashMap, HashSet};
 use queen_contracts::observation::Backlog;
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     groups::{GroupPosition, Place, Positions, PositionsPage},
     id::PartitionId,
     kafka::{

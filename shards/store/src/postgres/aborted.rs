@@ -3,7 +3,7 @@
 //!
 //! Few commits have any, so they get a statement of their own behind the one that appends.
 
-use queen_log::{
+use queen_model::{
     id::PartitionId,
     kafka::transactions::AbortedRange,
     store::{ABORTED_PER_PAGE, Append, Batch, Loaded},

@@ -7,7 +7,7 @@
 
 use std::{cell::Cell, rc::Rc, sync::Arc};
 
-use queen_log::kafka::epochs::Restart;
+use queen_model::kafka::epochs::Restart;
 use queen_runtime::timeout;
 use tokio_postgres::{Client, SimpleQueryMessage};
 use tokio_rustls::rustls::ClientConfig;

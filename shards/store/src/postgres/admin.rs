@@ -1,7 +1,7 @@
 //! Administrative jobs: configures and deletes queues, and extends leases. Retention has its own file.
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     id::{LeaseId, QueueId},
     options::{OptionsPatch, QueueOptions},
     store::{Admin, AdminOutcome, CursorName},

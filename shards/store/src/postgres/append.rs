@@ -5,7 +5,7 @@
 //! Where the second leaves out a segment, its place is taken by another broker's segment or by the first insert's. The
 //! mark tells which.
 
-use queen_log::store::{Batch, Committed};
+use queen_model::store::{Batch, Committed};
 use tokio_postgres::types::Type;
 
 use super::{

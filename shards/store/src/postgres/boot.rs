@@ -3,7 +3,7 @@
 use std::{fmt, rc::Rc, sync::Arc, time::Duration};
 
 use queen_contracts::{Control, Features, store::Declaration};
-use queen_log::encryption::KeyRing;
+use queen_model::encryption::KeyRing;
 use queen_runtime::{Executor, ExecutorOptions, timeout};
 use tokio_rustls::rustls::ClientConfig;
 

@@ -3,7 +3,7 @@
 //! The setting is local to the transaction, so a pooler passes it to nobody else. [`super::restarts`] notices when such
 //! commits may be lost.
 
-use queen_log::store::Batch;
+use queen_model::store::Batch;
 use tokio_postgres::{
     Row,
     types::{ToSql, Type},

@@ -3,7 +3,7 @@
 //! A broker asks periodically while a consumer waits, and for every pop that finds nothing. Mostly nothing has changed,
 //! and one statement tells that.
 
-use queen_log::{
+use queen_model::{
     kafka::epochs::LeaderEpochs,
     store::{ChangedPartition, ChangedStart, HORIZON_LAG_MAX_US, Loaded},
 };

@@ -1,6 +1,6 @@
 //! Turns the parts of a batch into parameters, column by column. Large values are borrowed.
 
-use queen_log::{
+use queen_model::{
     kafka::{
         groups::{GroupId, OffsetChanges},
         transactions::TransactionalId,

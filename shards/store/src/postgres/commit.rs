@@ -20,7 +20,7 @@
 //! The lane's row notes what was left out. If the connection dies before the answer arrives, it is read from there. A
 //! batch of segments alone needs no lane, see [`super::append`].
 
-use queen_log::{
+use queen_model::{
     id::Uuid,
     store::{Append, Batch, Committed},
 };

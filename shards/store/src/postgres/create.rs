@@ -8,7 +8,7 @@ use std::{
 };
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     id::QueueId,
     options::QueueOptions,
     row::{GroupRow, PartitionRow, QueueRow},

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use queen_log::{kafka::epochs::Restart, store::Work};
+use queen_model::{kafka::epochs::Restart, store::Work};
 use queen_runtime as rt;
 
 use super::{

@@ -1,6 +1,6 @@
 //! The encoding of the database. Names are text, so a database in another encoding than UTF-8 cannot hold all of them.
 
-use queen_log::request::{Answer, Failure};
+use queen_model::request::{Answer, Failure};
 
 use super::{
     session::{QueryError, Session, Sql},

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use queen_log::encryption::{KeyId, KeyRing, MissingKey};
+use queen_model::encryption::{KeyId, KeyRing, MissingKey};
 use queen_runtime as rt;
 use tokio_postgres::{
     Row,

@@ -1,9 +1,9 @@
-//! Stores the [leader epochs](queen_log::kafka::epochs) of partitions that have lost messages, and lists them.
+//! Stores the [leader epochs](queen_model::kafka::epochs) of partitions that have lost messages, and lists them.
 //! Groups that have passed lost messages are moved back.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use queen_log::{
+use queen_model::{
     id::{PartitionId, QueueId},
     kafka::{
         epochs::{Cut, LeaderEpochs, SuspectedLoss},

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     groups::{ChangedGroup, GroupChanged, GroupStep, PositionsPage},
     id::{PartitionId, QueueId},
     kafka::{

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     groups::{
         ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupPosition, GroupStep, Place, Positions,
         PositionsPage, SeekTarget,
@@ -404,7 +404,7 @@ async fn seek(
     staged_offsets::forget_group_with(session, (tenant, group), (&[queue], partition), (&SEEK, &seek)).await
 }
 
-/// The answer to a [`Load::OffsetAt`](queen_log::store::Load::OffsetAt).
+/// The answer to a [`Load::OffsetAt`](queen_model::store::Load::OffsetAt).
 pub(super) async fn offset_at(session: &Session, partition: PartitionId, time_us: i64) -> Result<u64, QueryError> {
     let rows = session.query(&OFFSET_AT, &[&Id(partition), &time_us]).await?;
     rows.first().map_or(Ok(0), |row| exact_offset(row, time_us))

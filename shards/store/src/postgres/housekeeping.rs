@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use queen_log::id::PartitionId;
+use queen_model::id::PartitionId;
 use queen_runtime as rt;
 use tokio_postgres::types::{ToSql, Type};
 

@@ -9,7 +9,7 @@
 use std::{cell::Cell, collections::HashSet, mem, rc::Rc, sync::Arc};
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     kafka::transactions::{
         Decision, ID_EXPIRY_US, ListedTransaction, PAGE_ROWS, RowWrite, Serial, TransactionJob, TransactionOutcome,
         TransactionRow, TransactionalId,

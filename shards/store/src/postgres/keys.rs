@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     bundle::{KeyChange, KeyWrite},
     key::{KeyName, KeyRange, KeyRow},
     permit,

@@ -17,7 +17,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_log::{
+use queen_model::{
     bundle::Bundle,
     id::Uuid,
     store::{Batch, Committed, Done, JobId, StoreFailure},

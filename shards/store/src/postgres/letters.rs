@@ -1,6 +1,6 @@
 //! Reads dead letters.
 
-use queen_log::{
+use queen_model::{
     browse::MessageAddress,
     letter::{LetterList, LetterPage, LetterRow, LetterSelection},
     row::DeadLetter,
@@ -286,7 +286,7 @@ async fn by_partition(session: &Session, list: &LetterList) -> Result<LetterPage
 }
 
 /// The highest id.
-const LAST: queen_log::id::Uuid = queen_log::id::Uuid([0xff; 16]);
+const LAST: queen_model::id::Uuid = queen_model::id::Uuid([0xff; 16]);
 
 /// A page of selected letters.
 pub(super) async fn selected(

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     id::{PartitionId, QueueId},
     retention::QUEUES_PER_PAGE,
     row::{GroupRow, QueueRow, SegmentRow},

@@ -13,7 +13,7 @@
 use std::collections::BTreeSet;
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     bundle::{Bundle, KeyWrite},
     id::hash_of_id,
     timer::counter_of,

@@ -6,7 +6,7 @@ use std::{
     rc::{Rc, Weak},
 };
 
-use queen_log::kafka::epochs::Restart;
+use queen_model::kafka::epochs::Restart;
 
 use super::{
     access::Candidate,

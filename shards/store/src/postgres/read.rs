@@ -6,7 +6,7 @@
 //! lie below the log's start. Messages are counted up to the [readable end](Visibility::readable_end).
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     encryption::KeyRing,
     id::{QueueId, Uuid},
     kafka::transactions::Visibility,

@@ -5,7 +5,7 @@
 //! It has a table of its own, so that clients of the key-value routes cannot change it, and a lock on it holds up
 //! nothing else.
 
-use queen_log::kafka::groups::NodeRow;
+use queen_model::kafka::groups::NodeRow;
 use tokio_postgres::types::Type;
 
 use super::{

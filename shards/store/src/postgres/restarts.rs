@@ -7,7 +7,7 @@
 //!
 //! A store in which no queue has ever had write caching has no restarts.
 
-use queen_log::kafka::epochs::Restart;
+use queen_model::kafka::epochs::Restart;
 use tokio_postgres::Row;
 
 use super::{

@@ -2,7 +2,7 @@
 //!
 //! No start passes the last stable offset.
 
-use queen_log::{
+use queen_model::{
     id::PartitionId,
     retention::{Retain, StartChange, Trim, Trimmed},
     store::AdminOutcome,

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use queen_log::store::StoreFailure;
+use queen_model::store::StoreFailure;
 
 use super::{
     server::{Server, SharedConnection},

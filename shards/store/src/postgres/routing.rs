@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use queen_log::{
+use queen_model::{
     encryption::{KeyRing, is_sealed},
     kafka::groups::GroupJob,
     store::{Admin, Done, Load, Loaded, StoreFailure, Work},

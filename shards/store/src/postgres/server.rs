@@ -9,7 +9,7 @@ use std::{
 };
 
 use queen_contracts::{Features, store::Declaration};
-use queen_log::encryption::KeyRing;
+use queen_model::encryption::KeyRing;
 use queen_runtime as rt;
 
 use super::{

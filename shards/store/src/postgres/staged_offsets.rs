@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     groups::ChangedGroup,
     id::QueueId,
     kafka::{

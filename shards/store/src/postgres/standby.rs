@@ -6,7 +6,7 @@
 //!
 //! Asking how far the standby is would save that commit, but needs a privileged role.
 
-use queen_log::id::Uuid;
+use queen_model::id::Uuid;
 use tokio_postgres::types::{ToSql, Type};
 
 use super::{

@@ -1,7 +1,7 @@
 //! Measures what a tenant stores besides messages.
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     key::KeyName,
     quota::{KEYS_PER_PAGE, ROW_BYTES, StoredPage},
 };

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use queen_log::{
+use queen_model::{
     read::Counts,
     row::QUEUE_MODE,
     summary::{QueueSummary, SummaryPage},

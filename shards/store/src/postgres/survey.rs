@@ -1,7 +1,7 @@
 //! Surveys a page of partitions, and counts queues.
 
 use queen_contracts::observation::Backlog;
-use queen_log::row::QUEUE_MODE;
+use queen_model::row::QUEUE_MODE;
 use tokio_postgres::{Row, types::Type};
 
 use super::{

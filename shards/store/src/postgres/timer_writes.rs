@@ -3,7 +3,7 @@
 //! Whoever changes a queue's timers holds the [lock](super::locks) of its counter, from before the commit's time is read.
 //! So no timer of the queue is still on its way while one fires, and none can appear later that was due before it.
 
-use queen_log::timer::{TimerChange, TimerMessage, TimerWrite, counter_of, target_of};
+use queen_model::timer::{TimerChange, TimerMessage, TimerWrite, counter_of, target_of};
 
 use super::{columns::Columns, values::Id};
 
@@ -48,7 +48,7 @@ macro_rules! timer_misfits {
 }
 
 /// Writes the timers of the bundles that fit. `scheduled` has the new numbers, which rise in the order of the writes. They
-/// are due as [`first_due_us`](queen_log::timer::first_due_us) says.
+/// are due as [`first_due_us`](queen_model::timer::first_due_us) says.
 macro_rules! write_timers {
     () => {
         ", fitting AS MATERIALIZED (

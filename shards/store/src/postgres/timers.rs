@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use queen_ids::TenantId;
-use queen_log::timer::{
+use queen_model::timer::{
     DELETION_STEP, Due, LOAD_BYTES, PendingTimers, TimerLoad, TimerMessage, TimerName, TimerRow, TimersFound,
     counter_of,
 };

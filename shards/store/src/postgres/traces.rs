@@ -1,7 +1,7 @@
 //! Stores, finds and removes traces.
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     id::hash_of_id,
     read::ReadAnswer,
     trace::{NewTrace, Page, TRACE_KEPT_US, TRACES_MAX, TRACES_WITH_NAMES, Trace, TraceFilter, TraceName, TraceRow},

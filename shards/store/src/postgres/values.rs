@@ -4,7 +4,7 @@ use std::{error::Error, fmt, sync::Arc};
 
 use bytes::{BufMut, BytesMut};
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     expiries::Expiries,
     id::Uuid,
     kafka::{epochs::LeaderEpochs, transactions::Visibility},
@@ -105,7 +105,7 @@ macro_rules! partition_from {
         )
     };
 }
-/// Whether the tail of a segment `s` [is a snapshot](queen_log::kafka::producers::is_snapshot).
+/// Whether the tail of a segment `s` [is a snapshot](queen_model::kafka::producers::is_snapshot).
 macro_rules! is_snapshot {
     () => {
         "substr(s.tail, 2, 1) <> decode('00', 'hex')"

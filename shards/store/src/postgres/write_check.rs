@@ -1,7 +1,7 @@
 //! Checks whether the server can write batches, without leaving anything behind. Simpler checks miss some faults: a
 //! full disk may still take a small row, and a missing column fails only the statements that write it.
 
-use queen_log::{id::Uuid, store::Append};
+use queen_model::{id::Uuid, store::Append};
 use tokio_postgres::types::Type;
 
 use super::{

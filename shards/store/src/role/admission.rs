@@ -19,7 +19,7 @@ use std::{
 use hashbrown::HashMap;
 use queen_contracts::{room::Room, store::StoreAnswer};
 use queen_fabric::{budget::Pool, port::Ticket};
-use queen_log::{
+use queen_model::{
     kafka::groups::GroupJob,
     key::{Change, KeyOp},
     permit::PermitChange,

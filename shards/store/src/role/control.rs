@@ -16,7 +16,7 @@ use queen_contracts::{
     store::{StoreAnswer, StoreProtocol},
 };
 use queen_fabric::port::{Port, Ticket};
-use queen_log::store::StoreFailure;
+use queen_model::store::StoreFailure;
 
 use super::TIMED_OUT;
 use crate::{

@@ -1,7 +1,7 @@
-//! Names the topics whose `retention.bytes` is [dormant](queen_log::options::QueueOptions::dormant_retention_bytes), once
+//! Names the topics whose `retention.bytes` is [dormant](queen_model::options::QueueOptions::dormant_retention_bytes), once
 //! after the start.
 
-use queen_log::{
+use queen_model::{
     id::QueueId,
     retention::QUEUES_PER_PAGE,
     store::{Done, Load, Loaded, StoreFailure, Work},

@@ -10,7 +10,7 @@ use queen_contracts::{
     observation::Backlog,
     ranking::{GroupLag, LISTED_MAX, QueueKind, QueueLag, Ranking},
 };
-use queen_log::id::QueueId;
+use queen_model::id::QueueId;
 
 use super::queue_findings::QueueFindings;
 use crate::survey::QueueList;
@@ -135,7 +135,7 @@ impl Leaders {
 #[cfg(test)]
 mod tests {
     use queen_ids::TenantId;
-    use queen_log::{id::Uuid, row::QUEUE_MODE};
+    use queen_model::{id::Uuid, row::QUEUE_MODE};
 
     use super::*;
     use crate::{role::queue_findings::PageJoiner, survey::GroupFindings};

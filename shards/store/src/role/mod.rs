@@ -46,8 +46,8 @@ use queen_fabric::{
     slice,
 };
 use queen_ids::TenantId;
-use queen_log::{
-    engine::{Log, LogConfig, OpKey, PeerHint},
+use queen_log::{Log, LogConfig, OpKey, PeerHint};
+use queen_model::{
     placement::placement_of,
     request::{Request, Skipped},
     store::StoreFailure,
@@ -351,7 +351,7 @@ impl Role {
             );
         }
         for (tenant, queue, partition) in self.log.take_hidden_pushes() {
-            let warning = queen_log::kafka::routing::HIDDEN_WARNING;
+            let warning = queen_model::kafka::routing::HIDDEN_WARNING;
             tracing::warn!(queue = &*queue, partition = &*partition, %tenant, "a message was pushed, but {warning}");
         }
         more |= self.exchange_with_peers(cx);

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use hashbrown::HashSet;
 use queen_contracts::{observation::StoreOverview, pace::Pace, ranking::LISTED_MAX, store::StoreAnswer};
 use queen_fabric::port::Ticket;
-use queen_log::{id::QueueId, store::StoreFailure};
+use queen_model::{id::QueueId, store::StoreFailure};
 
 use super::{Role, leaders::Leaders, recount::Recount, survey::Progress, usage::durable_limits};
 use crate::{

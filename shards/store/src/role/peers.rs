@@ -14,7 +14,7 @@ use std::{
 
 use queen_contracts::mesh::{MeshAnswer, MeshAsk, MeshProtocol, mesh_role_id};
 use queen_fabric::port::{Asked, Incoming, Port};
-use queen_log::engine::News;
+use queen_log::News;
 use queen_wire::mesh::{Candidate, Message, PLACES_PER_FRAME, Place, QueueName};
 
 /// The maximum number of partitions in the gathered news. Any beyond that are dropped and counted, and other brokers

@@ -3,8 +3,7 @@
 use std::{mem, sync::Arc};
 
 use hashbrown::HashMap;
-
-use queen_log::row::QUEUE_MODE;
+use queen_model::row::QUEUE_MODE;
 
 use crate::survey::GroupFindings;
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use queen_contracts::pace::Pace;
-use queen_log::{id::QueueId, store::StoreFailure};
+use queen_model::{id::QueueId, store::StoreFailure};
 
 use super::{leaders::Leaders, overview::RETRY_PAUSE, queue_findings::PageJoiner, survey::PAGE};
 use crate::{

@@ -22,7 +22,7 @@ use queen_contracts::{
 };
 use queen_fabric::port::Ticket;
 use queen_ids::TenantId;
-use queen_log::request::{Answer, PushRequest, Request};
+use queen_model::request::{Answer, PushRequest, Request};
 
 use super::{Caller, Role};
 use crate::{

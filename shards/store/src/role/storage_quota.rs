@@ -7,7 +7,7 @@ use hashbrown::HashMap;
 use queen_contracts::{DurableUsage, store::StoreEvent};
 use queen_fabric::port::Ticket;
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     key::KeyOp,
     quota::{RESERVED_BYTES_MIN, StoredBytes},
     request::{Answer, Request},

@@ -12,7 +12,7 @@ use std::{
 
 use queen_contracts::observation::{Backlog, Backlogs, GroupBacklog};
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     id::QueueId,
     key::KeyName,
     quota::StoredBytes,
@@ -247,7 +247,7 @@ impl Ranking {
 
 #[cfg(test)]
 mod tests {
-    use queen_log::{id::Uuid, row::QUEUE_MODE};
+    use queen_model::{id::Uuid, row::QUEUE_MODE};
 
     use super::*;
 

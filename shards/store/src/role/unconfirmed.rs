@@ -14,7 +14,7 @@ use queen_contracts::{
     store::{StoreAnswer, StoreProtocol},
 };
 use queen_fabric::port::{Port, Ticket};
-use queen_log::{
+use queen_model::{
     kafka::transactions::TransactionAnswer,
     request::{AckRefusal, Acked, Answer, Failure, Pushed},
     store::StoreFailure,
@@ -125,7 +125,7 @@ fn reports_earlier_write(answer: &Answer) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use queen_log::kafka::request::BatchOffsets;
+    use queen_model::kafka::request::BatchOffsets;
 
     use super::*;
 

@@ -15,7 +15,7 @@ use std::{
 
 use queen_contracts::{DurableLimits, DurableUsage, store::StoreEvent};
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     quota::StoredBytes,
     request::{PushRequest, Request},
     store::StoreFailure,
@@ -263,7 +263,7 @@ fn counted(request: &Request) -> Option<(TenantId, DurableUsage)> {
 mod tests {
     use std::sync::{Arc, Mutex};
 
-    use queen_log::{
+    use queen_model::{
         record::{Record, Records},
         request::{PushPart, PushRequest},
     };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use hashbrown::HashMap;
-use queen_log::request::PushPart;
+use queen_model::request::PushPart;
 
 /// The pushes of a transaction.
 #[derive(Default)]

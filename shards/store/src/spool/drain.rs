@@ -13,7 +13,7 @@ use std::{
 use hashbrown::{HashMap, HashSet};
 use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     encryption::{OpenError, Purpose},
     request::{PushPart, PushRequest},
 };

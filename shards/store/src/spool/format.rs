@@ -18,7 +18,7 @@ use std::{fmt, ops::Range, sync::Arc};
 
 pub use queen_contracts::spool::BufferedIds;
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     record::{self, Reader, Record, Records, put_varint},
     request::{PushPart, PushRequest},
 };

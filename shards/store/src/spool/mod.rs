@@ -35,7 +35,7 @@ use std::{
 use futures_channel::mpsc::{UnboundedReceiver, unbounded};
 use futures_util::StreamExt as _;
 use queen_contracts::spool::{SpoolOutcome, SpoolStatus};
-use queen_log::{
+use queen_model::{
     encryption::KeyRing,
     request::{Answer, PushRequest, Request},
 };

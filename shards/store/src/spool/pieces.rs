@@ -7,7 +7,7 @@ use std::{ops::Range, sync::Arc};
 
 use hashbrown::HashSet;
 use queen_ids::TenantId;
-use queen_log::{record::Records, request::PushPart};
+use queen_model::{record::Records, request::PushPart};
 
 use super::{
     ROUND_BYTES,

@@ -10,7 +10,7 @@ use std::sync::{Arc, mpsc};
 use hashbrown::HashMap;
 use queen_contracts::store::store_id_ops;
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     key::{Change, Expiry, KeyName, KeyOp, KeyResult},
     options::QueueOptions,
     request::{Answer, PushPart, Request},

@@ -11,7 +11,7 @@ use std::{
     time::UNIX_EPOCH,
 };
 
-use queen_log::{
+use queen_model::{
     encryption::{KeyId, KeyRing, MissingKey, TRAILER_BYTES, key_of_trailer},
     request::PushRequest,
 };

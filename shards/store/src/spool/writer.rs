@@ -12,7 +12,7 @@ use queen_contracts::{
     DurableUsage,
     spool::{BufferedIds, SpoolOutcome},
 };
-use queen_log::{encryption::Purpose, request::PushRequest};
+use queen_model::{encryption::Purpose, request::PushRequest};
 
 use super::{
     Shared,

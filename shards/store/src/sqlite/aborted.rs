@@ -1,7 +1,7 @@
 //! The aborted transactions of partitions. They are stored with the segments that have their markers, and
 //! [removed](super::reclaim) once those are below the start of the log.
 
-use queen_log::{
+use queen_model::{
     id::PartitionId,
     kafka::transactions::AbortedRange,
     store::{ABORTED_PER_PAGE, Append, Loaded},

@@ -1,7 +1,7 @@
 //! Administrative jobs: configures and deletes queues, and extends leases. Retention has its own file.
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     id::{LeaseId, QueueId},
     options::{OptionsPatch, QueueOptions},
     row::QueueRow,
@@ -142,7 +142,7 @@ fn delete(connection: &Connection, tenant: TenantId, name: &str) -> Result<Optio
     for table in ["queue_group", "partition"] {
         connection.prepare_cached(&format!("DELETE FROM {table} WHERE queue_id = ?1"))?.execute(params![id])?;
     }
-    let id = queen_log::id::Uuid(id);
+    let id = queen_model::id::Uuid(id);
     staged_offsets::forget_queue(connection, tenant, id)?;
     Ok(Some(id))
 }

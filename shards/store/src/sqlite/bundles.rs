@@ -1,6 +1,6 @@
 //! Writes bundles, each in a savepoint of its own that is rolled back if a part does not fit.
 
-use queen_log::{
+use queen_model::{
     bundle::{Bundle, BundlePart, BundleWritten, Bundled, KeyChange, KeyExpectation, KeyWrite},
     timer::TimerChange,
     transaction::RECEIPT_US,

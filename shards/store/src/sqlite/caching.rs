@@ -17,7 +17,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_log::{kafka::epochs::Restart, store::Work};
+use queen_model::{kafka::epochs::Restart, store::Work};
 use rusqlite::{Connection, Error, Result, ffi, params};
 
 use super::{checkpoint, columns, wal_size::wal_path, worker::Worker};

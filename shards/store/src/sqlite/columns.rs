@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     expiries::Expiries,
     id::Uuid,
     kafka::{epochs::LeaderEpochs, transactions::Visibility},

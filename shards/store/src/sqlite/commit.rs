@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use queen_log::{
+use queen_model::{
     row::DeadLetter,
     store::{Append, Batch, Committed, CursorWrite, KEEP_LEASE, LeaseWrite},
 };

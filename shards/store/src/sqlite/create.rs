@@ -1,7 +1,7 @@
 //! Creates rows that do not exist yet.
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     id::{QueueId, Uuid},
     options::QueueOptions,
     store::{Create, Created},

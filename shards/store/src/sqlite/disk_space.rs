@@ -14,7 +14,7 @@ use std::{
 };
 
 use queen_contracts::store::{BodyFiles, DiskUsage};
-use queen_log::{
+use queen_model::{
     bundle::{Bundle, KeyChange, KeyWrite},
     kafka::{
         facade_keys,
@@ -349,7 +349,7 @@ fn spare_pages(job: &Job) -> u64 {
 fn adds_data_for_clients(bundle: &Bundle) -> bool {
     let is_data = |KeyWrite { name, change, .. }: &KeyWrite| match change {
         // Consumers need their locks to make room.
-        KeyChange::Put { value, .. } if queen_log::permit::is_of_lock(name, value) => false,
+        KeyChange::Put { value, .. } if queen_model::permit::is_of_lock(name, value) => false,
         KeyChange::Put { value, .. } => !facade_keys::is_of_group(name) || value.len() > OFFSET_BYTES_MAX,
         KeyChange::Keep | KeyChange::Prolong { .. } | KeyChange::Delete => false,
     };
@@ -384,7 +384,7 @@ mod tests {
     use std::sync::Arc;
 
     use queen_ids::TenantId;
-    use queen_log::{
+    use queen_model::{
         bundle::{KeyExpectation, KeyExpiry},
         id::Uuid,
         kafka::transactions::{Decision, ProducerEpoch, TransactionRow, TransactionalId},

@@ -7,7 +7,7 @@ use std::{
 };
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     encryption::{KeyId, MissingKey},
     id::QueueId,
 };

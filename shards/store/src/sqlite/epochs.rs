@@ -1,8 +1,8 @@
-//! Stores the [leader epochs](queen_log::kafka::epochs) of partitions that have lost messages, and lists them.
+//! Stores the [leader epochs](queen_model::kafka::epochs) of partitions that have lost messages, and lists them.
 
 use std::sync::Arc;
 
-use queen_log::{
+use queen_model::{
     id::{PartitionId, QueueId},
     kafka::{
         epochs::{Cut, LeaderEpochs, SuspectedLoss},

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use hashbrown::HashMap;
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     groups::{ChangedGroup, GroupChanged, GroupStep, PositionsPage},
     id::{PartitionId, QueueId},
     kafka::{

@@ -1,7 +1,7 @@
 //! What an error of SQLite means for the job that got it.
 
 use queen_contracts::store::StoreFault;
-use queen_log::store::StoreFailure;
+use queen_model::store::StoreFailure;
 use rusqlite::{ErrorCode, ffi};
 
 use super::bodies::cold;

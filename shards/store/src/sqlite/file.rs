@@ -6,7 +6,7 @@ use std::{
 };
 
 use queen_contracts::{Control, Features, store::Declaration};
-use queen_log::encryption::KeyRing;
+use queen_model::encryption::KeyRing;
 use rusqlite::{Connection, config::DbConfig};
 
 use super::{

@@ -1,6 +1,6 @@
 //! Conditions that several statements share.
 
-use queen_log::store::CursorName;
+use queen_model::store::CursorName;
 
 /// The condition that `column` is `parameter`, if that has a value. SQLite plans a statement without its values, so it
 /// would use no index for `parameter IS NULL OR column = parameter`.

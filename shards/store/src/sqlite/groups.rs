@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use queen_log::{
+use queen_model::{
     groups::{
         ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupPosition, GroupStep, Place, Positions,
         PositionsPage, SeekTarget,

@@ -7,7 +7,7 @@ use std::sync::{
 };
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     browse::MessageList,
     encryption::KeyRing,
     groups::{GroupAction, GroupChange, GroupStep, SeekTarget},

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     groups::ChangedGroup,
     id::{PartitionId, QueueId},
     kafka::groups::{

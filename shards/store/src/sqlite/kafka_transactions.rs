@@ -1,7 +1,7 @@
 //! The rows of Kafka's transactional ids. Their offsets are in [`super::staged_offsets`].
 
 use queen_ids::TenantId;
-use queen_log::kafka::transactions::{
+use queen_model::kafka::transactions::{
     ID_EXPIRY_US, ListedTransaction, PAGE_ROWS, RowWrite, TransactionJob, TransactionOutcome, TransactionRow,
     TransactionalId,
 };

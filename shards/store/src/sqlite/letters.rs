@@ -1,6 +1,6 @@
 //! Reads dead letters. The letters of a page are chosen by their row ids first, so that no others are read.
 
-use queen_log::{
+use queen_model::{
     browse::MessageAddress,
     letter::{LetterList, LetterPage, LetterRow, LetterSelection},
     row::DeadLetter,

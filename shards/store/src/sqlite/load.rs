@@ -2,7 +2,7 @@
 
 use std::{ops::RangeInclusive, sync::LazyLock};
 
-use queen_log::{
+use queen_model::{
     id::Uuid,
     kafka::producers::is_snapshot,
     retention::QUEUES_PER_PAGE,
@@ -17,8 +17,7 @@ use super::{
     facade::with_tables,
     filter, kafka_groups, keys,
 };
-use crate::facade::groups::facade_use;
-use crate::options_text::HAS_RETENTION_BYTES;
+use crate::{facade::groups::facade_use, options_text::HAS_RETENTION_BYTES};
 
 /// The maximum number of segment indexes in a result.
 const INDEXES_MAX: usize = 10_000;

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use queen_log::{
+use queen_model::{
     browse::{
         AbortedSearch, BrowseRead, Browser, GroupProgress, MessageAddress, MessageDetail, MessageList, MessagePage,
         PartitionProgress, SEARCHED_SEGMENTS_MAX, SEGMENT_BYTES_MAX, Span, SpanRead,

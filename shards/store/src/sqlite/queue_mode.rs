@@ -1,6 +1,6 @@
 //! Keeps which queues are popped without a group, for the [survey](super::survey).
 
-use queen_log::id::QueueId;
+use queen_model::id::QueueId;
 use rusqlite::{Connection, Result, params};
 
 pub(super) fn set(connection: &Connection, queue: QueueId, is_used: bool) -> Result<()> {

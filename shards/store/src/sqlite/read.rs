@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     encryption::KeyRing,
     id::QueueId,
     kafka::transactions::Visibility,

@@ -1,7 +1,7 @@
 //! Removes segments and aborted ranges in steps: those below the starts of logs, and those of deleted queues.
 //! [`crate::retention`] has the rules.
 
-use queen_log::id::Uuid;
+use queen_model::id::Uuid;
 use rusqlite::{Connection, Result, TransactionBehavior, params};
 
 use super::aborted;

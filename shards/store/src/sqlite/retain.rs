@@ -2,7 +2,7 @@
 //!
 //! No start passes the last stable offset.
 
-use queen_log::{
+use queen_model::{
     id::{PartitionId, QueueId},
     kafka::transactions::Visibility,
     retention::{Retain, StartChange, Trim, Trimmed},

@@ -1,6 +1,6 @@
 //! Loads segments with their bodies, wherever those lie.
 
-use queen_log::{id::PartitionId, row::SegmentRow};
+use queen_model::{id::PartitionId, row::SegmentRow};
 use rusqlite::{Connection, OptionalExtension, Result, params};
 
 use super::{

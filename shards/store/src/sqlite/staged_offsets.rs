@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     groups::ChangedGroup,
     id::{QueueId, Uuid},
     kafka::{

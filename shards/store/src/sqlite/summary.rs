@@ -1,6 +1,6 @@
 //! Reads summaries of queues.
 
-use queen_log::{
+use queen_model::{
     row::QUEUE_MODE,
     summary::{QueueSummary, SummaryPage},
 };

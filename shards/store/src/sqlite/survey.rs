@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use queen_contracts::observation::Backlog;
 use queen_ids::TenantId;
-use queen_log::{id::QueueId, row::QUEUE_MODE};
+use queen_model::{id::QueueId, row::QUEUE_MODE};
 use rusqlite::{Connection, Result, Row, named_params, params};
 
 use super::{columns, facade::with_tables, filter::is_hidden_from_group};

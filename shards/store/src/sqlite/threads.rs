@@ -11,7 +11,7 @@
 use std::{path::Path, sync::Arc};
 
 use queen_contracts::{Control, ControlAsk, Features, store::Declaration};
-use queen_log::{
+use queen_model::{
     encryption::KeyRing,
     kafka::{epochs::Restart, groups::GroupJob, transactions::TransactionJob},
     store::{Admin, Work},

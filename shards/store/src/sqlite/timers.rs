@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     id::QueueId,
     timer::{
         DELETION_STEP, Due, PendingTimers, TimerChange, TimerLoad, TimerMessage, TimerName, TimerRow, TimerWrite,

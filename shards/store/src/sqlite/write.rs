@@ -1,6 +1,6 @@
 //! A job on its way to the writing thread, and what it does in the transaction there.
 
-use queen_log::{
+use queen_model::{
     encryption::KeyRing,
     store::{Append, Done, Work},
     stored::{Packer, StoredBody},

@@ -14,7 +14,7 @@ use std::{
 };
 
 use queen_contracts::store::StoreFault;
-use queen_log::{
+use queen_model::{
     encryption::KeyRing,
     kafka::epochs::Restart,
     store::{Admin, StoreFailure, Work},

@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use queen_contracts::tier::ObjectCounts;
-use queen_log::id::{PartitionId, QueueId};
+use queen_model::id::{PartitionId, QueueId};
 
 use super::{
     TierError,

@@ -42,7 +42,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use queen_bucket::BucketError;
 use queen_contracts::tier::TierFigures;
-use queen_log::store::StoreFailure;
+use queen_model::store::StoreFailure;
 
 pub use self::{
     check::{CheckOptions, CheckReport},

@@ -8,7 +8,7 @@ use std::{collections::VecDeque, time::Instant};
 use bytes::Bytes;
 use futures_util::{FutureExt, future::Shared};
 use queen_bucket::{Bucket, Reply};
-use queen_log::id::PartitionId;
+use queen_model::id::PartitionId;
 
 use super::{
     TierConfig,

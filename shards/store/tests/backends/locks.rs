@@ -2,7 +2,7 @@
 
 use std::{io::Write as _, process::Child};
 
-use queen_log::{
+use queen_model::{
     bundle::{Bundle, BundlePart, KeyChange, KeyExpectation, KeyExpiry, KeyWrite},
     id::hash_of_id,
     key::KeyName,

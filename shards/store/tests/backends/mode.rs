@@ -4,7 +4,7 @@
 use std::{cell::Cell, time::Duration};
 
 use queen_contracts::{Control, ControlAsk, Feature, Features};
-use queen_log::store::{Append, Done, StoreFailure, Work};
+use queen_model::store::{Append, Done, StoreFailure, Work};
 use queen_runtime as rt;
 use queen_store::{Job, JobOutput};
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     id::{PartitionId, QueueId, Uuid},
     options::QueueOptions,
     read::{Read, ReadAnswer},

@@ -12,7 +12,7 @@ use std::{
 };
 
 use queen_ids::QueueKey;
-use queen_log::{
+use queen_model::{
     row::PartitionRow,
     store::{Batch, CursorWrite, Done, Load, Loaded, StoreFailure, Work},
 };
@@ -109,7 +109,7 @@ fn outcomes_of_batches_are_right_when_connections_are_cut() {
         let creates = (0..4).map(|at| rig::partition(queue.id, &format!("p{at}"))).collect();
         let mut partitions: Vec<PartitionRow> = Vec::new();
         for created in rig.create(creates).await {
-            let queen_log::store::Created::Partition(row) = created else { panic!("a partition") };
+            let queen_model::store::Created::Partition(row) = created else { panic!("a partition") };
             partitions.push(row);
         }
         let mut heads = vec![0_u64; partitions.len()];
@@ -210,7 +210,7 @@ fn two_brokers_on_one_partition_never_both_write_and_never_deadlock() {
         let creates = (0..8).map(|at| rig::partition(queue.id, &format!("p{at}"))).collect::<Vec<_>>();
         let mut partitions: Vec<PartitionRow> = Vec::new();
         for created in rigs[0].create(creates).await {
-            let queen_log::store::Created::Partition(row) = created else { panic!("a partition") };
+            let queen_model::store::Created::Partition(row) = created else { panic!("a partition") };
             partitions.push(row);
         }
         for round in 0..rounds {

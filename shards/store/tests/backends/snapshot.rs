@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use queen_log::{
+use queen_model::{
     row::PartitionRow,
     store::{Batch, CursorWrite},
 };

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_log::store::{Batch, StoreFailure, Work};
+use queen_model::store::{Batch, StoreFailure, Work};
 use queen_runtime as rt;
 use queen_store::{DATABASE_FILE, Job};
 use queen_testing::{TIMEOUT, short_or_long};

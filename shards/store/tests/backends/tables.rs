@@ -3,7 +3,7 @@
 use std::{io::Write as _, path::Path, process::Child, time::Duration};
 
 use queen_contracts::{ControlAsk, Feature, Features, store::StoreFault};
-use queen_log::{
+use queen_model::{
     bundle::Bundle,
     row::PartitionRow,
     store::{Admin, AdminOutcome, Append, Batch, Loaded, Work},

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures_util::future::{join, join3};
-use queen_log::{
+use queen_model::{
     kafka::{
         groups::{CommittedOffset, GroupJob, GroupOutcome, GroupWrite},
         transactions::{

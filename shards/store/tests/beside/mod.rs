@@ -4,7 +4,7 @@ use std::{future::poll_fn, path::Path, time::Duration};
 
 use queen_contracts::store::{Declaration, StoreAnswer, StoreAsk, StoreProtocol};
 use queen_fabric::port::{MeshOptions, Port, mesh};
-use queen_log::request::Start;
+use queen_model::request::Start;
 use queen_runtime::{Executor, ExecutorOptions, spawn_local};
 use queen_store::{DatabaseConfig, OnEvent, SpoolConfig, Store, StoreConfig, run};
 use queen_testing::TIMEOUT;
@@ -69,7 +69,7 @@ pub fn config(database: DatabaseConfig) -> StoreConfig {
     StoreConfig {
         tier: None,
         files: queen_store::FileOptions::DEFAULT,
-        keys: queen_log::encryption::KeyRing::default(),
+        keys: queen_model::encryption::KeyRing::default(),
         malformed_key: None,
         requires_encryption: false,
         database,

@@ -5,7 +5,7 @@
 use std::{rc::Rc, time::Duration};
 
 use bytes::Bytes;
-use queen_log::kafka::{
+use queen_model::kafka::{
     batch::{build_in_place, set_base},
     envelope,
     request::{ConsumerState, PartitionBatches, PartitionError},

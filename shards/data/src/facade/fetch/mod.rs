@@ -12,7 +12,7 @@ mod render;
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
 use queen_fabric::budget::Pool;
-use queen_log::{
+use queen_model::{
     id::{PartitionId, QueueId},
     kafka::{
         batch::RecordBatch,

@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use queen_log::kafka::{
+use queen_model::kafka::{
     batch::{BatchRecord, BatchWriter, NO_TIME, marker, set_base},
     envelope::EnvelopeReader,
     epochs::LeaderEpochs,
@@ -159,7 +159,7 @@ pub(super) fn render(
 
 #[cfg(test)]
 mod tests {
-    use queen_log::kafka::batch::RecordBatch;
+    use queen_model::kafka::batch::RecordBatch;
 
     use super::*;
 

@@ -13,7 +13,7 @@ use std::{
     sync::Arc,
 };
 
-use queen_log::kafka::{
+use queen_model::kafka::{
     facade_keys::{self, Group},
     groups::{GroupId, Presence, TakenGroup, Takeover},
 };

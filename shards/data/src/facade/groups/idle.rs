@@ -4,7 +4,7 @@
 
 use std::{rc::Rc, time::Duration};
 
-use queen_log::kafka::{
+use queen_model::kafka::{
     facade_keys::{self, GROUPS_PREFIX, Group},
     groups::GroupId,
 };

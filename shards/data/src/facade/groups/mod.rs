@@ -20,7 +20,7 @@ use std::{
     rc::Rc,
 };
 
-use queen_log::kafka::groups::GroupId;
+use queen_model::kafka::groups::GroupId;
 
 use self::held::Held;
 pub(super) use self::{

@@ -9,7 +9,7 @@ use std::{
 use futures_util::future::try_join_all;
 use queen_fabric::ShardId;
 use queen_kafka::topic::StoredOffsets;
-use queen_log::{
+use queen_model::{
     id::QueueId,
     kafka::{
         facade_keys::{self, GROUPS_PREFIX, Group, Offset},

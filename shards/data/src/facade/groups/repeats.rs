@@ -8,7 +8,7 @@ use std::{
     rc::Rc,
 };
 
-use queen_log::kafka::facade_keys::Offset;
+use queen_model::kafka::facade_keys::Offset;
 
 /// The most commits that an executor remembers, and what each takes. Repeats of others are written.
 pub(super) const REMEMBERED_MAX: usize = 500_000;
@@ -62,7 +62,7 @@ impl Drop for LastCommits {
 
 #[cfg(test)]
 mod tests {
-    use queen_log::{id::Uuid, kafka::groups::CommittedOffset};
+    use queen_model::{id::Uuid, kafka::groups::CommittedOffset};
 
     use super::*;
 

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use queen_log::{
+use queen_model::{
     id::QueueId,
     kafka::{
         facade_keys::{self, Live, Offset},

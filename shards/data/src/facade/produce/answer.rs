@@ -1,6 +1,6 @@
 //! Reads Queen's answer to a push.
 
-use queen_log::kafka::request::{BatchOffsets, PartitionError};
+use queen_model::kafka::request::{BatchOffsets, PartitionError};
 use queen_wire::durable::ITEMS_MAX;
 use serde::Deserialize;
 

@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use queen_log::kafka::{
-    batch::RecordBatch,
-    compression::{Codec, DecodeError},
-    envelope,
-    request::PartitionError,
+use queen_model::{
+    kafka::{
+        batch::RecordBatch,
+        compression::{Codec, DecodeError},
+        envelope,
+        request::PartitionError,
+    },
+    record::Producer,
 };
-use queen_log::record::Producer;
 use queen_runtime as rt;
 use queen_wire::json::write::{append_string, member};
 

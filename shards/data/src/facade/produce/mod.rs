@@ -26,7 +26,7 @@ use std::{collections::BTreeMap, future::ready, rc::Rc, sync::Arc, time::Duratio
 use futures_channel::oneshot::{self, Receiver};
 use futures_util::{FutureExt, future::join_all};
 use queen_fabric::ShardId;
-use queen_log::{
+use queen_model::{
     id::QueueId,
     kafka::{
         request::{BatchOffsets, PartitionError, ProducePart, TopicPartition},

@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures_channel::oneshot::Sender;
-use queen_log::{
+use queen_model::{
     kafka::{
         producers::{SEQUENCE_MAX, Verdict},
         request::{PartitionError, PartitionKey},

@@ -11,7 +11,7 @@ use std::{
 };
 
 use queen_contracts::Feature;
-use queen_log::{
+use queen_model::{
     id::QueueId,
     kafka::{
         producers::{Entry, Verdict as Place},

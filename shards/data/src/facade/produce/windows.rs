@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_log::{
+use queen_model::{
     kafka::{
         producers::{Entry, SEQUENCE_MAX, Verdict, Window, is_behind},
         request::PartitionKey,
@@ -133,7 +133,7 @@ impl Windows {
 
 #[cfg(test)]
 mod tests {
-    use queen_log::id::Uuid;
+    use queen_model::id::Uuid;
 
     use super::*;
 

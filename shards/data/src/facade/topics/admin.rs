@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, rc::Rc, sync::Arc};
 
-use queen_log::{
+use queen_model::{
     id::{PartitionId, QueueId},
     kafka::{
         request::{TopicPartition, TopicRow, index_of},

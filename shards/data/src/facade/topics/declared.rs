@@ -9,7 +9,7 @@ use std::{
 };
 
 use queen_kafka::{KafkaError, config, topic::check_name};
-use queen_log::{
+use queen_model::{
     id::QueueId,
     kafka::{
         facade_keys::{Width, width_key},

@@ -19,7 +19,7 @@ mod watch;
 use std::{cell::RefCell, collections::HashMap, ops::Deref, rc::Rc, sync::Arc, time::Duration};
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     id::QueueId,
     kafka::{
         request::{TopicPartition, TopicRow, TopicUpdate},

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use queen_ids::TenantId;
 use queen_kafka::topic::check_name;
-use queen_log::{
+use queen_model::{
     id::{PartitionId, QueueId},
     kafka::{
         epochs::LeaderEpochs,

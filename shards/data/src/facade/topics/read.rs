@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use queen_log::{
+use queen_model::{
     kafka::topic_json::TopicChanges,
     options::{Indexing, OptionsPatch, TopicOptions},
     row::QueueRow,

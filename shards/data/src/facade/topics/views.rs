@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use queen_log::{
+use queen_model::{
     kafka::{
         request::{Head, TopicUpdate, Watermarks},
         topic_json::KafkaOptions,
@@ -250,7 +250,7 @@ fn later(known: &Head, read: Head) -> Head {
 
 #[cfg(test)]
 mod tests {
-    use queen_log::{id::Uuid, kafka::epochs::LeaderEpochs, options::QueueOptions};
+    use queen_model::{id::Uuid, kafka::epochs::LeaderEpochs, options::QueueOptions};
 
     use super::*;
 

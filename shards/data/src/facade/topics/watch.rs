@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_log::kafka::request::TopicUpdate;
+use queen_model::kafka::request::TopicUpdate;
 use queen_runtime as rt;
 
 use super::{

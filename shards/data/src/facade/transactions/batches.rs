@@ -3,7 +3,7 @@
 use std::{collections::HashMap, rc::Rc, sync::Arc};
 
 use queen_kafka::transaction::{self, Step, TransactionCall, step};
-use queen_log::{
+use queen_model::{
     kafka::{
         producers::{Entry, Verdict, Window},
         request::{BatchOffsets, PartitionError, PartitionKey, ProducePart, TopicPartition},

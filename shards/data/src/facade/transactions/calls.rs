@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use queen_log::kafka::facade_keys::transaction_key;
+use queen_model::kafka::facade_keys::transaction_key;
 use queen_runtime as rt;
 use serde::Deserialize;
 

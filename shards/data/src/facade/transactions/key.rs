@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use queen_log::kafka::{
+use queen_model::kafka::{
     facade_keys::transaction_key,
     transactions::{Decision, FENCING_EPOCH, ID_EXPIRY_US, ProducerEpoch, TransactionRow, TransactionState},
 };

@@ -32,7 +32,7 @@ use std::{rc::Rc, sync::Arc};
 
 use futures_channel::oneshot;
 use queen_fabric::slice;
-use queen_log::kafka::{
+use queen_model::kafka::{
     facade_keys::{TRANSACTIONS_PREFIX, transaction_key},
     request::{BatchOffsets, ProducePart},
     transactions::{

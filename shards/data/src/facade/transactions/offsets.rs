@@ -11,7 +11,7 @@ use std::{
 
 use queen_fabric::slice;
 use queen_ids::TenantId;
-use queen_log::kafka::{
+use queen_model::kafka::{
     facade_keys::{Group, Offset, group_key, group_offsets_prefix, stage_key},
     groups::GroupId,
     transactions::{

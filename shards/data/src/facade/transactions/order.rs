@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use queen_ids::TenantId;
-use queen_log::{id::QueueId, kafka::transactions::TransactionalId};
+use queen_model::{id::QueueId, kafka::transactions::TransactionalId};
 
 /// A transaction's offset in a partition.
 #[derive(Clone, Debug)]

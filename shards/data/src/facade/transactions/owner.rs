@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures_channel::oneshot::Sender;
-use queen_log::kafka::{
+use queen_model::kafka::{
     facade_keys::Offset,
     request::BatchOffsets,
     transactions::{RowWrite, Serial, TransactionAnswer, TransactionalId},

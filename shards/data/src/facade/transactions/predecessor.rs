@@ -6,7 +6,7 @@
 use std::{cell::RefCell, collections::HashSet, rc::Rc};
 
 use queen_ids::TenantId;
-use queen_log::kafka::{facade_keys::TRANSACTIONS_PREFIX, transactions::TransactionState};
+use queen_model::kafka::{facade_keys::TRANSACTIONS_PREFIX, transactions::TransactionState};
 
 use super::{Job, Stored, ask, now_us};
 use crate::{

@@ -6,7 +6,7 @@ use std::{
 };
 
 use queen_fabric::budget::Pool;
-use queen_log::{
+use queen_model::{
     id::QueueId,
     kafka::{facade_keys::Offset, request::TopicPartition, transactions::Serial},
 };

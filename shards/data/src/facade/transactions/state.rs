@@ -4,7 +4,7 @@
 
 use std::{fmt, mem, rc::Rc};
 
-use queen_log::kafka::{
+use queen_model::kafka::{
     facade_keys::Offset,
     transactions::{
         Decision, Serial, TransactionAnswer, TransactionRow,

@@ -2,7 +2,7 @@
 
 use std::{rc::Rc, sync::Arc};
 
-use queen_log::{
+use queen_model::{
     id::Uuid,
     request::{Ack, AckRequest, AckStatus, Acked, Failure, Request},
     row::QUEUE_MODE,
@@ -166,7 +166,7 @@ fn append_result(body: &mut Vec<u8>, acked: &Acked) {
 
 #[cfg(test)]
 mod tests {
-    use queen_log::request::{AckRefusal, AckSuccess};
+    use queen_model::request::{AckRefusal, AckSuccess};
 
     use super::*;
 

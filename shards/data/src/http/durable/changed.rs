@@ -4,7 +4,7 @@ use std::{rc::Rc, sync::Arc};
 
 use queen_fabric::slice;
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     read::{ChangedEntry, ChangedRow, Read, ReadAnswer},
     request::Request,
 };
@@ -142,7 +142,7 @@ mod tests {
         let entry = |limit| Entry { queue: "q".into(), limit, bad_cursor: false };
         let row = |number| ChangedRow {
             name: "p".into(),
-            id: queen_log::id::Uuid([0x11; 16]),
+            id: queen_model::id::Uuid([0x11; 16]),
             number,
             next: 3,
             log_start: 1,

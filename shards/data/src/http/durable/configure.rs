@@ -8,7 +8,7 @@ use std::{convert::Infallible, rc::Rc, sync::Arc};
 use queen_contracts::Feature;
 use queen_ids::TenantId;
 use queen_kafka::config::{self, Configs};
-use queen_log::{
+use queen_model::{
     id::QueueId,
     kafka::topic_json::KafkaOptions,
     options::{

@@ -2,7 +2,7 @@
 
 use std::{rc::Rc, sync::Arc};
 
-use queen_log::request::Request;
+use queen_model::request::Request;
 use queen_wire::json::write::{Value, member};
 
 use super::Plan;

@@ -3,7 +3,7 @@
 use std::{rc::Rc, sync::Arc};
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     id::PartitionId,
     kafka::time::TimeTarget,
     read::{Read, ReadAnswer},

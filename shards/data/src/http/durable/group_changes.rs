@@ -2,7 +2,7 @@
 
 use std::{rc::Rc, sync::Arc};
 
-use queen_log::{
+use queen_model::{
     groups::{GroupAction, GroupChange, GroupChanged, SeekTarget},
     request::Request,
 };

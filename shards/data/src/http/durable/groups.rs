@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use queen_log::{
+use queen_model::{
     groups::{GroupPosition, GroupSum, GroupsFound, GroupsRequest, GroupsView},
     kafka::groups::Presence,
     request::Request,
@@ -196,7 +196,7 @@ fn append_position(value: Value<'_>, row: &GroupPosition) {
 
 #[cfg(test)]
 mod tests {
-    use queen_log::{groups::Place, id::Uuid, row::GroupRow};
+    use queen_model::{groups::Place, id::Uuid, row::GroupRow};
 
     use super::*;
 

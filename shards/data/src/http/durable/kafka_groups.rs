@@ -1,9 +1,9 @@
 //! Consumer groups as Kafka's clients see them: two `view`s of the list of queues, by which a facade reads cursors. Their
-//! answers are the types of [`queen_log::kafka::group_json`].
+//! answers are the types of [`queen_model::kafka::group_json`].
 
 use std::{rc::Rc, sync::Arc};
 
-use queen_log::{
+use queen_model::{
     kafka::{
         group_json::{GroupJson, GroupNames, GroupOffsets, View},
         groups::{GroupId, GroupJob, GroupOutcome},

@@ -5,7 +5,7 @@
 
 use std::{borrow::Cow, rc::Rc, sync::Arc};
 
-use queen_log::{
+use queen_model::{
     key::{Change, Expiry, KeyName, KeyOp, KeyRange, KeyResult, KeyRow, Number, Written},
     permit,
     request::{Failure, Request},
@@ -405,7 +405,7 @@ fn append_row(body: &mut Vec<u8>, row: &KeyRow) {
 
 #[cfg(test)]
 mod tests {
-    use queen_log::key::KeyRefusal;
+    use queen_model::key::KeyRefusal;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use queen_log::{
+use queen_model::{
     id::Uuid,
     letter::{LetterList, LetterRow},
     read::{Read, ReadAnswer},
@@ -98,7 +98,7 @@ fn append_letter(body: &mut Vec<u8>, row: &LetterRow) {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use queen_log::{
+    use queen_model::{
         record::{Record, encode},
         row::DeadLetter,
     };

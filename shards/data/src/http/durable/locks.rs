@@ -1,11 +1,11 @@
 //! Locks and semaphores: the operations in a POST, and the list of all permits.
 //!
-//! A call is a transaction on the keys that hold [permits](queen_log::permit), so it is one commit. Its errors have the form
+//! A call is a transaction on the keys that hold [permits](queen_model::permit), so it is one commit. Its errors have the form
 //! of those of keys.
 
 use std::{borrow::Cow, rc::Rc, sync::Arc};
 
-use queen_log::{
+use queen_model::{
     key::{KeyOp, KeyRange, KeyResult, KeyRow},
     permit::{self, Holder, PermitChange, PermitResult},
     request::{Failure, Request},

@@ -7,7 +7,7 @@ use std::{
 };
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     id::{PartitionId, QueueId},
     kafka::request::{TopicRequest, TopicWait, Watermarks},
     request::{Answer, FetchEntry, FetchRequest, Request},

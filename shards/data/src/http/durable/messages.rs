@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, rc::Rc, sync::Arc};
 
-use queen_log::{
+use queen_model::{
     browse::{
         GroupProgress, MessageDetail, MessageList, MessagePage, MessageRow, MessageStatus, PartitionProgress,
         digest_of_id,
@@ -206,7 +206,7 @@ fn append_detail(body: &mut Vec<u8>, MessageDetail { row, letter }: &MessageDeta
 #[cfg(test)]
 mod tests {
     use queen_ids::TenantId;
-    use queen_log::{
+    use queen_model::{
         id::Uuid,
         options::QueueOptions,
         record::{Record, encode},

@@ -49,13 +49,17 @@ use queen_contracts::{
     store::{StoreAnswer, StoreAsk, StoreProtocol},
 };
 use queen_fabric::port::Asked;
-use queen_log::{
+use queen_model::{
     browse::MessageAddress,
     id::Uuid,
     read::{Read, ReadAnswer},
     request::{Answer, Failure, PushPart, Request},
 };
-use queen_wire::{body::BodyError, name, target, target::Query};
+use queen_wire::{
+    body::BodyError,
+    name,
+    target::{self, Query},
+};
 
 pub(super) use self::queue_sums::SharedSums;
 use self::{

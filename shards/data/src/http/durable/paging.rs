@@ -6,7 +6,7 @@
 use std::str::FromStr;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use queen_log::{groups::Place, trace::Page};
+use queen_model::{groups::Place, trace::Page};
 use queen_wire::{body::BodyError, json::write::member, target::Query};
 
 use crate::shard::error::{ApiError, Code};

@@ -2,7 +2,7 @@
 
 use std::{rc::Rc, sync::Arc};
 
-use queen_log::{
+use queen_model::{
     id::Uuid,
     request::{Conflation, FacadeRule, PopRequest, Popped, Request, Scope, Start},
     row::QUEUE_MODE,
@@ -256,7 +256,7 @@ fn skipped_header(messages: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use queen_log::{record::Record, request::Run};
+    use queen_model::{record::Record, request::Run};
 
     use super::{
         super::render::tests::{run, slice},

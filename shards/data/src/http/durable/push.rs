@@ -6,7 +6,7 @@ use queen_contracts::{
     spool::{BufferedIds, SpoolOutcome},
     store::StoreAsk,
 };
-use queen_log::{
+use queen_model::{
     id::Uuid,
     kafka::{
         batch::NO_TIME,
@@ -386,7 +386,7 @@ fn append_transaction_id(own_id: &[u8], id: Uuid, value: Value<'_>) {
 
 #[cfg(test)]
 mod tests {
-    use queen_log::id::message_id;
+    use queen_model::id::message_id;
 
     use super::*;
 

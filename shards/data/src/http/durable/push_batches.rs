@@ -6,7 +6,7 @@
 use std::rc::Rc;
 
 use queen_contracts::Feature;
-use queen_log::{
+use queen_model::{
     kafka::request::{BatchOffsets, PartitionError, PushedBatch},
     record::Producer,
     request::{Answer, PushRequest, Request},

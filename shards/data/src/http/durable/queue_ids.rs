@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     id::{QueueId, Uuid},
     request::{Answer, QueueIds, Request},
     row::QueueRow,

@@ -8,7 +8,7 @@ use std::{
 };
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     read::{Counts, QueueStats, Read, ReadAnswer},
     request::{Answer, Failure, Request},
 };

@@ -10,7 +10,7 @@ use std::{
 };
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     browse::MessageAddress,
     id::{Uuid, message_id},
     kafka::{batch::NO_TIME, envelope::EnvelopeReader},

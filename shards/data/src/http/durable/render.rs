@@ -1,14 +1,16 @@
 //! Renders durable messages as JSON for pop and fetch. JSON payloads are copied byte for byte.
 
-use queen_log::{
+use queen_model::{
     id::{Uuid, message_id},
     kafka::envelope::EnvelopeReader,
     record::{Content, Record},
     request::{Run, Slice},
 };
 use queen_wire::{
-    json,
-    json::write::{Value, element, member},
+    json::{
+        self,
+        write::{Value, element, member},
+    },
     time,
 };
 
@@ -174,7 +176,7 @@ pub(super) fn append_records(
 pub(super) mod tests {
     use std::sync::Arc;
 
-    use queen_log::{record::Records, row::Failures, segment::Segment};
+    use queen_model::{record::Records, row::Failures, segment::Segment};
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, rc::Rc, sync::Arc};
 
-use queen_log::{
+use queen_model::{
     id::QueueId,
     read::{Counts, Depth, PartitionLag, PartitionStats, QueueStats, Read, ReadAnswer},
     request::Request,
@@ -249,7 +249,7 @@ fn append_lags(body: &mut Vec<u8>, rows: &[PartitionLag]) {
 #[cfg(test)]
 pub(super) mod tests {
     use queen_ids::TenantId;
-    use queen_log::{id::Uuid, options::QueueOptions};
+    use queen_model::{id::Uuid, options::QueueOptions};
 
     use super::*;
 

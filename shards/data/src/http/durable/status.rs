@@ -6,7 +6,7 @@ use std::{
 };
 
 use queen_contracts::spool::SpoolStatus;
-use queen_log::{
+use queen_model::{
     read::{Counts, PartitionStats, QueueStats, Read, ReadAnswer},
     request::Request,
     summary::{QueueSummary, SummaryPage},

@@ -1,9 +1,9 @@
 //! Queues as Kafka's topics: the `view`s of the queue routes, and the `watch` of a fetch. Their answers are the types of
-//! [`queen_log::kafka::topic_json`].
+//! [`queen_model::kafka::topic_json`].
 
 use std::{rc::Rc, sync::Arc};
 
-use queen_log::{
+use queen_model::{
     kafka::{
         group_json,
         request::{TopicRow, TopicWait},

@@ -2,7 +2,7 @@
 
 use std::{ops::Range, rc::Rc};
 
-use queen_log::{
+use queen_model::{
     id::{PartitionId, Uuid},
     quota::StoredBytes,
     read::{Read, ReadAnswer},

@@ -7,7 +7,7 @@
 use std::{borrow::Cow, collections::HashMap, rc::Rc, sync::Arc};
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     id::Uuid,
     request::{AckRefusal, AckRequest, Failure, Request},
     row::QUEUE_MODE,
@@ -411,7 +411,7 @@ impl TransactionPlan {
 
 #[cfg(test)]
 mod tests {
-    use queen_log::{
+    use queen_model::{
         id::message_id,
         key::{KeyRefusal, KeyResult, Written},
         request::{AckSuccess, Acked, PushPartResult, Pushed},

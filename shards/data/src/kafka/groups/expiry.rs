@@ -5,7 +5,7 @@
 
 use std::{rc::Rc, time::Duration};
 
-use queen_log::kafka::groups::GroupId;
+use queen_model::kafka::groups::GroupId;
 use queen_runtime as rt;
 use queen_wire::kafka::ErrorCode;
 

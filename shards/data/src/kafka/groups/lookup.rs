@@ -14,7 +14,7 @@ use queen_kafka::{
     group::consumer::{Found, Lookup, Pattern, TOPICS_MAX, TopicShape},
     topic::{TopicRef, check_name, topic_id, width},
 };
-use queen_log::kafka::request::TopicRow;
+use queen_model::kafka::request::TopicRow;
 use queen_runtime as rt;
 use queen_wire::kafka::ErrorCode;
 

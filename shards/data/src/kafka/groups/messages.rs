@@ -9,7 +9,7 @@ use queen_kafka::{
         consumer::{Found, Heartbeat, Lookup},
     },
 };
-use queen_log::kafka::{
+use queen_model::kafka::{
     groups::{GroupId, OffsetWrite},
     transactions::Serial,
 };

@@ -19,7 +19,7 @@ use std::{
 
 use queen_fabric::slice;
 use queen_ids::TenantId;
-use queen_log::kafka::groups::GroupId;
+use queen_model::kafka::groups::GroupId;
 use queen_runtime as rt;
 use queen_wire::kafka::ErrorCode;
 

@@ -6,7 +6,7 @@ use queen_kafka::{
     topic::Topic,
     transaction::{TransactionCall, producer_of},
 };
-use queen_log::kafka::{
+use queen_model::kafka::{
     request::{PartitionKey, TopicPartition},
     transactions::TRANSACTION_PARTITIONS_MAX,
 };

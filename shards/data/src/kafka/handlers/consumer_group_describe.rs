@@ -7,7 +7,7 @@ use queen_kafka::{
     access::{Resource, operations},
     group::{Description, GroupState, consumer::Assignor},
 };
-use queen_log::kafka::groups::{GroupType, Presence};
+use queen_model::kafka::groups::{GroupType, Presence};
 use queen_wire::kafka::consumer_group_describe::{Group, Request, Response};
 
 use super::{

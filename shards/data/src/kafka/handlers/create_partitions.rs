@@ -1,7 +1,7 @@
 //! CreatePartitions: raises the width of topics. The new partitions get their rows with their first records.
 
 use queen_kafka::{KafkaError, assignment};
-use queen_log::options::{Indexing, OptionsPatch, TopicPatch};
+use queen_model::options::{Indexing, OptionsPatch, TopicPatch};
 use queen_wire::kafka::{
     ErrorCode,
     create_partitions::{Request, RequestTopic, Response, ResponseTopic},

@@ -5,7 +5,7 @@ use queen_kafka::{
     config::{self, Configs},
     topic::{TopicRef, check_name, topic_id},
 };
-use queen_log::{id::QueueId, kafka::request::PARTITIONS_MAX, options::QueueOptions};
+use queen_model::{id::QueueId, kafka::request::PARTITIONS_MAX, options::QueueOptions};
 use queen_wire::kafka::{
     ErrorCode,
     create_topics::{Request, RequestTopic, Response, ResponseConfig, ResponseTopic},

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use queen_kafka::topic::{Topic, TopicRef};
-use queen_log::{
+use queen_model::{
     id::PartitionId,
     kafka::request::Watermarks,
     retention::{RecordDeletion, StartChange},

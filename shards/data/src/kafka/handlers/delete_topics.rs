@@ -4,7 +4,7 @@ use queen_kafka::{
     KafkaError,
     topic::{TopicRef, topic_id},
 };
-use queen_log::row::QueueRow;
+use queen_model::row::QueueRow;
 use queen_wire::kafka::{
     ErrorCode, Uuid,
     delete_topics::{Request, RequestTopic, Response, ResponseTopic},

@@ -7,7 +7,7 @@ use queen_kafka::{
     config::{self, Definition, Kind, Source},
     topic::{TopicRef, check_name, is_internal},
 };
-use queen_log::{kafka::transactions::ID_EXPIRY_US, options::QueueOptions};
+use queen_model::{kafka::transactions::ID_EXPIRY_US, options::QueueOptions};
 use queen_wire::kafka::{
     ErrorCode,
     describe_configs::{Config, Request, RequestResource, Response, ResponseResource, Synonym},

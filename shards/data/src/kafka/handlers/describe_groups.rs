@@ -5,7 +5,7 @@ use queen_kafka::{
     access::{Resource, operations},
     group::{Description, GroupState},
 };
-use queen_log::kafka::groups::{GroupType, Presence};
+use queen_model::kafka::groups::{GroupType, Presence};
 use queen_wire::kafka::{
     ErrorCode,
     describe_groups::{Group, Request, Response},

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use queen_kafka::topic::{NAME_BYTES_MAX, width};
-use queen_log::kafka::request::{PARTITIONS_MAX, TopicRow};
+use queen_model::kafka::request::{PARTITIONS_MAX, TopicRow};
 use queen_wire::kafka::{
     ErrorCode,
     describe_log_dirs::{LogDir, Request, Response, ResponsePartition, ResponseTopic},

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use queen_kafka::{KafkaError, topic::TopicRef};
-use queen_log::kafka::transactions::ActiveProducer;
+use queen_model::kafka::transactions::ActiveProducer;
 use queen_wire::kafka::{
     ErrorCode,
     describe_producers::{Producer, Request, Response, ResponsePartition, ResponseTopic},

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use queen_kafka::transaction::{check_id, state_name};
-use queen_log::kafka::transactions::{TransactionRow, TransactionState, TransactionalId};
+use queen_model::kafka::transactions::{TransactionRow, TransactionState, TransactionalId};
 use queen_wire::kafka::{
     ErrorCode,
     describe_transactions::{Request, Response, Topic, Transaction},

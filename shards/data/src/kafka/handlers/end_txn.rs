@@ -1,7 +1,7 @@
 //! EndTxn: decides a transaction. The response follows its markers and offsets, so the client's next read sees them.
 
 use queen_kafka::transaction::{TransactionCall, producer_of};
-use queen_log::kafka::transactions::ProducerEpoch;
+use queen_model::kafka::transactions::ProducerEpoch;
 use queen_wire::kafka::{
     ErrorCode,
     end_txn::{Request, Response},

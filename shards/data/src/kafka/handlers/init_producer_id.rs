@@ -4,7 +4,7 @@
 //! transactional id, which fences its predecessor and aborts what that has left open.
 
 use queen_kafka::transaction::TransactionCall;
-use queen_log::kafka::transactions::ProducerEpoch;
+use queen_model::kafka::transactions::ProducerEpoch;
 use queen_runtime::random;
 use queen_wire::kafka::{
     ErrorCode,

@@ -1,8 +1,8 @@
 //! OffsetForLeaderEpoch, ElectLeaders and ListPartitionReassignments. The log is in one database, so every partition has
-//! the right leader and never moves. It only gets [a new epoch](queen_log::kafka::epochs) if the database loses records.
+//! the right leader and never moves. It only gets [a new epoch](queen_model::kafka::epochs) if the database loses records.
 
 use queen_kafka::topic::{Topic, TopicRef};
-use queen_log::kafka::epochs::EpochEnd;
+use queen_model::kafka::epochs::EpochEnd;
 use queen_wire::kafka::{
     ErrorCode, elect_leaders, list_partition_reassignments as reassignments, offset_for_leader_epoch as epochs,
 };

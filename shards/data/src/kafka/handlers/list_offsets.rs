@@ -2,7 +2,7 @@
 //! last stable offset.
 
 use queen_kafka::topic::TopicRef;
-use queen_log::kafka::{batch::NO_TIME, time::TimeTarget};
+use queen_model::kafka::{batch::NO_TIME, time::TimeTarget};
 use queen_wire::kafka::{
     ErrorCode,
     list_offsets::{Request, RequestPartition, Response, ResponsePartition, ResponseTopic},

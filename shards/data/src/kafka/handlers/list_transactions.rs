@@ -1,7 +1,7 @@
 //! ListTransactions: the transactional ids that this broker coordinates. Clients ask every broker.
 
 use queen_kafka::transaction::{is_state_name, state_name};
-use queen_log::kafka::transactions::{ListedTransaction, PAGE_ROWS, TransactionState};
+use queen_model::kafka::transactions::{ListedTransaction, PAGE_ROWS, TransactionState};
 use queen_wire::kafka::{
     ErrorCode,
     list_transactions::{Request, Response, Transaction},

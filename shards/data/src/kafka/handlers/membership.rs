@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use queen_kafka::group::{Join, MemberRef, Reply as GroupReply, SessionLimit, SyncRequest};
-use queen_log::kafka::groups::GroupId;
+use queen_model::kafka::groups::GroupId;
 use queen_runtime::random;
 use queen_wire::kafka::{ErrorCode, heartbeat, join_group, leave_group, sync_group};
 

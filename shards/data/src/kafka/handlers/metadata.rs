@@ -10,7 +10,7 @@ use queen_kafka::{
     config::with_retention_ms,
     topic::{NAME_BYTES_MAX, Topic, TopicRef, check_name, is_internal, topic_id, width},
 };
-use queen_log::kafka::request::{PARTITIONS_MAX, TopicRow};
+use queen_model::kafka::request::{PARTITIONS_MAX, TopicRow};
 use queen_runtime as rt;
 use queen_wire::kafka::{
     Api, ErrorCode, MetadataTopics, Uuid,

@@ -47,7 +47,7 @@ use futures_util::{StreamExt, future::LocalBoxFuture, stream};
 use queen_auth::Roles;
 use queen_ids::TenantId;
 use queen_kafka::{KafkaError, access, topic::TopicRef};
-use queen_log::{
+use queen_model::{
     kafka::groups::{GroupId, Presence},
     options::OptionsPatch,
     row::{QUEUE_MODE, QueueRow},

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use queen_kafka::topic::{Topic, TopicRef};
-use queen_log::kafka::{
+use queen_model::kafka::{
     groups::{CommittedOffset, OffsetWrite},
     request::TopicPartition,
 };

@@ -13,7 +13,7 @@ use std::{
 };
 
 use queen_kafka::topic::{StoredOffsets, TopicRef};
-use queen_log::{
+use queen_model::{
     id::QueueId,
     kafka::{
         groups::{CommittedOffset, GroupId},

@@ -11,7 +11,7 @@ use queen_kafka::{
     topic::TopicRef,
     transaction::{self, Accepted, Exchange, Next, TransactionCall, check_id},
 };
-use queen_log::kafka::transactions::TransactionalId;
+use queen_model::kafka::transactions::TransactionalId;
 use queen_runtime as rt;
 use queen_wire::kafka::ErrorCode;
 

@@ -4,7 +4,7 @@
 //! because any broker can read the row of its id.
 
 use queen_kafka::transaction::{Refusal, TransactionCall, producer_of};
-use queen_log::kafka::transactions::{Serial, TransactionalId};
+use queen_model::kafka::transactions::{Serial, TransactionalId};
 use queen_wire::kafka::{
     ErrorCode, offset_commit,
     txn_offset_commit::{Request, RequestTopic, Response, ResponsePartition, ResponseTopic},

@@ -6,7 +6,7 @@ use std::{
 };
 
 use queen_ids::TenantId;
-use queen_log::kafka::batch::{BatchRecord, BatchWriter, RecordBatch};
+use queen_model::kafka::batch::{BatchRecord, BatchWriter, RecordBatch};
 use queen_testing::TIMEOUT;
 use queen_wire::kafka::{
     self as wire, ErrorCode, Records, RequestBody, ResponseBody, create_topics, fetch, join_group, offset_commit,

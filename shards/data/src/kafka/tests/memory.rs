@@ -16,7 +16,7 @@ use queen_auth::Roles;
 use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
 use queen_kafka::topic::StoredOffsets;
-use queen_log::{
+use queen_model::{
     id::{PartitionId, QueueId, Uuid},
     kafka::{
         batch::RecordBatch,

@@ -6,7 +6,7 @@
 use std::{cell::RefCell, collections::HashMap, rc::Rc, sync::Arc};
 
 use queen_ids::{QueueKey, TenantId};
-use queen_log::{
+use queen_model::{
     read::{ChangedEntry, Read, ReadAnswer},
     request::{Answer as StoreAnswer, Request},
 };

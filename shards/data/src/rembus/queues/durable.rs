@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use queen_log::request::{
+use queen_model::request::{
     Ack, AckRequest, AckStatus, Answer, ExtendRequest, FacadeRule, PopRequest, Popped, Request, Scope, Start,
 };
 use queen_rembus::{frame::FrameId, router::Sent};

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use queen_log::{
+use queen_model::{
     id::{Uuid, message_id},
     record::{Content, Record, Records},
     request::Slice,

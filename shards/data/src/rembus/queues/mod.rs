@@ -24,7 +24,7 @@ use std::{
 
 use bytes::Bytes;
 use queen_ids::{QueueKey, TenantId};
-use queen_log::{
+use queen_model::{
     groups::{GroupAction, GroupChange},
     options::{Change, OptionsPatch},
     record::Records,

@@ -5,7 +5,7 @@
 
 use std::{cell::Cell, collections::BTreeMap, rc::Rc, sync::Arc, time::Duration};
 
-use queen_log::{
+use queen_model::{
     read::{ChangedEntry, ChangedRow, Read, ReadAnswer},
     request::{Answer, FetchEntry, FetchError, FetchRequest, Fetched, Request},
 };

@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use queen_contracts::{DurableUsage, Feature};
 use queen_ids::TenantId;
 use queen_kafka::topic::StoredOffsets;
-use queen_log::{
+use queen_model::{
     groups::{GroupAction, GroupChange},
     id::{PartitionId, QueueId},
     kafka::{
@@ -444,7 +444,7 @@ fn refusal(failure: Failure) -> Refusal {
         Failure::Overloaded | Failure::NoRoom => {
             Refusal { cause: Cause::Unavailable, message: "The broker's database is overloaded; try again".into() }
         }
-        Failure::Unavailable(reason) if reason.starts_with(queen_log::encryption::MissingKey::TEXT_START) => {
+        Failure::Unavailable(reason) if reason.starts_with(queen_model::encryption::MissingKey::TEXT_START) => {
             Refusal::new(Cause::Unavailable, String::from(reason))
         }
         _ => UNAVAILABLE,

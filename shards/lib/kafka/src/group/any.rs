@@ -3,7 +3,7 @@
 
 use std::{collections::HashSet, mem};
 
-use queen_log::kafka::groups::{GroupType, Presence};
+use queen_model::kafka::groups::{GroupType, Presence};
 use queen_wire::kafka::{
     ErrorCode, consumer_group_describe, consumer_group_heartbeat, consumer_protocol::PROTOCOL_TYPE, describe_groups,
 };

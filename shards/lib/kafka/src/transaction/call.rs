@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use queen_log::kafka::{
+use queen_model::kafka::{
     request::PartitionKey,
     transactions::{Decision, ProducerEpoch, Serial},
 };

@@ -1,6 +1,6 @@
 //! The requests to the log that one call takes.
 
-use queen_log::kafka::transactions::{
+use queen_model::kafka::transactions::{
     RowWrite, Serial, TransactionAnswer, TransactionRequest, TransactionRow, TransactionState, TransactionalId,
 };
 

@@ -2,7 +2,7 @@
 //!
 //! It holds no state. [`step`] has the rules, and an [`Exchange`] applies them until a call has its answer: it reads the
 //! row, writes the new one, and starts again if another write was first. Markers, offsets and timeouts are the work of
-//! [the log](queen_log::kafka::transactions).
+//! [the log](queen_model::kafka::transactions).
 //!
 //! Producers speak one of two protocols. In the first, they add each partition and group before they use it, and keep
 //! their epoch from one transaction to the next. In the second (KIP-890), using them adds them, and every end raises the

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use queen_log::kafka::transactions::{TRANSACTION_GROUPS_MAX, TRANSACTION_PARTITIONS_MAX};
+use queen_model::kafka::transactions::{TRANSACTION_GROUPS_MAX, TRANSACTION_PARTITIONS_MAX};
 use queen_wire::kafka::{Api, ErrorCode};
 
 use super::call::ID_CHARS_MAX;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use queen_log::kafka::transactions::{
+use queen_model::kafka::transactions::{
     Decision, FENCING_EPOCH, ProducerEpoch, TRANSACTION_GROUPS_MAX, TRANSACTION_PARTITIONS_MAX, TransactionRow,
     TransactionState::{Empty, Ended, Ending, Open},
 };

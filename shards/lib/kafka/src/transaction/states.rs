@@ -1,6 +1,6 @@
 //! The states of transactions in DescribeTransactions and ListTransactions.
 
-use queen_log::kafka::transactions::{Decision, TransactionState};
+use queen_model::kafka::transactions::{Decision, TransactionState};
 
 /// Kafka's name for a state.
 #[must_use]

@@ -1,27 +1,6 @@
-//! What the log knows of Kafka: record batches, idempotent producers, and queues as topics.
-//!
-//! The log stores a producer's batches as they came, and returns the same bytes to Kafka's consumers. Messages are only
-//! [converted](convert) when they are read over another protocol than the one that they came by.
+//! What only Kafka's clients need: topics, transactions and their isolation, and leader epochs.
 
-pub(crate) mod aborted;
-pub mod batch;
-pub mod buffer;
-pub mod compression;
-pub mod convert;
-pub mod envelope;
-pub mod epochs;
-pub mod facade_keys;
-pub mod group_json;
-pub mod groups;
-pub(crate) mod participation;
-pub mod producers;
-pub mod request;
-pub mod routing;
-pub mod scan;
-pub(crate) mod sparse;
-pub mod time;
-pub mod topic_json;
-pub mod topic_tag;
-pub mod transactions;
-
-pub use crate::read::TOPICS_LISTED_MAX;
+pub(crate) mod isolation;
+pub(crate) mod kafka_transactions;
+pub(crate) mod losses;
+pub(crate) mod topics;

@@ -1,7 +1,7 @@
 //! Who copies a batch, and what the cache counts for it.
 
 use bytes::Bytes;
-use queen_log::{
+use queen_model::{
     kafka::{
         batch::{BatchRecord, BatchWriter, RecordBatch},
         buffer::hand_over,

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use queen_log::{
+use queen_model::{
     kafka::{
         batch::{BatchRecord, BatchWriter, RecordBatch},
         request::{

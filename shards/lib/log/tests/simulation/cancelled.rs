@@ -1,6 +1,6 @@
 //! Requests whose client has gone, or has got its timeout, before their commit ends.
 
-use queen_log::request::{Answer, PopRequest, Request};
+use queen_model::request::{Answer, PopRequest, Request};
 
 use crate::directed::{Node, is_commit, payload, pop};
 

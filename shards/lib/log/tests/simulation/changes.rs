@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use queen_log::{
-    engine::{News, PeerHint},
+use queen_log::{News, PeerHint};
+use queen_model::{
     groups::{GroupAction, GroupChange, GroupChanged, SeekTarget},
     request::{AckRefusal, Answer, PopRequest, Request, Scope},
     row::QUEUE_MODE,

@@ -7,8 +7,8 @@ use std::{
 };
 
 use queen_ids::TenantId;
-use queen_log::{
-    engine::{Log, LogConfig, OpKey},
+use queen_log::{Log, LogConfig, OpKey};
+use queen_model::{
     id::{PartitionId, Uuid, message_id},
     options::{Change, OptionsPatch},
     placement::placement_of,

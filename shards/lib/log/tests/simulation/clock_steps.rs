@@ -1,6 +1,6 @@
 //! The store's clock is set while the brokers believe that they know the time.
 
-use queen_log::{
+use queen_model::{
     id::Uuid,
     options::{Change, OptionsPatch},
     request::{Answer, Pushed},

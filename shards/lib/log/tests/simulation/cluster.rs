@@ -1,7 +1,7 @@
 //! Brokers on one store, whose work is done late, out of order or not at all. A simulation adds its clients.
 
-use queen_log::{
-    engine::{Log, LogConfig, PeerHint},
+use queen_log::{Log, LogConfig, PeerHint};
+use queen_model::{
     id::{QueueId, Uuid},
     kafka::{
         request::{PartitionKey, TopicPartition},

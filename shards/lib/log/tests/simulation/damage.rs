@@ -1,6 +1,6 @@
 //! A stored segment that cannot be decoded.
 
-use queen_log::{
+use queen_model::{
     groups::{GroupAction, GroupChange, SeekTarget},
     request::{Answer, Pushed, Request},
     row::{QUEUE_MODE, SegmentRow},

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use queen_ids::TenantId;
-use queen_log::{
-    engine::{Log, LogConfig, News, PeerHint},
+use queen_log::{Log, LogConfig, News, PeerHint};
+use queen_model::{
     id::{PartitionId, Uuid},
     placement::placement_of,
     record::{Record, Records},

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use queen_log::{
+use queen_model::{
     compaction::{Limits, Policy, Progress, Reason, Run, Step},
     kafka::{
         batch::RecordBatch,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use queen_log::{
+use queen_model::{
     record::{Record, Records},
     request::{Answer, Conflation, Failure, PopRequest, Popped, PushPart, PushRequest, Pushed, Request, Scope, Start},
     store::{Done, GROUPS_PER_QUEUE, Load, Loaded, Work},
@@ -333,7 +333,7 @@ fn an_evicted_lease_that_another_broker_has_ended_holds_nothing_back_for_its_len
 
 #[test]
 fn a_fetch_does_not_wait_on_far_more_partitions_than_fit() {
-    use queen_log::request::{FetchEntry, FetchRequest};
+    use queen_model::request::{FetchEntry, FetchRequest};
     let mut node = cramped(1);
     fill(&mut node, "a");
     let fetch = |partitions: usize| {

@@ -1,6 +1,6 @@
 //! Consumers that die while they hold a lease: how their deliveries are counted, and what `deliveryLimit` does.
 
-use queen_log::{
+use queen_model::{
     options::{Change, OptionsPatch},
     request::{Ack, AckRequest, AckStatus, Answer, PopRequest, Popped, Request},
     row::QUEUE_MODE,

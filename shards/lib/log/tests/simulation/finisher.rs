@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use queen_kafka::transaction::{Step, TransactionCall, step};
-use queen_log::{
+use queen_model::{
     id::Uuid,
     kafka::{
         batch::{BatchRecord, BatchWriter},

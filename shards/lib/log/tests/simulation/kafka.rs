@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use queen_log::{
+use queen_model::{
     kafka::{
         batch::{BatchRecord, BatchWriter, RecordBatch},
         buffer::{SHARED_FROM_BYTES, hand_over},

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use queen_log::{
+use queen_model::{
     id::Uuid,
     record::{Record, Records},
     request::{Answer, PushPart, Request},

@@ -1,6 +1,6 @@
 //! Commits for a store that writes large batches in a pipeline.
 
-use queen_log::{
+use queen_model::{
     request::{Answer, Pushed},
     store::{JobId, Work},
 };

@@ -1,6 +1,6 @@
 //! Readers of old messages: what is loaded for them, when, and what they do to the cache.
 
-use queen_log::{
+use queen_model::{
     request::Answer,
     store::{Load, SEGMENTS_PER_LOAD, StoreFailure, Work},
 };

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use queen_log::{
-    engine::PeerHint,
+use queen_log::PeerHint;
+use queen_model::{
     id::PartitionId,
     kafka::request::{ConsumeEntry, ConsumeRequest},
     options::{Change, OptionsPatch},

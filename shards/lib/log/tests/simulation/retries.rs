@@ -1,6 +1,6 @@
 //! A consumer whose messages fail now and then. Each message has to be reported with its own failures and no others.
 
-use queen_log::{
+use queen_model::{
     options::{Change, OptionsPatch},
     request::{Ack, AckRequest, AckStatus, Acked, Answer, Popped, Request},
     row::QUEUE_MODE,

@@ -1,7 +1,7 @@
 //! Acks and duplicates whose messages do not fit into the cache together, ids that a run has twice, and
 //! where leases are.
 
-use queen_log::{
+use queen_model::{
     options::{Change, OptionsPatch},
     record::{Record, Records},
     request::{

@@ -1,6 +1,6 @@
 //! Pops and fetches whose wait is over before the store has answered their first read.
 
-use queen_log::request::{Answer, Failure, FetchEntry, FetchRequest, Request};
+use queen_model::request::{Answer, Failure, FetchEntry, FetchRequest, Request};
 
 use crate::directed::{Node, TENANT, payload, pop};
 

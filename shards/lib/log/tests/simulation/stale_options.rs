@@ -1,6 +1,6 @@
 //! Nothing is dropped by options that have been changed since a broker read them.
 
-use queen_log::{
+use queen_model::{
     options::{Change, OptionsPatch},
     request::{Answer, Request},
     store::{Admin, Work},

@@ -1,6 +1,6 @@
 //! What a broker shows of a topic or queue after another broker has changed it.
 
-use queen_log::{
+use queen_model::{
     kafka::request::{TopicRequest, TopicUpdate, TopicWait},
     options::{Change, OptionsPatch},
     request::{Answer, PopRequest, Request, Scope, Start},

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, iter::Sum};
 
-use queen_log::{
+use queen_model::{
     id::Uuid,
     record::{Record, Records},
     request::{Answer, PushPart, PushRequest, Request},
@@ -58,7 +58,8 @@ fn delivered(store: &Store, partition: &str) -> Vec<Delivered> {
         let segment = Packer::default().unpack(row.clone()).expect("a segment");
         for offset in row.base..row.next {
             let (record, stamp_us) = (segment.record(offset), row.stamp_us);
-            let id = record.message_id.unwrap_or_else(|| queen_log::id::message_id(partition.number, offset, stamp_us));
+            let id =
+                record.message_id.unwrap_or_else(|| queen_model::id::message_id(partition.number, offset, stamp_us));
             assert!(before < (stamp_us / 1000, id), "offset {offset} sorts before the one in front of it");
             before = (stamp_us / 1000, id);
             if record.message_id.is_some() {

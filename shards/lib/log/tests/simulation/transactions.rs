@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use queen_log::{
+use queen_model::{
     id::Uuid,
     key::{Change, Expiry, KeyName, KeyOp, KeyResult, Number},
     record::{Record, Records},

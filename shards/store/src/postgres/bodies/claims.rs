@@ -1,6 +1,6 @@
 //! The statements with which compaction finds its partitions, and keeps other brokers away from them.
 
-use queen_log::{
+use queen_model::{
     compaction::{Head, Outline},
     id::{PartitionId, QueueId},
     kafka::transactions::Visibility,

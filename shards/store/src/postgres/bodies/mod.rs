@@ -33,7 +33,7 @@ pub(crate) mod write;
 
 use std::cell::RefCell;
 
-use queen_log::stored::Packer;
+use queen_model::stored::Packer;
 
 pub(super) use self::{
     index::{check_rights, is_valid as has_index},

@@ -5,7 +5,7 @@
 
 use std::{cell::RefCell, collections::VecDeque, rc::Rc};
 
-use queen_log::{
+use queen_model::{
     bundle::Bundle,
     encryption::KeyRing,
     store::{Append, Batch, JobId},

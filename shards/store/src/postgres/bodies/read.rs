@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
-use queen_log::{
+use queen_model::{
     encryption::KeyRing,
     id::PartitionId,
     row::SegmentRow,

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use queen_log::{id::PartitionId, stored::StoredBody};
+use queen_model::{id::PartitionId, stored::StoredBody};
 use tokio_postgres::types::Type;
 
 use super::{

@@ -3,7 +3,7 @@
 //! They pass through the broker, which has the checksums: a row has none, so a damaged body must not get into one. That row
 //! keeps its reference, and stays a damaged segment.
 
-use queen_log::id::PartitionId;
+use queen_model::id::PartitionId;
 use tokio_postgres::{Row, types::Type};
 
 use super::{

@@ -10,7 +10,7 @@ use std::{
 use futures_channel::mpsc::{UnboundedSender, unbounded};
 use futures_util::{StreamExt, future::LocalBoxFuture};
 use queen_contracts::Features;
-use queen_log::{
+use queen_model::{
     compaction::Outline,
     id::{PartitionId, QueueId},
     kafka::transactions::AbortedRange,

@@ -5,7 +5,7 @@
 
 use std::mem;
 
-use queen_log::{store::Append, stored::StoredBody};
+use queen_model::{store::Append, stored::StoredBody};
 
 use crate::{
     bodies::{BODY_APART_FROM_BYTES, Reference, checksum},

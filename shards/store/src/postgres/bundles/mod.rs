@@ -19,7 +19,7 @@
 
 mod statements;
 
-use queen_log::{
+use queen_model::{
     bundle::{Bundle, BundlePart, BundleWritten, Bundled, KeyChange, KeyExpectation, KeyExpiry, KeyWrite},
     row::DeadLetter,
     store::{Append, CursorWrite},
@@ -262,5 +262,5 @@ fn part_of(misfit: i64, before: [usize; 6]) -> BundlePart {
 /// Commits no bundles on a lane that does not exist. This fails if a table, a column or a privilege that the statements
 /// need is missing.
 pub(super) async fn dry_run(session: &Session) -> Result<(), QueryError> {
-    Parts::of(&[], &Apart::default()).commit(session, Id(queen_log::id::Uuid::default()), 0).await.map(drop)
+    Parts::of(&[], &Apart::default()).commit(session, Id(queen_model::id::Uuid::default()), 0).await.map(drop)
 }

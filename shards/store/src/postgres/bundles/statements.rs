@@ -1,6 +1,6 @@
 //! The statements that commit bundles.
 
-use queen_log::transaction::RECEIPT_US;
+use queen_model::transaction::RECEIPT_US;
 use tokio_postgres::types::Type;
 
 use crate::postgres::{

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use queen_contracts::{Feature, tier::ObjectCounts};
-use queen_log::id::{PartitionId, Uuid};
+use queen_model::id::{PartitionId, Uuid};
 use tokio_postgres::{Row, types::ToSql};
 
 use super::{PostgresIndex, statements as sql};

@@ -13,7 +13,7 @@ use std::{
 
 use queen_contracts::{Control, Feature};
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     encryption::{EncryptionStatus, KeyRing},
     id::QueueId,
     options::Change,

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use hashbrown::{HashMap, HashSet};
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     encryption::{EncryptionStatus, KeyId, KeyRing, KeyUse, MissingKey},
     id::QueueId,
 };
@@ -154,7 +154,7 @@ impl Ledger {
 
 #[cfg(test)]
 mod tests {
-    use queen_log::{encryption::Key, id::Uuid};
+    use queen_model::{encryption::Key, id::Uuid};
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! Checks the bodies that lie in the database's rows, so that a damaged store does not replace a sound backup unnoticed.
 
-use queen_log::{encryption::key_of_body, stored::Packer};
+use queen_model::{encryption::key_of_body, stored::Packer};
 use rusqlite::{Connection, OptionalExtension as _, Result, Row, params};
 
 use crate::{bodies::Reference, sqlite::columns};

@@ -14,7 +14,7 @@ use std::{
     },
 };
 
-use queen_log::{
+use queen_model::{
     encryption::KeyRing,
     segment::Format,
     store::{Batch, Work},

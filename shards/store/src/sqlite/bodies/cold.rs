@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use queen_log::store::StoreFailure;
+use queen_model::store::StoreFailure;
 use rusqlite::{Error, Result};
 
 use crate::tier::{

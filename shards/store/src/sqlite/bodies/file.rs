@@ -9,7 +9,7 @@ use std::{
     os::unix::fs::MetadataExt as _,
 };
 
-use queen_log::stored::StoredBody;
+use queen_model::stored::StoredBody;
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::holders::{Holder, State};
@@ -133,7 +133,7 @@ fn write_all(to: &mut impl Write, mut slices: &mut [IoSlice<'_>]) -> io::Result<
 mod tests {
     use std::fs;
 
-    use queen_log::segment::Format;
+    use queen_model::segment::Format;
 
     use super::*;
 

@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_log::row::SegmentRow;
+use queen_model::row::SegmentRow;
 use rusqlite::{Connection, Error, OptionalExtension, Result, Row, ffi, params};
 use rustix::{
     buffer::spare_capacity,

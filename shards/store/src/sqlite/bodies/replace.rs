@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, ops::Range, sync::Arc};
 
-use queen_log::{id::PartitionId, stored::StoredBody};
+use queen_model::{id::PartitionId, stored::StoredBody};
 use rusqlite::{Connection, OptionalExtension, Result, params};
 
 use super::{

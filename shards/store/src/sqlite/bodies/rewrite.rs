@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 
-use queen_log::stored::StoredBody;
+use queen_model::stored::StoredBody;
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{

@@ -4,7 +4,7 @@
 use std::{ops::Range, path::Path, sync::Arc};
 
 use queen_contracts::Features;
-use queen_log::{
+use queen_model::{
     compaction::{Head, Outline},
     id::{PartitionId, QueueId},
     kafka::transactions::{AbortedRange, Visibility},

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_log::stored::StoredBody;
+use queen_model::stored::StoredBody;
 
 use super::{
     file::{BodyFile, Place, padded},

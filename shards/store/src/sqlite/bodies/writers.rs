@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use queen_log::stored::StoredBody;
+use queen_model::stored::StoredBody;
 use rusqlite::{Connection, Result};
 
 pub(in crate::sqlite) use super::file::Place;

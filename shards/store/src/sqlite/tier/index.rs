@@ -3,7 +3,7 @@
 use std::{cell::RefCell, ops::Range, path::Path, sync::Arc};
 
 use queen_contracts::{Feature, tier::ObjectCounts};
-use queen_log::id::PartitionId;
+use queen_model::id::PartitionId;
 use rusqlite::{Connection, OptionalExtension, params};
 
 use super::{SqliteCatalog, failure, object_id};

@@ -1,6 +1,6 @@
 //! The statements of compaction. A thread of the store sends them, so they count for the job that follows.
 
-use queen_log::{
+use queen_model::{
     options::{OptionsPatch, TopicPatch},
     record::{Record, Records},
     segment::Format,

@@ -1,6 +1,6 @@
 //! The jobs for encryption.
 
-use queen_log::{
+use queen_model::{
     encryption::KeyId,
     id::Uuid,
     store::{Done, Load, Loaded, Work},

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     browse::{MessageAddress, MessageList},
     bundle::{Bundle, KeyChange, KeyExpectation, KeyExpiry, KeyWrite},
     groups::{GroupAction, GroupChange, GroupStep, Place, PositionsPage, SeekTarget},
@@ -213,7 +213,7 @@ impl Subject<'_> {
             let name = key(&format!("permit-{}", partition.name));
             let (value, expires_us) = (b"1"[..].into(), Some(1));
             let row =
-                queen_log::key::KeyRow { key: Arc::clone(&name.key), value, version: 1, expires_us, updated_us: 1 };
+                queen_model::key::KeyRow { key: Arc::clone(&name.key), value, version: 1, expires_us, updated_us: 1 };
             let change = KeyChange::Prolong { row, for_us: 3_600_000_000 };
             KeyWrite { tenant: TENANT, name, expect: KeyExpectation::Any, change }
         });

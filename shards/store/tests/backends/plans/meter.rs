@@ -7,7 +7,7 @@ use std::{
     io::{Read as _, Seek as _, SeekFrom},
 };
 
-use queen_log::{
+use queen_model::{
     read::Read,
     store::{Admin, Load, Work},
 };

@@ -8,7 +8,7 @@ mod meter;
 mod timers;
 
 use queen_contracts::Features;
-use queen_log::{id::Uuid, letter::LetterList, read::Read};
+use queen_model::{id::Uuid, letter::LetterList, read::Read};
 
 use self::meter::Meter;
 use crate::{cluster::TestDatabase, rig, server::rig_on, tables::open};

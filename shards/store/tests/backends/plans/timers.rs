@@ -1,6 +1,6 @@
 //! The jobs about timers.
 
-use queen_log::{
+use queen_model::{
     store::{Admin, Done, Load, Work},
     timer::{TimerChange, TimerLoad, TimerWrite},
 };

@@ -2,7 +2,7 @@
 
 use queen_contracts::store::Declaration;
 use queen_ids::{QueueKey, TenantId};
-use queen_log::{
+use queen_model::{
     options::{Change, OptionsPatch, QueueOptions},
     read::{Read, ReadAnswer},
     row::QueueRow,
@@ -142,7 +142,7 @@ pub async fn declarations_are_stored_replaced_and_deleted(rig: &Rig) {
 pub async fn no_rows_remain_of_a_deleted_queue(rig: &Rig) {
     let partition = rig.partition("q").await;
     rig.append(&partition, 0, 2).await.expect("stored");
-    let letter = queen_log::row::DeadLetter {
+    let letter = queen_model::row::DeadLetter {
         id: id(),
         partition: partition.id,
         offset: 0,

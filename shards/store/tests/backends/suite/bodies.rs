@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use queen_log::{
+use queen_model::{
     bundle::Bundle,
     row::{PartitionRow, SegmentRow},
     segment::Format,

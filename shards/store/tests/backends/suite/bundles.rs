@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use queen_log::{
+use queen_model::{
     bundle::{Bundle, BundlePart, BundleWritten, Bundled, KeyChange, KeyExpectation, KeyExpiry, KeyWrite},
     id::Uuid,
     key::{KeyName, KeyRange, KeyRow},

@@ -1,6 +1,6 @@
 //! Batches.
 
-use queen_log::{
+use queen_model::{
     expiries::Expiries,
     row::{DeadLetter, Failures, Lease, PartitionRow},
     store::{Admin, AdminOutcome, Batch, Create, Created, CursorWrite, KEEP_LEASE, LeaseWrite, Loaded},
@@ -80,8 +80,8 @@ pub async fn timestamps_never_fall_below_their_floor(rig: &Rig) {
     assert_eq!(rig.partition_now(partition.id).await.expect("there").stamp_us, floor_us);
 }
 
-fn rig_append_with_floor(partition: &PartitionRow, floor_us: i64) -> queen_log::store::Append {
-    queen_log::store::Append { floor_us, ..append(partition, 0, 1) }
+fn rig_append_with_floor(partition: &PartitionRow, floor_us: i64) -> queen_model::store::Append {
+    queen_model::store::Append { floor_us, ..append(partition, 0, 1) }
 }
 
 pub async fn a_cursor_is_created_once_and_then_replaced_by_version(rig: &Rig) {
@@ -206,8 +206,8 @@ pub async fn dead_letters_are_written_only_with_their_cursors(rig: &Rig) {
     let replaced = CursorWrite { expect: Some(1), version: 2, ..cursor(&partition, "made", 2) };
     let batch = Batch { cursors: vec![replaced], dead: vec![(0, letter(1, "made"))], ..Batch::default() };
     assert_eq!(rig.commit(batch).await.cursors, [true]);
-    let queen_log::read::ReadAnswer::Queues(queues) =
-        rig.read(queen_log::read::Read::Queues { tenant: rig::TENANT, after: None, max_bytes: usize::MAX }).await
+    let queen_model::read::ReadAnswer::Queues(queues) =
+        rig.read(queen_model::read::Read::Queues { tenant: rig::TENANT, after: None, max_bytes: usize::MAX }).await
     else {
         panic!("queues")
     };
@@ -225,7 +225,7 @@ pub async fn payloads_come_back_byte_for_byte(rig: &Rig) {
     let partition = rig.partition("q").await;
     let large = body(1, 10 << 20).contiguous().into_owned();
     for (base, data) in (0..).zip([vec![0; 100], b"\\000 '\\' \x00\xff".to_vec(), Vec::new(), large]) {
-        let append = queen_log::store::Append { data: data.clone().into(), ..append(&partition, base, base + 1) };
+        let append = queen_model::store::Append { data: data.clone().into(), ..append(&partition, base, base + 1) };
         let committed = rig.commit(Batch { appends: vec![append], ..Batch::default() }).await;
         assert!(committed.stamps[0].is_some());
         assert!(segments(rig, &partition, base).await == [(base, base + 1, data)]);

@@ -1,7 +1,7 @@
 //! Creating rows.
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     options::QueueOptions,
     store::{Create, Created, Load, Loaded},
 };
@@ -105,7 +105,7 @@ pub async fn names_are_never_interpreted(rig: &Rig) {
         assert_eq!(&*partition.name, name);
         rig.append(&partition, 0, 1).await.expect("stored");
         let write = rig::cursor(&partition, name, 1);
-        let batch = queen_log::store::Batch { cursors: vec![write], ..Default::default() };
+        let batch = queen_model::store::Batch { cursors: vec![write], ..Default::default() };
         assert_eq!(rig.commit(batch).await.cursors, [true]);
         assert_eq!(rig.cursor_now(partition.id, name).await.map(|cursor| cursor.next), Some(1));
         let found = rig.load(Load::Partition { queue: queue.id, name: name.as_str().into() }).await;

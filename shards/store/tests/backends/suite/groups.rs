@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     expiries::Expiries,
     groups::{
         GroupAction, GroupChange, GroupChanged, GroupPosition, GroupStep, Place, Positions, PositionsPage, SeekTarget,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use queen_log::{
+use queen_model::{
     bundle::{Bundle, KeyChange, KeyExpectation, KeyExpiry, KeyWrite},
     kafka::groups::{CommittedOffset, GroupId, GroupJob, GroupOutcome, GroupWrite, OffsetWrite, Presence},
     key::KeyName,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use queen_log::{
+use queen_model::{
     kafka::groups::{GroupId, GroupJob, GroupOutcome, GroupWrite, Presence, TakenGroup, Takeover},
     store::{Admin, AdminOutcome},
 };

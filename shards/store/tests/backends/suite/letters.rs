@@ -1,7 +1,7 @@
 //! Dead letters: lists, selections, and the letters of one message.
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     browse::MessageAddress,
     letter::{LetterList, LetterPage, LetterPlace, LetterSelection},
     read::{Read, ReadAnswer},

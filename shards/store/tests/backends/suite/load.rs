@@ -1,6 +1,6 @@
 //! Loads.
 
-use queen_log::{
+use queen_model::{
     options::QueueOptions,
     row::PartitionRow,
     store::{Append, Batch, Create, Created, Load, Loaded, SEGMENTS_PER_LOAD},
@@ -184,7 +184,7 @@ pub async fn queues_are_discovered_by_namespace_and_task(rig: &Rig) {
     assert_eq!(rig.load(Load::Group { queue: queue.id, group: "g40".into() }).await, Loaded::Group(groups.pop()));
     assert_eq!(rig.load(Load::Group { queue: queue.id, group: "none".into() }).await, Loaded::Group(None));
     let loaded = rig.load(Load::Queue { tenant: TENANT, name: "b".into() }).await;
-    assert!(matches!(loaded, Loaded::Queue(Some((_, groups))) if groups.len() == queen_log::store::GROUPS_PER_QUEUE));
+    assert!(matches!(loaded, Loaded::Queue(Some((_, groups))) if groups.len() == queen_model::store::GROUPS_PER_QUEUE));
 }
 
 pub async fn a_partition_by_id_comes_with_its_queue_and_groups(rig: &Rig) {

@@ -1,7 +1,7 @@
 //! Messages as clients list and inspect them.
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     browse::{MessageAddress, MessageDetail, MessageList, MessagePage, MessageStatus},
     id::message_id,
     read::{Read, ReadAnswer},

@@ -2,7 +2,7 @@
 
 use queen_contracts::{Control, ControlAsk, DurableLimits, DurableUsage, observation::Backlog};
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     row::{DeadLetter, QUEUE_MODE},
     store::{Admin, Batch, Create, CursorWrite},
 };

@@ -1,7 +1,7 @@
 //! Lists and counts.
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     read::{ChangedEntry, Counts, Depth, Read, ReadAnswer},
     row::QUEUE_MODE,
     store::{Batch, Create, CursorWrite, LeaseWrite},

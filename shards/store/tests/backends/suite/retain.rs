@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use queen_log::{
+use queen_model::{
     id::PartitionId,
     retention::{Retain, StartChange},
     row::PartitionRow,

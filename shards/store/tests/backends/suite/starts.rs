@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use queen_log::{
+use queen_model::{
     id::{PartitionId, QueueId},
     kafka::time::TimeTarget,
     options::{Change, OptionsPatch, QueueOptions, TopicOptions, TopicPatch},

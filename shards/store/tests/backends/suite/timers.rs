@@ -1,7 +1,7 @@
 //! Timers: their writes in bundles, their order, their counts, and the deletion of their queue.
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     bundle::{Bundle, BundlePart, Bundled, KeyChange, KeyExpectation, KeyExpiry, KeyWrite},
     key::KeyName,
     store::{Admin, AdminOutcome, Done, Load, Loaded, Work},

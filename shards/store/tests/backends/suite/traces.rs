@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     id::Uuid,
     read::{Read, ReadAnswer},
     store::{Admin, AdminOutcome},

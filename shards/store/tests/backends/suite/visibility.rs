@@ -1,6 +1,6 @@
 //! What Kafka's transactions leave in a partition: the visibility behind its segments, and aborted ranges.
 
-use queen_log::{
+use queen_model::{
     bundle::Bundle,
     groups::{GroupAction, GroupChange, GroupStep, Place, PositionsPage, SeekTarget},
     kafka::transactions::{AbortedRange, Visibility},

@@ -10,7 +10,7 @@ use std::{rc::Rc, sync::Arc};
 
 use queen_contracts::{DurableUsage, Feature};
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     kafka::request::{TopicRequest, TopicWait},
     request::{Answer, Failure, Request},
     timer::{PendingTimers, TimerResult},

@@ -3,7 +3,7 @@
 
 use std::{rc::Rc, sync::Arc};
 
-use queen_log::timer::{self, TimerMessage, TimerName, TimerOp, TimerResult};
+use queen_model::timer::{self, TimerMessage, TimerName, TimerOp, TimerResult};
 use queen_wire::{
     durable::{self, Schedule, TIMER_PAYLOAD_BYTES_MAX, TimerAction, TimerFault, TimerReason},
     json::{

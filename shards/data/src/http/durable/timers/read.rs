@@ -2,7 +2,7 @@
 
 use std::{rc::Rc, sync::Arc};
 
-use queen_log::{
+use queen_model::{
     request::Request,
     timer::{TimerLoad, TimerName, TimerRow, TimersFound},
 };

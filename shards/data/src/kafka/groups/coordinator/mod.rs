@@ -23,7 +23,7 @@ use std::{
 use futures_channel::oneshot::Sender;
 use futures_util::{StreamExt, stream};
 use queen_kafka::group::{AnyGroup, GroupState};
-use queen_log::kafka::{
+use queen_model::kafka::{
     groups::{GroupId, GroupWrite, OffsetWrite, PRESENCE_US, Presence, TakenGroup, Takeover},
     transactions::StagedOffsets,
 };

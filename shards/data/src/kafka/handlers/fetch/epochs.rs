@@ -1,7 +1,7 @@
 //! The leader epochs of a fetch, by which a consumer finds out that it has read records that are lost.
 
 use queen_kafka::topic::Topic;
-use queen_log::kafka::{epochs::EpochEnd, request::ConsumerState};
+use queen_model::kafka::{epochs::EpochEnd, request::ConsumerState};
 use queen_wire::kafka::fetch::{EpochEndOffset, RequestPartition};
 
 /// What a request says of its consumer.

@@ -17,7 +17,7 @@ use queen_kafka::{
     session::{FetchPartition, FetchSet, FetchTopic, positions_hash},
     topic::Topic,
 };
-use queen_log::kafka::{
+use queen_model::kafka::{
     batch::RecordBatch,
     request::{ConsumeEntry, PartitionBatches, Watermarks},
 };

@@ -14,7 +14,7 @@ use queen_kafka::{
     config::BatchRules,
     validate::{BatchError, check_header, check_records, check_records_quickly, repack, settle_time},
 };
-use queen_log::kafka::batch::RecordBatch;
+use queen_model::kafka::batch::RecordBatch;
 use queen_runtime as rt;
 
 use super::{Call, Host};

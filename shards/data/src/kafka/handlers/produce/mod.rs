@@ -18,7 +18,7 @@ use queen_kafka::{
     topic::TopicRef,
     validate::{BAD_RECORDS_MAX, BatchError, RecordFault},
 };
-use queen_log::{
+use queen_model::{
     kafka::{
         batch::RecordBatch,
         buffer::hand_over,

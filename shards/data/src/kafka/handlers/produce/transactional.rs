@@ -4,7 +4,7 @@ use queen_kafka::{
     KafkaError,
     transaction::{Refusal, check_id},
 };
-use queen_log::kafka::{request::PartitionError, transactions::ProduceTransaction};
+use queen_model::kafka::{request::PartitionError, transactions::ProduceTransaction};
 use queen_wire::kafka::ErrorCode;
 
 use super::{Call, Host, code_of};

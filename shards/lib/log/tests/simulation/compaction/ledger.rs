@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use queen_log::{
+use queen_model::{
     kafka::{batch::BatchRecord, envelope::EnvelopeReader, transactions::Decision},
     record::Producer,
     segment::{Format, Segment},

@@ -9,7 +9,7 @@ mod reader;
 use std::{iter::Sum, sync::Arc};
 
 use queen_kafka::transaction::{self, TransactionCall};
-use queen_log::{
+use queen_model::{
     compaction::{Backlog, DELETE_RETENTION_MS, DIRTY_RATIO, Limits, Policy, Progress, Run, SEGMENT_MS, Step},
     kafka::{
         batch::{BatchRecord, BatchWriter},

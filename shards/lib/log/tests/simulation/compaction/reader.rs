@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use queen_log::{
+use queen_model::{
     id::message_id,
     kafka::{
         batch::RecordBatch,

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use bytes::Bytes;
-use queen_log::{
+use queen_model::{
     id::PartitionId,
     kafka::{
         batch::{BatchRecord, BatchWriter, RecordBatch},

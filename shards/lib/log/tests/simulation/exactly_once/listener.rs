@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use queen_kafka::transaction::{Accepted, Exchange, Next, Refusal, TransactionCall};
-use queen_log::{
+use queen_model::{
     kafka::{
         groups::{GroupId, GroupJob, GroupOutcome, OffsetWrite},
         request::{BatchOffsets, PartitionError, ProducePart, ProduceRequest},

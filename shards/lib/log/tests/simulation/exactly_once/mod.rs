@@ -11,8 +11,8 @@ mod process;
 mod producers;
 mod readers;
 
-use queen_log::{
-    engine::PeerHint,
+use queen_log::PeerHint;
+use queen_model::{
     kafka::{
         batch::BatchWriter,
         request::{ProducePart, ProduceRequest},

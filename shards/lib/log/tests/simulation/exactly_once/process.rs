@@ -8,7 +8,7 @@ use std::{
 };
 
 use queen_kafka::transaction::{Accepted, EPOCH_MAX, Refusal, TransactionCall};
-use queen_log::{
+use queen_model::{
     id::Uuid,
     kafka::{
         groups::{CommittedOffset, OffsetWrite},

@@ -1,7 +1,7 @@
 //! The processes that share some transactional ids, and the network between them and the brokers.
 
 use queen_kafka::transaction::{EPOCH_MAX, Step, TransactionCall, step};
-use queen_log::{kafka::transactions::TransactionalId, request::Answer};
+use queen_model::{kafka::transactions::TransactionalId, request::Answer};
 
 use super::{
     Scene,

@@ -5,7 +5,7 @@ use std::{
     ops::Range,
 };
 
-use queen_log::{
+use queen_model::{
     id::message_id,
     kafka::{
         batch::RecordBatch,

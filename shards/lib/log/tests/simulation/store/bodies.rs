@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use queen_log::{
+use queen_model::{
     row::SegmentRow,
     stored::{Packer, StoredBody},
 };

@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use queen_log::{
+use queen_model::{
     kafka::epochs::Restart,
     row::{PartitionRow, QueueRow},
     store::Work,

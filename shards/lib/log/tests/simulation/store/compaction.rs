@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, ops::Range};
 
-use queen_log::{
+use queen_model::{
     compaction::{Head, Outline, Rewritten, Row, RowVersion, Rows},
     id::PartitionId,
     kafka::{producers::is_snapshot, transactions::AbortedRange},

@@ -13,7 +13,7 @@ use std::{
 };
 
 use queen_ids::TenantId;
-use queen_log::{
+use queen_model::{
     bundle::{Bundle, BundlePart, BundleWritten, Bundled, KeyChange, KeyExpectation},
     groups::{ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupStep, SeekTarget},
     id::{PartitionId, QueueId, Uuid},
@@ -44,7 +44,7 @@ pub struct Store {
     groups: BTreeMap<(QueueId, Arc<str>), GroupRow>,
     pub partitions: BTreeMap<PartitionId, PartitionRow>,
     pub segments: BTreeMap<(PartitionId, u64), SegmentRow>,
-    /// The [mark](queen_log::store::Append::mark) of each segment.
+    /// The [mark](queen_model::store::Append::mark) of each segment.
     marks: BTreeMap<(PartitionId, u64), i64>,
     tails: BTreeMap<(PartitionId, u64), Vec<u8>>,
     /// The last stable offset behind each segment that has a visibility, by the segment's end.
@@ -302,7 +302,7 @@ impl Store {
                 log_start: self.partitions.get(partition).map_or(0, |row| row.log_start),
             },
             Load::KafkaMembers(_) => Loaded::KafkaMembers(false),
-            Load::FacadeUse(_) => Loaded::FacadeUse(queen_log::kafka::groups::FacadeUse::default()),
+            Load::FacadeUse(_) => Loaded::FacadeUse(queen_model::kafka::groups::FacadeUse::default()),
             Load::Clock => Loaded::Clock(now_us),
             Load::RetentionQueues { after } => {
                 let retains = |options: &QueueOptions| {
@@ -412,7 +412,7 @@ impl Store {
                 continue;
             }
             let until_us =
-                |lease: queen_log::store::LeaseWrite| lease.floor_us.max(now_us.saturating_add(lease.for_us));
+                |lease: queen_model::store::LeaseWrite| lease.floor_us.max(now_us.saturating_add(lease.for_us));
             let lease =
                 write.lease.map(|lease| Lease { id: lease.id, until_us: until_us(lease), length_us: lease.length_us });
             assert!(write.next <= write.run_end && write.run_end <= partition.next.max(write.next), "{write:?}");

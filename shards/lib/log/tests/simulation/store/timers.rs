@@ -7,7 +7,7 @@ use std::{
 };
 
 use queen_ids::TenantId;
-use queen_log::timer::{
+use queen_model::timer::{
     DELETION_STEP, Due, PendingTimers, TimerChange, TimerLoad, TimerMessage, TimerName, TimerRow, TimerWrite,
     TimersFound, first_due_us,
 };

@@ -4,7 +4,7 @@
 
 use std::{fs::File, io, path::Path};
 
-use queen_log::stored::Packer;
+use queen_model::stored::Packer;
 use rusqlite::Connection;
 
 use super::Backup;

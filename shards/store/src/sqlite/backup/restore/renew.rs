@@ -4,7 +4,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use queen_log::kafka::epochs::LeaderEpochs;
+use queen_model::kafka::epochs::LeaderEpochs;
 use rusqlite::{Connection, Result, params};
 
 use crate::sqlite::columns;

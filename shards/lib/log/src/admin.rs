@@ -1,0 +1,131 @@
+//! Rare operations: reading, configuring and deleting queues, deleting messages, and extending leases.
+
+use std::sync::Arc;
+
+use queen_ids::TenantId;
+use queen_model::{
+    kafka::transactions::TransactionOutcome,
+    request::{Answer, ExtendRequest, Extended},
+    store::{Admin, AdminOutcome, Work},
+};
+
+use crate::{
+    Log, News, StepResult,
+    groups::group::CursorState,
+    ops::{jobs::Job, kind::Kind, operations::OpKey},
+    rows::resolve::Resolution,
+};
+
+impl<T: Copy> Log<T> {
+    pub(crate) fn start_admin(&mut self, key: OpKey, admin: Admin) -> StepResult {
+        self.start(Job::Admin(key), Work::Admin(admin));
+        StepResult::Pending
+    }
+
+    pub(crate) fn step_queue(&mut self, key: OpKey, tenant: TenantId, name: &Arc<str>) -> StepResult {
+        match self.confirm_queue(key, tenant, name) {
+            Resolution::Found(queue) => StepResult::Answer(Answer::Queue(Some(self.cache[queue].row.clone().into()))),
+            Resolution::Pending => StepResult::Pending,
+            Resolution::Absent => StepResult::Answer(Answer::Queue(None)),
+        }
+    }
+
+    pub(crate) fn step_extend(&mut self, key: OpKey, extend: ExtendRequest) -> StepResult {
+        let Some(lease) = extend.lease else {
+            return StepResult::Answer(Answer::Extended(Extended { renewed: 0, until_us: None }));
+        };
+        let for_us = i64::try_from(extend.seconds).unwrap_or(i64::MAX).saturating_mul(1_000_000);
+        let among = self.leases.cursors(lease);
+        self.start_admin(key, Admin::Extend { tenant: extend.tenant, lease, among, for_us })
+    }
+
+    /// Has a deletion take its next step. Each step has a timeout of its own.
+    fn go_on_deleting(&mut self, key: OpKey) {
+        self.timers.changed(self.mono_us);
+        let Some(op) = self.ops.get_mut(key) else { return };
+        self.deadlines.clear(op.due_us, key);
+        op.due_us = self.mono_us + self.config.timeout_us;
+        self.deadlines.set(op.due_us, key);
+        self.ops.make_ready(key);
+    }
+
+    pub(crate) fn admin_done(&mut self, key: OpKey, done: AdminOutcome) {
+        match done {
+            AdminOutcome::Configured(row, groups) => {
+                self.reports.add_created_or_deleted(row.id);
+                let queue = self.put_queue(&row, groups);
+                // A new window buffer or delay changes when candidates become ready.
+                self.evaluate_queue(queue);
+                self.wake_awaiting_creation();
+                self.retention.queue_configured(&row, self.mono_us);
+                self.tell(News::Configured { tenant: row.tenant, queue: Arc::clone(&row.name) });
+                self.finish(key, Answer::Configured(row));
+            }
+            AdminOutcome::Outdated => self.finish(key, Answer::Topic(None)),
+            AdminOutcome::TimersRemoved => self.go_on_deleting(key),
+            AdminOutcome::Deleted(id) => {
+                self.timers.changed(self.mono_us);
+                if let Some(Kind::Admin(Admin::Delete { tenant, name })) = self.ops.get(key).map(|op| &op.kind) {
+                    let news = News::Deleted { tenant: *tenant, queue: Arc::clone(name) };
+                    self.tell(news);
+                }
+                if let Some(id) = id {
+                    self.reports.add_created_or_deleted(id);
+                    self.reports.damaged_mut().forget_queue(id);
+                }
+                if let Some(queue) = id.and_then(|id| self.cache.queue_by_id(id)) {
+                    self.forget_queue(queue);
+                }
+                self.finish(key, Answer::Deleted(id.is_some()));
+            }
+            AdminOutcome::Extended { now_us, cursors } => {
+                self.read_clock(now_us);
+                self.leases.add_rows(&cursors);
+                let (latest_us, job) = (self.clock.latest_us(self.mono_us), self.jobs.current());
+                for row in &cursors {
+                    let Some(partition) = self.cache.partition_by_id(row.partition) else {
+                        self.room.note_uncached_extension(self.jobs.last());
+                        continue;
+                    };
+                    let group = self.group_of(self.cache[partition].queue, &row.group);
+                    self.note_cursor_write(group, partition);
+                    let is_outdated = job <= self.groups[group].changed_by;
+                    let cursor = self.groups[group].cursor(partition);
+                    if cursor.busy {
+                        continue;
+                    }
+                    if cursor.confirmed_by > job || is_outdated {
+                        // It was written meanwhile, before or after the extension.
+                        cursor.state = CursorState::Unread;
+                    } else {
+                        cursor.read(row, latest_us, job);
+                    }
+                    self.evaluate(group, partition);
+                }
+                let leases = cursors.iter().filter_map(|row| row.lease);
+                let until_us = leases.map(|lease| lease.shortened(latest_us).until_us).min();
+                let renewed = u32::try_from(cursors.len()).unwrap_or(u32::MAX);
+                self.finish(key, Answer::Extended(Extended { renewed, until_us }));
+            }
+            AdminOutcome::Group(step) => self.group_step_done(key, step),
+            AdminOutcome::KafkaGroups(outcome) => self.group_job_done(key, outcome),
+            AdminOutcome::KafkaTransactions(TransactionOutcome::Page(page)) => self.transactions_listed(key, page),
+            AdminOutcome::Traced => {
+                if let Some(Kind::Admin(Admin::Trace(new))) = self.ops.get(key).map(|op| &op.kind) {
+                    let id = new.id;
+                    self.finish(key, Answer::Traced(id));
+                }
+            }
+            AdminOutcome::RecordsDeleted(queue, starts) => self.records_deleted(key, &queue, starts),
+            AdminOutcome::Retained { .. }
+            | AdminOutcome::Trimmed(_)
+            | AdminOutcome::Reclaimed { .. }
+            | AdminOutcome::Pruned { .. }
+            | AdminOutcome::EpochsBegun(_)
+            | AdminOutcome::KafkaTransactions(_)
+            | AdminOutcome::QueueModeNoted => {
+                panic!("a client's operation was answered with an outcome of the log's own work")
+            }
+        }
+    }
+}

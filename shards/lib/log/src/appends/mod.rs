@@ -1,0 +1,13 @@
+//! Adds messages to partitions: pushes and Kafka's batches, their duplicates, and the segments that they go into.
+
+pub(crate) mod body;
+pub(crate) mod dedup;
+mod encryption;
+pub(crate) mod ids;
+pub(crate) mod inflight;
+pub(crate) mod produce;
+pub(crate) mod producer_state;
+pub(crate) mod push;
+pub(crate) mod pushed_batches;
+pub(crate) mod routing;
+pub(crate) mod segment_transactions;

@@ -1,0 +1,90 @@
+//! Applies a queue's [routing](Routing) to pushes, and reports those that Kafka's consumers do not get.
+
+use std::{mem, sync::Arc};
+
+use hashbrown::HashSet;
+use queen_ids::TenantId;
+use queen_model::{
+    id::QueueId,
+    kafka::routing::Routing,
+    request::{PushPart, PushPartResult},
+};
+
+use crate::{
+    Log,
+    ops::operations::OpKey,
+    rows::{
+        resolve::Resolution,
+        table::{PartitionSlot, QueueSlot},
+    },
+};
+
+/// A queue is reported once within this time, and at most [`QUEUES_MAX`] are.
+const INTERVAL_US: u64 = 3600 * 1_000_000;
+const QUEUES_MAX: usize = 1000;
+
+/// A tenant, a queue and a partition.
+type Place = (TenantId, Arc<str>, Arc<str>);
+
+/// The pushes to hidden partitions that were reported lately.
+#[derive(Debug, Default)]
+pub(crate) struct HiddenPushes {
+    queues: HashSet<QueueId>,
+    until_us: u64,
+    untaken: Vec<Place>,
+}
+
+impl HiddenPushes {
+    fn add(&mut self, queue: QueueId, mono_us: u64, place: impl FnOnce() -> Place) {
+        if mono_us >= self.until_us {
+            self.queues.clear();
+            self.until_us = mono_us + INTERVAL_US;
+        }
+        if self.queues.len() < QUEUES_MAX && self.queues.insert(queue) {
+            self.untaken.push(place());
+        }
+    }
+}
+
+impl<T: Copy> Log<T> {
+    /// Finds the partition that gets the pushes for a name. With `make`, creates it if it does not exist.
+    pub(crate) fn resolve_pushed(
+        &mut self,
+        key: OpKey,
+        queue: QueueSlot,
+        name: &Arc<str>,
+        make: bool,
+    ) -> Resolution<PartitionSlot> {
+        let row = &self.cache[queue].row;
+        let routing = Routing::of(&row.options.topic, name);
+        if routing != Routing::AsNamed {
+            self.ops[key].is_routed = true;
+        }
+        match routing {
+            Routing::Hashed(index) => return self.resolve_partition(key, queue, &index.to_string().into(), make),
+            Routing::Hidden => {
+                let place = || (row.tenant, Arc::clone(&row.name), Arc::clone(name));
+                self.reports.hidden_pushes().add(row.id, self.mono_us, place);
+            }
+            Routing::AsNamed => {}
+        }
+        self.resolve_partition(key, queue, name, make)
+    }
+
+    /// Tells the results of a request's parts where these have gone.
+    pub(crate) fn add_routing(&self, key: OpKey, tenant: TenantId, parts: &[PushPart], results: &mut [PushPartResult]) {
+        if !self.ops[key].is_routed {
+            return;
+        }
+        for (part, result) in parts.iter().zip(results) {
+            if let Some(queue) = self.cache.queue(tenant, &part.queue) {
+                result.routing = Routing::of(&self.cache[queue].row.options.topic, &part.partition);
+            }
+        }
+    }
+
+    /// Takes the tenants, queues and partitions of pushes that Kafka's consumers do not get: one an hour for each queue.
+    pub fn take_hidden_pushes(&mut self) -> Vec<Place> {
+        mem::take(&mut self.reports.hidden_pushes().untaken)
+    }
+}

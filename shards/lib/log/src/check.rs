@@ -1,0 +1,240 @@
+//! The log's invariants, for tests. The rules here relate the parts to each other. Each part checks its own state in a
+//! `check` method beside its fields.
+
+use crate::{
+    Log,
+    appends::produce::{BatchState, ProduceOp, Sender},
+    kafka::kafka_transactions::TransactionsJob,
+    ops::{
+        jobs::Job,
+        kind::{AckState, Kind, PartState},
+        operations::{Op, OpKey, Wait},
+    },
+    transactions::transaction::Stage,
+    writes::{
+        batch::{AppendPlan, CursorPlan, PopPlan, WritePurpose},
+        bundles::Member,
+    },
+};
+
+/// The writes that are planned or in commit, in batches and in bundles.
+pub(crate) struct Writes<'a> {
+    pub(crate) appends: Vec<&'a AppendPlan>,
+    pub(crate) cursors: Vec<&'a CursorPlan>,
+    pub(crate) pops: Vec<&'a PopPlan>,
+    pub(crate) members: Vec<&'a Member>,
+}
+
+impl<T: Copy> Log<T> {
+    /// Checks what holds after every [`turn`](Self::turn). Reads everything in the log except the messages.
+    ///
+    /// # Panics
+    /// If a counter differs from what it counts, a lock has no holder or two, an operation waits for something that
+    /// will never happen, or the cache is larger than it may be.
+    pub fn check_invariants(&self) {
+        let jobs: Vec<_> = self.jobs.iter().collect();
+        let writes = self.writes(&jobs);
+        self.cache.check(self.config.cache_bytes);
+        self.check_jobs(&jobs);
+        self.check_appends(&writes);
+        self.check_groups(&writes);
+        self.check_locks(&writes);
+        self.check_isolation();
+        self.check_kafka_transactions(&jobs);
+        self.check_room();
+        self.ops.check(self.refresh.waiters().chain(self.awaiting_room()), |wait| self.will_end(wait, &jobs));
+        self.check_ops(&jobs, &writes);
+    }
+
+    fn writes<'a>(&'a self, jobs: &[&'a Job]) -> Writes<'a> {
+        let mut writes = self.commits.writes();
+        let mut bundles: Vec<_> = self.bundles.next().iter().collect();
+        for job in jobs {
+            match job {
+                Job::Commit(plan) => {
+                    writes.appends.extend(&plan.appends);
+                    writes.cursors.extend(&plan.cursors);
+                    writes.pops.extend(&plan.pops);
+                }
+                Job::Bundles(plans) => bundles.extend(plans),
+                _ => {}
+            }
+        }
+        for plan in bundles {
+            writes.appends.extend(&plan.appends);
+            writes.cursors.extend(plan.members.iter().flat_map(|member| &member.cursors));
+            writes.members.extend(&plan.members);
+        }
+        writes
+    }
+
+    /// What the parts take to be in flight is in flight.
+    fn check_jobs(&self, jobs: &[&Job]) {
+        let count = |is_meant: fn(&Job) -> bool| jobs.iter().filter(|job| is_meant(job)).count();
+        self.commits.check(count(|job| matches!(job, Job::Commit(_))));
+        self.bundles.check(count(|job| matches!(job, Job::Bundles(_))));
+        self.jobs.key_reads().check(count(|job| matches!(job, Job::Keys(_))));
+        let clock_requests = count(|job| matches!(job, Job::Horizon | Job::Clock));
+        assert_eq!(usize::from(self.clock.is_requested()), clock_requests, "requests for the time in flight");
+        self.losses.check(count(|job| matches!(job, Job::Epochs(..))));
+        self.refresh.check(count(|job| matches!(job, Job::Refresh)));
+        self.retention.check(jobs);
+        let firings =
+            self.ops.iter().filter(|(_, op)| matches!(&op.kind, Kind::Transaction(tx) if tx.firing.is_some()));
+        self.timers.check(count(|job| matches!(job, Job::Timers)), firings.count());
+        self.read_ahead.check(self.config.cache_bytes, |load| self.will_end(&Wait::Load(load.clone()), jobs));
+        self.jobs.large_reads().check(|key| jobs.iter().any(|job| matches!(job, Job::Read(op) if *op == key)));
+    }
+
+    /// Each partition counts the appends to it, and stays in the cache while there are any.
+    fn check_appends(&self, writes: &Writes<'_>) {
+        for append in &writes.appends {
+            let id = self.cache.get(append.partition).map(|partition| partition.id);
+            assert_eq!(id, Some(append.id), "a partition stays cached during an append");
+        }
+        for (slot, partition) in self.cache.partitions() {
+            let appends = writes.appends.iter().filter(|append| append.partition == slot).count();
+            partition.inflight.check(appends, |job| self.commits.is_in_flight(job));
+        }
+    }
+
+    /// A cursor is locked by exactly one write. Groups belong to cached queues, and their timers are set.
+    fn check_groups(&self, writes: &Writes<'_>) {
+        let mut locked = 0;
+        for (slot, group) in self.groups.iter() {
+            assert!(self.cache[group.queue].groups.values().any(|listed| *listed == slot), "a queue lists its groups");
+            group.check();
+            for (&partition, cursor) in &group.cursors {
+                let queue = self.cache.get(partition).map(|partition| partition.queue);
+                assert_eq!(queue, Some(group.queue), "a cursor is in a cached partition of its group's queue");
+                if cursor.busy {
+                    let of_cursor =
+                        writes.cursors.iter().filter(|plan| (plan.group, plan.partition) == (slot, partition));
+                    assert_eq!(of_cursor.count(), 1, "a locked cursor has one write");
+                    locked += 1;
+                }
+            }
+        }
+        assert_eq!(locked, writes.cursors.len(), "each write of a cursor has locked it");
+        self.deadlines.check_groups(self.groups.iter().filter_map(|(slot, group)| Some((group.timer_us?, slot))));
+    }
+
+    /// A lock is held by a transaction or by its part of a bundle.
+    fn check_locks(&self, writes: &Writes<'_>) {
+        let transactions = self.ops.iter().filter_map(|(_, op)| match &op.kind {
+            Kind::Transaction(tx) => Some(&tx.locks[..]),
+            _ => None,
+        });
+        self.locks.check(transactions.chain(writes.members.iter().map(|member| &member.locks[..])));
+    }
+
+    /// Each finisher has its operation, and the stable offset of a partition is where its producers say.
+    fn check_kafka_transactions(&self, jobs: &[&Job]) {
+        let marking = self.ops.iter().filter_map(|(_, op)| match &op.kind {
+            Kind::Produce(ProduceOp { sender: Sender::Finisher(markers), .. }) => Some(&markers.id),
+            _ => None,
+        });
+        self.kafka_transactions.check(jobs, &marking.collect::<Vec<_>>());
+        for (_, partition) in self.cache.partitions().filter(|(_, it)| !it.stale && !it.inflight.any()) {
+            if let Some(producers) = partition.producers.known() {
+                let stable = producers.first_open().unwrap_or(partition.next);
+                assert_eq!(partition.stable(), stable, "readers stop at the oldest open transaction");
+            }
+        }
+    }
+
+    /// Whether something is under way that ends a wait.
+    fn will_end(&self, wait: &Wait, jobs: &[&Job]) -> bool {
+        match wait {
+            Wait::Load(load) => jobs.iter().any(|job| matches!(job, Job::Load(running) if running == load)),
+            Wait::Conversion(..) => jobs.iter().any(|job| matches!(job, Job::Convert(_, ends) if ends == wait)),
+            Wait::CreateQueue(..) | Wait::CreatePartition(..) | Wait::CreateGroup(..) => {
+                jobs.iter().any(|job| matches!(job, Job::Create(rows) if rows.iter().any(|(ends, _)| ends == wait)))
+            }
+            Wait::Epochs(queue) => jobs.iter().any(|job| matches!(job, Job::Epochs(of, _) if of == queue)),
+            Wait::Adoption(group) => jobs.iter().any(|job| matches!(job, Job::Adoption(of, _) if of == group)),
+            Wait::Scan(group) => self.groups.get(*group).and_then(|group| group.scan.as_ref()?.unread.job()).is_some(),
+            Wait::Append(partition) => self.cache.get(*partition).is_some_and(|row| row.inflight.any()),
+            Wait::Cursor(group, partition) => self.groups.get(*group).is_some_and(|group| group.is_busy(*partition)),
+            Wait::Lock(lock) => self.locks.is_held(lock),
+            Wait::TransactionalId(id) => self.kafka_transactions.will_wake(id),
+            Wait::Own(key) => {
+                self.jobs.key_reads().is_waiting(*key)
+                    || jobs.iter().any(|job| match job {
+                        Job::Own(op, _) | Job::KafkaTransactions(TransactionsJob::Topic(op, _)) => op == key,
+                        Job::Keys(reads) => reads.iter().any(|(op, _)| op == key),
+                        _ => false,
+                    })
+            }
+        }
+    }
+
+    /// Each operation has a deadline, agrees with the writes about what it is committing, and will run again.
+    fn check_ops(&self, jobs: &[&Job], writes: &Writes<'_>) {
+        assert!(!self.ops.has_ready() || !self.clock.is_known(), "a turn runs everything that can run");
+        let (mut deadlines, mut in_line) = (0, 0);
+        for (key, op) in self.ops.iter() {
+            let has_deadline = self.deadlines.has_deadline(op.due_us, key);
+            assert!(has_deadline || op.due_us <= self.mono_us, "an operation has a deadline");
+            deadlines += usize::from(has_deadline);
+            if let Kind::Produce(produce) = &op.kind {
+                in_line += self.lines.check(key, produce);
+            }
+            let is_writing = check_writes_of(key, op, writes);
+            let will_run = self.ops.will_run(key) || is_writing || self.will_be_woken(key, op, jobs);
+            assert!(will_run, "nothing but its deadline will end {:?}", op.kind);
+        }
+        assert_eq!(deadlines, self.deadlines.deadlines(), "each deadline belongs to an operation");
+        assert!(
+            self.waitlists.fetches().all(|key| self.ops.get(key).is_some()),
+            "a fetch that ends leaves the waitlists"
+        );
+        assert_eq!(in_line, self.lines.len(), "each batch in a line belongs to an operation");
+    }
+
+    /// Whether something will wake an operation that has neither waits nor writes.
+    fn will_be_woken(&self, key: OpKey, op: &Op<T>, jobs: &[&Job]) -> bool {
+        let is_listed = match &op.kind {
+            Kind::Pop(_) => {
+                op.parked && self.groups.iter().any(|(_, group)| group.has_waiting(key)) || self.waitlists.contains(key)
+            }
+            // Without entries, it only waits for the end of its wait.
+            Kind::Fetch(fetch) => op.parked && (fetch.request.entries.is_empty() || self.waitlists.contains(key)),
+            Kind::Produce(produce) => self.lines.is_behind_others(key, produce),
+            _ => false,
+        };
+        is_listed
+            || self.deadlines.has_wakeup(key)
+            || self.jobs.large_reads().is_waiting(key)
+            || jobs.iter().any(|job| matches!(job, Job::Admin(op) | Job::Read(op) if *op == key))
+    }
+}
+
+/// Checks that the writes have what an operation takes to be in commit. Returns whether there is any such thing.
+fn check_writes_of<T>(key: OpKey, op: &Op<T>, writes: &Writes<'_>) -> bool {
+    let claims = writes.pops.iter().filter(|pop| pop.op == key).count();
+    assert_eq!(usize::from(op.committing), claims, "a pop is committing while a batch has its claims");
+    let parts = || writes.appends.iter().flat_map(|append| &append.parts).filter(|part| part.op == key).count();
+    let (committing, planned) = match &op.kind {
+        Kind::Push(push) => {
+            let left = push.parts.iter().filter(|part| !matches!(part, PartState::Done { .. })).count();
+            assert_eq!(push.left, left, "a push counts the parts that are left");
+            (push.parts.iter().filter(|part| matches!(part, PartState::Committing)).count(), parts())
+        }
+        Kind::Produce(produce) => {
+            (produce.parts.iter().filter(|part| **part == BatchState::Committing).count(), parts())
+        }
+        Kind::Ack(ack) => {
+            let is_own = |plan: &&&CursorPlan| matches!(plan.purpose, WritePurpose::Ack { op, .. } if op == key);
+            let committing = ack.groups.iter().filter(|group| group.state == AckState::Committing).count();
+            (committing, writes.cursors.iter().filter(is_own).count())
+        }
+        Kind::Transaction(tx) => (
+            usize::from(tx.stage == Stage::Committing),
+            writes.members.iter().filter(|member| member.op == key).count(),
+        ),
+        _ => (claims, claims),
+    };
+    assert_eq!(committing, planned, "what is committing has a write: {:?}", op.kind);
+    planned > 0
+}

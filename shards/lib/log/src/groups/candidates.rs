@@ -1,0 +1,75 @@
+//! Keeps the [candidates](super::group) of groups up to date, and wakes those who wait for their messages.
+
+use super::group::Availability;
+use crate::{
+    Log,
+    ops::waitlists::Awaited,
+    rows::table::{GroupSlot, PartitionSlot, QueueSlot},
+};
+
+/// How long a group leaves a damaged segment alone.
+const DAMAGE_RETRY_US: i64 = 2_000_000;
+
+impl<T: Copy> Log<T> {
+    /// Updates a group's candidates for one partition, and wakes a pop if there are messages for it.
+    pub(crate) fn evaluate(&mut self, group: GroupSlot, partition: PartitionSlot) {
+        let now_us = self.now_us();
+        let Some(row) = self.cache.get(partition) else { return };
+        let queue = &self.cache[row.queue];
+        let group_row = &mut self.groups[group];
+        let availability = group_row.availability(partition, row, queue, now_us);
+        let ready = group_row.update_candidate(partition, availability);
+        self.set_group_timer(group);
+        self.recount_group(group);
+        if ready {
+            self.wake_parked(group, partition);
+        }
+    }
+
+    /// Updates the candidates of the groups that have a cached cursor in a partition.
+    pub(crate) fn evaluate_groups(&mut self, partition: PartitionSlot) {
+        self.update_groups(partition, false);
+    }
+
+    /// Updates the candidates of a queue's groups after its delay or its window buffer has changed.
+    pub(crate) fn evaluate_queue(&mut self, queue: QueueSlot) {
+        for partition in self.cache.partitions_of(queue) {
+            self.evaluate_groups(partition);
+        }
+        for group in self.cache.groups_of(queue) {
+            self.change_unread(group, |unread| unread.pass_time(i64::MAX));
+        }
+    }
+
+    /// Updates the candidates for a partition. If it has grown, that concerns the groups without a cached cursor too.
+    pub(crate) fn update_groups(&mut self, partition: PartitionSlot, has_grown: bool) {
+        for group in self.cache.groups_of(self.cache[partition].queue) {
+            if self.groups[group].cursors.contains_key(&partition) {
+                self.evaluate(group, partition);
+            } else if has_grown {
+                self.announce(partition, group);
+            }
+        }
+        self.wake_fetches(Awaited::Messages(partition));
+        self.publish_head(partition);
+    }
+
+    /// Lets a group try a partition again later, since nothing tells the log when a damaged segment is restored.
+    pub(crate) fn put_off_damaged(&mut self, group: GroupSlot, partition: PartitionSlot) {
+        let retry_us = self.now_us() + DAMAGE_RETRY_US;
+        self.groups[group].update_candidate(partition, Availability::Later(retry_us));
+        self.set_group_timer(group);
+    }
+
+    /// Updates the candidates for a partition in which a pop has found nothing. It is not ready, whatever the rows say.
+    pub(crate) fn evaluate_or_drop(&mut self, group: GroupSlot, partition: PartitionSlot) {
+        let now_us = self.now_us();
+        let row = &self.cache[partition];
+        let availability = match self.groups[group].availability(partition, row, &self.cache[row.queue], now_us) {
+            Availability::Now => Availability::Nothing,
+            later => later,
+        };
+        self.groups[group].update_candidate(partition, availability);
+        self.set_group_timer(group);
+    }
+}

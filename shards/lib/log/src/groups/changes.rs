@@ -1,0 +1,128 @@
+//! Changes of consumer groups by operators, at this broker or at another one.
+//!
+//! An operator's change overwrites a group's rows, whatever versions they have. So the cached cursors are dropped, and
+//! read again when a pop or an ack needs them. Reads and writes that started before the change was known may show the
+//! state before it, even if their outcomes arrive later. [`Group::changed_by`](super::group::Group::changed_by) tells
+//! which they are.
+
+use std::{mem, sync::Arc};
+
+use queen_model::{
+    groups::{ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupStep},
+    request::{Answer, FacadeRule},
+    store::Admin,
+};
+
+use super::group::CursorState;
+use crate::{
+    Log, News, StepResult,
+    ops::{
+        kind::Kind,
+        operations::{OpKey, Wait},
+    },
+    rows::table::GroupSlot,
+};
+
+/// Number of queues that one step changes.
+const STEP_QUEUES: u32 = 100;
+
+/// The state of an operator's change.
+#[derive(Debug)]
+pub(crate) struct ChangeOp {
+    change: GroupChange,
+    /// The last queue that was changed.
+    after: Option<Arc<str>>,
+    done: GroupChanged,
+}
+
+impl ChangeOp {
+    pub(crate) fn new(change: GroupChange) -> Self {
+        Self { change, after: None, done: GroupChanged::default() }
+    }
+}
+
+impl<T: Copy> Log<T> {
+    pub(crate) fn step_change(&mut self, key: OpKey, op: &ChangeOp) -> StepResult {
+        if let GroupAction::Seek { .. } = op.change.action
+            && let Some(step) = self
+                .yield_to_kafka(key, op.change.tenant, &op.change.group)
+                .or_else(|| self.follow_facades(key, op.change.tenant, &op.change.group, FacadeRule::Yield))
+        {
+            return step;
+        }
+        self.start_admin(
+            key,
+            Admin::Group(GroupStep { change: op.change.clone(), after: op.after.clone(), limit: STEP_QUEUES }),
+        )
+    }
+
+    /// Processes the outcome of a step. The cache is updated even if the operation has timed out.
+    pub(crate) fn group_step_done(&mut self, key: OpKey, step: GroupChanged) {
+        for changed in &step.groups {
+            self.group_changed(changed);
+            let tenant = match self.ops.get(key).map(|op| &op.kind) {
+                Some(Kind::ChangeGroup(op)) => op.change.tenant,
+                _ => continue,
+            };
+            self.tell(News::Configured { tenant, queue: Arc::clone(&changed.queue_name) });
+        }
+        let Some(Kind::ChangeGroup(op)) = self.ops.get_mut(key).map(|op| &mut op.kind) else { return };
+        op.done.cursors += step.cursors;
+        op.done.registrations += step.registrations;
+        op.after = step.next;
+        if op.after.is_some() {
+            self.ops.make_ready(key);
+        } else {
+            let done = mem::take(&mut op.done);
+            self.finish(key, Answer::GroupChanged(done));
+        }
+    }
+
+    /// Drops what is cached about a group that an operator has changed. Returns whether the change is news.
+    pub(crate) fn group_changed(&mut self, changed: &ChangedGroup) -> bool {
+        self.reports.add_changed(changed.queue);
+        let Some(queue) = self.cache.queue_by_id(changed.queue) else { return false };
+        let Some(&key) = self.cache[queue].groups.get(&changed.group) else {
+            // A read in flight may bring its registration from before.
+            self.cache[queue].groups_changed_by = self.jobs.last();
+            return false;
+        };
+        let group = &mut self.groups[key];
+        if mem::replace(&mut group.changed_us, changed.changed_us) == changed.changed_us {
+            return false;
+        }
+        group.row.clone_from(&changed.row);
+        group.is_row_unread = false;
+        self.forget_cursors(key);
+        true
+    }
+
+    /// Drops the cached cursors of a group, and wakes the pops that wait for it: they read the cursors again. A cursor
+    /// that is being written is read again after that.
+    pub(crate) fn forget_cursors(&mut self, key: GroupSlot) {
+        let partitions = self.cache.partitions_of(self.groups[key].queue);
+        let group = &mut self.groups[key];
+        group.changed_by = self.jobs.last();
+        group.scan = None;
+        group.is_noted = false;
+        let mut waiting = Vec::new();
+        for partition in partitions {
+            if group.is_busy(partition) {
+                group.cursor(partition).state = CursorState::Unread;
+            } else {
+                waiting.extend(group.drop_partition(partition));
+            }
+        }
+        group.sweep();
+        waiting.extend(group.parked.drain(..));
+        self.recount_group(key);
+        self.ops.wake(&Wait::Scan(key));
+        for key in waiting {
+            let Some(op) = self.ops.get_mut(key).filter(|op| op.parked) else { continue };
+            if let Kind::Pop(pop) = &mut op.kind {
+                pop.listed = false;
+            }
+            self.ops.make_ready(key);
+        }
+    }
+}

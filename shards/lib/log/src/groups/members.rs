@@ -1,0 +1,129 @@
+//! Keeps pops and seeks away from a group while it has Kafka members, which would not see what they do to its cursors.
+//!
+//! A write of a coordinator on this broker counts at once, that of another broker within two seconds. While pops keep
+//! coming, the store is asked in the background, so they do not wait for it. A pop that is already waiting may
+//! still get messages if the coordinator is on another broker, until the members first commit.
+
+use std::sync::Arc;
+
+use hashbrown::HashMap;
+use queen_ids::TenantId;
+use queen_model::{
+    kafka::groups::{GroupId, GroupJob, GroupOutcome},
+    request::{Answer, Failure},
+    store::{Admin, JobId, Load},
+};
+
+use super::facades::Facades;
+use crate::{
+    Log, StepResult,
+    ops::{kind::Kind, operations::OpKey},
+};
+
+/// The age at which the store is asked again, and at which operations wait for its answer.
+pub(crate) const REFRESH_US: u64 = 1_000_000;
+pub(crate) const STALE_US: u64 = 2_000_000;
+
+/// The number of groups that are remembered: as many as partitions fit into memory, within these limits.
+const GROUPS_MIN: usize = 1000;
+const GROUPS_MAX: usize = 100_000;
+
+/// Whether groups have Kafka members.
+#[derive(Debug, Default)]
+pub(crate) struct KafkaMembers {
+    on_listeners: HashMap<GroupId, Sighting>,
+    facades: Facades,
+}
+
+impl KafkaMembers {
+    pub(crate) fn facades(&mut self) -> &mut Facades {
+        &mut self.facades
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sighting {
+    has_members: bool,
+    /// Reads that started after this job know better.
+    job: JobId,
+    at_us: u64,
+}
+
+impl<T: Copy> Log<T> {
+    pub(crate) fn groups_max(&self) -> usize {
+        self.room.partitions_max().clamp(GROUPS_MIN, GROUPS_MAX)
+    }
+
+    /// Checks that a group has no Kafka members. Returns what becomes of the operation if it cannot go on.
+    pub(crate) fn yield_to_kafka(&mut self, key: OpKey, tenant: TenantId, group: &Arc<str>) -> Option<StepResult> {
+        let group = GroupId { tenant, name: Arc::clone(group) };
+        match self.kafka_members.on_listeners.get(&group).copied() {
+            // A refusal has to rest on something newer than the operation, because the members may have just left.
+            Some(seen) if seen.has_members && seen.job > self.ops[key].last_job_before => {
+                Some(StepResult::Answer(Answer::Failed(Failure::KafkaMembers)))
+            }
+            Some(seen) if !seen.has_members && self.mono_us < seen.at_us + STALE_US => {
+                if self.mono_us >= seen.at_us + REFRESH_US {
+                    self.read(Load::KafkaMembers(group));
+                }
+                None
+            }
+            _ => {
+                self.need(key, Load::KafkaMembers(group));
+                Some(StepResult::Pending)
+            }
+        }
+    }
+
+    /// Notes whether a group has Kafka members, as of a job.
+    pub(crate) fn note_members(&mut self, group: GroupId, has_members: bool, job: JobId) {
+        let (groups_max, known) = (self.groups_max(), &mut self.kafka_members.on_listeners);
+        if known.len() >= groups_max {
+            known.clear();
+        }
+        let before = known.get(&group).copied();
+        if has_members && before.is_some_and(|seen| !seen.has_members) {
+            self.wake_pops_of(&group);
+        }
+        if before.is_none_or(|seen| seen.job < job || has_members) {
+            self.kafka_members.on_listeners.insert(group, Sighting { has_members, job, at_us: self.mono_us });
+        }
+    }
+
+    /// Wakes the waiting pops of a group in all queues, so that they are refused.
+    pub(crate) fn wake_pops_of(&mut self, id: &GroupId) {
+        let of_group = self
+            .groups
+            .iter()
+            .filter(|(_, group)| group.name == id.name && self.cache[group.queue].row.tenant == id.tenant);
+        for key in of_group.map(|(key, _)| key).collect::<Vec<_>>() {
+            self.forget_cursors(key);
+        }
+    }
+
+    pub(crate) fn group_job_done(&mut self, key: OpKey, outcome: GroupOutcome) {
+        if let GroupOutcome::Written { changed, .. } | GroupOutcome::Adopted { changed, .. } = &outcome {
+            for changed in changed {
+                self.group_changed(changed);
+            }
+        }
+        if matches!(&outcome, GroupOutcome::Unstable(staged) if !staged.is_empty()) {
+            self.kafka_transactions.expect_unfinished();
+        }
+        match (self.ops.get_mut(key).map(|op| &mut op.kind), outcome) {
+            (Some(Kind::Groups(view)), GroupOutcome::Groups(groups)) => {
+                view.set_kafka_groups(groups);
+                self.ops.make_ready(key);
+            }
+            (kind, outcome) => {
+                if let Some(Kind::Admin(Admin::KafkaGroups(job))) = kind
+                    && let (GroupJob::Write(write), GroupOutcome::Written { .. }) = (&**job, &outcome)
+                {
+                    let (group, has_members) = (write.group.clone(), write.presence.members > 0);
+                    self.note_members(group, has_members, self.jobs.last());
+                }
+                self.finish(key, Answer::KafkaGroups(outcome));
+            }
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! Consumer groups: their cursors, the partitions that have messages for them, and who else moves them.
+
+mod candidates;
+pub(crate) mod changes;
+mod facades;
+pub(crate) mod group;
+pub(crate) mod members;
+pub(crate) mod positions;
+mod queue_mode;
+pub(crate) mod scan;
+pub(crate) mod unread;

@@ -1,0 +1,43 @@
+//! Tells the store which queues are popped without a group, because the metrics only show the backlog of queue mode there.
+//!
+//! A pop that gets messages leaves a cursor, which says enough. This is for consumers that have only seen an empty queue.
+//! No pop waits for it.
+
+use std::mem;
+
+use queen_model::{
+    id::QueueId,
+    row::QUEUE_MODE,
+    store::{Admin, Work},
+};
+
+use super::group::CursorState;
+use crate::{Log, ops::jobs::Job, rows::table::GroupSlot};
+
+impl<T: Copy> Log<T> {
+    /// Notes the groups of a pop that has found nothing, once for each.
+    pub(crate) fn note_queue_mode(&mut self, groups: &[GroupSlot]) {
+        let mut queues = Vec::new();
+        for &group in groups {
+            let group = &mut self.groups[group];
+            if !mem::replace(&mut group.is_noted, true)
+                && &*group.name == QUEUE_MODE
+                && !group.cursors.values().any(|cursor| matches!(cursor.state, CursorState::Row(_)))
+            {
+                queues.push(self.cache[group.queue].row.id);
+            }
+        }
+        if !queues.is_empty() {
+            self.start(Job::NoteQueueMode(queues.clone()), Work::Admin(Admin::NoteQueueMode(queues)));
+        }
+    }
+
+    /// Lets the next pop of these queues try again.
+    pub(crate) fn queue_mode_not_noted(&mut self, queues: &[QueueId]) {
+        for queue in queues.iter().filter_map(|id| self.cache.queue_by_id(*id)) {
+            if let Some(&group) = self.cache[queue].groups.get(QUEUE_MODE) {
+                self.groups[group].is_noted = false;
+            }
+        }
+    }
+}

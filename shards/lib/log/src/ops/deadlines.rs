@@ -1,0 +1,132 @@
+//! The deadlines of operations, and times at which candidates of groups become ready.
+
+use std::collections::BTreeSet;
+
+use super::operations::OpKey;
+use crate::{Log, rows::table::GroupSlot};
+
+/// The times at which the log has to act. Those of operations are on the monotonic clock.
+#[derive(Debug, Default)]
+pub(crate) struct Deadlines {
+    ops: BTreeSet<(u64, OpKey)>,
+    /// Times at which waiting operations run again.
+    wakeups: BTreeSet<(u64, OpKey)>,
+    /// When the next candidate of each group becomes ready, on the store's clock.
+    groups: BTreeSet<(i64, GroupSlot)>,
+}
+
+impl Deadlines {
+    pub(crate) fn set(&mut self, due_us: u64, key: OpKey) {
+        self.ops.insert((due_us, key));
+    }
+
+    pub(crate) fn clear(&mut self, due_us: u64, key: OpKey) {
+        self.ops.remove(&(due_us, key));
+    }
+
+    /// Runs an operation again at this time.
+    pub(crate) fn wake_at(&mut self, at_us: u64, key: OpKey) {
+        self.wakeups.insert((at_us, key));
+    }
+
+    pub(crate) fn clear_wakeup(&mut self, at_us: u64, key: OpKey) {
+        self.wakeups.remove(&(at_us, key));
+    }
+
+    pub(crate) fn next_us(&self) -> Option<u64> {
+        [self.ops.first(), self.wakeups.first()].into_iter().flatten().map(|&(at_us, _)| at_us).min()
+    }
+
+    /// When the first timer of a group fires, on the store's clock.
+    pub(crate) fn next_group_us(&self) -> Option<i64> {
+        self.groups.first().map(|&(at_us, _)| at_us)
+    }
+
+    pub(crate) fn clear_group(&mut self, at_us: i64, group: GroupSlot) {
+        self.groups.remove(&(at_us, group));
+    }
+
+    fn pop_deadline(&mut self, now_us: u64) -> Option<OpKey> {
+        let &(at_us, key) = self.ops.first()?;
+        (at_us <= now_us).then(|| {
+            self.ops.pop_first();
+            key
+        })
+    }
+
+    fn pop_wakeup(&mut self, now_us: u64) -> Option<OpKey> {
+        let &(at_us, key) = self.wakeups.first()?;
+        (at_us <= now_us).then(|| {
+            self.wakeups.pop_first();
+            key
+        })
+    }
+}
+
+impl<T: Copy> Log<T> {
+    pub(crate) fn pass_deadlines(&mut self) {
+        while let Some(key) = self.deadlines.pop_deadline(self.mono_us) {
+            if !self.extend_for_first_read(key) {
+                self.finish_early(key);
+            }
+        }
+        while let Some(key) = self.deadlines.pop_wakeup(self.mono_us) {
+            self.ops.make_ready(key);
+        }
+        let now_us = self.now_us();
+        while let Some(&(at_us, group)) = self.deadlines.groups.first()
+            && at_us <= now_us
+        {
+            self.deadlines.groups.pop_first();
+            self.evaluate_timed(group, now_us);
+        }
+    }
+
+    /// Checks the candidates of a group whose time has come.
+    fn evaluate_timed(&mut self, group: GroupSlot, now_us: i64) {
+        self.groups[group].timer_us = None;
+        while let Some(&(at_us, partition)) = self.groups[group].timed.first()
+            && at_us <= now_us
+        {
+            // The partition becomes ready or gets a later time, because both are computed from the same clock.
+            self.evaluate(group, partition);
+        }
+        self.change_unread(group, |unread| unread.pass_time(now_us));
+        self.set_group_timer(group);
+    }
+
+    /// Sets the group's timer to the time at which its next candidate becomes ready.
+    pub(crate) fn set_group_timer(&mut self, group: GroupSlot) {
+        let Some(at_us) = self.groups[group].timed_us() else { return };
+        let timer_us = self.groups[group].timer_us;
+        if timer_us.is_some_and(|timer_us| timer_us <= at_us) {
+            return;
+        }
+        if let Some(timer_us) = timer_us {
+            self.deadlines.clear_group(timer_us, group);
+        }
+        self.groups[group].timer_us = Some(at_us);
+        self.deadlines.groups.insert((at_us, group));
+    }
+}
+
+#[cfg(feature = "invariants")]
+impl Deadlines {
+    pub(crate) fn has_deadline(&self, due_us: u64, key: OpKey) -> bool {
+        self.ops.contains(&(due_us, key))
+    }
+
+    pub(crate) fn deadlines(&self) -> usize {
+        self.ops.len()
+    }
+
+    /// Checks that exactly these timers of groups are set.
+    pub(crate) fn check_groups(&self, expected: impl Iterator<Item = (i64, GroupSlot)>) {
+        let count = expected.inspect(|timer| assert!(self.groups.contains(timer), "a group's timer is set")).count();
+        assert_eq!(self.groups.len(), count, "each timer belongs to a group");
+    }
+
+    pub(crate) fn has_wakeup(&self, key: OpKey) -> bool {
+        self.wakeups.iter().any(|(_, woken)| *woken == key)
+    }
+}

@@ -1,0 +1,157 @@
+//! The kinds of operations, each with what it has left to do.
+
+use std::sync::Arc;
+
+use queen_ids::TenantId;
+use queen_model::{
+    id::{LeaseId, PartitionId, QueueId, Uuid},
+    kafka::request::{ConsumeRequest, TopicPartition},
+    read::Read,
+    request::{AckRequest, Acked, Conflation, ExtendRequest, FetchRequest, Fetched, PopRequest, PushRequest, Pushed},
+    store::Admin,
+    timer::TimerLoad,
+};
+
+use super::waitlists::Awaited;
+use crate::{
+    appends::{produce::ProduceOp, pushed_batches::Verdicts},
+    groups::{changes::ChangeOp, positions::GroupsOp},
+    kafka::{
+        kafka_transactions::Task,
+        topics::{CreateTopicOp, TopicOp},
+    },
+    pops::{ack_search::AckSearch, discovery::Discovery},
+    reads::first_read::FirstRead,
+    rows::table::GroupSlot,
+    transactions::transaction::TransactionOp,
+};
+
+/// The kind of an operation, with its state.
+#[derive(Debug)]
+pub(crate) enum Kind {
+    Push(PushOp),
+    Pop(Box<PopOp>),
+    Ack(AckOp),
+    Transaction(Box<TransactionOp>),
+    Requeue(RequeueOp),
+    Fetch(FetchOp),
+    Produce(ProduceOp),
+    Consume(ConsumeRequest),
+    Queue(TenantId, Arc<str>),
+    Topic(TopicOp),
+    CreateTopic(CreateTopicOp),
+    CreatePartitions(TenantId, Vec<TopicPartition>),
+    KafkaTransaction(Box<Task>),
+    /// The job is in flight.
+    Admin(Admin),
+    Extend(ExtendRequest),
+    Read(Option<Read>),
+    Timers(Box<TimerLoad>),
+    Groups(Box<GroupsOp>),
+    ChangeGroup(Box<ChangeOp>),
+}
+
+/// The state of a push.
+#[derive(Debug)]
+pub(crate) struct PushOp {
+    pub(crate) request: PushRequest,
+    pub(crate) parts: Vec<PartState>,
+    pub(crate) left: usize,
+    /// The [ids](queen_model::request::PushPartResult::own_ids) for the results of the parts that have any.
+    pub(crate) own_ids: Vec<(usize, Vec<(u64, Uuid)>)>,
+    pub(crate) verdicts: Verdicts,
+}
+
+/// The state of one part of a push.
+#[derive(Debug)]
+pub(crate) enum PartState {
+    Todo,
+    Committing,
+    Done { number: u64, messages: Vec<Pushed> },
+}
+
+/// The state of a pop.
+#[derive(Debug)]
+pub(crate) struct PopOp {
+    pub(crate) request: PopRequest,
+    /// The groups that it takes messages from, as far as they are known.
+    pub(crate) groups: Vec<GroupSlot>,
+    pub(crate) discovery: Discovery,
+    /// How often it has waited for pages of candidates.
+    pub(crate) page_rounds: u32,
+    /// The store's time when the pop came. A group that it creates starts here.
+    pub(crate) arrived_us: Option<i64>,
+    pub(crate) first_read: FirstRead,
+    /// Until when it waits for a fuller batch.
+    pub(crate) linger_until_us: Option<u64>,
+    /// Whether the store was asked for other brokers' changes since the pop came.
+    pub(crate) refreshed: bool,
+    /// Whether the groups of its queue were read again since the pop came.
+    pub(crate) has_read_groups: bool,
+    /// Whether its group has [followed](crate::groups::facades) what facades had committed when the pop came.
+    pub(crate) has_followed_facades: bool,
+    /// Whether it waited before its queue or partition existed. If so, all messages are newer than the pop.
+    pub(crate) awaited_creation: bool,
+    /// Whether it is in the waiting list of its only group.
+    pub(crate) listed: bool,
+    pub(crate) conflation: Conflation,
+    /// Queues on which it has registered its group without saying where to start, until what the group skips there is
+    /// counted.
+    pub(crate) registered: Vec<QueueId>,
+    /// The messages that its group skips, as far as they are counted.
+    pub(crate) skipped: u64,
+    /// Where its group stood before a damaged segment when it last found nothing.
+    pub(crate) damage: Option<(queen_model::id::PartitionId, u64)>,
+}
+
+/// The state of an ack request.
+#[derive(Debug)]
+pub(crate) struct AckOp {
+    pub(crate) request: AckRequest,
+    /// The acks, grouped by partition and lease.
+    pub(crate) groups: Vec<AckGroup>,
+    pub(crate) results: Vec<Option<Acked>>,
+}
+
+/// The acks of one request for the same partition and lease. They succeed or fail together.
+#[derive(Debug)]
+pub(crate) struct AckGroup {
+    pub(crate) partition: PartitionId,
+    pub(crate) lease: Option<Option<LeaseId>>,
+    /// Indexes of the acks in the request.
+    pub(crate) items: Vec<usize>,
+    pub(crate) state: AckState,
+    /// Where its messages are, as far as that is known.
+    pub(crate) search: Option<AckSearch>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AckState {
+    Todo,
+    Committing,
+    Done,
+}
+
+/// The state of a request that ends a lease without an ack.
+#[derive(Debug)]
+pub(crate) struct RequeueOp {
+    pub(crate) tenant: TenantId,
+    pub(crate) group: Arc<str>,
+    pub(crate) lease: LeaseId,
+    /// The partitions that may still have the lease.
+    pub(crate) partitions: Vec<PartitionId>,
+    /// Whether the messages have reached the consumer, so that the delivery counts.
+    pub(crate) was_delivered: bool,
+}
+
+/// The state of a fetch.
+#[derive(Debug)]
+pub(crate) struct FetchOp {
+    pub(crate) request: FetchRequest,
+    pub(crate) refreshed: bool,
+    pub(crate) last: Vec<Fetched>,
+    /// The waitlists that it was last added to.
+    pub(crate) awaited: Vec<Awaited>,
+    /// Whether its last step has passed over an entry whose bucket is away.
+    pub(crate) lacks_bucket: bool,
+}

@@ -1,0 +1,9 @@
+//! The operations in progress and the store's jobs for them: their kinds, what they wait for, and their outcomes.
+
+pub(crate) mod clock;
+pub(crate) mod deadlines;
+mod done;
+pub(crate) mod jobs;
+pub(crate) mod kind;
+pub(crate) mod operations;
+pub(crate) mod waitlists;

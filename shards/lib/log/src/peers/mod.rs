@@ -1,0 +1,4 @@
+//! How this broker and the others on the same store learn of each other's writes.
+
+pub(crate) mod hints;
+pub(crate) mod refresh;

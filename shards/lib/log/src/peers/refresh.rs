@@ -1,0 +1,281 @@
+//! Finds out what other brokers have written to the same store.
+//!
+//! While an operation waits for messages, the log asks the store periodically which partitions have grown, and
+//! what else has changed. This is a refresh.
+//!
+//! The interval doubles while there are no changes, up to a limit. A pop that finds nothing requests a refresh
+//! at once. If a partition is leased, its cursor is read again too, because another broker may have ended the lease.
+//!
+//! Each refresh asks for the changes since the horizon: the store's time up to which all changes are known.
+
+use queen_model::{
+    id::Uuid,
+    row::QueueRow,
+    store::{Load, Loaded, Work},
+};
+
+use crate::{
+    Log,
+    groups::unread::Unread,
+    ops::{jobs::Job, operations::OpKey},
+    rows::table::{GroupSlot, QueueSlot},
+};
+
+/// Maximum number of cursors that one refresh reads again.
+const CURSORS_MAX: usize = 100;
+
+/// For this time after a deletion, the store certainly reports the deleted partitions.
+const DELETIONS_KEPT_US: i64 = 50_000_000;
+
+/// The same for operators' changes of groups.
+const GROUP_CHANGES_KEPT_US: i64 = 86_000_000_000;
+
+/// While the store has more changes than it reports, everything is read again at this interval.
+const REREAD_US: u64 = 10_000_000;
+
+/// The schedule of refreshes.
+#[derive(Debug, Default)]
+pub(crate) struct Refresh {
+    due_us: Option<u64>,
+    interval_us: u64,
+    in_flight: bool,
+    /// Another broker has reported a change: refresh at once.
+    requested: bool,
+    /// Whether the refresh in flight was due or requested. Otherwise it is only for `waiting_ops`.
+    for_all: bool,
+    /// The horizon. If the store's clock was set back, it is earlier than the last answer's.
+    since_us: Option<i64>,
+    /// The horizon when the refresh in flight started.
+    query_since_us: Option<i64>,
+    /// Whether changes of messages and of groups were left out since everything was last read again, and when that is due.
+    missed_changes: bool,
+    missed_groups: bool,
+    reread_due_us: u64,
+    /// Operations that wait for the next refresh. The one in flight started before they came, so it may miss changes.
+    queued_ops: Vec<OpKey>,
+    /// Operations that wait for the refresh in flight.
+    waiting_ops: Vec<OpKey>,
+}
+
+impl Refresh {
+    pub(crate) fn due_us(&self) -> Option<u64> {
+        self.due_us.filter(|_| !self.in_flight)
+    }
+
+    /// Requests a refresh at once, because another broker has reported a change.
+    pub(crate) fn request(&mut self, refresh_intervals_us: Option<(u64, u64)>) {
+        self.requested = refresh_intervals_us.is_some();
+    }
+
+    /// Moves the horizon back, because the store's clock was set back by at most this much.
+    pub(crate) fn rewind(&mut self, back_us: i64) {
+        self.since_us = self.since_us.map(|since_us| since_us - back_us);
+    }
+
+    /// Schedules the next refresh, because an operation waits for messages that another broker may write.
+    pub(crate) fn schedule(&mut self, refresh_intervals_us: Option<(u64, u64)>, mono_us: u64) {
+        let Some((least_us, _)) = refresh_intervals_us else { return };
+        if self.due_us.is_none() {
+            self.interval_us = least_us;
+            self.due_us = Some(mono_us + least_us);
+        }
+    }
+}
+
+impl<T: Copy> Log<T> {
+    /// Refreshes once per operation if there may be other brokers. Also reads the cursors of leased or delayed
+    /// partitions of these groups again. Returns whether the operation has to wait.
+    pub(crate) fn refresh_once(&mut self, key: OpKey, refreshed: &mut bool, groups: &[GroupSlot]) -> bool {
+        if self.config.refresh_intervals_us.is_none() || std::mem::replace(refreshed, true) {
+            return false;
+        }
+        for &group in groups {
+            self.reread_blocking_cursors(key, group);
+        }
+        self.ops.suspend(key);
+        self.refresh.queued_ops.push(key);
+        true
+    }
+
+    /// Reads the cursors of a group's leased or delayed partitions again.
+    fn reread_blocking_cursors(&mut self, key: OpKey, group: GroupSlot) {
+        let blocking: Vec<_> =
+            self.groups[group].timed.iter().take(CURSORS_MAX).map(|&(_, partition)| partition).collect();
+        for partition in blocking {
+            let load = Load::Cursor {
+                partition: self.cache[partition].id,
+                group: std::sync::Arc::clone(&self.groups[group].name),
+            };
+            self.need(key, load);
+        }
+    }
+
+    /// Starts a refresh, if one is due or an operation needs one.
+    pub(crate) fn start_refresh(&mut self) {
+        let refresh = &mut self.refresh;
+        let for_all = refresh.requested || refresh.due_us.is_some_and(|due_us| due_us <= self.mono_us);
+        if refresh.in_flight || !for_all && refresh.queued_ops.is_empty() {
+            return;
+        }
+        refresh.in_flight = true;
+        refresh.for_all = for_all;
+        refresh.requested = false;
+        self.refresh.waiting_ops = std::mem::take(&mut self.refresh.queued_ops);
+        self.refresh.query_since_us = self.refresh.since_us;
+        let since_us = self.refresh.since_us.expect("the horizon is read before anything else");
+        self.start(Job::Refresh, Work::Load(Load::Changed { since_us, limit: self.room.changes_max() as u32 }));
+    }
+
+    /// Sets the first horizon, before any row is read. Then asks the store for its time.
+    pub(crate) fn horizon_read(&mut self, safe_us: i64) {
+        self.refresh.since_us = Some(safe_us);
+        self.start(Job::Clock, Work::Load(Load::Clock));
+    }
+
+    pub(crate) fn refresh_done(&mut self, loaded: Loaded) {
+        let Loaded::Changed { now_us, safe_us, partitions, starts, queues, dropped, groups } = loaded else {
+            panic!("a refresh was answered with {loaded:?}")
+        };
+        self.read_clock(now_us);
+        let before_us = self.refresh.query_since_us;
+        if self.refresh.since_us == before_us {
+            self.refresh.since_us = Some(safe_us);
+        }
+        if before_us.is_some_and(|before_us| safe_us - before_us > DELETIONS_KEPT_US) {
+            // Deletions since then are no longer reported, so every row has to be read again before it is used.
+            self.cache.mark_all_stale();
+            self.forget_topics();
+        }
+        let most = [partitions.len(), starts.len(), queues.len(), dropped.len(), groups.len()].into_iter().max();
+        self.refresh.missed_changes |= most >= Some(self.room.changes_max());
+        self.refresh.missed_groups |= groups.len() >= self.room.changes_max();
+        let rereads = self.refresh.missed_changes && self.refresh.reread_due_us <= self.mono_us;
+        if rereads {
+            self.reread_all();
+        }
+        if rereads && std::mem::take(&mut self.refresh.missed_groups)
+            || before_us.is_some_and(|before_us| safe_us - before_us > GROUP_CHANGES_KEPT_US)
+        {
+            for group in self.groups.iter().map(|(group, _)| group).collect::<Vec<_>>() {
+                self.forget_cursors(group);
+            }
+        }
+        let mut found = false;
+        for changed in &groups {
+            found |= self.group_changed(changed);
+        }
+        for id in dropped {
+            self.deletion_reported(id);
+        }
+        for row in &queues {
+            if let Some(key) = self.cache.queue_by_id(row.id) {
+                self.row_reported(key, row);
+            } else if let Some(old) = self.cache.queue(row.tenant, &row.name) {
+                self.forget_queue(old);
+                found = true;
+            }
+        }
+        for changed in partitions {
+            self.retention.append_reported(changed.queue, changed.partition, self.mono_us);
+            let Some(queue) = self.cache.queue_by_id(changed.queue) else { continue };
+            let cached = self.cache.partition_by_id(changed.partition);
+            match cached {
+                Some(key) => found |= self.observe_log_end(key, &changed),
+                None if self.is_topic(queue) => {
+                    self.read_new_partition(queue, changed.partition);
+                    found = true;
+                }
+                None => {}
+            }
+            found |= self.announce_reported(queue, cached, changed.number) && cached.is_none();
+        }
+        self.starts_reported(&starts);
+        if !queues.is_empty() || found {
+            self.wake_awaiting_creation();
+        }
+        self.next_refresh(found);
+    }
+
+    /// Has all rows read again, since anything may have changed.
+    fn reread_all(&mut self) {
+        (self.refresh.missed_changes, self.refresh.reread_due_us) = (false, self.mono_us + REREAD_US);
+        self.cache.mark_all_stale();
+        self.forget_topics();
+        for group in self.groups.iter().map(|(group, _)| group).collect::<Vec<_>>() {
+            self.change_unread(group, Unread::add_all);
+        }
+        for key in self.ops.iter().filter(|(_, op)| op.parked).map(|(key, _)| key).collect::<Vec<_>>() {
+            self.ops.make_ready(key);
+        }
+    }
+
+    /// Removes a deleted queue, given its id or that of one of its partitions.
+    fn deletion_reported(&mut self, id: Uuid) {
+        match self.cache.queue_by_id(id) {
+            Some(queue) => self.forget_queue(queue),
+            None => self.partition_is_gone(id),
+        }
+    }
+
+    fn row_reported(&mut self, key: QueueSlot, row: &QueueRow) {
+        let before = self.cache[key].replace_row(row).options;
+        self.publish_row(key);
+        if (before.delayed_s, before.window_buffer_s) != (row.options.delayed_s, row.options.window_buffer_s) {
+            self.evaluate_queue(key);
+        }
+    }
+
+    pub(crate) fn refresh_failed(&mut self) {
+        self.next_refresh(false);
+    }
+
+    fn next_refresh(&mut self, found: bool) {
+        self.refresh.in_flight = false;
+        for key in std::mem::take(&mut self.refresh.waiting_ops) {
+            self.ops.resume(key);
+        }
+        let Some((least_us, most_us)) = self.config.refresh_intervals_us else { return };
+        if self.refresh.for_all || self.refresh.due_us.is_some_and(|due_us| due_us <= self.mono_us) {
+            let waits = self.reread_for_waiting_ops();
+            self.refresh.interval_us = if found { least_us } else { (self.refresh.interval_us * 2).min(most_us) };
+            self.refresh.due_us = waits.then(|| self.mono_us + self.refresh.interval_us);
+        }
+    }
+
+    /// Reads the cursors of leased or delayed partitions again, for the groups that operations wait for. Returns
+    /// `false` if no operation waits.
+    fn reread_for_waiting_ops(&mut self) -> bool {
+        let waiting = self.groups.iter().filter(|(_, group)| !group.parked.is_empty() || !group.pinned.is_empty());
+        let groups: Vec<GroupSlot> = waiting.map(|(key, _)| key).collect();
+        let mut blocking = Vec::new();
+        for &key in &groups {
+            let group = &self.groups[key];
+            let partitions = group.timed.iter().take(CURSORS_MAX.saturating_sub(blocking.len())).map(|&(_, key)| key);
+            blocking.extend(partitions.map(|partition| Load::Cursor {
+                partition: self.cache[partition].id,
+                group: std::sync::Arc::clone(&group.name),
+            }));
+        }
+        for load in blocking {
+            self.read(load);
+        }
+        !groups.is_empty()
+            || self.waitlists.any_awaits_creation()
+            || self.waitlists.awaited_by_fetches().next().is_some()
+            || self.topics.watched().next().is_some()
+    }
+}
+
+#[cfg(feature = "invariants")]
+impl Refresh {
+    /// Checks it against the number of refreshes in flight.
+    pub(crate) fn check(&self, jobs: usize) {
+        assert_eq!(usize::from(self.in_flight), jobs, "refreshes in flight");
+        assert!(self.in_flight || self.waiters().next().is_none(), "a refresh runs while operations wait for one");
+    }
+
+    /// The operations that wait for a refresh.
+    pub(crate) fn waiters(&self) -> impl Iterator<Item = OpKey> {
+        self.queued_ops.iter().chain(&self.waiting_ops).copied()
+    }
+}

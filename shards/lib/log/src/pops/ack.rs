@@ -1,0 +1,417 @@
+//! Ack: applies the clients' acks to cursors.
+//!
+//! The acks of one request for the same partition and lease are decided together, in this order: does the cursor exist,
+//! is the lease valid, where is each message. Then [`apply_acks`] computes the result, and a single cursor write stores
+//! it.
+//!
+//! Compaction may remove a message while it is leased. Its ack succeeds, and it is neither retried nor dead-lettered.
+
+use std::sync::Arc;
+
+use queen_ids::TenantId;
+use queen_model::{
+    id::{PartitionId, message_id},
+    record::{Record, encode},
+    request::{Ack, AckRefusal, AckRequest, AckStatus, AckSuccess, Acked, Answer},
+    row::{DeadLetter, Lease},
+    store::{KEEP_LEASE, LeaseWrite, Load, Loaded},
+    stored::is_encrypted,
+};
+
+use super::{
+    ack_search::{AckSearch, AckTarget},
+    settle::{CursorUpdate, apply_acks},
+};
+use crate::{
+    Log, StepResult,
+    groups::group::{CursorState, Position},
+    ops::{
+        kind::{AckGroup, AckOp, AckState, RequeueOp},
+        operations::{OpKey, Wait},
+    },
+    reads::read_ahead::segment_at,
+    rows::table::{GroupSlot, PartitionSlot},
+    writes::batch::WritePurpose,
+};
+
+/// The cursor that acks apply to.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CursorRef {
+    pub(crate) group: GroupSlot,
+    pub(crate) partition: PartitionSlot,
+    pub(crate) position: Position,
+}
+
+/// What acks for one cursor do.
+pub(crate) enum AckDecision {
+    /// Not known yet: rows are being read or written.
+    Pending,
+    /// They are refused, all for the same reason.
+    Refused(AckRefusal),
+    /// They change nothing. Has their results, by place in the request.
+    Unchanged(Vec<(usize, Acked)>),
+    /// They change the cursor.
+    Write(Box<AckWrite>),
+}
+
+/// The write of a cursor to which acks apply.
+pub(crate) struct AckWrite {
+    /// The cursor before.
+    pub(crate) cursor: CursorRef,
+    pub(crate) after: Position,
+    pub(crate) lease: Option<LeaseWrite>,
+    pub(crate) dead: Option<DeadLetter>,
+    /// The results of the acks if it is written, by place in the request.
+    pub(crate) results: Vec<(usize, Acked)>,
+}
+
+impl AckOp {
+    pub(crate) fn new(request: AckRequest) -> Self {
+        let mut results = vec![None; request.acks.len()];
+        let mut groups: Vec<AckGroup> = Vec::new();
+        let mut places = hashbrown::HashMap::new();
+        for (item, ack) in request.acks.iter().enumerate() {
+            let (Some(partition), Some(_)) = (ack.partition, &ack.transaction_id) else {
+                let refusal = ack.partition.map_or(AckRefusal::NoPartitionId, |_| AckRefusal::NoTransactionId);
+                results[item] = Some(refused(refusal));
+                continue;
+            };
+            let place = *places.entry((partition, ack.lease)).or_insert_with(|| {
+                let (lease, state) = (ack.lease, AckState::Todo);
+                groups.push(AckGroup { partition, lease, items: Vec::new(), state, search: None });
+                groups.len() - 1
+            });
+            groups[place].items.push(item);
+        }
+        Self { request, groups, results }
+    }
+
+    /// The answer if the store is unavailable. Acks that have no result yet are refused.
+    pub(crate) fn unavailable(&mut self) -> Vec<Acked> {
+        let results = std::mem::take(&mut self.results).into_iter();
+        results.map(|result| result.unwrap_or_else(|| refused(AckRefusal::Unavailable))).collect()
+    }
+}
+
+fn refused(refusal: AckRefusal) -> Acked {
+    Acked { result: Err(refusal), lease_released: false }
+}
+
+impl<T: Copy> Log<T> {
+    pub(crate) fn step_ack(&mut self, key: OpKey, ack: &mut AckOp) -> StepResult {
+        let mut stalled = false;
+        for index in 0..ack.groups.len() {
+            if ack.groups[index].state == AckState::Todo && self.step_ack_group(key, ack, index) {
+                // The batch is full for the others too, and deciding them may copy their messages.
+                stalled = true;
+                break;
+            }
+        }
+        if ack.groups.iter().all(|group| group.state == AckState::Done) {
+            let results = std::mem::take(&mut ack.results).into_iter();
+            return StepResult::Answer(Answer::Acked(
+                results.map(|result| result.expect("every group is done")).collect(),
+            ));
+        }
+        if stalled && self.ops[key].waits() == 0 { StepResult::Stalled } else { StepResult::Pending }
+    }
+
+    /// Processes one group of acks. Returns whether it only needs room in the next batch.
+    fn step_ack_group(&mut self, key: OpKey, ack: &mut AckOp, index: usize) -> bool {
+        match self.decide_acks(key, ack, index) {
+            AckDecision::Pending => {}
+            AckDecision::Refused(refusal) => refuse_all(ack, index, refusal),
+            AckDecision::Unchanged(results) => {
+                for (item, result) in results {
+                    ack.results[item] = Some(result);
+                }
+                ack.groups[index].state = AckState::Done;
+            }
+            AckDecision::Write(_) if !self.can_plan_writes() => return true,
+            AckDecision::Write(write) => {
+                let purpose = WritePurpose::Ack { op: key, group: index, results: write.results };
+                let AckWrite { cursor, after, lease, dead, .. } = *write;
+                self.counters.dead += u64::from(dead.is_some());
+                let expect = Some(cursor.position.version);
+                let tag = self.plan_cursor(cursor.group, cursor.partition, expect, after, lease, purpose);
+                self.commits.add_letter(tag, dead);
+                ack.groups[index].state = AckState::Committing;
+            }
+        }
+        false
+    }
+
+    /// Decides what one group of acks does. Writes nothing.
+    pub(crate) fn decide_acks(&mut self, key: OpKey, ack: &mut AckOp, index: usize) -> AckDecision {
+        let (id, lease) = (ack.groups[index].partition, ack.groups[index].lease);
+        let cursor = match self.cursor_of(key, ack.request.tenant, &ack.request.group, id) {
+            Ok(Some(cursor)) => cursor,
+            Ok(None) => return AckDecision::Pending,
+            Err(refusal) => return AckDecision::Refused(refusal),
+        };
+        let CursorRef { group, partition, position } = cursor;
+        let live = position.live_lease(self.now_us());
+        if let Some(named) = lease
+            && (named.is_none() || live.map(|lease| lease.id) != named)
+        {
+            // Another broker may have granted the lease since the cursor was read.
+            let is_confirmed = self.is_cursor_confirmed(key, group, partition);
+            return if is_confirmed { AckDecision::Refused(AckRefusal::Lease) } else { AckDecision::Pending };
+        }
+        let Some(found) = self.find_targets(key, ack, index, cursor) else { return AckDecision::Pending };
+        let acks: Vec<(u64, AckStatus)> = found
+            .iter()
+            .filter_map(|(item, found)| match found {
+                AckTarget::InRun(offset) => Some((*offset, ack.request.acks[*item].status)),
+                AckTarget::Passed | AckTarget::Removed | AckTarget::NotFound => None,
+            })
+            .collect();
+        if acks.is_empty() {
+            let results =
+                found.iter().map(|&(item, found)| (item, without_change(ack.request.acks[item].status, found)));
+            return AckDecision::Unchanged(results.collect());
+        }
+        let queue = &self.cache.queue_of(partition).row.options;
+        let update = apply_acks(&position, position.retry_limit(queue, &acks), &acks);
+        // Whoever asks for a dead letter gets one, even if the queue keeps none of its own accord.
+        let is_asked_for = |offset: &u64| acks.contains(&(*offset, AckStatus::Dead));
+        let keeps_dead = queue.keeps_dead_letters();
+        if update.dead.is_some_and(|offset| !is_asked_for(&offset)) && !self.are_options_confirmed(key, partition) {
+            return AckDecision::Pending;
+        }
+        let row = &self.cache[partition];
+        // Markers and aborted records behind the last message that is done must not count as pending.
+        let (next, passed) = (row.past_gaps(update.next), row.count_messages(position.next..update.next));
+        // The acks of removed messages may still come, and the last one has to find its place in the run.
+        let next = if !update.released && row.has_hole_in(update.next..next) { update.next } else { next };
+        let kept_letter = ack.groups[index].search.as_mut().and_then(|search| search.letter.take());
+        let dead =
+            match update.dead.filter(|offset| (keeps_dead || is_asked_for(offset)) && row.hole(*offset).is_none()) {
+                None => None,
+                Some(offset) if kept_letter.as_ref().is_some_and(|letter| letter.offset == offset) => kept_letter,
+                Some(offset) => match self.dead_letter(key, ack, &found, cursor, offset) {
+                    Some(letter) => Some(letter),
+                    None => return AckDecision::Pending,
+                },
+            };
+        let results = self.ack_results(ack, &found, cursor, &update, live.is_some(), dead.is_some());
+        let after = Position {
+            version: self.new_version(),
+            next,
+            run_end: position.run_end.max(next),
+            lease: None,
+            failures: update.failures,
+            consumed: position.consumed + passed,
+        };
+        let lease = position.lease.filter(|_| !update.released).map(kept);
+        AckDecision::Write(Box::new(AckWrite { cursor, after, lease, dead, results }))
+    }
+
+    /// Finds a group's cursor in a partition of a tenant. Returns `None` while it is being read or written.
+    pub(crate) fn cursor_of(
+        &mut self,
+        key: OpKey,
+        tenant: TenantId,
+        group: &Arc<str>,
+        id: PartitionId,
+    ) -> Result<Option<CursorRef>, AckRefusal> {
+        let load = Load::PartitionById(id);
+        if self.is_absent(key, &load) {
+            return Err(AckRefusal::NoConsumer);
+        }
+        let Some(partition) = self.cache.partition_by_id(id) else {
+            self.need(key, load);
+            return Ok(None);
+        };
+        if self.reread_partition(key, partition) {
+            return Ok(None);
+        }
+        let queue = self.cache[partition].queue;
+        if self.cache[queue].row.tenant != tenant {
+            // The same answer as for a partition that does not exist: a tenant must not learn about another tenant's
+            // partitions.
+            return Err(AckRefusal::NoConsumer);
+        }
+        let Some(group) = self.resolve_group(key, queue, group) else { return Ok(None) };
+        if self.groups[group].is_busy(partition) {
+            self.ops.wait(key, Wait::Cursor(group, partition));
+            return Ok(None);
+        }
+        match self.groups[group].cursor_state(partition) {
+            CursorState::Row(position) => Ok(Some(CursorRef { group, partition, position })),
+            // Another broker may have created it since.
+            CursorState::Absent { .. } if self.is_cursor_confirmed(key, group, partition) => {
+                Err(AckRefusal::NoConsumer)
+            }
+            CursorState::Absent { .. } => Ok(None),
+            CursorState::Unread => {
+                let group = Arc::clone(&self.groups[group].name);
+                self.need(key, Load::Cursor { partition: id, group });
+                Ok(None)
+            }
+        }
+    }
+
+    /// Finds the messages of one group of acks, each with the ack's place in the request. Returns `None` while something is
+    /// being read.
+    fn find_targets(
+        &mut self,
+        key: OpKey,
+        ack: &mut AckOp,
+        index: usize,
+        CursorRef { group, partition, position }: CursorRef,
+    ) -> Option<Vec<(usize, AckTarget)>> {
+        let AckGroup { items, search: known, .. } = &mut ack.groups[index];
+        let id = |&item: &usize| ack.request.acks[item].transaction_id.as_deref().expect("it is in a group");
+        let ids: Vec<&str> = items.iter().map(id).collect();
+        let search = AckSearch::resume(known, ids.len(), &position);
+        if !self.search_acked(key, search, &ids, partition, &position) {
+            return None;
+        }
+        if search.has_unknown_id() {
+            // Another broker may have stored the messages, or delivered them, since the rows were read.
+            let is_cursor_confirmed = self.is_cursor_confirmed(key, group, partition);
+            if !self.is_confirmed(key, partition) || !is_cursor_confirmed {
+                *known = None;
+                return None;
+            }
+        }
+        Some(items.iter().copied().zip(search.targets(&position)).collect())
+    }
+
+    fn dead_letter(
+        &mut self,
+        key: OpKey,
+        ack: &AckOp,
+        found: &[(usize, AckTarget)],
+        cursor: CursorRef,
+        offset: u64,
+    ) -> Option<DeadLetter> {
+        let row = &self.cache[cursor.partition];
+        if row.segment(offset).is_none() {
+            let load = segment_at(row.id, offset);
+            self.need_in_turn(key, load);
+            return None;
+        }
+        let error = |ack: &Ack| ack.error.as_deref().filter(|error| !error.is_empty()).map(str::to_owned);
+        let own = found.iter().filter(|(_, found)| *found == AckTarget::InRun(offset));
+        let own = own.map(|(item, _)| &ack.request.acks[*item]).find_map(error);
+        let error = own.or_else(|| found.iter().map(|(item, _)| &ack.request.acks[*item]).find_map(error));
+        Some(self.letter_of(cursor, offset, error.unwrap_or_else(|| "Retries exhausted".to_owned())))
+    }
+
+    /// Notes whether segments that were read are stored encrypted, because their dead letters have to be too.
+    pub(crate) fn note_encrypted(&mut self, loaded: &Loaded) {
+        if let Loaded::Segments(rows) = loaded
+            && let Some(row) = rows.iter().find(|row| is_encrypted(row))
+        {
+            self.cache.note_encrypted(row.partition);
+        }
+    }
+
+    /// The dead letter of a cached message.
+    pub(crate) fn letter_of(&mut self, cursor: CursorRef, offset: u64, error: String) -> DeadLetter {
+        let id = self.new_id();
+        let row = &self.cache[cursor.partition];
+        let segment = &row.segment(offset).expect("the caller has checked").segment;
+        let stored = segment.record(offset);
+        let mut record = Vec::with_capacity(stored.payload.len() + 64);
+        // If it is put back, that is a push of its own time.
+        encode(&mut record, &Record { time_ms: None, ..stored });
+        let transaction_id = match stored.id {
+            Some(own) => String::from_utf8_lossy(own).into_owned(),
+            None => message_id(row.number, offset, segment.stamp_at(offset)).to_string(),
+        };
+        let (group, retries) = (Arc::clone(&self.groups[cursor.group].name), cursor.position.failures.of(offset));
+        let queue = self.cache.queue_of(cursor.partition);
+        let encrypted_in = (queue.may_be_encrypted || self.encrypts(&queue.row)).then_some(queue.row.id);
+        DeadLetter { id, partition: row.id, offset, group, transaction_id, error, retries, record, encrypted_in }
+    }
+
+    fn ack_results(
+        &self,
+        ack: &AckOp,
+        found: &[(usize, AckTarget)],
+        cursor: CursorRef,
+        update: &CursorUpdate,
+        was_live: bool,
+        kept_letter: bool,
+    ) -> Vec<(usize, Acked)> {
+        let conflates = self.groups[cursor.group].row.as_ref().is_some_and(|row| row.conflation);
+        let skipped_before = |offset| self.cache[cursor.partition].count_messages(cursor.position.next..offset);
+        let results = found.iter().map(|&(item, found)| {
+            let status = ack.request.acks[item].status;
+            let result = match found {
+                AckTarget::InRun(offset) => Acked {
+                    result: Ok(AckSuccess {
+                        noop: false,
+                        dead: kept_letter && update.dead == Some(offset),
+                        conflated: (conflates && status == AckStatus::Completed).then(|| skipped_before(offset)),
+                    }),
+                    lease_released: was_live && update.released,
+                },
+                AckTarget::Passed | AckTarget::Removed | AckTarget::NotFound => without_change(status, found),
+            };
+            (item, result)
+        });
+        results.collect()
+    }
+
+    /// Ends a lease without an ack, if it still exists.
+    pub(crate) fn step_requeue(&mut self, key: OpKey, op: &mut RequeueOp) -> StepResult {
+        let &mut RequeueOp { tenant, ref group, lease, ref mut partitions, was_delivered } = op;
+        let mut remaining = Vec::new();
+        for id in std::mem::take(partitions) {
+            match self.cursor_of(key, tenant, group, id) {
+                Err(_) => {}
+                Ok(None) => remaining.push(id),
+                Ok(Some(cursor)) if cursor.position.lease.map(|lease| lease.id) != Some(lease) => {}
+                Ok(Some(_)) if !self.can_plan_writes() => remaining.push(id),
+                Ok(Some(CursorRef { group, partition, position })) => {
+                    let ended = if was_delivered { position.expired() } else { position };
+                    let after = Position { version: self.new_version(), lease: None, ..ended };
+                    self.plan_cursor(
+                        group,
+                        partition,
+                        Some(position.version),
+                        after,
+                        None,
+                        WritePurpose::Internal { op: key },
+                    );
+                    // Checked again when the write is done. The lease is gone by then.
+                    self.ops.wait(key, Wait::Cursor(group, partition));
+                    remaining.push(id);
+                }
+            }
+        }
+        *partitions = remaining;
+        match (partitions.is_empty(), self.ops[key].waits()) {
+            (true, _) => StepResult::Answer(Answer::Acked(Vec::new())),
+            (false, 0) => StepResult::Stalled,
+            (false, _) => StepResult::Pending,
+        }
+    }
+}
+
+fn refuse_all(ack: &mut AckOp, index: usize, refusal: AckRefusal) {
+    for &item in &ack.groups[index].items {
+        ack.results[item] = Some(refused(refusal));
+    }
+    ack.groups[index].state = AckState::Done;
+}
+
+/// The write that leaves a lease as it is.
+pub(crate) fn kept(lease: Lease) -> LeaseWrite {
+    LeaseWrite { id: lease.id, floor_us: lease.until_us, for_us: KEEP_LEASE, length_us: lease.length_us }
+}
+
+/// The result of an ack that does not change the cursor.
+fn without_change(status: AckStatus, found: AckTarget) -> Acked {
+    match (found, status) {
+        (AckTarget::Passed, AckStatus::Completed) | (AckTarget::Removed, _) => {
+            Acked { result: Ok(AckSuccess { noop: true, ..AckSuccess::default() }), lease_released: false }
+        }
+        (AckTarget::Passed, _) => refused(AckRefusal::Committed),
+        (AckTarget::InRun(_) | AckTarget::NotFound, _) => refused(AckRefusal::Unresolvable),
+    }
+}

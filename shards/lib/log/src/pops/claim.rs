@@ -1,0 +1,159 @@
+//! Plans the claims of a pop: for each partition, the write of a cursor that leases or passes a run of messages.
+
+use std::sync::Arc;
+
+use queen_model::{
+    request::{Run, Slice},
+    row::Failures,
+    segment::Format,
+    store::LeaseWrite,
+};
+
+use crate::{
+    Log,
+    groups::group::{CursorState, Position},
+    ops::{kind::Kind, operations::OpKey},
+    rows::table::{GroupSlot, PartitionSlot},
+    writes::batch::{PopPlan, RunPlan, WritePurpose},
+};
+
+/// Messages that a pop can claim in one partition.
+pub(crate) struct Claim {
+    pub(crate) group: GroupSlot,
+    pub(crate) partition: PartitionSlot,
+    pub(crate) position: Option<Position>,
+    /// The first offset of the run.
+    pub(crate) next: u64,
+    pub(crate) end: u64,
+    pub(crate) slices: Vec<Slice>,
+    pub(crate) messages: u64,
+    pub(crate) bytes: usize,
+}
+
+/// How a pop claims messages.
+#[derive(Clone, Copy)]
+pub(crate) struct ClaimOptions {
+    pub(crate) auto_ack: bool,
+    pub(crate) lease_s: Option<i64>,
+}
+
+impl<T: Copy> Log<T> {
+    pub(crate) fn claim(&mut self, key: OpKey, options: ClaimOptions, claims: Vec<Claim>) {
+        let lease_id = (!options.auto_ack).then(|| self.new_id());
+        let mut runs = Vec::with_capacity(claims.len());
+        for claim in claims {
+            let row = &self.cache[claim.partition];
+            let queue = &self.cache[row.queue].row;
+            let lease_s = options.lease_s.unwrap_or(queue.options.lease_s);
+            let for_us = lease_s.saturating_mul(1_000_000);
+            let lease = lease_id.map(|id| LeaseWrite { id, floor_us: i64::MIN, for_us, length_us: Some(for_us) });
+            let before = claim.position;
+            let passed = if options.auto_ack { row.count_messages(claim.next..claim.end) } else { 0 };
+            let next = if options.auto_ack { row.past_gaps(claim.end) } else { claim.next };
+            let run = Run {
+                queue: Arc::clone(&queue.name),
+                partition: Arc::clone(&row.name),
+                partition_id: row.id,
+                number: row.number,
+                redelivered_below: before.map_or(0, |position| position.run_end.max(position.failures.expiries.end())),
+                failures: before.map_or(Failures::default(), |position| position.failures),
+                plain_payloads: queue.options.topic.plain_payloads,
+                slices: claim.slices,
+            };
+            let after = Position {
+                version: self.new_version(),
+                next,
+                run_end: claim.end.max(next),
+                lease: None,
+                failures: before.map_or(Failures::default(), |position| position.failures_at(next)),
+                consumed: before.map_or(0, |position| position.consumed) + passed,
+            };
+            let expect = before.map(|position| position.version);
+            let tag = self.plan_cursor(claim.group, claim.partition, expect, after, lease, WritePurpose::Claim);
+            if run.slices.is_empty() {
+                self.commits.require_append(tag);
+            }
+            let group = &self.groups[claim.group];
+            let group_since_us = group.row.as_ref().map_or(0, |row| row.created_us).max(group.changed_us);
+            let (partition, from, to) = (claim.partition, claim.next, claim.end);
+            let (failures, consumed) = (Failures::default(), 0);
+            let before = before.unwrap_or(Position { next: from, run_end: from, failures, consumed, ..after });
+            let (group, version, before) = (claim.group, after.version, Position { lease: None, ..before });
+            runs.push(RunPlan { tag, group, partition, before, version, from, to, group_since_us, run });
+        }
+        self.ops[key].committing = true;
+        self.commits.add_pop(PopPlan { op: key, lease: lease_id, runs, is_undone: false });
+    }
+
+    /// Lets waiting pops claim messages in the commit that appends them, so that a message is delivered after one
+    /// commit instead of two. Only does so if a pop would certainly get the message afterwards: it is the group's next
+    /// one, the partition is not leased, and neither a delay nor an open transaction holds it back.
+    pub(crate) fn claim_on_append(&mut self) {
+        let of_records = self.commits.next_appends().filter(|append| append.format == Format::Records);
+        let mut appended: Vec<_> = of_records.map(|append| append.partition).collect();
+        appended.sort_unstable();
+        for partition in appended {
+            let queue = self.cache[partition].queue;
+            let options = &self.cache[queue].row.options;
+            if options.delayed_s > 0 || options.window_buffer_s > 0 || options.min_pop_wait_ms > 0 {
+                continue;
+            }
+            if self.cache[partition].stable() < self.cache[partition].next {
+                continue;
+            }
+            for group in self.cache.groups_of(queue) {
+                if let Some(position) = self.would_claim(group, partition)
+                    && let Some(key) = self.first_waiting(group, partition)
+                {
+                    self.claim_appended(key, group, partition, position);
+                }
+            }
+        }
+    }
+
+    /// Returns the cursor of a group if the group could claim the append that is being built for a partition. The inner
+    /// `None` is a cursor that does not exist yet.
+    fn would_claim(&self, key: GroupSlot, partition: PartitionSlot) -> Option<Option<Position>> {
+        let group = &self.groups[key];
+        let row = &self.cache[partition];
+        if group.is_busy(partition) || group.row.as_ref().is_some_and(|row| row.conflation) {
+            return None;
+        }
+        match group.cursor_state(partition) {
+            CursorState::Unread => None,
+            CursorState::Absent { start } => (start.or_else(|| group.start(row)) == Some(row.next)).then_some(None),
+            CursorState::Row(position) => {
+                let is_free = position.lease.is_none_or(|lease| lease.until_us <= self.now_us());
+                (is_free && position.next.max(row.log_start) == row.next).then_some(Some(position))
+            }
+        }
+    }
+
+    fn claim_appended(&mut self, key: OpKey, group: GroupSlot, partition: PartitionSlot, position: Option<Position>) {
+        let metadata_bytes = self.metadata_bytes(group, partition);
+        let messages_max = (self.metadata_bytes_max() / metadata_bytes) as u64;
+        let op = &mut self.ops[key];
+        op.parked = false;
+        let Kind::Pop(pop) = &op.kind else { unreachable!("only pops wait in a group") };
+        let options = ClaimOptions { auto_ack: pop.request.auto_ack, lease_s: pop.request.lease_s };
+        let append = self.commits.open_append(partition).expect("the next batch appends to it");
+        let messages = append.fitting(messages_max.min(pop.request.batch.into()), self.config.answer_bytes_max);
+        let payload_bytes = append.ends[..messages as usize].last().map_or(0, |&end| end as usize);
+        let base = append.base;
+        if !self.take_answer_room(key, payload_bytes + messages as usize * metadata_bytes) {
+            return;
+        }
+        self.counters.claims_on_append += 1;
+        let claim = Claim {
+            group,
+            partition,
+            position,
+            next: base,
+            end: base + messages,
+            slices: Vec::new(),
+            messages,
+            bytes: 0,
+        };
+        self.claim(key, options, vec![claim]);
+    }
+}

@@ -1,0 +1,13 @@
+//! Pops and acks: they lease a group's messages, and move its cursors.
+
+pub(crate) mod ack;
+pub(crate) mod ack_search;
+mod attempts;
+mod claim;
+pub(crate) mod discovery;
+pub(crate) mod leases;
+mod park;
+mod pop;
+mod settle;
+mod targets;
+mod unclaim;

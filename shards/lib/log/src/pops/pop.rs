@@ -1,0 +1,335 @@
+//! Pop: chooses the messages that a group gets next.
+//!
+//! A pop finds its [targets](super::targets) and checks their candidates. Then it [claims](super::claim) the messages
+//! that it has chosen, or is [parked](super::park) until there are some.
+//!
+//! A pop checks as many candidates as it may claim before it claims any. So everything that is missing is read at once,
+//! and the batch is filled in the order of the candidates.
+
+use std::sync::Arc;
+
+use queen_model::{
+    request::{Answer, Conflation, FacadeRule, MESSAGE_METADATA_BYTES, PopRequest, Popped},
+    store::Load,
+};
+
+use super::{
+    ack::CursorRef,
+    attempts::Allowance,
+    claim::{Claim, ClaimOptions},
+    discovery::Discovery,
+    targets::Targets,
+};
+use crate::{
+    Log, StepResult,
+    groups::group::{Availability, CursorState},
+    ops::{kind::PopOp, operations::OpKey},
+    reads::{
+        first_read::FirstRead,
+        slices::{Obstacle, ReadRange, Taken},
+    },
+    rows::table::{GroupSlot, PartitionSlot},
+};
+
+/// The result of checking a candidate.
+#[expect(clippy::large_enum_variant, reason = "it lives on the stack, between a check and its caller")]
+enum CandidateCheck {
+    Claim(Claim),
+    Nothing,
+    /// Something is being read.
+    Pending,
+}
+
+/// What a pop may still claim.
+struct PopBudget {
+    partitions: usize,
+    messages: u64,
+    bytes: usize,
+    /// Room for what the answer says about each message besides its payload.
+    metadata_bytes: usize,
+    wait_for_more: bool,
+    /// Whether it has passed over a partition whose bucket is away.
+    lacks_bucket: bool,
+}
+
+/// The metadata of an answer may be this many times as large as its payloads may be, or the minimum if that is more.
+const METADATA_FACTOR: usize = 4;
+const METADATA_BYTES_MIN: usize = 8 * 1024 * 1024;
+
+impl PopBudget {
+    fn is_left(&self) -> bool {
+        self.partitions > 0 && self.messages > 0 && self.bytes > 0 && self.metadata_bytes > 0
+    }
+}
+
+impl PopOp {
+    pub(crate) fn new(request: PopRequest) -> Self {
+        Self {
+            request,
+            groups: Vec::new(),
+            discovery: Discovery::default(),
+            page_rounds: 0,
+            arrived_us: None,
+            first_read: FirstRead::Pending,
+            linger_until_us: None,
+            refreshed: false,
+            has_read_groups: false,
+            has_followed_facades: false,
+            awaited_creation: false,
+            listed: false,
+            conflation: Conflation::No,
+            registered: Vec::new(),
+            skipped: 0,
+            damage: None,
+        }
+    }
+
+    /// How many partitions it may claim. Each has a message at least.
+    pub(crate) fn partitions_max(&self) -> usize {
+        self.request.partitions.min(self.request.batch) as usize
+    }
+
+    /// An answer without messages.
+    pub(crate) fn empty(&self) -> Popped {
+        Popped {
+            tenant: self.request.tenant,
+            group: Arc::clone(&self.request.group),
+            conflation: self.conflation,
+            skipped: self.skipped,
+            damage: self.damage.map(Box::new),
+            ..Popped::default()
+        }
+    }
+}
+
+impl<T: Copy> Log<T> {
+    pub(crate) fn step_pop(&mut self, key: OpKey, pop: &mut PopOp) -> StepResult {
+        if self.waitlists.are_pops_paused() {
+            return StepResult::Answer(Answer::Popped(Popped { paused: true, ..pop.empty() }));
+        }
+        let now_us = self.now_us();
+        pop.arrived_us.get_or_insert(now_us);
+        if pop.request.yields_to_kafka
+            && let Some(step) = self.yield_to_kafka(key, pop.request.tenant, &pop.request.group)
+        {
+            return step;
+        }
+        // A pop that has waited for a message must not wait for the store as well, unless it may have to be refused.
+        let PopRequest { tenant, group, facades, .. } = &pop.request;
+        if *facades != FacadeRule::Ignore
+            && (!pop.has_followed_facades || self.kafka_members.facades().has_members(*tenant, group))
+            && let Some(step) = self.follow_facades(key, *tenant, group, *facades)
+        {
+            return step;
+        }
+        pop.has_followed_facades = true;
+        let one = match self.targets(key, pop) {
+            Targets::Pending => return StepResult::Pending,
+            Targets::Absent => return self.found_nothing(key, pop, None),
+            Targets::One(group, partition) => Some((group, partition)),
+            Targets::Groups => None,
+        };
+        let mut claims = Vec::new();
+        // The newest message may have been written by another broker.
+        if (self.conflates_any(&pop.groups) || !pop.registered.is_empty())
+            && self.refresh_once(key, &mut pop.refreshed, &[])
+        {
+            return StepResult::Pending;
+        }
+        self.count_skipped(pop);
+        let wait_for_more = self.may_wait_for_more(key);
+        let mut budget = PopBudget {
+            partitions: if wait_for_more { pop.partitions_max() } else { 1 },
+            messages: u64::from(pop.request.batch),
+            bytes: self.config.answer_bytes_max,
+            metadata_bytes: self.metadata_bytes_max(),
+            wait_for_more,
+            lacks_bucket: false,
+        };
+        if let Some((group, partition)) = one {
+            if let CandidateCheck::Claim(claim) = self.check_candidate(key, group, partition, &mut budget) {
+                claims.push(claim);
+            }
+        } else {
+            self.check_groups_of(key, pop, &mut claims, &mut budget);
+        }
+        if self.ops[key].waits() > 0 {
+            return StepResult::Pending;
+        }
+        if claims.is_empty() {
+            return if budget.lacks_bucket { self.fail_for_bucket() } else { self.found_nothing(key, pop, one) };
+        }
+        let messages: u64 = claims.iter().map(|claim| claim.messages).sum();
+        if messages < u64::from(pop.request.batch)
+            && pop.request.batch > 1
+            && self.should_linger(key, pop, claims[0].group)
+        {
+            return self.park(key, pop, one);
+        }
+        if !self.can_plan_writes() {
+            return StepResult::Stalled;
+        }
+        let bytes_of =
+            |claim: &Claim| claim.bytes + claim.messages as usize * self.metadata_bytes(claim.group, claim.partition);
+        if !self.take_answer_room(key, claims.iter().map(bytes_of).sum()) {
+            return StepResult::Pending;
+        }
+        self.note_turn(pop, claims[claims.len() - 1].group);
+        let options = ClaimOptions { auto_ack: pop.request.auto_ack, lease_s: pop.request.lease_s };
+        self.claim(key, options, claims);
+        StepResult::Pending
+    }
+
+    fn conflates_any(&self, groups: &[GroupSlot]) -> bool {
+        groups.iter().any(|&group| self.groups[group].row.as_ref().is_some_and(|row| row.conflation))
+    }
+
+    /// Checks the candidates of a pop's groups in their order, and has further ones read if they are due or needed.
+    fn check_groups_of(&mut self, key: OpKey, pop: &mut PopOp, claims: &mut Vec<Claim>, budget: &mut PopBudget) {
+        let mut awaits_page = false;
+        for &group in &pop.groups {
+            if !budget.is_left() {
+                break;
+            }
+            if self.top_up(key, pop, group, false) {
+                awaits_page = true;
+                break;
+            }
+            self.check_group(key, group, claims, budget);
+            awaits_page |= budget.is_left() && self.top_up(key, pop, group, true);
+        }
+        if awaits_page || claims.is_empty() && self.ops[key].waits() == 0 && self.await_pages(key, pop) {
+            // That is no round of reading segments.
+            (pop.page_rounds, self.ops[key].rounds) = (pop.page_rounds + 1, self.ops[key].rounds - 1);
+        }
+    }
+
+    fn check_group(&mut self, key: OpKey, group: GroupSlot, claims: &mut Vec<Claim>, budget: &mut PopBudget) {
+        self.groups[group].tidy();
+        let mut at = 0;
+        while budget.is_left() && at < self.groups[group].ready.len() {
+            let partition = self.groups[group].ready[at];
+            at += 1;
+            if !self.groups[group].is_ready(partition) {
+                continue;
+            }
+            match self.check_candidate(key, group, partition, budget) {
+                CandidateCheck::Claim(claim) => {
+                    budget.partitions -= 1;
+                    budget.messages -= claim.messages.min(budget.messages);
+                    budget.bytes = budget.bytes.saturating_sub(claim.bytes);
+                    let metadata_bytes = claim.messages as usize * self.metadata_bytes(group, partition);
+                    budget.metadata_bytes = budget.metadata_bytes.saturating_sub(metadata_bytes);
+                    claims.push(claim);
+                }
+                CandidateCheck::Pending => budget.partitions -= 1,
+                CandidateCheck::Nothing => self.cache[partition].residence.release(key),
+            }
+        }
+    }
+
+    fn check_candidate(
+        &mut self,
+        key: OpKey,
+        group: GroupSlot,
+        partition: PartitionSlot,
+        budget: &mut PopBudget,
+    ) -> CandidateCheck {
+        let now_us = self.now_us();
+        let row = &self.cache[partition];
+        let queue = &self.cache[row.queue];
+        let availability = self.groups[group].availability(partition, row, queue, now_us);
+        if availability != Availability::Now {
+            self.groups[group].update_candidate(partition, availability);
+            self.set_group_timer(group);
+            return CandidateCheck::Nothing;
+        }
+        if self.reread_partition(key, partition) {
+            return CandidateCheck::Pending;
+        }
+        let row = &self.cache[partition];
+        let (id, log_start, end) = (row.id, row.log_start, row.readable_end());
+        let (position, next) = match self.groups[group].cursor_state(partition) {
+            CursorState::Unread => {
+                let name = Arc::clone(&self.groups[group].name);
+                self.need(key, Load::Cursor { partition: id, group: name });
+                return CandidateCheck::Pending;
+            }
+            // The partition is available, so its lease has expired if it has one.
+            CursorState::Row(position) => (Some(position.expired()), position.next),
+            CursorState::Absent { start } => match start.or_else(|| self.groups[group].start(row)) {
+                Some(start) => (None, start),
+                None => {
+                    let stamp_us = self.groups[group].start_us();
+                    self.need(key, Load::OffsetAt { partition: id, stamp_us });
+                    return CandidateCheck::Pending;
+                }
+            },
+        };
+        let next = next.max(log_start);
+        if next >= end {
+            self.evaluate_or_drop(group, partition);
+            return CandidateCheck::Nothing;
+        }
+        let conflates = self.groups[group].row.as_ref().is_some_and(|row| row.conflation);
+        let row = &mut self.cache[partition];
+        let first = row.past_gaps(next);
+        let from = if conflates { row.find_newest().filter(|&newest| newest >= first).unwrap_or(end) } else { first };
+        // A long way through aborted records or holes is stored step by step, so that it outlasts this pop and the cache.
+        if from >= end || first > next && !budget.wait_for_more && row.segment(first).is_none() {
+            self.pass_offsets(key, group, partition, position, if from >= end { from } else { first }, 0);
+            return CandidateCheck::Pending;
+        }
+        let (row, queue) = (&self.cache[partition], self.cache.queue_of(partition));
+        // Without a delay, every stored message is visible, even if its timestamp is ahead of the time as known here.
+        let delayed_s = queue.row.options.delayed_s;
+        let stamped_until_us = if delayed_s == 0 { i64::MAX } else { now_us - delayed_s * 1_000_000 };
+        if let Some(cached) = row.segment(from).filter(|cached| cached.segment.unreadable().is_some()) {
+            self.pass_unreadable(key, group, partition, position, &Arc::clone(&cached.segment));
+            return CandidateCheck::Pending;
+        }
+        let allowance = position.map(|position| position.allowance(&queue.row.options, from));
+        let messages =
+            budget.messages.min(budget.metadata_bytes.div_ceil(self.metadata_bytes(group, partition)) as u64);
+        let range = ReadRange {
+            from,
+            until: match allowance {
+                None => u64::MAX,
+                Some(Allowance::Offsets(allowed)) => from.saturating_add(allowed),
+                Some(Allowance::UsedUp) => from + 1,
+            },
+            messages,
+            bytes: budget.bytes,
+            stamped_until_us,
+            wait_for_more: budget.wait_for_more,
+        };
+        let Some(Taken { slices, bytes, obstacle }) = self.slices(key, partition, &range) else {
+            return CandidateCheck::Pending;
+        };
+        let Some(last) = slices.last() else {
+            match obstacle {
+                Some(Obstacle::BucketOutage) => budget.lacks_bucket = true,
+                Some(Obstacle::Damage) => self.put_off_damaged(group, partition),
+                // The message is not visible yet, which only the segment could tell.
+                None => self.evaluate_or_drop(group, partition),
+            }
+            return CandidateCheck::Nothing;
+        };
+        if let (Some(position), Some(Allowance::UsedUp)) = (position, allowance) {
+            self.give_up(key, CursorRef { group, partition, position }, from);
+            return CandidateCheck::Pending;
+        }
+        let end = last.to;
+        let messages = slices.iter().map(|slice| slice.to - slice.from).sum();
+        CandidateCheck::Claim(Claim { group, partition, position, next: first, end, slices, messages, bytes })
+    }
+
+    pub(crate) fn metadata_bytes_max(&self) -> usize {
+        self.config.answer_bytes_max.saturating_mul(METADATA_FACTOR).max(METADATA_BYTES_MIN)
+    }
+
+    /// The size of the metadata of each message that a group gets from a partition.
+    pub(crate) fn metadata_bytes(&self, group: GroupSlot, partition: PartitionSlot) -> usize {
+        MESSAGE_METADATA_BYTES + self.groups[group].name.len() + self.cache[partition].name.len()
+    }
+}

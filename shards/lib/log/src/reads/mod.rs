@@ -1,0 +1,14 @@
+//! Reads by offset, and what all readers of segments share: slices, formats, read-ahead, and segments that cannot be read.
+
+pub(crate) mod answer_room;
+pub(crate) mod bucket_outage;
+mod consume;
+pub(crate) mod damage;
+mod deliveries;
+mod fetch;
+pub(crate) mod first_read;
+mod formats;
+pub(crate) mod paced_loads;
+pub(crate) mod read;
+pub(crate) mod read_ahead;
+pub(crate) mod slices;

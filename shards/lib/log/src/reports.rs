@@ -1,0 +1,124 @@
+//! What the log has found out for its caller, besides answers: for the operator, for metrics and for other brokers.
+
+use std::mem;
+
+use queen_model::{
+    histogram::TimeHistogram,
+    id::{PartitionId, QueueId},
+    latencies::Latencies,
+    request::Skipped,
+};
+
+use crate::{
+    Log,
+    appends::routing::HiddenPushes,
+    changed_queues::ChangedQueues,
+    peers::hints::News,
+    reads::damage::{DamageReports, DamagedSegment},
+};
+
+/// The reports that the caller has not taken yet, and the delivery times.
+#[derive(Debug, Default)]
+pub(crate) struct Reports {
+    damaged: DamageReports,
+    /// Partitions whose newest messages the store has lost.
+    lost: Vec<PartitionId>,
+    /// What new groups skip.
+    skipped: Vec<Skipped>,
+    hidden_pushes: HiddenPushes,
+    news: Vec<News>,
+    changed_queues: ChangedQueues,
+    delivery_times: TimeHistogram,
+    delivery_latencies: Latencies,
+}
+
+impl Reports {
+    pub(crate) fn damaged(&self) -> &DamageReports {
+        &self.damaged
+    }
+
+    pub(crate) fn damaged_mut(&mut self) -> &mut DamageReports {
+        &mut self.damaged
+    }
+
+    pub(crate) fn hidden_pushes(&mut self) -> &mut HiddenPushes {
+        &mut self.hidden_pushes
+    }
+
+    pub(crate) fn add_lost(&mut self, partition: PartitionId) {
+        self.lost.push(partition);
+    }
+
+    pub(crate) fn add_skipped(&mut self, skipped: Skipped) {
+        self.skipped.push(skipped);
+    }
+
+    pub(crate) fn add_news(&mut self, news: News) {
+        self.news.push(news);
+    }
+
+    /// Notes that a queue's messages, groups or cursors have changed.
+    pub(crate) fn add_changed(&mut self, queue: QueueId) {
+        self.changed_queues.note(queue);
+    }
+
+    pub(crate) fn add_created_or_deleted(&mut self, queue: QueueId) {
+        self.changed_queues.note_existence(queue);
+    }
+
+    /// Counts messages that have waited this long for their first delivery to a group.
+    pub(crate) fn add_deliveries(&mut self, waited_us: u64, messages: u64) {
+        self.delivery_times.record(waited_us, messages);
+        self.delivery_latencies.record(waited_us, messages);
+    }
+}
+
+impl<T: Copy> Log<T> {
+    /// Takes the segments that could not be decoded since the last call, each with its partition. Readers stop
+    /// before them.
+    pub fn take_corrupt_segments(&mut self) -> Vec<(PartitionId, DamagedSegment)> {
+        self.reports.damaged.take()
+    }
+
+    /// Takes the partitions in which the store was found to have lost committed messages since the last call. Their
+    /// logs continue from where they end now.
+    pub fn take_lost_partitions(&mut self) -> Vec<PartitionId> {
+        mem::take(&mut self.reports.lost)
+    }
+
+    /// Takes what new groups were found to skip since the last call. Each message is reported once, by the broker that
+    /// has created the group.
+    pub fn take_skipped(&mut self) -> Vec<Skipped> {
+        mem::take(&mut self.reports.skipped)
+    }
+
+    /// Takes the news for other brokers since the last call. Always empty unless [`tells`](crate::LogConfig::tells) is
+    /// set.
+    pub fn take_news(&mut self) -> Vec<News> {
+        mem::take(&mut self.reports.news)
+    }
+
+    /// Takes the queues whose backlogs are known to have changed since the last call, in no order. If there were more
+    /// than a few hundred, these are the last ones.
+    pub fn take_changed_queues(&mut self) -> Vec<QueueId> {
+        self.reports.changed_queues.take()
+    }
+
+    /// Whether this broker may have created or deleted a queue since the last call.
+    pub fn take_queue_list_changed(&mut self) -> bool {
+        self.reports.changed_queues.take_list_changed()
+    }
+
+    /// Returns how long messages had waited when they were first delivered to each group. Messages that are older than the
+    /// group are not counted.
+    #[must_use]
+    pub fn delivery_times(&self) -> TimeHistogram {
+        self.reports.delivery_times
+    }
+
+    /// The same times in finer buckets.
+    #[must_use]
+    pub fn delivery_latencies(&self) -> &Latencies {
+        &self.reports.delivery_latencies
+    }
+}

@@ -1,0 +1,135 @@
+//! The rounds of retention. Each removes expired keys, receipts and traces, and then goes over the queues that have
+//! retention, page by page. It ends by having the other parts catch up on what they have left or missed.
+
+use std::sync::Arc;
+
+use queen_model::{
+    id::QueueId,
+    retention::{QUEUES_PER_PAGE, QueueName, Retain, StartChange},
+    row::{GroupRow, QueueRow},
+    store::{Admin, AdminOutcome, Done, Load, Loaded, Work},
+};
+
+use super::{RetentionJob, STEP_ROWS};
+use crate::{Log, ops::jobs::Job};
+
+/// A step goes by options that are at most this old. A round may take long, and whoever turns retention off expects it to stop.
+const OPTIONS_AGE_MAX_US: u64 = 1_000_000;
+
+/// The schedule of rounds, and what is left to do in the current one.
+#[derive(Debug, Default)]
+pub(super) struct Rounds {
+    interval_us: Option<u64>,
+    due_us: u64,
+    in_flight: bool,
+    /// The next step in each queue of the page, and when its options were read.
+    remaining: Vec<(QueueName, Retain, u64)>,
+    /// The last queue of the page, if another page may follow.
+    next_page: Option<QueueId>,
+}
+
+impl Rounds {
+    pub(super) fn due_us(&self) -> Option<u64> {
+        self.interval_us.filter(|_| !self.in_flight).map(|_| self.due_us)
+    }
+
+    fn next_work(&mut self, mono_us: u64) -> Option<Work> {
+        match self.remaining.last() {
+            Some((queue, _, read_us)) if mono_us > read_us + OPTIONS_AGE_MAX_US => {
+                Some(Work::Load(Load::Queue { tenant: queue.tenant, name: Arc::clone(&queue.name) }))
+            }
+            Some((_, step, _)) => Some(Work::Admin(Admin::Retain(step.clone()))),
+            None => self.next_page.take().map(|after| Work::Load(Load::RetentionQueues { after })),
+        }
+    }
+}
+
+/// The first step in a queue, or `None` if it keeps messages of any age.
+fn first_step(queue: &QueueRow) -> Option<Retain> {
+    let micros = |seconds: i64| seconds.saturating_mul(1_000_000);
+    let (age_us, consumed_age_us) =
+        (queue.options.age_limit_s().map(micros), queue.options.consumed_age_limit_s().map(micros));
+    let step = Retain { queue: queue.id, after: 0, age_us, consumed_age_us, limit: STEP_ROWS };
+    (age_us.is_some() || consumed_age_us.is_some()).then_some(step)
+}
+
+const PRUNE: Work = Work::Admin(Admin::Prune { limit: STEP_ROWS });
+
+impl<T: Copy> Log<T> {
+    /// Sets the interval at which retention runs over all queues of the store.
+    pub fn set_retention_interval(&mut self, interval_us: u64, mono_us: u64) {
+        self.retention.rounds.interval_us = Some(interval_us);
+        self.retention.rounds.due_us = mono_us + interval_us;
+    }
+
+    pub(super) fn start_round(&mut self) {
+        self.retention.rounds.in_flight = true;
+        self.retention.rounds.next_page = Some(QueueId::default());
+        self.start(Job::Retention(RetentionJob::Round), PRUNE);
+    }
+
+    pub(super) fn round_step_done(&mut self, done: Done) {
+        let is_pruning = matches!(done, Done::Admin(AdminOutcome::Pruned { more: true }));
+        match done {
+            Done::Admin(AdminOutcome::Pruned { .. }) => {}
+            Done::Loaded(Loaded::Queues(page)) => self.retention_queues_loaded(&page),
+            Done::Loaded(Loaded::Queue(found)) => self.retention_queue_reloaded(found.map(|(row, _)| row)),
+            Done::Admin(AdminOutcome::Retained { starts, resume_after }) => self.retained(&starts, resume_after),
+            done => panic!("a round of retention was answered with {done:?}"),
+        }
+        if let Some(work) = if is_pruning { Some(PRUNE) } else { self.retention.rounds.next_work(self.mono_us) } {
+            self.start(Job::Retention(RetentionJob::Round), work);
+        } else {
+            self.retention.sizes.catch_up(self.mono_us);
+            self.retention.reclaim.is_wanted = true;
+            self.end_retention_round();
+        }
+    }
+
+    fn retention_queues_loaded(&mut self, page: &[(QueueRow, Vec<GroupRow>)]) {
+        let rounds = &mut self.retention.rounds;
+        rounds.next_page = page.get(QUEUES_PER_PAGE as usize - 1).map(|(last, _)| last.id);
+        for (row, _) in page {
+            rounds.remaining.extend(first_step(row).map(|step| (row.into(), step, self.mono_us)));
+            self.retention.sizes.found_limit(row, self.mono_us);
+        }
+    }
+
+    fn retention_queue_reloaded(&mut self, row: Option<QueueRow>) {
+        let remaining = &mut self.retention.rounds.remaining;
+        let (queue, Retain { after, .. }, _) = remaining.pop().expect("the step that waits for it");
+        let step = row.filter(|row| row.id == queue.id).as_ref().and_then(first_step);
+        remaining.extend(step.map(|step| (queue, Retain { after, ..step }, self.mono_us)));
+    }
+
+    fn retained(&mut self, starts: &[StartChange], resume_after: Option<u64>) {
+        let (queue, step, read_us) = self.retention.rounds.remaining.pop().expect("the step that has ended");
+        self.starts_moved(&queue, starts);
+        // Partitions that have aged away leave the cache. They are read again when a request names them.
+        let empty: Vec<_> = starts
+            .iter()
+            .filter_map(|start| {
+                self.cache.partition_by_id(start.partition).filter(|&slot| self.cache[slot].next <= start.after)
+            })
+            .collect();
+        if let Some(&first) = empty.first() {
+            self.forget_partitions(self.cache[first].queue, &empty);
+        }
+        self.retention.rounds.remaining.extend(resume_after.map(|after| (queue, Retain { after, ..step }, read_us)));
+    }
+
+    /// Ends a round, because it is complete or the store is unavailable. The next one starts after the interval.
+    pub(crate) fn end_retention_round(&mut self) {
+        let interval_us = self.retention.rounds.interval_us;
+        self.retention.rounds =
+            Rounds { interval_us, due_us: self.mono_us + interval_us.unwrap_or_default(), ..Rounds::default() };
+    }
+}
+
+#[cfg(feature = "invariants")]
+impl Rounds {
+    /// Checks it against the number of its jobs in flight.
+    pub(super) fn check(&self, jobs: usize) {
+        assert_eq!(usize::from(self.in_flight), jobs, "steps of a round in flight");
+    }
+}

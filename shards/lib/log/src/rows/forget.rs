@@ -1,0 +1,161 @@
+//! Removal of cached queues and partitions that are gone from the store or were created again, and of messages that the
+//! store has lost.
+//!
+//! A store that was restored, or a standby that took over, may lack the last commits. Other brokers may then write new
+//! messages at the same offsets. So the cached messages of a partition only count while the store has the same segment
+//! at their end.
+
+use queen_model::{id::PartitionId, row::IndexRow, segment::compacted};
+
+use super::table::{PartitionSlot, QueueSlot};
+use crate::{
+    Log,
+    appends::dedup,
+    groups::group::CursorState,
+    ops::{kind::Kind, operations::Wait, waitlists::Awaited},
+};
+
+impl<T: Copy> Log<T> {
+    /// Removes a queue and everything in it, so that its name is read again. If something in it is part of a commit,
+    /// the queue stays in the cache without its name until that is done.
+    pub(crate) fn forget_queue(&mut self, key: QueueSlot) {
+        if !self.cache.has_queue(key) {
+            return;
+        }
+        self.forget_topic(key);
+        self.wake_fetches(Awaited::NewPartition(key));
+        let partitions = self.cache.partitions_of(key);
+        self.forget_partitions(key, &partitions);
+        let groups = self.cache.groups_of(key);
+        let mut waiting = Vec::new();
+        let busy = groups.iter().any(|&group| self.groups[group].cursors.values().any(|cursor| cursor.busy));
+        for &group in &groups {
+            waiting.extend(self.groups[group].parked.drain(..));
+        }
+        self.cache.release_name(key);
+        if !busy && self.cache[key].partitions.is_empty() {
+            for group in groups {
+                self.ops.wake(&Wait::Scan(group));
+                self.drop_group(group);
+            }
+            self.drop_queue(key);
+        } else {
+            self.cache.add_zombie(key);
+        }
+        for key in waiting {
+            let Some(op) = self.ops.get_mut(key) else { continue };
+            if let Kind::Pop(pop) = &mut op.kind {
+                // It waits again, for the queue that has the name by then.
+                pop.listed = false;
+            }
+            if op.parked {
+                self.ops.make_ready(key);
+            }
+        }
+    }
+
+    /// Removes partitions of a queue, except those that are part of a commit: their rows are read again.
+    pub(crate) fn forget_partitions(&mut self, queue: QueueSlot, partitions: &[PartitionSlot]) {
+        let groups = self.cache.groups_of(queue);
+        let mut waiting = Vec::new();
+        for &key in partitions {
+            let partition = &mut self.cache[key];
+            if partition.inflight.any() || groups.iter().any(|&group| self.groups[group].is_busy(key)) {
+                partition.stale = true;
+                continue;
+            }
+            for &group in &groups {
+                waiting.extend(self.groups[group].drop_partition(key));
+            }
+            waiting.extend(self.waitlists.take_fetches(Awaited::Messages(key)));
+            self.drop_partition(key);
+        }
+        for group in groups {
+            self.groups[group].sweep();
+            self.recount_group(group);
+        }
+        for op in waiting {
+            if self.ops.get(op).is_some_and(|op| op.parked) {
+                self.ops.make_ready(op);
+            }
+        }
+    }
+
+    /// Tells the log that a standby has taken over. Every partition is read again before it is used, so that no cursor
+    /// moves past messages that are only in the cache. So is every cursor, which may be further back there.
+    /// Topics that are watched are read at once, so that their consumers hear of a loss.
+    pub fn store_was_replaced(&mut self) {
+        self.cache.mark_all_stale();
+        self.forget_transactions();
+        self.forget_topics();
+        for group in self.groups.iter().map(|(group, _)| group).collect::<Vec<_>>() {
+            self.forget_cursors(group);
+        }
+    }
+
+    /// Whether the store has lost messages that it had committed. It reports that the log of a partition ends at
+    /// `next`; `is_same` tells whether the segment there is the known one. Only an answer to a request that was sent
+    /// after everything known about the partition can tell.
+    pub(crate) fn has_lost(&self, key: PartitionSlot, next: u64, is_same: bool) -> bool {
+        let partition = &self.cache[key];
+        (next < partition.next || next == partition.next && !is_same)
+            && !partition.inflight.any()
+            && self.jobs.current() > partition.known_by
+    }
+
+    /// Drops all cached messages, transaction ids and cursors of a partition, because the store has lost some messages.
+    /// The log continues from where it ends now.
+    pub(crate) fn forget_messages(&mut self, key: PartitionSlot, next: u64, stamp_us: i64) {
+        let (id, queue) = (self.cache[key].id, self.cache[key].queue);
+        self.reports.add_lost(id);
+        self.cache.forget_messages(key, next, stamp_us);
+        let partition = &mut self.cache[key];
+        (partition.known_by, partition.forgotten_by) = (self.jobs.last(), self.jobs.last());
+        for op in self.ops.iter_mut() {
+            op.probes.retain(|probe| probe.partition != id);
+        }
+        for group in self.cache.groups_of(queue) {
+            if let Some(cursor) = self.groups[group].cursors.get_mut(&key).filter(|cursor| !cursor.busy) {
+                cursor.state = CursorState::Unread;
+            }
+        }
+    }
+
+    /// Compares the cached messages, which end at `end`, with the newest segment that the store has below that offset.
+    /// They are valid if it is the same segment. If there is none, retention has removed it and all before it.
+    pub(crate) fn confirm_messages(&mut self, id: PartitionId, end: u64, newest: Option<&IndexRow>) {
+        let Some(key) = self.cache.partition_by_id(id) else { return };
+        let partition = &self.cache[key];
+        let Some(known) = partition.unconfirmed.filter(|(next, _)| *next == end) else { return };
+        // Two segments may have the same timestamp if the store's clock was set back.
+        let is_cached = |newest: &IndexRow| {
+            let cached = newest.next.checked_sub(1).and_then(|last| partition.stored_segment(last));
+            cached
+                .is_none_or(|cached| cached.segment.base == newest.base && dedup::pack(&cached.hashes) == newest.hashes)
+        };
+        let differs = |newest: &IndexRow| {
+            if compacted::is_compacted(&newest.hashes) {
+                // What has replaced lost messages is newer than they. If none of that is left, nobody can miss it.
+                return compacted::last_stamp_below(&newest.hashes, newest.base..newest.next, end) > Some(known.1);
+            }
+            (newest.next, newest.stamp_us) != known || !is_cached(newest)
+        };
+        if newest.is_some_and(differs) {
+            let (next, stamp_us, mark) = (partition.next, partition.stamp_us, partition.mark);
+            self.suspect_loss(key);
+            self.forget_messages(key, next, stamp_us);
+            // Only messages before the newest segment were lost. The next append has to follow that one.
+            self.cache[key].mark = mark;
+            self.evaluate_groups(key);
+        }
+        self.cache[key].unconfirmed = None;
+    }
+
+    /// Removes the queue of a partition that no longer exists in the store: the queue was deleted.
+    pub(crate) fn partition_is_gone(&mut self, id: PartitionId) {
+        if let Some(key) = self.cache.partition_by_id(id) {
+            let queue = self.cache[key].queue;
+            self.forget_queue(queue);
+        }
+    }
+}

@@ -1,0 +1,348 @@
+//! Rows that the store has read or created: they go into the cache, and the operations that wait for them continue.
+
+use std::{ops::Range, sync::Arc};
+
+use queen_model::{
+    id::{PartitionId, QueueId},
+    row::{CursorRow, GroupRow, PartitionRow, QueueRow, SegmentRow},
+    segment::{Segment, SegmentError, layout},
+    store::{Created, GROUPS_PER_QUEUE, Load, Loaded},
+    stored::Packer,
+};
+
+use super::table::{GroupSlot, PartitionSlot, QueueSlot};
+use crate::{
+    Log,
+    appends::dedup,
+    groups::group::CursorState,
+    ops::{
+        kind::Kind,
+        operations::{OpKey, Wait},
+        waitlists::Awaited,
+    },
+    reads::{
+        damage::DamagedSegment,
+        read_ahead::{Chunk, limit_for},
+    },
+};
+
+/// A segment, and the hashes of its messages' ids.
+type HashedSegment = (Segment, Arc<[u64]>);
+
+impl<T: Copy> Log<T> {
+    pub(crate) fn loaded(&mut self, load: &Load, loaded: Loaded) {
+        let waiters = self.ops.waiters(&Wait::Load(load.clone())).to_vec();
+        let (mut absent, mut confirmed) = (false, None);
+        match (load, loaded) {
+            (Load::Queue { .. }, Loaded::Queue(found)) => match found {
+                Some((row, groups)) => {
+                    let queue = self.put_queue(&row, groups);
+                    waiters.iter().for_each(|&key| self.hold_queue(key, queue));
+                    confirmed = Some(row.id);
+                }
+                None => absent = true,
+            },
+            (Load::Discover { .. }, Loaded::Queues(found)) => self.discovered(load, found, &waiters),
+            (Load::Group { queue, group }, Loaded::Group(found)) => {
+                if let Some(queue) = self.cache.queue_by_id(*queue) {
+                    self.put_registration(queue, group, found);
+                }
+            }
+            (Load::Partition { queue, .. }, Loaded::Partition(found)) => match found {
+                Some(row) => self.put_partition_of(*queue, &row, &waiters),
+                None => absent = true,
+            },
+            (Load::PartitionById(id), Loaded::PartitionById(found)) => match found {
+                Some((row, queue, groups)) => {
+                    confirmed = Some(queue.id);
+                    self.put_queue(&queue, groups);
+                    self.put_partition_of(queue.id, &row, &waiters);
+                }
+                None => {
+                    absent = true;
+                    self.suspect_lost_rows(*id);
+                    self.partition_is_gone(*id);
+                }
+            },
+            (Load::Partitions { .. }, Loaded::Partitions(rows)) => self.view_page_read(load, &rows),
+            (Load::Cursor { partition, group }, Loaded::Cursor(found)) => {
+                self.cursor_read(*partition, group, found.as_ref());
+            }
+            (&Load::Segments { partition, from, .. }, Loaded::Segments(rows)) => {
+                absent = !self.take_segments(load, partition, from, rows, waiters.is_empty());
+            }
+            (&Load::Indexes { partition, since_us: i64::MAX, below }, Loaded::Indexes(rows)) => {
+                self.confirm_messages(partition, below, rows.first());
+            }
+            (Load::Indexes { .. }, Loaded::Indexes(rows)) => self.take_indexes(load, &rows, &waiters),
+            (Load::OffsetAt { partition, .. }, Loaded::Offset(offset)) => {
+                for key in &waiters {
+                    self.start_found(*key, *partition, offset);
+                }
+            }
+            (&Load::Tails { partition, below }, Loaded::Tails(tails)) => self.tails_read(partition, below, &tails),
+            (&Load::Aborted { partition, from }, Loaded::Aborted { ranges, log_start }) => {
+                self.aborted_read(partition, from, &ranges, log_start);
+            }
+            (Load::KafkaMembers(group), Loaded::KafkaMembers(any)) => {
+                self.note_members(group.clone(), any, self.jobs.current())
+            }
+            (Load::FacadeUse(group), Loaded::FacadeUse(used)) => self.facade_use_read(group, used),
+            (Load::Clock, Loaded::Clock(now_us)) => self.read_clock(now_us),
+            (load, loaded) => panic!("{load:?} was answered with {loaded:?}"),
+        }
+        if absent || confirmed.is_some() {
+            for key in &waiters {
+                // A read that was in flight when the operation came may be older than the row.
+                let job = self.jobs.current();
+                if let Some(op) = self.ops.get_mut(*key).filter(|op| op.last_job_before < job) {
+                    op.absent.extend(absent.then(|| load.clone()));
+                    if let Some(queue) = confirmed.filter(|queue| !op.confirmed.contains(queue)) {
+                        op.confirmed.push(queue);
+                    }
+                }
+            }
+        }
+        self.ops.wake(&Wait::Load(load.clone()));
+    }
+
+    /// Caches segments. Returns `false` if the one that holds `from` cannot be decoded.
+    fn take_segments(
+        &mut self,
+        load: &Load,
+        id: PartitionId,
+        from: u64,
+        rows: Vec<SegmentRow>,
+        is_ahead: bool,
+    ) -> bool {
+        let job = self.jobs.current();
+        let is_current = |&key: &PartitionSlot| {
+            // A log that was empty when it was read may have grown since. The next read tells where it starts.
+            self.cache[key].forgotten_by < job && (!rows.is_empty() || self.cache[key].known_by < job)
+        };
+        let (key, as_of_us) = (self.cache.partition_by_id(id).filter(is_current), self.jobs.current_started_us());
+        let Some(key) = key.filter(|&key| self.cache.admits(key, as_of_us, self.mono_us)) else {
+            self.note_load_end(load, None);
+            return true;
+        };
+        let log_start = rows.first().map_or(self.cache[key].next, |first| first.base);
+        if log_start > from {
+            // Retention has removed the requested messages meanwhile.
+            self.cache.set_log_start(key, log_start.min(self.cache[key].next));
+            self.publish_head(key);
+        }
+        let (mut read, is_readable) = self.unpack_rows(key, from, rows);
+        let stable = self.cache[key].stable();
+        if let Some(beyond) = read.iter().position(|(segment, _)| segment.is_compacted() && segment.next() > stable) {
+            // Another broker has written and compacted since. The known end may lie inside this segment.
+            read.truncate(beyond);
+            self.cache[key].stale = true;
+            self.read(Load::PartitionById(id));
+        }
+        let bytes = read.iter().map(|(segment, _)| segment.memory_bytes()).sum();
+        let chunk = read.last().filter(|_| is_readable).map(|(last, _)| Chunk { end: last.next(), bytes, is_ahead });
+        if chunk.is_some() {
+            self.cache[key].load_limit = limit_for(read.len(), bytes);
+        }
+        if self.note_load_end(load, chunk) {
+            self.cache.put_read(key, read, as_of_us);
+        }
+        is_readable
+    }
+
+    /// Decodes rows into segments with their hashes, and reports those that are damaged. Also returns whether the one
+    /// that holds `from` is not.
+    fn unpack_rows(&mut self, key: PartitionSlot, from: u64, rows: Vec<SegmentRow>) -> (Vec<HashedSegment>, bool) {
+        let (mut packer, mut is_readable) = (Packer::default(), true);
+        // Segments may be small when compressed and too large for the cache when decoded. One answer, or the acks for
+        // one, need no more than this.
+        let (mut read, mut behind_first) = (Vec::new(), 0);
+        for row in rows {
+            if behind_first > self.config.answer_bytes_max {
+                break;
+            }
+            let (offsets, hashes) = (row.base..row.next, hashes_of(&row));
+            let unpacked = packer.unpack_in(self.cache[key].epochs.at(row.base), row);
+            match unpacked.and_then(|segment| Ok((segment, hashes?))) {
+                Ok((segment, hashes)) => {
+                    self.counters.segments_loaded += 1;
+                    self.reports.damaged_mut().note_sound(self.cache[key].id, offsets.start);
+                    behind_first += if read.is_empty() { 0 } else { segment.len_bytes() };
+                    read.push((segment, hashes));
+                }
+                Err(error) => {
+                    is_readable &= offsets.start > from;
+                    self.report_damage(key, offsets, error);
+                }
+            }
+        }
+        (read, is_readable)
+    }
+
+    fn report_damage(&mut self, key: PartitionSlot, offsets: Range<u64>, error: SegmentError) {
+        let row = &self.cache[key];
+        let QueueRow { id, tenant, name, .. } = &self.cache[row.queue].row;
+        let (tenant, queue, partition) = (*tenant, Arc::clone(name), Arc::clone(&row.name));
+        self.reports.damaged_mut().add(
+            *id,
+            row.id,
+            DamagedSegment { tenant, queue, partition, offsets, error },
+            self.mono_us,
+        );
+    }
+
+    /// Caches a queue's row and its groups. If the queue was deleted and created again under this name, the old one is
+    /// removed.
+    pub(crate) fn put_queue(&mut self, row: &QueueRow, groups: Vec<GroupRow>) -> QueueSlot {
+        let (key, displaced) = self.cache.put_queue(row);
+        self.cache[key].residence.note_change(self.jobs.last());
+        self.recount_queue(key);
+        self.queue_checked(key);
+        if let Some(old) = displaced {
+            self.forget_queue(old);
+        }
+        self.cache[key].lacks_groups |= groups.len() >= GROUPS_PER_QUEUE;
+        for row in groups {
+            // Otherwise each read of a partition would bring back the groups that were evicted.
+            if !self.cache[key].lacks_groups || self.cache[key].groups.contains_key(&row.group) {
+                self.put_registration(key, &Arc::clone(&row.group), Some(row));
+            }
+        }
+        self.publish_row(key);
+        key
+    }
+
+    /// Caches the registration of a group, or that the store has none.
+    pub(crate) fn put_registration(&mut self, queue: QueueSlot, name: &Arc<str>, row: Option<GroupRow>) -> GroupSlot {
+        let slot = self.group_of(queue, name);
+        let group = &mut self.groups[slot];
+        // An operator may have changed or deleted it since it was read.
+        if self.jobs.current() > group.changed_by {
+            group.row = row.or(group.row.take());
+            group.is_row_unread = false;
+            group.residence.note_change(self.jobs.last());
+        }
+        slot
+    }
+
+    /// Caches a partition's row, and keeps it for the operations that have waited for it.
+    fn put_partition_of(&mut self, queue: QueueId, row: &PartitionRow, waiters: &[OpKey]) {
+        if let Some(queue) = self.cache.queue_by_id(queue) {
+            let partition = self.put_partition(row, queue);
+            waiters.iter().for_each(|&key| self.hold_partition(key, partition));
+        }
+    }
+
+    /// Caches a partition's row. Groups whose candidates are known check the partition.
+    pub(crate) fn put_partition(&mut self, row: &PartitionRow, queue: QueueSlot) -> PartitionSlot {
+        self.check_for_loss(row, queue);
+        let before = self.cache.partition_by_id(row.id).map(|key| self.cache[key].next);
+        let new = before.is_none();
+        let key = self.cache.put_partition(row, queue);
+        self.correct_start(key);
+        self.check_for_restart(key);
+        let partition = &mut self.cache[key];
+        if before != Some(partition.next) {
+            partition.known_by = self.jobs.last();
+        }
+        if !partition.inflight.any() && partition.next == row.next {
+            partition.confirmed_by = self.jobs.current();
+        }
+        if new {
+            self.wake_awaiting_creation();
+            self.wake_fetches(Awaited::NewPartition(queue));
+        }
+        self.confirm_for_kafka(key);
+        self.note_stable_offset(key);
+        self.recount_partition(key);
+        self.update_groups(key, before.is_some_and(|before| before < self.cache[key].next));
+        key
+    }
+
+    /// Stores the offset at which a group starts in a partition.
+    fn start_found(&mut self, key: OpKey, partition: PartitionId, offset: u64) {
+        let Some(partition) = self.cache.partition_by_id(partition) else { return };
+        let Some(Kind::Pop(pop)) = self.ops.get(key).map(|op| &op.kind) else { return };
+        let name = Arc::clone(&pop.request.group);
+        for group in pop.groups.clone() {
+            let Some(group) = self.groups.get_mut(group) else { continue };
+            if self.jobs.current() > group.changed_by
+                // Its group may have been evicted, and another one may have got the slot.
+                && group.name == name
+                && group.queue == self.cache[partition].queue
+                && let CursorState::Absent { start } = &mut group.cursor(partition).state
+            {
+                *start = Some(offset);
+            }
+        }
+    }
+
+    pub(crate) fn cursor_read(&mut self, partition: PartitionId, group: &Arc<str>, found: Option<&CursorRow>) {
+        let Some(partition) = self.cache.partition_by_id(partition) else { return };
+        let queue = self.cache[partition].queue;
+        let group = self.group_of(queue, group);
+        let (latest_us, job) = (self.clock.latest_us(self.mono_us), self.jobs.current());
+        let is_outdated = job <= self.groups[group].changed_by;
+        let cursor = self.groups[group].cursor(partition);
+        if cursor.busy || cursor.confirmed_by > job || is_outdated {
+            // The read may have missed a write that is in flight or done.
+            return;
+        }
+        match found {
+            Some(row) => cursor.read(row, latest_us, job),
+            None => (cursor.state, cursor.confirmed_by) = (CursorState::Absent { start: None }, job),
+        }
+        self.evaluate(group, partition);
+    }
+
+    pub(crate) fn created(&mut self, wait: &Wait, created: Created) {
+        let waiters = self.ops.waiters(wait).to_vec();
+        match (wait, created) {
+            (Wait::CreateQueue(..), Created::Queue(row, groups)) => {
+                self.reports.add_created_or_deleted(row.id);
+                let queue = self.put_queue(&row, groups);
+                waiters.iter().for_each(|&key| self.hold_queue(key, queue));
+                self.wake_awaiting_creation();
+            }
+            // It was deleted right after its creation, so those that wait create it again.
+            (Wait::CreateQueue(..), Created::Gone) => {}
+            (Wait::CreatePartition(queue, _), Created::Partition(row)) => {
+                self.put_partition_of(*queue, &row, &waiters);
+                self.note_created(row.id);
+            }
+            (Wait::CreateGroup(queue, name), Created::Group { row, is_new }) => {
+                self.reports.add_changed(*queue);
+                if let Some(queue) = self.cache.queue_by_id(*queue) {
+                    self.put_registration(queue, name, Some(row));
+                }
+                // The first one to wait for it has created it.
+                let creator = waiters.first().copied();
+                if is_new
+                    && let Some(op) = creator.and_then(|key| self.ops.get_mut(key))
+                    && let Kind::Pop(pop) = &mut op.kind
+                    && pop.request.start.is_none()
+                {
+                    pop.registered.push(*queue);
+                }
+            }
+            (Wait::CreatePartition(queue, _) | Wait::CreateGroup(queue, _), Created::Gone) => {
+                if let Some(queue) = self.cache.queue_by_id(*queue) {
+                    self.forget_queue(queue);
+                }
+            }
+            (wait, created) => panic!("{wait:?} was answered with {created:?}"),
+        }
+        self.ops.wake(wait);
+    }
+}
+
+/// The hashes of a segment's transaction ids: one for each message, or none.
+fn hashes_of(row: &SegmentRow) -> Result<Arc<[u64]>, SegmentError> {
+    if layout::is_compacted(&row.hashes) {
+        return Ok(dedup::unpack(layout::hashes_in(&row.hashes)).into());
+    }
+    if !row.hashes.is_empty() && row.hashes.len() as u64 != 8 * (row.next - row.base) {
+        return Err(SegmentError::Damaged { base: row.base, what: "its index differs from its record count" });
+    }
+    Ok(dedup::unpack(&row.hashes).into())
+}

@@ -1,0 +1,343 @@
+//! The outcome of a commit: what was written goes into the cache and is answered, and the rest is planned again.
+
+use std::sync::Arc;
+
+use queen_model::{
+    kafka::request::BatchOffsets,
+    request::{Acked, Answer, Popped, PushPartResult, Pushed, Run, Slice},
+    row::Lease,
+    store::{Committed, JobId, Load, StoreFailure},
+};
+
+use super::batch::{AppendPlan, CursorPlan, MessagePlan, PartPlan, Plan, PopPlan, RunPlan, WritePurpose};
+use crate::{
+    Log,
+    appends::produce::BatchState,
+    groups::group::{CursorState, Position},
+    ops::{
+        kind::{AckState, Kind, PartState},
+        operations::{OpKey, Wait},
+    },
+    rows::{
+        cache::Arrival,
+        table::{GroupSlot, PartitionSlot},
+    },
+};
+
+impl<T: Copy> Log<T> {
+    pub(crate) fn committed(&mut self, job: JobId, plan: Plan, committed: &Committed) {
+        self.read_clock(committed.now_us);
+        self.commits.ended(job);
+        self.advance_pipeline(job);
+        self.counters.batches += 1;
+        let mut written = vec![false; plan.cursors.len()];
+        for (append, &stamp_us) in plan.appends.into_iter().zip(&committed.stamps) {
+            match stamp_us {
+                Some(stamp_us) => self.appended(job, append, stamp_us),
+                None => self.append_skipped(append),
+            }
+        }
+        for (cursor, &done) in plan.cursors.into_iter().zip(&committed.cursors) {
+            written[cursor.tag] = done;
+            self.cursor_written(cursor, done.then_some(committed.now_us));
+        }
+        for pop in plan.pops {
+            self.claimed(pop, &written);
+        }
+    }
+
+    pub(crate) fn appended(&mut self, job: JobId, append: AppendPlan, stamp_us: i64) {
+        let key = append.partition;
+        let next = append.next();
+        let partition = &mut self.cache[key];
+        partition.inflight.written(job);
+        partition.confirmed_by = job;
+        // Another broker may have written after it since, which is known already then.
+        if partition.next == append.base {
+            partition.next = next;
+            partition.stamp_us = stamp_us;
+            partition.mark = Some(append.mark);
+            partition.known_by = self.jobs.last();
+            self.visibility_appended(key, append.visibility(), &append.transactions.aborted);
+            self.note_append(key, append.base);
+        }
+        let partition = &mut self.cache[key];
+        // If the store's clock had been set back, the timestamp is earlier than planned.
+        let earlier_us = (append.planned_us - stamp_us).max(0);
+        partition.ahead_us = partition.ahead_us.max(append.ahead_us + earlier_us);
+        let (number, log_start) = (partition.number, partition.log_start);
+        self.retention.appended(&self.cache.queue_of(key).row, append.id, append.bytes.len(), self.mono_us);
+        self.reports.add_changed(self.cache.queue_of(key).row.id);
+        self.counters.appends += 1;
+        self.counters.messages_in += append.messages();
+        if self.cache.queue_of(key).row.options.dedup_window_s > 0 {
+            self.cache.index_appended(key, append.base, stamp_us, &append.hashes);
+        }
+        let segment = append.bytes.into_segment(stamp_us);
+        let arrivals = append.parts.iter().filter_map(|part| self.arrival(part)).collect();
+        self.cache.put_appended(key, segment, append.hashes.into(), arrivals, self.jobs.current_started_us());
+        for PartPlan { op, part, messages } in append.parts {
+            let messages: Vec<_> = messages
+                .into_iter()
+                .map(|message| match message {
+                    MessagePlan::New { offset } => Pushed::Queued { offset, stamp_us },
+                    MessagePlan::SegmentDuplicate { offset } => Pushed::Duplicate { offset, stamp_us },
+                    MessagePlan::StoredDuplicate { offset, stamp_us } => Pushed::Duplicate { offset, stamp_us },
+                })
+                .collect();
+            let new = messages.iter().filter(|message| matches!(message, Pushed::Queued { .. })).count();
+            self.counters.duplicates += (messages.len() - new) as u64;
+            self.part_done(op, part, PushPartResult { number, messages, ..Default::default() }, log_start);
+        }
+        self.ops.wake(&Wait::Append(key));
+        self.tell_available(key);
+        self.recount_partition(key);
+        self.update_groups(key, true);
+        self.append_is_over(key);
+    }
+
+    /// When the push came that one part of a segment is from. `None` if it has added no messages, or has timed out.
+    fn arrival(&self, part: &PartPlan) -> Option<Arrival> {
+        let new = part.messages.iter().rev().find_map(|message| match message {
+            MessagePlan::New { offset } => Some(*offset),
+            MessagePlan::SegmentDuplicate { .. } | MessagePlan::StoredDuplicate { .. } => None,
+        });
+        let op = self.ops.get(part.op)?;
+        // Of a Kafka batch, only the first message is listed.
+        let count =
+            if let Kind::Produce(produce) = &op.kind { produce.request.parts[part.part].batch().offsets() } else { 1 };
+        // Requests that write are due after the timeout.
+        Some(Arrival { end: new? + count, at_us: op.due_us - self.config.timeout_us })
+    }
+
+    fn part_done(&mut self, key: OpKey, part: usize, result: PushPartResult, log_start: u64) {
+        let Some(op) = self.ops.get_mut(key) else { return };
+        let push = match &mut op.kind {
+            Kind::Push(push) => push,
+            Kind::Transaction(tx) => return tx.part_done(part, result),
+            Kind::Produce(produce) => {
+                let (Pushed::Queued { offset: base, .. } | Pushed::Duplicate { offset: base, .. }) = result.messages[0];
+                produce.parts[part] = BatchState::Done(Ok(BatchOffsets { base, log_start, is_duplicate: false }));
+                return self.ops.make_ready(key);
+            }
+            _ => unreachable!("only these push"),
+        };
+        push.parts[part] = PartState::Done { number: result.number, messages: result.messages };
+        push.left -= 1;
+        let over = push.left == 0;
+        if over || op.waits() == 0 {
+            self.ops.make_ready(key);
+        }
+    }
+
+    /// Handles an append that the store has skipped because another broker wrote first or the partition is gone. The
+    /// partition's row is read, and the pushes are planned again.
+    fn append_skipped(&mut self, append: AppendPlan) {
+        self.counters.conflicts += 1;
+        let id = append.id;
+        self.append_failed(append);
+        // Pops need the row too, because they deliver the other broker's messages.
+        self.read(Load::PartitionById(id));
+    }
+
+    /// Gives records back to their pushes, because their segment was not written.
+    pub(crate) fn return_parts(&mut self, append: AppendPlan) {
+        let AppendPlan { partition, base, bytes, ends, hashes, parts, .. } = append;
+        for PartPlan { op, part, messages } in parts {
+            let Some(op_here) = self.ops.get_mut(op) else { continue };
+            if let Kind::Produce(produce) = &mut op_here.kind {
+                self.lines.join(op, produce, part);
+                self.ops.make_ready(op);
+                continue;
+            }
+            // A transaction has kept its records.
+            let Kind::Push(push) = &mut op_here.kind else { continue };
+            let records = &mut push.request.parts[part].records;
+            if records.ends.is_empty() {
+                // The segment had taken over its bytes. They are at the beginning, because this push was the first.
+                let count = messages.len();
+                let end = ends[count - 1];
+                records.bytes = bytes.records()[..end as usize].to_vec();
+                records.ends = ends[..count].to_vec();
+                records.hashes = hashes[..count].to_vec();
+                debug_assert!(matches!(messages[0], MessagePlan::New { offset } if offset == base));
+            }
+            push.parts[part] = PartState::Todo;
+            if op_here.waits() == 0 {
+                self.ops.make_ready(op);
+            }
+        }
+        self.ops.wake(&Wait::Append(partition));
+    }
+
+    /// Handles a batch that is known not to be written. Its requests fail, or are retried.
+    pub(crate) fn not_committed(&mut self, job: JobId, plan: Plan, failure: &StoreFailure) {
+        self.commits.ended(job);
+        let retry = matches!(failure, StoreFailure::Refused(_)) && self.commits.bisect(&plan, self.mono_us);
+        self.give_back(plan, (!retry).then_some(failure));
+    }
+
+    /// Gives the writes of a batch back to their requests. Without a failure, they are planned again.
+    pub(crate) fn give_back(&mut self, plan: Plan, failure: Option<&StoreFailure>) {
+        let ops: Vec<_> = plan.appends.iter().flat_map(|append| &append.parts).map(|part| part.op).collect();
+        let has_messages = plan.appends.iter().any(|append| append.messages() > 0);
+        for append in plan.appends {
+            // Writes of other brokers were ignored during the append, so the partition's row may be out of date.
+            self.append_failed(append);
+        }
+        for op in ops {
+            // A store whose disk is full takes markers in a batch without messages.
+            let is_finisher =
+                matches!(self.ops.get(op).map(|op| &op.kind), Some(Kind::Produce(it)) if it.has_markers());
+            self.fail_or_retry(op, failure.filter(|_| !(is_finisher && has_messages)));
+        }
+        for pop in &plan.pops {
+            if let Some(op) = self.ops.get_mut(pop.op) {
+                op.committing = false;
+            }
+            self.fail_or_retry(pop.op, failure);
+        }
+        for cursor in plan.cursors {
+            match (cursor.purpose, failure) {
+                (WritePurpose::Ack { op, .. }, Some(failure)) => self.fail(op, failure),
+                (WritePurpose::Ack { op, group, results }, None) => self.acks_written(op, group, results, false),
+                // If the operations that need this cursor were woken, they would plan the same write again at once.
+                (WritePurpose::Start { .. } | WritePurpose::Internal { .. }, Some(failure)) => {
+                    self.fail_all(&Wait::Cursor(cursor.group, cursor.partition), failure);
+                }
+                (
+                    WritePurpose::Claim
+                    | WritePurpose::Start { .. }
+                    | WritePurpose::Internal { .. }
+                    | WritePurpose::Bundle,
+                    _,
+                ) => {}
+            }
+            self.cursor_freed(cursor.group, cursor.partition);
+        }
+    }
+
+    fn fail_or_retry(&mut self, key: OpKey, failure: Option<&StoreFailure>) {
+        match failure {
+            Some(failure) => self.fail(key, failure),
+            None => self.ops.make_ready(key),
+        }
+    }
+
+    pub(crate) fn cursor_written(&mut self, plan: CursorPlan, now_us: Option<i64>) {
+        let (latest_us, job) = (self.clock.latest_us(self.mono_us), self.jobs.current());
+        let is_outdated = job <= self.groups[plan.group].changed_by;
+        self.reports.add_changed(self.cache.queue_of(plan.partition).row.id);
+        let cursor = self.groups[plan.group].cursor(plan.partition);
+        match now_us {
+            Some(now_us) => {
+                if let CursorState::Row(Position { lease: Some(ended), .. }) = cursor.state
+                    && plan.lease.is_none_or(|lease| lease.id != ended.id)
+                {
+                    self.leases.remove(ended.id, plan.id);
+                }
+                let lease = plan.lease.map(|lease| Lease {
+                    id: lease.id,
+                    until_us: lease.floor_us.max(now_us.saturating_add(lease.for_us)),
+                    length_us: lease.length_us,
+                });
+                // The store's clock may have been set back between the write and its outcome.
+                cursor.is_shortened = lease.is_some_and(|lease| lease.shortened(latest_us) != lease);
+                let lease = lease.map(|lease| lease.shortened(latest_us));
+                cursor.state = CursorState::Row(Position { lease, ..plan.after });
+                cursor.confirmed_by = job;
+            }
+            None => {
+                cursor.state = CursorState::Unread;
+                self.counters.conflicts += 1;
+                // The partition may be gone. Reading its row will tell.
+                self.cache[plan.partition].stale = true;
+            }
+        }
+        if is_outdated {
+            // An operator has changed the cursor, before or after this write.
+            cursor.state = CursorState::Unread;
+        }
+        let claims = matches!(plan.purpose, WritePurpose::Claim);
+        match plan.purpose {
+            WritePurpose::Ack { op, group, results } => self.acks_written(op, group, results, now_us.is_some()),
+            WritePurpose::Start { op, skipped } if now_us.is_some() => {
+                self.report_skipped(plan.group, skipped);
+                if let Some(Kind::Pop(pop)) = self.ops.get_mut(op).map(|op| &mut op.kind) {
+                    pop.skipped += skipped;
+                }
+            }
+            WritePurpose::Claim | WritePurpose::Start { .. } | WritePurpose::Internal { .. } | WritePurpose::Bundle => {
+            }
+        }
+        self.cursor_freed(plan.group, plan.partition);
+        if !claims && now_us.is_some() && self.groups[plan.group].is_ready(plan.partition) {
+            // The partition is free again and has messages, which pops on other brokers may want.
+            self.tell_available(plan.partition);
+        }
+    }
+
+    fn acks_written(&mut self, key: OpKey, group: usize, results: Vec<(usize, Acked)>, done: bool) {
+        let Some(op) = self.ops.get_mut(key) else { return };
+        let Kind::Ack(ack) = &mut op.kind else { unreachable!("acks are acks") };
+        ack.groups[group].state = if done { AckState::Done } else { AckState::Todo };
+        if done {
+            for (item, result) in results {
+                ack.results[item] = Some(result);
+            }
+        }
+        if op.waits() == 0 {
+            self.ops.make_ready(key);
+        }
+    }
+
+    /// Unlocks a cursor whose write is done.
+    pub(crate) fn cursor_freed(&mut self, group: GroupSlot, partition: PartitionSlot) {
+        self.groups[group].cursor(partition).busy = false;
+        self.note_cursor_write(group, partition);
+        self.ops.wake(&Wait::Cursor(group, partition));
+        self.evaluate(group, partition);
+    }
+
+    fn claimed(&mut self, pop: PopPlan, written: &[bool]) {
+        let mut runs = pop.runs;
+        runs.retain(|plan| written[plan.tag] != pop.is_undone);
+        for RunPlan { partition, from, to, run, .. } in runs.iter_mut().filter(|plan| plan.run.slices.is_empty()) {
+            let cached = self.cache[*partition].segment(*from).expect("the same batch appended it");
+            run.slices.push(Slice { segment: Arc::clone(&cached.segment), from: *from, to: *to });
+        }
+        let is_cancelled = self.ops.get(pop.op).is_some_and(|op| op.is_cancelled);
+        if let Some(lease) = pop.lease {
+            let name = |plan: &RunPlan| (plan.run.partition_id, Arc::clone(&self.groups[plan.group].name));
+            self.leases.add(lease, runs.iter().map(name));
+        } else if is_cancelled && !pop.is_undone && !runs.is_empty() && self.can_unclaim(&runs) {
+            return self.unclaim(pop.op, runs);
+        }
+        let runs: Vec<_> = runs.into_iter().map(|plan| self.delivered_run(plan)).collect();
+        let Some(op) = self.ops.get_mut(pop.op) else { return };
+        op.committing = false;
+        let Kind::Pop(asked) = &op.kind else { unreachable!("a pop is a pop") };
+        if runs.is_empty() && !is_cancelled {
+            // Other pops have claimed all of it.
+            self.ops.make_ready(pop.op);
+            return;
+        }
+        let popped = Popped { lease: pop.lease.filter(|_| !runs.is_empty()), runs, ..asked.empty() };
+        let slices = popped.runs.iter().flat_map(|run| &run.slices);
+        self.counters.messages_out += slices.map(|slice| slice.to - slice.from).sum::<u64>();
+        self.finish(pop.op, Answer::Popped(popped));
+    }
+
+    /// The messages of a claim that was written. Those that the group gets for the first time are measured, unless they
+    /// are older than the group or than an operator's last change of it.
+    fn delivered_run(&mut self, plan: RunPlan) -> Run {
+        let RunPlan { partition, group_since_us, run, .. } = plan;
+        for Slice { segment, from, to } in &run.slices {
+            let stamp_us = segment.stamp_at(*from);
+            if stamp_us >= group_since_us {
+                self.measure_delivery(partition, stamp_us, run.redelivered_below.max(*from)..*to, |_| 0);
+            }
+        }
+        run
+    }
+}
