@@ -15,11 +15,12 @@ use std::{
     thread,
 };
 
-use queen_data::{QueenConfigError, Tls, TlsError, TlsPort};
 use queen_fabric::{
     memory,
     placement::{Available, PlacementError, Roles},
 };
+use queen_facade::QueenConfigError;
+use queen_listener::net::tls::{Tls, TlsError, TlsPort};
 
 use crate::{
     audit, auth, backup,

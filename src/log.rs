@@ -6,22 +6,24 @@
 //! Events quote what clients have sent. Every line passes through [`OneLine`], so no such text can begin a line of its
 //! own or command a terminal, and those who log need not think of that.
 
-use std::fmt::Write as _;
-use std::io;
-use std::sync::Mutex;
+use std::{fmt::Write as _, io, sync::Mutex};
 
-use queen_data::AUDIT_TARGET;
+use queen_listener::audit::AUDIT_TARGET;
 use tracing::Level;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
-use tracing_subscriber::filter::{LevelFilter, Targets};
-use tracing_subscriber::fmt::MakeWriter;
-use tracing_subscriber::layer::SubscriberExt as _;
-use tracing_subscriber::util::SubscriberInitExt as _;
-use tracing_subscriber::{Layer as _, fmt};
+use tracing_subscriber::{
+    Layer as _,
+    filter::{LevelFilter, Targets},
+    fmt::{self, MakeWriter},
+    layer::SubscriberExt as _,
+    util::SubscriberInitExt as _,
+};
 
-use crate::audit::AuditFile;
-use crate::child::AUDIT_MARK;
-use crate::settings::{self, log_targets};
+use crate::{
+    audit::AuditFile,
+    child::AUDIT_MARK,
+    settings::{self, log_targets},
+};
 
 /// The maximum number of lines that wait for stderr. At about 200 bytes each, they take a few megabytes at most.
 const QUEUED_LINES_MAX: usize = 16_384;

@@ -15,42 +15,26 @@ use std::{
 use proc_macro2::{TokenStream, TokenTree};
 use syn::{Item, ItemMod, ItemUse, Macro, UseTree, visit::Visit};
 
-const DATA: &str = "shards/data/src";
+const LISTENER: &str = "shards/lib/listener/src";
 
 /// Crates and their modules, from the lowest layer to the highest. Modules of one layer may use each other.
 const CRATES: &[(&str, &[&[&str]])] = &[
-    // The facade lies below the shard, so that it cannot use it.
-    (
-        DATA,
-        &[
-            &["audit", "net", "slow"],
-            &["kafka"],
-            &["facade"],
-            &["shard"],
-            &["peers"],
-            &["rembus"],
-            &["http"],
-            &["pump", "run"],
-        ],
-    ),
+    ("shards/data/src", &[&["shard"], &["peers"], &["rembus"], &["http"], &["pump", "run"]]),
+    (LISTENER, &[&["audit", "net", "slow"], &["kafka"]]),
     ("shards/lib/fabric/src", &[&["slice", "sync"], &["budget", "lane", "members", "memory"], &["placement", "port"]]),
 ];
 
-/// What Kafka's code must not name, because it would lead around its traits `Storage` and `Host`. That the shard is a
-/// layer above it is not enough: the store's requests and lanes are in other crates.
+/// What Kafka's code must not name, because it would lead around its traits `Storage` and `Host`. That the shard is in a
+/// crate above it is not enough: the store's requests and lanes are in crates below.
 const AROUND_KAFKAS_INTERFACE: &[&str] = &[
-    "crate::shard",
     "queen_contracts::store",
-    "queen_ephemeral",
     "queen_fabric::lane",
     "queen_fabric::port",
-    "queen_log",
     "queen_model::kafka::groups::GroupJob",
     "queen_model::kafka::groups::GroupOutcome",
     "queen_model::read",
     "queen_model::request",
     "queen_model::store",
-    "queen_store",
 ];
 
 /// The modules of a crate.
@@ -269,8 +253,8 @@ fn imports_within_a_crate_point_down() {
 
 #[test]
 fn kafkas_code_reaches_storage_through_its_interface_alone() {
-    let (layers, mut found, mut checked) = (layers_of(DATA), Vec::new(), 0);
-    for_each_module(DATA, |file, module, source| {
+    let (layers, mut found, mut checked) = (layers_of(LISTENER), Vec::new(), 0);
+    for_each_module(LISTENER, |file, module, source| {
         if module[0] == "kafka" {
             checked += 1;
             for (line, reached) in layers.ways_around(module, source) {
@@ -283,40 +267,58 @@ fn kafkas_code_reaches_storage_through_its_interface_alone() {
 }
 
 #[test]
-fn the_facade_reaches_no_store_and_nothing_of_the_broker_uses_it() {
-    let (layers, mut found) = (layers_of(DATA), Vec::new());
-    for_each_module(DATA, |file, module, source| {
-        // Parsing is slow, and all that the facade exports has one of these words in its name.
-        if module[0] != "facade" && !["acade", "QueenConfig", "StagingLimits"].iter().any(|word| source.contains(word))
-        {
-            return;
-        }
-        for (line, path) in layers.paths(module, source) {
-            let names = |banned: &str| banned.split("::").eq(path.iter().take(banned.split("::").count()));
-            let banned: &[&str] = match module[0] {
-                "facade" => &["queen_contracts::store", "queen_ephemeral", "queen_log", "queen_model::store"],
-                _ => &["crate::facade"],
-            };
-            found.extend(
-                banned.iter().filter(|banned| names(banned)).map(|name| format!("{file}:{line}: uses `{name}`")),
-            );
+fn the_facade_reaches_no_store() {
+    let mut found = Vec::new();
+    for_each_module("shards/facade/src", |file, module, source| {
+        for (line, path) in Imports::of(module, source).paths {
+            if matches!(&path[..], [root, first, ..] if root.starts_with("queen_") && first == "store") {
+                found.push(format!("{file}:{line}: uses `{}`", path.join("::")));
+            }
         }
     });
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
+/// Cargo refuses only the dependencies that would make a cycle.
+#[test]
+fn no_crate_depends_on_one_that_it_must_not_know() {
+    for (folder, banned) in [
+        ("shards/data", &["facade", "log", "mesh", "store"][..]),
+        ("shards/facade", &["data", "ephemeral", "log", "store"]),
+        ("shards/lib/listener", &["ephemeral", "log", "store"]),
+    ] {
+        let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder).join("Cargo.toml");
+        let manifest = fs::read_to_string(manifest).expect("a manifest");
+        for name in banned {
+            assert!(!manifest.contains(&format!("\nqueen-{name}")), "{folder} depends on queen-{name}");
+        }
+    }
+}
+
+/// Operators filter the log by `queen_data` and `queen_store`. A line without a target would get its crate's name.
+#[test]
+fn the_parts_of_a_role_name_the_targets_of_their_log_lines() {
+    let mut found = Vec::new();
+    for folder in ["shards/facade/src", LISTENER] {
+        for_each_module(folder, |file, _, source| {
+            for level in ["error", "warn", "info", "debug", "trace"] {
+                let start = format!("tracing::{level}!(");
+                let calls = source.split(&start).skip(1).filter_map(|call| call.trim_start().lines().next());
+                found.extend(calls.filter(|call| !call.starts_with("target:")).map(|call| format!("{file}: {call}")));
+            }
+        });
+    }
+    assert!(found.is_empty(), "add `target: LOG_TARGET`:\n{}", found.join("\n"));
+}
+
 #[test]
 fn a_way_around_kafkas_interface_is_found_however_it_is_written() {
-    let (layers, handler) = (layers_of(DATA), ["kafka", "handlers", "produce"]);
+    let (layers, handler) = (layers_of(LISTENER), ["kafka", "handlers", "produce"]);
     for (reached, source) in [
-        ("crate::shard", "use crate::shard::Shard;"),
-        ("crate::shard", "fn f(shard: &super::super::super::shard::Shard) {}"),
-        ("crate::shard", "use crate::Node;"),
-        ("crate::shard", "use crate::*;"),
         ("queen_model::request", "use queen_model::{id::QueueId, request::{self as log, Answer}};"),
         ("queen_model::request", "fn f() { ask(::queen_model::request::Request::Produce(parts)); }"),
         ("queen_model::read", "fn f() { assert!(matches!(answer, queen_model::read::ReadAnswer::Topics(_))); }"),
-        ("queen_log", "use queen_log as log;"),
+        ("queen_model::kafka::groups::GroupJob", "use queen_model as model;"),
         ("queen_model::kafka::groups::GroupJob", "use queen_model::kafka::groups::*;"),
         ("queen_model::kafka::groups::GroupJob", "use queen_model::kafka::{self};"),
         ("queen_contracts::store", "use queen_contracts::store::StoreAsk;"),
@@ -325,12 +327,12 @@ fn a_way_around_kafkas_interface_is_found_however_it_is_written() {
         assert_eq!(layers.ways_around(&handler, source).first(), Some(&(1, reached)), "{source}");
     }
     let allowed =
-        "use crate::{KafkaConfig, net::budget::Charge}; pub(crate) use queen_model::kafka::request::TopicRow;";
+        "use crate::{kafka::KafkaConfig, net::budget::Charge}; pub(crate) use queen_model::kafka::request::TopicRow;";
     assert_eq!(layers.ways_around(&handler, allowed), []);
     // The implementation over the store role is what the check has to keep out of the handlers.
     let real = include_str!("../shards/data/src/shard/kafka/storage.rs");
     let found: Vec<_> = layers.ways_around(&handler, real).into_iter().map(|(_, reached)| reached).collect();
-    assert!(found.contains(&"crate::shard") && found.contains(&"queen_model::request"), "{found:?}");
+    assert!(found.contains(&"queen_model::request"), "{found:?}");
 }
 
 #[test]

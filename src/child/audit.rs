@@ -3,7 +3,7 @@
 //! A child writes each as a line of JSON behind [`AUDIT_MARK`], whatever its log's filter and format. No other line can
 //! begin so, because each begins with its time.
 
-use queen_data::AUDIT_TARGET;
+use queen_listener::audit::AUDIT_TARGET;
 use serde_json::Value;
 
 /// What such a line begins with.

@@ -7,11 +7,12 @@ mod parent;
 
 use std::{ffi::OsString, sync::Arc};
 
-use queen_data::{QueenConfig, QueenConfigError, Tls, TlsError, TlsPort};
 use queen_fabric::{
     memory,
     placement::{Available, Roles},
 };
+use queen_facade::{QueenConfig, QueenConfigError};
+use queen_listener::net::tls::{Tls, TlsError, TlsPort};
 
 pub use self::parent::{PARENT_URL_VARIABLE, PARENT_VARIABLE};
 use crate::{

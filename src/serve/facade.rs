@@ -9,11 +9,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_data::{Facade, FacadeConfig, QueenConfig, StagingLimits, Tls, run_facade};
 use queen_fabric::{
     memory::MemoryReleaser,
     placement::{Available, Roles},
 };
+use queen_facade::{Facade, FacadeConfig, QueenConfig, StagingLimits, run_facade};
+use queen_listener::net::tls::Tls;
 use queen_runtime::{self as rt, Executor, ExecutorOptions};
 
 use super::{

@@ -2,12 +2,12 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use queen_data::{KafkaConfig, Tls};
 use queen_kafka::{
     cluster::KafkaNode,
     group::{GroupConfig, consumer::ConsumerConfig},
     registry::Timing,
 };
+use queen_listener::{kafka::KafkaConfig, net::tls::Tls};
 use queen_store::DatabaseConfig;
 
 use crate::{

@@ -1,7 +1,7 @@
 //! The settings that only the facade `queen-kafka` has, those of the broker that runs it as a child, and the checks
 //! that involve several of them.
 
-use queen_data::{QueenConfig, QueenConfigError};
+use queen_facade::{QueenConfig, QueenConfigError};
 
 use super::{Contradiction, Program, SettingError, Settings, storage::Secret};
 

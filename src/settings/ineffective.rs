@@ -1,6 +1,6 @@
 //! Finds the settings that are valid, but do not apply as they were given. The boot warns of each.
 
-use queen_data::StagingLimits;
+use queen_facade::StagingLimits;
 
 use super::{Program, Settings, facade::SHUTDOWN_GRACE_MIN_MS, kafka::CLUSTER_TIMING};
 

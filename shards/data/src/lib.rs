@@ -14,12 +14,9 @@
 //! - `rembus` has the links of Rembus components, which begin as HTTP connections.
 //! - `peers` knows the other nodes of a cluster: it forwards requests to them and hands partitions over.
 //! - `shard` has what a shard owns. Its operations have typed results, not HTTP responses.
-//! - `facade`, beside it, runs the Kafka listener in a process of its own, with a Queen's HTTP routes as its storage. It
-//!   uses nothing of `shard`.
-//! - `kafka` has the connections of Kafka's clients, and the handlers of their requests. It knows neither the shard nor
-//!   the store role: `shard::kafka` and `facade` implement the two traits through which it reaches them.
-//! - `net` has what a connection of any protocol needs, `slow` keeps the slowest requests, and `audit` names the audit
-//!   log.
+//!
+//! Below them all lies [`queen_listener`], with sockets, budgets and Kafka's listener. `shard::kafka` implements the two
+//! traits through which that reaches the shard and the store role.
 //!
 //! # The path of a request
 //!
@@ -34,27 +31,18 @@
 //!   a link to another node. The owner's shard encodes the messages of a pop, in `shard::outlet`.
 //! - `http::durable` asks the store role through `shard::store`, and renders the answer.
 
-mod audit;
-mod facade;
 mod http;
-mod kafka;
-mod net;
 mod peers;
 mod pump;
 mod rembus;
 mod run;
 mod shard;
-mod slow;
 
-pub use audit::AUDIT_TARGET;
-pub use facade::{Facade, FacadeConfig, FacadeInit, QueenConfig, QueenConfigError, StagingLimits, run_facade};
 pub use http::{
     ignored::most_similar,
     reference::{errors_markdown, route_pages},
     routes::{RouteLine, route_lines},
 };
-pub use kafka::KafkaConfig;
-pub use net::tls::{Tls, TlsError, TlsPort};
 pub use queen_rembus::router::Policy as CallPolicy;
 pub use run::run;
 pub use shard::{

@@ -15,6 +15,7 @@ use crate::{
     peers::{DEFAULT_PARTITION, InboxRequest, Owner},
     shard::{
         error::ApiError,
+        kafka,
         protocol::{Answer, Ask, DataProtocol, PopAsk, PushAsk, RequestAsk, Tell},
         reply::PopResult,
         waiters::WaiterPosition,
@@ -40,7 +41,7 @@ impl Edge {
                     // The other shard discards this answer, but every ticket needs one.
                     self.lanes.answer(ticket, Answer::Popped(Box::new(PopResult::nothing())));
                 } else if let Some(kafka) = &self.kafka {
-                    kafka.cancel_forwarded(ticket);
+                    kafka::cancel_forwarded(kafka, ticket);
                 }
             }
             Incoming::Tell { tell: Tell::Confirm(claim), .. } => self.confirm_here(claim),
@@ -87,7 +88,8 @@ impl Edge {
                 Answer::Taken
             }
             Ask::KafkaGroup(ask) => {
-                return self.kafka.as_ref().expect("all shards have the listener").serve_forwarded(ticket, *ask);
+                let listener = self.kafka.as_ref().expect("all shards have the listener");
+                return kafka::serve_forwarded(listener, ticket, *ask);
             }
             Ask::Live(ask) => return self.serve_live(ticket, *ask),
             Ask::Slowest { limit } => Answer::Slowest(self.slow.slowest(limit)),

@@ -3,14 +3,14 @@
 use std::{future::Future, rc::Rc, time::Duration};
 
 use queen_ephemeral::Millis;
+use queen_listener::net::listener::stamp_arrivals;
 use queen_runtime as rt;
 
 use crate::{
     http::{Edge, listener::OpenPorts, routes::Route},
-    net::listener::stamp_arrivals,
     peers::Peers,
     pump,
-    shard::{Shard, ShardInit, kafka::ShardKafka, store, timers},
+    shard::{Shard, ShardInit, kafka, store, timers},
 };
 
 /// How long a node that stops with messages waits for another node, if it is the only member. Another one may be
@@ -69,7 +69,7 @@ pub async fn run(init: ShardInit, stop: impl Future<Output = ()>, listening: imp
         edge.rembus.until_ready().await;
     }
     let ports = OpenPorts::new(&edge, listeners);
-    let kafka_port = edge.kafka.as_ref().map(ShardKafka::open_port).transpose()?;
+    let kafka_port = edge.kafka.as_ref().map(kafka::open_port).transpose()?;
     listening();
     stop.await;
     shard.node.stop();

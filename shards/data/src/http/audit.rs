@@ -9,6 +9,7 @@ use std::{
 
 use queen_auth::Identity;
 use queen_ids::TenantId;
+use queen_listener::audit::AUDIT_TARGET;
 use queen_model::{
     key::{Change, KeyOp},
     permit,
@@ -20,7 +21,7 @@ use super::{
     dispatch::{Call, HandlerOutcome},
     routes::Route,
 };
-use crate::{audit::AUDIT_TARGET, shard::error::ApiError};
+use crate::shard::error::ApiError;
 
 /// The most bytes of a request's body that are logged.
 const BODY_BYTES_MAX: usize = 1024;

@@ -6,6 +6,7 @@ use std::{cell::Cell, net::SocketAddr, rc::Rc, time::Instant};
 use queen_auth::Identity;
 use queen_ephemeral::Millis;
 use queen_ids::TenantId;
+use queen_listener::net::stream::Stream;
 use queen_runtime as rt;
 use queen_wire::{
     body::Context,
@@ -25,7 +26,6 @@ use crate::{
         reply::{Reply, StopSignal, reply_channel},
         routes::{Route, RouteMatch, Surface, resolve},
     },
-    net::stream::Stream,
     shard::error::ApiError,
 };
 

@@ -5,13 +5,13 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+use queen_listener::net::stream::Stream;
 use queen_rembus::router::{Grant, Source};
 use queen_runtime as rt;
 use queen_wire::http::Request;
 
 use crate::{
     http::{Edge, admission::AdmissionError},
-    net::stream::Stream,
     rembus::{self, grant_of, tenant_name},
     shard::error::{ApiError, Code},
 };

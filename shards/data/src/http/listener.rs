@@ -2,13 +2,13 @@
 
 use std::{net::Shutdown, rc::Rc, sync::LazyLock};
 
+use queen_listener::net::{listener::OpenPort, stream::Stream};
 use queen_runtime::{self as rt, TcpListener, TcpStream};
 use queen_wire::response::{self, Head};
 use rustix::net::SendFlags;
 
 use crate::{
     http::{Edge, connection},
-    net::{listener::OpenPort, stream::Stream},
     shard::error::Code,
 };
 

@@ -45,7 +45,10 @@ use self::{
 use crate::{
     peers::Peers,
     rembus::Rembus,
-    shard::{kafka::ShardKafka, node::Auth},
+    shard::{
+        kafka::{self, ShardKafka},
+        node::Auth,
+    },
 };
 
 /// The largest head of an HTTP request: the longest token, and 16 KiB for the rest.
@@ -84,7 +87,7 @@ impl Edge {
     pub(crate) fn new(peers: Rc<Peers>) -> Self {
         Self {
             rembus: Rembus::new(Rc::clone(&peers)),
-            kafka: ShardKafka::on_shard(peers.shard()),
+            kafka: kafka::on_shard(peers.shard()),
             limits: Limits {
                 head_bytes_max: HEAD_BYTES_MAX,
                 headers_max: HEADERS_MAX,

@@ -1,9 +1,8 @@
 //! Work that takes memory by what the node holds. Each shard does one piece of a kind at a time, so that this memory does
 //! not grow with the number of clients.
 
+use queen_listener::net::semaphore::{Permit, Semaphore};
 use queen_runtime as rt;
-
-use crate::net::semaphore::{Permit, Semaphore};
 
 /// The kinds of such work. Those that wait for other brokers hold up no others.
 #[derive(Default)]

@@ -3,14 +3,12 @@
 use std::io;
 
 use queen_fabric::members::Member;
+use queen_listener::net::{stream::Stream, upgrade::Address};
 use queen_wire::peer::LABEL;
 use rustls::CertificateError::{NotValidForName, NotValidForNameContext};
 
 use super::PATH;
-use crate::{
-    net::{stream::Stream, upgrade::Address},
-    shard::node::Cluster,
-};
+use crate::shard::node::Cluster;
 
 /// Connects to a peer's HTTP port and upgrades the connection. Returns it with the bytes that arrived after the
 /// response head. The peer's certificate may be for the host that it advertises, or for the one in the list of peers.

@@ -7,9 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use queen_listener::net::requests::{Reservation, Turn, Turns};
 use queen_runtime::Deadline;
-
-use crate::net::requests::{Reservation, Turn, Turns};
 
 /// How often a link that waits looks for room.
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
@@ -58,9 +57,9 @@ impl Intake {
 #[cfg(test)]
 mod tests {
     use queen_fabric::budget::Pool;
+    use queen_listener::net::requests::RequestBudget;
 
     use super::*;
-    use crate::net::requests::RequestBudget;
 
     #[test]
     fn when_memory_is_short_links_complete_their_messages_in_turn() {

@@ -7,8 +7,10 @@ use std::{
     time::Duration,
 };
 
+use queen_listener::net::stream::Stream;
+
 use super::intake::Intake;
-use crate::{net::stream::Stream, shard::Shard};
+use crate::shard::Shard;
 
 /// How many bytes of frames are buffered at a time to be written.
 const OUTPUT_BYTES: usize = 256 << 10;

@@ -19,6 +19,7 @@ use std::{
 use queen_cluster::{Arrived, Pieces, parcel};
 use queen_fabric::port::{Asked as PendingReply, Reply as ShardReply};
 use queen_ids::{PartitionKey, TenantId};
+use queen_listener::net::stream::Stream;
 use queen_runtime::{self as rt, Notify, Task, timeout};
 use queen_wire::{
     http::Request as HttpRequest,
@@ -29,7 +30,6 @@ use super::{
     DEFAULT_PARTITION, Owner, PATH, administer, convert, deferrals::Barrier, link::SILENCE_TIMEOUT, pipe::Pipe,
 };
 use crate::{
-    net::stream::Stream,
     peers::Peers,
     shard::{
         claim::DeliveryClaim,

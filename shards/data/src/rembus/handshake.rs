@@ -3,6 +3,7 @@
 use std::{io, sync::Arc};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use queen_listener::net::{stream::Stream, upgrade::Address};
 use queen_wire::http::{Method, Request};
 use ring::{
     digest,
@@ -10,10 +11,7 @@ use ring::{
 };
 use rustls::ClientConfig;
 
-use crate::{
-    net::{stream::Stream, upgrade::Address},
-    shard::error::{ApiError, Code},
-};
+use crate::shard::error::{ApiError, Code};
 
 /// The length of a key before it is encoded.
 const KEY_BYTES: usize = 16;

@@ -6,9 +6,10 @@
 
 use bytes::Bytes;
 use queen_fabric::budget::Pool;
+use queen_listener::net::budget::Charge;
 use queen_rembus::router::LARGE_BYTES;
 
-use crate::{net::budget::Charge, shard::node::Node};
+use crate::shard::node::Node;
 
 /// Memory that is charged to one of the budgets until this is dropped.
 pub(super) enum Reservation {

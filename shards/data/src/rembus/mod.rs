@@ -28,6 +28,7 @@ use std::{
 };
 
 use queen_ids::{QueueKey, TenantId};
+use queen_listener::audit::AUDIT_TARGET;
 use queen_rembus::{
     json,
     router::{LinkId, Output, Traffic},
@@ -47,7 +48,6 @@ use self::{
     translations::Translations,
 };
 use crate::{
-    audit::AUDIT_TARGET,
     peers::Peers,
     shard::{
         Shard,

@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use queen_listener::net::{stream::Stream, upgrade::Address};
 use queen_runtime as rt;
 use rustls::ClientConfig;
 
@@ -14,10 +15,7 @@ use super::{
     Rembus, handshake,
     link::{Close, Outbox, Side},
 };
-use crate::{
-    net::{stream::Stream, upgrade::Address},
-    shard::config::LINK_SCHEMES,
-};
+use crate::shard::config::LINK_SCHEMES;
 
 /// The pause between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

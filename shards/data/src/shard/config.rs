@@ -2,12 +2,11 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
+use queen_listener::{kafka::KafkaConfig, net::upgrade::Address};
 use queen_rembus::router::Policy;
 use queen_wire::http::browser::{Hosts, Origins};
 use ring::digest::{SHA256, digest};
 use rustls::{ClientConfig, sign::SigningKey};
-
-use crate::{kafka::KafkaConfig, net::upgrade::Address};
 
 /// The settings of a node's data shards. Sizes are in bytes and times in milliseconds.
 #[derive(Debug, Clone)]

@@ -26,15 +26,13 @@ use queen_contracts::{Control, DurableLimits, Features, Grant};
 use queen_ephemeral::{Engine, TenantLimit, TenantUsage};
 use queen_fabric::budget::Pool;
 use queen_ids::TenantId;
+use queen_listener::net::budget::BudgetShare;
 use queen_runtime::{self as rt, Notify};
 
-use crate::{
-    net::budget::BudgetShare,
-    shard::{
-        Shard,
-        error::{ApiError, Code},
-        rate::RateLimit,
-    },
+use crate::shard::{
+    Shard,
+    error::{ApiError, Code},
+    rate::RateLimit,
 };
 
 /// The maximum number of bytes and queues of a tenant's grant that a shard takes at a time.

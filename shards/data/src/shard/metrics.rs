@@ -9,15 +9,13 @@ use std::{
 use queen_contracts::observation::{Latencies, TimeHistogram};
 use queen_ephemeral::Stats;
 use queen_fabric::port::PortCounters;
+use queen_listener::kafka::KafkaObservation;
 use queen_rembus::router::Load;
 
-use crate::{
-    kafka::KafkaObservation,
-    shard::{
-        error::Code,
-        hours::{Hours, current_hour},
-        key_counters::{KeyCounters, KeyCounts},
-    },
+use crate::shard::{
+    error::Code,
+    hours::{Hours, current_hour},
+    key_counters::{KeyCounters, KeyCounts},
 };
 
 /// A request that occupies the executor for this long or longer is a stall. Stalls are counted, and logged with their

@@ -51,18 +51,18 @@ use queen_fabric::{
     ShardId,
     port::{Port, PortInit},
 };
-
-use crate::{
+use queen_listener::{
     net::{
         budget::{BudgetShare, ResourceCounter},
         requests::RequestBudget,
         timeouts::Timeouts,
     },
-    shard::{
-        changes::Changes, clock::Clock, grants::Grants, mesh::MeshLane, metrics::Metrics, node::Node,
-        outlet::ResponseSink, protocol::DataProtocol, store::StoreLane,
-    },
     slow::SlowRequests,
+};
+
+use crate::shard::{
+    changes::Changes, clock::Clock, grants::Grants, mesh::MeshLane, metrics::Metrics, node::Node, outlet::ResponseSink,
+    protocol::DataProtocol, store::StoreLane,
 };
 
 /// Size of the buffer into which all connections of the shard read: the maximum number of bytes that one system call

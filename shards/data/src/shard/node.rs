@@ -21,23 +21,23 @@ use queen_contracts::{
 use queen_fabric::budget::Pool;
 use queen_ids::QueueKey;
 use queen_kafka::registry::Duplicate;
+use queen_listener::{
+    kafka::KafkaShared,
+    net::{budget::UnsentBudget, requests::Turns, tls::Tls},
+};
 use queen_runtime as rt;
 use queen_wire::mesh::{Identity, Secret};
 use rustls::ClientConfig;
 
-use crate::{
-    kafka::KafkaShared,
-    net::{budget::UnsentBudget, requests::Turns, tls::Tls},
-    shard::{
-        child::ChildReport,
-        config::DataConfig,
-        grants::TenantPools,
-        health::{Health, Phase},
-        live::{Snapshot, load::Load},
-        quotas::DurableQuotas,
-        rate::Rates,
-        store_health::{StoreHealth, StoreState},
-    },
+use crate::shard::{
+    child::ChildReport,
+    config::DataConfig,
+    grants::TenantPools,
+    health::{Health, Phase},
+    live::{Snapshot, load::Load},
+    quotas::DurableQuotas,
+    rate::Rates,
+    store_health::{StoreHealth, StoreState},
 };
 
 /// How all shards verify tokens.

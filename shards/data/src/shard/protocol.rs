@@ -10,21 +10,21 @@ use bytes::Bytes;
 use queen_ephemeral::{AckOutcome, AckStatus, Claim, PartitionSnapshot};
 use queen_fabric::port::Protocol;
 use queen_ids::{GroupKey, PartitionKey, QueueKey, TenantId};
+use queen_listener::{
+    kafka::{GroupAsk, GroupResult},
+    slow::SlowRequest,
+};
 use queen_rembus::router::{Grant, LinkId, Output};
 use queen_wire::{
     body::Options,
     peer::{Declaration, DepthShare, QueueShare},
 };
 
-use crate::{
-    kafka::{GroupAsk, GroupResult},
-    shard::{
-        error::ApiError,
-        live::{LiveAsk, ShardReport},
-        metrics::Observation,
-        reply::PopResult,
-    },
-    slow::SlowRequest,
+use crate::shard::{
+    error::ApiError,
+    live::{LiveAsk, ShardReport},
+    metrics::Observation,
+    reply::PopResult,
 };
 
 /// The protocol between data shards.

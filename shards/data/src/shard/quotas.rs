@@ -14,15 +14,13 @@ use queen_contracts::{
     control::{Control, DurableLimits},
 };
 use queen_ids::TenantId;
+use queen_listener::kafka::storage::Debt;
 use queen_model::{quota::RESERVED_BYTES_MIN, request::PushPart};
 
-use crate::{
-    kafka::storage::Debt,
-    shard::{
-        Shard,
-        error::{ApiError, Code},
-        rate::{RateLimit, Rates},
-    },
+use crate::shard::{
+    Shard,
+    error::{ApiError, Code},
+    rate::{RateLimit, Rates},
 };
 
 /// What the tenants with limits use of durable queues. The shards of a node share it.

@@ -12,8 +12,7 @@ use std::sync::{
 
 use crossbeam_skiplist::SkipMap;
 use queen_ids::TenantId;
-
-use crate::kafka::storage::Debt;
+use queen_listener::kafka::storage::Debt;
 
 const NS_PER_S: u128 = 1_000_000_000;
 

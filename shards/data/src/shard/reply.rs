@@ -1,8 +1,7 @@
 //! The result of a pop: encoded messages, and the claim on them.
 
 use queen_ephemeral::Claim;
-
-use crate::net::budget::{Charge, UnsentBudget};
+use queen_listener::net::budget::{Charge, UnsentBudget};
 
 /// The largest response that is not charged to the node's budget for unsent responses.
 pub(crate) const UNCHARGED_MAX_BYTES: usize = 64 * 1024;

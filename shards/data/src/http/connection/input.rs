@@ -1,9 +1,10 @@
 //! The input of a connection: the request that is being received, and those that the client has pipelined.
 
+use queen_listener::net::requests::Reservation;
 use queen_wire::http::{Decoder, Limits, Phase};
 
 use super::head::HeadCheck;
-use crate::{http::Edge, net::requests::Reservation};
+use crate::http::Edge;
 
 /// A connection may hold this much without charging it to the node's budget.
 const UNCHARGED_BYTES: usize = 4 * 1024;

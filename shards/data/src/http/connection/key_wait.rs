@@ -10,13 +10,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use queen_listener::net::requests::Reservation;
 use queen_runtime as rt;
 use queen_wire::http::{Method, Request, browser::Provenance};
 
 use super::{Abort, Connection, Next, out::Frame};
 use crate::{
     http::{Edge, dispatch::HandlerOutcome},
-    net::requests::Reservation,
     shard::error::{ApiError, Code},
 };
 

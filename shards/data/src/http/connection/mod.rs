@@ -25,6 +25,10 @@ use std::{
     time::Instant,
 };
 
+use queen_listener::{
+    net::{requests::Reservation, stream::Stream},
+    slow::Cause,
+};
 use queen_wire::http::{CONTINUE, Decoded, Method, Phase};
 
 pub(crate) use self::{
@@ -42,11 +46,9 @@ use self::{
 };
 use crate::{
     http::{Edge, dispatch::HandlerOutcome, links::AdmittedLink, listener::LateConnection, observe::is_probe},
-    net::{requests::Reservation, stream::Stream},
     peers,
     rembus::handshake,
     shard::error::ApiError,
-    slow::Cause,
 };
 
 /// The response that turns a connection into a peer link.

@@ -4,6 +4,7 @@
 use std::{cell::RefCell, rc::Rc, time::Instant};
 
 use queen_ephemeral::AckOutcome;
+use queen_listener::net::budget::Charge;
 use queen_wire::{
     http::HttpError,
     json::write::{Value, member},
@@ -13,7 +14,6 @@ use queen_wire::{
 use super::{exchange::ExchangeResult, unsent::Unsent};
 use crate::{
     http::{Edge, audit::AuditEntry, reply::Reply, routes::Route},
-    net::budget::Charge,
     shard::{
         claim::DeliveryClaim,
         error::{ApiError, Code},

@@ -8,6 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use queen_listener::slow::Cause;
+
 use super::{
     Abort, Connection,
     exchange::{Exchange, ExchangeResult},
@@ -27,7 +29,6 @@ use crate::{
         pending::{Operation, Outcome},
         reply::Messages,
     },
-    slow::Cause,
 };
 
 /// What an item of a request takes besides its bytes: its place in the work, its result, and that as JSON.

@@ -6,13 +6,11 @@ use std::{
 };
 
 use queen_ephemeral::Millis;
+use queen_listener::net::timeouts::Slot;
 use queen_wire::http::{HttpError, Phase};
 
 use super::{Abort, Connection, Next};
-use crate::{
-    http::{Edge, listener::LateConnection},
-    net::timeouts::Slot,
-};
+use crate::http::{Edge, listener::LateConnection};
 
 /// The lowest rate at which a request body may arrive, in bytes per millisecond: 1 KB/s. The header timeout is added to
 /// the time that this allows.

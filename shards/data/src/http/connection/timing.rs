@@ -1,4 +1,4 @@
-//! Times a connection's requests for the shard's list of [slow ones](crate::slow).
+//! Times a connection's requests for the shard's list of [slow ones](queen_listener::slow).
 //!
 //! A request that arrives in one piece and is answered at once costs a comparison. A stopwatch starts only for one that
 //! arrives in pieces, has stood behind another, may be late, has a large response, or has waited for long enough.
@@ -6,19 +6,19 @@
 use std::time::{Duration, Instant};
 
 use queen_ids::TenantId;
+use queen_listener::{
+    net::stream::Stream,
+    slow::{Cause, LARGE_RESPONSE_BYTES, SlowRequests, Stopwatch, Subject},
+};
 use queen_wire::http::Request;
 
 use super::{
     excerpt::Excerpt,
     pending::{PendingResponse, Wish},
 };
-use crate::{
-    http::{
-        Edge,
-        routes::{Route, Surface},
-    },
-    net::stream::Stream,
-    slow::{Cause, LARGE_RESPONSE_BYTES, SlowRequests, Stopwatch, Subject},
+use crate::http::{
+    Edge,
+    routes::{Route, Surface},
 };
 
 /// A wait that ends this much later than the client has asked for is still on time. Timers count in milliseconds, and a

@@ -6,13 +6,14 @@ use std::{
     task::{Context, Poll},
 };
 
+use queen_listener::{net::budget::Charge, slow::Cause};
 use queen_runtime as rt;
 
 use super::{
     Abort, Connection,
     out::{self, Buffers, PendingDelivery, ResponseBuffer},
 };
-use crate::{http::Edge, net::budget::Charge, slow::Cause};
+use crate::http::Edge;
 
 /// Responses that wait for the socket, or for the end of the turn.
 #[derive(Default)]

@@ -106,7 +106,7 @@ pub(super) mod tests {
     use super::*;
 
     /// A letter of the message at this offset in partition `number`.
-    pub(in super::super) fn letter(number: u64, offset: u64, record: &Record<'_>) -> LetterRow {
+    pub(in crate::http::durable) fn letter(number: u64, offset: u64, record: &Record<'_>) -> LetterRow {
         let mut encoded = Vec::new();
         encode(&mut encoded, record);
         LetterRow {

@@ -8,6 +8,7 @@ use std::{
 };
 
 use queen_ids::TenantId;
+use queen_listener::net::shared_reads::SharedReads;
 use queen_model::{
     read::{Counts, QueueStats, Read, ReadAnswer},
     request::{Answer, Failure, Request},
@@ -22,7 +23,6 @@ use crate::{
         reply::Reply,
         routes::Route,
     },
-    net::shared_reads::SharedReads,
     shard::error::ApiError,
 };
 

@@ -10,6 +10,7 @@ use std::{
 };
 
 use queen_ids::TenantId;
+use queen_listener::net::requests::Reservation;
 use queen_model::{
     browse::MessageAddress,
     id::{Uuid, message_id},
@@ -31,7 +32,6 @@ use crate::{
         dispatch::{Call, HandlerOutcome},
         reply::{Reply, StopSignal},
     },
-    net::requests::Reservation,
     shard::error::{ApiError, Code},
 };
 

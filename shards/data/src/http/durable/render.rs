@@ -181,7 +181,7 @@ pub(super) mod tests {
     use super::*;
 
     /// A slice of all these records. `base` is the offset of the first.
-    pub(in super::super) fn slice(base: u64, stamp_us: i64, records: &[Record<'_>]) -> Slice {
+    pub(in crate::http::durable) fn slice(base: u64, stamp_us: i64, records: &[Record<'_>]) -> Slice {
         let mut encoded = Records::default();
         for record in records {
             encoded.push(record);
@@ -191,7 +191,7 @@ pub(super) mod tests {
         Slice { segment: Arc::new(segment), from: base, to }
     }
 
-    pub(in super::super) fn run(slices: Vec<Slice>) -> Run {
+    pub(in crate::http::durable) fn run(slices: Vec<Slice>) -> Run {
         Run {
             queue: "q".into(),
             partition: "p\"".into(),

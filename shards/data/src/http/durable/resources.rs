@@ -253,7 +253,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    pub(in super::super) fn queue(name: &str, namespace: &str, task: &str, counts: Counts) -> QueueStats {
+    pub(in crate::http::durable) fn queue(name: &str, namespace: &str, task: &str, counts: Counts) -> QueueStats {
         let row = QueueRow {
             id: Uuid([0x11; 16]),
             tenant: TenantId::DEFAULT,
@@ -266,13 +266,13 @@ pub(super) mod tests {
         QueueStats { row, partitions: 2, retained_bytes: 9, segments: 3, counts }
     }
 
-    pub(in super::super) fn text(append: impl FnOnce(&mut Vec<u8>)) -> String {
+    pub(in crate::http::durable) fn text(append: impl FnOnce(&mut Vec<u8>)) -> String {
         let mut body = Vec::new();
         Value::new(&mut body).object(append);
         String::from_utf8(body).expect("text")
     }
 
-    pub(in super::super) const COUNTS: Counts = Counts { total: 10, pending: 4, processing: 2, dead: 1 };
+    pub(in crate::http::durable) const COUNTS: Counts = Counts { total: 10, pending: 4, processing: 2, dead: 1 };
 
     #[test]
     fn the_cached_list_of_queues_has_no_segments() {

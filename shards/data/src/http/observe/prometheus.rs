@@ -10,13 +10,13 @@ use queen_contracts::{
     mesh::{Counts, Report},
     observation::{StoreObservation, TIME_BOUNDS_US, TimeHistogram},
 };
+use queen_listener::kafka::KafkaObservation;
 use queen_rembus::router::Load;
 use queen_wire::kafka::Api;
 
 use super::{parts::PartsReport, process, queues, transactions::TransactionReport};
 use crate::{
     http::routes::Route,
-    kafka::KafkaObservation,
     shard::{
         error::Code,
         key_counters::{KeyOpKind, KeyOutcome},

@@ -6,6 +6,7 @@ use std::{
 };
 
 use queen_fabric::ShardId;
+use queen_listener::slow::{Cause, SlowRequest, WINDOW, select};
 use queen_wire::{
     json::write::{Value, member},
     target::RawQuery,
@@ -21,7 +22,6 @@ use crate::{
         error::ApiError,
         protocol::{Answer, Ask},
     },
-    slow::{Cause, SlowRequest, WINDOW, select},
 };
 
 const DEFAULT_LIMIT: usize = 100;

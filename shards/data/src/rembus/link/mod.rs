@@ -12,6 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use queen_listener::net::stream::Stream;
 use queen_rembus::router::{Grant, LinkId};
 use queen_runtime as rt;
 use queen_wire::websocket::{self, Fault, Part, Reader};
@@ -22,7 +23,7 @@ use self::{
     output::Output,
 };
 use super::Rembus;
-use crate::{net::stream::Stream, shard::protocol::LinkEvent};
+use crate::shard::protocol::LinkEvent;
 
 /// Reads that a link does in a row before other tasks get their turn.
 const READS_PER_TURN: usize = 8;

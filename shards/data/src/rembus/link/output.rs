@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use queen_listener::net::stream::Stream;
 use queen_rembus::{frame::Frame, json};
 use queen_wire::websocket::{self, Opcode};
 
@@ -14,7 +15,7 @@ use super::{
     super::{Rembus, handshake, memory, translations::Translation},
     Close, Outbox,
 };
-use crate::{net::stream::Stream, shard::metrics::DropReason};
+use crate::shard::metrics::DropReason;
 
 /// Messages are written together up to this size, and larger ones in pieces of it.
 const WRITE_BYTES: usize = 64 << 10;

@@ -9,18 +9,18 @@ use std::{cell::RefCell, collections::HashMap, io, rc::Rc, time::Instant};
 use queen_ephemeral::Millis;
 use queen_fabric::{ShardId, port::Ticket};
 use queen_ids::TenantId;
+use queen_listener::{
+    kafka::{GroupAsk, GroupResult, Host, Kafka, KafkaPort, KafkaShared},
+    net::{budget::UnsentBudget, requests::RequestBudget, timeouts::Timeouts},
+    slow::SlowRequests,
+};
 use queen_runtime::{self as rt, Task};
 use queen_wire::kafka::ErrorCode;
 
 use self::storage::StoreRole;
-use crate::{
-    kafka::{GroupAsk, GroupResult, Host, Kafka, KafkaPort, KafkaShared},
-    net::{budget::UnsentBudget, requests::RequestBudget, timeouts::Timeouts},
-    shard::{
-        Shard,
-        protocol::{Answer, Ask},
-    },
-    slow::SlowRequests,
+use crate::shard::{
+    Shard,
+    protocol::{Answer, Ask},
 };
 
 /// The Kafka listener of a data shard.
@@ -34,38 +34,33 @@ pub(crate) struct ShardHost {
     forwarded: RefCell<HashMap<Ticket, Task<()>>>,
 }
 
-impl ShardKafka {
-    /// `None` if the node does not serve Kafka's clients.
-    pub(crate) fn on_shard(shard: &Rc<Shard>) -> Option<Rc<Self>> {
-        let config = shard.node.config.kafka.clone()?;
-        let host = ShardHost {
-            shard: Rc::clone(shard),
-            storage: StoreRole::new(Rc::clone(shard)),
-            forwarded: RefCell::default(),
-        };
-        Some(Self::new(host, config))
-    }
+/// The shard's listener. `None` if the node does not serve Kafka's clients.
+pub(crate) fn on_shard(shard: &Rc<Shard>) -> Option<Rc<ShardKafka>> {
+    let config = shard.node.config.kafka.clone()?;
+    let host =
+        ShardHost { shard: Rc::clone(shard), storage: StoreRole::new(Rc::clone(shard)), forwarded: RefCell::default() };
+    Some(Kafka::new(host, config))
+}
 
-    /// Starts to accept connections. Unlike [`open`](Kafka::open) it is not generic, so the listener is compiled in
-    /// this crate and not in the one that runs the shard.
-    pub(crate) fn open_port(self: &Rc<Self>) -> io::Result<KafkaPort<ShardHost>> {
-        self.open()
-    }
+/// Starts to accept connections. Unlike [`open`](Kafka::open) it is not generic, so the listener is compiled in
+/// this crate and not in the one that runs the shard.
+pub(crate) fn open_port(kafka: &Rc<ShardKafka>) -> io::Result<KafkaPort<ShardHost>> {
+    kafka.open()
+}
 
-    /// Serves a request of another shard.
-    pub(crate) fn serve_forwarded(self: &Rc<Self>, ticket: Ticket, ask: GroupAsk) {
-        let kafka = Rc::clone(self);
-        let task = rt::spawn_local(async move {
-            let result = kafka.ask_here(ask).await;
-            kafka.host().answer_forwarded(ticket, result);
-        });
-        self.host().forwarded.borrow_mut().insert(ticket, task);
-    }
+/// Serves a request of another shard.
+pub(crate) fn serve_forwarded(kafka: &Rc<ShardKafka>, ticket: Ticket, ask: GroupAsk) {
+    let serving = Rc::clone(kafka);
+    let task = rt::spawn_local(async move {
+        let result = serving.ask_here(ask).await;
+        serving.host().answer_forwarded(ticket, result);
+    });
+    kafka.host().forwarded.borrow_mut().insert(ticket, task);
+}
 
-    /// Ends a request of another shard whose client is gone, if it is one of these.
-    pub(crate) fn cancel_forwarded(&self, ticket: Ticket) {
-        self.host().answer_forwarded(ticket, Err(ErrorCode::COORDINATOR_NOT_AVAILABLE));
-    }
+/// Ends a request of another shard whose client is gone, if it is one of these.
+pub(crate) fn cancel_forwarded(kafka: &ShardKafka, ticket: Ticket) {
+    kafka.host().answer_forwarded(ticket, Err(ErrorCode::COORDINATOR_NOT_AVAILABLE));
 }
 
 impl ShardHost {

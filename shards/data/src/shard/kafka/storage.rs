@@ -8,6 +8,13 @@ use futures_util::FutureExt;
 use queen_contracts::{DurableUsage, Feature};
 use queen_ids::TenantId;
 use queen_kafka::topic::StoredOffsets;
+use queen_listener::{
+    kafka::storage::{
+        Appended, Bearer, Cause, Credential, Debt, Fenced, GroupList, GroupWritten, Login, PerPartition, Refusal,
+        Staging, Storage, TimedOffset, TopicList,
+    },
+    net::shared_reads::SharedReads,
+};
 use queen_model::{
     groups::{GroupAction, GroupChange},
     id::{PartitionId, QueueId},
@@ -35,14 +42,7 @@ use queen_model::{
 use queen_runtime as rt;
 
 use super::tokens::Tokens;
-use crate::{
-    kafka::storage::{
-        Appended, Bearer, Cause, Credential, Debt, Fenced, GroupList, GroupWritten, Login, PerPartition, Refusal,
-        Staging, Storage, TimedOffset, TopicList,
-    },
-    net::shared_reads::SharedReads,
-    shard::Shard,
-};
+use crate::shard::Shard;
 
 const MAINTENANCE: Refusal =
     Refusal { cause: Cause::Maintenance, message: Cow::Borrowed("The broker is in maintenance; try again") };

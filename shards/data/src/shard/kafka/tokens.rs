@@ -4,15 +4,13 @@ use std::{cell::RefCell, rc::Rc, time::Duration};
 
 use queen_auth::{Authenticator, Denial, Identity, Refusal as Flaw, TenantClaim};
 use queen_ids::TenantId;
+use queen_listener::kafka::{
+    storage::{Bearer, Cause, Credential, Refusal},
+    unix_ms,
+};
 use queen_runtime as rt;
 
-use crate::{
-    kafka::{
-        storage::{Bearer, Cause, Credential, Refusal},
-        unix_ms,
-    },
-    shard::node::{Auth, Node},
-};
+use crate::shard::node::{Auth, Node};
 
 /// How often the token of a connection is verified again. Its signing key may have been withdrawn.
 const RECHECK_MS: u64 = 10_000;

@@ -16,6 +16,7 @@ use queen_fabric::{
     port::{Asked, Incoming, Port, PortCounters},
 };
 use queen_ids::TenantId;
+use queen_listener::net::shared_reads::SharedReads;
 use queen_model::{
     id::{LeaseId, PartitionId},
     read::{Read, ReadAnswer},
@@ -23,10 +24,7 @@ use queen_model::{
 };
 use queen_runtime as rt;
 
-use crate::{
-    net::shared_reads::SharedReads,
-    shard::{Shard, error::ApiError},
-};
+use crate::shard::{Shard, error::ApiError};
 
 /// A list that several clients may have, with its room. Other lists may wait for that.
 pub(crate) type SharedList = Result<(Rc<ReadAnswer>, Rc<Room>), Failure>;

@@ -3,6 +3,7 @@
 
 use std::{rc::Rc, sync::Arc};
 
+use queen_listener::net::requests::{RequestBudget, Reservation};
 use queen_model::timer::{self, TimerMessage, TimerName, TimerOp, TimerResult};
 use queen_wire::{
     durable::{self, Schedule, TIMER_PAYLOAD_BYTES_MAX, TimerAction, TimerFault, TimerReason},
@@ -12,10 +13,7 @@ use queen_wire::{
     },
 };
 
-use crate::{
-    net::requests::{RequestBudget, Reservation},
-    shard::error::ApiError,
-};
+use crate::shard::error::ApiError;
 
 /// The most bytes that the compressed payloads of one call may have once they are unpacked. A small request must not take
 /// much of the shard's memory and time.

@@ -13,12 +13,12 @@ use queen_contracts::{
     store::{StoreAnswer, StoreAsk},
 };
 use queen_fabric::ShardId;
+use queen_listener::kafka::unix_ms;
 use queen_runtime as rt;
 
 use super::render;
 use crate::{
     http::Edge,
-    kafka::unix_ms,
     shard::{
         live::{LiveAsk, ShardGauges, ShardReport, Snapshot, Source},
         protocol::Answer,

@@ -7,11 +7,11 @@ use queen_contracts::{
     ranking::{QueueKind, QueueLag, Ranking},
 };
 use queen_fabric::members::Members;
+use queen_listener::kafka::unix_ms;
 use queen_wire::json::write::{Value, member};
 
 use crate::{
     http::{Edge, reply::Reply},
-    kafka::unix_ms,
     shard::{
         broken_links::BrokenLinks,
         health::Phase,

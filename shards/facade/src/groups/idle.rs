@@ -1,0 +1,52 @@
+//! Finds the groups that have not been written for a while. A coordinator writes its group several times a minute.
+//!
+//! No client is at hand, so this sees only the tenant of the process's own token.
+
+use std::{rc::Rc, time::Duration};
+
+use queen_listener::kafka::{
+    storage::{Credential, Refusal},
+    unix_ms,
+};
+use queen_model::kafka::{
+    facade_keys::{self, GROUPS_PREFIX, Group},
+    groups::GroupId,
+};
+
+use crate::{Backend, keys, transactions};
+
+pub(crate) async fn idle_groups(
+    backend: &Rc<Backend>,
+    after: Option<GroupId>,
+    with_offsets: Option<Duration>,
+    without_offsets: Duration,
+) -> Result<Vec<GroupId>, Refusal> {
+    let (credential, mut idle) = (Credential::PROCESS, Vec::new());
+    if !backend.config.kafka.sasl.is_empty() && !backend.config.queen.has_token() {
+        return Ok(idle);
+    }
+    let mut after = after.map(|group| facade_keys::group_key(&group.name));
+    loop {
+        let page = keys::page(backend, &credential, GROUPS_PREFIX, after.as_deref()).await?;
+        let now_us = unix_ms() * 1000;
+        let aged = page.rows.iter().filter_map(|row| {
+            let age = Duration::from_micros(u64::try_from(now_us - row.updated_us).ok()?);
+            let is_overdue = with_offsets.is_some_and(|kept| age > kept);
+            Some((Group::read(&row.key, row.json())?.name, is_overdue)).filter(|_| is_overdue || age > without_offsets)
+        });
+        let aged = Vec::from_iter(aged);
+        let prefixes = Vec::from_iter(aged.iter().map(|(name, _)| facade_keys::group_offsets_prefix(name)));
+        let have_offsets = keys::are_used(backend, &credential, &prefixes).await?;
+        let due =
+            aged.into_iter().zip(have_offsets).filter(|((_, is_overdue), has_offsets)| *is_overdue || !has_offsets);
+        for group in due.map(|((name, _), _)| GroupId { tenant: credential.tenant, name }) {
+            if transactions::staged_keys(backend, &group).await?.is_empty() {
+                idle.push(group);
+            }
+        }
+        after = page.next;
+        if after.is_none() || !idle.is_empty() {
+            return Ok(idle);
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! Queues as topics: finds them, lists them, and keeps up with their changes.
+//!
+//! | part | does |
+//! |---|---|
+//! | `views` | keeps what is known of each topic, for each credential |
+//! | `read` | brings a view up to date, with one call |
+//! | `watch` | waits for a change, by a long poll or by polling |
+//! | `admin` | creates, changes and deletes topics |
+//! | `declared` | keeps a topic's width and configs in its key `qk:topiccfg` |
+//! | `older` | reads the queues of a Queen that does not know topics |
+
+mod admin;
+mod declared;
+mod older;
+mod read;
+mod views;
+mod watch;
+
+use std::{cell::RefCell, collections::HashMap, ops::Deref, rc::Rc, sync::Arc, time::Duration};
+
+use queen_ids::TenantId;
+use queen_listener::{
+    kafka::storage::{Credential, Refusal, TopicList},
+    net::shared_reads::SharedReads,
+};
+use queen_model::{
+    id::QueueId,
+    kafka::{
+        request::{TopicPartition, TopicRow, TopicUpdate},
+        topic_json,
+    },
+};
+
+pub(crate) use self::{
+    admin::{configure_topic, create_partitions, create_topic, delete_records, delete_topic, partition_bytes},
+    read::Scope,
+    views::View,
+    watch::{wait_for_metadata, wait_for_watermarks},
+};
+use self::{
+    views::{Key, Views},
+    watch::LongPolls,
+};
+use crate::{Backend, queen::Call};
+
+const QUEUES: &str = "/api/v1/resources/queues";
+
+/// Beyond this many names by id, or refusals, all are forgotten.
+const REMEMBERED_MAX: usize = 65_536;
+
+/// How long a credential is not asked again for a right that it lacks.
+const LACK_MS: u64 = 60_000;
+
+/// What an executor knows of topics.
+#[derive(Default)]
+pub(crate) struct Topics {
+    views: RefCell<Views>,
+    names: RefCell<HashMap<(TenantId, QueueId), Arc<str>>>,
+    /// Until when a credential counts as lacking a right.
+    lacks: RefCell<HashMap<(Credential, Right), u64>>,
+    /// Clients that ask at the same time share a call.
+    reads: SharedReads<(Key, Scope), Result<(), Refusal>>,
+    lists: SharedReads<Credential, Result<Rc<[TopicRow]>, Refusal>>,
+    /// The last list of each of a few tenants, for clients that are throttled.
+    last_lists: RefCell<crate::access::Recent<TenantId, Rc<[TopicRow]>, 32>>,
+    long_polls: LongPolls,
+}
+
+/// What a topic can be used without.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Right {
+    UseKeys,
+    Configure,
+}
+
+impl Backend {
+    fn lacks_right(&self, credential: &Credential, right: Right) -> bool {
+        let until_ms = self.topics.lacks.borrow().get(&(credential.clone(), right)).copied();
+        until_ms.is_some_and(|until_ms| self.shards.now_ms() < until_ms)
+    }
+
+    fn note_lack(&self, credential: &Credential, right: Right) {
+        remember(&self.topics.lacks, (credential.clone(), right), self.shards.now_ms() + LACK_MS);
+    }
+
+    /// Whether a credential may store what a queue gets at its first contact with Kafka. One that cannot read keys
+    /// would put the default in the place of a width that was declared.
+    fn may_settle(&self, credential: &Credential) -> bool {
+        ![Right::UseKeys, Right::Configure].into_iter().any(|right| self.lacks_right(credential, right))
+    }
+
+    fn look_at_view<T>(&self, key: &Key, look: impl FnOnce(&mut View) -> T) -> Option<T> {
+        self.topics.views.borrow_mut().get(key, self.shards.now_ms()).map(look)
+    }
+}
+
+fn remember<K: Eq + std::hash::Hash, V>(map: &RefCell<HashMap<K, V>>, key: K, value: V) {
+    let mut map = map.borrow_mut();
+    if map.len() >= REMEMBERED_MAX {
+        map.clear();
+    }
+    map.insert(key, value);
+}
+
+pub(crate) async fn topic(
+    backend: &Rc<Backend>,
+    credential: &Credential,
+    name: Arc<str>,
+    seen: u64,
+) -> Result<Option<TopicUpdate>, Refusal> {
+    refresh(backend, credential, name, Scope::Metadata, seen).await
+}
+
+/// Brings a view up to date, and returns what has changed after the version `seen`.
+pub(crate) async fn refresh(
+    backend: &Rc<Backend>,
+    credential: &Credential,
+    name: Arc<str>,
+    scope: Scope,
+    seen: u64,
+) -> Result<Option<TopicUpdate>, Refusal> {
+    let (shared, owner) = (((credential.clone(), name), scope), Rc::clone(backend));
+    let read = move |(key, scope): (Key, Scope)| {
+        let backend = Rc::clone(&owner);
+        async move { read::read(&backend, &key, scope, Duration::ZERO).await }
+    };
+    match backend.topics.reads.join(&shared, read.clone()) {
+        Some(result) => result.await.expect("its task runs as long as the executor")?,
+        None => read(shared.clone()).await?,
+    }
+    Ok(backend.look_at_view(&shared.0, |view| view.update(seen)))
+}
+
+/// Looks at the view of the topic whose records are being written or read. `None` if this executor has none of that
+/// very topic.
+pub(crate) fn look_at<T>(
+    backend: &Backend,
+    credential: &Credential,
+    of: &TopicPartition,
+    look: impl FnOnce(&View) -> T,
+) -> Option<T> {
+    let found = backend.look_at_view(&(credential.clone(), Arc::clone(&of.name)), |view| {
+        view.has_traffic = true;
+        (view.row().id == of.key.topic).then(|| look(view))
+    });
+    found.flatten()
+}
+
+/// The name of a partition, on an executor that need not know its topic yet. `None` if that is gone.
+pub(crate) async fn partition_name(
+    backend: &Rc<Backend>,
+    credential: &Credential,
+    of: &TopicPartition,
+) -> Result<Option<Arc<str>>, Refusal> {
+    let known = || {
+        let name = |view: &View| view.row().options.topic.indexing.and_then(|_| view.partition_name(of.key.index));
+        look_at(backend, credential, of, name)
+    };
+    if known().flatten().is_none() {
+        topic(backend, credential, Arc::clone(&of.name), 0).await?;
+    }
+    if matches!(known(), Some(None)) {
+        // The executor of the connection has had the first contact, and could not store it.
+        backend.note_lack(credential, Right::Configure);
+        topic(backend, credential, Arc::clone(&of.name), 0).await?;
+    }
+    Ok(known().flatten())
+}
+
+/// The name of the queue with this id. That may have been deleted since this executor has seen it.
+pub(crate) async fn name_of(
+    backend: &Rc<Backend>,
+    credential: &Credential,
+    id: QueueId,
+) -> Result<Option<Arc<str>>, Refusal> {
+    let known = backend.topics.names.borrow().get(&(credential.tenant, id)).cloned();
+    match known {
+        Some(name) => Ok(Some(name)),
+        None => Ok(topic_by_id(backend, credential, id).await?.map(|row| row.queue.name)),
+    }
+}
+
+pub(crate) async fn topic_by_id(
+    backend: &Rc<Backend>,
+    credential: &Credential,
+    id: QueueId,
+) -> Result<Option<TopicRow>, Refusal> {
+    Ok(read_rows(backend, credential, Some(id)).await?.pop())
+}
+
+pub(crate) async fn list_topics(backend: &Rc<Backend>, credential: &Credential) -> Result<TopicList, Refusal> {
+    let owner = Rc::clone(backend);
+    let read = move |credential: Credential| {
+        let backend = Rc::clone(&owner);
+        async move { read_rows(&backend, &credential, None).await.map(Rc::<[TopicRow]>::from) }
+    };
+    let rows = match backend.topics.lists.join(credential, read.clone()) {
+        Some(rows) => rows.await.expect("its task runs as long as the executor")?,
+        None => read(credential.clone()).await?,
+    };
+    backend.topics.last_lists.borrow_mut().insert(credential.tenant, Rc::clone(&rows));
+    Ok(Box::new(rows) as Box<dyn Deref<Target = [TopicRow]>>)
+}
+
+pub(crate) fn last_topic(backend: &Rc<Backend>, credential: &Credential, name: &Arc<str>) -> Option<TopicUpdate> {
+    backend.look_at_view(&(credential.clone(), Arc::clone(name)), |view| view.update(0))
+}
+
+pub(crate) fn last_topics(backend: &Rc<Backend>, tenant: TenantId) -> Option<TopicList> {
+    Some(Box::new(Rc::clone(backend.topics.last_lists.borrow_mut().get(&tenant)?)))
+}
+
+/// All queues, or the one with this id, sorted by name.
+async fn read_rows(backend: &Backend, credential: &Credential, id: Option<QueueId>) -> Result<Vec<TopicRow>, Refusal> {
+    let filter = id.map(|id| format!("&id={id}")).unwrap_or_default();
+    let answer = backend.queen.call(credential, Call::get(format!("{QUEUES}?view=topic{filter}"))).await?.success()?;
+    let rows = match answer.json::<topic_json::TopicList>() {
+        Ok(list) => {
+            drop(answer);
+            let mut rows: Vec<_> = list.queues.into_iter().map(|topic| topic.into_row(credential.tenant)).collect();
+            declared::complete(backend, credential, &mut rows).await?;
+            rows
+        }
+        Err(_) => older::rows(backend, credential, answer, id).await?,
+    };
+    for TopicRow { queue, .. } in &rows {
+        remember(&backend.topics.names, (credential.tenant, queue.id), Arc::clone(&queue.name));
+    }
+    Ok(rows)
+}

@@ -1,0 +1,48 @@
+//! A broker that stops takes itself out of the cluster first, and serves until the others know. Otherwise they would send
+//! clients to a closed port, and not all clients try again.
+
+use std::{
+    future::poll_fn,
+    sync::atomic::{AtomicBool, Ordering},
+    task::Poll,
+    time::{Duration, Instant},
+};
+
+use futures_util::task::AtomicWaker;
+use queen_runtime as rt;
+
+/// How often the thread that stops the node looks whether it may go on.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Lets any thread ask the task that sends the heartbeats to leave.
+#[derive(Debug, Default)]
+pub struct Departure {
+    /// Whether that task runs, and has yet to leave.
+    is_member: AtomicBool,
+    is_wanted: AtomicBool,
+    member: AtomicWaker,
+}
+
+impl Departure {
+    /// Returns when the other brokers no longer name this one, or after half the grace period of a stop.
+    pub async fn leave(&self, shutdown_grace_ms: u64) {
+        let deadline = Instant::now() + Duration::from_millis(shutdown_grace_ms / 2);
+        self.is_wanted.store(true, Ordering::Release);
+        self.member.wake();
+        while self.is_member.load(Ordering::Acquire) && Instant::now() < deadline {
+            rt::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    pub(super) fn set_member(&self, is_member: bool) {
+        self.is_member.store(is_member, Ordering::Release);
+    }
+
+    pub(super) async fn until_wanted(&self) {
+        poll_fn(|cx| {
+            self.member.register(cx.waker());
+            if self.is_wanted.load(Ordering::Acquire) { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+}

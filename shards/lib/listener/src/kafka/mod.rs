@@ -1,0 +1,217 @@
+//! Kafka's clients: their port, their connections and the handlers of their requests.
+//!
+//! A connection stays on the shard that has accepted it. [`connection`] cuts its bytes into frames and keeps the
+//! responses in order, [`handlers`] serves each frame, and [`topics`] has the shard's copies of the topics in use.
+//! [`groups`] coordinates consumer groups, and [`registry`] finds out which of them belong to this broker.
+//! Transactions have all their state in storage, so they need only handlers. The rules are in `queen_kafka`.
+//!
+//! All of this is generic over a [`Host`], which is the shard that it runs on, and reaches records and offsets through
+//! that host's [`Storage`] alone.
+
+mod client;
+mod config;
+mod connection;
+mod deliveries;
+mod departure;
+mod first_contact;
+mod groups;
+mod handlers;
+mod host;
+mod observation;
+mod registry;
+mod shared;
+pub mod storage;
+#[cfg(test)]
+mod tests;
+mod throttle;
+mod topics;
+mod unknown_topics;
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::HashSet,
+    fmt, io,
+    net::IpAddr,
+    rc::Rc,
+    sync::Arc,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use queen_kafka::registry::View;
+use queen_runtime::{self as rt, Notify, Task, TcpListener, TcpStream};
+
+pub use self::{
+    config::KafkaConfig,
+    groups::messages::{GroupAsk, GroupResult},
+    host::Host,
+    observation::KafkaObservation,
+    shared::KafkaShared,
+};
+use self::{connection::RequestMemory, groups::Groups, host::Millis, storage::Storage, topics::Topics};
+use crate::net::{
+    listener::{OpenPort, stamp_arrivals},
+    stream::Stream,
+};
+
+const LOG_TARGET: &str = "queen_data::kafka";
+
+/// A shard logs at most one warning of each kind for an address within this time, and at most [`WARNINGS_MAX`] in all.
+const WARNING_INTERVAL_MS: u64 = 60_000;
+const WARNINGS_MAX: usize = 100;
+
+/// What the Kafka connections of a shard share.
+pub struct Kafka<H> {
+    host: Rc<H>,
+    config: Arc<KafkaConfig>,
+    topics: Rc<Topics<H>>,
+    groups: Groups,
+    /// Tells the task that keeps this broker registered to leave.
+    closing: Notify,
+    memory: Rc<RequestMemory>,
+    /// The number of partitions in all fetch sessions.
+    session_partitions: Cell<usize>,
+    /// The warnings that were logged lately, and when they are forgotten.
+    warnings: RefCell<HashSet<(Option<IpAddr>, &'static str)>>,
+    warnings_until_ms: Cell<Millis>,
+    counters: RefCell<KafkaObservation>,
+}
+
+/// A shard's open Kafka port.
+pub struct KafkaPort<H> {
+    kafka: Rc<Kafka<H>>,
+    port: OpenPort,
+    registration: Option<Task<()>>,
+    _expiry: Option<Task<()>>,
+    _preload: Option<Task<()>>,
+}
+
+impl<H: Host> KafkaPort<H> {
+    /// Closes the port once the node is stopping, and hands the node id back. Connections end when their requests are
+    /// answered.
+    pub async fn close(self) {
+        self.port.close().await;
+        self.kafka.topics.clear();
+        self.kafka.closing.notify();
+        if let Some(registration) = self.registration {
+            registration.await;
+        }
+    }
+}
+
+impl<H: Host> Kafka<H> {
+    /// A listener whose port is not open yet.
+    pub fn new(host: H, config: Arc<KafkaConfig>) -> Rc<Self> {
+        let host = Rc::new(host);
+        Rc::new(Self {
+            topics: Topics::new(Rc::clone(&host), config.default_partitions),
+            memory: RequestMemory::new(
+                config.max_buffered_bytes as usize / host.shards(),
+                Rc::clone(host.requests()),
+                host.shared().reading_turns.clone(),
+            ),
+            groups: Groups::default(),
+            closing: Notify::new(),
+            session_partitions: Cell::new(0),
+            warnings: RefCell::default(),
+            warnings_until_ms: Cell::new(0),
+            counters: RefCell::default(),
+            config,
+            host,
+        })
+    }
+
+    /// Starts to accept connections. The first shard also starts the tasks that a node has only once.
+    pub fn open(self: &Rc<Self>) -> io::Result<KafkaPort<H>> {
+        let kafka = Rc::clone(self);
+        let listener = TcpListener::bind(self.config.listen)?;
+        if self.host.slow_requests().is_some() {
+            stamp_arrivals(&listener);
+        }
+        let port = OpenPort::new(listener, move |accepted| match accepted {
+            Ok(stream) => kafka.start_connection(stream),
+            Err(error) => kafka.host.accept_failed(&error),
+        });
+        let is_first = self.host.id() == 0;
+        let timing = self.config.cluster.filter(|_| is_first);
+        Ok(KafkaPort {
+            kafka: Rc::clone(self),
+            port,
+            registration: timing.map(|timing| rt::spawn_local(Rc::clone(self).stay_registered(timing))),
+            _expiry: is_first.then(|| rt::spawn_local(Rc::clone(self).expire_groups())),
+            _preload: is_first.then(|| rt::spawn_local(Rc::clone(self).preload_groups())),
+        })
+    }
+
+    fn start_connection(self: &Rc<Self>, tcp: TcpStream) {
+        let Ok(address) = tcp.peer_addr() else { return };
+        let stream = match self.config.tls.as_ref().map(|tls| tls.accept()) {
+            None => Stream::Plain(tcp),
+            Some(Ok(session)) => Stream::tls(tcp, session, &[]),
+            Some(Err(error)) => return tracing::error!(target: LOG_TARGET, %error, "cannot start a TLS session"),
+        };
+        if self.shared().connections.take(1) == 0 {
+            self.counters.borrow_mut().connections_refused += 1;
+            return self.warn(address.ip(), "refused a Kafka connection", "QUEEN_KAFKA_MAX_CONNECTIONS is reached");
+        }
+        self.counters.borrow_mut().connections += 1;
+        let kafka = Rc::clone(self);
+        rt::spawn_local(async move {
+            connection::serve(&kafka, stream, address).await;
+            kafka.counters.borrow_mut().connections -= 1;
+            kafka.shared().connections.give(1);
+        })
+        .detach();
+    }
+
+    /// The shard that it runs on.
+    pub fn host(&self) -> &H {
+        &self.host
+    }
+
+    fn storage(&self) -> &H::Storage {
+        self.host.storage()
+    }
+
+    fn shared(&self) -> &KafkaShared {
+        self.host.shared()
+    }
+
+    fn view(&self) -> Arc<View> {
+        self.shared().view.load_full()
+    }
+
+    /// The number of open connections on this shard.
+    pub fn connections(&self) -> u64 {
+        self.counters.borrow().connections
+    }
+
+    /// This shard's figures for the metrics.
+    pub fn observe(&self) -> KafkaObservation {
+        let view = self.view();
+        let nodes = if self.host.id() == 0 && self.host.now_ms() < view.lease_ms.end {
+            view.cluster.nodes().len() as u64
+        } else {
+            0
+        };
+        KafkaObservation { nodes, buffered_bytes: self.memory.used() as u64, ..self.counters.borrow().clone() }
+    }
+
+    /// Logs what a client does wrong, because many clients only show a timeout. They also retry without end, so
+    /// repetitions are left out.
+    fn warn(&self, from: impl Into<Option<IpAddr>>, event: &'static str, reason: impl fmt::Display) {
+        let from = from.into();
+        let (mut warnings, now_ms) = (self.warnings.borrow_mut(), self.host.now_ms());
+        if now_ms >= self.warnings_until_ms.get() {
+            warnings.clear();
+            self.warnings_until_ms.set(now_ms + WARNING_INTERVAL_MS);
+        }
+        if warnings.len() < WARNINGS_MAX && warnings.insert((from, event)) {
+            tracing::warn!(target: LOG_TARGET, from = from.map(tracing::field::display), "{event}: {reason}");
+        }
+    }
+}
+
+/// The time in milliseconds since 1970.
+pub fn unix_ms() -> i64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64
+}

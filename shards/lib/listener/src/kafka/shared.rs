@@ -1,0 +1,53 @@
+//! What the shards of a node share for Kafka's clients.
+
+use std::sync::{
+    OnceLock,
+    atomic::{AtomicBool, AtomicI64},
+};
+
+use arc_swap::ArcSwap;
+use queen_fabric::budget::Pool;
+use queen_kafka::registry::{Duplicate, View};
+
+use super::{KafkaConfig, departure::Departure};
+use crate::net::requests::Turns;
+
+/// The maximum number of groups that a node coordinates at a time.
+pub(super) const GROUPS_MAX: u64 = 10_000;
+
+/// The node's state for Kafka's clients.
+#[derive(Debug)]
+pub struct KafkaShared {
+    pub(super) connections: Pool,
+    pub(super) groups: Pool,
+    /// Who may complete a frame, and who may serve a request, when memory is short.
+    pub(super) reading_turns: Turns,
+    pub(super) serving_turns: Turns,
+    /// The first shard replaces it after every heartbeat.
+    pub(super) view: ArcSwap<View>,
+    /// The highest fence that has stopped a write. The next heartbeat gets a higher one, whatever the clock says.
+    pub(super) fence_seen: AtomicI64,
+    /// Whether the log has the hint about the default number of partitions.
+    pub(super) has_hinted_at_width: AtomicBool,
+    /// Another live broker with this one's node id. The node stops if there is one.
+    pub duplicate: OnceLock<Duplicate>,
+    /// Takes this broker out of the registry when the node stops.
+    pub departure: Departure,
+}
+
+impl KafkaShared {
+    /// The state before the first connection and the first heartbeat.
+    pub fn new(config: &KafkaConfig) -> Self {
+        Self {
+            connections: Pool::new(config.max_connections),
+            groups: Pool::new(GROUPS_MAX),
+            reading_turns: Turns::default(),
+            serving_turns: Turns::default(),
+            view: ArcSwap::from_pointee(View::new(config.node.clone(), config.cluster.is_some())),
+            fence_seen: AtomicI64::new(0),
+            has_hinted_at_width: AtomicBool::new(false),
+            duplicate: OnceLock::new(),
+            departure: Departure::default(),
+        }
+    }
+}

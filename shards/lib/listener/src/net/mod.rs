@@ -1,0 +1,12 @@
+//! What a connection needs in any protocol: the socket, TLS, timeouts, and the budgets for requests and for unsent
+//! responses.
+
+pub mod budget;
+pub mod listener;
+pub mod requests;
+pub mod semaphore;
+pub mod shared_reads;
+pub mod stream;
+pub mod timeouts;
+pub mod tls;
+pub mod upgrade;

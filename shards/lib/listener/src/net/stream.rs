@@ -1,0 +1,343 @@
+//! The byte stream of a connection, plain TCP or TLS. Both ends use it: the HTTP port for its clients, and a node for
+//! the links that it dials to others.
+
+use std::{
+    io::{self, ErrorKind, IoSlice, Read, Write},
+    net::Shutdown,
+    task::{Context, Poll, Waker, ready},
+};
+
+use queen_runtime::TcpStream;
+use rustix::{
+    io::Errno,
+    net::{RecvFlags, SendFlags},
+};
+use rustls::{ClientConnection, Connection, ServerConnection};
+
+/// The first byte of a TLS connection: the type of a handshake record.
+const HANDSHAKE: u8 = 0x16;
+
+/// A connection's byte stream.
+pub enum Stream {
+    /// Without encryption.
+    Plain(TcpStream),
+    /// With TLS.
+    Tls(Box<TlsStream>),
+}
+
+impl Stream {
+    /// The server's end of a TLS connection. A client that does not begin with a handshake receives `plain_response`,
+    /// and the connection ends.
+    pub fn tls(tcp: TcpStream, session: ServerConnection, plain_response: &'static [u8]) -> Self {
+        Self::Tls(Box::new(TlsStream { tcp, session: session.into(), accepted: 0, checked: false, plain_response }))
+    }
+
+    /// The client's end of a TLS connection. The handshake takes place with the first reads and writes.
+    pub fn tls_client(tcp: TcpStream, session: ClientConnection) -> Self {
+        Self::Tls(Box::new(TlsStream { tcp, session: session.into(), accepted: 0, checked: true, plain_response: &[] }))
+    }
+
+    /// The socket below.
+    pub fn tcp(&self) -> &TcpStream {
+        match self {
+            Self::Plain(tcp) => tcp,
+            Self::Tls(tls) => &tls.tcp,
+        }
+    }
+
+    /// Whether the TLS handshake is not complete. Until then the client cannot be sent a response.
+    pub fn is_handshaking(&self) -> bool {
+        match self {
+            Self::Plain(_) => false,
+            Self::Tls(tls) => tls.session.is_handshaking(),
+        }
+    }
+
+    /// Completes the TLS handshake, if there is one.
+    pub fn poll_handshake(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self {
+            Self::Plain(_) => Poll::Ready(Ok(())),
+            Self::Tls(tls) => tls.poll_handshake(cx),
+        }
+    }
+
+    /// The name that the client has dialled by TLS, in lower case. It is known once the client has sent something.
+    pub(crate) fn server_name(&self) -> Option<&str> {
+        let Self::Tls(tls) = self else { return None };
+        let Connection::Server(session) = &tls.session else { return None };
+        session.server_name()
+    }
+
+    /// Reads what has arrived into `buffer` and returns its length. 0 means that the client sends no more.
+    pub fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+        match self {
+            Self::Plain(tcp) => tcp.poll_read(cx, buffer),
+            Self::Tls(tls) => tls.poll_read(cx, buffer),
+        }
+    }
+
+    /// Writes some of `bytes` and returns how many of them the socket took. After `Pending`, call it again with the
+    /// same bytes: TLS may have sent some of them already.
+    pub fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        match self {
+            Self::Plain(tcp) => tcp.poll_write(cx, bytes),
+            Self::Tls(tls) => tls.poll_write(cx, &[IoSlice::new(bytes)]),
+        }
+    }
+
+    /// The same for bytes in several slices.
+    pub fn poll_write_vectored(&mut self, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        match self {
+            Self::Plain(tcp) => tcp.poll_write_vectored(cx, slices),
+            Self::Tls(tls) => tls.poll_write(cx, slices),
+        }
+    }
+
+    /// Reads what the kernel has at this moment, without waiting for more. `None` if it has nothing.
+    pub fn read_now(&mut self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+        match self {
+            Self::Plain(tcp) => receive_now(tcp, buffer),
+            Self::Tls(tls) => tls.read_now(buffer),
+        }
+    }
+
+    /// Reads like [`poll_read`](Self::poll_read), but does not decrypt. The bytes are only good for being discarded.
+    pub fn poll_read_raw(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+        match self {
+            Self::Plain(tcp) => tcp.poll_read(cx, buffer),
+            Self::Tls(tls) => tls.tcp.poll_read(cx, buffer),
+        }
+    }
+
+    /// Whether the kernel may have something to read at this moment.
+    pub fn may_read_now(&self) -> bool {
+        self.tcp().may_read_now()
+    }
+
+    /// Ready once the client has closed its side or the connection has failed, even if there is something left to read.
+    pub fn poll_ended(&self, cx: &mut Context<'_>) -> Poll<()> {
+        self.tcp().poll_ended(cx)
+    }
+
+    /// Whether the client has closed its side or the connection has failed, as far as the kernel knows at this moment.
+    pub fn has_ended_now(&self) -> bool {
+        self.tcp().has_ended_now()
+    }
+
+    /// Makes the kernel drop the bytes that the client has not read, as soon as the connection is closed.
+    pub fn abandon(&self) {
+        // This fails only if the connection is gone already.
+        let _set_or_gone = self.tcp().reset_on_close();
+    }
+
+    /// Tells the client that nothing more will be sent.
+    pub fn finish(&mut self) {
+        match self {
+            Self::Plain(tcp) => end_writes(tcp),
+            Self::Tls(tls) => tls.finish(),
+        }
+    }
+}
+
+/// Closes the sending side. It does not matter whether the connection is gone already.
+fn end_writes(tcp: &TcpStream) {
+    let _closed_or_gone = tcp.shutdown(Shutdown::Write);
+}
+
+/// Reads what the kernel has at this moment, even if the executor does not know of it yet.
+fn receive_now(tcp: &TcpStream, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+    if !tcp.may_read_now() {
+        return Ok(None);
+    }
+    match rustix::net::recv(tcp, buffer, RecvFlags::DONTWAIT) {
+        Ok((n, _)) => Ok(Some(n)),
+        Err(Errno::AGAIN) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// This broker's end of a TLS connection.
+pub struct TlsStream {
+    tcp: TcpStream,
+    session: Connection,
+    /// Plaintext bytes that the session has accepted from the caller. The records for them are not all sent yet.
+    accepted: usize,
+    /// Whether the first byte was checked to begin a handshake. On a connection to a server that is not necessary.
+    checked: bool,
+    /// The response to a client that does not speak TLS.
+    plain_response: &'static [u8],
+}
+
+impl TlsStream {
+    fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+        loop {
+            if let Some(n) = self.read_plaintext(buffer)? {
+                return Poll::Ready(Ok(n));
+            }
+            // Handshake records have to go out before more is read.
+            ready!(self.poll_flush(cx))?;
+            ready!(self.poll_records(cx))?;
+        }
+    }
+
+    fn poll_handshake(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        loop {
+            ready!(self.poll_flush(cx))?;
+            if !self.session.is_handshaking() {
+                return Poll::Ready(Ok(()));
+            }
+            if ready!(self.poll_records(cx))? == 0 {
+                return Poll::Ready(Err(ErrorKind::UnexpectedEof.into()));
+            }
+        }
+    }
+
+    /// Reads records and processes them. Returns the number of bytes, which is 0 at the end of the stream.
+    fn poll_records(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        let records = self.session.read_tls(&mut PolledSocket {
+            tcp: &mut self.tcp,
+            cx,
+            checked: &mut self.checked,
+            plain_response: self.plain_response,
+        });
+        match self.process_records(records) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Poll::Pending,
+            processed => Poll::Ready(processed),
+        }
+    }
+
+    fn read_now(&mut self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+        loop {
+            if let Some(n) = self.read_plaintext(buffer)? {
+                return Ok(Some(n));
+            }
+            let records = self.session.read_tls(&mut NonblockingSocket(&self.tcp));
+            match self.process_records(records) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
+                processed => processed?,
+            };
+        }
+    }
+
+    /// Takes decrypted bytes out of the session. `None` if it needs more records first.
+    fn read_plaintext(&mut self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+        match self.session.reader().read(buffer) {
+            Ok(n) => Ok(Some(n)),
+            Err(error) => match error.kind() {
+                ErrorKind::WouldBlock => Ok(None),
+                // The client closed the connection without a `close_notify`. HTTP knows where its messages end.
+                ErrorKind::UnexpectedEof => Ok(Some(0)),
+                _ => Err(error),
+            },
+        }
+    }
+
+    /// Has the session process the records that it has just read.
+    fn process_records(&mut self, records: io::Result<usize>) -> io::Result<usize> {
+        let bytes = records?;
+        if let Err(error) = self.session.process_new_packets() {
+            // Sends the alert that names the error, as far as the socket takes it.
+            let _sent = self.flush_now();
+            return Err(io::Error::new(ErrorKind::InvalidData, error));
+        }
+        Ok(bytes)
+    }
+
+    fn poll_write(&mut self, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        if self.accepted == 0 {
+            self.accepted = self.session.writer().write_vectored(slices)?;
+        }
+        ready!(self.poll_flush(cx))?;
+        Poll::Ready(Ok(std::mem::take(&mut self.accepted)))
+    }
+
+    /// Sends the records that the session has ready.
+    fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.session.wants_write() {
+            match self.session.write_tls(&mut PolledSocket {
+                tcp: &mut self.tcp,
+                cx,
+                checked: &mut self.checked,
+                plain_response: self.plain_response,
+            }) {
+                Ok(_) => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Poll::Pending,
+                Err(error) => return Poll::Ready(Err(error)),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Sends what the socket takes at once. For the last records of a connection, which nothing waits for.
+    fn flush_now(&mut self) -> io::Result<()> {
+        match self.poll_flush(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(flushed) => flushed,
+            Poll::Pending => Ok(()),
+        }
+    }
+
+    fn finish(&mut self) {
+        self.session.send_close_notify();
+        let _sent_or_gone = self.flush_now();
+        end_writes(&self.tcp);
+    }
+}
+
+/// The socket as the TLS session reads and writes it. `cx` is woken when it is ready again.
+struct PolledSocket<'s, 'c, 'w> {
+    tcp: &'s mut TcpStream,
+    cx: &'c mut Context<'w>,
+    checked: &'s mut bool,
+    plain_response: &'static [u8],
+}
+
+/// Turns `Pending` into the `WouldBlock` of the standard traits.
+fn or_would_block<T>(polled: Poll<io::Result<T>>) -> io::Result<T> {
+    match polled {
+        Poll::Ready(outcome) => outcome,
+        Poll::Pending => Err(ErrorKind::WouldBlock.into()),
+    }
+}
+
+impl Read for PolledSocket<'_, '_, '_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let n = or_would_block(self.tcp.poll_read(self.cx, buffer))?;
+        if !*self.checked && n > 0 {
+            if buffer[0] != HANDSHAKE && buffer[0].is_ascii_alphabetic() {
+                reject_plaintext(self.tcp, self.plain_response);
+                return Err(ErrorKind::InvalidData.into());
+            }
+            *self.checked = true;
+        }
+        Ok(n)
+    }
+}
+
+impl Write for PolledSocket<'_, '_, '_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        or_would_block(self.tcp.poll_write(self.cx, bytes))
+    }
+
+    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        or_would_block(self.tcp.poll_write_vectored(self.cx, slices))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The socket for a single read that does not wait.
+struct NonblockingSocket<'s>(&'s TcpStream);
+
+impl Read for NonblockingSocket<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        receive_now(self.0, buffer)?.ok_or_else(|| ErrorKind::WouldBlock.into())
+    }
+}
+
+/// Sends the response for a client that does not speak TLS, as far as the socket takes it at once.
+fn reject_plaintext(tcp: &TcpStream, response: &[u8]) {
+    let _sent_or_gone = rustix::net::send(tcp, response, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
+    end_writes(tcp);
+}
