@@ -3,13 +3,17 @@
 //! The lock is a kernel lock (`flock`) on `queen.lock`. The kernel releases it when the process ends for any reason, so
 //! a file that is left behind does no harm. The file contains the process id of the holder, for people.
 
-use std::fs::{File, OpenOptions, TryLockError};
-use std::io::{self, Read as _, Seek as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::{
+    fs::{File, OpenOptions, TryLockError},
+    io::{self, Read as _, Seek as _, Write as _},
+    os::unix::fs::OpenOptionsExt as _,
+    path::{Path, PathBuf},
+};
 
-use queen_store::restore::{self, BROKER_LOCK_FILE as LOCK_FILE};
-use queen_store::{create_durably, disk};
+use queen_store::{
+    create_durably, disk,
+    restore::{self, BROKER_LOCK_FILE as LOCK_FILE},
+};
 use rustix::fs::OFlags;
 
 /// A data directory that this process has locked until the value is dropped.

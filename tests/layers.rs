@@ -283,7 +283,10 @@ fn the_facade_reaches_no_store() {
 #[test]
 fn no_crate_depends_on_one_that_it_must_not_know() {
     for (folder, banned) in [
-        ("shards/data", &["facade", "log", "mesh", "store"][..]),
+        ("shards/data", &["facade", "log", "mesh", "storage", "store"][..]),
+        ("shards/lib/postgres", &["log", "sqlite"]),
+        ("shards/lib/sqlite", &["log", "postgres"]),
+        ("shards/lib/storage", &["log"]),
         ("shards/facade", &["data", "ephemeral", "log", "store"]),
         ("shards/lib/listener", &["ephemeral", "log", "store"]),
     ] {
@@ -299,7 +302,8 @@ fn no_crate_depends_on_one_that_it_must_not_know() {
 #[test]
 fn the_parts_of_a_role_name_the_targets_of_their_log_lines() {
     let mut found = Vec::new();
-    for folder in ["shards/facade/src", LISTENER] {
+    let store = ["shards/lib/postgres/src", "shards/lib/sqlite/src", "shards/lib/storage/src"];
+    for folder in ["shards/facade/src", LISTENER].into_iter().chain(store) {
         for_each_module(folder, |file, _, source| {
             for level in ["error", "warn", "info", "debug", "trace"] {
                 let start = format!("tracing::{level}!(");

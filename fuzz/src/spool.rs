@@ -1,7 +1,6 @@
 //! The files of a spool.
 
-use queen_contracts::spool::BufferedIds;
-use queen_store::spool_format::{FileName, Frame, Item, PLAIN, decode_push, encode_push, for_each_queue};
+use queen_store::spool_format::{BufferedIds, FileName, Frame, Item, PLAIN, decode_push, encode_push, for_each_queue};
 
 const NAME: FileName = FileName { number: 1, store: 0, id: 7 };
 

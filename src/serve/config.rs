@@ -5,9 +5,8 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use queen_data::{DataConfig, RembusConfig};
 use queen_ephemeral::EngineConfig;
 use queen_listener::kafka::KafkaConfig;
-use queen_model::request::Start;
 use queen_runtime as rt;
-use queen_store::{SpoolConfig, StoreConfig, TierConfig};
+use queen_store::{SpoolConfig, Start, StoreConfig, TierConfig};
 
 use crate::settings::{Settings, SubscriptionMode};
 

@@ -1,7 +1,7 @@
 //! The keys for encryption at rest.
 
-use queen_model::encryption::{Key, KeyRing, MalformedKey};
 use queen_runtime as rt;
+use queen_store::{Key, KeyRing, MalformedKey};
 
 use super::{Secret, SettingError};
 

@@ -41,7 +41,7 @@ is_wanted() {
     *kafka*) subject=kafka ;;
     examples/* | tests/client/* | tests/live_client | */test_client.py | */test_dying_clients.py | */test_pipeline.py) subject=clients ;;
     */mesh/* | */cluster/* | */peer/* | */peers/* | */test_cluster.py | */test_rolling_restart.py) subject=mesh ;;
-    shards/store/* | */bucket/* | */storage/* | */database/* | */full_disk/* | */failed_sync/* | */old_snapshot/*) subject=storage ;;
+    shards/store/* | shards/lib/sqlite/* | shards/lib/postgres/* | */bucket/* | */storage/* | */database/* | */full_disk/* | */failed_sync/* | */old_snapshot/*) subject=storage ;;
     */log/* | */model/* | */durab* | */consumer_groups/* | */dead_letters/* | */exactly_once/* | */restart/* | */shared_lists/*) subject=durable ;;
     */ephemeral/* | */request_reply/* | */parked/* | */round_trips/*) subject=ephemeral ;;
     */auth/* | */jwks/* | */tenants/* | */secrets/* | */tls/* | */test_tls.py) subject=access ;;

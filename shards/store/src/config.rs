@@ -13,9 +13,9 @@ pub struct StoreConfig {
     /// Which database to use, and how to connect to it.
     pub database: DatabaseConfig,
     /// How the embedded store keeps large bodies.
-    pub files: crate::FileOptions,
+    pub files: queen_sqlite::FileOptions,
     /// Where old bodies move, and when.
-    pub tier: Option<crate::TierConfig>,
+    pub tier: Option<queen_storage::tier::TierConfig>,
     /// The keys of encrypted queues and of the spool.
     pub keys: queen_model::encryption::KeyRing,
     /// What is wrong with the key that was given, if there are none for that reason.

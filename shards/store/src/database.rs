@@ -18,24 +18,20 @@ use queen_contracts::{
 };
 use queen_model::{
     encryption::KeyRing,
+    health::Health,
     kafka::{convert::Conversion, epochs::Restart},
     store::{Done, StoreFailure, Work},
 };
+use queen_postgres::{Postgres, PostgresConfig, PostgresInit};
 use queen_runtime as rt;
-
-use crate::{
-    StoreError,
-    health::Health,
+use queen_sqlite::{DATABASE_FILE, FileOptions, Sqlite, Threads};
+use queen_storage::{
     job::{Job, JobOutput, Outcome},
     outcomes::Outcomes,
-    postgres::{PostgresConfig, boot::PostgresInit, database::Postgres},
-    sqlite::{
-        FileOptions,
-        file::{DATABASE_FILE, Sqlite},
-        threads::Threads,
-    },
     tier::TierConfig,
 };
+
+use crate::StoreError;
 
 /// Which database to use, and how to connect to it.
 #[derive(Clone, Debug)]
@@ -215,7 +211,7 @@ impl Database {
     }
 
     /// What checks of the server have shown since the start.
-    pub(crate) fn observed(&self) -> crate::postgres::Observed {
+    pub(crate) fn observed(&self) -> queen_postgres::Observed {
         match &self.0 {
             Kind::Sqlite(_) => Default::default(),
             Kind::Postgres(postgres) => postgres.observed(),

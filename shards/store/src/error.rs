@@ -1,8 +1,11 @@
 //! Errors that keep the store from opening.
 
 use queen_model::encryption::MalformedKey;
+use queen_postgres::PostgresError;
+use queen_sqlite::SqliteError;
+use queen_storage::disk;
 
-use crate::{disk, postgres::error::PostgresError, spool::SpoolError, sqlite::error::SqliteError};
+use crate::spool::SpoolError;
 
 /// Why the store could not be opened.
 #[derive(Debug, thiserror::Error)]

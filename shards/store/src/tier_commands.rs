@@ -2,14 +2,12 @@
 
 use std::path::Path;
 
-use crate::{
-    DatabaseConfig, StoreError,
-    tier::{
-        TierConfig, TierError,
-        check::{Adopt, Check, CheckOptions, CheckReport, Command},
-        ownership::Ownership,
-    },
+use queen_storage::tier::{
+    CheckOptions, CheckReport, Ownership, TierConfig, TierError,
+    check::{Adopt, Check, Command},
 };
+
+use crate::{DatabaseConfig, StoreError};
 
 /// Compares the bucket with the index of a database, which is in `dir` if it is embedded. This blocks. `on_object` is told
 /// how many objects are done, and how many there are.
@@ -37,10 +35,8 @@ pub fn adopt_tier(database: &DatabaseConfig, dir: &Path, tier: &TierConfig) -> R
 
 fn run<C: Command>(database: &DatabaseConfig, dir: &Path, command: C) -> Result<C::Output, TierError> {
     let outcome = match database {
-        DatabaseConfig::Sqlite => crate::sqlite::tier::run_tier_command(dir, command).map_err(StoreError::from),
-        DatabaseConfig::Postgres(config) => {
-            crate::postgres::tier::run_tier_command(config, command).map_err(StoreError::from)
-        }
+        DatabaseConfig::Sqlite => queen_sqlite::run_tier_command(dir, command).map_err(StoreError::from),
+        DatabaseConfig::Postgres(config) => queen_postgres::run_tier_command(config, command).map_err(StoreError::from),
     };
     outcome.map_err(|error| TierError::Database(error.to_string().into()))?
 }

@@ -13,6 +13,7 @@ pub mod compaction;
 pub mod encryption;
 pub mod expiries;
 pub mod groups;
+pub mod health;
 pub mod histogram;
 pub mod id;
 pub mod kafka;

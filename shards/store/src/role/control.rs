@@ -17,12 +17,10 @@ use queen_contracts::{
 };
 use queen_fabric::port::{Port, Ticket};
 use queen_model::store::StoreFailure;
+use queen_storage::job::{Job, JobOutput};
 
 use super::TIMED_OUT;
-use crate::{
-    database::Database,
-    job::{Job, JobOutput},
-};
+use crate::database::Database;
 
 /// The job number for all jobs of this module.
 pub(super) const JOB: u64 = u64::MAX;

@@ -6,11 +6,9 @@ use queen_model::{
     retention::QUEUES_PER_PAGE,
     store::{Done, Load, Loaded, StoreFailure, Work},
 };
+use queen_storage::job::{Job, JobOutput};
 
-use crate::{
-    database::Database,
-    job::{Job, JobOutput},
-};
+use crate::database::Database;
 
 /// The job number of the search.
 pub(super) const JOB: u64 = u64::MAX - 4;

@@ -1,6 +1,6 @@
 //! Tells the log when the database goes away, why, and when it is back.
 
-use crate::health::Health;
+use queen_model::health::Health;
 
 /// The most reasons that are logged during one outage.
 const REASONS_MAX: usize = 8;

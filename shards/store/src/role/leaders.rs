@@ -11,9 +11,9 @@ use queen_contracts::{
     ranking::{GroupLag, LISTED_MAX, QueueKind, QueueLag, Ranking},
 };
 use queen_model::id::QueueId;
+use queen_storage::survey::QueueList;
 
 use super::queue_findings::QueueFindings;
-use crate::survey::QueueList;
 
 /// How many queues with groups are kept, and how many without. Otherwise queues that nobody reads could hide every group.
 /// There are more than are listed, to take the places of those that are drained before the next survey.
@@ -136,9 +136,10 @@ impl Leaders {
 mod tests {
     use queen_ids::TenantId;
     use queen_model::{id::Uuid, row::QUEUE_MODE};
+    use queen_storage::survey::GroupFindings;
 
     use super::*;
-    use crate::{role::queue_findings::PageJoiner, survey::GroupFindings};
+    use crate::role::queue_findings::PageJoiner;
 
     fn id(queue: u64) -> QueueId {
         Uuid(u128::from(queue).to_be_bytes())

@@ -48,12 +48,14 @@ use queen_fabric::{
 use queen_ids::TenantId;
 use queen_log::{Log, LogConfig, OpKey, PeerHint};
 use queen_model::{
+    health::Health,
     placement::placement_of,
     request::{Request, Skipped},
     store::StoreFailure,
     timer::TimerMode,
 };
 use queen_runtime::Deadline;
+use queen_storage::job::{Job, JobOutput};
 use queen_wire::mesh::{Message, Place, QueueName};
 
 use self::{
@@ -74,8 +76,6 @@ use crate::{
     StoreError,
     config::StoreConfig,
     database::{Database, DatabaseInit, OpenDatabase},
-    health::Health,
-    job::{Job, JobOutput},
 };
 
 /// Why a request that the log does not handle has failed at its timeout.
@@ -170,7 +170,7 @@ struct Role {
     /// How many failovers of the database the log knows of.
     failovers: u64,
     /// What it has been told of the checks of the server.
-    observed: crate::postgres::Observed,
+    observed: queen_postgres::Observed,
     declarations: DeclarationRequests,
     control: ControlState,
     features: FeatureWatch,

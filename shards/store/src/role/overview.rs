@@ -16,15 +16,14 @@ use std::time::{Duration, Instant};
 use hashbrown::HashSet;
 use queen_contracts::{observation::StoreOverview, pace::Pace, ranking::LISTED_MAX, store::StoreAnswer};
 use queen_fabric::port::Ticket;
-use queen_model::{id::QueueId, store::StoreFailure};
-
-use super::{Role, leaders::Leaders, recount::Recount, survey::Progress, usage::durable_limits};
-use crate::{
-    database::Database,
-    health::Health,
+use queen_model::{health::Health, id::QueueId, store::StoreFailure};
+use queen_storage::{
     job::{Job, JobOutput},
     survey::QueueList,
 };
+
+use super::{Role, leaders::Leaders, recount::Recount, survey::Progress, usage::durable_limits};
+use crate::database::Database;
 
 /// The numbers of the overview's jobs.
 pub(super) const FIRST_JOB: u64 = LIST_JOB;

@@ -4,8 +4,7 @@ use std::{mem, sync::Arc};
 
 use hashbrown::HashMap;
 use queen_model::row::QUEUE_MODE;
-
-use crate::survey::GroupFindings;
+use queen_storage::survey::GroupFindings;
 
 /// What was found in all partitions of a queue.
 #[derive(Default)]

@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use queen_contracts::pace::Pace;
 use queen_model::{id::QueueId, store::StoreFailure};
-
-use super::{leaders::Leaders, overview::RETRY_PAUSE, queue_findings::PageJoiner, survey::PAGE};
-use crate::{
-    database::Database,
+use queen_storage::{
     job::{Job, JobOutput},
     survey::{GroupFindings, SurveyPage},
 };
+
+use super::{leaders::Leaders, overview::RETRY_PAUSE, queue_findings::PageJoiner, survey::PAGE};
+use crate::database::Database;
 
 /// So much of a round may be round trips and waiting behind other reads. That costs nothing, and must not make the counts
 /// of a few queues stale. The round is charged at least with an estimate of its work.

@@ -22,13 +22,15 @@ use queen_contracts::{
 };
 use queen_fabric::port::Ticket;
 use queen_ids::TenantId;
-use queen_model::request::{Answer, PushRequest, Request};
+use queen_model::{
+    health::Health,
+    request::{Answer, PushRequest, Request},
+};
 
 use super::{Caller, Role};
 use crate::{
     config::StoreConfig,
     database::DatabaseConfig,
-    health::Health,
     spool::{Call, Event, Progress, ROUND_BYTES, Seals, Spool, SpoolError},
 };
 

@@ -19,6 +19,10 @@ use queen_model::{
     read::{Read, ReadAnswer},
     store::{Done, StoreFailure, Work},
 };
+use queen_storage::{
+    job::{Job, JobOutput},
+    survey::{GroupFindings, SurveyFindings, SurveyPage},
+};
 
 use super::{
     OnEvent, Role,
@@ -26,11 +30,7 @@ use super::{
     queue_findings::{PageJoiner, QueueFindings},
     usage::{Limits, PAUSE_FACTOR, UsageState, durable_limits},
 };
-use crate::{
-    database::Database,
-    job::{Job, JobOutput},
-    survey::{GroupFindings, SurveyFindings, SurveyPage},
-};
+use crate::database::Database;
 
 /// The job number of surveys.
 pub(super) const JOB: u64 = u64::MAX - 2;

@@ -20,8 +20,10 @@ use queen_model::{
     store::StoreFailure,
     transaction::{Rollback, TransactionOutcome},
 };
+use queen_postgres::blame_name;
+use queen_storage::job::FAILED_OVER;
 
-use crate::{database::Database, job::FAILED_OVER, postgres::blame_name};
+use crate::database::Database;
 
 /// The number of the job that waits for the standby.
 pub(super) const JOB: u64 = u64::MAX - 3;

@@ -20,12 +20,10 @@ use queen_model::{
     request::{PushRequest, Request},
     store::StoreFailure,
 };
+use queen_storage::job::{Job, JobOutput};
 
 use super::{OnEvent, control::ControlState};
-use crate::{
-    database::Database,
-    job::{Job, JobOutput},
-};
+use crate::database::Database;
 
 /// The job number of writes.
 pub(super) const JOB: u64 = u64::MAX - 1;

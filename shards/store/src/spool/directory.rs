@@ -132,7 +132,7 @@ impl Directory {
 
     /// What the broker may still use of the disk, if the file system says.
     pub(super) fn free_bytes(&self) -> Option<u64> {
-        crate::disk::free_bytes(&self.path)
+        queen_storage::disk::free_bytes(&self.path)
     }
 }
 

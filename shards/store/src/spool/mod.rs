@@ -77,7 +77,7 @@ pub enum SpoolError {
     /// Its directory, or a file in it, cannot be read or written.
     #[error(
         "the spool cannot use {path:?}: {source}; {}",
-        crate::disk::remedy(source, "set FILE_BUFFER_DIR to a directory that this user may write to")
+        queen_storage::disk::remedy(source, "set FILE_BUFFER_DIR to a directory that this user may write to")
     )]
     Unusable {
         /// The directory or the file.

@@ -16,10 +16,10 @@ use queen_model::{
     request::{Answer, PushPart, Request},
     transaction::{Rollback, TransactionOutcome, TransactionRequest},
 };
+use queen_storage::random;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Call, Event, Shared, format::FileName};
-use crate::random;
 
 const NAMESPACE: &str = "$spool";
 

@@ -15,13 +15,13 @@ use queen_model::{
     encryption::{KeyId, KeyRing, MissingKey, TRAILER_BYTES, key_of_trailer},
     request::PushRequest,
 };
+use queen_storage::encryption::PlainWrites;
 
 use super::{
     SpoolError,
     directory::FAILED_DIRECTORY,
     format::{FileName, HEAD_BYTES, PLAIN, SEALED, for_each_queue},
 };
-use crate::encryption::PlainWrites;
 
 const NEEDS_KEY: &str = ".needs-key";
 

@@ -13,13 +13,13 @@ use queen_contracts::{
     spool::{BufferedIds, SpoolOutcome},
 };
 use queen_model::{encryption::Purpose, request::PushRequest};
+use queen_storage::random;
 
 use super::{
     Shared,
     backlog::Tail,
     format::{FileName, Frame, HEAD_BYTES, PLAIN, SEALED, encode_push},
 };
-use crate::random;
 
 /// A group takes no more pushes once it has this size.
 const GROUP_BYTES: usize = 4 << 20;

@@ -55,9 +55,9 @@ fn a_schema_is_migrated_only_if_allowed_and_never_downgraded() {
 /// Creates the schema as it was before the first additive migration.
 fn older_schema(database: &TestDatabase) {
     database.sql("CREATE SCHEMA queen");
-    database.sql(include_str!("../../src/postgres/schema_1.sql"));
-    database.sql(include_str!("../../src/postgres/schema_2.sql"));
-    database.sql(include_str!("../../src/postgres/schema_3.sql"));
+    database.sql(include_str!("../../../lib/postgres/src/migrations/schema_1.sql"));
+    database.sql(include_str!("../../../lib/postgres/src/migrations/schema_2.sql"));
+    database.sql(include_str!("../../../lib/postgres/src/migrations/schema_3.sql"));
     database.sql("UPDATE queen.state SET version = 3");
 }
 

@@ -20,18 +20,16 @@ use queen_model::{
     request::{PushPart, PushRequest, Request, Scope},
     store::{Admin, Create, JobId, StoreFailure, Work},
 };
-
-use super::ledger::Ledger;
-use crate::{
-    StoreError,
-    database::Database,
+use queen_storage::{
     encryption::{
         INTERVAL, KeyJob, KeyOutcome, KeyTable, PlainWrites,
         payloads::{Writes, for_each_queue},
     },
     job::{FAILED_OVER, Job, JobOutput},
-    spool::Seals,
 };
+
+use super::ledger::Ledger;
+use crate::{StoreError, database::Database, spool::Seals};
 
 const LOG_TARGET: &str = "queen_store::encryption::gate";
 

@@ -8,8 +8,7 @@ use queen_model::{
     encryption::{EncryptionStatus, KeyId, KeyRing, KeyUse, MissingKey},
     id::QueueId,
 };
-
-use crate::encryption::{KeyTable, QueueKeyRow, Seal};
+use queen_storage::encryption::{KeyTable, QueueKeyRow, Seal};
 
 const LOG_TARGET: &str = "queen_store::encryption::ledger";
 

@@ -1,4 +1,4 @@
-//! The store role's part of [encryption](crate::encryption). The [`gate`] lets a commit through, holds it back or refuses
+//! The store role's part of [encryption](queen_storage::encryption). The [`gate`] lets a commit through, holds it back or refuses
 //! it, and the [`ledger`] is what it knows of the keys that queues need.
 
 pub(crate) mod gate;

@@ -1,0 +1,191 @@
+//! The statements with which compaction finds its partitions, and keeps other brokers away from them.
+
+use queen_model::{
+    compaction::{Head, Outline},
+    id::{PartitionId, QueueId},
+    kafka::transactions::Visibility,
+    retention::QUEUES_PER_PAGE,
+    row::QueueRow,
+};
+use queen_storage::{
+    bodies::site::{Claim, PAGE_ROWS, PartitionState},
+    compaction::CLAIM_US,
+};
+use tokio_postgres::{Row, types::Type};
+
+use crate::{
+    connection::session::{QueryError, Session, Sql},
+    queries::{
+        lookup::{groups_of, has_no_cursor, partition_by_id, queue_by_id},
+        values::{
+            self, Id, PARTITION_COLUMNS, count, get, is_snapshot, partition_columns, partition_from, queue_columns,
+        },
+    },
+};
+
+macro_rules! now_us {
+    () => {
+        "(extract(epoch FROM clock_timestamp()) * 1000000)::int8"
+    };
+}
+
+const GROUP_STARTS: Sql = Sql {
+    text: concat!(
+        "SELECT g.from_us FROM ",
+        partition_by_id!("$1"),
+        " p CROSS JOIN LATERAL ",
+        groups_of!("p.queue_id"),
+        " g WHERE g.from_us > 0 AND ",
+        has_no_cursor!("p.id", "g.group_name")
+    ),
+    types: &[Type::UUID],
+};
+const QUEUES: Sql = Sql {
+    text: concat!(
+        "SELECT ",
+        queue_columns!(),
+        " FROM queen.queue q WHERE q.id > $1 AND q.options LIKE $2 ORDER BY q.id LIMIT $3"
+    ),
+    types: &[Type::UUID, Type::TEXT, Type::INT8],
+};
+
+/// Returns rows for [`state`].
+const PARTITIONS: Sql = Sql {
+    text: concat!(
+        concat!("SELECT ", partition_columns!(), ", p.compaction, ", now_us!(), ", 0::int8 FROM "),
+        partition_from!("(SELECT * FROM queen.partition WHERE queue_id = $1 AND number > $2 ORDER BY number LIMIT $3)"),
+    ),
+    types: &[Type::UUID, Type::INT8, Type::INT8],
+};
+
+const OUTLINES: Sql = Sql {
+    text: "SELECT next, stamp_us, coalesce(bytes, octet_length(data))::int8, octet_length(hashes)::int8
+        FROM queen.segment WHERE partition_id = $1 AND next > $2 AND base >= coalesce((
+            SELECT base FROM queen.segment WHERE partition_id = $1 AND base <= $2 ORDER BY base DESC LIMIT 1), 0)
+        ORDER BY base LIMIT $3",
+    types: &[Type::UUID, Type::INT8, Type::INT8],
+};
+
+/// Claims the partition `$1` under the number `$2`, for `$3`. Returns a row for [`state`], and the queue's options. A claim
+/// that lasts longer than any should is from before the server's clock was set back.
+///
+/// The claim is committed after the partition's head was read, so a promoted standby that has the claim has all records
+/// that the run relies on.
+const CLAIM: Sql = Sql {
+    text: concat!(
+        concat!("WITH claimed AS (UPDATE queen.partition SET compactor = $2, claimed_until_us = ", now_us!(), " + $3"),
+        concat!(" WHERE id = $1 AND (compactor IS NULL OR compactor = $2 OR claimed_until_us - ", now_us!()),
+        " NOT BETWEEN 0 AND $3) RETURNING *)",
+        concat!(" SELECT ", partition_columns!(), ", p.compaction, ", now_us!(), ", coalesce(("),
+        concat!("SELECT s.base FROM queen.segment s WHERE s.partition_id = p.id AND ", is_snapshot!()),
+        " ORDER BY s.base DESC LIMIT 1), 0), q.options FROM ",
+        partition_from!("claimed"),
+        " CROSS JOIN LATERAL ",
+        queue_by_id!("p.queue_id"),
+        " q"
+    ),
+    types: &[Type::UUID, Type::INT8, Type::INT8],
+};
+
+const RENEW: Sql = Sql {
+    text: concat!(
+        "UPDATE queen.partition SET claimed_until_us = ",
+        now_us!(),
+        " + $3 WHERE id = $1 AND compactor = $2 RETURNING 1"
+    ),
+    types: &[Type::UUID, Type::INT8, Type::INT8],
+};
+
+/// A step of retention that has waited for a replacement has counted the rows as they were before. So it measures anew.
+const RELEASE: Sql = Sql {
+    text: "UPDATE queen.partition
+        SET compactor = NULL, claimed_until_us = NULL, compaction = coalesce($3, compaction), measured_bytes = NULL
+        WHERE id = $1 AND compactor = $2",
+    types: &[Type::UUID, Type::INT8, Type::TEXT],
+};
+
+const FORGET_ABORTED: Sql = Sql {
+    text: "DELETE FROM queen.aborted_range WHERE ctid = ANY(ARRAY(
+            SELECT ctid FROM queen.aborted_range WHERE partition_id = $1 AND last_offset < least($2, (
+                SELECT last_offset FROM queen.aborted_range WHERE partition_id = $1 ORDER BY last_offset DESC LIMIT 1))
+            ORDER BY last_offset LIMIT $3))",
+    types: &[Type::UUID, Type::INT8, Type::INT8],
+};
+
+pub(super) async fn queues(session: &Session, pattern: &str, after: QueueId) -> Result<Vec<QueueRow>, QueryError> {
+    let rows = session.query(&QUEUES, &[&Id(after), &pattern, &i64::from(QUEUES_PER_PAGE)]).await?;
+    rows.iter().map(|row| values::queue(row, 0)).collect()
+}
+
+pub(super) async fn partitions(
+    session: &Session,
+    queue: QueueId,
+    after: u64,
+) -> Result<Vec<PartitionState>, QueryError> {
+    session
+        .query(&PARTITIONS, &[&Id(queue), &after.cast_signed(), &i64::from(PAGE_ROWS)])
+        .await?
+        .iter()
+        .map(state)
+        .collect()
+}
+
+pub(super) async fn outlines(session: &Session, partition: PartitionId, from: u64) -> Result<Vec<Outline>, QueryError> {
+    let rows = session.query(&OUTLINES, &[&Id(partition), &from.cast_signed(), &i64::from(PAGE_ROWS)]).await?;
+    let outline = |row: &Row| {
+        Ok(Outline {
+            next: count(row, 0)?,
+            stamp_us: get(row, 1)?,
+            bytes: count(row, 2)?,
+            hashes_bytes: count(row, 3)?,
+        })
+    };
+    rows.iter().map(outline).collect()
+}
+
+pub(super) async fn claim(
+    session: &Session,
+    partition: PartitionId,
+    token: i64,
+) -> Result<Option<(Claim, PartitionState)>, QueryError> {
+    let rows = session.query(&CLAIM, &[&Id(partition), &token, &CLAIM_US]).await?;
+    let read = |row: &Row| Ok((Claim { token, options: values::text(row, PARTITION_COLUMNS + 3)? }, state(row)?));
+    rows.first().map(read).transpose()
+}
+
+pub(super) async fn renew(session: &Session, partition: PartitionId, token: i64) -> Result<bool, QueryError> {
+    Ok(!session.query(&RENEW, &[&Id(partition), &token, &CLAIM_US]).await?.is_empty())
+}
+
+pub(super) async fn release(
+    session: &Session,
+    partition: PartitionId,
+    token: i64,
+    progress: Option<&str>,
+) -> Result<(), QueryError> {
+    session.query(&RELEASE, &[&Id(partition), &token, &progress]).await.map(drop)
+}
+
+pub(super) async fn forget_aborted(session: &Session, partition: PartitionId, below: u64) -> Result<(), QueryError> {
+    session.query(&FORGET_ABORTED, &[&Id(partition), &below.cast_signed(), &i64::from(PAGE_ROWS)]).await.map(drop)
+}
+
+/// From a partition's columns, its progress, the time, and the base of its newest snapshot.
+fn state(row: &Row) -> Result<PartitionState, QueryError> {
+    let partition = values::partition(row, 0)?;
+    let head = Head {
+        log_start: partition.log_start,
+        next: partition.next,
+        visibility: partition.visibility.unwrap_or(Visibility::of_plain(partition.next)),
+        stamp_us: partition.stamp_us,
+        snapshot_base: count(row, PARTITION_COLUMNS + 2)?,
+        epochs: partition.epochs,
+        now_us: get(row, PARTITION_COLUMNS + 1)?,
+    };
+    let progress = get(row, PARTITION_COLUMNS)?;
+    Ok(PartitionState { id: partition.id, number: partition.number, name: partition.name, head, progress })
+}
+
+pub(super) async fn group_starts(session: &Session, partition: PartitionId) -> Result<Vec<i64>, QueryError> {
+    session.query(&GROUP_STARTS, &[&Id(partition)]).await?.iter().map(|row| get(row, 0)).collect()
+}

@@ -1,0 +1,186 @@
+//! Reads segments with their bodies: first the rows, then the bodies from the bucket, or from each table by its own name.
+//! Through the parent, a generic plan would lock all tables.
+//!
+//! Between the two, a body may be moved or removed and its table emptied. So if one is missing or wrong, everything is read
+//! again. Only a body that fails twice in the same place is damaged. Its row keeps the reference, which the log reports.
+
+use std::{collections::BTreeMap, sync::LazyLock};
+
+use queen_model::{
+    encryption::KeyRing,
+    id::PartitionId,
+    row::SegmentRow,
+    stored::{decompressed_bytes, is_encrypted},
+};
+use queen_storage::{
+    bodies::Reference,
+    encryption::payloads::open_rows,
+    tier::{
+        names::{ObjectId, Place},
+        reader::{Damage, Reader, Unreadable},
+    },
+};
+use tokio_postgres::{
+    Row,
+    types::{ToSql, Type},
+};
+
+use super::{PACKER, TABLES_MAX};
+use crate::{
+    connection::session::{QueryError, Session, Sql},
+    queries::{
+        encryption,
+        values::{self, Id, count, get},
+    },
+};
+
+/// How often rows are read while their bodies keep moving.
+const TRIES_MAX: usize = 4;
+
+/// For each table, the statement that returns the bodies with these keys, each with its place in the list.
+static BODIES: LazyLock<BTreeMap<i32, Sql>> = LazyLock::new(|| {
+    let text = |number| {
+        format!(
+            "SELECT w.place, b.data FROM unnest($1, $2) WITH ORDINALITY AS w(partition_id, base, place)
+            CROSS JOIN LATERAL (
+                SELECT data FROM queen.body_{number} WHERE partition_id = w.partition_id AND base = w.base LIMIT 1) b"
+        )
+    };
+    let types = &[Type::UUID_ARRAY, Type::INT8_ARRAY];
+    (1..=TABLES_MAX).map(|number| (number, Sql { text: text(number).leak(), types })).collect()
+});
+
+/// Runs a statement whose rows begin with the [columns of a segment](values::segment) and end with its `bytes`, and
+/// returns the segments.
+pub(crate) async fn segments(
+    session: &Session,
+    tier: &Reader,
+    sql: &Sql,
+    parameters: &[&(dyn ToSql + Sync)],
+) -> Result<Vec<SegmentRow>, QueryError> {
+    Ok(segments_with_rows(session, tier, sql, parameters).await?.0)
+}
+
+/// The same, with the rows for their other columns.
+pub(crate) async fn segments_with_rows(
+    session: &Session,
+    tier: &Reader,
+    sql: &Sql,
+    parameters: &[&(dyn ToSql + Sync)],
+) -> Result<(Vec<SegmentRow>, Vec<Row>), QueryError> {
+    let mut failed_before = Vec::new();
+    for _ in 0..TRIES_MAX {
+        let rows = session.query(sql, parameters).await?;
+        let mut segments = rows.iter().map(values::segment).collect::<Result<Vec<_>, _>>()?;
+        let mut failed = resolve(session, &mut segments, &rows).await?;
+        let damaged = resolve_cold(tier, &mut segments, &rows, &mut failed).await?;
+        if failed.iter().all(|body| failed_before.contains(body)) {
+            damaged.into_iter().for_each(|(object, damage)| tier.note_damage(object, damage));
+            return Ok((segments, rows));
+        }
+        failed_before = failed;
+    }
+    Err(QueryError::Conflict("the bodies of segments were moved again and again while they were read".into()))
+}
+
+/// The holder, the key and the sum of a body that is missing or wrong.
+type Failed = (i32, PartitionId, u64, u64);
+
+/// Replaces the references to the bucket by their bodies. No statement is under way meanwhile.
+async fn resolve_cold(
+    tier: &Reader,
+    segments: &mut [SegmentRow],
+    rows: &[Row],
+    failed: &mut Vec<Failed>,
+) -> Result<Vec<(ObjectId, Damage)>, QueryError> {
+    let (mut cold, mut places, mut damaged) = (Vec::new(), Vec::new(), Vec::new());
+    for (segment, row) in segments.iter_mut().zip(rows) {
+        if let Some(holder @ ..0) = get::<Option<i32>>(row, values::SEGMENT_HOLDER)?
+            && let Some(bytes) = get(row, row.len() - 1)?
+            && let Some(place) = Place::of(holder.into(), bytes, &segment.data)
+        {
+            cold.push(segment);
+            places.push(place);
+        }
+    }
+    let bodies = tier.read(&places).await.map_err(|Unreadable(reason)| QueryError::Bucket(reason))?;
+    for ((segment, place), body) in cold.into_iter().zip(places).zip(bodies) {
+        match body {
+            Ok(body) => segment.data = body,
+            Err(damage) => {
+                failed.push((place.object.holder(), segment.partition, segment.base, place.reference.sum));
+                damaged.push((place.object, damage));
+            }
+        }
+    }
+    Ok(damaged)
+}
+
+/// Replaces the references to tables by their bodies.
+async fn resolve(session: &Session, segments: &mut [SegmentRow], rows: &[Row]) -> Result<Vec<Failed>, QueryError> {
+    let mut by_table: BTreeMap<i32, Vec<_>> = BTreeMap::new();
+    for (segment, row) in segments.iter_mut().zip(rows) {
+        if let Some(holder @ 1..) = get::<Option<i32>>(row, values::SEGMENT_HOLDER)?
+            && let Some(reference) = Reference::decode(&segment.data)
+        {
+            by_table.entry(holder).or_default().push((segment, reference));
+        }
+    }
+    let mut failed = Vec::new();
+    for (holder, wanted) in by_table {
+        let keys: Vec<_> = wanted.iter().map(|(segment, _)| (segment.partition, segment.base)).collect();
+        let bodies = Bodies::read(session, holder, &keys).await?;
+        for ((segment, reference), body) in wanted.into_iter().zip(bodies.in_order()?) {
+            if reference.matches(body) {
+                segment.data = body.to_vec();
+            } else {
+                failed.push((holder, segment.partition, segment.base, reference.sum));
+            }
+        }
+    }
+    Ok(failed)
+}
+
+/// Some bodies of one table, in the driver's buffers.
+pub(super) struct Bodies {
+    rows: Vec<Row>,
+    wanted: usize,
+}
+
+impl Bodies {
+    pub(super) async fn read(session: &Session, holder: i32, keys: &[(PartitionId, u64)]) -> Result<Self, QueryError> {
+        let (partitions, bases): (Vec<_>, Vec<_>) = keys.iter().map(|&(id, base)| (Id(id), base.cast_signed())).unzip();
+        let rows = match BODIES.get(&holder) {
+            Some(sql) => session.query(sql, &[&partitions, &bases]).await?,
+            None => Vec::new(),
+        };
+        Ok(Self { rows, wanted: keys.len() })
+    }
+
+    /// The body for each key. A missing one is empty.
+    pub(super) fn in_order(&self) -> Result<Vec<&[u8]>, QueryError> {
+        let mut bodies: Vec<&[u8]> = vec![&[]; self.wanted];
+        for row in &self.rows {
+            bodies[count(row, 0)? as usize - 1] = get(row, 1)?;
+        }
+        Ok(bodies)
+    }
+}
+
+/// Decrypts and decompresses the segments of a load, on the helper thread unless they are plain and small.
+pub(crate) async fn unpack(keys: &KeyRing, mut segments: Vec<SegmentRow>) -> Result<Vec<SegmentRow>, QueryError> {
+    /// This much takes about as long as the hop to another thread.
+    const IN_PLACE_BYTES_MAX: usize = 64 * 1024;
+    let decompress = |segments: &mut Vec<SegmentRow>| PACKER.with_borrow_mut(|packer| packer.decompress_load(segments));
+    let bytes: usize = segments.iter().filter_map(decompressed_bytes).sum();
+    if bytes <= IN_PLACE_BYTES_MAX && !segments.iter().any(is_encrypted) {
+        decompress(&mut segments);
+        return Ok(segments);
+    }
+    encryption::open(keys, true, segments, move |keys, rows| open_rows(keys, rows).map(|()| decompress(rows))).await
+}
+
+/// Only decrypts segments.
+pub(crate) async fn open(keys: &KeyRing, segments: Vec<SegmentRow>) -> Result<Vec<SegmentRow>, QueryError> {
+    encryption::open(keys, segments.iter().any(is_encrypted), segments, |keys, rows| open_rows(keys, rows)).await
+}

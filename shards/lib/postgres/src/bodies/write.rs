@@ -1,0 +1,126 @@
+//! The bodies of a commit, as parameters and as a part of its statement.
+//!
+//! They travel end to end in one value, from which the server cuts each. An array would be copied twice more there, once
+//! to build it and once to unnest it.
+
+use std::mem;
+
+use queen_model::{store::Append, stored::StoredBody};
+use queen_storage::bodies::{BODY_APART_FROM_BYTES, Reference, checksum};
+
+use crate::{commits::columns::Columns, queries::values::Joined};
+
+/// The number of the open table, or null, in `open`.
+macro_rules! open_table {
+    () => {
+        "open AS MATERIALIZED (SELECT (SELECT number FROM queen.holder WHERE state = 'open') AS holder)"
+    };
+}
+pub(crate) use open_table;
+
+/// Writes the bodies of rows `b`, which `$from` yields, into the open table. The key may be taken by the body of a bundle
+/// that was undone.
+macro_rules! insert_bodies {
+    ($bodies:literal, $from:expr) => {
+        concat!(
+            "INSERT INTO queen.body (partition_id, base, holder, data)
+    SELECT b.partition_id, b.base, (SELECT holder FROM open), substring(",
+            $bodies,
+            ", b.start, b.length) FROM ",
+            $from,
+            " ON CONFLICT (partition_id, base, holder) DO UPDATE SET data = excluded.data"
+        )
+    };
+}
+pub(crate) use insert_bodies;
+
+/// Inserts segments as `insert_segments!` does, in `appended`, and the bodies of those that were not left out. `keys` are
+/// their partitions, bases and marks; `places` and `bodies` are the [parameters](add_bodies) of the bodies.
+macro_rules! append_apart {
+    ($columns:literal, keys $keys:literal, visibility $visibility:literal, places $places:literal, bodies $bodies:literal) => {
+        concat!(
+            $crate::bodies::write::open_table!(),
+            ", appended AS (
+    ",
+            $crate::commits::commit::insert_segments!(
+                from concat!($columns, ", ", $visibility, ", ", $places),
+                named ", stable, data_end, aborted_end, start, length",
+                into "data, bytes, stable, data_end, aborted_end, holder",
+                values concat!(
+                    "CASE WHEN a.length > 0 AND (SELECT holder FROM open) IS NULL THEN substring(",
+                    $bodies,
+                    ", a.start, a.length) ELSE a.data END,
+        CASE WHEN a.length > 0 THEN a.length ELSE octet_length(a.data) END, a.stable, a.data_end, a.aborted_end,
+        CASE WHEN a.length > 0 THEN (SELECT holder FROM open) END"
+                )
+            ),
+            "partition_id, stamp_us, mark, holder
+), stored AS (
+    ",
+            $crate::bodies::write::insert_bodies!(
+                $bodies,
+                concat!(
+                    "unnest(",
+                    $keys,
+                    ", ",
+                    $places,
+                    ") AS b(partition_id, base, mark, start, length)
+    WHERE ((b.partition_id, b.mark) IN (SELECT partition_id, mark FROM appended WHERE holder IS NOT NULL)) IS TRUE"
+                )
+            ),
+            "
+)"
+        )
+    };
+}
+pub(crate) use append_apart;
+
+/// The bodies that were taken out of the appends of a commit: one for each append, which is empty if the append still has
+/// its own. None at all if no body was taken.
+#[derive(Default)]
+pub(crate) struct Apart(Vec<StoredBody>);
+
+impl Apart {
+    /// Whether a body is one that goes apart.
+    pub(super) fn takes(body: &StoredBody) -> bool {
+        body.len() >= BODY_APART_FROM_BYTES && body.format().is_some()
+    }
+
+    /// Takes the large bodies, and leaves references in their place.
+    pub(super) fn take_from<'a>(appends: impl Iterator<Item = &'a mut Append>) -> Self {
+        let take = |Append { data, .. }: &mut Append| {
+            let format = data.format().filter(|_| Self::takes(data))?;
+            let reference =
+                Reference { format, raw_bytes: data.raw_bytes() as u64, at: 0, sum: checksum(data.parts()) };
+            Some(mem::replace(data, reference.encode().into()))
+        };
+        Self(appends.map(|append| take(append).unwrap_or_default()).collect())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The size of all bodies.
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.iter().map(StoredBody::len).sum()
+    }
+
+    pub(crate) fn add_to<'a>(&'a self, columns: &mut Columns<'a>) {
+        add_bodies(columns, self.0.iter().map(StoredBody::len), self.0.iter().flat_map(StoredBody::parts));
+    }
+}
+
+/// Adds two columns, where each body starts (from 1) and how long it is, and then all of them as one value.
+pub(super) fn add_bodies<'a>(
+    columns: &mut Columns<'a>,
+    lengths: impl Iterator<Item = usize> + Clone,
+    parts: impl Iterator<Item = &'a [u8]> + Clone + Sync + 'a,
+) {
+    // The driver refuses a value of 2 GB.
+    let lengths = lengths.map(|length| i32::try_from(length).unwrap_or(i32::MAX));
+    let starts = lengths.clone().scan(1_i32, |next, length| Some(mem::replace(next, next.saturating_add(length))));
+    columns.add(starts, |start| start);
+    columns.add(lengths, |length| length);
+    columns.add_one(Joined(parts));
+}

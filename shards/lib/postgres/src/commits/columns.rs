@@ -1,0 +1,146 @@
+//! Turns the parts of a batch into parameters, column by column. Large values are borrowed.
+
+use queen_model::{
+    kafka::{
+        groups::{GroupId, OffsetChanges},
+        transactions::TransactionalId,
+    },
+    row::DeadLetter,
+    store::{Append, Batch, CursorWrite, KEEP_LEASE, LeaseWrite},
+};
+use tokio_postgres::types::ToSql;
+
+use crate::queries::values::{Id, Joined};
+
+/// Arrays of equal length for each kind of row, in the order in which the statements take them.
+#[derive(Default)]
+pub(crate) struct Columns<'a>(Vec<Box<dyn ToSql + Sync + 'a>>);
+
+impl<'a> Columns<'a> {
+    /// Eleven columns.
+    pub(crate) fn add_appends(&mut self, appends: impl Iterator<Item = &'a Append> + Clone) {
+        self.add(appends.clone(), |append| Id(append.partition));
+        self.add(appends.clone(), |append| append.base.cast_signed());
+        self.add(appends.clone(), |append| append.next.cast_signed());
+        self.add(appends.clone(), |append| append.floor_us);
+        self.add(appends.clone(), |append| append.ahead_us);
+        self.add(appends.clone(), |append| append.mark);
+        self.add(appends.clone(), |append| append.follows);
+        self.add(appends.clone(), |append| append.hashes.as_slice());
+        self.add(appends.clone(), |append| Joined(append.data.parts()));
+        self.add(appends.clone(), |append| append.tail.as_slice());
+        self.add(appends, |append| append.time_max_ms);
+    }
+
+    /// The visibility behind appends: three columns.
+    pub(crate) fn add_visibility(&mut self, appends: impl Iterator<Item = &'a Append> + Clone) {
+        let all = appends.map(|append| append.visibility);
+        self.add(all.clone(), |visibility| Some(visibility?.stable.cast_signed()));
+        self.add(all.clone(), |visibility| Some(visibility?.data_end.cast_signed()));
+        self.add(all, |visibility| Some(visibility?.aborted_end.cast_signed()));
+    }
+
+    /// Partitions, offsets and marks of appends: three columns.
+    pub(crate) fn add_marks(&mut self, appends: impl Iterator<Item = &'a Append> + Clone) {
+        self.add(appends.clone(), |append| Id(append.partition));
+        self.add(appends.clone(), |append| append.base.cast_signed());
+        self.add(appends, |append| append.mark);
+    }
+
+    /// Fifteen columns.
+    pub(crate) fn add_cursors(&mut self, cursors: impl Iterator<Item = &'a CursorWrite> + Clone) {
+        self.add_cursor_names(cursors.clone());
+        self.add_cursor_places(cursors);
+    }
+
+    /// Sixteen columns: the fifth is the partition of the append that a cursor needs.
+    pub(crate) fn add_cursors_with_needs(&mut self, batch: &'a Batch) {
+        self.add_cursor_names(batch.cursors.iter());
+        self.add(&batch.cursors, |cursor| cursor.needs_append.map(|needed| Id(batch.appends[needed].partition)));
+        self.add_cursor_places(batch.cursors.iter());
+    }
+
+    fn add_cursor_names(&mut self, cursors: impl Iterator<Item = &'a CursorWrite> + Clone) {
+        self.add(cursors.clone(), |cursor| Id(cursor.partition));
+        self.add(cursors.clone(), |cursor| &*cursor.group);
+        self.add(cursors.clone(), |cursor| cursor.expect);
+        self.add(cursors, |cursor| cursor.version);
+    }
+
+    fn add_cursor_places(&mut self, cursors: impl Iterator<Item = &'a CursorWrite> + Clone) {
+        self.add(cursors.clone(), |cursor| cursor.next.cast_signed());
+        self.add(cursors.clone(), |cursor| cursor.run_end.cast_signed());
+        self.add(cursors.clone(), |cursor| cursor.lease.map(|lease| Id(lease.id)));
+        self.add(cursors.clone(), |cursor| cursor.lease.map(|lease| lease.floor_us));
+        let for_us = |lease: LeaseWrite| (lease.for_us != KEEP_LEASE).then_some(lease.for_us);
+        self.add(cursors.clone(), |cursor| cursor.lease.and_then(for_us));
+        self.add(cursors.clone(), |cursor| cursor.failures.count);
+        self.add(cursors.clone(), |cursor| cursor.consumed.cast_signed());
+        self.add(cursors.clone(), |cursor| cursor.failures.offset.cast_signed());
+        self.add(cursors.clone(), |cursor| cursor.failures.since_move);
+        self.add(cursors.clone(), |cursor| cursor.lease.and_then(|lease| lease.length_us));
+        self.add(cursors, |cursor| cursor.failures.expiries.encode());
+    }
+
+    /// Nine columns: the second is the place of the cursor in the batch, from 1.
+    pub(crate) fn add_dead(&mut self, dead: &'a [(usize, DeadLetter)]) {
+        self.add(dead, |(_, letter)| Id(letter.id));
+        self.add(dead, |(cursor, _)| *cursor as i64 + 1);
+        self.add_letter_contents(dead.iter().map(|(_, letter)| letter));
+    }
+
+    /// Eight columns.
+    pub(crate) fn add_letters(&mut self, letters: impl Iterator<Item = &'a DeadLetter> + Clone) {
+        self.add(letters.clone(), |letter| Id(letter.id));
+        self.add_letter_contents(letters);
+    }
+
+    fn add_letter_contents(&mut self, letters: impl Iterator<Item = &'a DeadLetter> + Clone) {
+        self.add(letters.clone(), |letter| Id(letter.partition));
+        self.add(letters.clone(), |letter| letter.offset.cast_signed());
+        self.add(letters.clone(), |letter| &*letter.group);
+        self.add(letters.clone(), |letter| letter.transaction_id.as_bytes());
+        self.add(letters.clone(), |letter| letter.error.as_bytes());
+        self.add(letters.clone(), |letter| letter.retries);
+        self.add(letters, |letter| letter.record.as_slice());
+    }
+
+    /// Two columns.
+    pub(crate) fn add_transactional_ids(&mut self, ids: impl Iterator<Item = &'a TransactionalId> + Clone) {
+        self.add(ids.clone(), |id| Id::from(id.tenant));
+        self.add(ids, |id| id.name.as_bytes());
+    }
+
+    /// Three values.
+    pub(crate) fn add_group(&mut self, group: &'a GroupId, fence: Option<i64>) {
+        self.add_one(Id::from(group.tenant));
+        self.add_one(&*group.name);
+        self.add_one(fence);
+    }
+
+    /// The version for the cursors, and six columns.
+    pub(crate) fn add_offset_changes(&mut self, version: i64, changes: &'a OffsetChanges) {
+        self.add_one(version);
+        self.add(&changes.moved, |row| Id(row.partition));
+        self.add(&changes.moved, |row| row.next.cast_signed());
+        self.add(&changes.moved, |row| &row.note[..]);
+        self.add(&changes.deleted, |partition| Id(*partition));
+        self.add(&changes.queues, |(queue, _)| Id(*queue));
+        self.add(&changes.queues, |(_, ranges)| ranges.to_string());
+    }
+
+    /// One value instead of a column.
+    pub(crate) fn add_one(&mut self, value: impl ToSql + Sync + 'a) {
+        self.0.push(Box::new(value));
+    }
+
+    /// One column.
+    pub(crate) fn add<R, T: ToSql + Sync + 'a>(&mut self, rows: impl IntoIterator<Item = R>, value: impl Fn(R) -> T) {
+        self.0.push(Box::new(rows.into_iter().map(value).collect::<Vec<T>>()));
+    }
+
+    /// All parameters of a statement: `first`, then the columns.
+    pub(crate) fn after<'s>(&'s self, first: &[&'s (dyn ToSql + Sync)]) -> Vec<&'s (dyn ToSql + Sync)> {
+        first.iter().copied().chain(self.0.iter().map(|column| &**column as &(dyn ToSql + Sync))).collect()
+    }
+}

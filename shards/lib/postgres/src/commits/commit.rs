@@ -1,0 +1,461 @@
+//! Commits a batch in one statement: one round trip, one transaction, all or nothing.
+//!
+//! A batch with cursors uses the row of its lane. These are the parts of the statement in the order in which they run:
+//!
+//! 1. `lane` locks the lane's row. If the row is missing or closed, or does not hold the number of the previous batch,
+//!    no part does anything. So once another connection has closed the row, this batch can no longer be written.
+//! 2. `clock` reads the time, after the lock.
+//! 3. `appended` inserts segments, sorted by key. It locks no partition. If another broker has appended there, its
+//!    segment is either seen as the newest, or its primary key conflicts. On a conflict, the insert waits and is left
+//!    out. [`queen_storage::retention`] explains why that is enough. Their [bodies](crate::bodies) are inserted last of all.
+//! 4. `held` locks the cursors that have the expected version, sorted by key. If a row changed while this waited, the
+//!    server checks it again and drops it. `held` reads the places of the cursors from `wanted`, which needs all of
+//!    `appended`. So segments come before cursors.
+//! 5. `changed` updates these cursors. `made` inserts new ones, sorted by key, after all locks of `held`.
+//!
+//! Every broker therefore takes its locks in one order, so that there are no deadlocks: its lane, segments, existing
+//! cursors, new cursors, each sorted. All parts read one snapshot and write disjoint rows. `held` must not read
+//! `appended` directly: when the server checks a changed row again, it cannot run a part that writes.
+//!
+//! The lane's row notes what was left out. If the connection dies before the answer arrives, it is read from there. A
+//! batch of segments alone needs no lane, see [`super::append`].
+
+use queen_model::{
+    id::Uuid,
+    store::{Append, Batch, Committed},
+};
+use tokio_postgres::{Row, types::Type};
+
+use super::columns::Columns;
+use crate::{
+    bodies::write::{Apart, append_apart},
+    connection::session::{QueryError, Session, Sql},
+    queries::values::{Id, get, newest_cursor},
+};
+
+/// Locks the lane's row and reads the time.
+macro_rules! lane_and_clock {
+    () => {
+        "lane AS MATERIALIZED (
+    SELECT id FROM queen.lane WHERE id = $1 AND batch = $2 - 1 AND NOT closed FOR UPDATE
+), clock AS MATERIALIZED (
+    SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS now_us FROM lane
+)"
+    };
+}
+/// Inserts segments from eleven columns, and three more if they have a visibility, with the time in `clock`. A segment is
+/// left out if its partition is gone, or if the newest segment there does not end where this one begins or is not the one
+/// that it follows.
+macro_rules! insert_segments {
+    ($columns:literal) => {
+        $crate::commits::commit::insert_segments!(
+            from $columns, named "", into "data, bytes", values "a.data, octet_length(a.data)"
+        )
+    };
+    ($columns:literal, $visibility:literal) => {
+        $crate::commits::commit::insert_segments!(
+            from concat!($columns, ", ", $visibility),
+            named ", stable, data_end, aborted_end",
+            into "data, bytes, stable, data_end, aborted_end",
+            values "a.data, octet_length(a.data), a.stable, a.data_end, a.aborted_end"
+        )
+    };
+    (from $columns:expr, named $more_names:literal, into $targets:literal, values $values:expr) => {
+        concat!(
+            "INSERT INTO queen.segment (partition_id, base, next, stamp_us, ahead_us, mark, hashes, tail, time_max_ms,
+        ",
+            $targets,
+            ")
+    SELECT a.partition_id, a.base, a.next, greatest(a.floor_us, clock.now_us, newest.stamp_us), a.ahead_us, a.mark,
+        a.hashes, a.tail, a.time_max_ms, ",
+            $values,
+            "
+    FROM clock CROSS JOIN unnest(",
+            $columns,
+            ") AS a(partition_id, base, next, floor_us, ahead_us, mark, follows, hashes, data, tail, time_max_ms",
+            $more_names,
+            ")
+    LEFT JOIN LATERAL (
+        SELECT s.next, s.stamp_us, s.mark FROM queen.segment s
+        WHERE s.partition_id = a.partition_id ORDER BY s.base DESC LIMIT 1) newest ON true
+    WHERE a.base = coalesce(newest.next, 0) AND (a.follows IS NULL OR a.follows = newest.mark)
+    AND EXISTS (SELECT FROM queen.partition p WHERE p.id = a.partition_id OFFSET 0)
+    ORDER BY a.partition_id, a.base
+    ON CONFLICT DO NOTHING
+    RETURNING "
+        )
+    };
+}
+pub(crate) use insert_segments;
+
+/// One statement that inserts segments, in three forms.
+pub(crate) struct Forms {
+    pub(crate) plain: Sql,
+    pub(crate) with_visibility: Sql,
+    pub(crate) with_bodies: Sql,
+}
+
+impl Forms {
+    /// Adds the last parameters, and returns the smallest form that does for these appends.
+    pub(crate) fn choose<'a>(
+        &self,
+        columns: &mut Columns<'a>,
+        appends: impl Iterator<Item = &'a Append> + Clone,
+        apart: &'a Apart,
+    ) -> &Sql {
+        if apart.is_empty() && appends.clone().all(|append| append.visibility.is_none()) {
+            return &self.plain;
+        }
+        columns.add_visibility(appends);
+        if apart.is_empty() {
+            return &self.with_visibility;
+        }
+        apart.add_to(columns);
+        &self.with_bodies
+    }
+}
+
+/// The parameter types of a statement that inserts segments: `before`, the segments' columns, `after`, and the last ones of
+/// its [form](Forms).
+macro_rules! types_with_segments {
+    ([$($before:ident),*], [$($after:ident),*], with_visibility) => {
+        types_with_segments!([$($before),*], [$($after,)* INT8_ARRAY, INT8_ARRAY, INT8_ARRAY])
+    };
+    ([$($before:ident),*], [$($after:ident),*], with_bodies) => {
+        types_with_segments!(
+            [$($before),*],
+            [$($after,)* INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, INT4_ARRAY, INT4_ARRAY, BYTEA]
+        )
+    };
+    ([$($before:ident),*], [$($after:ident),*]) => {
+        &[
+            $(Type::$before,)*
+            Type::UUID_ARRAY,
+            Type::INT8_ARRAY,
+            Type::INT8_ARRAY,
+            Type::INT8_ARRAY,
+            Type::INT8_ARRAY,
+            Type::INT8_ARRAY,
+            Type::INT8_ARRAY,
+            Type::BYTEA_ARRAY,
+            Type::BYTEA_ARRAY,
+            Type::BYTEA_ARRAY,
+            Type::INT8_ARRAY,
+            $(Type::$after,)*
+        ]
+    };
+}
+pub(crate) use types_with_segments;
+
+/// The present place (`ctid`) of the cursor that a row `w` names, or null.
+macro_rules! cursor_place {
+    () => {
+        concat!(
+            "(SELECT c.ctid FROM queen.cursor c WHERE ",
+            newest_cursor!("w.partition_id", "w.group_name"),
+            ") AS at"
+        )
+    };
+}
+pub(crate) use cursor_place;
+
+/// The cursors to write, from the parameters 3 to 17.
+macro_rules! wanted_cursors {
+    () => {
+        concat!(
+            "wanted AS MATERIALIZED (
+    SELECT w.*, clock.now_us, ",
+            cursor_place!(),
+            "
+    FROM clock CROSS JOIN unnest($3::uuid[], $4::text[], $5::int8[], $6::int8[], $7::int8[], $8::int8[], $9::uuid[],
+        $10::int8[], $11::int8[], $12::int8[], $13::int8[], $14::int8[], $15::int8[], $16::int8[], $17::bytea[])
+        WITH ORDINALITY
+        AS w(partition_id, group_name, expect, version, next, run_end, lease_id, floor_us, for_us, retries, consumed,
+            failed_at, failures, lease_length_us, expiries, place)
+)"
+        )
+    };
+}
+pub(crate) use wanted_cursors;
+
+/// Locks the cursors in `wanted` that have the expected version.
+macro_rules! lock_cursors {
+    () => {
+        "held AS MATERIALIZED (
+    SELECT w.* FROM wanted w JOIN queen.cursor c ON c.ctid = w.at
+    WHERE c.version = w.expect
+    ORDER BY w.partition_id, w.group_name COLLATE \"C\"
+    FOR UPDATE OF c
+)"
+    };
+}
+pub(crate) use lock_cursors;
+
+/// Updates cursors `c` from rows `w`.
+macro_rules! update_cursors {
+    () => {
+        "UPDATE queen.cursor c SET version = w.version, next = w.next, run_end = w.run_end, lease_id = w.lease_id,
+        lease_until_us = greatest(w.floor_us, w.now_us + w.for_us), retries = w.retries, consumed = w.consumed,
+        failed_at = w.failed_at, failures = w.failures, lease_length_us = w.lease_length_us, as_of_version = w.version,
+        expiries = w.expiries, moved_us = CASE WHEN c.next = w.next THEN c.moved_us ELSE w.now_us END"
+    };
+}
+pub(crate) use update_cursors;
+
+/// Inserts the new cursors in `wanted`, after all locks of `held`.
+macro_rules! insert_cursors {
+    () => {
+        "INSERT INTO queen.cursor (partition_id, group_name, version, next, run_end, lease_id, lease_until_us, retries,
+        consumed, failed_at, failures, lease_length_us, as_of_version, expiries, moved_us)
+    SELECT w.partition_id, w.group_name, w.version, w.next, w.run_end, w.lease_id,
+        greatest(w.floor_us, w.now_us + w.for_us), w.retries, w.consumed, w.failed_at, w.failures, w.lease_length_us,
+        w.version, w.expiries, w.now_us
+    FROM wanted w
+    WHERE (SELECT count(*) FROM held) >= 0 AND w.expect IS NULL
+    AND EXISTS (SELECT FROM queen.partition p WHERE p.id = w.partition_id OFFSET 0)
+    ORDER BY w.partition_id, w.group_name COLLATE \"C\"
+    ON CONFLICT DO NOTHING"
+    };
+}
+pub(crate) use insert_cursors;
+
+/// Writes the cursors in `wanted`: locks and updates existing ones, and inserts new ones.
+macro_rules! cursors_written {
+    () => {
+        concat!(
+            lock_cursors!(),
+            ", changed AS (
+    ",
+            update_cursors!(),
+            "
+    FROM held w WHERE c.ctid = w.at
+    RETURNING w.place
+), made AS (
+    ",
+            insert_cursors!(),
+            "
+    RETURNING partition_id, group_name
+)"
+        )
+    };
+}
+
+/// Inserts dead letters from rows `d`, at the time of a row `t`.
+macro_rules! insert_letters {
+    () => {
+        "INSERT INTO queen.dead_letter (id, partition_id, at_offset, group_name, transaction_id, error, retries, record,
+        failed_us)
+    SELECT d.id, d.partition_id, d.at_offset, d.group_name, d.transaction_id, d.error, d.retries, d.record, t.now_us"
+    };
+}
+pub(crate) use insert_letters;
+
+/// Writes the outcome of the batch into the lane's row: the appends and cursors that were left out, by place.
+macro_rules! outcome_noted {
+    ($from:literal, $appends:literal, $cursors:literal) => {
+        concat!(
+            "UPDATE queen.lane l SET batch = $2, now_us = ",
+            $from,
+            ".now_us, left_appends = ",
+            $appends,
+            ", left_cursors = (
+    SELECT array_agg(w.place)
+    FROM unnest(",
+            $cursors,
+            ") WITH ORDINALITY AS w(partition_id, group_name, place)
+    WHERE w.place NOT IN (SELECT place FROM changed)
+        AND (w.partition_id, w.group_name) NOT IN (SELECT partition_id, group_name FROM made))
+FROM ",
+            $from,
+            " WHERE l.id = $1
+RETURNING l.batch, l.now_us, l.left_appends, l.left_cursors"
+        )
+    };
+}
+
+/// Parameters: 1 lane, 2 batch; 3-13 appends; 14-29 cursors; 30-38 dead letters; 39-41 the visibility behind the
+/// appends, and 42-44 their bodies, if the form has them. Returns no row if the lane's row is not as expected.
+macro_rules! commit_batch {
+    ($appended:expr $(, $form:ident)?) => {
+        Sql {
+            text: concat!(
+                "WITH ",
+                lane_and_clock!(),
+                ", ",
+                $appended,
+                ", done AS MATERIALIZED (
+    SELECT clock.now_us, (SELECT array_agg(a.place)
+        FROM unnest($3::uuid[]) WITH ORDINALITY AS a(partition_id, place)
+        WHERE a.partition_id NOT IN (SELECT partition_id FROM appended)) AS left_out
+    FROM clock
+), wanted AS MATERIALIZED (
+    SELECT w.*, done.now_us, ",
+                cursor_place!(),
+                "
+    FROM done CROSS JOIN unnest($14::uuid[], $15::text[], $16::int8[], $17::int8[], $18::uuid[], $19::int8[],
+        $20::int8[], $21::uuid[], $22::int8[], $23::int8[], $24::int8[], $25::int8[], $26::int8[], $27::int8[],
+        $28::int8[], $29::bytea[]) WITH ORDINALITY
+        AS w(partition_id, group_name, expect, version, needs, next, run_end, lease_id, floor_us, for_us, retries,
+            consumed, failed_at, failures, lease_length_us, expiries, place)
+    WHERE w.needs IS NULL OR w.needs IN (SELECT partition_id FROM appended)
+), ",
+                cursors_written!(),
+                ", buried AS (
+    ",
+                insert_letters!(),
+                "
+    FROM done t CROSS JOIN unnest($30::uuid[], $31::int8[], $32::uuid[], $33::int8[], $34::text[], $35::bytea[],
+        $36::bytea[], $37::int8[], $38::bytea[])
+        AS d(id, place, partition_id, at_offset, group_name, transaction_id, error, retries, record)
+    WHERE d.place IN (SELECT place FROM changed)
+        OR (d.partition_id, d.group_name) IN (SELECT partition_id, group_name FROM made)
+    ON CONFLICT DO NOTHING
+)
+",
+                outcome_noted!("done", "done.left_out", "$14::uuid[], $15::text[]"),
+            ),
+            types: types_with_segments!(
+                [UUID, INT8],
+                [
+                    // Cursors.
+                    UUID_ARRAY, TEXT_ARRAY, INT8_ARRAY, INT8_ARRAY, UUID_ARRAY, INT8_ARRAY, INT8_ARRAY, UUID_ARRAY,
+                    INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, BYTEA_ARRAY,
+                    // Dead letters.
+                    UUID_ARRAY, INT8_ARRAY, UUID_ARRAY, INT8_ARRAY, TEXT_ARRAY, BYTEA_ARRAY, BYTEA_ARRAY, INT8_ARRAY,
+                    BYTEA_ARRAY
+                ]
+                $(, $form)?
+            ),
+        }
+    };
+}
+macro_rules! appended {
+    ($($visibility:literal)?) => {
+        concat!(
+            "appended AS (
+    ",
+            insert_segments!("$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13" $(, $visibility)?),
+            "partition_id
+)"
+        )
+    };
+}
+const COMMIT: Forms = Forms {
+    plain: commit_batch!(appended!()),
+    with_visibility: commit_batch!(appended!("$39, $40, $41"), with_visibility),
+    with_bodies: commit_batch!(
+        append_apart!(
+            "$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13",
+            keys "$3, $4, $8", visibility "$39, $40, $41", places "$42, $43", bodies "$44"
+        ),
+        with_bodies
+    ),
+};
+
+/// The same for a batch of cursors alone. Parameters: 1 lane, 2 batch; 3-17 cursors, which need no appends.
+const COMMIT_CURSORS: Sql = Sql {
+    text: concat!(
+        "WITH ",
+        lane_and_clock!(),
+        ", ",
+        wanted_cursors!(),
+        ", ",
+        cursors_written!(),
+        "
+",
+        outcome_noted!("clock", "NULL", "$3::uuid[], $4::text[]"),
+    ),
+    types: &[
+        Type::UUID,
+        Type::INT8,
+        Type::UUID_ARRAY,
+        Type::TEXT_ARRAY,
+        Type::INT8_ARRAY,
+        Type::INT8_ARRAY,
+        Type::INT8_ARRAY,
+        Type::INT8_ARRAY,
+        Type::UUID_ARRAY,
+        Type::INT8_ARRAY,
+        Type::INT8_ARRAY,
+        Type::INT8_ARRAY,
+        Type::INT8_ARRAY,
+        Type::INT8_ARRAY,
+        Type::INT8_ARRAY,
+        Type::INT8_ARRAY,
+        Type::BYTEA_ARRAY,
+    ],
+};
+
+/// Commits an empty batch on a lane that does not exist. This fails if a table, a column or a privilege that the
+/// statement needs is missing.
+pub(crate) async fn dry_run(session: &Session) -> Result<(), QueryError> {
+    let nothing = Batch::default();
+    let mut columns = Columns::default();
+    columns.add_appends(nothing.appends.iter());
+    columns.add_cursors_with_needs(&nothing);
+    columns.add_dead(&nothing.dead);
+    session.query(&COMMIT.plain, &columns.after(&[&Id(Uuid::default()), &0_i64])).await.map(drop)
+}
+
+/// The smallest statement for a batch, and its parameters from 3 on. The server sets up every part of a statement for
+/// each batch, so unneeded parts cost time.
+pub(crate) fn statement<'a>(batch: &'a Batch, apart: &'a Apart) -> (&'static Sql, Columns<'a>) {
+    if batch.appends.is_empty() && batch.dead.is_empty() {
+        let mut columns = Columns::default();
+        columns.add_cursors(batch.cursors.iter());
+        return (&COMMIT_CURSORS, columns);
+    }
+    let mut columns = Columns::default();
+    columns.add_appends(batch.appends.iter());
+    columns.add_cursors_with_needs(batch);
+    columns.add_dead(&batch.dead);
+    (COMMIT.choose(&mut columns, batch.appends.iter(), apart), columns)
+}
+
+/// The outcome of a lane's last batch, from the lane's row.
+pub(crate) struct Outcome {
+    /// The batch's number.
+    pub(crate) batch: i64,
+    pub(crate) now_us: i64,
+    left_appends: Vec<i64>,
+    left_cursors: Vec<i64>,
+    pub(crate) bundles: BundleOutcomes,
+}
+
+/// What became of a lane's last bundles.
+#[derive(Default)]
+pub(crate) struct BundleOutcomes {
+    /// The places of rejected bundles, from 1, in order.
+    pub(crate) rejected: Vec<i64>,
+    /// For each of them, its first part that did not fit.
+    pub(crate) misfits: Vec<i64>,
+    /// The new version of each key, 0 if it has none.
+    pub(crate) versions: Vec<i64>,
+}
+
+impl Outcome {
+    /// From a row of `batch, now_us, left_appends, left_cursors`, and `rejected, misfits, versions` if there were bundles.
+    pub(crate) fn of(row: &Row) -> Result<Self, QueryError> {
+        let list = |at| Ok::<_, QueryError>(get::<Option<_>>(row, at)?.unwrap_or_default());
+        let bundles = if row.len() > 4 {
+            BundleOutcomes { rejected: list(4)?, misfits: list(5)?, versions: list(6)? }
+        } else {
+            BundleOutcomes::default()
+        };
+        let (mut left_appends, mut left_cursors): (Vec<i64>, Vec<i64>) = (list(2)?, list(3)?);
+        left_appends.sort_unstable();
+        left_cursors.sort_unstable();
+        Ok(Self { batch: get(row, 0)?, now_us: get(row, 1)?, left_appends, left_cursors, bundles })
+    }
+
+    /// The result of this batch. The timestamps follow from the time.
+    pub(crate) fn committed(&self, batch: &Batch) -> Committed {
+        let is_left = |left: &[i64], at: usize| left.binary_search(&(at as i64 + 1)).is_ok();
+        let stamp = |at: usize, floor_us: i64| (!is_left(&self.left_appends, at)).then(|| floor_us.max(self.now_us));
+        Committed {
+            now_us: self.now_us,
+            stamps: batch.appends.iter().enumerate().map(|(at, append)| stamp(at, append.floor_us)).collect(),
+            cursors: (0..batch.cursors.len()).map(|at| !is_left(&self.left_cursors, at)).collect(),
+        }
+    }
+}

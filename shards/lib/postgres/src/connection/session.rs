@@ -1,0 +1,390 @@
+//! One connection and its statements.
+
+use std::{
+    cell::{Cell, RefCell},
+    fmt,
+    future::poll_fn,
+    io,
+    pin::{Pin, pin},
+    rc::Rc,
+    task::{Context, Poll},
+};
+
+use hashbrown::HashMap;
+use queen_runtime::Notify;
+use tokio_postgres::{
+    Client, Row, Statement,
+    error::{DbError, Severity, SqlState},
+    types::{ToSql, Type},
+};
+
+use super::{
+    encoding::UNENCODABLE_NAME,
+    faults::{Faults, is_about_rows},
+    settings::{BEGIN, SERVER_CHANGED},
+    silence::Progress,
+};
+
+/// A statement, with the types of its parameters.
+#[derive(Debug)]
+pub(crate) struct Sql {
+    pub(crate) text: &'static str,
+    pub(crate) types: &'static [Type],
+}
+
+/// Why a statement failed.
+#[derive(Debug)]
+pub(crate) enum QueryError {
+    /// It conflicted with another statement, or the connection is of no use any more. Nothing was done; retry it at once.
+    Conflict(Box<str>),
+    /// The connection was lost. The statement may have been executed, and the standby may lack it all the same.
+    ConnectionLost(Box<str>),
+    /// The server cannot execute it, whatever the rows. Nothing was done.
+    Unavailable(Box<str>),
+    /// The server rejects some of the rows, and might accept the others. Nothing was done.
+    Rejected(Box<str>),
+    /// Its rows name bodies in the bucket, which cannot be read now.
+    Bucket(Box<str>),
+}
+
+impl fmt::Display for QueryError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Conflict(reason)
+            | Self::ConnectionLost(reason)
+            | Self::Unavailable(reason)
+            | Self::Rejected(reason)
+            | Self::Bucket(reason) => f.write_str(reason),
+        }
+    }
+}
+
+impl QueryError {
+    fn of(error: &tokio_postgres::Error) -> Self {
+        let text = error_text(error);
+        let Some(db_error) = error.as_db_error() else {
+            // A value that cannot be encoded or decoded is not a failure of the connection.
+            let converted = std::error::Error::source(error).is_some_and(|source| !source.is::<io::Error>());
+            return if converted { Self::Rejected(text) } else { Self::ConnectionLost(text) };
+        };
+        if !matches!(db_error.parsed_severity(), Some(Severity::Error) | None) {
+            // FATAL and PANIC close the connection, possibly in the middle of a commit.
+            return Self::ConnectionLost(text);
+        }
+        let code = db_error.code();
+        if [SqlState::T_R_SERIALIZATION_FAILURE, SqlState::T_R_DEADLOCK_DETECTED].contains(code) {
+            return Self::Conflict(text);
+        }
+        if *code == SqlState::UNTRANSLATABLE_CHARACTER {
+            return Self::Rejected(format!("{UNENCODABLE_NAME}: {text}").into());
+        }
+        // Damage to a page or an index affects only the rows in it.
+        let is_about_rows = code.code().get(..2).is_some_and(is_about_rows)
+            || [SqlState::DATA_CORRUPTED, SqlState::INDEX_CORRUPTED].contains(code);
+        if is_about_rows { Self::Rejected(text) } else { Self::Unavailable(text) }
+    }
+}
+
+/// Errors for a prepared statement that the server does not know, that belongs to another client, or that no longer
+/// fits the tables. Nothing was done; a retry on a new connection may succeed.
+const STALE_STATEMENT: [SqlState; 4] = [
+    SqlState::INVALID_SQL_STATEMENT_NAME,
+    SqlState::DUPLICATE_PSTATEMENT,
+    SqlState::PROTOCOL_VIOLATION,
+    SqlState::FEATURE_NOT_SUPPORTED,
+];
+
+/// Whether a statement has come to a server that is not the primary, or not any more.
+fn is_from_wrong_server(error: &DbError) -> bool {
+    let code = error.code();
+    *code == SqlState::READ_ONLY_SQL_TRANSACTION
+        || *code == SqlState::UNDEFINED_OBJECT && error.message().contains(SERVER_CHANGED)
+}
+
+/// The text of an error with its causes.
+pub(crate) fn error_text(error: &tokio_postgres::Error) -> Box<str> {
+    if let Some(db_error) = error.as_db_error() {
+        return format!("{} ({})", db_error.message(), db_error.code().code()).into();
+    }
+    let mut text = error.to_string();
+    let mut cause = std::error::Error::source(error);
+    while let Some(inner) = cause {
+        let inner_text = inner.to_string();
+        if !text.contains(&inner_text) {
+            text = format!("{text}: {inner_text}");
+        }
+        cause = inner.source();
+    }
+    text.into()
+}
+
+/// A connection. Concurrent statements are pipelined: each is sent without waiting for the results of those before it.
+pub(crate) struct Session {
+    client: Client,
+    /// Closes the socket.
+    cut: Rc<Notify>,
+    progress: Rc<Progress>,
+    /// The id of its server process, unless it goes through a pooler.
+    process: Option<i32>,
+    faults: Rc<Faults>,
+    /// Prepared statements by their text; `None` if statements must not be prepared.
+    statements: Option<RefCell<HashMap<&'static str, Statement>>>,
+    /// How many statements are being prepared.
+    preparing: Cell<u32>,
+    /// Behind a pooler, the statements that begin each transaction.
+    begin: Option<String>,
+    /// Whether [`begin`](Self::begin) has opened a transaction.
+    in_transaction: Cell<bool>,
+    /// Whether it must not be used any more: it was cut, or it leads to the wrong server, or a prepared statement was
+    /// gone or replaced. In the last case another client uses the connection too.
+    is_stale: Cell<bool>,
+}
+
+impl Session {
+    /// A new connection. Behind a pooler, `begin` is what begins a transaction with the connection's settings.
+    pub(crate) fn new(
+        client: Client,
+        cut: Rc<Notify>,
+        progress: Rc<Progress>,
+        process: Option<i32>,
+        faults: Rc<Faults>,
+        prepares: bool,
+        begin: Option<String>,
+    ) -> Self {
+        let statements = prepares.then(RefCell::default);
+        Self {
+            client,
+            cut,
+            progress,
+            process,
+            faults,
+            statements,
+            preparing: Cell::new(0),
+            begin,
+            in_transaction: Cell::new(false),
+            is_stale: Cell::new(false),
+        }
+    }
+
+    /// Whether it goes through a pooler, which keeps no settings.
+    pub(crate) fn is_pooled(&self) -> bool {
+        self.begin.is_some()
+    }
+
+    pub(crate) fn progress(&self) -> &Progress {
+        &self.progress
+    }
+
+    pub(crate) fn process(&self) -> Option<i32> {
+        self.process
+    }
+
+    /// Behind a pooler, runs this statement too at the start of each transaction.
+    pub(crate) fn guard_transactions(&mut self, statement: &str) {
+        self.begin = self.begin.take().map(|begin| format!("{begin}; {statement}"));
+    }
+
+    /// Whether a statement waits to be prepared. One that is prepared already would overtake it.
+    pub(crate) fn is_preparing(&self) -> bool {
+        self.preparing.get() > 0
+    }
+
+    /// Whether it must not be used any more.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_stale.get() || self.client.is_closed()
+    }
+
+    /// Closes it at once. Statements under way fail with [`QueryError::ConnectionLost`].
+    pub(crate) fn cut(&self) {
+        self.is_stale.set(true);
+        self.cut.notify();
+    }
+
+    /// Runs a statement that some servers refuse. Its error is neither logged nor counted.
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub(crate) async fn query_quietly(&self, sql: &Sql) -> Result<Vec<Row>, QueryError> {
+        self.try_query(sql, &[]).await.map_err(|error| match error.as_db_error() {
+            Some(db_error) if is_from_wrong_server(db_error) => QueryError::ConnectionLost(error_text(&error)),
+            _ => QueryError::of(&error),
+        })
+    }
+
+    /// Runs a statement in a transaction of its own, and returns its rows once that has committed.
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub(crate) async fn query(&self, sql: &Sql, parameters: &[&(dyn ToSql + Sync)]) -> Result<Vec<Row>, QueryError> {
+        self.try_query(sql, parameters).await.map_err(|error| self.query_error(&error))
+    }
+
+    async fn try_query(
+        &self,
+        sql: &Sql,
+        parameters: &[&(dyn ToSql + Sync)],
+    ) -> Result<Vec<Row>, tokio_postgres::Error> {
+        debug_assert_eq!(sql.types.len(), parameters.len(), "{}", sql.text);
+        let _waiting = self.progress.wait();
+        let statement = self.prepared(sql).await?;
+        let run = async {
+            if let Some(statement) = &statement {
+                return self.client.query(statement, parameters).await;
+            }
+            let typed: Vec<_> = parameters.iter().copied().zip(sql.types.iter().cloned()).collect();
+            self.client.query_typed(sql.text, &typed).await
+        };
+        let Some(begin) = self.begin.as_deref().filter(|_| !self.in_transaction.get()) else { return run.await };
+        let (mut begin, mut run, mut commit) =
+            (pin!(self.client.batch_execute(begin)), pin!(run), pin!(self.client.batch_execute("COMMIT")));
+        let (mut begun, mut rows, mut committed) = (None, None, None);
+        // Each is sent when it is first polled, so all three take one round trip.
+        poll_fn(|cx| {
+            let ready = [
+                poll_once(begin.as_mut(), &mut begun, cx),
+                poll_once(run.as_mut(), &mut rows, cx),
+                poll_once(commit.as_mut(), &mut committed, cx),
+            ];
+            if ready == [true; 3] { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+        begun.expect("all three are ready")?;
+        let rows = rows.expect("all three are ready")?;
+        committed.expect("all three are ready")?;
+        Ok(rows)
+    }
+
+    /// The prepared statement, if statements may be prepared.
+    async fn prepared(&self, sql: &Sql) -> Result<Option<Statement>, tokio_postgres::Error> {
+        let Some(statements) = &self.statements else { return Ok(None) };
+        let known = statements.borrow().get(sql.text).cloned();
+        if known.is_some() {
+            return Ok(known);
+        }
+        self.preparing.set(self.preparing.get() + 1);
+        let statement = self.client.prepare_typed(sql.text, sql.types).await;
+        self.preparing.set(self.preparing.get() - 1);
+        let statement = statement?;
+        statements.borrow_mut().insert(sql.text, statement.clone());
+        Ok(Some(statement))
+    }
+
+    /// Sends several independent statements together and returns the rows of each.
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub(crate) async fn queries<const N: usize>(
+        &self,
+        asked: [(&Sql, &[&(dyn ToSql + Sync)]); N],
+    ) -> Result<[Vec<Row>; N], QueryError> {
+        let mut asked = asked.map(|(sql, parameters)| Box::pin(self.query(sql, parameters)));
+        let mut rows = [const { None }; N];
+        poll_fn(|cx| {
+            for (query, rows) in asked.iter_mut().zip(&mut rows).filter(|(_, rows)| rows.is_none()) {
+                if let Poll::Ready(outcome) = query.as_mut().poll(cx) {
+                    *rows = Some(outcome?);
+                }
+            }
+            if rows.iter().all(Option::is_some) { Poll::Ready(Ok::<_, QueryError>(())) } else { Poll::Pending }
+        })
+        .await?;
+        Ok(rows.map(|rows| rows.expect("all queries are ready")))
+    }
+
+    /// Runs statements in one transaction, which takes one round trip, and returns the rows of each.
+    ///
+    /// # Errors
+    /// See [`QueryError`]. Nothing was done, unless the connection was lost.
+    pub(crate) async fn transaction(
+        &self,
+        steps: &[(&Sql, &[&(dyn ToSql + Sync)])],
+    ) -> Result<Vec<Vec<Row>>, QueryError> {
+        let _waiting = self.progress.wait();
+        for (sql, _) in steps {
+            self.prepared(sql).await.map_err(|error| self.query_error(&error))?;
+        }
+        let begin = self.begin.as_deref().unwrap_or(BEGIN);
+        let mut begin = pin!(self.batch(begin));
+        let mut queries: Vec<_> =
+            steps.iter().map(|(sql, parameters)| (Box::pin(self.query(sql, parameters)), None)).collect();
+        let mut commit = pin!(self.batch("COMMIT"));
+        let (mut begun, mut committed) = (None, None);
+        poll_fn(|cx| {
+            // Each is sent when it is first polled. Nothing else is sent on this connection in between.
+            self.in_transaction.set(true);
+            let mut is_ready = poll_once(begin.as_mut(), &mut begun, cx);
+            for (query, rows) in &mut queries {
+                is_ready &= poll_once(query.as_mut(), rows, cx);
+            }
+            is_ready &= poll_once(commit.as_mut(), &mut committed, cx);
+            self.in_transaction.set(false);
+            if is_ready { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+        begun.expect("all are ready")?;
+        let rows = queries.into_iter().map(|(_, rows)| rows.expect("all are ready")).collect::<Result<_, _>>()?;
+        committed.expect("all are ready")?;
+        Ok(rows)
+    }
+
+    /// Begins a transaction that covers all statements until [`end`](Self::end). The connection must not be shared.
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub(crate) async fn begin(&self) -> Result<(), QueryError> {
+        self.batch(self.begin.as_deref().unwrap_or(BEGIN)).await?;
+        self.in_transaction.set(true);
+        Ok(())
+    }
+
+    /// Commits the transaction or rolls it back.
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub(crate) async fn end(&self, commit: bool) -> Result<(), QueryError> {
+        self.in_transaction.set(false);
+        self.batch(if commit { "COMMIT" } else { "ROLLBACK" }).await
+    }
+
+    /// Runs several statements without parameters, as one transaction unless they contain their own.
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub(crate) async fn batch(&self, sql: &str) -> Result<(), QueryError> {
+        let _waiting = self.progress.wait();
+        self.client.batch_execute(sql).await.map_err(|error| self.query_error(&error))
+    }
+
+    fn query_error(&self, error: &tokio_postgres::Error) -> QueryError {
+        let failure = QueryError::of(error);
+        match (failure, error.as_db_error()) {
+            (QueryError::Unavailable(reason) | QueryError::Rejected(reason), Some(db_error))
+                if is_from_wrong_server(db_error)
+                    || self.statements.is_some() && STALE_STATEMENT.contains(db_error.code()) =>
+            {
+                self.faults.statement(db_error);
+                self.is_stale.set(true);
+                QueryError::Conflict(reason)
+            }
+            (failure @ (QueryError::Unavailable(_) | QueryError::Rejected(_)), Some(db_error)) => {
+                self.faults.statement(db_error);
+                failure
+            }
+            (failure @ QueryError::ConnectionLost(_), _) => {
+                self.faults.connection(None);
+                failure
+            }
+            (failure, _) => failure,
+        }
+    }
+}
+
+/// Polls a future unless its output is there already. True once it is.
+fn poll_once<F: Future>(future: Pin<&mut F>, output: &mut Option<F::Output>, cx: &mut Context<'_>) -> bool {
+    if output.is_none()
+        && let Poll::Ready(ready) = future.poll(cx)
+    {
+        *output = Some(ready);
+    }
+    output.is_some()
+}

@@ -1,0 +1,61 @@
+//! Tells a server that is slow from one that is silent.
+
+use std::{
+    cell::Cell,
+    io, mem,
+    pin::Pin,
+    rc::Rc,
+    task::{Context, Poll, ready},
+};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::{silence::Progress, socket::Socket};
+
+/// A socket that sets a flag when the first bytes arrive, and notes all traffic.
+pub(crate) struct WatchedSocket {
+    socket: Socket,
+    has_answered: Option<Rc<Cell<bool>>>,
+    progress: Rc<Progress>,
+    /// Whether the last write had to wait. Only a write after that shows that the other side reads.
+    was_full: bool,
+}
+
+impl WatchedSocket {
+    pub(crate) fn new(socket: Socket, has_answered: &Rc<Cell<bool>>) -> Self {
+        Self { socket, has_answered: Some(Rc::clone(has_answered)), progress: Rc::default(), was_full: false }
+    }
+
+    pub(crate) fn progress(&self) -> Rc<Progress> {
+        Rc::clone(&self.progress)
+    }
+}
+
+impl AsyncRead for WatchedSocket {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        ready!(Pin::new(&mut self.socket).poll_read(cx, buffer))?;
+        self.progress.note_traffic();
+        if let Some(has_answered) = self.has_answered.take() {
+            has_answered.set(true);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for WatchedSocket {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.socket).poll_write(cx, bytes);
+        if mem::replace(&mut self.was_full, written.is_pending()) && written.is_ready() {
+            self.progress.note_traffic();
+        }
+        written
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_shutdown(cx)
+    }
+}

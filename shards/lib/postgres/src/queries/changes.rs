@@ -1,0 +1,127 @@
+//! Finds what other brokers have written.
+//!
+//! A broker asks periodically while a consumer waits, and for every pop that finds nothing. Mostly nothing has changed,
+//! and one statement tells that.
+
+use queen_model::{
+    kafka::epochs::LeaderEpochs,
+    store::{ChangedPartition, ChangedStart, HORIZON_LAG_MAX_US, Loaded},
+};
+use tokio_postgres::types::{ToSql, Type};
+
+use super::{
+    groups,
+    lookup::partition_by_id,
+    values::{self, count, get, id, queue_columns},
+};
+use crate::connection::session::{QueryError, Session, Sql};
+
+/// The safe time: no segment with an earlier timestamp can still appear to statements that begin after this one.
+///
+/// A statement reads the time for its timestamps after its transaction began. So the limit is the start of the oldest
+/// open transaction, or now if there is none. Connections that only read do not count. If the server does not tell when
+/// a transaction began, it is no older than the statement timeout.
+macro_rules! safe_time {
+    () => {
+        "SELECT (extract(epoch FROM least(now(), min(coalesce(a.xact_start, now() - interval '31 s')))) * 1000000)::int8
+        FROM pg_stat_activity a
+        WHERE a.datname = current_database() AND a.usename IN (session_user, current_user) AND a.pid <> pg_backend_pid()
+        AND (a.backend_xid IS NOT NULL OR a.backend_xmin IS NOT NULL)
+        AND left(a.application_name, 10) NOT IN ('queen load', 'queen read')"
+    };
+}
+const SAFE: Sql = Sql { text: safe_time!(), types: &[] };
+/// Returns the present time and the safe time. The latter is null if nothing has changed since a recent horizon.
+const PROBE: Sql = Sql {
+    text: concat!(
+        "SELECT now_us, CASE WHEN $1 NOT BETWEEN now_us - $2 AND now_us
+            OR (SELECT stamp_us FROM queen.segment WHERE stamp_us >= $1 ORDER BY stamp_us DESC LIMIT 1) IS NOT NULL
+            OR (SELECT changed_us FROM queen.partition WHERE changed_us >= $1 ORDER BY changed_us DESC LIMIT 1) IS NOT NULL
+            OR EXISTS (SELECT FROM queen.queue WHERE changed_us >= $1)
+            OR EXISTS (SELECT FROM queen.dropped_partition WHERE dropped_us >= $1)
+            OR EXISTS (SELECT FROM queen.group_change WHERE changed_us >= $1)
+        THEN (",
+        safe_time!(),
+        ") END
+        FROM (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS now_us) clock"
+    ),
+    types: &[Type::INT8, Type::INT8],
+};
+/// `v` has the end and the visibility of the newest segment that has one. If there are too many partitions, the latest
+/// matter most: while a transaction stays open, the others are reported again and again.
+const CHANGED_PARTITIONS: Sql = Sql {
+    text: concat!(
+        "SELECT p.queue_id, p.id, s.next, s.stamp_us, CASE WHEN s.v[1] = s.next THEN s.v[2] END, s.v[3], s.v[4],
+             p.number FROM (
+            SELECT partition_id, max(next) AS next, max(stamp_us) AS stamp_us,
+                max(ARRAY[next, stable, data_end, aborted_end]) FILTER (WHERE stable IS NOT NULL) AS v
+            FROM (SELECT partition_id, next, stamp_us, stable, data_end, aborted_end FROM queen.segment
+                WHERE stamp_us >= $1 OFFSET 0) s
+            GROUP BY partition_id ORDER BY 3 DESC LIMIT $2) s
+        CROSS JOIN LATERAL ",
+        partition_by_id!("s.partition_id"),
+        " p"
+    ),
+    types: &[Type::INT8, Type::INT8],
+};
+const CHANGED_STARTS: Sql = Sql {
+    text: "SELECT queue_id, id, log_start, leader_epochs FROM queen.partition WHERE changed_us >= $1 LIMIT $2",
+    types: &[Type::INT8, Type::INT8],
+};
+const CHANGED_QUEUES: Sql = Sql {
+    text: concat!("SELECT ", queue_columns!(), " FROM queen.queue q WHERE q.changed_us >= $1 LIMIT $2"),
+    types: &[Type::INT8, Type::INT8],
+};
+const DROPPED_PARTITIONS: Sql = Sql {
+    text: "SELECT id FROM queen.dropped_partition WHERE dropped_us >= $1 LIMIT $2",
+    types: &[Type::INT8, Type::INT8],
+};
+
+/// Reads the safe time.
+pub(crate) async fn safe_us(session: &Session) -> Result<i64, QueryError> {
+    session.query(&SAFE, &[]).await?.first().map_or(Ok(0), |row| get(row, 0))
+}
+
+/// Loads what has changed at or after this time.
+pub(crate) async fn since(session: &Session, since_us: i64, limit: u32) -> Result<Loaded, QueryError> {
+    let rows = session.query(&PROBE, &[&since_us, &HORIZON_LAG_MAX_US]).await?;
+    let row = rows.first().expect("the probe returns one row");
+    let (now_us, safe_us): (i64, Option<i64>) = (get(row, 0)?, get(row, 1)?);
+    let (mut partitions, mut queues, mut dropped, mut groups) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut starts = Vec::new();
+    if safe_us.is_some() && since_us < i64::MAX {
+        let since: [&(dyn ToSql + Sync); 2] = [&since_us, &i64::from(limit)];
+        let asked = [&CHANGED_PARTITIONS, &CHANGED_STARTS, &CHANGED_QUEUES, &DROPPED_PARTITIONS, &groups::CHANGED];
+        let asked = asked.map(|sql| (sql, &since[..]));
+        let [of_partitions, of_starts, of_queues, of_dropped, of_groups] = session.queries(asked).await?;
+        for row in of_partitions {
+            partitions.push(ChangedPartition {
+                queue: id(&row, 0)?,
+                partition: id(&row, 1)?,
+                number: count(&row, 7)?,
+                next: count(&row, 2)?,
+                stamp_us: get(&row, 3)?,
+                visibility: values::visibility(&row, 4)?,
+            });
+        }
+        for row in of_starts {
+            let epoch = LeaderEpochs::from_text(get(&row, 3)?).current();
+            starts.push(ChangedStart {
+                queue: id(&row, 0)?,
+                partition: id(&row, 1)?,
+                log_start: count(&row, 2)?,
+                epoch,
+            });
+        }
+        for row in of_queues {
+            queues.push(values::queue(&row, 0)?);
+        }
+        for row in of_dropped {
+            dropped.push(id(&row, 0)?);
+        }
+        for row in of_groups {
+            groups.push(groups::changed_group(&row)?);
+        }
+    }
+    Ok(Loaded::Changed { now_us, safe_us: safe_us.unwrap_or(since_us), partitions, starts, queues, dropped, groups })
+}

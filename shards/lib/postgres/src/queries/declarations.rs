@@ -1,0 +1,105 @@
+//! The declarations of ephemeral queues.
+
+use queen_contracts::store::Declaration;
+use queen_ids::QueueKey;
+use queen_storage::job::JobOutput;
+use tokio_postgres::types::Type;
+
+use super::values::{Id, count, get, tenant};
+use crate::connection::session::{QueryError, Session, Sql};
+
+const LOG_TARGET: &str = "queen_store::postgres::declarations";
+
+const LOAD: Sql = Sql { text: "SELECT tenant, queue, options, updated_at_ms FROM queen.ephemeral_queue", types: &[] };
+const DECLARE: Sql = Sql {
+    text: "INSERT INTO queen.ephemeral_queue (tenant, queue, options, updated_at_ms)
+           VALUES ($1, $2, $3, (extract(epoch FROM clock_timestamp()) * 1000)::int8)
+           ON CONFLICT (tenant, queue) DO UPDATE SET options = excluded.options, updated_at_ms = excluded.updated_at_ms
+           RETURNING updated_at_ms",
+    types: &[Type::UUID, Type::TEXT, Type::TEXT],
+};
+/// The time is taken before the row is locked. It has to rise all the same, because the nodes keep the newest announcement.
+const AMEND: Sql = Sql {
+    text: "INSERT INTO queen.ephemeral_queue AS q (tenant, queue, options, updated_at_ms)
+           VALUES ($1, $2, $3, (extract(epoch FROM clock_timestamp()) * 1000)::int8)
+           ON CONFLICT (tenant, queue) DO UPDATE SET
+               options = (SELECT (was || changes || CASE
+                   WHEN jsonb_typeof(was->'windowBuffer') = 'object' AND jsonb_typeof(changes->'windowBuffer') = 'object'
+                   THEN jsonb_build_object('windowBuffer', (was->'windowBuffer') || (changes->'windowBuffer'))
+                   ELSE '{}' END)::text
+                   FROM (SELECT q.options::jsonb AS was, excluded.options::jsonb AS changes) AS sides),
+               updated_at_ms = greatest(excluded.updated_at_ms, q.updated_at_ms + 1)
+           RETURNING updated_at_ms, options",
+    types: &[Type::UUID, Type::TEXT, Type::TEXT],
+};
+const REMOVE: Sql = Sql {
+    text: "WITH gone AS (DELETE FROM queen.ephemeral_queue WHERE tenant = $1 AND queue = $2 RETURNING 1)
+           SELECT (SELECT count(*) FROM gone), (extract(epoch FROM clock_timestamp()) * 1000)::int8",
+    types: &[Type::UUID, Type::TEXT],
+};
+/// Imports declarations once per database, and only into an empty table.
+const IMPORT: Sql = Sql {
+    text: "WITH first AS (
+               UPDATE queen.state SET declarations_taken = true WHERE NOT declarations_taken RETURNING 1)
+           INSERT INTO queen.ephemeral_queue (tenant, queue, options, updated_at_ms)
+           SELECT d.* FROM first CROSS JOIN unnest($1::uuid[], $2::text[], $3::text[], $4::int8[]) AS d
+           WHERE NOT EXISTS (SELECT FROM queen.ephemeral_queue)
+           ON CONFLICT DO NOTHING RETURNING 1",
+    types: &[Type::UUID_ARRAY, Type::TEXT_ARRAY, Type::TEXT_ARRAY, Type::INT8_ARRAY],
+};
+
+/// Loads all declarations.
+pub(crate) async fn load(session: &Session) -> Result<Vec<Declaration>, QueryError> {
+    let rows = session.query(&LOAD, &[]).await?;
+    let declaration = |row: &tokio_postgres::Row| {
+        Ok(Declaration {
+            key: QueueKey { tenant: tenant(row, 0)?, queue: get(row, 1)? },
+            options_json: Some(get(row, 2)?),
+            updated_at_ms: count(row, 3)?,
+            origin: String::new(),
+        })
+    };
+    rows.iter().map(declaration).collect()
+}
+
+/// Stores a declaration with the server's time, whatever time it has.
+pub(crate) async fn declare(session: &Session, declared: &Declaration) -> Result<JobOutput, QueryError> {
+    let options = declared.options_json.as_deref().unwrap_or("{}");
+    let rows = session.query(&DECLARE, &[&Id::from(declared.key.tenant), &declared.key.queue, &options]).await?;
+    let updated_at_ms = rows.first().map_or(Ok(0), |row| count(row, 0))?;
+    Ok(JobOutput::Declared { updated_at_ms })
+}
+
+/// Stores the options of `changes` on top of those that the queue is declared with.
+pub(crate) async fn amend(session: &Session, changes: &Declaration) -> Result<JobOutput, QueryError> {
+    let options = changes.options_json.as_deref().unwrap_or("{}");
+    let rows = session.query(&AMEND, &[&Id::from(changes.key.tenant), &changes.key.queue, &options]).await?;
+    let row = rows.first().ok_or_else(|| QueryError::Rejected("the declaration was not stored".into()))?;
+    Ok(JobOutput::Amended { updated_at_ms: count(row, 0)?, options_json: get(row, 1)? })
+}
+
+/// Deletes a declaration.
+pub(crate) async fn remove(session: &Session, key: &QueueKey) -> Result<JobOutput, QueryError> {
+    let rows = session.query(&REMOVE, &[&Id::from(key.tenant), &key.queue]).await?;
+    let row = rows.first();
+    Ok(JobOutput::Removed {
+        declared: row.map_or(Ok(0), |row| count(row, 0))? > 0,
+        updated_at_ms: row.map_or(Ok(0), |row| count(row, 1))?,
+    })
+}
+
+/// Imports the declarations that the data directory held before the broker used PostgreSQL.
+pub(crate) async fn import(session: &Session, declared: &[Declaration]) -> Result<(), QueryError> {
+    if declared.is_empty() {
+        return Ok(());
+    }
+    let tenants: Vec<_> = declared.iter().map(|declared| Id::from(declared.key.tenant)).collect();
+    let queues: Vec<_> = declared.iter().map(|declared| &*declared.key.queue).collect();
+    let options: Vec<_> = declared.iter().map(|declared| declared.options_json.as_deref().unwrap_or("{}")).collect();
+    let times: Vec<_> = declared.iter().map(|declared| declared.updated_at_ms.cast_signed()).collect();
+    let taken = session.query(&IMPORT, &[&tenants, &queues, &options, &times]).await?;
+    if !taken.is_empty() {
+        tracing::info!(target: LOG_TARGET, "imported {} declarations from the data directory", taken.len());
+    }
+    Ok(())
+}

@@ -1,0 +1,280 @@
+//! The [tables](Tables) from which the keys of facades are merged with cursors.
+
+use std::sync::Arc;
+
+use hashbrown::HashMap;
+use queen_ids::TenantId;
+use queen_model::{
+    groups::{ChangedGroup, GroupChanged, GroupStep, PositionsPage},
+    id::{PartitionId, QueueId},
+    kafka::{
+        facade_keys::NAMESPACE,
+        groups::{GroupJob, GroupOutcome, Ranges},
+    },
+    key::{KeyName, KeyRange},
+    row::QueueRow,
+    store::Loaded,
+};
+use queen_storage::{
+    facade::{Adoption, CursorPositions, Lag, Partition, Tables},
+    key_range::end_of_prefix,
+    random,
+};
+use tokio_postgres::{
+    Row,
+    types::{ToSql, Type},
+};
+
+use super::{
+    groups::{self, locked_cursor, noted, noted_us},
+    kafka_groups::{self, now_us},
+    keys, load,
+    lookup::{partition_by_id, queue_by_id},
+    values::{self, Id, count, get, group_columns, id, newest_cursor, partition_from, queue_columns, tenant, text},
+};
+use crate::{
+    commits::{bundles::DELETED_US, columns::Columns, locks},
+    connection::session::{QueryError, Session, Sql},
+};
+
+const NOW: Sql = Sql { text: concat!("SELECT ", now_us!()), types: &[] };
+
+/// The first key of a tenant behind a text, in the namespace `$2` and before `$4`.
+macro_rules! key_after {
+    ($tenant:literal, $after:literal) => {
+        concat!(
+            concat!("(SELECT v.key FROM queen.key_value v WHERE v.tenant = ", $tenant, " AND v.namespace = $2"),
+            concat!(" AND v.key > ", $after, " AND v.key < $4 ORDER BY v.key LIMIT 1)")
+        )
+    };
+}
+
+/// Goes from each key to the first one behind those of its group and topic. `~` comes after all digits.
+const SAMPLE_KEYS: Sql = Sql {
+    text: concat!(
+        "WITH RECURSIVE sample(tenant, key) AS (
+            SELECT t.tenant, n.key FROM unnest($1) AS t(tenant) CROSS JOIN LATERAL ",
+        key_after!("t.tenant", "$3"),
+        " n UNION ALL SELECT s.tenant, n.key FROM sample s CROSS JOIN LATERAL ",
+        key_after!("s.tenant", "greatest(s.key, substring(s.key FROM '^(?:[^:]*:){4}') || '~')"),
+        " n) SELECT tenant, key FROM sample"
+    ),
+    types: &[Type::UUID_ARRAY, Type::TEXT, Type::TEXT, Type::TEXT],
+};
+
+const NEWEST_KEY: Sql = Sql {
+    text: "SELECT max(updated_us) FROM (SELECT updated_us FROM queen.key_value
+        WHERE tenant = $1 AND namespace = $2 AND key >= $3 AND key < $4 AND value IS NOT NULL ORDER BY key) v",
+    types: &[Type::UUID, Type::TEXT, Type::TEXT, Type::TEXT],
+};
+
+/// Leaves the version without a value, as a client's deletion does. It runs under the lock for all keys.
+const DELETE_KEYS: Sql = Sql {
+    text: concat!(
+        "UPDATE queen.key_value v SET value = NULL, expires_us = ",
+        now_us!(),
+        " + $5 WHERE v.ctid = ANY(ARRAY(SELECT n.ctid FROM unnest($3, $4) AS w(key, version) CROSS JOIN LATERAL (
+            SELECT ctid FROM queen.key_value WHERE tenant = $1 AND namespace = $2 AND key = w.key AND version = w.version
+            LIMIT 1) n))"
+    ),
+    types: &[Type::UUID, Type::TEXT, Type::TEXT_ARRAY, Type::INT8_ARRAY, Type::INT8],
+};
+
+const QUEUE: Sql =
+    Sql { text: concat!("SELECT ", queue_columns!(), " FROM ", queue_by_id!("$1"), " q"), types: &[Type::UUID] };
+
+const PARTITIONS: Sql = Sql {
+    text: "SELECT id, number, name FROM queen.partition WHERE queue_id = $1 AND number > $2 ORDER BY number LIMIT $3",
+    types: &[Type::UUID, Type::INT8, Type::INT8],
+};
+
+const RANK: Sql = Sql {
+    text: "SELECT count(*) FROM (SELECT FROM queen.partition WHERE queue_id = $1 AND number < $2 ORDER BY number) p",
+    types: &[Type::UUID, Type::INT8],
+};
+
+const MOVES: Sql = Sql {
+    text: concat!(
+        "SELECT w.id, coalesce(c.moved_us, 0) FROM unnest($1) AS w(id)
+        CROSS JOIN LATERAL (SELECT c.moved_us FROM queen.cursor c WHERE ",
+        newest_cursor!("w.id", "$2"),
+        ") c"
+    ),
+    types: &[Type::UUID_ARRAY, Type::TEXT],
+};
+
+/// The messages of partitions from offsets on, the timestamp of the first, and the time.
+const LAGS: Sql = Sql {
+    text: concat!(
+        "SELECT p.id, greatest(n.readable_end - greatest(p.log_start, w.at), 0),
+            CASE WHEN n.readable_end > greatest(p.log_start, w.at) THEN (
+                SELECT s.stamp_us FROM queen.segment s WHERE s.partition_id = p.id AND s.base <= greatest(p.log_start, w.at)
+                ORDER BY s.base DESC LIMIT 1) END, ",
+        now_us!(),
+        " FROM unnest($1, $2) AS w(id, at) CROSS JOIN LATERAL ",
+        partition_from!(partition_by_id!("w.id"))
+    ),
+    types: &[Type::UUID_ARRAY, Type::INT8_ARRAY],
+};
+
+/// Takes its locks in the order of [`super::groups`].
+///
+/// Parameters: 1 queue, 2 group, 3 version, 4-7 cursors, 8-9 cursors to delete, 10 ranges.
+const ADOPT: Sql = Sql {
+    text: concat!(
+        "WITH wanted AS MATERIALIZED (
+            SELECT w.id FROM unnest($4 || $8) AS w(id) ORDER BY w.id
+        ), held AS MATERIALIZED (
+            SELECT count(*) AS locks FROM wanted w CROSS JOIN LATERAL ",
+        locked_cursor!("w.id"),
+        " c
+        ), gone AS (
+            DELETE FROM queen.cursor c USING held WHERE held.locks > 0 AND c.partition_id = ANY($8) AND c.group_name = $2
+                AND coalesce(c.moved_us, 0) < $9
+        ), moved AS (
+            INSERT INTO queen.cursor AS c (partition_id, group_name, version, next, run_end, retries, consumed, failed_at,
+                failures, as_of_version, note, moved_us)
+            SELECT w.id, $2, $3, w.next, w.next, 0, least(w.next, 1::int8 << 40), 0, 0, $3, w.note, w.moved_us
+            FROM held, unnest($4, $5, $6, $7) AS w(id, next, note, moved_us)
+            WHERE held.locks >= 0 AND EXISTS (SELECT FROM queen.partition p WHERE p.id = w.id OFFSET 0) ORDER BY w.id
+            ON CONFLICT (partition_id, group_name) DO UPDATE SET version = $3, next = excluded.next,
+                run_end = excluded.next, lease_id = NULL, lease_until_us = NULL, lease_length_us = NULL, retries = 0,
+                consumed = excluded.consumed, failed_at = 0, failures = 0, as_of_version = $3, note = excluded.note,
+                expiries = NULL, moved_us = excluded.moved_us
+            WHERE coalesce(c.moved_us, 0) < excluded.moved_us
+            RETURNING 1
+        ), registered AS (
+            INSERT INTO queen.queue_group AS g
+                (queue_id, group_name, mode, from_us, created_us, conflation, kafka_ranges, by_kafka)
+            SELECT q.id, $2, 'all', 0, ",
+        now_us!(),
+        ", false, $10, true FROM (SELECT count(*) AS cursors FROM moved) m, ",
+        queue_by_id!("$1"),
+        " q WHERE m.cursors >= 0
+            ON CONFLICT (queue_id, group_name) DO UPDATE SET kafka_ranges = coalesce($10, g.kafka_ranges)
+            RETURNING g.queue_id, ",
+        group_columns!(),
+        "), changed AS MATERIALIZED (
+            SELECT *, 0::int8 AS cursors, 1::int8 AS registrations FROM registered
+        ), ",
+        noted!("(SELECT c.*) g ON true")
+    ),
+    types: &[
+        Type::UUID,
+        Type::TEXT,
+        Type::INT8,
+        Type::UUID_ARRAY,
+        Type::INT8_ARRAY,
+        Type::BYTEA_ARRAY,
+        Type::INT8_ARRAY,
+        Type::UUID_ARRAY,
+        Type::INT8,
+        Type::TEXT,
+    ],
+};
+
+/// A connection, for the rules that hold on every database.
+pub(crate) struct Schema<'a>(pub(crate) &'a Session);
+
+impl Schema<'_> {
+    async fn rows<T, C: FromIterator<T>>(
+        &self,
+        sql: &Sql,
+        parameters: &[&(dyn ToSql + Sync)],
+        read: impl Fn(&Row) -> Result<T, QueryError>,
+    ) -> Result<C, QueryError> {
+        self.0.query(sql, parameters).await?.iter().map(read).collect()
+    }
+
+    /// Runs a statement that always returns one row.
+    async fn row(&self, sql: &Sql, parameters: &[&(dyn ToSql + Sync)]) -> Result<Row, QueryError> {
+        Ok(self.0.query(sql, parameters).await?.pop().expect("it returns one row"))
+    }
+}
+
+impl Tables for Schema<'_> {
+    type Error = QueryError;
+
+    async fn now_us(&self) -> Result<i64, QueryError> {
+        get(&self.row(&NOW, &[]).await?, 0)
+    }
+
+    async fn named_keys(&self, names: &[(TenantId, KeyName)]) -> Result<Loaded, QueryError> {
+        keys::load(self.0, names).await
+    }
+
+    async fn key_page(&self, tenant: TenantId, range: &KeyRange, max_bytes: u32) -> Result<Loaded, QueryError> {
+        keys::page(self.0, tenant, range, max_bytes).await
+    }
+
+    async fn sample_keys(&self, tenants: &[TenantId], prefix: &str) -> Result<Vec<(TenantId, Arc<str>)>, QueryError> {
+        let tenants: Vec<_> = tenants.iter().copied().map(Id::from).collect();
+        let sample = |row: &Row| Ok((tenant(row, 0)?, text(row, 1)?));
+        self.rows(&SAMPLE_KEYS, &[&tenants, &NAMESPACE, &prefix, &end_of_prefix(prefix)], sample).await
+    }
+
+    async fn newest_key_us(&self, tenant: TenantId, prefix: &str) -> Result<Option<i64>, QueryError> {
+        get(&self.row(&NEWEST_KEY, &[&Id::from(tenant), &NAMESPACE, &prefix, &end_of_prefix(prefix)]).await?, 0)
+    }
+
+    async fn delete_keys(&self, tenant: TenantId, keys: &[(Arc<str>, u64)]) -> Result<(), QueryError> {
+        let (names, versions): (Vec<_>, Vec<_>) =
+            keys.iter().map(|(key, version)| (&**key, version.cast_signed())).unzip();
+        let parameters: [&(dyn ToSql + Sync); 5] = [&Id::from(tenant), &NAMESPACE, &names, &versions, &DELETED_US];
+        self.0.transaction(&[(&locks::ALL, &[]), (&DELETE_KEYS, &parameters)]).await.map(drop)
+    }
+
+    async fn queue(&self, id: QueueId) -> Result<Option<QueueRow>, QueryError> {
+        self.0.query(&QUEUE, &[&Id(id)]).await?.first().map(|row| values::queue(row, 0)).transpose()
+    }
+
+    async fn queue_named(&self, tenant: TenantId, name: &str) -> Result<Option<QueueRow>, QueryError> {
+        load::queue_named(self.0, tenant, name).await
+    }
+
+    async fn partitions(&self, queue: QueueId, after: u64, limit: u32) -> Result<Vec<Partition>, QueryError> {
+        let partition = |row: &Row| Ok(Partition { id: id(row, 0)?, number: count(row, 1)?, name: text(row, 2)? });
+        self.rows(&PARTITIONS, &[&Id(queue), &after.cast_signed(), &i64::from(limit)], partition).await
+    }
+
+    async fn rank(&self, queue: QueueId, number: u64) -> Result<u64, QueryError> {
+        count(&self.row(&RANK, &[&Id(queue), &number.cast_signed()]).await?, 0)
+    }
+
+    async fn moves(&self, group: &str, partitions: &[PartitionId]) -> Result<HashMap<PartitionId, i64>, QueryError> {
+        let ids: Vec<_> = partitions.iter().copied().map(Id).collect();
+        self.rows(&MOVES, &[&ids, &group], |row| Ok((id(row, 0)?, get(row, 1)?))).await
+    }
+
+    async fn lags(&self, offsets: &[(PartitionId, u64)]) -> Result<HashMap<PartitionId, Lag>, QueryError> {
+        let (ids, offsets): (Vec<_>, Vec<_>) = offsets.iter().map(|&(id, at)| (Id(id), at.cast_signed())).unzip();
+        let lag = |row: &Row| Ok((id(row, 0)?, Lag::new(count(row, 1)?, get(row, 2)?, get(row, 3)?)));
+        self.rows(&LAGS, &[&ids, &offsets], lag).await
+    }
+
+    async fn adopt(&self, adoption: &Adoption) -> Result<Option<ChangedGroup>, QueryError> {
+        let Adoption { queue, group, moved, deleted, ranges } = adoption;
+        let mut columns = Columns::default();
+        columns.add(moved, |(row, _)| Id(row.partition));
+        columns.add(moved, |(row, _)| row.next.cast_signed());
+        columns.add(moved, |(row, _)| &row.note[..]);
+        columns.add(moved, |(_, written_us)| *written_us);
+        columns.add(deleted, |(partition, _)| Id(*partition));
+        columns.add_one(deleted.iter().map(|(_, written_us)| *written_us).max());
+        columns.add_one(ranges.as_ref().map(Ranges::to_string));
+        let rows = self.0.query(&ADOPT, &columns.after(&[&Id(*queue), &&**group, &random::number()])).await?;
+        rows.first().map(|row| groups::noted_group(row, group)).transpose()
+    }
+
+    async fn group_job(&self, job: &GroupJob) -> Result<GroupOutcome, QueryError> {
+        kafka_groups::run(self.0, job).await
+    }
+
+    async fn change_group(&self, step: &GroupStep) -> Result<GroupChanged, QueryError> {
+        groups::change(self.0, step).await
+    }
+
+    async fn positions(&self, page: &PositionsPage) -> Result<CursorPositions, QueryError> {
+        groups::positions(self.0, page).await
+    }
+}

@@ -1,0 +1,454 @@
+//! Kafka's consumer groups: their rows, their snapshots and their offsets.
+
+use std::sync::Arc;
+
+use queen_ids::TenantId;
+use queen_model::{
+    groups::ChangedGroup,
+    id::{PartitionId, QueueId, Uuid},
+    kafka::groups::{
+        GroupId, GroupJob, GroupOutcome, GroupType, GroupWrite, OffsetChanges, OffsetRow, PRESENCE_US, Presence,
+        QueueOffsets, Ranges, TakenGroup, Takeover,
+    },
+};
+use queen_storage::random;
+use tokio_postgres::{
+    Row,
+    types::{ToSql, Type},
+};
+
+use super::{
+    groups::{changed_group, locked_cursor, noted_us},
+    lookup::{group_by_name, groups_of, offset_at_time, optional_name, queue_by_id},
+    registry, staged_offsets,
+    values::{Id, count, get, group_columns, id, newest_cursor, text},
+};
+use crate::{
+    commits::columns::Columns,
+    connection::session::{QueryError, Session, Sql},
+};
+
+macro_rules! now_us {
+    () => {
+        "(extract(epoch FROM clock_timestamp()) * 1000000)::int8"
+    };
+}
+pub(crate) use now_us;
+
+/// The condition that a group has staged offsets.
+macro_rules! has_staged {
+    ($tenant:literal, $name:literal) => {
+        concat!(
+            concat!("(SELECT true FROM queen.kafka_staged_offset WHERE tenant = ", $tenant),
+            concat!(" AND group_name BETWEEN ", $name, " AND ", $name, " ORDER BY group_name LIMIT 1) IS NOT NULL")
+        )
+    };
+}
+
+/// The columns of [`presence`], from the table `k`.
+macro_rules! presence_columns {
+    () => {
+        concat!(
+            "k.state, k.members, k.generation, k.protocol_type, ",
+            now_us!(),
+            " - k.written_us, k.consumer_generation"
+        )
+    };
+}
+
+/// The condition that the row `k` has a snapshot, and that no older broker has written it since.
+macro_rules! has_snapshot {
+    () => {
+        "(k.snapshot IS NOT NULL AND k.snapshot_us = k.written_us)"
+    };
+}
+
+/// The condition that the row `k` comes after the tenant `$1` and the name `$2`, unless these are null.
+macro_rules! is_after {
+    () => {
+        "(k.tenant, k.name) >= (coalesce($1, '00000000-0000-0000-0000-000000000000'), coalesce($2, ''))
+            AND (k.tenant, k.name) IS DISTINCT FROM ($1, $2)"
+    };
+}
+
+/// Returns no row if the fence is too low. An outdated snapshot is removed, because the next write would confirm it.
+const TAKE_OVER: Sql = Sql {
+    text: concat!(
+        "INSERT INTO queen.kafka_group AS k
+            (tenant, name, fence, taken_by, state, members, generation, protocol_type, written_us)
+        VALUES ($1, $2, coalesce($3, 1), $4, 'Empty', 0, 0, '', ",
+        now_us!(),
+        ") ON CONFLICT (tenant, name) DO UPDATE SET fence = coalesce($3, k.fence + 1), taken_by = $4, snapshot = CASE WHEN ",
+        has_snapshot!(),
+        " THEN k.snapshot END
+        WHERE $3 IS NULL OR k.fence < $3
+        RETURNING k.fence, k.generation, coalesce(k.snapshot, '')"
+    ),
+    types: &[Type::UUID, Type::TEXT, Type::INT8, Type::TEXT],
+};
+
+const HAS_SNAPSHOT: Sql = Sql {
+    text: concat!("SELECT 1 FROM queen.kafka_group k WHERE tenant = $1 AND name = $2 AND ", has_snapshot!()),
+    types: &[Type::UUID, Type::TEXT],
+};
+
+const UNATTENDED: Sql = Sql {
+    text: concat!(
+        "SELECT k.tenant, k.name FROM queen.kafka_group k WHERE ",
+        is_after!(),
+        " AND ",
+        has_snapshot!(),
+        " AND (k.taken_by = $3 OR abs(",
+        now_us!(),
+        " - k.written_us) >= $4) ORDER BY k.tenant, k.name LIMIT 1000"
+    ),
+    types: &[Type::UUID, Type::TEXT, Type::TEXT, Type::INT8],
+};
+
+const GROUP: Sql = Sql {
+    text: concat!("SELECT ", presence_columns!(), ", k.fence FROM queen.kafka_group k WHERE tenant = $1 AND name = $2"),
+    types: &[Type::UUID, Type::TEXT],
+};
+
+const LIST: Sql = Sql {
+    text: concat!(
+        "SELECT ",
+        presence_columns!(),
+        ", n.name FROM (SELECT name FROM queen.kafka_group WHERE ",
+        optional_name!("queen.kafka_group", "tenant = $1", "name", "$2"),
+        " UNION SELECT g.group_name FROM queen.queue q CROSS JOIN LATERAL (SELECT * FROM queen.queue_group WHERE ",
+        optional_name!("queen.queue_group", "queue_id = q.id", "group_name", "$2"),
+        " OFFSET 0) g WHERE q.tenant = $1) n
+        LEFT JOIN LATERAL (SELECT * FROM queen.kafka_group WHERE tenant = $1 AND name = n.name LIMIT 1) k ON true
+        ORDER BY n.name LIMIT 100000"
+    ),
+    types: &[Type::UUID, Type::TEXT],
+};
+
+/// The server takes every array for short, and so makes a hash table of the registrations however many it expects.
+const IDLE: Sql = Sql {
+    text: concat!(
+        "WITH now AS MATERIALIZED (SELECT ",
+        now_us!(),
+        " AS us)
+        SELECT k.tenant, k.name FROM queen.kafka_group k WHERE ",
+        is_after!(),
+        " AND (k.written_us < (SELECT us FROM now) - $3 OR k.written_us < (SELECT us FROM now) - $4
+                AND k.tenant::text || k.name NOT IN (SELECT unnest(ARRAY(
+                    SELECT DISTINCT q.tenant::text || g.group_name FROM queen.queue q CROSS JOIN LATERAL ",
+        groups_of!("q.id"),
+        " g)))) AND NOT ",
+        has_staged!("k.tenant", "k.name"),
+        " ORDER BY k.tenant, k.name LIMIT 1000"
+    ),
+    types: &[Type::UUID, Type::TEXT, Type::INT8, Type::INT8],
+};
+
+const FORGET: Sql = Sql {
+    text: concat!(
+        "DELETE FROM queen.kafka_group WHERE tenant = $1 AND name = $2 AND (members = 0 OR written_us < ",
+        now_us!(),
+        " - $3)"
+    ),
+    types: &[Type::UUID, Type::TEXT, Type::INT8],
+};
+
+/// The queues on which a group is registered.
+const REGISTERED: Sql = Sql {
+    text: concat!(
+        "SELECT q.id FROM queen.queue q CROSS JOIN LATERAL ",
+        group_by_name!("q.id", "$2"),
+        " g WHERE q.tenant = $1"
+    ),
+    types: &[Type::UUID, Type::TEXT],
+};
+
+/// Also tells whether the group has staged offsets anywhere.
+const RANGES: Sql = Sql {
+    text: concat!(
+        "SELECT q.id, coalesce(g.kafka_ranges, ''), ",
+        has_staged!("$3", "$2"),
+        " FROM (SELECT id FROM queen.queue WHERE id = ANY($1) ORDER BY id) q
+        LEFT JOIN LATERAL ",
+        group_by_name!("q.id", "$2"),
+        " g ON true ORDER BY q.id"
+    ),
+    types: &[Type::UUID_ARRAY, Type::TEXT, Type::UUID],
+};
+
+/// A group's cursors in these partitions.
+const CURSORS: Sql = Sql {
+    text: concat!(
+        "SELECT p.queue_id, p.id, c.next, coalesce(c.note, '') FROM queen.partition p
+        CROSS JOIN LATERAL (SELECT c.* FROM queen.cursor c WHERE ",
+        newest_cursor!("p.id", "$2"),
+        ") c WHERE p.id = ANY($1)"
+    ),
+    types: &[Type::UUID_ARRAY, Type::TEXT],
+};
+
+/// A group's cursors in these queues, and its start positions where it has none.
+const POSITIONS: Sql = Sql {
+    text: concat!(
+        "SELECT p.queue_id, p.id, coalesce(c.next, greatest(p.log_start, ",
+        offset_at_time!("p.id", "g.from_us", if "g.from_us > 0"),
+        ")), coalesce(c.note, '')
+        FROM queen.partition p LEFT JOIN LATERAL ",
+        group_by_name!("p.queue_id", "$2"),
+        " g ON true LEFT JOIN LATERAL (SELECT c.* FROM queen.cursor c WHERE ",
+        newest_cursor!("p.id", "$2"),
+        ") c ON true WHERE p.queue_id = ANY($1) AND (c.next IS NOT NULL OR NOT g.by_kafka OR g.mode <> 'all')"
+    ),
+    types: &[Type::UUID_ARRAY, Type::TEXT],
+};
+
+/// Writes offsets of the group `$2` if `owned` has a row, in the order of [`super::groups`]: existing cursors, new ones,
+/// registrations, and the notes for other brokers. Returns the rows for [`changed_groups`].
+///
+/// Parameters: 8 version, 9-11 cursors, 12 cursors to delete, 13-14 queues.
+macro_rules! write_offsets {
+    () => {
+        concat!("wanted AS MATERIALIZED (
+            SELECT w.id FROM owned, unnest($9 || $12) AS w(id) ORDER BY w.id
+        ), held AS MATERIALIZED (
+            SELECT count(*) AS locks FROM wanted w CROSS JOIN LATERAL ", locked_cursor!("w.id"), " c
+        ), gone AS (
+            DELETE FROM queen.cursor c USING owned, held
+            WHERE held.locks > 0 AND c.partition_id = ANY($12) AND c.group_name = $2
+        ), moved AS (
+            INSERT INTO queen.cursor AS c (partition_id, group_name, version, next, run_end, retries, consumed, failed_at,
+                failures, as_of_version, note, moved_us)
+            SELECT w.id, $2, $8, w.next, w.next, 0, least(w.next, 1::int8 << 40), 0, 0, $8, w.note, owned.written_us
+            FROM owned, held, unnest($9, $10, $11) AS w(id, next, note)
+            WHERE held.locks >= 0 AND EXISTS (SELECT FROM queen.partition p WHERE p.id = w.id OFFSET 0) ORDER BY w.id
+            ON CONFLICT (partition_id, group_name) DO UPDATE SET version = $8, next = excluded.next,
+                run_end = excluded.next, lease_id = NULL, lease_until_us = NULL, lease_length_us = NULL, retries = 0,
+                consumed = excluded.consumed, failed_at = 0, failures = 0, as_of_version = $8, note = excluded.note,
+                expiries = NULL, moved_us = excluded.moved_us
+            RETURNING 1
+        ), registered AS (
+            INSERT INTO queen.queue_group AS g
+                (queue_id, group_name, mode, from_us, created_us, conflation, kafka_ranges, by_kafka)
+            SELECT w.id, $2, 'all', 0, owned.written_us, false, w.ranges, true
+            FROM owned, (SELECT count(*) AS cursors FROM moved) m, unnest($13, $14) AS w(id, ranges)
+            WHERE m.cursors >= 0 ORDER BY w.id
+            ON CONFLICT (queue_id, group_name) DO UPDATE SET kafka_ranges = excluded.kafka_ranges
+            RETURNING g.*
+        ), noted AS (
+            INSERT INTO queen.group_change AS k (queue_id, group_name, changed_us)
+            SELECT queue_id, $2, ", now_us!(), " FROM registered ORDER BY queue_id
+            ON CONFLICT (queue_id, group_name) DO UPDATE SET changed_us = greatest(excluded.changed_us, k.changed_us + 1)
+            RETURNING k.queue_id, k.changed_us
+        )
+        SELECT q.id, q.name, ", noted_us!("q.id"), ", g.group_name, ", group_columns!(), "
+        FROM owned LEFT JOIN (registered g CROSS JOIN LATERAL ", queue_by_id!("g.queue_id"), " q) ON true")
+    };
+}
+pub(crate) use write_offsets;
+
+/// Writes the group's row if the fence allows it, and then its offsets. Returns no row if the fence is too low.
+///
+/// Parameters: 1 tenant, 2 group, 3 fence, 4-7 presence, 8-14 offsets, 15 snapshot, 16 the group's type.
+pub(crate) const WRITE: Sql = Sql {
+    text: concat!(
+        "WITH owned AS (
+            INSERT INTO queen.kafka_group AS k
+                (tenant, name, fence, state, members, generation, protocol_type, written_us, snapshot_us, snapshot,
+                consumer_generation)
+            SELECT $1, $2, coalesce($3, 0), $4, $5, $6, $7, now.us, now.us, nullif($15, ''), $16
+            FROM (SELECT ",
+        now_us!(),
+        " AS us OFFSET 0) now
+            ON CONFLICT (tenant, name) DO UPDATE SET fence = coalesce($3, k.fence), state = $4, members = $5,
+                generation = greatest(k.generation, $6), protocol_type = coalesce(nullif($7, ''), k.protocol_type),
+                consumer_generation = CASE WHEN $7 = '' THEN k.consumer_generation ELSE $16 END,
+                written_us = excluded.written_us, snapshot_us = excluded.written_us,
+                snapshot = CASE WHEN $15 IS NULL THEN k.snapshot ELSE excluded.snapshot END
+            WHERE $3 IS NULL OR k.fence <= $3
+            RETURNING k.written_us
+        ), ",
+        write_offsets!()
+    ),
+    types: &[
+        Type::UUID,
+        Type::TEXT,
+        Type::INT8,
+        Type::TEXT,
+        Type::INT4,
+        Type::INT4,
+        Type::TEXT,
+        Type::INT8,
+        Type::UUID_ARRAY,
+        Type::INT8_ARRAY,
+        Type::BYTEA_ARRAY,
+        Type::UUID_ARRAY,
+        Type::UUID_ARRAY,
+        Type::TEXT_ARRAY,
+        Type::BYTEA,
+        Type::INT4,
+    ],
+};
+
+/// What is stored of a group in some queues.
+#[derive(Default)]
+pub(crate) struct StoredOffsets {
+    pub(crate) queues: Vec<QueueOffsets>,
+    /// Whether it had staged offsets when its ranges were read.
+    has_staged: bool,
+}
+
+/// Runs one job on cursors alone. [`queen_storage::facade`] adds the keys.
+pub(crate) async fn run(session: &Session, job: &GroupJob) -> Result<GroupOutcome, QueryError> {
+    Ok(match job {
+        GroupJob::TakeOver(takeover) => take_over(session, takeover).await?,
+        GroupJob::HasSnapshot(group) => {
+            GroupOutcome::HasSnapshot(!query_group(session, &HAS_SNAPSHOT, group).await?.is_empty())
+        }
+        GroupJob::Unattended { after, or_taken_by } => {
+            page(session, &UNATTENDED, after.as_ref(), [&or_taken_by.as_deref(), &PRESENCE_US]).await?
+        }
+        GroupJob::Write(write) => self::write(session, write).await?,
+        GroupJob::Offsets(group, Some(queues)) => {
+            GroupOutcome::Offsets(offsets(session, group, queues, None).await?.queues)
+        }
+        GroupJob::Offsets(group, None) => {
+            let rows = query_group(session, &REGISTERED, group).await?;
+            let queues = rows.iter().map(|row| id(row, 0)).collect::<Result<Vec<_>, _>>()?;
+            GroupOutcome::Offsets(offsets(session, group, &queues, None).await?.queues)
+        }
+        GroupJob::Stage(staged) => staged_offsets::stage(session, staged).await?,
+        GroupJob::Unstable(group) => GroupOutcome::Unstable(staged_offsets::unstable(session, group).await?),
+        GroupJob::List(tenant, name) => {
+            let rows = session.query(&LIST, &[&Id::from(*tenant), &name.as_deref()]).await?;
+            let group = |row| Ok::<_, QueryError>((text(row, 6)?, presence(row)?));
+            GroupOutcome::Groups(rows.iter().map(group).collect::<Result<_, _>>()?)
+        }
+        GroupJob::Idle { after, with_offsets_us, without_offsets_us } => {
+            page(session, &IDLE, after.as_ref(), [with_offsets_us, without_offsets_us]).await?
+        }
+        GroupJob::Adopt(_) | GroupJob::Committed(..) => unreachable!("these need the keys of facades"),
+        GroupJob::Heartbeat(cluster, own) => GroupOutcome::Nodes(registry::heartbeat(session, cluster, own).await?),
+        GroupJob::Leave(cluster, own) => {
+            registry::leave(session, cluster, own).await?;
+            GroupOutcome::Nodes(Vec::new())
+        }
+    })
+}
+
+async fn take_over(session: &Session, Takeover { group, fence, by }: &Takeover) -> Result<GroupOutcome, QueryError> {
+    let rows = session.query(&TAKE_OVER, &[&Id::from(group.tenant), &&*group.name, fence, &&**by]).await?;
+    let Some(row) = rows.first() else { return stored_fence(session, group).await.map(GroupOutcome::Fenced) };
+    Ok(GroupOutcome::Taken(TakenGroup { fence: get(row, 0)?, generation: get(row, 1)?, snapshot: get(row, 2)? }))
+}
+
+async fn stored_fence(session: &Session, group: &GroupId) -> Result<i64, QueryError> {
+    query_group(session, &GROUP, group).await?.first().map_or(Ok(0), |row| get(row, 6))
+}
+
+/// Runs a statement that lists the groups after one, and has two more parameters.
+async fn page(
+    session: &Session,
+    sql: &Sql,
+    after: Option<&GroupId>,
+    [third, fourth]: [&(dyn ToSql + Sync); 2],
+) -> Result<GroupOutcome, QueryError> {
+    let (tenant, name) = after.map(|group| (Id::from(group.tenant), &*group.name)).unzip();
+    let rows = session.query(sql, &[&tenant, &name, third, fourth]).await?;
+    let group = |row| Ok::<_, QueryError>(GroupId { tenant: TenantId(id(row, 0)?.0), name: text(row, 1)? });
+    rows.iter().map(group).collect::<Result<_, _>>().map(GroupOutcome::Page)
+}
+
+pub(crate) async fn has_members(session: &Session, group: &GroupId) -> Result<bool, QueryError> {
+    let presence = query_group(session, &GROUP, group).await?.first().map(presence).transpose()?;
+    Ok(presence.flatten().is_some_and(|presence| presence.members > 0))
+}
+
+/// Removes the row of a group that was deleted, unless it has members.
+pub(crate) async fn forget(session: &Session, tenant: TenantId, name: &str) -> Result<(), QueryError> {
+    session.query(&FORGET, &[&Id::from(tenant), &name, &PRESENCE_US]).await.map(drop)
+}
+
+async fn query_group(session: &Session, sql: &Sql, group: &GroupId) -> Result<Vec<Row>, QueryError> {
+    session.query(sql, &[&Id::from(group.tenant), &&*group.name]).await
+}
+
+fn presence(row: &Row) -> Result<Option<Presence>, QueryError> {
+    let Some(state) = get::<Option<&str>>(row, 0)?.map(Arc::from) else { return Ok(None) };
+    let (members, generation) = (get::<i32>(row, 1)?.cast_unsigned(), get(row, 2)?);
+    let group_type = GroupType::stored(get(row, 5)?, generation);
+    Ok(Some(Presence { state, members, generation, protocol_type: text(row, 3)?, group_type }.after(get(row, 4)?)))
+}
+
+/// A group's offsets in those of the queues that exist. With `partitions`, only their cursors are read.
+async fn offsets(
+    session: &Session,
+    group: &GroupId,
+    queues: &[QueueId],
+    partitions: Option<&[PartitionId]>,
+) -> Result<StoredOffsets, QueryError> {
+    if queues.is_empty() {
+        return Ok(StoredOffsets::default());
+    }
+    let ids = |ids: &[Uuid]| ids.iter().copied().map(Id).collect::<Vec<_>>();
+    let (sql, keys) = partitions.map_or((&POSITIONS, queues), |partitions| (&CURSORS, partitions));
+    let (tenant, name) = (Id::from(group.tenant), &*group.name);
+    let [ranges, cursors] =
+        session.queries([(&RANGES, &[&ids(queues), &name, &tenant]), (sql, &[&ids(keys), &name])]).await?;
+    let mut offsets = Vec::with_capacity(ranges.len());
+    for row in &ranges {
+        offsets.push(QueueOffsets { queue: id(row, 0)?, ranges: Ranges::parse(get(row, 1)?), cursors: Vec::new() });
+    }
+    for row in &cursors {
+        if let Ok(at) = offsets.binary_search_by_key(&id(row, 0)?, |offsets| offsets.queue) {
+            offsets[at].cursors.push(OffsetRow { partition: id(row, 1)?, next: count(row, 2)?, note: get(row, 3)? });
+        }
+    }
+    Ok(StoredOffsets { queues: offsets, has_staged: ranges.first().map_or(Ok(false), |row| get(row, 2))? })
+}
+
+/// The stored offsets that a write is compared with.
+pub(crate) async fn stored_offsets(session: &Session, write: &GroupWrite) -> Result<StoredOffsets, QueryError> {
+    let (queues, partitions) = write.scope();
+    offsets(session, &write.group, &queues, Some(&partitions)).await
+}
+
+/// Without staged offsets, reading and writing need not be atomic: only a group's coordinator writes its ranges, one write
+/// at a time.
+async fn write(session: &Session, write: &GroupWrite) -> Result<GroupOutcome, QueryError> {
+    let stored = stored_offsets(session, write).await?;
+    let changes = write.changes(stored.queues);
+    let changed = if stored.has_staged {
+        staged_offsets::overtake(session, write).await?
+    } else if write.renews_presence || !changes.queues.is_empty() {
+        changed_groups(&session.query(&WRITE, &write_columns(write, &changes).after(&[])).await?)?
+    } else {
+        let stored = stored_fence(session, &write.group).await?;
+        write.fence.is_none_or(|fence| fence >= stored).then(Vec::new)
+    };
+    Ok(match changed {
+        Some(changed) => GroupOutcome::Written { lacks_snapshot: false, changed },
+        None => GroupOutcome::Fenced(stored_fence(session, &write.group).await?),
+    })
+}
+
+/// The parameters of [`WRITE`].
+pub(crate) fn write_columns<'a>(write: &'a GroupWrite, changes: &'a OffsetChanges) -> Columns<'a> {
+    let GroupWrite { group, fence, presence, snapshot, .. } = write;
+    let mut columns = Columns::default();
+    columns.add_group(group, *fence);
+    columns.add_one(&*presence.state);
+    columns.add_one(presence.members.cast_signed());
+    columns.add_one(presence.generation);
+    columns.add_one(&*presence.protocol_type);
+    columns.add_offset_changes(random::number(), changes);
+    columns.add_one(snapshot);
+    columns.add_one(presence.consumer_generation());
+    columns
+}
+
+/// From the rows of [`write_offsets`]. `None` if nothing was written.
+pub(crate) fn changed_groups(rows: &[Row]) -> Result<Option<Vec<ChangedGroup>>, QueryError> {
+    let Some(row) = rows.first() else { return Ok(None) };
+    let changed = if get::<Option<Id>>(row, 0)?.is_some() { rows } else { &[] };
+    changed.iter().map(changed_group).collect::<Result<_, _>>().map(Some)
+}

@@ -1,0 +1,357 @@
+//! Loads rows for the log.
+
+use std::collections::HashMap;
+
+use queen_ids::TenantId;
+use queen_model::{
+    id::{PartitionId, QueueId},
+    retention::QUEUES_PER_PAGE,
+    row::{GroupRow, QueueRow, SegmentRow},
+    store::{GROUPS_PER_QUEUE, Load, Loaded},
+};
+use queen_storage::{facade::groups::facade_use, options_text::HAS_RETENTION_BYTES, tier::reader::Reader};
+use tokio_postgres::{
+    Row,
+    types::{ToSql, Type},
+};
+
+use super::{
+    aborted, changes,
+    facade::Schema,
+    kafka_groups, keys,
+    lookup::{group_by_name, partition_by_id, partition_by_name, queue_by_id, queue_by_name},
+    values::{
+        self, Id, count, cursor_columns, get, group_columns, id, is_snapshot, newest_cursor, partition_columns,
+        partition_from, queue_columns,
+    },
+};
+use crate::{
+    bodies::read,
+    connection::session::{QueryError, Session, Sql},
+};
+
+const QUEUE: Sql = Sql {
+    text: concat!("SELECT ", queue_columns!(), " FROM ", queue_by_name!("$1", "$2"), " q"),
+    types: &[Type::UUID, Type::TEXT],
+};
+const GROUPS: Sql = Sql {
+    text: concat!(
+        "SELECT g.queue_id, ",
+        group_columns!(),
+        " FROM unnest($1::uuid[]) AS w(id) CROSS JOIN LATERAL (
+            SELECT * FROM queen.queue_group WHERE queue_id = w.id ORDER BY group_name LIMIT $2) g"
+    ),
+    types: &[Type::UUID_ARRAY, Type::INT8],
+};
+
+const REGISTRATIONS: Sql = Sql {
+    text: concat!(
+        "SELECT g.queue_id, ",
+        group_columns!(),
+        " FROM unnest($1::uuid[]) AS w(id) CROSS JOIN LATERAL ",
+        group_by_name!("w.id", "$2"),
+        " g"
+    ),
+    types: &[Type::UUID_ARRAY, Type::TEXT],
+};
+
+const DISCOVER: Sql = Sql {
+    text: concat!(
+        "SELECT ",
+        queue_columns!(),
+        " FROM queen.queue q WHERE q.tenant = $1 AND ($2 IS NULL OR q.namespace = $2)
+          AND ($3 IS NULL OR q.task = $3) AND q.name >= $4 ORDER BY q.name LIMIT $5"
+    ),
+    types: &[Type::UUID, Type::TEXT, Type::TEXT, Type::TEXT, Type::INT8],
+};
+const RETAINING: Sql = Sql {
+    text: concat!(
+        "SELECT ",
+        queue_columns!(),
+        " FROM queen.queue q WHERE q.id > $1 AND q.retains ORDER BY q.id LIMIT $2"
+    ),
+    types: &[Type::UUID, Type::INT8],
+};
+const WITH_OPTIONS: Sql = Sql {
+    text: concat!(
+        "SELECT ",
+        queue_columns!(),
+        " FROM queen.queue q WHERE q.id > $1 AND q.options LIKE $3 ORDER BY q.id LIMIT $2"
+    ),
+    types: &[Type::UUID, Type::INT8, Type::TEXT],
+};
+const PARTITION: Sql = Sql {
+    text: concat!("SELECT ", partition_columns!(), " FROM ", partition_from!(partition_by_name!("$1", "$2"))),
+    types: &[Type::UUID, Type::TEXT],
+};
+const PARTITION_BY_ID: Sql = Sql {
+    text: concat!(
+        "SELECT ",
+        partition_columns!(),
+        ", ",
+        queue_columns!(),
+        " FROM ",
+        partition_from!(),
+        " CROSS JOIN LATERAL ",
+        queue_by_id!("p.queue_id"),
+        " q WHERE p.id = $1"
+    ),
+    types: &[Type::UUID],
+};
+const PARTITIONS: Sql = Sql {
+    text: concat!(
+        "SELECT ",
+        partition_columns!(),
+        " FROM ",
+        partition_from!(),
+        " WHERE p.queue_id = $1 AND p.number > $2 ORDER BY p.number LIMIT $3"
+    ),
+    types: &[Type::UUID, Type::INT8, Type::INT8],
+};
+/// Nested loops keep the order of the ranges.
+const CANDIDATES: Sql = Sql {
+    text: concat!(
+        "SELECT ",
+        partition_columns!(),
+        ", ",
+        cursor_columns!(),
+        " FROM unnest($3::int8[], $4::int8[]) AS w(low, high) CROSS JOIN LATERAL ",
+        partition_from!(
+            "(SELECT * FROM queen.partition WHERE queue_id = $1 AND number BETWEEN w.low AND w.high
+                 ORDER BY number LIMIT $5)"
+        ),
+        " LEFT JOIN LATERAL (SELECT c.* FROM queen.cursor c WHERE ",
+        newest_cursor!("p.id", "$2"),
+        ") c ON true LIMIT $5"
+    ),
+    types: &[Type::UUID, Type::TEXT, Type::INT8_ARRAY, Type::INT8_ARRAY, Type::INT8],
+};
+
+const CURSOR: Sql = Sql {
+    text: concat!("SELECT ", cursor_columns!(), " FROM queen.cursor c WHERE ", newest_cursor!("$1", "$2")),
+    types: &[Type::UUID, Type::TEXT],
+};
+const LEASE: Sql = Sql {
+    text: concat!(
+        "SELECT ",
+        cursor_columns!(),
+        ", p.number FROM queen.cursor c CROSS JOIN LATERAL ",
+        partition_by_id!("c.partition_id"),
+        " p CROSS JOIN LATERAL ",
+        queue_by_id!("p.queue_id"),
+        " q WHERE q.tenant = $1 AND c.lease_id = $2 LIMIT 1000"
+    ),
+    types: &[Type::UUID, Type::UUID],
+};
+/// The same among the cursors that `$3` and `$4` name.
+const LEASE_AMONG: Sql = Sql {
+    text: concat!(
+        "SELECT ",
+        cursor_columns!(),
+        ", p.number FROM unnest($3, $4) AS w(partition_id, group_name) CROSS JOIN LATERAL (SELECT * FROM queen.cursor c WHERE ",
+        newest_cursor!("w.partition_id", "w.group_name"),
+        ") c CROSS JOIN LATERAL ",
+        partition_by_id!("c.partition_id"),
+        " p CROSS JOIN LATERAL ",
+        queue_by_id!("p.queue_id"),
+        " q WHERE q.tenant = $1 AND c.lease_id = $2 LIMIT 1000"
+    ),
+    types: &[Type::UUID, Type::UUID, Type::UUID_ARRAY, Type::TEXT_ARRAY],
+};
+/// The server knows the length of a segment without reading its data. The first segment is returned whatever its
+/// length.
+const SEGMENTS: Sql = Sql {
+    text: "SELECT partition_id, base, next, stamp_us, hashes, data, holder, bytes::int8 FROM (
+        SELECT s.*, row_number() OVER (ORDER BY s.base) AS place,
+            sum(coalesce(s.bytes, octet_length(s.data))) OVER (ORDER BY s.base) AS up_to
+        FROM (
+            SELECT s.* FROM queen.segment s
+            WHERE s.partition_id = $1 AND s.next > $2 AND s.next > (SELECT log_start FROM queen.partition WHERE id = $1)
+            AND s.base >= coalesce((SELECT f.base FROM queen.segment f WHERE f.partition_id = $1 AND f.base <= $2
+                ORDER BY f.base DESC LIMIT 1), 0)
+            ORDER BY s.base LIMIT $4) s) s
+        WHERE place = 1 OR up_to <= $3 ORDER BY base",
+    types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8],
+};
+const TAILS: Sql = Sql {
+    text: concat!(
+        "SELECT tail FROM queen.segment WHERE partition_id = $1 AND base < $2 AND base >= coalesce((
+            SELECT s.base FROM queen.segment s WHERE s.partition_id = $1 AND s.base < $2 AND ",
+        is_snapshot!(),
+        "
+            ORDER BY s.base DESC LIMIT 1), 0)
+        ORDER BY base DESC"
+    ),
+    types: &[Type::UUID, Type::INT8],
+};
+const INDEXES: Sql = Sql {
+    text: "SELECT base, next, stamp_us, hashes FROM queen.segment
+        WHERE partition_id = $1 AND base < $3 AND base >= coalesce((
+            SELECT s.base FROM queen.segment s WHERE s.partition_id = $1 AND s.base < $3 AND s.stamp_us < $2
+            ORDER BY s.base DESC LIMIT 1), 0)
+        ORDER BY base DESC LIMIT 10000",
+    types: &[Type::UUID, Type::INT8, Type::INT8],
+};
+const CLOCK: Sql = Sql { text: "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8", types: &[] };
+
+/// Runs any load but that of [`segments`].
+pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, QueryError> {
+    Ok(match load {
+        Load::Queue { tenant, name } => {
+            let queue = queue_named(session, *tenant, name).await?;
+            Loaded::Queue(match queue {
+                Some(queue) => with_groups(session, vec![queue]).await?.pop(),
+                None => None,
+            })
+        }
+        Load::Group { queue, group } => {
+            let rows = session.query(&REGISTRATIONS, &[&vec![Id(*queue)], &&**group]).await?;
+            Loaded::Group(rows.first().map(|row| values::group(row, 1)).transpose()?)
+        }
+        Load::Discover { tenant, namespace, task, group, from, limit } => {
+            let (tenant, limit) = (Id::from(*tenant), i64::from(*limit));
+            let rows =
+                session.query(&DISCOVER, &[&tenant, &namespace.as_deref(), &task.as_deref(), &&**from, &limit]).await?;
+            let queues: Vec<_> = rows.iter().map(|row| values::queue(row, 0)).collect::<Result<_, _>>()?;
+            let groups = session.query(&REGISTRATIONS, &[&ids_of(&queues), &&**group]).await?;
+            Loaded::Queues(join_groups(queues, &groups)?)
+        }
+        Load::RetentionQueues { after } => {
+            without_groups(&session.query(&RETAINING, &[&Id(*after), &i64::from(QUEUES_PER_PAGE)]).await?)?
+        }
+        Load::TopicsWithRetentionBytes { after } => {
+            let limit = i64::from(QUEUES_PER_PAGE);
+            without_groups(&session.query(&WITH_OPTIONS, &[&Id(*after), &limit, &HAS_RETENTION_BYTES]).await?)?
+        }
+        Load::Partition { queue, name } => {
+            let rows = session.query(&PARTITION, &[&Id(*queue), &&**name]).await?;
+            Loaded::Partition(rows.first().map(|row| values::partition(row, 0)).transpose()?)
+        }
+        Load::PartitionById(partition) => {
+            let rows = session.query(&PARTITION_BY_ID, &[&Id(*partition)]).await?;
+            Loaded::PartitionById(match rows.first() {
+                Some(row) => {
+                    let (partition, queue) =
+                        (values::partition(row, 0)?, values::queue(row, values::PARTITION_COLUMNS)?);
+                    let with_groups = with_groups(session, vec![queue]).await?.pop();
+                    with_groups.map(|(queue, groups)| (partition, queue, groups))
+                }
+                None => None,
+            })
+        }
+        Load::Partitions { queue, after, limit } => {
+            let rows = session.query(&PARTITIONS, &[&Id(*queue), &after.cast_signed(), &i64::from(*limit)]).await?;
+            Loaded::Partitions(rows.iter().map(|row| values::partition(row, 0)).collect::<Result<_, _>>()?)
+        }
+        Load::Candidates { queue, group, numbers, limit } => {
+            let (low, high): (Vec<_>, Vec<_>) =
+                numbers.iter().map(|range| (range.start().cast_signed(), range.end().cast_signed())).unzip();
+            let rows = session.query(&CANDIDATES, &[&Id(*queue), &&**group, &low, &high, &i64::from(*limit)]).await?;
+            let candidate = |row| {
+                let cursor = get::<Option<Id>>(row, values::PARTITION_COLUMNS)?
+                    .map(|_| values::cursor(row, values::PARTITION_COLUMNS));
+                Ok((values::partition(row, 0)?, cursor.transpose()?))
+            };
+            Loaded::Candidates(rows.iter().map(candidate).collect::<Result<_, QueryError>>()?)
+        }
+        Load::Cursor { partition, group } => {
+            let rows = session.query(&CURSOR, &[&Id(*partition), &&**group]).await?;
+            Loaded::Cursor(rows.first().map(|row| values::cursor(row, 0)).transpose()?)
+        }
+        Load::Segments { .. } => unreachable!("they may need the bucket"),
+        Load::Indexes { partition, since_us, below } => {
+            let rows = session.query(&INDEXES, &[&Id(*partition), since_us, &below.cast_signed()]).await?;
+            Loaded::Indexes(rows.iter().map(values::index).collect::<Result<_, _>>()?)
+        }
+        Load::Tails { partition, below } => {
+            let rows = session.query(&TAILS, &[&Id(*partition), &below.cast_signed()]).await?;
+            Loaded::Tails(rows.iter().map(|row| get(row, 0)).collect::<Result<_, _>>()?)
+        }
+        Load::Aborted { partition, from } => aborted::load(session, *partition, *from).await?,
+        Load::OffsetAt { partition, stamp_us } => {
+            Loaded::Offset(super::groups::offset_at(session, *partition, *stamp_us).await?)
+        }
+        Load::Lease { tenant, lease, among } => {
+            let (partitions, groups): (Vec<_>, Vec<_>) = among.iter().map(|(id, group)| (Id(*id), &**group)).unzip();
+            let parameters: [&(dyn ToSql + Sync); 4] = [&Id::from(*tenant), &Id(*lease), &partitions, &groups];
+            let sql = if among.is_empty() { &LEASE } else { &LEASE_AMONG };
+            let rows = session.query(sql, &parameters[..sql.types.len()]).await?;
+            let row = |row| Ok((count(row, 13)?, values::cursor(row, 0)?));
+            Loaded::Cursors(rows.iter().map(row).collect::<Result<_, QueryError>>()?)
+        }
+        Load::FacadeUse(group) => Loaded::FacadeUse(facade_use(&Schema(session), group).await?),
+        Load::KafkaMembers(group) => Loaded::KafkaMembers(kafka_groups::has_members(session, group).await?),
+        Load::Keys(names) => keys::load(session, names).await?,
+        Load::KeyPage { tenant, range, max_bytes } => keys::page(session, *tenant, range, *max_bytes).await?,
+        Load::Receipt(tenant, receipt) => keys::has_receipt(session, *tenant, *receipt).await?,
+        Load::Timers(load) => Loaded::Timers(super::timers::load(session, load).await?),
+        Load::Clock => {
+            let rows = session.query(&CLOCK, &[]).await?;
+            Loaded::Clock(rows.first().map_or(Ok(0), |row| get(row, 0))?)
+        }
+        Load::Changed { since_us, limit } => changes::since(session, *since_us, *limit).await?,
+    })
+}
+
+/// Runs a [`Load::Segments`].
+pub(crate) async fn segments(
+    session: &Session,
+    tier: &Reader,
+    partition: PartitionId,
+    from: u64,
+    max_bytes: u32,
+    limit: u32,
+) -> Result<Vec<SegmentRow>, QueryError> {
+    let read = async |max_bytes: u32| {
+        let parameters: [&(dyn ToSql + Sync); 4] =
+            [&Id(partition), &from.cast_signed(), &i64::from(max_bytes), &i64::from(limit)];
+        read::segments(session, tier, &SEGMENTS, &parameters).await
+    };
+    match read(max_bytes).await {
+        // The first may lie before the object that cannot be read.
+        Err(QueryError::Bucket(_)) => read(1).await,
+        rows => rows,
+    }
+}
+
+fn without_groups(rows: &[Row]) -> Result<Loaded, QueryError> {
+    let queues = rows.iter().map(|row| Ok((values::queue(row, 0)?, Vec::new())));
+    queues.collect::<Result<_, QueryError>>().map(Loaded::Queues)
+}
+
+/// Loads a queue by name.
+pub(crate) async fn queue_named(
+    session: &Session,
+    tenant: TenantId,
+    name: &str,
+) -> Result<Option<QueueRow>, QueryError> {
+    let rows = session.query(&QUEUE, &[&Id::from(tenant), &name]).await?;
+    rows.first().map(|row| values::queue(row, 0)).transpose()
+}
+
+/// Loads the first groups of each queue.
+pub(crate) async fn with_groups(
+    session: &Session,
+    queues: Vec<QueueRow>,
+) -> Result<Vec<(QueueRow, Vec<GroupRow>)>, QueryError> {
+    let groups = session.query(&GROUPS, &[&ids_of(&queues), &(GROUPS_PER_QUEUE as i64)]).await?;
+    join_groups(queues, &groups)
+}
+
+fn ids_of(queues: &[QueueRow]) -> Vec<Id> {
+    queues.iter().map(|queue| Id(queue.id)).collect()
+}
+
+fn join_groups(queues: Vec<QueueRow>, rows: &[Row]) -> Result<Vec<(QueueRow, Vec<GroupRow>)>, QueryError> {
+    let mut groups: HashMap<QueueId, Vec<GroupRow>> = HashMap::new();
+    for row in rows {
+        groups.entry(id(row, 0)?).or_default().push(values::group(row, 1)?);
+    }
+    Ok(queues
+        .into_iter()
+        .map(|queue| {
+            let of_queue = groups.remove(&queue.id).unwrap_or_default();
+            (queue, of_queue)
+        })
+        .collect())
+}

@@ -1,0 +1,35 @@
+//! The SQL of all jobs that are no commits, in a file for each subject. [`routing`](crate::routing) calls these functions.
+
+pub(crate) mod aborted;
+pub(crate) mod admin;
+mod changes;
+pub(crate) mod control;
+pub(crate) mod create;
+pub(crate) mod declarations;
+pub(crate) mod encryption;
+mod epochs;
+mod facade;
+pub(crate) mod features;
+mod groups;
+pub(crate) mod housekeeping;
+mod kafka_groups;
+pub(crate) mod kafka_transactions;
+pub(crate) mod keys;
+mod letters;
+pub(crate) mod load;
+pub(crate) mod lookup;
+mod messages;
+mod queue_mode;
+pub(crate) mod read;
+pub(crate) mod reclaim;
+mod registry;
+mod retain;
+mod staged_offsets;
+mod stored;
+mod summary;
+pub(crate) mod survey;
+pub(crate) mod timers;
+mod topics;
+mod traces;
+pub(crate) mod usage;
+pub(crate) mod values;

@@ -1,0 +1,395 @@
+//! Reads lists and counts.
+//!
+//! The position of a group in a partition is its cursor. Without a cursor, it is the first message that the group will
+//! get: the first one after its registered start, or the oldest one if it is not registered. Pending messages are those
+//! from the position of the slowest named group on, or from that of queue mode if there is no named group. Cursors may
+//! lie below the log's start. Messages are counted up to the [readable end](Visibility::readable_end).
+
+use queen_ids::TenantId;
+use queen_model::{
+    encryption::KeyRing,
+    id::{QueueId, Uuid},
+    kafka::transactions::Visibility,
+    read::{
+        ChangedEntry, ChangedRow, Counts, DEPTH_ROW_BYTES, Depth, PARTITION_ROW_BYTES, PartitionLag, PartitionStats,
+        QUEUE_ROW_BYTES, QueueStats, Read, ReadAnswer,
+    },
+    row::{QUEUE_MODE, QueueRow},
+};
+use queen_storage::{facade::positions, tier::reader::Reader};
+use tokio_postgres::{Row, types::Type};
+
+use super::{
+    changes,
+    facade::Schema,
+    letters, load,
+    lookup::{group_by_name, is_hidden_from_group, offset_at_time, partitions_of, queues_of},
+    messages, stored, summary, topics, traces,
+    values::{self, Id, count, get, id, partition_columns, partition_from, queue_columns, text},
+};
+use crate::connection::session::{QueryError, Session, Sql};
+
+/// The partitions `p` of a subquery, with their readable end, their newest timestamp and the position of the slowest
+/// group. `$1` is the name of queue mode.
+macro_rules! partitions {
+    ($partitions:expr) => {
+        concat!(
+            "(SELECT p.*, coalesce(n.readable_end, 0) AS readable_end, n.stamp_us, greatest(p.log_start, coalesce(
+                (SELECT min(g.position) FROM (
+                    SELECT c.next AS position FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name <> $1
+                    UNION ALL
+                    SELECT coalesce(",
+            offset_at_time!("p.id", "g.from_us"),
+            ", 0)
+                    FROM queen.queue_group g WHERE g.queue_id = p.queue_id AND g.group_name <> $1 AND NOT EXISTS (
+                        SELECT FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name
+                        OFFSET 0)) g),
+                (SELECT c.next FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = $1), 0)) AS position
+            FROM ",
+            partition_from!($partitions),
+            ") p"
+        )
+    };
+}
+/// The columns of [`counts`] for a `p` from `partitions!`.
+macro_rules! count_columns {
+    () => {
+        "greatest(p.readable_end - p.log_start, 0) AS total, greatest(p.readable_end - p.position, 0) AS pending,
+         greatest((SELECT max(least(c.run_end, p.readable_end) - c.next) FROM queen.cursor c WHERE c.partition_id = p.id
+            AND c.lease_until_us > (extract(epoch FROM now()) * 1000000)::int8), 0) AS processing,
+         (SELECT count(*) FROM queen.dead_letter d WHERE d.partition_id = p.id) AS dead"
+    };
+}
+/// The timestamp of the first pending message of a `p` from `partitions!`.
+macro_rules! oldest_column {
+    () => {
+        "(SELECT s.stamp_us FROM queen.segment s WHERE s.partition_id = p.id AND s.next > p.position
+            AND p.readable_end > p.position ORDER BY s.base LIMIT 1) AS oldest_us"
+    };
+}
+pub(crate) use count_columns;
+pub(crate) use partitions;
+
+/// Parameters: 2 tenant, 3 name; 4 time and 5 id of the queue before; 6 size of a row without its names, 7 size of the page.
+const QUEUES: Sql = Sql {
+    text: concat!(
+        "SELECT ",
+        queue_columns!(),
+        ", p.partitions, coalesce(p.bytes, 0), coalesce(p.segments, 0), coalesce(p.total, 0),
+            coalesce(p.pending, 0), coalesce(p.processing, 0), coalesce(p.dead, 0)
+         FROM (
+            SELECT * FROM (
+                SELECT q.*, sum($6 + octet_length(q.name) + octet_length(q.namespace) + octet_length(q.task))
+                    OVER (ORDER BY q.created_us DESC, q.id DESC ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS before
+                FROM ",
+        queues_of!("$2", "$3"),
+        " q WHERE (q.created_us, q.id) < ($4, $5)) q
+            WHERE coalesce(before, 0) < $7 OFFSET 0
+         ) q CROSS JOIN LATERAL (
+            SELECT count(*) AS partitions, sum(p.bytes)::int8 AS bytes, sum(p.segments)::int8 AS segments,
+                sum(p.total)::int8 AS total, sum(p.pending)::int8 AS pending, sum(p.processing)::int8 AS processing,
+                sum(p.dead)::int8 AS dead
+            FROM (SELECT ",
+        count_columns!(),
+        ", k.bytes, k.segments FROM ",
+        partitions!(partitions_of!("q.id")),
+        "       CROSS JOIN LATERAL (SELECT sum(coalesce(s.bytes, octet_length(s.data))) AS bytes, count(*) AS segments
+                    FROM queen.segment s WHERE s.partition_id = p.id AND s.next > p.log_start) k
+            ) p
+         ) p ORDER BY q.created_us DESC, q.id DESC"
+    ),
+    types: &[Type::TEXT, Type::UUID, Type::TEXT, Type::INT8, Type::UUID, Type::INT4, Type::INT8],
+};
+/// Parameters: 2 queue, 3 size of a row without its name, 4 size of the list.
+const PARTITIONS: Sql = Sql {
+    text: concat!(
+        "SELECT p.id, p.name, p.created_us, p.readable_end > p.log_start, p.stamp_us, ",
+        oldest_column!(),
+        ", ",
+        count_columns!(),
+        " FROM ",
+        partitions!(
+            "(SELECT * FROM (
+                SELECT p.*, sum($3 + octet_length(p.name)) OVER (ORDER BY p.number) - $3 - octet_length(p.name) AS before
+                FROM (SELECT * FROM queen.partition WHERE queue_id = $2 ORDER BY number LIMIT $4 / $3 + 1) p) p
+            WHERE before < $4 OFFSET 0)"
+        ),
+        " ORDER BY p.number"
+    ),
+    types: &[Type::TEXT, Type::UUID, Type::INT4, Type::INT8],
+};
+/// The first rows of a subquery of partitions with their `pending` messages, each with the number of all that have some, and
+/// of all these messages. `$row` is the size of a row without its name, and `$max` that of the list.
+macro_rules! backlogs {
+    ($partitions:expr, $row:literal, $max:literal) => {
+        concat!(
+            "SELECT name, pending, partitions, messages FROM (
+                SELECT p.*, count(*) OVER () AS partitions, (sum(pending) OVER ())::int8 AS messages,
+                    sum(",
+            $row,
+            " + octet_length(name)) OVER (ORDER BY number) - ",
+            $row,
+            " - octet_length(name) AS before
+                FROM (",
+            $partitions,
+            " OFFSET 0) p WHERE pending > 0) p
+            WHERE before < ",
+            $max,
+            " ORDER BY number"
+        )
+    };
+}
+const PENDING: Sql = Sql {
+    text: backlogs!(
+        concat!(
+            "SELECT p.number, p.name, p.readable_end - p.position AS pending FROM ",
+            partitions!(partitions_of!("$2"))
+        ),
+        "$3",
+        "$4"
+    ),
+    types: &[Type::TEXT, Type::UUID, Type::INT4, Type::INT8],
+};
+const REGISTERED: Sql = Sql {
+    text: "SELECT from_us, conflation FROM queen.queue_group WHERE queue_id = $1 AND group_name = $2",
+    types: &[Type::UUID, Type::TEXT],
+};
+const PENDING_OF: Sql = Sql {
+    text: backlogs!(
+        concat!(
+            "SELECT p.number, p.name, coalesce(n.readable_end, 0) - greatest(p.log_start, coalesce(
+                (SELECT c.next FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = $2),
+                (SELECT 1::int8 << 62 FROM ",
+            group_by_name!("$1", "$2"),
+            " g WHERE ",
+            is_hidden_from_group!("p.name"),
+            "), ",
+            offset_at_time!("p.id", "$3"),
+            ", 0)) AS pending
+            FROM ",
+            partition_from!(),
+            " WHERE p.queue_id = $1 ORDER BY p.number"
+        ),
+        "$4",
+        "$5"
+    ),
+    types: &[Type::UUID, Type::TEXT, Type::INT8, Type::INT4, Type::INT8],
+};
+const LAGS: Sql = Sql {
+    text: concat!(
+        "SELECT q.name, p.name, p.id, ((extract(epoch FROM now()) * 1000000)::int8 - p.oldest_us), p.total, p.pending,
+            p.processing, p.dead
+         FROM ",
+        queues_of!("$2", "$3"),
+        " q CROSS JOIN LATERAL (SELECT p.number, p.name, p.id, ",
+        oldest_column!(),
+        ", ",
+        count_columns!(),
+        " FROM ",
+        partitions!(partitions_of!("q.id")),
+        ") p ORDER BY p.pending DESC, p.number LIMIT $4"
+    ),
+    types: &[Type::TEXT, Type::UUID, Type::TEXT, Type::INT8],
+};
+const CHANGED: Sql = Sql {
+    text: concat!(
+        "SELECT ",
+        partition_columns!(),
+        " FROM ",
+        partition_from!(),
+        " WHERE p.queue_id = $1 AND p.number > $2 AND ($3 IS NULL OR n.stamp_us >= $3) ORDER BY p.number LIMIT $4"
+    ),
+    types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8],
+};
+
+/// Runs one read.
+pub(crate) async fn read(
+    session: &Session,
+    keys: &KeyRing,
+    tier: &Reader,
+    read: &Read,
+) -> Result<ReadAnswer, QueryError> {
+    Ok(match read {
+        Read::Topics { tenant, id } => ReadAnswer::Topics(topics::list(session, *tenant, *id).await?),
+        Read::SegmentAt(partition, target) => {
+            ReadAnswer::SegmentAt(topics::segment_at(session, tier, *partition, *target).await?)
+        }
+        Read::PartitionBytes(queue) => ReadAnswer::PartitionBytes(topics::partition_bytes(session, *queue).await?),
+        Read::Stored { tenant, after } => ReadAnswer::Stored(stored::page(session, *tenant, after.as_ref()).await?),
+        Read::Queues { tenant, after, max_bytes } => {
+            ReadAnswer::Queues(queues(session, *tenant, None, *after, *max_bytes).await?)
+        }
+        Read::Queue { tenant, queue, max_bytes } => {
+            let queues = queues(session, *tenant, Some(queue), None, 1).await?;
+            ReadAnswer::Queue(match queues.into_iter().next() {
+                Some(stats) => {
+                    let partitions = partition_stats(session, &stats.row, *max_bytes).await?;
+                    Some(Box::new((stats, partitions)))
+                }
+                None => None,
+            })
+        }
+        Read::Depth { tenant, queue, group, max_bytes } => {
+            ReadAnswer::Depth(match load::queue_named(session, *tenant, queue).await? {
+                Some(row) => Some(depth(session, &row, group.as_deref(), *max_bytes).await?),
+                None => None,
+            })
+        }
+        Read::Lags { tenant, queue, limit } => {
+            let parameters = (Id::from(*tenant), queue.as_deref(), i64::from(*limit));
+            let rows = session.query(&LAGS, &[&QUEUE_MODE, &parameters.0, &parameters.1, &parameters.2]).await?;
+            ReadAnswer::Lags(rows.iter().map(lag).collect::<Result<_, _>>()?)
+        }
+        Read::Changed { tenant, entries } => {
+            let safe_us = changes::safe_us(session).await?;
+            let mut answers = Vec::with_capacity(entries.len());
+            for entry in entries {
+                answers.push(changed(session, *tenant, entry).await?);
+            }
+            ReadAnswer::Changed { safe_us: safe_us - 1, entries: answers }
+        }
+        Read::Positions(page) => ReadAnswer::Positions(positions::read(&Schema(session), page).await?),
+        Read::Summaries(page) => ReadAnswer::Summaries(summary::summaries(session, page).await?),
+        Read::Traces { tenant, filter, page, max_bytes } => {
+            traces::find(session, *tenant, filter, *page, *max_bytes).await?
+        }
+        Read::TraceNames { tenant, page } => traces::names(session, *tenant, *page).await?,
+        Read::Letters(list) => ReadAnswer::Letters(letters::list(session, list).await?),
+        Read::SelectedLetters { selection, limit, max_bytes } => {
+            ReadAnswer::Letters(letters::selected(session, selection, *limit, *max_bytes).await?)
+        }
+        Read::LetterCount { selection, limit } => {
+            ReadAnswer::Count(letters::letter_count(session, selection, *limit).await?)
+        }
+        Read::MessageLetters(message) => ReadAnswer::Letters(letters::of_message(session, message).await?),
+        Read::Messages(list) => ReadAnswer::Messages(messages::list(session, keys, tier, list).await?),
+        Read::Message(address) => {
+            ReadAnswer::Message(messages::find(session, keys, tier, address).await?.map(Box::new))
+        }
+    })
+}
+
+/// From four columns, the first at index `at`.
+pub(crate) fn counts(row: &Row, at: usize) -> Result<Counts, QueryError> {
+    Ok(Counts {
+        total: count(row, at)?,
+        pending: count(row, at + 1)?,
+        processing: count(row, at + 2)?,
+        dead: count(row, at + 3)?,
+    })
+}
+
+async fn queues(
+    session: &Session,
+    tenant: TenantId,
+    name: Option<&str>,
+    after: Option<(i64, QueueId)>,
+    max_bytes: usize,
+) -> Result<Vec<QueueStats>, QueryError> {
+    let (after_us, after_id) = after.unwrap_or((i64::MAX, Uuid([0xff; 16])));
+    let (tenant, row_bytes) = (Id::from(tenant), QUEUE_ROW_BYTES as i32);
+    let rows = session
+        .query(&QUEUES, &[&QUEUE_MODE, &tenant, &name, &after_us, &Id(after_id), &row_bytes, &int8(max_bytes)])
+        .await?;
+    let stats = |row: &Row| {
+        Ok(QueueStats {
+            row: values::queue(row, 0)?,
+            partitions: count(row, 7)?,
+            retained_bytes: count(row, 8)?,
+            segments: count(row, 9)?,
+            counts: counts(row, 10)?,
+        })
+    };
+    rows.iter().map(stats).collect()
+}
+
+async fn partition_stats(
+    session: &Session,
+    queue: &QueueRow,
+    max_bytes: usize,
+) -> Result<Vec<PartitionStats>, QueryError> {
+    let row_bytes = PARTITION_ROW_BYTES as i32;
+    let rows = session.query(&PARTITIONS, &[&QUEUE_MODE, &Id(queue.id), &row_bytes, &int8(max_bytes)]).await?;
+    let stats = |row: &Row| {
+        let stored: bool = get(row, 3)?;
+        Ok(PartitionStats {
+            id: id(row, 0)?,
+            name: text(row, 1)?,
+            created_us: get(row, 2)?,
+            newest_us: get::<Option<i64>>(row, 4)?.filter(|_| stored),
+            oldest_us: get(row, 5)?,
+            counts: counts(row, 6)?,
+        })
+    };
+    rows.iter().map(stats).collect()
+}
+
+async fn depth(
+    session: &Session,
+    queue: &QueueRow,
+    group: Option<&str>,
+    max_bytes: usize,
+) -> Result<Depth, QueryError> {
+    let (row_bytes, list_bytes) = (DEPTH_ROW_BYTES as i32, int8(max_bytes));
+    let (rows, conflation) = match group {
+        None => (session.query(&PENDING, &[&QUEUE_MODE, &Id(queue.id), &row_bytes, &list_bytes]).await?, false),
+        Some(group) => {
+            let registered = session.query(&REGISTERED, &[&Id(queue.id), &group]).await?;
+            let (from_us, conflation) = match registered.first() {
+                Some(row) => (get(row, 0)?, get(row, 1)?),
+                None => (i64::MIN, false),
+            };
+            (session.query(&PENDING_OF, &[&Id(queue.id), &group, &from_us, &row_bytes, &list_bytes]).await?, conflation)
+        }
+    };
+    let pending: Vec<_> =
+        rows.iter().map(|row| Ok((text(row, 0)?, count(row, 1)?))).collect::<Result<_, QueryError>>()?;
+    let unlisted = match rows.first() {
+        Some(row) => {
+            (count(row, 2)? - pending.len() as u64, count(row, 3)? - pending.iter().map(|row| row.1).sum::<u64>())
+        }
+        None => (0, 0),
+    };
+    let mut depth = Depth { pending, unlisted, conflation };
+    if let Some(group) = group {
+        positions::depth(&Schema(session), queue, group, max_bytes, &mut depth).await?;
+    }
+    Ok(depth)
+}
+
+fn int8(bytes: usize) -> i64 {
+    i64::try_from(bytes).unwrap_or(i64::MAX)
+}
+
+fn lag(row: &Row) -> Result<PartitionLag, QueryError> {
+    Ok(PartitionLag {
+        queue: text(row, 0)?,
+        partition: text(row, 1)?,
+        id: id(row, 2)?,
+        lag_us: get::<Option<i64>>(row, 3)?.map(|lag_us| lag_us.max(0)),
+        counts: counts(row, 4)?,
+    })
+}
+
+async fn changed(
+    session: &Session,
+    tenant: TenantId,
+    entry: &ChangedEntry,
+) -> Result<Option<Vec<ChangedRow>>, QueryError> {
+    let Some(queue) = load::queue_named(session, tenant, &entry.queue).await? else { return Ok(None) };
+    let (after, limit) = (entry.after.cast_signed(), i64::from(entry.limit));
+    let rows = session.query(&CHANGED, &[&Id(queue.id), &after, &entry.since_us, &limit]).await?;
+    let row = |row: &Row| {
+        let partition = values::partition(row, 0)?;
+        let next = partition.visibility.map_or(partition.next, Visibility::readable_end).max(partition.log_start);
+        Ok(ChangedRow {
+            name: partition.name,
+            id: partition.id,
+            number: partition.number,
+            next,
+            log_start: partition.log_start,
+            stamp_us: partition.stamp_us,
+        })
+    };
+    Ok(Some(rows.iter().map(row).collect::<Result<_, QueryError>>()?))
+}

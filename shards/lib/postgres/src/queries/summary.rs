@@ -1,0 +1,65 @@
+//! Reads summaries of queues.
+
+use std::collections::HashMap;
+
+use queen_model::{
+    read::Counts,
+    row::QUEUE_MODE,
+    summary::{QueueSummary, SummaryPage},
+};
+use tokio_postgres::types::Type;
+
+use super::{
+    lookup::offset_at_time,
+    read::{self, count_columns, partitions},
+    values::{self, Id, count, id, partition_from, queue_columns},
+};
+use crate::connection::session::{QueryError, Session, Sql};
+
+/// Parameters: 1 tenant, 2 namespace, 3 task, 4 number of rows, 5 rows to skip.
+const QUEUES: Sql = Sql {
+    text: concat!(
+        "SELECT ",
+        queue_columns!(),
+        " FROM queen.queue q WHERE q.tenant = $1 AND ($2 IS NULL OR q.namespace = $2) AND ($3 IS NULL OR q.task = $3)
+        ORDER BY q.created_us DESC, q.id DESC LIMIT $4 OFFSET $5"
+    ),
+    types: &[Type::UUID, Type::TEXT, Type::TEXT, Type::INT8, Type::INT8],
+};
+/// Parameters: 1 queue mode, 2 queues.
+const SUMS: Sql = Sql {
+    text: concat!(
+        "SELECT p.queue_id, sum(p.total)::int8, sum(p.pending)::int8, sum(p.processing)::int8, sum(p.dead)::int8,
+            count(*), count(*) FILTER (WHERE p.processing > 0), count(*) FILTER (WHERE p.dead > 0)
+        FROM (SELECT p.queue_id, ",
+        count_columns!(),
+        " FROM ",
+        partitions!("(SELECT * FROM queen.partition WHERE queue_id = ANY($2) OFFSET 0)"),
+        ") p GROUP BY p.queue_id"
+    ),
+    types: &[Type::TEXT, Type::UUID_ARRAY],
+};
+
+/// Reads a page of queues with their counts, newest first.
+pub(crate) async fn summaries(session: &Session, page: &SummaryPage) -> Result<Vec<QueueSummary>, QueryError> {
+    let (limit, offset) = (i64::from(page.page.limit), i64::from(page.page.offset));
+    let (namespace, task) = (page.namespace.as_deref(), page.task.as_deref());
+    let rows = session.query(&QUEUES, &[&Id::from(page.tenant), &namespace, &task, &limit, &offset]).await?;
+    let queues = rows.iter().map(|row| values::queue(row, 0)).collect::<Result<Vec<_>, _>>()?;
+    let ids: Vec<_> = queues.iter().map(|queue| Id(queue.id)).collect();
+    let sums = session.query(&SUMS, &[&QUEUE_MODE, &ids]).await?;
+    let sums = sums.iter().map(|row| Ok((id(row, 0)?, row))).collect::<Result<HashMap<_, _>, QueryError>>()?;
+    let summaries = queues.into_iter().map(|queue| {
+        let Some(sum) = sums.get(&queue.id) else {
+            return Ok(QueueSummary { row: queue, partitions: 0, leased: 0, with_dead: 0, counts: Counts::default() });
+        };
+        Ok(QueueSummary {
+            counts: read::counts(sum, 1)?,
+            partitions: count(sum, 5)?,
+            leased: count(sum, 6)?,
+            with_dead: count(sum, 7)?,
+            row: queue,
+        })
+    });
+    summaries.collect()
+}

@@ -1,0 +1,140 @@
+//! Reads for Kafka's clients: the list of topics, and segments by the times of their records.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use queen_ids::TenantId;
+use queen_model::{
+    id::{PartitionId, QueueId},
+    kafka::{
+        request::TopicRow,
+        time::{TimeTarget, TimedSegment},
+    },
+};
+use queen_storage::tier::reader::Reader;
+use tokio_postgres::types::Type;
+
+use super::{
+    epochs,
+    lookup::queue_by_id,
+    values::{self, Id, get, queue_columns},
+};
+use crate::{
+    bodies::read::segments_with_rows,
+    connection::session::{QueryError, Session, Sql},
+};
+
+/// Those of `$queues` that belong to the tenant `$1`, as topics.
+macro_rules! topics {
+    ($queues:expr) => {
+        concat!(
+            "SELECT ",
+            queue_columns!(),
+            ", p.indexes, p.partitions, p.has_epochs FROM ",
+            $queues,
+            " q CROSS JOIN LATERAL (
+                SELECT coalesce(max(CASE WHEN name ~ '^(0|[1-9][0-9]{0,4})$' THEN name::int4 + 1 END), 0) AS indexes,
+                    least(count(*), 100000)::int4 AS partitions, count(leader_epochs) > 0 AS has_epochs
+                FROM queen.partition WHERE queue_id = q.id) p
+            WHERE q.tenant = $1 ORDER BY q.name LIMIT 200000"
+        )
+    };
+}
+
+const TOPICS: Sql = Sql { text: topics!("queen.queue"), types: &[Type::UUID] };
+const TOPIC_BY_ID: Sql = Sql { text: topics!(queue_by_id!("$2")), types: &[Type::UUID, Type::UUID] };
+
+const BYTES: Sql = Sql {
+    text: "SELECT p.name, (SELECT coalesce(sum(coalesce(s.bytes, octet_length(s.data))), 0)::int8 FROM queen.segment s
+            WHERE s.partition_id = p.id AND s.next > p.log_start)
+        FROM queen.partition p WHERE p.queue_id = $1 ORDER BY p.number LIMIT 100000",
+    types: &[Type::UUID],
+};
+
+/// The segments of the partition `$1` that begin at `$2` or later, and have messages that are kept.
+macro_rules! kept_segments {
+    () => {
+        "WITH p AS MATERIALIZED (SELECT log_start FROM queen.partition WHERE id = $1)
+        SELECT partition_id, base, next, stamp_us, hashes, data, holder, time_max_ms, (SELECT log_start FROM p), bytes::int8
+        FROM queen.segment WHERE partition_id = $1 AND base >= $2 AND next > (SELECT log_start FROM p)"
+    };
+}
+
+/// The search starts behind the last segment that was stored before `$4`.
+const FIRST_FROM: Sql = Sql {
+    text: concat!(
+        kept_segments!(),
+        " AND coalesce(time_max_ms, stamp_us / 1000) >= $3 AND base >= coalesce((
+            SELECT next FROM queen.segment WHERE partition_id = $1 AND stamp_us < $4 ORDER BY base DESC LIMIT 1), 0)
+        ORDER BY base LIMIT 1"
+    ),
+    types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8],
+};
+
+const LATEST: Sql = Sql {
+    text: concat!(kept_segments!(), " ORDER BY coalesce(time_max_ms, stamp_us / 1000) DESC, base LIMIT 1"),
+    types: &[Type::UUID, Type::INT8],
+};
+
+pub(crate) async fn list(
+    session: &Session,
+    tenant: TenantId,
+    id: Option<QueueId>,
+) -> Result<Vec<TopicRow>, QueryError> {
+    let rows = match id {
+        None => session.query(&TOPICS, &[&Id::from(tenant)]).await?,
+        Some(id) => session.query(&TOPIC_BY_ID, &[&Id::from(tenant), &Id(id)]).await?,
+    };
+    let topic = |row| {
+        Ok(TopicRow {
+            queue: values::queue(row, 0)?,
+            indexes: get::<i32>(row, 7)?.cast_unsigned(),
+            partitions: get::<i32>(row, 8)?.cast_unsigned(),
+            leader_epochs: BTreeMap::new(),
+        })
+    };
+    let mut topics: Vec<_> = rows.iter().map(topic).collect::<Result<_, QueryError>>()?;
+    let mut with_epochs = Vec::new();
+    for (topic, row) in topics.iter_mut().zip(&rows) {
+        with_epochs.extend(get::<bool>(row, 9)?.then_some(topic));
+    }
+    epochs::add_to(session, with_epochs).await?;
+    Ok(topics)
+}
+
+pub(crate) async fn segment_at(
+    session: &Session,
+    tier: &Reader,
+    partition: PartitionId,
+    target: TimeTarget,
+) -> Result<Vec<TimedSegment>, QueryError> {
+    let first = segment_from(session, tier, partition, 0, target).await?;
+    let second = match first.as_ref().filter(|first| first.is_partial()) {
+        Some(first) => segment_from(session, tier, partition, first.row.next, target).await?,
+        None => None,
+    };
+    Ok(first.into_iter().chain(second).collect())
+}
+
+async fn segment_from(
+    session: &Session,
+    tier: &Reader,
+    partition: PartitionId,
+    base: u64,
+    target: TimeTarget,
+) -> Result<Option<TimedSegment>, QueryError> {
+    let (partition, base) = (Id(partition), base.cast_signed());
+    let (mut segments, rows) = match target {
+        TimeTarget::From(time_ms) => {
+            let stamp_us = TimeTarget::earliest_stamp_us(time_ms);
+            segments_with_rows(session, tier, &FIRST_FROM, &[&partition, &base, &time_ms, &stamp_us]).await?
+        }
+        TimeTarget::Latest => segments_with_rows(session, tier, &LATEST, &[&partition, &base]).await?,
+    };
+    let Some((row, found)) = segments.pop().zip(rows.last()) else { return Ok(None) };
+    Ok(Some(TimedSegment { row, time_max_ms: get(found, 7)?, log_start: values::count(found, 8)? }))
+}
+
+pub(crate) async fn partition_bytes(session: &Session, queue: QueueId) -> Result<Vec<(Arc<str>, u64)>, QueryError> {
+    let rows = session.query(&BYTES, &[&Id(queue)]).await?;
+    rows.iter().map(|row| Ok((values::text(row, 0)?, values::count(row, 1)?))).collect()
+}

@@ -1,0 +1,52 @@
+//! Checks the bodies that lie in the database's rows, so that a damaged store does not replace a sound backup unnoticed.
+
+use queen_model::{encryption::key_of_body, stored::Packer};
+use queen_storage::bodies::Reference;
+use rusqlite::{Connection, OptionalExtension as _, Result, Row, params};
+
+use crate::queries::columns;
+
+/// The segments that consumers can still reach, in the columns that [`is_damaged`] needs, and the starts of their logs.
+pub(super) const LIVE_SEGMENTS: &str =
+    "SELECT s.partition_id, s.base, s.next, s.stamp_us, s.hashes, s.data, p.log_start
+    FROM segment s CROSS JOIN partition p ON p.id = s.partition_id WHERE s.next > p.log_start";
+
+/// Such a body has no checksum of its own, so it is decoded, unless that would take a key.
+pub(super) fn is_damaged(row: &Row<'_>, packer: &mut Packer) -> Result<bool> {
+    let segment = columns::segment(row)?;
+    let is_readable = Reference::decode(&segment.data).is_none() && key_of_body(&segment.data).is_none();
+    Ok(is_readable && packer.unpack(segment).is_err())
+}
+
+/// Replaces each damaged body in `copy` by that of the `earlier` backup. Returns how many are sound in neither.
+pub(super) fn mend(copy: &Connection, earlier: Option<&Connection>) -> Result<u64> {
+    let (mut packer, mut damaged) = (Packer::default(), Vec::new());
+    let mut segments = copy.prepare(LIVE_SEGMENTS)?;
+    let mut rows = segments.query([])?;
+    while let Some(row) = rows.next()? {
+        if is_damaged(row, &mut packer)? {
+            damaged.push((row.get::<_, Vec<u8>>(0)?, [row.get::<_, i64>(1)?, row.get(2)?, row.get(3)?]));
+        }
+    }
+    let same = format!("{LIVE_SEGMENTS} AND s.partition_id = ?1 AND s.base = ?2 AND s.next = ?3 AND s.stamp_us = ?4");
+    let mut left = 0;
+    for (partition, [base, next, stamp_us]) in damaged {
+        let read = |row: &Row<'_>| {
+            let (hashes, data): (Vec<u8>, Vec<u8>) = (row.get(4)?, row.get(5)?);
+            let is_sound = Reference::decode(&data).is_none() && !is_damaged(row, &mut packer)?;
+            Ok(is_sound.then_some((hashes, data)))
+        };
+        // An earlier backup that cannot be read is of no help.
+        let found = earlier.and_then(|earlier| {
+            earlier.query_row(&same, params![partition, base, next, stamp_us], read).optional().ok()
+        });
+        match found.flatten().flatten() {
+            Some((hashes, data)) => {
+                let update = "UPDATE segment SET hashes = ?3, data = ?4 WHERE partition_id = ?1 AND base = ?2";
+                copy.execute(update, params![partition, base, hashes, data])?;
+            }
+            None => left += 1,
+        }
+    }
+    Ok(left)
+}

@@ -1,0 +1,66 @@
+//! What the threads that write know in common about the files.
+
+use std::sync::{
+    Mutex, PoisonError,
+    atomic::{AtomicBool, Ordering},
+};
+
+use super::{directory::Directory, housekeeper::Signal, options::FileOptions};
+use crate::disk::disk_space;
+
+/// The state of the files. A value that is a moment old does no harm: the rows decide.
+#[derive(Debug)]
+pub(crate) struct Status {
+    pub(super) directory: Directory,
+    pub(super) options: FileOptions,
+    are_wanted: AtomicBool,
+    is_reserve_gone: AtomicBool,
+    open_file: Mutex<Option<(u64, u64)>>,
+    housekeeper: Signal,
+}
+
+impl Status {
+    pub(crate) fn new(directory: Directory, options: FileOptions, housekeeper: Signal) -> Self {
+        let (are_wanted, is_reserve_gone) = (AtomicBool::new(false), AtomicBool::new(false));
+        Self { directory, options, are_wanted, is_reserve_gone, open_file: Mutex::new(None), housekeeper }
+    }
+
+    /// As [`holders::are_wanted`](super::holders::are_wanted).
+    pub(super) fn are_wanted(&self) -> bool {
+        self.are_wanted.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_wanted(&self, are_wanted: bool) {
+        self.are_wanted.store(are_wanted, Ordering::Relaxed);
+    }
+
+    /// Whether the disk is so full that the database has given up its [reserve](disk_space).
+    pub(super) fn is_reserve_gone(&self) -> bool {
+        self.is_reserve_gone.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_reserve_gone(&self, is_gone: bool) {
+        if self.is_reserve_gone.swap(is_gone, Ordering::Relaxed) != is_gone {
+            self.notify();
+        }
+    }
+
+    /// Whether files may take this many more bytes of the disk, and still leave the database room to work.
+    pub(super) fn has_room_for(&self, bytes: u64) -> bool {
+        !self.is_reserve_gone() && disk_space::can_spare(self.directory.data_dir(), bytes)
+    }
+
+    /// The number of the open file, and how many bytes are written to it.
+    pub(crate) fn open_file(&self) -> Option<(u64, u64)> {
+        *self.open_file.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn set_open_file(&self, file: Option<(u64, u64)>) {
+        *self.open_file.lock().unwrap_or_else(PoisonError::into_inner) = file;
+    }
+
+    /// Tells the housekeeper that there may be space to free.
+    pub(crate) fn notify(&self) {
+        self.housekeeper.notify();
+    }
+}

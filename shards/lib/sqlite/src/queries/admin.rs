@@ -1,0 +1,176 @@
+//! Administrative jobs: configures and deletes queues, and extends leases. Retention has its own file.
+
+use queen_ids::TenantId;
+use queen_model::{
+    id::{LeaseId, QueueId},
+    options::{OptionsPatch, QueueOptions},
+    row::QueueRow,
+    store::{Admin, AdminOutcome, CursorName},
+};
+use queen_storage::{facade, options_text, random};
+use rusqlite::{Connection, Error, OptionalExtension, Result, params};
+
+use super::{
+    columns::{self, CURSOR},
+    create::{self, NewQueue},
+    epochs,
+    facade::with_tables,
+    filter::{equals_if, names_or_any},
+    kafka_transactions, keys, queue_mode, reclaim, retain, staged_offsets, timers, traces,
+};
+
+/// Runs one job, in a transaction that appends this many bytes.
+pub(crate) fn admin(connection: &Connection, admin: &Admin, appended_bytes: u64, now_us: i64) -> Result<AdminOutcome> {
+    match admin {
+        Admin::Configure { id, must_exist, tenant, name, patch } => {
+            let is_meant = |queue: QueueRow| queue.id == *id && patch.fits(&queue.options);
+            if *must_exist && !columns::queue_named(connection, *tenant, name)?.is_some_and(is_meant) {
+                return Ok(AdminOutcome::Outdated);
+            }
+            configure(connection, *id, *tenant, name, patch, now_us)
+        }
+        Admin::Delete { tenant, name } if timers::remove_of_queue(connection, *tenant, name)? => {
+            Ok(AdminOutcome::TimersRemoved)
+        }
+        Admin::Delete { tenant, name } => Ok(AdminOutcome::Deleted(delete(connection, *tenant, name)?)),
+        Admin::Extend { tenant, lease, among, for_us } => extend(connection, *tenant, *lease, among, *for_us, now_us),
+        Admin::Retain(step) => retain::retain(connection, step, now_us),
+        Admin::Trim(step) => Ok(AdminOutcome::Trimmed(retain::trim(connection, step)?)),
+        Admin::DeleteRecords(deletion) => {
+            Ok(AdminOutcome::RecordsDeleted(deletion.queue.clone(), retain::advance(connection, &deletion.starts)?))
+        }
+        Admin::Reclaim { limit } => {
+            Ok(AdminOutcome::Reclaimed { more: reclaim::reclaim(connection, *limit, appended_bytes)? })
+        }
+        Admin::Prune { limit } => {
+            let more = keys::prune(connection, *limit, now_us)?
+                | traces::prune(connection, *limit, now_us)?
+                | kafka_transactions::prune(connection, *limit, now_us)?;
+            Ok(AdminOutcome::Pruned { more })
+        }
+        Admin::Group(step) => with_tables(connection, now_us, async |file| facade::groups::change(file, step).await)
+            .map(AdminOutcome::Group),
+        Admin::KafkaGroups(job) => with_tables(connection, now_us, async |file| facade::groups::run(file, job).await)
+            .map(AdminOutcome::KafkaGroups),
+        Admin::KafkaTransactions(job) => {
+            Ok(AdminOutcome::KafkaTransactions(kafka_transactions::run(connection, job, now_us)?))
+        }
+        Admin::BeginEpochs(queue, losses) => {
+            Ok(AdminOutcome::EpochsBegun(epochs::begin(connection, *queue, losses, now_us)?))
+        }
+        Admin::NoteQueueMode(queues) => {
+            queues.iter().try_for_each(|queue| queue_mode::set(connection, *queue, true))?;
+            Ok(AdminOutcome::QueueModeNoted)
+        }
+        Admin::Trace(new) => {
+            traces::store(connection, new, now_us)?;
+            Ok(AdminOutcome::Traced)
+        }
+    }
+}
+
+fn configure(
+    connection: &Connection,
+    id: QueueId,
+    tenant: TenantId,
+    name: &str,
+    patch: &OptionsPatch,
+    now_us: i64,
+) -> Result<AdminOutcome> {
+    let (options, namespace, task) = patch.clone().apply(&QueueOptions::default(), "", "");
+    let new = NewQueue { id, tenant, name, namespace: &namespace, task: &task, options: &options };
+    if !create::queue(connection, new, now_us)? {
+        let old = columns::queue_named(connection, tenant, name)?.ok_or(Error::QueryReturnedNoRows)?;
+        let (options, namespace, task) = patch.clone().apply(&old.options, &old.namespace, &old.task);
+        queen_storage::encryption::warn_if_turned_off(&old, &options);
+        connection
+            .prepare_cached(
+                "UPDATE queue SET namespace = ?2, task = ?3, changed_us = ?4, retains = ?5, options = ?6 WHERE id = ?1",
+            )?
+            .execute(params![
+                old.id.0,
+                namespace,
+                task,
+                now_us,
+                options_text::retains(&options),
+                options_text::write(&options)
+            ])?;
+    }
+    let row = columns::queue_named(connection, tenant, name)?.ok_or(Error::QueryReturnedNoRows)?;
+    let groups = columns::groups_of(connection, row.id)?;
+    Ok(AdminOutcome::Configured(row, groups))
+}
+
+/// Removes at most `limit` of the oldest segments of one partition of a queue. False if the queue has no segments left.
+/// If the queue is not deleted afterwards, it keeps its other segments.
+pub(crate) fn remove_oldest(connection: &Connection, tenant: TenantId, name: &str, limit: u32) -> Result<bool> {
+    let removed = connection
+        .prepare_cached(
+            "DELETE FROM segment WHERE rowid IN (
+                SELECT rowid FROM segment WHERE partition_id = (
+                    SELECT p.id FROM queue q JOIN partition p ON p.queue_id = q.id
+                    WHERE q.tenant = ?1 AND q.name = ?2 AND EXISTS (SELECT 1 FROM segment s WHERE s.partition_id = p.id)
+                    LIMIT 1)
+                ORDER BY base LIMIT ?3)",
+        )?
+        .execute(params![tenant.0, name, limit])?;
+    Ok(removed > 0)
+}
+
+/// Deletes a queue. Its segments and aborted ranges are left to [`reclaim::remove_dropped`], because all writes wait for
+/// this.
+fn delete(connection: &Connection, tenant: TenantId, name: &str) -> Result<Option<QueueId>> {
+    let id: Option<[u8; 16]> = connection
+        .prepare_cached("DELETE FROM queue WHERE tenant = ?1 AND name = ?2 RETURNING id")?
+        .query_row(params![tenant.0, name], |row| row.get(0))
+        .optional()?;
+    let Some(id) = id else { return Ok(None) };
+    connection
+        .prepare_cached(
+            "INSERT INTO dropped_partition SELECT p.id FROM partition p
+             WHERE p.queue_id = ?1 AND (EXISTS (SELECT 1 FROM segment s WHERE s.partition_id = p.id)
+                OR EXISTS (SELECT 1 FROM aborted_range r WHERE r.partition_id = p.id))",
+        )?
+        .execute(params![id])?;
+    for table in ["cursor", "dead_letter"] {
+        connection
+            .prepare_cached(&format!(
+                "DELETE FROM {table} WHERE partition_id IN (SELECT id FROM partition WHERE queue_id = ?1)"
+            ))?
+            .execute(params![id])?;
+    }
+    for table in ["queue_group", "partition"] {
+        connection.prepare_cached(&format!("DELETE FROM {table} WHERE queue_id = ?1"))?.execute(params![id])?;
+    }
+    let id = queen_model::id::Uuid(id);
+    staged_offsets::forget_queue(connection, tenant, id)?;
+    Ok(Some(id))
+}
+
+/// Never shortens a lease.
+fn extend(
+    connection: &Connection,
+    tenant: TenantId,
+    lease: LeaseId,
+    among: &[CursorName],
+    for_us: i64,
+    now_us: i64,
+) -> Result<AdminOutcome> {
+    let mut extend = connection.prepare_cached(&format!(
+        "UPDATE cursor AS c SET lease_until_us = max(c.lease_until_us, ?3), version = ?4,
+             lease_length_us = max(c.lease_length_us, ?6),
+             as_of_version = CASE WHEN c.as_of_version = c.version THEN ?4 END
+         WHERE {} AND {} AND c.lease_id = ?1 AND c.lease_until_us > ?5 AND EXISTS (
+             SELECT 1 FROM partition p JOIN queue q ON q.id = p.queue_id WHERE p.id = c.partition_id AND q.tenant = ?2)
+         RETURNING {}",
+        equals_if("c.partition_id", "?7", !among.is_empty()),
+        equals_if("c.group_name", "?8", !among.is_empty()),
+        CURSOR.replace("c.", "")
+    ))?;
+    let (until_us, version, mut cursors) = (now_us.saturating_add(for_us), random::number(), Vec::new());
+    for (partition, group) in names_or_any(among) {
+        let parameters = params![lease.0, tenant.0, until_us, version, now_us, for_us, partition, group];
+        cursors.extend(extend.query_map(parameters, columns::cursor)?.collect::<Result<Vec<_>>>()?);
+    }
+    Ok(AdminOutcome::Extended { now_us, cursors })
+}

@@ -1,0 +1,159 @@
+//! Writes batches: appends, cursors and dead letters in one transaction.
+//!
+//! As on every database, appends come before cursors.
+
+use std::borrow::Cow;
+
+use queen_model::{
+    row::DeadLetter,
+    store::{Append, Batch, Committed, CursorWrite, KEEP_LEASE, LeaseWrite},
+};
+use rusqlite::{Connection, OptionalExtension, Result, params};
+
+use super::aborted;
+use crate::bodies::file::Place;
+
+/// Writes those parts of a batch that find the rows they expect. `places` tells which bodies lie in files, in the order
+/// of the appends. It may end early.
+pub(crate) fn commit(
+    connection: &Connection,
+    batch: &Batch,
+    places: &[Option<Place>],
+    now_us: i64,
+) -> Result<Committed> {
+    let stamps: Vec<_> = (batch.appends.iter().enumerate())
+        .map(|(at, append)| self::append(connection, append, places.get(at).and_then(Option::as_ref), now_us))
+        .collect::<Result<_>>()?;
+    let cursors: Vec<_> = batch
+        .cursors
+        .iter()
+        .map(|write| {
+            let lacks = write.needs_append.is_some_and(|needed| stamps[needed].is_none());
+            if lacks { Ok(false) } else { cursor(connection, write, now_us) }
+        })
+        .collect::<Result<_>>()?;
+    for (cursor, letter) in batch.dead.iter().filter(|(cursor, _)| cursors[*cursor]) {
+        debug_assert_eq!(letter.partition, batch.cursors[*cursor].partition);
+        bury(connection, letter, now_us)?;
+    }
+    Ok(Committed { now_us, stamps, cursors })
+}
+
+/// Adds a dead letter.
+pub(crate) fn bury(connection: &Connection, letter: &DeadLetter, now_us: i64) -> Result<()> {
+    connection
+        .prepare_cached(
+            "INSERT OR IGNORE INTO dead_letter
+             (id, partition_id, at_offset, group_name, transaction_id, error, retries, record, failed_us)
+             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)",
+        )?
+        .execute(params![
+            letter.id.0,
+            letter.partition.0,
+            letter.offset.cast_signed(),
+            letter.group,
+            letter.transaction_id,
+            letter.error,
+            letter.retries,
+            letter.record,
+            now_us
+        ])?;
+    Ok(())
+}
+
+/// Appends a segment and returns its timestamp, or `None` if the log does not end where the segment begins.
+pub(crate) fn append(
+    connection: &Connection,
+    append: &Append,
+    place: Option<&Place>,
+    now_us: i64,
+) -> Result<Option<i64>> {
+    let newest = connection
+        .prepare_cached("SELECT next, stamp_us, mark FROM segment WHERE partition_id = ?1 ORDER BY base DESC LIMIT 1")?
+        .query_row([append.partition.0], |row| Ok((row.get::<_, i64>(0)?, row.get(1)?, row.get(2)?)))
+        .optional()?;
+    let (end, before_us, mark) = newest.map_or((0, i64::MIN, None), |(end, us, mark)| (end, us, Some(mark)));
+    if end != append.base.cast_signed() || append.follows.is_some() && append.follows != mark {
+        return Ok(None);
+    }
+    let stamp_us = append.floor_us.max(now_us).max(before_us);
+    // As a condition of the insert, this would make SQLite keep a copy of each page that the statement changes.
+    if !connection.prepare_cached("SELECT 1 FROM partition WHERE id = ?1")?.exists([append.partition.0])? {
+        return Ok(None);
+    }
+    let data = place.map_or_else(|| append.data.contiguous(), |place| Cow::Borrowed(&place.reference[..]));
+    connection
+        .prepare_cached(
+            "INSERT INTO segment
+             (partition_id, base, next, stamp_us, ahead_us, mark, hashes, data, tail, time_max_ms, holder, bytes)
+             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)",
+        )?
+        .execute(params![
+            append.partition.0,
+            append.base.cast_signed(),
+            append.next.cast_signed(),
+            stamp_us,
+            append.ahead_us,
+            append.mark,
+            append.hashes,
+            &*data,
+            append.tail,
+            append.time_max_ms,
+            place.map(|place| place.holder.cast_signed()),
+            place.map(|place| place.bytes.cast_signed())
+        ])?;
+    if let Some(visibility) = append.visibility {
+        let [base, stable, data_end, aborted_end] =
+            [append.base, visibility.stable, visibility.data_end, visibility.aborted_end].map(u64::cast_signed);
+        connection
+            .prepare_cached(
+                "INSERT OR REPLACE INTO segment_visibility (partition_id, base, stable, data_end, aborted_end)
+                 VALUES (?1, ?2, ?3, ?4, ?5)",
+            )?
+            .execute(params![append.partition.0, base, stable, data_end, aborted_end])?;
+    }
+    aborted::store(connection, append)?;
+    Ok(Some(stamp_us))
+}
+
+/// Writes a cursor if it has the expected version. Returns whether it had.
+pub(crate) fn cursor(connection: &Connection, write: &CursorWrite, now_us: i64) -> Result<bool> {
+    let lease_id = write.lease.map(|lease| lease.id.0);
+    let lease_until_us = write.lease.map(|lease| lease_end_us(lease, now_us));
+    let expiries = write.failures.expiries.encode();
+    let row = params![
+        write.partition.0,
+        write.group,
+        write.version,
+        write.next.cast_signed(),
+        write.run_end.cast_signed(),
+        lease_id,
+        lease_until_us,
+        write.failures.count,
+        write.consumed.cast_signed(),
+        write.expect,
+        write.failures.offset.cast_signed(),
+        write.failures.since_move,
+        write.lease.and_then(|lease| lease.length_us),
+        expiries,
+        now_us
+    ];
+    let mut statement = connection.prepare_cached(if write.expect.is_some() {
+        "UPDATE cursor SET version = ?3, next = ?4, run_end = ?5, lease_id = ?6, lease_until_us = ?7, retries = ?8,
+         consumed = ?9, failed_at = ?11, failures = ?12, lease_length_us = ?13, as_of_version = ?3, expiries = ?14,
+         moved_us = iif(next = ?4, moved_us, ?15)
+         WHERE partition_id = ?1 AND group_name = ?2 AND version = ?10"
+    } else {
+        "INSERT OR IGNORE INTO cursor
+         (partition_id, group_name, version, next, run_end, lease_id, lease_until_us, retries, consumed, failed_at,
+             failures, lease_length_us, as_of_version, expiries, moved_us)
+         SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?11, ?12, ?13, ?3, ?14, ?15
+         WHERE ?10 IS NULL AND EXISTS (SELECT 1 FROM partition WHERE id = ?1)"
+    })?;
+    Ok(statement.execute(row)? == 1)
+}
+
+/// The end of a lease that is written at `now_us`.
+fn lease_end_us(lease: LeaseWrite, now_us: i64) -> i64 {
+    if lease.for_us == KEEP_LEASE { lease.floor_us } else { lease.floor_us.max(now_us.saturating_add(lease.for_us)) }
+}

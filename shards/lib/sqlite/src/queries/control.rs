@@ -1,0 +1,118 @@
+//! The operators' switches and grants.
+
+use queen_contracts::{Control, ControlAsk, DurableLimits, Grant, Switch};
+use queen_ids::TenantId;
+use queen_storage::{job::JobOutput, limit};
+use rusqlite::{Connection, Result, Row, params};
+
+use super::features;
+
+/// Loads all switches and grants.
+pub(crate) fn load(connection: &Connection) -> Result<Control> {
+    let (features, leaving) = features::load_with_leaving(connection)?;
+    let mut control = Control { features, leaving, ..Control::default() };
+    let mut switches = connection.prepare_cached("SELECT name, enabled FROM switch")?;
+    let mut rows = switches.query([])?;
+    while let Some(row) = rows.next()? {
+        // An unknown switch belongs to a newer broker.
+        if let Some(switch) = Switch::of_name(row.get_ref(0)?.as_str()?) {
+            control.set(switch, row.get(1)?);
+        }
+    }
+    control.grants = connection
+        .prepare_cached("SELECT tenant_id, enabled, max_bytes, max_queues, max_msgs_per_sec FROM ephemeral_quota")?
+        .query_map([], grant)?
+        .collect::<Result<_>>()?;
+    control.durable_limits = connection
+        .prepare_cached("SELECT tenant_id, max_msgs_per_sec, max_bytes_per_sec, max_stored_bytes FROM durable_quota")?
+        .query_map([], durable_limits)?
+        .collect::<Result<_>>()?;
+    Ok(control)
+}
+
+fn grant(row: &Row<'_>) -> Result<(TenantId, Grant)> {
+    let grant = Grant {
+        enabled: row.get(1)?,
+        max_bytes: row.get(2).map(limit::from_stored)?,
+        max_queues: row.get(3).map(limit::from_stored)?,
+        max_msgs_per_sec: row.get(4).map(limit::from_stored)?,
+    };
+    Ok((TenantId(row.get(0)?), grant))
+}
+
+fn durable_limits(row: &Row<'_>) -> Result<(TenantId, DurableLimits)> {
+    let limits = DurableLimits {
+        max_msgs_per_sec: row.get(1).map(limit::from_stored)?,
+        max_bytes_per_sec: row.get(2).map(limit::from_stored)?,
+        max_stored_bytes: row.get(3).map(limit::from_stored)?,
+    };
+    Ok((TenantId(row.get(0)?), limits))
+}
+
+/// Makes a change, if one is asked for, and loads all switches and grants.
+pub(crate) fn control(connection: &Connection, ask: &ControlAsk) -> Result<JobOutput> {
+    let changed = match ask {
+        ControlAsk::Load => 0,
+        ControlAsk::LoadFeatures => return features::load_known(connection).map(JobOutput::Features),
+        ControlAsk::Enable(asked) => features::enable(connection, *asked)?,
+        ControlAsk::Disable(asked) => features::disable(connection, *asked)?,
+        ControlAsk::Set(switch, on) => set(connection, *switch, *on)?,
+        ControlAsk::PutGrant(tenant, grant) => put_grant(connection, *tenant, grant)?,
+        ControlAsk::RemoveGrant(tenant) => {
+            connection.prepare_cached("DELETE FROM ephemeral_quota WHERE tenant_id = ?1")?.execute(params![tenant.0])?
+        }
+        ControlAsk::PutDurableLimits(tenant, limits) => put_durable_limits(connection, *tenant, limits)?,
+        ControlAsk::RemoveDurableLimits(tenant) => {
+            connection.prepare_cached("DELETE FROM durable_quota WHERE tenant_id = ?1")?.execute(params![tenant.0])?
+        }
+    };
+    Ok(JobOutput::Control { control: load(connection)?, changed: changed > 0 })
+}
+
+/// Sets a switch. One without a row is at its default, and setting it to the default then changes nothing.
+fn set(connection: &Connection, switch: Switch, on: bool) -> Result<usize> {
+    connection
+        .prepare_cached(
+            "INSERT INTO switch (name, enabled) SELECT ?1, ?2
+             WHERE ?2 <> ?3 OR EXISTS (SELECT 1 FROM switch WHERE name = ?1)
+             ON CONFLICT (name) DO UPDATE SET enabled = excluded.enabled WHERE enabled <> excluded.enabled",
+        )?
+        .execute(params![switch.name(), on, switch.default_on()])
+}
+
+fn put_grant(connection: &Connection, tenant: TenantId, grant: &Grant) -> Result<usize> {
+    connection
+        .prepare_cached(
+            "INSERT INTO ephemeral_quota AS q (tenant_id, enabled, max_bytes, max_queues, max_msgs_per_sec)
+             VALUES (?1, ?2, ?3, ?4, ?5)
+             ON CONFLICT (tenant_id) DO UPDATE SET enabled = excluded.enabled, max_bytes = excluded.max_bytes,
+                 max_queues = excluded.max_queues, max_msgs_per_sec = excluded.max_msgs_per_sec
+             WHERE (q.enabled, q.max_bytes, q.max_queues, q.max_msgs_per_sec)
+                 IS NOT (excluded.enabled, excluded.max_bytes, excluded.max_queues, excluded.max_msgs_per_sec)",
+        )?
+        .execute(params![
+            tenant.0,
+            grant.enabled,
+            grant.max_bytes.map(limit::to_stored),
+            grant.max_queues.map(limit::to_stored),
+            grant.max_msgs_per_sec.map(limit::to_stored)
+        ])
+}
+
+fn put_durable_limits(connection: &Connection, tenant: TenantId, limits: &DurableLimits) -> Result<usize> {
+    connection
+        .prepare_cached(
+            "INSERT INTO durable_quota AS q (tenant_id, max_msgs_per_sec, max_bytes_per_sec, max_stored_bytes)
+             VALUES (?1, ?2, ?3, ?4)
+             ON CONFLICT (tenant_id) DO UPDATE SET max_msgs_per_sec = excluded.max_msgs_per_sec,
+                 max_bytes_per_sec = excluded.max_bytes_per_sec, max_stored_bytes = excluded.max_stored_bytes
+             WHERE (q.max_msgs_per_sec, q.max_bytes_per_sec, q.max_stored_bytes)
+                 IS NOT (excluded.max_msgs_per_sec, excluded.max_bytes_per_sec, excluded.max_stored_bytes)",
+        )?
+        .execute(params![
+            tenant.0,
+            limits.max_msgs_per_sec.map(limit::to_stored),
+            limits.max_bytes_per_sec.map(limit::to_stored),
+            limits.max_stored_bytes.map(limit::to_stored)
+        ])
+}

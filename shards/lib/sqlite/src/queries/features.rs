@@ -1,0 +1,73 @@
+//! The features of the store. No older broker can be in the way of one, as only one broker has the data directory.
+//!
+//! A feature that is being turned off keeps its row, with `leaving` set, until the store is rid of its data.
+
+use queen_contracts::{Feature, Features, features::UnknownFeatures};
+use queen_storage::migration::FEATURES_OFFSET;
+use rusqlite::{Connection, Error, Result};
+
+use crate::bodies::liveness;
+
+/// Loads the features that are on. The inner error has those that this broker does not know.
+pub(crate) fn load(connection: &Connection) -> Result<Result<Features, UnknownFeatures>> {
+    let mut names = connection.prepare_cached("SELECT name FROM feature ORDER BY name")?;
+    Ok(Features::of_names(names.query_map([], |row| row.get(0))?.collect::<Result<Vec<String>>>()?))
+}
+
+/// The same for a file that was checked when it was opened.
+pub(crate) fn load_known(connection: &Connection) -> Result<Features> {
+    load_with_leaving(connection).map(|(on, _)| on)
+}
+
+/// The features that are on, and those of them that are being turned off, from one snapshot.
+pub(crate) fn load_with_leaving(connection: &Connection) -> Result<(Features, Features)> {
+    let rows: Vec<(String, bool)> = connection
+        .prepare_cached("SELECT name, leaving FROM feature ORDER BY name")?
+        .query_map([], |row| row.try_into())?
+        .collect::<Result<_>>()?;
+    let known = |only_leaving: bool| {
+        let names = rows.iter().filter(|(_, is_leaving)| *is_leaving || !only_leaving).map(|(name, _)| name);
+        Features::of_names(names)
+            .map_err(|unknown| Error::ToSqlConversionFailure(format!("unknown features: {unknown}").into()))
+    };
+    Ok((known(false)?, known(true)?))
+}
+
+/// Turns features on, within a transaction. Returns how many were off or leaving.
+pub(crate) fn enable(connection: &Connection, features: Features) -> Result<usize> {
+    let mut changed = 0;
+    for feature in features.iter() {
+        let name = [feature.name()];
+        let added = connection.execute("INSERT INTO feature (name) VALUES (?1) ON CONFLICT DO NOTHING", name)?;
+        if added > 0 && feature == Feature::BodiesApart {
+            liveness::begin_tracking(connection)?;
+        }
+        changed += added + connection.execute("UPDATE feature SET leaving = 0 WHERE name = ?1 AND leaving", name)?;
+    }
+    let version = crate::migrations::stored_version(connection)?;
+    if changed > 0 && version < FEATURES_OFFSET {
+        connection.pragma_update(None, "user_version", version + FEATURES_OFFSET)?;
+    }
+    Ok(changed)
+}
+
+/// Begins to turn features off, within a transaction. Returns how many were on and not leaving.
+pub(crate) fn disable(connection: &Connection, features: Features) -> Result<usize> {
+    let mut leave = connection.prepare_cached("UPDATE feature SET leaving = 1 WHERE name = ?1 AND NOT leaving")?;
+    features.iter().filter(|feature| feature.is_reversible()).map(|feature| leave.execute([feature.name()])).sum()
+}
+
+/// Turns [`Feature::BodiesApart`] off, within a transaction, if it is still leaving and no file or object is left.
+/// Without any feature, the file has the version that older brokers accept.
+pub(crate) fn end_bodies_apart(connection: &Connection) -> Result<()> {
+    let end = "DELETE FROM feature WHERE name = ?1 AND leaving AND NOT EXISTS (SELECT 1 FROM holder)";
+    if crate::tier::has_objects(connection)? || connection.execute(end, [Feature::BodiesApart.name()])? == 0 {
+        return Ok(());
+    }
+    liveness::end_tracking(connection)?;
+    let version = crate::migrations::stored_version(connection)?;
+    if load_known(connection)?.is_empty() && version > FEATURES_OFFSET {
+        connection.pragma_update(None, "user_version", version - FEATURES_OFFSET)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,273 @@
+//! Reads where consumer groups are, and changes them for operators.
+
+use std::sync::Arc;
+
+use queen_model::{
+    groups::{
+        ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupPosition, GroupStep, Place, Positions,
+        PositionsPage, SeekTarget,
+    },
+    id::{PartitionId, QueueId, Uuid},
+    row::{GroupRow, QUEUE_MODE},
+    segment::compacted,
+};
+use queen_storage::{
+    facade::{CursorPositions, Partition},
+    random,
+};
+use rusqlite::{Connection, OptionalExtension, Result, Row, named_params, params};
+
+use super::{
+    columns::{self, GROUP},
+    filter::{equals_if, is_hidden_from_group},
+    kafka_groups, staged_offsets,
+};
+
+/// The partitions of a page with their groups, and each partition once without a group, so that its end is known.
+/// Timestamps rise with offsets, so the oldest pending message is in the segment that holds the position.
+const POSITIONS: &str = concat!(
+    "
+    WITH page AS MATERIALIZED (
+        SELECT q.id AS queue_id, q.name AS queue, p.id, p.number, p.name, p.log_start, coalesce((
+            SELECT s.readable_end FROM segment_end s WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1), 0)
+            AS readable_end
+        FROM queue q CROSS JOIN partition p ON p.queue_id = q.id AND p.number > iif(q.name = :queue, :number, 0)
+        WHERE q.tenant = :tenant AND q.name >= :queue ORDER BY q.name, p.number LIMIT :limit
+    ), placed AS (
+        SELECT p.*, c.group_name, c.next AS at, c.consumed, c.lease_id, c.lease_until_us, 1 AS has_cursor
+        FROM page p CROSS JOIN cursor c ON c.partition_id = p.id
+        UNION ALL
+        SELECT p.*, g.group_name, iif(g.from_us <= 0, 0, coalesce((SELECT s.stable FROM segment_end s
+            WHERE s.partition_id = p.id AND s.stamp_us < g.from_us ORDER BY s.base DESC LIMIT 1), 0)), 0, NULL, NULL, 0
+        FROM page p CROSS JOIN queue_group g ON g.queue_id = p.queue_id
+        WHERE NOT EXISTS (SELECT 1 FROM cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name)
+            AND NOT ",
+    is_hidden_from_group!("p.name"),
+    "
+        UNION ALL
+        SELECT p.*, :queue_mode, 0, 0, NULL, NULL, 0 FROM page p
+        WHERE NOT EXISTS (SELECT 1 FROM cursor c WHERE c.partition_id = p.id AND c.group_name = :queue_mode)
+        UNION ALL
+        SELECT p.*, NULL, 0, 0, NULL, NULL, 0 FROM page p
+    )
+    SELECT g.group_name, g.mode, g.from_us, g.created_us, g.conflation, p.queue, p.number, p.name, p.id, p.group_name,
+        p.has_cursor, p.pending, iif(p.group_name IS NOT NULL AND p.pending > 0, (SELECT s.stamp_us FROM segment s
+            WHERE s.partition_id = p.id AND s.base <= p.start ORDER BY s.base DESC LIMIT 1), NULL),
+        p.consumed, p.lease_id, coalesce(p.lease_until_us > :now_us, 0)
+    FROM (
+        SELECT p.*, max(p.log_start, p.at) AS start, max(p.readable_end - max(p.log_start, p.at), 0) AS pending
+        FROM placed p WHERE p.group_name IS NULL OR :group IS NULL OR p.group_name = :group
+    ) p LEFT JOIN queue_group g ON g.queue_id = p.queue_id AND g.group_name = p.group_name
+    ORDER BY p.queue, p.number, p.group_name"
+);
+
+/// Moves the cursors of a group, and creates those that do not exist.
+fn seek(has_partition: bool) -> String {
+    format!(
+"    INSERT INTO cursor (partition_id, group_name, version, next, run_end, retries, consumed, failed_at, failures,
+        as_of_version, moved_us)
+    SELECT id, :group, :version, at, at, 0, 0, 0, 0, :version, :now_us FROM (
+        SELECT p.id, max(p.log_start, min(p.next, CASE
+            WHEN :offset IS NOT NULL THEN :offset
+            WHEN :time_us IS NULL THEN coalesce((
+                SELECT s.stable FROM segment_end s WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1), 0)
+            ELSE coalesce((SELECT s.stable FROM segment_end s
+                WHERE s.partition_id = p.id AND s.stamp_us < :time_us AND :time_us > (
+                    SELECT o.stamp_us FROM segment o WHERE o.partition_id = p.id AND o.next > p.log_start
+                    ORDER BY o.base LIMIT 1)
+                ORDER BY s.base DESC LIMIT 1), 0) END)) AS at
+        FROM (
+            SELECT p.id, p.log_start, coalesce((
+                SELECT s.next FROM segment s WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1), 0) AS next
+            FROM partition p WHERE p.queue_id = :queue AND {}) p)
+    WHERE true
+    ON CONFLICT (partition_id, group_name) DO UPDATE SET version = excluded.version, next = excluded.next,
+        run_end = excluded.run_end, lease_id = NULL, lease_until_us = NULL, retries = 0, failed_at = 0, failures = 0,
+        expiries = NULL, lease_length_us = NULL, as_of_version = excluded.version, note = NULL,
+        moved_us = excluded.moved_us",
+ equals_if("p.name", ":partition", has_partition))
+}
+
+/// Moves on those cursors that a seek to a time has left before older messages.
+fn seek_in_compacted(
+    connection: &Connection,
+    queue: QueueId,
+    group: &str,
+    partition: Option<&str>,
+    time_us: i64,
+) -> Result<()> {
+    let cursors: Vec<(PartitionId, u64)> = connection
+        .prepare_cached(&format!(
+            "SELECT p.id, c.next FROM partition p CROSS JOIN cursor c ON c.partition_id = p.id AND c.group_name = ?2
+             WHERE p.queue_id = ?1 AND {}",
+            equals_if("p.name", "?3", partition.is_some())
+        ))?
+        .query_map(params![queue.0, group, partition], |row| Ok((columns::id(row, 0)?, columns::count(row, 1)?)))?
+        .collect::<Result<_>>()?;
+    for (id, offset) in cursors {
+        let exact = past_older_messages(connection, id, offset, time_us)?;
+        if exact > offset {
+            connection
+                .prepare_cached(
+                    "UPDATE cursor SET next = ?3, run_end = ?3 WHERE partition_id = ?1 AND group_name = ?2",
+                )?
+                .execute(params![id.0, group, exact.cast_signed()])?;
+        }
+    }
+    Ok(())
+}
+
+/// Where the messages from a time on begin, given the offset that the timestamps of the rows lead to. The row there may
+/// have been merged from older ones.
+pub(crate) fn past_older_messages(connection: &Connection, id: PartitionId, offset: u64, time_us: i64) -> Result<u64> {
+    let exact = connection
+        .prepare_cached(
+            "SELECT base, next, hashes FROM segment WHERE partition_id = ?1 AND stamp_us >= ?3 AND length(hashes) % 8 = 1
+             AND base = (SELECT max(m.base) FROM segment m WHERE m.partition_id = ?1 AND m.base <= ?2)",
+        )?
+        .query_row(params![id.0, offset.cast_signed(), time_us], |row| {
+            let offsets = columns::count(row, 0)?..columns::count(row, 1)?;
+            Ok(compacted::offset_at(row.get_ref(2)?.as_blob()?, offsets, time_us))
+        })
+        .optional()?;
+    Ok(exact.flatten().map_or(offset, |exact| exact.max(offset)))
+}
+
+/// Reads a page of positions.
+pub(crate) fn positions(connection: &Connection, page: &PositionsPage, now_us: i64) -> Result<CursorPositions> {
+    let PositionsPage { tenant, group, after, limit } = page;
+    let mut statement = connection.prepare_cached(POSITIONS)?;
+    let mut found = statement.query(named_params! {
+        ":tenant": tenant.0, ":queue": after.queue, ":number": after.partition.cast_signed(), ":limit": limit,
+        ":group": group, ":queue_mode": QUEUE_MODE, ":now_us": now_us
+    })?;
+    let (mut positions, mut partitions) = (Positions::default(), Vec::new());
+    while let Some(row) = found.next()? {
+        let place = Place { queue: columns::text(row, 5)?, partition: columns::count(row, 6)? };
+        if row.get_ref(9)?.as_str_or_null()?.is_some() {
+            positions.rows.push(position(row, place, now_us)?);
+        } else {
+            let partition =
+                Partition { id: columns::id(row, 8)?, number: place.partition, name: columns::text(row, 7)? };
+            partitions.push((Arc::clone(&place.queue), partition));
+            positions.end = (partitions.len() == *limit as usize).then_some(place);
+        }
+    }
+    Ok(CursorPositions { positions, partitions })
+}
+
+fn position(row: &Row<'_>, place: Place, now_us: i64) -> Result<GroupPosition> {
+    let is_registered = row.get_ref(0)?.as_str_or_null()?.is_some();
+    let oldest_us: Option<i64> = row.get(12)?;
+    Ok(GroupPosition {
+        place,
+        partition: columns::text(row, 7)?,
+        id: columns::id(row, 8)?,
+        group: columns::text(row, 9)?,
+        row: if is_registered { Some(columns::group(row)?) } else { None },
+        has_cursor: row.get(10)?,
+        pending: columns::count(row, 11)?,
+        oldest_us,
+        age_us: oldest_us.map(|oldest_us| (now_us - oldest_us).max(0)),
+        consumed: columns::count(row, 13)?,
+        lease: row.get::<_, Option<[u8; 16]>>(14)?.map(Uuid),
+        is_leased: row.get(15)?,
+    })
+}
+
+/// Does one step of an operator's change.
+pub(crate) fn change(connection: &Connection, step: &GroupStep, now_us: i64) -> Result<GroupChanged> {
+    let GroupChange { tenant, group, queue, action } = &step.change;
+    let queues: Vec<(Uuid, Arc<str>)> = connection
+        .prepare_cached(&format!(
+            "SELECT id, name FROM queue WHERE tenant = ?1 AND {} AND name >= coalesce(?3, '') AND name IS NOT ?3
+             ORDER BY name LIMIT ?4",
+            equals_if("name", "?2", queue.is_some())
+        ))?
+        .query_map(params![tenant.0, queue, step.after, step.limit], |row| {
+            Ok((columns::id(row, 0)?, columns::text(row, 1)?))
+        })?
+        .collect::<Result<_>>()?;
+    let is_full = queues.len() == step.limit as usize && queue.is_none();
+    let next = queues.last().filter(|_| is_full).map(|(_, name)| Arc::clone(name));
+    let mut changed = GroupChanged { next, ..GroupChanged::default() };
+    for (queue, queue_name) in queues {
+        match action {
+            GroupAction::Delete { .. } => staged_offsets::forget_group(connection, *tenant, group, queue, None)?,
+            GroupAction::Seek { partition, .. } => {
+                staged_offsets::forget_group(connection, *tenant, group, queue, partition.as_deref())?;
+            }
+            GroupAction::StartFrom(_) => {}
+        }
+        let (cursors, registrations) = change_on(connection, queue, group, action, now_us)?;
+        changed.cursors += cursors;
+        changed.registrations += registrations;
+        if cursors > 0 || registrations > 0 {
+            let row = registration(connection, queue, group)?;
+            let group = Arc::clone(group);
+            changed.groups.push(ChangedGroup { queue, queue_name, group, changed_us: now_us, row });
+        }
+    }
+    if step.change.deletes_group() && changed.next.is_none() {
+        kafka_groups::forget(connection, *tenant, group, now_us)?;
+    }
+    Ok(changed)
+}
+
+/// Changes a group on one queue. Returns how many cursors and registrations were changed.
+fn change_on(
+    connection: &Connection,
+    queue: QueueId,
+    group: &str,
+    action: &GroupAction,
+    now_us: i64,
+) -> Result<(u64, u64)> {
+    let (cursors, registrations) = match action {
+        GroupAction::Seek { partition, to } => {
+            let (time_us, offset) = match *to {
+                SeekTarget::End => (None, None),
+                SeekTarget::Time(time_us) => (Some(time_us), None),
+                SeekTarget::Offset(offset) => (None, Some(i64::try_from(offset).unwrap_or(i64::MAX))),
+            };
+            let moved = connection.prepare_cached(&seek(partition.is_some()))?.execute(named_params! {
+                ":queue": queue.0, ":group": group, ":partition": partition, ":time_us": time_us, ":offset": offset,
+                ":version": random::number(), ":now_us": now_us
+            })?;
+            if let Some(time_us) = time_us {
+                seek_in_compacted(connection, queue, group, partition.as_deref(), time_us)?;
+            }
+            (moved, 0)
+        }
+        GroupAction::Delete { registration } => {
+            if group == QUEUE_MODE {
+                super::queue_mode::set(connection, queue, false)?;
+            }
+            let cursors = connection
+                .prepare_cached(
+                    "DELETE FROM cursor WHERE group_name = ?2
+                     AND partition_id IN (SELECT id FROM partition WHERE queue_id = ?1)",
+                )?
+                .execute(params![queue.0, group])?;
+            let registrations = connection
+                .prepare_cached("DELETE FROM queue_group WHERE queue_id = ?1 AND group_name = ?2 AND ?3")?
+                .execute(params![queue.0, group, registration])?;
+            (cursors, registrations)
+        }
+        GroupAction::StartFrom(from_us) => {
+            let registrations = connection
+                .prepare_cached(
+                    "UPDATE queue_group SET from_us = ?3, mode = 'timestamp' WHERE queue_id = ?1 AND group_name = ?2",
+                )?
+                .execute(params![queue.0, group, from_us])?;
+            (0, registrations)
+        }
+    };
+    Ok((cursors as u64, registrations as u64))
+}
+
+pub(crate) fn registration(connection: &Connection, queue: QueueId, group: &str) -> Result<Option<GroupRow>> {
+    connection
+        .prepare_cached(&format!("SELECT {GROUP} FROM queue_group g WHERE g.queue_id = ?1 AND g.group_name = ?2"))?
+        .query_row(params![queue.0, group], columns::group)
+        .optional()
+}

@@ -1,0 +1,225 @@
+//! Tests that jobs do not read the rows beside those that they are about. The measure is the number of instructions that
+//! SQLite executes.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
+
+use queen_ids::TenantId;
+use queen_model::{
+    browse::MessageList,
+    encryption::KeyRing,
+    groups::{GroupAction, GroupChange, GroupStep, SeekTarget},
+    id::Uuid,
+    kafka::{
+        groups::{GroupId, GroupJob},
+        transactions::{Decision, TransactionJob, TransactionalId},
+    },
+    key::KeyRange,
+    letter::{LetterList, LetterPlace, LetterSelection},
+    read::Read,
+    store::{Admin, Load},
+};
+use rusqlite::{Connection, Result};
+
+use super::{admin, keys, letters, load, read, reclaim, usage};
+use crate::{
+    bodies::{directory::Directory, open_files::OpenFiles, reader::BodyReader},
+    file::Sqlite,
+};
+
+const TENANT: TenantId = TenantId([1; 16]);
+
+/// The queue `small` has one partition, and `wide` has 5,000. Most other tables have as many rows.
+const ROWS: &str = "
+    CREATE TEMPORARY TABLE other AS WITH RECURSIVE numbers(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers LIMIT 5000)
+        SELECT n, CAST(format('%016d', n) AS BLOB) AS id, x'01010101010101010101010101010101' AS tenant FROM numbers;
+    INSERT INTO queue (id, tenant, name, namespace, task, created_us, changed_us, retains, options)
+        SELECT id, tenant, CASE n WHEN 1 THEN 'small' WHEN 2 THEN 'wide' ELSE 'other-' || n END, '', '', n, n, 0, '{}'
+        FROM other;
+    INSERT INTO partition (id, queue_id, name, created_us)
+        SELECT id, CAST(format('%016d', min(n, 2)) AS BLOB), n, n FROM other;
+    INSERT INTO key_value (tenant, namespace, key, version, value, updated_us)
+        SELECT tenant, 'n', 'm' || n, 1, x'31', n FROM other;
+    INSERT INTO kafka_group (tenant, name, state, members, generation, protocol_type, written_us)
+        SELECT x'02020202020202020202020202020202', n, 'Empty', 0, 0, '', 0 FROM other;
+    INSERT INTO durable_usage SELECT id, 1, 1, 1 FROM other";
+
+struct Meter {
+    connection: Connection,
+    instructions: Arc<AtomicU64>,
+    dir: tempfile::TempDir,
+}
+
+impl Meter {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let mut connection = Sqlite::open(dir.path()).unwrap().0.connection;
+        connection.execute_batch(ROWS).unwrap();
+        let instructions = Arc::new(AtomicU64::new(0));
+        let counted = Arc::clone(&instructions);
+        let count = move || {
+            counted.fetch_add(1, Ordering::Relaxed);
+            false
+        };
+        connection.progress_handler(1, Some(count)).unwrap();
+        Self { connection, instructions, dir }
+    }
+
+    fn bodies(&self) -> BodyReader {
+        BodyReader::new(Arc::new(OpenFiles::new(Directory::of(self.dir.path()))))
+    }
+
+    /// Reading a row takes at least one instruction, so a job that reads them all fails.
+    fn assert_cheap<T>(&self, what: &impl std::fmt::Debug, job: impl FnOnce(&Connection) -> Result<T>) {
+        self.instructions.store(0, Ordering::Relaxed);
+        job(&self.connection).unwrap();
+        let instructions = self.instructions.load(Ordering::Relaxed);
+        assert!((1..2500).contains(&instructions), "{instructions} instructions for {what:?}");
+    }
+}
+
+#[test]
+fn a_page_of_keys_reads_no_keys_before_or_after_it() {
+    let meter = Meter::new();
+    for (prefix, after) in [("a", None), ("m1000", None), ("m", Some("m9")), ("m9", Some("a")), ("\u{10ffff}", None)] {
+        let (prefix, after) = (prefix.into(), after.map(Arc::from));
+        let range = KeyRange { namespace: "n".into(), prefix, after, limit: 10, keys_only: false };
+        meter.assert_cheap(&range, |connection| keys::page(connection, TENANT, &range, 1000, 0));
+    }
+}
+
+#[test]
+fn a_read_of_one_queue_or_partition_reads_no_others() {
+    let meter = Meter::new();
+    let (tenant, wide, partition) = (TENANT, Arc::<str>::from("wide"), Some(Arc::from("999")));
+    let messages = MessageList {
+        tenant,
+        queue: Some(Arc::clone(&wide)),
+        partition: partition.clone(),
+        namespace: None,
+        task: None,
+        status: None,
+        from_us: None,
+        to_us: None,
+        skip: 0,
+        limit: 10,
+    };
+    let after = LetterPlace::default();
+    let selection = LetterSelection { tenant, queue: wide, partition, group: None, ids: None, after, until_us: None };
+    for job in [
+        Read::Queue { tenant, queue: "small".into(), max_bytes: usize::MAX },
+        Read::Lags { tenant, queue: Some("small".into()), limit: 10 },
+        Read::Topics { tenant, id: Some(Uuid(*b"0000000000000001")) },
+        Read::Messages(messages),
+        Read::LetterCount { selection, limit: 10 },
+    ] {
+        meter.assert_cheap(&job, |connection| {
+            read::read(connection, &mut meter.bodies(), &KeyRing::default(), &job, 0, 0)
+        });
+    }
+}
+
+#[test]
+fn a_page_of_dead_letters_reads_neither_all_partitions_nor_all_letters_of_others() {
+    let meter = Meter::new();
+    let add = |partition: &str| {
+        let sql = format!(
+            "DELETE FROM dead_letter;
+             INSERT INTO dead_letter SELECT id, CAST(format('%016d', {partition}) AS BLOB), n, 'g', n, '', 0, x'', n FROM other"
+        );
+        meter.connection.execute_batch(&sql).unwrap();
+    };
+    let expect = |queue: Option<&str>, after_us: Option<i64>, failed_us: &[i64]| {
+        let (queue, after) = (queue.map(Arc::from), after_us.map(|us| (us, Uuid::default())));
+        let list = LetterList { tenant: TENANT, queue, group: None, after, skip: 0, limit: 3, max_bytes: 99 };
+        meter.assert_cheap(&list, |connection| {
+            let page = letters::list(connection, &list, 0)?;
+            assert_eq!(page.rows.iter().map(|row| row.failed_us).collect::<Vec<_>>(), failed_us);
+            Ok(())
+        });
+    };
+    add("n");
+    expect(None, None, &[5000, 4999, 4998]);
+    expect(Some("wide"), Some(2000), &[1999, 1998, 1997]);
+    expect(Some("wide"), Some(4), &[3, 2]);
+    add("min(n, 2)");
+    expect(Some("small"), None, &[1]);
+}
+
+#[test]
+fn a_job_for_a_group_or_a_late_page_reads_no_rows_before_it() {
+    let meter = Meter::new();
+    let change = |queue: Option<&str>, after: Option<&str>, action| {
+        let change = GroupChange { tenant: TENANT, group: "g".into(), queue: queue.map(Arc::from), action };
+        Admin::Group(GroupStep { change, after: after.map(Arc::from), limit: 10 })
+    };
+    let tenant = TenantId([2; 16]);
+    let after = Some(GroupId { tenant, name: "99".into() });
+    for job in [
+        change(Some("wide"), None, GroupAction::Seek { partition: Some("999".into()), to: SeekTarget::End }),
+        change(None, Some("other-9"), GroupAction::StartFrom(0)),
+        Admin::KafkaGroups(Arc::new(GroupJob::List(tenant, Some("999".into())))),
+        Admin::KafkaGroups(Arc::new(GroupJob::Idle { after, with_offsets_us: Some(0), without_offsets_us: 0 })),
+    ] {
+        meter.assert_cheap(&job, |connection| admin::admin(connection, &job, 0, 1));
+    }
+    meter.assert_cheap(&"usage", |connection| usage::load(connection, Some(TenantId(*b"0000000000004000")), 10));
+}
+
+#[test]
+fn a_job_for_a_known_lease_reads_no_other_cursors() {
+    let meter = Meter::new();
+    let cursors = "INSERT INTO cursor (partition_id, group_name, version, next, run_end, retries, consumed)
+        SELECT id, 'g', 1, 0, 0, 0, 0 FROM other";
+    meter.connection.execute_batch(cursors).unwrap();
+    let (tenant, lease, among) = (TENANT, Uuid([1; 16]), vec![(Uuid(*b"0000000000000001"), Arc::from("g"))]);
+    let extend = Admin::Extend { tenant, lease, among: among.clone(), for_us: 1 };
+    meter.assert_cheap(&extend, |connection| admin::admin(connection, &extend, 0, 1));
+    let check = Load::Lease { tenant, lease, among };
+    meter.assert_cheap(&check, |connection| load::load(connection, &check, 0, 0));
+}
+
+/// The partition of `small` gets as many segments, each with an aborted transaction.
+const TRANSACTIONS: &str = "
+    INSERT INTO segment (partition_id, base, next, stamp_us, ahead_us, hashes, data)
+        SELECT CAST('0000000000000001' AS BLOB), n - 1, n, n, 0, x'', x'' FROM other;
+    INSERT INTO segment_visibility SELECT partition_id, base, next, 0, next FROM segment;
+    INSERT INTO aborted_range SELECT partition_id, base, base, 1, next FROM segment;
+    UPDATE partition SET log_start = 5 WHERE name = '1';
+    INSERT INTO kafka_transaction
+        SELECT tenant, n, NULL, 1, n, 0, NULL, NULL, 0, n, 0, 1, 'committed', 1, n, n, '[]', '[]' FROM other;
+    INSERT INTO kafka_staged_offset SELECT n, tenant, n, id, 0, n, 1, NULL, 0, -1, '' FROM other";
+
+#[test]
+fn a_job_reads_no_other_transactions_and_no_older_segments() {
+    let meter = Meter::new();
+    meter.connection.execute_batch(TRANSACTIONS).unwrap();
+    let (tenant, queue, partition) = (TENANT, Arc::<str>::from("small"), Uuid(*b"0000000000000001"));
+    let id = TransactionalId { tenant, name: "999".into() };
+    let jobs = [
+        TransactionJob::Read(vec![id.clone()]),
+        TransactionJob::EndOffsets(vec![(id, 1, Decision::Commit)]),
+        TransactionJob::Unfinished,
+        TransactionJob::List(tenant, Some("99".into())),
+    ];
+    let action = GroupAction::Seek { partition: None, to: SeekTarget::End };
+    let change = GroupChange { tenant, group: "g".into(), queue: Some(Arc::clone(&queue)), action };
+    let others = [
+        Admin::KafkaGroups(Arc::new(GroupJob::Unstable(GroupId { tenant, name: "99".into() }))),
+        Admin::Group(GroupStep { change, after: None, limit: 1 }),
+        Admin::Prune { limit: 10 },
+    ];
+    for job in jobs.map(|job| Admin::KafkaTransactions(Arc::new(job))).into_iter().chain(others) {
+        meter.assert_cheap(&job, |connection| admin::admin(connection, &job, 0, 1));
+    }
+    for job in [Load::Aborted { partition, from: 4990 }, Load::OffsetAt { partition, stamp_us: 4990 }] {
+        meter.assert_cheap(&job, |connection| load::load(connection, &job, 0, 0));
+    }
+    let depth = Read::Depth { tenant, queue, group: Some("g".into()), max_bytes: usize::MAX };
+    meter.assert_cheap(&depth, |connection| {
+        read::read(connection, &mut meter.bodies(), &KeyRing::default(), &depth, 0, 0)
+    });
+    meter.assert_cheap(&"reclaim", |connection| reclaim::reclaim(connection, 10, 0));
+}

@@ -1,0 +1,239 @@
+//! Reads dead letters. The letters of a page are chosen by their row ids first, so that no others are read.
+
+use queen_model::{
+    browse::MessageAddress,
+    letter::{LetterList, LetterPage, LetterRow, LetterSelection},
+    row::DeadLetter,
+};
+use rusqlite::{Connection, Result, Row, named_params, params};
+
+use super::{columns, filter::equals_if};
+
+/// The maximum number of letters of one message in a result, and the maximum size of their records in bytes.
+const LETTERS_OF_MESSAGE_MAX: u32 = 1000;
+const LETTERS_OF_MESSAGE_MAX_BYTES: u32 = 8 * 1024 * 1024;
+
+/// A page of a list, newest failures first.
+///
+/// It goes through all letters by time, until it has passed more letters of others than there are partitions with letters.
+/// Then it costs less to look into each of those. So all pages together read each letter about once.
+pub(crate) fn list(connection: &Connection, list: &LetterList, now_us: i64) -> Result<LetterPage> {
+    let after = list.after.map_or((i64::MAX, [0xff; 16]), |(failed_us, id)| (failed_us, id.0));
+    let count = list.skip as usize + list.limit as usize + 1;
+    let rows = match by_time(connection, list, after, count)? {
+        Some(rows) => rows,
+        None => by_partition(connection, list, after, count)?,
+    };
+    page(connection, rows.get(list.skip as usize..).unwrap_or_default(), list.limit, Some(list.max_bytes), now_us)
+}
+
+/// The row ids of the first `count` letters of a list. `None` if they are too far apart.
+fn by_time(
+    connection: &Connection,
+    list: &LetterList,
+    after: (i64, [u8; 16]),
+    count: usize,
+) -> Result<Option<Vec<i64>>> {
+    let mut statement = connection.prepare_cached(
+        "SELECT d.rowid, (:group IS NULL OR d.group_name = :group) AND EXISTS (
+             SELECT 1 FROM partition p CROSS JOIN queue q ON q.id = p.queue_id
+             WHERE p.id = d.partition_id AND q.tenant = :tenant AND (:queue IS NULL OR q.name = :queue))
+         FROM dead_letter d INDEXED BY dead_letter_newest
+         WHERE d.failed_us >= 0 AND (d.failed_us, d.id) < (:after_us, :after_id) ORDER BY d.failed_us DESC, d.id DESC",
+    )?;
+    let mut rows = statement.query(named_params! {
+        ":tenant": list.tenant.0, ":queue": list.queue, ":group": list.group, ":after_us": after.0, ":after_id": after.1
+    })?;
+    let (mut found, mut passed, mut passed_max) = (Vec::new(), 0, count);
+    while found.len() < count
+        && let Some(row) = rows.next()?
+    {
+        if row.get(1)? {
+            found.push(row.get(0)?);
+            continue;
+        }
+        passed += 1;
+        if passed == passed_max {
+            if partitions_with_letters(connection, passed)? < passed {
+                return Ok(None);
+            }
+            passed_max *= 2;
+        }
+    }
+    Ok(Some(found))
+}
+
+/// The number of partitions that have letters, up to `limit`.
+fn partitions_with_letters(connection: &Connection, limit: usize) -> Result<usize> {
+    connection
+        .prepare_cached(
+            "WITH RECURSIVE dead (id) AS (
+                 SELECT min(partition_id) FROM dead_letter
+                 UNION ALL
+                 SELECT (SELECT min(l.partition_id) FROM dead_letter l WHERE l.partition_id > dead.id) FROM dead
+                 WHERE dead.id IS NOT NULL LIMIT ?1)
+             SELECT count(id) FROM dead",
+        )?
+        .query_row([limit as i64], |row| Ok(columns::count(row, 0)? as usize))
+}
+
+/// The row ids of the first `count` letters of a list.
+fn by_partition(connection: &Connection, list: &LetterList, after: (i64, [u8; 16]), count: usize) -> Result<Vec<i64>> {
+    let (after_us, after_id) = after;
+    connection
+        .prepare_cached(
+            // `dead` finds the partitions that have letters with one search in the index for each.
+            "WITH RECURSIVE dead (id) AS (
+                 SELECT min(partition_id) FROM dead_letter
+                 UNION ALL
+                 SELECT (SELECT min(l.partition_id) FROM dead_letter l WHERE l.partition_id > dead.id) FROM dead
+                 WHERE dead.id IS NOT NULL)
+             SELECT d.rowid FROM dead CROSS JOIN partition p ON p.id = dead.id CROSS JOIN queue q ON q.id = p.queue_id
+             CROSS JOIN dead_letter d ON d.rowid IN (
+                 SELECT l.rowid FROM dead_letter l
+                 WHERE l.partition_id = p.id AND (:group IS NULL OR l.group_name = :group)
+                 AND (l.failed_us, l.id) < (:after_us, :after_id)
+                 ORDER BY l.failed_us DESC, l.id DESC LIMIT :count)
+             WHERE q.tenant = :tenant AND (:queue IS NULL OR q.name = :queue)
+             ORDER BY d.failed_us DESC, d.id DESC LIMIT :count",
+        )?
+        .query_map(
+            named_params! {
+                ":tenant": list.tenant.0, ":queue": list.queue, ":group": list.group, ":after_us": after_us,
+                ":after_id": after_id, ":count": count as i64
+            },
+            |row| row.get(0),
+        )?
+        .collect()
+}
+
+/// A page of selected letters.
+pub(crate) fn selected(
+    connection: &Connection,
+    selection: &LetterSelection,
+    limit: u32,
+    max_bytes: Option<u32>,
+    now_us: i64,
+) -> Result<LetterPage> {
+    let rows = find(connection, selection, limit.saturating_add(1))?;
+    page(connection, &rows, limit, max_bytes, now_us)
+}
+
+/// The number of selected letters, up to `limit`.
+pub(crate) fn count(connection: &Connection, selection: &LetterSelection, limit: u32) -> Result<u64> {
+    Ok(find(connection, selection, limit)?.len() as u64)
+}
+
+/// The letters of one message.
+pub(crate) fn of_message(connection: &Connection, message: &MessageAddress, now_us: i64) -> Result<LetterPage> {
+    let rows: Vec<i64> = connection
+        .prepare_cached(
+            "SELECT d.rowid FROM dead_letter d CROSS JOIN partition p ON p.id = d.partition_id
+             CROSS JOIN queue q ON q.id = p.queue_id
+             WHERE d.partition_id = ?1 AND d.transaction_id = ?2 AND q.tenant = ?3
+             ORDER BY +d.at_offset, d.id LIMIT ?4",
+        )?
+        .query_map(
+            params![message.partition.0, message.transaction_id, message.tenant.0, LETTERS_OF_MESSAGE_MAX],
+            |row| row.get(0),
+        )?
+        .collect::<Result<_>>()?;
+    page(connection, &rows, LETTERS_OF_MESSAGE_MAX, Some(LETTERS_OF_MESSAGE_MAX_BYTES), now_us)
+}
+
+/// The row ids of the first selected letters, at most `limit`, in order.
+fn find(connection: &Connection, selection: &LetterSelection, limit: u32) -> Result<Vec<i64>> {
+    let LetterSelection { tenant, queue, partition, group, ids, after, until_us } = selection;
+    let until_us = until_us.unwrap_or(i64::MAX);
+    let (number, offset) = (after.number.cast_signed(), after.offset.cast_signed());
+    if let Some(ids) = ids {
+        let mut statement = connection.prepare_cached(
+            "SELECT p.number, d.at_offset, d.id, d.rowid FROM dead_letter d
+             CROSS JOIN partition p ON p.id = d.partition_id CROSS JOIN queue q ON q.id = p.queue_id
+             WHERE d.id = :letter AND q.tenant = :tenant AND q.name = :queue
+             AND (:partition IS NULL OR p.name = :partition) AND (:group IS NULL OR d.group_name = :group)
+             AND d.failed_us <= :until_us AND (p.number, d.at_offset, d.id) > (:number, :offset, :id)",
+        )?;
+        let mut found: Vec<(i64, i64, [u8; 16], i64)> = Vec::with_capacity(ids.len());
+        for letter in ids {
+            let rows = statement.query_map(
+                named_params! {
+                    ":letter": letter.0, ":tenant": tenant.0, ":queue": queue, ":partition": partition,
+                    ":group": group, ":until_us": until_us, ":number": number, ":offset": offset, ":id": after.id.0
+                },
+                |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?)),
+            )?;
+            found.extend(rows.collect::<Result<Vec<_>>>()?);
+        }
+        found.sort_unstable();
+        found.dedup();
+        return Ok(found.into_iter().take(limit as usize).map(|(_, _, _, row)| row).collect());
+    }
+    connection
+        .prepare_cached(&format!(
+            "SELECT d.rowid FROM queue q CROSS JOIN partition p ON p.queue_id = q.id
+             CROSS JOIN dead_letter d ON d.partition_id = p.id
+             WHERE q.tenant = :tenant AND q.name = :queue AND p.number >= :number
+             AND {} AND (:group IS NULL OR d.group_name = :group)
+             AND d.failed_us <= :until_us
+             AND (d.at_offset, d.id) > (CASE WHEN p.number = :number THEN :offset ELSE -2 END, :id)
+             ORDER BY p.number, d.at_offset, d.id LIMIT :limit",
+            equals_if("p.name", ":partition", partition.is_some())
+        ))?
+        .query_map(
+            named_params! {
+                ":tenant": tenant.0, ":queue": queue, ":partition": partition, ":group": group, ":until_us": until_us,
+                ":number": number, ":offset": offset, ":id": after.id.0, ":limit": limit
+            },
+            |row| row.get(0),
+        )?
+        .collect()
+}
+
+/// Reads the letters in these rows: at most `limit`, and as many as `max_bytes` allows for their records and
+/// for what their errors have beyond 1,024 bytes.
+fn page(connection: &Connection, rows: &[i64], limit: u32, max_bytes: Option<u32>, now_us: i64) -> Result<LetterPage> {
+    let mut statement = connection.prepare_cached(
+        "SELECT d.id, d.partition_id, d.at_offset, d.group_name, d.transaction_id, d.error, d.retries, d.failed_us,
+             q.name, p.name, p.number, length(d.record) + max(octet_length(d.error) - 1024, 0), d.record
+         FROM dead_letter d CROSS JOIN partition p ON p.id = d.partition_id CROSS JOIN queue q ON q.id = p.queue_id
+         WHERE d.rowid = ?1",
+    )?;
+    let (mut page, mut bytes) = (LetterPage { now_us, ..LetterPage::default() }, 0);
+    for row in rows {
+        if page.rows.len() == limit as usize {
+            page.more = true;
+            break;
+        }
+        let mut found = statement.query([row])?;
+        // It may have been deleted since.
+        let Some(found) = found.next()? else { continue };
+        bytes += columns::count(found, 11)?;
+        if max_bytes.is_some_and(|max_bytes| bytes > max_bytes.into()) && !page.rows.is_empty() {
+            page.more = true;
+            break;
+        }
+        page.rows.push(letter(found, max_bytes.is_some())?);
+    }
+    Ok(page)
+}
+
+fn letter(row: &Row<'_>, with_record: bool) -> Result<LetterRow> {
+    Ok(LetterRow {
+        letter: DeadLetter {
+            id: columns::id(row, 0)?,
+            partition: columns::id(row, 1)?,
+            offset: columns::count(row, 2)?,
+            group: columns::text(row, 3)?,
+            transaction_id: row.get(4)?,
+            error: row.get(5)?,
+            retries: row.get(6)?,
+            record: if with_record { row.get(12)? } else { Vec::new() },
+            encrypted_in: None,
+        },
+        failed_us: row.get(7)?,
+        queue: columns::text(row, 8)?,
+        partition: columns::text(row, 9)?,
+        number: columns::count(row, 10)?,
+    })
+}

@@ -1,0 +1,11 @@
+//! Keeps which queues are popped without a group, for the [survey](super::survey).
+
+use queen_model::id::QueueId;
+use rusqlite::{Connection, Result, params};
+
+pub(crate) fn set(connection: &Connection, queue: QueueId, is_used: bool) -> Result<()> {
+    connection
+        .prepare_cached("UPDATE queue SET has_queue_mode = ?2 WHERE id = ?1 AND has_queue_mode <> ?2")?
+        .execute(params![queue.0, is_used])
+        .map(drop)
+}

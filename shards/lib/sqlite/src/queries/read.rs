@@ -1,0 +1,325 @@
+//! Reads lists and counts.
+//!
+//! The position of a group in a partition is its cursor. Without a cursor, it is the first message that the group will
+//! get: the first one after its registered start, or the oldest one if it is not registered. Pending messages are those
+//! from the position of the slowest named group on, or from that of queue mode if there is no named group. Cursors may
+//! lie below the log's start. Messages are counted up to the [readable end](Visibility::readable_end). A start by time
+//! is never inside a transaction that was open then.
+
+use std::sync::Arc;
+
+use queen_ids::TenantId;
+use queen_model::{
+    encryption::KeyRing,
+    id::QueueId,
+    kafka::transactions::Visibility,
+    read::{
+        ChangedEntry, ChangedRow, Counts, DEPTH_ROW_BYTES, Depth, PARTITION_ROW_BYTES, PartitionLag, PartitionStats,
+        QUEUE_ROW_BYTES, QueueStats, Read, ReadAnswer,
+    },
+    row::{QUEUE_MODE, QueueRow},
+};
+use queen_storage::facade::positions;
+use rusqlite::{Connection, OptionalExtension, Result, Row, named_params};
+
+use super::{
+    columns::{self, PARTITION, PARTITION_FROM, QUEUE},
+    facade::with_tables,
+    filter::{equals_if, is_hidden_from_group},
+    letters, messages, stored, summary, topics, traces,
+};
+use crate::bodies::reader::BodyReader;
+
+/// All partitions: their columns, `readable_end`, `stamp_us`, and the `position` of the slowest group.
+pub(crate) const PARTITIONS: &str = "
+    SELECT p.*, coalesce(min(v.stable, v.data_end), n.next, 0) AS readable_end, n.stamp_us, max(p.log_start, coalesce(
+        (SELECT min(position) FROM (
+            SELECT c.next AS position FROM cursor c WHERE c.partition_id = p.id AND c.group_name <> :queue_mode
+            UNION ALL
+            SELECT coalesce((SELECT e.stable FROM segment_end e WHERE e.partition_id = p.id AND e.stamp_us < g.from_us
+                ORDER BY e.base DESC LIMIT 1), 0)
+            FROM queue_group g WHERE g.queue_id = p.queue_id AND g.group_name <> :queue_mode AND NOT EXISTS (
+                SELECT 1 FROM cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name)
+        )),
+        (SELECT c.next FROM cursor c WHERE c.partition_id = p.id AND c.group_name = :queue_mode), 0)) AS position
+    FROM partition p LEFT JOIN segment n
+        ON n.partition_id = p.id AND n.base = (SELECT max(m.base) FROM segment m WHERE m.partition_id = p.id)
+    LEFT JOIN segment_visibility v ON v.partition_id = p.id AND v.base = n.base";
+
+/// The columns of [`counts`] for `PARTITIONS AS p`.
+pub(crate) const COUNTS: &str = "max(p.readable_end - p.log_start, 0) AS total,
+    max(p.readable_end - p.position, 0) AS pending,
+    coalesce((SELECT max(max(min(c.run_end, p.readable_end) - c.next, 0)) FROM cursor c
+        WHERE c.partition_id = p.id AND c.lease_until_us > :now_us), 0) AS processing,
+    (SELECT count(*) FROM dead_letter d WHERE d.partition_id = p.id) AS dead";
+
+/// The timestamp of the first pending message.
+const OLDEST: &str = "CASE WHEN p.readable_end > p.position THEN (
+    SELECT s.stamp_us FROM segment s WHERE s.partition_id = p.id AND s.next > p.position ORDER BY s.base LIMIT 1) END";
+
+/// Runs one read. No segment with a timestamp below `safe_us` can still appear.
+pub(crate) fn read(
+    connection: &Connection,
+    bodies: &mut BodyReader,
+    keys: &KeyRing,
+    read: &Read,
+    now_us: i64,
+    safe_us: i64,
+) -> Result<ReadAnswer> {
+    Ok(match read {
+        Read::Topics { tenant, id } => ReadAnswer::Topics(topics::list(connection, *tenant, *id)?),
+        Read::SegmentAt(partition, target) => {
+            ReadAnswer::SegmentAt(topics::segment_at(connection, bodies, *partition, *target)?)
+        }
+        Read::PartitionBytes(queue) => ReadAnswer::PartitionBytes(topics::partition_bytes(connection, *queue)?),
+        Read::Stored { tenant, after } => ReadAnswer::Stored(stored::page(connection, *tenant, after.as_ref())?),
+        Read::Queues { tenant, after, max_bytes } => {
+            ReadAnswer::Queues(queues(connection, *tenant, *after, *max_bytes, now_us)?)
+        }
+        Read::Queue { tenant, queue, max_bytes } => {
+            ReadAnswer::Queue(match columns::queue_named(connection, *tenant, queue)? {
+                Some(row) => {
+                    let partitions = partitions(connection, &row, *max_bytes, now_us)?;
+                    Some(Box::new((with_counts(connection, row, now_us)?, partitions)))
+                }
+                None => None,
+            })
+        }
+        Read::Depth { tenant, queue, group, max_bytes } => {
+            ReadAnswer::Depth(match columns::queue_named(connection, *tenant, queue)? {
+                Some(row) => Some(depth(connection, &row, group.as_deref(), *max_bytes, now_us)?),
+                None => None,
+            })
+        }
+        Read::Lags { tenant, queue, limit } => {
+            ReadAnswer::Lags(lags(connection, *tenant, queue.as_deref(), *limit, now_us)?)
+        }
+        Read::Changed { tenant, entries } => {
+            let entries = entries.iter().map(|entry| changed(connection, *tenant, entry)).collect::<Result<_>>()?;
+            ReadAnswer::Changed { safe_us: safe_us - 1, entries }
+        }
+        Read::Positions(page) => {
+            ReadAnswer::Positions(with_tables(connection, now_us, async |file| positions::read(file, page).await)?)
+        }
+        Read::Summaries(page) => ReadAnswer::Summaries(summary::summaries(connection, page, now_us)?),
+        Read::Traces { tenant, filter, page, max_bytes } => {
+            traces::find(connection, *tenant, filter, *page, *max_bytes, now_us)?
+        }
+        Read::TraceNames { tenant, page } => traces::names(connection, *tenant, *page)?,
+        Read::Letters(list) => ReadAnswer::Letters(letters::list(connection, list, now_us)?),
+        Read::SelectedLetters { selection, limit, max_bytes } => {
+            ReadAnswer::Letters(letters::selected(connection, selection, *limit, *max_bytes, now_us)?)
+        }
+        Read::LetterCount { selection, limit } => ReadAnswer::Count(letters::count(connection, selection, *limit)?),
+        Read::MessageLetters(message) => ReadAnswer::Letters(letters::of_message(connection, message, now_us)?),
+        Read::Messages(list) => ReadAnswer::Messages(messages::list(connection, bodies, keys, list, now_us)?),
+        Read::Message(address) => {
+            ReadAnswer::Message(messages::find(connection, bodies, keys, address, now_us)?.map(Box::new))
+        }
+    })
+}
+
+/// From the four columns of [`COUNTS`], the first at index `at`.
+pub(crate) fn counts(row: &Row<'_>, at: usize) -> Result<Counts> {
+    Ok(Counts {
+        total: columns::count(row, at)?,
+        pending: columns::count(row, at + 1)?,
+        processing: columns::count(row, at + 2)?,
+        dead: columns::count(row, at + 3)?,
+    })
+}
+
+fn queues(
+    connection: &Connection,
+    tenant: TenantId,
+    after: Option<(i64, QueueId)>,
+    max_bytes: usize,
+    now_us: i64,
+) -> Result<Vec<QueueStats>> {
+    let (after_us, after_id) = after.map_or((i64::MAX, [0xff; 16]), |(created_us, id)| (created_us, id.0));
+    let mut statement = connection.prepare_cached(&format!(
+        "SELECT {QUEUE} FROM queue q WHERE q.tenant = :tenant AND (q.created_us, q.id) < (:after_us, :after_id)
+         ORDER BY q.created_us DESC, q.id DESC LIMIT :limit"
+    ))?;
+    let limit = (max_bytes / QUEUE_ROW_BYTES + 1) as i64;
+    let mut rows = statement.query_map(
+        named_params! {":tenant": tenant.0, ":after_us": after_us, ":after_id": after_id, ":limit": limit},
+        |row| with_counts(connection, columns::queue(row)?, now_us),
+    )?;
+    first_rows(&mut rows, max_bytes, QueueStats::listed_bytes)
+}
+
+fn with_counts(connection: &Connection, queue: QueueRow, now_us: i64) -> Result<QueueStats> {
+    let id = queue.id.0;
+    connection
+        .prepare_cached(&format!(
+            "SELECT count(*), coalesce(sum(p.bytes), 0), coalesce(sum(p.segments), 0), coalesce(sum(p.total), 0),
+                 coalesce(sum(p.pending), 0), coalesce(sum(p.processing), 0), coalesce(sum(p.dead), 0)
+             FROM (
+                 SELECT {COUNTS},
+                     (SELECT sum(coalesce(s.bytes, length(s.data))) FROM segment s
+                      WHERE s.partition_id = p.id AND s.next > p.log_start) AS bytes,
+                     (SELECT count(*) FROM segment s
+                      WHERE s.partition_id = p.id AND s.next > p.log_start) AS segments
+                 FROM ({PARTITIONS} WHERE p.queue_id = :queue) AS p) AS p"
+        ))?
+        .query_row(named_params! {":queue": id, ":now_us": now_us, ":queue_mode": QUEUE_MODE}, |row| {
+            Ok(QueueStats {
+                row: queue,
+                partitions: columns::count(row, 0)?,
+                retained_bytes: columns::count(row, 1)?,
+                segments: columns::count(row, 2)?,
+                counts: counts(row, 3)?,
+            })
+        })
+}
+
+fn partitions(connection: &Connection, queue: &QueueRow, max_bytes: usize, now_us: i64) -> Result<Vec<PartitionStats>> {
+    let mut statement = connection.prepare_cached(&format!(
+        "SELECT p.id, p.name, p.created_us, p.readable_end > p.log_start, p.stamp_us, {OLDEST}, {COUNTS}
+             FROM ({PARTITIONS} WHERE p.queue_id = :queue) AS p ORDER BY p.number"
+    ))?;
+    let mut rows = statement.query_map(
+        named_params! {":queue": queue.id.0, ":now_us": now_us, ":queue_mode": QUEUE_MODE},
+        |row| {
+            let stored: bool = row.get(3)?;
+            Ok(PartitionStats {
+                id: columns::id(row, 0)?,
+                name: columns::text(row, 1)?,
+                created_us: row.get(2)?,
+                newest_us: row.get::<_, Option<i64>>(4)?.filter(|_| stored),
+                oldest_us: row.get(5)?,
+                counts: counts(row, 6)?,
+            })
+        },
+    )?;
+    first_rows(&mut rows, max_bytes, |partition| PARTITION_ROW_BYTES + partition.name.len())
+}
+
+fn depth(
+    connection: &Connection,
+    queue: &QueueRow,
+    group: Option<&str>,
+    max_bytes: usize,
+    now_us: i64,
+) -> Result<Depth> {
+    let row = |row: &Row<'_>| Ok((columns::text(row, 0)?, columns::count(row, 1)?));
+    let Some(group) = group else {
+        let mut statement = connection.prepare_cached(&format!(
+            "SELECT p.name, p.readable_end - p.position FROM ({PARTITIONS} WHERE p.queue_id = :queue) AS p
+                 WHERE p.readable_end > p.position ORDER BY p.number"
+        ))?;
+        let rows = statement.query_map(named_params! {":queue": queue.id.0, ":queue_mode": QUEUE_MODE}, row)?;
+        return depth_of(rows, max_bytes);
+    };
+    let registered: Option<(i64, bool)> = connection
+        .prepare_cached("SELECT from_us, conflation FROM queue_group WHERE queue_id = :queue AND group_name = :group")?
+        .query_row(named_params! {":queue": queue.id.0, ":group": group}, |row| Ok((row.get(0)?, row.get(1)?)))
+        .optional()?;
+    let (from_us, conflation) = registered.unwrap_or((i64::MIN, false));
+    let mut statement = connection.prepare_cached(concat!(
+        "SELECT name, readable_end - position FROM (
+                 SELECT p.number, p.name,
+                     coalesce((SELECT s.readable_end FROM segment_end s WHERE s.partition_id = p.id
+                         ORDER BY s.base DESC LIMIT 1), 0) AS readable_end,
+                     max(p.log_start, coalesce(
+                         (SELECT c.next FROM cursor c WHERE c.partition_id = p.id AND c.group_name = :group),
+                         (SELECT 1 << 62 FROM queue_group g WHERE g.queue_id = :queue AND g.group_name = :group AND ",
+        is_hidden_from_group!("p.name"),
+        "),
+                         (SELECT e.stable FROM segment_end e WHERE e.partition_id = p.id AND e.stamp_us < :from_us
+                          ORDER BY e.base DESC LIMIT 1), 0)) AS position
+                 FROM partition p WHERE p.queue_id = :queue)
+             WHERE readable_end > position ORDER BY number"
+    ))?;
+    let rows = statement.query_map(named_params! {":queue": queue.id.0, ":group": group, ":from_us": from_us}, row)?;
+    let mut depth = Depth { conflation, ..depth_of(rows, max_bytes)? };
+    with_tables(connection, now_us, async |file| positions::depth(file, queue, group, max_bytes, &mut depth).await)?;
+    Ok(depth)
+}
+
+/// Lists the first of these backlogs, and sums up the others.
+fn depth_of(mut rows: impl Iterator<Item = Result<(Arc<str>, u64)>>, max_bytes: usize) -> Result<Depth> {
+    let pending = first_rows(&mut rows, max_bytes, |(name, _)| DEPTH_ROW_BYTES + name.len())?;
+    let unlisted =
+        rows.try_fold((0, 0), |(partitions, messages), row| row.map(|row| (partitions + 1, messages + row.1)))?;
+    Ok(Depth { pending, unlisted, conflation: false })
+}
+
+/// The first rows, up to the one that brings them to `max_bytes`.
+fn first_rows<T>(
+    rows: &mut impl Iterator<Item = Result<T>>,
+    max_bytes: usize,
+    bytes_of: impl Fn(&T) -> usize,
+) -> Result<Vec<T>> {
+    let (mut first, mut bytes) = (Vec::new(), 0);
+    while bytes < max_bytes
+        && let Some(row) = rows.next().transpose()?
+    {
+        bytes += bytes_of(&row);
+        first.push(row);
+    }
+    Ok(first)
+}
+
+fn lags(
+    connection: &Connection,
+    tenant: TenantId,
+    queue: Option<&str>,
+    limit: u32,
+    now_us: i64,
+) -> Result<Vec<PartitionLag>> {
+    connection
+        .prepare_cached(&format!(
+            "SELECT q.name, p.name, p.id, {OLDEST}, {COUNTS} FROM queue q CROSS JOIN ({PARTITIONS}) AS p
+             ON p.queue_id = q.id WHERE q.tenant = :tenant AND {}
+             ORDER BY pending DESC, p.number LIMIT :limit",
+            equals_if("q.name", ":queue", queue.is_some())
+        ))?
+        .query_map(
+            named_params! {
+                ":tenant": tenant.0, ":queue": queue, ":limit": limit, ":now_us": now_us, ":queue_mode": QUEUE_MODE
+            },
+            |row| {
+                let oldest_us: Option<i64> = row.get(3)?;
+                Ok(PartitionLag {
+                    queue: columns::text(row, 0)?,
+                    partition: columns::text(row, 1)?,
+                    id: columns::id(row, 2)?,
+                    lag_us: oldest_us.map(|oldest_us| (now_us - oldest_us).max(0)),
+                    counts: counts(row, 4)?,
+                })
+            },
+        )?
+        .collect()
+}
+
+fn changed(connection: &Connection, tenant: TenantId, entry: &ChangedEntry) -> Result<Option<Vec<ChangedRow>>> {
+    let Some(queue) = columns::queue_named(connection, tenant, &entry.queue)? else { return Ok(None) };
+    let rows = connection
+        .prepare_cached(&format!(
+            "SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.queue_id = :queue AND p.number > :after
+             AND (:since_us IS NULL OR s.stamp_us >= :since_us) ORDER BY p.number LIMIT :limit"
+        ))?
+        .query_map(
+            named_params! {
+                ":queue": queue.id.0, ":after": entry.after.cast_signed(), ":since_us": entry.since_us,
+                ":limit": entry.limit
+            },
+            |row| {
+                let partition = columns::partition(row)?;
+                let next =
+                    partition.visibility.map_or(partition.next, Visibility::readable_end).max(partition.log_start);
+                Ok(ChangedRow {
+                    name: partition.name,
+                    id: partition.id,
+                    number: partition.number,
+                    next,
+                    log_start: partition.log_start,
+                    stamp_us: partition.stamp_us,
+                })
+            },
+        )?
+        .collect::<Result<_>>()?;
+    Ok(Some(rows))
+}

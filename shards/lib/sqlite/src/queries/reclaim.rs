@@ -1,0 +1,154 @@
+//! Removes segments and aborted ranges in steps: those below the starts of logs, and those of deleted queues.
+//! [`queen_storage::retention`] has the rules.
+
+use queen_model::id::Uuid;
+use queen_storage::retention::{STEP_BYTES, STEP_SEGMENTS};
+use rusqlite::{Connection, Result, TransactionBehavior, params};
+
+use super::aborted;
+
+/// Hardly a segment is smaller.
+const SMALL_SEGMENT_BYTES: u64 = 64;
+
+/// The most segments that a step removes beyond its limit, to keep up with appends.
+const SEGMENTS_EXTRA_MAX: u64 = 4000;
+
+/// What a step may still remove.
+struct Allowance {
+    segments: u32,
+    bytes: u64,
+}
+
+impl Allowance {
+    /// Counts a segment with this much `data`. Returns `false` if it has to wait for the next step. A body in a file does
+    /// not count: removing its row does not touch it.
+    fn take(&mut self, bytes: u32) -> bool {
+        let fits = self.segments > 0 && self.bytes > 0;
+        if fits {
+            self.segments -= 1;
+            self.bytes = self.bytes.saturating_sub(bytes.into());
+        }
+        fits
+    }
+}
+
+const REMOVE_SEGMENT: &str = "DELETE FROM segment WHERE rowid = ?1";
+const EMPTY_SEGMENT: &str = "UPDATE segment SET data = x'', holder = NULL, bytes = 0 WHERE rowid = ?1";
+
+/// Removes segments below the starts of logs, from at most `limit` partitions. The newest segments of a partition stay, and
+/// are emptied if all their messages are below its start. True if there may be more.
+///
+/// `appended_bytes` is what the same transaction appends. Steps take turns with those writes, and have to outpace them.
+pub(crate) fn reclaim(connection: &Connection, limit: u32, appended_bytes: u64) -> Result<bool> {
+    let bytes = STEP_BYTES.max(4 * appended_bytes);
+    let mut allowance = Allowance {
+        segments: limit + (4 * appended_bytes / SMALL_SEGMENT_BYTES).min(SEGMENTS_EXTRA_MAX) as u32,
+        bytes,
+    };
+    let due: Vec<([u8; 16], i64)> = connection
+        .prepare_cached(
+            "SELECT id, log_start FROM partition INDEXED BY partition_to_remove WHERE log_start > removed_start
+             ORDER BY number LIMIT ?1",
+        )?
+        .query_map([limit], |row| row.try_into())?
+        .collect::<Result<_>>()?;
+    let mut newest = connection.prepare_cached(
+        "SELECT coalesce((SELECT base FROM segment WHERE partition_id = ?1 AND substr(tail, 2, 1) IS NOT x'00'
+         ORDER BY base DESC LIMIT 1), 0)",
+    )?;
+    let mut released = connection.prepare_cached(
+        "SELECT rowid, length(data), base >= ?3 FROM segment
+         WHERE partition_id = ?1 AND base < ?2 AND next <= ?2 AND (base < ?3 OR length(data) > 0)
+         ORDER BY base LIMIT ?4",
+    )?;
+    let mut done =
+        connection.prepare_cached("UPDATE partition SET removable_start = ?2, removed_start = ?2 WHERE id = ?1")?;
+    let mut ranges_left = allowance.segments;
+    for (id, start) in &due {
+        let base: i64 = newest.query_row([id], |row| row.get(0))?;
+        // One more than may go, to see whether that was all.
+        let segments: Vec<(i64, u32, bool)> = released
+            .query_map(params![id, start, base, allowance.segments + 1], |row| row.try_into())?
+            .collect::<Result<_>>()?;
+        for (rowid, bytes, stays) in segments {
+            if !allowance.take(bytes) {
+                return Ok(true);
+            }
+            connection.prepare_cached(if stays { EMPTY_SEGMENT } else { REMOVE_SEGMENT })?.execute([rowid])?;
+        }
+        ranges_left -= aborted::remove_below(connection, Uuid(*id), *start, ranges_left)?;
+        if ranges_left == 0 {
+            return Ok(true);
+        }
+        done.execute(params![id, start])?;
+    }
+    Ok(due.len() == limit as usize)
+}
+
+/// Whether any segments wait for their removal.
+pub(crate) fn is_pending(connection: &Connection) -> Result<bool> {
+    connection
+        .prepare_cached(
+            "SELECT 1 FROM dropped_partition
+             UNION ALL SELECT 1 FROM partition INDEXED BY partition_to_remove WHERE log_start > removed_start",
+        )?
+        .exists([])
+}
+
+/// Removes some segments of deleted queues, in a transaction of its own. True if there are more.
+pub(crate) fn remove_dropped(connection: &mut Connection) -> Result<bool> {
+    if !connection.prepare_cached("SELECT 1 FROM dropped_partition")?.exists([])? {
+        return Ok(false);
+    }
+    let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+    if aborted::remove_dropped(&transaction, STEP_SEGMENTS)? == STEP_SEGMENTS {
+        return transaction.commit().map(|()| true);
+    }
+    let segments: Vec<(i64, u32, [u8; 16])> = transaction
+        .prepare_cached(
+            "SELECT s.rowid, length(s.data), d.id FROM dropped_partition d CROSS JOIN segment s ON s.partition_id = d.id
+             ORDER BY d.id LIMIT ?1",
+        )?
+        .query_map([STEP_SEGMENTS + 1], |row| row.try_into())?
+        .collect::<Result<_>>()?;
+    let (mut allowance, mut unfinished) = (Allowance { segments: STEP_SEGMENTS, bytes: STEP_BYTES }, None);
+    for (rowid, bytes, partition) in segments {
+        if !allowance.take(bytes) {
+            unfinished = Some(partition);
+            break;
+        }
+        transaction.prepare_cached(REMOVE_SEGMENT)?.execute([rowid])?;
+    }
+    match unfinished {
+        Some(partition) => transaction.execute("DELETE FROM dropped_partition WHERE id < ?1", [partition])?,
+        None => transaction.execute("DELETE FROM dropped_partition", [])?,
+    };
+    transaction.commit()?;
+    Ok(unfinished.is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::file::Sqlite;
+
+    #[test]
+    fn segments_of_deleted_queues_are_removed_in_steps_of_limited_size() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut connection = Sqlite::open(dir.path()).unwrap().0.connection;
+        let count = |connection: &Connection, table: &str| -> u32 {
+            connection.query_row(&format!("SELECT count(*) FROM {table}"), [], |row| row.get(0)).unwrap()
+        };
+        for (partition, segments, bytes) in [([1_u8; 16], 12, 1 << 20), ([2; 16], 700, 10), ([3; 16], 1, 10)] {
+            let insert = "INSERT INTO segment (partition_id, base, next, stamp_us, ahead_us, hashes, data)
+                WITH RECURSIVE n(base) AS (SELECT 1 UNION ALL SELECT base + 1 FROM n LIMIT ?2)
+                SELECT ?1, base, base + 1, 0, 0, x'', zeroblob(?3) FROM n";
+            connection.execute(insert, params![partition, segments, bytes]).unwrap();
+        }
+        connection.execute("INSERT INTO dropped_partition VALUES (?1), (?2)", [[1_u8; 16], [2; 16]]).unwrap();
+        for expected in [(true, 705, 2), (true, 205, 1), (false, 1, 0), (false, 1, 0)] {
+            let more = remove_dropped(&mut connection).unwrap();
+            assert_eq!((more, count(&connection, "segment"), count(&connection, "dropped_partition")), expected);
+        }
+    }
+}

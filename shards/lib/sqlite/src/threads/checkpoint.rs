@@ -1,0 +1,147 @@
+//! Checkpoints: copy the write-ahead log (WAL) into the database, so that the WAL can start over.
+//!
+//! SQLite runs a checkpoint in the commit that fills the WAL, and all writes wait for it. So another thread copies most
+//! pages before that, in small steps. The commit that fills the WAL only has the last few pages left.
+
+use std::{fs::File, io, path::Path, sync::mpsc::Receiver};
+
+use rusqlite::{Connection, Result};
+
+use super::{readers::open_query_only, worker::Worker};
+use crate::error::SqliteError;
+
+const LOG_TARGET: &str = "queen_store::sqlite::checkpoint";
+
+// In older versions, a checkpoint beside another connection's commit could corrupt the database.
+const _: () = assert!(rusqlite::ffi::SQLITE_VERSION_NUMBER >= 3_051_003);
+
+/// How often the WAL is copied, in its pages of 4 KiB.
+///
+/// That size is SQLite's default. Pages of 8 KiB gain nothing, and pages of 16 KiB slow a single producer by a third.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Pace {
+    /// The WAL is full with this many. No step is requested from there on: while one runs, a commit skips its checkpoint,
+    /// and the WAL cannot start over.
+    pub(crate) wal_pages: u64,
+    /// A step starts when the WAL has grown by this many.
+    step_pages: u64,
+}
+
+impl Pace {
+    /// Commits share the disk with a step, so it has to be short.
+    pub(crate) const SYNCED: Self = Self { wal_pages: 2000, step_pages: 256 };
+    /// With write caching, only the commit that fills the WAL waits for the disk. So that has to be rare.
+    pub(crate) const CACHED: Self = Self { wal_pages: 16_000, step_pages: 1000 };
+}
+
+/// The writing thread's handle of the thread that runs the steps.
+#[derive(Debug)]
+pub(crate) struct Checkpoints {
+    worker: Worker<()>,
+    schedule: Schedule,
+}
+
+impl Checkpoints {
+    /// Starts the thread on the `database` at `path`.
+    pub(crate) fn start(path: &Path, database: &'static File) -> Result<Self, SqliteError> {
+        let connection = open_query_only(path)?;
+        let worker = Worker::start("queen-wal", move |requests| serve_steps(&connection, database, &requests))?;
+        Ok(Self { worker, schedule: Schedule::new(Pace::SYNCED) })
+    }
+
+    /// Whether to start a step, after a commit that has left the WAL at this size.
+    pub(crate) fn is_due(&mut self, wal_pages: u64) -> bool {
+        self.schedule.is_due(wal_pages)
+    }
+
+    /// Starts a step, and goes on at this pace.
+    pub(crate) fn step(&mut self, connection: &Connection, pace: Pace) {
+        self.worker.send(());
+        if connection.pragma_update(None, "wal_autocheckpoint", pace.wal_pages.cast_signed()).is_ok() {
+            self.schedule.pace = pace;
+        }
+    }
+
+    pub(crate) fn pace(&self) -> Pace {
+        self.schedule.pace
+    }
+}
+
+/// Opens the database's file, and never closes it: SQLite's locks belong to the process, and closing any handle of the
+/// file would release them.
+pub(crate) fn open_for_good(path: &Path) -> io::Result<&'static File> {
+    let database = File::options().write(true).open(path);
+    let database = database.map_err(|error| io::Error::other(format!("cannot open {path:?} for writing: {error}")))?;
+    Ok(Box::leak(Box::new(database)))
+}
+
+/// Tells when to start a step.
+#[derive(Debug)]
+struct Schedule {
+    pace: Pace,
+    /// The size of the WAL at the last step, or 0 if the WAL has started over since.
+    stepped_at_pages: u64,
+}
+
+impl Schedule {
+    fn new(pace: Pace) -> Self {
+        Self { pace, stepped_at_pages: 0 }
+    }
+
+    /// Whether to start a step, after a commit that has left the WAL at this size.
+    fn is_due(&mut self, wal_pages: u64) -> bool {
+        if wal_pages < self.stepped_at_pages {
+            self.stepped_at_pages = 0;
+        }
+        let is_due = (self.stepped_at_pages + self.pace.step_pages..self.pace.wal_pages).contains(&wal_pages);
+        if is_due {
+            self.stepped_at_pages = wal_pages;
+        }
+        is_due
+    }
+}
+
+/// The present size of the WAL.
+pub(crate) fn wal_pages(connection: &Connection) -> Result<u64> {
+    let mut statement = connection.prepare_cached("PRAGMA wal_checkpoint(NOOP)")?;
+    statement.query_row([], |row| row.get::<_, u32>(1)).map(u64::from)
+}
+
+/// Copies as much of the WAL as it can without waiting for other connections.
+pub(crate) fn copy_wal(connection: &Connection) -> Result<()> {
+    connection.query_row("PRAGMA wal_checkpoint(PASSIVE)", [], |_| Ok(()))
+}
+
+/// The body of the thread: runs a step for each request, until the sender is dropped.
+///
+/// # Panics
+/// If the database cannot be synced. Linux may have dropped the pages then, while SQLite counts them as copied. The WAL
+/// still has them, and the next start copies them again.
+fn serve_steps(connection: &Connection, database: &File, requests: &Receiver<()>) {
+    while requests.recv().is_ok() {
+        // One step serves all requests that have piled up.
+        requests.try_iter().for_each(drop);
+        if let Err(error) = copy_wal(connection) {
+            tracing::warn!(target: LOG_TARGET, "checkpoint failed, and will be tried again: {error}");
+        }
+        // SQLite only syncs the database if no commit has come in between.
+        if let Err(error) = database.sync_data() {
+            panic!(
+                "cannot sync the database file: {error}; check the disk and its free space, then start the broker again"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steps_follow_the_growth_of_the_wal_and_pause_while_it_is_full() {
+        let mut schedule = Schedule::new(Pace::SYNCED);
+        let sizes = [100, 300, 500, 600, 1900, 2200, 2600, 10, 280];
+        let due: Vec<_> = sizes.into_iter().filter(|&pages| schedule.is_due(pages)).collect();
+        assert_eq!(due, [300, 600, 1900, 280]);
+    }
+}

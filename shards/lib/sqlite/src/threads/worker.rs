@@ -1,0 +1,48 @@
+//! A thread of the embedded store, and the channel to it.
+
+use std::{
+    fmt, io,
+    sync::mpsc::{Receiver, Sender, channel},
+    thread::{self, JoinHandle},
+};
+
+/// A thread and the channel to it. Dropping it waits for the thread, which ends when all senders are gone.
+pub(crate) struct Worker<J> {
+    /// `None` only during the drop, which ends the thread.
+    jobs: Option<Sender<J>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl<J: Send + 'static> Worker<J> {
+    pub(crate) fn start(name: &str, body: impl FnOnce(Receiver<J>) + Send + 'static) -> io::Result<Self> {
+        let (jobs, incoming) = channel();
+        let thread = thread::Builder::new().name(name.into()).spawn(move || body(incoming))?;
+        Ok(Self { jobs: Some(jobs), thread: Some(thread) })
+    }
+
+    pub(crate) fn send(&self, job: J) {
+        // Sending fails only if the thread has panicked, and a panic ends the process.
+        let _sent = self.sender().send(job);
+    }
+
+    /// The channel, for other threads. They have to end first.
+    pub(crate) fn sender(&self) -> &Sender<J> {
+        self.jobs.as_ref().expect("only drop takes it")
+    }
+}
+
+impl<J> fmt::Debug for Worker<J> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Worker").field(&self.thread.as_ref().and_then(|thread| thread.thread().name())).finish()
+    }
+}
+
+impl<J> Drop for Worker<J> {
+    fn drop(&mut self) {
+        drop(self.jobs.take());
+        if let Some(thread) = self.thread.take() {
+            // The panic hook has reported a panic of the thread already.
+            let _ = thread.join();
+        }
+    }
+}

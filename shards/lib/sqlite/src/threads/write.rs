@@ -1,0 +1,114 @@
+//! A job on its way to the writing thread, and what it does in the transaction there.
+
+use queen_model::{
+    encryption::KeyRing,
+    store::{Append, Done, Work},
+    stored::{Packer, StoredBody},
+};
+use queen_storage::{
+    encryption::payloads::Writes,
+    job::{Job, JobOutput},
+};
+use rusqlite::{Result, Transaction};
+
+use crate::{
+    bodies::file::Place,
+    queries::{admin, bundles, commit, control, create, declarations, encryption, usage},
+};
+
+/// A job that writes.
+#[derive(Debug)]
+pub(crate) struct Write {
+    pub(crate) number: u64,
+    pub(crate) job: Job,
+    /// For each of its [appends](Self::appends), where the body lies if that is in a file. Empty if none is.
+    pub(crate) places: Vec<Option<Place>>,
+    /// Whether the bodies that go into rows are compressed already, as far as that pays.
+    is_compressed: bool,
+}
+
+impl Write {
+    pub(crate) fn new(number: u64, job: Job) -> Self {
+        Self { number, job, places: Vec::new(), is_compressed: false }
+    }
+
+    /// The segments that it appends, in the order in which they are written.
+    pub(crate) fn appends(&self) -> impl Iterator<Item = &Append> {
+        let (of_batch, bundles): (&[_], &[_]) = match &self.job {
+            Job::Log(Work::Commit(batch)) => (&batch.appends, &[]),
+            Job::Log(Work::Bundles(bundles)) => (&[], bundles),
+            _ => (&[], &[]),
+        };
+        of_batch.iter().chain(bundles.iter().flat_map(|bundle| &bundle.appends))
+    }
+
+    /// Their bodies.
+    pub(crate) fn bodies_mut(&mut self) -> impl Iterator<Item = &mut StoredBody> {
+        let (of_batch, bundles): (&mut [_], &mut [_]) = match &mut self.job {
+            Job::Log(Work::Commit(batch)) => (&mut batch.appends, &mut []),
+            Job::Log(Work::Bundles(bundles)) => (&mut [], bundles),
+            _ => (&mut [], &mut []),
+        };
+        let appends = of_batch.iter_mut().chain(bundles.iter_mut().flat_map(|bundle| &mut bundle.appends));
+        appends.map(|append| &mut append.data)
+    }
+
+    /// Compresses the bodies that `is_due` selects, and settles that the others stay as they are.
+    pub(crate) fn compress(&mut self, packer: &mut Packer, is_due: impl Fn(&StoredBody) -> bool) {
+        self.bodies_mut().filter(|body| is_due(body)).for_each(|body| packer.compress(body));
+        self.is_compressed = true;
+    }
+
+    /// Compresses all bodies, unless that is settled.
+    pub(crate) fn compress_once(&mut self, packer: &mut Packer) {
+        if !self.is_compressed {
+            self.compress(packer, |_| true);
+        }
+    }
+
+    /// Encrypts the payloads that are marked for that. Bodies cannot be compressed afterwards.
+    pub(crate) fn seal(&mut self, keys: &KeyRing) {
+        if let Job::Log(work) = &mut self.job {
+            Writes::of(work).seal(keys);
+        }
+    }
+
+    /// The size of the bodies and values that it adds to the store.
+    pub(crate) fn appended_bytes(&self) -> u64 {
+        let values = if let Job::Log(Work::Bundles(bundles)) = &self.job { bundles::value_bytes(bundles) } else { 0 };
+        values + self.appends().map(|append| append.data.len() as u64).sum::<u64>()
+    }
+
+    /// The part of that which goes into the database.
+    pub(crate) fn inline_bytes(&self) -> u64 {
+        self.appended_bytes() - self.places.iter().flatten().map(|place| place.bytes).sum::<u64>()
+    }
+
+    /// Runs the job, in a transaction that appends this many bytes in all.
+    pub(crate) fn run(&self, transaction: &mut Transaction<'_>, appended_bytes: u64, now_us: i64) -> Result<JobOutput> {
+        let (log, places) = (|done| JobOutput::Log(Box::new(done)), &self.places[..]);
+        Ok(match &self.job {
+            Job::Log(Work::Commit(batch)) => log(Done::Committed(commit::commit(transaction, batch, places, now_us)?)),
+            Job::Log(Work::Bundles(all)) => log(Done::Bundled(bundles::commit(transaction, all, places, now_us)?)),
+            Job::Log(Work::Create(creates)) => {
+                let created = creates.iter().map(|create| create::create(transaction, create, now_us));
+                log(Done::Created(created.collect::<Result<_>>()?))
+            }
+            Job::Log(Work::Admin(job)) => log(Done::Admin(admin::admin(transaction, job, appended_bytes, now_us)?)),
+            Job::Declare(declaration) => declarations::declare(transaction, declaration, now_us)?,
+            Job::Amend(changes) => declarations::amend(transaction, changes, now_us)?,
+            Job::Remove(key) => declarations::remove(transaction, key, now_us)?,
+            Job::Control(ask) => control::control(transaction, ask)?,
+            Job::AddUsage(used) => JobOutput::Usage(usage::add(transaction, used)?),
+            Job::Encryption(job) => JobOutput::Encryption(encryption::run(transaction, job)?),
+            Job::Log(Work::Convert(_)) => unreachable!("it needs no database"),
+            Job::Log(Work::Load(_) | Work::Read(_))
+            | Job::Declarations
+            | Job::Usage { .. }
+            | Job::Survey(_)
+            | Job::Queues { .. } => {
+                unreachable!("the reading threads run these")
+            }
+        })
+    }
+}

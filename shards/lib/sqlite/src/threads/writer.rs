@@ -1,0 +1,402 @@
+//! The thread that writes to the database.
+//!
+//! It uses group commit: jobs that arrive during a commit share the next transaction, but each has its own outcome. Under
+//! load they share the cost of the commit, and a single job never waits for others. Jobs are written, and their outcomes
+//! reported, in the order of their arrival.
+
+use std::{
+    slice,
+    sync::{
+        Arc,
+        mpsc::{Receiver, RecvTimeoutError},
+    },
+    time::{Duration, Instant},
+};
+
+use queen_contracts::store::StoreFault;
+use queen_model::{
+    encryption::KeyRing,
+    health::Health,
+    kafka::epochs::Restart,
+    store::{Admin, StoreFailure, Work},
+    stored::Packer,
+};
+use queen_runtime::mapped_writes;
+use queen_storage::{
+    job::{Job, Outcome},
+    outcomes::Outcomes,
+    retention::STEP_SEGMENTS,
+};
+use rusqlite::{Connection, Result, TransactionBehavior};
+
+use super::{
+    caching::{self, WriteCache},
+    checkpoint::{self, Checkpoints, Pace},
+    spin::Spinner,
+    write::Write,
+};
+use crate::{
+    bodies::{holders, status::Status},
+    clock::Clock,
+    disk::{
+        disk_space::{self, DiskSpace, Growth},
+        wal_size::WalSize,
+    },
+    error::SqliteError,
+    failure::{failure, is_unavailable, unavailable},
+    file::{STATEMENT_CACHE_SIZE, Sqlite},
+    queries::{admin, reclaim},
+};
+
+const LOG_TARGET: &str = "queen_store::sqlite::writer";
+
+/// Jobs join a transaction until it has this many: enough to share the cost of a commit, few enough to keep it short.
+const JOBS_MAX: usize = 256;
+
+/// How often to look at the free space and at the size of the WAL.
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What the thread is asked to do.
+pub(crate) enum Order {
+    /// A job.
+    Write(Write),
+    /// Jobs that have passed the files' thread together.
+    Group(Vec<Write>),
+    /// Something else, between two transactions.
+    Task(Box<dyn FnOnce(&mut Writer) + Send>),
+}
+
+/// The state of the thread.
+#[derive(Debug)]
+pub(crate) struct Writer {
+    /// Comes first, because its connection has to close before this one.
+    checkpoints: Checkpoints,
+    connection: Connection,
+    space: DiskSpace,
+    wal: WalSize,
+    cache: WriteCache,
+    packer: Packer,
+    keys: KeyRing,
+    clock: Arc<Clock>,
+    outcomes: Arc<Outcomes>,
+    files: Arc<Status>,
+    /// The size of all sealed files. `None` if it may have changed.
+    sealed_bytes: Option<u64>,
+    /// Whether deleted queues may have segments left. Steps that remove them take turns with the jobs.
+    has_dropped: bool,
+}
+
+impl Writer {
+    /// Prepares to write to an open file, and reports the space on its disk.
+    pub(crate) fn new(
+        Sqlite { path, connection, keys }: Sqlite,
+        clock: Arc<Clock>,
+        outcomes: Arc<Outcomes>,
+        files: Arc<Status>,
+    ) -> Result<Self, SqliteError> {
+        let failed = |source| SqliteError::of(&path, source);
+        connection.set_prepared_statement_cache_capacity(STATEMENT_CACHE_SIZE);
+        let database = checkpoint::open_for_good(&path)?;
+        let checkpoints = Checkpoints::start(&path, database)?;
+        let space = DiskSpace::of(&path, database, &connection).map_err(failed)?;
+        files.set_wanted(holders::are_wanted(&connection).map_err(failed)?);
+        files.set_reserve_gone(space.is_low());
+        let cache = WriteCache::open(&connection, &path, clock.now_us()).map_err(failed)?;
+        let (wal, packer) = (WalSize::of(&path), Packer::default());
+        let (sealed_bytes, has_dropped) = (None, true);
+        let mut writer = Self {
+            checkpoints,
+            connection,
+            space,
+            wal,
+            cache,
+            packer,
+            keys,
+            clock,
+            outcomes,
+            files,
+            sealed_bytes,
+            has_dropped,
+        };
+        writer.report_usage();
+        Ok(writer)
+    }
+
+    /// The last stop that was not clean.
+    pub(crate) fn last_restart(&self) -> Restart {
+        self.cache.restart()
+    }
+
+    /// The body of the thread: runs until all senders are gone and all orders are done.
+    pub(crate) fn serve(mut self, orders: &Receiver<Order>) {
+        let (mut checked_at, mut spinner) = (Instant::now(), Spinner::default());
+        loop {
+            if checked_at.elapsed() >= DISK_CHECK_INTERVAL {
+                self.check_disk();
+                checked_at = Instant::now();
+            }
+            let until_check = DISK_CHECK_INTERVAL.saturating_sub(checked_at.elapsed());
+            match spinner.recv_timeout(orders, if self.has_dropped { Duration::ZERO } else { until_check }) {
+                Ok(first) => self.carry_out(first, orders),
+                Err(RecvTimeoutError::Timeout) if self.has_dropped => {}
+                Err(RecvTimeoutError::Timeout) => continue,
+                Err(RecvTimeoutError::Disconnected) => break,
+            }
+            self.has_dropped = self.has_dropped && self.remove_dropped();
+            self.watch_wal();
+            self.files.set_reserve_gone(self.space.is_low());
+        }
+        self.close();
+    }
+
+    /// Starts a step of a checkpoint if one is due, and notices when checkpoints find the disk full.
+    fn watch_wal(&mut self) {
+        let rows = self.connection.total_changes();
+        if !self.wal.may_have_grown(rows) {
+            return;
+        }
+        let Ok(wal_pages) = checkpoint::wal_pages(&self.connection) else { return };
+        self.wal.note(wal_pages, rows);
+        // On a full disk the WAL must start over in time, which a step of a checkpoint might prevent.
+        if self.space.is_low() {
+            return;
+        }
+        let is_due = self.checkpoints.is_due(wal_pages);
+        if is_due || wal_pages >= self.checkpoints.pace().wal_pages {
+            self.space.try_checkpoint(&self.connection);
+        }
+        if is_due && !self.space.is_low() {
+            let may_be_long = self.cache.take_use() && self.space.has_room_for_long_wal();
+            self.checkpoints.step(&self.connection, if may_be_long { Pace::CACHED } else { Pace::SYNCED });
+        }
+    }
+
+    fn close(self) {
+        drop(self.checkpoints);
+        self.cache.close(&self.connection);
+        // The last connection to close checkpoints the WAL and removes it.
+        if let Err((_, error)) = self.connection.close() {
+            tracing::warn!(target: LOG_TARGET, "database not closed cleanly: {error}; the next start recovers it");
+        }
+    }
+
+    /// Carries out an order, and those that wait behind it up to the first task.
+    fn carry_out(&mut self, first: Order, orders: &Receiver<Order>) {
+        let (mut writes, mut task) = (Vec::new(), None);
+        for order in std::iter::once(first).chain(orders.try_iter()) {
+            match order {
+                Order::Write(write) => writes.push(write),
+                Order::Group(group) => writes.extend(group),
+                Order::Task(run) => task = Some(run),
+            }
+            if task.is_some() || writes.len() >= JOBS_MAX {
+                break;
+            }
+        }
+        if !writes.is_empty() {
+            self.write_and_deliver(&mut writes);
+        }
+        if let Some(run) = task {
+            run(self);
+        }
+    }
+
+    /// Runs the jobs, and reports their outcomes and the health of the database.
+    fn write_and_deliver(&mut self, writes: &mut [Write]) {
+        for write in &mut *writes {
+            write.compress_once(&mut self.packer);
+            write.seal(&self.keys);
+        }
+        self.clock.open();
+        let result = self.write_group(writes);
+        self.clock.close();
+        self.follow_up(writes);
+        match result {
+            Ok((done, health)) => {
+                self.outcomes.set_health(health);
+                self.outcomes.deliver(done);
+            }
+            Err(error) => {
+                tracing::error!(target: LOG_TARGET, jobs = writes.len(), "commit to the database failed: {error}");
+                self.outcomes.set_health(Health::Disconnected(error.to_string().into()));
+                let failure = failure(&error, &self.outcomes);
+                self.outcomes.deliver(writes.iter().map(|write| (write.number, Err(failure.clone()))));
+            }
+        }
+    }
+
+    /// Reports that jobs have failed on their way here, and that nothing of them is stored.
+    pub(crate) fn fail(&self, numbers: &[u64], reason: &str) {
+        self.outcomes.count(StoreFault::Internal);
+        self.outcomes.set_health(Health::Disconnected(reason.into()));
+        self.outcomes.deliver(numbers.iter().map(|number| (*number, Err(StoreFailure::Unavailable(reason.into())))));
+    }
+
+    /// Notes what these jobs may have left to do.
+    fn follow_up(&mut self, writes: &[Write]) {
+        for write in writes {
+            match &write.job {
+                // Pruning comes regularly, and so repeats a step that has failed.
+                Job::Log(Work::Admin(Admin::Prune { .. })) => self.has_dropped = true,
+                Job::Log(Work::Admin(Admin::Delete { .. })) => {
+                    self.has_dropped = true;
+                    self.files.notify();
+                }
+                Job::Log(Work::Admin(Admin::Reclaim { .. })) => self.files.notify(),
+                Job::Control(_) => {
+                    if let Ok(are_wanted) = holders::are_wanted(&self.connection) {
+                        self.files.set_wanted(are_wanted);
+                    }
+                    self.files.notify();
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Runs housekeeping in a transaction of its own. It is run again if the disk was full and room could be made.
+    pub(crate) fn transact<T>(&mut self, growth: Growth, mut run: impl FnMut(&Connection) -> Result<T>) -> Result<T> {
+        self.sealed_bytes = None;
+        self.housekeep(growth, |connection| {
+            let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+            let output = run(&transaction)?;
+            transaction.commit().map(|()| output)
+        })
+    }
+
+    /// Removes some segments of deleted queues. Returns whether to go on with that.
+    fn remove_dropped(&mut self) -> bool {
+        let changes = self.connection.total_changes();
+        let has_more = self.housekeep(Growth::Freeing, reclaim::remove_dropped);
+        if self.connection.total_changes() != changes {
+            self.files.notify();
+        }
+        has_more.inspect_err(|error| {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "messages of deleted queues not removed yet: {error}"
+            )
+        }) == Ok(true)
+    }
+
+    /// Every write that is not a job's passes here.
+    fn housekeep<T>(&mut self, growth: Growth, mut run: impl FnMut(&mut Connection) -> Result<T>) -> Result<T> {
+        let Self { connection, space, cache, .. } = self;
+        cache.choose(connection, false)?;
+        if space.is_low() {
+            space.allow_growth(growth, connection)?;
+        }
+        match run(connection).inspect_err(|error| cache.failed(error)) {
+            Err(error) if disk_space::is_disk_full(&error) => {
+                if space.is_low() { checkpoint::copy_wal(connection) } else { space.on_disk_full(connection) }?;
+                space.allow_growth(growth, connection)?;
+                run(connection)
+            }
+            result => result,
+        }
+    }
+
+    /// Shrinks the WAL if it is too large, checks whether a full disk has space again, and reports how much it has.
+    pub(crate) fn check_disk(&mut self) {
+        let Self { connection, space, .. } = self;
+        if let Err(error) = self.wal.shrink(connection, self.checkpoints.pace()) {
+            tracing::debug!(target: LOG_TARGET, "the write-ahead log was not shrunk yet: {error}");
+        }
+        if space.is_low()
+            && let Ok(health) = space.recheck(connection).and_then(|()| space.health(connection))
+        {
+            self.files.set_reserve_gone(space.is_low());
+            self.outcomes.set_health(health);
+        }
+        self.report_usage();
+    }
+
+    fn report_usage(&mut self) {
+        self.sealed_bytes = self.sealed_bytes.or_else(|| holders::sealed_bytes(&self.connection).ok());
+        let open_bytes = self.files.open_file().map_or(0, |(_, bytes)| bytes);
+        self.outcomes.set_disk_usage(self.sealed_bytes.and_then(|sealed| self.space.usage(sealed + open_bytes)));
+    }
+
+    /// Runs all jobs in one transaction. On a full disk each gets its own, so that jobs that free space do not fail with
+    /// the others.
+    fn write_group(&mut self, writes: &[Write]) -> Result<(Vec<Outcome>, Health)> {
+        if mapped_writes::take_failure() && !self.space.is_low() {
+            self.space.on_disk_full(&self.connection)?;
+        }
+        self.cache.choose(&self.connection, caching::may_be_cached(writes.iter().map(|write| &write.job)))?;
+        if self.space.is_low() {
+            self.space.recheck(&self.connection)?;
+        }
+        let inline_bytes = writes.iter().map(Write::inline_bytes).sum();
+        self.wal.add(inline_bytes);
+        if !self.space.is_low() {
+            if self.space.has_room_for(inline_bytes) {
+                match self.write_all(writes) {
+                    Err(error) if disk_space::is_disk_full(&error) => {}
+                    result => return Ok((result?, Health::Connected)),
+                }
+            }
+            self.space.on_disk_full(&self.connection)?;
+        }
+        let mut done = Vec::with_capacity(writes.len());
+        for write in writes {
+            match self.space.allow_growth_for(&write.job, &self.connection).and_then(|()| self.write_single(write)) {
+                Ok(finished) => done.extend(finished),
+                Err(error) if disk_space::is_disk_full(&error) => {
+                    self.outcomes.count(StoreFault::Resources);
+                    self.space.note_refusal(&write.job);
+                    done.push((write.number, Err(unavailable(&error, disk_space::full_disk_reason()))));
+                }
+                Err(error) => done.push((write.number, Err(failure(&error, &self.outcomes)))),
+            }
+        }
+        let health = self.space.health(&self.connection);
+        Ok((done, health.unwrap_or_else(|error| Health::Disconnected(error.to_string().into()))))
+    }
+
+    /// Runs one job on a full disk, in transactions that are as small as possible.
+    fn write_single(&mut self, write: &Write) -> Result<Vec<Outcome>> {
+        match &write.job {
+            Job::Log(Work::Admin(Admin::Delete { tenant, name })) => {
+                while admin::remove_oldest(&self.connection, *tenant, name, STEP_SEGMENTS)? {}
+            }
+            Job::Log(Work::Admin(Admin::Reclaim { limit })) => {
+                let step = Admin::Reclaim { limit: STEP_SEGMENTS.min(*limit) };
+                return self.write_all(&[Write::new(write.number, Job::Log(Work::Admin(step)))]);
+            }
+            _ => {}
+        }
+        self.write_all(slice::from_ref(write))
+    }
+
+    /// Runs all jobs in one transaction. If one of them is refused, the transaction starts over without it.
+    ///
+    /// A savepoint for each job would avoid that. But SQLite would then copy every page that a job changes, into a
+    /// temporary file from 64 KiB on, and jobs are hardly ever refused.
+    fn write_all(&mut self, writes: &[Write]) -> Result<Vec<Outcome>> {
+        let appended_bytes = writes.iter().map(Write::appended_bytes).sum();
+        let mut refused: Vec<(u64, StoreFailure)> = Vec::new();
+        'attempt: loop {
+            // Rolled back when dropped.
+            let mut transaction = self.connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
+            let mut done = Vec::with_capacity(writes.len());
+            for write in writes {
+                if let Some((number, failure)) = refused.iter().find(|(number, _)| *number == write.number) {
+                    done.push((*number, Err(failure.clone())));
+                    continue;
+                }
+                match write.run(&mut transaction, appended_bytes, self.clock.now_us()) {
+                    Ok(output) => done.push((write.number, Ok(output))),
+                    Err(error) if is_unavailable(&error) => return Err(error),
+                    Err(error) => {
+                        refused.push((write.number, failure(&error, &self.outcomes)));
+                        continue 'attempt;
+                    }
+                }
+            }
+            transaction.commit().inspect_err(|error| self.cache.failed(error))?;
+            self.cache.committed();
+            return Ok(done);
+        }
+    }
+}

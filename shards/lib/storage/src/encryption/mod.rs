@@ -1,0 +1,54 @@
+//! Encryption at rest, as far as both databases share it. [`queen_model::encryption`] has the keys and the sealed forms.
+//!
+//! ```text
+//! payloads  seals what a commit writes, and opens what a job has read
+//! plain     has plaintext listed that this broker may have written to encrypted queues
+//! rotation  moves old payloads to the present key
+//! job       what those, and the store role's gate, ask of a database
+//! ```
+//!
+//! The database lists the keys that each queue's payloads may be sealed with. A key is listed before the first such payload
+//! is written, and leaves the list when a pass over the queue has left none. So the list tells which brokers may serve a
+//! queue, and when a key can go. Plaintext in a queue that asks for encryption is listed in the same way, as no key.
+//!
+//! Brokers that share a database also tell every few seconds which key they write with. Nothing is moved away from a key
+//! that is still written with, so brokers with different present keys never work against each other.
+
+mod job;
+pub mod payloads;
+mod plain;
+mod rotation;
+
+use std::time::Duration;
+
+use queen_model::{options::QueueOptions, row::QueueRow};
+
+pub(crate) use self::rotation::Rotation;
+pub use self::{
+    job::{
+        Copies, KeyJob, KeyOutcome, KeyTable, LetterCopy, PAGE_BYTES, PAGE_ROWS, QueueKeyRow, Seal, TimerCopy,
+        number_of, seal_of,
+    },
+    plain::PlainWrites,
+};
+
+const LOG_TARGET: &str = "queen_store::encryption";
+
+/// How often a broker reads the list, and tells which key it writes with.
+pub const INTERVAL: Duration = Duration::from_secs(3);
+
+/// After this time, in microseconds, the others take it that the broker has stopped. It is also the time in which all brokers
+/// learn that a queue asks for encryption.
+pub const SILENCE_MAX_US: i64 = 15_000_000;
+
+/// Warns if new options end a queue's encryption. Some clients send every option, also those that their user never named.
+pub fn warn_if_turned_off(queue: &QueueRow, new: &QueueOptions) {
+    if queue.options.encryption_enabled && !new.encryption_enabled {
+        tracing::warn!(
+            target: LOG_TARGET,
+            tenant = %queue.tenant,
+            queue = &*queue.name,
+            "encryptionEnabled is turned off, so new messages are not encrypted; QUEEN_ENCRYPTION_REQUIRED would prevent that"
+        );
+    }
+}

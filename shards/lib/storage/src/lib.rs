@@ -1,0 +1,30 @@
+//! What SQLite and PostgreSQL share. Both build on this crate, and neither knows the other or the store role.
+//!
+//! | part | has |
+//! |---|---|
+//! | [`job`], [`survey`], [`outcomes`] | what the store role asks of a database, and the way back for the results |
+//! | [`bodies`], [`compaction`], [`encryption`], [`tier`] | the work on stored bodies, and the traits through which it reaches a database |
+//! | [`facade`] | the offsets that facades keep in keys |
+//! | [`migration`], [`retention`], [`traces`] | rules that are the same on both |
+//! | [`key_range`], [`limit`], [`options_text`], [`transaction_row`] | the stored forms of some values |
+//! | [`disk`], [`random`] | free space, and random numbers |
+//!
+//! Its log lines have targets below `queen_store`, by which operators filter them.
+
+pub mod bodies;
+pub mod compaction;
+pub mod disk;
+pub mod encryption;
+pub mod facade;
+pub mod job;
+pub mod key_range;
+pub mod limit;
+pub mod migration;
+pub mod options_text;
+pub mod outcomes;
+pub mod random;
+pub mod retention;
+pub mod survey;
+pub mod tier;
+pub mod traces;
+pub mod transaction_row;

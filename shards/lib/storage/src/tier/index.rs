@@ -1,0 +1,276 @@
+//! A database as tiering sees it. Every call is one transaction, and may be repeated.
+//!
+//! The lease only saves work. Whatever two movers do at once is safe, because each change names the state that it expects.
+
+use std::ops::Range;
+
+use queen_contracts::tier::ObjectCounts;
+use queen_model::id::{PartitionId, QueueId};
+
+use super::{
+    TierError,
+    names::{ObjectId, Place},
+};
+use crate::bodies::replace::{Replacement, RowVersion, StoredSegment};
+
+/// The result of a step of tiering.
+pub type Outcome<T> = Result<T, TierError>;
+
+/// How many rows are looked at for a page of bodies.
+pub const PAGE_ROWS: u32 = 8192;
+
+/// The most segments that are summed to tell the producers' rate.
+pub const RECENT_ROWS: u32 = 16_384;
+
+/// For how long a broker is the mover after it has last said so.
+pub const LEASE_US: i64 = 15_000_000;
+
+/// What ties a store to its bucket. See [`ownership`](super::ownership).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Deed {
+    /// The same in all copies of the store.
+    pub cluster: String,
+    /// Differs in a restored copy, unless that was made block by block.
+    pub identity: String,
+    /// That of PostgreSQL's server, unless it does not tell. Restores on two new servers may have the same `identity`.
+    pub system_identifier: Option<String>,
+    /// Differs in every copy that runs beside its original. It may also change with a restart or a failover.
+    pub instance: String,
+    /// The last tokens, with spaces between them. The newest is last.
+    pub tokens: String,
+    /// Whether any object is sealed.
+    pub has_objects: bool,
+}
+
+/// Where an object is between its upload and its deletion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ObjectState {
+    /// It is being uploaded. No segment names it.
+    Open,
+    /// Segments may name it.
+    Sealed,
+    /// No segment names it, or ever will. Backups may.
+    Condemned,
+}
+
+impl ObjectState {
+    /// Its name in the table `object`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Open => "open",
+            Self::Sealed => "sealed",
+            Self::Condemned => "condemned",
+        }
+    }
+
+    /// The reverse of [`name`](Self::name). An unknown name counts as sealed.
+    pub fn named(name: &str) -> Self {
+        [Self::Open, Self::Condemned].into_iter().find(|state| state.name() == name).unwrap_or(Self::Sealed)
+    }
+
+    /// Adds the number, the size and the live bytes of the objects in this state.
+    pub fn count(self, counts: &mut ObjectCounts, objects: u64, bytes: u64, live_bytes: u64) {
+        match self {
+            Self::Open => counts.open = objects,
+            Self::Sealed => (counts.objects, counts.bytes, counts.live_bytes) = (objects, bytes, live_bytes),
+            Self::Condemned => (counts.condemned, counts.condemned_bytes) = (objects, bytes),
+        }
+    }
+}
+
+/// The row of an object in the bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Object {
+    /// What its name is made of.
+    pub id: ObjectId,
+    /// Whether segments may name it.
+    pub state: ObjectState,
+    /// Its size.
+    pub bytes: u64,
+    /// As they were last [measured](Index::measure).
+    pub live_bytes: u64,
+}
+
+/// The body of a segment that has messages above the start of its log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Body {
+    /// The segment's queue.
+    pub queue: QueueId,
+    /// Its partition.
+    pub partition: PartitionId,
+    /// Its offsets.
+    pub offsets: Range<u64>,
+    /// When it was stored.
+    pub stamp_us: i64,
+    /// The size of the stored body.
+    pub bytes: u64,
+    /// `None` for a local one.
+    pub place: Option<Place>,
+}
+
+/// The state of the store feature `bodiesApart`. It counts as off until its index is built.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Apart {
+    /// Bodies stay in their rows.
+    Off,
+    /// Large bodies lie in holders.
+    On,
+    /// It is being turned off, and bodies return to their rows.
+    Leaving,
+}
+
+impl Apart {
+    /// From the feature's row, if it has one.
+    pub fn of(is_leaving: Option<bool>) -> Self {
+        is_leaving.map_or(Self::Off, |is_leaving| if is_leaving { Self::Leaving } else { Self::On })
+    }
+}
+
+/// What the mover has to know of the database before it chooses bodies.
+#[derive(Clone, Copy, Debug)]
+pub struct Status {
+    /// The database's time.
+    pub now_us: i64,
+    /// Whether bodies may lie outside their rows.
+    pub apart: Apart,
+    /// The bodies in rows have moved up to this timestamp.
+    pub inline_us: i64,
+    /// The first timestamp of a segment after that.
+    pub next_inline_us: Option<i64>,
+}
+
+/// A table or a file that has bodies.
+#[derive(Clone, Copy, Debug)]
+pub struct Holder {
+    /// The number by which segments name it.
+    pub number: i64,
+    /// Its size.
+    pub bytes: u64,
+    /// The timestamp of one of its segments.
+    pub stamp_us: i64,
+}
+
+/// What the database's disk has.
+#[derive(Clone, Debug, Default)]
+pub struct Local {
+    /// What is compared with the limit.
+    pub bytes: u64,
+    /// Whether that gets less when bodies leave their rows.
+    pub counts_inline: bool,
+    /// The holder that new bodies go into.
+    pub open: Option<Holder>,
+    /// At least the oldest ones.
+    pub sealed: Vec<Holder>,
+}
+
+/// The newest segments.
+#[derive(Clone, Copy, Debug)]
+pub struct Recent {
+    /// Their number.
+    pub rows: u64,
+    /// The size of those of their bodies that move in time.
+    pub bytes: u64,
+    /// The timestamp of the oldest.
+    pub oldest_us: i64,
+}
+
+/// A segment's key.
+pub type Key = (PartitionId, u64);
+
+/// Some bodies of a holder.
+#[derive(Debug)]
+pub struct HolderPage {
+    /// Those of this page.
+    pub bodies: Vec<Body>,
+    /// Where the next page begins, unless this is the last.
+    pub next: Option<Key>,
+}
+
+/// A body that an object has.
+#[derive(Clone, Debug)]
+pub struct Packed {
+    /// The partition of its segment.
+    pub partition: PartitionId,
+    /// The row that it was read from.
+    pub version: RowVersion,
+    /// That row's new `data`.
+    pub reference: Vec<u8>,
+    /// Its size.
+    pub bytes: u32,
+}
+
+/// What an operator's command may read.
+#[expect(async_fn_in_trait, reason = "its futures stay on the thread that makes them")]
+pub trait Catalog {
+    /// What ties this store to its bucket.
+    async fn deed(&self) -> Outcome<Deed>;
+
+    /// A page of objects, by number.
+    async fn objects(&self, state: Option<ObjectState>, after: i32, limit: u32) -> Outcome<Vec<Object>>;
+
+    /// The bodies in an object, in any order.
+    async fn bodies_in(&self, object: ObjectId) -> Outcome<Vec<Body>>;
+}
+
+/// What the mover needs.
+#[expect(async_fn_in_trait, reason = "its futures stay on the thread that makes them")]
+pub trait Index: Catalog {
+    /// The database's time, and how far bodies have moved.
+    async fn status(&self) -> Outcome<Status>;
+
+    /// Takes or renews the lease. `false` if another broker has it.
+    async fn lease(&self) -> Outcome<bool>;
+
+    /// Changes the tokens if they are still `before`, and notes the bucket's URL.
+    async fn set_tokens(&self, before: &str, tokens: &str, location: &str) -> Outcome<()>;
+
+    /// The numbers and sizes of the objects, by their states.
+    async fn counts(&self) -> Outcome<ObjectCounts>;
+
+    /// What the database's disk has.
+    async fn local(&self) -> Outcome<Local>;
+
+    /// The segments from after this time, or the newest [`RECENT_ROWS`] of them.
+    async fn recent(&self, after_us: i64) -> Outcome<Recent>;
+
+    /// Seals this holder if it is the open one, and another can take its place.
+    async fn seal(&self, holder: i64) -> Outcome<()>;
+
+    /// A page of the bodies in a holder. It has whole ranges of keys, in any order.
+    async fn bodies_of(&self, holder: i64, after: Option<Key>) -> Outcome<HolderPage>;
+
+    /// The bodies that lie in their rows and are worth moving, from after one timestamp up to the one that is returned. That
+    /// is `until_us`, unless this makes more than a page.
+    async fn inline_bodies(&self, after_us: i64, until_us: i64) -> Outcome<(Vec<Body>, i64)>;
+
+    /// Notes that the bodies in rows have moved up to this timestamp.
+    async fn set_inline_us(&self, inline_us: i64) -> Outcome<()>;
+
+    /// As [`Site::segments`](crate::bodies::site::Site::segments).
+    async fn segments(&self, partition: PartitionId, offsets: Range<u64>) -> Outcome<Vec<StoredSegment>>;
+
+    /// As [`Site::replace`](crate::bodies::site::Site::replace).
+    async fn replace(&self, partition: PartitionId, rows: Vec<Replacement>) -> Outcome<bool>;
+
+    /// Adds an open object. `None` unless the feature is on.
+    async fn begin_object(&self, tag: i32, bytes: u64) -> Outcome<Option<ObjectId>>;
+
+    /// Seals an object, and points to it those of these segments that are local and still have their bodies. It does nothing
+    /// if the object is condemned. Returns the state that it has then, or `None` if it has no row.
+    async fn point(&self, object: ObjectId, bodies: &[Packed]) -> Outcome<Option<ObjectState>>;
+
+    /// Sums and stores the live bytes of sealed objects, and condemns those that no segment names. Returns the sums.
+    async fn measure(&self, objects: &[Object]) -> Outcome<Vec<u64>>;
+
+    /// Condemns the objects that have been open since this time.
+    async fn condemn_open(&self, since_us: i64) -> Outcome<()>;
+
+    /// Some of the objects that have been condemned since this time. To be safe, it checks that no segment names them.
+    async fn condemned(&self, since_us: i64, limit: u32) -> Outcome<Vec<ObjectId>>;
+
+    /// Has condemned objects count as condemned since this later time.
+    async fn postpone(&self, objects: &[ObjectId], since_us: i64) -> Outcome<()>;
+
+    /// Removes the rows of condemned objects.
+    async fn forget(&self, objects: &[ObjectId]) -> Outcome<()>;
+}
