@@ -12,8 +12,8 @@ use queen_storage::{
     tier::{
         TierError,
         index::{
-            Apart, Body, Catalog, Deed, Holder, HolderPage, Index, Key, LEASE_US, Local, Object, ObjectState, Outcome,
-            PAGE_ROWS, Packed, RECENT_ROWS, Recent, Status,
+            Apart, Body, BucketOwner, Catalog, Holder, HolderPage, Index, Key, LEASE_US, Local, Object, ObjectState,
+            Outcome, PAGE_ROWS, Packed, RECENT_ROWS, Recent, Status,
         },
         names::{ObjectId, Place},
     },
@@ -86,14 +86,14 @@ fn body(row: &Row) -> Result<Body, QueryError> {
 }
 
 impl Catalog for PostgresIndex {
-    async fn deed(&self) -> Outcome<Deed> {
+    async fn bucket_owner(&self) -> Outcome<BucketOwner> {
         let system_identifier = self.system_identifier().await?;
-        let deed = |row: &Row| {
+        let read = |row: &Row| {
             let (cluster, identity, tokens, instance) = (get(row, 0)?, get(row, 1)?, get(row, 2)?, get(row, 4)?);
             let system_identifier = system_identifier.clone();
-            Ok(Deed { cluster, identity, system_identifier, instance, tokens, has_objects: get(row, 3)? })
+            Ok(BucketOwner { cluster, identity, system_identifier, instance, tokens, has_objects: get(row, 3)? })
         };
-        the_row(self.all(&sql::DEED, &[], deed).await?)
+        the_row(self.all(&sql::BUCKET_OWNER, &[], read).await?)
     }
 
     async fn objects(&self, state: Option<ObjectState>, after: i32, limit: u32) -> Outcome<Vec<Object>> {

@@ -32,7 +32,7 @@ macro_rules! body_columns {
 }
 
 /// A dump keeps neither number, but may get the same ones on a new server. A standby keeps both.
-pub(super) const DEED: Sql = Sql {
+pub(super) const BUCKET_OWNER: Sql = Sql {
     text: "SELECT cluster, (SELECT oid FROM pg_database WHERE datname = current_database()) || '-' || tableoid, tokens,
         EXISTS (SELECT FROM queen.object WHERE state = 'sealed'),
         (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8::text FROM queen.tier",

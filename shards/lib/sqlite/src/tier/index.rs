@@ -11,8 +11,8 @@ use queen_storage::{
     },
     tier::{
         index::{
-            Apart, Body, Catalog, Deed, Holder, HolderPage, Index, Key, Local, Object, ObjectState, Outcome, PAGE_ROWS,
-            Packed, RECENT_ROWS, Recent, Status,
+            Apart, Body, BucketOwner, Catalog, Holder, HolderPage, Index, Key, Local, Object, ObjectState, Outcome,
+            PAGE_ROWS, Packed, RECENT_ROWS, Recent, Status,
         },
         names::ObjectId,
     },
@@ -83,8 +83,8 @@ impl SqliteIndex {
 }
 
 impl Catalog for SqliteIndex {
-    async fn deed(&self) -> Outcome<Deed> {
-        self.catalog.deed().await
+    async fn bucket_owner(&self) -> Outcome<BucketOwner> {
+        self.catalog.bucket_owner().await
     }
 
     async fn objects(&self, state: Option<ObjectState>, after: i32, limit: u32) -> Outcome<Vec<Object>> {

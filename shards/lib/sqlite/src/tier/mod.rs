@@ -8,7 +8,7 @@ use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
 use queen_storage::tier::{
     TierError,
     check::Command,
-    index::{Body, Catalog, Deed, Object, ObjectState, Outcome},
+    index::{Body, BucketOwner, Catalog, Object, ObjectState, Outcome},
     names::{ObjectId, Place},
 };
 use rusqlite::{Connection, Params, Row, params};
@@ -91,11 +91,18 @@ impl SqliteCatalog {
 }
 
 impl Catalog for SqliteCatalog {
-    async fn deed(&self) -> Outcome<Deed> {
+    async fn bucket_owner(&self) -> Outcome<BucketOwner> {
         let has_objects = "EXISTS (SELECT 1 FROM object WHERE state = 'sealed')";
         self.one(&format!("SELECT cluster, lower(hex(store_id)), tokens, {has_objects} FROM tier, state"), [], |row| {
             let (cluster, identity, tokens, has_objects) = (row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?);
-            Ok(Deed { cluster, identity, system_identifier: None, instance: instance(&self.0), tokens, has_objects })
+            Ok(BucketOwner {
+                cluster,
+                identity,
+                system_identifier: None,
+                instance: instance(&self.0),
+                tokens,
+                has_objects,
+            })
         })
     }
 

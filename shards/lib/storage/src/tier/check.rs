@@ -75,15 +75,15 @@ impl Command for Adopt {
     type Output = Ownership;
 
     async fn run(self, catalog: &impl Catalog) -> Result<Ownership, TierError> {
-        let (bucket, deed) = (&*self.0.bucket, catalog.deed().await?);
-        if deed.has_objects && ownership::look(bucket, &deed).await? == Ownership::Unclaimed {
+        let (bucket, store) = (&*self.0.bucket, catalog.bucket_owner().await?);
+        if store.has_objects && ownership::look(bucket, &store).await? == Ownership::Unclaimed {
             let listed: HashSet<_> = bucket.list(FOLDER).await?.into_iter().map(|listed| listed.name).collect();
             if !all_objects(catalog).await?.iter().any(|object| listed.contains(&object.id.to_string())) {
                 let why = "has none of this store's objects, so it is not its bucket: check QUEEN_TIER_URL";
                 return Err(TierError::Refused(format!("{} {why}", bucket.location()).into()));
             }
         }
-        ownership::adopt(&self.0, &deed).await
+        ownership::adopt(&self.0, &store).await
     }
 }
 
@@ -104,7 +104,7 @@ impl<F: FnMut(u64, u64) + Send + 'static> Command for Check<F> {
     /// what is missing, and after it to find orphans.
     async fn run(mut self, catalog: &impl Catalog) -> Result<CheckReport, TierError> {
         let bucket = &*self.tier.bucket;
-        let ownership = ownership::look(bucket, &catalog.deed().await?).await?;
+        let ownership = ownership::look(bucket, &catalog.bucket_owner().await?).await?;
         if self.options.removes_orphans && ownership != Ownership::Own {
             return Err(ownership.refusal(bucket));
         }

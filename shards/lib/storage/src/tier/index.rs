@@ -27,7 +27,7 @@ pub const LEASE_US: i64 = 15_000_000;
 
 /// What ties a store to its bucket. See [`ownership`](super::ownership).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Deed {
+pub struct BucketOwner {
     /// The same in all copies of the store.
     pub cluster: String,
     /// Differs in a restored copy, unless that was made block by block.
@@ -203,7 +203,7 @@ pub struct Packed {
 #[expect(async_fn_in_trait, reason = "its futures stay on the thread that makes them")]
 pub trait Catalog {
     /// What ties this store to its bucket.
-    async fn deed(&self) -> Outcome<Deed>;
+    async fn bucket_owner(&self) -> Outcome<BucketOwner>;
 
     /// A page of objects, by number.
     async fn objects(&self, state: Option<ObjectState>, after: i32, limit: u32) -> Outcome<Vec<Object>>;

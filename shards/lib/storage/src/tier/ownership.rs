@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 use super::{
     TierConfig, TierError,
     config::TOKEN_PERIOD_MAX,
-    index::{Deed, Index, LEASE_US, Outcome},
+    index::{BucketOwner, Index, LEASE_US, Outcome},
 };
 use crate::random;
 
@@ -67,12 +67,12 @@ impl Ownership {
 }
 
 /// Finds out whose the bucket is.
-pub(super) async fn look(bucket: &dyn Bucket, deed: &Deed) -> Outcome<Ownership> {
-    Ok(read(bucket, deed).await?.0)
+pub(super) async fn look(bucket: &dyn Bucket, store: &BucketOwner) -> Outcome<Ownership> {
+    Ok(read(bucket, store).await?.0)
 }
 
 /// The same, with the content of the object.
-async fn read(bucket: &dyn Bucket, deed: &Deed) -> Outcome<(Ownership, Value)> {
+async fn read(bucket: &dyn Bucket, store: &BucketOwner) -> Outcome<(Ownership, Value)> {
     let owner: Value = match bucket.get(NAME, 0..BYTES_MAX).await {
         Err(BucketError::NotFound) => return Ok((Ownership::Unclaimed, Value::Null)),
         content => serde_json::from_slice(&content?).unwrap_or_default(),
@@ -81,11 +81,11 @@ async fn read(bucket: &dyn Bucket, deed: &Deed) -> Outcome<(Ownership, Value)> {
         let why = "is not what a broker writes: if the prefix is this store's, delete it and run `queen tier adopt`";
         return Err(TierError::Refused(format!("{NAME} in {} {why}", bucket.location()).into()));
     };
-    let is_same_database = owner["database"] == *deed.identity
-        && owner["system_identifier"].as_str().is_none_or(|system| Some(system) == deed.system_identifier.as_deref());
-    let found = if cluster != deed.cluster {
+    let is_same_database = owner["database"] == *store.identity
+        && owner["system_identifier"].as_str().is_none_or(|system| Some(system) == store.system_identifier.as_deref());
+    let found = if cluster != store.cluster {
         Ownership::Foreign
-    } else if is_same_database && deed.tokens.split(' ').any(|token| owner["token"] == token) {
+    } else if is_same_database && store.tokens.split(' ').any(|token| owner["token"] == token) {
         Ownership::Own
     } else {
         Ownership::Copy
@@ -93,8 +93,8 @@ async fn read(bucket: &dyn Bucket, deed: &Deed) -> Outcome<(Ownership, Value)> {
     Ok((found, owner))
 }
 
-fn is_of_another_instance(owner: &Value, deed: &Deed) -> bool {
-    owner["instance"].as_str().is_some_and(|instance| instance != deed.instance)
+fn is_of_another_instance(owner: &Value, store: &BucketOwner) -> bool {
+    owner["instance"].as_str().is_some_and(|instance| instance != store.instance)
 }
 
 /// Fails if the bucket as a whole cannot be read. The request is under way from the call on.
@@ -121,20 +121,20 @@ pub(super) struct Claim {
 
 impl Claim {
     /// Fails unless the bucket is this store's. A store without objects claims one that is nobody's.
-    pub(super) async fn confirm(&self, config: &TierConfig, index: &impl Index) -> Outcome<Deed> {
-        let (bucket, deed, asked_at) = (&*config.bucket, index.deed().await?, Instant::now());
-        let (mut found, mut owner) = read(bucket, &deed).await?;
-        if found == Ownership::Unclaimed && !deed.has_objects {
-            bucket.create(NAME, content(config, &deed).into()).await?;
-            (found, owner) = read(bucket, &deed).await?;
+    pub(super) async fn confirm(&self, config: &TierConfig, index: &impl Index) -> Outcome<BucketOwner> {
+        let (bucket, store, asked_at) = (&*config.bucket, index.bucket_owner().await?, Instant::now());
+        let (mut found, mut owner) = read(bucket, &store).await?;
+        if found == Ownership::Unclaimed && !store.has_objects {
+            bucket.create(NAME, content(config, &store).into()).await?;
+            (found, owner) = read(bucket, &store).await?;
         }
         if found != Ownership::Own {
             return Err(found.refusal(bucket));
         }
-        if is_of_another_instance(&owner, &deed) && !self.is_abandoned(owner, asked_at) {
+        if is_of_another_instance(&owner, &store) && !self.is_abandoned(owner, asked_at) {
             return Err(TierError::Unconfirmed);
         }
-        Ok(deed)
+        Ok(store)
     }
 
     /// Whether the instance that wrote this had stopped changing it when it was asked for.
@@ -149,36 +149,36 @@ impl Claim {
 
     /// Confirms the claim, and changes the token.
     pub(super) async fn renew(&self, config: &TierConfig, index: &impl Index) -> Outcome<()> {
-        let (bucket, deed) = (&*config.bucket, self.confirm(config, index).await?);
-        bucket.put(NAME, vec![content(config, &deed).into()], None).await?;
-        let (before, next): (Vec<_>, _) = (deed.tokens.split(' ').collect(), random::number());
+        let (bucket, store) = (&*config.bucket, self.confirm(config, index).await?);
+        bucket.put(NAME, vec![content(config, &store).into()], None).await?;
+        let (before, next): (Vec<_>, _) = (store.tokens.split(' ').collect(), random::number());
         let kept = before[before.len().saturating_sub(TOKENS_MAX - 1)..].join(" ");
-        index.set_tokens(&deed.tokens, &format!("{kept} {next:016x}"), bucket.location()).await
+        index.set_tokens(&store.tokens, &format!("{kept} {next:016x}"), bucket.location()).await
     }
 }
 
 /// Takes the bucket from another copy of this store, or from nobody. Returns whose it was.
-pub(super) async fn adopt(config: &TierConfig, deed: &Deed) -> Outcome<Ownership> {
+pub(super) async fn adopt(config: &TierConfig, store: &BucketOwner) -> Outcome<Ownership> {
     let bucket = &*config.bucket;
-    let found = match read(bucket, deed).await? {
-        (Ownership::Own, owner) if is_of_another_instance(&owner, deed) => Ownership::Copy,
+    let found = match read(bucket, store).await? {
+        (Ownership::Own, owner) if is_of_another_instance(&owner, store) => Ownership::Copy,
         (Ownership::Own, _) => return Ok(Ownership::Own),
         (Ownership::Foreign, _) => return Err(Ownership::Foreign.refusal(bucket)),
         (found, _) => found,
     };
-    bucket.put(NAME, vec![content(config, deed).into()], None).await?;
+    bucket.put(NAME, vec![content(config, store).into()], None).await?;
     Ok(found)
 }
 
-fn content(config: &TierConfig, deed: &Deed) -> String {
+fn content(config: &TierConfig, store: &BucketOwner) -> String {
     let mut owner = json!({
-        "cluster": deed.cluster,
-        "database": deed.identity,
-        "token": deed.tokens.rsplit(' ').next(),
-        "instance": deed.instance,
+        "cluster": store.cluster,
+        "database": store.identity,
+        "token": store.tokens.rsplit(' ').next(),
+        "instance": store.instance,
         "period_ms": config.token_period().as_millis() as u64,
     });
-    if let Some(system) = &deed.system_identifier {
+    if let Some(system) = &store.system_identifier {
         owner["system_identifier"] = system.as_str().into();
     }
     owner.to_string()
