@@ -54,7 +54,7 @@ mod wheel;
 
 pub use delivery::{Claim, Delivery, Message, Sink};
 pub use engine::{
-    Census, CountedQueue, DetachedPartition, Engine, GROUP_BYTES, INBOX_BYTES, LEASE_BYTES, MESSAGE_BYTES,
+    BacklogScan, CountedQueue, DetachedPartition, Engine, GROUP_BYTES, INBOX_BYTES, LEASE_BYTES, MESSAGE_BYTES,
     PARKED_BYTES, PARTITION_BYTES, PartitionRow, PutInError, PutInLimits, QUEUE_BYTES, ScanPosition, UnparkedPop,
     Waiting,
 };

@@ -172,13 +172,13 @@ impl<T: Copy> Log<T> {
     /// Each operation has a deadline, agrees with the writes about what it is committing, and will run again.
     fn check_ops(&self, jobs: &[&Job], writes: &Writes<'_>) {
         assert!(!self.ops.has_ready() || !self.clock.is_known(), "a turn runs everything that can run");
-        let (mut deadlines, mut in_line) = (0, 0);
+        let (mut deadlines, mut queued) = (0, 0);
         for (key, op) in self.ops.iter() {
             let has_deadline = self.deadlines.has_deadline(op.due_us, key);
             assert!(has_deadline || op.due_us <= self.mono_us, "an operation has a deadline");
             deadlines += usize::from(has_deadline);
             if let Kind::Produce(produce) = &op.kind {
-                in_line += self.lines.check(key, produce);
+                queued += self.produce_queues.check(key, produce);
             }
             let is_writing = check_writes_of(key, op, writes);
             let will_run = self.ops.will_run(key) || is_writing || self.will_be_woken(key, op, jobs);
@@ -189,7 +189,7 @@ impl<T: Copy> Log<T> {
             self.waitlists.fetches().all(|key| self.ops.get(key).is_some()),
             "a fetch that ends leaves the waitlists"
         );
-        assert_eq!(in_line, self.lines.len(), "each batch in a line belongs to an operation");
+        assert_eq!(queued, self.produce_queues.len(), "each queued batch belongs to an operation");
     }
 
     /// Whether something will wake an operation that has neither waits nor writes.
@@ -200,7 +200,7 @@ impl<T: Copy> Log<T> {
             }
             // Without entries, it only waits for the end of its wait.
             Kind::Fetch(fetch) => op.parked && (fetch.request.entries.is_empty() || self.waitlists.contains(key)),
-            Kind::Produce(produce) => self.lines.is_behind_others(key, produce),
+            Kind::Produce(produce) => self.produce_queues.is_behind_others(key, produce),
             _ => false,
         };
         is_listed

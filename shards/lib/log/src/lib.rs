@@ -55,7 +55,7 @@ use queen_model::{
 };
 
 use self::{
-    appends::produce::{Lines, ProduceOp},
+    appends::produce::{ProduceOp, ProduceQueues},
     groups::{changes::ChangeOp, group::Group, members::KafkaMembers, positions::GroupsOp},
     kafka::{
         kafka_transactions::{KafkaTransactions, Task},
@@ -144,7 +144,7 @@ pub struct Log<T> {
     ops: Operations<T>,
     deadlines: Deadlines,
     waitlists: Waitlists,
-    lines: Lines,
+    produce_queues: ProduceQueues,
     locks: Locks,
     answer_room: AnswerRoom,
 
@@ -245,7 +245,7 @@ impl<T: Copy> Log<T> {
             ops: Operations::new(),
             deadlines: Deadlines::default(),
             waitlists: Waitlists::default(),
-            lines: Lines::default(),
+            produce_queues: ProduceQueues::default(),
             locks: Locks::default(),
             answer_room: AnswerRoom::default(),
             jobs: Jobs::default(),
@@ -340,7 +340,7 @@ impl<T: Copy> Log<T> {
     fn launch(&mut self, key: OpKey) {
         let op = &mut self.ops[key];
         if let Kind::Produce(produce) = &mut op.kind {
-            (0..produce.parts.len()).for_each(|part| self.lines.join(key, produce, part));
+            (0..produce.parts.len()).for_each(|part| self.produce_queues.enqueue(key, produce, part));
         }
         self.deadlines.set(op.due_us, key);
         self.ops.make_ready(key);
@@ -452,7 +452,7 @@ impl<T: Copy> Log<T> {
 
     /// When the log first needs the store's time, if no request comes.
     fn own_work_due_us(&self) -> Option<u64> {
-        let due = [self.retention.round_due_us(), self.kafka_transactions.census_due_us(), self.timers.due_us()];
+        let due = [self.retention.round_due_us(), self.kafka_transactions.expiry_scan_due_us(), self.timers.due_us()];
         due.into_iter().flatten().min()
     }
 

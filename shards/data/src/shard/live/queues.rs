@@ -1,6 +1,6 @@
 //! Finds the ephemeral queues of this shard that are furthest behind, without holding up its requests.
 //!
-//! A census of all queues runs as often as its budget allows. In between, only the queues that it has found and those that
+//! A scan of all queues runs as often as its budget allows. In between, only the queues that it has found and those that
 //! were filled since are counted again.
 
 use std::{
@@ -12,16 +12,16 @@ use queen_contracts::{
     pace::Pace,
     ranking::{GroupLag, LISTED_MAX, QueueKind, QueueLag, Ranking},
 };
-use queen_ephemeral::{Census, CountedQueue, Waiting};
+use queen_ephemeral::{BacklogScan, CountedQueue, Waiting};
 use queen_runtime as rt;
 
 use crate::shard::Shard;
 
-/// The queues, partitions and cursors that a census looks at before other tasks may run. That takes some 100 µs.
+/// The queues, partitions and cursors that a scan looks at before other tasks may run. That takes some 100 µs.
 const STEPS_PER_TURN: usize = 400;
 
-/// The censuses of all shards together take one part in this many of a core.
-const CENSUS_SHARE: u32 = 1000;
+/// The scans of all shards together take one part in this many of a core.
+const SCAN_SHARE: u32 = 1000;
 
 /// The budget of each shard for recounts.
 const RECOUNT_PACE: Pace = Pace::new(500, Duration::from_secs(30));
@@ -29,7 +29,7 @@ const RECOUNT_PACE: Pace = Pace::new(500, Duration::from_secs(30));
 /// The results of the last count, and the budgets for the next.
 pub(super) struct EphemeralLeaders {
     queues: Vec<CountedQueue>,
-    census_pace: Pace,
+    scan_pace: Pace,
     recount_pace: Pace,
 }
 
@@ -38,32 +38,32 @@ impl Shard {
     pub(crate) async fn rank_queues(&self) -> Ranking {
         let mut leaders = self.live.leaders.take().unwrap_or_else(|| EphemeralLeaders {
             queues: Vec::new(),
-            census_pace: Pace::new(CENSUS_SHARE * self.lanes.shards() as u32, Duration::ZERO),
+            scan_pace: Pace::new(SCAN_SHARE * self.lanes.shards() as u32, Duration::ZERO),
             recount_pace: RECOUNT_PACE,
         });
-        if leaders.census_pace.is_due(Instant::now()) {
-            let census = self.engine.borrow_mut().begin_census(LISTED_MAX);
-            leaders.queues = self.finish_census(census, &mut leaders.census_pace).await;
+        if leaders.scan_pace.is_due(Instant::now()) {
+            let scan = self.engine.borrow_mut().begin_backlog_scan(LISTED_MAX);
+            leaders.queues = self.finish_scan(scan, &mut leaders.scan_pace).await;
         } else if leaders.recount_pace.is_due(Instant::now()) {
-            let census = self.engine.borrow_mut().begin_recount(&leaders.queues, LISTED_MAX);
-            leaders.queues = self.finish_census(census, &mut leaders.recount_pace).await;
+            let scan = self.engine.borrow_mut().begin_recount(&leaders.queues, LISTED_MAX);
+            leaders.queues = self.finish_scan(scan, &mut leaders.recount_pace).await;
         }
         let ranking = self.ranking_of(&leaders.queues);
         self.live.leaders.set(Some(leaders));
         ranking
     }
 
-    async fn finish_census(&self, mut census: Census, pace: &mut Pace) -> Vec<CountedQueue> {
+    async fn finish_scan(&self, mut scan: BacklogScan, pace: &mut Pace) -> Vec<CountedQueue> {
         let mut took = Duration::ZERO;
         loop {
             let before = rt::cpu_time();
-            let is_complete = self.engine.borrow_mut().continue_census(&mut census, STEPS_PER_TURN);
+            let is_complete = self.engine.borrow_mut().continue_backlog_scan(&mut scan, STEPS_PER_TURN);
             took += rt::cpu_time().saturating_sub(before);
             if is_complete {
                 // Processor time has no waits in it.
                 pace.expect(took);
                 pace.charge(took, Instant::now());
-                return census.into_queues();
+                return scan.into_queues();
             }
             rt::yield_now().await;
         }

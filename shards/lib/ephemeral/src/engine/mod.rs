@@ -4,10 +4,10 @@
 //! [`claims`] (written and lost answers, acks), [`inboxes`] (one-time inboxes of requests), [`admin`] (configure,
 //! reset, delete), [`take_out`] and [`put_in`] (a partition moves to another engine), [`tenants`] (their limits),
 //! [`time`] (timers), [`read`] (depth, listing, statistics). This file creates and removes the records that they share,
-//! and keeps the totals. [`idle`] keeps the lists of idle queues, and [`census`] finds those with the oldest messages.
+//! and keeps the totals. [`idle`] keeps the lists of idle queues, and [`backlog_scan`] finds those with the oldest messages.
 
 mod admin;
-mod census;
+mod backlog_scan;
 #[cfg(any(test, feature = "invariants"))]
 mod check;
 mod claims;
@@ -33,8 +33,8 @@ use std::hash::BuildHasher;
 use hashbrown::{DefaultHashBuilder, HashTable};
 use queen_ids::TenantId;
 
-use self::census::FilledQueues;
-pub use self::census::{Census, CountedQueue, Waiting};
+use self::backlog_scan::FilledQueues;
+pub use self::backlog_scan::{BacklogScan, CountedQueue, Waiting};
 use self::inboxes::Inboxes;
 pub use self::put_in::{PutInError, PutInLimits};
 pub use self::take_out::{DetachedPartition, PartitionRow, ScanPosition, UnparkedPop};

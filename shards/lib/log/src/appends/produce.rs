@@ -1,9 +1,9 @@
 //! Produce: checks the sequence numbers of Kafka's batches, and adds the batches to segments.
 //!
-//! The batches for a partition stand in line, in the order of their arrival, and only the first may be planned. A batch
+//! The batches for a partition wait in its produce queue, in the order of their arrival, and only the first may be planned. A batch
 //! that the store has skipped gets its place back. So no batch overtakes another, whatever that one waits for.
 //!
-//! Only markers go before all others, because a batch in line may be waiting for the end of their transaction.
+//! Only markers go before all others, because a queued batch may be waiting for the end of their transaction.
 //!
 //! A partition's producers are updated when a batch is planned. If its segment is not written, they are read again.
 
@@ -59,7 +59,7 @@ pub(crate) enum Role {
 /// The state of one batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BatchState {
-    InLine,
+    Queued,
     Committing,
     Done(Result<BatchOffsets, PartitionError>),
 }
@@ -71,7 +71,7 @@ impl ProduceOp {
     }
 
     pub(crate) fn of(request: ProduceRequest, sender: Sender) -> Self {
-        Self { parts: vec![BatchState::InLine; request.parts.len()], request, sender }
+        Self { parts: vec![BatchState::Queued; request.parts.len()], request, sender }
     }
 
     pub(crate) fn has_markers(&self) -> bool {
@@ -84,13 +84,13 @@ impl ProduceOp {
             (Sender::Finisher(markers), _) => Ok(Role::End(markers.marker)),
             (_, false) => Ok(Role::Outside),
             (Sender::Transactional(admissions), _) => {
-                admissions.of_part(index).map(Role::Inside).ok_or(BatchState::InLine)
+                admissions.of_part(index).map(Role::Inside).ok_or(BatchState::Queued)
             }
             (Sender::Plain, _) => Err(BatchState::Done(Err(PartitionError::UnknownTransaction))),
         }
     }
 
-    /// The place of a batch in its line.
+    /// The place of a batch in its produce queue.
     fn place(&self, op: OpKey, part: usize) -> Place {
         (self.request.parts[part].to.key, !self.has_markers(), op.serial(), part)
     }
@@ -105,9 +105,9 @@ impl ProduceOp {
         self.answer_with(PartitionError::InDoubt)
     }
 
-    fn answer_with(&self, in_line: PartitionError) -> Answer {
+    fn answer_with(&self, queued: PartitionError) -> Answer {
         let results = self.parts.iter().map(|state| match *state {
-            BatchState::InLine => Err(in_line),
+            BatchState::Queued => Err(queued),
             BatchState::Committing => Err(PartitionError::InDoubt),
             BatchState::Done(result) => result,
         });
@@ -118,13 +118,13 @@ impl ProduceOp {
 /// A batch's partition, whether it is a client's, the serial number of its operation, and its place in the request.
 type Place = (PartitionKey, bool, u64, usize);
 
-/// The batches that wait to be planned.
+/// The batches that wait to be planned, in a queue for each partition.
 #[derive(Debug, Default)]
-pub(crate) struct Lines(BTreeMap<Place, OpKey>);
+pub(crate) struct ProduceQueues(BTreeMap<Place, OpKey>);
 
-impl Lines {
-    pub(crate) fn join(&mut self, op: OpKey, produce: &mut ProduceOp, part: usize) {
-        produce.parts[part] = BatchState::InLine;
+impl ProduceQueues {
+    pub(crate) fn enqueue(&mut self, op: OpKey, produce: &mut ProduceOp, part: usize) {
+        produce.parts[part] = BatchState::Queued;
         self.0.insert(produce.place(op, part), op);
     }
 
@@ -185,22 +185,23 @@ impl<T: Copy> Log<T> {
         self.admit(key, produce);
         for index in 0..produce.parts.len() {
             let partition = produce.request.parts[index].to.key;
-            if produce.parts[index] != BatchState::InLine || self.lines.first(partition) != Some((key, index)) {
+            if produce.parts[index] != BatchState::Queued || self.produce_queues.first(partition) != Some((key, index))
+            {
                 continue;
             }
             if !self.can_plan_writes() {
                 return StepResult::Stalled;
             }
             produce.parts[index] = self.step_batch(key, produce, index);
-            if produce.parts[index] != BatchState::InLine {
-                self.leave_line(produce.place(key, index));
+            if produce.parts[index] != BatchState::Queued {
+                self.dequeue(produce.place(key, index));
             }
         }
         let is_done = produce.parts.iter().all(|state| matches!(state, BatchState::Done(_)));
         if is_done { StepResult::Answer(produce.answer()) } else { StepResult::Pending }
     }
 
-    /// Plans or answers the first batch in a line, unless it has to wait.
+    /// Plans or answers the first batch in a produce queue, unless it has to wait.
     fn step_batch(&mut self, key: OpKey, produce: &mut ProduceOp, index: usize) -> BatchState {
         let (part, role) = match produce.role(index) {
             Ok(role) => (&produce.request.parts[index], role),
@@ -208,12 +209,12 @@ impl<T: Copy> Log<T> {
         };
         let partition = match (self.make_partition(key, produce.request.tenant, &part.to), &produce.sender) {
             (Resolution::Found(partition), _) => partition,
-            (Resolution::Pending, _) => return BatchState::InLine,
-            (_, Sender::Finisher(markers)) if !self.is_gone(key, markers, &part.to) => return BatchState::InLine,
+            (Resolution::Pending, _) => return BatchState::Queued,
+            (_, Sender::Finisher(markers)) if !self.is_gone(key, markers, &part.to) => return BatchState::Queued,
             (Resolution::Absent, _) => return BatchState::Done(Err(PartitionError::UnknownTopic)),
         };
         if self.wait_for_segment(key, partition, Format::Batches) || self.read_log_end(key, partition) {
-            return BatchState::InLine;
+            return BatchState::Queued;
         }
         let row = &self.cache[partition];
         let (producer, count) = (part.batch().producer(), part.batch().count());
@@ -225,7 +226,7 @@ impl<T: Copy> Log<T> {
             Judgement::Append => {
                 // A read costs less than a commit that is skipped.
                 if seems_stale(row.producers.known(), part, role) && !self.is_confirmed(key, partition) {
-                    return BatchState::InLine;
+                    return BatchState::Queued;
                 }
                 self.plan_batch(key, index, partition, &mut produce.request.parts[index], role);
                 return BatchState::Committing;
@@ -237,7 +238,7 @@ impl<T: Copy> Log<T> {
                     && admissions.revoke(index)
                 {
                     self.ops.make_ready(key);
-                    return BatchState::InLine;
+                    return BatchState::Queued;
                 }
                 Err(PartitionError::NotInTransaction)
             }
@@ -246,10 +247,10 @@ impl<T: Copy> Log<T> {
         if row.inflight.any() {
             self.cache[partition].inflight.reserve(key);
             self.ops.wait(key, Wait::Append(partition));
-            return BatchState::InLine;
+            return BatchState::Queued;
         }
         if !self.is_confirmed(key, partition) {
-            return BatchState::InLine;
+            return BatchState::Queued;
         }
         self.counters.duplicates += if result.is_ok() && !produce.has_markers() { part.batch().offsets() } else { 0 };
         BatchState::Done(result)
@@ -288,23 +289,23 @@ impl<T: Copy> Log<T> {
         });
     }
 
-    fn leave_line(&mut self, place: Place) {
-        if self.lines.0.remove(&place).is_some()
-            && let Some((next, _)) = self.lines.first(place.0)
+    fn dequeue(&mut self, place: Place) {
+        if self.produce_queues.0.remove(&place).is_some()
+            && let Some((next, _)) = self.produce_queues.first(place.0)
         {
             self.ops.make_ready(next);
         }
     }
 
-    /// Refuses a batch, wherever it stands in line.
+    /// Refuses a batch, wherever it is in its produce queue.
     pub(crate) fn refuse_batch(&mut self, op: OpKey, produce: &mut ProduceOp, index: usize, error: PartitionError) {
         produce.parts[index] = BatchState::Done(Err(error));
-        self.leave_line(produce.place(op, index));
+        self.dequeue(produce.place(op, index));
     }
 
-    /// Takes the batches of an operation that has ended out of their lines.
+    /// Takes the batches of an operation that has ended out of their produce queues.
     pub(crate) fn produce_ended(&mut self, op: OpKey, produce: &ProduceOp) {
-        (0..produce.parts.len()).for_each(|index| self.leave_line(produce.place(op, index)));
+        (0..produce.parts.len()).for_each(|index| self.dequeue(produce.place(op, index)));
         if let Sender::Finisher(markers) = &produce.sender {
             self.markers_ended(&markers.id, &produce.parts);
         }
@@ -339,16 +340,16 @@ impl<T: Copy> Log<T> {
 }
 
 #[cfg(feature = "invariants")]
-impl Lines {
-    /// Checks that exactly those batches of an operation stand in line that wait to be planned. Returns their number.
+impl ProduceQueues {
+    /// Checks that exactly those batches of an operation are queued that wait to be planned. Returns their number.
     pub(crate) fn check(&self, op: OpKey, produce: &ProduceOp) -> usize {
-        let mut in_line = 0;
+        let mut queued = 0;
         for (index, state) in produce.parts.iter().enumerate() {
-            let is_in_line = self.0.contains_key(&produce.place(op, index));
-            assert_eq!(is_in_line, *state == BatchState::InLine, "a batch stands in line until it is planned");
-            in_line += usize::from(is_in_line);
+            let is_queued = self.0.contains_key(&produce.place(op, index));
+            assert_eq!(is_queued, *state == BatchState::Queued, "a batch is queued until it is planned");
+            queued += usize::from(is_queued);
         }
-        in_line
+        queued
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -358,7 +359,7 @@ impl Lines {
     /// Whether a batch of an operation stands behind one of another.
     pub(crate) fn is_behind_others(&self, op: OpKey, produce: &ProduceOp) -> bool {
         produce.request.parts.iter().zip(&produce.parts).any(|(part, state)| {
-            *state == BatchState::InLine && self.first(part.to.key).is_some_and(|(first, _)| first != op)
+            *state == BatchState::Queued && self.first(part.to.key).is_some_and(|(first, _)| first != op)
         })
     }
 }

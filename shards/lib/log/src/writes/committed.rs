@@ -146,7 +146,7 @@ impl<T: Copy> Log<T> {
         for PartPlan { op, part, messages } in parts {
             let Some(op_here) = self.ops.get_mut(op) else { continue };
             if let Kind::Produce(produce) = &mut op_here.kind {
-                self.lines.join(op, produce, part);
+                self.produce_queues.enqueue(op, produce, part);
                 self.ops.make_ready(op);
                 continue;
             }

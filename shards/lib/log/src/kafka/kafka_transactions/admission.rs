@@ -1,6 +1,6 @@
 //! Finds the transaction that each transactional batch of a request belongs to, and adds partitions to it (KIP-890).
 //!
-//! That begins when the request arrives, wherever its batches stand in line, so that producers share the commit.
+//! That begins when the request arrives, wherever its batches are in their produce queues, so that producers share the commit.
 //!
 //! A cached row may admit a batch. If its transaction is over by now, the partition has the marker, and the batch is
 //! admitted again by a fresh row. Only a fresh row may refuse one.
@@ -109,7 +109,7 @@ impl<T: Copy> Log<T> {
         let row = self.kafka_transactions.rows.get(&admissions.id).filter(|_| is_fresh || !admissions.needs_fresh_row);
         let mut left = Vec::new();
         for (index, part) in request.parts.iter().enumerate() {
-            let is_waiting = states[index] == BatchState::InLine && admissions.parts[index].is_none();
+            let is_waiting = states[index] == BatchState::Queued && admissions.parts[index].is_none();
             if is_waiting && part.batch().is_transactional() {
                 match rule(row, part, admissions.adds_partitions) {
                     Ruling::Admit(transaction) => admissions.parts[index] = Some((transaction, is_fresh)),

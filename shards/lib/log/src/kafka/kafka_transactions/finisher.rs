@@ -144,7 +144,7 @@ impl<T: Copy> Log<T> {
         let Finisher { serial, failure, .. } = running.remove(id).expect("just found");
         let wait = Wait::TransactionalId(id.clone());
         if let Some(failure) = failure {
-            self.kafka_transactions.census.hurry();
+            self.kafka_transactions.expiry_scan.hurry();
             self.fail_all(&wait, &failure);
         } else {
             self.transaction_finished(id, serial);

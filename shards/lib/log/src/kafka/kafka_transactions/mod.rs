@@ -4,13 +4,13 @@
 //! - [`rows`] caches the rows of transactional ids, and gathers their reads and writes into few jobs.
 //! - [`admission`] finds the transaction that a batch belongs to.
 //! - [`finisher`] stores the markers and offsets of decided transactions.
-//! - [`census`] knows which transactions are unfinished, and finds those that need a broker's help.
+//! - [`expiry_scan`] knows which transactions are unfinished, and finds those that need a broker's help.
 //!
 //! Whatever an operation needs of an id, it waits for [`Wait::TransactionalId`], and looks at the row again afterwards.
-//! The log's own work runs as operations too, without a client. If one fails, the next census starts another.
+//! The log's own work runs as operations too, without a client. If one fails, the next expiry scan starts another.
 
 mod admission;
-mod census;
+mod expiry_scan;
 mod finisher;
 mod rows;
 
@@ -33,7 +33,7 @@ use queen_model::{
 
 pub(crate) use self::{admission::Admissions, finisher::Markers};
 use self::{
-    census::{Census, Suspect},
+    expiry_scan::{ExpiryScan, Suspect},
     finisher::Finishers,
     rows::{Access, Rows},
 };
@@ -55,7 +55,7 @@ const JOBS_MAX: usize = 2;
 pub(crate) struct KafkaTransactions {
     rows: Rows,
     finishers: Finishers,
-    census: Census,
+    expiry_scan: ExpiryScan,
 }
 
 /// What an operation has left to do.
@@ -99,24 +99,24 @@ impl<I> Gathered<I> {
 }
 
 impl KafkaTransactions {
-    /// When the next census is due. It is the first thing that needs the store's time.
-    pub(crate) fn census_due_us(&self) -> Option<u64> {
-        self.census.due_us()
+    /// When the next expiry scan is due. It is the first thing that needs the store's time.
+    pub(crate) fn expiry_scan_due_us(&self) -> Option<u64> {
+        self.expiry_scan.due_us()
     }
 
     /// When anything is due.
     pub(crate) fn due_us(&self) -> Option<u64> {
-        self.census.due_us().into_iter().chain(self.rows.due_us()).min()
+        self.expiry_scan.due_us().into_iter().chain(self.rows.due_us()).min()
     }
 
     /// Notes that there may be an unfinished transaction.
     pub(crate) fn expect_unfinished(&mut self) {
-        self.census.hurry();
+        self.expiry_scan.hurry();
     }
 
     /// Notes that the store's time could not be read.
     pub(crate) fn clock_failed(&mut self, mono_us: u64) {
-        self.census.postpone(mono_us);
+        self.expiry_scan.postpone(mono_us);
     }
 
     /// The number of jobs in flight of the same kind as this one, if those are counted.
@@ -259,7 +259,7 @@ impl<T: Copy> Log<T> {
         while let Some(ends) = self.kafka_transactions.finishers.offsets.take() {
             self.start_transaction_job(TransactionJob::EndOffsets(ends));
         }
-        if self.kafka_transactions.census.begin(self.mono_us) {
+        if self.kafka_transactions.expiry_scan.begin(self.mono_us) {
             self.start_transaction_job(TransactionJob::Unfinished);
         }
     }
@@ -323,9 +323,9 @@ impl<T: Copy> Log<T> {
                 Ok(TransactionOutcome::Unfinished { now_us, counts, oldest_started_us, first_due }),
             ) => {
                 self.read_clock(now_us);
-                self.census_taken(now_us, counts, oldest_started_us, &first_due);
+                self.expiry_scan_done(now_us, counts, oldest_started_us, &first_due);
             }
-            (TransactionJob::Unfinished, Err(_)) => self.kafka_transactions.census.failed(),
+            (TransactionJob::Unfinished, Err(_)) => self.kafka_transactions.expiry_scan.failed(),
             (job, outcome) => panic!("{job:?} was answered with {outcome:?}"),
         }
     }
@@ -333,7 +333,7 @@ impl<T: Copy> Log<T> {
     /// Drops what is known of transactions, because the store may have lost writes.
     pub(crate) fn forget_transactions(&mut self) {
         self.kafka_transactions.rows.forget_all(self.jobs.last());
-        self.kafka_transactions.census.hurry();
+        self.kafka_transactions.expiry_scan.hurry();
     }
 }
 
@@ -354,7 +354,7 @@ impl KafkaTransactions {
         self.finishers.offsets.check(count(|job| matches!(job, TransactionJob::EndOffsets(_))));
         self.rows.check(&jobs);
         self.finishers.check(&jobs, marking);
-        self.census.check(count(|job| matches!(job, TransactionJob::Unfinished)));
+        self.expiry_scan.check(count(|job| matches!(job, TransactionJob::Unfinished)));
     }
 
     /// Whether something is under way that wakes the operations that wait for an id.

@@ -183,7 +183,7 @@ impl<T: Copy> Log<T> {
         entry.job = Some(RowJob::Write(writer));
         if row.due_us().is_some() {
             // It counts from now on, so that those that begin at the same time stay within the limit.
-            part.census.note(id, &row);
+            part.expiry_scan.note(id, &row);
         }
         part.rows.writes.waiting.push(RowWrite { id: id.clone(), expect, row });
     }
@@ -232,7 +232,7 @@ impl<T: Copy> Log<T> {
     pub(super) fn row_failed(&mut self, id: &TransactionalId, failure: &StoreFailure) {
         let (entry, _) = self.kafka_transactions.rows.end_job(id);
         if entry.known.take().is_some_and(|known| known.is_unsaved) {
-            self.kafka_transactions.census.hurry();
+            self.kafka_transactions.expiry_scan.hurry();
         }
         self.fail_all(&Wait::TransactionalId(id.clone()), failure);
     }
@@ -244,7 +244,7 @@ impl<T: Copy> Log<T> {
             return;
         }
         if let Some(row) = &row {
-            part.census.note(id, row);
+            part.expiry_scan.note(id, row);
         }
         let entry = part.rows.entries.get_mut(id).expect("an id stays cached during its job");
         entry.known = Some(Known { row, job, at_us: self.mono_us, is_unsaved });
@@ -260,7 +260,7 @@ impl<T: Copy> Log<T> {
         }
         row.finish();
         *is_unsaved = true;
-        part.census.note(id, row);
+        part.expiry_scan.note(id, row);
         if entry.shared_serial == serial {
             // The next transaction may begin at another broker, which would have to finish this one again.
             self.save_end(id.clone(), serial);

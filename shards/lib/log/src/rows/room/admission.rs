@@ -22,7 +22,7 @@ const ROOMS_MAX: usize = 2;
 pub(super) struct Admission {
     running: HashMap<OpKey, usize>,
     width: usize,
-    /// In the order of their arrival, so that none waits in a partition's line behind one that waits here.
+    /// In the order of their arrival, so that none waits in a partition's produce queue behind one that waits here.
     waiting: VecDeque<(OpKey, usize)>,
 }
 

@@ -1,6 +1,6 @@
 //! Finds the queues with the oldest messages and counts what waits in them, in steps of bounded length.
 //!
-//! A census first ranks queues, which allocates nothing, and then counts the leading ones with their groups. It looks at
+//! A scan first ranks queues, which allocates nothing, and then counts the leading ones with their groups. It looks at
 //! all queues, or only at those that led before and those that have been filled since.
 
 use std::{collections::BinaryHeap, iter::Chain, ops::Range, vec};
@@ -17,7 +17,7 @@ use crate::slab::NONE;
 const FILLED_PLACES: usize = 1024;
 
 /// The queues that were empty and got a message. Each has one place here, so noting it is a single store, and a busy
-/// queue cannot crowd out the others. One that loses its place is found by the next census of all queues.
+/// queue cannot crowd out the others. One that loses its place is found by the next scan of all queues.
 pub(super) struct FilledQueues(Box<[u32; FILLED_PLACES]>);
 
 impl FilledQueues {
@@ -58,7 +58,7 @@ impl Waiting {
     }
 }
 
-/// A queue that a census has counted.
+/// A queue that a scan has counted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CountedQueue {
     /// Its tenant.
@@ -72,8 +72,8 @@ pub struct CountedQueue {
     slot: u32,
 }
 
-/// A census that is under way, or its result.
-pub struct Census {
+/// A scan that is under way, or its result.
+pub struct BacklogScan {
     leaders_max: usize,
     unranked: Chain<Range<u32>, vec::IntoIter<u32>>,
     /// The leading queues without groups, and those with. Otherwise queues that nobody reads could hide every group.
@@ -92,7 +92,7 @@ struct Tally {
     groups: Option<Vec<Waiting>>,
 }
 
-impl Census {
+impl BacklogScan {
     fn new(range: Range<u32>, slots: Vec<u32>, leaders_max: usize) -> Self {
         Self {
             leaders_max,
@@ -103,7 +103,7 @@ impl Census {
         }
     }
 
-    /// The leading queues in no order, once [`Engine::continue_census`] has returned true.
+    /// The leading queues in no order, once [`Engine::continue_backlog_scan`] has returned true.
     pub fn into_queues(self) -> Vec<CountedQueue> {
         self.counted
     }
@@ -127,38 +127,38 @@ impl Census {
 }
 
 impl Engine {
-    /// Begins a census of all queues. It finds up to `leaders_max` with groups, and as many without.
-    pub fn begin_census(&mut self, leaders_max: usize) -> Census {
+    /// Begins a scan of all queues. It finds up to `leaders_max` with groups, and as many without.
+    pub fn begin_backlog_scan(&mut self, leaders_max: usize) -> BacklogScan {
         self.filled.take();
-        Census::new(0..self.queues.slots(), Vec::new(), leaders_max)
+        BacklogScan::new(0..self.queues.slots(), Vec::new(), leaders_max)
     }
 
-    /// Begins a census of the queues that the last one has found, and of those that were empty and got a message since.
-    pub fn begin_recount(&mut self, last: &[CountedQueue], leaders_max: usize) -> Census {
+    /// Begins a scan of the queues that the last one has found, and of those that were empty and got a message since.
+    pub fn begin_recount(&mut self, last: &[CountedQueue], leaders_max: usize) -> BacklogScan {
         let mut slots = self.filled.take();
         slots.extend(last.iter().map(|queue| queue.slot));
         slots.sort_unstable();
         slots.dedup();
-        Census::new(0..0, slots, leaders_max)
+        BacklogScan::new(0..0, slots, leaders_max)
     }
 
-    /// Looks at about `steps` queues, partitions and cursors. Returns whether the census is complete. Queues may change
+    /// Looks at about `steps` queues, partitions and cursors. Returns whether the scan is complete. Queues may change
     /// between two calls: one that does may be counted as it was before, afterwards or in between.
-    pub fn continue_census(&mut self, census: &mut Census, mut steps: usize) -> bool {
+    pub fn continue_backlog_scan(&mut self, scan: &mut BacklogScan, mut steps: usize) -> bool {
         while steps > 0 {
-            let Some(mut tally) = census.next_tally() else { return true };
+            let Some(mut tally) = scan.next_tally() else { return true };
             if !self.add_partitions(&mut tally, &mut steps) {
-                census.unfinished = Some(tally);
+                scan.unfinished = Some(tally);
                 break;
             }
             let groups = self.queues.get(tally.slot).map(|queue| usize::from(queue.group_count));
             steps = steps.saturating_sub(1);
             match groups {
                 None => {}
-                Some(groups) if tally.groups.is_none() => census.rank(&tally, groups > 0),
+                Some(groups) if tally.groups.is_none() => scan.rank(&tally, groups > 0),
                 Some(groups) => {
                     steps = steps.saturating_sub(groups);
-                    census.counted.push(self.with_names(tally, census.leaders_max));
+                    scan.counted.push(self.with_names(tally, scan.leaders_max));
                 }
             }
         }
@@ -243,9 +243,9 @@ mod tests {
     }
 
     /// The queues by name, and the number of calls that it took.
-    fn finish(engine: &mut Engine, mut census: Census) -> (Vec<CountedQueue>, usize) {
-        let calls = (1..).find(|_| engine.continue_census(&mut census, 10)).unwrap();
-        let mut queues = census.into_queues();
+    fn finish(engine: &mut Engine, mut scan: BacklogScan) -> (Vec<CountedQueue>, usize) {
+        let calls = (1..).find(|_| engine.continue_backlog_scan(&mut scan, 10)).unwrap();
+        let mut queues = scan.into_queues();
         queues.sort_by(|one, other| one.name.cmp(&other.name));
         (queues, calls)
     }
@@ -259,8 +259,8 @@ mod tests {
         let mut engine = engine();
         (0..50).for_each(|n| push(&mut engine, n, &format!("q{n}"), "p"));
         lease(&mut engine, 50, "q40", "billing");
-        let census = engine.begin_census(2);
-        let (queues, _) = finish(&mut engine, census);
+        let scan = engine.begin_backlog_scan(2);
+        let (queues, _) = finish(&mut engine, scan);
         assert_eq!(names(&queues), ["q0", "q1", "q40"]);
         let (group, waiting) = &queues[2].groups[0];
         assert_eq!((&**group, waiting.messages, waiting.oldest_age_ms(100)), ("billing", 1, Some(60)));
@@ -270,8 +270,8 @@ mod tests {
     fn a_queue_with_many_partitions_takes_many_calls() {
         let mut engine = engine();
         (0..200).for_each(|n| push(&mut engine, n, "wide", &n.to_string()));
-        let census = engine.begin_census(2);
-        let (queues, calls) = finish(&mut engine, census);
+        let scan = engine.begin_backlog_scan(2);
+        let (queues, calls) = finish(&mut engine, scan);
         assert_eq!((queues[0].waiting.messages, queues[0].waiting.oldest_age_ms(300)), (200, Some(300)));
         assert!(calls >= 40, "{calls}");
     }
@@ -280,11 +280,11 @@ mod tests {
     fn a_recount_finds_a_filled_queue_without_looking_at_all() {
         let mut engine = engine();
         (0..500).for_each(|n| lease(&mut engine, 0, &format!("q{n}"), "g"));
-        let census = engine.begin_census(2);
-        let (before, _) = finish(&mut engine, census);
+        let scan = engine.begin_backlog_scan(2);
+        let (before, _) = finish(&mut engine, scan);
         push(&mut engine, 1, "q333", "p");
-        let census = engine.begin_recount(&before, 2);
-        let (after, calls) = finish(&mut engine, census);
+        let scan = engine.begin_recount(&before, 2);
+        let (after, calls) = finish(&mut engine, scan);
         assert_eq!((names(&before), names(&after)), (vec!["q0", "q1"], vec!["q0", "q333"]));
         assert!(calls <= 2, "{calls}");
     }

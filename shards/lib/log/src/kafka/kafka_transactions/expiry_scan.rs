@@ -39,12 +39,12 @@ const APPENDING_INTERVAL_US: u64 = 200_000;
 /// For this long after a decision, the broker that has stored it is left to finish the transaction.
 const GRACE_US: i64 = 250_000;
 
-/// A census starts no operations while the log has this many of its own.
+/// An expiry scan starts no operations while the log has this many of its own.
 const OWN_OPS_MAX: usize = 2000;
 
 /// The unfinished transactions, and when to ask the store for them again.
 #[derive(Debug)]
-pub(super) struct Census {
+pub(super) struct ExpiryScan {
     due_us: Option<u64>,
     /// When the last one began.
     began_us: u64,
@@ -69,13 +69,13 @@ struct Held {
 #[derive(Debug)]
 pub(crate) struct Suspect {
     partition: PartitionId,
-    /// Where that transaction begins. It was stored before the census began.
+    /// Where that transaction begins. It was stored before the expiry scan began.
     stable: u64,
-    /// No transaction that began before this time was unfinished at the census.
+    /// No transaction that began before this time was unfinished at the expiry scan.
     finished_before_us: i64,
 }
 
-impl Default for Census {
+impl Default for ExpiryScan {
     fn default() -> Self {
         Self {
             due_us: Some(0),
@@ -88,7 +88,7 @@ impl Default for Census {
     }
 }
 
-impl Census {
+impl ExpiryScan {
     pub(super) fn due_us(&self) -> Option<u64> {
         self.due_us.filter(|_| !self.is_in_flight)
     }
@@ -141,33 +141,34 @@ impl Census {
 }
 
 impl<T: Copy> Log<T> {
-    /// Returns the unfinished Kafka transactions of all brokers. Those of others are as the last census has found them.
+    /// Returns the unfinished Kafka transactions of all brokers. Those of others are as the last expiry scan has found them.
     #[must_use]
     pub fn open_transactions(&self, mono_us: u64) -> OpenTransactions {
-        let census = &self.kafka_transactions.census;
-        let age_us = census.started_us.values().min().map_or(0, |started_us| self.clock.now_us(mono_us) - started_us);
-        OpenTransactions { count: census.counts.values().sum(), oldest_age_us: age_us.max(0).cast_unsigned() }
+        let expiry_scan = &self.kafka_transactions.expiry_scan;
+        let age_us =
+            expiry_scan.started_us.values().min().map_or(0, |started_us| self.clock.now_us(mono_us) - started_us);
+        OpenTransactions { count: expiry_scan.counts.values().sum(), oldest_age_us: age_us.max(0).cast_unsigned() }
     }
 
     /// Whether a row would begin a transaction that its tenant has no room for.
     pub(super) fn exceeds_open_max(&self, id: &TransactionalId, row: &TransactionRow) -> bool {
-        let (rows, census) = (&self.kafka_transactions.rows, &self.kafka_transactions.census);
+        let (rows, expiry_scan) = (&self.kafka_transactions.rows, &self.kafka_transactions.expiry_scan);
         let begins = row.state == TransactionState::Open && rows.get(id).is_none_or(|old| old.serial != row.serial);
-        let others = census.counts.get(&id.tenant).copied().unwrap_or(0);
-        let others = others.saturating_sub(u64::from(census.started_us.contains_key(id)));
+        let others = expiry_scan.counts.get(&id.tenant).copied().unwrap_or(0);
+        let others = others.saturating_sub(u64::from(expiry_scan.started_us.contains_key(id)));
         begins && others >= self.config.transactions_open_max as u64
     }
 
     /// Notes the last stable offset of a cached partition, which may have changed.
     pub(crate) fn note_stable_offset(&mut self, slot: PartitionSlot) {
-        let (partition, census) = (&self.cache[slot], &mut self.kafka_transactions.census);
+        let (partition, expiry_scan) = (&self.cache[slot], &mut self.kafka_transactions.expiry_scan);
         let stable = partition.stable();
         if stable == partition.next {
-            census.held.remove(&partition.id);
-        } else if census.held.get(&partition.id).is_none_or(|held| held.stable != stable) {
+            expiry_scan.held.remove(&partition.id);
+        } else if expiry_scan.held.get(&partition.id).is_none_or(|held| held.stable != stable) {
             let since_us = self.clock.latest_us(self.mono_us);
-            census.held.insert(partition.id, Held { stable, last_job: self.jobs.last(), since_us });
-            census.hurry();
+            expiry_scan.held.insert(partition.id, Held { stable, last_job: self.jobs.last(), since_us });
+            expiry_scan.hurry();
         }
     }
 
@@ -175,12 +176,12 @@ impl<T: Copy> Log<T> {
     pub(crate) fn note_append(&mut self, slot: PartitionSlot, base: u64) {
         self.note_stable_offset(slot);
         if self.is_store_shared() && self.cache[slot].stable() < base {
-            let census = &mut self.kafka_transactions.census;
-            census.schedule(census.began_us + APPENDING_INTERVAL_US);
+            let expiry_scan = &mut self.kafka_transactions.expiry_scan;
+            expiry_scan.schedule(expiry_scan.began_us + APPENDING_INTERVAL_US);
         }
     }
 
-    pub(super) fn census_taken(
+    pub(super) fn expiry_scan_done(
         &mut self,
         now_us: i64,
         counts: Vec<(TenantId, u64)>,
@@ -197,29 +198,29 @@ impl<T: Copy> Log<T> {
             self.spawn(Kind::KafkaTransaction(Box::new(task)));
         }
         let is_shared = self.is_store_shared();
-        let census = &mut self.kafka_transactions.census;
-        census.is_in_flight = false;
-        if oldest_started_us.is_some() || !census.held.is_empty() {
-            census.hurry();
+        let expiry_scan = &mut self.kafka_transactions.expiry_scan;
+        expiry_scan.is_in_flight = false;
+        if oldest_started_us.is_some() || !expiry_scan.held.is_empty() {
+            expiry_scan.hurry();
         }
         if let Some((_, due_us)) = later.first() {
-            census.schedule(self.mono_us + due_us.abs_diff(now_us).max(INTERVAL_MIN_US));
+            expiry_scan.schedule(self.mono_us + due_us.abs_diff(now_us).max(INTERVAL_MIN_US));
         }
         if is_shared {
-            census.schedule(self.mono_us + IDLE_INTERVAL_US);
+            expiry_scan.schedule(self.mono_us + IDLE_INTERVAL_US);
         }
     }
 
     /// Takes the store's counts, and corrects them for the ids whose rows are newer here.
     fn recount(&mut self, counts: Vec<(TenantId, u64)>, oldest_started_us: i64, listed: &[(TransactionalId, i64)]) {
-        let (rows, census) = (&self.kafka_transactions.rows, &mut self.kafka_transactions.census);
+        let (rows, expiry_scan) = (&self.kafka_transactions.rows, &mut self.kafka_transactions.expiry_scan);
         let listed = listed.iter().map(|(id, _)| (id.clone(), oldest_started_us)).collect();
-        let before = mem::replace(&mut census.started_us, listed);
-        census.counts = counts.into_iter().collect();
-        for (id, row) in rows.newer_than(census.began_us) {
+        let before = mem::replace(&mut expiry_scan.started_us, listed);
+        expiry_scan.counts = counts.into_iter().collect();
+        for (id, row) in rows.newer_than(expiry_scan.began_us) {
             match row {
-                Some(row) => census.note(id, row),
-                None => census.set(id, before.get(id).copied()),
+                Some(row) => expiry_scan.note(id, row),
+                None => expiry_scan.set(id, before.get(id).copied()),
             }
         }
     }
@@ -227,7 +228,7 @@ impl<T: Copy> Log<T> {
     /// The partitions that have been held up since before the oldest unfinished transaction began. Most often, the
     /// cache has only missed the marker of another broker.
     fn find_suspects(&mut self, finished_before_us: i64) -> Vec<Suspect> {
-        let held = &mut self.kafka_transactions.census.held;
+        let held = &mut self.kafka_transactions.expiry_scan.held;
         held.retain(|id, _| self.cache.partition_by_id(*id).is_some());
         let is_older = |held: &Held| held.last_job < self.jobs.current() && held.since_us < finished_before_us;
         let older = held.iter().filter(|(_, held)| is_older(held));
@@ -256,7 +257,7 @@ impl<T: Copy> Log<T> {
 
     /// Reads a suspect again, and aborts its transaction if that is still open.
     ///
-    /// If the row has ever had the transaction, all its markers were stored before the census. So either the store
+    /// If the row has ever had the transaction, all its markers were stored before the expiry scan. So either the store
     /// skips this one, because the cached log end is out of date, or nobody else will end the transaction.
     pub(super) fn sweep(&mut self, key: OpKey, suspect: &Suspect) -> StepResult {
         let Some(slot) = self.cache.partition_by_id(suspect.partition) else { return done() };
@@ -281,10 +282,10 @@ impl<T: Copy> Log<T> {
 }
 
 #[cfg(feature = "invariants")]
-impl Census {
+impl ExpiryScan {
     /// Checks it against the number of its jobs in flight.
     pub(super) fn check(&self, jobs: usize) {
-        assert_eq!(usize::from(self.is_in_flight), jobs, "censuses in flight");
+        assert_eq!(usize::from(self.is_in_flight), jobs, "expiry scans in flight");
         let is_soon = self.is_in_flight || self.due_us.is_some_and(|due_us| due_us <= self.began_us + INTERVAL_US);
         assert!(is_soon || self.started_us.is_empty() && self.held.is_empty(), "unfinished transactions are watched");
     }
