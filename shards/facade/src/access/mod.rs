@@ -73,7 +73,7 @@ pub(crate) async fn authenticate(backend: &Rc<Backend>, login: Login<'_>) -> Res
         return Err(refuse("the password must be a Queen token: at most 16 KiB of printable ASCII".into()));
     }
     let credential = filed_under_itself(login.token.into(), forwarded(backend, login.server_name).map(Into::into));
-    let identity = match check(backend, credential.clone(), Occasion::Login).await {
+    let identity = match check(backend, credential.clone(), CheckReason::Login).await {
         Err(Refusal { cause: Cause::Forbidden, message }) => return Err(refuse(message)),
         checked => checked?,
     };
@@ -91,7 +91,7 @@ pub(crate) async fn authenticate(backend: &Rc<Backend>, login: Login<'_>) -> Res
 /// A token stays valid while Queen is away. If it gets another label, its connections end and come back under that.
 pub(crate) async fn is_still_valid(backend: &Rc<Backend>, credential: &Credential) -> bool {
     let Some(token) = credential.token.clone() else { return true };
-    match check(backend, filed_under_itself(token, credential.server_name.clone()), Occasion::Recheck).await {
+    match check(backend, filed_under_itself(token, credential.server_name.clone()), CheckReason::Recheck).await {
         Ok(identity) => identity.label == credential.tenant,
         Err(refusal) => refusal.cause != Cause::Forbidden,
     }
@@ -164,7 +164,7 @@ fn shown_user(login: &Login<'_>) -> String {
 
 /// Why a token is checked.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Occasion {
+enum CheckReason {
     /// It needs a new verdict: the token may have been revoked since the last.
     Login,
     /// An open connection goes on while an old verdict is being confirmed.
@@ -172,19 +172,23 @@ enum Occasion {
 }
 
 /// Has the executor that owns a token say whose it is, if it is valid.
-async fn check(backend: &Rc<Backend>, credential: Credential, occasion: Occasion) -> Result<Identity, Refusal> {
+async fn check(backend: &Rc<Backend>, credential: Credential, check_reason: CheckReason) -> Result<Identity, Refusal> {
     let shard = owner(backend, credential.tenant, "");
-    backend.on_shard(shard, move |backend| check_here(backend, credential, occasion)).await?
+    backend.on_shard(shard, move |backend| check_here(backend, credential, check_reason)).await?
 }
 
-async fn check_here(backend: Rc<Backend>, credential: Credential, occasion: Occasion) -> Result<Identity, Refusal> {
+async fn check_here(
+    backend: Rc<Backend>,
+    credential: Credential,
+    check_reason: CheckReason,
+) -> Result<Identity, Refusal> {
     let (tokens, now_ms) = (&backend.access.tokens, backend.shards.now_ms());
     let last = tokens.last(&credential, now_ms);
     let has_expired =
         |identity: &Identity| identity.expires_s.is_some_and(|end_s| end_s <= unix_ms().cast_unsigned() / 1000);
     let is_in_doubt = credential.token.as_ref().is_some_and(|token| backend.queen.take_doubt(token))
         || last.as_ref().is_some_and(|(identity, _)| has_expired(identity))
-        || occasion == Occasion::Login;
+        || check_reason == CheckReason::Login;
     let question = |known| tokens.ask(&credential, now_ms, verify(Rc::clone(&backend), credential.clone(), known));
     match last {
         Some((identity, true)) if !is_in_doubt => Ok(identity),

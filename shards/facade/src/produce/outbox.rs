@@ -136,7 +136,7 @@ pub(super) struct Rules<'a> {
 }
 
 /// What happens to the first batch of a line.
-enum Judgement {
+enum BatchDecision {
     /// With whether it needs a predecessor that only Queen can know of.
     Push(bool),
     /// It can only be judged once the push of those before it has ended.
@@ -146,30 +146,30 @@ enum Judgement {
 
 impl Rules<'_> {
     /// Judges a batch. `ahead` are those of its partition that are in the same push.
-    fn judge(self, batch: &Batch, ahead: &[Batch]) -> Judgement {
-        let refuse = |error| Judgement::Answer(Err(error));
-        let Some(producer) = batch.producer() else { return Judgement::Push(false) };
+    fn judge(self, batch: &Batch, ahead: &[Batch]) -> BatchDecision {
+        let refuse = |error| BatchDecision::Answer(Err(error));
+        let Some(producer) = batch.producer() else { return BatchDecision::Push(false) };
         let is_own = |other: &Producer| other.id == producer.id;
         if let Some((last, count)) =
             ahead.iter().rev().find_map(|last| Some((last.producer().filter(is_own)?, last.count())))
         {
             let next = Producer { sequence: last.sequence.wrapping_add(count) & SEQUENCE_MAX, ..last };
-            return if producer == next { Judgement::Push(true) } else { Judgement::Wait };
+            return if producer == next { BatchDecision::Push(true) } else { BatchDecision::Wait };
         }
         let gap = || self.windows.gap(batch.key, producer, Instant::now());
         match self.windows.check(batch.key, producer, batch.count()) {
             // The log may not know its predecessor, which was stored before sequence numbers were checked.
-            Verdict::Next => Judgement::Push(false),
-            Verdict::Duplicate(base) => Judgement::Answer(Ok(Stored { base, is_duplicate: true })),
+            Verdict::Next => BatchDecision::Push(false),
+            Verdict::Duplicate(base) => BatchDecision::Answer(Ok(Stored { base, is_duplicate: true })),
             Verdict::OldEpoch => refuse(PartitionError::OldEpoch),
-            _ if self.is_checked => Judgement::Push(batch.has_predecessor || gap() == Some(Gap::Certain)),
+            _ if self.is_checked => BatchDecision::Push(batch.has_predecessor || gap() == Some(Gap::Certain)),
             Verdict::OutOfOrder if !self.is_clustered => refuse(PartitionError::OutOfOrder),
             Verdict::UnknownProducer | Verdict::OutOfOrder => match gap() {
                 Some(Gap::Certain) => refuse(PartitionError::OutOfOrder),
                 // librdkafka gives up for good if its oldest batch is out of order.
                 Some(Gap::Possible) => refuse(PartitionError::Unavailable),
                 None if batch.has_predecessor => refuse(PartitionError::OutOfOrder),
-                Some(Gap::Closed) | None => Judgement::Push(false),
+                Some(Gap::Closed) | None => BatchDecision::Push(false),
             },
         }
     }
@@ -217,14 +217,14 @@ impl Outbox {
             let (line, start) = (self.lines.get_mut(&index).expect("it is ready"), load.batches.len());
             while let Some(mut batch) = line.waiting.pop_front() {
                 match rules.judge(&batch, &load.batches[start..]) {
-                    Judgement::Answer(result) => batch.answer(result.map_err(Failure::Partition)),
-                    Judgement::Push(needs_predecessor) if load.has_room_for(&batch, rules.bytes_max) => {
+                    BatchDecision::Answer(result) => batch.answer(result.map_err(Failure::Partition)),
+                    BatchDecision::Push(needs_predecessor) if load.has_room_for(&batch, rules.bytes_max) => {
                         batch.named.needs_predecessor = needs_predecessor;
                         load.items += batch.count() as usize;
                         load.bytes += batch.named.estimated_bytes();
                         load.batches.push(batch);
                     }
-                    Judgement::Push(_) | Judgement::Wait => {
+                    BatchDecision::Push(_) | BatchDecision::Wait => {
                         line.waiting.push_front(batch);
                         break;
                     }

@@ -8,7 +8,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use queen_listener::kafka::storage::{Cause, Refusal};
 use serde::{Deserialize, Serialize};
 
-use super::complaint::Complaint;
+use super::error_body::ErrorBody;
 
 /// The longest wait of a long poll. Proxies give up 5 s later.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -139,11 +139,11 @@ impl Answer {
 
     /// The `code` of an error.
     pub(crate) fn code(&self) -> Option<String> {
-        Complaint::read(self.status, &self.body).code
+        ErrorBody::read(self.status, &self.body).code
     }
 
     /// What an error says: short, and without control characters.
     pub(crate) fn sentence(&self) -> String {
-        Complaint::read(self.status, &self.body).sentence
+        ErrorBody::read(self.status, &self.body).sentence
     }
 }

@@ -5,9 +5,9 @@
 //! redirect is followed: it would take a client's token elsewhere.
 
 mod call;
-mod complaint;
 mod config;
 mod dial;
+mod error_body;
 mod link;
 mod notices;
 mod parent;
@@ -39,8 +39,8 @@ pub(crate) use self::{
     request::{Caller, is_token},
 };
 use self::{
-    complaint::Complaint,
     dial::Dialer,
+    error_body::ErrorBody,
     link::{Link, READ_BYTES_MAX, Scratch},
     request::request,
 };
@@ -140,7 +140,7 @@ impl Queen {
             notices.has_answered();
             return None;
         }
-        let Complaint { code, sentence } = Complaint::read_without(status, &answer.body, caller.token);
+        let ErrorBody { code, sentence } = ErrorBody::read_without(status, &answer.body, caller.token);
         let (cause, message) = match status {
             401 | 403 => return Some(Refusal::new(Cause::Forbidden, sentence)),
             429 => return Some(Refusal::new(Cause::Throttled { pause_ms: answer.pause_ms }, sentence)),

@@ -98,8 +98,8 @@ async fn with_order<T: Send + 'static>(
     tenant: TenantId,
     work: impl FnOnce(&mut Order) -> T + Send + 'static,
 ) -> Result<T, Refusal> {
-    let keeper = slice::owner(slice::slice(tenant, ""), backend.shards.count());
-    backend.on_shard(keeper, |backend| std::future::ready(work(&mut backend.transactions.order.borrow_mut()))).await
+    let owner = slice::owner(slice::slice(tenant, ""), backend.shards.count());
+    backend.on_shard(owner, |backend| std::future::ready(work(&mut backend.transactions.order.borrow_mut()))).await
 }
 
 fn ask_without_waiting<T: Send + 'static>(

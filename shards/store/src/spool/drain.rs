@@ -1,6 +1,6 @@
 //! The thread `queen-drain`, which stores the spool's pushes in the database, oldest first, and removes their files.
 //!
-//! A round reads some records, and commits one transaction for each tenant among them. After a setback the rounds get
+//! A round reads some records, and commits one transaction for each tenant among them. After a failure the rounds get
 //! smaller, until the record that the database refuses is alone in one. Such a record is set aside, as is a damaged one.
 
 use std::{
@@ -24,7 +24,7 @@ use super::{
     batch::Batch,
     format::{FileName, Frame, Item, PLAIN, SEALED, decode_push},
     pieces,
-    positions::{Positions, Setback, TENANTS_MAX},
+    positions::{DrainError, Positions, TENANTS_MAX},
     seals,
 };
 
@@ -77,7 +77,7 @@ struct Round {
     new_messages: u64,
 }
 
-impl From<io::Error> for Setback {
+impl From<io::Error> for DrainError {
     fn from(error: io::Error) -> Self {
         Self::Failed(format!("its disk: {error}"))
     }
@@ -96,7 +96,7 @@ impl Drain {
             match self.positions.store_id() {
                 Ok(store) => break store,
                 Err(_) if !self.shared.backlog.pause(PAUSE_MAX) => return,
-                Err(setback) => tracing::debug!("spool: cannot read the id of the database: {setback:?}"),
+                Err(drain_error) => tracing::debug!("spool: cannot read the id of the database: {drain_error:?}"),
             }
         };
         self.bind(store);
@@ -108,8 +108,8 @@ impl Drain {
             };
             match outcome {
                 Ok(()) => self.succeeded(),
-                Err(Setback::Stopped) => return,
-                Err(Setback::Failed(why) | Setback::Refused(why)) => self.failed(&why),
+                Err(DrainError::Stopped) => return,
+                Err(DrainError::Failed(why) | DrainError::Refused(why)) => self.failed(&why),
             }
             self.recount();
         }
@@ -152,7 +152,7 @@ impl Drain {
         self.shared.backlog.pause(PAUSE_MAX.min(PAUSE_MIN * (1 << (self.failures - 1).min(10))));
     }
 
-    fn remove(&mut self, file: FileName) -> Result<(), Setback> {
+    fn remove(&mut self, file: FileName) -> Result<(), DrainError> {
         let removed = self.shared.directory.remove(file);
         if let Err(error) = &removed {
             tracing::warn!("spool: cannot remove {file}, whose pushes are stored: {error}");
@@ -161,7 +161,7 @@ impl Drain {
     }
 
     /// One round.
-    fn drain(&mut self, file: FileName, rest: Range<u64>) -> Result<(), Setback> {
+    fn drain(&mut self, file: FileName, rest: Range<u64>) -> Result<(), DrainError> {
         let bytes = self.read(file, &rest)?;
         let entries = self.decode(file, &bytes, rest.start)?;
         let Some(first) = entries.first() else { return self.set_damage_aside(file, &bytes, rest.start) };
@@ -186,17 +186,17 @@ impl Drain {
                 self.shared.backlog.advance(end, messages);
                 Ok(())
             }
-            Err(Setback::Refused(_)) if pushes > 1 => {
+            Err(DrainError::Refused(_)) if pushes > 1 => {
                 self.pushes_max = pushes / 2;
                 Ok(())
             }
-            Err(Setback::Refused(why)) if self.refusals + 1 >= REFUSALS_MAX || seals::is_for_a_key(&why) => {
+            Err(DrainError::Refused(why)) if self.refusals + 1 >= REFUSALS_MAX || seals::is_for_a_key(&why) => {
                 self.set_refused_aside(file, first_place, first_tenant, &why)
             }
-            Err(setback) => {
+            Err(drain_error) => {
                 self.pushes_max = pushes.div_ceil(2);
-                self.refusals += u32::from(matches!(setback, Setback::Refused(_)));
-                Err(setback)
+                self.refusals += u32::from(matches!(drain_error, DrainError::Refused(_)));
+                Err(drain_error)
             }
         }
     }
@@ -215,14 +215,14 @@ impl Drain {
     }
 
     /// The records of a round. They end before one that cannot be read, which so becomes the first of the next round.
-    fn decode(&self, file: FileName, bytes: &[u8], offset: u64) -> Result<Vec<Entry>, Setback> {
+    fn decode(&self, file: FileName, bytes: &[u8], offset: u64) -> Result<Vec<Entry>, DrainError> {
         let (mut entries, mut tenants, mut messages) = (Vec::new(), HashSet::new(), 0);
         let mut partitions = HashSet::new();
         for (place, item) in file.items(bytes, offset).take(self.pushes_max) {
             let Item::Intact(frame) = item else { break };
             let push = match self.open(frame) {
                 Ok(Some(push)) => push,
-                Err(why) if entries.is_empty() => return Err(Setback::Failed(format!("{file}: {why}"))),
+                Err(why) if entries.is_empty() => return Err(DrainError::Failed(format!("{file}: {why}"))),
                 Ok(None) | Err(_) => break,
             };
             tenants.insert(push.tenant);
@@ -255,7 +255,7 @@ impl Drain {
     }
 
     /// Joins the pushes that are not stored yet.
-    fn join(&self, entries: Vec<Entry>) -> Result<Round, Setback> {
+    fn join(&self, entries: Vec<Entry>) -> Result<Round, DrainError> {
         let mut round = Round::default();
         let mut windows_ms = HashMap::new();
         for Entry { place, messages, push: PushRequest { tenant, parts } } in entries {
@@ -281,7 +281,7 @@ impl Drain {
         tenant: TenantId,
         parts: &[PushPart],
         windows_ms: &mut HashMap<(TenantId, Arc<str>), u64>,
-    ) -> Result<bool, Setback> {
+    ) -> Result<bool, DrainError> {
         for (part, after_ms) in parts.iter().filter_map(|part| Some((part, batch.repeats_after_ms(part)?))) {
             let queue = (tenant, Arc::clone(&part.queue));
             let window_ms = match windows_ms.get(&queue) {
@@ -296,7 +296,7 @@ impl Drain {
     }
 
     /// Copies the first item of `bytes` to `failed/`, and goes on behind it.
-    fn set_damage_aside(&self, file: FileName, bytes: &[u8], offset: u64) -> Result<(), Setback> {
+    fn set_damage_aside(&self, file: FileName, bytes: &[u8], offset: u64) -> Result<(), DrainError> {
         let (place, item) = file.items(bytes, offset).next().expect("something was left to read");
         let damaged = &bytes[..(place.end - offset) as usize];
         let path = self.shared.directory.set_aside(&format!("{file}.{offset}.damaged"), damaged)?;
@@ -318,13 +318,13 @@ impl Drain {
         place: Range<u64>,
         tenant: TenantId,
         why: &str,
-    ) -> Result<(), Setback> {
+    ) -> Result<(), DrainError> {
         // The push is only to blame if the database takes the position without it.
         self.positions.load(file, vec![tenant])?;
         self.positions.commit(file, vec![(tenant, Vec::new())], place.start)?;
         let bytes = self.shared.directory.read(file, place.start, place.end - place.start)?;
         let Some((_, Item::Intact(frame))) = file.items(&bytes, place.start).next() else {
-            return Err(Setback::Failed(format!("{file} has changed")));
+            return Err(DrainError::Failed(format!("{file} has changed")));
         };
         let (name, mut record) = (file.of_record(place.start), Vec::new());
         name.append(&mut record, 0, frame);

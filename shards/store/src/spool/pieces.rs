@@ -12,7 +12,7 @@ use queen_model::{record::Records, request::PushPart};
 use super::{
     ROUND_BYTES,
     format::FileName,
-    positions::{Positions, Setback},
+    positions::{DrainError, Positions},
 };
 
 /// A push with more bytes is stored in pieces.
@@ -25,7 +25,7 @@ pub(super) fn commit(
     place: &Range<u64>,
     tenant: TenantId,
     parts: Vec<PushPart>,
-) -> Result<(), Setback> {
+) -> Result<(), DrainError> {
     if parts.iter().map(|part| part.records.len()).sum::<usize>() <= 1 {
         check_memory(&parts)?;
         return positions.commit(file, vec![(tenant, parts)], place.end);
@@ -67,10 +67,12 @@ pub(super) fn commit(
 
 /// Refuses a message that is too large for this process, which would otherwise end at each of its starts. A commit copies
 /// it twice.
-fn check_memory(piece: &[PushPart]) -> Result<(), Setback> {
+fn check_memory(piece: &[PushPart]) -> Result<(), DrainError> {
     let bytes: usize = piece.iter().map(|part| part.records.bytes.len()).sum();
     if bytes as u64 > LARGE_BYTES && !can_allocate(2 * bytes) {
-        return Err(Setback::Refused(format!("a message of {bytes} bytes needs more memory than RLIMIT_DATA allows")));
+        return Err(DrainError::Refused(format!(
+            "a message of {bytes} bytes needs more memory than RLIMIT_DATA allows"
+        )));
     }
     Ok(())
 }

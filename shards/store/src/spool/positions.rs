@@ -31,7 +31,7 @@ pub(super) const TENANTS_MAX: usize = 256;
 
 /// Why the drain has not got further.
 #[derive(Debug)]
-pub(super) enum Setback {
+pub(super) enum DrainError {
     /// The broker stops.
     Stopped,
     /// The database will never take one of the pushes.
@@ -67,16 +67,16 @@ impl Positions {
     }
 
     /// Reads the positions that are not certain. Returns whether one has gone back, as after a failover or a restore.
-    pub(super) fn load(&mut self, file: FileName, mut tenants: Vec<TenantId>) -> Result<bool, Setback> {
+    pub(super) fn load(&mut self, file: FileName, mut tenants: Vec<TenantId>) -> Result<bool, DrainError> {
         tenants.retain(|tenant| self.known.get(tenant).is_none_or(|position| position.is_in_doubt));
         let reads = tenants.iter().map(|&tenant| transaction(tenant, Vec::new(), vec![KeyOp::Get(key(file))]));
         let mut loaded = Vec::with_capacity(tenants.len());
         for answer in self.call(reads.collect())? {
-            loaded.push(match key_result(answer).map_err(Setback::for_now)? {
+            loaded.push(match key_result(answer).map_err(DrainError::for_now)? {
                 KeyResult::Found(Some(row)) => {
                     let offset = str::from_utf8(&row.value).ok().and_then(|text| text.parse().ok());
                     let offset =
-                        offset.ok_or_else(|| Setback::Failed(format!("the position of {file} is no number")))?;
+                        offset.ok_or_else(|| DrainError::Failed(format!("the position of {file} is no number")))?;
                     Position { offset, version: row.version, is_in_doubt: false }
                 }
                 _ => Position::default(),
@@ -100,7 +100,7 @@ impl Positions {
         file: FileName,
         pushes: Vec<(TenantId, Vec<PushPart>)>,
         end: u64,
-    ) -> Result<(), Setback> {
+    ) -> Result<(), DrainError> {
         self.commit_with(file, pushes, end, None)
     }
 
@@ -112,7 +112,7 @@ impl Positions {
         piece: Vec<PushPart>,
         start: u64,
         messages: u64,
-    ) -> Result<(), Setback> {
+    ) -> Result<(), DrainError> {
         let value = messages.to_string().into_bytes().into();
         let change = Change::Put { value, expiry: Expiry::After(RETIRED_US), expect: None };
         let progress = KeyOp::Write { name: key_of_push(file, start), change, required: true };
@@ -121,13 +121,13 @@ impl Positions {
 
     /// How many messages of the push at `start` are stored. The position has to be loaded before: each piece changes its
     /// version, so the next commit fails if this is out of date.
-    pub(super) fn messages_stored(&self, file: FileName, tenant: TenantId, start: u64) -> Result<u64, Setback> {
+    pub(super) fn messages_stored(&self, file: FileName, tenant: TenantId, start: u64) -> Result<u64, DrainError> {
         let read = transaction(tenant, Vec::new(), vec![KeyOp::Get(key_of_push(file, start))]);
-        let KeyResult::Found(Some(row)) = key_result(self.call_one(read)?).map_err(Setback::for_now)? else {
+        let KeyResult::Found(Some(row)) = key_result(self.call_one(read)?).map_err(DrainError::for_now)? else {
             return Ok(0);
         };
         let messages = str::from_utf8(&row.value).ok().and_then(|text| text.parse().ok());
-        messages.ok_or_else(|| Setback::Failed(format!("the progress of a push in {file} is no number")))
+        messages.ok_or_else(|| DrainError::Failed(format!("the progress of a push in {file} is no number")))
     }
 
     fn commit_with(
@@ -136,7 +136,7 @@ impl Positions {
         pushes: Vec<(TenantId, Vec<PushPart>)>,
         end: u64,
         progress: Option<&KeyOp>,
-    ) -> Result<(), Setback> {
+    ) -> Result<(), DrainError> {
         let tenants: Vec<_> = pushes.iter().map(|(tenant, _)| *tenant).collect();
         let requests = pushes.into_iter().map(|(tenant, parts)| {
             let position = self.known[&tenant];
@@ -151,9 +151,9 @@ impl Positions {
                     (position.offset, position.version) = (position.offset.max(end), written.version);
                 }
                 Ok(other) => unreachable!("wrote a key, got {other:?}"),
-                Err(setback) => {
+                Err(drain_error) => {
                     position.is_in_doubt = true;
-                    outcome = outcome.and(Err(setback));
+                    outcome = outcome.and(Err(drain_error));
                 }
             }
         }
@@ -161,7 +161,7 @@ impl Positions {
     }
 
     /// Forgets the positions of a file that is done. If it is gone from the disk too, they are left to expire.
-    pub(super) fn retire(&mut self, file: FileName, is_removed: bool) -> Result<(), Setback> {
+    pub(super) fn retire(&mut self, file: FileName, is_removed: bool) -> Result<(), DrainError> {
         let known: Vec<_> = self.known.drain().filter(|_| is_removed).collect();
         for tenants in known.chunks(TENANTS_MAX) {
             let requests = tenants.iter().map(|&(tenant, Position { offset, version, .. })| {
@@ -174,42 +174,42 @@ impl Positions {
     }
 
     /// What identifies the database in the names of files. Never 0.
-    pub(super) fn store_id(&self) -> Result<u64, Setback> {
+    pub(super) fn store_id(&self) -> Result<u64, DrainError> {
         let keys = store_id_ops(random::number().cast_unsigned()).into();
         match key_result(self.call_one(transaction(TenantId::DEFAULT, Vec::new(), keys))?)? {
             KeyResult::Found(Some(row)) => Ok(xxh3_64(&row.value).max(1)),
-            _ => Err(Setback::Failed("the database has lost its id".into())),
+            _ => Err(DrainError::Failed("the database has lost its id".into())),
         }
     }
 
     /// The deduplication window that a queue has, or will have when it is created.
-    pub(super) fn dedup_window_ms(&self, tenant: TenantId, queue: &Arc<str>) -> Result<u64, Setback> {
+    pub(super) fn dedup_window_ms(&self, tenant: TenantId, queue: &Arc<str>) -> Result<u64, DrainError> {
         match self.call_one(Request::Queue { tenant, name: Arc::clone(queue) })? {
             Answer::Queue(row) => {
                 let options = row.map_or_else(QueueOptions::implicit, |row| row.options);
                 Ok(options.dedup_window_s.unsigned_abs().saturating_mul(1000))
             }
-            Answer::Failed(failure) => Err(Setback::Failed(failure.to_string())),
+            Answer::Failed(failure) => Err(DrainError::Failed(failure.to_string())),
             other => unreachable!("asked for a queue, got {other:?}"),
         }
     }
 
-    fn call_one(&self, request: Request) -> Result<Answer, Setback> {
+    fn call_one(&self, request: Request) -> Result<Answer, DrainError> {
         Ok(self.call(vec![request])?.pop().expect("an answer for each request"))
     }
 
     /// Has the role serve requests. That waits while the database is away, and with pushes during push maintenance.
-    fn call(&self, requests: Vec<Request>) -> Result<Vec<Answer>, Setback> {
+    fn call(&self, requests: Vec<Request>) -> Result<Vec<Answer>, DrainError> {
         if requests.is_empty() {
             return Ok(Vec::new());
         }
         let (reply, answers) = mpsc::channel();
         self.shared.backlog.send(Event::Call(Call { requests, reply }));
-        answers.recv().map_err(|_| Setback::Stopped)
+        answers.recv().map_err(|_| DrainError::Stopped)
     }
 }
 
-impl Setback {
+impl DrainError {
     /// The same for a request that has no push to blame.
     pub(super) fn for_now(self) -> Self {
         match self {
@@ -238,17 +238,17 @@ fn transaction(tenant: TenantId, pushes: Vec<PushPart>, keys: Vec<KeyOp>) -> Req
 }
 
 /// The result of a transaction's last key operation.
-fn key_result(answer: Answer) -> Result<KeyResult, Setback> {
+fn key_result(answer: Answer) -> Result<KeyResult, DrainError> {
     match answer {
         Answer::Transaction(TransactionOutcome::Committed(mut committed)) => {
             Ok(committed.keys.pop().expect("it has one"))
         }
         Answer::Transaction(TransactionOutcome::RolledBack(rollback)) => Err(match rollback {
-            Rollback::Key { .. } => Setback::Failed("the position in the database has changed".into()),
-            Rollback::Refused { reason } => Setback::Refused(reason.into()),
-            other => Setback::Refused(format!("{other:?}")),
+            Rollback::Key { .. } => DrainError::Failed("the position in the database has changed".into()),
+            Rollback::Refused { reason } => DrainError::Refused(reason.into()),
+            other => DrainError::Refused(format!("{other:?}")),
         }),
-        Answer::Failed(failure) => Err(Setback::Failed(failure.to_string())),
+        Answer::Failed(failure) => Err(DrainError::Failed(failure.to_string())),
         other => unreachable!("asked for a transaction, got {other:?}"),
     }
 }

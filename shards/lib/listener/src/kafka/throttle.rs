@@ -80,7 +80,7 @@ fn owed_ms(client: &Client<'_, impl Host>, tenant: TenantId) -> u64 {
 }
 
 /// The charge for the batches of a request. It is taken back if this is dropped before it is confirmed.
-pub(super) struct Booking<'c, H: Host> {
+pub(super) struct RateCharge<'c, H: Host> {
     client: &'c Client<'c, H>,
     tenant: TenantId,
     usage: Option<DurableUsage>,
@@ -90,7 +90,7 @@ pub(super) struct Booking<'c, H: Host> {
     paid_ms: Millis,
 }
 
-impl<'c, H: Host> Booking<'c, H> {
+impl<'c, H: Host> RateCharge<'c, H> {
     pub(super) fn new(client: &'c Client<'c, H>, tenant: TenantId, usage: DurableUsage) -> Self {
         let (debt, now_ms) = (client.kafka.storage().charge(tenant, usage), client.kafka.host.now_ms());
         let wait_ms = if client.throttle.is_in_step.get() { 0 } else { debt.before_ms };
@@ -138,7 +138,7 @@ impl<'c, H: Host> Booking<'c, H> {
     }
 }
 
-impl<H: Host> Drop for Booking<'_, H> {
+impl<H: Host> Drop for RateCharge<'_, H> {
     fn drop(&mut self) {
         if let Some(usage) = self.usage {
             self.client.kafka.storage().refund(self.tenant, usage);

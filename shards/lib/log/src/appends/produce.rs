@@ -135,7 +135,7 @@ impl ProduceQueues {
 }
 
 /// What becomes of a batch in a partition.
-pub(crate) enum Judgement {
+pub(crate) enum BatchDecision {
     Append,
     /// It is stored already: at this offset, or, if it is a marker, somewhere.
     Stored(u64),
@@ -145,8 +145,8 @@ pub(crate) enum Judgement {
 }
 
 /// `lost_at` is where the partition may last have lost batches that were acknowledged, or 0.
-pub(crate) fn judge(producers: Option<&Producers>, lost_at: u64, batch: PushedBatch, role: Role) -> Judgement {
-    let Some(producer) = batch.producer else { return Judgement::Append };
+pub(crate) fn judge(producers: Option<&Producers>, lost_at: u64, batch: PushedBatch, role: Role) -> BatchDecision {
+    let Some(producer) = batch.producer else { return BatchDecision::Append };
     let is_over = |serial| producers.is_some_and(|known| known.is_over(producer.id, serial));
     let verdict = || match producers {
         // Its predecessors will not come again, and librdkafka would give up for good.
@@ -155,18 +155,18 @@ pub(crate) fn judge(producers: Option<&Producers>, lost_at: u64, batch: PushedBa
         None => Verdict::UnknownProducer,
     };
     if let Role::End(marker) = role {
-        return if is_over(marker.serial) { Judgement::Stored(0) } else { Judgement::Append };
+        return if is_over(marker.serial) { BatchDecision::Stored(0) } else { BatchDecision::Append };
     }
     match (verdict(), role) {
-        (Verdict::Duplicate(base), _) => Judgement::Stored(base),
-        (Verdict::OldEpoch, _) => Judgement::Refuse(PartitionError::OldEpoch),
-        (_, Role::Inside(transaction)) if is_over(transaction.serial) => Judgement::Late,
-        (Verdict::OutOfOrder, _) => Judgement::Refuse(PartitionError::OutOfOrder),
-        (Verdict::UnknownProducer, _) if batch.has_predecessor => Judgement::Refuse(PartitionError::OutOfOrder),
+        (Verdict::Duplicate(base), _) => BatchDecision::Stored(base),
+        (Verdict::OldEpoch, _) => BatchDecision::Refuse(PartitionError::OldEpoch),
+        (_, Role::Inside(transaction)) if is_over(transaction.serial) => BatchDecision::Late,
+        (Verdict::OutOfOrder, _) => BatchDecision::Refuse(PartitionError::OutOfOrder),
+        (Verdict::UnknownProducer, _) if batch.has_predecessor => BatchDecision::Refuse(PartitionError::OutOfOrder),
         (_, Role::Outside) if producers.is_some_and(|known| known.open_serial(producer.id).is_some()) => {
-            Judgement::Refuse(PartitionError::NotInTransaction)
+            BatchDecision::Refuse(PartitionError::NotInTransaction)
         }
-        (Verdict::Next | Verdict::UnknownProducer, _) => Judgement::Append,
+        (Verdict::Next | Verdict::UnknownProducer, _) => BatchDecision::Append,
     }
 }
 
@@ -223,7 +223,7 @@ impl<T: Copy> Log<T> {
         let batch =
             PushedBatch { count, producer, has_predecessor: part.follows_another(adds_partitions), time_max_ms: None };
         let result = match judge(row.producers.known(), self.cached_writes_lost_at(partition), batch, role) {
-            Judgement::Append => {
+            BatchDecision::Append => {
                 // A read costs less than a commit that is skipped.
                 if seems_stale(row.producers.known(), part, role) && !self.is_confirmed(key, partition) {
                     return BatchState::Queued;
@@ -231,9 +231,9 @@ impl<T: Copy> Log<T> {
                 self.plan_batch(key, index, partition, &mut produce.request.parts[index], role);
                 return BatchState::Committing;
             }
-            Judgement::Stored(base) => Ok(BatchOffsets { base, log_start: row.log_start, is_duplicate: true }),
-            Judgement::Refuse(error) => Err(error),
-            Judgement::Late => {
+            BatchDecision::Stored(base) => Ok(BatchOffsets { base, log_start: row.log_start, is_duplicate: true }),
+            BatchDecision::Refuse(error) => Err(error),
+            BatchDecision::Late => {
                 if let Sender::Transactional(admissions) = &mut produce.sender
                     && admissions.revoke(index)
                 {

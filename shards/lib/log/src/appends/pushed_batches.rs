@@ -16,7 +16,7 @@ use queen_model::{
     segment::Format,
 };
 
-use super::produce::{Judgement, Role, judge};
+use super::produce::{BatchDecision, Role, judge};
 use crate::{
     Log,
     ops::{
@@ -107,9 +107,9 @@ impl<T: Copy> Log<T> {
                 (*batch, known.split_off(..batch.count as usize).expect("the batches make the part"));
             let behind_passed = producer.and_then(|producer| Some(passed.get(&producer.id)?.check(producer, count)));
             match (judge(producers, lost_at, *batch, Role::Outside), behind_passed) {
-                (Judgement::Stored(base), _) => return Ok(Some(base)),
-                (Judgement::Append, None) | (_, Some(Verdict::Next)) => {}
-                (Judgement::Refuse(error), None) => return Err(error),
+                (BatchDecision::Stored(base), _) => return Ok(Some(base)),
+                (BatchDecision::Append, None) | (_, Some(Verdict::Next)) => {}
+                (BatchDecision::Refuse(error), None) => return Err(error),
                 (_, Some(Verdict::OldEpoch)) => return Err(PartitionError::OldEpoch),
                 _ => return Err(PartitionError::OutOfOrder),
             }

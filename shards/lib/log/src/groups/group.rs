@@ -22,7 +22,7 @@ use crate::{
     ops::operations::OpKey,
     rows::{
         cache::{Partition, Queue},
-        room::Residence,
+        room::EvictionState,
         shrink,
         table::{PartitionSlot, QueueSlot},
     },
@@ -58,7 +58,7 @@ pub(crate) struct Group {
     pub(crate) parked: VecDeque<OpKey>,
     /// Pops that wait for one partition.
     pub(crate) pinned: HashMap<PartitionSlot, VecDeque<OpKey>>,
-    pub(crate) residence: Residence,
+    pub(crate) eviction_state: EvictionState,
     /// The size that its cursors are counted with.
     pub(crate) cursor_bytes: usize,
 }
@@ -201,7 +201,7 @@ impl Group {
             timer_us: None,
             parked: VecDeque::new(),
             pinned: HashMap::new(),
-            residence: Residence::default(),
+            eviction_state: EvictionState::default(),
             cursor_bytes: 0,
         }
     }

@@ -31,7 +31,7 @@ const GROUPS_MAX: usize = 100_000;
 /// Whether groups have Kafka members.
 #[derive(Debug, Default)]
 pub(crate) struct KafkaMembers {
-    on_listeners: HashMap<GroupId, Sighting>,
+    on_listeners: HashMap<GroupId, MembersCheck>,
     facades: Facades,
 }
 
@@ -42,7 +42,7 @@ impl KafkaMembers {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Sighting {
+struct MembersCheck {
     has_members: bool,
     /// Reads that started after this job know better.
     job: JobId,
@@ -86,7 +86,7 @@ impl<T: Copy> Log<T> {
             self.wake_pops_of(&group);
         }
         if before.is_none_or(|seen| seen.job < job || has_members) {
-            self.kafka_members.on_listeners.insert(group, Sighting { has_members, job, at_us: self.mono_us });
+            self.kafka_members.on_listeners.insert(group, MembersCheck { has_members, job, at_us: self.mono_us });
         }
     }
 

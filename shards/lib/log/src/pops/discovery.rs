@@ -133,7 +133,7 @@ impl<T: Copy> Log<T> {
             let queue = self.put_queue(&row, Vec::new());
             self.cache[queue].lacks_groups |= is_new;
             let group = self.put_registration(queue, name, found.pop());
-            user.into_iter().for_each(|key| self.groups[group].residence.hold(key, &self.ops));
+            user.into_iter().for_each(|key| self.groups[group].eviction_state.hold(key, &self.ops));
         }
         for &key in waiters {
             if let Some(Kind::Pop(pop)) = self.ops.get_mut(key).map(|op| &mut op.kind) {
@@ -168,7 +168,7 @@ impl<T: Copy> Log<T> {
             return Some(StepResult::Pending);
         }
         for group in mem::take(&mut pop.groups) {
-            self.groups[group].residence.release(key);
+            self.groups[group].eviction_state.release(key);
         }
         if let Some(turn) = self.waitlists.turns().of(pop).filter(|turn| turn.from == from) {
             turn.turn_page(next.clone());

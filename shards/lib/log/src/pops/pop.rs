@@ -223,7 +223,7 @@ impl<T: Copy> Log<T> {
                     claims.push(claim);
                 }
                 CandidateCheck::Pending => budget.partitions -= 1,
-                CandidateCheck::Nothing => self.cache[partition].residence.release(key),
+                CandidateCheck::Nothing => self.cache[partition].eviction_state.release(key),
             }
         }
     }

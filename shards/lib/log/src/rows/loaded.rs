@@ -195,7 +195,7 @@ impl<T: Copy> Log<T> {
     /// removed.
     pub(crate) fn put_queue(&mut self, row: &QueueRow, groups: Vec<GroupRow>) -> QueueSlot {
         let (key, displaced) = self.cache.put_queue(row);
-        self.cache[key].residence.note_change(self.jobs.last());
+        self.cache[key].eviction_state.note_change(self.jobs.last());
         self.recount_queue(key);
         self.queue_checked(key);
         if let Some(old) = displaced {
@@ -220,7 +220,7 @@ impl<T: Copy> Log<T> {
         if self.jobs.current() > group.changed_by {
             group.row = row.or(group.row.take());
             group.is_row_unread = false;
-            group.residence.note_change(self.jobs.last());
+            group.eviction_state.note_change(self.jobs.last());
         }
         slot
     }

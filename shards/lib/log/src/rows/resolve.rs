@@ -255,7 +255,7 @@ impl<T: Copy> Log<T> {
     /// Finds a queue's group for an operation. Returns `None` while its registration is being read.
     pub(crate) fn resolve_group(&mut self, key: OpKey, queue: QueueSlot, name: &Arc<str>) -> Option<GroupSlot> {
         let group = self.group_of(queue, name);
-        self.groups[group].residence.hold(key, &self.ops);
+        self.groups[group].eviction_state.hold(key, &self.ops);
         if self.groups[group].is_row_unread {
             self.need(key, Load::Group { queue: self.cache[queue].row.id, group: Arc::clone(name) });
             return None;

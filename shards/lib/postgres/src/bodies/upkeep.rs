@@ -135,7 +135,7 @@ enum Next {
 
 /// What the task keeps between its turns.
 #[derive(Default)]
-struct Keeper {
+struct UpkeepState {
     /// The last measurement, and when the next may be made.
     measured: Vec<HolderUse>,
     measure_from: Option<Instant>,
@@ -154,9 +154,9 @@ struct Keeper {
 /// Takes turns until the database is dropped.
 pub(crate) async fn run(server: Weak<Server>) {
     let Some(wake) = server.upgrade().map(|server| Rc::clone(&server.upkeep.wake)) else { return };
-    let (mut keeper, mut pause) = (Keeper::default(), PAUSE_MIN);
+    let (mut upkeep_state, mut pause) = (UpkeepState::default(), PAUSE_MIN);
     while let Some(server) = server.upgrade() {
-        let next = keeper.turn(&server).await;
+        let next = upkeep_state.turn(&server).await;
         drop(server);
         let wait = match next {
             Next::Now => continue,
@@ -173,7 +173,7 @@ pub(crate) async fn run(server: Weak<Server>) {
     }
 }
 
-impl Keeper {
+impl UpkeepState {
     async fn turn(&mut self, server: &Rc<Server>) -> Next {
         server.upkeep.written_bytes.set(0);
         if server.upkeep.phase.get() == Phase::Off {

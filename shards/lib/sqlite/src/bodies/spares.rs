@@ -39,49 +39,49 @@ pub(super) enum Allocation {
     Optional,
 }
 
-enum Errand {
+enum SpareJob {
     Make(Allocation, SyncSender<io::Result<BodyFile>>),
     Opened(u64),
     Seal(BodyFile),
-    /// Answers once the errands before it are done, by dropping the sender.
+    /// Answers once the jobs before it are done, by dropping the sender.
     Flush(SyncSender<()>),
 }
 
 /// The handle of the thread.
 #[derive(Debug)]
-pub(super) struct Spares(Worker<Errand>);
+pub(super) struct Spares(Worker<SpareJob>);
 
 impl Spares {
     pub(super) fn start(status: Arc<Status>, writer: Sender<Order>, leftovers: Leftovers) -> io::Result<Self> {
-        let keeper = Keeper { status, writer, unused: leftovers.spare, changes: leftovers.changes };
-        Worker::start("queen-spare", move |errands| keeper.serve(&errands)).map(Self)
+        let spare_thread = SpareThread { status, writer, unused: leftovers.spare, changes: leftovers.changes };
+        Worker::start("queen-spare", move |jobs| spare_thread.serve(&jobs)).map(Self)
     }
 
     /// Starts to make a spare.
     pub(super) fn order(&self, allocation: Allocation) -> Ordered {
         let (made, ordered) = sync_channel(1);
-        self.0.send(Errand::Make(allocation, made));
+        self.0.send(SpareJob::Make(allocation, made));
         ordered
     }
 
     /// Notes that a spare has become the open file.
     pub(super) fn opened(&self, file: &BodyFile) {
-        self.0.send(Errand::Opened(file.number()));
+        self.0.send(SpareJob::Opened(file.number()));
     }
 
     /// Seals a file. The writer must have been sent all that names it, because from now on it may be freed.
     pub(super) fn seal(&self, file: BodyFile) {
-        self.0.send(Errand::Seal(file));
+        self.0.send(SpareJob::Seal(file));
     }
 
     /// Drops `done` once the rows of all files that were sealed are written, or that has failed.
     pub(super) fn flush(&self, done: SyncSender<()>) {
-        self.0.send(Errand::Flush(done));
+        self.0.send(SpareJob::Flush(done));
     }
 }
 
 /// The state of the thread.
-struct Keeper {
+struct SpareThread {
     status: Arc<Status>,
     writer: Sender<Order>,
     /// The number of a spare that has its row, and perhaps an empty file. It is the next to be made.
@@ -90,17 +90,17 @@ struct Keeper {
     changes: Vec<Holder>,
 }
 
-impl Keeper {
-    fn serve(mut self, errands: &Receiver<Errand>) {
+impl SpareThread {
+    fn serve(mut self, jobs: &Receiver<SpareJob>) {
         self.trim_leftovers();
         loop {
-            let errand = match errands.try_recv() {
-                Ok(errand) => Ok(errand),
-                Err(_) if self.write_changes() => errands.recv().map_err(RecvTimeoutError::from),
-                Err(_) => errands.recv_timeout(RETRY_INTERVAL),
+            let job = match jobs.try_recv() {
+                Ok(job) => Ok(job),
+                Err(_) if self.write_changes() => jobs.recv().map_err(RecvTimeoutError::from),
+                Err(_) => jobs.recv_timeout(RETRY_INTERVAL),
             };
-            match errand {
-                Ok(errand) => self.run(errand),
+            match job {
+                Ok(job) => self.run(job),
                 Err(RecvTimeoutError::Timeout) => {}
                 // The next start seals what is left.
                 Err(RecvTimeoutError::Disconnected) => break,
@@ -108,15 +108,15 @@ impl Keeper {
         }
     }
 
-    fn run(&mut self, errand: Errand) {
-        match errand {
-            Errand::Make(allocation, made) => {
+    fn run(&mut self, job: SpareJob) {
+        match job {
+            SpareJob::Make(allocation, made) => {
                 // Nobody waits for it during a stop.
                 let _received = made.send(self.make(allocation));
             }
-            Errand::Opened(number) => self.changes.push(Holder { number, state: State::Open, bytes: 0 }),
-            Errand::Seal(file) => self.changes.push(file.seal()),
-            Errand::Flush(done) => {
+            SpareJob::Opened(number) => self.changes.push(Holder { number, state: State::Open, bytes: 0 }),
+            SpareJob::Seal(file) => self.changes.push(file.seal()),
+            SpareJob::Flush(done) => {
                 if let Some(number) = self.unused.take_if(|_| !self.status.are_wanted()) {
                     self.changes.push(Holder { number, state: State::Sealed, bytes: 0 });
                 }

@@ -35,7 +35,7 @@ pub(crate) struct Admissions {
 
 /// What a row says of a batch.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Ruling {
+enum AdmitDecision {
     Admit(Transaction),
     /// Its partition has to be added.
     Add,
@@ -73,29 +73,35 @@ fn producer_of(part: &ProducePart) -> Option<ProducerEpoch> {
     part.batch().producer().map(|producer| ProducerEpoch { id: producer.id, epoch: producer.epoch })
 }
 
-fn rule(row: Option<&TransactionRow>, part: &ProducePart, adds_partitions: bool) -> Ruling {
+fn rule(row: Option<&TransactionRow>, part: &ProducePart, adds_partitions: bool) -> AdmitDecision {
     let (Some(row), Some(producer)) = (row, producer_of(part)) else {
-        return Ruling::Refuse(PartitionError::UnknownTransaction);
+        return AdmitDecision::Refuse(PartitionError::UnknownTransaction);
     };
     if producer != row.producer || producer.epoch >= FENCING_EPOCH {
         let is_known = producer.id == row.producer.id || Some(producer) == row.previous;
-        return Ruling::Refuse(if is_known { PartitionError::OldEpoch } else { PartitionError::UnknownTransaction });
+        return AdmitDecision::Refuse(if is_known {
+            PartitionError::OldEpoch
+        } else {
+            PartitionError::UnknownTransaction
+        });
     }
     match row.state {
         TransactionState::Open if row.partitions.contains_key(&part.to.key) => {
-            Ruling::Admit(Transaction { serial: row.serial, started_us: row.started_us })
+            AdmitDecision::Admit(Transaction { serial: row.serial, started_us: row.started_us })
         }
-        TransactionState::Ending(_) => Ruling::Finish,
-        _ if !adds_partitions => Ruling::Refuse(PartitionError::NotInTransaction),
-        _ if row.partitions.len() >= TRANSACTION_PARTITIONS_MAX => Ruling::Refuse(PartitionError::TransactionFull),
-        _ => Ruling::Add,
+        TransactionState::Ending(_) => AdmitDecision::Finish,
+        _ if !adds_partitions => AdmitDecision::Refuse(PartitionError::NotInTransaction),
+        _ if row.partitions.len() >= TRANSACTION_PARTITIONS_MAX => {
+            AdmitDecision::Refuse(PartitionError::TransactionFull)
+        }
+        _ => AdmitDecision::Add,
     }
 }
 
 /// Adds the partitions of its producer's batches to a row, as far as there is room.
 fn add_partitions<'a>(row: &mut TransactionRow, parts: impl Iterator<Item = &'a ProducePart>) {
     for part in parts {
-        if rule(Some(row), part, true) == Ruling::Add {
+        if rule(Some(row), part, true) == AdmitDecision::Add {
             row.partitions.insert(part.to.key, Arc::clone(&part.to.name));
         }
     }
@@ -112,8 +118,8 @@ impl<T: Copy> Log<T> {
             let is_waiting = states[index] == BatchState::Queued && admissions.parts[index].is_none();
             if is_waiting && part.batch().is_transactional() {
                 match rule(row, part, admissions.adds_partitions) {
-                    Ruling::Admit(transaction) => admissions.parts[index] = Some((transaction, is_fresh)),
-                    ruling => left.push((index, ruling)),
+                    AdmitDecision::Admit(transaction) => admissions.parts[index] = Some((transaction, is_fresh)),
+                    admit_decision => left.push((index, admit_decision)),
                 }
             }
         }
@@ -121,7 +127,10 @@ impl<T: Copy> Log<T> {
             return;
         }
         let id = &admissions.id.clone();
-        let to_add = left.iter().filter(|(_, ruling)| *ruling == Ruling::Add).map(|(index, _)| &request.parts[*index]);
+        let to_add = left
+            .iter()
+            .filter(|(_, admit_decision)| *admit_decision == AdmitDecision::Add)
+            .map(|(index, _)| &request.parts[*index]);
         if self.start_adding(id, to_add) {
             self.ops.wait(key, Wait::TransactionalId(id.clone()));
             return;
@@ -129,12 +138,12 @@ impl<T: Copy> Log<T> {
         if self.await_row(key, id, Access::Write) {
             return;
         }
-        for (index, ruling) in left {
-            let error = match ruling {
-                Ruling::Refuse(error) => error,
+        for (index, admit_decision) in left {
+            let error = match admit_decision {
+                AdmitDecision::Refuse(error) => error,
                 // The row is fresh and free, so only the limit was in the way.
-                Ruling::Add => PartitionError::TransactionBusy,
-                Ruling::Finish | Ruling::Admit(_) => {
+                AdmitDecision::Add => PartitionError::TransactionBusy,
+                AdmitDecision::Finish | AdmitDecision::Admit(_) => {
                     self.await_finisher(key, id);
                     continue;
                 }

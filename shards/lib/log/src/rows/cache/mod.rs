@@ -28,7 +28,7 @@ use self::compacted::{Compacted, is_compacting};
 use super::{
     evicted::Evicted,
     pinned::PinnedRequests,
-    room::Residence,
+    room::EvictionState,
     shrink,
     table::{GroupSlot, PartitionSlot, QueueSlot, Table},
     use_order::{Part, Use, UseOrder},
@@ -53,7 +53,7 @@ pub(crate) struct Queue {
     pub(crate) lacks_groups: bool,
     /// The last job that started before an operator changed one of those.
     pub(crate) groups_changed_by: JobId,
-    pub(crate) residence: Residence,
+    pub(crate) eviction_state: EvictionState,
     /// Whether it has had compaction at any time since it was cached.
     may_be_compacted: bool,
     /// Whether a cached message may be stored encrypted: it has had the option since it was cached, or such a segment was
@@ -134,7 +134,7 @@ pub(crate) struct Partition {
     /// The end at which its producers did not fit its row, so that it was read again. That is done once.
     pub(crate) doubted_tails: Option<u64>,
     pub(crate) isolation: Isolation,
-    pub(crate) residence: Residence,
+    pub(crate) eviction_state: EvictionState,
     compacted: Compacted,
     segments: BTreeMap<SegmentKey, CachedSegment>,
 }
@@ -197,7 +197,7 @@ impl Partition {
             producers: ProducerState::of(row),
             doubted_tails: None,
             isolation: Isolation::of(row.visibility),
-            residence: Residence::default(),
+            eviction_state: EvictionState::default(),
             compacted: Compacted::default(),
             segments: BTreeMap::new(),
         }
@@ -351,7 +351,7 @@ impl Cache {
             groups: HashMap::new(),
             lacks_groups: false,
             groups_changed_by: 0,
-            residence: Residence::default(),
+            eviction_state: EvictionState::default(),
             may_be_compacted: is_compacting(row),
             may_be_encrypted: row.options.encryption_enabled,
         });

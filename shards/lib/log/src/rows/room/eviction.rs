@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use hashbrown::HashSet;
 use queen_model::{id::PartitionId, store::JobId};
 
-use super::{CURSOR_BYTES, PARTITION_BYTES, Residence, Total};
+use super::{CURSOR_BYTES, EvictionState, PARTITION_BYTES, Total};
 use crate::{
     Log,
     groups::group::Cursor,
@@ -66,7 +66,7 @@ enum Visit {
     Evict(usize),
 }
 
-impl Residence {
+impl EvictionState {
     /// Whether the row has been idle for this many rounds. Counts this one.
     fn has_idled(&mut self, rounds: u8) -> bool {
         self.idle_rounds = self.idle_rounds.saturating_add(1);
@@ -118,12 +118,12 @@ impl<T: Copy> Log<T> {
     }
 
     fn visit_partition(&mut self, slot: PartitionSlot, reads: &Reads) -> Visit {
-        if self.cache.get(slot).is_none() || !self.cache[slot].residence.has_idled(1) {
+        if self.cache.get(slot).is_none() || !self.cache[slot].eviction_state.has_idled(1) {
             return Visit::Pass;
         }
         let (row, now_us) = (&self.cache[slot], self.now_us());
         if row.inflight.any()
-            || self.is_in_use(&row.residence, reads)
+            || self.is_in_use(&row.eviction_state, reads)
             || row.known_by.max(row.forgotten_by) >= reads.oldest
             || reads.partitions.contains(&row.id)
             || row.stable() < row.next
@@ -131,7 +131,7 @@ impl<T: Copy> Log<T> {
         {
             return Visit::InUse;
         }
-        let (mut bytes, mut is_leased) = (row.residence.bytes, false);
+        let (mut bytes, mut is_leased) = (row.eviction_state.bytes, false);
         for group in self.cache[row.queue].groups.values().map(|&group| &self.groups[group]) {
             let cursor = group.cursors.get(&slot);
             if cursor.is_some_and(Cursor::must_stay) || group.pinned.get(&slot).is_some_and(|it| self.any_runs(it)) {
@@ -140,7 +140,7 @@ impl<T: Copy> Log<T> {
             bytes += cursor.map_or(0, |_| CURSOR_BYTES);
             is_leased |= cursor.is_some_and(|cursor| cursor.is_leased(now_us));
         }
-        if is_leased && row.residence.idle_rounds <= 1 + LEASE_ROUNDS { Visit::Pass } else { Visit::Evict(bytes) }
+        if is_leased && row.eviction_state.idle_rounds <= 1 + LEASE_ROUNDS { Visit::Pass } else { Visit::Evict(bytes) }
     }
 
     /// Evicts partitions of one queue.
@@ -159,39 +159,39 @@ impl<T: Copy> Log<T> {
     }
 
     fn visit_group(&mut self, slot: GroupSlot, reads: &Reads) -> Visit {
-        if !self.groups.get_mut(slot).is_some_and(|group| group.residence.has_idled(1)) {
+        if !self.groups.get_mut(slot).is_some_and(|group| group.eviction_state.has_idled(1)) {
             return Visit::Pass;
         }
         let group = &self.groups[slot];
-        let is_in_use = self.is_in_use(&group.residence, reads)
+        let is_in_use = self.is_in_use(&group.eviction_state, reads)
             || group.changed_by >= reads.oldest
             || group.scan.as_ref().is_some_and(|scan| scan.unread.job().is_some())
             || self.any_runs(&group.parked)
             || group.pinned.values().any(|waiting| self.any_runs(waiting))
             || group.cursors.values().any(Cursor::must_stay);
-        if is_in_use { Visit::InUse } else { Visit::Evict(group.residence.bytes) }
+        if is_in_use { Visit::InUse } else { Visit::Evict(group.eviction_state.bytes) }
     }
 
     fn visit_queue(&mut self, slot: QueueSlot, reads: &Reads) -> Visit {
-        if !self.cache.has_queue(slot) || !self.cache[slot].residence.has_idled(1) {
+        if !self.cache.has_queue(slot) || !self.cache[slot].eviction_state.has_idled(1) {
             return Visit::Pass;
         }
         let queue = &self.cache[slot];
         let is_in_use = !queue.partitions.is_empty()
             || !queue.groups.is_empty()
-            || self.is_in_use(&queue.residence, reads)
+            || self.is_in_use(&queue.eviction_state, reads)
             || self.topics.is_watched(slot)
             || self.waitlists.is_awaited(Awaited::NewPartition(slot));
-        if is_in_use { Visit::InUse } else { Visit::Evict(queue.residence.bytes) }
+        if is_in_use { Visit::InUse } else { Visit::Evict(queue.eviction_state.bytes) }
     }
 
-    fn is_in_use(&self, residence: &Residence, reads: &Reads) -> bool {
-        residence.is_held(&self.ops) || residence.changed_by >= reads.oldest
+    fn is_in_use(&self, eviction_state: &EvictionState, reads: &Reads) -> bool {
+        eviction_state.is_held(&self.ops) || eviction_state.changed_by >= reads.oldest
     }
 
     /// Whether a running operation has used a queue.
     pub(crate) fn is_queue_held(&self, queue: QueueSlot) -> bool {
-        self.cache[queue].residence.is_held(&self.ops)
+        self.cache[queue].eviction_state.is_held(&self.ops)
     }
 
     fn any_runs(&self, waiting: &VecDeque<OpKey>) -> bool {

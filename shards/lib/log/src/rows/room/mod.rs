@@ -50,7 +50,7 @@ const AWAITED_MIN: usize = 16;
 
 /// What decides when a cached row is evicted.
 #[derive(Debug, Default)]
-pub(crate) struct Residence {
+pub(crate) struct EvictionState {
     /// The oldest running operation that has used it. If a younger one loses the row, it reads it again.
     user: Option<OpKey>,
     /// How often eviction has passed it since its last use.
@@ -61,7 +61,7 @@ pub(crate) struct Residence {
     bytes: usize,
 }
 
-impl Residence {
+impl EvictionState {
     /// Keeps the row while an operation runs.
     pub(crate) fn hold<T>(&mut self, key: OpKey, ops: &Operations<T>) {
         self.idle_rounds = 0;
@@ -218,42 +218,42 @@ impl<T: Copy> Log<T> {
     }
 
     pub(crate) fn hold_partition(&mut self, key: OpKey, partition: PartitionSlot) {
-        self.cache[partition].residence.hold(key, &self.ops);
+        self.cache[partition].eviction_state.hold(key, &self.ops);
     }
 
     pub(crate) fn hold_queue(&mut self, key: OpKey, queue: QueueSlot) {
-        self.cache[queue].residence.hold(key, &self.ops);
+        self.cache[queue].eviction_state.hold(key, &self.ops);
     }
 
     /// Keeps a cursor while reads are in flight that may have missed its write.
     pub(crate) fn note_cursor_write(&mut self, group: GroupSlot, partition: PartitionSlot) {
-        self.groups[group].residence.note_change(self.jobs.last());
-        self.cache[partition].residence.note_change(self.jobs.last());
+        self.groups[group].eviction_state.note_change(self.jobs.last());
+        self.cache[partition].eviction_state.note_change(self.jobs.last());
     }
 
     pub(crate) fn recount_partition(&mut self, slot: PartitionSlot) {
         let partition = &mut self.cache[slot];
         let producers = partition.producers.known().map_or(0, Producers::count);
         let bytes = PARTITION_BYTES + partition.name.len() + producers * PRODUCER_BYTES;
-        self.room.partitions.recount(&mut partition.residence.bytes, bytes);
+        self.room.partitions.recount(&mut partition.eviction_state.bytes, bytes);
     }
 
     pub(crate) fn recount_queue(&mut self, slot: QueueSlot) {
         let queue = &mut self.cache[slot];
         let bytes = QUEUE_BYTES + queue.row.name.len() + queue.row.namespace.len() + queue.row.task.len();
-        self.room.owners.recount(&mut queue.residence.bytes, bytes);
+        self.room.owners.recount(&mut queue.eviction_state.bytes, bytes);
     }
 
     pub(crate) fn recount_group(&mut self, slot: GroupSlot) {
         let group = &mut self.groups[slot];
         let bytes = GROUP_BYTES + group.name.len() + group.scan.as_ref().map_or(0, |scan| scan.unread.memory_bytes());
-        self.room.owners.recount(&mut group.residence.bytes, bytes);
+        self.room.owners.recount(&mut group.eviction_state.bytes, bytes);
         self.room.partitions.recount(&mut group.cursor_bytes, group.cursors.len() * CURSOR_BYTES);
     }
 
     /// Removes a partition in which no group has a cached cursor.
     pub(crate) fn drop_partition(&mut self, slot: PartitionSlot) {
-        self.room.partitions.recount(&mut self.cache[slot].residence.bytes, 0);
+        self.room.partitions.recount(&mut self.cache[slot].eviction_state.bytes, 0);
         self.cache.drop_partition(slot);
     }
 
@@ -266,13 +266,13 @@ impl<T: Copy> Log<T> {
         let listed = &mut self.cache[group.queue].groups;
         listed.remove(&group.name);
         super::shrink::map(listed);
-        self.room.owners.recount(&mut group.residence.bytes, 0);
+        self.room.owners.recount(&mut group.eviction_state.bytes, 0);
         self.room.partitions.recount(&mut group.cursor_bytes, 0);
     }
 
     /// Removes a queue without cached partitions and groups.
     pub(crate) fn drop_queue(&mut self, slot: QueueSlot) {
-        self.room.owners.recount(&mut self.cache[slot].residence.bytes, 0);
+        self.room.owners.recount(&mut self.cache[slot].eviction_state.bytes, 0);
         self.cache.drop_queue(slot);
     }
 }
@@ -282,10 +282,10 @@ impl<T: Copy> Log<T> {
     /// The totals are the sums of what the rows are counted with.
     pub(crate) fn check_room(&self) {
         let groups = || self.groups.iter().map(|(_, group)| group);
-        let partitions = self.cache.partitions().map(|(_, partition)| partition.residence.bytes);
-        let queues = self.cache.queues().map(|(_, queue)| queue.residence.bytes);
+        let partitions = self.cache.partitions().map(|(_, partition)| partition.eviction_state.bytes);
+        let queues = self.cache.queues().map(|(_, queue)| queue.eviction_state.bytes);
         let partition_bytes = partitions.chain(groups().map(|group| group.cursor_bytes)).sum();
-        let owner_bytes = queues.chain(groups().map(|group| group.residence.bytes)).sum();
+        let owner_bytes = queues.chain(groups().map(|group| group.eviction_state.bytes)).sum();
         assert_eq!((self.room.partitions.bytes, self.room.owners.bytes), (partition_bytes, owner_bytes), "rows' bytes");
     }
 }

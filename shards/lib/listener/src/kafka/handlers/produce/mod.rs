@@ -38,7 +38,7 @@ use super::{Call, Frame, Hangup, Host, Reply};
 use crate::{
     kafka::{
         storage::{Appended, Cause, Refusal, Storage},
-        throttle::Booking,
+        throttle::RateCharge,
         topics::{Freshness, TopicCopy},
     },
     net::{budget::Charge, requests::Reservation},
@@ -143,10 +143,10 @@ pub(super) async fn check(call: Call<'_, impl Host>, request: Request<'_>, frame
 pub(super) async fn serve<'c>(call: Call<'c, impl Host>, mut draft: Draft, frame: Bytes) -> Result<Reply<'c>, Hangup> {
     let (acks, mut submitted) = (draft.acks, None);
     if !draft.parts.is_empty() {
-        let mut booking = Booking::new(call.client, call.tenant, DurableUsage::of_batches(&draft.parts));
-        booking.wait_for_turn(frame.len(), acks != 0).await?;
+        let mut rate_charge = RateCharge::new(call.client, call.tenant, DurableUsage::of_batches(&draft.parts));
+        rate_charge.wait_for_turn(frame.len(), acks != 0).await?;
         hand_over(frame, &mut draft.parts);
-        submitted = draft.submit(call, booking);
+        submitted = draft.submit(call, rate_charge);
     }
     Ok(Reply::AfterCommit(Box::pin(async move {
         if let Some(submitted) = submitted {
@@ -295,12 +295,12 @@ impl Draft {
     fn submit<H: Host>(
         &mut self,
         call: Call<'_, H>,
-        booking: Booking<'_, H>,
+        rate_charge: RateCharge<'_, H>,
     ) -> Option<impl Future<Output = Result<Appended, Refusal>> + use<H>> {
         let (transaction, parts) = (self.transaction.take(), std::mem::take(&mut self.parts));
         let appended = call.storage().append(&call.credential(), transaction, parts, self.timeout);
         let appended = appended.map_err(|refusal| self.refuse_all(call, refusal)).ok()?;
-        self.note_pause(booking.confirm() as u32);
+        self.note_pause(rate_charge.confirm() as u32);
         Some(appended)
     }
 

@@ -7,13 +7,13 @@ use serde_json::Value;
 const SENTENCE_BYTES_MAX: usize = 256;
 const BODY_BYTES_MAX: usize = 64 * 1024;
 
-pub(super) struct Complaint {
+pub(super) struct ErrorBody {
     pub(super) code: Option<String>,
     /// Short, on one line, and never empty.
     pub(super) sentence: String,
 }
 
-impl Complaint {
+impl ErrorBody {
     pub(super) fn read(status: u16, body: &[u8]) -> Self {
         Self::read_without(status, body, None)
     }
@@ -83,7 +83,7 @@ mod tests {
             ("", "Forbidden"),
             (&long, &long[..SENTENCE_BYTES_MAX]),
         ] {
-            assert_eq!(Complaint::read_without(403, body.as_bytes(), Some("key-1")).sentence, sentence);
+            assert_eq!(ErrorBody::read_without(403, body.as_bytes(), Some("key-1")).sentence, sentence);
         }
     }
 }
