@@ -21,13 +21,14 @@ use queen_runtime::{self as rt, timeout};
 
 use crate::{
     commits::write_check::{self, CommitSize},
+    config::Apply,
     connection::{
         access::Purpose,
         encoding::{self, REMEDY as ENCODING_REMEDY},
         session::QueryError,
     },
     migrations::{
-        schema::{self, Apply, SchemaError},
+        schema::{self, SchemaError},
         sequences,
     },
     queries::{declarations, features},

@@ -8,10 +8,22 @@ use std::{fmt, net::IpAddr, ops::RangeInclusive, path::PathBuf, str::FromStr, ti
 use tokio_postgres::config::ChannelBinding;
 
 use self::conninfo::{Parameter, SyntaxError};
-use crate::{connection::settings::UserOptions, migrations::schema::Apply};
+use crate::connection::settings::UserOptions;
 
 /// In place of a file of trusted certificates: those of the system.
 pub(crate) const SYSTEM_ROOTS: &str = "system";
+
+/// What a broker may do to a schema that is missing or older.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Apply {
+    /// Nothing.
+    Nothing,
+    /// Migrate it if it exists. If it existed earlier and is gone, an administrator is restoring it, and a new one
+    /// would get in the way.
+    Migrations,
+    /// Create it, too.
+    Everything,
+}
 
 /// How a connection is encrypted, and how the server's certificate is checked. Unix-domain sockets are never encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]

@@ -17,6 +17,7 @@ use tokio_postgres::types::Type;
 
 use super::rights::{Rights, own_tables};
 use crate::{
+    config::Apply,
     connection::session::{QueryError, Session, Sql},
     queries::{features, values::get},
 };
@@ -123,18 +124,6 @@ impl From<QueryError> for SchemaError {
     fn from(error: QueryError) -> Self {
         Self::Server(error)
     }
-}
-
-/// What a broker may do to a schema that is missing or older.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Apply {
-    /// Nothing.
-    Nothing,
-    /// Migrate it if it exists. If it existed earlier and is gone, an administrator is restoring it, and a new one
-    /// would get in the way.
-    Migrations,
-    /// Create it, too.
-    Everything,
 }
 
 /// Brings the schema to this version, or checks that it has it. Then it makes a test write. A new schema gets

@@ -36,7 +36,6 @@ use crate::{
     error::SqliteError,
     queries::{features, reclaim},
     threads::readers::open_query_only,
-    tier,
 };
 
 const LOG_TARGET: &str = "queen_store::sqlite::bodies::housekeeper";
@@ -277,7 +276,7 @@ impl Housekeeping {
 
     /// Moves all bodies into their rows, and then ends the feature.
     fn leave(&mut self, files: &[FileUse]) -> Result<Next, HousekeepingError> {
-        if files.is_empty() && tier::has_objects(&self.connection)? {
+        if files.is_empty() && features::has_objects(&self.connection)? {
             if !std::mem::replace(&mut self.waits_for_objects, true) {
                 tracing::info!(target: LOG_TARGET, "{WAITS_FOR_OBJECTS}");
             }

@@ -61,7 +61,7 @@ pub(crate) fn disable(connection: &Connection, features: Features) -> Result<usi
 /// Without any feature, the file has the version that older brokers accept.
 pub(crate) fn end_bodies_apart(connection: &Connection) -> Result<()> {
     let end = "DELETE FROM feature WHERE name = ?1 AND leaving AND NOT EXISTS (SELECT 1 FROM holder)";
-    if crate::tier::has_objects(connection)? || connection.execute(end, [Feature::BodiesApart.name()])? == 0 {
+    if has_objects(connection)? || connection.execute(end, [Feature::BodiesApart.name()])? == 0 {
         return Ok(());
     }
     liveness::end_tracking(connection)?;
@@ -70,4 +70,9 @@ pub(crate) fn end_bodies_apart(connection: &Connection) -> Result<()> {
         connection.pragma_update(None, "user_version", version - FEATURES_OFFSET)?;
     }
     Ok(())
+}
+
+/// Whether segments may name any object, now or later.
+pub(crate) fn has_objects(connection: &Connection) -> Result<bool> {
+    connection.prepare_cached("SELECT 1 FROM object WHERE state IN ('open', 'sealed')")?.exists([])
 }

@@ -47,11 +47,6 @@ pub fn run_tier_command<C: Command>(dir: &Path, command: C) -> Result<Outcome<C:
     Ok(queen_bucket::wait(command.run(&SqliteCatalog(connection))))
 }
 
-/// Whether segments may name any object, now or later.
-pub(crate) fn has_objects(connection: &Connection) -> rusqlite::Result<bool> {
-    connection.prepare_cached("SELECT 1 FROM object WHERE state IN ('open', 'sealed')")?.exists([])
-}
-
 struct SqliteCatalog(Connection);
 
 impl SqliteCatalog {
