@@ -83,6 +83,8 @@ impl Sqlite {
 
 /// Makes a connection plan its statements without looking at bound values. Otherwise SQLite compiles many of them again
 /// at each use, which doubles the work of a small commit.
+///
+/// A partial index is then only used if a statement's own text implies its condition.
 pub(crate) fn plan_once(connection: &Connection) -> rusqlite::Result<()> {
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true).map(drop)
 }

@@ -1,4 +1,4 @@
-//! A tiny, obvious model: plain vectors, with every rule written down as in the specification. It predicts the answer
+//! A tiny, obvious model: plain vectors, with every rule written down in the plainest way. It predicts the answer
 //! of a call and checks what the engine delivers to parked pops.
 
 use queen_ephemeral::{

@@ -14,7 +14,7 @@
 //! - **Rows are changed by `= ANY(ARRAY(…))`**, by their place (`ctid`), or in a join on `BETWEEN x AND x`, for which the
 //!   server cannot read the table first. A place is only good for a row that no other transaction updates meanwhile.
 //!
-//! `tests/backends/plans` counts the rows that statements read under several kinds of statistics.
+//! `shards/store/tests/backends/plans` counts the rows that statements read under several kinds of statistics.
 
 /// The condition that `$column` of `$table` is `$name`, or anything if that is null. It bounds an index, which
 /// `$name IS NULL OR …` does not. `$scope` is the condition for the columns before it in the index.
