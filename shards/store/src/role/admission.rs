@@ -237,6 +237,8 @@ fn need_of(request: &Request) -> Need {
     match request {
         Request::Read(Read::Topics { id: Some(_), .. } | Read::LetterCount { .. }) => Need::Nothing,
         Request::Read(_) | Request::Groups(_) => Need::List,
+        // It may walk all queues too. Many at once would share the database until each has timed out, again and again.
+        Request::ChangeGroup(_) => Need::List,
         Request::KafkaGroups(GroupJob::List(_, None) | GroupJob::Committed(..)) => Need::Bytes(MIB),
         Request::TaggedTopic(topic) if topic.since.is_none() => Need::Bytes(MIB),
         Request::Timers(TimerLoad::Peek(..)) => {
