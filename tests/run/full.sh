@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The long forms: ./test --full. Each part is a function `full_NAME`, and runs the profile `quick`, which is optimised.
+# The long forms: ./test --full. Each part is a function `full_NAME`, and most run the profile `quick`, which is optimised.
 
 readonly FULL_PARTS=(
     long simulation fuzz client kill cuts standby upgrade storage tier spool encryption timers engine cluster faults crowd
@@ -131,8 +131,9 @@ full_faults() {
     QUEEN_TEST_ROUNDS=1000 cargo test --profile quick --test broker -- --include-ignored operators::a_new_limit_counts
 }
 
+# A faster broker has more requests in memory at once.
 full_crowd() {
-    run_ignored "./test --full crowd" --profile quick
+    run_ignored "./test --full crowd" --release
 }
 
 full_cluster() {
