@@ -87,7 +87,7 @@ fn a_schema_with_a_feature_is_migrated_and_keeps_the_version_that_older_brokers_
     let database = TestDatabase::new();
     older_schema(&database);
     for addition in 1..=13 {
-        let file = format!("{}/src/postgres/schema_3_{addition}.sql", env!("CARGO_MANIFEST_DIR"));
+        let file = format!("{}/../lib/postgres/src/migrations/schema_3_{addition}.sql", env!("CARGO_MANIFEST_DIR"));
         database.sql(&std::fs::read_to_string(file).expect("a migration"));
     }
     database.sql("INSERT INTO queen.feature VALUES ('kafka-transactions')");

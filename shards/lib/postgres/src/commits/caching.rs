@@ -1,7 +1,7 @@
 //! Write caching: commits with `synchronous_commit = off`, which wait neither for the disk nor for a standby.
 //!
-//! The setting is local to the transaction, so a pooler passes it to nobody else. [`crate::connection::restarts`] notices when such
-//! commits may be lost.
+//! The setting is local to the transaction, so a pooler passes it to nobody else. `connection::restarts` notices
+//! when such commits may be lost.
 
 use queen_model::store::Batch;
 use tokio_postgres::{

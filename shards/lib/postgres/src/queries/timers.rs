@@ -1,4 +1,4 @@
-//! Reads timers, and removes those of a queue. Bundles [write](crate::commits::timer_writes) them.
+//! Reads timers, and removes those of a queue. Bundles write them, in `commits::timer_writes`.
 
 use std::sync::Arc;
 
