@@ -88,7 +88,7 @@ pub(crate) struct PopOp {
     pub(crate) refreshed: bool,
     /// Whether the groups of its queue were read again since the pop came.
     pub(crate) has_read_groups: bool,
-    /// Whether its group has [followed](crate::groups::facades) what facades had committed when the pop came.
+    /// Whether its group has followed what facades had committed when the pop came.
     pub(crate) has_followed_facades: bool,
     /// Whether it waited before its queue or partition existed. If so, all messages are newer than the pop.
     pub(crate) awaited_creation: bool,

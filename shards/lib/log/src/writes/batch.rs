@@ -126,7 +126,7 @@ pub(crate) struct PopPlan {
     pub(crate) op: OpKey,
     pub(crate) lease: Option<LeaseId>,
     pub(crate) runs: Vec<RunPlan>,
-    /// Whether the writes [take back](crate::pops::unclaim) its claims.
+    /// Whether the writes take back its claims.
     pub(crate) is_undone: bool,
 }
 
