@@ -161,6 +161,11 @@ impl CachedSegment {
     pub(crate) fn key(&self) -> SegmentKey {
         (self.segment.format(), self.segment.base)
     }
+
+    /// The hashes of tiny messages take as much as the messages.
+    fn memory_bytes(&self) -> usize {
+        self.segment.memory_bytes() + size_of_val(&*self.hashes)
+    }
 }
 
 /// The arrival of a push.
@@ -551,7 +556,7 @@ impl Cache {
     }
 
     fn put_segment(&mut self, key: PartitionSlot, cached: CachedSegment) {
-        let bytes = cached.segment.memory_bytes();
+        let bytes = cached.memory_bytes();
         self.segment_count += 1;
         self.segment_bytes += bytes;
         self.pinned.add(&cached.segment);
@@ -602,14 +607,16 @@ impl Cache {
 
     /// Moves a segment that was read from the store to the end of one part of the order of use.
     fn reorder(&mut self, key: PartitionSlot, segment: SegmentKey, part: Part) {
-        if let Some(CachedSegment { segment, used: Some(used), .. }) = self.partitions[key].segments.get_mut(&segment) {
-            self.read.renew(used, part, segment.memory_bytes());
+        let Some(cached) = self.partitions[key].segments.get_mut(&segment) else { return };
+        let bytes = cached.memory_bytes();
+        if let Some(used) = &mut cached.used {
+            self.read.renew(used, part, bytes);
         }
     }
 
     /// Subtracts a removed segment from the totals.
     fn subtract(&mut self, cached: &CachedSegment) {
-        let bytes = cached.segment.memory_bytes();
+        let bytes = cached.memory_bytes();
         self.segment_count -= 1;
         self.segment_bytes -= bytes;
         self.pinned.remove(&cached.segment);
@@ -807,7 +814,7 @@ impl Cache {
             ids += partition.index.ids();
             count += partition.segments.len();
             for cached in partition.segments.values() {
-                let size = cached.segment.memory_bytes();
+                let size = cached.memory_bytes();
                 bytes += size;
                 pinned.add(&cached.segment);
                 read.extend(cached.used.map(|used| (used, size)));
