@@ -53,8 +53,12 @@ extern "C" fn map_sparingly() {
     const ARENA_MAX_OBJECT_KIB: mi_option_t = 45;
     const _: () = assert!(libmimalloc_sys::_mi_option_last == 47, "check the numbers against mimalloc.h");
 
-    if getrlimit(Resource::Data).current.is_some() {
-        for (option, value) in [(ARENA_EAGER_COMMIT, 0), (PAGE_COMMIT_ON_DEMAND, 1), (ARENA_MAX_OBJECT_KIB, 512)] {
+    if let Some(limit_bytes) = getrlimit(Resource::Data).current {
+        // Under a small limit, so do the pages of 512 KiB, which hold blocks from some 10 KiB on. After a burst of those,
+        // they would keep a third of it for good. Under a large one, they could exceed the kernel's number of mappings.
+        let object_kib = if limit_bytes <= 1 << 30 { 64 } else { 512 };
+        for (option, value) in [(ARENA_EAGER_COMMIT, 0), (PAGE_COMMIT_ON_DEMAND, 1), (ARENA_MAX_OBJECT_KIB, object_kib)]
+        {
             // SAFETY: the option exists. Options are plain numbers, and every block remembers how it was mapped, so
             // they may change at any time.
             unsafe { libmimalloc_sys::mi_option_set(option, value) };
