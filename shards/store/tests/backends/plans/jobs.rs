@@ -520,11 +520,13 @@ impl Subject<'_> {
             "UPDATE @partition SET removable_us = 0 WHERE removable_us > 0;
             UPDATE @trace SET created_us = 0 WHERE number IN (SELECT number FROM @trace ORDER BY number LIMIT 100);
             UPDATE @key_value SET expires_us = 0 WHERE key LIKE 'm-%';
-            INSERT INTO @dropped_partition SELECT gen_random_uuid(), 0 FROM generate_series(1, 50)",
+            INSERT INTO @dropped_partition SELECT gen_random_uuid(), 9e18 FROM generate_series(1, 50)",
         );
         meter.admin(self.all_segments(), Admin::Reclaim { limit: 1000 }).await;
         meter.admin(1, Admin::Reclaim { limit: 1000 }).await;
         meter.admin(self.width, Admin::Prune { limit: self.width as u32 }).await;
+        // Not earlier, or a periodic round of housekeeping could remove them during a smaller job.
+        rig.sql("UPDATE @dropped_partition SET dropped_us = 0 WHERE dropped_us = 9e18");
         // An index also has the dead versions of the partitions' rows, one for each change above.
         meter.admin(2 * self.width, Admin::Delete { tenant: TENANT, name: Arc::clone(&self.name) }).await;
         // Housekeeping follows by itself, and its statements count for the next job.
