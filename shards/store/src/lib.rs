@@ -31,10 +31,9 @@ pub use queen_sqlite::{
 pub use queen_storage::{
     bodies::Reference,
     disk,
-    encryption::{Copies, KeyJob, KeyOutcome, KeyTable, LetterCopy, PlainWrites, QueueKeyRow, Seal, TimerCopy},
+    encryption::{Copies, KeyJob, KeyOutcome, LetterCopy, TimerCopy},
     job::{Job, JobOutput, Outcome},
     migration::SchemaVersion,
-    survey::{GroupFindings, QueueList, SurveyFindings, SurveyPage},
     tier::{CheckOptions, CheckReport, Ownership, TierConfig, TierError, TierMode},
 };
 pub use role::{OnEvent, Store, run};

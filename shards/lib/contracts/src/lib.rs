@@ -9,6 +9,7 @@ pub mod ranking;
 pub mod room;
 pub mod spool;
 pub mod store;
+pub mod survey;
 pub mod tier;
 pub mod usage;
 

@@ -1,13 +1,14 @@
 //! What the store role asks of a database, and what it gets back.
 
-use queen_contracts::{Control, ControlAsk, DurableUsage, Features, store::Declaration};
+use queen_contracts::{
+    Control, ControlAsk, DurableUsage, Features,
+    store::Declaration,
+    survey::{QueueList, SurveyFindings, SurveyPage},
+};
 use queen_ids::{QueueKey, TenantId};
 use queen_model::store::{Done, StoreFailure, Work};
 
-use crate::{
-    encryption::{KeyJob, KeyOutcome},
-    survey::{QueueList, SurveyFindings, SurveyPage},
-};
+use crate::encryption::{KeyJob, KeyOutcome};
 
 /// A job for the database.
 #[derive(Debug)]

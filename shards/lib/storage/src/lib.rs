@@ -2,7 +2,7 @@
 //!
 //! | part | has |
 //! |---|---|
-//! | [`job`], [`survey`], [`outcomes`] | what the store role asks of a database, and the way back for the results |
+//! | [`job`], [`outcomes`] | what the store role asks of a database, and the way back for the results |
 //! | [`bodies`], [`compaction`], [`encryption`], [`tier`] | the work on stored bodies, and the traits through which it reaches a database |
 //! | [`facade`] | the offsets that facades keep in keys |
 //! | [`migration`], [`retention`], [`traces`] | rules that are the same on both |
@@ -24,7 +24,6 @@ pub mod options_text;
 pub mod outcomes;
 pub mod random;
 pub mod retention;
-pub mod survey;
 pub mod tier;
 pub mod traces;
 pub mod transaction_row;

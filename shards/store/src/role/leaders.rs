@@ -9,9 +9,9 @@ use hashbrown::HashMap;
 use queen_contracts::{
     observation::Backlog,
     ranking::{GroupLag, LISTED_MAX, QueueKind, QueueLag, Ranking},
+    survey::QueueList,
 };
 use queen_model::id::QueueId;
-use queen_storage::survey::QueueList;
 
 use super::queue_findings::QueueFindings;
 
@@ -134,9 +134,9 @@ impl Leaders {
 
 #[cfg(test)]
 mod tests {
+    use queen_contracts::survey::GroupFindings;
     use queen_ids::TenantId;
     use queen_model::{id::Uuid, row::QUEUE_MODE};
-    use queen_storage::survey::GroupFindings;
 
     use super::*;
     use crate::role::queue_findings::PageJoiner;

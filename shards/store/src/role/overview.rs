@@ -14,13 +14,12 @@
 use std::time::{Duration, Instant};
 
 use hashbrown::HashSet;
-use queen_contracts::{observation::StoreOverview, pace::Pace, ranking::LISTED_MAX, store::StoreAnswer};
+use queen_contracts::{
+    observation::StoreOverview, pace::Pace, ranking::LISTED_MAX, store::StoreAnswer, survey::QueueList,
+};
 use queen_fabric::port::Ticket;
 use queen_model::{health::Health, id::QueueId, store::StoreFailure};
-use queen_storage::{
-    job::{Job, JobOutput},
-    survey::QueueList,
-};
+use queen_storage::job::{Job, JobOutput};
 
 use super::{Role, leaders::Leaders, recount::Recount, survey::Progress, usage::durable_limits};
 use crate::database::Database;

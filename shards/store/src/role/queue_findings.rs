@@ -3,8 +3,8 @@
 use std::{mem, sync::Arc};
 
 use hashbrown::HashMap;
+use queen_contracts::survey::GroupFindings;
 use queen_model::row::QUEUE_MODE;
-use queen_storage::survey::GroupFindings;
 
 /// What was found in all partitions of a queue.
 #[derive(Default)]

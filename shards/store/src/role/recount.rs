@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use queen_contracts::pace::Pace;
-use queen_model::{id::QueueId, store::StoreFailure};
-use queen_storage::{
-    job::{Job, JobOutput},
+use queen_contracts::{
+    pace::Pace,
     survey::{GroupFindings, SurveyPage},
 };
+use queen_model::{id::QueueId, store::StoreFailure};
+use queen_storage::job::{Job, JobOutput};
 
 use super::{leaders::Leaders, overview::RETRY_PAUSE, queue_findings::PageJoiner, survey::PAGE};
 use crate::database::Database;

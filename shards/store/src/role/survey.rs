@@ -10,7 +10,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_contracts::observation::{Backlog, Backlogs, GroupBacklog};
+use queen_contracts::{
+    observation::{Backlog, Backlogs, GroupBacklog},
+    survey::{GroupFindings, SurveyFindings, SurveyPage},
+};
 use queen_ids::TenantId;
 use queen_model::{
     id::QueueId,
@@ -19,10 +22,7 @@ use queen_model::{
     read::{Read, ReadAnswer},
     store::{Done, StoreFailure, Work},
 };
-use queen_storage::{
-    job::{Job, JobOutput},
-    survey::{GroupFindings, SurveyFindings, SurveyPage},
-};
+use queen_storage::job::{Job, JobOutput};
 
 use super::{
     OnEvent, Role,

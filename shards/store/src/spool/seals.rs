@@ -3,7 +3,8 @@
 //! Those have names like `TIME.FILE.needs-key` in `failed/`. A start with a key puts them back, before all other files.
 
 use std::{
-    fs::{self, File},
+    fs,
+    fs::File,
     io,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
@@ -12,10 +13,9 @@ use std::{
 };
 
 use queen_model::{
-    encryption::{KeyId, KeyRing, MissingKey, TRAILER_BYTES, key_of_trailer},
+    encryption::{KeyId, KeyRing, MissingKey, PlainWrites, TRAILER_BYTES, key_of_trailer},
     request::PushRequest,
 };
-use queen_storage::encryption::PlainWrites;
 
 use super::{
     SpoolError,

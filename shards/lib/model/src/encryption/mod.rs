@@ -17,6 +17,8 @@
 //! reads every body of its queues.
 
 mod key;
+mod list;
+mod plain;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -35,6 +37,8 @@ use ring::aead::{Aad, NONCE_LEN, Nonce, Tag};
 use self::key::Salt;
 pub use self::{
     key::{Key, KeyId, MalformedKey},
+    list::{KeyTable, QueueKeyRow, Seal},
+    plain::PlainWrites,
     status::{EncryptionStatus, KeyUse},
 };
 use crate::{

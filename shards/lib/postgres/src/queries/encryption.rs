@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use queen_model::encryption::{KeyId, KeyRing, MissingKey};
+use queen_model::encryption::{KeyId, KeyRing, KeyTable, MissingKey, QueueKeyRow};
 use queen_runtime as rt;
 use queen_storage::encryption::{
-    Copies, KeyJob, KeyOutcome, KeyTable, LetterCopy, PAGE_BYTES, PAGE_ROWS, QueueKeyRow, SILENCE_MAX_US, TimerCopy,
-    number_of, seal_of,
+    Copies, KeyJob, KeyOutcome, LetterCopy, PAGE_BYTES, PAGE_ROWS, SILENCE_MAX_US, TimerCopy, number_of, seal_of,
 };
 use tokio_postgres::{
     Row,
@@ -15,7 +14,8 @@ use tokio_postgres::{
 
 use super::{
     lookup::{letter_place, partition_by_id, queue_by_id, queue_by_name},
-    values::{self, Id, get},
+    values,
+    values::{Id, get},
 };
 use crate::{
     commits::{columns::Columns, locks::Locks},

@@ -1,12 +1,11 @@
 //! Surveys a page of partitions, and counts queues.
 
-use queen_contracts::observation::Backlog;
-use queen_model::row::QUEUE_MODE;
-use queen_storage::{
-    facade::positions,
-    job::JobOutput,
+use queen_contracts::{
+    observation::Backlog,
     survey::{GroupFindings, QueueList, SurveyFindings, SurveyPage},
 };
+use queen_model::row::QUEUE_MODE;
+use queen_storage::{facade::positions, job::JobOutput};
 use tokio_postgres::{Row, types::Type};
 
 use super::{

@@ -8,12 +8,11 @@ use std::{
 
 use queen_ids::TenantId;
 use queen_model::{
-    encryption::{KeyId, MissingKey},
+    encryption::{KeyId, KeyTable, MissingKey, QueueKeyRow, Seal},
     id::QueueId,
 };
 use queen_storage::encryption::{
-    Copies, KeyJob, KeyOutcome, KeyTable, LetterCopy, PAGE_BYTES, PAGE_ROWS, QueueKeyRow, Seal, TimerCopy, number_of,
-    seal_of,
+    Copies, KeyJob, KeyOutcome, LetterCopy, PAGE_BYTES, PAGE_ROWS, TimerCopy, number_of, seal_of,
 };
 use rusqlite::{Connection, Error, Result, Row, Rows, params};
 

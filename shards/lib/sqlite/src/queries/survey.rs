@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
-use queen_contracts::observation::Backlog;
-use queen_ids::TenantId;
-use queen_model::{id::QueueId, row::QUEUE_MODE};
-use queen_storage::{
-    facade::positions,
-    job::JobOutput,
+use queen_contracts::{
+    observation::Backlog,
     survey::{GroupFindings, QueueList, SurveyFindings, SurveyPage},
 };
+use queen_ids::TenantId;
+use queen_model::{id::QueueId, row::QUEUE_MODE};
+use queen_storage::{facade::positions, job::JobOutput};
 use rusqlite::{Connection, Result, Row, named_params, params};
 
 use super::{columns, facade::with_tables, filter::is_hidden_from_group};

@@ -4,20 +4,15 @@ use std::sync::Arc;
 
 use queen_ids::TenantId;
 use queen_model::{
-    encryption::KeyId,
+    encryption::{KeyId, KeyTable, PlainWrites, QueueKeyRow, Seal},
     id::{PartitionId, QueueId, Uuid},
 };
-
-use super::PlainWrites;
 
 /// The maximum number of dead letters, timers or queues in a page.
 pub const PAGE_ROWS: u32 = 500;
 
 /// A page ends with the row that brings it to this size.
 pub const PAGE_BYTES: u32 = 2 << 20;
-
-/// What payloads are sealed with: a key, or nothing.
-pub type Seal = Option<KeyId>;
 
 /// Its number in the tables.
 pub fn number_of(seal: Seal) -> i64 {
@@ -113,34 +108,6 @@ pub enum KeyOutcome {
     Copies(Copies),
     /// It is done.
     Done,
-}
-
-/// Rows of the list of keys.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeyTable {
-    /// The rows, sorted by queue. There are none of deleted queues.
-    pub rows: Vec<QueueKeyRow>,
-    /// What running brokers write with. A database that only one broker uses reports nothing.
-    pub written: Vec<Seal>,
-    /// The store's time, in microseconds since 1970.
-    pub now_us: i64,
-    /// Differs after a restart or a failover of a database that other brokers use too.
-    pub server: i64,
-}
-
-/// A queue may have payloads with this seal.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct QueueKeyRow {
-    /// The queue.
-    pub queue: QueueId,
-    /// Its tenant.
-    pub tenant: TenantId,
-    /// Its name.
-    pub name: Arc<str>,
-    /// The seal.
-    pub seal: Seal,
-    /// When the row was written.
-    pub since_us: i64,
 }
 
 /// Payloads outside of segments, as they are stored.

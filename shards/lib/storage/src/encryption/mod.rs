@@ -2,7 +2,6 @@
 //!
 //! ```text
 //! payloads  seals what a commit writes, and opens what a job has read
-//! plain     has plaintext listed that this broker may have written to encrypted queues
 //! rotation  moves old payloads to the present key
 //! job       what those, and the store role's gate, ask of a database
 //! ```
@@ -16,21 +15,14 @@
 
 mod job;
 pub mod payloads;
-mod plain;
 mod rotation;
 
 use std::time::Duration;
 
 use queen_model::{options::QueueOptions, row::QueueRow};
 
+pub use self::job::{Copies, KeyJob, KeyOutcome, LetterCopy, PAGE_BYTES, PAGE_ROWS, TimerCopy, number_of, seal_of};
 pub(crate) use self::rotation::Rotation;
-pub use self::{
-    job::{
-        Copies, KeyJob, KeyOutcome, KeyTable, LetterCopy, PAGE_BYTES, PAGE_ROWS, QueueKeyRow, Seal, TimerCopy,
-        number_of, seal_of,
-    },
-    plain::PlainWrites,
-};
 
 const LOG_TARGET: &str = "queen_store::encryption";
 

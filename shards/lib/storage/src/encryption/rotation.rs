@@ -14,14 +14,15 @@ use std::{
 
 use queen_contracts::Feature;
 use queen_model::{
-    encryption::{self, KeyId, KeyRing, Purpose},
+    encryption,
+    encryption::{KeyId, KeyRing, KeyTable, Purpose, QueueKeyRow},
     id::{PartitionId, Uuid},
     row::SegmentRow,
     store::StoreFailure,
     stored::StoredBody,
 };
 
-use super::{Copies, INTERVAL, KeyJob, KeyOutcome, KeyTable, QueueKeyRow, SILENCE_MAX_US};
+use super::{Copies, INTERVAL, KeyJob, KeyOutcome, SILENCE_MAX_US};
 use crate::bodies::{replace::Replacement, site::Site};
 
 const LOG_TARGET: &str = "queen_store::encryption::rotation";

@@ -6,27 +6,22 @@
 use std::{collections::BTreeSet, ops::ControlFlow, sync::Arc};
 
 use hashbrown::{HashMap, HashSet};
-use queen_contracts::observation::Backlog;
+use queen_contracts::{
+    observation::Backlog,
+    survey::{GroupFindings, SurveyFindings, SurveyPage},
+};
 use queen_ids::TenantId;
 use queen_model::{
     groups::{GroupPosition, Place, Positions, PositionsPage},
     id::PartitionId,
-    kafka::{
-        facade_keys::{self, OFFSETS_PREFIX},
-        groups::GroupId,
-    },
+    kafka::{facade_keys, facade_keys::OFFSETS_PREFIX, groups::GroupId},
     options::Indexing,
     read::{DEPTH_ROW_BYTES, Depth},
     retention::Retain,
     row::{GroupRow, QueueRow},
 };
 
-use super::{
-    CursorPositions, Partition, Tables,
-    keys::{self, OffsetKey},
-    offsets,
-};
-use crate::survey::{GroupFindings, SurveyFindings, SurveyPage};
+use super::{CursorPositions, Partition, Tables, keys, keys::OffsetKey, offsets};
 
 /// The most messages that a cursor counts as consumed.
 const CONSUMED_MAX: u64 = 1 << 40;

@@ -14,7 +14,7 @@ use std::{
 use queen_contracts::{Control, Feature};
 use queen_ids::TenantId;
 use queen_model::{
-    encryption::{EncryptionStatus, KeyRing},
+    encryption::{EncryptionStatus, KeyRing, KeyTable, PlainWrites},
     id::QueueId,
     options::Change,
     request::{PushPart, PushRequest, Request, Scope},
@@ -22,7 +22,7 @@ use queen_model::{
 };
 use queen_storage::{
     encryption::{
-        INTERVAL, KeyJob, KeyOutcome, KeyTable, PlainWrites,
+        INTERVAL, KeyJob, KeyOutcome,
         payloads::{Writes, for_each_queue},
     },
     job::{FAILED_OVER, Job, JobOutput},

@@ -5,10 +5,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use hashbrown::{HashMap, HashSet};
 use queen_ids::TenantId;
 use queen_model::{
-    encryption::{EncryptionStatus, KeyId, KeyRing, KeyUse, MissingKey},
+    encryption::{EncryptionStatus, KeyId, KeyRing, KeyTable, KeyUse, MissingKey, QueueKeyRow, Seal},
     id::QueueId,
 };
-use queen_storage::encryption::{KeyTable, QueueKeyRow, Seal};
 
 const LOG_TARGET: &str = "queen_store::encryption::ledger";
 

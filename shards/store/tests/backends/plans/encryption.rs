@@ -1,11 +1,11 @@
 //! The jobs for encryption.
 
 use queen_model::{
-    encryption::KeyId,
+    encryption::{KeyId, PlainWrites},
     id::Uuid,
     store::{Done, Load, Loaded, Work},
 };
-use queen_store::{Copies, Job, JobOutput, KeyJob, KeyOutcome, PlainWrites};
+use queen_store::{Copies, Job, JobOutput, KeyJob, KeyOutcome};
 
 use super::{OTHERS, meter::Meter};
 use crate::rig::TENANT;

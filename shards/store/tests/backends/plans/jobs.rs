@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use queen_contracts::DurableUsage;
+use queen_contracts::{DurableUsage, survey::SurveyPage};
 use queen_ids::TenantId;
 use queen_model::{
     browse::{MessageAddress, MessageList},
@@ -25,7 +25,7 @@ use queen_model::{
     summary::SummaryPage,
     trace::{NewTrace, Page, Trace, TraceFilter},
 };
-use queen_store::{Job, JobOutput, SurveyPage};
+use queen_store::{Job, JobOutput};
 
 use super::{OTHERS, meter::Meter};
 use crate::{

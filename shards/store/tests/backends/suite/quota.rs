@@ -1,15 +1,22 @@
 //! Tenants' limits for durable queues, what tenants use, and surveys.
 
-use queen_contracts::{Control, ControlAsk, DurableLimits, DurableUsage, observation::Backlog};
+use queen_contracts::{
+    Control, ControlAsk, DurableLimits, DurableUsage,
+    observation::Backlog,
+    survey::{GroupFindings, SurveyFindings, SurveyPage},
+};
 use queen_ids::TenantId;
 use queen_model::{
     row::{DeadLetter, QUEUE_MODE},
     store::{Admin, Batch, Create, CursorWrite},
 };
-use queen_store::{GroupFindings, Job, JobOutput, SurveyFindings, SurveyPage};
+use queen_store::{Job, JobOutput};
 
 use super::control::control;
-use crate::rig::{self, Rig, SEGMENT_BYTES, TENANT, cursor, id};
+use crate::{
+    rig,
+    rig::{Rig, SEGMENT_BYTES, TENANT, cursor, id},
+};
 
 const OTHER: TenantId = TenantId([9; 16]);
 

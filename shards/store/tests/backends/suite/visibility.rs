@@ -1,5 +1,6 @@
 //! What Kafka's transactions leave in a partition: the visibility behind its segments, and aborted ranges.
 
+use queen_contracts::survey::SurveyPage;
 use queen_model::{
     bundle::Bundle,
     groups::{GroupAction, GroupChange, GroupStep, Place, PositionsPage, SeekTarget},
@@ -11,7 +12,7 @@ use queen_model::{
     summary::SummaryPage,
     trace::Page,
 };
-use queen_store::{Job, JobOutput, SurveyPage};
+use queen_store::{Job, JobOutput};
 
 use super::{
     retain::{reclaim, reclaim_all},

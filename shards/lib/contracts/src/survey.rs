@@ -1,11 +1,12 @@
 //! Surveys: all partitions of the store are read page by page, to count the backlogs of consumer groups and the bytes
 //! that tenants store.
 
-use std::sync::Arc;
+use std::{fmt::Debug, sync::Arc};
 
-use queen_contracts::observation::Backlog;
 use queen_ids::TenantId;
 use queen_model::id::QueueId;
+
+use crate::observation::Backlog;
 
 /// One page of partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,10 +3,11 @@
 //! Another broker may have turned the option on, and finished its pass over the queue, before this one learns of it. Then the
 //! plaintext is listed again, and so it is counted and gets another pass.
 
-use std::{collections::HashSet, hash::Hash, sync::Arc};
+use std::{collections::HashSet, fmt::Debug, hash::Hash, sync::Arc};
 
 use queen_ids::TenantId;
-use queen_model::{
+
+use crate::{
     id::{PartitionId, QueueId},
     row::DeadLetter,
     store::{Append, Work},
