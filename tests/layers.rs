@@ -27,6 +27,7 @@ const CRATES: &[(&str, &[&[&str]])] = &[
 /// What Kafka's code must not name, because it would lead around its traits `Storage` and `Host`. That the shard is in a
 /// crate above it is not enough: the store's requests and lanes are in crates below.
 const AROUND_KAFKAS_INTERFACE: &[&str] = &[
+    "queen_contracts::queries",
     "queen_contracts::store",
     "queen_fabric::lane",
     "queen_fabric::port",
@@ -321,10 +322,11 @@ fn a_way_around_kafkas_interface_is_found_however_it_is_written() {
     for (reached, source) in [
         ("queen_model::request", "use queen_model::{id::QueueId, request::{self as log, Answer}};"),
         ("queen_model::request", "fn f() { ask(::queen_model::request::Request::Produce(parts)); }"),
-        ("queen_model::read", "fn f() { assert!(matches!(answer, queen_model::read::ReadAnswer::Topics(_))); }"),
+        ("queen_model::read", "fn f() { assert!(matches!(answer, queen_model::read::Depth { .. })); }"),
         ("queen_model::kafka::groups::GroupJob", "use queen_model as model;"),
         ("queen_model::kafka::groups::GroupJob", "use queen_model::kafka::groups::*;"),
         ("queen_model::kafka::groups::GroupJob", "use queen_model::kafka::{self};"),
+        ("queen_contracts::queries", "use queen_contracts::queries::reads::ListTopics;"),
         ("queen_contracts::store", "use queen_contracts::store::StoreAsk;"),
         ("queen_fabric::port", "struct Lane(queen_fabric::port::Port<P>);"),
     ] {

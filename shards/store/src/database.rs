@@ -1,18 +1,23 @@
-//! The interface to the database: jobs go in, outcomes come out.
+//! The one way into the database: jobs go in, outcomes come out.
 //!
 //! There are two databases: SQLite on threads of its own, and PostgreSQL on the executor of the store role. The role
-//! opens one at boot, [starts](DatabaseInit::start) it on its executor, sends it numbered [jobs](Job) and collects the
-//! outcomes. The databases know nothing about the meaning of rows. [`queen_model::store`] specifies what they must do.
+//! opens one at boot and [starts](DatabaseInit::start) it on its executor. The log's work, [queries](Database::query) and
+//! [maintenance](crate::maintenance) all pass [`Database::start`].
 
 use std::{
     fmt,
+    future::Future,
     path::Path,
+    rc::Rc,
     sync::Arc,
     task::{Context, Poll},
 };
 
+use futures_channel::mpsc::{UnboundedReceiver, unbounded};
+use futures_util::{StreamExt, TryFutureExt};
 use queen_contracts::{
     Control, Features,
+    queries::{Output, Query},
     store::{Declaration, DiskUsage, StoreFault},
     tier::TierFigures,
 };
@@ -26,12 +31,15 @@ use queen_postgres::{Postgres, PostgresConfig, PostgresInit};
 use queen_runtime as rt;
 use queen_sqlite::{DATABASE_FILE, FileOptions, Sqlite, Threads};
 use queen_storage::{
-    job::{Job, JobOutput, Outcome},
-    outcomes::Outcomes,
-    tier::TierConfig,
+    compaction,
+    job::{Job, Outcome},
+    maintenance::Maintenance,
+    outcomes,
+    outcomes::{Outcomes, Reply},
+    tier::{TierConfig, reader::Reader},
 };
 
-use crate::StoreError;
+use crate::{StoreError, maintenance::MaintenanceThread};
 
 /// Which database to use, and how to connect to it.
 #[derive(Clone, Debug)]
@@ -42,14 +50,48 @@ pub enum DatabaseConfig {
     Postgres(Box<PostgresConfig>),
 }
 
-/// An open database that can be moved to the executor that will run it.
-#[derive(Debug)]
-pub struct DatabaseInit(InitKind);
+/// What a database is opened with.
+#[derive(Clone, Debug)]
+pub struct DatabaseOptions {
+    /// The features that a new one gets.
+    pub features: Features,
+    /// How SQLite keeps bodies in files.
+    pub files: FileOptions,
+    /// The encryption keys.
+    pub keys: KeyRing,
+    /// The bucket.
+    pub tier: Option<TierConfig>,
+}
 
-#[derive(Debug)]
-enum InitKind {
+impl Default for DatabaseOptions {
+    fn default() -> Self {
+        Self { features: Features::NONE, files: FileOptions::DEFAULT, keys: KeyRing::default(), tier: None }
+    }
+}
+
+/// An open database that can be moved to the executor that will run it.
+pub struct DatabaseInit {
+    parts: Parts<Box<PostgresInit>>,
+    requests: UnboundedReceiver<(Job, Reply)>,
+}
+
+struct Parts<P> {
+    /// Comes first, because SQLite cannot close before that thread has ended.
+    maintenance: MaintenanceThread,
+    kind: Kind<P>,
+    outcomes: Arc<Outcomes>,
+    tier: Arc<Reader>,
+}
+
+enum Kind<P> {
     Sqlite(Box<Threads>),
-    Postgres(Box<PostgresInit>),
+    Postgres(P),
+}
+
+impl fmt::Debug for DatabaseInit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DatabaseInit").finish_non_exhaustive()
+    }
 }
 
 /// An open database and what it contained at boot.
@@ -57,103 +99,88 @@ enum InitKind {
 pub struct OpenDatabase {
     /// The database.
     pub init: DatabaseInit,
-    /// The declarations; `None` if the database is unavailable. [`Job::Declarations`] then loads them later.
+    /// The declarations; `None` if the database is unavailable. They are loaded later then.
     pub declarations: Option<Vec<Declaration>>,
-    /// The switches and grants; `None` if the database is unavailable. [`Job::Control`] then loads them later.
+    /// The switches and grants; `None` if the database is unavailable. They are loaded later then.
     pub control: Option<Control>,
 }
 
 impl DatabaseInit {
-    /// Opens a database as [`open_with`](Self::open_with) does. A new one gets no features.
-    ///
-    /// # Errors
-    /// See [`StoreError`].
-    pub fn open(config: &DatabaseConfig, dir: &Path) -> Result<OpenDatabase, StoreError> {
-        Self::open_with(config, dir, Features::NONE)
-    }
-
-    /// Opens a database as [`open_with_files`](Self::open_with_files) does, with the default options.
-    ///
-    /// # Errors
-    /// See [`StoreError`].
-    pub fn open_with(config: &DatabaseConfig, dir: &Path, features: Features) -> Result<OpenDatabase, StoreError> {
-        Self::open_with_files(config, dir, features, FileOptions::DEFAULT)
-    }
-
-    /// Opens a database as [`open_with_keys`](Self::open_with_keys) does, without a key or a bucket.
-    ///
-    /// # Errors
-    /// See [`StoreError`].
-    pub fn open_with_files(
-        config: &DatabaseConfig,
-        dir: &Path,
-        features: Features,
-        files: FileOptions,
-    ) -> Result<OpenDatabase, StoreError> {
-        Self::open_with_keys(config, dir, features, files, KeyRing::default(), None)
-    }
-
-    /// Opens a database, or creates it with `features`; `dir` is the data directory. This blocks on the disk and the
-    /// network, for up to 10 s if PostgreSQL does not answer. Call it from a thread that is not pinned to a core, since
-    /// the threads that it starts inherit that.
+    /// Opens or creates a database; `dir` is the data directory. This blocks on the disk and the network, for up to 10 s if
+    /// PostgreSQL does not answer. Call it from a thread that is not pinned to a core, since the threads that it starts
+    /// inherit that.
     ///
     /// # Errors
     /// See [`StoreError`]. An unreachable PostgreSQL is not an error: the broker keeps trying.
-    pub fn open_with_keys(
-        config: &DatabaseConfig,
-        dir: &Path,
-        features: Features,
-        files: FileOptions,
-        keys: KeyRing,
-        tier: Option<TierConfig>,
-    ) -> Result<OpenDatabase, StoreError> {
-        match config {
+    pub fn open(config: &DatabaseConfig, dir: &Path, options: DatabaseOptions) -> Result<OpenDatabase, StoreError> {
+        let DatabaseOptions { features, files, keys, tier: bucket } = options;
+        let (outcomes, tier) = (Arc::new(Outcomes::new(Health::Connected)), Arc::new(Reader::new(bucket.as_ref())));
+        let maintenance = Maintenance {
+            keys: keys.clone(),
+            is_shared: matches!(config, DatabaseConfig::Postgres(_)),
+            outcomes: Arc::clone(&outcomes),
+            tier: bucket.map(|bucket| (bucket, Arc::clone(&tier))),
+        };
+        let (to_role, requests) = unbounded();
+        let (kind, data, maintenance) = match config {
             DatabaseConfig::Sqlite => {
-                let (threads, declarations, control) = Threads::open(dir, features, files, keys, tier)?;
-                let init = Self(InitKind::Sqlite(Box::new(threads)));
-                Ok(OpenDatabase { init, declarations: Some(declarations), control: Some(control) })
+                let (threads, maintainer, data) =
+                    Threads::open(dir, features, files, keys, &tier, Arc::clone(&outcomes))?;
+                (
+                    Kind::Sqlite(Box::new(threads)),
+                    Some(data),
+                    MaintenanceThread::start(maintenance, to_role, || maintainer.serve()),
+                )
             }
             DatabaseConfig::Postgres(config) => {
                 let mut in_file = if dir.join(DATABASE_FILE).exists() { Sqlite::open(dir)?.1 } else { Vec::new() };
                 // Only nodes without a shared store need tombstones.
                 in_file.retain(|declared| declared.options_json.is_some());
-                let (init, data) = PostgresInit::open(config, in_file, features, keys, tier)?;
-                let (declarations, control) = data.unzip();
-                Ok(OpenDatabase { init: Self(InitKind::Postgres(Box::new(init))), declarations, control })
+                let (init, maintainer, data) =
+                    PostgresInit::open(config, in_file, features, keys, Arc::clone(&tier), Arc::clone(&outcomes))?;
+                (
+                    Kind::Postgres(Box::new(init)),
+                    data,
+                    MaintenanceThread::start(maintenance, to_role, || maintainer.serve()),
+                )
             }
-        }
+        };
+        let (parts, (declarations, control)) =
+            (Parts { maintenance: maintenance?, kind, outcomes, tier }, data.unzip());
+        Ok(OpenDatabase { init: Self { parts, requests }, declarations, control })
     }
 
     /// Starts the database on this executor.
     #[must_use]
     pub fn start(self) -> Database {
-        match self.0 {
-            InitKind::Sqlite(threads) => Database(Kind::Sqlite(threads)),
-            InitKind::Postgres(init) => Database(Kind::Postgres(Postgres::start(*init))),
-        }
+        let Self { parts: Parts { maintenance, kind, outcomes, tier }, mut requests } = self;
+        let kind = match kind {
+            Kind::Sqlite(threads) => Kind::Sqlite(threads),
+            Kind::Postgres(init) => Kind::Postgres(Postgres::start(*init)),
+        };
+        let database = Database(Rc::new(Parts { maintenance, kind, outcomes, tier }));
+        let weak = Rc::downgrade(&database.0);
+        rt::spawn_local(async move {
+            while let Some(((job, reply), parts)) = requests.next().await.zip(weak.upgrade()) {
+                let number = parts.outcomes.expect(reply);
+                Database(parts).start(number, job);
+            }
+        })
+        .detach();
+        database
     }
 }
 
-/// A running database. Dropping SQLite finishes all jobs, closes the file and waits for that. With PostgreSQL, jobs go
-/// on until they are done or the executor ends.
-pub struct Database(Kind);
-
-enum Kind {
-    Sqlite(Box<Threads>),
-    Postgres(Postgres),
-}
-
-impl fmt::Debug for Database {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Database").finish_non_exhaustive()
-    }
-}
+/// A running database. Dropping the last handle of SQLite finishes all jobs, closes the file and waits for that. With
+/// PostgreSQL, jobs go on until they are done or the executor ends.
+#[derive(Clone)]
+pub struct Database(Rc<Parts<Postgres>>);
 
 impl Database {
     /// The maximum number of batches in commit at a time.
     #[must_use]
     pub fn commits_in_parallel(&self) -> usize {
-        match &self.0 {
+        match &self.0.kind {
             Kind::Sqlite(_) => 1,
             Kind::Postgres(postgres) => postgres.commits_in_parallel(),
         }
@@ -163,7 +190,7 @@ impl Database {
     /// Small ones overtake them. `None` if all batches take the same way.
     #[must_use]
     pub fn large_commit_bytes(&self) -> Option<usize> {
-        match &self.0 {
+        match &self.0.kind {
             Kind::Sqlite(threads) => usize::try_from(threads.large_from_bytes()).ok(),
             Kind::Postgres(_) => None,
         }
@@ -172,20 +199,38 @@ impl Database {
     /// Whether other brokers may write to it.
     #[must_use]
     pub fn is_shared(&self) -> bool {
-        match &self.0 {
+        match &self.0.kind {
             Kind::Sqlite(_) => false,
             Kind::Postgres(_) => true,
         }
     }
 
-    /// Starts a job without blocking. [`poll_done`](Self::poll_done) returns its outcome under the number `job`. The
-    /// caller must limit the number of jobs.
-    pub fn start(&self, job: u64, work: Job) {
-        match (work, &self.0) {
-            (Job::Log(Work::Convert(conversion)), _) => self.convert(job, conversion),
-            (work, Kind::Sqlite(threads)) => threads.start_job(job, work),
-            (work, Kind::Postgres(postgres)) => postgres.start_job(job, work),
+    /// Starts a job without blocking. [`poll_done`](Self::poll_done) returns its outcome under this number. The caller must
+    /// limit the number of jobs.
+    pub fn start(&self, number: u64, job: Job) {
+        if compaction::may_bring_work(&job) {
+            self.outcomes().wakeups.compaction.notify_one();
         }
+        match (job, &self.0.kind) {
+            (Job::Log(Work::Convert(conversion)), _) => self.convert(number, conversion),
+            (job, Kind::Sqlite(threads)) => threads.start_job(number, job),
+            (job, Kind::Postgres(postgres)) => postgres.start_job(number, job),
+        }
+    }
+
+    /// Starts a query at once, and returns a future of its output. Dropping that does not stop it.
+    pub fn query<Q: Query<Class: Into<Job>>>(
+        &self,
+        query: Q,
+    ) -> impl Future<Output = Result<Q::Output, StoreFailure>> + use<Q> {
+        self.run(Q::Class::from(query).into()).map_ok(Output::take::<Q>)
+    }
+
+    /// The same for a query whose type only its caller knows.
+    pub(crate) fn run(&self, job: Job) -> impl Future<Output = Result<Output, StoreFailure>> + use<> {
+        let (reply, result) = outcomes::reply();
+        self.start(self.outcomes().expect(reply), job);
+        result
     }
 
     /// Ends a job without starting it.
@@ -193,18 +238,10 @@ impl Database {
         self.outcomes().deliver([(job, Err(failure))]);
     }
 
-    /// Starts a job that ends when the synchronous standby, if there is one, has all commits that can be read now.
-    pub fn await_standby(&self, job: u64) {
-        match &self.0 {
-            Kind::Sqlite(threads) => threads.outcomes().deliver([(job, Ok(JobOutput::Replicated))]),
-            Kind::Postgres(postgres) => postgres.await_standby(job),
-        }
-    }
-
     /// How often another server has taken over since the start. It may lack commits that were read from the one before.
     #[must_use]
     pub fn failovers(&self) -> u64 {
-        match &self.0 {
+        match &self.0.kind {
             Kind::Sqlite(_) => 0,
             Kind::Postgres(postgres) => postgres.failovers(),
         }
@@ -212,7 +249,7 @@ impl Database {
 
     /// What checks of the server have shown since the start.
     pub(crate) fn observed(&self) -> queen_postgres::Observed {
-        match &self.0 {
+        match &self.0.kind {
             Kind::Sqlite(_) => Default::default(),
             Kind::Postgres(postgres) => postgres.observed(),
         }
@@ -222,7 +259,7 @@ impl Database {
     /// before any outcome from after it.
     #[must_use]
     pub fn last_restart(&self) -> Restart {
-        match &self.0 {
+        match &self.0.kind {
             Kind::Sqlite(threads) => threads.last_restart(),
             Kind::Postgres(postgres) => postgres.last_restart(),
         }
@@ -233,16 +270,13 @@ impl Database {
         rt::spawn_local(async move {
             let segments =
                 if conversion.is_quick() { conversion.run() } else { rt::offload(move || conversion.run()).await };
-            outcomes.deliver([(job, Ok(JobOutput::Log(Box::new(Done::Converted(segments)))))]);
+            outcomes.deliver([(job, Ok(Output::of::<Work>(Done::Converted(segments))))]);
         })
         .detach();
     }
 
     fn outcomes(&self) -> &Arc<Outcomes> {
-        match &self.0 {
-            Kind::Sqlite(threads) => threads.outcomes(),
-            Kind::Postgres(postgres) => postgres.outcomes(),
-        }
+        &self.0.outcomes
     }
 
     /// All finished outcomes, at least one. While pending, it wakes `cx` when there are some and when the
@@ -260,10 +294,7 @@ impl Database {
     /// The state of tiering, if this broker has a bucket.
     #[must_use]
     pub fn tier(&self) -> Option<TierFigures> {
-        match &self.0 {
-            Kind::Sqlite(threads) => threads.tier().figures(),
-            Kind::Postgres(postgres) => postgres.tier().figures(),
-        }
+        self.0.tier.figures()
     }
 
     /// Errors since the last call.

@@ -27,6 +27,9 @@ pub enum StoreError {
     /// The spool could not be opened.
     #[error(transparent)]
     Spool(#[from] SpoolError),
+    /// The thread of maintenance could not be started.
+    #[error(transparent)]
+    Maintenance(#[from] queen_runtime::ExecutorError),
 }
 
 impl StoreError {
@@ -37,6 +40,7 @@ impl StoreError {
             Self::Sqlite(error) => error.is_configuration_error(),
             Self::Postgres(error) => error.is_configuration_error(),
             Self::MalformedKey(_) | Self::EncryptionIsOff => true,
+            Self::Maintenance(_) => false,
             Self::Spool(error) => match error {
                 SpoolError::Locked(_) => true,
                 SpoolError::Unusable { source, .. } => !disk::is_out_of_space(source),

@@ -9,12 +9,13 @@
 mod config;
 mod database;
 mod error;
+mod maintenance;
 mod role;
 mod spool;
 mod tier_commands;
 
 pub use config::StoreConfig;
-pub use database::{Database, DatabaseConfig, DatabaseInit, OpenDatabase};
+pub use database::{Database, DatabaseConfig, DatabaseInit, DatabaseOptions, OpenDatabase};
 pub use error::StoreError;
 pub use queen_model::{
     encryption::{Key, KeyRing, MalformedKey},
@@ -31,8 +32,6 @@ pub use queen_sqlite::{
 pub use queen_storage::{
     bodies::Reference,
     disk,
-    encryption::{Copies, KeyJob, KeyOutcome, LetterCopy, TimerCopy},
-    job::{Job, JobOutput, Outcome},
     migration::SchemaVersion,
     tier::{CheckOptions, CheckReport, Ownership, TierConfig, TierError, TierMode},
 };

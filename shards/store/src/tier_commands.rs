@@ -1,13 +1,12 @@
 //! Runs the commands of `queen tier` on either database.
 
-use std::path::Path;
+use std::{future::ready, path::Path};
 
-use queen_storage::tier::{
-    CheckOptions, CheckReport, Ownership, TierConfig, TierError,
-    check::{Adopt, Check, Command},
-};
+use queen_postgres::OwnConnection;
+use queen_runtime::{Executor, ExecutorOptions};
+use queen_storage::tier::{CheckOptions, CheckReport, Ownership, TierConfig, TierError, check};
 
-use crate::{DatabaseConfig, StoreError};
+use crate::DatabaseConfig;
 
 /// Compares the bucket with the index of a database, which is in `dir` if it is embedded. This blocks. `on_object` is told
 /// how many objects are done, and how many there are.
@@ -21,7 +20,8 @@ pub fn check_tier(
     options: CheckOptions,
     on_object: impl FnMut(u64, u64) + Send + 'static,
 ) -> Result<CheckReport, TierError> {
-    run(database, dir, Check { tier: tier.clone(), options, on_object })
+    let tier = tier.clone();
+    run(database, dir, async move |index| check::check(index, &tier, options, on_object).await)
 }
 
 /// Hands the bucket to this store, which is a copy of the one that had it. That one stops moving and deleting. Returns whose
@@ -30,13 +30,31 @@ pub fn check_tier(
 /// # Errors
 /// If the database or the bucket cannot be used, or the bucket is that of another cluster.
 pub fn adopt_tier(database: &DatabaseConfig, dir: &Path, tier: &TierConfig) -> Result<Ownership, TierError> {
-    run(database, dir, Adopt(tier.clone()))
+    let tier = tier.clone();
+    run(database, dir, async move |index| check::adopt(index, &tier).await)
 }
 
-fn run<C: Command>(database: &DatabaseConfig, dir: &Path, command: C) -> Result<C::Output, TierError> {
-    let outcome = match database {
-        DatabaseConfig::Sqlite => queen_sqlite::run_tier_command(dir, command).map_err(StoreError::from),
-        DatabaseConfig::Postgres(config) => queen_postgres::run_tier_command(config, command).map_err(StoreError::from),
+fn run<T: Send + 'static>(
+    database: &DatabaseConfig,
+    dir: &Path,
+    command: impl AsyncFnOnce(check::Database<'_>) -> Result<T, TierError> + Send + 'static,
+) -> Result<T, TierError> {
+    let (database, dir) = (database.clone(), dir.to_owned());
+    let run = move || async move {
+        match database {
+            DatabaseConfig::Sqlite => {
+                let run = queen_sqlite::open_index(&dir)?;
+                command(&|query| Box::pin(ready(run(query)))).await
+            }
+            DatabaseConfig::Postgres(config) => {
+                let connection = OwnConnection::new(&config).map_err(unusable)?;
+                command(&|query| Box::pin(connection.run(query))).await
+            }
+        }
     };
-    outcome.map_err(|error| TierError::Database(error.to_string().into()))?
+    Executor::spawn("queen-tier", ExecutorOptions::default(), run).map_err(unusable)?.join().map_err(unusable)?
+}
+
+fn unusable(error: impl ToString) -> TierError {
+    TierError::Database(error.to_string().into())
 }

@@ -7,6 +7,10 @@ use std::{path::Path, sync::Arc};
 use beside::StoreClient;
 use queen_contracts::{
     Control, ControlAsk, Grant, Switch,
+    queries::{
+        AnyWrite, Query,
+        writes::{Declare, Undeclare},
+    },
     store::{Declaration, StoreAnswer, StoreAsk, StoreEvent},
 };
 use queen_ids::{QueueKey, TenantId};
@@ -29,12 +33,20 @@ fn key(number: u64) -> QueueKey {
 }
 
 fn declare(number: u64) -> StoreAsk {
-    StoreAsk::Declare(Box::new(Declaration {
+    let declaration = Declaration {
         key: key(number),
         options_json: Some("{\"maxLength\":5}".into()),
         updated_at_ms: 0,
         origin: String::new(),
-    }))
+    };
+    AnyWrite::from(Declare { declaration, is_amendment: false }).into()
+}
+
+fn output_of<Q: Query>(answer: StoreAnswer) -> Q::Output {
+    match answer {
+        StoreAnswer::Queried(result, _) => result.expect("it succeeds").take::<Q>(),
+        other => panic!("{other:?}"),
+    }
 }
 
 fn control(ask: ControlAsk) -> StoreAsk {
@@ -62,10 +74,10 @@ fn concurrent_declarations_are_each_answered_and_survive_a_restart() {
     let declarations = with_store(dir.path(), |store| async move {
         let asked: Vec<_> = (0..QUEUES).map(|number| store.ask(declare(number))).collect();
         for asked in asked {
-            assert!(matches!(asked.await, StoreAnswer::Done { updated_at_ms: 1.. }));
+            assert!(output_of::<Declare>(asked.await).updated_at_ms > 0);
         }
-        let removed = store.ask(StoreAsk::Remove(Box::new(key(7)))).await;
-        assert!(matches!(removed, StoreAnswer::Removed { declared: true, .. }));
+        let removed = store.ask(AnyWrite::from(Undeclare { key: key(7) }).into()).await;
+        assert!(output_of::<Undeclare>(removed).0, "it was declared");
     });
     assert!(declarations.is_empty());
 
@@ -81,7 +93,7 @@ fn a_declaration_is_stored_even_if_nobody_waits_for_the_answer() {
         drop(store.ask(declare(1)));
         // Requests on a lane are handled in order: once this declaration is stored, so is the first.
         let answer = store.ask(declare(2)).await;
-        assert!(matches!(answer, StoreAnswer::Done { updated_at_ms: 1.. }));
+        assert!(output_of::<Declare>(answer).updated_at_ms > 0);
     });
     let declarations = with_store(dir.path(), |_| async {});
     assert_eq!(declarations.len(), 2);

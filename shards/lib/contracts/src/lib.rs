@@ -5,6 +5,7 @@ pub mod features;
 pub mod mesh;
 pub mod observation;
 pub mod pace;
+pub mod queries;
 pub mod ranking;
 pub mod room;
 pub mod spool;

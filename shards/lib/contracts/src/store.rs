@@ -6,13 +6,15 @@ use std::{sync::Arc, time::Duration};
 use queen_fabric::port::Protocol;
 use queen_ids::{QueueKey, TenantId};
 use queen_model::{
+    groups::GroupsRequest,
     key::{Change, Expiry, KeyName, KeyOp},
-    request::{Answer, PushRequest, Request},
+    request::{Answer, Failure, PushRequest, Request},
 };
 
 use crate::{
     control::{Control, ControlAsk, DurableLimits},
     observation::{Latencies, StoreObservation, StoreOverview, TransactionCounts},
+    queries::{AnyRead, AnyWrite, Output},
     room::Room,
     spool::{SpoolOutcome, SpoolStatus},
     usage::DurableUsage,
@@ -156,12 +158,12 @@ impl StoreFault {
 /// A request to the store.
 #[derive(Debug)]
 pub enum StoreAsk {
-    /// Store this declaration, in place of an earlier one of the same queue. Answered by [`StoreAnswer::Done`].
-    Declare(Box<Declaration>),
-    /// The same, but keep the earlier options that it does not name. Answered by [`StoreAnswer::Amended`].
-    Amend(Box<Declaration>),
-    /// Remove the declaration of this queue. Answered by [`StoreAnswer::Removed`].
-    Remove(Box<QueueKey>),
+    /// Run a read. Answered by [`StoreAnswer::Queried`], as are the next two.
+    Read(Box<AnyRead>),
+    /// Run a write.
+    Write(Box<AnyWrite>),
+    /// Read the positions of consumer groups, which takes a read for each page of partitions.
+    Groups(Box<GroupsRequest>),
     /// Send all declarations of queues that the asking shard owns. Answered by [`StoreAnswer::Declarations`], once the
     /// database can be reached.
     Declarations,
@@ -183,13 +185,6 @@ pub enum StoreAsk {
         /// The version.
         version: u64,
     },
-    /// Send a page of what tenants have used of durable queues, sorted by tenant. Answered by [`StoreAnswer::Usage`].
-    Usage {
-        /// The last tenant of the previous page.
-        after: Option<TenantId>,
-        /// The maximum number of tenants.
-        limit: u32,
-    },
     /// Send what the role has measured. It is answered at once. The backlogs are only counted while somebody asks for
     /// them. Answered by [`StoreAnswer::Observed`].
     Observe,
@@ -205,28 +200,29 @@ pub enum StoreAsk {
     Deliveries,
 }
 
+impl From<AnyRead> for StoreAsk {
+    fn from(query: AnyRead) -> Self {
+        Self::Read(Box::new(query))
+    }
+}
+
+impl From<AnyWrite> for StoreAsk {
+    fn from(query: AnyWrite) -> Self {
+        Self::Write(Box::new(query))
+    }
+}
+
+impl From<GroupsRequest> for StoreAsk {
+    fn from(query: GroupsRequest) -> Self {
+        Self::Groups(Box::new(query))
+    }
+}
+
 /// An answer of the store, sent once the result is durable.
 #[derive(Debug)]
 pub enum StoreAnswer {
-    /// The declaration is stored.
-    Done {
-        /// The time that is stored with it, in milliseconds since the Unix epoch.
-        updated_at_ms: u64,
-    },
-    /// The amendment is stored.
-    Amended {
-        /// The time that is stored with it, in milliseconds since the Unix epoch.
-        updated_at_ms: u64,
-        /// All options that are declared now.
-        options_json: String,
-    },
-    /// The declaration is removed.
-    Removed {
-        /// Whether there was one.
-        declared: bool,
-        /// The time of the removal by the store's clock, in milliseconds since the Unix epoch.
-        updated_at_ms: u64,
-    },
+    /// The output of a query. The receiver keeps the room as for [`Log`](Self::Log).
+    Queried(Box<Result<Output, Failure>>, Room),
     /// Declarations.
     Declarations(Vec<Declaration>),
     /// The answer to a durable request. The receiver keeps the room for as long as nothing else counts the answer's memory.
@@ -249,8 +245,6 @@ pub enum StoreAnswer {
         /// Whether every data shard applies the version. If not, a newer one is known.
         everywhere: bool,
     },
-    /// What tenants have used of durable queues, over all brokers.
-    Usage(Vec<(TenantId, DurableUsage)>),
     /// What the role has measured.
     Observed(Box<StoreObservation>),
     /// The counts of Kafka's transactions.

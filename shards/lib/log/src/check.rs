@@ -83,7 +83,6 @@ impl<T: Copy> Log<T> {
             self.ops.iter().filter(|(_, op)| matches!(&op.kind, Kind::Transaction(tx) if tx.firing.is_some()));
         self.timers.check(count(|job| matches!(job, Job::Timers)), firings.count());
         self.read_ahead.check(self.config.cache_bytes, |load| self.will_end(&Wait::Load(load.clone()), jobs));
-        self.jobs.large_reads().check(|key| jobs.iter().any(|job| matches!(job, Job::Read(op) if *op == key)));
     }
 
     /// Each partition counts the appends to it, and stays in the cache while there are any.
@@ -205,8 +204,7 @@ impl<T: Copy> Log<T> {
         };
         is_listed
             || self.deadlines.has_wakeup(key)
-            || self.jobs.large_reads().is_waiting(key)
-            || jobs.iter().any(|job| matches!(job, Job::Admin(op) | Job::Read(op) if *op == key))
+            || jobs.iter().any(|job| matches!(job, Job::Admin(op) | Job::ReadTimers(op) if *op == key))
     }
 }
 

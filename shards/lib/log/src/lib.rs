@@ -47,7 +47,6 @@ use std::{mem, sync::Arc};
 use queen_model::{
     id::Uuid,
     placement::PlacementRule,
-    read::Read,
     request::{Answer, Failure, Request, Start},
     row::QueueRow,
     store::{Admin, JobId, Load, Work},
@@ -56,7 +55,7 @@ use queen_model::{
 
 use self::{
     appends::produce::{ProduceOp, ProduceQueues},
-    groups::{changes::ChangeOp, group::Group, members::KafkaMembers, positions::GroupsOp},
+    groups::{changes::ChangeOp, group::Group, members::KafkaMembers},
     kafka::{
         kafka_transactions::{KafkaTransactions, Task},
         losses::Losses,
@@ -312,8 +311,6 @@ impl<T: Copy> Log<T> {
             Request::Delete { tenant, queue } => (Kind::Admin(Admin::Delete { tenant, name: queue }), due_us),
             Request::DeleteRecords(deletion) => (Kind::Admin(Admin::DeleteRecords(Arc::new(deletion))), due_us),
             Request::Timers(load) => (Kind::Timers(Box::new(load)), due_us),
-            Request::Read(read) => (Kind::Read(Some(read)), due_us),
-            Request::Groups(request) => (Kind::Groups(Box::new(GroupsOp::new(request))), due_us),
             Request::ChangeGroup(change) => (Kind::ChangeGroup(Box::new(ChangeOp::new(change))), due_us),
             Request::Trace { tenant, trace } => {
                 let new = NewTrace { id: self.new_id(), tenant, trace: *trace };
@@ -473,7 +470,7 @@ impl<T: Copy> Log<T> {
         if self.clock.is_old(self.mono_us) {
             match self.ops[key].kind {
                 // The store gives messages their timestamps itself. Only ids that contain a time wait, in `known_ids`.
-                Kind::Push(_) | Kind::Produce(_) | Kind::Read(_) | Kind::Admin(_) => self.read(Load::Clock),
+                Kind::Push(_) | Kind::Produce(_) | Kind::Admin(_) => self.read(Load::Clock),
                 Kind::Consume(_) | Kind::Queue(..) | Kind::Topic(_) => {}
                 // Any other operation may judge a lease.
                 _ => {
@@ -489,7 +486,7 @@ impl<T: Copy> Log<T> {
             paced.begin_step();
         }
         // Taken out, so that the step can borrow `self`. It reaches the rest of its operation through `self.ops`.
-        let mut kind = mem::replace(&mut self.ops[key].kind, Kind::Read(None));
+        let mut kind = mem::replace(&mut self.ops[key].kind, Kind::Stepping);
         let step = match &mut kind {
             Kind::Push(push) => self.step_push(key, push),
             Kind::Pop(pop) => self.step_pop(key, pop),
@@ -506,15 +503,11 @@ impl<T: Copy> Log<T> {
             Kind::KafkaTransaction(task) => self.step_kafka_transaction(key, task),
             Kind::Admin(admin) => self.start_admin(key, admin.clone()),
             Kind::Extend(extend) => self.step_extend(key, *extend),
-            Kind::Read(read) => self.start_read(key, read.take()),
+            Kind::Stepping => unreachable!("steps do not nest"),
             Kind::Timers(load) => {
-                self.start(Job::Read(key), Work::Load(Load::Timers((**load).clone())));
+                self.start(Job::ReadTimers(key), Work::Load(Load::Timers((**load).clone())));
                 StepResult::Pending
             }
-            Kind::Groups(groups) => match groups.take_kafka_job() {
-                Some(job) => self.start_admin(key, job),
-                None => self.start_read(key, Some(Read::Positions(groups.page()))),
-            },
             Kind::ChangeGroup(change) => self.step_change(key, change),
         };
         self.ops[key].kind = kind;

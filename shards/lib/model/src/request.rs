@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc};
 use queen_ids::TenantId;
 
 use crate::{
-    groups::{GroupChange, GroupChanged, GroupsFound, GroupsRequest},
+    groups::{GroupChange, GroupChanged},
     id::{LeaseId, PartitionId, QueueId, Uuid, message_id},
     kafka::{
         groups::{GroupJob, GroupOutcome},
@@ -15,10 +15,10 @@ use crate::{
         },
         topic_json::TopicChanges,
         topic_tag::TaggedTopicRequest,
-        transactions::{self, TransactionAnswer},
+        transactions,
+        transactions::TransactionAnswer,
     },
     options::{OptionsPatch, QueueOptions},
-    read::{Read, ReadAnswer},
     record::Records,
     retention::{RecordDeletion, StartChange},
     row::{Failures, QueueRow},
@@ -96,10 +96,6 @@ pub enum Request {
     },
     /// Delete the messages below some offsets.
     DeleteRecords(RecordDeletion),
-    /// Read lists and counts, straight from the store.
-    Read(Read),
-    /// Read the positions of consumer groups.
-    Groups(GroupsRequest),
     /// Change a consumer group from outside.
     ChangeGroup(GroupChange),
     /// Store a trace.
@@ -638,10 +634,6 @@ pub enum Answer {
     Deleted(bool),
     /// To a deletion of messages: the starts of those of its partitions that exist, in order.
     RecordsDeleted(Vec<StartChange>),
-    /// To a read.
-    Read(ReadAnswer),
-    /// To a request for the positions of groups.
-    Groups(GroupsFound),
     /// To a change of a group.
     GroupChanged(GroupChanged),
     /// To a trace: its id.

@@ -1,8 +1,8 @@
 //! The interface between the log and a store.
 //!
-//! There are six kinds of work. A [`Load`] reads rows, a [`Batch`] and [bundles](crate::bundle) commit writes, a
-//! [`Create`] creates a row on first use, an [`Admin`] operation is a rare one, and a [`Read`] gives lists and counts for
-//! clients. A [`Conversion`] is work too, but needs no database.
+//! A [`Load`] reads rows, a [`Batch`] and [bundles](crate::bundle) commit writes, a
+//! [`Create`] creates a row on first use, and an [`Admin`] operation is a rare one. A [`Conversion`] is work too, but
+//! needs no database.
 //!
 //! A store keeps three rules:
 //!
@@ -28,7 +28,6 @@ use crate::{
     },
     key::{KeyName, KeyRange, KeyRow},
     options::{OptionsPatch, QueueOptions},
-    read::{Read, ReadAnswer},
     retention::{QueueName, RecordDeletion, Retain, StartChange, Trim, Trimmed},
     row::{CursorRow, DeadLetter, Failures, GroupRow, IndexRow, PartitionRow, QueueRow, SegmentRow},
     segment::Segment,
@@ -635,8 +634,6 @@ pub enum Work {
     Create(Vec<Create>),
     /// Do a rare operation: [`Done::Admin`].
     Admin(Admin),
-    /// Read lists and counts: [`Done::Read`].
-    Read(Read),
     /// Convert segments: [`Done::Converted`]. This cannot fail.
     Convert(Conversion),
 }
@@ -654,8 +651,6 @@ pub enum Done {
     Created(Vec<Created>),
     /// The outcome of the operation.
     Admin(AdminOutcome),
-    /// The lists and counts.
-    Read(ReadAnswer),
     /// The segments in the other format.
     Converted(Vec<Segment>),
 }

@@ -1,11 +1,12 @@
 //! Opens the database at boot: connects once, creates or checks the schema, and loads what the broker starts with.
 
-use std::{fmt, rc::Rc, sync::Arc, time::Duration};
+use std::{rc::Rc, sync::Arc, time::Duration};
 
+use futures_channel::mpsc::{UnboundedSender, unbounded};
 use queen_contracts::{Control, Features, store::Declaration};
 use queen_model::{encryption::KeyRing, health::Health};
 use queen_runtime::{Executor, ExecutorOptions, timeout};
-use queen_storage::{outcomes::Outcomes, tier::TierConfig};
+use queen_storage::{outcomes::Outcomes, tier::reader::Reader};
 use tokio_rustls::rustls::ClientConfig;
 
 use crate::{
@@ -19,10 +20,8 @@ use crate::{
         tls,
     },
     error::PostgresError,
-    migrations::{
-        schema::{self, SchemaError},
-        sequences,
-    },
+    maintainer::{Call, Link, Maintainer},
+    migrations::{schema, schema::SchemaError, sequences},
     queries::{control, declarations},
 };
 
@@ -43,22 +42,13 @@ pub struct PostgresInit {
     /// The features that a new schema gets.
     pub(crate) features: Features,
     pub(crate) keys: KeyRing,
-    pub(crate) tier: Option<TierConfig>,
-    /// Why the server was unavailable at boot; `None` if it was available.
-    pub(crate) unavailable: Option<Box<str>>,
+    pub(crate) tier: Arc<Reader>,
+    pub(crate) outcomes: Arc<Outcomes>,
+    pub(crate) maintainer: UnboundedSender<Call>,
     /// The primary at boot.
     pub(crate) location: Option<Location>,
     /// The switches and features at boot.
     pub(crate) control: Control,
-}
-
-impl fmt::Debug for PostgresInit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PostgresInit")
-            .field("config", &self.config)
-            .field("unavailable", &self.unavailable)
-            .finish_non_exhaustive()
-    }
 }
 
 impl PostgresInit {
@@ -72,8 +62,9 @@ impl PostgresInit {
         local_declarations: Vec<Declaration>,
         features: Features,
         keys: KeyRing,
-        tier: Option<TierConfig>,
-    ) -> Result<(Self, Option<BootData>), PostgresError> {
+        tier: Arc<Reader>,
+        outcomes: Arc<Outcomes>,
+    ) -> Result<(Self, Maintainer, Option<BootData>), PostgresError> {
         let tls = tls::client_config(&config.tls)?;
         if config.options.allow_lost_commits() {
             tracing::warn!(
@@ -81,6 +72,13 @@ impl PostgresInit {
                 "DATABASE_URL turns synchronous_commit off: a crash of PostgreSQL loses acknowledged writes"
             );
         }
+        let link = Link {
+            config: config.clone(),
+            tls: Arc::clone(&tls),
+            outcomes: Arc::clone(&outcomes),
+            tier: Arc::clone(&tier),
+        };
+        let (maintainer, calls) = unbounded();
         let init = Self {
             config: config.clone(),
             tls,
@@ -88,7 +86,8 @@ impl PostgresInit {
             features,
             keys,
             tier,
-            unavailable: None,
+            outcomes,
+            maintainer,
             location: None,
             control: Control::default(),
         };
@@ -105,16 +104,17 @@ impl PostgresInit {
             (booted, access.primary.location())
         });
         let (booted, location) = executor?.join()?;
-        let init = Self { location, ..init };
+        let (init, maintainer) = (Self { location, ..init }, Maintainer { link, calls });
         match booted {
             Ok(data) => {
                 let data = data?;
                 tracing::info!(target: LOG_TARGET, "connected to PostgreSQL at {config}");
-                Ok((Self { control: data.1.clone(), ..init }, Some(data)))
+                Ok((Self { control: data.1.clone(), ..init }, maintainer, Some(data)))
             }
             Err(SchemaError::Server(error)) => {
                 tracing::error!(target: LOG_TARGET, "PostgreSQL at {config} is unavailable, retrying: {error}");
-                Ok((Self { unavailable: Some(error.to_string().into()), ..init }, None))
+                init.outcomes.set_health(Health::Disconnected(error.to_string().into()));
+                Ok((init, maintainer, None))
             }
             Err(SchemaError::Newer(version)) => {
                 Err(PostgresError::NewerSchema { server: config.to_string(), version, known: schema::VERSION })

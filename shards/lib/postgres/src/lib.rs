@@ -4,7 +4,7 @@
 //! | part | does |
 //! |---|---|
 //! | `config`, `boot`, `migrations` | read the connection string, connect at the start, and prepare the schema |
-//! | `database`, `routing`, `retries` | take a job, choose its connection, and repeat it |
+//! | `database`, `routing`, `retries`, `maintainer` | take a job, choose its connection, and repeat it |
 //! | `commits`, `queries` | have the SQL of commits, and that of all other jobs |
 //! | `server`, `connection`, `recovery` | keep connections to the primary, and get them back |
 //! | `bodies`, `tier` | keep large bodies in tables, and the index of those in a bucket |
@@ -18,6 +18,7 @@ mod config;
 mod connection;
 mod database;
 mod error;
+mod maintainer;
 mod migrations;
 mod queries;
 mod recovery;
@@ -35,5 +36,5 @@ pub use self::{
     connection::{encoding::blame_name, observations::Observed, tls::TlsError},
     database::Postgres,
     error::PostgresError,
-    tier::run_tier_command,
+    maintainer::{Maintainer, OwnConnection},
 };

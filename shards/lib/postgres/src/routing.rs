@@ -2,79 +2,113 @@
 
 use std::rc::Rc;
 
+use queen_contracts::queries::{AnyRead, AnyWrite, Output};
 use queen_model::{
     encryption::{KeyRing, is_sealed},
-    kafka::groups::GroupJob,
     store::{Admin, Done, Load, Loaded, StoreFailure, Work},
 };
-use queen_runtime as rt;
 use queen_storage::{
-    encryption::{KeyJob, payloads},
-    job::{Job, JobOutput},
+    encryption::payloads,
+    job::{Job, SpaceStep},
+    outcomes,
+    queries::AnyMaintenance,
 };
 
 use crate::{
     bodies,
+    bodies::Upkeep,
     connection::{
         access::Purpose,
         session::{QueryError, Session},
         standby,
     },
-    queries::{
-        admin, control, create, declarations, encryption, housekeeping, kafka_transactions, load, read, survey, usage,
-    },
-    server::{LOADERS, Server},
+    queries::{Db, MaintenanceDb, admin, create, encryption, housekeeping, kafka_transactions, load},
+    server::{LOADERS, Server, SharedConnection},
 };
 
 impl Server {
-    /// Runs any job but a batch. These jobs are idempotent, so they are retried when the connection is lost. The counts
-    /// of what tenants have used are not: rather than added twice, they are lost.
-    pub(crate) async fn run_job(self: &Rc<Self>, job: Job) -> Result<JobOutput, StoreFailure> {
-        let connection = match &job {
-            Job::Log(Work::Admin(Admin::KafkaTransactions(job))) => return kafka_transactions::run(self, job).await,
-            Job::Log(Work::Load(_)) => {
-                let loader = self.next_loader.get();
-                self.next_loader.set((loader + 1) % LOADERS);
-                &self.loaders[loader]
+    /// Runs any job but a batch.
+    pub(crate) async fn run_job(self: &Rc<Self>, job: Job) -> Result<Output, StoreFailure> {
+        let frees_bodies =
+            matches!(job, Job::Maintenance(AnyMaintenance::ReplaceSegments(_) | AnyMaintenance::PointToObject(_)));
+        let result = match job {
+            Job::Log(Work::Admin(Admin::KafkaTransactions(job))) => {
+                kafka_transactions::run(self, &job).await.map(Output::of::<Work>)
             }
-            Job::Log(Work::Read(_)) | Job::Usage { .. } | Job::Survey(_) | Job::Queues { .. } => &self.reader,
-            Job::Log(Work::Admin(Admin::KafkaGroups(job))) => match **job {
-                GroupJob::TakeOver(_)
-                | GroupJob::HasSnapshot(_)
-                | GroupJob::Write(_)
-                | GroupJob::Offsets(..)
-                | GroupJob::Adopt(_)
-                | GroupJob::Committed(..)
-                | GroupJob::Stage(_)
-                | GroupJob::Unstable(_) => &self.kafka_groups,
-                GroupJob::List(..) | GroupJob::Idle { .. } | GroupJob::Unattended { .. } => &self.reader,
-                GroupJob::Heartbeat(..) | GroupJob::Leave(..) => &self.registry,
-            },
-            Job::Encryption(KeyJob::Renew(_) | KeyJob::Register { .. }) => &self.registry,
-            // Those two wait for any other job about keys. A broker without a key need not open that connection.
-            Job::Encryption(_) if self.keys.present().is_some() => &self.registry,
-            _ => &self.changer,
+            Job::Space(SpaceStep::FreeHolders) => Ok(Output::of::<SpaceStep>(Upkeep::free_holders(self).await)),
+            Job::Space(SpaceStep::RemoveObsolete) => {
+                Ok(Output::of::<SpaceStep>(housekeeping::remove_obsolete(self).await))
+            }
+            Job::Maintenance(query) if self.tier.has_bucket() => {
+                let (reply, replied) = outcomes::reply();
+                drop(self.maintainer.unbounded_send((query, self.access.primary.location(), reply)));
+                replied.await
+            }
+            job => self.run_on(self.connection_for(&job), &job).await,
         };
-        let mut may_be_done = matches!(job, Job::Remove(_));
+        if frees_bodies {
+            self.upkeep.note_freed();
+        }
+        result
+    }
+
+    /// The connection of a job's class, unless the job must not wait behind the others there, or should open no further one.
+    fn connection_for(&self, job: &Job) -> &SharedConnection {
+        use AnyMaintenance as M;
+        use AnyRead as R;
+        use AnyWrite as W;
+        match job {
+            Job::Log(Work::Load(_)) => &self.loaders[self.next_loader.replace((self.next_loader.get() + 1) % LOADERS)],
+            Job::Maintenance(M::ListQueuesLike(_)) => &self.loaders[0],
+            Job::Log(Work::Admin(Admin::KafkaGroups(_)))
+            | Job::Read(R::HasSnapshot(_) | R::GetCommitted(_))
+            | Job::Write(W::TakeGroup(_)) => &self.kafka_groups,
+            Job::Write(W::RenewNode(_) | W::RemoveNode(_) | W::RenewSeal(_) | W::RegisterSeal(_)) => &self.registry,
+            // The last two wait for any other job about keys. A broker without a key need not open that connection.
+            Job::Read(R::ListKeys(_)) | Job::Write(W::RelistPlaintext(_) | W::RequireEncryption(_))
+                if self.keys.present().is_some() =>
+            {
+                &self.registry
+            }
+            Job::Read(R::AwaitStandby(_)) => &self.standby,
+            Job::Read(R::ListKeys(_) | R::LoadControl(_) | R::LoadDeclarations(_) | R::LoadFeatures(_)) => {
+                &self.changer
+            }
+            Job::Read(_)
+            | Job::Maintenance(
+                M::ListPartitionStates(_)
+                | M::ReadOutlines(_)
+                | M::ReadSegments(_)
+                | M::ReadAborted(_)
+                | M::ListGroupStarts(_),
+            ) => &self.reader,
+            Job::Log(_) | Job::Write(_) | Job::Maintenance(_) | Job::Space(_) => &self.changer,
+        }
+    }
+
+    /// Jobs are idempotent, so they are retried when the connection is lost. The counts of what tenants have used are not:
+    /// rather than added twice, they are lost.
+    async fn run_on(self: &Rc<Self>, connection: &SharedConnection, job: &Job) -> Result<Output, StoreFailure> {
+        let mut may_be_done = matches!(job, Job::Write(AnyWrite::Undeclare(_)));
         let attempt = async |session: &Rc<Session>| {
             // What an earlier attempt has written is not written again, and the standby may lack it.
             let awaits_standby = std::mem::replace(&mut may_be_done, true) && connection.purpose == Purpose::Change;
-            let done = execute(session, self, &job).await?;
+            let output = execute(session, self, job).await?;
             if awaits_standby {
                 standby::catch_up(session).await?;
             }
-            if let Job::Log(Work::Admin(Admin::Delete { .. })) = &job {
-                rt::spawn_local(housekeeping::sweep(Rc::clone(self), Rc::clone(session))).detach();
+            if let Job::Log(Work::Admin(Admin::Delete { .. })) = job {
+                self.outcomes.wakeups.obsolete.notify_one();
             }
-            Ok(done)
+            Ok(output)
         };
-        self.with_retries(connection, !matches!(job, Job::AddUsage(_)), attempt).await
+        self.with_retries(connection, !matches!(job, Job::Write(AnyWrite::AddUsage(_))), attempt).await
     }
 }
 
-async fn execute(session: &Session, server: &Server, job: &Job) -> Result<JobOutput, QueryError> {
+async fn execute(session: &Session, server: &Server, job: &Job) -> Result<Output, QueryError> {
     let Server { upkeep, keys, tier, .. } = server;
-    let done = match job {
+    Ok(Output::of::<Work>(match job {
         &Job::Log(Work::Load(Load::Segments { partition, from, max_bytes, limit })) => {
             let rows = load::segments(session, tier, partition, from, max_bytes, limit).await?;
             Done::Loaded(Loaded::Segments(bodies::read::unpack(keys, rows).await?))
@@ -82,24 +116,11 @@ async fn execute(session: &Session, server: &Server, job: &Job) -> Result<JobOut
         Job::Log(Work::Load(load)) => Done::Loaded(opened(keys, load::load(session, load).await?).await?),
         Job::Log(Work::Create(creates)) => Done::Created(create::create(session, creates).await?),
         Job::Log(Work::Admin(admin)) => Done::Admin(admin::admin(session, upkeep, admin).await?),
-        Job::Log(Work::Read(read)) => {
-            let answer = read::read(session, keys, tier, read).await?;
-            Done::Read(encryption::open(keys, payloads::has_sealed(&answer), answer, payloads::open_answer).await?)
-        }
-        Job::Log(Work::Convert(_)) => unreachable!("it needs no database"),
-        Job::Log(Work::Commit(_) | Work::Bundles(_)) => unreachable!("lanes commit these"),
-        Job::Declare(declaration) => return declarations::declare(session, declaration).await,
-        Job::Amend(changes) => return declarations::amend(session, changes).await,
-        Job::Remove(key) => return declarations::remove(session, key).await,
-        Job::Declarations => return declarations::load(session).await.map(JobOutput::Declarations),
-        Job::Control(ask) => return control::control(session, upkeep, ask).await,
-        Job::AddUsage(used) => return usage::add(session, used).await.map(JobOutput::Usage),
-        Job::Usage { after, limit } => return usage::load(session, *after, *limit).await.map(JobOutput::Usage),
-        Job::Survey(page) => return survey::survey(session, page).await,
-        Job::Queues { limit } => return survey::queues(session, *limit).await.map(JobOutput::Queues),
-        Job::Encryption(job) => return encryption::run(session, job).await.map(JobOutput::Encryption),
-    };
-    Ok(JobOutput::Log(Box::new(done)))
+        Job::Read(read) => return read.run(&Db { session, server }).await,
+        Job::Write(write) => return write.run(&Db { session, server }).await,
+        Job::Maintenance(query) => return query.run(&MaintenanceDb { session, tier }).await,
+        Job::Log(_) | Job::Space(_) => unreachable!("these take no shared connection"),
+    }))
 }
 
 /// Decrypts the payloads of a load.

@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_channel::mpsc::UnboundedSender;
 use queen_contracts::{Features, store::Declaration};
 use queen_model::{encryption::KeyRing, health::Health};
 use queen_runtime as rt;
@@ -23,7 +24,8 @@ use crate::{
         pool::{Pool, PooledSession},
         session::Session,
     },
-    queries::kafka_transactions,
+    maintainer::Call,
+    queries::{housekeeping::Sweep, kafka_transactions},
     recovery::BACKOFF_MIN,
 };
 
@@ -64,8 +66,8 @@ pub(crate) struct Server {
     pub(crate) schema_is_unusable: Cell<bool>,
     /// Whether the task that retries the server is running.
     pub(crate) recovering: Cell<bool>,
-    /// Whether obsolete rows are being removed.
-    pub(crate) is_sweeping: Cell<bool>,
+    pub(crate) sweep: Cell<Sweep>,
+    pub(crate) maintainer: UnboundedSender<Call>,
     /// Whether the server answered last time. It may still refuse writes.
     pub(crate) is_reachable: Cell<bool>,
     /// The size of the largest commit that failed, until a test write of that size succeeds.

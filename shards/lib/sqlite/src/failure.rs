@@ -31,6 +31,11 @@ pub(crate) fn failure(error: &rusqlite::Error, outcomes: &Outcomes) -> StoreFail
     if is_unavailable(error) { unavailable(error, reason) } else { StoreFailure::Refused(reason) }
 }
 
+/// The failure of a query of maintenance, which is tried again and does not count as a fault.
+pub(crate) fn maintenance_failure(error: &rusqlite::Error) -> StoreFailure {
+    cold::failure(error).unwrap_or_else(|| StoreFailure::Unavailable(error.to_string().into()))
+}
+
 /// The failure of a job for which the database failed.
 ///
 /// A commit is written to the WAL, synced, and then entered in the WAL's index. If one of the last two steps fails, SQLite

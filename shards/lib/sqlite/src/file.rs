@@ -100,14 +100,19 @@ fn configure(connection: &Connection) -> rusqlite::Result<()> {
 mod tests {
     use std::fs;
 
-    use queen_ids::{QueueKey, TenantId};
-    use queen_storage::{
-        job::{Job, JobOutput},
-        migration::{Migration, SchemaVersion},
+    use queen_contracts::queries::{
+        AnyWrite, Output,
+        writes::{Declare, Undeclare},
     };
+    use queen_ids::{QueueKey, TenantId};
+    use queen_storage::migration::{Migration, SchemaVersion};
 
     use super::*;
-    use crate::{migrations::stored_version, threads::readers};
+    use crate::{
+        migrations::stored_version,
+        queries::{File, at_once},
+        threads::readers,
+    };
 
     fn key(queue: &str) -> QueueKey {
         QueueKey { tenant: TenantId::DEFAULT, queue: queue.into() }
@@ -117,28 +122,24 @@ mod tests {
         Declaration { key: key(queue), options_json: Some(options.into()), updated_at_ms: 0, origin: String::new() }
     }
 
-    fn declare(queue: &str, options: &str) -> Job {
-        Job::Declare(Box::new(declaration(queue, options)))
+    fn declare(queue: &str, options: &str) -> AnyWrite {
+        Declare { declaration: declaration(queue, options), is_amendment: false }.into()
     }
 
-    fn remove(queue: &str) -> Job {
-        Job::Remove(Box::new(key(queue)))
+    fn remove(queue: &str) -> AnyWrite {
+        Undeclare { key: key(queue) }.into()
     }
 
     /// Applies all or none.
-    fn apply_at(sqlite: &mut Sqlite, jobs: &[Job], now_us: i64) -> rusqlite::Result<Vec<JobOutput>> {
+    fn apply_at(sqlite: &mut Sqlite, jobs: &[AnyWrite], now_us: i64) -> rusqlite::Result<Vec<Output>> {
         let transaction = sqlite.connection.transaction()?;
-        let apply = |job: &Job| match job {
-            Job::Declare(declared) => declarations::declare(&transaction, declared, now_us),
-            Job::Remove(key) => declarations::remove(&transaction, key, now_us),
-            _ => unreachable!("these tests only declare and remove"),
-        };
+        let apply = |job: &AnyWrite| at_once(job.run(&File { connection: &transaction, now_us }));
         let done = jobs.iter().map(apply).collect::<rusqlite::Result<_>>()?;
         transaction.commit()?;
         Ok(done)
     }
 
-    fn apply(sqlite: &mut Sqlite, jobs: &[Job]) -> rusqlite::Result<Vec<JobOutput>> {
+    fn apply(sqlite: &mut Sqlite, jobs: &[AnyWrite]) -> rusqlite::Result<Vec<Output>> {
         apply_at(sqlite, jobs, 0)
     }
 
@@ -214,8 +215,8 @@ mod tests {
         let (mut sqlite, _) = Sqlite::open(dir.path()).unwrap();
         let asks = [declare("q", "{}"), remove("q"), remove("q")];
         let answers = apply(&mut sqlite, &asks).unwrap();
-        assert!(matches!(answers[1], JobOutput::Removed { declared: true, .. }));
-        assert!(matches!(answers[2], JobOutput::Removed { declared: false, .. }));
+        assert!(answers[1].get::<Undeclare>().0);
+        assert!(!answers[2].get::<Undeclare>().0);
         assert!(stored(dir.path()).is_empty());
     }
 
@@ -225,7 +226,7 @@ mod tests {
         let (mut sqlite, _) = Sqlite::open(dir.path()).unwrap();
         let mut other = declaration("q", "{}");
         other.key.tenant = TenantId([8; 16]);
-        let asks = [declare("q", "{}"), Job::Declare(Box::new(other)), remove("q")];
+        let asks = [declare("q", "{}"), Declare { declaration: other, is_amendment: false }.into(), remove("q")];
         apply(&mut sqlite, &asks).unwrap();
         let (_, declarations) = Sqlite::open(dir.path()).unwrap();
         assert_eq!(declarations.len(), 1);

@@ -30,6 +30,6 @@ pub use self::{
     bodies::options::FileOptions,
     error::SqliteError,
     file::{DATABASE_FILE, Sqlite},
-    threads::Threads,
-    tier::run_tier_command,
+    threads::{Threads, maintainer::Maintainer},
+    tier::open_index,
 };

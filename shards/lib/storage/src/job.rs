@@ -1,103 +1,56 @@
-//! What the store role asks of a database, and what it gets back.
+//! What is asked of a database, and what comes back.
 
-use queen_contracts::{
-    Control, ControlAsk, DurableUsage, Features,
-    store::Declaration,
-    survey::{QueueList, SurveyFindings, SurveyPage},
-};
-use queen_ids::{QueueKey, TenantId};
-use queen_model::store::{Done, StoreFailure, Work};
+use std::time::Duration;
 
-use crate::encryption::{KeyJob, KeyOutcome};
+use queen_contracts::queries::{AnyRead, AnyWrite, Output, Query};
+use queen_model::store::{StoreFailure, Work};
 
-/// A job for the database.
+use crate::queries::AnyMaintenance;
+
+/// A job for a database.
 #[derive(Debug)]
 pub enum Job {
-    /// Work for the log: [`JobOutput::Log`].
+    /// Work for the log.
     Log(Work),
-    /// Store this declaration, in place of an earlier one of the same queue: [`JobOutput::Declared`].
-    Declare(Box<Declaration>),
-    /// The same, but keep the earlier options that it does not name: [`JobOutput::Amended`].
-    Amend(Box<Declaration>),
-    /// Delete the declaration of this queue: [`JobOutput::Removed`].
-    Remove(Box<QueueKey>),
-    /// Load all declarations: [`JobOutput::Declarations`].
-    Declarations,
-    /// Change a switch or a grant, if asked for, and load all of them: [`JobOutput::Control`]. The requests about
-    /// features may have other results: [`JobOutput::Features`] and [`JobOutput::OlderBrokers`].
-    Control(ControlAsk),
-    /// Add to what these tenants have used, and load the sums: [`JobOutput::Usage`]. If this fails, it may have been
-    /// done.
-    AddUsage(Vec<(TenantId, DurableUsage)>),
-    /// Load a page of what tenants have used: [`JobOutput::Usage`].
-    Usage {
-        /// Only tenants after this one.
-        after: Option<TenantId>,
-        /// The maximum number of tenants.
-        limit: u32,
-    },
-    /// Survey some partitions: [`JobOutput::Surveyed`].
-    Survey(SurveyPage),
-    /// Count the queues, and name the newest: [`JobOutput::Queues`].
-    Queues {
-        /// The maximum number of names.
-        limit: u32,
-    },
-    /// Read or write which encryption keys are in use: [`JobOutput::Encryption`].
-    Encryption(KeyJob),
+    /// A query of the class read.
+    Read(AnyRead),
+    /// A query of the class write.
+    Write(AnyWrite),
+    /// A query of the class maintenance.
+    Maintenance(AnyMaintenance),
+    /// Maintenance that each database does in its own way.
+    Space(SpaceStep),
 }
 
-/// The result of a [`Job`], once it is durable.
-#[derive(Debug, PartialEq, Eq)]
-pub enum JobOutput {
-    /// The result of work for the log.
-    Log(Box<Done>),
-    /// The declaration is stored.
-    Declared {
-        /// Its timestamp, in milliseconds since 1970.
-        updated_at_ms: u64,
-    },
-    /// The amendment is stored.
-    Amended {
-        /// Its timestamp, in milliseconds since 1970.
-        updated_at_ms: u64,
-        /// All options that are declared now.
-        options_json: String,
-    },
-    /// The declaration is deleted.
-    Removed {
-        /// Whether there was one.
-        declared: bool,
-        /// The time of the deletion by the store's clock, in milliseconds since 1970.
-        updated_at_ms: u64,
-    },
-    /// All declarations.
-    Declarations(Vec<Declaration>),
-    /// The operators' switches and grants.
-    Control {
-        /// All of them, after the change.
-        control: Control,
-        /// Whether the job changed anything.
-        changed: bool,
-    },
-    /// The features that are on.
-    Features(Features),
-    /// No feature was turned on, because of these brokers.
-    OlderBrokers(Vec<String>),
-    /// What tenants have used over all brokers, each at most once.
-    Usage(Vec<(TenantId, DurableUsage)>),
-    /// The findings of a survey.
-    Surveyed(Box<SurveyFindings>),
-    /// The number of queues, and the newest.
-    Queues(QueueList),
-    /// The result of a job for encryption.
-    Encryption(KeyOutcome),
-    /// The result of a wait for the synchronous standby.
-    Replicated,
+macro_rules! into_jobs {
+    ($($class:ty => $variant:ident),*) => {$(
+        impl From<$class> for Job {
+            fn from(query: $class) -> Self {
+                Self::$variant(query)
+            }
+        }
+    )*};
 }
 
-/// The number of a job and its result.
-pub type Outcome = (u64, Result<JobOutput, StoreFailure>);
+into_jobs!(Work => Log, AnyRead => Read, AnyWrite => Write, AnyMaintenance => Maintenance, SpaceStep => Space);
+
+/// A step of getting space back. A database keeps its own state between them, and logs its own failures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SpaceStep {
+    /// Frees or clears the files or tables of bodies, and turns their feature on and off.
+    FreeHolders,
+    /// Removes rows of deleted queues, and others that are obsolete.
+    RemoveObsolete,
+}
+
+impl Query for SpaceStep {
+    /// The pause before the next one, unless a [wake-up](crate::outcomes::Wakeups) comes first. `None` waits for that.
+    type Output = Option<Duration>;
+    type Class = Self;
+}
+
+/// The number of a job and its result, once that is durable.
+pub type Outcome = (u64, Result<Output, StoreFailure>);
 
 /// Why a request that was under way has failed.
 pub const FAILED_OVER: &str = "the database has restarted, or another server has become the primary";

@@ -1,22 +1,59 @@
-//! Passes outcomes of jobs and the health of the database from its workers to the task of the store role.
+//! Passes outcomes of jobs and the health of the database from its workers to the task of the store role, or to
+//! whoever waits for a query.
 
 use std::{
+    future::Future,
     sync::{Mutex, MutexGuard, PoisonError},
     task::{Context, Poll, Waker},
 };
 
-use queen_contracts::store::{BodyFiles, DiskUsage, StoreFault};
-use queen_model::health::Health;
+use futures_channel::oneshot;
+use hashbrown::HashMap;
+use queen_contracts::{
+    queries::Output,
+    store::{BodyFiles, DiskUsage, StoreFault},
+};
+use queen_model::{health::Health, store::StoreFailure};
+use tokio::sync::Notify;
 
 use crate::job::Outcome;
 
 /// A queue of outcomes. Workers on any thread fill it, and the role's task empties it.
 #[derive(Debug)]
-pub struct Outcomes(Mutex<State>);
+pub struct Outcomes {
+    state: Mutex<State>,
+    /// For maintenance.
+    pub wakeups: Wakeups,
+}
+
+/// Tells the jobs of maintenance that they may have work. Any number of notifications count as one.
+#[derive(Debug, Default)]
+pub struct Wakeups {
+    /// A topic may be about to get a policy of compaction.
+    pub compaction: Notify,
+    /// Bodies may have died, or something else has changed for their holders.
+    pub holders: Notify,
+    /// A queue was deleted.
+    pub obsolete: Notify,
+}
+
+/// Where the result of a query goes.
+pub type Reply = oneshot::Sender<Result<Output, StoreFailure>>;
+
+/// A reply, and the future of what is sent with it.
+pub fn reply() -> (Reply, impl Future<Output = Result<Output, StoreFailure>>) {
+    let (reply, replied) = oneshot::channel();
+    (reply, async { replied.await.unwrap_or_else(|_| Err(StoreFailure::Unavailable("the broker is stopping".into()))) })
+}
+
+/// The jobs of the log have lower numbers.
+const FIRST_QUERY: u64 = 1 << 63;
 
 #[derive(Debug)]
 struct State {
     done: Vec<Outcome>,
+    replies: HashMap<u64, Reply>,
+    queries: u64,
     health: Health,
     /// Errors since the last [`take_faults`](Outcomes::take_faults).
     faults: Vec<StoreFault>,
@@ -33,8 +70,10 @@ struct State {
 impl Outcomes {
     /// An empty queue, for a database with this health.
     pub fn new(health: Health) -> Self {
-        Self(Mutex::new(State {
+        let state = State {
             done: Vec::new(),
+            replies: HashMap::new(),
+            queries: 0,
             health,
             faults: Vec::new(),
             disk_usage: None,
@@ -42,7 +81,17 @@ impl Outcomes {
             body_files: BodyFiles::default(),
             compaction: queen_model::compaction::Figures::default(),
             waker: None,
-        }))
+        };
+        Self { state: Mutex::new(state), wakeups: Wakeups::default() }
+    }
+
+    /// Numbers a query. Its outcome goes to `reply`, and not into the queue.
+    pub fn expect(&self, reply: Reply) -> u64 {
+        let mut state = self.lock();
+        let number = FIRST_QUERY + state.queries;
+        state.queries += 1;
+        state.replies.insert(number, reply);
+        number
     }
 
     /// All finished outcomes, at least one. While pending, it wakes `cx` when there are some or the health changes.
@@ -63,8 +112,13 @@ impl Outcomes {
     /// Adds outcomes and wakes the task.
     pub fn deliver(&self, outcomes: impl IntoIterator<Item = Outcome>) {
         self.change(|state| {
-            state.done.extend(outcomes);
-            true
+            for (number, result) in outcomes {
+                match (number >= FIRST_QUERY).then(|| state.replies.remove(&number)).flatten() {
+                    Some(reply) => drop(reply.send(result)),
+                    None => state.done.push((number, result)),
+                }
+            }
+            !state.done.is_empty()
         });
     }
 
@@ -92,7 +146,7 @@ impl Outcomes {
     }
 
     /// Sets what compaction has done.
-    pub(crate) fn set_compaction(&self, figures: queen_model::compaction::Figures) {
+    pub fn set_compaction(&self, figures: queen_model::compaction::Figures) {
         self.lock().compaction = figures;
     }
 
@@ -107,9 +161,12 @@ impl Outcomes {
         if std::mem::take(&mut state.is_disk_usage_new) { state.disk_usage } else { None }
     }
 
-    /// Records an error. It does not wake the task, since an outcome or a change of health follows every error.
+    /// Records an error.
     pub fn count(&self, fault: StoreFault) {
-        self.lock().faults.push(fault);
+        self.change(|state| {
+            state.faults.push(fault);
+            true
+        });
     }
 
     /// Errors since the last call.
@@ -129,6 +186,6 @@ impl Outcomes {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -17,24 +17,28 @@ use std::{
 };
 
 use hashbrown::HashMap;
-use queen_contracts::{room::Room, store::StoreAnswer};
+use queen_contracts::{
+    queries::{AnyRead, Size},
+    room::Room,
+    store::StoreAnswer,
+};
 use queen_fabric::{budget::Pool, port::Ticket};
 use queen_model::{
-    kafka::groups::GroupJob,
+    groups::GroupsRequest,
     key::{Change, KeyOp},
     permit::PermitChange,
-    read::Read,
     request::{Answer, Failure, Fetched, Request, SMALL_ANSWER_BYTES},
     store::{JobId, Load, StoreFailure, Work},
     timer::{LOAD_BYTES, TimerLoad, TimerOp},
     transaction::TransactionRequest,
 };
+use queen_storage::job::Job;
 use queen_wire::{
     durable::{KEY_BYTES_MAX, TIMER_PAYLOAD_BYTES_MAX, VALUE_BYTES_MAX},
     name::TRANSACTION_ID_BYTES_MAX,
 };
 
-use super::Role;
+use super::{Role, positions, queries::refuse};
 
 const MIB: u64 = 1 << 20;
 const SMALL_BYTES: u64 = SMALL_ANSWER_BYTES as u64;
@@ -59,6 +63,8 @@ const LOAD_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// The room that is taken, and what waits for some. Each request that waits is unanswered, which limits their number.
 pub(super) struct Admission {
     unsent: Pool,
+    /// Large reads run one at a time, and then count as lists.
+    large: Line,
     lists: Line,
     values: Line,
     /// The room of the requests that the log has.
@@ -74,9 +80,18 @@ struct Line {
 
 struct Waiting {
     ticket: Ticket,
-    request: Request,
+    asked: Asked,
     units: u64,
     since: Instant,
+    /// That of a large read.
+    turn: Room,
+}
+
+/// What a shard has asked for.
+enum Asked {
+    Log(Box<Request>),
+    Read(Box<AnyRead>),
+    Groups(Box<GroupsRequest>),
 }
 
 /// The loads of segments.
@@ -93,6 +108,7 @@ struct Loads {
 /// What a request reads from the store.
 enum Need {
     Nothing,
+    Large,
     List,
     Bytes(u64),
 }
@@ -104,6 +120,7 @@ impl Admission {
             (|units| Line { pool: Pool::new(units), waiting: VecDeque::new() }, (total / 2).max(8 * MIB));
         Self {
             unsent,
+            large: line(1),
             lists: line((total / BYTES_PER_LIST).max(1)),
             values: line(half),
             rooms: HashMap::new(),
@@ -148,13 +165,16 @@ impl Admission {
 
     /// When to look for room again.
     pub(super) fn due(&self) -> Option<Instant> {
-        let is_idle = self.lists.waiting.is_empty() && self.values.waiting.is_empty() && self.loads.waiting.is_empty();
+        let is_idle = [&self.large, &self.lists, &self.values].iter().all(|line| line.waiting.is_empty())
+            && self.loads.waiting.is_empty();
         (!is_idle).then(|| Instant::now() + POLL_INTERVAL)
     }
 
     /// Whether the response to a request could not be refused once it is made, and unsent responses leave no room for it.
     fn is_outgrown(&self, waiting: &Waiting) -> bool {
-        matches!(waiting.request, Request::Transaction(_)) && waiting.units > 2 * SMALL_BYTES && self.unsent.free() == 0
+        matches!(&waiting.asked, Asked::Log(request) if matches!(**request, Request::Transaction(_)))
+            && waiting.units > 2 * SMALL_BYTES
+            && self.unsent.free() == 0
     }
 }
 
@@ -169,27 +189,74 @@ impl Line {
 
 impl Role {
     /// Hands a request to the log, now or once there is room for what it reads.
-    pub(super) fn admit(&mut self, ticket: Ticket, request: Request) {
-        let (line, units) = match need_of(&request) {
-            Need::Nothing | Need::Bytes(0) => return self.start_request(ticket, request),
+    pub(super) fn admit_request(&mut self, ticket: Ticket, request: Request) {
+        match need_of(&request) {
+            Need::Nothing | Need::Bytes(0) => self.start_request(ticket, request),
+            need => self.enqueue(ticket, Asked::Log(Box::new(request)), need),
+        }
+    }
+
+    /// Starts a read once there is room for its answer.
+    pub(super) fn admit_read(&mut self, ticket: Ticket, read: Box<AnyRead>) {
+        let need = match read.size() {
+            Size::Small => Need::Nothing,
+            Size::Page => Need::Bytes(MIB),
+            Size::List => Need::List,
+            Size::Large => Need::Large,
+        };
+        self.enqueue(ticket, Asked::Read(read), need);
+    }
+
+    /// The same for the positions of groups.
+    pub(super) fn admit_groups(&mut self, ticket: Ticket, request: Box<GroupsRequest>) {
+        self.enqueue(ticket, Asked::Groups(request), Need::List);
+    }
+
+    fn enqueue(&mut self, ticket: Ticket, asked: Asked, need: Need) {
+        let (line, units) = match need {
+            Need::Nothing => return self.start(ticket, asked, Default::default()),
+            Need::Large => (&mut self.admission.large, 1),
             Need::List => (&mut self.admission.lists, 1),
             Need::Bytes(bytes) => (&mut self.admission.values, bytes),
         };
-        line.waiting.push_back(Waiting { ticket, request, units, since: Instant::now() });
+        line.waiting.push_back(Waiting { ticket, asked, units, since: Instant::now(), turn: Room::default() });
         self.admit_waiting();
     }
 
-    /// Hands on the requests that have room by now, and refuses those that have waited too long.
+    /// Starts the requests that have room by now, and refuses those that have waited too long.
     pub(super) fn admit_waiting(&mut self) {
+        while let Some((waiting, turn)) = self.admission.large.next(self.timeout) {
+            match turn {
+                Some(turn) => self.admission.lists.waiting.push_back(Waiting { turn, ..waiting }),
+                None => refuse(waiting.ticket, Failure::NoRoom, &self.port),
+            }
+        }
         while let Some((waiting, room)) =
             self.admission.values.next(self.timeout).or_else(|| self.admission.lists.next(self.timeout))
         {
-            let ticket = waiting.ticket;
-            if let Some(room) = room.filter(|_| !self.admission.is_outgrown(&waiting)) {
-                self.admission.rooms.insert(ticket, room);
-                self.start_request(ticket, waiting.request);
-            } else {
-                self.port.answer(ticket, StoreAnswer::Log(Box::new(Answer::Failed(Failure::NoRoom)), Room::default()));
+            let room = room.filter(|_| !self.admission.is_outgrown(&waiting));
+            let Waiting { ticket, asked, turn, .. } = waiting;
+            match (room, asked) {
+                (Some(room), asked) => self.start(ticket, asked, (room, turn)),
+                (None, Asked::Log(_)) => {
+                    self.port
+                        .answer(ticket, StoreAnswer::Log(Box::new(Answer::Failed(Failure::NoRoom)), Room::default()));
+                }
+                (None, _) => refuse(ticket, Failure::NoRoom, &self.port),
+            }
+        }
+    }
+
+    fn start(&mut self, ticket: Ticket, asked: Asked, rooms: (Room, Room)) {
+        match asked {
+            Asked::Log(request) => {
+                self.admission.rooms.insert(ticket, rooms.0);
+                self.start_request(ticket, *request);
+            }
+            Asked::Read(read) => self.serve(ticket, rooms, |database| database.run(Job::Read(*read))),
+            Asked::Groups(request) => {
+                let until = Instant::now() + self.timeout;
+                self.serve(ticket, rooms, |database| positions::read(database.clone(), *request, until));
             }
         }
     }
@@ -235,11 +302,8 @@ impl Role {
 
 fn need_of(request: &Request) -> Need {
     match request {
-        Request::Read(Read::Topics { id: Some(_), .. } | Read::LetterCount { .. }) => Need::Nothing,
-        Request::Read(_) | Request::Groups(_) => Need::List,
-        // It may walk all queues too. Many at once would share the database until each has timed out, again and again.
+        // It may walk all queues. Many at once would share the database until each has timed out, again and again.
         Request::ChangeGroup(_) => Need::List,
-        Request::KafkaGroups(GroupJob::List(_, None) | GroupJob::Committed(..)) => Need::Bytes(MIB),
         Request::TaggedTopic(topic) if topic.since.is_none() => Need::Bytes(MIB),
         Request::Timers(TimerLoad::Peek(..)) => {
             Need::Bytes((TIMER_PAYLOAD_BYTES_MAX + TRANSACTION_ID_BYTES_MAX) as u64)

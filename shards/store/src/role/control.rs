@@ -13,17 +13,16 @@ use std::{
 use queen_contracts::{
     Control, ControlAsk, Switch,
     mesh::MeshAsk,
+    queries::{
+        reads::{LoadControl, LoadFeatures},
+        writes::ChangeControl,
+    },
     store::{StoreAnswer, StoreProtocol},
 };
 use queen_fabric::port::{Port, Ticket};
 use queen_model::store::StoreFailure;
-use queen_storage::job::{Job, JobOutput};
 
-use super::TIMED_OUT;
-use crate::database::Database;
-
-/// The job number for all jobs of this module.
-pub(super) const JOB: u64 = u64::MAX;
+use super::{Role, TIMED_OUT, queries::Queries};
 
 /// The switches and grants, and the requests about them.
 pub(super) struct ControlState {
@@ -78,7 +77,7 @@ impl ControlState {
     }
 
     /// Queues a job for a request.
-    pub(super) fn ask(&mut self, ticket: Ticket, ask: ControlAsk, database: &Database, port: &Port<StoreProtocol>) {
+    pub(super) fn ask(&mut self, ticket: Ticket, ask: ControlAsk, database: &Queries, port: &Port<StoreProtocol>) {
         match ask {
             ControlAsk::LoadFeatures if self.version == 0 => self.enqueue(Some(ticket), ControlAsk::Load, database),
             // No other broker can have changed them.
@@ -138,7 +137,7 @@ impl ControlState {
     /// Applies a switch that another broker has set. It takes effect at once, but the database has the last word, so
     /// this also starts a reload. The change is not passed on to other brokers: two of them that sent each other
     /// opposite values would never stop.
-    pub(super) fn set_by_peer(&mut self, switch: Switch, on: bool, database: &Database, port: &Port<StoreProtocol>) {
+    pub(super) fn set_by_peer(&mut self, switch: Switch, on: bool, database: &Queries, port: &Port<StoreProtocol>) {
         if self.version > 0 {
             let (push, pop) = self.known_to_peers.get_or_insert_with(|| switches(&self.control));
             match switch {
@@ -173,7 +172,7 @@ impl ControlState {
 
     /// Queues a reload if other brokers may have made changes. It comes after the running job, even if that is a
     /// reload, since that one may still fail.
-    pub(super) fn reload(&mut self, database: &Database) {
+    pub(super) fn reload(&mut self, database: &Queries) {
         let is_queued = self.jobs.iter().skip(1).any(|job| job.ticket.is_none() && job.ask == ControlAsk::Load);
         if self.interval.is_some() && !is_queued {
             self.enqueue(None, ControlAsk::Load, database);
@@ -181,51 +180,31 @@ impl ControlState {
     }
 
     /// Queues a read of the features, unless the role is busy with switches and grants, which bring them too.
-    pub(super) fn reload_features(&mut self, database: &Database) {
+    pub(super) fn reload_features(&mut self, database: &Queries) {
         if self.jobs.is_empty() {
             let ask = if self.control.leaving.is_empty() { ControlAsk::LoadFeatures } else { ControlAsk::Load };
             self.enqueue(None, ask, database);
         }
     }
 
-    /// Takes the outcome of the running job and starts the next one.
-    pub(super) fn done(
-        &mut self,
-        outcome: Result<JobOutput, StoreFailure>,
-        database: &Database,
-        port: &Port<StoreProtocol>,
-    ) {
-        let ControlJob { ticket, ask, .. } = self.jobs.pop_front().expect("an outcome has a job");
-        let answer = match outcome {
-            Ok(JobOutput::Control { control, changed }) => {
-                self.confirmed = Some(switches(&control));
-                self.has_other_news |=
-                    matches!(ask, ControlAsk::Set(Switch::Keys | Switch::TimersSchedule | Switch::TimersFire, _));
-                self.update(control, port);
-                self.answer(changed)
-            }
-            Ok(JobOutput::Features(features)) => {
-                if features != self.control.features {
-                    let leaving = self.control.leaving & features;
-                    self.update(Control { features, leaving, ..Control::clone(&self.control) }, port);
-                }
-                self.answer(false)
-            }
-            Ok(JobOutput::OlderBrokers(brokers)) => StoreAnswer::OlderBrokers(brokers),
-            Ok(other) => panic!("a job about control was answered with {other:?}"),
-            Err(failure) => {
-                if !matches!(ask, ControlAsk::Load | ControlAsk::LoadFeatures) {
-                    tracing::error!("change of a switch, grant or feature not stored: {failure}");
-                }
-                StoreAnswer::Unavailable(failure.into_reason())
-            }
-        };
+    /// Takes all switches and grants, and whether the running job has changed any.
+    fn confirm(&mut self, control: Control, changed: bool, port: &Port<StoreProtocol>) -> StoreAnswer {
+        self.confirmed = Some(switches(&control));
+        self.has_other_news |=
+            matches!(self.jobs[0].ask, ControlAsk::Set(Switch::Keys | Switch::TimersSchedule | Switch::TimersFire, _));
+        self.update(control, port);
+        self.answer(changed)
+    }
+
+    /// Ends the running job and starts the next one.
+    fn finish(&mut self, answer: Result<StoreAnswer, StoreFailure>, database: &Queries, port: &Port<StoreProtocol>) {
+        let ControlJob { ticket, .. } = self.jobs.pop_front().expect("an outcome has a job");
         // No request waits for a reload. If it fails, the next one is due as usual.
         if let Some(ticket) = ticket {
-            port.answer(ticket, answer);
+            port.answer(ticket, answer.unwrap_or_else(|failure| StoreAnswer::Unavailable(failure.into_reason())));
         }
         match self.jobs.front() {
-            Some(next) => database.start(JOB, Job::Control(next.ask.clone())),
+            Some(next) => start(next.ask.clone(), database),
             None => self.due = self.due.or_else(|| self.interval.map(|interval| Instant::now() + interval)),
         }
     }
@@ -249,12 +228,12 @@ impl ControlState {
         self.jobs.iter().filter(|job| job.ticket.is_some()).map(|job| job.since).min()
     }
 
-    fn enqueue(&mut self, ticket: Option<Ticket>, ask: ControlAsk, database: &Database) {
+    fn enqueue(&mut self, ticket: Option<Ticket>, ask: ControlAsk, database: &Queries) {
         if ask != ControlAsk::LoadFeatures {
             self.due = None;
         }
         if self.jobs.is_empty() {
-            database.start(JOB, Job::Control(ask.clone()));
+            start(ask.clone(), database);
         }
         self.jobs.push_back(ControlJob { ticket, ask, since: Instant::now() });
     }
@@ -274,6 +253,30 @@ impl ControlState {
 
     fn answer(&self, changed: bool) -> StoreAnswer {
         StoreAnswer::Control { control: Arc::clone(&self.control), version: self.version, changed }
+    }
+}
+
+fn start(ask: ControlAsk, database: &Queries) {
+    match ask {
+        ControlAsk::Load => database.ask(LoadControl, |Role { control, database, port, .. }, loaded| {
+            let answer = loaded.map(|loaded| control.confirm(loaded, false, port));
+            control.finish(answer, database, port);
+        }),
+        ControlAsk::LoadFeatures => database.ask(LoadFeatures, |Role { control, database, port, .. }, loaded| {
+            if let Some(&features) = loaded.iter().find(|features| **features != control.control.features) {
+                let leaving = control.control.leaving & features;
+                control.update(Control { features, leaving, ..Control::clone(&control.control) }, port);
+            }
+            control.finish(loaded.map(|_| control.answer(false)), database, port);
+        }),
+        ask => database.ask(ChangeControl { ask }, |Role { control, database, port, .. }, result| {
+            let answer = result
+                .inspect_err(|failure| tracing::error!("change of a switch, grant or feature not stored: {failure}"))
+                .map(|done| {
+                    done.map_or_else(StoreAnswer::OlderBrokers, |(all, changed)| control.confirm(all, changed, port))
+                });
+            control.finish(answer, database, port);
+        }),
     }
 }
 

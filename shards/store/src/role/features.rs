@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 
 use queen_contracts::{Control, Features};
 
-use super::control::ControlState;
-use crate::database::Database;
+use super::{control::ControlState, queries::Queries};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -25,7 +24,7 @@ impl FeatureWatch {
     }
 
     /// Logs changes, and has the features read if that is due. Returns when it is due next.
-    pub(super) fn turn(&mut self, control: &mut ControlState, database: &Database) -> Option<Instant> {
+    pub(super) fn turn(&mut self, control: &mut ControlState, database: &Queries) -> Option<Instant> {
         let &Control { features: on, leaving, .. } = control.known()?;
         match self.seen.replace(on) {
             None => self.log_start(on),

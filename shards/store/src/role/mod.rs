@@ -1,14 +1,15 @@
 //! The task of the store role. It drives the durable log between the data shards and the database.
 //!
 //! Requests arrive over the port and go into the pure [`Log`]. The log's work goes to the [`Database`], the outcomes
-//! return to the log, and its answers leave over the port. Declarations of ephemeral queues bypass the log, as do
-//! switches, grants ([`control`]) and [`features`], what tenants use ([`usage`]) and what the metrics
+//! return to the log, and its answers leave over the port. [`queries`] bypass the log: those of the shards, and the
+//! role's own for switches, grants ([`control`]) and [`features`], for what tenants use ([`usage`]), and for what the metrics
 //! and the live report show of the store ([`survey`], [`overview`]).
 //! Pushes may take a detour through the [`spool`], and reads wait for their memory in [`admission`].
 //! Nothing here blocks, so the task may run on a data shard's executor.
 
 mod admission;
 mod control;
+mod declarations;
 mod dormant_limits;
 mod encryption;
 mod features;
@@ -16,6 +17,8 @@ mod health_log;
 mod leaders;
 mod overview;
 mod peers;
+mod positions;
+mod queries;
 mod queue_findings;
 mod recount;
 mod spool;
@@ -38,12 +41,12 @@ use queen_contracts::{
     Control, Feature, Switch,
     mesh::MeshProtocol,
     observation::{StoreFigures, StoreObservation, TransactionCounts},
+    queries::Output,
     store::{Declaration, StoreAnswer, StoreAsk, StoreEvent, StoreProtocol},
 };
 use queen_fabric::{
     budget::Pool,
     port::{Incoming, Port, Ticket},
-    slice,
 };
 use queen_ids::TenantId;
 use queen_log::{Log, LogConfig, OpKey, PeerHint};
@@ -51,21 +54,23 @@ use queen_model::{
     health::Health,
     placement::placement_of,
     request::{Request, Skipped},
-    store::StoreFailure,
+    store::Work,
     timer::TimerMode,
 };
 use queen_runtime::Deadline;
-use queen_storage::job::{Job, JobOutput};
+use queen_storage::job::Job;
 use queen_wire::mesh::{Message, Place, QueueName};
 
 use self::{
     admission::Admission,
     control::ControlState,
+    declarations::DeclarationRequests,
     dormant_limits::DormantLimits,
     encryption::gate::Gate,
     features::FeatureWatch,
     overview::Overview,
     peers::Peers,
+    queries::Queries,
     spool::SpoolGate,
     storage_quota::StorageQuota,
     survey::SurveyState,
@@ -75,18 +80,14 @@ use self::{
 use crate::{
     StoreError,
     config::StoreConfig,
-    database::{Database, DatabaseInit, OpenDatabase},
+    database::{DatabaseInit, DatabaseOptions, OpenDatabase},
 };
 
 /// Why a request that the log does not handle has failed at its timeout.
-const TIMED_OUT: &str = "the database did not answer in time";
+const TIMED_OUT: &str = "no answer in time";
 
 /// The number of envelopes to process before other tasks on the executor get their turn. Each takes some microseconds.
 const ENVELOPES_PER_TURN: usize = 64;
-
-/// The first number for jobs that answer a request of a data shard. Jobs of the log have lower numbers, and those of the
-/// modules here have the highest.
-const DECLARATION_JOBS: u64 = 1 << 63;
 
 /// The shortest interval between two checks for writes of other brokers.
 const RECHECK_MIN: Duration = Duration::from_millis(50);
@@ -123,9 +124,9 @@ impl Store {
         dir: &Path,
         on_event: OnEvent,
     ) -> Result<(Self, Option<Vec<Declaration>>), StoreError> {
-        let (features, keys) = (config.new_store_features, config.keys.clone());
+        let (features, keys, tier) = (config.new_store_features, config.keys.clone(), config.tier.clone());
         let OpenDatabase { init, declarations, control } =
-            DatabaseInit::open_with_keys(&config.database, dir, features, config.files, keys, config.tier.clone())?;
+            DatabaseInit::open(&config.database, dir, DatabaseOptions { features, files: config.files, keys, tier })?;
         encryption::check_keys(&config, control.as_ref())?;
         let spool = SpoolGate::open(&config, dir)?;
         on_event(spool.report());
@@ -158,7 +159,7 @@ pub async fn run(store: Store, port: Port<StoreProtocol>, peers: Option<Port<Mes
 
 /// The running role.
 struct Role {
-    database: Database,
+    database: Queries,
     log: Log<Caller>,
     port: Port<StoreProtocol>,
     started: Instant,
@@ -186,7 +187,7 @@ struct Role {
     timer_mode: Option<TimerMode>,
     peers: Option<Peers>,
     has_tenants: bool,
-    /// The timeout for requests about declarations, switches and grants.
+    /// The timeout for requests that the log does not handle.
     timeout: Duration,
     health: Health,
     health_log: health_log::HealthLog,
@@ -201,22 +202,10 @@ enum Caller {
     Drain(u32),
 }
 
-/// Requests about declarations.
-#[derive(Default)]
-struct DeclarationRequests {
-    /// For each job, the request to answer and when it was made.
-    jobs: HashMap<u64, (Ticket, Instant)>,
-    last_job: u64,
-    /// Requests of shards for all declarations of their queues.
-    waiting: Vec<Ticket>,
-    /// The job that loads all declarations, while it runs.
-    loading: Option<u64>,
-}
-
 impl Role {
     fn new(store: Store, port: Port<StoreProtocol>, peers: Option<Port<MeshProtocol>>) -> Self {
         let Store { init, control, spool, config, on_event, unsent } = store;
-        let database = init.start();
+        let database = Queries::new(init.start(), config.requests_max);
         let refresh_intervals_us = database.is_shared().then(|| {
             let most_us = micros(config.refresh_interval_max).max(1000);
             (micros(RECHECK_MIN).min(most_us), most_us)
@@ -244,7 +233,7 @@ impl Role {
         let control = ControlState::new(control, database.is_shared().then_some(reconcile_interval));
         let health = database.health();
         on_event(event_of(&health));
-        let mut dormant_limits = DormantLimits::default();
+        let mut dormant_limits = DormantLimits::new();
         if !matches!(health, Health::Disconnected(_)) {
             dormant_limits.resume(&database);
         }
@@ -289,8 +278,13 @@ impl Role {
         if let Poll::Ready(outcomes) = self.database.poll_done(cx) {
             more = true;
             for (job, outcome) in outcomes {
-                self.on_outcome(job, outcome);
+                self.log.done(job, outcome.map(Output::take::<Work>), self.now_us());
+                self.admission.job_ended(job);
+                self.encryption.job_ended(job, &self.database);
             }
+        }
+        while let Some(then) = self.database.poll(cx) {
+            then(self);
         }
         self.check_health();
         self.admit_waiting();
@@ -372,7 +366,7 @@ impl Role {
         let (control, room) = (self.control.due(), self.admission.due());
         let due = [log_time, control, features, keys, surveys, overview, hints, timeout, standby, spool, room];
         self.deadline.set(due.iter().flatten().min().copied());
-        more |= self.deadline.poll(cx).is_ready();
+        more |= self.deadline.poll(cx).is_ready() || self.database.has_new();
         if more {
             cx.waker().wake_by_ref();
         }
@@ -458,17 +452,10 @@ impl Role {
 
     /// Fails the requests that have timed out. Returns when the next one will.
     fn expire_requests(&mut self) -> Option<Instant> {
-        let now = Instant::now();
-        if let Some(since) = now.checked_sub(self.timeout) {
+        if let Some(since) = Instant::now().checked_sub(self.timeout) {
             self.control.expire_requests(since, &self.port);
-            let timed_out = |(&job, &(_, asked)): (&u64, &(Ticket, Instant))| (asked <= since).then_some(job);
-            for job in self.declarations.jobs.iter().filter_map(timed_out).collect::<Vec<_>>() {
-                self.answer_job(job, StoreAnswer::Unavailable(TIMED_OUT.into()));
-            }
         }
-        let declarations = self.declarations.jobs.values().map(|&(_, asked)| asked).min();
-        let first = self.control.waiting_since().into_iter().chain(declarations).min();
-        first.map(|since| since + self.timeout)
+        self.control.waiting_since().map(|since| since + self.timeout)
     }
 
     fn now_us(&self) -> u64 {
@@ -480,9 +467,11 @@ impl Role {
             Incoming::Ask { ticket, ask } => match ask {
                 StoreAsk::Log(request) => self.submit(ticket, *request),
                 StoreAsk::Push(push) => self.on_push(ticket, *push),
-                StoreAsk::Declare(declaration) => self.start_declaration_job(ticket, Job::Declare(declaration)),
-                StoreAsk::Amend(changes) => self.start_declaration_job(ticket, Job::Amend(changes)),
-                StoreAsk::Remove(key) => self.start_declaration_job(ticket, Job::Remove(key)),
+                StoreAsk::Read(read) => self.admit_read(ticket, read),
+                StoreAsk::Groups(request) => self.admit_groups(ticket, request),
+                StoreAsk::Write(write) => {
+                    self.serve(ticket, Default::default(), |database| database.run(Job::Write(*write)))
+                }
                 StoreAsk::Declarations => {
                     self.declarations.waiting.push(ticket);
                     self.load_declarations();
@@ -490,7 +479,6 @@ impl Role {
                 StoreAsk::Control(ask) => self.control.ask(ticket, *ask, &self.database, &self.port),
                 StoreAsk::WatchControl { seen } => self.control.watch(ticket, seen, &self.port),
                 StoreAsk::ControlApplied { version } => self.control.applied(ticket, version, &self.port),
-                StoreAsk::Usage { after, limit } => self.start_declaration_job(ticket, Job::Usage { after, limit }),
                 StoreAsk::Observe => {
                     let delivered = self.log.delivery_times();
                     let observation = StoreObservation { delivered, backlogs: self.survey.watch() };
@@ -514,7 +502,7 @@ impl Role {
                     self.port.answer(ticket, StoreAnswer::Transactions(Box::new(self.count_transactions())))
                 }
             },
-            // A declaration cannot be cancelled, as it may be in a commit already. It is answered as usual.
+            // A query cannot be cancelled, as it may be in a commit already. It is answered as usual.
             Incoming::Cancel { ticket } => match self.operations.get(&ticket) {
                 Some(&key) => self.log.cancel(key, self.now_us()),
                 None => self.control.cancel(ticket, &self.port),
@@ -533,7 +521,7 @@ impl Role {
             return self.port.answer(ticket, StoreAnswer::Unavailable(why));
         }
         self.mark_limited(&mut request);
-        self.admit(ticket, request);
+        self.admit_request(ticket, request);
     }
 
     /// Hands the log a request that has room for what it reads.
@@ -557,114 +545,6 @@ impl Role {
             committed: counters.transactions_committed,
             aborted: counters.transactions_aborted,
             timed_out: counters.transactions_timed_out,
-        }
-    }
-
-    fn on_outcome(&mut self, job: u64, outcome: Result<JobOutput, StoreFailure>) {
-        if job < DECLARATION_JOBS {
-            let outcome = outcome.map(|done| match done {
-                JobOutput::Log(done) => *done,
-                other => panic!("a job of the log was answered with {other:?}"),
-            });
-            self.log.done(job, outcome, self.now_us());
-            self.admission.job_ended(job);
-            self.encryption.job_ended(job, &self.database);
-            return;
-        }
-        match job {
-            control::JOB => return self.control.done(outcome, &self.database, &self.port),
-            usage::JOB => return self.usage.written(outcome, durable_limits(&self.control), &self.on_event),
-            survey::JOB => {
-                let progress = self.survey.read(outcome, &mut self.usage, &self.on_event, &self.database);
-                return self.overview.surveyed(progress);
-            }
-            overview::FIRST_JOB..=overview::LAST_JOB => return self.overview.done(job, outcome, &self.database),
-            encryption::gate::JOB => {
-                if self.encryption.done(outcome, &self.database) {
-                    self.log.look_again(self.now_us());
-                }
-                return;
-            }
-            dormant_limits::JOB => return self.dormant_limits.read(outcome, &self.database),
-            unconfirmed::JOB => return self.unconfirmed.done(outcome.map(drop), &self.port),
-            _ => {}
-        }
-        match outcome {
-            Ok(JobOutput::Declarations(all)) => self.answer_declarations(&all),
-            Ok(JobOutput::Declared { .. } | JobOutput::Amended { .. } | JobOutput::Removed { .. })
-                if !self.declarations.jobs.contains_key(&job) =>
-            {
-                tracing::warn!("a declaration was stored or deleted after its request had timed out");
-            }
-            Ok(JobOutput::Declared { updated_at_ms }) => self.answer_job(job, StoreAnswer::Done { updated_at_ms }),
-            Ok(JobOutput::Amended { updated_at_ms, options_json }) => {
-                self.answer_job(job, StoreAnswer::Amended { updated_at_ms, options_json });
-            }
-            Ok(JobOutput::Removed { declared, updated_at_ms }) => {
-                self.answer_job(job, StoreAnswer::Removed { declared, updated_at_ms });
-            }
-            // A read that has timed out has no request any more.
-            Ok(JobOutput::Usage(rows)) if self.declarations.jobs.contains_key(&job) => {
-                self.answer_job(job, StoreAnswer::Usage(rows));
-            }
-            Ok(JobOutput::Usage(_)) => {}
-            Ok(
-                other @ (JobOutput::Log(_)
-                | JobOutput::Control { .. }
-                | JobOutput::Features(_)
-                | JobOutput::OlderBrokers(_)
-                | JobOutput::Surveyed(_)
-                | JobOutput::Queues(_)
-                | JobOutput::Encryption(_)
-                | JobOutput::Replicated),
-            ) => {
-                panic!("a job about declarations was answered with {other:?}")
-            }
-            Err(failure) if self.declarations.jobs.contains_key(&job) => {
-                tracing::error!("declaration not stored, or usage not read: {failure}");
-                self.answer_job(job, StoreAnswer::Unavailable(failure.into_reason()));
-            }
-            // `load_declarations` tries again at the next refresh, or once the database is back.
-            Err(_) if self.declarations.loading == Some(job) => self.declarations.loading = None,
-            Err(_) => {}
-        }
-    }
-
-    fn start_declaration_job(&mut self, ticket: Ticket, job: Job) {
-        self.declarations.last_job += 1;
-        let number = DECLARATION_JOBS + self.declarations.last_job;
-        self.declarations.jobs.insert(number, (ticket, Instant::now()));
-        self.database.start(number, job);
-    }
-
-    fn answer_job(&mut self, job: u64, answer: StoreAnswer) {
-        let (ticket, _) = self.declarations.jobs.remove(&job).expect("the job has a request");
-        self.port.answer(ticket, answer);
-    }
-
-    fn load_declarations(&mut self) {
-        if !matches!(self.health, Health::Disconnected(_))
-            && !self.declarations.waiting.is_empty()
-            && self.declarations.loading.is_none()
-        {
-            self.declarations.last_job += 1;
-            let job = DECLARATION_JOBS + self.declarations.last_job;
-            self.declarations.loading = Some(job);
-            self.database.start(job, Job::Declarations);
-        }
-    }
-
-    /// Answers every waiting shard with the declarations of its slice.
-    fn answer_declarations(&mut self, all: &[Declaration]) {
-        self.declarations.loading = None;
-        // The port connects all data shards and the store.
-        let shards = self.port.shards() - 1;
-        for ticket in std::mem::take(&mut self.declarations.waiting) {
-            let owned = |declared: &&Declaration| {
-                slice::owner(slice::slice(declared.key.tenant, &declared.key.queue), shards) == ticket.from
-            };
-            let declarations = all.iter().filter(owned).cloned().collect();
-            self.port.answer(ticket, StoreAnswer::Declarations(declarations));
         }
     }
 

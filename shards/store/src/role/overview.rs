@@ -15,22 +15,13 @@ use std::time::{Duration, Instant};
 
 use hashbrown::HashSet;
 use queen_contracts::{
-    observation::StoreOverview, pace::Pace, ranking::LISTED_MAX, store::StoreAnswer, survey::QueueList,
+    observation::StoreOverview, pace::Pace, queries::reads::CountQueues, ranking::LISTED_MAX, store::StoreAnswer,
+    survey::QueueList,
 };
 use queen_fabric::port::Ticket;
 use queen_model::{health::Health, id::QueueId, store::StoreFailure};
-use queen_storage::job::{Job, JobOutput};
 
-use super::{Role, leaders::Leaders, recount::Recount, survey::Progress, usage::durable_limits};
-use crate::database::Database;
-
-/// The numbers of the overview's jobs.
-pub(super) const FIRST_JOB: u64 = LIST_JOB;
-pub(super) const LAST_JOB: u64 = CHANGED_JOB;
-const LIST_JOB: u64 = u64::MAX - 8;
-const WIDE_JOB: u64 = u64::MAX - 7;
-const LISTED_JOB: u64 = u64::MAX - 6;
-const CHANGED_JOB: u64 = u64::MAX - 5;
+use super::{Role, leaders::Leaders, queries::Queries, recount::Recount, survey::Progress, usage::durable_limits};
 
 /// The budgets. The time includes that of the database's server, and together they have 0.7 % of it.
 const SURVEY_PACE: Pace = Pace::new(600, Duration::ZERO);
@@ -80,10 +71,10 @@ impl Overview {
             counted_at: None,
             survey_pace: SURVEY_PACE,
             surveying_since: None,
-            changed: Recount::new(CHANGED_JOB, CHANGED_PACE),
-            wide: Recount::new(WIDE_JOB, WIDE_PACE),
+            changed: Recount::new(CHANGED_PACE, |overview| (&mut overview.changed, &mut overview.leaders)),
+            wide: Recount::new(WIDE_PACE, |overview| (&mut overview.wide, &mut overview.leaders)),
             changed_wide: HashSet::new(),
-            listed: Recount::new(LISTED_JOB, LISTED_PACE),
+            listed: Recount::new(LISTED_PACE, |overview| (&mut overview.listed, &mut overview.leaders)),
             list: ListState { latest: None, is_outdated: true, pace: LIST_PACE, reading_since: None },
             waiting: Vec::new(),
         }
@@ -93,7 +84,6 @@ impl Overview {
     pub(super) fn surveyed(&mut self, progress: Progress) {
         let now = Instant::now();
         match progress {
-            Progress::Running => return,
             Progress::Done { since, full_pages, leaders } => {
                 self.leaders.replace(leaders, since);
                 self.counted_at = Some(now);
@@ -106,16 +96,6 @@ impl Overview {
             Progress::Failed => self.survey_pace.postpone(RETRY_PAUSE, now),
         }
         self.surveying_since = None;
-    }
-
-    /// Takes the outcome of one of the overview's jobs.
-    pub(super) fn done(&mut self, job: u64, outcome: Result<JobOutput, StoreFailure>, database: &Database) {
-        match job {
-            CHANGED_JOB => self.changed.done(outcome, &mut self.leaders, database),
-            WIDE_JOB => self.wide.done(outcome, &mut self.leaders, database),
-            LISTED_JOB => self.listed.done(outcome, &mut self.leaders, database),
-            _ => self.list.done(outcome),
-        }
     }
 
     /// Until when requests wait for the work that is under way.
@@ -131,22 +111,21 @@ impl Overview {
 }
 
 impl ListState {
-    fn read_if_due(&mut self, database: &Database) {
+    fn read_if_due(&mut self, database: &Queries) {
         let now = Instant::now();
         if self.is_outdated && self.reading_since.is_none() && self.pace.is_due(now) {
             (self.is_outdated, self.reading_since) = (false, Some(now));
-            database.start(LIST_JOB, Job::Queues { limit: LISTED_MAX as u32 });
+            database.ask(CountQueues { limit: LISTED_MAX as u32 }, |role, list| role.overview.list.done(list));
         }
     }
 
-    fn done(&mut self, outcome: Result<JobOutput, StoreFailure>) {
+    fn done(&mut self, outcome: Result<QueueList, StoreFailure>) {
         let (since, now) = (self.reading_since.take().expect("an outcome has a job"), Instant::now());
         match outcome {
-            Ok(JobOutput::Queues(list)) => {
+            Ok(list) => {
                 self.latest = Some(list);
                 self.pace.charge(now - since, now);
             }
-            Ok(other) => panic!("the list of queues was answered with {other:?}"),
             Err(failure) => {
                 tracing::debug!("queues not counted: {failure}");
                 self.is_outdated = true;

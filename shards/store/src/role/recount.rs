@@ -4,13 +4,18 @@ use std::time::{Duration, Instant};
 
 use queen_contracts::{
     pace::Pace,
-    survey::{GroupFindings, SurveyPage},
+    queries::reads::SurveyPartitions,
+    survey::{GroupFindings, SurveyFindings, SurveyPage},
 };
 use queen_model::{id::QueueId, store::StoreFailure};
-use queen_storage::job::{Job, JobOutput};
 
-use super::{leaders::Leaders, overview::RETRY_PAUSE, queue_findings::PageJoiner, survey::PAGE};
-use crate::database::Database;
+use super::{
+    leaders::Leaders,
+    overview::{Overview, RETRY_PAUSE},
+    queries::Queries,
+    queue_findings::PageJoiner,
+    survey::PAGE,
+};
 
 /// So much of a round may be round trips and waiting behind other reads. That costs nothing, and must not make the counts
 /// of a few queues stale. The round is charged at least with an estimate of its work.
@@ -23,12 +28,15 @@ const DEAD_LETTER_WORK: Duration = Duration::from_nanos(200);
 
 /// Recounts of one kind, one at a time and within a budget.
 pub(super) struct Recount {
-    job: u64,
+    find: Find,
     pace: Pace,
     running: Option<Round>,
     /// The queues of a round that has failed, for the next one.
     missed: Vec<QueueId>,
 }
+
+/// Finds a recount again when its page has come, and the rows that it keeps current.
+type Find = fn(&mut Overview) -> (&mut Recount, &mut Leaders);
 
 struct Round {
     since: Instant,
@@ -39,9 +47,8 @@ struct Round {
 }
 
 impl Recount {
-    /// Its jobs have the number `job`.
-    pub(super) fn new(job: u64, pace: Pace) -> Self {
-        Self { job, pace, running: None, missed: Vec::new() }
+    pub(super) fn new(pace: Pace, find: Find) -> Self {
+        Self { find, pace, running: None, missed: Vec::new() }
     }
 
     /// Since when a round has been running.
@@ -50,7 +57,7 @@ impl Recount {
     }
 
     /// Starts a round if one is due. Only then does it call `choose` for the queues.
-    pub(super) fn start_if_due(&mut self, choose: impl FnOnce() -> Vec<QueueId>, database: &Database) {
+    pub(super) fn start_if_due(&mut self, choose: impl FnOnce() -> Vec<QueueId>, database: &Queries) {
         let since = Instant::now();
         if self.running.is_some() || !self.pace.is_due(since) {
             return;
@@ -64,16 +71,10 @@ impl Recount {
     }
 
     /// Takes a page, and reads the next one or ends the round.
-    pub(super) fn done(
-        &mut self,
-        outcome: Result<JobOutput, StoreFailure>,
-        leaders: &mut Leaders,
-        database: &Database,
-    ) {
+    fn done(&mut self, outcome: Result<SurveyFindings, StoreFailure>, leaders: &mut Leaders, database: &Queries) {
         let (mut round, now) = (self.running.take().expect("an outcome has a round"), Instant::now());
         let findings = match outcome {
-            Ok(JobOutput::Surveyed(findings)) => *findings,
-            Ok(other) => panic!("a recount was answered with {other:?}"),
+            Ok(findings) => findings,
             Err(failure) => {
                 tracing::debug!("recount of queues ended early: {failure}");
                 self.missed = round.queues;
@@ -94,9 +95,13 @@ impl Recount {
         }
     }
 
-    fn read(&mut self, round: Round, after: (QueueId, u64), database: &Database) {
+    fn read(&mut self, round: Round, after: (QueueId, u64), database: &Queries) {
         let page = SurveyPage { after, limit: PAGE, measured: Vec::new(), only: Some(round.queues.clone()) };
-        database.start(self.job, Job::Survey(page));
+        let find = self.find;
+        database.ask(SurveyPartitions { page }, move |role, findings| {
+            let (recount, leaders) = find(&mut role.overview);
+            recount.done(findings, leaders, &role.database);
+        });
         self.running = Some(round);
     }
 }

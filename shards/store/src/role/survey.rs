@@ -12,28 +12,20 @@ use std::{
 
 use queen_contracts::{
     observation::{Backlog, Backlogs, GroupBacklog},
+    queries::reads::{MeasureStored, SurveyPartitions},
     survey::{GroupFindings, SurveyFindings, SurveyPage},
 };
 use queen_ids::TenantId;
-use queen_model::{
-    id::QueueId,
-    key::KeyName,
-    quota::StoredBytes,
-    read::{Read, ReadAnswer},
-    store::{Done, StoreFailure, Work},
-};
-use queen_storage::job::{Job, JobOutput};
+use queen_model::{id::QueueId, quota::StoredBytes, store::StoreFailure};
 
 use super::{
-    OnEvent, Role,
+    Role,
     leaders::Leaders,
+    queries::Queries,
     queue_findings::{PageJoiner, QueueFindings},
     usage::{Limits, PAUSE_FACTOR, UsageState, durable_limits},
 };
 use crate::database::Database;
-
-/// The job number of surveys.
-pub(super) const JOB: u64 = u64::MAX - 2;
 
 /// The partitions of a page: few enough to delay other reads by some milliseconds only.
 pub(super) const PAGE: u32 = 100;
@@ -52,17 +44,14 @@ pub(super) struct SurveyState {
     watched_until: Option<Instant>,
     /// The earliest time for the next survey.
     next: Instant,
-    running: Option<Survey>,
+    is_running: bool,
 }
 
 /// A running survey.
 struct Survey {
-    since: Instant,
     /// The tenants with a limit on what they store, in order.
     measured: Vec<TenantId>,
     bytes: HashMap<TenantId, StoredBytes>,
-    /// Of how many of them the keys, timers and traces are counted. That follows the last page of partitions.
-    finished: usize,
     pages: PageJoiner,
     full_pages: u32,
     ranking: Ranking,
@@ -71,8 +60,6 @@ struct Survey {
 
 /// What a survey has come to, for the overview.
 pub(super) enum Progress {
-    /// It reads the next page.
-    Running,
     /// It has read all pages.
     Done { since: Instant, full_pages: u32, leaders: Leaders },
     /// A page could not be read.
@@ -89,7 +76,7 @@ struct Ranking {
 impl SurveyState {
     /// `names_max` is the maximum number of groups that the results name.
     pub(super) fn new(names_max: usize) -> Self {
-        Self { names_max, backlogs: Arc::default(), watched_until: None, next: Instant::now(), running: None }
+        Self { names_max, backlogs: Arc::default(), watched_until: None, next: Instant::now(), is_running: false }
     }
 
     /// The latest backlogs. They are counted again from now on.
@@ -101,11 +88,11 @@ impl SurveyState {
     /// When [`start`](Self::start) is due.
     pub(super) fn due(&self, limits: &Limits) -> Option<Instant> {
         let is_wanted = self.watched_until.is_some() || !limits.is_empty();
-        (is_wanted && self.running.is_none()).then_some(self.next)
+        (is_wanted && !self.is_running).then_some(self.next)
     }
 
     /// Starts a survey if somebody still wants its results.
-    pub(super) fn start(&mut self, limits: &Limits, usage: &mut UsageState, database: &Database) {
+    pub(super) fn start(&mut self, limits: &Limits, usage: &mut UsageState, database: &Queries) {
         let now = Instant::now();
         self.watched_until = self.watched_until.filter(|until| *until > now);
         if self.watched_until.is_some() || limits.values().any(|limits| limits.max_stored_bytes.is_some()) {
@@ -116,64 +103,37 @@ impl SurveyState {
     }
 
     /// Starts a survey, unless one is running.
-    pub(super) fn start_now(&mut self, limits: &Limits, usage: &mut UsageState, database: &Database) {
-        if self.running.is_some() {
+    pub(super) fn start_now(&mut self, limits: &Limits, usage: &mut UsageState, database: &Queries) {
+        if std::mem::replace(&mut self.is_running, true) {
             return;
         }
         let limited = limits.iter().filter(|(_, limits)| limits.max_stored_bytes.is_some());
         let mut measured: Vec<_> = limited.map(|(tenant, _)| *tenant).collect();
         measured.sort_unstable();
         usage.begin_survey(&measured);
-        let survey = Survey::new(measured);
-        survey.read((QueueId::default(), 0), database);
-        self.running = Some(survey);
+        let (since, survey) = (Instant::now(), Survey::new(measured).run(Database::clone(database), self.names_max));
+        database.spawn(survey, move |role, survey| role.surveyed(survey, since));
     }
+}
 
-    /// Takes a page, and reads the next one or ends the survey. After a failure, the latest results stay.
-    pub(super) fn read(
-        &mut self,
-        outcome: Result<JobOutput, StoreFailure>,
-        usage: &mut UsageState,
-        report: &OnEvent,
-        database: &Database,
-    ) -> Progress {
-        let mut survey = self.running.take().expect("an outcome has a survey");
-        let since = survey.since;
-        let next_key = match outcome {
-            Ok(JobOutput::Surveyed(findings)) => {
-                if let Some(end) = survey.add(*findings, self.names_max) {
-                    survey.read(end, database);
-                    self.running = Some(survey);
-                    return Progress::Running;
-                }
-                Ok(None)
-            }
-            Ok(JobOutput::Log(done)) => Ok(survey.add_stored(*done)),
-            Ok(other) => panic!("a survey was answered with {other:?}"),
-            Err(failure) => Err(failure),
-        };
-        let progress = match next_key {
-            Ok(after) => {
-                if let Some(&tenant) = survey.measured.get(survey.finished) {
-                    database.start(JOB, Job::Log(Work::Read(Read::Stored { tenant, after })));
-                    self.running = Some(survey);
-                    return Progress::Running;
-                }
-                usage.surveyed(&survey.measured, &survey.bytes, report);
-                self.backlogs = Arc::new(survey.ranking.backlogs());
-                Progress::Done { since, full_pages: survey.full_pages, leaders: survey.leaders }
+impl Role {
+    /// Takes the results of a survey. After a failure, the latest ones stay.
+    fn surveyed(&mut self, survey: Result<Survey, StoreFailure>, since: Instant) {
+        (self.survey.is_running, self.survey.next) =
+            (false, Instant::now() + PAUSE.max(since.elapsed() * PAUSE_FACTOR));
+        self.overview.surveyed(match survey {
+            Ok(Survey { measured, bytes, ranking, full_pages, leaders, .. }) => {
+                self.usage.surveyed(&measured, &bytes, &self.on_event);
+                self.survey.backlogs = Arc::new(ranking.backlogs());
+                Progress::Done { since, full_pages, leaders }
             }
             Err(failure) => {
                 tracing::debug!("survey of the store ended early: {failure}");
                 Progress::Failed
             }
-        };
-        self.next = Instant::now() + PAUSE.max(since.elapsed() * PAUSE_FACTOR);
-        progress
+        });
     }
-}
 
-impl Role {
     /// Writes what tenants have used and begins a survey, if that is due. Returns when it will be.
     pub(super) fn count_and_survey(&mut self) -> Option<Instant> {
         let is_due = |due: Option<Instant>| due.is_some_and(|due| due <= Instant::now());
@@ -191,12 +151,25 @@ impl Role {
 impl Survey {
     fn new(measured: Vec<TenantId>) -> Self {
         let (bytes, pages, ranking, leaders) = Default::default();
-        Self { since: Instant::now(), measured, bytes, finished: 0, pages, full_pages: 0, ranking, leaders }
+        Self { measured, bytes, pages, full_pages: 0, ranking, leaders }
     }
 
-    fn read(&self, after: (QueueId, u64), database: &Database) {
-        let page = SurveyPage { after, limit: PAGE, measured: self.measured.clone(), only: None };
-        database.start(JOB, Job::Survey(page));
+    /// Reads all partitions, and then the keys, timers and traces of the measured tenants.
+    async fn run(mut self, database: Database, names_max: usize) -> Result<Self, StoreFailure> {
+        let mut next = Some(Default::default());
+        while let Some(after) = next {
+            let page = SurveyPage { after, limit: PAGE, measured: self.measured.clone(), only: None };
+            next = self.add(database.query(SurveyPartitions { page }).await?, names_max);
+        }
+        for &tenant in &self.measured {
+            let mut next = Some(None);
+            while let Some(after) = next {
+                let page = database.query(MeasureStored { tenant, after }).await?;
+                *self.bytes.entry(tenant).or_default() += page.bytes;
+                next = page.next.map(Some);
+            }
+        }
+        Ok(self)
     }
 
     /// Adds a page. Returns where the next one begins; without one, all queues are complete.
@@ -211,14 +184,6 @@ impl Survey {
         }
         self.full_pages += u32::from(findings.end.is_some());
         findings.end
-    }
-
-    /// Adds a page of a tenant's keys. Returns its last key, if the tenant may have more.
-    fn add_stored(&mut self, done: Done) -> Option<KeyName> {
-        let Done::Read(ReadAnswer::Stored(page)) = done else { panic!("a survey was answered with {done:?}") };
-        *self.bytes.entry(self.measured[self.finished]).or_default() += page.bytes;
-        self.finished += usize::from(page.next.is_none());
-        page.next
     }
 }
 

@@ -10,6 +10,7 @@ use std::{
 
 use hashbrown::HashSet;
 use queen_contracts::{
+    queries::reads::AwaitStandby,
     room::Room,
     store::{StoreAnswer, StoreProtocol},
 };
@@ -23,10 +24,7 @@ use queen_model::{
 use queen_postgres::blame_name;
 use queen_storage::job::FAILED_OVER;
 
-use crate::database::Database;
-
-/// The number of the job that waits for the standby.
-pub(super) const JOB: u64 = u64::MAX - 3;
+use super::queries::Queries;
 
 /// Answers that wait for the standby. Each belongs to a request in progress, which limits their number.
 #[derive(Default)]
@@ -46,12 +44,14 @@ impl UnconfirmedAnswers {
         ticket: Ticket,
         answer: Answer,
         room: Room,
-        database: &Database,
+        database: &Queries,
         port: &Port<StoreProtocol>,
     ) {
         let is_overtaken = !self.overtaken.is_empty() && self.overtaken.remove(&ticket);
         if !database.is_shared() || !reports_earlier_write(&answer) {
-            port.answer(ticket, StoreAnswer::Log(Box::new(blame_name(answer)), room));
+            let answer =
+                if let Answer::Failed(failure) = answer { Answer::Failed(blame_name(failure)) } else { answer };
+            port.answer(ticket, StoreAnswer::Log(Box::new(answer), room));
         } else if is_overtaken {
             fail(ticket, FAILED_OVER, port);
         } else {
@@ -64,7 +64,7 @@ impl UnconfirmedAnswers {
     pub(super) fn turn(
         &mut self,
         timeout: Duration,
-        database: &Database,
+        database: &Queries,
         port: &Port<StoreProtocol>,
     ) -> Option<Instant> {
         while let Some((ticket, ..)) = self.held.pop_front_if(|(.., since)| since.elapsed() >= timeout) {
@@ -74,13 +74,13 @@ impl UnconfirmedAnswers {
         let (.., since) = self.held.front()?;
         if self.covered.is_none() {
             self.covered = Some(self.held.len());
-            database.await_standby(JOB);
+            database.ask(AwaitStandby, |role, waited| role.unconfirmed.done(waited, &role.port));
         }
         Some(*since + timeout)
     }
 
     /// Takes the outcome of the job.
-    pub(super) fn done(&mut self, outcome: Result<(), StoreFailure>, port: &Port<StoreProtocol>) {
+    fn done(&mut self, outcome: Result<(), StoreFailure>, port: &Port<StoreProtocol>) {
         for (ticket, answer, room, _) in self.held.drain(..self.covered.take().expect("the job was running")) {
             match &outcome {
                 Ok(()) => port.answer(ticket, StoreAnswer::Log(Box::new(answer), room)),

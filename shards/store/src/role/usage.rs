@@ -13,20 +13,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_contracts::{DurableLimits, DurableUsage, store::StoreEvent};
+use queen_contracts::{DurableLimits, DurableUsage, queries::writes::AddUsage, store::StoreEvent};
 use queen_ids::TenantId;
 use queen_model::{
     quota::StoredBytes,
     request::{PushRequest, Request},
     store::StoreFailure,
 };
-use queen_storage::job::{Job, JobOutput};
 
-use super::{OnEvent, control::ControlState};
-use crate::database::Database;
-
-/// The job number of writes.
-pub(super) const JOB: u64 = u64::MAX - 1;
+use super::{OnEvent, control::ControlState, queries::Queries};
 
 /// The pause between two writes while tenants have limits, and while none has.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -162,23 +157,30 @@ impl UsageState {
     }
 
     /// Writes what was counted.
-    pub(super) fn write(&mut self, database: &Database) {
+    pub(super) fn write(&mut self, database: &Queries) {
         self.unwritten_since = None;
         let unwritten = self.tenants.iter_mut().filter(|(_, state)| state.unwritten != DurableUsage::default());
         let counts: Vec<_> =
             unwritten.take(TENANTS_MAX).map(|(tenant, state)| (*tenant, mem::take(&mut state.unwritten))).collect();
         if !counts.is_empty() {
-            database.start(JOB, Job::AddUsage(counts.clone()));
+            database.ask(AddUsage { used: counts.clone() }, |role, sums| {
+                role.usage.written(sums, durable_limits(&role.control), &role.on_event)
+            });
             self.writing = Some((counts, Instant::now()));
         }
     }
 
     /// Takes the outcome of a write, and reports what other brokers have accepted meanwhile.
-    pub(super) fn written(&mut self, outcome: Result<JobOutput, StoreFailure>, limits: &Limits, report: &OnEvent) {
+    fn written(
+        &mut self,
+        outcome: Result<Vec<(TenantId, DurableUsage)>, StoreFailure>,
+        limits: &Limits,
+        report: &OnEvent,
+    ) {
         let (counts, since) = self.writing.take().expect("an outcome has a write");
         self.took = since.elapsed();
         match outcome {
-            Ok(JobOutput::Usage(sums)) => {
+            Ok(sums) => {
                 let counts: HashMap<_, _> = counts.into_iter().collect();
                 for (tenant, sum) in sums {
                     if let Some(limits) = limits.get(&tenant) {
@@ -186,7 +188,6 @@ impl UsageState {
                     }
                 }
             }
-            Ok(other) => panic!("a write of what tenants have used was answered with {other:?}"),
             Err(failure) => tracing::debug!("lost the counts of what tenants have used: {failure}"),
         }
         let has_more = |state: &TenantState| state.unwritten != DurableUsage::default();
@@ -291,7 +292,7 @@ mod tests {
         let state = usage.tenants.get_mut(&TENANT).expect("it has used something");
         let counts = vec![(TENANT, mem::take(&mut state.unwritten))];
         usage.writing = Some((counts, Instant::now()));
-        usage.written(Ok(JobOutput::Usage(vec![(TENANT, sum)])), limits, report);
+        usage.written(Ok(vec![(TENANT, sum)]), limits, report);
     }
 
     #[test]

@@ -4,11 +4,16 @@ use std::{path::Path, time::Duration};
 
 use queen_contracts::{
     Control, ControlAsk, Grant, Switch,
+    queries::{
+        AnyWrite,
+        writes::{ChangeControl, Declare},
+    },
     store::{Declaration, StoreAnswer, StoreAsk},
 };
 use queen_ids::{QueueKey, TenantId};
+use queen_model::request::Failure;
 use queen_runtime as rt;
-use queen_store::{DatabaseConfig, DatabaseInit, Job, JobOutput, StoreConfig};
+use queen_store::{DatabaseConfig, DatabaseInit, DatabaseOptions, StoreConfig};
 use queen_testing::TIMEOUT;
 
 use crate::{
@@ -22,7 +27,7 @@ const TENANT: TenantId = TenantId([7; 16]);
 const GRANT: Grant = Grant { enabled: true, max_bytes: Some(9), max_queues: None, max_msgs_per_sec: Some(0) };
 
 fn open(config: &DatabaseConfig, dir: &Path) -> (DatabaseInit, Option<Control>) {
-    let opened = DatabaseInit::open(config, dir).expect("it opens");
+    let opened = DatabaseInit::open(config, dir, DatabaseOptions::default()).expect("it opens");
     (opened.init, opened.control)
 }
 
@@ -36,8 +41,8 @@ fn write(config: &DatabaseConfig, dir: &Path, asks: Vec<ControlAsk>) {
     rig::run(async move || {
         let rig = Rig::new(init.start(), Box::new(|_| String::new()), "");
         for ask in asks {
-            let done = rig.outcome(rig.start(Job::Control(ask))).await;
-            assert!(matches!(done, Ok(JobOutput::Control { changed: true, .. })), "{done:?}");
+            let done = rig.query(ChangeControl { ask }).await;
+            assert!(matches!(done, Ok((_, true))), "{done:?}");
         }
     });
 }
@@ -111,12 +116,12 @@ fn requests_time_out_while_the_server_hangs_and_work_again_afterwards() {
                 updated_at_ms: 0,
                 origin: String::new(),
             };
-            store.ask(StoreAsk::Declare(Box::new(declaration)))
+            store.ask(AnyWrite::from(Declare { declaration, is_amendment: false }).into())
         };
         // On a busy machine a request can time out although the server works.
         let until_declared = async || {
             let declared = async {
-                while !matches!(declare().await, StoreAnswer::Done { .. }) {
+                while !matches!(declare().await, StoreAnswer::Queried(result, _) if result.is_ok()) {
                     rt::sleep(Duration::from_millis(20)).await;
                 }
             };
@@ -140,7 +145,9 @@ fn requests_time_out_while_the_server_hangs_and_work_again_afterwards() {
             let answer = asked.await;
             assert!(matches!(answer, StoreAnswer::Unavailable(_)), "{answer:?}");
         }
-        assert!(matches!(declared.await, StoreAnswer::Unavailable(_)));
+        assert!(
+            matches!(declared.await, StoreAnswer::Queried(result, _) if matches!(*result, Err(Failure::Unavailable(_))))
+        );
         handle.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query LIKE 'SELECT pg_sleep(3600)%'");
         holder.wait().expect("psql ends");
         // The server still runs the job that it had already, and watchers see the result.

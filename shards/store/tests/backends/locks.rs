@@ -8,7 +8,6 @@ use queen_model::{
     key::KeyName,
     store::{Done, Work},
 };
-use queen_store::{Job, JobOutput};
 
 use crate::{
     cluster::{TestDatabase, config_for},
@@ -22,19 +21,19 @@ const ADVISORY_LOCKS: &str = "SELECT count(*) FROM pg_locks
 const SESSIONS: &str = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()";
 
 /// A bundle that creates the keys `0` to `count - 1`, if none of them exists.
-fn put_if_absent(count: usize) -> Job {
+fn put_if_absent(count: usize) -> Work {
     let key = |number: usize| KeyWrite {
         tenant: TENANT,
         name: KeyName { namespace: "n".into(), key: number.to_string().into() },
         expect: KeyExpectation::Absent,
         change: KeyChange::Put { value: b"1"[..].into(), expiry: KeyExpiry::Never },
     };
-    Job::Log(Work::Bundles(vec![Bundle { keys: (0..count).map(key).collect(), ..Bundle::default() }]))
+    Work::Bundles(vec![Bundle { keys: (0..count).map(key).collect(), ..Bundle::default() }])
 }
 
 async fn written(rig: &Rig, job: u64) -> Result<(), BundlePart> {
-    let Ok(JobOutput::Log(done)) = rig.outcome(job).await else { panic!("the commit failed") };
-    let Done::Bundled(mut bundled) = *done else { panic!("{done:?}") };
+    let outcome = rig.outcome(job).await;
+    let Ok(Done::Bundled(mut bundled)) = outcome else { panic!("{outcome:?}") };
     bundled.outcomes.remove(0).map(drop)
 }
 

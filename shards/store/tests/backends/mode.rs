@@ -3,10 +3,12 @@
 
 use std::{cell::Cell, time::Duration};
 
-use queen_contracts::{Control, ControlAsk, Feature, Features};
+use queen_contracts::{
+    ControlAsk, Feature, Features,
+    queries::{reads::LoadControl, writes::ChangeControl},
+};
 use queen_model::store::{Append, Done, StoreFailure, Work};
 use queen_runtime as rt;
-use queen_store::{Job, JobOutput};
 
 use crate::rig::{BODY_BYTES, Rig};
 
@@ -44,15 +46,15 @@ impl Switcher {
     }
 
     /// Runs a job, with a change of the feature beside it if one is due.
-    pub async fn run(&self, rig: &Rig, work: Work) -> Result<JobOutput, StoreFailure> {
+    pub async fn run(&self, rig: &Rig, work: Work) -> Result<Done, StoreFailure> {
         let (large, stored) = (large_appends(&work), self.stored.get());
         let is_due = self.mode == Mode::Switched && large.contains(&true) && stored % 2 == 1;
-        let change = is_due.then(|| rig.start(turn(stored % 4 == 3)));
-        let outcome = rig.outcome(rig.start(Job::Log(work))).await;
+        let change = is_due.then(|| rig.query(turn(stored % 4 == 3)));
+        let outcome = rig.outcome(rig.start(work)).await;
         if let Some(change) = change {
-            control_of(rig, change).await;
+            change.await.expect(NO_OLDER_BROKER);
         }
-        if matches!(&outcome, Ok(JobOutput::Log(done)) if has_stored_one(done, &large)) {
+        if matches!(&outcome, Ok(done) if has_stored_one(done, &large)) {
             if stored == 0 && self.mode != Mode::Off {
                 assert!(rig.count(APART) > 0, "the first large body has stayed in its row");
             }
@@ -87,30 +89,25 @@ fn has_stored_one(done: &Done, large: &[bool]) -> bool {
     }
 }
 
-/// The job that turns the feature on, or begins to turn it off.
-pub fn turn(on: bool) -> Job {
+/// The query that turns the feature on, or begins to turn it off.
+pub fn turn(on: bool) -> ChangeControl {
     let feature = Feature::BodiesApart.into();
-    Job::Control(if on { ControlAsk::Enable(feature) } else { ControlAsk::Disable(feature) })
+    ChangeControl { ask: if on { ControlAsk::Enable(feature) } else { ControlAsk::Disable(feature) } }
 }
 
-/// Waits for a job that returns the switches and features.
-pub async fn control_of(rig: &Rig, job: u64) -> Control {
-    match rig.outcome(job).await {
-        Ok(JobOutput::Control { control, .. }) => control,
-        other => panic!("{other:?}"),
-    }
-}
+/// Why turning a feature on succeeds.
+pub const NO_OLDER_BROKER: &str = "no older broker is connected";
 
 /// Turns the feature off, and waits until it is. Then every body is in its row.
 pub async fn turn_off_completely(rig: &Rig) {
-    let mut control = control_of(rig, rig.start(turn(false))).await;
+    let (mut control, _) = rig.query(turn(false)).await.expect(NO_OLDER_BROKER);
     for _ in 0..6000 {
         if !control.features.contains(Feature::BodiesApart) {
             assert_eq!((control.leaving, rig.count(APART)), (Features::NONE, 0));
             return;
         }
         rt::sleep(Duration::from_millis(20)).await;
-        control = control_of(rig, rig.start(Job::Control(ControlAsk::Load))).await;
+        control = rig.query(LoadControl).await;
     }
     panic!("the feature is still on, with {} bodies apart", rig.count(APART));
 }

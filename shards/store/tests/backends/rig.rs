@@ -5,11 +5,11 @@ use std::{
     time::Duration,
 };
 
+use queen_contracts::queries::{Output, Query};
 use queen_ids::TenantId;
 use queen_model::{
     id::{PartitionId, QueueId, Uuid},
     options::QueueOptions,
-    read::{Read, ReadAnswer},
     row::{CursorRow, Failures, PartitionRow, QueueRow},
     segment::Format,
     store::{
@@ -19,7 +19,8 @@ use queen_model::{
     stored::StoredBody,
 };
 use queen_runtime::{self as rt, Executor, ExecutorOptions};
-use queen_store::{Database, DatabaseConfig, DatabaseInit, FileOptions, Job, JobOutput};
+use queen_storage::job::Job;
+use queen_store::{Database, DatabaseConfig, DatabaseInit, DatabaseOptions, FileOptions};
 use queen_testing::{Random, TIMEOUT};
 
 use crate::{
@@ -53,7 +54,7 @@ pub struct Rig {
     /// The database.
     pub database: Database,
     last_job: RefCell<u64>,
-    done: RefCell<HashMap<u64, Result<JobOutput, StoreFailure>>>,
+    done: RefCell<HashMap<u64, Result<Output, StoreFailure>>>,
     run_sql: RunSql,
     switcher: Switcher,
     /// The prefix for names of tables.
@@ -86,8 +87,8 @@ impl Rig {
         let dir = tempfile::tempdir().expect("a directory");
         // Every large body goes apart, and a test fills several files.
         let files = FileOptions { file_bytes: 256 << 10, group_bytes: 0, ..FileOptions::default() };
-        let opened = DatabaseInit::open_with_files(&DatabaseConfig::Sqlite, dir.path(), mode.features(), files)
-            .expect("it opens");
+        let options = DatabaseOptions { features: mode.features(), files, ..DatabaseOptions::default() };
+        let opened = DatabaseInit::open(&DatabaseConfig::Sqlite, dir.path(), options).expect("it opens");
         let file = dir.path().join(queen_store::DATABASE_FILE);
         let run_sql: RunSql = Box::new(move |sql| {
             let connection = rusqlite::Connection::open(&file).expect("it opens again");
@@ -118,7 +119,8 @@ impl Rig {
     fn on_postgres_in_mode(mode: Mode, test: impl AsyncFnOnce(&Rig) + Send + 'static) {
         let database = TestDatabase::new();
         let config = DatabaseConfig::Postgres(Box::new(config_for(&database)));
-        let opened = DatabaseInit::open_with(&config, Path::new("/nonexistent"), mode.features()).expect("it opens");
+        let options = DatabaseOptions { features: mode.features(), ..DatabaseOptions::default() };
+        let opened = DatabaseInit::open(&config, Path::new("/nonexistent"), options).expect("it opens");
         assert!(opened.declarations.is_some(), "{:?}", opened.init);
         let run_sql: RunSql = Box::new(move |sql| database.sql(sql));
         run(async move || Rig::new(opened.init.start(), run_sql, "queen.").run_test(mode, test).await);
@@ -130,20 +132,20 @@ impl Rig {
         self.switcher.finish(&self).await;
     }
 
-    /// Starts a job and returns its number.
-    pub fn start(&self, job: Job) -> u64 {
+    /// Starts work for the log, and returns the number of its job.
+    pub fn start(&self, work: Work) -> u64 {
         let mut last = self.last_job.borrow_mut();
         *last += 1;
-        self.database.start(*last, job);
+        self.database.start(*last, work.into());
         *last
     }
 
     /// Waits for the outcome of a job.
-    pub async fn outcome(&self, job: u64) -> Result<JobOutput, StoreFailure> {
+    pub async fn outcome(&self, job: u64) -> Result<Done, StoreFailure> {
         poll_fn(|cx| {
             loop {
                 if let Some(outcome) = self.done.borrow_mut().remove(&job) {
-                    return Poll::Ready(outcome);
+                    return Poll::Ready(outcome.map(Output::take::<Work>));
                 }
                 match self.database.poll_done(cx) {
                     Poll::Ready(outcomes) => self.done.borrow_mut().extend(outcomes),
@@ -156,10 +158,7 @@ impl Rig {
 
     /// Runs work for the log.
     pub async fn run(&self, work: Work) -> Result<Done, StoreFailure> {
-        match self.switcher.run(self, work).await? {
-            JobOutput::Log(done) => Ok(*done),
-            other => panic!("a job of the log was answered with {other:?}"),
-        }
+        self.switcher.run(self, work).await
     }
 
     /// Commits a batch.
@@ -194,12 +193,10 @@ impl Rig {
         }
     }
 
-    /// Reads lists and counts.
-    pub async fn read(&self, read: Read) -> ReadAnswer {
-        match self.run(Work::Read(read)).await {
-            Ok(Done::Read(answer)) => answer,
-            other => panic!("not read: {other:?}"),
-        }
+    /// Starts a query at once, and returns a future of its output.
+    pub fn query<Q: Query<Class: Into<Job>>>(&self, query: Q) -> impl Future<Output = Q::Output> + use<Q> {
+        let result = self.database.query(query);
+        async { result.await.unwrap_or_else(|failure| panic!("{}: {failure}", std::any::type_name::<Q>())) }
     }
 
     /// Runs SQL on a separate connection; `@` stands for the prefix of tables.
@@ -265,18 +262,15 @@ impl Rig {
         let first = append(partition, base, middle);
         let follows = Some(first.mark);
         let second = Append { follows, ..append(partition, middle, next) };
-        let first = self.start(Job::Log(Work::Commit(Batch { appends: vec![first], ..Batch::default() })));
+        let first = self.start(Work::Commit(Batch { appends: vec![first], ..Batch::default() }));
         let batch = Batch { behind: Some(first), appends: vec![second], ..Batch::default() };
-        (first, self.start(Job::Log(Work::Commit(batch))))
+        (first, self.start(Work::Commit(batch)))
     }
 
     /// Waits for a batch of one segment and returns its timestamp.
     pub async fn appended(&self, job: u64) -> Option<i64> {
         match self.outcome(job).await {
-            Ok(JobOutput::Log(done)) => match *done {
-                Done::Committed(committed) => committed.stamps[0],
-                other => panic!("not committed: {other:?}"),
-            },
+            Ok(Done::Committed(committed)) => committed.stamps[0],
             other => panic!("not committed: {other:?}"),
         }
     }

@@ -5,8 +5,8 @@ use std::{path::Path, time::Duration};
 use queen_contracts::{Feature, Features};
 use queen_runtime as rt;
 use queen_store::{
-    DatabaseConfig, DatabaseInit, Health, OpenDatabase, PostgresConfig, PostgresError, PostgresOptions, SchemaVersion,
-    StoreError,
+    DatabaseConfig, DatabaseInit, DatabaseOptions, Health, OpenDatabase, PostgresConfig, PostgresError,
+    PostgresOptions, SchemaVersion, StoreError,
 };
 use queen_testing::eventually;
 
@@ -24,7 +24,7 @@ fn a_schema_is_migrated_only_if_allowed_and_never_downgraded() {
         let options = PostgresOptions { apply_schema, ..options() };
         DatabaseConfig::Postgres(Box::new(PostgresConfig::from_url(&database.url, options).expect("a URL")))
     };
-    let boot = |apply| DatabaseInit::open(&config(apply), Path::new("/nonexistent"));
+    let boot = |apply| DatabaseInit::open(&config(apply), Path::new("/nonexistent"), DatabaseOptions::default());
     let refused = boot(false).expect_err("there is no schema");
     assert!(
         matches!(
@@ -77,7 +77,8 @@ fn additive_migrations_keep_the_version_of_the_schema() {
 /// Opens a database, which gets `of_new` if it has no schema.
 fn features_at_boot(database: &TestDatabase, of_new: Features) -> Features {
     let config = DatabaseConfig::Postgres(Box::new(config_for(database)));
-    let opened = DatabaseInit::open_with(&config, Path::new("/nonexistent"), of_new).expect("it opens");
+    let options = DatabaseOptions { features: of_new, ..DatabaseOptions::default() };
+    let opened = DatabaseInit::open(&config, Path::new("/nonexistent"), options).expect("it opens");
     opened.control.expect("it is available").features
 }
 

@@ -11,6 +11,10 @@ use std::{
     time::Duration,
 };
 
+use queen_contracts::queries::{
+    reads::LoadDeclarations,
+    writes::{Declare, Undeclare},
+};
 use queen_ids::QueueKey;
 use queen_model::{
     row::PartitionRow,
@@ -18,7 +22,7 @@ use queen_model::{
 };
 use queen_runtime as rt;
 use queen_store::{
-    Database, DatabaseConfig, DatabaseInit, Health, Job, JobOutput, OpenDatabase, PostgresConfig, PostgresError,
+    Database, DatabaseConfig, DatabaseInit, DatabaseOptions, Health, OpenDatabase, PostgresConfig, PostgresError,
     PostgresOptions, SslMode, StoreError,
 };
 use queen_testing::short_or_long;
@@ -29,7 +33,12 @@ use crate::{
 };
 
 pub fn open(config: PostgresConfig) -> OpenDatabase {
-    DatabaseInit::open(&DatabaseConfig::Postgres(Box::new(config)), Path::new("/nonexistent")).expect("it opens")
+    DatabaseInit::open(
+        &DatabaseConfig::Postgres(Box::new(config)),
+        Path::new("/nonexistent"),
+        DatabaseOptions::default(),
+    )
+    .expect("it opens")
 }
 
 pub fn rig_on(database: Database, handle: &TestDatabase) -> Rig {
@@ -137,13 +146,12 @@ fn outcomes_of_batches_are_right_when_connections_are_cut() {
                             cursors: vec![write],
                             dead: Vec::new(),
                         };
-                        rig.start(Job::Log(Work::Commit(batch)))
+                        rig.start(Work::Commit(batch))
                     })
                     .collect();
                 for (job, head) in jobs.into_iter().zip(&mut heads) {
                     let outcome = rig.outcome(job).await;
-                    let Ok(JobOutput::Log(done)) = &outcome else { panic!("{outcome:?}") };
-                    let Done::Committed(committed) = &**done else { panic!("{done:?}") };
+                    let Ok(Done::Committed(committed)) = &outcome else { panic!("{outcome:?}") };
                     // There is no other writer, so the batch must be written, and only once.
                     assert!(committed.stamps[0].is_some() && committed.cursors[0], "{committed:?} at {head}");
                     *head += 1;
@@ -238,13 +246,13 @@ fn two_brokers_on_one_partition_never_both_write_and_never_deadlock() {
             let jobs: Vec<_> = rigs
                 .iter()
                 .enumerate()
-                .map(|(turn, rig)| (rig.start(Job::Log(Work::Commit(batch(turn)))), batch(turn)))
+                .map(|(turn, rig)| (rig.start(Work::Commit(batch(turn))), batch(turn)))
                 .collect();
             let mut appended = vec![0; partitions.len()];
             let mut moved = vec![0; partitions.len()];
             for (rig, (job, batch)) in rigs.iter().zip(jobs) {
-                let Ok(JobOutput::Log(done)) = rig.outcome(job).await else { panic!("no outcome") };
-                let Done::Committed(committed) = *done else { panic!("{done:?}") };
+                let outcome = rig.outcome(job).await;
+                let Ok(Done::Committed(committed)) = outcome else { panic!("{outcome:?}") };
                 let place = |id| partitions.iter().position(|partition| partition.id == id).expect("one of them");
                 for (append, stamp) in batch.appends.iter().zip(&committed.stamps) {
                     appended[place(append.partition)] += u32::from(stamp.is_some());
@@ -391,7 +399,11 @@ fn connections_work_over_tcp_and_sockets_with_and_without_tls_and_prepared_state
         assert!(declarations.is_none() && format!("{init:?}").contains("certificate"), "{init:?}");
     }
     let missing = from_url(url, &verifying(SslMode::VerifyCa, Path::new("/nonexistent")));
-    let error = DatabaseInit::open(&DatabaseConfig::Postgres(Box::new(missing)), Path::new("/nonexistent"));
+    let error = DatabaseInit::open(
+        &DatabaseConfig::Postgres(Box::new(missing)),
+        Path::new("/nonexistent"),
+        DatabaseOptions::default(),
+    );
     assert!(matches!(&error, Err(StoreError::Postgres(PostgresError::Tls(_)))), "{error:?}");
 }
 
@@ -434,8 +446,7 @@ fn a_server_that_is_unavailable_at_boot_is_used_once_it_is_available() {
             rt::sleep(Duration::from_millis(20)).await;
         }
         push_and_read(&rig, "late").await;
-        let declarations = rig.outcome(rig.start(Job::Declarations)).await;
-        assert_eq!(declarations, Ok(JobOutput::Declarations(Vec::new())));
+        assert_eq!(rig.query(LoadDeclarations).await, []);
 
         // The server becomes unavailable: a batch waits for some seconds and fails. The next one is written once the
         // server is available again.
@@ -451,7 +462,7 @@ fn a_server_that_is_unavailable_at_boot_is_used_once_it_is_available() {
         // This blocks the store's executor, so the store is still disconnected when it gets the batch.
         maintenance.sql(&format!("ALTER DATABASE {name} ALLOW_CONNECTIONS true"));
         assert!(matches!(rig.database.health(), Health::Disconnected(_)));
-        let waits = rig.start(Job::Log(Work::Commit(Batch::default())));
+        let waits = rig.start(Work::Commit(Batch::default()));
         assert!(rig.outcome(waits).await.is_ok());
         assert_eq!(rig.database.health(), Health::Connected);
     });
@@ -469,20 +480,20 @@ fn declarations_from_the_data_directory_are_imported_once() {
         updated_at_ms: 0,
         origin: String::new(),
     };
-    let in_file = DatabaseInit::open(&DatabaseConfig::Sqlite, dir.path()).expect("it opens");
+    let in_file =
+        DatabaseInit::open(&DatabaseConfig::Sqlite, dir.path(), DatabaseOptions::default()).expect("it opens");
     rig::run(async move || {
         let rig = Rig::new(in_file.init.start(), Box::new(|_| String::new()), "");
-        rig.outcome(rig.start(Job::Declare(Box::new(declaration)))).await.expect("kept");
+        rig.query(Declare { declaration, is_amendment: false }).await;
     });
     let config = DatabaseConfig::Postgres(Box::new(config_for(&database)));
-    let boot = || DatabaseInit::open(&config, dir.path()).expect("it opens");
+    let boot = || DatabaseInit::open(&config, dir.path(), DatabaseOptions::default()).expect("it opens");
     let taken = boot().declarations.expect("the server is there");
     assert_eq!(taken.iter().map(|declared| &declared.key).collect::<Vec<_>>(), [&key]);
     let init = boot().init;
     rig::run(async move || {
         let rig = Rig::new(init.start(), Box::new(|_| String::new()), "queen.");
-        let removed = rig.outcome(rig.start(Job::Remove(Box::new(key)))).await;
-        assert!(matches!(removed, Ok(JobOutput::Removed { declared: true, .. })), "{removed:?}");
+        assert!(rig.query(Undeclare { key }).await.0, "it was declared");
     });
     assert_eq!(boot().declarations, Some(Vec::new()), "a removed declaration is not imported again");
 }

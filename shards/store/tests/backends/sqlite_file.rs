@@ -9,7 +9,7 @@ use std::{
 
 use queen_model::store::{Batch, StoreFailure, Work};
 use queen_runtime as rt;
-use queen_store::{DATABASE_FILE, Job};
+use queen_store::DATABASE_FILE;
 use queen_testing::{TIMEOUT, short_or_long};
 
 use crate::rig::{MIB, Rig, append};
@@ -76,7 +76,7 @@ fn a_refused_job_leaves_nothing_and_the_others_of_its_transaction_are_written_on
         rig.sql(
             "CREATE TRIGGER refuse BEFORE INSERT ON segment WHEN new.next = 999 BEGIN SELECT raise(ABORT, 'no'); END",
         );
-        let start = |appends| rig.start(Job::Log(Work::Commit(Batch { appends, ..Batch::default() })));
+        let start = |appends| rig.start(Work::Commit(Batch { appends, ..Batch::default() }));
         // They arrive faster than the disk syncs, so most of them share a transaction.
         let jobs: Vec<_> = (0..50)
             .map(|base| {

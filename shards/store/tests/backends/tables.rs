@@ -2,19 +2,24 @@
 
 use std::{io::Write as _, path::Path, process::Child, time::Duration};
 
-use queen_contracts::{ControlAsk, Feature, Features, store::StoreFault};
+use queen_contracts::{
+    Feature, Features,
+    queries::{reads::LoadControl, writes::ChangeControl},
+    store::StoreFault,
+};
 use queen_model::{
     bundle::Bundle,
     row::PartitionRow,
     store::{Admin, AdminOutcome, Append, Batch, Loaded, Work},
 };
 use queen_runtime as rt;
-use queen_store::{DatabaseConfig, DatabaseInit, Job, Reference};
+use queen_store::{DatabaseConfig, DatabaseInit, DatabaseOptions, Reference};
 
 use crate::{
     cluster::{TestDatabase, config_for},
-    mode::{APART, control_of, turn, turn_off_completely},
-    rig::{self, BODY_BYTES, MIB, Rig, TENANT, all_segments, append, body, cursor},
+    mode::{APART, NO_OLDER_BROKER, turn, turn_off_completely},
+    rig,
+    rig::{BODY_BYTES, MIB, Rig, TENANT, all_segments, append, body, cursor},
     server::{psql, rig_on},
 };
 
@@ -41,7 +46,8 @@ fn with_broker(test: impl AsyncFnOnce(&Rig, &TestDatabase) + Send + 'static) {
 
 pub fn open(database: &TestDatabase, features: Features) -> DatabaseInit {
     let config = DatabaseConfig::Postgres(Box::new(config_for(database)));
-    DatabaseInit::open_with(&config, Path::new("/nonexistent"), features).expect("it opens").init
+    let options = DatabaseOptions { features, ..DatabaseOptions::default() };
+    DatabaseInit::open(&config, Path::new("/nonexistent"), options).expect("it opens").init
 }
 
 /// Another client's open transaction.
@@ -69,8 +75,8 @@ impl Transaction {
     }
 }
 
-async fn ask(rig: &Rig, job: Job) {
-    control_of(rig, rig.start(job)).await;
+async fn ask(rig: &Rig, change: ChangeControl) {
+    rig.query(change).await.expect(NO_OLDER_BROKER);
 }
 
 /// Seals the first table, as if it were full, and waits until the second is open.
@@ -145,9 +151,9 @@ fn a_small_batch_stays_behind_a_large_one_that_is_being_packed() {
             let large = Append { data: body(0, MIB as usize), ..append(&partition, base, base + 1) };
             let small =
                 Append { data: body(0, 9), follows: Some(large.mark), ..append(&partition, base + 1, base + 2) };
-            let first = rig.start(Job::Log(Work::Commit(Batch { appends: vec![large], ..Batch::default() })));
+            let first = rig.start(Work::Commit(Batch { appends: vec![large], ..Batch::default() }));
             let second = Batch { behind: Some(first), appends: vec![small], ..Batch::default() };
-            let second = rig.start(Job::Log(Work::Commit(second)));
+            let second = rig.start(Work::Commit(second));
             assert!(rig.appended(first).await.is_some() && rig.appended(second).await.is_some());
         }
     });
@@ -245,12 +251,12 @@ fn a_load_finds_a_body_that_moves_while_it_is_read() {
         let moves = "BEGIN; UPDATE queen.segment SET holder = NULL, data = (SELECT data FROM queen.body_1);
             TRUNCATE queen.body_1";
         let mover = Transaction::after(moves, rig, database).await;
-        let load = rig.start(Job::Log(Work::Load(all_segments(partition.id, 0))));
+        let load = rig.start(Work::Load(all_segments(partition.id, 0)));
         let waiting = format!("{WAITING_FOR_A_TABLE} AND application_name = 'queen load'");
         rig.until_count(&waiting, 1).await;
         mover.commit();
         let loaded = rig.outcome(load).await;
-        assert_eq!(loaded, rig.outcome(rig.start(Job::Log(Work::Load(all_segments(partition.id, 0))))).await);
+        assert_eq!(loaded, rig.outcome(rig.start(Work::Load(all_segments(partition.id, 0)))).await);
         assert_whole(rig, &partition, 1).await;
     });
 }
@@ -339,8 +345,8 @@ fn a_role_that_may_not_build_the_index_is_told_the_statement() {
     let init = open(&app, Features::NONE);
     rig::run(async move || {
         let rig = &rig_on(init.start(), &database);
-        let refusal = rig.outcome(rig.start(turn(true))).await.expect_err("no right").to_string();
-        assert!(control_of(rig, rig.start(Job::Control(ControlAsk::Load))).await.features.is_empty());
+        let refusal = rig.database.query(turn(true)).await.expect_err("no right").to_string();
+        assert!(rig.query(LoadControl).await.features.is_empty());
         rig.sql(refusal.split_once("has to run: ").expect("a remedy").1);
         ask(rig, turn(true)).await;
         until_state(rig, 1, "open").await;

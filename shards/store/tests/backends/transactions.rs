@@ -15,7 +15,6 @@ use queen_model::{
     },
     store::{Admin, Batch, Work},
 };
-use queen_store::Job;
 use queen_testing::postgres::Server;
 
 use crate::{
@@ -142,7 +141,7 @@ fn what_the_standby_lacks_is_not_read_and_commits_that_are_sent_again_find_thems
         set_standby("absent");
         until_sessions(rig, 1, &format!("{STALLED} = 'queen watch'")).await;
         let markers = Batch { appends: vec![aborts(&partition, 0, 3)], ..Batch::default() };
-        let markers = rig.start(Job::Log(Work::Commit(markers)));
+        let markers = rig.start(Work::Commit(markers));
         let (written, ()) = join(write(rig, vec![row("a", Some(1), 2, Ending(Commit))]), async {
             let commits = format!("{STALLED} IN ('queen change', 'queen commit')");
             until_sessions(rig, 2, &commits).await;
@@ -150,7 +149,7 @@ fn what_the_standby_lacks_is_not_read_and_commits_that_are_sent_again_find_thems
             until_sessions(rig, 2, &commits).await;
             assert!(read(rig, vec![named("b")]).await[0].is_some(), "its write was confirmed");
             let job = Admin::KafkaTransactions(Arc::new(TransactionJob::Read(vec![named("a")])));
-            let unconfirmed = rig.start(Job::Log(Work::Admin(job)));
+            let unconfirmed = rig.start(Work::Admin(job));
             until_sessions(rig, 2, &format!("{STALLED} = 'queen watch'")).await;
             set_standby("");
             assert!(rig.outcome(unconfirmed).await.is_ok());

@@ -2,18 +2,15 @@
 
 use std::{rc::Rc, sync::Arc};
 
+use queen_contracts::queries::reads::ListChanged;
 use queen_fabric::slice;
 use queen_ids::TenantId;
-use queen_model::{
-    read::{ChangedEntry, ChangedRow, Read, ReadAnswer},
-    request::Request,
-};
+use queen_model::read::{ChangedEntry, ChangedPartitions, ChangedRow};
 use queen_wire::{
     durable::parse_changed,
     json::write::{Value, member},
 };
 
-use super::Plan;
 use crate::{
     http::{
         Edge,
@@ -27,7 +24,7 @@ use crate::{
 const ROW_BYTES_MAX: usize = 160 + queen_wire::name::PARTITION_BYTES_MAX;
 
 /// What the response needs from the request.
-pub(super) struct ChangedPlan {
+struct ChangedPlan {
     tenant: TenantId,
     /// In the order of the request.
     entries: Vec<Entry>,
@@ -57,8 +54,10 @@ impl Edge {
                 asked.push(ChangedEntry { queue, since_us: entry.since_us, after, limit: entry.limit });
             }
         }
-        let request = Request::Read(Read::Changed { tenant, entries: asked });
-        self.serve_from_store(call, request, Plan::Changed(ChangedPlan { tenant, entries: planned }))
+        let plan = ChangedPlan { tenant, entries: planned };
+        self.serve_read(call, ListChanged { tenant, entries: asked }, move |found, frame, out| {
+            plan.write(found, frame, out)
+        })
     }
 }
 
@@ -76,14 +75,11 @@ fn parse_cursor(text: &str, tenant: TenantId, queue: &str) -> Option<u64> {
 
 impl ChangedPlan {
     /// `200 {"safeTime","safeTimeDegraded","entries":[{"queue","partitions","next"} or {"queue","error"}, …]}`.
-    pub(super) fn write(&self, answer: ReadAnswer, frame: &Frame, out: &mut ResponseBuffer) {
-        let ReadAnswer::Changed { safe_us, entries: pages } = answer else {
-            unreachable!("the answer matches the request")
-        };
-        let mut pages = pages.into_iter();
+    fn write(&self, found: &ChangedPartitions, frame: &Frame, out: &mut ResponseBuffer) {
+        let mut pages = found.entries.iter();
         out.with_body(frame, 200, |body| {
             Value::new(body).object(|body| {
-                member(body, "safeTime").time_with_us(safe_us);
+                member(body, "safeTime").time_with_us(found.safe_us);
                 member(body, "safeTimeDegraded").boolean(false);
                 member(body, "entries").array(&self.entries, |entry, value| {
                     value.object(|body| {
@@ -91,8 +87,8 @@ impl ChangedPlan {
                         if entry.bad_cursor {
                             return member(body, "error").plain("BAD_CURSOR");
                         }
-                        match pages.next().flatten() {
-                            Some(rows) => self.append_page(body, entry, &rows),
+                        match pages.next().and_then(Option::as_ref) {
+                            Some(rows) => self.append_page(body, entry, rows),
                             None => member(body, "error").plain(super::UNKNOWN),
                         }
                     });

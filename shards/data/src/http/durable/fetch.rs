@@ -2,11 +2,11 @@
 
 use std::{rc::Rc, sync::Arc};
 
+use queen_contracts::queries::reads::FindSegmentAt;
 use queen_ids::TenantId;
 use queen_model::{
     id::PartitionId,
     kafka::time::TimeTarget,
-    read::{Read, ReadAnswer},
     request::{Answer, FetchEntry, FetchError, FetchRequest, Fetched, QueueIds, Request},
     segment::SegmentError,
 };
@@ -125,12 +125,8 @@ impl Edge {
     }
 
     async fn find_by_time(&self, partition: PartitionId, target: TimeTarget) -> Result<Found, ApiError> {
-        let read = self.store.request_with_room(Request::Read(Read::SegmentAt(partition, target)));
-        let (answer, _room) = read.await.map_err(|failure| ApiError::failed(&failure))?;
-        let segments = match answer {
-            Answer::Read(ReadAnswer::SegmentAt(segments)) => segments,
-            answer => unreachable!("asked for the segment at a time, got {answer:?}"),
-        };
+        let read = self.store.query_with_room(FindSegmentAt { partition, target });
+        let (segments, _room) = read.await.map_err(|failure| ApiError::failed(&failure))?;
         let found = rt::offload(move || target.find_in(&segments)).await;
         Ok(found.inspect_err(|error| tracing::error!(%partition, %error, "cannot search a damaged segment")))
     }

@@ -5,7 +5,6 @@ use std::rc::Rc;
 use queen_model::{
     groups::{GroupPosition, GroupSum, GroupsFound, GroupsRequest, GroupsView},
     kafka::groups::Presence,
-    request::Request,
     row::QUEUE_MODE,
 };
 use queen_wire::{
@@ -15,7 +14,7 @@ use queen_wire::{
     time,
 };
 
-use super::{Plan, paging};
+use super::paging;
 use crate::{
     http::{
         Edge,
@@ -38,7 +37,7 @@ const LAGGING_US: i64 = 300 * US_PER_S;
 const US_PER_S: i64 = 1_000_000;
 
 /// The requested list, and its query without the place of the page.
-pub(super) struct GroupsPlan {
+struct GroupsPlan {
     list: List,
     query: String,
 }
@@ -67,12 +66,13 @@ impl Edge {
             _ => (GroupsView::One(call.segment(0, "group", name::check_partition)?), List::Partitions),
         };
         let request = GroupsRequest { tenant: call.tenant, view, after, limit: limit as usize };
-        self.serve_from_store(call, Request::Groups(request), Plan::Groups(GroupsPlan { list, query: own_query }))
+        let plan = GroupsPlan { list, query: own_query };
+        self.serve_read(call, request, move |found, frame, out| plan.write(found, frame, out))
     }
 }
 
 impl GroupsPlan {
-    pub(super) fn write(&self, found: &GroupsFound, frame: &Frame, out: &mut ResponseBuffer) {
+    fn write(&self, found: &GroupsFound, frame: &Frame, out: &mut ResponseBuffer) {
         let link = found.next.as_ref().map(|next| paging::link_to_next(&self.query, next));
         out.with_body(&frame.with_header_lines(&link.unwrap_or_default()), 200, |body| match self.list {
             List::Groups => {

@@ -3,21 +3,18 @@
 
 use std::{rc::Rc, sync::Arc};
 
-use queen_model::{
-    kafka::{
-        group_json::{GroupJson, GroupNames, GroupOffsets, View},
-        groups::{GroupId, GroupJob, GroupOutcome},
-    },
-    request::{Answer, Request},
+use queen_contracts::queries::reads::{GetCommitted, ListGroups};
+use queen_model::kafka::{
+    group_json::{GroupJson, GroupNames, GroupOffsets, View},
+    groups::GroupId,
 };
 use queen_wire::{name, target::Query};
 
-use super::queue_ids::parse_optional_id;
+use super::{queue_ids::parse_optional_id, topics::append};
 use crate::{
     http::{
         Edge,
         dispatch::{Call, HandlerOutcome},
-        reply::Reply,
     },
     shard::error::{ApiError, Code},
 };
@@ -31,26 +28,24 @@ impl Edge {
         if let Some(group) = &group {
             name::check_partition("group", group).map_err(|fault| ApiError::bad_request(&fault))?;
         }
-        let job = match view {
-            View::Groups => GroupJob::List(tenant, group),
+        match view {
+            View::Groups => self.serve_read(call, ListGroups { tenant, name: group }, move |groups, frame, out| {
+                let groups = groups.iter().map(|(name, of)| (name.to_string(), of.clone().unwrap_or_default()));
+                out.with_body(frame, 200, |body| {
+                    append(body, &GroupNames { view, groups: groups.map(GroupJson::from).collect() })
+                });
+            }),
             View::Offsets => {
                 let name = group.ok_or_else(|| ApiError::new(Code::BadRequest, "`view=offsets` needs a `group`"))?;
-                GroupJob::Committed(GroupId { tenant, name }, parse_optional_id("id", once("id")?.as_deref())?)
+                let queue = parse_optional_id("id", once("id")?.as_deref())?;
+                self.serve_read(
+                    call,
+                    GetCommitted { group: GroupId { tenant, name }, queue },
+                    move |queues, frame, out| {
+                        out.with_body(frame, 200, |body| append(body, &GroupOffsets { view, queues: queues.clone() }));
+                    },
+                )
             }
-        };
-        let edge = Rc::clone(self);
-        Ok(call.respond_with(async move {
-            let body = match edge.ask_log(Request::KafkaGroups(job)).await? {
-                Answer::KafkaGroups(GroupOutcome::Committed(queues)) => {
-                    serde_json::to_vec(&GroupOffsets { view, queues })
-                }
-                Answer::KafkaGroups(GroupOutcome::Groups(groups)) => {
-                    let groups = groups.into_iter().map(|(name, of)| (name.to_string(), of.unwrap_or_default()));
-                    serde_json::to_vec(&GroupNames { view, groups: groups.map(GroupJson::from).collect() })
-                }
-                answer => unreachable!("asked for groups, got {answer:?}"),
-            };
-            Ok(Reply::json(200, body.expect("these types have no maps")))
-        }))
+        }
     }
 }

@@ -2,23 +2,21 @@
 
 use std::rc::Rc;
 
+use queen_contracts::queries::reads::ListLetters;
 use queen_model::{
     id::Uuid,
-    letter::{LetterList, LetterRow},
-    read::{Read, ReadAnswer},
+    letter::{LetterList, LetterPage, LetterRow},
     record::decode,
-    request::Request,
 };
 use queen_wire::{
     durable::{LetterQuery, Page},
-    json::write::{Value, member},
+    json::write::member,
 };
 
-use super::{Plan, render::append_payload};
+use super::{render::append_payload, resources::write_object};
 use crate::{
     http::{
         Edge,
-        connection::{Frame, ResponseBuffer},
         dispatch::{Call, HandlerOutcome},
     },
     shard::error::{ApiError, Code},
@@ -26,9 +24,6 @@ use crate::{
 
 /// Maximum size of the records in a response, in bytes. A response has one letter at least.
 const RECORD_BYTES_MAX: u32 = 8 * 1024 * 1024;
-
-/// The requested part of the list.
-pub(super) struct LettersPlan(Page);
 
 impl Edge {
     pub(crate) fn letters(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
@@ -44,7 +39,9 @@ impl Edge {
             limit: query.page.limit,
             max_bytes: RECORD_BYTES_MAX,
         };
-        self.serve_from_store(call, Request::Read(Read::Letters(list)), Plan::Letters(LettersPlan(query.page)))
+        self.serve_read(call, ListLetters { list }, move |page, frame, out| {
+            write_object(frame, out, |body| append_page(body, page, query.page))
+        })
     }
 }
 
@@ -58,23 +55,16 @@ pub(super) fn parse_cursor(text: &str) -> Option<(i64, Uuid)> {
     Some((failed_us.parse().ok()?, Uuid::parse(id)?))
 }
 
-impl LettersPlan {
-    /// `200 {"messages":[…],"pagination":{"limit","offset","next"},"total"}`.
-    pub(super) fn write(&self, answer: ReadAnswer, frame: &Frame, out: &mut ResponseBuffer) {
-        let ReadAnswer::Letters(page) = answer else { unreachable!("the answer matches the request") };
-        out.with_body(frame, 200, |body| {
-            Value::new(body).object(|body| {
-                member(body, "messages").array(&page.rows, |row, value| value.object(|body| append_letter(body, row)));
-                member(body, "pagination").object(|body| {
-                    member(body, "limit").number(self.0.limit.into());
-                    member(body, "offset").number(self.0.offset.into());
-                    let last = page.rows.last().filter(|_| page.more);
-                    member(body, "next").or_null(last, |value, last| value.plain(cursor(last)));
-                });
-                member(body, "total").number(page.rows.len() as u64);
-            });
-        });
-    }
+/// `"messages":[…],"pagination":{"limit","offset","next"},"total"`.
+fn append_page(body: &mut Vec<u8>, page: &LetterPage, asked: Page) {
+    member(body, "messages").array(&page.rows, |row, value| value.object(|body| append_letter(body, row)));
+    member(body, "pagination").object(|body| {
+        member(body, "limit").number(asked.limit.into());
+        member(body, "offset").number(asked.offset.into());
+        let last = page.rows.last().filter(|_| page.more);
+        member(body, "next").or_null(last, |value, last| value.plain(cursor(last)));
+    });
+    member(body, "total").number(page.rows.len() as u64);
 }
 
 fn append_letter(body: &mut Vec<u8>, row: &LetterRow) {

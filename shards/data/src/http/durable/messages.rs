@@ -2,14 +2,13 @@
 
 use std::{collections::BTreeSet, rc::Rc, sync::Arc};
 
+use queen_contracts::queries::reads::{GetMessage, ListMessages};
 use queen_model::{
     browse::{
         GroupProgress, MessageDetail, MessageList, MessagePage, MessageRow, MessageStatus, PartitionProgress,
         digest_of_id,
     },
-    read::{Read, ReadAnswer},
     record::{Content, Record, decode},
-    request::Request,
     row::QUEUE_MODE,
 };
 use queen_wire::{
@@ -18,13 +17,13 @@ use queen_wire::{
 };
 
 use super::{
-    Plan,
     render::{Payloads, append_transaction_id},
+    resources::write_object,
 };
 use crate::{
     http::{
         Edge,
-        connection::{Frame, ResponseBuffer},
+        connection::ResponseBuffer,
         dispatch::{Call, HandlerOutcome},
     },
     shard::error::{ApiError, Code},
@@ -32,13 +31,6 @@ use crate::{
 
 /// About the size of a message in a list, without its payload.
 const ROW_BYTES: usize = 1024;
-
-/// What was asked for.
-pub(super) struct MessagesPlan {
-    plain_payloads: Option<bool>,
-    /// A page takes no more messages once it has this size.
-    bytes_max: usize,
-}
 
 impl Edge {
     pub(crate) fn messages(
@@ -67,33 +59,18 @@ impl Edge {
             skip: query.page.offset,
             limit: query.page.limit,
         };
-        self.serve_from_store(call, Request::Read(Read::Messages(list)), Plan::Messages(self.messages_plan(call)?))
+        let (plain, bytes_max) = (call.plain_payloads()?, self.node.config.rendered_bytes_max());
+        self.serve_read(call, ListMessages { list }, move |page, frame, out| {
+            out.with_body(frame, 200, |body| append_page(body, page, plain, bytes_max));
+        })
     }
 
     pub(crate) fn message(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        let request = Request::Read(Read::Message(call.message_address()?));
-        self.serve_from_store(call, request, Plan::Messages(self.messages_plan(call)?))
-    }
-
-    fn messages_plan(&self, call: &Call<'_>) -> Result<MessagesPlan, ApiError> {
-        Ok(MessagesPlan { plain_payloads: call.plain_payloads()?, bytes_max: self.node.config.rendered_bytes_max() })
-    }
-}
-
-impl MessagesPlan {
-    pub(super) fn write(&self, answer: ReadAnswer, frame: &Frame, out: &mut ResponseBuffer) {
-        match answer {
-            ReadAnswer::Messages(page) => {
-                out.with_body(frame, 200, |body| append_page(body, &page, self.plain_payloads, self.bytes_max))
-            }
-            ReadAnswer::Message(Some(detail)) => out.with_body(frame, 200, |body| {
-                Value::new(body).object(|body| append_detail(body, &detail, self.plain_payloads));
-            }),
-            ReadAnswer::Message(None) => {
-                out.reply(frame, &ApiError::new(Code::MessageNotFound, "Message not found").into());
-            }
-            _ => unreachable!("the answer matches the request"),
-        }
+        let (address, plain) = (call.message_address()?, call.plain_payloads()?);
+        self.serve_read(call, GetMessage { address }, move |detail, frame, out| match detail {
+            Some(detail) => write_object(frame, out, |body| append_detail(body, detail, plain)),
+            None => out.reply(frame, &ApiError::new(Code::MessageNotFound, "Message not found").into()),
+        })
     }
 }
 

@@ -44,6 +44,8 @@ use std::{
 
 use futures_channel::oneshot::Receiver;
 use queen_contracts::{
+    queries,
+    queries::{AnyRead, Output, Size},
     room::Room,
     spool::SpoolOutcome,
     store::{StoreAnswer, StoreAsk, StoreProtocol},
@@ -52,37 +54,25 @@ use queen_fabric::port::Asked;
 use queen_model::{
     browse::MessageAddress,
     id::Uuid,
-    read::{Read, ReadAnswer},
     request::{Answer, Failure, PushPart, Request},
 };
-use queen_wire::{
-    body::BodyError,
-    name,
-    target::{self, Query},
-};
+use queen_wire::{body::BodyError, name, target, target::Query};
 
 pub(super) use self::queue_sums::SharedSums;
 use self::{
     ack::AckPlan,
-    changed::ChangedPlan,
     configure::ConfigurePlan,
     delete::DeletePlan,
     fetch::FetchPlan,
     group_changes::GroupChangePlan,
-    groups::GroupsPlan,
     keys::KeysPlan,
     lease::ExtendPlan,
-    letters::LettersPlan,
     locks::LocksPlan,
-    messages::MessagesPlan,
     pop::PopPlan,
     push::PushPlan,
     push_batches::BatchesPlan,
-    resources::ReadPlan,
-    status::StatusPlan,
     timers::{TimerReadPlan, TimersPlan},
     topics::TopicPlan,
-    traces::TracesPlan,
     transaction::TransactionPlan,
 };
 use crate::{
@@ -94,7 +84,7 @@ use crate::{
     shard::{
         error::{ApiError, Code},
         pending::{Operation, Outcome, ParkedPermit},
-        store::{LeasedMessages, SharedList},
+        store::{LeasedMessages, SharedList, shared},
     },
 };
 
@@ -122,18 +112,14 @@ enum Plan {
     Configure(ConfigurePlan),
     Delete(DeletePlan),
     Fetch(FetchPlan),
-    Topics,
     Topic(TopicPlan),
-    Changed(ChangedPlan),
-    Read(ReadPlan),
-    Groups(GroupsPlan),
+    Read(Render),
     GroupChange(GroupChangePlan),
     Trace,
-    Traces(TracesPlan),
-    Status(StatusPlan),
-    Letters(LettersPlan),
-    Messages(MessagesPlan),
 }
+
+/// Writes the response to a read.
+type Render = Box<dyn FnOnce(&Output, &Frame, &mut ResponseBuffer)>;
 
 /// A request that the store role has not answered yet. Dropping it cancels the request, and messages that were popped
 /// for it are requeued.
@@ -168,30 +154,32 @@ impl Stored {
     }
 
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Answered> {
-        let (answer, room) = match &mut self.source {
+        let list = match &mut self.source {
             Source::Own(asked) => match ready!(Pin::new(asked).poll(cx)).answer {
-                StoreAnswer::Log(answer, room) => (*answer, room),
-                StoreAnswer::Unavailable(why) => (Answer::Failed(Failure::Unavailable(why)), Room::default()),
+                StoreAnswer::Log(answer, room) => return Poll::Ready(self.answered(*answer, room)),
+                StoreAnswer::Unavailable(why) => Err(Failure::Unavailable(why)),
                 StoreAnswer::Spooled(outcome) => {
                     let Some(Plan::Push(plan)) = self.plan.take() else { unreachable!("only pushes are spooled") };
                     return Poll::Ready(Answered { served: Served::Spool(plan, outcome), _room: Room::default() });
                 }
-                _ => unreachable!("the answer matches the request"),
+                queried => shared(queried),
             },
-            Source::Shared(list) => {
-                match ready!(Pin::new(list).poll(cx)).expect("its task runs as long as the shard") {
-                    Ok((list, room)) => {
-                        (Answer::Read(Rc::unwrap_or_clone(list)), Rc::into_inner(room).unwrap_or_default())
-                    }
-                    Err(failure) => (Answer::Failed(failure), Room::default()),
-                }
-            }
+            Source::Shared(list) => ready!(Pin::new(list).poll(cx)).expect("its task runs as long as the shard"),
         };
+        Poll::Ready(match list {
+            Ok((output, room)) => {
+                let Some(Plan::Read(render)) = self.plan.take() else { unreachable!("only reads have outputs") };
+                Answered { served: Served::Read(render, output), _room: Rc::into_inner(room).unwrap_or_default() }
+            }
+            Err(failure) => self.answered(Answer::Failed(failure), Room::default()),
+        })
+    }
+
+    fn answered(&mut self, answer: Answer, room: Room) -> Answered {
         if matches!(answer, Answer::Failed(Failure::NoRoom)) {
             self.edge.node.unsent.count_refusal();
         }
-        let plan = self.plan.take().expect("not polled after its answer");
-        Poll::Ready(Answered { served: Served::Log(plan, answer), _room: room })
+        Answered { served: Served::Log(self.plan.take().expect("not polled after its answer"), answer), _room: room }
     }
 
     /// Ends the wait. A fetch or a watch is replaced by one that does not wait, which is returned. A pop is cancelled. The
@@ -234,6 +222,7 @@ pub(crate) struct Answered {
 #[expect(clippy::large_enum_variant, reason = "the large one is the usual one, and is not to allocate")]
 enum Served {
     Log(Plan, Answer),
+    Read(Render, Rc<Output>),
     Spool(PushPlan, SpoolOutcome),
 }
 
@@ -256,6 +245,7 @@ impl Answered {
     pub(crate) fn write(self, edge: &Edge, frame: &Frame, out: &mut ResponseBuffer) {
         let (plan, answer) = match self.served {
             Served::Spool(plan, outcome) => return plan.write_spooled(&outcome, frame, out),
+            Served::Read(render, output) => return render(&output, frame, out),
             Served::Log(plan, Answer::Failed(failure)) => {
                 return match plan {
                     Plan::Ack(plan) => plan.fail(&failure, frame, out),
@@ -282,18 +272,10 @@ impl Answered {
             (Plan::Configure(plan), Answer::Configured(row)) => plan.write(&row, frame, out),
             (Plan::Delete(plan), Answer::Deleted(existed)) => plan.write(existed, frame, out),
             (Plan::Fetch(plan), Answer::Fetched(entries)) => plan.write(&entries, frame, out),
-            (Plan::Topics, Answer::Read(ReadAnswer::Topics(rows))) => topics::write_list(&rows, frame, out),
             (Plan::Topic(_), Answer::TopicChanges(changes)) => topics::write_changes(&changes, frame, out),
             (Plan::Topic(_), Answer::Topic(None)) => out.reply(frame, &resources::queue_not_found().into()),
-            (Plan::Changed(plan), Answer::Read(answer)) => plan.write(answer, frame, out),
-            (Plan::Read(plan), Answer::Read(answer)) => plan.write(answer, frame, out),
-            (Plan::Groups(plan), Answer::Groups(found)) => plan.write(&found, frame, out),
             (Plan::GroupChange(plan), Answer::GroupChanged(changed)) => plan.write(&changed, frame, out),
             (Plan::Trace, Answer::Traced(id)) => traces::write_stored(id, frame, out),
-            (Plan::Traces(plan), Answer::Read(answer)) => plan.write(answer, frame, out),
-            (Plan::Status(plan), Answer::Read(answer)) => plan.write(answer, frame, out),
-            (Plan::Letters(plan), Answer::Read(answer)) => plan.write(answer, frame, out),
-            (Plan::Messages(plan), Answer::Read(answer)) => plan.write(answer, frame, out),
             _ => unreachable!("the answer matches the request"),
         }
     }
@@ -430,26 +412,44 @@ impl Edge {
         }
     }
 
-    /// Serves a call with the store role's answer to `request`. Calls that ask for the same list of queues or partitions at
-    /// the same time share a read.
+    /// Serves a call with the log's answer to `request`.
     fn serve_from_store(
         self: &Rc<Self>,
         call: &Call<'_>,
         request: Request,
         plan: Plan,
     ) -> Result<HandlerOutcome, ApiError> {
-        if let Request::Read(
-            read @ (Read::Queues { .. }
-            | Read::Queue { .. }
-            | Read::Depth { .. }
-            | Read::Topics { id: None, .. }
-            | Read::Summaries(_)
-            | Read::Lags { .. }),
-        ) = &request
+        Ok(call.pending(self.ask_store(request, plan)?))
+    }
+
+    /// Serves a call with what `render` makes of the output of a read. Calls that ask for the same list of queues or
+    /// partitions at the same time share it.
+    fn serve_read<Q: queries::Query<Class: Into<StoreAsk>>>(
+        self: &Rc<Self>,
+        call: &Call<'_>,
+        read: Q,
+        render: impl FnOnce(&Q::Output, &Frame, &mut ResponseBuffer) + 'static,
+    ) -> Result<HandlerOutcome, ApiError> {
+        use AnyRead::{GetDepth, GetQueue, ListLags, ListQueues, ListSummaries, ListTopics};
+        let ask = Q::Class::from(read).into();
+        let source = if let StoreAsk::Read(read) = &ask
+            && matches!(
+                **read,
+                GetDepth(_) | GetQueue(_) | ListLags(_) | ListQueues(_) | ListSummaries(_) | ListTopics(_)
+            )
+            && read.size() == Size::List
             && let Some(list) = self.join_read(read)
         {
-            return Ok(call.pending(self.store_work(Source::Shared(list), 0, plan, None)));
-        }
-        Ok(call.pending(self.ask_store(request, plan)?))
+            Source::Shared(list)
+        } else {
+            Source::Own(self.store.ask(ask)?)
+        };
+        let render: Render = Box::new(|output, frame, out| render(output.get::<Q>(), frame, out));
+        Ok(call.pending(self.store_work(source, 0, Plan::Read(render), None)))
+    }
+
+    /// Sends a query for a task of this shard, and waits for its output.
+    async fn query<Q: queries::Query<Class: Into<StoreAsk>>>(&self, query: Q) -> Result<Q::Output, ApiError> {
+        self.store.try_query(query)?.await.map_err(|failure| ApiError::failed(&failure))
     }
 }

@@ -7,11 +7,12 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use queen_contracts::queries::reads::ListQueues;
 use queen_ids::TenantId;
 use queen_listener::net::shared_reads::SharedReads;
 use queen_model::{
-    read::{Counts, QueueStats, Read, ReadAnswer},
-    request::{Answer, Failure, Request},
+    read::{Counts, QueueStats},
+    request::Failure,
 };
 use queen_wire::json::write::member;
 
@@ -66,10 +67,7 @@ impl Edge {
     async fn read_sums(self: Rc<Self>, tenant: TenantId) -> Result<Rc<Sums>, Failure> {
         let (mut sums, mut after, max_bytes) = (Sums::default(), None, self.node.config.list_bytes_max());
         loop {
-            let answer = self.store.request(Request::Read(Read::Queues { tenant, after, max_bytes })).await?;
-            let Answer::Read(ReadAnswer::Queues(queues)) = answer else {
-                unreachable!("the answer matches the request")
-            };
+            let queues = self.store.query(ListQueues { tenant, after, max_bytes }).await?;
             queues.iter().for_each(|queue| sums.add(queue));
             after = next_page(&queues, max_bytes);
             if after.is_none() {

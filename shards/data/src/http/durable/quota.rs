@@ -5,7 +5,7 @@ use std::rc::Rc;
 use queen_contracts::{
     DurableUsage,
     control::{Control, ControlAsk, DurableLimits},
-    store::{StoreAnswer, StoreAsk},
+    queries::reads::ListUsage,
 };
 use queen_ids::TenantId;
 use queen_wire::{
@@ -84,16 +84,9 @@ impl Edge {
                 |limit: u32| Ok(limit.min(USAGE_ROWS)),
             )?,
         };
-        let asked = self.store.ask(StoreAsk::Usage { after, limit })?;
-        Ok(call.respond_with(async move {
-            match asked.await.answer {
-                StoreAnswer::Usage(rows) => Ok(usage_reply(&rows, limit)),
-                StoreAnswer::Unavailable(why) => {
-                    Err(ApiError::new(Code::StoreUnavailable, format!("The store is unavailable: {why}")))
-                }
-                other => unreachable!("asked for what tenants have used, got {other:?}"),
-            }
-        }))
+        self.serve_read(call, ListUsage { after, limit }, move |rows, frame, out| {
+            out.reply(frame, &usage_reply(rows, limit))
+        })
     }
 }
 

@@ -9,6 +9,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use queen_contracts::{
+    queries::{
+        Query,
+        reads::{CountLetters, GetLetters, SelectLetters},
+    },
+    store::StoreAsk,
+};
 use queen_ids::TenantId;
 use queen_listener::net::requests::Reservation;
 use queen_model::{
@@ -17,7 +24,6 @@ use queen_model::{
     kafka::{batch::NO_TIME, envelope::EnvelopeReader},
     letter::{LetterPage, LetterPlace, LetterRow, LetterSelection},
     placement::{Subject, placement_of},
-    read::{Read, ReadAnswer},
     record::{Record, Records, decode},
     request::{Answer, PushPart, PushPartResult, Pushed, Request},
     row::QueueRow,
@@ -161,22 +167,18 @@ impl Edge {
     /// The dead letters of one message: one for each group that gave it up.
     async fn letters_of(&self, address: &MessageAddress) -> Result<(Vec<LetterRow>, Reservation), ApiError> {
         let (LetterPage { rows: mut letters, .. }, memory) =
-            self.read_letters(Read::MessageLetters(address.clone())).await?;
+            self.read_letters(GetLetters { message: address.clone() }).await?;
         // A later message may have the same transaction id, if it was pushed after the deduplication window.
         letters.truncate(letters.chunk_by(is_same_message).next().map_or(0, <[_]>::len));
         Ok((letters, memory))
     }
 
-    async fn ask_for_letters(&self, read: Read) -> Result<LetterPage, ApiError> {
-        match self.ask_log(Request::Read(read)).await? {
-            Answer::Read(ReadAnswer::Letters(page)) => Ok(page),
-            answer => unreachable!("asked for dead letters, got {answer:?}"),
-        }
-    }
-
     /// Reads letters. They count as a part of their request, with the push that is made from them.
-    async fn read_letters(&self, read: Read) -> Result<(LetterPage, Reservation), ApiError> {
-        let page = self.ask_for_letters(read).await?;
+    async fn read_letters(
+        &self,
+        read: impl Query<Output = LetterPage, Class: Into<StoreAsk>>,
+    ) -> Result<(LetterPage, Reservation), ApiError> {
+        let page = self.query(read).await?;
         let bytes_of = |LetterRow { letter, .. }: &LetterRow| {
             size_of::<LetterRow>() + 2 * letter.record.len() + letter.error.len() + letter.transaction_id.len()
         };
@@ -312,16 +314,12 @@ impl Settling {
                 return Ok(0);
             }
         }
-        let read = Read::LetterCount { selection: self.selection.clone(), limit: REMAINING_MAX };
-        match self.edge.ask_log(Request::Read(read)).await? {
-            Answer::Read(ReadAnswer::Count(remaining)) => Ok(remaining),
-            answer => unreachable!("asked for a number, got {answer:?}"),
-        }
+        self.edge.query(CountLetters { selection: self.selection.clone(), limit: REMAINING_MAX }).await
     }
 
     async fn next_letters(&self, limit: u32, max_bytes: Option<u32>) -> Result<(LetterPage, Reservation), ApiError> {
         let selection = self.selection.clone();
-        self.edge.read_letters(Read::SelectedLetters { selection, limit, max_bytes }).await
+        self.edge.read_letters(SelectLetters { selection, limit, max_bytes }).await
     }
 
     /// The next letters: about `limit`, but all those of a message together. Otherwise it would be pushed once more with
@@ -333,8 +331,8 @@ impl Settling {
             page.rows.truncate(1);
             // Most of these are dropped at once. A reservation for them might never fit beside the first.
             let (selection, limit) = (self.selection.clone(), PAGE_LETTERS_MAX);
-            let read = Read::SelectedLetters { selection, limit, max_bytes: None };
-            let all = self.edge.ask_for_letters(read).await?.rows.into_iter();
+            let read = SelectLetters { selection, limit, max_bytes: None };
+            let all = self.edge.query(read).await?.rows.into_iter();
             let others =
                 all.filter(|row| is_same_message(row, &page.rows[0]) && row.letter.id != page.rows[0].letter.id);
             let others: Vec<_> = others.collect();

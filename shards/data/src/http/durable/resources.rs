@@ -2,10 +2,10 @@
 
 use std::{borrow::Cow, rc::Rc, sync::Arc};
 
+use queen_contracts::queries::reads::{GetDepth, GetQueue, ListLags, ListQueues};
 use queen_model::{
     id::QueueId,
-    read::{Counts, Depth, PartitionLag, PartitionStats, QueueStats, Read, ReadAnswer},
-    request::Request,
+    read::{Counts, Depth, PartitionLag, PartitionStats, QueueStats},
     row::QueueRow,
 };
 use queen_wire::{
@@ -15,7 +15,6 @@ use queen_wire::{
 };
 
 use super::{
-    Plan,
     configure::{append_options, append_topic_options},
     letters::parse_cursor,
 };
@@ -34,21 +33,6 @@ const LAG_ROWS: u32 = 610;
 const LAG_ROWS_MAX: u32 = 10_000;
 
 const US_PER_S: i64 = 1_000_000;
-
-/// The requested resource.
-pub(super) enum ReadPlan {
-    Queues {
-        /// `stats=cached`: leave out the members that must be counted.
-        cached: bool,
-        max_bytes: usize,
-    },
-    Queue,
-    Depth {
-        queue: Arc<str>,
-        group: Option<Arc<str>>,
-    },
-    Partitions,
-}
 
 impl Edge {
     pub(crate) fn read_resource(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
@@ -69,59 +53,55 @@ impl Edge {
         {
             return Ok(outcome);
         }
-        let (read, plan) = match call.frame.route {
+        match call.frame.route {
             Route::DurableQueues => {
                 let cached = once("stats")?.as_deref() == Some("cached");
                 let invalid =
                     || ApiError::new(Code::BadRequest, "`after` must come from the `Link` header of the previous page");
                 let after = once("after")?.map(|text| parse_cursor(&text).ok_or_else(invalid)).transpose()?;
-                (Read::Queues { tenant, after, max_bytes }, ReadPlan::Queues { cached, max_bytes })
+                self.serve_read(call, ListQueues { tenant, after, max_bytes }, move |queues, frame, out| {
+                    let stats = if cached { "stats=cached&" } else { "" };
+                    let link = next_page(queues, max_bytes)
+                        .map(|(us, id)| format!("\r\nlink: <?{stats}after={us}-{id}>; rel=\"next\""));
+                    write_object(&frame.with_header_lines(&link.unwrap_or_default()), out, |body| {
+                        append_queues(body, queues, cached)
+                    });
+                })
             }
-            Route::DurableQueue => (Read::Queue { tenant, queue: call.durable_queue()?, max_bytes }, ReadPlan::Queue),
+            Route::DurableQueue => self.serve_read(
+                call,
+                GetQueue { tenant, queue: call.durable_queue()?, max_bytes },
+                |found, frame, out| match found {
+                    Some((queue, partitions)) => write_object(frame, out, |body| append_queue(body, queue, partitions)),
+                    None => out.reply(frame, &queue_not_found().into()),
+                },
+            ),
             Route::DurableDepth => {
                 let queue = call.durable_queue()?;
                 let group = name("group", query.group())?;
-                let read = Read::Depth { tenant, queue: Arc::clone(&queue), group: group.clone(), max_bytes };
-                (read, ReadPlan::Depth { queue, group })
+                let read = GetDepth { tenant, queue: Arc::clone(&queue), group: group.clone(), max_bytes };
+                self.serve_read(call, read, move |depth, frame, out| match depth {
+                    Some(depth) => write_object(frame, out, |body| append_depth(body, &queue, group.as_deref(), depth)),
+                    None => out.reply(frame, &queue_not_found().into()),
+                })
             }
-            Route::Namespaces | Route::Tasks | Route::Overview => return Ok(self.sum_queues(call)),
+            Route::Namespaces | Route::Tasks | Route::Overview => Ok(self.sum_queues(call)),
             _ => {
                 let queue = name("queue", query.once("queue"))?;
                 // As in other listings, an invalid limit means the default.
                 let limit = once("limit")?.and_then(|limit| limit.parse::<u64>().ok());
                 let limit = limit.map_or(LAG_ROWS, |limit| limit.min(LAG_ROWS_MAX.into()) as u32);
-                (Read::Lags { tenant, queue, limit }, ReadPlan::Partitions)
+                self.serve_read(call, ListLags { tenant, queue, limit }, |rows, frame, out| {
+                    write_object(frame, out, |body| append_lags(body, rows))
+                })
             }
-        };
-        self.serve_from_store(call, Request::Read(read), Plan::Read(plan))
+        }
     }
 }
 
-impl ReadPlan {
-    pub(super) fn write(&self, answer: ReadAnswer, frame: &Frame, out: &mut ResponseBuffer) {
-        let link = match (self, &answer) {
-            (_, ReadAnswer::Queue(None) | ReadAnswer::Depth(None)) => {
-                return out.reply(frame, &queue_not_found().into());
-            }
-            (Self::Queues { cached, max_bytes }, ReadAnswer::Queues(queues)) => {
-                let stats = if *cached { "stats=cached&" } else { "" };
-                next_page(queues, *max_bytes)
-                    .map(|(us, id)| format!("\r\nlink: <?{stats}after={us}-{id}>; rel=\"next\""))
-            }
-            _ => None,
-        };
-        out.with_body(&frame.with_header_lines(&link.unwrap_or_default()), 200, |body| {
-            Value::new(body).object(|body| match (self, answer) {
-                (Self::Queues { cached, .. }, ReadAnswer::Queues(queues)) => append_queues(body, &queues, *cached),
-                (Self::Queue, ReadAnswer::Queue(Some(found))) => append_queue(body, &found.0, &found.1),
-                (Self::Depth { queue, group }, ReadAnswer::Depth(Some(depth))) => {
-                    append_depth(body, queue, group.as_deref(), &depth);
-                }
-                (Self::Partitions, ReadAnswer::Lags(rows)) => append_lags(body, &rows),
-                _ => unreachable!("the answer matches the request"),
-            });
-        });
-    }
+/// Writes `200 {…}`.
+pub(super) fn write_object(frame: &Frame, out: &mut ResponseBuffer, members: impl FnOnce(&mut Vec<u8>)) {
+    out.with_body(frame, 200, |body| Value::new(body).object(members));
 }
 
 /// Where the page after these queues begins, if they have filled theirs.

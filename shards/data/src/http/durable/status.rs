@@ -5,27 +5,26 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use queen_contracts::spool::SpoolStatus;
+use queen_contracts::{
+    queries::reads::{GetQueue, ListSummaries},
+    spool::SpoolStatus,
+};
 use queen_model::{
-    read::{Counts, PartitionStats, QueueStats, Read, ReadAnswer},
-    request::Request,
+    read::{Counts, PartitionStats, QueueStats},
     summary::{QueueSummary, SummaryPage},
     trace::Page,
 };
-use queen_wire::{
-    json::write::{Value, member},
-    target::Query,
-};
+use queen_wire::{json::write::member, target::Query};
 
 use super::{
-    Plan, paging,
-    resources::{append_array, append_counts, append_identity, append_more, append_partition, completed},
+    paging,
+    resources::{append_array, append_counts, append_identity, append_more, append_partition, completed, write_object},
 };
 use crate::{
     http::{
         Edge,
         admission::Caller,
-        connection::{Frame, ResponseBuffer},
+        connection::ResponseBuffer,
         dispatch::{Call, HandlerOutcome},
         reply::Reply,
         routes::Route,
@@ -41,17 +40,6 @@ const QUEUE_ROWS: u32 = 100;
 
 const HOUR_US: i64 = 3_600_000_000;
 
-/// The requested page.
-pub(super) enum StatusPlan {
-    /// The sums, and the time range that the client named.
-    Sums {
-        from_us: i64,
-        to_us: i64,
-    },
-    Queues(Page),
-    Queue,
-}
-
 fn now_us() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as i64
 }
@@ -61,15 +49,29 @@ impl Edge {
         let (tenant, query) = (call.tenant, Query::new(call.request.query));
         let once = |parameter| query.once(parameter).map_err(|fault| ApiError::bad_request(&fault));
         let text = |parameter| Ok::<_, ApiError>(once(parameter)?.filter(|text| !text.is_empty()).map(Into::into));
-        let (read, plan) = match call.frame.route {
+        match call.frame.route {
             Route::QueueStatus => {
                 let max_bytes = self.node.config.list_bytes_max();
-                (Read::Queue { tenant, queue: call.durable_queue()?, max_bytes }, StatusPlan::Queue)
+                self.serve_read(
+                    call,
+                    GetQueue { tenant, queue: call.durable_queue()?, max_bytes },
+                    |found, frame, out| match found {
+                        Some((queue, partitions)) => {
+                            write_object(frame, out, |body| append_queue(body, queue, partitions))
+                        }
+                        None => out.reply(frame, &ApiError::new(Code::QueueNotFound, "Queue not found").into()),
+                    },
+                )
             }
             Route::QueueStatuses => {
                 let page = paging::page(&query, QUEUE_ROWS, QUEUES_MAX)?;
                 let summaries = SummaryPage { tenant, namespace: text("namespace")?, task: text("task")?, page };
-                (Read::Summaries(summaries), StatusPlan::Queues(page))
+                self.serve_read(call, ListSummaries { page: summaries }, move |queues, frame, out| {
+                    write_object(frame, out, |body| {
+                        append_array(body, "queues", queues, append_summary);
+                        paging::append_pagination(body, page);
+                    });
+                })
             }
             _ => {
                 let us = |parameter| query.time_us(parameter).map_err(|fault| ApiError::bad_request(&fault));
@@ -77,10 +79,11 @@ impl Edge {
                 let from_us = us("from")?.unwrap_or(to_us - HOUR_US);
                 let page = Page { offset: 0, limit: QUEUES_MAX };
                 let summaries = SummaryPage { tenant, namespace: None, task: None, page };
-                (Read::Summaries(summaries), StatusPlan::Sums { from_us, to_us })
+                self.serve_read(call, ListSummaries { page: summaries }, move |queues, frame, out| {
+                    write_object(frame, out, |body| append_sums(body, queues, from_us, to_us));
+                })
             }
-        };
-        self.serve_from_store(call, Request::Read(read), Plan::Status(plan))
+        }
     }
 
     /// GET status/buffers. The spool counts all tenants together, so with tenants only an operator sees its counts.
@@ -112,27 +115,6 @@ impl Edge {
         });
         out.reply(&call.frame, &reply);
         HandlerOutcome::Done
-    }
-}
-
-impl StatusPlan {
-    pub(super) fn write(&self, answer: ReadAnswer, frame: &Frame, out: &mut ResponseBuffer) {
-        let reply = match (self, answer) {
-            (Self::Sums { from_us, to_us }, ReadAnswer::Summaries(queues)) => {
-                Reply::object(200, |body| append_sums(body, &queues, *from_us, *to_us))
-            }
-            (Self::Queues(page), ReadAnswer::Summaries(queues)) => Reply::object(200, |body| {
-                append_array(body, "queues", &queues, append_summary);
-                paging::append_pagination(body, *page);
-            }),
-            (Self::Queue, ReadAnswer::Queue(Some(found))) => {
-                let append = |body: &mut Vec<u8>| append_queue(body, &found.0, &found.1);
-                return out.with_body(frame, 200, |body| Value::new(body).object(append));
-            }
-            (Self::Queue, ReadAnswer::Queue(None)) => ApiError::new(Code::QueueNotFound, "Queue not found").into(),
-            _ => unreachable!("the answer matches the request"),
-        };
-        out.reply(frame, &reply);
     }
 }
 

@@ -3,15 +3,15 @@
 
 use std::{rc::Rc, sync::Arc};
 
+use queen_contracts::queries::reads::{ListPartitionBytes, ListTopics};
 use queen_model::{
     kafka::{
         group_json,
-        request::{TopicRow, TopicWait},
+        request::TopicWait,
         topic_json::{PartitionSize, PartitionSizes, TopicChanges, TopicJson, TopicList, View},
         topic_tag::{TaggedTopicRequest, TopicTag},
     },
-    read::{Read, ReadAnswer},
-    request::{Answer, Request},
+    request::Request,
 };
 use queen_wire::{
     durable::{FetchWatch, WAIT_MAX_MS},
@@ -43,8 +43,11 @@ impl Edge {
         let invalid = |message| ApiError::new(Code::BadRequest, message);
         let outcome = match (call.frame.route, view) {
             (Route::DurableQueues, "topic") => {
-                let read = Read::Topics { tenant, id: parse_optional_id("id", once("id")?.as_deref())? };
-                self.serve_from_store(call, Request::Read(read), Plan::Topics)
+                let read = ListTopics { tenant, id: parse_optional_id("id", once("id")?.as_deref())? };
+                self.serve_read(call, read, |rows, frame, out| {
+                    let list = TopicList { view: View::Topic, queues: rows.iter().map(TopicJson::from).collect() };
+                    out.with_body(frame, 200, |body| append(body, &list));
+                })
             }
             (Route::DurableQueues, "offsets") => self.read_kafka_groups(call, group_json::View::Offsets),
             (Route::DurableQueues, "groups") => self.read_kafka_groups(call, group_json::View::Groups),
@@ -102,10 +105,7 @@ impl Edge {
         let (edge, tenant, name) = (Rc::clone(self), call.tenant, call.durable_queue()?);
         Ok(call.respond_with(async move {
             let row = edge.queue_row(tenant, &name, None).await?.ok_or_else(queue_not_found)?;
-            let sizes = match edge.ask_log(Request::Read(Read::PartitionBytes(row.id))).await? {
-                Answer::Read(ReadAnswer::PartitionBytes(sizes)) => sizes,
-                answer => unreachable!("asked for the sizes of partitions, got {answer:?}"),
-            };
+            let sizes = edge.query(ListPartitionBytes { queue: row.id }).await?;
             let sizes =
                 sizes.into_iter().map(|(name, bytes)| PartitionSize { name: name.to_string(), retained_bytes: bytes });
             let mut body = Vec::new();
@@ -115,15 +115,10 @@ impl Edge {
     }
 }
 
-pub(super) fn write_list(rows: &[TopicRow], frame: &Frame, out: &mut ResponseBuffer) {
-    let list = TopicList { view: View::Topic, queues: rows.iter().map(TopicJson::from).collect() };
-    out.with_body(frame, 200, |body| append(body, &list));
-}
-
 pub(super) fn write_changes(changes: &TopicChanges, frame: &Frame, out: &mut ResponseBuffer) {
     out.with_body(frame, 200, |body| append(body, changes));
 }
 
-fn append(body: &mut Vec<u8>, answer: &impl Serialize) {
+pub(super) fn append(body: &mut Vec<u8>, answer: &impl Serialize) {
     serde_json::to_writer(body, answer).expect("the keys of its maps are strings or numbers");
 }

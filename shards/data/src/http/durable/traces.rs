@@ -2,10 +2,10 @@
 
 use std::{ops::Range, rc::Rc};
 
+use queen_contracts::queries::reads::{FindTraces, ListTraceNames};
 use queen_model::{
     id::{PartitionId, Uuid},
     quota::StoredBytes,
-    read::{Read, ReadAnswer},
     request::Request,
     row::QUEUE_MODE,
     trace::{Page, Trace, TraceFilter, TraceName, TraceRow},
@@ -17,7 +17,7 @@ use queen_wire::{
     target::Query,
 };
 
-use super::{Plan, paging};
+use super::{Plan, paging, resources::write_object};
 use crate::{
     http::{
         Edge,
@@ -38,13 +38,6 @@ const ROWS_MAX: u32 = 1000;
 
 /// The data of a page may take this part of the budget for unsent responses.
 const UNSENT_PARTS: u64 = 4;
-
-/// The requested list.
-pub(super) enum TracesPlan {
-    OfMessage(Page),
-    Names(Page),
-    ByName(Page),
-}
 
 /// Parses the id of a partition, which need not exist.
 fn partition_id(text: &str) -> Result<PartitionId, ApiError> {
@@ -72,25 +65,51 @@ impl Edge {
     pub(crate) fn traces(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let (tenant, query) = (call.tenant, Query::new(call.request.query));
         let max_bytes = usize::try_from(self.node.config.max_unsent_bytes / UNSENT_PARTS).unwrap_or(usize::MAX);
-        let (read, plan) = match call.frame.route {
+        match call.frame.route {
             Route::TraceNames => {
                 let page = paging::page(&query, NAME_ROWS, ROWS_MAX)?;
-                (Read::TraceNames { tenant, page }, TracesPlan::Names(page))
+                self.serve_read(call, ListTraceNames { tenant, page }, move |(rows, total), frame, out| {
+                    write_object(frame, out, |body| {
+                        member(body, "trace_names")
+                            .array(rows, |row, value| value.object(|body| append_name(body, row)));
+                        append_total(body, *total, page);
+                    });
+                })
             }
             Route::TracesByName => {
                 let page = paging::page(&query, ROWS, ROWS_MAX)?;
                 let filter = TraceFilter::Name(call.segment(0, "name", name::check_partition)?);
-                (Read::Traces { tenant, filter, page, max_bytes }, TracesPlan::ByName(page))
+                self.serve_read(
+                    call,
+                    FindTraces { tenant, filter, page, max_bytes },
+                    move |(rows, total), frame, out| {
+                        write_object(frame, out, |body| {
+                            member(body, "traces")
+                                .array(rows, |row, value| value.object(|body| append_named(body, row)));
+                            append_more(body, rows.len(), *total, page);
+                            append_total(body, *total, page);
+                        });
+                    },
+                )
             }
             _ => {
                 let page = paging::page(&query, MESSAGE_ROWS, ROWS_MAX)?;
                 let partition = partition_id(&call.segment(0, "partitionId", |_, _| Ok(()))?)?;
                 let transaction_id = (&*call.segment(1, "transactionId", name::check_transaction_id)?).into();
                 let filter = TraceFilter::Message { partition, transaction_id };
-                (Read::Traces { tenant, filter, page, max_bytes }, TracesPlan::OfMessage(page))
+                self.serve_read(
+                    call,
+                    FindTraces { tenant, filter, page, max_bytes },
+                    move |(rows, total), frame, out| {
+                        write_object(frame, out, |body| {
+                            member(body, "traces")
+                                .array(rows, |row, value| value.object(|body| append_trace(body, row)));
+                            append_more(body, rows.len(), *total, page);
+                        });
+                    },
+                )
             }
-        };
-        self.serve_from_store(call, Request::Read(read), Plan::Traces(plan))
+        }
     }
 }
 
@@ -102,29 +121,6 @@ pub(super) fn write_stored(id: Uuid, frame: &Frame, out: &mut ResponseBuffer) {
             member(body, "traceId").plain(id.text());
         });
     });
-}
-
-impl TracesPlan {
-    pub(super) fn write(&self, answer: ReadAnswer, frame: &Frame, out: &mut ResponseBuffer) {
-        out.with_body(frame, 200, |body| {
-            Value::new(body).object(|body| match (self, answer) {
-                (Self::OfMessage(page), ReadAnswer::Traces { rows, total }) => {
-                    member(body, "traces").array(&rows, |row, value| value.object(|body| append_trace(body, row)));
-                    append_more(body, rows.len(), total, *page);
-                }
-                (Self::ByName(page), ReadAnswer::Traces { rows, total }) => {
-                    member(body, "traces").array(&rows, |row, value| value.object(|body| append_named(body, row)));
-                    append_more(body, rows.len(), total, *page);
-                    append_total(body, total, *page);
-                }
-                (Self::Names(page), ReadAnswer::TraceNames { rows, total }) => {
-                    member(body, "trace_names").array(&rows, |row, value| value.object(|body| append_name(body, row)));
-                    append_total(body, total, *page);
-                }
-                _ => unreachable!("the answer matches the request"),
-            });
-        });
-    }
 }
 
 /// Says so if a page has ended early because of its size.

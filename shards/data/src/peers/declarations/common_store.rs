@@ -5,9 +5,13 @@
 
 use std::rc::Rc;
 
-use queen_contracts::store::{StoreAnswer, StoreAsk, StoreProtocol};
-use queen_fabric::port::Asked;
+use futures_util::future::LocalBoxFuture;
+use queen_contracts::queries::{
+    Query,
+    writes::{Declare, Undeclare},
+};
 use queen_ids::QueueKey;
+use queen_model::request::Failure;
 use queen_wire::{
     body::parse_options,
     peer::{Declaration, DeclarationState},
@@ -18,25 +22,37 @@ use crate::{
     peers::Peers,
     shard::{
         error::ApiError,
-        protocol::{Answer, Configured, Deleted},
+        protocol::{Answer, ConfigureAsk, Configured, Deleted},
     },
 };
 
+/// A change that the store has been asked to make.
+pub(super) enum Confirmation {
+    Declared(Box<ConfigureAsk>, Stored<Declare>),
+    Deleted(Box<QueueKey>, Stored<Undeclare>),
+}
+
+type Stored<Q> = LocalBoxFuture<'static, Result<<Q as Query>::Output, Failure>>;
+
 impl Peers {
     /// Has the store make a change.
-    pub(super) fn ask_common_store(&self, change: &Change) -> Result<Asked<StoreProtocol>, ApiError> {
-        self.store.ask(match change {
-            Change::Declare(ask) => ask.to_store(0, ""),
-            Change::Delete(key) => StoreAsk::Remove(key.clone()),
+    pub(super) fn ask_common_store(&self, change: Change) -> Result<Confirmation, ApiError> {
+        Ok(match change {
+            Change::Declare(ask) => {
+                let stored = self.store.try_query(ask.to_store(0, ""))?;
+                Confirmation::Declared(ask, Box::pin(stored))
+            }
+            Change::Delete(key) => {
+                Confirmation::Deleted(key.clone(), Box::pin(self.store.try_query(Undeclare { key: *key })?))
+            }
         })
     }
 
-    /// Makes the change that the store has confirmed.
-    pub(super) fn finish_change(&self, change: Change, stored: StoreAnswer) -> JobResult {
-        match (change, stored) {
-            (_, StoreAnswer::Unavailable(why)) => Err(store_unavailable(&why)),
-            (Change::Declare(mut ask), stored) => {
-                let updated_at_ms = ask.confirm(stored)?;
+    /// Makes a change once the store has confirmed it.
+    pub(super) async fn finish_change(&self, confirmation: Confirmation) -> JobResult {
+        match confirmation {
+            Confirmation::Declared(mut ask, stored) => {
+                let updated_at_ms = ask.confirm(stored.await)?;
                 let options_text = Some(ask.options_text.clone());
                 let (is_newest, announcement) = self.note_own(&ask.key, updated_at_ms, options_text);
                 if is_newest && let Err(error) = self.apply(ask.key.tenant, &ask.key.queue, &ask.options) {
@@ -47,13 +63,13 @@ impl Peers {
                 let configured = Configured { ask, updated_at_ms, failed: Vec::new() };
                 Ok((Answer::Configured(Box::new(configured)), announcement))
             }
-            (Change::Delete(key), StoreAnswer::Removed { declared: was_declared, updated_at_ms }) => {
+            Confirmation::Deleted(key, stored) => {
+                let (was_declared, updated_at_ms) = stored.await.map_err(store_unavailable)?;
                 let (_, announcement) = self.note_own(&key, updated_at_ms, None);
                 let existed = self.remove_here(&key);
                 let deleted = Deleted { key, existed, was_declared, failed: Vec::new() };
                 Ok((Answer::Deleted(Box::new(deleted)), announcement))
             }
-            (change, stored) => unreachable!("the store answered {change:?} with {stored:?}"),
         }
     }
 

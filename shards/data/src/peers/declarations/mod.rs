@@ -21,14 +21,15 @@ mod own_store;
 
 use std::{cell::RefCell, collections::VecDeque, rc::Rc};
 
-use queen_contracts::store::{self, StoreAnswer, StoreAsk, StoreProtocol};
-use queen_fabric::port::{Asked, Ticket};
+use queen_contracts::{queries::writes::Declare, store};
+use queen_fabric::port::Ticket;
 use queen_ids::QueueKey;
+use queen_model::request::Failure;
 use queen_runtime::Notify;
 use queen_wire::{body::parse_options, peer::Declaration};
 
 pub(super) use self::announce::undeclared_deletion;
-use self::known::KnownDeclarations;
+use self::{common_store::Confirmation, known::KnownDeclarations};
 use crate::{
     peers::Peers,
     shard::{
@@ -64,7 +65,7 @@ struct Job {
 /// What is left to do for a job.
 enum Work {
     /// Wait until the common store has made the change, then make it in the engine.
-    Confirm { change: Change, asked: Asked<StoreProtocol> },
+    Confirm(Confirmation),
     /// Make the change in this node's own store, and then in the engine.
     Store(Change),
     /// The same for a declaration or deletion that was made on another node.
@@ -112,8 +113,8 @@ impl Peers {
         if self.keeps_own_declarations() {
             return self.enqueue_own(Work::Store(change), ticket);
         }
-        match self.ask_common_store(&change) {
-            Ok(asked) => self.declarations.enqueue(Work::Confirm { change, asked }, ticket),
+        match self.ask_common_store(change) {
+            Ok(confirmation) => self.declarations.enqueue(Work::Confirm(confirmation), ticket),
             Err(error) => self.answer(ticket, Err(error)),
         }
     }
@@ -144,7 +145,7 @@ impl Peers {
                 continue;
             };
             let done = match work {
-                Work::Confirm { change, asked } => self.finish_change(change, asked.await.answer),
+                Work::Confirm(confirmation) => self.finish_change(confirmation).await,
                 Work::Store(change) => self.store_change(change).await,
                 Work::Replicate(received) => self.store_replicated(&received).await.map(|answer| (answer, None)),
             };
@@ -168,28 +169,28 @@ impl Peers {
 }
 
 impl ConfigureAsk {
-    /// The request that stores it.
-    fn to_store(&self, updated_at_ms: u64, origin: &str) -> StoreAsk {
+    /// The query that stores it.
+    fn to_store(&self, updated_at_ms: u64, origin: &str) -> Declare {
         let (key, options_json) = (self.key.clone(), Some(self.options_text.clone()));
-        let stored = Box::new(store::Declaration { key, options_json, updated_at_ms, origin: origin.to_owned() });
-        if self.is_amendment { StoreAsk::Amend(stored) } else { StoreAsk::Declare(stored) }
+        let declaration = store::Declaration { key, options_json, updated_at_ms, origin: origin.to_owned() };
+        Declare { declaration, is_amendment: self.is_amendment }
     }
 
-    /// Takes the store's answer to that request, and returns the time of the declaration. It has all options then.
-    fn confirm(&mut self, stored: StoreAnswer) -> Result<u64, ApiError> {
-        match stored {
-            StoreAnswer::Done { updated_at_ms } => Ok(updated_at_ms),
-            StoreAnswer::Amended { updated_at_ms, options_json } => {
-                self.options = parse_options(&options_json)?;
-                self.options_text = options_json;
-                Ok(updated_at_ms)
-            }
-            StoreAnswer::Unavailable(why) => Err(store_unavailable(&why)),
-            other => unreachable!("asked to store a declaration, got {other:?}"),
+    /// Takes the result of that query, and returns the time of the declaration. It has all options then.
+    fn confirm(&mut self, stored: Result<store::Declaration, Failure>) -> Result<u64, ApiError> {
+        let stored = stored.map_err(store_unavailable)?;
+        if let Some(options_json) = stored.options_json.filter(|_| self.is_amendment) {
+            (self.options, self.options_text) = (parse_options(&options_json)?, options_json);
         }
+        Ok(stored.updated_at_ms)
     }
 }
 
-fn store_unavailable(why: &str) -> ApiError {
+fn store_unavailable(failure: Failure) -> ApiError {
+    let why = match failure {
+        Failure::Unavailable(why) => why.into(),
+        other => other.to_string(),
+    };
+    tracing::error!("declaration not stored, or not in time: {why}");
     ApiError::new(Code::EphemeralUnavailable, format!("The store is unavailable: {why}"))
 }

@@ -4,7 +4,10 @@
 //! declaration decides, and between two of the same time the higher id of the node where it was made. A deletion is
 //! kept as a tombstone for a week, so that a node that was away does not bring the queue back.
 
-use queen_contracts::store::{self, StoreAnswer, StoreAsk};
+use queen_contracts::{
+    queries::writes::{Declare, Undeclare},
+    store,
+};
 use queen_ids::QueueKey;
 use queen_wire::{
     body::parse_options,
@@ -44,14 +47,14 @@ impl Peers {
     async fn store_declaration(&self, mut ask: Box<ConfigureAsk>) -> Result<(Configured, Declaration), ApiError> {
         let me = self.node_id().expect("this node is part of a cluster");
         let known = &self.declarations.known;
-        let stored = self.store.ask(ask.to_store(known.next_time_ms(&ask.key), me))?.await.answer;
+        let stored = self.store.try_query(ask.to_store(known.next_time_ms(&ask.key), me))?.await;
         let updated_at_ms = ask.confirm(stored)?;
         let key = &ask.key;
         let announcement = declaration(key, updated_at_ms, me, Some(ask.options_text.clone()));
         if let Err(error) = self.apply(key.tenant, &key.queue, &ask.options) {
             // Another queue has taken the room in the meantime. The declaration was not announced, and the store has to
             // forget it.
-            drop(self.store.ask(StoreAsk::Remove(Box::new(key.clone())))?.await);
+            drop(self.store.try_query(Undeclare { key: key.clone() })?.await);
             return Err(error);
         }
         known.note(key, updated_at_ms, me, Some(ask.options_text.clone()));
@@ -120,17 +123,17 @@ impl Peers {
             updated_at_ms: declaration.updated_at_ms,
             origin: declaration.origin.clone(),
         };
-        match self.store.ask(StoreAsk::Declare(Box::new(stored)))?.await.answer {
-            StoreAnswer::Done { .. } => Ok(()),
-            StoreAnswer::Unavailable(why) => Err(store_unavailable(&why)),
-            other => unreachable!("asked to store a declaration, got {other:?}"),
-        }
+        self.store
+            .try_query(Declare { declaration: stored, is_amendment: false })?
+            .await
+            .map(drop)
+            .map_err(store_unavailable)
     }
 
     /// Removes tombstones that are too old or too many, also from this node's own store.
     pub(super) async fn remove_old_tombstones(&self) {
         for key in self.declarations.known.forget_tombstones() {
-            if let Ok(asked) = self.store.ask(StoreAsk::Remove(Box::new(key))) {
+            if let Ok(asked) = self.store.try_query(Undeclare { key }) {
                 // If this fails, the tombstone is removed after the next start, because it is too old.
                 drop(asked.await);
             }

@@ -5,11 +5,9 @@
 
 use std::{cell::RefCell, collections::HashMap, rc::Rc, sync::Arc};
 
+use queen_contracts::queries::reads::ListChanged;
 use queen_ids::{QueueKey, TenantId};
-use queen_model::{
-    read::{ChangedEntry, Read, ReadAnswer},
-    request::{Answer as StoreAnswer, Request},
-};
+use queen_model::read::{ChangedEntry, ChangedPartitions};
 use queen_rembus::router::NO_TENANT;
 
 use crate::shard::{
@@ -157,9 +155,8 @@ impl Catalog {
                 // This only asks whether the queues exist.
                 let entry = |queue| ChangedEntry { queue, since_us: Some(i64::MAX), after: 0, limit: 1 };
                 let entries = topics.iter().cloned().map(entry).collect();
-                let request = Request::Read(Read::Changed { tenant, entries });
-                let Ok(StoreAnswer::Read(ReadAnswer::Changed { entries, .. })) =
-                    self.shard.store.request(request).await
+                let Ok(ChangedPartitions { entries, .. }) =
+                    self.shard.store.query(ListChanged { tenant, entries }).await
                 else {
                     continue;
                 };

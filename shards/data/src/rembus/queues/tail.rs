@@ -5,17 +5,20 @@
 
 use std::{cell::Cell, collections::BTreeMap, rc::Rc, sync::Arc, time::Duration};
 
+use queen_contracts::queries::reads::ListChanged;
 use queen_model::{
-    read::{ChangedEntry, ChangedRow, Read, ReadAnswer},
+    read::{ChangedEntry, ChangedRow},
     request::{Answer, FetchEntry, FetchError, FetchRequest, Fetched, Request},
 };
-use queen_runtime::{self as rt, Notify};
+use queen_runtime as rt;
+use queen_runtime::Notify;
 
 use super::{
     super::Rembus,
     cancellable,
     catalog::{Kind, QueueName},
-    message::{self, Message},
+    message,
+    message::Message,
 };
 
 /// One queue that is being followed.
@@ -99,10 +102,7 @@ impl Tail {
     async fn find_partitions(&self, rembus: &Rc<Rembus>, after: u64) -> Result<Option<Vec<ChangedRow>>, ()> {
         let (tenant, queue) = self.queue.clone();
         let entries = vec![ChangedEntry { queue, since_us: None, after, limit: PARTITIONS_MAX }];
-        match rembus.shard.store.request(Request::Read(Read::Changed { tenant, entries })).await {
-            Ok(Answer::Read(ReadAnswer::Changed { mut entries, .. })) => Ok(entries.pop().flatten()),
-            _ => Err(()),
-        }
+        Ok(rembus.shard.store.query(ListChanged { tenant, entries }).await.map_err(drop)?.entries.pop().flatten())
     }
 
     /// Waits for messages, and delivers them. Returns false if that failed.

@@ -5,7 +5,15 @@
 use std::{borrow::Cow, collections::HashMap, fmt, ops::Deref, rc::Rc, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
-use queen_contracts::{DurableUsage, Feature};
+use queen_contracts::{
+    DurableUsage, Feature,
+    queries::{
+        Output, Query,
+        reads::{FindSegmentAt, HasSnapshot, ListGroups, ListIdle, ListPartitionBytes, ListTopics, ListUnattended},
+        writes::{RemoveNode, RenewNode, TakeGroup},
+    },
+    store::StoreAsk,
+};
 use queen_ids::TenantId;
 use queen_kafka::topic::StoredOffsets;
 use queen_listener::{
@@ -33,7 +41,6 @@ use queen_model::{
     },
     key::{KeyName, KeyOp, KeyResult},
     options::{Indexing, OptionsPatch, QueueOptions},
-    read::{Read, ReadAnswer},
     request::{Answer, Failure, Request},
     retention::{RecordDeletion, StartChange},
     row::QueueRow,
@@ -64,6 +71,10 @@ impl StoreRole {
 
     async fn ask(&self, request: Request) -> Result<Answer, Refusal> {
         self.shard.store.request(request).await.map_err(refusal)
+    }
+
+    async fn query<Q: Query<Class: Into<StoreAsk>>>(&self, query: Q) -> Result<Q::Output, Refusal> {
+        self.shard.store.query(query).await.map_err(refusal)
     }
 
     fn check_room(&self, tenant: TenantId, bytes: u64) -> Result<(), Refusal> {
@@ -111,14 +122,11 @@ impl Storage for StoreRole {
     }
 
     async fn topic_by_id(&self, credential: &Credential, id: QueueId) -> Result<Option<TopicRow>, Refusal> {
-        match self.ask(Request::Read(Read::Topics { tenant: credential.tenant, id: Some(id) })).await? {
-            Answer::Read(ReadAnswer::Topics(mut rows)) => Ok(rows.pop()),
-            other => mismatch(other),
-        }
+        Ok(self.query(ListTopics { tenant: credential.tenant, id: Some(id) }).await?.pop())
     }
 
     async fn list_topics(&self, credential: &Credential) -> Result<TopicList, Refusal> {
-        let list = self.shard.read_list(Read::Topics { tenant: credential.tenant, id: None }).await;
+        let list = self.shard.read_list(ListTopics { tenant: credential.tenant, id: None }.into()).await;
         Ok(Box::new(SharedTopics(list.map_err(refusal)?)))
     }
 
@@ -176,10 +184,7 @@ impl Storage for StoreRole {
     }
 
     async fn partition_bytes(&self, _: &Credential, topic: &TopicRow) -> Result<HashMap<u32, u64>, Refusal> {
-        let partitions = match self.ask(Request::Read(Read::PartitionBytes(topic.queue.id))).await? {
-            Answer::Read(ReadAnswer::PartitionBytes(partitions)) => partitions,
-            other => mismatch(other),
-        };
+        let partitions = self.query(ListPartitionBytes { queue: topic.queue.id }).await?;
         let indexed = (0..).zip(partitions).filter_map(|(rank, (name, bytes))| match topic.indexing() {
             Indexing::Numbered => Some((index_of(&name)?, bytes)),
             Indexing::Ranked => Some((rank, bytes)),
@@ -237,12 +242,8 @@ impl Storage for StoreRole {
         id: PartitionId,
         target: TimeTarget,
     ) -> Result<Result<TimedOffset, PartitionError>, Refusal> {
-        let read = self.shard.store.request_with_room(Request::Read(Read::SegmentAt(id, target)));
-        let (answer, _room) = read.await.map_err(refusal)?;
-        let segments = match answer {
-            Answer::Read(ReadAnswer::SegmentAt(segments)) => segments,
-            other => mismatch(other),
-        };
+        let (segments, _room) =
+            self.shard.store.query_with_room(FindSegmentAt { partition: id, target }).await.map_err(refusal)?;
         let found = rt::offload(move || target.find_in(&segments)).await;
         Ok(found.map_err(|error| {
             tracing::error!(partition = %id, %error, "cannot search a damaged segment");
@@ -298,10 +299,7 @@ impl Storage for StoreRole {
     }
 
     async fn has_snapshot(&self, _: &Credential, group: GroupId) -> Result<bool, Refusal> {
-        match run_job(&self.shard, GroupJob::HasSnapshot(group)).await? {
-            GroupOutcome::HasSnapshot(has_snapshot) => Ok(has_snapshot),
-            other => mismatch(other),
-        }
+        self.query(HasSnapshot { group }).await
     }
 
     async fn unattended_groups(
@@ -309,18 +307,11 @@ impl Storage for StoreRole {
         after: Option<GroupId>,
         or_taken_by: Option<Arc<str>>,
     ) -> Result<Vec<GroupId>, Refusal> {
-        match run_job(&self.shard, GroupJob::Unattended { after, or_taken_by }).await? {
-            GroupOutcome::Page(page) => Ok(page),
-            other => mismatch(other),
-        }
+        self.query(ListUnattended { after, or_taken_by }).await
     }
 
     async fn take_group(&self, _: &Credential, takeover: Takeover) -> Result<Result<TakenGroup, Fenced>, Refusal> {
-        match run_job(&self.shard, GroupJob::TakeOver(takeover)).await? {
-            GroupOutcome::Taken(taken) => Ok(Ok(taken)),
-            GroupOutcome::Fenced(fence) => Ok(Err(Fenced(fence))),
-            other => mismatch(other),
-        }
+        Ok(self.query(TakeGroup { takeover }).await?.map_err(Fenced))
     }
 
     async fn write_group(&self, _: &Credential, write: GroupWrite) -> Result<Result<GroupWritten, Fenced>, Refusal> {
@@ -345,10 +336,7 @@ impl Storage for StoreRole {
     ) -> Result<Vec<GroupId>, Refusal> {
         let micros = |duration: Duration| duration.as_micros() as i64;
         let (with_offsets_us, without_offsets_us) = (with_offsets.map(micros), micros(without_offsets));
-        match run_job(&self.shard, GroupJob::Idle { after, with_offsets_us, without_offsets_us }).await? {
-            GroupOutcome::Page(page) => Ok(page),
-            other => mismatch(other),
-        }
+        self.query(ListIdle { after, with_offsets_us, without_offsets_us }).await
     }
 
     async fn has_transactions(&self, _: &Credential) -> Result<bool, Refusal> {
@@ -396,28 +384,22 @@ impl Storage for StoreRole {
     }
 
     async fn renew_node(&self, cluster: &str, row: NodeRow) -> Result<Vec<NodeRow>, Refusal> {
-        match run_job(&self.shard, GroupJob::Heartbeat(cluster.into(), row)).await? {
-            GroupOutcome::Nodes(rows) => Ok(rows),
-            other => mismatch(other),
-        }
+        self.query(RenewNode { cluster: cluster.into(), own: row }).await
     }
 
     async fn remove_node(&self, cluster: &str, row: NodeRow) -> Result<(), Refusal> {
-        run_job(&self.shard, GroupJob::Leave(cluster.into(), row)).await.map(drop)
+        self.query(RemoveNode { cluster: cluster.into(), own: row }).await
     }
 }
 
 /// A list of topics that other clients may have too.
-struct SharedTopics(Rc<ReadAnswer>);
+struct SharedTopics(Rc<Output>);
 
 impl Deref for SharedTopics {
     type Target = [TopicRow];
 
     fn deref(&self) -> &[TopicRow] {
-        match &*self.0 {
-            ReadAnswer::Topics(rows) => rows,
-            other => mismatch(other),
-        }
+        self.0.get::<ListTopics>()
     }
 }
 
@@ -430,12 +412,8 @@ async fn run_job(shard: &Shard, job: GroupJob) -> Result<GroupOutcome, Refusal> 
 
 /// The groups of a tenant, or the one with this name.
 async fn read_groups(shard: &Shard, tenant: TenantId, name: Option<&str>) -> Result<Vec<(String, Presence)>, Refusal> {
-    match run_job(shard, GroupJob::List(tenant, name.map(Into::into))).await? {
-        GroupOutcome::Groups(groups) => {
-            Ok(groups.into_iter().map(|(name, presence)| (name.to_string(), presence.unwrap_or_default())).collect())
-        }
-        other => mismatch(other),
-    }
+    let groups = shard.store.query(ListGroups { tenant, name: name.map(Into::into) }).await.map_err(refusal)?;
+    Ok(groups.into_iter().map(|(name, presence)| (name.to_string(), presence.unwrap_or_default())).collect())
 }
 
 /// The client is not told the details, which may name the database.

@@ -1,5 +1,4 @@
-//! The shard's lane to the store role. It carries durable requests, declarations of ephemeral queues, and the switches
-//! and grants of operators.
+//! The shard's lane to the store role. It carries durable requests, queries, and the switches and grants of operators.
 
 use std::{cell::Cell, future::poll_fn, rc::Rc, sync::Arc};
 
@@ -8,6 +7,7 @@ use futures_util::FutureExt;
 use queen_contracts::{
     control::Control,
     observation::{StoreObservation, TransactionCounts},
+    queries::{AnyRead, Output, Query},
     room::Room,
     store::{Declaration, StoreAnswer, StoreAsk, StoreProtocol},
 };
@@ -19,33 +19,32 @@ use queen_ids::TenantId;
 use queen_listener::net::shared_reads::SharedReads;
 use queen_model::{
     id::{LeaseId, PartitionId},
-    read::{Read, ReadAnswer},
     request::{Answer, Failure, Popped, Request},
 };
 use queen_runtime as rt;
 
 use crate::shard::{Shard, error::ApiError};
 
-/// A list that several clients may have, with its room. Other lists may wait for that.
-pub(crate) type SharedList = Result<(Rc<ReadAnswer>, Rc<Room>), Failure>;
+/// The output of a read, which several clients may have, with its room. Other reads may wait for that.
+pub(crate) type SharedList = Result<(Rc<Output>, Rc<Room>), Failure>;
 
 /// The lane to the store role.
 pub(crate) struct StoreLane {
     port: Port<StoreProtocol>,
     /// Whether the shard's own request about switches and grants is unanswered, which it nearly always is.
     is_watching_control: Cell<bool>,
-    lists: SharedReads<Read, SharedList>,
+    lists: SharedReads<AnyRead, SharedList>,
 }
 
 impl Shard {
     /// Has a long list read together with others who ask for it. `None` if too many lists are being read.
-    pub(crate) fn join_read(self: &Rc<Self>, read: &Read) -> Option<Receiver<SharedList>> {
+    pub(crate) fn join_read(self: &Rc<Self>, read: &AnyRead) -> Option<Receiver<SharedList>> {
         let shard = Rc::clone(self);
         self.store.lists.join(read, move |read| shard.store.read(read))
     }
 
     /// Reads a long list, together with others if that is possible.
-    pub(crate) async fn read_list(self: &Rc<Self>, read: Read) -> Result<Rc<ReadAnswer>, Failure> {
+    pub(crate) async fn read_list(self: &Rc<Self>, read: AnyRead) -> Result<Rc<Output>, Failure> {
         let list = match self.join_read(&read) {
             Some(list) => list.await.expect("its task runs as long as the shard"),
             None => self.store.read(read).await,
@@ -83,29 +82,41 @@ impl StoreLane {
 
     /// Sends a request for a task of this shard, at once. The future waits for the answer, however long it takes.
     pub(crate) fn request(&self, request: Request) -> impl Future<Output = Result<Answer, Failure>> + use<> {
-        self.request_with_room(request).map(|answered| answered.map(|(answer, _)| answer))
-    }
-
-    /// The same for a caller that keeps the answer while it waits for something else. That must not be another read.
-    pub(crate) fn request_with_room(
-        &self,
-        request: Request,
-    ) -> impl Future<Output = Result<(Answer, Room), Failure>> + use<> {
         self.ask_parked(request).map(|answered| match answered.answer {
-            StoreAnswer::Log(answer, room) => match *answer {
+            StoreAnswer::Log(answer, _room) => match *answer {
                 Answer::Failed(failure) => Err(failure),
-                answer => Ok((answer, room)),
+                answer => Ok(answer),
             },
             StoreAnswer::Unavailable(why) => Err(Failure::Unavailable(why)),
             other => unreachable!("asked the log, got {other:?}"),
         })
     }
 
-    fn read(&self, read: Read) -> impl Future<Output = SharedList> + use<> {
-        self.request_with_room(Request::Read(read)).map(|answer| match answer? {
-            (Answer::Read(answer), room) => Ok((Rc::new(answer), Rc::new(room))),
-            other => unreachable!("asked for a list, got {other:?}"),
-        })
+    /// Sends a query for a task of this shard, at once. A caller that keeps the room must not wait for another read.
+    pub(crate) fn query_with_room<Q: Query<Class: Into<StoreAsk>>>(
+        &self,
+        query: Q,
+    ) -> impl Future<Output = Result<(Q::Output, Room), Failure>> + use<Q> {
+        let asked = self.port.ask_parked(self.role(), Q::Class::from(query).into());
+        asked.map(|answered| queried(answered.answer).map(|(output, room)| (output.take::<Q>(), room)))
+    }
+
+    /// The same for a caller that is done with the output before it waits for anything else.
+    pub(crate) async fn query<Q: Query<Class: Into<StoreAsk>>>(&self, query: Q) -> Result<Q::Output, Failure> {
+        self.query_with_room(query).await.map(|(output, _room)| output)
+    }
+
+    /// Sends a client's query, at once. An error means that the lane is full.
+    pub(crate) fn try_query<Q: Query<Class: Into<StoreAsk>>>(
+        &self,
+        query: Q,
+    ) -> Result<impl Future<Output = Result<Q::Output, Failure>> + use<Q>, ApiError> {
+        let asked = self.ask(Q::Class::from(query).into())?;
+        Ok(asked.map(|answered| queried(answered.answer).map(|(output, _room)| output.take::<Q>())))
+    }
+
+    fn read(&self, read: AnyRead) -> impl Future<Output = SharedList> + use<> {
+        self.port.ask_parked(self.role(), read.into()).map(|answered| shared(answered.answer))
     }
 
     /// Reads the declarations of this shard's queues. Waits for as long as the database cannot be reached.
@@ -175,6 +186,18 @@ impl StoreLane {
         // The answer does not matter: if this fails, the messages are available again once the lease expires.
         rt::spawn_local(async move { drop(asked.await) }).detach();
     }
+}
+
+fn queried(answer: StoreAnswer) -> Result<(Output, Room), Failure> {
+    match answer {
+        StoreAnswer::Queried(result, room) => result.map(|output| (output, room)),
+        other => unreachable!("sent a query, got {other:?}"),
+    }
+}
+
+/// The answer to a read, for any number of clients.
+pub(crate) fn shared(answer: StoreAnswer) -> SharedList {
+    queried(answer).map(|(output, room)| (Rc::new(output), Rc::new(room)))
 }
 
 /// The lease on the messages of a durable pop.

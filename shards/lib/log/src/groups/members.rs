@@ -110,20 +110,12 @@ impl<T: Copy> Log<T> {
         if matches!(&outcome, GroupOutcome::Unstable(staged) if !staged.is_empty()) {
             self.kafka_transactions.expect_unfinished();
         }
-        match (self.ops.get_mut(key).map(|op| &mut op.kind), outcome) {
-            (Some(Kind::Groups(view)), GroupOutcome::Groups(groups)) => {
-                view.set_kafka_groups(groups);
-                self.ops.make_ready(key);
-            }
-            (kind, outcome) => {
-                if let Some(Kind::Admin(Admin::KafkaGroups(job))) = kind
-                    && let (GroupJob::Write(write), GroupOutcome::Written { .. }) = (&**job, &outcome)
-                {
-                    let (group, has_members) = (write.group.clone(), write.presence.members > 0);
-                    self.note_members(group, has_members, self.jobs.last());
-                }
-                self.finish(key, Answer::KafkaGroups(outcome));
-            }
+        if let Some(Kind::Admin(Admin::KafkaGroups(job))) = self.ops.get(key).map(|op| &op.kind)
+            && let (GroupJob::Write(write), GroupOutcome::Written { .. }) = (&**job, &outcome)
+        {
+            let (group, has_members) = (write.group.clone(), write.presence.members > 0);
+            self.note_members(group, has_members, self.jobs.last());
         }
+        self.finish(key, Answer::KafkaGroups(outcome));
     }
 }

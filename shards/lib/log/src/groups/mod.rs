@@ -5,7 +5,6 @@ pub(crate) mod changes;
 mod facades;
 pub(crate) mod group;
 pub(crate) mod members;
-pub(crate) mod positions;
 mod queue_mode;
 pub(crate) mod scan;
 pub(crate) mod unread;

@@ -4,7 +4,6 @@ use std::mem;
 
 use queen_model::{
     kafka::groups::GroupOutcome,
-    read::ReadAnswer,
     request::{Answer, Failure},
     store::{AdminOutcome, Done, JobId, Load, Loaded, StoreFailure},
 };
@@ -27,9 +26,6 @@ impl<T: Copy> Log<T> {
         let job = self.jobs.end(number);
         if let Job::Load(load) = &job {
             self.topics.load_ended(load);
-        }
-        if let Job::Read(op) = job {
-            self.read_ended(op);
         }
         match (job, outcome) {
             (Job::Load(load), Ok(Done::Loaded(loaded))) => {
@@ -76,10 +72,10 @@ impl<T: Copy> Log<T> {
             (Job::Own(op, load), Ok(Done::Loaded(loaded))) => self.own_read(op, &load, Ok(loaded)),
             (Job::Own(op, load), Err(failure)) => self.own_read(op, &load, Err(failure)),
             (Job::Admin(op), Ok(Done::Admin(done))) => self.admin_done(op, done),
-            (Job::Admin(op) | Job::Read(op), Err(failure)) => self.fail(op, &failure),
-            (Job::Read(op), Ok(Done::Read(ReadAnswer::Positions(page)))) => self.positions_read(op, page),
-            (Job::Read(op), Ok(Done::Read(answer))) => self.finish(op, Answer::Read(answer)),
-            (Job::Read(op), Ok(Done::Loaded(Loaded::Timers(found)))) => self.finish(op, Answer::Timers(found.into())),
+            (Job::Admin(op) | Job::ReadTimers(op), Err(failure)) => self.fail(op, &failure),
+            (Job::ReadTimers(op), Ok(Done::Loaded(Loaded::Timers(found)))) => {
+                self.finish(op, Answer::Timers(found.into()))
+            }
             (Job::Timers, Ok(Done::Loaded(Loaded::Timers(found)))) => self.timers_read(found),
             (Job::Timers, Err(_)) => self.timers_not_read(),
             (Job::Epochs(queue, _), Ok(Done::Admin(AdminOutcome::EpochsBegun(rows)))) => {

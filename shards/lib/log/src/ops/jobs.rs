@@ -15,7 +15,7 @@ use queen_model::{
 use super::operations::{OpKey, Wait};
 use crate::{
     kafka::kafka_transactions::TransactionsJob,
-    reads::{bucket_outage::BucketOutage, read::LargeReads},
+    reads::bucket_outage::BucketOutage,
     retention::RetentionJob,
     transactions::key_reads::KeyReads,
     writes::{batch::Plan, bundles::BundlePlan},
@@ -47,7 +47,7 @@ pub(crate) enum Job {
     /// Reads something for one operation.
     Own(OpKey, Load),
     Admin(OpKey),
-    Read(OpKey),
+    ReadTimers(OpKey),
     Epochs(QueueId, Vec<SuspectedLoss>),
     /// A group adopts its keys, which a facade has last written at this time.
     Adoption(GroupId, i64),
@@ -127,7 +127,6 @@ pub(crate) struct Jobs {
     /// Rows to create at the end of the turn, each with the wait that this ends.
     creates: Vec<(Wait, Create)>,
     key_reads: KeyReads,
-    large_reads: LargeReads,
     bucket_outage: BucketOutage,
 }
 
@@ -217,11 +216,6 @@ impl Jobs {
         &mut self.key_reads
     }
 
-    /// The reads that run one at a time.
-    pub(crate) fn large_reads_mut(&mut self) -> &mut LargeReads {
-        &mut self.large_reads
-    }
-
     /// The loads that have failed because their bucket is away.
     pub(crate) fn bucket_outage(&self) -> &BucketOutage {
         &self.bucket_outage
@@ -264,10 +258,6 @@ impl Jobs {
 impl Jobs {
     pub(crate) fn key_reads(&self) -> &KeyReads {
         &self.key_reads
-    }
-
-    pub(crate) fn large_reads(&self) -> &LargeReads {
-        &self.large_reads
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Job> {

@@ -6,7 +6,6 @@ use queen_ids::TenantId;
 use queen_model::{
     id::{LeaseId, PartitionId, QueueId, Uuid},
     kafka::request::{ConsumeRequest, TopicPartition},
-    read::Read,
     request::{AckRequest, Acked, Conflation, ExtendRequest, FetchRequest, Fetched, PopRequest, PushRequest, Pushed},
     store::Admin,
     timer::TimerLoad,
@@ -15,7 +14,7 @@ use queen_model::{
 use super::waitlists::Awaited;
 use crate::{
     appends::{produce::ProduceOp, pushed_batches::Verdicts},
-    groups::{changes::ChangeOp, positions::GroupsOp},
+    groups::changes::ChangeOp,
     kafka::{
         kafka_transactions::Task,
         topics::{CreateTopicOp, TopicOp},
@@ -45,10 +44,10 @@ pub(crate) enum Kind {
     /// The job is in flight.
     Admin(Admin),
     Extend(ExtendRequest),
-    Read(Option<Read>),
     Timers(Box<TimerLoad>),
-    Groups(Box<GroupsOp>),
     ChangeGroup(Box<ChangeOp>),
+    /// Its step has taken the state out.
+    Stepping,
 }
 
 /// The state of a push.

@@ -9,6 +9,5 @@ mod fetch;
 pub(crate) mod first_read;
 mod formats;
 pub(crate) mod paced_loads;
-pub(crate) mod read;
 pub(crate) mod read_ahead;
 pub(crate) mod slices;

@@ -19,7 +19,7 @@ use queen_model::{
 
 use crate::{
     directed::{Node, TENANT},
-    store::compaction::PartitionRows,
+    store::compaction::{PartitionRows, at_once},
 };
 
 /// Brokers with the topic `q`, whose only partition is `p`. The first one has written offsets 0 to 9.
@@ -204,7 +204,7 @@ fn a_loss_is_noticed_although_compaction_has_merged_the_rows_around_it() {
         let (id, now_us) = (node.store.partition(TENANT, "q", "p").expect("it exists").id, i64::MAX / 2);
         let mut rows = PartitionRows { store: &mut node.store, id, rows_per_read: 50 };
         let mut run = Run::new(policy, Progress::default(), rows.head(now_us), Reason::Records, Limits::new(0, 1));
-        while run.step(&mut rows, now_us) == Ok(Step::More) {}
+        while at_once(run.step(&mut rows, now_us)) == Ok(Step::More) {}
         assert_eq!(node.store.segments.len(), 2, "all but the newest are merged");
         write(&mut node, 0, 1);
         assert_eq!(stored_epochs(&node).current(), i32::from(is_lost));

@@ -37,7 +37,7 @@ impl Backlog {
     ///
     /// # Errors
     /// Those of `rows`.
-    pub fn survey<R: Rows>(
+    pub async fn survey<R: Rows>(
         &mut self,
         rows: &mut R,
         policy: &Policy,
@@ -54,7 +54,7 @@ impl Backlog {
         }
         let clean_bytes = progress.clean_bytes_left(head);
         for _ in 0..PAGES_MAX {
-            let has_more = self.next < head.visibility.stable && self.count_page(rows, policy, head)?;
+            let has_more = self.next < head.visibility.stable && self.count_page(rows, policy, head).await?;
             if self.rows > 0 && policy.is_due(self.bytes, clean_bytes, self.oldest_us, head) {
                 return Ok(Some(Reason::Records));
             }
@@ -66,8 +66,8 @@ impl Backlog {
     }
 
     /// Returns whether the rows behind the page may count too.
-    fn count_page<R: Rows>(&mut self, rows: &mut R, policy: &Policy, head: &Head) -> Result<bool, R::Error> {
-        let page = rows.outlines(self.next)?;
+    async fn count_page<R: Rows>(&mut self, rows: &mut R, policy: &Policy, head: &Head) -> Result<bool, R::Error> {
+        let page = rows.outlines(self.next).await?;
         for row in &page {
             if !policy.is_cleanable(row, head) {
                 return Ok(false);

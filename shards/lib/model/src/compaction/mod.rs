@@ -40,6 +40,7 @@ use crate::{
 };
 
 /// The rows of one partition. Only those count that reach beyond the start of its log.
+#[expect(async_fn_in_trait, reason = "its futures stay on the thread that makes them")]
 pub trait Rows {
     /// Why the store cannot be used.
     type Error;
@@ -48,26 +49,26 @@ pub trait Rows {
     ///
     /// # Errors
     /// If the store fails. So it is with all of these.
-    fn outlines(&mut self, from: u64) -> Result<Vec<Outline>, Self::Error>;
+    async fn outlines(&mut self, from: u64) -> Result<Vec<Outline>, Self::Error>;
 
     /// Consecutive rows that hold some of these offsets, from the first on. It should go on beyond
     /// [`Limits::row_bytes`], or rows are not merged.
     ///
     /// # Errors
     /// If the store fails.
-    fn read(&mut self, offsets: Range<u64>) -> Result<Vec<Row>, Self::Error>;
+    async fn read(&mut self, offsets: Range<u64>) -> Result<Vec<Row>, Self::Error>;
 
     /// As [`Load::Aborted`](crate::store::Load::Aborted).
     ///
     /// # Errors
     /// If the store fails.
-    fn aborted(&mut self, from: u64) -> Result<Vec<AbortedRange>, Self::Error>;
+    async fn aborted(&mut self, from: u64) -> Result<Vec<AbortedRange>, Self::Error>;
 
     /// Writes all of these, or returns `false` and writes none because one of their sources has changed or gone.
     ///
     /// # Errors
     /// If the store fails.
-    fn replace(&mut self, rows: Vec<Rewritten>) -> Result<bool, Self::Error>;
+    async fn replace(&mut self, rows: Vec<Rewritten>) -> Result<bool, Self::Error>;
 
     /// Called after every hundred records or so, so that other threads can have the core.
     fn pause(&mut self) {}

@@ -152,17 +152,17 @@ impl Run {
     ///
     /// # Errors
     /// Those of `rows`. The run must not go on then.
-    pub fn step<R: Rows>(&mut self, rows: &mut R, now_us: i64) -> Result<Step, R::Error> {
+    pub async fn step<R: Rows>(&mut self, rows: &mut R, now_us: i64) -> Result<Step, R::Error> {
         match self.sweep {
-            None => self.map_keys(rows),
-            Some(sweep) => self.sweep(sweep, rows, now_us),
+            None => self.map_keys(rows).await,
+            Some(sweep) => self.sweep(sweep, rows, now_us).await,
         }
     }
 
     /// Notes the keys of some dirty rows, and moves the end of the clean offsets behind them.
-    fn map_keys<R: Rows>(&mut self, rows: &mut R) -> Result<Step, R::Error> {
+    async fn map_keys<R: Rows>(&mut self, rows: &mut R) -> Result<Step, R::Error> {
         let from = self.progress.clean.end;
-        let (read, aborted) = self.read(rows, from..self.head.visibility.stable)?;
+        let (read, aborted) = self.read(rows, from..self.head.visibility.stable).await?;
         let mut is_over = read.is_empty();
         for row in read {
             if !self.policy.is_cleanable(&outline(&row), &self.head) {
@@ -201,8 +201,8 @@ impl Run {
     }
 
     /// Thins and merges some rows.
-    fn sweep<R: Rows>(&mut self, before: Sweep, rows: &mut R, now_us: i64) -> Result<Step, R::Error> {
-        let (read, aborted) = self.read(rows, before.at..self.progress.clean.end)?;
+    async fn sweep<R: Rows>(&mut self, before: Sweep, rows: &mut R, now_us: i64) -> Result<Step, R::Error> {
+        let (read, aborted) = self.read(rows, before.at..self.progress.clean.end).await?;
         if read.is_empty() {
             return Ok(Step::Done(self.end(before, now_us)));
         }
@@ -243,7 +243,7 @@ impl Run {
         let is_last_open = output.builder.len_bytes() < self.limits.row_bytes;
         let has_several = output.finished.len() + output.sources.len() > 1;
         output.cut(&mut self.packer);
-        if !output.changed.is_empty() && !rows.replace(output.changed)? {
+        if !output.changed.is_empty() && !rows.replace(output.changed).await? {
             self.sweep = Some(Sweep { conflicts: before.conflicts + 1, ..before });
             return Ok(if before.conflicts + 1 < CONFLICTS_MAX { Step::More } else { Step::Interrupted });
         }
@@ -258,12 +258,12 @@ impl Run {
     }
 
     /// Some rows, and the aborted transactions in them.
-    fn read<R: Rows>(&self, rows: &mut R, offsets: Range<u64>) -> Result<(Vec<Row>, AbortedWindow), R::Error> {
-        let read = if offsets.is_empty() { Vec::new() } else { rows.read(offsets)? };
+    async fn read<R: Rows>(&self, rows: &mut R, offsets: Range<u64>) -> Result<(Vec<Row>, AbortedWindow), R::Error> {
+        let read = if offsets.is_empty() { Vec::new() } else { rows.read(offsets).await? };
         let span = read.first().zip(read.last()).map_or(0..0, |(first, last)| first.segment.base..last.segment.next);
         let mut aborted = AbortedWindow::new(span);
         while let Some(from) = aborted.unread_from().filter(|&from| from < self.head.visibility.aborted_end) {
-            let page = rows.aborted(from)?;
+            let page = rows.aborted(from).await?;
             if page.is_empty() {
                 break;
             }

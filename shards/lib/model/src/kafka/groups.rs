@@ -40,21 +40,9 @@ pub struct GroupId {
     pub name: Arc<str>,
 }
 
-/// Work for a store.
+/// Work on a group's offsets. It passes the log, which caches cursors.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GroupJob {
-    /// Gives a group a new coordinator, and creates it if necessary: [`GroupOutcome::Taken`] or [`GroupOutcome::Fenced`].
-    TakeOver(Takeover),
-    /// Whether a group has a snapshot: [`GroupOutcome::HasSnapshot`].
-    HasSnapshot(GroupId),
-    /// Lists groups of all tenants that have a snapshot and no live [`Presence`], in order, at most 1,000:
-    /// [`GroupOutcome::Page`].
-    Unattended {
-        /// The last one of the previous page.
-        after: Option<GroupId>,
-        /// Also lists those with a live presence, if their last takeover was [by](Takeover::by) this name.
-        or_taken_by: Option<Arc<str>>,
-    },
     /// Writes a group, all or nothing: [`GroupOutcome::Written`] or [`GroupOutcome::Fenced`].
     Write(GroupWrite),
     /// Reads a group's offsets in these queues, or in all: [`GroupOutcome::Offsets`]. If it has
@@ -62,38 +50,15 @@ pub enum GroupJob {
     Offsets(GroupId, Option<Vec<QueueId>>),
     /// Turns a group's keys into cursors where they are the later commit: [`GroupOutcome::Adopted`], without offsets.
     Adopt(GroupId),
-    /// Reads the later of a group's keys and cursors, in this queue or in all, and writes nothing:
-    /// [`GroupOutcome::Committed`].
-    Committed(GroupId, Option<QueueId>),
     /// Stages offsets: [`GroupOutcome::Staged`] or [`GroupOutcome::Fenced`].
     Stage(StagedOffsets),
     /// Finds where a group has staged offsets: [`GroupOutcome::Unstable`].
     Unstable(GroupId),
-    /// Lists the groups of a tenant, at most 100,000, or the one with this name: [`GroupOutcome::Groups`].
-    List(TenantId, Option<Arc<str>>),
-    /// Lists groups of all tenants that have not been written for a while, in order, at most 1,000:
-    /// [`GroupOutcome::Page`].
-    Idle {
-        /// The last one of the previous page.
-        after: Option<GroupId>,
-        /// That while, for groups with offsets. `None` lists none of them.
-        with_offsets_us: Option<i64>,
-        /// The same for groups without.
-        without_offsets_us: i64,
-    },
-    /// Renews a broker's row, unless another live broker has its id: [`GroupOutcome::Nodes`].
-    Heartbeat(Arc<str>, NodeRow),
-    /// Removes a broker's row, if it is still its own: [`GroupOutcome::Nodes`], without any.
-    Leave(Arc<str>, NodeRow),
 }
 
 /// The outcome of a [`GroupJob`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GroupOutcome {
-    /// The group is taken over.
-    Taken(TakenGroup),
-    /// Whether the group has a snapshot.
-    HasSnapshot(bool),
     /// The group is written.
     Written {
         /// Whether there was no room for the write's snapshot. The group then has none.
@@ -114,18 +79,10 @@ pub enum GroupOutcome {
         /// Those in the other queues. There some keys still count, because their partitions have no row.
         indexed: Vec<TopicOffsets>,
     },
-    /// The offsets that count, sorted by the names of their queues.
-    Committed(Vec<TopicOffsets>),
     /// Whether the offsets are staged. They are not if their transaction is no longer open.
     Staged(bool),
     /// Where the group has staged offsets.
     Unstable(UnstableOffsets),
-    /// Groups by name. One that only HTTP's clients have used has no presence.
-    Groups(Vec<(Arc<str>, Option<Presence>)>),
-    /// A page of groups.
-    Page(Vec<GroupId>),
-    /// The live brokers of the cluster, with what is left of their leases.
-    Nodes(Vec<NodeRow>),
 }
 
 /// What facades have done with a group.

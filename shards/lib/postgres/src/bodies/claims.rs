@@ -1,25 +1,28 @@
 //! The statements with which compaction finds its partitions, and keeps other brokers away from them.
 
+use queen_contracts::queries::Run;
 use queen_model::{
     compaction::{Head, Outline},
-    id::{PartitionId, QueueId},
-    kafka::transactions::Visibility,
+    kafka::transactions::{AbortedRange, Visibility},
     retention::QUEUES_PER_PAGE,
     row::QueueRow,
 };
 use queen_storage::{
-    bodies::site::{Claim, PAGE_ROWS, PartitionState},
-    compaction::CLAIM_US,
+    bodies::claim::{CLAIM_US, Claim, PAGE_ROWS, PartitionState},
+    queries::{
+        ClaimPartition, ForgetAborted, ListGroupStarts, ListPartitionStates, ListQueuesLike, ReadAborted, ReadOutlines,
+        ReleaseClaim, RenewClaim,
+    },
 };
 use tokio_postgres::{Row, types::Type};
 
 use crate::{
-    connection::session::{QueryError, Session, Sql},
+    connection::session::{QueryError, Sql},
     queries::{
+        MaintenanceDb, aborted,
         lookup::{groups_of, has_no_cursor, partition_by_id, queue_by_id},
-        values::{
-            self, Id, PARTITION_COLUMNS, count, get, is_snapshot, partition_columns, partition_from, queue_columns,
-        },
+        values,
+        values::{Id, PARTITION_COLUMNS, count, get, is_snapshot, partition_columns, partition_from, queue_columns},
     },
 };
 
@@ -112,62 +115,68 @@ const FORGET_ABORTED: Sql = Sql {
     types: &[Type::UUID, Type::INT8, Type::INT8],
 };
 
-pub(super) async fn queues(session: &Session, pattern: &str, after: QueueId) -> Result<Vec<QueueRow>, QueryError> {
-    let rows = session.query(&QUEUES, &[&Id(after), &pattern, &i64::from(QUEUES_PER_PAGE)]).await?;
-    rows.iter().map(|row| values::queue(row, 0)).collect()
+impl Run<ListQueuesLike> for MaintenanceDb<'_> {
+    async fn run(&self, &ListQueuesLike { pattern, after }: &ListQueuesLike) -> Result<Vec<QueueRow>, QueryError> {
+        self.session
+            .rows(&QUEUES, &[&Id(after), &pattern, &i64::from(QUEUES_PER_PAGE)], |row| values::queue(row, 0))
+            .await
+    }
 }
 
-pub(super) async fn partitions(
-    session: &Session,
-    queue: QueueId,
-    after: u64,
-) -> Result<Vec<PartitionState>, QueryError> {
-    session
-        .query(&PARTITIONS, &[&Id(queue), &after.cast_signed(), &i64::from(PAGE_ROWS)])
-        .await?
-        .iter()
-        .map(state)
-        .collect()
+impl Run<ListPartitionStates> for MaintenanceDb<'_> {
+    async fn run(
+        &self,
+        ListPartitionStates { queue, after }: &ListPartitionStates,
+    ) -> Result<Vec<PartitionState>, QueryError> {
+        self.session.rows(&PARTITIONS, &[&Id(*queue), &after.cast_signed(), &i64::from(PAGE_ROWS)], state).await
+    }
 }
 
-pub(super) async fn outlines(session: &Session, partition: PartitionId, from: u64) -> Result<Vec<Outline>, QueryError> {
-    let rows = session.query(&OUTLINES, &[&Id(partition), &from.cast_signed(), &i64::from(PAGE_ROWS)]).await?;
-    let outline = |row: &Row| {
-        Ok(Outline {
-            next: count(row, 0)?,
-            stamp_us: get(row, 1)?,
-            bytes: count(row, 2)?,
-            hashes_bytes: count(row, 3)?,
-        })
-    };
-    rows.iter().map(outline).collect()
+impl Run<ReadOutlines> for MaintenanceDb<'_> {
+    async fn run(&self, &ReadOutlines { partition, from }: &ReadOutlines) -> Result<Vec<Outline>, QueryError> {
+        let rows = self.session.query(&OUTLINES, &[&Id(partition), &from.cast_signed(), &i64::from(PAGE_ROWS)]).await?;
+        let outline = |row: &Row| {
+            Ok(Outline {
+                next: count(row, 0)?,
+                stamp_us: get(row, 1)?,
+                bytes: count(row, 2)?,
+                hashes_bytes: count(row, 3)?,
+            })
+        };
+        rows.iter().map(outline).collect()
+    }
 }
 
-pub(super) async fn claim(
-    session: &Session,
-    partition: PartitionId,
-    token: i64,
-) -> Result<Option<(Claim, PartitionState)>, QueryError> {
-    let rows = session.query(&CLAIM, &[&Id(partition), &token, &CLAIM_US]).await?;
-    let read = |row: &Row| Ok((Claim { token, options: values::text(row, PARTITION_COLUMNS + 3)? }, state(row)?));
-    rows.first().map(read).transpose()
+impl Run<ClaimPartition> for MaintenanceDb<'_> {
+    async fn run(
+        &self,
+        &ClaimPartition { partition, token }: &ClaimPartition,
+    ) -> Result<Option<(Claim, PartitionState)>, QueryError> {
+        let rows = self.session.query(&CLAIM, &[&Id(partition), &token, &CLAIM_US]).await?;
+        let read = |row: &Row| Ok((Claim { token, options: values::text(row, PARTITION_COLUMNS + 3)? }, state(row)?));
+        rows.first().map(read).transpose()
+    }
 }
 
-pub(super) async fn renew(session: &Session, partition: PartitionId, token: i64) -> Result<bool, QueryError> {
-    Ok(!session.query(&RENEW, &[&Id(partition), &token, &CLAIM_US]).await?.is_empty())
+impl Run<RenewClaim> for MaintenanceDb<'_> {
+    async fn run(&self, RenewClaim { partition, token }: &RenewClaim) -> Result<bool, QueryError> {
+        self.session.finds(&RENEW, &[&Id(*partition), token, &CLAIM_US]).await
+    }
 }
 
-pub(super) async fn release(
-    session: &Session,
-    partition: PartitionId,
-    token: i64,
-    progress: Option<&str>,
-) -> Result<(), QueryError> {
-    session.query(&RELEASE, &[&Id(partition), &token, &progress]).await.map(drop)
+impl Run<ReleaseClaim> for MaintenanceDb<'_> {
+    async fn run(&self, &ReleaseClaim { partition, token, ref progress }: &ReleaseClaim) -> Result<(), QueryError> {
+        self.session.query(&RELEASE, &[&Id(partition), &token, &progress]).await.map(drop)
+    }
 }
 
-pub(super) async fn forget_aborted(session: &Session, partition: PartitionId, below: u64) -> Result<(), QueryError> {
-    session.query(&FORGET_ABORTED, &[&Id(partition), &below.cast_signed(), &i64::from(PAGE_ROWS)]).await.map(drop)
+impl Run<ForgetAborted> for MaintenanceDb<'_> {
+    async fn run(&self, &ForgetAborted { partition, below }: &ForgetAborted) -> Result<(), QueryError> {
+        self.session
+            .query(&FORGET_ABORTED, &[&Id(partition), &below.cast_signed(), &i64::from(PAGE_ROWS)])
+            .await
+            .map(drop)
+    }
 }
 
 /// From a partition's columns, its progress, the time, and the base of its newest snapshot.
@@ -186,6 +195,14 @@ fn state(row: &Row) -> Result<PartitionState, QueryError> {
     Ok(PartitionState { id: partition.id, number: partition.number, name: partition.name, head, progress })
 }
 
-pub(super) async fn group_starts(session: &Session, partition: PartitionId) -> Result<Vec<i64>, QueryError> {
-    session.query(&GROUP_STARTS, &[&Id(partition)]).await?.iter().map(|row| get(row, 0)).collect()
+impl Run<ListGroupStarts> for MaintenanceDb<'_> {
+    async fn run(&self, ListGroupStarts { partition }: &ListGroupStarts) -> Result<Vec<i64>, QueryError> {
+        self.session.rows(&GROUP_STARTS, &[&Id(*partition)], |row| get(row, 0)).await
+    }
+}
+
+impl Run<ReadAborted> for MaintenanceDb<'_> {
+    async fn run(&self, ReadAborted { partition, from }: &ReadAborted) -> Result<Vec<AbortedRange>, QueryError> {
+        Ok(aborted::load(self.session, *partition, *from).await?.0)
+    }
 }

@@ -13,10 +13,9 @@
 //! ```text
 //! pack      compresses the bodies of a commit      write     their part of its statement
 //! read      resolves references                    rewrite   moves bodies out of a table
-//! upkeep    the task that looks after the tables   plan      what is to be done
+//! upkeep    looks after the tables                 plan      what is to be done
 //! tables    the statements for that                index     the index on holders
-//! replace   gives rows other bodies                site      runs the statements of the rewriter's thread
-//! claims    which broker compacts a partition
+//! replace   gives rows other bodies                claims    which broker compacts a partition
 //! ```
 
 mod claims;
@@ -24,9 +23,8 @@ mod index;
 pub(crate) mod pack;
 mod plan;
 pub(crate) mod read;
-pub(crate) mod replace;
+mod replace;
 mod rewrite;
-pub(crate) mod site;
 mod tables;
 mod upkeep;
 pub(crate) mod write;
@@ -38,7 +36,7 @@ use queen_model::stored::Packer;
 pub(crate) use self::{
     index::{check_rights, is_valid as has_index},
     tables::{SEAL_IF_LEAVING, initialize, replace_open},
-    upkeep::{Upkeep, run as run_upkeep},
+    upkeep::Upkeep,
 };
 
 /// The maximum number of tables, as in `schema_3_16.sql`.

@@ -5,14 +5,15 @@
 
 use std::ops::Range;
 
-use queen_model::{compaction::RowVersion, id::PartitionId, stored::StoredBody};
+use queen_contracts::queries::Run;
+use queen_model::{compaction::RowVersion, stored::StoredBody};
+use queen_runtime as rt;
 use queen_storage::{
     bodies::{
         BODY_APART_FROM_BYTES, Reference, checksum,
-        replace::{READ_BYTES, READ_ROWS, Replacement, StoredSegment, span},
-        site::Claim,
+        replace::{READ_BYTES, READ_ROWS, StoredSegment, span},
     },
-    tier::reader::Reader,
+    queries::{ReadSegments, ReplaceSegments},
 };
 use tokio_postgres::types::Type;
 
@@ -22,8 +23,9 @@ use super::{
 };
 use crate::{
     commits::columns::Columns,
-    connection::session::{QueryError, Session, Sql},
+    connection::session::{QueryError, Sql},
     queries::{
+        MaintenanceDb,
         lookup::{partition_by_id, queue_by_id, segment_at},
         reclaim::fits_step,
         values::{Id, get},
@@ -127,57 +129,61 @@ const REPLACE: Sql = Sql {
     ],
 };
 
-/// See [`Site::segments`](queen_storage::bodies::site::Site::segments).
-pub(crate) async fn segments(
-    session: &Session,
-    tier: &Reader,
-    partition: PartitionId,
-    offsets: &Range<u64>,
-) -> Result<Vec<StoredSegment>, QueryError> {
-    let (from, end) = (offsets.start.cast_signed(), i64::try_from(offsets.end).unwrap_or(i64::MAX));
-    let (rows_max, bytes) = (i64::from(READ_ROWS), READ_BYTES.cast_signed());
-    let (segments, rows) =
-        read::segments_with_rows(session, tier, &SEGMENTS, &[&Id(partition), &from, &end, &rows_max, &bytes]).await?;
-    let mut stored = Vec::with_capacity(segments.len());
-    for (row, columns) in segments.into_iter().zip(&rows) {
-        let version = RowVersion { base: row.base, mark: get(columns, 7)?, revision: get(columns, 8)? };
-        stored.push(StoredSegment { row, version });
+impl Run<ReadSegments> for MaintenanceDb<'_> {
+    async fn run(
+        &self,
+        &ReadSegments { partition, ref offsets }: &ReadSegments,
+    ) -> Result<Vec<StoredSegment>, QueryError> {
+        let Self { session, tier } = self;
+        let (from, end) = (offsets.start.cast_signed(), i64::try_from(offsets.end).unwrap_or(i64::MAX));
+        let (rows_max, bytes) = (i64::from(READ_ROWS), READ_BYTES.cast_signed());
+        let (segments, rows) =
+            read::segments_with_rows(session, tier, &SEGMENTS, &[&Id(partition), &from, &end, &rows_max, &bytes])
+                .await?;
+        let mut stored = Vec::with_capacity(segments.len());
+        for (row, columns) in segments.into_iter().zip(&rows) {
+            let version = RowVersion { base: row.base, mark: get(columns, 7)?, revision: get(columns, 8)? };
+            stored.push(StoredSegment { row, version });
+        }
+        Ok(stored)
     }
-    Ok(stored)
 }
 
 /// The reference to a body that belongs into a table. It takes a checksum, so this is not for the store role's thread.
-pub(crate) fn reference_to(body: &StoredBody) -> Option<Vec<u8>> {
+fn reference_to(body: &StoredBody) -> Option<Vec<u8>> {
     let format = body.format().filter(|_| body.len() >= BODY_APART_FROM_BYTES)?;
     Some(Reference { format, raw_bytes: body.raw_bytes() as u64, at: 0, sum: checksum(body.parts()) }.encode())
 }
 
-/// Replaces all of these rows or none. `references` has one for each.
-pub(crate) async fn replace(
-    session: &Session,
-    partition: PartitionId,
-    claim: Option<&Claim>,
-    rows: &[Replacement],
-    references: &[Option<Vec<u8>>],
-) -> Result<bool, QueryError> {
-    let mut columns = Columns::default();
-    columns.add_one(claim.map(|claim| claim.token));
-    columns.add_one(claim.map(|claim| &*claim.options));
-    let sources = rows.iter().flat_map(|row| row.sources.iter().enumerate());
-    columns.add(sources.clone(), |(_, source)| source.base.cast_signed());
-    columns.add(sources.clone(), |(_, source)| source.mark);
-    columns.add(sources.clone(), |(_, source)| source.revision);
-    columns.add(sources, |(index, _)| index > 0);
-    columns.add(rows, |row| row.base().cast_signed());
-    columns.add(rows, |row| row.last_merged().unwrap_or(row.base()).cast_signed());
-    columns.add(rows, |row| row.contents.as_ref().map(|contents| contents.hashes.as_slice()));
-    columns.add(rows, |row| row.contents.as_ref().map(|contents| contents.time_max_ms));
-    columns.add(references, Option::as_deref);
-    add_bodies(&mut columns, rows.iter().map(|row| row.data.len()), rows.iter().flat_map(|row| row.data.parts()));
+impl Run<ReplaceSegments> for MaintenanceDb<'_> {
+    async fn run(
+        &self,
+        &ReplaceSegments { partition, ref claim, ref rows }: &ReplaceSegments,
+    ) -> Result<bool, QueryError> {
+        if rows.is_empty() {
+            return Ok(true);
+        }
+        let (claim, bodies) = (claim.as_ref(), Vec::from_iter(rows.iter().map(|row| row.data.clone())));
+        let references = rt::offload(move || Vec::from_iter(bodies.iter().map(reference_to))).await;
+        let mut columns = Columns::default();
+        columns.add_one(claim.map(|claim| claim.token));
+        columns.add_one(claim.map(|claim| &*claim.options));
+        let sources = rows.iter().flat_map(|row| row.sources.iter().enumerate());
+        columns.add(sources.clone(), |(_, source)| source.base.cast_signed());
+        columns.add(sources.clone(), |(_, source)| source.mark);
+        columns.add(sources.clone(), |(_, source)| source.revision);
+        columns.add(sources, |(index, _)| index > 0);
+        columns.add(rows, |row| row.base().cast_signed());
+        columns.add(rows, |row| row.last_merged().unwrap_or(row.base()).cast_signed());
+        columns.add(rows, |row| row.contents.as_ref().map(|contents| contents.hashes.as_slice()));
+        columns.add(rows, |row| row.contents.as_ref().map(|contents| contents.time_max_ms));
+        columns.add(&references, Option::as_deref);
+        add_bodies(&mut columns, rows.iter().map(|row| row.data.len()), rows.iter().flat_map(|row| row.data.parts()));
 
-    let (id, Range { start, end }) = (Id(partition), span(rows));
-    let (start, end) = (start.cast_signed(), end.cast_signed());
-    let parameters = columns.after(&[&id, &start, &end]);
-    let answers = session.transaction(&[(&LOCK, &parameters[..3]), (&REPLACE, &parameters)]).await?;
-    get(&answers[1][0], 0)
+        let (id, Range { start, end }) = (Id(partition), span(rows));
+        let (start, end) = (start.cast_signed(), end.cast_signed());
+        let parameters = columns.after(&[&id, &start, &end]);
+        let answers = self.session.transaction(&[(&LOCK, &parameters[..3]), (&REPLACE, &parameters)]).await?;
+        get(&answers[1][0], 0)
+    }
 }

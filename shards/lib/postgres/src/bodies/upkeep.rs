@@ -1,23 +1,25 @@
-//! The task that looks after the tables: it opens, seals and empties them, runs `Rewrite`, and turns the feature on and off.
+//! Looks after the tables: it opens, seals and empties them, runs `Rewrite`, and turns the feature on and off.
 //!
-//! Every broker has one, and none leads. It wakes when its broker has written or freed bodies, or the feature has changed.
+//! Every broker does, and none leads. It takes a turn when its broker has written or freed bodies, or the feature has changed.
 //! Housekeeping wakes it too, so that what a stopped broker has left gets done. Such a turn reads a few rows. Live bytes are
 //! summed up only after bodies were freed.
 
 use std::{
     cell::Cell,
-    rc::{Rc, Weak},
+    rc::Rc,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use queen_contracts::{Control, Feature, Features};
-use queen_runtime::{self as rt, Notify, timeout};
-use queen_storage::{bodies::rewrite::HolderUse, tier::WAITS_FOR_OBJECTS};
+use queen_runtime as rt;
+use queen_storage::{bodies::rewrite::HolderUse, outcomes::Outcomes, tier::WAITS_FOR_OBJECTS};
 
 use super::{
-    index,
-    plan::{self, Step, Table},
-    rewrite::{self, Progress},
+    index, plan,
+    plan::{Step, Table},
+    rewrite,
+    rewrite::Progress,
     tables,
 };
 use crate::{
@@ -34,7 +36,7 @@ const LOG_TARGET: &str = "queen_store::postgres::bodies::upkeep";
 
 /// A broker looks at the size of the open table whenever it has written this much.
 const LOOK_AFTER_BYTES: usize = 32 << 20;
-/// The shortest pause between two turns, unless the first has left work. It doubles while they are held up.
+/// The pause after a turn that was held up doubles from the first to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// How often the end of the feature is tried while bodies come back from the bucket.
@@ -46,8 +48,7 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(30);
 /// Measuring takes at most one part in this many of the time.
 const MEASURE_SHARE: u32 = 100;
 
-/// What the rest of the broker tells the task.
-#[derive(Default)]
+/// What the rest of the broker tells it, and what it keeps between its turns.
 pub(crate) struct Upkeep {
     /// The feature, as it was last read.
     phase: Cell<Phase>,
@@ -58,7 +59,9 @@ pub(crate) struct Upkeep {
     /// Whether housekeeping has come by since the start.
     has_swept: Cell<bool>,
     is_building_index: Cell<bool>,
-    wake: Rc<Notify>,
+    outcomes: Arc<Outcomes>,
+    /// It is taken out during a turn.
+    state: Cell<UpkeepState>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -70,6 +73,27 @@ enum Phase {
 }
 
 impl Upkeep {
+    pub(crate) fn new(outcomes: Arc<Outcomes>) -> Self {
+        let (phase, written_bytes, frees, has_swept, is_building_index, state) = Default::default();
+        Self { phase, written_bytes, frees, has_swept, is_building_index, outcomes, state }
+    }
+
+    /// Takes a turn, and returns the pause after it.
+    pub(crate) async fn free_holders(server: &Rc<Server>) -> Option<Duration> {
+        let mut state = server.upkeep.state.take();
+        let next = state.turn(server).await;
+        state.backoff =
+            if matches!(next, Next::Later) { (2 * state.backoff).clamp(PAUSE_MIN, PAUSE_MAX) } else { Duration::ZERO };
+        let pause = match next {
+            Next::Now => Some(Duration::ZERO),
+            Next::Later => Some(state.backoff),
+            Next::At(due) => Some(due.saturating_duration_since(Instant::now())),
+            Next::WhenWoken => None,
+        };
+        server.upkeep.state.set(state);
+        pause
+    }
+
     /// Whether commits should offer their large bodies to the open table.
     pub(crate) fn takes_bodies(&self) -> bool {
         self.phase.get() == Phase::On
@@ -114,17 +138,17 @@ impl Upkeep {
     }
 
     /// Notes that housekeeping has come by. The first time, it makes up for what was freed just before the start.
-    pub(crate) fn note_swept(&self) {
-        if self.has_swept.replace(true) { self.wake() } else { self.note_freed() }
+    pub(crate) fn note_swept(&self, has_freed: bool) {
+        if self.has_swept.replace(true) && !has_freed { self.wake() } else { self.note_freed() }
     }
 
     /// Asks for a turn.
     pub(crate) fn wake(&self) {
-        self.wake.notify();
+        self.outcomes.wakeups.holders.notify_one();
     }
 }
 
-/// When the next turn is due, unless the task is woken earlier.
+/// When the next turn is due, unless it is woken earlier.
 enum Next {
     Now,
     /// After a pause, because others are in the way.
@@ -133,7 +157,6 @@ enum Next {
     WhenWoken,
 }
 
-/// What the task keeps between its turns.
 #[derive(Default)]
 struct UpkeepState {
     /// The last measurement, and when the next may be made.
@@ -149,28 +172,7 @@ struct UpkeepState {
     held_up_since: Option<Instant>,
     /// The last error that was logged.
     failure: Option<String>,
-}
-
-/// Takes turns until the database is dropped.
-pub(crate) async fn run(server: Weak<Server>) {
-    let Some(wake) = server.upgrade().map(|server| Rc::clone(&server.upkeep.wake)) else { return };
-    let (mut upkeep_state, mut pause) = (UpkeepState::default(), PAUSE_MIN);
-    while let Some(server) = server.upgrade() {
-        let next = upkeep_state.turn(&server).await;
-        drop(server);
-        let wait = match next {
-            Next::Now => continue,
-            Next::Later => Some(pause),
-            Next::At(due) => Some(due.saturating_duration_since(Instant::now())),
-            Next::WhenWoken => None,
-        };
-        pause = if matches!(next, Next::Later) { PAUSE_MAX.min(2 * pause) } else { PAUSE_MIN };
-        rt::sleep(PAUSE_MIN).await;
-        match wait {
-            Some(wait) => drop(timeout(wait.saturating_sub(PAUSE_MIN), wake.wait()).await),
-            None => wake.wait().await,
-        }
-    }
+    backoff: Duration,
 }
 
 impl UpkeepState {

@@ -17,25 +17,18 @@ use std::{
     time::{Duration, Instant},
 };
 
+use queen_contracts::queries::Output;
 use queen_model::{
     bundle::Bundle,
     id::Uuid,
-    store::{Batch, Committed, Done, JobId, StoreFailure},
+    store::{Batch, Committed, Done, JobId, StoreFailure, Work},
 };
-use queen_runtime::{self as rt, Task};
-use queen_storage::{
-    job::{FAILED_OVER, JobOutput},
-    random,
-    retention::REMOVAL_DELAY_US,
-};
+use queen_runtime as rt;
+use queen_runtime::Task;
+use queen_storage::{job::FAILED_OVER, random, retention::REMOVAL_DELAY_US};
 use tokio_postgres::types::Type;
 
-use super::{
-    append,
-    bundles::Parts,
-    commit::{self, Outcome},
-    write_check::CommitSize,
-};
+use super::{append, bundles::Parts, commit, commit::Outcome, write_check::CommitSize};
 use crate::{
     bodies::write::Apart,
     connection::{
@@ -156,7 +149,7 @@ async fn drive(server: &Rc<Server>, mut lane: Lane, first: PendingBatch) {
     while let Some(mut pending) = next {
         let done = lane.commit(server, &mut pending).await;
         server.upkeep.note_written(pending.apart.bytes());
-        server.outcomes.deliver([(pending.job, done.map(|done| JobOutput::Log(Box::new(done))))]);
+        server.outcomes.deliver([(pending.job, done.map(Output::of::<Work>))]);
         let mut lanes = server.lanes.borrow_mut();
         let follower = lanes.active.remove(&pending.job).and_then(|active| active.follower);
         next = follower.or_else(|| lanes.waiting.pop_front());

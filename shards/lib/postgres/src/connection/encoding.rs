@@ -1,6 +1,6 @@
 //! The encoding of the database. Names are text, so a database in another encoding than UTF-8 cannot hold all of them.
 
-use queen_model::request::{Answer, Failure};
+use queen_model::request::Failure;
 
 use super::session::{QueryError, Session, Sql};
 use crate::queries::values::get;
@@ -21,12 +21,10 @@ pub(crate) const REMEDY: &str = "create a database with ENCODING 'UTF8' TEMPLATE
 pub(crate) const UNENCODABLE_NAME: &str = "a name has a character that the database cannot hold";
 
 /// Makes that the client's mistake. To the log, each refusal of the store is a failure of the store.
-pub fn blame_name(answer: Answer) -> Answer {
-    match answer {
-        Answer::Failed(Failure::Unavailable(reason)) if reason.starts_with(UNENCODABLE_NAME) => {
-            Answer::Failed(Failure::UnencodableName(reason))
-        }
-        answer => answer,
+pub fn blame_name(failure: Failure) -> Failure {
+    match failure {
+        Failure::Unavailable(reason) if reason.starts_with(UNENCODABLE_NAME) => Failure::UnencodableName(reason),
+        failure => failure,
     }
 }
 

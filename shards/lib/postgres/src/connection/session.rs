@@ -1,7 +1,7 @@
 //! One connection and its statements.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     fmt,
     future::poll_fn,
     io,
@@ -138,6 +138,8 @@ pub(crate) struct Session {
     /// Whether it must not be used any more: it was cut, or it leads to the wrong server, or a prepared statement was
     /// gone or replaced. In the last case another client uses the connection too.
     is_stale: Cell<bool>,
+    /// What the server has said about that, once it was asked.
+    pub(crate) system_identifier: OnceCell<Option<String>>,
 }
 
 impl Session {
@@ -163,6 +165,7 @@ impl Session {
             begin,
             in_transaction: Cell::new(false),
             is_stale: Cell::new(false),
+            system_identifier: OnceCell::new(),
         }
     }
 

@@ -6,12 +6,13 @@
 //!
 //! Asking how far the standby is would save that commit, but needs a privileged role.
 
+use queen_contracts::queries::{Run, reads::AwaitStandby};
 use queen_model::id::Uuid;
 use queen_storage::random;
 use tokio_postgres::types::{ToSql, Type};
 
 use super::session::{QueryError, Session, Sql};
-use crate::queries::values::Id;
+use crate::queries::{Db, values::Id};
 
 /// A commit waits only if its transaction has written. Without a synchronous standby this writes nothing.
 const WRITE: Sql = Sql {
@@ -24,4 +25,10 @@ const UNDO: Sql = Sql { text: "DELETE FROM queen.lane WHERE id = $1", types: &[T
 pub(crate) async fn catch_up(session: &Session) -> Result<(), QueryError> {
     let id: [&(dyn ToSql + Sync); 1] = [&Id(Uuid(random::bytes()))];
     session.transaction(&[(&WRITE, &id), (&UNDO, &id)]).await.map(drop)
+}
+
+impl Run<AwaitStandby> for Db<'_> {
+    async fn run(&self, _: &AwaitStandby) -> Result<(), QueryError> {
+        catch_up(self.session).await
+    }
 }

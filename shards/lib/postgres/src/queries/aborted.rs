@@ -6,7 +6,7 @@
 use queen_model::{
     id::PartitionId,
     kafka::transactions::AbortedRange,
-    store::{ABORTED_PER_PAGE, Append, Batch, Loaded},
+    store::{ABORTED_PER_PAGE, Append, Batch},
 };
 use tokio_postgres::{
     Row,
@@ -80,12 +80,16 @@ pub(crate) async fn commit_with(
 }
 
 /// Loads a page of the ranges whose markers are at `from` or later.
-pub(crate) async fn load(session: &Session, partition: PartitionId, from: u64) -> Result<Loaded, QueryError> {
+pub(crate) async fn load(
+    session: &Session,
+    partition: PartitionId,
+    from: u64,
+) -> Result<(Vec<AbortedRange>, u64), QueryError> {
     let rows = session.query(&LOAD, &[&Id(partition), &from.cast_signed(), &(ABORTED_PER_PAGE as i64)]).await?;
     let mut ranges = Vec::with_capacity(rows.len());
     for row in &rows {
         let Some(producer_id) = get::<Option<i64>>(row, 0)?.map(i64::cast_unsigned) else { break };
         ranges.push(AbortedRange { producer_id, first: count(row, 1)?, last: count(row, 2)?, stable: count(row, 3)? });
     }
-    Ok(Loaded::Aborted { ranges, log_start: count(&rows[0], 4)? })
+    Ok((ranges, count(&rows[0], 4)?))
 }

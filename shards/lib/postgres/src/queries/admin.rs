@@ -10,13 +10,12 @@ use queen_storage::{facade, options_text, random};
 use tokio_postgres::types::Type;
 
 use super::{
-    create::{self, NewQueue},
-    epochs,
-    facade::Schema,
-    kafka_transactions, keys, load,
+    create,
+    create::NewQueue,
+    epochs, kafka_transactions, keys, load,
     lookup::{partition_by_id, partitions_of, queue_by_id, queue_by_name},
-    queue_mode, reclaim, retain, staged_offsets, timers, traces,
-    values::{self, Id, cursor_columns, get, id, queue_columns},
+    queue_mode, reclaim, retain, staged_offsets, timers, traces, values,
+    values::{Id, cursor_columns, get, id, queue_columns},
 };
 use crate::{
     bodies::Upkeep,
@@ -139,8 +138,8 @@ pub(crate) async fn admin(session: &Session, upkeep: &Upkeep, admin: &Admin) -> 
                 | kafka_transactions::prune(session, *limit).await?;
             Ok(AdminOutcome::Pruned { more })
         }
-        Admin::Group(step) => Ok(AdminOutcome::Group(facade::groups::change(&Schema(session), step).await?)),
-        Admin::KafkaGroups(job) => Ok(AdminOutcome::KafkaGroups(facade::groups::run(&Schema(session), job).await?)),
+        Admin::Group(step) => Ok(AdminOutcome::Group(facade::groups::change(session, step).await?)),
+        Admin::KafkaGroups(job) => Ok(AdminOutcome::KafkaGroups(facade::groups::run(session, job).await?)),
         Admin::KafkaTransactions(_) => unreachable!("they choose their own connections"),
         Admin::BeginEpochs(queue, losses) => {
             Ok(AdminOutcome::EpochsBegun(epochs::begin(session, *queue, losses).await?))

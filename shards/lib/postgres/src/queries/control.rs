@@ -3,21 +3,25 @@
 //! Each job is one statement, since jobs share their connection. It makes the change and returns all rows as they were
 //! before. The change is then applied to these here. The [features] are read after that.
 
-use queen_contracts::{Control, ControlAsk, DurableLimits, Grant, Switch};
-use queen_storage::{job::JobOutput, limit};
+use queen_contracts::{
+    Control, ControlAsk, DurableLimits, Features, Grant, Switch,
+    queries::{
+        Run,
+        reads::{LoadControl, LoadFeatures},
+        writes::ChangeControl,
+    },
+};
+use queen_storage::limit;
 use tokio_postgres::{
     Row,
     types::{ToSql, Type},
 };
 
 use super::{
-    features,
+    Db, features,
     values::{Id, get},
 };
-use crate::{
-    bodies::Upkeep,
-    connection::session::{QueryError, Session, Sql},
-};
+use crate::connection::session::{QueryError, Session, Sql};
 
 /// Runs `$written`. The rows say whether that wrote something, then the switches by name, then the grants by tenant, then
 /// the limits for durable queues by tenant, which have a text too.
@@ -87,71 +91,87 @@ pub(crate) async fn load(session: &Session) -> Result<Control, QueryError> {
     with_features(session, control).await
 }
 
+impl Run<LoadControl> for Db<'_> {
+    async fn run(&self, _: &LoadControl) -> Result<Control, QueryError> {
+        load(self.session).await.inspect(|control| self.server.upkeep.note_control(control))
+    }
+}
+
+impl Run<LoadFeatures> for Db<'_> {
+    async fn run(&self, _: &LoadFeatures) -> Result<Features, QueryError> {
+        let on = features::load_known(self.session).await?.on;
+        self.server.upkeep.note_features(on);
+        Ok(on)
+    }
+}
+
 async fn with_features(session: &Session, control: Control) -> Result<Control, QueryError> {
     let stored = features::load_known(session).await?;
     Ok(Control { features: stored.on, leaving: stored.leaving, ..control })
 }
 
-/// Makes a change, if one is asked for, and returns all switches and grants after it.
-pub(crate) async fn control(session: &Session, upkeep: &Upkeep, ask: &ControlAsk) -> Result<JobOutput, QueryError> {
-    let (mut control, changed);
-    match ask {
-        ControlAsk::Load => (control, changed) = read(&session.query(&LOAD, &[]).await?)?,
-        ControlAsk::LoadFeatures => {
-            let on = features::load_known(session).await?.on;
-            upkeep.note_features(on);
-            return Ok(JobOutput::Features(on));
+impl Run<ChangeControl> for Db<'_> {
+    async fn run(
+        &self,
+        ChangeControl { ask }: &ChangeControl,
+    ) -> Result<Result<(Control, bool), Vec<String>>, QueryError> {
+        let (session, upkeep) = (self.session, &self.server.upkeep);
+        let (mut control, changed);
+        match ask {
+            ControlAsk::Load | ControlAsk::LoadFeatures => {
+                (control, changed) = read(&session.query(&LOAD, &[]).await?)?
+            }
+            ControlAsk::Enable(asked) => match features::enable(session, *asked).await? {
+                Ok(was_off) => (control, changed) = (read(&session.query(&LOAD, &[]).await?)?.0, was_off),
+                Err(brokers) => return Ok(Err(brokers)),
+            },
+            ControlAsk::Disable(asked) => {
+                changed = features::disable(session, *asked).await?;
+                control = read(&session.query(&LOAD, &[]).await?)?.0;
+            }
+            ControlAsk::Set(switch, on) => {
+                let parameters: [&(dyn ToSql + Sync); 3] = [&switch.name(), on, &switch.default_on()];
+                (control, changed) = read(&session.query(&SET, &parameters).await?)?;
+                control.set(*switch, *on);
+            }
+            ControlAsk::PutGrant(tenant, grant) => {
+                let [max_bytes, max_queues, max_msgs_per_sec] =
+                    [grant.max_bytes, grant.max_queues, grant.max_msgs_per_sec].map(|max| max.map(limit::to_stored));
+                let parameters: [&(dyn ToSql + Sync); 5] =
+                    [&Id::from(*tenant), &grant.enabled, &max_bytes, &max_queues, &max_msgs_per_sec];
+                (control, changed) = read(&session.query(&PUT_GRANT, &parameters).await?)?;
+                let stored = Grant {
+                    enabled: grant.enabled,
+                    max_bytes: limit::from_stored(max_bytes),
+                    max_queues: limit::from_stored(max_queues),
+                    max_msgs_per_sec: limit::from_stored(max_msgs_per_sec),
+                };
+                control.grants.insert(*tenant, stored);
+            }
+            ControlAsk::RemoveGrant(tenant) => {
+                (control, changed) = read(&session.query(&REMOVE_GRANT, &[&Id::from(*tenant)]).await?)?;
+                control.grants.remove(tenant);
+            }
+            ControlAsk::PutDurableLimits(tenant, limits) => {
+                let stored = [limits.max_msgs_per_sec, limits.max_bytes_per_sec, limits.max_stored_bytes]
+                    .map(|max| max.map(limit::to_stored));
+                let parameters: [&(dyn ToSql + Sync); 4] = [&Id::from(*tenant), &stored[0], &stored[1], &stored[2]];
+                (control, changed) = read(&session.query(&PUT_DURABLE_LIMITS, &parameters).await?)?;
+                control.durable_limits.insert(*tenant, durable_limits(stored));
+            }
+            ControlAsk::RemoveDurableLimits(tenant) => {
+                (control, changed) = read(&session.query(&REMOVE_DURABLE_LIMITS, &[&Id::from(*tenant)]).await?)?;
+                control.durable_limits.remove(tenant);
+            }
         }
-        ControlAsk::Enable(asked) => match features::enable(session, *asked).await? {
-            Ok(was_off) => (control, changed) = (read(&session.query(&LOAD, &[]).await?)?.0, was_off),
-            Err(brokers) => return Ok(JobOutput::OlderBrokers(brokers)),
-        },
-        ControlAsk::Disable(asked) => {
-            changed = features::disable(session, *asked).await?;
-            control = read(&session.query(&LOAD, &[]).await?)?.0;
+        let control = with_features(session, control).await?;
+        upkeep.note_control(&control);
+        // Another broker may have made the opposite change, unnoticed by this one.
+        if matches!(ask, ControlAsk::Enable(_) | ControlAsk::Disable(_)) {
+            upkeep.wake();
         }
-        ControlAsk::Set(switch, on) => {
-            let parameters: [&(dyn ToSql + Sync); 3] = [&switch.name(), on, &switch.default_on()];
-            (control, changed) = read(&session.query(&SET, &parameters).await?)?;
-            control.set(*switch, *on);
-        }
-        ControlAsk::PutGrant(tenant, grant) => {
-            let [max_bytes, max_queues, max_msgs_per_sec] =
-                [grant.max_bytes, grant.max_queues, grant.max_msgs_per_sec].map(|max| max.map(limit::to_stored));
-            let parameters: [&(dyn ToSql + Sync); 5] =
-                [&Id::from(*tenant), &grant.enabled, &max_bytes, &max_queues, &max_msgs_per_sec];
-            (control, changed) = read(&session.query(&PUT_GRANT, &parameters).await?)?;
-            let stored = Grant {
-                enabled: grant.enabled,
-                max_bytes: limit::from_stored(max_bytes),
-                max_queues: limit::from_stored(max_queues),
-                max_msgs_per_sec: limit::from_stored(max_msgs_per_sec),
-            };
-            control.grants.insert(*tenant, stored);
-        }
-        ControlAsk::RemoveGrant(tenant) => {
-            (control, changed) = read(&session.query(&REMOVE_GRANT, &[&Id::from(*tenant)]).await?)?;
-            control.grants.remove(tenant);
-        }
-        ControlAsk::PutDurableLimits(tenant, limits) => {
-            let stored = [limits.max_msgs_per_sec, limits.max_bytes_per_sec, limits.max_stored_bytes]
-                .map(|max| max.map(limit::to_stored));
-            let parameters: [&(dyn ToSql + Sync); 4] = [&Id::from(*tenant), &stored[0], &stored[1], &stored[2]];
-            (control, changed) = read(&session.query(&PUT_DURABLE_LIMITS, &parameters).await?)?;
-            control.durable_limits.insert(*tenant, durable_limits(stored));
-        }
-        ControlAsk::RemoveDurableLimits(tenant) => {
-            (control, changed) = read(&session.query(&REMOVE_DURABLE_LIMITS, &[&Id::from(*tenant)]).await?)?;
-            control.durable_limits.remove(tenant);
-        }
+        Ok(Ok((control, changed)))
     }
-    let control = with_features(session, control).await?;
-    upkeep.note_control(&control);
-    // Another broker may have made the opposite change, unnoticed by this one.
-    if matches!(ask, ControlAsk::Enable(_) | ControlAsk::Disable(_)) {
-        upkeep.wake();
-    }
-    Ok(JobOutput::Control { control, changed })
 }
 
 /// Reads the rows of [`with_all_rows`]: all switches and grants, and whether something was written.

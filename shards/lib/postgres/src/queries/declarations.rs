@@ -1,11 +1,20 @@
 //! The declarations of ephemeral queues.
 
-use queen_contracts::store::Declaration;
+use queen_contracts::{
+    queries::{
+        Run,
+        reads::LoadDeclarations,
+        writes::{Declare, Undeclare},
+    },
+    store::Declaration,
+};
 use queen_ids::QueueKey;
-use queen_storage::job::JobOutput;
 use tokio_postgres::types::Type;
 
-use super::values::{Id, count, get, tenant};
+use super::{
+    Db,
+    values::{Id, count, get, tenant},
+};
 use crate::connection::session::{QueryError, Session, Sql};
 
 const LOG_TARGET: &str = "queen_store::postgres::declarations";
@@ -62,30 +71,29 @@ pub(crate) async fn load(session: &Session) -> Result<Vec<Declaration>, QueryErr
     rows.iter().map(declaration).collect()
 }
 
-/// Stores a declaration with the server's time, whatever time it has.
-pub(crate) async fn declare(session: &Session, declared: &Declaration) -> Result<JobOutput, QueryError> {
-    let options = declared.options_json.as_deref().unwrap_or("{}");
-    let rows = session.query(&DECLARE, &[&Id::from(declared.key.tenant), &declared.key.queue, &options]).await?;
-    let updated_at_ms = rows.first().map_or(Ok(0), |row| count(row, 0))?;
-    Ok(JobOutput::Declared { updated_at_ms })
+impl Run<LoadDeclarations> for Db<'_> {
+    async fn run(&self, _: &LoadDeclarations) -> Result<Vec<Declaration>, QueryError> {
+        load(self.session).await
+    }
 }
 
-/// Stores the options of `changes` on top of those that the queue is declared with.
-pub(crate) async fn amend(session: &Session, changes: &Declaration) -> Result<JobOutput, QueryError> {
-    let options = changes.options_json.as_deref().unwrap_or("{}");
-    let rows = session.query(&AMEND, &[&Id::from(changes.key.tenant), &changes.key.queue, &options]).await?;
-    let row = rows.first().ok_or_else(|| QueryError::Rejected("the declaration was not stored".into()))?;
-    Ok(JobOutput::Amended { updated_at_ms: count(row, 0)?, options_json: get(row, 1)? })
+impl Run<Declare> for Db<'_> {
+    /// It gets the server's time, whatever time it has.
+    async fn run(&self, Declare { declaration, is_amendment }: &Declare) -> Result<Declaration, QueryError> {
+        let (key, options) = (&declaration.key, declaration.options_json.as_deref().unwrap_or("{}"));
+        let sql = if *is_amendment { &AMEND } else { &DECLARE };
+        let rows = self.session.query(sql, &[&Id::from(key.tenant), &key.queue, &options]).await?;
+        let row = rows.first().ok_or_else(|| QueryError::Rejected("the declaration was not stored".into()))?;
+        let options_json = Some(if *is_amendment { get(row, 1)? } else { options.to_owned() });
+        Ok(Declaration { options_json, updated_at_ms: count(row, 0)?, ..declaration.clone() })
+    }
 }
 
-/// Deletes a declaration.
-pub(crate) async fn remove(session: &Session, key: &QueueKey) -> Result<JobOutput, QueryError> {
-    let rows = session.query(&REMOVE, &[&Id::from(key.tenant), &key.queue]).await?;
-    let row = rows.first();
-    Ok(JobOutput::Removed {
-        declared: row.map_or(Ok(0), |row| count(row, 0))? > 0,
-        updated_at_ms: row.map_or(Ok(0), |row| count(row, 1))?,
-    })
+impl Run<Undeclare> for Db<'_> {
+    async fn run(&self, Undeclare { key }: &Undeclare) -> Result<(bool, u64), QueryError> {
+        let rows = self.session.query(&REMOVE, &[&Id::from(key.tenant), &key.queue]).await?;
+        rows.first().map_or(Ok((false, 0)), |row| Ok((count(row, 0)? > 0, count(row, 1)?)))
+    }
 }
 
 /// Imports the declarations that the data directory held before the broker used PostgreSQL.

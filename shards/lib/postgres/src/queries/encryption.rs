@@ -1,11 +1,15 @@
-//! The jobs for [encryption](queen_storage::encryption), on a database that other brokers use too.
+//! The queries for [encryption](queen_storage::encryption), on a database that other brokers use too.
 
-use std::sync::Arc;
-
+use queen_contracts::queries::{
+    Run,
+    reads::ListKeys,
+    writes::{RegisterSeal, RelistPlaintext, RenewSeal, RequireEncryption},
+};
 use queen_model::encryption::{KeyId, KeyRing, KeyTable, MissingKey, QueueKeyRow};
 use queen_runtime as rt;
-use queen_storage::encryption::{
-    Copies, KeyJob, KeyOutcome, LetterCopy, PAGE_BYTES, PAGE_ROWS, SILENCE_MAX_US, TimerCopy, number_of, seal_of,
+use queen_storage::{
+    encryption::{LetterCopy, PAGE_BYTES, PAGE_ROWS, SILENCE_MAX_US, TimerCopy, number_of, seal_of},
+    queries::{LeadRotation, ReadLetterCopies, ReadTimerCopies, ReplaceLetterCopies, ReplaceTimerCopies, RetireSeal},
 };
 use tokio_postgres::{
     Row,
@@ -13,6 +17,7 @@ use tokio_postgres::{
 };
 
 use super::{
+    Db, MaintenanceDb,
     lookup::{letter_place, partition_by_id, queue_by_id, queue_by_name},
     values,
     values::{Id, get},
@@ -190,67 +195,90 @@ pub(crate) async fn open<T: Send + 'static>(
     opened.map_err(|missing| QueryError::Rejected(missing.to_string().into()))
 }
 
-/// Runs a job.
-pub(crate) async fn run(session: &Session, job: &KeyJob) -> Result<KeyOutcome, QueryError> {
-    let (rows_max, bytes_max) = (i64::from(PAGE_ROWS), i64::from(PAGE_BYTES));
-    Ok(match job {
-        KeyJob::List { except } => table(session, &LIST, &except.map(|key| number_of(Some(key)))).await?,
-        KeyJob::Renew(seal) => {
-            session.query(&RENEW, &[&number_of(*seal)]).await?;
-            table(session, &LIST, &None::<i64>).await?
-        }
-        KeyJob::Register { seal, known, queues } => {
-            let known: Vec<_> = known.iter().copied().map(KeyId::number).map(i64::from).collect();
-            let queues: Vec<_> = queues.iter().copied().map(Id).collect();
-            session.query(&REGISTER, &[&number_of(*seal), &known, &queues]).await?;
-            table(session, &OF_QUEUES, &queues).await?
-        }
-        KeyJob::Relist(plain) => {
-            let mut columns = Columns::default();
-            columns.add(&plain.queues, |queue| Id(*queue));
-            columns.add(&plain.partitions, |partition| Id(*partition));
-            columns.add(&plain.names, |(tenant, _)| Id::from(*tenant));
-            columns.add(&plain.names, |(_, name)| &**name);
-            KeyOutcome::Changed(!session.query(&RELIST, &columns.after(&[])).await?.is_empty())
-        }
-        KeyJob::Require => KeyOutcome::Changed(!session.query(&REQUIRE, &[&rows_max]).await?.is_empty()),
-        KeyJob::Lead { key, broker } => {
-            let led = session.query(&LEAD, &[&number_of(Some(*key)), broker, &SILENCE_MAX_US]).await?;
-            KeyOutcome::Leads(!led.is_empty())
-        }
-        KeyJob::Retire { row, started_us, server } => {
-            let silent_since_us = started_us - SILENCE_MAX_US;
-            session
-                .query(&RETIRE, &[&Id(row.queue), &number_of(row.seal), &row.since_us, &silent_since_us, server])
-                .await?;
-            KeyOutcome::Done
-        }
-        KeyJob::Letters { partition, after: (offset, id) } => {
-            let rows = session.query(&LETTERS, &[&Id(*partition), offset, &Id(*id), &rows_max, &bytes_max]).await?;
-            KeyOutcome::Copies(Copies::Letters(rows.iter().map(letter).collect::<Result<_, _>>()?))
-        }
-        KeyJob::Timers { tenant, queue, after } => {
-            let rows =
-                session.query(&TIMERS, &[&Id::from(*tenant), &&**queue, &&**after, &rows_max, &bytes_max]).await?;
-            let timers = rows.iter().map(timer).collect::<Result<_, _>>()?;
-            KeyOutcome::Copies(Copies::Timers(*tenant, Arc::clone(queue), timers))
-        }
-        KeyJob::Replace(copies) => {
-            replace(session, copies).await?;
-            KeyOutcome::Done
-        }
-    })
+const PAGE: (i64, i64) = (PAGE_ROWS as i64, PAGE_BYTES as i64);
+
+impl Run<ListKeys> for Db<'_> {
+    async fn run(&self, ListKeys { except }: &ListKeys) -> Result<KeyTable, QueryError> {
+        table(self.session, &LIST, &except.map(|key| number_of(Some(key)))).await
+    }
 }
 
-async fn table(session: &Session, sql: &Sql, parameter: &(dyn ToSql + Sync)) -> Result<KeyOutcome, QueryError> {
+impl Run<RenewSeal> for Db<'_> {
+    async fn run(&self, RenewSeal { seal }: &RenewSeal) -> Result<KeyTable, QueryError> {
+        self.session.query(&RENEW, &[&number_of(*seal)]).await?;
+        table(self.session, &LIST, &None::<i64>).await
+    }
+}
+
+impl Run<RegisterSeal> for Db<'_> {
+    async fn run(&self, RegisterSeal { seal, known, queues }: &RegisterSeal) -> Result<KeyTable, QueryError> {
+        let known: Vec<_> = known.iter().copied().map(KeyId::number).map(i64::from).collect();
+        let queues: Vec<_> = queues.iter().copied().map(Id).collect();
+        self.session.query(&REGISTER, &[&number_of(*seal), &known, &queues]).await?;
+        table(self.session, &OF_QUEUES, &queues).await
+    }
+}
+
+impl Run<RelistPlaintext> for Db<'_> {
+    async fn run(&self, RelistPlaintext { plain }: &RelistPlaintext) -> Result<bool, QueryError> {
+        let mut columns = Columns::default();
+        columns.add(&plain.queues, |queue| Id(*queue));
+        columns.add(&plain.partitions, |partition| Id(*partition));
+        columns.add(&plain.names, |(tenant, _)| Id::from(*tenant));
+        columns.add(&plain.names, |(_, name)| &**name);
+        self.session.finds(&RELIST, &columns.after(&[])).await
+    }
+}
+
+impl Run<RequireEncryption> for Db<'_> {
+    async fn run(&self, _: &RequireEncryption) -> Result<bool, QueryError> {
+        self.session.finds(&REQUIRE, &[&PAGE.0]).await
+    }
+}
+
+impl Run<LeadRotation> for MaintenanceDb<'_> {
+    async fn run(&self, LeadRotation { key, broker }: &LeadRotation) -> Result<bool, QueryError> {
+        self.session.finds(&LEAD, &[&number_of(Some(*key)), broker, &SILENCE_MAX_US]).await
+    }
+}
+
+impl Run<RetireSeal> for MaintenanceDb<'_> {
+    async fn run(&self, RetireSeal { row, started_us, server }: &RetireSeal) -> Result<(), QueryError> {
+        let (seal, silent_since_us) = (number_of(row.seal), started_us - SILENCE_MAX_US);
+        self.session.query(&RETIRE, &[&Id(row.queue), &seal, &row.since_us, &silent_since_us, server]).await.map(drop)
+    }
+}
+
+impl Run<ReadLetterCopies> for MaintenanceDb<'_> {
+    async fn run(
+        &self,
+        ReadLetterCopies { partition, after }: &ReadLetterCopies,
+    ) -> Result<Vec<LetterCopy>, QueryError> {
+        let letter = |row: &Row| Ok(LetterCopy { id: values::id(row, 0)?, offset: get(row, 1)?, record: get(row, 2)? });
+        self.session.rows(&LETTERS, &[&Id(*partition), &after.0, &Id(after.1), &PAGE.0, &PAGE.1], letter).await
+    }
+}
+
+impl Run<ReadTimerCopies> for MaintenanceDb<'_> {
+    async fn run(
+        &self,
+        ReadTimerCopies { tenant, queue, after }: &ReadTimerCopies,
+    ) -> Result<Vec<TimerCopy>, QueryError> {
+        let timer =
+            |row: &Row| Ok(TimerCopy { key: values::text(row, 0)?, number: get(row, 1)?, payload: get(row, 2)? });
+        self.session.rows(&TIMERS, &[&Id::from(*tenant), &&**queue, &&**after, &PAGE.0, &PAGE.1], timer).await
+    }
+}
+
+async fn table(session: &Session, sql: &Sql, parameter: &(dyn ToSql + Sync)) -> Result<KeyTable, QueryError> {
     let (silence, parameters): ([&(dyn ToSql + Sync); 1], _) = ([&SILENCE_MAX_US], [parameter]);
     let [written, rows] = session.queries([(&WRITTEN, &silence[..]), (sql, &parameters[..])]).await?;
-    Ok(KeyOutcome::Table(KeyTable {
+    Ok(KeyTable {
         rows: rows.iter().map(row).collect::<Result<_, _>>()?,
         written: get::<Vec<i64>>(&written[0], 1)?.into_iter().map(seal_of).collect(),
         now_us: get(&written[0], 0)?,
         server: get(&written[0], 2)?,
-    }))
+    })
 }
 
 fn row(row: &Row) -> Result<QueueKeyRow, QueryError> {
@@ -263,32 +291,26 @@ fn row(row: &Row) -> Result<QueueKeyRow, QueryError> {
     })
 }
 
-fn letter(row: &Row) -> Result<LetterCopy, QueryError> {
-    Ok(LetterCopy { id: values::id(row, 0)?, offset: get(row, 1)?, record: get(row, 2)? })
-}
-
-fn timer(row: &Row) -> Result<TimerCopy, QueryError> {
-    Ok(TimerCopy { key: values::text(row, 0)?, number: get(row, 1)?, payload: get(row, 2)? })
-}
-
-async fn replace(session: &Session, copies: &Copies) -> Result<(), QueryError> {
-    match copies {
-        Copies::Letters(letters) => {
-            for letter in letters {
-                session.query(&REPLACE_LETTER, &[&Id(letter.id), &letter.record]).await?;
-            }
+impl Run<ReplaceLetterCopies> for MaintenanceDb<'_> {
+    async fn run(&self, ReplaceLetterCopies { letters }: &ReplaceLetterCopies) -> Result<(), QueryError> {
+        for letter in letters {
+            self.session.query(&REPLACE_LETTER, &[&Id(letter.id), &letter.record]).await?;
         }
-        Copies::Timers(tenant, queue, timers) => {
-            let mut columns = Columns::default();
-            columns.add(timers, |timer| &*timer.key);
-            columns.add(timers, |timer| timer.number);
-            columns.add(timers, |timer| timer.payload.as_slice());
-            let (locks, tenant, queue) = (Locks::of_timers(*tenant, queue), Id::from(*tenant), &**queue);
-            let (lock, lock_parameters) = locks.statement().expect("there is a name to lock");
-            session
-                .transaction(&[(lock, &lock_parameters), (&REPLACE_TIMERS, &columns.after(&[&tenant, &queue]))])
-                .await?;
-        }
+        Ok(())
     }
-    Ok(())
+}
+
+impl Run<ReplaceTimerCopies> for MaintenanceDb<'_> {
+    async fn run(&self, ReplaceTimerCopies { tenant, queue, timers }: &ReplaceTimerCopies) -> Result<(), QueryError> {
+        let mut columns = Columns::default();
+        columns.add(timers, |timer| &*timer.key);
+        columns.add(timers, |timer| timer.number);
+        columns.add(timers, |timer| timer.payload.as_slice());
+        let (locks, tenant, queue) = (Locks::of_timers(*tenant, queue), Id::from(*tenant), &**queue);
+        let (lock, lock_parameters) = locks.statement().expect("there is a name to lock");
+        self.session
+            .transaction(&[(lock, &lock_parameters), (&REPLACE_TIMERS, &columns.after(&[&tenant, &queue]))])
+            .await
+            .map(drop)
+    }
 }

@@ -1,22 +1,23 @@
-//! The [tables](Tables) from which the keys of facades are merged with cursors.
+//! The [queries](queen_storage::facade::FacadeQueries) by which the keys of facades are merged with cursors.
 
 use std::sync::Arc;
 
 use hashbrown::HashMap;
+use queen_contracts::queries::Run;
 use queen_ids::TenantId;
 use queen_model::{
-    groups::{ChangedGroup, GroupChanged, GroupStep, PositionsPage},
-    id::{PartitionId, QueueId},
-    kafka::{
-        facade_keys::NAMESPACE,
-        groups::{GroupJob, GroupOutcome, Ranges},
-    },
-    key::{KeyName, KeyRange},
+    groups::{ChangedGroup, GroupChanged},
+    id::PartitionId,
+    kafka::{facade_keys::NAMESPACE, groups::Ranges},
+    key::KeyRow,
     row::QueueRow,
-    store::Loaded,
 };
 use queen_storage::{
-    facade::{Adoption, CursorPositions, Lag, Partition, Tables},
+    facade::{
+        AdoptKeys, Adoption, ChangeCursors, CursorMoves, CursorPage, CursorPositions, DeleteKeys, Lag, LagsFrom,
+        NewestKeyTime, Partition, PartitionRank, PartitionsAfter, QueueById, QueueByName, ReadClock, ReadKeyPage,
+        ReadKeys, SampleKeys,
+    },
     key_range::end_of_prefix,
     random,
 };
@@ -26,11 +27,13 @@ use tokio_postgres::{
 };
 
 use super::{
-    groups::{self, locked_cursor, noted, noted_us},
-    kafka_groups::{self, now_us},
+    groups,
+    groups::{locked_cursor, noted, noted_us},
+    kafka_groups::now_us,
     keys, load,
     lookup::{partition_by_id, queue_by_id},
-    values::{self, Id, count, get, group_columns, id, newest_cursor, partition_from, queue_columns, tenant, text},
+    values,
+    values::{Id, count, get, group_columns, id, newest_cursor, partition_from, queue_columns, tenant, text},
 };
 use crate::{
     commits::{bundles::DELETED_US, columns::Columns, locks},
@@ -173,86 +176,108 @@ const ADOPT: Sql = Sql {
     ],
 };
 
-/// A connection, for the rules that hold on every database.
-pub(crate) struct Schema<'a>(pub(crate) &'a Session);
-
-impl Schema<'_> {
-    async fn rows<T, C: FromIterator<T>>(
-        &self,
-        sql: &Sql,
-        parameters: &[&(dyn ToSql + Sync)],
-        read: impl Fn(&Row) -> Result<T, QueryError>,
-    ) -> Result<C, QueryError> {
-        self.0.query(sql, parameters).await?.iter().map(read).collect()
-    }
-
+impl Session {
     /// Runs a statement that always returns one row.
     async fn row(&self, sql: &Sql, parameters: &[&(dyn ToSql + Sync)]) -> Result<Row, QueryError> {
-        Ok(self.0.query(sql, parameters).await?.pop().expect("it returns one row"))
+        Ok(self.query(sql, parameters).await?.pop().expect("it returns one row"))
     }
 }
 
-impl Tables for Schema<'_> {
-    type Error = QueryError;
-
-    async fn now_us(&self) -> Result<i64, QueryError> {
+impl Run<ReadClock> for Session {
+    async fn run(&self, _: &ReadClock) -> Result<i64, QueryError> {
         get(&self.row(&NOW, &[]).await?, 0)
     }
+}
 
-    async fn named_keys(&self, names: &[(TenantId, KeyName)]) -> Result<Loaded, QueryError> {
-        keys::load(self.0, names).await
+impl Run<ReadKeys<'_>> for Session {
+    async fn run(&self, &ReadKeys { names }: &ReadKeys<'_>) -> Result<Vec<Option<KeyRow>>, QueryError> {
+        keys::load(self, names).await
     }
+}
 
-    async fn key_page(&self, tenant: TenantId, range: &KeyRange, max_bytes: u32) -> Result<Loaded, QueryError> {
-        keys::page(self.0, tenant, range, max_bytes).await
+impl Run<ReadKeyPage<'_>> for Session {
+    async fn run(
+        &self,
+        &ReadKeyPage { tenant, range, max_bytes }: &ReadKeyPage<'_>,
+    ) -> Result<(Vec<KeyRow>, bool), QueryError> {
+        keys::page(self, tenant, range, max_bytes).await
     }
+}
 
-    async fn sample_keys(&self, tenants: &[TenantId], prefix: &str) -> Result<Vec<(TenantId, Arc<str>)>, QueryError> {
+impl Run<SampleKeys<'_>> for Session {
+    async fn run(
+        &self,
+        &SampleKeys { tenants, prefix }: &SampleKeys<'_>,
+    ) -> Result<Vec<(TenantId, Arc<str>)>, QueryError> {
         let tenants: Vec<_> = tenants.iter().copied().map(Id::from).collect();
         let sample = |row: &Row| Ok((tenant(row, 0)?, text(row, 1)?));
         self.rows(&SAMPLE_KEYS, &[&tenants, &NAMESPACE, &prefix, &end_of_prefix(prefix)], sample).await
     }
+}
 
-    async fn newest_key_us(&self, tenant: TenantId, prefix: &str) -> Result<Option<i64>, QueryError> {
+impl Run<NewestKeyTime<'_>> for Session {
+    async fn run(&self, &NewestKeyTime { tenant, prefix }: &NewestKeyTime<'_>) -> Result<Option<i64>, QueryError> {
         get(&self.row(&NEWEST_KEY, &[&Id::from(tenant), &NAMESPACE, &prefix, &end_of_prefix(prefix)]).await?, 0)
     }
+}
 
-    async fn delete_keys(&self, tenant: TenantId, keys: &[(Arc<str>, u64)]) -> Result<(), QueryError> {
+impl Run<DeleteKeys<'_>> for Session {
+    async fn run(&self, &DeleteKeys { tenant, keys }: &DeleteKeys<'_>) -> Result<(), QueryError> {
         let (names, versions): (Vec<_>, Vec<_>) =
             keys.iter().map(|(key, version)| (&**key, version.cast_signed())).unzip();
         let parameters: [&(dyn ToSql + Sync); 5] = [&Id::from(tenant), &NAMESPACE, &names, &versions, &DELETED_US];
-        self.0.transaction(&[(&locks::ALL, &[]), (&DELETE_KEYS, &parameters)]).await.map(drop)
+        self.transaction(&[(&locks::ALL, &[]), (&DELETE_KEYS, &parameters)]).await.map(drop)
     }
+}
 
-    async fn queue(&self, id: QueueId) -> Result<Option<QueueRow>, QueryError> {
-        self.0.query(&QUEUE, &[&Id(id)]).await?.first().map(|row| values::queue(row, 0)).transpose()
+impl Run<QueueById> for Session {
+    async fn run(&self, &QueueById { id }: &QueueById) -> Result<Option<QueueRow>, QueryError> {
+        self.query(&QUEUE, &[&Id(id)]).await?.first().map(|row| values::queue(row, 0)).transpose()
     }
+}
 
-    async fn queue_named(&self, tenant: TenantId, name: &str) -> Result<Option<QueueRow>, QueryError> {
-        load::queue_named(self.0, tenant, name).await
+impl Run<QueueByName<'_>> for Session {
+    async fn run(&self, &QueueByName { tenant, name }: &QueueByName<'_>) -> Result<Option<QueueRow>, QueryError> {
+        load::queue_named(self, tenant, name).await
     }
+}
 
-    async fn partitions(&self, queue: QueueId, after: u64, limit: u32) -> Result<Vec<Partition>, QueryError> {
+impl Run<PartitionsAfter> for Session {
+    async fn run(
+        &self,
+        &PartitionsAfter { queue, after, limit }: &PartitionsAfter,
+    ) -> Result<Vec<Partition>, QueryError> {
         let partition = |row: &Row| Ok(Partition { id: id(row, 0)?, number: count(row, 1)?, name: text(row, 2)? });
         self.rows(&PARTITIONS, &[&Id(queue), &after.cast_signed(), &i64::from(limit)], partition).await
     }
+}
 
-    async fn rank(&self, queue: QueueId, number: u64) -> Result<u64, QueryError> {
+impl Run<PartitionRank> for Session {
+    async fn run(&self, &PartitionRank { queue, number }: &PartitionRank) -> Result<u64, QueryError> {
         count(&self.row(&RANK, &[&Id(queue), &number.cast_signed()]).await?, 0)
     }
+}
 
-    async fn moves(&self, group: &str, partitions: &[PartitionId]) -> Result<HashMap<PartitionId, i64>, QueryError> {
+impl Run<CursorMoves<'_>> for Session {
+    async fn run(
+        &self,
+        &CursorMoves { group, partitions }: &CursorMoves<'_>,
+    ) -> Result<HashMap<PartitionId, i64>, QueryError> {
         let ids: Vec<_> = partitions.iter().copied().map(Id).collect();
         self.rows(&MOVES, &[&ids, &group], |row| Ok((id(row, 0)?, get(row, 1)?))).await
     }
+}
 
-    async fn lags(&self, offsets: &[(PartitionId, u64)]) -> Result<HashMap<PartitionId, Lag>, QueryError> {
+impl Run<LagsFrom<'_>> for Session {
+    async fn run(&self, &LagsFrom { offsets }: &LagsFrom<'_>) -> Result<HashMap<PartitionId, Lag>, QueryError> {
         let (ids, offsets): (Vec<_>, Vec<_>) = offsets.iter().map(|&(id, at)| (Id(id), at.cast_signed())).unzip();
         let lag = |row: &Row| Ok((id(row, 0)?, Lag::new(count(row, 1)?, get(row, 2)?, get(row, 3)?)));
         self.rows(&LAGS, &[&ids, &offsets], lag).await
     }
+}
 
-    async fn adopt(&self, adoption: &Adoption) -> Result<Option<ChangedGroup>, QueryError> {
+impl Run<AdoptKeys<'_>> for Session {
+    async fn run(&self, &AdoptKeys { adoption }: &AdoptKeys<'_>) -> Result<Option<ChangedGroup>, QueryError> {
         let Adoption { queue, group, moved, deleted, ranges } = adoption;
         let mut columns = Columns::default();
         columns.add(moved, |(row, _)| Id(row.partition));
@@ -262,19 +287,19 @@ impl Tables for Schema<'_> {
         columns.add(deleted, |(partition, _)| Id(*partition));
         columns.add_one(deleted.iter().map(|(_, written_us)| *written_us).max());
         columns.add_one(ranges.as_ref().map(Ranges::to_string));
-        let rows = self.0.query(&ADOPT, &columns.after(&[&Id(*queue), &&**group, &random::number()])).await?;
+        let rows = self.query(&ADOPT, &columns.after(&[&Id(*queue), &&**group, &random::number()])).await?;
         rows.first().map(|row| groups::noted_group(row, group)).transpose()
     }
+}
 
-    async fn group_job(&self, job: &GroupJob) -> Result<GroupOutcome, QueryError> {
-        kafka_groups::run(self.0, job).await
+impl Run<ChangeCursors<'_>> for Session {
+    async fn run(&self, &ChangeCursors { step }: &ChangeCursors<'_>) -> Result<GroupChanged, QueryError> {
+        groups::change(self, step).await
     }
+}
 
-    async fn change_group(&self, step: &GroupStep) -> Result<GroupChanged, QueryError> {
-        groups::change(self.0, step).await
-    }
-
-    async fn positions(&self, page: &PositionsPage) -> Result<CursorPositions, QueryError> {
-        groups::positions(self.0, page).await
+impl Run<CursorPage<'_>> for Session {
+    async fn run(&self, &CursorPage { page }: &CursorPage<'_>) -> Result<CursorPositions, QueryError> {
+        groups::positions(self, page).await
     }
 }

@@ -1,14 +1,10 @@
 //! Removes obsolete rows: segments and aborted ranges of deleted queues, and the lanes of dead brokers.
 
-use std::{
-    rc::{Rc, Weak},
-    time::Duration,
-};
+use std::{fmt::Debug, rc::Rc, time::Duration};
 
 use queen_model::id::PartitionId;
-use queen_runtime as rt;
 use queen_storage::retention::{REMOVAL_DELAY_US, STEP_BYTES, STEP_SEGMENTS};
-use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::types::Type;
 
 use super::{
     reclaim::fits_step,
@@ -74,57 +70,57 @@ const GROUP_CHANGES: Sql = Sql {
     types: &[],
 };
 
-/// Removes all obsolete rows, unless that is under way: other jobs would wait for a step of each sweep. After an error,
-/// the next call goes on.
-pub(crate) async fn sweep(server: Rc<Server>, session: Rc<Session>) {
-    if server.is_sweeping.replace(true) {
-        return;
-    }
-    if let Err(error) = try_sweep(&server, &session).await {
-        tracing::debug!(target: LOG_TARGET, "obsolete rows not removed yet: {error}");
-    }
-    server.upkeep.note_swept();
-    server.is_sweeping.set(false);
+/// How often obsolete rows are looked for.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How far a sweep has come.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Sweep {
+    /// Whether the aborted ranges are done, which come before the segments.
+    is_at_segments: bool,
+    from: PartitionId,
+    has_freed: bool,
 }
 
-async fn try_sweep(server: &Server, session: &Session) -> Result<(), QueryError> {
-    let (rows, bytes) = (i64::from(STEP_SEGMENTS), STEP_BYTES.cast_signed());
-    remove_in_steps(session, &RANGES_OF_DROPPED, &[&rows]).await?;
-    if remove_in_steps(session, &SEGMENTS_OF_DROPPED, &[&rows, &bytes]).await? {
-        server.upkeep.note_freed();
-    }
-    session.query(&DROPPED, &[&REMOVAL_DELAY_US]).await?;
-    session.query(&LANES, &[]).await?;
-    session.query(&GROUP_CHANGES, &[]).await?;
-    Ok(())
-}
-
-/// Repeats a statement that removes rows of deleted queues until there are none. Returns whether there were any.
-async fn remove_in_steps(session: &Session, sql: &Sql, limits: &[&(dyn ToSql + Sync)]) -> Result<bool, QueryError> {
-    let first = PartitionId::default();
-    let (mut from, mut has_removed) = (first, false);
-    loop {
-        let start: [&(dyn ToSql + Sync); 1] = [&Id(from)];
-        from = match session.query(sql, &[&start, limits].concat()).await?.first() {
-            Some(row) => id(row, 0)?,
-            // More queues may have been deleted meanwhile.
-            None if from != first => first,
-            None => return Ok(has_removed),
-        };
-        has_removed = true;
-    }
-}
-
-/// How often obsolete rows are removed.
-const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(60);
-
-/// Removes obsolete rows every [`HOUSEKEEPING_INTERVAL`] until the database is dropped.
-pub(crate) async fn sweep_periodically(server: Weak<Server>) {
-    loop {
-        rt::sleep(HOUSEKEEPING_INTERVAL).await;
-        let Some(server) = server.upgrade() else { return };
-        if let Ok(session) = server.changer.session(&server).await {
-            sweep(server, session).await;
+/// Takes a step of the sweep, and returns the pause after it. After an error, the next sweep goes on.
+pub(crate) async fn remove_obsolete(server: &Rc<Server>) -> Option<Duration> {
+    let mut sweep = server.sweep.take();
+    let has_more = async {
+        let session = server.changer.session(server).await.map_err(QueryError::Unavailable)?;
+        sweep.step(&session).await
+    };
+    match has_more.await {
+        Ok(true) => {
+            server.sweep.set(sweep);
+            return Some(Duration::ZERO);
         }
+        Ok(false) => {}
+        Err(error) => tracing::debug!(target: LOG_TARGET, "obsolete rows not removed yet: {error}"),
+    }
+    server.upkeep.note_swept(sweep.has_freed);
+    Some(SWEEP_INTERVAL)
+}
+
+impl Sweep {
+    /// Returns whether there is more to do.
+    async fn step(&mut self, session: &Session) -> Result<bool, QueryError> {
+        let (from, rows, bytes) = (Id(self.from), i64::from(STEP_SEGMENTS), STEP_BYTES.cast_signed());
+        let last = match self.is_at_segments {
+            false => session.query(&RANGES_OF_DROPPED, &[&from, &rows]).await?,
+            true => session.query(&SEGMENTS_OF_DROPPED, &[&from, &rows, &bytes]).await?,
+        };
+        match last.first() {
+            Some(row) => (self.from, self.has_freed) = (id(row, 0)?, self.is_at_segments),
+            // More queues may have been deleted meanwhile.
+            None if self.from != PartitionId::default() => self.from = PartitionId::default(),
+            None if !self.is_at_segments => self.is_at_segments = true,
+            None => {
+                session.query(&DROPPED, &[&REMOVAL_DELAY_US]).await?;
+                session.query(&LANES, &[]).await?;
+                session.query(&GROUP_CHANGES, &[]).await?;
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }

@@ -2,25 +2,39 @@
 
 use std::sync::Arc;
 
+use queen_contracts::queries::{
+    Run,
+    reads::{GetCommitted, HasSnapshot, ListGroups, ListIdle, ListUnattended},
+    writes::TakeGroup,
+};
 use queen_ids::TenantId;
 use queen_model::{
     groups::ChangedGroup,
     id::{PartitionId, QueueId, Uuid},
-    kafka::groups::{
-        GroupId, GroupJob, GroupOutcome, GroupType, GroupWrite, OffsetChanges, OffsetRow, PRESENCE_US, Presence,
-        QueueOffsets, Ranges, TakenGroup, Takeover,
+    kafka::{
+        group_json::TopicOffsets,
+        groups::{
+            GroupId, GroupOutcome, GroupType, GroupWrite, OffsetChanges, OffsetRow, PRESENCE_US, Presence,
+            QueueOffsets, Ranges, TakenGroup, Takeover,
+        },
+        transactions::UnstableOffsets,
     },
 };
-use queen_storage::random;
+use queen_storage::{
+    facade,
+    facade::{CursorGroups, CursorOffsets, FindUnstable, IdleCursorGroups, StageOffsets, WriteCursors},
+    random,
+};
 use tokio_postgres::{
     Row,
     types::{ToSql, Type},
 };
 
 use super::{
+    Db,
     groups::{changed_group, locked_cursor, noted_us},
     lookup::{group_by_name, groups_of, offset_at_time, optional_name, queue_by_id},
-    registry, staged_offsets,
+    staged_offsets,
     values::{Id, count, get, group_columns, id, newest_cursor, text},
 };
 use crate::{
@@ -297,48 +311,90 @@ pub(crate) struct StoredOffsets {
     has_staged: bool,
 }
 
-/// Runs one job on cursors alone. [`queen_storage::facade`] adds the keys.
-pub(crate) async fn run(session: &Session, job: &GroupJob) -> Result<GroupOutcome, QueryError> {
-    Ok(match job {
-        GroupJob::TakeOver(takeover) => take_over(session, takeover).await?,
-        GroupJob::HasSnapshot(group) => {
-            GroupOutcome::HasSnapshot(!query_group(session, &HAS_SNAPSHOT, group).await?.is_empty())
-        }
-        GroupJob::Unattended { after, or_taken_by } => {
-            page(session, &UNATTENDED, after.as_ref(), [&or_taken_by.as_deref(), &PRESENCE_US]).await?
-        }
-        GroupJob::Write(write) => self::write(session, write).await?,
-        GroupJob::Offsets(group, Some(queues)) => {
-            GroupOutcome::Offsets(offsets(session, group, queues, None).await?.queues)
-        }
-        GroupJob::Offsets(group, None) => {
-            let rows = query_group(session, &REGISTERED, group).await?;
-            let queues = rows.iter().map(|row| id(row, 0)).collect::<Result<Vec<_>, _>>()?;
-            GroupOutcome::Offsets(offsets(session, group, &queues, None).await?.queues)
-        }
-        GroupJob::Stage(staged) => staged_offsets::stage(session, staged).await?,
-        GroupJob::Unstable(group) => GroupOutcome::Unstable(staged_offsets::unstable(session, group).await?),
-        GroupJob::List(tenant, name) => {
-            let rows = session.query(&LIST, &[&Id::from(*tenant), &name.as_deref()]).await?;
-            let group = |row| Ok::<_, QueryError>((text(row, 6)?, presence(row)?));
-            GroupOutcome::Groups(rows.iter().map(group).collect::<Result<_, _>>()?)
-        }
-        GroupJob::Idle { after, with_offsets_us, without_offsets_us } => {
-            page(session, &IDLE, after.as_ref(), [with_offsets_us, without_offsets_us]).await?
-        }
-        GroupJob::Adopt(_) | GroupJob::Committed(..) => unreachable!("these need the keys of facades"),
-        GroupJob::Heartbeat(cluster, own) => GroupOutcome::Nodes(registry::heartbeat(session, cluster, own).await?),
-        GroupJob::Leave(cluster, own) => {
-            registry::leave(session, cluster, own).await?;
-            GroupOutcome::Nodes(Vec::new())
-        }
-    })
+impl Run<CursorOffsets<'_>> for Session {
+    async fn run(&self, &CursorOffsets { group, queues }: &CursorOffsets<'_>) -> Result<Vec<QueueOffsets>, QueryError> {
+        let queues = match queues {
+            Some(queues) => queues,
+            None => &query_group(self, &REGISTERED, group)
+                .await?
+                .iter()
+                .map(|row| id(row, 0))
+                .collect::<Result<Vec<_>, _>>()?,
+        };
+        Ok(offsets(self, group, queues, None).await?.queues)
+    }
 }
 
-async fn take_over(session: &Session, Takeover { group, fence, by }: &Takeover) -> Result<GroupOutcome, QueryError> {
-    let rows = session.query(&TAKE_OVER, &[&Id::from(group.tenant), &&*group.name, fence, &&**by]).await?;
-    let Some(row) = rows.first() else { return stored_fence(session, group).await.map(GroupOutcome::Fenced) };
-    Ok(GroupOutcome::Taken(TakenGroup { fence: get(row, 0)?, generation: get(row, 1)?, snapshot: get(row, 2)? }))
+impl Run<WriteCursors<'_>> for Session {
+    async fn run(&self, &WriteCursors { write: group }: &WriteCursors<'_>) -> Result<GroupOutcome, QueryError> {
+        write(self, group).await
+    }
+}
+
+impl Run<StageOffsets<'_>> for Session {
+    async fn run(&self, &StageOffsets { staged }: &StageOffsets<'_>) -> Result<GroupOutcome, QueryError> {
+        staged_offsets::stage(self, staged).await
+    }
+}
+
+impl Run<FindUnstable<'_>> for Session {
+    async fn run(&self, &FindUnstable { group }: &FindUnstable<'_>) -> Result<UnstableOffsets, QueryError> {
+        staged_offsets::unstable(self, group).await
+    }
+}
+
+impl Run<CursorGroups<'_>> for Session {
+    async fn run(
+        &self,
+        &CursorGroups { tenant, name }: &CursorGroups<'_>,
+    ) -> Result<Vec<(Arc<str>, Option<Presence>)>, QueryError> {
+        self.rows(&LIST, &[&Id::from(tenant), &name], |row| Ok((text(row, 6)?, presence(row)?))).await
+    }
+}
+
+impl Run<IdleCursorGroups<'_>> for Session {
+    async fn run(&self, &IdleCursorGroups { list }: &IdleCursorGroups<'_>) -> Result<Vec<GroupId>, QueryError> {
+        page(self, &IDLE, list.after.as_ref(), [&list.with_offsets_us, &list.without_offsets_us]).await
+    }
+}
+
+impl Run<HasSnapshot> for Db<'_> {
+    async fn run(&self, HasSnapshot { group }: &HasSnapshot) -> Result<bool, QueryError> {
+        Ok(!query_group(self.session, &HAS_SNAPSHOT, group).await?.is_empty())
+    }
+}
+
+impl Run<ListUnattended> for Db<'_> {
+    async fn run(&self, ListUnattended { after, or_taken_by }: &ListUnattended) -> Result<Vec<GroupId>, QueryError> {
+        page(self.session, &UNATTENDED, after.as_ref(), [&or_taken_by.as_deref(), &PRESENCE_US]).await
+    }
+}
+
+impl Run<GetCommitted> for Db<'_> {
+    async fn run(&self, GetCommitted { group, queue }: &GetCommitted) -> Result<Vec<TopicOffsets>, QueryError> {
+        facade::offsets::committed(self.session, group, *queue).await
+    }
+}
+
+impl Run<ListGroups> for Db<'_> {
+    async fn run(&self, list: &ListGroups) -> Result<Vec<(Arc<str>, Option<Presence>)>, QueryError> {
+        facade::groups::list(self.session, list).await
+    }
+}
+
+impl Run<ListIdle> for Db<'_> {
+    async fn run(&self, list: &ListIdle) -> Result<Vec<GroupId>, QueryError> {
+        facade::groups::idle(self.session, list).await
+    }
+}
+
+impl Run<TakeGroup> for Db<'_> {
+    async fn run(&self, TakeGroup { takeover }: &TakeGroup) -> Result<Result<TakenGroup, i64>, QueryError> {
+        let (session, Takeover { group, fence, by }) = (self.session, takeover);
+        let rows = session.query(&TAKE_OVER, &[&Id::from(group.tenant), &&*group.name, fence, &&**by]).await?;
+        let Some(row) = rows.first() else { return stored_fence(session, group).await.map(Err) };
+        Ok(Ok(TakenGroup { fence: get(row, 0)?, generation: get(row, 1)?, snapshot: get(row, 2)? }))
+    }
 }
 
 async fn stored_fence(session: &Session, group: &GroupId) -> Result<i64, QueryError> {
@@ -351,11 +407,10 @@ async fn page(
     sql: &Sql,
     after: Option<&GroupId>,
     [third, fourth]: [&(dyn ToSql + Sync); 2],
-) -> Result<GroupOutcome, QueryError> {
+) -> Result<Vec<GroupId>, QueryError> {
     let (tenant, name) = after.map(|group| (Id::from(group.tenant), &*group.name)).unzip();
-    let rows = session.query(sql, &[&tenant, &name, third, fourth]).await?;
-    let group = |row| Ok::<_, QueryError>(GroupId { tenant: TenantId(id(row, 0)?.0), name: text(row, 1)? });
-    rows.iter().map(group).collect::<Result<_, _>>().map(GroupOutcome::Page)
+    let group = |row: &Row| Ok(GroupId { tenant: TenantId(id(row, 0)?.0), name: text(row, 1)? });
+    session.rows(sql, &[&tenant, &name, third, fourth], group).await
 }
 
 pub(crate) async fn has_members(session: &Session, group: &GroupId) -> Result<bool, QueryError> {

@@ -16,10 +16,7 @@ use queen_model::{
     },
     store::{AdminOutcome, Done, StoreFailure},
 };
-use queen_storage::{
-    job::JobOutput,
-    transaction_row::{self, DamagedColumn},
-};
+use queen_storage::{transaction_row, transaction_row::DamagedColumn};
 use tokio_postgres::{Row, types::Type};
 
 use super::{
@@ -192,7 +189,7 @@ impl ConfirmedVersions {
 }
 
 /// Runs one job on the connection for its kind.
-pub(crate) async fn run(server: &Rc<Server>, job: &TransactionJob) -> Result<JobOutput, StoreFailure> {
+pub(crate) async fn run(server: &Rc<Server>, job: &TransactionJob) -> Result<Done, StoreFailure> {
     let outcome = match job {
         TransactionJob::Read(ids) => TransactionOutcome::Rows(read_confirmed(server, ids).await?),
         TransactionJob::Write(writes) => TransactionOutcome::Written(write_confirmed(server, writes).await?),
@@ -206,7 +203,7 @@ pub(crate) async fn run(server: &Rc<Server>, job: &TransactionJob) -> Result<Job
             TransactionOutcome::Page(server.with_retries(&server.reader, true, attempt).await?)
         }
     };
-    Ok(JobOutput::Log(Box::new(Done::Admin(AdminOutcome::KafkaTransactions(outcome)))))
+    Ok(Done::Admin(AdminOutcome::KafkaTransactions(outcome)))
 }
 
 /// Removes at most `limit` ids that have expired. True if there may be more.

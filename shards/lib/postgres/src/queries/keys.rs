@@ -178,7 +178,7 @@ pub(crate) fn prolonged<'a>(keys: &[(i64, &'a KeyWrite)]) -> Option<Columns<'a>>
 }
 
 /// The keys that exist among those that are named.
-pub(crate) async fn load(session: &Session, names: &[(TenantId, KeyName)]) -> Result<Loaded, QueryError> {
+pub(crate) async fn load(session: &Session, names: &[(TenantId, KeyName)]) -> Result<Vec<Option<KeyRow>>, QueryError> {
     let tenants: Vec<_> = names.iter().map(|(tenant, _)| Id::from(*tenant)).collect();
     let namespaces: Vec<_> = names.iter().map(|(_, name)| &*name.namespace).collect();
     let keys: Vec<_> = names.iter().map(|(_, name)| &*name.key).collect();
@@ -186,7 +186,7 @@ pub(crate) async fn load(session: &Session, names: &[(TenantId, KeyName)]) -> Re
     for of in session.query(&KEYS, &[&tenants, &namespaces, &keys]).await? {
         found[get::<i64>(&of, 0)? as usize - 1] = Some(row(&of)?);
     }
-    Ok(Loaded::Keys(found))
+    Ok(found)
 }
 
 /// A page of keys.
@@ -195,7 +195,7 @@ pub(crate) async fn page(
     tenant: TenantId,
     range: &KeyRange,
     max_bytes: u32,
-) -> Result<Loaded, QueryError> {
+) -> Result<(Vec<KeyRow>, bool), QueryError> {
     let end = end_of_prefix(&range.prefix);
     let (limit, after) = (i32::try_from(range.limit).unwrap_or(i32::MAX), range.after.as_deref());
     let found = session
@@ -218,11 +218,11 @@ pub(crate) async fn page(
         let next = row(of)?;
         bytes += next.value.len();
         if rows.len() == range.limit as usize || bytes > max_bytes as usize && !rows.is_empty() {
-            return Ok(Loaded::KeyPage { rows, truncated: true });
+            return Ok((rows, true));
         }
         rows.push(next);
     }
-    Ok(Loaded::KeyPage { rows, truncated: false })
+    Ok((rows, false))
 }
 
 /// Whether a receipt is kept.

@@ -1,16 +1,24 @@
 //! Reads dead letters.
 
+use queen_contracts::queries::{
+    Run,
+    reads::{CountLetters, GetLetters, ListLetters, SelectLetters},
+};
 use queen_model::{
     browse::MessageAddress,
+    encryption::KeyRing,
+    id::QueueId,
     letter::{LetterList, LetterPage, LetterRow, LetterSelection},
     row::DeadLetter,
 };
+use queen_storage::encryption::payloads::{has_sealed_letters, open_letters};
 use tokio_postgres::{
     Row,
     types::{ToSql, Type},
 };
 
 use super::{
+    Db, encryption,
     lookup::{partition_by_id, partitions_of, queue_by_id, queue_by_name},
     values::{Id, count, get, id, text},
 };
@@ -226,14 +234,18 @@ const OF_MESSAGE: Sql = Sql {
     types: &[Type::UUID, Type::BYTEA, Type::UUID],
 };
 
-/// A page of a list, newest failures first.
-///
-/// It goes through all letters by time, until it has passed more letters of others than there are partitions with letters.
-/// Then it costs less to look into each of those. So all pages together read each letter about once.
-pub(crate) async fn list(session: &Session, list: &LetterList) -> Result<LetterPage, QueryError> {
-    let Some(ids) = by_time(session, list).await? else { return by_partition(session, list).await };
-    let ids = ids.get(list.skip as usize..).unwrap_or_default();
-    page(&session.query(&LIST_BY_ID, &[&ids, &i64::from(list.limit), &i64::from(list.max_bytes)]).await?, 0)
+impl Run<ListLetters> for Db<'_> {
+    /// It goes through all letters by time, until it has passed more letters of others than there are partitions with letters.
+    /// Then it costs less to look into each of those. So all pages together read each letter about once.
+    async fn run(&self, ListLetters { list }: &ListLetters) -> Result<LetterPage, QueryError> {
+        let session = self.session;
+        let Some(ids) = by_time(session, list).await? else {
+            return self.opened(by_partition(session, list).await?).await;
+        };
+        let ids = ids.get(list.skip as usize..).unwrap_or_default();
+        let rows = &session.query(&LIST_BY_ID, &[&ids, &i64::from(list.limit), &i64::from(list.max_bytes)]).await?;
+        self.opened(page(rows, 0)?).await
+    }
 }
 
 /// The ids of the letters up to the one after the page. `None` if they are too far apart.
@@ -288,26 +300,37 @@ async fn by_partition(session: &Session, list: &LetterList) -> Result<LetterPage
 /// The highest id.
 const LAST: queen_model::id::Uuid = queen_model::id::Uuid([0xff; 16]);
 
-/// A page of selected letters.
-pub(crate) async fn selected(
-    session: &Session,
-    selection: &LetterSelection,
-    limit: u32,
-    max_bytes: Option<u32>,
-) -> Result<LetterPage, QueryError> {
-    let (limit, max_bytes) = (i64::from(limit), max_bytes.map(i64::from));
-    let rows = select(session, selection, limit + 1, [&SELECTED, &SELECTED_BY_ID], &[&limit, &max_bytes]).await?;
-    page(&rows, 0)
+impl Run<SelectLetters> for Db<'_> {
+    async fn run(
+        &self,
+        &SelectLetters { ref selection, limit, max_bytes }: &SelectLetters,
+    ) -> Result<LetterPage, QueryError> {
+        let (limit, max_bytes) = (i64::from(limit), max_bytes.map(i64::from));
+        let rows =
+            select(self.session, selection, limit + 1, [&SELECTED, &SELECTED_BY_ID], &[&limit, &max_bytes]).await?;
+        self.opened(page(&rows, 0)?).await
+    }
 }
 
-/// The number of selected letters, up to `limit`.
-pub(crate) async fn letter_count(
-    session: &Session,
-    selection: &LetterSelection,
-    limit: u32,
-) -> Result<u64, QueryError> {
-    let rows = select(session, selection, limit.into(), [&COUNT, &COUNT_BY_ID], &[]).await?;
-    rows.first().map_or(Ok(0), |row| count(row, 0))
+impl Run<CountLetters> for Db<'_> {
+    async fn run(&self, &CountLetters { ref selection, limit }: &CountLetters) -> Result<u64, QueryError> {
+        let rows = select(self.session, selection, limit.into(), [&COUNT, &COUNT_BY_ID], &[]).await?;
+        rows.first().map_or(Ok(0), |row| count(row, 0))
+    }
+}
+
+impl Run<GetLetters> for Db<'_> {
+    async fn run(&self, GetLetters { message }: &GetLetters) -> Result<LetterPage, QueryError> {
+        self.opened(of_message(self.session, message).await?).await
+    }
+}
+
+impl Db<'_> {
+    /// A redrive only asks whether the letters were encrypted, and a page does not have the ids of its queues.
+    async fn opened(&self, page: LetterPage) -> Result<LetterPage, QueryError> {
+        let open = |keys: &KeyRing, page: &mut LetterPage| open_letters(keys, &mut page.rows, Some(QueueId::default()));
+        encryption::open(&self.server.keys, has_sealed_letters(&page.rows), page, open).await
+    }
 }
 
 /// The letters of one message.

@@ -16,12 +16,11 @@ use tokio_postgres::{
 };
 
 use super::{
-    aborted, changes,
-    facade::Schema,
-    kafka_groups, keys,
+    aborted, changes, kafka_groups, keys,
     lookup::{group_by_name, partition_by_id, partition_by_name, queue_by_id, queue_by_name},
+    values,
     values::{
-        self, Id, count, cursor_columns, get, group_columns, id, is_snapshot, newest_cursor, partition_columns,
+        Id, count, cursor_columns, get, group_columns, id, is_snapshot, newest_cursor, partition_columns,
         partition_from, queue_columns,
     },
 };
@@ -267,7 +266,10 @@ pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             let rows = session.query(&TAILS, &[&Id(*partition), &below.cast_signed()]).await?;
             Loaded::Tails(rows.iter().map(|row| get(row, 0)).collect::<Result<_, _>>()?)
         }
-        Load::Aborted { partition, from } => aborted::load(session, *partition, *from).await?,
+        Load::Aborted { partition, from } => {
+            let (ranges, log_start) = aborted::load(session, *partition, *from).await?;
+            Loaded::Aborted { ranges, log_start }
+        }
         Load::OffsetAt { partition, stamp_us } => {
             Loaded::Offset(super::groups::offset_at(session, *partition, *stamp_us).await?)
         }
@@ -279,10 +281,13 @@ pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             let row = |row| Ok((count(row, 13)?, values::cursor(row, 0)?));
             Loaded::Cursors(rows.iter().map(row).collect::<Result<_, QueryError>>()?)
         }
-        Load::FacadeUse(group) => Loaded::FacadeUse(facade_use(&Schema(session), group).await?),
+        Load::FacadeUse(group) => Loaded::FacadeUse(facade_use(session, group).await?),
         Load::KafkaMembers(group) => Loaded::KafkaMembers(kafka_groups::has_members(session, group).await?),
-        Load::Keys(names) => keys::load(session, names).await?,
-        Load::KeyPage { tenant, range, max_bytes } => keys::page(session, *tenant, range, *max_bytes).await?,
+        Load::Keys(names) => Loaded::Keys(keys::load(session, names).await?),
+        Load::KeyPage { tenant, range, max_bytes } => {
+            let (rows, truncated) = keys::page(session, *tenant, range, *max_bytes).await?;
+            Loaded::KeyPage { rows, truncated }
+        }
         Load::Receipt(tenant, receipt) => keys::has_receipt(session, *tenant, *receipt).await?,
         Load::Timers(load) => Loaded::Timers(super::timers::load(session, load).await?),
         Load::Clock => {

@@ -2,9 +2,13 @@
 
 use std::collections::HashMap;
 
+use queen_contracts::queries::{
+    Run,
+    reads::{GetMessage, ListMessages},
+};
 use queen_model::{
     browse::{
-        AbortedSearch, BrowseRead, Browser, GroupProgress, MessageAddress, MessageDetail, MessageList, MessagePage,
+        AbortedSearch, BrowseRead, Browser, GroupProgress, MessageAddress, MessageDetail, MessagePage,
         PartitionProgress, SEARCHED_SEGMENTS_MAX, SEGMENT_BYTES_MAX, Span, SpanRead,
     },
     encryption::KeyRing,
@@ -14,6 +18,7 @@ use queen_model::{
 };
 use queen_storage::{
     encryption::payloads::{has_sealed_letters, open_letters},
+    facade::ReadClock,
     tier::reader::Reader,
 };
 use tokio_postgres::{
@@ -22,13 +27,15 @@ use tokio_postgres::{
 };
 
 use super::{
-    encryption, letters, load,
+    Db, encryption, letters, load,
     lookup::{groups_of, has_no_cursor, offset_at_time, partitions_of, queues_of, segment_at},
-    values::{self, Id, count, cursor_columns, get, id, partition_columns, partition_from, queue_columns, text},
+    values,
+    values::{Id, count, cursor_columns, get, id, partition_columns, partition_from, queue_columns, text},
 };
 use crate::{
     bodies::read::{open, segments},
     connection::session::{QueryError, Session, Sql},
+    server::Server,
 };
 
 /// The partitions that match, those with the newest messages first.
@@ -104,39 +111,37 @@ const SEGMENTS_WITH_HASH: Sql = Sql {
     types: &[Type::UUID, Type::INT8, Type::BYTEA, Type::INT8],
 };
 
-/// A page of messages, the newest first.
-pub(crate) async fn list(
-    session: &Session,
-    keys: &KeyRing,
-    tier: &Reader,
-    list: &MessageList,
-) -> Result<MessagePage, QueryError> {
-    let now_us = now_us(session).await?;
-    let parameters: [&(dyn ToSql + Sync); 7] = [
-        &Id::from(list.tenant),
-        &list.queue.as_deref(),
-        &list.namespace.as_deref(),
-        &list.task.as_deref(),
-        &list.partition.as_deref(),
-        &list.from_us(now_us),
-        &i64::from(list.partitions_max()),
-    ];
-    let rows = session.query(&PARTITIONS, &parameters).await?;
-    let found = rows.iter().map(|row| Ok((values::partition(row, 0)?, values::queue(row, values::PARTITION_COLUMNS)?)));
-    let partitions = with_groups(session, found.collect::<Result<_, QueryError>>()?, now_us).await?;
-    let mut browser = Browser::new(list, partitions, now_us);
-    while let Some(read) = browser.next_read() {
-        match read {
-            BrowseRead::Spans(read) => browser.add(&read, spans(session, &read).await?),
-            BrowseRead::Contents(mut read) => {
-                let segments = first_segments(session, keys, tier, &read.segments).await?;
-                find_aborted(session, &mut read.aborted).await?;
-                browser.add_contents(&read, &segments);
+impl Run<ListMessages> for Db<'_> {
+    async fn run(&self, ListMessages { list }: &ListMessages) -> Result<MessagePage, QueryError> {
+        let (session, Server { keys, tier, .. }) = (self.session, self.server);
+        let now_us = session.run(&ReadClock).await?;
+        let parameters: [&(dyn ToSql + Sync); 7] = [
+            &Id::from(list.tenant),
+            &list.queue.as_deref(),
+            &list.namespace.as_deref(),
+            &list.task.as_deref(),
+            &list.partition.as_deref(),
+            &list.from_us(now_us),
+            &i64::from(list.partitions_max()),
+        ];
+        let rows = session.query(&PARTITIONS, &parameters).await?;
+        let found =
+            rows.iter().map(|row| Ok((values::partition(row, 0)?, values::queue(row, values::PARTITION_COLUMNS)?)));
+        let partitions = with_groups(session, found.collect::<Result<_, QueryError>>()?, now_us).await?;
+        let mut browser = Browser::new(list, partitions, now_us);
+        while let Some(read) = browser.next_read() {
+            match read {
+                BrowseRead::Spans(read) => browser.add(&read, spans(session, &read).await?),
+                BrowseRead::Contents(mut read) => {
+                    let segments = first_segments(session, keys, tier, &read.segments).await?;
+                    find_aborted(session, &mut read.aborted).await?;
+                    browser.add_contents(&read, &segments);
+                }
             }
         }
+        let segments = first_segments(session, keys, tier, &browser.segments()).await?;
+        Ok(browser.page(&segments))
     }
-    let segments = first_segments(session, keys, tier, &browser.segments()).await?;
-    Ok(browser.page(&segments))
 }
 
 /// The first of these segments, up to the limit of their size.
@@ -158,46 +163,36 @@ async fn find_aborted(session: &Session, search: &mut AbortedSearch) -> Result<(
     Ok(())
 }
 
-/// One message.
-pub(crate) async fn find(
-    session: &Session,
-    keys: &KeyRing,
-    tier: &Reader,
-    address: &MessageAddress,
-) -> Result<Option<MessageDetail>, QueryError> {
-    let MessageAddress { tenant, partition, transaction_id } = address;
-    let Loaded::PartitionById(Some((partition, queue, _))) =
-        load::load(session, &Load::PartitionById(*partition)).await?
-    else {
-        return Ok(None);
-    };
-    if queue.tenant != *tenant {
-        return Ok(None);
-    }
-    let mut found = Vec::new();
-    if let Some(offset) = offset_of_message_id(transaction_id, partition.number) {
-        let parameters: [&(dyn ToSql + Sync); 2] = [&Id(partition.id), &offset.cast_signed()];
-        found = segments(session, tier, &SEGMENT_WITH_OFFSET, &parameters).await?;
-    }
-    let hash = hash_of_id(transaction_id.as_bytes()).to_le_bytes();
-    let parameters: [&(dyn ToSql + Sync); 4] =
-        [&Id(partition.id), &partition.log_start.cast_signed(), &&hash[..], &i64::from(SEARCHED_SEGMENTS_MAX)];
-    found.extend(segments(session, tier, &SEGMENTS_WITH_HASH, &parameters).await?);
-    let mut aborted = AbortedSearch::for_message(&partition, transaction_id);
-    find_aborted(session, &mut aborted).await?;
-    let found = open(keys, found).await?;
-    let (letters, queue_id) = (letters::of_message(session, address).await?.rows, Some(queue.id));
-    let open = move |keys: &KeyRing, letters: &mut Vec<_>| open_letters(keys, letters, queue_id);
-    let letters = encryption::open(keys, has_sealed_letters(&letters), letters, open).await?;
-    let now_us = now_us(session).await?;
-    let progress = with_groups(session, vec![(partition, queue)], now_us).await?.pop();
-    Ok(progress.and_then(|progress| MessageDetail::find(progress, transaction_id, &found, &aborted, &letters)))
-}
-
-async fn now_us(session: &Session) -> Result<i64, QueryError> {
-    match load::load(session, &Load::Clock).await? {
-        Loaded::Clock(now_us) => Ok(now_us),
-        loaded => unreachable!("asked for the time, got {loaded:?}"),
+impl Run<GetMessage> for Db<'_> {
+    async fn run(&self, GetMessage { address }: &GetMessage) -> Result<Option<MessageDetail>, QueryError> {
+        let (session, Server { keys, tier, .. }) = (self.session, self.server);
+        let MessageAddress { tenant, partition, transaction_id } = address;
+        let Loaded::PartitionById(Some((partition, queue, _))) =
+            load::load(session, &Load::PartitionById(*partition)).await?
+        else {
+            return Ok(None);
+        };
+        if queue.tenant != *tenant {
+            return Ok(None);
+        }
+        let mut found = Vec::new();
+        if let Some(offset) = offset_of_message_id(transaction_id, partition.number) {
+            let parameters: [&(dyn ToSql + Sync); 2] = [&Id(partition.id), &offset.cast_signed()];
+            found = segments(session, tier, &SEGMENT_WITH_OFFSET, &parameters).await?;
+        }
+        let hash = hash_of_id(transaction_id.as_bytes()).to_le_bytes();
+        let parameters: [&(dyn ToSql + Sync); 4] =
+            [&Id(partition.id), &partition.log_start.cast_signed(), &&hash[..], &i64::from(SEARCHED_SEGMENTS_MAX)];
+        found.extend(segments(session, tier, &SEGMENTS_WITH_HASH, &parameters).await?);
+        let mut aborted = AbortedSearch::for_message(&partition, transaction_id);
+        find_aborted(session, &mut aborted).await?;
+        let found = open(keys, found).await?;
+        let (letters, queue_id) = (letters::of_message(session, address).await?.rows, Some(queue.id));
+        let open = move |keys: &KeyRing, letters: &mut Vec<_>| open_letters(keys, letters, queue_id);
+        let letters = encryption::open(keys, has_sealed_letters(&letters), letters, open).await?;
+        let now_us = session.run(&ReadClock).await?;
+        let progress = with_groups(session, vec![(partition, queue)], now_us).await?.pop();
+        Ok(progress.and_then(|progress| MessageDetail::find(progress, transaction_id, &found, &aborted, &letters)))
     }
 }
 

@@ -1,4 +1,5 @@
-//! The SQL of all jobs that are no commits, in a file for each subject. [`routing`](crate::routing) calls these functions.
+//! The SQL of all jobs that are no commits, in a file for each subject. Queries are implemented for a [`Db`], a
+//! [`MaintenanceDb`] or a bare session.
 
 pub(crate) mod aborted;
 pub(crate) mod admin;
@@ -20,16 +21,69 @@ pub(crate) mod load;
 pub(crate) mod lookup;
 mod messages;
 mod queue_mode;
-pub(crate) mod read;
+mod read;
 pub(crate) mod reclaim;
 mod registry;
 mod retain;
 mod staged_offsets;
 mod stored;
 mod summary;
-pub(crate) mod survey;
+mod survey;
 pub(crate) mod timers;
 mod topics;
 mod traces;
-pub(crate) mod usage;
+mod usage;
 pub(crate) mod values;
+
+use queen_contracts::queries::Backend;
+use queen_storage::tier::reader::Reader;
+use tokio_postgres::{Row, types::ToSql};
+
+use crate::{
+    connection::session::{QueryError, Session, Sql},
+    server::Server,
+};
+
+/// The database as a read or a write sees it, on the store role's executor.
+#[derive(Clone, Copy)]
+pub(crate) struct Db<'a> {
+    pub(crate) session: &'a Session,
+    pub(crate) server: &'a Server,
+}
+
+/// The database as a query of maintenance sees it, on any executor.
+pub(crate) struct MaintenanceDb<'a> {
+    pub(crate) session: &'a Session,
+    pub(crate) tier: &'a Reader,
+}
+
+impl Backend for Db<'_> {
+    type Error = QueryError;
+}
+
+impl Backend for MaintenanceDb<'_> {
+    type Error = QueryError;
+}
+
+impl Backend for Session {
+    type Error = QueryError;
+}
+
+pub(crate) type Parameters<'a> = &'a [&'a (dyn ToSql + Sync)];
+
+impl Session {
+    /// What `read` makes of the rows of a statement.
+    pub(crate) async fn rows<T, C: FromIterator<T>>(
+        &self,
+        sql: &Sql,
+        parameters: Parameters<'_>,
+        read: impl FnMut(&Row) -> Result<T, QueryError>,
+    ) -> Result<C, QueryError> {
+        self.query(sql, parameters).await?.iter().map(read).collect()
+    }
+
+    /// Whether a statement returns any row.
+    pub(crate) async fn finds(&self, sql: &Sql, parameters: Parameters<'_>) -> Result<bool, QueryError> {
+        Ok(!self.query(sql, parameters).await?.is_empty())
+    }
+}

@@ -5,27 +5,29 @@
 //! from the position of the slowest named group on, or from that of queue mode if there is no named group. Cursors may
 //! lie below the log's start. Messages are counted up to the [readable end](Visibility::readable_end).
 
+use queen_contracts::queries::{
+    Run,
+    reads::{GetDepth, GetQueue, ListChanged, ListLags, ListPositions, ListQueues},
+};
 use queen_ids::TenantId;
 use queen_model::{
-    encryption::KeyRing,
+    groups::Positions,
     id::{QueueId, Uuid},
     kafka::transactions::Visibility,
     read::{
-        ChangedEntry, ChangedRow, Counts, DEPTH_ROW_BYTES, Depth, PARTITION_ROW_BYTES, PartitionLag, PartitionStats,
-        QUEUE_ROW_BYTES, QueueStats, Read, ReadAnswer,
+        ChangedEntry, ChangedPartitions, ChangedRow, Counts, DEPTH_ROW_BYTES, Depth, PARTITION_ROW_BYTES, PartitionLag,
+        PartitionStats, QUEUE_ROW_BYTES, QueueStats,
     },
     row::{QUEUE_MODE, QueueRow},
 };
-use queen_storage::{facade::positions, tier::reader::Reader};
+use queen_storage::facade::positions;
 use tokio_postgres::{Row, types::Type};
 
 use super::{
-    changes,
-    facade::Schema,
-    letters, load,
+    Db, changes, load,
     lookup::{group_by_name, is_hidden_from_group, offset_at_time, partitions_of, queues_of},
-    messages, stored, summary, topics, traces,
-    values::{self, Id, count, get, id, partition_columns, partition_from, queue_columns, text},
+    values,
+    values::{Id, count, get, id, partition_columns, partition_from, queue_columns, text},
 };
 use crate::connection::session::{QueryError, Session, Sql};
 
@@ -202,71 +204,50 @@ const CHANGED: Sql = Sql {
     types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8],
 };
 
-/// Runs one read.
-pub(crate) async fn read(
-    session: &Session,
-    keys: &KeyRing,
-    tier: &Reader,
-    read: &Read,
-) -> Result<ReadAnswer, QueryError> {
-    Ok(match read {
-        Read::Topics { tenant, id } => ReadAnswer::Topics(topics::list(session, *tenant, *id).await?),
-        Read::SegmentAt(partition, target) => {
-            ReadAnswer::SegmentAt(topics::segment_at(session, tier, *partition, *target).await?)
+impl Run<ListQueues> for Db<'_> {
+    async fn run(&self, ListQueues { tenant, after, max_bytes }: &ListQueues) -> Result<Vec<QueueStats>, QueryError> {
+        queues(self.session, *tenant, None, *after, *max_bytes).await
+    }
+}
+
+impl Run<GetQueue> for Db<'_> {
+    async fn run(
+        &self,
+        GetQueue { tenant, queue, max_bytes }: &GetQueue,
+    ) -> Result<Option<(QueueStats, Vec<PartitionStats>)>, QueryError> {
+        let Some(stats) = queues(self.session, *tenant, Some(queue), None, 1).await?.pop() else { return Ok(None) };
+        let partitions = partition_stats(self.session, &stats.row, *max_bytes).await?;
+        Ok(Some((stats, partitions)))
+    }
+}
+
+impl Run<GetDepth> for Db<'_> {
+    async fn run(&self, GetDepth { tenant, queue, group, max_bytes }: &GetDepth) -> Result<Option<Depth>, QueryError> {
+        let Some(queue) = load::queue_named(self.session, *tenant, queue).await? else { return Ok(None) };
+        depth(self.session, &queue, group.as_deref(), *max_bytes).await.map(Some)
+    }
+}
+
+impl Run<ListLags> for Db<'_> {
+    async fn run(&self, ListLags { tenant, queue, limit }: &ListLags) -> Result<Vec<PartitionLag>, QueryError> {
+        self.session.rows(&LAGS, &[&QUEUE_MODE, &Id::from(*tenant), &queue.as_deref(), &i64::from(*limit)], lag).await
+    }
+}
+
+impl Run<ListChanged> for Db<'_> {
+    async fn run(&self, ListChanged { tenant, entries }: &ListChanged) -> Result<ChangedPartitions, QueryError> {
+        let mut found = ChangedPartitions { safe_us: changes::safe_us(self.session).await? - 1, entries: Vec::new() };
+        for entry in entries {
+            found.entries.push(changed(self.session, *tenant, entry).await?);
         }
-        Read::PartitionBytes(queue) => ReadAnswer::PartitionBytes(topics::partition_bytes(session, *queue).await?),
-        Read::Stored { tenant, after } => ReadAnswer::Stored(stored::page(session, *tenant, after.as_ref()).await?),
-        Read::Queues { tenant, after, max_bytes } => {
-            ReadAnswer::Queues(queues(session, *tenant, None, *after, *max_bytes).await?)
-        }
-        Read::Queue { tenant, queue, max_bytes } => {
-            let queues = queues(session, *tenant, Some(queue), None, 1).await?;
-            ReadAnswer::Queue(match queues.into_iter().next() {
-                Some(stats) => {
-                    let partitions = partition_stats(session, &stats.row, *max_bytes).await?;
-                    Some(Box::new((stats, partitions)))
-                }
-                None => None,
-            })
-        }
-        Read::Depth { tenant, queue, group, max_bytes } => {
-            ReadAnswer::Depth(match load::queue_named(session, *tenant, queue).await? {
-                Some(row) => Some(depth(session, &row, group.as_deref(), *max_bytes).await?),
-                None => None,
-            })
-        }
-        Read::Lags { tenant, queue, limit } => {
-            let parameters = (Id::from(*tenant), queue.as_deref(), i64::from(*limit));
-            let rows = session.query(&LAGS, &[&QUEUE_MODE, &parameters.0, &parameters.1, &parameters.2]).await?;
-            ReadAnswer::Lags(rows.iter().map(lag).collect::<Result<_, _>>()?)
-        }
-        Read::Changed { tenant, entries } => {
-            let safe_us = changes::safe_us(session).await?;
-            let mut answers = Vec::with_capacity(entries.len());
-            for entry in entries {
-                answers.push(changed(session, *tenant, entry).await?);
-            }
-            ReadAnswer::Changed { safe_us: safe_us - 1, entries: answers }
-        }
-        Read::Positions(page) => ReadAnswer::Positions(positions::read(&Schema(session), page).await?),
-        Read::Summaries(page) => ReadAnswer::Summaries(summary::summaries(session, page).await?),
-        Read::Traces { tenant, filter, page, max_bytes } => {
-            traces::find(session, *tenant, filter, *page, *max_bytes).await?
-        }
-        Read::TraceNames { tenant, page } => traces::names(session, *tenant, *page).await?,
-        Read::Letters(list) => ReadAnswer::Letters(letters::list(session, list).await?),
-        Read::SelectedLetters { selection, limit, max_bytes } => {
-            ReadAnswer::Letters(letters::selected(session, selection, *limit, *max_bytes).await?)
-        }
-        Read::LetterCount { selection, limit } => {
-            ReadAnswer::Count(letters::letter_count(session, selection, *limit).await?)
-        }
-        Read::MessageLetters(message) => ReadAnswer::Letters(letters::of_message(session, message).await?),
-        Read::Messages(list) => ReadAnswer::Messages(messages::list(session, keys, tier, list).await?),
-        Read::Message(address) => {
-            ReadAnswer::Message(messages::find(session, keys, tier, address).await?.map(Box::new))
-        }
-    })
+        Ok(found)
+    }
+}
+
+impl Run<ListPositions> for Db<'_> {
+    async fn run(&self, ListPositions { page }: &ListPositions) -> Result<Positions, QueryError> {
+        positions::read(self.session, page).await
+    }
 }
 
 /// From four columns, the first at index `at`.
@@ -352,7 +333,7 @@ async fn depth(
     };
     let mut depth = Depth { pending, unlisted, conflation };
     if let Some(group) = group {
-        positions::depth(&Schema(session), queue, group, max_bytes, &mut depth).await?;
+        positions::depth(session, queue, group, max_bytes, &mut depth).await?;
     }
     Ok(depth)
 }

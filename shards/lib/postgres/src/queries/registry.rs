@@ -5,11 +5,15 @@
 //! It has a table of its own, so that clients of the key-value routes cannot change it, and a lock on it holds up
 //! nothing else.
 
+use queen_contracts::queries::{
+    Run,
+    writes::{RemoveNode, RenewNode},
+};
 use queen_model::kafka::groups::NodeRow;
 use tokio_postgres::types::Type;
 
-use super::values::get;
-use crate::connection::session::{QueryError, Session, Sql};
+use super::{Db, values::get};
+use crate::connection::session::{QueryError, Sql};
 
 /// Writes the row if it is missing, dead or the broker's own, and returns the live rows. The time is part of the fence,
 /// which so keeps rising after all brokers have left.
@@ -37,23 +41,29 @@ const LEAVE: Sql = Sql {
     types: &[Type::TEXT, Type::INT4, Type::INT8],
 };
 
-pub(crate) async fn heartbeat(session: &Session, cluster: &str, own: &NodeRow) -> Result<Vec<NodeRow>, QueryError> {
-    let NodeRow { id, host, port, incarnation, fence, lease_us } = own;
-    let rows =
-        session.query(&HEARTBEAT, &[&cluster, id, host, &i32::from(*port), incarnation, fence, lease_us]).await?;
-    let node = |row| {
-        Ok(NodeRow {
-            id: get(row, 0)?,
-            host: get(row, 1)?,
-            port: get::<i32>(row, 2)? as u16,
-            incarnation: get(row, 3)?,
-            fence: get(row, 4)?,
-            lease_us: get(row, 5)?,
-        })
-    };
-    rows.iter().map(node).collect()
+impl Run<RenewNode> for Db<'_> {
+    async fn run(&self, RenewNode { cluster, own }: &RenewNode) -> Result<Vec<NodeRow>, QueryError> {
+        let NodeRow { id, host, port, incarnation, fence, lease_us } = own;
+        let rows = self
+            .session
+            .query(&HEARTBEAT, &[&&**cluster, id, host, &i32::from(*port), incarnation, fence, lease_us])
+            .await?;
+        let node = |row| {
+            Ok(NodeRow {
+                id: get(row, 0)?,
+                host: get(row, 1)?,
+                port: get::<i32>(row, 2)? as u16,
+                incarnation: get(row, 3)?,
+                fence: get(row, 4)?,
+                lease_us: get(row, 5)?,
+            })
+        };
+        rows.iter().map(node).collect()
+    }
 }
 
-pub(crate) async fn leave(session: &Session, cluster: &str, own: &NodeRow) -> Result<(), QueryError> {
-    session.query(&LEAVE, &[&cluster, &own.id, &own.incarnation]).await.map(drop)
+impl Run<RemoveNode> for Db<'_> {
+    async fn run(&self, RemoveNode { cluster, own }: &RemoveNode) -> Result<(), QueryError> {
+        self.session.query(&LEAVE, &[&&**cluster, &own.id, &own.incarnation]).await.map(drop)
+    }
 }

@@ -11,7 +11,6 @@ use queen_storage::{facade::positions, options_text, retention::SUBTRACTED_SEGME
 use tokio_postgres::{Row, types::Type};
 
 use super::{
-    facade::Schema,
     lookup::{offset_at_time, queue_by_id, segments_from},
     values::{Id, count, get, id, partition_from},
 };
@@ -133,7 +132,7 @@ const ADVANCE: Sql = Sql {
 
 pub(crate) async fn retain(session: &Session, step: &Retain) -> Result<AdminOutcome, QueryError> {
     let (after, limit) = (step.after.cast_signed(), i64::from(step.limit));
-    let holds = positions::holds(&Schema(session), step).await?;
+    let holds = positions::holds(session, step).await?;
     let offsets: serde_json::Value = holds.iter().map(|(id, hold)| (id.to_string(), hold.offset)).collect();
     let offsets = (!holds.is_empty()).then(|| offsets.to_string());
     let replaced: Vec<_> =

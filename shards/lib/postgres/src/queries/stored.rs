@@ -1,14 +1,17 @@
 //! Measures what a tenant stores besides messages.
 
-use queen_ids::TenantId;
+use queen_contracts::queries::{Run, reads::MeasureStored};
 use queen_model::{
     key::KeyName,
     quota::{KEYS_PER_PAGE, ROW_BYTES, StoredPage},
 };
 use tokio_postgres::{Row, types::Type};
 
-use super::values::{Id, get, text};
-use crate::connection::session::{QueryError, Session, Sql};
+use super::{
+    Db,
+    values::{Id, get, text},
+};
+use crate::connection::session::{QueryError, Sql};
 
 const TIMERS_AND_TRACES: Sql = Sql {
     text: "SELECT ((SELECT coalesce(sum(bytes), 0) FROM queen.timer_count WHERE tenant = $1)
@@ -23,21 +26,20 @@ const KEYS: Sql = Sql {
     types: &[Type::UUID, Type::TEXT, Type::TEXT, Type::INT8],
 };
 
-/// The page after a key, or the first.
-pub(crate) async fn page(
-    session: &Session,
-    tenant: TenantId,
-    after: Option<&KeyName>,
-) -> Result<StoredPage, QueryError> {
-    let tenant = Id::from(tenant);
-    let other_bytes = match after {
-        None => {
-            session.query(&TIMERS_AND_TRACES, &[&tenant, &ROW_BYTES]).await?.first().map_or(Ok(0), |row| get(row, 0))?
-        }
-        Some(_) => 0,
-    };
-    let (namespace, key) = after.map_or(("", ""), |name| (&*name.namespace, &*name.key));
-    let rows = session.query(&KEYS, &[&tenant, &namespace, &key, &i64::from(KEYS_PER_PAGE)]).await?;
-    let key = |row: &Row| Ok((KeyName { namespace: text(row, 0)?, key: text(row, 1)? }, get(row, 2)?));
-    Ok(StoredPage::new(other_bytes, rows.iter().map(key).collect::<Result<_, QueryError>>()?))
+impl Run<MeasureStored> for Db<'_> {
+    async fn run(&self, MeasureStored { tenant, after }: &MeasureStored) -> Result<StoredPage, QueryError> {
+        let (session, tenant) = (self.session, Id::from(*tenant));
+        let other_bytes = match after {
+            None => session
+                .query(&TIMERS_AND_TRACES, &[&tenant, &ROW_BYTES])
+                .await?
+                .first()
+                .map_or(Ok(0), |row| get(row, 0))?,
+            Some(_) => 0,
+        };
+        let (namespace, key) = after.as_ref().map_or(("", ""), |name| (&*name.namespace, &*name.key));
+        let rows = session.query(&KEYS, &[&tenant, &namespace, &key, &i64::from(KEYS_PER_PAGE)]).await?;
+        let key = |row: &Row| Ok((KeyName { namespace: text(row, 0)?, key: text(row, 1)? }, get(row, 2)?));
+        Ok(StoredPage::new(other_bytes, rows.iter().map(key).collect::<Result<_, QueryError>>()?))
+    }
 }

@@ -2,19 +2,19 @@
 
 use std::collections::HashMap;
 
-use queen_model::{
-    read::Counts,
-    row::QUEUE_MODE,
-    summary::{QueueSummary, SummaryPage},
-};
+use queen_contracts::queries::{Run, reads::ListSummaries};
+use queen_model::{read::Counts, row::QUEUE_MODE, summary::QueueSummary};
 use tokio_postgres::types::Type;
 
 use super::{
+    Db,
     lookup::offset_at_time,
-    read::{self, count_columns, partitions},
-    values::{self, Id, count, id, partition_from, queue_columns},
+    read,
+    read::{count_columns, partitions},
+    values,
+    values::{Id, count, id, partition_from, queue_columns},
 };
-use crate::connection::session::{QueryError, Session, Sql};
+use crate::connection::session::{QueryError, Sql};
 
 /// Parameters: 1 tenant, 2 namespace, 3 task, 4 number of rows, 5 rows to skip.
 const QUEUES: Sql = Sql {
@@ -40,26 +40,33 @@ const SUMS: Sql = Sql {
     types: &[Type::TEXT, Type::UUID_ARRAY],
 };
 
-/// Reads a page of queues with their counts, newest first.
-pub(crate) async fn summaries(session: &Session, page: &SummaryPage) -> Result<Vec<QueueSummary>, QueryError> {
-    let (limit, offset) = (i64::from(page.page.limit), i64::from(page.page.offset));
-    let (namespace, task) = (page.namespace.as_deref(), page.task.as_deref());
-    let rows = session.query(&QUEUES, &[&Id::from(page.tenant), &namespace, &task, &limit, &offset]).await?;
-    let queues = rows.iter().map(|row| values::queue(row, 0)).collect::<Result<Vec<_>, _>>()?;
-    let ids: Vec<_> = queues.iter().map(|queue| Id(queue.id)).collect();
-    let sums = session.query(&SUMS, &[&QUEUE_MODE, &ids]).await?;
-    let sums = sums.iter().map(|row| Ok((id(row, 0)?, row))).collect::<Result<HashMap<_, _>, QueryError>>()?;
-    let summaries = queues.into_iter().map(|queue| {
-        let Some(sum) = sums.get(&queue.id) else {
-            return Ok(QueueSummary { row: queue, partitions: 0, leased: 0, with_dead: 0, counts: Counts::default() });
-        };
-        Ok(QueueSummary {
-            counts: read::counts(sum, 1)?,
-            partitions: count(sum, 5)?,
-            leased: count(sum, 6)?,
-            with_dead: count(sum, 7)?,
-            row: queue,
-        })
-    });
-    summaries.collect()
+impl Run<ListSummaries> for Db<'_> {
+    async fn run(&self, ListSummaries { page }: &ListSummaries) -> Result<Vec<QueueSummary>, QueryError> {
+        let (limit, offset) = (i64::from(page.page.limit), i64::from(page.page.offset));
+        let (namespace, task) = (page.namespace.as_deref(), page.task.as_deref());
+        let rows = self.session.query(&QUEUES, &[&Id::from(page.tenant), &namespace, &task, &limit, &offset]).await?;
+        let queues = rows.iter().map(|row| values::queue(row, 0)).collect::<Result<Vec<_>, _>>()?;
+        let ids: Vec<_> = queues.iter().map(|queue| Id(queue.id)).collect();
+        let sums = self.session.query(&SUMS, &[&QUEUE_MODE, &ids]).await?;
+        let sums = sums.iter().map(|row| Ok((id(row, 0)?, row))).collect::<Result<HashMap<_, _>, QueryError>>()?;
+        let summaries = queues.into_iter().map(|queue| {
+            let Some(sum) = sums.get(&queue.id) else {
+                return Ok(QueueSummary {
+                    row: queue,
+                    partitions: 0,
+                    leased: 0,
+                    with_dead: 0,
+                    counts: Counts::default(),
+                });
+            };
+            Ok(QueueSummary {
+                counts: read::counts(sum, 1)?,
+                partitions: count(sum, 5)?,
+                leased: count(sum, 6)?,
+                with_dead: count(sum, 7)?,
+                row: queue,
+            })
+        });
+        summaries.collect()
+    }
 }

@@ -2,14 +2,18 @@
 
 use queen_contracts::{
     observation::Backlog,
+    queries::{
+        Run,
+        reads::{CountQueues, SurveyPartitions},
+    },
     survey::{GroupFindings, QueueList, SurveyFindings, SurveyPage},
 };
 use queen_model::row::QUEUE_MODE;
-use queen_storage::{facade::positions, job::JobOutput};
+use queen_storage::facade::positions;
 use tokio_postgres::{Row, types::Type};
 
 use super::{
-    facade::Schema,
+    Db,
     lookup::{cursors_of, groups_of, has_no_cursor, is_hidden_from_group, offset_at_time, queue_by_id},
     values::{Id, count, get, id, partition_from, tenant, text},
 };
@@ -107,38 +111,41 @@ const BYTES: Sql = Sql {
     types: &[Type::UUID_ARRAY, Type::UUID_ARRAY, Type::INT8_ARRAY, Type::UUID_ARRAY],
 };
 
-/// Surveys a page of partitions.
-pub(crate) async fn survey(session: &Session, page: &SurveyPage) -> Result<JobOutput, QueryError> {
-    let rows = partitions(session, page).await?;
-    let (mut ids, mut queues, mut starts, mut ends) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    for row in &rows {
-        ids.push(get::<Id>(row, 0)?);
-        queues.push(get::<Id>(row, 1)?);
-        starts.push(get::<i64>(row, 3)?);
-        ends.push(get::<i64>(row, 4)?);
-    }
-    let groups = session.query(&GROUPS, &[&QUEUE_MODE, &ids, &queues, &starts, &ends]).await?;
-    let groups = groups.iter().map(group).collect::<Result<_, _>>()?;
-    let mut bytes = Vec::new();
-    if !page.measured.is_empty() {
-        let measured: Vec<_> = page.measured.iter().copied().map(Id::from).collect();
-        for row in session.query(&BYTES, &[&ids, &queues, &starts, &measured]).await? {
-            bytes.push((tenant(&row, 0)?, count(&row, 1)?));
+impl Run<SurveyPartitions> for Db<'_> {
+    async fn run(&self, SurveyPartitions { page }: &SurveyPartitions) -> Result<SurveyFindings, QueryError> {
+        let session = self.session;
+        let rows = partitions(session, page).await?;
+        let (mut ids, mut queues, mut starts, mut ends) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        for row in &rows {
+            ids.push(get::<Id>(row, 0)?);
+            queues.push(get::<Id>(row, 1)?);
+            starts.push(get::<i64>(row, 3)?);
+            ends.push(get::<i64>(row, 4)?);
         }
+        let groups = session.query(&GROUPS, &[&QUEUE_MODE, &ids, &queues, &starts, &ends]).await?;
+        let groups = groups.iter().map(group).collect::<Result<_, _>>()?;
+        let mut bytes = Vec::new();
+        if !page.measured.is_empty() {
+            let measured: Vec<_> = page.measured.iter().copied().map(Id::from).collect();
+            for row in session.query(&BYTES, &[&ids, &queues, &starts, &measured]).await? {
+                bytes.push((tenant(&row, 0)?, count(&row, 1)?));
+            }
+        }
+        let last = rows.last().filter(|_| rows.len() == page.limit as usize);
+        let end = last.map(|row| Ok::<_, QueryError>((id(row, 1)?, count(row, 2)?))).transpose()?;
+        let mut found = SurveyFindings { groups, bytes, end };
+        positions::survey(session, page, &mut found).await?;
+        Ok(found)
     }
-    let last = rows.last().filter(|_| rows.len() == page.limit as usize);
-    let end = last.map(|row| Ok::<_, QueryError>((id(row, 1)?, count(row, 2)?))).transpose()?;
-    let mut found = SurveyFindings { groups, bytes, end };
-    positions::survey(&Schema(session), page, &mut found).await?;
-    Ok(JobOutput::Surveyed(Box::new(found)))
 }
 
-/// Counts the queues, and names the newest.
-pub(crate) async fn queues(session: &Session, limit: u32) -> Result<QueueList, QueryError> {
-    let rows = session.query(&QUEUES, &[&i64::from(limit)]).await?;
-    let newest = rows.iter().map(|row| Ok((id(row, 0)?, tenant(row, 1)?, text(row, 2)?)));
-    let newest = newest.collect::<Result<_, QueryError>>()?;
-    Ok(QueueList { count: rows.first().map_or(Ok(0), |row| count(row, 3))?, newest })
+impl Run<CountQueues> for Db<'_> {
+    async fn run(&self, &CountQueues { limit }: &CountQueues) -> Result<QueueList, QueryError> {
+        let rows = self.session.query(&QUEUES, &[&i64::from(limit)]).await?;
+        let newest = rows.iter().map(|row| Ok((id(row, 0)?, tenant(row, 1)?, text(row, 2)?)));
+        let newest = newest.collect::<Result<_, QueryError>>()?;
+        Ok(QueueList { count: rows.first().map_or(Ok(0), |row| count(row, 3))?, newest })
+    }
 }
 
 async fn partitions(session: &Session, page: &SurveyPage) -> Result<Vec<Row>, QueryError> {

@@ -2,25 +2,32 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use queen_ids::TenantId;
+use queen_contracts::queries::{
+    Run,
+    reads::{FindSegmentAt, ListPartitionBytes, ListTopics},
+};
 use queen_model::{
-    id::{PartitionId, QueueId},
+    encryption::KeyRing,
+    id::PartitionId,
     kafka::{
         request::TopicRow,
         time::{TimeTarget, TimedSegment},
     },
+    stored::is_encrypted,
 };
 use queen_storage::tier::reader::Reader;
 use tokio_postgres::types::Type;
 
 use super::{
-    epochs,
+    Db, encryption, epochs,
     lookup::queue_by_id,
-    values::{self, Id, get, queue_columns},
+    values,
+    values::{Id, get, queue_columns},
 };
 use crate::{
     bodies::read::segments_with_rows,
     connection::session::{QueryError, Session, Sql},
+    server::Server,
 };
 
 /// Those of `$queues` that belong to the tenant `$1`, as topics.
@@ -75,44 +82,44 @@ const LATEST: Sql = Sql {
     types: &[Type::UUID, Type::INT8],
 };
 
-pub(crate) async fn list(
-    session: &Session,
-    tenant: TenantId,
-    id: Option<QueueId>,
-) -> Result<Vec<TopicRow>, QueryError> {
-    let rows = match id {
-        None => session.query(&TOPICS, &[&Id::from(tenant)]).await?,
-        Some(id) => session.query(&TOPIC_BY_ID, &[&Id::from(tenant), &Id(id)]).await?,
-    };
-    let topic = |row| {
-        Ok(TopicRow {
-            queue: values::queue(row, 0)?,
-            indexes: get::<i32>(row, 7)?.cast_unsigned(),
-            partitions: get::<i32>(row, 8)?.cast_unsigned(),
-            leader_epochs: BTreeMap::new(),
-        })
-    };
-    let mut topics: Vec<_> = rows.iter().map(topic).collect::<Result<_, QueryError>>()?;
-    let mut with_epochs = Vec::new();
-    for (topic, row) in topics.iter_mut().zip(&rows) {
-        with_epochs.extend(get::<bool>(row, 9)?.then_some(topic));
+impl Run<ListTopics> for Db<'_> {
+    async fn run(&self, &ListTopics { tenant, id }: &ListTopics) -> Result<Vec<TopicRow>, QueryError> {
+        let rows = match id {
+            None => self.session.query(&TOPICS, &[&Id::from(tenant)]).await?,
+            Some(id) => self.session.query(&TOPIC_BY_ID, &[&Id::from(tenant), &Id(id)]).await?,
+        };
+        let topic = |row| {
+            Ok(TopicRow {
+                queue: values::queue(row, 0)?,
+                indexes: get::<i32>(row, 7)?.cast_unsigned(),
+                partitions: get::<i32>(row, 8)?.cast_unsigned(),
+                leader_epochs: BTreeMap::new(),
+            })
+        };
+        let mut topics: Vec<_> = rows.iter().map(topic).collect::<Result<_, QueryError>>()?;
+        let mut with_epochs = Vec::new();
+        for (topic, row) in topics.iter_mut().zip(&rows) {
+            with_epochs.extend(get::<bool>(row, 9)?.then_some(topic));
+        }
+        epochs::add_to(self.session, with_epochs).await?;
+        Ok(topics)
     }
-    epochs::add_to(session, with_epochs).await?;
-    Ok(topics)
 }
 
-pub(crate) async fn segment_at(
-    session: &Session,
-    tier: &Reader,
-    partition: PartitionId,
-    target: TimeTarget,
-) -> Result<Vec<TimedSegment>, QueryError> {
-    let first = segment_from(session, tier, partition, 0, target).await?;
-    let second = match first.as_ref().filter(|first| first.is_partial()) {
-        Some(first) => segment_from(session, tier, partition, first.row.next, target).await?,
-        None => None,
-    };
-    Ok(first.into_iter().chain(second).collect())
+impl Run<FindSegmentAt> for Db<'_> {
+    async fn run(&self, &FindSegmentAt { partition, target }: &FindSegmentAt) -> Result<Vec<TimedSegment>, QueryError> {
+        let (session, Server { keys, tier, .. }) = (self.session, self.server);
+        let first = segment_from(session, tier, partition, 0, target).await?;
+        let second = match first.as_ref().filter(|first| first.is_partial()) {
+            Some(first) => segment_from(session, tier, partition, first.row.next, target).await?,
+            None => None,
+        };
+        let found: Vec<_> = first.into_iter().chain(second).collect();
+        let open = |keys: &KeyRing, found: &mut Vec<TimedSegment>| {
+            found.iter_mut().try_for_each(|found| keys.open_row(&mut found.row).map(drop))
+        };
+        encryption::open(keys, found.iter().any(|found| is_encrypted(&found.row)), found, open).await
+    }
 }
 
 async fn segment_from(
@@ -134,7 +141,8 @@ async fn segment_from(
     Ok(Some(TimedSegment { row, time_max_ms: get(found, 7)?, log_start: values::count(found, 8)? }))
 }
 
-pub(crate) async fn partition_bytes(session: &Session, queue: QueueId) -> Result<Vec<(Arc<str>, u64)>, QueryError> {
-    let rows = session.query(&BYTES, &[&Id(queue)]).await?;
-    rows.iter().map(|row| Ok((values::text(row, 0)?, values::count(row, 1)?))).collect()
+impl Run<ListPartitionBytes> for Db<'_> {
+    async fn run(&self, ListPartitionBytes { queue }: &ListPartitionBytes) -> Result<Vec<(Arc<str>, u64)>, QueryError> {
+        self.session.rows(&BYTES, &[&Id(*queue)], |row| Ok((values::text(row, 0)?, values::count(row, 1)?))).await
+    }
 }

@@ -1,9 +1,12 @@
 //! Stores, finds and removes traces.
 
+use queen_contracts::queries::{
+    Run,
+    reads::{FindTraces, ListTraceNames},
+};
 use queen_ids::TenantId;
 use queen_model::{
     id::hash_of_id,
-    read::ReadAnswer,
     trace::{NewTrace, Page, TRACE_KEPT_US, TRACES_MAX, TRACES_WITH_NAMES, Trace, TraceFilter, TraceName, TraceRow},
 };
 use queen_storage::traces::CHECK_EVERY;
@@ -13,6 +16,7 @@ use tokio_postgres::{
 };
 
 use super::{
+    Db,
     lookup::{partition_by_id, queue_by_id},
     values::{Id, count, get, id, text},
 };
@@ -193,28 +197,26 @@ pub(crate) async fn prune(session: &Session, limit: u32) -> Result<bool, QueryEr
 /// The most traces that one statement reads. Each may have 64 KiB.
 const SLICE_ROWS: u32 = 128;
 
-/// Finds traces, oldest first, until they have more than `max_bytes` of data.
-pub(crate) async fn find(
-    session: &Session,
-    tenant: TenantId,
-    filter: &TraceFilter,
-    page: Page,
-    max_bytes: usize,
-) -> Result<ReadAnswer, QueryError> {
-    let (mut rows, mut bytes) = (Vec::new(), 0);
-    loop {
-        let read = rows.len() as u32;
-        let slice = Page { offset: page.offset.saturating_add(read), limit: (page.limit - read).min(SLICE_ROWS) };
-        let (found, total) = find_slice(session, tenant, filter, slice).await?;
-        let is_last = found.len() < SLICE_ROWS as usize || read + SLICE_ROWS >= page.limit;
-        for row in found {
-            if bytes <= max_bytes {
-                bytes += row.trace.data.len();
-                rows.push(row);
+impl Run<FindTraces> for Db<'_> {
+    async fn run(
+        &self,
+        &FindTraces { tenant, ref filter, page, max_bytes }: &FindTraces,
+    ) -> Result<(Vec<TraceRow>, u64), QueryError> {
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        loop {
+            let read = rows.len() as u32;
+            let slice = Page { offset: page.offset.saturating_add(read), limit: (page.limit - read).min(SLICE_ROWS) };
+            let (found, total) = find_slice(self.session, tenant, filter, slice).await?;
+            let is_last = found.len() < SLICE_ROWS as usize || read + SLICE_ROWS >= page.limit;
+            for row in found {
+                if bytes <= max_bytes {
+                    bytes += row.trace.data.len();
+                    rows.push(row);
+                }
             }
-        }
-        if is_last || bytes > max_bytes {
-            return Ok(ReadAnswer::Traces { rows, total });
+            if is_last || bytes > max_bytes {
+                return Ok((rows, total));
+            }
         }
     }
 }
@@ -267,17 +269,21 @@ fn row(row: &Row) -> Result<TraceRow, QueryError> {
     })
 }
 
-/// The names of the newest traces.
-pub(crate) async fn names(session: &Session, tenant: TenantId, page: Page) -> Result<ReadAnswer, QueryError> {
-    let (traces, limit, offset) = (i64::from(TRACES_WITH_NAMES), i64::from(page.limit), i64::from(page.offset));
-    let found = session.query(&NAMES, &[&Id::from(tenant), &traces, &limit, &offset]).await?;
-    let total = found.first().map_or(Ok(0), |row| count(row, 0))?;
-    let mut rows = Vec::with_capacity(found.len());
-    for row in &found {
-        if let Some(name) = get::<Option<&str>>(row, 1)? {
-            let (traces, messages) = (count(row, 2)?, count(row, 3)?);
-            rows.push(TraceName { name: name.into(), traces, messages, last_us: get(row, 4)? });
+impl Run<ListTraceNames> for Db<'_> {
+    async fn run(
+        &self,
+        &ListTraceNames { tenant, page }: &ListTraceNames,
+    ) -> Result<(Vec<TraceName>, u64), QueryError> {
+        let (traces, limit, offset) = (i64::from(TRACES_WITH_NAMES), i64::from(page.limit), i64::from(page.offset));
+        let found = self.session.query(&NAMES, &[&Id::from(tenant), &traces, &limit, &offset]).await?;
+        let total = found.first().map_or(Ok(0), |row| count(row, 0))?;
+        let mut rows = Vec::with_capacity(found.len());
+        for row in &found {
+            if let Some(name) = get::<Option<&str>>(row, 1)? {
+                let (traces, messages) = (count(row, 2)?, count(row, 3)?);
+                rows.push(TraceName { name: name.into(), traces, messages, last_us: get(row, 4)? });
+            }
         }
+        Ok((rows, total))
     }
-    Ok(ReadAnswer::TraceNames { rows, total })
 }

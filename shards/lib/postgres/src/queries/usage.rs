@@ -1,11 +1,17 @@
 //! What tenants have asked of durable queues.
 
-use queen_contracts::DurableUsage;
+use queen_contracts::{
+    DurableUsage,
+    queries::{Run, reads::ListUsage, writes::AddUsage},
+};
 use queen_ids::TenantId;
 use tokio_postgres::{Row, types::Type};
 
-use super::values::{Id, count, tenant};
-use crate::connection::session::{QueryError, Session, Sql};
+use super::{
+    Db,
+    values::{Id, count, tenant},
+};
+use crate::connection::session::{QueryError, Sql};
 
 /// Rows are locked in the order of the tenants, so that brokers do not wait for each other in a circle.
 const ADD: Sql = Sql {
@@ -25,27 +31,20 @@ const LOAD: Sql = Sql {
     types: &[Type::UUID, Type::INT8],
 };
 
-/// Adds to what tenants have used, and returns the sums.
-pub(crate) async fn add(
-    session: &Session,
-    used: &[(TenantId, DurableUsage)],
-) -> Result<Vec<(TenantId, DurableUsage)>, QueryError> {
-    let tenants: Vec<_> = used.iter().map(|(tenant, _)| Id::from(*tenant)).collect();
-    let column = |of: fn(&DurableUsage) -> u64| used.iter().map(|(_, usage)| of(usage).cast_signed()).collect();
-    let columns: [Vec<i64>; 3] =
-        [column(|usage| usage.requests), column(|usage| usage.messages), column(|usage| usage.bytes)];
-    let rows = session.query(&ADD, &[&tenants, &columns[0], &columns[1], &columns[2]]).await?;
-    rows.iter().map(row).collect()
+impl Run<AddUsage> for Db<'_> {
+    async fn run(&self, AddUsage { used }: &AddUsage) -> Result<Vec<(TenantId, DurableUsage)>, QueryError> {
+        let tenants: Vec<_> = used.iter().map(|(tenant, _)| Id::from(*tenant)).collect();
+        let column = |of: fn(&DurableUsage) -> u64| used.iter().map(|(_, usage)| of(usage).cast_signed()).collect();
+        let columns: [Vec<i64>; 3] =
+            [column(|usage| usage.requests), column(|usage| usage.messages), column(|usage| usage.bytes)];
+        self.session.rows(&ADD, &[&tenants, &columns[0], &columns[1], &columns[2]], row).await
+    }
 }
 
-/// Loads a page of what tenants have used, sorted by tenant.
-pub(crate) async fn load(
-    session: &Session,
-    after: Option<TenantId>,
-    limit: u32,
-) -> Result<Vec<(TenantId, DurableUsage)>, QueryError> {
-    let rows = session.query(&LOAD, &[&after.map(Id::from), &i64::from(limit)]).await?;
-    rows.iter().map(row).collect()
+impl Run<ListUsage> for Db<'_> {
+    async fn run(&self, &ListUsage { after, limit }: &ListUsage) -> Result<Vec<(TenantId, DurableUsage)>, QueryError> {
+        self.session.rows(&LOAD, &[&after.map(Id::from), &i64::from(limit)], row).await
+    }
 }
 
 fn row(row: &Row) -> Result<(TenantId, DurableUsage), QueryError> {

@@ -1,35 +1,38 @@
-//! The thread that gets the space of dead bodies back: it [frees](super::freeing) dead files, and has thin ones
-//! [rewritten](super::rewrite). It also ends the feature once the last body has moved back into its row.
+//! Gets the space of dead bodies back: it [frees](super::freeing) dead files, and has thin ones [rewritten](super::rewrite). It
+//! also ends the feature once the last body has moved back into its row.
 //!
 //! It reads through a connection of its own, and asks the [`Writers`] for one change at a time. So its steps take turns
-//! with the clients' commits, and no commit waits while it reads or removes a file. It sleeps until the writing thread
-//! notifies it. All that it must remember across a restart is in the table `holder`.
+//! with the clients' commits, and no commit waits while it reads or removes a file. All that it must remember across a restart
+//! is in the table `holder`.
 
 use std::{
     collections::HashMap,
     io,
     path::{Path, PathBuf},
     sync::Arc,
-    thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
 
 use queen_contracts::{Feature, store::BodyFiles};
 use queen_storage::{
     bodies::rewrite::{HolderUse, Need, holder_to_clear},
+    job::SpaceStep,
     outcomes::Outcomes,
     tier::WAITS_FOR_OBJECTS,
 };
 use rusqlite::Connection;
 
-pub(crate) use super::signal::Signal;
 use super::{
-    freeing::{self, Freed},
-    holders::{self, Holder, State},
-    liveness::{self, FileUse},
+    freeing,
+    freeing::Freed,
+    holders,
+    holders::{Holder, State},
+    liveness,
+    liveness::FileUse,
     open_files::OpenFiles,
     reader::BodyReader,
-    rewrite::{self, Destination, Rewrite},
+    rewrite,
+    rewrite::{Destination, Rewrite},
     writers::{Growth, NotStored, Writers},
 };
 use crate::{
@@ -40,9 +43,6 @@ use crate::{
 
 const LOG_TARGET: &str = "queen_store::sqlite::bodies::housekeeper";
 
-/// The least time between two looks that find nothing to do. Notifications may come with every commit.
-const PAUSE: Duration = Duration::from_millis(50);
-
 /// Retention and deletions remove segments by partition, not by file. Halfway through, files look thin whose other bodies
 /// are about to go too. So files are summed only this long after a change, and when no segments wait for their removal.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
@@ -52,6 +52,9 @@ const SETTLE_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// How long to wait after a failure, or for a backup to end.
 const RETRY_TIME: Duration = Duration::from_secs(1);
+
+/// The same for the rows of deleted queues, where each failure is logged.
+const DROPPED_RETRY_TIME: Duration = Duration::from_secs(10);
 
 /// For how long a file with damaged bodies is left alone. An operator may restore it meanwhile.
 const DAMAGED_RETRY_TIME: Duration = Duration::from_secs(60);
@@ -65,53 +68,6 @@ pub(super) enum HousekeepingError {
     NotStored(#[from] NotStored),
     #[error("cannot lock {path:?}: {source}")]
     Lock { path: PathBuf, source: io::Error },
-}
-
-/// The handle of the thread. Dropping it waits for the step under way, so the [`Writers`] must still be there.
-#[derive(Debug)]
-pub(crate) struct Housekeeper {
-    signal: Signal,
-    thread: Option<JoinHandle<()>>,
-}
-
-impl Housekeeper {
-    /// Starts the thread on the database at `path`.
-    pub(crate) fn start(
-        path: &Path,
-        writers: Writers,
-        signal: Signal,
-        open_files: Arc<OpenFiles>,
-        outcomes: Arc<Outcomes>,
-    ) -> Result<Self, SqliteError> {
-        let housekeeping = Housekeeping {
-            connection: open_query_only(path)?,
-            reader: BodyReader::new(Arc::clone(&open_files)),
-            open_files,
-            writers,
-            outcomes,
-            rewrite: None,
-            rewritten_bytes: 0,
-            stale_since: None,
-            damaged: HashMap::new(),
-            failed_at: None,
-            waits_for_objects: false,
-        };
-        let thread = thread::Builder::new().name("queen-space".into()).spawn({
-            let signal = signal.clone();
-            move || housekeeping.run(&signal)
-        })?;
-        Ok(Self { signal, thread: Some(thread) })
-    }
-}
-
-impl Drop for Housekeeper {
-    fn drop(&mut self) {
-        self.signal.stop();
-        if let Some(thread) = self.thread.take() {
-            // The panic hook has reported a panic of the thread already.
-            let _ = thread.join();
-        }
-    }
 }
 
 /// What comes after a step.
@@ -129,8 +85,8 @@ impl Next {
     }
 }
 
-/// The state of the thread.
-struct Housekeeping {
+/// What is kept between the steps.
+pub(crate) struct Housekeeper {
     connection: Connection,
     reader: BodyReader,
     open_files: Arc<OpenFiles>,
@@ -149,22 +105,61 @@ struct Housekeeping {
     waits_for_objects: bool,
 }
 
-impl Housekeeping {
-    fn run(mut self, signal: &Signal) {
-        while !signal.is_stopped() {
-            match self.step() {
-                Ok(Next::Step) => {}
-                Ok(Next::Sleep(None)) => {
-                    self.failed_at = None;
-                    signal.wait(PAUSE, None);
+impl Housekeeper {
+    pub(crate) fn open(
+        path: &Path,
+        writers: Writers,
+        open_files: Arc<OpenFiles>,
+        outcomes: Arc<Outcomes>,
+    ) -> Result<Self, SqliteError> {
+        Ok(Self {
+            connection: open_query_only(path)?,
+            reader: BodyReader::new(Arc::clone(&open_files)),
+            open_files,
+            writers,
+            outcomes,
+            rewrite: None,
+            rewritten_bytes: 0,
+            stale_since: None,
+            damaged: HashMap::new(),
+            failed_at: None,
+            waits_for_objects: false,
+        })
+    }
+
+    /// Takes a step, and returns the pause after it.
+    pub(crate) fn take(&mut self, step: SpaceStep) -> Option<Duration> {
+        match step {
+            SpaceStep::FreeHolders => self.free_holders(),
+            SpaceStep::RemoveObsolete => self.remove_dropped().unwrap_or_else(|error| {
+                tracing::warn!(target: LOG_TARGET, "messages of deleted queues not removed yet: {error}");
+                Some(DROPPED_RETRY_TIME)
+            }),
+        }
+    }
+
+    fn remove_dropped(&self) -> rusqlite::Result<Option<Duration>> {
+        if !reclaim::has_dropped(&self.connection)? {
+            return Ok(None);
+        }
+        self.writers.transact(Growth::Freeing, reclaim::remove_dropped)?;
+        self.writers.note_replaced();
+        Ok(Some(Duration::ZERO))
+    }
+
+    fn free_holders(&mut self) -> Option<Duration> {
+        match self.step() {
+            Ok(Next::Step) => Some(Duration::ZERO),
+            Ok(Next::Sleep(None)) => {
+                self.failed_at = None;
+                None
+            }
+            Ok(Next::Sleep(Some(at))) => Some(at.saturating_duration_since(Instant::now())),
+            Err(error) => {
+                if self.failed_at.replace(Instant::now()).is_none() {
+                    tracing::warn!(target: LOG_TARGET, "files of messages not cleared yet, trying again: {error}");
                 }
-                Ok(Next::Sleep(deadline)) => signal.wait(PAUSE, deadline),
-                Err(error) => {
-                    if self.failed_at.replace(Instant::now()).is_none() {
-                        tracing::warn!(target: LOG_TARGET, "files of messages not cleared yet, trying again: {error}");
-                    }
-                    signal.wait(PAUSE, Some(Instant::now() + RETRY_TIME));
-                }
+                Some(RETRY_TIME)
             }
         }
     }

@@ -20,8 +20,6 @@ pub(crate) mod options;
 pub(crate) mod reader;
 mod replace;
 mod rewrite;
-mod signal;
-pub(crate) mod site;
 mod spares;
 pub(crate) mod start;
 pub(crate) mod status;

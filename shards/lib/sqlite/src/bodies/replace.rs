@@ -1,43 +1,44 @@
 //! Reads segments with their versions, and gives them other bodies. [`queen_storage::bodies::replace`] has the rules.
 
-use std::{borrow::Cow, ops::Range, sync::Arc};
+use std::{borrow::Cow, ops::Range};
 
+use queen_contracts::queries::Run;
 use queen_model::{compaction::RowVersion, id::PartitionId, stored::StoredBody};
-use queen_storage::bodies::{
-    BODY_APART_FROM_BYTES,
-    bursts::Bursts,
-    replace::{READ_BYTES, READ_ROWS, Replacement, StoredSegment, span},
+use queen_storage::{
+    bodies::{
+        BODY_APART_FROM_BYTES,
+        bursts::Bursts,
+        replace::{READ_BYTES, READ_ROWS, Replacement, StoredSegment, span},
+    },
+    queries::{ReadSegments, ReplaceSegments},
 };
-use rusqlite::{Connection, OptionalExtension, Result, params};
+use rusqlite::{Connection, Error, OptionalExtension, Result, params};
 
 use super::{
     file::Place,
-    reader::{BodyReader, SEGMENT, StoredRow},
-    writers::{Growth, NotStored, Writers},
+    reader::{SEGMENT, StoredRow},
+    writers::Growth,
 };
-use crate::queries::columns;
+use crate::queries::{FileReader, columns};
 
 /// Bodies of up to this size together may take the space that a full disk keeps for deletions.
 const FREEING_BYTES_MAX: usize = 64 * 1024;
 
-/// See [`Site::segments`](queen_storage::bodies::site::Site::segments).
-pub(super) fn segments(
-    connection: &Connection,
-    bodies: &mut BodyReader,
-    partition: PartitionId,
-    offsets: &Range<u64>,
-) -> Result<Vec<StoredSegment>> {
-    'read: loop {
-        let (mut rows, mut segments) = (rows(connection, partition, offsets)?, Vec::new());
-        bodies.fetch(rows.iter_mut().map(|(stored, _)| stored))?;
-        let mut bursts = Bursts::begin();
-        for (stored, version) in rows {
-            // If it is gone, the log's start has moved past it.
-            let Some(row) = bodies.resolve(connection, stored)? else { continue 'read };
-            segments.push(StoredSegment { row, version });
-            bursts.pause();
+impl Run<ReadSegments> for FileReader<'_> {
+    async fn run(&self, &ReadSegments { partition, ref offsets }: &ReadSegments) -> Result<Vec<StoredSegment>> {
+        let (connection, mut bodies) = (self.connection, self.bodies.borrow_mut());
+        'read: loop {
+            let (mut rows, mut segments) = (rows(connection, partition, offsets)?, Vec::new());
+            bodies.fetch(rows.iter_mut().map(|(stored, _)| stored))?;
+            let mut bursts = Bursts::begin();
+            for (stored, version) in rows {
+                // If it is gone, the log's start has moved past it.
+                let Some(row) = bodies.resolve(connection, stored)? else { continue 'read };
+                segments.push(StoredSegment { row, version });
+                bursts.pause();
+            }
+            return Ok(segments);
         }
-        return Ok(segments);
     }
 }
 
@@ -61,26 +62,23 @@ fn rows(connection: &Connection, partition: PartitionId, offsets: &Range<u64>) -
     Ok(rows)
 }
 
-/// Replaces all of these rows or none. With `options`, only while the partition's queue has those.
-pub(super) fn replace(
-    writers: &Writers,
-    partition: PartitionId,
-    options: Option<Arc<str>>,
-    rows: Vec<Replacement>,
-) -> Result<bool, NotStored> {
-    let large: Vec<_> = rows.iter().map(|row| &row.data).filter(|body| is_large(body)).cloned().collect();
-    let bytes: usize = rows.iter().map(|row| row.data.len()).sum();
-    let write = move |connection: &Connection, places: &[Place]| {
-        change_rows(connection, partition, options.as_deref(), &rows, places)
-    };
-    let is_written = if writers.takes_apart(large.iter().map(|body| body.len() as u64).sum()) {
-        writers.store(large, write)?
-    } else {
-        let growth = if bytes <= FREEING_BYTES_MAX { Growth::Freeing } else { Growth::Adding };
-        writers.transact(growth, move |connection| write(connection, &[]))?
-    };
-    writers.note_replaced();
-    Ok(is_written)
+impl Run<ReplaceSegments> for FileReader<'_> {
+    async fn run(&self, query: &ReplaceSegments) -> Result<bool> {
+        let (ReplaceSegments { partition, claim, rows }, writers) = (query.clone(), self.writers()?);
+        let large: Vec<_> = rows.iter().map(|row| &row.data).filter(|body| is_large(body)).cloned().collect();
+        let bytes: usize = rows.iter().map(|row| row.data.len()).sum();
+        let write = move |connection: &Connection, places: &[Place]| {
+            change_rows(connection, partition, claim.as_ref().map(|claim| &*claim.options), &rows, places)
+        };
+        let is_written = if writers.takes_apart(large.iter().map(|body| body.len() as u64).sum()) {
+            writers.store(large, write).map_err(|error| Error::ToSqlConversionFailure(Box::new(error)))?
+        } else {
+            let growth = if bytes <= FREEING_BYTES_MAX { Growth::Freeing } else { Growth::Adding };
+            writers.transact(growth, move |connection| write(connection, &[]))?
+        };
+        writers.note_replaced();
+        Ok(is_written)
+    }
 }
 
 fn is_large(body: &StoredBody) -> bool {

@@ -1,11 +1,13 @@
 //! What the threads that write know in common about the files.
 
 use std::sync::{
-    Mutex, PoisonError,
+    Arc, Mutex, PoisonError,
     atomic::{AtomicBool, Ordering},
 };
 
-use super::{directory::Directory, housekeeper::Signal, options::FileOptions};
+use queen_storage::outcomes::Outcomes;
+
+use super::{directory::Directory, options::FileOptions};
 use crate::disk::disk_space;
 
 /// The state of the files. A value that is a moment old does no harm: the rows decide.
@@ -16,13 +18,13 @@ pub(crate) struct Status {
     are_wanted: AtomicBool,
     is_reserve_gone: AtomicBool,
     open_file: Mutex<Option<(u64, u64)>>,
-    housekeeper: Signal,
+    outcomes: Arc<Outcomes>,
 }
 
 impl Status {
-    pub(crate) fn new(directory: Directory, options: FileOptions, housekeeper: Signal) -> Self {
+    pub(crate) fn new(directory: Directory, options: FileOptions, outcomes: Arc<Outcomes>) -> Self {
         let (are_wanted, is_reserve_gone) = (AtomicBool::new(false), AtomicBool::new(false));
-        Self { directory, options, are_wanted, is_reserve_gone, open_file: Mutex::new(None), housekeeper }
+        Self { directory, options, are_wanted, is_reserve_gone, open_file: Mutex::new(None), outcomes }
     }
 
     /// As [`holders::are_wanted`](super::holders::are_wanted).
@@ -61,6 +63,6 @@ impl Status {
 
     /// Tells the housekeeper that there may be space to free.
     pub(crate) fn notify(&self) {
-        self.housekeeper.notify();
+        self.outcomes.wakeups.holders.notify_one();
     }
 }

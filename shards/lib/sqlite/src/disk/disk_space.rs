@@ -7,13 +7,17 @@
 //! space on the disk, the reserve is created again and the database may grow.
 
 use std::{
-    fs::{self, File},
+    fs,
+    fs::File,
     io,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
-use queen_contracts::store::{BodyFiles, DiskUsage};
+use queen_contracts::{
+    queries::AnyWrite,
+    store::{BodyFiles, DiskUsage},
+};
 use queen_model::{
     bundle::{Bundle, KeyChange, KeyWrite},
     health::Health,
@@ -322,7 +326,7 @@ fn spare_pages(job: &Job) -> u64 {
             | Admin::Reclaim { .. }
             | Admin::Prune { .. },
         ))
-        | Job::Remove(_) => {
+        | Job::Write(AnyWrite::Undeclare(_)) => {
             return FREEING_PAGES;
         }
         Job::Log(Work::Admin(Admin::KafkaTransactions(job))) => {
@@ -341,7 +345,7 @@ fn spare_pages(job: &Job) -> u64 {
         Job::Log(Work::Create(creates)) => creates.iter().any(|create| !matches!(create, Create::Group { .. })),
         // Kafka's consumers cannot read a queue with named partitions before that is stored.
         Job::Log(Work::Admin(Admin::Configure { must_exist: true, patch, .. })) => patch.topic.indexing.is_none(),
-        Job::Log(Work::Admin(Admin::Configure { .. } | Admin::Trace(_))) | Job::Declare(_) | Job::Amend(_) => true,
+        Job::Log(Work::Admin(Admin::Configure { .. } | Admin::Trace(_))) | Job::Write(AnyWrite::Declare(_)) => true,
         _ => false,
     };
     if adds_data { 0 } else { SPARE_PAGES }

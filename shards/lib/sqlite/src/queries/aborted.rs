@@ -4,7 +4,7 @@
 use queen_model::{
     id::PartitionId,
     kafka::transactions::AbortedRange,
-    store::{ABORTED_PER_PAGE, Append, Loaded},
+    store::{ABORTED_PER_PAGE, Append},
 };
 use rusqlite::{Connection, Result, params};
 
@@ -26,7 +26,7 @@ pub(crate) fn store(connection: &Connection, append: &Append) -> Result<()> {
 }
 
 /// Loads a page of the ranges whose markers are at `from` or later, and then the start of the log.
-pub(crate) fn load(connection: &Connection, partition: PartitionId, from: u64) -> Result<Loaded> {
+pub(crate) fn load(connection: &Connection, partition: PartitionId, from: u64) -> Result<(Vec<AbortedRange>, u64)> {
     let ranges = connection
         .prepare_cached(
             "SELECT producer_id, first_offset, last_offset, stable FROM aborted_range
@@ -44,7 +44,7 @@ pub(crate) fn load(connection: &Connection, partition: PartitionId, from: u64) -
     let log_start = connection
         .prepare_cached("SELECT coalesce((SELECT log_start FROM partition WHERE id = ?1), 0)")?
         .query_row([partition.0], |row| columns::count(row, 0))?;
-    Ok(Loaded::Aborted { ranges, log_start })
+    Ok((ranges, log_start))
 }
 
 /// Removes at most `limit` ranges whose markers are below an offset. Returns how many.

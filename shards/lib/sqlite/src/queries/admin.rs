@@ -11,10 +11,11 @@ use queen_storage::{facade, options_text, random};
 use rusqlite::{Connection, Error, OptionalExtension, Result, params};
 
 use super::{
-    columns::{self, CURSOR},
-    create::{self, NewQueue},
+    File, at_once, columns,
+    columns::CURSOR,
+    create,
+    create::NewQueue,
     epochs,
-    facade::with_tables,
     filter::{equals_if, names_or_any},
     kafka_transactions, keys, queue_mode, reclaim, retain, staged_offsets, timers, traces,
 };
@@ -48,10 +49,12 @@ pub(crate) fn admin(connection: &Connection, admin: &Admin, appended_bytes: u64,
                 | kafka_transactions::prune(connection, *limit, now_us)?;
             Ok(AdminOutcome::Pruned { more })
         }
-        Admin::Group(step) => with_tables(connection, now_us, async |file| facade::groups::change(file, step).await)
-            .map(AdminOutcome::Group),
-        Admin::KafkaGroups(job) => with_tables(connection, now_us, async |file| facade::groups::run(file, job).await)
-            .map(AdminOutcome::KafkaGroups),
+        Admin::Group(step) => {
+            at_once(facade::groups::change(&File { connection, now_us }, step)).map(AdminOutcome::Group)
+        }
+        Admin::KafkaGroups(job) => {
+            at_once(facade::groups::run(&File { connection, now_us }, job)).map(AdminOutcome::KafkaGroups)
+        }
         Admin::KafkaTransactions(job) => {
             Ok(AdminOutcome::KafkaTransactions(kafka_transactions::run(connection, job, now_us)?))
         }

@@ -1,11 +1,18 @@
 //! The operators' switches and grants.
 
-use queen_contracts::{Control, ControlAsk, DurableLimits, Grant, Switch};
+use queen_contracts::{
+    Control, ControlAsk, DurableLimits, Features, Grant, Switch,
+    queries::{
+        Run,
+        reads::{LoadControl, LoadFeatures},
+        writes::ChangeControl,
+    },
+};
 use queen_ids::TenantId;
-use queen_storage::{job::JobOutput, limit};
+use queen_storage::limit;
 use rusqlite::{Connection, Result, Row, params};
 
-use super::features;
+use super::{File, FileReader, features};
 
 /// Loads all switches and grants.
 pub(crate) fn load(connection: &Connection) -> Result<Control> {
@@ -30,6 +37,18 @@ pub(crate) fn load(connection: &Connection) -> Result<Control> {
     Ok(control)
 }
 
+impl Run<LoadControl> for FileReader<'_> {
+    async fn run(&self, _: &LoadControl) -> Result<Control> {
+        load(self.connection)
+    }
+}
+
+impl Run<LoadFeatures> for FileReader<'_> {
+    async fn run(&self, _: &LoadFeatures) -> Result<Features> {
+        features::load_known(self.connection)
+    }
+}
+
 fn grant(row: &Row<'_>) -> Result<(TenantId, Grant)> {
     let grant = Grant {
         enabled: row.get(1)?,
@@ -49,24 +68,25 @@ fn durable_limits(row: &Row<'_>) -> Result<(TenantId, DurableLimits)> {
     Ok((TenantId(row.get(0)?), limits))
 }
 
-/// Makes a change, if one is asked for, and loads all switches and grants.
-pub(crate) fn control(connection: &Connection, ask: &ControlAsk) -> Result<JobOutput> {
-    let changed = match ask {
-        ControlAsk::Load => 0,
-        ControlAsk::LoadFeatures => return features::load_known(connection).map(JobOutput::Features),
-        ControlAsk::Enable(asked) => features::enable(connection, *asked)?,
-        ControlAsk::Disable(asked) => features::disable(connection, *asked)?,
-        ControlAsk::Set(switch, on) => set(connection, *switch, *on)?,
-        ControlAsk::PutGrant(tenant, grant) => put_grant(connection, *tenant, grant)?,
-        ControlAsk::RemoveGrant(tenant) => {
-            connection.prepare_cached("DELETE FROM ephemeral_quota WHERE tenant_id = ?1")?.execute(params![tenant.0])?
-        }
-        ControlAsk::PutDurableLimits(tenant, limits) => put_durable_limits(connection, *tenant, limits)?,
-        ControlAsk::RemoveDurableLimits(tenant) => {
-            connection.prepare_cached("DELETE FROM durable_quota WHERE tenant_id = ?1")?.execute(params![tenant.0])?
-        }
-    };
-    Ok(JobOutput::Control { control: load(connection)?, changed: changed > 0 })
+impl Run<ChangeControl> for File<'_> {
+    async fn run(&self, ChangeControl { ask }: &ChangeControl) -> Result<Result<(Control, bool), Vec<String>>> {
+        let connection = self.connection;
+        let changed = match ask {
+            ControlAsk::Load | ControlAsk::LoadFeatures => 0,
+            ControlAsk::Enable(asked) => features::enable(connection, *asked)?,
+            ControlAsk::Disable(asked) => features::disable(connection, *asked)?,
+            ControlAsk::Set(switch, on) => set(connection, *switch, *on)?,
+            ControlAsk::PutGrant(tenant, grant) => put_grant(connection, *tenant, grant)?,
+            ControlAsk::RemoveGrant(tenant) => connection
+                .prepare_cached("DELETE FROM ephemeral_quota WHERE tenant_id = ?1")?
+                .execute(params![tenant.0])?,
+            ControlAsk::PutDurableLimits(tenant, limits) => put_durable_limits(connection, *tenant, limits)?,
+            ControlAsk::RemoveDurableLimits(tenant) => connection
+                .prepare_cached("DELETE FROM durable_quota WHERE tenant_id = ?1")?
+                .execute(params![tenant.0])?,
+        };
+        Ok(Ok((load(connection)?, changed > 0)))
+    }
 }
 
 /// Sets a switch. One without a row is at its default, and setting it to the default then changes nothing.

@@ -1,10 +1,18 @@
 //! The declarations of ephemeral queues.
 
-use queen_contracts::store::Declaration;
+use queen_contracts::{
+    queries::{
+        Run,
+        reads::LoadDeclarations,
+        writes::{Declare, Undeclare},
+    },
+    store::Declaration,
+};
 use queen_ids::{QueueKey, TenantId};
-use queen_storage::job::JobOutput;
 use rusqlite::{Connection, OptionalExtension as _, Result, params};
 use serde_json::Value;
+
+use super::{File, FileReader};
 
 /// Loads all declarations.
 pub(crate) fn load(connection: &Connection) -> Result<Vec<Declaration>> {
@@ -21,24 +29,34 @@ pub(crate) fn load(connection: &Connection) -> Result<Vec<Declaration>> {
         .collect()
 }
 
-/// Stores a declaration, with the present time if it has none.
-pub(crate) fn declare(connection: &Connection, declared: &Declaration, now_us: i64) -> Result<JobOutput> {
-    let QueueKey { tenant, queue } = &declared.key;
-    let updated_at_ms = match declared.updated_at_ms {
-        0 => now_us / 1000,
-        given => given.cast_signed(),
-    };
-    connection
-        .prepare_cached(
-            "INSERT OR REPLACE INTO ephemeral_queue (tenant, queue, options, updated_at_ms, origin, is_deleted)
-             VALUES (?1, ?2, coalesce(?3, '{}'), ?4, ?5, ?3 IS NULL)",
-        )?
-        .execute(params![tenant.0, queue, declared.options_json, updated_at_ms, declared.origin])?;
-    Ok(JobOutput::Declared { updated_at_ms: updated_at_ms.cast_unsigned() })
+impl Run<LoadDeclarations> for FileReader<'_> {
+    async fn run(&self, _: &LoadDeclarations) -> Result<Vec<Declaration>> {
+        load(self.connection)
+    }
 }
 
-/// Stores the options of `changes` on top of those that the queue is declared with.
-pub(crate) fn amend(connection: &Connection, changes: &Declaration, now_us: i64) -> Result<JobOutput> {
+impl Run<Declare> for File<'_> {
+    async fn run(&self, Declare { declaration, is_amendment }: &Declare) -> Result<Declaration> {
+        let mut stored = declaration.clone();
+        if *is_amendment {
+            stored.options_json = Some(amended(self.connection, declaration)?);
+        }
+        if stored.updated_at_ms == 0 {
+            stored.updated_at_ms = (self.now_us / 1000).cast_unsigned();
+        }
+        let Declaration { key, options_json, updated_at_ms, origin } = &stored;
+        self.connection
+            .prepare_cached(
+                "INSERT OR REPLACE INTO ephemeral_queue (tenant, queue, options, updated_at_ms, origin, is_deleted)
+                 VALUES (?1, ?2, coalesce(?3, '{}'), ?4, ?5, ?3 IS NULL)",
+            )?
+            .execute(params![key.tenant.0, key.queue, options_json, updated_at_ms.cast_signed(), origin])?;
+        Ok(stored)
+    }
+}
+
+/// The options of `changes` on top of those that the queue is declared with.
+fn amended(connection: &Connection, changes: &Declaration) -> Result<String> {
     let before: Option<String> = connection
         .prepare_cached("SELECT options FROM ephemeral_queue WHERE tenant = ?1 AND queue = ?2")?
         .query_row(params![changes.key.tenant.0, changes.key.queue], |row| row.get(0))
@@ -46,12 +64,7 @@ pub(crate) fn amend(connection: &Connection, changes: &Declaration, now_us: i64)
     let parse = |text: Option<&str>| serde_json::from_str(text.unwrap_or("{}")).unwrap_or_default();
     let mut options = parse(before.as_deref());
     merge(&mut options, parse(changes.options_json.as_deref()));
-    let options_json = options.to_string();
-    let amended = Declaration { options_json: Some(options_json.clone()), ..changes.clone() };
-    let JobOutput::Declared { updated_at_ms } = declare(connection, &amended, now_us)? else {
-        unreachable!("a declaration is answered with its time");
-    };
-    Ok(JobOutput::Amended { updated_at_ms, options_json })
+    Ok(options.to_string())
 }
 
 /// Unlike SQLite's `json_patch`, this lets the last of two members of one name count, as the broker's parser does.
@@ -64,10 +77,12 @@ fn merge(options: &mut Value, changes: Value) {
     }
 }
 
-/// Deletes a declaration.
-pub(crate) fn remove(connection: &Connection, key: &QueueKey, now_us: i64) -> Result<JobOutput> {
-    let removed = connection
-        .prepare_cached("DELETE FROM ephemeral_queue WHERE tenant = ?1 AND queue = ?2")?
-        .execute(params![key.tenant.0, key.queue])?;
-    Ok(JobOutput::Removed { declared: removed > 0, updated_at_ms: (now_us / 1000).cast_unsigned() })
+impl Run<Undeclare> for File<'_> {
+    async fn run(&self, Undeclare { key }: &Undeclare) -> Result<(bool, u64)> {
+        let removed = self
+            .connection
+            .prepare_cached("DELETE FROM ephemeral_queue WHERE tenant = ?1 AND queue = ?2")?
+            .execute(params![key.tenant.0, key.queue])?;
+        Ok((removed > 0, (self.now_us / 1000).cast_unsigned()))
+    }
 }

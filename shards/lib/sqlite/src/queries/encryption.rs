@@ -1,22 +1,23 @@
-//! The jobs for [encryption](queen_storage::encryption). No other broker uses the file, so there are no writers to know of, and
+//! The queries for [encryption](queen_storage::encryption). No other broker uses the file, so there are no writers to know of, and
 //! this one always has the lead.
 
-use std::{
-    sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
+use queen_contracts::queries::{
+    Run,
+    reads::ListKeys,
+    writes::{RegisterSeal, RelistPlaintext, RenewSeal, RequireEncryption},
 };
-
 use queen_ids::TenantId;
 use queen_model::{
-    encryption::{KeyId, KeyTable, MissingKey, QueueKeyRow, Seal},
+    encryption::{KeyId, KeyTable, MissingKey, QueueKeyRow},
     id::QueueId,
 };
-use queen_storage::encryption::{
-    Copies, KeyJob, KeyOutcome, LetterCopy, PAGE_BYTES, PAGE_ROWS, TimerCopy, number_of, seal_of,
+use queen_storage::{
+    encryption::{LetterCopy, PAGE_BYTES, PAGE_ROWS, TimerCopy, number_of, seal_of},
+    queries::{LeadRotation, ReadLetterCopies, ReadTimerCopies, ReplaceLetterCopies, ReplaceTimerCopies, RetireSeal},
 };
-use rusqlite::{Connection, Error, Result, Row, Rows, params};
+use rusqlite::{Error, Result, Row, Rows, params};
 
-use super::columns;
+use super::{File, FileReader, columns};
 
 /// The rows that [`row`] reads.
 const ROWS: &str = "SELECT k.queue_id, q.tenant, q.name, k.key_id, k.since_us
@@ -27,90 +28,102 @@ pub(crate) fn refusal(missing: MissingKey) -> Error {
     Error::ToSqlConversionFailure(Box::new(missing))
 }
 
-/// Runs a job, within a transaction unless it is a read.
-pub(crate) fn run(connection: &Connection, job: &KeyJob) -> Result<KeyOutcome> {
-    let now_us = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as i64;
-    let table = |rows| KeyOutcome::Table(KeyTable { rows, written: Vec::new(), now_us, server: 0 });
-    Ok(match job {
-        KeyJob::List { except } => table(list(connection, *except)?),
-        KeyJob::Renew(_) => table(list(connection, None)?),
-        KeyJob::Register { seal, known, queues } => table(register(connection, *seal, known, queues, now_us)?),
-        // The log always knows the options here, so only the spool reports queues.
-        KeyJob::Relist(plain) => {
-            let mut list = connection.prepare_cached(
-                r#"INSERT OR REPLACE INTO queue_key SELECT id, 0, ?3 FROM queue
-                   WHERE tenant = ?1 AND name = ?2 AND options LIKE '%"encryption_enabled":true%'"#,
-            )?;
-            let listed = plain.names.iter().map(|(tenant, name)| list.execute(params![tenant.0, name, now_us]));
-            KeyOutcome::Changed(listed.sum::<Result<usize>>()? > 0)
-        }
-        KeyJob::Require => {
-            let sql = r#"UPDATE queue SET changed_us = ?2,
-                    options = replace(options, '"encryption_enabled":false', '"encryption_enabled":true')
-                WHERE id IN (SELECT id FROM queue WHERE options LIKE '%"encryption_enabled":false%' LIMIT ?1)"#;
-            KeyOutcome::Changed(connection.execute(sql, params![PAGE_ROWS, now_us])? > 0)
-        }
-        KeyJob::Lead { .. } => KeyOutcome::Leads(true),
-        KeyJob::Retire { row, .. } => {
-            connection
-                .prepare_cached("DELETE FROM queue_key WHERE queue_id = ?1 AND key_id = ?2 AND since_us = ?3")?
-                .execute(params![row.queue.0, number_of(row.seal), row.since_us])?;
-            KeyOutcome::Done
-        }
-        KeyJob::Letters { partition, after: (offset, id) } => {
-            let mut statement = connection.prepare_cached(
-                "SELECT record, id, at_offset FROM dead_letter WHERE partition_id = ?1 AND (at_offset, id) > (?2, ?3)
-                 ORDER BY at_offset, id LIMIT ?4",
-            )?;
-            let letter =
-                |record, row: &Row<'_>| Ok(LetterCopy { id: columns::id(row, 1)?, offset: row.get(2)?, record });
-            let letters = page(statement.query(params![partition.0, offset, id.0, PAGE_ROWS])?, letter)?;
-            KeyOutcome::Copies(Copies::Letters(letters))
-        }
-        KeyJob::Timers { tenant, queue, after } => {
-            let mut statement = connection.prepare_cached(
-                "SELECT payload, key, number FROM timer WHERE tenant = ?1 AND queue = ?2 AND key > ?3 ORDER BY key LIMIT ?4",
-            )?;
-            let timer =
-                |payload, row: &Row<'_>| Ok(TimerCopy { key: columns::text(row, 1)?, number: row.get(2)?, payload });
-            let timers = page(statement.query(params![tenant.0, queue, after, PAGE_ROWS])?, timer)?;
-            KeyOutcome::Copies(Copies::Timers(*tenant, Arc::clone(queue), timers))
-        }
-        KeyJob::Replace(copies) => {
-            replace(connection, copies)?;
-            KeyOutcome::Done
-        }
-    })
-}
-
-fn list(connection: &Connection, except: Option<KeyId>) -> Result<Vec<QueueKeyRow>> {
-    connection
-        .prepare_cached(&format!("{ROWS} WHERE k.key_id IS NOT ?1 ORDER BY k.queue_id"))?
-        .query_map([except.map(KeyId::number)], row)?
-        .collect()
-}
-
-fn register(
-    connection: &Connection,
-    seal: Seal,
-    known: &[KeyId],
-    queues: &[QueueId],
-    now_us: i64,
-) -> Result<Vec<QueueKeyRow>> {
-    let mut of_queue = connection.prepare_cached(&format!("{ROWS} WHERE k.queue_id = ?1"))?;
-    let mut rows_of = |queue: &QueueId| of_queue.query_map([queue.0], row)?.collect::<Result<Vec<_>>>();
-    let mut insert = connection.prepare_cached(
-        r#"INSERT OR IGNORE INTO queue_key SELECT id, ?2, ?3 FROM queue
-           WHERE id = ?1 AND (?2 <> 0 OR options LIKE '%"encryption_enabled":true%')"#,
-    )?;
-    let mut rows = Vec::new();
-    for queue in queues {
-        if rows_of(queue)?.iter().filter_map(|row| row.seal).all(|key| known.contains(&key)) {
-            insert.execute(params![queue.0, number_of(seal), now_us])?;
-        }
-        rows.extend(rows_of(queue)?);
+impl Run<ListKeys> for FileReader<'_> {
+    async fn run(&self, ListKeys { except }: &ListKeys) -> Result<KeyTable> {
+        list(self.file(), *except)
     }
-    Ok(rows)
+}
+
+impl Run<RenewSeal> for File<'_> {
+    async fn run(&self, _: &RenewSeal) -> Result<KeyTable> {
+        list(*self, None)
+    }
+}
+
+impl Run<RelistPlaintext> for File<'_> {
+    /// The log always knows the options here, so only the spool reports queues.
+    async fn run(&self, RelistPlaintext { plain }: &RelistPlaintext) -> Result<bool> {
+        let mut list = self.connection.prepare_cached(
+            r#"INSERT OR REPLACE INTO queue_key SELECT id, 0, ?3 FROM queue
+               WHERE tenant = ?1 AND name = ?2 AND options LIKE '%"encryption_enabled":true%'"#,
+        )?;
+        let listed = plain.names.iter().map(|(tenant, name)| list.execute(params![tenant.0, name, self.now_us]));
+        Ok(listed.sum::<Result<usize>>()? > 0)
+    }
+}
+
+impl Run<RequireEncryption> for File<'_> {
+    async fn run(&self, _: &RequireEncryption) -> Result<bool> {
+        let sql = r#"UPDATE queue SET changed_us = ?2,
+                options = replace(options, '"encryption_enabled":false', '"encryption_enabled":true')
+            WHERE id IN (SELECT id FROM queue WHERE options LIKE '%"encryption_enabled":false%' LIMIT ?1)"#;
+        Ok(self.connection.execute(sql, params![PAGE_ROWS, self.now_us])? > 0)
+    }
+}
+
+impl Run<LeadRotation> for FileReader<'_> {
+    async fn run(&self, _: &LeadRotation) -> Result<bool> {
+        Ok(true)
+    }
+}
+
+impl Run<RetireSeal> for FileReader<'_> {
+    async fn run(&self, RetireSeal { row, .. }: &RetireSeal) -> Result<()> {
+        let row = (row.queue.0, number_of(row.seal), row.since_us);
+        let sql = "DELETE FROM queue_key WHERE queue_id = ?1 AND key_id = ?2 AND since_us = ?3";
+        self.write(move |writer| writer.execute(sql, row).map(drop))
+    }
+}
+
+impl Run<ReadLetterCopies> for FileReader<'_> {
+    async fn run(
+        &self,
+        ReadLetterCopies { partition, after: (offset, id) }: &ReadLetterCopies,
+    ) -> Result<Vec<LetterCopy>> {
+        let mut statement = self.connection.prepare_cached(
+            "SELECT record, id, at_offset FROM dead_letter WHERE partition_id = ?1 AND (at_offset, id) > (?2, ?3)
+             ORDER BY at_offset, id LIMIT ?4",
+        )?;
+        let letter = |record, row: &Row<'_>| Ok(LetterCopy { id: columns::id(row, 1)?, offset: row.get(2)?, record });
+        page(statement.query(params![partition.0, offset, id.0, PAGE_ROWS])?, letter)
+    }
+}
+
+impl Run<ReadTimerCopies> for FileReader<'_> {
+    async fn run(&self, ReadTimerCopies { tenant, queue, after }: &ReadTimerCopies) -> Result<Vec<TimerCopy>> {
+        let mut statement = self.connection.prepare_cached(
+            "SELECT payload, key, number FROM timer WHERE tenant = ?1 AND queue = ?2 AND key > ?3 ORDER BY key LIMIT ?4",
+        )?;
+        let timer =
+            |payload, row: &Row<'_>| Ok(TimerCopy { key: columns::text(row, 1)?, number: row.get(2)?, payload });
+        page(statement.query(params![tenant.0, queue, after, PAGE_ROWS])?, timer)
+    }
+}
+
+fn list(File { connection, now_us }: File<'_>, except: Option<KeyId>) -> Result<KeyTable> {
+    let mut statement = connection.prepare_cached(&format!("{ROWS} WHERE k.key_id IS NOT ?1 ORDER BY k.queue_id"))?;
+    let rows = statement.query_map([except.map(KeyId::number)], row)?.collect::<Result<_>>()?;
+    Ok(KeyTable { rows, now_us, ..KeyTable::default() })
+}
+
+impl Run<RegisterSeal> for File<'_> {
+    async fn run(&self, RegisterSeal { seal, known, queues }: &RegisterSeal) -> Result<KeyTable> {
+        let Self { connection, now_us } = *self;
+        let mut of_queue = connection.prepare_cached(&format!("{ROWS} WHERE k.queue_id = ?1"))?;
+        let mut rows_of = |queue: &QueueId| of_queue.query_map([queue.0], row)?.collect::<Result<Vec<_>>>();
+        let mut insert = connection.prepare_cached(
+            r#"INSERT OR IGNORE INTO queue_key SELECT id, ?2, ?3 FROM queue
+           WHERE id = ?1 AND (?2 <> 0 OR options LIKE '%"encryption_enabled":true%')"#,
+        )?;
+        let mut rows = Vec::new();
+        for queue in queues {
+            if rows_of(queue)?.iter().filter_map(|row| row.seal).all(|key| known.contains(&key)) {
+                insert.execute(params![queue.0, number_of(*seal), now_us])?;
+            }
+            rows.extend(rows_of(queue)?);
+        }
+        Ok(KeyTable { rows, now_us, ..KeyTable::default() })
+    }
 }
 
 fn row(row: &Row<'_>) -> Result<QueueKeyRow> {
@@ -136,19 +149,25 @@ fn page<T>(mut rows: Rows<'_>, copy: impl Fn(Vec<u8>, &Row<'_>) -> Result<T>) ->
     Ok(page)
 }
 
-fn replace(connection: &Connection, copies: &Copies) -> Result<()> {
-    match copies {
-        Copies::Letters(letters) => {
-            let mut update = connection.prepare_cached("UPDATE dead_letter SET record = ?2 WHERE id = ?1")?;
+impl Run<ReplaceLetterCopies> for FileReader<'_> {
+    async fn run(&self, ReplaceLetterCopies { letters }: &ReplaceLetterCopies) -> Result<()> {
+        let letters = letters.clone();
+        self.write(move |writer| {
+            let mut update = writer.prepare_cached("UPDATE dead_letter SET record = ?2 WHERE id = ?1")?;
             letters.iter().try_for_each(|letter| update.execute(params![letter.id.0, letter.record]).map(drop))
-        }
-        Copies::Timers(tenant, queue, timers) => {
-            let mut update = connection.prepare_cached(
-                "UPDATE timer SET payload = ?5 WHERE tenant = ?1 AND queue = ?2 AND key = ?3 AND number = ?4",
-            )?;
-            let replace =
-                |it: &TimerCopy| update.execute(params![tenant.0, queue, it.key, it.number, it.payload]).map(drop);
-            timers.iter().try_for_each(replace)
-        }
+        })
+    }
+}
+
+impl Run<ReplaceTimerCopies> for FileReader<'_> {
+    async fn run(&self, query: &ReplaceTimerCopies) -> Result<()> {
+        let ReplaceTimerCopies { tenant, queue, timers } = query.clone();
+        self.write(move |writer| {
+            let sql = "UPDATE timer SET payload = ?5 WHERE tenant = ?1 AND queue = ?2 AND key = ?3 AND number = ?4";
+            let mut update = writer.prepare_cached(sql)?;
+            timers
+                .iter()
+                .try_for_each(|it| update.execute(params![tenant.0, queue, it.key, it.number, it.payload]).map(drop))
+        })
     }
 }

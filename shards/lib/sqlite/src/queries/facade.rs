@@ -1,33 +1,29 @@
-//! The [tables](Tables) from which the keys of facades are merged with cursors.
+//! The [queries](queen_storage::facade::FacadeQueries) by which the keys of facades are merged with cursors.
 
 use std::sync::Arc;
 
-use futures_util::FutureExt;
 use hashbrown::HashMap;
+use queen_contracts::queries::Run;
 use queen_ids::TenantId;
 use queen_model::{
-    groups::{ChangedGroup, GroupChanged, GroupStep, PositionsPage},
-    id::{PartitionId, QueueId},
-    kafka::{
-        facade_keys::{NAMESPACE, split_offset_key},
-        groups::{GroupJob, GroupOutcome},
-    },
-    key::{KeyName, KeyRange},
+    groups::{ChangedGroup, GroupChanged},
+    id::PartitionId,
+    kafka::facade_keys::{NAMESPACE, split_offset_key},
+    key::KeyRow,
     row::QueueRow,
-    store::Loaded,
 };
 use queen_storage::{
-    facade::{Adoption, CursorPositions, Lag, Partition, Tables},
+    facade::{
+        AdoptKeys, Adoption, ChangeCursors, CursorMoves, CursorPage, CursorPositions, DeleteKeys, Lag, LagsFrom,
+        NewestKeyTime, Partition, PartitionRank, PartitionsAfter, QueueById, QueueByName, ReadClock, ReadKeyPage,
+        ReadKeys, SampleKeys,
+    },
     key_range::end_of_prefix,
     random,
 };
-use rusqlite::{Connection, Error, OptionalExtension, Result, params};
+use rusqlite::{OptionalExtension, Result, params};
 
-use super::{
-    bundles::DELETED_US,
-    columns::{self, QUEUE},
-    groups, kafka_groups, keys,
-};
+use super::{File, bundles::DELETED_US, columns, columns::QUEUE, groups, kafka_groups, keys};
 
 /// The messages of the partition `?1` from the offset `?2` on, and the timestamp of the first.
 const LAG: &str = "SELECT max(readable_end - start, 0), iif(readable_end > start, (
@@ -36,33 +32,26 @@ const LAG: &str = "SELECT max(readable_end - start, 0), iif(readable_end > start
         SELECT s.readable_end FROM segment_end s WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1), 0)
         AS readable_end FROM partition p WHERE p.id = ?1)";
 
-/// The file, as one job sees it.
-pub(crate) struct File<'a> {
-    connection: &'a Connection,
-    now_us: i64,
-}
-
-/// Runs a function on the tables. None of their methods ever waits.
-pub(crate) fn with_tables<T>(connection: &Connection, now_us: i64, run: impl AsyncFnOnce(&File<'_>) -> T) -> T {
-    run(&File { connection, now_us }).now_or_never().expect("SQLite answers at once")
-}
-
-impl Tables for File<'_> {
-    type Error = Error;
-
-    async fn now_us(&self) -> Result<i64> {
+impl Run<ReadClock> for File<'_> {
+    async fn run(&self, _: &ReadClock) -> Result<i64> {
         Ok(self.now_us)
     }
+}
 
-    async fn named_keys(&self, names: &[(TenantId, KeyName)]) -> Result<Loaded> {
+impl Run<ReadKeys<'_>> for File<'_> {
+    async fn run(&self, &ReadKeys { names }: &ReadKeys<'_>) -> Result<Vec<Option<KeyRow>>> {
         keys::load(self.connection, names, self.now_us)
     }
+}
 
-    async fn key_page(&self, tenant: TenantId, range: &KeyRange, max_bytes: u32) -> Result<Loaded> {
+impl Run<ReadKeyPage<'_>> for File<'_> {
+    async fn run(&self, &ReadKeyPage { tenant, range, max_bytes }: &ReadKeyPage<'_>) -> Result<(Vec<KeyRow>, bool)> {
         keys::page(self.connection, tenant, range, max_bytes, self.now_us)
     }
+}
 
-    async fn sample_keys(&self, tenants: &[TenantId], prefix: &str) -> Result<Vec<(TenantId, Arc<str>)>> {
+impl Run<SampleKeys<'_>> for File<'_> {
+    async fn run(&self, &SampleKeys { tenants, prefix }: &SampleKeys<'_>) -> Result<Vec<(TenantId, Arc<str>)>> {
         let mut next = self.connection.prepare_cached(
             "SELECT key FROM key_value WHERE tenant = ?1 AND namespace = ?2 AND key > ?3 AND key < ?4 ORDER BY key LIMIT 1",
         )?;
@@ -80,8 +69,10 @@ impl Tables for File<'_> {
         }
         Ok(samples)
     }
+}
 
-    async fn newest_key_us(&self, tenant: TenantId, prefix: &str) -> Result<Option<i64>> {
+impl Run<NewestKeyTime<'_>> for File<'_> {
+    async fn run(&self, &NewestKeyTime { tenant, prefix }: &NewestKeyTime<'_>) -> Result<Option<i64>> {
         self.connection
             .prepare_cached(
                 "SELECT max(updated_us) FROM key_value
@@ -89,8 +80,10 @@ impl Tables for File<'_> {
             )?
             .query_row(params![tenant.0, NAMESPACE, prefix, end_of_prefix(prefix)], |row| row.get(0))
     }
+}
 
-    async fn delete_keys(&self, tenant: TenantId, keys: &[(Arc<str>, u64)]) -> Result<()> {
+impl Run<DeleteKeys<'_>> for File<'_> {
+    async fn run(&self, &DeleteKeys { tenant, keys }: &DeleteKeys<'_>) -> Result<()> {
         let mut delete = self.connection.prepare_cached(
             "UPDATE key_value SET value = NULL, expires_us = ?5
              WHERE tenant = ?1 AND namespace = ?2 AND key = ?3 AND version = ?4",
@@ -99,17 +92,23 @@ impl Tables for File<'_> {
             delete.execute(params![tenant.0, NAMESPACE, key, version.cast_signed(), self.now_us + DELETED_US]).map(drop)
         })
     }
+}
 
-    async fn queue(&self, id: QueueId) -> Result<Option<QueueRow>> {
+impl Run<QueueById> for File<'_> {
+    async fn run(&self, &QueueById { id }: &QueueById) -> Result<Option<QueueRow>> {
         let mut statement = self.connection.prepare_cached(&format!("SELECT {QUEUE} FROM queue q WHERE q.id = ?1"))?;
         statement.query_row([id.0], columns::queue).optional()
     }
+}
 
-    async fn queue_named(&self, tenant: TenantId, name: &str) -> Result<Option<QueueRow>> {
+impl Run<QueueByName<'_>> for File<'_> {
+    async fn run(&self, &QueueByName { tenant, name }: &QueueByName<'_>) -> Result<Option<QueueRow>> {
         columns::queue_named(self.connection, tenant, name)
     }
+}
 
-    async fn partitions(&self, queue: QueueId, after: u64, limit: u32) -> Result<Vec<Partition>> {
+impl Run<PartitionsAfter> for File<'_> {
+    async fn run(&self, &PartitionsAfter { queue, after, limit }: &PartitionsAfter) -> Result<Vec<Partition>> {
         self.connection
             .prepare_cached(
                 "SELECT id, number, name FROM partition WHERE queue_id = ?1 AND number > ?2 ORDER BY number LIMIT ?3",
@@ -123,14 +122,18 @@ impl Tables for File<'_> {
             })?
             .collect()
     }
+}
 
-    async fn rank(&self, queue: QueueId, number: u64) -> Result<u64> {
+impl Run<PartitionRank> for File<'_> {
+    async fn run(&self, &PartitionRank { queue, number }: &PartitionRank) -> Result<u64> {
         self.connection
             .prepare_cached("SELECT count(*) FROM partition WHERE queue_id = ?1 AND number < ?2")?
             .query_row(params![queue.0, number.cast_signed()], |row| columns::count(row, 0))
     }
+}
 
-    async fn moves(&self, group: &str, partitions: &[PartitionId]) -> Result<HashMap<PartitionId, i64>> {
+impl Run<CursorMoves<'_>> for File<'_> {
+    async fn run(&self, &CursorMoves { group, partitions }: &CursorMoves<'_>) -> Result<HashMap<PartitionId, i64>> {
         let mut statement = self
             .connection
             .prepare_cached("SELECT coalesce(moved_us, 0) FROM cursor WHERE partition_id = ?1 AND group_name = ?2")?;
@@ -139,8 +142,10 @@ impl Tables for File<'_> {
         };
         partitions.iter().filter_map(moved).collect()
     }
+}
 
-    async fn lags(&self, offsets: &[(PartitionId, u64)]) -> Result<HashMap<PartitionId, Lag>> {
+impl Run<LagsFrom<'_>> for File<'_> {
+    async fn run(&self, &LagsFrom { offsets }: &LagsFrom<'_>) -> Result<HashMap<PartitionId, Lag>> {
         let mut statement = self.connection.prepare_cached(LAG)?;
         let lag = |&(id, offset): &(PartitionId, u64)| {
             let found = statement.query_row(params![id.0, offset.cast_signed()], |row| {
@@ -150,9 +155,11 @@ impl Tables for File<'_> {
         };
         offsets.iter().filter_map(lag).collect()
     }
+}
 
+impl Run<AdoptKeys<'_>> for File<'_> {
     /// There is one writer, so no cursor has moved since it was read.
-    async fn adopt(&self, adoption: &Adoption) -> Result<Option<ChangedGroup>> {
+    async fn run(&self, &AdoptKeys { adoption }: &AdoptKeys<'_>) -> Result<Option<ChangedGroup>> {
         let Adoption { queue, group, moved, deleted, ranges } = adoption;
         let version = random::number();
         for (row, written_us) in moved {
@@ -163,16 +170,16 @@ impl Tables for File<'_> {
         }
         kafka_groups::register(self.connection, *queue, group, ranges.as_ref(), self.now_us).map(Some)
     }
+}
 
-    async fn group_job(&self, job: &GroupJob) -> Result<GroupOutcome> {
-        kafka_groups::run(self.connection, job, self.now_us)
-    }
-
-    async fn change_group(&self, step: &GroupStep) -> Result<GroupChanged> {
+impl Run<ChangeCursors<'_>> for File<'_> {
+    async fn run(&self, &ChangeCursors { step }: &ChangeCursors<'_>) -> Result<GroupChanged> {
         groups::change(self.connection, step, self.now_us)
     }
+}
 
-    async fn positions(&self, page: &PositionsPage) -> Result<CursorPositions> {
+impl Run<CursorPage<'_>> for File<'_> {
+    async fn run(&self, &CursorPage { page }: &CursorPage<'_>) -> Result<CursorPositions> {
         groups::positions(self.connection, page, self.now_us)
     }
 }

@@ -1,11 +1,21 @@
 //! Tests that jobs do not read the rows beside those that they are about. The measure is the number of instructions that
 //! SQLite executes.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    cell::RefCell,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
+use queen_contracts::queries::{
+    AnyRead, Query,
+    reads::{
+        CountLetters, GetDepth, GetQueue, ListGroups, ListIdle, ListLags, ListLetters, ListMessages, ListTopics,
+        ListUsage,
+    },
+};
 use queen_ids::TenantId;
 use queen_model::{
     browse::MessageList,
@@ -18,12 +28,11 @@ use queen_model::{
     },
     key::KeyRange,
     letter::{LetterList, LetterPlace, LetterSelection},
-    read::Read,
     store::{Admin, Load},
 };
 use rusqlite::{Connection, Result};
 
-use super::{admin, keys, letters, load, read, reclaim, usage};
+use super::{FileReader, admin, at_once, keys, load, reclaim};
 use crate::{
     bodies::{directory::Directory, open_files::OpenFiles, reader::BodyReader},
     file::Sqlite,
@@ -67,16 +76,25 @@ impl Meter {
         Self { connection, instructions, dir }
     }
 
-    fn bodies(&self) -> BodyReader {
-        BodyReader::new(Arc::new(OpenFiles::new(Directory::of(self.dir.path()))))
+    fn assert_cheap_read<Q: Query<Class = AnyRead>>(&self, query: Q) -> Q::Output
+    where
+        AnyRead: From<Q>,
+    {
+        let bodies = &RefCell::new(BodyReader::new(Arc::new(OpenFiles::new(Directory::of(self.dir.path())))));
+        let (read, keys) = (AnyRead::from(query), &KeyRing::default());
+        let output = self.assert_cheap(&read, |connection| {
+            at_once(read.run(&FileReader { connection, now_us: 1, safe_us: 0, bodies, keys, writers: None }))
+        });
+        output.take::<Q>()
     }
 
     /// Reading a row takes at least one instruction, so a job that reads them all fails.
-    fn assert_cheap<T>(&self, what: &impl std::fmt::Debug, job: impl FnOnce(&Connection) -> Result<T>) {
+    fn assert_cheap<T>(&self, what: &impl std::fmt::Debug, job: impl FnOnce(&Connection) -> Result<T>) -> T {
         self.instructions.store(0, Ordering::Relaxed);
-        job(&self.connection).unwrap();
+        let output = job(&self.connection).unwrap();
         let instructions = self.instructions.load(Ordering::Relaxed);
         assert!((1..2500).contains(&instructions), "{instructions} instructions for {what:?}");
+        output
     }
 }
 
@@ -108,17 +126,11 @@ fn a_read_of_one_queue_or_partition_reads_no_others() {
     };
     let after = LetterPlace::default();
     let selection = LetterSelection { tenant, queue: wide, partition, group: None, ids: None, after, until_us: None };
-    for job in [
-        Read::Queue { tenant, queue: "small".into(), max_bytes: usize::MAX },
-        Read::Lags { tenant, queue: Some("small".into()), limit: 10 },
-        Read::Topics { tenant, id: Some(Uuid(*b"0000000000000001")) },
-        Read::Messages(messages),
-        Read::LetterCount { selection, limit: 10 },
-    ] {
-        meter.assert_cheap(&job, |connection| {
-            read::read(connection, &mut meter.bodies(), &KeyRing::default(), &job, 0, 0)
-        });
-    }
+    meter.assert_cheap_read(GetQueue { tenant, queue: "small".into(), max_bytes: usize::MAX });
+    meter.assert_cheap_read(ListLags { tenant, queue: Some("small".into()), limit: 10 });
+    meter.assert_cheap_read(ListTopics { tenant, id: Some(Uuid(*b"0000000000000001")) });
+    meter.assert_cheap_read(ListMessages { list: messages });
+    meter.assert_cheap_read(CountLetters { selection, limit: 10 });
 }
 
 #[test]
@@ -134,11 +146,8 @@ fn a_page_of_dead_letters_reads_neither_all_partitions_nor_all_letters_of_others
     let expect = |queue: Option<&str>, after_us: Option<i64>, failed_us: &[i64]| {
         let (queue, after) = (queue.map(Arc::from), after_us.map(|us| (us, Uuid::default())));
         let list = LetterList { tenant: TENANT, queue, group: None, after, skip: 0, limit: 3, max_bytes: 99 };
-        meter.assert_cheap(&list, |connection| {
-            let page = letters::list(connection, &list, 0)?;
-            assert_eq!(page.rows.iter().map(|row| row.failed_us).collect::<Vec<_>>(), failed_us);
-            Ok(())
-        });
+        let page = meter.assert_cheap_read(ListLetters { list });
+        assert_eq!(page.rows.iter().map(|row| row.failed_us).collect::<Vec<_>>(), failed_us);
     };
     add("n");
     expect(None, None, &[5000, 4999, 4998]);
@@ -160,12 +169,12 @@ fn a_job_for_a_group_or_a_late_page_reads_no_rows_before_it() {
     for job in [
         change(Some("wide"), None, GroupAction::Seek { partition: Some("999".into()), to: SeekTarget::End }),
         change(None, Some("other-9"), GroupAction::StartFrom(0)),
-        Admin::KafkaGroups(Arc::new(GroupJob::List(tenant, Some("999".into())))),
-        Admin::KafkaGroups(Arc::new(GroupJob::Idle { after, with_offsets_us: Some(0), without_offsets_us: 0 })),
     ] {
         meter.assert_cheap(&job, |connection| admin::admin(connection, &job, 0, 1));
     }
-    meter.assert_cheap(&"usage", |connection| usage::load(connection, Some(TenantId(*b"0000000000004000")), 10));
+    meter.assert_cheap_read(ListGroups { tenant, name: Some("999".into()) });
+    meter.assert_cheap_read(ListIdle { after, with_offsets_us: Some(0), without_offsets_us: 0 });
+    meter.assert_cheap_read(ListUsage { after: Some(TenantId(*b"0000000000004000")), limit: 10 });
 }
 
 #[test]
@@ -217,9 +226,6 @@ fn a_job_reads_no_other_transactions_and_no_older_segments() {
     for job in [Load::Aborted { partition, from: 4990 }, Load::OffsetAt { partition, stamp_us: 4990 }] {
         meter.assert_cheap(&job, |connection| load::load(connection, &job, 0, 0));
     }
-    let depth = Read::Depth { tenant, queue, group: Some("g".into()), max_bytes: usize::MAX };
-    meter.assert_cheap(&depth, |connection| {
-        read::read(connection, &mut meter.bodies(), &KeyRing::default(), &depth, 0, 0)
-    });
+    meter.assert_cheap_read(GetDepth { tenant, queue, group: Some("g".into()), max_bytes: usize::MAX });
     meter.assert_cheap(&"reclaim", |connection| reclaim::reclaim(connection, 10, 0));
 }

@@ -3,19 +3,32 @@
 
 use std::sync::Arc;
 
+use queen_contracts::queries::{
+    Run,
+    reads::{GetCommitted, HasSnapshot, ListGroups, ListIdle, ListUnattended},
+    writes::{RemoveNode, RenewNode, TakeGroup},
+};
 use queen_ids::TenantId;
 use queen_model::{
     groups::ChangedGroup,
     id::{PartitionId, QueueId},
-    kafka::groups::{
-        GroupId, GroupJob, GroupOutcome, GroupType, GroupWrite, OffsetChanges, OffsetRow, PRESENCE_US, Presence,
-        QueueOffsets, Ranges, TakenGroup,
+    kafka::{
+        group_json::TopicOffsets,
+        groups::{
+            GroupId, GroupOutcome, GroupType, GroupWrite, NodeRow, OffsetChanges, OffsetRow, PRESENCE_US, Presence,
+            QueueOffsets, Ranges, TakenGroup,
+        },
+        transactions::UnstableOffsets,
     },
 };
-use queen_storage::random;
+use queen_storage::{
+    facade,
+    facade::{CursorGroups, CursorOffsets, FindUnstable, IdleCursorGroups, StageOffsets, WriteCursors},
+    random,
+};
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
 
-use super::{columns, filter::equals_if, groups::registration, staged_offsets};
+use super::{File, FileReader, columns, filter::equals_if, groups::registration, staged_offsets};
 use crate::disk::disk_space;
 
 /// The columns of [`presence`], from the table `k`.
@@ -37,51 +50,93 @@ const POSITIONS: &str = "SELECT p.queue_id, p.id, coalesce(c.next, max(p.log_sta
     LEFT JOIN cursor c ON c.partition_id = p.id AND c.group_name = ?2
     WHERE p.queue_id = ?1 AND (c.next IS NOT NULL OR NOT g.by_kafka OR g.mode <> 'all')";
 
-/// Runs one job on cursors alone. [`queen_storage::facade`] adds the keys.
-pub(crate) fn run(connection: &Connection, job: &GroupJob, now_us: i64) -> Result<GroupOutcome> {
-    match job {
-        GroupJob::TakeOver(takeover) => take_over(connection, &takeover.group, now_us).map(GroupOutcome::Taken),
-        GroupJob::HasSnapshot(group) => has_snapshot(connection, group).map(GroupOutcome::HasSnapshot),
-        GroupJob::Unattended { after, or_taken_by } => {
-            unattended(connection, after.as_ref(), or_taken_by.is_some(), now_us)
+impl Run<CursorOffsets<'_>> for File<'_> {
+    async fn run(&self, &CursorOffsets { group, queues }: &CursorOffsets<'_>) -> Result<Vec<QueueOffsets>> {
+        match queues {
+            Some(queues) => offsets(self.connection, group, queues, None),
+            None => offsets(self.connection, group, &registered_queues(self.connection, group)?, None),
         }
-        GroupJob::Write(write) => self::write(connection, write, now_us),
-        GroupJob::Offsets(group, Some(queues)) => offsets(connection, group, queues, None).map(GroupOutcome::Offsets),
-        GroupJob::Offsets(group, None) => {
-            offsets(connection, group, &registered_queues(connection, group)?, None).map(GroupOutcome::Offsets)
-        }
-        GroupJob::Stage(staged) => staged_offsets::stage(connection, staged, now_us).map(GroupOutcome::Staged),
-        GroupJob::Unstable(group) => staged_offsets::unstable(connection, group).map(GroupOutcome::Unstable),
-        GroupJob::List(tenant, name) => list(connection, *tenant, name.as_deref(), now_us),
-        GroupJob::Idle { after, with_offsets_us, without_offsets_us } => {
-            idle(connection, after.as_ref(), *with_offsets_us, *without_offsets_us, now_us)
-        }
-        GroupJob::Adopt(_) | GroupJob::Committed(..) => unreachable!("these need the keys of facades"),
-        GroupJob::Heartbeat(..) | GroupJob::Leave(..) => unreachable!("a broker with a node id uses PostgreSQL"),
     }
 }
 
-fn take_over(connection: &Connection, group: &GroupId, now_us: i64) -> Result<TakenGroup> {
-    let key = params![group.tenant.0, group.name];
-    let snapshot = if has_snapshot(connection, group)? {
+impl Run<WriteCursors<'_>> for File<'_> {
+    async fn run(&self, &WriteCursors { write: group }: &WriteCursors<'_>) -> Result<GroupOutcome> {
+        write(self.connection, group, self.now_us)
+    }
+}
+
+impl Run<StageOffsets<'_>> for File<'_> {
+    async fn run(&self, &StageOffsets { staged }: &StageOffsets<'_>) -> Result<GroupOutcome> {
+        staged_offsets::stage(self.connection, staged, self.now_us).map(GroupOutcome::Staged)
+    }
+}
+
+impl Run<FindUnstable<'_>> for File<'_> {
+    async fn run(&self, &FindUnstable { group }: &FindUnstable<'_>) -> Result<UnstableOffsets> {
+        staged_offsets::unstable(self.connection, group)
+    }
+}
+
+impl Run<HasSnapshot> for FileReader<'_> {
+    async fn run(&self, HasSnapshot { group }: &HasSnapshot) -> Result<bool> {
+        has_snapshot(self.connection, group)
+    }
+}
+
+impl Run<GetCommitted> for FileReader<'_> {
+    async fn run(&self, GetCommitted { group, queue }: &GetCommitted) -> Result<Vec<TopicOffsets>> {
+        facade::offsets::committed(&self.file(), group, *queue).await
+    }
+}
+
+impl Run<ListGroups> for FileReader<'_> {
+    async fn run(&self, list: &ListGroups) -> Result<Vec<(Arc<str>, Option<Presence>)>> {
+        facade::groups::list(&self.file(), list).await
+    }
+}
+
+impl Run<ListIdle> for FileReader<'_> {
+    async fn run(&self, list: &ListIdle) -> Result<Vec<GroupId>> {
+        facade::groups::idle(&self.file(), list).await
+    }
+}
+
+impl Run<RenewNode> for File<'_> {
+    async fn run(&self, RenewNode { own, .. }: &RenewNode) -> Result<Vec<NodeRow>> {
+        Ok(vec![own.clone()])
+    }
+}
+
+impl Run<RemoveNode> for File<'_> {
+    async fn run(&self, _: &RemoveNode) -> Result<()> {
+        Ok(())
+    }
+}
+
+impl Run<TakeGroup> for File<'_> {
+    async fn run(&self, TakeGroup { takeover }: &TakeGroup) -> Result<Result<TakenGroup, i64>> {
+        let (File { connection, now_us }, group) = (*self, &takeover.group);
+        let key = params![group.tenant.0, group.name];
+        let snapshot = if has_snapshot(connection, group)? {
+            connection
+                .prepare_cached("SELECT data FROM kafka_snapshot WHERE tenant = ?1 AND name = ?2")?
+                .query_row(key, |row| row.get(0))?
+        } else {
+            // The next write would confirm an outdated one.
+            replace_snapshot(connection, group, &[])?;
+            Vec::new()
+        };
         connection
-            .prepare_cached("SELECT data FROM kafka_snapshot WHERE tenant = ?1 AND name = ?2")?
-            .query_row(key, |row| row.get(0))?
-    } else {
-        // The next write would confirm an outdated one.
-        replace_snapshot(connection, group, &[])?;
-        Vec::new()
-    };
-    connection
-        .prepare_cached(
-            "INSERT INTO kafka_group (tenant, name, state, members, generation, protocol_type, written_us)
+            .prepare_cached(
+                "INSERT INTO kafka_group (tenant, name, state, members, generation, protocol_type, written_us)
              VALUES (?1, ?2, 'Empty', 0, 0, '', ?3) ON CONFLICT DO NOTHING",
-        )?
-        .execute(params![group.tenant.0, group.name, now_us])?;
-    let generation = connection
-        .prepare_cached("SELECT generation FROM kafka_group WHERE tenant = ?1 AND name = ?2")?
-        .query_row(key, |row| row.get(0))?;
-    Ok(TakenGroup { fence: None, generation, snapshot })
+            )?
+            .execute(params![group.tenant.0, group.name, now_us])?;
+        let generation = connection
+            .prepare_cached("SELECT generation FROM kafka_group WHERE tenant = ?1 AND name = ?2")?
+            .query_row(key, |row| row.get(0))?;
+        Ok(Ok(TakenGroup { fence: None, generation, snapshot }))
+    }
 }
 
 fn has_snapshot(connection: &Connection, group: &GroupId) -> Result<bool> {
@@ -107,16 +162,17 @@ fn replace_snapshot(connection: &Connection, group: &GroupId, snapshot: &[u8]) -
     Ok(has_room)
 }
 
-/// Every takeover was by this broker, so its name stands for all groups.
-fn unattended(connection: &Connection, after: Option<&GroupId>, wants_all: bool, now_us: i64) -> Result<GroupOutcome> {
-    let (tenant, name) = after.map(|group| (group.tenant.0, &*group.name)).unzip();
-    let mut statement = connection.prepare_cached(&format!(
-        "SELECT tenant, name FROM kafka_group k WHERE (tenant, name) > (coalesce(?1, x''), coalesce(?2, ''))
+impl Run<ListUnattended> for FileReader<'_> {
+    /// Every takeover was by this broker, so its name stands for all groups.
+    async fn run(&self, ListUnattended { after, or_taken_by }: &ListUnattended) -> Result<Vec<GroupId>> {
+        let (tenant, name) = after.as_ref().map(|group| (group.tenant.0, &*group.name)).unzip();
+        let mut statement = self.connection.prepare_cached(&format!(
+            "SELECT tenant, name FROM kafka_group k WHERE (tenant, name) > (coalesce(?1, x''), coalesce(?2, ''))
             AND (?3 OR abs(?4 - written_us) >= {PRESENCE_US}) AND {HAS_SNAPSHOT}
          ORDER BY tenant, name LIMIT 1000"
-    ))?;
-    let groups = statement.query_map(params![tenant, name, wants_all, now_us], group_id)?;
-    groups.collect::<Result<_>>().map(GroupOutcome::Page)
+        ))?;
+        statement.query_map(params![tenant, name, or_taken_by.is_some(), self.now_us], group_id)?.collect()
+    }
 }
 
 fn group_id(row: &Row<'_>) -> Result<GroupId> {
@@ -131,38 +187,41 @@ fn registered_queues(connection: &Connection, group: &GroupId) -> Result<Vec<Que
     statement.query_map(params![group.tenant.0, group.name], |row| columns::id(row, 0))?.collect()
 }
 
-fn list(connection: &Connection, tenant: TenantId, name: Option<&str>, now_us: i64) -> Result<GroupOutcome> {
-    let mut statement = connection.prepare_cached(&format!(
-        "SELECT {PRESENCE}, n.name FROM (
+impl Run<CursorGroups<'_>> for File<'_> {
+    async fn run(
+        &self,
+        &CursorGroups { tenant, name }: &CursorGroups<'_>,
+    ) -> Result<Vec<(Arc<str>, Option<Presence>)>> {
+        let mut statement = self.connection.prepare_cached(&format!(
+            "SELECT {PRESENCE}, n.name FROM (
             SELECT name FROM kafka_group WHERE tenant = ?1 AND {}
             UNION SELECT g.group_name FROM queue q CROSS JOIN queue_group g ON g.queue_id = q.id
             WHERE q.tenant = ?1 AND {}) n
          LEFT JOIN kafka_group k ON k.tenant = ?1 AND k.name = n.name ORDER BY n.name LIMIT 100000",
-        equals_if("name", "?2", name.is_some()),
-        equals_if("g.group_name", "?2", name.is_some())
-    ))?;
-    let groups =
-        statement.query_map(params![tenant.0, name], |row| Ok((columns::text(row, 6)?, presence(row, now_us)?)))?;
-    groups.collect::<Result<_>>().map(GroupOutcome::Groups)
+            equals_if("name", "?2", name.is_some()),
+            equals_if("g.group_name", "?2", name.is_some())
+        ))?;
+        statement
+            .query_map(params![tenant.0, name], |row| Ok((columns::text(row, 6)?, presence(row, self.now_us)?)))?
+            .collect()
+    }
 }
 
-fn idle(
-    connection: &Connection,
-    after: Option<&GroupId>,
-    with_offsets_us: Option<i64>,
-    without_offsets_us: i64,
-    now_us: i64,
-) -> Result<GroupOutcome> {
-    let (tenant, name) = after.map(|group| (group.tenant.0, &*group.name)).unzip();
-    let mut statement = connection.prepare_cached(
-        "SELECT tenant, name FROM kafka_group k WHERE (tenant, name) > (coalesce(?1, x''), coalesce(?2, ''))
+impl Run<IdleCursorGroups<'_>> for File<'_> {
+    async fn run(&self, &IdleCursorGroups { list }: &IdleCursorGroups<'_>) -> Result<Vec<GroupId>> {
+        let ListIdle { after, with_offsets_us, without_offsets_us } = list;
+        let (tenant, name) = after.as_ref().map(|group| (group.tenant.0, &*group.name)).unzip();
+        let mut statement = self.connection.prepare_cached(
+            "SELECT tenant, name FROM kafka_group k WHERE (tenant, name) > (coalesce(?1, x''), coalesce(?2, ''))
             AND (written_us < ?5 - ?3 OR written_us < ?5 - ?4 AND (tenant, name) NOT IN (
                 SELECT q.tenant, g.group_name FROM queue q JOIN queue_group g ON g.queue_id = q.id))
             AND NOT EXISTS (SELECT 1 FROM kafka_staged_offset s WHERE s.tenant = k.tenant AND s.group_name = k.name)
          ORDER BY tenant, name LIMIT 1000",
-    )?;
-    let groups = statement.query_map(params![tenant, name, with_offsets_us, without_offsets_us, now_us], group_id)?;
-    groups.collect::<Result<_>>().map(GroupOutcome::Page)
+        )?;
+        statement
+            .query_map(params![tenant, name, with_offsets_us, without_offsets_us, self.now_us], group_id)?
+            .collect()
+    }
 }
 
 pub(crate) fn has_members(connection: &Connection, group: &GroupId, now_us: i64) -> Result<bool> {
@@ -332,8 +391,10 @@ pub(crate) fn register(
 
 #[cfg(test)]
 mod tests {
+    use queen_model::kafka::groups::Takeover;
+
     use super::*;
-    use crate::file::Sqlite;
+    use crate::{file::Sqlite, queries::at_once};
 
     #[test]
     fn on_a_full_disk_a_group_is_written_without_a_snapshot_that_has_no_room() {
@@ -356,7 +417,8 @@ mod tests {
                 write(connection, &job, 0),
                 Ok(GroupOutcome::Written { lacks_snapshot: !fits, changed: Vec::new() })
             );
-            let taken = take_over(connection, &group, 0).unwrap();
+            let takeover = Takeover { group: group.clone(), fence: None, by: "own".into() };
+            let taken = at_once(File { connection, now_us: 0 }.run(&TakeGroup { takeover })).unwrap().unwrap();
             assert_eq!((taken.generation, taken.snapshot.len()), (generation, if fits { bytes } else { 0 }));
         }
     }

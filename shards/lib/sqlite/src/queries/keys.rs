@@ -19,7 +19,7 @@ use super::{bundles::DELETED_US, columns};
 const KEY: &str = "key, value, version, expires_us, updated_us";
 
 /// The keys that exist among those that are named.
-pub(crate) fn load(connection: &Connection, names: &[(TenantId, KeyName)], now_us: i64) -> Result<Loaded> {
+pub(crate) fn load(connection: &Connection, names: &[(TenantId, KeyName)], now_us: i64) -> Result<Vec<Option<KeyRow>>> {
     let mut statement = connection.prepare_cached(&format!(
         "SELECT {KEY} FROM key_value WHERE tenant = ?1 AND namespace = ?2 AND key = ?3 AND value IS NOT NULL
          AND (expires_us IS NULL OR expires_us > ?4)"
@@ -27,7 +27,7 @@ pub(crate) fn load(connection: &Connection, names: &[(TenantId, KeyName)], now_u
     let rows = names
         .iter()
         .map(|(tenant, name)| statement.query_row(params![tenant.0, name.namespace, name.key, now_us], row).optional());
-    Ok(Loaded::Keys(rows.collect::<Result<_>>()?))
+    rows.collect()
 }
 
 /// A page of keys.
@@ -37,7 +37,7 @@ pub(crate) fn page(
     range: &KeyRange,
     max_bytes: u32,
     now_us: i64,
-) -> Result<Loaded> {
+) -> Result<(Vec<KeyRow>, bool)> {
     // SQLite bounds its search by one condition on each side. An empty blob comes after every text.
     let mut statement = connection.prepare_cached(&format!(
         "SELECT {KEY} FROM key_value WHERE tenant = :tenant AND namespace = :namespace
@@ -56,11 +56,11 @@ pub(crate) fn page(
         }
         bytes += next.value.len();
         if rows.len() == range.limit as usize || bytes > max_bytes as usize && !rows.is_empty() {
-            return Ok(Loaded::KeyPage { rows, truncated: true });
+            return Ok((rows, true));
         }
         rows.push(next);
     }
-    Ok(Loaded::KeyPage { rows, truncated: false })
+    Ok((rows, false))
 }
 
 /// Whether a receipt is kept.

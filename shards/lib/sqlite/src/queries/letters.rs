@@ -1,30 +1,38 @@
 //! Reads dead letters. The letters of a page are chosen by their row ids first, so that no others are read.
 
+use queen_contracts::queries::{
+    Run,
+    reads::{CountLetters, GetLetters, ListLetters, SelectLetters},
+};
 use queen_model::{
     browse::MessageAddress,
+    id::QueueId,
     letter::{LetterList, LetterPage, LetterRow, LetterSelection},
     row::DeadLetter,
 };
+use queen_storage::encryption::payloads::open_letters;
 use rusqlite::{Connection, Result, Row, named_params, params};
 
-use super::{columns, filter::equals_if};
+use super::{FileReader, columns, encryption::refusal, filter::equals_if};
 
 /// The maximum number of letters of one message in a result, and the maximum size of their records in bytes.
 const LETTERS_OF_MESSAGE_MAX: u32 = 1000;
 const LETTERS_OF_MESSAGE_MAX_BYTES: u32 = 8 * 1024 * 1024;
 
-/// A page of a list, newest failures first.
-///
-/// It goes through all letters by time, until it has passed more letters of others than there are partitions with letters.
-/// Then it costs less to look into each of those. So all pages together read each letter about once.
-pub(crate) fn list(connection: &Connection, list: &LetterList, now_us: i64) -> Result<LetterPage> {
-    let after = list.after.map_or((i64::MAX, [0xff; 16]), |(failed_us, id)| (failed_us, id.0));
-    let count = list.skip as usize + list.limit as usize + 1;
-    let rows = match by_time(connection, list, after, count)? {
-        Some(rows) => rows,
-        None => by_partition(connection, list, after, count)?,
-    };
-    page(connection, rows.get(list.skip as usize..).unwrap_or_default(), list.limit, Some(list.max_bytes), now_us)
+impl Run<ListLetters> for FileReader<'_> {
+    /// It goes through all letters by time, until it has passed more letters of others than there are partitions with letters.
+    /// Then it costs less to look into each of those. So all pages together read each letter about once.
+    async fn run(&self, ListLetters { list }: &ListLetters) -> Result<LetterPage> {
+        let Self { connection, now_us, .. } = *self;
+        let after = list.after.map_or((i64::MAX, [0xff; 16]), |(failed_us, id)| (failed_us, id.0));
+        let count = list.skip as usize + list.limit as usize + 1;
+        let rows = match by_time(connection, list, after, count)? {
+            Some(rows) => rows,
+            None => by_partition(connection, list, after, count)?,
+        };
+        let rows = rows.get(list.skip as usize..).unwrap_or_default();
+        self.opened(page(connection, rows, list.limit, Some(list.max_bytes), now_us)?)
+    }
 }
 
 /// The row ids of the first `count` letters of a list. `None` if they are too far apart.
@@ -107,21 +115,30 @@ fn by_partition(connection: &Connection, list: &LetterList, after: (i64, [u8; 16
         .collect()
 }
 
-/// A page of selected letters.
-pub(crate) fn selected(
-    connection: &Connection,
-    selection: &LetterSelection,
-    limit: u32,
-    max_bytes: Option<u32>,
-    now_us: i64,
-) -> Result<LetterPage> {
-    let rows = find(connection, selection, limit.saturating_add(1))?;
-    page(connection, &rows, limit, max_bytes, now_us)
+impl Run<SelectLetters> for FileReader<'_> {
+    async fn run(&self, &SelectLetters { ref selection, limit, max_bytes }: &SelectLetters) -> Result<LetterPage> {
+        let rows = find(self.connection, selection, limit.saturating_add(1))?;
+        self.opened(page(self.connection, &rows, limit, max_bytes, self.now_us)?)
+    }
 }
 
-/// The number of selected letters, up to `limit`.
-pub(crate) fn count(connection: &Connection, selection: &LetterSelection, limit: u32) -> Result<u64> {
-    Ok(find(connection, selection, limit)?.len() as u64)
+impl Run<CountLetters> for FileReader<'_> {
+    async fn run(&self, CountLetters { selection, limit }: &CountLetters) -> Result<u64> {
+        Ok(find(self.connection, selection, *limit)?.len() as u64)
+    }
+}
+
+impl Run<GetLetters> for FileReader<'_> {
+    async fn run(&self, GetLetters { message }: &GetLetters) -> Result<LetterPage> {
+        self.opened(of_message(self.connection, message, self.now_us)?)
+    }
+}
+
+impl FileReader<'_> {
+    /// A redrive only asks whether the letters were encrypted, and a page does not have the ids of its queues.
+    fn opened(&self, mut page: LetterPage) -> Result<LetterPage> {
+        open_letters(self.keys, &mut page.rows, Some(QueueId::default())).map(|()| page).map_err(refusal)
+    }
 }
 
 /// The letters of one message.

@@ -13,9 +13,8 @@ use queen_storage::{facade::groups::facade_use, options_text::HAS_RETENTION_BYTE
 use rusqlite::{Connection, OptionalExtension, Result, params};
 
 use super::{
-    aborted,
-    columns::{self, CURSOR, GROUP, PARTITION, PARTITION_FROM, QUEUE},
-    facade::with_tables,
+    File, aborted, at_once, columns,
+    columns::{CURSOR, GROUP, PARTITION, PARTITION_FROM, QUEUE},
     filter, kafka_groups, keys,
 };
 
@@ -74,7 +73,10 @@ pub(crate) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
         Load::Segments { .. } => unreachable!("threads of their own load segments"),
         Load::Indexes { partition, since_us, below } => indexes(connection, *partition, *since_us, *below)?,
         Load::Tails { partition, below } => tails(connection, *partition, *below)?,
-        Load::Aborted { partition, from } => aborted::load(connection, *partition, *from)?,
+        Load::Aborted { partition, from } => {
+            let (ranges, log_start) = aborted::load(connection, *partition, *from)?;
+            Loaded::Aborted { ranges, log_start }
+        }
         Load::OffsetAt { partition, stamp_us } => Loaded::Offset(offset_at(connection, *partition, *stamp_us)?),
         Load::Lease { tenant, lease, among } => {
             let mut held = connection.prepare_cached(&format!(
@@ -91,12 +93,13 @@ pub(crate) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
             }
             Loaded::Cursors(cursors)
         }
-        Load::FacadeUse(group) => {
-            Loaded::FacadeUse(with_tables(connection, now_us, async |file| facade_use(file, group).await)?)
-        }
+        Load::FacadeUse(group) => Loaded::FacadeUse(at_once(facade_use(&File { connection, now_us }, group))?),
         Load::KafkaMembers(group) => Loaded::KafkaMembers(kafka_groups::has_members(connection, group, now_us)?),
-        Load::Keys(names) => keys::load(connection, names, now_us)?,
-        Load::KeyPage { tenant, range, max_bytes } => keys::page(connection, *tenant, range, *max_bytes, now_us)?,
+        Load::Keys(names) => Loaded::Keys(keys::load(connection, names, now_us)?),
+        Load::KeyPage { tenant, range, max_bytes } => {
+            let (rows, truncated) = keys::page(connection, *tenant, range, *max_bytes, now_us)?;
+            Loaded::KeyPage { rows, truncated }
+        }
         Load::Receipt(tenant, receipt) => keys::has_receipt(connection, *tenant, *receipt, now_us)?,
         Load::Timers(load) => Loaded::Timers(super::timers::load(connection, load, now_us)?),
         Load::Clock => unreachable!("the thread itself returns the time"),

@@ -2,6 +2,10 @@
 
 use std::collections::HashMap;
 
+use queen_contracts::queries::{
+    Run,
+    reads::{GetMessage, ListMessages},
+};
 use queen_model::{
     browse::{
         AbortedSearch, BrowseRead, Browser, GroupProgress, MessageAddress, MessageDetail, MessageList, MessagePage,
@@ -15,34 +19,31 @@ use queen_storage::encryption::payloads::{open_letters, open_rows};
 use rusqlite::{Connection, Result, named_params, params};
 
 use super::{
-    columns::{self, CURSOR, PARTITION, PARTITION_FROM, QUEUE},
+    FileReader, columns,
+    columns::{CURSOR, PARTITION, PARTITION_FROM, QUEUE},
     encryption::refusal,
     filter::equals_if,
     letters, load, segments,
 };
 use crate::bodies::reader::BodyReader;
 
-/// A page of messages, the newest first.
-pub(crate) fn list(
-    connection: &Connection,
-    bodies: &mut BodyReader,
-    keys: &KeyRing,
-    list: &MessageList,
-    now_us: i64,
-) -> Result<MessagePage> {
-    let mut browser = Browser::new(list, partitions(connection, list, now_us)?, now_us);
-    while let Some(read) = browser.next_read() {
-        match read {
-            BrowseRead::Spans(read) => browser.add(&read, spans(connection, &read)?),
-            BrowseRead::Contents(mut read) => {
-                let segments = contents(connection, bodies, keys, &read.segments)?;
-                find_aborted(connection, &mut read.aborted, now_us)?;
-                browser.add_contents(&read, &segments);
+impl Run<ListMessages> for FileReader<'_> {
+    async fn run(&self, ListMessages { list }: &ListMessages) -> Result<MessagePage> {
+        let (Self { connection, keys, now_us, .. }, bodies) = (*self, &mut self.bodies.borrow_mut());
+        let mut browser = Browser::new(list, partitions(connection, list, now_us)?, now_us);
+        while let Some(read) = browser.next_read() {
+            match read {
+                BrowseRead::Spans(read) => browser.add(&read, spans(connection, &read)?),
+                BrowseRead::Contents(mut read) => {
+                    let segments = contents(connection, bodies, keys, &read.segments)?;
+                    find_aborted(connection, &mut read.aborted, now_us)?;
+                    browser.add_contents(&read, &segments);
+                }
             }
         }
+        let segments = contents(connection, bodies, keys, &browser.segments())?;
+        Ok(browser.page(&segments))
     }
-    let segments = contents(connection, bodies, keys, &browser.segments())?;
-    Ok(browser.page(&segments))
 }
 
 /// The first of these segments, up to the limit of their size.
@@ -74,48 +75,46 @@ fn find_aborted(connection: &Connection, search: &mut AbortedSearch, now_us: i64
     Ok(())
 }
 
-/// One message.
-pub(crate) fn find(
-    connection: &Connection,
-    bodies: &mut BodyReader,
-    keys: &KeyRing,
-    address: &MessageAddress,
-    now_us: i64,
-) -> Result<Option<MessageDetail>> {
-    let MessageAddress { tenant, partition, transaction_id } = address;
-    let Some((partition, queue, _)) = load::partition_by_id(connection, *partition)? else { return Ok(None) };
-    if queue.tenant != *tenant {
-        return Ok(None);
-    }
-    let mut segments = Vec::new();
-    if let Some(offset) = offset_of_message_id(transaction_id, partition.number) {
-        segments.extend(segments::holding(connection, bodies, partition.id, offset)?);
-    }
-    let with_hash: Vec<u64> = connection
-        .prepare_cached(
-            "SELECT base FROM (
+impl Run<GetMessage> for FileReader<'_> {
+    async fn run(&self, GetMessage { address }: &GetMessage) -> Result<Option<MessageDetail>> {
+        let (Self { connection, keys, now_us, .. }, bodies) = (*self, &mut self.bodies.borrow_mut());
+        let MessageAddress { tenant, partition, transaction_id } = address;
+        let Some((partition, queue, _)) = load::partition_by_id(connection, *partition)? else { return Ok(None) };
+        if queue.tenant != *tenant {
+            return Ok(None);
+        }
+        let mut segments = Vec::new();
+        if let Some(offset) = offset_of_message_id(transaction_id, partition.number) {
+            segments.extend(segments::holding(connection, bodies, partition.id, offset)?);
+        }
+        let with_hash: Vec<u64> = connection
+            .prepare_cached(
+                "SELECT base FROM (
                  SELECT base, hashes FROM segment WHERE partition_id = ?1 AND next > ?2 ORDER BY base DESC LIMIT ?4)
              WHERE instr(hashes, ?3) LIMIT 2",
-        )?
-        .query_map(
-            params![
-                partition.id.0,
-                partition.log_start.cast_signed(),
-                hash_of_id(transaction_id.as_bytes()).to_le_bytes(),
-                SEARCHED_SEGMENTS_MAX
-            ],
-            |row| columns::count(row, 0),
-        )?
-        .collect::<Result<_>>()?;
-    for base in with_hash {
-        segments.extend(segments::holding(connection, bodies, partition.id, base)?);
+            )?
+            .query_map(
+                params![
+                    partition.id.0,
+                    partition.log_start.cast_signed(),
+                    hash_of_id(transaction_id.as_bytes()).to_le_bytes(),
+                    SEARCHED_SEGMENTS_MAX
+                ],
+                |row| columns::count(row, 0),
+            )?
+            .collect::<Result<_>>()?;
+        for base in with_hash {
+            segments.extend(segments::holding(connection, bodies, partition.id, base)?);
+        }
+        let mut letters = letters::of_message(connection, address, now_us)?.rows;
+        open_rows(keys, &mut segments)
+            .and_then(|()| open_letters(keys, &mut letters, Some(queue.id)))
+            .map_err(refusal)?;
+        let mut aborted = AbortedSearch::for_message(&partition, transaction_id);
+        find_aborted(connection, &mut aborted, now_us)?;
+        let progress = progress(connection, queue, partition, now_us)?;
+        Ok(MessageDetail::find(progress, transaction_id, &segments, &aborted, &letters))
     }
-    let mut letters = letters::of_message(connection, address, now_us)?.rows;
-    open_rows(keys, &mut segments).and_then(|()| open_letters(keys, &mut letters, Some(queue.id))).map_err(refusal)?;
-    let mut aborted = AbortedSearch::for_message(&partition, transaction_id);
-    find_aborted(connection, &mut aborted, now_us)?;
-    let progress = progress(connection, queue, partition, now_us)?;
-    Ok(MessageDetail::find(progress, transaction_id, &segments, &aborted, &letters))
 }
 
 /// The partitions that match, those with the newest messages first.

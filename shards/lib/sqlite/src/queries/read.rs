@@ -8,14 +8,17 @@
 
 use std::sync::Arc;
 
+use queen_contracts::queries::{
+    Run,
+    reads::{AwaitStandby, GetDepth, GetQueue, ListChanged, ListLags, ListPositions, ListQueues},
+};
 use queen_ids::TenantId;
 use queen_model::{
-    encryption::KeyRing,
-    id::QueueId,
+    groups::Positions,
     kafka::transactions::Visibility,
     read::{
-        ChangedEntry, ChangedRow, Counts, DEPTH_ROW_BYTES, Depth, PARTITION_ROW_BYTES, PartitionLag, PartitionStats,
-        QUEUE_ROW_BYTES, QueueStats, Read, ReadAnswer,
+        ChangedEntry, ChangedPartitions, ChangedRow, Counts, DEPTH_ROW_BYTES, Depth, PARTITION_ROW_BYTES, PartitionLag,
+        PartitionStats, QUEUE_ROW_BYTES, QueueStats,
     },
     row::{QUEUE_MODE, QueueRow},
 };
@@ -23,12 +26,10 @@ use queen_storage::facade::positions;
 use rusqlite::{Connection, OptionalExtension, Result, Row, named_params};
 
 use super::{
-    columns::{self, PARTITION, PARTITION_FROM, QUEUE},
-    facade::with_tables,
+    File, FileReader, at_once, columns,
+    columns::{PARTITION, PARTITION_FROM, QUEUE},
     filter::{equals_if, is_hidden_from_group},
-    letters, messages, stored, summary, topics, traces,
 };
-use crate::bodies::reader::BodyReader;
 
 /// All partitions: their columns, `readable_end`, `stamp_us`, and the `position` of the slowest group.
 pub(crate) const PARTITIONS: &str = "
@@ -57,66 +58,42 @@ pub(crate) const COUNTS: &str = "max(p.readable_end - p.log_start, 0) AS total,
 const OLDEST: &str = "CASE WHEN p.readable_end > p.position THEN (
     SELECT s.stamp_us FROM segment s WHERE s.partition_id = p.id AND s.next > p.position ORDER BY s.base LIMIT 1) END";
 
-/// Runs one read. No segment with a timestamp below `safe_us` can still appear.
-pub(crate) fn read(
-    connection: &Connection,
-    bodies: &mut BodyReader,
-    keys: &KeyRing,
-    read: &Read,
-    now_us: i64,
-    safe_us: i64,
-) -> Result<ReadAnswer> {
-    Ok(match read {
-        Read::Topics { tenant, id } => ReadAnswer::Topics(topics::list(connection, *tenant, *id)?),
-        Read::SegmentAt(partition, target) => {
-            ReadAnswer::SegmentAt(topics::segment_at(connection, bodies, *partition, *target)?)
-        }
-        Read::PartitionBytes(queue) => ReadAnswer::PartitionBytes(topics::partition_bytes(connection, *queue)?),
-        Read::Stored { tenant, after } => ReadAnswer::Stored(stored::page(connection, *tenant, after.as_ref())?),
-        Read::Queues { tenant, after, max_bytes } => {
-            ReadAnswer::Queues(queues(connection, *tenant, *after, *max_bytes, now_us)?)
-        }
-        Read::Queue { tenant, queue, max_bytes } => {
-            ReadAnswer::Queue(match columns::queue_named(connection, *tenant, queue)? {
-                Some(row) => {
-                    let partitions = partitions(connection, &row, *max_bytes, now_us)?;
-                    Some(Box::new((with_counts(connection, row, now_us)?, partitions)))
-                }
-                None => None,
-            })
-        }
-        Read::Depth { tenant, queue, group, max_bytes } => {
-            ReadAnswer::Depth(match columns::queue_named(connection, *tenant, queue)? {
-                Some(row) => Some(depth(connection, &row, group.as_deref(), *max_bytes, now_us)?),
-                None => None,
-            })
-        }
-        Read::Lags { tenant, queue, limit } => {
-            ReadAnswer::Lags(lags(connection, *tenant, queue.as_deref(), *limit, now_us)?)
-        }
-        Read::Changed { tenant, entries } => {
-            let entries = entries.iter().map(|entry| changed(connection, *tenant, entry)).collect::<Result<_>>()?;
-            ReadAnswer::Changed { safe_us: safe_us - 1, entries }
-        }
-        Read::Positions(page) => {
-            ReadAnswer::Positions(with_tables(connection, now_us, async |file| positions::read(file, page).await)?)
-        }
-        Read::Summaries(page) => ReadAnswer::Summaries(summary::summaries(connection, page, now_us)?),
-        Read::Traces { tenant, filter, page, max_bytes } => {
-            traces::find(connection, *tenant, filter, *page, *max_bytes, now_us)?
-        }
-        Read::TraceNames { tenant, page } => traces::names(connection, *tenant, *page)?,
-        Read::Letters(list) => ReadAnswer::Letters(letters::list(connection, list, now_us)?),
-        Read::SelectedLetters { selection, limit, max_bytes } => {
-            ReadAnswer::Letters(letters::selected(connection, selection, *limit, *max_bytes, now_us)?)
-        }
-        Read::LetterCount { selection, limit } => ReadAnswer::Count(letters::count(connection, selection, *limit)?),
-        Read::MessageLetters(message) => ReadAnswer::Letters(letters::of_message(connection, message, now_us)?),
-        Read::Messages(list) => ReadAnswer::Messages(messages::list(connection, bodies, keys, list, now_us)?),
-        Read::Message(address) => {
-            ReadAnswer::Message(messages::find(connection, bodies, keys, address, now_us)?.map(Box::new))
-        }
-    })
+impl Run<GetQueue> for FileReader<'_> {
+    async fn run(
+        &self,
+        GetQueue { tenant, queue, max_bytes }: &GetQueue,
+    ) -> Result<Option<(QueueStats, Vec<PartitionStats>)>> {
+        let Self { connection, now_us, .. } = *self;
+        let Some(row) = columns::queue_named(connection, *tenant, queue)? else { return Ok(None) };
+        let partitions = partitions(connection, &row, *max_bytes, now_us)?;
+        Ok(Some((with_counts(connection, row, now_us)?, partitions)))
+    }
+}
+
+impl Run<GetDepth> for FileReader<'_> {
+    async fn run(&self, GetDepth { tenant, queue, group, max_bytes }: &GetDepth) -> Result<Option<Depth>> {
+        let queue = columns::queue_named(self.connection, *tenant, queue)?;
+        queue.map(|queue| depth(self.connection, &queue, group.as_deref(), *max_bytes, self.now_us)).transpose()
+    }
+}
+
+impl Run<ListChanged> for FileReader<'_> {
+    async fn run(&self, ListChanged { tenant, entries }: &ListChanged) -> Result<ChangedPartitions> {
+        let entries = entries.iter().map(|entry| changed(self.connection, *tenant, entry)).collect::<Result<_>>()?;
+        Ok(ChangedPartitions { safe_us: self.safe_us - 1, entries })
+    }
+}
+
+impl Run<ListPositions> for FileReader<'_> {
+    async fn run(&self, ListPositions { page }: &ListPositions) -> Result<Positions> {
+        positions::read(&self.file(), page).await
+    }
+}
+
+impl Run<AwaitStandby> for FileReader<'_> {
+    async fn run(&self, _: &AwaitStandby) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// From the four columns of [`COUNTS`], the first at index `at`.
@@ -129,24 +106,21 @@ pub(crate) fn counts(row: &Row<'_>, at: usize) -> Result<Counts> {
     })
 }
 
-fn queues(
-    connection: &Connection,
-    tenant: TenantId,
-    after: Option<(i64, QueueId)>,
-    max_bytes: usize,
-    now_us: i64,
-) -> Result<Vec<QueueStats>> {
-    let (after_us, after_id) = after.map_or((i64::MAX, [0xff; 16]), |(created_us, id)| (created_us, id.0));
-    let mut statement = connection.prepare_cached(&format!(
-        "SELECT {QUEUE} FROM queue q WHERE q.tenant = :tenant AND (q.created_us, q.id) < (:after_us, :after_id)
+impl Run<ListQueues> for FileReader<'_> {
+    async fn run(&self, &ListQueues { tenant, after, max_bytes }: &ListQueues) -> Result<Vec<QueueStats>> {
+        let Self { connection, now_us, .. } = *self;
+        let (after_us, after_id) = after.map_or((i64::MAX, [0xff; 16]), |(created_us, id)| (created_us, id.0));
+        let mut statement = connection.prepare_cached(&format!(
+            "SELECT {QUEUE} FROM queue q WHERE q.tenant = :tenant AND (q.created_us, q.id) < (:after_us, :after_id)
          ORDER BY q.created_us DESC, q.id DESC LIMIT :limit"
-    ))?;
-    let limit = (max_bytes / QUEUE_ROW_BYTES + 1) as i64;
-    let mut rows = statement.query_map(
-        named_params! {":tenant": tenant.0, ":after_us": after_us, ":after_id": after_id, ":limit": limit},
-        |row| with_counts(connection, columns::queue(row)?, now_us),
-    )?;
-    first_rows(&mut rows, max_bytes, QueueStats::listed_bytes)
+        ))?;
+        let limit = (max_bytes / QUEUE_ROW_BYTES + 1) as i64;
+        let mut rows = statement.query_map(
+            named_params! {":tenant": tenant.0, ":after_us": after_us, ":after_id": after_id, ":limit": limit},
+            |row| with_counts(connection, columns::queue(row)?, now_us),
+        )?;
+        first_rows(&mut rows, max_bytes, QueueStats::listed_bytes)
+    }
 }
 
 fn with_counts(connection: &Connection, queue: QueueRow, now_us: i64) -> Result<QueueStats> {
@@ -234,7 +208,7 @@ fn depth(
     ))?;
     let rows = statement.query_map(named_params! {":queue": queue.id.0, ":group": group, ":from_us": from_us}, row)?;
     let mut depth = Depth { conflation, ..depth_of(rows, max_bytes)? };
-    with_tables(connection, now_us, async |file| positions::depth(file, queue, group, max_bytes, &mut depth).await)?;
+    at_once(positions::depth(&File { connection, now_us }, queue, group, max_bytes, &mut depth))?;
     Ok(depth)
 }
 
@@ -262,36 +236,33 @@ fn first_rows<T>(
     Ok(first)
 }
 
-fn lags(
-    connection: &Connection,
-    tenant: TenantId,
-    queue: Option<&str>,
-    limit: u32,
-    now_us: i64,
-) -> Result<Vec<PartitionLag>> {
-    connection
-        .prepare_cached(&format!(
-            "SELECT q.name, p.name, p.id, {OLDEST}, {COUNTS} FROM queue q CROSS JOIN ({PARTITIONS}) AS p
+impl Run<ListLags> for FileReader<'_> {
+    async fn run(&self, ListLags { tenant, queue, limit }: &ListLags) -> Result<Vec<PartitionLag>> {
+        let Self { connection, now_us, .. } = *self;
+        connection
+            .prepare_cached(&format!(
+                "SELECT q.name, p.name, p.id, {OLDEST}, {COUNTS} FROM queue q CROSS JOIN ({PARTITIONS}) AS p
              ON p.queue_id = q.id WHERE q.tenant = :tenant AND {}
              ORDER BY pending DESC, p.number LIMIT :limit",
-            equals_if("q.name", ":queue", queue.is_some())
-        ))?
-        .query_map(
-            named_params! {
-                ":tenant": tenant.0, ":queue": queue, ":limit": limit, ":now_us": now_us, ":queue_mode": QUEUE_MODE
-            },
-            |row| {
-                let oldest_us: Option<i64> = row.get(3)?;
-                Ok(PartitionLag {
-                    queue: columns::text(row, 0)?,
-                    partition: columns::text(row, 1)?,
-                    id: columns::id(row, 2)?,
-                    lag_us: oldest_us.map(|oldest_us| (now_us - oldest_us).max(0)),
-                    counts: counts(row, 4)?,
-                })
-            },
-        )?
-        .collect()
+                equals_if("q.name", ":queue", queue.is_some())
+            ))?
+            .query_map(
+                named_params! {
+                    ":tenant": tenant.0, ":queue": queue, ":limit": limit, ":now_us": now_us, ":queue_mode": QUEUE_MODE
+                },
+                |row| {
+                    let oldest_us: Option<i64> = row.get(3)?;
+                    Ok(PartitionLag {
+                        queue: columns::text(row, 0)?,
+                        partition: columns::text(row, 1)?,
+                        id: columns::id(row, 2)?,
+                        lag_us: oldest_us.map(|oldest_us| (now_us - oldest_us).max(0)),
+                        counts: counts(row, 4)?,
+                    })
+                },
+            )?
+            .collect()
+    }
 }
 
 fn changed(connection: &Connection, tenant: TenantId, entry: &ChangedEntry) -> Result<Option<Vec<ChangedRow>>> {

@@ -3,7 +3,7 @@
 
 use queen_model::id::Uuid;
 use queen_storage::retention::{STEP_BYTES, STEP_SEGMENTS};
-use rusqlite::{Connection, Result, TransactionBehavior, params};
+use rusqlite::{Connection, Result, params};
 
 use super::aborted;
 
@@ -96,13 +96,9 @@ pub(crate) fn is_pending(connection: &Connection) -> Result<bool> {
 }
 
 /// Removes some segments of deleted queues, in a transaction of its own. True if there are more.
-pub(crate) fn remove_dropped(connection: &mut Connection) -> Result<bool> {
-    if !connection.prepare_cached("SELECT 1 FROM dropped_partition")?.exists([])? {
-        return Ok(false);
-    }
-    let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
-    if aborted::remove_dropped(&transaction, STEP_SEGMENTS)? == STEP_SEGMENTS {
-        return transaction.commit().map(|()| true);
+pub(crate) fn remove_dropped(transaction: &Connection) -> Result<bool> {
+    if aborted::remove_dropped(transaction, STEP_SEGMENTS)? == STEP_SEGMENTS {
+        return Ok(true);
     }
     let segments: Vec<(i64, u32, [u8; 16])> = transaction
         .prepare_cached(
@@ -123,8 +119,12 @@ pub(crate) fn remove_dropped(connection: &mut Connection) -> Result<bool> {
         Some(partition) => transaction.execute("DELETE FROM dropped_partition WHERE id < ?1", [partition])?,
         None => transaction.execute("DELETE FROM dropped_partition", [])?,
     };
-    transaction.commit()?;
     Ok(unfinished.is_some())
+}
+
+/// Whether deleted queues may have rows left.
+pub(crate) fn has_dropped(connection: &Connection) -> Result<bool> {
+    connection.prepare_cached("SELECT 1 FROM dropped_partition")?.exists([])
 }
 
 #[cfg(test)]
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn segments_of_deleted_queues_are_removed_in_steps_of_limited_size() {
         let dir = tempfile::tempdir().unwrap();
-        let mut connection = Sqlite::open(dir.path()).unwrap().0.connection;
+        let connection = Sqlite::open(dir.path()).unwrap().0.connection;
         let count = |connection: &Connection, table: &str| -> u32 {
             connection.query_row(&format!("SELECT count(*) FROM {table}"), [], |row| row.get(0)).unwrap()
         };
@@ -147,7 +147,7 @@ mod tests {
         }
         connection.execute("INSERT INTO dropped_partition VALUES (?1), (?2)", [[1_u8; 16], [2; 16]]).unwrap();
         for expected in [(true, 705, 2), (true, 205, 1), (false, 1, 0), (false, 1, 0)] {
-            let more = remove_dropped(&mut connection).unwrap();
+            let more = remove_dropped(&connection).unwrap();
             assert_eq!((more, count(&connection, "segment"), count(&connection, "dropped_partition")), expected);
         }
     }

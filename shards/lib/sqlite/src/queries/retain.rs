@@ -9,16 +9,13 @@ use queen_model::{
     store::AdminOutcome,
 };
 use queen_storage::{
-    facade::positions::{self, Hold},
+    facade::{positions, positions::Hold},
     options_text,
     retention::SUBTRACTED_SEGMENTS_MAX,
 };
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
 
-use super::{
-    columns::{self, PARTITION_FROM},
-    facade::with_tables,
-};
+use super::{File, at_once, columns, columns::PARTITION_FROM};
 
 /// The columns of [`Partition`], to be followed by [`PARTITION_FROM`].
 const PARTITION: &str = "p.id, p.number, p.log_start, p.measured_next,
@@ -80,7 +77,7 @@ pub(crate) fn retain(connection: &Connection, step: &Retain, now_us: i64) -> Res
     let is_old = |segment: &Segment, age_us: Option<i64>| {
         age_us.is_some_and(|age_us| segment.stamp_us <= now_us.saturating_sub(age_us))
     };
-    let mut holds = with_tables(connection, now_us, async |file| positions::holds(file, step).await)?;
+    let mut holds = at_once(positions::holds(&File { connection, now_us }, step))?;
     // All writes wait for the step, so its partitions share the limit.
     let (mut starts, mut segments_left) = (Vec::new(), step.limit);
     for partition in &page {

@@ -1,13 +1,13 @@
 //! Measures what a tenant stores besides messages.
 
-use queen_ids::TenantId;
+use queen_contracts::queries::{Run, reads::MeasureStored};
 use queen_model::{
     key::KeyName,
     quota::{KEYS_PER_PAGE, ROW_BYTES, StoredPage},
 };
-use rusqlite::{Connection, Result, params};
+use rusqlite::{Result, params};
 
-use super::columns;
+use super::{FileReader, columns};
 
 const TIMERS_AND_TRACES: &str = "SELECT (SELECT coalesce(sum(bytes), 0) FROM timer_count WHERE tenant = ?1)
     + (SELECT coalesce(sum(?2 + length(data) + octet_length(transaction_id) + octet_length(event)
@@ -17,20 +17,22 @@ const TIMERS_AND_TRACES: &str = "SELECT (SELECT coalesce(sum(bytes), 0) FROM tim
 const KEYS: &str = "SELECT namespace, key, length(value) FROM key_value
     WHERE tenant = ?1 AND (namespace, key) > (?2, ?3) ORDER BY namespace, key LIMIT ?4";
 
-/// The page after a key, or the first.
-pub(crate) fn page(connection: &Connection, tenant: TenantId, after: Option<&KeyName>) -> Result<StoredPage> {
-    let other_bytes = match after {
-        None => {
-            connection.prepare_cached(TIMERS_AND_TRACES)?.query_row(params![tenant.0, ROW_BYTES], |row| row.get(0))?
-        }
-        Some(_) => 0,
-    };
-    let (namespace, key) = after.map_or(("", ""), |name| (&*name.namespace, &*name.key));
-    let keys = connection
-        .prepare_cached(KEYS)?
-        .query_map(params![tenant.0, namespace, key, KEYS_PER_PAGE], |row| {
-            Ok((KeyName { namespace: columns::text(row, 0)?, key: columns::text(row, 1)? }, row.get(2)?))
-        })?
-        .collect::<Result<_>>()?;
-    Ok(StoredPage::new(other_bytes, keys))
+impl Run<MeasureStored> for FileReader<'_> {
+    async fn run(&self, MeasureStored { tenant, after }: &MeasureStored) -> Result<StoredPage> {
+        let connection = self.connection;
+        let other_bytes = match after {
+            None => connection
+                .prepare_cached(TIMERS_AND_TRACES)?
+                .query_row(params![tenant.0, ROW_BYTES], |row| row.get(0))?,
+            Some(_) => 0,
+        };
+        let (namespace, key) = after.as_ref().map_or(("", ""), |name| (&*name.namespace, &*name.key));
+        let keys = connection
+            .prepare_cached(KEYS)?
+            .query_map(params![tenant.0, namespace, key, KEYS_PER_PAGE], |row| {
+                Ok((KeyName { namespace: columns::text(row, 0)?, key: columns::text(row, 1)? }, row.get(2)?))
+            })?
+            .collect::<Result<_>>()?;
+        Ok(StoredPage::new(other_bytes, keys))
+    }
 }

@@ -1,49 +1,54 @@
 //! Reads summaries of queues.
 
+use queen_contracts::queries::{Run, reads::ListSummaries};
 use queen_model::{
     row::QUEUE_MODE,
     summary::{QueueSummary, SummaryPage},
 };
-use rusqlite::{Connection, Result, named_params};
+use rusqlite::{Result, named_params};
 
 use super::{
-    columns::{self, QUEUE},
-    read::{self, COUNTS, PARTITIONS},
+    FileReader, columns,
+    columns::QUEUE,
+    read,
+    read::{COUNTS, PARTITIONS},
 };
 
-/// Reads a page of queues with their counts, newest first.
-pub(crate) fn summaries(connection: &Connection, page: &SummaryPage, now_us: i64) -> Result<Vec<QueueSummary>> {
-    let SummaryPage { tenant, namespace, task, page } = page;
-    let queues: Vec<_> = connection
-        .prepare_cached(&format!(
+impl Run<ListSummaries> for FileReader<'_> {
+    async fn run(&self, ListSummaries { page }: &ListSummaries) -> Result<Vec<QueueSummary>> {
+        let Self { connection, now_us, .. } = *self;
+        let SummaryPage { tenant, namespace, task, page } = page;
+        let queues: Vec<_> = connection
+            .prepare_cached(&format!(
             "SELECT {QUEUE} FROM queue q WHERE q.tenant = :tenant AND (:namespace IS NULL OR q.namespace = :namespace)
              AND (:task IS NULL OR q.task = :task) ORDER BY q.created_us DESC, q.id DESC LIMIT :limit OFFSET :offset"
         ))?
-        .query_map(
-            named_params! {
-                ":tenant": tenant.0, ":namespace": namespace, ":task": task, ":limit": page.limit,
-                ":offset": page.offset
-            },
-            columns::queue,
-        )?
-        .collect::<Result<_>>()?;
-    let mut sums = connection.prepare_cached(&format!(
-        "SELECT coalesce(sum(total), 0), coalesce(sum(pending), 0), coalesce(sum(processing), 0),
+            .query_map(
+                named_params! {
+                    ":tenant": tenant.0, ":namespace": namespace, ":task": task, ":limit": page.limit,
+                    ":offset": page.offset
+                },
+                columns::queue,
+            )?
+            .collect::<Result<_>>()?;
+        let mut sums = connection.prepare_cached(&format!(
+            "SELECT coalesce(sum(total), 0), coalesce(sum(pending), 0), coalesce(sum(processing), 0),
              coalesce(sum(dead), 0), count(*), coalesce(sum(processing > 0), 0), coalesce(sum(dead > 0), 0)
          FROM (SELECT {COUNTS} FROM ({PARTITIONS} WHERE p.queue_id = :queue) AS p)"
-    ))?;
-    let summaries = queues.into_iter().map(|queue| {
-        let id = queue.id.0;
-        let parameters = named_params! {":queue": id, ":now_us": now_us, ":queue_mode": QUEUE_MODE};
-        sums.query_row(parameters, |row| {
-            Ok(QueueSummary {
-                counts: read::counts(row, 0)?,
-                partitions: columns::count(row, 4)?,
-                leased: columns::count(row, 5)?,
-                with_dead: columns::count(row, 6)?,
-                row: queue,
+        ))?;
+        let summaries = queues.into_iter().map(|queue| {
+            let id = queue.id.0;
+            let parameters = named_params! {":queue": id, ":now_us": now_us, ":queue_mode": QUEUE_MODE};
+            sums.query_row(parameters, |row| {
+                Ok(QueueSummary {
+                    counts: read::counts(row, 0)?,
+                    partitions: columns::count(row, 4)?,
+                    leased: columns::count(row, 5)?,
+                    with_dead: columns::count(row, 6)?,
+                    row: queue,
+                })
             })
-        })
-    });
-    summaries.collect()
+        });
+        summaries.collect()
+    }
 }

@@ -4,14 +4,18 @@ use std::sync::Arc;
 
 use queen_contracts::{
     observation::Backlog,
+    queries::{
+        Run,
+        reads::{CountQueues, SurveyPartitions},
+    },
     survey::{GroupFindings, QueueList, SurveyFindings, SurveyPage},
 };
 use queen_ids::TenantId;
 use queen_model::{id::QueueId, row::QUEUE_MODE};
-use queen_storage::{facade::positions, job::JobOutput};
+use queen_storage::facade::positions;
 use rusqlite::{Connection, Result, Row, named_params, params};
 
-use super::{columns, facade::with_tables, filter::is_hidden_from_group};
+use super::{FileReader, columns, filter::is_hidden_from_group};
 
 macro_rules! partitions_where {
     ($condition:literal) => {
@@ -74,49 +78,53 @@ struct Partition {
     has_queue_mode: bool,
 }
 
-/// Surveys a page of partitions.
-pub(crate) fn survey(connection: &Connection, page: &SurveyPage, now_us: i64) -> Result<JobOutput> {
-    let partitions = partitions(connection, page)?;
-    let (mut groups, mut bytes) = (Vec::new(), Vec::new());
-    let mut find_groups = connection.prepare_cached(GROUPS)?;
-    let mut count_bytes = connection.prepare_cached(BYTES)?;
-    let mut is_full = partitions.len() == page.limit as usize;
-    let mut last = None;
-    for of in &partitions {
-        if groups.len() >= PAGE_GROUPS_MAX {
-            is_full = true;
-            break;
+impl Run<SurveyPartitions> for FileReader<'_> {
+    async fn run(&self, SurveyPartitions { page }: &SurveyPartitions) -> Result<SurveyFindings> {
+        let Self { connection, now_us, .. } = *self;
+        let partitions = partitions(connection, page)?;
+        let (mut groups, mut bytes) = (Vec::new(), Vec::new());
+        let mut find_groups = connection.prepare_cached(GROUPS)?;
+        let mut count_bytes = connection.prepare_cached(BYTES)?;
+        let mut is_full = partitions.len() == page.limit as usize;
+        let mut last = None;
+        for of in &partitions {
+            if groups.len() >= PAGE_GROUPS_MAX {
+                is_full = true;
+                break;
+            }
+            last = Some((of.queue, of.number));
+            let rows = find_groups.query_map(
+                named_params! {
+                    ":id": of.id, ":queue": of.queue.0, ":log_start": of.log_start, ":end": of.readable_end,
+                    ":queue_mode": QUEUE_MODE, ":has_queue_mode": of.has_queue_mode
+                },
+                |row| group(row, of, now_us),
+            )?;
+            for row in rows {
+                groups.push(row?);
+            }
+            if page.measured.contains(&of.tenant) {
+                let stored = count_bytes.query_row(params![of.id, of.log_start], |row| columns::count(row, 0))?;
+                bytes.push((of.tenant, stored));
+            }
         }
-        last = Some((of.queue, of.number));
-        let rows = find_groups.query_map(
-            named_params! {
-                ":id": of.id, ":queue": of.queue.0, ":log_start": of.log_start, ":end": of.readable_end,
-                ":queue_mode": QUEUE_MODE, ":has_queue_mode": of.has_queue_mode
-            },
-            |row| group(row, of, now_us),
-        )?;
-        for row in rows {
-            groups.push(row?);
-        }
-        if page.measured.contains(&of.tenant) {
-            let stored = count_bytes.query_row(params![of.id, of.log_start], |row| columns::count(row, 0))?;
-            bytes.push((of.tenant, stored));
-        }
+        let end = last.filter(|_| is_full);
+        let mut found = SurveyFindings { groups, bytes, end };
+        positions::survey(&self.file(), page, &mut found).await?;
+        Ok(found)
     }
-    let end = last.filter(|_| is_full);
-    let mut found = SurveyFindings { groups, bytes, end };
-    with_tables(connection, now_us, async |file| positions::survey(file, page, &mut found).await)?;
-    Ok(JobOutput::Surveyed(Box::new(found)))
 }
 
-/// Counts the queues, and names the newest. Their ids begin with a time.
-pub(crate) fn queues(connection: &Connection, limit: u32) -> Result<QueueList> {
-    let count = connection.prepare_cached("SELECT count(*) FROM queue")?.query_row([], |row| columns::count(row, 0))?;
-    let newest = connection
-        .prepare_cached("SELECT id, tenant, name FROM queue ORDER BY id DESC LIMIT ?1")?
-        .query_map([limit], |row| Ok((columns::id(row, 0)?, row.get(1).map(TenantId)?, columns::text(row, 2)?)))?
-        .collect::<Result<_>>()?;
-    Ok(QueueList { count, newest })
+impl Run<CountQueues> for FileReader<'_> {
+    /// The ids of queues begin with a time.
+    async fn run(&self, CountQueues { limit }: &CountQueues) -> Result<QueueList> {
+        let count = self.one("SELECT count(*) FROM queue", [], |row| columns::count(row, 0))?;
+        let named = |row: &Row<'_>| Ok((columns::id(row, 0)?, row.get(1).map(TenantId)?, columns::text(row, 2)?));
+        Ok(QueueList {
+            count,
+            newest: self.all("SELECT id, tenant, name FROM queue ORDER BY id DESC LIMIT ?1", [limit], named)?,
+        })
+    }
 }
 
 fn partitions(connection: &Connection, page: &SurveyPage) -> Result<Vec<Partition>> {

@@ -2,9 +2,12 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use queen_ids::TenantId;
+use queen_contracts::queries::{
+    Run,
+    reads::{FindSegmentAt, ListPartitionBytes, ListTopics},
+};
 use queen_model::{
-    id::{PartitionId, QueueId},
+    id::PartitionId,
     kafka::{
         request::TopicRow,
         time::{TimeTarget, TimedSegment},
@@ -13,50 +16,48 @@ use queen_model::{
 };
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
 
-use super::{
-    columns::{self, QUEUE},
-    epochs,
-    filter::equals_if,
-};
+use super::{FileReader, columns, columns::QUEUE, encryption::refusal, epochs, filter::equals_if};
 use crate::bodies::reader::{BodyReader, SEGMENT, StoredRow};
 
 /// The latest time in a segment `s`, without reading its data.
 const TIME_MS: &str = "coalesce((SELECT t.time_max_ms FROM segment t INDEXED BY segment_time
     WHERE t.partition_id = ?1 AND t.base = s.base AND t.time_max_ms IS NOT NULL), s.stamp_us / 1000)";
 
-pub(crate) fn list(connection: &Connection, tenant: TenantId, id: Option<QueueId>) -> Result<Vec<TopicRow>> {
-    connection
-        .prepare_cached(&format!(
-            "SELECT {QUEUE}, (SELECT coalesce(max(CAST(p.name AS INTEGER)) + 1, 0) FROM partition p
+impl Run<ListTopics> for FileReader<'_> {
+    async fn run(&self, ListTopics { tenant, id }: &ListTopics) -> Result<Vec<TopicRow>> {
+        self.connection
+            .prepare_cached(&format!(
+                "SELECT {QUEUE}, (SELECT coalesce(max(CAST(p.name AS INTEGER)) + 1, 0) FROM partition p
                 WHERE p.queue_id = q.id AND p.name = CAST(abs(CAST(substr(p.name, 1, 5) AS INTEGER)) AS TEXT)),
                 (SELECT min(count(*), 100000) FROM partition p WHERE p.queue_id = q.id),
                 EXISTS (SELECT 1 FROM partition p WHERE p.queue_id = q.id AND p.leader_epochs IS NOT NULL)
              FROM queue q WHERE q.tenant = ?1 AND {} ORDER BY q.name LIMIT 200000",
-            equals_if("q.id", "?2", id.is_some())
-        ))?
-        .query_map(params![tenant.0, id.map(|id| id.0)], |row| {
-            let (queue, leader_epochs) = (columns::queue(row)?, BTreeMap::new());
-            let mut topic = TopicRow { queue, indexes: row.get(7)?, partitions: row.get(8)?, leader_epochs };
-            if row.get(9)? {
-                epochs::add_to(connection, &mut topic)?;
-            }
-            Ok(topic)
-        })?
-        .collect()
+                equals_if("q.id", "?2", id.is_some())
+            ))?
+            .query_map(params![tenant.0, id.map(|id| id.0)], |row| {
+                let (queue, leader_epochs) = (columns::queue(row)?, BTreeMap::new());
+                let mut topic = TopicRow { queue, indexes: row.get(7)?, partitions: row.get(8)?, leader_epochs };
+                if row.get(9)? {
+                    epochs::add_to(self.connection, &mut topic)?;
+                }
+                Ok(topic)
+            })?
+            .collect()
+    }
 }
 
-pub(crate) fn segment_at(
-    connection: &Connection,
-    bodies: &mut BodyReader,
-    partition: PartitionId,
-    target: TimeTarget,
-) -> Result<Vec<TimedSegment>> {
-    let first = segment_from(connection, bodies, partition, 0, target)?;
-    let second = match first.as_ref().filter(|first| first.is_partial()) {
-        Some(first) => segment_from(connection, bodies, partition, first.row.next, target)?,
-        None => None,
-    };
-    Ok(first.into_iter().chain(second).collect())
+impl Run<FindSegmentAt> for FileReader<'_> {
+    async fn run(&self, &FindSegmentAt { partition, target }: &FindSegmentAt) -> Result<Vec<TimedSegment>> {
+        let (connection, bodies) = (self.connection, &mut self.bodies.borrow_mut());
+        let first = segment_from(connection, bodies, partition, 0, target)?;
+        let second = match first.as_ref().filter(|first| first.is_partial()) {
+            Some(first) => segment_from(connection, bodies, partition, first.row.next, target)?,
+            None => None,
+        };
+        let mut found: Vec<_> = first.into_iter().chain(second).collect();
+        found.iter_mut().try_for_each(|found| self.keys.open_row(&mut found.row).map(drop)).map_err(refusal)?;
+        Ok(found)
+    }
 }
 
 /// Only looks at the segments that begin at `base` or later.
@@ -106,13 +107,15 @@ fn row_from(
     .optional()
 }
 
-pub(crate) fn partition_bytes(connection: &Connection, queue: QueueId) -> Result<Vec<(Arc<str>, u64)>> {
-    connection
-        .prepare_cached(
-            "SELECT p.name, (SELECT coalesce(sum(coalesce(s.bytes, length(s.data))), 0) FROM segment s
+impl Run<ListPartitionBytes> for FileReader<'_> {
+    async fn run(&self, ListPartitionBytes { queue }: &ListPartitionBytes) -> Result<Vec<(Arc<str>, u64)>> {
+        self.connection
+            .prepare_cached(
+                "SELECT p.name, (SELECT coalesce(sum(coalesce(s.bytes, length(s.data))), 0) FROM segment s
                 WHERE s.partition_id = p.id AND s.next > p.log_start)
              FROM partition p WHERE p.queue_id = ?1 ORDER BY p.number LIMIT 100000",
-        )?
-        .query_map([queue.0], |row| Ok((columns::text(row, 0)?, columns::count(row, 1)?)))?
-        .collect()
+            )?
+            .query_map([queue.0], |row| Ok((columns::text(row, 0)?, columns::count(row, 1)?)))?
+            .collect()
+    }
 }

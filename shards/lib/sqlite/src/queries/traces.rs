@@ -2,16 +2,18 @@
 
 use std::sync::Arc;
 
-use queen_ids::TenantId;
+use queen_contracts::queries::{
+    Run,
+    reads::{FindTraces, ListTraceNames},
+};
 use queen_model::{
     id::hash_of_id,
-    read::ReadAnswer,
-    trace::{NewTrace, Page, TRACE_KEPT_US, TRACES_MAX, TRACES_WITH_NAMES, Trace, TraceFilter, TraceName, TraceRow},
+    trace::{NewTrace, TRACE_KEPT_US, TRACES_MAX, TRACES_WITH_NAMES, Trace, TraceFilter, TraceName, TraceRow},
 };
 use queen_storage::traces::CHECK_EVERY;
 use rusqlite::{Connection, Result, Row, ToSql, params};
 
-use super::columns;
+use super::{FileReader, columns};
 
 /// Separates names in a column. No name has a control character.
 const SEPARATOR: char = '\u{1f}';
@@ -70,50 +72,45 @@ pub(crate) fn prune(connection: &Connection, limit: u32, now_us: i64) -> Result<
     Ok(remove(connection, condition, params![limit, now_us - TRACE_KEPT_US])? == limit as usize)
 }
 
-/// Finds traces, oldest first.
-pub(crate) fn find(
-    connection: &Connection,
-    tenant: TenantId,
-    filter: &TraceFilter,
-    page: Page,
-    max_bytes: usize,
-    now_us: i64,
-) -> Result<ReadAnswer> {
-    let since_us = now_us - TRACE_KEPT_US;
-    let hash;
-    let mut parameters: Vec<&dyn ToSql> = vec![&tenant.0, &since_us, &page.limit, &page.offset];
-    let from = match filter {
-        TraceFilter::Name(name) => {
-            parameters.push(name);
-            "trace_name f CROSS JOIN trace t ON t.number = f.number WHERE f.tenant = ?1 AND f.name = ?5"
-        }
-        TraceFilter::Message { partition, transaction_id } => {
-            hash = hash_of_id(transaction_id.as_bytes()).cast_signed();
-            parameters.extend([&partition.0 as &dyn ToSql, &hash, transaction_id]);
-            "trace t WHERE t.tenant = ?1 AND t.partition_id = ?5 AND t.hash = ?6 AND t.transaction_id = ?7"
-        }
-    };
-    let total = connection
-        .prepare_cached(&format!("SELECT count(*) FROM {from} AND t.created_us > ?2"))?
-        .query_row(&*parameters, |row| columns::count(row, 0))?;
-    let mut bytes = 0;
-    let has_room = |row: &Result<TraceRow>| {
-        let has_room = bytes <= max_bytes;
-        bytes += row.as_ref().map_or(0, |row| row.trace.data.len());
-        has_room
-    };
-    let rows = connection
-        .prepare_cached(&format!(
-            "SELECT t.id, t.partition_id, t.transaction_id, t.group_name, t.event, t.data, t.created_us,
+impl Run<FindTraces> for FileReader<'_> {
+    async fn run(&self, FindTraces { tenant, filter, page, max_bytes }: &FindTraces) -> Result<(Vec<TraceRow>, u64)> {
+        let Self { connection, now_us, .. } = *self;
+        let since_us = now_us - TRACE_KEPT_US;
+        let hash;
+        let mut parameters: Vec<&dyn ToSql> = vec![&tenant.0, &since_us, &page.limit, &page.offset];
+        let from = match filter {
+            TraceFilter::Name(name) => {
+                parameters.push(name);
+                "trace_name f CROSS JOIN trace t ON t.number = f.number WHERE f.tenant = ?1 AND f.name = ?5"
+            }
+            TraceFilter::Message { partition, transaction_id } => {
+                hash = hash_of_id(transaction_id.as_bytes()).cast_signed();
+                parameters.extend([&partition.0 as &dyn ToSql, &hash, transaction_id]);
+                "trace t WHERE t.tenant = ?1 AND t.partition_id = ?5 AND t.hash = ?6 AND t.transaction_id = ?7"
+            }
+        };
+        let total = connection
+            .prepare_cached(&format!("SELECT count(*) FROM {from} AND t.created_us > ?2"))?
+            .query_row(&*parameters, |row| columns::count(row, 0))?;
+        let mut bytes = 0;
+        let has_room = |row: &Result<TraceRow>| {
+            let has_room = bytes <= *max_bytes;
+            bytes += row.as_ref().map_or(0, |row| row.trace.data.len());
+            has_room
+        };
+        let rows = connection
+            .prepare_cached(&format!(
+                "SELECT t.id, t.partition_id, t.transaction_id, t.group_name, t.event, t.data, t.created_us,
                  (SELECT group_concat(n.name, char(31)) FROM trace_name n WHERE n.number = t.number), q.name, p.name
              FROM (SELECT t.* FROM {from} AND t.created_us > ?2 ORDER BY t.number LIMIT ?3 OFFSET ?4) t
              LEFT JOIN partition p ON p.id = t.partition_id
              LEFT JOIN queue q ON q.id = p.queue_id AND q.tenant = t.tenant ORDER BY t.number"
-        ))?
-        .query_map(&*parameters, row)?
-        .take_while(has_room)
-        .collect::<Result<_>>()?;
-    Ok(ReadAnswer::Traces { rows, total })
+            ))?
+            .query_map(&*parameters, row)?
+            .take_while(has_room)
+            .collect::<Result<_>>()?;
+        Ok((rows, total))
+    }
 }
 
 fn row(row: &Row<'_>) -> Result<TraceRow> {
@@ -134,26 +131,28 @@ fn row(row: &Row<'_>) -> Result<TraceRow> {
     })
 }
 
-/// The names of the newest traces.
-pub(crate) fn names(connection: &Connection, tenant: TenantId, page: Page) -> Result<ReadAnswer> {
-    let newest = "(SELECT number, partition_id, hash, created_us FROM trace WHERE tenant = ?1
+impl Run<ListTraceNames> for FileReader<'_> {
+    async fn run(&self, ListTraceNames { tenant, page }: &ListTraceNames) -> Result<(Vec<TraceName>, u64)> {
+        let connection = self.connection;
+        let newest = "(SELECT number, partition_id, hash, created_us FROM trace WHERE tenant = ?1
         ORDER BY number DESC LIMIT ?2) t CROSS JOIN trace_name n ON n.number = t.number";
-    let total = connection
-        .prepare_cached(&format!("SELECT count(DISTINCT n.name) FROM {newest}"))?
-        .query_row(params![tenant.0, TRACES_WITH_NAMES], |row| columns::count(row, 0))?;
-    let rows = connection
-        .prepare_cached(&format!(
-            "SELECT n.name, count(*), count(DISTINCT hex(t.partition_id) || t.hash), max(t.created_us) AS last_us
+        let total = connection
+            .prepare_cached(&format!("SELECT count(DISTINCT n.name) FROM {newest}"))?
+            .query_row(params![tenant.0, TRACES_WITH_NAMES], |row| columns::count(row, 0))?;
+        let rows = connection
+            .prepare_cached(&format!(
+                "SELECT n.name, count(*), count(DISTINCT hex(t.partition_id) || t.hash), max(t.created_us) AS last_us
              FROM {newest} GROUP BY n.name ORDER BY last_us DESC, n.name LIMIT ?3 OFFSET ?4"
-        ))?
-        .query_map(params![tenant.0, TRACES_WITH_NAMES, page.limit, page.offset], |row| {
-            Ok(TraceName {
-                name: columns::text(row, 0)?,
-                traces: columns::count(row, 1)?,
-                messages: columns::count(row, 2)?,
-                last_us: row.get(3)?,
-            })
-        })?
-        .collect::<Result<_>>()?;
-    Ok(ReadAnswer::TraceNames { rows, total })
+            ))?
+            .query_map(params![tenant.0, TRACES_WITH_NAMES, page.limit, page.offset], |row| {
+                Ok(TraceName {
+                    name: columns::text(row, 0)?,
+                    traces: columns::count(row, 1)?,
+                    messages: columns::count(row, 2)?,
+                    last_us: row.get(3)?,
+                })
+            })?
+            .collect::<Result<_>>()?;
+        Ok((rows, total))
+    }
 }

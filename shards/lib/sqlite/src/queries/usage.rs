@@ -1,40 +1,41 @@
 //! What tenants have asked of durable queues.
 
-use queen_contracts::DurableUsage;
+use queen_contracts::{
+    DurableUsage,
+    queries::{Run, reads::ListUsage, writes::AddUsage},
+};
 use queen_ids::TenantId;
-use rusqlite::{Connection, Result, Row, params};
+use rusqlite::{Result, Row, params};
 
-use super::columns;
+use super::{File, FileReader, columns};
 
-/// Adds to what tenants have used, and returns the sums.
-pub(crate) fn add(connection: &Connection, used: &[(TenantId, DurableUsage)]) -> Result<Vec<(TenantId, DurableUsage)>> {
-    let mut statement = connection.prepare_cached(
-        "INSERT INTO durable_usage AS u (tenant_id, requests, messages, bytes) VALUES (?1, ?2, ?3, ?4)
+impl Run<AddUsage> for File<'_> {
+    async fn run(&self, AddUsage { used }: &AddUsage) -> Result<Vec<(TenantId, DurableUsage)>> {
+        let mut statement = self.connection.prepare_cached(
+            "INSERT INTO durable_usage AS u (tenant_id, requests, messages, bytes) VALUES (?1, ?2, ?3, ?4)
          ON CONFLICT (tenant_id) DO UPDATE SET requests = u.requests + excluded.requests,
              messages = u.messages + excluded.messages, bytes = u.bytes + excluded.bytes
          RETURNING tenant_id, requests, messages, bytes",
-    )?;
-    let sums = used.iter().map(|(tenant, usage)| {
-        let DurableUsage { requests, messages, bytes } = *usage;
-        let [requests, messages, bytes] = [requests, messages, bytes].map(u64::cast_signed);
-        statement.query_row(params![tenant.0, requests, messages, bytes], row)
-    });
-    sums.collect()
+        )?;
+        let sums = used.iter().map(|(tenant, usage)| {
+            let DurableUsage { requests, messages, bytes } = *usage;
+            let [requests, messages, bytes] = [requests, messages, bytes].map(u64::cast_signed);
+            statement.query_row(params![tenant.0, requests, messages, bytes], row)
+        });
+        sums.collect()
+    }
 }
 
-/// Loads a page of what tenants have used, sorted by tenant.
-pub(crate) fn load(
-    connection: &Connection,
-    after: Option<TenantId>,
-    limit: u32,
-) -> Result<Vec<(TenantId, DurableUsage)>> {
-    connection
-        .prepare_cached(
-            "SELECT tenant_id, requests, messages, bytes FROM durable_usage WHERE tenant_id > coalesce(?1, x'')
+impl Run<ListUsage> for FileReader<'_> {
+    async fn run(&self, ListUsage { after, limit }: &ListUsage) -> Result<Vec<(TenantId, DurableUsage)>> {
+        self.connection
+            .prepare_cached(
+                "SELECT tenant_id, requests, messages, bytes FROM durable_usage WHERE tenant_id > coalesce(?1, x'')
              ORDER BY tenant_id LIMIT ?2",
-        )?
-        .query_map(params![after.map(|tenant| tenant.0), limit], row)?
-        .collect()
+            )?
+            .query_map(params![after.map(|tenant| tenant.0), limit], row)?
+            .collect()
+    }
 }
 
 fn row(row: &Row<'_>) -> Result<(TenantId, DurableUsage)> {

@@ -6,25 +6,21 @@
 //! in any order, as on PostgreSQL.
 
 use std::{
+    cell::RefCell,
     path::Path,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
-        mpsc::Receiver,
     },
 };
 
+use queen_contracts::queries::Output;
 use queen_model::{
     encryption::KeyRing,
-    store::{Admin, Done, Load, Loaded, Work},
+    store::{Done, Load, Loaded, Work},
     stored::Packer,
 };
-use queen_storage::{
-    encryption::payloads,
-    job::{Job, JobOutput},
-    outcomes::Outcomes,
-    tier,
-};
+use queen_storage::{encryption::payloads, job::Job, outcomes::Outcomes, tier};
 use rusqlite::Connection;
 
 use super::worker::Worker;
@@ -33,16 +29,13 @@ use crate::{
         cold::{ColdReader, needs_bucket},
         open_files::OpenFiles,
         reader::BodyReader,
+        writers::Writers,
     },
     clock::Clock,
     error::SqliteError,
-    failure::failure,
+    failure::{failure, maintenance_failure},
     file::STATEMENT_CACHE_SIZE,
-    queries::{
-        admin, control, declarations,
-        encryption::{self, refusal},
-        load, read, segments, survey, usage,
-    },
+    queries::{FileReader, admin, at_once, encryption::refusal, load, segments},
 };
 
 /// How many jobs may wait for the bucket at a time.
@@ -58,44 +51,48 @@ pub(crate) struct Readers {
 
 /// The handle of one thread.
 #[derive(Debug)]
-struct Reader {
+pub(super) struct Reader {
     worker: Worker<(u64, Job)>,
     unfinished_jobs: Arc<AtomicUsize>,
 }
 
 impl Readers {
-    /// Starts the threads on the file at `path`.
-    pub(crate) fn start(
+    /// Starts the threads on the file at `path`. Returns what the thread of maintenance needs to read as they do, too.
+    pub(super) fn start(
         path: &Path,
         open_files: &Arc<OpenFiles>,
         tier: &Arc<tier::reader::Reader>,
         outcomes: &Arc<Outcomes>,
         clock: &Arc<Clock>,
         keys: &KeyRing,
-    ) -> Result<Self, SqliteError> {
-        let start = |name: &str, cold, cold_readers| -> Result<_, SqliteError> {
-            let queries = Queries {
-                connection: open_query_only(path)?,
-                bodies: BodyReader::with_bucket(Arc::clone(open_files), cold),
+    ) -> Result<(Self, Reading), SqliteError> {
+        let open = |cold, cold_readers| -> Result<_, SqliteError> {
+            let bodies = BodyReader::with_bucket(Arc::clone(open_files), cold);
+            Ok(Reading {
                 cold_readers,
-                packer: Packer::default(),
-                keys: keys.clone(),
-                clock: Arc::clone(clock),
-            };
+                ..Reading::new(open_query_only(path)?, bodies, keys.clone(), Arc::clone(clock))
+            })
+        };
+        let start = |name: &str, mut reading: Reading| -> Result<_, SqliteError> {
             let (outcomes, unfinished_jobs) = (Arc::clone(outcomes), Arc::<AtomicUsize>::default());
             let counted = Arc::clone(&unfinished_jobs);
-            let worker = Worker::start(name, move |jobs| queries.serve(&jobs, &counted, &outcomes))?;
+            let worker = Worker::start(name, move |jobs| {
+                for (number, job) in jobs {
+                    let result = reading.run(&job);
+                    counted.fetch_sub(1, Ordering::Relaxed);
+                    reading.finish(number, job, result, &outcomes);
+                }
+            })?;
             Ok(Reader { worker, unfinished_jobs })
         };
-        let start_cold = |number| start(&format!("queen-cold-{number}"), ColdReader::waiting(tier), Arc::default());
+        let start_cold =
+            |number| start(&format!("queen-cold-{number}"), open(ColdReader::waiting(tier), Arc::default())?);
         let cold_threads = if tier.has_bucket() { COLD_THREADS } else { 0 };
         let cold_readers: Arc<[Reader]> = (1..=cold_threads).map(start_cold).collect::<Result<_, _>>()?;
-        let start = |name| start(name, ColdReader::passing_on(tier), Arc::clone(&cold_readers));
-        Ok(Self {
-            segment_loaders: [start("queen-fetch-1")?, start("queen-fetch-2")?],
-            loader: start("queen-load")?,
-            reader: start("queen-read")?,
-        })
+        let open = || open(ColdReader::passing_on(tier), Arc::clone(&cold_readers));
+        let segment_loaders = [start("queen-fetch-1", open()?)?, start("queen-fetch-2", open()?)?];
+        let (loader, reader) = (start("queen-load", open()?)?, start("queen-read", open()?)?);
+        Ok((Self { segment_loaders, loader, reader }, open()?))
     }
 
     /// Starts a job that clients' requests wait for.
@@ -137,10 +134,10 @@ pub(crate) fn open_query_only(path: &Path) -> Result<Connection, SqliteError> {
     Ok(connection)
 }
 
-/// What a thread works with.
-struct Queries {
+/// What a thread reads with.
+pub(crate) struct Reading {
     connection: Connection,
-    bodies: BodyReader,
+    bodies: RefCell<BodyReader>,
     /// The threads that may wait for the bucket. They end after the last thread that has them.
     cold_readers: Arc<[Reader]>,
     packer: Packer,
@@ -148,57 +145,57 @@ struct Queries {
     clock: Arc<Clock>,
 }
 
-impl Queries {
-    /// The body of the thread: runs one job at a time until the handle is dropped.
-    fn serve(mut self, jobs: &Receiver<(u64, Job)>, unfinished_jobs: &AtomicUsize, outcomes: &Outcomes) {
-        while let Ok((number, job)) = jobs.recv() {
-            let result = self.run(&job);
-            unfinished_jobs.fetch_sub(1, Ordering::Relaxed);
-            match result {
-                Err(error) if needs_bucket(&error) => least_busy(&self.cold_readers).send(number, job),
-                result => outcomes.deliver([(number, result.map_err(|error| failure(&error, outcomes)))]),
-            }
-        }
+impl Reading {
+    pub(crate) fn new(connection: Connection, bodies: BodyReader, keys: KeyRing, clock: Arc<Clock>) -> Self {
+        Self { connection, bodies: bodies.into(), cold_readers: Arc::default(), packer: Packer::default(), keys, clock }
     }
 
-    fn run(&mut self, job: &Job) -> rusqlite::Result<JobOutput> {
-        let Self { connection, bodies, packer, keys, clock, .. } = self;
+    /// The file for a query that begins now.
+    pub(crate) fn file<'a>(&'a self, writers: Option<&'a Writers>) -> FileReader<'a> {
+        let Self { connection, bodies, keys, clock, .. } = self;
         // Read before the query, so that the query sees every segment with an earlier timestamp.
         let safe_us = clock.safe_us();
-        match job {
-            Job::Log(Work::Load(Load::Clock)) => Ok(log(Done::Loaded(Loaded::Clock(clock.now_us())))),
+        FileReader { connection, now_us: clock.now_us(), safe_us, bodies, keys, writers }
+    }
+
+    /// Delivers the result of a job, or passes the job on if it has met a body in the bucket.
+    pub(super) fn finish(&self, number: u64, job: Job, result: rusqlite::Result<Output>, outcomes: &Outcomes) {
+        let result = match result {
+            Err(error) if needs_bucket(&error) => return least_busy(&self.cold_readers).send(number, job),
+            Err(error) if matches!(job, Job::Maintenance(_)) => Err(maintenance_failure(&error)),
+            result => result.map_err(|error| failure(&error, outcomes)),
+        };
+        outcomes.deliver([(number, result)]);
+    }
+
+    fn run(&mut self, job: &Job) -> rusqlite::Result<Output> {
+        let file @ FileReader { connection, now_us, safe_us, keys, .. } = self.file(None);
+        Ok(Output::of::<Work>(match job {
+            Job::Log(Work::Load(Load::Clock)) => Done::Loaded(Loaded::Clock(now_us)),
             &Job::Log(Work::Load(Load::Segments { partition, from, max_bytes, limit })) => {
-                let mut rows = segments::starting_at(connection, bodies, partition, from, max_bytes, limit)?;
+                let mut rows = segments::starting_at(
+                    connection,
+                    &mut file.bodies.borrow_mut(),
+                    partition,
+                    from,
+                    max_bytes,
+                    limit,
+                )?;
                 payloads::open_rows(keys, &mut rows).map_err(refusal)?;
-                packer.decompress_load(&mut rows);
-                Ok(log(Done::Loaded(Loaded::Segments(rows))))
+                self.packer.decompress_load(&mut rows);
+                Done::Loaded(Loaded::Segments(rows))
             }
             Job::Log(Work::Load(load)) => {
-                let mut loaded = load::load(connection, load, clock.now_us(), safe_us)?;
+                let mut loaded = load::load(connection, load, now_us, safe_us)?;
                 if let Loaded::Timers(found) = &mut loaded {
                     payloads::open_timers(keys, &mut found.rows);
                 }
-                Ok(log(Done::Loaded(loaded)))
+                Done::Loaded(loaded)
             }
-            Job::Log(Work::Read(read)) => {
-                let mut answer = read::read(connection, bodies, keys, read, clock.now_us(), safe_us)?;
-                payloads::open_answer(keys, &mut answer).map_err(refusal)?;
-                Ok(log(Done::Read(answer)))
-            }
-            Job::Log(Work::Admin(job @ (Admin::KafkaTransactions(_) | Admin::KafkaGroups(_)))) => {
-                admin::admin(connection, job, 0, clock.now_us()).map(|outcome| log(Done::Admin(outcome)))
-            }
-            Job::Declarations => declarations::load(connection).map(JobOutput::Declarations),
-            Job::Control(ask) => control::control(connection, ask),
-            Job::Usage { after, limit } => usage::load(connection, *after, *limit).map(JobOutput::Usage),
-            Job::Survey(page) => survey::survey(connection, page, clock.now_us()),
-            Job::Queues { limit } => survey::queues(connection, *limit).map(JobOutput::Queues),
-            Job::Encryption(job) => encryption::run(connection, job).map(JobOutput::Encryption),
-            _ => unreachable!("the writing thread runs all other jobs"),
-        }
+            Job::Log(Work::Admin(job)) => Done::Admin(admin::admin(connection, job, 0, now_us)?),
+            Job::Read(read) => return at_once(read.run(&file)),
+            Job::Maintenance(query) => return at_once(query.run(&file)),
+            _ => unreachable!("other threads run the jobs that write"),
+        }))
     }
-}
-
-fn log(done: Done) -> JobOutput {
-    JobOutput::Log(Box::new(done))
 }

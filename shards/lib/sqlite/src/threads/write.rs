@@ -1,19 +1,17 @@
 //! A job on its way to the writing thread, and what it does in the transaction there.
 
+use queen_contracts::queries::Output;
 use queen_model::{
     encryption::KeyRing,
     store::{Append, Done, Work},
     stored::{Packer, StoredBody},
 };
-use queen_storage::{
-    encryption::payloads::Writes,
-    job::{Job, JobOutput},
-};
+use queen_storage::{encryption::payloads::Writes, job::Job};
 use rusqlite::{Result, Transaction};
 
 use crate::{
     bodies::file::Place,
-    queries::{admin, bundles, commit, control, create, declarations, encryption, usage},
+    queries::{File, admin, at_once, bundles, commit, create},
 };
 
 /// A job that writes.
@@ -85,30 +83,18 @@ impl Write {
     }
 
     /// Runs the job, in a transaction that appends this many bytes in all.
-    pub(crate) fn run(&self, transaction: &mut Transaction<'_>, appended_bytes: u64, now_us: i64) -> Result<JobOutput> {
-        let (log, places) = (|done| JobOutput::Log(Box::new(done)), &self.places[..]);
-        Ok(match &self.job {
-            Job::Log(Work::Commit(batch)) => log(Done::Committed(commit::commit(transaction, batch, places, now_us)?)),
-            Job::Log(Work::Bundles(all)) => log(Done::Bundled(bundles::commit(transaction, all, places, now_us)?)),
+    pub(crate) fn run(&self, transaction: &mut Transaction<'_>, appended_bytes: u64, now_us: i64) -> Result<Output> {
+        let places = &self.places[..];
+        Ok(Output::of::<Work>(match &self.job {
+            Job::Log(Work::Commit(batch)) => Done::Committed(commit::commit(transaction, batch, places, now_us)?),
+            Job::Log(Work::Bundles(all)) => Done::Bundled(bundles::commit(transaction, all, places, now_us)?),
             Job::Log(Work::Create(creates)) => {
                 let created = creates.iter().map(|create| create::create(transaction, create, now_us));
-                log(Done::Created(created.collect::<Result<_>>()?))
+                Done::Created(created.collect::<Result<_>>()?)
             }
-            Job::Log(Work::Admin(job)) => log(Done::Admin(admin::admin(transaction, job, appended_bytes, now_us)?)),
-            Job::Declare(declaration) => declarations::declare(transaction, declaration, now_us)?,
-            Job::Amend(changes) => declarations::amend(transaction, changes, now_us)?,
-            Job::Remove(key) => declarations::remove(transaction, key, now_us)?,
-            Job::Control(ask) => control::control(transaction, ask)?,
-            Job::AddUsage(used) => JobOutput::Usage(usage::add(transaction, used)?),
-            Job::Encryption(job) => JobOutput::Encryption(encryption::run(transaction, job)?),
-            Job::Log(Work::Convert(_)) => unreachable!("it needs no database"),
-            Job::Log(Work::Load(_) | Work::Read(_))
-            | Job::Declarations
-            | Job::Usage { .. }
-            | Job::Survey(_)
-            | Job::Queues { .. } => {
-                unreachable!("the reading threads run these")
-            }
-        })
+            Job::Log(Work::Admin(job)) => Done::Admin(admin::admin(transaction, job, appended_bytes, now_us)?),
+            Job::Write(write) => return at_once(write.run(&File { connection: transaction, now_us })),
+            _ => unreachable!("other threads run the jobs that are no writes"),
+        }))
     }
 }

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_contracts::store::StoreFault;
+use queen_contracts::{queries::AnyWrite, store::StoreFault};
 use queen_model::{
     encryption::KeyRing,
     health::Health,
@@ -30,8 +30,10 @@ use queen_storage::{
 use rusqlite::{Connection, Result, TransactionBehavior};
 
 use super::{
-    caching::{self, WriteCache},
-    checkpoint::{self, Checkpoints, Pace},
+    caching,
+    caching::WriteCache,
+    checkpoint,
+    checkpoint::{Checkpoints, Pace},
     spin::Spinner,
     write::Write,
 };
@@ -39,13 +41,14 @@ use crate::{
     bodies::{holders, status::Status},
     clock::Clock,
     disk::{
-        disk_space::{self, DiskSpace, Growth},
+        disk_space,
+        disk_space::{DiskSpace, Growth},
         wal_size::WalSize,
     },
     error::SqliteError,
     failure::{failure, is_unavailable, unavailable},
     file::{STATEMENT_CACHE_SIZE, Sqlite},
-    queries::{admin, reclaim},
+    queries::admin,
 };
 
 const LOG_TARGET: &str = "queen_store::sqlite::writer";
@@ -82,8 +85,6 @@ pub(crate) struct Writer {
     files: Arc<Status>,
     /// The size of all sealed files. `None` if it may have changed.
     sealed_bytes: Option<u64>,
-    /// Whether deleted queues may have segments left. Steps that remove them take turns with the jobs.
-    has_dropped: bool,
 }
 
 impl Writer {
@@ -103,7 +104,6 @@ impl Writer {
         files.set_reserve_gone(space.is_low());
         let cache = WriteCache::open(&connection, &path, clock.now_us()).map_err(failed)?;
         let (wal, packer) = (WalSize::of(&path), Packer::default());
-        let (sealed_bytes, has_dropped) = (None, true);
         let mut writer = Self {
             checkpoints,
             connection,
@@ -115,8 +115,7 @@ impl Writer {
             clock,
             outcomes,
             files,
-            sealed_bytes,
-            has_dropped,
+            sealed_bytes: None,
         };
         writer.report_usage();
         Ok(writer)
@@ -136,13 +135,11 @@ impl Writer {
                 checked_at = Instant::now();
             }
             let until_check = DISK_CHECK_INTERVAL.saturating_sub(checked_at.elapsed());
-            match spinner.recv_timeout(orders, if self.has_dropped { Duration::ZERO } else { until_check }) {
+            match spinner.recv_timeout(orders, until_check) {
                 Ok(first) => self.carry_out(first, orders),
-                Err(RecvTimeoutError::Timeout) if self.has_dropped => {}
                 Err(RecvTimeoutError::Timeout) => continue,
                 Err(RecvTimeoutError::Disconnected) => break,
             }
-            self.has_dropped = self.has_dropped && self.remove_dropped();
             self.watch_wal();
             self.files.set_reserve_gone(self.space.is_low());
         }
@@ -236,14 +233,12 @@ impl Writer {
     fn follow_up(&mut self, writes: &[Write]) {
         for write in writes {
             match &write.job {
-                // Pruning comes regularly, and so repeats a step that has failed.
-                Job::Log(Work::Admin(Admin::Prune { .. })) => self.has_dropped = true,
                 Job::Log(Work::Admin(Admin::Delete { .. })) => {
-                    self.has_dropped = true;
+                    self.outcomes.wakeups.obsolete.notify_one();
                     self.files.notify();
                 }
                 Job::Log(Work::Admin(Admin::Reclaim { .. })) => self.files.notify(),
-                Job::Control(_) => {
+                Job::Write(AnyWrite::ChangeControl(_)) => {
                     if let Ok(are_wanted) = holders::are_wanted(&self.connection) {
                         self.files.set_wanted(are_wanted);
                     }
@@ -254,33 +249,14 @@ impl Writer {
         }
     }
 
-    /// Runs housekeeping in a transaction of its own. It is run again if the disk was full and room could be made.
+    /// Runs a write that is not a job's in a transaction of its own. It is run again if the disk was full and room could be made.
     pub(crate) fn transact<T>(&mut self, growth: Growth, mut run: impl FnMut(&Connection) -> Result<T>) -> Result<T> {
         self.sealed_bytes = None;
-        self.housekeep(growth, |connection| {
+        let mut run = |connection: &mut Connection| {
             let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
             let output = run(&transaction)?;
             transaction.commit().map(|()| output)
-        })
-    }
-
-    /// Removes some segments of deleted queues. Returns whether to go on with that.
-    fn remove_dropped(&mut self) -> bool {
-        let changes = self.connection.total_changes();
-        let has_more = self.housekeep(Growth::Freeing, reclaim::remove_dropped);
-        if self.connection.total_changes() != changes {
-            self.files.notify();
-        }
-        has_more.inspect_err(|error| {
-            tracing::warn!(
-                target: LOG_TARGET,
-                "messages of deleted queues not removed yet: {error}"
-            )
-        }) == Ok(true)
-    }
-
-    /// Every write that is not a job's passes here.
-    fn housekeep<T>(&mut self, growth: Growth, mut run: impl FnMut(&mut Connection) -> Result<T>) -> Result<T> {
+        };
         let Self { connection, space, cache, .. } = self;
         cache.choose(connection, false)?;
         if space.is_low() {

@@ -1,35 +1,25 @@
 //! What the mover reads and changes. No other broker has the store, so it always has the lease.
 
-use std::{cell::RefCell, ops::Range, path::Path, sync::Arc};
-
-use queen_contracts::{Feature, tier::ObjectCounts};
-use queen_model::id::PartitionId;
+use queen_contracts::{Feature, queries::Run, tier::ObjectCounts};
 use queen_storage::{
-    bodies::{
-        replace::{Replacement, StoredSegment},
-        site::Site,
+    queries::{
+        BeginObject, CondemnOpen, CountObjects, ForgetObjects, GetTierStatus, ListBodiesOf, ListCondemned,
+        ListInlineBodies, MeasureLocal, MeasureObjects, MeasureRecent, PointToObject, PostponeDeletion, SealHolder,
+        SetInlineTime, SetTokens, TakeLease,
     },
     tier::{
         index::{
-            Apart, Body, BucketOwner, Catalog, Holder, HolderPage, Index, Key, Local, Object, ObjectState, Outcome,
-            PAGE_ROWS, Packed, RECENT_ROWS, Recent, Status,
+            Apart, Body, Holder, HolderPage, Local, Object, ObjectState, PAGE_ROWS, Packed, RECENT_ROWS, Recent, Status,
         },
         names::ObjectId,
     },
 };
-use rusqlite::{Connection, OptionalExtension, params};
+use rusqlite::{OptionalExtension, Result, params};
 
-use super::{SqliteCatalog, failure, object_id};
+use super::object_id;
 use crate::{
-    bodies::{
-        holders,
-        site::SqliteSite,
-        writers::{Growth, Writers},
-    },
-    clock::Clock,
-    error::SqliteError,
-    queries::columns,
-    threads::readers::open_query_only,
+    bodies::holders,
+    queries::{FileReader, columns},
 };
 
 /// A smaller body stays in its row, which would hardly shrink.
@@ -44,162 +34,132 @@ const POINT: &str = "UPDATE segment SET holder = ?5, data = ?6, bytes = ?7
 
 const IS_NAMED: &str = "EXISTS (SELECT 1 FROM segment WHERE holder = -object.number)";
 
-pub(crate) struct SqliteIndex {
-    catalog: SqliteCatalog,
-    site: RefCell<SqliteSite>,
-    writers: Writers,
-    clock: Arc<Clock>,
-}
-
-impl SqliteIndex {
-    pub(crate) fn open(
-        path: &Path,
-        site: SqliteSite,
-        writers: Writers,
-        clock: Arc<Clock>,
-    ) -> Result<Self, SqliteError> {
-        Ok(Self { catalog: SqliteCatalog(open_query_only(path)?), site: RefCell::new(site), writers, clock })
-    }
-
-    /// Tiering frees space, so it goes on when the disk is full.
-    fn write<T: Send + 'static>(
-        &self,
-        run: impl FnMut(&Connection) -> rusqlite::Result<T> + Send + 'static,
-    ) -> Outcome<T> {
-        self.writers.transact(Growth::Freeing, run).map_err(failure)
-    }
-
+impl FileReader<'_> {
     /// Without the feature there is no index on holders, and no segment has one.
-    fn apart(&self) -> Outcome<Apart> {
+    fn apart(&self) -> Result<Apart> {
         let sql = "SELECT (SELECT leaving FROM feature WHERE name = ?1)";
-        self.catalog.one(sql, [Feature::BodiesApart.name()], |row| row.get(0).map(Apart::of))
+        self.one(sql, [Feature::BodiesApart.name()], |row| row.get(0).map(Apart::of))
     }
 
     /// `None` if no segment names the file.
-    fn holder(&self, number: u64, bytes: u64) -> Outcome<Option<Holder>> {
+    fn holder(&self, number: u64, bytes: u64) -> Result<Option<Holder>> {
         let (sql, number) = ("SELECT stamp_us FROM segment WHERE holder = ?1 LIMIT 1", number.cast_signed());
-        Ok(self.catalog.all(sql, [number], |row| Ok(Holder { number, bytes, stamp_us: row.get(0)? }))?.pop())
+        Ok(self.all(sql, [number], |row| Ok(Holder { number, bytes, stamp_us: row.get(0)? }))?.pop())
     }
 }
 
-impl Catalog for SqliteIndex {
-    async fn bucket_owner(&self) -> Outcome<BucketOwner> {
-        self.catalog.bucket_owner().await
-    }
-
-    async fn objects(&self, state: Option<ObjectState>, after: i32, limit: u32) -> Outcome<Vec<Object>> {
-        self.catalog.objects(state, after, limit).await
-    }
-
-    async fn bodies_in(&self, object: ObjectId) -> Outcome<Vec<Body>> {
-        self.catalog.bodies_in(object).await
-    }
-}
-
-impl Index for SqliteIndex {
-    async fn status(&self) -> Outcome<Status> {
-        let (now_us, apart) = (self.clock.now_us(), self.apart()?);
+impl Run<GetTierStatus> for FileReader<'_> {
+    async fn run(&self, _: &GetTierStatus) -> Result<Status> {
+        let (now_us, apart) = (self.now_us, self.apart()?);
         let sql = "SELECT inline_us, (SELECT min(stamp_us) FROM segment WHERE stamp_us > inline_us) FROM tier";
-        self.catalog
-            .one(sql, [], |row| Ok(Status { now_us, apart, inline_us: row.get(0)?, next_inline_us: row.get(1)? }))
+        self.one(sql, [], |row| Ok(Status { now_us, apart, inline_us: row.get(0)?, next_inline_us: row.get(1)? }))
     }
+}
 
-    async fn lease(&self) -> Outcome<bool> {
+impl Run<TakeLease> for FileReader<'_> {
+    async fn run(&self, _: &TakeLease) -> Result<bool> {
         Ok(true)
     }
+}
 
-    async fn set_tokens(&self, before: &str, tokens: &str, location: &str) -> Outcome<()> {
-        let texts = [before, tokens, location].map(str::to_owned);
+impl Run<SetTokens> for FileReader<'_> {
+    async fn run(&self, SetTokens { before, tokens, location }: &SetTokens) -> Result<()> {
+        let texts = [before, tokens, location].map(String::clone);
         let sql = "UPDATE tier SET tokens = ?2, location = ?3 WHERE tokens = ?1";
         self.write(move |writer| writer.execute(sql, texts.each_ref())).map(drop)
     }
+}
 
-    async fn counts(&self) -> Outcome<ObjectCounts> {
+impl Run<CountObjects> for FileReader<'_> {
+    async fn run(&self, _: &CountObjects) -> Result<ObjectCounts> {
         let mut counts = ObjectCounts::default();
-        self.catalog.all(
-            "SELECT state, count(*), sum(bytes), sum(live_bytes) FROM object GROUP BY state",
-            [],
-            |row| {
-                let (objects, bytes, live_bytes) =
-                    (columns::count(row, 1)?, columns::count(row, 2)?, columns::count(row, 3)?);
-                ObjectState::named(row.get_ref(0)?.as_str()?).count(&mut counts, objects, bytes, live_bytes);
-                Ok(())
-            },
-        )?;
+        self.all("SELECT state, count(*), sum(bytes), sum(live_bytes) FROM object GROUP BY state", [], |row| {
+            let (objects, bytes, live_bytes) =
+                (columns::count(row, 1)?, columns::count(row, 2)?, columns::count(row, 3)?);
+            ObjectState::named(row.get_ref(0)?.as_str()?).count(&mut counts, objects, bytes, live_bytes);
+            Ok(())
+        })?;
         Ok(counts)
     }
+}
 
-    async fn local(&self) -> Outcome<Local> {
+impl Run<MeasureLocal> for FileReader<'_> {
+    async fn run(&self, _: &MeasureLocal) -> Result<Local> {
         let used = "SELECT (page_count - freelist_count) * page_size + (SELECT coalesce(sum(bytes), 0) FROM holder)
             FROM pragma_page_count, pragma_freelist_count, pragma_page_size";
-        let bytes = self.catalog.one(used, [], |row| columns::count(row, 0))?;
+        let bytes = self.one(used, [], |row| columns::count(row, 0))?;
         let mut local = Local { bytes, counts_inline: true, ..Local::default() };
-        if let Some((number, bytes)) = self.writers.open_file() {
+        if let Some((number, bytes)) = self.writers()?.open_file() {
             (local.bytes, local.open) = (local.bytes + bytes, self.holder(number, bytes)?);
         }
         let sealed = "SELECT number, bytes FROM holder WHERE state = 'sealed' ORDER BY number LIMIT ?1";
         for (number, bytes) in
-            self.catalog.all(sealed, [SEALED_MAX], |row| Ok((columns::count(row, 0)?, columns::count(row, 1)?)))?
+            self.all(sealed, [SEALED_MAX], |row| Ok((columns::count(row, 0)?, columns::count(row, 1)?)))?
         {
             local.sealed.extend(self.holder(number, bytes)?);
         }
         Ok(local)
     }
+}
 
-    async fn recent(&self, after_us: i64) -> Outcome<Recent> {
+impl Run<MeasureRecent> for FileReader<'_> {
+    async fn run(&self, MeasureRecent { after_us }: &MeasureRecent) -> Result<Recent> {
         let sql =
             "SELECT count(*), coalesce(sum(bytes) FILTER (WHERE bytes >= ?2), 0), coalesce(min(stamp_us), 0) FROM (
             SELECT coalesce(bytes, length(data)) AS bytes, stamp_us FROM segment
             WHERE stamp_us > ?3 ORDER BY stamp_us DESC LIMIT ?1)";
-        self.catalog.one(sql, params![RECENT_ROWS, INLINE_BYTES_MIN, after_us], |row| {
+        self.one(sql, params![RECENT_ROWS, INLINE_BYTES_MIN, after_us], |row| {
             Ok(Recent { rows: columns::count(row, 0)?, bytes: columns::count(row, 1)?, oldest_us: row.get(2)? })
         })
     }
+}
 
-    async fn seal(&self, holder: i64) -> Outcome<()> {
-        if self.writers.open_file().is_some_and(|(number, _)| number == holder.cast_unsigned()) {
-            self.writers.seal();
+impl Run<SealHolder> for FileReader<'_> {
+    async fn run(&self, &SealHolder { holder }: &SealHolder) -> Result<()> {
+        if self.writers()?.open_file().is_some_and(|(number, _)| number == holder.cast_unsigned()) {
+            self.writers()?.seal();
         }
         Ok(())
     }
+}
 
+impl Run<ListBodiesOf> for FileReader<'_> {
     /// A file is small enough to be one page.
-    async fn bodies_of(&self, holder: i64, _: Option<Key>) -> Outcome<HolderPage> {
-        Ok(HolderPage { bodies: self.catalog.bodies("s.holder = ?1", [holder])?, next: None })
+    async fn run(&self, ListBodiesOf { holder, .. }: &ListBodiesOf) -> Result<HolderPage> {
+        Ok(HolderPage { bodies: self.bodies("s.holder = ?1", [holder])?, next: None })
     }
+}
 
-    async fn inline_bodies(&self, after_us: i64, until_us: i64) -> Outcome<(Vec<Body>, i64)> {
+impl Run<ListInlineBodies> for FileReader<'_> {
+    async fn run(&self, &ListInlineBodies { after_us, until_us }: &ListInlineBodies) -> Result<(Vec<Body>, i64)> {
         let end =
             "SELECT stamp_us FROM segment WHERE stamp_us > ?1 AND stamp_us <= ?2 ORDER BY stamp_us LIMIT 1 OFFSET ?3";
-        let end_us =
-            self.catalog.all(end, params![after_us, until_us, PAGE_ROWS], |row| row.get(0))?.pop().unwrap_or(until_us);
+        let end_us = self.all(end, params![after_us, until_us, PAGE_ROWS], |row| row.get(0))?.pop().unwrap_or(until_us);
         let condition = "s.stamp_us > ?1 AND s.stamp_us <= ?2 AND s.holder IS NULL AND length(s.data) >= ?3";
-        Ok((self.catalog.bodies(condition, params![after_us, end_us, INLINE_BYTES_MIN])?, end_us))
+        Ok((self.bodies(condition, params![after_us, end_us, INLINE_BYTES_MIN])?, end_us))
     }
+}
 
-    async fn set_inline_us(&self, inline_us: i64) -> Outcome<()> {
+impl Run<SetInlineTime> for FileReader<'_> {
+    async fn run(&self, &SetInlineTime { inline_us }: &SetInlineTime) -> Result<()> {
         self.write(move |writer| writer.execute("UPDATE tier SET inline_us = ?1", [inline_us])).map(drop)
     }
+}
 
-    async fn segments(&self, partition: PartitionId, offsets: Range<u64>) -> Outcome<Vec<StoredSegment>> {
-        Ok(self.site.borrow_mut().segments(partition, offsets)?)
-    }
-
-    async fn replace(&self, partition: PartitionId, rows: Vec<Replacement>) -> Outcome<bool> {
-        Ok(self.site.borrow_mut().replace(partition, rows)?)
-    }
-
-    async fn begin_object(&self, tag: i32, bytes: u64) -> Outcome<Option<ObjectId>> {
-        let row = (tag, bytes.cast_signed(), self.clock.now_us());
+impl Run<BeginObject> for FileReader<'_> {
+    async fn run(&self, &BeginObject { tag, bytes }: &BeginObject) -> Result<Option<ObjectId>> {
+        let row = (tag, bytes.cast_signed(), self.now_us);
         let sql = "INSERT INTO object (tag, state, bytes, live_bytes, changed_us) VALUES (?1, 'open', ?2, ?2, ?3)
             RETURNING number, tag";
         self.write(move |writer| {
             holders::are_wanted(writer)?.then(|| writer.query_row(sql, row, object_id)).transpose()
         })
     }
+}
 
-    async fn point(&self, object: ObjectId, bodies: &[Packed]) -> Outcome<Option<ObjectState>> {
-        let bodies = bodies.to_vec();
+impl Run<PointToObject> for FileReader<'_> {
+    async fn run(&self, &PointToObject { object, ref bodies }: &PointToObject) -> Result<Option<ObjectState>> {
+        let bodies = bodies.clone();
         let state = self.write(move |writer| {
             let seal =
                 "UPDATE object SET state = iif(state = 'open', 'sealed', state) WHERE number = ?1 RETURNING state";
@@ -222,18 +182,20 @@ impl Index for SqliteIndex {
             }
             Ok(state)
         })?;
-        self.writers.note_replaced();
+        self.writers()?.note_replaced();
         Ok(state)
     }
+}
 
-    async fn measure(&self, objects: &[Object]) -> Outcome<Vec<u64>> {
+impl Run<MeasureObjects> for FileReader<'_> {
+    async fn run(&self, MeasureObjects { objects }: &MeasureObjects) -> Result<Vec<u64>> {
         let sql = "SELECT coalesce(sum(bytes), 0) FROM segment WHERE holder = ?1";
-        let sum = |object: &Object| self.catalog.one(sql, [object.id.holder()], |row| columns::count(row, 0));
-        let sums = objects.iter().map(sum).collect::<Outcome<Vec<_>>>()?;
+        let sum = |object: &Object| self.one(sql, [object.id.holder()], |row| columns::count(row, 0));
+        let sums = objects.iter().map(sum).collect::<Result<Vec<_>>>()?;
         let changed = objects.iter().zip(&sums).filter(|(object, sum)| **sum == 0 || object.live_bytes != **sum);
         let changed: Vec<_> = changed.map(|(object, sum)| (object.id.number, sum.cast_signed())).collect();
         if !changed.is_empty() {
-            let now_us = self.clock.now_us();
+            let now_us = self.now_us;
             let condemn = format!(
                 "UPDATE object SET state = 'condemned', changed_us = ?2 WHERE number = ?1 AND state = 'sealed' AND NOT {IS_NAMED}"
             );
@@ -248,39 +210,44 @@ impl Index for SqliteIndex {
         }
         Ok(sums)
     }
+}
 
-    async fn condemn_open(&self, since_us: i64) -> Outcome<()> {
+impl Run<CondemnOpen> for FileReader<'_> {
+    async fn run(&self, &CondemnOpen { since_us }: &CondemnOpen) -> Result<()> {
         const DUE: &str = "state = 'open' AND changed_us <= ?1";
-        if self
-            .catalog
-            .one(&format!("SELECT EXISTS (SELECT 1 FROM object WHERE {DUE})"), [since_us], |row| row.get(0))?
-        {
+        if self.one(&format!("SELECT EXISTS (SELECT 1 FROM object WHERE {DUE})"), [since_us], |row| row.get(0))? {
             let sql = format!("UPDATE object SET state = 'condemned', live_bytes = 0, changed_us = ?2 WHERE {DUE}");
-            let times_us = [since_us, self.clock.now_us()];
+            let times_us = [since_us, self.now_us];
             self.write(move |writer| writer.execute(&sql, times_us))?;
         }
         Ok(())
     }
+}
 
-    async fn condemned(&self, since_us: i64, limit: u32) -> Outcome<Vec<ObjectId>> {
+impl Run<ListCondemned> for FileReader<'_> {
+    async fn run(&self, &ListCondemned { since_us, limit }: &ListCondemned) -> Result<Vec<ObjectId>> {
         let is_named = if self.apart()? == Apart::Off { "false" } else { IS_NAMED };
         let sql = format!(
             "SELECT number, tag FROM object WHERE state = 'condemned' AND changed_us <= ?1 AND NOT {is_named} LIMIT ?2"
         );
-        self.catalog.all(&sql, params![since_us, limit], object_id)
+        self.all(&sql, params![since_us, limit], object_id)
     }
+}
 
-    async fn postpone(&self, objects: &[ObjectId], since_us: i64) -> Outcome<()> {
-        let objects = objects.to_vec();
+impl Run<PostponeDeletion> for FileReader<'_> {
+    async fn run(&self, &PostponeDeletion { ref objects, since_us }: &PostponeDeletion) -> Result<()> {
+        let objects = objects.clone();
         self.write(move |writer| {
             let sql = "UPDATE object SET changed_us = max(changed_us, ?2) WHERE number = ?1 AND state = 'condemned'";
             let mut postpone = writer.prepare_cached(sql)?;
             objects.iter().try_for_each(|object| postpone.execute((object.number, since_us)).map(drop))
         })
     }
+}
 
-    async fn forget(&self, objects: &[ObjectId]) -> Outcome<()> {
-        let objects = objects.to_vec();
+impl Run<ForgetObjects> for FileReader<'_> {
+    async fn run(&self, ForgetObjects { objects }: &ForgetObjects) -> Result<()> {
+        let objects = objects.clone();
         self.write(move |writer| {
             let mut forget = writer.prepare_cached("DELETE FROM object WHERE number = ?1 AND state = 'condemned'")?;
             objects.iter().try_for_each(|object| forget.execute([object.number]).map(drop))

@@ -1,26 +1,31 @@
-//! The embedded store as the [index](queen_storage::tier::index) of a bucket. It reads through a connection of its own, and asks the
-//! writer for one change at a time.
+//! The embedded store as the [index](queen_storage::tier::index) of a bucket.
 
 mod index;
 
-use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
+use std::{fs, os::unix::fs::MetadataExt as _, path::Path, sync::Arc};
 
-use queen_storage::tier::{
-    TierError,
-    check::Command,
-    index::{Body, BucketOwner, Catalog, Object, ObjectState, Outcome},
-    names::{ObjectId, Place},
+use queen_contracts::queries::{Output, Run};
+use queen_model::{encryption::KeyRing, store::StoreFailure};
+use queen_storage::{
+    queries::{AnyMaintenance, GetBucketOwner, ListBodiesIn, ListObjects},
+    tier::{
+        TierError,
+        index::{Body, BucketOwner, Object, ObjectState},
+        names::{ObjectId, Place},
+    },
 };
-use rusqlite::{Connection, Params, Row, params};
+use rusqlite::{Connection, Params, Result, Row, params};
 use xxhash_rust::xxh3::xxh3_64;
 
-pub(crate) use self::index::SqliteIndex;
 use crate::{
+    bodies::{directory::Directory, open_files::OpenFiles, reader::BodyReader},
+    clock::Clock,
     error::SqliteError,
+    failure::maintenance_failure,
     file::DATABASE_FILE,
     migrations::{VERSION, identity},
-    queries::columns,
-    threads::readers::open_query_only,
+    queries::{FileReader, at_once, columns},
+    threads::readers::{Reading, open_query_only},
 };
 
 /// The bodies of the segments `s` that are kept. A condition follows.
@@ -28,48 +33,35 @@ const BODIES: &str = "SELECT p.queue_id, s.partition_id, s.base, s.next, s.stamp
         s.holder, CASE WHEN s.holder < 0 THEN s.data END
     FROM segment s CROSS JOIN partition p ON p.id = s.partition_id WHERE s.next > p.log_start";
 
-/// Runs a command of `queen tier` on the store in a directory, and waits for it.
-pub fn run_tier_command<C: Command>(dir: &Path, command: C) -> Result<Outcome<C::Output>, SqliteError> {
+/// Opens the store in a directory for a command of `queen tier`, and returns what runs its queries. It cannot write.
+///
+/// # Errors
+/// If the file is missing or cannot be read, or is from a release with other tables.
+pub fn open_index(dir: &Path) -> Result<impl Fn(AnyMaintenance) -> Result<Output, StoreFailure> + use<>, TierError> {
     let path = dir.join(DATABASE_FILE);
-    let unusable = |why: &str| Ok(Err(TierError::Database(format!("{path:?} {why}").into())));
+    let unusable = |why: &str| Err(TierError::Database(format!("{path:?} {why}").into()));
+    let failed = |error: SqliteError| TierError::Database(error.to_string().into());
     if !path.exists() {
         return unusable("does not exist: set QUEEN_DATA_DIR or DATABASE_URL as for the broker");
     }
-    let connection = open_query_only(&path)?;
-    let (_, version, _) = identity(&connection).map_err(|source| SqliteError::of(&path, source))?;
+    let connection = open_query_only(&path).map_err(failed)?;
+    let (_, version, _) = identity(&connection).map_err(|source| failed(SqliteError::of(&path, source)))?;
     if version.version > VERSION.version {
-        return Err(SqliteError::Newer { path, version, known: VERSION });
+        return Err(failed(SqliteError::Newer { path: path.clone(), version, known: VERSION }));
     }
     // The commands need nothing that was added later, so they work on a restored backup before it is migrated.
     if version.is_older_than(queen_storage::migration::SchemaVersion { version: 5, additions: 22 }) {
         return unusable("is from an older release: start the broker on it once");
     }
-    Ok(queen_bucket::wait(command.run(&SqliteCatalog(connection))))
+    let bodies = BodyReader::new(Arc::new(OpenFiles::new(Directory::of(dir))));
+    let reading = Reading::new(connection, bodies, KeyRing::default(), Arc::new(Clock::new()));
+    Ok(move |query: AnyMaintenance| {
+        at_once(query.run(&reading.file(None))).map_err(|error| maintenance_failure(&error))
+    })
 }
 
-struct SqliteCatalog(Connection);
-
-impl SqliteCatalog {
-    fn all<T>(
-        &self,
-        sql: &str,
-        parameters: impl Params,
-        read: impl FnMut(&Row<'_>) -> rusqlite::Result<T>,
-    ) -> Outcome<Vec<T>> {
-        let mut statement = self.0.prepare_cached(sql).map_err(failure)?;
-        statement.query_map(parameters, read).and_then(Iterator::collect).map_err(failure)
-    }
-
-    fn one<T>(
-        &self,
-        sql: &str,
-        parameters: impl Params,
-        read: impl FnOnce(&Row<'_>) -> rusqlite::Result<T>,
-    ) -> Outcome<T> {
-        self.0.prepare_cached(sql).and_then(|mut statement| statement.query_row(parameters, read)).map_err(failure)
-    }
-
-    fn bodies(&self, condition: &str, parameters: impl Params) -> Outcome<Vec<Body>> {
+impl FileReader<'_> {
+    fn bodies(&self, condition: &str, parameters: impl Params) -> Result<Vec<Body>> {
         self.all(&format!("{BODIES} AND {condition}"), parameters, |row| {
             let (bytes, holder): (i64, Option<i64>) = (row.get(5)?, row.get(6)?);
             let reference = row.get_ref(7)?.as_blob_or_null()?;
@@ -85,8 +77,8 @@ impl SqliteCatalog {
     }
 }
 
-impl Catalog for SqliteCatalog {
-    async fn bucket_owner(&self) -> Outcome<BucketOwner> {
+impl Run<GetBucketOwner> for FileReader<'_> {
+    async fn run(&self, _: &GetBucketOwner) -> Result<BucketOwner> {
         let has_objects = "EXISTS (SELECT 1 FROM object WHERE state = 'sealed')";
         self.one(&format!("SELECT cluster, lower(hex(store_id)), tokens, {has_objects} FROM tier, state"), [], |row| {
             let (cluster, identity, tokens, has_objects) = (row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?);
@@ -94,14 +86,16 @@ impl Catalog for SqliteCatalog {
                 cluster,
                 identity,
                 system_identifier: None,
-                instance: instance(&self.0),
+                instance: instance(self.connection),
                 tokens,
                 has_objects,
             })
         })
     }
+}
 
-    async fn objects(&self, state: Option<ObjectState>, after: i32, limit: u32) -> Outcome<Vec<Object>> {
+impl Run<ListObjects> for FileReader<'_> {
+    async fn run(&self, &ListObjects { state, after, limit }: &ListObjects) -> Result<Vec<Object>> {
         let sql = "SELECT number, tag, state, bytes, live_bytes FROM object
             WHERE number > ?2 AND state = coalesce(?1, state) ORDER BY number LIMIT ?3";
         self.all(sql, params![state.map(ObjectState::name), after, limit], |row| {
@@ -114,8 +108,10 @@ impl Catalog for SqliteCatalog {
             })
         })
     }
+}
 
-    async fn bodies_in(&self, object: ObjectId) -> Outcome<Vec<Body>> {
+impl Run<ListBodiesIn> for FileReader<'_> {
+    async fn run(&self, ListBodiesIn { object }: &ListBodiesIn) -> Result<Vec<Body>> {
         self.bodies("s.holder = ?1", [object.holder()])
     }
 }
@@ -129,8 +125,4 @@ fn instance(connection: &Connection) -> String {
 
 fn object_id(row: &Row<'_>) -> rusqlite::Result<ObjectId> {
     Ok(ObjectId { number: row.get(0)?, tag: row.get(1)? })
-}
-
-fn failure(error: impl std::fmt::Display) -> TierError {
-    TierError::Database(error.to_string().into())
 }

@@ -7,14 +7,12 @@
 //! A holder's live bytes are the sum of `bytes` over the rows that name it. Its space comes back when no row does.
 //! [`rewrite`] says when the survivors of a thin holder are written again.
 //!
-//! Compaction and a change of key give rows other bodies: see [`replace`]. They run on the thread of the [`rewriter`], and
-//! reach either database as a [`site`].
+//! Compaction and a change of key give rows other bodies: see [`replace`].
 
 pub mod bursts;
+pub mod claim;
 mod reference;
 pub mod replace;
 pub mod rewrite;
-pub mod rewriter;
-pub mod site;
 
 pub use reference::{BODY_APART_FROM_BYTES, Reference, checksum};

@@ -27,12 +27,12 @@ pub struct StoredSegment {
 }
 
 /// A new body for a row, or for several that become one. [`Rewritten`] says what becomes of their other columns.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replacement {
     /// At least one.
     pub sources: Vec<RowVersion>,
     /// The offset after the last of them.
-    pub(crate) next: u64,
+    pub next: u64,
     /// In its stored form.
     pub data: StoredBody,
     /// `None` if the messages are the same as before.
@@ -40,7 +40,7 @@ pub struct Replacement {
 }
 
 /// What a row says about its messages.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contents {
     /// As in [`SegmentRow`].
     pub hashes: Vec<u8>,
@@ -50,7 +50,7 @@ pub struct Contents {
 
 impl Replacement {
     /// The same messages in another stored form.
-    pub(crate) fn of_body(segment: &StoredSegment, data: impl Into<StoredBody>) -> Self {
+    pub fn of_body(segment: &StoredSegment, data: impl Into<StoredBody>) -> Self {
         Self { sources: vec![segment.version], next: segment.row.next, data: data.into(), contents: None }
     }
 

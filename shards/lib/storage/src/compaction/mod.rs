@@ -13,7 +13,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_contracts::Feature;
+use queen_contracts::{
+    ControlAsk, Feature,
+    queries::{AnyWrite, reads::LoadFeatures, writes::ChangeControl},
+};
 use queen_model::{
     compaction::{Backlog, Figures, Limits, Policy, Progress, Reason, Run, Step},
     encryption::KeyRing,
@@ -21,18 +24,19 @@ use queen_model::{
     retention::QUEUES_PER_PAGE,
     row::QueueRow,
     segment::{SegmentError, compacted::CACHED_MAX_MS},
-    store::StoreFailure,
+    store::{Admin, Create, StoreFailure, Work},
 };
 
 use self::rows::PartitionRows;
 use crate::{
-    bodies::{
-        rewriter::Pace,
-        site::{Claim, PAGE_ROWS, PartitionState, Site},
-    },
+    bodies::claim::{Claim, PAGE_ROWS, PartitionState},
+    job::Job,
+    maintenance::scheduler::Context,
     options_text,
     outcomes::Outcomes,
-    random,
+    queries::{
+        ClaimPartition, ForgetAborted, ListGroupStarts, ListPartitionStates, ListQueuesLike, ReleaseClaim, RenewClaim,
+    },
     retention::REMOVAL_DELAY_US,
 };
 
@@ -50,8 +54,7 @@ const IDLE_PAUSE: Duration = Duration::from_secs(60);
 /// Looking for work takes at most one part in this many of the time.
 const LOOK_SHARE: u32 = 20;
 
-/// How long a claim keeps other brokers away, and how often it is renewed.
-pub const CLAIM_US: i64 = 15_000_000;
+/// How often a claim is renewed.
 const RENEW_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long a partition is left alone after a failure. It doubles with each further one.
@@ -74,6 +77,20 @@ enum CompactionError {
     Store(#[from] StoreFailure),
     #[error("{0}; restore it from a backup, or delete the records up to there")]
     Damaged(SegmentError),
+}
+
+/// Whether a job may give compaction work.
+pub fn may_bring_work(job: &Job) -> bool {
+    let is_compacted =
+        |create: &Create| matches!(create, Create::Queue { options, .. } if Policy::of(options).is_some());
+    match job {
+        Job::Log(Work::Admin(Admin::Configure { patch, .. })) => !patch.topic.configs.is_empty(),
+        Job::Log(Work::Create(creates)) => creates.iter().any(is_compacted),
+        Job::Write(AnyWrite::ChangeControl(ChangeControl { ask: ControlAsk::Enable(features) })) => {
+            features.contains(Feature::Compaction)
+        }
+        _ => false,
+    }
 }
 
 /// What a round leaves for the next one about a partition.
@@ -99,28 +116,28 @@ pub(crate) struct Compactor {
 }
 
 impl Compactor {
-    pub(crate) fn new(keys: KeyRing, is_shared: bool, outcomes: Arc<Outcomes>) -> Self {
+    pub(crate) fn new(keys: KeyRing, is_shared: bool, outcomes: Arc<Outcomes>, now: Instant) -> Self {
         Self {
             keys,
             merge_age_us: if is_shared { REMOVAL_DELAY_US } else { 0 },
             outcomes,
             figures: Figures::default(),
             notes: HashMap::new(),
-            busy_until: Instant::now(),
+            busy_until: now,
             run_time: Duration::ZERO,
             look_time: Duration::ZERO,
         }
     }
 
     /// Makes the next rounds follow each other quickly.
-    pub(crate) fn expect_work(&mut self) {
-        self.busy_until = Instant::now() + BUSY_TIME;
+    pub(crate) fn expect_work(&mut self, cx: &Context) {
+        self.busy_until = cx.now() + BUSY_TIME;
     }
 
     /// Makes a round, and returns the pause before the next one.
-    pub(crate) fn round(&mut self, site: &mut dyn Site, pace: &Pace) -> Duration {
-        let (began, mut notes) = (Instant::now(), HashMap::new());
-        let pause = match self.visit_topics(site, pace, &mut notes) {
+    pub(crate) async fn round(&mut self, cx: &Context) -> Duration {
+        let (began, mut notes) = (cx.now(), HashMap::new());
+        let pause = match self.visit_topics(cx, &mut notes).await {
             Ok(has_topics) => {
                 self.notes = notes;
                 let failed = self.notes.values().filter(|note| matches!(note, Note::Failed { .. }));
@@ -133,33 +150,32 @@ impl Compactor {
                 QUIET_PAUSE
             }
         };
-        let look_time = began.elapsed().saturating_sub(mem::take(&mut self.run_time));
+        let look_time = cx.since(began).saturating_sub(mem::take(&mut self.run_time));
         // One slow round may only have waited for the database.
         let look_time = mem::replace(&mut self.look_time, look_time).min(look_time);
-        let pause = if Instant::now() < self.busy_until { BUSY_PAUSE } else { pause };
+        let pause = if cx.now() < self.busy_until { BUSY_PAUSE } else { pause };
         pause.max((look_time * LOOK_SHARE).min(IDLE_PAUSE))
     }
 
     /// Returns whether any topic is compacted.
-    fn visit_topics(
+    async fn visit_topics(
         &mut self,
-        site: &mut dyn Site,
-        pace: &Pace,
+        cx: &Context,
         notes: &mut HashMap<PartitionId, Note>,
     ) -> Result<bool, StoreFailure> {
         let mut has_topics = false;
-        let mut after = site.features()?.contains(Feature::Compaction).then(QueueId::default);
+        let mut after = cx.run(LoadFeatures).await?.contains(Feature::Compaction).then(QueueId::default);
         while let Some(id) = after {
-            let queues = site.queues(MAY_BE_COMPACTED, id)?;
+            let queues = cx.run(ListQueuesLike { pattern: MAY_BE_COMPACTED, after: id }).await?;
             after = queues.get(QUEUES_PER_PAGE as usize - 1).map(|last| last.id);
             for (queue, policy) in queues.iter().filter_map(|queue| Some((queue, Policy::of(&queue.options)?))) {
                 has_topics = true;
                 let mut after = Some(0);
-                while let Some(number) = after.filter(|_| !pace.is_stopped()) {
-                    let partitions = site.partitions(queue.id, number)?;
+                while let Some(number) = after {
+                    let partitions = cx.run(ListPartitionStates { queue: queue.id, after: number }).await?;
                     after = partitions.get(PAGE_ROWS as usize - 1).map(|last| last.number);
-                    for partition in partitions.iter().take_while(|_| !pace.is_stopped()) {
-                        let note = self.visit(site, pace, queue, &policy, partition);
+                    for partition in &partitions {
+                        let note = self.visit(cx, queue, &policy, partition).await;
                         notes.extend(note.filter(|_| notes.len() < NOTES_MAX).map(|note| (partition.id, note)));
                     }
                 }
@@ -169,28 +185,28 @@ impl Compactor {
     }
 
     /// Compacts a partition if it is due.
-    fn visit(
+    async fn visit(
         &mut self,
-        site: &mut dyn Site,
-        pace: &Pace,
+        cx: &Context,
         queue: &QueueRow,
         policy: &Policy,
         partition: &PartitionState,
     ) -> Option<Note> {
         let (mut backlog, retry_time) = match self.notes.get(&partition.id).copied() {
-            Some(note @ Note::Failed { at, retry_time }) if at.elapsed() < retry_time => return Some(note),
+            Some(note @ Note::Failed { at, retry_time }) if cx.since(at) < retry_time => return Some(note),
             Some(Note::Failed { retry_time, .. }) => (Backlog::default(), RETRY_TIME_MAX.min(2 * retry_time)),
             Some(Note::Waiting(backlog)) => (backlog, RETRY_TIME_MIN),
             None => (Backlog::default(), RETRY_TIME_MIN),
         };
         let progress = Progress::from_text(partition.progress.as_deref());
-        let mut rows = PartitionRows::new(site, partition.id, None, &self.keys, pace, &mut self.figures);
-        let outcome = match backlog.survey(&mut rows, policy, &progress, &partition.head) {
+        let mut rows =
+            PartitionRows { cx, partition: partition.id, claim: None, keys: &self.keys, figures: &mut self.figures };
+        let outcome = match backlog.survey(&mut rows, policy, &progress, &partition.head).await {
             Ok(None) => return (backlog.rows() >= KEPT_BACKLOG_ROWS_MIN).then_some(Note::Waiting(backlog)),
             Ok(Some(reason)) => {
-                let began = Instant::now();
-                let outcome = self.claim_and_compact(site, pace, partition, reason);
-                self.run_time += began.elapsed();
+                let began = cx.now();
+                let outcome = self.claim_and_compact(cx, partition, reason).await;
+                self.run_time += cx.since(began);
                 outcome.map(|undecodable| {
                     if let Some(offsets) = undecodable.filter(|_| progress.undecodable.is_none()) {
                         let (tenant, queue, partition) = (queue.tenant, &queue.name, &partition.name);
@@ -201,34 +217,37 @@ impl Compactor {
             Err(failure) => Err(failure.into()),
         };
         let Err(error) = outcome else {
-            self.expect_work();
+            self.expect_work(cx);
             return None;
         };
-        if !pace.is_stopped() {
-            let (tenant, retry_s) = (queue.tenant, retry_time.as_secs());
-            tracing::warn!(
-                target: LOG_TARGET,
-                %tenant, queue = ?queue.name, partition = ?partition.name, retry_s, "not compacted: {error}"
-            );
-        }
-        Some(Note::Failed { at: Instant::now(), retry_time })
+        let (tenant, retry_s) = (queue.tenant, retry_time.as_secs());
+        tracing::warn!(
+            target: LOG_TARGET,
+            %tenant, queue = ?queue.name, partition = ?partition.name, retry_s, "not compacted: {error}"
+        );
+        Some(Note::Failed { at: cx.now(), retry_time })
     }
 
     /// Returns the [offsets that it could not decode](Progress::undecodable).
-    fn claim_and_compact(
+    async fn claim_and_compact(
         &mut self,
-        site: &mut dyn Site,
-        pace: &Pace,
+        cx: &Context,
         surveyed: &PartitionState,
         reason: Reason,
     ) -> Result<Option<Range<u64>>, CompactionError> {
-        let Some((claim, partition)) = site.claim(surveyed.id, random::number())? else { return Ok(None) };
+        let Some((claim, partition)) = cx.run(ClaimPartition { partition: surveyed.id, token: cx.random() }).await?
+        else {
+            return Ok(None);
+        };
         // Since the survey, another broker may have done the work, or the topic may have got another policy.
         let policy =
             Policy::of(&options_text::read(&claim.options)).filter(|_| partition.progress == surveyed.progress);
-        let outcome = policy.map_or(Ok(None), |policy| self.compact(site, pace, &claim, partition, policy, reason));
+        let outcome = match policy {
+            Some(policy) => self.compact(cx, &claim, partition, policy, reason).await,
+            None => Ok(None),
+        };
         let progress = outcome.as_ref().ok().and_then(Option::as_ref).map(Progress::to_text);
-        let released = site.release(surveyed.id, &claim, progress);
+        let released = cx.run(ReleaseClaim { partition: surveyed.id, token: claim.token, progress }).await;
         let progress = outcome?;
         self.figures.runs += u64::from(progress.is_some());
         self.outcomes.set_compaction(self.figures);
@@ -237,33 +256,33 @@ impl Compactor {
     }
 
     /// Returns what to store, unless the run has given way to something else.
-    fn compact(
+    async fn compact(
         &mut self,
-        site: &mut dyn Site,
-        pace: &Pace,
+        cx: &Context,
         claim: &Claim,
         PartitionState { id, head, progress, .. }: PartitionState,
         policy: Policy,
         reason: Reason,
     ) -> Result<Option<Progress>, CompactionError> {
-        let (began, began_us, progress) = (Instant::now(), head.now_us, Progress::from_text(progress.as_deref()));
+        let (began, began_us, progress) = (cx.now(), head.now_us, Progress::from_text(progress.as_deref()));
         // The last run has removed their records, and no cache has them any more.
         if head.visibility.aborted_end > 0 && progress.ended_us + CACHED_MAX_MS * 1000 <= began_us {
-            site.forget_aborted(id, progress.clean.end)?;
+            cx.run(ForgetAborted { partition: id, below: progress.clean.end }).await?;
         }
-        let limits = Limits::new(self.merge_age_us, random::number().cast_unsigned());
+        let limits = Limits::new(self.merge_age_us, cx.random().cast_unsigned());
         let mut run = Run::new(policy, progress, head, reason, limits);
-        run.keep_apart_at(site.group_starts(id)?);
+        run.keep_apart_at(cx.run(ListGroupStarts { partition: id }).await?);
         let (mut renewed, removed_before) = (began, self.figures.removed_messages);
-        while !pace.is_stopped() {
-            if renewed.elapsed() >= RENEW_INTERVAL {
-                renewed = Instant::now();
-                if !site.renew(id, claim)? {
+        loop {
+            if cx.since(renewed) >= RENEW_INTERVAL {
+                renewed = cx.now();
+                if !cx.run(RenewClaim { partition: id, token: claim.token }).await? {
                     break;
                 }
             }
-            let mut rows = PartitionRows::new(site, id, Some(claim), &self.keys, pace, &mut self.figures);
-            let step = run.step(&mut rows, began_us + began.elapsed().as_micros() as i64)?;
+            let mut rows =
+                PartitionRows { cx, partition: id, claim: Some(claim), keys: &self.keys, figures: &mut self.figures };
+            let step = run.step(&mut rows, began_us + cx.since(began).as_micros() as i64).await?;
             self.figures.removed_messages = removed_before + run.removed();
             self.outcomes.set_compaction(self.figures);
             match step {

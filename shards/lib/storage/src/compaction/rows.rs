@@ -1,6 +1,6 @@
 //! A partition's rows as the rules of compaction want them: decrypted on their way there, and encrypted on their way back.
 
-use std::{ops::Range, time::Instant};
+use std::ops::Range;
 
 use queen_model::{
     compaction::{Figures, Outline, Rewritten, Row, Rows},
@@ -10,50 +10,33 @@ use queen_model::{
     store::StoreFailure,
 };
 
-use crate::bodies::{
-    bursts::Bursts,
-    replace::{Replacement, StoredSegment},
-    rewriter::Pace,
-    site::{Claim, Site},
+use crate::{
+    bodies::{
+        claim::Claim,
+        replace::{Replacement, StoredSegment},
+    },
+    maintenance::scheduler::Context,
+    queries::{ReadAborted, ReadOutlines, ReadSegments, ReplaceSegments},
 };
 
-/// Commits wait for a write. So the thread rests this many times as long as the write has taken.
-const REST_FACTOR: u32 = 2;
-
 pub(super) struct PartitionRows<'a> {
-    site: &'a mut dyn Site,
-    partition: PartitionId,
+    pub(super) cx: &'a Context,
+    pub(super) partition: PartitionId,
     /// A survey has none, and writes nothing.
-    claim: Option<&'a Claim>,
-    keys: &'a KeyRing,
-    pace: &'a Pace,
-    figures: &'a mut Figures,
-    bursts: Bursts,
-}
-
-impl<'a> PartitionRows<'a> {
-    pub(super) fn new(
-        site: &'a mut dyn Site,
-        partition: PartitionId,
-        claim: Option<&'a Claim>,
-        keys: &'a KeyRing,
-        pace: &'a Pace,
-        figures: &'a mut Figures,
-    ) -> Self {
-        Self { site, partition, claim, keys, pace, figures, bursts: Bursts::begin() }
-    }
+    pub(super) claim: Option<&'a Claim>,
+    pub(super) keys: &'a KeyRing,
+    pub(super) figures: &'a mut Figures,
 }
 
 impl Rows for PartitionRows<'_> {
     type Error = StoreFailure;
 
-    fn outlines(&mut self, from: u64) -> Result<Vec<Outline>, StoreFailure> {
-        self.site.outlines(self.partition, from)
+    async fn outlines(&mut self, from: u64) -> Result<Vec<Outline>, StoreFailure> {
+        self.cx.run(ReadOutlines { partition: self.partition, from }).await
     }
 
-    fn read(&mut self, offsets: Range<u64>) -> Result<Vec<Row>, StoreFailure> {
-        let stored = self.site.segments(self.partition, offsets)?;
-        self.bursts = Bursts::begin();
+    async fn read(&mut self, offsets: Range<u64>) -> Result<Vec<Row>, StoreFailure> {
+        let stored = self.cx.run(ReadSegments { partition: self.partition, offsets }).await?;
         let open = |StoredSegment { mut row, version }| {
             self.figures.read_bytes += row.data.len() as u64;
             let key =
@@ -63,11 +46,11 @@ impl Rows for PartitionRows<'_> {
         stored.into_iter().map(open).collect()
     }
 
-    fn aborted(&mut self, from: u64) -> Result<Vec<AbortedRange>, StoreFailure> {
-        self.site.aborted(self.partition, from)
+    async fn aborted(&mut self, from: u64) -> Result<Vec<AbortedRange>, StoreFailure> {
+        self.cx.run(ReadAborted { partition: self.partition, from }).await
     }
 
-    fn replace(&mut self, rows: Vec<Rewritten>) -> Result<bool, StoreFailure> {
+    async fn replace(&mut self, rows: Vec<Rewritten>) -> Result<bool, StoreFailure> {
         let seal = |mut row: Rewritten| {
             if let Some(key) = row.key {
                 self.keys.seal_body(key, self.partition, row.sources[0].base, &mut row.data);
@@ -75,15 +58,14 @@ impl Rows for PartitionRows<'_> {
             Replacement::from(row)
         };
         let rows: Vec<_> = rows.into_iter().map(seal).collect();
-        let (bytes, began) = (rows.iter().map(|row| row.data.len() as u64).sum::<u64>(), Instant::now());
-        let is_written = self.site.replace_claimed(self.partition, self.claim, rows)?;
+        let bytes = rows.iter().map(|row| row.data.len() as u64).sum::<u64>();
+        let is_written =
+            self.cx.run(ReplaceSegments { partition: self.partition, claim: self.claim.cloned(), rows }).await?;
         self.figures.written_bytes += if is_written { bytes } else { 0 };
-        self.pace.sleep(began.elapsed() * REST_FACTOR);
-        self.bursts = Bursts::begin();
         Ok(is_written)
     }
 
     fn pause(&mut self) {
-        self.bursts.pause();
+        self.cx.pause();
     }
 }

@@ -1,11 +1,5 @@
 //! Encryption at rest, as far as both databases share it. [`queen_model::encryption`] has the keys and the sealed forms.
 //!
-//! ```text
-//! payloads  seals what a commit writes, and opens what a job has read
-//! rotation  moves old payloads to the present key
-//! job       what those, and the store role's gate, ask of a database
-//! ```
-//!
 //! The database lists the keys that each queue's payloads may be sealed with. A key is listed before the first such payload
 //! is written, and leaves the list when a pass over the queue has left none. So the list tells which brokers may serve a
 //! queue, and when a key can go. Plaintext in a queue that asks for encryption is listed in the same way, as no key.
@@ -13,7 +7,7 @@
 //! Brokers that share a database also tell every few seconds which key they write with. Nothing is moved away from a key
 //! that is still written with, so brokers with different present keys never work against each other.
 
-mod job;
+mod copies;
 pub mod payloads;
 mod rotation;
 
@@ -21,7 +15,7 @@ use std::time::Duration;
 
 use queen_model::{options::QueueOptions, row::QueueRow};
 
-pub use self::job::{Copies, KeyJob, KeyOutcome, LetterCopy, PAGE_BYTES, PAGE_ROWS, TimerCopy, number_of, seal_of};
+pub use self::copies::{LetterCopy, PAGE_BYTES, PAGE_ROWS, TimerCopy, number_of, seal_of};
 pub(crate) use self::rotation::Rotation;
 
 const LOG_TARGET: &str = "queen_store::encryption";

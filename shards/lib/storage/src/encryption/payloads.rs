@@ -7,10 +7,8 @@ use queen_model::{
     encryption::{KeyRing, MissingKey, OpenError, Purpose, is_sealed},
     id::QueueId,
     letter::LetterRow,
-    read::ReadAnswer,
     row::{DeadLetter, SegmentRow},
     store::{Append, Batch, Work},
-    stored::is_encrypted,
     timer::{TimerChange, TimerRow, TimerWrite},
 };
 
@@ -124,16 +122,7 @@ pub fn for_each_queue(work: &Work, mut each: impl FnMut(QueueId, bool)) {
     }
 }
 
-/// Whether [`open_answer`] has anything to do.
-pub fn has_sealed(answer: &ReadAnswer) -> bool {
-    match answer {
-        ReadAnswer::SegmentAt(found) => found.iter().any(|found| is_encrypted(&found.row)),
-        ReadAnswer::Letters(page) => has_sealed_letters(&page.rows),
-        _ => false,
-    }
-}
-
-/// Whether [`open_letters`] has.
+/// Whether [`open_letters`] has anything to do.
 pub fn has_sealed_letters(rows: &[LetterRow]) -> bool {
     rows.iter().any(|row| is_sealed(&row.letter.record))
 }
@@ -168,15 +157,5 @@ pub fn open_timers(keys: &KeyRing, rows: &mut [TimerRow]) {
             Ok(_) => row.message.payload = payload.into(),
             Err(error) => row.unreadable = Some(error.to_string().into()),
         }
-    }
-}
-
-/// Opens the payloads in the answer to a read. Those of messages were opened while they were searched.
-pub fn open_answer(keys: &KeyRing, answer: &mut ReadAnswer) -> Result<(), MissingKey> {
-    match answer {
-        ReadAnswer::SegmentAt(found) => found.iter_mut().try_for_each(|found| keys.open_row(&mut found.row).map(drop)),
-        // A redrive only asks whether they were encrypted, and a page does not have the ids of its queues.
-        ReadAnswer::Letters(page) => open_letters(keys, &mut page.rows, Some(QueueId::default())),
-        _ => Ok(()),
     }
 }

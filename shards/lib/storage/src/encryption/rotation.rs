@@ -12,7 +12,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_contracts::Feature;
+use queen_contracts::{
+    Feature,
+    queries::{
+        reads::{ListKeys, LoadFeatures},
+        writes::RegisterSeal,
+    },
+};
 use queen_model::{
     encryption,
     encryption::{KeyId, KeyRing, KeyTable, Purpose, QueueKeyRow},
@@ -22,26 +28,35 @@ use queen_model::{
     stored::StoredBody,
 };
 
-use super::{Copies, INTERVAL, KeyJob, KeyOutcome, SILENCE_MAX_US};
-use crate::bodies::{replace::Replacement, site::Site};
+use super::{INTERVAL, SILENCE_MAX_US};
+use crate::{
+    bodies::replace::Replacement,
+    maintenance::scheduler::Context,
+    queries::{
+        LeadRotation, ListPartitionStates, ReadLetterCopies, ReadSegments, ReadTimerCopies, ReplaceLetterCopies,
+        ReplaceSegments, ReplaceTimerCopies, RetireSeal,
+    },
+};
 
 const LOG_TARGET: &str = "queen_store::encryption::rotation";
 
 /// A broker that has its database alone only waits for its own commits that are under way.
 const SETTLE_ALONE_US: i64 = 2_000_000;
 
-/// The pause of a broker without a key, which has nothing to do.
-const IDLE_PAUSE: Duration = Duration::from_secs(3600);
+/// The pause after a failure.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The state of the work.
 #[derive(Debug)]
 pub(crate) struct Rotation {
     keys: KeyRing,
+    /// The present one.
+    key: KeyId,
     /// For how long a row of the list has to be there, and the feature on, before no commit can be missed.
     settle_us: i64,
     /// When the feature was first seen on.
     on_since: Option<Instant>,
-    /// This broker's number for [`KeyJob::Lead`].
+    /// This broker's number for [`LeadRotation`].
     broker: i64,
     led_at: Option<Instant>,
     /// The queues that are due. The first is being worked on.
@@ -74,45 +89,57 @@ enum Step {
 }
 
 impl Rotation {
-    pub(crate) fn new(keys: KeyRing, is_shared: bool) -> Self {
+    /// `None` without a key.
+    pub(crate) fn new(keys: KeyRing, is_shared: bool, broker: i64) -> Option<Self> {
         let settle_us = if is_shared { SILENCE_MAX_US } else { SETTLE_ALONE_US };
-        Self { keys, settle_us, on_since: None, broker: crate::random::number(), led_at: None, passes: VecDeque::new() }
+        Some(Self {
+            key: keys.present()?,
+            keys,
+            settle_us,
+            on_since: None,
+            broker,
+            led_at: None,
+            passes: VecDeque::new(),
+        })
     }
 
     /// Does a few megabytes of the work. Returns the pause before the next step.
-    pub(crate) fn step(&mut self, site: &mut dyn Site) -> Result<Option<Duration>, StoreFailure> {
-        let Some(key) = self.keys.present() else { return Ok(Some(IDLE_PAUSE)) };
-        if self.passes.is_empty() {
-            self.plan(key, site)?;
-        }
-        if self.passes.is_empty() || !self.leads(key, site)? {
+    pub(crate) async fn step(&mut self, cx: &Context) -> Duration {
+        if let Err(failure) = self.try_step(cx).await {
+            tracing::debug!(target: LOG_TARGET, "the change of encryption keys was interrupted: {failure}");
             self.passes.clear();
-            return Ok(Some(INTERVAL));
+            return RETRY_PAUSE;
         }
-        let (started, pass) = (Instant::now(), &mut self.passes[0]);
-        match pass.step(&self.keys, key, site) {
+        // The pause at the end keeps a pass that has not helped from spinning.
+        if self.passes.is_empty() { INTERVAL } else { Duration::ZERO }
+    }
+
+    async fn try_step(&mut self, cx: &Context) -> Result<(), StoreFailure> {
+        if self.passes.is_empty() {
+            self.plan(cx).await?;
+        }
+        if self.passes.is_empty() || !self.leads(cx).await? {
+            self.passes.clear();
+            return Ok(());
+        }
+        match self.passes[0].step(&self.keys, self.key, cx).await {
             Ok(true) => {}
-            Ok(false) => drop(self.passes.pop_front()),
             // It is tried again after the other queues, which may not need that object.
-            Err(StoreFailure::Bucket(_)) => drop(self.passes.pop_front()),
-            Err(failure) => {
-                self.passes.clear();
-                return Err(failure);
-            }
+            Ok(false) | Err(StoreFailure::Bucket(_)) => drop(self.passes.pop_front()),
+            Err(failure) => return Err(failure),
         }
-        // Half of the time is left to the clients. The pause at the end keeps a pass that has not helped from spinning.
-        Ok(Some(if self.passes.is_empty() { INTERVAL } else { started.elapsed() }))
+        Ok(())
     }
 
     /// Finds the queues that are due.
-    fn plan(&mut self, key: KeyId, site: &mut dyn Site) -> Result<(), StoreFailure> {
-        if self.on_since.is_none() && site.features()?.contains(Feature::Encryption) {
-            self.on_since = Some(Instant::now());
+    async fn plan(&mut self, cx: &Context) -> Result<(), StoreFailure> {
+        if self.on_since.is_none() && cx.run(LoadFeatures).await?.contains(Feature::Encryption) {
+            self.on_since = Some(cx.now());
         }
-        if self.on_since.is_none_or(|since| since.elapsed().as_micros() < self.settle_us as u128) {
+        if self.on_since.is_none_or(|since| cx.since(since).as_micros() < self.settle_us as u128) {
             return Ok(());
         }
-        let KeyTable { rows, written, now_us, server } = table(site, KeyJob::List { except: Some(key) })?;
+        let KeyTable { rows, written, now_us, server } = cx.run(ListKeys { except: Some(self.key) }).await?;
         // A time in the future is from before the clock was set back.
         let is_settled = |row: &QueueKeyRow| !(0..self.settle_us).contains(&(now_us - row.since_us));
         let is_due = |row: &QueueKeyRow| {
@@ -123,10 +150,10 @@ impl Rotation {
         Ok(())
     }
 
-    fn leads(&mut self, key: KeyId, site: &mut dyn Site) -> Result<bool, StoreFailure> {
-        if self.led_at.is_none_or(|at| at.elapsed() >= INTERVAL) {
-            let leads = site.encryption(KeyJob::Lead { key, broker: self.broker })? == KeyOutcome::Leads(true);
-            self.led_at = leads.then(Instant::now);
+    async fn leads(&mut self, cx: &Context) -> Result<bool, StoreFailure> {
+        if self.led_at.is_none_or(|at| cx.since(at) >= INTERVAL) {
+            let leads = cx.run(LeadRotation { key: self.key, broker: self.broker }).await?;
+            self.led_at = leads.then(|| cx.now());
         }
         Ok(self.led_at.is_some())
     }
@@ -139,12 +166,12 @@ impl Pass {
     }
 
     /// Returns whether there is more to do.
-    fn step(&mut self, keys: &KeyRing, key: KeyId, site: &mut dyn Site) -> Result<bool, StoreFailure> {
+    async fn step(&mut self, keys: &KeyRing, key: KeyId, cx: &Context) -> Result<bool, StoreFailure> {
         let QueueKeyRow { queue, tenant, name, .. } = self.rows[0].clone();
         let next = match self.steps.pop_front() {
-            None => return self.finish(key, site).map(|()| false),
+            None => return self.finish(key, cx).await.map(|()| false),
             Some(Step::Partitions(after)) => {
-                let partitions = site.partitions(queue, after)?;
+                let partitions = cx.run(ListPartitionStates { queue, after }).await?;
                 for partition in &partitions {
                     self.steps.push_back(Step::Segments(partition.id, partition.head.log_start..partition.head.next));
                     self.steps.push_back(Step::Letters(partition.id, (i64::MIN, Uuid::default())));
@@ -153,28 +180,50 @@ impl Pass {
                 None
             }
             Some(Step::Segments(partition, offsets)) => {
-                let next = self.move_segments(keys, key, site, partition, offsets.clone())?;
+                let next = self.move_segments(keys, key, cx, partition, offsets.clone()).await?;
                 (next < offsets.end).then_some(Step::Segments(partition, next..offsets.end))
             }
             Some(Step::Letters(partition, after)) => {
-                self.move_copies(keys, site, KeyJob::Letters { partition, after })?
+                let mut letters = cx.run(ReadLetterCopies { partition, after }).await?;
+                let next = letters.last().map(|last| Step::Letters(partition, (last.offset, last.id)));
+                letters.retain_mut(|letter| self.move_copy(keys, Purpose::Letter(letter.id), &mut letter.record));
+                if !letters.is_empty() {
+                    self.list(keys, cx).await?;
+                    cx.run(ReplaceLetterCopies { letters }).await?;
+                }
+                next
             }
-            Some(Step::Timers(after)) => self.move_copies(keys, site, KeyJob::Timers { tenant, queue: name, after })?,
+            Some(Step::Timers(after)) => {
+                let mut timers = cx.run(ReadTimerCopies { tenant, queue: Arc::clone(&name), after }).await?;
+                let next = timers.last().map(|last| Step::Timers(Arc::clone(&last.key)));
+                timers.retain_mut(|it| {
+                    self.move_copy(keys, Purpose::Timer { tenant, queue: &name, key: &it.key }, &mut it.payload)
+                });
+                if !timers.is_empty() {
+                    self.list(keys, cx).await?;
+                    cx.run(ReplaceTimerCopies { tenant, queue: name, timers }).await?;
+                }
+                next
+            }
         };
         next.into_iter().for_each(|next| self.steps.push_front(next));
         Ok(true)
     }
 
     /// Moves the first segments with these offsets. Returns the offset at which to go on.
-    fn move_segments(
+    async fn move_segments(
         &mut self,
         keys: &KeyRing,
         key: KeyId,
-        site: &mut dyn Site,
+        cx: &Context,
         partition: PartitionId,
         offsets: Range<u64>,
     ) -> Result<u64, StoreFailure> {
-        let segments = if offsets.is_empty() { Vec::new() } else { site.segments(partition, offsets.clone())? };
+        let segments = if offsets.is_empty() {
+            Vec::new()
+        } else {
+            cx.run(ReadSegments { partition, offsets: offsets.clone() }).await?
+        };
         let (mut replacements, mut damaged) = (Vec::new(), 0);
         for segment in &segments {
             if self.is_to_move(encryption::key_of_body(&segment.row.data), key) {
@@ -183,47 +232,19 @@ impl Pass {
                     Some(body) => replacements.push(Replacement::of_body(segment, body)),
                     None => damaged += 1,
                 }
+                cx.pause();
             }
         }
         let count = replacements.len() as u64;
         if count > 0 {
-            self.list(keys, site)?;
-            if !site.replace(partition, replacements)? {
+            self.list(keys, cx).await?;
+            if !cx.run(ReplaceSegments { partition, claim: None, rows: replacements }).await? {
                 // Retention, compaction or the clearing of a holder has changed one of the rows.
                 return Ok(offsets.start);
             }
         }
         (self.moved, self.damaged) = (self.moved + count, self.damaged + damaged);
         Ok(segments.last().map_or(offsets.end, |last| last.row.next))
-    }
-
-    /// Moves a page of dead letters or timers. Returns the step for the next page.
-    fn move_copies(&mut self, keys: &KeyRing, site: &mut dyn Site, read: KeyJob) -> Result<Option<Step>, StoreFailure> {
-        let KeyOutcome::Copies(mut page) = site.encryption(read.clone())? else {
-            unreachable!("{read:?} reads a page")
-        };
-        let moved_before = self.moved;
-        let next = match (&mut page, read) {
-            (Copies::Letters(letters), KeyJob::Letters { partition, .. }) => {
-                let next = letters.last().map(|last| Step::Letters(partition, (last.offset, last.id)));
-                letters.retain_mut(|letter| self.move_copy(keys, Purpose::Letter(letter.id), &mut letter.record));
-                next
-            }
-            (Copies::Timers(tenant, queue, timers), _) => {
-                let (tenant, queue) = (*tenant, &**queue);
-                let next = timers.last().map(|last| Step::Timers(Arc::clone(&last.key)));
-                timers.retain_mut(|it| {
-                    self.move_copy(keys, Purpose::Timer { tenant, queue, key: &it.key }, &mut it.payload)
-                });
-                next
-            }
-            (Copies::Letters(_), read) => unreachable!("{read:?} reads no letters"),
-        };
-        if self.moved > moved_before {
-            self.list(keys, site)?;
-            site.encryption(KeyJob::Replace(page))?;
-        }
-        Ok(next)
     }
 
     /// Seals bytes with the present key if they are to be moved, and returns whether it has.
@@ -246,10 +267,10 @@ impl Pass {
     }
 
     /// Lists the present key, before the first payload is written with it.
-    fn list(&mut self, keys: &KeyRing, site: &mut dyn Site) -> Result<(), StoreFailure> {
+    async fn list(&mut self, keys: &KeyRing, cx: &Context) -> Result<(), StoreFailure> {
         if !self.is_listed {
             let (seal, queues) = (keys.present(), vec![self.rows[0].queue]);
-            let listed = table(site, KeyJob::Register { seal, known: keys.ids().collect(), queues })?;
+            let listed = cx.run(RegisterSeal { seal, known: keys.ids().collect(), queues }).await?;
             if !listed.rows.iter().any(|row| row.seal == seal) {
                 return Err(StoreFailure::Unavailable("a queue was deleted, or needs another key".into()));
             }
@@ -258,9 +279,9 @@ impl Pass {
         Ok(())
     }
 
-    fn finish(&self, key: KeyId, site: &mut dyn Site) -> Result<(), StoreFailure> {
+    async fn finish(&self, key: KeyId, cx: &Context) -> Result<(), StoreFailure> {
         for row in &self.rows {
-            site.encryption(KeyJob::Retire { row: row.clone(), started_us: self.started_us, server: self.server })?;
+            cx.run(RetireSeal { row: row.clone(), started_us: self.started_us, server: self.server }).await?;
         }
         let (QueueKeyRow { tenant, name, .. }, moved, damaged) = (&self.rows[0], self.moved, self.damaged);
         if damaged > 0 {
@@ -285,11 +306,4 @@ fn sealed_anew(keys: &KeyRing, key: KeyId, mut row: SegmentRow) -> Option<Vec<u8
     keys.seal_body(key, row.partition, row.base, &mut body);
     let sealed = body.contiguous().into_owned();
     (encryption::key_of_body(&sealed) == Some(key)).then_some(sealed)
-}
-
-fn table(site: &mut dyn Site, job: KeyJob) -> Result<KeyTable, StoreFailure> {
-    match site.encryption(job)? {
-        KeyOutcome::Table(table) => Ok(table),
-        other => unreachable!("asked for the list of keys, got {other:?}"),
-    }
 }

@@ -7,62 +7,57 @@ use std::{
 
 use futures_util::future::{try_join, try_join3};
 use hashbrown::HashMap;
+use queen_contracts::queries::reads::{ListGroups, ListIdle};
 use queen_ids::TenantId;
 use queen_model::{
     groups::{GroupAction, GroupChange, GroupChanged, GroupStep},
     kafka::{
-        facade_keys::{self, GROUPS_PREFIX, Group, LIVE_PREFIX, Live, OFFSETS_PREFIX, group_offsets_prefix, stage_key},
+        facade_keys,
+        facade_keys::{GROUPS_PREFIX, Group, LIVE_PREFIX, Live, OFFSETS_PREFIX, group_offsets_prefix, stage_key},
         groups::{CommittedOffset, FacadeUse, GroupId, GroupJob, GroupOutcome, GroupWrite, OffsetWrite, Presence},
     },
     key::KeyRow,
 };
 
-use super::{
-    Tables,
-    keys::{self, OffsetKey},
-    offsets::{self, Adopted},
+use super::{keys, keys::OffsetKey, offsets, offsets::Adopted};
+use crate::facade::{
+    ChangeCursors, CursorGroups, CursorMoves, CursorOffsets, FacadeQueries, FindUnstable, IdleCursorGroups,
+    NewestKeyTime, QueueById, QueueByName, ReadClock, SampleKeys, StageOffsets, WriteCursors,
 };
 
-type Groups = BTreeMap<Arc<str>, Option<Presence>>;
+type Groups = Vec<(Arc<str>, Option<Presence>)>;
 
 /// Runs one job. Where most groups need nothing but the job itself, the search for keys runs beside it.
-pub async fn run<T: Tables>(tables: &T, job: &GroupJob) -> Result<GroupOutcome, T::Error> {
-    let has_keys = async |group: &GroupId| keys::any(tables, group.tenant, &group_offsets_prefix(&group.name)).await;
+pub async fn run<D: FacadeQueries>(db: &D, job: &GroupJob) -> Result<GroupOutcome, D::Error> {
+    let has_keys = async |group: &GroupId| keys::any(db, group.tenant, &group_offsets_prefix(&group.name)).await;
     match job {
-        GroupJob::Offsets(group, _) => match try_join(has_keys(group), tables.group_job(job)).await? {
-            (false, outcome) => Ok(outcome),
-            (true, _) => adopt_and_read(tables, group, job).await,
-        },
-        GroupJob::Write(write) if !write.offsets.is_empty() => {
-            let (has_keys, outcome) = try_join(has_keys(&write.group), tables.group_job(job)).await?;
+        GroupJob::Offsets(group, queues) => {
+            let read = CursorOffsets { group, queues: queues.as_deref() };
+            match try_join(has_keys(group), db.run(&read)).await? {
+                (false, offsets) => Ok(GroupOutcome::Offsets(offsets)),
+                (true, _) => adopt_and_read(db, &read).await,
+            }
+        }
+        GroupJob::Write(write) if write.offsets.is_empty() => db.run(&WriteCursors { write }).await,
+        GroupJob::Write(write) => {
+            let (has_keys, outcome) = try_join(has_keys(&write.group), db.run(&WriteCursors { write })).await?;
             if has_keys && matches!(outcome, GroupOutcome::Written { .. }) {
-                supersede(tables, write).await?;
+                supersede(db, write).await?;
             }
             Ok(outcome)
         }
         GroupJob::Adopt(group) => {
-            let changed = offsets::adopt(tables, group).await?.changed;
+            let changed = offsets::adopt(db, group).await?.changed;
             Ok(GroupOutcome::Adopted { changed, offsets: Vec::new(), indexed: Vec::new() })
         }
-        GroupJob::Committed(group, queue) => {
-            offsets::committed(tables, group, *queue).await.map(GroupOutcome::Committed)
-        }
-        GroupJob::List(tenant, name) => {
-            let GroupOutcome::Groups(groups) = tables.group_job(job).await? else { unreachable!("it lists groups") };
-            let groups = list(tables, *tenant, name.as_deref(), groups.into_iter().collect()).await?;
-            Ok(GroupOutcome::Groups(groups.into_iter().collect()))
-        }
-        GroupJob::Idle { with_offsets_us, .. } => {
-            let GroupOutcome::Page(page) = tables.group_job(job).await? else { unreachable!("it lists groups") };
-            idle(tables, page, *with_offsets_us).await.map(GroupOutcome::Page)
-        }
-        _ => tables.group_job(job).await,
+        GroupJob::Stage(staged) => db.run(&StageOffsets { staged }).await,
+        GroupJob::Unstable(group) => db.run(&FindUnstable { group }).await.map(GroupOutcome::Unstable),
     }
 }
 
-async fn adopt_and_read<T: Tables>(tables: &T, group: &GroupId, job: &GroupJob) -> Result<GroupOutcome, T::Error> {
-    let Adopted { changed, mut indexed } = offsets::adopt(tables, group).await?;
-    let GroupOutcome::Offsets(mut offsets) = tables.group_job(job).await? else { unreachable!("it reads offsets") };
+async fn adopt_and_read<D: FacadeQueries>(db: &D, read: &CursorOffsets<'_>) -> Result<GroupOutcome, D::Error> {
+    let Adopted { changed, mut indexed } = offsets::adopt(db, read.group).await?;
+    let mut offsets = db.run(read).await?;
     indexed.retain(|topic| offsets.iter().any(|asked| asked.queue == topic.id));
     offsets.retain(|asked| indexed.iter().all(|topic| topic.id != asked.queue));
     Ok(GroupOutcome::Adopted { changed, offsets, indexed })
@@ -70,18 +65,19 @@ async fn adopt_and_read<T: Tables>(tables: &T, group: &GroupId, job: &GroupJob) 
 
 /// Deletes the keys that would still count after a write, and say something else. The write has left no later cursor where
 /// it deletes an offset, where the partition has no row, and where it repeats what the cursor said.
-async fn supersede<T: Tables>(tables: &T, GroupWrite { group, offsets, .. }: &GroupWrite) -> Result<(), T::Error> {
+async fn supersede<D: FacadeQueries>(db: &D, GroupWrite { group, offsets, .. }: &GroupWrite) -> Result<(), D::Error> {
     let mut queues: BTreeMap<_, HashMap<u32, &OffsetWrite>> = BTreeMap::new();
     for write in offsets {
         queues.entry(write.queue).or_default().insert(write.index, write);
     }
     let partitions: Vec<_> = offsets.iter().filter_map(|write| write.partition).collect();
-    let (moves, mut outdated) = (tables.moves(&group.name, &partitions).await?, Vec::new());
+    let (moves, mut outdated) =
+        (db.run(&CursorMoves { group: &group.name, partitions: &partitions }).await?, Vec::new());
     let is_same = |one: &Option<CommittedOffset>, other| one.is_some() && one == other;
     for (id, writes) in queues {
-        let Some(queue) = tables.queue(id).await? else { continue };
+        let Some(queue) = db.run(&QueueById { id }).await? else { continue };
         let names = writes.keys().map(|&index| facade_keys::offset_key(&group.name, &queue.name, index));
-        for key in keys::named(tables, group.tenant, names, OffsetKey::read).await? {
+        for key in keys::named(db, group.tenant, names, OffsetKey::read).await? {
             let write = writes[&key.offset.index];
             if key.is_later_than(write.partition.and_then(|id| moves.get(&id)))
                 && !is_same(&key.offset.committed, &write.offset)
@@ -90,28 +86,31 @@ async fn supersede<T: Tables>(tables: &T, GroupWrite { group, offsets, .. }: &Gr
             }
         }
     }
-    keys::delete(tables, group.tenant, &outdated).await
+    keys::delete(db, group.tenant, &outdated).await
 }
 
 /// What facades have done with a group.
-pub async fn facade_use<T: Tables>(tables: &T, group: &GroupId) -> Result<FacadeUse, T::Error> {
+pub async fn facade_use<D: FacadeQueries>(db: &D, group: &GroupId) -> Result<FacadeUse, D::Error> {
     let prefix = group_offsets_prefix(&group.name);
-    let (live, committed_us) =
-        try_join(live(tables, group.tenant, Some(&group.name)), tables.newest_key_us(group.tenant, &prefix)).await?;
+    let (live, committed_us) = try_join(
+        live(db, group.tenant, Some(&group.name)),
+        db.run(&NewestKeyTime { tenant: group.tenant, prefix: &prefix }),
+    )
+    .await?;
     Ok(FacadeUse { has_members: live.iter().any(|live| live.presence.members > 0), committed_us })
 }
 
 /// The groups that facades coordinate now, or the one with this name.
-async fn live<T: Tables>(tables: &T, tenant: TenantId, name: Option<&str>) -> Result<Vec<Live>, T::Error> {
+async fn live<D: FacadeQueries>(db: &D, tenant: TenantId, name: Option<&str>) -> Result<Vec<Live>, D::Error> {
     let read = |row: &KeyRow| Some((Live::read(&row.key, &row.value)?, row.updated_us));
     let found = match name {
-        Some(name) => keys::named(tables, tenant, [facade_keys::live_key(name)], read).await?,
-        None => keys::with_prefix(tables, tenant, LIVE_PREFIX, read).await?,
+        Some(name) => keys::named(db, tenant, [facade_keys::live_key(name)], read).await?,
+        None => keys::with_prefix(db, tenant, LIVE_PREFIX, read).await?,
     };
     if found.is_empty() {
         return Ok(Vec::new());
     }
-    let now_us = tables.now_us().await?;
+    let now_us = db.run(&ReadClock).await?;
     Ok(found
         .into_iter()
         .filter(|(live, written_us)| live.is_fresh(now_us - written_us))
@@ -120,25 +119,25 @@ async fn live<T: Tables>(tables: &T, tenant: TenantId, name: Option<&str>) -> Re
 }
 
 /// The groups that facades have listed, or the one with this name.
-async fn listed<T: Tables>(tables: &T, tenant: TenantId, name: Option<&str>) -> Result<Vec<Group>, T::Error> {
+async fn listed<D: FacadeQueries>(db: &D, tenant: TenantId, name: Option<&str>) -> Result<Vec<Group>, D::Error> {
     let read = |row: &KeyRow| Group::read(&row.key, &row.value);
     match name {
-        Some(name) => keys::named(tables, tenant, [facade_keys::group_key(name)], read).await,
-        None => keys::with_prefix(tables, tenant, GROUPS_PREFIX, read).await,
+        Some(name) => keys::named(db, tenant, [facade_keys::group_key(name)], read).await,
+        None => keys::with_prefix(db, tenant, GROUPS_PREFIX, read).await,
     }
 }
 
-/// Adds the groups of facades to the others, and removes those that a facade has deleted.
-async fn list<T: Tables>(
-    tables: &T,
-    tenant: TenantId,
-    name: Option<&str>,
-    mut groups: Groups,
-) -> Result<Groups, T::Error> {
+/// Lists the groups of facades among the others, and leaves out those that a facade has deleted.
+pub async fn list<D: FacadeQueries>(db: &D, ListGroups { tenant, name }: &ListGroups) -> Result<Groups, D::Error> {
+    let (tenant, name) = (*tenant, name.as_deref());
+    let mut groups = BTreeMap::from_iter(db.run(&CursorGroups { tenant, name }).await?);
     let (tenants, prefix) = ([tenant], name.map_or_else(|| OFFSETS_PREFIX.to_owned(), group_offsets_prefix));
-    let (listed, live, samples) =
-        try_join3(listed(tables, tenant, name), live(tables, tenant, name), tables.sample_keys(&tenants, &prefix))
-            .await?;
+    let (listed, live, samples) = try_join3(
+        listed(db, tenant, name),
+        live(db, tenant, name),
+        db.run(&SampleKeys { tenants: &tenants, prefix: &prefix }),
+    )
+    .await?;
     let mut unlisted: BTreeSet<_> =
         samples.iter().filter_map(|(_, key)| Some(facade_keys::split_offset_key(key)?.group_prefix)).collect();
     for group in listed {
@@ -146,13 +145,13 @@ async fn list<T: Tables>(
         groups.entry(Arc::clone(&group.name)).or_default().get_or_insert_with(|| group.presence());
     }
     for prefix in unlisted {
-        let queues = offsets::by_queue(tables, tenant, prefix).await?;
+        let queues = offsets::by_queue(db, tenant, prefix).await?;
         let Some(name) = queues.first().map(|of| Arc::clone(&of.keys[0].offset.group)) else { continue };
         let group = GroupId { tenant, name };
         if !queues.iter().flat_map(|of| &of.keys).all(OffsetKey::is_tombstone) {
             groups.entry(group.name).or_default().get_or_insert_default();
         } else if groups.get(&group.name).is_some_and(|presence| !has_members(presence.as_ref()))
-            && offsets::committed(tables, &group, None).await?.is_empty()
+            && offsets::committed(db, &group, None).await?.is_empty()
         {
             groups.remove(&group.name);
         }
@@ -163,27 +162,23 @@ async fn list<T: Tables>(
             *known = Some(presence);
         }
     }
-    Ok(groups)
+    Ok(groups.into_iter().collect())
 }
 
 fn has_members(presence: Option<&Presence>) -> bool {
     presence.is_some_and(|presence| presence.members > 0)
 }
 
-/// Those of the groups that facades have not used for as long either.
-async fn idle<T: Tables>(
-    tables: &T,
-    page: Vec<GroupId>,
-    with_offsets_us: Option<i64>,
-) -> Result<Vec<GroupId>, T::Error> {
+/// Lists the idle groups that facades have not used for as long either.
+pub async fn idle<D: FacadeQueries>(db: &D, list: &ListIdle) -> Result<Vec<GroupId>, D::Error> {
     let mut idle = Vec::new();
-    for group in page {
-        let is_idle = match (facade_use(tables, &group).await?, with_offsets_us) {
+    for group in db.run(&IdleCursorGroups { list }).await? {
+        let is_idle = match (facade_use(db, &group).await?, list.with_offsets_us) {
             (FacadeUse { has_members: true, .. }, _) | (FacadeUse { committed_us: Some(_), .. }, None) => false,
-            (FacadeUse { committed_us: Some(at_us), .. }, Some(idle_us)) => at_us < tables.now_us().await? - idle_us,
+            (FacadeUse { committed_us: Some(at_us), .. }, Some(idle_us)) => at_us < db.run(&ReadClock).await? - idle_us,
             (FacadeUse { committed_us: None, .. }, _) => true,
         };
-        if is_idle && !keys::any(tables, group.tenant, &stage_key(&group_offsets_prefix(&group.name))).await? {
+        if is_idle && !keys::any(db, group.tenant, &stage_key(&group_offsets_prefix(&group.name))).await? {
             idle.push(group);
         }
     }
@@ -191,10 +186,10 @@ async fn idle<T: Tables>(
 }
 
 /// Does one step of an operator's change.
-pub async fn change<T: Tables>(tables: &T, step: &GroupStep) -> Result<GroupChanged, T::Error> {
-    let changed = change_offsets(tables, step).await?;
+pub async fn change<D: FacadeQueries>(db: &D, step: &GroupStep) -> Result<GroupChanged, D::Error> {
+    let changed = change_offsets(db, step).await?;
     if step.after.is_none() {
-        drop_staged(tables, &step.change).await?;
+        drop_staged(db, &step.change).await?;
     }
     Ok(changed)
 }
@@ -208,23 +203,23 @@ fn prefix_of(change: &GroupChange) -> String {
 }
 
 /// Keeps the open transactions of facades from committing their offsets over a change.
-async fn drop_staged<T: Tables>(tables: &T, change: &GroupChange) -> Result<(), T::Error> {
+async fn drop_staged<D: FacadeQueries>(db: &D, change: &GroupChange) -> Result<(), D::Error> {
     let partition = match &change.action {
         GroupAction::StartFrom(_) => return Ok(()),
         GroupAction::Delete { .. } => None,
         GroupAction::Seek { partition, .. } => partition.as_ref(),
     };
     let (tenant, prefix) = (change.tenant, stage_key(&prefix_of(change)));
-    let mut staged = keys::with_prefix(tables, tenant, &prefix, deletion).await?;
+    let mut staged = keys::with_prefix(db, tenant, &prefix, deletion).await?;
     if let (Some(name), Some(queue), false) = (partition, &change.queue, staged.is_empty()) {
-        let Some(queue) = tables.queue_named(tenant, queue).await? else { return Ok(()) };
-        let rows = offsets::indexable(tables, &queue).await?;
+        let Some(queue) = db.run(&QueueByName { tenant, name: queue }).await? else { return Ok(()) };
+        let rows = offsets::indexable(db, &queue).await?;
         let moved = rows.iter().find(|row| row.name == *name).map(|row| row.id);
         let index = offsets::indexed(offsets::indexing(&queue, &rows), 0, &rows).find(|(_, id)| Some(*id) == moved);
         let own = index.map(|(index, _)| format!("{prefix}{index}"));
         staged.retain(|(key, _)| Some(&**key) == own.as_deref());
     }
-    keys::delete(tables, tenant, &staged).await
+    keys::delete(db, tenant, &staged).await
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "it is given to what reads keys")]
@@ -233,23 +228,23 @@ fn deletion(row: &KeyRow) -> Option<(Arc<str>, u64)> {
 }
 
 /// A deletion begins with the keys. A seek leaves them, as its cursors are later.
-async fn change_offsets<T: Tables>(tables: &T, step: &GroupStep) -> Result<GroupChanged, T::Error> {
+async fn change_offsets<D: FacadeQueries>(db: &D, step: &GroupStep) -> Result<GroupChanged, D::Error> {
     let (change, tenant) = (&step.change, step.change.tenant);
     let (GroupAction::Delete { registration }, None) = (&change.action, &step.after) else {
-        return tables.change_group(step).await;
+        return db.run(&ChangeCursors { step }).await;
     };
-    let deleted = keys::with_prefix(tables, tenant, &prefix_of(change), deletion).await?;
+    let deleted = keys::with_prefix(db, tenant, &prefix_of(change), deletion).await?;
     let offsets = deleted.len() as u64;
-    keys::delete(tables, tenant, &deleted).await?;
+    keys::delete(db, tenant, &deleted).await?;
     // A group with members stays listed by its live key. Their coordinator misses the group's own key at its next write,
     // and then no longer takes their offsets for stored.
-    let has_members = live(tables, tenant, Some(&change.group)).await?.iter().any(|live| live.presence.members > 0);
+    let has_members = live(db, tenant, Some(&change.group)).await?.iter().any(|live| live.presence.members > 0);
     let own_key = (change.deletes_group() || has_members).then(|| facade_keys::group_key(&change.group));
     let live_key = (change.deletes_group() && !has_members).then(|| facade_keys::live_key(&change.group));
-    let others = keys::named(tables, tenant, own_key.into_iter().chain(live_key), deletion).await?;
-    keys::delete(tables, tenant, &others).await?;
+    let others = keys::named(db, tenant, own_key.into_iter().chain(live_key), deletion).await?;
+    keys::delete(db, tenant, &others).await?;
     let has_found_group = offsets > 0 || change.deletes_group() && !others.is_empty();
-    let mut changed = tables.change_group(step).await?;
+    let mut changed = db.run(&ChangeCursors { step }).await?;
     // A partition may have both.
     changed.cursors = changed.cursors.max(offsets);
     changed.registrations = changed.registrations.max((*registration && has_found_group).into());

@@ -7,10 +7,9 @@ use queen_model::{
     kafka::facade_keys::{NAMESPACE, Offset},
     key::{KeyName, KeyRange, KeyRow},
     row::QueueRow,
-    store::Loaded,
 };
 
-use super::Tables;
+use crate::facade::{DeleteKeys, FacadeQueries, ReadKeyPage, ReadKeys};
 
 /// The size of a page. The first one has a single key, which often settles the question.
 const PAGE_KEYS: u32 = 1000;
@@ -55,18 +54,16 @@ impl OffsetKey {
 }
 
 /// Visits the keys with a prefix in order, until `visit` breaks. Returns whether it did.
-pub(super) async fn visit<T: Tables>(
-    tables: &T,
+pub(super) async fn visit<D: FacadeQueries>(
+    db: &D,
     tenant: TenantId,
     prefix: &str,
     mut visit: impl FnMut(&KeyRow) -> ControlFlow<()>,
-) -> Result<bool, T::Error> {
+) -> Result<bool, D::Error> {
     let mut range =
         KeyRange { namespace: NAMESPACE.into(), prefix: prefix.into(), after: None, limit: 1, keys_only: false };
     loop {
-        let Loaded::KeyPage { mut rows, truncated } = tables.key_page(tenant, &range, PAGE_BYTES).await? else {
-            unreachable!("the answer matches the request")
-        };
+        let (mut rows, truncated) = db.run(&ReadKeyPage { tenant, range: &range, max_bytes: PAGE_BYTES }).await?;
         let has_broken = rows.iter().try_for_each(&mut visit).is_break();
         if has_broken || !truncated {
             return Ok(has_broken);
@@ -76,49 +73,51 @@ pub(super) async fn visit<T: Tables>(
 }
 
 /// Whether any key has this prefix.
-pub(super) async fn any<T: Tables>(tables: &T, tenant: TenantId, prefix: &str) -> Result<bool, T::Error> {
-    visit(tables, tenant, prefix, |_| ControlFlow::Break(())).await
+pub(super) async fn any<D: FacadeQueries>(db: &D, tenant: TenantId, prefix: &str) -> Result<bool, D::Error> {
+    visit(db, tenant, prefix, |_| ControlFlow::Break(())).await
 }
 
 /// What `read` makes of the keys with a prefix.
-pub(super) async fn with_prefix<T: Tables, V>(
-    tables: &T,
+pub(super) async fn with_prefix<D: FacadeQueries, V>(
+    db: &D,
     tenant: TenantId,
     prefix: &str,
     read: impl Fn(&KeyRow) -> Option<V>,
-) -> Result<Vec<V>, T::Error> {
+) -> Result<Vec<V>, D::Error> {
     let mut values = Vec::new();
     let collect = |row: &KeyRow| {
         values.extend(read(row));
         ControlFlow::Continue(())
     };
-    visit(tables, tenant, prefix, collect).await?;
+    visit(db, tenant, prefix, collect).await?;
     Ok(values)
 }
 
 /// What `read` makes of those of the keys that exist.
-pub(super) async fn named<T: Tables, V>(
-    tables: &T,
+pub(super) async fn named<D: FacadeQueries, V>(
+    db: &D,
     tenant: TenantId,
     keys: impl IntoIterator<Item = String>,
     read: impl Fn(&KeyRow) -> Option<V>,
-) -> Result<Vec<V>, T::Error> {
+) -> Result<Vec<V>, D::Error> {
     let namespace = Arc::<str>::from(NAMESPACE);
     let name = |key: String| (tenant, KeyName { namespace: Arc::clone(&namespace), key: key.into() });
     let (names, mut values): (Vec<_>, _) = (keys.into_iter().map(name).collect(), Vec::new());
     for names in names.chunks(NAMES_MAX) {
-        let Loaded::Keys(rows) = tables.named_keys(names).await? else {
-            unreachable!("the answer matches the request")
-        };
+        let rows = db.run(&ReadKeys { names }).await?;
         values.extend(rows.iter().flatten().filter_map(&read));
     }
     Ok(values)
 }
 
 /// Deletes keys, unless they have other versions by now.
-pub(super) async fn delete<T: Tables>(tables: &T, tenant: TenantId, keys: &[(Arc<str>, u64)]) -> Result<(), T::Error> {
+pub(super) async fn delete<D: FacadeQueries>(
+    db: &D,
+    tenant: TenantId,
+    keys: &[(Arc<str>, u64)],
+) -> Result<(), D::Error> {
     for keys in keys.chunks(PAGE_KEYS as usize) {
-        tables.delete_keys(tenant, keys).await?;
+        db.run(&DeleteKeys { tenant, keys }).await?;
     }
     Ok(())
 }

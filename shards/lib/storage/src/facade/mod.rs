@@ -1,5 +1,5 @@
 //! The offsets that [facades keep in keys](queen_model::kafka::facade_keys), beside the cursors of the same groups. These
-//! rules hold on every database, which only provides [`Tables`].
+//! rules hold on every database, which only provides [`FacadeQueries`].
 //!
 //! Of a key and a cursor, the later commit counts: the key, if it was written after the cursor last moved. The store's
 //! clock decides.
@@ -13,76 +13,74 @@
 
 pub mod groups;
 mod keys;
-mod offsets;
+pub mod offsets;
 pub mod positions;
 
 use std::sync::Arc;
 
 use hashbrown::HashMap;
+use queen_contracts::queries::reads::ListIdle;
 use queen_ids::TenantId;
 use queen_model::{
     groups::{ChangedGroup, GroupChanged, GroupStep, Positions, PositionsPage},
     id::{PartitionId, QueueId},
-    kafka::groups::{GroupJob, GroupOutcome, OffsetRow, Ranges},
-    key::{KeyName, KeyRange},
+    kafka::{
+        groups::{GroupId, GroupOutcome, GroupWrite, OffsetRow, Presence, QueueOffsets, Ranges},
+        transactions::{StagedOffsets, UnstableOffsets},
+    },
+    key::{KeyName, KeyRange, KeyRow},
     row::QueueRow,
-    store::Loaded,
 };
 
-/// What is needed of a database. Keys are those of the facades' namespace.
-#[expect(async_fn_in_trait, reason = "its futures stay on the thread that makes them")]
-pub trait Tables {
-    /// Why a call has failed.
-    type Error;
+queen_contracts::queries! {
+    /// A database that has all of these queries. Keys are those of the facades' namespace, and groups are as their cursors say.
+    trait FacadeQueries;
 
     /// The database's time, in microseconds since 1970.
-    async fn now_us(&self) -> Result<i64, Self::Error>;
-
-    /// [`Loaded::Keys`]
-    async fn named_keys(&self, names: &[(TenantId, KeyName)]) -> Result<Loaded, Self::Error>;
-
-    /// [`Loaded::KeyPage`]
-    async fn key_page(&self, tenant: TenantId, range: &KeyRange, max_bytes: u32) -> Result<Loaded, Self::Error>;
-
+    ReadClock -> i64;
+    /// Keys by name, in that order.
+    ReadKeys<'a> { names: &'a [(TenantId, KeyName)] } -> Vec<Option<KeyRow>>;
+    /// A page of keys, and whether there are more.
+    ReadKeyPage<'a> { tenant: TenantId, range: &'a KeyRange, max_bytes: u32 } -> (Vec<KeyRow>, bool);
     /// One key for each group and topic, among the tenants' keys of offsets that begin with `prefix`. It skips the others
     /// without reading them. The key may be malformed or deleted.
-    async fn sample_keys(&self, tenants: &[TenantId], prefix: &str) -> Result<Vec<(TenantId, Arc<str>)>, Self::Error>;
-
+    SampleKeys<'a> { tenants: &'a [TenantId], prefix: &'a str } -> Vec<(TenantId, Arc<str>)>;
     /// When the last of the keys with this prefix was written.
-    async fn newest_key_us(&self, tenant: TenantId, prefix: &str) -> Result<Option<i64>, Self::Error>;
-
+    NewestKeyTime<'a> { tenant: TenantId, prefix: &'a str } -> Option<i64>;
     /// Deletes those of the keys that still have these versions.
-    async fn delete_keys(&self, tenant: TenantId, keys: &[(Arc<str>, u64)]) -> Result<(), Self::Error>;
+    DeleteKeys<'a> { tenant: TenantId, keys: &'a [(Arc<str>, u64)] } -> ();
 
-    /// The queue with this id, if there is one.
-    async fn queue(&self, id: QueueId) -> Result<Option<QueueRow>, Self::Error>;
-
-    /// The tenant's queue with this name, if there is one.
-    async fn queue_named(&self, tenant: TenantId, name: &str) -> Result<Option<QueueRow>, Self::Error>;
-
+    /// The queue with this id.
+    QueueById { id: QueueId } -> Option<QueueRow>;
+    /// The tenant's queue with this name.
+    QueueByName<'a> { tenant: TenantId, name: &'a str } -> Option<QueueRow>;
     /// A queue's partitions behind a number, in order.
-    async fn partitions(&self, queue: QueueId, after: u64, limit: u32) -> Result<Vec<Partition>, Self::Error>;
-
+    PartitionsAfter { queue: QueueId, after: u64, limit: u32 } -> Vec<Partition>;
     /// How many of a queue's partitions come before a number.
-    async fn rank(&self, queue: QueueId, number: u64) -> Result<u64, Self::Error>;
+    PartitionRank { queue: QueueId, number: u64 } -> u64;
+    /// What a reader has yet to consume from each of these offsets on. Partitions that are gone are left out.
+    LagsFrom<'a> { offsets: &'a [(PartitionId, u64)] } -> HashMap<PartitionId, Lag>;
 
     /// When a group's cursors in these partitions last moved. It is 0 if an older broker has made the cursor.
-    async fn moves(&self, group: &str, partitions: &[PartitionId]) -> Result<HashMap<PartitionId, i64>, Self::Error>;
-
-    /// What a reader has yet to consume from each of these offsets on. Partitions that are gone are left out.
-    async fn lags(&self, offsets: &[(PartitionId, u64)]) -> Result<HashMap<PartitionId, Lag>, Self::Error>;
-
+    CursorMoves<'a> { group: &'a str, partitions: &'a [PartitionId] } -> HashMap<PartitionId, i64>;
+    /// A group's offsets in these queues, or in all.
+    CursorOffsets<'a> { group: &'a GroupId, queues: Option<&'a [QueueId]> } -> Vec<QueueOffsets>;
+    /// A page of positions.
+    CursorPage<'a> { page: &'a PositionsPage } -> CursorPositions;
+    /// A tenant's groups, or the one with this name.
+    CursorGroups<'a> { tenant: TenantId, name: Option<&'a str> } -> Vec<(Arc<str>, Option<Presence>)>;
+    /// A page of idle groups.
+    IdleCursorGroups<'a> { list: &'a ListIdle } -> Vec<GroupId>;
     /// Writes cursors, and registers their group on the queue unless it is. `None` if the queue is gone.
-    async fn adopt(&self, adoption: &Adoption) -> Result<Option<ChangedGroup>, Self::Error>;
-
-    /// Runs a job on cursors alone.
-    async fn group_job(&self, job: &GroupJob) -> Result<GroupOutcome, Self::Error>;
-
-    /// Changes cursors alone.
-    async fn change_group(&self, step: &GroupStep) -> Result<GroupChanged, Self::Error>;
-
-    /// Reads the positions of cursors alone.
-    async fn positions(&self, page: &PositionsPage) -> Result<CursorPositions, Self::Error>;
+    AdoptKeys<'a> { adoption: &'a Adoption } -> Option<ChangedGroup>;
+    /// A step of an operator's change.
+    ChangeCursors<'a> { step: &'a GroupStep } -> GroupChanged;
+    /// As [`GroupJob::Write`](queen_model::kafka::groups::GroupJob::Write).
+    WriteCursors<'a> { write: &'a GroupWrite } -> GroupOutcome;
+    /// As [`GroupJob::Stage`](queen_model::kafka::groups::GroupJob::Stage).
+    StageOffsets<'a> { staged: &'a StagedOffsets } -> GroupOutcome;
+    /// Where a group has staged offsets.
+    FindUnstable<'a> { group: &'a GroupId } -> UnstableOffsets;
 }
 
 /// A partition's row, as far as it is needed here.

@@ -10,16 +10,16 @@ use queen_model::{
     kafka::{
         facade_keys::{group_key, group_offsets_prefix, topic_offsets_prefix},
         group_json::{PartitionOffset, TopicOffsets},
-        groups::{CommittedOffset, GroupId, GroupJob, GroupOutcome, QueueOffsets},
+        groups::{CommittedOffset, GroupId, QueueOffsets},
         request::{PARTITIONS_MAX, index_of},
     },
     options::Indexing,
     row::QueueRow,
 };
 
-use super::{
-    Adoption, Partition, Tables,
-    keys::{self, OffsetKey},
+use super::{Adoption, Partition, keys, keys::OffsetKey};
+use crate::facade::{
+    AdoptKeys, ChangeCursors, CursorMoves, CursorOffsets, FacadeQueries, PartitionsAfter, QueueById, QueueByName,
 };
 
 /// The number of queues in a step that deletes a group.
@@ -54,14 +54,18 @@ struct Merge {
 
 impl Merge {
     /// Reads the cursors after the keys. The other way round, a tombstone and its cursor could be removed in between.
-    async fn read<T: Tables>(tables: &T, group: &GroupId, of: QueueKeys) -> Result<Self, T::Error> {
+    async fn read<D: FacadeQueries>(db: &D, group: &GroupId, of: QueueKeys) -> Result<Self, D::Error> {
         let QueueKeys { queue, keys } = of;
-        let job = GroupJob::Offsets(group.clone(), Some(vec![queue.id]));
-        let stored = stored(tables, &job).await?.pop().unwrap_or_else(|| QueueOffsets::none(queue.id));
-        let rows = indexable(tables, &queue).await?;
+        let stored = db.run(&CursorOffsets { group, queues: Some(&[queue.id]) }).await?.pop();
+        let stored = stored.unwrap_or_else(|| QueueOffsets::none(queue.id));
+        let rows = indexable(db, &queue).await?;
         let partitions: HashMap<_, _> = indexed(indexing(&queue, &rows), 0, &rows).collect();
         let keyed: Vec<_> = keys.iter().filter_map(|key| partitions.get(&key.offset.index).copied()).collect();
-        let moves = if keyed.is_empty() { HashMap::new() } else { tables.moves(&group.name, &keyed).await? };
+        let moves = if keyed.is_empty() {
+            HashMap::new()
+        } else {
+            db.run(&CursorMoves { group: &group.name, partitions: &keyed }).await?
+        };
         Ok(Self { partitions, moves, keys, stored })
     }
 
@@ -113,11 +117,11 @@ impl Merge {
 }
 
 /// The partitions of a queue that may have an index: the first ones, and those with a number for a name.
-pub(super) async fn indexable<T: Tables>(tables: &T, queue: &QueueRow) -> Result<Vec<Partition>, T::Error> {
+pub(super) async fn indexable<D: FacadeQueries>(db: &D, queue: &QueueRow) -> Result<Vec<Partition>, D::Error> {
     let first = if queue.options.topic.indexing == Some(Indexing::Numbered) { 0 } else { PARTITIONS_MAX as usize };
     let (mut found, mut after) = (Vec::new(), 0);
     loop {
-        let page = tables.partitions(queue.id, after, PAGE_PARTITIONS).await?;
+        let page = db.run(&PartitionsAfter { queue: queue.id, after, limit: PAGE_PARTITIONS }).await?;
         let is_last = page.len() < PAGE_PARTITIONS as usize;
         for row in page {
             after = row.number;
@@ -153,30 +157,25 @@ pub(super) fn indexed(
     })
 }
 
-async fn stored<T: Tables>(tables: &T, job: &GroupJob) -> Result<Vec<QueueOffsets>, T::Error> {
-    let GroupOutcome::Offsets(offsets) = tables.group_job(job).await? else { unreachable!("the job reads offsets") };
-    Ok(offsets)
-}
-
 /// The queues on which a group is registered.
-async fn registrations<T: Tables>(tables: &T, group: &GroupId) -> Result<Vec<QueueId>, T::Error> {
-    let offsets = stored(tables, &GroupJob::Offsets(group.clone(), None)).await?;
+async fn registrations<D: FacadeQueries>(db: &D, group: &GroupId) -> Result<Vec<QueueId>, D::Error> {
+    let offsets = db.run(&CursorOffsets { group, queues: None }).await?;
     Ok(offsets.iter().map(|offsets| offsets.queue).collect())
 }
 
 /// The keys with the prefix of a group, by queue. Those of deleted queues are left out.
-pub(super) async fn by_queue<T: Tables>(
-    tables: &T,
+pub(super) async fn by_queue<D: FacadeQueries>(
+    db: &D,
     tenant: TenantId,
     prefix: &str,
-) -> Result<Vec<QueueKeys>, T::Error> {
+) -> Result<Vec<QueueKeys>, D::Error> {
     let mut topics: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for key in keys::with_prefix(tables, tenant, prefix, OffsetKey::read).await? {
+    for key in keys::with_prefix(db, tenant, prefix, OffsetKey::read).await? {
         topics.entry(Arc::clone(&key.offset.topic)).or_default().push(key);
     }
     let mut queues = Vec::new();
     for (topic, mut keys) in topics {
-        let Some(queue) = tables.queue_named(tenant, &topic).await? else { continue };
+        let Some(queue) = db.run(&QueueByName { tenant, name: &topic }).await? else { continue };
         keys.retain(|key| key.is_of(&queue));
         queues.extend((!keys.is_empty()).then_some(QueueKeys { queue, keys }));
     }
@@ -184,37 +183,39 @@ pub(super) async fn by_queue<T: Tables>(
 }
 
 /// The offsets of a group that count in a queue.
-pub(super) async fn in_queue<T: Tables>(
-    tables: &T,
+pub(super) async fn in_queue<D: FacadeQueries>(
+    db: &D,
     group: &GroupId,
     queue: QueueRow,
-) -> Result<Vec<PartitionOffset>, T::Error> {
+) -> Result<Vec<PartitionOffset>, D::Error> {
     let prefix = topic_offsets_prefix(&group.name, &queue.name);
     let read = |row: &_| OffsetKey::read(row).filter(|key| key.is_of(&queue));
-    let keys = keys::with_prefix(tables, group.tenant, &prefix, read).await?;
-    Ok(Merge::read(tables, group, QueueKeys { queue, keys }).await?.offsets())
+    let keys = keys::with_prefix(db, group.tenant, &prefix, read).await?;
+    Ok(Merge::read(db, group, QueueKeys { queue, keys }).await?.offsets())
 }
 
 /// The offsets of a group that count, in one queue or in all.
-pub(super) async fn committed<T: Tables>(
-    tables: &T,
+pub async fn committed<D: FacadeQueries>(
+    db: &D,
     group: &GroupId,
     queue: Option<QueueId>,
-) -> Result<Vec<TopicOffsets>, T::Error> {
+) -> Result<Vec<TopicOffsets>, D::Error> {
     let mut topics = Vec::new();
     let mut ids = Vec::from_iter(queue);
     if queue.is_none() {
-        let keyed = by_queue(tables, group.tenant, &group_offsets_prefix(&group.name)).await?;
-        ids = registrations(tables, group).await?;
+        let keyed = by_queue(db, group.tenant, &group_offsets_prefix(&group.name)).await?;
+        ids = registrations(db, group).await?;
         for of in keyed {
             let (id, name) = (of.queue.id, of.queue.name.to_string());
             ids.retain(|&other| other != id);
-            topics.push(TopicOffsets { id, name, offsets: Merge::read(tables, group, of).await?.offsets() });
+            topics.push(TopicOffsets { id, name, offsets: Merge::read(db, group, of).await?.offsets() });
         }
     }
     for id in ids {
-        let Some(queue) = tables.queue(id).await?.filter(|queue| queue.tenant == group.tenant) else { continue };
-        topics.push(TopicOffsets { id, name: queue.name.to_string(), offsets: in_queue(tables, group, queue).await? });
+        let Some(queue) = db.run(&QueueById { id }).await?.filter(|queue| queue.tenant == group.tenant) else {
+            continue;
+        };
+        topics.push(TopicOffsets { id, name: queue.name.to_string(), offsets: in_queue(db, group, queue).await? });
     }
     topics.retain(|topic| !topic.offsets.is_empty());
     topics.sort_unstable_by(|one, other| one.name.cmp(&other.name));
@@ -223,51 +224,51 @@ pub(super) async fn committed<T: Tables>(
 
 /// Turns a group's keys into cursors where they are later. A tombstone goes with the cursor that it hides, and the group
 /// leaves a queue in which it has nothing else. Doing it again changes nothing.
-pub(super) async fn adopt<T: Tables>(tables: &T, group: &GroupId) -> Result<Adopted, T::Error> {
-    let queues = by_queue(tables, group.tenant, &group_offsets_prefix(&group.name)).await?;
+pub(super) async fn adopt<D: FacadeQueries>(db: &D, group: &GroupId) -> Result<Adopted, D::Error> {
+    let queues = by_queue(db, group.tenant, &group_offsets_prefix(&group.name)).await?;
     let (mut adopted, mut has_left_queue) = (Adopted::default(), false);
-    let registered = registrations(tables, group).await?;
+    let registered = registrations(db, group).await?;
     for of in queues {
         let (id, name) = (of.queue.id, Arc::clone(&of.queue.name));
-        let merge = Merge::read(tables, group, of).await?;
+        let merge = Merge::read(db, group, of).await?;
         let offsets = merge.offsets();
         if offsets.is_empty() {
-            adopted.changed.extend(delete_cursors(tables, group, Some(name)).await?);
+            adopted.changed.extend(delete_cursors(db, group, Some(name)).await?);
             has_left_queue = true;
         } else {
             let adoption = merge.adoption(group);
             let is_done = adoption.moved.is_empty() && adoption.deleted.is_empty() && adoption.ranges.is_none();
             if !is_done || !registered.contains(&id) {
-                adopted.changed.extend(tables.adopt(&adoption).await?);
+                adopted.changed.extend(db.run(&AdoptKeys { adoption: &adoption }).await?);
             }
             if merge.later_keys().any(|(key, partition)| partition.is_none() && !key.is_tombstone()) {
                 adopted.indexed.push(TopicOffsets { id, name: name.to_string(), offsets });
             }
         }
         let tombstones = merge.keys.iter().filter(|key| key.is_tombstone());
-        keys::delete(tables, group.tenant, &tombstones.map(OffsetKey::deletion).collect::<Vec<_>>()).await?;
+        keys::delete(db, group.tenant, &tombstones.map(OffsetKey::deletion).collect::<Vec<_>>()).await?;
     }
     if has_left_queue
-        && registrations(tables, group).await?.is_empty()
-        && keys::named(tables, group.tenant, [group_key(&group.name)], |_| Some(())).await?.is_empty()
+        && registrations(db, group).await?.is_empty()
+        && keys::named(db, group.tenant, [group_key(&group.name)], |_| Some(())).await?.is_empty()
     {
         // A facade has deleted the whole group.
-        adopted.changed.extend(delete_cursors(tables, group, None).await?);
+        adopted.changed.extend(delete_cursors(db, group, None).await?);
     }
     Ok(adopted)
 }
 
 /// Deletes a group from one queue, or altogether, and leaves its keys.
-async fn delete_cursors<T: Tables>(
-    tables: &T,
+async fn delete_cursors<D: FacadeQueries>(
+    db: &D,
     group: &GroupId,
     queue: Option<Arc<str>>,
-) -> Result<Vec<ChangedGroup>, T::Error> {
+) -> Result<Vec<ChangedGroup>, D::Error> {
     let action = GroupAction::Delete { registration: true };
     let change = GroupChange { tenant: group.tenant, group: Arc::clone(&group.name), queue, action };
     let (mut step, mut changed) = (GroupStep { change, after: None, limit: STEP_QUEUES }, Vec::new());
     loop {
-        let done = tables.change_group(&step).await?;
+        let done = db.run(&ChangeCursors { step: &step }).await?;
         changed.extend(done.groups);
         step.after = done.next;
         if step.after.is_none() {

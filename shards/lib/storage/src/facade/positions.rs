@@ -21,7 +21,11 @@ use queen_model::{
     row::{GroupRow, QueueRow},
 };
 
-use super::{CursorPositions, Partition, Tables, keys, keys::OffsetKey, offsets};
+use super::{CursorPositions, Partition, keys, keys::OffsetKey, offsets};
+use crate::facade::{
+    CursorMoves, CursorPage, FacadeQueries, LagsFrom, PartitionRank, PartitionsAfter, QueueById, QueueByName,
+    SampleKeys,
+};
 
 /// The most messages that a cursor counts as consumed.
 const CONSUMED_MAX: u64 = 1 << 40;
@@ -31,10 +35,10 @@ struct Prefixes(HashMap<(TenantId, Box<str>), Vec<Box<str>>>);
 
 impl Prefixes {
     /// Reads those of one group, or of all.
-    async fn read<T: Tables>(tables: &T, tenants: &[TenantId], group: Option<&str>) -> Result<Self, T::Error> {
+    async fn read<D: FacadeQueries>(db: &D, tenants: &[TenantId], group: Option<&str>) -> Result<Self, D::Error> {
         let prefix = group.map_or_else(|| OFFSETS_PREFIX.to_owned(), facade_keys::group_offsets_prefix);
         let mut topics: HashMap<_, Vec<Box<str>>> = HashMap::new();
-        for (tenant, key) in tables.sample_keys(tenants, &prefix).await? {
+        for (tenant, key) in db.run(&SampleKeys { tenants, prefix: &prefix }).await? {
             let Some(parts) = facade_keys::split_offset_key(&key) else { continue };
             let prefixes = topics.entry((tenant, parts.topic.into())).or_default();
             if prefixes.last().is_none_or(|last| **last != *parts.topic_prefix) {
@@ -86,13 +90,13 @@ struct Overlay {
 }
 
 /// The overlays of all groups on some consecutive partitions of a queue.
-async fn overlays<T: Tables>(
-    tables: &T,
+async fn overlays<D: FacadeQueries>(
+    db: &D,
     queue: &QueueRow,
     prefixes: &[&str],
     partitions: &[Partition],
-) -> Result<Vec<Overlay>, T::Error> {
-    let indexes = indexes(tables, queue, partitions).await?;
+) -> Result<Vec<Overlay>, D::Error> {
+    let indexes = indexes(db, queue, partitions).await?;
     let ids: Vec<_> = partitions.iter().map(|partition| partition.id).collect();
     let read = |row: &_| OffsetKey::read(row).filter(|key| key.offset.topic == queue.name && key.is_of(queue));
     let seen: HashSet<_> = indexes.values().collect();
@@ -107,15 +111,15 @@ async fn overlays<T: Tables>(
             }
             None => ControlFlow::Continue(()),
         };
-        let has_offset = keys::visit(tables, queue.tenant, prefix, until_an_offset).await?;
+        let has_offset = keys::visit(db, queue.tenant, prefix, until_an_offset).await?;
         let Some(group) = name.map(|name| GroupId { tenant: queue.tenant, name }) else { continue };
-        if !has_offset && offsets::in_queue(tables, &group, queue.clone()).await?.is_empty() {
+        if !has_offset && offsets::in_queue(db, &group, queue.clone()).await?.is_empty() {
             overlays.push(Overlay { group: group.name, partitions: ids.iter().map(|&id| (id, Keyed::Gone)).collect() });
             continue;
         }
         let names = indexes.keys().map(|index| format!("{prefix}{index}"));
-        let found = keys::named(tables, queue.tenant, names, read).await?;
-        let moves = tables.moves(&group.name, &ids).await?;
+        let found = keys::named(db, queue.tenant, names, read).await?;
+        let moves = db.run(&CursorMoves { group: &group.name, partitions: &ids }).await?;
         let mut partitions: HashMap<_, _> = ids.iter().filter(|id| !moves.contains_key(*id)).map(unread).collect();
         for key in found {
             let id = indexes[&key.offset.index];
@@ -129,18 +133,20 @@ async fn overlays<T: Tables>(
 }
 
 /// Some consecutive partitions of a queue by index.
-async fn indexes<T: Tables>(
-    tables: &T,
+async fn indexes<D: FacadeQueries>(
+    db: &D,
     queue: &QueueRow,
     partitions: &[Partition],
-) -> Result<HashMap<u32, PartitionId>, T::Error> {
+) -> Result<HashMap<u32, PartitionId>, D::Error> {
     let mut indexing = offsets::indexing(queue, partitions);
     if indexing == Indexing::Ranked && queue.options.topic.indexing.is_none() {
         // Any other partition may have a number for a name.
-        indexing = offsets::indexing(queue, &offsets::indexable(tables, queue).await?);
+        indexing = offsets::indexing(queue, &offsets::indexable(db, queue).await?);
     }
     let rank = match partitions.first() {
-        Some(first) if indexing == Indexing::Ranked => tables.rank(queue.id, first.number).await?,
+        Some(first) if indexing == Indexing::Ranked => {
+            db.run(&PartitionRank { queue: queue.id, number: first.number }).await?
+        }
         _ => 0,
     };
     Ok(offsets::indexed(indexing, rank, partitions).collect())
@@ -148,15 +154,15 @@ async fn indexes<T: Tables>(
 
 /// Changes the positions in some consecutive partitions of a queue, and leaves them unsorted. Returns the groups that have
 /// keys there.
-async fn lay_over<T: Tables>(
-    tables: &T,
+async fn lay_over<D: FacadeQueries>(
+    db: &D,
     queue: &QueueRow,
     prefixes: &[&str],
     partitions: &[Partition],
     rows: &mut Vec<GroupPosition>,
-) -> Result<Vec<Arc<str>>, T::Error> {
+) -> Result<Vec<Arc<str>>, D::Error> {
     let mut groups = Vec::new();
-    for Overlay { group, partitions: mut keyed } in overlays(tables, queue, prefixes, partitions).await? {
+    for Overlay { group, partitions: mut keyed } in overlays(db, queue, prefixes, partitions).await? {
         let is_own = |row: &GroupPosition| row.group == group && row.place.queue == queue.name;
         let registration = rows.iter().find(|row| is_own(row)).and_then(|row| row.row.clone());
         keyed.retain(|_, keyed| *keyed != Keyed::Unread || registration.is_none());
@@ -170,7 +176,7 @@ async fn lay_over<T: Tables>(
             conflation: false,
         });
         let offsets: Vec<_> = keyed.iter().filter_map(|(&id, keyed)| Some((id, keyed.offset()?))).collect();
-        let lags = tables.lags(&offsets).await?;
+        let lags = db.run(&LagsFrom { offsets: &offsets }).await?;
         rows.extend(partitions.iter().filter_map(|partition| {
             let (keyed, lag) = (keyed.get(&partition.id)?, lags.get(&partition.id)?);
             Some(GroupPosition {
@@ -194,17 +200,17 @@ async fn lay_over<T: Tables>(
 }
 
 /// Reads a page of positions.
-pub async fn read<T: Tables>(tables: &T, page: &PositionsPage) -> Result<Positions, T::Error> {
-    let prefixes = Prefixes::read(tables, &[page.tenant], page.group.as_deref()).await?;
-    let CursorPositions { mut positions, partitions } = tables.positions(page).await?;
+pub async fn read<D: FacadeQueries>(db: &D, page: &PositionsPage) -> Result<Positions, D::Error> {
+    let prefixes = Prefixes::read(db, &[page.tenant], page.group.as_deref()).await?;
+    let CursorPositions { mut positions, partitions } = db.run(&CursorPage { page }).await?;
     for of_queue in partitions.chunk_by(|(one, _), (next, _)| one == next) {
         let name = &of_queue[0].0;
         let prefixes = prefixes.of(page.tenant, name);
         if !prefixes.is_empty()
-            && let Some(queue) = tables.queue_named(page.tenant, name).await?
+            && let Some(queue) = db.run(&QueueByName { tenant: page.tenant, name }).await?
         {
             let partitions: Vec<_> = of_queue.iter().map(|(_, partition)| partition.clone()).collect();
-            lay_over(tables, &queue, &prefixes, &partitions, &mut positions.rows).await?;
+            lay_over(db, &queue, &prefixes, &partitions, &mut positions.rows).await?;
         }
     }
     if !prefixes.0.is_empty() {
@@ -215,31 +221,31 @@ pub async fn read<T: Tables>(tables: &T, page: &PositionsPage) -> Result<Positio
 
 /// Corrects the backlog of a group in a queue, if it has keys there. Its list ends with the row that brings it to
 /// `max_bytes`.
-pub async fn depth<T: Tables>(
-    tables: &T,
+pub async fn depth<D: FacadeQueries>(
+    db: &D,
     queue: &QueueRow,
     group: &str,
     max_bytes: usize,
     depth: &mut Depth,
-) -> Result<(), T::Error> {
+) -> Result<(), D::Error> {
     let (mut queue, prefix) = (queue.clone(), facade_keys::topic_offsets_prefix(group, &queue.name));
-    if !keys::any(tables, queue.tenant, &prefix).await? {
+    if !keys::any(db, queue.tenant, &prefix).await? {
         return Ok(());
     }
     if queue.options.topic.indexing.is_none() {
         // Otherwise each page would have to find it out.
-        let indexing = offsets::indexing(&queue, &offsets::indexable(tables, &queue).await?);
+        let indexing = offsets::indexing(&queue, &offsets::indexable(db, &queue).await?);
         Arc::make_mut(&mut queue.options.topic).indexing = Some(indexing);
     }
     let (mut found, mut bytes, mut after) = (Depth { conflation: depth.conflation, ..Depth::default() }, 0, 0);
     loop {
-        let partitions = tables.partitions(queue.id, after, offsets::PAGE_PARTITIONS).await?;
+        let partitions = db.run(&PartitionsAfter { queue: queue.id, after, limit: offsets::PAGE_PARTITIONS }).await?;
         let Some(last) = partitions.last() else { break };
-        let Some(overlay) = overlays(tables, &queue, &[&prefix], &partitions).await?.pop() else { return Ok(()) };
+        let Some(overlay) = overlays(db, &queue, &[&prefix], &partitions).await?.pop() else { return Ok(()) };
         let (place, limit) = (Place { queue: Arc::clone(&queue.name), partition: after }, partitions.len() as u32);
         after = last.number;
         let page = PositionsPage { tenant: queue.tenant, group: Some(group.into()), after: place, limit };
-        let rows = tables.positions(&page).await?.positions.rows;
+        let rows = db.run(&CursorPage { page: &page }).await?.positions.rows;
         let by_cursors: HashMap<_, _> = rows.into_iter().map(|row| (row.id, row.pending)).collect();
         // A group that does not exist has everything before it.
         let keyed = overlay.partitions.iter().filter_map(|(&id, &keyed)| match keyed {
@@ -247,7 +253,7 @@ pub async fn depth<T: Tables>(
             Keyed::Unread if by_cursors.contains_key(&id) => None,
             _ => Some((id, keyed.offset().unwrap_or(0))),
         });
-        let lags = tables.lags(&Vec::from_iter(keyed)).await?;
+        let lags = db.run(&LagsFrom { offsets: &Vec::from_iter(keyed) }).await?;
         for Partition { id, name, .. } in partitions {
             let pending = lags.get(&id).map(|lag| lag.pending).or_else(|| by_cursors.get(&id).copied()).unwrap_or(0);
             if pending == 0 || overlay.partitions.get(&id) == Some(&Keyed::Hidden) {
@@ -269,26 +275,27 @@ pub async fn depth<T: Tables>(
 }
 
 /// Corrects what a survey has found of the groups that have keys.
-pub async fn survey<T: Tables>(tables: &T, page: &SurveyPage, found: &mut SurveyFindings) -> Result<(), T::Error> {
+pub async fn survey<D: FacadeQueries>(db: &D, page: &SurveyPage, found: &mut SurveyFindings) -> Result<(), D::Error> {
     // Each queue of the page has a row for queue mode.
     let queues: BTreeSet<_> = found.groups.iter().map(|of| (of.tenant, of.queue, Arc::clone(&of.name))).collect();
     let tenants = Vec::from_iter(BTreeSet::from_iter(queues.iter().map(|(tenant, ..)| *tenant)));
     if tenants.is_empty() {
         return Ok(());
     }
-    let prefixes = Prefixes::read(tables, &tenants, None).await?;
+    let prefixes = Prefixes::read(db, &tenants, None).await?;
     for (tenant, id, name) in queues {
         let prefixes = prefixes.of(tenant, &name);
         if prefixes.is_empty() {
             continue;
         }
-        let Some(queue) = tables.queue(id).await? else { continue };
+        let Some(queue) = db.run(&QueueById { id }).await? else { continue };
         let after = if page.after.0 == id { page.after.1 } else { 0 };
-        let mut partitions = tables.partitions(id, after, page.limit).await?;
+        let mut partitions = db.run(&PartitionsAfter { queue: id, after, limit: page.limit }).await?;
         partitions.retain(|partition| found.end.is_none_or(|end| (id, partition.number) <= end));
         let (after, limit) = (Place { queue: Arc::clone(&name), partition: after }, partitions.len() as u32);
-        let mut rows = tables.positions(&PositionsPage { tenant, group: None, after, limit }).await?.positions.rows;
-        let groups = lay_over(tables, &queue, &prefixes, &partitions, &mut rows).await?;
+        let mut rows =
+            db.run(&CursorPage { page: &PositionsPage { tenant, group: None, after, limit } }).await?.positions.rows;
+        let groups = lay_over(db, &queue, &prefixes, &partitions, &mut rows).await?;
         found.groups.retain_mut(|of| {
             if of.queue != id || !groups.contains(&of.group) {
                 return true;
@@ -316,17 +323,17 @@ pub struct Hold {
 }
 
 /// The holds on all partitions of a step, or on none if the queue has no keys or the step does not look at groups.
-pub async fn holds<T: Tables>(tables: &T, step: &Retain) -> Result<HashMap<PartitionId, Hold>, T::Error> {
-    let queue = if step.consumed_age_us.is_some() { tables.queue(step.queue).await? } else { None };
+pub async fn holds<D: FacadeQueries>(db: &D, step: &Retain) -> Result<HashMap<PartitionId, Hold>, D::Error> {
+    let queue = if step.consumed_age_us.is_some() { db.run(&QueueById { id: step.queue }).await? } else { None };
     let Some(queue) = queue else { return Ok(HashMap::new()) };
-    let prefixes = Prefixes::read(tables, &[queue.tenant], None).await?;
+    let prefixes = Prefixes::read(db, &[queue.tenant], None).await?;
     let prefixes = prefixes.of(queue.tenant, &queue.name);
     if prefixes.is_empty() {
         return Ok(HashMap::new());
     }
-    let partitions = tables.partitions(queue.id, step.after, step.limit).await?;
+    let partitions = db.run(&PartitionsAfter { queue: queue.id, after: step.after, limit: step.limit }).await?;
     let mut holds: HashMap<_, _> = partitions.iter().map(|partition| (partition.id, Hold::default())).collect();
-    for Overlay { group, partitions } in overlays(tables, &queue, &prefixes, &partitions).await? {
+    for Overlay { group, partitions } in overlays(db, &queue, &prefixes, &partitions).await? {
         for (id, keyed) in partitions {
             let hold = holds.entry(id).or_default();
             hold.offset = hold.offset.into_iter().chain(keyed.offset()).min();

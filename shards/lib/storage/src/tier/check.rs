@@ -6,15 +6,19 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use futures_util::future::join_all;
+use futures_util::future::{LocalBoxFuture, join_all};
 use queen_bucket::{Bucket, BucketError, Listed};
+use queen_contracts::queries::{Output, Query};
+use queen_model::store::StoreFailure;
 
 use super::{
     TierConfig, TierError,
-    index::{Catalog, Object, ObjectState},
+    index::{Object, ObjectState},
     names::{FOLDER, Place, is_of_object},
-    ownership::{self, Ownership},
+    ownership,
+    ownership::Ownership,
 };
+use crate::queries::{AnyMaintenance, GetBucketOwner, ListBodiesIn, ListObjects};
 
 /// A check reads this much of an object at a time.
 const READ_BYTES: u64 = 8 << 20;
@@ -58,124 +62,111 @@ pub struct CheckReport {
     pub removed: u64,
 }
 
-/// Work on the catalog of either database.
-#[expect(async_fn_in_trait, reason = "its futures stay on the thread that makes them")]
-pub trait Command: Send + 'static {
-    /// What it returns.
-    type Output: Send + 'static;
+/// Runs the queries of a command.
+pub type Database<'a> = &'a dyn Fn(AnyMaintenance) -> LocalBoxFuture<'a, Result<Output, StoreFailure>>;
 
-    /// Does the work.
-    async fn run(self, catalog: &impl Catalog) -> Result<Self::Output, TierError>;
+async fn ask<Q: Query + Into<AnyMaintenance>>(database: Database<'_>, query: Q) -> Result<Q::Output, StoreFailure> {
+    database(query.into()).await.map(Output::take::<Q>)
 }
 
 /// Hands the bucket to this store, and returns whose it was.
-pub struct Adopt(pub TierConfig);
+pub async fn adopt(database: Database<'_>, tier: &TierConfig) -> Result<Ownership, TierError> {
+    let (bucket, store) = (&*tier.bucket, ask(database, GetBucketOwner).await?);
+    if store.has_objects && ownership::look(bucket, &store).await? == Ownership::Unclaimed {
+        let listed: HashSet<_> = bucket.list(FOLDER).await?.into_iter().map(|listed| listed.name).collect();
+        if !all_objects(database).await?.iter().any(|object| listed.contains(&object.id.to_string())) {
+            let why = "has none of this store's objects, so it is not its bucket: check QUEEN_TIER_URL";
+            return Err(TierError::Refused(format!("{} {why}", bucket.location()).into()));
+        }
+    }
+    ownership::adopt(tier, &store).await
+}
 
-impl Command for Adopt {
-    type Output = Ownership;
-
-    async fn run(self, catalog: &impl Catalog) -> Result<Ownership, TierError> {
-        let (bucket, store) = (&*self.0.bucket, catalog.bucket_owner().await?);
-        if store.has_objects && ownership::look(bucket, &store).await? == Ownership::Unclaimed {
-            let listed: HashSet<_> = bucket.list(FOLDER).await?.into_iter().map(|listed| listed.name).collect();
-            if !all_objects(catalog).await?.iter().any(|object| listed.contains(&object.id.to_string())) {
-                let why = "has none of this store's objects, so it is not its bucket: check QUEEN_TIER_URL";
-                return Err(TierError::Refused(format!("{} {why}", bucket.location()).into()));
+/// Compares the bucket with the index. `on_object` is told how many objects are done, and how many there are.
+///
+/// An object has its row from before its upload until after its deletion. So the index is read before the listing to find
+/// what is missing, and after it to find orphans.
+pub async fn check(
+    database: Database<'_>,
+    tier: &TierConfig,
+    options: CheckOptions,
+    mut on_object: impl FnMut(u64, u64),
+) -> Result<CheckReport, TierError> {
+    let bucket = &*tier.bucket;
+    let ownership = ownership::look(bucket, &ask(database, GetBucketOwner).await?).await?;
+    if options.removes_orphans && ownership != Ownership::Own {
+        return Err(ownership.refusal(bucket));
+    }
+    let before = all_objects(database).await?;
+    let mut listed: HashMap<_, _> = bucket.list(FOLDER).await?.into_iter().map(|it| (it.name.clone(), it)).collect();
+    let sealed: Vec<_> = before.iter().filter(|object| object.state == ObjectState::Sealed).collect();
+    let (mut missing, mut damaged, mut unreadable, mut why_unreadable) = (Vec::new(), Vec::new(), Vec::new(), None);
+    for (done, some) in (0..).step_by(PROBES_MAX).zip(sealed.chunks(PROBES_MAX)) {
+        // A listing does not tell that an object is archived, or under a key that is gone.
+        let first_bytes = join_all(some.iter().map(|object| bucket.get(&object.id.to_string(), 0..1))).await;
+        for ((done, object), first_byte) in (done..).zip(some).zip(first_bytes) {
+            on_object(done, sealed.len() as u64);
+            let name = object.id.to_string();
+            let is_sound = match (listed.get(&name), first_byte) {
+                (None, _) | (_, Err(BucketError::NotFound)) => Ok(None),
+                (Some(found), _) if found.bytes != object.bytes => Ok(Some(false)),
+                (_, Err(error)) => Err(error.into()),
+                _ if options.reads => has_sound_bodies(database, bucket, object).await.map(Some),
+                _ => continue,
+            };
+            if is_sound == Ok(Some(true)) || ask(database, ListBodiesIn { object: object.id }).await?.is_empty() {
+                continue;
+            }
+            match is_sound {
+                Ok(None) => missing.push(name),
+                Ok(Some(_)) => damaged.push(name),
+                Err(TierError::Bucket(reason)) => {
+                    ownership::probe(bucket).await?;
+                    why_unreadable.get_or_insert(reason.into_string());
+                    unreadable.push(name);
+                }
+                Err(error) => return Err(error),
             }
         }
-        ownership::adopt(&self.0, &store).await
     }
-}
-
-/// Compares the bucket with the index.
-pub struct Check<F> {
-    /// The bucket, and the age from which orphans may be removed.
-    pub tier: TierConfig,
-    /// What is done besides.
-    pub options: CheckOptions,
-    /// Is told how many objects are done, and how many there are.
-    pub on_object: F,
-}
-
-impl<F: FnMut(u64, u64) + Send + 'static> Command for Check<F> {
-    type Output = CheckReport;
-
-    /// An object has its row from before its upload until after its deletion. So the index is read before the listing to find
-    /// what is missing, and after it to find orphans.
-    async fn run(mut self, catalog: &impl Catalog) -> Result<CheckReport, TierError> {
-        let bucket = &*self.tier.bucket;
-        let ownership = ownership::look(bucket, &catalog.bucket_owner().await?).await?;
-        if self.options.removes_orphans && ownership != Ownership::Own {
-            return Err(ownership.refusal(bucket));
-        }
-        let before = all_objects(catalog).await?;
-        let mut listed: HashMap<_, _> =
-            bucket.list(FOLDER).await?.into_iter().map(|it| (it.name.clone(), it)).collect();
-        let sealed: Vec<_> = before.iter().filter(|object| object.state == ObjectState::Sealed).collect();
-        let (mut missing, mut damaged, mut unreadable, mut why_unreadable) = (Vec::new(), Vec::new(), Vec::new(), None);
-        for (done, some) in (0..).step_by(PROBES_MAX).zip(sealed.chunks(PROBES_MAX)) {
-            // A listing does not tell that an object is archived, or under a key that is gone.
-            let first_bytes = join_all(some.iter().map(|object| bucket.get(&object.id.to_string(), 0..1))).await;
-            for ((done, object), first_byte) in (done..).zip(some).zip(first_bytes) {
-                (self.on_object)(done, sealed.len() as u64);
-                let name = object.id.to_string();
-                let is_sound = match (listed.get(&name), first_byte) {
-                    (None, _) | (_, Err(BucketError::NotFound)) => Ok(None),
-                    (Some(found), _) if found.bytes != object.bytes => Ok(Some(false)),
-                    (_, Err(error)) => Err(error.into()),
-                    _ if self.options.reads => has_sound_bodies(catalog, bucket, object).await.map(Some),
-                    _ => continue,
-                };
-                if is_sound == Ok(Some(true)) || catalog.bodies_in(object.id).await?.is_empty() {
-                    continue;
-                }
-                match is_sound {
-                    Ok(None) => missing.push(name),
-                    Ok(Some(_)) => damaged.push(name),
-                    Err(TierError::Bucket(reason)) => {
-                        ownership::probe(bucket).await?;
-                        why_unreadable.get_or_insert(reason.into_string());
-                        unreadable.push(name);
-                    }
-                    Err(error) => return Err(error),
-                }
-            }
-        }
-        for object in before.iter().chain(&all_objects(catalog).await?) {
-            listed.remove(&object.id.to_string());
-        }
-        listed.retain(|name, _| is_of_object(name));
-        let is_removed = |orphan: &Listed| self.options.removes_orphans && age(orphan) >= self.tier.orphan_after;
-        let (removed, kept): (Vec<_>, Vec<_>) = listed.into_values().partition(is_removed);
-        let refused = bucket.delete(removed.iter().map(|orphan| orphan.name.clone()).collect()).await?;
-        if let Some(first) = refused.first() {
-            let (count, name, reason) = (refused.len(), &first.name, &first.reason);
-            return Err(TierError::Bucket(
-                format!("{count} of {} orphans stay, such as {name}: {reason}", removed.len()).into(),
-            ));
-        }
-        let mut orphans: Vec<_> = kept.iter().map(|orphan| orphan.name.clone()).collect();
-        orphans.sort();
-        Ok(CheckReport {
-            ownership,
-            objects: sealed.len() as u64,
-            bytes: sealed.iter().map(|object| object.bytes).sum(),
-            pending: (before.len() - sealed.len()) as u64,
-            missing,
-            damaged,
-            unreadable,
-            why_unreadable,
-            orphans,
-            orphan_bytes: kept.iter().map(|orphan| orphan.bytes).sum(),
-            removed: removed.len() as u64,
-        })
+    for object in before.iter().chain(&all_objects(database).await?) {
+        listed.remove(&object.id.to_string());
     }
+    listed.retain(|name, _| is_of_object(name));
+    let is_removed = |orphan: &Listed| options.removes_orphans && age(orphan) >= tier.orphan_after;
+    let (removed, kept): (Vec<_>, Vec<_>) = listed.into_values().partition(is_removed);
+    let refused = bucket.delete(removed.iter().map(|orphan| orphan.name.clone()).collect()).await?;
+    if let Some(first) = refused.first() {
+        let (count, name, reason) = (refused.len(), &first.name, &first.reason);
+        return Err(TierError::Bucket(
+            format!("{count} of {} orphans stay, such as {name}: {reason}", removed.len()).into(),
+        ));
+    }
+    let mut orphans: Vec<_> = kept.iter().map(|orphan| orphan.name.clone()).collect();
+    orphans.sort();
+    Ok(CheckReport {
+        ownership,
+        objects: sealed.len() as u64,
+        bytes: sealed.iter().map(|object| object.bytes).sum(),
+        pending: (before.len() - sealed.len()) as u64,
+        missing,
+        damaged,
+        unreadable,
+        why_unreadable,
+        orphans,
+        orphan_bytes: kept.iter().map(|orphan| orphan.bytes).sum(),
+        removed: removed.len() as u64,
+    })
 }
 
-async fn all_objects(catalog: &impl Catalog) -> Result<Vec<Object>, TierError> {
+async fn all_objects(database: Database<'_>) -> Result<Vec<Object>, TierError> {
     let mut all: Vec<Object> = Vec::new();
     loop {
-        let page = catalog.objects(None, all.last().map_or(0, |last| last.id.number), 10_000).await?;
+        let page = ask(
+            database,
+            ListObjects { state: None, after: all.last().map_or(0, |last| last.id.number), limit: 10_000 },
+        )
+        .await?;
         if page.is_empty() {
             return Ok(all);
         }
@@ -183,8 +174,9 @@ async fn all_objects(catalog: &impl Catalog) -> Result<Vec<Object>, TierError> {
     }
 }
 
-async fn has_sound_bodies(catalog: &impl Catalog, bucket: &dyn Bucket, object: &Object) -> Result<bool, TierError> {
-    let mut places: Vec<Place> = catalog.bodies_in(object.id).await?.iter().filter_map(|body| body.place).collect();
+async fn has_sound_bodies(database: Database<'_>, bucket: &dyn Bucket, object: &Object) -> Result<bool, TierError> {
+    let mut places: Vec<Place> =
+        ask(database, ListBodiesIn { object: object.id }).await?.iter().filter_map(|body| body.place).collect();
     places.sort_by_key(|place| place.range().start);
     for together in places.chunk_by(|one, next| one.range().start / READ_BYTES == next.range().start / READ_BYTES) {
         let range = together[0].range().start..together[together.len() - 1].range().end;

@@ -1,6 +1,4 @@
-//! A database as tiering sees it. Every call is one transaction, and may be repeated.
-//!
-//! The lease only saves work. Whatever two movers do at once is safe, because each change names the state that it expects.
+//! What the [queries](crate::queries) of tiering take and return.
 
 use std::ops::Range;
 
@@ -11,7 +9,7 @@ use super::{
     TierError,
     names::{ObjectId, Place},
 };
-use crate::bodies::replace::{Replacement, RowVersion, StoredSegment};
+use crate::bodies::replace::RowVersion;
 
 /// The result of a step of tiering.
 pub type Outcome<T> = Result<T, TierError>;
@@ -87,7 +85,7 @@ pub struct Object {
     pub state: ObjectState,
     /// Its size.
     pub bytes: u64,
-    /// As they were last [measured](Index::measure).
+    /// As they were last [measured](crate::queries::MeasureObjects).
     pub live_bytes: u64,
 }
 
@@ -187,7 +185,7 @@ pub struct HolderPage {
 }
 
 /// A body that an object has.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Packed {
     /// The partition of its segment.
     pub partition: PartitionId,
@@ -197,80 +195,4 @@ pub struct Packed {
     pub reference: Vec<u8>,
     /// Its size.
     pub bytes: u32,
-}
-
-/// What an operator's command may read.
-#[expect(async_fn_in_trait, reason = "its futures stay on the thread that makes them")]
-pub trait Catalog {
-    /// What ties this store to its bucket.
-    async fn bucket_owner(&self) -> Outcome<BucketOwner>;
-
-    /// A page of objects, by number.
-    async fn objects(&self, state: Option<ObjectState>, after: i32, limit: u32) -> Outcome<Vec<Object>>;
-
-    /// The bodies in an object, in any order.
-    async fn bodies_in(&self, object: ObjectId) -> Outcome<Vec<Body>>;
-}
-
-/// What the mover needs.
-#[expect(async_fn_in_trait, reason = "its futures stay on the thread that makes them")]
-pub trait Index: Catalog {
-    /// The database's time, and how far bodies have moved.
-    async fn status(&self) -> Outcome<Status>;
-
-    /// Takes or renews the lease. `false` if another broker has it.
-    async fn lease(&self) -> Outcome<bool>;
-
-    /// Changes the tokens if they are still `before`, and notes the bucket's URL.
-    async fn set_tokens(&self, before: &str, tokens: &str, location: &str) -> Outcome<()>;
-
-    /// The numbers and sizes of the objects, by their states.
-    async fn counts(&self) -> Outcome<ObjectCounts>;
-
-    /// What the database's disk has.
-    async fn local(&self) -> Outcome<Local>;
-
-    /// The segments from after this time, or the newest [`RECENT_ROWS`] of them.
-    async fn recent(&self, after_us: i64) -> Outcome<Recent>;
-
-    /// Seals this holder if it is the open one, and another can take its place.
-    async fn seal(&self, holder: i64) -> Outcome<()>;
-
-    /// A page of the bodies in a holder. It has whole ranges of keys, in any order.
-    async fn bodies_of(&self, holder: i64, after: Option<Key>) -> Outcome<HolderPage>;
-
-    /// The bodies that lie in their rows and are worth moving, from after one timestamp up to the one that is returned. That
-    /// is `until_us`, unless this makes more than a page.
-    async fn inline_bodies(&self, after_us: i64, until_us: i64) -> Outcome<(Vec<Body>, i64)>;
-
-    /// Notes that the bodies in rows have moved up to this timestamp.
-    async fn set_inline_us(&self, inline_us: i64) -> Outcome<()>;
-
-    /// As [`Site::segments`](crate::bodies::site::Site::segments).
-    async fn segments(&self, partition: PartitionId, offsets: Range<u64>) -> Outcome<Vec<StoredSegment>>;
-
-    /// As [`Site::replace`](crate::bodies::site::Site::replace).
-    async fn replace(&self, partition: PartitionId, rows: Vec<Replacement>) -> Outcome<bool>;
-
-    /// Adds an open object. `None` unless the feature is on.
-    async fn begin_object(&self, tag: i32, bytes: u64) -> Outcome<Option<ObjectId>>;
-
-    /// Seals an object, and points to it those of these segments that are local and still have their bodies. It does nothing
-    /// if the object is condemned. Returns the state that it has then, or `None` if it has no row.
-    async fn point(&self, object: ObjectId, bodies: &[Packed]) -> Outcome<Option<ObjectState>>;
-
-    /// Sums and stores the live bytes of sealed objects, and condemns those that no segment names. Returns the sums.
-    async fn measure(&self, objects: &[Object]) -> Outcome<Vec<u64>>;
-
-    /// Condemns the objects that have been open since this time.
-    async fn condemn_open(&self, since_us: i64) -> Outcome<()>;
-
-    /// Some of the objects that have been condemned since this time. To be safe, it checks that no segment names them.
-    async fn condemned(&self, since_us: i64, limit: u32) -> Outcome<Vec<ObjectId>>;
-
-    /// Has condemned objects count as condemned since this later time.
-    async fn postpone(&self, objects: &[ObjectId], since_us: i64) -> Outcome<()>;
-
-    /// Removes the rows of condemned objects.
-    async fn forget(&self, objects: &[ObjectId]) -> Outcome<()>;
 }

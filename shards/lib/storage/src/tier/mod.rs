@@ -12,7 +12,7 @@
 //! No commit waits for the bucket. Only readers of moved bodies do, and they hold up nobody else.
 //!
 //! ```text
-//! mover      the thread, and its turns        index      what it asks of a database
+//! mover      its steps, and the lease         index      the rows of a database
 //! selection  which bodies are due             upload     packs them into an object
 //! reaper     frees and deletes objects        recall     brings bodies back
 //! ownership  whose the bucket is              names      of objects, and of places in them

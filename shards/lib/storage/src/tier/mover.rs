@@ -1,6 +1,4 @@
-//! The thread `queen-tier`. Every broker with a bucket has one, and the one with the lease moves and deletes.
-//!
-//! It has an executor and a connection of its own, so the bytes that it moves pass no thread that clients wait for.
+//! What a broker does about its bucket. The one with the lease moves and deletes.
 
 use std::{
     pin::pin,
@@ -8,24 +6,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_channel::oneshot;
-use futures_util::future::{Either, select};
+use futures_util::future::select;
 use queen_contracts::tier::TierPhase;
-use queen_runtime::{self as rt, Executor, ExecutorError, ExecutorOptions, JoinHandle};
-use rustix::{
-    process::getpid,
-    thread::{sched_getaffinity, sched_setaffinity},
-};
 
 use super::{
     TierConfig, TierError, TierMode,
-    index::{Apart, Index, LEASE_US, Outcome, Status},
+    index::{Apart, LEASE_US, Outcome, Status},
     ownership::Claim,
     pace::Pacer,
     reader::Reader,
     reaper::Reaper,
     selection::{Due, Selection},
     upload::Uploads,
+};
+use crate::{
+    maintenance::scheduler::Context,
+    queries::{CountObjects, GetTierStatus, MeasureLocal, SetInlineTime, TakeLease},
 };
 
 const LOG_TARGET: &str = "queen_store::tier::mover";
@@ -47,68 +43,6 @@ const REAP_PARTS: u32 = 10;
 /// A problem that lasts is logged again after this long.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
-/// The handle of the thread. Dropping it gives up the step under way, and waits for the thread.
-pub struct MoverThread(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
-
-impl MoverThread {
-    /// Starts the thread, which makes its index with `open`.
-    pub fn start<I: Index + 'static>(
-        config: TierConfig,
-        reader: Arc<Reader>,
-        open: impl FnOnce() -> I + Send + 'static,
-    ) -> Result<Self, ExecutorError> {
-        let (stop, stopped) = oneshot::channel();
-        let thread = Executor::spawn("queen-tier", ExecutorOptions::default(), move || async move {
-            // It may have inherited the core of the store role.
-            let _unpinned = sched_getaffinity(Some(getpid())).and_then(|cores| sched_setaffinity(None, &cores));
-            select(stopped, Box::pin(run(&open(), Mover::new(config, reader)))).await;
-        })?;
-        Ok(Self(Some((stop, thread))))
-    }
-}
-
-impl Drop for MoverThread {
-    fn drop(&mut self) {
-        if let Some((stop, thread)) = self.0.take() {
-            drop(stop);
-            // The panic hook has reported a panic of the thread already.
-            let _ = thread.join();
-        }
-    }
-}
-
-impl std::fmt::Debug for MoverThread {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("MoverThread").finish_non_exhaustive()
-    }
-}
-
-async fn run(index: &impl Index, mut mover: Mover) {
-    let mut backoff = IDLE;
-    loop {
-        let has_lease = mover.leased_us.is_some();
-        let keep_lease = async {
-            loop {
-                rt::sleep(Duration::from_micros(LEASE_INTERVAL_US.cast_unsigned())).await;
-                if has_lease {
-                    let _next_step_finds_out = index.lease().await;
-                }
-            }
-        };
-        let outcome = match select(pin!(mover.step(index)), pin!(keep_lease)).await {
-            Either::Left((outcome, _)) | Either::Right((outcome, _)) => outcome,
-        };
-        backoff = match outcome {
-            Err(_) => BACKOFF_MAX.min(2 * backoff),
-            Ok(Progress::Looked) => backoff,
-            Ok(Progress::Idle | Progress::Worked) => IDLE,
-        };
-        if matches!(outcome, Err(_) | Ok(Progress::Idle)) {
-            rt::sleep(backoff).await;
-        }
-    }
-}
-
 /// What a step has come to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
@@ -123,7 +57,7 @@ pub(super) fn micros(duration: Duration) -> i64 {
 }
 
 /// What a broker does about the bucket, a step at a time. It keeps nothing that it could not find out again.
-struct Mover {
+pub(crate) struct Mover {
     config: TierConfig,
     reader: Arc<Reader>,
     claim: Claim,
@@ -133,6 +67,8 @@ struct Mover {
     reaper: Reaper,
     /// Until then the reaper goes before the next upload, if it has work.
     reaps_until: Instant,
+    /// What tells this broker's lease from another's.
+    token: i64,
     /// When it last took the lease, and when it last changed the token.
     leased_us: Option<i64>,
     renewed_us: Option<i64>,
@@ -142,8 +78,8 @@ struct Mover {
 }
 
 impl Mover {
-    fn new(config: TierConfig, reader: Arc<Reader>) -> Self {
-        let (selection, reaper, now) = (Selection::default(), Reaper::default(), Instant::now());
+    pub(crate) fn new(config: TierConfig, reader: Arc<Reader>, cx: &Context) -> Self {
+        let (selection, reaper, now) = (Selection::default(), Reaper::default(), cx.now());
         Self {
             config,
             reader,
@@ -153,6 +89,7 @@ impl Mover {
             pacer: Pacer::default(),
             reaper,
             reaps_until: now,
+            token: cx.random(),
             leased_us: None,
             renewed_us: None,
             count_at: now,
@@ -161,15 +98,41 @@ impl Mover {
         }
     }
 
+    /// Takes steps for ever, and keeps its lease during long ones.
+    pub(crate) async fn run(mut self, cx: &Context) {
+        let mut backoff = IDLE;
+        loop {
+            let lease = self.leased_us.map(|_| TakeLease { token: self.token });
+            let keep_lease = async {
+                loop {
+                    cx.sleep(Duration::from_micros(LEASE_INTERVAL_US.cast_unsigned())).await;
+                    if let Some(lease) = &lease {
+                        let _next_step_finds_out = cx.run(lease.clone()).await;
+                    }
+                }
+            };
+            let outcome = select(pin!(self.step(cx)), pin!(keep_lease)).await.factor_first().0;
+            backoff = match outcome {
+                Err(_) => BACKOFF_MAX.min(2 * backoff),
+                Ok(Progress::Looked) => backoff,
+                Ok(Progress::Idle | Progress::Worked) => IDLE,
+            };
+            if matches!(outcome, Err(_) | Ok(Progress::Idle)) {
+                cx.set_urgent(false);
+                cx.sleep(backoff).await;
+            }
+        }
+    }
+
     /// Takes a step and reports on it.
-    async fn step(&mut self, index: &impl Index) -> Outcome<Progress> {
+    async fn step(&mut self, cx: &Context) -> Outcome<Progress> {
         self.reader.forget_idle();
-        let outcome = self.try_step(index).await;
+        let outcome = self.try_step(cx).await;
         match &outcome {
             Ok((_, Progress::Looked)) if self.reader.report().lock().phase == TierPhase::Failing => {}
             Ok((phase, _)) => match self.reaper.failure().cloned() {
-                Some(why) => self.enter(TierPhase::Failing, Some(why)),
-                None => self.enter(*phase, self.problem_in(*phase)),
+                Some(why) => self.enter(cx, TierPhase::Failing, Some(why)),
+                None => self.enter(cx, *phase, self.problem_in(*phase)),
             },
             Err(error) => {
                 self.give_up_moving();
@@ -179,12 +142,12 @@ impl Mover {
                         if !std::mem::replace(&mut self.has_told_of_wait, true) {
                             tracing::info!(target: LOG_TARGET, "{error}; `queen tier adopt` ends the wait");
                         }
-                        self.enter(TierPhase::Starting, None);
+                        self.enter(cx, TierPhase::Starting, None);
                     }
-                    TierError::Refused(_) => self.enter(TierPhase::Refused, Some(error.to_string())),
+                    TierError::Refused(_) => self.enter(cx, TierPhase::Refused, Some(error.to_string())),
                     TierError::Database(_) | TierError::Bucket(_) => {
                         self.reader.report().lock().failed_steps += 1;
-                        self.enter(TierPhase::Failing, Some(error.to_string()));
+                        self.enter(cx, TierPhase::Failing, Some(error.to_string()));
                     }
                 }
             }
@@ -193,36 +156,36 @@ impl Mover {
         outcome.map(|(_, progress)| progress)
     }
 
-    async fn try_step(&mut self, index: &impl Index) -> Outcome<(TierPhase, Progress)> {
-        let status = index.status().await?;
-        let local = index.local().await?;
+    async fn try_step(&mut self, cx: &Context) -> Outcome<(TierPhase, Progress)> {
+        let status = cx.run(GetTierStatus).await?;
+        let local = cx.run(MeasureLocal).await?;
         self.reader.report().lock().local_bytes = local.bytes;
-        self.count(index).await?;
+        self.count(cx).await?;
         if self.config.mode == TierMode::Hold {
             return Ok((TierPhase::Holding, Progress::Idle));
         }
         let recalls = self.config.mode == TierMode::Recall || status.apart == Apart::Leaving;
         let lacks_feature = !recalls && status.apart == Apart::Off;
-        if !self.lead(index, &status).await? {
+        if !self.lead(cx, &status).await? {
             return Ok((if lacks_feature { TierPhase::NeedsFeature } else { TierPhase::Following }, Progress::Idle));
         }
         let (config, report) = (&self.config, self.reader.report());
-        let reaped = self.reaper.step(index, config, &self.claim, &status, recalls, report).await;
+        let reaped = self.reaper.step(cx, config, &self.claim, &status, recalls, report).await;
         if recalls || lacks_feature {
             self.give_up_moving();
             if status.inline_us != 0 {
-                index.set_inline_us(0).await?;
+                cx.run(SetInlineTime { inline_us: 0 }).await?;
             }
             return Ok((if recalls { TierPhase::Recalling } else { TierPhase::NeedsFeature }, reaped?));
         }
-        if Instant::now() < self.reaps_until && matches!(reaped, Ok(Progress::Looked | Progress::Worked)) {
+        if cx.now() < self.reaps_until && matches!(reaped, Ok(Progress::Looked | Progress::Worked)) {
             return Ok((TierPhase::Moving, reaped?));
         }
-        let (began, bucket) = (Instant::now(), &*config.bucket);
+        let (began, bucket) = (cx.now(), &*config.bucket);
         let due = if self.uploads.must_finish(config) {
             Due::Nothing
         } else {
-            self.selection.next(index, config, &status, &local, &self.uploads).await?
+            self.selection.next(cx, config, &status, &local, &self.uploads).await?
         };
         let progress = match due {
             Due::Nothing if self.uploads.is_empty() => {
@@ -232,21 +195,21 @@ impl Mover {
             }
             Due::Look => return Ok((TierPhase::Moving, Progress::Looked)),
             Due::Nothing => {
-                let bytes = self.uploads.finish(index, bucket).await?;
+                let bytes = self.uploads.finish(cx, bucket).await?;
                 let mut figures = report.lock();
                 figures.uploaded_objects += 1;
                 figures.uploaded_bytes += bytes;
                 Progress::Worked
             }
             Due::Pack(mut bodies) => {
-                let pace = self.pacer.pace(index, config, &local, status.now_us).await?;
+                let pace = self.pacer.pace(cx, config, &local, status.now_us).await?;
                 self.selection.cut(&mut bodies, pace.object_bytes());
-                self.claim.confirm(config, index).await?;
-                self.uploads.begin(index, bucket, &bodies, pace).await?;
+                self.claim.confirm(config, cx).await?;
+                self.uploads.begin(cx, bucket, &bodies, pace).await?;
                 Progress::Looked
             }
         };
-        self.reaps_until = Instant::now() + began.elapsed() / REAP_PARTS;
+        self.reaps_until = cx.now() + cx.since(began) / REAP_PARTS;
         Ok((TierPhase::Moving, progress))
     }
 
@@ -256,11 +219,11 @@ impl Mover {
     }
 
     /// Takes the lease, and changes the owner's token if that is due. `false` if another broker has the lease.
-    async fn lead(&mut self, index: &impl Index, &Status { now_us, .. }: &Status) -> Outcome<bool> {
+    async fn lead(&mut self, cx: &Context, &Status { now_us, .. }: &Status) -> Outcome<bool> {
         let is_due =
             |last_us: Option<i64>, period_us| last_us.is_none_or(|us| !(0..period_us).contains(&(now_us - us)));
         if is_due(self.leased_us, LEASE_INTERVAL_US) {
-            self.leased_us = index.lease().await?.then_some(now_us);
+            self.leased_us = cx.run(TakeLease { token: self.token }).await?.then_some(now_us);
         }
         if self.leased_us.is_none() {
             self.give_up_moving();
@@ -268,20 +231,20 @@ impl Mover {
             return Ok(false);
         }
         if is_due(self.renewed_us, micros(self.config.token_period())) {
-            self.claim.renew(&self.config, index).await?;
+            self.claim.renew(&self.config, cx).await?;
             self.renewed_us = Some(now_us);
         }
         Ok(true)
     }
 
-    async fn count(&mut self, index: &impl Index) -> Outcome<()> {
-        let began = Instant::now();
+    async fn count(&mut self, cx: &Context) -> Outcome<()> {
+        let began = cx.now();
         if began >= self.count_at {
-            let counts = index.counts().await?;
+            let counts = cx.run(CountObjects).await?;
             self.reader.report().lock().counts = counts;
             // A slow answer says little about the work, unless there are many objects.
             let bound = Duration::from_millis((counts.objects + counts.condemned) / 10);
-            self.count_at = began + (began.elapsed() * COUNT_SHARE).min(bound);
+            self.count_at = began + (cx.since(began) * COUNT_SHARE).min(bound);
         }
         Ok(())
     }
@@ -301,17 +264,17 @@ impl Mover {
     }
 
     /// Notes the phase, and logs what has changed.
-    fn enter(&mut self, phase: TierPhase, problem: Option<String>) {
+    fn enter(&mut self, cx: &Context, phase: TierPhase, problem: Option<String>) {
         let (bucket, problem) = (self.config.bucket.location(), problem.map(Box::from));
         let before = {
             let mut figures = self.reader.report().lock();
             (std::mem::replace(&mut figures.phase, phase), std::mem::replace(&mut figures.problem, problem.clone()))
         };
         let is_new = before.0 != phase || before.1.is_some() != problem.is_some();
-        if !is_new && (problem.is_none() || self.logged_at.elapsed() < LOG_INTERVAL) {
+        if !is_new && (problem.is_none() || cx.since(self.logged_at) < LOG_INTERVAL) {
             return;
         }
-        self.logged_at = Instant::now();
+        self.logged_at = cx.now();
         match (phase, problem) {
             (TierPhase::Refused, Some(problem)) => tracing::error!(target: LOG_TARGET, "tiering is refused: {problem}"),
             (_, Some(problem)) if self.reaper.failure().is_some_and(|why| **why == *problem) => {

@@ -26,9 +26,12 @@ use serde_json::{Value, json};
 use super::{
     TierConfig, TierError,
     config::TOKEN_PERIOD_MAX,
-    index::{BucketOwner, Index, LEASE_US, Outcome},
+    index::{BucketOwner, LEASE_US, Outcome},
 };
-use crate::random;
+use crate::{
+    maintenance::scheduler::Context,
+    queries::{GetBucketOwner, SetTokens},
+};
 
 const NAME: &str = "owner.json";
 const BYTES_MAX: u64 = 4096;
@@ -121,8 +124,8 @@ pub(super) struct Claim {
 
 impl Claim {
     /// Fails unless the bucket is this store's. A store without objects claims one that is nobody's.
-    pub(super) async fn confirm(&self, config: &TierConfig, index: &impl Index) -> Outcome<BucketOwner> {
-        let (bucket, store, asked_at) = (&*config.bucket, index.bucket_owner().await?, Instant::now());
+    pub(super) async fn confirm(&self, config: &TierConfig, cx: &Context) -> Outcome<BucketOwner> {
+        let (bucket, store, asked_at) = (&*config.bucket, cx.run(GetBucketOwner).await?, cx.now());
         let (mut found, mut owner) = read(bucket, &store).await?;
         if found == Ownership::Unclaimed && !store.has_objects {
             bucket.create(NAME, content(config, &store).into()).await?;
@@ -131,29 +134,30 @@ impl Claim {
         if found != Ownership::Own {
             return Err(found.refusal(bucket));
         }
-        if is_of_another_instance(&owner, &store) && !self.is_abandoned(owner, asked_at) {
+        if is_of_another_instance(&owner, &store) && !self.is_abandoned(owner, asked_at, cx.now()) {
             return Err(TierError::Unconfirmed);
         }
         Ok(store)
     }
 
     /// Whether the instance that wrote this had stopped changing it when it was asked for.
-    fn is_abandoned(&self, owner: Value, asked_at: Instant) -> bool {
+    fn is_abandoned(&self, owner: Value, asked_at: Instant, now: Instant) -> bool {
         let period = owner["period_ms"].as_u64().map_or(TOKEN_PERIOD_MAX, Duration::from_millis).min(TOKEN_PERIOD_MAX);
         let mut watched = self.watched.borrow_mut();
         watched.take_if(|(before, _)| *before != owner);
-        let (_, since) = watched.get_or_insert((owner, Instant::now()));
+        let (_, since) = watched.get_or_insert((owner, now));
         // Its mover may just be handing over to another.
         asked_at.saturating_duration_since(*since) >= 2 * period + Duration::from_micros(LEASE_US.cast_unsigned())
     }
 
     /// Confirms the claim, and changes the token.
-    pub(super) async fn renew(&self, config: &TierConfig, index: &impl Index) -> Outcome<()> {
-        let (bucket, store) = (&*config.bucket, self.confirm(config, index).await?);
+    pub(super) async fn renew(&self, config: &TierConfig, cx: &Context) -> Outcome<()> {
+        let (bucket, store) = (&*config.bucket, self.confirm(config, cx).await?);
         bucket.put(NAME, vec![content(config, &store).into()], None).await?;
-        let (before, next): (Vec<_>, _) = (store.tokens.split(' ').collect(), random::number());
+        let (before, next): (Vec<_>, _) = (store.tokens.split(' ').collect(), cx.random());
         let kept = before[before.len().saturating_sub(TOKENS_MAX - 1)..].join(" ");
-        index.set_tokens(&store.tokens, &format!("{kept} {next:016x}"), bucket.location()).await
+        let tokens = format!("{kept} {next:016x}");
+        Ok(cx.run(SetTokens { before: store.tokens, tokens, location: bucket.location().into() }).await?)
     }
 }
 

@@ -1,32 +1,28 @@
 //! How fast bodies move: evenly, and only somewhat faster than new ones come.
 //!
 //! Reading megabytes at once keeps a core of the database and one of the broker for longer than a commit takes, and every
-//! commit that needs one of them waits. So the mover takes small steps, and rests after each, unless it falls
-//! behind its rate that way.
+//! commit that needs one of them waits. So the mover takes small steps within the budget of maintenance, unless it
+//! falls behind its rate that way.
 
 use std::time::{Duration, Instant};
 
-use queen_runtime as rt;
-
 use super::{
     TierConfig,
-    index::{Index, Local, Outcome, RECENT_ROWS, Recent},
+    index::{Local, Outcome, RECENT_ROWS, Recent},
 };
+use crate::{maintenance::scheduler::Context, queries::MeasureRecent};
 
 /// The mover is this much faster than the producers, so that it catches up.
 const LEAD_PERCENT: u64 = 150;
 
-/// It takes no rest while the local size is above its limit by more than this part. A holder has up to a quarter of the limit
+/// It ignores rate and budget while the local size is above its limit by more than this part. A holder has up to a quarter of the limit
 /// and is freed as a whole, so an even pace gets a sixth above it.
 const EXCESS_PARTS: u64 = 4;
 
 /// A step reads what is due in this time.
 const STEP: Duration = Duration::from_millis(16);
 
-/// Longer work has been waiting for something, as a rule.
-const REST_MAX: Duration = Duration::from_millis(500);
-
-/// A mover that is further behind its rate takes no rest. It makes up for twice as much at most.
+/// A mover that is further behind its rate ignores the budget. It makes up for twice as much at most.
 const LAG_MAX: Duration = Duration::from_secs(1);
 
 /// An object has what moves in this time. Between objects the mover looks at the local size, and an upload must leave time for
@@ -80,11 +76,6 @@ impl Pace {
     }
 }
 
-/// Leaves the database alone for as long as it has worked.
-pub(super) async fn rest_as_long(began: Instant) {
-    rt::sleep(began.elapsed().min(REST_MAX)).await;
-}
-
 /// Keeps the steps of a mover at their pace.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
@@ -94,17 +85,18 @@ pub(super) struct Throttle {
 
 impl Throttle {
     /// Rests after a step of work for the database, which has read this many bytes.
-    pub(super) async fn rest(&mut self, pace: Pace, began: Instant, bytes: u64) {
-        if let Some(rest) = self.rest_after(pace, began, Instant::now(), bytes) {
-            rt::sleep(rest).await;
-        }
+    pub(super) async fn rest(&mut self, cx: &Context, pace: Pace, began: Instant, bytes: u64) {
+        let rest = self.rest_after(pace, began, cx.now(), bytes);
+        cx.set_urgent(rest.is_none());
+        cx.sleep(rest.unwrap_or_default()).await;
     }
 
+    /// `None` if it has to hurry.
     fn rest_after(&mut self, pace: Pace, began: Instant, now: Instant, bytes: u64) -> Option<Duration> {
         let lag = self.due.map_or(Duration::ZERO, |due| began.saturating_duration_since(due)).min(2 * LAG_MAX);
         let due = began.checked_sub(lag)? + Duration::from_secs_f64(bytes as f64 / pace.bytes_per_s()? as f64);
         self.due = Some(due);
-        (now < due + LAG_MAX).then(|| due.saturating_duration_since(now).max((now - began).min(REST_MAX)))
+        (now < due + LAG_MAX).then(|| due.saturating_duration_since(now))
     }
 }
 
@@ -118,7 +110,7 @@ pub(super) struct Pacer {
 impl Pacer {
     pub(super) async fn pace(
         &mut self,
-        index: &impl Index,
+        cx: &Context,
         config: &TierConfig,
         local: &Local,
         now_us: i64,
@@ -126,7 +118,7 @@ impl Pacer {
         // The clock may have been set back.
         let span_us = (now_us - self.measured_us).abs().min(AVERAGE_US);
         if span_us >= MEASURE_INTERVAL_US {
-            self.note(index.recent(now_us - span_us).await?, span_us, now_us);
+            self.note(cx.run(MeasureRecent { after_us: now_us - span_us }).await?, span_us, now_us);
         }
         Ok(Pace::of(local.bytes, config.local_bytes_max, self.incoming_bytes_per_s, config.bytes_per_s_min))
     }
@@ -163,12 +155,12 @@ mod tests {
     }
 
     #[test]
-    fn a_rest_fills_the_time_of_the_step_and_is_at_least_as_long_as_the_work() {
+    fn a_rest_fills_the_time_of_the_step_unless_the_mover_is_far_behind() {
         let ms = Duration::from_millis;
         let now = Instant::now();
         let rest = |pace: Pace, worked_ms| Throttle::default().rest_after(pace, now, now + ms(worked_ms), MB);
         let even = Pace::Even { bytes_per_s: 8 * MB };
-        assert_eq!([5, 100, 900].map(|worked_ms| rest(even, worked_ms)), [120, 100, 500].map(ms).map(Some));
+        assert_eq!([5, 900, 1200].map(|worked_ms| rest(even, worked_ms)), [Some(ms(120)), Some(ms(0)), None]);
         assert_eq!(rest(Pace::Full, 7), None);
     }
 
@@ -178,7 +170,9 @@ mod tests {
         let mut now = began;
         for _ in 0..10_000 {
             let done = now + Duration::from_millis(9);
-            now = done + throttle.rest_after(Pace::Even { bytes_per_s: 100 * MB }, now, done, MB).unwrap_or_default();
+            let rest = throttle.rest_after(Pace::Even { bytes_per_s: 100 * MB }, now, done, MB);
+            // The budget asks for as much rest as there was work.
+            now = done + rest.map_or(Duration::ZERO, |rest| rest.max(done - now));
         }
         assert!((100..=101).contains(&(now - began).as_secs()), "{:?}", now - began);
     }

@@ -12,11 +12,15 @@ use std::time::{Duration, Instant};
 
 use super::{
     Report, TierConfig, TierError,
-    index::{Apart, Index, Object, ObjectState, Outcome, Status},
+    index::{Apart, Object, ObjectState, Outcome, Status},
     mover::{Progress, micros},
     names::ObjectId,
     ownership::Claim,
     recall::recall,
+};
+use crate::{
+    maintenance::scheduler::Context,
+    queries::{CondemnOpen, ForgetObjects, ListCondemned, ListObjects, MeasureObjects, PostponeDeletion},
 };
 
 /// So many objects are summed in one step.
@@ -59,7 +63,7 @@ impl Reaper {
     /// Takes a step.
     pub(super) async fn step(
         &mut self,
-        index: &impl Index,
+        cx: &Context,
         config: &TierConfig,
         claim: &Claim,
         status: &Status,
@@ -69,9 +73,9 @@ impl Reaper {
         if recalls_all != self.recalls_all {
             *self = Self { recalls_all, ..Self::default() };
         }
-        let has_deleted = self.delete_due(index, config, claim, status.now_us, report).await?;
+        let has_deleted = self.delete_due(cx, config, claim, status.now_us, report).await?;
         if let Some(object) = self.to_recall.pop() {
-            match recall(index, object.id).await {
+            match recall(cx, object.id).await {
                 Err(TierError::Bucket(reason)) => {
                     report.lock().failed_steps += 1;
                     self.recall_failures[0] = Some(format!("{} cannot be recalled: {reason}", object.id));
@@ -82,13 +86,13 @@ impl Reaper {
                     self.damaged[0] = self.damaged[0].or(recalled.has_damage.then_some(object.id));
                 }
             }
-            index.measure(&[object]).await?;
+            cx.run(MeasureObjects { objects: vec![object] }).await?;
             return Ok(Progress::Worked);
         }
         if status.apart == Apart::Off || self.after == 0 && status.now_us < self.round_at_us {
             return Ok(if has_deleted { Progress::Worked } else { Progress::Idle });
         }
-        self.go_round(index, config, claim, status.now_us)
+        self.go_round(cx, config, claim, status.now_us)
             .await
             .map(|()| if has_deleted { Progress::Worked } else { Progress::Looked })
     }
@@ -104,15 +108,16 @@ impl Reaper {
         of_deletion.or(self.recall_failures.iter().flatten().next())
     }
 
-    async fn go_round(&mut self, index: &impl Index, config: &TierConfig, claim: &Claim, now_us: i64) -> Outcome<()> {
+    async fn go_round(&mut self, cx: &Context, config: &TierConfig, claim: &Claim, now_us: i64) -> Outcome<()> {
         if self.after == 0 {
             // A database that is being restored has its objects before its segments. It is not the owner.
-            claim.confirm(config, index).await?;
+            claim.confirm(config, cx).await?;
             let unfinished_us = if self.recalls_all { 0 } else { micros(config.orphan_after) };
-            index.condemn_open(now_us.saturating_sub(unfinished_us)).await?;
+            cx.run(CondemnOpen { since_us: now_us.saturating_sub(unfinished_us) }).await?;
         }
-        let began = Instant::now();
-        let objects = index.objects(Some(ObjectState::Sealed), self.after, MEASURED_MAX).await?;
+        let began = cx.now();
+        let objects =
+            cx.run(ListObjects { state: Some(ObjectState::Sealed), after: self.after, limit: MEASURED_MAX }).await?;
         let Some(last) = objects.last() else {
             let pause = if self.recalls_all { ROUND_PAUSE_MIN } else { round_pause(config) };
             let pause = pause.max(self.measured_for * MEASURE_SHARE);
@@ -121,8 +126,8 @@ impl Reaper {
             self.recall_failures = [None, self.recall_failures[0].take()];
             return Ok(());
         };
-        let live_bytes = index.measure(&objects).await?;
-        (self.after, self.measured_for) = (last.id.number, self.measured_for + began.elapsed());
+        let live_bytes = cx.run(MeasureObjects { objects: objects.clone() }).await?;
+        (self.after, self.measured_for) = (last.id.number, self.measured_for + cx.since(began));
         let is_due = |(object, live_bytes): &(Object, u64)| {
             *live_bytes > 0 && (self.recalls_all || *live_bytes == object.live_bytes && 2 * live_bytes < object.bytes)
         };
@@ -133,22 +138,22 @@ impl Reaper {
     /// Deletes some objects whose delay is over, and only then their rows. Returns whether there were any.
     async fn delete_due(
         &mut self,
-        index: &impl Index,
+        cx: &Context,
         config: &TierConfig,
         claim: &Claim,
         now_us: i64,
         report: &Report,
     ) -> Outcome<bool> {
-        let (began, since_us) = (Instant::now(), now_us.saturating_sub(micros(config.delete_after)));
+        let (began, since_us) = (cx.now(), now_us.saturating_sub(micros(config.delete_after)));
         if self.delete_at.is_some_and(|at| began < at) {
             return Ok(false);
         }
-        let mut due = index.condemned(since_us, DELETED_MAX).await?;
+        let mut due = cx.run(ListCondemned { since_us, limit: DELETED_MAX }).await?;
         if due.is_empty() {
             self.deletion_failure.take_if(|(_, retry_us)| *retry_us <= now_us);
             return Ok(false);
         }
-        claim.confirm(config, index).await?;
+        claim.confirm(config, cx).await?;
         let (kept, why) = match config.bucket.delete(due.iter().map(ObjectId::to_string).collect()).await {
             Ok(kept) => {
                 let is_kept = |object: &mut ObjectId| {
@@ -160,15 +165,16 @@ impl Reaper {
             }
             Err(error) => (std::mem::take(&mut due), Some(format!("objects cannot be deleted: {error}"))),
         };
-        index.forget(&due).await?;
-        report.lock().deleted_objects += due.len() as u64;
+        let deleted = due.len() as u64;
+        cx.run(ForgetObjects { objects: due }).await?;
+        report.lock().deleted_objects += deleted;
         if let Some(why) = why {
             // They go behind the others, or a thousand of them would be all that is ever tried.
             let pause_us = micros(round_pause(config));
-            index.postpone(&kept, since_us + pause_us).await?;
+            cx.run(PostponeDeletion { objects: kept, since_us: since_us + pause_us }).await?;
             report.lock().failed_steps += 1;
             self.deletion_failure = Some((why, now_us + pause_us));
-            self.delete_at = Some(Instant::now() + (began.elapsed() * MEASURE_SHARE).min(round_pause(config)));
+            self.delete_at = Some(cx.now() + (cx.since(began) * MEASURE_SHARE).min(round_pause(config)));
         }
         Ok(true)
     }

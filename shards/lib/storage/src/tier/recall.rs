@@ -4,17 +4,14 @@
 //! way into the bucket, and one order of steps that has to survive a crash. In return these bytes pass through the WAL
 //! again.
 
-use std::time::Instant;
-
-use super::{
-    index::{Index, Outcome},
-    names::ObjectId,
-    pace::rest_as_long,
-    upload::Source,
-};
-use crate::bodies::{
-    Reference,
-    replace::{Replacement, StoredSegment},
+use super::{index::Outcome, names::ObjectId, upload::Source};
+use crate::{
+    bodies::{
+        Reference,
+        replace::{Replacement, StoredSegment},
+    },
+    maintenance::scheduler::Context,
+    queries::{ListBodiesIn, ReplaceSegments},
 };
 
 /// What has come of a recall.
@@ -26,13 +23,12 @@ pub(super) struct Recalled {
 }
 
 /// Rows that change meanwhile are left for another time.
-pub(super) async fn recall(index: &impl Index, object: ObjectId) -> Outcome<Recalled> {
-    let mut bodies = index.bodies_in(object).await?;
+pub(super) async fn recall(cx: &Context, object: ObjectId) -> Outcome<Recalled> {
+    let mut bodies = cx.run(ListBodiesIn { object }).await?;
     bodies.sort_unstable_by_key(|body| (body.partition, body.offsets.start));
     let (mut source, mut recalled) = (Source::new(&bodies, u64::MAX), Recalled::default());
     loop {
-        let began = Instant::now();
-        let Some((partition, mut segments)) = source.read(index).await? else { return Ok(recalled) };
+        let Some((partition, mut segments)) = source.read(cx).await? else { return Ok(recalled) };
         let count = segments.len();
         segments.retain(|segment| Reference::decode(&segment.row.data).is_none());
         recalled.has_damage |= segments.len() < count;
@@ -41,9 +37,9 @@ pub(super) async fn recall(index: &impl Index, object: ObjectId) -> Outcome<Reca
             let data = std::mem::take(&mut segment.row.data);
             Replacement::of_body(&segment, data)
         };
-        if !segments.is_empty() && index.replace(partition, segments.into_iter().map(same).collect()).await? {
+        let rows: Vec<_> = segments.into_iter().map(same).collect();
+        if !rows.is_empty() && cx.run(ReplaceSegments { partition, claim: None, rows }).await? {
             recalled.bytes += bytes;
         }
-        rest_as_long(began).await;
     }
 }

@@ -4,9 +4,13 @@ use std::collections::{HashMap, VecDeque};
 
 use super::{
     TierConfig,
-    index::{Body, Holder, Index, Key, Local, Outcome, Status},
+    index::{Body, Holder, Key, Local, Outcome, Status},
     mover::micros,
     upload::Uploads,
+};
+use crate::{
+    maintenance::scheduler::Context,
+    queries::{ListBodiesOf, ListInlineBodies, SealHolder, SetInlineTime},
 };
 
 /// With this many sealed holders, the open one is left to grow. PostgreSQL has only 64.
@@ -69,7 +73,7 @@ impl Selection {
     /// The next bodies. The caller must drop the selection unless they have moved, or are among the `uploads`.
     pub(super) async fn next(
         &mut self,
-        index: &impl Index,
+        cx: &Context,
         config: &TierConfig,
         status: &Status,
         local: &Local,
@@ -78,7 +82,7 @@ impl Selection {
         let is_over = config.local_bytes_max.is_some_and(|max| local.bytes.saturating_sub(uploads.bytes()) > max);
         let after_us = micros(config.after);
         let old_us = status.now_us.saturating_sub(after_us);
-        self.seal_if_due(index, config, status, local).await?;
+        self.seal_if_due(cx, config, status, local).await?;
         if let Some(pack) = self.packs.pop_front() {
             return Ok(Due::Pack(pack));
         }
@@ -89,7 +93,7 @@ impl Selection {
             return Ok(Due::Nothing);
         }
         if let Some(inline_us) = self.inline_us.take() {
-            return index.set_inline_us(inline_us).await.map(|()| Due::Look);
+            return Ok(cx.run(SetInlineTime { inline_us }).await.map(|()| Due::Look)?);
         }
         self.walks.retain(|number, _| local.sealed.iter().any(|holder| holder.number == *number));
         let due_us = if is_over { i64::MAX } else { old_us };
@@ -97,7 +101,7 @@ impl Selection {
         if is_over && local.counts_inline {
             let until_us = holder.map_or(i64::MAX, |holder| holder.stamp_us).min(status.now_us - SETTLE_US);
             let bytes_min = config.local_bytes_max.unwrap_or_default() / (2 * LIMIT_PARTS);
-            if self.take_inline(index, config, status, until_us, bytes_min.min(config.object_bytes())).await? {
+            if self.take_inline(cx, config, status, until_us, bytes_min.min(config.object_bytes())).await? {
                 return Ok(Due::Look);
             }
         }
@@ -106,10 +110,10 @@ impl Selection {
             if !uploads.is_empty() && self.walks.get(&holder.number).is_some_and(|walk| walk.not_before_us > 0) {
                 return Ok(Due::Nothing);
             }
-            return self.take_page(index, config, holder, due_us).await.map(|()| Due::Look);
+            return self.take_page(cx, config, holder, due_us).await.map(|()| Due::Look);
         }
         let is_late = status.next_inline_us.is_some_and(|us| us <= old_us.saturating_sub(after_us / SLACK_PARTS));
-        Ok(if is_late && self.take_inline(index, config, status, old_us, 0).await? { Due::Look } else { Due::Nothing })
+        Ok(if is_late && self.take_inline(cx, config, status, old_us, 0).await? { Due::Look } else { Due::Nothing })
     }
 
     /// Keeps the end of a pack for the next object, if the pack has more than this. One body always stays.
@@ -124,13 +128,7 @@ impl Selection {
         }
     }
 
-    async fn seal_if_due(
-        &mut self,
-        index: &impl Index,
-        config: &TierConfig,
-        status: &Status,
-        local: &Local,
-    ) -> Outcome<()> {
+    async fn seal_if_due(&mut self, cx: &Context, config: &TierConfig, status: &Status, local: &Local) -> Outcome<()> {
         let Some(open) = local.open.filter(|_| local.sealed.len() < SEALED_MAX) else { return Ok(()) };
         let (after_us, now_us) = (micros(config.after), status.now_us);
         let seen = self.open.filter(|(number, _)| *number == open.number);
@@ -140,7 +138,7 @@ impl Selection {
         let is_old = now_us - oldest_us >= after_us / AGE_PARTS && now_us - self.sealed_us >= after_us / SLACK_PARTS;
         if is_old || config.local_bytes_max.is_some_and(|max| open.bytes >= (max / LIMIT_PARTS).max(SEALED_BYTES_MIN)) {
             (self.sealed_us, self.open) = (now_us, None);
-            index.seal(open.number).await?;
+            cx.run(SealHolder { holder: open.number }).await?;
         }
         Ok(())
     }
@@ -155,9 +153,9 @@ impl Selection {
     }
 
     /// Takes the next page of a holder, unless some of it is too young.
-    async fn take_page(&mut self, index: &impl Index, config: &TierConfig, holder: Holder, due_us: i64) -> Outcome<()> {
+    async fn take_page(&mut self, cx: &Context, config: &TierConfig, holder: Holder, due_us: i64) -> Outcome<()> {
         let walk = self.walks.entry(holder.number).or_default();
-        let page = index.bodies_of(holder.number, walk.after).await?;
+        let page = cx.run(ListBodiesOf { holder: holder.number, after: walk.after }).await?;
         walk.newest_us = page.bodies.iter().map(|body| body.stamp_us).max().unwrap_or_default();
         if walk.newest_us <= due_us {
             (walk.after, walk.not_before_us) = (page.next, 0);
@@ -170,7 +168,7 @@ impl Selection {
     /// Takes the next page of bodies in rows, if it is full or has `bytes_min`.
     async fn take_inline(
         &mut self,
-        index: &impl Index,
+        cx: &Context,
         config: &TierConfig,
         status: &Status,
         until_us: i64,
@@ -179,7 +177,7 @@ impl Selection {
         if status.next_inline_us.is_none_or(|next_us| next_us > until_us) {
             return Ok(false);
         }
-        let (bodies, end_us) = index.inline_bodies(status.inline_us, until_us).await?;
+        let (bodies, end_us) = cx.run(ListInlineBodies { after_us: status.inline_us, until_us }).await?;
         let is_worth_it = end_us < until_us || bodies.iter().map(|body| body.bytes).sum::<u64>() >= bytes_min;
         if is_worth_it {
             (self.packs, self.inline_us) = (packs(bodies, config.object_bytes()), Some(end_us));

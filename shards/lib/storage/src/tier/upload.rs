@@ -3,7 +3,7 @@
 //! A body goes as it is stored, compressed and encrypted. Its local copy is dead space afterwards. While some objects are
 //! on their way, the next one is read.
 
-use std::{collections::VecDeque, time::Instant};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, future::Shared};
@@ -12,13 +12,14 @@ use queen_model::id::PartitionId;
 
 use super::{
     TierConfig,
-    index::{Body, Index, ObjectState, Outcome, Packed},
+    index::{Body, ObjectState, Outcome, Packed},
     names::ObjectId,
     pace::{Pace, Throttle},
 };
 use crate::{
     bodies::{Reference, replace::StoredSegment},
-    random,
+    maintenance::scheduler::Context,
+    queries::{BeginObject, PointToObject, ReadSegments},
 };
 
 /// How many rows one commit points to the object. On SQLite all other commits wait meanwhile.
@@ -60,7 +61,7 @@ impl Uploads {
     /// Packs bodies into a new object, and starts its upload. Those that have changed or are damaged stay where they are.
     pub(super) async fn begin(
         &mut self,
-        index: &impl Index,
+        cx: &Context,
         bucket: &dyn Bucket,
         bodies: &[Body],
         pace: Pace,
@@ -68,8 +69,8 @@ impl Uploads {
         let (mut parts, mut places, mut bytes) = (Vec::new(), Vec::new(), 0_u32);
         let mut source = Source::new(bodies, pace.step_bytes());
         loop {
-            let (began, bytes_before) = (Instant::now(), bytes);
-            let Some((partition, segments)) = source.read(index).await? else { break };
+            let (began, bytes_before) = (cx.now(), bytes);
+            let Some((partition, segments)) = source.read(cx).await? else { break };
             for StoredSegment { row, version } in segments {
                 let Some(reference) = Reference::to(&row.data, bytes.into()) else { continue };
                 let Some(end) = u32::try_from(row.data.len()).ok().and_then(|size| bytes.checked_add(size)) else {
@@ -79,12 +80,14 @@ impl Uploads {
                 parts.push(Bytes::from(row.data));
                 bytes = end;
             }
-            self.throttle.rest(pace, began, (bytes - bytes_before).into()).await;
+            self.throttle.rest(cx, pace, began, (bytes - bytes_before).into()).await;
         }
         if parts.is_empty() {
             return Ok(());
         }
-        let Some(object) = index.begin_object(random::number() as i32, bytes.into()).await? else { return Ok(()) };
+        let Some(object) = cx.run(BeginObject { tag: cx.random() as i32, bytes: bytes.into() }).await? else {
+            return Ok(());
+        };
         let reply = bucket.put(&object.to_string(), parts, pace.upload_bytes_per_s()).shared();
         let packed = places.into_iter().map(|(partition, version, reference, range)| Packed {
             partition,
@@ -97,14 +100,14 @@ impl Uploads {
     }
 
     /// Waits for the oldest upload, and points its segments to it. Returns its size.
-    pub(super) async fn finish(&mut self, index: &impl Index, bucket: &dyn Bucket) -> Outcome<u64> {
+    pub(super) async fn finish(&mut self, cx: &Context, bucket: &dyn Bucket) -> Outcome<u64> {
         let Some(Upload { object, bytes, bodies, pace, reply }) = self.running.pop_front() else { return Ok(0) };
         reply.await?;
         for some in bodies.chunks(POINT_ROWS) {
-            let began = Instant::now();
-            match index.point(object, some).await? {
+            let began = cx.now();
+            match cx.run(PointToObject { object, bodies: some.to_vec() }).await? {
                 Some(ObjectState::Condemned) => break,
-                Some(_) => self.throttle.rest(pace, began, 0).await,
+                Some(_) => self.throttle.rest(cx, pace, began, 0).await,
                 None => {
                     // It took so long that the object was given up and deleted, perhaps before it arrived.
                     let _left_to_the_check = bucket.delete(vec![object.to_string()]).await?;
@@ -128,7 +131,7 @@ impl<'a> Source<'a> {
     }
 
     /// Some segments of one partition. Those that were removed or have grown since they were listed are left out.
-    pub(super) async fn read(&mut self, index: &impl Index) -> Outcome<Option<(PartitionId, Vec<StoredSegment>)>> {
+    pub(super) async fn read(&mut self, cx: &Context) -> Outcome<Option<(PartitionId, Vec<StoredSegment>)>> {
         let mut bytes = 0;
         let follows = |one: &Body, next: &Body| {
             bytes += one.bytes;
@@ -136,7 +139,7 @@ impl<'a> Source<'a> {
         };
         let Some(run) = self.left.chunk_by(follows).next() else { return Ok(None) };
         let (partition, offsets) = (run[0].partition, run[0].offsets.start..run[run.len() - 1].offsets.end);
-        let mut segments = index.segments(partition, offsets.clone()).await?;
+        let mut segments = cx.run(ReadSegments { partition, offsets: offsets.clone() }).await?;
         let end = segments.last().map_or(offsets.end, |last| last.row.next);
         self.left = &self.left[run.partition_point(|body| body.offsets.start < end).max(1)..];
         segments.retain(|StoredSegment { row, .. }| {

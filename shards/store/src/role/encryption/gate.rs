@@ -11,7 +11,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_contracts::{Control, Feature};
+use queen_contracts::{
+    Control, Feature,
+    queries::{
+        Query,
+        reads::ListKeys,
+        writes::{RegisterSeal, RelistPlaintext, RenewSeal, RequireEncryption},
+    },
+};
 use queen_ids::TenantId;
 use queen_model::{
     encryption::{EncryptionStatus, KeyRing, KeyTable, PlainWrites},
@@ -22,19 +29,16 @@ use queen_model::{
 };
 use queen_storage::{
     encryption::{
-        INTERVAL, KeyJob, KeyOutcome,
+        INTERVAL,
         payloads::{Writes, for_each_queue},
     },
-    job::{FAILED_OVER, Job, JobOutput},
+    job::{FAILED_OVER, Job},
 };
 
 use super::ledger::Ledger;
-use crate::{StoreError, database::Database, spool::Seals};
+use crate::{StoreError, role::queries::Queries, spool::Seals};
 
 const LOG_TARGET: &str = "queen_store::encryption::gate";
-
-/// The number of the gate's job.
-pub(crate) const JOB: u64 = u64::MAX - 40;
 
 /// For how long a broker starts commits with a key after it has told that it writes with it.
 const TERM: Duration = Duration::from_secs(10);
@@ -50,7 +54,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The gate.
 #[derive(Debug)]
-pub(crate) struct Gate {
+pub(in crate::role) struct Gate {
     keys: KeyRing,
     ledger: Ledger,
     /// Whether the store has the feature. `None` until the database was read.
@@ -59,8 +63,7 @@ pub(crate) struct Gate {
     held: VecDeque<Held>,
     /// Queues for which the broker's seal has to be listed.
     unlisted: Vec<QueueId>,
-    /// The job that runs, and since when.
-    running: Option<(KeyJob, Instant)>,
+    is_running: bool,
     /// When the whole list was last asked for with success.
     read_at: Option<Instant>,
     /// The same for the last time that the broker told its seal.
@@ -106,14 +109,14 @@ enum Verdict {
 }
 
 impl Gate {
-    pub(crate) fn new(keys: KeyRing, is_required: bool) -> Self {
+    pub(in crate::role) fn new(keys: KeyRing, is_required: bool) -> Self {
         Self {
             ledger: Ledger::new(keys.clone()),
             keys,
             is_on: None,
             held: VecDeque::new(),
             unlisted: Vec::new(),
-            running: None,
+            is_running: false,
             read_at: None,
             renewed_at: None,
             failed: None,
@@ -129,7 +132,7 @@ impl Gate {
     }
 
     /// Why a request is refused before the log sees it. What this lets through fails when it is loaded or committed.
-    pub(crate) fn refusal(&mut self, request: &Request) -> Option<Box<str>> {
+    pub(in crate::role) fn refusal(&mut self, request: &Request) -> Option<Box<str>> {
         if !self.ledger.has_locked() {
             return None;
         }
@@ -155,14 +158,14 @@ impl Gate {
     }
 
     /// The same for a push.
-    pub(crate) fn refusal_of_push(&self, push: &PushRequest) -> Option<Box<str>> {
+    pub(in crate::role) fn refusal_of_push(&self, push: &PushRequest) -> Option<Box<str>> {
         let missing = |part: &PushPart| self.ledger.missing_by_name(push.tenant, &part.queue);
         let missing = if self.ledger.has_locked() { push.parts.iter().find_map(missing) } else { None };
         missing.map(|missing| missing.to_string().into())
     }
 
     /// Warns that a queue's encryption ends with it. `is_known` tells whether the log knows it as encrypted.
-    pub(crate) fn note_deletion(&self, tenant: TenantId, queue: &Arc<str>, is_known: bool) {
+    pub(in crate::role) fn note_deletion(&self, tenant: TenantId, queue: &Arc<str>, is_known: bool) {
         if !self.is_required && (is_known || self.ledger.lists(tenant, queue)) {
             tracing::warn!(
                 target: LOG_TARGET,
@@ -174,7 +177,7 @@ impl Gate {
     }
 
     /// Starts work of the log, now or later, or has it fail.
-    pub(crate) fn start(&mut self, job: JobId, mut work: Work, database: &Database) {
+    pub(in crate::role) fn start(&mut self, job: JobId, mut work: Work, database: &Queries) {
         if settle_option(&mut work, self.is_required) {
             self.switching = Some(job);
         }
@@ -190,7 +193,7 @@ impl Gate {
     }
 
     /// `just_listed` are the queues of a job that has just ended. Deleted ones among them have no rows.
-    fn decide(&mut self, mut commit: Held, just_listed: &[QueueId], database: &Database) {
+    fn decide(&mut self, mut commit: Held, just_listed: &[QueueId], database: &Queries) {
         if self.is_on == Some(false) && !self.is_required {
             Writes::of(&mut commit.work).leave_plain();
         }
@@ -236,7 +239,7 @@ impl Gate {
     }
 
     /// Notes that a job of the log has ended.
-    pub(crate) fn job_ended(&mut self, job: JobId, database: &Database) {
+    pub(in crate::role) fn job_ended(&mut self, job: JobId, database: &Queries) {
         self.is_outdated |= self.switching.take_if(|switching| *switching == job).is_some();
         let follower = self.held.iter_mut().find(|held| held.behind() == Some(job));
         if let Some(Held { work: Work::Commit(batch), .. }) = follower {
@@ -245,7 +248,7 @@ impl Gate {
         }
     }
 
-    fn verdict(&mut self, commit: &Held, just_listed: &[QueueId], database: &Database) -> Verdict {
+    fn verdict(&mut self, commit: &Held, just_listed: &[QueueId], database: &Queries) -> Verdict {
         if commit.failovers != database.failovers() {
             return Verdict::Fail(StoreFailure::Unavailable(FAILED_OVER.into()));
         }
@@ -275,18 +278,23 @@ impl Gate {
     }
 
     /// Whether the copy of the list is good for writing.
-    fn is_current(&self, now: Instant, database: &Database) -> bool {
+    fn is_current(&self, now: Instant, database: &Queries) -> bool {
         self.is_on == Some(true) && self.renewed_at.is_some_and(|at| !database.is_shared() || now - at < TERM)
     }
 
-    fn decide_held(&mut self, just_listed: &[QueueId], database: &Database) {
+    fn decide_held(&mut self, just_listed: &[QueueId], database: &Queries) {
         for commit in mem::take(&mut self.held) {
             self.decide(commit, just_listed, database);
         }
     }
 
     /// Follows the store's feature, and starts the next job if one is due. Returns when to call this again.
-    pub(crate) fn turn(&mut self, control: Option<&Control>, spooled: &Seals, database: &Database) -> Option<Instant> {
+    pub(in crate::role) fn turn(
+        &mut self,
+        control: Option<&Control>,
+        spooled: &Seals,
+        database: &Queries,
+    ) -> Option<Instant> {
         let now = Instant::now();
         let is_on = control.map(|control| control.features.contains(Feature::Encryption));
         let has_changed = mem::replace(&mut self.is_on, is_on) != is_on;
@@ -313,8 +321,8 @@ impl Gate {
         self.is_on == Some(true) && (self.keys.present().is_some() || self.ledger.is_used() || !self.held.is_empty())
     }
 
-    fn next_job_at(&self, now: Instant, spooled: &Seals, database: &Database) -> Option<Instant> {
-        if self.running.is_some() || self.is_on.is_none() {
+    fn next_job_at(&self, now: Instant, spooled: &Seals, database: &Queries) -> Option<Instant> {
+        if self.is_running || self.is_on.is_none() {
             return None;
         }
         if let Some((failed_at, _)) = self.failed {
@@ -324,7 +332,7 @@ impl Gate {
     }
 
     /// When the list is to be read or added to. That goes before the chores.
-    fn list_at(&self, now: Instant, database: &Database) -> Instant {
+    fn list_at(&self, now: Instant, database: &Queries) -> Instant {
         let is_urgent = !self.unlisted.is_empty() || self.is_writer() && !self.is_current(now, database);
         let is_concerned = self.is_writer() || self.ledger.has_locked();
         let due =
@@ -333,73 +341,81 @@ impl Gate {
         due.filter(|_| is_concerned || !self.is_outdated).unwrap_or(now)
     }
 
-    /// When [`KeyJob::Relist`] is due, and when [`KeyJob::Require`].
+    /// When [`RelistPlaintext`] is due, and when [`RequireEncryption`].
     fn chores_at(&self, spooled: &Seals) -> [Option<Instant>; 2] {
         let has_plain = !self.plain.is_empty() || !spooled.plain.is_empty();
         [has_plain.then_some(self.relist_at), self.require_at].map(|due| due.filter(|_| self.is_on == Some(true)))
     }
 
-    fn start_job(&mut self, now: Instant, spooled: &Seals, database: &Database) {
+    fn start_job(&mut self, now: Instant, spooled: &Seals, database: &Queries) {
         let has_time = now < self.list_at(now, database);
         let [relists, requires] = self.chores_at(spooled).map(|due| has_time && due.is_some_and(|due| due <= now));
-        let job = if relists {
+        self.is_running = true;
+        if relists {
             self.relist_at = now + INTERVAL;
             self.plain.merge(spooled.plain.clone());
-            KeyJob::Relist(mem::take(&mut self.plain))
+            let plain = mem::take(&mut self.plain);
+            ask(RelistPlaintext { plain: plain.clone() }, database, |gate, has_changed, _| match has_changed {
+                Some(has_changed) => gate.note_change(has_changed),
+                None => {
+                    gate.plain.merge(plain);
+                    false
+                }
+            });
         } else if requires {
-            KeyJob::Require
-        } else if self.is_current(now, database) && !self.unlisted.is_empty() {
-            self.unlisted.sort_unstable();
-            self.unlisted.dedup();
-            let queues = mem::take(&mut self.unlisted);
-            KeyJob::Register { seal: self.keys.present(), known: self.keys.ids().collect(), queues }
-        } else if self.is_writer() || !self.unlisted.is_empty() {
-            KeyJob::Renew(self.keys.present())
-        } else {
-            KeyJob::List { except: None }
-        };
-        self.is_outdated &= !matches!(job, KeyJob::Renew(_) | KeyJob::List { .. });
-        database.start(JOB, Job::Encryption(job.clone()));
-        self.running = Some((job, now));
-    }
-
-    /// Takes the outcome of the gate's job. Returns whether the log has to read its queues again, because one may have
-    /// begun to ask for encryption at another broker.
-    pub(crate) fn done(&mut self, outcome: Result<JobOutput, StoreFailure>, database: &Database) -> bool {
-        let (job, started) = self.running.take().expect("an outcome has a job");
-        let mut has_switched_queues = false;
-        self.failed = None;
-        match (job, outcome) {
-            (KeyJob::Register { queues, .. }, Ok(JobOutput::Encryption(KeyOutcome::Table(table)))) => {
-                self.ledger.update(&queues, table.rows);
-                self.unlisted.retain(|queue| !queues.contains(queue));
-                self.decide_held(&queues, database);
-            }
-            (job, Ok(JobOutput::Encryption(KeyOutcome::Table(table)))) => {
-                self.renewed_at = matches!(job, KeyJob::Renew(_)).then_some(started);
-                has_switched_queues = self.take_list(table, started);
-                self.decide_held(&[], database);
-            }
-            (job, Ok(JobOutput::Encryption(KeyOutcome::Changed(has_changed)))) => {
-                (has_switched_queues, self.is_outdated) = (has_changed, self.is_outdated || has_changed);
-                if job == KeyJob::Require && !has_changed {
+            ask(RequireEncryption, database, move |gate, has_changed, database| {
+                if has_changed == Some(false) {
                     // A broker without the setting may make further ones.
-                    self.require_at = database.is_shared().then(|| started + IDLE_INTERVAL);
-                } else if has_changed {
-                    self.warn_without_key();
+                    gate.require_at = database.is_shared().then(|| now + IDLE_INTERVAL);
                 }
-            }
-            (_, Ok(other)) => panic!("a job about keys was answered with {other:?}"),
-            (job, Err(failure)) => {
-                match job {
-                    KeyJob::Register { queues, .. } => self.unlisted.extend(queues),
-                    KeyJob::Relist(plain) => self.plain.merge(plain),
-                    _ => {}
-                }
-                self.failed = Some((Instant::now(), failure.into_reason()));
+                gate.note_change(has_changed == Some(true))
+            });
+        } else if self.is_current(now, database) && !self.unlisted.is_empty() {
+            self.register(database);
+        } else {
+            let renews = self.is_writer() || !self.unlisted.is_empty();
+            let take = move |gate: &mut Self, table: Option<KeyTable>, database: &Queries| {
+                let Some(table) = table else { return false };
+                gate.renewed_at = renews.then_some(now);
+                let has_switched_queues = gate.take_list(table, now);
+                gate.decide_held(&[], database);
+                has_switched_queues
+            };
+            self.is_outdated = false;
+            match renews && database.is_shared() {
+                true => ask(RenewSeal { seal: self.keys.present() }, database, take),
+                false => ask(ListKeys { except: None }, database, take),
             }
         }
-        has_switched_queues
+    }
+
+    fn register(&mut self, database: &Queries) {
+        self.unlisted.sort_unstable();
+        self.unlisted.dedup();
+        let (queues, known) = (mem::take(&mut self.unlisted), self.keys.ids().collect());
+        ask(
+            RegisterSeal { seal: self.keys.present(), known, queues: queues.clone() },
+            database,
+            |gate, table, database| {
+                if let Some(table) = table {
+                    gate.ledger.update(&queues, table.rows);
+                    gate.unlisted.retain(|queue| !queues.contains(queue));
+                    gate.decide_held(&queues, database);
+                } else {
+                    gate.unlisted.extend(queues);
+                }
+                false
+            },
+        );
+    }
+
+    /// Notes whether a chore has found any queue, and returns that.
+    fn note_change(&mut self, has_changed: bool) -> bool {
+        if has_changed {
+            self.is_outdated = true;
+            self.warn_without_key();
+        }
+        has_changed
     }
 
     fn take_list(&mut self, table: KeyTable, started: Instant) -> bool {
@@ -411,9 +427,26 @@ impl Gate {
     }
 
     /// The keys, for operators.
-    pub(crate) fn status(&self, spooled: &Seals) -> EncryptionStatus {
+    pub(in crate::role) fn status(&self, spooled: &Seals) -> EncryptionStatus {
         self.ledger.status(&spooled.keys)
     }
+}
+
+/// Starts the gate's job. `then` gets its output, unless it fails. It returns whether the log has to read its queues again,
+/// because one may have begun to ask for encryption at another broker.
+fn ask<Q: Query<Class: Into<Job>> + 'static>(
+    query: Q,
+    database: &Queries,
+    then: impl FnOnce(&mut Gate, Option<Q::Output>, &Queries) -> bool + 'static,
+) {
+    database.ask(query, |role, result| {
+        let gate = &mut role.encryption;
+        gate.is_running = false;
+        gate.failed = result.as_ref().err().map(|failure| (Instant::now(), failure.clone().into_reason()));
+        if then(gate, result.ok(), &role.database) {
+            role.log.look_again(role.now_us());
+        }
+    });
 }
 
 /// Sets the option in work that creates or changes queues, if it `is_required`. Returns whether the work may switch it.

@@ -1,11 +1,17 @@
 //! The jobs for encryption.
 
+use queen_contracts::queries::{
+    reads::ListKeys,
+    writes::{RegisterSeal, RelistPlaintext, RenewSeal},
+};
 use queen_model::{
     encryption::{KeyId, PlainWrites},
     id::Uuid,
     store::{Done, Load, Loaded, Work},
 };
-use queen_store::{Copies, Job, JobOutput, KeyJob, KeyOutcome};
+use queen_storage::queries::{
+    LeadRotation, ReadLetterCopies, ReadTimerCopies, ReplaceLetterCopies, ReplaceTimerCopies, RetireSeal,
+};
 
 use super::{OTHERS, meter::Meter};
 use crate::rig::TENANT;
@@ -15,10 +21,6 @@ const PAGE_ROWS: u64 = 500;
 
 /// Runs them on the queue `wide` of the other rows, whose partition `2` has the dead letters.
 pub async fn run_all(meter: &Meter<'_>) {
-    let run = async |items, job| match meter.job(items, Job::Encryption(job)).await {
-        JobOutput::Encryption(outcome) => outcome,
-        other => panic!("{other:?}"),
-    };
     let Loaded::Queue(Some((queue, _))) = load(meter, Load::Queue { tenant: TENANT, name: "wide".into() }).await else {
         panic!("no queue")
     };
@@ -27,33 +29,29 @@ pub async fn run_all(meter: &Meter<'_>) {
         panic!("no partition")
     };
     let key = KeyId::of(7).expect("not 0");
-    let register = KeyJob::Register { seal: Some(key), known: vec![key], queues: vec![queue.id] };
-    let KeyOutcome::Table(mut table) = run(1, register).await else { panic!("no table") };
-    run(OTHERS, KeyJob::List { except: Some(key) }).await;
-    run(OTHERS, KeyJob::Renew(Some(key))).await;
+    let mut table = meter.query(1, RegisterSeal { seal: Some(key), known: vec![key], queues: vec![queue.id] }).await;
+    meter.query(OTHERS, ListKeys { except: Some(key) }).await;
+    meter.query(OTHERS, RenewSeal { seal: Some(key) }).await;
     let names = [(TENANT, "wide".into())].into();
-    run(3, KeyJob::Relist(PlainWrites { queues: [queue.id].into(), partitions: [partition.id].into(), names })).await;
-    assert_eq!(run(1, KeyJob::Lead { key, broker: 1 }).await, KeyOutcome::Leads(true));
+    let plain = PlainWrites { queues: [queue.id].into(), partitions: [partition.id].into(), names };
+    meter.query(3, RelistPlaintext { plain }).await;
+    assert!(meter.query(1, LeadRotation { key, broker: 1 }).await);
     let row = table.rows.pop().expect("it is listed");
-    run(1, KeyJob::Retire { row, started_us: table.now_us, server: table.server }).await;
+    meter.query(1, RetireSeal { row, started_us: table.now_us, server: table.server }).await;
 
-    let letters = KeyJob::Letters { partition: partition.id, after: (1000, Uuid::default()) };
-    for read in [letters, KeyJob::Timers { tenant: TENANT, queue: "wide".into(), after: "5".into() }] {
-        let KeyOutcome::Copies(mut page) = run(PAGE_ROWS, read).await else { panic!("no page") };
-        match &mut page {
-            Copies::Letters(letters) => letters.truncate(10),
-            Copies::Timers(.., timers) => timers.truncate(10),
-        }
-        run(10, KeyJob::Replace(page)).await;
-    }
+    let after = (1000, Uuid::default());
+    let mut letters = meter.query(PAGE_ROWS, ReadLetterCopies { partition: partition.id, after }).await;
+    letters.truncate(10);
+    meter.query(10, ReplaceLetterCopies { letters }).await;
+    let mut timers =
+        meter.query(PAGE_ROWS, ReadTimerCopies { tenant: TENANT, queue: "wide".into(), after: "5".into() }).await;
+    timers.truncate(10);
+    meter.query(10, ReplaceTimerCopies { tenant: TENANT, queue: "wide".into(), timers }).await;
 }
 
 async fn load(meter: &Meter<'_>, load: Load) -> Loaded {
     match meter.work(1, Work::Load(load)).await {
-        JobOutput::Log(done) => match *done {
-            Done::Loaded(loaded) => loaded,
-            other => panic!("{other:?}"),
-        },
+        Done::Loaded(loaded) => loaded,
         other => panic!("{other:?}"),
     }
 }

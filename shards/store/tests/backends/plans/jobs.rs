@@ -2,7 +2,19 @@
 
 use std::sync::Arc;
 
-use queen_contracts::{DurableUsage, survey::SurveyPage};
+use queen_contracts::{
+    DurableUsage,
+    queries::{
+        reads::{
+            CountLetters, FindSegmentAt, FindTraces, GetCommitted, GetDepth, GetLetters, GetMessage, GetQueue,
+            HasSnapshot, ListChanged, ListGroups, ListIdle, ListLags, ListLetters, ListMessages, ListPartitionBytes,
+            ListPositions, ListQueues, ListSummaries, ListTopics, ListTraceNames, ListUnattended, ListUsage,
+            MeasureStored, SelectLetters, SurveyPartitions,
+        },
+        writes::{AddUsage, TakeGroup},
+    },
+    survey::SurveyPage,
+};
 use queen_ids::TenantId;
 use queen_model::{
     browse::{MessageAddress, MessageList},
@@ -18,18 +30,17 @@ use queen_model::{
     key::{KeyName, KeyRange},
     letter::{LetterList, LetterPlace, LetterSelection},
     options::{Change, OptionsPatch},
-    read::{ChangedEntry, Read},
+    read::ChangedEntry,
     retention::{QueueName, RecordDeletion, Retain, Trim},
     row::{DeadLetter, PartitionRow},
     store::{Admin, Batch, Create, Created, CursorWrite, Done, LeaseWrite, Load, Loaded, Work},
     summary::SummaryPage,
     trace::{NewTrace, Page, Trace, TraceFilter},
 };
-use queen_store::{Job, JobOutput};
 
 use super::{OTHERS, meter::Meter};
 use crate::{
-    mode::{turn, turn_off_completely},
+    mode::{NO_OLDER_BROKER, turn, turn_off_completely},
     rig::{TENANT, append, cursor, id, partition, queue},
     suite::{
         transactions::{group, named, offset, plain, row, staged},
@@ -82,9 +93,9 @@ pub async fn run_all(meter: &Meter<'_>, name: &str, width: u64) {
 }
 
 pub async fn create(meter: &Meter<'_>, creates: Vec<Create>) -> Vec<Created> {
-    let output = meter.work(creates.len() as u64, Work::Create(creates)).await;
-    let JobOutput::Log(done) = output else { panic!("{output:?}") };
-    let Done::Created(created) = *done else { panic!("{done:?}") };
+    let done = meter.work(creates.len() as u64, Work::Create(creates)).await;
+
+    let Done::Created(created) = done else { panic!("{done:?}") };
     created
 }
 
@@ -116,19 +127,21 @@ fn selection(queue: &str, partition: Option<&str>, ids: Option<Vec<Uuid>>) -> Le
     LetterSelection { tenant: TENANT, queue, partition, group: None, ids, after, until_us: None }
 }
 
-fn messages(queue: &str, partition: Option<&str>) -> Read {
-    Read::Messages(MessageList {
-        tenant: TENANT,
-        queue: Some(queue.into()),
-        partition: partition.map(Arc::from),
-        namespace: None,
-        task: None,
-        status: None,
-        from_us: Some(0),
-        to_us: None,
-        skip: 0,
-        limit: 10,
-    })
+fn messages(queue: &str, partition: Option<&str>) -> ListMessages {
+    ListMessages {
+        list: MessageList {
+            tenant: TENANT,
+            queue: Some(queue.into()),
+            partition: partition.map(Arc::from),
+            namespace: None,
+            task: None,
+            status: None,
+            from_us: Some(0),
+            to_us: None,
+            skip: 0,
+            limit: 10,
+        },
+    }
 }
 
 fn change(queue: Option<&str>, after: Option<&str>, limit: u64, action: GroupAction) -> Admin {
@@ -175,13 +188,13 @@ impl Subject<'_> {
     async fn letters(&self, letters: &[Uuid]) {
         for ids in [None, Some(letters.to_vec())] {
             let selection = selection(&self.name, None, ids);
-            let page = Read::SelectedLetters { selection: selection.clone(), limit: 1000, max_bytes: None };
-            self.meter.read(self.width, page).await;
-            self.meter.read(self.width, Read::LetterCount { selection, limit: 1000 }).await;
+            let page = SelectLetters { selection: selection.clone(), limit: 1000, max_bytes: None };
+            self.meter.query(self.width, page).await;
+            self.meter.query(self.width, CountLetters { selection, limit: 1000 }).await;
         }
         for queue in [None, Some(Arc::clone(&self.name))] {
             let list = LetterList { tenant: TENANT, queue, group: None, after: None, skip: 0, limit: 9, max_bytes: 99 };
-            self.meter.read(self.width, Read::Letters(list)).await;
+            self.meter.query(self.width, ListLetters { list }).await;
         }
     }
 
@@ -251,28 +264,37 @@ impl Subject<'_> {
         let (tenant, queue, partition) = (TENANT, || Arc::clone(&self.name), self.partitions[0].id);
         let entries = vec![ChangedEntry { queue: queue(), since_us: Some(0), after: 0, limit: 1000 }];
         let after = Place { queue: queue(), partition: 0 };
-        for read in [
-            Read::Queue { tenant, queue: queue(), max_bytes: usize::MAX },
-            Read::Depth { tenant, queue: queue(), group: None, max_bytes: usize::MAX },
-            Read::Depth { tenant, queue: queue(), group: Some("new".into()), max_bytes: usize::MAX },
-            Read::Lags { tenant, queue: Some(queue()), limit: 10 },
-            Read::Changed { tenant, entries },
-            Read::Positions(PositionsPage { tenant, group: None, after, limit: 10 }),
-            Read::Summaries(SummaryPage { tenant, namespace: None, task: None, page: Page { offset: 0, limit: 1 } }),
-            messages(&self.name, None),
-            Read::Topics { tenant, id: Some(self.queue()) },
-            Read::SegmentAt(partition, TimeTarget::From(1)),
-            Read::SegmentAt(partition, TimeTarget::Latest),
-            Read::PartitionBytes(self.queue()),
-        ] {
-            self.meter.read(self.width, read).await;
-        }
+        self.meter.query(self.width, GetQueue { tenant, queue: queue(), max_bytes: usize::MAX }).await;
+        self.meter.query(self.width, GetDepth { tenant, queue: queue(), group: None, max_bytes: usize::MAX }).await;
+        self.meter
+            .query(self.width, GetDepth { tenant, queue: queue(), group: Some("new".into()), max_bytes: usize::MAX })
+            .await;
+        self.meter.query(self.width, ListLags { tenant, queue: Some(queue()), limit: 10 }).await;
+        self.meter.query(self.width, ListChanged { tenant, entries }).await;
+        self.meter
+            .query(self.width, ListPositions { page: PositionsPage { tenant, group: None, after, limit: 10 } })
+            .await;
+        self.meter
+            .query(
+                self.width,
+                ListSummaries {
+                    page: SummaryPage { tenant, namespace: None, task: None, page: Page { offset: 0, limit: 1 } },
+                },
+            )
+            .await;
+        self.meter.query(self.width, messages(&self.name, None)).await;
+        self.meter.query(self.width, ListTopics { tenant, id: Some(self.queue()) }).await;
+        self.meter.query(self.width, FindSegmentAt { partition, target: TimeTarget::From(1) }).await;
+        self.meter.query(self.width, FindSegmentAt { partition, target: TimeTarget::Latest }).await;
+        self.meter.query(self.width, ListPartitionBytes { queue: self.queue() }).await;
         let page =
             SurveyPage { after: (self.queue(), 0), limit: self.width as u32, measured: vec![TENANT], only: None };
-        self.meter.job(self.width, Job::Survey(page.clone())).await;
-        self.meter.job(self.width, Job::Survey(SurveyPage { only: Some(vec![self.queue()]), ..page })).await;
-        self.meter.job(1, Job::AddUsage(vec![(TENANT, DurableUsage::default())])).await;
-        self.meter.job(10, Job::Usage { after: Some(TenantId([0xf0; 16])), limit: 10 }).await;
+        self.meter.query(self.width, SurveyPartitions { page: page.clone() }).await;
+        self.meter
+            .query(self.width, SurveyPartitions { page: SurveyPage { only: Some(vec![self.queue()]), ..page } })
+            .await;
+        self.meter.query(1, AddUsage { used: vec![(TENANT, DurableUsage::default())] }).await;
+        self.meter.query(10, ListUsage { after: Some(TenantId([0xf0; 16])), limit: 10 }).await;
         let configure = Admin::Configure { id: id(), must_exist: false, tenant, name: queue(), patch: Box::default() };
         self.meter.admin(1, configure).await;
     }
@@ -289,11 +311,13 @@ impl Subject<'_> {
         let created = create(self.meter, vec![partition(queue, "2"), partition(queue, &self.name), group]).await;
         let Created::Partition(row) = &created[0] else { panic!("{created:?}") };
         let message = MessageAddress { tenant: TENANT, partition: row.id, transaction_id: "999".into() };
-        self.meter.read(1, Read::MessageLetters(message.clone())).await;
-        self.meter.read(1, Read::Message(MessageAddress { partition: self.partitions[0].id, ..message })).await;
-        self.meter.read(1, messages("wide", Some(&self.name))).await;
-        self.meter.read(1, Read::LetterCount { selection: selection("wide", Some("999"), None), limit: 10 }).await;
-        self.meter.read(10, Read::LetterCount { selection: selection("wide", None, None), limit: 10 }).await;
+        self.meter.query(1, GetLetters { message: message.clone() }).await;
+        self.meter
+            .query(1, GetMessage { address: MessageAddress { partition: self.partitions[0].id, ..message } })
+            .await;
+        self.meter.query(1, messages("wide", Some(&self.name))).await;
+        self.meter.query(1, CountLetters { selection: selection("wide", Some("999"), None), limit: 10 }).await;
+        self.meter.query(10, CountLetters { selection: selection("wide", None, None), limit: 10 }).await;
         let seek = GroupAction::Seek { partition: Some("999".into()), to: SeekTarget::End };
         self.meter.admin(1, change(Some("wide"), None, 1, seek)).await;
     }
@@ -309,7 +333,6 @@ impl Subject<'_> {
 
     /// A group that a facade has committed for, from its first view to its deletion.
     async fn facade_keys(&self) {
-        let run = async |job| self.meter.admin(self.width, Admin::KafkaGroups(Arc::new(job))).await;
         let group = GroupId { tenant: TENANT, name: "facade".into() };
         let keys = self.each(|row| {
             let key = format!("qk:group:facade:{}:{}", self.name, row.name);
@@ -323,14 +346,19 @@ impl Subject<'_> {
         });
         self.meter.work(self.width, Work::Bundles(vec![Bundle { keys, ..Bundle::default() }])).await;
         let (after, limit) = (Place { queue: Arc::clone(&self.name), partition: 0 }, self.width as u32);
-        self.meter.read(self.width, Read::Positions(PositionsPage { tenant: TENANT, group: None, after, limit })).await;
         self.meter
-            .job(self.width, Job::Survey(SurveyPage { after: (self.queue(), 0), limit, measured: vec![], only: None }))
+            .query(self.width, ListPositions { page: PositionsPage { tenant: TENANT, group: None, after, limit } })
+            .await;
+        self.meter
+            .query(
+                self.width,
+                SurveyPartitions { page: SurveyPage { after: (self.queue(), 0), limit, measured: vec![], only: None } },
+            )
             .await;
         let retain = Retain { queue: self.queue(), after: 0, age_us: None, consumed_age_us: Some(i64::MAX / 2), limit };
         self.meter.admin(self.width, Admin::Retain(retain)).await;
         self.meter.load(self.width, Load::FacadeUse(group.clone())).await;
-        run(GroupJob::Committed(group.clone(), Some(self.queue()))).await;
+        self.meter.query(self.width, GetCommitted { group: group.clone(), queue: Some(self.queue()) }).await;
         // Like a read of all offsets, it looks for the group on each queue of the tenant.
         self.meter.admin(OTHERS, Admin::KafkaGroups(Arc::new(GroupJob::Adopt(group.clone())))).await;
         let action = GroupAction::Delete { registration: true };
@@ -359,15 +387,18 @@ impl Subject<'_> {
         }
         run(self.width, GroupJob::Offsets(group.clone(), Some(vec![self.queue()]))).await;
         let after = Some(GroupId { tenant: TENANT, name: "other-99".into() });
-        run(1, GroupJob::HasSnapshot(group.clone())).await;
-        run(1, GroupJob::TakeOver(Takeover { group: group.clone(), fence: Some(1), by: "a".into() })).await;
-        run(10, GroupJob::Unattended { after: after.clone(), or_taken_by: Some("a".into()) }).await;
-        run(10, GroupJob::Idle { after, with_offsets_us: Some(0), without_offsets_us: i64::MAX / 2 }).await;
+        self.meter.query(1, HasSnapshot { group: group.clone() }).await;
+        let _either = self
+            .meter
+            .query(1, TakeGroup { takeover: Takeover { group: group.clone(), fence: Some(1), by: "a".into() } })
+            .await;
+        self.meter.query(10, ListUnattended { after: after.clone(), or_taken_by: Some("a".into()) }).await;
+        self.meter.query(10, ListIdle { after, with_offsets_us: Some(0), without_offsets_us: i64::MAX / 2 }).await;
         // No index finds the registrations of a group, so these look at each queue once.
         run(OTHERS, GroupJob::Offsets(group, None)).await;
-        run(OTHERS, GroupJob::List(TENANT, None)).await;
-        run(OTHERS, GroupJob::List(TENANT, Some("kafka".into()))).await;
-        run(OTHERS, GroupJob::Idle { after: None, with_offsets_us: None, without_offsets_us: 0 }).await;
+        self.meter.query(OTHERS, ListGroups { tenant: TENANT, name: None }).await;
+        self.meter.query(OTHERS, ListGroups { tenant: TENANT, name: Some("kafka".into()) }).await;
+        self.meter.query(OTHERS, ListIdle { after: None, with_offsets_us: None, without_offsets_us: 0 }).await;
     }
 
     /// As many transactions as partitions, each with an offset of the group `g`. One has offsets of another group too.
@@ -413,7 +444,7 @@ impl Subject<'_> {
         let ends = vec![LogEnd { next: u64::MAX, stamp_us: i64::MAX / 2 }];
         let loss = SuspectedLoss { partition: "0".into(), ends, epochs: LeaderEpochs::default(), restart_us: 0 };
         self.meter.admin(1, Admin::BeginEpochs(self.queue(), vec![(id(), loss)])).await;
-        self.meter.read(self.width, Read::Topics { tenant: TENANT, id: Some(self.queue()) }).await;
+        self.meter.query(self.width, ListTopics { tenant: TENANT, id: Some(self.queue()) }).await;
     }
 
     async fn traces(&self) {
@@ -426,10 +457,10 @@ impl Subject<'_> {
         self.meter.admin(OTHERS, Admin::Trace(Arc::new(NewTrace { id: id(), tenant, trace }))).await;
         let of_message = TraceFilter::Message { partition, transaction_id: "t".into() };
         for filter in [of_message, TraceFilter::Name(Arc::clone(&self.name))] {
-            self.meter.read(1, Read::Traces { tenant, filter, page: PAGE, max_bytes: usize::MAX }).await;
+            self.meter.query(1, FindTraces { tenant, filter, page: PAGE, max_bytes: usize::MAX }).await;
         }
-        self.meter.read(1, Read::TraceNames { tenant: TenantId([9; 16]), page: PAGE }).await;
-        self.meter.read(OTHERS, Read::TraceNames { tenant, page: PAGE }).await;
+        self.meter.query(1, ListTraceNames { tenant: TenantId([9; 16]), page: PAGE }).await;
+        self.meter.query(OTHERS, ListTraceNames { tenant, page: PAGE }).await;
     }
 
     /// Jobs that read a table from end to end. They must do so only once.
@@ -461,9 +492,9 @@ impl Subject<'_> {
         let among = vec![(row.id, "leased".into())];
         self.meter.load(1, Load::Lease { tenant, lease, among: among.clone() }).await;
         self.meter.admin(1, Admin::Extend { tenant, lease, among, for_us: 1 }).await;
-        self.meter.read(OTHERS, Read::Queues { tenant, after: None, max_bytes: usize::MAX }).await;
-        self.meter.read(OTHERS, Read::Topics { tenant, id: None }).await;
-        self.meter.read(OTHERS, Read::Stored { tenant, after: None }).await;
+        self.meter.query(OTHERS, ListQueues { tenant, after: None, max_bytes: usize::MAX }).await;
+        self.meter.query(OTHERS, ListTopics { tenant, id: None }).await;
+        self.meter.query(OTHERS, MeasureStored { tenant, after: None }).await;
     }
 
     async fn limit_size(&self, name: &str, bytes: i64) {
@@ -505,7 +536,7 @@ impl Subject<'_> {
     async fn rewrite(&self) {
         let (meter, rig) = (self.meter, self.meter.rig);
         turn_off_completely(rig).await;
-        meter.job(6 * self.width, turn(true)).await;
+        meter.query(6 * self.width, turn(true)).await.expect(NO_OLDER_BROKER);
         until_state(rig, 1, "open").await;
         let appends = self.each(|row| append(row, 6, 7));
         meter.work(self.width, Work::Commit(Batch { appends, ..Batch::default() })).await;

@@ -3,15 +3,14 @@
 use std::{
     cell::RefCell,
     collections::HashMap,
+    fmt::Debug,
     fs::File,
     io::{Read as _, Seek as _, SeekFrom},
 };
 
-use queen_model::{
-    read::Read,
-    store::{Admin, Load, Work},
-};
-use queen_store::{Job, JobOutput};
+use queen_contracts::queries::Query;
+use queen_model::store::{Admin, Done, Load, Work};
+use queen_storage::job::Job;
 use serde_json::Value;
 
 use crate::{cluster::TestDatabase, rig::Rig};
@@ -67,9 +66,14 @@ impl<'a> Meter<'a> {
     }
 
     /// Runs a job that is about `items` rows. It answers for all statements since the job before.
-    pub async fn job(&self, items: u64, job: Job) -> JobOutput {
-        let title: String = format!("{job:?}").chars().take(60).collect();
-        let output = self.rig.outcome(self.rig.start(job)).await.unwrap_or_else(|error| panic!("{title}: {error}"));
+    pub async fn query<Q: Query<Class: Into<Job>> + Debug>(&self, items: u64, query: Q) -> Q::Output {
+        let title: String = format!("{query:?}").chars().take(60).collect();
+        let output = self.rig.database.query(query).await.unwrap_or_else(|error| panic!("{title}: {error}"));
+        self.measure(items, &title);
+        output
+    }
+
+    fn measure(&self, items: u64, title: &str) {
         if let Some((log, database)) = &self.log {
             let statements = statements(log, database);
             assert!(!statements.is_empty(), "no plan was logged for {title}");
@@ -82,21 +86,20 @@ impl<'a> Meter<'a> {
                 }
             }
         }
-        output
     }
 
-    pub async fn work(&self, items: u64, work: Work) -> JobOutput {
-        self.job(items, Job::Log(work)).await
+    /// The same for the log's work, which has to have a number of the log.
+    pub async fn work(&self, items: u64, work: Work) -> Done {
+        let title: String = format!("{work:?}").chars().take(60).collect();
+        let done = self.rig.outcome(self.rig.start(work)).await.unwrap_or_else(|error| panic!("{title}: {error}"));
+        self.measure(items, &title);
+        done
     }
 
     /// Loads take turns on two connections, each with its own plans.
     pub async fn load(&self, items: u64, load: Load) {
         self.work(items, Work::Load(load.clone())).await;
         self.work(items, Work::Load(load)).await;
-    }
-
-    pub async fn read(&self, items: u64, read: Read) {
-        self.work(items, Work::Read(read)).await;
     }
 
     pub async fn admin(&self, items: u64, admin: Admin) {

@@ -7,8 +7,8 @@ mod jobs;
 mod meter;
 mod timers;
 
-use queen_contracts::Features;
-use queen_model::{id::Uuid, letter::LetterList, read::Read};
+use queen_contracts::{Features, queries::reads::ListLetters};
+use queen_model::{id::Uuid, letter::LetterList};
 
 use self::meter::Meter;
 use crate::{cluster::TestDatabase, rig, server::rig_on, tables::open};
@@ -68,7 +68,7 @@ fn a_page_of_dead_letters_does_not_read_all_partitions_that_have_some() {
         let meter = Meter::new(&rig, &database);
         for (queue, after) in [(None, None), (Some("wide".into()), Some((1000, Uuid::default())))] {
             let list = LetterList { tenant: rig::TENANT, queue, group: None, after, skip: 0, limit: 10, max_bytes: 99 };
-            meter.read(10, Read::Letters(list)).await;
+            meter.query(10, ListLetters { list }).await;
         }
         meter.assert_no_excess();
     });

@@ -4,7 +4,6 @@ use queen_model::{
     store::{Admin, Done, Load, Work},
     timer::{TimerChange, TimerLoad, TimerWrite},
 };
-use queen_store::JobOutput;
 
 use super::meter::Meter;
 use crate::{
@@ -33,8 +32,8 @@ pub async fn run_all(meter: &Meter<'_>, queue: &str, width: u64) {
 /// Commits each write in a bundle of its own, and returns the new numbers.
 async fn write(meter: &Meter<'_>, writes: Vec<TimerWrite>) -> Vec<u64> {
     let bundles: Vec<_> = writes.into_iter().map(|write| timers(vec![write])).collect();
-    let output = meter.work(bundles.len() as u64, Work::Bundles(bundles)).await;
-    let JobOutput::Log(done) = output else { panic!("{output:?}") };
-    let Done::Bundled(bundled) = *done else { panic!("{done:?}") };
+    let done = meter.work(bundles.len() as u64, Work::Bundles(bundles)).await;
+
+    let Done::Bundled(bundled) = done else { panic!("{done:?}") };
     bundled.outcomes.into_iter().flat_map(|outcome| outcome.expect("it fits").numbers).collect()
 }

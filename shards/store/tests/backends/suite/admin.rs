@@ -1,14 +1,18 @@
 //! Configuring, deleting, extending leases; declarations of ephemeral queues.
 
-use queen_contracts::store::Declaration;
+use queen_contracts::{
+    queries::{
+        reads::{ListQueues, LoadDeclarations},
+        writes::{Declare, Undeclare},
+    },
+    store::Declaration,
+};
 use queen_ids::{QueueKey, TenantId};
 use queen_model::{
     options::{Change, OptionsPatch, QueueOptions},
-    read::{Read, ReadAnswer},
     row::QueueRow,
     store::{Admin, AdminOutcome, Batch, CursorWrite, LeaseWrite, Load, Loaded},
 };
-use queen_store::{Job, JobOutput};
 
 use crate::rig::{self, Rig, TENANT, cursor, id};
 
@@ -114,28 +118,25 @@ pub async fn declarations_are_stored_replaced_and_deleted(rig: &Rig) {
             updated_at_ms: 0,
             origin: String::new(),
         };
-        match rig.outcome(rig.start(Job::Declare(Box::new(declaration)))).await {
-            Ok(JobOutput::Declared { updated_at_ms }) => updated_at_ms,
-            other => panic!("{other:?}"),
-        }
+        rig.query(Declare { declaration, is_amendment: false }).await.updated_at_ms
     };
     declare("näme ' %", "{}").await;
     let kept_ms = declare("näme ' %", "{ \"maxLength\": 10 }").await;
     declare("other", "{}").await;
-    let removed = async |queue: &str| match rig.outcome(rig.start(Job::Remove(Box::new(key(queue))))).await {
-        Ok(JobOutput::Removed { declared, updated_at_ms }) => (declared, updated_at_ms >= kept_ms),
-        other => panic!("{other:?}"),
+    let removed = async |queue: &str| {
+        let (was_declared, removed_ms) = rig.query(Undeclare { key: key(queue) }).await;
+        (was_declared, removed_ms >= kept_ms)
     };
     assert_eq!(removed("other").await, (true, true));
     assert_eq!(removed("other").await, (false, true));
-    let held = rig.outcome(rig.start(Job::Declarations)).await;
+    let held = rig.query(LoadDeclarations).await;
     let expected = Declaration {
         key: key("näme ' %"),
         options_json: Some("{ \"maxLength\": 10 }".into()),
         updated_at_ms: kept_ms,
         origin: String::new(),
     };
-    assert_eq!(held, Ok(JobOutput::Declarations(vec![expected])));
+    assert_eq!(held, [expected]);
     assert!(kept_ms > 1_700_000_000_000);
 }
 
@@ -169,6 +170,6 @@ pub async fn no_rows_remain_of_a_deleted_queue(rig: &Rig) {
         queen_runtime::sleep(std::time::Duration::from_millis(50)).await;
     }
     assert_eq!(left, 0);
-    let queues = rig.read(Read::Queues { tenant: rig::TENANT, after: None, max_bytes: usize::MAX }).await;
-    assert_eq!(queues, ReadAnswer::Queues(Vec::new()));
+    let queues = rig.query(ListQueues { tenant: rig::TENANT, after: None, max_bytes: usize::MAX }).await;
+    assert_eq!(queues, []);
 }

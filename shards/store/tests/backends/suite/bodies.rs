@@ -9,12 +9,11 @@ use queen_model::{
     store::{Append, Batch, Load, Loaded, Work},
     stored::StoredBody,
 };
-use queen_store::Job;
 use queen_testing::Random;
 
 use super::{retain::reclaim, starts::delete_below};
 use crate::{
-    mode::{APART, control_of, turn, turn_off_completely},
+    mode::{APART, NO_OLDER_BROKER, turn, turn_off_completely},
     rig::{BODY_BYTES, Rig, STORED_BYTES, all_segments, append, body},
 };
 
@@ -77,7 +76,7 @@ impl Model {
         let (base, bytes) = (self.start + self.bodies.len() as u64, random.pick(&[100, BODY_BYTES, 9000, 70_000]));
         let append = Append { data: body(random.next_u64(), bytes), ..append(&self.partition, base, base + 1) };
         self.bodies.push_back(append.data.clone());
-        rig.start(Job::Log(Work::Commit(Batch { appends: vec![append], ..Batch::default() })))
+        rig.start(Work::Commit(Batch { appends: vec![append], ..Batch::default() }))
     }
 
     async fn delete_all_but(&mut self, rig: &Rig, kept: usize) {
@@ -104,9 +103,9 @@ pub async fn the_feature_goes_off_and_on_under_load(rig: &Rig) {
     }
     let probe = rig.partition("probe").await;
     for (on, finishes) in [(true, true), (false, false), (true, true), (false, true), (true, true), (false, true)] {
-        let change = rig.start(turn(on));
+        let change = rig.query(turn(on));
         write_and_read(rig, &mut models, &mut random).await;
-        control_of(rig, change).await;
+        change.await.expect(NO_OLDER_BROKER);
         if !on && finishes {
             turn_off_completely(rig).await;
         }

@@ -1,5 +1,6 @@
 //! Batches.
 
+use queen_contracts::queries::reads::ListQueues;
 use queen_model::{
     expiries::Expiries,
     row::{DeadLetter, Failures, Lease, PartitionRow},
@@ -206,11 +207,7 @@ pub async fn dead_letters_are_written_only_with_their_cursors(rig: &Rig) {
     let replaced = CursorWrite { expect: Some(1), version: 2, ..cursor(&partition, "made", 2) };
     let batch = Batch { cursors: vec![replaced], dead: vec![(0, letter(1, "made"))], ..Batch::default() };
     assert_eq!(rig.commit(batch).await.cursors, [true]);
-    let queen_model::read::ReadAnswer::Queues(queues) =
-        rig.read(queen_model::read::Read::Queues { tenant: rig::TENANT, after: None, max_bytes: usize::MAX }).await
-    else {
-        panic!("queues")
-    };
+    let queues = rig.query(ListQueues { tenant: rig::TENANT, after: None, max_bytes: usize::MAX }).await;
     assert_eq!(queues[0].counts.dead, 2);
 }
 

@@ -1,22 +1,23 @@
 //! Switches and grants.
 
-use queen_contracts::{Control, ControlAsk, Features, Grant, Switch};
+use queen_contracts::{
+    Control, ControlAsk, Features, Grant, Switch,
+    queries::{reads::LoadControl, writes::ChangeControl},
+};
 use queen_ids::TenantId;
-use queen_store::{Job, JobOutput};
 
 use crate::rig::{Rig, TENANT};
 
-/// Runs a job. The result leaves out the features, which depend on the mode.
+/// Makes a change. The result leaves out the features, which depend on the mode.
 pub async fn control(rig: &Rig, ask: ControlAsk) -> (Control, bool) {
-    match rig.outcome(rig.start(Job::Control(ask))).await {
-        Ok(JobOutput::Control { control, changed }) => (Control { features: Features::NONE, ..control }, changed),
-        other => panic!("{other:?}"),
-    }
+    let (control, changed) = rig.query(ChangeControl { ask }).await.expect("no feature is turned on");
+    (Control { features: Features::NONE, ..control }, changed)
 }
 
 async fn loaded(rig: &Rig) -> Control {
     let (loaded, changed) = control(rig, ControlAsk::Load).await;
     assert!(!changed, "a load changes nothing");
+    assert_eq!(Control { features: Features::NONE, ..rig.query(LoadControl).await }, loaded);
     loaded
 }
 

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use queen_contracts::queries::reads::ListPositions;
 use queen_ids::TenantId;
 use queen_model::{
     expiries::Expiries,
@@ -9,7 +10,6 @@ use queen_model::{
         GroupAction, GroupChange, GroupChanged, GroupPosition, GroupStep, Place, Positions, PositionsPage, SeekTarget,
     },
     id::{PartitionId, QueueId},
-    read::{Read, ReadAnswer},
     row::{Failures, QUEUE_MODE},
     store::{Admin, AdminOutcome, Batch, Create, Created, CursorWrite, LeaseWrite, Load, Loaded},
 };
@@ -18,10 +18,7 @@ use crate::rig::{self, Rig, TENANT, cursor, id};
 
 async fn positions(rig: &Rig, tenant: TenantId, group: Option<&str>, after: Place, limit: u32) -> Positions {
     let page = PositionsPage { tenant, group: group.map(Into::into), after, limit };
-    match rig.read(Read::Positions(page)).await {
-        ReadAnswer::Positions(found) => found,
-        other => panic!("{other:?}"),
-    }
+    rig.query(ListPositions { page }).await
 }
 
 fn brief(found: &Positions) -> Vec<(&str, &str, bool, u64)> {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use queen_contracts::queries::reads::ListIdle;
 use queen_model::{
     bundle::{Bundle, KeyChange, KeyExpectation, KeyExpiry, KeyWrite},
     kafka::groups::{CommittedOffset, GroupId, GroupJob, GroupOutcome, GroupWrite, OffsetWrite, Presence},
@@ -69,8 +70,8 @@ pub async fn a_commit_that_changes_nothing_writes_nothing(rig: &Rig) {
 
 pub async fn a_group_that_has_moved_to_a_facade_is_not_idle(rig: &Rig) {
     let is_idle = async || {
-        let job = GroupJob::Idle { after: None, with_offsets_us: Some(3_600_000_000), without_offsets_us: 0 };
-        rig.admin(Admin::KafkaGroups(Arc::new(job))).await != AdminOutcome::KafkaGroups(GroupOutcome::Page(Vec::new()))
+        let idle = ListIdle { after: None, with_offsets_us: Some(3_600_000_000), without_offsets_us: 0 };
+        !rig.query(idle).await.is_empty()
     };
     let put = async |key: &str, value: &str| {
         let name = KeyName { namespace: "queen-kafka".into(), key: key.into() };

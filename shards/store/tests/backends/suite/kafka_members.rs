@@ -2,33 +2,28 @@
 
 use std::sync::Arc;
 
-use queen_model::{
-    kafka::groups::{GroupId, GroupJob, GroupOutcome, GroupWrite, Presence, TakenGroup, Takeover},
-    store::{Admin, AdminOutcome},
+use queen_contracts::queries::{
+    reads::{HasSnapshot, ListUnattended},
+    writes::TakeGroup,
 };
+use queen_model::kafka::groups::{GroupId, GroupJob, GroupOutcome, GroupWrite, Presence, TakenGroup, Takeover};
 use queen_testing::short_or_long;
 
+use super::transactions::for_group;
 use crate::rig::{Rig, TENANT};
 
 fn group(name: &str) -> GroupId {
     GroupId { tenant: TENANT, name: name.into() }
 }
 
-async fn run(rig: &Rig, job: GroupJob) -> GroupOutcome {
-    match rig.admin(Admin::KafkaGroups(Arc::new(job))).await {
-        AdminOutcome::KafkaGroups(outcome) => outcome,
-        other => panic!("{other:?}"),
-    }
-}
-
-async fn try_to_take(rig: &Rig, name: &str, fence: Option<i64>) -> GroupOutcome {
-    run(rig, GroupJob::TakeOver(Takeover { group: group(name), fence, by: "own".into() })).await
+async fn try_to_take(rig: &Rig, name: &str, fence: Option<i64>) -> Result<TakenGroup, i64> {
+    rig.query(TakeGroup { takeover: Takeover { group: group(name), fence, by: "own".into() } }).await
 }
 
 async fn take(rig: &Rig, name: &str) -> TakenGroup {
-    let found = run(rig, GroupJob::HasSnapshot(group(name))).await;
-    let GroupOutcome::Taken(taken) = try_to_take(rig, name, None).await else { panic!("it is fenced") };
-    assert_eq!(found, GroupOutcome::HasSnapshot(!taken.snapshot.is_empty()));
+    let found = rig.query(HasSnapshot { group: group(name) }).await;
+    let taken = try_to_take(rig, name, None).await.expect("it is not fenced");
+    assert_eq!(found, !taken.snapshot.is_empty());
     taken
 }
 
@@ -42,11 +37,8 @@ async fn write(rig: &Rig, name: &str, fence: Option<i64>, snapshot: Option<&[u8]
         ..Presence::default()
     };
     let (group, snapshot) = (group(name), snapshot.map(Vec::from));
-    run(
-        rig,
-        GroupJob::Write(GroupWrite { group, fence, presence, renews_presence: true, snapshot, offsets: Vec::new() }),
-    )
-    .await
+    let write = GroupWrite { group, fence, presence, renews_presence: true, snapshot, offsets: Vec::new() };
+    for_group(rig, GroupJob::Write(write)).await
 }
 
 pub async fn a_snapshot_stays_until_it_is_replaced_or_removed(rig: &Rig) {
@@ -80,30 +72,30 @@ pub async fn groups_with_snapshots_are_listed_for_their_own_broker_or_once_they_
         write(rig, name, take(rig, name).await.fence, Some(snapshot)).await;
     }
     let list = async |after: Option<&str>, by: Option<&str>| {
-        run(rig, GroupJob::Unattended { after: after.map(group), or_taken_by: by.map(Arc::from) }).await
+        rig.query(ListUnattended { after: after.map(group), or_taken_by: by.map(Arc::from) }).await
     };
-    assert_eq!(list(None, Some("own")).await, GroupOutcome::Page(vec![group("a"), group("c")]));
-    assert_eq!(list(Some("a"), Some("own")).await, GroupOutcome::Page(vec![group("c")]));
-    assert_eq!(list(None, None).await, GroupOutcome::Page(Vec::new()));
+    assert_eq!(list(None, Some("own")).await, [group("a"), group("c")]);
+    assert_eq!(list(Some("a"), Some("own")).await, [group("c")]);
+    assert_eq!(list(None, None).await, []);
     rig.sql("UPDATE @kafka_group SET written_us = 1, snapshot_us = 1 WHERE name <> 'a'");
-    assert_eq!(list(None, None).await, GroupOutcome::Page(vec![group("c")]));
+    assert_eq!(list(None, None).await, [group("c")]);
 }
 
 #[test]
 #[ignore = "needs PostgreSQL: ./test --all"]
 fn a_deposed_coordinator_neither_writes_its_members_nor_takes_the_group_back() {
     Rig::on_postgres(async |rig| {
-        try_to_take(rig, "g", Some(10)).await;
-        try_to_take(rig, "g", Some(20)).await;
+        try_to_take(rig, "g", Some(10)).await.expect("it is not fenced");
+        try_to_take(rig, "g", Some(20)).await.expect("it is not fenced");
         write(rig, "g", Some(20), Some(b"new")).await;
         assert_eq!(write(rig, "g", Some(10), Some(b"old")).await, GroupOutcome::Fenced(20));
         for fence in [10, 20] {
-            assert_eq!(try_to_take(rig, "g", Some(fence)).await, GroupOutcome::Fenced(20));
+            assert_eq!(try_to_take(rig, "g", Some(fence)).await, Err(20));
         }
         // A broker outside a cluster fences its own earlier coordinator.
         assert_eq!(take(rig, "g").await, TakenGroup { fence: Some(21), generation: 7, snapshot: b"new".into() });
         assert_eq!(write(rig, "g", Some(20), Some(b"late")).await, GroupOutcome::Fenced(21));
-        let of_another = GroupJob::Unattended { after: None, or_taken_by: Some("another".into()) };
-        assert_eq!(run(rig, of_another).await, GroupOutcome::Page(Vec::new()));
+        let of_another = ListUnattended { after: None, or_taken_by: Some("another".into()) };
+        assert_eq!(rig.query(of_another).await, []);
     });
 }

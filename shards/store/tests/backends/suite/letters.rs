@@ -1,10 +1,10 @@
 //! Dead letters: lists, selections, and the letters of one message.
 
+use queen_contracts::queries::reads::{CountLetters, GetLetters, ListLetters, SelectLetters};
 use queen_ids::TenantId;
 use queen_model::{
     browse::MessageAddress,
     letter::{LetterList, LetterPage, LetterPlace, LetterSelection},
-    read::{Read, ReadAnswer},
     row::{DeadLetter, PartitionRow},
     store::{Batch, Created},
 };
@@ -30,13 +30,6 @@ async fn bury(rig: &Rig, partition: &PartitionRow, group: &str, offsets: &[u64])
     assert_eq!(rig.commit(batch).await.cursors, [true]);
 }
 
-async fn letters(rig: &Rig, read: Read) -> LetterPage {
-    match rig.read(read).await {
-        ReadAnswer::Letters(page) => page,
-        other => panic!("{other:?}"),
-    }
-}
-
 /// The partitions' names and the offsets of a page.
 fn places(page: &LetterPage) -> Vec<(&str, u64)> {
     page.rows.iter().map(|row| (&*row.partition, row.letter.offset)).collect()
@@ -59,11 +52,11 @@ fn list() -> LetterList {
 
 pub async fn letters_are_listed_from_the_newest_failure_on(rig: &Rig) {
     let [a, b, other] = partitions(rig).await;
-    assert_eq!(places(&letters(rig, Read::Letters(list())).await), []);
+    assert_eq!(places(&rig.query(ListLetters { list: list() }).await), []);
     for (partition, group, offset) in [(&b, "g", 5), (&a, "g", 7), (&other, "g", 1), (&a, "h", 2)] {
         bury(rig, partition, group, &[offset]).await;
     }
-    let page = letters(rig, Read::Letters(list())).await;
+    let page = rig.query(ListLetters { list: list() }).await;
     assert_eq!(places(&page), [("a", 2), ("Default", 1), ("a", 7), ("b", 5)]);
     assert!(!page.more && page.rows.is_sorted_by(|one, other| one.failed_us >= other.failed_us));
     let row = &page.rows[2];
@@ -82,7 +75,7 @@ pub async fn letters_are_listed_from_the_newest_failure_on(rig: &Rig) {
         (of(Some("none"), None), vec![]),
         (LetterList { tenant: TenantId([9; 16]), ..list() }, vec![]),
     ] {
-        assert_eq!(places(&letters(rig, Read::Letters(filtered.clone())).await), expected, "{filtered:?}");
+        assert_eq!(places(&rig.query(ListLetters { list: filtered.clone() }).await), expected, "{filtered:?}");
     }
 }
 
@@ -90,10 +83,10 @@ pub async fn a_list_of_letters_is_read_in_pages(rig: &Rig) {
     let [a, b, _] = partitions(rig).await;
     bury(rig, &a, "g", &[1, 2, 3]).await;
     bury(rig, &b, "g", &[4, 5]).await;
-    let all = letters(rig, Read::Letters(list())).await.rows;
+    let all = rig.query(ListLetters { list: list() }).await.rows;
     assert_eq!(all.len(), 5);
     let page = async |list: LetterList| {
-        let page = letters(rig, Read::Letters(list)).await;
+        let page = rig.query(ListLetters { list }).await;
         (page.rows, page.more)
     };
     assert_eq!(page(LetterList { limit: 2, ..list() }).await, (all[..2].to_vec(), true));
@@ -110,7 +103,7 @@ pub async fn selected_letters_come_in_the_order_of_their_messages(rig: &Rig) {
     bury(rig, &b, "g", &[1]).await;
     bury(rig, &a, "g", &[7, 2]).await;
     bury(rig, &other, "g", &[0]).await;
-    let first = letters(rig, Read::Letters(list())).await.now_us;
+    let first = rig.query(ListLetters { list: list() }).await.now_us;
     bury(rig, &a, "h", &[2, 5]).await;
     let all = LetterSelection {
         tenant: TENANT,
@@ -122,7 +115,7 @@ pub async fn selected_letters_come_in_the_order_of_their_messages(rig: &Rig) {
         until_us: None,
     };
     let select = async |selection: LetterSelection, limit, max_bytes| {
-        letters(rig, Read::SelectedLetters { selection, limit, max_bytes }).await
+        rig.query(SelectLetters { selection, limit, max_bytes }).await
     };
     let page = select(all.clone(), 10, Some(1000)).await;
     assert_eq!(places(&page), [("a", 2), ("a", 2), ("a", 5), ("a", 7), ("b", 1)]);
@@ -143,8 +136,8 @@ pub async fn selected_letters_come_in_the_order_of_their_messages(rig: &Rig) {
         (LetterSelection { tenant: TenantId([9; 16]), ..all.clone() }, vec![]),
     ] {
         assert_eq!(places(&select(selection.clone(), 10, None).await), expected, "{selection:?}");
-        let count = Read::LetterCount { selection, limit: 3 };
-        assert_eq!(rig.read(count).await, ReadAnswer::Count(expected.len().min(3) as u64));
+        let count = CountLetters { selection, limit: 3 };
+        assert_eq!(rig.query(count).await, expected.len().min(3) as u64);
     }
     let cut = select(all.clone(), 3, None).await;
     assert_eq!((places(&cut), cut.more), (vec![("a", 2), ("a", 2), ("a", 5)], true));
@@ -175,7 +168,8 @@ pub async fn the_letters_of_a_message_are_found_by_its_transaction_id(rig: &Rig)
     }
     let found = async |tenant, transaction_id: String| {
         let address = MessageAddress { tenant, partition: a.id, transaction_id: transaction_id.into() };
-        let mut groups: Vec<_> = letters(rig, Read::MessageLetters(address))
+        let mut groups: Vec<_> = rig
+            .query(GetLetters { message: address })
             .await
             .rows
             .into_iter()

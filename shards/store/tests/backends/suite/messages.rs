@@ -1,10 +1,10 @@
 //! Messages as clients list and inspect them.
 
+use queen_contracts::queries::reads::{GetMessage, ListMessages};
 use queen_ids::TenantId;
 use queen_model::{
     browse::{MessageAddress, MessageDetail, MessageList, MessagePage, MessageStatus},
     id::message_id,
-    read::{Read, ReadAnswer},
     record::{Record, Records, encode},
     row::{DeadLetter, PartitionRow, QUEUE_MODE},
     segment::Format,
@@ -35,10 +35,7 @@ async fn push(rig: &Rig, partition: &PartitionRow, base: u64, ids: &[Option<&str
 }
 
 async fn page(rig: &Rig, list: MessageList) -> MessagePage {
-    match rig.read(Read::Messages(list)).await {
-        ReadAnswer::Messages(page) => page,
-        other => panic!("{other:?}"),
-    }
+    rig.query(ListMessages { list }).await
 }
 
 fn list() -> MessageList {
@@ -146,10 +143,7 @@ pub async fn a_message_is_found_by_either_of_its_ids(rig: &Rig) {
     rig.commit(Batch { cursors, dead, ..Batch::default() }).await;
     let find = async |tenant, transaction_id: &str| {
         let address = MessageAddress { tenant, partition: partition.id, transaction_id: transaction_id.into() };
-        match rig.read(Read::Message(address)).await {
-            ReadAnswer::Message(found) => found.map(|detail| *detail),
-            other => panic!("{other:?}"),
-        }
+        rig.query(GetMessage { address }).await
     };
     for (id, offset, status, is_dead) in [
         ("t0", 0, MessageStatus::Completed, false),

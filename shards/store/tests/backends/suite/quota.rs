@@ -3,6 +3,10 @@
 use queen_contracts::{
     Control, ControlAsk, DurableLimits, DurableUsage,
     observation::Backlog,
+    queries::{
+        reads::{ListUsage, SurveyPartitions},
+        writes::AddUsage,
+    },
     survey::{GroupFindings, SurveyFindings, SurveyPage},
 };
 use queen_ids::TenantId;
@@ -10,7 +14,6 @@ use queen_model::{
     row::{DeadLetter, QUEUE_MODE},
     store::{Admin, Batch, Create, CursorWrite},
 };
-use queen_store::{Job, JobOutput};
 
 use super::control::control;
 use crate::{
@@ -20,21 +23,13 @@ use crate::{
 
 const OTHER: TenantId = TenantId([9; 16]);
 
-async fn usage(rig: &Rig, job: Job) -> Vec<(TenantId, DurableUsage)> {
-    match rig.outcome(rig.start(job)).await {
-        Ok(JobOutput::Usage(mut rows)) => {
-            rows.sort_unstable_by_key(|(tenant, _)| *tenant);
-            rows
-        }
-        other => panic!("{other:?}"),
-    }
+fn by_tenant(mut rows: Vec<(TenantId, DurableUsage)>) -> Vec<(TenantId, DurableUsage)> {
+    rows.sort_unstable_by_key(|(tenant, _)| *tenant);
+    rows
 }
 
 async fn survey(rig: &Rig, page: SurveyPage) -> SurveyFindings {
-    match rig.outcome(rig.start(Job::Survey(page))).await {
-        Ok(JobOutput::Surveyed(findings)) => *findings,
-        other => panic!("{other:?}"),
-    }
+    rig.query(SurveyPartitions { page }).await
 }
 
 fn first_page(limit: u32, measured: &[TenantId]) -> SurveyPage {
@@ -70,10 +65,10 @@ pub async fn durable_limits_are_replaced_as_a_whole_and_leave_grants_alone(rig: 
 pub async fn what_tenants_use_is_added_up_and_listed_in_pages(rig: &Rig) {
     let used = |requests, messages, bytes| DurableUsage { requests, messages, bytes };
     let first = vec![(OTHER, used(1, 0, 0)), (TENANT, used(1, 2, 3))];
-    assert_eq!(usage(rig, Job::AddUsage(first)).await, [(TENANT, used(1, 2, 3)), (OTHER, used(1, 0, 0))]);
-    let sum = usage(rig, Job::AddUsage(vec![(TENANT, used(10, 20, 30))])).await;
+    assert_eq!(by_tenant(rig.query(AddUsage { used: first }).await), [(TENANT, used(1, 2, 3)), (OTHER, used(1, 0, 0))]);
+    let sum = by_tenant(rig.query(AddUsage { used: vec![(TENANT, used(10, 20, 30))] }).await);
     assert_eq!(sum, [(TENANT, used(11, 22, 33))]);
-    let page = async |after, limit| usage(rig, Job::Usage { after, limit }).await;
+    let page = async |after, limit| by_tenant(rig.query(ListUsage { after, limit }).await);
     assert_eq!(page(None, 10).await, [(TENANT, used(11, 22, 33)), (OTHER, used(1, 0, 0))]);
     assert_eq!(page(None, 1).await, [(TENANT, used(11, 22, 33))]);
     assert_eq!(page(Some(TENANT), 10).await, [(OTHER, used(1, 0, 0))]);

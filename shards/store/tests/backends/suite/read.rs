@@ -1,8 +1,9 @@
 //! Lists and counts.
 
+use queen_contracts::queries::reads::{GetDepth, GetQueue, ListChanged, ListLags, ListQueues, ListSummaries};
 use queen_ids::TenantId;
 use queen_model::{
-    read::{ChangedEntry, Counts, Depth, Read, ReadAnswer},
+    read::{ChangedEntry, Counts, Depth},
     row::QUEUE_MODE,
     store::{Batch, Create, CursorWrite, LeaseWrite},
     summary::SummaryPage,
@@ -12,21 +13,16 @@ use queen_model::{
 use crate::rig::{self, Rig, SEGMENT_BYTES, TENANT, cursor, id};
 
 async fn depth(rig: &Rig, group: Option<&str>) -> Depth {
-    let read = Read::Depth { tenant: TENANT, queue: "q".into(), group: group.map(Into::into), max_bytes: usize::MAX };
-    match rig.read(read).await {
-        ReadAnswer::Depth(Some(depth)) => depth,
-        other => panic!("{other:?}"),
-    }
+    let read = GetDepth { tenant: TENANT, queue: "q".into(), group: group.map(Into::into), max_bytes: usize::MAX };
+    rig.query(read).await.expect("it exists")
 }
 
 pub async fn pending_counts_from_the_slowest_named_group_or_queue_mode(rig: &Rig) {
     let partition = rig.partition("q").await;
     let stamp_us = rig.append(&partition, 0, 4).await.expect("stored");
     let later_us = rig.append(&partition, 4, 10).await.expect("stored");
-    let stats = async || match rig.read(Read::Queue { tenant: TENANT, queue: "q".into(), max_bytes: usize::MAX }).await
-    {
-        ReadAnswer::Queue(Some(found)) => *found,
-        other => panic!("{other:?}"),
+    let stats = async || {
+        rig.query(GetQueue { tenant: TENANT, queue: "q".into(), max_bytes: usize::MAX }).await.expect("it exists")
     };
     let (queue, partitions) = stats().await;
     assert_eq!(queue.counts, Counts { total: 10, pending: 10, processing: 0, dead: 0 });
@@ -52,10 +48,7 @@ pub async fn pending_counts_from_the_slowest_named_group_or_queue_mode(rig: &Rig
     rig.commit(Batch { cursors: vec![on], ..Batch::default() }).await;
     let (queue, partitions) = stats().await;
     assert_eq!((queue.counts.pending, partitions[0].oldest_us), (0, None));
-    assert_eq!(
-        rig.read(Read::Queue { tenant: TENANT, queue: "none".into(), max_bytes: usize::MAX }).await,
-        ReadAnswer::Queue(None)
-    );
+    assert_eq!(rig.query(GetQueue { tenant: TENANT, queue: "none".into(), max_bytes: usize::MAX }).await, None);
 }
 
 pub async fn depth_counts_for_one_group(rig: &Rig) {
@@ -80,20 +73,16 @@ pub async fn depth_counts_for_one_group(rig: &Rig) {
     assert_eq!(depth(rig, Some("all")).await.pending, [("Default".into(), 3)]);
     assert_eq!(depth(rig, Some("new")).await.pending, []);
     assert_eq!(depth(rig, None).await.pending, [("Default".into(), 3)]);
-    let unknown = Read::Depth { tenant: TENANT, queue: "none".into(), group: None, max_bytes: usize::MAX };
-    assert_eq!(rig.read(unknown).await, ReadAnswer::Depth(None));
+    let unknown = GetDepth { tenant: TENANT, queue: "none".into(), group: None, max_bytes: usize::MAX };
+    assert_eq!(rig.query(unknown).await, None);
 }
 
 pub async fn lags_list_the_most_pending_first(rig: &Rig) {
     let (one, two) = (rig.partition("one").await, rig.partition("two").await);
     rig.append(&one, 0, 4).await.expect("stored");
     rig.append(&two, 0, 9).await.expect("stored");
-    let lags = async |queue: Option<&str>, limit| match rig
-        .read(Read::Lags { tenant: TENANT, queue: queue.map(Into::into), limit })
-        .await
-    {
-        ReadAnswer::Lags(rows) => rows,
-        other => panic!("{other:?}"),
+    let lags = async |queue: Option<&str>, limit| {
+        rig.query(ListLags { tenant: TENANT, queue: queue.map(Into::into), limit }).await
     };
     let rows = lags(None, 10).await;
     assert_eq!(rows.iter().map(|row| (&*row.queue, row.counts.pending)).collect::<Vec<_>>(), [("two", 9), ("one", 4)]);
@@ -109,9 +98,9 @@ pub async fn changed_partitions_come_in_pages_with_a_safe_time(rig: &Rig) {
     let creates = (0..5).map(|at| rig::partition(queue.id, &format!("p{at}"))).collect();
     rig.create(creates).await;
     let entry = |queue: &str, since_us, after, limit| ChangedEntry { queue: queue.into(), since_us, after, limit };
-    let changed = async |entries| match rig.read(Read::Changed { tenant: TENANT, entries }).await {
-        ReadAnswer::Changed { safe_us, entries } => (safe_us, entries),
-        other => panic!("{other:?}"),
+    let changed = async |entries| {
+        let changed = rig.query(ListChanged { tenant: TENANT, entries }).await;
+        (changed.safe_us, changed.entries)
     };
     let (safe_us, answers) = changed(vec![entry("q", None, 0, 3), entry("none", None, 0, 3)]).await;
     let first = answers[0].as_ref().expect("a queue");
@@ -134,11 +123,7 @@ pub async fn queues_are_listed_newest_first(rig: &Rig) {
         let partition = rig.partition(name).await;
         rig.append(&partition, 0, 2).await.expect("stored");
     }
-    let ReadAnswer::Queues(queues) =
-        rig.read(Read::Queues { tenant: TENANT, after: None, max_bytes: usize::MAX }).await
-    else {
-        panic!("queues")
-    };
+    let queues = rig.query(ListQueues { tenant: TENANT, after: None, max_bytes: usize::MAX }).await;
     assert_eq!(queues.iter().map(|stats| &*stats.row.name).collect::<Vec<_>>(), ["third", "second", "first"]);
     assert!(queues.iter().all(|stats| stats.counts.total == 2 && stats.partitions == 1));
 }
@@ -150,10 +135,7 @@ pub async fn summaries_of_queues_come_in_pages(rig: &Rig) {
     }
     let summaries = async |tenant, task: Option<&str>, offset, limit| {
         let page = SummaryPage { tenant, namespace: None, task: task.map(Into::into), page: Page { offset, limit } };
-        match rig.read(Read::Summaries(page)).await {
-            ReadAnswer::Summaries(rows) => rows,
-            other => panic!("{other:?}"),
-        }
+        rig.query(ListSummaries { page }).await
     };
     let rows = summaries(TENANT, None, 1, 5).await;
     assert_eq!(rows.iter().map(|row| &*row.row.name).collect::<Vec<_>>(), ["second", "first"]);

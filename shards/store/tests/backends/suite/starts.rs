@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use queen_contracts::queries::reads::FindSegmentAt;
 use queen_model::{
     id::{PartitionId, QueueId},
     kafka::time::TimeTarget,
     options::{Change, OptionsPatch, QueueOptions, TopicOptions, TopicPatch},
-    read::{Read, ReadAnswer},
     retention::{QUEUES_PER_PAGE, QueueName, RecordDeletion, Retain, StartChange, Trim, Trimmed},
     row::PartitionRow,
     store::{Admin, AdminOutcome, Append, Batch, Create, Load, Loaded},
@@ -81,12 +81,10 @@ pub async fn a_search_by_time_also_gets_the_segment_behind_one_that_is_partly_de
     for (base, time_ms) in [(0, 90), (5, 10), (10, 40), (15, 50)] {
         commit(rig, Append { time_max_ms: Some(time_ms), ..append(&partition, base, base + 5) }).await;
     }
-    let found = async |target| match rig.read(Read::SegmentAt(partition.id, target)).await {
-        ReadAnswer::SegmentAt(segments) => {
-            assert!(segments.iter().all(|it| it.row.data == *body(it.row.base, BODY_BYTES).contiguous()));
-            segments.iter().map(|it| (it.row.base, it.log_start)).collect::<Vec<_>>()
-        }
-        other => panic!("{other:?}"),
+    let found = async |target| {
+        let segments = rig.query(FindSegmentAt { partition: partition.id, target }).await;
+        assert!(segments.iter().all(|it| it.row.data == *body(it.row.base, BODY_BYTES).contiguous()));
+        segments.iter().map(|it| (it.row.base, it.log_start)).collect::<Vec<_>>()
     };
     assert_eq!(found(TimeTarget::From(30)).await, [(0, 0)]);
     delete_below(rig, partition.id, 2).await;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use queen_contracts::queries::reads::{FindTraces, ListTraceNames};
 use queen_ids::TenantId;
 use queen_model::{
     id::Uuid,
-    read::{Read, ReadAnswer},
     store::{Admin, AdminOutcome},
     trace::{NewTrace, Page, TRACE_KEPT_US, Trace, TraceFilter, TraceName, TraceRow},
 };
@@ -32,17 +32,11 @@ async fn store(rig: &Rig, tenant: TenantId, trace: Trace) -> Uuid {
 }
 
 async fn find(rig: &Rig, tenant: TenantId, filter: TraceFilter, page: Page) -> (Vec<TraceRow>, u64) {
-    match rig.read(Read::Traces { tenant, filter, page, max_bytes: usize::MAX }).await {
-        ReadAnswer::Traces { rows, total } => (rows, total),
-        other => panic!("{other:?}"),
-    }
+    rig.query(FindTraces { tenant, filter, page, max_bytes: usize::MAX }).await
 }
 
 async fn names(rig: &Rig, page: Page) -> (Vec<TraceName>, u64) {
-    match rig.read(Read::TraceNames { tenant: TENANT, page }).await {
-        ReadAnswer::TraceNames { rows, total } => (rows, total),
-        other => panic!("{other:?}"),
-    }
+    rig.query(ListTraceNames { tenant: TENANT, page }).await
 }
 
 pub async fn traces_are_found_by_message_and_by_name(rig: &Rig) {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use queen_contracts::queries::reads::{HasSnapshot, ListGroups, ListIdle};
 use queen_ids::TenantId;
 use queen_model::{
     groups::{GroupAction, GroupChange, GroupStep},
@@ -237,8 +238,8 @@ pub async fn staged_offsets_become_cursors_with_the_commit_and_only_once(rig: &R
     assert_eq!(end(rig, &[("a", 1, Commit), ("b", 1, Abort)]).await, ["g", "h"]);
     assert_eq!((unstable(rig).await, committed(rig).await), (vec![], ("4-4".into(), Some(last))));
     assert_eq!(rig.cursor_now(partition.id, "h").await.map(|cursor| cursor.next), Some(7));
-    let listed = for_group(rig, GroupJob::List(TENANT, Some("h".into()))).await;
-    assert_eq!(listed, GroupOutcome::Groups(vec![("h".into(), Some(Presence::default()))]));
+    let listed = rig.query(ListGroups { tenant: TENANT, name: Some("h".into()) }).await;
+    assert_eq!(listed, [("h".into(), Some(Presence::default()))]);
     for_group(rig, GroupJob::Write(plain(vec![offset(&partition, 8)]))).await;
     assert!(end(rig, &[("a", 1, Commit)]).await.is_empty());
     assert_eq!(committed(rig).await.1, Some(CommittedOffset::bare(8)));
@@ -294,15 +295,15 @@ pub async fn deleted_groups_and_queues_take_their_staged_offsets_along(rig: &Rig
     let change = GroupChange { tenant: TENANT, group: "g".into(), queue: None, action };
     rig.admin(Admin::Group(GroupStep { change, after: None, limit: 10 })).await;
     assert_eq!(end(rig, &[("a", 1, Commit)]).await, ["h"]);
-    assert_eq!(for_group(rig, GroupJob::List(TENANT, Some("g".into()))).await, GroupOutcome::Groups(Vec::new()));
+    assert_eq!(rig.query(ListGroups { tenant: TENANT, name: Some("g".into()) }).await, []);
 }
 
 pub async fn transactions_keep_a_group_from_expiring_and_leave_its_members_alone(rig: &Rig) {
     let partition = rig.partition("q").await;
     open(rig, &["a"]).await;
     let idle = async || {
-        let job = GroupJob::Idle { after: None, with_offsets_us: Some(600_000_000), without_offsets_us: 600_000_000 };
-        for_group(rig, job).await != GroupOutcome::Page(Vec::new())
+        let idle = ListIdle { after: None, with_offsets_us: Some(600_000_000), without_offsets_us: 600_000_000 };
+        !rig.query(idle).await.is_empty()
     };
     let presence = Presence {
         state: "Stable".into(),
@@ -315,8 +316,8 @@ pub async fn transactions_keep_a_group_from_expiring_and_leave_its_members_alone
         GroupWrite { presence: presence.clone(), renews_presence: true, snapshot: Some(vec![1]), ..plain(vec![]) };
     for_group(rig, GroupJob::Write(write)).await;
     stage(rig, "a", vec![offset(&partition, 1)]).await;
-    let listed = async || for_group(rig, GroupJob::List(TENANT, None)).await;
-    assert_eq!(listed().await, GroupOutcome::Groups(vec![("g".into(), Some(presence.clone()))]));
+    let listed = async || rig.query(ListGroups { tenant: TENANT, name: None }).await;
+    assert_eq!(listed().await, [("g".into(), Some(presence.clone()))]);
     rig.sql("UPDATE @kafka_group SET written_us = 1, snapshot_us = 1");
     assert!(!idle().await);
     end(rig, &[("a", 1, Abort)]).await;
@@ -324,6 +325,6 @@ pub async fn transactions_keep_a_group_from_expiring_and_leave_its_members_alone
     stage(rig, "a", vec![offset(&partition, 1)]).await;
     end(rig, &[("a", 1, Commit)]).await;
     assert!(!idle().await);
-    assert_eq!(listed().await, GroupOutcome::Groups(vec![("g".into(), Some(presence.after(i64::MAX)))]));
-    assert_eq!(for_group(rig, GroupJob::HasSnapshot(group("g"))).await, GroupOutcome::HasSnapshot(true));
+    assert_eq!(listed().await, [("g".into(), Some(presence.after(i64::MAX)))]);
+    assert!(rig.query(HasSnapshot { group: group("g") }).await);
 }

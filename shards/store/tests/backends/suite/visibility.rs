@@ -1,18 +1,20 @@
 //! What Kafka's transactions leave in a partition: the visibility behind its segments, and aborted ranges.
 
-use queen_contracts::survey::SurveyPage;
+use queen_contracts::{
+    queries::reads::{GetDepth, GetQueue, ListChanged, ListLags, ListPositions, ListSummaries, SurveyPartitions},
+    survey::SurveyPage,
+};
 use queen_model::{
     bundle::Bundle,
     groups::{GroupAction, GroupChange, GroupStep, Place, PositionsPage, SeekTarget},
     kafka::transactions::{AbortedRange, Visibility},
-    read::{ChangedEntry, Read, ReadAnswer},
+    read::ChangedEntry,
     retention::Retain,
     row::PartitionRow,
     store::{ABORTED_PER_PAGE, Admin, Append, Batch, Create, CursorWrite, Done, Load, Loaded, Work},
     summary::SummaryPage,
     trace::Page,
 };
-use queen_store::{Job, JobOutput};
 
 use super::{
     retain::{reclaim, reclaim_all},
@@ -142,28 +144,24 @@ pub async fn markers_and_aborted_records_count_as_consumed_with_the_last_message
 /// Checks every read that counts the messages of the only partition, which has the group `g`.
 async fn assert_counts(rig: &Rig, total: u64, pending: u64) {
     let (tenant, queue, is_behind) = (TENANT, || "q".into(), pending > 0);
-    let ReadAnswer::Queue(Some(found)) = rig.read(Read::Queue { tenant, queue: queue(), max_bytes: usize::MAX }).await
-    else {
-        panic!("stats")
-    };
-    let ReadAnswer::Lags(lags) = rig.read(Read::Lags { tenant, queue: None, limit: 9 }).await else { panic!("lags") };
+    let found = rig.query(GetQueue { tenant, queue: queue(), max_bytes: usize::MAX }).await.expect("it exists");
+    let lags = rig.query(ListLags { tenant, queue: None, limit: 9 }).await;
     let page = SummaryPage { tenant, namespace: None, task: None, page: Page { offset: 0, limit: 9 } };
-    let ReadAnswer::Summaries(summaries) = rig.read(Read::Summaries(page)).await else { panic!("summaries") };
+    let summaries = rig.query(ListSummaries { page }).await;
     for counts in [found.0.counts, found.1[0].counts, lags[0].counts, summaries[0].counts] {
         assert_eq!((counts.total, counts.pending), (total, pending));
     }
     assert_eq!((found.1[0].oldest_us.is_some(), lags[0].lag_us.is_some()), (is_behind, is_behind));
     for group in [None, Some("g".into())] {
-        let answer = rig.read(Read::Depth { tenant, queue: queue(), group, max_bytes: usize::MAX }).await;
-        let ReadAnswer::Depth(Some(depth)) = answer else { panic!("{answer:?}") };
+        let depth =
+            rig.query(GetDepth { tenant, queue: queue(), group, max_bytes: usize::MAX }).await.expect("it exists");
         assert_eq!(depth.pending, Vec::from_iter(is_behind.then(|| ("Default".into(), pending))));
     }
     let page = PositionsPage { tenant, group: Some("g".into()), after: Place::default(), limit: 9 };
-    let ReadAnswer::Positions(positions) = rig.read(Read::Positions(page)).await else { panic!("positions") };
+    let positions = rig.query(ListPositions { page }).await;
     assert_eq!((positions.rows[0].pending, positions.rows[0].age_us.is_some()), (pending, is_behind));
-    let survey =
-        rig.start(Job::Survey(SurveyPage { after: Default::default(), limit: 9, measured: Vec::new(), only: None }));
-    let Ok(JobOutput::Surveyed(survey)) = rig.outcome(survey).await else { panic!("a survey") };
+    let page = SurveyPage { after: Default::default(), limit: 9, measured: Vec::new(), only: None };
+    let survey = rig.query(SurveyPartitions { page }).await;
     let backlogs = survey.groups.iter().filter(|group| &*group.group == "g").map(|group| group.backlog.pending);
     assert_eq!(backlogs.sum::<u64>(), pending);
 }
@@ -187,8 +185,7 @@ pub async fn messages_are_counted_up_to_the_readable_end(rig: &Rig) {
         assert_counts(rig, 8, pending).await;
     }
     let entries = vec![ChangedEntry { queue: "q".into(), since_us: None, after: 0, limit: 9 }];
-    let answer = rig.read(Read::Changed { tenant: TENANT, entries }).await;
-    let ReadAnswer::Changed { entries, .. } = answer else { panic!("{answer:?}") };
+    let entries = rig.query(ListChanged { tenant: TENANT, entries }).await.entries;
     assert_eq!(entries[0].as_ref().map(|rows| rows[0].next), Some(8));
 }
 

@@ -32,7 +32,10 @@ use crate::{
     clients::TENANT,
     cluster::{Cluster, QUEUE, QUEUE_ID, SECOND_US, Setup, partition},
     for_seeds,
-    store::{compaction::PartitionRows, visibility},
+    store::{
+        compaction::{PartitionRows, at_once},
+        visibility,
+    },
 };
 
 const STEPS: u64 = 6000;
@@ -235,13 +238,13 @@ impl World {
         let mut rows = PartitionRows { store, id, rows_per_read: random.pick(&[2, 5, 50]) };
         let Some(run) = &mut self.run else {
             let head = rows.head(now_us);
-            let Ok(reason) = Backlog::default().survey(&mut rows, &policy, &self.progress, &head);
+            let Ok(reason) = at_once(Backlog::default().survey(&mut rows, &policy, &self.progress, &head));
             let (map_bytes, row_bytes) = (random.pick(&[200, 10_000]), random.pick(&[1, 150, 600]));
             let limits = Limits { map_bytes, row_bytes, merge_age_us: 0, seed: random.next_u64() };
             self.run = reason.map(|reason| Run::new(policy, self.progress.clone(), head, reason, limits));
             return self.run.is_some();
         };
-        match run.step(&mut rows, now_us) {
+        match at_once(run.step(&mut rows, now_us)) {
             Ok(Step::More) => {}
             Ok(Step::Done(progress)) => (self.run, self.progress) = (None, progress),
             other => panic!("{other:?}"),

@@ -33,7 +33,7 @@ impl Store {
     /// Called before each piece of work. Any write that is not cached makes all earlier ones durable.
     pub(super) fn cache_or_sync(&mut self, work: &Work) {
         match work {
-            Work::Load(_) | Work::Read(_) | Work::Convert(_) => {}
+            Work::Load(_) | Work::Convert(_) => {}
             Work::Commit(batch) if batch.may_be_cached && self.cache.unsynced.len() < UNSYNCED_MAX => {
                 let mut unsynced = mem::take(&mut self.cache.unsynced);
                 unsynced.push(self.clone());

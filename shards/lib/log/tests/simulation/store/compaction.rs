@@ -1,6 +1,11 @@
 //! The rows of a partition, as compaction reads and replaces them.
 
-use std::{convert::Infallible, ops::Range};
+use std::{
+    convert::Infallible,
+    future::Future,
+    ops::Range,
+    task::{Context, Poll, Waker},
+};
 
 use queen_model::{
     compaction::{Head, Outline, Rewritten, Row, RowVersion, Rows},
@@ -42,7 +47,7 @@ impl PartitionRows<'_> {
 impl Rows for PartitionRows<'_> {
     type Error = Infallible;
 
-    fn outlines(&mut self, from: u64) -> Result<Vec<Outline>, Infallible> {
+    async fn outlines(&mut self, from: u64) -> Result<Vec<Outline>, Infallible> {
         let outline = |row: &SegmentRow| Outline {
             next: row.next,
             stamp_us: row.stamp_us,
@@ -52,7 +57,7 @@ impl Rows for PartitionRows<'_> {
         Ok(self.rows_in(from..u64::MAX).map(outline).collect())
     }
 
-    fn read(&mut self, offsets: Range<u64>) -> Result<Vec<Row>, Infallible> {
+    async fn read(&mut self, offsets: Range<u64>) -> Result<Vec<Row>, Infallible> {
         // Nothing else changes a row between a step's read and its write.
         let version = |base| RowVersion { base, mark: self.store.marks[&(self.id, base)], revision: 0 };
         Ok(self
@@ -61,11 +66,11 @@ impl Rows for PartitionRows<'_> {
             .collect())
     }
 
-    fn aborted(&mut self, from: u64) -> Result<Vec<AbortedRange>, Infallible> {
+    async fn aborted(&mut self, from: u64) -> Result<Vec<AbortedRange>, Infallible> {
         Ok(self.store.transactions.aborted_from(self.id, from))
     }
 
-    fn replace(&mut self, rows: Vec<Rewritten>) -> Result<bool, Infallible> {
+    async fn replace(&mut self, rows: Vec<Rewritten>) -> Result<bool, Infallible> {
         let (store, partition) = (&mut *self.store, self.id);
         for Rewritten { sources, next, stamp_us, hashes, data, .. } in rows {
             let base = sources[0].base;
@@ -81,5 +86,13 @@ impl Rows for PartitionRows<'_> {
         let end = store.segments_of(partition).try_fold(0, |end, row| (row.base == end).then_some(row.next));
         assert_eq!(end, Some(store.partitions[&partition].next), "the rows have every offset once");
         Ok(true)
+    }
+}
+
+/// The output of work on [`PartitionRows`], which never waits.
+pub fn at_once<T>(work: impl Future<Output = T>) -> T {
+    match std::pin::pin!(work).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(output) => output,
+        Poll::Pending => panic!("the simulated store answers at once"),
     }
 }

@@ -24,7 +24,6 @@ use queen_model::{
     },
     key::{KeyName, KeyRow},
     options::QueueOptions,
-    read::ReadAnswer,
     retention::{QUEUES_PER_PAGE, Retain, StartChange, Trim, Trimmed},
     row::{CursorRow, DeadLetter, Failures, GroupRow, IndexRow, Lease, PartitionRow, QueueRow, SegmentRow},
     store::{
@@ -120,7 +119,6 @@ impl Store {
             Work::Create(creates) => Done::Created(creates.iter().map(|create| self.create(create, now_us)).collect()),
             Work::Admin(admin) => Done::Admin(self.admin(admin, now_us)),
             Work::Convert(conversion) => Done::Converted(conversion.run()),
-            Work::Read(_) => Done::Read(ReadAnswer::Queues(Vec::new())),
         }
     }
 

@@ -1,18 +1,18 @@
 //! Answers requests for the positions of groups. The store returns them for one page of partitions at a time.
 
-use std::{collections::BTreeMap, mem, sync::Arc};
+use std::{collections::BTreeMap, fmt::Debug, mem, sync::Arc, time::Instant};
 
+use queen_contracts::queries::{
+    Output,
+    reads::{ListGroups, ListPositions},
+};
 use queen_model::{
     groups::{GroupPosition, GroupSum, GroupsFound, GroupsRequest, GroupsView, Place, Positions, PositionsPage},
-    kafka::groups::{GroupJob, Presence},
-    request::Answer,
-    store::Admin,
+    store::StoreFailure,
 };
 
-use crate::{
-    Log,
-    ops::{kind::Kind, operations::OpKey},
-};
+use super::TIMED_OUT;
+use crate::database::Database;
 
 /// Number of partitions per page.
 const PAGE_PARTITIONS: u32 = 250;
@@ -22,40 +22,35 @@ const PARTITIONS_MAX: u32 = 50_000;
 
 /// The state of a request for the positions of groups.
 #[derive(Debug)]
-pub(crate) struct GroupsOp {
+struct GroupsOp {
     request: GroupsRequest,
     found: GroupsFound,
-    /// Whether the store was asked which groups are Kafka's.
-    has_asked_for_kafka: bool,
     /// The sums of the queue that is being read, by group.
     queue: BTreeMap<Arc<str>, GroupSum>,
     /// Number of partitions that were read.
     partitions: u32,
 }
 
-impl GroupsOp {
-    pub(crate) fn new(request: GroupsRequest) -> Self {
-        Self {
-            request,
-            found: GroupsFound::default(),
-            queue: BTreeMap::new(),
-            partitions: 0,
-            has_asked_for_kafka: false,
+/// Reads page after page. Nobody waits for the answer after `until`.
+pub(super) async fn read(database: Database, request: GroupsRequest, until: Instant) -> Result<Output, StoreFailure> {
+    let mut op = GroupsOp::new(request);
+    let groups = database.query(ListGroups { tenant: op.request.tenant, name: op.page().group }).await?;
+    op.found.kafka = groups.into_iter().filter_map(|(name, presence)| Some((name, presence?))).collect();
+    while Instant::now() < until {
+        if let Some(found) = op.add(database.query(ListPositions { page: op.page() }).await?) {
+            return Ok(Output::of::<GroupsRequest>(found));
         }
     }
+    Err(StoreFailure::Unavailable(TIMED_OUT.into()))
+}
 
-    /// The job that finds out which groups are Kafka's. It comes before the first page.
-    pub(crate) fn take_kafka_job(&mut self) -> Option<Admin> {
-        let job = GroupJob::List(self.request.tenant, self.page().group);
-        (!mem::replace(&mut self.has_asked_for_kafka, true)).then(|| Admin::KafkaGroups(Arc::new(job)))
-    }
-
-    pub(crate) fn set_kafka_groups(&mut self, groups: Vec<(Arc<str>, Option<Presence>)>) {
-        self.found.kafka = groups.into_iter().filter_map(|(name, presence)| Some((name, presence?))).collect();
+impl GroupsOp {
+    fn new(request: GroupsRequest) -> Self {
+        Self { request, found: GroupsFound::default(), queue: BTreeMap::new(), partitions: 0 }
     }
 
     /// The page to read next.
-    pub(crate) fn page(&self) -> PositionsPage {
+    fn page(&self) -> PositionsPage {
         let group = if let GroupsView::One(group) = &self.request.view { Some(Arc::clone(group)) } else { None };
         let GroupsRequest { tenant, after, .. } = &self.request;
         PositionsPage { tenant: *tenant, group, after: after.clone(), limit: PAGE_PARTITIONS }
@@ -132,16 +127,6 @@ impl GroupsOp {
         }
         self.found.positions.push(row);
         None
-    }
-}
-
-impl<T: Copy> Log<T> {
-    pub(crate) fn positions_read(&mut self, key: OpKey, page: Positions) {
-        let Some(Kind::Groups(groups)) = self.ops.get_mut(key).map(|op| &mut op.kind) else { return };
-        match groups.add(page) {
-            Some(found) => self.finish(key, Answer::Groups(found)),
-            None => self.ops.make_ready(key),
-        }
     }
 }
 

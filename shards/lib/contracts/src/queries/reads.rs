@@ -1,0 +1,115 @@
+//! The queries that write nothing.
+
+use std::sync::Arc;
+
+use queen_ids::TenantId;
+use queen_model::{
+    browse::{MessageAddress, MessageDetail, MessageList, MessagePage},
+    encryption::{KeyId, KeyTable},
+    groups::{Positions, PositionsPage},
+    id::{PartitionId, QueueId},
+    kafka::{
+        group_json::TopicOffsets,
+        groups::{GroupId, Presence},
+        request::TopicRow,
+        time::{TimeTarget, TimedSegment},
+    },
+    key::KeyName,
+    letter::{LetterList, LetterPage, LetterSelection},
+    quota::StoredPage,
+    read::{ChangedEntry, ChangedPartitions, Depth, PartitionLag, PartitionStats, QueueStats},
+    summary::{QueueSummary, SummaryPage},
+    trace::{Page, TraceFilter, TraceName, TraceRow},
+};
+
+use super::Size;
+use crate::{
+    Control, DurableUsage, Features,
+    store::Declaration,
+    survey::{QueueList, SurveyFindings, SurveyPage},
+};
+
+crate::queries! {
+    /// Any read.
+    enum AnyRead;
+
+    /// A page of a tenant's queues, newest first, after one's time of creation and id. It ends with the queue that brings it
+    /// to this [size](QueueStats::listed_bytes).
+    ListQueues { tenant: TenantId, after: Option<(i64, QueueId)>, max_bytes: usize } -> Vec<QueueStats> as Size::List;
+    /// A queue and its partitions, up to the one that brings them to this [size](queen_model::read::PARTITION_ROW_BYTES).
+    GetQueue { tenant: TenantId, queue: Arc<str>, max_bytes: usize }
+        -> Option<(QueueStats, Vec<PartitionStats>)> as Size::List;
+    /// A group's backlog, with partitions up to this [size](queen_model::read::DEPTH_ROW_BYTES). No group means the slowest
+    /// named one, or queue mode if there is none.
+    GetDepth { tenant: TenantId, queue: Arc<str>, group: Option<Arc<str>>, max_bytes: usize }
+        -> Option<Depth> as Size::List;
+    /// The partitions with the most pending messages, of one queue or of all.
+    ListLags { tenant: TenantId, queue: Option<Arc<str>>, limit: u32 } -> Vec<PartitionLag> as Size::List;
+    /// The partitions that were written to since a time.
+    ListChanged { tenant: TenantId, entries: Vec<ChangedEntry> } -> ChangedPartitions as Size::List;
+    /// Queues with their counts, newest first.
+    ListSummaries { page: SummaryPage } -> Vec<QueueSummary> as Size::List;
+    /// Where groups are.
+    ListPositions { page: PositionsPage } -> Positions as Size::List;
+
+    /// Traces, oldest first, and the number of all that match. The page ends once its data has more than `max_bytes`.
+    FindTraces { tenant: TenantId, filter: TraceFilter, page: Page, max_bytes: usize }
+        -> (Vec<TraceRow>, u64) as Size::Large;
+    /// The names of traces, those of the newest first, and the number of all.
+    ListTraceNames { tenant: TenantId, page: Page } -> (Vec<TraceName>, u64) as Size::List;
+
+    /// Dead letters, the newest failure first.
+    ListLetters { list: LetterList } -> LetterPage as Size::List;
+    /// Dead letters by partition and offset, with up to `max_bytes` of records but at least one. `None` leaves those out.
+    SelectLetters { selection: LetterSelection, limit: u32, max_bytes: Option<u32> } -> LetterPage as Size::List;
+    /// The number of dead letters, counted up to a limit.
+    CountLetters { selection: LetterSelection, limit: u32 } -> u64 as Size::Small;
+    /// The dead letters of one message, at most 1,000.
+    GetLetters { message: MessageAddress } -> LetterPage as Size::List;
+    /// Messages, the newest first.
+    ListMessages { list: MessageList } -> MessagePage as Size::Large;
+    /// One message.
+    GetMessage { address: MessageAddress } -> Option<MessageDetail> as Size::Large;
+
+    /// Queues as Kafka's topics, by name and up to a [limit](queen_model::read::TOPICS_LISTED_MAX), or the one with this id.
+    ListTopics { tenant: TenantId, id: Option<QueueId> }
+        -> Vec<TopicRow> as if id.is_some() { Size::Small } else { Size::List };
+    /// The segment that a target chooses, if any. If the log starts inside it, its time may be that of a deleted record: then
+    /// the one follows that the target chooses among the later ones.
+    FindSegmentAt { partition: PartitionId, target: TimeTarget } -> Vec<TimedSegment> as Size::List;
+    /// The names and stored bytes of a queue's first 100,000 partitions.
+    ListPartitionBytes { queue: QueueId } -> Vec<(Arc<str>, u64)> as Size::List;
+
+    /// Whether a Kafka group has a snapshot.
+    HasSnapshot { group: GroupId } -> bool as Size::Small;
+    /// A tenant's groups by name, at most 100,000, or the one with this name. Those of HTTP's clients have no presence.
+    ListGroups { tenant: TenantId, name: Option<Arc<str>> }
+        -> Vec<(Arc<str>, Option<Presence>)> as if name.is_some() { Size::Small } else { Size::Page };
+    /// The later of a group's keys and cursors, in this queue or in all, by the names of the queues.
+    GetCommitted { group: GroupId, queue: Option<QueueId> } -> Vec<TopicOffsets> as Size::Page;
+    /// The next 1,000 groups of all tenants that have a snapshot, and either no live presence or a last takeover by this name.
+    ListUnattended { after: Option<GroupId>, or_taken_by: Option<Arc<str>> } -> Vec<GroupId> as Size::Small;
+    /// The next 1,000 groups of all tenants that have not been written for so long. `None` lists no group with offsets.
+    ListIdle { after: Option<GroupId>, with_offsets_us: Option<i64>, without_offsets_us: i64 }
+        -> Vec<GroupId> as Size::Small;
+
+    /// What tenants have used over all brokers, by tenant.
+    ListUsage { after: Option<TenantId>, limit: u32 } -> Vec<(TenantId, DurableUsage)> as Size::Small;
+    /// What a tenant stores besides messages, from after a key on.
+    MeasureStored { tenant: TenantId, after: Option<KeyName> } -> StoredPage as Size::Page;
+    /// The backlogs in a page of partitions.
+    SurveyPartitions { page: SurveyPage } -> SurveyFindings as Size::Page;
+    /// The number of queues, and the names of the newest.
+    CountQueues { limit: u32 } -> QueueList as Size::Small;
+
+    /// All declarations of ephemeral queues.
+    LoadDeclarations -> Vec<Declaration> as Size::List;
+    /// All switches, grants and features.
+    LoadControl -> Control as Size::List;
+    /// The features that are on.
+    LoadFeatures -> Features as Size::Small;
+    /// The list of encryption keys, without the rows of one.
+    ListKeys { except: Option<KeyId> } -> KeyTable as Size::List;
+    /// Ends when the synchronous standby, if there is one, has all commits that can be read now.
+    AwaitStandby -> () as Size::Small;
+}

@@ -1,0 +1,46 @@
+//! What the change of keys reads of a database: seals as numbers, and the copies of messages in dead letters and timers.
+
+use std::{fmt::Debug, sync::Arc};
+
+use queen_model::{
+    encryption::{KeyId, Seal},
+    id::Uuid,
+};
+
+/// The maximum number of dead letters, timers or queues in a page.
+pub const PAGE_ROWS: u32 = 500;
+
+/// A page ends with the row that brings it to this size.
+pub const PAGE_BYTES: u32 = 2 << 20;
+
+/// Its number in the tables.
+pub fn number_of(seal: Seal) -> i64 {
+    seal.map_or(0, |key| key.number().into())
+}
+
+/// The reverse of [`number_of`].
+pub fn seal_of(number: i64) -> Seal {
+    KeyId::of(number as u32)
+}
+
+/// The record of a dead letter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LetterCopy {
+    /// The letter's id.
+    pub id: Uuid,
+    /// Its offset, as the table has it.
+    pub offset: i64,
+    /// The record.
+    pub record: Vec<u8>,
+}
+
+/// The payload of a timer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TimerCopy {
+    /// The timer's key.
+    pub key: Arc<str>,
+    /// Its number, which changes when it is scheduled again.
+    pub number: i64,
+    /// The payload.
+    pub payload: Vec<u8>,
+}

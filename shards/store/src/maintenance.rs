@@ -1,0 +1,80 @@
+//! The thread `queen-maintain`. It is not pinned, and no client waits for it.
+
+use std::{cell::RefCell, future::Future, rc::Rc, time::Instant};
+
+use futures_channel::{mpsc::UnboundedSender, oneshot};
+use futures_util::future::{LocalBoxFuture, join, select};
+use queen_contracts::queries::Output;
+use queen_model::store::StoreFailure;
+use queen_runtime as rt;
+use queen_runtime::{Driver, Executor, ExecutorError, ExecutorOptions, JoinHandle};
+use queen_storage::{
+    bodies::bursts::Bursts,
+    job::Job,
+    maintenance::{Host, Maintenance},
+    outcomes,
+    outcomes::Reply,
+    random,
+};
+
+/// The handle of the thread. Dropping it gives up all jobs, and waits for the thread.
+pub(crate) struct MaintenanceThread(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
+
+struct Runtime {
+    /// Each job waits for its query, which limits their number.
+    to_role: UnboundedSender<(Job, Reply)>,
+    bursts: RefCell<Bursts>,
+}
+
+impl MaintenanceThread {
+    /// Starts the jobs, and beside them what the database has to do on their thread.
+    pub(crate) fn start<F: Future + 'static>(
+        maintenance: Maintenance,
+        to_role: UnboundedSender<(Job, Reply)>,
+        serve: impl FnOnce() -> F + Send + 'static,
+    ) -> Result<Self, ExecutorError> {
+        // A ring would take locked memory, for a few timers.
+        let options =
+            ExecutorOptions { driver: rt::RUNTIME.has_epoll().then_some(Driver::Epoll), ..Default::default() };
+        let (stop, stopped) = oneshot::channel();
+        let thread = Executor::spawn("queen-maintain", options, move || async move {
+            let host = Rc::new(Runtime { to_role, bursts: Bursts::begin().into() });
+            select(stopped, Box::pin(join(maintenance.run(host), serve()))).await;
+        })?;
+        Ok(Self(Some((stop, thread))))
+    }
+}
+
+impl Drop for MaintenanceThread {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.0.take() {
+            drop(stop);
+            // The panic hook has reported a panic of the thread already.
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Host for Runtime {
+    fn run(&self, job: Job) -> LocalBoxFuture<'static, Result<Output, StoreFailure>> {
+        let (reply, result) = outcomes::reply();
+        drop(self.to_role.unbounded_send((job, reply)));
+        Box::pin(result)
+    }
+
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
+
+    fn sleep_until(&self, at: Instant) -> LocalBoxFuture<'static, ()> {
+        Box::pin(rt::sleep_until(at))
+    }
+
+    fn pause(&self) {
+        self.bursts.borrow_mut().pause();
+    }
+
+    fn random(&self) -> i64 {
+        random::number()
+    }
+}
