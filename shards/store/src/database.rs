@@ -31,15 +31,16 @@ use queen_postgres::{Postgres, PostgresConfig, PostgresInit};
 use queen_runtime as rt;
 use queen_sqlite::{DATABASE_FILE, FileOptions, Sqlite, Threads};
 use queen_storage::{
-    compaction,
     job::{Job, Outcome},
-    maintenance::Maintenance,
     outcomes,
     outcomes::{Outcomes, Reply},
     tier::{TierConfig, reader::Reader},
 };
 
-use crate::{StoreError, maintenance::MaintenanceThread};
+use crate::{
+    StoreError,
+    maintenance::{Maintenance, compaction, thread::MaintenanceThread},
+};
 
 /// Which database to use, and how to connect to it.
 #[derive(Clone, Debug)]

@@ -9,7 +9,7 @@
 mod config;
 mod database;
 mod error;
-mod maintenance;
+pub mod maintenance;
 mod role;
 mod spool;
 mod tier_commands;
@@ -17,6 +17,10 @@ mod tier_commands;
 pub use config::StoreConfig;
 pub use database::{Database, DatabaseConfig, DatabaseInit, DatabaseOptions, OpenDatabase};
 pub use error::StoreError;
+pub use maintenance::tier::{
+    check::{CheckOptions, CheckReport},
+    ownership::Ownership,
+};
 pub use queen_model::{
     encryption::{Key, KeyRing, MalformedKey},
     health::Health,
@@ -33,7 +37,7 @@ pub use queen_storage::{
     bodies::Reference,
     disk,
     migration::SchemaVersion,
-    tier::{CheckOptions, CheckReport, Ownership, TierConfig, TierError, TierMode},
+    tier::{TierConfig, TierError, TierMode},
 };
 pub use role::{OnEvent, Store, run};
 pub use spool::{SPOOL_DIRECTORY, SpoolConfig, SpoolError, create_durably, format as spool_format, spooled_bytes};

@@ -4,9 +4,9 @@ use std::{future::ready, path::Path};
 
 use queen_postgres::OwnConnection;
 use queen_runtime::{Executor, ExecutorOptions};
-use queen_storage::tier::{CheckOptions, CheckReport, Ownership, TierConfig, TierError, check};
+use queen_storage::tier::{TierConfig, TierError};
 
-use crate::DatabaseConfig;
+use crate::{CheckOptions, CheckReport, DatabaseConfig, Ownership, maintenance::tier::check};
 
 /// Compares the bucket with the index of a database, which is in `dir` if it is embedded. This blocks. `on_object` is told
 /// how many objects are done, and how many there are.

@@ -2,8 +2,8 @@
 //!
 //! | part | has |
 //! |---|---|
-//! | [`job`], [`outcomes`] | what the store role asks of a database, and the way back for the results |
-//! | [`bodies`], [`compaction`], [`encryption`], [`tier`] | the work on stored bodies, and the traits through which it reaches a database |
+//! | [`job`], [`queries`], [`outcomes`] | what the store role asks of a database, and the way back for the results |
+//! | [`bodies`], [`encryption`], [`tier`] | the forms and places of stored bodies |
 //! | [`facade`] | the offsets that facades keep in keys |
 //! | [`migration`], [`retention`], [`traces`] | rules that are the same on both |
 //! | [`key_range`], [`limit`], [`options_text`], [`transaction_row`] | the stored forms of some values |
@@ -12,14 +12,12 @@
 //! Its log lines have targets below `queen_store`, by which operators filter them.
 
 pub mod bodies;
-pub mod compaction;
 pub mod disk;
 pub mod encryption;
 pub mod facade;
 pub mod job;
 pub mod key_range;
 pub mod limit;
-pub mod maintenance;
 pub mod migration;
 pub mod options_text;
 pub mod outcomes;

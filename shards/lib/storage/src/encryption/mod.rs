@@ -9,14 +9,12 @@
 
 mod copies;
 pub mod payloads;
-mod rotation;
 
 use std::time::Duration;
 
 use queen_model::{options::QueueOptions, row::QueueRow};
 
 pub use self::copies::{LetterCopy, PAGE_BYTES, PAGE_ROWS, TimerCopy, number_of, seal_of};
-pub(crate) use self::rotation::Rotation;
 
 const LOG_TARGET: &str = "queen_store::encryption";
 

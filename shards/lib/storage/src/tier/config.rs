@@ -13,7 +13,8 @@ const OBJECT_BYTES_MAX: u64 = 64 << 20;
 /// refused when it could delete what the original needs.
 const TOKEN_PARTS: u32 = 8;
 const TOKEN_PERIOD_MIN: Duration = Duration::from_secs(1);
-pub(super) const TOKEN_PERIOD_MAX: Duration = Duration::from_mins(1);
+/// The longest such period.
+pub const TOKEN_PERIOD_MAX: Duration = Duration::from_mins(1);
 
 /// The settings of tiering.
 #[derive(Clone, Debug)]
@@ -39,17 +40,17 @@ pub struct TierConfig {
 
 impl TierConfig {
     /// The memory for uploads.
-    pub(super) fn upload_bytes(&self) -> u64 {
+    pub fn upload_bytes(&self) -> u64 {
         self.memory_bytes as u64 / 4
     }
 
     /// The size of a full object.
-    pub(super) fn object_bytes(&self) -> u64 {
+    pub fn object_bytes(&self) -> u64 {
         (self.upload_bytes() / FULL_UPLOADS).clamp(OBJECT_BYTES_MIN, OBJECT_BYTES_MAX)
     }
 
     /// How often the owner changes its token.
-    pub(super) fn token_period(&self) -> Duration {
+    pub fn token_period(&self) -> Duration {
         (self.delete_after / TOKEN_PARTS).clamp(TOKEN_PERIOD_MIN, TOKEN_PERIOD_MAX)
     }
 }

@@ -23,7 +23,7 @@ pub const RECENT_ROWS: u32 = 16_384;
 /// For how long a broker is the mover after it has last said so.
 pub const LEASE_US: i64 = 15_000_000;
 
-/// What ties a store to its bucket. See [`ownership`](super::ownership).
+/// What ties a store to its bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BucketOwner {
     /// The same in all copies of the store.

@@ -1,42 +1,17 @@
-//! Tiering: old bodies move to a bucket in object storage, and the database stays the index.
-//!
-//! An object is one more kind of [holder](crate::bodies). It has a row from before its upload until after its deletion, so a
-//! crash at any step leaves nothing in the bucket that the index does not know:
+//! Bodies in a bucket: what both databases know of them, and how they are read. The store's maintenance moves them.
 //!
 //! ```text
-//! open ──► upload ──► sealed ──► condemned ──► delete ──► no row
-//!   │                 rows name it   ▲      after a delay
-//!   └────── unfinished for long ─────┘
+//! index   the rows of a database      names    of objects, and of places in them
+//! reader  reads bodies for loads      outages  which reads are left alone
 //! ```
-//!
-//! No commit waits for the bucket. Only readers of moved bodies do, and they hold up nobody else.
-//!
-//! ```text
-//! mover      its steps, and the lease         index      the rows of a database
-//! selection  which bodies are due             upload     packs them into an object
-//! reaper     frees and deletes objects        recall     brings bodies back
-//! ownership  whose the bucket is              names      of objects, and of places in them
-//! reader     reads bodies for loads           check      the operator's commands
-//! pace       how fast bodies move             outages    which reads are left alone
-//! ```
-//!
-//! Tiering needs no store feature of its own: `bodiesApart` already keeps out the releases that know no holders. Bodies
-//! in rows move too, or a queue with small commits would never leave the disk.
 
-pub mod check;
 mod config;
 pub mod index;
-pub mod mover;
 pub mod names;
 mod outages;
-pub(crate) mod ownership;
-mod pace;
+pub mod owner_file;
 mod read_ahead;
 pub mod reader;
-mod reaper;
-mod recall;
-mod selection;
-mod upload;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -44,11 +19,7 @@ use queen_bucket::BucketError;
 use queen_contracts::tier::TierFigures;
 use queen_model::store::StoreFailure;
 
-pub use self::{
-    check::{CheckOptions, CheckReport},
-    config::{TierConfig, TierMode},
-    ownership::Ownership,
-};
+pub use self::config::{TOKEN_PERIOD_MAX, TierConfig, TierMode};
 
 /// What the log says while the feature for bodies cannot end.
 pub const WAITS_FOR_OBJECTS: &str =
@@ -88,10 +59,11 @@ impl From<StoreFailure> for TierError {
 
 /// The figures, which the mover and the readers write and the store role reads.
 #[derive(Debug, Default)]
-pub(crate) struct Report(Mutex<TierFigures>);
+pub struct Report(Mutex<TierFigures>);
 
 impl Report {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, TierFigures> {
+    /// The figures, for as long as the guard is kept.
+    pub fn lock(&self) -> MutexGuard<'_, TierFigures> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

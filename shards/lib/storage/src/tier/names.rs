@@ -8,7 +8,7 @@ use std::{fmt, ops::Range};
 use crate::bodies::Reference;
 
 /// The folder of all objects with bodies.
-pub(super) const FOLDER: &str = "bodies";
+pub const FOLDER: &str = "bodies";
 
 /// An object. It is displayed as its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -26,13 +26,13 @@ impl ObjectId {
     }
 
     /// The `at` of a reference to this position.
-    pub(super) fn at(self, position: u32) -> u64 {
+    pub fn at(self, position: u32) -> u64 {
         u64::from(self.tag.cast_unsigned()) << 32 | u64::from(position)
     }
 }
 
 /// Whether a broker may have written this: an object, or what a killed upload leaves of one in a directory.
-pub(super) fn is_of_object(name: &str) -> bool {
+pub fn is_of_object(name: &str) -> bool {
     let parse = || {
         let name = name.strip_suffix(".partial").unwrap_or(name);
         let (tag, number) = name.strip_prefix(FOLDER)?.strip_prefix('/')?.split_once('-')?;
@@ -66,13 +66,14 @@ impl Place {
         Some(Self { object: ObjectId { number, tag: ((reference.at >> 32) as u32).cast_signed() }, bytes, reference })
     }
 
-    pub(super) fn range(&self) -> Range<u64> {
+    /// Its bytes in the object.
+    pub fn range(&self) -> Range<u64> {
         let start = self.reference.at & u64::from(u32::MAX);
         start..start + u64::from(self.bytes)
     }
 
     /// The body in what was read from `start` on, if it is there whole and unchanged.
-    pub(super) fn body_in<'a>(&self, start: u64, read: &'a [u8]) -> Option<&'a [u8]> {
+    pub fn body_in<'a>(&self, start: u64, read: &'a [u8]) -> Option<&'a [u8]> {
         let from = self.range().start.checked_sub(start)? as usize;
         read.get(from..from + self.bytes as usize).filter(|body| self.reference.matches(body))
     }

@@ -13,7 +13,7 @@ use std::{
 use futures_util::FutureExt;
 use queen_bucket::{Bucket, Reply};
 
-use super::{names::ObjectId, ownership};
+use super::{names::ObjectId, owner_file};
 
 const LOG_TARGET: &str = "queen_store::tier::outages";
 
@@ -85,7 +85,7 @@ impl Outages {
         }
         self.objects.insert(object, Backoff(now + RETRY_AFTER));
         self.bucket = self.bucket.map(|_| Backoff(now + RETRY_AFTER));
-        self.probe.get_or_insert_with(|| ownership::probe(bucket));
+        self.probe.get_or_insert_with(|| owner_file::probe(bucket));
     }
 
     pub(super) fn bucket_failed(&mut self, bucket: &dyn Bucket, reason: &str, now: Instant) {

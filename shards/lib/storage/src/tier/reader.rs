@@ -20,7 +20,7 @@ use super::{
     Report, TierConfig,
     names::{ObjectId, Place},
     outages::Outages,
-    ownership,
+    owner_file,
     read_ahead::{ReadAhead, STREAM_BYTES_MIN},
 };
 
@@ -89,7 +89,8 @@ impl Reader {
         self.bucket.is_some()
     }
 
-    pub(super) fn report(&self) -> &Report {
+    /// Where the figures are written.
+    pub fn report(&self) -> &Report {
         &self.report
     }
 
@@ -102,7 +103,7 @@ impl Reader {
     }
 
     /// Frees what was read ahead in vain, and notes an outage that no reader has come back for.
-    pub(super) fn forget_idle(&self) {
+    pub fn forget_idle(&self) {
         let mut state = self.state();
         state.ahead.settle();
         if let Some(bucket) = &self.bucket {
@@ -188,7 +189,7 @@ impl Reader {
             Ok(pieces) => run.iter().map(|(_, place)| body(place, &pieces).ok_or(Damage::Changed)).collect(),
             Err(BucketError::NotFound) => {
                 // An empty directory may be a disk that is not mounted.
-                if let Err(reason) = ownership::expect_owner(bucket).await {
+                if let Err(reason) = owner_file::expect_owner(bucket).await {
                     self.state().outages.bucket_failed(bucket, &reason, Instant::now());
                     return Err(self.failure());
                 }

@@ -1,17 +1,20 @@
 //! Chooses the bodies that move next: those that are old enough, or the oldest while the local size is above its limit.
 
-use std::collections::{HashMap, VecDeque};
+use std::{
+    collections::{HashMap, VecDeque},
+    fmt::Debug,
+};
 
-use super::{
-    TierConfig,
-    index::{Body, Holder, Key, Local, Outcome, Status},
-    mover::micros,
-    upload::Uploads,
-};
-use crate::{
-    maintenance::scheduler::Context,
+use queen_storage::{
     queries::{ListBodiesOf, ListInlineBodies, SealHolder, SetInlineTime},
+    tier::{
+        TierConfig,
+        index::{Body, Holder, Key, Local, Outcome, Status},
+    },
 };
+
+use super::{mover::micros, upload::Uploads};
+use crate::maintenance::scheduler::Context;
 
 /// With this many sealed holders, the open one is left to grow. PostgreSQL has only 64.
 const SEALED_MAX: usize = 8;

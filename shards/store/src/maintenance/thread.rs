@@ -8,14 +8,9 @@ use queen_contracts::queries::Output;
 use queen_model::store::StoreFailure;
 use queen_runtime as rt;
 use queen_runtime::{Driver, Executor, ExecutorError, ExecutorOptions, JoinHandle};
-use queen_storage::{
-    bodies::bursts::Bursts,
-    job::Job,
-    maintenance::{Host, Maintenance},
-    outcomes,
-    outcomes::Reply,
-    random,
-};
+use queen_storage::{bodies::bursts::Bursts, job::Job, outcomes, outcomes::Reply, random};
+
+use super::{Host, Maintenance};
 
 /// The handle of the thread. Dropping it gives up all jobs, and waits for the thread.
 pub(crate) struct MaintenanceThread(Option<(oneshot::Sender<()>, JoinHandle<()>)>);

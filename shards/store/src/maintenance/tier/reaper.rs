@@ -8,20 +8,26 @@
 //!
 //! An object that cannot be deleted or recalled is tried again in a later round, and holds up nothing else.
 
-use std::time::{Duration, Instant};
+use std::{
+    fmt::Debug,
+    time::{Duration, Instant},
+};
+
+use queen_storage::{
+    queries::{CondemnOpen, ForgetObjects, ListCondemned, ListObjects, MeasureObjects, PostponeDeletion},
+    tier::{
+        Report, TierConfig, TierError,
+        index::{Apart, Object, ObjectState, Outcome, Status},
+        names::ObjectId,
+    },
+};
 
 use super::{
-    Report, TierConfig, TierError,
-    index::{Apart, Object, ObjectState, Outcome, Status},
     mover::{Progress, micros},
-    names::ObjectId,
     ownership::Claim,
     recall::recall,
 };
-use crate::{
-    maintenance::scheduler::Context,
-    queries::{CondemnOpen, ForgetObjects, ListCondemned, ListObjects, MeasureObjects, PostponeDeletion},
-};
+use crate::maintenance::scheduler::Context;
 
 /// So many objects are summed in one step.
 const MEASURED_MAX: u32 = 16;

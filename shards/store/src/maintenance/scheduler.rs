@@ -11,9 +11,8 @@ use std::{
 use futures_util::future::{Either, LocalBoxFuture, pending, select};
 use queen_contracts::queries::{Output, Query};
 use queen_model::store::StoreFailure;
+use queen_storage::job::Job;
 use tokio::sync::Notify;
-
-use crate::job::Job;
 
 /// A query that takes longer has been waiting for something, as a rule.
 const CHARGE_MAX: Duration = Duration::from_millis(500);

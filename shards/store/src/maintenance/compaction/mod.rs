@@ -7,6 +7,7 @@ mod rows;
 
 use std::{
     collections::HashMap,
+    fmt::Debug,
     mem,
     ops::Range,
     sync::Arc,
@@ -26,12 +27,9 @@ use queen_model::{
     segment::{SegmentError, compacted::CACHED_MAX_MS},
     store::{Admin, Create, StoreFailure, Work},
 };
-
-use self::rows::PartitionRows;
-use crate::{
+use queen_storage::{
     bodies::claim::{Claim, PAGE_ROWS, PartitionState},
     job::Job,
-    maintenance::scheduler::Context,
     options_text,
     outcomes::Outcomes,
     queries::{
@@ -39,6 +37,9 @@ use crate::{
     },
     retention::REMOVAL_DELAY_US,
 };
+
+use self::rows::PartitionRows;
+use crate::maintenance::scheduler::Context;
 
 const LOG_TARGET: &str = "queen_store::compaction";
 
@@ -80,7 +81,7 @@ enum CompactionError {
 }
 
 /// Whether a job may give compaction work.
-pub fn may_bring_work(job: &Job) -> bool {
+pub(crate) fn may_bring_work(job: &Job) -> bool {
     let is_compacted =
         |create: &Create| matches!(create, Create::Queue { options, .. } if Policy::of(options).is_some());
     match job {

@@ -9,18 +9,18 @@ use bytes::Bytes;
 use futures_util::{FutureExt, future::Shared};
 use queen_bucket::{Bucket, Reply};
 use queen_model::id::PartitionId;
-
-use super::{
-    TierConfig,
-    index::{Body, ObjectState, Outcome, Packed},
-    names::ObjectId,
-    pace::{Pace, Throttle},
-};
-use crate::{
+use queen_storage::{
     bodies::{Reference, replace::StoredSegment},
-    maintenance::scheduler::Context,
     queries::{BeginObject, PointToObject, ReadSegments},
+    tier::{
+        TierConfig,
+        index::{Body, ObjectState, Outcome, Packed},
+        names::ObjectId,
+    },
 };
+
+use super::pace::{Pace, Throttle};
+use crate::maintenance::scheduler::Context;
 
 /// How many rows one commit points to the object. On SQLite all other commits wait meanwhile.
 const POINT_ROWS: usize = 128;

@@ -1,5 +1,5 @@
 //! Maintenance: the work on stored data that no client waits for. Its jobs share one thread and one budget, and reach the
-//! database through [queries](crate::queries) like everybody else.
+//! database through [queries](queen_storage::queries) like everybody else.
 //!
 //! | job | does |
 //! |---|---|
@@ -10,22 +10,29 @@
 //!
 //! The jobs know the world only as a [`Host`], so a simulation can run them.
 
-pub mod scheduler;
+pub(crate) mod compaction;
+mod rotation;
+mod scheduler;
+pub(crate) mod thread;
+pub(crate) mod tier;
 
 use std::{fmt::Debug, rc::Rc, sync::Arc, time::Duration};
 
 use futures_util::future::join5;
 use queen_model::encryption::KeyRing;
+use queen_storage::{
+    job::SpaceStep,
+    outcomes::Outcomes,
+    tier::{TierConfig, reader::Reader},
+};
 use tokio::sync::Notify;
 
 pub use self::scheduler::Host;
-use self::scheduler::{Context, Scheduler};
-use crate::{
+use self::{
     compaction::Compactor,
-    encryption::Rotation,
-    job::SpaceStep,
-    outcomes::Outcomes,
-    tier::{TierConfig, mover::Mover, reader::Reader},
+    rotation::Rotation,
+    scheduler::{Context, Scheduler},
+    tier::mover::Mover,
 };
 
 /// Compaction and the change of keys begin this long after the start, and a wake-up starts no round of compaction sooner

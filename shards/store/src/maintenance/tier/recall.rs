@@ -4,15 +4,19 @@
 //! way into the bucket, and one order of steps that has to survive a crash. In return these bytes pass through the WAL
 //! again.
 
-use super::{index::Outcome, names::ObjectId, upload::Source};
-use crate::{
+use std::fmt::Debug;
+
+use queen_storage::{
     bodies::{
         Reference,
         replace::{Replacement, StoredSegment},
     },
-    maintenance::scheduler::Context,
     queries::{ListBodiesIn, ReplaceSegments},
+    tier::{index::Outcome, names::ObjectId},
 };
+
+use super::upload::Source;
+use crate::maintenance::scheduler::Context;
 
 /// What has come of a recall.
 #[derive(Clone, Copy, Debug, Default)]

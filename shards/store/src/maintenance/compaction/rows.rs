@@ -9,15 +9,15 @@ use queen_model::{
     kafka::transactions::AbortedRange,
     store::StoreFailure,
 };
-
-use crate::{
+use queen_storage::{
     bodies::{
         claim::Claim,
         replace::{Replacement, StoredSegment},
     },
-    maintenance::scheduler::Context,
     queries::{ReadAborted, ReadOutlines, ReadSegments, ReplaceSegments},
 };
+
+use crate::maintenance::scheduler::Context;
 
 pub(super) struct PartitionRows<'a> {
     pub(super) cx: &'a Context,

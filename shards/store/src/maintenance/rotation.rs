@@ -7,6 +7,7 @@
 
 use std::{
     collections::VecDeque,
+    fmt::Debug,
     ops::Range,
     sync::Arc,
     time::{Duration, Instant},
@@ -27,16 +28,16 @@ use queen_model::{
     store::StoreFailure,
     stored::StoredBody,
 };
-
-use super::{INTERVAL, SILENCE_MAX_US};
-use crate::{
+use queen_storage::{
     bodies::replace::Replacement,
-    maintenance::scheduler::Context,
+    encryption::{INTERVAL, SILENCE_MAX_US},
     queries::{
         LeadRotation, ListPartitionStates, ReadLetterCopies, ReadSegments, ReadTimerCopies, ReplaceLetterCopies,
         ReplaceSegments, ReplaceTimerCopies, RetireSeal,
     },
 };
+
+use crate::maintenance::scheduler::Context;
 
 const LOG_TARGET: &str = "queen_store::encryption::rotation";
 

@@ -1,6 +1,7 @@
 //! What a broker does about its bucket. The one with the lease moves and deletes.
 
 use std::{
+    fmt::Debug,
     pin::pin,
     sync::Arc,
     time::{Duration, Instant},
@@ -8,21 +9,23 @@ use std::{
 
 use futures_util::future::select;
 use queen_contracts::tier::TierPhase;
+use queen_storage::{
+    queries::{CountObjects, GetTierStatus, MeasureLocal, SetInlineTime, TakeLease},
+    tier::{
+        TierConfig, TierError, TierMode,
+        index::{Apart, LEASE_US, Outcome, Status},
+        reader::Reader,
+    },
+};
 
 use super::{
-    TierConfig, TierError, TierMode,
-    index::{Apart, LEASE_US, Outcome, Status},
     ownership::Claim,
     pace::Pacer,
-    reader::Reader,
     reaper::Reaper,
     selection::{Due, Selection},
     upload::Uploads,
 };
-use crate::{
-    maintenance::scheduler::Context,
-    queries::{CountObjects, GetTierStatus, MeasureLocal, SetInlineTime, TakeLease},
-};
+use crate::maintenance::scheduler::Context;
 
 const LOG_TARGET: &str = "queen_store::tier::mover";
 

@@ -4,13 +4,20 @@
 //! commit that needs one of them waits. So the mover takes small steps within the budget of maintenance, unless it
 //! falls behind its rate that way.
 
-use std::time::{Duration, Instant};
-
-use super::{
-    TierConfig,
-    index::{Local, Outcome, RECENT_ROWS, Recent},
+use std::{
+    fmt::Debug,
+    time::{Duration, Instant},
 };
-use crate::{maintenance::scheduler::Context, queries::MeasureRecent};
+
+use queen_storage::{
+    queries::MeasureRecent,
+    tier::{
+        TierConfig,
+        index::{Local, Outcome, RECENT_ROWS, Recent},
+    },
+};
+
+use crate::maintenance::scheduler::Context;
 
 /// The mover is this much faster than the producers, so that it catches up.
 const LEAD_PERCENT: u64 = 150;

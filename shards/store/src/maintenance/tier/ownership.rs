@@ -17,24 +17,23 @@
 
 use std::{
     cell::RefCell,
+    fmt::Debug,
     time::{Duration, Instant},
 };
 
 use queen_bucket::{Bucket, BucketError};
+use queen_storage::{
+    queries::{GetBucketOwner, SetTokens},
+    tier::{
+        TOKEN_PERIOD_MAX, TierConfig, TierError,
+        index::{BucketOwner, LEASE_US, Outcome},
+        owner_file::{BYTES_MAX, NAME},
+    },
+};
 use serde_json::{Value, json};
 
-use super::{
-    TierConfig, TierError,
-    config::TOKEN_PERIOD_MAX,
-    index::{BucketOwner, LEASE_US, Outcome},
-};
-use crate::{
-    maintenance::scheduler::Context,
-    queries::{GetBucketOwner, SetTokens},
-};
+use crate::maintenance::scheduler::Context;
 
-const NAME: &str = "owner.json";
-const BYTES_MAX: u64 = 4096;
 const TOKENS_MAX: usize = 64;
 
 /// Whose a bucket is, as a store sees it.
@@ -98,21 +97,6 @@ async fn read(bucket: &dyn Bucket, store: &BucketOwner) -> Outcome<(Ownership, V
 
 fn is_of_another_instance(owner: &Value, store: &BucketOwner) -> bool {
     owner["instance"].as_str().is_some_and(|instance| instance != store.instance)
-}
-
-/// Fails if the bucket as a whole cannot be read. The request is under way from the call on.
-pub(super) fn probe(bucket: &dyn Bucket) -> queen_bucket::Reply<()> {
-    let read = bucket.get(NAME, 0..BYTES_MAX);
-    Box::pin(async move { read.await.err().filter(|error| *error != BucketError::NotFound).map_or(Ok(()), Err) })
-}
-
-/// Fails with the reason unless the bucket is somebody's, as every one is that has had objects.
-pub(super) async fn expect_owner(bucket: &dyn Bucket) -> Result<(), Box<str>> {
-    match bucket.get(NAME, 0..BYTES_MAX).await {
-        Ok(_) => Ok(()),
-        Err(BucketError::NotFound) => Err(format!("it has not even {NAME}: check QUEEN_TIER_URL").into()),
-        Err(BucketError::Unavailable(reason)) => Err(reason),
-    }
 }
 
 /// A mover's claim to the bucket.

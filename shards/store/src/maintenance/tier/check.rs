@@ -3,6 +3,7 @@
 
 use std::{
     collections::{HashMap, HashSet},
+    fmt::Debug,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -10,15 +11,17 @@ use futures_util::future::{LocalBoxFuture, join_all};
 use queen_bucket::{Bucket, BucketError, Listed};
 use queen_contracts::queries::{Output, Query};
 use queen_model::store::StoreFailure;
-
-use super::{
-    TierConfig, TierError,
-    index::{Object, ObjectState},
-    names::{FOLDER, Place, is_of_object},
-    ownership,
-    ownership::Ownership,
+use queen_storage::{
+    queries::{AnyMaintenance, GetBucketOwner, ListBodiesIn, ListObjects},
+    tier::{
+        TierConfig, TierError,
+        index::{Object, ObjectState},
+        names::{FOLDER, Place, is_of_object},
+        owner_file,
+    },
 };
-use crate::queries::{AnyMaintenance, GetBucketOwner, ListBodiesIn, ListObjects};
+
+use super::{ownership, ownership::Ownership};
 
 /// A check reads this much of an object at a time.
 const READ_BYTES: u64 = 8 << 20;
@@ -121,7 +124,7 @@ pub async fn check(
                 Ok(None) => missing.push(name),
                 Ok(Some(_)) => damaged.push(name),
                 Err(TierError::Bucket(reason)) => {
-                    ownership::probe(bucket).await?;
+                    owner_file::probe(bucket).await?;
                     why_unreadable.get_or_insert(reason.into_string());
                     unreadable.push(name);
                 }
