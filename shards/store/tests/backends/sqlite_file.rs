@@ -7,12 +7,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_model::store::{Batch, StoreFailure, Work};
+use queen_contracts::queries::{reads::ListGroups, writes::TakeGroup};
+use queen_model::{
+    kafka::groups::{GroupId, Takeover},
+    store::{Batch, StoreFailure, Work},
+};
 use queen_runtime as rt;
 use queen_store::DATABASE_FILE;
 use queen_testing::{TIMEOUT, short_or_long};
 
-use crate::rig::{MIB, Rig, append};
+use crate::rig::{MIB, Rig, TENANT, append};
 
 /// How often the WAL has started over: the checkpoint sequence number in its header.
 fn wal_starts(dir: &Path) -> u32 {
@@ -89,5 +93,26 @@ fn a_refused_job_leaves_nothing_and_the_others_of_its_transaction_are_written_on
             assert!(rig.appended(written).await.is_some());
         }
         assert_eq!(rig.count("SELECT count(*) FROM segment"), 50);
+    });
+}
+
+/// On the writer, the list would wait behind the write and then fail for want of the lock, which is held until it is answered.
+#[test]
+fn groups_are_listed_while_the_writer_is_blocked() {
+    Rig::on_sqlite_in(async |rig, dir| {
+        let take = |name: &str| {
+            let group = GroupId { tenant: TENANT, name: name.into() };
+            TakeGroup { takeover: Takeover { group, fence: None, by: "own".into() } }
+        };
+        rig.query(take("stored")).await.expect("it is not fenced");
+        let holder = rusqlite::Connection::open(dir.join(DATABASE_FILE)).expect("it opens again");
+        holder.busy_timeout(TIMEOUT).expect("a number");
+        holder.execute_batch("BEGIN IMMEDIATE").expect("it gets the lock");
+        let blocked = rig.database.query(take("blocked"));
+        let groups = rig.query(ListGroups { tenant: TENANT, name: None }).await;
+        assert_eq!(groups.iter().map(|(name, _)| &**name).collect::<Vec<_>>(), ["stored"]);
+        drop(holder);
+        // On a slow machine the writer has given up by now.
+        drop(blocked.await);
     });
 }

@@ -49,7 +49,7 @@ pub async fn run_all(meter: &Meter<'_>) {
     meter.query(10, ReplaceTimerCopies { tenant: TENANT, queue: "wide".into(), timers }).await;
 }
 
-async fn load(meter: &Meter<'_>, load: Load) -> Loaded {
+pub async fn load(meter: &Meter<'_>, load: Load) -> Loaded {
     match meter.work(1, Work::Load(load)).await {
         Done::Loaded(loaded) => loaded,
         other => panic!("{other:?}"),

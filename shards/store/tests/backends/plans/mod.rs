@@ -4,6 +4,7 @@
 mod compaction;
 mod encryption;
 mod jobs;
+mod maintenance;
 mod meter;
 mod timers;
 
@@ -20,7 +21,8 @@ const OTHERS: u64 = 2000;
 fn on_all_tables(statement: &str) -> String {
     format!(
         "SELECT format('{statement}', oid::regclass) FROM pg_class
-        WHERE relnamespace = 'queen'::regnamespace AND relkind = 'r' AND relname NOT IN ('state', 'feature', 'holder')
+        WHERE relnamespace = 'queen'::regnamespace AND relkind = 'r'
+            AND relname NOT IN ('state', 'feature', 'holder', 'tier')
         \\gexec\n"
     )
 }
@@ -46,6 +48,7 @@ fn check_jobs_after(history: &str) {
             let meter = Meter::new(rig, &database);
             jobs::run_all(&meter, name, 100).await;
             encryption::run_all(&meter).await;
+            maintenance::run_all(&meter).await;
             if name == "late" {
                 compaction::run_all(&meter, name).await;
             }
