@@ -22,7 +22,7 @@ use super::{
     write::{add_bodies, insert_bodies, open_table},
 };
 use crate::{
-    commits::columns::Columns,
+    commits::columns::{Columns, types},
     connection::session::{QueryError, Sql},
     queries::{
         MaintenanceDb,
@@ -108,25 +108,7 @@ const REPLACE: Sql = Sql {
             WHERE id = $1 AND measured_next > $2 AND (SELECT holds FROM verdict))
         SELECT holds FROM verdict"
     ),
-    types: &[
-        Type::UUID,
-        Type::INT8,
-        Type::INT8,
-        Type::INT8,
-        Type::TEXT,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::BOOL_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::BYTEA_ARRAY,
-        Type::INT8_ARRAY,
-        Type::BYTEA_ARRAY,
-        Type::INT4_ARRAY,
-        Type::INT4_ARRAY,
-        Type::BYTEA,
-    ],
+    types: types![UUID, INT8, INT8, INT8, TEXT, INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, BOOL_ARRAY, INT8_ARRAY, INT8_ARRAY, BYTEA_ARRAY, INT8_ARRAY, BYTEA_ARRAY, bodies],
 };
 
 impl Run<ReadSegments> for MaintenanceDb<'_> {

@@ -15,7 +15,7 @@ use super::{
     write::{add_bodies, insert_bodies, open_table},
 };
 use crate::{
-    commits::columns::Columns,
+    commits::columns::{Columns, types},
     connection::session::{QueryError, Session, Sql},
     queries::values::{Id, count, get, id},
 };
@@ -55,18 +55,7 @@ const MOVE: Sql = Sql {
         ")
         SELECT count(*) FROM held"
     ),
-    types: &[
-        Type::INT4,
-        Type::UUID_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::BOOL_ARRAY,
-        Type::BOOL_ARRAY,
-        Type::INT4_ARRAY,
-        Type::INT4_ARRAY,
-        Type::BYTEA,
-        Type::INT8_ARRAY,
-    ],
+    types: types![INT4, UUID_ARRAY, INT8_ARRAY, INT8_ARRAY, BOOL_ARRAY, BOOL_ARRAY, bodies, INT8_ARRAY],
 };
 
 /// What a step has found.

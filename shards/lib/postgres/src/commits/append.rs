@@ -6,14 +6,14 @@
 //! mark tells which.
 
 use queen_model::store::{Batch, Committed};
-use tokio_postgres::types::Type;
 
 use super::{
     columns::Columns,
-    commit::{Forms, insert_segments, types_with_segments},
+    commit::{Forms, insert_segments},
 };
 use crate::{
     bodies::write::{Apart, append_apart},
+    commits::columns::types,
     connection::session::{QueryError, Session, Sql},
     queries::{
         aborted,
@@ -39,11 +39,8 @@ macro_rules! append_segments {
 }
 /// Returns the segments that were written, and the time.
 const APPEND: Forms = Forms {
-    plain: Sql { text: append_segments!(), types: types_with_segments!([], []) },
-    with_visibility: Sql {
-        text: append_segments!("$12, $13, $14"),
-        types: types_with_segments!([], [], with_visibility),
-    },
+    plain: Sql { text: append_segments!(), types: types![appends] },
+    with_visibility: Sql { text: append_segments!("$12, $13, $14"), types: types![appends, visibility] },
     with_bodies: Sql {
         text: concat!(
             clock!(),
@@ -54,7 +51,7 @@ const APPEND: Forms = Forms {
             ),
             " SELECT partition_id, stamp_us, (SELECT now_us FROM clock) FROM appended"
         ),
-        types: types_with_segments!([], [], with_bodies),
+        types: types![appends, visibility, bodies],
     },
 };
 
@@ -69,7 +66,7 @@ const MARKED: Sql = Sql {
         segment_at!("a.partition_id", "a.base"),
         " s WHERE s.mark = a.mark) s ON true"
     ),
-    types: &[Type::UUID_ARRAY, Type::INT8_ARRAY, Type::INT8_ARRAY],
+    types: types![marks],
 };
 
 /// Commits a batch without cursors. `is_retry` means that an earlier attempt may have committed it.

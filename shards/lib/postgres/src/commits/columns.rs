@@ -12,6 +12,40 @@ use tokio_postgres::types::ToSql;
 
 use crate::queries::values::{Id, Joined};
 
+/// The types of a statement's parameters. A name in lower case stands for all that the method `add_…` of that name adds, and
+/// `lane` for the id of a lane and the number of its batch.
+macro_rules! types {
+    ($($name:ident),*) => { types!(@ [] $($name)*) };
+    (@ $done:tt lane $($rest:tt)*) => { types!(@ $done UUID INT8 $($rest)*) };
+    (@ $done:tt appends $($rest:tt)*) => {
+        types!(@ $done UUID_ARRAY INT8_ARRAY INT8_ARRAY INT8_ARRAY INT8_ARRAY INT8_ARRAY INT8_ARRAY BYTEA_ARRAY
+            BYTEA_ARRAY BYTEA_ARRAY INT8_ARRAY $($rest)*)
+    };
+    (@ $done:tt visibility $($rest:tt)*) => { types!(@ $done INT8_ARRAY INT8_ARRAY INT8_ARRAY $($rest)*) };
+    (@ $done:tt bodies $($rest:tt)*) => { types!(@ $done INT4_ARRAY INT4_ARRAY BYTEA $($rest)*) };
+    (@ $done:tt marks $($rest:tt)*) => { types!(@ $done UUID_ARRAY INT8_ARRAY INT8_ARRAY $($rest)*) };
+    (@ $done:tt cursors $($rest:tt)*) => { types!(@ $done cursor_names cursor_places $($rest)*) };
+    (@ $done:tt cursor_names $($rest:tt)*) => { types!(@ $done UUID_ARRAY TEXT_ARRAY INT8_ARRAY INT8_ARRAY $($rest)*) };
+    (@ $done:tt cursor_places $($rest:tt)*) => {
+        types!(@ $done INT8_ARRAY INT8_ARRAY UUID_ARRAY INT8_ARRAY INT8_ARRAY INT8_ARRAY INT8_ARRAY INT8_ARRAY
+            INT8_ARRAY INT8_ARRAY BYTEA_ARRAY $($rest)*)
+    };
+    (@ $done:tt letter_contents $($rest:tt)*) => {
+        types!(@ $done UUID_ARRAY INT8_ARRAY TEXT_ARRAY BYTEA_ARRAY BYTEA_ARRAY INT8_ARRAY BYTEA_ARRAY $($rest)*)
+    };
+    (@ $done:tt keys $($rest:tt)*) => {
+        types!(@ $done INT8_ARRAY UUID_ARRAY TEXT_ARRAY TEXT_ARRAY INT8_ARRAY BOOL_ARRAY BYTEA_ARRAY INT8_ARRAY
+            INT8_ARRAY $($rest)*)
+    };
+    (@ $done:tt group $($rest:tt)*) => { types!(@ $done UUID TEXT INT8 $($rest)*) };
+    (@ $done:tt offset_changes $($rest:tt)*) => {
+        types!(@ $done INT8 UUID_ARRAY INT8_ARRAY BYTEA_ARRAY UUID_ARRAY UUID_ARRAY TEXT_ARRAY $($rest)*)
+    };
+    (@ [$($done:ident)*] $next:ident $($rest:tt)*) => { types!(@ [$($done)* $next] $($rest)*) };
+    (@ [$($done:ident)*]) => { &[$(tokio_postgres::types::Type::$done),*] };
+}
+pub(crate) use types;
+
 /// Arrays of equal length for each kind of row, in the order in which the statements take them.
 #[derive(Default)]
 pub(crate) struct Columns<'a>(Vec<Box<dyn ToSql + Sync + 'a>>);

@@ -24,11 +24,12 @@ use queen_model::{
     id::Uuid,
     store::{Append, Batch, Committed},
 };
-use tokio_postgres::{Row, types::Type};
+use tokio_postgres::Row;
 
 use super::columns::Columns;
 use crate::{
     bodies::write::{Apart, append_apart},
+    commits::columns::types,
     connection::session::{QueryError, Session, Sql},
     queries::values::{Id, get, newest_cursor},
 };
@@ -114,38 +115,6 @@ impl Forms {
         &self.with_bodies
     }
 }
-
-/// The parameter types of a statement that inserts segments: `before`, the segments' columns, `after`, and the last ones of
-/// its [form](Forms).
-macro_rules! types_with_segments {
-    ([$($before:ident),*], [$($after:ident),*], with_visibility) => {
-        types_with_segments!([$($before),*], [$($after,)* INT8_ARRAY, INT8_ARRAY, INT8_ARRAY])
-    };
-    ([$($before:ident),*], [$($after:ident),*], with_bodies) => {
-        types_with_segments!(
-            [$($before),*],
-            [$($after,)* INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, INT4_ARRAY, INT4_ARRAY, BYTEA]
-        )
-    };
-    ([$($before:ident),*], [$($after:ident),*]) => {
-        &[
-            $(Type::$before,)*
-            Type::UUID_ARRAY,
-            Type::INT8_ARRAY,
-            Type::INT8_ARRAY,
-            Type::INT8_ARRAY,
-            Type::INT8_ARRAY,
-            Type::INT8_ARRAY,
-            Type::INT8_ARRAY,
-            Type::BYTEA_ARRAY,
-            Type::BYTEA_ARRAY,
-            Type::BYTEA_ARRAY,
-            Type::INT8_ARRAY,
-            $(Type::$after,)*
-        ]
-    };
-}
-pub(crate) use types_with_segments;
 
 /// The present place (`ctid`) of the cursor that a row `w` names, or null.
 macro_rules! cursor_place {
@@ -276,7 +245,7 @@ RETURNING l.batch, l.now_us, l.left_appends, l.left_cursors"
 /// Parameters: 1 lane, 2 batch; 3-13 appends; 14-29 cursors; 30-38 dead letters; 39-41 the visibility behind the
 /// appends, and 42-44 their bodies, if the form has them. Returns no row if the lane's row is not as expected.
 macro_rules! commit_batch {
-    ($appended:expr $(, $form:ident)?) => {
+    ($appended:expr $(, $last:ident)*) => {
         Sql {
             text: concat!(
                 "WITH ",
@@ -314,18 +283,9 @@ macro_rules! commit_batch {
 ",
                 outcome_noted!("done", "done.left_out", "$14::uuid[], $15::text[]"),
             ),
-            types: types_with_segments!(
-                [UUID, INT8],
-                [
-                    // Cursors.
-                    UUID_ARRAY, TEXT_ARRAY, INT8_ARRAY, INT8_ARRAY, UUID_ARRAY, INT8_ARRAY, INT8_ARRAY, UUID_ARRAY,
-                    INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, BYTEA_ARRAY,
-                    // Dead letters.
-                    UUID_ARRAY, INT8_ARRAY, UUID_ARRAY, INT8_ARRAY, TEXT_ARRAY, BYTEA_ARRAY, BYTEA_ARRAY, INT8_ARRAY,
-                    BYTEA_ARRAY
-                ]
-                $(, $form)?
-            ),
+            types: types![
+                lane, appends, cursor_names, UUID_ARRAY, cursor_places, UUID_ARRAY, INT8_ARRAY, letter_contents $(, $last)*
+            ],
         }
     };
 }
@@ -342,13 +302,14 @@ macro_rules! appended {
 }
 const COMMIT: Forms = Forms {
     plain: commit_batch!(appended!()),
-    with_visibility: commit_batch!(appended!("$39, $40, $41"), with_visibility),
+    with_visibility: commit_batch!(appended!("$39, $40, $41"), visibility),
     with_bodies: commit_batch!(
         append_apart!(
             "$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13",
             keys "$3, $4, $8", visibility "$39, $40, $41", places "$42, $43", bodies "$44"
         ),
-        with_bodies
+        visibility,
+        bodies
     ),
 };
 
@@ -365,25 +326,7 @@ const COMMIT_CURSORS: Sql = Sql {
 ",
         outcome_noted!("clock", "NULL", "$3::uuid[], $4::text[]"),
     ),
-    types: &[
-        Type::UUID,
-        Type::INT8,
-        Type::UUID_ARRAY,
-        Type::TEXT_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::UUID_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::BYTEA_ARRAY,
-    ],
+    types: types![lane, cursors],
 };
 
 /// Commits an empty batch on a lane that does not exist. This fails if a table, a column or a privilege that the

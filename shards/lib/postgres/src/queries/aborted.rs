@@ -18,7 +18,10 @@ use super::{
     values::{Id, count, get},
 };
 use crate::{
-    commits::{caching, columns::Columns},
+    commits::{
+        caching,
+        columns::{Columns, types},
+    },
     connection::session::{QueryError, Session, Sql},
 };
 
@@ -33,15 +36,7 @@ pub(crate) const STORE: Sql = Sql {
         segment_at!("r.partition_id", "r.base"),
         " s WHERE s.mark = r.mark ORDER BY r.partition_id, r.last_offset ON CONFLICT DO NOTHING"
     ),
-    types: &[
-        Type::UUID_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-    ],
+    types: types![marks, INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, INT8_ARRAY],
 };
 
 /// Returns the ranges, and the start of the log in any case.

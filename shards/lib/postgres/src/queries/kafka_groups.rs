@@ -38,7 +38,7 @@ use super::{
     values::{Id, count, get, group_columns, id, newest_cursor, text},
 };
 use crate::{
-    commits::columns::Columns,
+    commits::columns::{Columns, types},
     connection::session::{QueryError, Session, Sql},
 };
 
@@ -283,24 +283,7 @@ pub(crate) const WRITE: Sql = Sql {
         ), ",
         write_offsets!()
     ),
-    types: &[
-        Type::UUID,
-        Type::TEXT,
-        Type::INT8,
-        Type::TEXT,
-        Type::INT4,
-        Type::INT4,
-        Type::TEXT,
-        Type::INT8,
-        Type::UUID_ARRAY,
-        Type::INT8_ARRAY,
-        Type::BYTEA_ARRAY,
-        Type::UUID_ARRAY,
-        Type::UUID_ARRAY,
-        Type::TEXT_ARRAY,
-        Type::BYTEA,
-        Type::INT4,
-    ],
+    types: types![group, TEXT, INT4, INT4, TEXT, offset_changes, BYTEA, INT4],
 };
 
 /// What is stored of a group in some queues.

@@ -22,7 +22,10 @@ use super::{
     lookup::{partition_by_id, partitions_of, queue_by_id, queue_by_name},
     values::{Id, count, get, id, text},
 };
-use crate::connection::session::{QueryError, Session, Sql};
+use crate::{
+    commits::columns::types,
+    connection::session::{QueryError, Session, Sql},
+};
 
 /// A page of the letters `l`, sorted by `$order`: those after the first `$skip`, at most `$limit`, and as many as
 /// `$max_bytes` allows for their records and for what their errors have beyond 1,024 bytes. If that is null, the
@@ -189,32 +192,21 @@ const STEP_LETTERS_MAX: usize = 10_000;
 
 /// The types of the first nine parameters of a selection, and then these.
 macro_rules! selection_types {
-    ($($type:expr),*) => {
-        &[
-            Type::UUID,
-            Type::TEXT,
-            Type::TEXT,
-            Type::TEXT,
-            Type::INT8,
-            Type::INT8,
-            Type::INT8,
-            Type::UUID,
-            Type::INT8,
-            $($type),*
-        ]
+    ($($more:ident),*) => {
+        types![UUID, TEXT, TEXT, TEXT, INT8, INT8, INT8, UUID, INT8 $(, $more)*]
     };
 }
 const SELECTED: Sql = Sql {
     text: concat!(selected!(), page!("number, at_offset, id", "0", "$10", "$11")),
-    types: selection_types!(Type::INT8, Type::INT8),
+    types: selection_types!(INT8, INT8),
 };
 const SELECTED_BY_ID: Sql = Sql {
     text: concat!(selected_by_id!(), page!("number, at_offset, id", "0", "$11", "$12")),
-    types: selection_types!(Type::UUID_ARRAY, Type::INT8, Type::INT8),
+    types: selection_types!(UUID_ARRAY, INT8, INT8),
 };
 const COUNT: Sql = Sql { text: concat!(selected!(), "SELECT count(*) FROM l"), types: selection_types!() };
 const COUNT_BY_ID: Sql =
-    Sql { text: concat!(selected_by_id!(), "SELECT count(*) FROM l"), types: selection_types!(Type::UUID_ARRAY) };
+    Sql { text: concat!(selected_by_id!(), "SELECT count(*) FROM l"), types: selection_types!(UUID_ARRAY) };
 /// At most 1,000 letters, and 8 MiB of records.
 const OF_MESSAGE: Sql = Sql {
     text: concat!(

@@ -34,7 +34,7 @@ use super::{
     values::{Id, count, get, group_columns, id, text},
 };
 use crate::{
-    commits::columns::Columns,
+    commits::columns::{Columns, types},
     connection::session::{QueryError, Session, Sql},
 };
 
@@ -79,7 +79,7 @@ const KEEP_GROUP: Sql = Sql {
         " THEN excluded.written_us ELSE k.snapshot_us END
         WHERE $3 IS NULL OR k.fence <= $3"
     ),
-    types: &[Type::UUID, Type::TEXT, Type::INT8, Type::INT8],
+    types: types![group, INT8],
 };
 
 /// Stages offsets if the fence allows it and the transaction is open. The lock on its row holds off the decision. Returns
@@ -107,19 +107,7 @@ const STAGE: Sql = Sql {
         )
         SELECT fence, is_open FROM found"
     ),
-    types: &[
-        Type::UUID,
-        Type::TEXT,
-        Type::INT8,
-        Type::BYTEA,
-        Type::INT8,
-        Type::UUID_ARRAY,
-        Type::INT8_ARRAY,
-        Type::UUID_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT4_ARRAY,
-        Type::BYTEA_ARRAY,
-    ],
+    types: types![group, BYTEA, INT8, UUID_ARRAY, INT8_ARRAY, UUID_ARRAY, INT8_ARRAY, INT4_ARRAY, BYTEA_ARRAY],
 };
 
 const OF_GROUP: Sql = Sql {
@@ -178,22 +166,7 @@ const SETTLE: Sql = Sql {
         ), ",
         write_offsets!()
     ),
-    types: &[
-        Type::UUID,
-        Type::TEXT,
-        Type::INT8,
-        Type::UUID_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::TEXT_ARRAY,
-        Type::INT8,
-        Type::UUID_ARRAY,
-        Type::INT8_ARRAY,
-        Type::BYTEA_ARRAY,
-        Type::UUID_ARRAY,
-        Type::UUID_ARRAY,
-        Type::TEXT_ARRAY,
-    ],
+    types: types![group, UUID_ARRAY, INT8_ARRAY, INT8_ARRAY, TEXT_ARRAY, offset_changes],
 };
 
 /// Parameters: 1 tenant, 2 group, 3 queues, 4 the name of a partition or null.

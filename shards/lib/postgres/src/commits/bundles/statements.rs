@@ -6,9 +6,10 @@ use tokio_postgres::types::Type;
 use crate::{
     bodies::write::append_apart,
     commits::{
+        columns::types,
         commit::{
-            Forms, cursor_place, insert_cursors, insert_letters, insert_segments, lock_cursors, types_with_segments,
-            update_cursors, wanted_cursors,
+            Forms, cursor_place, insert_cursors, insert_letters, insert_segments, lock_cursors, update_cursors,
+            wanted_cursors,
         },
         timer_writes::{find_timers, timer_misfits, write_timers},
     },
@@ -100,11 +101,8 @@ macro_rules! append_segments {
 }
 /// Parameters: 1 lane, 2 batch; 3-13 appends; 14-16 the visibility behind them, and 17-19 their bodies, if the form has them.
 pub(super) const APPEND: Forms = Forms {
-    plain: Sql { text: append_segments!(), types: types_with_segments!([UUID, INT8], []) },
-    with_visibility: Sql {
-        text: append_segments!("$14, $15, $16"),
-        types: types_with_segments!([UUID, INT8], [], with_visibility),
-    },
+    plain: Sql { text: append_segments!(), types: types![lane, appends] },
+    with_visibility: Sql { text: append_segments!("$14, $15, $16"), types: types![lane, appends, visibility] },
     with_bodies: Sql {
         text: concat!(
             "WITH ",
@@ -116,7 +114,7 @@ pub(super) const APPEND: Forms = Forms {
             ),
             " SELECT 1"
         ),
-        types: types_with_segments!([UUID, INT8], [], with_bodies),
+        types: types![lane, appends, visibility, bodies],
     },
 };
 /// Parameters: 1 lane, 2 batch; 3-17 cursors.
@@ -132,25 +130,7 @@ pub(super) const CURSORS: Sql = Sql {
 ",
         insert_cursors!()
     ),
-    types: &[
-        Type::UUID,
-        Type::INT8,
-        Type::UUID_ARRAY,
-        Type::TEXT_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::UUID_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::BYTEA_ARRAY,
-    ],
+    types: types![lane, cursors],
 };
 pub(super) const LETTERS: Sql = Sql {
     text: "SELECT 1 FROM queen.dead_letter WHERE id = ANY($1) ORDER BY id FOR UPDATE",
@@ -232,25 +212,17 @@ macro_rules! write_all {
 ",
                 note_outcome!($numbers)
             ),
-            types: &[
-                Type::UUID, Type::INT8,
-                // Appends.
-                Type::INT8_ARRAY, Type::UUID_ARRAY, Type::INT8_ARRAY, Type::INT8_ARRAY,
-                // Cursors.
-                Type::INT8_ARRAY, Type::UUID_ARRAY, Type::TEXT_ARRAY, Type::INT8_ARRAY, Type::INT8_ARRAY, Type::INT8_ARRAY,
-                Type::INT8_ARRAY, Type::UUID_ARRAY, Type::INT8_ARRAY, Type::INT8_ARRAY, Type::INT8_ARRAY, Type::INT8_ARRAY,
-                Type::INT8_ARRAY, Type::INT8_ARRAY, Type::INT8_ARRAY, Type::BYTEA_ARRAY,
-                // New dead letters.
-                Type::INT8_ARRAY, Type::UUID_ARRAY, Type::UUID_ARRAY, Type::INT8_ARRAY, Type::TEXT_ARRAY, Type::BYTEA_ARRAY,
-                Type::BYTEA_ARRAY, Type::INT8_ARRAY, Type::BYTEA_ARRAY,
-                // Keys.
-                Type::INT8_ARRAY, Type::UUID_ARRAY, Type::TEXT_ARRAY, Type::TEXT_ARRAY, Type::INT8_ARRAY, Type::BOOL_ARRAY,
-                Type::BYTEA_ARRAY, Type::INT8_ARRAY, Type::INT8_ARRAY,
+            types: types![
+                lane,
+                INT8_ARRAY, marks,
+                INT8_ARRAY, cursors,
+                INT8_ARRAY, UUID_ARRAY, letter_contents,
+                keys,
                 // Dead letters to remove.
-                Type::INT8_ARRAY, Type::UUID_ARRAY,
+                INT8_ARRAY, UUID_ARRAY,
                 // Receipts.
-                Type::INT8_ARRAY, Type::UUID_ARRAY, Type::UUID_ARRAY,
-                $(Type::$more),*
+                INT8_ARRAY, UUID_ARRAY, UUID_ARRAY
+                $(, $more)*
             ],
         }
     };
@@ -284,19 +256,7 @@ pub(super) const WRITE_KEYS: Sql = Sql {
 ",
         note_outcome!()
     ),
-    types: &[
-        Type::UUID,
-        Type::INT8,
-        Type::INT8_ARRAY,
-        Type::UUID_ARRAY,
-        Type::TEXT_ARRAY,
-        Type::TEXT_ARRAY,
-        Type::INT8_ARRAY,
-        Type::BOOL_ARRAY,
-        Type::BYTEA_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-    ],
+    types: types![lane, keys],
 };
 /// Parameters: 1 lane; 2-5 appends; 6-9 new cursors. The first column of each kind is the place of its bundle.
 pub(super) const UNDO: Sql = Sql {
@@ -315,17 +275,7 @@ pub(super) const UNDO: Sql = Sql {
             FROM unnest($6, $7, $8, $9) AS w(bundle, partition_id, group_name, version)
             WHERE (w.bundle IN (SELECT bundle FROM rejected)) IS TRUE))"
     ),
-    types: &[
-        Type::UUID,
-        Type::INT8_ARRAY,
-        Type::UUID_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::INT8_ARRAY,
-        Type::UUID_ARRAY,
-        Type::TEXT_ARRAY,
-        Type::INT8_ARRAY,
-    ],
+    types: types![UUID, INT8_ARRAY, marks, INT8_ARRAY, UUID_ARRAY, TEXT_ARRAY, INT8_ARRAY],
 };
 
 const _: () = assert!(RECEIPT_US == 60_000_000, "as in the statement");
