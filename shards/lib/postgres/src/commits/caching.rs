@@ -11,21 +11,16 @@ use tokio_postgres::{
 
 use crate::{
     connection::session::{QueryError, Session, Sql},
-    queries::{
-        lookup::{partition_by_id, queue_by_id},
-        values::Id,
-    },
+    queries::{lookup::with_owners, values::Id},
 };
 
 /// The queues of the partitions `$1` decide. Another broker may have turned the option off, and this one not know yet.
 const DO_NOT_WAIT: Sql = Sql {
     text: concat!(
         "SELECT set_config('synchronous_commit', 'off', true) WHERE NOT EXISTS (
-            SELECT FROM unnest($1::uuid[]) AS w(id) CROSS JOIN LATERAL ",
-        partition_by_id!("w.id"),
-        " p CROSS JOIN LATERAL ",
-        queue_by_id!("p.queue_id"),
-        r#" q WHERE strpos(q.options, '"write.caching":"true"') = 0 OFFSET 0)"#
+            SELECT FROM unnest($1::uuid[]) AS w(id)",
+        with_owners!("w.id"),
+        r#"WHERE strpos(q.options, '"write.caching":"true"') = 0 OFFSET 0)"#
     ),
     types: &[Type::UUID_ARRAY],
 };

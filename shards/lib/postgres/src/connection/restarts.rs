@@ -17,16 +17,10 @@ use super::{
 };
 use crate::{
     migrations::sequences,
-    queries::values::{count, get},
+    queries::values::{count, get, started_us},
 };
 
 const LOG_TARGET: &str = "queen_store::postgres::restarts";
-
-macro_rules! started_us {
-    () => {
-        "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8"
-    };
-}
 
 /// The `_` matches both `write.caching` and `had_write_caching`.
 macro_rules! any_queue_caches {

@@ -13,7 +13,7 @@ use super::{
     create,
     create::NewQueue,
     epochs, kafka_transactions, keys, load,
-    lookup::{partition_by_id, partitions_of, queue_by_id, queue_by_name},
+    lookup::{partitions_of, queue_by_name, with_owners},
     queue_mode, reclaim, retain, staged_offsets, timers, traces, values,
     values::{Id, cursor_columns, get, id, queue_columns},
 };
@@ -71,11 +71,9 @@ macro_rules! extend {
         held AS MATERIALIZED (",
             $held,
             "),
-        own AS MATERIALIZED (SELECT h.*, (SELECT us FROM now) FROM held h CROSS JOIN LATERAL ",
-            partition_by_id!("h.partition_id"),
-            " p CROSS JOIN LATERAL ",
-            queue_by_id!("p.queue_id"),
-            " q WHERE q.tenant = $1),
+        own AS MATERIALIZED (SELECT h.*, (SELECT us FROM now) FROM held h",
+            with_owners!("h.partition_id"),
+            "WHERE q.tenant = $1),
         extended AS (
             UPDATE queen.cursor c SET lease_until_us = greatest(c.lease_until_us, h.us + $3), version = $4,
                 lease_length_us = CASE WHEN c.lease_length_us < $3 THEN $3 ELSE c.lease_length_us END,

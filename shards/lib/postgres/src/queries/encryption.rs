@@ -18,26 +18,14 @@ use tokio_postgres::{
 
 use super::{
     Db, MaintenanceDb,
-    lookup::{letter_place, partition_by_id, queue_by_id, queue_by_name},
+    lookup::{letter_place, queue_by_id, queue_by_name, with_owners},
     values,
-    values::{Id, get},
+    values::{Id, get, now_us, started_us},
 };
 use crate::{
     commits::{columns::Columns, locks::Locks},
     connection::session::{QueryError, Session, Sql},
 };
-
-macro_rules! now_us {
-    () => {
-        "(extract(epoch FROM clock_timestamp()) * 1000000)::int8"
-    };
-}
-
-macro_rules! server {
-    () => {
-        "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8"
-    };
-}
 
 /// The rows that [`row`] reads.
 macro_rules! rows_where {
@@ -58,7 +46,7 @@ const OF_QUEUES: Sql = Sql { text: rows_where!("queue_id = ANY($1)"), types: &[T
 const WRITTEN: Sql = Sql {
     text: concat!(
         "SELECT t.now_us, ARRAY(SELECT key_id FROM queen.key_writer WHERE abs(t.now_us - seen_us) < $1 ORDER BY key_id), ",
-        server!(),
+        started_us!(),
         " FROM (SELECT ",
         now_us!(),
         " AS now_us) t"
@@ -97,11 +85,9 @@ const RELIST: Sql = Sql {
         now_us!(),
         " FROM (SELECT q.id, q.options FROM unnest($1) AS w(id) CROSS JOIN LATERAL ",
         queue_by_id!("w.id"),
-        " q UNION SELECT q.id, q.options FROM unnest($2) AS w(id) CROSS JOIN LATERAL ",
-        partition_by_id!("w.id"),
-        " p CROSS JOIN LATERAL ",
-        queue_by_id!("p.queue_id"),
-        " q UNION SELECT q.id, q.options FROM unnest($3, $4) AS w(tenant, name) CROSS JOIN LATERAL ",
+        " q UNION SELECT q.id, q.options FROM unnest($2) AS w(id)",
+        with_owners!("w.id"),
+        "UNION SELECT q.id, q.options FROM unnest($3, $4) AS w(tenant, name) CROSS JOIN LATERAL ",
         queue_by_name!("w.tenant", "w.name"),
         r#" q) q WHERE options LIKE '%"encryption_enabled":true%' ORDER BY id
         ON CONFLICT (queue_id, key_id) DO UPDATE SET since_us = excluded.since_us RETURNING 1"#
@@ -139,7 +125,7 @@ const RETIRE: Sql = Sql {
     text: concat!(
         "DELETE FROM queen.queue_key WHERE queue_id = $1 AND key_id = $2 AND since_us = $3
         AND NOT EXISTS (SELECT FROM queen.key_writer WHERE key_id = $2 AND seen_us > $4 OFFSET 0) AND $5 = ",
-        server!()
+        started_us!()
     ),
     types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8, Type::INT8],
 };

@@ -29,11 +29,10 @@ use tokio_postgres::{
 use super::{
     groups,
     groups::{locked_cursor, noted, noted_us},
-    kafka_groups::now_us,
     keys, load,
     lookup::{partition_by_id, queue_by_id},
     values,
-    values::{Id, count, get, group_columns, id, newest_cursor, partition_from, queue_columns, tenant, text},
+    values::{Id, count, get, group_columns, id, newest_cursor, now_us, partition_from, queue_columns, tenant, text},
 };
 use crate::{
     commits::{bundles::DELETED_US, columns::Columns, locks},

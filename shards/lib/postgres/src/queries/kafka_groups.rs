@@ -35,19 +35,12 @@ use super::{
     groups::{changed_group, locked_cursor, noted_us},
     lookup::{group_by_name, groups_of, offset_at_time, optional_name, queue_by_id},
     staged_offsets,
-    values::{Id, count, get, group_columns, id, newest_cursor, text},
+    values::{Id, count, get, group_columns, id, newest_cursor, now_us, text},
 };
 use crate::{
     commits::columns::{Columns, types},
     connection::session::{QueryError, Session, Sql},
 };
-
-macro_rules! now_us {
-    () => {
-        "(extract(epoch FROM clock_timestamp()) * 1000000)::int8"
-    };
-}
-pub(crate) use now_us;
 
 /// The condition that a group has staged offsets.
 macro_rules! has_staged {

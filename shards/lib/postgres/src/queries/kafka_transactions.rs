@@ -20,9 +20,8 @@ use queen_storage::{transaction_row, transaction_row::DamagedColumn};
 use tokio_postgres::{Row, types::Type};
 
 use super::{
-    kafka_groups::now_us,
     staged_offsets,
-    values::{Id, count, get, tenant},
+    values::{Id, count, get, now_us, tenant},
 };
 use crate::{
     commits::columns::Columns,

@@ -19,7 +19,7 @@ use tokio_postgres::{
 
 use super::{
     Db, encryption,
-    lookup::{partition_by_id, partitions_of, queue_by_id, queue_by_name},
+    lookup::{partitions_of, queue_by_name, with_owners},
     values::{Id, count, get, id, text},
 };
 use crate::{
@@ -64,18 +64,6 @@ macro_rules! page {
 macro_rules! letter_columns {
     () => {
         "d.*, q.name AS queue, p.name AS partition, p.number"
-    };
-}
-/// Adds the partition `p` with an id, and its queue `q`.
-macro_rules! with_owners {
-    ($partition:literal) => {
-        concat!(
-            " CROSS JOIN LATERAL ",
-            partition_by_id!($partition),
-            " p CROSS JOIN LATERAL ",
-            queue_by_id!("p.queue_id"),
-            " q "
-        )
     };
 }
 /// The letters `l` of a selection, in order. Parameters: 1 tenant, 2 queue, 3 partition, 4 group, 5 latest time; 6

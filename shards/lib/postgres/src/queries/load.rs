@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use queen_contracts::queries::Run;
 use queen_ids::TenantId;
 use queen_model::{
     id::{PartitionId, QueueId},
@@ -9,7 +10,11 @@ use queen_model::{
     row::{GroupRow, QueueRow, SegmentRow},
     store::{GROUPS_PER_QUEUE, Load, Loaded},
 };
-use queen_storage::{facade::groups::facade_use, options_text::HAS_RETENTION_BYTES, tier::reader::Reader};
+use queen_storage::{
+    facade::{ReadClock, groups::facade_use},
+    options_text::HAS_RETENTION_BYTES,
+    tier::reader::Reader,
+};
 use tokio_postgres::{
     Row,
     types::{ToSql, Type},
@@ -17,7 +22,7 @@ use tokio_postgres::{
 
 use super::{
     aborted, changes, kafka_groups, keys,
-    lookup::{group_by_name, partition_by_id, partition_by_name, queue_by_id, queue_by_name},
+    lookup::{group_by_name, partition_by_name, queue_by_id, queue_by_name, with_owners},
     values,
     values::{
         Id, count, cursor_columns, get, group_columns, id, is_snapshot, newest_cursor, partition_columns,
@@ -134,11 +139,9 @@ const LEASE: Sql = Sql {
     text: concat!(
         "SELECT ",
         cursor_columns!(),
-        ", p.number FROM queen.cursor c CROSS JOIN LATERAL ",
-        partition_by_id!("c.partition_id"),
-        " p CROSS JOIN LATERAL ",
-        queue_by_id!("p.queue_id"),
-        " q WHERE q.tenant = $1 AND c.lease_id = $2 LIMIT 1000"
+        ", p.number FROM queen.cursor c",
+        with_owners!("c.partition_id"),
+        "WHERE q.tenant = $1 AND c.lease_id = $2 LIMIT 1000"
     ),
     types: &[Type::UUID, Type::UUID],
 };
@@ -149,11 +152,9 @@ const LEASE_AMONG: Sql = Sql {
         cursor_columns!(),
         ", p.number FROM unnest($3, $4) AS w(partition_id, group_name) CROSS JOIN LATERAL (SELECT * FROM queen.cursor c WHERE ",
         newest_cursor!("w.partition_id", "w.group_name"),
-        ") c CROSS JOIN LATERAL ",
-        partition_by_id!("c.partition_id"),
-        " p CROSS JOIN LATERAL ",
-        queue_by_id!("p.queue_id"),
-        " q WHERE q.tenant = $1 AND c.lease_id = $2 LIMIT 1000"
+        ") c",
+        with_owners!("c.partition_id"),
+        "WHERE q.tenant = $1 AND c.lease_id = $2 LIMIT 1000"
     ),
     types: &[Type::UUID, Type::UUID, Type::UUID_ARRAY, Type::TEXT_ARRAY],
 };
@@ -191,7 +192,6 @@ const INDEXES: Sql = Sql {
         ORDER BY base DESC LIMIT 10000",
     types: &[Type::UUID, Type::INT8, Type::INT8],
 };
-const CLOCK: Sql = Sql { text: "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8", types: &[] };
 
 /// Runs any load but that of [`segments`].
 pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, QueryError> {
@@ -216,11 +216,11 @@ pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             Loaded::Queues(join_groups(queues, &groups)?)
         }
         Load::RetentionQueues { after } => {
-            without_groups(&session.query(&RETAINING, &[&Id(*after), &i64::from(QUEUES_PER_PAGE)]).await?)?
+            let limit = i64::from(QUEUES_PER_PAGE);
+            without_groups(session.rows(&RETAINING, &[&Id(*after), &limit], |row| values::queue(row, 0)).await?)
         }
         Load::TopicsWithRetentionBytes { after } => {
-            let limit = i64::from(QUEUES_PER_PAGE);
-            without_groups(&session.query(&WITH_OPTIONS, &[&Id(*after), &limit, &HAS_RETENTION_BYTES]).await?)?
+            without_groups(queues_like(session, HAS_RETENTION_BYTES, *after).await?)
         }
         Load::Partition { queue, name } => {
             let rows = session.query(&PARTITION, &[&Id(*queue), &&**name]).await?;
@@ -290,10 +290,7 @@ pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
         }
         Load::Receipt(tenant, receipt) => keys::has_receipt(session, *tenant, *receipt).await?,
         Load::Timers(load) => Loaded::Timers(super::timers::load(session, load).await?),
-        Load::Clock => {
-            let rows = session.query(&CLOCK, &[]).await?;
-            Loaded::Clock(rows.first().map_or(Ok(0), |row| get(row, 0))?)
-        }
+        Load::Clock => Loaded::Clock(session.run(&ReadClock).await?),
         Load::Changed { since_us, limit } => changes::since(session, *since_us, *limit).await?,
     })
 }
@@ -319,9 +316,13 @@ pub(crate) async fn segments(
     }
 }
 
-fn without_groups(rows: &[Row]) -> Result<Loaded, QueryError> {
-    let queues = rows.iter().map(|row| Ok((values::queue(row, 0)?, Vec::new())));
-    queues.collect::<Result<_, QueryError>>().map(Loaded::Queues)
+fn without_groups(queues: Vec<QueueRow>) -> Loaded {
+    Loaded::Queues(queues.into_iter().map(|queue| (queue, Vec::new())).collect())
+}
+
+/// Loads a page of the queues whose options match a pattern.
+pub(crate) async fn queues_like(session: &Session, pattern: &str, after: QueueId) -> Result<Vec<QueueRow>, QueryError> {
+    session.rows(&WITH_OPTIONS, &[&Id(after), &i64::from(QUEUES_PER_PAGE), &pattern], |row| values::queue(row, 0)).await
 }
 
 /// Loads a queue by name.

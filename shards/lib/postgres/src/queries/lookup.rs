@@ -62,6 +62,19 @@ macro_rules! partition_by_id {
     };
 }
 
+/// Adds the partition `p` with an id, and its queue `q`.
+macro_rules! with_owners {
+    ($partition:literal) => {
+        concat!(
+            " CROSS JOIN LATERAL ",
+            $crate::queries::lookup::partition_by_id!($partition),
+            " p CROSS JOIN LATERAL ",
+            $crate::queries::lookup::queue_by_id!("p.queue_id"),
+            " q "
+        )
+    };
+}
+
 /// A queue's partition with a name.
 macro_rules! partition_by_name {
     ($queue:expr, $name:expr) => {
@@ -193,3 +206,4 @@ pub(crate) use queue_by_name;
 pub(crate) use queues_of;
 pub(crate) use segment_at;
 pub(crate) use segments_from;
+pub(crate) use with_owners;

@@ -29,9 +29,9 @@ use tokio_postgres::{
 
 use super::{
     groups::{locked_cursor, noted_us},
-    kafka_groups::{self, now_us, write_offsets},
+    kafka_groups::{self, write_offsets},
     lookup::{group_by_name, partitions_of, queue_by_id},
-    values::{Id, count, get, group_columns, id, text},
+    values::{Id, count, get, group_columns, id, now_us, text},
 };
 use crate::{
     commits::columns::{Columns, types},

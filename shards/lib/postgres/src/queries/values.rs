@@ -74,6 +74,20 @@ impl<'a, I: Iterator<Item = &'a [u8]> + Clone> ToSql for Joined<I> {
     to_sql_checked!();
 }
 
+/// The server's time in microseconds. It goes on during a transaction.
+macro_rules! now_us {
+    () => {
+        "(extract(epoch FROM clock_timestamp()) * 1000000)::int8"
+    };
+}
+pub(crate) use now_us;
+/// When the server was started, in microseconds.
+macro_rules! started_us {
+    () => {
+        "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8"
+    };
+}
+pub(crate) use started_us;
 /// The columns of [`queue`], from the table `q`.
 macro_rules! queue_columns {
     () => {
