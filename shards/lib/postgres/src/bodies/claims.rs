@@ -117,7 +117,6 @@ impl Run<ListPartitionStates> for MaintenanceDb<'_> {
 
 impl Run<ReadOutlines> for MaintenanceDb<'_> {
     async fn run(&self, &ReadOutlines { partition, from }: &ReadOutlines) -> Result<Vec<Outline>, QueryError> {
-        let rows = self.session.query(&OUTLINES, &[&Id(partition), &from.cast_signed(), &i64::from(PAGE_ROWS)]).await?;
         let outline = |row: &Row| {
             Ok(Outline {
                 next: count(row, 0)?,
@@ -126,7 +125,7 @@ impl Run<ReadOutlines> for MaintenanceDb<'_> {
                 hashes_bytes: count(row, 3)?,
             })
         };
-        rows.iter().map(outline).collect()
+        self.session.rows(&OUTLINES, &[&Id(partition), &from.cast_signed(), &i64::from(PAGE_ROWS)], outline).await
     }
 }
 
@@ -135,9 +134,8 @@ impl Run<ClaimPartition> for MaintenanceDb<'_> {
         &self,
         &ClaimPartition { partition, token }: &ClaimPartition,
     ) -> Result<Option<(Claim, PartitionState)>, QueryError> {
-        let rows = self.session.query(&CLAIM, &[&Id(partition), &token, &CLAIM_US]).await?;
         let read = |row: &Row| Ok((Claim { token, options: values::text(row, PARTITION_COLUMNS + 3)? }, state(row)?));
-        rows.first().map(read).transpose()
+        self.session.first(&CLAIM, &[&Id(partition), &token, &CLAIM_US], read).await
     }
 }
 

@@ -63,7 +63,7 @@ pub(crate) async fn check_rights(session: &Session) -> Result<(), QueryError> {
 /// Claims the build, unless another broker is at it.
 pub(super) async fn claim(session: &Session) -> Result<bool, QueryError> {
     check_rights(session).await?;
-    Ok(!session.query(&CLAIM, &[&FEATURE]).await?.is_empty())
+    session.finds(&CLAIM, &[&FEATURE]).await
 }
 
 /// Builds the index on a connection of its own.

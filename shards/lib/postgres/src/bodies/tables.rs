@@ -5,19 +5,17 @@
 
 use queen_contracts::Feature;
 use queen_storage::migration::FEATURES_OFFSET;
-use tokio_postgres::{
-    Row,
-    types::{ToSql, Type},
-};
+use tokio_postgres::{Row, types::Type};
 
 use super::{
-    index::{self, is_valid},
+    index,
+    index::is_valid,
     plan::{State, Step, Table, free_number},
 };
 use crate::{
     connection::session::{QueryError, Session, Sql},
     queries::{
-        features,
+        Parameters, features,
         values::{count, get},
     },
 };
@@ -191,7 +189,7 @@ pub(super) async fn live_bytes(session: &Session, number: i32) -> Result<u64, Qu
 
 /// Takes a step. Returns false if it has to wait for other transactions.
 pub(super) async fn take(session: &Session, step: Step) -> Result<bool, QueryError> {
-    let feature: [&(dyn ToSql + Sync); 1] = [&FEATURE];
+    let lock_feature: (_, Parameters<'_>) = (&LOCK_FEATURE, &[&FEATURE]);
     match step {
         Step::Open { number, instead_of } => {
             session.query(&ADD, &[&number, &FEATURE]).await?;
@@ -199,17 +197,16 @@ pub(super) async fn take(session: &Session, step: Step) -> Result<bool, QueryErr
             if !get::<bool>(&session.query(&MAKE, &[&number]).await?[0], 0)? {
                 return Ok(false);
             }
-            let (seal, open): ([&(dyn ToSql + Sync); 2], [&(dyn ToSql + Sync); 2]) =
-                ([&instead_of, &number], [&number, &FEATURE]);
-            session.transaction(&[(&LOCK_FEATURE, &feature), (&SEAL_FOR, &seal), (&OPEN, &open)]).await?;
+            session
+                .transaction(&[lock_feature, (&SEAL_FOR, &[&instead_of, &number]), (&OPEN, &[&number, &FEATURE])])
+                .await?;
         }
         Step::Seal(number, from) => drop(session.query(&SEAL, &[&number, &name(from)]).await?),
         Step::Condemn(number) => drop(session.query(&CONDEMN, &[&number]).await?),
         Step::Empty(number) => return empty(session, number).await,
         Step::Leave => {
-            let leave: [&(dyn ToSql + Sync); 2] = [&FEATURE, &FEATURES_OFFSET];
-            let locks = [&LIMIT_WAIT, &LOCK_BODIES, &features::LOCK].map(|sql| (sql, &feature[..0]));
-            let steps = [&locks[..], &[(&LOCK_FEATURE, &feature[..]), (&LEAVE, &leave[..])]].concat();
+            let leave: (_, Parameters<'_>) = (&LEAVE, &[&FEATURE, &FEATURES_OFFSET]);
+            let steps = [(&LIMIT_WAIT, &[][..]), (&LOCK_BODIES, &[]), (&features::LOCK, &[]), lock_feature, leave];
             return Ok(session.transaction(&steps).await?.last().is_some_and(|gone| !gone.is_empty()));
         }
     }

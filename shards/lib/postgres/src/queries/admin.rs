@@ -183,7 +183,7 @@ async fn configure(
                 let (retains, options) = (options_text::retains(&options), options_text::write(&options));
                 let parameters: [&(dyn tokio_postgres::types::ToSql + Sync); 6] =
                     [&Id(old.id), &revision, &namespace, &task, &retains, &options];
-                !session.query(&CHANGE, &parameters).await?.is_empty()
+                session.finds(&CHANGE, &parameters).await?
             }
         };
         if changed && let Some(queue) = load::queue_named(session, tenant, name).await? {

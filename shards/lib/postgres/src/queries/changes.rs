@@ -84,9 +84,8 @@ pub(crate) async fn safe_us(session: &Session) -> Result<i64, QueryError> {
 
 /// Loads what has changed at or after this time.
 pub(crate) async fn since(session: &Session, since_us: i64, limit: u32) -> Result<Loaded, QueryError> {
-    let rows = session.query(&PROBE, &[&since_us, &HORIZON_LAG_MAX_US]).await?;
-    let row = rows.first().expect("the probe returns one row");
-    let (now_us, safe_us): (i64, Option<i64>) = (get(row, 0)?, get(row, 1)?);
+    let row = session.row(&PROBE, &[&since_us, &HORIZON_LAG_MAX_US]).await?;
+    let (now_us, safe_us): (i64, Option<i64>) = (get(&row, 0)?, get(&row, 1)?);
     let (mut partitions, mut queues, mut dropped, mut groups) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     let mut starts = Vec::new();
     if safe_us.is_some() && since_us < i64::MAX {

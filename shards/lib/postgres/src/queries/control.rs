@@ -18,7 +18,7 @@ use tokio_postgres::{
 };
 
 use super::{
-    Db, features,
+    Db, Parameters, features,
     values::{Id, get},
 };
 use crate::connection::session::{QueryError, Session, Sql};
@@ -116,22 +116,20 @@ impl Run<ChangeControl> for Db<'_> {
         ChangeControl { ask }: &ChangeControl,
     ) -> Result<Result<(Control, bool), Vec<String>>, QueryError> {
         let (session, upkeep) = (self.session, &self.server.upkeep);
+        let run = async |sql: &Sql, parameters: Parameters<'_>| read(&session.query(sql, parameters).await?);
         let (mut control, changed);
         match ask {
-            ControlAsk::Load | ControlAsk::LoadFeatures => {
-                (control, changed) = read(&session.query(&LOAD, &[]).await?)?
-            }
+            ControlAsk::Load | ControlAsk::LoadFeatures => (control, changed) = run(&LOAD, &[]).await?,
             ControlAsk::Enable(asked) => match features::enable(session, *asked).await? {
-                Ok(was_off) => (control, changed) = (read(&session.query(&LOAD, &[]).await?)?.0, was_off),
+                Ok(was_off) => (control, changed) = (run(&LOAD, &[]).await?.0, was_off),
                 Err(brokers) => return Ok(Err(brokers)),
             },
             ControlAsk::Disable(asked) => {
                 changed = features::disable(session, *asked).await?;
-                control = read(&session.query(&LOAD, &[]).await?)?.0;
+                control = run(&LOAD, &[]).await?.0;
             }
             ControlAsk::Set(switch, on) => {
-                let parameters: [&(dyn ToSql + Sync); 3] = [&switch.name(), on, &switch.default_on()];
-                (control, changed) = read(&session.query(&SET, &parameters).await?)?;
+                (control, changed) = run(&SET, &[&switch.name(), on, &switch.default_on()]).await?;
                 control.set(*switch, *on);
             }
             ControlAsk::PutGrant(tenant, grant) => {
@@ -139,7 +137,7 @@ impl Run<ChangeControl> for Db<'_> {
                     [grant.max_bytes, grant.max_queues, grant.max_msgs_per_sec].map(|max| max.map(limit::to_stored));
                 let parameters: [&(dyn ToSql + Sync); 5] =
                     [&Id::from(*tenant), &grant.enabled, &max_bytes, &max_queues, &max_msgs_per_sec];
-                (control, changed) = read(&session.query(&PUT_GRANT, &parameters).await?)?;
+                (control, changed) = run(&PUT_GRANT, &parameters).await?;
                 let stored = Grant {
                     enabled: grant.enabled,
                     max_bytes: limit::from_stored(max_bytes),
@@ -149,18 +147,18 @@ impl Run<ChangeControl> for Db<'_> {
                 control.grants.insert(*tenant, stored);
             }
             ControlAsk::RemoveGrant(tenant) => {
-                (control, changed) = read(&session.query(&REMOVE_GRANT, &[&Id::from(*tenant)]).await?)?;
+                (control, changed) = run(&REMOVE_GRANT, &[&Id::from(*tenant)]).await?;
                 control.grants.remove(tenant);
             }
             ControlAsk::PutDurableLimits(tenant, limits) => {
                 let stored = [limits.max_msgs_per_sec, limits.max_bytes_per_sec, limits.max_stored_bytes]
                     .map(|max| max.map(limit::to_stored));
-                let parameters: [&(dyn ToSql + Sync); 4] = [&Id::from(*tenant), &stored[0], &stored[1], &stored[2]];
-                (control, changed) = read(&session.query(&PUT_DURABLE_LIMITS, &parameters).await?)?;
+                (control, changed) =
+                    run(&PUT_DURABLE_LIMITS, &[&Id::from(*tenant), &stored[0], &stored[1], &stored[2]]).await?;
                 control.durable_limits.insert(*tenant, durable_limits(stored));
             }
             ControlAsk::RemoveDurableLimits(tenant) => {
-                (control, changed) = read(&session.query(&REMOVE_DURABLE_LIMITS, &[&Id::from(*tenant)]).await?)?;
+                (control, changed) = run(&REMOVE_DURABLE_LIMITS, &[&Id::from(*tenant)]).await?;
                 control.durable_limits.remove(tenant);
             }
         }

@@ -15,7 +15,7 @@ use queen_model::{
     store::{Create, Created},
 };
 use queen_storage::options_text;
-use tokio_postgres::types::Type;
+use tokio_postgres::{Row, types::Type};
 
 use super::{
     load,
@@ -143,8 +143,7 @@ async fn queues(
     make_queues(session, &new).await?;
     let tenants: Vec<_> = new.iter().map(|queue| Id::from(queue.tenant)).collect();
     let names: Vec<_> = new.iter().map(|queue| queue.name).collect();
-    let rows = session.query(&QUEUES, &[&tenants, &names]).await?;
-    let rows = rows.iter().map(|row| values::queue(row, 0)).collect::<Result<_, _>>()?;
+    let rows = session.rows(&QUEUES, &[&tenants, &names], |row| values::queue(row, 0)).await?;
     let with_groups = load::with_groups(session, rows).await?;
     Ok(with_groups.into_iter().map(|(row, groups)| ((row.tenant, Arc::clone(&row.name)), (row, groups))).collect())
 }
@@ -185,12 +184,11 @@ async fn partitions(session: &Session, creates: &[Create]) -> Result<ByName<Queu
         return Ok(HashMap::new());
     }
     session.query(&MAKE_PARTITIONS, &[&ids, &queues, &names]).await?;
-    let rows = session.query(&PARTITIONS, &[&queues, &names]).await?;
-    let keyed = rows.iter().map(|row| {
+    let keyed = |row: &Row| {
         let partition = values::partition(row, 0)?;
         Ok(((partition.queue, Arc::clone(&partition.name)), partition))
-    });
-    keyed.collect()
+    };
+    session.rows(&PARTITIONS, &[&queues, &names], keyed).await
 }
 
 /// The groups, and whether each of them is new.
@@ -209,15 +207,13 @@ async fn groups(session: &Session, creates: &[Create]) -> Result<ByName<QueueId,
     if queues.is_empty() {
         return Ok(HashMap::new());
     }
-    let made = session.query(&MAKE_GROUPS, &[&queues, &names, &modes, &from, &conflations]).await?;
-    let made: HashSet<(QueueId, Arc<str>)> =
-        made.iter().map(|row| Ok((id(row, 0)?, text(row, 1)?))).collect::<Result<_, QueryError>>()?;
-    let rows = session.query(&GROUPS, &[&queues, &names]).await?;
-    let keyed = rows.iter().map(|row| {
+    let key = |row: &Row| Ok((id(row, 0)?, text(row, 1)?));
+    let made: HashSet<_> = session.rows(&MAKE_GROUPS, &[&queues, &names, &modes, &from, &conflations], key).await?;
+    let keyed = |row: &Row| {
         let group = values::group(row, 1)?;
         let name = (id(row, 0)?, Arc::clone(&group.group));
         let is_new = made.contains(&name);
         Ok((name, (group, is_new)))
-    });
-    keyed.collect()
+    };
+    session.rows(&GROUPS, &[&queues, &names], keyed).await
 }

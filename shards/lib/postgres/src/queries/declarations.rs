@@ -9,7 +9,7 @@ use queen_contracts::{
     store::Declaration,
 };
 use queen_ids::QueueKey;
-use tokio_postgres::types::Type;
+use tokio_postgres::{Row, types::Type};
 
 use super::{
     Db,
@@ -59,8 +59,7 @@ const IMPORT: Sql = Sql {
 
 /// Loads all declarations.
 pub(crate) async fn load(session: &Session) -> Result<Vec<Declaration>, QueryError> {
-    let rows = session.query(&LOAD, &[]).await?;
-    let declaration = |row: &tokio_postgres::Row| {
+    let declaration = |row: &Row| {
         Ok(Declaration {
             key: QueueKey { tenant: tenant(row, 0)?, queue: get(row, 1)? },
             options_json: Some(get(row, 2)?),
@@ -68,7 +67,7 @@ pub(crate) async fn load(session: &Session) -> Result<Vec<Declaration>, QueryErr
             origin: String::new(),
         })
     };
-    rows.iter().map(declaration).collect()
+    session.rows(&LOAD, &[], declaration).await
 }
 
 impl Run<LoadDeclarations> for Db<'_> {

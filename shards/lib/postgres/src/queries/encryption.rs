@@ -257,8 +257,7 @@ impl Run<ReadTimerCopies> for MaintenanceDb<'_> {
 }
 
 async fn table(session: &Session, sql: &Sql, parameter: &(dyn ToSql + Sync)) -> Result<KeyTable, QueryError> {
-    let (silence, parameters): ([&(dyn ToSql + Sync); 1], _) = ([&SILENCE_MAX_US], [parameter]);
-    let [written, rows] = session.queries([(&WRITTEN, &silence[..]), (sql, &parameters[..])]).await?;
+    let [written, rows] = session.queries([(&WRITTEN, &[&SILENCE_MAX_US]), (sql, &[parameter])]).await?;
     Ok(KeyTable {
         rows: rows.iter().map(row).collect::<Result<_, _>>()?,
         written: get::<Vec<i64>>(&written[0], 1)?.into_iter().map(seal_of).collect(),

@@ -135,7 +135,7 @@ async fn epochs_after(
     for loss in losses {
         let mut cuts = Vec::new();
         for end in &loss.ends {
-            let cut = session.query(&CUT, &[&Id(row.id), &end.stamp_us]).await?.pop().expect("it returns one row");
+            let cut = session.row(&CUT, &[&Id(row.id), &end.stamp_us]).await?;
             let cut = Cut { offset: count(&cut, 0)?, next_stamp_us: get(&cut, 1)? };
             if cut.offset < end.next {
                 let offset = cut.offset.cast_signed();

@@ -6,7 +6,7 @@ use hashbrown::HashMap;
 use queen_contracts::queries::Run;
 use queen_ids::TenantId;
 use queen_model::{
-    groups::{ChangedGroup, GroupChanged},
+    groups::ChangedGroup,
     id::PartitionId,
     kafka::{facade_keys::NAMESPACE, groups::Ranges},
     key::KeyRow,
@@ -14,9 +14,8 @@ use queen_model::{
 };
 use queen_storage::{
     facade::{
-        AdoptKeys, Adoption, ChangeCursors, CursorMoves, CursorPage, CursorPositions, DeleteKeys, Lag, LagsFrom,
-        NewestKeyTime, Partition, PartitionRank, PartitionsAfter, QueueById, QueueByName, ReadClock, ReadKeyPage,
-        ReadKeys, SampleKeys,
+        AdoptKeys, Adoption, CursorMoves, DeleteKeys, Lag, LagsFrom, NewestKeyTime, Partition, PartitionRank,
+        PartitionsAfter, QueueById, QueueByName, ReadClock, ReadKeyPage, ReadKeys, SampleKeys,
     },
     key_range::end_of_prefix,
     random,
@@ -175,13 +174,6 @@ const ADOPT: Sql = Sql {
     ],
 };
 
-impl Session {
-    /// Runs a statement that always returns one row.
-    async fn row(&self, sql: &Sql, parameters: &[&(dyn ToSql + Sync)]) -> Result<Row, QueryError> {
-        Ok(self.query(sql, parameters).await?.pop().expect("it returns one row"))
-    }
-}
-
 impl Run<ReadClock> for Session {
     async fn run(&self, _: &ReadClock) -> Result<i64, QueryError> {
         get(&self.row(&NOW, &[]).await?, 0)
@@ -231,7 +223,7 @@ impl Run<DeleteKeys<'_>> for Session {
 
 impl Run<QueueById> for Session {
     async fn run(&self, &QueueById { id }: &QueueById) -> Result<Option<QueueRow>, QueryError> {
-        self.query(&QUEUE, &[&Id(id)]).await?.first().map(|row| values::queue(row, 0)).transpose()
+        self.first(&QUEUE, &[&Id(id)], |row| values::queue(row, 0)).await
     }
 }
 
@@ -288,17 +280,5 @@ impl Run<AdoptKeys<'_>> for Session {
         columns.add_one(ranges.as_ref().map(Ranges::to_string));
         let rows = self.query(&ADOPT, &columns.after(&[&Id(*queue), &&**group, &random::number()])).await?;
         rows.first().map(|row| groups::noted_group(row, group)).transpose()
-    }
-}
-
-impl Run<ChangeCursors<'_>> for Session {
-    async fn run(&self, &ChangeCursors { step }: &ChangeCursors<'_>) -> Result<GroupChanged, QueryError> {
-        groups::change(self, step).await
-    }
-}
-
-impl Run<CursorPage<'_>> for Session {
-    async fn run(&self, &CursorPage { page }: &CursorPage<'_>) -> Result<CursorPositions, QueryError> {
-        groups::positions(self, page).await
     }
 }

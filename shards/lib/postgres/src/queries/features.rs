@@ -119,7 +119,7 @@ pub(crate) async fn initialize(session: &Session, features: Features) -> Result<
 pub(crate) async fn enable(session: &Session, features: Features) -> Result<Result<bool, Vec<String>>, QueryError> {
     let started = Instant::now();
     // After this, they are either gone or there to stay.
-    let was_leaving = !session.query(&SET_LEAVING, &[&names(features), &false]).await?.is_empty();
+    let was_leaving = session.finds(&SET_LEAVING, &[&names(features), &false]).await?;
     loop {
         let missing = features.without(load_known(session).await?.on);
         if missing.is_empty() {

@@ -5,18 +5,19 @@
 
 use std::sync::Arc;
 
+use queen_contracts::queries::Run;
 use queen_ids::TenantId;
 use queen_model::{
     groups::{
-        ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupPosition, GroupStep, Place, Positions,
-        PositionsPage, SeekTarget,
+        ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupPosition, Place, Positions, PositionsPage,
+        SeekTarget,
     },
     id::PartitionId,
     row::{GroupRow, QUEUE_MODE},
     segment::compacted,
 };
 use queen_storage::{
-    facade::{CursorPositions, Partition},
+    facade::{ChangeCursors, CursorPage, CursorPositions, Partition},
     random,
 };
 use tokio_postgres::{
@@ -30,8 +31,8 @@ use super::{
         cursors_of, group_by_name, groups_of, has_no_cursor, is_hidden_from_group, offset_at_time, partitions_of,
         queue_by_id, queues_of,
     },
-    staged_offsets,
-    values::{self, Id, count, get, group_columns, id, partition_from, text},
+    staged_offsets, values,
+    values::{Id, count, get, group_columns, id, partition_from, text},
 };
 use crate::connection::session::{QueryError, Session, Sql};
 
@@ -276,29 +277,31 @@ pub(crate) const CHANGED: Sql = Sql {
     types: &[Type::INT8, Type::INT8],
 };
 
-/// Reads a page of positions.
-pub(crate) async fn positions(session: &Session, page: &PositionsPage) -> Result<CursorPositions, QueryError> {
-    let PositionsPage { tenant, group, after, limit } = page;
-    let parameters: [&(dyn ToSql + Sync); 6] = [
-        &Id::from(*tenant),
-        &&*after.queue,
-        &after.partition.cast_signed(),
-        &i64::from(*limit),
-        &group.as_deref(),
-        &QUEUE_MODE,
-    ];
-    let (mut positions, mut partitions) = (Positions::default(), Vec::new());
-    for row in &session.query(&POSITIONS, &parameters).await? {
-        let place = Place { queue: text(row, 0)?, partition: count(row, 1)? };
-        if get::<Option<&str>>(row, 4)?.is_some() {
-            positions.rows.push(position(row, place)?);
-        } else {
-            let partition = Partition { id: id(row, 3)?, number: place.partition, name: text(row, 2)? };
-            partitions.push((Arc::clone(&place.queue), partition));
-            positions.end = (partitions.len() == *limit as usize).then_some(place);
+impl Run<CursorPage<'_>> for Session {
+    /// Reads a page of positions.
+    async fn run(&self, &CursorPage { page }: &CursorPage<'_>) -> Result<CursorPositions, QueryError> {
+        let PositionsPage { tenant, group, after, limit } = page;
+        let parameters: [&(dyn ToSql + Sync); 6] = [
+            &Id::from(*tenant),
+            &&*after.queue,
+            &after.partition.cast_signed(),
+            &i64::from(*limit),
+            &group.as_deref(),
+            &QUEUE_MODE,
+        ];
+        let (mut positions, mut partitions) = (Positions::default(), Vec::new());
+        for row in &self.query(&POSITIONS, &parameters).await? {
+            let place = Place { queue: text(row, 0)?, partition: count(row, 1)? };
+            if get::<Option<&str>>(row, 4)?.is_some() {
+                positions.rows.push(position(row, place)?);
+            } else {
+                let partition = Partition { id: id(row, 3)?, number: place.partition, name: text(row, 2)? };
+                partitions.push((Arc::clone(&place.queue), partition));
+                positions.end = (partitions.len() == *limit as usize).then_some(place);
+            }
         }
+        Ok(CursorPositions { positions, partitions })
     }
-    Ok(CursorPositions { positions, partitions })
 }
 
 fn position(row: &Row, place: Place) -> Result<GroupPosition, QueryError> {
@@ -346,37 +349,40 @@ pub(crate) fn noted_group(row: &Row, group: &Arc<str>) -> Result<ChangedGroup, Q
     })
 }
 
-/// Does one step of an operator's change.
-pub(crate) async fn change(session: &Session, step: &GroupStep) -> Result<GroupChanged, QueryError> {
-    let GroupChange { tenant, group, queue, action } = &step.change;
-    let limit = i64::from(step.limit);
-    let rows = session.query(&QUEUES, &[&Id::from(*tenant), &queue.as_deref(), &step.after.as_deref(), &limit]).await?;
-    let queues = rows.iter().map(|row| get::<Id>(row, 0)).collect::<Result<Vec<_>, _>>()?;
-    let last = rows.last().filter(|_| queue.is_none() && rows.len() as i64 == limit);
-    let mut changed = GroupChanged { next: last.map(|row| text(row, 1)).transpose()?, ..GroupChanged::default() };
-    let rows = match action {
-        GroupAction::Seek { partition, to } => {
-            let Some(queue) = queues.first() else { return Ok(changed) };
-            seek(session, *queue, (*tenant, group), partition.as_deref(), *to).await?
-        }
-        GroupAction::Delete { registration } => {
-            if &**group == QUEUE_MODE {
-                super::queue_mode::set(session, &queues, false).await?;
+impl Run<ChangeCursors<'_>> for Session {
+    /// Does one step of an operator's change.
+    async fn run(&self, &ChangeCursors { step }: &ChangeCursors<'_>) -> Result<GroupChanged, QueryError> {
+        let GroupChange { tenant, group, queue, action } = &step.change;
+        let limit = i64::from(step.limit);
+        let rows =
+            self.query(&QUEUES, &[&Id::from(*tenant), &queue.as_deref(), &step.after.as_deref(), &limit]).await?;
+        let queues = rows.iter().map(|row| get::<Id>(row, 0)).collect::<Result<Vec<_>, _>>()?;
+        let last = rows.last().filter(|_| queue.is_none() && rows.len() as i64 == limit);
+        let mut changed = GroupChanged { next: last.map(|row| text(row, 1)).transpose()?, ..GroupChanged::default() };
+        let rows = match action {
+            GroupAction::Seek { partition, to } => {
+                let Some(queue) = queues.first() else { return Ok(changed) };
+                seek(self, *queue, (*tenant, group), partition.as_deref(), *to).await?
             }
-            let deletion: [&(dyn ToSql + Sync); 3] = [&queues, &&**group, registration];
-            staged_offsets::forget_group_with(session, (*tenant, group), (&queues, None), (&DELETE, &deletion)).await?
+            GroupAction::Delete { registration } => {
+                if &**group == QUEUE_MODE {
+                    super::queue_mode::set(self, &queues, false).await?;
+                }
+                let deletion: [&(dyn ToSql + Sync); 3] = [&queues, &&**group, registration];
+                staged_offsets::forget_group_with(self, (*tenant, group), (&queues, None), (&DELETE, &deletion)).await?
+            }
+            GroupAction::StartFrom(from_us) => self.query(&START_FROM, &[&queues, &&**group, from_us]).await?,
+        };
+        for row in &rows {
+            changed.cursors += count(row, 3)?;
+            changed.registrations += count(row, 4)?;
+            changed.groups.push(noted_group(row, group)?);
         }
-        GroupAction::StartFrom(from_us) => session.query(&START_FROM, &[&queues, &&**group, from_us]).await?,
-    };
-    for row in &rows {
-        changed.cursors += count(row, 3)?;
-        changed.registrations += count(row, 4)?;
-        changed.groups.push(noted_group(row, group)?);
+        if step.change.deletes_group() && changed.next.is_none() {
+            kafka_groups::forget(self, *tenant, group).await?;
+        }
+        Ok(changed)
     }
-    if step.change.deletes_group() && changed.next.is_none() {
-        kafka_groups::forget(session, *tenant, group).await?;
-    }
-    Ok(changed)
 }
 
 /// Moves all cursors of a group in a queue, or in one partition.

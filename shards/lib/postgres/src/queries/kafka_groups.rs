@@ -17,12 +17,11 @@ use queen_model::{
             GroupId, GroupOutcome, GroupType, GroupWrite, OffsetChanges, OffsetRow, PRESENCE_US, Presence,
             QueueOffsets, Ranges, TakenGroup, Takeover,
         },
-        transactions::UnstableOffsets,
     },
 };
 use queen_storage::{
     facade,
-    facade::{CursorGroups, CursorOffsets, FindUnstable, IdleCursorGroups, StageOffsets, WriteCursors},
+    facade::{CursorGroups, CursorOffsets, IdleCursorGroups, WriteCursors},
     random,
 };
 use tokio_postgres::{
@@ -291,31 +290,13 @@ impl Run<CursorOffsets<'_>> for Session {
     async fn run(&self, &CursorOffsets { group, queues }: &CursorOffsets<'_>) -> Result<Vec<QueueOffsets>, QueryError> {
         let queues = match queues {
             Some(queues) => queues,
-            None => &query_group(self, &REGISTERED, group)
-                .await?
-                .iter()
-                .map(|row| id(row, 0))
-                .collect::<Result<Vec<_>, _>>()?,
+            None => {
+                &self
+                    .rows::<_, Vec<_>>(&REGISTERED, &[&Id::from(group.tenant), &&*group.name], |row| id(row, 0))
+                    .await?
+            }
         };
         Ok(offsets(self, group, queues, None).await?.queues)
-    }
-}
-
-impl Run<WriteCursors<'_>> for Session {
-    async fn run(&self, &WriteCursors { write: group }: &WriteCursors<'_>) -> Result<GroupOutcome, QueryError> {
-        write(self, group).await
-    }
-}
-
-impl Run<StageOffsets<'_>> for Session {
-    async fn run(&self, &StageOffsets { staged }: &StageOffsets<'_>) -> Result<GroupOutcome, QueryError> {
-        staged_offsets::stage(self, staged).await
-    }
-}
-
-impl Run<FindUnstable<'_>> for Session {
-    async fn run(&self, &FindUnstable { group }: &FindUnstable<'_>) -> Result<UnstableOffsets, QueryError> {
-        staged_offsets::unstable(self, group).await
     }
 }
 
@@ -443,23 +424,25 @@ pub(crate) async fn stored_offsets(session: &Session, write: &GroupWrite) -> Res
     offsets(session, &write.group, &queues, Some(&partitions)).await
 }
 
-/// Without staged offsets, reading and writing need not be atomic: only a group's coordinator writes its ranges, one write
-/// at a time.
-async fn write(session: &Session, write: &GroupWrite) -> Result<GroupOutcome, QueryError> {
-    let stored = stored_offsets(session, write).await?;
-    let changes = write.changes(stored.queues);
-    let changed = if stored.has_staged {
-        staged_offsets::overtake(session, write).await?
-    } else if write.renews_presence || !changes.queues.is_empty() {
-        changed_groups(&session.query(&WRITE, &write_columns(write, &changes).after(&[])).await?)?
-    } else {
-        let stored = stored_fence(session, &write.group).await?;
-        write.fence.is_none_or(|fence| fence >= stored).then(Vec::new)
-    };
-    Ok(match changed {
-        Some(changed) => GroupOutcome::Written { lacks_snapshot: false, changed },
-        None => GroupOutcome::Fenced(stored_fence(session, &write.group).await?),
-    })
+impl Run<WriteCursors<'_>> for Session {
+    /// Without staged offsets, reading and writing need not be atomic: only a group's coordinator writes its ranges, one write
+    /// at a time.
+    async fn run(&self, &WriteCursors { write }: &WriteCursors<'_>) -> Result<GroupOutcome, QueryError> {
+        let stored = stored_offsets(self, write).await?;
+        let changes = write.changes(stored.queues);
+        let changed = if stored.has_staged {
+            staged_offsets::overtake(self, write).await?
+        } else if write.renews_presence || !changes.queues.is_empty() {
+            changed_groups(&self.query(&WRITE, &write_columns(write, &changes).after(&[])).await?)?
+        } else {
+            let stored = stored_fence(self, &write.group).await?;
+            write.fence.is_none_or(|fence| fence >= stored).then(Vec::new)
+        };
+        Ok(match changed {
+            Some(changed) => GroupOutcome::Written { lacks_snapshot: false, changed },
+            None => GroupOutcome::Fenced(stored_fence(self, &write.group).await?),
+        })
+    }
 }
 
 /// The parameters of [`WRITE`].

@@ -326,8 +326,7 @@ async fn unfinished(session: &Session) -> Result<TransactionOutcome, QueryError>
 }
 
 async fn list(session: &Session, tenant: TenantId, after: Option<&str>) -> Result<Vec<ListedTransaction>, QueryError> {
-    let rows = session.query(&LIST, &[&Id::from(tenant), &after.map(str::as_bytes), &(PAGE_ROWS as i64)]).await?;
-    let listed = |row| {
+    let listed = |row: &Row| {
         Ok(ListedTransaction {
             name: name(row, 0)?,
             producer_id: count(row, 1)?,
@@ -335,7 +334,7 @@ async fn list(session: &Session, tenant: TenantId, after: Option<&str>) -> Resul
             age_us: get(row, 3)?,
         })
     };
-    rows.iter().map(listed).collect()
+    session.rows(&LIST, &[&Id::from(tenant), &after.map(str::as_bytes), &(PAGE_ROWS as i64)], listed).await
 }
 
 /// From the first two columns.

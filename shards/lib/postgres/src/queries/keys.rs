@@ -200,21 +200,10 @@ pub(crate) async fn page(
 ) -> Result<(Vec<KeyRow>, bool), QueryError> {
     let end = end_of_prefix(&range.prefix);
     let (limit, after) = (i32::try_from(range.limit).unwrap_or(i32::MAX), range.after.as_deref());
-    let found = session
-        .query(
-            if end.is_some() { &PAGE } else { &LAST_PAGE },
-            &[
-                &Id::from(tenant),
-                &&*range.namespace,
-                &&*range.prefix,
-                &end,
-                &after,
-                &limit,
-                &i64::from(max_bytes),
-                &range.keys_only,
-            ],
-        )
-        .await?;
+    let (tenant, sql) = (Id::from(tenant), if end.is_some() { &PAGE } else { &LAST_PAGE });
+    let (namespace, prefix, bytes_max) = (&*range.namespace, &*range.prefix, i64::from(max_bytes));
+    let found =
+        session.query(sql, &[&tenant, &namespace, &prefix, &end, &after, &limit, &bytes_max, &range.keys_only]).await?;
     let (mut rows, mut bytes): (Vec<KeyRow>, _) = (Vec::new(), 0);
     for of in &found {
         let next = row(of)?;
@@ -229,15 +218,13 @@ pub(crate) async fn page(
 
 /// Whether a receipt is kept.
 pub(crate) async fn has_receipt(session: &Session, tenant: TenantId, receipt: Receipt) -> Result<Loaded, QueryError> {
-    let rows = session.query(&RECEIPT, &[&Id::from(tenant), &Id(receipt)]).await?;
-    Ok(Loaded::Receipt(!rows.is_empty()))
+    Ok(Loaded::Receipt(session.finds(&RECEIPT, &[&Id::from(tenant), &Id(receipt)]).await?))
 }
 
 /// Removes at most `limit` expired keys and as many receipts. Returns whether there may be more.
 pub(crate) async fn prune(session: &Session, limit: u32) -> Result<bool, QueryError> {
-    let rows = session.query(&PRUNE, &[&i64::from(limit), &permit::NAMESPACE, &DELETED_US]).await?;
-    let removed = rows.first().map_or(Ok(0), |row| count(row, 0))?;
-    Ok(removed >= u64::from(limit))
+    let row = session.row(&PRUNE, &[&i64::from(limit), &permit::NAMESPACE, &DELETED_US]).await?;
+    Ok(count(&row, 0)? >= u64::from(limit))
 }
 
 /// From a row whose columns from 1 on are `key, value, version, expires_us, updated_us`.

@@ -251,8 +251,7 @@ async fn by_time(session: &Session, list: &LetterList) -> Result<Option<Vec<Id>>
             return Ok(Some(found));
         }
         if passed >= passed_max {
-            let partitions = session.query(&PARTITIONS, &[&(passed as i64)]).await?;
-            if partitions.first().map_or(Ok(0), |row| count(row, 0))? < passed as u64 {
+            if count(&session.row(&PARTITIONS, &[&(passed as i64)]).await?, 0)? < passed as u64 {
                 return Ok(None);
             }
             passed_max = 2 * passed;
@@ -335,15 +334,11 @@ async fn select(
     let ids: Option<Vec<_>> = ids.as_ref().map(|ids| ids.iter().copied().map(Id).collect());
     let mut parameters: Vec<&(dyn ToSql + Sync)> =
         vec![&tenant, &queue, &partition, &group, &until_us, &number, &offset, &after_id, &limit];
-    let sql = match &ids {
-        Some(ids) => {
-            parameters.push(ids);
-            by_id
-        }
-        None => all,
-    };
+    if let Some(ids) = &ids {
+        parameters.push(ids);
+    }
     parameters.extend(rest);
-    session.query(sql, &parameters).await
+    session.query(if ids.is_some() { by_id } else { all }, &parameters).await
 }
 
 /// From rows of `page!`, of which `skip` were left out.

@@ -203,10 +203,9 @@ pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
                 None => None,
             })
         }
-        Load::Group { queue, group } => {
-            let rows = session.query(&REGISTRATIONS, &[&vec![Id(*queue)], &&**group]).await?;
-            Loaded::Group(rows.first().map(|row| values::group(row, 1)).transpose()?)
-        }
+        Load::Group { queue, group } => Loaded::Group(
+            session.first(&REGISTRATIONS, &[&vec![Id(*queue)], &&**group], |row| values::group(row, 1)).await?,
+        ),
         Load::Discover { tenant, namespace, task, group, from, limit } => {
             let (tenant, limit) = (Id::from(*tenant), i64::from(*limit));
             let rows =
@@ -222,10 +221,9 @@ pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
         Load::TopicsWithRetentionBytes { after } => {
             without_groups(queues_like(session, HAS_RETENTION_BYTES, *after).await?)
         }
-        Load::Partition { queue, name } => {
-            let rows = session.query(&PARTITION, &[&Id(*queue), &&**name]).await?;
-            Loaded::Partition(rows.first().map(|row| values::partition(row, 0)).transpose()?)
-        }
+        Load::Partition { queue, name } => Loaded::Partition(
+            session.first(&PARTITION, &[&Id(*queue), &&**name], |row| values::partition(row, 0)).await?,
+        ),
         Load::PartitionById(partition) => {
             let rows = session.query(&PARTITION_BY_ID, &[&Id(*partition)]).await?;
             Loaded::PartitionById(match rows.first() {
@@ -254,17 +252,14 @@ pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             Loaded::Candidates(rows.iter().map(candidate).collect::<Result<_, QueryError>>()?)
         }
         Load::Cursor { partition, group } => {
-            let rows = session.query(&CURSOR, &[&Id(*partition), &&**group]).await?;
-            Loaded::Cursor(rows.first().map(|row| values::cursor(row, 0)).transpose()?)
+            Loaded::Cursor(session.first(&CURSOR, &[&Id(*partition), &&**group], |row| values::cursor(row, 0)).await?)
         }
         Load::Segments { .. } => unreachable!("they may need the bucket"),
-        Load::Indexes { partition, since_us, below } => {
-            let rows = session.query(&INDEXES, &[&Id(*partition), since_us, &below.cast_signed()]).await?;
-            Loaded::Indexes(rows.iter().map(values::index).collect::<Result<_, _>>()?)
-        }
+        Load::Indexes { partition, since_us, below } => Loaded::Indexes(
+            session.rows(&INDEXES, &[&Id(*partition), since_us, &below.cast_signed()], values::index).await?,
+        ),
         Load::Tails { partition, below } => {
-            let rows = session.query(&TAILS, &[&Id(*partition), &below.cast_signed()]).await?;
-            Loaded::Tails(rows.iter().map(|row| get(row, 0)).collect::<Result<_, _>>()?)
+            Loaded::Tails(session.rows(&TAILS, &[&Id(*partition), &below.cast_signed()], |row| get(row, 0)).await?)
         }
         Load::Aborted { partition, from } => {
             let (ranges, log_start) = aborted::load(session, *partition, *from).await?;
@@ -331,8 +326,7 @@ pub(crate) async fn queue_named(
     tenant: TenantId,
     name: &str,
 ) -> Result<Option<QueueRow>, QueryError> {
-    let rows = session.query(&QUEUE, &[&Id::from(tenant), &name]).await?;
-    rows.first().map(|row| values::queue(row, 0)).transpose()
+    session.first(&QUEUE, &[&Id::from(tenant), &name], |row| values::queue(row, 0)).await
 }
 
 /// Loads the first groups of each queue.

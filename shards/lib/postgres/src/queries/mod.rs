@@ -82,6 +82,21 @@ impl Session {
         self.query(sql, parameters).await?.iter().map(read).collect()
     }
 
+    /// What `read` makes of the first row of a statement, if it has one.
+    pub(crate) async fn first<T>(
+        &self,
+        sql: &Sql,
+        parameters: Parameters<'_>,
+        read: impl FnOnce(&Row) -> Result<T, QueryError>,
+    ) -> Result<Option<T>, QueryError> {
+        self.query(sql, parameters).await?.first().map(read).transpose()
+    }
+
+    /// Runs a statement that always returns one row.
+    pub(crate) async fn row(&self, sql: &Sql, parameters: Parameters<'_>) -> Result<Row, QueryError> {
+        Ok(self.query(sql, parameters).await?.pop().expect("it returns one row"))
+    }
+
     /// Whether a statement returns any row.
     pub(crate) async fn finds(&self, sql: &Sql, parameters: Parameters<'_>) -> Result<bool, QueryError> {
         Ok(!self.query(sql, parameters).await?.is_empty())

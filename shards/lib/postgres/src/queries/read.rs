@@ -290,7 +290,6 @@ async fn partition_stats(
     max_bytes: usize,
 ) -> Result<Vec<PartitionStats>, QueryError> {
     let row_bytes = PARTITION_ROW_BYTES as i32;
-    let rows = session.query(&PARTITIONS, &[&QUEUE_MODE, &Id(queue.id), &row_bytes, &int8(max_bytes)]).await?;
     let stats = |row: &Row| {
         let stored: bool = get(row, 3)?;
         Ok(PartitionStats {
@@ -302,7 +301,7 @@ async fn partition_stats(
             counts: counts(row, 6)?,
         })
     };
-    rows.iter().map(stats).collect()
+    session.rows(&PARTITIONS, &[&QUEUE_MODE, &Id(queue.id), &row_bytes, &int8(max_bytes)], stats).await
 }
 
 async fn depth(
@@ -315,11 +314,9 @@ async fn depth(
     let (rows, conflation) = match group {
         None => (session.query(&PENDING, &[&QUEUE_MODE, &Id(queue.id), &row_bytes, &list_bytes]).await?, false),
         Some(group) => {
-            let registered = session.query(&REGISTERED, &[&Id(queue.id), &group]).await?;
-            let (from_us, conflation) = match registered.first() {
-                Some(row) => (get(row, 0)?, get(row, 1)?),
-                None => (i64::MIN, false),
-            };
+            let read = |row: &Row| Ok((get(row, 0)?, get(row, 1)?));
+            let registered = session.first(&REGISTERED, &[&Id(queue.id), &group], read).await?;
+            let (from_us, conflation) = registered.unwrap_or((i64::MIN, false));
             (session.query(&PENDING_OF, &[&Id(queue.id), &group, &from_us, &row_bytes, &list_bytes]).await?, conflation)
         }
     };

@@ -118,7 +118,7 @@ pub(crate) async fn reclaim(session: &Session, limit: u32) -> Result<Reclaimed, 
     let (limit, bytes) = (i64::from(limit), STEP_BYTES.cast_signed());
     let mut reclaimed = Reclaimed::default();
     for (sql, last) in [(&EMPTY, EMPTIED_BYTES_MIN), (&REMOVE, REMOVAL_DELAY_US)] {
-        let row = session.query(sql, &[&limit, &bytes, &last]).await?.pop().expect("it returns one row");
+        let row = session.row(sql, &[&limit, &bytes, &last]).await?;
         reclaimed.more |= get::<bool>(&row, 0)?;
         reclaimed.has_freed_bodies |= get::<bool>(&row, 1)?;
     }

@@ -10,7 +10,7 @@ use queen_contracts::queries::{
     writes::{RemoveNode, RenewNode},
 };
 use queen_model::kafka::groups::NodeRow;
-use tokio_postgres::types::Type;
+use tokio_postgres::{Row, types::Type};
 
 use super::{Db, values::get};
 use crate::connection::session::{QueryError, Sql};
@@ -44,11 +44,7 @@ const LEAVE: Sql = Sql {
 impl Run<RenewNode> for Db<'_> {
     async fn run(&self, RenewNode { cluster, own }: &RenewNode) -> Result<Vec<NodeRow>, QueryError> {
         let NodeRow { id, host, port, incarnation, fence, lease_us } = own;
-        let rows = self
-            .session
-            .query(&HEARTBEAT, &[&&**cluster, id, host, &i32::from(*port), incarnation, fence, lease_us])
-            .await?;
-        let node = |row| {
+        let node = |row: &Row| {
             Ok(NodeRow {
                 id: get(row, 0)?,
                 host: get(row, 1)?,
@@ -58,7 +54,8 @@ impl Run<RenewNode> for Db<'_> {
                 lease_us: get(row, 5)?,
             })
         };
-        rows.iter().map(node).collect()
+        let port = i32::from(*port);
+        self.session.rows(&HEARTBEAT, &[&&**cluster, id, host, &port, incarnation, fence, lease_us], node).await
     }
 }
 

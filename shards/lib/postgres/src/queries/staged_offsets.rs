@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
+use queen_contracts::queries::Run;
 use queen_ids::TenantId;
 use queen_model::{
     groups::ChangedGroup,
@@ -18,10 +19,13 @@ use queen_model::{
         groups::{
             CommittedOffset, GroupId, GroupOutcome, GroupWrite, OffsetChanges, OffsetWrite, PRESENCE_US, Presence,
         },
-        transactions::{Decision, Serial, StagedOffsets, TransactionalId, UnstableOffsets},
+        transactions::{Decision, Serial, TransactionalId, UnstableOffsets},
     },
 };
-use queen_storage::random;
+use queen_storage::{
+    facade::{FindUnstable, StageOffsets},
+    random,
+};
 use tokio_postgres::{
     Row,
     types::{ToSql, Type},
@@ -29,7 +33,8 @@ use tokio_postgres::{
 
 use super::{
     groups::{locked_cursor, noted_us},
-    kafka_groups::{self, write_offsets},
+    kafka_groups,
+    kafka_groups::write_offsets,
     lookup::{group_by_name, partitions_of, queue_by_id},
     values::{Id, count, get, group_columns, id, now_us, text},
 };
@@ -228,36 +233,40 @@ fn outdated() -> QueryError {
     QueryError::Conflict("another broker has written the same offsets".into())
 }
 
-/// Stages offsets if their transaction is open.
-pub(crate) async fn stage(session: &Session, staged: &StagedOffsets) -> Result<GroupOutcome, QueryError> {
-    let offsets = staged.offsets.iter().filter_map(|write| Some((write, write.offset.as_ref()?)));
-    let offsets: BTreeMap<_, _> =
-        offsets.map(|(write, offset)| ((write.queue, write.index), (write, offset))).collect();
-    let (mut group, mut columns) = (Columns::default(), Columns::default());
-    group.add_group(&staged.group, staged.fence);
-    group.add_one(PRESENCE_US);
-    columns.add_group(&staged.group, staged.fence);
-    columns.add_one(staged.id.as_bytes());
-    columns.add_one(staged.serial.cast_signed());
-    columns.add(offsets.values(), |(write, _)| Id(write.queue));
-    columns.add(offsets.values(), |(write, _)| i64::from(write.index));
-    columns.add(offsets.values(), |(write, _)| write.partition.map(Id));
-    columns.add(offsets.values(), |(_, offset)| offset.next);
-    columns.add(offsets.values(), |(_, offset)| offset.leader_epoch);
-    columns.add(offsets.values(), |(_, offset)| offset.metadata.as_bytes());
-    let rows = session.transaction(&[(&KEEP_GROUP, &group.after(&[])), (&STAGE, &columns.after(&[]))]).await?;
-    let row = rows[1].first().expect("it returns one row");
-    let stored = get(row, 0)?;
-    Ok(if staged.fence.is_some_and(|fence| fence < stored) {
-        GroupOutcome::Fenced(stored)
-    } else {
-        GroupOutcome::Staged(get(row, 1)?)
-    })
+impl Run<StageOffsets<'_>> for Session {
+    /// Stages offsets if their transaction is open.
+    async fn run(&self, &StageOffsets { staged }: &StageOffsets<'_>) -> Result<GroupOutcome, QueryError> {
+        let offsets = staged.offsets.iter().filter_map(|write| Some((write, write.offset.as_ref()?)));
+        let offsets: BTreeMap<_, _> =
+            offsets.map(|(write, offset)| ((write.queue, write.index), (write, offset))).collect();
+        let (mut group, mut columns) = (Columns::default(), Columns::default());
+        group.add_group(&staged.group, staged.fence);
+        group.add_one(PRESENCE_US);
+        columns.add_group(&staged.group, staged.fence);
+        columns.add_one(staged.id.as_bytes());
+        columns.add_one(staged.serial.cast_signed());
+        columns.add(offsets.values(), |(write, _)| Id(write.queue));
+        columns.add(offsets.values(), |(write, _)| i64::from(write.index));
+        columns.add(offsets.values(), |(write, _)| write.partition.map(Id));
+        columns.add(offsets.values(), |(_, offset)| offset.next);
+        columns.add(offsets.values(), |(_, offset)| offset.leader_epoch);
+        columns.add(offsets.values(), |(_, offset)| offset.metadata.as_bytes());
+        let rows = self.transaction(&[(&KEEP_GROUP, &group.after(&[])), (&STAGE, &columns.after(&[]))]).await?;
+        let row = rows[1].first().expect("it returns one row");
+        let stored = get(row, 0)?;
+        Ok(if staged.fence.is_some_and(|fence| fence < stored) {
+            GroupOutcome::Fenced(stored)
+        } else {
+            GroupOutcome::Staged(get(row, 1)?)
+        })
+    }
 }
 
-/// Finds the partitions in which a group has staged offsets.
-pub(crate) async fn unstable(session: &Session, group: &GroupId) -> Result<UnstableOffsets, QueryError> {
-    Ok(of_group(session, group).await?.into_iter().map(|(queue, index, _)| (queue, index)).collect())
+impl Run<FindUnstable<'_>> for Session {
+    /// Finds the partitions in which a group has staged offsets.
+    async fn run(&self, &FindUnstable { group }: &FindUnstable<'_>) -> Result<UnstableOffsets, QueryError> {
+        Ok(of_group(self, group).await?.into_iter().map(|(queue, index, _)| (queue, index)).collect())
+    }
 }
 
 async fn of_group(session: &Session, group: &GroupId) -> Result<BTreeSet<StagedKey>, QueryError> {

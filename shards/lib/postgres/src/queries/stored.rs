@@ -30,11 +30,7 @@ impl Run<MeasureStored> for Db<'_> {
     async fn run(&self, MeasureStored { tenant, after }: &MeasureStored) -> Result<StoredPage, QueryError> {
         let (session, tenant) = (self.session, Id::from(*tenant));
         let other_bytes = match after {
-            None => session
-                .query(&TIMERS_AND_TRACES, &[&tenant, &ROW_BYTES])
-                .await?
-                .first()
-                .map_or(Ok(0), |row| get(row, 0))?,
+            None => get(&session.row(&TIMERS_AND_TRACES, &[&tenant, &ROW_BYTES]).await?, 0)?,
             Some(_) => 0,
         };
         let (namespace, key) = after.as_ref().map_or(("", ""), |name| (&*name.namespace, &*name.key));

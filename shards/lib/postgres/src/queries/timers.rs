@@ -155,7 +155,7 @@ pub(crate) async fn load(session: &Session, load: &TimerLoad) -> Result<TimersFo
 /// Removes [some](DELETION_STEP) timers of a queue. Returns whether there may be more.
 pub(crate) async fn remove_of_queue(session: &Session, tenant: TenantId, queue: &str) -> Result<bool, QueryError> {
     let (id, locks) = (Id::from(tenant), Locks::of_timers(tenant, queue));
-    if session.query(&ANY_OF_QUEUE, &[&id, &queue]).await?.is_empty() {
+    if !session.finds(&ANY_OF_QUEUE, &[&id, &queue]).await? {
         return Ok(false);
     }
     let (lock, numbers) = locks.statement().expect("it has one lock");

@@ -180,8 +180,7 @@ pub(crate) async fn store(session: &Session, new: &NewTrace) -> Result<(), Query
         &&*trace.data,
         &names,
     ];
-    let stored = session.query(&STORE, &parameters).await?;
-    let number: Option<i64> = stored.first().map(|row| get(row, 0)).transpose()?;
+    let number: Option<i64> = session.first(&STORE, &parameters, |row| get(row, 0)).await?;
     if number.is_some_and(|number| number % CHECK_EVERY == 0) {
         session.query(&LIMIT, &[&Id::from(*tenant), &i64::from(TRACES_MAX)]).await?;
     }
@@ -190,8 +189,7 @@ pub(crate) async fn store(session: &Session, new: &NewTrace) -> Result<(), Query
 
 /// Removes at most `limit` expired traces. Returns whether there may be more.
 pub(crate) async fn prune(session: &Session, limit: u32) -> Result<bool, QueryError> {
-    let rows = session.query(&PRUNE, &[&i64::from(limit), &TRACE_KEPT_US]).await?;
-    Ok(rows.first().map_or(Ok(0), |row| count(row, 0))? == u64::from(limit))
+    Ok(count(&session.row(&PRUNE, &[&i64::from(limit), &TRACE_KEPT_US]).await?, 0)? == u64::from(limit))
 }
 
 /// The most traces that one statement reads. Each may have 64 KiB.

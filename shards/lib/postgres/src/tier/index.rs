@@ -23,7 +23,7 @@ use super::statements as sql;
 use crate::{
     bodies::replace_open,
     commits::columns::Columns,
-    connection::session::{QueryError, Session, Sql},
+    connection::session::{QueryError, Session},
     queries::{
         MaintenanceDb, Parameters,
         values::{Id, count, get, id},
@@ -33,15 +33,6 @@ use crate::{
 const FEATURE: &str = Feature::BodiesApart.name();
 
 impl Session {
-    async fn all<T>(
-        &self,
-        sql: &Sql,
-        parameters: Parameters<'_>,
-        read: impl FnMut(&Row) -> Result<T, QueryError>,
-    ) -> Result<Vec<T>, QueryError> {
-        self.rows(sql, parameters, read).await
-    }
-
     /// `None` if the server refuses to tell. It is asked once on each connection.
     async fn system_identifier(&self) -> Result<Option<String>, QueryError> {
         if let Some(known) = self.system_identifier.get() {
@@ -56,8 +47,8 @@ impl Session {
     }
 }
 
-fn the_row<T>(mut rows: Vec<T>) -> Result<T, QueryError> {
-    rows.pop().ok_or_else(|| QueryError::Unavailable("the table queen.tier has no row".into()))
+fn the_row<T>(row: Option<T>) -> Result<T, QueryError> {
+    row.ok_or_else(|| QueryError::Unavailable("the table queen.tier has no row".into()))
 }
 
 fn object_id(row: &Row) -> Result<ObjectId, QueryError> {
@@ -84,7 +75,7 @@ impl Run<GetBucketOwner> for MaintenanceDb<'_> {
             let system_identifier = system_identifier.clone();
             Ok(BucketOwner { cluster, identity, system_identifier, instance, tokens, has_objects: get(row, 3)? })
         };
-        the_row(self.session.all(&sql::BUCKET_OWNER, &[], read).await?)
+        the_row(self.session.first(&sql::BUCKET_OWNER, &[], read).await?)
     }
 }
 
@@ -94,13 +85,13 @@ impl Run<ListObjects> for MaintenanceDb<'_> {
             let state = ObjectState::named(get(row, 2)?);
             Ok(Object { id: object_id(row)?, state, bytes: count(row, 3)?, live_bytes: count(row, 4)? })
         };
-        self.session.all(&sql::OBJECTS, &[&state.map(ObjectState::name), &after, &i64::from(limit)], object).await
+        self.session.rows(&sql::OBJECTS, &[&state.map(ObjectState::name), &after, &i64::from(limit)], object).await
     }
 }
 
 impl Run<ListBodiesIn> for MaintenanceDb<'_> {
     async fn run(&self, ListBodiesIn { object }: &ListBodiesIn) -> Result<Vec<Body>, QueryError> {
-        self.session.all(&sql::BODIES_IN, &[&object.holder()], body).await
+        self.session.rows(&sql::BODIES_IN, &[&object.holder()], body).await
     }
 }
 
@@ -110,7 +101,7 @@ impl Run<GetTierStatus> for MaintenanceDb<'_> {
             let apart = Apart::of(get(row, 1)?);
             Ok(Status { now_us: get(row, 0)?, apart, inline_us: get(row, 2)?, next_inline_us: get(row, 3)? })
         };
-        the_row(self.session.all(&sql::STATUS, &[&FEATURE], status).await?)
+        the_row(self.session.first(&sql::STATUS, &[&FEATURE], status).await?)
     }
 }
 
@@ -129,11 +120,9 @@ impl Run<SetTokens> for MaintenanceDb<'_> {
 impl Run<CountObjects> for MaintenanceDb<'_> {
     async fn run(&self, _: &CountObjects) -> Result<ObjectCounts, QueryError> {
         let mut counts = ObjectCounts::default();
-        let add = |row: &Row| {
+        for row in &self.session.query(&sql::COUNTS, &[]).await? {
             ObjectState::named(get(row, 0)?).count(&mut counts, count(row, 1)?, count(row, 2)?, count(row, 3)?);
-            Ok(())
-        };
-        self.session.all(&sql::COUNTS, &[], add).await?;
+        }
         Ok(counts)
     }
 }
@@ -142,18 +131,16 @@ impl Run<MeasureLocal> for MaintenanceDb<'_> {
     /// The table of segments does not shrink when bodies leave it, so only those of bodies count.
     async fn run(&self, _: &MeasureLocal) -> Result<Local, QueryError> {
         let mut local = Local::default();
-        let add = |row: &Row| {
+        for row in &self.session.query(&sql::HOLDERS, &[]).await? {
             let (number, bytes) = (get::<i32>(row, 0)?.into(), count(row, 2)?);
             let holder = get::<Option<i64>>(row, 3)?.map(|stamp_us| Holder { number, bytes, stamp_us });
             local.bytes += bytes;
             if get(row, 1)? {
-                local.open = holder
+                local.open = holder;
             } else {
-                local.sealed.extend(holder)
+                local.sealed.extend(holder);
             }
-            Ok(())
-        };
-        self.session.all(&sql::HOLDERS, &[], add).await?;
+        }
         Ok(local)
     }
 }
@@ -162,7 +149,7 @@ impl Run<MeasureRecent> for MaintenanceDb<'_> {
     async fn run(&self, MeasureRecent { after_us }: &MeasureRecent) -> Result<Recent, QueryError> {
         let recent = |row: &Row| Ok(Recent { rows: count(row, 0)?, bytes: count(row, 1)?, oldest_us: get(row, 2)? });
         let (rows, bytes_min) = (i64::from(RECENT_ROWS), BODY_APART_FROM_BYTES as i64);
-        the_row(self.session.all(&sql::RECENT, &[&rows, &bytes_min, &after_us], recent).await?)
+        the_row(self.session.first(&sql::RECENT, &[&rows, &bytes_min, &after_us], recent).await?)
     }
 }
 
@@ -180,7 +167,7 @@ impl Run<ListBodiesOf> for MaintenanceDb<'_> {
             let is_in_use = get::<Option<Id>>(row, 0)?.is_some();
             Ok(((id(row, 8)?, count(row, 9)?), is_in_use.then(|| body(row)).transpose()?))
         };
-        let rows = self.session.all(sql, &[&Id(partition), &base, &i64::from(PAGE_ROWS)], read).await?;
+        let rows: Vec<_> = self.session.rows(sql, &[&Id(partition), &base, &i64::from(PAGE_ROWS)], read).await?;
         let next = rows.get(PAGE_ROWS as usize - 1).map(|(key, _)| *key);
         Ok(HolderPage { bodies: rows.into_iter().filter_map(|(_, body)| body).collect(), next })
     }
@@ -192,13 +179,10 @@ impl Run<ListInlineBodies> for MaintenanceDb<'_> {
         &self,
         &ListInlineBodies { after_us, until_us }: &ListInlineBodies,
     ) -> Result<(Vec<Body>, i64), QueryError> {
-        let end = self
-            .session
-            .all(&sql::PAGE_END, &[&after_us, &until_us, &i64::from(PAGE_ROWS)], |row| get(row, 0))
-            .await?
-            .pop();
+        let limit = i64::from(PAGE_ROWS);
+        let end = self.session.first(&sql::PAGE_END, &[&after_us, &until_us, &limit], |row| get(row, 0)).await?;
         let (end_us, bytes_min) = (end.unwrap_or(until_us), BODY_APART_FROM_BYTES as i64);
-        Ok((self.session.all(&sql::INLINE_BODIES, &[&after_us, &end_us, &bytes_min], body).await?, end_us))
+        Ok((self.session.rows(&sql::INLINE_BODIES, &[&after_us, &end_us, &bytes_min], body).await?, end_us))
     }
 }
 
@@ -211,7 +195,7 @@ impl Run<SetInlineTime> for MaintenanceDb<'_> {
 impl Run<BeginObject> for MaintenanceDb<'_> {
     async fn run(&self, &BeginObject { tag, bytes }: &BeginObject) -> Result<Option<ObjectId>, QueryError> {
         let object = |row: &Row| Ok(ObjectId { number: get(row, 0)?, tag });
-        Ok(self.session.all(&sql::BEGIN, &[&tag, &bytes.cast_signed(), &FEATURE], object).await?.pop())
+        self.session.first(&sql::BEGIN, &[&tag, &bytes.cast_signed(), &FEATURE], object).await
     }
 }
 
@@ -228,15 +212,14 @@ impl Run<PointToObject> for MaintenanceDb<'_> {
         columns.add(bodies, |body| body.reference.as_slice());
         columns.add(bodies, |body| i64::from(body.bytes));
         let parameters = columns.after(&[&object.number, &object.tag]);
-        let state = self.session.all(&sql::POINT, &parameters, |row| Ok(ObjectState::named(get(row, 0)?))).await?.pop();
-        Ok(state)
+        self.session.first(&sql::POINT, &parameters, |row| Ok(ObjectState::named(get(row, 0)?))).await
     }
 }
 
 impl Run<MeasureObjects> for MaintenanceDb<'_> {
     async fn run(&self, MeasureObjects { objects }: &MeasureObjects) -> Result<Vec<u64>, QueryError> {
         let numbers: Vec<_> = objects.iter().map(|object| object.id.number).collect();
-        let sums = self.session.all(&sql::SUM, &[&numbers], |row| count(row, 0)).await?;
+        let sums: Vec<_> = self.session.rows(&sql::SUM, &[&numbers], |row| count(row, 0)).await?;
         let changed = objects.iter().zip(&sums).filter(|(object, sum)| **sum == 0 || object.live_bytes != **sum);
         let (numbers, live): (Vec<_>, Vec<_>) =
             changed.map(|(object, sum)| (object.id.number, sum.cast_signed())).unzip();
@@ -257,7 +240,7 @@ impl Run<CondemnOpen> for MaintenanceDb<'_> {
 
 impl Run<ListCondemned> for MaintenanceDb<'_> {
     async fn run(&self, &ListCondemned { since_us, limit }: &ListCondemned) -> Result<Vec<ObjectId>, QueryError> {
-        self.session.all(&sql::CONDEMNED, &[&since_us, &i64::from(limit)], object_id).await
+        self.session.rows(&sql::CONDEMNED, &[&since_us, &i64::from(limit)], object_id).await
     }
 }
 
