@@ -1,21 +1,19 @@
 //! Opens the database at boot: connects once, creates or checks the schema, and loads what the broker starts with.
 
-use std::{rc::Rc, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures_channel::mpsc::{UnboundedSender, unbounded};
 use queen_contracts::{Control, Features, store::Declaration};
 use queen_model::{encryption::KeyRing, health::Health};
 use queen_runtime::{Executor, ExecutorOptions, timeout};
 use queen_storage::{outcomes::Outcomes, tier::reader::Reader};
-use tokio_rustls::rustls::ClientConfig;
 
 use crate::{
     config::PostgresConfig,
     connection::{
         access::{Access, Purpose},
         encoding,
-        faults::Faults,
-        primary::{Location, Primary},
+        primary::Location,
         session::QueryError,
         tls,
     },
@@ -35,15 +33,12 @@ pub type BootData = (Vec<Declaration>, Control);
 
 /// Everything that [`Postgres::start`](crate::database::Postgres::start) needs.
 pub struct PostgresInit {
-    pub(crate) config: PostgresConfig,
-    pub(crate) tls: Arc<ClientConfig>,
+    pub(crate) link: Link,
     /// Declarations from the data directory, which are imported once.
     pub(crate) local_declarations: Vec<Declaration>,
     /// The features that a new schema gets.
     pub(crate) features: Features,
     pub(crate) keys: KeyRing,
-    pub(crate) tier: Arc<Reader>,
-    pub(crate) outcomes: Arc<Outcomes>,
     pub(crate) maintainer: UnboundedSender<Call>,
     /// The primary at boot.
     pub(crate) location: Option<Location>,
@@ -72,31 +67,12 @@ impl PostgresInit {
                 "DATABASE_URL turns synchronous_commit off: a crash of PostgreSQL loses acknowledged writes"
             );
         }
-        let link = Link {
-            config: config.clone(),
-            tls: Arc::clone(&tls),
-            outcomes: Arc::clone(&outcomes),
-            tier: Arc::clone(&tier),
-        };
-        let (maintainer, calls) = unbounded();
-        let init = Self {
-            config: config.clone(),
-            tls,
-            local_declarations,
-            features,
-            keys,
-            tier,
-            outcomes,
-            maintainer,
-            location: None,
-            control: Control::default(),
-        };
-        let (at_boot, at_boot_tls, local_declarations) =
-            (config.clone(), Arc::clone(&init.tls), init.local_declarations.clone());
+        let link = Link { config: config.clone(), tls, outcomes, tier };
+        let at_boot = Link { outcomes: Arc::new(Outcomes::new(Health::Connected)), ..link.clone() };
+        let to_import = local_declarations.clone();
         let executor = Executor::spawn("queen-store-boot", ExecutorOptions::default(), move || async move {
-            let faults = Rc::new(Faults::new(Arc::new(Outcomes::new(Health::Connected))));
-            let access = Access::new(at_boot, at_boot_tls, faults, Primary::default());
-            let booted = timeout(BOOT_TIMEOUT, boot(&access, &local_declarations, features)).await;
+            let access = at_boot.access(None);
+            let booted = timeout(BOOT_TIMEOUT, boot(&access, &to_import, features)).await;
             let booted = booted.unwrap_or_else(|| {
                 let reason = format!("not ready within {} s", BOOT_TIMEOUT.as_secs());
                 Err(QueryError::Unavailable(reason.into()).into())
@@ -104,7 +80,9 @@ impl PostgresInit {
             (booted, access.primary.location())
         });
         let (booted, location) = executor?.join()?;
-        let (init, maintainer) = (Self { location, ..init }, Maintainer { link, calls });
+        let ((maintainer, calls), control) = (unbounded(), Control::default());
+        let init = Self { link: link.clone(), local_declarations, features, keys, maintainer, location, control };
+        let maintainer = Maintainer { link, calls };
         match booted {
             Ok(data) => {
                 let data = data?;
@@ -113,7 +91,7 @@ impl PostgresInit {
             }
             Err(SchemaError::Server(error)) => {
                 tracing::error!(target: LOG_TARGET, "PostgreSQL at {config} is unavailable, retrying: {error}");
-                init.outcomes.set_health(Health::Disconnected(error.to_string().into()));
+                init.link.outcomes.set_health(Health::Disconnected(error.to_string().into()));
                 Ok((init, maintainer, None))
             }
             Err(SchemaError::Newer(version)) => {

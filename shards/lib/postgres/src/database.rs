@@ -16,15 +16,8 @@ use crate::{
         pack::{Packing, Unpacked},
     },
     boot::PostgresInit,
-    connection::{
-        access::{Access, Purpose},
-        faults::Faults,
-        observations,
-        observations::Observed,
-        pool::Pool,
-        primary::Primary,
-        watch,
-    },
+    connection::{access::Purpose, observations, observations::Observed, pool::Pool, watch},
+    maintainer::Link,
     queries::kafka_transactions,
     server::{Server, SharedConnection},
 };
@@ -37,22 +30,12 @@ pub struct Postgres {
 impl Postgres {
     /// Starts the database's tasks on this executor.
     pub fn start(init: PostgresInit) -> Self {
-        let PostgresInit {
-            config,
-            tls,
-            local_declarations,
-            features,
-            keys,
-            tier,
-            outcomes,
-            maintainer,
-            location,
-            control,
-        } = init;
+        let PostgresInit { link, local_declarations, features, keys, maintainer, location, control } = init;
+        let access = link.access(location);
+        let Link { outcomes, tier, .. } = link;
         let was_unavailable = outcomes.health() != Health::Connected;
-        let faults = Rc::new(Faults::new(Arc::clone(&outcomes)));
         let server = Rc::new(Server {
-            access: Access::new(config, tls, faults, Primary::at(location)),
+            access,
             pool: Pool::default(),
             local_declarations,
             features,

@@ -42,6 +42,7 @@ pub struct Maintainer {
 }
 
 /// What it takes to connect.
+#[derive(Clone)]
 pub(crate) struct Link {
     pub(crate) config: PostgresConfig,
     pub(crate) tls: Arc<ClientConfig>,
@@ -54,6 +55,14 @@ pub struct OwnConnection {
     link: Link,
     /// With the primary that it was opened for.
     session: RefCell<Option<(Rc<Session>, Option<Location>)>>,
+}
+
+impl Link {
+    /// Opens connections on this executor, first to where the primary was found.
+    pub(crate) fn access(&self, location: Option<Location>) -> Access {
+        let faults = Rc::new(Faults::new(Arc::clone(&self.outcomes)));
+        Access::new(self.config.clone(), Arc::clone(&self.tls), faults, Primary::at(location))
+    }
 }
 
 impl Maintainer {
@@ -98,9 +107,8 @@ impl OwnConnection {
     }
 
     async fn session(&self, location: Option<Location>) -> Result<Rc<Session>, Box<str>> {
-        let Link { config, tls, outcomes, .. } = &self.link;
         // The schema may be unusable, too.
-        if let Health::Disconnected(reason) = outcomes.health() {
+        if let Health::Disconnected(reason) = self.link.outcomes.health() {
             return Err(reason);
         }
         let open = self.session.borrow().clone();
@@ -108,9 +116,7 @@ impl OwnConnection {
         {
             return Ok(session);
         }
-        let faults = Rc::new(Faults::new(Arc::clone(outcomes)));
-        let access = Access::new(config.clone(), Arc::clone(tls), faults, Primary::at(location));
-        let session = access.connect(Purpose::Change).await.map_err(|error| error.reason)?;
+        let session = self.link.access(location).connect(Purpose::Change).await.map_err(|error| error.reason)?;
         self.session.replace(Some((Rc::clone(&session), location)));
         Ok(session)
     }

@@ -343,12 +343,11 @@ pub(crate) async fn dry_run(session: &Session) -> Result<(), QueryError> {
 /// The smallest statement for a batch, and its parameters from 3 on. The server sets up every part of a statement for
 /// each batch, so unneeded parts cost time.
 pub(crate) fn statement<'a>(batch: &'a Batch, apart: &'a Apart) -> (&'static Sql, Columns<'a>) {
+    let mut columns = Columns::default();
     if batch.appends.is_empty() && batch.dead.is_empty() {
-        let mut columns = Columns::default();
         columns.add_cursors(batch.cursors.iter());
         return (&COMMIT_CURSORS, columns);
     }
-    let mut columns = Columns::default();
     columns.add_appends(batch.appends.iter());
     columns.add_cursors_with_needs(batch);
     columns.add_dead(&batch.dead);

@@ -407,14 +407,12 @@ impl Lane {
 /// Closes a lane's row and returns its last outcome, however long the server is unreachable. `None` if the row is gone.
 async fn resolve(server: &Rc<Server>, id: Uuid) -> Option<Outcome> {
     loop {
-        let closed = match server.connect(Purpose::Commit).await {
-            Ok((session, _)) => match session.query(&CLOSE, &[&Id(id)]).await {
-                Ok(rows) => Ok((session, rows)),
-                Err(error) => Err(error.to_string().into()),
-            },
-            Err(reason) => Err(reason),
+        let close = async {
+            let (session, _pooled) = server.connect(Purpose::Commit).await?;
+            let rows = session.query(&CLOSE, &[&Id(id)]).await.map_err(|error| error.to_string())?;
+            Ok::<_, Box<str>>((session, rows))
         };
-        match closed {
+        match close.await {
             Ok((session, rows)) => {
                 let outcome = rows.first().and_then(|row| Outcome::of(row).ok());
                 // If this fails, housekeeping removes the row after a day.
@@ -424,7 +422,6 @@ async fn resolve(server: &Rc<Server>, id: Uuid) -> Option<Outcome> {
                 return outcome;
             }
             Err(reason) => {
-                let reason: Box<str> = reason;
                 tracing::warn!(target: LOG_TARGET, "batch in doubt, checking again whether it was committed: {reason}");
                 server.start_recovery();
                 server.until_reachable().await;

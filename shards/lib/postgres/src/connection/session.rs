@@ -2,7 +2,6 @@
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
-    fmt,
     future::poll_fn,
     io,
     pin::{Pin, pin},
@@ -10,6 +9,7 @@ use std::{
     task::{Context, Poll},
 };
 
+use futures_util::future::{join3, try_join_all};
 use hashbrown::HashMap;
 use queen_runtime::Notify;
 use tokio_postgres::{
@@ -33,7 +33,8 @@ pub(crate) struct Sql {
 }
 
 /// Why a statement failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub(crate) enum QueryError {
     /// It conflicted with another statement, or the connection is of no use any more. Nothing was done; retry it at once.
     Conflict(Box<str>),
@@ -45,18 +46,6 @@ pub(crate) enum QueryError {
     Rejected(Box<str>),
     /// Its rows name bodies in the bucket, which cannot be read now.
     Bucket(Box<str>),
-}
-
-impl fmt::Display for QueryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Conflict(reason)
-            | Self::ConnectionLost(reason)
-            | Self::Unavailable(reason)
-            | Self::Rejected(reason)
-            | Self::Bucket(reason) => f.write_str(reason),
-        }
-    }
 }
 
 impl QueryError {
@@ -238,23 +227,12 @@ impl Session {
             self.client.query_typed(sql.text, &typed).await
         };
         let Some(begin) = self.begin.as_deref().filter(|_| !self.in_transaction.get()) else { return run.await };
-        let (mut begin, mut run, mut commit) =
-            (pin!(self.client.batch_execute(begin)), pin!(run), pin!(self.client.batch_execute("COMMIT")));
-        let (mut begun, mut rows, mut committed) = (None, None, None);
         // Each is sent when it is first polled, so all three take one round trip.
-        poll_fn(|cx| {
-            let ready = [
-                poll_once(begin.as_mut(), &mut begun, cx),
-                poll_once(run.as_mut(), &mut rows, cx),
-                poll_once(commit.as_mut(), &mut committed, cx),
-            ];
-            if ready == [true; 3] { Poll::Ready(()) } else { Poll::Pending }
-        })
-        .await;
-        begun.expect("all three are ready")?;
-        let rows = rows.expect("all three are ready")?;
-        committed.expect("all three are ready")?;
-        Ok(rows)
+        let (begun, rows, committed) =
+            join3(self.client.batch_execute(begin), run, self.client.batch_execute("COMMIT")).await;
+        begun?;
+        let rows = rows?;
+        committed.map(|()| rows)
     }
 
     /// The prepared statement, if statements may be prepared.
@@ -280,18 +258,8 @@ impl Session {
         &self,
         asked: [(&Sql, &[&(dyn ToSql + Sync)]); N],
     ) -> Result<[Vec<Row>; N], QueryError> {
-        let mut asked = asked.map(|(sql, parameters)| Box::pin(self.query(sql, parameters)));
-        let mut rows = [const { None }; N];
-        poll_fn(|cx| {
-            for (query, rows) in asked.iter_mut().zip(&mut rows).filter(|(_, rows)| rows.is_none()) {
-                if let Poll::Ready(outcome) = query.as_mut().poll(cx) {
-                    *rows = Some(outcome?);
-                }
-            }
-            if rows.iter().all(Option::is_some) { Poll::Ready(Ok::<_, QueryError>(())) } else { Poll::Pending }
-        })
-        .await?;
-        Ok(rows.map(|rows| rows.expect("all queries are ready")))
+        let rows = try_join_all(asked.map(|(sql, parameters)| self.query(sql, parameters))).await?;
+        Ok(rows.try_into().expect("each statement has its rows"))
     }
 
     /// Runs statements in one transaction, which takes one round trip, and returns the rows of each.

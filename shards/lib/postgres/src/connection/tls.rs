@@ -152,12 +152,6 @@ fn explain(error: io::Error) -> io::Error {
 /// An encrypted stream.
 pub(crate) struct Encrypted(Box<RustlsStream<WatchedSocket>>);
 
-impl fmt::Debug for Encrypted {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Encrypted").finish_non_exhaustive()
-    }
-}
-
 impl TlsStream for Encrypted {
     fn channel_binding(&self) -> ChannelBinding {
         let certificate = self.0.get_ref().1.peer_certificates().and_then(<[_]>::first);
