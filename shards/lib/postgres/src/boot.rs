@@ -11,14 +11,14 @@ use queen_storage::{outcomes::Outcomes, tier::reader::Reader};
 use crate::{
     config::PostgresConfig,
     connection::{
-        access::{Access, Purpose},
+        access::{Access, Link, Purpose},
         encoding,
         primary::Location,
         session::QueryError,
         tls,
     },
     error::PostgresError,
-    maintainer::{Call, Link, Maintainer},
+    maintainer::{Call, Maintainer},
     migrations::{schema, schema::SchemaError, sequences},
     queries::{control, declarations},
 };
@@ -71,7 +71,7 @@ impl PostgresInit {
         let at_boot = Link { outcomes: Arc::new(Outcomes::new(Health::Connected)), ..link.clone() };
         let to_import = local_declarations.clone();
         let executor = Executor::spawn("queen-store-boot", ExecutorOptions::default(), move || async move {
-            let access = at_boot.access(None);
+            let access = Access::new(&at_boot, None);
             let booted = timeout(BOOT_TIMEOUT, boot(&access, &to_import, features)).await;
             let booted = booted.unwrap_or_else(|| {
                 let reason = format!("not ready within {} s", BOOT_TIMEOUT.as_secs());

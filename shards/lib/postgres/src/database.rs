@@ -16,8 +16,13 @@ use crate::{
         pack::{Packing, Unpacked},
     },
     boot::PostgresInit,
-    connection::{access::Purpose, observations, observations::Observed, pool::Pool, watch},
-    maintainer::Link,
+    connection::{
+        access::{Access, Link, Purpose},
+        observations,
+        observations::Observed,
+        pool::Pool,
+        watch,
+    },
     queries::kafka_transactions,
     server::{Server, SharedConnection},
 };
@@ -31,7 +36,7 @@ impl Postgres {
     /// Starts the database's tasks on this executor.
     pub fn start(init: PostgresInit) -> Self {
         let PostgresInit { link, local_declarations, features, keys, maintainer, location, control } = init;
-        let access = link.access(location);
+        let access = Access::new(&link, location);
         let Link { outcomes, tier, .. } = link;
         let was_unavailable = outcomes.health() != Health::Connected;
         let server = Rc::new(Server {

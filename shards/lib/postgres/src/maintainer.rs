@@ -13,14 +13,12 @@ use queen_storage::{
     queries::AnyMaintenance,
     tier::reader::Reader,
 };
-use tokio_rustls::rustls::ClientConfig;
 
 use crate::{
     config::PostgresConfig,
     connection::{
-        access::{Access, Purpose},
-        faults::Faults,
-        primary::{Location, Primary},
+        access::{Access, Link, Purpose},
+        primary::Location,
         session::{QueryError, Session},
         tls,
     },
@@ -41,28 +39,11 @@ pub struct Maintainer {
     pub(crate) calls: UnboundedReceiver<Call>,
 }
 
-/// What it takes to connect.
-#[derive(Clone)]
-pub(crate) struct Link {
-    pub(crate) config: PostgresConfig,
-    pub(crate) tls: Arc<ClientConfig>,
-    pub(crate) outcomes: Arc<Outcomes>,
-    pub(crate) tier: Arc<Reader>,
-}
-
 /// The connection. It is opened when it is needed.
 pub struct OwnConnection {
     link: Link,
     /// With the primary that it was opened for.
     session: RefCell<Option<(Rc<Session>, Option<Location>)>>,
-}
-
-impl Link {
-    /// Opens connections on this executor, first to where the primary was found.
-    pub(crate) fn access(&self, location: Option<Location>) -> Access {
-        let faults = Rc::new(Faults::new(Arc::clone(&self.outcomes)));
-        Access::new(self.config.clone(), Arc::clone(&self.tls), faults, Primary::at(location))
-    }
 }
 
 impl Maintainer {
@@ -116,7 +97,7 @@ impl OwnConnection {
         {
             return Ok(session);
         }
-        let session = self.link.access(location).connect(Purpose::Change).await.map_err(|error| error.reason)?;
+        let session = Access::new(&self.link, location).connect(Purpose::Change).await.map_err(|error| error.reason)?;
         self.session.replace(Some((Rc::clone(&session), location)));
         Ok(session)
     }

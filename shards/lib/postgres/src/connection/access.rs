@@ -9,14 +9,14 @@ use std::{cell::Cell, rc::Rc, sync::Arc};
 
 use queen_model::kafka::epochs::Restart;
 use queen_runtime::timeout;
-use queen_storage::random;
+use queen_storage::{outcomes::Outcomes, random, tier::reader::Reader};
 use tokio_postgres::{Client, SimpleQueryMessage};
 use tokio_rustls::rustls::ClientConfig;
 
 use super::{
     dial::{Address, ConnectError, Dialled, Login},
     faults::Faults,
-    primary::{Identity, Primary},
+    primary::{Identity, Location, Primary},
     restarts,
     search::{self, Wanted},
     session::Session,
@@ -51,6 +51,15 @@ impl Purpose {
     }
 }
 
+/// What it takes to connect.
+#[derive(Clone)]
+pub(crate) struct Link {
+    pub(crate) config: PostgresConfig,
+    pub(crate) tls: Arc<ClientConfig>,
+    pub(crate) outcomes: Arc<Outcomes>,
+    pub(crate) tier: Arc<Reader>,
+}
+
 /// Opens connections to the database.
 pub(crate) struct Access {
     pub(crate) config: PostgresConfig,
@@ -79,8 +88,11 @@ struct Greeting {
 }
 
 impl Access {
-    pub(crate) fn new(config: PostgresConfig, tls: Arc<ClientConfig>, faults: Rc<Faults>, primary: Primary) -> Self {
-        Self { config, faults, primary, tls, awaits_server: Cell::new(false) }
+    /// `location` is where the primary was found last.
+    pub(crate) fn new(link: &Link, location: Option<Location>) -> Self {
+        let (config, tls) = (link.config.clone(), Arc::clone(&link.tls));
+        let faults = Rc::new(Faults::new(Arc::clone(&link.outcomes)));
+        Self { config, faults, primary: Primary::at(location), tls, awaits_server: Cell::new(false) }
     }
 
     /// Connects to the primary, wherever it is now.

@@ -16,9 +16,8 @@ use tokio_rustls::rustls::ClientConfig;
 use super::{
     session::error_text,
     silence::Progress,
-    socket::Socket,
+    socket::{Socket, WatchedSocket},
     tls::{Connector, Encrypted},
-    watched_socket::WatchedSocket,
 };
 use crate::config::{Host, PostgresConfig, SslMode, TcpConfig};
 

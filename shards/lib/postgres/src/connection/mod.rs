@@ -28,4 +28,3 @@ mod socket;
 pub(crate) mod standby;
 pub(crate) mod tls;
 pub(crate) mod watch;
-mod watched_socket;

@@ -5,6 +5,8 @@ use std::fmt::Write;
 
 use queen_contracts::Features;
 
+use crate::queries::values::started_us;
+
 /// The settings that a connection asks for when it logs in.
 ///
 /// Each statement of a transaction has to see what was committed before it began, so there is only one isolation level.
@@ -50,7 +52,7 @@ pub(crate) const MARK: &str = "queen.connection";
 pub(crate) const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
 
 /// When the server was started, in microseconds since 1970. This tells one server from another.
-pub(crate) const STARTED_US: &str = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8";
+pub(crate) const STARTED_US: &str = started_us!();
 
 /// Part of the error of a transaction that a pooler has sent to another server than the first one, or to a standby.
 pub(crate) const SERVER_CHANGED: &str = "queen: the pooler leads to another server now";

@@ -28,7 +28,7 @@ use tokio_rustls::{
 
 use super::{
     certificate::{self, Trust, Verifier},
-    watched_socket::WatchedSocket,
+    socket::WatchedSocket,
 };
 use crate::config::{SslMode, TlsConfig, TlsVersion};
 
