@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_model::health::Health;
+use queen_model::{health::Health, store::StoreFailure};
 use queen_runtime::{self as rt, timeout};
 
 use crate::{
@@ -120,13 +120,11 @@ impl Server {
         .await;
     }
 
-    /// The same, but fails at `deadline`.
-    pub(crate) async fn until_reachable_before(&self, deadline: Instant) -> Result<(), ()> {
+    /// The same, but fails with `reason` at `deadline`.
+    pub(crate) async fn until_reachable_before(&self, deadline: Instant, reason: Box<str>) -> Result<(), StoreFailure> {
         let left = deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() {
-            return Err(());
-        }
-        timeout(left, self.until_reachable()).await.ok_or(())
+        let reached = if left.is_zero() { None } else { timeout(left, self.until_reachable()).await };
+        reached.ok_or(StoreFailure::Unavailable(reason))
     }
 }
 

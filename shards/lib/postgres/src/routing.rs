@@ -125,15 +125,11 @@ async fn execute(session: &Session, server: &Server, job: &Job) -> Result<Output
 
 /// Decrypts the payloads of a load.
 async fn opened(keys: &KeyRing, loaded: Loaded) -> Result<Loaded, QueryError> {
-    Ok(match loaded {
-        Loaded::Timers(found) => {
-            let has_sealed = found.rows.iter().any(|row| is_sealed(&row.message.payload));
-            let opened = encryption::open(keys, has_sealed, found, |keys, found| {
-                payloads::open_timers(keys, &mut found.rows);
-                Ok(())
-            });
-            Loaded::Timers(opened.await?)
-        }
-        other => other,
-    })
+    let Loaded::Timers(found) = loaded else { return Ok(loaded) };
+    let has_sealed = found.rows.iter().any(|row| is_sealed(&row.message.payload));
+    let opened = encryption::open(keys, has_sealed, found, |keys, found| {
+        payloads::open_timers(keys, &mut found.rows);
+        Ok(())
+    });
+    opened.await.map(Loaded::Timers)
 }

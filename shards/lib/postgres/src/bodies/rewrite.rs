@@ -92,8 +92,7 @@ impl Segment {
 
 /// Moves some bodies out of a table.
 pub(super) async fn step(session: &Session, holder: i32) -> Result<Progress, QueryError> {
-    let rows = session.query(&FIND, &[&holder, &i64::from(STEP_ROWS)]).await?;
-    let mut segments = rows.iter().map(Segment::of).collect::<Result<Vec<_>, _>>()?;
+    let mut segments: Vec<_> = session.rows(&FIND, &[&holder, &i64::from(STEP_ROWS)], Segment::of).await?;
     if segments.is_empty() {
         return Ok(Progress::Cleared);
     }

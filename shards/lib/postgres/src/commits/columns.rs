@@ -37,6 +37,7 @@ macro_rules! types {
         types!(@ $done INT8_ARRAY UUID_ARRAY TEXT_ARRAY TEXT_ARRAY INT8_ARRAY BOOL_ARRAY BYTEA_ARRAY INT8_ARRAY
             INT8_ARRAY $($rest)*)
     };
+    (@ $done:tt transactional_ids $($rest:tt)*) => { types!(@ $done UUID_ARRAY BYTEA_ARRAY $($rest)*) };
     (@ $done:tt group $($rest:tt)*) => { types!(@ $done UUID TEXT INT8 $($rest)*) };
     (@ $done:tt offset_changes $($rest:tt)*) => {
         types!(@ $done INT8 UUID_ARRAY INT8_ARRAY BYTEA_ARRAY UUID_ARRAY UUID_ARRAY TEXT_ARRAY $($rest)*)

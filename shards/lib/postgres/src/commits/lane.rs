@@ -251,10 +251,7 @@ impl Lane {
                         continue;
                     }
                     Err(reason) => {
-                        server
-                            .until_reachable_before(deadline)
-                            .await
-                            .map_err(|()| StoreFailure::Unavailable(reason))?;
+                        server.until_reachable_before(deadline, reason).await?;
                         continue;
                     }
                 };
@@ -321,7 +318,7 @@ impl Lane {
             let (session, id, last) = match self.session_and_row(server).await {
                 Ok(ready) => ready,
                 Err(reason) => {
-                    server.until_reachable_before(deadline).await.map_err(|()| StoreFailure::Unavailable(reason))?;
+                    server.until_reachable_before(deadline, reason).await?;
                     continue;
                 }
             };

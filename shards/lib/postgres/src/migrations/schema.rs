@@ -160,8 +160,7 @@ pub(crate) async fn prepare(session: &Session, apply: Apply, of_new: Features) -
 
 /// The version of the schema; 0.0 if it is missing or incomplete.
 async fn version(session: &Session) -> Result<SchemaVersion, QueryError> {
-    let found = session.query(&FIND, &[]).await?;
-    if !found.first().map_or(Ok(false), |row| get(row, 0))? {
+    if !get::<bool>(&session.row(&FIND, &[]).await?, 0)? {
         return Ok(SchemaVersion::default());
     }
     let rows = session.query(&READ, &[]).await?;

@@ -124,11 +124,7 @@ pub(crate) async fn admin(session: &Session, upkeep: &Upkeep, admin: &Admin) -> 
             Ok(AdminOutcome::RecordsDeleted(deletion.queue.clone(), retain::advance(session, &deletion.starts).await?))
         }
         Admin::Reclaim { limit } => {
-            let reclaimed = reclaim::reclaim(session, *limit).await?;
-            if reclaimed.has_freed_bodies {
-                upkeep.note_freed();
-            }
-            Ok(AdminOutcome::Reclaimed { more: reclaimed.more })
+            Ok(AdminOutcome::Reclaimed { more: reclaim::reclaim(session, upkeep, *limit).await? })
         }
         Admin::Prune { limit } => {
             let more = keys::prune(session, *limit).await?

@@ -412,8 +412,7 @@ async fn seek(
 
 /// The answer to a [`Load::OffsetAt`](queen_model::store::Load::OffsetAt).
 pub(crate) async fn offset_at(session: &Session, partition: PartitionId, time_us: i64) -> Result<u64, QueryError> {
-    let rows = session.query(&OFFSET_AT, &[&Id(partition), &time_us]).await?;
-    rows.first().map_or(Ok(0), |row| exact_offset(row, time_us))
+    Ok(session.first(&OFFSET_AT, &[&Id(partition), &time_us], |row| exact_offset(row, time_us)).await?.unwrap_or(0))
 }
 
 /// From a row of [`offsets_at`].

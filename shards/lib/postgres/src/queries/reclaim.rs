@@ -10,7 +10,10 @@ use super::{
     lookup::segments_from,
     values::{get, is_snapshot},
 };
-use crate::connection::session::{QueryError, Session, Sql};
+use crate::{
+    bodies::Upkeep,
+    connection::session::{QueryError, Session, Sql},
+};
 
 /// The server keeps a smaller segment in its row. Emptying it would write a new row to free hardly more than that takes.
 const EMPTIED_BYTES_MIN: i64 = 2000;
@@ -24,7 +27,7 @@ macro_rules! fits_step {
 pub(crate) use fits_step;
 
 /// Passes at most `$1` segments and about `$2` bytes below the starts of at most `$1` partitions, and empties those of at
-/// least `$3` bytes or with a holder. Returns a [`Reclaimed`].
+/// least `$3` bytes or with a holder.
 const EMPTY: Sql = Sql {
     text: concat!(
         "WITH due AS MATERIALIZED (
@@ -55,7 +58,7 @@ const EMPTY: Sql = Sql {
 /// Removes segments that an earlier step has released: at most `$1` and about `$2` bytes, from at most `$1` partitions.
 /// The newest segments of a partition stay, and are emptied if all their messages are released. At most `$1` aborted
 /// ranges go with them. If that was all, it releases the segments that the starts of these partitions have passed since, to
-/// be removed after `$3`. Returns a [`Reclaimed`].
+/// be removed after `$3`.
 const REMOVE: Sql = Sql {
     text: concat!(
         "WITH due AS MATERIALIZED (
@@ -104,23 +107,14 @@ const REMOVE: Sql = Sql {
     types: &[Type::INT8, Type::INT8, Type::INT8],
 };
 
-/// What a step has done.
-#[derive(Default)]
-pub(crate) struct Reclaimed {
-    /// Whether there may be more.
-    pub(crate) more: bool,
-    /// Whether a row has let go of a body in a [table](crate::bodies).
-    pub(crate) has_freed_bodies: bool,
-}
-
-/// Runs a step.
-pub(crate) async fn reclaim(session: &Session, limit: u32) -> Result<Reclaimed, QueryError> {
+/// Runs a step, and returns whether there may be more. Both statements return that, and whether a row has let go of a body
+/// in a [table](crate::bodies).
+pub(crate) async fn reclaim(session: &Session, upkeep: &Upkeep, limit: u32) -> Result<bool, QueryError> {
     let (limit, bytes) = (i64::from(limit), STEP_BYTES.cast_signed());
-    let mut reclaimed = Reclaimed::default();
-    for (sql, last) in [(&EMPTY, EMPTIED_BYTES_MIN), (&REMOVE, REMOVAL_DELAY_US)] {
-        let row = session.row(sql, &[&limit, &bytes, &last]).await?;
-        reclaimed.more |= get::<bool>(&row, 0)?;
-        reclaimed.has_freed_bodies |= get::<bool>(&row, 1)?;
+    let emptied = session.row(&EMPTY, &[&limit, &bytes, &EMPTIED_BYTES_MIN]).await?;
+    let removed = session.row(&REMOVE, &[&limit, &bytes, &REMOVAL_DELAY_US]).await?;
+    if get(&emptied, 1)? || get(&removed, 1)? {
+        upkeep.note_freed();
     }
-    Ok(reclaimed)
+    Ok(get(&emptied, 0)? || get(&removed, 0)?)
 }

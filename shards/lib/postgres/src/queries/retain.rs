@@ -150,8 +150,7 @@ pub(crate) async fn retain(session: &Session, step: &Retain) -> Result<AdminOutc
 }
 
 pub(crate) async fn trim(session: &Session, step: &Trim) -> Result<Option<Trimmed>, QueryError> {
-    let queue = session.query(&OPTIONS, &[&Id(step.queue)]).await?;
-    let options = queue.first().map(|row| get(row, 0)).transpose()?.map(options_text::read);
+    let options = session.first(&OPTIONS, &[&Id(step.queue)], |row| get(row, 0).map(options_text::read)).await?;
     let Some(limit_bytes) = options.and_then(|options| options.size_limit_bytes()) else { return Ok(None) };
     let ids: Vec<_> = step.partitions.iter().copied().map(Id).collect();
     let rows = session.query(&OVERSIZED, &[&ids, &limit_bytes.cast_signed(), &i64::from(step.limit)]).await?;
@@ -170,8 +169,7 @@ pub(crate) async fn advance(session: &Session, starts: &[(PartitionId, u64)]) ->
         return Ok(Vec::new());
     }
     let (ids, offsets): (Vec<_>, Vec<_>) = starts.iter().map(|&(id, start)| (Id(id), start.cast_signed())).unzip();
-    let rows = session.query(&ADVANCE, &[&ids, &offsets, &i64::from(SUBTRACTED_SEGMENTS_MAX)]).await?;
-    rows.iter().map(start_change).collect()
+    session.rows(&ADVANCE, &[&ids, &offsets, &i64::from(SUBTRACTED_SEGMENTS_MAX)], start_change).await
 }
 
 /// The same for the starts that a statement has found, where they are later than the present ones.

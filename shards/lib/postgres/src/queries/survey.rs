@@ -122,14 +122,12 @@ impl Run<SurveyPartitions> for Db<'_> {
             starts.push(get::<i64>(row, 3)?);
             ends.push(get::<i64>(row, 4)?);
         }
-        let groups = session.query(&GROUPS, &[&QUEUE_MODE, &ids, &queues, &starts, &ends]).await?;
-        let groups = groups.iter().map(group).collect::<Result<_, _>>()?;
+        let groups = session.rows(&GROUPS, &[&QUEUE_MODE, &ids, &queues, &starts, &ends], group).await?;
         let mut bytes = Vec::new();
         if !page.measured.is_empty() {
             let measured: Vec<_> = page.measured.iter().copied().map(Id::from).collect();
-            for row in session.query(&BYTES, &[&ids, &queues, &starts, &measured]).await? {
-                bytes.push((tenant(&row, 0)?, count(&row, 1)?));
-            }
+            let of_tenant = |row: &Row| Ok((tenant(row, 0)?, count(row, 1)?));
+            bytes = session.rows(&BYTES, &[&ids, &queues, &starts, &measured], of_tenant).await?;
         }
         let last = rows.last().filter(|_| rows.len() == page.limit as usize);
         let end = last.map(|row| Ok::<_, QueryError>((id(row, 1)?, count(row, 2)?))).transpose()?;

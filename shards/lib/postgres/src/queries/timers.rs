@@ -124,8 +124,8 @@ pub(crate) async fn load(session: &Session, load: &TimerLoad) -> Result<TimersFo
             Ok(TimersFound { rows, pending: Some(pending(&sums[0], 0)?), ..TimersFound::default() })
         }
         TimerLoad::Peek(tenant, name) => {
-            let rows = session.query(&PEEK, &[&Id::from(*tenant), &&*name.queue, &&*name.key]).await?;
-            Ok(TimersFound { rows: rows.iter().map(row).collect::<Result<_, _>>()?, ..TimersFound::default() })
+            let rows = session.rows(&PEEK, &[&Id::from(*tenant), &&*name.queue, &&*name.key], row).await?;
+            Ok(TimersFound { rows, ..TimersFound::default() })
         }
         TimerLoad::Page { tenant, queue, after, limit } => {
             let (tenant, rows_max) = (Id::from(*tenant), i64::from(*limit) + 1);

@@ -57,26 +57,20 @@ pub(crate) struct Parts<'a> {
 
 impl<'a> Parts<'a> {
     pub(crate) fn of(bundles: &'a [Bundle], apart: &'a Apart) -> Self {
-        fn all<'a, P: 'a>(
-            bundles: &'a [Bundle],
-            parts: impl Fn(&'a Bundle) -> Vec<P> + 'a,
-        ) -> impl Iterator<Item = (i64, P)> + 'a {
+        fn all<'a, P: IntoIterator>(bundles: &'a [Bundle], parts: impl Fn(&'a Bundle) -> P) -> Vec<(i64, P::Item)> {
             let placed = (1..).zip(bundles);
-            placed.flat_map(move |(place, bundle)| parts(bundle).into_iter().map(move |part| (place, part)))
+            placed.flat_map(|(place, bundle)| parts(bundle).into_iter().map(move |part| (place, part))).collect()
         }
         Self {
             bundles,
             apart,
-            appends: all(bundles, |bundle| bundle.appends.iter().collect()).collect(),
-            cursors: all(bundles, |bundle| bundle.cursors.iter().collect()).collect(),
-            dead: all(bundles, |bundle| bundle.dead.iter().map(|(_, letter)| letter).collect()).collect(),
-            keys: all(bundles, |bundle| bundle.keys.iter().collect()).collect(),
-            letters: all(bundles, |bundle| bundle.letters.iter().copied().map(Id).collect()).collect(),
-            receipts: all(bundles, |bundle| {
-                bundle.receipts.iter().map(|(tenant, receipt)| (Id::from(*tenant), Id(*receipt))).collect()
-            })
-            .collect(),
-            timers: all(bundles, |bundle| bundle.timers.iter().collect()).collect(),
+            appends: all(bundles, |bundle| &bundle.appends),
+            cursors: all(bundles, |bundle| &bundle.cursors),
+            dead: all(bundles, |bundle| bundle.dead.iter().map(|(_, letter)| letter)),
+            keys: all(bundles, |bundle| &bundle.keys),
+            letters: all(bundles, |bundle| bundle.letters.iter().copied().map(Id)),
+            receipts: all(bundles, |bundle| bundle.receipts.iter().map(|&(tenant, id)| (Id::from(tenant), Id(id)))),
+            timers: all(bundles, |bundle| &bundle.timers),
             locks: Locks::of(bundles),
         }
     }
