@@ -108,7 +108,13 @@ const REPLACE: Sql = Sql {
             WHERE id = $1 AND measured_next > $2 AND (SELECT holds FROM verdict))
         SELECT holds FROM verdict"
     ),
-    types: types![UUID, INT8, INT8, INT8, TEXT, INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, BOOL_ARRAY, INT8_ARRAY, INT8_ARRAY, BYTEA_ARRAY, INT8_ARRAY, BYTEA_ARRAY, bodies],
+    types: types![
+        UUID, INT8, INT8, INT8, TEXT,
+        // The old rows.
+        INT8_ARRAY, INT8_ARRAY, INT8_ARRAY, BOOL_ARRAY,
+        // The new ones.
+        INT8_ARRAY, INT8_ARRAY, BYTEA_ARRAY, INT8_ARRAY, BYTEA_ARRAY, bodies
+    ],
 };
 
 impl Run<ReadSegments> for MaintenanceDb<'_> {

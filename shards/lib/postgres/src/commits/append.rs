@@ -8,12 +8,11 @@
 use queen_model::store::{Batch, Committed};
 
 use super::{
-    columns::Columns,
+    columns::{Columns, types},
     commit::{Forms, insert_segments},
 };
 use crate::{
     bodies::write::{Apart, append_apart},
-    commits::columns::types,
     connection::session::{QueryError, Session, Sql},
     queries::{
         aborted,

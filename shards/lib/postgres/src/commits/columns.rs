@@ -12,8 +12,8 @@ use tokio_postgres::types::ToSql;
 
 use crate::queries::values::{Id, Joined};
 
-/// The types of a statement's parameters. A name in lower case stands for all that the method `add_…` of that name adds, and
-/// `lane` for the id of a lane and the number of its batch.
+/// The types of a statement's parameters. A name in lower case stands for all that the function `add_…` of that name
+/// adds, and `lane` for the id of a lane and the number of its batch.
 macro_rules! types {
     ($($name:ident),*) => { types!(@ [] $($name)*) };
     (@ $done:tt lane $($rest:tt)*) => { types!(@ $done UUID INT8 $($rest)*) };
@@ -37,7 +37,6 @@ macro_rules! types {
         types!(@ $done INT8_ARRAY UUID_ARRAY TEXT_ARRAY TEXT_ARRAY INT8_ARRAY BOOL_ARRAY BYTEA_ARRAY INT8_ARRAY
             INT8_ARRAY $($rest)*)
     };
-    (@ $done:tt transactional_ids $($rest:tt)*) => { types!(@ $done UUID_ARRAY BYTEA_ARRAY $($rest)*) };
     (@ $done:tt group $($rest:tt)*) => { types!(@ $done UUID TEXT INT8 $($rest)*) };
     (@ $done:tt offset_changes $($rest:tt)*) => {
         types!(@ $done INT8 UUID_ARRAY INT8_ARRAY BYTEA_ARRAY UUID_ARRAY UUID_ARRAY TEXT_ARRAY $($rest)*)

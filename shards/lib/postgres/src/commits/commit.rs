@@ -26,10 +26,9 @@ use queen_model::{
 };
 use tokio_postgres::Row;
 
-use super::columns::Columns;
+use super::columns::{Columns, types};
 use crate::{
     bodies::write::{Apart, append_apart},
-    commits::columns::types,
     connection::session::{QueryError, Session, Sql},
     queries::values::{Id, get, newest_cursor},
 };
@@ -284,7 +283,10 @@ macro_rules! commit_batch {
                 outcome_noted!("done", "done.left_out", "$14::uuid[], $15::text[]"),
             ),
             types: types![
-                lane, appends, cursor_names, UUID_ARRAY, cursor_places, UUID_ARRAY, INT8_ARRAY, letter_contents $(, $last)*
+                lane, appends,
+                cursor_names, UUID_ARRAY, cursor_places,
+                UUID_ARRAY, INT8_ARRAY, letter_contents
+                $(, $last)*
             ],
         }
     };

@@ -290,11 +290,11 @@ impl Run<CursorOffsets<'_>> for Session {
     async fn run(&self, &CursorOffsets { group, queues }: &CursorOffsets<'_>) -> Result<Vec<QueueOffsets>, QueryError> {
         let queues = match queues {
             Some(queues) => queues,
-            None => {
-                &self
-                    .rows::<_, Vec<_>>(&REGISTERED, &[&Id::from(group.tenant), &&*group.name], |row| id(row, 0))
-                    .await?
-            }
+            None => &query_group(self, &REGISTERED, group)
+                .await?
+                .iter()
+                .map(|row| id(row, 0))
+                .collect::<Result<Vec<_>, _>>()?,
         };
         Ok(offsets(self, group, queues, None).await?.queues)
     }
@@ -425,8 +425,8 @@ pub(crate) async fn stored_offsets(session: &Session, write: &GroupWrite) -> Res
 }
 
 impl Run<WriteCursors<'_>> for Session {
-    /// Without staged offsets, reading and writing need not be atomic: only a group's coordinator writes its ranges, one write
-    /// at a time.
+    /// Without staged offsets, reading and writing need not be atomic: only a group's coordinator writes its ranges,
+    /// one write at a time.
     async fn run(&self, &WriteCursors { write }: &WriteCursors<'_>) -> Result<GroupOutcome, QueryError> {
         let stored = stored_offsets(self, write).await?;
         let changes = write.changes(stored.queues);

@@ -24,7 +24,7 @@ use super::{
     values::{Id, count, get, now_us, tenant},
 };
 use crate::{
-    commits::columns::{Columns, types},
+    commits::columns::Columns,
     connection::{
         access::Purpose,
         session::{QueryError, Session, Sql},
@@ -69,7 +69,7 @@ const READ: Sql = Sql {
         row_of!("w"),
         " t ON true ORDER BY w.place"
     ),
-    types: types![transactional_ids],
+    types: &[Type::UUID_ARRAY, Type::BYTEA_ARRAY],
 };
 
 /// Returns the ids that were written. New rows and existing ones are locked in one order, and the server checks the version
@@ -92,25 +92,26 @@ const WRITE: Sql = Sql {
         ") WHERE t.version IN (excluded.replaced, excluded.version)
         RETURNING t.tenant, t.name"
     ),
-    types: types![
-        transactional_ids,
-        INT8_ARRAY,
-        INT8_ARRAY,
-        INT8_ARRAY,
-        INT8_ARRAY,
-        INT4_ARRAY,
-        INT8_ARRAY,
-        INT4_ARRAY,
-        BOOL_ARRAY,
-        INT8_ARRAY,
-        INT4_ARRAY,
-        INT8_ARRAY,
-        TEXT_ARRAY,
-        INT8_ARRAY,
-        INT8_ARRAY,
-        INT8_ARRAY,
-        TEXT_ARRAY,
-        TEXT_ARRAY
+    types: &[
+        Type::UUID_ARRAY,
+        Type::BYTEA_ARRAY,
+        Type::INT8_ARRAY,
+        Type::INT8_ARRAY,
+        Type::INT8_ARRAY,
+        Type::INT8_ARRAY,
+        Type::INT4_ARRAY,
+        Type::INT8_ARRAY,
+        Type::INT4_ARRAY,
+        Type::BOOL_ARRAY,
+        Type::INT8_ARRAY,
+        Type::INT4_ARRAY,
+        Type::INT8_ARRAY,
+        Type::TEXT_ARRAY,
+        Type::INT8_ARRAY,
+        Type::INT8_ARRAY,
+        Type::INT8_ARRAY,
+        Type::TEXT_ARRAY,
+        Type::TEXT_ARRAY,
     ],
 };
 

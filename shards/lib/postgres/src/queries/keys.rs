@@ -18,10 +18,7 @@ use tokio_postgres::{Row, types::Type};
 
 use super::values::{Id, count, get, text};
 use crate::{
-    commits::{
-        bundles::DELETED_US,
-        columns::{Columns, types},
-    },
+    commits::{bundles::DELETED_US, columns::Columns},
     connection::session::{QueryError, Session, Sql},
 };
 
@@ -135,17 +132,18 @@ pub(crate) const PROLONG: Sql = Sql {
         WHERE l.id = $1 AND l.batch = $2 AND NOT l.closed AND (k.bundle = ANY(l.rejected)) IS NOT TRUE
         ON CONFLICT (tenant, namespace, key, version) DO UPDATE SET value = excluded.value,
             expires_us = greatest(excluded.expires_us, CASE WHEN v.value IS NOT NULL THEN v.expires_us END)",
-    types: types![
-        lane,
-        INT8_ARRAY,
-        UUID_ARRAY,
-        TEXT_ARRAY,
-        TEXT_ARRAY,
-        INT8_ARRAY,
-        BYTEA_ARRAY,
-        INT8_ARRAY,
-        INT8_ARRAY,
-        INT8_ARRAY
+    types: &[
+        Type::UUID,
+        Type::INT8,
+        Type::INT8_ARRAY,
+        Type::UUID_ARRAY,
+        Type::TEXT_ARRAY,
+        Type::TEXT_ARRAY,
+        Type::INT8_ARRAY,
+        Type::BYTEA_ARRAY,
+        Type::INT8_ARRAY,
+        Type::INT8_ARRAY,
+        Type::INT8_ARRAY,
     ],
 };
 /// Begins a commit that locks a permit. A broker that is paused while it sends the rest of the commit would keep every other

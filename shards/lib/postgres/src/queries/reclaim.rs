@@ -107,8 +107,8 @@ const REMOVE: Sql = Sql {
     types: &[Type::INT8, Type::INT8, Type::INT8],
 };
 
-/// Runs a step, and returns whether there may be more. Both statements return that, and whether a row has let go of a body
-/// in a [table](crate::bodies).
+/// Runs a step, and returns whether there may be more. Both statements return that, and whether a row has let go of
+/// a body in a [table](crate::bodies).
 pub(crate) async fn reclaim(session: &Session, upkeep: &Upkeep, limit: u32) -> Result<bool, QueryError> {
     let (limit, bytes) = (i64::from(limit), STEP_BYTES.cast_signed());
     let emptied = session.row(&EMPTY, &[&limit, &bytes, &EMPTIED_BYTES_MIN]).await?;

@@ -132,7 +132,7 @@ const OF_TRANSACTIONS: Sql = Sql {
             ORDER BY transactional_id) s
         WHERE s.serial = w.serial ORDER BY s.number"
     ),
-    types: types![transactional_ids, INT8_ARRAY],
+    types: &[Type::UUID_ARRAY, Type::BYTEA_ARRAY, Type::INT8_ARRAY],
 };
 
 /// Locks groups, which are sorted.
