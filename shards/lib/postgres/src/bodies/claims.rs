@@ -4,6 +4,7 @@ use queen_contracts::queries::Run;
 use queen_model::{
     compaction::{Head, Outline},
     kafka::transactions::{AbortedRange, Visibility},
+    retention::QUEUES_PER_PAGE,
     row::QueueRow,
 };
 use queen_storage::{
@@ -18,10 +19,12 @@ use tokio_postgres::{Row, types::Type};
 use crate::{
     connection::session::{QueryError, Sql},
     queries::{
-        MaintenanceDb, aborted, load,
+        MaintenanceDb, aborted,
         lookup::{groups_of, has_no_cursor, partition_by_id, queue_by_id},
         values,
-        values::{Id, PARTITION_COLUMNS, count, get, is_snapshot, now_us, partition_columns, partition_from},
+        values::{
+            Id, PARTITION_COLUMNS, count, get, is_snapshot, now_us, partition_columns, partition_from, queue_columns,
+        },
     },
 };
 
@@ -35,6 +38,14 @@ const GROUP_STARTS: Sql = Sql {
         has_no_cursor!("p.id", "g.group_name")
     ),
     types: &[Type::UUID],
+};
+const QUEUES: Sql = Sql {
+    text: concat!(
+        "SELECT ",
+        queue_columns!(),
+        " FROM queen.queue q WHERE q.id > $1 AND q.options LIKE $2 ORDER BY q.id LIMIT $3"
+    ),
+    types: &[Type::UUID, Type::TEXT, Type::INT8],
 };
 
 /// Returns rows for [`state`].
@@ -102,7 +113,9 @@ const FORGET_ABORTED: Sql = Sql {
 
 impl Run<ListQueuesLike> for MaintenanceDb<'_> {
     async fn run(&self, &ListQueuesLike { pattern, after }: &ListQueuesLike) -> Result<Vec<QueueRow>, QueryError> {
-        load::queues_like(self.session, pattern, after).await
+        self.session
+            .rows(&QUEUES, &[&Id(after), &pattern, &i64::from(QUEUES_PER_PAGE)], |row| values::queue(row, 0))
+            .await
     }
 }
 

@@ -215,11 +215,11 @@ pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             Loaded::Queues(join_groups(queues, &groups)?)
         }
         Load::RetentionQueues { after } => {
-            let limit = i64::from(QUEUES_PER_PAGE);
-            without_groups(session.rows(&RETAINING, &[&Id(*after), &limit], |row| values::queue(row, 0)).await?)
+            without_groups(&session.query(&RETAINING, &[&Id(*after), &i64::from(QUEUES_PER_PAGE)]).await?)?
         }
         Load::TopicsWithRetentionBytes { after } => {
-            without_groups(queues_like(session, HAS_RETENTION_BYTES, *after).await?)
+            let limit = i64::from(QUEUES_PER_PAGE);
+            without_groups(&session.query(&WITH_OPTIONS, &[&Id(*after), &limit, &HAS_RETENTION_BYTES]).await?)?
         }
         Load::Partition { queue, name } => Loaded::Partition(
             session.first(&PARTITION, &[&Id(*queue), &&**name], |row| values::partition(row, 0)).await?,
@@ -311,13 +311,9 @@ pub(crate) async fn segments(
     }
 }
 
-fn without_groups(queues: Vec<QueueRow>) -> Loaded {
-    Loaded::Queues(queues.into_iter().map(|queue| (queue, Vec::new())).collect())
-}
-
-/// Loads a page of the queues whose options match a pattern.
-pub(crate) async fn queues_like(session: &Session, pattern: &str, after: QueueId) -> Result<Vec<QueueRow>, QueryError> {
-    session.rows(&WITH_OPTIONS, &[&Id(after), &i64::from(QUEUES_PER_PAGE), &pattern], |row| values::queue(row, 0)).await
+fn without_groups(rows: &[Row]) -> Result<Loaded, QueryError> {
+    let queues = rows.iter().map(|row| Ok((values::queue(row, 0)?, Vec::new())));
+    queues.collect::<Result<_, QueryError>>().map(Loaded::Queues)
 }
 
 /// Loads a queue by name.
