@@ -99,8 +99,7 @@ fn configure(
                 options_text::write(&options)
             ])?;
     }
-    let row = columns::queue_named(connection, tenant, name)?.ok_or(Error::QueryReturnedNoRows)?;
-    let groups = columns::groups_of(connection, row.id)?;
+    let (row, groups) = columns::queue_with_groups(connection, tenant, name)?.ok_or(Error::QueryReturnedNoRows)?;
     Ok(AdminOutcome::Configured(row, groups))
 }
 

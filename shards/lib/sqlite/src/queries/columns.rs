@@ -152,3 +152,30 @@ pub(crate) fn queue_named(connection: &Connection, tenant: TenantId, name: &str)
         .query_row(params![tenant.0, name], queue)
         .optional()
 }
+
+/// Loads a queue by name, with its first groups.
+pub(crate) fn queue_with_groups(
+    connection: &Connection,
+    tenant: TenantId,
+    name: &str,
+) -> Result<Option<(QueueRow, Vec<GroupRow>)>> {
+    let Some(queue) = queue_named(connection, tenant, name)? else { return Ok(None) };
+    let groups = groups_of(connection, queue.id)?;
+    Ok(Some((queue, groups)))
+}
+
+/// Loads a queue by id.
+pub(crate) fn queue_by_id(connection: &Connection, id: Uuid) -> Result<Option<QueueRow>> {
+    connection
+        .prepare_cached(&format!("SELECT {QUEUE} FROM queue q WHERE q.id = ?1"))?
+        .query_row([id.0], queue)
+        .optional()
+}
+
+/// Loads a partition by name.
+pub(crate) fn partition_named(connection: &Connection, queue: Uuid, name: &str) -> Result<Option<PartitionRow>> {
+    connection
+        .prepare_cached(&format!("SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.queue_id = ?1 AND p.name = ?2"))?
+        .query_row(params![queue.0, name], partition)
+        .optional()
+}

@@ -7,17 +7,17 @@ use queen_model::{
     store::{Create, Created},
 };
 use queen_storage::options_text;
-use rusqlite::{Connection, OptionalExtension, Result, params};
+use rusqlite::{Connection, Error, OptionalExtension, Result, params};
 
-use super::columns::{self, GROUP, PARTITION, PARTITION_FROM};
+use super::{columns, groups::registration};
 
 /// Creates a row if it is missing, and returns it.
 pub(crate) fn create(connection: &Connection, create: &Create, now_us: i64) -> Result<Created> {
     match create {
         Create::Queue { id, tenant, name, namespace, task, options } => {
             queue(connection, NewQueue { id: *id, tenant: *tenant, name, namespace, task, options }, now_us)?;
-            let row = columns::queue_named(connection, *tenant, name)?.ok_or(rusqlite::Error::QueryReturnedNoRows)?;
-            let groups = columns::groups_of(connection, row.id)?;
+            let (row, groups) =
+                columns::queue_with_groups(connection, *tenant, name)?.ok_or(Error::QueryReturnedNoRows)?;
             Ok(Created::Queue(row, groups))
         }
         Create::Partition { id, queue, name } => {
@@ -28,13 +28,7 @@ pub(crate) fn create(connection: &Connection, create: &Create, now_us: i64) -> R
                      AND NOT EXISTS (SELECT 1 FROM partition WHERE queue_id = ?2 AND name = ?3)",
                 )?
                 .execute(params![id.0, queue.0, name, now_us])?;
-            let row = connection
-                .prepare_cached(&format!(
-                    "SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.queue_id = ?1 AND p.name = ?2"
-                ))?
-                .query_row(params![queue.0, name], columns::partition)
-                .optional()?;
-            Ok(row.map_or(Created::Gone, Created::Partition))
+            Ok(columns::partition_named(connection, *queue, name)?.map_or(Created::Gone, Created::Partition))
         }
         Create::Group { queue, group, mode, from_us, conflation } => {
             let made = connection
@@ -43,12 +37,7 @@ pub(crate) fn create(connection: &Connection, create: &Create, now_us: i64) -> R
                      SELECT ?1, ?2, ?3, CASE ?3 WHEN 'new' THEN min(coalesce(?4, ?5), ?5) ELSE coalesce(?4, ?5) END, ?5, ?6 WHERE EXISTS (SELECT 1 FROM queue WHERE id = ?1)",
                 )?
                 .execute(params![queue.0, group, mode, from_us, now_us, conflation])?;
-            let row = connection
-                .prepare_cached(&format!(
-                    "SELECT {GROUP} FROM queue_group g WHERE g.queue_id = ?1 AND g.group_name = ?2"
-                ))?
-                .query_row(params![queue.0, group], columns::group)
-                .optional()?;
+            let row = registration(connection, *queue, group)?;
             Ok(row.map_or(Created::Gone, |row| Created::Group { row, is_new: made > 0 }))
         }
     }

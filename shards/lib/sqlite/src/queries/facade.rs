@@ -23,7 +23,7 @@ use queen_storage::{
 };
 use rusqlite::{OptionalExtension, Result, params};
 
-use super::{File, bundles::DELETED_US, columns, columns::QUEUE, groups, kafka_groups, keys};
+use super::{File, bundles::DELETED_US, columns, groups, kafka_groups, keys};
 
 /// The messages of the partition `?1` from the offset `?2` on, and the timestamp of the first.
 const LAG: &str = "SELECT max(readable_end - start, 0), iif(readable_end > start, (
@@ -96,8 +96,7 @@ impl Run<DeleteKeys<'_>> for File<'_> {
 
 impl Run<QueueById> for File<'_> {
     async fn run(&self, &QueueById { id }: &QueueById) -> Result<Option<QueueRow>> {
-        let mut statement = self.connection.prepare_cached(&format!("SELECT {QUEUE} FROM queue q WHERE q.id = ?1"))?;
-        statement.query_row([id.0], columns::queue).optional()
+        columns::queue_by_id(self.connection, id)
     }
 }
 

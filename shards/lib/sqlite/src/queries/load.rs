@@ -14,8 +14,10 @@ use rusqlite::{Connection, OptionalExtension, Result, params};
 
 use super::{
     File, aborted, at_once, columns,
-    columns::{CURSOR, GROUP, PARTITION, PARTITION_FROM, QUEUE},
-    filter, kafka_groups, keys,
+    columns::{CURSOR, PARTITION, PARTITION_FROM, QUEUE},
+    filter,
+    groups::registration,
+    kafka_groups, keys,
 };
 
 /// The maximum number of segment indexes in a result.
@@ -24,13 +26,7 @@ const INDEXES_MAX: usize = 10_000;
 /// Runs one load. No segment with a timestamp below `safe_us` can still appear.
 pub(crate) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i64) -> Result<Loaded> {
     Ok(match load {
-        Load::Queue { tenant, name } => Loaded::Queue(match columns::queue_named(connection, *tenant, name)? {
-            Some(queue) => {
-                let groups = columns::groups_of(connection, queue.id)?;
-                Some((queue, groups))
-            }
-            None => None,
-        }),
+        Load::Queue { tenant, name } => Loaded::Queue(columns::queue_with_groups(connection, *tenant, name)?),
         Load::Group { queue, group } => Loaded::Group(registration(connection, *queue, group)?),
         Load::Discover { tenant, namespace, task, group, from, limit } => {
             let queues: Vec<_> = connection
@@ -50,14 +46,7 @@ pub(crate) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
         Load::TopicsWithRetentionBytes { after } => {
             page_of_queues(connection, &format!("q.options LIKE '{HAS_RETENTION_BYTES}'"), *after)?
         }
-        Load::Partition { queue, name } => Loaded::Partition(
-            connection
-                .prepare_cached(&format!(
-                    "SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.queue_id = ?1 AND p.name = ?2"
-                ))?
-                .query_row(params![queue.0, name], columns::partition)
-                .optional()?,
-        ),
+        Load::Partition { queue, name } => Loaded::Partition(columns::partition_named(connection, *queue, name)?),
         Load::PartitionById(id) => Loaded::PartitionById(partition_by_id(connection, *id)?),
         Load::Partitions { queue, after, limit } => Loaded::Partitions(
             connection
@@ -107,13 +96,6 @@ pub(crate) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
     })
 }
 
-fn registration(connection: &Connection, queue: Uuid, group: &str) -> Result<Option<GroupRow>> {
-    connection
-        .prepare_cached(&format!("SELECT {GROUP} FROM queue_group g WHERE g.queue_id = ?1 AND g.group_name = ?2"))?
-        .query_row(params![queue.0, group], columns::group)
-        .optional()
-}
-
 fn cursor(connection: &Connection, partition: Uuid, group: &str) -> Result<Option<CursorRow>> {
     static TEXT: LazyLock<String> =
         LazyLock::new(|| format!("SELECT {CURSOR} FROM cursor c WHERE c.partition_id = ?1 AND c.group_name = ?2"));
@@ -152,11 +134,7 @@ pub(crate) fn partition_by_id(
         .query_row(params![id.0], columns::partition)
         .optional()?;
     let Some(partition) = partition else { return Ok(None) };
-    let queue = connection
-        .prepare_cached(&format!("SELECT {QUEUE} FROM queue q WHERE q.id = ?1"))?
-        .query_row(params![partition.queue.0], columns::queue)
-        .optional()?;
-    let Some(queue) = queue else { return Ok(None) };
+    let Some(queue) = columns::queue_by_id(connection, partition.queue)? else { return Ok(None) };
     let groups = columns::groups_of(connection, queue.id)?;
     Ok(Some((partition, queue, groups)))
 }

@@ -11,7 +11,7 @@ use queen_model::{
     trace::{NewTrace, TRACE_KEPT_US, TRACES_MAX, TRACES_WITH_NAMES, Trace, TraceFilter, TraceName, TraceRow},
 };
 use queen_storage::traces::CHECK_EVERY;
-use rusqlite::{Connection, Result, Row, ToSql, params};
+use rusqlite::{Connection, OptionalExtension, Result, Row, ToSql, params};
 
 use super::{FileReader, columns};
 
@@ -47,10 +47,10 @@ pub(crate) fn store(connection: &Connection, new: &NewTrace, now_us: i64) -> Res
     if number % CHECK_EVERY == 0 {
         let newest_too_old = connection
             .prepare_cached("SELECT number FROM trace WHERE tenant = ?1 ORDER BY number DESC LIMIT 1 OFFSET ?2")?
-            .query_map(params![tenant.0, TRACES_MAX], |row| row.get::<_, i64>(0))?
-            .next();
+            .query_row(params![tenant.0, TRACES_MAX], |row| row.get::<_, i64>(0))
+            .optional()?;
         if let Some(number) = newest_too_old {
-            remove(connection, "tenant = ?1 AND number <= ?2", params![tenant.0, number?])?;
+            remove(connection, "tenant = ?1 AND number <= ?2", params![tenant.0, number])?;
         }
     }
     Ok(())
