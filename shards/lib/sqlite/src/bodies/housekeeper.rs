@@ -70,19 +70,13 @@ pub(super) enum HousekeepingError {
     Lock { path: PathBuf, source: io::Error },
 }
 
-/// What comes after a step.
-#[derive(Clone, Copy, Debug)]
-enum Next {
-    /// Another one, at once.
-    Step,
-    /// Sleep, until a notification or until this time.
-    Sleep(Option<Instant>),
-}
+/// The pause after a step. A notification ends it early, and nothing else ends `None`.
+type Pause = Option<Duration>;
 
-impl Next {
-    fn retry() -> Self {
-        Self::Sleep(Some(Instant::now() + RETRY_TIME))
-    }
+const AT_ONCE: Pause = Some(Duration::ZERO);
+
+fn until(at: Instant) -> Duration {
+    at.saturating_duration_since(Instant::now())
 }
 
 /// What is kept between the steps.
@@ -128,7 +122,7 @@ impl Housekeeper {
     }
 
     /// Takes a step, and returns the pause after it.
-    pub(crate) fn take(&mut self, step: SpaceStep) -> Option<Duration> {
+    pub(crate) fn take(&mut self, step: SpaceStep) -> Pause {
         match step {
             SpaceStep::FreeHolders => self.free_holders(),
             SpaceStep::RemoveObsolete => self.remove_dropped().unwrap_or_else(|error| {
@@ -138,23 +132,22 @@ impl Housekeeper {
         }
     }
 
-    fn remove_dropped(&self) -> rusqlite::Result<Option<Duration>> {
+    fn remove_dropped(&self) -> rusqlite::Result<Pause> {
         if !reclaim::has_dropped(&self.connection)? {
             return Ok(None);
         }
         self.writers.transact(Growth::Freeing, reclaim::remove_dropped)?;
         self.writers.note_replaced();
-        Ok(Some(Duration::ZERO))
+        Ok(AT_ONCE)
     }
 
-    fn free_holders(&mut self) -> Option<Duration> {
+    fn free_holders(&mut self) -> Pause {
         match self.step() {
-            Ok(Next::Step) => Some(Duration::ZERO),
-            Ok(Next::Sleep(None)) => {
+            Ok(None) => {
                 self.failed_at = None;
                 None
             }
-            Ok(Next::Sleep(Some(at))) => Some(at.saturating_duration_since(Instant::now())),
+            Ok(pause) => pause,
             Err(error) => {
                 if self.failed_at.replace(Instant::now()).is_none() {
                     tracing::warn!(target: LOG_TARGET, "files of messages not cleared yet, trying again: {error}");
@@ -165,39 +158,39 @@ impl Housekeeper {
     }
 
     /// Does the most urgent thing.
-    fn step(&mut self) -> Result<Next, HousekeepingError> {
+    fn step(&mut self) -> Result<Pause, HousekeepingError> {
         let is_leaving = features::load_with_leaving(&self.connection)?.1.contains(Feature::BodiesApart);
         let files = liveness::files(&self.connection)?;
         self.report(&files);
         match freeing::step(&self.connection, &files, &self.open_files, &self.writers)? {
-            Freed::Files => return Ok(Next::Step),
+            Freed::Files => return Ok(AT_ONCE),
             // Copies would only take more space, as long as nothing can be freed.
-            Freed::NotDuringBackup => return Ok(Next::retry()),
+            Freed::NotDuringBackup => return Ok(Some(RETRY_TIME)),
             Freed::Nothing => {}
         }
         if let Some(retry_at) = self.failed_at.map(|at| at + RETRY_TIME).filter(|at| *at > Instant::now()) {
-            return Ok(Next::Sleep(Some(retry_at)));
+            return Ok(Some(until(retry_at)));
         }
         self.damaged.retain(|_, retry_at| *retry_at > Instant::now());
         if is_leaving { self.leave(&files) } else { self.compact(&files) }
     }
 
     /// Keeps the files within twice their live bytes.
-    fn compact(&mut self, files: &[FileUse]) -> Result<Next, HousekeepingError> {
+    fn compact(&mut self, files: &[FileUse]) -> Result<Pause, HousekeepingError> {
         let measure_at = self.measure_at(files)?;
         if measure_at.is_some_and(|at| at <= Instant::now()) {
             self.measure(files)?;
-            return Ok(Next::Step);
+            return Ok(AT_ONCE);
         }
         let need = if self.writers.is_disk_low() { Need::DiskFull } else { Need::Normal };
         if self.clear_some(files, need)? {
-            return Ok(Next::Step);
+            return Ok(AT_ONCE);
         }
         if need == Need::DiskFull && measure_at.is_none() && self.is_open_file_worth_sealing(files)? {
             self.writers.seal();
-            return Ok(Next::retry());
+            return Ok(Some(RETRY_TIME));
         }
-        Ok(Next::Sleep(measure_at))
+        Ok(measure_at.map(until))
     }
 
     /// When to sum the files that have changed, if there are any.
@@ -270,17 +263,17 @@ impl Housekeeper {
     }
 
     /// Moves all bodies into their rows, and then ends the feature.
-    fn leave(&mut self, files: &[FileUse]) -> Result<Next, HousekeepingError> {
+    fn leave(&mut self, files: &[FileUse]) -> Result<Pause, HousekeepingError> {
         if files.is_empty() && features::has_objects(&self.connection)? {
             if !std::mem::replace(&mut self.waits_for_objects, true) {
                 tracing::info!(target: LOG_TARGET, "{WAITS_FOR_OBJECTS}");
             }
-            return Ok(Next::retry());
+            return Ok(Some(RETRY_TIME));
         }
         if files.is_empty() {
             self.waits_for_objects = false;
             self.writers.transact(Growth::Freeing, features::end_bodies_apart)?;
-            return Ok(Next::Step);
+            return Ok(AT_ONCE);
         }
         if let Some(&FileUse { number, .. }) = files.iter().find(|file| file.state == State::Lost) {
             let back = self.open_files.directory().path_of(number).metadata().ok();
@@ -288,16 +281,16 @@ impl Housekeeper {
                 Some(file) => holders::update(writer, Holder { number, state: State::Sealed, bytes: file.len() }),
                 None => rewrite::disown(writer, number),
             })?;
-            return Ok(Next::Step);
+            return Ok(AT_ONCE);
         }
         if files.iter().any(|file| !file.is_final()) {
             self.writers.seal();
-            return Ok(Next::retry());
+            return Ok(Some(RETRY_TIME));
         }
         if self.clear_some(files, Need::Leaving)? {
-            return Ok(Next::Step);
+            return Ok(AT_ONCE);
         }
-        Ok(Next::Sleep(self.damaged.values().min().copied()))
+        Ok(self.damaged.values().min().copied().map(until))
     }
 
     fn report(&self, files: &[FileUse]) {
