@@ -39,9 +39,12 @@ const OF_FILE_SYSTEMS: [&str; 4] = ["lost+found", ".nfs", ".snapshot", ".zfs"];
 pub(super) struct Destination {
     path: PathBuf,
     stage: PathBuf,
-    files: Directory,
-    staged_files: Directory,
-    has_damage: bool,
+    /// The files of the earlier backup.
+    pub(super) files: Directory,
+    /// Where new files go.
+    pub(super) staged_files: Directory,
+    /// Whether the earlier backup had damaged bodies.
+    pub(super) has_damage: bool,
     /// The group that may read the store, if any.
     readers: Option<u32>,
     /// Keeps the lock.
@@ -77,24 +80,9 @@ impl Destination {
         })
     }
 
-    /// Whether the earlier backup had damaged bodies.
-    pub(super) fn has_damage(&self) -> bool {
-        self.has_damage
-    }
-
     /// The database of the earlier backup.
     pub(super) fn open_database(&self) -> Option<Connection> {
         Connection::open_with_flags(self.path.join(DATABASE_FILE), OpenFlags::SQLITE_OPEN_READ_ONLY).ok()
-    }
-
-    /// The files of the earlier backup.
-    pub(super) fn files(&self) -> &Directory {
-        &self.files
-    }
-
-    /// Where new files go.
-    pub(super) fn staged_files(&self) -> &Directory {
-        &self.staged_files
     }
 
     /// Where the new database goes.

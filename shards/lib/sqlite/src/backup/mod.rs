@@ -143,25 +143,30 @@ fn take_file(
     destination: &Destination,
     report: &mut BackupReport,
 ) -> Result<bool, BackupError> {
-    let earlier = destination.files().open(number).ok();
-    let has_all = |file| if destination.has_damage() { bodies.are_sound_in(file) } else { bodies.ends_in(file) };
+    let earlier = destination.files.open(number).ok();
+    let has_all = |file| if destination.has_damage { bodies.are_sound_in(file) } else { bodies.ends_in(file) };
     if earlier.as_ref().is_some_and(has_all) {
         report.files_kept += 1;
         return Ok(true);
     }
-    let source = match files.open(number) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        opened => Some(opened.map_err(cannot("read", &files.path_of(number)))?),
-    };
+    let source = open_if_exists(&files.path_of(number))?;
     if state == State::Lost && source.is_none() && earlier.is_none() {
         return Ok(false);
     }
-    let staged = destination.staged_files();
+    let staged = &destination.staged_files;
     let copied = bodies.copy(source, earlier.as_ref(), staged, number);
     report.damaged_bodies += copied.map_err(cannot("make the copy", &staged.path_of(number)))?;
     report.files_copied += 1;
     report.copied_bytes += bodies.end();
     Ok(true)
+}
+
+/// Opens a file for reading, if there is one.
+fn open_if_exists(path: &Path) -> Result<Option<File>, BackupError> {
+    match File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        opened => opened.map(Some).map_err(cannot("read", path)),
+    }
 }
 
 /// What tells a store from any other. One of a release from before backups has nothing.

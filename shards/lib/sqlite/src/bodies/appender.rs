@@ -46,7 +46,6 @@ pub(super) enum Request {
 }
 
 /// The handle of the thread, for the store role.
-#[derive(Debug)]
 pub(crate) struct Appender {
     worker: Worker<Request>,
     options: FileOptions,
@@ -101,7 +100,7 @@ impl Appender {
     }
 }
 
-fn may_lie_apart(body: &StoredBody) -> bool {
+pub(super) fn may_lie_apart(body: &StoredBody) -> bool {
     body.len() >= BODY_APART_FROM_BYTES
 }
 

@@ -3,10 +3,9 @@
 use std::{borrow::Cow, ops::Range};
 
 use queen_contracts::queries::Run;
-use queen_model::{compaction::RowVersion, id::PartitionId, stored::StoredBody};
+use queen_model::{compaction::RowVersion, id::PartitionId};
 use queen_storage::{
     bodies::{
-        BODY_APART_FROM_BYTES,
         bursts::Bursts,
         replace::{READ_BYTES, READ_ROWS, Replacement, StoredSegment, span},
     },
@@ -15,6 +14,7 @@ use queen_storage::{
 use rusqlite::{Connection, Error, OptionalExtension, Result, params};
 
 use super::{
+    appender::may_lie_apart,
     file::Place,
     reader::{SEGMENT, StoredRow},
     writers::Growth,
@@ -65,7 +65,7 @@ fn rows(connection: &Connection, partition: PartitionId, offsets: &Range<u64>) -
 impl Run<ReplaceSegments> for FileReader<'_> {
     async fn run(&self, query: &ReplaceSegments) -> Result<bool> {
         let (ReplaceSegments { partition, claim, rows }, writers) = (query.clone(), self.writers()?);
-        let large: Vec<_> = rows.iter().map(|row| &row.data).filter(|body| is_large(body)).cloned().collect();
+        let large: Vec<_> = rows.iter().map(|row| &row.data).filter(|body| may_lie_apart(body)).cloned().collect();
         let bytes: usize = rows.iter().map(|row| row.data.len()).sum();
         let write = move |connection: &Connection, places: &[Place]| {
             change_rows(connection, partition, claim.as_ref().map(|claim| &*claim.options), &rows, places)
@@ -79,10 +79,6 @@ impl Run<ReplaceSegments> for FileReader<'_> {
         writers.note_replaced();
         Ok(is_written)
     }
-}
-
-fn is_large(body: &StoredBody) -> bool {
-    body.len() >= BODY_APART_FROM_BYTES
 }
 
 /// `places` are those of all large bodies, or none.
@@ -99,7 +95,7 @@ fn change_rows(
         if let Some(last) = row.last_merged() {
             merge(connection, partition, row.base(), last)?;
         }
-        let place = if is_large(&row.data) { places.next() } else { None };
+        let place = if may_lie_apart(&row.data) { places.next() } else { None };
         let data = place.map_or_else(|| row.data.contiguous(), |place| Cow::Borrowed(&place.reference[..]));
         connection
             .prepare_cached(

@@ -48,7 +48,6 @@ enum SpareJob {
 }
 
 /// The handle of the thread.
-#[derive(Debug)]
 pub(super) struct Spares(Worker<SpareJob>);
 
 impl Spares {

@@ -24,7 +24,6 @@ const LOG_TARGET: &str = "queen_store::sqlite::bodies::supply";
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The files that the files' thread has at hand.
-#[derive(Debug)]
 pub(super) struct Supply {
     status: Arc<Status>,
     spares: Spares,

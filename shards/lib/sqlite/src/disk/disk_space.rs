@@ -76,7 +76,8 @@ const POPS_FAIL_FOR: Duration = Duration::from_secs(5);
 const PAGES_MAX: u64 = u32::MAX as u64 - 1;
 
 /// The error for pushes, which is also logged.
-const DISK_FULL: &str = "the disk of the data directory (QUEEN_DATA_DIR) is full: delete queues, or free space on it";
+pub(crate) const DISK_FULL: &str =
+    "the disk of the data directory (QUEEN_DATA_DIR) is full: delete queues, or free space on it";
 
 /// What a transaction of housekeeping does to the size of the store. On a full disk that decides how much room it gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -308,11 +309,6 @@ pub(crate) fn has_room_to_spare(connection: &Connection, bytes: usize) -> Result
 
 /// The largest value that counts as an offset on a full disk. It has room for Kafka's longest metadata.
 const OFFSET_BYTES_MAX: usize = 8 * 1024;
-
-/// The error text for jobs that failed because the disk is full.
-pub(crate) fn full_disk_reason() -> Box<str> {
-    DISK_FULL.into()
-}
 
 /// The number of pages by which the database may grow for a job on a full disk: none if it adds data for clients, some
 /// if it records what was consumed, and most if it frees space.

@@ -41,7 +41,6 @@ pub(crate) fn may_be_cached<'a>(mut jobs: impl Iterator<Item = &'a Job>) -> bool
 
 /// What the writing thread needs for cached commits. It calls [`choose`](Self::choose) before each transaction, and
 /// [`committed`](Self::committed) or [`failed`](Self::failed) after it.
-#[derive(Debug)]
 pub(crate) struct WriteCache {
     wal_path: PathBuf,
     restart: Restart,
@@ -112,15 +111,10 @@ impl WriteCache {
     fn prepare(&mut self, connection: &Connection) -> bool {
         self.is_noted = self.is_noted || self.note(connection, true).is_ok();
         if self.is_noted && self.syncer.is_none() {
-            let started = self.start_syncer();
-            self.syncer = started
-                .inspect_err(|error| {
-                    tracing::debug!(
-                        target: LOG_TARGET,
-                        "a commit is not cached: {error}"
-                    )
-                })
-                .ok();
+            match self.start_syncer() {
+                Ok(syncer) => self.syncer = Some(syncer),
+                Err(error) => tracing::debug!(target: LOG_TARGET, "a commit is not cached: {error}"),
+            }
         }
         self.syncer.is_some()
     }

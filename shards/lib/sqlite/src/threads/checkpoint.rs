@@ -35,7 +35,6 @@ impl Pace {
 }
 
 /// The writing thread's handle of the thread that runs the steps.
-#[derive(Debug)]
 pub(crate) struct Checkpoints {
     worker: Worker<()>,
     schedule: Schedule,

@@ -48,7 +48,6 @@ use crate::{
 
 /// The handles of the threads. Dropping them waits until all jobs that were started are done. Each thread comes before
 /// those that it sends to, and the writer closes the file last.
-#[derive(Debug)]
 pub struct Threads {
     maintenance: UnboundedSender<(u64, Job)>,
     readers: Readers,

@@ -42,7 +42,6 @@ use crate::{
 const COLD_THREADS: usize = 8;
 
 /// The handles of the threads. Dropping them waits until all jobs that were started are done.
-#[derive(Debug)]
 pub(crate) struct Readers {
     segment_loaders: [Reader; 2],
     loader: Reader,
@@ -50,7 +49,6 @@ pub(crate) struct Readers {
 }
 
 /// The handle of one thread.
-#[derive(Debug)]
 pub(super) struct Reader {
     worker: Worker<(u64, Job)>,
     unfinished_jobs: Arc<AtomicUsize>,

@@ -1,9 +1,10 @@
 //! A thread of the embedded store, and the channel to it.
 
 use std::{
-    fmt, io,
+    io,
     sync::mpsc::{Receiver, Sender, channel},
-    thread::{self, JoinHandle},
+    thread,
+    thread::JoinHandle,
 };
 
 /// A thread and the channel to it. Dropping it waits for the thread, which ends when all senders are gone.
@@ -28,12 +29,6 @@ impl<J: Send + 'static> Worker<J> {
     /// The channel, for other threads. They have to end first.
     pub(crate) fn sender(&self) -> &Sender<J> {
         self.jobs.as_ref().expect("only drop takes it")
-    }
-}
-
-impl<J> fmt::Debug for Worker<J> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Worker").field(&self.thread.as_ref().and_then(|thread| thread.thread().name())).finish()
     }
 }
 

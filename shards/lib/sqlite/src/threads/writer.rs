@@ -70,7 +70,6 @@ pub(crate) enum Order {
 }
 
 /// The state of the thread.
-#[derive(Debug)]
 pub(crate) struct Writer {
     /// Comes first, because its connection has to close before this one.
     checkpoints: Checkpoints,
@@ -321,7 +320,7 @@ impl Writer {
                 Err(error) if disk_space::is_disk_full(&error) => {
                     self.outcomes.count(StoreFault::Resources);
                     self.space.note_refusal(&write.job);
-                    done.push((write.number, Err(unavailable(&error, disk_space::full_disk_reason()))));
+                    done.push((write.number, Err(unavailable(&error, disk_space::DISK_FULL.into()))));
                 }
                 Err(error) => done.push((write.number, Err(failure(&error, &self.outcomes)))),
             }

@@ -13,6 +13,7 @@ use crate::{
     backup::{
         BackupError, Step, cannot, checksum,
         files::Bodies,
+        open_if_exists,
         rows::{LIVE_SEGMENTS, is_damaged},
     },
     bodies::holders::{self, State},
@@ -92,10 +93,7 @@ pub(super) fn contents(
     for (done, holder) in (0..).zip(&holders) {
         on_step(Step::Files { done, total: holders.len() as u64 });
         let bodies = Bodies::of(connection, holder.number).map_err(failed)?;
-        let file = match files.open(holder.number) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            opened => Some(opened.map_err(cannot("read", &files.path_of(holder.number)))?),
-        };
+        let file = open_if_exists(&files.path_of(holder.number))?;
         let is_given_up = holder.state == State::Lost && file.is_none();
         if bodies.end() > 0 && !is_given_up {
             contents.damaged_segments += take_file(holder.number, &bodies, file)?;

@@ -19,6 +19,7 @@ use crate::{
     backup::{
         BackupError, DATABASE_FILES, NeededObjects, Step, cannot, check_schema, checksum,
         destination::{MARK_FILE, STAGE_DIRECTORY, resolve},
+        open_if_exists,
     },
     bodies::directory::{BODIES_DIRECTORY, Directory},
     disk::wal_size::wal_path,
@@ -154,10 +155,7 @@ pub(super) fn size_of_store(directory: &Path) -> u64 {
 
 /// Takes a shared lock on a file, if it exists.
 fn share(path: &Path, busy: impl FnOnce() -> BackupError) -> Result<Option<File>, BackupError> {
-    let file = match File::open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        opened => opened.map_err(cannot("read", path))?,
-    };
+    let Some(file) = open_if_exists(path)? else { return Ok(None) };
     match file.try_lock_shared() {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Err(busy()),
