@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `file`, `migrations` | open the file, and bring its schema up to date |
 //! | `threads` | take the jobs: one thread writes, and others read |
-//! | `queries` | has their SQL |
+//! | `queries`, `sql` | have their SQL, and run it |
 //! | `bodies`, `tier` | keep large bodies in files, and the index of those in a bucket |
 //! | `disk` | looks after the free space |
 //! | `backup` | copies the store, and restores it |
@@ -22,6 +22,7 @@ mod failure;
 mod file;
 mod migrations;
 mod queries;
+mod sql;
 mod threads;
 mod tier;
 

@@ -6,7 +6,7 @@ use rusqlite::{
     types::{FromSql, FromSqlError, FromSqlResult, ToSqlOutput, ValueRef},
 };
 
-use crate::queries::columns;
+use crate::{queries::columns, sql::Sql};
 
 /// What a file is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,24 +58,19 @@ pub(crate) struct Holder {
 
 /// All rows, in the order of their numbers.
 pub(crate) fn all(connection: &Connection) -> Result<Vec<Holder>> {
-    connection
-        .prepare_cached("SELECT number, state, bytes FROM holder ORDER BY number")?
-        .query_map([], |row| {
-            Ok(Holder { number: columns::count(row, 0)?, state: row.get(1)?, bytes: columns::count(row, 2)? })
-        })?
-        .collect()
+    connection.all("SELECT number, state, bytes FROM holder ORDER BY number", [], |row| {
+        Ok(Holder { number: columns::count(row, 0)?, state: row.get(1)?, bytes: columns::count(row, 2)? })
+    })
 }
 
 /// The size of all sealed files.
 pub(crate) fn sealed_bytes(connection: &Connection) -> Result<u64> {
-    let mut statement = connection.prepare_cached("SELECT coalesce(sum(bytes), 0) FROM holder")?;
-    statement.query_row([], |row| columns::count(row, 0))
+    connection.one("SELECT coalesce(sum(bytes), 0) FROM holder", [], |row| columns::count(row, 0))
 }
 
 /// Whether new bodies may go into files: the feature is on, and is not being turned off.
 pub(crate) fn are_wanted(connection: &Connection) -> Result<bool> {
-    let mut statement = connection.prepare_cached("SELECT 1 FROM feature WHERE name = ?1 AND NOT leaving")?;
-    statement.exists([Feature::BodiesApart.name()])
+    connection.has_row("SELECT 1 FROM feature WHERE name = ?1 AND NOT leaving", [Feature::BodiesApart.name()])
 }
 
 /// Adds the row of a spare, and returns its number. `None` unless files [are wanted](are_wanted).
@@ -83,24 +78,24 @@ pub(crate) fn add(connection: &Connection) -> Result<Option<u64>> {
     if !are_wanted(connection)? {
         return Ok(None);
     }
-    connection.prepare_cached("INSERT INTO holder (state) VALUES (?1)")?.execute([State::Spare])?;
+    connection.change("INSERT INTO holder (state) VALUES (?1)", [State::Spare])?;
     Ok(Some(connection.last_insert_rowid().cast_unsigned()))
 }
 
 /// Changes a row.
 pub(crate) fn update(connection: &Connection, Holder { number, state, bytes }: Holder) -> Result<()> {
-    let mut statement = connection.prepare_cached("UPDATE holder SET state = ?2, bytes = ?3 WHERE number = ?1")?;
-    statement.execute(params![number.cast_signed(), state, bytes.cast_signed()]).map(drop)
+    let sql = "UPDATE holder SET state = ?2, bytes = ?3 WHERE number = ?1";
+    connection.change(sql, params![number.cast_signed(), state, bytes.cast_signed()]).map(drop)
 }
 
 /// Removes a row.
 pub(crate) fn remove(connection: &Connection, number: u64) -> Result<()> {
-    connection.prepare_cached("DELETE FROM holder WHERE number = ?1")?.execute([number.cast_signed()]).map(drop)
+    connection.change("DELETE FROM holder WHERE number = ?1", [number.cast_signed()]).map(drop)
 }
 
 /// Whether any segment has its body in this file.
 pub(crate) fn is_named(connection: &Connection, number: u64) -> Result<bool> {
-    connection.prepare_cached("SELECT 1 FROM segment WHERE holder = ?1")?.exists([number.cast_signed()])
+    connection.has_row("SELECT 1 FROM segment WHERE holder = ?1", [number.cast_signed()])
 }
 
 /// The highest number that a row has ever had, or 0.

@@ -7,7 +7,7 @@
 use rusqlite::{Connection, Result};
 
 use super::holders::State;
-use crate::queries::columns;
+use crate::{queries::columns, sql::Sql};
 
 /// `CREATE INDEX` would read every page of the table, while all commits wait. But no row has a holder while the feature is
 /// off, so the index is empty. An empty table without rowids has the same root page as an empty index, and is turned
@@ -81,25 +81,21 @@ impl FileUse {
 
 /// All files, in the order of their numbers.
 pub(super) fn files(connection: &Connection) -> Result<Vec<FileUse>> {
-    connection
-        .prepare_cached("SELECT number, state, bytes, live_bytes, has_lost FROM holder ORDER BY number")?
-        .query_map([], |row| {
-            Ok(FileUse {
-                number: columns::count(row, 0)?,
-                state: row.get(1)?,
-                bytes: columns::count(row, 2)?,
-                measured_bytes: row.get::<_, Option<i64>>(3)?.map(i64::cast_unsigned),
-                has_lost: row.get(4)?,
-            })
-        })?
-        .collect()
+    connection.all("SELECT number, state, bytes, live_bytes, has_lost FROM holder ORDER BY number", [], |row| {
+        Ok(FileUse {
+            number: columns::count(row, 0)?,
+            state: row.get(1)?,
+            bytes: columns::count(row, 2)?,
+            measured_bytes: row.get::<_, Option<i64>>(3)?.map(i64::cast_unsigned),
+            has_lost: row.get(4)?,
+        })
+    })
 }
 
 /// The size of the bodies in a file that rows name, and their number.
 pub(super) fn sum(connection: &Connection, number: u64) -> Result<(u64, u64)> {
-    connection
-        .prepare_cached("SELECT coalesce(sum(bytes), 0), count(*) FROM segment WHERE holder = ?1")?
-        .query_row([number.cast_signed()], |row| Ok((columns::count(row, 0)?, columns::count(row, 1)?)))
+    let sql = "SELECT coalesce(sum(bytes), 0), count(*) FROM segment WHERE holder = ?1";
+    connection.one(sql, [number.cast_signed()], |row| Ok((columns::count(row, 0)?, columns::count(row, 1)?)))
 }
 
 /// Sums the first of these files and keeps the sums, within a transaction. Returns how many it took, at least one.

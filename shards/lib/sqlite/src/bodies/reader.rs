@@ -17,7 +17,7 @@ use queen_storage::{
     bodies::Reference,
     tier::{names::Place, reader::Damage},
 };
-use rusqlite::{Connection, Error, OptionalExtension, Result, Row, ffi, params};
+use rusqlite::{Connection, Error, Result, Row, ffi, params};
 use rustix::{
     buffer::spare_capacity,
     fs::{Advice, fadvise},
@@ -25,7 +25,7 @@ use rustix::{
 };
 
 use super::{cold::ColdReader, open_files::OpenFiles};
-use crate::queries::columns;
+use crate::{queries::columns, sql::Sql};
 
 const LOG_TARGET: &str = "queen_store::sqlite::bodies::reader";
 
@@ -222,12 +222,10 @@ impl BodyReader {
 
 /// The same segment's row as it is now. `None` if it was removed, emptied or merged.
 fn reload(connection: &Connection, row: &SegmentRow) -> Result<Option<StoredRow>> {
-    connection
-        .prepare_cached(&format!(
-            "SELECT {SEGMENT} FROM segment WHERE partition_id = ?1 AND base = ?2 AND next = ?3 AND length(data) > 0"
-        ))?
-        .query_row(params![row.partition.0, row.base.cast_signed(), row.next.cast_signed()], StoredRow::of)
-        .optional()
+    let sql = format!(
+        "SELECT {SEGMENT} FROM segment WHERE partition_id = ?1 AND base = ?2 AND next = ?3 AND length(data) > 0"
+    );
+    connection.first(&sql, params![row.partition.0, row.base.cast_signed(), row.next.cast_signed()], StoredRow::of)
 }
 
 /// Unlike the standard library's, this does not fill the buffer with zeros first.

@@ -19,7 +19,10 @@ use super::{
     reader::{SEGMENT, StoredRow},
     writers::Growth,
 };
-use crate::queries::{FileReader, columns};
+use crate::{
+    queries::{FileReader, columns},
+    sql::Sql,
+};
 
 /// Bodies of up to this size together may take the space that a full disk keeps for deletions.
 const FREEING_BYTES_MAX: usize = 64 * 1024;
@@ -97,13 +100,12 @@ fn change_rows(
         }
         let place = if may_lie_apart(&row.data) { places.next() } else { None };
         let data = place.map_or_else(|| row.data.contiguous(), |place| Cow::Borrowed(&place.reference[..]));
-        connection
-            .prepare_cached(
-                "UPDATE segment SET data = ?3, holder = ?4, bytes = ?5, hashes = coalesce(?6, hashes),
-                    time_max_ms = coalesce(?7, time_max_ms), body_revision = coalesce(body_revision, 0) + 1
-                 WHERE partition_id = ?1 AND base = ?2",
-            )?
-            .execute(params![
+        let sql = "UPDATE segment SET data = ?3, holder = ?4, bytes = ?5, hashes = coalesce(?6, hashes),
+                time_max_ms = coalesce(?7, time_max_ms), body_revision = coalesce(body_revision, 0) + 1
+            WHERE partition_id = ?1 AND base = ?2";
+        connection.change(
+            sql,
+            params![
                 partition.0,
                 row.base().cast_signed(),
                 &*data,
@@ -111,16 +113,15 @@ fn change_rows(
                 place.map(|place| place.bytes.cast_signed()),
                 row.contents.as_ref().map(|contents| &contents.hashes),
                 row.contents.as_ref().map(|contents| contents.time_max_ms),
-            ])?;
+            ],
+        )?;
     }
     let (span, new_bytes) = (span(rows), rows.iter().map(|row| row.data.len() as i64).sum::<i64>());
     // If retention has measured only some of these rows, it begins again.
+    let sql = "UPDATE partition SET measured_bytes = CASE WHEN measured_next >= ?3 THEN max(measured_bytes + ?4, 0) END
+        WHERE id = ?1 AND measured_next > ?2";
     connection
-        .prepare_cached(
-            "UPDATE partition SET measured_bytes = CASE WHEN measured_next >= ?3 THEN max(measured_bytes + ?4, 0) END
-             WHERE id = ?1 AND measured_next > ?2",
-        )?
-        .execute(params![partition.0, span.start.cast_signed(), span.end.cast_signed(), new_bytes - old_bytes])?;
+        .change(sql, params![partition.0, span.start.cast_signed(), span.end.cast_signed(), new_bytes - old_bytes])?;
     Ok(true)
 }
 
@@ -131,13 +132,9 @@ fn size_if_unchanged(
     options: Option<&str>,
     rows: &[Replacement],
 ) -> Result<Option<i64>> {
-    let log_start: Option<i64> = connection
-        .prepare_cached(
-            "SELECT p.log_start FROM partition p CROSS JOIN queue q ON q.id = p.queue_id
-             WHERE p.id = ?1 AND (?2 IS NULL OR q.options = ?2)",
-        )?
-        .query_row(params![partition.0, options], |row| row.get(0))
-        .optional()?;
+    let sql = "SELECT p.log_start FROM partition p CROSS JOIN queue q ON q.id = p.queue_id
+        WHERE p.id = ?1 AND (?2 IS NULL OR q.options = ?2)";
+    let log_start: Option<i64> = connection.first(sql, params![partition.0, options], |row| row.get(0))?;
     let Some(log_start) = log_start else { return Ok(None) };
     let mut size = connection.prepare_cached(
         "SELECT coalesce(bytes, length(data)) FROM segment
@@ -161,5 +158,5 @@ fn merge(connection: &Connection, partition: PartitionId, base: u64, last: u64) 
         "DELETE FROM segment WHERE partition_id = ?1 AND base > ?2 AND base <= ?3",
     ];
     let range = params![partition.0, base.cast_signed(), last.cast_signed()];
-    STATEMENTS.iter().try_for_each(|sql| connection.prepare_cached(sql)?.execute(range).map(drop))
+    STATEMENTS.iter().try_for_each(|sql| connection.change(sql, range).map(drop))
 }

@@ -10,14 +10,14 @@ use std::collections::VecDeque;
 
 use queen_model::stored::StoredBody;
 use queen_storage::bodies::rewrite::{STEP_ROWS, step_len};
-use rusqlite::{Connection, OptionalExtension, params};
+use rusqlite::{Connection, params};
 
 use super::{
     housekeeper::HousekeepingError,
     reader::{BodyReader, Location},
     writers::{Growth, Writers},
 };
-use crate::queries::columns;
+use crate::{queries::columns, sql::Sql};
 
 /// SQLite takes much longer for a byte than a file does, and all commits wait for it. So a step that moves bodies into
 /// their rows counts each byte this many times.
@@ -51,10 +51,9 @@ pub(super) struct Rewrite {
 impl Rewrite {
     /// Begins to clear a sealed file. No segment can come to it later, so each is visited once.
     pub(super) fn of(connection: &Connection, holder: u64) -> rusqlite::Result<Self> {
-        let mut segments: Vec<_> = connection
-            .prepare_cached("SELECT rowid, coalesce(bytes, 0) FROM segment WHERE holder = ?1")?
-            .query_map([holder.cast_signed()], |row| Ok((row.get(0)?, columns::count(row, 1)?)))?
-            .collect::<rusqlite::Result<_>>()?;
+        let sql = "SELECT rowid, coalesce(bytes, 0) FROM segment WHERE holder = ?1";
+        let mut segments =
+            connection.all(sql, [holder.cast_signed()], |row| Ok((row.get(0)?, columns::count(row, 1)?)))?;
         segments.sort_unstable();
         Ok(Self { holder, segments: segments.into() })
     }
@@ -99,13 +98,11 @@ impl Rewrite {
 
     /// `None` if the segment is no longer in this file.
     fn locate(&self, connection: &Connection, rowid: i64) -> rusqlite::Result<Option<(Guard, Option<Location>)>> {
-        connection
-            .prepare_cached("SELECT mark, coalesce(bytes, 0), data FROM segment WHERE rowid = ?1 AND holder = ?2")?
-            .query_row([rowid, self.holder.cast_signed()], |row| {
-                let location = Location::of(self.holder, columns::count(row, 1)?, row.get_ref(2)?.as_blob()?);
-                Ok((Guard { rowid, mark: row.get(0)?, holder: self.holder }, location))
-            })
-            .optional()
+        let sql = "SELECT mark, coalesce(bytes, 0), data FROM segment WHERE rowid = ?1 AND holder = ?2";
+        connection.first(sql, [rowid, self.holder.cast_signed()], |row| {
+            let location = Location::of(self.holder, columns::count(row, 1)?, row.get_ref(2)?.as_blob()?);
+            Ok((Guard { rowid, mark: row.get(0)?, holder: self.holder }, location))
+        })
     }
 }
 
@@ -129,22 +126,15 @@ impl Guard {
     /// Gives the row new `data`, and a new holder with the body's size or none, unless the row has changed.
     fn change_row(&self, connection: &Connection, data: &[u8], apart: Option<(u64, u64)>) -> rusqlite::Result<()> {
         let (holder, bytes) = apart.map(|(holder, bytes)| (holder.cast_signed(), bytes.cast_signed())).unzip();
-        connection
-            .prepare_cached(
-                "UPDATE segment SET data = ?4, holder = ?5, bytes = ?6 WHERE rowid = ?1 AND mark = ?2 AND holder = ?3",
-            )?
-            .execute(params![self.rowid, self.mark, self.holder.cast_signed(), data, holder, bytes])
-            .map(drop)
+        let sql =
+            "UPDATE segment SET data = ?4, holder = ?5, bytes = ?6 WHERE rowid = ?1 AND mark = ?2 AND holder = ?3";
+        connection.change(sql, params![self.rowid, self.mark, self.holder.cast_signed(), data, holder, bytes]).map(drop)
     }
 }
 
 /// Makes some segments forget a file whose loss the operator has accepted. They keep their references, and so stay
 /// damaged.
 pub(super) fn disown(connection: &Connection, holder: u64) -> rusqlite::Result<()> {
-    connection
-        .prepare_cached(
-            "UPDATE segment SET holder = NULL WHERE rowid IN (SELECT rowid FROM segment WHERE holder = ?1 LIMIT ?2)",
-        )?
-        .execute(params![holder.cast_signed(), STEP_ROWS])
-        .map(drop)
+    let sql = "UPDATE segment SET holder = NULL WHERE rowid IN (SELECT rowid FROM segment WHERE holder = ?1 LIMIT ?2)";
+    connection.change(sql, params![holder.cast_signed(), STEP_ROWS]).map(drop)
 }

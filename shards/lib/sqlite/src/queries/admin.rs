@@ -8,7 +8,7 @@ use queen_model::{
     store::{Admin, AdminOutcome, CursorName},
 };
 use queen_storage::{facade, options_text, random};
-use rusqlite::{Connection, Error, OptionalExtension, Result, params};
+use rusqlite::{Connection, Error, Result, params};
 
 use super::{
     File, at_once, columns,
@@ -19,6 +19,7 @@ use super::{
     filter::{equals_if, names_or_any},
     kafka_transactions, keys, queue_mode, reclaim, retain, staged_offsets, timers, traces,
 };
+use crate::sql::Sql;
 
 /// Runs one job, in a transaction that appends this many bytes.
 pub(crate) fn admin(connection: &Connection, admin: &Admin, appended_bytes: u64, now_us: i64) -> Result<AdminOutcome> {
@@ -86,18 +87,12 @@ fn configure(
         let old = columns::queue_named(connection, tenant, name)?.ok_or(Error::QueryReturnedNoRows)?;
         let (options, namespace, task) = patch.clone().apply(&old.options, &old.namespace, &old.task);
         queen_storage::encryption::warn_if_turned_off(&old, &options);
-        connection
-            .prepare_cached(
-                "UPDATE queue SET namespace = ?2, task = ?3, changed_us = ?4, retains = ?5, options = ?6 WHERE id = ?1",
-            )?
-            .execute(params![
-                old.id.0,
-                namespace,
-                task,
-                now_us,
-                options_text::retains(&options),
-                options_text::write(&options)
-            ])?;
+        let sql =
+            "UPDATE queue SET namespace = ?2, task = ?3, changed_us = ?4, retains = ?5, options = ?6 WHERE id = ?1";
+        connection.change(
+            sql,
+            params![old.id.0, namespace, task, now_us, options_text::retains(&options), options_text::write(&options)],
+        )?;
     }
     let (row, groups) = columns::queue_with_groups(connection, tenant, name)?.ok_or(Error::QueryReturnedNoRows)?;
     Ok(AdminOutcome::Configured(row, groups))
@@ -106,43 +101,32 @@ fn configure(
 /// Removes at most `limit` of the oldest segments of one partition of a queue. False if the queue has no segments left.
 /// If the queue is not deleted afterwards, it keeps its other segments.
 pub(crate) fn remove_oldest(connection: &Connection, tenant: TenantId, name: &str, limit: u32) -> Result<bool> {
-    let removed = connection
-        .prepare_cached(
-            "DELETE FROM segment WHERE rowid IN (
-                SELECT rowid FROM segment WHERE partition_id = (
-                    SELECT p.id FROM queue q JOIN partition p ON p.queue_id = q.id
-                    WHERE q.tenant = ?1 AND q.name = ?2 AND EXISTS (SELECT 1 FROM segment s WHERE s.partition_id = p.id)
-                    LIMIT 1)
-                ORDER BY base LIMIT ?3)",
-        )?
-        .execute(params![tenant.0, name, limit])?;
+    let sql = "DELETE FROM segment WHERE rowid IN (
+        SELECT rowid FROM segment WHERE partition_id = (
+            SELECT p.id FROM queue q JOIN partition p ON p.queue_id = q.id
+            WHERE q.tenant = ?1 AND q.name = ?2 AND EXISTS (SELECT 1 FROM segment s WHERE s.partition_id = p.id)
+            LIMIT 1)
+        ORDER BY base LIMIT ?3)";
+    let removed = connection.change(sql, params![tenant.0, name, limit])?;
     Ok(removed > 0)
 }
 
 /// Deletes a queue. Its segments and aborted ranges are left to [`reclaim::remove_dropped`], because all writes wait for
 /// this.
 fn delete(connection: &Connection, tenant: TenantId, name: &str) -> Result<Option<QueueId>> {
-    let id: Option<[u8; 16]> = connection
-        .prepare_cached("DELETE FROM queue WHERE tenant = ?1 AND name = ?2 RETURNING id")?
-        .query_row(params![tenant.0, name], |row| row.get(0))
-        .optional()?;
+    let sql = "DELETE FROM queue WHERE tenant = ?1 AND name = ?2 RETURNING id";
+    let id: Option<[u8; 16]> = connection.first(sql, params![tenant.0, name], |row| row.get(0))?;
     let Some(id) = id else { return Ok(None) };
-    connection
-        .prepare_cached(
-            "INSERT INTO dropped_partition SELECT p.id FROM partition p
-             WHERE p.queue_id = ?1 AND (EXISTS (SELECT 1 FROM segment s WHERE s.partition_id = p.id)
-                OR EXISTS (SELECT 1 FROM aborted_range r WHERE r.partition_id = p.id))",
-        )?
-        .execute(params![id])?;
+    let sql = "INSERT INTO dropped_partition SELECT p.id FROM partition p
+        WHERE p.queue_id = ?1 AND (EXISTS (SELECT 1 FROM segment s WHERE s.partition_id = p.id)
+            OR EXISTS (SELECT 1 FROM aborted_range r WHERE r.partition_id = p.id))";
+    connection.change(sql, params![id])?;
     for table in ["cursor", "dead_letter"] {
-        connection
-            .prepare_cached(&format!(
-                "DELETE FROM {table} WHERE partition_id IN (SELECT id FROM partition WHERE queue_id = ?1)"
-            ))?
-            .execute(params![id])?;
+        let sql = format!("DELETE FROM {table} WHERE partition_id IN (SELECT id FROM partition WHERE queue_id = ?1)");
+        connection.change(&sql, params![id])?;
     }
     for table in ["queue_group", "partition"] {
-        connection.prepare_cached(&format!("DELETE FROM {table} WHERE queue_id = ?1"))?.execute(params![id])?;
+        connection.change(&format!("DELETE FROM {table} WHERE queue_id = ?1"), params![id])?;
     }
     let id = queen_model::id::Uuid(id);
     staged_offsets::forget_queue(connection, tenant, id)?;

@@ -5,10 +5,10 @@ use queen_model::{
     timer::TimerChange,
     transaction::RECEIPT_US,
 };
-use rusqlite::{Connection, OptionalExtension, Result, Transaction, params};
+use rusqlite::{Connection, Result, Transaction, params};
 
 use super::{commit, timers};
-use crate::bodies::file::Place;
+use crate::{bodies::file::Place, sql::Sql};
 
 /// How long the version of a deleted key is kept, in microseconds.
 pub(crate) const DELETED_US: i64 = 24 * 60 * 60 * 1_000_000;
@@ -62,18 +62,15 @@ fn write(
         }
     }
     for (at, letter) in bundle.letters.iter().enumerate() {
-        let removed = connection.prepare_cached("DELETE FROM dead_letter WHERE id = ?1")?.execute([letter.0])?;
+        let removed = connection.change("DELETE FROM dead_letter WHERE id = ?1", [letter.0])?;
         if removed == 0 {
             return Ok(Err(BundlePart::Letter(at)));
         }
     }
     for (at, (tenant, receipt)) in bundle.receipts.iter().enumerate() {
-        let kept = connection
-            .prepare_cached(
-                "INSERT INTO receipt (tenant, digest, until_us) VALUES (?1, ?2, ?3)
-                 ON CONFLICT DO UPDATE SET until_us = excluded.until_us WHERE until_us <= ?4",
-            )?
-            .execute(params![tenant.0, receipt.0, now_us + RECEIPT_US, now_us])?;
+        let sql = "INSERT INTO receipt (tenant, digest, until_us) VALUES (?1, ?2, ?3)
+            ON CONFLICT DO UPDATE SET until_us = excluded.until_us WHERE until_us <= ?4";
+        let kept = connection.change(sql, params![tenant.0, receipt.0, now_us + RECEIPT_US, now_us])?;
         if kept == 0 {
             return Ok(Err(BundlePart::Receipt(at)));
         }
@@ -87,13 +84,10 @@ fn write(
 /// Writes or checks a key. Returns its new version, 0 if it has none, or `None` if the key is not as expected.
 fn write_key(connection: &Connection, write: &KeyWrite, now_us: i64) -> Result<Option<u64>> {
     let name = (write.tenant.0, &write.name.namespace, &write.name.key);
-    let held: Option<(i64, bool)> = connection
-        .prepare_cached(
-            "SELECT version, value IS NOT NULL AND (expires_us IS NULL OR expires_us > ?4) FROM key_value
-             WHERE tenant = ?1 AND namespace = ?2 AND key = ?3",
-        )?
-        .query_row(params![name.0, name.1, name.2, now_us], |row| Ok((row.get(0)?, row.get(1)?)))
-        .optional()?;
+    let sql = "SELECT version, value IS NOT NULL AND (expires_us IS NULL OR expires_us > ?4) FROM key_value
+        WHERE tenant = ?1 AND namespace = ?2 AND key = ?3";
+    let held: Option<(i64, bool)> =
+        connection.first(sql, params![name.0, name.1, name.2, now_us], |row| row.try_into())?;
     let existing = held.filter(|(_, exists)| *exists).map(|(version, _)| version.cast_unsigned());
     let is_expected = match write.expect {
         KeyExpectation::Any => true,
@@ -112,12 +106,9 @@ fn write_key(connection: &Connection, write: &KeyWrite, now_us: i64) -> Result<O
         KeyChange::Delete => (None, Some(now_us + DELETED_US)),
     };
     let version = held.map_or(now_us, |(version, _)| now_us.max(version + 1));
-    connection
-        .prepare_cached(
-            "INSERT OR REPLACE INTO key_value (tenant, namespace, key, version, value, expires_us, updated_us)
-             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)",
-        )?
-        .execute(params![name.0, name.1, name.2, version, value, expires_us, now_us])?;
+    let sql = "INSERT OR REPLACE INTO key_value (tenant, namespace, key, version, value, expires_us, updated_us)
+        VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)";
+    connection.change(sql, params![name.0, name.1, name.2, version, value, expires_us, now_us])?;
     Ok(Some(if value.is_some() { version.cast_unsigned() } else { 0 }))
 }
 

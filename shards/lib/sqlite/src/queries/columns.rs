@@ -11,7 +11,9 @@ use queen_model::{
     store::GROUPS_PER_QUEUE,
 };
 use queen_storage::options_text;
-use rusqlite::{Connection, OptionalExtension, Result, Row, params};
+use rusqlite::{Connection, Result, Row, params};
+
+use crate::sql::Sql;
 
 /// The columns of [`queue`].
 pub(crate) const QUEUE: &str = "q.id, q.tenant, q.name, q.namespace, q.task, q.created_us, q.options";
@@ -137,20 +139,16 @@ pub(crate) fn index(row: &Row<'_>) -> Result<IndexRow> {
 
 /// Loads the first groups that are registered on a queue.
 pub(crate) fn groups_of(connection: &Connection, queue: Uuid) -> Result<Vec<GroupRow>> {
-    connection
-        .prepare_cached(&format!(
-            "SELECT {GROUP} FROM queue_group g WHERE g.queue_id = ?1 ORDER BY g.group_name LIMIT {GROUPS_PER_QUEUE}"
-        ))?
-        .query_map(params![queue.0], group)?
-        .collect()
+    let sql = format!(
+        "SELECT {GROUP} FROM queue_group g WHERE g.queue_id = ?1 ORDER BY g.group_name LIMIT {GROUPS_PER_QUEUE}"
+    );
+    connection.all(&sql, params![queue.0], group)
 }
 
 /// Loads a queue by name.
 pub(crate) fn queue_named(connection: &Connection, tenant: TenantId, name: &str) -> Result<Option<QueueRow>> {
-    connection
-        .prepare_cached(&format!("SELECT {QUEUE} FROM queue q WHERE q.tenant = ?1 AND q.name = ?2"))?
-        .query_row(params![tenant.0, name], queue)
-        .optional()
+    let sql = format!("SELECT {QUEUE} FROM queue q WHERE q.tenant = ?1 AND q.name = ?2");
+    connection.first(&sql, params![tenant.0, name], queue)
 }
 
 /// Loads a queue by name, with its first groups.
@@ -166,16 +164,11 @@ pub(crate) fn queue_with_groups(
 
 /// Loads a queue by id.
 pub(crate) fn queue_by_id(connection: &Connection, id: Uuid) -> Result<Option<QueueRow>> {
-    connection
-        .prepare_cached(&format!("SELECT {QUEUE} FROM queue q WHERE q.id = ?1"))?
-        .query_row([id.0], queue)
-        .optional()
+    connection.first(&format!("SELECT {QUEUE} FROM queue q WHERE q.id = ?1"), [id.0], queue)
 }
 
 /// Loads a partition by name.
 pub(crate) fn partition_named(connection: &Connection, queue: Uuid, name: &str) -> Result<Option<PartitionRow>> {
-    connection
-        .prepare_cached(&format!("SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.queue_id = ?1 AND p.name = ?2"))?
-        .query_row(params![queue.0, name], partition)
-        .optional()
+    let sql = format!("SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.queue_id = ?1 AND p.name = ?2");
+    connection.first(&sql, params![queue.0, name], partition)
 }

@@ -8,10 +8,10 @@ use queen_model::{
     row::DeadLetter,
     store::{Append, Batch, Committed, CursorWrite, KEEP_LEASE, LeaseWrite},
 };
-use rusqlite::{Connection, OptionalExtension, Result, params};
+use rusqlite::{Connection, Result, params};
 
 use super::aborted;
-use crate::bodies::file::Place;
+use crate::{bodies::file::Place, sql::Sql};
 
 /// Writes those parts of a batch that find the rows they expect. `places` tells which bodies lie in files, in the order
 /// of the appends. It may end early.
@@ -41,13 +41,12 @@ pub(crate) fn commit(
 
 /// Adds a dead letter.
 pub(crate) fn bury(connection: &Connection, letter: &DeadLetter, now_us: i64) -> Result<()> {
-    connection
-        .prepare_cached(
-            "INSERT OR IGNORE INTO dead_letter
-             (id, partition_id, at_offset, group_name, transaction_id, error, retries, record, failed_us)
-             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)",
-        )?
-        .execute(params![
+    let sql = "INSERT OR IGNORE INTO dead_letter
+        (id, partition_id, at_offset, group_name, transaction_id, error, retries, record, failed_us)
+        VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)";
+    connection.change(
+        sql,
+        params![
             letter.id.0,
             letter.partition.0,
             letter.offset.cast_signed(),
@@ -57,7 +56,8 @@ pub(crate) fn bury(connection: &Connection, letter: &DeadLetter, now_us: i64) ->
             letter.retries,
             letter.record,
             now_us
-        ])?;
+        ],
+    )?;
     Ok(())
 }
 
@@ -68,27 +68,24 @@ pub(crate) fn append(
     place: Option<&Place>,
     now_us: i64,
 ) -> Result<Option<i64>> {
-    let newest = connection
-        .prepare_cached("SELECT next, stamp_us, mark FROM segment WHERE partition_id = ?1 ORDER BY base DESC LIMIT 1")?
-        .query_row([append.partition.0], |row| Ok((row.get::<_, i64>(0)?, row.get(1)?, row.get(2)?)))
-        .optional()?;
+    let sql = "SELECT next, stamp_us, mark FROM segment WHERE partition_id = ?1 ORDER BY base DESC LIMIT 1";
+    let newest: Option<(i64, i64, _)> = connection.first(sql, [append.partition.0], |row| row.try_into())?;
     let (end, before_us, mark) = newest.map_or((0, i64::MIN, None), |(end, us, mark)| (end, us, Some(mark)));
     if end != append.base.cast_signed() || append.follows.is_some() && append.follows != mark {
         return Ok(None);
     }
     let stamp_us = append.floor_us.max(now_us).max(before_us);
     // As a condition of the insert, this would make SQLite keep a copy of each page that the statement changes.
-    if !connection.prepare_cached("SELECT 1 FROM partition WHERE id = ?1")?.exists([append.partition.0])? {
+    if !connection.has_row("SELECT 1 FROM partition WHERE id = ?1", [append.partition.0])? {
         return Ok(None);
     }
     let data = place.map_or_else(|| append.data.contiguous(), |place| Cow::Borrowed(&place.reference[..]));
-    connection
-        .prepare_cached(
-            "INSERT INTO segment
-             (partition_id, base, next, stamp_us, ahead_us, mark, hashes, data, tail, time_max_ms, holder, bytes)
-             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)",
-        )?
-        .execute(params![
+    let sql = "INSERT INTO segment
+        (partition_id, base, next, stamp_us, ahead_us, mark, hashes, data, tail, time_max_ms, holder, bytes)
+        VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)";
+    connection.change(
+        sql,
+        params![
             append.partition.0,
             append.base.cast_signed(),
             append.next.cast_signed(),
@@ -101,16 +98,14 @@ pub(crate) fn append(
             append.time_max_ms,
             place.map(|place| place.holder.cast_signed()),
             place.map(|place| place.bytes.cast_signed())
-        ])?;
+        ],
+    )?;
     if let Some(visibility) = append.visibility {
         let [base, stable, data_end, aborted_end] =
             [append.base, visibility.stable, visibility.data_end, visibility.aborted_end].map(u64::cast_signed);
-        connection
-            .prepare_cached(
-                "INSERT OR REPLACE INTO segment_visibility (partition_id, base, stable, data_end, aborted_end)
-                 VALUES (?1, ?2, ?3, ?4, ?5)",
-            )?
-            .execute(params![append.partition.0, base, stable, data_end, aborted_end])?;
+        let sql = "INSERT OR REPLACE INTO segment_visibility (partition_id, base, stable, data_end, aborted_end)
+            VALUES (?1, ?2, ?3, ?4, ?5)";
+        connection.change(sql, params![append.partition.0, base, stable, data_end, aborted_end])?;
     }
     aborted::store(connection, append)?;
     Ok(Some(stamp_us))
@@ -138,7 +133,7 @@ pub(crate) fn cursor(connection: &Connection, write: &CursorWrite, now_us: i64) 
         expiries,
         now_us
     ];
-    let mut statement = connection.prepare_cached(if write.expect.is_some() {
+    let sql = if write.expect.is_some() {
         "UPDATE cursor SET version = ?3, next = ?4, run_end = ?5, lease_id = ?6, lease_until_us = ?7, retries = ?8,
          consumed = ?9, failed_at = ?11, failures = ?12, lease_length_us = ?13, as_of_version = ?3, expiries = ?14,
          moved_us = iif(next = ?4, moved_us, ?15)
@@ -149,8 +144,8 @@ pub(crate) fn cursor(connection: &Connection, write: &CursorWrite, now_us: i64) 
              failures, lease_length_us, as_of_version, expiries, moved_us)
          SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?11, ?12, ?13, ?3, ?14, ?15
          WHERE ?10 IS NULL AND EXISTS (SELECT 1 FROM partition WHERE id = ?1)"
-    })?;
-    Ok(statement.execute(row)? == 1)
+    };
+    Ok(connection.change(sql, row)? == 1)
 }
 
 /// The end of a lease that is written at `now_us`.

@@ -14,12 +14,15 @@ use queen_storage::{
         ReleaseClaim, RenewClaim,
     },
 };
-use rusqlite::{OptionalExtension, Result, Row, params};
+use rusqlite::{Result, Row, params};
 
 use super::FileReader;
-use crate::queries::{
-    aborted, columns,
-    columns::{PARTITION, PARTITION_FROM, QUEUE},
+use crate::{
+    queries::{
+        aborted, columns,
+        columns::{PARTITION, PARTITION_FROM, QUEUE},
+    },
+    sql::Sql,
 };
 
 const OUTLINES: &str = "SELECT next, stamp_us, coalesce(bytes, length(data)), length(hashes) FROM segment
@@ -57,7 +60,7 @@ impl FileReader<'_> {
 impl Run<ListQueuesLike> for FileReader<'_> {
     async fn run(&self, ListQueuesLike { pattern, after }: &ListQueuesLike) -> Result<Vec<QueueRow>> {
         let sql = format!("SELECT {QUEUE} FROM queue q WHERE q.id > ?1 AND q.options LIKE ?2 ORDER BY q.id LIMIT ?3");
-        self.all(&sql, params![after.0, pattern, QUEUES_PER_PAGE], columns::queue)
+        self.connection.all(&sql, params![after.0, pattern, QUEUES_PER_PAGE], columns::queue)
     }
 }
 
@@ -67,13 +70,13 @@ impl Run<ListPartitionStates> for FileReader<'_> {
             "SELECT {PARTITION}, p.compaction AS compaction, 0 AS snapshot_base FROM {PARTITION_FROM}
              WHERE p.queue_id = ?1 AND p.number > ?2 ORDER BY p.number LIMIT ?3"
         );
-        self.all(&sql, params![queue.0, after.cast_signed(), PAGE_ROWS], |row| self.state(row))
+        self.connection.all(&sql, params![queue.0, after.cast_signed(), PAGE_ROWS], |row| self.state(row))
     }
 }
 
 impl Run<ReadOutlines> for FileReader<'_> {
     async fn run(&self, ReadOutlines { partition, from }: &ReadOutlines) -> Result<Vec<Outline>> {
-        self.all(OUTLINES, params![partition.0, from.cast_signed(), PAGE_ROWS], |row| {
+        self.connection.all(OUTLINES, params![partition.0, from.cast_signed(), PAGE_ROWS], |row| {
             Ok(Outline {
                 next: columns::count(row, 0)?,
                 stamp_us: row.get(1)?,
@@ -95,15 +98,13 @@ impl Run<ListGroupStarts> for FileReader<'_> {
         let sql = "SELECT g.from_us FROM partition p CROSS JOIN queue_group g ON g.queue_id = p.queue_id
             WHERE p.id = ?1 AND g.from_us > 0
             AND NOT EXISTS (SELECT 1 FROM cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name)";
-        self.all(sql, [partition.0], |row| row.get(0))
+        self.connection.all(sql, [partition.0], |row| row.get(0))
     }
 }
 
 impl Run<ForgetAborted> for FileReader<'_> {
     async fn run(&self, &ForgetAborted { partition, below }: &ForgetAborted) -> Result<()> {
-        self.write(move |writer| {
-            writer.prepare_cached(FORGET_ABORTED)?.execute((partition.0, below.cast_signed(), PAGE_ROWS)).map(drop)
-        })
+        self.write(move |writer| writer.change(FORGET_ABORTED, (partition.0, below.cast_signed(), PAGE_ROWS)).map(drop))
     }
 }
 
@@ -118,7 +119,7 @@ impl Run<ClaimPartition> for FileReader<'_> {
         );
         let read =
             |row: &Row<'_>| Ok((Claim { token, options: row.get_ref("options")?.as_str()?.into() }, self.state(row)?));
-        self.one(&sql, [partition.0], read).optional()
+        self.connection.first(&sql, [partition.0], read)
     }
 }
 
@@ -132,6 +133,6 @@ impl Run<ReleaseClaim> for FileReader<'_> {
     async fn run(&self, &ReleaseClaim { partition, ref progress, .. }: &ReleaseClaim) -> Result<()> {
         let Some(progress) = progress.clone() else { return Ok(()) };
         let sql = "UPDATE partition SET compaction = ?2 WHERE id = ?1";
-        self.write(move |writer| writer.prepare_cached(sql)?.execute(params![partition.0, progress]).map(drop))
+        self.write(move |writer| writer.change(sql, params![partition.0, progress]).map(drop))
     }
 }

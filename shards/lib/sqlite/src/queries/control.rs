@@ -13,6 +13,7 @@ use queen_storage::limit;
 use rusqlite::{Connection, Result, Row, params};
 
 use super::{File, FileReader, features};
+use crate::sql::Sql;
 
 /// Loads all switches and grants.
 pub(crate) fn load(connection: &Connection) -> Result<Control> {
@@ -26,14 +27,10 @@ pub(crate) fn load(connection: &Connection) -> Result<Control> {
             control.set(switch, row.get(1)?);
         }
     }
-    control.grants = connection
-        .prepare_cached("SELECT tenant_id, enabled, max_bytes, max_queues, max_msgs_per_sec FROM ephemeral_quota")?
-        .query_map([], grant)?
-        .collect::<Result<_>>()?;
-    control.durable_limits = connection
-        .prepare_cached("SELECT tenant_id, max_msgs_per_sec, max_bytes_per_sec, max_stored_bytes FROM durable_quota")?
-        .query_map([], durable_limits)?
-        .collect::<Result<_>>()?;
+    let sql = "SELECT tenant_id, enabled, max_bytes, max_queues, max_msgs_per_sec FROM ephemeral_quota";
+    control.grants.extend(connection.all(sql, [], grant)?);
+    let sql = "SELECT tenant_id, max_msgs_per_sec, max_bytes_per_sec, max_stored_bytes FROM durable_quota";
+    control.durable_limits.extend(connection.all(sql, [], durable_limits)?);
     Ok(control)
 }
 
@@ -77,13 +74,13 @@ impl Run<ChangeControl> for File<'_> {
             ControlAsk::Disable(asked) => features::disable(connection, *asked)?,
             ControlAsk::Set(switch, on) => set(connection, *switch, *on)?,
             ControlAsk::PutGrant(tenant, grant) => put_grant(connection, *tenant, grant)?,
-            ControlAsk::RemoveGrant(tenant) => connection
-                .prepare_cached("DELETE FROM ephemeral_quota WHERE tenant_id = ?1")?
-                .execute(params![tenant.0])?,
+            ControlAsk::RemoveGrant(tenant) => {
+                connection.change("DELETE FROM ephemeral_quota WHERE tenant_id = ?1", params![tenant.0])?
+            }
             ControlAsk::PutDurableLimits(tenant, limits) => put_durable_limits(connection, *tenant, limits)?,
-            ControlAsk::RemoveDurableLimits(tenant) => connection
-                .prepare_cached("DELETE FROM durable_quota WHERE tenant_id = ?1")?
-                .execute(params![tenant.0])?,
+            ControlAsk::RemoveDurableLimits(tenant) => {
+                connection.change("DELETE FROM durable_quota WHERE tenant_id = ?1", params![tenant.0])?
+            }
         };
         Ok(Ok((load(connection)?, changed > 0)))
     }
@@ -91,48 +88,45 @@ impl Run<ChangeControl> for File<'_> {
 
 /// Sets a switch. One without a row is at its default, and setting it to the default then changes nothing.
 fn set(connection: &Connection, switch: Switch, on: bool) -> Result<usize> {
-    connection
-        .prepare_cached(
-            "INSERT INTO switch (name, enabled) SELECT ?1, ?2
-             WHERE ?2 <> ?3 OR EXISTS (SELECT 1 FROM switch WHERE name = ?1)
-             ON CONFLICT (name) DO UPDATE SET enabled = excluded.enabled WHERE enabled <> excluded.enabled",
-        )?
-        .execute(params![switch.name(), on, switch.default_on()])
+    let sql = "INSERT INTO switch (name, enabled) SELECT ?1, ?2
+        WHERE ?2 <> ?3 OR EXISTS (SELECT 1 FROM switch WHERE name = ?1)
+        ON CONFLICT (name) DO UPDATE SET enabled = excluded.enabled WHERE enabled <> excluded.enabled";
+    connection.change(sql, params![switch.name(), on, switch.default_on()])
 }
 
 fn put_grant(connection: &Connection, tenant: TenantId, grant: &Grant) -> Result<usize> {
-    connection
-        .prepare_cached(
-            "INSERT INTO ephemeral_quota AS q (tenant_id, enabled, max_bytes, max_queues, max_msgs_per_sec)
-             VALUES (?1, ?2, ?3, ?4, ?5)
-             ON CONFLICT (tenant_id) DO UPDATE SET enabled = excluded.enabled, max_bytes = excluded.max_bytes,
-                 max_queues = excluded.max_queues, max_msgs_per_sec = excluded.max_msgs_per_sec
-             WHERE (q.enabled, q.max_bytes, q.max_queues, q.max_msgs_per_sec)
-                 IS NOT (excluded.enabled, excluded.max_bytes, excluded.max_queues, excluded.max_msgs_per_sec)",
-        )?
-        .execute(params![
+    let sql = "INSERT INTO ephemeral_quota AS q (tenant_id, enabled, max_bytes, max_queues, max_msgs_per_sec)
+        VALUES (?1, ?2, ?3, ?4, ?5)
+        ON CONFLICT (tenant_id) DO UPDATE SET enabled = excluded.enabled, max_bytes = excluded.max_bytes,
+            max_queues = excluded.max_queues, max_msgs_per_sec = excluded.max_msgs_per_sec
+        WHERE (q.enabled, q.max_bytes, q.max_queues, q.max_msgs_per_sec)
+            IS NOT (excluded.enabled, excluded.max_bytes, excluded.max_queues, excluded.max_msgs_per_sec)";
+    connection.change(
+        sql,
+        params![
             tenant.0,
             grant.enabled,
             grant.max_bytes.map(limit::to_stored),
             grant.max_queues.map(limit::to_stored),
             grant.max_msgs_per_sec.map(limit::to_stored)
-        ])
+        ],
+    )
 }
 
 fn put_durable_limits(connection: &Connection, tenant: TenantId, limits: &DurableLimits) -> Result<usize> {
-    connection
-        .prepare_cached(
-            "INSERT INTO durable_quota AS q (tenant_id, max_msgs_per_sec, max_bytes_per_sec, max_stored_bytes)
-             VALUES (?1, ?2, ?3, ?4)
-             ON CONFLICT (tenant_id) DO UPDATE SET max_msgs_per_sec = excluded.max_msgs_per_sec,
-                 max_bytes_per_sec = excluded.max_bytes_per_sec, max_stored_bytes = excluded.max_stored_bytes
-             WHERE (q.max_msgs_per_sec, q.max_bytes_per_sec, q.max_stored_bytes)
-                 IS NOT (excluded.max_msgs_per_sec, excluded.max_bytes_per_sec, excluded.max_stored_bytes)",
-        )?
-        .execute(params![
+    let sql = "INSERT INTO durable_quota AS q (tenant_id, max_msgs_per_sec, max_bytes_per_sec, max_stored_bytes)
+        VALUES (?1, ?2, ?3, ?4)
+        ON CONFLICT (tenant_id) DO UPDATE SET max_msgs_per_sec = excluded.max_msgs_per_sec,
+            max_bytes_per_sec = excluded.max_bytes_per_sec, max_stored_bytes = excluded.max_stored_bytes
+        WHERE (q.max_msgs_per_sec, q.max_bytes_per_sec, q.max_stored_bytes)
+            IS NOT (excluded.max_msgs_per_sec, excluded.max_bytes_per_sec, excluded.max_stored_bytes)";
+    connection.change(
+        sql,
+        params![
             tenant.0,
             limits.max_msgs_per_sec.map(limit::to_stored),
             limits.max_bytes_per_sec.map(limit::to_stored),
             limits.max_stored_bytes.map(limit::to_stored)
-        ])
+        ],
+    )
 }

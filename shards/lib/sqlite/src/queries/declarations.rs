@@ -9,10 +9,11 @@ use queen_contracts::{
     store::Declaration,
 };
 use queen_ids::{QueueKey, TenantId};
-use rusqlite::{Connection, OptionalExtension as _, Result, params};
+use rusqlite::{Connection, Result, params};
 use serde_json::Value;
 
 use super::{File, FileReader};
+use crate::sql::Sql;
 
 /// Loads all declarations.
 pub(crate) fn load(connection: &Connection) -> Result<Vec<Declaration>> {
@@ -45,22 +46,19 @@ impl Run<Declare> for File<'_> {
             stored.updated_at_ms = (self.now_us / 1000).cast_unsigned();
         }
         let Declaration { key, options_json, updated_at_ms, origin } = &stored;
+        let sql = "INSERT OR REPLACE INTO ephemeral_queue (tenant, queue, options, updated_at_ms, origin, is_deleted)
+            VALUES (?1, ?2, coalesce(?3, '{}'), ?4, ?5, ?3 IS NULL)";
         self.connection
-            .prepare_cached(
-                "INSERT OR REPLACE INTO ephemeral_queue (tenant, queue, options, updated_at_ms, origin, is_deleted)
-                 VALUES (?1, ?2, coalesce(?3, '{}'), ?4, ?5, ?3 IS NULL)",
-            )?
-            .execute(params![key.tenant.0, key.queue, options_json, updated_at_ms.cast_signed(), origin])?;
+            .change(sql, params![key.tenant.0, key.queue, options_json, updated_at_ms.cast_signed(), origin])?;
         Ok(stored)
     }
 }
 
 /// The options of `changes` on top of those that the queue is declared with.
 fn amended(connection: &Connection, changes: &Declaration) -> Result<String> {
-    let before: Option<String> = connection
-        .prepare_cached("SELECT options FROM ephemeral_queue WHERE tenant = ?1 AND queue = ?2")?
-        .query_row(params![changes.key.tenant.0, changes.key.queue], |row| row.get(0))
-        .optional()?;
+    let sql = "SELECT options FROM ephemeral_queue WHERE tenant = ?1 AND queue = ?2";
+    let before: Option<String> =
+        connection.first(sql, params![changes.key.tenant.0, changes.key.queue], |row| row.get(0))?;
     let parse = |text: Option<&str>| serde_json::from_str(text.unwrap_or("{}")).unwrap_or_default();
     let mut options = parse(before.as_deref());
     merge(&mut options, parse(changes.options_json.as_deref()));
@@ -79,10 +77,8 @@ fn merge(options: &mut Value, changes: Value) {
 
 impl Run<Undeclare> for File<'_> {
     async fn run(&self, Undeclare { key }: &Undeclare) -> Result<(bool, u64)> {
-        let removed = self
-            .connection
-            .prepare_cached("DELETE FROM ephemeral_queue WHERE tenant = ?1 AND queue = ?2")?
-            .execute(params![key.tenant.0, key.queue])?;
+        let sql = "DELETE FROM ephemeral_queue WHERE tenant = ?1 AND queue = ?2";
+        let removed = self.connection.change(sql, params![key.tenant.0, key.queue])?;
         Ok((removed > 0, (self.now_us / 1000).cast_unsigned()))
     }
 }

@@ -18,6 +18,7 @@ use queen_storage::{
 use rusqlite::{Error, Result, Row, Rows, params};
 
 use super::{File, FileReader, columns};
+use crate::sql::Sql;
 
 /// The rows that [`row`] reads.
 const ROWS: &str = "SELECT k.queue_id, q.tenant, q.name, k.key_id, k.since_us
@@ -101,8 +102,8 @@ impl Run<ReadTimerCopies> for FileReader<'_> {
 }
 
 fn list(File { connection, now_us }: File<'_>, except: Option<KeyId>) -> Result<KeyTable> {
-    let mut statement = connection.prepare_cached(&format!("{ROWS} WHERE k.key_id IS NOT ?1 ORDER BY k.queue_id"))?;
-    let rows = statement.query_map([except.map(KeyId::number)], row)?.collect::<Result<_>>()?;
+    let sql = format!("{ROWS} WHERE k.key_id IS NOT ?1 ORDER BY k.queue_id");
+    let rows = connection.all(&sql, [except.map(KeyId::number)], row)?;
     Ok(KeyTable { rows, now_us, ..KeyTable::default() })
 }
 

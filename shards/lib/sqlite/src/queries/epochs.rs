@@ -14,6 +14,7 @@ use queen_model::{
 use rusqlite::{Connection, Result, params};
 
 use super::{columns, create};
+use crate::sql::Sql;
 
 const CUT: &str = "
     SELECT at, (SELECT stamp_us FROM segment WHERE partition_id = ?1 AND base = at) FROM (SELECT coalesce(
@@ -37,14 +38,13 @@ pub(crate) fn begin(
         let partition = Create::Partition { id: *id, queue, name: Arc::clone(&loss.partition) };
         let Created::Partition(mut row) = create::create(connection, &partition, now_us)? else { break };
         let cuts = loss.ends.iter().map(|end| {
-            connection.prepare_cached(CUT)?.query_row(params![row.id.0, end.stamp_us], |cut| {
+            connection.one(CUT, params![row.id.0, end.stamp_us], |cut| {
                 Ok(Cut { offset: columns::count(cut, 0)?, next_stamp_us: cut.get(1)? })
             })
         });
         if let Some(epochs) = loss.epochs_after(&row.epochs, row.next, &cuts.collect::<Result<Vec<_>>>()?, now_us) {
-            connection
-                .prepare_cached("UPDATE partition SET leader_epochs = ?2 WHERE id = ?1")?
-                .execute(params![row.id.0, epochs.to_text()])?;
+            let sql = "UPDATE partition SET leader_epochs = ?2 WHERE id = ?1";
+            connection.change(sql, params![row.id.0, epochs.to_text()])?;
             row.epochs = epochs;
         }
         rows.push(row);

@@ -6,7 +6,7 @@ use hashbrown::HashMap;
 use queen_contracts::queries::Run;
 use queen_ids::TenantId;
 use queen_model::{
-    groups::{ChangedGroup, GroupChanged},
+    groups::ChangedGroup,
     id::PartitionId,
     kafka::facade_keys::{NAMESPACE, split_offset_key},
     key::KeyRow,
@@ -14,16 +14,16 @@ use queen_model::{
 };
 use queen_storage::{
     facade::{
-        AdoptKeys, Adoption, ChangeCursors, CursorMoves, CursorPage, CursorPositions, DeleteKeys, Lag, LagsFrom,
-        NewestKeyTime, Partition, PartitionRank, PartitionsAfter, QueueById, QueueByName, ReadClock, ReadKeyPage,
-        ReadKeys, SampleKeys,
+        AdoptKeys, Adoption, CursorMoves, DeleteKeys, Lag, LagsFrom, NewestKeyTime, Partition, PartitionRank,
+        PartitionsAfter, QueueById, QueueByName, ReadClock, ReadKeyPage, ReadKeys, SampleKeys,
     },
     key_range::end_of_prefix,
     random,
 };
 use rusqlite::{OptionalExtension, Result, params};
 
-use super::{File, bundles::DELETED_US, columns, groups, kafka_groups, keys};
+use super::{File, bundles::DELETED_US, columns, kafka_groups, keys};
+use crate::sql::Sql;
 
 /// The messages of the partition `?1` from the offset `?2` on, and the timestamp of the first.
 const LAG: &str = "SELECT max(readable_end - start, 0), iif(readable_end > start, (
@@ -73,12 +73,9 @@ impl Run<SampleKeys<'_>> for File<'_> {
 
 impl Run<NewestKeyTime<'_>> for File<'_> {
     async fn run(&self, &NewestKeyTime { tenant, prefix }: &NewestKeyTime<'_>) -> Result<Option<i64>> {
-        self.connection
-            .prepare_cached(
-                "SELECT max(updated_us) FROM key_value
-                 WHERE tenant = ?1 AND namespace = ?2 AND key >= ?3 AND key < ?4 AND value IS NOT NULL",
-            )?
-            .query_row(params![tenant.0, NAMESPACE, prefix, end_of_prefix(prefix)], |row| row.get(0))
+        let sql = "SELECT max(updated_us) FROM key_value
+            WHERE tenant = ?1 AND namespace = ?2 AND key >= ?3 AND key < ?4 AND value IS NOT NULL";
+        self.connection.one(sql, params![tenant.0, NAMESPACE, prefix, end_of_prefix(prefix)], |row| row.get(0))
     }
 }
 
@@ -108,26 +105,17 @@ impl Run<QueueByName<'_>> for File<'_> {
 
 impl Run<PartitionsAfter> for File<'_> {
     async fn run(&self, &PartitionsAfter { queue, after, limit }: &PartitionsAfter) -> Result<Vec<Partition>> {
-        self.connection
-            .prepare_cached(
-                "SELECT id, number, name FROM partition WHERE queue_id = ?1 AND number > ?2 ORDER BY number LIMIT ?3",
-            )?
-            .query_map(params![queue.0, after.cast_signed(), limit], |row| {
-                Ok(Partition {
-                    id: columns::id(row, 0)?,
-                    number: columns::count(row, 1)?,
-                    name: columns::text(row, 2)?,
-                })
-            })?
-            .collect()
+        let sql = "SELECT id, number, name FROM partition WHERE queue_id = ?1 AND number > ?2 ORDER BY number LIMIT ?3";
+        self.connection.all(sql, params![queue.0, after.cast_signed(), limit], |row| {
+            Ok(Partition { id: columns::id(row, 0)?, number: columns::count(row, 1)?, name: columns::text(row, 2)? })
+        })
     }
 }
 
 impl Run<PartitionRank> for File<'_> {
     async fn run(&self, &PartitionRank { queue, number }: &PartitionRank) -> Result<u64> {
-        self.connection
-            .prepare_cached("SELECT count(*) FROM partition WHERE queue_id = ?1 AND number < ?2")?
-            .query_row(params![queue.0, number.cast_signed()], |row| columns::count(row, 0))
+        let sql = "SELECT count(*) FROM partition WHERE queue_id = ?1 AND number < ?2";
+        self.connection.one(sql, params![queue.0, number.cast_signed()], |row| columns::count(row, 0))
     }
 }
 
@@ -168,17 +156,5 @@ impl Run<AdoptKeys<'_>> for File<'_> {
             kafka_groups::delete_cursor(self.connection, group, *partition)?;
         }
         kafka_groups::register(self.connection, *queue, group, ranges.as_ref(), self.now_us).map(Some)
-    }
-}
-
-impl Run<ChangeCursors<'_>> for File<'_> {
-    async fn run(&self, &ChangeCursors { step }: &ChangeCursors<'_>) -> Result<GroupChanged> {
-        groups::change(self.connection, step, self.now_us)
-    }
-}
-
-impl Run<CursorPage<'_>> for File<'_> {
-    async fn run(&self, &CursorPage { page }: &CursorPage<'_>) -> Result<CursorPositions> {
-        groups::positions(self.connection, page, self.now_us)
     }
 }

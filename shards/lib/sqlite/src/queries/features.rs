@@ -6,12 +6,12 @@ use queen_contracts::{Feature, Features, features::UnknownFeatures};
 use queen_storage::migration::FEATURES_OFFSET;
 use rusqlite::{Connection, Error, Result};
 
-use crate::bodies::liveness;
+use crate::{bodies::liveness, sql::Sql};
 
 /// Loads the features that are on. The inner error has those that this broker does not know.
 pub(crate) fn load(connection: &Connection) -> Result<Result<Features, UnknownFeatures>> {
-    let mut names = connection.prepare_cached("SELECT name FROM feature ORDER BY name")?;
-    Ok(Features::of_names(names.query_map([], |row| row.get(0))?.collect::<Result<Vec<String>>>()?))
+    let names: Vec<String> = connection.all("SELECT name FROM feature ORDER BY name", [], |row| row.get(0))?;
+    Ok(Features::of_names(names))
 }
 
 /// The same for a file that was checked when it was opened.
@@ -21,10 +21,8 @@ pub(crate) fn load_known(connection: &Connection) -> Result<Features> {
 
 /// The features that are on, and those of them that are being turned off, from one snapshot.
 pub(crate) fn load_with_leaving(connection: &Connection) -> Result<(Features, Features)> {
-    let rows: Vec<(String, bool)> = connection
-        .prepare_cached("SELECT name, leaving FROM feature ORDER BY name")?
-        .query_map([], |row| row.try_into())?
-        .collect::<Result<_>>()?;
+    let sql = "SELECT name, leaving FROM feature ORDER BY name";
+    let rows: Vec<(String, bool)> = connection.all(sql, [], |row| row.try_into())?;
     let known = |only_leaving: bool| {
         let names = rows.iter().filter(|(_, is_leaving)| *is_leaving || !only_leaving).map(|(name, _)| name);
         Features::of_names(names)
@@ -74,5 +72,5 @@ pub(crate) fn end_bodies_apart(connection: &Connection) -> Result<()> {
 
 /// Whether segments may name any object, now or later.
 pub(crate) fn has_objects(connection: &Connection) -> Result<bool> {
-    connection.prepare_cached("SELECT 1 FROM object WHERE state IN ('open', 'sealed')")?.exists([])
+    connection.has_row("SELECT 1 FROM object WHERE state IN ('open', 'sealed')", [])
 }

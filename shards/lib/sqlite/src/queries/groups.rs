@@ -2,26 +2,29 @@
 
 use std::sync::Arc;
 
+use queen_contracts::queries::Run;
 use queen_model::{
     groups::{
-        ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupPosition, GroupStep, Place, Positions,
-        PositionsPage, SeekTarget,
+        ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupPosition, Place, Positions, PositionsPage,
+        SeekTarget,
     },
     id::{PartitionId, QueueId, Uuid},
     row::{GroupRow, QUEUE_MODE},
     segment::compacted,
 };
 use queen_storage::{
-    facade::{CursorPositions, Partition},
+    facade::{ChangeCursors, CursorPage, CursorPositions, Partition},
     random,
 };
-use rusqlite::{Connection, OptionalExtension, Result, Row, named_params, params};
+use rusqlite::{Connection, Result, Row, named_params, params};
 
 use super::{
-    columns::{self, GROUP},
+    File, columns,
+    columns::GROUP,
     filter::{equals_if, is_hidden_from_group},
     kafka_groups, staged_offsets,
 };
+use crate::sql::Sql;
 
 /// The partitions of a page with their groups, and each partition once without a group, so that its end is known.
 /// Timestamps rise with offsets, so the oldest pending message is in the segment that holds the position.
@@ -96,22 +99,18 @@ fn seek_in_compacted(
     partition: Option<&str>,
     time_us: i64,
 ) -> Result<()> {
-    let cursors: Vec<(PartitionId, u64)> = connection
-        .prepare_cached(&format!(
-            "SELECT p.id, c.next FROM partition p CROSS JOIN cursor c ON c.partition_id = p.id AND c.group_name = ?2
-             WHERE p.queue_id = ?1 AND {}",
-            equals_if("p.name", "?3", partition.is_some())
-        ))?
-        .query_map(params![queue.0, group, partition], |row| Ok((columns::id(row, 0)?, columns::count(row, 1)?)))?
-        .collect::<Result<_>>()?;
+    let sql = format!(
+        "SELECT p.id, c.next FROM partition p CROSS JOIN cursor c ON c.partition_id = p.id AND c.group_name = ?2
+         WHERE p.queue_id = ?1 AND {}",
+        equals_if("p.name", "?3", partition.is_some())
+    );
+    let cursors = connection
+        .all(&sql, params![queue.0, group, partition], |row| Ok((columns::id(row, 0)?, columns::count(row, 1)?)))?;
     for (id, offset) in cursors {
         let exact = past_older_messages(connection, id, offset, time_us)?;
         if exact > offset {
-            connection
-                .prepare_cached(
-                    "UPDATE cursor SET next = ?3, run_end = ?3 WHERE partition_id = ?1 AND group_name = ?2",
-                )?
-                .execute(params![id.0, group, exact.cast_signed()])?;
+            let sql = "UPDATE cursor SET next = ?3, run_end = ?3 WHERE partition_id = ?1 AND group_name = ?2";
+            connection.change(sql, params![id.0, group, exact.cast_signed()])?;
         }
     }
     Ok(())
@@ -120,40 +119,40 @@ fn seek_in_compacted(
 /// Where the messages from a time on begin, given the offset that the timestamps of the rows lead to. The row there may
 /// have been merged from older ones.
 pub(crate) fn past_older_messages(connection: &Connection, id: PartitionId, offset: u64, time_us: i64) -> Result<u64> {
-    let exact = connection
-        .prepare_cached(
-            "SELECT base, next, hashes FROM segment WHERE partition_id = ?1 AND stamp_us >= ?3 AND length(hashes) % 8 = 1
-             AND base = (SELECT max(m.base) FROM segment m WHERE m.partition_id = ?1 AND m.base <= ?2)",
-        )?
-        .query_row(params![id.0, offset.cast_signed(), time_us], |row| {
-            let offsets = columns::count(row, 0)?..columns::count(row, 1)?;
-            Ok(compacted::offset_at(row.get_ref(2)?.as_blob()?, offsets, time_us))
-        })
-        .optional()?;
+    let sql =
+        "SELECT base, next, hashes FROM segment WHERE partition_id = ?1 AND stamp_us >= ?3 AND length(hashes) % 8 = 1
+        AND base = (SELECT max(m.base) FROM segment m WHERE m.partition_id = ?1 AND m.base <= ?2)";
+    let exact = connection.first(sql, params![id.0, offset.cast_signed(), time_us], |row| {
+        let offsets = columns::count(row, 0)?..columns::count(row, 1)?;
+        Ok(compacted::offset_at(row.get_ref(2)?.as_blob()?, offsets, time_us))
+    })?;
     Ok(exact.flatten().map_or(offset, |exact| exact.max(offset)))
 }
 
-/// Reads a page of positions.
-pub(crate) fn positions(connection: &Connection, page: &PositionsPage, now_us: i64) -> Result<CursorPositions> {
-    let PositionsPage { tenant, group, after, limit } = page;
-    let mut statement = connection.prepare_cached(POSITIONS)?;
-    let mut found = statement.query(named_params! {
-        ":tenant": tenant.0, ":queue": after.queue, ":number": after.partition.cast_signed(), ":limit": limit,
-        ":group": group, ":queue_mode": QUEUE_MODE, ":now_us": now_us
-    })?;
-    let (mut positions, mut partitions) = (Positions::default(), Vec::new());
-    while let Some(row) = found.next()? {
-        let place = Place { queue: columns::text(row, 5)?, partition: columns::count(row, 6)? };
-        if row.get_ref(9)?.as_str_or_null()?.is_some() {
-            positions.rows.push(position(row, place, now_us)?);
-        } else {
-            let partition =
-                Partition { id: columns::id(row, 8)?, number: place.partition, name: columns::text(row, 7)? };
-            partitions.push((Arc::clone(&place.queue), partition));
-            positions.end = (partitions.len() == *limit as usize).then_some(place);
+impl Run<CursorPage<'_>> for File<'_> {
+    /// Reads a page of positions.
+    async fn run(&self, &CursorPage { page }: &CursorPage<'_>) -> Result<CursorPositions> {
+        let Self { connection, now_us } = *self;
+        let PositionsPage { tenant, group, after, limit } = page;
+        let mut statement = connection.prepare_cached(POSITIONS)?;
+        let mut found = statement.query(named_params! {
+            ":tenant": tenant.0, ":queue": after.queue, ":number": after.partition.cast_signed(), ":limit": limit,
+            ":group": group, ":queue_mode": QUEUE_MODE, ":now_us": now_us
+        })?;
+        let (mut positions, mut partitions) = (Positions::default(), Vec::new());
+        while let Some(row) = found.next()? {
+            let place = Place { queue: columns::text(row, 5)?, partition: columns::count(row, 6)? };
+            if row.get_ref(9)?.as_str_or_null()?.is_some() {
+                positions.rows.push(position(row, place, now_us)?);
+            } else {
+                let partition =
+                    Partition { id: columns::id(row, 8)?, number: place.partition, name: columns::text(row, 7)? };
+                partitions.push((Arc::clone(&place.queue), partition));
+                positions.end = (partitions.len() == *limit as usize).then_some(place);
+            }
         }
+        Ok(CursorPositions { positions, partitions })
     }
-    Ok(CursorPositions { positions, partitions })
 }
 
 fn position(row: &Row<'_>, place: Place, now_us: i64) -> Result<GroupPosition> {
@@ -175,43 +174,44 @@ fn position(row: &Row<'_>, place: Place, now_us: i64) -> Result<GroupPosition> {
     })
 }
 
-/// Does one step of an operator's change.
-pub(crate) fn change(connection: &Connection, step: &GroupStep, now_us: i64) -> Result<GroupChanged> {
-    let GroupChange { tenant, group, queue, action } = &step.change;
-    let queues: Vec<(Uuid, Arc<str>)> = connection
-        .prepare_cached(&format!(
+impl Run<ChangeCursors<'_>> for File<'_> {
+    /// Does one step of an operator's change.
+    async fn run(&self, &ChangeCursors { step }: &ChangeCursors<'_>) -> Result<GroupChanged> {
+        let Self { connection, now_us } = *self;
+        let GroupChange { tenant, group, queue, action } = &step.change;
+        let sql = format!(
             "SELECT id, name FROM queue WHERE tenant = ?1 AND {} AND name >= coalesce(?3, '') AND name IS NOT ?3
              ORDER BY name LIMIT ?4",
             equals_if("name", "?2", queue.is_some())
-        ))?
-        .query_map(params![tenant.0, queue, step.after, step.limit], |row| {
+        );
+        let queues = connection.all(&sql, params![tenant.0, queue, step.after, step.limit], |row| {
             Ok((columns::id(row, 0)?, columns::text(row, 1)?))
-        })?
-        .collect::<Result<_>>()?;
-    let is_full = queues.len() == step.limit as usize && queue.is_none();
-    let next = queues.last().filter(|_| is_full).map(|(_, name)| Arc::clone(name));
-    let mut changed = GroupChanged { next, ..GroupChanged::default() };
-    for (queue, queue_name) in queues {
-        match action {
-            GroupAction::Delete { .. } => staged_offsets::forget_group(connection, *tenant, group, queue, None)?,
-            GroupAction::Seek { partition, .. } => {
-                staged_offsets::forget_group(connection, *tenant, group, queue, partition.as_deref())?;
+        })?;
+        let is_full = queues.len() == step.limit as usize && queue.is_none();
+        let next = queues.last().filter(|_| is_full).map(|(_, name)| Arc::clone(name));
+        let mut changed = GroupChanged { next, ..GroupChanged::default() };
+        for (queue, queue_name) in queues {
+            match action {
+                GroupAction::Delete { .. } => staged_offsets::forget_group(connection, *tenant, group, queue, None)?,
+                GroupAction::Seek { partition, .. } => {
+                    staged_offsets::forget_group(connection, *tenant, group, queue, partition.as_deref())?;
+                }
+                GroupAction::StartFrom(_) => {}
             }
-            GroupAction::StartFrom(_) => {}
+            let (cursors, registrations) = change_on(connection, queue, group, action, now_us)?;
+            changed.cursors += cursors;
+            changed.registrations += registrations;
+            if cursors > 0 || registrations > 0 {
+                let row = registration(connection, queue, group)?;
+                let group = Arc::clone(group);
+                changed.groups.push(ChangedGroup { queue, queue_name, group, changed_us: now_us, row });
+            }
         }
-        let (cursors, registrations) = change_on(connection, queue, group, action, now_us)?;
-        changed.cursors += cursors;
-        changed.registrations += registrations;
-        if cursors > 0 || registrations > 0 {
-            let row = registration(connection, queue, group)?;
-            let group = Arc::clone(group);
-            changed.groups.push(ChangedGroup { queue, queue_name, group, changed_us: now_us, row });
+        if step.change.deletes_group() && changed.next.is_none() {
+            kafka_groups::forget(connection, *tenant, group, now_us)?;
         }
+        Ok(changed)
     }
-    if step.change.deletes_group() && changed.next.is_none() {
-        kafka_groups::forget(connection, *tenant, group, now_us)?;
-    }
-    Ok(changed)
 }
 
 /// Changes a group on one queue. Returns how many cursors and registrations were changed.
@@ -229,10 +229,11 @@ fn change_on(
                 SeekTarget::Time(time_us) => (Some(time_us), None),
                 SeekTarget::Offset(offset) => (None, Some(i64::try_from(offset).unwrap_or(i64::MAX))),
             };
-            let moved = connection.prepare_cached(&seek(partition.is_some()))?.execute(named_params! {
+            let parameters = named_params! {
                 ":queue": queue.0, ":group": group, ":partition": partition, ":time_us": time_us, ":offset": offset,
                 ":version": random::number(), ":now_us": now_us
-            })?;
+            };
+            let moved = connection.change(&seek(partition.is_some()), parameters)?;
             if let Some(time_us) = time_us {
                 seek_in_compacted(connection, queue, group, partition.as_deref(), time_us)?;
             }
@@ -242,23 +243,16 @@ fn change_on(
             if group == QUEUE_MODE {
                 super::queue_mode::set(connection, queue, false)?;
             }
-            let cursors = connection
-                .prepare_cached(
-                    "DELETE FROM cursor WHERE group_name = ?2
-                     AND partition_id IN (SELECT id FROM partition WHERE queue_id = ?1)",
-                )?
-                .execute(params![queue.0, group])?;
-            let registrations = connection
-                .prepare_cached("DELETE FROM queue_group WHERE queue_id = ?1 AND group_name = ?2 AND ?3")?
-                .execute(params![queue.0, group, registration])?;
+            let sql = "DELETE FROM cursor WHERE group_name = ?2
+                AND partition_id IN (SELECT id FROM partition WHERE queue_id = ?1)";
+            let cursors = connection.change(sql, params![queue.0, group])?;
+            let sql = "DELETE FROM queue_group WHERE queue_id = ?1 AND group_name = ?2 AND ?3";
+            let registrations = connection.change(sql, params![queue.0, group, registration])?;
             (cursors, registrations)
         }
         GroupAction::StartFrom(from_us) => {
-            let registrations = connection
-                .prepare_cached(
-                    "UPDATE queue_group SET from_us = ?3, mode = 'timestamp' WHERE queue_id = ?1 AND group_name = ?2",
-                )?
-                .execute(params![queue.0, group, from_us])?;
+            let sql = "UPDATE queue_group SET from_us = ?3, mode = 'timestamp' WHERE queue_id = ?1 AND group_name = ?2";
+            let registrations = connection.change(sql, params![queue.0, group, from_us])?;
             (0, registrations)
         }
     };
@@ -266,8 +260,6 @@ fn change_on(
 }
 
 pub(crate) fn registration(connection: &Connection, queue: QueueId, group: &str) -> Result<Option<GroupRow>> {
-    connection
-        .prepare_cached(&format!("SELECT {GROUP} FROM queue_group g WHERE g.queue_id = ?1 AND g.group_name = ?2"))?
-        .query_row(params![queue.0, group], columns::group)
-        .optional()
+    let sql = format!("SELECT {GROUP} FROM queue_group g WHERE g.queue_id = ?1 AND g.group_name = ?2");
+    connection.first(&sql, params![queue.0, group], columns::group)
 }

@@ -18,18 +18,17 @@ use queen_model::{
             GroupId, GroupOutcome, GroupType, GroupWrite, NodeRow, OffsetChanges, OffsetRow, PRESENCE_US, Presence,
             QueueOffsets, Ranges, TakenGroup,
         },
-        transactions::UnstableOffsets,
     },
 };
 use queen_storage::{
     facade,
-    facade::{CursorGroups, CursorOffsets, FindUnstable, IdleCursorGroups, StageOffsets, WriteCursors},
+    facade::{CursorGroups, CursorOffsets, IdleCursorGroups, StageOffsets, WriteCursors},
     random,
 };
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
 
 use super::{File, FileReader, columns, filter::equals_if, groups::registration, staged_offsets};
-use crate::disk::disk_space;
+use crate::{disk::disk_space, sql::Sql};
 
 /// The columns of [`presence`], from the table `k`.
 const PRESENCE: &str = "k.state, k.members, k.generation, k.protocol_type, k.written_us, k.consumer_generation";
@@ -68,12 +67,6 @@ impl Run<WriteCursors<'_>> for File<'_> {
 impl Run<StageOffsets<'_>> for File<'_> {
     async fn run(&self, &StageOffsets { staged }: &StageOffsets<'_>) -> Result<GroupOutcome> {
         staged_offsets::stage(self.connection, staged, self.now_us).map(GroupOutcome::Staged)
-    }
-}
-
-impl Run<FindUnstable<'_>> for File<'_> {
-    async fn run(&self, &FindUnstable { group }: &FindUnstable<'_>) -> Result<UnstableOffsets> {
-        staged_offsets::unstable(self.connection, group)
     }
 }
 
@@ -118,46 +111,37 @@ impl Run<TakeGroup> for File<'_> {
         let (File { connection, now_us }, group) = (*self, &takeover.group);
         let key = params![group.tenant.0, group.name];
         let snapshot = if has_snapshot(connection, group)? {
-            connection
-                .prepare_cached("SELECT data FROM kafka_snapshot WHERE tenant = ?1 AND name = ?2")?
-                .query_row(key, |row| row.get(0))?
+            connection.one("SELECT data FROM kafka_snapshot WHERE tenant = ?1 AND name = ?2", key, |row| row.get(0))?
         } else {
             // The next write would confirm an outdated one.
             replace_snapshot(connection, group, &[])?;
             Vec::new()
         };
-        connection
-            .prepare_cached(
-                "INSERT INTO kafka_group (tenant, name, state, members, generation, protocol_type, written_us)
-             VALUES (?1, ?2, 'Empty', 0, 0, '', ?3) ON CONFLICT DO NOTHING",
-            )?
-            .execute(params![group.tenant.0, group.name, now_us])?;
-        let generation = connection
-            .prepare_cached("SELECT generation FROM kafka_group WHERE tenant = ?1 AND name = ?2")?
-            .query_row(key, |row| row.get(0))?;
+        let sql = "INSERT INTO kafka_group (tenant, name, state, members, generation, protocol_type, written_us)
+            VALUES (?1, ?2, 'Empty', 0, 0, '', ?3) ON CONFLICT DO NOTHING";
+        connection.change(sql, params![group.tenant.0, group.name, now_us])?;
+        let sql = "SELECT generation FROM kafka_group WHERE tenant = ?1 AND name = ?2";
+        let generation = connection.one(sql, key, |row| row.get(0))?;
         Ok(Ok(TakenGroup { fence: None, generation, snapshot }))
     }
 }
 
 fn has_snapshot(connection: &Connection, group: &GroupId) -> Result<bool> {
-    connection
-        .prepare_cached(&format!("SELECT 1 FROM kafka_group k WHERE tenant = ?1 AND name = ?2 AND {HAS_SNAPSHOT}"))?
-        .exists(params![group.tenant.0, group.name])
+    let sql = format!("SELECT 1 FROM kafka_group k WHERE tenant = ?1 AND name = ?2 AND {HAS_SNAPSHOT}");
+    connection.has_row(&sql, params![group.tenant.0, group.name])
 }
 
 /// Returns false if there is no room for the new one. Consumers have to go on then, because they may drain the disk.
 fn replace_snapshot(connection: &Connection, group: &GroupId, snapshot: &[u8]) -> Result<bool> {
-    connection
-        .prepare_cached("DELETE FROM kafka_snapshot WHERE tenant = ?1 AND name = ?2")?
-        .execute(params![group.tenant.0, group.name])?;
+    let sql = "DELETE FROM kafka_snapshot WHERE tenant = ?1 AND name = ?2";
+    connection.change(sql, params![group.tenant.0, group.name])?;
     if snapshot.is_empty() {
         return Ok(true);
     }
     let has_room = disk_space::has_room_to_spare(connection, snapshot.len())?;
     if has_room {
-        connection
-            .prepare_cached("INSERT INTO kafka_snapshot (tenant, name, data) VALUES (?1, ?2, ?3)")?
-            .execute(params![group.tenant.0, group.name, snapshot])?;
+        let sql = "INSERT INTO kafka_snapshot (tenant, name, data) VALUES (?1, ?2, ?3)";
+        connection.change(sql, params![group.tenant.0, group.name, snapshot])?;
     }
     Ok(has_room)
 }
@@ -166,12 +150,12 @@ impl Run<ListUnattended> for FileReader<'_> {
     /// Every takeover was by this broker, so its name stands for all groups.
     async fn run(&self, ListUnattended { after, or_taken_by }: &ListUnattended) -> Result<Vec<GroupId>> {
         let (tenant, name) = after.as_ref().map(|group| (group.tenant.0, &*group.name)).unzip();
-        let mut statement = self.connection.prepare_cached(&format!(
+        let sql = format!(
             "SELECT tenant, name FROM kafka_group k WHERE (tenant, name) > (coalesce(?1, x''), coalesce(?2, ''))
-            AND (?3 OR abs(?4 - written_us) >= {PRESENCE_US}) AND {HAS_SNAPSHOT}
-         ORDER BY tenant, name LIMIT 1000"
-        ))?;
-        statement.query_map(params![tenant, name, or_taken_by.is_some(), self.now_us], group_id)?.collect()
+                AND (?3 OR abs(?4 - written_us) >= {PRESENCE_US}) AND {HAS_SNAPSHOT}
+             ORDER BY tenant, name LIMIT 1000"
+        );
+        self.connection.all(&sql, params![tenant, name, or_taken_by.is_some(), self.now_us], group_id)
     }
 }
 
@@ -180,11 +164,9 @@ fn group_id(row: &Row<'_>) -> Result<GroupId> {
 }
 
 fn registered_queues(connection: &Connection, group: &GroupId) -> Result<Vec<QueueId>> {
-    let mut statement = connection.prepare_cached(
-        "SELECT q.id FROM queue q JOIN queue_group g ON g.queue_id = q.id
-         WHERE q.tenant = ?1 AND g.group_name = ?2 ORDER BY q.id",
-    )?;
-    statement.query_map(params![group.tenant.0, group.name], |row| columns::id(row, 0))?.collect()
+    let sql = "SELECT q.id FROM queue q JOIN queue_group g ON g.queue_id = q.id
+        WHERE q.tenant = ?1 AND g.group_name = ?2 ORDER BY q.id";
+    connection.all(sql, params![group.tenant.0, group.name], |row| columns::id(row, 0))
 }
 
 impl Run<CursorGroups<'_>> for File<'_> {
@@ -192,18 +174,17 @@ impl Run<CursorGroups<'_>> for File<'_> {
         &self,
         &CursorGroups { tenant, name }: &CursorGroups<'_>,
     ) -> Result<Vec<(Arc<str>, Option<Presence>)>> {
-        let mut statement = self.connection.prepare_cached(&format!(
+        let sql = format!(
             "SELECT {PRESENCE}, n.name FROM (
-            SELECT name FROM kafka_group WHERE tenant = ?1 AND {}
-            UNION SELECT g.group_name FROM queue q CROSS JOIN queue_group g ON g.queue_id = q.id
-            WHERE q.tenant = ?1 AND {}) n
-         LEFT JOIN kafka_group k ON k.tenant = ?1 AND k.name = n.name ORDER BY n.name LIMIT 100000",
+                SELECT name FROM kafka_group WHERE tenant = ?1 AND {}
+                UNION SELECT g.group_name FROM queue q CROSS JOIN queue_group g ON g.queue_id = q.id
+                WHERE q.tenant = ?1 AND {}) n
+             LEFT JOIN kafka_group k ON k.tenant = ?1 AND k.name = n.name ORDER BY n.name LIMIT 100000",
             equals_if("name", "?2", name.is_some()),
             equals_if("g.group_name", "?2", name.is_some())
-        ))?;
-        statement
-            .query_map(params![tenant.0, name], |row| Ok((columns::text(row, 6)?, presence(row, self.now_us)?)))?
-            .collect()
+        );
+        self.connection
+            .all(&sql, params![tenant.0, name], |row| Ok((columns::text(row, 6)?, presence(row, self.now_us)?)))
     }
 }
 
@@ -211,33 +192,25 @@ impl Run<IdleCursorGroups<'_>> for File<'_> {
     async fn run(&self, &IdleCursorGroups { list }: &IdleCursorGroups<'_>) -> Result<Vec<GroupId>> {
         let ListIdle { after, with_offsets_us, without_offsets_us } = list;
         let (tenant, name) = after.as_ref().map(|group| (group.tenant.0, &*group.name)).unzip();
-        let mut statement = self.connection.prepare_cached(
-            "SELECT tenant, name FROM kafka_group k WHERE (tenant, name) > (coalesce(?1, x''), coalesce(?2, ''))
-            AND (written_us < ?5 - ?3 OR written_us < ?5 - ?4 AND (tenant, name) NOT IN (
-                SELECT q.tenant, g.group_name FROM queue q JOIN queue_group g ON g.queue_id = q.id))
-            AND NOT EXISTS (SELECT 1 FROM kafka_staged_offset s WHERE s.tenant = k.tenant AND s.group_name = k.name)
-         ORDER BY tenant, name LIMIT 1000",
-        )?;
-        statement
-            .query_map(params![tenant, name, with_offsets_us, without_offsets_us, self.now_us], group_id)?
-            .collect()
+        let sql = "SELECT tenant, name FROM kafka_group k WHERE (tenant, name) > (coalesce(?1, x''), coalesce(?2, ''))
+                AND (written_us < ?5 - ?3 OR written_us < ?5 - ?4 AND (tenant, name) NOT IN (
+                    SELECT q.tenant, g.group_name FROM queue q JOIN queue_group g ON g.queue_id = q.id))
+                AND NOT EXISTS (SELECT 1 FROM kafka_staged_offset s WHERE s.tenant = k.tenant AND s.group_name = k.name)
+            ORDER BY tenant, name LIMIT 1000";
+        self.connection.all(sql, params![tenant, name, with_offsets_us, without_offsets_us, self.now_us], group_id)
     }
 }
 
 pub(crate) fn has_members(connection: &Connection, group: &GroupId, now_us: i64) -> Result<bool> {
-    let presence = connection
-        .prepare_cached(&format!("SELECT {PRESENCE} FROM kafka_group k WHERE tenant = ?1 AND name = ?2"))?
-        .query_row(params![group.tenant.0, group.name], |row| presence(row, now_us))
-        .optional()?;
+    let sql = format!("SELECT {PRESENCE} FROM kafka_group k WHERE tenant = ?1 AND name = ?2");
+    let presence = connection.first(&sql, params![group.tenant.0, group.name], |row| presence(row, now_us))?;
     Ok(presence.flatten().is_some_and(|presence| presence.members > 0))
 }
 
 /// Removes the row of a group that was deleted, unless it has members.
 pub(crate) fn forget(connection: &Connection, tenant: TenantId, name: &str, now_us: i64) -> Result<()> {
-    connection
-        .prepare_cached("DELETE FROM kafka_group WHERE tenant = ?1 AND name = ?2 AND (members = 0 OR written_us < ?3)")?
-        .execute(params![tenant.0, name, now_us - PRESENCE_US])
-        .map(drop)
+    let sql = "DELETE FROM kafka_group WHERE tenant = ?1 AND name = ?2 AND (members = 0 OR written_us < ?3)";
+    connection.change(sql, params![tenant.0, name, now_us - PRESENCE_US]).map(drop)
 }
 
 fn presence(row: &Row<'_>, now_us: i64) -> Result<Option<Presence>> {
@@ -294,16 +267,15 @@ fn write(connection: &Connection, write: &GroupWrite, now_us: i64) -> Result<Gro
     if changes.queues.is_empty() && !write.renews_presence {
         return Ok(GroupOutcome::Written { lacks_snapshot: false, changed: Vec::new() });
     }
-    connection
-        .prepare_cached(
-            "INSERT INTO kafka_group
-                (tenant, name, state, members, generation, protocol_type, written_us, snapshot_us, consumer_generation)
-             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?7, ?8)
-             ON CONFLICT DO UPDATE SET state = ?3, members = ?4, generation = max(generation, ?5),
-                protocol_type = coalesce(nullif(?6, ''), protocol_type), written_us = ?7, snapshot_us = ?7,
-                consumer_generation = CASE WHEN ?6 = '' THEN consumer_generation ELSE ?8 END",
-        )?
-        .execute(params![
+    let sql = "INSERT INTO kafka_group
+            (tenant, name, state, members, generation, protocol_type, written_us, snapshot_us, consumer_generation)
+        VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?7, ?8)
+        ON CONFLICT DO UPDATE SET state = ?3, members = ?4, generation = max(generation, ?5),
+            protocol_type = coalesce(nullif(?6, ''), protocol_type), written_us = ?7, snapshot_us = ?7,
+            consumer_generation = CASE WHEN ?6 = '' THEN consumer_generation ELSE ?8 END";
+    connection.change(
+        sql,
+        params![
             group.tenant.0,
             group.name,
             presence.state,
@@ -312,7 +284,8 @@ fn write(connection: &Connection, write: &GroupWrite, now_us: i64) -> Result<Gro
             presence.protocol_type,
             now_us,
             presence.consumer_generation()
-        ])?;
+        ],
+    )?;
     let lacks_snapshot = match &write.snapshot {
         Some(snapshot) => !replace_snapshot(connection, group, snapshot)?,
         None => false,
@@ -348,20 +321,16 @@ pub(crate) fn move_cursor(
     version: i64,
     at_us: i64,
 ) -> Result<()> {
-    connection
-        .prepare_cached(
-            "INSERT OR REPLACE INTO cursor (partition_id, group_name, version, next, run_end, retries, consumed, failed_at,
-                failures, as_of_version, note, moved_us)
-             VALUES (?1, ?2, ?3, ?4, ?4, 0, min(?4, 1 << 40), 0, 0, ?3, ?5, ?6)",
-        )?
-        .execute(params![row.partition.0, group, version, row.next.cast_signed(), row.note, at_us])
-        .map(drop)
+    let sql =
+        "INSERT OR REPLACE INTO cursor (partition_id, group_name, version, next, run_end, retries, consumed, failed_at,
+            failures, as_of_version, note, moved_us)
+        VALUES (?1, ?2, ?3, ?4, ?4, 0, min(?4, 1 << 40), 0, 0, ?3, ?5, ?6)";
+    connection.change(sql, params![row.partition.0, group, version, row.next.cast_signed(), row.note, at_us]).map(drop)
 }
 
 pub(crate) fn delete_cursor(connection: &Connection, group: &str, partition: PartitionId) -> Result<()> {
     connection
-        .prepare_cached("DELETE FROM cursor WHERE partition_id = ?1 AND group_name = ?2")?
-        .execute(params![partition.0, group])
+        .change("DELETE FROM cursor WHERE partition_id = ?1 AND group_name = ?2", params![partition.0, group])
         .map(drop)
 }
 
@@ -373,13 +342,12 @@ pub(crate) fn register(
     ranges: Option<&Ranges>,
     now_us: i64,
 ) -> Result<ChangedGroup> {
+    let sql =
+        "INSERT INTO queue_group (queue_id, group_name, mode, from_us, created_us, conflation, kafka_ranges, by_kafka)
+        VALUES (?1, ?2, 'all', 0, ?3, 0, ?4, 1) ON CONFLICT DO UPDATE SET kafka_ranges = coalesce(?4, kafka_ranges)
+        RETURNING (SELECT name FROM queue WHERE id = ?1)";
     let queue_name = connection
-        .prepare_cached(
-            "INSERT INTO queue_group (queue_id, group_name, mode, from_us, created_us, conflation, kafka_ranges, by_kafka)
-             VALUES (?1, ?2, 'all', 0, ?3, 0, ?4, 1) ON CONFLICT DO UPDATE SET kafka_ranges = coalesce(?4, kafka_ranges)
-             RETURNING (SELECT name FROM queue WHERE id = ?1)",
-        )?
-        .query_row(params![queue.0, group, now_us, ranges.map(Ranges::to_string)], |row| columns::text(row, 0))?;
+        .one(sql, params![queue.0, group, now_us, ranges.map(Ranges::to_string)], |row| columns::text(row, 0))?;
     Ok(ChangedGroup {
         queue,
         queue_name,

@@ -5,10 +5,11 @@ use queen_model::kafka::transactions::{
     ID_EXPIRY_US, ListedTransaction, PAGE_ROWS, RowWrite, TransactionJob, TransactionOutcome, TransactionRow,
     TransactionalId,
 };
-use queen_storage::transaction_row::{self, DamagedColumn};
-use rusqlite::{Connection, Error, OptionalExtension, Result, Row, params, types::FromSqlError};
+use queen_storage::{transaction_row, transaction_row::DamagedColumn};
+use rusqlite::{Connection, Error, Result, Row, params, types::FromSqlError};
 
 use super::{columns, staged_offsets};
+use crate::sql::Sql;
 
 const READ: &str = "SELECT version, producer_id, epoch, previous_id, previous_epoch, has_timed_out, marker_id,
         marker_epoch, serial, state, timeout_ms, started_us, written_us, partitions, group_names
@@ -47,17 +48,14 @@ pub(crate) fn run(connection: &Connection, job: &TransactionJob, now_us: i64) ->
 
 /// Removes at most `limit` ids that have expired. True if there may be more.
 pub(crate) fn prune(connection: &Connection, limit: u32, now_us: i64) -> Result<bool> {
-    let removed = connection
-        .prepare_cached(
-            "DELETE FROM kafka_transaction WHERE rowid IN (
-                SELECT rowid FROM kafka_transaction WHERE due_us IS NULL AND written_us <= ?1 LIMIT ?2)",
-        )?
-        .execute(params![now_us - ID_EXPIRY_US, limit])?;
+    let sql = "DELETE FROM kafka_transaction WHERE rowid IN (
+        SELECT rowid FROM kafka_transaction WHERE due_us IS NULL AND written_us <= ?1 LIMIT ?2)";
+    let removed = connection.change(sql, params![now_us - ID_EXPIRY_US, limit])?;
     Ok(removed >= limit as usize)
 }
 
 fn read(connection: &Connection, id: &TransactionalId) -> Result<Option<TransactionRow>> {
-    connection.prepare_cached(READ)?.query_row(params![id.tenant.0, id.name], transaction).optional()
+    connection.first(READ, params![id.tenant.0, id.name], transaction)
 }
 
 /// From a row of [`READ`].
@@ -81,46 +79,42 @@ fn transaction(row: &Row<'_>) -> Result<TransactionRow> {
 
 /// Returns whether the row had the expected version.
 fn write(connection: &Connection, RowWrite { id, expect, row }: &RowWrite) -> Result<bool> {
-    let written = connection.prepare_cached(WRITE)?.execute(params![
-        id.tenant.0,
-        id.name,
-        expect,
-        row.due_us(),
-        row.version,
-        row.producer.id.cast_signed(),
-        row.producer.epoch,
-        row.previous.map(|previous| previous.id.cast_signed()),
-        row.previous.map(|previous| previous.epoch),
-        row.has_timed_out,
-        row.marker.id.cast_signed(),
-        row.marker.epoch,
-        row.serial.cast_signed(),
-        transaction_row::write_state(row.state),
-        row.timeout_ms,
-        row.started_us,
-        row.written_us,
-        transaction_row::write_partitions(&row.partitions),
-        transaction_row::write_groups(&row.groups)
-    ])?;
+    let written = connection.change(
+        WRITE,
+        params![
+            id.tenant.0,
+            id.name,
+            expect,
+            row.due_us(),
+            row.version,
+            row.producer.id.cast_signed(),
+            row.producer.epoch,
+            row.previous.map(|previous| previous.id.cast_signed()),
+            row.previous.map(|previous| previous.epoch),
+            row.has_timed_out,
+            row.marker.id.cast_signed(),
+            row.marker.epoch,
+            row.serial.cast_signed(),
+            transaction_row::write_state(row.state),
+            row.timeout_ms,
+            row.started_us,
+            row.written_us,
+            transaction_row::write_partitions(&row.partitions),
+            transaction_row::write_groups(&row.groups)
+        ],
+    )?;
     Ok(written == 1)
 }
 
 fn unfinished(connection: &Connection, now_us: i64) -> Result<TransactionOutcome> {
-    let tenants: Vec<(TenantId, u64, i64)> = connection
-        .prepare_cached(
-            "SELECT tenant, count(*), min(started_us) FROM kafka_transaction INDEXED BY kafka_transaction_due
-             WHERE due_us >= ?1 GROUP BY tenant",
-        )?
-        .query_map([i64::MIN], |row| Ok((TenantId(row.get(0)?), columns::count(row, 1)?, row.get(2)?)))?
-        .collect::<Result<_>>()?;
-    let first_due = connection
-        .prepare_cached(
-            "SELECT tenant, name, due_us FROM kafka_transaction WHERE due_us >= ?1 ORDER BY due_us LIMIT ?2",
-        )?
-        .query_map([i64::MIN, PAGE_ROWS as i64], |row| {
-            Ok((TransactionalId { tenant: TenantId(row.get(0)?), name: columns::text(row, 1)? }, row.get(2)?))
-        })?
-        .collect::<Result<_>>()?;
+    let sql = "SELECT tenant, count(*), min(started_us) FROM kafka_transaction INDEXED BY kafka_transaction_due
+        WHERE due_us >= ?1 GROUP BY tenant";
+    let tenants: Vec<(TenantId, u64, i64)> =
+        connection.all(sql, [i64::MIN], |row| Ok((TenantId(row.get(0)?), columns::count(row, 1)?, row.get(2)?)))?;
+    let sql = "SELECT tenant, name, due_us FROM kafka_transaction WHERE due_us >= ?1 ORDER BY due_us LIMIT ?2";
+    let first_due = connection.all(sql, [i64::MIN, PAGE_ROWS as i64], |row| {
+        Ok((TransactionalId { tenant: TenantId(row.get(0)?), name: columns::text(row, 1)? }, row.get(2)?))
+    })?;
     Ok(TransactionOutcome::Unfinished {
         now_us,
         counts: tenants.iter().map(|&(tenant, count, _)| (tenant, count)).collect(),
@@ -130,20 +124,16 @@ fn unfinished(connection: &Connection, now_us: i64) -> Result<TransactionOutcome
 }
 
 fn list(connection: &Connection, tenant: TenantId, after: Option<&str>, now_us: i64) -> Result<Vec<ListedTransaction>> {
-    connection
-        .prepare_cached(
-            "SELECT name, producer_id, state, started_us FROM kafka_transaction
-             WHERE tenant = ?1 AND name >= coalesce(?2, '') AND name IS NOT ?2 ORDER BY name LIMIT ?3",
-        )?
-        .query_map(params![tenant.0, after, PAGE_ROWS as i64], |row| {
-            Ok(ListedTransaction {
-                name: columns::text(row, 0)?,
-                producer_id: columns::count(row, 1)?,
-                state: transaction_row::read_state(row.get_ref(2)?.as_str()?).map_err(damaged)?,
-                age_us: now_us - row.get::<_, i64>(3)?,
-            })
-        })?
-        .collect()
+    let sql = "SELECT name, producer_id, state, started_us FROM kafka_transaction
+        WHERE tenant = ?1 AND name >= coalesce(?2, '') AND name IS NOT ?2 ORDER BY name LIMIT ?3";
+    connection.all(sql, params![tenant.0, after, PAGE_ROWS as i64], |row| {
+        Ok(ListedTransaction {
+            name: columns::text(row, 0)?,
+            producer_id: columns::count(row, 1)?,
+            state: transaction_row::read_state(row.get_ref(2)?.as_str()?).map_err(damaged)?,
+            age_us: now_us - row.get::<_, i64>(3)?,
+        })
+    })
 }
 
 fn damaged(column: DamagedColumn) -> Error {

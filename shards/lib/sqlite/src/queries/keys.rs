@@ -14,6 +14,7 @@ use queen_storage::key_range::end_of_prefix;
 use rusqlite::{Connection, OptionalExtension, Result, Row, named_params, params};
 
 use super::{bundles::DELETED_US, columns};
+use crate::sql::Sql;
 
 /// The columns of [`row`].
 const KEY: &str = "key, value, version, expires_us, updated_us";
@@ -65,20 +66,15 @@ pub(crate) fn page(
 
 /// Whether a receipt is kept.
 pub(crate) fn has_receipt(connection: &Connection, tenant: TenantId, receipt: Receipt, now_us: i64) -> Result<Loaded> {
-    let kept = connection
-        .prepare_cached("SELECT 1 FROM receipt WHERE tenant = ?1 AND digest = ?2 AND until_us > ?3")?
-        .exists(params![tenant.0, receipt.0, now_us])?;
+    let sql = "SELECT 1 FROM receipt WHERE tenant = ?1 AND digest = ?2 AND until_us > ?3";
+    let kept = connection.has_row(sql, params![tenant.0, receipt.0, now_us])?;
     Ok(Loaded::Receipt(kept))
 }
 
 /// Lets a key live at least until `until_us`.
 pub(crate) fn prolong(connection: &Connection, key: &KeyWrite, until_us: i64) -> Result<()> {
-    connection
-        .prepare_cached(
-            "UPDATE key_value SET expires_us = max(expires_us, ?4) WHERE tenant = ?1 AND namespace = ?2 AND key = ?3",
-        )?
-        .execute(params![key.tenant.0, key.name.namespace, key.name.key, until_us])
-        .map(drop)
+    let sql = "UPDATE key_value SET expires_us = max(expires_us, ?4) WHERE tenant = ?1 AND namespace = ?2 AND key = ?3";
+    connection.change(sql, params![key.tenant.0, key.name.namespace, key.name.key, until_us]).map(drop)
 }
 
 /// Removes at most `limit` expired keys and as many receipts. Returns whether there may be more.
@@ -86,27 +82,18 @@ pub(crate) fn prolong(connection: &Connection, key: &KeyWrite, until_us: i64) ->
 /// An expired permit leaves its version behind as a deleted key does, so that the next token is higher even if the clock
 /// is set back.
 pub(crate) fn prune(connection: &Connection, limit: u32, now_us: i64) -> Result<bool> {
-    let permits = connection
-        .prepare_cached(
-            "UPDATE key_value SET value = NULL, expires_us = ?3 WHERE (tenant, namespace, key) IN (
-                SELECT tenant, namespace, key FROM (
-                    SELECT tenant, namespace, key, value IS NOT NULL AS has_value FROM key_value WHERE expires_us <= ?1
-                    ORDER BY expires_us LIMIT ?2)
-                WHERE namespace = ?4 AND has_value)",
-        )?
-        .execute(params![now_us, limit, now_us + DELETED_US, permit::NAMESPACE])?;
-    let keys = connection
-        .prepare_cached(
-            "DELETE FROM key_value WHERE (tenant, namespace, key) IN (
-                SELECT tenant, namespace, key FROM key_value WHERE expires_us <= ?1 ORDER BY expires_us LIMIT ?2)",
-        )?
-        .execute(params![now_us, limit - permits as u32])?;
-    let receipts = connection
-        .prepare_cached(
-            "DELETE FROM receipt WHERE (tenant, digest) IN (
-                SELECT tenant, digest FROM receipt WHERE until_us <= ?1 ORDER BY until_us LIMIT ?2)",
-        )?
-        .execute(params![now_us, limit])?;
+    let sql = "UPDATE key_value SET value = NULL, expires_us = ?3 WHERE (tenant, namespace, key) IN (
+        SELECT tenant, namespace, key FROM (
+            SELECT tenant, namespace, key, value IS NOT NULL AS has_value FROM key_value WHERE expires_us <= ?1
+            ORDER BY expires_us LIMIT ?2)
+        WHERE namespace = ?4 AND has_value)";
+    let permits = connection.change(sql, params![now_us, limit, now_us + DELETED_US, permit::NAMESPACE])?;
+    let sql = "DELETE FROM key_value WHERE (tenant, namespace, key) IN (
+        SELECT tenant, namespace, key FROM key_value WHERE expires_us <= ?1 ORDER BY expires_us LIMIT ?2)";
+    let keys = connection.change(sql, params![now_us, limit - permits as u32])?;
+    let sql = "DELETE FROM receipt WHERE (tenant, digest) IN (
+        SELECT tenant, digest FROM receipt WHERE until_us <= ?1 ORDER BY until_us LIMIT ?2)";
+    let receipts = connection.change(sql, params![now_us, limit])?;
     Ok((permits + keys).max(receipts) >= limit as usize)
 }
 

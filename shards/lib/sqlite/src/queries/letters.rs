@@ -14,6 +14,7 @@ use queen_storage::encryption::payloads::open_letters;
 use rusqlite::{Connection, Result, Row, named_params, params};
 
 use super::{FileReader, columns, encryption::refusal, filter::equals_if};
+use crate::sql::Sql;
 
 /// The maximum number of letters of one message in a result, and the maximum size of their records in bytes.
 const LETTERS_OF_MESSAGE_MAX: u32 = 1000;
@@ -73,46 +74,37 @@ fn by_time(
 
 /// The number of partitions that have letters, up to `limit`.
 fn partitions_with_letters(connection: &Connection, limit: usize) -> Result<usize> {
-    connection
-        .prepare_cached(
-            "WITH RECURSIVE dead (id) AS (
-                 SELECT min(partition_id) FROM dead_letter
-                 UNION ALL
-                 SELECT (SELECT min(l.partition_id) FROM dead_letter l WHERE l.partition_id > dead.id) FROM dead
-                 WHERE dead.id IS NOT NULL LIMIT ?1)
-             SELECT count(id) FROM dead",
-        )?
-        .query_row([limit as i64], |row| Ok(columns::count(row, 0)? as usize))
+    let sql = "WITH RECURSIVE dead (id) AS (
+            SELECT min(partition_id) FROM dead_letter
+            UNION ALL
+            SELECT (SELECT min(l.partition_id) FROM dead_letter l WHERE l.partition_id > dead.id) FROM dead
+            WHERE dead.id IS NOT NULL LIMIT ?1)
+        SELECT count(id) FROM dead";
+    connection.one(sql, [limit as i64], |row| Ok(columns::count(row, 0)? as usize))
 }
 
 /// The row ids of the first `count` letters of a list.
 fn by_partition(connection: &Connection, list: &LetterList, after: (i64, [u8; 16]), count: usize) -> Result<Vec<i64>> {
     let (after_us, after_id) = after;
-    connection
-        .prepare_cached(
-            // `dead` finds the partitions that have letters with one search in the index for each.
-            "WITH RECURSIVE dead (id) AS (
-                 SELECT min(partition_id) FROM dead_letter
-                 UNION ALL
-                 SELECT (SELECT min(l.partition_id) FROM dead_letter l WHERE l.partition_id > dead.id) FROM dead
-                 WHERE dead.id IS NOT NULL)
-             SELECT d.rowid FROM dead CROSS JOIN partition p ON p.id = dead.id CROSS JOIN queue q ON q.id = p.queue_id
-             CROSS JOIN dead_letter d ON d.rowid IN (
-                 SELECT l.rowid FROM dead_letter l
-                 WHERE l.partition_id = p.id AND (:group IS NULL OR l.group_name = :group)
-                 AND (l.failed_us, l.id) < (:after_us, :after_id)
-                 ORDER BY l.failed_us DESC, l.id DESC LIMIT :count)
-             WHERE q.tenant = :tenant AND (:queue IS NULL OR q.name = :queue)
-             ORDER BY d.failed_us DESC, d.id DESC LIMIT :count",
-        )?
-        .query_map(
-            named_params! {
-                ":tenant": list.tenant.0, ":queue": list.queue, ":group": list.group, ":after_us": after_us,
-                ":after_id": after_id, ":count": count as i64
-            },
-            |row| row.get(0),
-        )?
-        .collect()
+    // `dead` finds the partitions that have letters with one search in the index for each.
+    let sql = "WITH RECURSIVE dead (id) AS (
+            SELECT min(partition_id) FROM dead_letter
+            UNION ALL
+            SELECT (SELECT min(l.partition_id) FROM dead_letter l WHERE l.partition_id > dead.id) FROM dead
+            WHERE dead.id IS NOT NULL)
+        SELECT d.rowid FROM dead CROSS JOIN partition p ON p.id = dead.id CROSS JOIN queue q ON q.id = p.queue_id
+        CROSS JOIN dead_letter d ON d.rowid IN (
+            SELECT l.rowid FROM dead_letter l
+            WHERE l.partition_id = p.id AND (:group IS NULL OR l.group_name = :group)
+            AND (l.failed_us, l.id) < (:after_us, :after_id)
+            ORDER BY l.failed_us DESC, l.id DESC LIMIT :count)
+        WHERE q.tenant = :tenant AND (:queue IS NULL OR q.name = :queue)
+        ORDER BY d.failed_us DESC, d.id DESC LIMIT :count";
+    let parameters = named_params! {
+        ":tenant": list.tenant.0, ":queue": list.queue, ":group": list.group, ":after_us": after_us,
+        ":after_id": after_id, ":count": count as i64
+    };
+    connection.all(sql, parameters, |row| row.get(0))
 }
 
 impl Run<SelectLetters> for FileReader<'_> {
@@ -143,18 +135,15 @@ impl FileReader<'_> {
 
 /// The letters of one message.
 pub(crate) fn of_message(connection: &Connection, message: &MessageAddress, now_us: i64) -> Result<LetterPage> {
-    let rows: Vec<i64> = connection
-        .prepare_cached(
-            "SELECT d.rowid FROM dead_letter d CROSS JOIN partition p ON p.id = d.partition_id
-             CROSS JOIN queue q ON q.id = p.queue_id
-             WHERE d.partition_id = ?1 AND d.transaction_id = ?2 AND q.tenant = ?3
-             ORDER BY +d.at_offset, d.id LIMIT ?4",
-        )?
-        .query_map(
-            params![message.partition.0, message.transaction_id, message.tenant.0, LETTERS_OF_MESSAGE_MAX],
-            |row| row.get(0),
-        )?
-        .collect::<Result<_>>()?;
+    let sql = "SELECT d.rowid FROM dead_letter d CROSS JOIN partition p ON p.id = d.partition_id
+        CROSS JOIN queue q ON q.id = p.queue_id
+        WHERE d.partition_id = ?1 AND d.transaction_id = ?2 AND q.tenant = ?3
+        ORDER BY +d.at_offset, d.id LIMIT ?4";
+    let rows: Vec<i64> = connection.all(
+        sql,
+        params![message.partition.0, message.transaction_id, message.tenant.0, LETTERS_OF_MESSAGE_MAX],
+        |row| row.get(0),
+    )?;
     page(connection, &rows, LETTERS_OF_MESSAGE_MAX, Some(LETTERS_OF_MESSAGE_MAX_BYTES), now_us)
 }
 
@@ -186,25 +175,21 @@ fn find(connection: &Connection, selection: &LetterSelection, limit: u32) -> Res
         found.dedup();
         return Ok(found.into_iter().take(limit as usize).map(|(_, _, _, row)| row).collect());
     }
-    connection
-        .prepare_cached(&format!(
-            "SELECT d.rowid FROM queue q CROSS JOIN partition p ON p.queue_id = q.id
-             CROSS JOIN dead_letter d ON d.partition_id = p.id
-             WHERE q.tenant = :tenant AND q.name = :queue AND p.number >= :number
-             AND {} AND (:group IS NULL OR d.group_name = :group)
-             AND d.failed_us <= :until_us
-             AND (d.at_offset, d.id) > (CASE WHEN p.number = :number THEN :offset ELSE -2 END, :id)
-             ORDER BY p.number, d.at_offset, d.id LIMIT :limit",
-            equals_if("p.name", ":partition", partition.is_some())
-        ))?
-        .query_map(
-            named_params! {
-                ":tenant": tenant.0, ":queue": queue, ":partition": partition, ":group": group, ":until_us": until_us,
-                ":number": number, ":offset": offset, ":id": after.id.0, ":limit": limit
-            },
-            |row| row.get(0),
-        )?
-        .collect()
+    let sql = format!(
+        "SELECT d.rowid FROM queue q CROSS JOIN partition p ON p.queue_id = q.id
+         CROSS JOIN dead_letter d ON d.partition_id = p.id
+         WHERE q.tenant = :tenant AND q.name = :queue AND p.number >= :number
+         AND {} AND (:group IS NULL OR d.group_name = :group)
+         AND d.failed_us <= :until_us
+         AND (d.at_offset, d.id) > (CASE WHEN p.number = :number THEN :offset ELSE -2 END, :id)
+         ORDER BY p.number, d.at_offset, d.id LIMIT :limit",
+        equals_if("p.name", ":partition", partition.is_some())
+    );
+    let parameters = named_params! {
+        ":tenant": tenant.0, ":queue": queue, ":partition": partition, ":group": group, ":until_us": until_us,
+        ":number": number, ":offset": offset, ":id": after.id.0, ":limit": limit
+    };
+    connection.all(&sql, parameters, |row| row.get(0))
 }
 
 /// Reads the letters in these rows: at most `limit`, and as many as `max_bytes` allows for their records and

@@ -10,7 +10,7 @@ use queen_model::{
     store::{ChangedPartition, Load, Loaded},
 };
 use queen_storage::{facade::groups::facade_use, options_text::HAS_RETENTION_BYTES};
-use rusqlite::{Connection, OptionalExtension, Result, params};
+use rusqlite::{Connection, Result, params};
 
 use super::{
     File, aborted, at_once, columns,
@@ -19,6 +19,7 @@ use super::{
     groups::registration,
     kafka_groups, keys,
 };
+use crate::sql::Sql;
 
 /// The maximum number of segment indexes in a result.
 const INDEXES_MAX: usize = 10_000;
@@ -29,13 +30,11 @@ pub(crate) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
         Load::Queue { tenant, name } => Loaded::Queue(columns::queue_with_groups(connection, *tenant, name)?),
         Load::Group { queue, group } => Loaded::Group(registration(connection, *queue, group)?),
         Load::Discover { tenant, namespace, task, group, from, limit } => {
-            let queues: Vec<_> = connection
-                .prepare_cached(&format!(
-                    "SELECT {QUEUE} FROM queue q WHERE q.tenant = ?1 AND (?2 IS NULL OR q.namespace = ?2)
-                     AND (?3 IS NULL OR q.task = ?3) AND q.name >= ?4 ORDER BY q.name LIMIT ?5"
-                ))?
-                .query_map(params![tenant.0, namespace, task, from, limit], columns::queue)?
-                .collect::<Result<_>>()?;
+            let sql = format!(
+                "SELECT {QUEUE} FROM queue q WHERE q.tenant = ?1 AND (?2 IS NULL OR q.namespace = ?2)
+                 AND (?3 IS NULL OR q.task = ?3) AND q.name >= ?4 ORDER BY q.name LIMIT ?5"
+            );
+            let queues = connection.all(&sql, params![tenant.0, namespace, task, from, limit], columns::queue)?;
             let with_groups = queues.into_iter().map(|queue| {
                 let found = registration(connection, queue.id, group)?;
                 Ok((queue, Vec::from_iter(found)))
@@ -48,15 +47,17 @@ pub(crate) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
         }
         Load::Partition { queue, name } => Loaded::Partition(columns::partition_named(connection, *queue, name)?),
         Load::PartitionById(id) => Loaded::PartitionById(partition_by_id(connection, *id)?),
-        Load::Partitions { queue, after, limit } => Loaded::Partitions(
-            connection
-                .prepare_cached(&format!(
-                    "SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.queue_id = ?1 AND p.number > ?2
-                     ORDER BY p.number LIMIT ?3"
-                ))?
-                .query_map(params![queue.0, after.cast_signed(), limit], columns::partition)?
-                .collect::<Result<_>>()?,
-        ),
+        Load::Partitions { queue, after, limit } => {
+            let sql = format!(
+                "SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.queue_id = ?1 AND p.number > ?2
+                 ORDER BY p.number LIMIT ?3"
+            );
+            Loaded::Partitions(connection.all(
+                &sql,
+                params![queue.0, after.cast_signed(), limit],
+                columns::partition,
+            )?)
+        }
         Load::Candidates { queue, group, numbers, limit } => candidates(connection, *queue, group, numbers, *limit)?,
         Load::Cursor { partition, group } => Loaded::Cursor(cursor(connection, *partition, group)?),
         Load::Segments { .. } => unreachable!("threads of their own load segments"),
@@ -99,7 +100,7 @@ pub(crate) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
 fn cursor(connection: &Connection, partition: Uuid, group: &str) -> Result<Option<CursorRow>> {
     static TEXT: LazyLock<String> =
         LazyLock::new(|| format!("SELECT {CURSOR} FROM cursor c WHERE c.partition_id = ?1 AND c.group_name = ?2"));
-    connection.prepare_cached(&TEXT)?.query_row(params![partition.0, group], columns::cursor).optional()
+    connection.first(&TEXT, params![partition.0, group], columns::cursor)
 }
 
 fn candidates(
@@ -129,10 +130,8 @@ pub(crate) fn partition_by_id(
     connection: &Connection,
     id: Uuid,
 ) -> Result<Option<(PartitionRow, QueueRow, Vec<GroupRow>)>> {
-    let partition = connection
-        .prepare_cached(&format!("SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.id = ?1"))?
-        .query_row(params![id.0], columns::partition)
-        .optional()?;
+    let sql = format!("SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.id = ?1");
+    let partition = connection.first(&sql, params![id.0], columns::partition)?;
     let Some(partition) = partition else { return Ok(None) };
     let Some(queue) = columns::queue_by_id(connection, partition.queue)? else { return Ok(None) };
     let groups = columns::groups_of(connection, queue.id)?;
@@ -141,13 +140,9 @@ pub(crate) fn partition_by_id(
 
 /// Loads the queues of all tenants that meet a condition, without their groups.
 fn page_of_queues(connection: &Connection, condition: &str, after: Uuid) -> Result<Loaded> {
-    connection
-        .prepare_cached(&format!(
-            "SELECT {QUEUE} FROM queue q WHERE q.id > ?1 AND {condition} ORDER BY q.id LIMIT {QUEUES_PER_PAGE}"
-        ))?
-        .query_map([after.0], |row| Ok((columns::queue(row)?, Vec::new())))?
-        .collect::<Result<_>>()
-        .map(Loaded::Queues)
+    let sql =
+        format!("SELECT {QUEUE} FROM queue q WHERE q.id > ?1 AND {condition} ORDER BY q.id LIMIT {QUEUES_PER_PAGE}");
+    connection.all(&sql, [after.0], |row| Ok((columns::queue(row)?, Vec::new()))).map(Loaded::Queues)
 }
 
 /// Loads segment indexes, the newest first, up to and including the first one older than `since_us`.
@@ -188,14 +183,10 @@ fn tails(connection: &Connection, partition: Uuid, below: u64) -> Result<Loaded>
 /// offsets, and most requests ask for a recent time. So this searches from the end for the last segment that is too
 /// early. The result is never inside a transaction that was open then.
 fn offset_at(connection: &Connection, partition: Uuid, stamp_us: i64) -> Result<u64> {
-    let offset = connection
-        .prepare_cached(
-            "SELECT max(p.log_start, coalesce((SELECT s.stable FROM segment_end s
-                 WHERE s.partition_id = p.id AND s.stamp_us < ?2 ORDER BY s.base DESC LIMIT 1), 0))
-             FROM partition p WHERE p.id = ?1",
-        )?
-        .query_row(params![partition.0, stamp_us], |row| columns::count(row, 0))
-        .optional()?;
+    let sql = "SELECT max(p.log_start, coalesce((SELECT s.stable FROM segment_end s
+            WHERE s.partition_id = p.id AND s.stamp_us < ?2 ORDER BY s.base DESC LIMIT 1), 0))
+        FROM partition p WHERE p.id = ?1";
+    let offset = connection.first(sql, params![partition.0, stamp_us], |row| columns::count(row, 0))?;
     offset.map_or(Ok(0), |offset| super::groups::past_older_messages(connection, partition, offset, stamp_us))
 }
 
@@ -205,28 +196,23 @@ fn changed(connection: &Connection, since_us: i64, limit: u32, now_us: i64, safe
         let (partitions, queues, dropped, groups) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         return Ok(Loaded::Changed { now_us, safe_us, partitions, starts: Vec::new(), queues, dropped, groups });
     }
-    let partitions = connection
-        .prepare_cached(
-            "SELECT c.queue_id, c.id, c.next, c.stamp_us, v.stable, v.data_end, v.aborted_end, c.number FROM (
-                 SELECT p.queue_id, p.id, p.number, max(s.base) AS base, max(s.next) AS next, max(s.stamp_us) AS stamp_us
-                 FROM segment s CROSS JOIN partition p ON p.id = s.partition_id
-                 WHERE s.stamp_us >= ?1 GROUP BY p.id) c
-             LEFT JOIN segment_visibility v ON v.partition_id = c.id AND v.base = c.base LIMIT ?2",
-        )?
-        .query_map(params![since_us, limit], |row| {
-            Ok(ChangedPartition {
-                queue: columns::id(row, 0)?,
-                partition: columns::id(row, 1)?, number: columns::count(row, 7)?,
-                next: columns::count(row, 2)?,
-                stamp_us: row.get(3)?,
-                visibility: columns::visibility(row, 4)?,
-            })
-        })?
-        .collect::<Result<_>>()?;
-    let queues = connection
-        .prepare_cached(&format!("SELECT {QUEUE} FROM queue q WHERE q.changed_us >= ?1 LIMIT ?2"))?
-        .query_map(params![since_us, limit], columns::queue)?
-        .collect::<Result<_>>()?;
+    let sql = "SELECT c.queue_id, c.id, c.next, c.stamp_us, v.stable, v.data_end, v.aborted_end, c.number FROM (
+            SELECT p.queue_id, p.id, p.number, max(s.base) AS base, max(s.next) AS next, max(s.stamp_us) AS stamp_us
+            FROM segment s CROSS JOIN partition p ON p.id = s.partition_id
+            WHERE s.stamp_us >= ?1 GROUP BY p.id) c
+        LEFT JOIN segment_visibility v ON v.partition_id = c.id AND v.base = c.base LIMIT ?2";
+    let partitions = connection.all(sql, params![since_us, limit], |row| {
+        Ok(ChangedPartition {
+            queue: columns::id(row, 0)?,
+            partition: columns::id(row, 1)?,
+            number: columns::count(row, 7)?,
+            next: columns::count(row, 2)?,
+            stamp_us: row.get(3)?,
+            visibility: columns::visibility(row, 4)?,
+        })
+    })?;
+    let sql = format!("SELECT {QUEUE} FROM queue q WHERE q.changed_us >= ?1 LIMIT ?2");
+    let queues = connection.all(&sql, params![since_us, limit], columns::queue)?;
     // Only this broker moves starts, deletes queues and changes groups, so the log knows already.
     let (starts, dropped, groups) = (Vec::new(), Vec::new(), Vec::new());
     Ok(Loaded::Changed { now_us, safe_us, partitions, starts, queues, dropped, groups })

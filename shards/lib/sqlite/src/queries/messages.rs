@@ -25,7 +25,7 @@ use super::{
     filter::equals_if,
     letters, load, segments,
 };
-use crate::bodies::reader::BodyReader;
+use crate::{bodies::reader::BodyReader, sql::Sql};
 
 impl Run<ListMessages> for FileReader<'_> {
     async fn run(&self, ListMessages { list }: &ListMessages) -> Result<MessagePage> {
@@ -87,23 +87,12 @@ impl Run<GetMessage> for FileReader<'_> {
         if let Some(offset) = offset_of_message_id(transaction_id, partition.number) {
             segments.extend(segments::holding(connection, bodies, partition.id, offset)?);
         }
-        let with_hash: Vec<u64> = connection
-            .prepare_cached(
-                "SELECT base FROM (
-                 SELECT base, hashes FROM segment WHERE partition_id = ?1 AND next > ?2 ORDER BY base DESC LIMIT ?4)
-             WHERE instr(hashes, ?3) LIMIT 2",
-            )?
-            .query_map(
-                params![
-                    partition.id.0,
-                    partition.log_start.cast_signed(),
-                    hash_of_id(transaction_id.as_bytes()).to_le_bytes(),
-                    SEARCHED_SEGMENTS_MAX
-                ],
-                |row| columns::count(row, 0),
-            )?
-            .collect::<Result<_>>()?;
-        for base in with_hash {
+        let sql = "SELECT base FROM (
+                SELECT base, hashes FROM segment WHERE partition_id = ?1 AND next > ?2 ORDER BY base DESC LIMIT ?4)
+            WHERE instr(hashes, ?3) LIMIT 2";
+        let hash = hash_of_id(transaction_id.as_bytes()).to_le_bytes();
+        let parameters = params![partition.id.0, partition.log_start.cast_signed(), hash, SEARCHED_SEGMENTS_MAX];
+        for base in connection.all(sql, parameters, |row| columns::count(row, 0))? {
             segments.extend(segments::holding(connection, bodies, partition.id, base)?);
         }
         let mut letters = letters::of_message(connection, address, now_us)?.rows;
@@ -129,24 +118,20 @@ fn partitions(connection: &Connection, list: &MessageList, now_us: i64) -> Resul
         ))?
         .query_map(params![tenant.0, queue, namespace, task], |row| columns::queue(row).map(|queue| (queue.id, queue)))?
         .collect::<Result<_>>()?;
-    let partitions: Vec<PartitionRow> = connection
-        .prepare_cached(&format!(
-            "SELECT {PARTITION} FROM queue q CROSS JOIN {PARTITION_FROM}
-             WHERE p.queue_id = q.id AND q.tenant = :tenant AND {}
-             AND (:namespace IS NULL OR q.namespace = :namespace) AND (:task IS NULL OR q.task = :task)
-             AND {} AND s.stamp_us >= :from_us AND s.next > p.log_start
-             ORDER BY s.stamp_us DESC, p.number DESC LIMIT :limit",
-            is_queue(":queue"),
-            equals_if("p.name", ":partition", partition.is_some())
-        ))?
-        .query_map(
-            named_params! {
-                ":tenant": tenant.0, ":queue": queue, ":namespace": namespace, ":task": task, ":partition": partition,
-                ":from_us": list.from_us(now_us), ":limit": list.partitions_max()
-            },
-            columns::partition,
-        )?
-        .collect::<Result<_>>()?;
+    let sql = format!(
+        "SELECT {PARTITION} FROM queue q CROSS JOIN {PARTITION_FROM}
+         WHERE p.queue_id = q.id AND q.tenant = :tenant AND {}
+         AND (:namespace IS NULL OR q.namespace = :namespace) AND (:task IS NULL OR q.task = :task)
+         AND {} AND s.stamp_us >= :from_us AND s.next > p.log_start
+         ORDER BY s.stamp_us DESC, p.number DESC LIMIT :limit",
+        is_queue(":queue"),
+        equals_if("p.name", ":partition", partition.is_some())
+    );
+    let parameters = named_params! {
+        ":tenant": tenant.0, ":queue": queue, ":namespace": namespace, ":task": task, ":partition": partition,
+        ":from_us": list.from_us(now_us), ":limit": list.partitions_max()
+    };
+    let partitions: Vec<PartitionRow> = connection.all(&sql, parameters, columns::partition)?;
     let with_queue = partitions.into_iter().filter_map(|row| Some((queues.get(&row.queue)?.clone(), row)));
     with_queue.map(|(queue, partition)| progress(connection, queue, partition, now_us)).collect()
 }
@@ -158,20 +143,16 @@ fn progress(
     partition: PartitionRow,
     now_us: i64,
 ) -> Result<PartitionProgress> {
-    let mut groups: Vec<_> = connection
-        .prepare_cached(&format!("SELECT {CURSOR} FROM cursor c WHERE c.partition_id = ?1"))?
-        .query_map([partition.id.0], |row| Ok(GroupProgress::of(&columns::cursor(row)?, now_us)))?
-        .collect::<Result<_>>()?;
-    let mut registered = connection.prepare_cached(
-        "SELECT g.group_name, coalesce((SELECT e.stable FROM segment_end e
-             WHERE g.from_us > 0 AND e.partition_id = ?1 AND e.stamp_us < g.from_us ORDER BY e.base DESC LIMIT 1), 0)
-         FROM queue_group g WHERE g.queue_id = ?2
-         AND NOT EXISTS (SELECT 1 FROM cursor c WHERE c.partition_id = ?1 AND c.group_name = g.group_name)",
-    )?;
-    let registered = registered.query_map(params![partition.id.0, queue.id.0], |row| {
+    let sql = format!("SELECT {CURSOR} FROM cursor c WHERE c.partition_id = ?1");
+    let mut groups =
+        connection.all(&sql, [partition.id.0], |row| Ok(GroupProgress::of(&columns::cursor(row)?, now_us)))?;
+    let sql = "SELECT g.group_name, coalesce((SELECT e.stable FROM segment_end e
+            WHERE g.from_us > 0 AND e.partition_id = ?1 AND e.stamp_us < g.from_us ORDER BY e.base DESC LIMIT 1), 0)
+        FROM queue_group g WHERE g.queue_id = ?2
+        AND NOT EXISTS (SELECT 1 FROM cursor c WHERE c.partition_id = ?1 AND c.group_name = g.group_name)";
+    groups.extend(connection.all(sql, params![partition.id.0, queue.id.0], |row| {
         Ok(GroupProgress { group: columns::text(row, 0)?, next: columns::count(row, 1)?, leased: None })
-    })?;
-    groups.extend(registered.collect::<Result<Vec<_>>>()?);
+    })?);
     groups.sort_by(|one, other| one.group.cmp(&other.group));
     Ok(PartitionProgress { queue, partition, groups })
 }

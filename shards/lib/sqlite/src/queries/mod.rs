@@ -42,7 +42,7 @@ use std::{cell::RefCell, future::Future};
 use futures_util::FutureExt;
 use queen_contracts::queries::Backend;
 use queen_model::encryption::KeyRing;
-use rusqlite::{Connection, Error, Params, Result, Row, ffi};
+use rusqlite::{Connection, Error, Result, ffi};
 
 use crate::bodies::{
     reader::BodyReader,
@@ -85,24 +85,6 @@ pub(crate) fn at_once<T>(query: impl Future<Output = T>) -> T {
 impl<'a> FileReader<'a> {
     pub(crate) fn file(&self) -> File<'a> {
         File { connection: self.connection, now_us: self.now_us }
-    }
-
-    pub(crate) fn all<T>(
-        &self,
-        sql: &str,
-        parameters: impl Params,
-        read: impl FnMut(&Row<'_>) -> Result<T>,
-    ) -> Result<Vec<T>> {
-        self.connection.prepare_cached(sql)?.query_map(parameters, read)?.collect()
-    }
-
-    pub(crate) fn one<T>(
-        &self,
-        sql: &str,
-        parameters: impl Params,
-        read: impl FnOnce(&Row<'_>) -> Result<T>,
-    ) -> Result<T> {
-        self.connection.prepare_cached(sql)?.query_row(parameters, read)
     }
 
     pub(crate) fn writers(&self) -> Result<&Writers> {

@@ -3,9 +3,9 @@
 use queen_model::id::QueueId;
 use rusqlite::{Connection, Result, params};
 
+use crate::sql::Sql;
+
 pub(crate) fn set(connection: &Connection, queue: QueueId, is_used: bool) -> Result<()> {
-    connection
-        .prepare_cached("UPDATE queue SET has_queue_mode = ?2 WHERE id = ?1 AND has_queue_mode <> ?2")?
-        .execute(params![queue.0, is_used])
-        .map(drop)
+    let sql = "UPDATE queue SET has_queue_mode = ?2 WHERE id = ?1 AND has_queue_mode <> ?2";
+    connection.change(sql, params![queue.0, is_used]).map(drop)
 }

@@ -23,13 +23,14 @@ use queen_model::{
     row::{QUEUE_MODE, QueueRow},
 };
 use queen_storage::facade::positions;
-use rusqlite::{Connection, OptionalExtension, Result, Row, named_params};
+use rusqlite::{Connection, Result, Row, named_params};
 
 use super::{
     File, FileReader, at_once, columns,
     columns::{PARTITION, PARTITION_FROM, QUEUE},
     filter::{equals_if, is_hidden_from_group},
 };
+use crate::sql::Sql;
 
 /// All partitions: their columns, `readable_end`, `stamp_us`, and the `position` of the slowest group.
 pub(crate) const PARTITIONS: &str = "
@@ -125,27 +126,26 @@ impl Run<ListQueues> for FileReader<'_> {
 
 fn with_counts(connection: &Connection, queue: QueueRow, now_us: i64) -> Result<QueueStats> {
     let id = queue.id.0;
-    connection
-        .prepare_cached(&format!(
-            "SELECT count(*), coalesce(sum(p.bytes), 0), coalesce(sum(p.segments), 0), coalesce(sum(p.total), 0),
-                 coalesce(sum(p.pending), 0), coalesce(sum(p.processing), 0), coalesce(sum(p.dead), 0)
-             FROM (
-                 SELECT {COUNTS},
-                     (SELECT sum(coalesce(s.bytes, length(s.data))) FROM segment s
-                      WHERE s.partition_id = p.id AND s.next > p.log_start) AS bytes,
-                     (SELECT count(*) FROM segment s
-                      WHERE s.partition_id = p.id AND s.next > p.log_start) AS segments
-                 FROM ({PARTITIONS} WHERE p.queue_id = :queue) AS p) AS p"
-        ))?
-        .query_row(named_params! {":queue": id, ":now_us": now_us, ":queue_mode": QUEUE_MODE}, |row| {
-            Ok(QueueStats {
-                row: queue,
-                partitions: columns::count(row, 0)?,
-                retained_bytes: columns::count(row, 1)?,
-                segments: columns::count(row, 2)?,
-                counts: counts(row, 3)?,
-            })
+    let sql = format!(
+        "SELECT count(*), coalesce(sum(p.bytes), 0), coalesce(sum(p.segments), 0), coalesce(sum(p.total), 0),
+             coalesce(sum(p.pending), 0), coalesce(sum(p.processing), 0), coalesce(sum(p.dead), 0)
+         FROM (
+             SELECT {COUNTS},
+                 (SELECT sum(coalesce(s.bytes, length(s.data))) FROM segment s
+                  WHERE s.partition_id = p.id AND s.next > p.log_start) AS bytes,
+                 (SELECT count(*) FROM segment s
+                  WHERE s.partition_id = p.id AND s.next > p.log_start) AS segments
+             FROM ({PARTITIONS} WHERE p.queue_id = :queue) AS p) AS p"
+    );
+    connection.one(&sql, named_params! {":queue": id, ":now_us": now_us, ":queue_mode": QUEUE_MODE}, |row| {
+        Ok(QueueStats {
+            row: queue,
+            partitions: columns::count(row, 0)?,
+            retained_bytes: columns::count(row, 1)?,
+            segments: columns::count(row, 2)?,
+            counts: counts(row, 3)?,
         })
+    })
 }
 
 fn partitions(connection: &Connection, queue: &QueueRow, max_bytes: usize, now_us: i64) -> Result<Vec<PartitionStats>> {
@@ -186,10 +186,9 @@ fn depth(
         let rows = statement.query_map(named_params! {":queue": queue.id.0, ":queue_mode": QUEUE_MODE}, row)?;
         return depth_of(rows, max_bytes);
     };
-    let registered: Option<(i64, bool)> = connection
-        .prepare_cached("SELECT from_us, conflation FROM queue_group WHERE queue_id = :queue AND group_name = :group")?
-        .query_row(named_params! {":queue": queue.id.0, ":group": group}, |row| Ok((row.get(0)?, row.get(1)?)))
-        .optional()?;
+    let sql = "SELECT from_us, conflation FROM queue_group WHERE queue_id = :queue AND group_name = :group";
+    let registered: Option<(i64, bool)> =
+        connection.first(sql, named_params! {":queue": queue.id.0, ":group": group}, |row| row.try_into())?;
     let (from_us, conflation) = registered.unwrap_or((i64::MIN, false));
     let mut statement = connection.prepare_cached(concat!(
         "SELECT name, readable_end - position FROM (
@@ -239,58 +238,49 @@ fn first_rows<T>(
 impl Run<ListLags> for FileReader<'_> {
     async fn run(&self, ListLags { tenant, queue, limit }: &ListLags) -> Result<Vec<PartitionLag>> {
         let Self { connection, now_us, .. } = *self;
-        connection
-            .prepare_cached(&format!(
-                "SELECT q.name, p.name, p.id, {OLDEST}, {COUNTS} FROM queue q CROSS JOIN ({PARTITIONS}) AS p
+        let sql = format!(
+            "SELECT q.name, p.name, p.id, {OLDEST}, {COUNTS} FROM queue q CROSS JOIN ({PARTITIONS}) AS p
              ON p.queue_id = q.id WHERE q.tenant = :tenant AND {}
              ORDER BY pending DESC, p.number LIMIT :limit",
-                equals_if("q.name", ":queue", queue.is_some())
-            ))?
-            .query_map(
-                named_params! {
-                    ":tenant": tenant.0, ":queue": queue, ":limit": limit, ":now_us": now_us, ":queue_mode": QUEUE_MODE
-                },
-                |row| {
-                    let oldest_us: Option<i64> = row.get(3)?;
-                    Ok(PartitionLag {
-                        queue: columns::text(row, 0)?,
-                        partition: columns::text(row, 1)?,
-                        id: columns::id(row, 2)?,
-                        lag_us: oldest_us.map(|oldest_us| (now_us - oldest_us).max(0)),
-                        counts: counts(row, 4)?,
-                    })
-                },
-            )?
-            .collect()
+            equals_if("q.name", ":queue", queue.is_some())
+        );
+        let parameters = named_params! {
+            ":tenant": tenant.0, ":queue": queue, ":limit": limit, ":now_us": now_us, ":queue_mode": QUEUE_MODE
+        };
+        connection.all(&sql, parameters, |row| {
+            let oldest_us: Option<i64> = row.get(3)?;
+            Ok(PartitionLag {
+                queue: columns::text(row, 0)?,
+                partition: columns::text(row, 1)?,
+                id: columns::id(row, 2)?,
+                lag_us: oldest_us.map(|oldest_us| (now_us - oldest_us).max(0)),
+                counts: counts(row, 4)?,
+            })
+        })
     }
 }
 
 fn changed(connection: &Connection, tenant: TenantId, entry: &ChangedEntry) -> Result<Option<Vec<ChangedRow>>> {
     let Some(queue) = columns::queue_named(connection, tenant, &entry.queue)? else { return Ok(None) };
-    let rows = connection
-        .prepare_cached(&format!(
-            "SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.queue_id = :queue AND p.number > :after
-             AND (:since_us IS NULL OR s.stamp_us >= :since_us) ORDER BY p.number LIMIT :limit"
-        ))?
-        .query_map(
-            named_params! {
-                ":queue": queue.id.0, ":after": entry.after.cast_signed(), ":since_us": entry.since_us,
-                ":limit": entry.limit
-            },
-            |row| {
-                let partition = columns::partition(row)?;
-                let next =
-                    partition.visibility.map_or(partition.next, Visibility::readable_end).max(partition.log_start);
-                Ok(ChangedRow {
-                    name: partition.name,
-                    id: partition.id,
-                    number: partition.number,
-                    next,
-                    log_start: partition.log_start,
-                    stamp_us: partition.stamp_us,
-                })
-            },
-        )?
-        .collect::<Result<_>>()?;
+    let sql = format!(
+        "SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.queue_id = :queue AND p.number > :after
+         AND (:since_us IS NULL OR s.stamp_us >= :since_us) ORDER BY p.number LIMIT :limit"
+    );
+    let parameters = named_params! {
+        ":queue": queue.id.0, ":after": entry.after.cast_signed(), ":since_us": entry.since_us,
+        ":limit": entry.limit
+    };
+    let rows = connection.all(&sql, parameters, |row| {
+        let partition = columns::partition(row)?;
+        let next = partition.visibility.map_or(partition.next, Visibility::readable_end).max(partition.log_start);
+        Ok(ChangedRow {
+            name: partition.name,
+            id: partition.id,
+            number: partition.number,
+            next,
+            log_start: partition.log_start,
+            stamp_us: partition.stamp_us,
+        })
+    })?;
     Ok(Some(rows))
 }

@@ -6,6 +6,7 @@ use queen_storage::retention::{STEP_BYTES, STEP_SEGMENTS};
 use rusqlite::{Connection, Result, params};
 
 use super::aborted;
+use crate::sql::Sql;
 
 /// Hardly a segment is smaller.
 const SMALL_SEGMENT_BYTES: u64 = 64;
@@ -45,13 +46,9 @@ pub(crate) fn reclaim(connection: &Connection, limit: u32, appended_bytes: u64) 
         segments: limit + (4 * appended_bytes / SMALL_SEGMENT_BYTES).min(SEGMENTS_EXTRA_MAX) as u32,
         bytes,
     };
-    let due: Vec<([u8; 16], i64)> = connection
-        .prepare_cached(
-            "SELECT id, log_start FROM partition INDEXED BY partition_to_remove WHERE log_start > removed_start
-             ORDER BY number LIMIT ?1",
-        )?
-        .query_map([limit], |row| row.try_into())?
-        .collect::<Result<_>>()?;
+    let sql = "SELECT id, log_start FROM partition INDEXED BY partition_to_remove WHERE log_start > removed_start
+        ORDER BY number LIMIT ?1";
+    let due: Vec<([u8; 16], i64)> = connection.all(sql, [limit], |row| row.try_into())?;
     let mut newest = connection.prepare_cached(
         "SELECT coalesce((SELECT base FROM segment WHERE partition_id = ?1 AND substr(tail, 2, 1) IS NOT x'00'
          ORDER BY base DESC LIMIT 1), 0)",
@@ -74,7 +71,7 @@ pub(crate) fn reclaim(connection: &Connection, limit: u32, appended_bytes: u64) 
             if !allowance.take(bytes) {
                 return Ok(true);
             }
-            connection.prepare_cached(if stays { EMPTY_SEGMENT } else { REMOVE_SEGMENT })?.execute([rowid])?;
+            connection.change(if stays { EMPTY_SEGMENT } else { REMOVE_SEGMENT }, [rowid])?;
         }
         ranges_left -= aborted::remove_below(connection, Uuid(*id), *start, ranges_left)?;
         if ranges_left == 0 {
@@ -87,12 +84,9 @@ pub(crate) fn reclaim(connection: &Connection, limit: u32, appended_bytes: u64) 
 
 /// Whether any segments wait for their removal.
 pub(crate) fn is_pending(connection: &Connection) -> Result<bool> {
-    connection
-        .prepare_cached(
-            "SELECT 1 FROM dropped_partition
-             UNION ALL SELECT 1 FROM partition INDEXED BY partition_to_remove WHERE log_start > removed_start",
-        )?
-        .exists([])
+    let sql = "SELECT 1 FROM dropped_partition
+        UNION ALL SELECT 1 FROM partition INDEXED BY partition_to_remove WHERE log_start > removed_start";
+    connection.has_row(sql, [])
 }
 
 /// Removes some segments of deleted queues, in a transaction of its own. True if there are more.
@@ -100,20 +94,17 @@ pub(crate) fn remove_dropped(transaction: &Connection) -> Result<bool> {
     if aborted::remove_dropped(transaction, STEP_SEGMENTS)? == STEP_SEGMENTS {
         return Ok(true);
     }
-    let segments: Vec<(i64, u32, [u8; 16])> = transaction
-        .prepare_cached(
-            "SELECT s.rowid, length(s.data), d.id FROM dropped_partition d CROSS JOIN segment s ON s.partition_id = d.id
-             ORDER BY d.id LIMIT ?1",
-        )?
-        .query_map([STEP_SEGMENTS + 1], |row| row.try_into())?
-        .collect::<Result<_>>()?;
+    let sql =
+        "SELECT s.rowid, length(s.data), d.id FROM dropped_partition d CROSS JOIN segment s ON s.partition_id = d.id
+        ORDER BY d.id LIMIT ?1";
+    let segments: Vec<(i64, u32, [u8; 16])> = transaction.all(sql, [STEP_SEGMENTS + 1], |row| row.try_into())?;
     let (mut allowance, mut unfinished) = (Allowance { segments: STEP_SEGMENTS, bytes: STEP_BYTES }, None);
     for (rowid, bytes, partition) in segments {
         if !allowance.take(bytes) {
             unfinished = Some(partition);
             break;
         }
-        transaction.prepare_cached(REMOVE_SEGMENT)?.execute([rowid])?;
+        transaction.change(REMOVE_SEGMENT, [rowid])?;
     }
     match unfinished {
         Some(partition) => transaction.execute("DELETE FROM dropped_partition WHERE id < ?1", [partition])?,
@@ -124,7 +115,7 @@ pub(crate) fn remove_dropped(transaction: &Connection) -> Result<bool> {
 
 /// Whether deleted queues may have rows left.
 pub(crate) fn has_dropped(connection: &Connection) -> Result<bool> {
-    connection.prepare_cached("SELECT 1 FROM dropped_partition")?.exists([])
+    connection.has_row("SELECT 1 FROM dropped_partition", [])
 }
 
 #[cfg(test)]

@@ -13,9 +13,10 @@ use queen_storage::{
     options_text,
     retention::SUBTRACTED_SEGMENTS_MAX,
 };
-use rusqlite::{Connection, OptionalExtension, Result, Row, params};
+use rusqlite::{Connection, Result, Row, params};
 
 use super::{File, at_once, columns, columns::PARTITION_FROM};
+use crate::sql::Sql;
 
 /// The columns of [`Partition`], to be followed by [`PARTITION_FROM`].
 const PARTITION: &str = "p.id, p.number, p.log_start, p.measured_next,
@@ -68,12 +69,10 @@ struct Run {
 }
 
 pub(crate) fn retain(connection: &Connection, step: &Retain, now_us: i64) -> Result<AdminOutcome> {
-    let page: Vec<_> = connection
-        .prepare_cached(&format!(
-            "SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.queue_id = ?1 AND p.number > ?2 ORDER BY p.number LIMIT ?3"
-        ))?
-        .query_map(params![step.queue.0, step.after.cast_signed(), step.limit], Partition::of)?
-        .collect::<Result<_>>()?;
+    let sql = format!(
+        "SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.queue_id = ?1 AND p.number > ?2 ORDER BY p.number LIMIT ?3"
+    );
+    let page = connection.all(&sql, params![step.queue.0, step.after.cast_signed(), step.limit], Partition::of)?;
     let is_old = |segment: &Segment, age_us: Option<i64>| {
         age_us.is_some_and(|age_us| segment.stamp_us <= now_us.saturating_sub(age_us))
     };
@@ -100,10 +99,8 @@ pub(crate) fn retain(connection: &Connection, step: &Retain, now_us: i64) -> Res
 }
 
 pub(crate) fn trim(connection: &Connection, step: &Trim) -> Result<Option<Trimmed>> {
-    let options: Option<String> = connection
-        .prepare_cached("SELECT options FROM queue WHERE id = ?1")?
-        .query_row([step.queue.0], |row| row.get(0))
-        .optional()?;
+    let sql = "SELECT options FROM queue WHERE id = ?1";
+    let options: Option<String> = connection.first(sql, [step.queue.0], |row| row.get(0))?;
     let Some(limit_bytes) = options.and_then(|text| options_text::read(&text).size_limit_bytes()) else {
         return Ok(None);
     };
@@ -164,9 +161,7 @@ impl Partition {
     }
 
     fn load(connection: &Connection, id: PartitionId) -> Result<Option<Self>> {
-        let mut statement =
-            connection.prepare_cached(&format!("SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.id = ?1"))?;
-        statement.query_row([id.0], Self::of).optional()
+        connection.first(&format!("SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.id = ?1"), [id.0], Self::of)
     }
 
     /// Groups that have consumed all messages have consumed the markers and aborted records behind them.
@@ -218,12 +213,9 @@ impl Partition {
         let (next, bytes) = left
             .map(|(size, passed)| (size.next.cast_signed(), size.bytes.saturating_sub(passed).cast_signed()))
             .unzip();
-        connection
-            .prepare_cached(
-                "UPDATE partition SET log_start = ?2, measured_start = ?2, measured_next = ?3, measured_bytes = ?4
-                 WHERE id = ?1",
-            )?
-            .execute(params![self.id.0, start.cast_signed(), next, bytes])?;
+        let sql = "UPDATE partition SET log_start = ?2, measured_start = ?2, measured_next = ?3, measured_bytes = ?4
+            WHERE id = ?1";
+        connection.change(sql, params![self.id.0, start.cast_signed(), next, bytes])?;
         Ok(StartChange { partition: self.id, before: self.log_start, after: start })
     }
 }

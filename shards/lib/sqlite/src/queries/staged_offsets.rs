@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use queen_contracts::queries::Run;
 use queen_ids::TenantId;
 use queen_model::{
     groups::ChangedGroup,
@@ -14,9 +15,11 @@ use queen_model::{
         transactions::{Decision, Serial, StagedOffsets, TransactionalId, UnstableOffsets},
     },
 };
+use queen_storage::facade::FindUnstable;
 use rusqlite::{Connection, Result, Row, params};
 
-use super::{columns, kafka_groups};
+use super::{File, columns, kafka_groups};
+use crate::sql::Sql;
 
 /// Creates a group, or renews one without live members, so that it does not expire while only transactions use it.
 const KEEP_GROUP: &str = "INSERT INTO kafka_group (tenant, name, state, members, generation, protocol_type, written_us)
@@ -28,15 +31,12 @@ const KEEP_GROUP: &str = "INSERT INTO kafka_group (tenant, name, state, members,
 /// Stages offsets if their transaction is open, and returns whether it is.
 pub(crate) fn stage(connection: &Connection, staged: &StagedOffsets, now_us: i64) -> Result<bool> {
     let (GroupId { tenant, name: group }, serial) = (&staged.group, staged.serial.cast_signed());
-    let is_open = connection
-        .prepare_cached(
-            "SELECT 1 FROM kafka_transaction WHERE tenant = ?1 AND name = ?2 AND serial = ?3 AND state = 'open'",
-        )?
-        .exists(params![tenant.0, staged.id, serial])?;
+    let sql = "SELECT 1 FROM kafka_transaction WHERE tenant = ?1 AND name = ?2 AND serial = ?3 AND state = 'open'";
+    let is_open = connection.has_row(sql, params![tenant.0, staged.id, serial])?;
     if !is_open {
         return Ok(false);
     }
-    connection.prepare_cached(KEEP_GROUP)?.execute(params![tenant.0, group, now_us, PRESENCE_US])?;
+    connection.change(KEEP_GROUP, params![tenant.0, group, now_us, PRESENCE_US])?;
     let mut insert = connection.prepare_cached(
         "INSERT OR REPLACE INTO kafka_staged_offset (tenant, group_name, queue_id, partition_index, transactional_id,
             serial, partition_id, next, leader_epoch, metadata)
@@ -61,14 +61,15 @@ pub(crate) fn stage(connection: &Connection, staged: &StagedOffsets, now_us: i64
     Ok(true)
 }
 
-/// Finds the partitions in which a group has staged offsets.
-pub(crate) fn unstable(connection: &Connection, group: &GroupId) -> Result<UnstableOffsets> {
-    connection
-        .prepare_cached(
-            "SELECT queue_id, partition_index FROM kafka_staged_offset WHERE tenant = ?1 AND group_name = ?2",
-        )?
-        .query_map(params![group.tenant.0, group.name], |row| Ok((columns::id(row, 0)?, row.get(1)?)))?
-        .collect()
+impl Run<FindUnstable<'_>> for File<'_> {
+    /// Finds the partitions in which a group has staged offsets.
+    async fn run(&self, &FindUnstable { group }: &FindUnstable<'_>) -> Result<UnstableOffsets> {
+        let sql = "SELECT queue_id, partition_index FROM kafka_staged_offset WHERE tenant = ?1 AND group_name = ?2";
+        let mut statement = self.connection.prepare_cached(sql)?;
+        statement
+            .query_map(params![group.tenant.0, group.name], |row| Ok((columns::id(row, 0)?, row.get(1)?)))?
+            .collect()
+    }
 }
 
 /// Turns the offsets of decided transactions into cursors, or drops them.
@@ -119,9 +120,8 @@ fn offset(row: &Row<'_>) -> Result<OffsetWrite> {
 
 /// Removes what is staged for the partitions of a write outside any transaction.
 pub(crate) fn overtake(connection: &Connection, GroupWrite { group, offsets, .. }: &GroupWrite) -> Result<()> {
-    let has_staged = connection
-        .prepare_cached("SELECT 1 FROM kafka_staged_offset WHERE tenant = ?1 AND group_name = ?2")?
-        .exists(params![group.tenant.0, group.name])?;
+    let sql = "SELECT 1 FROM kafka_staged_offset WHERE tenant = ?1 AND group_name = ?2";
+    let has_staged = connection.has_row(sql, params![group.tenant.0, group.name])?;
     if has_staged {
         offsets.iter().try_for_each(|offset| remove_before(connection, group, offset, i64::MAX))?;
     }
@@ -130,13 +130,9 @@ pub(crate) fn overtake(connection: &Connection, GroupWrite { group, offsets, .. 
 
 /// Removes what was staged for the partition of an offset before the row with this number.
 fn remove_before(connection: &Connection, group: &GroupId, offset: &OffsetWrite, number: i64) -> Result<()> {
-    connection
-        .prepare_cached(
-            "DELETE FROM kafka_staged_offset
-             WHERE tenant = ?1 AND group_name = ?2 AND queue_id = ?3 AND partition_index = ?4 AND number < ?5",
-        )?
-        .execute(params![group.tenant.0, group.name, offset.queue.0, offset.index, number])
-        .map(drop)
+    let sql = "DELETE FROM kafka_staged_offset
+        WHERE tenant = ?1 AND group_name = ?2 AND queue_id = ?3 AND partition_index = ?4 AND number < ?5";
+    connection.change(sql, params![group.tenant.0, group.name, offset.queue.0, offset.index, number]).map(drop)
 }
 
 /// Removes what a group has staged in a queue, or in its partition with this name.
@@ -147,19 +143,13 @@ pub(crate) fn forget_group(
     queue: QueueId,
     partition: Option<&str>,
 ) -> Result<()> {
-    connection
-        .prepare_cached(
-            "DELETE FROM kafka_staged_offset WHERE tenant = ?1 AND group_name = ?2 AND queue_id = ?3
-             AND (?4 IS NULL OR partition_id = (SELECT id FROM partition WHERE queue_id = ?3 AND name = ?4))",
-        )?
-        .execute(params![tenant.0, group, queue.0, partition])
-        .map(drop)
+    let sql = "DELETE FROM kafka_staged_offset WHERE tenant = ?1 AND group_name = ?2 AND queue_id = ?3
+        AND (?4 IS NULL OR partition_id = (SELECT id FROM partition WHERE queue_id = ?3 AND name = ?4))";
+    connection.change(sql, params![tenant.0, group, queue.0, partition]).map(drop)
 }
 
 /// Removes what is staged in a queue that was deleted.
 pub(crate) fn forget_queue(connection: &Connection, tenant: TenantId, queue: QueueId) -> Result<()> {
-    connection
-        .prepare_cached("DELETE FROM kafka_staged_offset WHERE tenant = ?1 AND queue_id = ?2")?
-        .execute(params![tenant.0, queue.0])
-        .map(drop)
+    let sql = "DELETE FROM kafka_staged_offset WHERE tenant = ?1 AND queue_id = ?2";
+    connection.change(sql, params![tenant.0, queue.0]).map(drop)
 }

@@ -8,6 +8,7 @@ use queen_model::{
 use rusqlite::{Result, params};
 
 use super::{FileReader, columns};
+use crate::sql::Sql;
 
 const TIMERS_AND_TRACES: &str = "SELECT (SELECT coalesce(sum(bytes), 0) FROM timer_count WHERE tenant = ?1)
     + (SELECT coalesce(sum(?2 + length(data) + octet_length(transaction_id) + octet_length(event)
@@ -21,18 +22,13 @@ impl Run<MeasureStored> for FileReader<'_> {
     async fn run(&self, MeasureStored { tenant, after }: &MeasureStored) -> Result<StoredPage> {
         let connection = self.connection;
         let other_bytes = match after {
-            None => connection
-                .prepare_cached(TIMERS_AND_TRACES)?
-                .query_row(params![tenant.0, ROW_BYTES], |row| row.get(0))?,
+            None => connection.one(TIMERS_AND_TRACES, params![tenant.0, ROW_BYTES], |row| row.get(0))?,
             Some(_) => 0,
         };
         let (namespace, key) = after.as_ref().map_or(("", ""), |name| (&*name.namespace, &*name.key));
-        let keys = connection
-            .prepare_cached(KEYS)?
-            .query_map(params![tenant.0, namespace, key, KEYS_PER_PAGE], |row| {
-                Ok((KeyName { namespace: columns::text(row, 0)?, key: columns::text(row, 1)? }, row.get(2)?))
-            })?
-            .collect::<Result<_>>()?;
+        let keys = connection.all(KEYS, params![tenant.0, namespace, key, KEYS_PER_PAGE], |row| {
+            Ok((KeyName { namespace: columns::text(row, 0)?, key: columns::text(row, 1)? }, row.get(2)?))
+        })?;
         Ok(StoredPage::new(other_bytes, keys))
     }
 }

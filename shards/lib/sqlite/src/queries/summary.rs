@@ -13,24 +13,21 @@ use super::{
     read,
     read::{COUNTS, PARTITIONS},
 };
+use crate::sql::Sql;
 
 impl Run<ListSummaries> for FileReader<'_> {
     async fn run(&self, ListSummaries { page }: &ListSummaries) -> Result<Vec<QueueSummary>> {
         let Self { connection, now_us, .. } = *self;
         let SummaryPage { tenant, namespace, task, page } = page;
-        let queues: Vec<_> = connection
-            .prepare_cached(&format!(
+        let sql = format!(
             "SELECT {QUEUE} FROM queue q WHERE q.tenant = :tenant AND (:namespace IS NULL OR q.namespace = :namespace)
              AND (:task IS NULL OR q.task = :task) ORDER BY q.created_us DESC, q.id DESC LIMIT :limit OFFSET :offset"
-        ))?
-            .query_map(
-                named_params! {
-                    ":tenant": tenant.0, ":namespace": namespace, ":task": task, ":limit": page.limit,
-                    ":offset": page.offset
-                },
-                columns::queue,
-            )?
-            .collect::<Result<_>>()?;
+        );
+        let parameters = named_params! {
+            ":tenant": tenant.0, ":namespace": namespace, ":task": task, ":limit": page.limit,
+            ":offset": page.offset
+        };
+        let queues = connection.all(&sql, parameters, columns::queue)?;
         let mut sums = connection.prepare_cached(&format!(
             "SELECT coalesce(sum(total), 0), coalesce(sum(pending), 0), coalesce(sum(processing), 0),
              coalesce(sum(dead), 0), count(*), coalesce(sum(processing > 0), 0), coalesce(sum(dead > 0), 0)

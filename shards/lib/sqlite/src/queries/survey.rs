@@ -16,6 +16,7 @@ use queen_storage::facade::positions;
 use rusqlite::{Connection, Result, Row, named_params, params};
 
 use super::{FileReader, columns, filter::is_hidden_from_group};
+use crate::sql::Sql;
 
 macro_rules! partitions_where {
     ($condition:literal) => {
@@ -118,12 +119,10 @@ impl Run<SurveyPartitions> for FileReader<'_> {
 impl Run<CountQueues> for FileReader<'_> {
     /// The ids of queues begin with a time.
     async fn run(&self, CountQueues { limit }: &CountQueues) -> Result<QueueList> {
-        let count = self.one("SELECT count(*) FROM queue", [], |row| columns::count(row, 0))?;
+        let count = self.connection.one("SELECT count(*) FROM queue", [], |row| columns::count(row, 0))?;
         let named = |row: &Row<'_>| Ok((columns::id(row, 0)?, row.get(1).map(TenantId)?, columns::text(row, 2)?));
-        Ok(QueueList {
-            count,
-            newest: self.all("SELECT id, tenant, name FROM queue ORDER BY id DESC LIMIT ?1", [limit], named)?,
-        })
+        let sql = "SELECT id, tenant, name FROM queue ORDER BY id DESC LIMIT ?1";
+        Ok(QueueList { count, newest: self.connection.all(sql, [limit], named)? })
     }
 }
 

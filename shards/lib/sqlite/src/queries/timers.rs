@@ -13,6 +13,7 @@ use queen_model::{
 use rusqlite::{Connection, OptionalExtension, Params, Result, Row, params};
 
 use super::columns::count;
+use crate::sql::Sql;
 
 /// A query for [`row`], with `$payload` as the payload. An encrypted one is longer than it was in plain.
 macro_rules! select {
@@ -41,9 +42,8 @@ pub(crate) fn load(connection: &Connection, load: &TimerLoad, now_us: i64) -> Re
             found.pending = Some(pending(connection, sums, [tenant.0])?);
         }
         TimerLoad::Peek(tenant, name) => {
-            let mut peek =
-                connection.prepare_cached(select!("payload", "WHERE tenant = ?1 AND queue = ?2 AND key = ?3"))?;
-            found.rows.extend(peek.query_row(params![tenant.0, name.queue, name.key], row).optional()?);
+            let sql = select!("payload", "WHERE tenant = ?1 AND queue = ?2 AND key = ?3");
+            found.rows.extend(connection.first(sql, params![tenant.0, name.queue, name.key], row)?);
         }
         TimerLoad::Page { tenant, queue, after, limit } => {
             let mut page = connection.prepare_cached(select!(
@@ -61,12 +61,8 @@ pub(crate) fn load(connection: &Connection, load: &TimerLoad, now_us: i64) -> Re
             let except = except.iter().map(|(tenant, queue)| format!("{:032X}{queue}", u128::from_be_bytes(tenant.0)));
             let except = except.collect::<serde_json::Value>().to_string();
             found = TimersFound::page(due_now.query_map(params![now_us, except], row)?, *limit)?;
-            found.upcoming = connection
-                .prepare_cached(
-                    "SELECT due_us, broker, written_us FROM timer WHERE due_us > ?1 ORDER BY due_us LIMIT ?2",
-                )?
-                .query_map(params![now_us, upcoming], due)?
-                .collect::<Result<_>>()?;
+            let sql = "SELECT due_us, broker, written_us FROM timer WHERE due_us > ?1 ORDER BY due_us LIMIT ?2";
+            found.upcoming = connection.all(sql, params![now_us, upcoming], due)?;
             let sums = "SELECT coalesce(sum(pending), 0), coalesce(sum(bytes), 0) FROM timer_count";
             found.pending = counts.then(|| pending(connection, sums, [])).transpose()?;
             found.now_us = now_us;
@@ -77,7 +73,7 @@ pub(crate) fn load(connection: &Connection, load: &TimerLoad, now_us: i64) -> Re
 
 fn pending(connection: &Connection, sums: &str, parameters: impl Params) -> Result<PendingTimers> {
     let of = |row: &Row<'_>| Ok(PendingTimers { count: count(row, 0)?, bytes: count(row, 1)? });
-    connection.prepare_cached(sums)?.query_row(parameters, of)
+    connection.one(sums, parameters, of)
 }
 
 fn due(row: &Row<'_>) -> Result<Due> {
@@ -121,14 +117,10 @@ pub(crate) fn write(connection: &Connection, writes: &[TimerWrite], now_us: i64)
     let mut numbers = Vec::new();
     for (at, write) in writes.iter().enumerate() {
         let TimerWrite { tenant, name, expect, change } = write;
-        let held = connection
-            .prepare_cached(
-                "SELECT number, bytes, created_us FROM timer WHERE tenant = ?1 AND queue = ?2 AND key = ?3",
-            )?
-            .query_row(params![tenant.0, name.queue, name.key], |row| {
-                Ok(Held { number: row.get(0)?, bytes: row.get(1)?, created_us: row.get(2)? })
-            })
-            .optional()?;
+        let sql = "SELECT number, bytes, created_us FROM timer WHERE tenant = ?1 AND queue = ?2 AND key = ?3";
+        let held = connection.first(sql, params![tenant.0, name.queue, name.key], |row| {
+            Ok(Held { number: row.get(0)?, bytes: row.get(1)?, created_us: row.get(2)? })
+        })?;
         let number = held.map(|held| held.number);
         if number != expect.map(u64::cast_signed)
             || *change == TimerChange::RemoveInOrder && has_earlier(connection, number)?
@@ -141,26 +133,22 @@ pub(crate) fn write(connection: &Connection, writes: &[TimerWrite], now_us: i64)
             return Ok(Err(at));
         }
         if let TimerChange::Postpone { for_us, attempts, error } = change {
-            connection
-                .prepare_cached(
-                    "UPDATE timer SET due_us = ?2, broker = 0, written_us = ?3, attempts = ?4, last_error = ?5
-                     WHERE number = ?1",
-                )?
-                .execute(params![number, now_us + for_us, now_us, attempts, error])?;
+            let sql = "UPDATE timer SET due_us = ?2, broker = 0, written_us = ?3, attempts = ?4, last_error = ?5
+                WHERE number = ?1";
+            connection.change(sql, params![number, now_us + for_us, now_us, attempts, error])?;
             continue;
         }
         if let Some(held) = held {
-            connection.prepare_cached("DELETE FROM timer WHERE number = ?1")?.execute([held.number])?;
+            connection.change("DELETE FROM timer WHERE number = ?1", [held.number])?;
             add(connection, *tenant, &name.queue, -1, -held.bytes)?;
         }
         if let TimerChange::Schedule { delay_us, message, bytes, broker, follows_ack, .. } = change {
-            connection
-                .prepare_cached(
-                    "INSERT INTO timer (tenant, queue, key, partition_name, target, due_us, broker, written_us,
-                        deliver_us, created_us, attempts, bytes, sub, transaction_id, payload, follows_ack)
-                     VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, 0, ?11, ?12, ?13, ?14, ?15)",
-                )?
-                .execute(params![
+            let sql = "INSERT INTO timer (tenant, queue, key, partition_name, target, due_us, broker, written_us,
+                    deliver_us, created_us, attempts, bytes, sub, transaction_id, payload, follows_ack)
+                VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, 0, ?11, ?12, ?13, ?14, ?15)";
+            connection.change(
+                sql,
+                params![
                     tenant.0,
                     name.queue,
                     name.key,
@@ -176,7 +164,8 @@ pub(crate) fn write(connection: &Connection, writes: &[TimerWrite], now_us: i64)
                     message.transaction_id,
                     &*message.payload,
                     follows_ack
-                ])?;
+                ],
+            )?;
             numbers.push(connection.last_insert_rowid().cast_unsigned());
             add(connection, *tenant, &name.queue, 1, bytes.cast_signed())?;
         }
@@ -185,41 +174,30 @@ pub(crate) fn write(connection: &Connection, writes: &[TimerWrite], now_us: i64)
 }
 
 fn has_queue(connection: &Connection, id: QueueId) -> Result<bool> {
-    connection.prepare_cached("SELECT 1 FROM queue WHERE id = ?1")?.exists([id.0])
+    connection.has_row("SELECT 1 FROM queue WHERE id = ?1", [id.0])
 }
 
 /// Whether a timer's partition has one that is due before it and has no failed attempts.
 fn has_earlier(connection: &Connection, number: Option<i64>) -> Result<bool> {
-    connection
-        .prepare_cached(
-            "SELECT 1 FROM timer t CROSS JOIN timer e INDEXED BY timer_target
-             WHERE t.number = ?1 AND e.target = t.target AND e.attempts = 0 AND e.due_us <= t.due_us
-                AND (e.due_us < t.due_us OR e.number < t.number)
-                AND e.tenant = t.tenant AND e.queue = t.queue AND e.partition_name = t.partition_name",
-        )?
-        .exists([number])
+    let sql = "SELECT 1 FROM timer t CROSS JOIN timer e INDEXED BY timer_target
+        WHERE t.number = ?1 AND e.target = t.target AND e.attempts = 0 AND e.due_us <= t.due_us
+            AND (e.due_us < t.due_us OR e.number < t.number)
+            AND e.tenant = t.tenant AND e.queue = t.queue AND e.partition_name = t.partition_name";
+    connection.has_row(sql, [number])
 }
 
 /// Adds to what a tenant's timers amount to.
 fn add(connection: &Connection, tenant: TenantId, queue: &str, pending: i64, bytes: i64) -> Result<()> {
-    connection
-        .prepare_cached(
-            "INSERT INTO timer_count (tenant, counter, pending, bytes) VALUES (?1, ?2, ?3, ?4)
-             ON CONFLICT DO UPDATE SET pending = pending + excluded.pending, bytes = bytes + excluded.bytes",
-        )?
-        .execute(params![tenant.0, counter_of(queue), pending, bytes])
-        .map(drop)
+    let sql = "INSERT INTO timer_count (tenant, counter, pending, bytes) VALUES (?1, ?2, ?3, ?4)
+        ON CONFLICT DO UPDATE SET pending = pending + excluded.pending, bytes = bytes + excluded.bytes";
+    connection.change(sql, params![tenant.0, counter_of(queue), pending, bytes]).map(drop)
 }
 
 /// Removes [some](DELETION_STEP) timers of a queue. Returns whether there may be more.
 pub(crate) fn remove_of_queue(connection: &Connection, tenant: TenantId, queue: &str) -> Result<bool> {
-    let sizes: Vec<i64> = connection
-        .prepare_cached(
-            "DELETE FROM timer WHERE number IN (SELECT number FROM timer WHERE tenant = ?1 AND queue = ?2 LIMIT ?3)
-             RETURNING bytes",
-        )?
-        .query_map(params![tenant.0, queue, DELETION_STEP], |row| row.get(0))?
-        .collect::<Result<_>>()?;
+    let sql = "DELETE FROM timer WHERE number IN (SELECT number FROM timer WHERE tenant = ?1 AND queue = ?2 LIMIT ?3)
+        RETURNING bytes";
+    let sizes: Vec<i64> = connection.all(sql, params![tenant.0, queue, DELETION_STEP], |row| row.get(0))?;
     if !sizes.is_empty() {
         add(connection, tenant, queue, -(sizes.len() as i64), -sizes.iter().sum::<i64>())?;
     }

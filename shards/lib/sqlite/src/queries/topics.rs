@@ -17,7 +17,10 @@ use queen_model::{
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
 
 use super::{FileReader, columns, columns::QUEUE, encryption::refusal, epochs, filter::equals_if};
-use crate::bodies::reader::{BodyReader, SEGMENT, StoredRow};
+use crate::{
+    bodies::reader::{BodyReader, SEGMENT, StoredRow},
+    sql::Sql,
+};
 
 /// The latest time in a segment `s`, without reading its data.
 const TIME_MS: &str = "coalesce((SELECT t.time_max_ms FROM segment t INDEXED BY segment_time
@@ -25,24 +28,22 @@ const TIME_MS: &str = "coalesce((SELECT t.time_max_ms FROM segment t INDEXED BY 
 
 impl Run<ListTopics> for FileReader<'_> {
     async fn run(&self, ListTopics { tenant, id }: &ListTopics) -> Result<Vec<TopicRow>> {
-        self.connection
-            .prepare_cached(&format!(
-                "SELECT {QUEUE}, (SELECT coalesce(max(CAST(p.name AS INTEGER)) + 1, 0) FROM partition p
+        let sql = format!(
+            "SELECT {QUEUE}, (SELECT coalesce(max(CAST(p.name AS INTEGER)) + 1, 0) FROM partition p
                 WHERE p.queue_id = q.id AND p.name = CAST(abs(CAST(substr(p.name, 1, 5) AS INTEGER)) AS TEXT)),
                 (SELECT min(count(*), 100000) FROM partition p WHERE p.queue_id = q.id),
                 EXISTS (SELECT 1 FROM partition p WHERE p.queue_id = q.id AND p.leader_epochs IS NOT NULL)
              FROM queue q WHERE q.tenant = ?1 AND {} ORDER BY q.name LIMIT 200000",
-                equals_if("q.id", "?2", id.is_some())
-            ))?
-            .query_map(params![tenant.0, id.map(|id| id.0)], |row| {
-                let (queue, leader_epochs) = (columns::queue(row)?, BTreeMap::new());
-                let mut topic = TopicRow { queue, indexes: row.get(7)?, partitions: row.get(8)?, leader_epochs };
-                if row.get(9)? {
-                    epochs::add_to(self.connection, &mut topic)?;
-                }
-                Ok(topic)
-            })?
-            .collect()
+            equals_if("q.id", "?2", id.is_some())
+        );
+        self.connection.all(&sql, params![tenant.0, id.map(|id| id.0)], |row| {
+            let (queue, leader_epochs) = (columns::queue(row)?, BTreeMap::new());
+            let mut topic = TopicRow { queue, indexes: row.get(7)?, partitions: row.get(8)?, leader_epochs };
+            if row.get(9)? {
+                epochs::add_to(self.connection, &mut topic)?;
+            }
+            Ok(topic)
+        })
     }
 }
 
@@ -109,13 +110,9 @@ fn row_from(
 
 impl Run<ListPartitionBytes> for FileReader<'_> {
     async fn run(&self, ListPartitionBytes { queue }: &ListPartitionBytes) -> Result<Vec<(Arc<str>, u64)>> {
-        self.connection
-            .prepare_cached(
-                "SELECT p.name, (SELECT coalesce(sum(coalesce(s.bytes, length(s.data))), 0) FROM segment s
+        let sql = "SELECT p.name, (SELECT coalesce(sum(coalesce(s.bytes, length(s.data))), 0) FROM segment s
                 WHERE s.partition_id = p.id AND s.next > p.log_start)
-             FROM partition p WHERE p.queue_id = ?1 ORDER BY p.number LIMIT 100000",
-            )?
-            .query_map([queue.0], |row| Ok((columns::text(row, 0)?, columns::count(row, 1)?)))?
-            .collect()
+            FROM partition p WHERE p.queue_id = ?1 ORDER BY p.number LIMIT 100000";
+        self.connection.all(sql, [queue.0], |row| Ok((columns::text(row, 0)?, columns::count(row, 1)?)))
     }
 }

@@ -11,9 +11,10 @@ use queen_model::{
     trace::{NewTrace, TRACE_KEPT_US, TRACES_MAX, TRACES_WITH_NAMES, Trace, TraceFilter, TraceName, TraceRow},
 };
 use queen_storage::traces::CHECK_EVERY;
-use rusqlite::{Connection, OptionalExtension, Result, Row, ToSql, params};
+use rusqlite::{Connection, Result, Row, ToSql, params};
 
 use super::{FileReader, columns};
+use crate::sql::Sql;
 
 /// Separates names in a column. No name has a control character.
 const SEPARATOR: char = '\u{1f}';
@@ -22,12 +23,11 @@ const SEPARATOR: char = '\u{1f}';
 pub(crate) fn store(connection: &Connection, new: &NewTrace, now_us: i64) -> Result<()> {
     let NewTrace { id, tenant, trace } = new;
     let hash = hash_of_id(trace.transaction_id.as_bytes()).cast_signed();
-    connection
-        .prepare_cached(
-            "INSERT INTO trace (id, tenant, partition_id, hash, transaction_id, group_name, event, data, created_us)
-             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)",
-        )?
-        .execute(params![
+    let sql = "INSERT INTO trace (id, tenant, partition_id, hash, transaction_id, group_name, event, data, created_us)
+        VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)";
+    connection.change(
+        sql,
+        params![
             id.0,
             tenant.0,
             trace.partition.0,
@@ -37,18 +37,16 @@ pub(crate) fn store(connection: &Connection, new: &NewTrace, now_us: i64) -> Res
             trace.event,
             trace.data,
             now_us
-        ])?;
+        ],
+    )?;
     let number = connection.last_insert_rowid();
     for name in &trace.names {
-        connection
-            .prepare_cached("INSERT OR IGNORE INTO trace_name (tenant, name, number) VALUES (?1, ?2, ?3)")?
-            .execute(params![tenant.0, name, number])?;
+        let sql = "INSERT OR IGNORE INTO trace_name (tenant, name, number) VALUES (?1, ?2, ?3)";
+        connection.change(sql, params![tenant.0, name, number])?;
     }
     if number % CHECK_EVERY == 0 {
-        let newest_too_old = connection
-            .prepare_cached("SELECT number FROM trace WHERE tenant = ?1 ORDER BY number DESC LIMIT 1 OFFSET ?2")?
-            .query_row(params![tenant.0, TRACES_MAX], |row| row.get::<_, i64>(0))
-            .optional()?;
+        let sql = "SELECT number FROM trace WHERE tenant = ?1 ORDER BY number DESC LIMIT 1 OFFSET ?2";
+        let newest_too_old = connection.first(sql, params![tenant.0, TRACES_MAX], |row| row.get::<_, i64>(0))?;
         if let Some(number) = newest_too_old {
             remove(connection, "tenant = ?1 AND number <= ?2", params![tenant.0, number])?;
         }
@@ -58,12 +56,9 @@ pub(crate) fn store(connection: &Connection, new: &NewTrace, now_us: i64) -> Res
 
 /// Removes traces that match a condition, and returns their number.
 fn remove(connection: &Connection, condition: &str, parameters: &[&dyn ToSql]) -> Result<usize> {
-    connection
-        .prepare_cached(&format!(
-            "DELETE FROM trace_name WHERE number IN (SELECT number FROM trace WHERE {condition})"
-        ))?
-        .execute(parameters)?;
-    connection.prepare_cached(&format!("DELETE FROM trace WHERE {condition}"))?.execute(parameters)
+    let sql = format!("DELETE FROM trace_name WHERE number IN (SELECT number FROM trace WHERE {condition})");
+    connection.change(&sql, parameters)?;
+    connection.change(&format!("DELETE FROM trace WHERE {condition}"), parameters)
 }
 
 /// Removes at most `limit` expired traces. Returns whether there may be more.
@@ -89,9 +84,8 @@ impl Run<FindTraces> for FileReader<'_> {
                 "trace t WHERE t.tenant = ?1 AND t.partition_id = ?5 AND t.hash = ?6 AND t.transaction_id = ?7"
             }
         };
-        let total = connection
-            .prepare_cached(&format!("SELECT count(*) FROM {from} AND t.created_us > ?2"))?
-            .query_row(&*parameters, |row| columns::count(row, 0))?;
+        let sql = format!("SELECT count(*) FROM {from} AND t.created_us > ?2");
+        let total = connection.one(&sql, &*parameters, |row| columns::count(row, 0))?;
         let mut bytes = 0;
         let has_room = |row: &Result<TraceRow>| {
             let has_room = bytes <= *max_bytes;
@@ -136,23 +130,20 @@ impl Run<ListTraceNames> for FileReader<'_> {
         let connection = self.connection;
         let newest = "(SELECT number, partition_id, hash, created_us FROM trace WHERE tenant = ?1
         ORDER BY number DESC LIMIT ?2) t CROSS JOIN trace_name n ON n.number = t.number";
-        let total = connection
-            .prepare_cached(&format!("SELECT count(DISTINCT n.name) FROM {newest}"))?
-            .query_row(params![tenant.0, TRACES_WITH_NAMES], |row| columns::count(row, 0))?;
-        let rows = connection
-            .prepare_cached(&format!(
-                "SELECT n.name, count(*), count(DISTINCT hex(t.partition_id) || t.hash), max(t.created_us) AS last_us
+        let sql = format!("SELECT count(DISTINCT n.name) FROM {newest}");
+        let total = connection.one(&sql, params![tenant.0, TRACES_WITH_NAMES], |row| columns::count(row, 0))?;
+        let sql = format!(
+            "SELECT n.name, count(*), count(DISTINCT hex(t.partition_id) || t.hash), max(t.created_us) AS last_us
              FROM {newest} GROUP BY n.name ORDER BY last_us DESC, n.name LIMIT ?3 OFFSET ?4"
-            ))?
-            .query_map(params![tenant.0, TRACES_WITH_NAMES, page.limit, page.offset], |row| {
-                Ok(TraceName {
-                    name: columns::text(row, 0)?,
-                    traces: columns::count(row, 1)?,
-                    messages: columns::count(row, 2)?,
-                    last_us: row.get(3)?,
-                })
-            })?
-            .collect::<Result<_>>()?;
+        );
+        let rows = connection.all(&sql, params![tenant.0, TRACES_WITH_NAMES, page.limit, page.offset], |row| {
+            Ok(TraceName {
+                name: columns::text(row, 0)?,
+                traces: columns::count(row, 1)?,
+                messages: columns::count(row, 2)?,
+                last_us: row.get(3)?,
+            })
+        })?;
         Ok((rows, total))
     }
 }

@@ -8,6 +8,7 @@ use queen_ids::TenantId;
 use rusqlite::{Result, Row, params};
 
 use super::{File, FileReader, columns};
+use crate::sql::Sql;
 
 impl Run<AddUsage> for File<'_> {
     async fn run(&self, AddUsage { used }: &AddUsage) -> Result<Vec<(TenantId, DurableUsage)>> {
@@ -28,13 +29,9 @@ impl Run<AddUsage> for File<'_> {
 
 impl Run<ListUsage> for FileReader<'_> {
     async fn run(&self, ListUsage { after, limit }: &ListUsage) -> Result<Vec<(TenantId, DurableUsage)>> {
-        self.connection
-            .prepare_cached(
-                "SELECT tenant_id, requests, messages, bytes FROM durable_usage WHERE tenant_id > coalesce(?1, x'')
-             ORDER BY tenant_id LIMIT ?2",
-            )?
-            .query_map(params![after.map(|tenant| tenant.0), limit], row)?
-            .collect()
+        let sql = "SELECT tenant_id, requests, messages, bytes FROM durable_usage WHERE tenant_id > coalesce(?1, x'')
+            ORDER BY tenant_id LIMIT ?2";
+        self.connection.all(sql, params![after.map(|tenant| tenant.0), limit], row)
     }
 }
 

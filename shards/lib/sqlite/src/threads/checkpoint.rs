@@ -8,7 +8,7 @@ use std::{fs::File, io, path::Path, sync::mpsc::Receiver};
 use rusqlite::{Connection, Result};
 
 use super::{readers::open_query_only, worker::Worker};
-use crate::error::SqliteError;
+use crate::{error::SqliteError, sql::Sql};
 
 const LOG_TARGET: &str = "queen_store::sqlite::checkpoint";
 
@@ -102,8 +102,7 @@ impl Schedule {
 
 /// The present size of the WAL.
 pub(crate) fn wal_pages(connection: &Connection) -> Result<u64> {
-    let mut statement = connection.prepare_cached("PRAGMA wal_checkpoint(NOOP)")?;
-    statement.query_row([], |row| row.get::<_, u32>(1)).map(u64::from)
+    connection.one("PRAGMA wal_checkpoint(NOOP)", [], |row| row.get::<_, u32>(1)).map(u64::from)
 }
 
 /// Copies as much of the WAL as it can without waiting for other connections.

@@ -20,6 +20,7 @@ use super::object_id;
 use crate::{
     bodies::holders,
     queries::{FileReader, columns},
+    sql::Sql,
 };
 
 /// A smaller body stays in its row, which would hardly shrink.
@@ -38,13 +39,13 @@ impl FileReader<'_> {
     /// Without the feature there is no index on holders, and no segment has one.
     fn apart(&self) -> Result<Apart> {
         let sql = "SELECT (SELECT leaving FROM feature WHERE name = ?1)";
-        self.one(sql, [Feature::BodiesApart.name()], |row| row.get(0).map(Apart::of))
+        self.connection.one(sql, [Feature::BodiesApart.name()], |row| row.get(0).map(Apart::of))
     }
 
     /// `None` if no segment names the file.
     fn holder(&self, number: u64, bytes: u64) -> Result<Option<Holder>> {
         let (sql, number) = ("SELECT stamp_us FROM segment WHERE holder = ?1 LIMIT 1", number.cast_signed());
-        Ok(self.all(sql, [number], |row| Ok(Holder { number, bytes, stamp_us: row.get(0)? }))?.pop())
+        self.connection.first(sql, [number], |row| Ok(Holder { number, bytes, stamp_us: row.get(0)? }))
     }
 }
 
@@ -52,7 +53,8 @@ impl Run<GetTierStatus> for FileReader<'_> {
     async fn run(&self, _: &GetTierStatus) -> Result<Status> {
         let (now_us, apart) = (self.now_us, self.apart()?);
         let sql = "SELECT inline_us, (SELECT min(stamp_us) FROM segment WHERE stamp_us > inline_us) FROM tier";
-        self.one(sql, [], |row| Ok(Status { now_us, apart, inline_us: row.get(0)?, next_inline_us: row.get(1)? }))
+        self.connection
+            .one(sql, [], |row| Ok(Status { now_us, apart, inline_us: row.get(0)?, next_inline_us: row.get(1)? }))
     }
 }
 
@@ -73,7 +75,8 @@ impl Run<SetTokens> for FileReader<'_> {
 impl Run<CountObjects> for FileReader<'_> {
     async fn run(&self, _: &CountObjects) -> Result<ObjectCounts> {
         let mut counts = ObjectCounts::default();
-        self.all("SELECT state, count(*), sum(bytes), sum(live_bytes) FROM object GROUP BY state", [], |row| {
+        let sql = "SELECT state, count(*), sum(bytes), sum(live_bytes) FROM object GROUP BY state";
+        self.connection.all(sql, [], |row| {
             let (objects, bytes, live_bytes) =
                 (columns::count(row, 1)?, columns::count(row, 2)?, columns::count(row, 3)?);
             ObjectState::named(row.get_ref(0)?.as_str()?).count(&mut counts, objects, bytes, live_bytes);
@@ -87,14 +90,14 @@ impl Run<MeasureLocal> for FileReader<'_> {
     async fn run(&self, _: &MeasureLocal) -> Result<Local> {
         let used = "SELECT (page_count - freelist_count) * page_size + (SELECT coalesce(sum(bytes), 0) FROM holder)
             FROM pragma_page_count, pragma_freelist_count, pragma_page_size";
-        let bytes = self.one(used, [], |row| columns::count(row, 0))?;
+        let bytes = self.connection.one(used, [], |row| columns::count(row, 0))?;
         let mut local = Local { bytes, counts_inline: true, ..Local::default() };
         if let Some((number, bytes)) = self.writers()?.open_file() {
             (local.bytes, local.open) = (local.bytes + bytes, self.holder(number, bytes)?);
         }
         let sealed = "SELECT number, bytes FROM holder WHERE state = 'sealed' ORDER BY number LIMIT ?1";
         for (number, bytes) in
-            self.all(sealed, [SEALED_MAX], |row| Ok((columns::count(row, 0)?, columns::count(row, 1)?)))?
+            self.connection.all(sealed, [SEALED_MAX], |row| Ok((columns::count(row, 0)?, columns::count(row, 1)?)))?
         {
             local.sealed.extend(self.holder(number, bytes)?);
         }
@@ -108,7 +111,7 @@ impl Run<MeasureRecent> for FileReader<'_> {
             "SELECT count(*), coalesce(sum(bytes) FILTER (WHERE bytes >= ?2), 0), coalesce(min(stamp_us), 0) FROM (
             SELECT coalesce(bytes, length(data)) AS bytes, stamp_us FROM segment
             WHERE stamp_us > ?3 ORDER BY stamp_us DESC LIMIT ?1)";
-        self.one(sql, params![RECENT_ROWS, INLINE_BYTES_MIN, after_us], |row| {
+        self.connection.one(sql, params![RECENT_ROWS, INLINE_BYTES_MIN, after_us], |row| {
             Ok(Recent { rows: columns::count(row, 0)?, bytes: columns::count(row, 1)?, oldest_us: row.get(2)? })
         })
     }
@@ -134,7 +137,8 @@ impl Run<ListInlineBodies> for FileReader<'_> {
     async fn run(&self, &ListInlineBodies { after_us, until_us }: &ListInlineBodies) -> Result<(Vec<Body>, i64)> {
         let end =
             "SELECT stamp_us FROM segment WHERE stamp_us > ?1 AND stamp_us <= ?2 ORDER BY stamp_us LIMIT 1 OFFSET ?3";
-        let end_us = self.all(end, params![after_us, until_us, PAGE_ROWS], |row| row.get(0))?.pop().unwrap_or(until_us);
+        let end_us =
+            self.connection.first(end, params![after_us, until_us, PAGE_ROWS], |row| row.get(0))?.unwrap_or(until_us);
         let condition = "s.stamp_us > ?1 AND s.stamp_us <= ?2 AND s.holder IS NULL AND length(s.data) >= ?3";
         Ok((self.bodies(condition, params![after_us, end_us, INLINE_BYTES_MIN])?, end_us))
     }
@@ -190,7 +194,7 @@ impl Run<PointToObject> for FileReader<'_> {
 impl Run<MeasureObjects> for FileReader<'_> {
     async fn run(&self, MeasureObjects { objects }: &MeasureObjects) -> Result<Vec<u64>> {
         let sql = "SELECT coalesce(sum(bytes), 0) FROM segment WHERE holder = ?1";
-        let sum = |object: &Object| self.one(sql, [object.id.holder()], |row| columns::count(row, 0));
+        let sum = |object: &Object| self.connection.one(sql, [object.id.holder()], |row| columns::count(row, 0));
         let sums = objects.iter().map(sum).collect::<Result<Vec<_>>>()?;
         let changed = objects.iter().zip(&sums).filter(|(object, sum)| **sum == 0 || object.live_bytes != **sum);
         let changed: Vec<_> = changed.map(|(object, sum)| (object.id.number, sum.cast_signed())).collect();
@@ -201,10 +205,8 @@ impl Run<MeasureObjects> for FileReader<'_> {
             );
             self.write(move |writer| {
                 changed.iter().try_for_each(|&(number, sum)| {
-                    writer
-                        .prepare_cached("UPDATE object SET live_bytes = ?2 WHERE number = ?1")?
-                        .execute((number, sum))?;
-                    writer.prepare_cached(&condemn)?.execute((number, now_us)).map(drop)
+                    writer.change("UPDATE object SET live_bytes = ?2 WHERE number = ?1", (number, sum))?;
+                    writer.change(&condemn, (number, now_us)).map(drop)
                 })
             })?;
         }
@@ -215,7 +217,8 @@ impl Run<MeasureObjects> for FileReader<'_> {
 impl Run<CondemnOpen> for FileReader<'_> {
     async fn run(&self, &CondemnOpen { since_us }: &CondemnOpen) -> Result<()> {
         const DUE: &str = "state = 'open' AND changed_us <= ?1";
-        if self.one(&format!("SELECT EXISTS (SELECT 1 FROM object WHERE {DUE})"), [since_us], |row| row.get(0))? {
+        let any_due = format!("SELECT EXISTS (SELECT 1 FROM object WHERE {DUE})");
+        if self.connection.one(&any_due, [since_us], |row| row.get(0))? {
             let sql = format!("UPDATE object SET state = 'condemned', live_bytes = 0, changed_us = ?2 WHERE {DUE}");
             let times_us = [since_us, self.now_us];
             self.write(move |writer| writer.execute(&sql, times_us))?;
@@ -230,7 +233,7 @@ impl Run<ListCondemned> for FileReader<'_> {
         let sql = format!(
             "SELECT number, tag FROM object WHERE state = 'condemned' AND changed_us <= ?1 AND NOT {is_named} LIMIT ?2"
         );
-        self.all(&sql, params![since_us, limit], object_id)
+        self.connection.all(&sql, params![since_us, limit], object_id)
     }
 }
 

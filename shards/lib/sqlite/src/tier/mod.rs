@@ -25,6 +25,7 @@ use crate::{
     file::DATABASE_FILE,
     migrations::{VERSION, identity},
     queries::{FileReader, at_once, columns},
+    sql::Sql,
     threads::readers::{Reading, open_query_only},
 };
 
@@ -62,7 +63,7 @@ pub fn open_index(dir: &Path) -> Result<impl Fn(AnyMaintenance) -> Result<Output
 
 impl FileReader<'_> {
     fn bodies(&self, condition: &str, parameters: impl Params) -> Result<Vec<Body>> {
-        self.all(&format!("{BODIES} AND {condition}"), parameters, |row| {
+        self.connection.all(&format!("{BODIES} AND {condition}"), parameters, |row| {
             let (bytes, holder): (i64, Option<i64>) = (row.get(5)?, row.get(6)?);
             let reference = row.get_ref(7)?.as_blob_or_null()?;
             Ok(Body {
@@ -79,18 +80,11 @@ impl FileReader<'_> {
 
 impl Run<GetBucketOwner> for FileReader<'_> {
     async fn run(&self, _: &GetBucketOwner) -> Result<BucketOwner> {
-        let has_objects = "EXISTS (SELECT 1 FROM object WHERE state = 'sealed')";
-        self.one(&format!("SELECT cluster, lower(hex(store_id)), tokens, {has_objects} FROM tier, state"), [], |row| {
-            let (cluster, identity, tokens, has_objects) = (row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?);
-            Ok(BucketOwner {
-                cluster,
-                identity,
-                system_identifier: None,
-                instance: instance(self.connection),
-                tokens,
-                has_objects,
-            })
-        })
+        let sql = "SELECT cluster, lower(hex(store_id)), tokens, EXISTS (SELECT 1 FROM object WHERE state = 'sealed')
+            FROM tier, state";
+        let (cluster, identity, tokens, has_objects) = self.connection.one(sql, [], |row| row.try_into())?;
+        let instance = instance(self.connection);
+        Ok(BucketOwner { cluster, identity, system_identifier: None, instance, tokens, has_objects })
     }
 }
 
@@ -98,7 +92,7 @@ impl Run<ListObjects> for FileReader<'_> {
     async fn run(&self, &ListObjects { state, after, limit }: &ListObjects) -> Result<Vec<Object>> {
         let sql = "SELECT number, tag, state, bytes, live_bytes FROM object
             WHERE number > ?2 AND state = coalesce(?1, state) ORDER BY number LIMIT ?3";
-        self.all(sql, params![state.map(ObjectState::name), after, limit], |row| {
+        self.connection.all(sql, params![state.map(ObjectState::name), after, limit], |row| {
             let state = ObjectState::named(row.get_ref(2)?.as_str()?);
             Ok(Object {
                 id: object_id(row)?,
