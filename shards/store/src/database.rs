@@ -127,11 +127,8 @@ impl DatabaseInit {
             DatabaseConfig::Sqlite => {
                 let (threads, maintainer, data) =
                     Threads::open(dir, features, files, keys, &tier, Arc::clone(&outcomes))?;
-                (
-                    Kind::Sqlite(Box::new(threads)),
-                    Some(data),
-                    MaintenanceThread::start(maintenance, to_role, || maintainer.serve()),
-                )
+                let thread = MaintenanceThread::start(maintenance, to_role, || maintainer.serve());
+                (Kind::Sqlite(Box::new(threads)), Some(data), thread)
             }
             DatabaseConfig::Postgres(config) => {
                 let mut in_file = if dir.join(DATABASE_FILE).exists() { Sqlite::open(dir)?.1 } else { Vec::new() };
@@ -139,11 +136,8 @@ impl DatabaseInit {
                 in_file.retain(|declared| declared.options_json.is_some());
                 let (init, maintainer, data) =
                     PostgresInit::open(config, in_file, features, keys, Arc::clone(&tier), Arc::clone(&outcomes))?;
-                (
-                    Kind::Postgres(Box::new(init)),
-                    data,
-                    MaintenanceThread::start(maintenance, to_role, || maintainer.serve()),
-                )
+                let thread = MaintenanceThread::start(maintenance, to_role, || maintainer.serve());
+                (Kind::Postgres(Box::new(init)), data, thread)
             }
         };
         let (parts, (declarations, control)) =
@@ -181,10 +175,7 @@ impl Database {
     /// The maximum number of batches in commit at a time.
     #[must_use]
     pub fn commits_in_parallel(&self) -> usize {
-        match &self.0.kind {
-            Kind::Sqlite(_) => 1,
-            Kind::Postgres(postgres) => postgres.commits_in_parallel(),
-        }
+        self.postgres().map_or(1, Postgres::commits_in_parallel)
     }
 
     /// The size in bytes from which batches take a way of their own, on which one is written while the one before commits.
@@ -200,10 +191,7 @@ impl Database {
     /// Whether other brokers may write to it.
     #[must_use]
     pub fn is_shared(&self) -> bool {
-        match &self.0.kind {
-            Kind::Sqlite(_) => false,
-            Kind::Postgres(_) => true,
-        }
+        self.postgres().is_some()
     }
 
     /// Starts a job without blocking. [`poll_done`](Self::poll_done) returns its outcome under this number. The caller must
@@ -242,18 +230,12 @@ impl Database {
     /// How often another server has taken over since the start. It may lack commits that were read from the one before.
     #[must_use]
     pub fn failovers(&self) -> u64 {
-        match &self.0.kind {
-            Kind::Sqlite(_) => 0,
-            Kind::Postgres(postgres) => postgres.failovers(),
-        }
+        self.postgres().map_or(0, Postgres::failovers)
     }
 
     /// What checks of the server have shown since the start.
     pub(crate) fn observed(&self) -> queen_postgres::Observed {
-        match &self.0.kind {
-            Kind::Sqlite(_) => Default::default(),
-            Kind::Postgres(postgres) => postgres.observed(),
-        }
+        self.postgres().map(Postgres::observed).unwrap_or_default()
     }
 
     /// The last event in which [cached](queen_model::store::Batch::may_be_cached) commits may have been lost. It is known here
@@ -274,6 +256,10 @@ impl Database {
             outcomes.deliver([(job, Ok(Output::of::<Work>(Done::Converted(segments))))]);
         })
         .detach();
+    }
+
+    fn postgres(&self) -> Option<&Postgres> {
+        if let Kind::Postgres(postgres) = &self.0.kind { Some(postgres) } else { None }
     }
 
     fn outcomes(&self) -> &Arc<Outcomes> {

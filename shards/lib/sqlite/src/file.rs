@@ -5,15 +5,14 @@ use std::{
     time::Duration,
 };
 
-use queen_contracts::{Control, Features, store::Declaration};
-use queen_model::encryption::KeyRing;
+use queen_contracts::{Features, store::Declaration};
 use rusqlite::{Connection, config::DbConfig};
 
 use crate::{
     disk::disk_space,
     error::SqliteError,
     migrations::{APPLICATION_ID, MIGRATIONS, VERSION, identity, migrate},
-    queries::{control, declarations, features},
+    queries::{declarations, features},
     threads::checkpoint,
 };
 
@@ -31,8 +30,6 @@ pub(crate) const STATEMENT_CACHE_SIZE: usize = 128;
 pub struct Sqlite {
     pub(crate) path: PathBuf,
     pub(crate) connection: Connection,
-    /// None, unless the store's threads are started on it.
-    pub(crate) keys: KeyRing,
 }
 
 impl Sqlite {
@@ -69,15 +66,7 @@ impl Sqlite {
             return Err(SqliteError::UnknownFeatures { store: path.display().to_string(), features });
         }
         let declarations = declarations::load(&connection).map_err(failed)?;
-        Ok((Self { path, connection, keys: KeyRing::default() }, declarations))
-    }
-
-    /// Loads all switches and grants.
-    ///
-    /// # Errors
-    /// See [`SqliteError`].
-    pub(crate) fn control(&self) -> Result<Control, SqliteError> {
-        control::load(&self.connection).map_err(|source| SqliteError::of(&self.path, source))
+        Ok((Self { path, connection }, declarations))
     }
 }
 

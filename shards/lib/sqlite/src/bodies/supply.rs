@@ -11,6 +11,7 @@ use std::{
 };
 
 use queen_model::stored::StoredBody;
+use queen_storage::disk::is_out_of_space;
 
 use super::{
     file::{BodyFile, Place, padded},
@@ -55,7 +56,7 @@ impl Supply {
             return Ok(None);
         }
         match self.append(bodies) {
-            Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+            Err(error) if is_out_of_space(&error) => {
                 self.pause(&error);
                 Ok(None)
             }

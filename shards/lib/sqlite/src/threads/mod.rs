@@ -44,6 +44,7 @@ use crate::{
     disk::copy_on_write,
     error::SqliteError,
     file::Sqlite,
+    queries::control,
 };
 
 /// The handles of the threads. Dropping them waits until all jobs that were started are done. Each thread comes before
@@ -57,14 +58,15 @@ pub struct Threads {
 }
 
 impl Threads {
-    /// Opens the file as [`Sqlite::open_with`] does, and starts the store's threads on it.
+    /// Opens the file as [`Sqlite::open_with`] does, checks that the files of bodies belong to it, and starts the
+    /// store's threads on it.
     ///
     /// # Errors
     /// See [`SqliteError`].
     pub fn open(
         dir: &Path,
         features: Features,
-        files: FileOptions,
+        options: FileOptions,
         keys: KeyRing,
         tier: &Arc<Reader>,
         outcomes: Arc<Outcomes>,
@@ -73,27 +75,13 @@ impl Threads {
         copy_on_write::turn_off(dir);
         copy_on_write::guard_index(dir, true);
         let (file, declarations) = Sqlite::open_with(dir, features)?;
-        let control = file.control()?;
-        let (threads, maintainer) = Self::start(Sqlite { keys, ..file }, files, tier, outcomes)?;
-        Ok((threads, maintainer, (declarations, control)))
-    }
-
-    /// Checks that the files of bodies belong to the open database, and starts the threads.
-    ///
-    /// # Errors
-    /// If they do not, if the database cannot be opened again, or if a thread cannot be started.
-    fn start(
-        file: Sqlite,
-        options: FileOptions,
-        tier: &Arc<Reader>,
-        outcomes: Arc<Outcomes>,
-    ) -> Result<(Self, Maintainer), SqliteError> {
-        let (path, keys) = (file.path.clone(), file.keys.clone());
+        let path = file.path.clone();
+        let control = control::load(&file.connection).map_err(|source| SqliteError::of(&path, source))?;
         let directory = Directory::of(path.parent().expect("the file is in the data directory"));
         let leftovers = start::check(&file, &directory, options.accepts_loss)?;
         let (clock, open_files) = (Arc::new(Clock::new()), Arc::new(OpenFiles::new(directory.clone())));
         let status = Arc::new(Status::new(directory, options, Arc::clone(&outcomes)));
-        let writer = Writer::new(file, Arc::clone(&clock), Arc::clone(&outcomes), Arc::clone(&status))?;
+        let writer = Writer::new(file, keys.clone(), Arc::clone(&clock), Arc::clone(&outcomes), Arc::clone(&status))?;
         let last_restart = writer.last_restart();
         let writer = Worker::start("queen-write", move |orders| writer.serve(&orders))?;
         let (readers, reading) = Readers::start(&path, &open_files, tier, &outcomes, &clock, &keys)?;
@@ -102,7 +90,7 @@ impl Threads {
         let housekeeper = Housekeeper::open(&path, writers.clone(), open_files, Arc::clone(&outcomes))?;
         let (maintenance, jobs) = unbounded();
         let maintainer = Maintainer { jobs, reading, housekeeper, writers, outcomes };
-        Ok((Self { maintenance, readers, appender, writer, last_restart }, maintainer))
+        Ok((Self { maintenance, readers, appender, writer, last_restart }, maintainer, (declarations, control)))
     }
 
     /// Sends a job to the thread for its kind.

@@ -89,7 +89,8 @@ pub(crate) struct Writer {
 impl Writer {
     /// Prepares to write to an open file, and reports the space on its disk.
     pub(crate) fn new(
-        Sqlite { path, connection, keys }: Sqlite,
+        Sqlite { path, connection }: Sqlite,
+        keys: KeyRing,
         clock: Arc<Clock>,
         outcomes: Arc<Outcomes>,
         files: Arc<Status>,
