@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     epochs::LeaderEpochs,
-    request::{Head, TopicRow, TopicUpdate, Watermarks},
+    request::{Head, TopicRow, Watermarks},
 };
 use crate::{
     id::{PartitionId, QueueId},
@@ -188,15 +188,6 @@ pub struct TopicChanges {
     pub complete: bool,
     /// Kafka partitions that have a row.
     pub partitions: Vec<HeadJson>,
-}
-
-impl TopicChanges {
-    /// The update, with a version that the caller chooses: tags have no order.
-    #[must_use]
-    pub fn into_update(self, tenant: TenantId, version: u64) -> TopicUpdate {
-        let heads = self.partitions.into_iter().map(Head::from).collect();
-        TopicUpdate { row: self.queue.into_row(tenant), version, heads }
-    }
 }
 
 /// A [`Head`], and the name of its partition.
