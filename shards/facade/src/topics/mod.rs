@@ -124,10 +124,7 @@ pub(crate) async fn refresh(
         let backend = Rc::clone(&owner);
         async move { read::read(&backend, &key, scope, Duration::ZERO).await }
     };
-    match backend.topics.reads.join(&shared, read.clone()) {
-        Some(result) => result.await.expect("its task runs as long as the executor")?,
-        None => read(shared.clone()).await?,
-    }
+    backend.topics.reads.read(shared.clone(), read).await?;
     Ok(backend.look_at_view(&shared.0, |view| view.update(seen)))
 }
 
@@ -194,10 +191,7 @@ pub(crate) async fn list_topics(backend: &Rc<Backend>, credential: &Credential) 
         let backend = Rc::clone(&owner);
         async move { read_rows(&backend, &credential, None).await.map(Rc::<[TopicRow]>::from) }
     };
-    let rows = match backend.topics.lists.join(credential, read.clone()) {
-        Some(rows) => rows.await.expect("its task runs as long as the executor")?,
-        None => read(credential.clone()).await?,
-    };
+    let rows = backend.topics.lists.read(credential.clone(), read).await?;
     backend.topics.last_lists.borrow_mut().insert(credential.tenant, Rc::clone(&rows));
     Ok(Box::new(rows) as Box<dyn Deref<Target = [TopicRow]>>)
 }

@@ -50,6 +50,14 @@ impl<K: Clone + PartialEq + 'static, V: Clone + 'static> SharedReads<K, V> {
         Some(result)
     }
 
+    /// Reads a list: together with others if [`join`](Self::join) allows that, and otherwise alone.
+    pub async fn read<F: Future<Output = V> + 'static>(&self, list: K, read: impl Fn(K) -> F + Clone + 'static) -> V {
+        match self.join(&list, read.clone()) {
+            Some(result) => result.await.expect("its task runs as long as the shard"),
+            None => read(list).await,
+        }
+    }
+
     /// Reads a list again and again, until nobody waits for it.
     async fn serve<F: Future<Output = V>>(self, list: K, read: impl Fn(K) -> F) {
         while let Some(clients) = self.take_clients(&list) {
