@@ -11,7 +11,7 @@ use ring::digest::{Context, SHA256};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::QUEUES;
+use super::LOGIN_CHECK;
 use crate::{
     Backend,
     queen::{Answer, Call, Caller, Queen},
@@ -75,7 +75,7 @@ pub(super) async fn identify(queen: &Queen, token: &str, server_name: Option<&st
     }
     // A broker without authentication says this to anybody, also through a proxy that keeps tenants apart. All callers
     // are one only if nobody on the way wants a token.
-    match queen.send(Caller { token: None, server_name }, &Call::get(QUEUES)).await.ok().filter(is_settled) {
+    match queen.send(Caller { token: None, server_name }, &Call::get(LOGIN_CHECK)).await.ok().filter(is_settled) {
         Some(answer) if answer.is_success() => {
             Identity { label: outside_tenants(label(&["open"], server_name)), ..unnamed(true) }
         }

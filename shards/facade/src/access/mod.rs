@@ -36,7 +36,7 @@ use crate::{
 const LOG_TARGET: &str = "queen_data::facade::access";
 
 /// The route that checks a token. No queue has this id, so that a login costs the same however many there are.
-const QUEUES: &str = "/api/v1/resources/queues?view=topic&id=00000000-0000-4000-8000-000000000000";
+const LOGIN_CHECK: &str = "/api/v1/resources/queues?view=topic&id=00000000-0000-4000-8000-000000000000";
 
 /// Two reads that need the right to consume, and find nothing.
 const FETCH_PROBE: &str = r#"{"entries":[{"queue":"__queen_kafka_probe","partition":"0","offset":0}]}"#;
@@ -205,7 +205,7 @@ async fn verify(backend: Rc<Backend>, credential: Credential, known: Option<Iden
     let (queen, server_name) = (&backend.queen, credential.server_name.as_deref());
     let token = credential.token.as_deref().expect("only tokens are checked");
     let caller = Caller { token: Some(token), server_name };
-    let answer = queen.send(caller, &Call::get(QUEUES)).await?;
+    let answer = queen.send(caller, &Call::get(LOGIN_CHECK)).await?;
     match (answer.status, queen.refusal(caller, &answer)) {
         (401, Some(Refusal { cause, message })) => {
             return Err(Refusal::new(cause, format!("Queen does not accept the password as a token (401): {message}")));
