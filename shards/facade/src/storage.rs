@@ -30,6 +30,15 @@ use crate::{Backend, access, fetch, groups, produce, registry, topics, transacti
 /// A Queen behind its public routes, as one executor reaches it.
 pub(crate) struct HttpStorage(pub(crate) Rc<Backend>);
 
+/// Implements async methods of [`Storage`]. Each calls the function of its name in a module, with the backend first.
+macro_rules! forward {
+    ($($module:ident::$name:ident($($argument:ident: $type:ty),*) -> $output:ty;)*) => {$(
+        async fn $name(&self, $($argument: $type),*) -> $output {
+            $module::$name(&self.0, $($argument),*).await
+        }
+    )*};
+}
+
 impl Storage for HttpStorage {
     const AUTO_CREATIONS_MAX: usize = 100;
     const KEEPS_MEMBERS: bool = false;
@@ -39,43 +48,60 @@ impl Storage for HttpStorage {
     const SHARES_TOPICS: bool = false;
     const TOPICS_HAVE_WATERMARKS: bool = false;
 
-    async fn topic(&self, credential: &Credential, name: Arc<str>, seen: u64) -> Result<Option<TopicUpdate>, Refusal> {
-        topics::topic(&self.0, credential, name, seen).await
-    }
+    forward! {
+        topics::topic(credential: &Credential, name: Arc<str>, seen: u64) -> Result<Option<TopicUpdate>, Refusal>;
+        topics::wait_for_metadata(credential: &Credential, name: Arc<str>, seen: u64)
+            -> Result<Option<TopicUpdate>, Refusal>;
+        topics::topic_by_id(credential: &Credential, id: QueueId) -> Result<Option<TopicRow>, Refusal>;
+        topics::list_topics(credential: &Credential) -> Result<TopicList, Refusal>;
+        topics::create_topic(credential: &Credential, name: &str, options: QueueOptions)
+            -> Result<Option<QueueId>, Refusal>;
+        topics::configure_topic(credential: &Credential, queue: QueueRow, patch: OptionsPatch) -> Result<bool, Refusal>;
+        topics::delete_topic(credential: &Credential, name: Arc<str>) -> Result<bool, Refusal>;
+        topics::delete_records(credential: &Credential, deletion: RecordDeletion) -> Result<Vec<StartChange>, Refusal>;
+        topics::create_partitions(credential: &Credential, partitions: Vec<TopicPartition>)
+            -> Result<Vec<Option<PartitionId>>, Refusal>;
+        topics::partition_bytes(credential: &Credential, topic: &TopicRow) -> Result<HashMap<u32, u64>, Refusal>;
 
-    async fn watermarks(
-        &self,
-        credential: &Credential,
-        name: Arc<str>,
-        seen: u64,
-    ) -> Result<Option<TopicUpdate>, Refusal> {
-        fetch::watermarks(&self.0, credential, name, seen).await
-    }
+        fetch::watermarks(credential: &Credential, name: Arc<str>, seen: u64) -> Result<Option<TopicUpdate>, Refusal>;
+        fetch::wait_for_records(credential: &Credential, name: Arc<str>, seen: u64)
+            -> Result<Option<TopicUpdate>, Refusal>;
+        fetch::read(credential: &Credential, entries: Vec<ConsumeEntry>, max_bytes: usize)
+            -> Result<PerPartition<PartitionBatches>, Refusal>;
+        fetch::find_by_time(credential: &Credential, partition: TopicPartition, id: PartitionId, target: TimeTarget)
+            -> Result<Result<TimedOffset, PartitionError>, Refusal>;
 
-    async fn wait_for_metadata(
-        &self,
-        credential: &Credential,
-        name: Arc<str>,
-        seen: u64,
-    ) -> Result<Option<TopicUpdate>, Refusal> {
-        topics::wait_for_metadata(&self.0, credential, name, seen).await
-    }
+        access::authenticate(login: Login<'_>) -> Result<Bearer, Refusal>;
+        access::is_still_valid(credential: &Credential) -> bool;
+        access::may_consume(credential: &Credential) -> Result<(), Refusal>;
 
-    async fn wait_for_records(
-        &self,
-        credential: &Credential,
-        name: Arc<str>,
-        seen: u64,
-    ) -> Result<Option<TopicUpdate>, Refusal> {
-        fetch::wait_for_records(&self.0, credential, name, seen).await
-    }
+        groups::group(credential: &Credential, name: &str) -> Result<Option<Presence>, Refusal>;
+        groups::list_groups(credential: &Credential) -> Result<GroupList, Refusal>;
+        groups::offsets(credential: &Credential, group: GroupId, queues: Option<Vec<QueueId>>)
+            -> Result<Vec<StoredOffsets>, Refusal>;
+        groups::take_group(credential: &Credential, takeover: Takeover) -> Result<Result<TakenGroup, Fenced>, Refusal>;
+        groups::write_group(credential: &Credential, write: GroupWrite)
+            -> Result<Result<GroupWritten, Fenced>, Refusal>;
+        groups::delete_group(credential: &Credential, name: Arc<str>) -> Result<(), Refusal>;
+        groups::idle_groups(after: Option<GroupId>, with_offsets: Option<Duration>, without_offsets: Duration)
+            -> Result<Vec<GroupId>, Refusal>;
 
-    async fn topic_by_id(&self, credential: &Credential, id: QueueId) -> Result<Option<TopicRow>, Refusal> {
-        topics::topic_by_id(&self.0, credential, id).await
-    }
+        transactions::unstable_offsets(credential: &Credential, group: GroupId) -> Result<UnstableOffsets, Refusal>;
+        transactions::stage_offsets(credential: &Credential, offsets: StagedOffsets)
+            -> Result<Result<Staging, Fenced>, Refusal>;
+        transactions::has_transactions(credential: &Credential) -> Result<bool, Refusal>;
+        transactions::transact(credential: &Credential, request: TransactionRequest)
+            -> Result<TransactionAnswer, Refusal>;
+        transactions::transaction(credential: &Credential, id: TransactionalId)
+            -> Result<Option<TransactionRow>, Refusal>;
+        transactions::list_transactions(credential: &Credential, after: Option<Arc<str>>)
+            -> Result<Vec<ListedTransaction>, Refusal>;
 
-    async fn list_topics(&self, credential: &Credential) -> Result<TopicList, Refusal> {
-        topics::list_topics(&self.0, credential).await
+        produce::producers(credential: &Credential, partition: TopicPartition)
+            -> Result<Option<Vec<ActiveProducer>>, Refusal>;
+
+        registry::renew_node(cluster: &str, row: NodeRow) -> Result<Vec<NodeRow>, Refusal>;
+        registry::remove_node(cluster: &str, row: NodeRow) -> Result<(), Refusal>;
     }
 
     fn last_topic(&self, credential: &Credential, name: &Arc<str>) -> Option<TopicUpdate> {
@@ -86,75 +112,20 @@ impl Storage for HttpStorage {
         topics::last_topics(&self.0, tenant)
     }
 
-    async fn create_topic(
-        &self,
-        credential: &Credential,
-        name: &str,
-        options: QueueOptions,
-    ) -> Result<Option<QueueId>, Refusal> {
-        topics::create_topic(&self.0, credential, name, options).await
-    }
-
-    async fn configure_topic(
-        &self,
-        credential: &Credential,
-        queue: QueueRow,
-        patch: OptionsPatch,
-    ) -> Result<bool, Refusal> {
-        topics::configure_topic(&self.0, credential, queue, patch).await
-    }
-
-    async fn delete_topic(&self, credential: &Credential, name: Arc<str>) -> Result<bool, Refusal> {
-        topics::delete_topic(&self.0, credential, name).await
-    }
-
-    async fn delete_records(
-        &self,
-        credential: &Credential,
-        deletion: RecordDeletion,
-    ) -> Result<Vec<StartChange>, Refusal> {
-        topics::delete_records(&self.0, credential, deletion).await
-    }
-
-    async fn create_partitions(
-        &self,
-        credential: &Credential,
-        partitions: Vec<TopicPartition>,
-    ) -> Result<Vec<Option<PartitionId>>, Refusal> {
-        topics::create_partitions(&self.0, credential, partitions).await
-    }
-
-    async fn partition_bytes(&self, credential: &Credential, topic: &TopicRow) -> Result<HashMap<u32, u64>, Refusal> {
-        topics::partition_bytes(&self.0, credential, topic).await
-    }
-
     fn anonymous(&self, server_name: Option<&str>) -> Credential {
         access::anonymous(&self.0, server_name)
-    }
-
-    async fn authenticate(&self, login: Login<'_>) -> Result<Bearer, Refusal> {
-        access::authenticate(&self.0, login).await
-    }
-
-    async fn is_still_valid(&self, credential: &Credential) -> bool {
-        access::is_still_valid(&self.0, credential).await
-    }
-
-    async fn may_consume(&self, credential: &Credential) -> Result<(), Refusal> {
-        access::may_consume(&self.0, credential).await
     }
 
     fn note_group(&self, credential: &Credential, name: &str) {
         access::note_group(&self.0, credential, name);
     }
 
-    fn charge(&self, tenant: TenantId, usage: DurableUsage) -> Debt {
-        access::charge(&self.0, tenant, usage)
+    /// The facade keeps no rates. Queen answers 429 to a tenant that is over them.
+    fn charge(&self, _: TenantId, _: DurableUsage) -> Debt {
+        Debt::default()
     }
 
-    fn refund(&self, tenant: TenantId, usage: DurableUsage) {
-        access::refund(&self.0, tenant, usage);
-    }
+    fn refund(&self, _: TenantId, _: DurableUsage) {}
 
     fn append(
         &self,
@@ -166,128 +137,7 @@ impl Storage for HttpStorage {
         produce::append(&self.0, credential, transaction, parts, timeout)
     }
 
-    async fn read(
-        &self,
-        credential: &Credential,
-        entries: Vec<ConsumeEntry>,
-        max_bytes: usize,
-    ) -> Result<PerPartition<PartitionBatches>, Refusal> {
-        fetch::read(&self.0, credential, entries, max_bytes).await
-    }
-
-    async fn find_by_time(
-        &self,
-        credential: &Credential,
-        partition: TopicPartition,
-        id: PartitionId,
-        target: TimeTarget,
-    ) -> Result<Result<TimedOffset, PartitionError>, Refusal> {
-        fetch::find_by_time(&self.0, credential, partition, id, target).await
-    }
-
-    async fn group(&self, credential: &Credential, name: &str) -> Result<Option<Presence>, Refusal> {
-        groups::group(&self.0, credential, name).await
-    }
-
-    async fn list_groups(&self, credential: &Credential) -> Result<GroupList, Refusal> {
-        groups::list_groups(&self.0, credential).await
-    }
-
-    async fn offsets(
-        &self,
-        credential: &Credential,
-        group: GroupId,
-        queues: Option<Vec<QueueId>>,
-    ) -> Result<Vec<StoredOffsets>, Refusal> {
-        groups::offsets(&self.0, credential, group, queues).await
-    }
-
-    async fn unstable_offsets(&self, credential: &Credential, group: GroupId) -> Result<UnstableOffsets, Refusal> {
-        transactions::unstable_offsets(&self.0, credential, group).await
-    }
-
-    async fn stage_offsets(
-        &self,
-        credential: &Credential,
-        offsets: StagedOffsets,
-    ) -> Result<Result<Staging, Fenced>, Refusal> {
-        transactions::stage_offsets(&self.0, credential, offsets).await
-    }
-
-    async fn take_group(
-        &self,
-        credential: &Credential,
-        takeover: Takeover,
-    ) -> Result<Result<TakenGroup, Fenced>, Refusal> {
-        groups::take_group(&self.0, credential, takeover).await
-    }
-
-    async fn write_group(
-        &self,
-        credential: &Credential,
-        write: GroupWrite,
-    ) -> Result<Result<GroupWritten, Fenced>, Refusal> {
-        groups::write_group(&self.0, credential, write).await
-    }
-
     fn release_group(&self, group: &GroupId) {
         groups::release_group(&self.0, group);
-    }
-
-    async fn delete_group(&self, credential: &Credential, name: Arc<str>) -> Result<(), Refusal> {
-        groups::delete_group(&self.0, credential, name).await
-    }
-
-    async fn idle_groups(
-        &self,
-        after: Option<GroupId>,
-        with_offsets: Option<Duration>,
-        without_offsets: Duration,
-    ) -> Result<Vec<GroupId>, Refusal> {
-        groups::idle_groups(&self.0, after, with_offsets, without_offsets).await
-    }
-
-    async fn has_transactions(&self, credential: &Credential) -> Result<bool, Refusal> {
-        transactions::has_transactions(&self.0, credential).await
-    }
-
-    async fn transact(
-        &self,
-        credential: &Credential,
-        request: TransactionRequest,
-    ) -> Result<TransactionAnswer, Refusal> {
-        transactions::transact(&self.0, credential, request).await
-    }
-
-    async fn transaction(
-        &self,
-        credential: &Credential,
-        id: TransactionalId,
-    ) -> Result<Option<TransactionRow>, Refusal> {
-        transactions::transaction(&self.0, credential, id).await
-    }
-
-    async fn list_transactions(
-        &self,
-        credential: &Credential,
-        after: Option<Arc<str>>,
-    ) -> Result<Vec<ListedTransaction>, Refusal> {
-        transactions::list_transactions(&self.0, credential, after).await
-    }
-
-    async fn producers(
-        &self,
-        credential: &Credential,
-        partition: TopicPartition,
-    ) -> Result<Option<Vec<ActiveProducer>>, Refusal> {
-        produce::producers(&self.0, credential, partition).await
-    }
-
-    async fn renew_node(&self, cluster: &str, row: NodeRow) -> Result<Vec<NodeRow>, Refusal> {
-        registry::renew_node(&self.0, cluster, row).await
-    }
-
-    async fn remove_node(&self, cluster: &str, row: NodeRow) -> Result<(), Refusal> {
-        registry::remove_node(&self.0, cluster, row).await
     }
 }

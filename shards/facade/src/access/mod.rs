@@ -10,11 +10,10 @@ mod verdicts;
 use std::{cell::RefCell, rc::Rc, sync::Arc};
 
 use queen_auth::Roles;
-use queen_contracts::DurableUsage;
 use queen_fabric::{ShardId, slice};
 use queen_ids::TenantId;
 use queen_listener::kafka::{
-    storage::{Bearer, Cause, Credential, Debt, Login, Refusal},
+    storage::{Bearer, Cause, Credential, Login, Refusal},
     unix_ms,
 };
 use queen_wire::kafka::error_message;
@@ -134,13 +133,6 @@ pub(crate) fn note_group(backend: &Rc<Backend>, credential: &Credential, name: &
     });
     queen_runtime::spawn_local(noted).detach();
 }
-
-/// The facade keeps no rates. Queen answers 429 to a tenant that is over them.
-pub(crate) fn charge(_: &Rc<Backend>, _: TenantId, _: DurableUsage) -> Debt {
-    Debt::default()
-}
-
-pub(crate) fn refund(_: &Rc<Backend>, _: TenantId, _: DurableUsage) {}
 
 fn forwarded<'a>(backend: &Backend, server_name: Option<&'a str>) -> Option<&'a str> {
     server_name.filter(|_| backend.config.queen.forwards_server_name())
