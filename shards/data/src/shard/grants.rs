@@ -133,6 +133,7 @@ impl Credit {
 }
 
 /// The switches and grants as this shard applies them.
+#[derive(Default)]
 pub(crate) struct Grants {
     /// The version of `latest`. 0 until the store was read for the first time.
     version: Cell<u64>,
@@ -147,16 +148,6 @@ pub(crate) struct Grants {
 }
 
 impl Grants {
-    pub(crate) fn new() -> Self {
-        Self {
-            version: Cell::new(0),
-            latest: RefCell::default(),
-            in_force: RefCell::default(),
-            credits: RefCell::default(),
-            waiting: RefCell::default(),
-        }
-    }
-
     /// Whether ephemeral queues are served.
     pub(crate) fn is_ephemeral_enabled(&self) -> bool {
         self.latest.borrow().ephemeral_enabled

@@ -2,83 +2,61 @@
 
 use std::cell::Cell;
 
-/// Makes [`KeyOpKind`] and the names of the operations.
-macro_rules! kinds {
-    ($($kind:ident $name:literal,)*) => {
-        /// The kind of an operation on keys.
+/// Makes an enum whose variants have names.
+macro_rules! named {
+    ($(#[$doc:meta])* $type:ident { $($(#[$variant_doc:meta])* $variant:ident $name:literal,)* }) => {
+        $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub(crate) enum KeyOpKind {
-            $($kind,)*
+        pub(crate) enum $type {
+            $($(#[$variant_doc])* $variant,)*
         }
 
-        impl KeyOpKind {
-            pub(crate) const ALL: [Self; [$($name),*].len()] = [$(Self::$kind),*];
+        impl $type {
+            pub(crate) const ALL: [Self; [$($name),*].len()] = [$(Self::$variant),*];
 
-            /// Its name in requests, responses and metrics.
+            /// Its name in metrics. An operation has the same in requests and responses.
             pub(crate) const fn as_str(self) -> &'static str {
                 match self {
-                    $(Self::$kind => $name,)*
+                    $(Self::$variant => $name,)*
                 }
             }
         }
     };
 }
 
-kinds! {
-    Get "get",
-    GetMany "getMany",
-    GetPrefix "getPrefix",
-    Put "put",
-    PutIfAbsent "putIfAbsent",
-    Delete "delete",
-    Increment "incr",
-    Check "check",
-}
-
-/// The kind of an operation on a lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LockOpKind {
-    Acquire,
-    Renew,
-    Release,
-    Get,
-}
-
-impl LockOpKind {
-    pub(crate) const ALL: [Self; 4] = [Self::Acquire, Self::Renew, Self::Release, Self::Get];
-
-    /// Its name in requests, responses and metrics.
-    pub(crate) const fn as_str(self) -> &'static str {
-        match self {
-            Self::Acquire => "acquire",
-            Self::Renew => "renew",
-            Self::Release => "release",
-            Self::Get => "get",
-        }
+named! {
+    /// The kind of an operation on keys.
+    KeyOpKind {
+        Get "get",
+        GetMany "getMany",
+        GetPrefix "getPrefix",
+        Put "put",
+        PutIfAbsent "putIfAbsent",
+        Delete "delete",
+        Increment "incr",
+        Check "check",
     }
 }
 
-/// What became of an operation on keys or on a lock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum KeyOutcome {
-    /// It was a read, or it had an effect.
-    Applied,
-    /// It had no effect: the key was not as expected, or another part of the call failed.
-    Rejected,
-    /// The store did not serve it.
-    Failed,
+named! {
+    /// The kind of an operation on a lock.
+    LockOpKind {
+        Acquire "acquire",
+        Renew "renew",
+        Release "release",
+        Get "get",
+    }
 }
 
-impl KeyOutcome {
-    pub(crate) const ALL: [Self; 3] = [Self::Applied, Self::Rejected, Self::Failed];
-
-    /// Its name in the metrics.
-    pub(crate) const fn as_str(self) -> &'static str {
-        match self {
-            Self::Applied => "applied",
-            Self::Rejected => "rejected",
-            Self::Failed => "error",
-        }
+named! {
+    /// What became of an operation on keys or on a lock.
+    KeyOutcome {
+        /// It was a read, or it had an effect.
+        Applied "applied",
+        /// It had no effect: the key was not as expected, or another part of the call failed.
+        Rejected "rejected",
+        /// The store did not serve it.
+        Failed "error",
     }
 }
 

@@ -133,7 +133,7 @@ pub(crate) struct RouteTimes {
 }
 
 /// The counters of a shard.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Metrics {
     requests: Cell<u64>,
     malformed: Cell<u64>,
@@ -172,28 +172,7 @@ fn add(counter: &Cell<u64>, n: u64) {
 
 impl Metrics {
     pub(crate) fn new(routes: usize) -> Self {
-        Self {
-            requests: Cell::default(),
-            malformed: Cell::default(),
-            accepted: Cell::default(),
-            refused: Cell::default(),
-            accept_errors: Cell::default(),
-            failed_handshakes: Cell::default(),
-            slow_readers: Cell::default(),
-            stalls: Cell::default(),
-            longest_turn_us: Cell::default(),
-            lag_us: Cell::default(),
-            lag_samples: Cell::default(),
-            forwarded: Cell::default(),
-            durable_pushed: Cell::default(),
-            durable_popped: Cell::default(),
-            durable_acked: Cell::default(),
-            transactions: Default::default(),
-            keys: KeyCounters::default(),
-            durable_parked: Cell::default(),
-            stored_by_hour: RefCell::default(),
-            times: RefCell::new(vec![Times::default(); routes]),
-        }
+        Self { times: RefCell::new(vec![Times::default(); routes]), ..Self::default() }
     }
 
     /// Records that a request was answered. `route` is the route's index, and `took` the time since the request was

@@ -130,7 +130,7 @@ impl Shard {
             outlet: ResponseSink::new(&node, lanes.clone()),
             store: StoreLane::new(init.store.open()),
             mesh: MeshLane::new(init.mesh.open()),
-            grants: Grants::new(),
+            grants: Grants::default(),
             metrics: Metrics::new(routes),
             live: live::Live::default(),
             slow: SlowRequests::new(lanes.id(), Duration::from_micros(config.slow_threshold_us)),
