@@ -1,7 +1,7 @@
 //! Dispatching requests. The connection passes every complete request to [`Edge::handle`], which finds the route,
 //! checks the caller, determines the tenant, and calls the handler.
 
-use std::{cell::Cell, net::SocketAddr, rc::Rc, time::Instant};
+use std::{borrow::Cow, cell::Cell, net::SocketAddr, rc::Rc, time::Instant};
 
 use queen_auth::Identity;
 use queen_ephemeral::Millis;
@@ -11,6 +11,7 @@ use queen_runtime as rt;
 use queen_wire::{
     body::Context,
     http::{Method, Request},
+    target::Query,
 };
 
 use crate::{
@@ -85,6 +86,11 @@ impl Context for &Call<'_> {
 }
 
 impl Call<'_> {
+    /// The value of a query parameter that may be given only once. Ephemeral routes have another error code.
+    pub(crate) fn parameter(&self, name: &'static str) -> Result<Option<Cow<'_, str>>, ApiError> {
+        Query::new(self.request.query).once(name).map_err(ApiError::bad_request)
+    }
+
     /// Adds header lines to the response, each beginning with CRLF.
     pub(crate) fn add_header_lines(&self, lines: &str) {
         self.header_lines.set(self.header_lines.take() + lines);
@@ -126,8 +132,7 @@ impl Call<'_> {
         let (sender, receiver) = reply_channel();
         let task = task(sender.stop_signal());
         rt::spawn_local(async move { sender.send(task.await.unwrap_or_else(Reply::from)) }).detach();
-        let (work, frame) = (Work::Task(receiver), self.frame.clone());
-        HandlerOutcome::Pending(PendingResponse { work, frame, waits: WaitKind::ForStore, queue: Box::default() })
+        self.waiting(Work::Task(receiver), self.frame.route)
     }
 }
 

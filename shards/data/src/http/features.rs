@@ -12,7 +12,7 @@ use crate::{
     http::{
         Edge,
         dispatch::{Call, HandlerOutcome},
-        reply::Reply,
+        reply::{Reply, append_array},
         routes::Route,
     },
     shard::error::{ApiError, Code},
@@ -27,13 +27,11 @@ impl Edge {
         };
         self.ask_control(call, ask, |control, _| {
             Reply::object(200, |body| {
-                member(body, "features").array(Feature::ALL, |feature, value| {
-                    value.object(|body| {
-                        member(body, "name").plain(feature.name());
-                        member(body, "enabled").boolean(control.features.contains(feature));
-                        member(body, "disabling").boolean(control.leaving.contains(feature));
-                        member(body, "description").text(feature.description());
-                    });
+                append_array(body, "features", Feature::ALL, |body, feature| {
+                    member(body, "name").plain(feature.name());
+                    member(body, "enabled").boolean(control.features.contains(feature));
+                    member(body, "disabling").boolean(control.leaving.contains(feature));
+                    member(body, "description").text(feature.description());
                 });
             })
         })
@@ -41,7 +39,7 @@ impl Edge {
 }
 
 fn change_in_body(call: &Call<'_>) -> Result<ControlAsk, ApiError> {
-    match parse_features(call.request.body, call).map_err(|error| ApiError::bad_request(&error))? {
+    match parse_features(call.request.body, call).map_err(ApiError::bad_request)? {
         FeatureChange::Enable(names) => known("enable", names).map(ControlAsk::Enable),
         FeatureChange::Disable(names) => {
             let features = known("disable", names)?;

@@ -12,7 +12,10 @@ use queen_wire::{
     response::{self, ContentType},
 };
 
-use crate::shard::error::{ApiError, Code};
+use crate::{
+    http::connection::{Frame, ResponseBuffer},
+    shard::error::{ApiError, Code},
+};
 
 /// The `hint` in the error for a pop whose path has no queue where it belongs.
 pub(crate) const POP_HINT: &str = "GET /api/v1/pop/queue/NAME takes messages from a queue";
@@ -46,16 +49,20 @@ impl Reply {
         Self::json(status, body)
     }
 
+    /// The same for an error whose body has a form of its own, or for a 200 if there is no code.
+    pub(crate) fn with_code(code: Option<Code>, append: impl FnOnce(&mut Vec<u8>)) -> Self {
+        let reply = Self::object(code.map_or(200, Code::status), append);
+        Self { code, retry_after_s: code.and_then(Code::retry_after_s), ..reply }
+    }
+
     pub(crate) fn no_such_route(path: &str) -> Self {
-        let code = Code::NoSuchRoute;
-        let reply = Self::object(code.status(), |body| {
+        Self::with_code(Some(Code::NoSuchRoute), |body| {
             member(body, "error").plain("Not Found");
-            member(body, "code").plain(code.word());
+            member(body, "code").plain(Code::NoSuchRoute.word());
             if path.starts_with("/api/v1/pop/") {
                 member(body, "hint").plain(POP_HINT);
             }
-        });
-        Self { code: Some(code), ..reply }
+        })
     }
 
     pub(crate) fn method_not_allowed(allow: &'static str) -> Self {
@@ -75,6 +82,23 @@ impl From<ApiError> for Reply {
         reply.code = Some(error.code);
         reply
     }
+}
+
+impl ResponseBuffer {
+    /// Writes a response with a JSON object. `append` writes its members.
+    pub(crate) fn object(&mut self, frame: &Frame, status: u16, append: impl FnOnce(&mut Vec<u8>)) {
+        self.with_body(frame, status, |body| Value::new(body).object(append));
+    }
+}
+
+/// Appends an array member with an object for each item. `append` writes its members.
+pub(crate) fn append_array<T>(
+    body: &mut Vec<u8>,
+    name: &str,
+    items: impl IntoIterator<Item = T>,
+    mut append: impl FnMut(&mut Vec<u8>, T),
+) {
+    member(body, name).array(items, |item, value| value.object(|body| append(body, item)));
 }
 
 /// The task's end of a reply channel.

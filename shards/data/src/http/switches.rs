@@ -25,7 +25,7 @@ impl Edge {
         if call.frame.route == Route::KeysTimersState {
             return self.ask_control(call, ControlAsk::Load, |control, _| reply(control));
         }
-        let body = parse_key_timer_switches(call.request.body, call).map_err(|fault| ApiError::bad_request(&fault))?;
+        let body = parse_key_timer_switches(call.request.body, call).map_err(ApiError::bad_request)?;
         let given =
             [(Switch::Keys, body.keys), (Switch::TimersSchedule, body.schedule), (Switch::TimersFire, body.fire)];
         let edge = Rc::clone(self);

@@ -21,7 +21,7 @@ use crate::{
         connection::ResponseBuffer,
         dispatch::{Call, HandlerOutcome},
         features::older_brokers,
-        reply::Reply,
+        reply::{Reply, append_array},
         routes::Route,
     },
     shard::error::{ApiError, Code},
@@ -65,8 +65,8 @@ impl Edge {
             let mut tenants: Vec<_> = control.grants.keys().copied().collect();
             tenants.sort_unstable();
             Reply::object(200, |body| {
-                member(body, "grants").array(&tenants, |tenant, value| {
-                    value.object(|body| append_grant(body, *tenant, &control.grants[tenant]));
+                append_array(body, "grants", &tenants, |body, tenant| {
+                    append_grant(body, *tenant, &control.grants[tenant])
                 });
                 member(body, "count").number(tenants.len() as u64);
             })
@@ -78,7 +78,7 @@ impl Edge {
         let tenant = call.tenant_in_path()?;
         match call.frame.route {
             Route::PutQuota => {
-                let body = parse_grant(call.request.body, call).map_err(|error| ApiError::bad_request(&error))?;
+                let body = parse_grant(call.request.body, call).map_err(ApiError::bad_request)?;
                 if tenant == TenantId::DEFAULT {
                     let message = "`tenant` is the default tenant, which needs no grant: only the node's limits apply";
                     return Err(ApiError::new(Code::BadRequest, message));
@@ -205,7 +205,7 @@ impl Edge {
 
     /// Reads the new value of a switch from the body, and makes the request to the store that sets it.
     fn put_switch(&self, call: &Call<'_>, switch: Switch) -> Result<ControlAsk, ApiError> {
-        let on = parse_switch(call.request.body, call).map_err(|error| ApiError::bad_request(&error))?;
+        let on = parse_switch(call.request.body, call).map_err(ApiError::bad_request)?;
         Ok(ControlAsk::Set(switch, on))
     }
 }

@@ -278,7 +278,7 @@ impl From<BodyError> for ApiError {
 
 impl ApiError {
     /// The body or query of a durable request, or of an operator's, is invalid.
-    pub(crate) fn bad_request(error: &BodyError) -> Self {
+    pub(crate) fn bad_request(error: impl fmt::Display) -> Self {
         Self::new(Code::BadRequest, error.to_string())
     }
 

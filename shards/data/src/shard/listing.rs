@@ -10,7 +10,7 @@ use queen_wire::peer::{DepthShare, QueueShare};
 use crate::shard::{
     Shard,
     error::ApiError,
-    protocol::{Answer, Ask, DepthAsk, Piece, ScanAsk},
+    protocol::{Answer, Ask, DepthAsk, Piece, ScanAsk, payload_of},
 };
 
 /// The part of the listing that a request asks for.
@@ -39,10 +39,7 @@ impl Shard {
                     rt::yield_now().await;
                     self.scan_here(&ask)
                 } else {
-                    match self.ask(id, Ask::Scan(Box::new(ask)))?.await.answer {
-                        Answer::Piece(piece) => *piece,
-                        other => unreachable!("asked for a piece of the listing, got {other:?}"),
-                    }
+                    *payload_of!(Answer::Piece, self.ask(id, Ask::Scan(Box::new(ask)))?.await.answer)
                 };
                 from = piece.next;
                 listing.add(piece);
@@ -54,10 +51,7 @@ impl Shard {
     /// The depth of a queue on this node. `None` if the queue is not here.
     pub(crate) async fn depth_of(&self, ask: &DepthAsk) -> Result<Option<DepthShare>, ApiError> {
         let owner = self.owner(ask.key.tenant, &ask.key.queue);
-        match self.ask(owner, Ask::Depth(Box::new(ask.clone())))?.await.answer {
-            Answer::Depth(share) => Ok(*share),
-            other => unreachable!("asked for a depth, got {other:?}"),
-        }
+        Ok(*payload_of!(Answer::Depth, self.ask(owner, Ask::Depth(Box::new(ask.clone())))?.await.answer))
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
 use queen_contracts::mesh::{MeshAnswer, MeshAsk, MeshProtocol, Report, mesh_role_id};
 use queen_fabric::{members::Members, port::Port};
 
-use crate::shard::error::ApiError;
+use crate::shard::{error::ApiError, protocol::payload_of};
 
 /// The lane to the mesh role, and the members that it has reported.
 pub(crate) struct MeshLane {
@@ -37,9 +37,6 @@ impl MeshLane {
     pub(crate) async fn report(&self) -> Result<Report, ApiError> {
         let asked = self.port.ask(mesh_role_id(self.port.shards()), MeshAsk::Report);
         let asked = asked.map_err(|_| ApiError::overloaded("The lane to the mesh is full"))?;
-        match asked.await.answer {
-            MeshAnswer::Report(report) => Ok(*report),
-            other => unreachable!("asked for a report, got {other:?}"),
-        }
+        Ok(*payload_of!(MeshAnswer::Report, asked.await.answer))
     }
 }

@@ -27,6 +27,17 @@ use crate::shard::{
     reply::PopResult,
 };
 
+/// The payload of an answer from another shard or role. Its request can only be answered with this variant.
+macro_rules! payload_of {
+    ($variant:path, $answer:expr) => {
+        match $answer {
+            $variant(payload) => payload,
+            other => unreachable!("expected {}, got {other:?}", stringify!($variant)),
+        }
+    };
+}
+pub(crate) use payload_of;
+
 /// The protocol between data shards.
 #[derive(Debug)]
 pub struct DataProtocol;

@@ -40,8 +40,7 @@ enum Form {
 
 impl Edge {
     pub(crate) fn durable_ack(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        let acks = parse_ack(call.request.body, call);
-        let acks = acks.map_err(|fault| ApiError::bad_request(&fault))?;
+        let acks = parse_ack(call.request.body, call).map_err(ApiError::bad_request)?;
         self.send_acks(call, acks, Form::Single)
     }
 
@@ -50,8 +49,7 @@ impl Edge {
         call: &Call<'_>,
         out: &mut ResponseBuffer,
     ) -> Result<HandlerOutcome, ApiError> {
-        let acks = parse_ack_batch(call.request.body, call);
-        let acks = acks.map_err(|fault| ApiError::bad_request(&fault))?;
+        let acks = parse_ack_batch(call.request.body, call).map_err(ApiError::bad_request)?;
         if acks.acks.is_empty() {
             out.with_body(&call.frame, 200, |body| body.extend_from_slice(b"[]"));
             return Ok(HandlerOutcome::Done);

@@ -6,16 +6,14 @@ use queen_contracts::queries::reads::ListChanged;
 use queen_fabric::slice;
 use queen_ids::TenantId;
 use queen_model::read::{ChangedEntry, ChangedPartitions, ChangedRow};
-use queen_wire::{
-    durable::parse_changed,
-    json::write::{Value, member},
-};
+use queen_wire::{durable::parse_changed, json::write::member};
 
 use crate::{
     http::{
         Edge,
         connection::{Frame, ResponseBuffer},
         dispatch::{Call, HandlerOutcome},
+        reply::append_array,
     },
     shard::error::ApiError,
 };
@@ -39,8 +37,7 @@ struct Entry {
 
 impl Edge {
     pub(crate) fn changed_partitions(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        let entries = parse_changed(call.request.body, call);
-        let entries = entries.map_err(|fault| ApiError::bad_request(&fault))?;
+        let entries = parse_changed(call.request.body, call).map_err(ApiError::bad_request)?;
         let tenant = call.tenant;
         let (mut planned, mut asked) = (Vec::with_capacity(entries.len()), Vec::with_capacity(entries.len()));
         // The entries share one response. Those that get less than their limit have a `next`.
@@ -77,36 +74,30 @@ impl ChangedPlan {
     /// `200 {"safeTime","safeTimeDegraded","entries":[{"queue","partitions","next"} or {"queue","error"}, …]}`.
     fn write(&self, found: &ChangedPartitions, frame: &Frame, out: &mut ResponseBuffer) {
         let mut pages = found.entries.iter();
-        out.with_body(frame, 200, |body| {
-            Value::new(body).object(|body| {
-                member(body, "safeTime").time_with_us(found.safe_us);
-                member(body, "safeTimeDegraded").boolean(false);
-                member(body, "entries").array(&self.entries, |entry, value| {
-                    value.object(|body| {
-                        member(body, "queue").text(&entry.queue);
-                        if entry.bad_cursor {
-                            return member(body, "error").plain("BAD_CURSOR");
-                        }
-                        match pages.next().and_then(Option::as_ref) {
-                            Some(rows) => self.append_page(body, entry, rows),
-                            None => member(body, "error").plain(super::UNKNOWN),
-                        }
-                    });
-                });
+        out.object(frame, 200, |body| {
+            member(body, "safeTime").time_with_us(found.safe_us);
+            member(body, "safeTimeDegraded").boolean(false);
+            append_array(body, "entries", &self.entries, |body, entry| {
+                member(body, "queue").text(&entry.queue);
+                if entry.bad_cursor {
+                    return member(body, "error").plain("BAD_CURSOR");
+                }
+                match pages.next().and_then(Option::as_ref) {
+                    Some(rows) => self.append_page(body, entry, rows),
+                    None => member(body, "error").plain(super::UNKNOWN),
+                }
             });
         });
     }
 
     fn append_page(&self, body: &mut Vec<u8>, entry: &Entry, rows: &[ChangedRow]) {
-        member(body, "partitions").array(rows, |row, value| {
-            value.object(|body| {
-                member(body, "name").text(&row.name);
-                member(body, "id").plain(row.id.text());
-                // -1 if the partition has never had a message.
-                member(body, "lastOffset").signed(row.next as i64 - 1);
-                member(body, "logStart").number(row.log_start);
-                member(body, "lastWriteAt").time_with_us(row.stamp_us);
-            });
+        append_array(body, "partitions", rows, |body, row| {
+            member(body, "name").text(&row.name);
+            member(body, "id").plain(row.id.text());
+            // -1 if the partition has never had a message.
+            member(body, "lastOffset").signed(row.next as i64 - 1);
+            member(body, "logStart").number(row.log_start);
+            member(body, "lastWriteAt").time_with_us(row.stamp_us);
         });
         let last = rows.last().filter(|_| rows.len() >= entry.limit as usize);
         member(body, "next").or_null(last, |value, last| {

@@ -19,14 +19,13 @@ use queen_model::{
 };
 use queen_wire::{
     durable::{self, Given, Number, Switch, parse_configure},
-    json::write::{Value, member},
+    json::write::member,
 };
 
 use super::{Plan, queue_ids::parse_optional_id};
 use crate::{
     http::{
         Edge,
-        connection::{Frame, ResponseBuffer},
         dispatch::{Call, HandlerOutcome},
         reply::Reply,
     },
@@ -48,8 +47,7 @@ pub(super) struct ConfigurePlan {
 
 impl Edge {
     pub(crate) fn durable_configure(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        let configure = parse_configure(call.request.body, call);
-        let configure = configure.map_err(|fault| ApiError::bad_request(&fault))?;
+        let configure = parse_configure(call.request.body, call).map_err(ApiError::bad_request)?;
         let (tenant, queue, if_absent) = (call.tenant, Arc::from(&*configure.queue), configure.conditions.if_absent);
         let id = parse_optional_id("ifQueueId", configure.conditions.queue_id.as_deref())?;
         let patch = Box::new(patch(configure)?);
@@ -165,7 +163,7 @@ fn topic_configs(given: &durable::KafkaConfigs<'_>) -> Result<Vec<(String, Optio
             Some(value) => config::set(&mut checked, name, Some(value)),
             None => config::alter(&mut checked, name, DELETE, None),
         };
-        let invalid = |message| ApiError::new(Code::BadRequest, format!("in `kafkaConfigs`: {message}"));
+        let invalid = |message| ApiError::bad_request(format!("in `kafkaConfigs`: {message}"));
         result.map_err(|error| invalid(error.message.unwrap_or_default()))?;
         Ok((name.to_string(), checked.remove(&**name)))
     });
@@ -174,8 +172,8 @@ fn topic_configs(given: &durable::KafkaConfigs<'_>) -> Result<Vec<(String, Optio
 
 fn patch(configure: durable::Configure<'_>) -> Result<OptionsPatch, ApiError> {
     let based_on = configure.conditions.options.map(serde_json::from_str::<KafkaOptions>).transpose();
-    let based_on = based_on
-        .map_err(|error| ApiError::new(Code::BadRequest, format!("in `ifOptions`: {:.200}", error.to_string())))?;
+    let based_on =
+        based_on.map_err(|error| ApiError::bad_request(format!("in `ifOptions`: {:.200}", error.to_string())))?;
     let mut patch = OptionsPatch {
         replace: configure.replace,
         namespace: text(configure.namespace),
@@ -261,13 +259,10 @@ fn set_switch(patch: &mut OptionsPatch, switch: Switch, given: Given<bool>) {
 }
 
 impl ConfigurePlan {
-    /// `200 {"configured","queueId","queue","namespace","task","partitionId","storage","options"}`. The options are
-    /// those now in effect. If they ask for encryption, `encryptionActive` tells whether it takes place.
-    pub(super) fn write(&self, row: &QueueRow, frame: &Frame, out: &mut ResponseBuffer) {
-        out.with_body(frame, 200, |body| Value::new(body).object(|body| self.append(body, row)));
-    }
-
-    fn append(&self, body: &mut Vec<u8>, row: &QueueRow) {
+    /// The members of `200 {"configured","queueId","queue","namespace","task","partitionId","storage","options"}`.
+    /// The options are those now in effect. If they ask for encryption, `encryptionActive` tells whether it takes
+    /// place.
+    pub(super) fn append(&self, body: &mut Vec<u8>, row: &QueueRow) {
         if let Some(reason) = self.why_not_encrypted().filter(|_| self.encryption) {
             let queue = &*row.name;
             tracing::warn!(queue, "encryptionEnabled is stored and shown, but payloads are not encrypted: {reason}");

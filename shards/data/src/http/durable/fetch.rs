@@ -13,7 +13,7 @@ use queen_model::{
 use queen_runtime as rt;
 use queen_wire::{
     durable::{FetchFrom, parse_fetch},
-    json::write::{Value, member},
+    json::write::member,
 };
 
 use super::{
@@ -26,10 +26,10 @@ use crate::{
         Edge,
         connection::{Frame, ResponseBuffer, Work},
         dispatch::{Call, HandlerOutcome},
-        reply::Reply,
+        reply::{Reply, append_array},
         routes::Route,
     },
-    shard::error::ApiError,
+    shard::{error::ApiError, protocol::payload_of},
 };
 
 /// The parsed fetch. The response repeats its queues and partitions. If its wait ends early, the fetch is sent again
@@ -60,8 +60,7 @@ type Found = Result<Option<(u64, i64)>, SegmentError>;
 
 impl Edge {
     pub(crate) fn fetch(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        let bad_request = |fault| ApiError::bad_request(&fault);
-        let fetch = parse_fetch(call.request.body, call).map_err(bad_request)?;
+        let fetch = parse_fetch(call.request.body, call).map_err(ApiError::bad_request)?;
         if let Some(watch) = &fetch.watch {
             return self.watch_watermarks(call, watch, fetch.max_wait_ms);
         }
@@ -79,7 +78,7 @@ impl Edge {
             max_bytes: fetch.max_bytes.min(rendered_bytes_max as u64),
             rendered_bytes_max,
             missing_is_empty: fetch.missing_is_empty,
-            queue_ids: parse_queue_ids(&fetch.queue_ids).map_err(bad_request)?,
+            queue_ids: parse_queue_ids(&fetch.queue_ids).map_err(ApiError::bad_request)?,
             shows_positions: fetch.positions,
         };
         if plan.positions[0].time_target().is_some() {
@@ -100,10 +99,8 @@ impl Edge {
 
     /// The ids and the offsets of a fetch's partitions, without their messages.
     pub(super) async fn fetch_bounds(&self, request: FetchRequest) -> Result<Vec<Fetched>, ApiError> {
-        match self.ask_log(Request::Fetch(FetchRequest { max_bytes: 0, ..request })).await? {
-            Answer::Fetched(entries) => Ok(entries),
-            answer => unreachable!("asked for the offsets of partitions, got {answer:?}"),
-        }
+        let request = Request::Fetch(FetchRequest { max_bytes: 0, ..request });
+        Ok(payload_of!(Answer::Fetched, self.ask_log(request).await?))
     }
 
     /// Searches one partition after the other, so that few segments are in memory.
@@ -118,8 +115,8 @@ impl Edge {
         }
         Ok(Reply::object(200, |body| {
             let results = plan.positions.iter().zip(&bounds).zip(&found);
-            member(body, "entries").array(results, |((position, fetched), found), value| {
-                value.object(|body| position.append_found(body, fetched, found));
+            append_array(body, "entries", results, |body, ((position, fetched), found)| {
+                position.append_found(body, fetched, found)
             });
         }))
     }
@@ -154,11 +151,9 @@ impl FetchPlan {
     /// `200 {"entries":[{"queue","partition","records","highWatermark","logStartOffset","error"?}, …]}`, in the order
     /// of the request.
     pub(super) fn write(&self, entries: &[Fetched], frame: &Frame, out: &mut ResponseBuffer) {
-        out.with_body(frame, 200, |body| {
-            Value::new(body).object(|body| {
-                member(body, "entries").array(self.positions.iter().zip(entries), |(position, fetched), value| {
-                    value.object(|body| self.append_entry(body, position, fetched));
-                });
+        out.object(frame, 200, |body| {
+            append_array(body, "entries", self.positions.iter().zip(entries), |body, (position, fetched)| {
+                self.append_entry(body, position, fetched)
             });
         });
     }

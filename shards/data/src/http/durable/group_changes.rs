@@ -10,7 +10,6 @@ use queen_wire::{
     durable::{SeekTo, parse_seek, parse_subscription},
     json::write::{Value, member},
     name,
-    target::Query,
 };
 
 use super::Plan;
@@ -47,27 +46,21 @@ enum Action {
 impl Edge {
     /// DELETE of a group on all queues, or on the one in the path.
     pub(crate) fn delete_consumer_group(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        let query = Query::new(call.request.query);
-        let registration = match query.once("deleteMetadata").map_err(|fault| ApiError::bad_request(&fault))? {
+        let registration = match call.parameter("deleteMetadata")? {
             None => true,
-            Some(text) => text
-                .parse()
-                .map_err(|_| ApiError::new(Code::BadRequest, "`deleteMetadata` must be `true` or `false`"))?,
+            Some(text) => {
+                text.parse().map_err(|_| ApiError::bad_request("`deleteMetadata` must be `true` or `false`"))?
+            }
         };
-        let queue = call.path_segment(1, "queue", name::check_queue).map_err(|fault| ApiError::bad_request(&fault))?;
+        let queue = call.path_segment(1, "queue", name::check_queue).map_err(ApiError::bad_request)?;
         self.change_group(call, queue, GroupAction::Delete { registration }, Action::Delete)
     }
 
     /// POST of a seek in a queue or in one partition.
     pub(crate) fn seek_consumer_group(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let queue = call.segment(1, "queue", name::check_queue)?;
-        let (partition, seek) = call
-            .path_segment(2, "partition", name::check_partition)
-            .and_then(|partition| {
-                let seek = parse_seek(call.request.body, call, partition.is_some())?;
-                Ok((partition, seek))
-            })
-            .map_err(|fault| ApiError::bad_request(&fault))?;
+        let partition = call.path_segment(2, "partition", name::check_partition).map_err(ApiError::bad_request)?;
+        let seek = parse_seek(call.request.body, call, partition.is_some()).map_err(ApiError::bad_request)?;
         let (to, time_us) = match seek {
             SeekTo::End => (SeekTarget::End, None),
             SeekTo::Time(timestamp) => (SeekTarget::Time(timestamp.us), Some(timestamp.us)),
@@ -79,7 +72,7 @@ impl Edge {
 
     /// POST of the time from which a group starts in partitions that are new to it.
     pub(crate) fn subscribe_consumer_group(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        let timestamp = parse_subscription(call.request.body, call).map_err(|fault| ApiError::bad_request(&fault))?;
+        let timestamp = parse_subscription(call.request.body, call).map_err(ApiError::bad_request)?;
         let action = Action::StartFrom { timestamp: timestamp.text.into() };
         self.change_group(call, None, GroupAction::StartFrom(timestamp.us), action)
     }
@@ -107,7 +100,7 @@ impl GroupChangePlan {
             }),
             _ => None,
         };
-        let mut reply = Reply::object(missing.map_or(200, |(code, _)| code.status()), |body| {
+        let reply = Reply::with_code(missing.map(|(code, _)| code), |body| {
             member(body, "success").boolean(missing.is_none());
             if let Some((code, message)) = missing {
                 member(body, "error").text(message);
@@ -119,7 +112,6 @@ impl GroupChangePlan {
             }
             self.append_outcome(body, changed);
         });
-        reply.code = missing.map(|(code, _)| code);
         out.reply(frame, &reply);
     }
 

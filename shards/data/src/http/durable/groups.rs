@@ -11,10 +11,9 @@ use queen_wire::{
     json::write::{Value, element, member},
     name,
     target::Query,
-    time,
 };
 
-use super::paging;
+use super::{paging, render::append_time_with_zone};
 use crate::{
     http::{
         Edge,
@@ -128,15 +127,6 @@ fn append_sum(sum: &GroupSum, kafka: Option<&Presence>, value: Value<'_>) {
             member(body, name).or_null(us, append_time_with_zone);
         }
     });
-}
-
-/// Appends a time with the zone `+00:00`, which the published clients know in these members.
-fn append_time_with_zone(value: Value<'_>, us: i64) {
-    let mut text = Vec::with_capacity(32);
-    time::append_us(&mut text, us);
-    text.pop();
-    text.extend_from_slice(b"+00:00");
-    value.plain(text);
 }
 
 fn append_lagging(row: &GroupPosition, kafka: Option<&Presence>, value: Value<'_>) {

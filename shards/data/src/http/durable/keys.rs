@@ -13,11 +13,10 @@ use queen_model::{
 };
 use queen_wire::{
     durable::{self, KeyAction, KeyChange, KeyFault, KeyReason, KeyVerb, Preconditions, parse_key, parse_keys},
-    json::write::{Value, element, member},
-    time,
+    json::write::{element, member},
 };
 
-use super::Plan;
+use super::{Plan, render::append_time_with_zone};
 use crate::{
     http::{
         Edge,
@@ -25,7 +24,7 @@ use crate::{
         connection::{Frame, ResponseBuffer},
         dispatch::{Call, HandlerOutcome},
         preconditions,
-        reply::Reply,
+        reply::{Reply, append_array},
         routes::Route,
     },
     shard::{
@@ -150,15 +149,12 @@ pub(super) fn unavailable(failure: &Failure, invalid: Code, unavailable: Code) -
 }
 
 pub(super) fn error_reply(code: Code, reason: &str, detail: &str) -> Reply {
-    let mut reply = Reply::object(code.status(), |body| {
+    Reply::with_code(Some(code), |body| {
         member(body, "error").plain(code.word());
         member(body, "reason").plain(reason);
         member(body, "detail").text(detail);
         member(body, "code").plain(code.word());
-    });
-    reply.retry_after_s = code.retry_after_s();
-    reply.code = Some(code);
-    reply
+    })
 }
 
 impl KeysPlan {
@@ -175,12 +171,10 @@ impl KeysPlan {
                     Rollback::Key { op, written } if *op < self.checks => {
                         out.reply(frame, &precondition_failed(written.version));
                     }
-                    Rollback::Key { op, written } => out.with_body(frame, 200, |body| {
-                        Value::new(body).object(|body| {
-                            member(body, "ok").boolean(false);
-                            member(body, "reason").plain("kv_precondition");
-                            append_lost(body, op - self.checks, written);
-                        });
+                    Rollback::Key { op, written } => out.object(frame, 200, |body| {
+                        member(body, "ok").boolean(false);
+                        member(body, "reason").plain("kv_precondition");
+                        append_lost(body, op - self.checks, written);
                     }),
                     Rollback::Placement { name } => {
                         let detail = format!("{name:?} is not stored together with the keys before it");
@@ -201,12 +195,10 @@ impl KeysPlan {
 
     fn write_results(&self, results: &[KeyResult], frame: &Frame, out: &mut ResponseBuffer) {
         if self.form == Form::List {
-            return out.with_body(frame, 200, |body| {
-                Value::new(body).object(|body| {
-                    let results = self.ops.ops.iter().zip(results).enumerate();
-                    member(body, "results").array(results, |(index, (op, result)), value| {
-                        value.object(|body| append_result(body, index, op, result));
-                    });
+            return out.object(frame, 200, |body| {
+                let results = self.ops.ops.iter().zip(results).enumerate();
+                append_array(body, "results", results, |body, (index, (op, result))| {
+                    append_result(body, index, op, result)
                 });
             });
         }
@@ -225,9 +217,7 @@ impl KeysPlan {
                 return out.with_body(frame, 304, |_| {});
             }
         }
-        out.with_body(frame, 200, |body| {
-            Value::new(body).object(|body| append_result(body, 0, &self.ops.ops[0], &results[0]));
-        });
+        out.object(frame, 200, |body| append_result(body, 0, &self.ops.ops[0], &results[0]));
     }
 }
 
@@ -383,24 +373,18 @@ pub(super) fn append_lost(body: &mut Vec<u8>, index: usize, written: &Written) {
 }
 
 fn append_rows(body: &mut Vec<u8>, rows: &[KeyRow]) {
-    member(body, "rows").array(rows, |row, value| value.object(|body| append_row(body, row)));
+    append_array(body, "rows", rows, append_row);
 }
 
 fn append_row(body: &mut Vec<u8>, row: &KeyRow) {
-    let time = |value: Value<'_>, us| {
-        // Unlike all others, these times have their zone as a number.
-        let mut text = Vec::with_capacity(32);
-        time::append_us(&mut text, us);
-        value.plain([text.strip_suffix(b"Z").unwrap_or(&text), b"+00:00"].concat());
-    };
     member(body, "key").text(&row.key);
     // No JSON value is empty: only the key was asked for.
     if !row.value.is_empty() {
         member(body, "value").json(&row.value);
     }
     member(body, "version").number(row.version);
-    member(body, "expiresAt").or_null(row.expires_us, time);
-    time(member(body, "updatedAt"), row.updated_us);
+    member(body, "expiresAt").or_null(row.expires_us, append_time_with_zone);
+    append_time_with_zone(member(body, "updatedAt"), row.updated_us);
 }
 
 #[cfg(test)]

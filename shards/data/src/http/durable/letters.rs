@@ -13,13 +13,14 @@ use queen_wire::{
     json::write::member,
 };
 
-use super::{render::append_payload, resources::write_object};
+use super::render::append_payload;
 use crate::{
     http::{
         Edge,
         dispatch::{Call, HandlerOutcome},
+        reply::append_array,
     },
-    shard::error::{ApiError, Code},
+    shard::error::ApiError,
 };
 
 /// Maximum size of the records in a response, in bytes. A response has one letter at least.
@@ -27,8 +28,8 @@ const RECORD_BYTES_MAX: u32 = 8 * 1024 * 1024;
 
 impl Edge {
     pub(crate) fn letters(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        let query = LetterQuery::parse(call.request.query).map_err(|fault| ApiError::bad_request(&fault))?;
-        let not_a_cursor = || ApiError::new(Code::BadRequest, "`after` must be the `pagination.next` of another page");
+        let query = LetterQuery::parse(call.request.query).map_err(ApiError::bad_request)?;
+        let not_a_cursor = || ApiError::bad_request("`after` must be the `pagination.next` of another page");
         let after = query.after.map(|text| parse_cursor(&text).ok_or_else(not_a_cursor)).transpose()?;
         let list = LetterList {
             tenant: call.tenant,
@@ -39,9 +40,7 @@ impl Edge {
             limit: query.page.limit,
             max_bytes: RECORD_BYTES_MAX,
         };
-        self.serve_read(call, ListLetters { list }, move |page, frame, out| {
-            write_object(frame, out, |body| append_page(body, page, query.page))
-        })
+        self.serve_object(call, ListLetters { list }, move |body, page| append_page(body, page, query.page))
     }
 }
 
@@ -57,7 +56,7 @@ pub(super) fn parse_cursor(text: &str) -> Option<(i64, Uuid)> {
 
 /// `"messages":[…],"pagination":{"limit","offset","next"},"total"`.
 fn append_page(body: &mut Vec<u8>, page: &LetterPage, asked: Page) {
-    member(body, "messages").array(&page.rows, |row, value| value.object(|body| append_letter(body, row)));
+    append_array(body, "messages", &page.rows, append_letter);
     member(body, "pagination").object(|body| {
         member(body, "limit").number(asked.limit.into());
         member(body, "offset").number(asked.offset.into());

@@ -27,7 +27,7 @@ use crate::{
         Edge,
         connection::{Frame, ResponseBuffer},
         dispatch::{Call, HandlerOutcome},
-        reply::Reply,
+        reply::{Reply, append_array},
         routes::Route,
     },
     shard::{
@@ -104,16 +104,15 @@ fn plan_operation(LockOp { name, action }: LockOp<'_>) -> (KeyOp, PlannedOp) {
 }
 
 fn plan_list(call: &Call<'_>) -> Result<KeyOp, ApiError> {
-    let query = Query::new(call.request.query);
-    let text = |parameter| match query.once(parameter).map_err(|fault| ApiError::bad_request(&fault))? {
+    let text = |parameter| match call.parameter(parameter)? {
         Some(text) if text.len() > KEY_BYTES_MAX || text.contains('\0') => {
             let message = format!("`{parameter}` may have {KEY_BYTES_MAX} bytes, and no U+0000");
-            Err(ApiError::new(Code::BadRequest, message))
+            Err(ApiError::bad_request(message))
         }
         text => Ok(text.map(|text| Arc::<str>::from(&*text))),
     };
     let (prefix, after) = (text("prefix")?.unwrap_or_default(), text("after")?);
-    let limit = rows_wanted(&query).map_err(|fault| ApiError::bad_request(&fault))?;
+    let limit = rows_wanted(&Query::new(call.request.query)).map_err(ApiError::bad_request)?;
     Ok(KeyOp::GetPrefix(KeyRange { namespace: permit::NAMESPACE.into(), prefix, after, limit, keys_only: false }))
 }
 
@@ -145,20 +144,16 @@ impl LocksPlan {
 }
 
 fn write_results(ops: &[PlannedOp], results: &[KeyResult], frame: &Frame, out: &mut ResponseBuffer) {
-    out.with_body(frame, 200, |body| {
-        Value::new(body).object(|body| {
-            member(body, "results").array(ops.iter().zip(results).enumerate(), |(index, (op, result)), value| {
-                value.object(|body| {
-                    member(body, "index").number(index as u64);
-                    member(body, "op").plain(op.kind.as_str());
-                    member(body, "name").text(&op.name);
-                    match result {
-                        KeyResult::Permit(result) => append_change(body, op, result),
-                        KeyResult::Page { rows, truncated, .. } => append_holders(body, rows, *truncated),
-                        _ => unreachable!("the result matches the operation"),
-                    }
-                });
-            });
+    out.object(frame, 200, |body| {
+        append_array(body, "results", ops.iter().zip(results).enumerate(), |body, (index, (op, result))| {
+            member(body, "index").number(index as u64);
+            member(body, "op").plain(op.kind.as_str());
+            member(body, "name").text(&op.name);
+            match result {
+                KeyResult::Permit(result) => append_change(body, op, result),
+                KeyResult::Page { rows, truncated, .. } => append_holders(body, rows, *truncated),
+                _ => unreachable!("the result matches the operation"),
+            }
         });
     });
 }
@@ -196,7 +191,7 @@ fn append_change(body: &mut Vec<u8>, op: &PlannedOp, result: &PermitResult) {
             if !is_acquire {
                 member(body, "slot").number(op.slot.into());
             }
-            member(body, "holders").array(holders, |holder, value| value.object(|body| append_owner(body, holder)));
+            append_array(body, "holders", holders, append_owner);
         }
     }
 }
@@ -206,7 +201,7 @@ fn append_holders(body: &mut Vec<u8>, rows: &[KeyRow], truncated: bool) {
     let mut holders: Vec<_> = rows.iter().filter_map(Holder::of).collect();
     holders.sort_unstable_by_key(|holder| holder.slot);
     member(body, "held").boolean(!holders.is_empty());
-    member(body, "holders").array(&holders, |holder, value| value.object(|body| append_holder(body, holder)));
+    append_array(body, "holders", &holders, append_holder);
     if truncated {
         member(body, "truncated").boolean(true);
     }
@@ -215,17 +210,13 @@ fn append_holders(body: &mut Vec<u8>, rows: &[KeyRow], truncated: bool) {
 fn write_list(page: &KeyResult, frame: &Frame, out: &mut ResponseBuffer) {
     let KeyResult::Page { rows, truncated, next_after } = page else { unreachable!("a page was asked for") };
     let permits = rows.iter().filter_map(|row| Some((row.key.split_once('#')?.0, Holder::of(row)?)));
-    out.with_body(frame, 200, |body| {
-        Value::new(body).object(|body| {
-            member(body, "rows").array(permits, |(name, holder), value| {
-                value.object(|body| {
-                    member(body, "name").text(name);
-                    append_holder(body, &holder);
-                });
-            });
-            member(body, "truncated").boolean(*truncated);
-            member(body, "nextAfter").or_null(next_after.as_deref(), Value::text);
+    out.object(frame, 200, |body| {
+        append_array(body, "rows", permits, |body, (name, holder)| {
+            member(body, "name").text(name);
+            append_holder(body, &holder);
         });
+        member(body, "truncated").boolean(*truncated);
+        member(body, "nextAfter").or_null(next_after.as_deref(), Value::text);
     });
 }
 

@@ -28,9 +28,12 @@ use crate::{
     http::{
         Edge,
         dispatch::{Call, HandlerOutcome},
-        reply::Reply,
+        reply::{Reply, append_array},
     },
-    shard::error::{ApiError, Code},
+    shard::{
+        error::{ApiError, Code},
+        protocol::payload_of,
+    },
 };
 
 /// Where a partition is to start.
@@ -53,10 +56,10 @@ type Known = HashMap<Partition, (PartitionId, Watermarks)>;
 
 impl Edge {
     pub(crate) fn move_log_starts(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        let bad_request = |fault| ApiError::bad_request(&fault);
-        let body = parse_log_starts(call.request.body, call).map_err(bad_request)?;
+        let body = parse_log_starts(call.request.body, call).map_err(ApiError::bad_request)?;
         let id = parse_optional_id("ifQueueId", body.queue_id.as_deref())?;
-        let wanted: Vec<_> = body.starts.iter().map(Wanted::new).collect::<Result<_, _>>().map_err(bad_request)?;
+        let wanted: Vec<_> =
+            body.starts.iter().map(Wanted::new).collect::<Result<_, _>>().map_err(ApiError::bad_request)?;
         let (edge, tenant, name) = (Rc::clone(self), call.tenant, call.durable_queue()?);
         Ok(call.respond_with(async move { edge.delete_below(tenant, &name, id, &wanted).await }))
     }
@@ -84,14 +87,10 @@ impl Edge {
             }
         }
         let deletion = RecordDeletion { queue: (&*row).into(), starts: starts.into_iter().collect() };
-        let changes = match self.ask_log(Request::DeleteRecords(deletion)).await? {
-            Answer::RecordsDeleted(changes) => changes,
-            answer => unreachable!("asked to delete messages, got {answer:?}"),
-        };
+        let changes = payload_of!(Answer::RecordsDeleted, self.ask_log(Request::DeleteRecords(deletion)).await?);
         Ok(Reply::object(200, |body| {
             member(body, "queue").text(name);
-            member(body, "partitions")
-                .array(wanted, |wanted, value| value.object(|body| wanted.append(body, &known, &changes)));
+            append_array(body, "partitions", wanted, |body, wanted| wanted.append(body, &known, &changes));
         }))
     }
 
@@ -116,10 +115,8 @@ impl Edge {
         }
         let request =
             TopicRequest { tenant: row.tenant, name: Arc::clone(&row.name), seen: 0, wait: TopicWait::Refresh };
-        let heads = match self.ask_log(Request::Topic(request)).await? {
-            Answer::Topic(update) => update.filter(|update| update.row.id == row.id).map(|update| update.heads),
-            answer => unreachable!("asked for a topic, got {answer:?}"),
-        };
+        let update = payload_of!(Answer::Topic, self.ask_log(Request::Topic(request)).await?);
+        let heads = update.filter(|update| update.row.id == row.id).map(|update| update.heads);
         Ok(heads.into_iter().flatten().map(|head| (Partition::Id(head.id), (head.id, head.watermarks))).collect())
     }
 }

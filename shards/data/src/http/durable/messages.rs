@@ -16,15 +16,13 @@ use queen_wire::{
     json::write::{Value, member},
 };
 
-use super::{
-    render::{Payloads, append_transaction_id},
-    resources::write_object,
-};
+use super::render::{Payloads, append_transaction_id};
 use crate::{
     http::{
         Edge,
         connection::ResponseBuffer,
         dispatch::{Call, HandlerOutcome},
+        reply::append_array,
     },
     shard::error::{ApiError, Code},
 };
@@ -38,7 +36,7 @@ impl Edge {
         call: &Call<'_>,
         out: &mut ResponseBuffer,
     ) -> Result<HandlerOutcome, ApiError> {
-        let query = MessageQuery::parse(call.request.query).map_err(|fault| ApiError::bad_request(&fault))?;
+        let query = MessageQuery::parse(call.request.query).map_err(ApiError::bad_request)?;
         let status = query.status.as_deref().map(MessageStatus::from_word);
         if status == Some(None) {
             let instead = "no message has it; there are pending, processing, completed and dead_letter";
@@ -68,7 +66,7 @@ impl Edge {
     pub(crate) fn message(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let (address, plain) = (call.message_address()?, call.plain_payloads()?);
         self.serve_read(call, GetMessage { address }, move |detail, frame, out| match detail {
-            Some(detail) => write_object(frame, out, |body| append_detail(body, detail, plain)),
+            Some(detail) => out.object(frame, 200, |body| append_detail(body, detail, plain)),
             None => out.reply(frame, &ApiError::new(Code::MessageNotFound, "Message not found").into()),
         })
     }
@@ -85,7 +83,7 @@ fn append_page(body: &mut Vec<u8>, page: &MessagePage, plain: Option<bool>, byte
     let rows = &page.rows[..fitting.count().max(1).min(page.rows.len())];
     Value::new(body).object(|body| {
         body.reserve(rows.iter().map(|row| 2 * row.record.len() + ROW_BYTES).sum());
-        member(body, "messages").array(rows, |row, value| value.object(|body| append_row(body, row, plain)));
+        append_array(body, "messages", rows, |body, row| append_row(body, row, plain));
         append_mode(body, rows.iter().map(|row| &*row.progress));
         member(body, "total").number(rows.len() as u64);
         member(body, "more").boolean(page.more || rows.len() < page.rows.len());
@@ -169,14 +167,12 @@ fn append_detail(body: &mut Vec<u8>, MessageDetail { row, letter }: &MessageDeta
         member(body, "ttl").signed(options.ttl_s);
         member(body, "priority").signed(options.priority);
     });
-    member(body, "consumerGroups").array(&row.progress.groups, |group: &GroupProgress, value| {
-        value.object(|body| {
-            for name in ["name", "group"] {
-                member(body, name).text(&group.group);
-            }
-            member(body, "consumed").boolean(group.has_consumed(row.offset));
-            member(body, "leaseExpiresAt").or_null(group.leased_until_us(row.offset), Value::time_with_ms);
-        });
+    append_array(body, "consumerGroups", &row.progress.groups, |body, group: &GroupProgress| {
+        for name in ["name", "group"] {
+            member(body, name).text(&group.group);
+        }
+        member(body, "consumed").boolean(group.has_consumed(row.offset));
+        member(body, "leaseExpiresAt").or_null(group.leased_until_us(row.offset), Value::time_with_ms);
     });
 }
 

@@ -39,7 +39,6 @@ use std::{
     rc::Rc,
     sync::Arc,
     task::{Context, Poll, ready},
-    time::{SystemTime, UNIX_EPOCH},
 };
 
 use futures_channel::oneshot::Receiver;
@@ -51,22 +50,21 @@ use queen_contracts::{
     store::{StoreAnswer, StoreAsk, StoreProtocol},
 };
 use queen_fabric::port::Asked;
+use queen_listener::kafka::unix_ms;
 use queen_model::{
     browse::MessageAddress,
     id::Uuid,
     request::{Answer, Failure, PushPart, Request},
 };
-use queen_wire::{body::BodyError, name, target, target::Query};
+use queen_wire::{body::BodyError, name, target};
 
 pub(super) use self::queue_sums::SharedSums;
 use self::{
     ack::AckPlan,
     configure::ConfigurePlan,
-    delete::DeletePlan,
     fetch::FetchPlan,
     group_changes::GroupChangePlan,
     keys::KeysPlan,
-    lease::ExtendPlan,
     locks::LocksPlan,
     pop::PopPlan,
     push::PushPlan,
@@ -82,9 +80,9 @@ use crate::{
         dispatch::{Call, HandlerOutcome},
     },
     shard::{
-        error::{ApiError, Code},
+        error::ApiError,
         pending::{Operation, Outcome, ParkedPermit},
-        store::{LeasedMessages, SharedList, shared},
+        store::{LeasedMessages, SharedList, logged, shared},
     },
 };
 
@@ -108,9 +106,11 @@ enum Plan {
     Locks(LocksPlan),
     Timers(TimersPlan),
     TimerRead(TimerReadPlan),
-    Extend(ExtendPlan),
+    /// The lease id as it is in the path, which may be any text.
+    Extend(Arc<str>),
     Configure(ConfigurePlan),
-    Delete(DeletePlan),
+    /// The queue to delete.
+    Delete(Arc<str>),
     Fetch(FetchPlan),
     Topic(TopicPlan),
     Read(Render),
@@ -268,11 +268,11 @@ impl Answered {
             (Plan::Locks(plan), Answer::Transaction(outcome)) => plan.write(&outcome, edge, frame, out),
             (Plan::Timers(plan), Answer::Transaction(outcome)) => out.reply(frame, &plan.reply(&outcome)),
             (Plan::TimerRead(plan), Answer::Timers(found)) => plan.write(&found, frame, out),
-            (Plan::Extend(plan), Answer::Extended(extended)) => plan.write(extended, frame, out),
-            (Plan::Configure(plan), Answer::Configured(row)) => plan.write(&row, frame, out),
-            (Plan::Delete(plan), Answer::Deleted(existed)) => plan.write(existed, frame, out),
+            (Plan::Extend(id), Answer::Extended(extended)) => lease::write(&id, extended, frame, out),
+            (Plan::Configure(plan), Answer::Configured(row)) => out.object(frame, 200, |body| plan.append(body, &row)),
+            (Plan::Delete(queue), Answer::Deleted(existed)) => delete::write(&queue, existed, frame, out),
             (Plan::Fetch(plan), Answer::Fetched(entries)) => plan.write(&entries, frame, out),
-            (Plan::Topic(_), Answer::TopicChanges(changes)) => topics::write_changes(&changes, frame, out),
+            (Plan::Topic(_), Answer::TopicChanges(changes)) => topics::write_json(&changes, frame, out),
             (Plan::Topic(_), Answer::Topic(None)) => out.reply(frame, &resources::queue_not_found().into()),
             (Plan::GroupChange(plan), Answer::GroupChanged(changed)) => plan.write(&changed, frame, out),
             (Plan::Trace, Answer::Traced(id)) => traces::write_stored(id, frame, out),
@@ -284,11 +284,11 @@ impl Answered {
 impl Call<'_> {
     /// Whether the query asks for Kafka's records with plain payloads or in envelopes. `None` leaves it to the queue.
     fn plain_payloads(&self) -> Result<Option<bool>, ApiError> {
-        match Query::new(self.request.query).once("kafka").map_err(|fault| ApiError::bad_request(&fault))?.as_deref() {
+        match self.parameter("kafka")?.as_deref() {
             None => Ok(None),
             Some("plain") => Ok(Some(true)),
             Some("envelope") => Ok(Some(false)),
-            Some(_) => Err(ApiError::new(Code::BadRequest, "`kafka` must be `plain` or `envelope`")),
+            Some(_) => Err(ApiError::bad_request("`kafka` must be `plain` or `envelope`")),
         }
     }
 
@@ -312,7 +312,7 @@ impl Call<'_> {
         field: &'static str,
         check: fn(&'static str, &str) -> Result<(), BodyError>,
     ) -> Result<Arc<str>, ApiError> {
-        let text = self.path_segment(index, field, check).map_err(|fault| ApiError::bad_request(&fault))?;
+        let text = self.path_segment(index, field, check).map_err(ApiError::bad_request)?;
         Ok(text.expect("the route's path has it"))
     }
 
@@ -320,7 +320,7 @@ impl Call<'_> {
     fn message_address(&self) -> Result<MessageAddress, ApiError> {
         let partition = self.segment(0, "partition", |_, _| Ok(()))?;
         let transaction_id = self.segment(1, "transaction", |_, _| Ok(()))?;
-        let not_a_uuid = || ApiError::new(Code::BadRequest, "`partition` in the path must be a partition's id, a UUID");
+        let not_a_uuid = || ApiError::bad_request("`partition` in the path must be a partition's id, a UUID");
         Ok(MessageAddress {
             tenant: self.tenant,
             partition: Uuid::parse(&partition).ok_or_else(not_a_uuid)?,
@@ -362,8 +362,7 @@ fn items_of(request: &Request) -> usize {
 
 /// An id for a response that must have one, although nothing is stored under it.
 fn new_id() -> Uuid {
-    let ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-    Uuid::v7(ms, u128::from_ne_bytes(queen_runtime::random::bytes()))
+    Uuid::v7(unix_ms().unsigned_abs(), u128::from_ne_bytes(queen_runtime::random::bytes()))
 }
 
 impl Edge {
@@ -402,14 +401,8 @@ impl Edge {
 
     /// Sends a request for a task of this shard, and waits for the answer.
     async fn ask_log(&self, request: Request) -> Result<Answer, ApiError> {
-        match self.store.ask(StoreAsk::Log(Box::new(request)))?.await.answer {
-            StoreAnswer::Log(answer, _) => match *answer {
-                Answer::Failed(failure) => Err(ApiError::failed(&failure)),
-                answer => Ok(answer),
-            },
-            StoreAnswer::Unavailable(why) => Err(ApiError::failed(&Failure::Unavailable(why))),
-            _ => unreachable!("the answer matches the request"),
-        }
+        logged(self.store.ask(StoreAsk::Log(Box::new(request)))?.await.answer)
+            .map_err(|failure| ApiError::failed(&failure))
     }
 
     /// Serves a call with the log's answer to `request`.
@@ -446,6 +439,16 @@ impl Edge {
         };
         let render: Render = Box::new(|output, frame, out| render(output.get::<Q>(), frame, out));
         Ok(call.pending(self.store_work(source, 0, Plan::Read(render), None)))
+    }
+
+    /// The same for a response that is always a JSON object. `append` writes its members.
+    fn serve_object<Q: queries::Query<Class: Into<StoreAsk>>>(
+        self: &Rc<Self>,
+        call: &Call<'_>,
+        read: Q,
+        append: impl FnOnce(&mut Vec<u8>, &Q::Output) + 'static,
+    ) -> Result<HandlerOutcome, ApiError> {
+        self.serve_read(call, read, |output, frame, out| out.object(frame, 200, |body| append(body, output)))
     }
 
     /// Sends a query for a task of this shard, and waits for its output.

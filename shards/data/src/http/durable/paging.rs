@@ -9,7 +9,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use queen_model::{groups::Place, trace::Page};
 use queen_wire::{body::BodyError, json::write::member, target::Query};
 
-use crate::shard::error::{ApiError, Code};
+use crate::shard::error::ApiError;
 
 /// The largest `offset`.
 const OFFSET_MAX: u64 = 10_000;
@@ -20,8 +20,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 /// A number in the query. Text that is not a number counts as absent, as the published clients expect of listings.
 /// The header `x-queen-ignored` names it.
 pub(super) fn number<N: FromStr>(query: &Query<'_>, parameter: &'static str) -> Result<Option<N>, ApiError> {
-    let text = query.once(parameter).map_err(|fault| ApiError::bad_request(&fault))?;
-    Ok(text.and_then(|text| text.parse().ok()))
+    Ok(query.once(parameter).map_err(ApiError::bad_request)?.and_then(|text| text.parse().ok()))
 }
 
 /// The `limit` of a list of locks or timers: 100 if there is none, and from 1 to 1,000.
@@ -39,7 +38,7 @@ pub(super) fn limit(query: &Query<'_>, default: u32, max: u32) -> Result<u32, Ap
 pub(super) fn page(query: &Query<'_>, default: u32, max: u32) -> Result<Page, ApiError> {
     let offset = number(query, "offset")?.unwrap_or(0_u64);
     if offset > OFFSET_MAX {
-        return Err(ApiError::new(Code::BadRequest, format!("`offset` must be at most {OFFSET_MAX}")));
+        return Err(ApiError::bad_request(format!("`offset` must be at most {OFFSET_MAX}")));
     }
     Ok(Page { offset: offset as u32, limit: limit(query, default, max)? })
 }
@@ -54,12 +53,11 @@ pub(super) fn append_pagination(body: &mut Vec<u8>, page: Page) {
 
 /// The place after which a page of partitions begins: `after` in the query, or the beginning.
 pub(super) fn place(query: &Query<'_>) -> Result<Place, ApiError> {
-    let after = query.once("after").map_err(|fault| ApiError::bad_request(&fault))?;
-    let Some(after) = after else { return Ok(Place::default()) };
+    let Some(after) = query.once("after").map_err(ApiError::bad_request)? else { return Ok(Place::default()) };
     let parts = after.split_once(':').and_then(|(number, queue)| Some((number.parse::<i64>().ok()?, queue)));
     match parts {
         Some((number, queue)) if number >= 0 => Ok(Place { queue: queue.into(), partition: number.unsigned_abs() }),
-        _ => Err(ApiError::new(Code::BadRequest, "`after` must come from the `Link` header of the previous page")),
+        _ => Err(ApiError::bad_request("`after` must come from the `Link` header of the previous page")),
     }
 }
 

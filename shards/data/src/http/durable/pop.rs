@@ -9,12 +9,13 @@ use queen_model::{
 };
 use queen_wire::{
     durable::{self, PopQuery},
-    json::write::{Value, append_string, member},
+    json::write::{Value, member},
     name,
 };
 
 use super::{
     Plan, new_id,
+    push::quoted,
     render::{Payloads, append_run},
 };
 use crate::{
@@ -88,8 +89,7 @@ impl Edge {
             return self.serve_from_store(call, Request::Pop(pop), Plan::Pop(plan));
         }
         let work = self.ask_store_parked(Request::Pop(pop), Plan::Pop(plan))?;
-        let frame = Frame { route: Route::DurableWaitingPop, ..call.frame.clone() };
-        Ok(HandlerOutcome::Pending(PendingResponse { work, frame, waits: WaitKind::ForStore, queue: Box::default() }))
+        Ok(call.waiting(work, Route::DurableWaitingPop))
     }
 }
 
@@ -189,8 +189,7 @@ impl PopPlan {
 
     /// Renders the body and returns the number of messages in it.
     fn render(&self, popped: &Popped, conflates: bool, body: &mut Vec<u8>) -> u64 {
-        let mut group = Vec::with_capacity(self.group.len() + 2);
-        append_string(&mut group, &self.group);
+        let group = quoted(&self.group);
         let lease = popped.lease.or_else(|| popped.runs.is_empty().then(new_id)).map(Uuid::text);
         let lease = lease.as_ref().map_or(&b""[..], |text| text);
         let mut count = 0;
@@ -210,19 +209,10 @@ impl PopPlan {
             member(body, "leaseId").plain(lease);
             member(body, "consumerGroup").json(&group);
             member(body, "messages").elements(|body| {
-                count = popped
-                    .runs
-                    .iter()
-                    .map(|run| {
-                        append_run(
-                            body,
-                            run,
-                            lease,
-                            &group,
-                            Payloads::new(self.plain_payloads.unwrap_or(run.plain_payloads)),
-                        )
-                    })
-                    .sum();
+                for run in &popped.runs {
+                    let payloads = Payloads::new(self.plain_payloads.unwrap_or(run.plain_payloads));
+                    count += append_run(body, run, lease, &group, payloads);
+                }
             });
             member(body, "partitionsClaimed").number(popped.runs.len() as u64);
             if conflates {

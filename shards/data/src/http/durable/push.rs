@@ -77,9 +77,9 @@ impl Edge {
         out: &mut ResponseBuffer,
     ) -> Result<HandlerOutcome, ApiError> {
         let body = call.request.body;
-        let bad_request = |fault| ApiError::bad_request(&fault);
-        let Push { items, queue_ids, forbids_spool, kafka_batches } = parse_push(body, call).map_err(bad_request)?;
-        let queue_ids = parse_queue_ids(&queue_ids).map_err(bad_request)?;
+        let Push { items, queue_ids, forbids_spool, kafka_batches } =
+            parse_push(body, call).map_err(ApiError::bad_request)?;
+        let queue_ids = parse_queue_ids(&queue_ids).map_err(ApiError::bad_request)?;
         if items.is_empty() {
             out.with_body(&call.frame, 201, |body| body.extend_from_slice(b"[]"));
             return Ok(HandlerOutcome::Done);

@@ -26,7 +26,10 @@ use crate::{
         dispatch::{Call, HandlerOutcome},
         reply::Reply,
     },
-    shard::error::{ApiError, Code},
+    shard::{
+        error::{ApiError, Code},
+        protocol::payload_of,
+    },
 };
 
 /// Size in bytes of a rendered result without the queue's name.
@@ -68,10 +71,8 @@ impl Edge {
                 request.parts.iter_mut().flat_map(|part| &mut part.batches).for_each(|batch| batch.producer = None);
                 plan.batches.iter_mut().for_each(|batch| batch.is_checked = false);
             }
-            match edge.ask_log(Request::Push(request)).await? {
-                Answer::Produced(results) => Ok(plan.reply(&results, &edge)),
-                _ => unreachable!("the answer matches the request"),
-            }
+            let results = payload_of!(Answer::Produced, edge.ask_log(Request::Push(request)).await?);
+            Ok(plan.reply(&results, &edge))
         }))
     }
 }

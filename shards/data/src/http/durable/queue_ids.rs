@@ -10,7 +10,10 @@ use queen_model::{
 };
 use queen_wire::{body::BodyError, durable};
 
-use crate::{http::Edge, shard::error::ApiError};
+use crate::{
+    http::Edge,
+    shard::{error::ApiError, protocol::payload_of},
+};
 
 /// Reads an id in the member or parameter `field`.
 pub(super) fn parse_id(field: &'static str, text: &str) -> Result<Uuid, BodyError> {
@@ -19,7 +22,7 @@ pub(super) fn parse_id(field: &'static str, text: &str) -> Result<Uuid, BodyErro
 
 /// Reads an id, if there is one.
 pub(super) fn parse_optional_id(field: &'static str, text: Option<&str>) -> Result<Option<Uuid>, ApiError> {
-    text.map(|text| parse_id(field, text)).transpose().map_err(|fault| ApiError::bad_request(&fault))
+    text.map(|text| parse_id(field, text)).transpose().map_err(ApiError::bad_request)
 }
 
 /// Reads the ids of `ifQueueIds`.
@@ -35,9 +38,7 @@ impl Edge {
         name: &Arc<str>,
         id: Option<QueueId>,
     ) -> Result<Option<Box<QueueRow>>, ApiError> {
-        match self.ask_log(Request::Queue { tenant, name: Arc::clone(name) }).await? {
-            Answer::Queue(row) => Ok(row.filter(|row| id.is_none_or(|id| id == row.id))),
-            answer => unreachable!("asked for a queue, got {answer:?}"),
-        }
+        let row = payload_of!(Answer::Queue, self.ask_log(Request::Queue { tenant, name: Arc::clone(name) }).await?);
+        Ok(row.filter(|row| id.is_none_or(|id| id == row.id)))
     }
 }

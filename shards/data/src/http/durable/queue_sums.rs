@@ -1,11 +1,6 @@
 //! GET resources/namespaces, tasks and overview: sums over all queues of a tenant, which are read page by page.
 
-use std::{
-    collections::BTreeMap,
-    rc::Rc,
-    sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
 use queen_contracts::queries::reads::ListQueues;
 use queen_ids::TenantId;
@@ -16,12 +11,15 @@ use queen_model::{
 };
 use queen_wire::json::write::member;
 
-use super::resources::{append_counts, next_page};
+use super::{
+    resources::{append_counts, next_page},
+    status::now_us,
+};
 use crate::{
     http::{
         Edge,
         dispatch::{Call, HandlerOutcome},
-        reply::Reply,
+        reply::{Reply, append_array},
         routes::Route,
     },
     shard::error::ApiError,
@@ -51,10 +49,7 @@ impl Edge {
         let (edge, tenant, route) = (Rc::clone(self), call.tenant, call.frame.route);
         call.respond_with(async move {
             let reader = Rc::clone(&edge);
-            let sums = match edge.queue_sums.join(&tenant, move |tenant| Rc::clone(&reader).read_sums(tenant)) {
-                Some(sums) => sums.await.expect("its task runs as long as the shard"),
-                None => edge.read_sums(tenant).await,
-            };
+            let sums = edge.queue_sums.read(tenant, move |tenant| Rc::clone(&reader).read_sums(tenant)).await;
             let sums = sums.map_err(|failure| ApiError::failed(&failure))?;
             Ok(Reply::object(200, |body| match route {
                 Route::Namespaces => append_grouped(body, &sums.by_namespace, ["namespaces", "namespace"]),
@@ -100,15 +95,13 @@ impl Sum {
 
 /// `list` is the name of the array, and `item` that of the key in its elements.
 fn append_grouped(body: &mut Vec<u8>, sums: &BTreeMap<Arc<str>, Sum>, [list, item]: [&str; 2]) {
-    member(body, list).array(sums, |(name, sum), value| {
-        value.object(|body| {
-            member(body, item).text(name);
-            member(body, "queues").number(sum.queues);
-            member(body, "partitions").number(sum.partitions);
-            member(body, "messages").object(|body| {
-                member(body, "total").number(sum.counts.total);
-                member(body, "pending").number(sum.counts.pending);
-            });
+    append_array(body, list, sums, |body, (name, sum)| {
+        member(body, item).text(name);
+        member(body, "queues").number(sum.queues);
+        member(body, "partitions").number(sum.partitions);
+        member(body, "messages").object(|body| {
+            member(body, "total").number(sum.counts.total);
+            member(body, "pending").number(sum.counts.pending);
         });
     });
 }
@@ -127,8 +120,7 @@ fn append_overview(body: &mut Vec<u8>, sums: &Sums) {
     });
     member(body, "throughput").json(b"{\"ingestedPerSecond\":0,\"processedPerSecond\":0}");
     member(body, "statsAge").number(0);
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    member(body, "timestamp").time_with_ms(now.as_micros() as i64);
+    member(body, "timestamp").time_with_ms(now_us());
 }
 
 #[cfg(test)]

@@ -11,14 +11,13 @@ use queen_ids::TenantId;
 use queen_wire::{
     body::parse_durable_limits,
     json::write::{Value, member},
-    target::Query,
 };
 
 use crate::{
     http::{
         Edge,
         dispatch::{Call, HandlerOutcome},
-        reply::Reply,
+        reply::{Reply, append_array},
         routes::Route,
     },
     shard::error::{ApiError, Code},
@@ -34,8 +33,8 @@ impl Edge {
             let mut tenants: Vec<_> = control.durable_limits.keys().copied().collect();
             tenants.sort_unstable();
             Reply::object(200, |body| {
-                member(body, "limits").array(&tenants, |tenant, value| {
-                    value.object(|body| append_limits(body, *tenant, &control.durable_limits[tenant]));
+                append_array(body, "limits", &tenants, |body, tenant| {
+                    append_limits(body, *tenant, &control.durable_limits[tenant])
                 });
                 member(body, "count").number(tenants.len() as u64);
             })
@@ -47,8 +46,7 @@ impl Edge {
         let tenant = call.tenant_in_path()?;
         let ask = match call.frame.route {
             Route::PutDurableQuota => {
-                let body =
-                    parse_durable_limits(call.request.body, call).map_err(|error| ApiError::bad_request(&error))?;
+                let body = parse_durable_limits(call.request.body, call).map_err(ApiError::bad_request)?;
                 let limits = DurableLimits {
                     max_msgs_per_sec: body.max_msgs_per_sec,
                     max_bytes_per_sec: body.max_bytes_per_sec,
@@ -72,17 +70,15 @@ impl Edge {
 
     /// Lists what tenants have used, sorted by tenant.
     pub(crate) fn durable_usage(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        let query = Query::new(call.request.query);
-        let once = |parameter| query.once(parameter).map_err(|fault| ApiError::bad_request(&fault));
-        let invalid = |message: &str| ApiError::new(Code::BadRequest, message);
-        let after = once("after")?.map(|text| TenantId::parse(text.as_bytes()).ok_or(text));
-        let after = after.transpose().map_err(|_| invalid("`after` must be a tenant, which is a UUID"))?;
-        let limit = match once("limit")? {
+        let after = call.parameter("after")?.map(|text| TenantId::parse(text.as_bytes()).ok_or(text));
+        let after =
+            after.transpose().map_err(|_| ApiError::bad_request("`after` must be a tenant, which is a UUID"))?;
+        let limit = match call.parameter("limit")? {
             None => USAGE_ROWS,
-            Some(text) => text.parse().ok().filter(|&limit| limit > 0).map_or_else(
-                || Err(invalid("`limit` must be a whole number from 1 on")),
-                |limit: u32| Ok(limit.min(USAGE_ROWS)),
-            )?,
+            Some(text) => match text.parse::<u32>() {
+                Ok(limit @ 1..) => limit.min(USAGE_ROWS),
+                _ => return Err(ApiError::bad_request("`limit` must be a whole number from 1 on")),
+            },
         };
         self.serve_read(call, ListUsage { after, limit }, move |rows, frame, out| {
             out.reply(frame, &usage_reply(rows, limit))
@@ -112,13 +108,11 @@ fn append_limits(body: &mut Vec<u8>, tenant: TenantId, limits: &DurableLimits) {
 /// A page of what tenants have used. A full page names its last tenant as `next`.
 fn usage_reply(rows: &[(TenantId, DurableUsage)], limit: u32) -> Reply {
     Reply::object(200, |body| {
-        member(body, "tenants").array(rows, |(tenant, usage), value| {
-            value.object(|body| {
-                member(body, "tenant").plain(tenant.to_string());
-                member(body, "requests").number(usage.requests);
-                member(body, "messages").number(usage.messages);
-                member(body, "bytes").number(usage.bytes);
-            });
+        append_array(body, "tenants", rows, |body, (tenant, usage)| {
+            member(body, "tenant").plain(tenant.to_string());
+            member(body, "requests").number(usage.requests);
+            member(body, "messages").number(usage.messages);
+            member(body, "bytes").number(usage.bytes);
         });
         let last = rows.last().filter(|_| rows.len() == limit as usize);
         member(body, "next").or_null(last, |value, (tenant, _)| value.plain(tenant.to_string()));

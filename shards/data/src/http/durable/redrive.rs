@@ -73,14 +73,14 @@ impl Edge {
     /// POST dlq/redrive.
     pub(crate) fn redrive(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let body = durable::LetterSelection::parse_body(call.request.body, self.node.config.json_depth_max);
-        let body = body.map_err(|fault| ApiError::bad_request(&fault))?;
+        let body = body.map_err(ApiError::bad_request)?;
         if self.grants.is_push_maintenance() {
             return Err(ApiError::maintenance());
         }
         let to_queue = body.to_queue.as_ref().unwrap_or(&body.queue);
         let placement = |queue: &str| placement_of(call.tenant, &Subject::Queue(queue));
         if placement(to_queue) != placement(&body.queue) {
-            return Err(ApiError::new(Code::BadRequest, "`toQueue` is stored in another database than `queue`"));
+            return Err(ApiError::bad_request("`toQueue` is stored in another database than `queue`"));
         }
         self.settle_selected(call, &body, Action::PutBack(Arc::from(&**to_queue)))
     }
@@ -88,7 +88,7 @@ impl Edge {
     /// DELETE dlq.
     pub(crate) fn delete_letters(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let query = durable::LetterSelection::parse_query(call.request.query);
-        self.settle_selected(call, &query.map_err(|fault| ApiError::bad_request(&fault))?, Action::Delete)
+        self.settle_selected(call, &query.map_err(ApiError::bad_request)?, Action::Delete)
     }
 
     fn settle_selected(
@@ -97,7 +97,7 @@ impl Edge {
         request: &durable::LetterSelection<'_>,
         action: Action,
     ) -> Result<HandlerOutcome, ApiError> {
-        let not_a_uuid = || ApiError::new(Code::BadRequest, "`ids` must be ids of dead letters, which are UUIDs");
+        let not_a_uuid = || ApiError::bad_request("`ids` must be ids of dead letters, which are UUIDs");
         let ids = request.ids.as_ref().map(|ids| ids.iter().map(|id| Uuid::parse(id)).collect::<Option<Vec<_>>>());
         let mut settling = Settling {
             edge: Rc::clone(self),
@@ -389,15 +389,13 @@ fn replayed(letter: &LetterRow, pushed: &PushPartResult) -> Reply {
 
 fn not_found(address: &MessageAddress) -> Reply {
     let code = Code::MessageNotFound;
-    let mut reply = Reply::object(code.status(), |body| {
+    Reply::with_code(Some(code), |body| {
         member(body, "success").boolean(false);
         member(body, "error").plain("Message not found");
         member(body, "code").plain(code.word());
         member(body, "message").plain("The message has no dead letter");
         append_address(body, address);
-    });
-    reply.code = Some(code);
-    reply
+    })
 }
 
 fn append_address(body: &mut Vec<u8>, address: &MessageAddress) {

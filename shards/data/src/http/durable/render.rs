@@ -47,6 +47,15 @@ pub(super) fn append_payload(value: Value<'_>, record: &Record<'_>) {
     }
 }
 
+/// Appends a time with the zone `+00:00`, which the published clients know in groups and keys.
+pub(super) fn append_time_with_zone(value: Value<'_>, us: i64) {
+    let mut text = Vec::with_capacity(32);
+    time::append_us(&mut text, us);
+    text.pop();
+    text.extend_from_slice(b"+00:00");
+    value.plain(text);
+}
+
 /// Appends payloads as they are stored, or with Kafka's records taken out of their envelopes.
 pub(super) struct Payloads(Option<EnvelopeReader>);
 

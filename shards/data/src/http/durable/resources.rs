@@ -9,7 +9,6 @@ use queen_model::{
     row::QueueRow,
 };
 use queen_wire::{
-    body::BodyError,
     json::write::{Value, member},
     target::Query,
 };
@@ -21,8 +20,8 @@ use super::{
 use crate::{
     http::{
         Edge,
-        connection::{Frame, ResponseBuffer},
         dispatch::{Call, HandlerOutcome},
+        reply::append_array,
         routes::Route,
     },
     shard::error::{ApiError, Code},
@@ -37,71 +36,66 @@ const US_PER_S: i64 = 1_000_000;
 impl Edge {
     pub(crate) fn read_resource(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let (tenant, max_bytes) = (call.tenant, self.node.config.list_bytes_max());
-        let query = Query::new(call.request.query);
-        let once = |parameter| query.once(parameter).map_err(|fault| ApiError::bad_request(&fault));
         // Names are checked here, so that clients get the usual error message and not the store's.
-        let name = |parameter: &'static str, name: Result<Option<Cow<'_, str>>, BodyError>| {
-            let name = name.map_err(|fault| ApiError::bad_request(&fault))?;
+        let name = |parameter: &'static str, name: Option<Cow<'_, str>>| {
             if let Some(name) = &name {
-                queen_wire::name::check_partition(parameter, name).map_err(|fault| ApiError::bad_request(&fault))?;
+                queen_wire::name::check_partition(parameter, name).map_err(ApiError::bad_request)?;
             }
             Ok::<Option<Arc<str>>, ApiError>(name.map(|name| Arc::from(&*name)))
         };
         if matches!(call.frame.route, Route::DurableQueues | Route::DurableQueue)
-            && let Some(view) = once("view")?
+            && let Some(view) = call.parameter("view")?
             && let Some(outcome) = self.read_view(call, &view)?
         {
             return Ok(outcome);
         }
         match call.frame.route {
             Route::DurableQueues => {
-                let cached = once("stats")?.as_deref() == Some("cached");
-                let invalid =
-                    || ApiError::new(Code::BadRequest, "`after` must come from the `Link` header of the previous page");
-                let after = once("after")?.map(|text| parse_cursor(&text).ok_or_else(invalid)).transpose()?;
+                let cached = call.parameter("stats")?.as_deref() == Some("cached");
+                let invalid = || ApiError::bad_request("`after` must come from the `Link` header of the previous page");
+                let after = call.parameter("after")?.map(|text| parse_cursor(&text).ok_or_else(invalid)).transpose()?;
                 self.serve_read(call, ListQueues { tenant, after, max_bytes }, move |queues, frame, out| {
                     let stats = if cached { "stats=cached&" } else { "" };
                     let link = next_page(queues, max_bytes)
                         .map(|(us, id)| format!("\r\nlink: <?{stats}after={us}-{id}>; rel=\"next\""));
-                    write_object(&frame.with_header_lines(&link.unwrap_or_default()), out, |body| {
-                        append_queues(body, queues, cached)
-                    });
+                    let frame = &frame.with_header_lines(&link.unwrap_or_default());
+                    out.object(frame, 200, |body| append_queues(body, queues, cached));
                 })
             }
-            Route::DurableQueue => self.serve_read(
-                call,
-                GetQueue { tenant, queue: call.durable_queue()?, max_bytes },
-                |found, frame, out| match found {
-                    Some((queue, partitions)) => write_object(frame, out, |body| append_queue(body, queue, partitions)),
-                    None => out.reply(frame, &queue_not_found().into()),
-                },
-            ),
+            Route::DurableQueue => self.serve_queue(call, append_queue),
             Route::DurableDepth => {
                 let queue = call.durable_queue()?;
-                let group = name("group", query.group())?;
+                let group = name("group", Query::new(call.request.query).group().map_err(ApiError::bad_request)?)?;
                 let read = GetDepth { tenant, queue: Arc::clone(&queue), group: group.clone(), max_bytes };
                 self.serve_read(call, read, move |depth, frame, out| match depth {
-                    Some(depth) => write_object(frame, out, |body| append_depth(body, &queue, group.as_deref(), depth)),
+                    Some(depth) => out.object(frame, 200, |body| append_depth(body, &queue, group.as_deref(), depth)),
                     None => out.reply(frame, &queue_not_found().into()),
                 })
             }
             Route::Namespaces | Route::Tasks | Route::Overview => Ok(self.sum_queues(call)),
             _ => {
-                let queue = name("queue", query.once("queue"))?;
+                let queue = name("queue", call.parameter("queue")?)?;
                 // As in other listings, an invalid limit means the default.
-                let limit = once("limit")?.and_then(|limit| limit.parse::<u64>().ok());
+                let limit = call.parameter("limit")?.and_then(|limit| limit.parse::<u64>().ok());
                 let limit = limit.map_or(LAG_ROWS, |limit| limit.min(LAG_ROWS_MAX.into()) as u32);
-                self.serve_read(call, ListLags { tenant, queue, limit }, |rows, frame, out| {
-                    write_object(frame, out, |body| append_lags(body, rows))
-                })
+                self.serve_object(call, ListLags { tenant, queue, limit }, |body, rows| append_lags(body, rows))
             }
         }
     }
-}
 
-/// Writes `200 {…}`.
-pub(super) fn write_object(frame: &Frame, out: &mut ResponseBuffer, members: impl FnOnce(&mut Vec<u8>)) {
-    out.with_body(frame, 200, |body| Value::new(body).object(members));
+    /// Serves a call with what `append` makes of the queue in its path, and of that queue's partitions.
+    pub(super) fn serve_queue(
+        self: &Rc<Self>,
+        call: &Call<'_>,
+        append: fn(&mut Vec<u8>, &QueueStats, &[PartitionStats]),
+    ) -> Result<HandlerOutcome, ApiError> {
+        let max_bytes = self.node.config.list_bytes_max();
+        let read = GetQueue { tenant: call.tenant, queue: call.durable_queue()?, max_bytes };
+        self.serve_read(call, read, move |found, frame, out| match found {
+            Some((queue, partitions)) => out.object(frame, 200, |body| append(body, queue, partitions)),
+            None => out.reply(frame, &queue_not_found().into()),
+        })
+    }
 }
 
 /// Where the page after these queues begins, if they have filled theirs.
@@ -119,11 +113,6 @@ pub(super) fn append_more(body: &mut Vec<u8>, listed: usize, partitions: u64) {
 
 pub(super) fn queue_not_found() -> ApiError {
     ApiError::new(Code::QueueNotFound, "Queue not found")
-}
-
-/// Appends an array member with an object for each item.
-pub(super) fn append_array<T>(body: &mut Vec<u8>, name: &str, items: &[T], mut append: impl FnMut(&mut Vec<u8>, &T)) {
-    member(body, name).array(items, |item, value| value.object(|body| append(body, item)));
 }
 
 /// Appends the six counters.

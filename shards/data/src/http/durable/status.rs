@@ -5,10 +5,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use queen_contracts::{
-    queries::reads::{GetQueue, ListSummaries},
-    spool::SpoolStatus,
-};
+use queen_contracts::{queries::reads::ListSummaries, spool::SpoolStatus};
 use queen_model::{
     read::{Counts, PartitionStats, QueueStats},
     summary::{QueueSummary, SummaryPage},
@@ -18,7 +15,7 @@ use queen_wire::{json::write::member, target::Query};
 
 use super::{
     paging,
-    resources::{append_array, append_counts, append_identity, append_more, append_partition, completed, write_object},
+    resources::{append_counts, append_identity, append_more, append_partition, completed},
 };
 use crate::{
     http::{
@@ -26,10 +23,10 @@ use crate::{
         admission::Caller,
         connection::ResponseBuffer,
         dispatch::{Call, HandlerOutcome},
-        reply::Reply,
+        reply::{Reply, append_array},
         routes::Route,
     },
-    shard::error::{ApiError, Code},
+    shard::error::ApiError,
 };
 
 /// The status sums up this many of the newest queues.
@@ -40,47 +37,33 @@ const QUEUE_ROWS: u32 = 100;
 
 const HOUR_US: i64 = 3_600_000_000;
 
-fn now_us() -> i64 {
+pub(super) fn now_us() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as i64
 }
 
 impl Edge {
     pub(crate) fn durable_status(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let (tenant, query) = (call.tenant, Query::new(call.request.query));
-        let once = |parameter| query.once(parameter).map_err(|fault| ApiError::bad_request(&fault));
-        let text = |parameter| Ok::<_, ApiError>(once(parameter)?.filter(|text| !text.is_empty()).map(Into::into));
+        let text =
+            |parameter| Ok::<_, ApiError>(call.parameter(parameter)?.filter(|text| !text.is_empty()).map(Into::into));
         match call.frame.route {
-            Route::QueueStatus => {
-                let max_bytes = self.node.config.list_bytes_max();
-                self.serve_read(
-                    call,
-                    GetQueue { tenant, queue: call.durable_queue()?, max_bytes },
-                    |found, frame, out| match found {
-                        Some((queue, partitions)) => {
-                            write_object(frame, out, |body| append_queue(body, queue, partitions))
-                        }
-                        None => out.reply(frame, &ApiError::new(Code::QueueNotFound, "Queue not found").into()),
-                    },
-                )
-            }
+            Route::QueueStatus => self.serve_queue(call, append_queue),
             Route::QueueStatuses => {
                 let page = paging::page(&query, QUEUE_ROWS, QUEUES_MAX)?;
                 let summaries = SummaryPage { tenant, namespace: text("namespace")?, task: text("task")?, page };
-                self.serve_read(call, ListSummaries { page: summaries }, move |queues, frame, out| {
-                    write_object(frame, out, |body| {
-                        append_array(body, "queues", queues, append_summary);
-                        paging::append_pagination(body, page);
-                    });
+                self.serve_object(call, ListSummaries { page: summaries }, move |body, queues| {
+                    append_array(body, "queues", queues, append_summary);
+                    paging::append_pagination(body, page);
                 })
             }
             _ => {
-                let us = |parameter| query.time_us(parameter).map_err(|fault| ApiError::bad_request(&fault));
+                let us = |parameter| query.time_us(parameter).map_err(ApiError::bad_request);
                 let to_us = us("to")?.unwrap_or_else(now_us);
                 let from_us = us("from")?.unwrap_or(to_us - HOUR_US);
                 let page = Page { offset: 0, limit: QUEUES_MAX };
                 let summaries = SummaryPage { tenant, namespace: None, task: None, page };
-                self.serve_read(call, ListSummaries { page: summaries }, move |queues, frame, out| {
-                    write_object(frame, out, |body| append_sums(body, queues, from_us, to_us));
+                self.serve_object(call, ListSummaries { page: summaries }, move |body, queues| {
+                    append_sums(body, queues, from_us, to_us)
                 })
             }
         }

@@ -8,15 +8,12 @@ use queen_model::{
     kafka::{
         group_json,
         request::TopicWait,
-        topic_json::{PartitionSize, PartitionSizes, TopicChanges, TopicJson, TopicList, View},
+        topic_json::{PartitionSize, PartitionSizes, TopicJson, TopicList, View},
         topic_tag::{TaggedTopicRequest, TopicTag},
     },
     request::Request,
 };
-use queen_wire::{
-    durable::{FetchWatch, WAIT_MAX_MS},
-    target::Query,
-};
+use queen_wire::durable::{FetchWatch, WAIT_MAX_MS};
 use serde::Serialize;
 
 use super::{Plan, queue_ids::parse_optional_id, resources::queue_not_found};
@@ -28,7 +25,7 @@ use crate::{
         reply::Reply,
         routes::Route,
     },
-    shard::error::{ApiError, Code},
+    shard::error::ApiError,
 };
 
 /// A request for one topic. If its wait ends early, it is sent again without a wait.
@@ -38,26 +35,25 @@ impl Edge {
     /// GET resources/queues or resources/queues/:queue, with a `view`. `None` for an unknown one: all releases then give the
     /// usual answer, which names no view.
     pub(super) fn read_view(self: &Rc<Self>, call: &Call<'_>, view: &str) -> Result<Option<HandlerOutcome>, ApiError> {
-        let (tenant, query) = (call.tenant, Query::new(call.request.query));
-        let once = |parameter| query.once(parameter).map_err(|fault| ApiError::bad_request(&fault));
-        let invalid = |message| ApiError::new(Code::BadRequest, message);
+        let tenant = call.tenant;
         let outcome = match (call.frame.route, view) {
             (Route::DurableQueues, "topic") => {
-                let read = ListTopics { tenant, id: parse_optional_id("id", once("id")?.as_deref())? };
+                let read = ListTopics { tenant, id: parse_optional_id("id", call.parameter("id")?.as_deref())? };
                 self.serve_read(call, read, |rows, frame, out| {
                     let list = TopicList { view: View::Topic, queues: rows.iter().map(TopicJson::from).collect() };
-                    out.with_body(frame, 200, |body| append(body, &list));
+                    write_json(&list, frame, out);
                 })
             }
             (Route::DurableQueues, "offsets") => self.read_kafka_groups(call, group_json::View::Offsets),
             (Route::DurableQueues, "groups") => self.read_kafka_groups(call, group_json::View::Groups),
             (Route::DurableQueue, "topic") => {
-                let max_wait_ms = once("maxWaitMs")?.map_or(Ok(0), |text| text.parse::<u64>());
-                let max_wait_ms = max_wait_ms.map_err(|_| invalid("`maxWaitMs` must be a whole number from 0 on"))?;
+                let max_wait_ms = call.parameter("maxWaitMs")?.map_or(Ok(0), |text| text.parse::<u64>());
+                let max_wait_ms =
+                    max_wait_ms.map_err(|_| ApiError::bad_request("`maxWaitMs` must be a whole number from 0 on"))?;
                 let request = TaggedTopicRequest {
                     tenant,
                     name: call.durable_queue()?,
-                    since: once("since")?.as_deref().and_then(TopicTag::parse),
+                    since: call.parameter("since")?.as_deref().and_then(TopicTag::parse),
                     wait: TopicWait::Metadata,
                     max_wait_ms: max_wait_ms.min(WAIT_MAX_MS),
                 };
@@ -115,10 +111,10 @@ impl Edge {
     }
 }
 
-pub(super) fn write_changes(changes: &TopicChanges, frame: &Frame, out: &mut ResponseBuffer) {
-    out.with_body(frame, 200, |body| append(body, changes));
+pub(super) fn write_json(answer: &impl Serialize, frame: &Frame, out: &mut ResponseBuffer) {
+    out.with_body(frame, 200, |body| append(body, answer));
 }
 
-pub(super) fn append(body: &mut Vec<u8>, answer: &impl Serialize) {
+fn append(body: &mut Vec<u8>, answer: &impl Serialize) {
     serde_json::to_writer(body, answer).expect("the keys of its maps are strings or numbers");
 }

@@ -17,15 +17,16 @@ use queen_wire::{
     target::Query,
 };
 
-use super::{Plan, paging, resources::write_object};
+use super::{Plan, paging};
 use crate::{
     http::{
         Edge,
         connection::{Frame, ResponseBuffer},
         dispatch::{Call, HandlerOutcome},
+        reply::append_array,
         routes::Route,
     },
-    shard::error::{ApiError, Code},
+    shard::error::ApiError,
 };
 
 /// Rows of each listing without a `limit`.
@@ -41,14 +42,14 @@ const UNSENT_PARTS: u64 = 4;
 
 /// Parses the id of a partition, which need not exist.
 fn partition_id(text: &str) -> Result<PartitionId, ApiError> {
-    Uuid::parse(text).ok_or_else(|| ApiError::new(Code::BadRequest, "`partitionId` must be a UUID"))
+    Uuid::parse(text).ok_or_else(|| ApiError::bad_request("`partitionId` must be a UUID"))
 }
 
 impl Edge {
     pub(crate) fn record_trace(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let body = call.request.body;
         let TraceBody { partition_id: partition, transaction_id, group, event, names, data } =
-            parse_trace(body, call).map_err(|fault| ApiError::bad_request(&fault))?;
+            parse_trace(body, call).map_err(ApiError::bad_request)?;
         let trace = Trace {
             partition: partition_id(&partition)?,
             transaction_id: transaction_id.into(),
@@ -68,46 +69,29 @@ impl Edge {
         match call.frame.route {
             Route::TraceNames => {
                 let page = paging::page(&query, NAME_ROWS, ROWS_MAX)?;
-                self.serve_read(call, ListTraceNames { tenant, page }, move |(rows, total), frame, out| {
-                    write_object(frame, out, |body| {
-                        member(body, "trace_names")
-                            .array(rows, |row, value| value.object(|body| append_name(body, row)));
-                        append_total(body, *total, page);
-                    });
+                self.serve_object(call, ListTraceNames { tenant, page }, move |body, (rows, total)| {
+                    append_array(body, "trace_names", rows, append_name);
+                    append_total(body, *total, page);
                 })
             }
             Route::TracesByName => {
                 let page = paging::page(&query, ROWS, ROWS_MAX)?;
                 let filter = TraceFilter::Name(call.segment(0, "name", name::check_partition)?);
-                self.serve_read(
-                    call,
-                    FindTraces { tenant, filter, page, max_bytes },
-                    move |(rows, total), frame, out| {
-                        write_object(frame, out, |body| {
-                            member(body, "traces")
-                                .array(rows, |row, value| value.object(|body| append_named(body, row)));
-                            append_more(body, rows.len(), *total, page);
-                            append_total(body, *total, page);
-                        });
-                    },
-                )
+                self.serve_object(call, FindTraces { tenant, filter, page, max_bytes }, move |body, (rows, total)| {
+                    append_array(body, "traces", rows, append_named);
+                    append_more(body, rows.len(), *total, page);
+                    append_total(body, *total, page);
+                })
             }
             _ => {
                 let page = paging::page(&query, MESSAGE_ROWS, ROWS_MAX)?;
                 let partition = partition_id(&call.segment(0, "partitionId", |_, _| Ok(()))?)?;
                 let transaction_id = (&*call.segment(1, "transactionId", name::check_transaction_id)?).into();
                 let filter = TraceFilter::Message { partition, transaction_id };
-                self.serve_read(
-                    call,
-                    FindTraces { tenant, filter, page, max_bytes },
-                    move |(rows, total), frame, out| {
-                        write_object(frame, out, |body| {
-                            member(body, "traces")
-                                .array(rows, |row, value| value.object(|body| append_trace(body, row)));
-                            append_more(body, rows.len(), *total, page);
-                        });
-                    },
-                )
+                self.serve_object(call, FindTraces { tenant, filter, page, max_bytes }, move |body, (rows, total)| {
+                    append_array(body, "traces", rows, append_trace);
+                    append_more(body, rows.len(), *total, page);
+                })
             }
         }
     }
@@ -115,11 +99,9 @@ impl Edge {
 
 /// Writes the answer to a stored trace.
 pub(super) fn write_stored(id: Uuid, frame: &Frame, out: &mut ResponseBuffer) {
-    out.with_body(frame, 201, |body| {
-        Value::new(body).object(|body| {
-            member(body, "success").boolean(true);
-            member(body, "traceId").plain(id.text());
-        });
+    out.object(frame, 201, |body| {
+        member(body, "success").boolean(true);
+        member(body, "traceId").plain(id.text());
     });
 }
 

@@ -240,7 +240,7 @@ fn of_timers(id: Uuid, refusal: &TimerRefusal) -> Reply {
 
 /// The response to a transaction that was not committed: an error, or a 200 if there is no code. `append` adds members.
 fn failure(id: Uuid, code: Option<Code>, reason: &str, error: &str, append: impl FnOnce(&mut Vec<u8>)) -> Reply {
-    let mut reply = Reply::object(code.map_or(200, Code::status), |body| {
+    Reply::with_code(code, |body| {
         member(body, "transactionId").plain(id.text());
         member(body, "success").boolean(false);
         member(body, "reason").plain(reason);
@@ -250,10 +250,7 @@ fn failure(id: Uuid, code: Option<Code>, reason: &str, error: &str, append: impl
         }
         append(body);
         member(body, "results").elements(|_| {});
-    });
-    reply.code = code;
-    reply.retry_after_s = code.and_then(Code::retry_after_s);
-    reply
+    })
 }
 
 impl TransactionPlan {

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use queen_ids::QueueKey;
 use queen_wire::{
     body::{ITEMS_MAX, PushBody, Span, parse_push},
-    json::write::{Value, member},
+    json::write::member,
 };
 
 use super::{Call, HandlerOutcome};
@@ -112,8 +112,6 @@ pub(super) enum PushProgress {
 impl ResponseBuffer {
     /// `201 {"pushed":N}`.
     pub(crate) fn pushed(&mut self, frame: &crate::http::connection::Frame, messages: u32) {
-        self.with_body(frame, 201, |body| {
-            Value::new(body).object(|body| member(body, "pushed").number(messages.into()));
-        });
+        self.object(frame, 201, |body| member(body, "pushed").number(messages.into()));
     }
 }

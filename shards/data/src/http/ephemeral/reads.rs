@@ -12,7 +12,10 @@ use queen_wire::{
 
 use super::{Call, HandlerOutcome};
 use crate::{
-    http::{Edge, reply::Reply},
+    http::{
+        Edge,
+        reply::{Reply, append_array},
+    },
     peers::ClusterTotal,
     shard::{
         error::{ApiError, Code},
@@ -93,12 +96,10 @@ fn append_depth(body: &mut Vec<u8>, ask: &DepthAsk, depth: &DepthShare) {
         ("partitions", &depth.partitions, ["partition", "pending", "bytes"]),
         ("groups", &depth.groups, ["group", "pending", "skipped"]),
     ] {
-        member(body, list).array(rows, |(name, first, second), value| {
-            value.object(|body| {
-                member(body, names[0]).text(name);
-                member(body, names[1]).number(*first);
-                member(body, names[2]).number(*second);
-            });
+        append_array(body, list, rows, |body, (name, first, second)| {
+            member(body, names[0]).text(name);
+            member(body, names[1]).number(*first);
+            member(body, names[2]).number(*second);
         });
     }
 }
@@ -118,12 +119,10 @@ fn append_members<T>(body: &mut Vec<u8>, all: &ClusterTotal<T>) {
 
 /// Appends `"failed":[{"node","error","code"},…]`.
 pub(super) fn append_failed(body: &mut Vec<u8>, failed: &[Failed]) {
-    member(body, "failed").array(failed, |Failed { node, why }, value| {
-        value.object(|body| {
-            member(body, "node").text(node);
-            member(body, "error").text(&why.message);
-            member(body, "code").plain(why.code.word());
-        });
+    append_array(body, "failed", failed, |body, Failed { node, why }| {
+        member(body, "node").text(node);
+        member(body, "error").text(&why.message);
+        member(body, "code").plain(why.code.word());
     });
 }
 
@@ -154,7 +153,7 @@ fn selection(query: Option<&str>) -> Result<Selection, ApiError> {
 }
 
 fn append_listing(body: &mut Vec<u8>, listing: &Listing) {
-    member(body, "queues").array(listing.rows.values(), |row, value| value.object(|body| append_row(body, row)));
+    append_array(body, "queues", listing.rows.values(), append_row);
     member(body, "count").number(listing.rows.len() as u64);
     member(body, "cellBytes").number(listing.bytes);
 }

@@ -8,7 +8,10 @@ use queen_wire::{
 
 use super::process;
 use crate::{
-    http::{reply::Reply, routes::Route},
+    http::{
+        reply::{Reply, append_array},
+        routes::Route,
+    },
     shard::{hours::current_hour, metrics::Observation, node::Node},
 };
 
@@ -48,11 +51,9 @@ pub(super) fn stored_messages(shards: &[Observation]) -> Reply {
         member(body, "interval").plain("hour");
         append_hour(member(body, "from"), hours.first().map_or(now, |(hour, _)| *hour));
         append_hour(member(body, "to"), now + 1);
-        member(body, "dataPoints").array(hours, |(hour, messages), value| {
-            value.object(|body| {
-                append_hour(member(body, "timestamp"), hour);
-                member(body, "messages").number(messages);
-            });
+        append_array(body, "dataPoints", hours, |body, (hour, messages)| {
+            append_hour(member(body, "timestamp"), hour);
+            member(body, "messages").number(messages);
         });
     })
 }
@@ -81,19 +82,15 @@ pub(super) fn system_metrics(node: &Node, shards: &[Observation], mesh: &Report)
     Reply::object(200, |body| {
         append_range(body, 1);
         member(body, "replicaCount").number(1);
-        member(body, "replicas").array([&mesh.members.me], |id, value| {
-            value.object(|body| {
-                member(body, "hostname").text(id);
-                member(body, "port").number(node.config.listen.port().into());
-                member(body, "workerId").number(0);
-                member(body, "timeSeries").array([metrics], |metrics, value| {
-                    value.object(|body| {
-                        append_hour(member(body, "timestamp"), current_hour());
-                        member(body, "sampleCount").number(1);
-                        member(body, "metrics").object(|body| {
-                            metrics.iter().for_each(|(name, value)| member(body, name).number(*value));
-                        });
-                    });
+        append_array(body, "replicas", [&mesh.members.me], |body, id| {
+            member(body, "hostname").text(id);
+            member(body, "port").number(node.config.listen.port().into());
+            member(body, "workerId").number(0);
+            append_array(body, "timeSeries", [metrics], |body, metrics| {
+                append_hour(member(body, "timestamp"), current_hour());
+                member(body, "sampleCount").number(1);
+                member(body, "metrics").object(|body| {
+                    metrics.iter().for_each(|(name, value)| member(body, name).number(*value));
                 });
             });
         });
@@ -128,17 +125,13 @@ pub(super) fn worker_metrics(shards: &[Observation]) -> Reply {
     Reply::object(200, |body| {
         append_range(body, hours.len() as u64);
         member(body, "summary").object(|body| append_work(body, shards));
-        member(body, "timeSeries").array(hours, |(hour, messages), value| {
-            value.object(|body| {
-                append_hour(member(body, "timestamp"), hour);
-                member(body, "pushMessages").number(messages);
-            });
+        append_array(body, "timeSeries", hours, |body, (hour, messages)| {
+            append_hour(member(body, "timestamp"), hour);
+            member(body, "pushMessages").number(messages);
         });
-        member(body, "workers").array(shards.chunks(1).enumerate(), |(id, shard), value| {
-            value.object(|body| {
-                member(body, "workerId").number(id as u64);
-                append_work(body, shard);
-            });
+        append_array(body, "workers", shards.chunks(1).enumerate(), |body, (id, shard)| {
+            member(body, "workerId").number(id as u64);
+            append_work(body, shard);
         });
         member(body, "queues").list(b"");
     })

@@ -5,7 +5,7 @@ use queen_wire::json::write::{Value, member};
 
 use super::{ENGINE, parts::PartsReport, process, transactions::TransactionReport};
 use crate::{
-    http::reply::Reply,
+    http::reply::{Reply, append_array},
     shard::{
         broken_links::BrokenLinks,
         child::{ChildPhase, ChildStatus},
@@ -65,8 +65,8 @@ pub(super) fn status(
             member(body, "kafka").object(|body| append_child(body, &child));
         }
         member(body, "mesh").object(|body| append_mesh(body, mesh, &node.broken_links));
-        member(body, "shards").array(node.roles.iter().enumerate(), |(index, role), value| {
-            value.object(|body| append_role(body, role, shards.get(index).map(|shard| (index, shard))));
+        append_array(body, "shards", node.roles.iter().enumerate(), |body, (index, role)| {
+            append_role(body, role, shards.get(index).map(|shard| (index, shard)))
         });
     })
 }
@@ -98,13 +98,11 @@ fn append_mesh(body: &mut Vec<u8>, mesh: &Report, broken: &BrokenLinks) {
     member(body, "authenticated").boolean(mesh.has_secret);
     member(body, "starting").boolean(members.is_starting);
     member(body, "membersVersion").number(members.version);
-    member(body, "members").array(&members.members, |node, value| {
-        value.object(|body| {
-            member(body, "id").text(&node.id);
-            member(body, "httpAddr").text(&node.http_addr);
-            member(body, "epoch").plain(format!("{:016x}", node.epoch));
-            member(body, "linkError").or_null(broken.error_of(&node.id).as_deref(), Value::text);
-        });
+    append_array(body, "members", &members.members, |body, node| {
+        member(body, "id").text(&node.id);
+        member(body, "httpAddr").text(&node.http_addr);
+        member(body, "epoch").plain(format!("{:016x}", node.epoch));
+        member(body, "linkError").or_null(broken.error_of(&node.id).as_deref(), Value::text);
     });
 }
 

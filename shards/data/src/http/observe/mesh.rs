@@ -13,7 +13,7 @@ use crate::{
     http::{
         Edge,
         dispatch::{Call, HandlerOutcome},
-        reply::Reply,
+        reply::{Reply, append_array},
         system::append_switches,
     },
     shard::error::ApiError,
@@ -57,26 +57,22 @@ fn render(report: &Report, control: &Control) -> Reply {
         member(body, "port").number(report.port.into());
         member(body, "authenticated").boolean(report.has_secret);
         member(body, "peer_count").number(report.peers.len() as u64);
-        member(body, "peers").array(&report.peers, |peer, value| {
-            value.object(|body| {
-                member(body, "host").text(&peer.host);
-                member(body, "port").number(peer.port.into());
-                member(body, "connected").boolean(peer.is_connected);
-                member(body, "resolved").boolean(peer.is_connected);
-                member(body, "resolved_ip").or_null(peer.remote, |value, remote| value.text(&remote.to_string()));
-                member(body, "server_id").or_null(peer.server_id.as_deref(), Value::text);
-                member(body, "messages_sent").number(total(&peer.sent));
-                member(body, "messages_dropped").number(peer.dropped);
-            });
+        append_array(body, "peers", &report.peers, |body, peer| {
+            member(body, "host").text(&peer.host);
+            member(body, "port").number(peer.port.into());
+            member(body, "connected").boolean(peer.is_connected);
+            member(body, "resolved").boolean(peer.is_connected);
+            member(body, "resolved_ip").or_null(peer.remote, |value, remote| value.text(&remote.to_string()));
+            member(body, "server_id").or_null(peer.server_id.as_deref(), Value::text);
+            member(body, "messages_sent").number(total(&peer.sent));
+            member(body, "messages_dropped").number(peer.dropped);
         });
         member(body, "servers_alive").number(alive as u64);
         member(body, "servers_dead").number((report.senders.len() - alive) as u64);
-        member(body, "servers").array(&report.senders, |sender, value| {
-            value.object(|body| {
-                member(body, "server_id").text(&sender.server_id);
-                member(body, "alive").boolean(sender.is_alive);
-                member(body, "messages_received").number(total(&sender.received));
-            });
+        append_array(body, "servers", &report.senders, |body, sender| {
+            member(body, "server_id").text(&sender.server_id);
+            member(body, "alive").boolean(sender.is_alive);
+            member(body, "messages_received").number(total(&sender.received));
         });
         member(body, "eph_members").number(report.members.members.len() as u64);
         member(body, "messages_sent").number(report.peers.iter().map(|peer| total(&peer.sent)).sum());

@@ -34,7 +34,7 @@ use crate::{
     shard::{
         error::ApiError,
         metrics::Observation,
-        protocol::{Answer, Ask},
+        protocol::{Answer, Ask, payload_of},
     },
 };
 
@@ -116,10 +116,7 @@ impl Edge {
                     .lanes
                     .ask(id, Ask::Observe)
                     .map_err(|_| ApiError::overloaded("The lane to another shard is full"))?;
-                match asked.await.answer {
-                    Answer::Observed(observation) => *observation,
-                    other => unreachable!("asked for counters, got {other:?}"),
-                }
+                *payload_of!(Answer::Observed, asked.await.answer)
             });
         }
         Ok(observations)

@@ -11,7 +11,10 @@ use queen_wire::json::write::member;
 use super::{prometheus::Page, tier};
 use crate::{
     http::Edge,
-    shard::key_counters::{KeyOutcome, LockCounts, LockOpKind},
+    shard::{
+        key_counters::{KeyOutcome, LockCounts, LockOpKind},
+        protocol::payload_of,
+    },
 };
 
 /// What the reports show.
@@ -28,10 +31,7 @@ pub(super) struct PartsReport {
 impl Edge {
     /// The figures of the store role's parts. This takes no credit, and waits for no database.
     pub(crate) async fn store_figures(&self) -> StoreFigures {
-        match self.store.ask_for_report(StoreAsk::Figures).await.answer {
-            StoreAnswer::Figures(figures) => *figures,
-            other => unreachable!("asked for the store's figures, got {other:?}"),
-        }
+        *payload_of!(StoreAnswer::Figures, self.store.ask_for_report(StoreAsk::Figures).await.answer)
     }
 
     /// The report from the store role's figures, and each shard's counts of locks.

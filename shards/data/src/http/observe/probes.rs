@@ -1,9 +1,6 @@
 //! What machines ask before they act on a node: `/livez`, `/readyz` and `/health`. Cheap, and the same for every caller.
 
-use queen_wire::{
-    json::write::{Value, member},
-    target::Query,
-};
+use queen_wire::{json::write::member, target::Query};
 
 use super::ENGINE;
 use crate::{
@@ -98,11 +95,9 @@ fn answer(
     state: &str,
     append: impl FnOnce(&mut Vec<u8>),
 ) -> HandlerOutcome {
-    out.with_body(&call.frame, status, |body| {
-        Value::new(body).object(|body| {
-            member(body, "status").plain(state);
-            append(body);
-        });
+    out.object(&call.frame, status, |body| {
+        member(body, "status").plain(state);
+        append(body);
     });
     HandlerOutcome::Done
 }

@@ -20,7 +20,7 @@ use crate::{
     },
     shard::{
         error::ApiError,
-        protocol::{Answer, Ask},
+        protocol::{Answer, Ask, payload_of},
     },
 };
 
@@ -31,9 +31,7 @@ impl Edge {
         // As in the listings, an invalid limit is named in a header and has no effect.
         let limit = RawQuery::new(call.request.query.unwrap_or_default()).find(|(name, _)| *name == "limit");
         let limit = limit.and_then(|(_, value)| value.parse().ok()).filter(|limit| *limit > 0).unwrap_or(DEFAULT_LIMIT);
-        // The route may be open to everybody, and names of queues are the tenants' own business.
-        let shows_names = !self.node.config.tenancy_header || self.node.auth.is_none() || call.identity.is_some();
-        let edge = Rc::clone(self);
+        let (edge, shows_names) = (Rc::clone(self), self.shows_names(call));
         call.respond_with(async move {
             let mut requests = edge.slowest_of_all(limit).await?;
             for SlowRequest { subject, .. } in &mut requests {
@@ -47,10 +45,7 @@ impl Edge {
     async fn slowest_of_all(&self, limit: usize) -> Result<Vec<SlowRequest>, ApiError> {
         let mut requests = self.slow.slowest(limit);
         for shard in (0..self.lanes.shards() as ShardId).filter(|shard| *shard != self.id()) {
-            match self.ask(shard, Ask::Slowest { limit })?.await.answer {
-                Answer::Slowest(more) => requests.extend(more),
-                other => unreachable!("asked for slow requests, got {other:?}"),
-            }
+            requests.extend(payload_of!(Answer::Slowest, self.ask(shard, Ask::Slowest { limit })?.await.answer));
         }
         Ok(select(requests, limit))
     }

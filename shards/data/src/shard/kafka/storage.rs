@@ -49,7 +49,7 @@ use queen_model::{
 use queen_runtime as rt;
 
 use super::tokens::Tokens;
-use crate::shard::Shard;
+use crate::shard::{Shard, protocol::payload_of};
 
 const MAINTENANCE: Refusal =
     Refusal { cause: Cause::Maintenance, message: Cow::Borrowed("The broker is in maintenance; try again") };
@@ -83,10 +83,7 @@ impl StoreRole {
     }
 
     async fn ask_for_topic(&self, request: TopicRequest) -> Result<Option<TopicUpdate>, Refusal> {
-        match self.ask(Request::Topic(request)).await? {
-            Answer::Topic(update) => Ok(update.map(|update| *update)),
-            other => mismatch(other),
-        }
+        Ok(payload_of!(Answer::Topic, self.ask(Request::Topic(request)).await?).map(|update| *update))
     }
 }
 
@@ -138,10 +135,8 @@ impl Storage for StoreRole {
     ) -> Result<Option<QueueId>, Refusal> {
         let tenant = credential.tenant;
         self.check_room(tenant, 0)?;
-        match self.ask(Request::CreateTopic { tenant, name: name.into(), options: options.into() }).await? {
-            Answer::TopicCreated(id) => Ok(id),
-            other => mismatch(other),
-        }
+        let request = Request::CreateTopic { tenant, name: name.into(), options: options.into() };
+        Ok(payload_of!(Answer::TopicCreated, self.ask(request).await?))
     }
 
     async fn configure_topic(&self, _: &Credential, queue: QueueRow, patch: OptionsPatch) -> Result<bool, Refusal> {
@@ -166,10 +161,7 @@ impl Storage for StoreRole {
     }
 
     async fn delete_records(&self, _: &Credential, deletion: RecordDeletion) -> Result<Vec<StartChange>, Refusal> {
-        match self.ask(Request::DeleteRecords(deletion)).await? {
-            Answer::RecordsDeleted(starts) => Ok(starts),
-            other => mismatch(other),
-        }
+        Ok(payload_of!(Answer::RecordsDeleted, self.ask(Request::DeleteRecords(deletion)).await?))
     }
 
     async fn create_partitions(
@@ -177,10 +169,8 @@ impl Storage for StoreRole {
         credential: &Credential,
         partitions: Vec<TopicPartition>,
     ) -> Result<Vec<Option<PartitionId>>, Refusal> {
-        match self.ask(Request::CreatePartitions(credential.tenant, partitions)).await? {
-            Answer::PartitionsCreated(ids) => Ok(ids),
-            other => mismatch(other),
-        }
+        let request = Request::CreatePartitions(credential.tenant, partitions);
+        Ok(payload_of!(Answer::PartitionsCreated, self.ask(request).await?))
     }
 
     async fn partition_bytes(&self, _: &Credential, topic: &TopicRow) -> Result<HashMap<u32, u64>, Refusal> {
@@ -213,10 +203,7 @@ impl Storage for StoreRole {
         }
         self.check_room(tenant, parts.iter().map(|part| part.bytes.len() as u64).sum())?;
         let answer = shard.store.request(Request::Produce(ProduceRequest { tenant, transaction, parts }));
-        Ok(answer.map(|answer| match answer.map_err(refusal)? {
-            Answer::Produced(results) => Ok(results.into()),
-            other => mismatch(other),
-        }))
+        Ok(answer.map(|answer| Ok(payload_of!(Answer::Produced, answer.map_err(refusal)?).into())))
     }
 
     async fn read(
@@ -229,10 +216,7 @@ impl Storage for StoreRole {
             return Err(MAINTENANCE);
         }
         let request = Request::Consume(ConsumeRequest { tenant: credential.tenant, entries, max_bytes });
-        match self.shard.store.request(request).await.map_err(refusal)? {
-            Answer::Consumed(results) => Ok(results),
-            other => mismatch(other),
-        }
+        Ok(payload_of!(Answer::Consumed, self.ask(request).await?))
     }
 
     async fn find_by_time(
@@ -260,10 +244,7 @@ impl Storage for StoreRole {
     async fn list_groups(&self, credential: &Credential) -> Result<GroupList, Refusal> {
         let read = |shard: Rc<Shard>, tenant| async move { read_groups(&shard, tenant, None).await.map(Rc::new) };
         let shard = Rc::clone(&self.shard);
-        match self.group_lists.join(&credential.tenant, move |tenant| read(Rc::clone(&shard), tenant)) {
-            Some(list) => list.await.expect("its task runs as long as the shard"),
-            None => read(Rc::clone(&self.shard), credential.tenant).await,
-        }
+        self.group_lists.read(credential.tenant, move |tenant| read(Rc::clone(&shard), tenant)).await
     }
 
     async fn offsets(
@@ -283,10 +264,7 @@ impl Storage for StoreRole {
     }
 
     async fn unstable_offsets(&self, _: &Credential, group: GroupId) -> Result<UnstableOffsets, Refusal> {
-        match run_job(&self.shard, GroupJob::Unstable(group)).await? {
-            GroupOutcome::Unstable(partitions) => Ok(partitions),
-            other => mismatch(other),
-        }
+        Ok(payload_of!(GroupOutcome::Unstable, run_job(&self.shard, GroupJob::Unstable(group)).await?))
     }
 
     async fn stage_offsets(&self, _: &Credential, offsets: StagedOffsets) -> Result<Result<Staging, Fenced>, Refusal> {
@@ -344,10 +322,7 @@ impl Storage for StoreRole {
     }
 
     async fn transact(&self, _: &Credential, request: TransactionRequest) -> Result<TransactionAnswer, Refusal> {
-        match self.ask(Request::KafkaTransaction(Box::new(request))).await? {
-            Answer::KafkaTransaction(answer) => Ok(*answer),
-            other => mismatch(other),
-        }
+        Ok(*payload_of!(Answer::KafkaTransaction, self.ask(Request::KafkaTransaction(Box::new(request))).await?))
     }
 
     async fn transaction(
@@ -355,10 +330,7 @@ impl Storage for StoreRole {
         credential: &Credential,
         id: TransactionalId,
     ) -> Result<Option<TransactionRow>, Refusal> {
-        match self.transact(credential, TransactionRequest::Read(id)).await? {
-            TransactionAnswer::Row(row) => Ok(row),
-            other => mismatch(other),
-        }
+        Ok(payload_of!(TransactionAnswer::Row, self.transact(credential, TransactionRequest::Read(id)).await?))
     }
 
     async fn list_transactions(
@@ -366,10 +338,8 @@ impl Storage for StoreRole {
         credential: &Credential,
         after: Option<Arc<str>>,
     ) -> Result<Vec<ListedTransaction>, Refusal> {
-        match self.transact(credential, TransactionRequest::List(credential.tenant, after)).await? {
-            TransactionAnswer::Page(page) => Ok(page),
-            other => mismatch(other),
-        }
+        let request = TransactionRequest::List(credential.tenant, after);
+        Ok(payload_of!(TransactionAnswer::Page, self.transact(credential, request).await?))
     }
 
     async fn producers(
@@ -377,10 +347,8 @@ impl Storage for StoreRole {
         credential: &Credential,
         partition: TopicPartition,
     ) -> Result<Option<Vec<ActiveProducer>>, Refusal> {
-        match self.transact(credential, TransactionRequest::Producers(credential.tenant, partition)).await? {
-            TransactionAnswer::Producers(producers) => Ok(producers),
-            other => mismatch(other),
-        }
+        let request = TransactionRequest::Producers(credential.tenant, partition);
+        Ok(payload_of!(TransactionAnswer::Producers, self.transact(credential, request).await?))
     }
 
     async fn renew_node(&self, cluster: &str, row: NodeRow) -> Result<Vec<NodeRow>, Refusal> {
@@ -404,10 +372,7 @@ impl Deref for SharedTopics {
 }
 
 async fn run_job(shard: &Shard, job: GroupJob) -> Result<GroupOutcome, Refusal> {
-    match shard.store.request(Request::KafkaGroups(job)).await.map_err(refusal)? {
-        Answer::KafkaGroups(outcome) => Ok(outcome),
-        other => mismatch(other),
-    }
+    Ok(payload_of!(Answer::KafkaGroups, shard.store.request(Request::KafkaGroups(job)).await.map_err(refusal)?))
 }
 
 /// The groups of a tenant, or the one with this name.

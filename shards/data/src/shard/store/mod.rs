@@ -23,7 +23,7 @@ use queen_model::{
 };
 use queen_runtime as rt;
 
-use crate::shard::{Shard, error::ApiError};
+use crate::shard::{Shard, error::ApiError, protocol::payload_of};
 
 /// The output of a read, which several clients may have, with its room. Other reads may wait for that.
 pub(crate) type SharedList = Result<(Rc<Output>, Rc<Room>), Failure>;
@@ -45,11 +45,8 @@ impl Shard {
 
     /// Reads a long list, together with others if that is possible.
     pub(crate) async fn read_list(self: &Rc<Self>, read: AnyRead) -> Result<Rc<Output>, Failure> {
-        let list = match self.join_read(&read) {
-            Some(list) => list.await.expect("its task runs as long as the shard"),
-            None => self.store.read(read).await,
-        };
-        list.map(|(list, _room)| list)
+        let shard = Rc::clone(self);
+        self.store.lists.read(read, move |read| shard.store.read(read)).await.map(|(list, _room)| list)
     }
 }
 
@@ -82,14 +79,7 @@ impl StoreLane {
 
     /// Sends a request for a task of this shard, at once. The future waits for the answer, however long it takes.
     pub(crate) fn request(&self, request: Request) -> impl Future<Output = Result<Answer, Failure>> + use<> {
-        self.ask_parked(request).map(|answered| match answered.answer {
-            StoreAnswer::Log(answer, _room) => match *answer {
-                Answer::Failed(failure) => Err(failure),
-                answer => Ok(answer),
-            },
-            StoreAnswer::Unavailable(why) => Err(Failure::Unavailable(why)),
-            other => unreachable!("asked the log, got {other:?}"),
-        })
+        self.ask_parked(request).map(|answered| logged(answered.answer))
     }
 
     /// Sends a query for a task of this shard, at once. A caller that keeps the room must not wait for another read.
@@ -121,10 +111,8 @@ impl StoreLane {
 
     /// Reads the declarations of this shard's queues. Waits for as long as the database cannot be reached.
     pub(crate) async fn declarations(&self) -> Vec<Declaration> {
-        match self.port.ask_parked(self.role(), StoreAsk::Declarations).await.answer {
-            StoreAnswer::Declarations(declared) => declared,
-            other => unreachable!("asked for declarations, got {other:?}"),
-        }
+        let answered = self.port.ask_parked(self.role(), StoreAsk::Declarations).await;
+        payload_of!(StoreAnswer::Declarations, answered.answer)
     }
 
     /// Waits for a version of the switches and grants other than `seen`, and returns them with it.
@@ -153,18 +141,12 @@ impl StoreLane {
     /// What the store role has measured.
     pub(crate) async fn observe(&self) -> StoreObservation {
         // This takes no credit, so that the metrics can be read while the store has too much to do.
-        match self.port.ask_parked(self.role(), StoreAsk::Observe).await.answer {
-            StoreAnswer::Observed(observation) => *observation,
-            other => unreachable!("asked for measurements, got {other:?}"),
-        }
+        *payload_of!(StoreAnswer::Observed, self.ask_for_report(StoreAsk::Observe).await.answer)
     }
 
     /// The counts of Kafka's transactions. Like [`observe`](Self::observe), this takes no credit.
     pub(crate) async fn count_transactions(&self) -> TransactionCounts {
-        match self.port.ask_parked(self.role(), StoreAsk::CountTransactions).await.answer {
-            StoreAnswer::Transactions(counts) => *counts,
-            other => unreachable!("asked for the counts of transactions, got {other:?}"),
-        }
+        *payload_of!(StoreAnswer::Transactions, self.ask_for_report(StoreAsk::CountTransactions).await.answer)
     }
 
     /// Asks for the switches and grants that the role has now.
@@ -185,6 +167,18 @@ impl StoreLane {
         let asked = self.ask_parked(Request::Requeue { tenant, group, lease, partitions });
         // The answer does not matter: if this fails, the messages are available again once the lease expires.
         rt::spawn_local(async move { drop(asked.await) }).detach();
+    }
+}
+
+/// The log's answer, without its room.
+pub(crate) fn logged(answer: StoreAnswer) -> Result<Answer, Failure> {
+    match answer {
+        StoreAnswer::Log(answer, _room) => match *answer {
+            Answer::Failed(failure) => Err(failure),
+            answer => Ok(answer),
+        },
+        StoreAnswer::Unavailable(why) => Err(Failure::Unavailable(why)),
+        other => unreachable!("asked the log, got {other:?}"),
     }
 }
 

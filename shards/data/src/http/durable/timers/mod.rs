@@ -19,7 +19,6 @@ use queen_model::{
 use queen_wire::{
     body::Context,
     durable::{TimerAction, TimerFault, TimerOp, TimerReason, parse_timers},
-    json::write::member,
     target::Query,
 };
 
@@ -30,11 +29,12 @@ use crate::{
         Edge,
         connection::ResponseBuffer,
         dispatch::{Call, HandlerOutcome},
-        reply::Reply,
+        reply::{Reply, append_array},
         routes::Route,
     },
     shard::{
         error::{ApiError, Code},
+        protocol::payload_of,
         quotas::storage_exceeded,
     },
 };
@@ -173,10 +173,8 @@ impl Edge {
                 return Err(TimerRefusal::from(&TimerFault::new(TimerReason::Field, detail)));
             }
         }
-        match self.ask_log(Request::Transaction(Box::new(request))).await.map_err(TimerRefusal::failed)? {
-            Answer::Transaction(outcome) => Ok(outcome),
-            _ => unreachable!("the answer matches the request"),
-        }
+        let answer = self.ask_log(Request::Transaction(Box::new(request))).await.map_err(TimerRefusal::failed)?;
+        Ok(payload_of!(Answer::Transaction, answer))
     }
 
     /// Whether this broker encrypts what is stored in a queue.
@@ -226,8 +224,8 @@ impl TimersPlan {
             if self.is_single {
                 return self.ops.append_result(body, 0, &results[0]);
             }
-            member(body, "results").array(results.iter().enumerate(), |(index, result), value| {
-                value.object(|body| self.ops.append_result(body, index, result));
+            append_array(body, "results", results.iter().enumerate(), |body, (index, result)| {
+                self.ops.append_result(body, index, result)
             });
         })
     }

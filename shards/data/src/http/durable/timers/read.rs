@@ -21,6 +21,7 @@ use crate::{
         connection::{Frame, ResponseBuffer},
         dispatch::{Call, HandlerOutcome},
         durable::{Plan, keys::error_reply, paging::rows_wanted},
+        reply::append_array,
         routes::Route,
     },
     shard::error::{ApiError, Code},
@@ -73,21 +74,19 @@ impl TimerReadPlan {
         if let (Self::Peek(_), [TimerRow { unreadable: Some(why), .. }]) = (self, &found.rows[..]) {
             return out.reply(frame, &error_reply(Code::TimersUnavailable, "unreadable", why));
         }
-        out.with_body(frame, 200, |body| {
-            Value::new(body).object(|body| match self {
-                Self::Peek(name) => {
-                    member(body, "found").boolean(!found.rows.is_empty());
-                    let Some(row) = found.rows.first() else { return append_name(body, name) };
-                    append_row(body, row);
-                    member(body, "payload").base64(&row.message.payload);
-                }
-                Self::List => {
-                    member(body, "rows").array(&found.rows, |row, value| value.object(|body| append_row(body, row)));
-                    member(body, "truncated").boolean(found.more);
-                    let last = found.rows.last().filter(|_| found.more);
-                    member(body, "nextAfter").or_null(last, |value, row| value.text(&row.name.key));
-                }
-            });
+        out.object(frame, 200, |body| match self {
+            Self::Peek(name) => {
+                member(body, "found").boolean(!found.rows.is_empty());
+                let Some(row) = found.rows.first() else { return append_name(body, name) };
+                append_row(body, row);
+                member(body, "payload").base64(&row.message.payload);
+            }
+            Self::List => {
+                append_array(body, "rows", &found.rows, append_row);
+                member(body, "truncated").boolean(found.more);
+                let last = found.rows.last().filter(|_| found.more);
+                member(body, "nextAfter").or_null(last, |value, row| value.text(&row.name.key));
+            }
         });
     }
 }

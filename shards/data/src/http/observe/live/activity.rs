@@ -20,6 +20,7 @@ use crate::{
             LiveAsk, Sample,
             history::{Activity, Protocol},
         },
+        protocol::payload_of,
     },
 };
 
@@ -60,10 +61,7 @@ impl Edge {
         if !self.live.collector.borrow_mut().store_deliveries.begin_asking() {
             return;
         }
-        let totals = match self.store.ask_for_report(StoreAsk::Deliveries).await.answer {
-            StoreAnswer::Deliveries(totals) => totals,
-            other => unreachable!("asked for the times of deliveries, got {other:?}"),
-        };
+        let totals = payload_of!(StoreAnswer::Deliveries, self.store.ask_for_report(StoreAsk::Deliveries).await.answer);
         let mut collector = self.live.collector.borrow_mut();
         let recorded = collector.store_deliveries.answered(totals.clone()).unwrap_or_default();
         collector.history.add(second, &Activity { deliveries: totals.since(&recorded), ..Activity::default() });

@@ -21,7 +21,7 @@ use crate::{
     http::Edge,
     shard::{
         live::{LiveAsk, ShardGauges, ShardReport, Snapshot, Source},
-        protocol::Answer,
+        protocol::{Answer, payload_of},
     },
 };
 
@@ -70,10 +70,7 @@ impl Edge {
         let report = if shard == self.id() {
             self.report_here().await
         } else {
-            match self.ask_live(shard, LiveAsk::Report).await {
-                Answer::Reported(report) => *report,
-                other => unreachable!("asked for a shard's report, got {other:?}"),
-            }
+            *payload_of!(Answer::Reported, self.ask_live(shard, LiveAsk::Report).await)
         };
         self.record(&report.sample);
         self.live.collector.borrow_mut().shards[usize::from(shard)].answered((report.gauges, report.ranking));
@@ -83,10 +80,8 @@ impl Edge {
         if !self.live.collector.borrow_mut().store.begin_asking() {
             return;
         }
-        match self.store.ask_for_report(StoreAsk::Overview).await.answer {
-            StoreAnswer::Overview(overview) => drop(self.live.collector.borrow_mut().store.answered(*overview)),
-            other => unreachable!("asked for the store's overview, got {other:?}"),
-        }
+        let overview = payload_of!(StoreAnswer::Overview, self.store.ask_for_report(StoreAsk::Overview).await.answer);
+        self.live.collector.borrow_mut().store.answered(*overview);
     }
 
     async fn collect_store_figures(self: Rc<Self>) {

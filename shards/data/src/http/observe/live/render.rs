@@ -11,7 +11,10 @@ use queen_listener::kafka::unix_ms;
 use queen_wire::json::write::{Value, member};
 
 use crate::{
-    http::{Edge, reply::Reply},
+    http::{
+        Edge,
+        reply::{Reply, append_array},
+    },
     shard::{
         broken_links::BrokenLinks,
         health::Phase,
@@ -77,13 +80,11 @@ fn append_cores(body: &mut Vec<u8>, node: &Node, shards: &[ShardGauges]) {
 
 fn append_members(body: &mut Vec<u8>, members: Option<&Members>, broken: &BrokenLinks) {
     let nodes = members.into_iter().flat_map(|all| all.members.iter().map(|node| (node, all.is_me(node))));
-    member(body, "members").array(nodes, |(node, is_self), value| {
-        value.object(|body| {
-            member(body, "id").text(&node.id);
-            member(body, "httpAddr").text(&node.http_addr);
-            member(body, "isSelf").boolean(is_self);
-            member(body, "linkError").or_null(broken.error_of(&node.id).as_deref(), Value::text);
-        });
+    append_array(body, "members", nodes, |body, (node, is_self)| {
+        member(body, "id").text(&node.id);
+        member(body, "httpAddr").text(&node.http_addr);
+        member(body, "isSelf").boolean(is_self);
+        member(body, "linkError").or_null(broken.error_of(&node.id).as_deref(), Value::text);
     });
 }
 
@@ -158,13 +159,11 @@ fn append_refusals(body: &mut Vec<u8>, totals: &Refusals, recent: &Refusals) {
     let mut rows: Vec<_> =
         totals.iter().map(|(key, &total)| (key, recent.get(key).copied().unwrap_or(0), total)).collect();
     rows.sort_by_key(|&(_, last_minute, total)| Reverse((last_minute, total)));
-    member(body, "refusals").array(rows, |((protocol, code), last_minute, total), value| {
-        value.object(|body| {
-            member(body, "protocol").plain(protocol.word());
-            member(body, "code").text(code);
-            member(body, "total").number(total);
-            member(body, "lastMinute").number(last_minute);
-        });
+    append_array(body, "refusals", rows, |body, ((protocol, code), last_minute, total)| {
+        member(body, "protocol").plain(protocol.word());
+        member(body, "code").text(code);
+        member(body, "total").number(total);
+        member(body, "lastMinute").number(last_minute);
     });
 }
 
