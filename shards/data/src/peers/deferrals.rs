@@ -58,7 +58,8 @@ pub(super) struct Barrier {
 }
 
 impl Barrier {
-    fn new(peers: &Rc<Peers>, tenant: TenantId, queue: &str, partition: &str) -> Result<Self, ApiError> {
+    /// Defers a request for a partition.
+    pub(super) fn new(peers: &Rc<Peers>, tenant: TenantId, queue: &str, partition: &str) -> Result<Self, ApiError> {
         let Deferrals { deferred, wait_lists, .. } = &peers.deferrals;
         if deferred.get() >= DEFERRED_MAX {
             return Err(peers.cannot_defer());
@@ -139,16 +140,6 @@ impl Drop for Barrier {
 }
 
 impl Peers {
-    /// Defers a request for a partition.
-    pub(super) fn barrier(
-        self: &Rc<Self>,
-        tenant: TenantId,
-        queue: &str,
-        partition: &str,
-    ) -> Result<Barrier, ApiError> {
-        Barrier::new(self, tenant, queue, partition)
-    }
-
     /// Records who owned the partitions before a change of the members.
     pub(crate) fn note_previous_owners(&self, before: Option<&Members>, now: &Members) {
         self.deferrals.previous_owners.borrow_mut().changed(self.now_ms(), before, now);

@@ -9,7 +9,7 @@ use std::{
     io,
     pin::pin,
     rc::Rc,
-    task::{Context, Poll, Waker},
+    task::{Context, Poll, Waker, ready},
     time::{Duration, Instant},
 };
 
@@ -362,17 +362,8 @@ impl LinkDriver<'_> {
             }
             let parts_bytes = self.link.connection.borrow().as_ref().map_or(0, Dialing::unfinished_bytes);
             let mut scratch = self.peers.scratch.borrow_mut();
-            match self.pipe.poll_read(cx, &mut scratch, parts_bytes) {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(read) => {
-                    if !read? {
-                        return Poll::Ready(if until_credited {
-                            Err(io::ErrorKind::UnexpectedEof.into())
-                        } else {
-                            Ok(())
-                        });
-                    }
-                }
+            if !ready!(self.pipe.poll_read(cx, &mut scratch, parts_bytes))? {
+                return Poll::Ready(if until_credited { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) });
             }
         }
         cx.waker().wake_by_ref();

@@ -41,12 +41,7 @@ impl Links {
             }
         }
         let is_needed = |entry: &LinkEntry| others.iter().any(|member| member.is_same(entry.link.member()));
-        let closed: Vec<_> = {
-            let mut links = self.0.borrow_mut();
-            let ids: Vec<_> =
-                links.iter().filter(|(_, entry)| !is_needed(entry)).map(|(id, _)| Arc::clone(id)).collect();
-            ids.iter().filter_map(|id| links.remove(id)).collect()
-        };
+        let closed: Vec<_> = self.0.borrow_mut().extract_if(|_, entry| !is_needed(entry)).collect();
         // This wakes the requests that were outstanding on these links. They may be sent over another link.
         drop(closed);
         for member in &others {

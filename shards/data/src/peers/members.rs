@@ -12,7 +12,7 @@ use queen_wire::{
 };
 
 use super::Peers;
-use crate::shard::engine::check_not_inbox;
+use crate::shard::{engine::check_not_inbox, protocol::payload_of};
 
 impl Peers {
     /// Follows changes of the members, for as long as the shard runs.
@@ -21,22 +21,18 @@ impl Peers {
         loop {
             let seen = self.mesh.members_version();
             let asked = port.ask_parked(mesh_role_id(port.shards()), MeshAsk::WatchMembers { seen });
-            match asked.await.answer {
-                MeshAnswer::Members(members) => {
-                    let before = self.mesh.members.replace(Some(Arc::clone(&members)));
-                    if self.node.cluster.is_some() {
-                        self.note_previous_owners(before.as_deref(), &members);
-                        self.links.update(&self, &members);
-                        let peers = Rc::clone(&self);
-                        rt::spawn_local(async move { peers.forget_previous_owners().await }).detach();
-                    }
-                    self.changes.members_changed();
-                    // Before that, requests for ephemeral queues wait until their owners are known.
-                    if self.node.cluster.is_none() || !members.is_starting {
-                        self.node.shard_serves(self.id().into());
-                    }
-                }
-                other => unreachable!("asked for members, not for {other:?}"),
+            let members = payload_of!(MeshAnswer::Members, asked.await.answer);
+            let before = self.mesh.members.replace(Some(Arc::clone(&members)));
+            if self.node.cluster.is_some() {
+                self.note_previous_owners(before.as_deref(), &members);
+                self.links.update(&self, &members);
+                let peers = Rc::clone(&self);
+                rt::spawn_local(async move { peers.forget_previous_owners().await }).detach();
+            }
+            self.changes.members_changed();
+            // Before that, requests for ephemeral queues wait until their owners are known.
+            if self.node.cluster.is_none() || !members.is_starting {
+                self.node.shard_serves(self.id().into());
             }
         }
     }

@@ -162,7 +162,7 @@ impl RoutedRequest {
     }
 
     fn defer(&self, queue: &str, partition: &str) -> Result<Stage, Failure> {
-        let barrier = self.peers.barrier(self.request.tenant, queue, partition);
+        let barrier = Barrier::new(&self.peers, self.request.tenant, queue, partition);
         // It fails if too many requests are deferred. Only pops that wait anyway try again.
         let rejection = Some(Rejection::NotConnected { is_connecting: false });
         barrier.map(Stage::Deferred).map_err(|error| Failure { rejection, error })

@@ -12,7 +12,7 @@ use std::{
     io,
     pin::Pin,
     rc::Rc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
@@ -129,13 +129,8 @@ impl AcceptedLink {
             }
             let parts_bytes = self.connection.borrow().unfinished_bytes();
             let mut scratch = self.peers.scratch.borrow_mut();
-            match pipe.poll_read(cx, &mut scratch, parts_bytes) {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(read) => {
-                    if !read? {
-                        return Poll::Ready(Ok(()));
-                    }
-                }
+            if !ready!(pipe.poll_read(cx, &mut scratch, parts_bytes))? {
+                return Poll::Ready(Ok(()));
             }
         }
         cx.waker().wake_by_ref();
@@ -180,36 +175,27 @@ impl AcceptedLink {
     fn serve(self: &Rc<Self>, id: u32, request: Request) {
         match self.dispatch(request) {
             Ok(Dispatch::Deferred(barrier, request)) => {
-                let link = Rc::clone(self);
-                let task = rt::spawn_local(async move {
-                    link.serve_deferred(id, *barrier, *request).await;
-                    link.forget_task(id);
-                });
-                self.tasks.borrow_mut().insert(id, task);
+                self.spawn(id, async move |link| link.serve_deferred(id, *barrier, *request).await)
             }
-            Ok(Dispatch::Shard(asked, permit)) => {
-                let link = Rc::clone(self);
-                let task = rt::spawn_local(async move {
-                    let reply = asked.await;
-                    drop(permit);
-                    link.finish(id, reply);
-                    link.forget_task(id);
-                });
-                self.tasks.borrow_mut().insert(id, task);
-            }
-            Ok(Dispatch::Task(answer)) => {
-                let link = Rc::clone(self);
-                let task = rt::spawn_local(async move {
-                    let answer = answer.await;
-                    link.answer(id, answer);
-                    link.forget_task(id);
-                });
-                self.tasks.borrow_mut().insert(id, task);
-            }
+            Ok(Dispatch::Shard(asked, permit)) => self.spawn(id, async move |link| {
+                let reply = asked.await;
+                drop(permit);
+                link.finish(id, reply);
+            }),
+            Ok(Dispatch::Task(answer)) => self.spawn(id, async move |link| link.answer(id, answer.await)),
             Ok(Dispatch::Answer(answer)) => self.answer(id, answer),
-            Ok(Dispatch::Moved(owner)) => self.answer(id, Answer::Moved { owner }),
             Err(error) => self.refuse(id, &error),
         }
+    }
+
+    /// Serves a request in a task, which is dropped if the peer cancels the request.
+    fn spawn(self: &Rc<Self>, id: u32, serve: impl AsyncFnOnce(&Self) + 'static) {
+        let link = Rc::clone(self);
+        let task = rt::spawn_local(async move {
+            serve(&link).await;
+            link.forget_task(id);
+        });
+        self.tasks.borrow_mut().insert(id, task);
     }
 
     /// Serves a deferred request once this node may serve its partition.
@@ -231,7 +217,6 @@ impl AcceptedLink {
                 }
                 Ok(Dispatch::Task(answer)) => return self.answer(id, answer.await),
                 Ok(Dispatch::Answer(answer)) => return self.answer(id, answer),
-                Ok(Dispatch::Moved(owner)) => return self.answer(id, Answer::Moved { owner }),
                 Err(error) => return self.refuse(id, &error),
             }
         }
@@ -278,17 +263,19 @@ impl AcceptedLink {
                 return Ok(Dispatch::Shard(asked.map_err(|_| ApiError::piece_failed("the node is busy"))?, None));
             }
             // A pop that waits here without a partition would miss the messages that are pushed at the new owner.
-            Owner::Remote(owner) if partition.is_some() || waits => return Ok(Dispatch::Moved(owner.id.to_string())),
+            Owner::Remote(owner) if partition.is_some() || waits => {
+                return Ok(Dispatch::Answer(Answer::Moved { owner: owner.id.to_string() }));
+            }
             // Chunks are not deferred, because the deferred requests wait for them.
             Owner::Pending if !matches!(request.ask, Ask::Chunk(_) | Ask::Ack(_)) => {
-                let barrier = peers.barrier(tenant, queue, partition.unwrap_or(DEFAULT_PARTITION))?;
+                let barrier = Barrier::new(peers, tenant, queue, partition.unwrap_or(DEFAULT_PARTITION))?;
                 return Ok(Dispatch::Deferred(Box::new(barrier), Box::new(request)));
             }
             Owner::Remote(_) | Owner::Pending | Owner::Local => {}
         }
         if peers.node.is_stopping() && matches!(&request.ask, Ask::Pop(pop) if pop.wait_ms > 0) {
             // No pop waits on a stopping node. The node that sent this one may not know yet that this node is leaving.
-            return Ok(Dispatch::Moved(String::new()));
+            return Ok(Dispatch::Answer(Answer::Moved { owner: String::new() }));
         }
         let to = peers.owner(tenant, queue);
         if let Ask::Chunk(chunk) = request.ask {
@@ -405,8 +392,6 @@ pub(super) enum Dispatch {
     Task(Pin<Box<dyn Future<Output = Answer>>>),
     /// It is answered already.
     Answer(Answer),
-    /// Another node owns the partition: its id, or an empty string if this node does not name it.
-    Moved(String),
     /// It is dispatched again when the barrier is ready.
     Deferred(Box<Barrier>, Box<Request>),
 }

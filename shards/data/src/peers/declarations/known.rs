@@ -4,11 +4,11 @@ use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, HashSet, VecDeque},
     ops::Bound,
-    time::{SystemTime, UNIX_EPOCH},
 };
 
 use queen_contracts::store;
 use queen_ids::QueueKey;
+use queen_listener::kafka::unix_ms;
 use queen_wire::peer::Declaration;
 
 use super::announce::declaration;
@@ -147,8 +147,7 @@ pub(super) fn is_tombstone_expired(deleted_ms: u64) -> bool {
 }
 
 fn now_ms() -> u64 {
-    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
+    unix_ms().unsigned_abs()
 }
 
 #[cfg(test)]
