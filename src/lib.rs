@@ -29,12 +29,12 @@ mod tier;
 
 use std::{env, process::ExitCode};
 
-use mimalloc::MiMalloc;
+use queen_fabric::memory::Allocator;
 
 use crate::settings::Program;
 
 #[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
 
 /// The program `queen`. It is the facade if it is called as `queen kafka`, or by a link named `queen-kafka`.
 #[must_use]

@@ -8,7 +8,7 @@
 //! - [`placement`]: which role runs on which core.
 //! - [`budget`]: node-wide limits, taken by the shards in chunks.
 //! - [`members`]: the nodes of a cluster, and which of them owns a partition.
-//! - [`memory`]: returns freed memory to the operating system.
+//! - [`memory`]: the allocator, and what returns freed memory to the operating system.
 
 pub mod lane;
 mod sync;

@@ -7,11 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use mimalloc::MiMalloc;
-use queen_fabric::memory::MemoryReleaser;
+use queen_fabric::memory::{Allocator, MemoryReleaser};
 
 #[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
 
 /// Many small pieces, as a queue keeps messages: 100 MiB in all.
 const PIECES: usize = 400_000;

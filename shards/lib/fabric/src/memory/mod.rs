@@ -9,7 +9,9 @@
 //! within minutes. The remains of many queues are scattered like that. So the process runs without huge pages: see
 //! [`disable_huge_pages`].
 //!
-//! Under `RLIMIT_DATA` purging is not enough, because that limit counts what is mapped: see `map_sparingly`.
+//! Under `RLIMIT_DATA` purging is not enough, because that limit counts what is mapped: see [`Allocator`].
+
+mod allocator;
 
 use std::{
     convert::Infallible,
@@ -19,8 +21,7 @@ use std::{
     time::Duration,
 };
 
-use libmimalloc_sys::mi_option_t;
-use rustix::process::{Resource, getrlimit};
+pub use self::allocator::Allocator;
 
 /// How often the thread triggers the check. The allocator waits this long before it purges a page. Under load it checks
 /// that often by itself, and the thread adds nothing.
@@ -33,37 +34,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub fn disable_huge_pages() {
     // If the kernel refuses, the process uses more memory and otherwise works the same.
     let _refused = rustix::thread::disable_transparent_huge_pages(true);
-}
-
-/// The standard library allocates before `main`, and the first allocation maps the first arena. So the loader calls this.
-#[used]
-// SAFETY: the section holds pointers to C functions, and this one needs nothing that is set up later.
-#[unsafe(link_section = ".init_array")]
-static MAP_SPARINGLY: extern "C" fn() = map_sparingly;
-
-/// Makes the allocator map little more than what is in use, if the process has an `RLIMIT_DATA`.
-///
-/// That limit counts every private mapping that can be written to, touched or not. By default the allocator maps arenas
-/// of a GiB, or of 128 MiB if that is refused, and never unmaps them. A large block then finds no room although most of
-/// the memory is free. So arenas become writable piece by piece, and large blocks get mappings of their own.
-extern "C" fn map_sparingly() {
-    /// Options of mimalloc 3 that its bindings have no names for.
-    const ARENA_EAGER_COMMIT: mi_option_t = 4;
-    const PAGE_COMMIT_ON_DEMAND: mi_option_t = 40;
-    const ARENA_MAX_OBJECT_KIB: mi_option_t = 45;
-    const _: () = assert!(libmimalloc_sys::_mi_option_last == 47, "check the numbers against mimalloc.h");
-
-    if let Some(limit_bytes) = getrlimit(Resource::Data).current {
-        // Under a small limit, so do the pages of 512 KiB, which hold blocks from some 10 KiB on. After a burst of those,
-        // they would keep a third of it for good. Under a large one, they could exceed the kernel's number of mappings.
-        let object_kib = if limit_bytes <= 1 << 30 { 64 } else { 512 };
-        for (option, value) in [(ARENA_EAGER_COMMIT, 0), (PAGE_COMMIT_ON_DEMAND, 1), (ARENA_MAX_OBJECT_KIB, object_kib)]
-        {
-            // SAFETY: the option exists. Options are plain numbers, and every block remembers how it was mapped, so
-            // they may change at any time.
-            unsafe { libmimalloc_sys::mi_option_set(option, value) };
-        }
-    }
 }
 
 /// Returns freed memory to the operating system within a few seconds, until it is dropped.
