@@ -28,8 +28,9 @@ use crate::{
 /// The maximum number of lines that wait for stderr. At about 200 bytes each, they take a few megabytes at most.
 const QUEUED_LINES_MAX: usize = 16_384;
 
-/// Filters for libraries, which log more at the lower levels than an operator wants to see with LOG_LEVEL.
-const LIBRARY_FILTERS: &str = "rustls=warn,ureq=warn,ureq_proto=warn,tokio_postgres=warn";
+/// Filters for libraries, which log more at the lower levels than an operator wants to see with LOG_LEVEL. rustls warns
+/// of what any client can send, such as an address for the server's name.
+const LIBRARY_FILTERS: &str = "rustls=error,ureq=warn,ureq_proto=warn,tokio_postgres=warn";
 
 /// The writer threads, until the log ends. It is global, like the subscriber that feeds it, because a panic hook has to
 /// reach it from any thread.
@@ -145,7 +146,7 @@ fn filter(settings: &settings::Log) -> Targets {
     let targets = |text: &str| log_targets(text).expect("settings are checked when they are read");
     match (&settings.filter, targets(&settings.level)) {
         (Some(filter), _) => targets(filter),
-        (None, level) if level.default_level() > Some(LevelFilter::INFO) => {
+        (None, level) if level.default_level() > Some(LevelFilter::ERROR) => {
             targets(&format!("{LIBRARY_FILTERS},{}", settings.level))
         }
         (None, level) => level,
@@ -192,6 +193,13 @@ mod tests {
             let escaped = r"a\nb\r\tc\u001b[2J\u0000\u0085\u2028\u202eé\n";
             format!("{escaped}\n")
         });
+    }
+
+    #[test]
+    fn clients_cannot_fill_the_log_with_warnings_about_tls() {
+        let filter = filter(&settings::Settings::default().log);
+        assert!(!filter.would_enable("rustls::msgs::handshake", &Level::WARN));
+        assert!(filter.would_enable("queen", &Level::INFO));
     }
 
     #[test]
