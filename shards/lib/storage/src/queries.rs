@@ -17,7 +17,7 @@ use crate::{
         claim::{Claim, PartitionState},
         replace::{Replacement, StoredSegment},
     },
-    encryption::{LetterCopy, TimerCopy},
+    encryption::{LetterCopy, ListedKey, TimerCopy},
     tier::{
         index::{Body, BucketOwner, HolderPage, Key, Local, Object, ObjectState, Packed, Recent, Status},
         names::ObjectId,
@@ -35,8 +35,8 @@ queen_contracts::queries! {
     /// Some consecutive rows that hold these offsets, from the first on that reaches beyond the start of the log.
     ReadSegments { partition: PartitionId, offsets: Range<u64> } -> Vec<StoredSegment>;
     /// [Replaces](crate::bodies::replace) all of these rows, which are in order. Or none, and returns `false`: one of them has
-    /// changed, or the claim no longer holds.
-    ReplaceSegments { partition: PartitionId, claim: Option<Claim>, rows: Vec<Replacement> } -> bool;
+    /// changed, or the claim no longer holds. Rotation names the key of the new bodies.
+    ReplaceSegments { partition: PartitionId, claim: Option<Claim>, key: Option<ListedKey>, rows: Vec<Replacement> } -> bool;
 
     /// A page of outlines, from the row that holds an offset on.
     ReadOutlines { partition: PartitionId, from: u64 } -> Vec<Outline>;
@@ -61,11 +61,11 @@ queen_contracts::queries! {
     /// A [page](crate::encryption::PAGE_ROWS) of a partition's dead letters, by offset and id.
     ReadLetterCopies { partition: PartitionId, after: (i64, Uuid) } -> Vec<LetterCopy>;
     /// Replaces the records of those that are still there.
-    ReplaceLetterCopies { letters: Vec<LetterCopy> } -> ();
+    ReplaceLetterCopies { key: ListedKey, letters: Vec<LetterCopy> } -> ();
     /// A page of a queue's timers, by key.
     ReadTimerCopies { tenant: TenantId, queue: Arc<str>, after: Arc<str> } -> Vec<TimerCopy>;
     /// Replaces the payloads of those that are still there.
-    ReplaceTimerCopies { tenant: TenantId, queue: Arc<str>, timers: Vec<TimerCopy> } -> ();
+    ReplaceTimerCopies { key: ListedKey, tenant: TenantId, queue: Arc<str>, timers: Vec<TimerCopy> } -> ();
 
     /// What ties this store to its bucket.
     GetBucketOwner -> BucketOwner;

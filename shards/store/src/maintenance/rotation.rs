@@ -30,7 +30,7 @@ use queen_model::{
 };
 use queen_storage::{
     bodies::replace::Replacement,
-    encryption::{INTERVAL, SILENCE_MAX_US},
+    encryption::{INTERVAL, ListedKey, SILENCE_MAX_US},
     queries::{
         LeadRotation, ListPartitionStates, ReadLetterCopies, ReadSegments, ReadTimerCopies, ReplaceLetterCopies,
         ReplaceSegments, ReplaceTimerCopies, RetireSeal,
@@ -189,8 +189,8 @@ impl Pass {
                 let next = letters.last().map(|last| Step::Letters(partition, (last.offset, last.id)));
                 letters.retain_mut(|letter| self.move_copy(keys, Purpose::Letter(letter.id), &mut letter.record));
                 if !letters.is_empty() {
-                    self.list(keys, cx).await?;
-                    cx.run(ReplaceLetterCopies { letters }).await?;
+                    let key = self.list(keys, key, cx).await?;
+                    cx.run(ReplaceLetterCopies { key, letters }).await?;
                 }
                 next
             }
@@ -201,8 +201,8 @@ impl Pass {
                     self.move_copy(keys, Purpose::Timer { tenant, queue: &name, key: &it.key }, &mut it.payload)
                 });
                 if !timers.is_empty() {
-                    self.list(keys, cx).await?;
-                    cx.run(ReplaceTimerCopies { tenant, queue: name, timers }).await?;
+                    let key = self.list(keys, key, cx).await?;
+                    cx.run(ReplaceTimerCopies { key, tenant, queue: name, timers }).await?;
                 }
                 next
             }
@@ -238,8 +238,8 @@ impl Pass {
         }
         let count = replacements.len() as u64;
         if count > 0 {
-            self.list(keys, cx).await?;
-            if !cx.run(ReplaceSegments { partition, claim: None, rows: replacements }).await? {
+            let key = Some(self.list(keys, key, cx).await?);
+            if !cx.run(ReplaceSegments { partition, claim: None, key, rows: replacements }).await? {
                 // Retention, compaction or the clearing of a holder has changed one of the rows.
                 return Ok(offsets.start);
             }
@@ -268,16 +268,17 @@ impl Pass {
     }
 
     /// Lists the present key, before the first payload is written with it.
-    async fn list(&mut self, keys: &KeyRing, cx: &Context) -> Result<(), StoreFailure> {
+    async fn list(&mut self, keys: &KeyRing, key: KeyId, cx: &Context) -> Result<ListedKey, StoreFailure> {
+        let queue = self.rows[0].queue;
         if !self.is_listed {
-            let (seal, queues) = (keys.present(), vec![self.rows[0].queue]);
+            let (seal, queues) = (Some(key), vec![queue]);
             let listed = cx.run(RegisterSeal { seal, known: keys.ids().collect(), queues }).await?;
             if !listed.rows.iter().any(|row| row.seal == seal) {
                 return Err(StoreFailure::Unavailable("a queue was deleted, or needs another key".into()));
             }
             self.is_listed = true;
         }
-        Ok(())
+        Ok(ListedKey { queue, key })
     }
 
     async fn finish(&self, key: KeyId, cx: &Context) -> Result<(), StoreFailure> {

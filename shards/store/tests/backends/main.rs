@@ -8,6 +8,7 @@ mod locks;
 mod mode;
 mod plans;
 mod rig;
+mod rotation;
 mod schema;
 mod server;
 mod snapshot;

@@ -19,6 +19,7 @@ mod coverage;
 mod database;
 mod faults;
 mod oracle;
+mod rotation;
 mod scheduler;
 mod takeover;
 mod workload;

@@ -230,7 +230,7 @@ impl World {
                 }
                 let output = apply(world, job);
                 world.busy_time += there + back;
-                world.after(back, |_| _ = reply.send(Ok(output)));
+                world.after(back, |_| _ = reply.send(output));
             }),
             Fate::Fails { after, applied_after } => {
                 self.after(after, |_| _ = reply.send(Err(StoreFailure::Unavailable("a fault".into()))));

@@ -26,6 +26,7 @@ use crate::{
     connection::session::{QueryError, Sql},
     queries::{
         MaintenanceDb,
+        encryption::write_with,
         lookup::{partition_by_id, queue_by_id, segment_at},
         reclaim::fits_step,
         values::{Id, get},
@@ -146,7 +147,7 @@ fn reference_to(body: &StoredBody) -> Option<Vec<u8>> {
 impl Run<ReplaceSegments> for MaintenanceDb<'_> {
     async fn run(
         &self,
-        &ReplaceSegments { partition, ref claim, ref rows }: &ReplaceSegments,
+        &ReplaceSegments { partition, ref claim, key, ref rows }: &ReplaceSegments,
     ) -> Result<bool, QueryError> {
         if rows.is_empty() {
             return Ok(true);
@@ -171,7 +172,7 @@ impl Run<ReplaceSegments> for MaintenanceDb<'_> {
         let (id, Range { start, end }) = (Id(partition), span(rows));
         let (start, end) = (start.cast_signed(), end.cast_signed());
         let parameters = columns.after(&[&id, &start, &end]);
-        let answers = self.session.transaction(&[(&LOCK, &parameters[..3]), (&REPLACE, &parameters)]).await?;
-        get(&answers[1][0], 0)
+        let verdict = write_with(self.session, key, &[(&LOCK, &parameters[..3]), (&REPLACE, &parameters)]).await?;
+        get(&verdict[0], 0)
     }
 }

@@ -8,7 +8,7 @@ use queen_contracts::queries::{
 use queen_model::encryption::{KeyId, KeyRing, KeyTable, MissingKey, QueueKeyRow};
 use queen_runtime as rt;
 use queen_storage::{
-    encryption::{LetterCopy, PAGE_BYTES, PAGE_ROWS, SILENCE_MAX_US, TimerCopy, number_of, seal_of},
+    encryption::{LetterCopy, ListedKey, PAGE_BYTES, PAGE_ROWS, SILENCE_MAX_US, TimerCopy, number_of, seal_of},
     queries::{LeadRotation, ReadLetterCopies, ReadTimerCopies, ReplaceLetterCopies, ReplaceTimerCopies, RetireSeal},
 };
 use tokio_postgres::{
@@ -130,6 +130,17 @@ const RETIRE: Sql = Sql {
     types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8, Type::INT8],
 };
 
+/// Dates the row of the queue `$1` and the key `$2` anew. If there is none, the cast fails, and so does the transaction.
+const KEEP: Sql = Sql {
+    text: concat!(
+        "WITH kept AS (UPDATE queen.queue_key SET since_us = ",
+        now_us!(),
+        " WHERE queue_id = $1 AND key_id = $2 RETURNING '1'::text AS one)
+        SELECT coalesce((SELECT one FROM kept), 'another broker has retired the key')::int"
+    ),
+    types: &[Type::UUID, Type::INT8],
+};
+
 /// At most `$4` letters, up to the one that brings them to `$5` bytes. The server knows a size without reading the value.
 const LETTERS: Sql = Sql {
     text: "SELECT id, at_offset, record FROM (
@@ -179,6 +190,19 @@ pub(crate) async fn open<T: Send + 'static>(
     let keys = keys.clone();
     let opened = rt::offload(move || open(&keys, &mut read).map(|()| read)).await;
     opened.map_err(|missing| QueryError::Rejected(missing.to_string().into()))
+}
+
+/// Runs statements in one transaction, on condition that `key` is [still listed](ListedKey). Returns the rows of the last.
+pub(crate) async fn write_with(
+    session: &Session,
+    key: Option<ListedKey>,
+    steps: &[(&Sql, &[&(dyn ToSql + Sync)])],
+) -> Result<Vec<Row>, QueryError> {
+    let row = key.map(|ListedKey { queue, key }| (Id(queue), number_of(Some(key))));
+    let parameters = row.as_ref().map(|(queue, key)| [queue as &(dyn ToSql + Sync), key]);
+    let keep = parameters.iter().map(|parameters| (&KEEP, parameters.as_slice()));
+    let steps: Vec<_> = keep.chain(steps.iter().copied()).collect();
+    Ok(session.transaction(&steps).await?.pop().unwrap_or_default())
 }
 
 const PAGE: (i64, i64) = (PAGE_ROWS as i64, PAGE_BYTES as i64);
@@ -277,24 +301,25 @@ fn row(row: &Row) -> Result<QueueKeyRow, QueryError> {
 }
 
 impl Run<ReplaceLetterCopies> for MaintenanceDb<'_> {
-    async fn run(&self, ReplaceLetterCopies { letters }: &ReplaceLetterCopies) -> Result<(), QueryError> {
+    async fn run(&self, ReplaceLetterCopies { key, letters }: &ReplaceLetterCopies) -> Result<(), QueryError> {
         for letter in letters {
-            self.session.query(&REPLACE_LETTER, &[&Id(letter.id), &letter.record]).await?;
+            write_with(self.session, Some(*key), &[(&REPLACE_LETTER, &[&Id(letter.id), &letter.record])]).await?;
         }
         Ok(())
     }
 }
 
 impl Run<ReplaceTimerCopies> for MaintenanceDb<'_> {
-    async fn run(&self, ReplaceTimerCopies { tenant, queue, timers }: &ReplaceTimerCopies) -> Result<(), QueryError> {
+    async fn run(&self, query: &ReplaceTimerCopies) -> Result<(), QueryError> {
+        let ReplaceTimerCopies { key, tenant, queue, timers } = query;
         let mut columns = Columns::default();
         columns.add(timers, |timer| &*timer.key);
         columns.add(timers, |timer| timer.number);
         columns.add(timers, |timer| timer.payload.as_slice());
         let (locks, tenant, queue) = (Locks::of_timers(*tenant, queue), Id::from(*tenant), &**queue);
         let (lock, lock_parameters) = locks.statement().expect("there is a name to lock");
-        self.session
-            .transaction(&[(lock, &lock_parameters), (&REPLACE_TIMERS, &columns.after(&[&tenant, &queue]))])
+        let parameters = columns.after(&[&tenant, &queue]);
+        write_with(self.session, Some(*key), &[(lock, &lock_parameters), (&REPLACE_TIMERS, &parameters)])
             .await
             .map(drop)
     }

@@ -67,7 +67,7 @@ fn rows(connection: &Connection, partition: PartitionId, offsets: &Range<u64>) -
 
 impl Run<ReplaceSegments> for FileReader<'_> {
     async fn run(&self, query: &ReplaceSegments) -> Result<bool> {
-        let (ReplaceSegments { partition, claim, rows }, writers) = (query.clone(), self.writers()?);
+        let (ReplaceSegments { partition, claim, rows, .. }, writers) = (query.clone(), self.writers()?);
         let large: Vec<_> = rows.iter().map(|row| &row.data).filter(|body| may_lie_apart(body)).cloned().collect();
         let bytes: usize = rows.iter().map(|row| row.data.len()).sum();
         let write = move |connection: &Connection, places: &[Place]| {

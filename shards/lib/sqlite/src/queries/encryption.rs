@@ -151,7 +151,7 @@ fn page<T>(mut rows: Rows<'_>, copy: impl Fn(Vec<u8>, &Row<'_>) -> Result<T>) ->
 }
 
 impl Run<ReplaceLetterCopies> for FileReader<'_> {
-    async fn run(&self, ReplaceLetterCopies { letters }: &ReplaceLetterCopies) -> Result<()> {
+    async fn run(&self, ReplaceLetterCopies { letters, .. }: &ReplaceLetterCopies) -> Result<()> {
         let letters = letters.clone();
         self.write(move |writer| {
             let mut update = writer.prepare_cached("UPDATE dead_letter SET record = ?2 WHERE id = ?1")?;
@@ -162,7 +162,7 @@ impl Run<ReplaceLetterCopies> for FileReader<'_> {
 
 impl Run<ReplaceTimerCopies> for FileReader<'_> {
     async fn run(&self, query: &ReplaceTimerCopies) -> Result<()> {
-        let ReplaceTimerCopies { tenant, queue, timers } = query.clone();
+        let ReplaceTimerCopies { tenant, queue, timers, .. } = query.clone();
         self.write(move |writer| {
             let sql = "UPDATE timer SET payload = ?5 WHERE tenant = ?1 AND queue = ?2 AND key = ?3 AND number = ?4";
             let mut update = writer.prepare_cached(sql)?;

@@ -4,7 +4,7 @@ use std::{fmt::Debug, sync::Arc};
 
 use queen_model::{
     encryption::{KeyId, Seal},
-    id::Uuid,
+    id::{QueueId, Uuid},
 };
 
 /// The maximum number of dead letters, timers or queues in a page.
@@ -21,6 +21,18 @@ pub fn number_of(seal: Seal) -> i64 {
 /// The reverse of [`number_of`].
 pub fn seal_of(number: i64) -> Seal {
     KeyId::of(number as u32)
+}
+
+/// The row in the list that a write of rotation relies on.
+///
+/// While its broker stalls, another may move the queue on to a third key, or back. So in a shared database the write fails if
+/// the row is gone, and otherwise dates it anew, which keeps every pass that has begun from removing it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ListedKey {
+    /// The queue.
+    pub queue: QueueId,
+    /// The key that is written with.
+    pub key: KeyId,
 }
 
 /// The record of a dead letter.

@@ -59,8 +59,10 @@ impl Rows for PartitionRows<'_> {
         };
         let rows: Vec<_> = rows.into_iter().map(seal).collect();
         let bytes = rows.iter().map(|row| row.data.len() as u64).sum::<u64>();
-        let is_written =
-            self.cx.run(ReplaceSegments { partition: self.partition, claim: self.claim.cloned(), rows }).await?;
+        let is_written = self
+            .cx
+            .run(ReplaceSegments { partition: self.partition, claim: self.claim.cloned(), key: None, rows })
+            .await?;
         self.figures.written_bytes += if is_written { bytes } else { 0 };
         Ok(is_written)
     }

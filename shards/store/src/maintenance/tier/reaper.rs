@@ -133,7 +133,9 @@ impl Reaper {
             return Ok(());
         };
         let live_bytes = cx.run(MeasureObjects { objects: objects.clone() }).await?;
-        (self.after, self.measured_for) = (last.id.number, self.measured_for + cx.since(began));
+        // More than a second is a stall of this broker or of the server, and no reason to put the next round off.
+        self.measured_for += cx.since(began).min(Duration::from_secs(1));
+        self.after = last.id.number;
         let is_due = |(object, live_bytes): &(Object, u64)| {
             *live_bytes > 0 && (self.recalls_all || *live_bytes == object.live_bytes && 2 * live_bytes < object.bytes)
         };

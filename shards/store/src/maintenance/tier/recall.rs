@@ -42,7 +42,7 @@ pub(super) async fn recall(cx: &Context, object: ObjectId) -> Outcome<Recalled> 
             Replacement::of_body(&segment, data)
         };
         let rows: Vec<_> = segments.into_iter().map(same).collect();
-        if !rows.is_empty() && cx.run(ReplaceSegments { partition, claim: None, rows }).await? {
+        if !rows.is_empty() && cx.run(ReplaceSegments { partition, claim: None, key: None, rows }).await? {
             recalled.bytes += bytes;
         }
     }

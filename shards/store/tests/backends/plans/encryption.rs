@@ -9,8 +9,9 @@ use queen_model::{
     id::Uuid,
     store::{Done, Load, Loaded, Work},
 };
-use queen_storage::queries::{
-    LeadRotation, ReadLetterCopies, ReadTimerCopies, ReplaceLetterCopies, ReplaceTimerCopies, RetireSeal,
+use queen_storage::{
+    encryption::ListedKey,
+    queries::{LeadRotation, ReadLetterCopies, ReadTimerCopies, ReplaceLetterCopies, ReplaceTimerCopies, RetireSeal},
 };
 
 use super::{OTHERS, meter::Meter};
@@ -36,17 +37,18 @@ pub async fn run_all(meter: &Meter<'_>) {
     let plain = PlainWrites { queues: [queue.id].into(), partitions: [partition.id].into(), names };
     meter.query(3, RelistPlaintext { plain }).await;
     assert!(meter.query(1, LeadRotation { key, broker: 1 }).await);
-    let row = table.rows.pop().expect("it is listed");
-    meter.query(1, RetireSeal { row, started_us: table.now_us, server: table.server }).await;
+    let listed = ListedKey { queue: queue.id, key };
 
     let after = (1000, Uuid::default());
     let mut letters = meter.query(PAGE_ROWS, ReadLetterCopies { partition: partition.id, after }).await;
     letters.truncate(10);
-    meter.query(10, ReplaceLetterCopies { letters }).await;
+    meter.query(10, ReplaceLetterCopies { key: listed, letters }).await;
     let mut timers =
         meter.query(PAGE_ROWS, ReadTimerCopies { tenant: TENANT, queue: "wide".into(), after: "5".into() }).await;
     timers.truncate(10);
-    meter.query(10, ReplaceTimerCopies { tenant: TENANT, queue: "wide".into(), timers }).await;
+    meter.query(10, ReplaceTimerCopies { key: listed, tenant: TENANT, queue: "wide".into(), timers }).await;
+    let row = table.rows.pop().expect("it is listed");
+    meter.query(1, RetireSeal { row, started_us: table.now_us, server: table.server }).await;
 }
 
 pub async fn load(meter: &Meter<'_>, load: Load) -> Loaded {

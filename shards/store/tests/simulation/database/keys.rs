@@ -6,7 +6,7 @@ use queen_model::{
     encryption::{KeyId, KeyTable, QueueKeyRow, Seal},
     id::{PartitionId, QueueId, Uuid},
 };
-use queen_storage::encryption::{LetterCopy, SILENCE_MAX_US, TimerCopy};
+use queen_storage::encryption::{LetterCopy, ListedKey, SILENCE_MAX_US, TimerCopy};
 
 use super::Database;
 use crate::coverage::Seen;
@@ -85,6 +85,11 @@ impl Database {
             self.changed.insert(row.queue);
             self.coverage.note(if row.seal.is_some() { Seen::KeyRetired } else { Seen::PlaintextRetired });
         }
+    }
+
+    /// Dates a row anew. Returns whether it is there.
+    pub(super) fn keep_listed(&mut self, ListedKey { queue, key }: ListedKey) -> bool {
+        self.keys.listed.get_mut(&(queue, Some(key))).map(|since_us| *since_us = self.now_us).is_some()
     }
 
     pub(super) fn letter_copies(&self, partition: PartitionId, after: (i64, Uuid)) -> Vec<LetterCopy> {

@@ -25,6 +25,7 @@ use queen_model::{
     id::{PartitionId, QueueId, Uuid},
     options::QueueOptions,
     row::QueueRow,
+    store::StoreFailure,
 };
 use queen_storage::{
     job::{Job, SpaceStep},
@@ -109,8 +110,17 @@ impl Database {
         self.last_number
     }
 
-    pub fn run(&mut self, job: Job, bucket: &Objects) -> Output {
-        match job {
+    pub fn run(&mut self, job: Job, bucket: &Objects) -> Result<Output, StoreFailure> {
+        let key = match &job {
+            Job::Maintenance(AnyMaintenance::ReplaceSegments(query)) => query.key,
+            Job::Maintenance(AnyMaintenance::ReplaceLetterCopies(query)) => Some(query.key),
+            Job::Maintenance(AnyMaintenance::ReplaceTimerCopies(query)) => Some(query.key),
+            _ => None,
+        };
+        if key.is_some_and(|key| !self.keep_listed(key)) {
+            return Err(StoreFailure::Unavailable("another broker has retired the key".into()));
+        }
+        Ok(match job {
             Job::Maintenance(query) => self.maintain(query, bucket),
             Job::Read(AnyRead::LoadFeatures(_)) => Output::of::<LoadFeatures>(Features::ALL),
             Job::Read(AnyRead::ListKeys(ListKeys { except })) => {
@@ -128,7 +138,7 @@ impl Database {
                 Output::of::<SpaceStep>(Some(self.space_pause))
             }
             other => panic!("the model lacks {other:?}"),
-        }
+        })
     }
 
     fn maintain(&mut self, query: AnyMaintenance, bucket: &Objects) -> Output {
@@ -143,7 +153,7 @@ impl Database {
             ListQueuesLike { pattern, after } => self.queues_like(pattern, after),
             ListPartitionStates { queue, after } => self.partition_states(queue, after),
             ReadSegments { partition, offsets } => self.read_segments(partition, &offsets, bucket),
-            ReplaceSegments { partition, claim, rows } => self.replace_segments(partition, claim.as_ref(), rows, bucket),
+            ReplaceSegments { partition, claim, rows, .. } => self.replace_segments(partition, claim.as_ref(), rows, bucket),
 
             ReadOutlines { partition, from } => self.outlines(partition, from),
             ReadAborted { .. } => Vec::new(),
@@ -156,7 +166,7 @@ impl Database {
             LeadRotation { key, broker } => self.lead_rotation(key, broker),
             RetireSeal { row, started_us, server } => self.retire_seal(&row, started_us, server),
             ReadLetterCopies { partition, after } => self.letter_copies(partition, after),
-            ReplaceLetterCopies { letters } => self.replace_letters(letters),
+            ReplaceLetterCopies { letters, .. } => self.replace_letters(letters),
             ReadTimerCopies { queue, after, .. } => self.timer_copies(&queue, &after),
             ReplaceTimerCopies { queue, timers, .. } => self.replace_timers(&queue, timers),
 
