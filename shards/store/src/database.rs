@@ -125,10 +125,10 @@ impl DatabaseInit {
         let (to_role, requests) = unbounded();
         let (kind, data, maintenance) = match config {
             DatabaseConfig::Sqlite => {
-                let (threads, maintainer, data) =
+                let (threads, maintainer, declarations, control) =
                     Threads::open(dir, features, files, keys, &tier, Arc::clone(&outcomes))?;
                 let thread = MaintenanceThread::start(maintenance, to_role, || maintainer.serve());
-                (Kind::Sqlite(Box::new(threads)), Some(data), thread)
+                (Kind::Sqlite(Box::new(threads)), Some((declarations, control)), thread)
             }
             DatabaseConfig::Postgres(config) => {
                 let mut in_file = if dir.join(DATABASE_FILE).exists() { Sqlite::open(dir)?.1 } else { Vec::new() };

@@ -60,7 +60,6 @@ use crate::{Backend, keys, topics};
 const IN_CLUSTER: &str = "Transactions are refused in cluster mode (QUEEN_KAFKA_NODE_ID), because a facade holds them \
                           in its own memory; use a single facade, or the broker's listener";
 
-#[expect(clippy::unused_async, reason = "it serves a method of `Storage`")]
 pub(crate) async fn has_transactions(backend: &Rc<Backend>, _: &Credential) -> Result<bool, Refusal> {
     if backend.config.kafka.cluster.is_some() { Err(Refusal::new(Cause::Forbidden, IN_CLUSTER)) } else { Ok(true) }
 }

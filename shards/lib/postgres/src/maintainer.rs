@@ -49,9 +49,10 @@ pub struct OwnConnection {
 impl Maintainer {
     /// Runs queries until the store closes.
     pub async fn serve(self) {
-        let connection = OwnConnection { link: self.link, session: RefCell::default() };
-        let serve = async |(query, location, reply): Call| drop(reply.send(connection.run_at(location, query).await));
-        self.calls.for_each_concurrent(None, |call| serve(call)).await;
+        let connection = &OwnConnection { link: self.link, session: RefCell::default() };
+        let serve =
+            |(query, location, reply): Call| async move { drop(reply.send(connection.run_at(location, query).await)) };
+        self.calls.for_each_concurrent(None, serve).await;
     }
 }
 

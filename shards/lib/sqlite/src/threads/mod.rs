@@ -70,7 +70,7 @@ impl Threads {
         keys: KeyRing,
         tier: &Arc<Reader>,
         outcomes: Arc<Outcomes>,
-    ) -> Result<(Self, Maintainer, (Vec<Declaration>, Control)), SqliteError> {
+    ) -> Result<(Self, Maintainer, Vec<Declaration>, Control), SqliteError> {
         start::check_database_exists(&Directory::of(dir))?;
         copy_on_write::turn_off(dir);
         copy_on_write::guard_index(dir, true);
@@ -90,7 +90,7 @@ impl Threads {
         let housekeeper = Housekeeper::open(&path, writers.clone(), open_files, Arc::clone(&outcomes))?;
         let (maintenance, jobs) = unbounded();
         let maintainer = Maintainer { jobs, reading, housekeeper, writers, outcomes };
-        Ok((Self { maintenance, readers, appender, writer, last_restart }, maintainer, (declarations, control)))
+        Ok((Self { maintenance, readers, appender, writer, last_restart }, maintainer, declarations, control))
     }
 
     /// Sends a job to the thread for its kind.
