@@ -19,6 +19,7 @@ use crate::{
     commits::{lane::Lanes, write_check::CommitSize},
     connection::{
         access::{Access, Purpose},
+        buffers,
         dial::ConnectError,
         observations,
         pool::{Pool, PooledSession},
@@ -109,6 +110,22 @@ impl Server {
                     self.start_recovery();
                     return Err(error.reason);
                 }
+            }
+        }
+    }
+
+    /// Closes the shared connections whose [buffers] are too large and no longer needed. Their next job opens them again.
+    pub(crate) fn close_large_connections(&self) {
+        let mut kept_bytes = 0;
+        let single = [&self.changer, &self.kafka_groups, &self.registry, &self.reader];
+        for connection in single.into_iter().chain(&self.loaders).chain(self.transactions.all()) {
+            let Some(session) = connection.pooled.borrow().as_ref().and_then(PooledSession::session) else { continue };
+            let Some(bytes) = session.progress().sizes.spare_bytes() else { continue };
+            // A job that holds it relies on the order of statements on one connection.
+            if buffers::is_too_large(bytes, kept_bytes) && Rc::strong_count(&session) == 2 {
+                connection.pooled.take();
+            } else {
+                kept_bytes += bytes;
             }
         }
     }

@@ -18,7 +18,7 @@ use queen_contracts::queries::{
 use queen_ids::QueueKey;
 use queen_model::{
     row::PartitionRow,
-    store::{Batch, CursorWrite, Done, Load, Loaded, StoreFailure, Work},
+    store::{Append, Batch, CursorWrite, Done, Load, Loaded, StoreFailure, Work},
 };
 use queen_runtime as rt;
 use queen_store::{
@@ -496,4 +496,22 @@ fn declarations_from_the_data_directory_are_imported_once() {
         assert!(rig.query(Undeclare { key }).await.0, "it was declared");
     });
     assert_eq!(boot().declarations, Some(Vec::new()), "a removed declaration is not imported again");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
+fn a_connection_that_has_read_a_very_large_row_is_closed_afterwards() {
+    const LOADERS: &str =
+        "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'queen load'";
+    Rig::on_postgres(async |rig| {
+        let partition = rig.partition("q").await;
+        let large = Append { data: rig::body(1, 16 << 20), ..append(&partition, 0, 1) };
+        rig.commit(Batch { appends: vec![large], ..Batch::default() }).await;
+        // Loads take turns on two connections.
+        for _ in 0..2 {
+            rig.load(rig::all_segments(partition.id, 0)).await;
+        }
+        rig.until_count(LOADERS, 0).await;
+        push_and_read(rig, "other").await;
+    });
 }

@@ -33,6 +33,7 @@ use crate::{
     bodies::write::Apart,
     connection::{
         access::Purpose,
+        buffers,
         pool::PooledSession,
         session::{QueryError, Session, Sql},
         standby,
@@ -67,11 +68,6 @@ const CLOSE: Sql = Sql {
     types: &[Type::UUID],
 };
 const FORGET: Sql = Sql { text: "DELETE FROM queen.lane WHERE id = $1 AND closed", types: &[Type::UUID] };
-
-/// The largest batches of all idle lanes may have this size together. A lane that has had none but usual ones keeps its
-/// connection in any case.
-const IDLE_BATCH_BYTES_MAX: usize = 12 * 1024 * 1024;
-const USUAL_BATCH_BYTES: usize = 2 * 1024 * 1024;
 
 /// All lanes, and the batches that are in commit or wait for a lane.
 #[derive(Default)]
@@ -161,7 +157,7 @@ impl Lanes {
     /// Keeps a lane for later batches. Its connection is closed if the buffers of idle lanes would take too much memory.
     fn set_idle(&mut self, mut lane: Lane) {
         let kept_bytes: usize = self.idle.iter().map(|idle| idle.largest_bytes).sum();
-        if lane.largest_bytes > USUAL_BATCH_BYTES && kept_bytes + lane.largest_bytes > IDLE_BATCH_BYTES_MAX {
+        if buffers::is_too_large(lane.largest_bytes, kept_bytes) {
             (lane.session, lane.largest_bytes) = (None, 0);
         }
         self.idle.push(lane);

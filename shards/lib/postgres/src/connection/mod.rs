@@ -12,6 +12,7 @@
 //! ```
 
 pub(crate) mod access;
+pub(crate) mod buffers;
 mod certificate;
 pub(crate) mod dial;
 pub(crate) mod encoding;

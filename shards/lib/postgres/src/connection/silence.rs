@@ -8,7 +8,10 @@ use std::{cell::Cell, rc::Rc};
 
 use tokio_postgres::types::Type;
 
-use super::session::{QueryError, Session, Sql};
+use super::{
+    buffers::MessageSizes,
+    session::{QueryError, Session, Sql},
+};
 use crate::queries::values::get;
 
 const LOG_TARGET: &str = "queen_store::postgres::silence";
@@ -46,6 +49,7 @@ pub(crate) struct Progress {
     /// The number of statements that wait for their answer.
     waiting: Cell<u32>,
     silent_checks: Cell<u32>,
+    pub(crate) sizes: MessageSizes,
 }
 
 /// Counts as a statement that waits, until it is dropped.

@@ -49,6 +49,7 @@ impl AsyncRead for WatchedSocket {
             Socket::Unix(stream) => stream.poll_read(cx, room),
         })?;
         buffer.advance(read);
+        self.progress.sizes.note(true, read);
         self.progress.note_traffic();
         if let Some(has_answered) = self.has_answered.take() {
             has_answered.set(true);
@@ -63,6 +64,9 @@ impl AsyncWrite for WatchedSocket {
             Socket::Tcp(stream) => stream.poll_write(cx, bytes),
             Socket::Unix(stream) => stream.poll_write(cx, bytes),
         };
+        if let Poll::Ready(Ok(bytes)) = written {
+            self.progress.sizes.note(false, bytes);
+        }
         if mem::replace(&mut self.was_full, written.is_pending()) && written.is_ready() {
             self.progress.note_traffic();
         }

@@ -62,6 +62,7 @@ pub(crate) async fn run(server: Weak<Server>) {
     loop {
         rt::sleep(INTERVAL).await;
         let Some(server) = server.upgrade() else { return };
+        server.close_large_connections();
         // Without any connection nothing can hang, and the recovery is searching.
         if server.is_reachable.get() || !server.access.primary.sessions().is_empty() {
             watch.check(&server).await;

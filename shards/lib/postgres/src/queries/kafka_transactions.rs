@@ -159,6 +159,12 @@ pub(crate) struct Connections {
     confirmed: ConfirmedVersions,
 }
 
+impl Connections {
+    pub(crate) fn all(&self) -> [&SharedConnection; 3] {
+        [&self.reads, &self.writes, &self.offsets]
+    }
+}
+
 impl Default for Connections {
     fn default() -> Self {
         Self {
