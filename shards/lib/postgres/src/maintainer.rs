@@ -18,6 +18,7 @@ use crate::{
     config::PostgresConfig,
     connection::{
         access::{Access, Link, Purpose},
+        buffers::is_too_large,
         primary::Location,
         session::{QueryError, Session},
         tls,
@@ -93,7 +94,9 @@ impl OwnConnection {
         if let Health::Disconnected(reason) = self.link.outcomes.health() {
             return Err(reason);
         }
-        let open = self.session.borrow().clone();
+        let has_large_buffers =
+            |session: &Session| session.progress().sizes.spare_bytes().is_some_and(|bytes| is_too_large(bytes, 0));
+        let open = self.session.borrow().clone().filter(|(session, _)| !has_large_buffers(session));
         if let Some((session, _)) = open.filter(|(session, opened_for)| !session.is_closed() && *opened_for == location)
         {
             return Ok(session);
