@@ -91,7 +91,7 @@ enum Kind<P> {
 
 impl fmt::Debug for DatabaseInit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DatabaseInit").finish_non_exhaustive()
+        f.debug_struct("DatabaseInit").field("health", &self.parts.outcomes.health()).finish_non_exhaustive()
     }
 }
 

@@ -1,6 +1,6 @@
 //! The task of the store role. It drives the durable log between the data shards and the database.
 //!
-//! Requests arrive over the port and go into the pure [`Log`]. The log's work goes to the [`Database`], the outcomes
+//! Requests arrive over the port and go into the pure [`Log`]. The log's work goes to the database, the outcomes
 //! return to the log, and its answers leave over the port. [`queries`] bypass the log: those of the shards, and the
 //! role's own for switches, grants ([`control`]) and [`features`], for what tenants use ([`usage`]), and for what the metrics
 //! and the live report show of the store ([`survey`], [`overview`]).
