@@ -65,8 +65,9 @@ class Sender:
 def checking(tmp_path_factory):
     with contextlib.ExitStack() as stack:
         cluster = Cluster(stack, tmp_path_factory.mktemp("queen"))
-        # A facade learns from its first answer that Queen checks sequence numbers.
-        for facade in cluster.facades:
+        # Each of a facade's two executors learns from its first answer that Queen checks sequence numbers. A topic's id
+        # decides which of them it gets.
+        for facade in cluster.facades * 24:
             assert Sender(facade).send(0) == [0]
         yield cluster
 
