@@ -49,7 +49,7 @@ impl Reply {
         Self::json(status, body)
     }
 
-    /// The same for an error whose body has a form of its own, or for a 200 if there is no code.
+    /// A JSON object with the status and `Retry-After` of `code`. Without a code, the status is 200.
     pub(crate) fn with_code(code: Option<Code>, append: impl FnOnce(&mut Vec<u8>)) -> Self {
         let reply = Self::object(code.map_or(200, Code::status), append);
         Self { code, retry_after_s: code.and_then(Code::retry_after_s), ..reply }

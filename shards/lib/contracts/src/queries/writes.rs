@@ -20,8 +20,8 @@ crate::queries! {
     Declare { declaration: Declaration, is_amendment: bool } -> Declaration;
     /// Deletes a queue's declaration. Returns whether there was one, and the store's time in milliseconds since 1970.
     Undeclare { key: QueueKey } -> (bool, u64);
-    /// Changes a switch, a grant or features. Returns all of them and whether that changed any, or the older brokers because
-    /// of which no feature was turned on.
+    /// Changes a switch, a grant or features. Returns all of them, and whether anything changed. If older brokers keep
+    /// a feature from being turned on, the error names them.
     ChangeControl { ask: ControlAsk } -> Result<(Control, bool), Vec<String>>;
     /// Adds to what tenants have used, and returns the sums. It is not idempotent: if it fails, it may have been done.
     AddUsage { used: Vec<(TenantId, DurableUsage)> } -> Vec<(TenantId, DurableUsage)>;

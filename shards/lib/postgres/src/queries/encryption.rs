@@ -130,7 +130,7 @@ const RETIRE: Sql = Sql {
     types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8, Type::INT8],
 };
 
-/// Dates the row of the queue `$1` and the key `$2` anew. If there is none, the cast fails, and so does the transaction.
+/// Sets `since_us` to now for the queue `$1` and the key `$2`. Without such a row the cast fails, which ends the transaction.
 const KEEP: Sql = Sql {
     text: concat!(
         "WITH kept AS (UPDATE queen.queue_key SET since_us = ",

@@ -26,7 +26,7 @@ pub fn seal_of(number: i64) -> Seal {
 /// The row in the list that a write of rotation relies on.
 ///
 /// While its broker stalls, another may move the queue on to a third key, or back. So in a shared database the write fails if
-/// the row is gone, and otherwise dates it anew, which keeps every pass that has begun from removing it.
+/// the row is gone. Otherwise it sets the row's `since_us` to now, so that no pass that has already begun can remove it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListedKey {
     /// The queue.

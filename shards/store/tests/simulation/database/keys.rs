@@ -87,7 +87,7 @@ impl Database {
         }
     }
 
-    /// Dates a row anew. Returns whether it is there.
+    /// Sets a row's `since_us` to now. Returns whether the row exists.
     pub(super) fn keep_listed(&mut self, ListedKey { queue, key }: ListedKey) -> bool {
         self.keys.listed.get_mut(&(queue, Some(key))).map(|since_us| *since_us = self.now_us).is_some()
     }
