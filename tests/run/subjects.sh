@@ -46,7 +46,7 @@ is_wanted() {
     */ephemeral/* | */request_reply/* | */parked/* | */round_trips/*) subject=ephemeral ;;
     */auth/* | */jwks/* | */tenants/* | */secrets/* | */tls/* | */test_tls.py) subject=access ;;
     src/* | */operator* | */lib/input/* | */doctor/* | */boot/* | */health/* | */observability/* | */slow/*) subject=operator ;;
-    */runtime/* | */fabric/* | */drivers/*) subject=runtime ;;
+    */runtime/* | */coop/* | */fabric/* | */drivers/*) subject=runtime ;;
     *) subject=http ;;
     esac
     [[ " ${wanted_subjects[*]} " == *" $subject "* ]]

@@ -17,6 +17,13 @@ impl TenantId {
     /// The tenant of requests that name none: `00000000-0000-0000-0000-000000000001`.
     pub const DEFAULT: Self = Self([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
 
+    /// The number by which its bulk work takes turns with that of others. Never 0, which stands for the broker.
+    #[must_use]
+    pub fn turn_key(self) -> u64 {
+        let id = u128::from_be_bytes(self.0);
+        (((id >> 64) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ id as u64).max(1)
+    }
+
     /// Parses a hyphenated UUID. Case and surrounding white space do not matter.
     #[must_use]
     pub fn parse(text: &[u8]) -> Option<Self> {

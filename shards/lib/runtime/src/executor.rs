@@ -15,6 +15,7 @@ use rustix::thread::{CpuSet, sched_setaffinity};
 
 use crate::{
     backend,
+    budget::Budgeted,
     driver::{Driver, RingForm},
 };
 
@@ -72,7 +73,11 @@ impl Executor {
             pin_to(options.cpu).map_err(ExecutorError::Start)?;
             let executor = backend::Executor::new(&options).map_err(ExecutorError::Start)?;
             start_sender.send(()).expect("the spawner waits for this");
-            executor.run(async move { make_future().await }).map_err(ExecutorError::Driver)
+            let main = async move {
+                crate::name_task("main");
+                make_future().await
+            };
+            executor.run(Budgeted::new(main)).map_err(ExecutorError::Driver)
         };
         let thread = thread::Builder::new().name(name.to_owned()).spawn(body).map_err(ExecutorError::Start)?;
         let handle = JoinHandle(thread);
@@ -139,11 +144,11 @@ impl<T> Future for Task<T> {
 ///
 /// When called outside an executor. The same goes for everything else in this crate that needs one.
 pub fn spawn_local<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
-    Task(backend::spawn(future))
+    Task(backend::spawn(Budgeted::new(future)))
 }
 
-/// Lets all other ready tasks run, and the executor check its sockets and timers soon. Long computations have to call
-/// this now and then: nothing else interrupts a task, or tasks that keep waking each other.
+/// Lets all other ready tasks run, and the executor check its sockets and timers soon. Long loops call
+/// [`yield_if_spent`](crate::yield_if_spent) instead.
 pub async fn yield_now() {
     backend::yield_now().await;
 }

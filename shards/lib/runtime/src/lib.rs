@@ -6,6 +6,9 @@
 //!
 //! ```text
 //! executor       threads, spawning, joining
+//! budget         how much a task may do in one poll; long_polls records those that did more
+//! sliced         long synchronous code, paused whenever the budget is spent
+//! helper         how threads share a core
 //! driver         which runtime and which driver this process uses
 //! deadline       waiting for a point in time; precise_timer does so on a descriptor
 //! net            listeners and streams; port reserves their address, and poll_set waits for many at once
@@ -26,10 +29,13 @@
 #[cfg_attr(not(feature = "glommio"), path = "native/mod.rs")]
 #[cfg_attr(feature = "glommio", path = "glommio/mod.rs")]
 mod backend;
+mod budget;
 mod deadline;
 mod driver;
 mod executor;
 mod file;
+mod helper;
+mod long_polls;
 pub mod mapped_writes;
 mod net;
 mod notify;
@@ -39,8 +45,10 @@ mod port;
 mod precise_timer;
 pub mod random;
 mod resolve;
+mod sliced;
 
 pub use backend::{RING_LOCKED_BYTES, RUNTIME, Timeline, ring_form};
+pub use budget::{budget_units, name_task, poll_budget, set_tenant, yield_if_spent};
 pub use deadline::{Deadline, sleep, sleep_until, timeout};
 pub use driver::{Driver, DriverChoice, NoRing, RingForm, Runtime, choose_driver, driver, fallback_cause};
 pub use executor::{
@@ -48,6 +56,8 @@ pub use executor::{
     yield_now,
 };
 pub use file::parse_file;
+pub use helper::{become_helper, confine_helpers};
+pub use long_polls::{LongPolls, long_polls, stalls_here};
 pub use net::{TcpListener, TcpStream, UnixStream};
 pub use notify::Notify;
 pub use offload::offload;
@@ -55,3 +65,4 @@ pub use poll_set::PollSet;
 pub use port::{ReservedPort, reserve_port};
 pub use precise_timer::{PreciseTimer, monotonic_ns};
 pub use resolve::resolve;
+pub use sliced::{Stack, sliced, sliced_in_parts};

@@ -1,4 +1,6 @@
 //! Sockets: TCP listeners, and streams over TCP and unix-domain sockets.
+//!
+//! They spend the task's budget. So `Pending` may also mean that it is spent, and a short write need not mean a full socket.
 
 use std::{
     io::{self, IoSlice},
@@ -14,10 +16,16 @@ use rustix::{
     net::{AddressFamily, SendFlags, SocketAddrUnix, SocketFlags, SocketType, ipproto, sockopt},
 };
 
-use crate::backend::{Source, Stream};
+use crate::{
+    backend::{Source, Stream},
+    budget::{Direction, TRANSFER_BYTES_MAX, poll_budget, transfer},
+};
 
 /// Connections that may wait in the kernel to be accepted. The kernel limits this to `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
+
+/// What it costs to accept a connection and start its task.
+const ACCEPT_UNITS: usize = 25;
 
 /// Writing to a peer that is gone is an error, not a signal.
 pub(crate) const SEND: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
@@ -60,6 +68,7 @@ impl TcpListener {
     /// When `accept` fails. `EMFILE` and `ENFILE` mean that no descriptor is left: back off before the next call.
     /// `ECONNABORTED` means that the client is gone already.
     pub fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<TcpStream>> {
+        ready!(poll_budget(cx));
         let mut accepted = None;
         // An accepted connection does not tell whether more are waiting. So the count is what was wanted, and the next
         // call tries again.
@@ -68,6 +77,7 @@ impl TcpListener {
             Ok(1)
         };
         ready!(self.0.poll_read(cx, 1, accept))?;
+        queen_coop::spend(ACCEPT_UNITS);
         Poll::Ready(TcpStream::new(accepted.expect("a connection was accepted")))
     }
 
@@ -133,6 +143,15 @@ pub(crate) fn plain_socket(address: SocketAddr) -> io::Result<OwnedFd> {
     Ok(rustix::net::socket_with(family, SocketType::STREAM, flags, Some(ipproto::TCP))?)
 }
 
+fn read(stream: &mut Stream, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+    let wanted = buffer.len().min(TRANSFER_BYTES_MAX);
+    transfer(Direction::Read, cx, |cx| stream.poll_read(cx, &mut buffer[..wanted]))
+}
+
+fn write(stream: &mut Stream, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    transfer(Direction::Write, cx, |cx| stream.poll_write(cx, &bytes[..bytes.len().min(TRANSFER_BYTES_MAX)]))
+}
+
 /// A TCP connection. Closed on drop.
 ///
 /// Reads go straight into the caller's buffer. So a connection that waits for bytes holds no buffer, and a shard can
@@ -178,7 +197,7 @@ impl TcpStream {
     ///
     /// When `recv` fails.
     pub fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
-        self.0.poll_read(cx, buffer)
+        read(&mut self.0, cx, buffer)
     }
 
     /// [`poll_read`](Self::poll_read) into the spare capacity of `buffer`, which must have some.
@@ -187,7 +206,7 @@ impl TcpStream {
     ///
     /// When `recv` fails.
     pub fn poll_append(&mut self, cx: &mut Context<'_>, buffer: &mut Vec<u8>) -> Poll<io::Result<usize>> {
-        self.0.poll_append(cx, buffer)
+        transfer(Direction::Read, cx, |cx| self.0.poll_append(cx, buffer))
     }
 
     /// When the bytes of the last read have arrived. That is exact if they may have waited for longer than the threshold of
@@ -222,7 +241,7 @@ impl TcpStream {
     ///
     /// When `send` fails.
     pub fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.0.poll_write(cx, bytes)
+        write(&mut self.0, cx, bytes)
     }
 
     /// [`poll_write`](Self::poll_write) for several slices in one system call.
@@ -231,7 +250,12 @@ impl TcpStream {
     ///
     /// When `sendmsg` fails.
     pub fn poll_write_vectored(&mut self, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        self.0.poll_write_vectored(cx, slices)
+        let mut room_bytes = TRANSFER_BYTES_MAX;
+        let is_too_much =
+            |slice: &IoSlice<'_>| room_bytes.checked_sub(slice.len()).map(|left| room_bytes = left).is_none();
+        let cut = slices.iter().position(is_too_much);
+        let cut = cut.map(|last| [&slices[..last], &[IoSlice::new(&slices[last][..room_bytes])]].concat());
+        transfer(Direction::Write, cx, |cx| self.0.poll_write_vectored(cx, cut.as_deref().unwrap_or(slices)))
     }
 
     /// Sets whether small writes are sent at once.
@@ -351,7 +375,7 @@ impl UnixStream {
     ///
     /// When `recv` fails.
     pub fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
-        self.0.poll_read(cx, buffer)
+        read(&mut self.0, cx, buffer)
     }
 
     /// Like [`TcpStream::poll_write`].
@@ -360,7 +384,7 @@ impl UnixStream {
     ///
     /// When `send` fails.
     pub fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.0.poll_write(cx, bytes)
+        write(&mut self.0, cx, bytes)
     }
 }
 

@@ -6,10 +6,8 @@
 use std::{sync::mpsc, thread};
 
 use async_task::{Builder, Runnable};
-use rustix::{
-    process::getpid,
-    thread::{sched_getaffinity, sched_setaffinity},
-};
+
+use crate::helper::become_helper;
 
 thread_local! {
     /// The queue of this thread's helper, which starts with the first computation and ends with this thread.
@@ -20,8 +18,7 @@ fn start_helper() -> mpsc::Sender<Runnable> {
     let (sender, queue) = mpsc::channel::<Runnable>();
     // If the thread cannot be started, sending fails and the caller does the work.
     let _started = thread::Builder::new().name("queen-offload".into()).spawn(move || {
-        // It has inherited the core of the executor that started it.
-        let _unpinned = sched_getaffinity(Some(getpid())).and_then(|cores| sched_setaffinity(None, &cores));
+        become_helper();
         for runnable in queue {
             runnable.run();
         }

@@ -124,6 +124,10 @@ impl Guard {
         tasks.deferral.set(if self.is_deferred { Deferral::Impossible } else { Deferral::Possible });
         let polled = catch_unwind(AssertUnwindSafe(|| future.poll(cx)));
         self.is_deferred = tasks.deferral.take() == Deferral::Requested;
+        // A task cannot change its task queue. So bulk tasks do not wait for small ones, but each runs only once a turn.
+        if queen_coop::is_spent() {
+            self.runs = RUNS_PER_TURN_MAX;
+        }
         match polled {
             Ok(polled) => polled.map(Some),
             Err(panic) => {

@@ -4,6 +4,9 @@
 //! A turn runs every task that was ready when it began, once and in order, and then checks the timers and the poller. So
 //! no task waits longer than one run of each of the others, and a task that yields lets the executor check its sockets.
 //!
+//! A task that yields with its budget spent is *bulk*, and waits apart. One of those becomes ready when no other task is, and
+//! under full load after each [`SMALL_TIME_MAX`]. So a small request waits for one slice of bulk work, however much there is.
+//!
 //! Tasks may defer their writes to the end of the turn, so that these leave together. Such a turn goes on for a moment
 //! with the tasks that were woken during it, so that their writes leave with the others.
 
@@ -18,17 +21,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-use async_task::Runnable;
+use async_task::{Runnable, ScheduleInfo, WithInfo};
 use slab::Slab;
 
 use super::{
+    bulk::BulkQueue,
     poller::{Poller, Sleep},
     remote::RemoteQueue,
     timeline::Timeline,
     timers::Timers,
     watches::Watch,
 };
-use crate::executor::ExecutorOptions;
+use crate::{budget, executor::ExecutorOptions, helper::offer_core};
+
+/// For how long small tasks may keep all bulk tasks waiting.
+const SMALL_TIME_MAX: Duration = Duration::from_micros(500);
 
 /// While writes are deferred, a turn runs at most this many more batches of tasks, and begins none after this time.
 const EXTRA_BATCHES_MAX: usize = 3;
@@ -43,6 +50,9 @@ thread_local! {
 pub(crate) struct Local {
     remote_queue: Arc<RemoteQueue>,
     ready: RefCell<VecDeque<Runnable>>,
+    bulk: RefCell<BulkQueue>,
+    /// Since when bulk tasks have been waiting, and none has run.
+    bulk_waits_since: Cell<Option<Instant>>,
     /// A waker for every task that has not ended, to cancel those that are left when the executor ends.
     tasks: RefCell<Slab<Waker>>,
     pub(crate) poller: RefCell<Poller>,
@@ -61,9 +71,10 @@ pub(crate) struct Local {
 }
 
 /// Queues a task that was woken: directly if this thread is its executor's, otherwise through the remote queue.
-fn schedule(remote_queue: &Arc<RemoteQueue>, runnable: Runnable) {
+fn schedule(remote_queue: &Arc<RemoteQueue>, runnable: Runnable, info: ScheduleInfo) {
+    let is_bulk = info.woken_while_running && queen_coop::is_spent();
     let mut runnable = Some(runnable);
-    Local::with(|local| local.take_own(remote_queue, &mut runnable));
+    Local::with(|local| local.take_own(remote_queue, &mut runnable, is_bulk));
     if let Some(runnable) = runnable {
         remote_queue.push(runnable);
     }
@@ -78,6 +89,8 @@ impl Local {
         let local = Rc::new(Self {
             remote_queue,
             ready: RefCell::default(),
+            bulk: RefCell::default(),
+            bulk_waits_since: Cell::new(None),
             tasks: RefCell::default(),
             poller: RefCell::new(poller),
             timers: RefCell::default(),
@@ -108,9 +121,11 @@ impl Local {
     }
 
     /// Takes the task and queues it, if it belongs to this executor.
-    fn take_own(&self, remote_queue: &Arc<RemoteQueue>, runnable: &mut Option<Runnable>) {
-        if let Some(runnable) = runnable.take_if(|_| Arc::ptr_eq(remote_queue, &self.remote_queue)) {
-            self.ready.borrow_mut().push_back(runnable);
+    fn take_own(&self, remote_queue: &Arc<RemoteQueue>, runnable: &mut Option<Runnable>, is_bulk: bool) {
+        match runnable.take_if(|_| Arc::ptr_eq(remote_queue, &self.remote_queue)) {
+            Some(runnable) if is_bulk => self.bulk.borrow_mut().push(budget::tenant(), runnable),
+            Some(runnable) => self.ready.borrow_mut().push_back(runnable),
+            None => {}
         }
     }
 
@@ -124,7 +139,8 @@ impl Local {
             future.await
         };
         let remote_queue = Arc::clone(&self.remote_queue);
-        let (runnable, task) = async_task::spawn_local(future, move |runnable| schedule(&remote_queue, runnable));
+        let on_wake = WithInfo(move |runnable, info| schedule(&remote_queue, runnable, info));
+        let (runnable, task) = async_task::spawn_local(future, on_wake);
         entry.insert(runnable.waker());
         drop(tasks);
         runnable.schedule();
@@ -145,7 +161,8 @@ impl Local {
             if let Some(output) = ended.take() {
                 return Ok(output);
             }
-            self.turn(spin)?;
+            let has_bulk = !self.bulk.borrow().is_empty();
+            if has_bulk { self.turn_with_bulk() } else { self.turn(spin) }?;
         }
     }
 
@@ -155,6 +172,7 @@ impl Local {
             let left: Vec<Waker> = self.tasks.borrow_mut().drain().collect();
             left.iter().for_each(Waker::wake_by_ref);
             let mut runnables = self.ready.take();
+            runnables.extend(self.bulk.take());
             self.remote_queue.take(&mut runnables);
             if runnables.is_empty() {
                 break;
@@ -205,6 +223,24 @@ impl Local {
             self.deferred.borrow_mut().push(waker.clone());
         }
         is_deferred
+    }
+
+    /// Checks the timers and the poller, and makes the bulk tasks ready whose turn it is.
+    fn turn_with_bulk(&self) -> io::Result<()> {
+        self.poll_events(None)?;
+        if self.ready.borrow().is_empty() {
+            // A helper on this core may have small work too, such as a commit.
+            offer_core();
+            self.poll_events(None)?;
+        }
+        let (mut ready, now) = (self.ready.borrow_mut(), self.timeline.polled_at());
+        let since = self.bulk_waits_since.get().unwrap_or(now);
+        let is_due = ready.is_empty() || now - since >= SMALL_TIME_MAX;
+        self.bulk_waits_since.set((!is_due).then_some(since));
+        if is_due {
+            ready.extend(self.bulk.borrow_mut().next());
+        }
+        Ok(())
     }
 
     /// Checks the timers and the poller, and sleeps if no task is ready.

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! local      one thread's executor: ready tasks and its turns
+//! bulk       the tasks that have spent their budget
 //! remote     wakes from other threads
 //! poller     watches descriptors, and lets the thread sleep: by ring or by epoll, as the driver says
 //! watches    which descriptors are ready, and who waits for them
@@ -14,6 +15,7 @@
 //! ```
 
 mod arrival;
+mod bulk;
 mod epoll;
 mod local;
 mod poller;

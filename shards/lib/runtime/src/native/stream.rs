@@ -10,13 +10,15 @@ use std::{
 };
 
 use rustix::{
-    buffer::spare_capacity,
     io::Errno,
     net::{RecvFlags, SendAncillaryBuffer, sockopt},
 };
 
 use super::{arrival, local::poll_events_now, source::Source};
-use crate::net::{SEND, plain_socket};
+use crate::{
+    budget::TRANSFER_BYTES_MAX,
+    net::{SEND, plain_socket},
+};
 
 /// A socket of this thread's executor. Closed on drop.
 pub(crate) struct Stream {
@@ -68,9 +70,13 @@ impl Stream {
     }
 
     pub(crate) fn poll_append(&mut self, cx: &mut Context<'_>, buffer: &mut Vec<u8>) -> Poll<io::Result<usize>> {
-        let wanted = buffer.capacity() - buffer.len();
+        let wanted = (buffer.capacity() - buffer.len()).min(TRANSFER_BYTES_MAX);
         self.source.poll_read(cx, wanted, |fd| {
-            let (read, _) = rustix::net::recv(fd, spare_capacity(buffer), RecvFlags::DONTWAIT)?;
+            let ((filled, _), _) =
+                rustix::net::recv(fd, &mut buffer.spare_capacity_mut()[..wanted], RecvFlags::DONTWAIT)?;
+            let read = filled.len();
+            // SAFETY: the kernel has written this many bytes at the start of the spare capacity.
+            unsafe { buffer.set_len(buffer.len() + read) };
             self.arrival = Some(self.source.timeline().polled_at());
             Ok(read)
         })
