@@ -1,0 +1,1 @@
+"""The parts of perf/neighbours, which measures small requests beside a heavy neighbour."""

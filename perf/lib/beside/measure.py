@@ -1,0 +1,91 @@
+"""Measures one server beside one neighbour."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import math
+import pathlib
+import statistics
+import time
+from collections.abc import Callable, Iterator
+
+from .figures import Latency, Round, turns
+from .link import sink_for
+from .probes import Probe
+from .row import Row, Step
+from .servers import Nats, Needs, Server
+
+Start = Callable[[contextlib.ExitStack, Needs], Server]
+
+
+def sleep_until(due_s: float) -> None:
+    time.sleep(max(0, due_s - time.monotonic()))
+
+
+@dataclasses.dataclass(frozen=True)
+class Bench:
+    start: Start
+    probes: tuple[str, ...]
+    loadgen: pathlib.Path
+    seconds: float
+    has_control: bool
+
+    def alone(self, has_tls: bool) -> dict[str, Latency]:
+        with contextlib.ExitStack() as running, self._probing(self.start(running, Needs(has_tls))) as figures:
+            pass
+        return figures.beside
+
+    def beside(self, row: Row) -> Round:
+        with contextlib.ExitStack() as running:
+            server = self.start(running, row.needs)
+            step = row.nats(server, row.size) if row.nats and isinstance(server, Nats) else row.prepare(server, row.size)
+            with self._probing(server) as figures:
+                if row.per_s:
+                    figures.rate_share, figures.step_ms = self._repeat(step, row.per_s)
+                else:
+                    began_s, own_s = time.monotonic(), step()
+                    figures.job_s = own_s if isinstance(own_s, float) else time.monotonic() - began_s
+            if not (row.per_s and self.has_control):
+                return figures
+            with sink_for(step) as replay:
+                # On this server, the work that the neighbour has left behind would raise the limit.
+                running.close()
+                with self._probing(self.start(running, row.needs)) as control:
+                    self._repeat(replay, row.per_s)
+            return dataclasses.replace(figures, control=control.beside)
+
+    def _repeat(self, step: Step, per_s: float) -> tuple[float, float]:
+        """Returns the share of the rate that was reached, and the median step in ms. Late steps catch up."""
+        began_s, steps_ms = time.monotonic(), list[float]()
+        for number in range(math.ceil(self.seconds * per_s)):
+            if time.monotonic() > began_s + self.seconds:
+                break
+            sleep_until(began_s + number / per_s)
+            sent_s = time.monotonic()
+            step()
+            steps_ms.append((time.monotonic() - sent_s) * 1000)
+        return min(1, len(steps_ms) / per_s / (time.monotonic() - began_s)), statistics.median(steps_ms)
+
+    @contextlib.contextmanager
+    def _probing(self, server: Server) -> Iterator[Round]:
+        """Probes during the context, and for `seconds` at least. The figures are complete when it has ended."""
+        figures = Round()
+        server.settle()
+        # The turn of a scrape shows in the next one.
+        server.metrics()
+        with contextlib.ExitStack() as running:
+            *others, last = probes = [Probe(name, self.loadgen, server, running) for name in self.probes]
+            time.sleep(0.05)
+            before = server.metrics()
+            sleep_until(max(probe.measures_from_s for probe in probes))
+            began_s, cpu_s = time.monotonic(), server.cpu_s()
+            yield figures
+            sleep_until(began_s + self.seconds)
+            figures.busy_share = (server.cpu_s() - cpu_s) / (time.monotonic() - began_s)
+            # The durable probe ends last: it reads its messages back and deletes them, which must not be measured.
+            figures.beside = {probe.name: probe.stop() for probe in others}
+            after = server.metrics()
+            figures.beside[last.name] = last.stop()
+        if server.counts_turns():
+            figures.turns = turns(before, after)

@@ -1,0 +1,13 @@
+"""The table of neighbours. Each module ends with its rows."""
+
+from . import connections, durable, ephemeral, jobs, kafka, rembus
+
+# One for each main cause of delay.
+MAIN = (
+    "batches", "pipeline", "documents", "wide-push", "large-pops", "transaction", "kafka-produce", "kafka-cold", "tls",
+    "queue-list", "rembus-fan-out", "new-group", "delete-queue", "delete-topic", "retention", "compaction", "backup",
+)
+
+GROUPS = {part.__name__.rpartition(".")[2]: part.ROWS for part in (ephemeral, connections, durable, kafka, rembus, jobs)}
+ROWS = [row for rows in GROUPS.values() for row in rows]
+GROUPS["main"] = [row for row in ROWS if row.name in MAIN]

@@ -1,0 +1,196 @@
+"""Work on the store that happens once: an operator's requests, and background jobs."""
+
+import contextlib
+import functools
+import json
+import pathlib
+import random
+import time
+from collections.abc import Callable
+
+from ...children import Failed
+from .. import kafka
+from ..link import TIMEOUT_S
+from ..row import Row, Step, asking, chunks, duration_s, in_turn
+from ..servers import Child, Needs, Queen, environment, until
+from . import durable
+from .kafka import Topic, megabyte
+
+KEYS = 20_000
+FREQUENT_RETENTION = Needs(settings={"RETENTION_INTERVAL_MS": "1000"})
+
+
+def new_group(queen: Queen, size: int, is_cold: bool = False) -> Step:
+    durable.fill_partitions(queen, size)
+    if is_cold:
+        queen.restart()
+    oldest = asking(queen, "pop/queue/n?consumerGroup=all&subscriptionMode=all&wait=true", None, b'"transactionId"')
+    # A group that starts at the end finds nothing, so it has to look at every partition.
+    return in_turn(oldest, lambda: queen.call("pop/queue/n?consumerGroup=new&subscriptionMode=new"))
+
+
+def seek(queen: Queen, size: int) -> Step:
+    durable.fill_cursors(queen, size)
+    body = {"timestamp": "2020-01-01T00:00:00Z"}
+    return asking(queen, "consumer-groups/g/queues/n/seek", body, b'"partitionsUpdated":%d' % size)
+
+
+def delete_group(queen: Queen, size: int) -> Step:
+    durable.fill_cursors(queen, size)
+    return asking(queen, "consumer-groups/g", None, b'"deletedPartitions":%d' % size, method="DELETE")
+
+
+def watch_segments(queen: Queen) -> Callable[[], bool]:
+    """Returns a test of whether any of the present segments is left."""
+    old = f"@segment WHERE stamp_us <= {time.time_ns() // 1000}"
+    return lambda: queen.has_rows(old, 1)
+
+
+def is_freeing(queen: Queen) -> bool:
+    """Whether the broker still has a deleted file of bodies open."""
+    for descriptor in pathlib.Path(f"/proc/{queen.child.pid}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            if descriptor.readlink().match("bodies/* (deleted)"):
+                return True
+    return False
+
+
+def delete_queue(queen: Queen, size: int) -> Step:
+    durable.fill_partitions(queen, size)
+    delete = asking(queen, "resources/queues/n", None, b'"existed":true', method="DELETE")
+    has_segments = watch_segments(queen)
+    return in_turn(delete, lambda: until(lambda: not has_segments()))
+
+
+def delete_topic(queen: Queen, size: int) -> Step:
+    topic = Topic(queen)
+    topic.producing(megabyte(), size)()
+    has_segments = watch_segments(queen)
+
+    def step() -> None:
+        kafka.delete_topic(topic.link, topic.name)
+        until(lambda: not has_segments() and not queen.metric("queen_store_sealed_files") and not is_freeing(queen))
+
+    return step
+
+
+def retention(queen: Queen, size: int) -> Step:
+    durable.fill_partitions(queen, size)
+    are_trimmed = functools.partial(queen.has_rows, "@partition WHERE log_start > 0")
+
+    def step() -> float:
+        durable.configure(queen, retentionEnabled=True, retentionSeconds=1)
+        return duration_s(lambda: are_trimmed(1), lambda: are_trimmed(size))
+
+    return step
+
+
+@functools.cache
+def updates() -> list[bytes]:
+    """Batches with one update of each key."""
+    return [kafka.batch((b"%08d" % key, random.randbytes(100)) for key in keys) for keys in chunks(KEYS, 1000)]
+
+
+def compaction(queen: Queen, size: int) -> Step:
+    topic, passes = Topic(queen, name="n"), max(2, size // KEYS)
+    durable.configure(queen, kafkaConfigs={"cleanup.policy": "compact", "min.compaction.lag.ms": "3600000"})
+    in_turn(*[topic.producing(batch) for batch in updates()] * passes)()
+
+    def step() -> float:
+        durable.configure(queen, kafkaConfigs={"min.compaction.lag.ms": None, "segment.ms": "1"})
+        return duration_s(
+            lambda: queen.metric("queen_compaction_read_bytes_total"),
+            lambda: queen.metric("queen_compaction_removed_messages_total") >= (passes - 1) * KEYS,
+        )
+
+    return step
+
+
+def rewrite(queen: Queen, size: int) -> Step:
+    kept, deleted = Topic(queen), Topic(queen)
+    in_turn(*[kept.producing(megabyte()), deleted.producing(megabyte(), 3)] * (size // 4))()
+
+    def step() -> float:
+        kafka.delete_topic(deleted.link, deleted.name)
+        return duration_s(
+            lambda: queen.metric("queen_store_rewritten_bytes_total"),
+            lambda: queen.metric("queen_store_sealed_bytes") <= size * 500_000 + (64 << 20),
+        )
+
+    return step
+
+
+def backup(queen: Queen, size: int) -> Step:
+    Topic(queen).producing(megabyte(), size)()
+
+    def step() -> None:
+        command = [queen.program, "backup", queen.scratch / "backup"]
+        with Child("the backup", command, environment(**queen.settings)) as child:
+            if child.process.wait(TIMEOUT_S) != 0:
+                raise Failed(f"the backup failed: {child.output_text()}")
+
+    return step
+
+
+def rotation(queen: Queen, size: int) -> Step:
+    topic = Topic(queen, name="n")
+    durable.configure(queen, encryptionEnabled=True)
+    topic.producing(megabyte(), size)()
+    old_key = queen.settings["QUEEN_ENCRYPTION_KEY"]
+    queen.settings |= {"QUEEN_ENCRYPTION_KEY": old_key[::-1], "QUEEN_ENCRYPTION_KEY_PREVIOUS": old_key}
+    queen.restart()
+    # The job begins only when nobody has written with the old key for a while.
+    time.sleep(14 if queen.postgres else 2)
+    keys = functools.partial(queen.metric, "queen_encryption_keys_in_use")
+    return lambda: duration_s(lambda: keys() > 1, lambda: keys() == 1)
+
+
+def due_timers(queen: Queen, size: int) -> Step:
+    queen.call("system/kv-timers", {"timersFire": False})
+    for chunk in chunks(size, 256):
+        durable.scheduling(queen, chunk, 0)()
+    fired = functools.partial(queen.metric, "queen_timers_fired_total")
+    if fired():
+        raise Failed("timers have fired during the set-up")
+
+    def step() -> float:
+        queen.call("system/kv-timers", {"timersFire": True})
+        return duration_s(fired, lambda: fired() >= size)
+
+    return step
+
+
+def redrive(queen: Queen, size: int) -> Step:
+    durable.fill_dead_letters(queen, size)
+
+    def step() -> None:
+        left = size
+        while left > 0:
+            if not (redriven := json.loads(queen.call("dlq/redrive", {"queue": "n"}))["redriven"]):
+                raise Failed(f"{left} dead letters were not redriven")
+            left -= redriven
+
+    return step
+
+
+def purge(queen: Queen, size: int) -> Step:
+    durable.fill_dead_letters(queen, size)
+    return asking(queen, "dlq?queue=n", None, b'"deleted":%d' % size, method="DELETE")
+
+
+ROWS = [
+    Row("new-group", "new groups on {} partitions", new_group, 100_000),
+    Row("cold-queue", "the first pop of {} partitions after a start", functools.partial(new_group, is_cold=True), 20_000),
+    Row("seek", "a seek in {} partitions", seek, 20_000),
+    Row("delete-group", "deleting a group in {} partitions", delete_group, 20_000, is_cleanup=True),
+    Row("delete-queue", "deleting a queue of {} partitions", delete_queue, 20_000, is_cleanup=True),
+    Row("delete-topic", "deleting a topic of {} MB", delete_topic, 600, is_cleanup=True),
+    Row("retention", "retention in {} partitions", retention, 20_000, needs=FREQUENT_RETENTION, is_cleanup=True),
+    Row("compaction", "compaction of {} updates", compaction, 1_500_000, is_cleanup=True),
+    Row("rewrite", "copying the live quarter out of {} MB of files", rewrite, 400, is_sqlite_only=True),
+    Row("backup", "`queen backup` of {} MB to the same disk", backup, 200, is_sqlite_only=True),
+    Row("rotation", "a new encryption key for {} MB", rotation, 50, needs=durable.ENCRYPTION),
+    Row("due-timers", "{} timers that are due at once", due_timers, 20_000),
+    Row("redrive", "redriving {} dead letters", redrive, 5000),
+    Row("purge", "deleting {} dead letters", purge, 5000, is_cleanup=True),
+]

@@ -1,0 +1,186 @@
+"""The servers as a neighbour sees them. All threads of each are on one core."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import functools
+import os
+import pathlib
+import re
+import signal
+import sqlite3
+import ssl
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from .. import apache_kafka, broker, children, kafka_servers, peers
+from ..children import HOST, Failed
+from . import http
+from .link import TIMEOUT_S, Link
+
+# These modules have no types.
+ApacheKafka: Callable[..., Any] = apache_kafka.ApacheKafka
+Child: Callable[..., Any] = children.Child
+answers: Callable[[int], bool] = children.answers
+environment: Callable[..., dict[str, str]] = broker.environment
+free_port: Callable[[], int] = children.free_port
+listening: Callable[[Any], Any] = broker.listening
+process_cpu_s: Callable[[int], float] = kafka_servers.process_cpu_s
+ready: Callable[..., Any] = peers.ready
+
+
+def until(is_true: Callable[[], object]) -> None:
+    """Polls, and less often as time passes, because a poll is a load too."""
+    began_s = time.monotonic()
+    while not is_true():
+        waited_s = time.monotonic() - began_s
+        if waited_s > TIMEOUT_S:
+            raise Failed(f"the server has not done its work within {TIMEOUT_S} s")
+        time.sleep(min(0.2, 0.02 + waited_s / 8))
+
+
+@dataclasses.dataclass(frozen=True)
+class Needs:
+    """What a neighbour needs of its server."""
+
+    has_tls: bool = False
+    settings: Mapping[str, str] = dataclasses.field(default_factory=dict)
+
+
+class Server:
+    """A server for one row. It is stopped when `running` ends."""
+
+    child: Any
+    port: int
+    kafka_port: int
+    # The arguments that lead loadgen to `port`.
+    target: tuple[str, ...]
+
+    def __init__(self, running: contextlib.ExitStack) -> None:
+        self.running = running
+        self.scratch = pathlib.Path(running.enter_context(tempfile.TemporaryDirectory(prefix="queen-neighbours.")))
+        self.certificate, self.key = self.scratch / "certificate.pem", self.scratch / "key.pem"
+
+    def link(self, port: int | None = None) -> Link:
+        """A connection that stays open for the row."""
+        return self.running.enter_context(contextlib.closing(Link(port or self.port)))
+
+    @functools.cached_property
+    def tls(self) -> ssl.SSLContext:
+        return ssl.create_default_context(cafile=self.certificate)
+
+    def cpu_s(self) -> float:
+        return process_cpu_s(self.child.pid)
+
+    def metrics(self) -> dict[str, float]:
+        """The values of Queen's series."""
+        return {}
+
+    def counts_turns(self) -> bool:
+        return False
+
+    def settle(self) -> None:
+        """Waits up to three seconds for the work that the set-up has left."""
+        for _ in range(30):
+            before_s = self.cpu_s()
+            time.sleep(0.1)
+            if self.cpu_s() - before_s < 0.01:
+                break
+        os.sync()
+
+    def _create_certificate(self) -> None:
+        command = f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=perf -addext subjectAltName=IP:{HOST}"
+        command += f" -addext basicConstraints=CA:FALSE -keyout {self.key.name} -out {self.certificate.name}"
+        subprocess.run(command.split(), cwd=self.scratch, check=True, capture_output=True)
+
+
+class Queen(Server):
+    """The broker, on a new database of `postgres` unless that is None."""
+
+    def __init__(self, program: pathlib.Path, postgres: Any, cpu: int, running: contextlib.ExitStack, needs: Needs):
+        super().__init__(running)
+        self.program, self.postgres, self.cpu, self.has_tls = program, postgres, cpu, needs.has_tls
+        self.kafka_port, self.port = free_port(), free_port()
+        self.target = ("--target", f"http://{HOST}:{self.port}")
+        self.settings = {
+            **broker.LIMITS,
+            "PORT": str(self.port),
+            "QUEEN_BIND_ADDR": HOST,
+            "QUEEN_DATA_DIR": str(self.scratch / "data"),
+            "QUEEN_KAFKA": "true",
+            "QUEEN_KAFKA_ADDR": f"{HOST}:{self.kafka_port}",
+            "QUEEN_KAFKA_ADVERTISED_ADDR": f"{HOST}:{self.kafka_port}",
+            "LOG_LEVEL": "info",
+            **needs.settings,
+        }
+        if postgres:
+            self.settings |= postgres.settings(running.enter_context(postgres.database()))
+        if needs.has_tls:
+            self._create_certificate()
+            self.settings |= {"QUEEN_TLS_CERT": str(self.certificate), "QUEEN_TLS_KEY": str(self.key)}
+            self.target = ("--target", f"https://{HOST}:{self.port}", "--ca-file", str(self.certificate))
+        self._start()
+
+    def _start(self) -> None:
+        self.child = listening(Child("the broker", [self.program], environment(**self.settings), self.cpu))
+        self.running.callback(self.child.stop, signal.SIGKILL)
+        self.child.wait_until(lambda: answers(self.kafka_port))
+        self.client = self.link()
+        if self.has_tls:
+            self.client.start_tls(self.tls)
+        until(lambda: self.metric("queen_store_connected"))
+
+    def restart(self) -> None:
+        """Empties its caches."""
+        self.child.stop()
+        self._start()
+
+    def call(self, path: str, body: object = None, method: str = "") -> bytes:
+        return http.ask(self.client, http.request(path, body, method))
+
+    def metrics(self) -> dict[str, float]:
+        series = re.findall(r"^(queen_.*) (\S+)$", self.call("/metrics/prometheus").decode(), re.MULTILINE)
+        return {name: float(value) for name, value in series}
+
+    def metric(self, family: str) -> float:
+        return sum(value for name, value in self.metrics().items() if name.partition("{")[0] == family)
+
+    def counts_turns(self) -> bool:
+        return b"queen_task_" in self.call("/metrics/prometheus")
+
+    def has_rows(self, source: str, count: int) -> bool:
+        """Looks into the database, for jobs whose end no route shows. `source` follows FROM, with @ for the schema."""
+        query = f"SELECT 1 FROM {source} LIMIT 1 OFFSET {count - 1}"
+        if self.postgres:
+            return bool(self.postgres.run(query.replace("@", "queen."), self.settings["PG_DATABASE"]))
+        with contextlib.closing(sqlite3.connect(f"file:{self.scratch}/data/queen.db?mode=ro", uri=True)) as database:
+            return bool(database.execute(query.replace("@", "")).fetchall())
+
+
+class Nats(Server):
+    def __init__(self, program: pathlib.Path, cpu: int, running: contextlib.ExitStack, needs: Needs) -> None:
+        super().__init__(running)
+        self.port, self.monitor_port = free_port(), free_port()
+        self.target = ("--target", f"nats://{HOST}:{self.port}")
+        lines = [f"listen: {HOST}:{self.port}", f"http: {HOST}:{self.monitor_port}"]
+        lines += ["max_payload: 64MB", "max_pending: 256MB"]
+        if needs.has_tls:
+            self._create_certificate()
+            # loadgen does not speak TLS with NATS.
+            lines += [f'tls {{ cert_file: "{self.certificate}", key_file: "{self.key}" }}', "allow_non_tls: true"]
+        config = self.scratch / "nats.conf"
+        config.write_text("\n".join(lines))
+        self.child = ready(Child("nats", [program, "-c", config], cpu=cpu), self.port, b"", b"INFO")
+        running.callback(self.child.stop, signal.SIGKILL)
+
+
+class Kafka(Server):
+    """One row's view of an Apache Kafka that stays up for all of them, because a JVM needs a warm-up."""
+
+    def __init__(self, child: Any, running: contextlib.ExitStack, _needs: Needs) -> None:
+        super().__init__(running)
+        self.child, self.kafka_port = child, child.port
