@@ -142,17 +142,18 @@ impl Launcher {
         let running = Executor::spawn(&format!("queen-data-{shard}"), self.options(cpu), move || async move {
             let _end = end;
             let failed = Rc::new(RefCell::new(Ok(())));
-            let spawn_hosted = |role: Pin<Box<dyn Future<Output = Result<(), ServeError>>>>| {
+            let spawn_hosted = |name, role: Pin<Box<dyn Future<Output = Result<(), ServeError>>>>| {
                 let (failed, stop_all) = (Rc::clone(&failed), stop_all.clone());
                 rt::spawn_local(async move {
+                    rt::name_task(name);
                     let ended = role.await;
                     *failed.borrow_mut() = ended;
                     stop_all.set();
                 })
             };
-            let _store = hosted.store.map(|role| spawn_hosted(Box::pin(role.run())));
+            let _store = hosted.store.map(|role| spawn_hosted("store", Box::pin(role.run())));
             let _drain = hosted.drain.map(|drain| rt::spawn_local(drain.run()));
-            let _mesh = hosted.mesh.map(|role| spawn_hosted(Box::pin(role.run())));
+            let _mesh = hosted.mesh.map(|role| spawn_hosted("mesh", Box::pin(role.run())));
             let served = queen_data::run(init, stop, || listening.one_listens()).await;
             served.map_err(|source| ServeError::Listen { shard, source })?;
             failed.replace(Ok(()))?;
@@ -165,7 +166,7 @@ impl Launcher {
     /// Starts a role on a core of its own. It runs until the last data shard has ended.
     pub(super) fn role<F: Future<Output = Result<(), ServeError>> + 'static>(
         &self,
-        name: &str,
+        name: &'static str,
         cpu: Option<usize>,
         run: impl FnOnce() -> F + Send + 'static,
     ) -> Result<JoinHandle<Result<(), ServeError>>, ServeError> {
@@ -176,6 +177,7 @@ impl Launcher {
         let index = node.roles.iter().position(|line| line.role == name).expect("a line for every role");
         let running = Executor::spawn(&format!("queen-{name}"), self.options(cpu), move || async move {
             let _end = end;
+            rt::name_task(name);
             let _signs = rt::spawn_local(async move {
                 loop {
                     node.record_sign_of_life(index);

@@ -84,6 +84,7 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     let available = Available::of_this_thread().map_err(ServeError::Available)?;
     let cores = &settings.cores;
     let roles = Roles::plan(&available, cores.data.as_ref(), cores.mesh, cores.store)?;
+    queen_runtime::confine_helpers(roles.helper_cpus(&available));
     let shards = roles.data.len();
     let own = |location: &&RoleLocation| matches!(location, RoleLocation::Own { .. });
     let executors = shards + [roles.mesh, roles.store].iter().filter(own).count();

@@ -83,6 +83,15 @@ fn allowing<T>(is_allowed: bool, work: impl FnOnce() -> T) -> T {
 #[inline]
 pub fn append(buffer: &mut Vec<u8>, bytes: &[u8]) {
     reserve(buffer, bytes.len());
+    if bytes.len() > STEP_BYTES {
+        return append_in_steps(buffer, bytes);
+    }
+    buffer.extend_from_slice(bytes);
+    spend_bytes(bytes.len());
+}
+
+#[cold]
+fn append_in_steps(buffer: &mut Vec<u8>, bytes: &[u8]) {
     for step in bytes.chunks(STEP_BYTES) {
         buffer.extend_from_slice(step);
         spend_bytes(step.len());
@@ -112,6 +121,16 @@ pub fn grow(buffer: &mut Vec<u8>, capacity: usize) {
     }
     let old = std::mem::replace(buffer, Vec::with_capacity(capacity));
     append(buffer, &old);
+}
+
+/// `Vec::push` that spends as it moves a large list.
+#[inline]
+pub fn push<T>(list: &mut Vec<T>, item: T) {
+    if list.len() == list.capacity() && size_of_val(&list[..]) > STEP_BYTES {
+        let old = std::mem::replace(list, Vec::with_capacity(2 * list.len()));
+        list.extend(old.into_iter().inspect(|_| spend_bytes(size_of::<T>())));
+    }
+    list.push(item);
 }
 
 /// Drops items one by one, for a unit each.

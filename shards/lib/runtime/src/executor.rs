@@ -6,7 +6,7 @@ use std::{
     mem::MaybeUninit,
     pin::Pin,
     sync::mpsc,
-    task::{Context, Poll},
+    task::{Context, Poll, Waker},
     thread,
     time::Duration,
 };
@@ -151,6 +151,17 @@ pub fn spawn_local<T: 'static>(future: impl Future<Output = T> + 'static) -> Tas
 /// [`yield_if_spent`](crate::yield_if_spent) instead.
 pub async fn yield_now() {
     backend::yield_now().await;
+}
+
+/// Wakes one of what may be thousands of tasks, and pays for its run. Beyond the budget they run as bulk tasks, so in any
+/// order with those that are woken later.
+pub fn wake_within_budget(waker: Waker) {
+    const RUN_UNITS: usize = 5;
+    if queen_coop::is_spent() {
+        return backend::wake_as_bulk(waker);
+    }
+    waker.wake();
+    queen_coop::spend(RUN_UNITS);
 }
 
 /// Defers the current task to the end of this turn, when the other ready tasks have run. Returns false if there is

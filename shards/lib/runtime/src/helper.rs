@@ -25,6 +25,7 @@ const HOLD_MAX: Duration = Duration::from_millis(10);
 static HELPER_CPUS: OnceLock<CpuSet> = OnceLock::new();
 
 thread_local! {
+    static IS_HELPER: Cell<bool> = const { Cell::new(false) };
     static NO_OFFER_BEFORE: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
@@ -47,6 +48,22 @@ pub fn become_helper() {
         coop::refill(coop::BUDGET_UNITS);
     };
     Pause::by(pause).install();
+    IS_HELPER.set(true);
+}
+
+pub(crate) fn is_helper() -> bool {
+    IS_HELPER.get()
+}
+
+/// The same for the helper of the executor that has started it, which may also use that one's core. On a large machine the
+/// helpers' CPUs could not keep up with all shards.
+pub(crate) fn become_helper_of_executor() {
+    let inherited = sched_getaffinity(None);
+    become_helper();
+    if let (Ok(inherited), Ok(mut cpus)) = (inherited, sched_getaffinity(None)) {
+        (0..CpuSet::MAX_CPU).filter(|cpu| inherited.is_set(*cpu)).for_each(|cpu| cpus.set(cpu));
+        let _placed_or_left = sched_setaffinity(None, &cpus);
+    }
 }
 
 /// Lets threads run that wait for this core. Beside one that never does the same, this thread keeps its half of the time.

@@ -53,7 +53,7 @@ pub use deadline::{Deadline, sleep, sleep_until, timeout};
 pub use driver::{Driver, DriverChoice, NoRing, RingForm, Runtime, choose_driver, driver, fallback_cause};
 pub use executor::{
     Executor, ExecutorError, ExecutorOptions, JoinHandle, Task, cpu_time, defer_to_turn_end, spawn_local, spin_time,
-    yield_now,
+    wake_within_budget, yield_now,
 };
 pub use file::parse_file;
 pub use helper::{become_helper, confine_helpers};

@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::executor::cpu_time;
+use crate::{executor::cpu_time, helper::is_helper};
 
 const LOG_TARGET: &str = "queen_data::shard::metrics";
 
@@ -88,7 +88,8 @@ impl Stopwatch {
         if took >= NOTABLE {
             took = took.min(cpu_time().saturating_sub(self.cpu_before));
         }
-        if took >= NOTABLE || units >= NOTABLE_UNITS {
+        // Nobody waits for the executor of a helper thread.
+        if (took >= NOTABLE || units >= NOTABLE_UNITS) && !is_helper() {
             record(short_name(task), took, units);
         }
     }

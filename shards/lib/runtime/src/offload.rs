@@ -7,7 +7,7 @@ use std::{sync::mpsc, thread};
 
 use async_task::{Builder, Runnable};
 
-use crate::helper::become_helper;
+use crate::helper::become_helper_of_executor;
 
 thread_local! {
     /// The queue of this thread's helper, which starts with the first computation and ends with this thread.
@@ -18,7 +18,7 @@ fn start_helper() -> mpsc::Sender<Runnable> {
     let (sender, queue) = mpsc::channel::<Runnable>();
     // If the thread cannot be started, sending fails and the caller does the work.
     let _started = thread::Builder::new().name("queen-offload".into()).spawn(move || {
-        become_helper();
+        become_helper_of_executor();
         for runnable in queue {
             runnable.run();
         }

@@ -2,6 +2,8 @@
 
 use queen_runtime::{ExecutorOptions, RingForm};
 
+#[path = "rt/budget.rs"]
+mod budget;
 #[path = "rt/cases.rs"]
 mod cases;
 

@@ -177,6 +177,18 @@ impl Roles {
         (!self.unpinned.contains(&cpu)).then_some(cpu)
     }
 
+    /// The CPUs for helper threads. From four CPUs on they stay off those of the data shards, if that leaves them two.
+    #[must_use]
+    pub fn helper_cpus(&self, available: &Available) -> Vec<usize> {
+        let has_shard = |cpu: &usize| self.data.contains(cpu) && !self.unpinned.contains(cpu);
+        let free: Vec<usize> = available.cpus.iter().filter(|cpu| !has_shard(cpu)).collect();
+        if available.cpus.len() >= OWN_EXECUTORS_FROM && free.len() >= 2 {
+            free
+        } else {
+            available.cpus.iter().collect()
+        }
+    }
+
     /// CPUs that more than one executor is pinned to, ascending. Worth a warning, because these executors slow each
     /// other down.
     #[must_use]
@@ -238,6 +250,17 @@ mod tests {
 
     fn without_pins(plan: Roles) -> Roles {
         Roles { unpinned: Vec::new(), ..plan }
+    }
+
+    #[test]
+    fn from_four_cpus_on_helpers_stay_off_the_data_shards_if_two_are_left() {
+        let helpers = |cpus, data| plan(cpus, data, None, None).helper_cpus(&available(cpus, None));
+        assert_eq!(helpers("0-7", None), [6, 7]);
+        assert_eq!(helpers("0-3", Some("0")), [1, 2, 3]);
+        assert_eq!(helpers("0-3", Some("0-2")), [0, 1, 2, 3]);
+        assert_eq!(helpers("0-2", Some("0")), [0, 1, 2]);
+        let under_quota = available("0-5", Some(4));
+        assert_eq!(Roles::plan(&under_quota, None, None, None).unwrap().helper_cpus(&under_quota).len(), 6);
     }
 
     #[test]

@@ -37,7 +37,7 @@ impl Slot {
 
     fn wake(&self) {
         if let Some(waker) = self.waker.take() {
-            waker.wake();
+            queen_runtime::wake_within_budget(waker);
         }
     }
 }

@@ -205,6 +205,11 @@ pub(crate) async fn yield_now() {
     .await;
 }
 
+/// See [`crate::wake_within_budget`]. There is only one task queue.
+pub(crate) fn wake_as_bulk(waker: Waker) {
+    waker.wake();
+}
+
 /// See [`crate::defer_to_turn_end`]. A task that wakes itself goes to the end of glommio's queue. Whether others are in
 /// the queue, glommio does not say.
 pub(crate) fn defer_to_turn_end(cx: &Context<'_>) -> bool {

@@ -4,8 +4,8 @@
 //! A turn runs every task that was ready when it began, once and in order, and then checks the timers and the poller. So
 //! no task waits longer than one run of each of the others, and a task that yields lets the executor check its sockets.
 //!
-//! A task that yields with its budget spent is *bulk*, and waits apart. One of those becomes ready when no other task is, and
-//! under full load after each [`SMALL_TIME_MAX`]. So a small request waits for one slice of bulk work, however much there is.
+//! A task that yields with its budget spent is *bulk*, and waits apart. Those run when no other task is ready, and under
+//! full load after each [`SMALL_TIME_MAX`]. So a small request waits for one slice of bulk work, however much there is.
 //!
 //! Tasks may defer their writes to the end of the turn, so that these leave together. Such a turn goes on for a moment
 //! with the tasks that were woken during it, so that their writes leave with the others.
@@ -36,6 +36,10 @@ use crate::{budget, executor::ExecutorOptions, helper::offer_core};
 
 /// For how long small tasks may keep all bulk tasks waiting.
 const SMALL_TIME_MAX: Duration = Duration::from_micros(500);
+
+/// Then they run for a part of the time that they have waited, and for at least this long. One slice is usually longer.
+const BULK_TIME_MIN: Duration = Duration::from_micros(50);
+const BULK_PART: u32 = 4;
 
 /// While writes are deferred, a turn runs at most this many more batches of tasks, and begins none after this time.
 const EXTRA_BATCHES_MAX: usize = 3;
@@ -225,7 +229,7 @@ impl Local {
         is_deferred
     }
 
-    /// Checks the timers and the poller, and makes the bulk tasks ready whose turn it is.
+    /// Checks the timers and the poller, and runs bulk tasks if it is their turn.
     fn turn_with_bulk(&self) -> io::Result<()> {
         self.poll_events(None)?;
         if self.ready.borrow().is_empty() {
@@ -233,14 +237,20 @@ impl Local {
             offer_core();
             self.poll_events(None)?;
         }
-        let (mut ready, now) = (self.ready.borrow_mut(), self.timeline.polled_at());
-        let since = self.bulk_waits_since.get().unwrap_or(now);
-        let is_due = ready.is_empty() || now - since >= SMALL_TIME_MAX;
-        self.bulk_waits_since.set((!is_due).then_some(since));
-        if is_due {
-            ready.extend(self.bulk.borrow_mut().next());
+        let now = self.timeline.polled_at();
+        let since = self.bulk_waits_since.take().unwrap_or(now);
+        if !self.ready.borrow().is_empty() && now - since < SMALL_TIME_MAX {
+            self.bulk_waits_since.set(Some(since));
+            return Ok(());
         }
-        Ok(())
+        let until = now + BULK_TIME_MIN.max((now - since) / BULK_PART);
+        loop {
+            let Some(runnable) = self.bulk.borrow_mut().next() else { return Ok(()) };
+            runnable.run();
+            if !self.ready.borrow().is_empty() && now == since || Instant::now() >= until {
+                return Ok(());
+            }
+        }
     }
 
     /// Checks the timers and the poller, and sleeps if no task is ready.
@@ -334,6 +344,16 @@ pub(crate) async fn yield_now() {
 /// See [`crate::defer_to_turn_end`].
 pub(crate) fn defer_to_turn_end(cx: &Context<'_>) -> bool {
     Local::with(|local| local.defer(cx.waker())).unwrap_or(false)
+}
+
+/// See [`crate::wake_within_budget`].
+pub(crate) fn wake_as_bulk(waker: Waker) {
+    let local = Local::here();
+    let ready_before = local.ready.borrow().len();
+    waker.wake();
+    for runnable in local.ready.borrow_mut().drain(ready_before..) {
+        local.bulk.borrow_mut().push(budget::tenant(), runnable);
+    }
 }
 
 /// See [`crate::spin_time`].

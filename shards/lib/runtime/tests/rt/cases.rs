@@ -18,7 +18,7 @@ use queen_testing::{TIMEOUT, short_or_long};
 
 use super::OPTIONS;
 
-fn run<F: Future<Output = T> + 'static, T: Send + 'static>(body: impl FnOnce() -> F + Send + 'static) -> T {
+pub(super) fn run<F: Future<Output = T> + 'static, T: Send + 'static>(body: impl FnOnce() -> F + Send + 'static) -> T {
     Executor::spawn("test", OPTIONS, body).unwrap().join().unwrap()
 }
 
