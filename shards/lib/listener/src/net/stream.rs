@@ -4,10 +4,11 @@
 use std::{
     io::{self, ErrorKind, IoSlice, Read, Write},
     net::Shutdown,
-    task::{Context, Poll, Waker, ready},
+    pin::Pin,
+    task::{Context, Poll, ready},
 };
 
-use queen_runtime::TcpStream;
+use queen_runtime::{self as rt, TcpStream};
 use rustix::{
     io::Errno,
     net::{RecvFlags, SendFlags},
@@ -16,6 +17,9 @@ use rustls::{ClientConnection, Connection, ServerConnection};
 
 /// The first byte of a TLS connection: the type of a handshake record.
 const HANDSHAKE: u8 = 0x16;
+
+/// What a step of a handshake costs, with its signature. So the helper offers its core after each.
+const HANDSHAKE_UNITS: usize = queen_coop::BUDGET_UNITS;
 
 /// A connection's byte stream.
 pub enum Stream {
@@ -29,12 +33,26 @@ impl Stream {
     /// The server's end of a TLS connection. A client that does not begin with a handshake receives `plain_response`,
     /// and the connection ends.
     pub fn tls(tcp: TcpStream, session: ServerConnection, plain_response: &'static [u8]) -> Self {
-        Self::Tls(Box::new(TlsStream { tcp, session: session.into(), accepted: 0, checked: false, plain_response }))
+        Self::Tls(Box::new(TlsStream {
+            tcp,
+            session: Some(session.into()),
+            step: None,
+            accepted: 0,
+            checked: false,
+            plain_response,
+        }))
     }
 
     /// The client's end of a TLS connection. The handshake takes place with the first reads and writes.
     pub fn tls_client(tcp: TcpStream, session: ClientConnection) -> Self {
-        Self::Tls(Box::new(TlsStream { tcp, session: session.into(), accepted: 0, checked: true, plain_response: &[] }))
+        Self::Tls(Box::new(TlsStream {
+            tcp,
+            session: Some(session.into()),
+            step: None,
+            accepted: 0,
+            checked: true,
+            plain_response: &[],
+        }))
     }
 
     /// The socket below.
@@ -49,7 +67,7 @@ impl Stream {
     pub fn is_handshaking(&self) -> bool {
         match self {
             Self::Plain(_) => false,
-            Self::Tls(tls) => tls.session.is_handshaking(),
+            Self::Tls(tls) => tls.is_handshaking(),
         }
     }
 
@@ -64,7 +82,7 @@ impl Stream {
     /// The name that the client has dialled by TLS, in lower case. It is known once the client has sent something.
     pub(crate) fn server_name(&self) -> Option<&str> {
         let Self::Tls(tls) = self else { return None };
-        let Connection::Server(session) = &tls.session else { return None };
+        let Some(Connection::Server(session)) = &tls.session else { return None };
         session.server_name()
     }
 
@@ -159,7 +177,9 @@ fn receive_now(tcp: &TcpStream, buffer: &mut [u8]) -> io::Result<Option<usize>> 
 /// This broker's end of a TLS connection.
 pub struct TlsStream {
     tcp: TcpStream,
-    session: Connection,
+    /// `None` while `step` has it.
+    session: Option<Connection>,
+    step: Option<HandshakeStep>,
     /// Plaintext bytes that the session has accepted from the caller. The records for them are not all sent yet.
     accepted: usize,
     /// Whether the first byte was checked to begin a handshake. On a connection to a server that is not necessary.
@@ -168,9 +188,32 @@ pub struct TlsStream {
     plain_response: &'static [u8],
 }
 
+/// A step of the server's handshake, on the helper thread: an RSA signature takes a millisecond, and cannot pause.
+type HandshakeStep = Pin<Box<dyn Future<Output = (Connection, Result<(), rustls::Error>)>>>;
+
 impl TlsStream {
+    fn is_handshaking(&self) -> bool {
+        self.session.as_ref().is_none_or(|session| session.is_handshaking())
+    }
+
+    /// The session, once the helper has returned it, and the socket for it.
+    fn poll_session<'s, 'c, 'w>(
+        &'s mut self,
+        cx: &'c mut Context<'w>,
+    ) -> Poll<io::Result<(&'s mut Connection, PolledSocket<'s, 'c, 'w>)>> {
+        if let Some(step) = &mut self.step {
+            let (session, processed) = ready!(step.as_mut().poll(cx));
+            (self.session, self.step) = (Some(session), None);
+            processed.map_err(|error| self.alert(error))?;
+        }
+        let socket =
+            PolledSocket { tcp: &mut self.tcp, cx, checked: &mut self.checked, plain_response: self.plain_response };
+        Poll::Ready(Ok((self.session.as_mut().expect("no step has it"), socket)))
+    }
+
     fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         loop {
+            ready!(self.poll_session(cx))?;
             if let Some(n) = self.read_plaintext(buffer)? {
                 return Poll::Ready(Ok(n));
             }
@@ -183,7 +226,7 @@ impl TlsStream {
     fn poll_handshake(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             ready!(self.poll_flush(cx))?;
-            if !self.session.is_handshaking() {
+            if !self.is_handshaking() {
                 return Poll::Ready(Ok(()));
             }
             if ready!(self.poll_records(cx))? == 0 {
@@ -194,12 +237,19 @@ impl TlsStream {
 
     /// Reads records and processes them. Returns the number of bytes, which is 0 at the end of the stream.
     fn poll_records(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        let records = self.session.read_tls(&mut PolledSocket {
-            tcp: &mut self.tcp,
-            cx,
-            checked: &mut self.checked,
-            plain_response: self.plain_response,
-        });
+        let (session, mut socket) = ready!(self.poll_session(cx))?;
+        let records = session.read_tls(&mut socket);
+        let is_step = |session: &mut Connection| matches!(session, Connection::Server(_)) && session.is_handshaking();
+        if matches!(records, Ok(1..))
+            && let Some(mut session) = self.session.take_if(is_step)
+        {
+            self.step = Some(Box::pin(rt::offload(move || {
+                queen_coop::spend(HANDSHAKE_UNITS);
+                let processed = session.process_new_packets().map(drop);
+                (session, processed)
+            })));
+            return Poll::Ready(records);
+        }
         match self.process_records(records) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => Poll::Pending,
             processed => Poll::Ready(processed),
@@ -211,7 +261,8 @@ impl TlsStream {
             if let Some(n) = self.read_plaintext(buffer)? {
                 return Ok(Some(n));
             }
-            let records = self.session.read_tls(&mut NonblockingSocket(&self.tcp));
+            let Some(session) = &mut self.session else { return Ok(None) };
+            let records = session.read_tls(&mut NonblockingSocket(&self.tcp));
             match self.process_records(records) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
                 processed => processed?,
@@ -221,7 +272,8 @@ impl TlsStream {
 
     /// Takes decrypted bytes out of the session. `None` if it needs more records first.
     fn read_plaintext(&mut self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
-        match self.session.reader().read(buffer) {
+        let Some(session) = &mut self.session else { return Ok(None) };
+        match session.reader().read(buffer) {
             Ok(n) => Ok(Some(n)),
             Err(error) => match error.kind() {
                 ErrorKind::WouldBlock => Ok(None),
@@ -235,17 +287,19 @@ impl TlsStream {
     /// Has the session process the records that it has just read.
     fn process_records(&mut self, records: io::Result<usize>) -> io::Result<usize> {
         let bytes = records?;
-        if let Err(error) = self.session.process_new_packets() {
-            // Sends the alert that names the error, as far as the socket takes it.
-            let _sent = self.flush_now();
-            return Err(io::Error::new(ErrorKind::InvalidData, error));
-        }
-        Ok(bytes)
+        let processed = self.session.as_mut().expect("it has just read").process_new_packets();
+        processed.map(|_| bytes).map_err(|error| self.alert(error))
+    }
+
+    /// Sends the alert that names the error, as far as the socket takes it.
+    fn alert(&mut self, error: rustls::Error) -> io::Error {
+        self.flush_now();
+        io::Error::new(ErrorKind::InvalidData, error)
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
         if self.accepted == 0 {
-            self.accepted = self.session.writer().write_vectored(slices)?;
+            self.accepted = ready!(self.poll_session(cx))?.0.writer().write_vectored(slices)?;
         }
         ready!(self.poll_flush(cx))?;
         Poll::Ready(Ok(std::mem::take(&mut self.accepted)))
@@ -253,13 +307,9 @@ impl TlsStream {
 
     /// Sends the records that the session has ready.
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while self.session.wants_write() {
-            match self.session.write_tls(&mut PolledSocket {
-                tcp: &mut self.tcp,
-                cx,
-                checked: &mut self.checked,
-                plain_response: self.plain_response,
-            }) {
+        let (session, mut socket) = ready!(self.poll_session(cx))?;
+        while session.wants_write() {
+            match session.write_tls(&mut socket) {
                 Ok(_) => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Poll::Pending,
                 Err(error) => return Poll::Ready(Err(error)),
@@ -269,16 +319,14 @@ impl TlsStream {
     }
 
     /// Sends what the socket takes at once. For the last records of a connection, which nothing waits for.
-    fn flush_now(&mut self) -> io::Result<()> {
-        match self.poll_flush(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(flushed) => flushed,
-            Poll::Pending => Ok(()),
-        }
+    fn flush_now(&mut self) {
+        let Some(session) = &mut self.session else { return };
+        while session.wants_write() && session.write_tls(&mut NonblockingSocket(&self.tcp)).is_ok() {}
     }
 
     fn finish(&mut self) {
-        self.session.send_close_notify();
-        let _sent_or_gone = self.flush_now();
+        self.session.iter_mut().for_each(|session| session.send_close_notify());
+        self.flush_now();
         end_writes(&self.tcp);
     }
 }
@@ -327,7 +375,7 @@ impl Write for PolledSocket<'_, '_, '_> {
     }
 }
 
-/// The socket for a single read that does not wait.
+/// The socket for a single read or write that does not wait.
 struct NonblockingSocket<'s>(&'s TcpStream);
 
 impl Read for NonblockingSocket<'_> {
@@ -336,8 +384,18 @@ impl Read for NonblockingSocket<'_> {
     }
 }
 
+impl Write for NonblockingSocket<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        Ok(rustix::net::send(self.0, bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL)?)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// Sends the response for a client that does not speak TLS, as far as the socket takes it at once.
 fn reject_plaintext(tcp: &TcpStream, response: &[u8]) {
-    let _sent_or_gone = rustix::net::send(tcp, response, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
+    let _sent_or_gone = NonblockingSocket(tcp).write(response);
     end_writes(tcp);
 }
