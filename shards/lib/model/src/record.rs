@@ -224,7 +224,7 @@ pub(crate) fn ends_of(records: &[u8], count: u64) -> Option<Vec<u32>> {
 /// Appends a length prefix and the bytes.
 fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
+    queen_coop::append(out, bytes);
 }
 
 /// Appends an integer, seven bits per byte, lowest bits first.

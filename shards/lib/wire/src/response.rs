@@ -90,7 +90,7 @@ fn has_body(status: u16) -> bool {
 pub fn write(out: &mut Vec<u8>, head: &Head<'_>, body: &[u8]) {
     write_head(out, head, body.len());
     if !head.body_omitted {
-        out.extend_from_slice(body);
+        queen_coop::append(out, body);
     }
 }
 

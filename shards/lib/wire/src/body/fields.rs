@@ -19,28 +19,34 @@ pub(crate) type Member<T> = Result<Option<T>, BodyError>;
 pub(crate) fn body<'a, T>(
     body: &'a [u8],
     context: impl Context,
-    object: impl FnOnce(&mut Scanner<'a>, u32) -> Result<Result<T, BodyError>, JsonError>,
+    object: impl FnOnce(&mut Scanner<'a>, u32) -> Result<Result<T, BodyError>, JsonError> + Send,
 ) -> Result<T, BodyError> {
-    let depth_max = context.depth_max();
-    let mut scanner = Scanner::of_body(body)?;
-    let read = if scanner.peek() == Some(b'{') {
-        object(&mut scanner, depth_max)?
-    } else {
+    scan(body, &context, |scanner, depth_max| {
+        if scanner.peek() == Some(b'{') {
+            return object(scanner, depth_max);
+        }
         // Either this is not JSON, or it is not an object.
         scanner.value(depth_max)?;
-        Err(BodyError::NotAnObject)
-    };
-    end(&mut scanner, &context)?;
-    read
+        Ok(Err(BodyError::NotAnObject))
+    })?
 }
 
-/// Checks that a body ends here, and tells the caller which of its members were ignored.
-pub(crate) fn end(scanner: &mut Scanner<'_>, context: &impl Context) -> Result<(), JsonError> {
-    scanner.end()?;
-    if let Some(names) = scanner.take_ignored() {
+/// Parses a body that is any one value, and tells the caller which members were ignored. In sliced work this may pause.
+pub(crate) fn scan<'a, T>(
+    body: &'a [u8],
+    context: &impl Context,
+    value: impl FnOnce(&mut Scanner<'a>, u32) -> Result<T, JsonError> + Send,
+) -> Result<T, JsonError> {
+    let depth_max = context.depth_max();
+    let (read, ignored) = queen_coop::pausable(|| {
+        let mut scanner = Scanner::of_body(body)?;
+        let read = value(&mut scanner, depth_max)?;
+        scanner.end().map(|()| (read, scanner.take_ignored()))
+    })?;
+    if let Some(names) = ignored {
         context.members_ignored(&names);
     }
-    Ok(())
+    Ok(read)
 }
 
 /// Walks over the members of the object that begins here. `member` returns false for an unknown key, whose value is

@@ -75,7 +75,7 @@ pub fn parse_ack_batch(body: &[u8], context: impl Context) -> Result<Acks<'_>, B
                     let mut members = Members::default();
                     fields::members(scanner, depth_max, |scanner, key| members.read(scanner, key, depth_max))?;
                     let ack = members.ack().map_err(|fault| fault.of_part(format!("acknowledgments[{index}]").into()));
-                    Ok(ack.map(|ack| acks.push(ack)))
+                    Ok(ack.map(|ack| queen_coop::push(&mut acks, ack)))
                 })?;
             } else {
                 return Ok(false);

@@ -28,11 +28,10 @@ pub(super) struct Operations<M> {
 impl<'a, M: Members<'a>> Operations<M> {
     /// Reads a whole body. The error is a sentence for the client.
     pub(super) fn of_body(body: &'a [u8], context: &impl Context) -> Result<Self, String> {
-        let depth_max = context.depth_max();
-        let read = || -> Result<_, JsonError> {
-            let (mut scanner, mut list) = (Scanner::of_body(body)?, None);
+        let read = fields::scan(body, context, |scanner, depth_max| {
+            let mut list = None;
             if scanner.peek() == Some(b'{') {
-                fields::members(&mut scanner, depth_max, |scanner, key| {
+                fields::members(scanner, depth_max, |scanner, key| {
                     let is_list = key.is("operations");
                     if is_list {
                         list = Self::read(scanner, depth_max)?;
@@ -40,12 +39,11 @@ impl<'a, M: Members<'a>> Operations<M> {
                     Ok(is_list)
                 })?;
             } else {
-                list = Self::read(&mut scanner, depth_max)?;
+                list = Self::read(scanner, depth_max)?;
             }
-            fields::end(&mut scanner, context)?;
             Ok(list)
-        };
-        let list = read().map_err(|fault| format!("the body is not valid JSON: {fault}"))?;
+        });
+        let list = read.map_err(|fault| format!("the body is not valid JSON: {fault}"))?;
         list.ok_or_else(|| "the body must be an array of operations, or {\"operations\":[…]}".to_owned())
     }
 

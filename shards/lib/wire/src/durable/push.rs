@@ -84,7 +84,9 @@ fn parse_within(
             items.clear();
             listed = fields::list_of(scanner, "items", depth_max, items_max, |scanner, index| {
                 let item = item(scanner, depth_max)?;
-                Ok(item.map(|item| items.push(item)).map_err(|fault| fault.of_part(format!("items[{index}]").into())))
+                Ok(item
+                    .map(|item| queen_coop::push(&mut items, item))
+                    .map_err(|fault| fault.of_part(format!("items[{index}]").into())))
             })?;
             Ok(true)
         })?;

@@ -154,7 +154,7 @@ fn operation<'a>(
                 let item = item.push().map_err(|fault| fault.of_part(format!("items[{index}]").into()));
                 Ok(item.map(|item| {
                     if before + items.len() <= STEPS_MAX {
-                        items.push(Step::Push(item));
+                        queen_coop::push(&mut items, Step::Push(item));
                     }
                 }))
             })?;
@@ -180,7 +180,14 @@ fn operation<'a>(
             "push" if matches!(listed, Ok(None)) => Step::Push(message.push()?),
             "push" => {
                 listed?;
-                steps.append(&mut items);
+                if steps.is_empty() {
+                    *steps = items;
+                } else {
+                    for item in items {
+                        queen_coop::spend_bytes(size_of_val(&item));
+                        queen_coop::push(steps, item);
+                    }
+                }
                 return Ok(());
             }
             "ack" => {
@@ -190,7 +197,7 @@ fn operation<'a>(
             _ => return Err(BodyError::Wrong { field: "type".into(), expected }),
         };
         if before <= STEPS_MAX {
-            steps.push(step);
+            queen_coop::push(steps, step);
         }
         Ok(())
     })())

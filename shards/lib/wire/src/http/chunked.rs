@@ -67,7 +67,8 @@ impl ChunkDecoder {
                 let rest = &input[read..];
                 let taken = usize::try_from(left_bytes).map_or(rest.len(), |n| n.min(rest.len()));
                 if body.len() + taken > body.capacity() {
-                    body.reserve_exact(capacity_for(body.len() + taken, limits) - body.len());
+                    let capacity = capacity_for(body.len() + taken, limits);
+                    queen_coop::pausable(|| queen_coop::grow(body, capacity));
                 }
                 body.extend_from_slice(&rest[..taken]);
                 read += taken;

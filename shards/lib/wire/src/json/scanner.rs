@@ -4,6 +4,8 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
+use queen_coop as coop;
+
 use super::nesting::{Container, Nesting};
 use super::{BYTE_ORDER_MARK, JsonError, JsonErrorKind};
 use crate::scan::plain_prefix_bytes;
@@ -13,8 +15,13 @@ const IGNORED_MAX: usize = 256;
 
 /// A position in a JSON text.
 pub(crate) struct Scanner<'a> {
-    text: &'a str,
+    /// All of it is UTF-8.
+    bytes: &'a [u8],
+    /// The whole text, or the start of a long one. That is checked in steps, which gives no single `str`.
+    start: &'a str,
     at: usize,
+    /// The offset up to which the work is paid for.
+    paid: usize,
     /// The names of the members that were ignored, as they were sent, sorted and without repetitions.
     ignored: Vec<&'a str>,
 }
@@ -25,10 +32,13 @@ impl<'a> Scanner<'a> {
         if u32::try_from(text.len()).is_err() {
             return Err(JsonError { offset: u32::MAX as usize, kind: JsonErrorKind::TooLong });
         }
-        match std::str::from_utf8(text) {
-            Ok(text) => Ok(Self { text, at: 0, ignored: Vec::new() }),
-            Err(error) => Err(JsonError { offset: error.valid_up_to(), kind: JsonErrorKind::Utf8 }),
+        let start = check_step(text, 0)?;
+        let mut checked = start.len();
+        while checked < text.len() {
+            coop::spend_bytes(coop::STEP_BYTES / 2);
+            checked += check_step(text, checked)?.len();
         }
+        Ok(Self { bytes: text, start, at: 0, paid: 0, ignored: Vec::new() })
     }
 
     /// A scanner for the body of a request, which may begin with a byte order mark. Offsets count the mark.
@@ -46,7 +56,7 @@ impl<'a> Scanner<'a> {
 
     /// The text of a span that this scanner returned.
     pub(crate) fn text(&self, span: Range<usize>) -> &'a str {
-        &self.text[span]
+        self.start.get(span.clone()).unwrap_or_else(|| str::from_utf8(&self.bytes[span]).expect("checked at the start"))
     }
 
     /// The offset in the text of the next byte.
@@ -70,7 +80,7 @@ impl<'a> Scanner<'a> {
                 Some(b'{') => {
                     self.open(&mut nesting, Container::Object, depth_max)?;
                     if self.peek() != Some(b'}') {
-                        self.key()?;
+                        self.key(Self::skip_string)?;
                         continue;
                     }
                 }
@@ -114,25 +124,34 @@ impl<'a> Scanner<'a> {
 
     /// Reads a string. The caller has checked with `peek` that one comes next.
     pub(crate) fn string(&mut self) -> Result<RawString<'a>, JsonError> {
+        let start = self.at + 1;
+        let escaped = self.skip_string()?;
+        Ok(RawString { raw: self.text(start..self.at - 1), escaped })
+    }
+
+    /// Returns whether the string has escapes.
+    fn skip_string(&mut self) -> Result<bool, JsonError> {
         debug_assert_eq!(self.byte(), Some(b'"'));
         self.at += 1;
-        let start = self.at;
         let mut escaped = false;
         loop {
-            self.at += plain_prefix_bytes(&self.text.as_bytes()[self.at..]);
+            let rest = &self.bytes[self.at..];
+            self.at += plain_prefix_bytes(&rest[..rest.len().min(coop::STEP_BYTES)]);
             match self.byte() {
                 Some(b'"') => {
-                    let raw = &self.text[start..self.at];
                     self.at += 1;
-                    return Ok(RawString { raw, escaped });
+                    return Ok(escaped);
                 }
                 Some(b'\\') => {
                     escaped = true;
                     self.escape()?;
                 }
-                Some(_) => return Err(self.error(JsonErrorKind::Control)),
+                Some(..0x20) => return Err(self.error(JsonErrorKind::Control)),
+                // The end of a step.
+                Some(_) => {}
                 None => return Err(self.error(JsonErrorKind::UnexpectedEnd)),
             }
+            self.pay();
         }
     }
 
@@ -149,7 +168,7 @@ impl<'a> Scanner<'a> {
             return Ok(());
         }
         loop {
-            let key = self.key()?;
+            let key = self.key(Self::string)?;
             member(self, key)?;
             if !self.has_next(b'}')? {
                 return Ok(());
@@ -185,12 +204,21 @@ impl<'a> Scanner<'a> {
     }
 
     fn byte(&self) -> Option<u8> {
-        self.text.as_bytes().get(self.at).copied()
+        self.bytes.get(self.at).copied()
     }
 
     fn skip_space(&mut self) {
         while matches!(self.byte(), Some(b' ' | b'\n' | b'\r' | b'\t')) {
             self.at += 1;
+            self.pay();
+        }
+    }
+
+    /// Spends the budget for what was scanned.
+    #[inline]
+    fn pay(&mut self) {
+        if self.at - self.paid >= coop::UNIT_BYTES {
+            coop::spend_bytes(self.at - std::mem::replace(&mut self.paid, self.at));
         }
     }
 
@@ -220,7 +248,7 @@ impl<'a> Scanner<'a> {
             let bracket = if container == Container::Object { b'}' } else { b']' };
             if self.has_next(bracket)? {
                 if container == Container::Object {
-                    self.key()?;
+                    self.key(Self::skip_string)?;
                 }
                 return Ok(false);
             }
@@ -238,17 +266,18 @@ impl<'a> Scanner<'a> {
         };
         self.at += 1;
         if more {
+            self.pay();
             self.skip_space();
         }
         Ok(more)
     }
 
     /// Reads a key, and skips its colon and the space after it.
-    fn key(&mut self) -> Result<RawString<'a>, JsonError> {
+    fn key<K>(&mut self, read: impl FnOnce(&mut Self) -> Result<K, JsonError>) -> Result<K, JsonError> {
         if self.peek() != Some(b'"') {
             return Err(self.unexpected(JsonErrorKind::ExpectedKey));
         }
-        let key = self.string()?;
+        let key = read(self)?;
         if self.peek() != Some(b':') {
             return Err(self.unexpected(JsonErrorKind::ExpectedColon));
         }
@@ -259,7 +288,7 @@ impl<'a> Scanner<'a> {
 
     fn scalar(&mut self) -> Result<(), JsonError> {
         match self.byte() {
-            Some(b'"') => self.string().map(drop),
+            Some(b'"') => self.skip_string().map(drop),
             Some(b'-' | b'0'..=b'9') => self.number(),
             Some(b't') => self.literal("true"),
             Some(b'f') => self.literal("false"),
@@ -311,6 +340,7 @@ impl<'a> Scanner<'a> {
         }
         while self.byte().is_some_and(|byte| byte.is_ascii_digit()) {
             self.at += 1;
+            self.pay();
         }
         Ok(())
     }
@@ -333,6 +363,16 @@ impl<'a> Scanner<'a> {
         }
         Ok(())
     }
+}
+
+/// Checks that the next step of a text is UTF-8. It ends before a character that it would cut.
+fn check_step(text: &[u8], from: usize) -> Result<&str, JsonError> {
+    let to = text.len().min(from + coop::STEP_BYTES);
+    str::from_utf8(&text[from..to]).or_else(|error| {
+        let offset = from + error.valid_up_to();
+        let is_cut = error.error_len().is_none() && to < text.len();
+        if is_cut { check_step(&text[..offset], from) } else { Err(JsonError { offset, kind: JsonErrorKind::Utf8 }) }
+    })
 }
 
 /// The text between the quotes of a well-formed string, with its escapes.
@@ -486,6 +526,18 @@ mod tests {
         ] {
             let mut scanner = Scanner::new(text.as_bytes()).expect("UTF-8");
             assert_eq!(scanner.string().expect("well formed").decode_lossy(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_step_may_end_anywhere_in_a_character_or_an_escape() {
+        for before in queen_coop::STEP_BYTES - 12..queen_coop::STEP_BYTES + 2 {
+            let plain = "x".repeat(before);
+            let text = format!("\"{plain}\u{1f600}\\né\"");
+            assert_eq!(decoded(&text), Ok(format!("{plain}\u{1f600}\né")));
+            let mut broken = text.into_bytes();
+            broken[before + 4] = b'x';
+            assert_eq!(Scanner::new(&broken).err().map(|error| error.offset), Some(before + 1));
         }
     }
 

@@ -12,11 +12,15 @@
 //! ```
 
 use base64::{Engine, encoded_len, prelude::BASE64_STANDARD};
+use queen_coop as coop;
 
 use crate::{scan::plain_prefix_bytes, time};
 
 /// Bytes that are reserved after a value for the brackets that close the arrays and objects around it.
 const CLOSING_BYTES: usize = 16;
+
+/// What an element costs besides its texts, and the room that is made for it.
+const ELEMENT_BYTES: usize = 512;
 
 /// The place for one value.
 #[must_use = "a name without a value is not JSON"]
@@ -35,6 +39,11 @@ pub fn member<'o>(out: &'o mut Vec<u8>, name: &str) -> Value<'o> {
 
 /// Appends the comma before an element of an array, where one is needed.
 pub fn element(out: &mut Vec<u8>) -> Value<'_> {
+    if out.len() > coop::STEP_BYTES {
+        // So that a large buffer grows here, where it can pause.
+        coop::reserve(out, ELEMENT_BYTES);
+    }
+    coop::spend_bytes(ELEMENT_BYTES);
     if !matches!(out.last(), Some(b'[')) {
         out.push(b',');
     }
@@ -49,9 +58,10 @@ impl<'o> Value<'o> {
 
     /// Appends a value that is JSON already.
     pub fn json(self, json: &[u8]) {
-        // Reserves the closing brackets too: otherwise they would double the buffer after a large value.
-        self.0.reserve(json.len() + CLOSING_BYTES);
-        self.0.extend_from_slice(json);
+        // Reserves the closing brackets too: otherwise they would double the buffer after a large value. After a very
+        // large one, there is also room for the head of a response.
+        coop::reserve(self.0, json.len() + if json.len() > coop::STEP_BYTES { ELEMENT_BYTES } else { CLOSING_BYTES });
+        coop::append(self.0, json);
     }
 
     /// Appends an array. `elements` is JSON already, with commas between the elements.
@@ -113,9 +123,15 @@ impl<'o> Value<'o> {
     /// Appends bytes in base64, padded (RFC 4648, section 4).
     pub fn base64(self, bytes: &[u8]) {
         self.quoted(|out| {
-            let start = out.len();
-            out.resize(start + encoded_len(bytes.len(), true).expect("the encoded length fits in usize"), 0);
-            BASE64_STANDARD.encode_slice(bytes, &mut out[start..]).expect("resized to the encoded length");
+            let encoded = |bytes: &[u8]| encoded_len(bytes.len(), true).expect("the encoded length fits in usize");
+            coop::reserve(out, encoded(bytes) + CLOSING_BYTES);
+            // Multiples of three bytes have no padding.
+            for step in bytes.chunks(coop::STEP_BYTES / 4 * 3) {
+                let start = out.len();
+                out.resize(start + encoded(step), 0);
+                BASE64_STANDARD.encode_slice(step, &mut out[start..]).expect("resized to the encoded length");
+                coop::spend_bytes(step.len());
+            }
         });
     }
 
@@ -169,7 +185,7 @@ pub fn append_string(out: &mut Vec<u8>, text: &str) {
     let mut rest = text.as_bytes();
     loop {
         let (plain, special) = rest.split_at(plain_prefix_bytes(rest));
-        out.extend_from_slice(plain);
+        coop::append(out, plain);
         let [byte, tail @ ..] = special else { break };
         append_escape(out, *byte);
         rest = tail;

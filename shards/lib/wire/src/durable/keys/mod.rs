@@ -45,13 +45,11 @@ pub enum KeyVerb {
 /// # Errors
 /// The first [`KeyFault`]. A value may be nested `depth_max` deep.
 pub fn parse_keys(body: &[u8], context: impl Context) -> Result<Vec<KeyOp<'_>>, KeyFault> {
-    let depth_max = context.depth_max();
     let (mut misnamed, mut comparisons) = (None, Comparisons::default());
-    let mut read = || {
-        let mut scanner = Scanner::of_body(body)?;
+    let read = fields::scan(body, &context, |scanner, depth_max| {
         let mut list = None;
         if scanner.peek() == Some(b'{') {
-            fields::members(&mut scanner, depth_max, |scanner, key| {
+            fields::members(scanner, depth_max, |scanner, key| {
                 let is_list = key.is("operations");
                 if is_list {
                     list = KeyList::read(scanner, depth_max)?;
@@ -61,13 +59,12 @@ pub fn parse_keys(body: &[u8], context: impl Context) -> Result<Vec<KeyOp<'_>>, 
                 Ok(is_list)
             })?;
         } else {
-            list = KeyList::read(&mut scanner, depth_max)?;
+            list = KeyList::read(scanner, depth_max)?;
         }
-        fields::end(&mut scanner, &context)?;
         Ok(list)
-    };
+    });
     let expected = "the body must be an array of operations, or {\"operations\":[…]}";
-    let list = read().map_err(not_json)?.ok_or_else(|| KeyFault::new(KeyReason::Body, expected))?;
+    let list = read.map_err(not_json)?.ok_or_else(|| KeyFault::new(KeyReason::Body, expected))?;
     if let Some(name) = misnamed {
         let detail = format!("`{name}` has no effect beside `operations`: a condition belongs into its operation");
         return Err(KeyFault::new(KeyReason::Body, detail));
@@ -96,13 +93,7 @@ pub fn parse_key<'a>(
         KeyVerb::Get => Members::default(),
         KeyVerb::Delete if json::is_blank(body) => Members::default(),
         KeyVerb::Put | KeyVerb::Delete => {
-            let read = || {
-                let mut scanner = Scanner::of_body(body)?;
-                let members = Members::read(&mut scanner, context.depth_max())?;
-                fields::end(&mut scanner, &context)?;
-                Ok(members)
-            };
-            let members = read().map_err(not_json)?;
+            let members = fields::scan(body, &context, Members::read).map_err(not_json)?;
             members.ok_or_else(|| KeyFault::new(KeyReason::Body, "the body must be a JSON object"))?
         }
     };
