@@ -1,7 +1,7 @@
 //! Deliveries to pops: messages that are read in place, and the claim on them.
 
 use crate::partition::PushTime;
-use crate::payload::{Chunks, Span};
+use crate::payload::{Chunks, SharedPayloads, Span};
 use crate::queue::{Contents, Partition};
 use crate::sequence;
 use crate::types::WaiterId;
@@ -59,20 +59,52 @@ impl<'a> Delivery<'a> {
                 name = Partition::name(contents.partition(cached));
             }
             let chunks = *chunks.get_or_insert(&contents.chunks);
-            Message {
-                partition: name,
-                sequence: sequence::to_id(entry.sequence),
-                attempts: entry.attempts,
-                waited_us: entry.pushed_at.age_us(now_us),
-                payload: chunks.get(entry.span),
-                reply_to: chunks.reply_to(entry.span),
-            }
+            entry.message(name, chunks.get(entry.span), chunks.reply_to(entry.span), now_us)
         })
+    }
+
+    /// The messages for use after the call. That copies few of their bytes.
+    pub fn detach(&self) -> DetachedDelivery {
+        let Some(contents) = self.contents else { return DetachedDelivery::default() };
+        let (mut entries, mut partitions) = (self.entries.to_vec(), Vec::new());
+        for run in entries.chunk_by_mut(|one, next| one.partition == next.partition) {
+            let name = Partition::name(contents.partition(run[0].partition));
+            run.iter_mut().for_each(|entry| entry.partition = partitions.len() as u32);
+            partitions.push(name.into());
+        }
+        let payloads = contents.chunks.share(entries.iter().map(|entry| entry.span));
+        DetachedDelivery { entries, partitions, payloads, now_us: self.now_us }
     }
 
     /// Takes the claim on the messages. `None` when the delivery is empty or the claim was already taken.
     pub const fn take_claim(&mut self) -> Option<Claim> {
         self.claim.take()
+    }
+}
+
+/// The messages of a [`Delivery`] that no longer borrow the engine.
+#[derive(Default)]
+pub struct DetachedDelivery {
+    /// Their `partition` is an index into `partitions`.
+    entries: Vec<DeliveryEntry>,
+    partitions: Vec<Box<str>>,
+    payloads: SharedPayloads,
+    now_us: u64,
+}
+
+impl DetachedDelivery {
+    /// What [`Delivery::messages`] gave.
+    pub fn messages(&self) -> impl Iterator<Item = Message<'_>> {
+        let contents = self.payloads.payloads().zip(self.payloads.inboxes());
+        self.entries.iter().zip(contents).map(|(entry, (payload, reply_to))| {
+            entry.message(&self.partitions[entry.partition as usize], payload, reply_to, self.now_us)
+        })
+    }
+}
+
+impl std::fmt::Debug for DetachedDelivery {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("DetachedDelivery").field("messages", &self.entries.len()).finish()
     }
 }
 
@@ -101,6 +133,20 @@ pub(crate) struct DeliveryEntry {
     pub(crate) pushed_at: PushTime,
     pub(crate) partition: u32,
     pub(crate) attempts: u32,
+}
+
+impl DeliveryEntry {
+    #[inline]
+    fn message<'a>(
+        &self,
+        partition: &'a str,
+        payload: &'a [u8],
+        reply_to: Option<&'a str>,
+        now_us: u64,
+    ) -> Message<'a> {
+        let (sequence, waited_us) = (sequence::to_id(self.sequence), self.pushed_at.age_us(now_us));
+        Message { partition, sequence, attempts: self.attempts, waited_us, payload, reply_to }
+    }
 }
 
 /// The claim on the messages of one delivery. Pass it to [`settle`](crate::Engine::settle) once the answer is written,

@@ -52,7 +52,7 @@ mod types;
 mod waiters;
 mod wheel;
 
-pub use delivery::{Claim, Delivery, Message, Sink};
+pub use delivery::{Claim, Delivery, DetachedDelivery, Message, Sink};
 pub use engine::{
     BacklogScan, CountedQueue, DetachedPartition, Engine, GROUP_BYTES, INBOX_BYTES, LEASE_BYTES, MESSAGE_BYTES,
     PARKED_BYTES, PARTITION_BYTES, PartitionRow, PutInError, PutInLimits, QUEUE_BYTES, ScanPosition, UnparkedPop,
@@ -61,6 +61,7 @@ pub use engine::{
 pub use id::MessageId;
 pub use inbox::InboxId;
 pub use parcel::{GroupPosition, MalformedSnapshot, PartitionSnapshot, Redelivery, SnapshotBuilder, SnapshotMessage};
+pub use payload::SharedPayloads;
 pub use types::{
     AckOutcome, AckStatus, ConfigureError, Deleted, Depth, Drops, EngineConfig, GroupDepth, InboxAddress, InboxInUse,
     Limits, ParkId, PartitionDepth, Policy, Pop, PopError, Popped, PushError, QUEUE_MODE, QueueOptions, QueueRow,

@@ -5,6 +5,13 @@
 //! life. Later chunks double in size up to [`CHUNK_MAX_BYTES`]. A payload of at least that size gets a chunk of its
 //! own. A single live payload keeps its whole chunk in memory, so when the chunks are much larger than their live
 //! payloads ([`Chunks::is_sparse`]), the owner copies those into new chunks.
+//!
+//! The engine cannot pause, so it must not copy megabytes. Large pushes and deliveries share whole chunks with it instead
+//! ([`SharedPayloads`]).
+
+use std::sync::Arc;
+
+use queen_coop as coop;
 
 use crate::slab::NONE;
 
@@ -41,6 +48,19 @@ impl Span {
     const fn end(self) -> usize {
         self.offset as usize + self.payload_bytes() as usize
     }
+
+    fn payload_in(self, chunk: &[u8]) -> &[u8] {
+        &chunk[self.offset as usize..self.end()]
+    }
+
+    fn reply_to_in(self, chunk: &[u8]) -> Option<&str> {
+        if self.len & HAS_REPLY_TO == 0 {
+            return None;
+        }
+        let (length, name) = chunk[self.end()..].split_first_chunk().expect("a name has a length in front");
+        let name = &name[..usize::from(u16::from_ne_bytes(*length))];
+        Some(std::str::from_utf8(name).expect("a name is text"))
+    }
 }
 
 /// Bytes that the name of a message's inbox takes in the queue's memory.
@@ -48,10 +68,64 @@ pub(crate) fn reply_to_bytes(reply_to: Option<&str>) -> usize {
     reply_to.map_or(0, |name| NAME_LENGTH_BYTES + name.len())
 }
 
+/// Payloads outside the engine, in chunks that a queue may have too.
+#[derive(Debug, Default)]
+pub struct SharedPayloads {
+    chunks: Vec<Arc<Vec<u8>>>,
+    spans: Vec<Span>,
+}
+
+impl SharedPayloads {
+    /// Copies payloads for [`Engine::push_shared`](crate::Engine::push_shared), and spends as it does. `None` if one is too
+    /// long for any queue.
+    pub fn copy<'p>(mut payloads: impl ExactSizeIterator<Item = &'p [u8]> + Clone) -> Option<Self> {
+        let mut shared = Self { chunks: Vec::new(), spans: Vec::with_capacity(payloads.len()) };
+        while payloads.len() > 0 {
+            let (mut count, mut bytes) = (0, 0);
+            for payload in payloads.clone() {
+                if count > 0 && bytes + payload.len() > CHUNK_MAX_BYTES {
+                    break;
+                }
+                (count, bytes) = (count + 1, bytes + payload.len());
+            }
+            let mut data = (bytes as u64 <= PAYLOAD_MAX_BYTES).then(|| Vec::with_capacity(bytes))?;
+            let chunk = shared.chunks.len() as u32;
+            for payload in payloads.by_ref().take(count) {
+                shared.spans.push(Span { chunk, offset: data.len() as u32, len: payload.len() as u32 });
+                coop::append(&mut data, payload);
+            }
+            shared.chunks.push(Arc::new(data));
+        }
+        Some(shared)
+    }
+
+    /// The payloads in order.
+    pub fn payloads(&self) -> impl ExactSizeIterator<Item = &[u8]> + Clone {
+        self.spans.iter().map(|span| span.payload_in(&self.chunks[span.chunk as usize]))
+    }
+
+    /// The inbox of each payload's reply.
+    pub(crate) fn inboxes(&self) -> impl Iterator<Item = Option<&str>> {
+        self.spans.iter().map(|span| span.reply_to_in(&self.chunks[span.chunk as usize]))
+    }
+}
+
 #[derive(Default)]
 struct Chunk {
     data: Vec<u8>,
+    /// Takes the place of `data` once nothing is appended any more.
+    sealed: Option<Arc<Vec<u8>>>,
     live: u32,
+}
+
+impl Chunk {
+    fn bytes(&self) -> &Vec<u8> {
+        self.sealed.as_deref().unwrap_or(&self.data)
+    }
+
+    fn seal(&mut self) {
+        self.sealed = Some(Arc::new(std::mem::take(&mut self.data)));
+    }
 }
 
 pub(crate) struct Chunks {
@@ -88,6 +162,7 @@ impl Chunks {
         let offset = chunk.data.len() as u32;
         let mut len = payload.len() as u32;
         chunk.data.extend_from_slice(payload);
+        coop::spend_bytes(bytes);
         if let Some(name) = reply_to {
             len |= HAS_REPLY_TO;
             let name_bytes = u16::try_from(name.len()).expect("a name is at most 512 bytes");
@@ -95,23 +170,46 @@ impl Chunks {
             chunk.data.extend_from_slice(name.as_bytes());
         }
         chunk.live += 1;
+        if index != self.current {
+            chunk.seal();
+        }
         self.live_bytes += bytes as u64;
         Span { chunk: index, offset, len }
     }
 
+    /// Takes in the last `count` of shared payloads without a copy, and returns their spans.
+    pub(crate) fn adopt(&mut self, shared: &SharedPayloads, count: usize) -> Vec<Span> {
+        let mut spans = shared.spans[shared.spans.len() - count..].to_vec();
+        for run in spans.chunk_by_mut(|one, next| one.chunk == next.chunk) {
+            let sealed = Some(Arc::clone(&shared.chunks[run[0].chunk as usize]));
+            let index = self.add(Chunk { data: Vec::new(), sealed, live: run.len() as u32 });
+            for span in run {
+                span.chunk = index;
+                self.live_bytes += span.payload_bytes();
+            }
+        }
+        spans
+    }
+
+    /// Payloads that stay whatever happens to the queue. Only the current chunk is copied.
+    pub(crate) fn share(&self, spans: impl Iterator<Item = Span>) -> SharedPayloads {
+        let (mut chunks, mut spans, mut current) = (Vec::new(), Vec::from_iter(spans), None);
+        for run in spans.chunk_by_mut(|one, next| one.chunk == next.chunk) {
+            let chunk = &self.chunks[run[0].chunk as usize];
+            let copy = || Arc::clone(current.get_or_insert_with(|| Arc::new(coop::copy(&chunk.data))));
+            run.iter_mut().for_each(|span| span.chunk = chunks.len() as u32);
+            chunks.push(chunk.sealed.clone().unwrap_or_else(copy));
+        }
+        SharedPayloads { chunks, spans }
+    }
+
     pub(crate) fn get(&self, span: Span) -> &[u8] {
-        &self.chunks[span.chunk as usize].data[span.offset as usize..span.end()]
+        span.payload_in(self.chunks[span.chunk as usize].bytes())
     }
 
     /// The inbox that the message's reply goes to.
     pub(crate) fn reply_to(&self, span: Span) -> Option<&str> {
-        if span.len & HAS_REPLY_TO == 0 {
-            return None;
-        }
-        let rest = &self.chunks[span.chunk as usize].data[span.end()..];
-        let (length, name) = rest.split_first_chunk().expect("a name has a length in front");
-        let name = &name[..usize::from(u16::from_ne_bytes(*length))];
-        Some(std::str::from_utf8(name).expect("a name is text"))
+        span.reply_to_in(self.chunks[span.chunk as usize].bytes())
     }
 
     /// Bytes that the span takes in the queue's memory: the payload and the name of the inbox.
@@ -129,9 +227,7 @@ impl Chunks {
             if span.chunk == self.current {
                 chunk.data.clear();
             } else {
-                self.allocated_bytes -= chunk.data.capacity() as u64;
-                chunk.data = Vec::new();
-                self.free.push(span.chunk);
+                self.remove(span.chunk);
             }
         }
         held_bytes
@@ -157,9 +253,22 @@ impl Chunks {
     fn make_room(&mut self, len: usize) -> u32 {
         let own = len >= CHUNK_MAX_BYTES;
         let bytes = if own { len } else { self.next_bytes.max(len) };
-        let chunk = Chunk { data: Vec::with_capacity(bytes), live: 0 };
-        self.allocated_bytes += chunk.data.capacity() as u64;
-        let index = match self.free.pop() {
+        let index = self.add(Chunk { data: Vec::with_capacity(bytes), ..Chunk::default() });
+        if !own {
+            self.next_bytes = (bytes * 2).clamp(64, CHUNK_MAX_BYTES);
+            let last = std::mem::replace(&mut self.current, index);
+            match self.chunks.get_mut(last as usize) {
+                Some(chunk) if chunk.live > 0 => chunk.seal(),
+                Some(_) => self.remove(last),
+                None => {}
+            }
+        }
+        index
+    }
+
+    fn add(&mut self, chunk: Chunk) -> u32 {
+        self.allocated_bytes += chunk.bytes().capacity() as u64;
+        match self.free.pop() {
             Some(index) => {
                 self.chunks[index as usize] = chunk;
                 index
@@ -171,24 +280,12 @@ impl Chunks {
                 self.chunks.push(chunk);
                 (self.chunks.len() - 1) as u32
             }
-        };
-        if !own {
-            self.next_bytes = (bytes * 2).clamp(64, CHUNK_MAX_BYTES);
-            let last = std::mem::replace(&mut self.current, index);
-            self.retire(last);
         }
-        index
     }
 
-    /// Frees the chunk that was current until now if it has no live payloads.
-    fn retire(&mut self, index: u32) {
-        if let Some(chunk) = self.chunks.get_mut(index as usize)
-            && chunk.live == 0
-        {
-            self.allocated_bytes -= chunk.data.capacity() as u64;
-            chunk.data = Vec::new();
-            self.free.push(index);
-        }
+    fn remove(&mut self, index: u32) {
+        self.allocated_bytes -= std::mem::take(&mut self.chunks[index as usize]).bytes().capacity() as u64;
+        self.free.push(index);
     }
 }
 

@@ -201,7 +201,7 @@ impl Engine {
     }
 
     fn set_time(&mut self, now_ms: Millis) {
-        debug_assert!(now_ms >= self.now_ms, "the caller's clock went backwards");
+        // A caller that has paused brings the time at which it began.
         self.now_ms = self.now_ms.max(now_ms);
         self.set_time_us(now_ms.saturating_mul(1000));
     }

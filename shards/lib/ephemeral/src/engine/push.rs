@@ -7,7 +7,7 @@ use super::{Engine, MESSAGE_BYTES, PARTITION_BYTES, QUEUE_BYTES};
 use crate::Millis;
 use crate::delivery::Sink;
 use crate::partition::{PushTime, Slot};
-use crate::payload::{PAYLOAD_MAX_BYTES, reply_to_bytes};
+use crate::payload::{PAYLOAD_MAX_BYTES, SharedPayloads, reply_to_bytes};
 use crate::slab::NONE;
 use crate::types::{Policy, PushError};
 
@@ -27,7 +27,23 @@ impl Engine {
         payloads: impl ExactSizeIterator<Item = &'p [u8]> + Clone,
         sink: &mut S,
     ) -> Result<(), PushError> {
-        self.append_and_serve(now_ms, tenant, queue, partition, payloads, None, sink)
+        self.append_and_serve(now_ms, tenant, queue, partition, payloads, Source::Push, sink)
+    }
+
+    /// The same for payloads that are copied already, so that the call is short however large they are.
+    ///
+    /// # Errors
+    /// See [`PushError`].
+    pub fn push_shared<S: Sink>(
+        &mut self,
+        now_ms: Millis,
+        tenant: TenantId,
+        queue: &str,
+        partition: &str,
+        shared: &SharedPayloads,
+        sink: &mut S,
+    ) -> Result<(), PushError> {
+        self.append_and_serve(now_ms, tenant, queue, partition, shared.payloads(), Source::Shared(shared), sink)
     }
 
     /// Pushes one message with the name of the inbox that its reply goes to
@@ -47,10 +63,18 @@ impl Engine {
         reply_to: &str,
         sink: &mut S,
     ) -> Result<(), PushError> {
-        self.append_and_serve(now_ms, tenant, queue, partition, [payload].into_iter(), Some(reply_to), sink)
+        self.append_and_serve(
+            now_ms,
+            tenant,
+            queue,
+            partition,
+            [payload].into_iter(),
+            Source::Request { reply_to },
+            sink,
+        )
     }
 
-    #[expect(clippy::too_many_arguments, reason = "the common part of push and push_request")]
+    #[expect(clippy::too_many_arguments, reason = "the common part of all pushes")]
     fn append_and_serve<'p, S: Sink>(
         &mut self,
         now_ms: Millis,
@@ -58,7 +82,7 @@ impl Engine {
         queue: &str,
         partition: &str,
         payloads: impl ExactSizeIterator<Item = &'p [u8]> + Clone,
-        reply_to: Option<&str>,
+        source: Source<'_>,
         sink: &mut S,
     ) -> Result<(), PushError> {
         self.set_time(now_ms);
@@ -67,7 +91,7 @@ impl Engine {
         }
         let found = self.find(tenant, queue);
         let place = found.and_then(|queue| self.find_partition(queue, partition));
-        let plan = self.plan(tenant, found, place, payloads.clone(), reply_to)?;
+        let plan = self.plan(tenant, found, place, payloads.clone(), source.reply_to())?;
 
         let queue = found.unwrap_or_else(|| self.create_queue(tenant, queue));
         let kept = plan.messages - plan.skipped;
@@ -79,7 +103,7 @@ impl Engine {
         if kept > 0 {
             // The trim may have removed other partitions, but not this one, so `place` is still valid.
             let place = place.unwrap_or_else(|| self.create_partition(queue, partition));
-            self.append(queue, place, kept, plan.bytes, payloads.skip(plan.skipped as usize), reply_to);
+            self.append(queue, place, kept, plan.bytes, payloads.skip(plan.skipped as usize), source);
             self.refresh(queue, place);
             self.serve_all(queue, place, sink);
         }
@@ -164,16 +188,20 @@ impl Engine {
         messages: u64,
         bytes: u64,
         payloads: impl Iterator<Item = &'p [u8]>,
-        reply_to: Option<&str>,
+        source: Source<'_>,
     ) {
+        let reply_to = source.reply_to();
         let pushed_at = PushTime::at(self.now_us);
         let name_bytes = messages * reply_to_bytes(reply_to) as u64;
         let (partition, chunks) = self.queues[queue].contents_mut().split(place);
-        chunks.size_next_chunk(bytes + name_bytes);
         partition.reserve(messages as usize);
-        for (sequence, payload) in (self.sequences.take_above(messages)..).zip(payloads) {
-            let span = chunks.insert(payload, reply_to);
-            partition.ring.push_back(Slot { sequence, pushed_at, span, consumed: 0, pins: 0 });
+        let sequences = self.sequences.take_above(messages)..;
+        let add = |(sequence, span)| partition.ring.push_back(Slot { sequence, pushed_at, span, consumed: 0, pins: 0 });
+        if let Source::Shared(shared) = source {
+            sequences.zip(chunks.adopt(shared, messages as usize)).for_each(add);
+        } else {
+            chunks.size_next_chunk(bytes + name_bytes);
+            sequences.zip(payloads.map(|payload| chunks.insert(payload, reply_to))).for_each(add);
         }
         let is_armed = partition.ttl_timer != NONE;
         self.count_in(queue, place, messages, bytes);
@@ -182,6 +210,20 @@ impl Engine {
             // Otherwise the timer is armed for an older message.
             self.arm_ttl(queue, place);
         }
+    }
+}
+
+/// Where the payloads of a push come from.
+#[derive(Clone, Copy)]
+enum Source<'a> {
+    Push,
+    Request { reply_to: &'a str },
+    Shared(&'a SharedPayloads),
+}
+
+impl<'a> Source<'a> {
+    const fn reply_to(self) -> Option<&'a str> {
+        if let Self::Request { reply_to } = self { Some(reply_to) } else { None }
     }
 }
 

@@ -7,7 +7,8 @@ use std::thread::panicking;
 
 use queen_ephemeral::{
     AckOutcome, AckStatus, Claim, ConfigureError, Delivery, Engine, EngineConfig, InboxAddress, InboxId, MessageId,
-    ParkId, Policy, Pop, PopError, Popped, PushError, QueueOptions, Sink, Stats, TenantLimit, WaiterId, Window,
+    ParkId, Policy, Pop, PopError, Popped, PushError, QueueOptions, SharedPayloads, Sink, Stats, TenantLimit, WaiterId,
+    Window,
 };
 use queen_ids::TenantId;
 
@@ -73,6 +74,7 @@ impl Sink for Outcome {
             .map(|m| (place(m.partition), m.sequence, m.attempts, m.payload.to_vec(), m.reply_to.map(str::to_owned)))
             .collect();
         assert_eq!((got.len(), got.is_empty()), (delivery.len(), delivery.is_empty()));
+        assert!(delivery.detach().messages().eq(delivery.messages()));
         let claim = delivery.take_claim();
         assert_eq!(claim.is_none(), got.is_empty());
         self.popped.push((waiter.0, got, claim));
@@ -339,7 +341,12 @@ impl World {
             Operation::Push { key, partition, payloads } => {
                 let (tenant, queue) = name(key);
                 let slices = payloads.iter().map(Vec::as_slice);
-                let answer = self.engine.push(now_ms, tenant, queue, NAMES[partition], slices, &mut outcome);
+                let answer = if now_ms.is_multiple_of(3) {
+                    let shared = SharedPayloads::copy(slices).expect("none is too long");
+                    self.engine.push_shared(now_ms, tenant, queue, NAMES[partition], &shared, &mut outcome)
+                } else {
+                    self.engine.push(now_ms, tenant, queue, NAMES[partition], slices, &mut outcome)
+                };
                 let engine = &self.engine;
                 let expected = self.model.push(key, partition, &payloads, None, &|key| exists(engine, key));
                 assert_eq!(answer, expected);
