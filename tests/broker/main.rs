@@ -26,6 +26,7 @@ mod limits;
 mod links;
 mod memory;
 mod mesh;
+mod neighbours;
 mod observability;
 mod old_snapshot;
 mod operators;

@@ -6,9 +6,11 @@
 
 use std::{future::poll_fn, rc::Rc};
 
+use queen_coop as coop;
 use queen_ephemeral::{Pop, Popped as Outcome};
 use queen_fabric::port::{Incoming, Ticket};
 use queen_ids::QueueKey;
+use queen_runtime as rt;
 
 use crate::{
     http::Edge,
@@ -27,6 +29,11 @@ pub(crate) async fn run(edge: Rc<Edge>) {
     loop {
         let incoming = poll_fn(|cx| edge.lanes.poll_incoming(cx)).await;
         edge.serve_peer(incoming);
+        coop::spend(1);
+        if coop::is_spent() {
+            edge.lanes.flush();
+            rt::yield_if_spent().await;
+        }
     }
 }
 
@@ -60,6 +67,10 @@ impl Edge {
     fn serve_ask(self: &Rc<Self>, ticket: Ticket, ask: Ask) {
         let answer = match ask {
             Ask::Push(push) if self.has_moved(&push.key, Some(&push.partition)) => refused(ApiError::owner_moved()),
+            Ask::PushShared(push) if self.has_moved(&push.key, Some(&push.partition)) => {
+                refused(ApiError::owner_moved())
+            }
+            Ask::PushShared(push) => self.push_shared_here(&push).map_or_else(refused, Answer::Pushed),
             Ask::Pop(pop) if self.pop_has_moved(&pop) => refused(ApiError::owner_moved()),
             Ask::Push(push) => self.serve_push(&push),
             Ask::Pop(pop) => match self.serve_pop(ticket, &pop) {

@@ -24,7 +24,7 @@ use crate::{
         ignored::{ignored_members, ignored_parameters, ignored_value},
         preconditions,
         reference::OPENAPI,
-        reply::{Reply, StopSignal, reply_channel},
+        reply::{Reply, ReplySender, StopSignal, reply_channel},
         routes::{Route, RouteMatch, Surface, resolve},
     },
     shard::error::ApiError,
@@ -120,7 +120,7 @@ impl Call<'_> {
     /// A response that a new task of this shard produces. The task is completed even if the client disconnects.
     pub(crate) fn respond_with(&self, task: impl Future<Output = Result<Reply, ApiError>> + 'static) -> HandlerOutcome {
         let (sender, receiver) = reply_channel();
-        rt::spawn_local(async move { sender.send(task.await.unwrap_or_else(Reply::from)) }).detach();
+        self.spawn(task, sender);
         self.pending(Work::Task(receiver))
     }
 
@@ -131,8 +131,18 @@ impl Call<'_> {
     {
         let (sender, receiver) = reply_channel();
         let task = task(sender.stop_signal());
-        rt::spawn_local(async move { sender.send(task.await.unwrap_or_else(Reply::from)) }).detach();
+        self.spawn(task, sender);
         self.waiting(Work::Task(receiver), self.frame.route)
+    }
+
+    fn spawn(&self, task: impl Future<Output = Result<Reply, ApiError>> + 'static, sender: ReplySender) {
+        let (route, tenant) = (self.frame.route, self.tenant);
+        let named = async move {
+            rt::name_task(route.name());
+            rt::set_tenant(tenant.turn_key());
+            sender.send(task.await.unwrap_or_else(Reply::from));
+        };
+        rt::spawn_local(named).detach();
     }
 }
 
@@ -178,6 +188,7 @@ impl Edge {
             head_only: request.method == Method::Head,
             extra: extra(self, route, request, || stream.tcp().peer_addr().ok()),
         };
+        rt::name_task(route.name());
         self.last_tenant.set(None);
         if let Err(error) = self.check_sender(request, route) {
             out.reply(&frame, &error.into());
@@ -189,7 +200,7 @@ impl Edge {
             return (route, HandlerOutcome::Done);
         }
         let mark = out.mark();
-        let header_lines = Cell::default();
+        let (header_lines, mut admitted) = (Cell::default(), None);
         let handled = self.caller_of(request, route).and_then(|caller| {
             let segments = match route_match {
                 RouteMatch::Route { segments, .. } => segments,
@@ -207,7 +218,8 @@ impl Edge {
             }
             self.check_access(&caller, route)?;
             let tenant = self.tenant_of(&caller, route, request)?;
-            self.last_tenant.set(Some(tenant));
+            admitted = Some(tenant);
+            rt::set_tenant(tenant.turn_key());
             if let Some(audit) = audit(&frame) {
                 audit.set_tenant(tenant);
             }
@@ -249,6 +261,8 @@ impl Edge {
             handled.add_header_lines(&header_lines, mark, out);
         }
         out.charge_since(mark, self, &frame);
+        // Only now, because other requests may have been handled in a pause.
+        self.last_tenant.set(admitted);
         (route, handled)
     }
 

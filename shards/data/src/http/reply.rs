@@ -49,6 +49,11 @@ impl Reply {
         Self::json(status, body)
     }
 
+    /// A 200 with an object that lists this many rows. Many are rendered in slices.
+    pub(crate) async fn list(rows: usize, append: impl FnOnce(&mut Vec<u8>) + Send) -> Self {
+        queen_runtime::sliced(rows, || Self::object(200, append)).await
+    }
+
     /// A JSON object with the status and `Retry-After` of `code`. Without a code, the status is 200.
     pub(crate) fn with_code(code: Option<Code>, append: impl FnOnce(&mut Vec<u8>)) -> Self {
         let reply = Self::object(code.map_or(200, Code::status), append);
@@ -86,7 +91,7 @@ impl From<ApiError> for Reply {
 
 impl ResponseBuffer {
     /// Writes a response with a JSON object. `append` writes its members.
-    pub(crate) fn object(&mut self, frame: &Frame, status: u16, append: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn object(&mut self, frame: &Frame, status: u16, append: impl FnOnce(&mut Vec<u8>) + Send) {
         self.with_body(frame, status, |body| Value::new(body).object(append));
     }
 }

@@ -34,14 +34,15 @@ const STANDALONE: &str = r#"{"user_id":"standalone","role":"admin","standalone":
 impl Edge {
     /// Returns the caller's identity: the one in its token, or [`STANDALONE`] without authentication.
     pub(crate) fn who_am_i(&self, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerOutcome {
+        let (identity, tenant) = (call.identity.as_deref(), call.tenant);
         out.with_body(&call.frame, 200, |body| {
-            let Some(identity) = &call.identity else {
+            let Some(identity) = identity else {
                 return body.extend_from_slice(STANDALONE.as_bytes());
             };
             Value::new(body).object(|body| {
                 member(body, "user_id").or_null(identity.subject.as_deref(), Value::text);
                 member(body, "role").text(identity.role());
-                member(body, "tenant_id").plain(call.tenant.to_string());
+                member(body, "tenant_id").plain(tenant.to_string());
                 member(body, "standalone").boolean(false);
             });
         });

@@ -321,12 +321,12 @@ impl AcceptedLink {
                     }
                     Answer::Refused(convert::peer_refusal(&ApiError::unsent()))
                 }
-                PopResult { messages: Some(messages), claim: None } => {
-                    Answer::Popped { messages: messages.json, has_claim: false }
+                PopResult { messages: Some(mut messages), claim: None } => {
+                    Answer::Popped { messages: messages.take_json(), has_claim: false }
                 }
-                PopResult { messages: Some(messages), claim: Some(claim) } => {
+                PopResult { messages: Some(mut messages), claim: Some(claim) } => {
                     let claimed = DeliveryClaim::OtherShard(claim, follow);
-                    let delivered = self.connection.borrow_mut().deliver(id, messages.json, claimed);
+                    let delivered = self.connection.borrow_mut().deliver(id, messages.take_json(), claimed);
                     match delivered {
                         Ok(()) => self.peers.count_unconfirmed(1),
                         Err((_, claimed)) => claimed.requeue(&self.peers),

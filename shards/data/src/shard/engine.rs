@@ -5,6 +5,7 @@
 
 use std::{cell::RefMut, time::Instant};
 
+use queen_coop as coop;
 use queen_ephemeral::{
     Claim, Engine, InboxAddress, Millis, Policy, Pop, Popped as Outcome, PushError, QueueRow, WaiterId,
     inbox::{self, GeneratedName},
@@ -16,7 +17,7 @@ use queen_wire::peer::{DepthShare, QueueLimits, QueueShare};
 use crate::shard::{
     Shard,
     error::ApiError,
-    protocol::{AckAsk, AckResults, Answer, Ask, DataProtocol, DepthAsk, Piece, ScanAsk},
+    protocol::{AckAsk, AckResults, Answer, Ask, DataProtocol, DepthAsk, Piece, ScanAsk, SharedPush},
     waiters::WaiterPosition,
 };
 
@@ -26,8 +27,8 @@ const PUSH_RECORDS_BYTES: u64 = 1024;
 /// The memory per message besides its payload, as it counts towards `QUEEN_EPHEMERAL_MAX_BYTES`.
 const MESSAGE_RECORD_BYTES: u64 = 48;
 
-/// How many queue slots one piece of the listing reads. That takes well under a millisecond.
-const SCAN_SLOTS: u32 = 2_000;
+/// How many queue slots one piece of the listing reads.
+const SCAN_SLOTS: u32 = coop::BUDGET_UNITS as u32;
 
 impl Shard {
     /// The data shard of this node that owns a queue. Every shard computes the same, also after a restart. If this node
@@ -58,10 +59,24 @@ impl Shard {
             self.push_reply_here(now_ms, tenant, queue, payloads);
             return Ok(());
         }
-        let bytes: u64 = payloads.clone().map(|payload| payload.len() as u64).sum();
-        self.make_room(tenant, bytes, bytes + payloads.len() as u64 * MESSAGE_RECORD_BYTES + PUSH_RECORDS_BYTES);
+        self.make_room_for(tenant, payloads.clone());
         let pushed = self.engine_now().push(now_ms, tenant, queue, partition, payloads, &mut &self.outlet);
         self.pushed(pushed, tenant, queue)
+    }
+
+    /// The same for a large push, which must not be for an inbox. Returns the number of its messages.
+    pub(crate) fn push_shared_here(&self, push: &SharedPush) -> Result<u32, ApiError> {
+        let (SharedPush { key, partition, payloads }, now_ms) = (push, self.engine_now_ms());
+        self.make_room_for(key.tenant, payloads.payloads());
+        let pushed =
+            self.engine_now().push_shared(now_ms, key.tenant, &key.queue, partition, payloads, &mut &self.outlet);
+        self.pushed(pushed, key.tenant, &key.queue).map(|()| payloads.payloads().len() as u32)
+    }
+
+    fn make_room_for<'p>(&self, tenant: TenantId, payloads: impl ExactSizeIterator<Item = &'p [u8]>) {
+        let records_bytes = payloads.len() as u64 * MESSAGE_RECORD_BYTES + PUSH_RECORDS_BYTES;
+        let bytes: u64 = payloads.map(|payload| payload.len() as u64).sum();
+        self.make_room(tenant, bytes, bytes + records_bytes);
     }
 
     /// Pushes one message with the name of the inbox for its reply.
@@ -159,12 +174,20 @@ impl Shard {
         }
     }
 
-    /// Applies acks in the order of the request.
+    /// Applies acks in the order of the request. Sliced work may pause between them.
     pub(crate) fn ack_here(&self, now_ms: Millis, ask: AckAsk) -> AckResults {
         let AckAsk { key, group, acks } = ask;
-        let mut engine = self.engine.borrow_mut();
-        let mut ack = |id: &str, status| {
-            engine.ack(now_ms, key.tenant, &key.queue, group.as_deref(), id, status, &mut &self.outlet)
+        let ack = |id: &str, status| {
+            coop::pausable(|| coop::spend_bytes(coop::UNIT_BYTES / 4));
+            self.engine.borrow_mut().ack(
+                now_ms,
+                key.tenant,
+                &key.queue,
+                group.as_deref(),
+                id,
+                status,
+                &mut &self.outlet,
+            )
         };
         // `collect` reuses the memory of the ids for the results.
         let results = acks.into_iter().map(|(id, status)| {
@@ -172,7 +195,6 @@ impl Shard {
             (id, Some(outcome))
         });
         let results = results.collect();
-        drop(engine);
         self.timers.rearm(self);
         results
     }
@@ -194,6 +216,7 @@ impl Shard {
         let next = self.engine.borrow().scan(ask.tenant, ask.from, SCAN_SLOTS, &mut |row| {
             rows.push(share_of(&row));
         });
+        coop::spend(SCAN_SLOTS as usize / 16 + rows.len());
         Piece { rows, next }
     }
 

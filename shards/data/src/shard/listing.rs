@@ -36,7 +36,7 @@ impl Shard {
             while let Some(slot) = from {
                 let ask = ScanAsk { tenant, from: slot };
                 let piece = if id == self.id() {
-                    rt::yield_now().await;
+                    rt::yield_if_spent().await;
                     self.scan_here(&ask)
                 } else {
                     *payload_of!(Answer::Piece, self.ask(id, Ask::Scan(Box::new(ask)))?.await.answer)

@@ -18,10 +18,6 @@ use crate::shard::{
     key_counters::{KeyCounters, KeyCounts},
 };
 
-/// A request that occupies the executor for this long or longer is a stall. Stalls are counted, and logged with their
-/// route.
-const STALL: Duration = Duration::from_millis(5);
-
 /// Upper bounds of the buckets for Prometheus, in microseconds.
 pub(crate) const BUCKETS_US: [u64; 16] = [
     50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 5_000_000,
@@ -142,8 +138,6 @@ pub(crate) struct Metrics {
     accept_errors: Cell<u64>,
     failed_handshakes: Cell<u64>,
     slow_readers: Cell<u64>,
-    stalls: Cell<u64>,
-    longest_turn_us: Cell<u64>,
     lag_us: Cell<u64>,
     lag_samples: Cell<u64>,
     forwarded: Cell<u64>,
@@ -184,17 +178,6 @@ impl Metrics {
         times.latencies.record(took_us, 1);
         times.sum_us += took_us;
         add(&self.requests, 1);
-    }
-
-    /// Records for how long a request has occupied the executor.
-    pub(crate) fn observe_turn(&self, route: &str, took: Duration) {
-        if took < STALL {
-            return;
-        }
-        let took_us = took.as_micros() as u64;
-        add(&self.stalls, 1);
-        self.longest_turn_us.set(self.longest_turn_us.get().max(took_us));
-        tracing::warn!(route, took_us, "request stalled its shard for more than 5 ms");
     }
 
     /// Records how much later than planned a task was woken.
@@ -271,6 +254,7 @@ impl Metrics {
     }
 
     pub(crate) fn counters(&self) -> Counters {
+        let (stalls, longest_turn_us) = queen_runtime::stalls_here();
         Counters {
             requests: self.requests.get(),
             malformed: self.malformed.get(),
@@ -279,8 +263,8 @@ impl Metrics {
             accept_errors: self.accept_errors.get(),
             failed_handshakes: self.failed_handshakes.get(),
             slow_readers: self.slow_readers.get(),
-            stalls: self.stalls.get(),
-            longest_turn_us: self.longest_turn_us.get(),
+            stalls,
+            longest_turn_us,
             lag_us: self.lag_us.get(),
             lag_samples: self.lag_samples.get(),
             forwarded: self.forwarded.get(),
@@ -341,14 +325,5 @@ mod tests {
         metrics.observe_request(0, Duration::from_micros(50));
         let times = &metrics.routes()[0];
         assert_eq!((times.at_most[0], times.count), (1 << 32, 1 << 32));
-    }
-
-    #[test]
-    fn only_a_long_turn_is_a_stall() {
-        let metrics = Metrics::new(3);
-        metrics.observe_turn("push", Duration::from_millis(4));
-        assert_eq!(metrics.counters().stalls, 0);
-        metrics.observe_turn("push", Duration::from_millis(6));
-        assert_eq!((metrics.counters().stalls, metrics.counters().longest_turn_us), (1, 6_000));
     }
 }

@@ -8,26 +8,20 @@ use std::{cell::RefCell, sync::Arc};
 use queen_contracts::observation::{Latencies, TimeHistogram};
 use queen_ephemeral::{Claim, Delivery, Sink, WaiterId};
 use queen_fabric::port::Port;
-use queen_wire::json::write::{append_string, append_u64};
+use queen_runtime as rt;
 
 use crate::shard::{
     error::ApiError,
     node::Node,
     protocol::{Answer, DataProtocol},
-    reply::{Messages, PopResult},
+    reply::{Messages, PopResult, UNCHARGED_MAX_BYTES, encode, encoded_bytes},
     waiters::{Destination, IMMEDIATE, WaitResult, Waiters},
 };
-
-/// Bytes to reserve for an encoded message besides its payload and twice its partition's name: for braces, keys, epoch,
-/// sequence and attempts.
-const MESSAGE_OVERHEAD_BYTES: usize = 96;
-
-const REPLY_TO: &[u8] = b",\"replyTo\":";
 
 /// The sink of every engine call of a shard.
 pub(crate) struct ResponseSink {
     /// `e:<epoch>:`, with which every message id of this incarnation begins.
-    id_prefix: String,
+    id_prefix: Arc<str>,
     waiters: RefCell<Waiters>,
     /// The messages of a pop that does not wait.
     immediate: RefCell<ImmediateDelivery>,
@@ -46,12 +40,14 @@ pub(crate) struct ResponseSink {
 pub(crate) struct ImmediateDelivery {
     pub(crate) messages: Vec<u8>,
     pub(crate) claim: Option<Claim>,
+    /// In place of both, if there are many.
+    pub(crate) large: Option<PopResult>,
 }
 
 impl ResponseSink {
     pub(crate) fn new(node: &Arc<Node>, port: Port<DataProtocol>) -> Self {
         Self {
-            id_prefix: format!("e:{:016x}:", node.boot_epoch),
+            id_prefix: format!("e:{:016x}:", node.boot_epoch).into(),
             waiters: RefCell::default(),
             immediate: RefCell::default(),
             quoted: RefCell::default(),
@@ -90,59 +86,42 @@ impl ResponseSink {
         let (destination, given) = self.waiters.borrow_mut().answer(waiter, given);
         match (destination, given) {
             (Destination::Shard(ticket), Some(given)) => self.port.answer(ticket, given.into()),
-            (Destination::Connection(Some(waker)), _) => waker.wake(),
+            (Destination::Connection(Some(waker)), _) => rt::wake_within_budget(waker),
             (Destination::Connection(None), _) | (Destination::Shard(_), None) => {}
         }
     }
 
-    /// Appends messages as JSON objects with commas between them. Payloads are copied as they were pushed. Measures how
-    /// long the messages have waited.
-    fn render(&self, delivery: &Delivery<'_>, out: &mut Vec<u8>) {
-        // Successive messages of the same partition share its escaped name.
-        let mut quoted = self.quoted.borrow_mut();
-        let mut quoted_from: Option<&str> = None;
+    /// Records how long the messages have waited, and returns about their size as JSON.
+    fn measure(&self, delivery: &Delivery<'_>) -> usize {
         let (delivery_times, delivery_latencies) = &mut *self.delivery_times.borrow_mut();
-        for (index, message) in delivery.messages().enumerate() {
-            if !quoted_from.is_some_and(|name| std::ptr::eq(name, message.partition)) {
-                quoted.clear();
-                append_string(&mut quoted, message.partition);
-                quoted_from = Some(message.partition);
-            }
+        let mut bytes = 0;
+        for message in delivery.messages() {
             if message.attempts == 1 {
                 delivery_times.record(message.waited_us, 1);
                 delivery_latencies.record(message.waited_us, 1);
             }
-            let reply_to_bytes = message.reply_to.map_or(0, |inbox| REPLY_TO.len() + inbox.len());
-            out.reserve(MESSAGE_OVERHEAD_BYTES + 2 * quoted.len() + message.payload.len() + reply_to_bytes);
-            if index > 0 {
-                out.push(b',');
-            }
-            out.extend_from_slice(b"{\"id\":\"");
-            out.extend_from_slice(self.id_prefix.as_bytes());
-            out.extend_from_slice(&quoted[1..quoted.len() - 1]);
-            out.push(b':');
-            append_u64(out, message.sequence);
-            if message.attempts > 1 {
-                out.push(b'.');
-                append_u64(out, u64::from(message.attempts));
-            }
-            out.extend_from_slice(b"\",\"partition\":");
-            out.extend_from_slice(&quoted);
-            out.extend_from_slice(b",\"attempts\":");
-            append_u64(out, u64::from(message.attempts));
-            out.extend_from_slice(b",\"payload\":");
-            out.extend_from_slice(message.payload);
-            if let Some(inbox) = message.reply_to {
-                out.extend_from_slice(REPLY_TO);
-                append_string(out, inbox);
-            }
-            out.push(b'}');
+            bytes += encoded_bytes(&message);
         }
+        bytes
+    }
+
+    fn render(&self, delivery: &Delivery<'_>, out: &mut Vec<u8>) {
+        encode(delivery.messages(), &self.id_prefix, &mut self.quoted.borrow_mut(), out);
     }
 }
 
 impl Sink for &ResponseSink {
     fn deliver(&mut self, waiter: WaiterId, mut delivery: Delivery<'_>) {
+        let bytes = self.measure(&delivery);
+        if bytes > UNCHARGED_MAX_BYTES {
+            let messages = Messages::detached(&delivery, bytes, &self.id_prefix, &self.node.unsent);
+            let popped = PopResult { messages, claim: delivery.take_claim() };
+            if waiter != IMMEDIATE {
+                return self.give(waiter, WaitResult::Popped(popped));
+            }
+            self.immediate.borrow_mut().large = Some(popped);
+            return;
+        }
         if waiter == IMMEDIATE {
             let mut immediate = self.immediate.borrow_mut();
             immediate.messages.clear();
@@ -155,7 +134,7 @@ impl Sink for &ResponseSink {
         {
             return self.give(waiter, WaitResult::Refused(refusal));
         }
-        let mut messages = Vec::new();
+        let mut messages = Vec::with_capacity(bytes);
         self.render(&delivery, &mut messages);
         let messages = Messages::charged(messages, &self.node.unsent);
         self.give(waiter, WaitResult::Popped(PopResult { messages, claim: delivery.take_claim() }));

@@ -7,6 +7,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+use queen_coop::UNIT_BYTES;
 use queen_ephemeral::WaiterId;
 use queen_fabric::port::{Asked, Reply as AnswerOf};
 
@@ -74,6 +75,25 @@ impl Outcome {
         }
     }
 
+    /// The result of a pop in this shard's engine.
+    pub(crate) fn popped_here(PopResult { messages, claim }: PopResult, shard: &Shard) -> Self {
+        if let Some(messages) = messages {
+            return Self::Popped(messages, claim.map(DeliveryClaim::ThisShard));
+        }
+        claim.into_iter().for_each(|claim| shard.requeue_here(claim));
+        Self::Refused(ApiError::unsent())
+    }
+
+    /// About the [work](queen_coop) of rendering it.
+    pub(crate) fn units(&self) -> usize {
+        match self {
+            Self::Popped(messages, _) => messages.bytes().div_ceil(UNIT_BYTES),
+            Self::Replied(payload) => payload.len().div_ceil(UNIT_BYTES),
+            Self::Acked(results) => results.len() / 2,
+            Self::Pushed(_) | Self::Refused(_) => 1,
+        }
+    }
+
     /// The messages and the claim on them, if this is the result of a pop.
     pub(crate) fn popped_mut(&mut self) -> Option<(&mut Messages, &mut Option<DeliveryClaim>)> {
         match self {
@@ -98,13 +118,7 @@ impl Operation {
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Outcome> {
         match self {
             Self::Waiting(waiting) => waiting.poll(cx).map(|given| match given {
-                WaitResult::Popped(PopResult { messages: Some(messages), claim }) => {
-                    Outcome::Popped(messages, claim.map(DeliveryClaim::ThisShard))
-                }
-                WaitResult::Popped(PopResult { messages: None, claim }) => {
-                    claim.into_iter().for_each(|claim| waiting.permit.shard.requeue_here(claim));
-                    Outcome::Refused(ApiError::unsent())
-                }
+                WaitResult::Popped(popped) => Outcome::popped_here(popped, &waiting.permit.shard),
                 WaitResult::Replied(payload) => Outcome::Replied(payload),
                 WaitResult::Refused(error) => Outcome::Refused(error),
             }),

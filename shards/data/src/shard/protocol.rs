@@ -53,6 +53,8 @@ impl Protocol for DataProtocol {
 pub enum Ask {
     /// Append messages.
     Push(Box<PushAsk>),
+    /// The same for a large one.
+    PushShared(Box<SharedPush>),
     /// Take messages, or wait for them.
     Pop(Box<PopAsk>),
     /// Push a message and wait for its reply. The hash of the inbox's name leads to this shard.
@@ -238,6 +240,14 @@ pub struct PushAsk {
     pub ends: Vec<usize>,
     /// The inbox for the reply, if the push is a request. It has a single message then.
     pub reply_to: Option<String>,
+}
+
+/// A push whose payloads the engine can take without a copy.
+#[derive(Debug)]
+pub struct SharedPush {
+    pub(crate) key: QueueKey,
+    pub(crate) partition: String,
+    pub(crate) payloads: queen_ephemeral::SharedPayloads,
 }
 
 impl PushAsk {

@@ -10,9 +10,6 @@ use queen_runtime as rt;
 
 use crate::shard::Shard;
 
-/// How many due timers the engine handles before other tasks may run.
-const ADVANCE_BUDGET: usize = 512;
-
 /// The longest interval between sweeps. It is shorter if the timeouts of connections are short.
 const SWEEP_MAX: Duration = Duration::from_millis(500);
 const SWEEP_MIN: Duration = Duration::from_millis(10);
@@ -55,9 +52,10 @@ pub(crate) async fn run_engine(shard: Rc<Shard>) {
     let mut sleep = rt::Deadline::new();
     loop {
         let now_ms = shard.engine_now_ms();
-        let more = shard.engine.borrow_mut().advance(now_ms, ADVANCE_BUDGET, &mut &shard.outlet);
+        let more = shard.engine.borrow_mut().advance(now_ms, rt::budget_units(), &mut &shard.outlet);
         if more {
-            rt::yield_now().await;
+            queen_coop::spend(rt::budget_units());
+            rt::yield_if_spent().await;
             continue;
         }
         let next_ms = shard.engine.borrow().next_deadline_ms();

@@ -21,6 +21,12 @@ impl Room {
         pool.charge(units);
         Self(Some((pool.clone(), units)))
     }
+
+    /// How many units it holds.
+    #[must_use]
+    pub fn units(&self) -> u64 {
+        self.0.as_ref().map_or(0, |(_, units)| *units)
+    }
 }
 
 impl Drop for Room {

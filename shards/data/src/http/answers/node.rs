@@ -163,7 +163,7 @@ const SHARD: Kind = shape(
         maybe("messages", Count, "The number of their messages."),
         maybe("bytes", Count, "Their payload bytes."),
         maybe("memoryBytes", Count, "The memory that they take."),
-        maybe("stalls", Count, "How often a request has held it for 5 ms or longer."),
+        maybe("stalls", Count, "How often a task has held it for 5 ms or longer."),
         maybe("sleeps", Count, "How often it has waited for work from its lanes."),
         maybe("foreignWakes", Count, "How often it has woken another shard."),
         maybe("creditsRefused", Count, "The requests that it has refused because a lane was full."),

@@ -13,6 +13,7 @@ use crate::{
     shard::{
         error::ApiError,
         pending::{Operation, Outcome},
+        protocol::AckResults,
     },
 };
 
@@ -106,40 +107,71 @@ pub(crate) struct ExchangeResult {
 }
 
 impl ExchangeResult {
+    /// About the [work](queen_coop) of rendering it.
+    pub(super) fn units(&self) -> usize {
+        self.acks.iter().chain(self.pushes.iter().flatten()).chain(&self.pop).map(Outcome::units).sum()
+    }
+
+    /// Takes what the response says. The claim on the messages stays.
+    pub(super) fn body<'q>(&mut self, queue: &'q str) -> ExchangeBody<'q> {
+        let error = |outcome: &Outcome| match outcome {
+            Outcome::Refused(error) => error.clone(),
+            _ => unreachable!("a part ends with a result of its own kind or with an error"),
+        };
+        let acked = |outcome| if let Outcome::Acked(results) = outcome { Ok(results) } else { Err(error(&outcome)) };
+        let pushed = |outcome| if let Outcome::Pushed(count) = outcome { Ok(count) } else { Err(error(&outcome)) };
+        ExchangeBody {
+            acks: self.acks.take().map(acked),
+            pushes: self.pushes.take().map(|pushes| pushes.into_iter().map(pushed).collect()),
+            queue,
+            messages: self.pop.as_mut().map(|pop| match pop {
+                Outcome::Popped(messages, _) => Ok(messages.take_json()),
+                refused => Err(error(refused)),
+            }),
+        }
+    }
+}
+
+/// The response to an exchange.
+pub(super) struct ExchangeBody<'q> {
+    acks: Option<Result<AckResults, ApiError>>,
+    pushes: Option<Vec<Result<u32, ApiError>>>,
+    queue: &'q str,
+    messages: Option<Result<Vec<u8>, ApiError>>,
+}
+
+impl ExchangeBody<'_> {
     /// Appends `{"results":[…],"pushes":[…],"queue":…,"messages":[…]}`. A part that failed has its error instead.
-    pub(super) fn render(&self, queue: &str, out: &mut Vec<u8>) {
+    pub(super) fn render(&self, out: &mut Vec<u8>) {
         Value::new(out).object(|out| {
             match &self.acks {
                 None => {}
-                Some(Outcome::Acked(results)) => append_results(out, results),
-                Some(outcome) => append_error(member(out, "acksError"), outcome),
+                Some(Ok(results)) => append_results(out, results),
+                Some(Err(error)) => append_error(member(out, "acksError"), error),
             }
             if let Some(pushes) = &self.pushes {
                 member(out, "pushes").array(pushes, |push, value| match push {
-                    Outcome::Pushed(messages) => value.object(|out| {
+                    Ok(messages) => value.object(|out| {
                         member(out, "status").number(201);
                         member(out, "pushed").number((*messages).into());
                     }),
-                    outcome => append_error(value, outcome),
+                    Err(error) => append_error(value, error),
                 });
             }
-            match &self.pop {
+            match &self.messages {
                 None => {}
-                Some(Outcome::Popped(messages, _)) => {
-                    member(out, "queue").text(queue);
-                    member(out, "messages").list(&messages.json);
+                Some(Ok(json)) => {
+                    member(out, "queue").text(self.queue);
+                    member(out, "messages").list(json);
                 }
-                Some(outcome) => append_error(member(out, "popError"), outcome),
+                Some(Err(error)) => append_error(member(out, "popError"), error),
             }
         });
     }
 }
 
 /// Appends `{"status":…,"error":…,"code":…}`.
-fn append_error(value: Value<'_>, outcome: &Outcome) {
-    let Outcome::Refused(ApiError { code, message, .. }) = outcome else {
-        unreachable!("a part ends with a result of its own kind or with an error")
-    };
+fn append_error(value: Value<'_>, ApiError { code, message, .. }: &ApiError) {
     value.object(|out| {
         member(out, "status").number(code.status().into());
         member(out, "error").text(message);

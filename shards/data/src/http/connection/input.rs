@@ -1,6 +1,8 @@
 //! The input of a connection: the request that is being received, and those that the client has pipelined.
 
+use queen_coop as coop;
 use queen_listener::net::requests::Reservation;
+use queen_runtime as rt;
 use queen_wire::http::{Decoder, Limits, Phase};
 
 use super::head::HeadCheck;
@@ -11,6 +13,9 @@ const UNCHARGED_BYTES: usize = 4 * 1024;
 
 /// A buffer with this much unused capacity, beyond what doubling leaves, gives it back.
 const SPARE_BYTES_MAX: usize = 64 * 1024;
+
+/// A body is scanned, copied and answered.
+const PASSES: usize = 3;
 
 pub(super) struct Input {
     pub(super) decoder: Decoder,
@@ -43,6 +48,30 @@ impl Input {
         self.decoder.phase() == Phase::Idle && self.bytes.is_empty()
     }
 
+    /// Whether it may take more than one poll to serve what is here, with this many more bytes.
+    pub(super) fn is_large_with(&self, more_bytes: usize) -> bool {
+        let bytes = self.bytes.len() + more_bytes;
+        let bytes = match self.decoder.declared_bytes() {
+            Some(declared) if declared > bytes => 0,
+            Some(declared) => declared,
+            None => self.decoder.buffered_bytes() + bytes.min(coop::STEP_BYTES),
+        };
+        PASSES * bytes.div_ceil(coop::UNIT_BYTES) > rt::budget_units()
+    }
+
+    /// What the buffer should grow to before the next read, if moving it takes more than one poll.
+    pub(super) fn next_capacity(&self) -> Option<usize> {
+        let (bytes, capacity) = (self.bytes.len(), self.bytes.capacity());
+        let declared = self.decoder.declared_bytes().filter(|declared| *declared > capacity)?;
+        let is_large = bytes > coop::BUDGET_UNITS * coop::UNIT_BYTES;
+        (is_large && capacity - bytes < coop::STEP_BYTES).then(|| declared.min(2 * capacity))
+    }
+
+    /// Charges a buffer of this capacity. Returns false if the node's budget has no room for it.
+    pub(super) fn reserve(&mut self, capacity: usize, limits: &Limits) -> bool {
+        self.reservation.try_resize(self.charge(capacity, limits))
+    }
+
     /// Appends bytes that were read. Returns false if the node's budget has no room for them, or for the next piece of
     /// a chunked body.
     pub(super) fn keep(&mut self, bytes: &[u8], limits: &Limits) -> bool {
@@ -53,7 +82,7 @@ impl Input {
             let declared = self.decoder.declared_bytes().filter(|declared| *declared >= needed);
             capacity = (2 * capacity).min(declared.unwrap_or(needed + SPARE_BYTES_MAX)).max(needed);
         }
-        if !self.reservation.try_resize(self.charge(capacity, limits)) {
+        if !self.reserve(capacity, limits) {
             return false;
         }
         self.bytes.reserve_exact(capacity - self.bytes.len());

@@ -11,6 +11,7 @@ mod exchange;
 mod head;
 mod input;
 mod key_wait;
+mod large;
 mod out;
 mod pending;
 mod read_ahead;
@@ -25,10 +26,12 @@ use std::{
     time::Instant,
 };
 
+use queen_coop as coop;
 use queen_listener::{
     net::{requests::Reservation, stream::Stream},
     slow::Cause,
 };
+use queen_runtime as rt;
 use queen_wire::http::{CONTINUE, Decoded, Method, Phase};
 
 pub(crate) use self::{
@@ -54,8 +57,8 @@ use crate::{
 /// The response that turns a connection into a peer link.
 const SWITCHING: &[u8] = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: queen-peer/1\r\n\r\n";
 
-/// Reads that a connection does in a row before other tasks get their turn.
-const READS_PER_TURN: usize = 8;
+/// What a request costs besides its bytes and items.
+const REQUEST_UNITS: usize = 2;
 
 /// Once this many response bytes are waiting, they are written before the next pipelined request is served.
 const FLUSH_BYTES: usize = 256 * 1024;
@@ -66,11 +69,13 @@ const UNCHARGED_BODY_BYTES: usize = 1024;
 /// Serves a connection until either side closes it. `late` is present if the node was shutting down when it accepted
 /// the connection. Such a connection can become a peer link; all other requests on it are refused.
 pub(crate) async fn serve(edge: Rc<Edge>, stream: Stream, late: Option<LateConnection>) {
+    rt::name_task("http");
     let mut connection = Connection::new(&edge, stream, late);
     while poll_fn(|cx| connection.poll_serve(cx)).await.is_ok() {
         let waited = match std::mem::replace(&mut connection.next, Next::Read) {
             // `poll_serve` does these itself.
             Next::Read | Next::Serve => Ok(()),
+            Next::ServeLarge => Box::pin(connection.serve_large()).await,
             Next::AwaitResponse(pending) => connection.await_response(pending).await,
             Next::AwaitKey(request) => connection.await_key(request).await,
             Next::AwaitKeyOfHead(until) => {
@@ -103,6 +108,8 @@ enum Next {
     Read,
     /// Serve the requests that it has read already.
     Serve,
+    /// The same in slices.
+    ServeLarge,
     /// Wait for a response, and watch the socket in the meantime. No other request is served until then.
     AwaitResponse(Box<PendingResponse>),
     /// Wait for the signing key of a request's token. No other request is served until then.
@@ -152,7 +159,7 @@ impl Connection {
 
     /// Reads, serves and writes. Ready once all responses are written and something else is next.
     fn poll_serve(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Abort>> {
-        for _ in 0..READS_PER_TURN {
+        loop {
             if std::mem::take(&mut self.unsent.is_deferred) {
                 // The end of the turn wakes this task, so it needs no timeout.
                 return Poll::Pending;
@@ -162,6 +169,7 @@ impl Connection {
             }
             match self.next {
                 Next::Read if self.input.has_ended => self.next = Next::Close,
+                Next::Read | Next::Serve if coop::is_spent() => return self.poll_again(cx),
                 Next::Read => {
                     if self.poll_read(cx)?.is_pending() {
                         self.timing.starved();
@@ -171,9 +179,10 @@ impl Connection {
                 }
                 Next::Serve => {
                     self.timing.resumed(&self.edge.slow, &self.stream);
-                    self.serve_input(cx)?;
+                    self.with_out(cx, Self::serve_input_if_small)?;
                 }
-                Next::AwaitResponse(_)
+                Next::ServeLarge
+                | Next::AwaitResponse(_)
                 | Next::AwaitKey(_)
                 | Next::AwaitKeyOfHead(_)
                 | Next::Upgrade
@@ -183,7 +192,6 @@ impl Connection {
                 }
             }
         }
-        self.poll_again(cx)
     }
 
     /// Lets other tasks run, then has this one polled again.
@@ -211,53 +219,76 @@ impl Connection {
                 self.input.has_ended = true;
                 Ok(())
             }
-            Ok(n) if self.input.bytes.is_empty() => self.serve_bytes(cx, &scratch[..n]),
-            Ok(n) => {
-                if self.input.keep(&scratch[..n], &edge.limits) {
-                    self.serve_input(cx)
+            Ok(n) => self.with_out(cx, |this, out| {
+                if this.input.bytes.is_empty() && !this.input.is_large_with(n) {
+                    this.serve_bytes(&scratch[..n], out);
+                } else if this.input.keep(&scratch[..n], &edge.limits) {
+                    this.serve_input_if_small(out);
                 } else {
-                    self.refuse(cx)
+                    this.refuse(out);
                 }
-            }
+            }),
         })
     }
 
+    /// Sends what `respond` writes into the shard's response buffer.
+    fn with_out(
+        &mut self,
+        cx: &mut Context<'_>,
+        respond: impl FnOnce(&mut Self, &mut ResponseBuffer),
+    ) -> Result<(), Abort> {
+        let edge = Rc::clone(&self.edge);
+        let mut out = edge.out.borrow_mut();
+        respond(self, &mut out);
+        self.send(cx, &mut out)
+    }
+
+    fn serve_input_if_small(&mut self, out: &mut ResponseBuffer) {
+        if self.input.is_large_with(0) || self.input.next_capacity().is_some() {
+            self.next = Next::ServeLarge;
+        } else {
+            self.serve_input(out);
+        }
+    }
+
     /// Serves the complete requests in the connection's own buffer.
-    fn serve_input(&mut self, cx: &mut Context<'_>) -> Result<(), Abort> {
+    fn serve_input(&mut self, out: &mut ResponseBuffer) {
         let bytes = std::mem::take(&mut self.input.bytes);
-        let (consumed, next) = self.serve_requests(cx, &bytes)?;
+        let (consumed, next) = self.serve_requests(&bytes, out);
         self.input.bytes = bytes;
         if !self.input.discard(consumed, &self.edge.limits) && !matches!(next, Next::Close) {
-            return self.refuse(cx);
+            return self.refuse(out);
         }
         self.next = next;
-        Ok(())
     }
 
     /// Serves the complete requests in the shard's buffer, and keeps the rest of the bytes.
-    fn serve_bytes(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Result<(), Abort> {
-        let (consumed, next) = self.serve_requests(cx, bytes)?;
+    fn serve_bytes(&mut self, bytes: &[u8], out: &mut ResponseBuffer) {
+        let (consumed, next) = self.serve_requests(bytes, out);
         match next {
             Next::Close => {}
-            Next::Read | Next::Serve | Next::AwaitKeyOfHead(_) => {
+            Next::Read | Next::AwaitKeyOfHead(_) => {
                 if !self.input.keep(&bytes[consumed..], &self.edge.limits) {
-                    return self.refuse(cx);
+                    return self.refuse(out);
                 }
             }
-            // An error would be taken for the response to the request that has started.
-            Next::AwaitResponse(_) | Next::AwaitKey(_) | Next::Upgrade | Next::Link(_) => {
+            // An error would be taken for the response to the request that has started. And small requests are not refused
+            // because they had to let others go first.
+            Next::Serve
+            | Next::ServeLarge
+            | Next::AwaitResponse(_)
+            | Next::AwaitKey(_)
+            | Next::Upgrade
+            | Next::Link(_) => {
                 self.input.keep_ahead(&bytes[consumed..], &self.edge.limits);
             }
         }
         self.next = next;
-        Ok(())
     }
 
-    /// Serves the complete requests at the start of `bytes` and sends their responses. Returns how many bytes they
-    /// took, and what comes next.
-    fn serve_requests(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Result<(usize, Next), Abort> {
+    /// Serves the complete requests at the start of `bytes`. Returns how many bytes they took, and what comes next.
+    fn serve_requests(&mut self, bytes: &[u8], out: &mut ResponseBuffer) -> (usize, Next) {
         let edge = Rc::clone(&self.edge);
-        let mut out = edge.out.borrow_mut();
         let mut consumed = 0;
         let mut started = Instant::now();
         let next = loop {
@@ -274,7 +305,7 @@ impl Connection {
                         out.reply(&Frame::last(started), &ApiError::stopping().into());
                         break Next::Close;
                     }
-                    break self.check_head(&bytes[consumed..], &mut out);
+                    break self.check_head(&bytes[consumed..], out);
                 }
                 Decoded::ExpectContinue if self.late.is_some() => {
                     out.reply(&Frame::last(started), &ApiError::stopping().into());
@@ -282,7 +313,7 @@ impl Connection {
                 }
                 Decoded::ExpectContinue => {
                     self.timing.incomplete(&edge.slow, &self.stream, started);
-                    let next = self.check_head(&bytes[consumed..], &mut out);
+                    let next = self.check_head(&bytes[consumed..], out);
                     if !matches!(next, Next::Close) {
                         out.append_raw(CONTINUE);
                     }
@@ -336,13 +367,13 @@ impl Connection {
                 Decoded::Request { request, consumed: taken } => {
                     self.input.head_check = HeadCheck::Due;
                     let keep_alive = request.keep_alive && !edge.node.is_stopping();
-                    let (route, outcome) = edge.handle(&request, started, &self.stream, &mut out);
+                    let (route, outcome) = edge.handle(&request, started, &self.stream, out);
                     consumed += taken;
                     // The next request gets its own timeout. Only the pieces of one request share a timeout.
                     self.timer.activity = Activity::Serving;
                     let ended = Instant::now();
                     let (took, handled) = (ended - started, Handled { request: &request, route, started, ended });
-                    edge.metrics.observe_turn(route.name(), took);
+                    coop::spend(REQUEST_UNITS);
                     match outcome {
                         HandlerOutcome::Pending(pending) => {
                             self.timing.parked(&edge, &self.stream, &handled, &pending);
@@ -368,14 +399,13 @@ impl Connection {
                     if !keep_alive {
                         break Next::Close;
                     }
-                    if out.bytes().len() >= FLUSH_BYTES {
+                    if out.bytes().len() >= FLUSH_BYTES || coop::is_spent() && consumed < bytes.len() {
                         break Next::Serve;
                     }
                 }
             }
         };
-        self.send(cx, &mut out)?;
-        Ok((consumed, next))
+        (consumed, next)
     }
 
     /// What follows a request that had to wait. `keep_alive` is false if its response was the last one.
@@ -390,14 +420,11 @@ impl Connection {
     }
 
     /// Refuses a request because the node has no memory for the rest of it.
-    fn refuse(&mut self, cx: &mut Context<'_>) -> Result<(), Abort> {
+    fn refuse(&mut self, out: &mut ResponseBuffer) {
         drop(self.input.take_rest());
         self.input.is_cut_off = true;
-        let edge = Rc::clone(&self.edge);
-        let mut out = edge.out.borrow_mut();
         out.reply(&Frame::last(Instant::now()), &ApiError::buffered().into());
         self.next = Next::Close;
-        self.send(cx, &mut out)
     }
 }
 

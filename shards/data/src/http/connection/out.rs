@@ -3,6 +3,7 @@
 
 use std::{cell::RefCell, rc::Rc, time::Instant};
 
+use queen_coop as coop;
 use queen_ephemeral::AckOutcome;
 use queen_listener::net::budget::Charge;
 use queen_wire::{
@@ -125,6 +126,8 @@ pub(crate) struct Mark {
 }
 
 /// The responses that one connection writes in one turn. Each shard has one; it is empty between turns.
+///
+/// [Large work](super::large) has its own, and may pause while it writes a body. So hold no borrow across those calls.
 #[derive(Default)]
 pub(crate) struct ResponseBuffer {
     bytes: Vec<u8>,
@@ -241,6 +244,11 @@ impl ResponseBuffer {
         self.refused.0
     }
 
+    /// Adds the refusals in another buffer to its own.
+    pub(super) fn count_refusals_of(&mut self, other: &Self) {
+        self.refused.0.iter_mut().zip(other.refused.0).for_each(|(count, more)| *count += more);
+    }
+
     /// Writes a complete response.
     pub(crate) fn reply(&mut self, frame: &Frame, reply: &Reply) {
         if let Some(code) = reply.code {
@@ -253,24 +261,23 @@ impl ResponseBuffer {
             no_cache: reply.content_type == ContentType::Prometheus,
             ..head(frame, reply.status, reply.content_type)
         };
-        response::write(&mut self.bytes, &head, &reply.body);
+        coop::pausable(|| response::write(&mut self.bytes, &head, &reply.body));
     }
 
     /// Writes a JSON response with the body that `render` appends.
-    pub(crate) fn with_body(&mut self, frame: &Frame, status: u16, render: impl FnOnce(&mut Vec<u8>)) {
-        self.body.clear();
-        render(&mut self.body);
-        let head = head(frame, status, ContentType::Json);
-        if self.body.len() > KEEP_BYTES && !head.body_omitted {
-            // A copy would need the same amount again.
-            response::write_head(&mut self.bytes, &head, self.body.len());
-            self.body.reserve_exact(self.bytes.len());
-            self.body.splice(0..0, self.bytes.drain(..));
-            std::mem::swap(&mut self.bytes, &mut self.body);
-        } else {
-            response::write(&mut self.bytes, &head, &self.body);
-        }
-        empty(&mut self.body);
+    pub(crate) fn with_body(&mut self, frame: &Frame, status: u16, render: impl FnOnce(&mut Vec<u8>) + Send) {
+        let (Self { bytes, body, .. }, head) = (self, head(frame, status, ContentType::Json));
+        body.clear();
+        coop::pausable(|| {
+            render(body);
+            if body.len() > KEEP_BYTES && !head.body_omitted {
+                response::write_head(bytes, &head, body.len());
+                join(bytes, std::mem::take(body));
+            } else {
+                response::write(bytes, &head, body);
+            }
+        });
+        empty(body);
     }
 
     /// Writes a 204.
@@ -301,7 +308,8 @@ impl ResponseBuffer {
 
     /// Writes the response to an exchange, and keeps the claim on the messages in it.
     pub(super) fn exchanged(&mut self, frame: &Frame, queue: &str, mut result: ExchangeResult) {
-        self.with_body(frame, 200, |body| result.render(queue, body));
+        let body = result.body(queue);
+        self.with_body(frame, 200, |out| body.render(out));
         if let Some(Outcome::Popped(messages, claimed)) = result.pop.take() {
             self.charges.extend(messages.charge);
             self.add_claimed_delivery(claimed);
@@ -313,20 +321,16 @@ impl ResponseBuffer {
         &mut self,
         frame: &Frame,
         queue: &str,
-        messages: Messages,
+        mut messages: Messages,
         claimed: Option<DeliveryClaim>,
     ) {
-        let Messages { mut json, charge } = messages;
+        let (json, charge) = (messages.take_json(), messages.charge);
         if charge.is_none() || frame.head_only || !self.bytes.is_empty() {
             self.popped(frame, queue, &json, claimed);
         } else {
-            // A large response is assembled in the memory that holds its messages. A copy would need the same amount
-            // again, which is not charged to the budget.
             begin_popped(frame, queue, json.len(), &mut self.body, &mut self.bytes);
-            json.reserve_exact(self.bytes.len() + MESSAGES_END.len());
-            json.splice(0..0, self.bytes.drain(..));
-            json.extend_from_slice(MESSAGES_END);
-            self.bytes = json;
+            coop::pausable(|| join(&mut self.bytes, json));
+            self.bytes.extend_from_slice(MESSAGES_END);
             self.add_claimed_delivery(claimed);
         }
         self.charges.extend(charge);
@@ -343,6 +347,20 @@ impl ResponseBuffer {
             self.deliveries.push(PendingDelivery { end: self.bytes.len(), messages: Origin::Claimed(claimed) });
         }
     }
+}
+
+/// Appends a large body to `start` within the body's own memory. A copy would need the same amount again, which is not
+/// charged to the budget.
+fn join(start: &mut Vec<u8>, mut body: Vec<u8>) {
+    let (body_bytes, all_bytes) = (body.len(), start.len() + body.len());
+    body.reserve_exact(start.len() + MESSAGES_END.len());
+    body.resize(all_bytes, 0);
+    for from in (0..body_bytes).step_by(coop::STEP_BYTES).rev() {
+        body.copy_within(from..body_bytes.min(from + coop::STEP_BYTES), from + start.len());
+        coop::spend_bytes(coop::STEP_BYTES / 4);
+    }
+    body[..start.len()].copy_from_slice(start);
+    *start = body;
 }
 
 /// The end of the response to a pop.

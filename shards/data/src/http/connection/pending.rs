@@ -9,11 +9,12 @@ use std::{
 };
 
 use queen_listener::slow::Cause;
+use queen_runtime as rt;
 
 use super::{
     Abort, Connection,
     exchange::{Exchange, ExchangeResult},
-    out::Frame,
+    out::{Frame, ResponseBuffer},
     timeout::Activity,
 };
 use crate::{
@@ -186,6 +187,16 @@ enum Completion {
 }
 
 impl Completion {
+    /// About the [work](queen_coop) of writing it.
+    fn units(&self) -> usize {
+        1 + match self {
+            Self::Outcome(outcome) => outcome.units(),
+            Self::Stored(answered) => answered.units(),
+            Self::Reply(reply) => reply.body.len() / queen_coop::UNIT_BYTES,
+            Self::Exchange(result) => result.units(),
+        }
+    }
+
     /// The messages for the pop, and the claim on them.
     fn popped_mut(&mut self) -> Option<(&mut Messages, &mut Option<DeliveryClaim>)> {
         match self {
@@ -200,16 +211,28 @@ impl Connection {
     /// Waits for a response and writes it. Reads ahead in the meantime, to notice if the client disconnects.
     pub(super) async fn await_response(&mut self, mut pending: Box<PendingResponse>) -> Result<(), Abort> {
         self.timer.disarm();
-        let result = poll_fn(|cx| self.poll_response(cx, &mut pending)).await;
+        let completion = poll_fn(|cx| self.poll_completion(cx, &mut pending)).await?;
+        let (is_large, completed) = (completion.units() > rt::budget_units(), Instant::now());
+        let respond = |this: &mut Self, out: &mut ResponseBuffer| this.respond(&pending, completion, completed, out);
+        let result = if is_large {
+            Box::pin(self.in_slices(respond)).await
+        } else {
+            let mut respond = Some(respond);
+            poll_fn(|cx| Poll::Ready(self.with_out(cx, respond.take().expect("polled once")))).await
+        };
         self.timer.activity = Activity::Serving;
         self.copies.resize(0);
         result
     }
 
-    fn poll_response(&mut self, cx: &mut Context<'_>, pending: &mut PendingResponse) -> Poll<Result<(), Abort>> {
+    fn poll_completion(
+        &mut self,
+        cx: &mut Context<'_>,
+        pending: &mut PendingResponse,
+    ) -> Poll<Result<Completion, Abort>> {
         loop {
             if let Poll::Ready(completion) = pending.work.poll(cx) {
-                return Poll::Ready(self.respond(cx, pending, completion));
+                return Poll::Ready(Ok(completion));
             }
             match pending.waits {
                 // The work is completed even if the client disconnects, so there is no need to read.
@@ -237,13 +260,13 @@ impl Connection {
     /// Writes the response of a request that had to wait.
     fn respond(
         &mut self,
-        cx: &mut Context<'_>,
         pending: &PendingResponse,
         mut completion: Completion,
-    ) -> Result<(), Abort> {
+        completed: Instant,
+        out: &mut ResponseBuffer,
+    ) {
         let mut frame = pending.frame.clone();
         frame.keep_alive &= !self.edge.node.is_stopping();
-        let completed = Instant::now();
         self.edge.metrics.observe_request(frame.route as usize, completed - frame.started);
         let edge = Rc::clone(&self.edge);
         if let (WaitKind::ForMessages, Some((messages, claimed @ Some(_)))) = (&pending.waits, completion.popped_mut())
@@ -259,10 +282,9 @@ impl Connection {
         {
             answered.requeue(&edge);
         }
-        let mut out = edge.out.borrow_mut();
         let mark = out.mark();
         match completion {
-            Completion::Stored(answered) => answered.write(&edge, &frame, &mut out),
+            Completion::Stored(answered) => answered.write(&edge, &frame, out),
             Completion::Outcome(Outcome::Popped(messages, claimed)) => {
                 out.popped_later(&frame, &pending.queue, messages, claimed)
             }
@@ -276,6 +298,5 @@ impl Connection {
         out.charge_since(mark, &edge, &frame);
         self.timing.responded(&edge, pending, completed, out.bytes().len());
         self.next = self.next_after_wait(frame.keep_alive);
-        self.send(cx, &mut out)
     }
 }

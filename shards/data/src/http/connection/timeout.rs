@@ -123,10 +123,7 @@ impl Connection {
         }
         self.next = Next::Close;
         if activity == Activity::Request && !is_handshaking {
-            let edge = Rc::clone(&self.edge);
-            let mut out = edge.out.borrow_mut();
-            out.fail(&HttpError::Timeout);
-            self.send(cx, &mut out)?;
+            self.with_out(cx, |_, out| out.fail(&HttpError::Timeout))?;
             // The response has to be written before the connection closes.
             return self.poll_again(cx);
         }

@@ -2,6 +2,7 @@
 
 use std::{rc::Rc, sync::Arc};
 
+use queen_coop as coop;
 use queen_model::{
     id::Uuid,
     request::{Ack, AckRequest, AckStatus, Acked, Failure, Request},
@@ -60,15 +61,14 @@ impl Edge {
     fn send_acks(self: &Rc<Self>, call: &Call<'_>, acks: Acks<'_>, form: Form) -> Result<HandlerOutcome, ApiError> {
         call.name_unknown_status(acks.acks.iter().filter_map(|ack| ack.status.as_deref()));
         let mut plan = AckPlan { form, ids: Vec::new(), ends: Vec::with_capacity(acks.acks.len()) };
-        for ack in &acks.acks {
+        let group = acks.group.as_deref().map_or_else(|| Arc::from(QUEUE_MODE), Arc::from);
+        let convert = |ack: durable::Ack<'_>| {
             append_string(&mut plan.ids, ack.transaction_id.as_deref().unwrap_or_default());
             plan.ends.push(plan.ids.len() as u32);
-        }
-        let mut request = AckRequest {
-            tenant: call.tenant,
-            group: acks.group.as_deref().map_or_else(|| Arc::from(QUEUE_MODE), Arc::from),
-            acks: acks.acks.into_iter().map(to_log_ack).collect(),
+            to_log_ack(ack)
         };
+        let acks = coop::pausable(|| acks.acks.into_iter().map(convert).collect());
+        let mut request = AckRequest { tenant: call.tenant, group, acks };
         self.fit_errors(&mut request);
         self.serve_from_store(call, Request::Ack(request), Plan::Ack(plan))
     }
@@ -97,6 +97,7 @@ impl Call<'_> {
 
 /// Converts a parsed ack to the log's type.
 pub(super) fn to_log_ack(ack: durable::Ack<'_>) -> Ack {
+    coop::spend_bytes(coop::UNIT_BYTES / 4);
     Ack {
         partition: ack.partition_id.as_deref().and_then(Uuid::parse),
         transaction_id: ack.transaction_id.map(|id| id.into_owned().into_boxed_str()),

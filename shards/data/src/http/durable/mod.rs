@@ -50,7 +50,7 @@ use queen_contracts::{
     store::{StoreAnswer, StoreAsk, StoreProtocol},
 };
 use queen_fabric::port::Asked;
-use queen_listener::kafka::unix_ms;
+use queen_listener::{kafka::unix_ms, net::requests::Reservation};
 use queen_model::{
     browse::MessageAddress,
     id::Uuid,
@@ -101,7 +101,10 @@ enum Plan {
     Batches(BatchesPlan),
     Pop(PopPlan),
     Ack(AckPlan),
-    Transaction(Box<TransactionPlan>),
+    Transaction {
+        plan: Box<TransactionPlan>,
+        _timers_memory: Option<Reservation>,
+    },
     Keys(KeysPlan),
     Locks(LocksPlan),
     Timers(TimersPlan),
@@ -113,7 +116,8 @@ enum Plan {
     Delete(Arc<str>),
     Fetch(FetchPlan),
     Topic(TopicPlan),
-    Read(Render),
+    /// With about the work of its response.
+    Read(Render, usize),
     GroupChange(GroupChangePlan),
     Trace,
 }
@@ -160,7 +164,11 @@ impl Stored {
                 StoreAnswer::Unavailable(why) => Err(Failure::Unavailable(why)),
                 StoreAnswer::Spooled(outcome) => {
                     let Some(Plan::Push(plan)) = self.plan.take() else { unreachable!("only pushes are spooled") };
-                    return Poll::Ready(Answered { served: Served::Spool(plan, outcome), _room: Room::default() });
+                    return Poll::Ready(Answered {
+                        served: Served::Spool(plan, outcome),
+                        units: self.items,
+                        _room: Room::default(),
+                    });
                 }
                 queried => shared(queried),
             },
@@ -168,8 +176,12 @@ impl Stored {
         };
         Poll::Ready(match list {
             Ok((output, room)) => {
-                let Some(Plan::Read(render)) = self.plan.take() else { unreachable!("only reads have outputs") };
-                Answered { served: Served::Read(render, output), _room: Rc::into_inner(room).unwrap_or_default() }
+                let Some(Plan::Read(render, units)) = self.plan.take() else { unreachable!("only reads have outputs") };
+                Answered {
+                    served: Served::Read(render, output),
+                    units,
+                    _room: Rc::into_inner(room).unwrap_or_default(),
+                }
             }
             Err(failure) => self.answered(Answer::Failed(failure), Room::default()),
         })
@@ -179,7 +191,17 @@ impl Stored {
         if matches!(answer, Answer::Failed(Failure::NoRoom)) {
             self.edge.node.unsent.count_refusal();
         }
-        Answered { served: Served::Log(self.plan.take().expect("not polled after its answer"), answer), _room: room }
+        let units = self.items
+            + match &answer {
+                Answer::Popped(popped) => popped.runs.iter().map(|run| render::units(&run.slices)).sum(),
+                Answer::Fetched(entries) => entries.iter().map(|entry| render::units(&entry.slices)).sum(),
+                _ => room.units() as usize / queen_coop::UNIT_BYTES,
+            };
+        Answered {
+            served: Served::Log(self.plan.take().expect("not polled after its answer"), answer),
+            units,
+            _room: room,
+        }
     }
 
     /// Ends the wait. A fetch or a watch is replaced by one that does not wait, which is returned. A pop is cancelled. The
@@ -214,6 +236,7 @@ impl Drop for Stored {
 /// The store role's answer, and what is needed to turn it into a response.
 pub(crate) struct Answered {
     served: Served,
+    units: usize,
     /// Kept until the response is made.
     _room: Room,
 }
@@ -227,6 +250,11 @@ enum Served {
 }
 
 impl Answered {
+    /// About the [work](queen_coop) of its response.
+    pub(crate) fn units(&self) -> usize {
+        self.units
+    }
+
     /// Whether it has leased messages, which can be requeued.
     pub(crate) fn has_leased_messages(&self) -> bool {
         matches!(&self.served, Served::Log(_, Answer::Popped(popped)) if popped.lease.is_some() && !popped.runs.is_empty())
@@ -249,7 +277,7 @@ impl Answered {
             Served::Log(plan, Answer::Failed(failure)) => {
                 return match plan {
                     Plan::Ack(plan) => plan.fail(&failure, frame, out),
-                    Plan::Transaction(plan) => plan.fail(&failure, edge, frame, out),
+                    Plan::Transaction { plan, .. } => plan.fail(&failure, edge, frame, out),
                     Plan::Keys(plan) => plan.fail(&failure, edge, frame, out),
                     Plan::Locks(plan) => plan.fail(&failure, edge, frame, out),
                     Plan::Timers(_) | Plan::TimerRead(_) => out.reply(frame, &timers::failed(&failure)),
@@ -263,7 +291,7 @@ impl Answered {
             (Plan::Batches(plan), Answer::Produced(results)) => out.reply(frame, &plan.reply(&results, edge)),
             (Plan::Pop(plan), Answer::Popped(popped)) => plan.write(&popped, edge, frame, out),
             (Plan::Ack(plan), Answer::Acked(acked)) => plan.write(&acked, edge, frame, out),
-            (Plan::Transaction(plan), Answer::Transaction(outcome)) => plan.write(&outcome, edge, frame, out),
+            (Plan::Transaction { plan, .. }, Answer::Transaction(outcome)) => plan.write(&outcome, edge, frame, out),
             (Plan::Keys(plan), Answer::Transaction(outcome)) => plan.write(&outcome, edge, frame, out),
             (Plan::Locks(plan), Answer::Transaction(outcome)) => plan.write(&outcome, edge, frame, out),
             (Plan::Timers(plan), Answer::Transaction(outcome)) => out.reply(frame, &plan.reply(&outcome)),
@@ -425,6 +453,8 @@ impl Edge {
     ) -> Result<HandlerOutcome, ApiError> {
         use AnyRead::{GetDepth, GetQueue, ListLags, ListQueues, ListSummaries, ListTopics};
         let ask = Q::Class::from(read).into();
+        let is_small = !matches!(&ask, StoreAsk::Read(read) if read.size() != Size::Small);
+        let units = if is_small { 1 } else { queen_coop::BUDGET_UNITS };
         let source = if let StoreAsk::Read(read) = &ask
             && matches!(
                 **read,
@@ -438,15 +468,15 @@ impl Edge {
             Source::Own(self.store.ask(ask)?)
         };
         let render: Render = Box::new(|output, frame, out| render(output.get::<Q>(), frame, out));
-        Ok(call.pending(self.store_work(source, 0, Plan::Read(render), None)))
+        Ok(call.pending(self.store_work(source, 0, Plan::Read(render, units), None)))
     }
 
     /// The same for a response that is always a JSON object. `append` writes its members.
-    fn serve_object<Q: queries::Query<Class: Into<StoreAsk>>>(
+    fn serve_object<Q: queries::Query<Class: Into<StoreAsk>, Output: Sync>>(
         self: &Rc<Self>,
         call: &Call<'_>,
         read: Q,
-        append: impl FnOnce(&mut Vec<u8>, &Q::Output) + 'static,
+        append: impl FnOnce(&mut Vec<u8>, &Q::Output) + Send + 'static,
     ) -> Result<HandlerOutcome, ApiError> {
         self.serve_read(call, read, |output, frame, out| out.object(frame, 200, |body| append(body, output)))
     }

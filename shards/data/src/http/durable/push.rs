@@ -6,6 +6,7 @@ use queen_contracts::{
     spool::{BufferedIds, SpoolOutcome},
     store::StoreAsk,
 };
+use queen_coop as coop;
 use queen_model::{
     id::Uuid,
     kafka::{
@@ -20,7 +21,7 @@ use queen_wire::{
     json::write::{Value, append_string, member},
 };
 
-use super::{Plan, Source, items_of_parts, queue_ids::parse_queue_ids};
+use super::{Plan, Source, items_of_parts, queue_ids::parse_queue_ids, render::FRAME_BYTES};
 use crate::{
     http::{
         Edge,
@@ -38,6 +39,9 @@ const RECORD_OVERHEAD_BYTES: usize = 12;
 
 /// Size in bytes of a rendered result without its own transaction id and the queue's name.
 const RESULT_BYTES: usize = 184;
+
+/// A pass over a message costs as much as this many bytes.
+const PLAN_BYTES: usize = 128;
 
 /// A message to push.
 pub(super) struct Message<'a> {
@@ -84,12 +88,13 @@ impl Edge {
             out.with_body(&call.frame, 201, |body| body.extend_from_slice(b"[]"));
             return Ok(HandlerOutcome::Done);
         }
+        let producer = call.producer();
+        let (parts, plan) = coop::pausable(|| plan(messages(body, &items), producer, &queue_ids));
         // Only the database can tell whether a queue has an id, and whether a batch is its producer's next.
         let may_spool = !forbids_spool && queue_ids.is_empty() && kafka_batches.is_empty();
         if self.grants.is_push_maintenance() && !(may_spool && self.node.config.spools_on_maintenance) {
             return Err(ApiError::maintenance());
         }
-        let (parts, plan) = plan(messages(body, &items), call.producer(), &queue_ids);
         self.check_durable_push(call.tenant, &parts, call.now)?;
         let request = PushRequest { tenant: call.tenant, parts };
         if !kafka_batches.is_empty() {
@@ -128,6 +133,7 @@ pub(super) fn plan<'m>(
     let mut ids = Vec::new();
     let overhead = RECORD_OVERHEAD_BYTES + producer.map_or(0, str::len);
     for message in messages.clone() {
+        coop::spend_bytes(PLAN_BYTES);
         let part = parts.index_of((message.queue, message.partition));
         let Part { records, bytes, .. } = &mut parts.all[part];
         if let Some(id) = message.id {
@@ -140,6 +146,7 @@ pub(super) fn plan<'m>(
     let mut push_parts: Vec<PushPart> = parts
         .all
         .iter()
+        .inspect(|_| coop::spend(1))
         .map(|&Part { name: (queue, partition), records, bytes }| PushPart {
             queue: queue.into(),
             partition: partition.into(),
@@ -155,6 +162,7 @@ pub(super) fn plan<'m>(
         })
         .collect();
     for (message, planned) in messages.zip(&planned) {
+        coop::spend_bytes(PLAN_BYTES);
         let part = &mut push_parts[planned.part as usize];
         part.time_max_ms = part.time_max_ms.max(message.kafka_time_ms);
         part.records.push(&Record {
@@ -253,7 +261,7 @@ impl PushPlan {
     /// A buffer that has to grow would take twice the size of the response.
     fn reserve(&self, body: &mut Vec<u8>) {
         let bytes = self.items.iter().map(|item| RESULT_BYTES + self.queues[item.part as usize].len());
-        body.reserve(bytes.sum::<usize>() + self.ids.len());
+        body.reserve(bytes.sum::<usize>() + self.ids.len() + FRAME_BYTES);
     }
 
     fn render_buffered(&self, ids: BufferedIds, body: &mut Vec<u8>) {

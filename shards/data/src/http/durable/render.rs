@@ -1,5 +1,6 @@
 //! Renders durable messages as JSON for pop and fetch. JSON payloads are copied byte for byte.
 
+use queen_coop as coop;
 use queen_model::{
     id::{Uuid, message_id},
     kafka::envelope::EnvelopeReader,
@@ -21,7 +22,7 @@ const MESSAGE_BYTES: usize = 248;
 const RECORD_BYTES: usize = 128;
 
 /// Room for the head and the end of the response, so that a large buffer need not grow for them.
-const FRAME_BYTES: usize = 1024;
+pub(super) const FRAME_BYTES: usize = 1024;
 
 /// A Kafka record's value that is nested more deeply is returned as a string, so that the client can parse the response.
 const VALUE_DEPTH_MAX: u32 = 100;
@@ -119,6 +120,12 @@ fn encoded_bytes(slices: &[Slice]) -> usize {
     slices.iter().map(|slice| slice.segment.bytes_between(slice.from, slice.to)).sum()
 }
 
+/// About the [work](coop) of rendering the messages of the slices.
+pub(super) fn units(slices: &[Slice]) -> usize {
+    let messages: u64 = slices.iter().map(|slice| slice.to - slice.from).sum();
+    messages as usize / 2 + encoded_bytes(slices).div_ceil(coop::UNIT_BYTES)
+}
+
 /// Appends the messages of a claimed run to an array and returns their number.
 ///
 /// `lease` is the lease id as text, empty with autoAck. `group` is the group as a JSON string.
@@ -133,7 +140,7 @@ pub(super) fn append_run(out: &mut Vec<u8>, run: &Run, lease: &[u8], group: &[u8
     let shared = &shared[1..];
 
     let length: u64 = run.slices.iter().map(|slice| slice.to - slice.from).sum();
-    out.reserve(encoded_bytes(&run.slices) + length as usize * (MESSAGE_BYTES + shared.len()) + FRAME_BYTES);
+    coop::reserve(out, encoded_bytes(&run.slices) + length as usize * (MESSAGE_BYTES + shared.len()) + FRAME_BYTES);
     let mut count = 0;
     for_each_message(&run.slices, |offset, stamp_us, timestamp, record| {
         count += 1;
@@ -164,7 +171,7 @@ pub(super) fn append_records(
     bytes_max: usize,
 ) -> Option<u64> {
     let length: u64 = slices.iter().map(|slice| slice.to - slice.from).sum();
-    out.reserve(encoded_bytes(slices) + length as usize * RECORD_BYTES + FRAME_BYTES);
+    coop::reserve(out, encoded_bytes(slices) + length as usize * RECORD_BYTES + FRAME_BYTES);
     let mut left_out = None;
     for_each_message(slices, |offset, stamp_us, timestamp, record| {
         if out.len() >= bytes_max {

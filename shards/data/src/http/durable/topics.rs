@@ -111,10 +111,23 @@ impl Edge {
     }
 }
 
-pub(super) fn write_json(answer: &impl Serialize, frame: &Frame, out: &mut ResponseBuffer) {
+pub(super) fn write_json(answer: &(impl Serialize + Sync), frame: &Frame, out: &mut ResponseBuffer) {
     out.with_body(frame, 200, |body| append(body, answer));
 }
 
 fn append(body: &mut Vec<u8>, answer: &impl Serialize) {
-    serde_json::to_writer(body, answer).expect("the keys of its maps are strings or numbers");
+    serde_json::to_writer(Spending(body), answer).expect("the keys of its maps are strings or numbers");
+}
+
+struct Spending<'b>(&'b mut Vec<u8>);
+
+impl std::io::Write for Spending<'_> {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        queen_coop::append(self.0, bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
 }

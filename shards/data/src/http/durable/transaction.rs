@@ -6,10 +6,11 @@
 
 use std::{borrow::Cow, collections::HashMap, rc::Rc, sync::Arc};
 
+use queen_coop as coop;
 use queen_ids::TenantId;
 use queen_model::{
     id::Uuid,
-    request::{AckRefusal, AckRequest, Failure, Request},
+    request::{AckRefusal, AckRequest, Failure, Pushed, Request},
     row::QUEUE_MODE,
     transaction::{Committed, Receipt, Rollback, TransactionOutcome, TransactionRequest},
 };
@@ -89,11 +90,15 @@ impl Edge {
                 Step::Ack(_, ack) => ack.status.as_deref(),
                 Step::Push(_) => None,
             }));
-            let receipt = is_sent_once(&transaction).then(|| receipt(call.tenant, call.request.body));
-            plan(call.tenant, call.producer(), transaction, receipt, self.node.config.json_depth_max)
+            let (tenant, body, producer) = (call.tenant, call.request.body, call.producer());
+            let depth_max = self.node.config.json_depth_max;
+            coop::pausable(|| {
+                let receipt = is_sent_once(&transaction).then(|| receipt(tenant, body));
+                plan(tenant, producer, transaction, receipt, depth_max)
+            })
         });
         let planned = planned.map_err(|fault| refusal(new_id(), &fault));
-        let (mut request, mut plan) = match planned.and_then(|planned| self.check_switches(planned)) {
+        let (mut request, plan) = match planned.and_then(|planned| self.check_switches(planned)) {
             Ok(planned) => planned,
             Err(refusal) => {
                 out.reply(&call.frame, &refusal);
@@ -103,7 +108,6 @@ impl Edge {
         if !request.pushes.is_empty() && self.grants.is_push_maintenance() {
             return Err(ApiError::maintenance());
         }
-        plan.timers.keep(memory);
         if plan.timers.has_schedules() {
             self.charge_schedules(&mut request, call)?;
         } else {
@@ -119,11 +123,12 @@ impl Edge {
         if self.must_confirm(&plan.timers) {
             let edge = Rc::clone(self);
             return lock_break.attach(Ok(call.respond_with(async move {
+                let _memory = memory;
                 let outcome = edge.confirm_and_commit(request, &plan.timers).await;
                 Ok(outcome.map_or_else(|refusal| of_timers(plan.id, &refusal), |outcome| plan.reply(&outcome, &edge)))
             })));
         }
-        let plan = Plan::Transaction(Box::new(plan));
+        let plan = Plan::Transaction { plan: Box::new(plan), _timers_memory: memory };
         lock_break.attach(self.serve_from_store(call, Request::Transaction(Box::new(request)), plan))
     }
 
@@ -152,7 +157,10 @@ fn is_sent_once(transaction: &Transaction<'_>) -> bool {
 fn receipt(tenant: TenantId, body: &[u8]) -> Receipt {
     let mut digest = Context::new(&SHA256);
     digest.update(&tenant.0);
-    digest.update(body);
+    for step in body.chunks(coop::STEP_BYTES) {
+        digest.update(step);
+        coop::spend_bytes(step.len());
+    }
     Uuid(*digest.finish().as_ref().first_chunk().expect("a digest has 32 bytes"))
 }
 
@@ -188,6 +196,7 @@ fn plan(
     let (mut acks, mut by_group, mut ack_ids) = (Vec::new(), HashMap::new(), Vec::new());
     let mut steps = Vec::with_capacity(transaction.steps.len());
     for step in transaction.steps {
+        coop::spend_bytes(size_of_val(&step));
         steps.push(match step {
             Step::Push(_) => PlannedStep::Push,
             Step::Ack(group, ack) => {
@@ -279,8 +288,8 @@ impl TransactionPlan {
         edge.metrics.transaction(matches!(outcome, TransactionOutcome::Committed(_)));
         match outcome {
             TransactionOutcome::Committed(committed) => {
-                let queued =
-                    self.pushes.results(&committed.pushes).flatten().filter(|message| !message.is_duplicate).count();
+                let pushed = committed.pushes.iter().flat_map(|part| &part.messages);
+                let queued = pushed.filter(|message| matches!(message, Pushed::Queued { .. })).count();
                 edge.metrics.durable_pushed(queued as u64);
                 edge.metrics.durable_acked(committed.acks.iter().map(|acks| acks.len() as u64).sum());
                 self.keys.count(&committed.keys, &edge.metrics.keys);
@@ -411,7 +420,7 @@ mod tests {
     use queen_model::{
         id::message_id,
         key::{KeyRefusal, KeyResult, Written},
-        request::{AckSuccess, Acked, PushPartResult, Pushed},
+        request::{AckSuccess, Acked, PushPartResult},
     };
 
     use super::*;

@@ -5,6 +5,7 @@
 
 use std::rc::Rc;
 
+use queen_coop as coop;
 use queen_wire::body::{ExchangeBody, Span, parse_exchange};
 
 use super::{
@@ -45,6 +46,7 @@ impl Edge {
         });
         let pushes = body.pushes.map(|pushes| {
             let push = |push: queen_wire::body::ExchangePush<'_>| {
+                coop::pausable(|| coop::spend(1));
                 let spans = &spans[push.spans];
                 if spans.is_empty() {
                     return Part::Done(Outcome::Pushed(0));

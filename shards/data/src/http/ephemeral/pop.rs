@@ -18,6 +18,7 @@ use crate::{
         claim::DeliveryClaim,
         engine::check_not_inbox,
         error::ApiError,
+        outlet::ImmediateDelivery,
         pending::{EngineWait, Operation, Outcome},
         protocol::PopAsk,
         waiters::{IMMEDIATE, WaiterPosition},
@@ -79,6 +80,15 @@ impl Edge {
         out: &mut ResponseBuffer,
     ) -> Result<HandlerOutcome, ApiError> {
         match self.pop_here(call.now_ms, pop, IMMEDIATE)? {
+            Popped::Delivered if self.outlet.immediate().borrow().large.is_some() => {
+                let (work, frame) = (Operation::Ended(Some(self.take_immediate())).into(), call.frame.clone());
+                return Ok(HandlerOutcome::Pending(PendingResponse {
+                    work,
+                    frame,
+                    waits: WaitKind::No,
+                    queue: pop.queue.into(),
+                }));
+            }
             Popped::Delivered => {
                 let mut immediate = self.outlet.immediate().borrow_mut();
                 let claimed = immediate.claim.take().map(DeliveryClaim::ThisShard);
@@ -94,13 +104,15 @@ impl Edge {
     /// Pops without waiting. The messages are in memory of their own, so the caller can keep them.
     pub(super) fn pop_now(&self, call: &Call<'_>, pop: Pop<'_>) -> Result<Outcome, ApiError> {
         let outcome = self.pop_here(call.now_ms, pop, IMMEDIATE)?;
-        if outcome != Popped::Delivered {
-            return Ok(Outcome::nothing());
+        Ok(if outcome == Popped::Delivered { self.take_immediate() } else { Outcome::nothing() })
+    }
+
+    fn take_immediate(&self) -> Outcome {
+        let ImmediateDelivery { messages, claim, large } = self.outlet.immediate().take();
+        match large {
+            Some(popped) => Outcome::popped_here(popped, self),
+            None => Outcome::popped(messages, claim.map(DeliveryClaim::ThisShard), self),
         }
-        let mut immediate = self.outlet.immediate().borrow_mut();
-        let (messages, claim) = (std::mem::take(&mut immediate.messages), immediate.claim.take());
-        drop(immediate);
-        Ok(Outcome::popped(messages, claim.map(DeliveryClaim::ThisShard), self))
     }
 
     fn pop_or_park(self: &Rc<Self>, call: &Call<'_>, pop: Pop<'_>) -> Result<Operation, ApiError> {

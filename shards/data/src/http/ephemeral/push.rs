@@ -2,6 +2,8 @@
 
 use std::rc::Rc;
 
+use queen_coop as coop;
+use queen_ephemeral::{SharedPayloads, inbox};
 use queen_ids::QueueKey;
 use queen_wire::{
     body::{ITEMS_MAX, PushBody, Span, parse_push},
@@ -10,12 +12,12 @@ use queen_wire::{
 
 use super::{Call, HandlerOutcome};
 use crate::{
-    http::{Edge, connection::ResponseBuffer},
+    http::{Edge, admission::Caller, connection::ResponseBuffer},
     peers::Owner,
     shard::{
         error::{ApiError, Code},
         pending::Operation,
-        protocol::PushAsk,
+        protocol::{Ask, PushAsk, SharedPush},
     },
 };
 
@@ -65,10 +67,33 @@ impl Edge {
         spans: &[Span],
     ) -> Result<PushProgress, ApiError> {
         let body = call.request.body;
-        self.take_rate(call, spans.len() as u64)?;
         let payloads = spans.iter().map(|span| &body[span.start as usize..span.end as usize]);
+        let is_large = spans
+            .first()
+            .zip(spans.last())
+            .is_some_and(|(first, last)| (last.end - first.start) as usize > coop::STEP_BYTES);
+        let is_shared = is_large
+            && !inbox::is_inbox(&push.queue)
+            && self.owner_of(call.tenant, &push.queue, &push.partition) == Owner::Local;
+        let shared = if is_shared { coop::pausable(|| SharedPayloads::copy(payloads.clone())) } else { None };
+        if body.len() > coop::STEP_BYTES {
+            // The request may have paused since it was admitted.
+            self.check_ephemeral(call.tenant, Caller { identity: call.identity.clone() }.is_operator())?;
+        }
+        self.take_rate(call, spans.len() as u64)?;
         let owner = self.owner_of(call.tenant, &push.queue, &push.partition);
         let shard = self.owner(call.tenant, &push.queue);
+        if let (Some(shared), Owner::Local) = (shared, &owner) {
+            let key = QueueKey { tenant: call.tenant, queue: push.queue.to_string() };
+            let ask = SharedPush { key, partition: push.partition.into_owned(), payloads: shared };
+            let progress = if shard == self.id() {
+                PushProgress::Done(self.push_shared_here(&ask)?)
+            } else {
+                PushProgress::Forwarded(Operation::Asked(self.ask(shard, Ask::PushShared(Box::new(ask)))?))
+            };
+            self.rembus.pushed(call.tenant, &push.queue, payloads);
+            return Ok(progress);
+        }
         if shard == self.id() && owner == Owner::Local {
             self.push_here(call.now_ms, call.tenant, &push.queue, &push.partition, payloads.clone())?;
             self.rembus.pushed(call.tenant, &push.queue, payloads);
@@ -77,12 +102,12 @@ impl Edge {
         self.rembus.pushed(call.tenant, &push.queue, payloads.clone());
         // The request is in a buffer that connections share, so its payloads are copied for the owner.
         let mut bytes = Vec::with_capacity(payloads.clone().map(<[u8]>::len).sum());
-        let ends = payloads
-            .map(|payload| {
-                bytes.extend_from_slice(payload);
-                bytes.len()
-            })
-            .collect();
+        let copy = |payload| {
+            coop::append(&mut bytes, payload);
+            bytes.len()
+        };
+        // If the partition moves during a pause, its old owner refuses the push.
+        let ends = coop::pausable(|| payloads.map(copy).collect());
         let key = QueueKey { tenant: call.tenant, queue: push.queue.into_owned() };
         let ask = PushAsk { key, partition: push.partition.into_owned(), bytes, ends, reply_to: None };
         self.route_push(owner, Box::new(ask)).map(PushProgress::Forwarded)

@@ -37,23 +37,27 @@ impl Edge {
             if is_cluster_wide {
                 let _turn = edge.serial.cluster_reports.turn().await;
                 let all = edge.cluster_listing(tenant, selection).await?;
-                return Ok(Reply::object(200, |body| {
+                return Ok(Reply::list(all.sum.rows.len(), |body| {
                     append_listing(body, &all.sum);
                     member(body, "more").boolean(all.sum.is_more);
                     append_members(body, &all);
-                }));
+                })
+                .await);
             }
             let _turn = edge.serial.queue_reports.turn().await;
             let is_capped = selection.limit > rows_max;
             selection.limit = selection.limit.min(rows_max);
             let listing = edge.list_here(tenant, selection).await?;
-            Ok(Reply::object(200, |body| {
+            let node = edge.node_id();
+            Ok(Reply::list(listing.rows.len(), |body| {
                 append_listing(body, &listing);
                 if is_capped && listing.is_more {
                     member(body, "more").boolean(true);
                 }
-                append_node(body, edge.node_id());
-            }))
+                append_node(body, node);
+                queen_coop::drop_all(listing.rows);
+            })
+            .await)
         }))
     }
 
@@ -67,20 +71,23 @@ impl Edge {
             if is_cluster_wide {
                 let _turn = edge.serial.cluster_reports.turn().await;
                 let all = edge.cluster_depth(&ask).await?;
-                return Ok(Reply::object(200, |body| {
+                return Ok(Reply::list(all.sum.partitions.len(), |body| {
                     append_depth(body, &ask, &all.sum);
                     append_members(body, &all);
-                }));
+                })
+                .await);
             }
             let _turn = edge.serial.queue_reports.turn().await;
             let share = edge.depth_of(&ask).await?.ok_or_else(|| {
                 let message = format!("No ephemeral queue {} on this node", ask.key.queue);
                 ApiError::new(Code::EphemeralQueueNotFound, message)
             })?;
-            Ok(Reply::object(200, |body| {
+            let node = edge.node_id();
+            Ok(Reply::list(share.partitions.len(), |body| {
                 append_depth(body, &ask, &share);
-                append_node(body, edge.node_id());
-            }))
+                append_node(body, node);
+            })
+            .await)
         }))
     }
 }

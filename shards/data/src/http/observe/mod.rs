@@ -7,6 +7,7 @@
 mod analytics;
 mod json;
 mod live;
+mod long_polls;
 mod mesh;
 mod parts;
 mod probes;
@@ -99,7 +100,11 @@ impl Edge {
         if !shows_names {
             store.backlogs = Arc::new(store.backlogs.without_names());
         }
-        let page = prometheus::render(&self.node, &shards, &mesh, &store, &transactions, &parts);
+        let node = &self.node;
+        let page = queen_runtime::sliced(usize::MAX, || {
+            prometheus::render(node, &shards, &mesh, &store, &transactions, &parts)
+        })
+        .await;
         let mut reply = Reply::json(200, page.into_bytes());
         reply.content_type = ContentType::Prometheus;
         Ok(reply)

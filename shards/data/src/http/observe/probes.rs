@@ -8,6 +8,7 @@ use crate::{
         Edge,
         connection::ResponseBuffer,
         dispatch::{Call, HandlerOutcome},
+        reply::Reply,
     },
     shard::{
         error::{ApiError, Code},
@@ -95,10 +96,11 @@ fn answer(
     state: &str,
     append: impl FnOnce(&mut Vec<u8>),
 ) -> HandlerOutcome {
-    out.object(&call.frame, status, |body| {
+    let reply = Reply::object(status, |body| {
         member(body, "status").plain(state);
         append(body);
     });
+    out.reply(&call.frame, &reply);
     HandlerOutcome::Done
 }
 

@@ -14,7 +14,7 @@ use queen_listener::kafka::KafkaObservation;
 use queen_rembus::router::Load;
 use queen_wire::kafka::Api;
 
-use super::{parts::PartsReport, process, queues, transactions::TransactionReport};
+use super::{long_polls, parts::PartsReport, process, queues, transactions::TransactionReport};
 use crate::{
     http::routes::Route,
     shard::{
@@ -36,6 +36,7 @@ impl Page {
     }
 
     pub(super) fn sample(&mut self, name: &str, labels: &[(&str, &dyn Display)], value: impl Display) {
+        queen_coop::spend(1);
         self.text.push_str(name);
         for (index, (label, text)) in labels.iter().enumerate() {
             self.text.push(if index == 0 { '{' } else { ',' });
@@ -104,6 +105,7 @@ pub(super) fn render(
     mesh_families(&mut page, mesh);
     shard_families(&mut page, shards);
     busy_times(&mut page, node);
+    long_polls::write_families(&mut page);
     lane_families(&mut page, shards);
     request_durations(&mut page, shards);
     page.text
@@ -570,14 +572,14 @@ fn shard_families(page: &mut Page, shards: &[Observation]) {
     page.per_shard(
         "queen_shard_executor_stalls_total",
         "counter",
-        "Requests that blocked their shard for more than 5 ms.",
+        "Times that a task took 5 ms of the shard's CPU without yielding.",
         shards,
         |s| s.counters.stalls,
     );
     page.per_shard(
         "queen_shard_executor_longest_stall_seconds",
         "gauge",
-        "The longest time that a request has blocked its shard.",
+        "The longest of the shard's stalls.",
         shards,
         |s| s.counters.longest_turn_us as f64 / 1e6,
     );

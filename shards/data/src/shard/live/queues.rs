@@ -12,13 +12,11 @@ use queen_contracts::{
     pace::Pace,
     ranking::{GroupLag, LISTED_MAX, QueueKind, QueueLag, Ranking},
 };
+use queen_coop::BUDGET_UNITS;
 use queen_ephemeral::{BacklogScan, CountedQueue, Waiting};
 use queen_runtime as rt;
 
 use crate::shard::Shard;
-
-/// The queues, partitions and cursors that a scan looks at before other tasks may run. That takes some 100 µs.
-const STEPS_PER_TURN: usize = 400;
 
 /// The scans of all shards together take one part in this many of a core.
 const SCAN_SHARE: u32 = 1000;
@@ -57,7 +55,7 @@ impl Shard {
         let mut took = Duration::ZERO;
         loop {
             let before = rt::cpu_time();
-            let is_complete = self.engine.borrow_mut().continue_backlog_scan(&mut scan, STEPS_PER_TURN);
+            let is_complete = self.engine.borrow_mut().continue_backlog_scan(&mut scan, BUDGET_UNITS);
             took += rt::cpu_time().saturating_sub(before);
             if is_complete {
                 // Processor time has no waits in it.
@@ -65,7 +63,8 @@ impl Shard {
                 pace.charge(took, Instant::now());
                 return scan.into_queues();
             }
-            rt::yield_now().await;
+            queen_coop::spend(BUDGET_UNITS);
+            rt::yield_if_spent().await;
         }
     }
 

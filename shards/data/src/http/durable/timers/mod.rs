@@ -10,6 +10,7 @@ use std::{rc::Rc, sync::Arc};
 
 use queen_contracts::{DurableUsage, Feature};
 use queen_ids::TenantId;
+use queen_listener::net::requests::Reservation;
 use queen_model::{
     kafka::request::{TopicRequest, TopicWait},
     request::{Answer, Failure, Request},
@@ -44,6 +45,7 @@ pub(super) struct TimersPlan {
     ops: PlannedTimers,
     /// Whether the response is the result of the only operation, and not a list.
     is_single: bool,
+    _memory: Reservation,
 }
 
 /// Why operations on timers are not served.
@@ -120,12 +122,12 @@ impl Edge {
         let parsed = parsed.map_err(|fault| TimerRefusal::from(&fault))?;
         let memory =
             PlannedTimers::reserve(&parsed, call.request.body, &self.requests).map_err(TimerRefusal::failed)?;
-        let planned = PlannedTimers::new(parsed, call.producer(), call.depth_max());
-        let (ops, mut planned) = planned.map_err(|fault| TimerRefusal::from(&fault))?;
-        planned.keep(Some(memory));
+        let (producer, depth_max) = (call.producer(), call.depth_max());
+        let planned = queen_coop::pausable(|| PlannedTimers::new(parsed, producer, depth_max));
+        let (ops, planned) = planned.map_err(|fault| TimerRefusal::from(&fault))?;
         request.timers.ops = ops;
         self.check_timers_switch(&planned)?;
-        Ok((request, TimersPlan { ops: planned, is_single }))
+        Ok((request, TimersPlan { ops: planned, is_single, _memory: memory }))
     }
 
     /// Refuses schedules while an operator has switched them off. A cancel is never refused.

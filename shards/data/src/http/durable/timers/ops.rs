@@ -30,8 +30,6 @@ pub(in crate::http::durable) struct PlannedTimers {
     has_schedules: bool,
     /// The queues for which the client has encrypted a payload.
     encrypted_for: Vec<Arc<str>>,
-    /// The room of the unpacked payloads.
-    memory: Option<Reservation>,
 }
 
 impl PlannedTimers {
@@ -84,11 +82,6 @@ impl PlannedTimers {
         let bytes = parsed.iter().map(bytes_of).sum::<usize>().min(UNPACKED_BYTES_MAX);
         let bytes = bytes.min(budget.bytes_max_beside(body.len()));
         memory.try_resize(bytes).then_some(memory).ok_or_else(ApiError::buffered)
-    }
-
-    /// Keeps that room until the request is answered.
-    pub(in crate::http::durable) fn keep(&mut self, memory: Option<Reservation>) {
-        self.memory = memory;
     }
 
     pub(in crate::http::durable) fn has_schedules(&self) -> bool {

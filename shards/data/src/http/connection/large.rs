@@ -1,0 +1,51 @@
+//! Requests and responses that are too large for one poll. The same code serves them, but [in slices](rt::sliced_in_parts),
+//! and with a response buffer of their own, because other connections use the shard's during the pauses.
+
+use std::{future::poll_fn, task::Poll};
+
+use queen_coop as coop;
+use queen_runtime as rt;
+
+use super::{Abort, Connection, ResponseBuffer};
+use crate::http::routes::{RouteMatch, resolve};
+
+impl Connection {
+    /// Serves the complete requests in the connection's own buffer, or makes room there for the rest of one.
+    pub(super) async fn serve_large(&mut self) -> Result<(), Abort> {
+        self.take_turns_as_sender();
+        self.in_slices(|this, out| {
+            if let Some(capacity) = this.input.next_capacity() {
+                if !this.input.reserve(capacity, &this.edge.limits) {
+                    return this.refuse(out);
+                }
+                let bytes = &mut this.input.bytes;
+                coop::pausable(|| coop::grow(bytes, capacity));
+            }
+            this.serve_input(out);
+        })
+        .await
+    }
+
+    /// Runs `respond` as bulk work, and sends what it has written.
+    pub(super) async fn in_slices(
+        &mut self,
+        respond: impl FnOnce(&mut Self, &mut ResponseBuffer),
+    ) -> Result<(), Abort> {
+        let mut out = ResponseBuffer::default();
+        rt::sliced_in_parts(usize::MAX, || respond(self, &mut out)).await;
+        self.edge.out.borrow_mut().count_refusals_of(&out);
+        poll_fn(|cx| Poll::Ready(self.send(cx, &mut out))).await
+    }
+
+    /// Finds the tenant before the request waits for its turn. Behind a proxy it may differ from that of the one before.
+    fn take_turns_as_sender(&self) {
+        if let Some(request) = self.input.decoder.head(&self.input.bytes)
+            && let RouteMatch::Route { route, .. } = resolve(request.method, request.path)
+            && let Ok(caller) = self.edge.caller_of(&request, route)
+            && let Ok(tenant) = self.edge.tenant_of(&caller, route, &request)
+        {
+            rt::name_task(route.name());
+            rt::set_tenant(tenant.turn_key());
+        }
+    }
+}

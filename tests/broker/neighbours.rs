@@ -1,0 +1,112 @@
+//! No request holds its shard, however large it is. The broker counts the work of each poll, so these tests need no clock.
+
+use std::thread;
+
+use serde_json::{Value, json};
+
+use crate::common::{Broker, Connection, cpus, request};
+
+/// Three budgets: a poll may begin its last step, such as a write of 256 KiB, when its budget is nearly spent.
+const POLL_UNITS_MAX: u64 = 600;
+
+const PUSH: &str = "/api/v1/ephemeral/push";
+
+fn start(shards: usize) -> (Broker, Connection) {
+    let broker = Broker::start(&[("QUEEN_DATA_CPUS", &cpus(shards))]);
+    let client = broker.connect();
+    (broker, client)
+}
+
+#[track_caller]
+fn assert_polls_were_short(client: &mut Connection) {
+    let page = client.get("/metrics/prometheus");
+    assert!(page.text().contains("# TYPE queen_task_largest_poll_units"));
+    for line in page.text().lines().filter(|line| line.starts_with("queen_task_largest_poll_units{")) {
+        let units: u64 = line.rsplit(' ').next().and_then(|units| units.parse().ok()).expect(line);
+        assert!(units <= POLL_UNITS_MAX, "{line}");
+    }
+}
+
+fn texts(count: usize, bytes: usize) -> Vec<Value> {
+    (0..count).map(|n| json!(format!("{n}{}", "é".repeat(bytes / 2)))).collect()
+}
+
+/// One member of each object in a list.
+fn column(list: &Value, name: &str) -> Vec<Value> {
+    list.as_array().expect("a list").iter().map(|row| row[name].clone()).collect()
+}
+
+/// Pushes the payloads and pops them again. Returns their ids.
+fn pass_through(client: &mut Connection, queue: &str, payloads: &[Value]) -> Vec<Value> {
+    let messages = Vec::from_iter(payloads.iter().map(|payload| json!({"payload": payload})));
+    assert_eq!(client.post(PUSH, json!({"queue": queue, "messages": messages}).to_string()).status, 201);
+    let popped = client.get(&format!("/api/v1/ephemeral/pop?queue={queue}&batch=10000")).json();
+    assert!(column(&popped["messages"], "payload") == payloads);
+    column(&popped["messages"], "id")
+}
+
+#[test]
+fn ephemeral_batches_and_documents_pass_in_slices_on_any_shard() {
+    let (_broker, mut client) = start(2);
+    for queue in ["a", "b", "c", "d"] {
+        pass_through(&mut client, queue, &texts(4_000, 256));
+        pass_through(&mut client, queue, &texts(1, 2 << 20));
+    }
+    pass_through(&mut client, "dense", &[json!(vec![[1, 2]; 200_000])]);
+    assert_polls_were_short(&mut client);
+}
+
+#[test]
+fn many_acks_are_applied_in_slices() {
+    let (_broker, mut client) = start(1);
+    let acks = Vec::from_iter(pass_through(&mut client, "q", &texts(10_000, 2)).iter().map(|id| json!({"id": id})));
+    let acked = client.post("/api/v1/ephemeral/ack", json!({"queue": "q", "acks": acks}).to_string()).json();
+    assert!(column(&acked["results"], "outcome") == vec!["acked"; 10_000]);
+    assert_polls_were_short(&mut client);
+}
+
+#[test]
+fn pipelined_requests_and_the_list_of_their_queues_take_turns() {
+    let (_broker, mut client) = start(1);
+    for thousand in 0..3 {
+        let body = |n| json!({"queue": format!("q{thousand}-{n}"), "messages": [{"payload": n}]}).to_string();
+        client.send(Vec::from_iter((0..1_000).flat_map(|n| request("POST", PUSH, &[], body(n).as_bytes()))));
+        (0..1_000).for_each(|_| assert_eq!(client.response().status, 201));
+    }
+    assert_eq!(client.get("/api/v1/ephemeral/queues").json()["count"], 3_000);
+    assert_polls_were_short(&mut client);
+}
+
+#[test]
+fn a_chunked_body_is_put_together_in_slices() {
+    let (_broker, mut client) = start(1);
+    let body = json!({"queue": "q", "messages": [{"payload": "x".repeat(4 << 20)}]}).to_string();
+    client.send(format!("POST {PUSH} HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n"));
+    client.send(format!("{:x}\r\n{body}\r\n0\r\n\r\n", body.len()));
+    assert_eq!(client.response().status, 201);
+    assert_polls_were_short(&mut client);
+}
+
+#[test]
+fn durable_pushes_transactions_and_pops_are_parsed_and_rendered_in_slices() {
+    let (_broker, mut client) = start(1);
+    let payloads = texts(4_000, 256);
+    let items = Vec::from_iter(payloads.iter().map(|payload| json!({"queue": "q", "payload": payload})));
+    assert_eq!(client.post("/api/v1/push", json!({"items": items}).to_string()).status, 201);
+    let transaction = json!({"operations": [{"type": "push", "items": items}]});
+    assert_eq!(client.post("/api/v1/transaction", transaction.to_string()).json()["success"], true);
+    let popped = client.get("/api/v1/pop/queue/q?batch=8000&autoAck=true").json();
+    assert!(column(&popped["messages"], "data") == [&payloads[..], &payloads[..]].concat());
+    assert_polls_were_short(&mut client);
+}
+
+#[test]
+fn clients_that_pause_everywhere_get_their_own_messages() {
+    let broker = Broker::start(&[("QUEEN_TEST_BUDGET", "1")]);
+    thread::scope(|scope| {
+        for (n, count) in [1, 2, 10, 300, 400, 500].into_iter().enumerate() {
+            let (mut client, payloads) = (broker.connect(), texts(count, 300 + 2 * n));
+            scope.spawn(move || (0..5).for_each(|_| drop(pass_through(&mut client, &format!("q{n}"), &payloads))));
+        }
+    });
+}
