@@ -59,6 +59,13 @@ impl Input {
         PASSES * bytes.div_ceil(coop::UNIT_BYTES) > rt::budget_units()
     }
 
+    /// The most to read next. The start of another request would not fit the buffer of a large one, which would have to move.
+    pub(super) fn wanted_bytes(&self) -> usize {
+        let declared =
+            self.decoder.declared_bytes().filter(|declared| *declared > self.bytes.len().max(coop::STEP_BYTES));
+        declared.map_or(usize::MAX, |declared| declared - self.bytes.len())
+    }
+
     /// What the buffer should grow to before the next read, if moving it takes more than one poll.
     pub(super) fn next_capacity(&self) -> Option<usize> {
         let (bytes, capacity) = (self.bytes.len(), self.bytes.capacity());

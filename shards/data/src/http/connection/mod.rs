@@ -208,8 +208,9 @@ impl Connection {
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Abort>> {
         let edge = Rc::clone(&self.edge);
         let mut scratch = edge.scratch.borrow_mut();
+        let wanted = self.input.wanted_bytes().min(scratch.len());
         let resumed = self.timing.before_read();
-        let read = ready!(self.stream.poll_read(cx, &mut scratch));
+        let read = ready!(self.stream.poll_read(cx, &mut scratch[..wanted]));
         if let Some(resumed) = resumed {
             self.timing.continued(&edge.slow, &self.stream, resumed);
         }
