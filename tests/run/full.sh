@@ -2,7 +2,7 @@
 # The long forms: ./test --full. Each part is a function `full_NAME`, and most run the profile `quick`, which is optimised.
 
 readonly FULL_PARTS=(
-    long simulation fuzz client kill cuts standby upgrade storage tier spool encryption timers engine cluster faults crowd
+    long pauses simulation fuzz client kill cuts standby upgrade storage tier spool encryption timers engine cluster faults crowd
     api answers operator page boards package rembus glommio kafka
 )
 
@@ -20,12 +20,13 @@ readonly NOT_ON_GLOMMIO=(
     "python facade/test_kafka_facade_process.py::test_an_executor_is_pinned_to_each_named_core_and_no_file_is_written[epoll]: needs epoll"
     "python operator/test_slow.py::test_a_busy_loop_on_a_data_core_shows_as_kernel: glommio does not tell when it polls"
     "python operator/test_slow.py::test_the_time_before_a_sleeping_shard_gets_its_core_shows_as_kernel: the same"
-    "python operator/test_slow.py::test_a_body_of_64_mib_shows_as_work_and_its_victim_as_turn: the same"
+    "python operator/test_slow.py::test_a_request_behind_a_large_one_on_its_connection_shows_as_turn: the same"
 )
 
 list_parts() {
     cat <<'LIST'
 long        the Rust tests of --all with their long sizes, counts and numbers of seeds (twenty minutes)
+pauses      the end-to-end tests in Rust and kills under load, with brokers that pause wherever they can (ten minutes)
 simulation  50 million operations of the ephemeral engine against its model, 10,000 simulated runs each of one, two and
             four brokers over one store, 500 of timers and of compaction, 50 million steps of Kafka's transactions, 1,000
             runs of maintenance under faults, and 1,600 runs of clusters (within an hour)
@@ -101,6 +102,13 @@ full_long() {
         rust_jobs basic
         end_jobs
     )
+}
+
+full_pauses() {
+    build_all
+    QUEEN_TEST_BUDGET=1 QUEEN_TEST_LONG=0 cargo test --workspace --profile quick --test broker
+    QUEEN_TEST_BUDGET=1 durability kill --store sqlite --rounds 10
+    QUEEN_TEST_BUDGET=1 durability kill --store postgres --rounds 10
 }
 
 full_simulation() {

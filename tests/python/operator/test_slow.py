@@ -197,19 +197,32 @@ def test_the_time_before_a_sleeping_shard_gets_its_core_shows_as_kernel(start, d
 
 # A thread that shares its core with two others all the time spends more time without it than at work.
 @pytest.mark.parametrize("cause", ["cause_beside_kernel", pytest.param("cause", marks=pytest.mark.full)])
-def test_a_body_of_64_mib_shows_as_work_and_its_victim_as_turn(start, cause):
+def test_a_body_of_64_mib_shows_as_work(start, cause):
     node, body = start(), large_message()
-    with connect(node) as sender, connect(node) as victim:
+    with connect(node) as sender:
 
         def push():
             # Whether the queue takes a message of this size does not matter: it is checked first.
             sender.request("POST", PUSH, body)
             sender.getresponse().read()
 
-        with running(lambda: call(victim, "POST", PUSH, message("victim"))):
-            large = listed(node, push, route="push", queue="large", bytes=64 << 20, **{cause: "work"})
-            assert large["partsUs"]["work"] > 5_000
-            listed(node, push, large["partsUs"]["work"] / 20, route="push", queue="victim", **{cause: "turn"})
+        large = listed(node, push, route="push", queue="large", bytes=64 << 20, **{cause: "work"})
+        assert large["partsUs"]["work"] > 5_000
+
+
+def test_a_request_behind_a_large_one_on_its_connection_shows_as_turn(start):
+    node, body = start(), message("victim")
+    pop = b"GET /api/v1/ephemeral/pop?queue=large&autoAck=true HTTP/1.1\r\nhost: localhost\r\n\r\n"
+    head = f"POST {PUSH} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-length: {len(body)}\r\n\r\n"
+
+    def pipeline():
+        with connect(node) as client:
+            call(client, "POST", PUSH, message("large", b'"%s"' % (b"x" * (12 << 20))))
+            client.sock.sendall(pop + head.encode() + body)
+            while client.sock.recv(1 << 20):
+                pass
+
+    listed(node, pipeline, route="push", queue="victim", cause="turn")
 
 
 def test_a_body_that_trickles_shows_as_socket(start):
