@@ -248,18 +248,24 @@ PUSH = ("push", "--connections", "16", "--size", "256")
 CONTESTS = (
     *map(by_push_and_pop, (1, 8, 64)),
     *map(by_the_verbs, (1, 8, 64)),
+    dataclasses.replace(
+        by_the_verbs(8),
+        name="verbs-open",
+        title="open loop at 5,000 per second, request and reply by request and exchange, 8 pairs",
+        pace=("--rate", "5000"),
+    ),
     Contest(
         "push",
         "push of one message of 256 bytes, 16 connections",
         PUSH,
-        (queen(), Side("queen-engine", "queen-engine"), Side("floor", "floor")),
+        (queen(), Side("redis", "redis"), Side("queen-engine", "queen-engine"), Side("floor", "floor")),
         (Limit("cpu_us", 0.45, "queen-engine"), Limit("cpu_us", 1.3, "floor")),
     ),
     Contest(
         "batches",
         "push and drain in batches of 100 messages of 256 bytes, 4 connections each",
         ("push-pop", "--connections", "4", "--batch", "100", "--size", "256"),
-        (queen(), Side("queen-engine", "queen-engine")),
+        (queen(), Side("redis", "redis"), Side("queen-engine", "queen-engine")),
         (Limit("cpu_us", 1 / 3, "queen-engine"),),
     ),
     rembus_calls(1, Limit("p50", 1.3, "request")),
