@@ -1,0 +1,30 @@
+"""Turns results into the page, its charts and the README's figures."""
+
+import re
+
+from ..children import Failed
+from .chart import bar_chart
+from .results import Results
+from .sections import SECTIONS, Chart, headline
+
+NOTICE = "<!-- perf/report writes this page. Its text is in perf/lib/page/sections.py. -->"
+# The table that follows this line of the README is replaced.
+README_MARK = "<!-- perf/report writes this table. -->\n"
+
+
+def files(results: Results, readme: str) -> dict[str, str]:
+    """The text of each file, by its path in the repository."""
+    texts, blocks = {}, []
+    for section in SECTIONS:
+        for block in section(results):
+            if isinstance(block, Chart):
+                texts[f"docs/images/{block.name}.svg"] = bar_chart(block.title, block.panels)
+                blocks.append(f"![{block.title}](images/{block.name}.svg)")
+            else:
+                blocks.append(re.sub(r"(?m)^    ", "", block).strip())
+    texts["docs/performance.md"] = "\n\n".join([*blocks, NOTICE]) + "\n"
+    old_table = re.escape(README_MARK) + r"(\|.*\n)*"
+    texts["README.md"], marks = re.subn(old_table, lambda _: f"{README_MARK}{headline(results)}\n", readme)
+    if marks != 1:
+        raise Failed(f"README.md must have this line once, above its figures: {README_MARK.strip()}")
+    return texts

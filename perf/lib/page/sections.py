@@ -1,0 +1,322 @@
+"""The text of docs/performance.md. A sentence either holds whatever is measured, or is derived from the results."""
+
+import dataclasses
+import re
+from collections.abc import Iterator, Mapping, Sequence
+
+from .chart import Panel
+from .figures import Figure, Unit, factor, megabytes, micros, millis, number, seconds, size, table
+from .results import Results
+
+
+@dataclasses.dataclass(frozen=True)
+class Chart:
+    # Of its file in docs/images.
+    name: str
+    title: str
+    panels: Sequence[Panel]
+
+
+Blocks = Iterator["str | Chart"]
+
+RATE, CPU = "rate_per_s", "cpu_us"
+# The metrics of perf/compare that are not in microseconds.
+UNITS: dict[str, Unit] = {RATE: number, "peak_bytes": size, "bytes_each": size}
+COLUMNS = {"per second": RATE, "median": "p50", "p99": "p99", "CPU for each": CPU}
+# The scripts' names of the sides, by the page's.
+NATS = {"Queen": "queen", "NATS": "nats"}
+REDIS = {"Queen": "queen", "Redis": "redis"}
+KAFKA = {
+    "Queen, SQLite": "queen-sqlite",
+    "Queen, PostgreSQL": "queen-postgres",
+    "Kafka with syncs": "kafka-fsync",
+    "Queen, write caching": "cached-sqlite",
+    "Kafka, defaults": "kafka",
+}
+
+
+def cell(results: Results, contest: str, side: str, metric: str) -> str:
+    return results.contest(contest, side, metric).text(UNITS.get(metric, micros))
+
+
+def side_rows(results: Results, loads: Mapping[str, str], sides: Mapping[str, str]) -> Iterator[list[str]]:
+    """A row of `COLUMNS` for each side of each contest."""
+    for load, contest in loads.items():
+        for name, side in sides.items():
+            yield [f"{load}: {name}", *(cell(results, contest, side, metric) for metric in COLUMNS.values())]
+
+
+def version(results: Results, part: str, peer: str) -> str:
+    return str(re.findall(r"\d+\.\d+\.\d+", results.parts[part]["peers"][peer])[0])
+
+
+def batch_rates(results: Results) -> list[Figure]:
+    """The records per second of Queen on SQLite, of Kafka with syncs, and of Kafka with its defaults."""
+    return [results.kafka("produce-1k", side, "records_per_s") for side in ("queen-sqlite", "kafka-fsync", "kafka")]
+
+
+def introduction(results: Results) -> Blocks:
+    setup = results.setup
+    yield f"""
+    # Performance
+
+    The broker's latency, throughput and cost, beside other brokers. All figures are from this command, with the
+    `{setup.profile}` build of commit {setup.commit}, on {setup.machine}:
+
+    ```bash
+    perf/report --rounds {setup.rounds} --seconds {setup.seconds:g}
+    ```
+
+    - **Compare within a table.** Its servers ran in turns, at normal priority. On another machine or day the figures differ.
+    - **A figure is the median of the rounds.** Brackets and a chart's thin lines show their range, and ± half of it.
+      Treat a smaller difference as none. Ratios are taken within each round. Each panel of a chart has its own scale.
+    - **Servers and load share the machine,** and talk over loopback. *CPU* is the server's user and system time.
+    - **Loads are closed loops** with messages of 256 bytes, unless stated otherwise. A closed loop is blind to stalls.
+
+    [Benchmarks](../perf/README.md) has the method, and what such short runs do not show.
+    """
+
+
+def beside_nats(results: Results) -> Blocks:
+    def panel(title: str, contest: str, metric: str) -> Panel:
+        bars = {name: results.contest(contest, side, metric) for name, side in NATS.items()}
+        return Panel(title, UNITS.get(metric, micros), bars)
+
+    yield f"""
+    ## Request and reply
+
+    The server runs on one core, and the load on another. A *pair* is a requester and a worker, each with its own connection.
+
+    ### Beside NATS
+
+    `request` and `exchange`, beside NATS {version(results, "open-loop", "nats")}. First an open loop over 8 pairs.
+    Latency counts from when a request was due, so stalls show, including those of the host.
+    """
+    metrics = {"median": "p50", "p99": "p99", "p99.9": "p999", "CPU per round trip": CPU}
+    panels = [panel(title, "verbs-open", metric) for title, metric in metrics.items()]
+    yield Chart("latency", "Request and reply at 5,000 per second (lower is better)", panels)
+    yield table(["open loop", *metrics], ([name, *(at.bars[name].text(micros) for at in panels)] for name in NATS))
+    loads = {"1 pair": "verbs-1", "8 pairs": "verbs-8", "64 pairs": "verbs-64"}
+    panels = [panel(load, contest, RATE) for load, contest in loads.items()]
+    yield Chart("round-trips", "Round trips per second at full load (higher is better)", panels)
+    yield table(["full load", *COLUMNS], side_rows(results, loads, NATS))
+
+
+def beside_redis(results: Results) -> Blocks:
+    yield f"""
+    ### Beside Redis
+
+    Round trips by push and pop, beside the lists of Redis {version(results, "ephemeral", "redis")}.
+    That takes twice as many requests as `request` and `exchange`, and Queen's carry HTTP headers.
+    """
+    loads = {"8 pairs": "request-reply-8", "64 pairs": "request-reply-64"}
+    yield table(["full load", *COLUMNS], side_rows(results, loads, REDIS))
+
+
+def ephemeral(results: Results) -> Blocks:
+    yield """
+    ## Ephemeral queues
+
+    The *floor* is the smallest server on Queen's runtime. It replays a recorded response, so it shows the cost of the kernel and
+    the runtime. Single pushes come from 16 connections, into a queue that nobody reads. Batches have 4 producers and 4 consumers.
+    """
+    pushes = side_rows(results, {"pushed one at a time": "push"}, REDIS | {"floor": "floor"})
+    batches = side_rows(results, {"pushed and popped, 100 at a time": "batches"}, REDIS)
+    yield table(["messages", *COLUMNS], [*pushes, *batches])
+    two, one = (results.contest("two-shards-64", side, CPU) for side in ("two-shards", "one-shard"))
+    yield f"""
+    - **A waiting pop** takes {cell(results, "parked", "queen", "bytes_each")}, with its connection, queue and group.
+      After a push to each of 15,000, all have their response within {cell(results, "parked", "queen", "max")}.
+    - **Two data shards** take {factor(two.over(one))} the CPU of one for a round trip, at 64 pairs.
+      A request for a queue of the other shard crosses threads. No figure here shows how the broker scales on many cores.
+    """
+
+
+def durable(results: Results) -> Blocks:
+    yield """
+    ## Durable queues
+
+    Over HTTP, with 16 connections, or 8 for batches. Every commit is synced, and concurrent requests share commits.
+    CPU includes PostgreSQL's.
+    """
+    rows = (
+        ("pushes of one message, per second", "push", RATE),
+        ("their median", "push", "p50"),
+        ("their p99", "push", "p99"),
+        ("CPU for each", "push", "with_store_us"),
+        ("messages per second, 100 per push to one of 8 partitions", "batches", RATE),
+        ("CPU for each", "batches", "with_store_us"),
+        ("the broker's peak memory meanwhile, with its cache", "batches", "peak_bytes"),
+        ("cached messages popped per second, 100 at a time with `autoAck`", "pop", RATE),
+        ("median from a lone push to a waiting pop", "pipe", "p50"),
+        ("puts and gets of a key, per second", "keys", RATE),
+        ("transactions of one ack and one push, per second", "transactions", RATE),
+    )
+    sides = ("queen-sqlite", "queen")
+    yield table(
+        ["", "SQLite", "PostgreSQL"],
+        ([label, *(cell(results, f"durable-{load}", side, metric) for side in sides)] for label, load, metric in rows),
+    )
+    many, eight = (results.contest("durable-many-across", side, RATE) for side in ("many", "eight"))
+    yield f"""
+    A push writes a row for each partition. On PostgreSQL, pushes that spread their 100 messages over 100 of 100,000 partitions
+    reach {factor(many.over(eight))} the rate of those to one of 8.
+    """
+
+
+def kafka(results: Results) -> Blocks:
+    def panel(title: str, load: str) -> Panel:
+        return Panel(title, number, {name: results.kafka(load, side, "records_per_s") for name, side in KAFKA.items()})
+
+    def row(label: str, load: str, metric: str, unit: Unit, without: str = "") -> list[str]:
+        sides = KAFKA.values()
+        return [label, *("" if side == without else results.kafka(load, side, metric).text(unit) for side in sides)]
+
+    yield f"""
+    ## Kafka clients
+
+    Beside one node of Apache Kafka {results.parts["kafka"]["kafka"]}, with 8 partitions and uncompressed records.
+    By default Queen syncs a record before it acknowledges it, as Kafka does with `flush.messages=1`. Kafka by default does not,
+    like Queen with [write caching](guide/queue-options.md#write-caching), here on SQLite. CPU and memory include PostgreSQL's.
+    """
+    panels = [panel("1 KB, in batches of 64", "produce-1k"), panel("100 bytes, one at a time", "producers-1")]
+    yield Chart("kafka", "Records produced per second (higher is better)", panels)
+    paced = number(results.kafka("latency", "queen-sqlite", "records_per_s").median)
+    rows = (
+        row("records of 1 KB per second, in batches of 64", "produce-1k", "records_per_s", number),
+        row("CPU for each", "produce-1k", CPU, micros),
+        row("records of 100 bytes per second, one at a time", "producers-1", "records_per_s", number),
+        row(f"median of a produce of 16 KB, open loop at {paced} records per second", "latency", "p50_ms", millis),
+        row("its p99", "latency", "p99_ms", millis),
+        row("CPU to serve kcat a recent record of 1 KB", "consume-hot", CPU, micros, without="cached-sqlite"),
+        row("most memory, without the page cache", "memory", "memory_mb", megabytes, without="cached-sqlite"),
+        row("from the start to the first acknowledged record", "start", "start_ms", millis),
+    )
+    yield table(["", *KAFKA], rows)
+    ours, synced, defaults = batch_rates(results)
+    disk = results.kafka("produce-1k", "bare-file", "mb_per_s")
+    yield f"""
+    In batches, Queen on SQLite reaches {factor(ours.over(synced))} the rate of Kafka with syncs, and
+    {factor(ours.over(defaults))} that of Kafka with its defaults.
+
+    - A plain file on this disk takes {disk.text(number)} MB per second, with a sync after each MB. Without syncs, a short run
+      measures a burst into the page cache. Write caching still syncs the file of a large batch.
+    - Kafka has its default heap of 1 GiB. It is warmed up, but its JVM may still be compiling during a load's first rounds.
+    """
+
+
+def rembus(results: Results) -> Blocks:
+    yield f"""
+    ## Rembus components
+
+    Beside the broker of the Python package rembus {version(results, "rembus", "rembus")}.
+    Queen routes all calls of a broker [on one core](internals/decisions.md#one-router-for-all-rembus-links-of-a-broker).
+    """
+    loads = {"calls of 16 callers": "rembus-calls-16", "deliveries to 10 subscribers": "rembus-publications-10"}
+    # Without latencies: that of a publication only shows how large a backlog the server accepts.
+    columns = [(side, metric) for metric in (RATE, CPU) for side in ("queen", "rembus")]
+    rows = ([load, *(cell(results, contest, *column) for column in columns)] for load, contest in loads.items())
+    yield table(["", "per second, Queen", "rembus", "CPU for each, Queen", "rembus"], rows)
+
+
+def tls_and_tokens(results: Results) -> Blocks:
+    def cpu(load: str, side: str) -> str:
+        return Figure([loads[load][side][CPU] for loads in results.parts["edge"]["rounds"]]).text(micros)
+
+    yield """
+    ## TLS and tokens
+
+    The certificate has a P-256 key. The token is signed with HS256, and cached after its first use.
+    A new connection pays for a handshake, so keep connections open. Its cost depends on the key exchange that the host's
+    OpenSSL makes the client ask for: P-384 takes several times as long as X25519.
+    """
+    sides = ("plain", "tokens", "TLS", "TLS and tokens")
+    loads = {"one message": "push", "100 messages": "push-batch", "one message on a new connection": "connect"}
+    rows = ([label, *(cpu(load, side) for side in sides)] for label, load in loads.items())
+    yield table(["CPU per ephemeral push", *sides], rows)
+
+
+def several_brokers(results: Results) -> Blocks:
+    cluster, delays_ms = results.parts["cluster"], results.parts["mesh"]["delays_ms"]
+    right, wrong = (Figure([pair[at] for pair in cluster["round_trip_us"]["pairs"]]) for at in ("right", "wrong"))
+    moved, failover = cluster["hand_over"], Figure(cluster["served_after_a_death_s"])
+    yield """
+    ## Several brokers
+
+    Two brokers on one machine. A network adds its round trips.
+    """
+    rows = (
+        ("median of request and reply, 1 pair, at the broker that owns the queue", right.text(micros)),
+        ("the same at the other broker", wrong.text(micros)),
+        (f"a stopping broker hands over {size(moved['bytes'])}", seconds(moved["took_s"])),
+        ("longest push and pop of a moving partition meanwhile", millis(moved["probes"]["moving"]["longest_ms"])),
+        ("failover after a kill, which waits for `QUEEN_EPHEMERAL_MEMBER_TTL_MS`", failover.text(seconds)),
+    )
+    yield table(["ephemeral queues", "time"], rows)
+    yield """
+    For durable queues, the time counts from the response to a push until a waiting pop has the message. It is negative if the
+    pop's response comes first. The other broker reads the message from PostgreSQL, after a hint from the mesh or else at its next poll.
+    """
+    places = {"at the same broker": "one broker", "at the other broker": "mesh", "there, without the mesh": "no mesh"}
+    yield table(
+        ["the pop waits", "median", f"longest of {len(delays_ms['mesh'])}"],
+        ([label, millis(Figure(delays_ms[at]).median), millis(max(delays_ms[at]))] for label, at in places.items()),
+    )
+
+
+def faults(results: Results) -> Blocks:
+    """Those of the broker fail their part, so these are the peers'."""
+    if found := [fault for part in results.parts.values() for fault in part.get("faults", ())]:
+        yield "## Faults of other brokers"
+        yield "\n".join(f"- {fault}" for fault in found)
+
+
+def the_rest(_: Results) -> Blocks:
+    yield """
+    ## Other measurements
+
+    | subject | script |
+    |---|---|
+    | queen-engine, or an older build | `perf/compare` |
+    | Kafka's Java clients, compression, transactions, groups, cold reads, the facade | `perf/kafka`, `perf/member-leaves` |
+    | compaction, tiering, encryption at rest | `perf/compaction`, `perf/tier`, `perf/encryption` |
+    | many partitions, many timers, the start of a large store | `perf/partitions`, `perf/timers`, `perf/start` |
+    | the dashboard's cost | `perf/pages` |
+    | your own broker and load | [`loadgen`](internals/measuring.md) |
+    """
+
+
+SECTIONS = (
+    introduction,
+    beside_nats,
+    beside_redis,
+    ephemeral,
+    durable,
+    kafka,
+    rembus,
+    tls_and_tokens,
+    several_brokers,
+    faults,
+    the_rest,
+)
+
+
+def headline(results: Results) -> str:
+    """The table of the README."""
+
+    def with_nats(label: str, contest: str, unit: Unit, *metrics: str) -> list[str]:
+        ours, theirs = (
+            " and ".join(unit(results.contest(contest, side, metric).median) for metric in metrics)
+            for side in NATS.values()
+        )
+        return [f"request and reply, {label}", ours, f"NATS: {theirs}"]
+
+    queen, synced, defaults = (number(rate.median) for rate in batch_rates(results))
+    kafkas = f"Kafka: {defaults}, or {synced} if it syncs as Queen does"
+    rows = (
+        with_nats("median and p99 at 5,000 per second", "verbs-open", micros, "p50", "p99"),
+        with_nats("round trips per second of 64 pairs", "verbs-64", number, RATE),
+        ["Kafka records of 1 KB per second, in batches, into SQLite", queen, kafkas],
+    )
+    cores = results.parts["kafka"]["machine"]["cores"]
+    return table([f"on {cores} cores, which the load shares", "Queen", "beside it"], rows)

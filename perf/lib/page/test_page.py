@@ -1,0 +1,192 @@
+"""Tests perf/report with sample results. They need no server."""
+
+import contextlib
+import dataclasses
+import io
+import pathlib
+import re
+import subprocess
+import tempfile
+import unittest
+from unittest import mock
+from xml.etree import ElementTree
+
+from lib.children import Failed
+from lib.contests import CONTESTS, METRICS, PEERS
+from lib.page import measure, render, results
+from lib.page.chart import WIDTH, Panel, bar_chart
+from lib.page.figures import Figure, micros, number
+from lib.page.parts import PARTS
+from lib.page.results import Results, Setup
+from lib.place import ROOT
+
+SETUP = Setup("0123abcd", "dist", "2 cores of Z80", 3, 1.5)
+README = f"before\n\n{render.README_MARK}| old |\n|---|\n\n| another table |\n"
+PAGE = "docs/performance.md"
+
+
+def option(part, name):
+    return re.search(rf"--{name}[ =](\S*)", PARTS[part])[1].split(",")
+
+
+def compared(part):
+    """A result of perf/compare with only the contests and sides that the part selects."""
+    missing, contests = set(PEERS) - set(option(part, "peers")), []
+    for contest in CONTESTS:
+        if contest.name in option(part, "only"):
+            sides = contest.among(missing, option(part, "placements")).sides
+            rounds = [
+                {side.name: dict.fromkeys([*METRICS, "rate_per_s"], value * nth) for nth, side in enumerate(sides, 1)}
+                for value in (110, 90, 100)
+            ]
+            contests.append({"name": contest.name, "rounds": rounds})
+    return {"contests": contests, "faults": [], "peers": dict.fromkeys(option(part, "peers"), "server v=1.2.3 lib-4.5.6")}
+
+
+def sample():
+    metrics = ("records_per_s", "mb_per_s", "cpu_us", "p50_ms", "p99_ms", "memory_mb", "start_ms")
+    servers = {name: [dict.fromkeys(metrics, 1000 * nth)] for nth, name in enumerate(option("kafka", "servers"), 1)}
+    rows = dict.fromkeys([*option("kafka", "only"), "start", "memory"], servers)
+    edges = {side: {"cpu_us": 5} for side in ("plain", "tokens", "TLS", "TLS and tokens")}
+    parts = {
+        **{part: compared(part) for part, command in PARTS.items() if command.startswith("compare ")},
+        "kafka": {"kafka": "4.0.0", "machine": {"cores": 2}, "rows": rows},
+        "edge": {"rounds": [dict.fromkeys(("push", "push-batch", "connect"), edges)]},
+        "mesh": {"delays_ms": {"mesh": [3, 4, 9], "no mesh": [300, 400, 500], "one broker": [-0.1, 0, 1]}},
+        "cluster": {
+            "round_trip_us": {"pairs": [{"right": 100, "wrong": 200}]},
+            "hand_over": {"bytes": 2e8, "took_s": 0.5, "probes": {"moving": {"longest_ms": 50}}},
+            "served_after_a_death_s": [4],
+        },
+    }
+    return Results(SETUP, parts)
+
+
+class Figures(unittest.TestCase):
+    def test_numbers_have_three_digits_and_no_exponent(self):
+        self.assertEqual([number(value) for value in (1_234_567, 12.34, 0.01234)], ["1,230,000", "12.3", "0.0123"])
+
+    def test_a_time_gets_its_unit_after_rounding(self):
+        self.assertEqual([micros(us) for us in (999, 999.7, 4.02e6, -1500)], ["999 µs", "1 ms", "4.02 s", "-1.5 ms"])
+
+    def test_only_several_rounds_have_a_spread(self):
+        self.assertEqual(Figure([130, 90, 100]).text(micros), "100 µs ±20%")
+        self.assertEqual(Figure([100]).text(micros), "100 µs")
+
+    def test_a_wide_range_is_written_out(self):
+        self.assertEqual(Figure([2000, 90, 100]).text(micros), "100 µs (90 µs to 2 ms)")
+
+    def test_a_ratio_is_taken_within_each_round(self):
+        self.assertEqual(Figure([2, 4, 12]).over(Figure([1, 8, 6])).median, 2)
+
+
+class Charts(unittest.TestCase):
+    def chart(self, bars):
+        return ElementTree.fromstring(bar_chart("a < b", [Panel("rate", number, bars)] * 2))
+
+    def test_bars_are_proportional_to_their_medians(self):
+        _, short, long, *_ = self.chart({"Queen": Figure([1, 2, 9]), "other": Figure([6])}).findall("{*}rect")
+        self.assertAlmostEqual(float(long.get("width")) / float(short.get("width")), 3, places=2)
+
+    def test_an_outlier_stays_within_the_chart(self):
+        *_, line, _axis = self.chart({"Queen": Figure([1, 2, 900])}).findall("{*}path")
+        self.assertLess(float(re.search(r"H([\d.]+)", line.get("d"))[1]), WIDTH)
+
+    def test_labels_stay_text(self):
+        self.assertIn("<b> & c", list(self.chart({"<b> & c": Figure([0])}).itertext()))
+
+
+class Page(unittest.TestCase):
+    def test_it_names_its_setup_and_the_versions_that_ran(self):
+        page = render.files(sample(), README)[PAGE]
+        for text in ("commit 0123abcd, on 2 cores of Z80", "\nperf/report --rounds 3 --seconds 1.5\n", "NATS 1.2.3."):
+            self.assertIn(text, page)
+
+    def test_each_side_stands_under_its_name(self):
+        page = render.files(sample(), README)[PAGE]
+        self.assertIn("| 8 pairs: NATS | 200 ±10% | 200 µs ±10% |", page)
+        self.assertRegex(page, r"SQLite \| PostgreSQL \|\n.*\n.*\| 200 ±10% \| 100 ±10% \|")
+
+    def test_it_shows_exactly_the_charts_that_are_written(self):
+        files = render.files(sample(), README)
+        shown = [f"docs/{path}" for path in re.findall(r"\((images/.*)\)", files[PAGE])]
+        self.assertCountEqual([*shown, PAGE, "README.md"], files)
+
+    def test_a_peers_faults_are_shown(self):
+        found = sample()
+        found.parts["ephemeral"]["faults"] = ["nats: 3 lost"]
+        self.assertIn("- nats: 3 lost", render.files(found, README)[PAGE])
+
+    def test_a_round_without_its_figure_is_an_error(self):
+        found = sample()
+        found.parts["open-loop"]["contests"][0]["rounds"][1]["nats"]["p99"] = None
+        with self.assertRaisesRegex(Failed, "p99 of nats in verbs-open"):
+            render.files(found, README)
+
+    def test_only_the_marked_table_of_the_readme_changes(self):
+        readme = render.files(sample(), README)["README.md"]
+        self.assertRegex(readme, r"^before\n\n<!--.*\n(\|.*\n){5}\n\| another table \|\n$")
+        self.assertIn("| 1,000 | Kafka: 4,000, or 5,000 if it syncs", readme)
+        self.assertEqual(render.files(sample(), readme)["README.md"], readme)
+
+    def test_the_readme_needs_its_mark(self):
+        render.files(sample(), (ROOT / "README.md").read_text())
+        with self.assertRaisesRegex(Failed, "must have this line once"):
+            render.files(sample(), "| old |\n")
+
+
+class Runs(unittest.TestCase):
+    def setUp(self):
+        scratch = tempfile.TemporaryDirectory()
+        self.addCleanup(scratch.cleanup)
+        self.directory = pathlib.Path(scratch.name)
+        for part in PARTS:
+            results.keep(self.directory, part, SETUP, "old")
+
+    def measure(self, parts, setup=SETUP, failing=None):
+        def script(words):
+            output = pathlib.Path(words[-1])
+            output.mkdir()
+            (output / "result.json").write_text('"new"')
+            return int(output.name == failing)
+
+        with mock.patch.object(measure, "exit_code", script), contextlib.redirect_stdout(io.StringIO()):
+            measure.run(parts, dict.fromkeys(("broker", "loadgen", "floor"), "program"), setup, self.directory)
+
+    def test_a_failed_part_leaves_no_result_and_can_be_repeated_alone(self):
+        self.measure(list(PARTS), failing="edge")
+        with self.assertRaisesRegex(Failed, "--only edge$"):
+            results.load(self.directory)
+        self.measure(["edge"])
+        self.assertEqual(set(results.load(self.directory).parts.values()), {"new"})
+
+    def test_a_part_is_not_measured_beside_results_of_another_setup(self):
+        for name, value in (("commit", "fedc"), ("machine", "6502"), ("rounds", 5), ("seconds", 2)):
+            with self.assertRaisesRegex(Failed, f"has {name} .*, not {value}"):
+                self.measure(["edge"], dataclasses.replace(SETUP, **{name: value}))
+        self.assertEqual(results.load(self.directory).parts["edge"], "old")
+
+    def test_a_whole_run_replaces_another_setup(self):
+        self.measure(list(PARTS), dataclasses.replace(SETUP, commit="fedc"))
+        self.assertEqual(results.load(self.directory).setup.commit, "fedc")
+
+    def test_mixed_results_are_not_rendered(self):
+        results.keep(self.directory, "mesh", dataclasses.replace(SETUP, commit="fedc"), "old")
+        with self.assertRaisesRegex(Failed, "mesh has commit fedc"):
+            results.load(self.directory)
+
+    def test_a_damaged_result_is_named(self):
+        results.path(self.directory, "mesh").write_text("{")
+        with self.assertRaisesRegex(Failed, "mesh.json is damaged"):
+            results.load(self.directory)
+
+    def test_a_broker_with_uncommitted_changes_is_refused(self):
+        printed = subprocess.CompletedProcess([], 0, "queen 0.3.0 (0123456789ab-dirty)")
+        with mock.patch("subprocess.run", return_value=printed), self.assertRaisesRegex(Failed, "commit your changes"):
+            measure.setup_of("queen", 3, 1)
+
+    def test_the_profile_is_that_of_the_brokers_directory(self):
+        with mock.patch("subprocess.run", return_value=subprocess.CompletedProcess([], 0, "0123456789ab")):
+            self.assertEqual(measure.setup_of(pathlib.Path("target/release/queen"), 3, 1).profile, "release")
+            with self.assertRaisesRegex(Failed, "cannot tell how"):
+                measure.setup_of(pathlib.Path("bin/queen"), 3, 1)
