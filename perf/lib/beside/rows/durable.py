@@ -189,6 +189,6 @@ ROWS = [
     Row("durable-lists", "lists and sums of {} durable queues", queue_lists, 2000, 2),
     Row("partition-lists", "descriptions of a queue of {} partitions", partition_lists, 10_000, 1),
     Row("group-lists", "the lag of a group in {} partitions", group_lists, 10_000, 1),
-    Row("message-lists", "pages of {} messages and dead letters", message_lists, 2000, 4),
+    Row("message-lists", "pages of 1,000 from {} messages and dead letters", message_lists, 2000, 4),
     Row("scrapes", "metrics, status and live page with {} queues", scrapes, 1000, 5),
 ]

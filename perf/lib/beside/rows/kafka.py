@@ -149,7 +149,12 @@ def describe(server: Server, size: int) -> Step:
         creating(link, chunk)()
     configs = request(32, 1, array(b"\2" + string(f"{n}-topic") + everything for n in range(size)), b"\0")
     asked = (request(3, 1, everything), b"-topic"), (configs, b"cleanup.policy"), (request(35, 1, everything), b"-topic")
-    return lambda: [expect(ask(link, built), mark, size) for built, mark in asked]
+
+    def step() -> None:
+        for built, mark in asked:
+            expect(ask(link, built), mark, size)
+
+    return step
 
 
 def delete_records(server: Server, size: int) -> Step:

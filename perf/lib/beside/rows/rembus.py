@@ -61,8 +61,8 @@ def expect_successes(link: Link, count: int) -> None:
 
 
 def command(topic: str, verb: str, number: int = 0) -> bytes:
-    members = {"subscribe": {"msg_from": 0.0}, "reactive": {"status": True}}.get(verb, {})
-    return frame(COMMAND, b"%08d" % number, topic, {"cmd": verb, **members})
+    members: dict[str, dict[str, object]] = {"subscribe": {"msg_from": 0.0}, "reactive": {"status": True}}
+    return frame(COMMAND, b"%08d" % number, topic, {"cmd": verb, **members.get(verb, {})})
 
 
 def component(queen: Queen, *commands: bytes) -> Link:
