@@ -71,7 +71,10 @@ class Server:
 
     @functools.cached_property
     def tls(self) -> ssl.SSLContext:
-        return ssl.create_default_context(cafile=self.certificate)
+        context = ssl.create_default_context(cafile=self.certificate)
+        # Otherwise the host's configuration of OpenSSL decides what a handshake costs.
+        context.set_ecdh_curve("prime256v1")
+        return context
 
     def cpu_s(self) -> float:
         return process_cpu_s(self.child.pid)
