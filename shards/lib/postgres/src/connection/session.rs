@@ -242,10 +242,7 @@ impl Session {
         if known.is_some() {
             return Ok(known);
         }
-        self.preparing.set(self.preparing.get() + 1);
-        let statement = self.client.prepare_typed(sql.text, sql.types).await;
-        self.preparing.set(self.preparing.get() - 1);
-        let statement = statement?;
+        let statement = counted(&self.preparing, self.client.prepare_typed(sql.text, sql.types)).await?;
         statements.borrow_mut().insert(sql.text, statement.clone());
         Ok(Some(statement))
     }
@@ -350,6 +347,19 @@ impl Session {
     }
 }
 
+/// Counts `work` until it ends or is dropped, as [`Session::queries`] drops the others when a statement fails.
+async fn counted<T>(count: &Cell<u32>, work: impl Future<Output = T>) -> T {
+    struct Guard<'a>(&'a Cell<u32>);
+    impl Drop for Guard<'_> {
+        fn drop(&mut self) {
+            self.0.update(|count| count - 1);
+        }
+    }
+    count.update(|count| count + 1);
+    let _guard = Guard(count);
+    work.await
+}
+
 /// Polls a future unless its output is there already. True once it is.
 fn poll_once<F: Future>(future: Pin<&mut F>, output: &mut Option<F::Output>, cx: &mut Context<'_>) -> bool {
     if output.is_none()
@@ -358,4 +368,20 @@ fn poll_once<F: Future>(future: Pin<&mut F>, output: &mut Option<F::Output>, cx:
         *output = Some(ready);
     }
     output.is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_statement_that_is_dropped_while_it_is_prepared_no_longer_counts() {
+        let count = Cell::new(0);
+        let mut preparing = Box::pin(counted(&count, std::future::pending::<()>()));
+        assert_eq!((preparing.as_mut().now_or_never(), count.get()), (None, 1));
+        drop(preparing);
+        assert_eq!(count.get(), 0);
+    }
 }
