@@ -6,6 +6,7 @@ use std::{
 };
 
 use queen_contracts::{Features, store::Declaration};
+use queen_coop as coop;
 use rusqlite::{Connection, config::DbConfig};
 
 use crate::{
@@ -60,7 +61,7 @@ impl Sqlite {
         if version.version > VERSION.version {
             return Err(SqliteError::Newer { path, version, known: VERSION });
         }
-        configure(&connection).map_err(failed)?;
+        configure(&mut connection).map_err(failed)?;
         migrate(&mut connection, version, MIGRATIONS, features).map_err(failed)?;
         if let Err(features) = features::load(&connection).map_err(failed)? {
             return Err(SqliteError::UnknownFeatures { store: path.display().to_string(), features });
@@ -78,8 +79,20 @@ pub(crate) fn plan_once(connection: &Connection) -> rusqlite::Result<()> {
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true).map(drop)
 }
 
-fn configure(connection: &Connection) -> rusqlite::Result<()> {
+/// Charges a connection's work to the budget of its thread, so that a helper offers its core during long statements.
+pub(crate) fn spend_on_statements(connection: &mut Connection) -> rusqlite::Result<()> {
+    const INSTRUCTIONS: i32 = 200;
+    const UNITS: usize = 20;
+    let spend = || {
+        coop::spend(UNITS);
+        false
+    };
+    connection.progress_handler(INSTRUCTIONS, Some(spend))
+}
+
+fn configure(connection: &mut Connection) -> rusqlite::Result<()> {
     plan_once(connection)?;
+    spend_on_statements(connection)?;
     connection.pragma_update(None, "journal_mode", "WAL")?;
     connection.pragma_update(None, "wal_autocheckpoint", checkpoint::Pace::SYNCED.wal_pages.cast_signed())?;
     connection.pragma_update(None, "synchronous", "FULL")

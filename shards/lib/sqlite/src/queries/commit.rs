@@ -4,6 +4,7 @@
 
 use std::borrow::Cow;
 
+use queen_coop as coop;
 use queen_model::{
     row::DeadLetter,
     store::{Append, Batch, Committed, CursorWrite, KEEP_LEASE, LeaseWrite},
@@ -80,6 +81,7 @@ pub(crate) fn append(
         return Ok(None);
     }
     let data = place.map_or_else(|| append.data.contiguous(), |place| Cow::Borrowed(&place.reference[..]));
+    coop::spend_bytes(data.len());
     let sql = "INSERT INTO segment
         (partition_id, base, next, stamp_us, ahead_us, mark, hashes, data, tail, time_max_ms, holder, bytes)
         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12)";

@@ -123,9 +123,10 @@ fn least_busy(readers: &[Reader]) -> &Reader {
 /// Opens another connection to the file, for queries and checkpoints only.
 pub(crate) fn open_query_only(path: &Path) -> Result<Connection, SqliteError> {
     let failed = |source| SqliteError::of(path, source);
-    let connection = Connection::open(path).map_err(failed)?;
+    let mut connection = Connection::open(path).map_err(failed)?;
     connection.busy_timeout(crate::file::BUSY_TIMEOUT).map_err(failed)?;
     crate::file::plan_once(&connection).map_err(failed)?;
+    crate::file::spend_on_statements(&mut connection).map_err(failed)?;
     connection.pragma_update(None, "query_only", true).map_err(failed)?;
     connection.pragma_update(None, "synchronous", "FULL").map_err(failed)?;
     connection.set_prepared_statement_cache_capacity(STATEMENT_CACHE_SIZE);

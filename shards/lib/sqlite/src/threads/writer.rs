@@ -14,6 +14,7 @@ use std::{
 };
 
 use queen_contracts::{queries::AnyWrite, store::StoreFault};
+use queen_coop as coop;
 use queen_model::{
     encryption::KeyRing,
     health::Health,
@@ -21,7 +22,7 @@ use queen_model::{
     store::{Admin, StoreFailure, Work},
     stored::Packer,
 };
-use queen_runtime::mapped_writes;
+use queen_runtime::{self as rt, mapped_writes};
 use queen_storage::{
     job::{Job, Outcome},
     outcomes::Outcomes,
@@ -128,6 +129,7 @@ impl Writer {
 
     /// The body of the thread: runs until all senders are gone and all orders are done.
     pub(crate) fn serve(mut self, orders: &Receiver<Order>) {
+        rt::become_helper();
         let (mut checked_at, mut spinner) = (Instant::now(), Spinner::default());
         loop {
             if checked_at.elapsed() >= DISK_CHECK_INTERVAL {
@@ -136,7 +138,11 @@ impl Writer {
             }
             let until_check = DISK_CHECK_INTERVAL.saturating_sub(checked_at.elapsed());
             match spinner.recv_timeout(orders, until_check) {
-                Ok(first) => self.carry_out(first, orders),
+                Ok(first) => {
+                    // Others had the core during the last sync. A small commit need not offer it again.
+                    coop::refill(coop::BUDGET_UNITS);
+                    self.carry_out(first, orders);
+                }
                 Err(RecvTimeoutError::Timeout) => continue,
                 Err(RecvTimeoutError::Disconnected) => break,
             }
