@@ -71,7 +71,7 @@ pub(crate) async fn segments_with_rows(
     let mut failed_before = Vec::new();
     for _ in 0..TRIES_MAX {
         let rows = session.query(sql, parameters).await?;
-        let mut segments = rows.iter().map(values::segment).collect::<Result<Vec<_>, _>>()?;
+        let mut segments = crate::queries::decode(&rows, values::segment).await?;
         let mut failed = resolve(session, &mut segments, &rows).await?;
         let damaged = resolve_cold(tier, &mut segments, &rows, &mut failed).await?;
         if failed.iter().all(|body| failed_before.contains(body)) {

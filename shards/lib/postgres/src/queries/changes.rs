@@ -7,6 +7,7 @@ use queen_model::{
     kafka::epochs::LeaderEpochs,
     store::{ChangedPartition, ChangedStart, HORIZON_LAG_MAX_US, Loaded},
 };
+use queen_runtime as rt;
 use tokio_postgres::types::{ToSql, Type};
 
 use super::{
@@ -94,6 +95,7 @@ pub(crate) async fn since(session: &Session, since_us: i64, limit: u32) -> Resul
         let asked = asked.map(|sql| (sql, &since[..]));
         let [of_partitions, of_starts, of_queues, of_dropped, of_groups] = session.queries(asked).await?;
         for row in of_partitions {
+            rt::yield_if_spent().await;
             partitions.push(ChangedPartition {
                 queue: id(&row, 0)?,
                 partition: id(&row, 1)?,
@@ -104,6 +106,7 @@ pub(crate) async fn since(session: &Session, since_us: i64, limit: u32) -> Resul
             });
         }
         for row in of_starts {
+            rt::yield_if_spent().await;
             let epoch = LeaderEpochs::from_text(get(&row, 3)?).current();
             starts.push(ChangedStart {
                 queue: id(&row, 0)?,
@@ -113,12 +116,15 @@ pub(crate) async fn since(session: &Session, since_us: i64, limit: u32) -> Resul
             });
         }
         for row in of_queues {
+            rt::yield_if_spent().await;
             queues.push(values::queue(&row, 0)?);
         }
         for row in of_dropped {
+            rt::yield_if_spent().await;
             dropped.push(id(&row, 0)?);
         }
         for row in of_groups {
+            rt::yield_if_spent().await;
             groups.push(groups::changed_group(&row)?);
         }
     }

@@ -16,6 +16,7 @@ use queen_model::{
     row::{GroupRow, QUEUE_MODE},
     segment::compacted,
 };
+use queen_runtime as rt;
 use queen_storage::{
     facade::{ChangeCursors, CursorPage, CursorPositions, Partition},
     random,
@@ -291,6 +292,7 @@ impl Run<CursorPage<'_>> for Session {
         ];
         let (mut positions, mut partitions) = (Positions::default(), Vec::new());
         for row in &self.query(&POSITIONS, &parameters).await? {
+            rt::yield_if_spent().await;
             let place = Place { queue: text(row, 0)?, partition: count(row, 1)? };
             if get::<Option<&str>>(row, 4)?.is_some() {
                 positions.rows.push(position(row, place)?);

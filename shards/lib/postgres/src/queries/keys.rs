@@ -13,6 +13,7 @@ use queen_model::{
     store::Loaded,
     transaction::Receipt,
 };
+use queen_runtime as rt;
 use queen_storage::key_range::end_of_prefix;
 use tokio_postgres::{Row, types::Type};
 
@@ -184,6 +185,7 @@ pub(crate) async fn load(session: &Session, names: &[(TenantId, KeyName)]) -> Re
     let keys: Vec<_> = names.iter().map(|(_, name)| &*name.key).collect();
     let mut found = vec![None; names.len()];
     for of in session.query(&KEYS, &[&tenants, &namespaces, &keys]).await? {
+        rt::yield_if_spent().await;
         found[get::<i64>(&of, 0)? as usize - 1] = Some(row(&of)?);
     }
     Ok(found)
@@ -204,6 +206,7 @@ pub(crate) async fn page(
         session.query(sql, &[&tenant, &namespace, &prefix, &end, &after, &limit, &bytes_max, &range.keys_only]).await?;
     let (mut rows, mut bytes): (Vec<KeyRow>, _) = (Vec::new(), 0);
     for of in &found {
+        rt::yield_if_spent().await;
         let next = row(of)?;
         bytes += next.value.len();
         if rows.len() == range.limit as usize || bytes > max_bytes as usize && !rows.is_empty() {

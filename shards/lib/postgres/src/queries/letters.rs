@@ -11,6 +11,7 @@ use queen_model::{
     letter::{LetterList, LetterPage, LetterRow, LetterSelection},
     row::DeadLetter,
 };
+use queen_runtime as rt;
 use queen_storage::encryption::payloads::{has_sealed_letters, open_letters};
 use tokio_postgres::{
     Row,
@@ -239,6 +240,7 @@ async fn by_time(session: &Session, list: &LetterList) -> Result<Option<Vec<Id>>
         let rows =
             session.query(&BY_TIME, &[&tenant, &queue, &group, &after_us, &Id(after_id), &(step as i64)]).await?;
         for row in &rows {
+            rt::yield_if_spent().await;
             (after_us, after_id) = (get(row, 0)?, id(row, 1)?);
             if get(row, 2)? {
                 found.push(Id(after_id));

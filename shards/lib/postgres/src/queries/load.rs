@@ -210,7 +210,7 @@ pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             let (tenant, limit) = (Id::from(*tenant), i64::from(*limit));
             let rows =
                 session.query(&DISCOVER, &[&tenant, &namespace.as_deref(), &task.as_deref(), &&**from, &limit]).await?;
-            let queues: Vec<_> = rows.iter().map(|row| values::queue(row, 0)).collect::<Result<_, _>>()?;
+            let queues: Vec<_> = super::decode(rows, |row| values::queue(row, 0)).await?;
             let groups = session.query(&REGISTRATIONS, &[&ids_of(&queues), &&**group]).await?;
             Loaded::Queues(join_groups(queues, &groups)?)
         }
@@ -238,18 +238,18 @@ pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
         }
         Load::Partitions { queue, after, limit } => {
             let rows = session.query(&PARTITIONS, &[&Id(*queue), &after.cast_signed(), &i64::from(*limit)]).await?;
-            Loaded::Partitions(rows.iter().map(|row| values::partition(row, 0)).collect::<Result<_, _>>()?)
+            Loaded::Partitions(super::decode(rows, |row| values::partition(row, 0)).await?)
         }
         Load::Candidates { queue, group, numbers, limit } => {
             let (low, high): (Vec<_>, Vec<_>) =
                 numbers.iter().map(|range| (range.start().cast_signed(), range.end().cast_signed())).unzip();
             let rows = session.query(&CANDIDATES, &[&Id(*queue), &&**group, &low, &high, &i64::from(*limit)]).await?;
-            let candidate = |row| {
+            let candidate = |row: &Row| {
                 let cursor = get::<Option<Id>>(row, values::PARTITION_COLUMNS)?
                     .map(|_| values::cursor(row, values::PARTITION_COLUMNS));
                 Ok((values::partition(row, 0)?, cursor.transpose()?))
             };
-            Loaded::Candidates(rows.iter().map(candidate).collect::<Result<_, QueryError>>()?)
+            Loaded::Candidates(super::decode(rows, candidate).await?)
         }
         Load::Cursor { partition, group } => {
             Loaded::Cursor(session.first(&CURSOR, &[&Id(*partition), &&**group], |row| values::cursor(row, 0)).await?)
@@ -273,8 +273,8 @@ pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             let parameters: [&(dyn ToSql + Sync); 4] = [&Id::from(*tenant), &Id(*lease), &partitions, &groups];
             let sql = if among.is_empty() { &LEASE } else { &LEASE_AMONG };
             let rows = session.query(sql, &parameters[..sql.types.len()]).await?;
-            let row = |row| Ok((count(row, 13)?, values::cursor(row, 0)?));
-            Loaded::Cursors(rows.iter().map(row).collect::<Result<_, QueryError>>()?)
+            let row = |row: &Row| Ok((count(row, 13)?, values::cursor(row, 0)?));
+            Loaded::Cursors(super::decode(rows, row).await?)
         }
         Load::FacadeUse(group) => Loaded::FacadeUse(facade_use(session, group).await?),
         Load::KafkaMembers(group) => Loaded::KafkaMembers(kafka_groups::has_members(session, group).await?),

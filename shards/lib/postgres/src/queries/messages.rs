@@ -126,8 +126,8 @@ impl Run<ListMessages> for Db<'_> {
         ];
         let rows = session.query(&PARTITIONS, &parameters).await?;
         let found =
-            rows.iter().map(|row| Ok((values::partition(row, 0)?, values::queue(row, values::PARTITION_COLUMNS)?)));
-        let partitions = with_groups(session, found.collect::<Result<_, QueryError>>()?, now_us).await?;
+            super::decode(rows, |row| Ok((values::partition(row, 0)?, values::queue(row, values::PARTITION_COLUMNS)?)));
+        let partitions = with_groups(session, found.await?, now_us).await?;
         let mut browser = Browser::new(list, partitions, now_us);
         while let Some(read) = browser.next_read() {
             match read {

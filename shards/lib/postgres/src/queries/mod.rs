@@ -35,7 +35,11 @@ mod traces;
 mod usage;
 pub(crate) mod values;
 
+use std::borrow::Borrow;
+
 use queen_contracts::queries::Backend;
+use queen_coop as coop;
+use queen_runtime as rt;
 use queen_storage::tier::reader::Reader;
 use tokio_postgres::{Row, types::ToSql};
 
@@ -71,6 +75,21 @@ impl Backend for Session {
 
 pub(crate) type Parameters<'a> = &'a [&'a (dyn ToSql + Sync)];
 
+/// What `read` makes of each row. Other tasks run in between. Rows that are passed by value are dropped on the way.
+pub(crate) async fn decode<T>(
+    rows: impl IntoIterator<Item: Borrow<Row>>,
+    mut read: impl FnMut(&Row) -> Result<T, QueryError>,
+) -> Result<Vec<T>, QueryError> {
+    let rows = rows.into_iter();
+    let mut decoded = Vec::with_capacity(rows.size_hint().0);
+    for row in rows {
+        decoded.push(read(row.borrow())?);
+        coop::spend_bytes(row.borrow().raw_size_bytes());
+        rt::yield_if_spent().await;
+    }
+    Ok(decoded)
+}
+
 impl Session {
     /// What `read` makes of the rows of a statement.
     pub(crate) async fn rows<T, C: FromIterator<T>>(
@@ -79,7 +98,7 @@ impl Session {
         parameters: Parameters<'_>,
         read: impl FnMut(&Row) -> Result<T, QueryError>,
     ) -> Result<C, QueryError> {
-        self.query(sql, parameters).await?.iter().map(read).collect()
+        Ok(decode(self.query(sql, parameters).await?, read).await?.into_iter().collect())
     }
 
     /// What `read` makes of the first row of a statement, if it has one.

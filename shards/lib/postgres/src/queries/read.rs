@@ -281,7 +281,7 @@ async fn queues(
             counts: counts(row, 10)?,
         })
     };
-    rows.iter().map(stats).collect()
+    super::decode(rows, stats).await
 }
 
 async fn partition_stats(
@@ -320,8 +320,7 @@ async fn depth(
             (session.query(&PENDING_OF, &[&Id(queue.id), &group, &from_us, &row_bytes, &list_bytes]).await?, conflation)
         }
     };
-    let pending: Vec<_> =
-        rows.iter().map(|row| Ok((text(row, 0)?, count(row, 1)?))).collect::<Result<_, QueryError>>()?;
+    let pending: Vec<_> = super::decode(&rows, |row| Ok((text(row, 0)?, count(row, 1)?))).await?;
     let unlisted = match rows.first() {
         Some(row) => {
             (count(row, 2)? - pending.len() as u64, count(row, 3)? - pending.iter().map(|row| row.1).sum::<u64>())
@@ -369,5 +368,5 @@ async fn changed(
             stamp_us: partition.stamp_us,
         })
     };
-    Ok(Some(rows.iter().map(row).collect::<Result<_, QueryError>>()?))
+    Ok(Some(super::decode(&rows, row).await?))
 }

@@ -36,6 +36,6 @@ impl Run<MeasureStored> for Db<'_> {
         let (namespace, key) = after.as_ref().map_or(("", ""), |name| (&*name.namespace, &*name.key));
         let rows = session.query(&KEYS, &[&tenant, &namespace, &key, &i64::from(KEYS_PER_PAGE)]).await?;
         let key = |row: &Row| Ok((KeyName { namespace: text(row, 0)?, key: text(row, 1)? }, get(row, 2)?));
-        Ok(StoredPage::new(other_bytes, rows.iter().map(key).collect::<Result<_, QueryError>>()?))
+        Ok(StoredPage::new(other_bytes, super::decode(&rows, key).await?))
     }
 }

@@ -45,7 +45,7 @@ impl Run<ListSummaries> for Db<'_> {
         let (limit, offset) = (i64::from(page.page.limit), i64::from(page.page.offset));
         let (namespace, task) = (page.namespace.as_deref(), page.task.as_deref());
         let rows = self.session.query(&QUEUES, &[&Id::from(page.tenant), &namespace, &task, &limit, &offset]).await?;
-        let queues = rows.iter().map(|row| values::queue(row, 0)).collect::<Result<Vec<_>, _>>()?;
+        let queues = super::decode(rows, |row| values::queue(row, 0)).await?;
         let ids: Vec<_> = queues.iter().map(|queue| Id(queue.id)).collect();
         let sums = self.session.query(&SUMS, &[&QUEUE_MODE, &ids]).await?;
         let sums = sums.iter().map(|row| Ok((id(row, 0)?, row))).collect::<Result<HashMap<_, _>, QueryError>>()?;

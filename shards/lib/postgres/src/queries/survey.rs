@@ -9,6 +9,7 @@ use queen_contracts::{
     survey::{GroupFindings, QueueList, SurveyFindings, SurveyPage},
 };
 use queen_model::row::QUEUE_MODE;
+use queen_runtime as rt;
 use queen_storage::facade::positions;
 use tokio_postgres::{Row, types::Type};
 
@@ -117,6 +118,7 @@ impl Run<SurveyPartitions> for Db<'_> {
         let rows = partitions(session, page).await?;
         let (mut ids, mut queues, mut starts, mut ends) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for row in &rows {
+            rt::yield_if_spent().await;
             ids.push(get::<Id>(row, 0)?);
             queues.push(get::<Id>(row, 1)?);
             starts.push(get::<i64>(row, 3)?);

@@ -88,7 +88,7 @@ impl Run<ListTopics> for Db<'_> {
             None => self.session.query(&TOPICS, &[&Id::from(tenant)]).await?,
             Some(id) => self.session.query(&TOPIC_BY_ID, &[&Id::from(tenant), &Id(id)]).await?,
         };
-        let topic = |row| {
+        let topic = |row: &tokio_postgres::Row| {
             Ok(TopicRow {
                 queue: values::queue(row, 0)?,
                 indexes: get::<i32>(row, 7)?.cast_unsigned(),
@@ -96,7 +96,7 @@ impl Run<ListTopics> for Db<'_> {
                 leader_epochs: BTreeMap::new(),
             })
         };
-        let mut topics: Vec<_> = rows.iter().map(topic).collect::<Result<_, QueryError>>()?;
+        let mut topics: Vec<_> = super::decode(&rows, topic).await?;
         let mut with_epochs = Vec::new();
         for (topic, row) in topics.iter_mut().zip(&rows) {
             with_epochs.extend(get::<bool>(row, 9)?.then_some(topic));

@@ -9,6 +9,7 @@ use queen_model::{
     id::hash_of_id,
     trace::{NewTrace, Page, TRACE_KEPT_US, TRACES_MAX, TRACES_WITH_NAMES, Trace, TraceFilter, TraceName, TraceRow},
 };
+use queen_runtime as rt;
 use queen_storage::traces::CHECK_EVERY;
 use tokio_postgres::{
     Row,
@@ -240,6 +241,7 @@ async fn find_slice(
     let total = found.first().map_or(Ok(0), |row| count(row, 0))?;
     let mut rows = Vec::with_capacity(found.len());
     for of in &found {
+        rt::yield_if_spent().await;
         if get::<Option<Id>>(of, 1)?.is_some() {
             rows.push(row(of)?);
         }

@@ -3,6 +3,7 @@
 use std::{error::Error, fmt, sync::Arc};
 
 use bytes::{BufMut, BytesMut};
+use queen_coop as coop;
 use queen_ids::TenantId;
 use queen_model::{
     expiries::Expiries,
@@ -176,6 +177,8 @@ pub(crate) use queue_columns;
 
 /// A column of a row, by index.
 pub(crate) fn get<'a, T: FromSql<'a>>(row: &'a Row, at: usize) -> Result<T, QueryError> {
+    // Only counts: a loop over many rows has to yield.
+    coop::spend_bytes(coop::UNIT_BYTES / 8);
     row.try_get(at).map_err(|error| QueryError::Rejected(error.to_string().into()))
 }
 
