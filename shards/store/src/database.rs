@@ -21,6 +21,7 @@ use queen_contracts::{
     store::{Declaration, DiskUsage, StoreFault},
     tier::TierFigures,
 };
+use queen_coop as coop;
 use queen_model::{
     encryption::KeyRing,
     health::Health,
@@ -200,11 +201,12 @@ impl Database {
         if compaction::may_bring_work(&job) {
             self.outcomes().wakeups.compaction.notify_one();
         }
-        match (job, &self.0.kind) {
+        // Other tasks use the database too.
+        coop::unpaused(|| match (job, &self.0.kind) {
             (Job::Log(Work::Convert(conversion)), _) => self.convert(number, conversion),
             (job, Kind::Sqlite(threads)) => threads.start_job(number, job),
             (job, Kind::Postgres(postgres)) => postgres.start_job(number, job),
-        }
+        });
     }
 
     /// Starts a query at once, and returns a future of its output. Dropping that does not stop it.

@@ -2,8 +2,9 @@
 
 use std::mem;
 
-use hashbrown::HashSet;
 use queen_model::id::QueueId;
+
+use crate::meter::HashSet;
 
 /// At least this many of the queues that changed last are remembered, and at most twice as many.
 const QUEUES_KEPT: usize = 256;

@@ -31,6 +31,7 @@ mod changed_queues;
 mod check;
 mod groups;
 mod kafka;
+mod meter;
 mod ops;
 mod peers;
 mod pops;
@@ -44,6 +45,7 @@ mod writes;
 
 use std::{mem, sync::Arc};
 
+use queen_coop as coop;
 use queen_model::{
     id::Uuid,
     placement::PlacementRule,
@@ -467,6 +469,7 @@ impl<T: Copy> Log<T> {
     }
 
     fn step(&mut self, key: OpKey) -> StepResult {
+        coop::spend(1);
         if self.clock.is_old(self.mono_us) {
             match self.ops[key].kind {
                 // The store gives messages their timestamps itself. Only ids that contain a time wait, in `known_ids`.
@@ -520,6 +523,8 @@ impl<T: Copy> Log<T> {
         self.deadlines.clear(due_us, key);
         self.leave_room(key);
         match kind {
+            Kind::Push(push) => coop::drop_all(push.request.parts),
+            Kind::Ack(ack) => ack.request.acks.into_iter().for_each(|_| meter::tick()),
             Kind::Pop(pop) => self.wake_next(&pop.groups),
             Kind::Produce(produce) => self.produce_ended(key, &produce),
             Kind::Fetch(fetch) => self.waitlists.remove_fetch(key, &fetch.awaited),

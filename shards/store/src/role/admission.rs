@@ -294,7 +294,7 @@ impl Role {
         {
             loads.running.push((job, now));
             loads.last_start = now;
-            self.encryption.start(job, work, &self.database);
+            self.encryption.start(job, work, self.failovers, &self.database);
         }
         has_news
     }

@@ -5,7 +5,7 @@
 //! role's own for switches, grants ([`control`]) and [`features`], for what tenants use ([`usage`]), and for what the metrics
 //! and the live report show of the store ([`survey`], [`overview`]).
 //! Pushes may take a detour through the [`spool`], and reads wait for their memory in [`admission`].
-//! Nothing here blocks, so the task may run on a data shard's executor.
+//! Nothing here blocks, and long [`turns`] pause, so the task may run on a data shard's executor.
 
 mod admission;
 mod control;
@@ -24,12 +24,12 @@ mod recount;
 mod spool;
 mod storage_quota;
 mod survey;
+mod turns;
 mod unconfirmed;
 mod usage;
 
 use std::{
     fmt,
-    future::poll_fn,
     path::Path,
     sync::Arc,
     task::{Context, Poll},
@@ -44,6 +44,7 @@ use queen_contracts::{
     queries::Output,
     store::{Declaration, StoreAnswer, StoreAsk, StoreEvent, StoreProtocol},
 };
+use queen_coop as coop;
 use queen_fabric::{
     budget::Pool,
     port::{Incoming, Port, Ticket},
@@ -57,7 +58,7 @@ use queen_model::{
     store::Work,
     timer::TimerMode,
 };
-use queen_runtime::Deadline;
+use queen_runtime::{self as rt, Deadline};
 use queen_storage::job::Job;
 use queen_wire::mesh::{Message, Place, QueueName};
 
@@ -74,6 +75,7 @@ use self::{
     spool::SpoolGate,
     storage_quota::StorageQuota,
     survey::SurveyState,
+    turns::Pauses,
     unconfirmed::UnconfirmedAnswers,
     usage::{UsageState, durable_limits},
 };
@@ -86,8 +88,11 @@ use crate::{
 /// Why a request that the log does not handle has failed at its timeout.
 const TIMED_OUT: &str = "no answer in time";
 
-/// The number of envelopes to process before other tasks on the executor get their turn. Each takes some microseconds.
-const ENVELOPES_PER_TURN: usize = 64;
+/// What taking in a request, or sending its answer, costs of the budget.
+const ENVELOPE_UNITS: usize = 1;
+
+/// The role serves all tenants, so it shares its bulk turns with none of them.
+const OWN_TENANT: u64 = u64::MAX;
 
 /// The shortest interval between two checks for writes of other brokers.
 const RECHECK_MIN: Duration = Duration::from_millis(50);
@@ -152,9 +157,15 @@ impl fmt::Debug for Store {
 
 /// Serves the port. This never returns: drop the future to stop it. `peers` is the store's port on the lanes to the
 /// mesh role, if this broker has peers.
+///
+/// # Panics
+/// If there is no memory for its stack.
 pub async fn run(store: Store, port: Port<StoreProtocol>, peers: Option<Port<MeshProtocol>>) {
     let mut role = Role::new(store, port, peers);
-    poll_fn(|cx| role.turn(cx)).await
+    rt::name_task("store");
+    rt::set_tenant(OWN_TENANT);
+    let stack = rt::Stack::new().expect("memory for the stack of the store role");
+    turns::run(stack, |cx, pauses| role.turn(cx, pauses)).await;
 }
 
 /// The running role.
@@ -270,12 +281,14 @@ impl Role {
     }
 
     /// Processes outcomes, requests, answers and peer messages, up to a limit per turn.
-    fn turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        // Polls every source before it returns `Pending`, so that each has the waker.
+    fn turn(&mut self, cx: &mut Context<'_>, pauses: &Pauses) {
+        // Polls every source before it returns, so that each has the waker.
         let mut more = false;
+        // Taken first, because the log must know of a failover before any outcome from after it.
+        let done = self.database.poll_done(cx);
         self.check_failover();
         self.report_answer_budget();
-        if let Poll::Ready(outcomes) = self.database.poll_done(cx) {
+        if let Poll::Ready(outcomes) = done {
             more = true;
             for (job, outcome) in outcomes {
                 self.log.done(job, outcome.map(Output::take::<Work>), self.now_us());
@@ -284,28 +297,25 @@ impl Role {
             }
         }
         while let Some(then) = self.database.poll(cx) {
+            coop::spend(ENVELOPE_UNITS);
+            self.check_failover();
             then(self);
         }
         self.check_health();
         self.admit_waiting();
-        let mut envelopes = 0;
-        while envelopes < ENVELOPES_PER_TURN
-            && let Poll::Ready(incoming) = self.port.poll_incoming(cx)
-        {
-            self.on_incoming(incoming);
-            envelopes += 1;
-        }
-        more |= envelopes == ENVELOPES_PER_TURN;
+        pauses.repeat(|| self.port.poll_incoming(cx).map(|incoming| self.on_incoming(incoming)).is_ready());
         self.apply_switches();
         let spool = self.turn_spool(cx);
         self.log.turn(self.now_us());
         for (job, work) in self.log.take_work() {
+            coop::spend(ENVELOPE_UNITS);
             if let Some(work) = self.admission.keep_load(job, work) {
-                self.encryption.start(job, work, &self.database);
+                self.encryption.start(job, work, self.failovers, &self.database);
             }
         }
         more |= self.start_loads();
         for (caller, answer) in self.log.take_answers() {
+            coop::spend(ENVELOPE_UNITS);
             match caller {
                 Caller::Shard(ticket) => {
                     self.operations.remove(&ticket);
@@ -348,7 +358,7 @@ impl Role {
             let warning = queen_model::kafka::routing::HIDDEN_WARNING;
             tracing::warn!(queue = &*queue, partition = &*partition, %tenant, "a message was pushed, but {warning}");
         }
-        more |= self.exchange_with_peers(cx);
+        more |= self.exchange_with_peers(cx, pauses);
         if self.control.due().is_some_and(|due| due <= Instant::now()) {
             // This finds changes of other brokers even if their messages were lost.
             self.control.reload(&self.database);
@@ -370,27 +380,26 @@ impl Role {
         if more {
             cx.waker().wake_by_ref();
         }
-        Poll::Pending
     }
 
     /// Sends news to peers and processes their messages. True if there may be more.
-    fn exchange_with_peers(&mut self, cx: &mut Context<'_>) -> bool {
+    fn exchange_with_peers(&mut self, cx: &mut Context<'_>, pauses: &Pauses) -> bool {
         let Some(peers) = &mut self.peers else { return false };
         for news in self.log.take_news() {
             peers.tell(news);
         }
-        let mut received = 0;
-        while received < ENVELOPES_PER_TURN
-            && let Some(peers) = &mut self.peers
-            && let Poll::Ready(message) = peers.poll(cx)
-        {
+        let mut has_received = false;
+        pauses.repeat(|| {
+            let Some(Poll::Ready(message)) = self.peers.as_mut().map(|peers| peers.poll(cx)) else { return false };
             self.on_message(message);
-            received += 1;
-        }
-        received > 0
+            has_received = true;
+            true
+        });
+        has_received
     }
 
     fn on_message(&mut self, message: Message) {
+        coop::spend(ENVELOPE_UNITS);
         match message {
             Message::Available(places) => {
                 self.on_remote_change(PeerHint::Available, places.into_iter().map(Place::queue_name));
@@ -463,6 +472,7 @@ impl Role {
     }
 
     fn on_incoming(&mut self, incoming: Incoming<StoreProtocol>) {
+        coop::spend(ENVELOPE_UNITS);
         match incoming {
             Incoming::Ask { ticket, ask } => match ask {
                 StoreAsk::Log(request) => self.submit(ticket, *request),
@@ -549,6 +559,8 @@ impl Role {
     }
 
     fn check_failover(&mut self) {
+        // One that comes during a pause below is left to the next check.
+        let failovers = self.database.failovers();
         self.log.store_has_restarted(self.database.last_restart());
         let before = std::mem::replace(&mut self.observed, self.database.observed());
         if self.observed.restores != before.restores {
@@ -558,7 +570,6 @@ impl Role {
         if self.observed.clock_back_us != before.clock_back_us {
             self.log.store_clock_was_set_back(self.observed.clock_back_us - before.clock_back_us);
         }
-        let failovers = self.database.failovers();
         if std::mem::replace(&mut self.failovers, failovers) != failovers {
             self.log.store_was_replaced();
             self.unconfirmed.failed_over(self.operations.keys().copied(), &self.port);

@@ -6,6 +6,7 @@ use queen_contracts::queries::{
     Output,
     reads::{ListGroups, ListPositions},
 };
+use queen_coop as coop;
 use queen_model::{
     groups::{GroupPosition, GroupSum, GroupsFound, GroupsRequest, GroupsView, Place, Positions, PositionsPage},
     store::StoreFailure,
@@ -60,6 +61,7 @@ impl GroupsOp {
     fn add(&mut self, page: Positions) -> Option<GroupsFound> {
         let sums = self.request.view == GroupsView::Sums;
         for row in page.rows {
+            coop::spend(1);
             let next = if sums { self.add_to_sums(row) } else { self.add_position(row) };
             if next.is_some() {
                 return Some(GroupsFound { next, ..mem::take(&mut self.found) });

@@ -4,6 +4,7 @@ use std::{mem, sync::Arc};
 
 use hashbrown::HashMap;
 use queen_contracts::survey::GroupFindings;
+use queen_coop as coop;
 use queen_model::row::QUEUE_MODE;
 
 /// What was found in all partitions of a queue.
@@ -51,6 +52,7 @@ impl PageJoiner {
     pub(super) fn join(&mut self, rows: Vec<GroupFindings>, is_last_page: bool) -> Vec<QueueFindings> {
         let mut complete = Vec::new();
         for found in rows {
+            coop::spend(1);
             if self.last_queue.rows.first().is_some_and(|last| last.queue != found.queue) {
                 self.places = HashMap::new();
                 complete.push(mem::take(&mut self.last_queue));

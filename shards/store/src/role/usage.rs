@@ -14,6 +14,7 @@ use std::{
 };
 
 use queen_contracts::{DurableLimits, DurableUsage, queries::writes::AddUsage, store::StoreEvent};
+use queen_coop as coop;
 use queen_ids::TenantId;
 use queen_model::{
     quota::StoredBytes,
@@ -183,6 +184,7 @@ impl UsageState {
             Ok(sums) => {
                 let counts: HashMap<_, _> = counts.into_iter().collect();
                 for (tenant, sum) in sums {
+                    coop::spend(1);
                     if let Some(limits) = limits.get(&tenant) {
                         self.compare(tenant, *limits, counts[&tenant], sum, report);
                     }

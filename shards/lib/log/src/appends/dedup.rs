@@ -5,8 +5,9 @@
 use std::collections::VecDeque;
 
 use hashbrown::HashTable;
+use queen_coop as coop;
 
-use crate::rows::shrink;
+use crate::{meter::tick, rows::shrink};
 
 /// The hashes of a partition's newest segments.
 #[derive(Debug, Default)]
@@ -122,7 +123,7 @@ impl Index {
         let oldest = self.segments.pop_front()?;
         self.remove(&oldest);
         if let Some(capacity) = shrink::target_capacity(self.table.len(), self.table.capacity()) {
-            self.table.shrink_to(capacity, |entry| entry.0);
+            self.table.shrink_to(capacity, rehash);
         }
         shrink::queue(&mut self.segments);
         let next = self.segments.front().map_or(oldest.base + oldest.hashes.len() as u64, |segment| segment.base);
@@ -139,6 +140,7 @@ impl Index {
 
     fn remove(&mut self, segment: &IndexedSegment) {
         for (at, &hash) in (segment.base..).zip(&segment.hashes) {
+            tick();
             if hash != 0
                 && let Ok(entry) = self.table.find_entry(hash, |entry| *entry == (hash, at))
             {
@@ -171,11 +173,18 @@ impl Index {
     fn insert(&mut self, base: u64, hashes: &[u64]) -> Option<Box<[u64]>> {
         for (at, &hash) in (base..).zip(hashes) {
             if hash != 0 {
-                self.table.insert_unique(hash, (hash, at), |entry| entry.0);
+                tick();
+                self.table.insert_unique(hash, (hash, at), rehash);
             }
         }
         hashes.iter().any(|&hash| hash != 0).then(|| hashes.into())
     }
+}
+
+/// The hash of an entry that moves because its table is resized.
+fn rehash(entry: &(u64, u64)) -> u64 {
+    tick();
+    entry.0
 }
 
 /// Encodes hashes for the store.
@@ -188,6 +197,7 @@ pub(crate) fn pack(hashes: &[u64]) -> Vec<u8> {
 
 /// Decodes hashes from the store.
 pub(crate) fn unpack(packed: &[u8]) -> Vec<u64> {
+    coop::spend_bytes(packed.len());
     packed.chunks_exact(8).map(|bytes| u64::from_le_bytes(bytes.try_into().expect("eight bytes"))).collect()
 }
 

@@ -5,7 +5,6 @@
 //! message can be as old as the deduplication window. Indexes that are not in memory are read from the store, searched,
 //! and kept if there is room.
 
-use hashbrown::{HashMap, HashSet};
 use queen_model::{
     id::{PartitionId, Uuid, hash_of_id, offset_of_message_id},
     row::IndexRow,
@@ -13,7 +12,12 @@ use queen_model::{
     store::{JobId, Load},
 };
 
-use crate::{Log, ops::operations::OpKey, rows::table::PartitionSlot};
+use crate::{
+    Log,
+    meter::{HashMap, HashSet},
+    ops::operations::OpKey,
+    rows::table::PartitionSlot,
+};
 
 /// How much more the clocks may differ than has been observed.
 pub(crate) const CLOCK_SKEW_US: i64 = 1_000_000;

@@ -1,6 +1,6 @@
 //! Push: finds the partitions, looks for duplicates, and adds the messages to segments.
 
-use hashbrown::HashSet;
+use queen_coop as coop;
 use queen_ids::TenantId;
 use queen_model::{
     id::Uuid,
@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     Log, StepResult,
+    meter::{HashMap, HashSet, tick},
     ops::{
         kind::{PartState, PushOp},
         operations::{OpKey, Wait},
@@ -252,9 +253,13 @@ impl<T: Copy> Log<T> {
                 *append.bytes.records_mut() = std::mem::take(&mut records.bytes);
                 append.ends = std::mem::take(&mut records.ends);
                 append.hashes = std::mem::take(&mut records.hashes);
-                (append.base..).take(append.ends.len()).map(|offset| MessagePlan::New { offset }).collect()
+                (append.base..)
+                    .take(append.ends.len())
+                    .inspect(|_| tick())
+                    .map(|offset| MessagePlan::New { offset })
+                    .collect()
             } else {
-                append.bytes.records_mut().reserve(records.bytes.len());
+                coop::reserve(append.bytes.records_mut(), records.bytes.len());
                 let first = if across_pushes { 0 } else { append.ends.len() as u32 };
                 let plans = known.into_iter().enumerate();
                 plans.map(|(index, known)| append.take_record(records, index, known, first, now_us)).collect()
@@ -269,6 +274,7 @@ impl<T: Copy> Log<T> {
         if self.commits.open_append(key).is_some() {
             return;
         }
+        coop::spend(1);
         let mark = self.new_version();
         let partition = &mut self.cache[key];
         let follows = partition.inflight.begin();
@@ -299,7 +305,7 @@ impl AppendPlan {
             time_max_ms: None,
             ends: Vec::new(),
             hashes: Vec::new(),
-            ids: hashbrown::HashMap::new(),
+            ids: HashMap::default(),
             parts: Vec::new(),
             transactions: SegmentTransactions::after(follows.map_or(partition.visibility(), |sent| sent.visibility)),
         }
@@ -331,6 +337,7 @@ impl AppendPlan {
         first: u32,
         now_us: i64,
     ) -> MessagePlan {
+        tick();
         if let Some((offset, stamp_us)) = known {
             return MessagePlan::StoredDuplicate { offset, stamp_us };
         }
@@ -351,7 +358,7 @@ impl AppendPlan {
             }
         }
         let offset = self.base + self.ends.len() as u64;
-        self.bytes.records_mut().extend_from_slice(encoded);
+        coop::append(self.bytes.records_mut(), encoded);
         self.ends.push(u32::try_from(self.bytes.len()).expect("the size of a segment is limited"));
         self.hashes.push(hash);
         MessagePlan::New { offset }

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 
-use hashbrown::HashMap;
 use queen_model::{
     kafka::{
         producers::{Entry, Verdict, Window},
@@ -19,6 +18,7 @@ use queen_model::{
 use super::produce::{BatchDecision, Role, judge};
 use crate::{
     Log,
+    meter::HashMap,
     ops::{
         kind::{PartState, PushOp},
         operations::{OpKey, Wait},
@@ -101,7 +101,7 @@ impl<T: Copy> Log<T> {
     /// Judges each batch as if those before it that have passed were stored.
     fn judge_in_turn(&self, partition: PartitionSlot, batches: &[PushedBatch], mut known: &Known) -> Vec<Fate> {
         let (producers, lost_at) = (self.cache[partition].producers.known(), self.cached_writes_lost_at(partition));
-        let mut passed = HashMap::<u64, Window>::new();
+        let mut passed = HashMap::<u64, Window>::default();
         let fates = batches.iter().map(|batch| {
             let (PushedBatch { count, producer, .. }, own_known) =
                 (*batch, known.split_off(..batch.count as usize).expect("the batches make the part"));

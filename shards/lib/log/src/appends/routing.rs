@@ -2,7 +2,6 @@
 
 use std::{mem, sync::Arc};
 
-use hashbrown::HashSet;
 use queen_ids::TenantId;
 use queen_model::{
     id::QueueId,
@@ -12,6 +11,7 @@ use queen_model::{
 
 use crate::{
     Log,
+    meter::HashSet,
     ops::operations::OpKey,
     rows::{
         resolve::Resolution,

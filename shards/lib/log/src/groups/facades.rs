@@ -5,7 +5,6 @@
 
 use std::{mem, sync::Arc};
 
-use hashbrown::HashMap;
 use queen_ids::TenantId;
 use queen_model::{
     bundle::{KeyChange, KeyWrite},
@@ -21,6 +20,7 @@ use queen_model::{
 use super::members::{REFRESH_US, STALE_US};
 use crate::{
     Log, StepResult,
+    meter::HashMap,
     ops::{
         jobs::Job,
         operations::{OpKey, Wait},

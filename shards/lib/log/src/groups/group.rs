@@ -11,7 +11,6 @@ use std::{
     sync::Arc,
 };
 
-use hashbrown::HashMap;
 use queen_model::{
     row::{CursorRow, Failures, GroupRow, Lease},
     store::JobId,
@@ -19,6 +18,7 @@ use queen_model::{
 
 use super::scan::Scan;
 use crate::{
+    meter::HashMap,
     ops::operations::OpKey,
     rows::{
         cache::{Partition, Queue},
@@ -195,12 +195,12 @@ impl Group {
             scan: None,
             changed_by: 0,
             changed_us: 0,
-            cursors: HashMap::new(),
+            cursors: HashMap::default(),
             ready: VecDeque::new(),
             timed: BTreeSet::new(),
             timer_us: None,
             parked: VecDeque::new(),
-            pinned: HashMap::new(),
+            pinned: HashMap::default(),
             eviction_state: EvictionState::default(),
             cursor_bytes: 0,
         }

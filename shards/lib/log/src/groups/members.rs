@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use hashbrown::HashMap;
 use queen_ids::TenantId;
 use queen_model::{
     kafka::groups::{GroupId, GroupJob, GroupOutcome},
@@ -17,6 +16,7 @@ use queen_model::{
 use super::facades::Facades;
 use crate::{
     Log, StepResult,
+    meter::HashMap,
     ops::{kind::Kind, operations::OpKey},
 };
 

@@ -4,7 +4,6 @@
 
 use std::{collections::VecDeque, mem, sync::Arc};
 
-use hashbrown::{HashMap, HashSet};
 use queen_model::{
     id::{PartitionId, QueueId},
     kafka::{epochs::SuspectedLoss, groups::GroupId},
@@ -15,6 +14,7 @@ use queen_model::{
 use super::operations::{OpKey, Wait};
 use crate::{
     kafka::kafka_transactions::TransactionsJob,
+    meter::{HashMap, HashSet},
     reads::bucket_outage::BucketOutage,
     retention::RetentionJob,
     transactions::key_reads::KeyReads,

@@ -3,7 +3,7 @@
 
 use std::{collections::VecDeque, hash::Hash, mem, sync::Arc};
 
-use hashbrown::{HashMap, HashSet};
+use queen_coop as coop;
 use queen_ids::TenantId;
 use queen_model::{
     id::{PartitionId, QueueId},
@@ -18,6 +18,7 @@ use super::kind::Kind;
 use crate::{
     appends::ids::{Originals, Probe},
     kafka::kafka_transactions::Task,
+    meter::{HashMap, HashSet, tick},
     reads::paced_loads::PacedLoads,
     rows::table::{GroupSlot, PartitionSlot},
     transactions::locks::Lock,
@@ -124,7 +125,7 @@ impl<T> Operations<T> {
             last_serial: 0,
             ready: VecDeque::new(),
             stalled: Vec::new(),
-            waits: HashMap::new(),
+            waits: HashMap::default(),
             answers: Vec::new(),
         }
     }
@@ -146,7 +147,7 @@ impl<T> Operations<T> {
             is_routed: false,
             last_job_before,
             due_us,
-            absent: HashSet::new(),
+            absent: HashSet::default(),
             confirmed: Vec::new(),
             rounds: 0,
             probes: Vec::new(),
@@ -188,19 +189,21 @@ impl<T> Operations<T> {
 
     /// An operation, unless it has ended.
     pub(crate) fn get(&self, key: OpKey) -> Option<&Op<T>> {
+        tick();
         self.ops.get(key.slot).filter(|op| op.serial == key.serial)
     }
 
     pub(crate) fn get_mut(&mut self, key: OpKey) -> Option<&mut Op<T>> {
+        tick();
         self.ops.get_mut(key.slot).filter(|op| op.serial == key.serial)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (OpKey, &Op<T>)> {
-        self.ops.iter().map(|(slot, op)| (OpKey { slot, serial: op.serial }, op))
+        self.ops.iter().inspect(|_| tick()).map(|(slot, op)| (OpKey { slot, serial: op.serial }, op))
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Op<T>> {
-        self.ops.iter_mut().map(|(_, op)| op)
+        self.ops.iter_mut().inspect(|_| tick()).map(|(_, op)| op)
     }
 
     /// Queues an operation for its next step.
@@ -244,6 +247,7 @@ impl<T> Operations<T> {
     pub(crate) fn wait(&mut self, key: OpKey, wait: Wait) -> bool {
         let waiters = self.waits.entry(wait).or_default();
         let first = waiters.is_empty();
+        coop::spend_bytes(waiters.len());
         if !waiters.contains(&key) {
             waiters.push(key);
             self.ops[key.slot].waits += 1;

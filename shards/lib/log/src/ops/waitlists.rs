@@ -2,10 +2,9 @@
 
 use std::mem;
 
-use hashbrown::HashMap;
-
 use super::operations::OpKey;
 use crate::{
+    meter::HashMap,
     pops::discovery::Turns,
     rows::{
         shrink,

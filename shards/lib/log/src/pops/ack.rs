@@ -25,6 +25,7 @@ use super::{
 use crate::{
     Log, StepResult,
     groups::group::{CursorState, Position},
+    meter::{HashMap, tick},
     ops::{
         kind::{AckGroup, AckOp, AckState, RequeueOp},
         operations::{OpKey, Wait},
@@ -69,7 +70,7 @@ impl AckOp {
     pub(crate) fn new(request: AckRequest) -> Self {
         let mut results = vec![None; request.acks.len()];
         let mut groups: Vec<AckGroup> = Vec::new();
-        let mut places = hashbrown::HashMap::new();
+        let mut places = HashMap::default();
         for (item, ack) in request.acks.iter().enumerate() {
             let (Some(partition), Some(_)) = (ack.partition, &ack.transaction_id) else {
                 let refusal = ack.partition.map_or(AckRefusal::NoPartitionId, |_| AckRefusal::NoTransactionId);
@@ -340,6 +341,7 @@ impl<T: Copy> Log<T> {
         let conflates = self.groups[cursor.group].row.as_ref().is_some_and(|row| row.conflation);
         let skipped_before = |offset| self.cache[cursor.partition].count_messages(cursor.position.next..offset);
         let results = found.iter().map(|&(item, found)| {
+            tick();
             let status = ack.request.acks[item].status;
             let result = match found {
                 AckTarget::InRun(offset) => Acked {

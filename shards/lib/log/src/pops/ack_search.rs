@@ -16,6 +16,7 @@ use crate::{
     Log,
     appends::ids::Lookup,
     groups::group::Position,
+    meter::{HashMap, tick},
     ops::operations::OpKey,
     reads::read_ahead::segments_from,
     rows::{
@@ -96,7 +97,7 @@ impl AckSearch {
     }
 
     fn wanted<'a>(&self, ids: &'a [&'a str], number: u64) -> Wanted<'a> {
-        let open = || ids.iter().enumerate().filter(|(at, _)| self.targets[*at].is_none());
+        let open = || ids.iter().inspect(|_| tick()).enumerate().filter(|(at, _)| self.targets[*at].is_none());
         let mut by_hash: Vec<_> = open().map(|(at, id)| (hash_of_id(id.as_bytes()), at)).collect();
         let by_offset = open().filter_map(|(at, id)| Some((offset_of_message_id(id, number)?, at)));
         let mut by_offset: Vec<_> = by_offset.filter(|&(offset, _)| offset >= self.offset).collect();
@@ -116,6 +117,7 @@ impl AckSearch {
         let (offsets, ids) = (self.offset..end, wanted.ids);
         let has_id = |offset, at: usize| segment.has_id(offset, ids[at].as_bytes(), number);
         while let Some((offset, at)) = wanted.by_offset.pop_if(|(offset, _)| *offset < end) {
+            tick();
             if self.targets[at].is_none() && (has_id(offset, at) || segment.hole_at(offset).is_some()) {
                 self.targets[at] = Some(AckTarget::InRun(offset));
                 wanted.left -= 1;
@@ -130,6 +132,7 @@ impl AckSearch {
             self.messages_end = run.to;
             let hashes = hashes.get(segment.index_of(run.from)..).unwrap_or_default();
             for (&hash, offset) in hashes.iter().zip(run.from..run.to) {
+                tick();
                 if wanted.left == 0 {
                     return;
                 }
@@ -145,7 +148,7 @@ impl AckSearch {
 
     /// Gives acks that repeat an id more often than the run does the last message with it.
     fn fill_repeats(&mut self, ids: &[&str]) {
-        let mut last = hashbrown::HashMap::new();
+        let mut last = HashMap::default();
         for (id, target) in ids.iter().zip(&mut self.targets) {
             match *target {
                 Some(found) => drop(last.insert(*id, found)),

@@ -7,7 +7,6 @@
 
 use std::{mem, sync::Arc};
 
-use hashbrown::HashMap;
 use queen_ids::TenantId;
 use queen_model::{
     id::QueueId,
@@ -18,6 +17,7 @@ use queen_model::{
 
 use crate::{
     Log, StepResult,
+    meter::HashMap,
     ops::{
         kind::{Kind, PopOp},
         operations::OpKey,

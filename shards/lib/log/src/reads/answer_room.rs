@@ -3,10 +3,9 @@
 //! They only take messages if the budget has room for them. Otherwise they wait for a moment, and then fail without having
 //! taken any. The answer of a pop with autoAck could not be refused later.
 
-use hashbrown::HashMap;
 use queen_model::request::{Answer, Failure, SMALL_ANSWER_BYTES};
 
-use crate::{Log, StepResult, ops::operations::OpKey};
+use crate::{Log, StepResult, meter::HashMap, ops::operations::OpKey};
 
 /// The pause before an operation looks for room again, and for how long it does.
 const RETRY_US: u64 = 10_000;

@@ -3,7 +3,6 @@
 //! A pop or a fetch may cover partitions with old messages and others with new ones. It goes on without the old ones, and fails
 //! only if it has nothing else to give. So an outage of the bucket starves no partition that the database can serve.
 
-use hashbrown::HashMap;
 use queen_model::{
     request::{Answer, Failure},
     store::{JobId, Load, StoreFailure},
@@ -11,6 +10,7 @@ use queen_model::{
 
 use crate::{
     Log, StepResult,
+    meter::HashMap,
     ops::{
         kind::Kind,
         operations::{OpKey, Wait},
@@ -38,7 +38,7 @@ impl BucketOutage {
     /// Remembers a failed load. Returns `false` if [`FAILED_MAX`] are remembered already.
     pub(crate) fn note(&mut self, load: &Load, job: JobId, reason: &str, mono_us: u64) -> bool {
         if mono_us >= self.forget_at_us {
-            (self.failed, self.forget_at_us) = (HashMap::new(), mono_us + FORGET_US);
+            (self.failed, self.forget_at_us) = (HashMap::default(), mono_us + FORGET_US);
         }
         if self.failed.len() >= FAILED_MAX {
             return false;

@@ -5,7 +5,6 @@
 
 use std::{ops::Range, sync::Arc};
 
-use hashbrown::HashMap;
 use queen_ids::TenantId;
 use queen_model::{
     id::{PartitionId, QueueId},
@@ -15,6 +14,7 @@ use queen_model::{
 use crate::{
     Log,
     groups::group::CursorState,
+    meter::HashMap,
     rows::table::{GroupSlot, PartitionSlot},
 };
 

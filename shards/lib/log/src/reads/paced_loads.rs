@@ -4,11 +4,10 @@
 //! is certain to be there. So such an operation keeps what it finds in each step, and asks for less when a load was in vain.
 //! Otherwise it asks for twice as much: the segments may be small, and each step goes through the whole request again.
 
-use hashbrown::HashSet;
 use queen_model::store::Load;
 
 use super::slices::LOAD_BYTES;
-use crate::{Log, ops::operations::OpKey};
+use crate::{Log, meter::HashSet, ops::operations::OpKey};
 
 /// The first loads of an operation may take this part of the cache together, if they have their usual size.
 const CACHE_PARTS: usize = 4;

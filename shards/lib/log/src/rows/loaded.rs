@@ -2,6 +2,7 @@
 
 use std::{ops::Range, sync::Arc};
 
+use queen_coop as coop;
 use queen_model::{
     id::{PartitionId, QueueId},
     row::{CursorRow, GroupRow, PartitionRow, QueueRow, SegmentRow},
@@ -161,6 +162,7 @@ impl<T: Copy> Log<T> {
             if behind_first > self.config.answer_bytes_max {
                 break;
             }
+            coop::spend_bytes(row.data.len() / 4);
             let (offsets, hashes) = (row.base..row.next, hashes_of(&row));
             let unpacked = packer.unpack_in(self.cache[key].epochs.at(row.base), row);
             match unpacked.and_then(|segment| Ok((segment, hashes?))) {

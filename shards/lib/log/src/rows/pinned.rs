@@ -1,9 +1,9 @@
 //! Counts the memory that cached segments keep beside their own: a large batch keeps its whole request.
 
-use hashbrown::HashMap;
 use queen_model::segment::Segment;
 
 use super::shrink;
+use crate::meter::HashMap;
 
 /// The requests that have batches in the cache.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 
 use std::{collections::VecDeque, hash::Hash};
 
-use hashbrown::{HashMap, HashSet};
+use crate::meter::{HashMap, HashSet};
 
 /// A collection may always have this many empty slots.
 const SPARE_SLOTS: usize = 16;

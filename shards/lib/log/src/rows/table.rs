@@ -6,7 +6,10 @@ use std::{
     ops::{Index, IndexMut},
 };
 
+use queen_coop as coop;
 use slab::Slab;
+
+use crate::meter::tick;
 
 macro_rules! slots {
     ($($(#[$doc:meta])* $name:ident;)*) => { $(
@@ -52,12 +55,14 @@ impl<S, V> Default for Table<S, V> {
 
 impl<S: From<usize> + Into<usize>, V> Table<S, V> {
     pub(crate) fn insert(&mut self, value: V) -> S {
+        coop::spend(1);
         self.values.insert(value).into()
     }
 
     /// Removes a value, which has to be there.
     #[track_caller]
     pub(crate) fn remove(&mut self, slot: S) -> V {
+        coop::spend(1);
         self.values.remove(slot.into())
     }
 
@@ -66,10 +71,12 @@ impl<S: From<usize> + Into<usize>, V> Table<S, V> {
     }
 
     pub(crate) fn get(&self, slot: S) -> Option<&V> {
+        tick();
         self.values.get(slot.into())
     }
 
     pub(crate) fn get_mut(&mut self, slot: S) -> Option<&mut V> {
+        tick();
         self.values.get_mut(slot.into())
     }
 
@@ -83,11 +90,11 @@ impl<S: From<usize> + Into<usize>, V> Table<S, V> {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (S, &V)> {
-        self.values.iter().map(|(key, value)| (key.into(), value))
+        self.values.iter().inspect(|_| tick()).map(|(key, value)| (key.into(), value))
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (S, &mut V)> {
-        self.values.iter_mut().map(|(key, value)| (key.into(), value))
+        self.values.iter_mut().inspect(|_| tick()).map(|(key, value)| (key.into(), value))
     }
 }
 
@@ -96,6 +103,7 @@ impl<S: Into<usize>, V> Index<S> for Table<S, V> {
 
     #[track_caller]
     fn index(&self, slot: S) -> &V {
+        tick();
         &self.values[slot.into()]
     }
 }
@@ -103,6 +111,7 @@ impl<S: Into<usize>, V> Index<S> for Table<S, V> {
 impl<S: Into<usize>, V> IndexMut<S> for Table<S, V> {
     #[track_caller]
     fn index_mut(&mut self, slot: S) -> &mut V {
+        tick();
         &mut self.values[slot.into()]
     }
 }

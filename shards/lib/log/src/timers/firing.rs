@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use hashbrown::HashMap;
 use queen_model::{
     record::{Record, Records, encode},
     request::{PushPart, PushPartResult, Pushed},
@@ -19,6 +18,7 @@ use queen_model::{
 use super::{Round, TimerPlan, keyless::is_missing_key};
 use crate::{
     Log,
+    meter::HashMap,
     ops::{kind::Kind, operations::OpKey},
     rows::resolve::Resolution,
     transactions::transaction::TransactionOp,
@@ -108,7 +108,7 @@ impl Firing {
 
 /// Divides timers into those that fire together, and keeps their order. One that has failed before, or will, is alone.
 pub(super) fn by_partition(rows: Vec<TimerRow>) -> Vec<Vec<TimerRow>> {
-    let (mut groups, mut places) = (Vec::new(), HashMap::new());
+    let (mut groups, mut places) = (Vec::new(), HashMap::default());
     for row in rows {
         let target = (row.tenant, Arc::clone(&row.name.queue), Arc::clone(&row.message.partition));
         let is_alone = row.attempts > 0 || row.unreadable.is_some();

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use hashbrown::{HashMap, HashSet};
 use queen_ids::TenantId;
 use queen_model::{
     id::{QueueId, Uuid},
@@ -16,7 +15,12 @@ use queen_model::{
     transaction::Rollback,
 };
 
-use crate::{Log, ops::operations::OpKey, rows::resolve::Resolution};
+use crate::{
+    Log,
+    meter::{HashMap, HashSet},
+    ops::operations::OpKey,
+    rows::resolve::Resolution,
+};
 
 /// What a transaction does with timers.
 #[derive(Debug, Default)]
@@ -144,7 +148,7 @@ impl<T: Copy> Log<T> {
         was_rejected: bool,
     ) -> Result<Option<TimerPlan>, Rollback> {
         // For each queue that gets a timer, its id if its payloads are encrypted.
-        let mut encrypted: HashMap<&Arc<str>, _> = HashMap::new();
+        let mut encrypted: HashMap<&Arc<str>, _> = HashMap::default();
         let mut is_ready = true;
         for op in &timers.ops {
             let TimerOp::Schedule { name, .. } = op else { continue };

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use hashbrown::HashMap;
+use queen_coop as coop;
 use queen_ids::TenantId;
 use queen_model::{
     bundle::{KeyChange, KeyExpectation, KeyExpiry, KeyWrite},
@@ -14,6 +14,7 @@ use queen_model::{
 };
 
 use super::permits::{PermitPlanner, slots_to_read};
+use crate::meter::HashMap;
 
 /// The rows that were read, by name. `None` for keys that do not exist.
 pub(crate) type KeyRows = HashMap<KeyName, Option<KeyRow>>;
@@ -86,6 +87,7 @@ pub(crate) fn plan(tenant: TenantId, ops: &[KeyOp], rows: &KeyRows) -> Result<Ke
         let name = of_key[0].0;
         let mut state = KeyState::new(name, rows.get(name));
         for &(_, index) in of_key {
+            coop::spend(1);
             plan.results[index] = Some(match &ops[index] {
                 KeyOp::Write { change: Change::Permit(change), .. } => {
                     KeyResult::Permit(PermitPlanner { tenant, index, rows, plan: &mut plan }.plan(name, change))

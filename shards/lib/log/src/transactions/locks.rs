@@ -8,7 +8,6 @@
 
 use std::hash::Hash;
 
-use hashbrown::HashSet;
 use queen_ids::TenantId;
 use queen_model::{
     id::Uuid,
@@ -20,6 +19,7 @@ use queen_model::{
 use super::keys;
 use crate::{
     Log,
+    meter::HashSet,
     ops::operations::{OpKey, Wait},
     rows::shrink,
     timers::Firing,

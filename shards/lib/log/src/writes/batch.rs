@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use hashbrown::HashMap;
+use queen_coop as coop;
 use queen_model::{
     id::{LeaseId, PartitionId},
     kafka::producers::Producers,
@@ -16,6 +16,7 @@ use crate::{
     Log,
     appends::{body::AppendBody, dedup, inflight::InflightAppend, segment_transactions::SegmentTransactions},
     groups::group::Position,
+    meter::HashMap,
     ops::{jobs::Job, operations::OpKey},
     rows::table::{GroupSlot, PartitionSlot},
 };
@@ -279,6 +280,7 @@ impl<T: Copy> Log<T> {
 
     /// A finished segment, as the store takes it.
     pub(crate) fn segment_to_append(&mut self, append: &mut AppendPlan) -> Append {
+        coop::spend(1);
         let now_s = self.now_s();
         let row = &self.cache.queue_of(append.partition).row;
         let (queue, is_encrypted) = (row.id, self.encrypts(row));

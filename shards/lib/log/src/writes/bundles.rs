@@ -21,7 +21,7 @@ use super::{
     batch::{AppendPlan, CursorPlan},
     contention::ContentionBackoff,
 };
-use crate::{ops::operations::OpKey, rows::table::PartitionSlot, transactions::locks::Lock};
+use crate::{meter::tick, ops::operations::OpKey, rows::table::PartitionSlot, transactions::locks::Lock};
 
 /// Number of commits of bundles that run at the same time. Transactions that arrive meanwhile share the next one.
 const COMMITS_MAX: usize = 2;
@@ -118,20 +118,19 @@ impl Bundles {
 
     /// The segment that a bundle is building for a partition.
     pub(crate) fn open_append(&self, partition: PartitionSlot) -> Option<&AppendPlan> {
-        self.next.iter().flat_map(|plan| &plan.appends).find(|append| append.partition == partition)
+        self.next.iter().flat_map(|plan| &plan.appends).inspect(|_| tick()).find(|append| append.partition == partition)
     }
 
     /// Takes the open bundles that append to one of these partitions, merged into one.
-    pub(crate) fn take_merged(
-        &mut self,
-        partitions: impl ExactSizeIterator<Item = PartitionSlot> + Clone,
-    ) -> BundlePlan {
+    pub(crate) fn take_merged(&mut self, partitions: impl ExactSizeIterator<Item = PartitionSlot>) -> BundlePlan {
         let mut merged = BundlePlan::default();
-        if partitions.len() == 0 {
+        if partitions.len() == 0 || self.next.is_empty() {
             return merged;
         }
+        let mut partitions = Vec::from_iter(partitions);
+        partitions.sort_unstable();
         let shares = |plan: &mut BundlePlan| {
-            plan.appends.iter().any(|append| partitions.clone().any(|it| it == append.partition))
+            plan.appends.iter().inspect(|_| tick()).any(|append| partitions.binary_search(&append.partition).is_ok())
         };
         for plan in self.next.extract_if(.., shares) {
             merged.appends.extend(plan.appends);

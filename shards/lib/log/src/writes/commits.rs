@@ -12,11 +12,10 @@
 
 use std::mem;
 
-use hashbrown::HashMap;
 use queen_model::{row::DeadLetter, store::JobId};
 
 use super::batch::{AppendPlan, CursorPlan, Plan, PopPlan};
-use crate::rows::table::PartitionSlot;
+use crate::{meter::HashMap, rows::table::PartitionSlot};
 
 /// Writes join a batch until it has this size in bytes, or this number of rows.
 const BATCH_BYTES: usize = 8 * 1024 * 1024;

@@ -14,6 +14,7 @@ use crate::{
     Log,
     appends::produce::BatchState,
     groups::group::{CursorState, Position},
+    meter::tick,
     ops::{
         kind::{AckState, Kind, PartState},
         operations::{OpKey, Wait},
@@ -73,12 +74,14 @@ impl<T: Copy> Log<T> {
         if self.cache.queue_of(key).row.options.dedup_window_s > 0 {
             self.cache.index_appended(key, append.base, stamp_us, &append.hashes);
         }
+        append.ids.into_iter().for_each(|_| tick());
         let segment = append.bytes.into_segment(stamp_us);
         let arrivals = append.parts.iter().filter_map(|part| self.arrival(part)).collect();
         self.cache.put_appended(key, segment, append.hashes.into(), arrivals, self.jobs.current_started_us());
         for PartPlan { op, part, messages } in append.parts {
             let messages: Vec<_> = messages
                 .into_iter()
+                .inspect(|_| tick())
                 .map(|message| match message {
                     MessagePlan::New { offset } => Pushed::Queued { offset, stamp_us },
                     MessagePlan::SegmentDuplicate { offset } => Pushed::Duplicate { offset, stamp_us },

@@ -177,7 +177,8 @@ impl Gate {
     }
 
     /// Starts work of the log, now or later, or has it fail.
-    pub(in crate::role) fn start(&mut self, job: JobId, mut work: Work, database: &Queries) {
+    /// `failovers` is how many the log knew of when it planned the work.
+    pub(in crate::role) fn start(&mut self, job: JobId, mut work: Work, failovers: u64, database: &Queries) {
         if settle_option(&mut work, self.is_required) {
             self.switching = Some(job);
         }
@@ -186,10 +187,12 @@ impl Gate {
         }
         let mut has_marks = false;
         for_each_queue(&work, |_, is_marked| has_marks |= is_marked);
-        if !has_marks && self.held.is_empty() && !self.ledger.has_locked() {
+        let is_commit = matches!(work, Work::Commit(_) | Work::Bundles(_));
+        let failovers = if is_commit { failovers } else { database.failovers() };
+        if failovers == database.failovers() && !has_marks && self.held.is_empty() && !self.ledger.has_locked() {
             return database.start(job, Job::Log(work));
         }
-        self.decide(Held { job, work, since: Instant::now(), failovers: database.failovers() }, &[], database);
+        self.decide(Held { job, work, since: Instant::now(), failovers }, &[], database);
     }
 
     /// `just_listed` are the queues of a job that has just ended. Deleted ones among them have no rows.

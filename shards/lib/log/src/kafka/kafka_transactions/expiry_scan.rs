@@ -8,7 +8,6 @@
 
 use std::{collections::BTreeMap, mem};
 
-use hashbrown::HashMap;
 use queen_ids::TenantId;
 use queen_model::{
     id::PartitionId,
@@ -20,6 +19,7 @@ use queen_model::{
 use super::{Task, done, rows::Access};
 use crate::{
     Log, StepResult,
+    meter::HashMap,
     ops::{
         kind::Kind,
         operations::{OpKey, Wait},
@@ -81,8 +81,8 @@ impl Default for ExpiryScan {
             due_us: Some(0),
             began_us: 0,
             is_in_flight: false,
-            counts: HashMap::new(),
-            started_us: HashMap::new(),
+            counts: HashMap::default(),
+            started_us: HashMap::default(),
             held: BTreeMap::new(),
         }
     }

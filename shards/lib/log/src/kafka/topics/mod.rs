@@ -8,7 +8,6 @@ mod tags;
 
 use std::{collections::BTreeMap, mem, sync::Arc};
 
-use hashbrown::HashMap;
 use queen_ids::TenantId;
 use queen_model::{
     id::{PartitionId, QueueId},
@@ -24,6 +23,7 @@ use self::tags::{Digests, Known};
 use crate::{
     Log, StepResult,
     groups::scan::PAGE_ROWS,
+    meter::HashMap,
     ops::operations::{OpKey, Wait},
     rows::{
         resolve::Resolution,
@@ -219,7 +219,7 @@ impl<T: Copy> Log<T> {
                 origin: xxh3_64_with_seed(&version.to_le_bytes(), self.config.seed),
                 digests: Digests::default(),
                 heads: BTreeMap::new(),
-                versions: HashMap::new(),
+                versions: HashMap::default(),
                 first_version: version,
                 version,
                 metadata_version: version,

@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use hashbrown::HashMap;
+use queen_coop as coop;
 use queen_ids::TenantId;
 use queen_model::{
     id::{PartitionId, QueueId},
@@ -40,6 +40,7 @@ use crate::{
         producer_state::ProducerState,
     },
     kafka::isolation::{AbortedCache, Isolation},
+    meter::{HashMap, tick},
 };
 
 /// A cached queue.
@@ -219,6 +220,7 @@ impl Partition {
 
     /// The cached segment in this format that holds an offset.
     pub(crate) fn segment_in(&self, format: Format, offset: u64) -> Option<&CachedSegment> {
+        tick();
         let (&(found, _), cached) = self.segments.range(..=(format, offset)).next_back()?;
         (found == format && offset < cached.segment.next()).then_some(cached)
     }
@@ -351,9 +353,9 @@ impl Cache {
         let other = self.names.get(&name).copied();
         let key = self.queues.insert(Queue {
             row: row.clone(),
-            partitions: HashMap::new(),
+            partitions: HashMap::default(),
             listing: Listing::Named,
-            groups: HashMap::new(),
+            groups: HashMap::default(),
             lacks_groups: false,
             groups_changed_by: 0,
             eviction_state: EvictionState::default(),
@@ -557,6 +559,7 @@ impl Cache {
 
     fn put_segment(&mut self, key: PartitionSlot, cached: CachedSegment) {
         let bytes = cached.memory_bytes();
+        coop::spend(1);
         self.segment_count += 1;
         self.segment_bytes += bytes;
         self.pinned.add(&cached.segment);
@@ -617,6 +620,7 @@ impl Cache {
     /// Subtracts a removed segment from the totals.
     fn subtract(&mut self, cached: &CachedSegment) {
         let bytes = cached.memory_bytes();
+        coop::spend(1 + bytes / coop::STEP_BYTES);
         self.segment_count -= 1;
         self.segment_bytes -= bytes;
         self.pinned.remove(&cached.segment);
@@ -697,7 +701,7 @@ impl Cache {
         }
         // Each live entry stands for at least one id.
         if self.indexed.len() > 2 * self.indexed_ids + STALE_ENTRIES_MAX {
-            let mut left = HashMap::new();
+            let mut left = HashMap::default();
             let (ids, partitions) = (&self.partition_ids, &self.partitions);
             // Keep the newest entries of each partition, as many as its index has segments.
             let mut kept: Vec<_> = std::mem::take(&mut self.indexed).into();

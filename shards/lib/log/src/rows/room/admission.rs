@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 
-use hashbrown::HashMap;
 use queen_model::request::{Answer, Failure};
 
 use crate::{
     Log,
+    meter::HashMap,
     ops::{kind::Kind, operations::OpKey},
 };
 

@@ -12,13 +12,13 @@
 
 use std::collections::VecDeque;
 
-use hashbrown::HashSet;
 use queen_model::{id::PartitionId, store::JobId};
 
 use super::{CURSOR_BYTES, EvictionState, PARTITION_BYTES, Total};
 use crate::{
     Log,
     groups::group::Cursor,
+    meter::HashSet,
     ops::{operations::OpKey, waitlists::Awaited},
     rows::table::{GroupSlot, PartitionSlot, QueueSlot},
 };

@@ -11,7 +11,6 @@ mod results;
 
 use std::{mem, sync::Arc};
 
-use hashbrown::HashMap;
 use queen_ids::TenantId;
 use queen_model::{
     id::{LeaseId, Uuid},
@@ -31,6 +30,7 @@ use crate::{
     Log, StepResult,
     appends::push::PartCheck,
     groups::group::Position,
+    meter::HashMap,
     ops::{
         jobs::Job,
         kind::{AckOp, Kind},
@@ -139,7 +139,7 @@ impl TransactionOp {
             rows: None,
             timers: None,
             firing: None,
-            leases: HashMap::new(),
+            leases: HashMap::default(),
             repeats: None,
             missing_letter: None,
             alone: false,
@@ -308,7 +308,7 @@ impl<T: Copy> Log<T> {
             self.read_keys(key, names);
             is_ready = false;
         } else {
-            let none = KeyRows::new();
+            let none = KeyRows::default();
             let planned = keys::plan(tx.tenant(), &tx.request.keys, tx.rows.as_ref().unwrap_or(&none));
             writes.keys = planned.map_err(|(op, written)| Rollback::Key { op, written })?;
             if !self.lock_chosen_slots(key, tx, &writes.keys) {

@@ -2,7 +2,6 @@
 
 use std::{mem, sync::Arc};
 
-use hashbrown::HashMap;
 use queen_model::{
     key::{KeyName, KeyOp, KeyResult, Written},
     request::{AckSuccess, Acked, Answer, PushPartResult},
@@ -13,6 +12,7 @@ use queen_model::{
 use super::{Partial, TransactionOp, Writes, duplicates};
 use crate::{
     Log, StepResult,
+    meter::HashMap,
     ops::operations::OpKey,
     rows::resolve::Resolution,
     timers::TimerPlan,
