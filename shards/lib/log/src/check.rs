@@ -42,7 +42,9 @@ impl<T: Copy> Log<T> {
         self.check_isolation();
         self.check_kafka_transactions(&jobs);
         self.check_room();
-        self.ops.check(self.refresh.waiters().chain(self.awaiting_room()), |wait| self.will_end(wait, &jobs));
+        self.push_order.check(&self.ops);
+        let will_end = |wait: &Wait| self.will_end(wait, &jobs) || self.jobs.will_create(wait);
+        self.ops.check(self.refresh.waiters().chain(self.awaiting_room()), will_end);
         self.check_ops(&jobs, &writes);
     }
 

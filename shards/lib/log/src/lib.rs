@@ -17,7 +17,8 @@
 //! changing. If another broker changes a row meanwhile, the store skips the write; the log reads the row again, and the
 //! operation continues from there.
 //!
-//! Requests that arrive while all commits are in flight collect in the next batch. No timer delays a batch.
+//! Requests that arrive while all commits are in flight collect in the next batch. No timer delays a batch. Bulk work takes
+//! [steps](writes::pacing), so that small writes get in between.
 //!
 //! [`Log`] is made of parts, such as [operations](ops::operations), [jobs](ops::jobs), [commits](writes::commits) and
 //! [bundles](writes::bundles). The fields of a part are private to
@@ -56,7 +57,10 @@ use queen_model::{
 };
 
 use self::{
-    appends::produce::{ProduceOp, ProduceQueues},
+    appends::{
+        produce::{ProduceOp, ProduceQueues},
+        push_order::PushOrder,
+    },
     groups::{changes::ChangeOp, group::Group, members::KafkaMembers},
     kafka::{
         kafka_transactions::{KafkaTransactions, Task},
@@ -78,12 +82,17 @@ use self::{
     retention::Retention,
     rows::{
         cache::Cache,
+        doomed::Doomed,
         room::Room,
         table::{GroupSlot, Table},
     },
     timers::Timers,
     transactions::{locks::Locks, transaction::TransactionOp},
-    writes::{bundles::Bundles, commits::Commits},
+    writes::{
+        bundles::Bundles,
+        commits::Commits,
+        pacing::{Class, Pacing},
+    },
 };
 pub use self::{
     ops::operations::OpKey,
@@ -137,6 +146,7 @@ pub struct Log<T> {
     groups: Table<GroupSlot, Group>,
     leases: Leases,
     room: Room,
+    doomed: Doomed,
     topics: Topics,
     kafka_members: KafkaMembers,
     kafka_transactions: KafkaTransactions,
@@ -146,6 +156,7 @@ pub struct Log<T> {
     deadlines: Deadlines,
     waitlists: Waitlists,
     produce_queues: ProduceQueues,
+    push_order: PushOrder,
     locks: Locks,
     answer_room: AnswerRoom,
 
@@ -153,6 +164,7 @@ pub struct Log<T> {
     jobs: Jobs,
     commits: Commits,
     bundles: Bundles,
+    pacing: Pacing,
     read_ahead: ReadAhead,
     refresh: Refresh,
     retention: Retention,
@@ -240,6 +252,7 @@ impl<T: Copy> Log<T> {
             groups: Table::default(),
             leases: Leases::default(),
             room: Room::new(config.cache_bytes),
+            doomed: Doomed::default(),
             topics: Topics::default(),
             kafka_members: KafkaMembers::default(),
             kafka_transactions: KafkaTransactions::default(),
@@ -247,11 +260,13 @@ impl<T: Copy> Log<T> {
             deadlines: Deadlines::default(),
             waitlists: Waitlists::default(),
             produce_queues: ProduceQueues::default(),
+            push_order: PushOrder::default(),
             locks: Locks::default(),
             answer_room: AnswerRoom::default(),
             jobs: Jobs::default(),
             commits: Commits::new(config.commits_max),
             bundles: Bundles::new(config.refresh_intervals_us.is_some()),
+            pacing: Pacing::default(),
             read_ahead: ReadAhead::default(),
             refresh: Refresh::default(),
             retention: Retention::default(),
@@ -319,7 +334,9 @@ impl<T: Copy> Log<T> {
                 (Kind::Admin(Admin::Trace(Arc::new(new))), due_us)
             }
         };
+        let class = self.classify(&kind);
         let key = self.ops.insert(Some(token), kind, due_us, self.jobs.last());
+        self.ops[key].class = class;
         if self.ops.len() > self.config.ops_max {
             self.finish(key, Answer::Failed(Failure::Overloaded));
         } else {
@@ -340,6 +357,8 @@ impl<T: Copy> Log<T> {
         let op = &mut self.ops[key];
         if let Kind::Produce(produce) = &mut op.kind {
             (0..produce.parts.len()).for_each(|part| self.produce_queues.enqueue(key, produce, part));
+        } else if let Kind::Push(push) = &op.kind {
+            self.push_order.add(key, op.class, &push.request);
         }
         self.deadlines.set(op.due_us, key);
         self.ops.make_ready(key);
@@ -382,8 +401,9 @@ impl<T: Copy> Log<T> {
             }
             return;
         }
+        self.drop_doomed();
         for queue in self.cache.take_zombies() {
-            self.forget_queue(queue);
+            self.forget_queue_now(queue);
         }
         if self.can_plan_writes() {
             self.ops.resume_stalled();
@@ -393,13 +413,16 @@ impl<T: Copy> Log<T> {
             if op.waits() > 0 || op.committing {
                 continue;
             }
-            match self.step(key) {
+            self.commits.plan_for(op.class);
+            let step = self.step(key);
+            self.commits.plan_for(Class::Ordinary);
+            match step {
                 StepResult::Pending => {}
                 StepResult::Stalled => self.ops.stall(key),
                 StepResult::Answer(answer) => self.finish(key, answer),
             }
         }
-        self.jobs.emit_creates(mono_us);
+        self.jobs.emit_creates(self.step_rows() as usize, mono_us);
         self.emit_commit();
         self.emit_bundles();
         self.emit_key_reads();
@@ -441,6 +464,7 @@ impl<T: Copy> Log<T> {
             self.refresh.due_us(),
             self.retention.due_us(),
             self.losses.due_us(),
+            self.doomed.any().then_some(self.mono_us),
             self.timers.due_us(),
             self.kafka_transactions.due_us(),
             self.commits.next_due_us(self.mono_us),
@@ -523,7 +547,11 @@ impl<T: Copy> Log<T> {
         self.deadlines.clear(due_us, key);
         self.leave_room(key);
         match kind {
-            Kind::Push(push) => coop::drop_all(push.request.parts),
+            Kind::Push(push) => {
+                // Only a push that has failed still has its parts.
+                (0..push.parts.len()).for_each(|part| self.push_order.remove(key, &push.request, part, &mut self.ops));
+                coop::drop_all(push.request.parts);
+            }
             Kind::Ack(ack) => ack.request.acks.into_iter().for_each(|_| meter::tick()),
             Kind::Pop(pop) => self.wake_next(&pop.groups),
             Kind::Produce(produce) => self.produce_ended(key, &produce),
@@ -557,6 +585,7 @@ impl<T: Copy> Log<T> {
     }
 
     fn start(&mut self, job: Job, work: Work) -> JobId {
+        self.pacing.note_written(work.weight_rows(), self.mono_us);
         self.jobs.start(job, work, self.mono_us)
     }
 

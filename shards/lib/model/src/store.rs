@@ -638,6 +638,38 @@ pub enum Work {
     Convert(Conversion),
 }
 
+/// Writing or removing this many bytes takes about as long as a row does.
+pub const ROW_BYTES: usize = 8 * 1024;
+
+impl Work {
+    /// How many rows it writes for clients.
+    #[must_use]
+    pub fn rows(&self) -> usize {
+        let of_bundle = |it: &Bundle| {
+            it.appends.len() + it.cursors.len() + it.keys.len() + it.timers.len() + it.letters.len() + it.receipts.len()
+        };
+        match self {
+            Self::Commit(batch) => batch.appends.len() + batch.cursors.len(),
+            Self::Bundles(bundles) => bundles.iter().map(of_bundle).sum(),
+            Self::Create(creates) => creates.len(),
+            Self::Admin(Admin::Trace(_)) => 1,
+            Self::Admin(_) | Self::Load(_) | Self::Convert(_) => 0,
+        }
+    }
+
+    /// The same, with a row for each [`ROW_BYTES`] of its segments.
+    #[must_use]
+    pub fn weight_rows(&self) -> usize {
+        let bytes_of = |appends: &[Append]| appends.iter().map(|append| append.data.len()).sum::<usize>();
+        let bytes = match self {
+            Self::Commit(batch) => bytes_of(&batch.appends),
+            Self::Bundles(bundles) => bundles.iter().map(|bundle| bytes_of(&bundle.appends)).sum(),
+            _ => 0,
+        };
+        self.rows() + bytes / ROW_BYTES
+    }
+}
+
 /// The outcome of [`Work`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Done {

@@ -8,6 +8,7 @@ pub(crate) mod inflight;
 pub(crate) mod produce;
 pub(crate) mod producer_state;
 pub(crate) mod push;
+pub(crate) mod push_order;
 pub(crate) mod pushed_batches;
 pub(crate) mod routing;
 pub(crate) mod segment_transactions;

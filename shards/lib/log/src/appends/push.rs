@@ -26,6 +26,7 @@ use crate::{
     },
     rows::{cache::Partition, resolve::Resolution, table::PartitionSlot},
     writes::batch::{AppendPlan, MessagePlan, PartPlan},
+    writes::pacing::Class,
 };
 
 /// The result of checking one part of a push.
@@ -45,6 +46,13 @@ impl<T: Copy> Log<T> {
         for index in 0..push.parts.len() {
             if !matches!(push.parts[index], PartState::Todo) {
                 continue;
+            }
+            // A wide push would otherwise check all its parts again for each step.
+            if stalled && matches!(self.ops[key].class, Class::Wide { .. })
+                || self.push_order.is_behind(key, &push.request, index)
+            {
+                stalled = true;
+                break;
             }
             let part = &push.request.parts[index];
             match self.check_part(key, push.request.tenant, part) {
@@ -82,6 +90,9 @@ impl<T: Copy> Log<T> {
                         stalled = true;
                     }
                 }
+            }
+            if !matches!(push.parts[index], PartState::Todo) {
+                self.push_order.remove(key, &push.request, index, &mut self.ops);
             }
         }
         if push.left == 0 {
@@ -299,6 +310,7 @@ impl AppendPlan {
             mark,
             follows: follows.map_or(partition.mark, |sent| Some(sent.mark)),
             begins_millisecond: false,
+            is_small: true,
             format: Format::Records,
             bytes: AppendBody::Records(Vec::new()),
             batched: 0,

@@ -23,7 +23,7 @@ use crate::{
     rows::table::GroupSlot,
 };
 
-/// Number of queues that one step changes.
+/// Maximum number of queues that one step changes.
 const STEP_QUEUES: u32 = 100;
 
 /// The state of an operator's change.
@@ -52,7 +52,11 @@ impl<T: Copy> Log<T> {
         }
         self.start_admin(
             key,
-            Admin::Group(GroupStep { change: op.change.clone(), after: op.after.clone(), limit: STEP_QUEUES }),
+            Admin::Group(GroupStep {
+                change: op.change.clone(),
+                after: op.after.clone(),
+                limit: STEP_QUEUES.min(self.step_rows()),
+            }),
         )
     }
 

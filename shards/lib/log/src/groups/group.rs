@@ -11,6 +11,7 @@ use std::{
     sync::Arc,
 };
 
+use queen_coop as coop;
 use queen_model::{
     row::{CursorRow, Failures, GroupRow, Lease},
     store::JobId,
@@ -51,6 +52,8 @@ pub(crate) struct Group {
     pub(crate) changed_us: i64,
     pub(crate) cursors: HashMap<PartitionSlot, Cursor>,
     pub(crate) ready: VecDeque<PartitionSlot>,
+    /// Removed partitions whose entries there wait for the [sweep](Self::sweep).
+    dropped: Vec<usize>,
     pub(crate) timed: BTreeSet<(i64, PartitionSlot)>,
     /// When the log's timer for this group fires.
     pub(crate) timer_us: Option<i64>,
@@ -197,6 +200,7 @@ impl Group {
             changed_us: 0,
             cursors: HashMap::default(),
             ready: VecDeque::new(),
+            dropped: Vec::new(),
             timed: BTreeSet::new(),
             timer_us: None,
             parked: VecDeque::new(),
@@ -382,15 +386,21 @@ impl Group {
     /// at once. Returns the pops that wait for the partition.
     pub(crate) fn drop_partition(&mut self, key: PartitionSlot) -> VecDeque<OpKey> {
         self.update_candidate(key, Availability::Nothing);
-        self.cursors.remove(&key);
+        if self.cursors.remove(&key).is_some_and(|cursor| cursor.enqueued) {
+            self.dropped.push(key.into());
+        }
         shrink::map(&mut self.cursors);
         self.pinned.remove(&key).unwrap_or_default()
     }
 
     /// Removes the entries of removed partitions from `ready`, before other partitions can get their keys.
     pub(crate) fn sweep(&mut self) {
-        let cursors = &self.cursors;
-        self.ready.retain(|ready| cursors.contains_key(ready));
+        let Some(&last) = self.dropped.iter().max() else { return };
+        // Each small step of retention comes here, so a look-up for each entry would cost too much.
+        let mut is_dropped = vec![false; last + 1];
+        std::mem::take(&mut self.dropped).into_iter().for_each(|slot| is_dropped[slot] = true);
+        coop::spend_bytes(2 * self.ready.len());
+        self.ready.retain(|&ready| is_dropped.get(usize::from(ready)) != Some(&true));
         shrink::queue(&mut self.ready);
     }
 }

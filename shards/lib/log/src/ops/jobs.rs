@@ -4,6 +4,7 @@
 
 use std::{collections::VecDeque, mem, sync::Arc};
 
+use queen_coop as coop;
 use queen_model::{
     id::{PartitionId, QueueId},
     kafka::{epochs::SuspectedLoss, groups::GroupId},
@@ -17,8 +18,9 @@ use crate::{
     meter::{HashMap, HashSet},
     reads::bucket_outage::BucketOutage,
     retention::RetentionJob,
+    rows::shrink,
     transactions::key_reads::KeyReads,
-    writes::{batch::Plan, bundles::BundlePlan},
+    writes::{batch::Plan, bundles::BundlePlan, pacing::Class},
 };
 
 /// Maximum number of rows that one piece of work creates.
@@ -126,6 +128,9 @@ pub(crate) struct Jobs {
     lanes: [Lane; 2],
     /// Rows to create at the end of the turn, each with the wait that this ends.
     creates: Vec<(Wait, Create)>,
+    /// Those of wide requests, which are created in steps, and the job of the last step.
+    wide_creates: VecDeque<(Wait, Create)>,
+    create_step: JobId,
     key_reads: KeyReads,
     bucket_outage: BucketOutage,
 }
@@ -232,23 +237,31 @@ impl Jobs {
         plan
     }
 
-    /// Has a row created together with the others that this turn needs.
-    pub(crate) fn queue_create(&mut self, wait: Wait, create: Create) {
-        self.creates.push((wait, create));
+    /// Has a row created together with the others that this turn needs, or in a later step.
+    pub(crate) fn queue_create(&mut self, class: Class, wait: Wait, create: Create) {
+        match class {
+            Class::Wide { .. } => self.wide_creates.push_back((wait, create)),
+            Class::Small | Class::Ordinary => self.creates.push((wait, create)),
+        }
     }
 
-    /// Starts to create the queued rows, in as few pieces of work as the limit allows.
-    pub(crate) fn emit_creates(&mut self, mono_us: u64) {
-        let mut creates = mem::take(&mut self.creates);
-        while !creates.is_empty() {
-            let rest = creates.split_off(creates.len().min(CREATES_MAX));
-            self.start_create(creates, mono_us);
-            creates = rest;
+    /// Starts to create the queued rows, in as few pieces of work as the limit allows, and the next step.
+    pub(crate) fn emit_creates(&mut self, step_rows: usize, mono_us: u64) {
+        let mut creates = mem::take(&mut self.creates).into_iter();
+        while creates.len() > 0 {
+            self.start_create(creates.by_ref().take(CREATES_MAX).collect(), mono_us);
+        }
+        if !self.wide_creates.is_empty() && !self.running.contains_key(&self.create_step) {
+            let step = self.wide_creates.drain(..step_rows.min(self.wide_creates.len())).collect();
+            shrink::queue(&mut self.wide_creates);
+            self.start_create(step, mono_us);
+            self.create_step = self.last;
         }
     }
 
     /// Creates rows in one piece of work.
     pub(crate) fn start_create(&mut self, creates: Vec<(Wait, Create)>, mono_us: u64) {
+        coop::spend(creates.len() / 4);
         let work = creates.iter().map(|(_, create)| create.clone()).collect();
         self.start(Job::Create(creates), Work::Create(work), mono_us);
     }
@@ -256,6 +269,11 @@ impl Jobs {
 
 #[cfg(feature = "invariants")]
 impl Jobs {
+    /// Whether a later step creates the row that this waits for.
+    pub(crate) fn will_create(&self, wait: &Wait) -> bool {
+        self.running.contains_key(&self.create_step) && self.wide_creates.iter().any(|(of, _)| of == wait)
+    }
+
     pub(crate) fn key_reads(&self) -> &KeyReads {
         &self.key_reads
     }

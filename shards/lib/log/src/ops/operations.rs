@@ -22,6 +22,7 @@ use crate::{
     reads::paced_loads::PacedLoads,
     rows::table::{GroupSlot, PartitionSlot},
     transactions::locks::Lock,
+    writes::pacing::Class,
 };
 
 /// Identifies an operation. The slot is reused, the serial number is not.
@@ -38,6 +39,7 @@ pub(crate) struct Op<T> {
     /// Whom to answer. `None` if it is the log's own.
     token: Option<T>,
     pub(crate) kind: Kind,
+    pub(crate) class: Class,
     /// Number of things that it still waits for.
     waits: u32,
     /// Whether it is in the queue of operations that can continue.
@@ -139,6 +141,7 @@ impl<T> Operations<T> {
             serial,
             token,
             kind,
+            class: Class::Ordinary,
             waits: 0,
             queued: false,
             parked: false,

@@ -106,7 +106,7 @@ impl<T: Copy> Log<T> {
                 };
                 let conflation = pop.request.conflation.unwrap_or(false);
                 let create = Create::Group { queue: id, group: name, mode: mode.into(), from_us, conflation };
-                self.jobs.queue_create(wait, create);
+                self.jobs.queue_create(self.ops[key].class, wait, create);
             }
             return false;
         }

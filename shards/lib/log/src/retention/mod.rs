@@ -20,9 +20,6 @@ use queen_model::{
 use self::{rounds::Rounds, sizes::SizeLimits, starts::RecentStarts};
 use crate::{Log, ops::jobs::Job};
 
-/// Maximum number of rows that a step of a round or of reclaiming handles.
-const STEP_ROWS: u32 = 1000;
-
 /// What a job of retention is for.
 pub(crate) enum RetentionJob {
     /// A step of the round.
@@ -93,13 +90,14 @@ impl<T: Copy> Log<T> {
         if self.retention.is_round_due(self.mono_us) {
             self.start_round();
         }
-        if let Some((job, work)) = self.retention.sizes.take_job(self.mono_us) {
+        let limit = self.step_rows();
+        if let Some((job, work)) = self.retention.sizes.take_job(limit as usize, self.mono_us) {
             self.start(Job::Retention(job), work);
         }
         let reclaim = &mut self.retention.reclaim;
         if reclaim.is_wanted && !reclaim.in_flight {
             *reclaim = Reclaim { is_wanted: false, in_flight: true };
-            self.start(Job::Retention(RetentionJob::Reclaim), Work::Admin(Admin::Reclaim { limit: STEP_ROWS }));
+            self.start(Job::Retention(RetentionJob::Reclaim), Work::Admin(Admin::Reclaim { limit }));
         }
     }
 

@@ -10,7 +10,7 @@ use queen_model::{
     store::{Admin, AdminOutcome, Done, Load, Loaded, Work},
 };
 
-use super::{RetentionJob, STEP_ROWS};
+use super::RetentionJob;
 use crate::{Log, ops::jobs::Job};
 
 /// A step goes by options that are at most this old. A round may take long, and whoever turns retention off expects it to stop.
@@ -33,27 +33,29 @@ impl Rounds {
         self.interval_us.filter(|_| !self.in_flight).map(|_| self.due_us)
     }
 
-    fn next_work(&mut self, mono_us: u64) -> Option<Work> {
+    fn next_work(&mut self, limit: u32, mono_us: u64) -> Option<Work> {
         match self.remaining.last() {
             Some((queue, _, read_us)) if mono_us > read_us + OPTIONS_AGE_MAX_US => {
                 Some(Work::Load(Load::Queue { tenant: queue.tenant, name: Arc::clone(&queue.name) }))
             }
-            Some((_, step, _)) => Some(Work::Admin(Admin::Retain(step.clone()))),
+            Some((_, step, _)) => Some(Work::Admin(Admin::Retain(Retain { limit, ..*step }))),
             None => self.next_page.take().map(|after| Work::Load(Load::RetentionQueues { after })),
         }
     }
 }
 
-/// The first step in a queue, or `None` if it keeps messages of any age.
+/// The first step in a queue, or `None` if it keeps messages of any age. Each step gets its limit when it starts.
 fn first_step(queue: &QueueRow) -> Option<Retain> {
     let micros = |seconds: i64| seconds.saturating_mul(1_000_000);
     let (age_us, consumed_age_us) =
         (queue.options.age_limit_s().map(micros), queue.options.consumed_age_limit_s().map(micros));
-    let step = Retain { queue: queue.id, after: 0, age_us, consumed_age_us, limit: STEP_ROWS };
+    let step = Retain { queue: queue.id, after: 0, age_us, consumed_age_us, limit: 0 };
     (age_us.is_some() || consumed_age_us.is_some()).then_some(step)
 }
 
-const PRUNE: Work = Work::Admin(Admin::Prune { limit: STEP_ROWS });
+fn prune(limit: u32) -> Work {
+    Work::Admin(Admin::Prune { limit })
+}
 
 impl<T: Copy> Log<T> {
     /// Sets the interval at which retention runs over all queues of the store.
@@ -65,7 +67,7 @@ impl<T: Copy> Log<T> {
     pub(super) fn start_round(&mut self) {
         self.retention.rounds.in_flight = true;
         self.retention.rounds.next_page = Some(QueueId::default());
-        self.start(Job::Retention(RetentionJob::Round), PRUNE);
+        self.start(Job::Retention(RetentionJob::Round), prune(self.step_rows()));
     }
 
     pub(super) fn round_step_done(&mut self, done: Done) {
@@ -77,7 +79,10 @@ impl<T: Copy> Log<T> {
             Done::Admin(AdminOutcome::Retained { starts, resume_after }) => self.retained(&starts, resume_after),
             done => panic!("a round of retention was answered with {done:?}"),
         }
-        if let Some(work) = if is_pruning { Some(PRUNE) } else { self.retention.rounds.next_work(self.mono_us) } {
+        let limit = self.step_rows();
+        if let Some(work) =
+            if is_pruning { Some(prune(limit)) } else { self.retention.rounds.next_work(limit, self.mono_us) }
+        {
             self.start(Job::Retention(RetentionJob::Round), work);
         } else {
             self.retention.sizes.catch_up(self.mono_us);

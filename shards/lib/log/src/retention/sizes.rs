@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use queen_coop as coop;
 use queen_model::{
     id::{PartitionId, QueueId},
     retention::{QueueName, Trim},
@@ -25,9 +26,9 @@ const GROWTH_PARTS: u64 = 32;
 /// How long a queue waits for more of its partitions to become due. It bounds the rate of steps.
 const GATHER_US: u64 = 250_000;
 
-/// Maximum number of partitions in a step, and of the segments that they share.
+/// Maximum number of partitions in a step, and of the segments that they share for each row that it may write.
 const STEP_PARTITIONS: usize = 250;
-const STEP_SEGMENTS: usize = 4000;
+const SEGMENTS_PER_ROW: usize = 4;
 
 /// Maximum number of grown partitions that are remembered of a queue. Beyond it, the next round sweeps the queue.
 const GROWN_MAX: usize = 20_000;
@@ -69,13 +70,14 @@ enum Growth {
 
 impl LimitedQueue {
     fn make_due(&mut self, partition: PartitionId) {
+        coop::spend_bytes(coop::UNIT_BYTES / 8);
         if self.grown.insert(partition, Growth::Due) != Some(Growth::Due) {
             self.due.push_back(partition);
         }
     }
 
     /// A sweep reads its next page when the partitions that are due fit into a step.
-    fn next_job(&mut self) -> (RetentionJob, Work) {
+    fn next_job(&mut self, rows: usize) -> (RetentionJob, Work) {
         let queue = self.name.id;
         if let Some(after) = self.sweep_after.filter(|_| self.due.len() < STEP_PARTITIONS) {
             return (
@@ -83,13 +85,13 @@ impl LimitedQueue {
                 Work::Load(Load::Partitions { queue, after, limit: PAGE_ROWS }),
             );
         }
-        let mut partitions: Vec<_> = self.due.drain(..self.due.len().min(STEP_PARTITIONS)).collect();
+        let mut partitions: Vec<_> = self.due.drain(..self.due.len().min(STEP_PARTITIONS).min(rows)).collect();
         shrink::queue(&mut self.due);
         partitions.sort_unstable();
         for partition in &partitions {
             self.grown.remove(partition);
         }
-        let step = Trim { queue, limit: (STEP_SEGMENTS / partitions.len().max(1)) as u32, partitions };
+        let step = Trim { queue, limit: (SEGMENTS_PER_ROW * rows / partitions.len().max(1)) as u32, partitions };
         (RetentionJob::Trim(self.name.clone(), step.clone()), Work::Admin(Admin::Trim(step)))
     }
 }
@@ -146,6 +148,7 @@ impl SizeLimits {
     /// Makes every partition due that has grown at all. Each queue gets a step, which also tells if its limit is gone.
     pub(super) fn catch_up(&mut self, mono_us: u64) {
         for id in self.queues.keys().copied().collect::<Vec<_>>() {
+            coop::spend(1);
             let queue = self.queues.get_mut(&id).expect("just listed");
             if queue.sweep_after.is_none() && std::mem::take(&mut queue.needs_sweep) {
                 queue.sweep_after = Some(0);
@@ -156,11 +159,11 @@ impl SizeLimits {
     }
 
     /// The next job, if one is due.
-    pub(super) fn take_job(&mut self, mono_us: u64) -> Option<(RetentionJob, Work)> {
+    pub(super) fn take_job(&mut self, rows: usize, mono_us: u64) -> Option<(RetentionJob, Work)> {
         self.due_us().filter(|&due_us| due_us <= mono_us)?;
         let (_, id) = self.schedule.pop_first()?;
         let queue = self.queues.get_mut(&id).expect("the schedule has only known queues");
-        let job = queue.next_job();
+        let job = queue.next_job(rows);
         (queue.due_us, self.in_flight) = (None, true);
         if !queue.due.is_empty() || queue.sweep_after.is_some() {
             self.schedule_by(id, mono_us);

@@ -17,9 +17,18 @@ use crate::{
 
 impl<T: Copy> Log<T> {
     /// Removes a queue and everything in it, so that its name is read again. If something in it is part of a commit,
-    /// the queue stays in the cache without its name until that is done.
+    /// the queue stays in the cache without its name until that is done. So does a [large](super::doomed) one for some turns.
     pub(crate) fn forget_queue(&mut self, key: QueueSlot) {
-        if !self.cache.has_queue(key) {
+        if self.cache.has_queue(key) && !self.doomed.has(key) && self.doom(key) {
+            self.forget_topic(key);
+        } else {
+            self.forget_queue_now(key);
+        }
+    }
+
+    /// The same in one piece, unless later turns are at it.
+    pub(crate) fn forget_queue_now(&mut self, key: QueueSlot) {
+        if !self.cache.has_queue(key) || self.doomed.has(key) {
             return;
         }
         self.forget_topic(key);

@@ -1,6 +1,7 @@
 //! What is known of the store's rows: the cache, how rows get into it, and how they leave it.
 
 pub(crate) mod cache;
+pub(crate) mod doomed;
 mod evicted;
 mod forget;
 mod loaded;

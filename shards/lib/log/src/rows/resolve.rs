@@ -205,7 +205,7 @@ impl<T: Copy> Log<T> {
         let id = self.ops.wait(key, wait.clone()).then(|| self.new_id())?;
         let (namespace, task) = namespace_and_task(name);
         let (name, namespace, task) = (Arc::clone(name), namespace.into(), task.into());
-        self.jobs.queue_create(wait, Create::Queue { id, tenant, name, namespace, task, options });
+        self.jobs.queue_create(self.ops[key].class, wait, Create::Queue { id, tenant, name, namespace, task, options });
         Some(id)
     }
 
@@ -235,7 +235,7 @@ impl<T: Copy> Log<T> {
         let wait = Wait::CreatePartition(id, Arc::clone(name));
         if self.ops.wait(key, wait.clone()) {
             let create = Create::Partition { id: self.new_id(), queue: id, name: Arc::clone(name) };
-            self.jobs.queue_create(wait, create);
+            self.jobs.queue_create(self.ops[key].class, wait, create);
         }
         Resolution::Pending
     }

@@ -48,6 +48,8 @@ pub(crate) struct AppendPlan {
     /// Whether its timestamp has to be in a later millisecond than that of the segment before. Clients sort the messages
     /// of a millisecond by their ids, and those of timers are low.
     pub(crate) begins_millisecond: bool,
+    /// Whether only [small](super::pacing::Class::Small) pushes have added to it.
+    pub(crate) is_small: bool,
     pub(crate) format: Format,
     pub(crate) bytes: AppendBody,
     /// The number of records in its batches, and their latest timestamp.
@@ -218,7 +220,7 @@ impl<T: Copy> Log<T> {
 
     /// Whether the next batch has room for more writes.
     pub(crate) fn can_plan_writes(&self) -> bool {
-        self.commits.has_room(self.mono_us)
+        self.commits.has_room(self.mono_us) && self.commits.has_room_in_step(&self.pacing, self.mono_us)
     }
 
     /// Plans a cursor's write in the next batch, and locks the cursor. Returns the write's tag in the batch.
@@ -262,6 +264,12 @@ impl<T: Copy> Log<T> {
     pub(crate) fn emit_commit(&mut self) {
         if let Some((behind, plan)) = self.commits.take_chained() {
             self.send(plan, Some(behind));
+        }
+        if let Some(large) = self.commits.set_large_aside(self.mono_us) {
+            self.claim_on_append();
+            let plan = self.commits.take_next();
+            self.send(plan, None);
+            self.commits.put_back(large);
         }
         if let Some(behind) = self.commits.ahead_in_pipeline(self.mono_us) {
             self.claim_on_append();

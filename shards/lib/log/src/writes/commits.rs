@@ -7,6 +7,8 @@
 //! all waiting writes go behind the commit in flight as soon as they are large together. And a few small writes do not
 //! wait for a large commit, because the store lets them overtake it.
 //!
+//! [Wide](Class::Wide) requests together have one step under way. The writes that have waited for it get a batch of their own.
+//!
 //! No batch waits for a timer. In `perf/compare --only durable-push`, holding one for 300 µs costs 10 %, and sending
 //! the chained batch at three quarters of the recent size costs 10 to 20 %.
 
@@ -14,7 +16,10 @@ use std::mem;
 
 use queen_model::{row::DeadLetter, store::JobId};
 
-use super::batch::{AppendPlan, CursorPlan, Plan, PopPlan};
+use super::{
+    batch::{AppendPlan, CursorPlan, Plan, PopPlan},
+    pacing::{Class, Pacing},
+};
 use crate::{meter::HashMap, rows::table::PartitionSlot};
 
 /// Writes join a batch until it has this size in bytes, or this number of rows.
@@ -57,16 +62,22 @@ pub(crate) struct Commits {
     recent_messages: [usize; 2],
     /// The size of the last batch.
     recent_bytes: usize,
+    /// Whether it had a step of wide requests.
+    was_step: bool,
+    /// The class of the operation that is planning its writes.
+    planning: Class,
 }
 
 /// A batch that is being built.
 #[derive(Debug, Default)]
-struct BatchBuilder {
+pub(crate) struct BatchBuilder {
     appends: HashMap<PartitionSlot, AppendPlan>,
     cursors: Vec<CursorPlan>,
     pops: Vec<PopPlan>,
     bytes: usize,
     messages: usize,
+    /// The rows that wide requests have added.
+    step_rows: usize,
 }
 
 /// A commit in flight.
@@ -77,6 +88,7 @@ struct Commit {
     behind: Option<JobId>,
     started_us: u64,
     bytes: usize,
+    is_step: bool,
 }
 
 /// The search for a request that the store refuses. Such a request fails every batch that it is in, but the other
@@ -107,6 +119,7 @@ impl BatchBuilder {
         self.appends.extend(chained.appends);
         self.bytes += chained.bytes;
         self.messages += chained.messages;
+        self.step_rows += chained.step_rows;
     }
 }
 
@@ -122,6 +135,22 @@ impl Commits {
     /// Whether the next batch has room for more writes.
     pub(crate) fn has_room(&self, mono_us: u64) -> bool {
         !self.next.is_full(self.rows_max(mono_us))
+    }
+
+    /// Says whose writes are planned from now on.
+    pub(crate) fn plan_for(&mut self, class: Class) {
+        self.planning = class;
+    }
+
+    /// Whether they may be planned now, as far as the steps of wide requests go. If not, a commit is under way or due.
+    pub(crate) fn has_room_in_step(&self, pacing: &Pacing, mono_us: u64) -> bool {
+        let Class::Wide { since_us } = self.planning else { return true };
+        let unsent = || self.batches().filter(|batch| !batch.is_empty());
+        let rows: usize = unsent().map(|batch| batch.step_rows).sum();
+        let is_turn_of_others = self.was_step && rows == 0 && unsent().next().is_some();
+        !is_turn_of_others
+            && !self.in_flight.iter().any(|commit| commit.is_step)
+            && rows < pacing.wide_rows(mono_us - since_us)
     }
 
     /// Whether another append may be planned to follow a commit. Only one commit at a time is followed, by one batch.
@@ -141,6 +170,7 @@ impl Commits {
             None => &mut self.next,
             Some(job) => &mut self.chained.get_or_insert_with(|| (job, BatchBuilder::default())).1,
         };
+        batch.step_rows += usize::from(matches!(self.planning, Class::Wide { .. }));
         batch.appends.insert(append.partition, append);
     }
 
@@ -159,6 +189,7 @@ impl Commits {
         let append = batch.appends.get_mut(&partition).expect("the segment has begun");
         let (bytes, messages) = (append.bytes.len(), append.len());
         add(append);
+        append.is_small &= self.planning == Class::Small;
         batch.bytes += append.bytes.len() - bytes;
         batch.messages += (append.len() - messages) as usize;
     }
@@ -181,6 +212,7 @@ impl Commits {
     pub(crate) fn add_cursor(&mut self, mut plan: CursorPlan) -> usize {
         let tag = self.next.cursors.len();
         plan.tag = tag;
+        self.next.step_rows += usize::from(matches!(self.planning, Class::Wide { .. }));
         self.next.cursors.push(plan);
         tag
     }
@@ -214,6 +246,32 @@ impl Commits {
             self.chained = Some((behind, chained));
         }
         None
+    }
+
+    /// Takes the other segments out of the next batch, if small pushes would wait for large bodies and can go ahead instead.
+    /// The caller commits what is left, and [puts them back](Self::put_back).
+    pub(crate) fn set_large_aside(&mut self, mono_us: u64) -> Option<BatchBuilder> {
+        let has_lane =
+            self.lanes().count() <= self.lanes_max && self.in_flight.iter().all(|commit| self.is_large(commit.bytes));
+        let has_large = self.is_large(self.batches().map(|batch| batch.bytes).sum());
+        if !has_large || !has_lane || self.next.step_rows > 0 || self.is_bisecting(mono_us) {
+            return None;
+        }
+        let small_bytes: usize =
+            self.next_appends().filter(|append| append.is_small).map(|append| append.bytes.len()).sum();
+        if !(1..=OVERTAKING_BYTES).contains(&small_bytes) || self.is_large(small_bytes) {
+            return None;
+        }
+        let appends: HashMap<_, _> = self.next.appends.extract_if(|_, append| !append.is_small).collect();
+        let bytes = appends.values().map(|append| append.bytes.len()).sum();
+        let messages = appends.values().map(|append| append.len() as usize).sum();
+        self.next.bytes -= bytes;
+        self.next.messages -= messages;
+        Some(BatchBuilder { appends, bytes, messages, ..BatchBuilder::default() })
+    }
+
+    pub(crate) fn put_back(&mut self, large: BatchBuilder) {
+        self.next.join(large);
     }
 
     /// The commit that all waiting writes should follow now, as one batch for the store's pipeline. They have to be large,
@@ -257,6 +315,7 @@ impl Commits {
     fn seal(&mut self, batch: BatchBuilder) -> Plan {
         self.recent_messages = [batch.messages, self.recent_messages[0]];
         self.recent_bytes = batch.bytes;
+        self.was_step = batch.step_rows > 0;
         let mut plan =
             Plan { appends: batch.appends.into_values().collect(), cursors: batch.cursors, pops: batch.pops };
         plan.appends.sort_unstable_by_key(|append| append.id);
@@ -266,7 +325,13 @@ impl Commits {
 
     /// Notes that the batch that was taken last was sent to the store.
     pub(crate) fn started(&mut self, job: JobId, behind: Option<JobId>, mono_us: u64) {
-        self.in_flight.push(Commit { job, behind, started_us: mono_us, bytes: self.recent_bytes });
+        self.in_flight.push(Commit {
+            job,
+            behind,
+            started_us: mono_us,
+            bytes: self.recent_bytes,
+            is_step: self.was_step,
+        });
     }
 
     /// Notes that a commit is done.

@@ -29,6 +29,7 @@ impl<T: Copy> Log<T> {
     pub(crate) fn committed(&mut self, job: JobId, plan: Plan, committed: &Committed) {
         self.read_clock(committed.now_us);
         self.commits.ended(job);
+        self.pacing.note_commit(self.jobs.current_started_us(), self.mono_us);
         self.advance_pipeline(job);
         self.counters.batches += 1;
         let mut written = vec![false; plan.cursors.len()];

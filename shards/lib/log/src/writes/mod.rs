@@ -7,3 +7,4 @@ pub(crate) mod caching;
 pub(crate) mod commits;
 mod committed;
 mod contention;
+pub(crate) mod pacing;

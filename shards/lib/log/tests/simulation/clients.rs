@@ -213,6 +213,8 @@ impl World {
         }
         log.set_large_commit_bytes((config.seed.is_multiple_of(2)).then_some(100));
         log.set_retention_interval(5_000_000, 0);
+        // Two partitions make a request wide.
+        log.set_small_step_rows(1);
         Broker { log, started_us: self.now_us, pending: HashMap::new(), jobs: Vec::new(), has_input: false }
     }
 

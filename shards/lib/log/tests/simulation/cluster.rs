@@ -142,6 +142,8 @@ impl Cluster {
         log.store_has_restarted(self.store.cache.restart);
         // Half of the brokers have a store with a pipeline, for which two or three small messages are large.
         log.set_large_commit_bytes(self.random.chance(50).then_some(100));
+        // Two partitions make a request wide.
+        log.set_small_step_rows(1);
         if self.setup.has_retention {
             log.set_retention_interval(5 * SECOND_US, self.now_us);
         }

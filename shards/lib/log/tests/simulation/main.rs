@@ -30,6 +30,7 @@ mod searches;
 mod short_waits;
 mod stale_options;
 mod starts;
+mod steps;
 mod store;
 mod timers;
 mod transactions;

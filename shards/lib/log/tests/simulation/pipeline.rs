@@ -37,14 +37,14 @@ fn in_flight(node: &Node) -> Vec<(usize, Option<usize>)> {
     shapes.collect()
 }
 
-fn finish_oldest(node: &mut Node) {
+pub fn finish_oldest(node: &mut Node) {
     let (job, work) = node.held.remove(0);
     let done = node.store.work(&work, node.now_us.cast_signed());
     node.brokers[0].done(job, Ok(done), node.now_us);
     node.run_until_idle();
 }
 
-fn first_offset(node: &mut Node, push: u64) -> u64 {
+pub fn first_offset(node: &mut Node, push: u64) -> u64 {
     let Some(Answer::Pushed(parts)) = node.answer(push) else { panic!("no answer") };
     let Pushed::Queued { offset, .. } = parts[0].messages[0] else { panic!("{parts:?}") };
     offset
@@ -80,6 +80,20 @@ fn one_small_commit_at_a_time_overtakes_large_ones() {
     assert_eq!(in_flight(&node), [(1, None), (1, Some(0)), (2, None)], "the others share the next small commit");
     node.release();
     assert_eq!(small.map(|push| first_offset(&mut node, push)), [1, 2, 1]);
+}
+
+#[test]
+fn a_small_push_leaves_the_large_ones_that_wait_with_it_behind() {
+    let mut node = node();
+    push_large(&mut node, "a", 'x', 20);
+    let large = push_large(&mut node, "b", 'x', 5);
+    let small = node.start_push_to(0, "c", &["second"]);
+    assert_eq!(in_flight(&node), [(1, None), (1, None)]);
+    node.held.rotate_right(1);
+    finish_oldest(&mut node);
+    assert_eq!(first_offset(&mut node, small), 1);
+    node.release();
+    assert_eq!(first_offset(&mut node, large), 1);
 }
 
 #[test]

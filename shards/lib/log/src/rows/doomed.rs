@@ -1,0 +1,57 @@
+//! Drops the partitions of a large queue that is gone, some in each turn, so that requests are served in between.
+
+use queen_coop as coop;
+
+use super::table::{PartitionSlot, QueueSlot};
+use crate::Log;
+
+/// A turn drops this many for each row of a small step.
+const PARTITIONS_PER_ROW: usize = 2;
+
+/// The queues that have lost their names, each with the partitions that it has left. Eviction may take some of those first.
+#[derive(Debug, Default)]
+pub(crate) struct Doomed(Vec<(QueueSlot, Vec<PartitionSlot>)>);
+
+impl Doomed {
+    pub(crate) fn any(&self) -> bool {
+        !self.0.is_empty()
+    }
+
+    pub(crate) fn has(&self, queue: QueueSlot) -> bool {
+        self.0.iter().any(|(doomed, _)| *doomed == queue)
+    }
+}
+
+impl<T: Copy> Log<T> {
+    /// Leaves a queue to the next turns if it is too large for one. Returns whether it is.
+    pub(crate) fn doom(&mut self, queue: QueueSlot) -> bool {
+        if self.cache[queue].partitions.len() <= self.doomed_per_turn() {
+            return false;
+        }
+        let partitions = self.cache.partitions_of(queue);
+        // Whoever finds one by its id has to ask the store.
+        partitions.iter().for_each(|&partition| self.cache[partition].stale = true);
+        self.cache.release_name(queue);
+        self.doomed.0.push((queue, partitions));
+        true
+    }
+
+    /// Takes this turn's step.
+    pub(crate) fn drop_doomed(&mut self) {
+        let Some((queue, mut left)) = self.doomed.0.pop() else { return };
+        let mut step = left.split_off(left.len().saturating_sub(self.doomed_per_turn()));
+        step.retain(|&slot| self.cache.get(slot).is_some_and(|partition| partition.queue == queue));
+        // Freeing takes longer than its look-ups tell.
+        coop::spend(step.len());
+        self.forget_partitions(queue, &step);
+        if left.is_empty() {
+            self.forget_queue_now(queue);
+        } else {
+            self.doomed.0.push((queue, left));
+        }
+    }
+
+    fn doomed_per_turn(&self) -> usize {
+        PARTITIONS_PER_ROW * self.pacing.small_rows()
+    }
+}
