@@ -8,6 +8,7 @@
 //! maintenance ──► queen-maintain ──► queen-files, queen-write
 //! ```
 
+mod backlog;
 mod caching;
 pub(crate) mod checkpoint;
 pub(crate) mod maintainer;

@@ -2,7 +2,7 @@
 //!
 //! It uses group commit: jobs that arrive during a commit share the next transaction, but each has its own outcome. Under
 //! load they share the cost of the commit, and a single job never waits for others. Jobs are written, and their outcomes
-//! reported, in the order of their arrival.
+//! reported, in the order that the [`Backlog`] gives them.
 
 use std::{
     slice,
@@ -31,6 +31,7 @@ use queen_storage::{
 use rusqlite::{Connection, Result, TransactionBehavior};
 
 use super::{
+    backlog::{Backlog, Next},
     caching,
     caching::WriteCache,
     checkpoint,
@@ -54,9 +55,6 @@ use crate::{
 
 const LOG_TARGET: &str = "queen_store::sqlite::writer";
 
-/// Jobs join a transaction until it has this many: enough to share the cost of a commit, few enough to keep it short.
-const JOBS_MAX: usize = 256;
-
 /// How often to look at the free space and at the size of the WAL.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -67,8 +65,10 @@ pub(crate) enum Order {
     /// Jobs that have passed the files' thread together.
     Group(Vec<Write>),
     /// Something else, between two transactions.
-    Task(Box<dyn FnOnce(&mut Writer) + Send>),
+    Task(Task),
 }
+
+pub(crate) type Task = Box<dyn FnOnce(&mut Writer) + Send>;
 
 /// The state of the thread.
 pub(crate) struct Writer {
@@ -130,21 +130,27 @@ impl Writer {
     /// The body of the thread: runs until all senders are gone and all orders are done.
     pub(crate) fn serve(mut self, orders: &Receiver<Order>) {
         rt::become_helper();
-        let (mut checked_at, mut spinner) = (Instant::now(), Spinner::default());
+        let (mut checked_at, mut spinner, mut backlog) = (Instant::now(), Spinner::default(), Backlog::default());
         loop {
             if checked_at.elapsed() >= DISK_CHECK_INTERVAL {
                 self.check_disk();
                 checked_at = Instant::now();
             }
-            let until_check = DISK_CHECK_INTERVAL.saturating_sub(checked_at.elapsed());
-            match spinner.recv_timeout(orders, until_check) {
-                Ok(first) => {
-                    // Others had the core during the last sync. A small commit need not offer it again.
+            orders.try_iter().for_each(|order| backlog.add(order));
+
+            match backlog.take() {
+                Some(Next::Writes(mut writes)) => self.write_and_deliver(&mut writes),
+                Some(Next::Task(run)) => run(&mut self),
+                None => {
+                    match spinner.recv_timeout(orders, DISK_CHECK_INTERVAL.saturating_sub(checked_at.elapsed())) {
+                        Ok(order) => backlog.add(order),
+                        Err(RecvTimeoutError::Timeout) => {}
+                        Err(RecvTimeoutError::Disconnected) => break,
+                    }
+                    // Others have had the core. A small commit need not offer it again.
                     coop::refill(coop::BUDGET_UNITS);
-                    self.carry_out(first, orders);
+                    continue;
                 }
-                Err(RecvTimeoutError::Timeout) => continue,
-                Err(RecvTimeoutError::Disconnected) => break,
             }
             self.watch_wal();
             self.files.set_reserve_gone(self.space.is_low());
@@ -180,27 +186,6 @@ impl Writer {
         // The last connection to close checkpoints the WAL and removes it.
         if let Err((_, error)) = self.connection.close() {
             tracing::warn!(target: LOG_TARGET, "database not closed cleanly: {error}; the next start recovers it");
-        }
-    }
-
-    /// Carries out an order, and those that wait behind it up to the first task.
-    fn carry_out(&mut self, first: Order, orders: &Receiver<Order>) {
-        let (mut writes, mut task) = (Vec::new(), None);
-        for order in std::iter::once(first).chain(orders.try_iter()) {
-            match order {
-                Order::Write(write) => writes.push(write),
-                Order::Group(group) => writes.extend(group),
-                Order::Task(run) => task = Some(run),
-            }
-            if task.is_some() || writes.len() >= JOBS_MAX {
-                break;
-            }
-        }
-        if !writes.is_empty() {
-            self.write_and_deliver(&mut writes);
-        }
-        if let Some(run) = task {
-            run(self);
         }
     }
 

@@ -1,0 +1,147 @@
+//! The orders that wait for the writer, and which of them share its next transaction.
+//!
+//! Small commits overtake bulk work, but never twice in a row, so neither starves. All else keeps its order. The log has one
+//! write to a partition, a cursor or a key under way at a time, unless a batch says that it is behind another.
+
+use std::collections::VecDeque;
+
+use queen_model::store::{Admin, Batch, ROW_BYTES, Work};
+use queen_storage::job::Job;
+
+use super::{
+    write::Write,
+    writer::{Order, Task},
+};
+
+/// Jobs join a transaction until it has this many: enough to share the cost of a commit, few enough to keep it short.
+const JOBS_MAX: usize = 256;
+
+/// A commit is small up to the first number of rows, and bulk work from the second on. Between commits of about the same
+/// size, overtaking is not worth another sync.
+const SMALL_ROWS_MAX: usize = 8;
+const BULK_ROWS_MIN: usize = 32;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Class {
+    Small,
+    /// It neither overtakes, nor is it overtaken.
+    Ordinary,
+    Bulk,
+}
+
+fn class_of(write: &Write) -> Class {
+    match &write.job {
+        Job::Log(Work::Admin(Admin::Retain(_) | Admin::Trim(_) | Admin::Reclaim { .. } | Admin::Prune { .. })) => {
+            Class::Bulk
+        }
+        Job::Log(work @ (Work::Commit(_) | Work::Bundles(_) | Work::Create(_))) => {
+            // The rows of bodies in a file keep their place among the tasks that seal files.
+            let is_bound = !write.places.is_empty() || matches!(work, Work::Commit(Batch { behind: Some(_), .. }));
+            match work.rows() + write.inline_bytes() as usize / ROW_BYTES {
+                BULK_ROWS_MIN.. => Class::Bulk,
+                ..=SMALL_ROWS_MAX if !is_bound => Class::Small,
+                _ => Class::Ordinary,
+            }
+        }
+        _ => Class::Ordinary,
+    }
+}
+
+/// What the writer does next.
+pub(super) enum Next {
+    /// One transaction.
+    Writes(Vec<Write>),
+    Task(Task),
+}
+
+enum Waiting {
+    Write(Class, Box<Write>),
+    Task(Task),
+}
+
+impl Waiting {
+    fn class(&self) -> Class {
+        if let Self::Write(class, _) = self { *class } else { Class::Bulk }
+    }
+}
+
+/// Those who send orders limit their number.
+#[derive(Default)]
+pub(super) struct Backlog {
+    waiting: VecDeque<Waiting>,
+    /// Whether the last transaction went ahead of bulk work.
+    has_overtaken: bool,
+}
+
+impl Backlog {
+    pub(super) fn add(&mut self, order: Order) {
+        let waiting = |write| Waiting::Write(class_of(&write), Box::new(write));
+        match order {
+            Order::Write(write) => self.waiting.push_back(waiting(write)),
+            Order::Group(group) => self.waiting.extend(group.into_iter().map(waiting)),
+            Order::Task(task) => self.waiting.push_back(Waiting::Task(task)),
+        }
+    }
+
+    pub(super) fn take(&mut self) -> Option<Next> {
+        let free =
+            || self.waiting.iter().take(JOBS_MAX).map(Waiting::class).take_while(|class| *class != Class::Ordinary);
+        let (count, small) = (free().count(), free().filter(|class| *class == Class::Small).count());
+        self.has_overtaken = !self.has_overtaken && 0 < small && small < count;
+        if self.has_overtaken {
+            self.waiting.make_contiguous()[..count].sort_by_key(|waiting| waiting.class() != Class::Small);
+        }
+        let mut writes = Vec::new();
+        while writes.len() < if self.has_overtaken { small } else { JOBS_MAX } {
+            match self.waiting.pop_front_if(|next| writes.is_empty() || matches!(next, Waiting::Write(..))) {
+                Some(Waiting::Write(_, write)) => writes.push(*write),
+                Some(Waiting::Task(task)) => return Some(Next::Task(task)),
+                None => break,
+            }
+        }
+        (!writes.is_empty()).then_some(Next::Writes(writes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn commit(number: u64, behind: Option<u64>) -> Order {
+        Order::Write(Write::new(number, Work::Commit(Batch { behind, ..Batch::default() }).into()))
+    }
+
+    fn admin(number: u64, admin: Admin) -> Order {
+        Order::Write(Write::new(number, Work::Admin(admin).into()))
+    }
+
+    /// The jobs of the next transaction after these orders. A task has none.
+    fn next(backlog: &mut Backlog, orders: impl IntoIterator<Item = Order>) -> Vec<u64> {
+        orders.into_iter().for_each(|order| backlog.add(order));
+        match backlog.take().unwrap() {
+            Next::Writes(writes) => writes.iter().map(|write| write.number).collect(),
+            Next::Task(_) => Vec::new(),
+        }
+    }
+
+    #[test]
+    fn small_commits_and_bulk_work_take_turns() {
+        let (backlog, task) = (&mut Backlog::default(), Order::Task(Box::new(|_| {})));
+        assert_eq!(
+            next(backlog, [task, commit(1, None), admin(2, Admin::Reclaim { limit: 1 }), commit(3, None)]),
+            [1, 3]
+        );
+        assert!(next(backlog, [commit(4, None)]).is_empty());
+        assert_eq!(next(backlog, []), [4]);
+        assert_eq!(next(backlog, []), [2]);
+        assert!(backlog.take().is_none());
+    }
+
+    #[test]
+    fn a_batch_behind_another_and_an_operators_change_keep_their_places() {
+        for second in [commit(2, Some(1)), admin(2, Admin::NoteQueueMode(Vec::new()))] {
+            let orders = [admin(1, Admin::Reclaim { limit: 1 }), second, commit(3, None)];
+            assert_eq!(next(&mut Backlog::default(), orders), [1, 2, 3]);
+        }
+    }
+}
