@@ -224,6 +224,11 @@ impl Database {
         result
     }
 
+    /// See [`Outcomes::step_rows`].
+    pub(crate) fn set_step_rows(&self, rows: u32) {
+        self.outcomes().set_step_rows(rows);
+    }
+
     /// Ends a job without starting it.
     pub(crate) fn fail(&self, job: u64, failure: StoreFailure) {
         self.outcomes().deliver([(job, Err(failure))]);

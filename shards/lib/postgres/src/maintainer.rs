@@ -78,7 +78,9 @@ impl OwnConnection {
 
     async fn run_at(&self, location: Option<Location>, query: AnyMaintenance) -> Result<Output, StoreFailure> {
         let session = self.session(location).await.map_err(StoreFailure::Unavailable)?;
-        match timeout(QUERY_TIMEOUT, query.run(&MaintenanceDb { session: &session, tier: &self.link.tier })).await {
+        let database =
+            MaintenanceDb { session: &session, tier: &self.link.tier, step_rows: self.link.outcomes.step_rows() };
+        match timeout(QUERY_TIMEOUT, query.run(&database)).await {
             Some(Ok(output)) => Ok(output),
             Some(Err(QueryError::Bucket(reason))) => Err(StoreFailure::Bucket(reason)),
             Some(Err(error)) => Err(StoreFailure::Unavailable(error.to_string().into())),

@@ -118,7 +118,9 @@ async fn execute(session: &Session, server: &Server, job: &Job) -> Result<Output
         Job::Log(Work::Admin(admin)) => Done::Admin(admin::admin(session, upkeep, admin).await?),
         Job::Read(read) => return read.run(&Db { session, server }).await,
         Job::Write(write) => return write.run(&Db { session, server }).await,
-        Job::Maintenance(query) => return query.run(&MaintenanceDb { session, tier }).await,
+        Job::Maintenance(query) => {
+            return query.run(&MaintenanceDb { session, tier, step_rows: server.outcomes.step_rows() }).await;
+        }
         Job::Log(_) | Job::Space(_) => unreachable!("these take no shared connection"),
     }))
 }

@@ -3,7 +3,10 @@
 
 use std::{
     future::Future,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU32, Ordering},
+    },
     task::{Context, Poll, Waker},
 };
 
@@ -22,6 +25,7 @@ use crate::job::Outcome;
 #[derive(Debug)]
 pub struct Outcomes {
     state: Mutex<State>,
+    step_rows: AtomicU32,
     /// For maintenance.
     pub wakeups: Wakeups,
 }
@@ -82,7 +86,17 @@ impl Outcomes {
             compaction: queen_model::compaction::Figures::default(),
             waker: None,
         };
-        Self { state: Mutex::new(state), wakeups: Wakeups::default() }
+        Self { state: Mutex::new(state), step_rows: AtomicU32::new(1000), wakeups: Wakeups::default() }
+    }
+
+    /// How many rows a transaction of maintenance should write now. They are few while clients' writes may wait for it.
+    pub fn step_rows(&self) -> u32 {
+        self.step_rows.load(Ordering::Relaxed)
+    }
+
+    /// Sets that.
+    pub fn set_step_rows(&self, rows: u32) {
+        self.step_rows.store(rows, Ordering::Relaxed);
     }
 
     /// Numbers a query. Its outcome goes to `reply`, and not into the queue.

@@ -26,6 +26,12 @@ pub const REMOVAL_DELAY_US: i64 = 60_000_000;
 /// wait for a step, and its time grows with the bytes.
 pub const STEP_BYTES: u64 = 8 * 1024 * 1024;
 
+/// The same for a step of this many rows. Twice their weight, so that it outpaces the writes that it was sized by.
+#[must_use]
+pub fn step_bytes(rows: u32) -> u64 {
+    (2 * queen_model::store::ROW_BYTES as u64 * u64::from(rows)).clamp(STEP_BYTES / 16, STEP_BYTES)
+}
+
 /// The maximum number of segments in a step that removes those of deleted queues, and in any step on a full disk. Their
 /// pages go to SQLite's WAL, which has little space then.
 pub const STEP_SEGMENTS: u32 = 500;

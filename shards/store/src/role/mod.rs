@@ -307,6 +307,7 @@ impl Role {
         self.apply_switches();
         let spool = self.turn_spool(cx);
         self.log.turn(self.now_us());
+        self.database.set_step_rows(self.log.step_rows());
         for (job, work) in self.log.take_work() {
             coop::spend(ENVELOPE_UNITS);
             if let Some(work) = self.admission.keep_load(job, work) {

@@ -97,6 +97,7 @@ on_both! {
         admin::{
             configuring_creates_a_queue_and_later_changes_only_the_given_options,
             deleting_a_queue_removes_everything_in_it,
+            a_wide_queue_takes_no_writes_once_it_is_deleted,
             extending_covers_every_live_lease_of_the_id_and_shortens_none,
             declarations_are_stored_replaced_and_deleted,
             no_rows_remain_of_a_deleted_queue,

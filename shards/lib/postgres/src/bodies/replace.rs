@@ -14,6 +14,7 @@ use queen_storage::{
         replace::{READ_BYTES, READ_ROWS, StoredSegment, span},
     },
     queries::{ReadSegments, ReplaceSegments},
+    retention::step_bytes,
 };
 use tokio_postgres::types::Type;
 
@@ -123,9 +124,9 @@ impl Run<ReadSegments> for MaintenanceDb<'_> {
         &self,
         &ReadSegments { partition, ref offsets }: &ReadSegments,
     ) -> Result<Vec<StoredSegment>, QueryError> {
-        let Self { session, tier } = self;
+        let Self { session, tier, step_rows } = *self;
         let (from, end) = (offsets.start.cast_signed(), i64::try_from(offsets.end).unwrap_or(i64::MAX));
-        let (rows_max, bytes) = (i64::from(READ_ROWS), READ_BYTES.cast_signed());
+        let (rows_max, bytes) = (i64::from(READ_ROWS), READ_BYTES.min(step_bytes(step_rows)).cast_signed());
         let (segments, rows) =
             read::segments_with_rows(session, tier, &SEGMENTS, &[&Id(partition), &from, &end, &rows_max, &bytes])
                 .await?;

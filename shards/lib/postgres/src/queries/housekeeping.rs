@@ -3,7 +3,7 @@
 use std::{fmt::Debug, rc::Rc, time::Duration};
 
 use queen_model::id::PartitionId;
-use queen_storage::retention::{REMOVAL_DELAY_US, STEP_BYTES, STEP_SEGMENTS};
+use queen_storage::retention::{REMOVAL_DELAY_US, STEP_SEGMENTS, step_bytes};
 use tokio_postgres::types::Type;
 
 use super::{
@@ -87,7 +87,7 @@ pub(crate) async fn remove_obsolete(server: &Rc<Server>) -> Option<Duration> {
     let mut sweep = server.sweep.take();
     let has_more = async {
         let session = server.changer.session(server).await.map_err(QueryError::Unavailable)?;
-        sweep.step(&session).await
+        sweep.step(&session, server.outcomes.step_rows()).await
     };
     match has_more.await {
         Ok(true) => {
@@ -103,8 +103,8 @@ pub(crate) async fn remove_obsolete(server: &Rc<Server>) -> Option<Duration> {
 
 impl Sweep {
     /// Returns whether there is more to do.
-    async fn step(&mut self, session: &Session) -> Result<bool, QueryError> {
-        let (from, rows, bytes) = (Id(self.from), i64::from(STEP_SEGMENTS), STEP_BYTES.cast_signed());
+    async fn step(&mut self, session: &Session, rows: u32) -> Result<bool, QueryError> {
+        let (from, rows, bytes) = (Id(self.from), i64::from(rows.min(STEP_SEGMENTS)), step_bytes(rows).cast_signed());
         let last = match self.is_at_segments {
             false => session.query(&RANGES_OF_DROPPED, &[&from, &rows]).await?,
             true => session.query(&SEGMENTS_OF_DROPPED, &[&from, &rows, &bytes]).await?,

@@ -59,6 +59,8 @@ pub(crate) struct Db<'a> {
 pub(crate) struct MaintenanceDb<'a> {
     pub(crate) session: &'a Session,
     pub(crate) tier: &'a Reader,
+    /// See [`Outcomes::step_rows`](queen_storage::outcomes::Outcomes::step_rows).
+    pub(crate) step_rows: u32,
 }
 
 impl Backend for Db<'_> {

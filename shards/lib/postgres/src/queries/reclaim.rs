@@ -3,7 +3,7 @@
 //! Indexes hold the partitions that have such segments, so no others are read. Those that another broker has locked are
 //! skipped.
 
-use queen_storage::retention::{REMOVAL_DELAY_US, STEP_BYTES};
+use queen_storage::retention::{REMOVAL_DELAY_US, step_bytes};
 use tokio_postgres::types::Type;
 
 use super::{
@@ -110,7 +110,7 @@ const REMOVE: Sql = Sql {
 /// Runs a step, and returns whether there may be more. Both statements return that, and whether a row has let go of
 /// a body in a [table](crate::bodies).
 pub(crate) async fn reclaim(session: &Session, upkeep: &Upkeep, limit: u32) -> Result<bool, QueryError> {
-    let (limit, bytes) = (i64::from(limit), STEP_BYTES.cast_signed());
+    let (limit, bytes) = (i64::from(limit), step_bytes(limit).cast_signed());
     let emptied = session.row(&EMPTY, &[&limit, &bytes, &EMPTIED_BYTES_MIN]).await?;
     let removed = session.row(&REMOVE, &[&limit, &bytes, &REMOVAL_DELAY_US]).await?;
     if get(&emptied, 1)? || get(&removed, 1)? {

@@ -136,7 +136,8 @@ impl Housekeeper {
         if !reclaim::has_dropped(&self.connection)? {
             return Ok(None);
         }
-        self.writers.transact(Growth::Freeing, reclaim::remove_dropped)?;
+        let rows = self.outcomes.step_rows();
+        self.writers.transact(Growth::Freeing, move |writer| reclaim::remove_dropped(writer, rows))?;
         self.writers.note_replaced();
         Ok(AT_ONCE)
     }

@@ -80,6 +80,8 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_23.sql")),
     // 5.24: dead letters by time.
     Migration::Additive(include_str!("schema_5_24.sql")),
+    // 5.25: partitions of deleted queues are removed in steps.
+    Migration::Additive(include_str!("schema_5_25.sql")),
 ];
 
 /// The version that this broker writes.

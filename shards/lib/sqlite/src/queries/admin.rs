@@ -21,6 +21,9 @@ use super::{
 };
 use crate::sql::Sql;
 
+/// How many of its partitions go together with a queue.
+const FIRST_STEP_ROWS: u32 = 32;
+
 /// Runs one job, in a transaction that appends this many bytes.
 pub(crate) fn admin(connection: &Connection, admin: &Admin, appended_bytes: u64, now_us: i64) -> Result<AdminOutcome> {
     match admin {
@@ -111,23 +114,15 @@ pub(crate) fn remove_oldest(connection: &Connection, tenant: TenantId, name: &st
     Ok(removed > 0)
 }
 
-/// Deletes a queue. Its segments and aborted ranges are left to [`reclaim::remove_dropped`], because all writes wait for
-/// this.
+/// Deletes a queue. All writes wait for this, so most of its rows are left to [`reclaim::remove_dropped`]. Readers reach
+/// them only through the row of the queue, and commits skip what is in `dropped_queue`.
 fn delete(connection: &Connection, tenant: TenantId, name: &str) -> Result<Option<QueueId>> {
     let sql = "DELETE FROM queue WHERE tenant = ?1 AND name = ?2 RETURNING id";
     let id: Option<[u8; 16]> = connection.first(sql, params![tenant.0, name], |row| row.get(0))?;
     let Some(id) = id else { return Ok(None) };
-    let sql = "INSERT INTO dropped_partition SELECT p.id FROM partition p
-        WHERE p.queue_id = ?1 AND (EXISTS (SELECT 1 FROM segment s WHERE s.partition_id = p.id)
-            OR EXISTS (SELECT 1 FROM aborted_range r WHERE r.partition_id = p.id))";
-    connection.change(sql, params![id])?;
-    for table in ["cursor", "dead_letter"] {
-        let sql = format!("DELETE FROM {table} WHERE partition_id IN (SELECT id FROM partition WHERE queue_id = ?1)");
-        connection.change(&sql, params![id])?;
-    }
-    for table in ["queue_group", "partition"] {
-        connection.change(&format!("DELETE FROM {table} WHERE queue_id = ?1"), params![id])?;
-    }
+    connection.change("DELETE FROM queue_group WHERE queue_id = ?1", [id])?;
+    connection.change("INSERT OR IGNORE INTO dropped_queue VALUES (?1)", [id])?;
+    reclaim::remove_partitions(connection, id, FIRST_STEP_ROWS)?;
     let id = queen_model::id::Uuid(id);
     staged_offsets::forget_queue(connection, tenant, id)?;
     Ok(Some(id))

@@ -62,7 +62,9 @@ fn write(
         }
     }
     for (at, letter) in bundle.letters.iter().enumerate() {
-        let removed = connection.change("DELETE FROM dead_letter WHERE id = ?1", [letter.0])?;
+        let sql = "DELETE FROM dead_letter WHERE id = ?1 AND NOT EXISTS (
+            SELECT 1 FROM partition p WHERE p.id = partition_id AND p.queue_id IN dropped_queue)";
+        let removed = connection.change(sql, [letter.0])?;
         if removed == 0 {
             return Ok(Err(BundlePart::Letter(at)));
         }

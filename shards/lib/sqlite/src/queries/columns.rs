@@ -169,6 +169,8 @@ pub(crate) fn queue_by_id(connection: &Connection, id: Uuid) -> Result<Option<Qu
 
 /// Loads a partition by name.
 pub(crate) fn partition_named(connection: &Connection, queue: Uuid, name: &str) -> Result<Option<PartitionRow>> {
-    let sql = format!("SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.queue_id = ?1 AND p.name = ?2");
+    let sql = format!(
+        "SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.queue_id = ?1 AND p.name = ?2 AND ?1 NOT IN dropped_queue"
+    );
     connection.first(&sql, params![queue.0, name], partition)
 }

@@ -77,7 +77,8 @@ pub(crate) fn append(
     }
     let stamp_us = append.floor_us.max(now_us).max(before_us);
     // As a condition of the insert, this would make SQLite keep a copy of each page that the statement changes.
-    if !connection.has_row("SELECT 1 FROM partition WHERE id = ?1", [append.partition.0])? {
+    let sql = "SELECT 1 FROM partition WHERE id = ?1 AND ?2 NOT IN dropped_queue";
+    if !connection.has_row(sql, [append.partition.0, append.queue.0])? {
         return Ok(None);
     }
     let data = place.map_or_else(|| append.data.contiguous(), |place| Cow::Borrowed(&place.reference[..]));
@@ -139,13 +140,14 @@ pub(crate) fn cursor(connection: &Connection, write: &CursorWrite, now_us: i64) 
         "UPDATE cursor SET version = ?3, next = ?4, run_end = ?5, lease_id = ?6, lease_until_us = ?7, retries = ?8,
          consumed = ?9, failed_at = ?11, failures = ?12, lease_length_us = ?13, as_of_version = ?3, expiries = ?14,
          moved_us = iif(next = ?4, moved_us, ?15)
-         WHERE partition_id = ?1 AND group_name = ?2 AND version = ?10"
+         WHERE partition_id = ?1 AND group_name = ?2 AND version = ?10
+             AND NOT EXISTS (SELECT 1 FROM dropped_queue d CROSS JOIN partition p ON p.id = ?1 AND p.queue_id = d.id)"
     } else {
         "INSERT OR IGNORE INTO cursor
          (partition_id, group_name, version, next, run_end, lease_id, lease_until_us, retries, consumed, failed_at,
              failures, lease_length_us, as_of_version, expiries, moved_us)
          SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?11, ?12, ?13, ?3, ?14, ?15
-         WHERE ?10 IS NULL AND EXISTS (SELECT 1 FROM partition WHERE id = ?1)"
+         WHERE ?10 IS NULL AND EXISTS (SELECT 1 FROM partition WHERE id = ?1 AND queue_id NOT IN dropped_queue)"
     };
     Ok(connection.change(sql, row)? == 1)
 }

@@ -28,11 +28,11 @@ use queen_model::{
     },
     key::KeyRange,
     letter::{LetterList, LetterPlace, LetterSelection},
-    store::{Admin, Load},
+    store::{Admin, Create, Created, Load},
 };
 use rusqlite::{Connection, Result};
 
-use super::{FileReader, admin, at_once, keys, load, reclaim};
+use super::{FileReader, admin, at_once, create, keys, load, reclaim};
 use crate::{
     bodies::{directory::Directory, open_files::OpenFiles, reader::BodyReader},
     file::Sqlite,
@@ -228,4 +228,45 @@ fn a_job_reads_no_other_transactions_and_no_older_segments() {
     }
     meter.assert_cheap_read(GetDepth { tenant, queue, group: Some("g".into()), max_bytes: usize::MAX });
     meter.assert_cheap(&"reclaim", |connection| reclaim::reclaim(connection, 10, 0));
+}
+
+#[test]
+fn a_deleted_queue_is_gone_at_once_and_its_rows_go_in_small_steps_also_after_a_restart() {
+    let meter = Meter::new();
+    let rows = "INSERT INTO cursor (partition_id, group_name, version, next, run_end, retries, consumed)
+            SELECT id, 'g', 1, 0, 0, 0, 0 FROM other;
+        INSERT INTO segment (partition_id, base, next, stamp_us, ahead_us, hashes, data)
+            SELECT id, 0, 1, n, 0, x'', x'' FROM other;
+        INSERT INTO dead_letter SELECT id, CAST(format('%016d', min(n, 2)) AS BLOB), n, 'g', n, '', 0, x'', n FROM other";
+    meter.connection.execute_batch(rows).unwrap();
+    let before = meter.connection.total_changes();
+    admin::admin(&meter.connection, &Admin::Delete { tenant: TENANT, name: "wide".into() }, 0, 1).unwrap();
+    assert!(meter.connection.total_changes() - before < 200);
+
+    let mut connection = Sqlite::open(meter.dir.path()).unwrap().0.connection;
+    let connection = connection.transaction().unwrap();
+    let (queue, partition) = (Uuid(*b"0000000000000002"), Uuid(*b"0000000000004000"));
+    assert_eq!(load::partition_by_id(&connection, partition).unwrap(), None);
+    let again = Create::Partition { id: partition, queue, name: "4000".into() };
+    assert_eq!(create::create(&connection, &again, 1).unwrap(), Created::Gone);
+
+    let mut before = connection.total_changes();
+    while reclaim::remove_dropped(&connection, 50).unwrap() {
+        assert!(connection.total_changes() - before <= 200);
+        before = connection.total_changes();
+    }
+    assert!(!reclaim::has_dropped(&connection).unwrap());
+    for table in ["partition", "cursor", "segment", "dead_letter"] {
+        let count = connection.query_row(&format!("SELECT count(*) FROM {table}"), [], |row| row.get(0));
+        assert_eq!(count, Ok(1), "only the other queue has a {table}");
+    }
+}
+
+#[test]
+fn a_long_statement_spends_the_budget_of_its_thread() {
+    let dir = tempfile::tempdir().unwrap();
+    let connection = Sqlite::open(dir.path()).unwrap().0.connection;
+    queen_coop::refill(5000);
+    connection.execute_batch(ROWS).unwrap();
+    assert!(queen_coop::is_spent());
 }

@@ -2,7 +2,7 @@
 //! [`queen_storage::retention`] has the rules.
 
 use queen_model::id::Uuid;
-use queen_storage::retention::{STEP_BYTES, STEP_SEGMENTS};
+use queen_storage::retention::{STEP_SEGMENTS, step_bytes};
 use rusqlite::{Connection, Result, params};
 
 use super::aborted;
@@ -41,7 +41,7 @@ const EMPTY_SEGMENT: &str = "UPDATE segment SET data = x'', holder = NULL, bytes
 ///
 /// `appended_bytes` is what the same transaction appends. Steps take turns with those writes, and have to outpace them.
 pub(crate) fn reclaim(connection: &Connection, limit: u32, appended_bytes: u64) -> Result<bool> {
-    let bytes = STEP_BYTES.max(4 * appended_bytes);
+    let bytes = step_bytes(limit).max(4 * appended_bytes);
     let mut allowance = Allowance {
         segments: limit + (4 * appended_bytes / SMALL_SEGMENT_BYTES).min(SEGMENTS_EXTRA_MAX) as u32,
         bytes,
@@ -84,21 +84,50 @@ pub(crate) fn reclaim(connection: &Connection, limit: u32, appended_bytes: u64) 
 
 /// Whether any segments wait for their removal.
 pub(crate) fn is_pending(connection: &Connection) -> Result<bool> {
-    let sql = "SELECT 1 FROM dropped_partition
+    let sql = "SELECT 1 FROM dropped_queue UNION ALL SELECT 1 FROM dropped_partition
         UNION ALL SELECT 1 FROM partition INDEXED BY partition_to_remove WHERE log_start > removed_start";
     connection.has_row(sql, [])
 }
 
-/// Removes some segments of deleted queues, in a transaction of its own. True if there are more.
-pub(crate) fn remove_dropped(transaction: &Connection) -> Result<bool> {
-    if aborted::remove_dropped(transaction, STEP_SEGMENTS)? == STEP_SEGMENTS {
+/// Removes the first `rows` partitions of a deleted queue, or some of their cursors and dead letters if those are many.
+pub(crate) fn remove_partitions(transaction: &Connection, queue: [u8; 16], rows: u32) -> Result<()> {
+    const FIRST: &str = "(SELECT id, number FROM partition WHERE queue_id = ?1 ORDER BY number LIMIT ?2) p";
+    for (table, key) in [("cursor", "partition_id, group_name"), ("dead_letter", "rowid")] {
+        let sql = format!(
+            "DELETE FROM {table} WHERE ({key}) IN (
+                SELECT t.{key} FROM {FIRST} CROSS JOIN {table} t ON t.partition_id = p.id LIMIT ?2 + 1)"
+        );
+        if transaction.change(&sql, params![queue, rows])? > rows as usize {
+            return Ok(());
+        }
+    }
+    let sql = format!(
+        "INSERT INTO dropped_partition SELECT p.id FROM {FIRST}
+         WHERE EXISTS (SELECT 1 FROM segment s WHERE s.partition_id = p.id)
+            OR EXISTS (SELECT 1 FROM aborted_range r WHERE r.partition_id = p.id)"
+    );
+    transaction.change(&sql, params![queue, rows])?;
+    let sql = format!("DELETE FROM partition WHERE number IN (SELECT p.number FROM {FIRST})");
+    if transaction.change(&sql, params![queue, rows])? < rows as usize {
+        transaction.change("DELETE FROM dropped_queue WHERE id = ?1", [queue])?;
+    }
+    Ok(())
+}
+
+/// Removes about this many rows of deleted queues, in a transaction of its own. True if there may be more.
+pub(crate) fn remove_dropped(transaction: &Connection, rows: u32) -> Result<bool> {
+    let (bytes, rows) = (step_bytes(rows), rows.min(STEP_SEGMENTS));
+    if let Some(queue) = transaction.first("SELECT id FROM dropped_queue", [], |row| row.get(0))? {
+        return remove_partitions(transaction, queue, rows).map(|()| true);
+    }
+    if aborted::remove_dropped(transaction, rows)? == rows {
         return Ok(true);
     }
     let sql =
         "SELECT s.rowid, length(s.data), d.id FROM dropped_partition d CROSS JOIN segment s ON s.partition_id = d.id
         ORDER BY d.id LIMIT ?1";
-    let segments: Vec<(i64, u32, [u8; 16])> = transaction.all(sql, [STEP_SEGMENTS + 1], |row| row.try_into())?;
-    let (mut allowance, mut unfinished) = (Allowance { segments: STEP_SEGMENTS, bytes: STEP_BYTES }, None);
+    let segments: Vec<(i64, u32, [u8; 16])> = transaction.all(sql, [rows + 1], |row| row.try_into())?;
+    let (mut allowance, mut unfinished) = (Allowance { segments: rows, bytes }, None);
     for (rowid, bytes, partition) in segments {
         if !allowance.take(bytes) {
             unfinished = Some(partition);
@@ -115,7 +144,7 @@ pub(crate) fn remove_dropped(transaction: &Connection) -> Result<bool> {
 
 /// Whether deleted queues may have rows left.
 pub(crate) fn has_dropped(connection: &Connection) -> Result<bool> {
-    connection.has_row("SELECT 1 FROM dropped_partition", [])
+    connection.has_row("SELECT 1 FROM dropped_queue UNION ALL SELECT 1 FROM dropped_partition", [])
 }
 
 #[cfg(test)]
@@ -138,7 +167,7 @@ mod tests {
         }
         connection.execute("INSERT INTO dropped_partition VALUES (?1), (?2)", [[1_u8; 16], [2; 16]]).unwrap();
         for expected in [(true, 705, 2), (true, 205, 1), (false, 1, 0), (false, 1, 0)] {
-            let more = remove_dropped(&connection).unwrap();
+            let more = remove_dropped(&connection, 1000).unwrap();
             assert_eq!((more, count(&connection, "segment"), count(&connection, "dropped_partition")), expected);
         }
     }

@@ -11,7 +11,7 @@ use queen_ids::{QueueKey, TenantId};
 use queen_model::{
     options::{Change, OptionsPatch, QueueOptions},
     row::QueueRow,
-    store::{Admin, AdminOutcome, Batch, CursorWrite, LeaseWrite, Load, Loaded},
+    store::{Admin, AdminOutcome, Batch, Created, CursorWrite, LeaseWrite, Load, Loaded},
 };
 
 use crate::rig::{self, Rig, TENANT, cursor, id};
@@ -66,6 +66,22 @@ pub async fn deleting_a_queue_removes_everything_in_it(rig: &Rig) {
     let again = rig.partition("q").await;
     assert_ne!(again.id, partition.id);
     assert_eq!(again.next, 0);
+}
+
+pub async fn a_wide_queue_takes_no_writes_once_it_is_deleted(rig: &Rig) {
+    let queue = rig.queue("q").await.id;
+    let mut created = rig.create((0..600).map(|name| rig::partition(queue, &name.to_string())).collect()).await;
+    let Some(Created::Partition(last)) = created.pop() else { panic!("created") };
+    let first = cursor(&last, "g", 0);
+    let moved = CursorWrite { expect: Some(first.version), ..cursor(&last, "g", 1) };
+    assert_eq!(rig.commit(Batch { cursors: vec![first], ..Batch::default() }).await.cursors, [true]);
+
+    rig.admin(Admin::Delete { tenant: TENANT, name: "q".into() }).await;
+    let (appends, cursors) = (vec![rig::append(&last, 0, 1)], vec![moved, cursor(&last, "h", 0)]);
+    let late = rig.commit(Batch { appends, cursors, ..Batch::default() }).await;
+    assert_eq!((late.stamps, late.cursors), (vec![None], vec![false; 2]));
+    assert_eq!(rig.partition_now(last.id).await, None);
+    rig.until_count("SELECT (SELECT count(*) FROM @partition) + (SELECT count(*) FROM @cursor)", 0).await;
 }
 
 pub async fn extending_covers_every_live_lease_of_the_id_and_shortens_none(rig: &Rig) {

@@ -160,7 +160,7 @@ pub async fn large_segments_lose_their_data_at_once_and_eight_mebibytes_at_a_tim
     step(rig, &partition, Some(1), None).await;
     if rig.count(APART) == 0 {
         for (left, more) in [(12, true), (4, true), (0, false)] {
-            assert_eq!(reclaim(rig, 100).await, more);
+            assert_eq!(reclaim(rig, 1000).await, more);
             assert_eq!(rig.count("SELECT count(*) FROM @segment WHERE length(data) > 0"), left);
         }
     } else {
