@@ -99,5 +99,5 @@ class Table(unittest.TestCase):
         self.assertEqual({row.name for row in GROUPS["main"]}, set(MAIN))
 
     def test_scaling_keeps_the_load_and_the_brokers_limits(self):
-        scaled = [BY_NAME[name].scaled(10) for name in ("batches", "transaction", "backup")]
-        self.assertEqual([(row.size, row.per_s) for row in scaled], [(50_000, 2), (50_000, 0.4), (2000, None)])
+        scaled = [BY_NAME[name].scaled(10) for name in ("pipeline", "transaction", "backup")]
+        self.assertEqual([(row.size, row.per_s) for row in scaled], [(50_000, 1), (50_000, 0.4), (2000, None)])

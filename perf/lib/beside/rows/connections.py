@@ -72,7 +72,7 @@ def hang_up(queen: Queen, size: int) -> Step:
 ROWS = [
     Row("tls", "pools of {} TLS connections, RSA 2048", pools, 50, 4, needs=Needs(has_tls=True), nats=nats.pools),
     Row("connects", "pools of {} plain connections", pools, 400, 2, size_max=4000, nats=nats.pools),
-    Row("wake", "a push that wakes {} waiting pops", wake, 3000, size_max=15_000, nats=nats.wake),
+    Row("wake", "a push that wakes {} waiting pops", wake, 3000, size_max=ephemeral.BATCH_MAX, nats=nats.wake),
     Row("durable-wake", "a durable push that wakes {} groups", durable_wake, 1000, size_max=10_000),
     Row("hang-up", "{} waiting pops that disconnect", hang_up, 3000, size_max=15_000),
 ]

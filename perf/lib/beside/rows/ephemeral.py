@@ -10,7 +10,7 @@ from ..row import Row, Step, asking, chunks, document, duration_s, in_turn, nois
 from ..servers import Needs, Queen
 from . import nats
 
-POP_MAX = 10_000
+BATCH_MAX = 10_000
 LENGTH_MAX = 1_000_000
 ONE = [{"payload": noise(100)}]
 
@@ -24,7 +24,7 @@ def pushing(queen: Queen, payloads: Sequence[object]) -> Step:
     return asking(queen, "ephemeral/push", body, b'"pushed":%d' % len(payloads))
 
 
-def popping(queen: Queen, count: int, query: str = "autoAck=true", batch: int = POP_MAX) -> Step:
+def popping(queen: Queen, count: int, query: str = "autoAck=true", batch: int = BATCH_MAX) -> Step:
     sizes = map(len, chunks(count, batch))
     return in_turn(*(asking(queen, f"ephemeral/pop?queue=n&batch={n}&{query}", None, b'"attempts"', n) for n in sizes))
 
@@ -128,11 +128,11 @@ def lease_expiry(queen: Queen, size: int) -> Step:
 
 
 ROWS = [
-    Row("batches", "ephemeral batches of {}", batches, 5000, 20, nats=nats.batches),
+    Row("batches", "ephemeral batches of {}", batches, 5000, 20, size_max=BATCH_MAX, nats=nats.batches),
     Row("pipeline", "{} pipelined pushes", pipeline, 5000, 10),
     Row("documents", "ephemeral documents of {} MB", documents, 8, 4, size_max=64, nats=nats.documents),
     Row("tls-documents", "documents of {} MB over TLS", documents, 8, 2, size_max=64, needs=Needs(has_tls=True)),
-    Row("acks", "ephemeral acks of {} messages", acks, 10_000, 4),
+    Row("acks", "ephemeral acks of {} messages", acks, 10_000, 4, size_max=BATCH_MAX),
     Row("exchange", "exchanges that push to {} queues", exchange, 1000, 10),
     Row("queue-list", "lists of {} queues", queue_list, 10_000, 2, nats=nats.subscription_list),
     Row("depth", "the depth of {} ephemeral partitions", depth, 10_000, 4, size_max=100_000),
