@@ -127,6 +127,28 @@ fn a_connection_past_the_limit_gets_503_and_is_closed() {
 }
 
 #[test]
+fn livez_is_answered_when_the_connections_are_used_up() {
+    for start in [Broker::start, Broker::start_tls] {
+        let broker = start(&[("QUEEN_HTTP_MAX_CONNECTIONS", "4")]);
+        let status_of = |connection: &mut Connection, path| {
+            connection.try_send(request("GET", path, &[], b"")).ok()?;
+            Some(connection.try_response().ok()?.status)
+        };
+        let mut crowd = Vec::new();
+        eventually("a full broker", || {
+            let mut connection = broker.connect();
+            crowd.extend((status_of(&mut connection, "/health")? == 200).then_some(connection));
+            (crowd.len() == 4).then_some(())
+        });
+        let _silent: Vec<_> = (0..50).map(|_| Connection::open(broker.address())).collect();
+        // Such a connection has only a second for its request.
+        for (path, status) in [("/livez", 200), ("/livez?verbose", 200), ("/livezz", 503), ("/readyz", 503)] {
+            eventually(path, || (status_of(&mut broker.connect(), path)? == status).then_some(()));
+        }
+    }
+}
+
+#[test]
 fn a_push_past_the_rate_limit_gets_429_with_retry_after() {
     let broker = Broker::start(&[("QUEEN_EPHEMERAL_RATE", "10"), ("QUEEN_EPHEMERAL_BURST", "20")]);
     let mut client = broker.connect();

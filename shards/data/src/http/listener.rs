@@ -1,14 +1,13 @@
 //! The HTTP ports: starts a task for each connection, or refuses it.
 
-use std::{net::Shutdown, rc::Rc, sync::LazyLock};
+use std::{rc::Rc, sync::LazyLock};
 
 use queen_listener::net::{listener::OpenPort, stream::Stream};
 use queen_runtime::{self as rt, TcpListener, TcpStream};
 use queen_wire::response::{self, Head};
-use rustix::net::SendFlags;
 
 use crate::{
-    http::{Edge, connection},
+    http::{Edge, connection, overflow::Overflow},
     shard::error::Code,
 };
 
@@ -31,10 +30,11 @@ pub(crate) struct OpenPorts {
 impl OpenPorts {
     /// Starts to accept connections.
     pub(crate) fn new(edge: &Rc<Edge>, listeners: Vec<TcpListener>) -> Self {
+        let overflow = Rc::new(Overflow::default());
         let open = |listener| {
-            let edge = Rc::clone(edge);
+            let (edge, overflow) = (Rc::clone(edge), Rc::clone(&overflow));
             OpenPort::new(listener, move |accepted| match accepted {
-                Ok(stream) => start_connection(&edge, stream),
+                Ok(stream) => start_connection(&edge, &overflow, stream),
                 Err(error) => edge.accept_failed(&error),
             })
         };
@@ -50,16 +50,8 @@ impl OpenPorts {
     }
 }
 
-/// Starts the task of a new connection. Refuses the connection if the node has as many as it may have.
-fn start_connection(edge: &Rc<Edge>, stream: TcpStream) {
-    let Some(permit) = ConnectionPermit::take(edge) else {
-        edge.metrics.connection_refused();
-        // With TLS, an error would need a handshake first, which is too expensive here.
-        if edge.node.tls.is_none() {
-            reject_overloaded(stream);
-        }
-        return;
-    };
+/// Starts the task of a new connection. It goes to `overflow` if the node has as many as it may have.
+fn start_connection(edge: &Rc<Edge>, overflow: &Overflow, stream: TcpStream) {
     let stream = match &edge.node.tls {
         None => Stream::Plain(stream),
         Some(tls) => match tls.accept() {
@@ -70,6 +62,7 @@ fn start_connection(edge: &Rc<Edge>, stream: TcpStream) {
             }
         },
     };
+    let Some(permit) = ConnectionPermit::take(edge) else { return overflow.answer(edge, stream) };
     edge.metrics.connection_accepted();
     let edge = Rc::clone(edge);
     // During shutdown the node still accepts peer links, but refuses the requests of clients.
@@ -79,26 +72,6 @@ fn start_connection(edge: &Rc<Edge>, stream: TcpStream) {
         drop(permit);
     })
     .detach();
-}
-
-/// Sends a client the error that the node is full. Does not wait if the socket does not accept it at once.
-fn reject_overloaded(stream: TcpStream) {
-    let mut body = Vec::new();
-    response::append_error(
-        &mut body,
-        "The node has as many connections as QUEEN_HTTP_MAX_CONNECTIONS allows; try again",
-        Code::Overloaded.word(),
-    );
-    let head = Head {
-        keep_alive: false,
-        retry_after_s: Code::Overloaded.retry_after_s(),
-        ..Head::json(Code::Overloaded.status())
-    };
-    let mut out = Vec::new();
-    response::write(&mut out, &head, &body);
-    // Best effort: if this fails, the client only sees that the connection is closed.
-    let _ = rustix::net::send(&stream, &out, SendFlags::DONTWAIT | SendFlags::NOSIGNAL);
-    let _ = stream.shutdown(Shutdown::Write);
 }
 
 /// Counts a connection that was accepted during shutdown, or left idle in it, until it becomes a peer link or closes.

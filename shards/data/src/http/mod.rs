@@ -18,6 +18,7 @@ pub(crate) mod ignored;
 pub(crate) mod links;
 pub(crate) mod listener;
 pub(crate) mod observe;
+mod overflow;
 pub(crate) mod page;
 pub(crate) mod preconditions;
 pub(crate) mod reference;

@@ -25,9 +25,19 @@ pub(crate) fn is_probe(path: &str) -> bool {
 impl Edge {
     /// `/livez`: whether all executors make progress. A supervisor restarts the node if not.
     pub(crate) fn livez(&self, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerOutcome {
+        let (status, append) = self.liveness();
+        out.object(&call.frame, status, append);
+        HandlerOutcome::Done
+    }
+
+    /// The status of `/livez`, and what appends the members of its body.
+    pub(crate) fn liveness(&self) -> (u16, impl FnOnce(&mut Vec<u8>)) {
         let stalled: Vec<String> = self.node.stalled_roles().collect();
         let (status, state) = if stalled.is_empty() { (200, "alive") } else { (503, "stalled") };
-        answer(call, out, status, state, |body| append_list(body, "stalled", &stalled))
+        (status, move |body: &mut Vec<u8>| {
+            member(body, "status").plain(state);
+            append_list(body, "stalled", &stalled);
+        })
     }
 
     /// `/readyz`: whether the node takes new clients. A load balancer sends them elsewhere if not.
