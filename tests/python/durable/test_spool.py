@@ -161,6 +161,27 @@ def test_spooled_bytes_count_against_the_tenants_limit(start):
     node.maintenance(True)
     eventually("a refusal", lambda: node.offer(item("x" * 1000), tenant=tenant) == "storage_quota_exceeded")
     assert node.offer(item("x" * 1000), tenant=TENANTS[1]) == "buffered"
+    node.restart()
+    # Without its spooled bytes the tenant would store nothing, and a key would fit.
+    key = {"value": "x" * 2000, "forever": True}
+    assert node.send("PUT", "kv/n/k", key, tenant)[0] == 403
+    assert node.send("PUT", "kv/n/k", key, TENANTS[1])[0] == 200
+
+
+@pytest.mark.parametrize("key", [{}, {"QUEEN_ENCRYPTION_KEY": "a1" * 32}], ids=["plain", "encrypted"])
+def test_a_tenants_part_of_the_spool_is_limited_and_survives_a_restart(start, key):
+    node, (tenant, other), large = start(QUEEN_TENANCY_HEADER="true", **key), TENANTS, item("x" * 3000)
+    node.call("PUT", f"system/durable/quota/{tenant}", {"maxSpoolBytes": 10_000, "maxStoredBytes": 30_000})
+    node.maintenance(True)
+    assert [node.offer(large, tenant=tenant) for _ in range(20)] == ["buffered"] * 3 + ["spool_full"] * 17
+    assert node.metric("queen_spool_healthy") == 1
+    node.restart()
+    assert "maxSpoolBytes" in node.send("POST", "push", {"items": [large]}, tenant)[1]["error"]
+    assert node.offer(large, tenant=other) == node.offer(item(1), tenant=tenant) == "buffered"
+    node.drain()
+    assert len(node.payloads(tenant=tenant)) == 4
+    node.maintenance(True)
+    assert node.offer(large, tenant=tenant) == "buffered"
 
 
 @pytest.mark.parametrize("store", ["sqlite", pytest.param("postgres", marks=pytest.mark.full)], indirect=True)

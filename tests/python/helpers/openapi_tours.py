@@ -272,7 +272,8 @@ def switches_and_grants(api):
     api.put("system/features", {"enable": ["kafka-transactions"]})
     for kind in "ephemeral", "durable":
         quota = f"system/{kind}/quota/{TENANTS[1]}"
-        api.put(quota, {"maxMsgsPerSec": 500})
+        per_broker = {"maxConnections": 9, "maxWaitingPops": 9, "maxSpoolBytes": 9000} if kind == "durable" else {}
+        api.put(quota, {"maxMsgsPerSec": 500} | per_broker)
         api.get(quota)
         api.get(f"system/{kind}/quota")
         api.delete(quota)

@@ -6,7 +6,7 @@ use std::{borrow::Cow, cell::Cell, net::SocketAddr, rc::Rc, time::Instant};
 use queen_auth::Identity;
 use queen_ephemeral::Millis;
 use queen_ids::TenantId;
-use queen_listener::net::stream::Stream;
+use queen_listener::net::{stream::Stream, tenant::ConnectionTenant};
 use queen_runtime as rt;
 use queen_wire::{
     body::Context,
@@ -167,12 +167,13 @@ fn audit(frame: &Frame) -> Option<&AuditEntry> {
 
 impl Edge {
     /// Handles one request, and writes its response to `out` if that is complete already. Also returns the route.
-    /// `stream` is the connection of its client.
+    /// `stream` is the connection of its client, which has to be closed if `counted` is refused.
     pub(crate) fn handle(
         self: &Rc<Self>,
         request: &Request<'_>,
         now: Instant,
         stream: &Stream,
+        counted: &ConnectionTenant,
         out: &mut ResponseBuffer,
     ) -> (Route, HandlerOutcome) {
         let route_match = resolve(request.method, request.path);
@@ -222,6 +223,13 @@ impl Edge {
             rt::set_tenant(tenant.turn_key());
             if let Some(audit) = audit(&frame) {
                 audit.set_tenant(tenant);
+            }
+            if matches!(route.surface(), Surface::Ephemeral | Surface::Durable)
+                && !caller.is_operator()
+                && let Err(error) = self.count_connection(counted, tenant)
+            {
+                out.reply(&Frame { keep_alive: false, ..frame.clone() }, &error.into());
+                return Ok(HandlerOutcome::Done);
             }
             if route.surface() == Surface::Ephemeral {
                 self.check_ephemeral(tenant, caller.is_operator())?;

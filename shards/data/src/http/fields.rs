@@ -761,6 +761,13 @@ pub(crate) const DURABLE_LIMITS: &[Field] = &[
     field("maxMsgsPerSec", Kind::Integer(1), "The most messages pushed per second."),
     field("maxBytesPerSec", Kind::Integer(1), "The most bytes of messages pushed per second."),
     field("maxStoredBytes", Kind::Integer(1), "The most bytes of messages stored at a time."),
+    field("maxConnections", Kind::Integer(1), "The most connections to each broker, of all protocols."),
+    field(
+        "maxWaitingPops",
+        Kind::Integer(1),
+        "The most pops, fetches and requests that wait at each broker, on queues of either kind.",
+    ),
+    field("maxSpoolBytes", Kind::Integer(1), "The most bytes in each broker's spool."),
 ];
 
 /// The query of what tenants have used of durable queues.

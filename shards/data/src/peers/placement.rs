@@ -56,7 +56,7 @@ impl Peers {
         let partition = pop.partition.as_deref().unwrap_or(DEFAULT_PARTITION);
         let may_move = self.node.cluster.is_some() && waits;
         // A pop that waits may take minutes. It counts as a parked pop, and takes no credit of the lane.
-        let permit = waits.then(|| self.park_permit()).transpose()?;
+        let permit = waits.then(|| self.park_permit(tenant)).transpose()?;
         if may_move || self.owner_of(tenant, &pop.key.queue, partition) != Owner::Local {
             return RoutedRequest::start(self, tenant, convert::peer_pop(pop), permit);
         }

@@ -283,7 +283,7 @@ impl AcceptedLink {
         }
         let ask = convert::local_ask(tenant, request.ask).ok_or_else(ApiError::unsupported)?;
         Ok(if waits {
-            let permit = peers.park_permit()?;
+            let permit = peers.park_permit(tenant)?;
             Dispatch::Shard(peers.lanes.ask_parked(to, ask), Some(permit))
         } else {
             Dispatch::Shard(peers.ask(to, ask)?, None)

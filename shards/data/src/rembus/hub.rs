@@ -18,6 +18,7 @@ use super::{
     AUDIT_TARGET, LINK_BITS, Rembus, Shard,
     credentials::{Credentials, tenant_name},
     host::RouterHost,
+    link_tenants::LinkTenants,
     persistence::{self, Persister},
     queues::Queues,
     relay::Relay,
@@ -49,6 +50,7 @@ const LOGGED_BYTES_MAX: usize = 64 << 10;
 pub(super) struct Hub {
     pub(super) router: RefCell<Router<RouterHost>>,
     pub(super) queues: Queues,
+    pub(super) link_tenants: LinkTenants,
     /// Notified when the router has a timer.
     has_timers: Notify,
     persister: Persister,
@@ -90,6 +92,7 @@ impl Hub {
         Self {
             router: RefCell::new(Router::new(config, host, shard.now_ms())),
             queues,
+            link_tenants: LinkTenants::default(),
             has_timers: Notify::new(),
             persister: Persister::default(),
             joined: RefCell::default(),
@@ -172,6 +175,7 @@ impl Rembus {
     pub(super) fn report(self: &Rc<Self>, event: LinkEvent) {
         let Some(hub) = &self.hub else { return self.events.add(event) };
         let (router, now_ms) = (&hub.router, self.shard.now_ms());
+        let uncounted = hub.link_tenants.note(&event);
         match event {
             LinkEvent::Accepted(link, grant) => router.borrow_mut().accepted(link, grant, now_ms),
             LinkEvent::Message(link, message) => {
@@ -186,6 +190,9 @@ impl Rembus {
                 let mut router = router.borrow_mut();
                 args.iter().for_each(|args| router.pushed(&tenant, &topic, args, now_ms));
             }
+        }
+        if let Some(link) = uncounted {
+            self.count_link(link);
         }
         self.apply_outputs();
     }

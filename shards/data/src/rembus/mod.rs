@@ -9,6 +9,7 @@ pub(crate) mod handshake;
 mod host;
 mod hub;
 mod link;
+mod link_tenants;
 mod log_limit;
 mod losses;
 mod memory;

@@ -115,8 +115,10 @@ codes! {
     PartitionLimit 429 "partition_limit" None;
     /// The queue has reached its limit of consumer groups.
     GroupLimit 429 "group_limit" None;
-    /// The node has reached its limit of waiting pops.
+    /// The node or the tenant has reached its limit of waiting pops.
     ParkedLimit 429 "parked_limit" None;
+    /// The tenant has reached its limit of connections, so this one is closed.
+    TenantConnectionLimit 429 "tenant_connection_limit" Some(1);
     /// No reply arrived in time.
     NoReply 504 "no_reply" None;
     /// The node's memory for ephemeral messages is used up, or the store cannot be reached.

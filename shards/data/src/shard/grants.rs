@@ -188,6 +188,11 @@ impl Grants {
         self.latest.borrow().durable_limits.get(&tenant).copied()
     }
 
+    /// Whether any tenant has such limits.
+    pub(crate) fn has_durable_limits(&self) -> bool {
+        !self.latest.borrow().durable_limits.is_empty()
+    }
+
     /// Whether the grants were read and are in force, even if there are none.
     pub(crate) fn are_known(&self) -> bool {
         self.in_force.borrow().is_some()

@@ -32,6 +32,7 @@ pub(crate) mod rate;
 pub(crate) mod reply;
 pub(crate) mod store;
 pub(crate) mod store_health;
+mod tenant_counts;
 pub(crate) mod timers;
 pub(crate) mod waiters;
 

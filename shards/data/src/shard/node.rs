@@ -157,6 +157,7 @@ pub struct Node {
     pub(crate) rates: Rates,
     pub(crate) tenants: TenantPools,
     pub(crate) quotas: DurableQuotas,
+    pub(super) tenant_counts: super::tenant_counts::TenantCounts,
     /// The topics that Rembus components subscribe to, with the tenant whose queues have these names.
     pub(crate) rembus_topics: SkipMap<QueueKey, ()>,
     /// Counts the partitions that were handed over to other nodes.
@@ -211,6 +212,7 @@ impl Node {
             rates: Rates::default(),
             tenants: TenantPools::default(),
             quotas: DurableQuotas::default(),
+            tenant_counts: Default::default(),
             rembus_topics: SkipMap::new(),
             broken_links: super::broken_links::BrokenLinks::default(),
             handed: HandoverCounts::default(),

@@ -10,6 +10,8 @@ use std::{
 use queen_coop::UNIT_BYTES;
 use queen_ephemeral::WaiterId;
 use queen_fabric::port::{Asked, Reply as AnswerOf};
+use queen_ids::TenantId;
+use queen_listener::net::tenant::TenantPermit;
 
 use crate::shard::{
     Shard,
@@ -172,9 +174,11 @@ impl From<AnswerOf<DataProtocol>> for Outcome {
 }
 
 impl Shard {
-    /// Takes a permit for a pop or request that may wait. An error means that the node has reached its limit.
-    pub(crate) fn park_permit(self: &Rc<Self>) -> Result<ParkedPermit, ApiError> {
-        ParkedPermit::take(self).ok_or_else(|| {
+    /// Takes a permit for a pop or request that may wait. An error means that the node or the tenant is at its limit.
+    pub(crate) fn park_permit(self: &Rc<Self>, tenant: TenantId) -> Result<ParkedPermit, ApiError> {
+        let of_tenant = self.count_waiting_pop(tenant)?;
+        let has_room = self.parked.try_take(&self.node.parked, 1);
+        has_room.then(|| ParkedPermit { shard: Rc::clone(self), _of_tenant: of_tenant }).ok_or_else(|| {
             let most = self.node.config.ephemeral_max_parked;
             ApiError::new(
                 Code::ParkedLimit,
@@ -187,12 +191,7 @@ impl Shard {
 /// Permission for one pop or request to wait. It counts towards the node's limit until it is dropped.
 pub(crate) struct ParkedPermit {
     shard: Rc<Shard>,
-}
-
-impl ParkedPermit {
-    pub(crate) fn take(shard: &Rc<Shard>) -> Option<Self> {
-        shard.parked.try_take(&shard.node.parked, 1).then(|| Self { shard: Rc::clone(shard) })
-    }
+    _of_tenant: Option<TenantPermit>,
 }
 
 impl Drop for ParkedPermit {

@@ -177,6 +177,7 @@ impl Shard {
     /// Applies new limits for durable queues.
     pub(super) fn apply_durable_limits(&self, before: &Control, control: &Control) {
         self.node.quotas.limits_changed(before, control);
+        self.node.tenant_counts.forget_unlimited(control);
     }
 }
 
@@ -228,7 +229,8 @@ mod tests {
     #[test]
     fn a_refused_push_is_charged_to_no_limit() {
         let quotas = DurableQuotas::default();
-        let limits = DurableLimits { max_msgs_per_sec: Some(10), max_bytes_per_sec: Some(100), max_stored_bytes: None };
+        let limits =
+            DurableLimits { max_msgs_per_sec: Some(10), max_bytes_per_sec: Some(100), ..DurableLimits::default() };
         assert_eq!(quotas.take(TENANT, limits, push(1, 200), START), Ok(()));
         for _ in 0..100 {
             assert_eq!(quotas.take(TENANT, limits, push(19, 1), START), Err(Excess::Bytes { wait_ms: 10 }));

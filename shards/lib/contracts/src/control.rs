@@ -131,8 +131,8 @@ pub struct Grant {
     pub max_msgs_per_sec: Option<u64>,
 }
 
-/// A tenant's limits for durable queues. They count for all brokers on the store together. `None` means no limit, and the
-/// store keeps a limit above `i64::MAX` as `i64::MAX`.
+/// A tenant's limits for durable queues. The first three count for all brokers on the store together. `None` means no
+/// limit, and the store keeps a limit above `i64::MAX` as `i64::MAX`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DurableLimits {
     /// Messages that it may push in a second.
@@ -141,6 +141,12 @@ pub struct DurableLimits {
     pub max_bytes_per_sec: Option<u64>,
     /// Bytes of messages that it may store.
     pub max_stored_bytes: Option<u64>,
+    /// The most connections to each broker, of all protocols.
+    pub max_connections: Option<u64>,
+    /// The most pops, fetches and requests that wait at each broker, on queues of either kind.
+    pub max_waiting_pops: Option<u64>,
+    /// The most bytes in each broker's spool.
+    pub max_spool_bytes: Option<u64>,
 }
 
 /// A request to the store about switches and grants.

@@ -46,6 +46,8 @@ pub enum SpoolOutcome {
     Buffered(BufferedIds),
     /// The spool has no room for it, or cannot write. The text says why.
     Full(Box<str>),
+    /// Its tenant's part of the spool has no room for it, while others still have. The text says so.
+    TenantFull(Box<str>),
 }
 
 /// The ids of the messages of one spooled push. A message without a transaction id keeps its id as that.

@@ -27,11 +27,11 @@ use queen_model::{
     request::{Answer, PushRequest, Request},
 };
 
-use super::{Caller, Role};
+use super::{Caller, Role, usage::durable_limits};
 use crate::{
     config::StoreConfig,
     database::DatabaseConfig,
-    spool::{Call, Event, Progress, ROUND_BYTES, Seals, Spool, SpoolError},
+    spool::{Call, Event, Progress, ROUND_BYTES, Seals, Shares, Spool, SpoolError},
 };
 
 /// How long a push waits for the drain's last rounds before it is spooled after all.
@@ -48,10 +48,12 @@ pub(super) struct SpoolGate {
     on_outage: bool,
     progress: Progress,
     seals: Seals,
+    /// What earlier runs have left, until it counts as stored by its tenants.
+    recovered: Option<Shares>,
     /// Whether the threads have nothing to say until they get a push.
     is_idle: bool,
-    /// Pushes that are being written, and since when.
-    writing: VecDeque<(Ticket, Instant)>,
+    /// Pushes that are being written, with their tenants and the bytes that count as stored, and since when.
+    writing: VecDeque<(Ticket, TenantId, u64, Instant)>,
     /// How many pushes before those have timed out.
     overdue: usize,
     /// Pushes that wait until the spool is empty, and since when.
@@ -86,7 +88,7 @@ impl SpoolGate {
     /// Opens the spool of a broker with this data directory. This blocks.
     pub(super) fn open(config: &StoreConfig, data_dir: &Path) -> Result<Self, SpoolError> {
         let has_store = matches!(config.database, DatabaseConfig::Sqlite);
-        let (spool, progress, seals) = Spool::open(&config.spool, config.keys.clone(), data_dir, has_store)?;
+        let (spool, progress, seals, recovered) = Spool::open(&config.spool, config.keys.clone(), data_dir, has_store)?;
         Ok(Self {
             paused: None,
             serving: None,
@@ -95,6 +97,7 @@ impl SpoolGate {
             on_outage: config.spool.on_outage,
             progress,
             seals,
+            recovered: Some(recovered),
             is_idle: false,
             writing: VecDeque::new(),
             overdue: 0,
@@ -148,7 +151,7 @@ impl SpoolGate {
 
     /// When the oldest waiting push has waited too long.
     fn due(&self, timeout: Duration) -> Option<Instant> {
-        let written = self.writing.front().map(|&(_, since)| since + timeout);
+        let written = self.writing.front().map(|&(.., since)| since + timeout);
         written.into_iter().chain(self.held.front().map(|&(.., since)| since + HOLD_MAX)).min()
     }
 }
@@ -183,13 +186,13 @@ impl Role {
             ),
             Way::Spool if self.spool.overdue > 0 => slow_disk(),
             Way::Spool => {
-                if self.counts_usage() {
-                    self.usage.count_spooled(&push, &self.on_event);
-                }
+                let bytes = if self.counts_usage() { self.usage.count_spooled(&push, &self.on_event) } else { 0 };
+                let bytes_max =
+                    durable_limits(&self.control).get(&push.tenant).and_then(|limits| limits.max_spool_bytes);
                 self.spool.is_idle = false;
                 self.spool.seals.note(&push);
-                self.spool.writing.push_back((ticket, Instant::now()));
-                return self.spool.spool.write(push, self.log.store_time_us(self.now_us()));
+                self.spool.writing.push_back((ticket, push.tenant, bytes, Instant::now()));
+                return self.spool.spool.write(push, self.log.store_time_us(self.now_us()), bytes_max);
             }
         };
         self.port.answer(ticket, refusal);
@@ -200,6 +203,11 @@ impl Role {
         if self.spool.is_idle {
             return None;
         }
+        if let Some(recovered) = self.spool.recovered.take() {
+            recovered
+                .iter()
+                .for_each(|(tenant, bytes)| self.usage.add_spooled(tenant, bytes.cast_signed(), &self.on_event));
+        }
         while let Poll::Ready(event) = self.spool.spool.poll_event(cx) {
             self.on_spool_event(event);
         }
@@ -207,7 +215,7 @@ impl Role {
             self.spool.seals.drained(self.spool.progress.status.failed_files > 0);
         }
         self.serve_drain();
-        while let Some((ticket, _)) = self.spool.writing.pop_front_if(|(_, since)| since.elapsed() >= self.timeout) {
+        while let Some((ticket, ..)) = self.spool.writing.pop_front_if(|(.., since)| since.elapsed() >= self.timeout) {
             self.spool.overdue += 1;
             self.port.answer(ticket, slow_disk());
         }
@@ -229,7 +237,10 @@ impl Role {
                 let overdue = gate.overdue.min(outcomes.len());
                 gate.overdue -= overdue;
                 for outcome in outcomes.into_iter().skip(overdue) {
-                    let (ticket, _) = gate.writing.pop_front().expect("an outcome has a push");
+                    let (ticket, tenant, bytes, _) = gate.writing.pop_front().expect("an outcome has a push");
+                    if bytes > 0 && !matches!(outcome, SpoolOutcome::Buffered(_)) {
+                        self.usage.add_spooled(tenant, -bytes.cast_signed(), &self.on_event);
+                    }
                     self.port.answer(ticket, StoreAnswer::Spooled(outcome));
                 }
             }

@@ -41,7 +41,7 @@ pub(super) type Limits = HashMap<TenantId, DurableLimits>;
 /// What tenants have used.
 #[derive(Default)]
 pub(super) struct UsageState {
-    /// Tenants with limits, and those that have used something since the last write.
+    /// Tenants with limits or spooled pushes, and those that have used something since the last write.
     tenants: HashMap<TenantId, TenantState>,
     /// Since when there is something to write. `None` while a write is running.
     unwritten_since: Option<Instant>,
@@ -117,13 +117,20 @@ impl UsageState {
         self.tenants.entry(tenant).or_default().stored.add(bytes);
     }
 
-    /// Counts a push that goes to the spool, and reports what its tenant stores with it.
-    pub(super) fn count_spooled(&mut self, push: &PushRequest, report: &OnEvent) {
+    /// Counts a push that goes to the spool, and returns its bytes.
+    pub(super) fn count_spooled(&mut self, push: &PushRequest, report: &OnEvent) -> u64 {
         let messages = DurableUsage::of_messages(&push.parts);
-        let stored = self.add(push.tenant, messages);
-        stored.spooled += messages.bytes;
+        self.add(push.tenant, messages);
+        self.add_spooled(push.tenant, messages.bytes.cast_signed(), report);
+        messages.bytes
+    }
+
+    /// Changes what a tenant has in the spool, and reports what it stores with that.
+    pub(super) fn add_spooled(&mut self, tenant: TenantId, bytes: i64, report: &OnEvent) {
+        let stored = &mut self.tenants.entry(tenant).or_default().stored;
+        stored.spooled = stored.spooled.saturating_add_signed(bytes);
         if let Some(bytes) = stored.total() {
-            report(StoreEvent::Stored { tenant: push.tenant, bytes });
+            report(StoreEvent::Stored { tenant, bytes });
         }
     }
 
@@ -136,7 +143,7 @@ impl UsageState {
         }
     }
 
-    /// Forgets the bytes that the spool has rejected or set aside.
+    /// Forgets the bytes that the spool has set aside, and those of its own format.
     pub(super) fn spool_is_empty(&mut self) {
         self.tenants.values_mut().for_each(|state| state.stored.spooled = 0);
     }
@@ -193,7 +200,7 @@ impl UsageState {
             Err(failure) => tracing::debug!("lost the counts of what tenants have used: {failure}"),
         }
         let has_more = |state: &TenantState| state.unwritten != DurableUsage::default();
-        self.tenants.retain(|tenant, state| limits.contains_key(tenant) || has_more(state));
+        self.tenants.retain(|tenant, state| limits.contains_key(tenant) || has_more(state) || state.stored.spooled > 0);
         self.unwritten_since = self.tenants.values().any(has_more).then(Instant::now);
     }
 

@@ -11,8 +11,9 @@ use std::{
 
 use futures_channel::mpsc::UnboundedSender;
 use queen_contracts::spool::{SpoolOutcome, SpoolStatus};
+use queen_ids::TenantId;
 
-use super::{Event, Progress, format::FileName};
+use super::{Event, Progress, Shares, format::FileName};
 
 /// How often an idle spool looks whether an operator has removed the files that were set aside.
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,11 +26,12 @@ pub(super) struct SpoolFile {
     messages: u64,
     drained_bytes: u64,
     drained_messages: u64,
+    pub(super) shares: Shares,
 }
 
 impl SpoolFile {
     pub(super) fn new(name: FileName) -> Self {
-        Self { name, bytes: 0, messages: 0, drained_bytes: 0, drained_messages: 0 }
+        Self { name, bytes: 0, messages: 0, drained_bytes: 0, drained_messages: 0, shares: Shares::default() }
     }
 
     pub(super) fn grow(&mut self, bytes: u64, messages: u64) {
@@ -126,6 +128,11 @@ impl Backlog {
         self.change(|state| change(&mut state.status));
     }
 
+    /// The bytes of a tenant's records in all files.
+    pub(super) fn bytes_of(&self, tenant: TenantId) -> u64 {
+        self.lock().files.iter().map(|file| file.shares.bytes_of(tenant)).sum()
+    }
+
     /// The number of the newest file.
     pub(super) fn last_number(&self) -> u64 {
         self.lock().files.back().map_or(0, |file| file.name.number)
@@ -140,20 +147,22 @@ impl Backlog {
         Tail { file, store: state.store, room_bytes: bytes_max.saturating_sub(bytes) }
     }
 
-    /// Adds what was synced, as bytes and messages of a file, and then reports the outcomes of the pushes.
-    pub(super) fn end_write(&self, written: Option<(FileName, u64, u64)>, outcomes: Vec<SpoolOutcome>) {
-        let is_rejected = |outcome: &&SpoolOutcome| matches!(outcome, SpoolOutcome::Full(_));
+    /// Adds what was synced, as bytes, messages and shares of a file, and then reports the outcomes of the pushes.
+    pub(super) fn end_write(&self, written: Option<(FileName, u64, u64, Shares)>, outcomes: Vec<SpoolOutcome>) {
+        let is_rejected = |outcome: &&SpoolOutcome| !matches!(outcome, SpoolOutcome::Buffered(_));
         self.change(|state| {
             state.is_writing = false;
-            if let Some((name, bytes, messages)) = written {
+            if let Some((name, bytes, messages, shares)) = written {
                 if state.files.back().is_none_or(|file| file.name != name) {
                     state.files.push_back(SpoolFile::new(name));
                 }
-                state.files.back_mut().expect("just added").grow(bytes, messages);
+                let file = state.files.back_mut().expect("just added");
+                file.grow(bytes, messages);
+                file.shares.add_all(&shares);
                 state.status.buffered_total += messages;
             }
             state.status.rejected_total += outcomes.iter().filter(is_rejected).count() as u64;
-            state.status.is_full = outcomes.last().filter(is_rejected).is_some();
+            state.status.is_full = matches!(outcomes.last(), Some(SpoolOutcome::Full(_)));
         });
         self.send(Event::Written(outcomes));
         self.changed.notify_one();

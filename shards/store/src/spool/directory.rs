@@ -7,6 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use queen_model::encryption::KeyRing;
+
 use super::{
     SpoolError,
     backlog::SpoolFile,
@@ -48,11 +50,11 @@ impl Directory {
     }
 
     /// Finds the files of earlier runs, oldest first, and cuts torn records off.
-    pub(super) fn recover(&self) -> Result<Vec<SpoolFile>, SpoolError> {
+    pub(super) fn recover(&self, keys: &KeyRing) -> Result<Vec<SpoolFile>, SpoolError> {
         let unusable = |path| move |source| SpoolError::Unusable { path, source };
         let mut names = self.names().map_err(unusable(self.path.clone()))?;
         names.sort_unstable();
-        names.into_iter().map(|name| self.recover_file(name).map_err(unusable(self.path_of(name)))).collect()
+        names.into_iter().map(|name| self.recover_file(name, keys).map_err(unusable(self.path_of(name)))).collect()
     }
 
     fn names(&self) -> io::Result<Vec<FileName>> {
@@ -68,11 +70,14 @@ impl Directory {
         Ok(names)
     }
 
-    fn recover_file(&self, name: FileName) -> io::Result<SpoolFile> {
+    fn recover_file(&self, name: FileName, keys: &KeyRing) -> io::Result<SpoolFile> {
         let path = self.path_of(name);
         let (bytes, file) = (fs::read(&path)?, self.reopen(name)?);
         let mut found = SpoolFile::new(name);
         for (place, item) in name.items(&bytes, 0) {
+            if let Item::Intact(frame) = item {
+                found.shares.add_recovered(frame, keys);
+            }
             match item {
                 Item::Intact(Frame { messages, .. }) | Item::Damaged { messages } => {
                     found.grow(place.end - place.start, messages.into());

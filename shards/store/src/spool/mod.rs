@@ -8,6 +8,7 @@
 //! | `drain` | reads them back and has them stored, on another thread |
 //! | `batch`, `pieces`, `positions` | make the drain's transactions |
 //! | `seals` | knows what the records are encrypted with, and puts back those that have waited for a key |
+//! | `shares` | counts each tenant's bytes |
 //! | `backlog` | is what the two threads share |
 //!
 //! The store role decides which pushes come here (`role/spool.rs`). It only ever talks to the threads through channels.
@@ -20,6 +21,7 @@ pub mod format;
 mod pieces;
 mod positions;
 mod seals;
+mod shares;
 mod writer;
 
 use std::{
@@ -41,8 +43,8 @@ use queen_model::{
 };
 
 pub use self::directory::{create_durably, spooled_bytes};
-pub(crate) use self::seals::Seals;
 use self::{backlog::Backlog, directory::Directory, drain::Drain, writer::Writer};
+pub(crate) use self::{seals::Seals, shares::Shares};
 
 /// Where the spool is in the data directory, unless a setting says otherwise.
 pub const SPOOL_DIRECTORY: &str = "spool";
@@ -116,6 +118,15 @@ pub(crate) struct Call {
     pub(crate) reply: mpsc::Sender<Vec<Answer>>,
 }
 
+/// A push on its way to the writer.
+struct Unwritten {
+    push: PushRequest,
+    /// When it came, in milliseconds since 1970.
+    time_ms: u64,
+    /// The limit of its tenant's part of the spool.
+    tenant_bytes_max: Option<u64>,
+}
+
 /// What both threads use.
 struct Shared {
     directory: Directory,
@@ -127,7 +138,7 @@ struct Shared {
 /// The open spool. Dropping it waits for its threads, so a [`Call`] must not outlive it.
 pub(crate) struct Spool {
     // The threads end when the channels are dropped, so those come first.
-    pushes: mpsc::Sender<(PushRequest, u64)>,
+    pushes: mpsc::Sender<Unwritten>,
     events: UnboundedReceiver<Event>,
     threads: Threads,
 }
@@ -145,11 +156,13 @@ impl Spool {
         keys: KeyRing,
         data_dir: &Path,
         has_store: bool,
-    ) -> Result<(Self, Progress, Seals), SpoolError> {
+    ) -> Result<(Self, Progress, Seals, Shares), SpoolError> {
         let directory = Directory::open(&config.directory.clone().unwrap_or_else(|| data_dir.join(SPOOL_DIRECTORY)))?;
         let seals = Seals::at_start(directory.path(), &keys)?;
         let (sender, events) = unbounded();
-        let backlog = Backlog::new(directory.recover()?, config.bytes_max, sender);
+        let (files, mut shares) = (directory.recover(&keys)?, Shares::default());
+        files.iter().for_each(|file| shares.add_all(&file.shares));
+        let backlog = Backlog::new(files, config.bytes_max, sender);
         let failed = directory.measure_failed(&[]);
         backlog.note(|status| (status.failed_files, status.failed_bytes) = failed);
         let progress = backlog.progress();
@@ -163,15 +176,15 @@ impl Spool {
         let mut spool = Self { pushes, events, threads: Threads { shared, handles: Vec::new() } };
         spool.threads.start("queen-spool", move || writer.run(&incoming))?;
         spool.threads.start("queen-drain", move || drain.run())?;
-        Ok((spool, progress, seals))
+        Ok((spool, progress, seals, shares))
     }
 
     /// Hands a push in. Its outcome comes as [`Event::Written`]. Without the store's time, the broker's own counts.
-    pub(crate) fn write(&self, push: PushRequest, store_us: Option<i64>) {
+    pub(crate) fn write(&self, push: PushRequest, store_us: Option<i64>, tenant_bytes_max: Option<u64>) {
         let own_ms = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         let time_ms = store_us.map_or_else(own_ms, |store_us| store_us.max(0).cast_unsigned() / 1000);
         // Sending fails only if the thread has panicked, and a panic ends the process.
-        let _sent = self.pushes.send((push, time_ms));
+        let _sent = self.pushes.send(Unwritten { push, time_ms, tenant_bytes_max });
     }
 
     pub(crate) fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Event> {

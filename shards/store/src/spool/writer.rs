@@ -12,11 +12,11 @@ use queen_contracts::{
     DurableUsage,
     spool::{BufferedIds, SpoolOutcome},
 };
-use queen_model::{encryption::Purpose, request::PushRequest};
+use queen_model::encryption::Purpose;
 use queen_storage::random;
 
 use super::{
-    Shared,
+    Shared, Shares, Unwritten,
     backlog::Tail,
     format::{FileName, Frame, HEAD_BYTES, PLAIN, SEALED, encode_push},
 };
@@ -48,6 +48,7 @@ struct Group {
     offset: u64,
     bytes: Vec<u8>,
     messages: u64,
+    shares: Shares,
 }
 
 impl Writer {
@@ -56,21 +57,21 @@ impl Writer {
         Self { shared, reserve_bytes, last_number, appends_to: None, complained_at: None }
     }
 
-    /// Writes until the sender is gone. Each push comes with its time, in milliseconds since 1970.
-    pub(super) fn run(mut self, pushes: &Receiver<(PushRequest, u64)>) {
+    /// Writes until the sender is gone.
+    pub(super) fn run(mut self, pushes: &Receiver<Unwritten>) {
         for first in pushes {
             self.write_group(iter::once(first).chain(pushes.try_iter()));
         }
     }
 
-    fn write_group(&mut self, pushes: impl Iterator<Item = (PushRequest, u64)>) {
+    fn write_group(&mut self, pushes: impl Iterator<Item = Unwritten>) {
         let tail = self.shared.backlog.begin_write();
         let mut group = self.begin_group(&tail);
         let free_bytes =
             self.shared.directory.free_bytes().map_or(u64::MAX, |free| free.saturating_sub(self.reserve_bytes));
         let mut outcomes = Vec::new();
-        for (push, time_ms) in pushes {
-            outcomes.push(self.add(&mut group, &push, time_ms, tail.room_bytes, free_bytes));
+        for push in pushes {
+            outcomes.push(self.add(&mut group, push, tail.room_bytes, free_bytes));
             if group.bytes.len() >= GROUP_BYTES {
                 break;
             }
@@ -78,7 +79,7 @@ impl Writer {
         let mut written = None;
         if !group.bytes.is_empty() {
             match self.sync(&group) {
-                Ok(()) => written = Some((group.name, group.bytes.len() as u64, group.messages)),
+                Ok(()) => written = Some((group.name, group.bytes.len() as u64, group.messages, group.shares)),
                 Err(error) => outcomes.fill(SpoolOutcome::Full(format!("it cannot write to its disk: {error}").into())),
             }
         }
@@ -95,24 +96,19 @@ impl Writer {
                 (FileName { number: self.last_number + 1, store: tail.store, id }, 0)
             }
         };
-        Group { name, offset, bytes: Vec::new(), messages: 0 }
+        Group { name, offset, bytes: Vec::new(), messages: 0, shares: Shares::default() }
     }
 
-    /// Adds a push to a group, if the limit and the disk have room for both.
-    fn add(
-        &self,
-        group: &mut Group,
-        push: &PushRequest,
-        time_ms: u64,
-        room_bytes: u64,
-        free_bytes: u64,
-    ) -> SpoolOutcome {
+    /// Adds a push to a group, if the limits and the disk have room for both.
+    fn add(&self, group: &mut Group, unwritten: Unwritten, room_bytes: u64, free_bytes: u64) -> SpoolOutcome {
+        let Unwritten { push, time_ms, tenant_bytes_max } = unwritten;
         let ids = BufferedIds { time_ms, random: u128::from_ne_bytes(random::bytes()) };
-        let mut body = encode_push(push, ids);
+        let mut body = encode_push(&push, ids);
         // Only the database knows which queues are encrypted, so all are if there is a key.
         self.shared.keys.seal(Purpose::Spool, &mut body);
         let form = if self.shared.keys.present().is_some() { SEALED } else { PLAIN };
-        let needed_bytes = (group.bytes.len() + HEAD_BYTES + body.len()) as u64;
+        let record_bytes = (HEAD_BYTES + body.len()) as u64;
+        let needed_bytes = group.bytes.len() as u64 + record_bytes;
         if needed_bytes > room_bytes {
             let limit = self.shared.bytes_max;
             return SpoolOutcome::Full(format!("it would exceed QUEEN_SPOOL_MAX_BYTES, which is {limit}").into());
@@ -120,6 +116,14 @@ impl Writer {
         if needed_bytes > free_bytes {
             return SpoolOutcome::Full("its disk is full".into());
         }
+        if let Some(limit) = tenant_bytes_max
+            && self.shared.backlog.bytes_of(push.tenant) + group.shares.bytes_of(push.tenant) + record_bytes > limit
+        {
+            return SpoolOutcome::TenantFull(
+                format!("it would exceed the tenant's maxSpoolBytes, which is {limit}").into(),
+            );
+        }
+        group.shares.add(push.tenant, record_bytes);
         let messages = DurableUsage::of_messages(&push.parts).messages;
         let offset = group.offset + group.bytes.len() as u64;
         group.name.append(&mut group.bytes, offset, Frame { form, messages: messages as u32, body: &body });

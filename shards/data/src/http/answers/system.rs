@@ -4,7 +4,7 @@ use super::{
     shape::{
         Entry::{self, AllOf},
         Kind::{self, Boolean, Count, Either, Is, List, Map, Object, OrNull, Text, Uuid, Word},
-        always, null, shape, zero,
+        always, maybe, null, shape, zero,
     },
     status::DB_HEALTHY,
 };
@@ -99,6 +99,13 @@ pub(super) const LIMITS: Kind = shape(
         RATE,
         always("maxBytesPerSec", OrNull(&Count), "The most bytes pushed per second. Null if it is not set."),
         always("maxStoredBytes", OrNull(&Count), "The most bytes stored at a time. Null if it is not set."),
+        maybe("maxConnections", Count, "The most connections to each broker, of all protocols, if it is set."),
+        maybe(
+            "maxWaitingPops",
+            Count,
+            "The most pops, fetches and requests that wait at each broker, on queues of either kind, if it is set.",
+        ),
+        maybe("maxSpoolBytes", Count, "The most bytes in each broker's spool, if it is set."),
     ],
 );
 

@@ -28,7 +28,7 @@ use std::{
 
 use queen_coop as coop;
 use queen_listener::{
-    net::{requests::Reservation, stream::Stream},
+    net::{requests::Reservation, stream::Stream, tenant::ConnectionTenant},
     slow::Cause,
 };
 use queen_runtime as rt;
@@ -140,6 +140,7 @@ struct Connection {
     next: Next,
     timer: Timer,
     timing: Timing,
+    tenant: ConnectionTenant,
 }
 
 impl Connection {
@@ -153,6 +154,7 @@ impl Connection {
             next: Next::Read,
             timer: Timer::new(edge),
             timing: Timing::default(),
+            tenant: ConnectionTenant::default(),
             edge: Rc::clone(edge),
         }
     }
@@ -368,7 +370,7 @@ impl Connection {
                 Decoded::Request { request, consumed: taken } => {
                     self.input.head_check = HeadCheck::Due;
                     let keep_alive = request.keep_alive && !edge.node.is_stopping();
-                    let (route, outcome) = edge.handle(&request, started, &self.stream, out);
+                    let (route, outcome) = edge.handle(&request, started, &self.stream, &self.tenant, out);
                     consumed += taken;
                     // The next request gets its own timeout. Only the pieces of one request share a timeout.
                     self.timer.activity = Activity::Serving;
@@ -397,7 +399,7 @@ impl Connection {
                         }
                     }
                     started = ended;
-                    if !keep_alive {
+                    if !keep_alive || self.tenant.is_refused() {
                         break Next::Close;
                     }
                     if out.bytes().len() >= FLUSH_BYTES || coop::is_spent() && consumed < bytes.len() {
@@ -411,7 +413,7 @@ impl Connection {
 
     /// What follows a request that had to wait. `keep_alive` is false if its response was the last one.
     fn next_after_wait(&self, keep_alive: bool) -> Next {
-        if !keep_alive {
+        if !keep_alive || self.tenant.is_refused() {
             Next::Close
         } else if self.input.bytes.is_empty() {
             Next::Read

@@ -89,7 +89,7 @@ impl Edge {
             return Ok(call.pending(self.fetch_now(plan)?));
         }
         let request = Request::Fetch(plan.request(fetch.max_wait_ms, fetch.min_bytes));
-        Ok(call.waiting(self.ask_store_parked(request, Plan::Fetch(plan))?, Route::WaitingFetch))
+        Ok(call.waiting(self.ask_store_parked(call, request, Plan::Fetch(plan))?, Route::WaitingFetch))
     }
 
     /// Sends a fetch that does not wait.

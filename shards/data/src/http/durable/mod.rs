@@ -402,8 +402,8 @@ impl Edge {
     }
 
     /// Sends a request that may wait at the store role for a long time, which takes a permit.
-    fn ask_store_parked(self: &Rc<Self>, request: Request, plan: Plan) -> Result<Work, ApiError> {
-        let permit = self.park_permit()?;
+    fn ask_store_parked(self: &Rc<Self>, call: &Call<'_>, request: Request, plan: Plan) -> Result<Work, ApiError> {
+        let permit = self.park_permit(call.tenant)?;
         self.metrics.durable_parks();
         let items = items_of(&request);
         let wait_ms = match &request {

@@ -88,7 +88,7 @@ impl Edge {
         if pop.wait_ms == 0 {
             return self.serve_from_store(call, Request::Pop(pop), Plan::Pop(plan));
         }
-        let work = self.ask_store_parked(Request::Pop(pop), Plan::Pop(plan))?;
+        let work = self.ask_store_parked(call, Request::Pop(pop), Plan::Pop(plan))?;
         Ok(call.waiting(work, Route::DurableWaitingPop))
     }
 }

@@ -251,7 +251,7 @@ impl PushPlan {
     pub(super) fn write_spooled(&self, outcome: &SpoolOutcome, frame: &Frame, out: &mut ResponseBuffer) {
         match outcome {
             SpoolOutcome::Buffered(ids) => out.with_body(frame, 201, |body| self.render_buffered(*ids, body)),
-            SpoolOutcome::Full(why) => {
+            SpoolOutcome::Full(why) | SpoolOutcome::TenantFull(why) => {
                 let message = format!("The database takes no pushes now, and neither does this broker's spool: {why}");
                 out.reply(frame, &ApiError::new(Code::SpoolFull, message).into());
             }

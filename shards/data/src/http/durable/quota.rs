@@ -51,6 +51,9 @@ impl Edge {
                     max_msgs_per_sec: body.max_msgs_per_sec,
                     max_bytes_per_sec: body.max_bytes_per_sec,
                     max_stored_bytes: body.max_stored_bytes,
+                    max_connections: body.max_connections,
+                    max_waiting_pops: body.max_waiting_pops,
+                    max_spool_bytes: body.max_spool_bytes,
                 };
                 ControlAsk::PutDurableLimits(tenant, limits)
             }
@@ -97,12 +100,21 @@ fn limits_reply(control: &Control, tenant: TenantId) -> Reply {
     }
 }
 
-/// Appends a tenant's limits. Those that are not set are null.
+/// Appends a tenant's limits. Those that are not set are null, or left out if they are for each broker.
 fn append_limits(body: &mut Vec<u8>, tenant: TenantId, limits: &DurableLimits) {
     member(body, "tenant").plain(tenant.to_string());
     member(body, "maxMsgsPerSec").or_null(limits.max_msgs_per_sec, Value::number);
     member(body, "maxBytesPerSec").or_null(limits.max_bytes_per_sec, Value::number);
     member(body, "maxStoredBytes").or_null(limits.max_stored_bytes, Value::number);
+    for (name, limit) in [
+        ("maxConnections", limits.max_connections),
+        ("maxWaitingPops", limits.max_waiting_pops),
+        ("maxSpoolBytes", limits.max_spool_bytes),
+    ] {
+        if let Some(limit) = limit {
+            member(body, name).number(limit);
+        }
+    }
 }
 
 /// A page of what tenants have used. A full page names its last tenant as `next`.

@@ -87,7 +87,8 @@ impl Edge {
         if request.max_wait_ms == 0 || request.since.is_none() || self.node.is_stopping() {
             return Ok(call.pending(self.topic_now(TopicPlan(request))?));
         }
-        let work = self.ask_store_parked(Request::TaggedTopic(request.clone()), Plan::Topic(TopicPlan(request)))?;
+        let work =
+            self.ask_store_parked(call, Request::TaggedTopic(request.clone()), Plan::Topic(TopicPlan(request)))?;
         Ok(call.waiting(work, waiting))
     }
 

@@ -116,7 +116,7 @@ impl Edge {
     }
 
     fn pop_or_park(self: &Rc<Self>, call: &Call<'_>, pop: Pop<'_>) -> Result<Operation, ApiError> {
-        let permit = self.park_permit()?;
+        let permit = self.park_permit(call.tenant)?;
         let waiter = self.outlet.waiters().borrow_mut().add_for_connection();
         match self.pop_here(call.now_ms, pop, waiter) {
             // The node has begun to stop since the request was read: nothing waits any more.

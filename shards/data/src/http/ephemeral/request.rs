@@ -40,7 +40,7 @@ impl Edge {
         if self.node.is_stopping() {
             return Err(ApiError::new(Code::EphemeralUnavailable, "The node is stopping; nothing was pushed"));
         }
-        let permit = self.park_permit()?;
+        let permit = self.park_permit(call.tenant)?;
         self.take_rate(call, 1)?;
         let inbox_owner = match request.reply_to {
             Some(name) => self.owner_of(request.tenant, name, DEFAULT_PARTITION),

@@ -11,7 +11,7 @@ use queen_fabric::{ShardId, port::Ticket};
 use queen_ids::TenantId;
 use queen_listener::{
     kafka::{GroupAsk, GroupResult, Host, Kafka, KafkaPort, KafkaShared},
-    net::{budget::UnsentBudget, requests::RequestBudget, timeouts::Timeouts},
+    net::{budget::UnsentBudget, requests::RequestBudget, tenant::ConnectionTenant, timeouts::Timeouts},
     slow::SlowRequests,
 };
 use queen_runtime::{self as rt, Task};
@@ -116,6 +116,10 @@ impl Host for ShardHost {
 
     fn is_one_of_many(&self, _: TenantId) -> bool {
         self.shard.node.config.tenancy_header
+    }
+
+    fn admits(&self, connection: &ConnectionTenant, tenant: TenantId) -> bool {
+        self.shard.count_connection(connection, tenant).is_ok()
     }
 
     fn requests(&self) -> &Rc<RequestBudget> {

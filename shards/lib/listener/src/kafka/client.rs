@@ -24,7 +24,7 @@ use super::{
     throttle::Throttle,
     unknown_topics::UnknownTopics,
 };
-use crate::slow::Cause;
+use crate::{net::tenant::ConnectionTenant, slow::Cause};
 
 /// The maximum number of partitions in the fetch sessions of a shard, and the memory of each.
 const SESSION_PARTITIONS_MAX: usize = 1_000_000;
@@ -36,6 +36,7 @@ pub(super) struct Client<'k, H: Host> {
     pub(super) address: SocketAddr,
     /// Whom it acts for. `None` until it has authenticated.
     pub(super) principal: Cell<Option<Principal>>,
+    pub(super) counted: ConnectionTenant,
     /// What storage is shown of it, once it has a principal.
     credential: RefCell<Credential>,
     /// The name that it has dialled by TLS. Known from its first request on.
@@ -79,6 +80,7 @@ impl<'k, H: Host> Client<'k, H> {
             kafka,
             address,
             principal: Cell::new(kafka.config.sasl.is_empty().then_some(anonymous)),
+            counted: ConnectionTenant::default(),
             credential: RefCell::new(Credential::PROCESS),
             server_name: OnceCell::new(),
             denial: RefCell::default(),

@@ -8,7 +8,7 @@ use queen_ids::TenantId;
 
 use super::{GroupAsk, GroupResult, KafkaShared, Storage};
 use crate::{
-    net::{budget::UnsentBudget, requests::RequestBudget, timeouts::Timeouts},
+    net::{budget::UnsentBudget, requests::RequestBudget, tenant::ConnectionTenant, timeouts::Timeouts},
     slow::SlowRequests,
 };
 
@@ -51,6 +51,11 @@ pub trait Host: 'static {
 
     /// Whether a tenant shares the node with others, and so only gets a part of its limits.
     fn is_one_of_many(&self, tenant: TenantId) -> bool;
+
+    /// Makes a connection count for its tenant. Returns false if that has as many as it may have.
+    fn admits(&self, _connection: &ConnectionTenant, _tenant: TenantId) -> bool {
+        true
+    }
 
     /// The shard's part of the budget for requests.
     fn requests(&self) -> &Rc<RequestBudget>;

@@ -7,6 +7,7 @@ pub mod requests;
 pub mod semaphore;
 pub mod shared_reads;
 pub mod stream;
+pub mod tenant;
 pub mod timeouts;
 pub mod tls;
 pub mod upgrade;

@@ -54,6 +54,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_3_23.sql")),
     Migration::Additive(include_str!("schema_3_24.sql")),
     Migration::Additive(include_str!("schema_3_25.sql")),
+    Migration::Additive(include_str!("schema_3_26.sql")),
 ];
 
 /// The version that this broker writes.

@@ -30,13 +30,16 @@ macro_rules! with_all_rows {
         concat!(
             "WITH written AS (",
             $written,
-            ") SELECT NULL::uuid, EXISTS (SELECT FROM written), NULL::int8, NULL::int8, NULL::int8, NULL::text
+            ") SELECT NULL::uuid, EXISTS (SELECT FROM written), NULL::int8, NULL::int8, NULL::int8, NULL::text,
+                NULL::int8, NULL::int8, NULL::int8
             UNION ALL
-            SELECT NULL, enabled, NULL, NULL, NULL, name FROM queen.switch
+            SELECT NULL, enabled, NULL, NULL, NULL, name, NULL, NULL, NULL FROM queen.switch
             UNION ALL
-            SELECT tenant_id, enabled, max_bytes, max_queues, max_msgs_per_sec, NULL FROM queen.ephemeral_quota
+            SELECT tenant_id, enabled, max_bytes, max_queues, max_msgs_per_sec, NULL, NULL, NULL, NULL
+            FROM queen.ephemeral_quota
             UNION ALL
-            SELECT tenant_id, true, max_msgs_per_sec, max_bytes_per_sec, max_stored_bytes, 'durable'
+            SELECT tenant_id, true, max_msgs_per_sec, max_bytes_per_sec, max_stored_bytes, 'durable',
+                max_connections, max_waiting_pops, max_spool_bytes
             FROM queen.durable_quota"
         )
     };
@@ -70,15 +73,21 @@ const REMOVE_GRANT: Sql = Sql {
 };
 const PUT_DURABLE_LIMITS: Sql = Sql {
     text: with_all_rows!(
-        "INSERT INTO queen.durable_quota AS q (tenant_id, max_msgs_per_sec, max_bytes_per_sec, max_stored_bytes)
-         VALUES ($1, $2, $3, $4)
+        "INSERT INTO queen.durable_quota AS q (tenant_id, max_msgs_per_sec, max_bytes_per_sec, max_stored_bytes,
+             max_connections, max_waiting_pops, max_spool_bytes)
+         VALUES ($1, $2, $3, $4, $5, $6, $7)
          ON CONFLICT (tenant_id) DO UPDATE SET max_msgs_per_sec = excluded.max_msgs_per_sec,
-             max_bytes_per_sec = excluded.max_bytes_per_sec, max_stored_bytes = excluded.max_stored_bytes
-         WHERE (q.max_msgs_per_sec, q.max_bytes_per_sec, q.max_stored_bytes) IS DISTINCT FROM
-             (excluded.max_msgs_per_sec, excluded.max_bytes_per_sec, excluded.max_stored_bytes)
+             max_bytes_per_sec = excluded.max_bytes_per_sec, max_stored_bytes = excluded.max_stored_bytes,
+             max_connections = excluded.max_connections,
+             max_waiting_pops = excluded.max_waiting_pops,
+             max_spool_bytes = excluded.max_spool_bytes
+         WHERE (q.max_msgs_per_sec, q.max_bytes_per_sec, q.max_stored_bytes,
+             q.max_connections, q.max_waiting_pops, q.max_spool_bytes) IS DISTINCT FROM
+             (excluded.max_msgs_per_sec, excluded.max_bytes_per_sec, excluded.max_stored_bytes,
+             excluded.max_connections, excluded.max_waiting_pops, excluded.max_spool_bytes)
          RETURNING 1"
     ),
-    types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8],
+    types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8, Type::INT8, Type::INT8, Type::INT8],
 };
 const REMOVE_DURABLE_LIMITS: Sql = Sql {
     text: with_all_rows!("DELETE FROM queen.durable_quota WHERE tenant_id = $1 RETURNING 1"),
@@ -151,10 +160,20 @@ impl Run<ChangeControl> for Db<'_> {
                 control.grants.remove(tenant);
             }
             ControlAsk::PutDurableLimits(tenant, limits) => {
-                let stored = [limits.max_msgs_per_sec, limits.max_bytes_per_sec, limits.max_stored_bytes]
-                    .map(|max| max.map(limit::to_stored));
-                (control, changed) =
-                    run(&PUT_DURABLE_LIMITS, &[&Id::from(*tenant), &stored[0], &stored[1], &stored[2]]).await?;
+                let stored = [
+                    limits.max_msgs_per_sec,
+                    limits.max_bytes_per_sec,
+                    limits.max_stored_bytes,
+                    limits.max_connections,
+                    limits.max_waiting_pops,
+                    limits.max_spool_bytes,
+                ]
+                .map(|max| max.map(limit::to_stored));
+                (control, changed) = run(
+                    &PUT_DURABLE_LIMITS,
+                    &[&Id::from(*tenant), &stored[0], &stored[1], &stored[2], &stored[3], &stored[4], &stored[5]],
+                )
+                .await?;
                 control.durable_limits.insert(*tenant, durable_limits(stored));
             }
             ControlAsk::RemoveDurableLimits(tenant) => {
@@ -182,7 +201,14 @@ fn read(rows: &[Row]) -> Result<(Control, bool), QueryError> {
             // An unknown switch belongs to a newer broker.
             (None, Some(name)) => Switch::of_name(&name).into_iter().for_each(|switch| control.set(switch, enabled)),
             (Some(tenant), Some(_)) => {
-                let limits = durable_limits([get(row, 2)?, get(row, 3)?, get(row, 4)?]);
+                let limits = durable_limits([
+                    get(row, 2)?,
+                    get(row, 3)?,
+                    get(row, 4)?,
+                    get(row, 6)?,
+                    get(row, 7)?,
+                    get(row, 8)?,
+                ]);
                 control.durable_limits.insert(tenant.into(), limits);
             }
             (Some(tenant), None) => {
@@ -201,7 +227,15 @@ fn read(rows: &[Row]) -> Result<(Control, bool), QueryError> {
 }
 
 /// From the columns of `queen.durable_quota`.
-fn durable_limits(stored: [Option<i64>; 3]) -> DurableLimits {
-    let [max_msgs_per_sec, max_bytes_per_sec, max_stored_bytes] = stored.map(limit::from_stored);
-    DurableLimits { max_msgs_per_sec, max_bytes_per_sec, max_stored_bytes }
+fn durable_limits(stored: [Option<i64>; 6]) -> DurableLimits {
+    let [max_msgs_per_sec, max_bytes_per_sec, max_stored_bytes, max_connections, max_waiting_pops, max_spool_bytes] =
+        stored.map(limit::from_stored);
+    DurableLimits {
+        max_msgs_per_sec,
+        max_bytes_per_sec,
+        max_stored_bytes,
+        max_connections,
+        max_waiting_pops,
+        max_spool_bytes,
+    }
 }

@@ -77,6 +77,12 @@ impl<H: Host> Router<H> {
         }
     }
 
+    /// The tenant of a link, unless it is closed or has yet to prove its name.
+    pub fn tenant_of_link(&self, link: LinkId) -> Option<&str> {
+        let open = self.links.get(&link).filter(|open| !matches!(open.login, Login::Required { .. }))?;
+        Some(&self.peers[open.peer].tenant)
+    }
+
     /// Notes what a peer may do. While it has no name, it belongs to the tenant in the grant.
     fn set_grant(&mut self, link: LinkId, grant: Grant) {
         let open = self.links.get_mut(&link).expect("it is open");

@@ -82,6 +82,8 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_24.sql")),
     // 5.25: partitions of deleted queues are removed in steps.
     Migration::Additive(include_str!("schema_5_25.sql")),
+    // 5.26: tenants' limits for each broker, and their timers.
+    Migration::Additive(include_str!("schema_5_26.sql")),
 ];
 
 /// The version that this broker writes.

@@ -29,7 +29,8 @@ pub(crate) fn load(connection: &Connection) -> Result<Control> {
     }
     let sql = "SELECT tenant_id, enabled, max_bytes, max_queues, max_msgs_per_sec FROM ephemeral_quota";
     control.grants.extend(connection.all(sql, [], grant)?);
-    let sql = "SELECT tenant_id, max_msgs_per_sec, max_bytes_per_sec, max_stored_bytes FROM durable_quota";
+    let sql = "SELECT tenant_id, max_msgs_per_sec, max_bytes_per_sec, max_stored_bytes,
+        max_connections, max_waiting_pops, max_spool_bytes FROM durable_quota";
     control.durable_limits.extend(connection.all(sql, [], durable_limits)?);
     Ok(control)
 }
@@ -61,6 +62,9 @@ fn durable_limits(row: &Row<'_>) -> Result<(TenantId, DurableLimits)> {
         max_msgs_per_sec: row.get(1).map(limit::from_stored)?,
         max_bytes_per_sec: row.get(2).map(limit::from_stored)?,
         max_stored_bytes: row.get(3).map(limit::from_stored)?,
+        max_connections: row.get(4).map(limit::from_stored)?,
+        max_waiting_pops: row.get(5).map(limit::from_stored)?,
+        max_spool_bytes: row.get(6).map(limit::from_stored)?,
     };
     Ok((TenantId(row.get(0)?), limits))
 }
@@ -114,19 +118,28 @@ fn put_grant(connection: &Connection, tenant: TenantId, grant: &Grant) -> Result
 }
 
 fn put_durable_limits(connection: &Connection, tenant: TenantId, limits: &DurableLimits) -> Result<usize> {
-    let sql = "INSERT INTO durable_quota AS q (tenant_id, max_msgs_per_sec, max_bytes_per_sec, max_stored_bytes)
-        VALUES (?1, ?2, ?3, ?4)
+    let sql = "INSERT INTO durable_quota AS q (tenant_id, max_msgs_per_sec, max_bytes_per_sec, max_stored_bytes,
+            max_connections, max_waiting_pops, max_spool_bytes)
+        VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)
         ON CONFLICT (tenant_id) DO UPDATE SET max_msgs_per_sec = excluded.max_msgs_per_sec,
-            max_bytes_per_sec = excluded.max_bytes_per_sec, max_stored_bytes = excluded.max_stored_bytes
-        WHERE (q.max_msgs_per_sec, q.max_bytes_per_sec, q.max_stored_bytes)
-            IS NOT (excluded.max_msgs_per_sec, excluded.max_bytes_per_sec, excluded.max_stored_bytes)";
+            max_bytes_per_sec = excluded.max_bytes_per_sec, max_stored_bytes = excluded.max_stored_bytes,
+            max_connections = excluded.max_connections,
+            max_waiting_pops = excluded.max_waiting_pops,
+            max_spool_bytes = excluded.max_spool_bytes
+        WHERE (q.max_msgs_per_sec, q.max_bytes_per_sec, q.max_stored_bytes,
+            q.max_connections, q.max_waiting_pops, q.max_spool_bytes)
+            IS NOT (excluded.max_msgs_per_sec, excluded.max_bytes_per_sec, excluded.max_stored_bytes,
+            excluded.max_connections, excluded.max_waiting_pops, excluded.max_spool_bytes)";
     connection.change(
         sql,
         params![
             tenant.0,
             limits.max_msgs_per_sec.map(limit::to_stored),
             limits.max_bytes_per_sec.map(limit::to_stored),
-            limits.max_stored_bytes.map(limit::to_stored)
+            limits.max_stored_bytes.map(limit::to_stored),
+            limits.max_connections.map(limit::to_stored),
+            limits.max_waiting_pops.map(limit::to_stored),
+            limits.max_spool_bytes.map(limit::to_stored)
         ],
     )
 }

@@ -7,7 +7,8 @@ use super::{BodyError, Context};
 const GRANT_MEMBERS: &str = "enabled, maxBytes, maxQueues, maxMsgsPerSec";
 
 /// The members of the limits for durable queues, for the error about an unknown one.
-const DURABLE_LIMITS_MEMBERS: &str = "maxMsgsPerSec, maxBytesPerSec, maxStoredBytes";
+const DURABLE_LIMITS_MEMBERS: &str =
+    "maxMsgsPerSec, maxBytesPerSec, maxStoredBytes, maxConnections, maxWaitingPops, maxSpoolBytes";
 
 /// The limits that a tenant is granted. `None` means absent or null.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +32,12 @@ pub struct DurableLimitsBody {
     pub max_bytes_per_sec: Option<u64>,
     /// `maxStoredBytes`: bytes at a time.
     pub max_stored_bytes: Option<u64>,
+    /// `maxConnections`
+    pub max_connections: Option<u64>,
+    /// `maxWaitingPops`
+    pub max_waiting_pops: Option<u64>,
+    /// `maxSpoolBytes`
+    pub max_spool_bytes: Option<u64>,
 }
 
 /// Reads `{"enabled": true | false}`, the body of a switch.
@@ -96,6 +103,7 @@ pub fn parse_grant(body: &[u8], context: impl Context) -> Result<GrantBody, Body
 pub fn parse_durable_limits(body: &[u8], context: impl Context) -> Result<DurableLimitsBody, BodyError> {
     fields::body(body, context, |scanner, depth_max| {
         let (mut max_msgs_per_sec, mut max_bytes_per_sec, mut max_stored_bytes) = (Ok(None), Ok(None), Ok(None));
+        let (mut max_connections, mut max_waiting_pops, mut max_spool_bytes) = (Ok(None), Ok(None), Ok(None));
         let mut unknown = Ok(());
         scanner.members(|scanner, key| {
             let mut read = |field| fields::integer(scanner, field, depth_max, Minimum::One);
@@ -105,6 +113,12 @@ pub fn parse_durable_limits(body: &[u8], context: impl Context) -> Result<Durabl
                 max_bytes_per_sec = read("maxBytesPerSec")?;
             } else if key.is("maxStoredBytes") || key.is("max_stored_bytes") {
                 max_stored_bytes = read("maxStoredBytes")?;
+            } else if key.is("maxConnections") || key.is("max_connections") {
+                max_connections = read("maxConnections")?;
+            } else if key.is("maxWaitingPops") || key.is("max_waiting_pops") {
+                max_waiting_pops = read("maxWaitingPops")?;
+            } else if key.is("maxSpoolBytes") || key.is("max_spool_bytes") {
+                max_spool_bytes = read("maxSpoolBytes")?;
             } else {
                 let name = crate::name::excerpt(key.as_sent());
                 unknown = Err(BodyError::UnknownOption { name, known: DURABLE_LIMITS_MEMBERS });
@@ -117,6 +131,9 @@ pub fn parse_durable_limits(body: &[u8], context: impl Context) -> Result<Durabl
                 max_msgs_per_sec: max_msgs_per_sec?,
                 max_bytes_per_sec: max_bytes_per_sec?,
                 max_stored_bytes: max_stored_bytes?,
+                max_connections: max_connections?,
+                max_waiting_pops: max_waiting_pops?,
+                max_spool_bytes: max_spool_bytes?,
             })
         }))
     })

@@ -47,7 +47,14 @@ fn backlog(findings: &SurveyFindings, group: &str) -> Option<(bool, u64, u64)> {
 }
 
 pub async fn durable_limits_are_replaced_as_a_whole_and_leave_grants_alone(rig: &Rig) {
-    let limits = DurableLimits { max_msgs_per_sec: Some(1), max_bytes_per_sec: Some(2), max_stored_bytes: Some(3) };
+    let limits = DurableLimits {
+        max_msgs_per_sec: Some(1),
+        max_bytes_per_sec: Some(2),
+        max_stored_bytes: Some(3),
+        max_connections: Some(4),
+        max_waiting_pops: Some(5),
+        max_spool_bytes: Some(6),
+    };
     let stored = |limits| Control { durable_limits: [(TENANT, limits)].into(), ..Control::default() };
     let most = DurableLimits { max_stored_bytes: Some(i64::MAX.cast_unsigned()), ..DurableLimits::default() };
     let asked = DurableLimits { max_stored_bytes: Some(u64::MAX), ..most };

@@ -93,12 +93,23 @@ pub(super) fn admit(client: &Client<'_, impl Host>, api: Api) -> Result<Principa
     {
         return Err(Hangup::Routine("its token has expired"));
     }
+    count_connection(client)?;
     client.principal.get().ok_or_else(|| {
         Hangup::fault(
             "Kafka request before authentication",
             "clients need security.protocol=SASL_SSL or SASL_PLAINTEXT, and a token as their password",
         )
     })
+}
+
+/// Hangs up on a client whose tenant has too many connections, as Kafka does at its limits. The client then tries again.
+fn count_connection(client: &Client<'_, impl Host>) -> Result<(), Hangup> {
+    match client.principal.get() {
+        Some(Principal { tenant, .. }) if !client.kafka.host.admits(&client.counted, tenant) => {
+            Err(Hangup::fault("refused a Kafka connection", format!("the tenant {tenant} is at its maxConnections")))
+        }
+        _ => Ok(()),
+    }
 }
 
 pub(super) fn serve_handshake<'c>(call: Call<'c, impl Host>, request: &sasl_handshake::Request<'_>) -> Reply<'c> {
@@ -171,7 +182,7 @@ async fn step(client: &Client<'_, impl Host>, message: &[u8]) -> Result<Step, Ha
     let login = Login { user, token, server_name: client.server_name(), address: client.address };
     let reason = match Box::pin(client.kafka.storage().authenticate(login)).await {
         Ok(bearer) => match start_session(client, user, bearer) {
-            Ok(length_ms) => return Ok(Step::Success(length_ms)),
+            Ok(length_ms) => return count_connection(client).map(|()| Step::Success(length_ms)),
             Err(reason) => reason.to_owned(),
         },
         Err(refusal) if refusal.cause == Cause::Forbidden => refusal.message.into_owned(),

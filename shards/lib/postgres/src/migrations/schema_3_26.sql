@@ -1,0 +1,5 @@
+-- What a tenant may use of each broker. An older broker leaves these as they are.
+ALTER TABLE queen.durable_quota
+    ADD COLUMN max_connections int8 CHECK (max_connections >= 0),
+    ADD COLUMN max_waiting_pops int8 CHECK (max_waiting_pops >= 0),
+    ADD COLUMN max_spool_bytes int8 CHECK (max_spool_bytes >= 0);

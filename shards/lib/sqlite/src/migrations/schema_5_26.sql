@@ -1,0 +1,4 @@
+-- What a tenant may use of each broker. An older broker leaves these as they are.
+ALTER TABLE durable_quota ADD COLUMN max_connections INTEGER CHECK (max_connections >= 0);
+ALTER TABLE durable_quota ADD COLUMN max_waiting_pops INTEGER CHECK (max_waiting_pops >= 0);
+ALTER TABLE durable_quota ADD COLUMN max_spool_bytes INTEGER CHECK (max_spool_bytes >= 0);
