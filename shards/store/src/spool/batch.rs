@@ -39,7 +39,8 @@ impl Batch {
 
 /// The hash of each message's id, and the time of its push. Older brokers did not note that.
 fn ids(part: &PushPart) -> impl Iterator<Item = (u64, i64)> {
-    (0..part.records.len()).map(|at| (part.records.hashes[at], part.records.get(at).time_ms.unwrap_or(0)))
+    let places = (0..part.records.len()).inspect(|_| queen_coop::spend(1));
+    places.map(|at| (part.records.hashes[at], part.records.get(at).time_ms.unwrap_or(0)))
 }
 
 fn names(part: &PushPart) -> (Arc<str>, Arc<str>) {

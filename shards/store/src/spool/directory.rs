@@ -7,6 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use queen_coop as coop;
 use queen_model::encryption::KeyRing;
 
 use super::{
@@ -106,7 +107,11 @@ impl Directory {
 
     pub(super) fn read(&self, name: FileName, offset: u64, length: u64) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; length as usize];
-        File::open(self.path_of(name))?.read_exact_at(&mut bytes, offset)?;
+        let file = File::open(self.path_of(name))?;
+        for (offset, step) in (offset..).step_by(coop::STEP_BYTES).zip(bytes.chunks_mut(coop::STEP_BYTES)) {
+            file.read_exact_at(step, offset)?;
+            coop::spend_bytes(step.len());
+        }
         Ok(bytes)
     }
 

@@ -225,6 +225,7 @@ impl Drain {
                 Err(why) if entries.is_empty() => return Err(DrainError::Failed(format!("{file}: {why}"))),
                 Ok(None) | Err(_) => break,
             };
+            queen_coop::spend(push.parts.len());
             tenants.insert(push.tenant);
             partitions.extend(push.parts.iter().map(|part| (Arc::clone(&part.queue), Arc::clone(&part.partition))));
             messages += u64::from(frame.messages);

@@ -17,12 +17,13 @@
 use std::{fmt, ops::Range, sync::Arc};
 
 pub use queen_contracts::spool::BufferedIds;
+use queen_coop as coop;
 use queen_ids::TenantId;
 use queen_model::{
     record::{self, Reader, Record, Records, put_varint},
     request::{PushPart, PushRequest},
 };
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64_with_seed, xxh3_128_with_seed};
 
 const MAGIC: &[u8; 4] = b"QSPL";
 const EXTENSION: &str = ".spool";
@@ -111,10 +112,10 @@ impl FileName {
         for number in [frame.form, frame.messages, length] {
             out.extend_from_slice(&number.to_le_bytes());
         }
-        out.extend_from_slice(&xxh3_64(frame.body).to_le_bytes());
+        out.extend_from_slice(&sum_of(frame.body).to_le_bytes());
         let head_sum = self.head_sum(&out[start..], offset);
         out.extend_from_slice(&head_sum.to_le_bytes());
-        out.extend_from_slice(frame.body);
+        coop::append(out, frame.body);
     }
 
     /// Splits `bytes`, which are at `offset` in this file, into items. Each comes with its place in the file.
@@ -142,7 +143,7 @@ impl FileName {
             };
         };
         let Some(body) = bytes[HEAD_BYTES..].get(..body_bytes) else { return (bytes.len(), Item::Torn) };
-        let is_intact = xxh3_64(body) == body_sum;
+        let is_intact = sum_of(body) == body_sum;
         let item = if is_intact { Item::Intact(Frame { form, messages, body }) } else { Item::Damaged { messages } };
         (HEAD_BYTES + body_bytes, item)
     }
@@ -188,6 +189,7 @@ pub fn encode_push(push: &PushRequest, ids: BufferedIds) -> Vec<u8> {
             let (message, id) = (part.records.get(at), ids.of(index, at).text());
             let time_ms = message.id.map(|_| ids.time_ms.cast_signed());
             record::encode(&mut body, &Record { id: message.id.or(Some(&id)), time_ms, ..message });
+            coop::spend_bytes(coop::UNIT_BYTES + message.payload.len());
         }
     }
     body
@@ -227,6 +229,16 @@ fn part(reader: &mut Reader<'_>) -> Option<PushPart> {
         reader.0 = &reader.0[length..];
     }
     (!records.is_empty()).then(|| PushPart { time_max_ms, ..PushPart::new(queue, partition, records) })
+}
+
+/// The checksum of a body.
+fn sum_of(body: &[u8]) -> u64 {
+    let mut hasher = Xxh3Default::new();
+    for step in body.chunks(coop::STEP_BYTES) {
+        hasher.update(step);
+        coop::spend_bytes(step.len());
+    }
+    hasher.digest()
 }
 
 fn name(reader: &mut Reader<'_>) -> Option<Arc<str>> {
@@ -290,6 +302,16 @@ mod tests {
             assert_eq!(items(&whole[..length]), expected, "{length}");
         }
         assert_eq!(items(&[&first[..], &[0; 100]].concat()), expected);
+    }
+
+    #[test]
+    fn a_large_body_is_summed_in_steps_as_it_would_be_at_once() {
+        let body = Vec::from_iter((0..3 * coop::STEP_BYTES + 7).map(|at| (at % 251) as u8));
+        coop::refill(100);
+        for length in [0, 5, 300, body.len()] {
+            assert_eq!(sum_of(&body[..length]), xxhash_rust::xxh3::xxh3_64(&body[..length]));
+        }
+        assert!(coop::is_spent());
     }
 
     #[test]

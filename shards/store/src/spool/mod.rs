@@ -207,6 +207,10 @@ fn log_found(directory: &Path, found: &SpoolStatus) {
 
 impl Threads {
     fn start(&mut self, name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), SpoolError> {
+        let body = || {
+            queen_runtime::become_helper();
+            body();
+        };
         self.handles.push(thread::Builder::new().name(name.into()).spawn(body).map_err(SpoolError::Thread)?);
         Ok(())
     }

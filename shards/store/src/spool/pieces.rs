@@ -58,6 +58,7 @@ pub(super) fn commit(
                 bytes += (records.bytes.len() - before) as u64;
             }
             passed += 1;
+            queen_coop::spend(1);
         }
     }
     drop(parts);

@@ -12,6 +12,7 @@ use queen_contracts::{
     DurableUsage,
     spool::{BufferedIds, SpoolOutcome},
 };
+use queen_coop as coop;
 use queen_model::encryption::Purpose;
 use queen_storage::random;
 
@@ -136,7 +137,13 @@ impl Writer {
         let (directory, is_new) = (&self.shared.directory, group.offset == 0);
         self.appends_to = None;
         let file = if is_new { directory.create(group.name) } else { directory.reopen(group.name) };
-        let write = |file: &File| file.write_all_at(&group.bytes, group.offset).and_then(|()| file.sync_data());
+        let write = |file: &File| {
+            for (offset, step) in (group.offset..).step_by(coop::STEP_BYTES).zip(group.bytes.chunks(coop::STEP_BYTES)) {
+                file.write_all_at(step, offset)?;
+                coop::spend_bytes(step.len());
+            }
+            file.sync_data()
+        };
         let written = file.and_then(|file| {
             write(&file).inspect_err(|_| {
                 // Records that stay are drained after a restart. Like any 503, this one does not rule that out.
