@@ -294,6 +294,8 @@ pub enum TimerLoad {
         counts: bool,
         /// Queues whose timers are left out of the rows.
         except: Vec<(TenantId, Arc<str>)>,
+        /// Only the rows of this tenant and of those with higher ids, ordered by tenant first.
+        from_tenant: Option<TenantId>,
     },
 }
 

@@ -167,6 +167,7 @@ on_both! {
             timers_are_written_with_their_bundle_or_not_at_all,
             no_timer_passes_an_earlier_one_of_its_partition_unless_that_is_postponed,
             due_timers_come_in_order_up_to_a_number_and_a_size,
+            due_timers_can_be_read_by_tenant,
             timers_are_listed_in_byte_order_by_page,
             deleting_a_queue_removes_its_timers_in_steps,
         };

@@ -10,6 +10,7 @@
 mod firing;
 mod keyless;
 mod ops;
+mod turns;
 
 use std::mem;
 
@@ -18,8 +19,8 @@ use queen_model::{
     timer::{Due, TimerChange, TimerFigures, TimerLoad, TimerMode, TimerRow, TimerWrite, TimersFound, first_due_us},
 };
 
-use self::keyless::Keyless;
 pub(crate) use self::{firing::Firing, ops::TimerPlan};
+use self::{keyless::Keyless, turns::Turns};
 use crate::{Log, ops::jobs::Job};
 
 /// The most timers in a round. After rounds that were lost, as few as a sixteenth: a small one is lost less often.
@@ -69,6 +70,7 @@ pub(crate) struct Timers {
     is_count_stale: bool,
     figures: TimerFigures,
     keyless: Keyless,
+    turns: Turns,
 }
 
 /// How far a round is.
@@ -147,7 +149,8 @@ impl Timers {
         if let Some(retry_us) = self.keyless.retry_us() {
             self.look_by(retry_us);
         }
-        TimerLoad::Due { limit, upcoming: if is_shared { UPCOMING_SHARED } else { 1 }, counts, except }
+        let from_tenant = self.turns.next_tenant();
+        TimerLoad::Due { limit, upcoming: if is_shared { UPCOMING_SHARED } else { 1 }, counts, except, from_tenant }
     }
 }
 
@@ -190,7 +193,13 @@ impl<T: Copy> Log<T> {
         timers.started_us.get_or_insert(now_us);
         timers.figures.pending = pending.unwrap_or(timers.figures.pending);
         let first_us = rows.first().map(|first| first.due.at_us).into_iter().chain(timers.keyless.first_due_us()).min();
-        timers.figures.overdue_us = first_us.map_or(0, |first_us| now_us.abs_diff(first_us));
+        if timers.turns.next_tenant().is_some() {
+            // Other tenants have timers left, and perhaps older ones.
+            timers.look_by(mono_us);
+        } else {
+            timers.figures.overdue_us = first_us.map_or(0, |first_us| now_us.abs_diff(first_us));
+        }
+        timers.turns.advance(&rows, more && timers.mode == TimerMode::Firing);
         if is_shared {
             timers.look_by(mono_us + INTERVAL_SHARED_US);
         } else if !rows.is_empty() || !upcoming.is_empty() {

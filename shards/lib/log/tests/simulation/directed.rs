@@ -122,7 +122,7 @@ impl Node {
     }
 
     /// Does a piece of work, or refuses all of it if it contains the refused partition.
-    fn work(&mut self, work: &Work) -> Result<Done, StoreFailure> {
+    pub fn work(&mut self, work: &Work) -> Result<Done, StoreFailure> {
         if let (Work::Commit(batch), Some(failure)) = (work, &self.cursors_fail)
             && !batch.cursors.is_empty()
         {

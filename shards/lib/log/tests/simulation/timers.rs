@@ -3,14 +3,16 @@
 
 use std::{collections::BTreeMap, iter::Sum};
 
+use queen_ids::TenantId;
 use queen_model::{
     id::Uuid,
     record::{Record, Records},
     request::{Answer, PushPart, PushRequest, Request},
-    store::Work,
+    store::{Load, Work},
     stored::Packer,
     timer::{
-        DEAD_GROUP, DEAD_OFFSET, PendingTimers, TimerMessage, TimerMode, TimerName, TimerOp, TimerOps, TimerResult,
+        DEAD_GROUP, DEAD_OFFSET, PendingTimers, TimerLoad, TimerMessage, TimerMode, TimerName, TimerOp, TimerOps,
+        TimerResult,
     },
     transaction::{Rollback, TransactionOutcome, TransactionRequest},
 };
@@ -306,6 +308,45 @@ fn a_queue_that_is_deleted_while_its_timer_fires_does_not_come_back() {
     node.release();
     pass(&mut node, SECOND_US);
     assert!(node.store.queues.is_empty());
+}
+
+/// Schedules timers of a tenant at the first broker.
+fn schedule_many(node: &mut Node, tenant: TenantId, count: usize, delay_us: u64) {
+    let ops = (0..count).map(|key| schedule(&key.to_string(), &key.to_string(), "p", delay_us)).collect();
+    let request = TransactionRequest { tenant, timers: TimerOps { ops, limit: None }, ..TransactionRequest::default() };
+    node.ask(0, Request::Transaction(Box::new(request)));
+}
+
+/// Lets the first broker commit one round of timers.
+fn fire_round(node: &mut Node) {
+    for (job, work) in std::mem::take(&mut node.held) {
+        let outcome = node.work(&work);
+        node.brokers[0].done(job, outcome, node.now_us);
+    }
+    node.run_until_idle();
+}
+
+/// Lets time pass, and holds back the looks for timers.
+fn pass_without_firing(node: &mut Node, time_us: u64) {
+    node.holds = Some((0, |work| matches!(work, Work::Load(Load::Timers(TimerLoad::Due { .. })))));
+    node.now_us += time_us;
+    node.run_until_idle();
+}
+
+#[test]
+fn a_tenants_timer_does_not_wait_for_the_backlog_of_another() {
+    let (mut node, [low, busy, high]) = (node(), [1, 2, 3].map(|id| TenantId([id; 16])));
+    for (tenant, count, delay_us) in [(busy, 1500, 1000), (low, 1, 5000), (high, 1, 5000)] {
+        schedule_many(&mut node, tenant, count, delay_us);
+    }
+    pass_without_firing(&mut node, 10_000);
+    (0..3).for_each(|_| fire_round(&mut node));
+    assert!([low, high].iter().all(|&tenant| node.store.partition(tenant, QUEUE, "p").is_some()));
+    assert!(fired(&node)[0] < 1000);
+    while !node.held.is_empty() {
+        fire_round(&mut node);
+    }
+    assert_eq!(fired(&node), [1502, 0]);
 }
 
 #[test]

@@ -98,6 +98,23 @@ const DUE: Sql = Sql {
     ),
     types: &[Type::INT8, Type::INT8, Type::INT8, Type::UUID_ARRAY, Type::TEXT_ARRAY],
 };
+/// The same from the tenant `$6` on, by tenant. The nested loop keeps the order of its two sides.
+const DUE_BY_TENANT: Sql = Sql {
+    text: concat!(
+        select!("t.payload"),
+        "(SELECT *, sum(bytes) OVER (ORDER BY tenant, due_us, number) - bytes AS before
+            FROM (SELECT t.* FROM (
+                    SELECT DISTINCT ON (tenant) tenant FROM queen.timer_count WHERE tenant >= $6 AND pending > 0
+                    ORDER BY tenant) c
+                CROSS JOIN LATERAL (SELECT * FROM queen.timer
+                    WHERE tenant = c.tenant AND due_us + 0 <= $1 AND bytes >= 0
+                        AND (tenant, queue) NOT IN (SELECT * FROM unnest($4, $5))
+                    ORDER BY due_us + 0, number LIMIT $2) t
+                LIMIT $2) t) t
+        WHERE t.before < $3 ORDER BY t.tenant, t.due_us, t.number"
+    ),
+    types: &[Type::INT8, Type::INT8, Type::INT8, Type::UUID_ARRAY, Type::TEXT_ARRAY, Type::UUID],
+};
 const ANY_OF_QUEUE: Sql = Sql {
     text: "SELECT 1 FROM queen.timer WHERE tenant = $1 AND queue = $2 ORDER BY key LIMIT 1",
     types: &[Type::UUID, Type::TEXT],
@@ -132,7 +149,7 @@ pub(crate) async fn load(session: &Session, load: &TimerLoad) -> Result<TimersFo
             let rows = session.query(&PAGE, &[&tenant, &&**queue, &after.as_deref(), &rows_max, &bytes_max]).await?;
             TimersFound::page(rows.iter().map(row), *limit)
         }
-        TimerLoad::Due { limit, upcoming, counts, except } => {
+        TimerLoad::Due { limit, upcoming, counts, except, from_tenant } => {
             let next = session.query(&LOOK, &[&i64::from(*upcoming), counts]).await?;
             let (now_us, is_any_due): (i64, bool) = (get(&next[0], 3)?, get(&next[0], 4)?);
             let mut found = TimersFound::default();
@@ -140,7 +157,14 @@ pub(crate) async fn load(session: &Session, load: &TimerLoad) -> Result<TimersFo
                 let (tenants, queues): (Vec<Id>, Vec<&str>) =
                     except.iter().map(|(tenant, queue)| (Id::from(*tenant), &**queue)).unzip();
                 let rows_max = i64::from(*limit) + 1;
-                let rows = session.query(&DUE, &[&now_us, &rows_max, &bytes_max, &tenants, &queues]).await?;
+                let rows = match from_tenant.map(Id::from) {
+                    None => session.query(&DUE, &[&now_us, &rows_max, &bytes_max, &tenants, &queues]).await?,
+                    Some(from) => {
+                        session
+                            .query(&DUE_BY_TENANT, &[&now_us, &rows_max, &bytes_max, &tenants, &queues, &from])
+                            .await?
+                    }
+                };
                 found = TimersFound::page(rows.iter().map(row), *limit)?;
             }
             if get::<Option<i64>>(&next[0], 0)?.is_some() {

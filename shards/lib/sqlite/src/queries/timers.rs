@@ -28,6 +28,19 @@ macro_rules! select {
     };
 }
 
+/// Parameters: 1 the time, 2 the queues to leave out, 3 the first tenant.
+const DUE_BY_TENANT: &str = select!(
+    "payload",
+    "INDEXED BY timer_turn WHERE tenant IN (SELECT tenant FROM timer_count WHERE tenant >= ?3 AND pending > 0)
+     AND bytes >= 0 AND due_us <= ?1 AND hex(tenant) || queue NOT IN (SELECT value FROM json_each(?2))
+     ORDER BY tenant, due_us, number"
+);
+const DUE: &str = select!(
+    "payload",
+    "WHERE ?3 IS NULL AND due_us <= ?1 AND hex(tenant) || queue NOT IN (SELECT value FROM json_each(?2))
+     ORDER BY due_us, number"
+);
+
 /// Runs one load.
 pub(crate) fn load(connection: &Connection, load: &TimerLoad, now_us: i64) -> Result<TimersFound> {
     let mut found = TimersFound::default();
@@ -52,15 +65,14 @@ pub(crate) fn load(connection: &Connection, load: &TimerLoad, now_us: i64) -> Re
             ))?;
             found = TimersFound::page(page.query_map(params![tenant.0, queue, after], row)?, *limit)?;
         }
-        TimerLoad::Due { limit, upcoming, counts, except } => {
-            let mut due_now = connection.prepare_cached(select!(
-                "payload",
-                "WHERE due_us <= ?1 AND hex(tenant) || queue NOT IN (SELECT value FROM json_each(?2))
-                 ORDER BY due_us, number"
-            ))?;
+        TimerLoad::Due { limit, upcoming, counts, except, from_tenant } => {
+            let mut due_now = connection.prepare_cached(if from_tenant.is_some() { DUE_BY_TENANT } else { DUE })?;
             let except = except.iter().map(|(tenant, queue)| format!("{:032X}{queue}", u128::from_be_bytes(tenant.0)));
             let except = except.collect::<serde_json::Value>().to_string();
-            found = TimersFound::page(due_now.query_map(params![now_us, except], row)?, *limit)?;
+            found = TimersFound::page(
+                due_now.query_map(params![now_us, except, from_tenant.map(|tenant| tenant.0)], row)?,
+                *limit,
+            )?;
             let sql = "SELECT due_us, broker, written_us FROM timer WHERE due_us > ?1 ORDER BY due_us LIMIT ?2";
             found.upcoming = connection.all(sql, params![now_us, upcoming], due)?;
             let sums = "SELECT coalesce(sum(pending), 0), coalesce(sum(bytes), 0) FROM timer_count";

@@ -21,7 +21,10 @@ pub async fn run_all(meter: &Meter<'_>, queue: &str, width: u64) {
     meter.load(1, Load::Timers(TimerLoad::Peek(TENANT, name("wide", "1000")))).await;
     let page = TimerLoad::Page { tenant: TENANT, queue: "wide".into(), after: Some("5".into()), limit: 10 };
     meter.load(10, Load::Timers(page)).await;
-    meter.load(10, Load::Timers(TimerLoad::Due { limit: 10, upcoming: 10, counts: true, except: Vec::new() })).await;
+    for from_tenant in [None, Some(TENANT)] {
+        let due = TimerLoad::Due { limit: 10, upcoming: 10, counts: true, except: Vec::new(), from_tenant };
+        meter.load(10, Load::Timers(due)).await;
+    }
     let postpone = TimerChange::Postpone { for_us: HOUR_US, attempts: 1, error: "no".into() };
     let changes = [TimerChange::RemoveInOrder, postpone].into_iter().cycle();
     let writes = names.into_iter().zip(numbers).zip(changes).map(|((name, number), to)| change(name, number, to));

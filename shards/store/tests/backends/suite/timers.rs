@@ -76,9 +76,13 @@ async fn pending(rig: &Rig) -> PendingTimers {
 
 /// Waits until the timers with a delay of 0 are due, and reads them.
 async fn due(rig: &Rig, limit: u32) -> TimersFound {
-    let start_us = load(rig, TimerLoad::Due { limit: 1, upcoming: 1, counts: false, except: Vec::new() }).await.now_us;
+    let start_us =
+        load(rig, TimerLoad::Due { limit: 1, upcoming: 1, counts: false, except: Vec::new(), from_tenant: None })
+            .await
+            .now_us;
     loop {
-        let found = load(rig, TimerLoad::Due { limit, upcoming: 2, counts: true, except: Vec::new() }).await;
+        let found =
+            load(rig, TimerLoad::Due { limit, upcoming: 2, counts: true, except: Vec::new(), from_tenant: None }).await;
         if found.now_us > start_us + 1000 {
             return found;
         }
@@ -203,4 +207,20 @@ pub async fn deleting_a_queue_removes_its_timers_in_steps(rig: &Rig) {
     assert_eq!(pending(rig).await.count, 1);
     assert_eq!(rig.admin(delete("never created")).await, AdminOutcome::Deleted(None));
     assert_eq!(pending(rig).await, PendingTimers::default());
+}
+
+pub async fn due_timers_can_be_read_by_tenant(rig: &Rig) {
+    for (tenant, key, delay_us) in
+        [(4, "a", 0), (2, "b", 0), (3, "later", HOUR_US), (1, "c", 0), (4, "d", 0), (2, "e", 0)]
+    {
+        let timer = TimerWrite { tenant: TenantId([tenant; 16]), ..schedule(name(key, key), "p", delay_us) };
+        write(rig, vec![timer]).await.expect("written");
+    }
+    assert_eq!(keys(&due(rig, 9).await), ["a", "b", "c", "d", "e"]);
+    for (from, expected, more) in [(2, &["b", "e", "a"][..], true), (3, &["a", "d"], false), (5, &[], false)] {
+        let from_tenant = Some(TenantId([from; 16]));
+        let found =
+            load(rig, TimerLoad::Due { limit: 3, upcoming: 1, counts: false, except: Vec::new(), from_tenant }).await;
+        assert_eq!((&keys(&found)[..], found.more), (expected, more));
+    }
 }

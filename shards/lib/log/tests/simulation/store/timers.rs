@@ -54,17 +54,19 @@ impl TimerTable {
                 let rows = self.rows.values().filter(|row| row.tenant == *tenant && row.name.queue == *queue);
                 page(rows.filter(|row| Some(&row.name.key) > after.as_ref()).map(without_payload), *limit)
             }
-            TimerLoad::Due { limit, upcoming, counts, except } => {
+            TimerLoad::Due { limit, upcoming, counts, except, from_tenant } => {
                 let mut rows: Vec<_> = self.rows.values().collect();
                 rows.sort_by_key(|row| place(row));
                 let (due, later) = rows.split_at(rows.partition_point(|row| row.due.at_us <= now_us));
                 let due =
                     due.iter().copied().filter(|row| !except.contains(&(row.tenant, Arc::clone(&row.name.queue))));
+                let mut due: Vec<_> = due.filter(|row| Some(row.tenant) >= *from_tenant).collect();
+                due.sort_by_key(|row| from_tenant.map(|_| row.tenant));
                 TimersFound {
                     upcoming: later.iter().take(*upcoming as usize).map(|row| row.due).collect(),
                     pending: counts.then(|| sum(self.rows.values())),
                     now_us,
-                    ..page(due.cloned(), *limit)
+                    ..page(due.into_iter().cloned(), *limit)
                 }
             }
         }
