@@ -232,6 +232,11 @@ fn a_spool_finds_its_records_around_any_bytes_and_keeps_their_pushes() {
 }
 
 #[test]
+fn the_target_of_a_queue_means_the_same_when_it_is_written_again() {
+    run(queen_fuzz::sla, &[b"99.9% within 5ms", b"5 % within 0.25 h"], &[b"9", b"0000000000", b".", b" ", b"min"]);
+}
+
+#[test]
 fn counts_of_expired_leases_keep_their_meaning_when_they_are_stored_again() {
     run(
         queen_fuzz::expiries,

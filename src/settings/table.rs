@@ -683,7 +683,7 @@ pub(super) const TABLE: &[Setting] = &[
         "",
         0..=100_000,
         storage.metrics_queues_max,
-        "The most pairs of a durable queue and a consumer group that the metrics name: those that are furthest behind. All others are summed up."
+        "The most queues, or pairs of a durable queue and a consumer group, that a family of metrics names. Backlogs and sizes of all others are summed up."
     ),
     integer!(
         "QUEEN_EPHEMERAL_MAX_BYTES",

@@ -15,6 +15,7 @@ from kafka_wire import GROUP, TOPIC, ok
 FOREVER = {"ns": "shop", "forever": True}
 # Every option that an answer only has if it is set.
 RARE_OPTIONS = {
+    "sla": "99% within 1s",
     "deliveryLimit": 5, "retentionBytes": 1 << 30, "writeCaching": True, "kafkaPartitions": "numbered", "kafkaWidth": 2,
     "kafkaPayload": "plain", "kafkaPartitioner": "hash", "kafkaConfigs": {"max.message.bytes": "100000"},
 }
@@ -39,7 +40,7 @@ def address(message):
 
 def ephemeral_queues(api):
     limits = {"maxBytes": 1000, "maxLength": 3, "policy": "reject", "ttlSeconds": 600, "leaseSeconds": None}
-    options = limits | {"retryLimit": 2, "windowBuffer": {"ms": 1, "count": 1}}
+    options = limits | {"retryLimit": 2, "windowBuffer": {"ms": 1, "count": 1}, "sla": "99% within 1s"}
     api.post("ephemeral/configure", {"queue": "jobs", "options": options})
     one = {"queue": "jobs", "messages": [{"payload": 1}]}
     api.post("ephemeral/push", one)
@@ -322,7 +323,7 @@ def what_takes_time(api):
     eventually("a lagging group", lambda: api.get("consumer-groups/lagging?minLagSeconds=0"))
 
     def is_full(live):
-        return all([live["queues"], live["groups"], live["refusals"], live["history"]["timeMs"]])
+        return all([live["queues"], live["groups"], live["slas"], live["refusals"], live["history"]["timeMs"]])
 
     api.get("resources/queues/gone", status=404)
     eventually("a live view with everything", lambda: is_full(api.get("live")))

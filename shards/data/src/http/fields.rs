@@ -115,6 +115,12 @@ pub(crate) const EXCHANGE: &[Field] = &[
     field("pop", Kind::Object(POP), "Messages to pop, as in the query of a pop."),
 ];
 
+const SLA: Field = field(
+    "sla",
+    Kind::Text,
+    "A target for the time from push to delivery, such as `99.9% within 5ms`. The broker counts what misses it.",
+);
+
 const EPHEMERAL_OPTIONS: Kind = Kind::Object(&[
     field("maxBytes", Kind::Integer(0), "The most payload bytes in the queue."),
     field("maxLength", Kind::Integer(0), "The most messages in the queue."),
@@ -122,6 +128,7 @@ const EPHEMERAL_OPTIONS: Kind = Kind::Object(&[
     field("ttlSeconds", Kind::Integer(0), "The age at which a message is dropped; 0 keeps it."),
     field("leaseSeconds", Kind::Integer(0), "How long a message waits for its ack before it comes back."),
     field("retryLimit", Kind::Integer(0), "How often a message is delivered before it is dropped."),
+    SLA,
     field(
         "windowBuffer",
         Kind::Object(&[
@@ -461,6 +468,7 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
                 Kind::Integer(0),
                 "A size limit in bytes for each partition. Above it the oldest messages are deleted, even unread ones. The default is 0, for no limit.",
             ),
+            SLA,
             field(
                 "writeCaching",
                 Kind::Boolean,
@@ -729,8 +737,10 @@ pub(crate) const READY: &[Field] =
     &[field("for", Kind::Word(&["durable"]), "Whether the store of the durable queues has to be reachable as well.")];
 
 /// The query of the live view.
-pub(crate) const LIVE: &[Field] =
-    &[field("sinceMs", Kind::Integer(0), "Only the points of `history` after this time, in milliseconds since 1970.")];
+pub(crate) const LIVE: &[Field] = &[
+    field("sinceMs", Kind::Integer(0), "Only the points of `history` after this time, in milliseconds since 1970."),
+    field("slaQueue", Kind::Text, "Only the queues with this name in `slas`."),
+];
 
 /// The query of the slowest requests.
 pub(crate) const SLOW: &[Field] = &[field(

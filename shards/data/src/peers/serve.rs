@@ -353,6 +353,7 @@ impl AcceptedLink {
             | protocol::Answer::Piece(_)
             | protocol::Answer::Observed(_)
             | protocol::Answer::Reported(_)
+            | protocol::Answer::Meters(_)
             | protocol::Answer::Slowest(_)
             | protocol::Answer::KafkaGroup(_)
             | protocol::Answer::Taken => {

@@ -31,6 +31,8 @@ pub struct DataConfig {
     pub json_depth_max: u32,
     /// The most pending timers of a tenant (`QUEEN_TIMERS_MAX`).
     pub timers_max: u64,
+    /// The most queues that a family of metrics names (`QUEEN_METRICS_QUEUES_MAX`).
+    pub metrics_names_max: usize,
     /// From this time on a request counts as slow, in microseconds (`QUEEN_SLOW_THRESHOLD_US`).
     pub slow_threshold_us: u64,
     /// Whether the header `x-queen-tenant` names the tenant (`QUEEN_TENANCY_HEADER`).

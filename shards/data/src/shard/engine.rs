@@ -303,6 +303,7 @@ pub(crate) fn share_of(row: &QueueRow<'_>) -> QueueShare {
             retry_limit: limits.retry_limit,
             window_ms,
             window_count,
+            sla: limits.sla,
         },
     }
 }

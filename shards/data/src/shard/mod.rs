@@ -147,6 +147,7 @@ impl Shard {
             changes: Changes::default(),
             node,
         };
+        shard.engine.borrow_mut().set_meter_limit(shard.node.config.metrics_names_max);
         (Rc::new(shard), init.declared)
     }
 

@@ -164,6 +164,7 @@ impl From<AnswerOf<DataProtocol>> for Outcome {
             | Answer::Piece(_)
             | Answer::Observed(_)
             | Answer::Reported(_)
+            | Answer::Meters(_)
             | Answer::Slowest(_)
             | Answer::KafkaGroup(_)
             | Answer::Taken => {

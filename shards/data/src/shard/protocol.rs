@@ -184,6 +184,8 @@ pub enum Answer {
     Slowest(Vec<SlowRequest>),
     /// A shard's part of the live report.
     Reported(Box<ShardReport>),
+    /// The readings of a shard's meters.
+    Meters(Vec<queen_sla::Reading>),
     /// A batch of messages has arrived.
     Taken,
     /// What the group's coordinator has answered.

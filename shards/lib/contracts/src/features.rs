@@ -24,17 +24,20 @@ pub enum Feature {
     /// The log checks the sequence numbers of the batches in a push. An older broker would store them unchecked, and the
     /// producer's next batch would seem to leave a gap.
     FacadeIdempotence,
+    /// Declarations of ephemeral queues may have `sla`. An older broker would refuse them with all their other options.
+    EphemeralSla,
 }
 
 impl Feature {
     /// All features that this broker knows, oldest first.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::KafkaTransactions,
         Self::BodiesApart,
         Self::Timers,
         Self::Encryption,
         Self::Compaction,
         Self::FacadeIdempotence,
+        Self::EphemeralSla,
     ];
 
     /// Its name in the store, in settings and in the API.
@@ -47,6 +50,7 @@ impl Feature {
             Self::Encryption => "encryption",
             Self::Compaction => "compaction",
             Self::FacadeIdempotence => "facade-idempotence",
+            Self::EphemeralSla => "ephemeral-sla",
         }
     }
 
@@ -60,6 +64,7 @@ impl Feature {
             Self::Encryption => "Queues with encryptionEnabled are encrypted, once the broker has a key",
             Self::Compaction => "Topics with cleanup.policy=compact lose the older records of each key",
             Self::FacadeIdempotence => "Idempotent producers behind queen-kafka are stored once and in order",
+            Self::EphemeralSla => "Ephemeral queues take the option sla",
         }
     }
 
@@ -67,9 +72,12 @@ impl Feature {
     #[must_use]
     pub fn is_reversible(self) -> bool {
         match self {
-            Self::KafkaTransactions | Self::Timers | Self::Encryption | Self::Compaction | Self::FacadeIdempotence => {
-                false
-            }
+            Self::KafkaTransactions
+            | Self::Timers
+            | Self::Encryption
+            | Self::Compaction
+            | Self::FacadeIdempotence
+            | Self::EphemeralSla => false,
             Self::BodiesApart => true,
         }
     }

@@ -3,6 +3,7 @@
 pub mod control;
 pub mod features;
 pub mod mesh;
+pub mod meters;
 pub mod observation;
 pub mod pace;
 pub mod queries;

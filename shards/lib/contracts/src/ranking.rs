@@ -16,6 +16,17 @@ pub enum QueueKind {
     Ephemeral,
 }
 
+impl QueueKind {
+    /// Its name in the API and in the metrics.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Durable => "durable",
+            Self::Ephemeral => "ephemeral",
+        }
+    }
+}
+
 /// A queue, and the messages that wait in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueueLag {

@@ -198,6 +198,8 @@ pub enum StoreAsk {
     /// Send how long messages have waited for their delivery since the start. Answered at once, by
     /// [`StoreAnswer::Deliveries`].
     Deliveries,
+    /// Read a page of the queues' meters, from this queue on. Answered at once, by [`StoreAnswer::Meters`].
+    Meters(crate::meters::Selection, Option<Box<(TenantId, Arc<str>)>>),
 }
 
 impl From<AnyRead> for StoreAsk {
@@ -255,6 +257,8 @@ pub enum StoreAnswer {
     Overview(Box<StoreOverview>),
     /// How long messages have waited for their delivery.
     Deliveries(Latencies),
+    /// A page of the queues' meters.
+    Meters(Box<crate::meters::MeterPage>),
     /// The store cannot do it now. Nothing was changed. If the store failed while committing, the outcome is unknown.
     Unavailable(Box<str>),
 }

@@ -55,8 +55,8 @@ mod wheel;
 pub use delivery::{Claim, Delivery, DetachedDelivery, Message, Sink};
 pub use engine::{
     BacklogScan, CountedQueue, DetachedPartition, Engine, GROUP_BYTES, INBOX_BYTES, LEASE_BYTES, MESSAGE_BYTES,
-    PARKED_BYTES, PARTITION_BYTES, PartitionRow, PutInError, PutInLimits, QUEUE_BYTES, ScanPosition, UnparkedPop,
-    Waiting,
+    MeterScan, PARKED_BYTES, PARTITION_BYTES, PartitionRow, PutInError, PutInLimits, QUEUE_BYTES, ScanPosition,
+    UnparkedPop, Waiting,
 };
 pub use id::MessageId;
 pub use inbox::InboxId;

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use hashbrown::HashTable;
+use queen_sla::Meter;
 
 use crate::Millis;
 use crate::payload::Chunks;
@@ -26,6 +27,7 @@ pub(crate) struct Queue {
     /// The effective options, if the queue is declared.
     pub(crate) declared: Option<Box<Limits>>,
     drops: Option<Box<Drops>>,
+    pub(crate) meter: Option<Box<Meter>>,
     pub(crate) groups: Vec<Option<Group>>,
     pub(crate) group_count: u16,
     /// Parked pops.
@@ -94,6 +96,7 @@ impl Queue {
             contents: None,
             declared: None,
             drops: None,
+            meter: None,
             groups: Vec::new(),
             group_count: 0,
             parked: 0,

@@ -1,6 +1,7 @@
 //! The types of the engine's interface: what callers pass in and get back.
 
 use queen_ids::TenantId;
+use queen_sla::Target;
 
 /// A tenant's limits in one engine. `u64::MAX` means no limit.
 #[derive(Copy, Clone, Eq, PartialEq, Debug)]
@@ -83,6 +84,8 @@ pub struct QueueOptions {
     pub retry_limit: Option<u32>,
     /// The window buffer; none by default.
     pub window: Option<Window>,
+    /// The target for its deliveries.
+    pub sla: Option<Target>,
 }
 
 /// A queue's effective options: defaults are filled in, and values are clamped to the node's maximums.
@@ -102,6 +105,8 @@ pub struct Limits {
     pub retry_limit: u32,
     /// The window buffer.
     pub window: Option<Window>,
+    /// The target for its deliveries.
+    pub sla: Option<Target>,
 }
 
 impl Limits {
@@ -124,6 +129,7 @@ impl Limits {
             lease_ms: options.lease_ms.filter(|&ms| ms > 0).unwrap_or(config.lease_ms),
             retry_limit: options.retry_limit.filter(|&n| n > 0).unwrap_or(config.retry_limit),
             window: options.window.filter(|window| window.ms > 0 && window.count > 0),
+            sla: options.sla,
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Topic configs: the names that Apache Kafka 4.1 knows and `write.caching`, their valid values, and what they mean for a queue.
+//! Topic configs: the names that Apache Kafka 4.1 knows, `write.caching` and `sla`, their valid values, and what they
+//! mean for a queue.
 //!
 //! All of them are accepted and kept, because applications declare their topics with them. Only some have an effect.
 
@@ -9,6 +10,7 @@ use queen_model::{
     kafka::time::AHEAD_MAX_MS,
     options::{self, Change, OptionsPatch, QueueOptions, TopicPatch},
 };
+use queen_sla::Target;
 use queen_wire::kafka::ErrorCode;
 
 use crate::KafkaError;
@@ -33,6 +35,8 @@ pub enum Kind {
     Ratio,
     /// Some of these words, separated by commas. If there are none, any words.
     List(&'static [&'static str]),
+    /// A target for deliveries.
+    Target,
 }
 
 impl Kind {
@@ -41,7 +45,7 @@ impl Kind {
     pub fn type_code(self) -> i8 {
         match self {
             Self::Boolean => 1,
-            Self::Word(_) => 2,
+            Self::Word(_) | Self::Target => 2,
             Self::Int(..) => 3,
             Self::Long(_) => 5,
             Self::Ratio => 6,
@@ -55,6 +59,7 @@ impl Kind {
             Self::Word(words) => words.contains(&value),
             Self::Int(min, max) => value.parse().is_ok_and(|number: i32| (min..=max).contains(&number)),
             Self::Long(min) => value.parse().is_ok_and(|number: i64| number >= min),
+            Self::Target => Target::parse(value).is_some(),
             Self::Ratio => value.parse().is_ok_and(|number: f64| (0.0..=1.0).contains(&number)),
             Self::List(words) => words.is_empty() || items(value).all(|item| words.contains(&item)),
         }
@@ -66,6 +71,7 @@ impl Kind {
             Self::Word(words) => format!("one of {}", words.join(", ")),
             Self::Int(min, max) => format!("an integer from {min} to {max}"),
             Self::Long(min) => format!("an integer of at least {min}"),
+            Self::Target => Target::EXPECTED.to_owned(),
             Self::Ratio => "a number from 0 to 1".to_owned(),
             Self::List([]) => format!("a list of at most {VALUE_BYTES_MAX} bytes"),
             Self::List(words) => format!("a list of {}", words.join(", ")),
@@ -210,6 +216,10 @@ const WRITE_CACHING: Definition = Definition::enforced(
     "false",
     "Whether records are acknowledged before the disk has them. A power failure or a crash of the database then loses the newest.",
 );
+const SLA: Definition = Definition {
+    documentation: "The share of records that consumers should get within a time. The broker counts those that miss it.",
+    ..Definition::kept(options::SLA, Kind::Target)
+};
 
 const CODECS: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
 
@@ -246,6 +256,7 @@ const DEFINITIONS: &[Definition] = &[
     Definition::kept("segment.index.bytes", Kind::Int(4, i32::MAX)),
     Definition::kept("segment.jitter.ms", Kind::Long(0)),
     SEGMENT_MS,
+    SLA,
     Definition::kept("unclean.leader.election.enable", Kind::Boolean).or("false"),
     WRITE_CACHING,
 ];

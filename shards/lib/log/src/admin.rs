@@ -53,6 +53,7 @@ impl<T: Copy> Log<T> {
         match done {
             AdminOutcome::Configured(row, groups) => {
                 self.reports.add_created_or_deleted(row.id);
+                self.reports.meters().configured(&row, self.mono_us);
                 let queue = self.put_queue(&row, groups);
                 // A new window buffer or delay changes when candidates become ready.
                 self.evaluate_queue(queue);
@@ -66,6 +67,7 @@ impl<T: Copy> Log<T> {
             AdminOutcome::Deleted(id) => {
                 self.timers.changed(self.mono_us);
                 if let Some(Kind::Admin(Admin::Delete { tenant, name })) = self.ops.get(key).map(|op| &op.kind) {
+                    self.reports.meters().deleted(&(*tenant, Arc::clone(name)));
                     let news = News::Deleted { tenant: *tenant, queue: Arc::clone(name) };
                     self.tell(news);
                 }

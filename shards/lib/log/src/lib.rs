@@ -36,6 +36,7 @@ mod meter;
 mod ops;
 mod peers;
 mod pops;
+pub mod queue_meters;
 mod reads;
 mod reports;
 mod retention;

@@ -14,6 +14,7 @@ use crate::{
     appends::routing::HiddenPushes,
     changed_queues::ChangedQueues,
     peers::hints::News,
+    queue_meters::QueueMeters,
     reads::damage::{DamageReports, DamagedSegment},
 };
 
@@ -30,6 +31,7 @@ pub(crate) struct Reports {
     changed_queues: ChangedQueues,
     delivery_times: TimeHistogram,
     delivery_latencies: Latencies,
+    meters: QueueMeters,
 }
 
 impl Reports {
@@ -43,6 +45,10 @@ impl Reports {
 
     pub(crate) fn hidden_pushes(&mut self) -> &mut HiddenPushes {
         &mut self.hidden_pushes
+    }
+
+    pub(crate) fn meters(&mut self) -> &mut QueueMeters {
+        &mut self.meters
     }
 
     pub(crate) fn add_lost(&mut self, partition: PartitionId) {
@@ -107,6 +113,11 @@ impl<T: Copy> Log<T> {
     /// Whether this broker may have created or deleted a queue since the last call.
     pub fn take_queue_list_changed(&mut self) -> bool {
         self.reports.changed_queues.take_list_changed()
+    }
+
+    /// What is measured of each queue.
+    pub fn queue_meters(&mut self) -> &mut QueueMeters {
+        &mut self.reports.meters
     }
 
     /// Returns how long messages had waited when they were first delivered to each group. Messages that are older than the

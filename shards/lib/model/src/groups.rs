@@ -116,6 +116,8 @@ pub struct GroupPosition {
     pub lease: Option<LeaseId>,
     /// Whether that lease is live.
     pub is_leased: bool,
+    /// The offset behind its last run, if some of the pending messages were delivered in that.
+    pub run_end: Option<u64>,
 }
 
 /// One page of partitions, for a store.

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use queen_sla::Target;
 use serde::{Deserialize, Serialize};
 
 /// Default lease in seconds of a queue that `configure` creates.
@@ -15,6 +16,8 @@ pub const CLEANUP_POLICY: &str = "cleanup.policy";
 pub const RETENTION_BYTES: &str = "retention.bytes";
 /// The topic config for [`QueueOptions::write_caching`]. It is the only place of that option, and older brokers keep it.
 pub const WRITE_CACHING: &str = "write.caching";
+/// The same for [`QueueOptions::sla`]. An index of both databases finds it by this name.
+pub const SLA: &str = "sla";
 
 /// A queue's options, in the units of the API.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -227,6 +230,18 @@ impl QueueOptions {
         self.topic.configs.get(WRITE_CACHING).is_some_and(|value| value == "true")
     }
 
+    /// The target for its deliveries.
+    #[must_use]
+    pub fn sla(&self) -> Option<Target> {
+        Target::parse(self.topic.configs.get(SLA)?)
+    }
+
+    /// For how long it holds messages back on purpose. That does not count towards its target.
+    #[must_use]
+    pub fn delay_us(&self) -> u64 {
+        self.delayed_s.max(0).cast_unsigned().saturating_mul(1_000_000)
+    }
+
     /// Whether it has write caching, or ever had. A partition may not have been used since a restart lost such writes.
     #[must_use]
     pub fn may_have_cached_writes(&self) -> bool {
@@ -344,6 +359,7 @@ impl OptionsPatch {
             // Kafka's clients rely on the other options of a topic, which older clients of HTTP do not know.
             let mut topic = TopicOptions { plain_payloads: false, ..(*options.topic).clone() };
             topic.configs.remove(WRITE_CACHING);
+            topic.configs.remove(SLA);
             (QueueOptions { topic: Arc::new(topic), ..default.clone() }, String::new(), String::new())
         } else {
             (options.clone(), namespace.to_owned(), task.to_owned())

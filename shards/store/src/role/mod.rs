@@ -15,6 +15,7 @@ mod encryption;
 mod features;
 mod health_log;
 mod leaders;
+mod meters;
 mod overview;
 mod peers;
 mod positions;
@@ -190,6 +191,7 @@ struct Role {
     storage_quota: StorageQuota,
     survey: SurveyState,
     overview: Overview,
+    meters: meters::Meters,
     dormant_limits: DormantLimits,
     encryption: Gate,
     spool: SpoolGate,
@@ -234,6 +236,7 @@ impl Role {
             transactions_open_max: config.transactions_open_max,
             seed: config.seed,
         });
+        log.queue_meters().set_limit(config.metrics_names_max);
         log.set_spare_bytes(config.spare_bytes);
         log.set_large_commit_bytes(database.large_commit_bytes());
         if config.requires_encryption {
@@ -266,6 +269,7 @@ impl Role {
             storage_quota: StorageQuota::default(),
             survey: SurveyState::new(config.metrics_names_max),
             overview: Overview::new(),
+            meters: meters::Meters::new(config.metrics_names_max),
             dormant_limits,
             encryption: Gate::new(config.keys, config.requires_encryption),
             spool,
@@ -370,6 +374,7 @@ impl Role {
         let features = self.features.turn(&mut self.control, &self.database);
         let keys = self.encryption.turn(self.control.known(), self.spool.seals(), &self.database);
         let surveys = self.count_and_survey();
+        self.watch_targets();
         let overview = self.answer_overviews();
         let timeout = self.expire_requests();
         let log_time = self.log.next_time_us().map(|at_us| self.started + Duration::from_micros(at_us));
@@ -505,6 +510,7 @@ impl Role {
                     };
                     self.port.answer(ticket, StoreAnswer::Figures(Box::new(figures)));
                 }
+                StoreAsk::Meters(selection, from) => self.read_meters(ticket, selection, from.map(|from| *from)),
                 StoreAsk::Overview => self.ask_overview(ticket),
                 StoreAsk::Deliveries => {
                     self.port.answer(ticket, StoreAnswer::Deliveries(self.log.delivery_latencies().clone()));

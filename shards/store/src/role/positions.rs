@@ -165,6 +165,7 @@ mod tests {
             consumed: 1,
             lease: None,
             is_leased: false,
+            run_end: None,
         }
     }
 

@@ -114,6 +114,7 @@ const DECLARED_OPTIONS: Kind = shape(
         maybe("policy", OrNull(&POLICY), "What happens to a push that exceeds either."),
         maybe("ttlSeconds", OrNull(&Count), "The age at which a message is dropped."),
         maybe("leaseSeconds", OrNull(&Count), "How long a message waits for its ack."),
+        maybe("sla", OrNull(&Text), "The target for its deliveries."),
         maybe("retryLimit", OrNull(&Count), "How often a message is delivered before it is dropped."),
         maybe(
             "windowBuffer",
@@ -176,6 +177,7 @@ const OPTIONS: Kind = shape(
         always("policy", POLICY, "What happens to a push that exceeds either."),
         always("ttlSeconds", Count, "The age at which a message is dropped; 0 keeps it."),
         always("leaseSeconds", Count, "How long a message waits for its ack."),
+        maybe("sla", Text, "The target for its deliveries, if it has one."),
         always("retryLimit", Count, "How often a message is delivered before it is dropped."),
         always(
             "windowBuffer",

@@ -121,6 +121,39 @@ const GROUP: Kind = shape(
     ],
 );
 
+const SLA_WINDOW: Kind = shape(
+    "SlaWindow",
+    "How a target was kept in a span of time.",
+    &[
+        always("messages", Count, "First deliveries to each group, and messages that were dropped before theirs."),
+        always("missed", Count, "Those among them that were late or dropped."),
+        always("burnRate", Number, "How many times as many are missed or overdue as the target allows."),
+    ],
+);
+
+const SLA: Kind = shape(
+    "LiveSla",
+    "A queue with the option `sla`, and how well it keeps that at this broker.",
+    &[
+        TENANT,
+        QUEUE_KIND,
+        always("name", Text, "Its name."),
+        always("target", Text, "The option."),
+        always(
+            "state",
+            Word(&["idle", "kept", "unknown", "burning", "missed"]),
+            "`missed` if the hour's burn rate is above 1, and `burning` if only that of five minutes is.",
+        ),
+        always(
+            "overdue",
+            OrNull(&Count),
+            "Messages that are too late already and still wait. Null if that is unknown.",
+        ),
+        always("last5m", SLA_WINDOW, "The last five minutes."),
+        always("last1h", SLA_WINDOW, "The last hour."),
+    ],
+);
+
 const MEMBER: Kind = shape(
     "LiveMember",
     "A broker of the cluster.",
@@ -195,6 +228,11 @@ pub(super) const LIVE: Kind = shape(
         AllOf(super::parts::MEMBERS),
         always("queues", List(&QUEUE), "At most 100, the one with the oldest waiting message first."),
         always("groups", List(&GROUP), "At most 100, the one furthest behind first."),
+        always(
+            "slas",
+            OrNull(&List(&SLA)),
+            "At most 100, the worst first. Null if they are unknown or may not be named.",
+        ),
         always("countedAtMs", OrNull(&Count), "When all durable queues were last counted. Null before the first time."),
         always("members", List(&MEMBER), "The brokers of its cluster."),
         always("refusals", List(&REFUSAL), "The most frequent of the last minute first."),

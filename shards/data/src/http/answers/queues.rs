@@ -40,6 +40,7 @@ pub(super) const COMMON_OPTIONS: &[Entry] = &[
     always("retryLimit", Integer, "How often a message is tried again before it is a dead letter."),
     maybe("deliveryLimit", Count, "If set: the failures and expired leases that make a dead letter."),
     maybe("retentionBytes", Count, "If set: the size limit of each partition."),
+    maybe("sla", Text, "The target for its deliveries, if it has one."),
     maybe("writeCaching", Is(true), "There if writes are answered before the disk has them."),
     always("retryDelay", Integer, "Stored and shown, without effect."),
     always("ttl", Integer, "Stored and shown, without effect."),

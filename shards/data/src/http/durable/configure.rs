@@ -12,7 +12,7 @@ use queen_model::{
     id::QueueId,
     kafka::topic_json::KafkaOptions,
     options::{
-        Change, Indexing, OptionsPatch, QueueOptions, TopicOptions, TopicPatch, WRITE_CACHING, namespace_and_task,
+        Change, Indexing, OptionsPatch, QueueOptions, SLA, TopicOptions, TopicPatch, WRITE_CACHING, namespace_and_task,
     },
     request::{Answer, Request},
     row::QueueRow,
@@ -198,6 +198,10 @@ fn patch(configure: durable::Configure<'_>) -> Result<OptionsPatch, ApiError> {
     for (switch, given) in configure.switches {
         set_switch(&mut patch, switch, given);
     }
+    if let Some(given) = configure.sla {
+        let text = if let Given::Value(target) = given { Some(target.to_string()) } else { None };
+        patch.topic.configs.push((SLA.to_owned(), text));
+    }
     Ok(patch)
 }
 
@@ -346,8 +350,11 @@ pub(super) fn append_topic_options(body: &mut Vec<u8>, topic: &TopicOptions) {
     }
 }
 
-/// Appends `writeCaching`, `deliveryLimit` and `retentionBytes`, if the queue has them.
+/// Appends `sla`, `writeCaching`, `deliveryLimit` and `retentionBytes`, if the queue has them.
 pub(super) fn append_optional(body: &mut Vec<u8>, options: &QueueOptions) {
+    if let Some(target) = options.sla() {
+        member(body, "sla").text(&target.to_string());
+    }
     if options.write_caching() {
         member(body, "writeCaching").boolean(true);
     }

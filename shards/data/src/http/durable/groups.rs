@@ -239,6 +239,7 @@ mod tests {
             consumed: 4,
             lease: Some(Uuid([0x22; 16])),
             is_leased: true,
+            run_end: None,
         };
         let partition = r#""workerId":"22222222-2222-2222-2222-222222222222","totalConsumed":4,"offsetLag":2,"timeLagSeconds":9,"leaseActive":true,"lastConsumedAt":null}"#;
         let rows = [row("a\"", "p"), row("a\"", "r"), row("b", "p")];

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use queen_contracts::Feature;
 use queen_ids::QueueKey;
 use queen_wire::{body::parse_configure, json::write::member};
 
@@ -10,7 +11,7 @@ use crate::{
     http::{Edge, reply::Reply},
     shard::{
         engine::check_not_inbox,
-        error::ApiError,
+        error::{ApiError, Code},
         protocol::{Answer, Ask, ConfigureAsk, Configured, Deleted},
     },
 };
@@ -28,6 +29,9 @@ impl Edge {
         });
         let edge = Rc::clone(self);
         Ok(call.respond_with(async move {
+            if ask.options.sla.is_some() {
+                edge.check_sla_feature().await?;
+            }
             let owner = edge.owner(ask.key.tenant, &ask.key.queue);
             match edge.ask(owner, Ask::Configure(ask))?.await.answer {
                 Answer::Configured(configured) => Ok(configured_reply(&configured)),
@@ -35,6 +39,18 @@ impl Edge {
                 other => unreachable!("asked to configure a queue, got {other:?}"),
             }
         }))
+    }
+
+    async fn check_sla_feature(&self) -> Result<(), ApiError> {
+        match self.confirm_feature(Feature::EphemeralSla).await {
+            Some(true) => Ok(()),
+            Some(false) => {
+                let message =
+                    format!("`sla` needs the store feature ephemeral-sla: {}", Feature::EphemeralSla.remedy());
+                Err(ApiError::new(Code::EphemeralBadRequest, message))
+            }
+            None => Err(ApiError::new(Code::EphemeralUnavailable, "The store is unavailable; try again")),
+        }
     }
 
     pub(crate) fn delete(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {

@@ -186,6 +186,9 @@ fn append_row(body: &mut Vec<u8>, row: &QueueShare) {
         member(body, "ttlSeconds").number(limits.ttl_ms.unwrap_or(0) / 1000);
         member(body, "leaseSeconds").number(limits.lease_ms / 1000);
         member(body, "retryLimit").number(limits.retry_limit.into());
+        if let Some(target) = limits.sla {
+            member(body, "sla").text(&target.to_string());
+        }
         member(body, "windowBuffer").object(|body| {
             member(body, "ms").number(limits.window_ms);
             member(body, "count").number(limits.window_count.into());

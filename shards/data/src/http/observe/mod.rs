@@ -9,6 +9,7 @@ mod json;
 mod live;
 mod long_polls;
 mod mesh;
+mod meters;
 mod parts;
 mod probes;
 mod process;
@@ -100,9 +101,12 @@ impl Edge {
         if !shows_names {
             store.backlogs = Arc::new(store.backlogs.without_names());
         }
+        let meters = self.read_meters(queen_sla::Selection::All).await;
+        let names_max = if shows_names { self.node.config.metrics_names_max } else { 0 };
+        let meters = meters::MetersReport { meters, names_max, has_tenants: self.node.config.tenancy_header };
         let node = &self.node;
         let page = queen_runtime::sliced(usize::MAX, || {
-            prometheus::render(node, &shards, &mesh, &store, &transactions, &parts)
+            prometheus::render(node, &shards, &mesh, &store, &transactions, &parts, meters)
         })
         .await;
         let mut reply = Reply::json(200, page.into_bytes());

@@ -14,7 +14,7 @@ use queen_listener::kafka::KafkaObservation;
 use queen_rembus::router::Load;
 use queen_wire::kafka::Api;
 
-use super::{long_polls, parts::PartsReport, process, queues, transactions::TransactionReport};
+use super::{long_polls, meters::MetersReport, parts::PartsReport, process, queues, transactions::TransactionReport};
 use crate::{
     http::routes::Route,
     shard::{
@@ -89,6 +89,7 @@ pub(super) fn render(
     store: &StoreObservation,
     transactions: &TransactionReport,
     parts: &PartsReport,
+    meters: MetersReport,
 ) -> String {
     let mut page = Page { text: String::with_capacity(16 * 1024) };
     process_families(&mut page, node, shards);
@@ -97,6 +98,7 @@ pub(super) fn render(
     parts.write_families(&mut page);
     queues::delivery_times(&mut page, shards, store);
     queues::backlogs(&mut page, node, &store.backlogs);
+    meters.write_families(&mut page, shards);
     ephemeral_families(&mut page, node, shards);
     rembus_families(&mut page, shards);
     kafka_families(&mut page, shards);

@@ -8,7 +8,7 @@ use super::prometheus::Page;
 use crate::shard::{metrics::Observation, node::Node};
 
 /// The value of a label, escaped.
-struct Label<'a>(&'a str);
+pub(super) struct Label<'a>(pub(super) &'a str);
 
 impl Display for Label<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {

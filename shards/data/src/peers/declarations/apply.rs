@@ -94,6 +94,7 @@ fn engine_options(options: &Options) -> QueueOptions {
         ttl_ms: seconds(options.ttl_seconds),
         lease_ms: seconds(options.lease_seconds),
         retry_limit: set(options.retry_limit).map(|limit| u32::try_from(limit).unwrap_or(u32::MAX)),
+        sla: options.sla,
         window: options
             .window_buffer
             .as_ref()

@@ -6,11 +6,13 @@
 
 pub(crate) mod history;
 pub(crate) mod load;
+pub(crate) mod meters;
 mod queues;
 
 use std::{
     cell::{Cell, RefCell},
     collections::VecDeque,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -22,6 +24,7 @@ use queen_contracts::{
 
 use self::{
     history::{Activity, History, Point},
+    meters::QueueReading,
     queues::EphemeralLeaders,
 };
 
@@ -34,6 +37,8 @@ pub enum LiveAsk {
     Refresh,
     /// From the first shard: send a [`ShardReport`].
     Report,
+    /// From any shard: read the meters of its queues.
+    Meters(queen_sla::Selection),
 }
 
 /// What a shard has done since its last sample.
@@ -80,6 +85,8 @@ pub(crate) struct Snapshot {
     pub(crate) figures_json: Vec<u8>,
     /// The lists that have names of queues.
     pub(crate) lists_json: Vec<u8>,
+    /// The queues with a target, the worst first. `None` until all roles have answered once.
+    pub(crate) slas: Option<Arc<Vec<QueueReading>>>,
 }
 
 /// A shard's state for the live report.
@@ -127,6 +134,7 @@ pub(crate) struct Collector {
     pub(crate) store_figures: Source<queen_contracts::observation::StoreFigures>,
     /// The store role's deliveries that are in the history.
     pub(crate) store_deliveries: Source<Latencies>,
+    pub(crate) slas: Source<Arc<Vec<QueueReading>>>,
 }
 
 /// The last answer of another role. One that hangs is asked only once, and its old answer is shown meanwhile.

@@ -18,6 +18,7 @@ use queen_model::{
     letter::{LetterList, LetterPage, LetterSelection},
     quota::StoredPage,
     read::{ChangedEntry, ChangedPartitions, Depth, PartitionLag, PartitionStats, QueueStats},
+    row::QueueRow,
     summary::{QueueSummary, SummaryPage},
     trace::{Page, TraceFilter, TraceName, TraceRow},
 };
@@ -25,6 +26,7 @@ use queen_model::{
 use super::Size;
 use crate::{
     Control, DurableUsage, Features,
+    meters::{SegmentPlace, SizePage},
     store::Declaration,
     survey::{QueueList, SurveyFindings, SurveyPage},
 };
@@ -101,6 +103,13 @@ crate::queries! {
     SurveyPartitions { page: SurveyPage } -> SurveyFindings as Size::Page;
     /// The number of queues, and the names of the newest.
     CountQueues { limit: u32 } -> QueueList as Size::Small;
+    /// The sizes of the next segments. A partition without any counts as one, so `limit` has to be at least 2.
+    MeasureSegments { from: SegmentPlace, limit: u32 } -> SizePage as Size::Page;
+    /// The queues of all tenants that have the option `sla`, after one's time of creation and id.
+    ListSlaQueues { after: (i64, QueueId), limit: u32 } -> Vec<QueueRow> as Size::Page;
+    /// The store's time, and where groups are in a queue's partitions behind a number. Only messages that a group has never
+    /// been given count as pending.
+    ListUndelivered { queue: Box<QueueRow>, after: u64, limit: u32 } -> (i64, Positions) as Size::Page;
 
     /// All declarations of ephemeral queues.
     LoadDeclarations -> Vec<Declaration> as Size::List;

@@ -50,6 +50,7 @@ impl Engine {
         let record = &mut self.queues[queue];
         self.totals.declared += u64::from(record.declared.is_none());
         record.declared = Some(Box::new(limits));
+        self.set_target(queue, limits.sla);
         if limits.policy == Policy::DropOldest {
             self.trim(queue, None, 0, 0);
         }
@@ -103,6 +104,7 @@ impl Engine {
         let Some(queue) = self.find(tenant, queue) else {
             return Deleted { deleted: false, declared: false };
         };
+        self.remove_meter(queue);
         self.empty(queue);
         let record = &mut self.queues[queue];
         let declared = record.declared.take().is_some();

@@ -110,6 +110,7 @@ impl Engine {
     /// Drops a counted message for every group that has not consumed it, leased or not. If another counted message may
     /// be in front of it, the caller has to remove dead slots at once.
     pub(super) fn drop_message(&mut self, queue: u32, place: u32, at: usize, cause: Cause) {
+        self.meter_drop(queue, place, at);
         let record = &mut self.queues[queue];
         let contents = record.contents.as_mut().expect("the queue has contents");
         let partition = contents.partition_mut(place);

@@ -15,6 +15,7 @@ mod groups;
 mod idle;
 mod inboxes;
 mod messages;
+mod meters;
 mod pop;
 mod push;
 mod put_in;
@@ -36,6 +37,8 @@ use queen_ids::TenantId;
 use self::backlog_scan::FilledQueues;
 pub use self::backlog_scan::{BacklogScan, CountedQueue, Waiting};
 use self::inboxes::Inboxes;
+pub use self::meters::MeterScan;
+use self::meters::MeteredQueues;
 pub use self::put_in::{PutInError, PutInLimits};
 pub use self::take_out::{DetachedPartition, PartitionRow, ScanPosition, UnparkedPop};
 use crate::Millis;
@@ -108,6 +111,7 @@ pub struct Engine {
     /// Idle queues, longest idle first.
     idle: List,
     filled: FilledQueues,
+    metered: MeteredQueues,
     now_ms: Millis,
     /// The same, as precisely as the caller has said.
     now_us: u64,
@@ -156,6 +160,7 @@ impl Engine {
             wait_timers: Wheel::new(),
             idle: List::EMPTY,
             filled: FilledQueues::new(),
+            metered: MeteredQueues::default(),
             now_ms: 0,
             now_us: 0,
             sequences: Sequences::new(),
@@ -249,6 +254,7 @@ impl Engine {
     /// Removes a queue without contents and parked pops.
     fn remove_queue(&mut self, queue: u32) {
         self.unlink_idle(queue);
+        self.remove_meter(queue);
         let record = &self.queues[queue];
         debug_assert!(record.contents.is_none() && record.parked == 0, "the queue is in use");
         let hash = hash_of(&self.hasher, &self.tenants, record);

@@ -132,6 +132,7 @@ impl Engine {
             return None;
         }
         self.totals.popped += self.entries.len() as u64;
+        self.meter_delivery(queue);
         Some(Claim(claim))
     }
 

@@ -100,6 +100,7 @@ impl Engine {
         }
         self.count_drop(queue, Cause::Bounds, plan.skipped);
         self.totals.pushed += plan.messages;
+        self.meter_push(queue, plan.messages, plan.bytes, plan.skipped);
         if kept > 0 {
             // The trim may have removed other partitions, but not this one, so `place` is still valid.
             let place = place.unwrap_or_else(|| self.create_partition(queue, partition));

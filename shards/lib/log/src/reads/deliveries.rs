@@ -2,9 +2,9 @@
 //!
 //! A message that was pushed here has waited since its request came, and any other one since its timestamp.
 
-use std::ops::Range;
+use std::{mem, ops::Range};
 
-use queen_model::{kafka::request::ConsumerState, segment::Format};
+use queen_model::{kafka::request::ConsumerState, options::SLA, request::Slice, segment::Format};
 
 use crate::{
     Log,
@@ -18,19 +18,43 @@ impl<T: Copy> Log<T> {
         &mut self,
         partition: PartitionSlot,
         stamp_us: i64,
-        Range { start: mut from, end: to }: Range<u64>,
+        Range { start: from, end: to }: Range<u64>,
         first_counted: impl Fn(u64) -> u64,
     ) {
         let (mono_us, age_us) = (self.mono_us, u64::try_from(self.now_us() - stamp_us).unwrap_or(0));
         let arrivals = self.cache[partition].stored_segment(from).map_or(&[][..], |cached| &cached.arrivals);
         let arrivals = &arrivals[arrivals.partition_point(|arrival| arrival.end <= from)..];
         let waits = arrivals.iter().map(|&Arrival { end, at_us }| (end.min(to), mono_us.saturating_sub(at_us)));
-        for (end, waited_us) in waits.chain([(to, age_us)]) {
-            if from >= to {
-                break;
+        let counted = waits.chain([(to, age_us)]).scan(from, |from, (end, waited_us)| {
+            let start = mem::replace(from, end);
+            (start < to).then(|| (waited_us, end.saturating_sub(start.max(first_counted(waited_us)))))
+        });
+        counted.clone().for_each(|(waited_us, messages)| self.reports.add_deliveries(waited_us, messages));
+        self.reports.meters().delivered(&self.cache.queue_of(partition).row, counted, mono_us);
+    }
+
+    fn has_target(&self, partition: PartitionSlot) -> bool {
+        self.cache.queue_of(partition).row.options.topic.configs.contains_key(SLA)
+    }
+
+    /// In a queue with a target, whoever reads popped messages by offset is not their first reader.
+    pub(crate) fn note_popped(&mut self, partition: PartitionSlot, slices: &[Slice]) {
+        if let Some(last) = slices.last()
+            && self.has_target(partition)
+        {
+            self.cache[partition].fetched_until = self.cache[partition].fetched_until.max(last.to);
+        }
+    }
+
+    /// Measures a read by offset, as that of a facade or for Rembus, in a queue with a target. Nothing tells one such reader
+    /// from another, so a message counts for its first.
+    pub(crate) fn measure_read(&mut self, partition: PartitionSlot, slices: &[Slice]) {
+        if self.has_target(partition) {
+            let fetched_until = self.cache[partition].fetched_until;
+            for Slice { segment, from, to } in slices.iter().filter(|slice| slice.to > fetched_until) {
+                self.measure_delivery(partition, segment.stamp_at(*from), *from..*to, |_| fetched_until);
+                self.cache[partition].fetched_until = *to;
             }
-            self.reports.add_deliveries(waited_us, end.saturating_sub(from.max(first_counted(waited_us))));
-            from = end;
         }
     }
 

@@ -55,6 +55,7 @@ impl<T: Copy> Log<T> {
                 if let Some(first) = slices.first()
                     && let Some(key) = partition.and_then(|id| self.cache.partition_by_id(id))
                 {
+                    self.measure_read(key, slices);
                     self.cache.pass(key, &(first.from..*next));
                 }
             }

@@ -72,6 +72,8 @@ impl<T: Copy> Log<T> {
         self.reports.add_changed(self.cache.queue_of(key).row.id);
         self.counters.appends += 1;
         self.counters.messages_in += append.messages();
+        let size = queen_sla::Size { bytes: append.bytes.len() as u64, messages: append.messages() };
+        self.reports.meters().pushed(&self.cache.queue_of(key).row, size, self.mono_us);
         if self.cache.queue_of(key).row.options.dedup_window_s > 0 {
             self.cache.index_appended(key, append.base, stamp_us, &append.hashes);
         }
@@ -342,6 +344,7 @@ impl<T: Copy> Log<T> {
                 self.measure_delivery(partition, stamp_us, run.redelivered_below.max(*from)..*to, |_| 0);
             }
         }
+        self.note_popped(partition, &run.slices);
         run
     }
 }

@@ -41,6 +41,7 @@ const DURABLE_OPTIONS: &[&str] = &[
     "retentionSinkHoldMaxSeconds",
     "retryDelay",
     "retryLimit",
+    "sla",
     "task",
     "ttl",
     "windowBuffer",
@@ -53,6 +54,7 @@ const EPHEMERAL_OPTIONS: &[&str] = &[
     "maxLength",
     "policy",
     "retryLimit",
+    "sla",
     "ttlSeconds",
     "windowBuffer.count",
     "windowBuffer.ms",
@@ -150,7 +152,8 @@ impl Set {
     fn warn_of_surprises(&self, options: &Value) {
         for (name, wanted) in self.options.iter().filter(|(_, wanted)| !wanted.is_null()) {
             let got = name.split_once('.').map_or_else(|| &options[name], |(outer, inner)| &options[outer][inner]);
-            if !got.is_null() && plain(got) != plain(wanted) {
+            // The broker writes a target in its own way.
+            if name != "sla" && !got.is_null() && plain(got) != plain(wanted) {
                 let rule = if name.starts_with("windowBuffer.") {
                     "it needs both ms and count"
                 } else {

@@ -55,6 +55,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_3_24.sql")),
     Migration::Additive(include_str!("schema_3_25.sql")),
     Migration::Additive(include_str!("schema_3_26.sql")),
+    Migration::Additive(include_str!("schema_3_27.sql")),
 ];
 
 /// The version that this broker writes.

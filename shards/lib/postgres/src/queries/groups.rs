@@ -51,7 +51,8 @@ const POSITIONS: Sql = Sql {
                 ORDER BY p.number LIMIT $4) p
             ORDER BY q.name, p.number LIMIT $4
         ), placed AS (
-            SELECT p.*, c.group_name, c.next AS at, c.consumed, c.lease_id, c.lease_until_us, true AS has_cursor
+            SELECT p.*, c.group_name, c.next AS at, c.consumed, c.lease_id, c.lease_until_us, true AS has_cursor,
+                c.run_end
             FROM page p CROSS JOIN LATERAL ",
  cursors_of!("p.id"),
  " c
@@ -59,7 +60,7 @@ const POSITIONS: Sql = Sql {
             SELECT p.*, g.group_name, CASE WHEN g.from_us <= 0 THEN 0 ELSE coalesce(",
         offset_at_time!("p.id", "g.from_us"),
         ", 0) END,
-                0, NULL, NULL, false
+                0, NULL, NULL, false, 0
             FROM page p CROSS JOIN LATERAL ",
  groups_of!("p.queue_id"),
  " g WHERE ",
@@ -68,18 +69,18 @@ const POSITIONS: Sql = Sql {
  is_hidden_from_group!("p.name"),
  "
             UNION ALL
-            SELECT p.*, $6, 0, 0, NULL, NULL, false FROM page p WHERE ",
+            SELECT p.*, $6, 0, 0, NULL, NULL, false, 0 FROM page p WHERE ",
  has_no_cursor!("p.id", "$6"),
  "
             UNION ALL
-            SELECT p.*, NULL, 0, 0, NULL, NULL, false FROM page p
+            SELECT p.*, NULL, 0, 0, NULL, NULL, false, 0 FROM page p
         )
         SELECT p.queue, p.number, p.name, p.id, p.group_name, p.has_cursor, p.pending,
             CASE WHEN p.group_name IS NOT NULL AND p.pending > 0 THEN (
                 SELECT s.stamp_us FROM queen.segment s WHERE s.partition_id = p.id AND s.base <= p.start
                 ORDER BY s.base DESC LIMIT 1) END,
             p.consumed, p.lease_id, coalesce(p.lease_until_us > (extract(epoch FROM now()) * 1000000)::int8, false),
-            (extract(epoch FROM now()) * 1000000)::int8, ",
+            (extract(epoch FROM now()) * 1000000)::int8, CASE WHEN p.run_end > p.start THEN p.run_end END, ",
         group_columns!(),
         " FROM (
             SELECT p.*, greatest(p.log_start, p.at) AS start,
@@ -313,7 +314,7 @@ fn position(row: &Row, place: Place) -> Result<GroupPosition, QueryError> {
         partition: text(row, 2)?,
         id: id(row, 3)?,
         group: text(row, 4)?,
-        row: registration(row, 12)?,
+        row: registration(row, 13)?,
         has_cursor: get(row, 5)?,
         pending: count(row, 6)?,
         oldest_us,
@@ -321,6 +322,7 @@ fn position(row: &Row, place: Place) -> Result<GroupPosition, QueryError> {
         consumed: count(row, 8)?,
         lease: get::<Option<Id>>(row, 9)?.map(|id| id.0),
         is_leased: get(row, 10)?,
+        run_end: get::<Option<i64>>(row, 12)?.map(i64::cast_unsigned),
     })
 }
 

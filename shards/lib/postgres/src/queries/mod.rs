@@ -20,6 +20,7 @@ mod letters;
 pub(crate) mod load;
 pub(crate) mod lookup;
 mod messages;
+mod meters;
 mod queue_mode;
 mod read;
 pub(crate) mod reclaim;

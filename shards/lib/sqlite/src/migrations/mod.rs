@@ -84,6 +84,8 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_25.sql")),
     // 5.26: tenants' limits for each broker, and their timers.
     Migration::Additive(include_str!("schema_5_26.sql")),
+    // 5.27: queues with an SLA.
+    Migration::Additive(include_str!("schema_5_27.sql")),
 ];
 
 /// The version that this broker writes.

@@ -23,6 +23,7 @@ mod keys;
 mod letters;
 pub(crate) mod load;
 mod messages;
+mod meters;
 mod queue_mode;
 mod read;
 pub(crate) mod reclaim;

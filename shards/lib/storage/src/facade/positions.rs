@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, ops::ControlFlow, sync::Arc};
 use hashbrown::{HashMap, HashSet};
 use queen_contracts::{
     observation::Backlog,
+    queries::reads::ListUndelivered,
     survey::{GroupFindings, SurveyFindings, SurveyPage},
 };
 use queen_ids::TenantId;
@@ -24,7 +25,7 @@ use queen_model::{
 use super::{CursorPositions, Partition, keys, keys::OffsetKey, offsets};
 use crate::facade::{
     CursorMoves, CursorPage, FacadeQueries, LagsFrom, PartitionRank, PartitionsAfter, QueueById, QueueByName,
-    SampleKeys,
+    ReadClock, SampleKeys,
 };
 
 /// The most messages that a cursor counts as consumed.
@@ -192,6 +193,7 @@ async fn lay_over<D: FacadeQueries>(
                 consumed: keyed.offset()?.min(CONSUMED_MAX),
                 lease: None,
                 is_leased: false,
+                run_end: None,
             })
         }));
         groups.push(group);
@@ -217,6 +219,29 @@ pub async fn read<D: FacadeQueries>(db: &D, page: &PositionsPage) -> Result<Posi
         positions.rows.sort_by(|one, other| (&one.place, &one.group).cmp(&(&other.place, &other.group)));
     }
     Ok(positions)
+}
+
+/// Reads a page of a queue's positions, behind what was delivered.
+pub async fn undelivered<D: FacadeQueries>(db: &D, list: &ListUndelivered) -> Result<(i64, Positions), D::Error> {
+    let &ListUndelivered { ref queue, after, limit } = list;
+    let now_us = db.run(&ReadClock).await?;
+    // A page of positions would go on into the next queues.
+    let partitions = db.run(&PartitionsAfter { queue: queue.id, after, limit }).await?.len() as u32;
+    let after = Place { queue: Arc::clone(&queue.name), partition: after };
+    let mut found = read(db, &PositionsPage { tenant: queue.tenant, group: None, after, limit: partitions }).await?;
+    found.rows.retain(|row| row.place.queue == queue.name);
+    found.end.take_if(|end| partitions < limit || end.queue != queue.name);
+    let mut in_runs: Vec<_> = found.rows.iter_mut().filter(|row| row.run_end.is_some()).collect();
+    in_runs.sort_by(|one, other| one.group.cmp(&other.group));
+    for of_group in in_runs.chunk_by_mut(|one, next| one.group == next.group) {
+        let offsets: Vec<_> = of_group.iter().filter_map(|row| Some((row.id, row.run_end?))).collect();
+        let lags = db.run(&LagsFrom { offsets: &offsets }).await?;
+        for row in of_group {
+            (row.pending, row.oldest_us, row.age_us) =
+                lags.get(&row.id).map_or((0, None, None), |lag| (lag.pending, lag.oldest_us, lag.age_us));
+        }
+    }
+    Ok((now_us, found))
 }
 
 /// Corrects the backlog of a group in a queue, if it has keys there. Its list ends with the row that brings it to

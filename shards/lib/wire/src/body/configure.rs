@@ -3,12 +3,14 @@
 //! Unknown options are refused: with a misspelled bound, a queue would look configured and behave like the default.
 //! Values are kept as they were sent. The engine decides what 0 means, and applies the node's own limits.
 
+use queen_sla::Target;
+
 use super::fields::{self, Member, Minimum, required};
 use super::{BodyError, Context};
 use crate::json::{JsonError, RawString, Scanner};
 
 /// The known options, for the error about an unknown one.
-const OPTIONS: &str = "maxBytes, maxLength, policy, ttlSeconds, leaseSeconds, retryLimit, windowBuffer";
+const OPTIONS: &str = "maxBytes, maxLength, policy, ttlSeconds, leaseSeconds, retryLimit, windowBuffer, sla";
 
 /// The known members of `windowBuffer`, for the same error.
 const WINDOW_BUFFER_OPTIONS: &str = "ms, count";
@@ -48,6 +50,8 @@ pub struct Options {
     pub retry_limit: Option<u64>,
     /// `windowBuffer`: how long a waiting pop gathers messages.
     pub window_buffer: Option<WindowBuffer>,
+    /// `sla`: the target for deliveries.
+    pub sla: Option<Target>,
 }
 
 /// What happens to a push at a bound of its queue.
@@ -125,7 +129,7 @@ fn read_options(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Member<Opti
     // One variable per option: if an option is given twice, the last one counts.
     let (mut max_bytes, mut max_length, mut policy) = (Ok(None), Ok(None), Ok(None));
     let (mut ttl_seconds, mut lease_seconds) = (Ok(None), Ok(None));
-    let (mut retry_limit, mut window_buffer) = (Ok(None), Ok(None));
+    let (mut retry_limit, mut window_buffer, mut sla) = (Ok(None), Ok(None), Ok(None));
     let mut unknown = Ok(());
     scanner.members(|scanner, key| {
         let mut read = |field| fields::integer(scanner, field, depth_max, Minimum::Zero);
@@ -141,6 +145,8 @@ fn read_options(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Member<Opti
             retry_limit = read("options.retryLimit")?;
         } else if key.is("policy") {
             policy = read_policy(scanner, depth_max)?;
+        } else if key.is("sla") {
+            sla = fields::sla(scanner, "options.sla", depth_max)?;
         } else if key.is("windowBuffer") {
             window_buffer = read_window_buffer(scanner, depth_max)?;
         } else {
@@ -159,6 +165,7 @@ fn read_options(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Member<Opti
             lease_seconds: lease_seconds?,
             retry_limit: retry_limit?,
             window_buffer: window_buffer?,
+            sla: sla?,
         }))
     })())
 }
@@ -214,7 +221,7 @@ mod tests {
 
     #[test]
     fn every_option_is_read_and_the_text_kept_as_sent() {
-        let text = r#"{ "maxBytes":1, "maxLength" : 2,"policy":"dropOldest","ttlSeconds":3,
+        let text = r#"{ "maxBytes":1, "maxLength" : 2,"policy":"dropOldest","ttlSeconds":3,"sla":"99% within 1s",
             "leaseSeconds":4,"retryLimit":18446744073709551615,"windowBuffer":{"count":6,"ms":5} }"#;
         let options = Options {
             max_bytes: Some(1),
@@ -224,6 +231,7 @@ mod tests {
             lease_seconds: Some(4),
             retry_limit: Some(u64::MAX),
             window_buffer: Some(WindowBuffer { ms: 5, count: 6 }),
+            sla: queen_sla::Target::parse("99% within 1s"),
         };
         let body = format!(r#"{{"options" : {text} ,"queue":"q"}}"#);
         assert_eq!(
@@ -256,7 +264,7 @@ mod tests {
         assert_eq!(
             message(r#"{"maxlength":1}"#),
             "unknown option `maxlength`: the options are maxBytes, maxLength, policy, ttlSeconds, \
-             leaseSeconds, retryLimit, windowBuffer"
+             leaseSeconds, retryLimit, windowBuffer, sla"
         );
         assert_eq!(
             message(r#"{"windowBuffer":{"ms":1,"size":2}}"#),

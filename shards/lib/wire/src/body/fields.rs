@@ -7,6 +7,8 @@
 
 use std::borrow::Cow;
 
+use queen_sla::Target;
+
 use super::{BodyError, Context, ITEMS_MAX};
 use crate::json::{JsonError, RawString, Scanner};
 use crate::name::{self, NameError};
@@ -213,6 +215,13 @@ pub(crate) fn null_or<T>(
 ) -> Result<Member<T>, JsonError> {
     let span = scanner.value(depth_max)?;
     Ok(if scanner.text(span) == "null" { Ok(None) } else { Err(otherwise()) })
+}
+
+/// Reads the queue option `sla`.
+pub(crate) fn sla(scanner: &mut Scanner<'_>, field: &'static str, depth_max: u32) -> Result<Member<Target>, JsonError> {
+    let wrong = || BodyError::Wrong { field: field.into(), expected: Target::EXPECTED };
+    let text = string(scanner, || field.into(), depth_max)?.map_err(|_| wrong());
+    Ok(text.and_then(|text| text.map(|text| Target::parse(&text.decode_lossy()).ok_or_else(wrong)).transpose()))
 }
 
 #[cfg(test)]

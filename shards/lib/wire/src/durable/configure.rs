@@ -5,6 +5,8 @@
 
 use std::borrow::Cow;
 
+use queen_sla::Target;
+
 use super::{Choice, SECONDS_MAX, free_text, queue};
 use crate::{
     body::{
@@ -36,6 +38,8 @@ pub struct Configure<'a> {
     pub plain_payloads: Option<Given<bool>>,
     /// Whether `kafkaPartitioner` is `hash` rather than `none`.
     pub hashes_names: Option<Given<bool>>,
+    /// `sla`
+    pub sla: Option<Given<Target>>,
     /// `kafkaConfigs`. Their names and values are not checked yet.
     pub kafka_configs: KafkaConfigs<'a>,
     /// What has to hold, or nothing is changed.
@@ -239,6 +243,7 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<Configure<'
                 plain_payloads: options.plain_payloads.transpose()?,
                 hashes_names: options.hashes_names.transpose()?,
                 kafka_configs: options.kafka_configs.transpose()?.unwrap_or_default(),
+                sla: options.sla.transpose()?,
                 conditions,
                 numbers: given_options(options.numbers, &NUMBERS.map(|(_, number, _)| number))?,
                 switches: given_options(options.switches, &SWITCHES.map(|(_, switch)| switch))?,
@@ -268,6 +273,7 @@ struct Options<'a> {
     ranked: Option<Read<bool>>,
     plain_payloads: Option<Read<bool>>,
     hashes_names: Option<Read<bool>>,
+    sla: Option<Read<Target>>,
     kafka_configs: Option<Result<KafkaConfigs<'a>, BodyError>>,
 }
 
@@ -294,6 +300,8 @@ impl<'a> Options<'a> {
             self.hashes_names = Some(given(KAFKA_PARTITIONER.read(scanner, depth_max)?));
         } else if key.is(KAFKA_PAYLOAD.field) {
             self.plain_payloads = Some(given(KAFKA_PAYLOAD.read(scanner, depth_max)?));
+        } else if key.is("sla") {
+            self.sla = Some(given(fields::sla(scanner, "sla", depth_max)?));
         } else if key.is("kafkaConfigs") {
             self.kafka_configs = kafka_configs(scanner, depth_max)?.transpose();
         } else if key.is("namespace") {

@@ -1,5 +1,7 @@
 //! One node's share of ephemeral queues. Listings and depths combine the shares of all nodes.
 
+use queen_sla::Target;
+
 use super::codec::{FieldError, Reader, Writer};
 use crate::name::NAME_BYTES_MAX;
 
@@ -49,6 +51,8 @@ pub struct QueueLimits {
     pub window_ms: u64,
     /// The number of messages that ends the gathering early; 0 turns this off.
     pub window_count: u32,
+    /// The target for deliveries. It is not sent: the node that asks has the declaration too.
+    pub sla: Option<Target>,
 }
 
 /// A node's share of one queue, as its depth shows it.
@@ -93,6 +97,7 @@ impl QueueShare {
                 retry_limit: reader.u32()?,
                 window_ms: reader.u64()?,
                 window_count: reader.u32()?,
+                sla: None,
             },
         })
     }

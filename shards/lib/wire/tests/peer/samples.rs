@@ -124,6 +124,7 @@ fn queue_share(ttl_ms: Option<u64>) -> QueueShare {
         ttl_ms,
         lease_ms: 30_000,
         retry_limit: 5,
+        sla: None,
         window_ms: 20,
         window_count: 3,
     };

@@ -8,8 +8,8 @@ use queen_contracts::{
         reads::{
             CountLetters, FindSegmentAt, FindTraces, GetCommitted, GetDepth, GetLetters, GetMessage, GetQueue,
             HasSnapshot, ListChanged, ListGroups, ListIdle, ListLags, ListLetters, ListMessages, ListPartitionBytes,
-            ListPositions, ListQueues, ListSummaries, ListTopics, ListTraceNames, ListUnattended, ListUsage,
-            MeasureStored, SelectLetters, SurveyPartitions,
+            ListPositions, ListQueues, ListSlaQueues, ListSummaries, ListTopics, ListTraceNames, ListUnattended,
+            ListUsage, MeasureSegments, MeasureStored, SelectLetters, SurveyPartitions,
         },
         writes::{AddUsage, TakeGroup},
     },
@@ -293,6 +293,8 @@ impl Subject<'_> {
         self.meter
             .query(self.width, SurveyPartitions { page: SurveyPage { only: Some(vec![self.queue()]), ..page } })
             .await;
+        self.meter.query(10, MeasureSegments { from: (self.queue(), 0, 0), limit: 10 }).await;
+        self.meter.query(1, ListSlaQueues { after: Default::default(), limit: 10 }).await;
         self.meter.query(1, AddUsage { used: vec![(TENANT, DurableUsage::default())] }).await;
         self.meter.query(10, ListUsage { after: Some(TenantId([0xf0; 16])), limit: 10 }).await;
         let configure = Admin::Configure { id: id(), must_exist: false, tenant, name: queue(), patch: Box::default() };

@@ -15,6 +15,7 @@ use queen_contracts::{
 use queen_fabric::ShardId;
 use queen_listener::kafka::unix_ms;
 use queen_runtime as rt;
+use queen_sla::Selection;
 
 use super::render;
 use crate::{
@@ -58,6 +59,7 @@ impl Edge {
             (0..shards as ShardId).map(|shard| spawn(Rc::clone(self).collect_shard(shard))).collect();
         reports.push(spawn(Rc::clone(self).collect_store()));
         reports.push(spawn(Rc::clone(self).collect_store_figures()));
+        reports.push(spawn(Rc::clone(self).collect_slas()));
         reports.push(spawn(Rc::clone(self).record_store_deliveries(self.node.boot.elapsed().as_secs() + 1)));
         let _in_time = rt::timeout(REPORTS_TIMEOUT, join_all(reports)).await;
         self.node.live_snapshot.store(Some(Arc::new(self.snapshot(taken))));
@@ -91,6 +93,13 @@ impl Edge {
         }
     }
 
+    async fn collect_slas(self: Rc<Self>) {
+        if self.live.collector.borrow_mut().slas.begin_asking() {
+            let meters = self.read_meters(Selection::WithTarget).await;
+            self.live.collector.borrow_mut().slas.answered(Arc::new(meters.readings));
+        }
+    }
+
     fn snapshot(&self, taken: Instant) -> Snapshot {
         let (mut collector, uptime) = (self.live.collector.borrow_mut(), self.node.boot.elapsed());
         collector.history.advance(uptime);
@@ -110,6 +119,7 @@ impl Edge {
         Snapshot {
             figures_json,
             lists_json: render::lists(&ranking, self.node.config.tenancy_header),
+            slas: collector.slas.latest.clone(),
             taken,
             boot_ms,
             is_store_shared: store.map(|store| store.is_shared),

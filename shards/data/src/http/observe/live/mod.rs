@@ -5,6 +5,7 @@
 mod activity;
 mod collect;
 mod render;
+mod slas;
 
 use std::{rc::Rc, sync::Arc, time::Duration};
 
@@ -40,12 +41,13 @@ impl Edge {
         let since_ms = since_ms.map_err(|_| {
             ApiError::new(Code::BadRequest, "sinceMs must be a whole number of milliseconds since 1970")
         })?;
+        let sla_queue = call.parameter("slaQueue")?.map(String::from);
         let (edge, shows_names) = (Rc::clone(self), self.shows_names(call));
         Ok(call.respond_with(async move {
             let snapshot = edge.fresh_snapshot().await;
             let snapshot =
                 snapshot.ok_or_else(|| ApiError::overloaded("The first shard is too busy to make a report"))?;
-            Ok(render::answer(&edge, &snapshot, since_ms, shows_names))
+            Ok(render::answer(&edge, &snapshot, since_ms, shows_names, sla_queue.as_deref()))
         }))
     }
 
@@ -62,6 +64,7 @@ impl Edge {
                     edge.fresh_snapshot().await;
                     Answer::Taken
                 }
+                LiveAsk::Meters(selection) => Answer::Meters(edge.read_meters_here(selection).await),
                 LiveAsk::Report => Answer::Reported(Box::new(edge.report_here().await)),
             };
             edge.lanes.answer(ticket, answer);

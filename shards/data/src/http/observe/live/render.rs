@@ -31,7 +31,13 @@ use crate::{
 const STEP_MS: u64 = 1000;
 
 /// The answer to one reader. The state of the node is that of this moment, whatever the age of the snapshot.
-pub(super) fn answer(edge: &Edge, snapshot: &Snapshot, since_ms: Option<u64>, shows_names: bool) -> Reply {
+pub(super) fn answer(
+    edge: &Edge,
+    snapshot: &Snapshot,
+    since_ms: Option<u64>,
+    shows_names: bool,
+    sla_queue: Option<&str>,
+) -> Reply {
     let (node, members) = (&*edge.node, edge.mesh.members());
     let store = node.store_health.state();
     Reply::object(200, |body| {
@@ -56,6 +62,9 @@ pub(super) fn answer(edge: &Edge, snapshot: &Snapshot, since_ms: Option<u64>, sh
         append_cores(body, node, &snapshot.shards);
         append_members(body, members.as_deref(), &node.broken_links);
         member(body, "history").object(|body| append_history(body, snapshot, since_ms));
+        let slas = snapshot.slas.as_deref().filter(|_| shows_names);
+        member(body, "slas")
+            .or_null(slas, |value, slas| super::slas::append(value, slas, sla_queue, node.config.tenancy_header));
         body.reserve(snapshot.figures_json.len() + snapshot.lists_json.len() + 1);
         body.extend_from_slice(&snapshot.figures_json);
         body.extend_from_slice(if shows_names { &snapshot.lists_json } else { br#","queues":[],"groups":[]"# });
@@ -172,10 +181,7 @@ pub(super) fn lists(ranking: &Ranking, has_tenants: bool) -> Vec<u8> {
     let (mut body, now) = (Vec::new(), Instant::now());
     let append_common = |body: &mut Vec<u8>, queue: &QueueLag| {
         member(body, "tenant").or_null(has_tenants.then(|| queue.tenant.to_string()), Value::plain);
-        member(body, "kind").plain(match queue.kind {
-            QueueKind::Durable => "durable",
-            QueueKind::Ephemeral => "ephemeral",
-        });
+        member(body, "kind").plain(queue.kind.word());
         let age_ms = queue.oldest.map(|oldest| now.saturating_duration_since(oldest).as_millis() as u64);
         member(body, "oldestAgeMs").or_null(age_ms, Value::number);
     };

@@ -1,6 +1,7 @@
 //! One test for each rule, named as a statement.
 
 mod handover;
+mod meters;
 mod tenants;
 
 use queen_ids::TenantId;

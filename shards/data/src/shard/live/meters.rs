@@ -1,0 +1,88 @@
+//! Collects the readings of all queues' meters from the shards and the store role, within the budget of each.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Instant,
+};
+
+use queen_contracts::{
+    meters::QueueSizes,
+    ranking::QueueKind,
+    store::{StoreAnswer, StoreAsk},
+};
+use queen_coop as coop;
+use queen_ephemeral::MeterScan;
+use queen_fabric::ShardId;
+use queen_runtime as rt;
+use queen_sla::{Reading, Selection};
+
+use super::LiveAsk;
+use crate::shard::{
+    Shard,
+    protocol::{Answer, Ask, payload_of},
+};
+
+/// A reading, and the kind of its queue.
+pub(crate) type QueueReading = (QueueKind, Box<Reading>);
+
+/// What is measured of a node's queues.
+pub(crate) struct NodeMeters {
+    /// First the queues with a target, from the worst, and then the others, from the busiest.
+    pub(crate) readings: Vec<QueueReading>,
+    pub(crate) durable_sizes: Arc<QueueSizes>,
+}
+
+impl Shard {
+    /// Reads the meters of this shard's queues.
+    pub(crate) async fn read_meters_here(&self, selection: Selection) -> Vec<Reading> {
+        let (mut scan, mut readings) = (MeterScan::default(), Vec::new());
+        self.engine.borrow_mut().set_time_us(self.clock.engine_micros(Instant::now()));
+        while !self.engine.borrow().read_meters(selection, &mut scan, &mut readings) {
+            rt::yield_if_spent().await;
+        }
+        readings
+    }
+
+    /// Reads those of the whole node. That takes no credit of the lanes, so a shard runs one call at a time for each selection.
+    pub(crate) async fn read_meters(&self, selection: Selection) -> NodeMeters {
+        let (mut pages, mut from) = (Vec::new(), None);
+        for shard in 0..self.lanes.shards() as ShardId {
+            let readings = if shard == self.id() {
+                self.read_meters_here(selection).await
+            } else {
+                let asked = self.lanes.ask_parked(shard, Ask::Live(Box::new(LiveAsk::Meters(selection))));
+                payload_of!(Answer::Meters, asked.await.answer)
+            };
+            pages.push((QueueKind::Ephemeral, readings));
+        }
+        let durable_sizes = loop {
+            let asked = self.store.ask_for_report(StoreAsk::Meters(selection, from));
+            let page = *payload_of!(StoreAnswer::Meters, asked.await.answer);
+            pages.push((QueueKind::Durable, page.readings));
+            let Some(next) = page.next else { break page.sizes };
+            from = Some(Box::new(next));
+        };
+        let count: usize = pages.iter().map(|(_, readings)| readings.len()).sum();
+        NodeMeters { readings: rt::sliced(3 * count, || ranked(pages)).await, durable_sizes }
+    }
+}
+
+fn ranked(pages: Vec<(QueueKind, Vec<Reading>)>) -> Vec<QueueReading> {
+    let (mut names, mut ranks) = (BTreeSet::new(), BTreeMap::new());
+    for (kind, readings) in pages {
+        for reading in readings {
+            coop::spend(2);
+            let name = (Arc::clone(&reading.queue), kind, reading.tenant);
+            // Numbers that are not negative have the order of their bits.
+            let urgency = reading.sla.map(|sla| (sla.state(), sla.burn_rate(sla.last_5m).to_bits()));
+            // A queue that is deleted and made again during a scan may be read twice.
+            if names.insert(name.clone()) {
+                ranks.insert((Reverse((urgency, reading.traffic.pushed.messages)), name), (kind, Box::new(reading)));
+            }
+        }
+    }
+    coop::drop_all(names);
+    ranks.into_values().inspect(|_| coop::spend(1)).collect()
+}

@@ -1,0 +1,188 @@
+//! The [`Meter`]s of durable queues. A queue with a target always has one, and others get theirs while there is room.
+//!
+//! They go by name, as the metrics do, and outlast the cached rows of their queues.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use queen_ids::TenantId;
+use queen_model::{options::TopicOptions, row::QueueRow};
+use queen_sla::{Meter, Reading, Selection, Size, Target};
+
+/// While there is no room, a queue without a target loses its meter after this time without use.
+const IDLE_US: u64 = 900_000_000;
+
+/// The meters that one read looks at.
+const PAGE_METERS: usize = 128;
+
+/// A queue's tenant and name.
+pub type QueueName = (TenantId, Arc<str>);
+
+/// The meters of all queues.
+#[derive(Debug, Default)]
+pub struct QueueMeters {
+    entries: BTreeMap<QueueName, Box<Entry>>,
+    limit: usize,
+    has_new_target: bool,
+}
+
+#[derive(Debug, Default)]
+struct Entry {
+    meter: Meter,
+    /// The cached options that the target was last taken from, and when. That saves parsing it for each message.
+    options: Arc<TopicOptions>,
+    options_us: u64,
+    used_us: u64,
+    /// The messages that were stored since the last delivery, and when the first was.
+    unread: Option<(u64, u64)>,
+}
+
+impl QueueMeters {
+    /// Sets the number of meters beyond which only queues with a target get one. At first it is 0.
+    pub fn set_limit(&mut self, meters: usize) {
+        self.limit = meters;
+    }
+
+    /// Changes a queue's entry, if it has one or may get one.
+    fn update(&mut self, row: &QueueRow, mono_us: u64, change: impl FnOnce(&mut Entry)) {
+        let (name, has_room) = ((row.tenant, Arc::clone(&row.name)), self.entries.len() < self.limit);
+        let entry = match self.entries.get_mut(&name) {
+            Some(entry) => entry,
+            None if has_room || row.options.sla().is_some() => self.entries.entry(name).or_default(),
+            None => return,
+        };
+        if !Arc::ptr_eq(&entry.options, &row.options.topic) {
+            (entry.options, entry.options_us) = (Arc::clone(&row.options.topic), mono_us);
+            entry.meter.set_target(row.options.sla());
+            self.has_new_target |= entry.meter.target().is_some();
+        }
+        entry.used_us = mono_us;
+        change(entry);
+    }
+
+    pub(crate) fn configured(&mut self, row: &QueueRow, mono_us: u64) {
+        self.update(row, mono_us, |_| {});
+    }
+
+    pub(crate) fn deleted(&mut self, name: &QueueName) {
+        self.entries.remove(name);
+    }
+
+    pub(crate) fn pushed(&mut self, row: &QueueRow, size: Size, mono_us: u64) {
+        self.update(row, mono_us, |entry| {
+            entry.meter.pushed(size);
+            entry.unread.get_or_insert((0, mono_us)).0 += size.messages;
+        });
+    }
+
+    /// Counts first deliveries: how long some messages have waited, and their number. Goes through them only if the queue
+    /// has a meter.
+    pub(crate) fn delivered(&mut self, row: &QueueRow, waits: impl Iterator<Item = (u64, u64)>, mono_us: u64) {
+        self.update(row, mono_us, |entry| {
+            entry.unread = None;
+            for (waited_us, messages) in waits {
+                entry.meter.delivered(messages, waited_us.saturating_sub(row.options.delay_us()), mono_us);
+            }
+        });
+    }
+
+    /// Whether a queue may have got a target since the last call.
+    pub fn take_has_new_target(&mut self) -> bool {
+        std::mem::take(&mut self.has_new_target)
+    }
+
+    /// Takes a target that was read from the store after `read_us`, unless the log has seen the queue's options since.
+    pub fn set_stored_target(&mut self, name: &QueueName, target: Option<Target>, read_us: u64) {
+        let entry = match target {
+            Some(_) => Some(self.entries.entry(name.clone()).or_default()),
+            None => self.entries.get_mut(name),
+        };
+        if let Some(entry) = entry.filter(|entry| entry.options_us < read_us) {
+            entry.meter.set_target(target);
+        }
+    }
+
+    /// The queues that have a target.
+    pub fn with_target(&self) -> impl Iterator<Item = &QueueName> {
+        let entries = self.entries.iter().inspect(|_| queen_coop::spend(1));
+        entries.filter_map(|(name, entry)| entry.meter.target().map(|_| name))
+    }
+
+    /// The messages that this broker has stored in a queue since it last delivered any, if the first came before a time.
+    #[must_use]
+    pub fn unread(&self, name: &QueueName, before_us: u64) -> u64 {
+        let unread = self.entries.get(name).and_then(|entry| entry.unread);
+        unread.filter(|&(_, since_us)| since_us < before_us).map_or(0, |(messages, _)| messages)
+    }
+
+    /// Reads a page of meters, and returns where the next begins. `overdue` has what only the store knows.
+    pub fn read(
+        &mut self,
+        selection: Selection,
+        from: Option<QueueName>,
+        overdue: impl Fn(&QueueName) -> Option<u64>,
+        mono_us: u64,
+    ) -> (Vec<Reading>, Option<QueueName>) {
+        let (mut readings, mut idle, is_full) = (Vec::new(), Vec::new(), self.entries.len() >= self.limit);
+        let mut entries = self.entries.range(from.unwrap_or((TenantId([0; 16]), Arc::default()))..);
+        for (name, entry) in entries.by_ref().take(PAGE_METERS) {
+            queen_coop::spend(1);
+            if is_full && entry.meter.target().is_none() && entry.used_us + IDLE_US < mono_us {
+                idle.push(name.clone());
+            } else if entry.meter.is_in(selection) {
+                readings.push(entry.meter.read(name.0, Arc::clone(&name.1), overdue(name), mono_us));
+            }
+        }
+        let next = entries.next().map(|(name, _)| name.clone());
+        idle.iter().for_each(|name| self.deleted(name));
+        (readings, next)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use queen_model::options::{QueueOptions, SLA};
+
+    use super::*;
+
+    fn row(name: &str, sla: Option<&str>) -> QueueRow {
+        let configs = sla.map(|text| (SLA.to_owned(), text.to_owned())).into_iter().collect();
+        let options =
+            QueueOptions { topic: Arc::new(TopicOptions { configs, ..Default::default() }), ..Default::default() };
+        let (id, tenant, namespace, task) = Default::default();
+        QueueRow { id, tenant, name: name.into(), namespace, task, created_us: 0, options }
+    }
+
+    fn names(meters: &mut QueueMeters, mono_us: u64) -> Vec<String> {
+        meters.read(Selection::All, None, |_| None, mono_us).0.iter().map(|of| of.queue.to_string()).collect()
+    }
+
+    #[test]
+    fn a_queue_with_a_target_needs_no_room_and_an_idle_one_makes_room() {
+        let mut meters = QueueMeters { limit: 1, ..Default::default() };
+        for row in [row("a", None), row("b", None), row("c", Some("99% within 1s"))] {
+            meters.configured(&row, 0);
+        }
+        assert_eq!(names(&mut meters, IDLE_US), ["a", "c"]);
+        assert_eq!(names(&mut meters, IDLE_US + 1), ["c"]);
+    }
+
+    #[test]
+    fn the_newer_of_a_cached_and_a_stored_target_holds() {
+        let (mut meters, cached) = (QueueMeters::default(), row("q", Some("99% within 1s")));
+        meters.configured(&cached, 10);
+        for (read_us, targets) in [(9, 1), (11, 0)] {
+            meters.set_stored_target(&(cached.tenant, "q".into()), None, read_us);
+            meters.pushed(&cached, Size::default(), 12);
+            assert_eq!(meters.with_target().count(), targets);
+        }
+    }
+
+    #[test]
+    fn a_delay_that_the_queue_asks_for_is_no_miss() {
+        let (mut meters, mut row) = (QueueMeters::default(), row("q", Some("99% within 1s")));
+        row.options.delayed_s = 5;
+        meters.delivered(&row, [(6_000_000, 3), (6_000_001, 1)].into_iter(), 0);
+        let total = meters.read(Selection::All, None, |_| None, 0).0[0].sla.expect("a target").total;
+        assert_eq!((total.messages, total.missed), (4, 1));
+    }
+}

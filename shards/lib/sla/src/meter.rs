@@ -1,0 +1,120 @@
+//! The counters of one queue. They take some 150 bytes, and 1 KiB more with a target.
+
+use std::{ops::AddAssign, sync::Arc};
+
+use queen_ids::TenantId;
+
+use crate::{Compliance, Target, budget::Budget};
+
+/// Upper bounds of the buckets of a queue's delivery times. They are few, because each is a series for every queue.
+pub const BOUNDS_US: [u64; 11] =
+    [250, 1_000, 2_500, 5_000, 10_000, 25_000, 100_000, 500_000, 2_500_000, 15_000_000, 300_000_000];
+
+/// What has gone through a queue at this broker.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Traffic {
+    /// What was pushed.
+    pub pushed: Size,
+    /// First deliveries to each group, by [`BOUNDS_US`]. The last bucket has those above all bounds.
+    pub deliveries: [u64; BOUNDS_US.len() + 1],
+    /// The sum of their waits.
+    pub waited_us: u64,
+}
+
+/// An amount of messages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Size {
+    /// Their bytes.
+    pub bytes: u64,
+    /// Their number.
+    pub messages: u64,
+}
+
+impl AddAssign for Size {
+    fn add_assign(&mut self, other: Self) {
+        self.bytes += other.bytes;
+        self.messages += other.messages;
+    }
+}
+
+/// Which meters to read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Selection {
+    /// All.
+    All,
+    /// Those with a target.
+    WithTarget,
+}
+
+/// A queue's meter at one moment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reading {
+    /// The queue's tenant.
+    pub tenant: TenantId,
+    /// Its name.
+    pub queue: Arc<str>,
+    /// What has gone through it.
+    pub traffic: Traffic,
+    /// What it holds, if its engine knows that.
+    pub size: Option<Size>,
+    /// How well it keeps its target, if it has one.
+    pub sla: Option<Compliance>,
+}
+
+/// Counts what goes through a queue.
+#[derive(Debug, Default)]
+pub struct Meter {
+    traffic: Traffic,
+    budget: Option<Box<Budget>>,
+}
+
+impl Meter {
+    /// The queue's target.
+    #[must_use]
+    pub fn target(&self) -> Option<Target> {
+        self.budget.as_deref().map(Budget::target)
+    }
+
+    /// Sets or removes the target. A different one starts with a full budget.
+    pub fn set_target(&mut self, target: Option<Target>) {
+        if target != self.target() {
+            self.budget = target.map(|target| Box::new(Budget::new(target)));
+        }
+    }
+
+    /// Counts a push.
+    #[inline]
+    pub fn pushed(&mut self, size: Size) {
+        self.traffic.pushed += size;
+    }
+
+    /// Counts messages that a group gets for the first time.
+    #[inline]
+    pub fn delivered(&mut self, messages: u64, waited_us: u64, now_us: u64) {
+        self.traffic.deliveries[BOUNDS_US.iter().take_while(|&&bound_us| bound_us < waited_us).count()] += messages;
+        self.traffic.waited_us = self.traffic.waited_us.saturating_add(waited_us.saturating_mul(messages));
+        if let Some(budget) = &mut self.budget {
+            budget.count(messages, waited_us > budget.target().within_us(), now_us);
+        }
+    }
+
+    /// Counts messages that a group will never get.
+    pub fn dropped(&mut self, messages: u64, now_us: u64) {
+        if let Some(budget) = &mut self.budget {
+            budget.count(messages, true, now_us);
+        }
+    }
+
+    /// Whether it is among the selected ones.
+    #[must_use]
+    pub fn is_in(&self, selection: Selection) -> bool {
+        selection == Selection::All || self.budget.is_some()
+    }
+
+    /// Reads it, given the queue's [overdue](Compliance::overdue) messages.
+    #[must_use]
+    pub fn read(&self, tenant: TenantId, queue: Arc<str>, overdue: Option<u64>, now_us: u64) -> Reading {
+        let sla = self.budget.as_ref().map(|budget| budget.compliance(overdue, now_us));
+        Reading { tenant, queue, traffic: self.traffic, size: None, sla }
+    }
+}
