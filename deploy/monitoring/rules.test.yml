@@ -5,6 +5,41 @@ rule_files: [rules.yml]
 evaluation_interval: 1m
 
 tests:
+  - name: QueenSlaBurnsFast needs both windows, and QueenSlaMissed the hour
+    interval: 1m
+    input_series:
+      - series: 'queen_queue_sla_burn_rate{job="queen", instance="a", queue="dead", window="5m"}'
+        values: 1000+0x30
+      - series: 'queen_queue_sla_burn_rate{job="queen", instance="a", queue="dead", window="1h"}'
+        values: 20+0x30
+      - series: 'queen_queue_sla_burn_rate{job="queen", instance="a", queue="recovered", window="5m"}'
+        values: 0+0x30
+      - series: 'queen_queue_sla_burn_rate{job="queen", instance="a", queue="recovered", window="1h"}'
+        values: 20+0x30
+      - series: 'queen_queue_sla_burn_rate{job="queen", instance="a", queue="spike", window="5m"}'
+        values: 20+0x30
+      - series: 'queen_queue_sla_burn_rate{job="queen", instance="a", queue="spike", window="1h"}'
+        values: 1+0x30
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenSlaBurnsFast", alertstate="firing"}
+        eval_time: 1m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenSlaBurnsFast", alertstate="firing"}
+        eval_time: 5m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenSlaBurnsFast", alertstate="firing", severity="critical", job="queen", queue="dead"}'
+            value: 1
+      - expr: ALERTS{alertname="QueenSlaMissed", alertstate="firing"}
+        eval_time: 5m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenSlaMissed", alertstate="firing"}
+        eval_time: 20m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenSlaMissed", alertstate="firing", severity="warning", job="queen", queue="dead"}'
+            value: 1
+          - labels: 'ALERTS{alertname="QueenSlaMissed", alertstate="firing", severity="warning", job="queen", queue="recovered"}'
+            value: 1
+
   - name: QueenSlowDeliveries fires for the kind that is slow
     interval: 1m
     input_series:

@@ -5,6 +5,25 @@
 groups:
   - name: queen-latency
     rules:
+      - alert: QueenSlaBurnsFast
+        # In both windows. At this rate, an hour takes 2 % of the error budget of 30 days.
+        expr: >-
+          max by (job, tenant, kind, queue) (
+            min by (job, instance, tenant, kind, queue) (queen_queue_sla_burn_rate)) > 14.4
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The queue {{ $labels.queue }} burns its error budget {{ $value | humanize }} times too fast"
+          description: >-
+            Run `queen check sla`. If messages are overdue, consumers are dead or too few: see `queen group lag`. If none
+            are, run `queen slow`.
+      - alert: QueenSlaMissed
+        expr: max by (job, tenant, kind, queue) (queen_queue_sla_burn_rate{window="1h"}) > 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "In the last hour, {{ $value | humanize }} times as many messages of {{ $labels.queue }} were late as its SLA allows"
+          description: Run `queen check sla`. If the burn rate of five minutes is below 1, the cause is over.
       - alert: QueenSlowDeliveries
         expr: histogram_quantile(0.99, sum by (job, kind, le) (rate(queen_delivery_seconds_bucket[5m]))) > 0.02
         for: 10m

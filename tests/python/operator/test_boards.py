@@ -48,6 +48,7 @@ class Scraped(Broker):
         })
         self._wire = Wire(port)
         ok(self._wire.create())
+        self.send("/api/v1/configure", {"queue": "bills", "options": {"sla": "99% within 1s"}})
 
     def get(self, target):
         return json.loads(self.send(target))

@@ -438,6 +438,17 @@ def test_check_latency_judges_a_percentile(clis, queue):
     assert cli.json("check", "latency", "-p", "99.9", "-c", "1ns", "-o", "json", code=2)["metrics"][0]["name"] == "p99.9"
 
 
+@covers("check sla")
+def test_check_sla_finds_a_target_that_was_set_at_another_broker(clis, queue):
+    clis[0].run("queue", "set", queue, "sla=99% within 1h")
+
+    def result():
+        with clis[1].running("check", "sla", "-q", queue) as check:
+            return check.communicate()[0].decode()
+
+    eventually("the target", lambda: result().startswith(f'QUEEN SLA OK - durable queue "{queue}", 99% within 1h: idle'))
+
+
 @covers("slow")
 def test_slow_asks_one_broker_or_all(nodes, clis, queue):
     clis[1].json("push", queue, "--text", "--whole", stdin=b"x" * 2_000_000)

@@ -403,3 +403,16 @@ def test_the_spool_timers_and_locks_appear_once_they_are_used(open_tab, node):
     tab.sees("#queue-problem", "does not exist yet")
     tab.sees("#queue-timers td", SCRIPT)
     assert tab.page.evaluate("window.broken") is None and tab.fits()
+
+
+@pytest.mark.parametrize("width", [1400, 360])
+def test_the_page_shows_whether_each_sla_is_kept(node, open_tab, width):
+    tab = open_tab(node.url, width=width)
+    for queue, target in ("orders", "99.9% within 1h"), (SCRIPT, "99% within 1us"):
+        node.call("POST", "ephemeral/configure", {"queue": queue, "options": {"sla": target}})
+        push(node, "ephemeral", queue, [1])
+    node.call("GET", "ephemeral/pop?queue=orders")
+    assert "missed" in tab.sees("#slas tr", SCRIPT).inner_text()
+    assert "orders" in tab.sees("#slas tr", "kept").inner_text()
+    tab.sees("#notices", "misses its SLA")
+    assert tab.fits()

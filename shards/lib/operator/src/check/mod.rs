@@ -1,9 +1,10 @@
-//! `queen check`: health, lag and latency, by the conventions of monitoring plugins.
+//! `queen check`: health, lag, latency and SLAs, by the conventions of monitoring plugins.
 //!
 //! The result is one line on stdout, with performance data behind a `|`, and the exit code. A broker that cannot be
 //! reached is critical for its health, and leaves lag and latency unknown: one outage should page once.
 
 mod lag;
+mod sla;
 
 use std::{
     io::{self, Write as _},
@@ -14,7 +15,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use self::lag::Lag;
+use self::{lag::Lag, sla::Sla};
 use crate::{
     client::Client,
     error::{Error, Result},
@@ -27,7 +28,7 @@ use crate::{
 const LATENCY_WARNING: Duration = Duration::from_millis(100);
 const LATENCY_CRITICAL: Duration = Duration::from_secs(1);
 
-/// Check health, lag or latency, as a monitoring plugin
+/// Check health, lag, latency or SLAs, as a monitoring plugin
 ///
 /// Prints one line with performance data, also in a pipe. --output json prints a document instead. Exit codes: 0 OK,
 /// 1 warning, 2 critical, 3 unknown, which includes a wrong command line. A value has to exceed a threshold to count.
@@ -46,6 +47,7 @@ pub(crate) enum Command {
     },
     Lag(Lag),
     Latency(Latency),
+    Sla(Sla),
 }
 
 /// Check a percentile of a broker's latency in the last minute
@@ -171,6 +173,7 @@ impl Command {
             Self::Health { members } => ("health", client.and_then(|client| health(&client, members)).or_else(outage)),
             Self::Lag(lag) => ("lag", client.and_then(|client| lag.judge(&client))),
             Self::Latency(latency) => ("latency", client.and_then(|client| latency.judge(&client))),
+            Self::Sla(sla) => ("sla", client.and_then(|client| sla.judge(&client))),
         };
         verdict.unwrap_or_else(|error| Verdict::bare(State::Unknown, error.to_string())).report(name, format)
     }

@@ -29,6 +29,23 @@ export interface LiveGroup {
   deadLetters: number | null;
 }
 
+export interface SlaWindow {
+  messages: number;
+  missed: number;
+  burnRate: number;
+}
+
+export interface LiveSla {
+  tenant: string | null;
+  kind: Kind;
+  name: string;
+  target: string;
+  state: "idle" | "kept" | "unknown" | "burning" | "missed";
+  overdue: number | null;
+  last5m: SlaWindow;
+  last1h: SlaWindow;
+}
+
 export interface Core {
   role: string;
   shard: number | null;
@@ -62,6 +79,7 @@ export interface Live {
   queueCount: { ephemeral: number; durable: number | null };
   queues: LiveQueue[];
   groups: LiveGroup[];
+  slas?: LiveSla[] | null;
   countedAtMs: number | null;
   members: { id: string; httpAddr: string | null; isSelf: boolean }[];
   refusals: { protocol: string; code: string; total: number; lastMinute: number }[];

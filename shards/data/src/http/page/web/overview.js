@@ -1,6 +1,6 @@
 // The overview: what /api/v1/live says, as figures, charts and tables.
 
-/** @import { Core, Live, LiveGroup, LiveQueue } from "./answers.js" */
+/** @import { Core, Live, LiveGroup, LiveQueue, LiveSla } from "./answers.js" */
 /** @import { Point } from "./feed.js" */
 
 import { Chart } from "./chart.js";
@@ -39,6 +39,8 @@ const RATES = {
   format: format.compact,
   isLogarithmic: false,
 };
+
+const SLA_TONES = { idle: "faint", kept: "good", unknown: "faint", burning: "warning", missed: "bad" };
 
 const totals = new Figures(byId("totals"));
 const charts = {
@@ -80,6 +82,22 @@ const groups = new Table(byId("groups"), {
     },
     { title: "Lag", style: "number", text: (row) => format.shortCount(row.lag) },
     oldestColumn(),
+  ],
+});
+
+setText(addRemark(byId("slas")), "a burn rate above 1 exceeds the error budget");
+
+/** @type {Table<LiveSla>} */
+const slas = new Table(byId("slas"), {
+  key: (row) => [row.tenant, row.kind, row.name],
+  columns: [
+    { title: "Queue", style: "name", text: (row) => row.name, tag: tenantTag, link: linkToQueue },
+    { title: "Target", style: "name faint wide", text: (row) => row.target },
+    { title: "State", style: "kind", text: (row) => row.state, tone: (row) => SLA_TONES[row.state] },
+    { title: "In time, 1 h", style: "number wide", text: shareInTime },
+    { title: "Overdue", style: "number wide", text: (row) => format.shortCount(row.overdue) },
+    burnColumn("Burn, 5 min", "last5m"),
+    burnColumn("Burn, 1 h", "last1h"),
   ],
 });
 
@@ -148,13 +166,29 @@ function oldestColumn() {
   };
 }
 
+/** @param {string} title @param {"last5m" | "last1h"} span @returns {import("./table.js").Column<LiveSla>} */
+function burnColumn(title, span) {
+  return {
+    title,
+    style: "number",
+    text: (row) => format.compact(row[span].burnRate),
+    tone: (row) => (row[span].burnRate > 1 ? "warning" : ""),
+  };
+}
+
+/** Rounded down, so that 100 % means all. @param {LiveSla} row */
+function shareInTime({ last1h: { messages, missed }, overdue }) {
+  const all = messages + (overdue ?? 0);
+  return all === 0 ? format.NONE : `${Math.floor(((messages - missed) * 1e6) / all) / 1e4} %`;
+}
+
 /** With few cores, the mesh and the store run inside a data shard. @param {Core} core */
 function placeOf({ role, shard, cpu }) {
   if (role !== "data" && shard !== null) return `in data ${shard}`;
   return cpu === null ? "" : `CPU ${cpu}`;
 }
 
-/** Both ends of the UUID, since tenants may differ in one of them only. @param {LiveQueue | LiveGroup} row */
+/** Both ends of the UUID, since tenants may differ in one of them only. @param {{tenant: string | null}} row */
 function tenantTag({ tenant }) {
   return tenant ? `${tenant.slice(0, 4)}…${tenant.slice(-4)}` : "";
 }
@@ -166,6 +200,8 @@ export function showOverview(live, points) {
   showCharts(live, points);
   queues.show(live.queues, "No queues yet. The first push makes one.");
   groups.show(live.groups, "No consumer groups yet.");
+  byId("slas").hidden = !live.slas?.length;
+  slas.show(live.slas ?? [], "");
   cores.show(live.cores, "");
   members.show(live.members, "This broker runs alone.");
   refusals.show(live.refusals, "Nothing was refused since the start.");

@@ -62,6 +62,11 @@ function brokerNotices({ live, restartedAtMs, other }) {
   if (live.maintenance.push) notices.push(["warning", "Push maintenance is on: durable pushes are spooled or refused."]);
   if (live.maintenance.pop) notices.push(["warning", "Pop maintenance is on: durable pops are paused."]);
   notices.push(...partNotices(live));
+  const missed = (live.slas ?? []).filter(({ state }) => state === "missed");
+  if (missed.length > 0) {
+    const who = missed.length === 1 ? `The queue ${visible(missed[0].name)} misses its` : "Several queues miss their";
+    notices.push(["bad", `${who} SLA.`]);
+  }
   if (restartedAtMs !== null && live.nowMs - restartedAtMs < HISTORY_MS) {
     notices.push(["info", `The broker restarted at ${clock(restartedAtMs)}. Charts and totals begin there.`]);
   }
