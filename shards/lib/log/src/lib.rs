@@ -586,7 +586,7 @@ impl<T: Copy> Log<T> {
     }
 
     fn start(&mut self, job: Job, work: Work) -> JobId {
-        self.pacing.note_written(work.weight_rows(), self.mono_us);
+        self.pacing.note_written(timers::clients_rows(&work), self.mono_us);
         self.jobs.start(job, work, self.mono_us)
     }
 

@@ -7,10 +7,11 @@
 use std::sync::Arc;
 
 use queen_model::{
+    bundle::Bundle,
     record::{Record, Records, encode},
     request::{PushPart, PushPartResult, Pushed},
     row::DeadLetter,
-    store::Load,
+    store::{Load, Work},
     timer::{DEAD_GROUP, DEAD_OFFSET, TimerChange, TimerLoad, TimerName, TimerRow, TimerWrite, TimersFound},
     transaction::{Rollback, TransactionRequest},
 };
@@ -103,6 +104,18 @@ impl Firing {
             TimerWrite { tenant: row.tenant, name: row.name.clone(), expect: Some(row.number), change }
         };
         self.rows.iter().enumerate().map(write).collect()
+    }
+}
+
+/// The [weight](Work::weight_rows) of some work without the timers that it fires. Otherwise each round would pass for
+/// clients' writes that the next has to keep up with. Beside firings, a bundle counts by its timers, or as one row.
+pub(crate) fn clients_rows(work: &Work) -> usize {
+    let fires = |bundle: &Bundle| bundle.timers.iter().any(|write| write.change == TimerChange::RemoveInOrder);
+    match work {
+        Work::Bundles(bundles) if bundles.iter().any(fires) => {
+            bundles.iter().filter(|bundle| !fires(bundle)).map(|bundle| bundle.timers.len().max(1)).sum()
+        }
+        _ => work.weight_rows(),
     }
 }
 

@@ -19,7 +19,10 @@ use queen_model::{
     timer::{Due, TimerChange, TimerFigures, TimerLoad, TimerMode, TimerRow, TimerWrite, TimersFound, first_due_us},
 };
 
-pub(crate) use self::{firing::Firing, ops::TimerPlan};
+pub(crate) use self::{
+    firing::{Firing, clients_rows},
+    ops::TimerPlan,
+};
 use self::{keyless::Keyless, turns::Turns};
 use crate::{Log, ops::jobs::Job};
 
@@ -134,8 +137,8 @@ impl Timers {
         if is_own { due.at_us } else { due.at_us + GRACE_US }
     }
 
-    /// Begins a round, and returns what it reads.
-    fn begin(&mut self, is_shared: bool, mono_us: u64) -> TimerLoad {
+    /// Begins a round of at most `step_rows` timers, and returns what it reads.
+    fn begin(&mut self, is_shared: bool, step_rows: u32, mono_us: u64) -> TimerLoad {
         (self.round, self.look_us) = (Round::Looking, None);
         let count_us = self.counted_us.map_or(0, |counted_us| counted_us + COUNT_INTERVAL_US);
         let counts = (is_shared || self.is_count_stale) && count_us <= mono_us;
@@ -144,7 +147,11 @@ impl Timers {
         } else if self.is_count_stale {
             self.look_by(count_us);
         }
-        let limit = if self.mode == TimerMode::Firing { ROUND_TIMERS >> self.losses.saturating_sub(1) } else { 1 };
+        let limit = if self.mode == TimerMode::Firing {
+            step_rows.min(ROUND_TIMERS >> self.losses.saturating_sub(1))
+        } else {
+            1
+        };
         let except = self.keyless.left_out(mono_us);
         if let Some(retry_us) = self.keyless.retry_us() {
             self.look_by(retry_us);
@@ -172,7 +179,7 @@ impl<T: Copy> Log<T> {
     /// Begins a round if one is due.
     pub(crate) fn look_for_timers(&mut self) {
         if self.timers.due_us().is_some_and(|due_us| due_us <= self.mono_us) {
-            let load = self.timers.begin(self.is_store_shared(), self.mono_us);
+            let load = self.timers.begin(self.is_store_shared(), self.step_rows(), self.mono_us);
             self.start(Job::Timers, Work::Load(Load::Timers(load)));
         }
     }

@@ -350,6 +350,27 @@ fn a_tenants_timer_does_not_wait_for_the_backlog_of_another() {
 }
 
 #[test]
+fn timers_fire_in_small_steps_while_clients_write_and_in_large_ones_otherwise() {
+    let mut node = node();
+    node.brokers[1].set_timer_mode(TimerMode::Off, node.now_us);
+    node.brokers[0].set_small_step_rows(10);
+    schedule_many(&mut node, directed::TENANT, 1000, 1000);
+    let largest_round = |node: &mut Node| {
+        let round = |_| {
+            let before = fired(node)[0];
+            fire_round(node);
+            fired(node)[0] - before
+        };
+        (0..6).map(round).max()
+    };
+    pass_without_firing(&mut node, SECOND_US);
+    node.push(0, &["a small push"]);
+    assert_eq!(largest_round(&mut node), Some(10));
+    pass_without_firing(&mut node, 3 * SECOND_US);
+    assert_eq!(largest_round(&mut node), Some(256));
+}
+
+#[test]
 fn a_tenant_at_its_limit_can_still_replace_and_cancel() {
     let (mut node, limit) = (node(), Some(PendingTimers { count: 2, bytes: u64::MAX }));
     let later = |key| schedule(key, key, "p", SECOND_US);
