@@ -73,6 +73,8 @@ fn copy(settings: &Settings, Args { to, output }: &Args) -> Result<(), Failure> 
     // Before the snapshot: what is drained after that is in neither.
     let spool = spool_directory(settings, boot::variable).unwrap_or_else(|| data_dir.join(SPOOL_DIRECTORY));
     let spooled = spooled_bytes(&spool);
+    // A broker may be serving on the same cores.
+    queen_runtime::become_helper();
     let BackupReport {
         database_bytes,
         files_copied,

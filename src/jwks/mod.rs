@@ -68,7 +68,10 @@ impl Fetcher {
         let stopped = Arc::clone(&stop);
         let running = thread::Builder::new().name("queen-jwks".into()).spawn({
             let shared = Arc::clone(&shared);
-            move || run(&Source::new(url, timing), &shared, timing, &stopped)
+            move || {
+                queen_runtime::become_helper();
+                run(&Source::new(url, timing), &shared, timing, &stopped);
+            }
         })?;
         let thread = running.thread().clone();
         shared.set_fetcher(thread.clone());

@@ -14,9 +14,14 @@
 //! The offsets are in the segment's row. Batches get theirs whenever they are read into memory, so a body does not
 //! depend on its place in the log. Only those of a [compacted](crate::segment::compacted) row keep their own.
 
-use std::{borrow::Cow, fmt};
+use std::{
+    borrow::Cow,
+    fmt,
+    io::{self, Read, Write},
+};
 
 use bytes::Bytes;
+use queen_coop as coop;
 use zstd::bulk::{Compressor, Decompressor};
 
 use crate::{
@@ -45,6 +50,9 @@ const SAMPLE_BYTES: usize = 8 * 1024;
 
 /// Up to this size, a compressed body is copied into a buffer that fits. A larger one would be in memory once more for that.
 const COPIED_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// A larger body is compressed and decompressed as a stream, which is a little slower but can pause.
+const WHOLE_BYTES_MAX: usize = 512 * 1024;
 
 /// A load ends with the row that brings it to this size, decompressed.
 const LOAD_RAW_BYTES: usize = 8 * 1024 * 1024;
@@ -152,7 +160,7 @@ impl StoredBody {
         let header = Header { form: header.form | SEALED, was_sealed: false, ..header };
         let mut copy = header.buffer(content_bytes + spare_bytes);
         let header_bytes = copy.len();
-        content.for_each(|part| copy.extend_from_slice(part));
+        content.for_each(|part| coop::append(&mut copy, part));
         Some((copy, header_bytes))
     }
 
@@ -217,7 +225,7 @@ fn joined<'a>(parts: impl Iterator<Item = &'a [u8]> + Clone) -> Cow<'a, [u8]> {
         return Cow::Borrowed(only.unwrap_or_default());
     }
     let mut bytes = Vec::with_capacity(parts.clone().map(<[u8]>::len).sum());
-    parts.for_each(|part| bytes.extend_from_slice(part));
+    parts.for_each(|part| coop::append(&mut bytes, part));
     Cow::Owned(bytes)
 }
 
@@ -300,14 +308,18 @@ impl Packer {
             });
             self.shrink(&joined(sample))?;
         }
-        let mut stored = self.shrink(&joined(content))?;
+        let mut stored = if header.raw_bytes > WHOLE_BYTES_MAX {
+            compress_in_steps(content, header.raw_bytes).ok().filter(|stored| saves_enough(stored, header.raw_bytes))
+        } else {
+            self.shrink(&joined(content))
+        }?;
         let header = Header { form: ZSTD, ..header };
         if stored.len() > COPIED_BYTES_MAX {
             stored.splice(..0, header.encode().bytes().iter().copied());
             return Some(stored);
         }
         let mut copy = header.buffer(stored.len());
-        copy.extend_from_slice(&stored);
+        coop::append(&mut copy, &stored);
         Some(copy)
     }
 
@@ -316,7 +328,8 @@ impl Packer {
         if self.compressor.is_none() {
             self.compressor = Compressor::new(ZSTD_LEVEL).ok();
         }
-        self.compressor.as_mut()?.compress(bytes).ok().filter(|compressed| compressed.len() < bytes.len() / 8 * 7)
+        coop::spend_bytes(bytes.len());
+        self.compressor.as_mut()?.compress(bytes).ok().filter(|compressed| saves_enough(compressed, bytes.len()))
     }
 
     /// Turns a row of form 1 into form 0. What it cannot read stays as it is, for [`unpack`](Self::unpack) to report.
@@ -328,9 +341,14 @@ impl Packer {
         if !matches!(zstd::zstd_safe::get_frame_content_size(content), Ok(Some(size)) if size == raw_bytes as u64) {
             return;
         }
-        let mut plain = std::io::Cursor::new(Header { form: PLAIN, ..header }.buffer(raw_bytes));
+        let mut plain = io::Cursor::new(Header { form: PLAIN, ..header }.buffer(raw_bytes));
         plain.set_position(plain.get_ref().len() as u64);
-        let written = self.decompressor.get_or_insert_default().decompress_to_buffer(content, &mut plain);
+        let written = if raw_bytes > WHOLE_BYTES_MAX {
+            decompress_in_steps(content, raw_bytes, plain.get_mut())
+        } else {
+            coop::spend_bytes(raw_bytes / 2);
+            self.decompressor.get_or_insert_default().decompress_to_buffer(content, &mut plain)
+        };
         if written.is_ok_and(|written| written == raw_bytes) {
             row.data = plain.into_inner();
         }
@@ -386,6 +404,33 @@ impl Packer {
         };
         if segment.next() == next { Ok(segment) } else { Err(damaged("its record count differs from its row")) }
     }
+}
+
+fn saves_enough(compressed: &[u8], raw_bytes: usize) -> bool {
+    compressed.len() < raw_bytes / 8 * 7
+}
+
+fn compress_in_steps<'a>(parts: impl Iterator<Item = &'a [u8]>, raw_bytes: usize) -> io::Result<Vec<u8>> {
+    let mut encoder = zstd::Encoder::new(Vec::with_capacity(zstd::zstd_safe::compress_bound(raw_bytes)), ZSTD_LEVEL)?;
+    // Readers want the size in the frame.
+    encoder.set_pledged_src_size(Some(raw_bytes as u64))?;
+    for step in parts.flat_map(|part| part.chunks(coop::STEP_BYTES)) {
+        encoder.write_all(step)?;
+        coop::spend_bytes(step.len());
+    }
+    encoder.finish()
+}
+
+/// Appends what comes out, and returns its size. It stops at more than `raw_bytes`.
+fn decompress_in_steps(content: &[u8], raw_bytes: usize, plain: &mut Vec<u8>) -> io::Result<usize> {
+    let (mut decoder, mut step, mut total_bytes) = (zstd::Decoder::with_buffer(content)?, vec![0; coop::STEP_BYTES], 0);
+    while total_bytes <= raw_bytes
+        && let bytes @ 1.. = decoder.read(&mut step)?
+    {
+        coop::append(plain, &step[..bytes]);
+        total_bytes += bytes;
+    }
+    Ok(total_bytes)
 }
 
 #[cfg(test)]
@@ -484,5 +529,23 @@ mod tests {
         }
         assert!(fault(&[], 3).contains("empty") && fault(&[9, 0, 0], 3).contains("format 9"));
         assert!(fault(&[1, REFERENCE, 9, 0, 1, 2, 3, 4, 5, 6, 7, 8], 3).contains("stored apart, is missing"));
+    }
+
+    #[test]
+    fn a_large_body_is_compressed_and_decompressed_in_steps_as_a_frame_that_is_also_read_whole() {
+        let raw = Vec::from_iter((0..4 * WHOLE_BYTES_MAX).map(|at| (at / 100) as u8));
+        let (mut packer, mut body) = (Packer::default(), StoredBody::plain(Format::Records, vec![raw.clone().into()]));
+        let plain = body.contiguous().into_owned();
+        assert!(queen_testing::pauses_in(|| packer.compress(&mut body)) >= 8);
+        let data = body.contiguous().into_owned();
+        assert!(zstd::bulk::decompress(Header::read(&data, 0).unwrap().1, raw.len()).unwrap() == raw);
+        let mut row =
+            SegmentRow { partition: Default::default(), base: 0, next: 1, stamp_us: 0, hashes: Vec::new(), data };
+        let mut cut = row.clone();
+        cut.data.pop();
+        packer.decompress(&mut cut);
+        assert!(decompressed_bytes(&cut).is_some(), "a damaged body stays as it is");
+        assert!(queen_testing::pauses_in(|| packer.decompress(&mut row)) >= 8);
+        assert!(row.data == plain);
     }
 }

@@ -46,6 +46,7 @@ mod precise_timer;
 pub mod random;
 mod resolve;
 mod sliced;
+mod sole_descriptor;
 
 pub use backend::{RING_LOCKED_BYTES, RUNTIME, Timeline, ring_form};
 pub use budget::{budget_units, name_task, poll_budget, set_tenant, yield_if_spent};
@@ -66,3 +67,4 @@ pub use port::{ReservedPort, reserve_port};
 pub use precise_timer::{PreciseTimer, monotonic_ns};
 pub use resolve::resolve;
 pub use sliced::{Stack, sliced, sliced_in_parts};
+pub use sole_descriptor::is_sole_descriptor;

@@ -11,6 +11,7 @@
 //! | `jwt` | keys that sign tokens |
 //! | `forms` | sizes and seeds for the short and the long form of a test |
 //! | `left_out` | the note of a test that this machine cannot run |
+//! | `pauses` | how often long work would let others run |
 //! | `wait`, `names` | waiting for a condition; names and ports that no other test uses |
 
 pub mod jwt;
@@ -22,6 +23,7 @@ mod connection;
 mod forms;
 mod left_out;
 mod names;
+mod pauses;
 mod process;
 mod random;
 mod server;
@@ -33,6 +35,7 @@ pub use connection::{Connection, Response, request};
 pub use forms::{is_one_seed, seeds, short_or_long};
 pub use left_out::leave_out;
 pub use names::{free_port, unique};
+pub use pauses::pauses_in;
 pub use process::Process;
 pub use random::Random;
 pub use server::{Request, serve};

@@ -233,7 +233,6 @@ impl Pass {
                     Some(body) => replacements.push(Replacement::of_body(segment, body)),
                     None => damaged += 1,
                 }
-                cx.pause();
             }
         }
         let count = replacements.len() as u64;

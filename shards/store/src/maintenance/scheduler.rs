@@ -31,9 +31,6 @@ pub trait Host {
     /// Waits for a time.
     fn sleep_until(&self, at: Instant) -> LocalBoxFuture<'static, ()>;
 
-    /// Called often during long computations, so that other threads can have the core.
-    fn pause(&self);
-
     /// A random number.
     fn random(&self) -> i64;
 }
@@ -110,11 +107,6 @@ impl Context {
 
     pub(crate) fn since(&self, earlier: Instant) -> Duration {
         self.now() - earlier
-    }
-
-    /// See [`Host::pause`].
-    pub(crate) fn pause(&self) {
-        self.scheduler.host.pause();
     }
 
     pub(crate) fn random(&self) -> i64 {

@@ -1,6 +1,6 @@
 //! The thread `queen-maintain`. It is not pinned, and no client waits for it.
 
-use std::{cell::RefCell, future::Future, rc::Rc, time::Instant};
+use std::{future::Future, rc::Rc, time::Instant};
 
 use futures_channel::{mpsc::UnboundedSender, oneshot};
 use futures_util::future::{LocalBoxFuture, join, select};
@@ -8,7 +8,7 @@ use queen_contracts::queries::Output;
 use queen_model::store::StoreFailure;
 use queen_runtime as rt;
 use queen_runtime::{Driver, Executor, ExecutorError, ExecutorOptions, JoinHandle};
-use queen_storage::{bodies::bursts::Bursts, job::Job, outcomes, outcomes::Reply, random};
+use queen_storage::{job::Job, outcomes, outcomes::Reply, random};
 
 use super::{Host, Maintenance};
 
@@ -18,7 +18,6 @@ pub(crate) struct MaintenanceThread(Option<(oneshot::Sender<()>, JoinHandle<()>)
 struct Runtime {
     /// Each job waits for its query, which limits their number.
     to_role: UnboundedSender<(Job, Reply)>,
-    bursts: RefCell<Bursts>,
 }
 
 impl MaintenanceThread {
@@ -33,7 +32,8 @@ impl MaintenanceThread {
             ExecutorOptions { driver: rt::RUNTIME.has_epoll().then_some(Driver::Epoll), ..Default::default() };
         let (stop, stopped) = oneshot::channel();
         let thread = Executor::spawn("queen-maintain", options, move || async move {
-            let host = Rc::new(Runtime { to_role, bursts: Bursts::begin().into() });
+            rt::become_helper();
+            let host = Rc::new(Runtime { to_role });
             select(stopped, Box::pin(join(maintenance.run(host), serve()))).await;
         })?;
         Ok(Self(Some((stop, thread))))
@@ -63,10 +63,6 @@ impl Host for Runtime {
 
     fn sleep_until(&self, at: Instant) -> LocalBoxFuture<'static, ()> {
         Box::pin(rt::sleep_until(at))
-    }
-
-    fn pause(&self) {
-        self.bursts.borrow_mut().pause();
     }
 
     fn random(&self) -> i64 {

@@ -172,8 +172,6 @@ impl Host for VirtualHost {
         Box::pin(async { rung.await.expect("the world keeps every alarm") })
     }
 
-    fn pause(&self) {}
-
     fn random(&self) -> i64 {
         self.random.borrow_mut().next_u64().cast_signed()
     }

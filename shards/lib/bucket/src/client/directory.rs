@@ -190,6 +190,9 @@ fn lock(partial: &Path) -> io::Result<File> {
     }
 }
 
+/// An object is synced after each MiB, because a commit on the same disk waits for all that is being synced.
+const BURSTS_PER_SYNC: usize = 4;
+
 /// Returns whether it has written the object.
 fn write(root: &Path, path: &Path, bursts: Bursts, Pause(pause): Pause, replaces: bool) -> io::Result<bool> {
     let (folder, partial) = (path.parent().unwrap_or(root), partial(path));
@@ -211,6 +214,9 @@ fn write(root: &Path, path: &Path, bursts: Bursts, Pause(pause): Pause, replaces
                 thread::sleep(pause);
             }
             file.write_all(&burst)?;
+            if (number + 1) % BURSTS_PER_SYNC == 0 {
+                file.sync_data()?;
+            }
         }
         file.sync_all()?;
         fs::rename(&partial, path).map(|()| true)

@@ -30,6 +30,8 @@ impl Worker {
         let runtime = builder.build().map_err(OpenError::Thread)?;
         let (handle, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
         let run = move || {
+            // The threads that it starts inherit its cores.
+            queen_runtime::become_helper();
             // The libraries would log every retry. The caller logs the outcome.
             let _silent = tracing::dispatcher::set_default(&tracing::Dispatch::none());
             let _ = runtime.block_on(stopped);

@@ -3,6 +3,7 @@
 //! A key is known by 128 bits of its hash, so its length does not matter. The table never grows: that would take half as
 //! much memory again, just when it is largest.
 
+use queen_coop as coop;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 /// The hash, and then the offset counted from one before the map's first. So an empty slot is all zeros, and takes no memory
@@ -12,6 +13,9 @@ type Slot = [u32; 5];
 /// Linear probing stays quick up to this many keys in ten slots.
 const KEYS_IN_TEN_SLOTS: usize = 8;
 const SLOTS_MIN: usize = 4;
+
+/// A look-up misses the CPU's cache, which takes as much of the budget as this many bytes.
+const LOOK_UP_WORK_BYTES: usize = 128;
 
 #[derive(Debug)]
 pub(super) struct KeyMap {
@@ -37,6 +41,8 @@ impl KeyMap {
         if self.slots[at][4] == 0 {
             let Some(room) = self.room.checked_sub(1) else { return false };
             self.room = room;
+            // The slot may be the first of its page.
+            coop::spend(1);
         }
         self.slots[at] = [a, b, c, d, place];
         true
@@ -50,6 +56,7 @@ impl KeyMap {
 
     /// The slot that has a key or would get it, and the key's hash.
     fn find(&self, key: &[u8]) -> (usize, [u32; 4]) {
+        coop::spend_bytes(LOOK_UP_WORK_BYTES);
         let hash = xxh3_128_with_seed(key, self.seed);
         let words = [0, 32, 64, 96].map(|shift| (hash >> shift) as u32);
         let mut at = (((hash >> 64) * self.slots.len() as u128) >> 64) as usize;

@@ -69,9 +69,6 @@ pub trait Rows {
     /// # Errors
     /// If the store fails.
     async fn replace(&mut self, rows: Vec<Rewritten>) -> Result<bool, Self::Error>;
-
-    /// Called after every hundred records or so, so that other threads can have the core.
-    fn pause(&mut self) {}
 }
 
 /// What is known of a partition at one moment.

@@ -13,9 +13,6 @@ use crate::{
     stored::Packer,
 };
 
-/// See [`Rows::pause`].
-const PAUSE_AFTER_MESSAGES: u64 = 128;
-
 /// A row spans fewer offsets, since a batch counts them in 31 bits.
 const ROW_OFFSETS_MAX: u64 = 1 << 30;
 
@@ -173,7 +170,7 @@ impl Run {
                 Ok(segment) => segment,
                 Err(error) => return Ok(Step::Damaged(error)),
             };
-            let (keys, mut full_at, mut count) = (&mut self.keys, None, 0);
+            let (keys, mut full_at) = (&mut self.keys, None);
             let is_aborted = |batch: RecordBatch<'_>| aborted.is_aborted(batch);
             let undecodable = for_each_message(&segment, is_aborted, |message: &Message<'_>| {
                 if let Some(key) = message.key.filter(|_| message.offset >= from && full_at.is_none())
@@ -181,7 +178,6 @@ impl Run {
                 {
                     full_at = Some(message.offset);
                 }
-                count_message(&mut count, rows);
             });
             if undecodable > 0 {
                 let start = self.progress.undecodable.as_ref().map_or(segment.base, |offsets| offsets.start);
@@ -206,7 +202,7 @@ impl Run {
         if read.is_empty() {
             return Ok(Step::Done(self.end(before, now_us)));
         }
-        let (mut sweep, mut output, mut count, mut removed) = (before, Output::default(), 0, 0);
+        let (mut sweep, mut output, mut removed) = (before, Output::default(), 0);
         for (index, row) in read.into_iter().enumerate() {
             if index > 1 && output.raw_bytes >= STEP_OUTPUT_ROWS * self.limits.row_bytes {
                 break;
@@ -230,7 +226,6 @@ impl Run {
                 let verdict = self.verdict(message, now_us);
                 let is_removed = matches!(verdict, Verdict::Remove);
                 (removed, keeps_any) = (removed + u64::from(is_removed), keeps_any || !is_removed);
-                count_message(&mut count, rows);
                 verdict
             });
             if let Some(finished) = of_other_format {
@@ -340,13 +335,6 @@ impl Output {
 fn outline(Row { segment, .. }: &Row) -> Outline {
     let (bytes, hashes_bytes) = (segment.data.len() as u64, segment.hashes.len() as u64);
     Outline { next: segment.next, stamp_us: segment.stamp_us, bytes, hashes_bytes }
-}
-
-fn count_message(count: &mut u64, rows: &mut impl Rows) {
-    *count += 1;
-    if count.is_multiple_of(PAUSE_AFTER_MESSAGES) {
-        rows.pause();
-    }
 }
 
 fn earliest(one: Option<i64>, other: Option<i64>) -> Option<i64> {

@@ -31,6 +31,7 @@ use std::{
     },
 };
 
+use queen_coop as coop;
 use queen_ids::TenantId;
 use ring::aead::{Aad, NONCE_LEN, Nonce, Tag};
 
@@ -135,6 +136,11 @@ impl Trailer {
             bytes.extend_from_slice(field);
         }
     }
+}
+
+/// The library takes a message whole, at some 4 GB a second. Deriving its subkey takes a microsecond or two.
+fn spend_on_cipher(bytes: &[u8]) {
+    coop::spend_bytes(2 * coop::UNIT_BYTES + bytes.len() / 4);
 }
 
 fn nonce(counter: [u8; 8]) -> Nonce {
@@ -285,6 +291,7 @@ impl KeyRing {
         let tag = subkey.seal_in_place_separate_tag(nonce(counter), Aad::from(context), &mut bytes[start..]);
         let tag = tag.ok().and_then(|tag| tag.as_ref().try_into().ok()).expect("the cipher takes up to 64 GiB");
         Trailer { key, salt, counter, tag }.append_to(bytes);
+        spend_on_cipher(bytes);
     }
 
     /// Decrypts the bytes from `start` on, and removes the trailer.
@@ -296,6 +303,7 @@ impl KeyRing {
             .open_in_place_separate_tag(nonce, Aad::from(context), tag, &mut bytes[start..end], 0..)
             .map_err(|_| OpenError::Damaged)?;
         bytes.truncate(end);
+        spend_on_cipher(bytes);
         Ok(trailer.key)
     }
 }

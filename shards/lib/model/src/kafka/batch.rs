@@ -16,6 +16,8 @@ use std::{
     ops::{Range, RangeInclusive},
 };
 
+use queen_coop as coop;
+
 use super::{
     compression::{Codec, DecodeError, is_too_dense},
     scan::{RecordOutline, Scanner},
@@ -31,6 +33,10 @@ pub const MAGIC: u8 = 2;
 
 /// The timestamp of a record that has none.
 pub const NO_TIME: i64 = -1;
+
+/// Scanning a record takes as much of the budget as this many bytes. The second is for reading or writing one.
+const SCAN_WORK_BYTES: usize = 16;
+const RECORD_WORK_BYTES: usize = 128;
 
 const LENGTH_AT: usize = 8;
 const LEADER_EPOCH_AT: usize = 12;
@@ -112,7 +118,7 @@ impl<'a> RecordBatch<'a> {
     /// Whether its checksum is right.
     #[must_use]
     pub fn is_intact(self) -> bool {
-        crc32c::crc32c(&self.0[ATTRIBUTES_AT..]) == u32::from_be_bytes(self.field(CRC_AT))
+        checksum(self.0) == u32::from_be_bytes(self.field(CRC_AT))
     }
 
     /// How its records are compressed. `None` if the codec is unknown.
@@ -183,7 +189,7 @@ impl<'a> RecordBatch<'a> {
     /// A copy whose header has another latest timestamp. As an append time, that is the timestamp of all its records.
     #[must_use]
     pub fn with_time_max(self, time_ms: i64, is_append_time: bool) -> Vec<u8> {
-        let mut batch = self.0.to_vec();
+        let mut batch = coop::copy(self.0);
         let attributes = self.attributes() | if is_append_time { APPEND_TIME } else { 0 };
         set(&mut batch, ATTRIBUTES_AT, &attributes.to_be_bytes());
         set(&mut batch, TIME_MAX_AT, &time_ms.to_be_bytes());
@@ -227,6 +233,7 @@ impl<'a> RecordBatch<'a> {
         let mut scanner = Scanner::new(self.count(), self.base_time_ms());
         let plain_bytes = codec.stream(&self.0[HEADER_BYTES..], plain_bytes_max, &mut |piece| {
             scanner.push(piece, |record| {
+                coop::spend_bytes(SCAN_WORK_BYTES);
                 each(RecordOutline { time_ms: append_time_ms.unwrap_or(record.time_ms), ..record });
             })
         })?;
@@ -254,6 +261,7 @@ impl<'a> RecordBatch<'a> {
             let deltas = next..=count.saturating_add(holes);
             let (delta, record) = reader.batch_record(deltas, base_time_ms).ok_or(DecodeError::Record(count))?;
             each(delta, BatchRecord { time_ms: append_time_ms.unwrap_or(record.time_ms), ..record });
+            coop::spend_bytes(RECORD_WORK_BYTES + record.content_bytes() / 2);
             (count, next) = (count + 1, delta.saturating_add(1));
         }
         let is_whole = reader.0.is_empty() && count == self.count() && u64::from(next) == self.offsets();
@@ -318,8 +326,21 @@ fn set(batch: &mut [u8], at: usize, field: &[u8]) {
     batch[at..at + field.len()].copy_from_slice(field);
 }
 
+/// What the checksum of this many bytes takes of the budget.
+#[must_use]
+pub fn checksum_units(bytes: usize) -> usize {
+    bytes / (8 * coop::UNIT_BYTES)
+}
+
+fn checksum(batch: &[u8]) -> u32 {
+    batch[ATTRIBUTES_AT..].chunks(6 * coop::STEP_BYTES).fold(0, |crc, step| {
+        coop::spend(checksum_units(step.len()));
+        crc32c::crc32c_append(crc, step)
+    })
+}
+
 fn set_checksum(batch: &mut [u8]) {
-    let crc = crc32c::crc32c(&batch[ATTRIBUTES_AT..]);
+    let crc = checksum(batch);
     set(batch, CRC_AT, &crc.to_be_bytes());
 }
 
@@ -454,6 +475,7 @@ impl OpenBatch {
         if self.count == 0 {
             self.base_time_ms = record.time_ms;
         }
+        coop::spend_bytes(RECORD_WORK_BYTES + record.content_bytes());
         let fields = &mut self.record;
         fields.clear();
         // With room for its numbers. A buffer that grows for the last of them would take twice the record's size.
@@ -557,5 +579,18 @@ mod tests {
             set(&mut bytes, LAST_DELTA_AT, &(count - 1).to_be_bytes());
             assert_eq!(RecordBatch::first(&bytes).unwrap().for_each_record(|_, _| {}), Err(DecodeError::Count));
         }
+    }
+
+    #[test]
+    fn a_large_batch_is_summed_scanned_and_read_with_pauses() {
+        let mut bytes = Vec::new();
+        let mut writer = BatchWriter::new(&mut bytes);
+        (0..50_000).for_each(|_| writer.push(&BatchRecord { value: Some(&[7; 100]), ..BatchRecord::default() }));
+        writer.finish(None);
+        let batch = RecordBatch::first(&bytes).unwrap();
+        assert_eq!(checksum(&bytes), crc32c::crc32c(&bytes[ATTRIBUTES_AT..]));
+        assert!(queen_testing::pauses_in(|| assert!(batch.is_intact())) >= 2);
+        assert!(queen_testing::pauses_in(|| assert!(batch.scan(usize::MAX, drop).is_ok())) >= 3);
+        assert!(queen_testing::pauses_in(|| batch.for_each_record(|_, _| {}).unwrap()) >= 30);
     }
 }

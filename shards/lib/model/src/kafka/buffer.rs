@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::{Buf, Bytes, BytesMut};
+use queen_coop as coop;
 
 use super::{batch, request::ProducePart};
 
@@ -90,7 +91,7 @@ pub fn hand_over(request: Bytes, parts: &mut [ProducePart]) {
     for ProducePart { bytes, .. } in parts {
         let is_small_share = (SHARED_FROM_BYTES..request.len() / REQUEST_FACTOR_MAX).contains(&bytes.len());
         match (bytes.range_in(&request), bytes.take()) {
-            (Some(_), batch) if is_small_share => *bytes = BatchBytes::alone(batch[..].into()),
+            (Some(_), batch) if is_small_share => *bytes = coop::copy(&batch).into(),
             (Some(range), _) => staying.push((range, bytes)),
             (None, batch) => *bytes = BatchBytes::alone(batch.into()),
         }

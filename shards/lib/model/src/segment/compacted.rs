@@ -6,6 +6,8 @@
 
 use std::{mem, ops::Range};
 
+use queen_coop as coop;
+
 pub use super::layout::is_compacted;
 use super::{
     Format, Segment,
@@ -108,6 +110,7 @@ fn for_each_pushed(segment: &Segment, mut each: impl FnMut(&Message<'_>)) {
     let mut envelopes = EnvelopeReader::default();
     for (offset, stamp_us) in segment.messages_in(segment.base..segment.next()) {
         let record = segment.record(offset);
+        coop::spend_bytes(coop::UNIT_BYTES / 4 + record.payload.len());
         let envelope = if record.content == Content::Json { envelopes.read(record.payload) } else { None };
         let time_ms = envelope.map(|record| record.time_ms).filter(|&time_ms| time_ms != NO_TIME || record.is_untimed);
         let record = BatchRecord { time_ms: time_ms.unwrap_or(stamp_us / 1000), ..envelope.unwrap_or_default() };

@@ -7,9 +7,11 @@ use std::{
     path::Path,
 };
 
+use queen_coop as coop;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{DATABASE_FILES, restore::BROKER_LOCK_FILE};
+use crate::disk::steps::COPY_BYTES;
 
 /// The file beside the database that has it: XXH3 with 128 bits, as a line of hex digits.
 pub(super) const CHECKSUM_FILE: &str = "queen.checksum";
@@ -32,11 +34,12 @@ pub(super) fn expected(backup: &Path) -> io::Result<Option<Vec<u8>>> {
 
 /// Reads the whole database in a directory.
 pub(super) fn of(directory: &Path) -> io::Result<String> {
-    let (mut sum, mut buffer) = (Xxh3::new(), vec![0; 1 << 20]);
+    let (mut sum, mut buffer) = (Xxh3::new(), vec![0; COPY_BYTES]);
     for path in DATABASE_FILES.map(|name| directory.join(name)).iter().filter(|path| path.exists()) {
         let mut file = File::open(path)?;
         while let bytes @ 1.. = file.read(&mut buffer)? {
             sum.update(&buffer[..bytes]);
+            coop::spend_bytes(bytes / 2);
         }
     }
     Ok(format!("{:032x}\n", sum.digest128()))

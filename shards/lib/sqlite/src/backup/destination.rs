@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     bodies::directory::{BODIES_DIRECTORY, Directory},
+    disk::steps::Remains,
     file::DATABASE_FILE,
 };
 
@@ -119,7 +120,13 @@ impl Destination {
             checksum::write(&self.stage, CHECKSUM_FILE)?;
             fs::create_dir_all(self.files.path())?;
             for number in self.staged_files.numbers()? {
+                let earlier = Remains::of(&self.files.path_of(number));
                 fs::rename(self.staged_files.path_of(number), self.files.path_of(number))?;
+                if let Some(earlier) = earlier {
+                    // After a power failure, the name must not lead to a file that has shrunk.
+                    self.files.sync()?;
+                    earlier.free();
+                }
             }
             self.files.sync()?;
             // A crash may leave a database without a checksum, but none with that of another.
@@ -127,6 +134,7 @@ impl Destination {
                 fs::remove_file(self.path.join(CHECKSUM_FILE))?;
                 File::open(&self.path)?.sync_all()?;
             }
+            let earlier_database = Remains::of(&self.path.join(DATABASE_FILE));
             for name in [DATABASE_FILE, CHECKSUM_FILE] {
                 fs::rename(self.stage.join(name), self.path.join(name))?;
                 File::open(&self.path)?.sync_all()?;
@@ -139,8 +147,13 @@ impl Destination {
             if self.has_damage && !has_damage {
                 fs::remove_file(self.path.join(DAMAGE_FILE))?;
             }
-            let mut stale = self.files.numbers()?.into_iter().filter(|&number| !is_needed(number));
-            stale.try_for_each(|number| self.files.remove(number))
+            earlier_database.into_iter().for_each(Remains::free);
+            for number in self.files.numbers()?.into_iter().filter(|&number| !is_needed(number)) {
+                let stale = Remains::of(&self.files.path_of(number));
+                self.files.remove(number)?;
+                stale.into_iter().for_each(Remains::free);
+            }
+            io::Result::Ok(())
         };
         publish().map_err(cannot("complete the backup in", &self.path))
     }

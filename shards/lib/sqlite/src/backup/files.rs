@@ -6,10 +6,11 @@ use std::{
     os::unix::fs::FileExt as _,
 };
 
+use queen_coop as coop;
 use queen_storage::bodies::Reference;
 use rusqlite::Connection;
 
-use crate::{bodies::directory::Directory, queries::columns};
+use crate::{bodies::directory::Directory, disk::steps, queries::columns};
 
 /// The bodies that a database names in one file, in the order of that file.
 pub(super) struct Bodies(Vec<Body>);
@@ -66,7 +67,7 @@ impl Bodies {
         to.create(number)?;
         let mut copy = File::options().read(true).write(true).open(to.path_of(number))?;
         if let Some(source) = source {
-            io::copy(&mut source.take(self.end()), &mut copy)?;
+            steps::copy(source.take(self.end()), &mut copy)?;
         }
         let mut damaged = 0;
         for body in &self.0 {
@@ -91,6 +92,7 @@ impl Body {
         file.metadata().ok().filter(|file| file.len() >= self.end())?;
         let mut body = vec![0; self.bytes as usize];
         file.read_exact_at(&mut body, self.reference.at).ok()?;
+        coop::spend_bytes(body.len() / 2);
         self.reference.matches(&body).then_some(body)
     }
 }

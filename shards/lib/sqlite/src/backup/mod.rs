@@ -25,8 +25,10 @@ use std::{
         fs::{MetadataExt as _, fchown},
     },
     path::Path,
+    sync::mpsc,
 };
 
+use queen_coop as coop;
 use rusqlite::{Connection, OpenFlags};
 
 use self::{destination::Destination, error::cannot, files::Bodies};
@@ -36,7 +38,7 @@ use crate::{
         directory::Directory,
         holders::{self, Holder, State},
     },
-    disk::copy_on_write,
+    disk::{copy_on_write, steps::STEP_BYTES},
     error::SqliteError,
     file::{BUSY_TIMEOUT, DATABASE_FILE},
     migrations::{APPLICATION_ID, VERSION, identity},
@@ -108,8 +110,7 @@ pub fn back_up(data_dir: &Path, to: &Path, on_step: &mut dyn FnMut(Step)) -> Res
     on_step(Step::CopyingDatabase);
     let path = destination.staged_database();
     let failed = |source| BackupError::Database { path: path.clone(), source };
-    source.execute("VACUUM INTO CAST(?1 AS TEXT)", [path.as_os_str().as_bytes()]).map_err(failed)?;
-    drop(source);
+    copy_database(source, &path)?;
     let (mut report, mut needed) = (BackupReport::default(), BTreeSet::new());
     let mut copy = Connection::open(&path).map_err(failed)?;
     let rows = copy.transaction().map_err(failed)?;
@@ -133,6 +134,31 @@ pub fn back_up(data_dir: &Path, to: &Path, on_step: &mut dyn FnMut(Step)) -> Res
     report.is_open_to_others = !destination.make_private();
     destination.publish(report.damaged_bodies > 0, |number| needed.contains(&number))?;
     Ok(report)
+}
+
+/// Writes a snapshot of the database to a new file, which is synced [in steps](crate::disk::steps) as it grows.
+fn copy_database(mut source: Connection, path: &Path) -> Result<(), BackupError> {
+    // SQLite copies a row in a few instructions.
+    const INSTRUCTIONS: i32 = 200;
+    const UNITS: usize = 20;
+    let failed = |source| BackupError::Database { path: path.to_owned(), source };
+    let file = File::create_new(path).map_err(cannot("create", path))?;
+    let ((errors, first_error), mut synced_bytes) = (mpsc::channel(), 0);
+    let has_failed = move || {
+        coop::spend(UNITS);
+        let bytes = file.metadata().map_or(0, |file| file.len());
+        if bytes < synced_bytes + STEP_BYTES {
+            return false;
+        }
+        synced_bytes = bytes;
+        file.sync_data().map_err(|error| errors.send(error)).is_err()
+    };
+    source.progress_handler(INSTRUCTIONS, Some(has_failed)).map_err(failed)?;
+    let copied = source.execute("VACUUM INTO CAST(?1 AS TEXT)", [path.as_os_str().as_bytes()]);
+    match first_error.try_recv() {
+        Ok(error) => Err(cannot("write", path)(error)),
+        Err(_) => copied.map(drop).map_err(failed),
+    }
 }
 
 /// Gets a file into the backup. False if the operator has accepted its loss, and it is nowhere.

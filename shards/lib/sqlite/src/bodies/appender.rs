@@ -48,7 +48,7 @@ pub(super) enum Request {
 /// The handle of the thread, for the store role.
 pub(crate) struct Appender {
     worker: Worker<Request>,
-    options: FileOptions,
+    status: Arc<Status>,
     /// The numbers of the last jobs that were sent, the oldest first.
     sent: RefCell<VecDeque<u64>>,
     /// How many of them the thread has not passed on yet.
@@ -72,7 +72,7 @@ impl Appender {
         let worker = Worker::start("queen-files", move |requests| {
             Stage { supply, options, packer: Packer::default(), keys, writer, unfinished: shared }.serve(&requests);
         })?;
-        Ok(Self { worker, options, sent: RefCell::default(), unfinished })
+        Ok(Self { worker, status: Arc::clone(status), sent: RefCell::default(), unfinished })
     }
 
     /// Takes a job that is large, or has to be written after one that the thread still has. Returns any other.
@@ -82,7 +82,10 @@ impl Appender {
         sent.drain(..finished);
         let follows =
             matches!(&write.job, Job::Log(Work::Commit(Batch { behind: Some(job), .. })) if sent.contains(job));
-        if !follows && !is_large(&write, self.options) {
+        if !follows && !is_large(&write, self.options()) {
+            if matches!(write.job, Job::Log(Work::Commit(_))) {
+                self.status.note_small_commit();
+            }
             return Some(write);
         }
         sent.push_back(write.number);
@@ -92,7 +95,7 @@ impl Appender {
     }
 
     pub(crate) fn options(&self) -> FileOptions {
-        self.options
+        self.status.options
     }
 
     pub(super) fn sender(&self) -> &Sender<Request> {

@@ -9,11 +9,13 @@ use std::{
     os::unix::fs::MetadataExt as _,
 };
 
+use queen_coop as coop;
 use queen_model::stored::StoredBody;
 use queen_storage::bodies::{Reference, checksum};
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::holders::{Holder, State};
+use crate::disk::steps::COPY_BYTES;
 
 const LOG_TARGET: &str = "queen_store::sqlite::bodies::file";
 
@@ -66,9 +68,9 @@ impl BodyFile {
         }
     }
 
-    /// Writes a group of bodies and syncs it. After an error the file has to be [sealed](Self::seal): Linux reports a
-    /// lost page only once, so a later sync would prove nothing.
-    pub(super) fn append(&mut self, bodies: &[&StoredBody]) -> io::Result<Vec<Place>> {
+    /// Writes a group of bodies and syncs it, about `sync_bytes` at a time. After an error the file has to be
+    /// [sealed](Self::seal): Linux reports a lost page only once, so a later sync would prove nothing.
+    pub(super) fn append(&mut self, bodies: &[&StoredBody], sync_bytes: u64) -> io::Result<Vec<Place>> {
         let (mut places, mut end) = (Vec::with_capacity(bodies.len()), self.bytes);
         for body in bodies {
             let format = body.format().ok_or_else(|| io::Error::other("a body has no valid header"))?;
@@ -80,10 +82,17 @@ impl BodyFile {
         }
         let padded_end = padded(end);
         let padding = &PADDING[..(padded_end - end) as usize];
-        let mut slices: Vec<_> =
-            bodies.iter().flat_map(|body| body.parts()).chain([padding]).map(IoSlice::new).collect();
-        write_all(&mut self.file, &mut slices)?;
-        self.file.sync_data()?;
+        let mut slices: Vec<_> = bodies
+            .iter()
+            .flat_map(|body| body.parts())
+            .flat_map(|part| part.chunks(COPY_BYTES))
+            .chain([padding])
+            .map(IoSlice::new)
+            .collect();
+        for step in steps(&mut slices, sync_bytes) {
+            steps(step, COPY_BYTES as u64).try_for_each(|slices| write_all(&mut self.file, slices))?;
+            self.file.sync_data()?;
+        }
         if self.file.metadata()?.nlink() == 0 {
             return Err(io::Error::other("another program has removed or replaced it"));
         }
@@ -114,6 +123,19 @@ pub(super) fn padded(bytes: u64) -> u64 {
     bytes.next_multiple_of(BLOCK_BYTES as u64)
 }
 
+/// Cuts slices into runs of at least this size. A rest of less than half of it stays with the last run.
+fn steps<'s, 'b>(mut slices: &'s mut [IoSlice<'b>], step_bytes: u64) -> impl Iterator<Item = &'s mut [IoSlice<'b>]> {
+    let mut left_bytes: u64 = slices.iter().map(|slice| slice.len() as u64).sum();
+    std::iter::from_fn(move || {
+        let before_bytes = left_bytes;
+        let last = slices.iter().position(|slice| {
+            left_bytes -= slice.len() as u64;
+            before_bytes - left_bytes >= step_bytes && left_bytes >= step_bytes / 2
+        });
+        slices.split_off_mut(..last.map_or(slices.len(), |last| last + 1)).filter(|step| !step.is_empty())
+    })
+}
+
 /// One call writes all slices, unless there are more than 1,024.
 fn write_all(to: &mut impl Write, mut slices: &mut [IoSlice<'_>]) -> io::Result<()> {
     // This drops empty slices at the front.
@@ -121,7 +143,10 @@ fn write_all(to: &mut impl Write, mut slices: &mut [IoSlice<'_>]) -> io::Result<
     while !slices.is_empty() {
         match to.write_vectored(slices) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-            Ok(written) => IoSlice::advance_slices(&mut slices, written),
+            Ok(written) => {
+                IoSlice::advance_slices(&mut slices, written);
+                coop::spend_bytes(written / 2);
+            }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }
@@ -150,7 +175,7 @@ mod tests {
         let groups = [vec![body(1, 2000), body(3, 1000)], vec![body(1, 4092)], vec![body(3000, 5), body(1, 1)]];
         let mut starts = Vec::new();
         for group in &groups {
-            let places = file.append(&group.iter().collect::<Vec<_>>()).unwrap();
+            let places = file.append(&group.iter().collect::<Vec<_>>(), 8000).unwrap();
             let written = fs::read(named.path()).unwrap();
             assert_eq!(written.len() as u64, file.bytes());
             for (place, body) in places.iter().zip(group) {
@@ -162,5 +187,13 @@ mod tests {
         }
         assert_eq!(starts, [0, 2004, 8192, 12_288, 27_292]);
         assert_eq!(file.seal(), Holder { number: 7, state: State::Sealed, bytes: 28_672 });
+    }
+
+    #[test]
+    fn a_group_is_synced_in_steps_and_a_small_rest_gets_none_of_its_own() {
+        for (count, step_bytes, expected) in [(9, 40, &[4, 5][..]), (10, 40, &[4, 4, 2]), (10, u64::MAX, &[10])] {
+            let mut slices = vec![IoSlice::new(&[0; 10]); count];
+            assert_eq!(Vec::from_iter(steps(&mut slices, step_bytes).map(|step| step.len())), expected);
+        }
     }
 }

@@ -19,14 +19,12 @@ use super::{
     housekeeper::HousekeepingError,
     liveness::FileUse,
     open_files::OpenFiles,
+    shrinker::Shrinker,
     writers::{Growth, Writers},
 };
-use crate::backup::LOCK_FILE;
+use crate::{backup::LOCK_FILE, disk::steps::Remains};
 
 const LOG_TARGET: &str = "queen_store::sqlite::bodies::freeing";
-
-/// The maximum number of files that are freed in one step. A backup that begins, or a stop, waits for a step.
-const STEP_FILES: usize = 16;
 
 /// What a step has done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +35,8 @@ pub(super) enum Freed {
     Files,
     /// There are dead files, but a backup is running.
     NotDuringBackup,
+    /// Too many files that are gone still have their space.
+    NotYet,
 }
 
 /// Frees some of these files, if they are dead.
@@ -45,10 +45,14 @@ pub(super) fn step(
     files: &[FileUse],
     open_files: &OpenFiles,
     writers: &Writers,
+    shrinker: &mut Shrinker,
 ) -> Result<Freed, HousekeepingError> {
-    let mut dead = Vec::new();
+    let (mut dead, room) = (Vec::new(), shrinker.room());
+    if room == 0 {
+        return Ok(Freed::NotYet);
+    }
     for file in files.iter().filter(|file| file.may_be_dead()) {
-        if dead.len() < STEP_FILES && !holders::is_named(connection, file.number)? {
+        if dead.len() < room && !holders::is_named(connection, file.number)? {
             dead.push(file.number);
         }
     }
@@ -61,12 +65,15 @@ pub(super) fn step(
         rows.iter().try_for_each(|&number| holders::remove(connection, number))
     })?;
     for number in dead {
+        let path = open_files.directory().path_of(number);
+        let remains = Remains::of(&path);
         if let Err(error) = open_files.remove(number) {
-            let path = open_files.directory().path_of(number);
             tracing::warn!(
                 target: LOG_TARGET,
                 "cannot remove {path:?}, which is no longer needed: {error}; the next start tries again"
             );
+        } else if let Some(remains) = remains {
+            shrinker.free(remains, writers);
         }
     }
     writers.note_freed();

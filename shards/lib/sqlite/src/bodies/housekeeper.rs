@@ -33,6 +33,7 @@ use super::{
     reader::BodyReader,
     rewrite,
     rewrite::{Destination, Rewrite},
+    shrinker::Shrinker,
     writers::{Growth, NotStored, Writers},
 };
 use crate::{
@@ -55,6 +56,9 @@ const RETRY_TIME: Duration = Duration::from_secs(1);
 
 /// The same for the rows of deleted queues, where each failure is logged.
 const DROPPED_RETRY_TIME: Duration = Duration::from_secs(10);
+
+/// How long to wait for the space of removed files, before more are removed.
+const SHRINKING_TIME: Duration = Duration::from_millis(10);
 
 /// For how long a file with damaged bodies is left alone. An operator may restore it meanwhile.
 const DAMAGED_RETRY_TIME: Duration = Duration::from_secs(60);
@@ -86,6 +90,7 @@ pub(crate) struct Housekeeper {
     open_files: Arc<OpenFiles>,
     writers: Writers,
     outcomes: Arc<Outcomes>,
+    shrinker: Shrinker,
     rewrite: Option<Rewrite>,
     rewritten_bytes: u64,
     /// Since when some files wait to be summed.
@@ -110,6 +115,7 @@ impl Housekeeper {
             connection: open_query_only(path)?,
             reader: BodyReader::new(Arc::clone(&open_files)),
             open_files,
+            shrinker: Shrinker::default(),
             writers,
             outcomes,
             rewrite: None,
@@ -163,10 +169,11 @@ impl Housekeeper {
         let is_leaving = features::load_with_leaving(&self.connection)?.1.contains(Feature::BodiesApart);
         let files = liveness::files(&self.connection)?;
         self.report(&files);
-        match freeing::step(&self.connection, &files, &self.open_files, &self.writers)? {
+        match freeing::step(&self.connection, &files, &self.open_files, &self.writers, &mut self.shrinker)? {
             Freed::Files => return Ok(AT_ONCE),
             // Copies would only take more space, as long as nothing can be freed.
             Freed::NotDuringBackup => return Ok(Some(RETRY_TIME)),
+            Freed::NotYet => return Ok(Some(SHRINKING_TIME)),
             Freed::Nothing => {}
         }
         if let Some(retry_at) = self.failed_at.map(|at| at + RETRY_TIME).filter(|at| *at > Instant::now()) {

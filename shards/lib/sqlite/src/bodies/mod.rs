@@ -20,6 +20,7 @@ pub(crate) mod options;
 pub(crate) mod reader;
 mod replace;
 mod rewrite;
+mod shrinker;
 mod spares;
 pub(crate) mod start;
 pub(crate) mod status;

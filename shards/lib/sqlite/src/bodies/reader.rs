@@ -12,6 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use queen_coop as coop;
 use queen_model::row::SegmentRow;
 use queen_storage::{
     bodies::Reference,
@@ -25,7 +26,7 @@ use rustix::{
 };
 
 use super::{cold::ColdReader, open_files::OpenFiles};
-use crate::{queries::columns, sql::Sql};
+use crate::{disk::steps::COPY_BYTES, queries::columns, sql::Sql};
 
 const LOG_TARGET: &str = "queen_store::sqlite::bodies::reader";
 
@@ -228,13 +229,22 @@ fn reload(connection: &Connection, row: &SegmentRow) -> Result<Option<StoredRow>
     connection.first(&sql, params![row.partition.0, row.base.cast_signed(), row.next.cast_signed()], StoredRow::of)
 }
 
-/// Unlike the standard library's, this does not fill the buffer with zeros first.
+/// Reads a large body in steps. The last one needs no zeros in the buffer, since it takes all the rest.
 fn read_exact_at(file: &File, bytes: usize, at: u64) -> Result<Vec<u8>, ReadError> {
     let mut buffer = Vec::new();
     buffer.try_reserve_exact(bytes).map_err(io::Error::from)?;
     while buffer.len() < bytes {
-        let position = at + buffer.len() as u64;
-        match pread(file, spare_capacity(&mut buffer), position) {
+        let (start, position) = (buffer.len(), at + buffer.len() as u64);
+        let read = if bytes - start > 2 * COPY_BYTES {
+            buffer.resize(start + COPY_BYTES, 0);
+            let read = pread(file, &mut buffer[start..], position);
+            buffer.truncate(start + read.unwrap_or(0));
+            read
+        } else {
+            pread(file, spare_capacity(&mut buffer), position)
+        };
+        coop::spend_bytes((buffer.len() - start) / 2);
+        match read {
             Ok(0) => return Err(ReadError::TooShort),
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(ReadError::Io(error.into())),

@@ -5,11 +5,9 @@ use std::{borrow::Cow, ops::Range};
 use queen_contracts::queries::Run;
 use queen_model::{compaction::RowVersion, id::PartitionId};
 use queen_storage::{
-    bodies::{
-        bursts::Bursts,
-        replace::{READ_BYTES, READ_ROWS, Replacement, StoredSegment, span},
-    },
+    bodies::replace::{READ_BYTES, READ_ROWS, Replacement, StoredSegment, span},
     queries::{ReadSegments, ReplaceSegments},
+    retention::step_bytes,
 };
 use rusqlite::{Connection, Error, OptionalExtension, Result, params};
 
@@ -30,22 +28,27 @@ const FREEING_BYTES_MAX: usize = 64 * 1024;
 impl Run<ReadSegments> for FileReader<'_> {
     async fn run(&self, &ReadSegments { partition, ref offsets }: &ReadSegments) -> Result<Vec<StoredSegment>> {
         let (connection, mut bodies) = (self.connection, self.bodies.borrow_mut());
+        // What is read together is written in one transaction. Compaction merges rows, so it needs two.
+        let rows_max = self.writers.map_or(u32::MAX, |writers| writers.status().step_rows().max(2));
         'read: loop {
-            let (mut rows, mut segments) = (rows(connection, partition, offsets)?, Vec::new());
+            let (mut rows, mut segments) = (rows(connection, partition, offsets, rows_max)?, Vec::new());
             bodies.fetch(rows.iter_mut().map(|(stored, _)| stored))?;
-            let mut bursts = Bursts::begin();
             for (stored, version) in rows {
                 // If it is gone, the log's start has moved past it.
                 let Some(row) = bodies.resolve(connection, stored)? else { continue 'read };
                 segments.push(StoredSegment { row, version });
-                bursts.pause();
             }
             return Ok(segments);
         }
     }
 }
 
-fn rows(connection: &Connection, partition: PartitionId, offsets: &Range<u64>) -> Result<Vec<(StoredRow, RowVersion)>> {
+fn rows(
+    connection: &Connection,
+    partition: PartitionId,
+    offsets: &Range<u64>,
+    rows_max: u32,
+) -> Result<Vec<(StoredRow, RowVersion)>> {
     let mut statement = connection.prepare_cached(&format!(
         "SELECT {SEGMENT}, mark, coalesce(body_revision, 0), coalesce(bytes, length(data)) + length(hashes) FROM segment
          WHERE partition_id = ?1 AND base < ?3 AND next > max(?2, (SELECT log_start FROM partition WHERE id = ?1))
@@ -55,7 +58,8 @@ fn rows(connection: &Connection, partition: PartitionId, offsets: &Range<u64>) -
     let end = i64::try_from(offsets.end).unwrap_or(i64::MAX);
     let mut found = statement.query(params![partition.0, offsets.start.cast_signed(), end])?;
     let (mut rows, mut bytes, own) = (Vec::new(), 0, SEGMENT.split(',').count());
-    while bytes < READ_BYTES
+    while bytes < READ_BYTES.min(step_bytes(rows_max))
+        && rows.len() < rows_max as usize
         && let Some(row) = found.next()?
     {
         let version = RowVersion { base: columns::count(row, 1)?, mark: row.get(own)?, revision: row.get(own + 1)? };

@@ -9,7 +9,10 @@
 use std::collections::VecDeque;
 
 use queen_model::stored::StoredBody;
-use queen_storage::bodies::rewrite::{STEP_ROWS, step_len};
+use queen_storage::{
+    bodies::rewrite::{STEP_ROWS, step_len},
+    retention::{STEP_BYTES, step_bytes},
+};
 use rusqlite::{Connection, params};
 
 use super::{
@@ -75,8 +78,10 @@ impl Rewrite {
         writers: &Writers,
         destination: Destination,
     ) -> Result<u64, HousekeepingError> {
-        let cost = if destination == Destination::Rows { ROW_COST_FACTOR } else { 1 };
-        let taken = step_len(self.segments.iter().map(|(_, bytes)| bytes.saturating_mul(cost)));
+        // The step is smaller while clients write.
+        let rows = writers.status().step_rows();
+        let cost = STEP_BYTES / step_bytes(rows) * if destination == Destination::Rows { ROW_COST_FACTOR } else { 1 };
+        let taken = step_len(self.segments.iter().take(rows as usize).map(|(_, bytes)| bytes.saturating_mul(cost)));
         let (mut guards, mut bodies) = (Vec::with_capacity(taken), Vec::with_capacity(taken));
         for &(rowid, _) in self.segments.range(..taken) {
             if let Some((guard, Some(location))) = self.locate(connection, rowid)?

@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc, Mutex, PoisonError,
-    atomic::{AtomicBool, Ordering},
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use queen_storage::outcomes::Outcomes;
@@ -18,13 +18,24 @@ pub(crate) struct Status {
     are_wanted: AtomicBool,
     is_reserve_gone: AtomicBool,
     open_file: Mutex<Option<(u64, u64)>>,
+    written_bytes: AtomicU64,
+    has_small_commit: AtomicBool,
     outcomes: Arc<Outcomes>,
 }
 
 impl Status {
     pub(crate) fn new(directory: Directory, options: FileOptions, outcomes: Arc<Outcomes>) -> Self {
         let (are_wanted, is_reserve_gone) = (AtomicBool::new(false), AtomicBool::new(false));
-        Self { directory, options, are_wanted, is_reserve_gone, open_file: Mutex::new(None), outcomes }
+        Self {
+            directory,
+            options,
+            are_wanted,
+            is_reserve_gone,
+            open_file: Mutex::new(None),
+            written_bytes: AtomicU64::new(0),
+            has_small_commit: AtomicBool::new(false),
+            outcomes,
+        }
     }
 
     /// As [`holders::are_wanted`](super::holders::are_wanted).
@@ -59,6 +70,29 @@ impl Status {
 
     pub(super) fn set_open_file(&self, file: Option<(u64, u64)>) {
         *self.open_file.lock().unwrap_or_else(PoisonError::into_inner) = file;
+    }
+
+    pub(super) fn count_written(&self, bytes: u64) {
+        self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// How much has been written to files since the last call.
+    pub(super) fn take_written_bytes(&self) -> u64 {
+        self.written_bytes.swap(0, Ordering::Relaxed)
+    }
+
+    pub(super) fn note_small_commit(&self) {
+        self.has_small_commit.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a commit has gone straight to the database since the last call.
+    pub(super) fn take_small_commit(&self) -> bool {
+        self.has_small_commit.swap(false, Ordering::Relaxed)
+    }
+
+    /// As [`Outcomes::step_rows`].
+    pub(super) fn step_rows(&self) -> u32 {
+        self.outcomes.step_rows()
     }
 
     /// Tells the housekeeper that there may be space to free.

@@ -18,11 +18,15 @@ use super::{
     spares::{Allocation, Ordered, Spares},
     status::Status,
 };
+use crate::disk::steps::STEP_BYTES;
 
 const LOG_TARGET: &str = "queen_store::sqlite::bodies::supply";
 
 /// After a file could not be made or had no space, commits do without for this long.
 const PAUSE: Duration = Duration::from_secs(1);
+
+/// For this long after a small commit, groups are synced [in steps](crate::disk::steps), because the next would wait for them.
+const SHARING_TIME: Duration = Duration::from_millis(100);
 
 /// The files that the files' thread has at hand.
 pub(super) struct Supply {
@@ -33,13 +37,15 @@ pub(super) struct Supply {
     /// Whether a file has been half full. A broker that writes less does not need a spare beside it.
     keeps_spare: bool,
     paused_until: Option<Instant>,
+    /// When a small commit was last noticed.
+    shared_at: Option<Instant>,
 }
 
 impl Supply {
     /// `has_spare` tells whether the last run has left one.
     pub(super) fn new(status: Arc<Status>, spares: Spares, has_spare: bool) -> Self {
         let spare = has_spare.then(|| spares.order(Allocation::Optional));
-        Self { status, spares, open: None, spare, keeps_spare: has_spare, paused_until: None }
+        Self { status, spares, open: None, spare, keeps_spare: has_spare, paused_until: None, shared_at: None }
     }
 
     /// Writes and syncs the bodies of commits. `None` if they have to go into rows.
@@ -125,9 +131,12 @@ impl Supply {
     fn append(&mut self, bodies: &[&StoredBody]) -> io::Result<Vec<Place>> {
         let open = self.open.as_mut().expect("room was made");
         let number = open.number();
-        match open.append(bodies) {
+        self.shared_at = self.status.take_small_commit().then(Instant::now).or(self.shared_at);
+        let is_shared = self.shared_at.is_some_and(|at| at.elapsed() < SHARING_TIME);
+        match open.append(bodies, if is_shared { STEP_BYTES } else { u64::MAX }) {
             Ok(places) => {
                 self.status.set_open_file(Some((number, open.bytes())));
+                self.status.count_written(group_bytes(bodies));
                 self.keeps_spare |= 2 * open.bytes() >= self.status.options.file_bytes;
                 Ok(places)
             }

@@ -96,6 +96,10 @@ impl Writers {
         self.writer.send(Order::Task(Box::new(task))).expect(ALIVE);
     }
 
+    pub(super) fn status(&self) -> &Status {
+        &self.status
+    }
+
     /// Whether the disk has no room for another file.
     pub(super) fn is_disk_low(&self) -> bool {
         !self.status.has_room_for(self.file_bytes())

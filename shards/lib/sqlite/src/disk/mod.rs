@@ -2,4 +2,5 @@
 
 pub(crate) mod copy_on_write;
 pub(crate) mod disk_space;
+pub(crate) mod steps;
 pub(crate) mod wal_size;

@@ -5,7 +5,7 @@
 //! large writes ──► queen-files ─────►      ▲
 //!                       └──► queen-spare ──┘ (makes and seals files)
 //! loads and reads ──► the reading threads
-//! maintenance ──► queen-maintain ──► queen-files, queen-write
+//! maintenance ──► queen-maintain ──► queen-files, queen-write, queen-free (frees removed files)
 //! ```
 
 mod backlog;

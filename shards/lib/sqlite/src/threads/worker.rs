@@ -17,7 +17,10 @@ pub(crate) struct Worker<J> {
 impl<J: Send + 'static> Worker<J> {
     pub(crate) fn start(name: &str, body: impl FnOnce(Receiver<J>) + Send + 'static) -> io::Result<Self> {
         let (jobs, incoming) = channel();
-        let thread = thread::Builder::new().name(name.into()).spawn(move || body(incoming))?;
+        let thread = thread::Builder::new().name(name.into()).spawn(move || {
+            queen_runtime::become_helper();
+            body(incoming);
+        })?;
         Ok(Self { jobs: Some(jobs), thread: Some(thread) })
     }
 

@@ -9,7 +9,6 @@
 //!
 //! Compaction and a change of key give rows other bodies: see [`replace`].
 
-pub mod bursts;
 pub mod claim;
 mod reference;
 pub mod replace;

@@ -7,6 +7,7 @@
 //! It begins like a [stored body](queen_model::segment), with form 2. So whatever reads only the format or the size of the
 //! messages needs no holder.
 
+use queen_coop as coop;
 use queen_model::{
     record::{Reader, put_varint},
     segment::Format,
@@ -17,6 +18,9 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 pub const BODY_APART_FROM_BYTES: usize = 1536;
 
 const FORM: u8 = 2;
+
+/// Summing this much takes half a budget.
+const SUM_STEP_BYTES: usize = 1 << 20;
 
 /// Where a body lies in its holder, and how to recognize it. The row has the holder's number and the body's size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +45,7 @@ impl Reference {
         let mut reader = Reader(body);
         let (format, form) = (format_of(reader.byte()?)?, reader.byte()?);
         let raw_bytes = reader.varint()?;
-        (form != FORM).then(|| Self { format, raw_bytes, at, sum: xxh3_64(body) })
+        (form != FORM).then(|| Self { format, raw_bytes, at, sum: sum_of(body) })
     }
 
     /// The `data` of the row.
@@ -68,7 +72,7 @@ impl Reference {
     /// Whether `body` is the one that was written.
     #[must_use]
     pub fn matches(&self, body: &[u8]) -> bool {
-        xxh3_64(body) == self.sum
+        sum_of(body) == self.sum
     }
 }
 
@@ -79,10 +83,23 @@ fn format_of(byte: u8) -> Option<Format> {
 /// The [`sum`](Reference::sum) of a body that consists of these parts.
 pub fn checksum<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u64 {
     let mut hasher = Xxh3Default::new();
-    for part in parts {
-        hasher.update(part);
+    for step in parts.into_iter().flat_map(|part| part.chunks(SUM_STEP_BYTES)) {
+        hasher.update(step);
+        spend_on_sum(step);
     }
     hasher.digest()
+}
+
+fn sum_of(body: &[u8]) -> u64 {
+    if body.len() > SUM_STEP_BYTES {
+        return checksum([body]);
+    }
+    spend_on_sum(body);
+    xxh3_64(body)
+}
+
+fn spend_on_sum(bytes: &[u8]) {
+    coop::spend_bytes(bytes.len() / 10);
 }
 
 #[cfg(test)]

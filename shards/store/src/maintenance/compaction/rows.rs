@@ -66,8 +66,4 @@ impl Rows for PartitionRows<'_> {
         self.figures.written_bytes += if is_written { bytes } else { 0 };
         Ok(is_written)
     }
-
-    fn pause(&mut self) {
-        self.cx.pause();
-    }
 }

@@ -4,8 +4,12 @@ use std::io::{self, Write};
 
 use flate2::{Compression, write::GzEncoder};
 use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
+use queen_coop as coop;
 
 use super::{Codec, DecodeError, is_too_dense};
+
+/// gzip compresses some 30 MB a second.
+const GZIP_WORK_PER_BYTE: usize = 30;
 
 impl Codec {
     /// The compressed form of some records, and its codec. `None` unless that is smaller.
@@ -17,6 +21,7 @@ impl Codec {
             Self::Lz4 => lz4(plain),
             Self::Zstd => zstd::bulk::compress(plain, zstd::DEFAULT_COMPRESSION_LEVEL),
         };
+        coop::spend_bytes(2 * plain.len());
         let compressed = compressed.ok().filter(|bytes| bytes.len() < plain.len())?;
         if is_too_dense(&compressed, plain.len()) { Self::Lz4.shrink(plain) } else { Some((self, compressed)) }
     }
@@ -31,7 +36,10 @@ impl Codec {
 
 fn gzip(plain: &[u8]) -> io::Result<Vec<u8>> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-    encoder.write_all(plain)?;
+    for step in plain.chunks(4 * coop::UNIT_BYTES) {
+        encoder.write_all(step)?;
+        coop::spend_bytes(GZIP_WORK_PER_BYTE * step.len());
+    }
     encoder.finish()
 }
 

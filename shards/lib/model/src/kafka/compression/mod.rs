@@ -11,6 +11,8 @@ mod zstandard;
 
 use std::{borrow::Cow, io::Read, sync::OnceLock};
 
+use queen_coop as coop;
+
 use self::workspace::Workspace;
 
 /// An older broker refuses to read records of more than [`PLAIN_BYTES_MIN`] that are this many times as large as their
@@ -140,6 +142,15 @@ impl Codec {
         }
     }
 
+    /// What a byte of its output takes of the budget. Plain records cost by their number.
+    fn work_per_byte(self) -> usize {
+        match self {
+            Self::None => 0,
+            Self::Gzip => 3,
+            Self::Snappy | Self::Lz4 | Self::Zstd => 1,
+        }
+    }
+
     /// Decompresses at most `bytes_max` bytes and gives them to `each`, in pieces. Returns their number.
     pub(super) fn stream(
         self,
@@ -148,6 +159,10 @@ impl Codec {
         each: &mut dyn FnMut(&[u8]) -> Result<(), DecodeError>,
     ) -> Result<usize, DecodeError> {
         let bytes_max = if self == Self::None { bytes_max } else { bytes_max.min(plain_bytes_max()) };
+        let each = &mut |piece: &[u8]| {
+            coop::spend_bytes(piece.len() * self.work_per_byte());
+            each(piece)
+        };
         let mut output = Output { each, bytes: 0, bytes_max };
         match self {
             Self::None => output.put(bytes),
@@ -170,7 +185,7 @@ impl Codec {
                 // Doubling the buffer up to the limit would take several times as much memory.
                 plain.reserve_exact(bytes_max - plain.len());
             }
-            plain.extend_from_slice(piece);
+            coop::append(&mut plain, piece);
             Ok(())
         };
         match self {
