@@ -33,7 +33,7 @@ const LISTED_MAX: usize = 100_000;
 const KEYS_BYTES_MAX: usize = 256 << 20;
 
 /// Asks for a view of the queues. `None` if this Queen has no views.
-async fn view<T: DeserializeOwned>(
+async fn view<T: DeserializeOwned + Send + 'static>(
     backend: &Backend,
     credential: &Credential,
     query: &str,
@@ -44,7 +44,7 @@ async fn view<T: DeserializeOwned>(
     }
     let answer =
         backend.queen.call(credential, Call::get(format!("/api/v1/resources/queues?{query}"))).await?.success()?;
-    match answer.json() {
+    match answer.long_json().await {
         Err(_) if answer.json::<Any>()?.view.is_none() => {
             backend
                 .queen

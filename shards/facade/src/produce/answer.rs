@@ -50,7 +50,7 @@ enum Code {
     Other,
 }
 
-pub(super) fn read_answer(answer: &Answer, batches: &[Batch]) -> Result<Pushed, Refusal> {
+pub(super) async fn read_answer(answer: &Answer, batches: &[Batch]) -> Result<Pushed, Refusal> {
     let count: usize = batches.iter().map(|batch| batch.count() as usize).sum();
     match answer.status {
         413 => return Ok(Pushed::TooLarge),
@@ -60,7 +60,7 @@ pub(super) fn read_answer(answer: &Answer, batches: &[Batch]) -> Result<Pushed, 
         _ if !answer.is_success() => return Err(answer.unexpected()),
         _ => {}
     }
-    let items: Vec<Item> = answer.json()?;
+    let items: Vec<Item> = answer.long_json().await?;
     let mut rest = &items[..];
     let verdicts = batches.iter().map(|batch| verdict_of(rest.split_off(..batch.count() as usize)?));
     let verdicts = verdicts.collect::<Option<_>>().filter(|_| items.len() == count);

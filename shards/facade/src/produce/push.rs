@@ -217,12 +217,14 @@ fn build(
 
 async fn push(backend: Rc<Backend>, topic: QueueId, body: Vec<u8>, mut batches: Vec<Batch>, indexes: Vec<u32>) {
     let (producers, body_bytes) = (&backend.producers, body.len());
+    rt::set_tenant(batches[0].credential.tenant.turn_key());
     let answer = backend.queen.call(&batches[0].credential, Call::post("/api/v1/push", body)).await;
+    let pushed = async { read_answer(&answer?, &batches).await }.await;
     producers.pushes.update(|pushes| pushes - 1);
     producers.in_flight_bytes.update(|bytes| bytes - body_bytes);
     producers.change(topic, Outbox::end_push);
     let mut pause = None;
-    match answer.and_then(|answer| read_answer(&answer, &batches)) {
+    match pushed {
         Ok(Pushed::Each(verdicts)) => note_verdicts(&backend, batches, verdicts),
         Ok(Pushed::QueueIsGone) => producers.fail(batches, &Failure::Partition(PartitionError::UnknownTopic)),
         Ok(Pushed::TooLarge) if batches.len() == 1 => {

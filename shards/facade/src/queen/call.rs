@@ -5,8 +5,10 @@ use std::{fmt, time::Duration};
 use bytes::Bytes;
 use hyper::Method;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use queen_coop as coop;
 use queen_listener::kafka::storage::{Cause, Refusal};
-use serde::{Deserialize, Serialize};
+use queen_runtime as rt;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::error_body::ErrorBody;
 
@@ -96,6 +98,7 @@ impl Call {
 }
 
 /// An answer that is no [`Refusal`]: a success, or a status such as 400, 404, 409 or 413.
+#[derive(Clone)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
     /// It counts against the budget for answers until its last slice is dropped, so a cache has to copy from it.
@@ -135,6 +138,16 @@ impl Answer {
             let message = format!("Queen's answer ({status}) is not the expected JSON, at column {column}");
             Refusal::new(Cause::Unavailable, message)
         })
+    }
+
+    /// The same for a body that may be long, which is read on the executor's helper thread.
+    pub(crate) async fn long_json<T: DeserializeOwned + Send + 'static>(&self) -> Result<T, Refusal> {
+        if self.body.len() <= coop::BUDGET_UNITS * coop::UNIT_BYTES {
+            coop::spend_bytes(self.body.len());
+            return self.json();
+        }
+        let answer = self.clone();
+        rt::offload(move || answer.json()).await
     }
 
     /// The `code` of an error.

@@ -18,6 +18,7 @@ mod watch;
 
 use std::{cell::RefCell, collections::HashMap, ops::Deref, rc::Rc, sync::Arc, time::Duration};
 
+use queen_coop as coop;
 use queen_ids::TenantId;
 use queen_listener::{
     kafka::storage::{Credential, Refusal, TopicList},
@@ -30,6 +31,7 @@ use queen_model::{
         topic_json,
     },
 };
+use queen_runtime as rt;
 
 pub(crate) use self::{
     admin::{configure_topic, create_partitions, create_topic, delete_records, delete_topic, partition_bytes},
@@ -208,16 +210,20 @@ pub(crate) fn last_topics(backend: &Rc<Backend>, tenant: TenantId) -> Option<Top
 async fn read_rows(backend: &Backend, credential: &Credential, id: Option<QueueId>) -> Result<Vec<TopicRow>, Refusal> {
     let filter = id.map(|id| format!("&id={id}")).unwrap_or_default();
     let answer = backend.queen.call(credential, Call::get(format!("{QUEUES}?view=topic{filter}"))).await?.success()?;
-    let rows = match answer.json::<topic_json::TopicList>() {
+    let rows = match answer.long_json::<topic_json::TopicList>().await {
         Ok(list) => {
             drop(answer);
-            let mut rows: Vec<_> = list.queues.into_iter().map(|topic| topic.into_row(credential.tenant)).collect();
+            let rows =
+                list.queues.into_iter().inspect(|_| coop::spend(1)).map(|topic| topic.into_row(credential.tenant));
+            let mut rows: Vec<_> = rt::sliced(rows.len(), || rows.collect()).await;
             declared::complete(backend, credential, &mut rows).await?;
             rows
         }
         Err(_) => older::rows(backend, credential, answer, id).await?,
     };
     for TopicRow { queue, .. } in &rows {
+        coop::spend(1);
+        rt::yield_if_spent().await;
         remember(&backend.topics.names, (credential.tenant, queue.id), Arc::clone(&queue.name));
     }
     Ok(rows)

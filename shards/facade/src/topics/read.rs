@@ -96,7 +96,7 @@ async fn attempt(
         return Ok(Found::Nothing);
     }
     let answer = answer.success()?;
-    let mut found = match answer.json::<TopicChanges>() {
+    let mut found = match answer.long_json::<TopicChanges>().await {
         Ok(changes) => {
             drop(answer);
             settle(backend, key, reading_of(key, changes), known).await?

@@ -40,3 +40,8 @@ impl From<ErrorCode> for KafkaError {
         Self { code, message: None }
     }
 }
+
+/// Spends the [budget](queen_coop) for a look at one partition, which takes some 60 ns.
+fn count_partition() {
+    queen_coop::spend_bytes(64);
+}

@@ -17,7 +17,7 @@ use queen_wire::kafka::{
 };
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::topic::TopicRef;
+use crate::{count_partition, topic::TopicRef};
 
 /// The epoch of a request that starts a session, and of one that wants none.
 const FIRST_EPOCH: i32 = 0;
@@ -73,6 +73,7 @@ pub struct FetchPartition {
 
 impl FetchPartition {
     fn new(request: RequestPartition, turns: &mut Turns) -> Self {
+        count_partition();
         Self { request, reported: None, turn: turns.take() }
     }
 
@@ -122,6 +123,7 @@ impl FetchSet {
         for FetchTopic { topic, partitions } in &mut self.topics {
             if let Some(changed) = changed.get_mut(topic) {
                 for partition in &mut *partitions {
+                    count_partition();
                     if let Some(change) = changed.remove(&partition.request.partition) {
                         partition.request = change.request;
                     }
@@ -147,6 +149,7 @@ impl FetchSet {
 fn merged(requested: Vec<RequestTopic<'_>>, turns: &mut Turns) -> Vec<FetchTopic> {
     let (mut topics, mut places) = (Vec::new(), HashMap::new());
     for RequestTopic { topic, topic_id, partitions } in requested {
+        count_partition();
         let place = *places.entry((topic, topic_id)).or_insert_with(|| {
             topics.push(FetchTopic { topic: TopicRef::new(topic, topic_id), partitions: Vec::new() });
             topics.len() - 1
@@ -164,6 +167,7 @@ pub fn positions_hash(request: &Request<'_>) -> Option<u64> {
     let hashes = request.topics.iter().flat_map(|topic| {
         let seed = xxh3_64_with_seed(topic.topic.as_bytes(), xxh3_64(&topic.topic_id.0.to_le_bytes()));
         topic.partitions.iter().map(move |at| {
+            count_partition();
             let position =
                 [at.partition.into(), at.current_leader_epoch.into(), at.last_fetched_epoch.into(), at.fetch_offset];
             xxh3_64_with_seed(position.map(i64::to_le_bytes).as_flattened(), seed)

@@ -4,7 +4,7 @@ use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 
 use hashbrown::HashMap;
 use queen_model::{
-    id::{self, QueueId},
+    id::{self, PartitionId, QueueId},
     kafka::{
         epochs::LeaderEpochs,
         group_json::TopicOffsets,
@@ -15,7 +15,7 @@ use queen_model::{
 };
 use queen_wire::kafka::{ErrorCode, Uuid};
 
-use crate::{KafkaError, config::BatchRules};
+use crate::{KafkaError, config::BatchRules, count_partition};
 
 /// The maximum length of a topic's name.
 pub const NAME_BYTES_MAX: usize = 249;
@@ -157,6 +157,41 @@ impl StoredOffsets {
         }
     }
 
+    /// The offsets by the indexes of their partitions. `rows` has the row of each index, if there is one.
+    #[must_use]
+    pub fn by_index(self, rows: &[Option<PartitionId>]) -> BTreeMap<u32, CommittedOffset> {
+        let mut offsets = BTreeMap::new();
+        let mut insert = |index, offset| {
+            count_partition();
+            offsets.insert(index, offset);
+        };
+        match self {
+            Self::Indexed(stored) => stored.offsets.into_iter().for_each(|offset| insert(offset.index, offset.into())),
+            Self::Cursors(stored) => {
+                let mut indexes = HashMap::with_capacity(rows.len());
+                indexes.extend(
+                    (0..).zip(rows).inspect(|_| count_partition()).filter_map(|(index, row)| Some(((*row)?, index))),
+                );
+                stored.ranges.0.iter().for_each(|&index| insert(index, CommittedOffset::bare(0)));
+                for cursor in stored.cursors {
+                    if let Some(&index) = indexes.get(&cursor.partition) {
+                        insert(index, cursor.committed().unwrap_or_else(|| CommittedOffset::bare(cursor.next)));
+                    }
+                }
+            }
+        }
+        offsets
+    }
+
+    /// How many there are at most.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        match self {
+            Self::Cursors(stored) => stored.ranges.0.len() + stored.cursors.len(),
+            Self::Indexed(stored) => stored.offsets.len(),
+        }
+    }
+
     /// Whether their group may expire. With a retention it may, unless others than this broker's Kafka clients may have
     /// moved a cursor last.
     #[must_use]
@@ -187,7 +222,8 @@ impl Topic {
     pub fn new(update: TopicUpdate, default_width: DefaultWidth) -> Self {
         let row = TopicRow { queue: update.row.clone(), indexes: 0, partitions: 0, leader_epochs: BTreeMap::new() };
         let rules = BatchRules::of(&update.row.options);
-        let mut topic = Self { row, rules, version: 0, heads: HashMap::new(), default_width };
+        let mut topic =
+            Self { row, rules, version: 0, heads: HashMap::with_capacity(update.heads.len()), default_width };
         topic.apply(update);
         topic
     }
@@ -203,6 +239,7 @@ impl Topic {
             self.row.queue = update.row;
         }
         for head in update.heads {
+            count_partition();
             self.row.indexes = self.row.indexes.max(head.index + 1);
             match head.epochs.current() {
                 0 => self.row.leader_epochs.remove(&head.index),
@@ -261,30 +298,6 @@ impl Topic {
     #[must_use]
     pub fn offset_write(&self, index: u32, offset: Option<CommittedOffset>) -> OffsetWrite {
         OffsetWrite { queue: self.row.queue.id, index, partition: self.head(index).map(|head| head.id), offset }
-    }
-
-    /// A group's stored offsets, by the index of their partition.
-    #[must_use]
-    pub fn committed(&self, stored: StoredOffsets) -> BTreeMap<u32, CommittedOffset> {
-        match stored {
-            StoredOffsets::Cursors(stored) => self.index_cursors(&stored),
-            StoredOffsets::Indexed(stored) => {
-                stored.offsets.into_iter().map(|offset| (offset.index, offset.into())).collect()
-            }
-        }
-    }
-
-    fn index_cursors(&self, stored: &QueueOffsets) -> BTreeMap<u32, CommittedOffset> {
-        let indexes: HashMap<_, _> = self.heads.values().map(|head| (head.id, head.index)).collect();
-        let mut offsets: BTreeMap<_, _> =
-            stored.ranges.0.iter().map(|&index| (index, CommittedOffset::bare(0))).collect();
-        offsets.extend(stored.cursors.iter().filter_map(|cursor| {
-            Some((
-                *indexes.get(&cursor.partition)?,
-                cursor.committed().unwrap_or_else(|| CommittedOffset::bare(cursor.next)),
-            ))
-        }));
-        offsets
     }
 
     /// The offsets that a partition has.

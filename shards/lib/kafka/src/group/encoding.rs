@@ -8,12 +8,14 @@
 use std::collections::BTreeSet;
 
 use bytes::{Buf, BufMut};
+use queen_coop as coop;
 
 use super::profile::{Profile, Protocol};
+use crate::count_partition;
 
 pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.put_u32(bytes.len() as u32);
-    out.put_slice(bytes);
+    coop::append(out, bytes);
 }
 
 pub fn put_optional_text(out: &mut Vec<u8>, text: Option<&str>) {
@@ -22,7 +24,7 @@ pub fn put_optional_text(out: &mut Vec<u8>, text: Option<&str>) {
 
 pub fn put_list<T>(out: &mut Vec<u8>, items: impl ExactSizeIterator<Item = T>, put: impl Fn(&mut Vec<u8>, T)) {
     out.put_u32(items.len() as u32);
-    items.for_each(|item| put(out, item));
+    items.inspect(|_| count_partition()).for_each(|item| put(out, item));
 }
 
 pub fn put_profile(out: &mut Vec<u8>, profile: &Profile) {
@@ -64,7 +66,7 @@ impl<'a> Input<'a> {
 
     /// Reads a list. `item` has to consume something, so that a wrong length ends with the input.
     pub fn list<T>(&mut self, mut item: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
-        (0..self.number()?).map(|_| item(self)).collect()
+        (0..self.number()?).inspect(|_| count_partition()).map(|_| item(self)).collect()
     }
 
     pub fn optional_text(&mut self) -> Option<Option<&'a str>> {

@@ -113,6 +113,7 @@ impl<'k, H: Host> Client<'k, H> {
 
     pub(super) fn act_as(&self, credential: Credential, roles: Roles) {
         self.principal.set(Some(Principal { tenant: credential.tenant, roles }));
+        rt::set_tenant(credential.tenant.turn_key());
         self.credential.replace(credential);
     }
 
@@ -151,7 +152,7 @@ impl<'k, H: Host> Client<'k, H> {
         let others = total.get() - sessions.size();
         let shard_bytes = SESSION_PARTITION_BYTES * self.kafka.host.shards();
         let partitions_max = self.kafka.config.within_limit(SESSION_PARTITIONS_MAX * shard_bytes) / shard_bytes;
-        let result = change(&mut sessions, partitions_max - total.get());
+        let result = change(&mut sessions, partitions_max.saturating_sub(total.get()));
         total.set(others + sessions.size());
         result
     }

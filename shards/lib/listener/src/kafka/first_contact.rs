@@ -23,7 +23,7 @@ use queen_model::{
 use queen_runtime as rt;
 
 use super::{
-    Host,
+    Host, pacing,
     storage::{Credential, Refusal, Storage, TopicList},
 };
 
@@ -96,7 +96,7 @@ impl<H: Host> FirstContact<H> {
     /// not: a console's list must not decide it for a queue that has yet to get its partitions.
     pub(super) async fn list(self: &Rc<Self>, credential: &Credential) -> Result<TopicList, Refusal> {
         let rows = self.host.storage().list_topics(credential).await?;
-        if !rows.iter().any(lacks_width) {
+        if !pacing::collect(rows.iter().map(lacks_width)).await.contains(&true) {
             return Ok(rows);
         }
         if self.storing.borrow_mut().insert(credential.tenant) {

@@ -18,6 +18,7 @@ mod groups;
 mod handlers;
 mod host;
 mod observation;
+mod pacing;
 mod registry;
 mod shared;
 pub mod storage;

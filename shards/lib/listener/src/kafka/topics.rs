@@ -29,6 +29,7 @@ use super::{
     Host,
     first_contact::{FirstContact, is_settled},
     host::Millis,
+    pacing,
     storage::{Credential, Refusal, Storage, TopicList},
 };
 
@@ -101,7 +102,7 @@ impl TopicCopy {
     }
 
     fn wake_fetches(&self) {
-        self.fetches.borrow().iter().for_each(|(_, waker)| waker.wake_by_ref());
+        self.fetches.borrow().iter().for_each(|(_, waker)| rt::wake_within_budget(waker.clone()));
     }
 
     fn name_and_version(&self) -> (Arc<str>, u64) {
@@ -224,7 +225,8 @@ impl<H: Host> Topics<H> {
         };
         let Some(name) = name.filter(|name| check_name(name).is_ok()) else { return Ok(None) };
         let update = self.first_contact.topic(credential, name).await?;
-        let copy = update.map(|update| self.insert(credential, update));
+        let Some(update) = update else { return Ok(None) };
+        let copy = Some(self.insert(credential, update).await);
         let copy = copy.filter(|copy| copy.keys().iter().any(|(_, key)| key == topic));
         if let Some(copy) = copy.as_ref().filter(|_| needs_watermarks && !H::Storage::TOPICS_HAVE_WATERMARKS)
             && !self.refresh(credential, copy, true).await?
@@ -245,21 +247,23 @@ impl<H: Host> Topics<H> {
         }))
     }
 
-    fn insert(self: &Rc<Self>, credential: &Credential, update: TopicUpdate) -> Rc<TopicCopy> {
+    async fn insert(self: &Rc<Self>, credential: &Credential, update: TopicUpdate) -> Rc<TopicCopy> {
         // Another request may have loaded it meanwhile.
-        if let Some(copy) = self.cached(credential, &TopicRef::Name(Arc::clone(&update.row.name))) {
-            if copy.apply(Some(update.clone())) {
-                return copy;
-            }
-            self.remove(&copy);
+        if let Some(copy) = self.cached(credential, &TopicRef::Name(Arc::clone(&update.row.name)))
+            && copy.apply(Some(update.clone()))
+        {
+            return copy;
         }
+        let default_width = self.default_width;
+        let topic = pacing::sliced(update.heads.len(), || Topic::new(update, default_width)).await;
+        self.forget(credential, &topic.row.queue);
         if self.copies.borrow().len() >= 2 * TOPICS_MAX {
             let oldest = self.copies.borrow().values().min_by_key(|copy| copy.used_ms.get()).cloned();
             self.remove(&oldest.expect("there are many"));
         }
         let copy = Rc::new(TopicCopy {
-            expires_ms: (!is_settled(&update.row.options.topic)).then(|| self.host.now_ms() + UNSETTLED_MS),
-            topic: RefCell::new(Topic::new(update, self.default_width)),
+            expires_ms: (!is_settled(&topic.row.queue.options.topic)).then(|| self.host.now_ms() + UNSETTLED_MS),
+            topic: RefCell::new(topic),
             scope: Self::scope(credential),
             is_dropped: Cell::new(false),
             used_ms: Cell::new(self.host.now_ms()),
@@ -298,6 +302,7 @@ impl<H: Host> Topics<H> {
 
     /// Keeps a copy up to date while it is in use. If storage refuses, the copy is dropped.
     async fn watch(self: Rc<Self>, copy: Rc<TopicCopy>) {
+        rt::set_tenant(copy.scope.tenant.turn_key());
         while let now_ms = self.host.now_ms()
             && now_ms < copy.used_ms.get() + IDLE_MS
             && !copy.is_dropped.get()

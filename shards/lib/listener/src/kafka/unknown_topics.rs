@@ -7,21 +7,19 @@ use std::{
     hash::{BuildHasher, RandomState},
 };
 
+use queen_coop as coop;
 use queen_kafka::topic::TopicRef;
 use queen_model::kafka::TOPICS_LISTED_MAX;
 use queen_runtime as rt;
 
 use super::{
-    Host, Kafka,
+    Host, Kafka, pacing,
     storage::{Credential, Refusal, Storage},
 };
 use crate::net::requests::Reservation;
 
 /// A list may be long, so it is only read for a request with this many unknown topics.
 const MISSES_BEFORE_LIST: usize = 100;
-
-/// Other tasks get their turn after this many topics.
-const TOPICS_PER_TURN: usize = 512;
 
 /// The most memory that the two hashes of a topic take.
 const TOPIC_BYTES: usize = 48;
@@ -63,11 +61,9 @@ impl UnknownTopics {
     /// Counts a topic that was not found.
     async fn note_miss(&self, kafka: &Kafka<impl Host>, credential: &Credential) {
         self.misses.update(|misses| misses + 1);
-        match self.misses.get() {
+        if self.misses.get() == MISSES_BEFORE_LIST {
             // After a refusal, or without memory for the list, each topic is asked for.
-            MISSES_BEFORE_LIST => drop(Box::pin(self.list(kafka, credential)).await),
-            misses if misses % TOPICS_PER_TURN == 0 => rt::yield_now().await,
-            _ => {}
+            drop(Box::pin(self.list(kafka, credential)).await);
         }
     }
 
@@ -79,11 +75,10 @@ impl UnknownTopics {
         }
         self.memory.set(Some(memory));
         self.hashes.borrow_mut().reserve(2 * rows.len());
-        for rows in rows.chunks(TOPICS_PER_TURN) {
-            let topics =
-                rows.iter().flat_map(|row| [TopicRef::Name(row.queue.name.clone()), TopicRef::Id(row.queue.id)]);
+        for row in rows.iter() {
+            let topics = [TopicRef::Name(row.queue.name.clone()), TopicRef::Id(row.queue.id)];
             self.hashes.borrow_mut().extend(topics.map(|topic| self.hasher.hash_one(topic)));
-            rt::yield_now().await;
+            pacing::next_part().await;
         }
         self.is_complete.set(rows.len() < TOPICS_LISTED_MAX);
         Ok(())
@@ -97,6 +92,8 @@ impl UnknownTopics {
         topic: &TopicRef,
         find: impl AsyncFnOnce() -> Result<Option<T>, Refusal>,
     ) -> Result<Option<T>, Refusal> {
+        coop::spend(1);
+        rt::yield_if_spent().await;
         let found = if self.has(topic) { None } else { find().await? };
         if found.is_none() {
             self.note_miss(kafka, credential).await;

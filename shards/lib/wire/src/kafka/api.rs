@@ -11,7 +11,7 @@ pub trait RequestBody<'a>: Field<'a> + Debug + Default + PartialEq {
 }
 
 /// The `Response` of an API.
-pub trait ResponseBody<'a>: Field<'a> + Debug + Default + PartialEq {
+pub trait ResponseBody<'a>: Field<'a> + Debug + Default + PartialEq + Sync {
     /// The API that the response belongs to.
     const API: Api;
 }

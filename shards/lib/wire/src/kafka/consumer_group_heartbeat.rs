@@ -59,4 +59,8 @@ impl<'a> Field<'a> for Option<Assignment> {
         self.as_ref().map_or(-1_i8, |_| 1).write(writer);
         self.iter().for_each(|assignment| assignment.write(writer));
     }
+
+    fn work_bytes(&self) -> usize {
+        self.as_ref().map_or(0, Assignment::work_bytes)
+    }
 }

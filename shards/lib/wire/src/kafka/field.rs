@@ -2,7 +2,15 @@
 
 use std::borrow::Cow;
 
+use queen_coop as coop;
+
 use super::{DecodeError, ErrorCode, api::Format, reader::Reader, writer::Writer};
+
+/// Reading or writing an element of an array takes as much of the budget as this many bytes.
+const ELEMENT_WORK_BYTES: usize = 32;
+
+/// A request of up to this many array elements is decoded within one budget.
+pub const QUICK_ELEMENTS: usize = coop::BUDGET_UNITS * coop::UNIT_BYTES / ELEMENT_WORK_BYTES;
 
 /// The id of a topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -37,6 +45,12 @@ pub trait Field<'a>: Sized {
     fn bytes_min(format: Format) -> usize;
     fn read(reader: &mut Reader<'a>) -> Result<Self, DecodeError>;
     fn write(&self, writer: &mut Writer<'_>);
+
+    /// About what writing it spends of the budget. The count ends soon after it has exceeded one budget.
+    #[inline]
+    fn work_bytes(&self) -> usize {
+        0
+    }
 }
 
 macro_rules! integers {
@@ -83,6 +97,12 @@ macro_rules! conversions {
             fn write(&self, writer: &mut Writer<'_>) {
                 let $value = self;
                 <$wire>::write(&$to_wire, writer);
+            }
+
+            #[inline]
+            fn work_bytes(&self) -> usize {
+                let $value = self;
+                <$wire>::work_bytes(&$to_wire)
             }
         }
     )*};
@@ -131,6 +151,11 @@ impl<'a> Field<'a> for Option<&'a [u8]> {
     fn write(&self, writer: &mut Writer<'_>) {
         writer.bytes(*self);
     }
+
+    #[inline]
+    fn work_bytes(&self) -> usize {
+        self.map_or(0, <[u8]>::len)
+    }
 }
 
 impl<'a> Field<'a> for Records<'a> {
@@ -165,6 +190,7 @@ impl<'a, T: Field<'a>> Field<'a> for Option<Vec<T>> {
         let mut elements = Vec::with_capacity(len);
         for _ in 0..len {
             elements.push(T::read(reader)?);
+            coop::spend_bytes(ELEMENT_WORK_BYTES);
         }
         Ok(Some(elements))
     }
@@ -175,6 +201,11 @@ impl<'a, T: Field<'a>> Field<'a> for Option<Vec<T>> {
             Some(elements) => elements.write(writer),
             None => writer.length(None),
         }
+    }
+
+    #[inline]
+    fn work_bytes(&self) -> usize {
+        self.as_ref().map_or(0, Vec::work_bytes)
     }
 }
 
@@ -197,8 +228,21 @@ impl<'a, T: Field<'a>> Field<'a> for Vec<T> {
     fn write(&self, writer: &mut Writer<'_>) {
         writer.length(Some(self.len()));
         for element in self {
+            writer.make_room();
             element.write(writer);
+            coop::spend_bytes(ELEMENT_WORK_BYTES);
         }
+    }
+
+    #[inline]
+    fn work_bytes(&self) -> usize {
+        let (mut bytes, mut elements) = (self.len() * ELEMENT_WORK_BYTES, self.iter());
+        while bytes <= 2 * QUICK_ELEMENTS * ELEMENT_WORK_BYTES
+            && let Some(element) = elements.next()
+        {
+            bytes += element.work_bytes();
+        }
+        bytes
     }
 }
 

@@ -83,7 +83,7 @@ pub mod txn_offset_commit;
 
 pub use api::{Api, RequestBody, ResponseBody, Visitor};
 pub use error_code::{ErrorCode, error_message};
-pub use field::{Records, Uuid};
+pub use field::{QUICK_ELEMENTS, Records, Uuid};
 pub use frame::{
     LENGTH_BYTES, RequestHeader, append_fetch_response, append_request, append_response, count_elements_lossy,
     decode_request, decode_request_lossy, decode_request_within, decode_response, next_frame,

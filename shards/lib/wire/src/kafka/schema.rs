@@ -94,6 +94,11 @@ macro_rules! messages {
                         self.$tagged != default
                     })*);
                 }
+
+                #[inline]
+                fn work_bytes(&self) -> usize {
+                    0 $(+ self.$field.work_bytes())*
+                }
             }
 
             #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Strings that are not UTF-8. Apache Kafka takes them in every field, and reads each invalid sequence as U+FFFD.
 
-use std::cell::OnceCell;
+use std::sync::OnceLock;
 
 /// What a reader does with a string that is not UTF-8.
 #[derive(Clone, Copy)]
@@ -15,7 +15,7 @@ pub enum InvalidText<'a> {
 ///
 /// It is a linked list, which can grow while its entries are borrowed.
 #[derive(Default)]
-pub struct Replacements(OnceCell<Box<(Box<str>, Replacements)>>);
+pub struct Replacements(OnceLock<Box<(Box<str>, Replacements)>>);
 
 impl Replacements {
     /// Adds the replacement of a string. Also returns the end of the list, where the next one is quick to add.

@@ -1,5 +1,7 @@
 //! Appends one frame to a buffer, primitive by primitive.
 
+use queen_coop as coop;
+
 use super::{LENGTH_BYTES, api::Format, field::Field, reader::STRING_BYTES_MAX};
 
 /// A frame under construction. Its methods write null for `None`.
@@ -10,18 +12,19 @@ pub struct Writer<'a> {
     /// The positions in `out` at which the caller inserts bytes when it sends the frame.
     gaps: Vec<usize>,
     gap_bytes: usize,
+    is_part: bool,
 }
 
 impl<'a> Writer<'a> {
     pub fn begin_frame(out: &'a mut Vec<u8>, format: Format) -> Self {
         let frame_start = out.len();
         out.extend_from_slice(&[0; LENGTH_BYTES]);
-        Self { format, out, frame_start, gaps: Vec::new(), gap_bytes: 0 }
+        Self { format, out, frame_start, gaps: Vec::new(), gap_bytes: 0, is_part: false }
     }
 
     /// One for a part that fills a gap of a frame.
     pub fn begin_part(out: &'a mut Vec<u8>, format: Format) -> Self {
-        Self { format, frame_start: out.len(), out, gaps: Vec::new(), gap_bytes: 0 }
+        Self { format, frame_start: out.len(), out, gaps: Vec::new(), gap_bytes: 0, is_part: true }
     }
 
     /// Fills in the frame's length and returns the positions of its gaps.
@@ -35,6 +38,14 @@ impl<'a> Writer<'a> {
     #[inline]
     pub fn raw(&mut self, bytes: &[u8]) {
         self.out.extend_from_slice(bytes);
+    }
+
+    /// Grows a large frame before it is full, so that it can move in steps. A part comes with all its memory.
+    #[inline]
+    pub fn make_room(&mut self) {
+        if self.out.len() > coop::STEP_BYTES && !self.is_part {
+            coop::reserve(self.out, coop::STEP_BYTES);
+        }
     }
 
     /// Writes a string, truncated if it is too long for the protocol.
@@ -51,7 +62,7 @@ impl<'a> Writer<'a> {
     #[inline]
     pub fn bytes(&mut self, bytes: Option<&[u8]>) {
         self.length(bytes.map(<[u8]>::len));
-        self.raw(bytes.unwrap_or_default());
+        coop::append(self.out, bytes.unwrap_or_default());
     }
 
     /// Writes the length of a byte field and leaves its content out.
@@ -95,13 +106,7 @@ impl<'a> Writer<'a> {
     #[cold]
     pub fn tagged_field<'f>(&mut self, tag: u8, value: &impl Field<'f>) {
         let mut bytes = Vec::new();
-        value.write(&mut Writer {
-            format: self.format,
-            out: &mut bytes,
-            frame_start: 0,
-            gaps: Vec::new(),
-            gap_bytes: 0,
-        });
+        value.write(&mut Writer::begin_part(&mut bytes, self.format));
         self.varint(tag.into());
         self.varint(bytes.len());
         self.raw(&bytes);

@@ -7,10 +7,10 @@ use queen_wire::kafka::{ErrorCode, Uuid};
 
 use super::{
     Subscription,
-    partitions::{Partition, Partitions},
+    partitions::{Partition, Partitions, count_comparison},
     subscriptions::Subscriptions,
 };
-use crate::KafkaError;
+use crate::{KafkaError, count_partition};
 
 /// How often `uniform` goes over all topics to move partitions. Once is enough if all members subscribe to the same.
 const BALANCING_ROUNDS_MAX: usize = 32;
@@ -87,6 +87,7 @@ fn pools(candidates: &[Candidate<'_>], subscriptions: &Subscriptions) -> Vec<Poo
     for (number, (subscription, entry)) in subscriptions.iter().enumerate() {
         members_of.push(&subscribers[&**subscription]);
         for topic in &entry.topics {
+            count_partition();
             let (width, numbers) = topics.entry(topic.id).or_default();
             *width = topic.width.max(*width);
             numbers.insert(number);
@@ -127,10 +128,9 @@ fn assign_uniformly(candidates: &[Candidate<'_>], pools: &mut [Pool]) {
         }
     }
     for pool in pools.iter_mut() {
-        let all = pool
-            .topics
-            .iter()
-            .flat_map(|&(topic, width)| (0..width as i32).map(move |index| Partition { topic, index }));
+        let all = pool.topics.iter().flat_map(|&(topic, width)| {
+            (0..width as i32).inspect(|_| count_partition()).map(move |index| Partition { topic, index })
+        });
         let free = Vec::from_iter(all.filter(|partition| !topics[&partition.topic].1[partition.index as usize]));
         pool.hand_out(free, &mut loads);
     }
@@ -150,6 +150,7 @@ impl Pool {
     fn hand_out(&mut self, free: Vec<Partition>, loads: &mut [usize]) {
         let mut by_load = self.by_load(loads);
         for partition in free {
+            count_partition();
             let (load, place) = by_load.pop_first().expect("a pool has a subscriber");
             self.shares[place].push(partition);
             loads[self.members[place]] += 1;
@@ -157,7 +158,10 @@ impl Pool {
         }
         // A member gives up its highest indexes first, so that those that it loses are of all its topics.
         for share in &mut self.shares {
-            share.sort_unstable_by_key(|partition| (partition.index, partition.topic));
+            share.sort_unstable_by_key(|partition| {
+                count_comparison();
+                (partition.index, partition.topic)
+            });
         }
     }
 
@@ -167,6 +171,7 @@ impl Pool {
         while let (Some(&(least, to)), Some(&(most, from))) = (by_load.first(), by_load.last())
             && most >= least + 2
         {
+            count_partition();
             by_load.pop_last();
             // Its load may be all from other pools.
             let Some(partition) = self.shares[from].pop() else { continue };
@@ -185,7 +190,8 @@ impl Pool {
         places.sort_by_key(|&place| candidates[self.members[place]].name);
         for &(topic, width) in &self.topics {
             let (quota, extra) = (width as usize / places.len(), width as usize % places.len());
-            let mut partitions = (0..width as i32).map(|index| Partition { topic, index });
+            let mut partitions =
+                (0..width as i32).inspect(|_| count_partition()).map(|index| Partition { topic, index });
             for (rank, &place) in places.iter().enumerate().take(width as usize) {
                 self.shares[place].extend(partitions.by_ref().take(quota + usize::from(rank < extra)));
             }

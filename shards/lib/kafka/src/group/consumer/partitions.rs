@@ -4,6 +4,8 @@ use std::ops::Deref;
 
 use queen_wire::kafka::{Uuid, consumer_group_heartbeat::TopicPartitions};
 
+use crate::count_partition;
+
 /// A partition. A topic that is deleted and created again has other ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Partition {
@@ -21,6 +23,11 @@ impl Partitions {
             partitions.iter().map(|&index| Partition { topic: *topic_id, index })
         });
         partitions.collect()
+    }
+
+    /// Each of them. All work on a group's partitions spends its budget here.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Partition> + Clone {
+        self.0.iter().inspect(|_| count_partition())
     }
 
     pub fn has(&self, partition: &Partition) -> bool {
@@ -55,8 +62,16 @@ impl Deref for Partitions {
 impl FromIterator<Partition> for Partitions {
     fn from_iter<I: IntoIterator<Item = Partition>>(partitions: I) -> Self {
         let mut partitions = Vec::from_iter(partitions);
-        partitions.sort();
+        partitions.sort_by(|one, other| {
+            count_comparison();
+            one.cmp(other)
+        });
         partitions.dedup();
         Self(partitions.into())
     }
+}
+
+/// Spends the budget for a step of sorting.
+pub fn count_comparison() {
+    queen_coop::spend_bytes(8);
 }

@@ -39,6 +39,10 @@ const PROBE_BYTES: usize = 2 * 1024;
 /// limit. So clients that declare large frames and send nothing take no memory from others.
 const ADVANCE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
+/// Moving a buffer of more than this would delay other clients. So it then grows by many times what has arrived.
+const MOVED_BYTES: usize = 256 * 1024;
+const LARGE_GROWTH: usize = 64;
+
 /// The memory of the requests of all Kafka connections of a shard. It has a limit of its own within the node's budget.
 pub(in crate::kafka) struct RequestMemory {
     limit: usize,
@@ -212,7 +216,8 @@ impl Input {
             let missing = self.partial_end() - self.partial.len();
             let (taken, rest) = bytes.split_at(missing.min(bytes.len()));
             if self.partial.len() + taken.len() > self.partial.capacity() {
-                self.partial.reserve_exact(missing.min(self.partial.len() + 2 * taken.len()));
+                let growth = if self.partial.len() < MOVED_BYTES { 1 } else { LARGE_GROWTH };
+                self.partial.reserve_exact(missing.min(growth * self.partial.len() + 2 * taken.len()));
             }
             self.partial.extend_from_slice(taken);
             bytes = rest;

@@ -10,14 +10,15 @@ mod timing;
 use std::{
     collections::VecDeque,
     future::poll_fn,
-    io,
+    io, mem,
     net::SocketAddr,
     rc::Rc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
 use futures_util::future::LocalBoxFuture;
+use queen_coop as coop;
 use queen_runtime::{self as rt, Deadline};
 use queen_wire::kafka::{Api, DecodeError, LENGTH_BYTES};
 
@@ -66,8 +67,8 @@ const LINGER: Duration = Duration::from_millis(100);
 /// How long a stopping broker goes on reading from a producer with `acks=0` that it has delayed.
 const BACKLOG_MS: u64 = 2000;
 
-/// Rounds of reading, handling and writing before other tasks get their turn.
-const ROUNDS_PER_TURN: usize = 8;
+/// What a request costs of the budget, besides its parts and its bytes.
+const REQUEST_UNITS: usize = 2;
 
 /// A request in progress, with the size of its frame and its start. A request that is parked has let go of its frame.
 type Pending<'c> = (LocalBoxFuture<'c, Result<Reply<'c>, Hangup>>, usize, Option<RequestStart>);
@@ -93,12 +94,15 @@ struct Connection<'c, H: Host> {
     pause: Deadline,
     /// Whether the last response says why the connection ends.
     has_final_response: bool,
+    /// Whether the budget has ended the last round. Then the requests that have arrived go on before more are read.
+    is_interrupted: bool,
     /// Present if the shard keeps its slow requests.
     timing: Option<Timing<'c>>,
 }
 
 /// Serves a connection until it ends.
 pub(super) async fn serve(kafka: &Rc<Kafka<impl Host>>, stream: Stream, address: SocketAddr) {
+    rt::name_task("kafka");
     let (client, timeouts) = (Client::new(kafka, address), kafka.host.timeouts());
     let (slot, timeout) = timeouts.add_slot();
     let mut connection = Connection {
@@ -115,6 +119,7 @@ pub(super) async fn serve(kafka: &Rc<Kafka<impl Host>>, stream: Stream, address:
         timeout,
         pause: Deadline::new(),
         has_final_response: false,
+        is_interrupted: false,
         timing: kafka.host.slow_requests().map(Timing::new),
     };
     let ended = poll_fn(|cx| connection.poll(cx)).await;
@@ -139,11 +144,14 @@ impl<'c, H: Host> Connection<'c, H> {
                 self.client.is_leaving.set(true);
             }
         }
-        for _ in 0..ROUNDS_PER_TURN {
+        loop {
             self.pause.set(None);
-            let has_read = self.read(cx, now_ms)?;
+            let may_read_more = mem::take(&mut self.is_interrupted) || self.read(cx, now_ms)?;
             let has_served = self.serve_requests(cx, now_ms);
-            if self.write(cx, now_ms)? || has_read || has_served {
+            self.is_interrupted = coop::is_spent() && self.current.is_some();
+            let has_written = self.write(cx, now_ms)?;
+            ready!(rt::poll_budget(cx));
+            if may_read_more || has_served || has_written {
                 continue;
             }
             if self.client.is_leaving.get() && !self.has_requests() && self.output.is_empty() {
@@ -267,7 +275,10 @@ impl<'c, H: Host> Connection<'c, H> {
                 (reply, self.current.take(), false)
             } else {
                 if let Some(timing) = &mut self.timing {
-                    timing.waits(self.client.wait.get());
+                    timing.waits(match self.client.wait.get() {
+                        Wait::For(_) if coop::is_spent() => Wait::For(Cause::Work),
+                        wait => wait,
+                    });
                 }
                 break;
             };
@@ -275,6 +286,10 @@ impl<'c, H: Host> Connection<'c, H> {
             self.time_reply(&reply, has_committed);
             self.take_reply(reply, frame_bytes, start);
             (has_moved, self.active_ms) = (true, Some(now_ms));
+            coop::spend(REQUEST_UNITS);
+            if coop::is_spent() {
+                break;
+            }
         }
         has_moved
     }
@@ -380,7 +395,7 @@ impl<'c, H: Host> Connection<'c, H> {
         let scratch = self.client.kafka.host.scratch();
         let discard_input = async {
             while let Ok(1..) = poll_fn(|cx| self.stream.poll_read_raw(cx, &mut scratch.borrow_mut())).await {
-                rt::yield_now().await;
+                rt::yield_if_spent().await;
             }
         };
         rt::timeout(LINGER, discard_input).await;

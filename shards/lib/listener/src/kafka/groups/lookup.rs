@@ -9,7 +9,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt};
+use queen_coop as coop;
 use queen_kafka::{
     group::consumer::{Found, Lookup, Pattern, TOPICS_MAX, TopicShape},
     topic::{TopicRef, check_name, topic_id, width},
@@ -20,7 +21,7 @@ use queen_wire::kafka::ErrorCode;
 
 use super::{UNAVAILABLE, refusal_code};
 use crate::kafka::{
-    Host, Kafka,
+    Host, Kafka, pacing,
     storage::{Credential, Refusal},
     topics::Freshness,
     unknown_topics::UnknownTopics,
@@ -31,9 +32,6 @@ const CONCURRENT_READS: usize = 32;
 
 /// How long a lookup may take. If the group can do without it, it may only take a third of a session.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// How long names are matched before the shard's other tasks get a turn.
-const MATCHING_SLICE: Duration = Duration::from_micros(500);
 
 impl<H: Host> Kafka<H> {
     /// The topics of these subscriptions. If the group has known them before, a failure only leaves it with those.
@@ -63,7 +61,7 @@ impl<H: Host> Kafka<H> {
         let unknown = &UnknownTopics::default();
         for Lookup { subscription, .. } in lookups {
             let unread = Vec::from_iter(subscription.names.iter().filter(|name| !named.contains_key(*name)));
-            let reads = stream::iter(unread).map(|name| async move {
+            let reads = pacing::paced(unread).map(|name| async move {
                 let topic = TopicRef::Name(Arc::clone(name));
                 let find = || self.topics.find(credential, &topic, freshness);
                 let copy = unknown.unless_known(self, credential, &topic, find).await?;
@@ -85,16 +83,16 @@ impl<H: Host> Kafka<H> {
     /// The topics that match a pattern, but only one more than a subscription may have.
     async fn find_matching(&self, credential: &Credential, pattern: &Pattern) -> Result<Vec<TopicShape>, Refusal> {
         let rows = self.topics.list(credential).await?;
-        let (mut matched, mut slice_began) = (Vec::new(), Instant::now());
+        let mut matched = Vec::new();
         for row in rows.iter().filter(|row| check_name(&row.queue.name).is_ok()) {
+            let began = Instant::now();
             matched.extend(pattern.matches(&row.queue.name).then(|| self.shape(row)));
             if matched.len() > TOPICS_MAX {
                 break;
             }
-            if slice_began.elapsed() > MATCHING_SLICE {
-                rt::yield_now().await;
-                slice_began = Instant::now();
-            }
+            // The length of a pattern says little about its cost.
+            coop::spend(1 + began.elapsed().as_micros() as usize);
+            rt::yield_if_spent().await;
         }
         Ok(matched)
     }

@@ -38,6 +38,11 @@ impl Mailbox {
         answer.await.unwrap_or(Err(UNAVAILABLE))
     }
 
+    /// How many requests wait.
+    pub(super) fn count(&self) -> usize {
+        self.requests.borrow().len()
+    }
+
     /// The credential of the oldest request.
     pub(super) fn first_credential(&self) -> Option<Credential> {
         self.requests.borrow().front().map(|asked| asked.credential.clone())

@@ -15,7 +15,7 @@ use queen_wire::kafka::{
     add_partitions_to_txn::{Request, RequestTopic, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, Host};
+use super::{Call, Host, pacing};
 
 /// The partitions of a request that exist, each with the name of its topic.
 #[derive(Default)]
@@ -36,6 +36,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
     let id = call.own_transactional_id(request.v3_and_below_transactional_id).await;
     let (mut partitions, mut topics) = (Partitions::default(), Vec::new());
     for RequestTopic { name, partitions: indexes } in request.v3_and_below_topics {
+        pacing::next_part().await;
         let copy = match &id {
             Ok(_) => call.topic_in_transaction(name).await,
             Err(code) => Err(*code),
@@ -44,7 +45,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
             let added = copy.clone().and_then(|copy| partitions.add(&copy.get(), partition_index));
             ResponsePartition { partition_index, partition_error_code: added.err().unwrap_or_default() }
         });
-        topics.push(ResponseTopic { name: name.into(), results_by_partition: results.collect() });
+        topics.push(ResponseTopic { name: name.into(), results_by_partition: pacing::collect(results).await });
     }
     let are_known = codes(&mut topics).all(|code| *code == ErrorCode::NONE);
     let outcome = match id {

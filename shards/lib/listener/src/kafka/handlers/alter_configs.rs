@@ -12,11 +12,12 @@ use super::{Call, Host, describe_configs::TOPIC, for_each, remove_repeats};
 const DELETE: i8 = 1;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: whole::Request<'a>) -> whole::Response<'a> {
-    let repeated = remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name));
+    let repeated =
+        remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name)).await;
     let responses = for_each(request.resources, async |mut resource| {
         let key = (resource.resource_type, resource.resource_name);
         let has_repeats =
-            repeated.contains(&key) || !remove_repeats(&mut resource.configs, |config| config.name).is_empty();
+            repeated.contains(&key) || !remove_repeats(&mut resource.configs, |config| config.name).await.is_empty();
         let altered = alter(call, key, has_repeats, request.validate_only, |configs| {
             configs.clear();
             resource.configs.iter().try_for_each(|config| config::set(configs, config.name, config.value))
@@ -30,11 +31,12 @@ pub(super) async fn serve_incremental<'a>(
     call: Call<'_, impl Host>,
     mut request: incremental::Request<'a>,
 ) -> incremental::Response<'a> {
-    let repeated = remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name));
+    let repeated =
+        remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name)).await;
     let responses = for_each(request.resources, async |mut resource| {
         let key = (resource.resource_type, resource.resource_name);
         let has_repeats =
-            repeated.contains(&key) || !remove_repeats(&mut resource.configs, |config| config.name).is_empty();
+            repeated.contains(&key) || !remove_repeats(&mut resource.configs, |config| config.name).await.is_empty();
         let altered = alter(call, key, has_repeats, request.validate_only, |configs| {
             resource.configs.iter().try_for_each(|config| {
                 match config::alter(configs, config.name, config.config_operation, config.value) {

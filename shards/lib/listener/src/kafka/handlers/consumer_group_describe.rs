@@ -18,7 +18,7 @@ use super::{
 use crate::kafka::groups::UNAVAILABLE;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
-    remove_repeats(&mut request.group_ids, |name| *name);
+    remove_repeats(&mut request.group_ids, |name| *name).await;
     let authorized_operations = operations(call.roles, Resource::Group, request.include_authorized_operations);
     let groups = for_each(request.group_ids.into_iter().enumerate(), async |(place, name)| {
         let described = if place < GROUPS_MAX { describe(call, name).await } else { Err(UNAVAILABLE.into()) };

@@ -7,7 +7,7 @@ use queen_wire::kafka::{
     consumer_group_heartbeat::{Request, Response},
 };
 
-use super::{Call, Host};
+use super::{Call, Host, pacing};
 use crate::kafka::{
     groups::{GroupAnswer, GroupRequest},
     storage::Storage,
@@ -33,8 +33,9 @@ async fn beat<H: Host>(
 ) -> Result<Response<'static>, KafkaError> {
     call.authorize()?;
     let (client_id, client_host) = (client_id.unwrap_or_default().to_owned(), format!("/{}", call.client.address.ip()));
-    let heartbeat =
-        Heartbeat::new(request, call.version, client_id, client_host, u128::from_ne_bytes(random::bytes()))?;
+    let (version, entropy) = (call.version, u128::from_ne_bytes(random::bytes()));
+    let owned = request.topic_partitions.iter().flatten().map(|topic| topic.partitions.len()).sum();
+    let heartbeat = pacing::sliced(owned, || Heartbeat::new(request, version, client_id, client_host, entropy)).await?;
     if H::Storage::CHECKS_RIGHTS && heartbeat.is_join() && call.own_group(request.group_id).is_ok() {
         call.storage().note_group(&call.credential(), request.group_id);
     }

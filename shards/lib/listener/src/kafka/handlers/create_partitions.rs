@@ -11,7 +11,7 @@ use super::{Call, Host, check_change, create_topics::check_width, for_each, remo
 use crate::kafka::topics::TopicCopy;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
-    let repeated = remove_repeats(&mut request.topics, |topic| topic.name);
+    let repeated = remove_repeats(&mut request.topics, |topic| topic.name).await;
     let results = for_each(request.topics.iter().enumerate(), async |(place, topic)| {
         let grown = async {
             check_change(call, place, repeated.contains(topic.name))?;

@@ -15,7 +15,7 @@ use super::{Call, Host, check_change, for_each, remove_repeats};
 use crate::kafka::storage::Storage;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
-    let repeated = remove_repeats(&mut request.topics, |topic| topic.name);
+    let repeated = remove_repeats(&mut request.topics, |topic| topic.name).await;
     let topics = for_each(request.topics.iter().enumerate(), async |(place, topic)| {
         let created = async {
             check_change(call, place, repeated.contains(topic.name))?;

@@ -10,7 +10,7 @@ use crate::kafka::groups::{GroupRequest, UNAVAILABLE};
 use crate::kafka::storage::Storage;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
-    remove_repeats(&mut request.groups_names, |name| *name);
+    remove_repeats(&mut request.groups_names, |name| *name).await;
     let results = for_each(request.groups_names.into_iter().enumerate(), async |(place, name)| {
         let error_code = if place < CHANGES_MAX { delete(call, name).await } else { UNAVAILABLE };
         ResponseGroup { group_id: name.into(), error_code }

@@ -14,7 +14,7 @@ use queen_wire::kafka::{
     delete_records::{Request, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, Host, for_each};
+use super::{Call, Host, for_each, pacing};
 use crate::kafka::{storage::Storage, topics::Freshness};
 
 /// The offset that stands for the high watermark.
@@ -33,8 +33,12 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
     // If a partition is named twice, the last offset counts, as in Apache Kafka.
     let mut topics = BTreeMap::<&str, Offsets>::new();
     for topic in request.topics {
-        let offsets = topic.partitions.iter().map(|partition| (partition.partition_index, partition.offset));
-        topics.entry(topic.name).or_default().extend(offsets);
+        let offsets = topics.entry(topic.name).or_default();
+        pacing::next_part().await;
+        for partition in topic.partitions {
+            offsets.insert(partition.partition_index, partition.offset);
+            pacing::next_part().await;
+        }
     }
     let topics = for_each(topics, async |(name, offsets)| {
         let results = delete(call, name, &offsets).await.unwrap_or_else(|code| vec![Err(code); offsets.len()]);
@@ -46,7 +50,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
             low_watermark: result.map_or(-1, u64::cast_signed),
             error_code: result.err().unwrap_or(ErrorCode::NONE),
         });
-        ResponseTopic { name: name.into(), partitions: partitions.collect() }
+        ResponseTopic { name: name.into(), partitions: pacing::collect(partitions).await }
     });
     Response { throttle_time_ms: 0, topics: topics.await }
 }
@@ -58,7 +62,8 @@ async fn delete(
     offsets: &Offsets,
 ) -> Result<Vec<Result<u64, ErrorCode>>, ErrorCode> {
     let topic = call.topic(&TopicRef::Name(name.into()), Freshness::Confirmed).await.map_err(|error| error.code)?;
-    let wanted: Vec<_> = offsets.iter().map(|(&index, &offset)| wanted_start(&topic.get(), index, offset)).collect();
+    let wanted =
+        pacing::collect(offsets.iter().map(|(&index, &offset)| wanted_start(&topic.get(), index, offset))).await;
     let mut starts: Vec<Start> = wanted.iter().flatten().flatten().copied().collect();
     starts.sort_unstable();
     let mut changes = Vec::new();
@@ -68,7 +73,7 @@ async fn delete(
             call.unthrottled(async || call.storage().delete_records(&call.credential(), deletion.clone()).await).await;
         changes.extend(deleted.map_err(|refusal| call.refused(refusal).code)?);
     }
-    Ok(wanted.into_iter().map(|start| start?.map_or(Ok(0), |start| reached(&changes, start))).collect())
+    Ok(pacing::collect(wanted.into_iter().map(|start| start?.map_or(Ok(0), |start| reached(&changes, start)))).await)
 }
 
 /// Where a partition is to start. `None` if it has never had a record, and stays at 0.

@@ -16,7 +16,7 @@ use crate::kafka::storage::Storage;
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
     let mut topics = request.topics;
     topics.extend(request.topic_names.iter().map(|name| RequestTopic { name: Some(name), topic_id: Uuid::ZERO }));
-    let repeated = remove_repeats(&mut topics, |topic| (topic.name, topic.topic_id));
+    let repeated = remove_repeats(&mut topics, |topic| (topic.name, topic.topic_id)).await;
     let responses = for_each(topics.into_iter().enumerate(), async |(place, RequestTopic { name, topic_id: id })| {
         let deleted = async {
             check_change(call, place, repeated.contains(&(name, id)))?;

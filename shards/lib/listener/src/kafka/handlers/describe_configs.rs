@@ -23,7 +23,7 @@ const BROKER: i8 = 4;
 type Entry = (Definition, Cow<'static, str>, Source);
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
-    remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name));
+    remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name)).await;
     let results = for_each(&request.resources, async |resource| {
         let (entries, error) = match entries(call, resource).await {
             Ok(entries) => (entries, KafkaError::default()),

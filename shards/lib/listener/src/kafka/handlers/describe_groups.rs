@@ -30,7 +30,7 @@ pub(super) enum Described {
 }
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
-    remove_repeats(&mut request.groups, |name| *name);
+    remove_repeats(&mut request.groups, |name| *name).await;
     let authorized_operations = operations(call.roles, Resource::Group, request.include_authorized_operations);
     let groups = for_each(request.groups.into_iter().enumerate(), async |(place, name)| {
         let described = if place < GROUPS_MAX { describe(call, name).await } else { Err(UNAVAILABLE.into()) };

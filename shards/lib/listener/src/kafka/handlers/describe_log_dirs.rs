@@ -12,6 +12,7 @@ use queen_wire::kafka::{
 use super::{
     Call, Hangup, Host,
     metadata::{Listed, Room, all_topics},
+    pacing,
 };
 use crate::kafka::storage::{Refusal, Storage};
 
@@ -25,16 +26,16 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
     if let Err(error) = call.authorize() {
         return Ok(Response { error_code: error.code, ..Response::default() });
     }
-    let named: Named<'_> = request.topics.map(|topics| {
-        let mut named = HashMap::<_, BTreeSet<_>>::new();
-        for topic in topics {
-            named.entry(topic.topic).or_default().extend(topic.partitions.into_iter().map(i32::cast_unsigned));
+    let mut named: Named<'_> = request.topics.is_some().then(HashMap::new);
+    for topic in request.topics.unwrap_or_default() {
+        for index in topic.partitions {
+            named.get_or_insert_default().entry(topic.topic).or_default().insert(index.cast_unsigned());
+            pacing::next_part().await;
         }
-        named
-    });
+    }
     let described = match all_topics(call).await {
         Ok(mut listed) => {
-            let _memory = call.reserve_bytes(keep_what_fits(call, &mut listed, &named)).await?;
+            let _memory = call.reserve_bytes(keep_what_fits(call, &mut listed, &named).await).await?;
             describe(call, &listed, &named).await
         }
         Err(refusal) => Err(refusal),
@@ -48,19 +49,21 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
 }
 
 /// Keeps the topics that are asked for and fit into the response. Returns the memory that they take.
-fn keep_what_fits(call: Call<'_, impl Host>, listed: &mut Listed, named: &Named<'_>) -> usize {
+async fn keep_what_fits(call: Call<'_, impl Host>, listed: &mut Listed, named: &Named<'_>) -> usize {
     let size = |name_bytes: usize, partitions: usize| 2 * name_bytes + (1 + partitions) * PARTITION_BYTES;
     let (mut room, mut total_bytes) = (Room::new(call, size(NAME_BYTES_MAX, PARTITIONS_MAX as usize)), 0);
-    listed.retain(|row| {
-        let partitions = match named {
-            Some(named) => named.get(&*row.queue.name).map_or(0, BTreeSet::len),
-            None => width(row, call.kafka.config.default_partitions) as usize,
-        };
-        let bytes = size(row.queue.name.len(), partitions);
-        let is_kept = partitions > 0 && room.take(call, bytes);
-        total_bytes += if is_kept { bytes } else { 0 };
-        is_kept
-    });
+    listed
+        .retain(|row| {
+            let partitions = match named {
+                Some(named) => named.get(&*row.queue.name).map_or(0, BTreeSet::len),
+                None => width(row, call.kafka.config.default_partitions) as usize,
+            };
+            let bytes = size(row.queue.name.len(), partitions);
+            let is_kept = partitions > 0 && room.take(call, bytes);
+            total_bytes += if is_kept { bytes } else { 0 };
+            is_kept
+        })
+        .await;
     total_bytes
 }
 
@@ -71,7 +74,7 @@ async fn describe(
 ) -> Result<Vec<ResponseTopic<'static>>, Refusal> {
     let mut topics = Vec::new();
     for row in listed.iter() {
-        let own = own_partitions(call, row, named);
+        let own = own_partitions(call, row, named).await;
         if own.is_empty() {
             continue;
         }
@@ -81,15 +84,19 @@ async fn describe(
             partition_size: sizes.get(index).map_or(0, |bytes| bytes.cast_signed()),
             ..ResponsePartition::default()
         });
-        topics.push(ResponseTopic { name: row.queue.name.to_string().into(), partitions: partitions.collect() });
+        topics.push(ResponseTopic {
+            name: row.queue.name.to_string().into(),
+            partitions: pacing::collect(partitions).await,
+        });
     }
     Ok(topics)
 }
 
 /// The partitions of a topic that are asked for, and that this broker leads.
-fn own_partitions(call: Call<'_, impl Host>, row: &TopicRow, named: &Named<'_>) -> Vec<u32> {
+async fn own_partitions(call: Call<'_, impl Host>, row: &TopicRow, named: &Named<'_>) -> Vec<u32> {
     let (name, view, config) = (&*row.queue.name, call.kafka.view(), &call.kafka.config);
     let leaders = (0..).zip(view.cluster.leaders(name, width(row, config.default_partitions)));
-    let own = leaders.filter_map(|(index, leader)| (leader == config.node.id).then_some(index));
-    own.filter(|index| named.as_ref().is_none_or(|named| named[name].contains(index))).collect()
+    let is_named = |index: &u32| named.as_ref().is_none_or(|named| named[name].contains(index));
+    let own = leaders.map(|(index, leader)| (leader == config.node.id).then_some(index).filter(is_named));
+    pacing::collect(own).await.into_iter().flatten().collect()
 }

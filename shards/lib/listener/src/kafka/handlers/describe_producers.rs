@@ -9,7 +9,7 @@ use queen_wire::kafka::{
     describe_producers::{Producer, Request, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, Hangup, Host, PARTITION_BYTES, memory::ResponseMemory};
+use super::{Call, Hangup, Host, PARTITION_BYTES, memory::ResponseMemory, pacing};
 use crate::kafka::{
     storage::Storage,
     topics::{Freshness, TopicCopy},
@@ -21,6 +21,7 @@ const PRODUCER_BYTES: usize = 100;
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Result<Response<'a>, Hangup> {
     let mut wanted = BTreeMap::<&str, Vec<i32>>::new();
     for topic in request.topics {
+        pacing::next_part().await;
         wanted.entry(topic.name).or_default().extend(topic.partition_indexes);
     }
     for indexes in wanted.values_mut() {
@@ -39,6 +40,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
         let copy = call.topic(&TopicRef::Name(name.into()), Freshness::Confirmed).await;
         let mut partitions = Vec::with_capacity(indexes.len());
         for partition_index in indexes {
+            pacing::next_part().await;
             let producers = match &copy {
                 Ok(copy) => read(call, copy, partition_index, &mut memory).await,
                 Err(error) => Err(error.code.into()),

@@ -9,7 +9,7 @@ use queen_wire::kafka::{
     metadata::RequestTopic,
 };
 
-use super::{Call, Hangup, Host, metadata::find_topics};
+use super::{Call, Hangup, Host, metadata::find_topics, pacing};
 
 /// The maximum number of partitions on a page.
 const PARTITIONS_MAX: i32 = 2000;
@@ -19,9 +19,10 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
     let mut named: Vec<_> =
         request.topics.iter().map(|topic| RequestTopic { name: Some(topic.name), ..Default::default() }).collect();
     named.retain(|topic| topic.name >= Some(&start.topic_name));
-    named.sort_by_key(|topic| topic.name);
+    pacing::sliced(named.len(), || named.sort_by_key(|topic| topic.name.inspect(|_| pacing::count_part()))).await;
     let (mut response, mut room) = (Response::default(), request.response_partition_limit.clamp(1, PARTITIONS_MAX));
     for found in find_topics(call, (!request.topics.is_empty()).then_some(named), false).await?.iter() {
+        pacing::next_part().await;
         let row = match found {
             Ok(row) if *row.queue.name < *start.topic_name => continue,
             Ok(row) => row,

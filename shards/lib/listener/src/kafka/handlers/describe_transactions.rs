@@ -9,7 +9,7 @@ use queen_wire::kafka::{
     describe_transactions::{Request, Response, Topic, Transaction},
 };
 
-use super::{Call, Host, memory::ResponseMemory, remove_repeats};
+use super::{Call, Host, memory::ResponseMemory, pacing, remove_repeats};
 use crate::kafka::{groups::UNAVAILABLE, storage::Storage};
 
 const NOT_FOUND: ErrorCode = ErrorCode::TRANSACTIONAL_ID_NOT_FOUND;
@@ -19,9 +19,10 @@ const TOPIC_BYTES: usize = 100;
 const INDEX_BYTES: usize = 12;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
-    remove_repeats(&mut request.transactional_ids, |name| *name);
+    remove_repeats(&mut request.transactional_ids, |name| *name).await;
     let (mut memory, mut transaction_states) = (ResponseMemory::default(), Vec::new());
     for name in request.transactional_ids {
+        pacing::next_part().await;
         let described = read(call, name).await.map(|row| describe(&row)).and_then(|described| {
             let bytes = |topic: &Topic<'_>| TOPIC_BYTES + 2 * topic.topic.len() + INDEX_BYTES * topic.partitions.len();
             // The client asks again for those that do not fit.

@@ -6,7 +6,7 @@ use queen_wire::kafka::{
     find_coordinator::{Coordinator, Request, Response},
 };
 
-use super::{Call, Host};
+use super::{Call, Host, pacing};
 
 /// The types of keys.
 const GROUP: i8 = 0;
@@ -43,7 +43,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
     };
     if call.version >= BATCHED_VERSION {
         return Response {
-            coordinators: request.coordinator_keys.iter().copied().map(coordinator).collect(),
+            coordinators: pacing::collect(request.coordinator_keys.iter().copied().map(coordinator)).await,
             ..Response::default()
         };
     }

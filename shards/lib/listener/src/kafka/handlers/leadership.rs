@@ -7,7 +7,7 @@ use queen_wire::kafka::{
     ErrorCode, elect_leaders, list_partition_reassignments as reassignments, offset_for_leader_epoch as epochs,
 };
 
-use super::{Call, Host, for_each};
+use super::{Call, Host, for_each, pacing};
 use crate::kafka::topics::Freshness;
 
 pub(super) async fn serve_epochs<'a>(call: Call<'_, impl Host>, request: epochs::Request<'a>) -> epochs::Response<'a> {
@@ -24,7 +24,7 @@ pub(super) async fn serve_epochs<'a>(call: Call<'_, impl Host>, request: epochs:
                 Err(error_code) => epochs::ResponsePartition { error_code, ..response },
             }
         });
-        epochs::ResponseTopic { topic: topic.topic.into(), partitions: partitions.collect() }
+        epochs::ResponseTopic { topic: topic.topic.into(), partitions: pacing::collect(partitions).await }
     });
     epochs::Response { throttle_time_ms: 0, topics: topics.await }
 }
@@ -51,7 +51,7 @@ pub(super) async fn serve_election<'a>(
                 .unwrap_or(ErrorCode::ELECTION_NOT_NEEDED);
             elect_leaders::ResponsePartition { partition_id, error_code, error_message: None }
         });
-        elect_leaders::ResponseTopic { topic: topic.topic.into(), partition_result: partitions.collect() }
+        elect_leaders::ResponseTopic { topic: topic.topic.into(), partition_result: pacing::collect(partitions).await }
     });
     let error_code = call.authorize().err().unwrap_or_default().code;
     elect_leaders::Response { throttle_time_ms: 0, error_code, replica_election_results: results.await }

@@ -5,7 +5,7 @@ use queen_wire::kafka::{
     list_groups::{Group, Request, Response},
 };
 
-use super::{Call, Host};
+use super::{Call, Host, pacing};
 use crate::kafka::{groups::refusal_code, storage::Storage};
 
 /// Kafka has fewer states and types than this.
@@ -26,6 +26,7 @@ async fn list(call: Call<'_, impl Host>, request: &Request<'_>) -> Result<Vec<Gr
     let stored = call.storage().list_groups(&call.credential()).await.map_err(refusal_code)?;
     let mut groups = Vec::new();
     for (name, presence) in stored.iter() {
+        pacing::next_part().await;
         match call.own_group(name) {
             Err(ErrorCode::NOT_COORDINATOR | ErrorCode::INVALID_GROUP_ID) => continue,
             checked => checked?,

@@ -8,7 +8,7 @@ use queen_wire::kafka::{
     list_offsets::{Request, RequestPartition, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, Host, for_each, produce::code_of, reads_committed, remove_repeats};
+use super::{Call, Host, for_each, pacing, produce::code_of, reads_committed, remove_repeats};
 use crate::kafka::{
     storage::{Storage, TimedOffset},
     topics::{Freshness, TopicCopy},
@@ -26,16 +26,17 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
         call.topic(&TopicRef::Name(topic.name.into()), Freshness::Watermarks).await
     })
     .await;
-    let mut keys: Vec<_> = request
+    let keys = request
         .topics
         .iter()
-        .flat_map(|topic| topic.partitions.iter().map(|partition| (topic.name, partition.partition_index)))
-        .collect();
-    let (repeated, mut topics) = (remove_repeats(&mut keys, |key| *key), Vec::new());
+        .flat_map(|topic| topic.partitions.iter().map(|partition| (topic.name, partition.partition_index)));
+    let mut keys = pacing::collect(keys).await;
+    let (repeated, mut topics) = (remove_repeats(&mut keys, |key| *key).await, Vec::new());
     for (topic, copy) in request.topics.iter().zip(copies) {
-        let mut partitions = Vec::new();
+        let mut partitions = Vec::with_capacity(topic.partitions.len());
         // One after the other, because searches by time share a thread with the work of other clients.
         for partition in &topic.partitions {
+            pacing::next_part().await;
             let response = ResponsePartition { partition_index: partition.partition_index, ..Default::default() };
             let found = match &copy {
                 _ if repeated.contains(&(topic.name, partition.partition_index)) => Err(ErrorCode::INVALID_REQUEST),

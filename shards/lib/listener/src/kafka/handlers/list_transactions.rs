@@ -36,7 +36,7 @@ impl Filter<'_> {
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
     let Request { mut state_filters, mut producer_id_filters, duration_filter } = request;
-    remove_repeats(&mut state_filters, |name| *name);
+    remove_repeats(&mut state_filters, |name| *name).await;
     producer_id_filters.sort_unstable();
     let (known, unknown): (Vec<&str>, Vec<&str>) = state_filters.iter().copied().partition(|name| is_state_name(name));
     let filter = Filter {

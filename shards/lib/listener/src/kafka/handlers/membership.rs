@@ -35,8 +35,8 @@ fn park<'c>(
             Err(code) => refusal(code),
         };
         Ok(Reply::Now(match reply {
-            GroupReply::Join(response) => call.frame(&response),
-            GroupReply::Sync(response) => call.frame(&response),
+            GroupReply::Join(response) => call.respond(&response).await,
+            GroupReply::Sync(response) => call.respond(&response).await,
         }))
     }))
 }

@@ -3,10 +3,11 @@
 //! starts only when the node's budget has room for them. A response that grows with what is stored is charged as it grows.
 
 use queen_wire::kafka::{
-    Api, DecodeError, Replacements, RequestBody, count_elements_lossy, decode_request_lossy, decode_request_within,
+    Api, DecodeError, QUICK_ELEMENTS, Replacements, RequestBody, count_elements_lossy, decode_request_lossy,
+    decode_request_within,
 };
 
-use super::{BUDGET_PAUSE, CHANGES_MAX, Call, Hangup, Host, UNCHARGED_BYTES};
+use super::{BUDGET_PAUSE, CHANGES_MAX, Call, Hangup, Host, UNCHARGED_BYTES, pacing};
 use crate::{
     kafka::config::ELEMENT_BYTES,
     net::{
@@ -41,12 +42,19 @@ impl<H: Host> Call<'_, H> {
         Body(body, replacements): Body<'a>,
         memory: &mut Option<Box<ElementMemory>>,
     ) -> Result<R, Hangup> {
-        let elements_max = self.kafka.config.elements_max();
-        let (request, elements) = match decode_request_within::<R>(body, self.version, elements_max) {
-            Ok((request, elements)) => (Some(request), elements),
-            Err(DecodeError::InvalidUtf8) => (None, count_elements_lossy::<R>(body, self.version, elements_max)?),
-            Err(error) => return Err(error.into()),
+        let (version, elements_max) = (self.version, self.kafka.config.elements_max());
+        let decode = move |elements_max| match decode_request_within::<R>(body, version, elements_max) {
+            Ok((request, elements)) => Ok((Some(request), elements)),
+            Err(DecodeError::InvalidUtf8) => Ok((None, count_elements_lossy::<R>(body, version, elements_max)?)),
+            Err(error) => Err(error),
         };
+        // The size says little about the work, because batches are not read.
+        let (request, elements) = match decode(elements_max.min(QUICK_ELEMENTS)) {
+            Err(DecodeError::TooManyElements(_)) => {
+                Box::pin(pacing::sliced(elements_max, || decode(elements_max))).await
+            }
+            decoded => decoded,
+        }?;
         let bytes = match R::API {
             Api::DescribeConfigs => elements * DESCRIPTION_BYTES,
             Api::CreateTopics => elements * ELEMENT_BYTES + elements.min(CHANGES_MAX) * NEW_TOPIC_BYTES,
@@ -63,7 +71,7 @@ impl<H: Host> Call<'_, H> {
             self.client.pause(BUDGET_PAUSE).await;
             is_admitted = self.admit(bytes, memory);
         }
-        Ok(decode_request_lossy(body, self.version, replacements)?)
+        Ok(Box::pin(pacing::sliced(elements, || decode_request_lossy(body, version, replacements))).await?)
     }
 
     /// Whether a request may start whose elements take `bytes`.

@@ -17,7 +17,7 @@ use queen_wire::kafka::{
     metadata::{Broker, Request, RequestTopic, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, Frame, Hangup, Host, PARTITION_BYTES, create_topics, for_each, remove_repeats};
+use super::{Call, Frame, Hangup, Host, PARTITION_BYTES, create_topics, for_each, pacing, remove_repeats};
 use crate::kafka::{
     storage::{Cause, Refusal, Storage, TopicList},
     topics::Freshness,
@@ -26,9 +26,6 @@ use crate::kafka::{
 /// The most bytes that the topics of a response take. With its other fields it stays below the largest frame that clients
 /// accept, which for librdkafka is 100,000,000 bytes.
 const TOPICS_BYTES_MAX: usize = 99_900_000;
-
-/// Other tasks get their turn after this many partitions of a response.
-const PARTITIONS_PER_TURN: usize = 256;
 
 /// How long a request for all topics waits for the end of a throttle, if no earlier list is known.
 const THROTTLE_WAIT_MAX_MS: u32 = 2000;
@@ -40,26 +37,33 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
     let sizer = MetadataTopics::sizer(call.version);
     let bytes_of = |row: &TopicRow| sizer(row.queue.name.len(), width_of(row));
     let mut room = Room::new(call, sizer(NAME_BYTES_MAX, PARTITIONS_MAX as usize));
-    found.retain(|row| room.take(call, bytes_of(row)));
+    found.retain(|row| room.take(call, bytes_of(row))).await;
     let refused_bytes = |topic: &ResponseTopic<'_>| sizer(topic.name.as_deref().map_or(0, str::len), 0);
-    let bytes = found.iter().map(|topic| topic.map_or_else(refused_bytes, bytes_of)).sum();
+    let (mut bytes, mut widest) = (0, 0);
+    for topic in found.iter() {
+        bytes += topic.map_or_else(refused_bytes, bytes_of);
+        widest = widest.max(topic.map_or(0, width_of));
+        pacing::next_part().await;
+    }
     // One topic at a time is built before it is encoded.
-    let widest = found.iter().flatten().map(width_of).max().unwrap_or(0);
     let _memory = call.reserve_bytes(bytes + widest * PARTITION_BYTES).await?;
     let cluster = &call.kafka.view().cluster;
     let topic_authorized_operations =
         operations(call.roles, Resource::Topic, request.include_topic_authorized_operations);
-    let (mut topics, mut in_this_turn) = (MetadataTopics::with_capacity(call.version, bytes), 0);
+    let mut topics = MetadataTopics::with_capacity(call.version, bytes);
     for topic in found.iter() {
-        match topic {
-            Ok(row) => topics.push(&ResponseTopic { topic_authorized_operations, ..describe(call, cluster, row) }),
+        match topic.map(|row| (row, width_of(row))) {
+            Ok((row, width)) => {
+                let add = || {
+                    let topic = ResponseTopic { topic_authorized_operations, ..describe(cluster, row, width as u32) };
+                    topics.push(&topic);
+                    topic.partitions.into_iter().for_each(|_| pacing::count_part());
+                };
+                pacing::sliced(width, add).await;
+            }
             Err(refusal) => topics.push(refusal),
         }
-        in_this_turn += 1 + topic.map_or(0, width_of);
-        if in_this_turn >= PARTITIONS_PER_TURN {
-            in_this_turn = 0;
-            rt::yield_now().await;
-        }
+        pacing::next_part().await;
     }
     // A response without brokers is no statement about topics. Clients keep what they know, and ask again.
     let nodes = if matches!(found, Found::All(Listed { is_unknown: true, .. })) { &[] } else { cluster.nodes() };
@@ -85,8 +89,8 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
     Ok(call.charged(Frame { chunks, charge: None }))
 }
 
-fn describe(call: Call<'_, impl Host>, cluster: &Cluster, row: &TopicRow) -> ResponseTopic<'static> {
-    let leaders = cluster.leaders(&row.queue.name, width(row, call.kafka.config.default_partitions));
+fn describe(cluster: &Cluster, row: &TopicRow, width: u32) -> ResponseTopic<'static> {
+    let leaders = cluster.leaders(&row.queue.name, width).inspect(|_| pacing::count_part());
     let partitions = (0_u32..).zip(leaders).map(|(index, leader_id)| ResponsePartition {
         partition_index: index.cast_signed(),
         leader_id,
@@ -143,12 +147,13 @@ impl<'a> Found<'a> {
     }
 
     /// Leaves out the topics that do not fit. A client that has named one asks for it again.
-    fn retain(&mut self, mut fits: impl FnMut(&TopicRow) -> bool) {
+    async fn retain(&mut self, mut fits: impl FnMut(&TopicRow) -> bool) {
         let topics = match self {
-            Self::All(listed) => return listed.retain(fits),
+            Self::All(listed) => return listed.retain(fits).await,
             Self::Named(topics) => topics,
         };
         for topic in topics {
+            pacing::next_part().await;
             if let Ok(row) = topic
                 && !fits(row)
             {
@@ -178,9 +183,10 @@ impl Listed {
         rows.zip(&self.is_shown).filter_map(|(row, is_shown)| is_shown.then_some(row))
     }
 
-    pub(super) fn retain(&mut self, mut keeps: impl FnMut(&TopicRow) -> bool) {
+    pub(super) async fn retain(&mut self, mut keeps: impl FnMut(&TopicRow) -> bool) {
         for (row, is_shown) in self.rows.iter().flat_map(|rows| rows.iter()).zip(&mut self.is_shown) {
             *is_shown = *is_shown && keeps(row);
+            pacing::next_part().await;
         }
     }
 }
@@ -228,7 +234,7 @@ pub(super) async fn all_topics(call: Call<'_, impl Host>) -> Result<Listed, Refu
         }
         rows => rows?,
     };
-    let is_shown: Vec<_> = rows.iter().map(|row| check_name(&row.queue.name).is_ok()).collect();
+    let is_shown = pacing::collect(rows.iter().map(|row| check_name(&row.queue.name).is_ok())).await;
     let hidden = is_shown.iter().filter(|is_shown| !**is_shown).count();
     if hidden > 0 {
         call.warn(
@@ -248,7 +254,7 @@ async fn named_topics<'a, H: Host>(
         Some(name) if !name.is_empty() => TopicRef::new(name, Uuid::ZERO),
         _ => TopicRef::new("", topic.topic_id),
     };
-    remove_repeats(&mut topics, reference);
+    remove_repeats(&mut topics, reference).await;
     let creations_left =
         (allows_creation && call.roles.allow(Access::Push)).then(|| Cell::new(H::Storage::AUTO_CREATIONS_MAX));
     let was_refused = Cell::new(false);

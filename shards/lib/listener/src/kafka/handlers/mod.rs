@@ -43,8 +43,9 @@ mod txn_offset_commit;
 use std::{collections::HashSet, fmt, hash::Hash, rc::Rc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::{StreamExt, future::LocalBoxFuture, stream};
+use futures_util::{StreamExt, future::LocalBoxFuture};
 use queen_auth::Roles;
+use queen_coop as coop;
 use queen_ids::TenantId;
 use queen_kafka::{KafkaError, access, topic::TopicRef};
 use queen_model::{
@@ -52,6 +53,7 @@ use queen_model::{
     options::OptionsPatch,
     row::{QUEUE_MODE, QueueRow},
 };
+use queen_runtime as rt;
 use queen_wire::kafka::{Api, DecodeError, ErrorCode, Replacements, RequestHeader, ResponseBody, append_response};
 
 pub(super) use self::{fetch::IdleFetch, produce::ProducerState, sasl::SaslState};
@@ -59,6 +61,7 @@ use super::{
     GroupResult, Host, Kafka,
     client::{Client, Principal},
     groups::{GroupRequest, UNAVAILABLE, refusal_code},
+    pacing,
     storage::{Cause, Credential, Refusal, Storage},
     topics::{Freshness, TopicCopy},
 };
@@ -185,6 +188,7 @@ async fn dispatch<'c>(
         }
         decoded => decoded?,
     };
+    rt::name_task(api.name());
     let body = memory::Body(body, &replacements);
     if sasl::is_due_for_recheck(client, api) {
         Box::pin(sasl::recheck(client)).await?;
@@ -199,7 +203,7 @@ async fn dispatch<'c>(
     // Boxed, so that the future of a produce request is not as large as that of the largest handler.
     macro_rules! serve {
         ($handler:path) => {
-            call.frame(&Box::pin($handler(call, call.decode(body, memory).await?)).await)
+            call.respond(&Box::pin($handler(call, call.decode(body, memory).await?)).await).await
         };
     }
     let response = match api {
@@ -218,17 +222,24 @@ async fn dispatch<'c>(
         Api::SaslAuthenticate => return sasl::serve_authenticate(call, call.decode(body, memory).await?).await,
         Api::Metadata => Box::pin(metadata::serve(call, call.decode(body, memory).await?)).await?,
         Api::DescribeLogDirs => {
-            call.frame(&Box::pin(describe_log_dirs::serve(call, call.decode(body, memory).await?)).await?)
+            call.respond(&Box::pin(describe_log_dirs::serve(call, call.decode(body, memory).await?)).await?).await
         }
         Api::DescribeProducers => {
-            call.frame(&Box::pin(describe_producers::serve(call, call.decode(body, memory).await?)).await?)
+            call.respond(&Box::pin(describe_producers::serve(call, call.decode(body, memory).await?)).await?).await
         }
         Api::DescribeTopicPartitions => {
-            call.frame(&Box::pin(describe_topic_partitions::serve(call, call.decode(body, memory).await?)).await?)
+            call.respond(&Box::pin(describe_topic_partitions::serve(call, call.decode(body, memory).await?)).await?)
+                .await
         }
-        Api::OffsetFetch => call.frame(&Box::pin(offset_fetch::serve(call, call.decode(body, memory).await?)).await?),
-        Api::ConsumerGroupHeartbeat => call
-            .frame(&Box::pin(consumer_group_heartbeat::serve(call, call.decode(body, memory).await?, client_id)).await),
+        Api::OffsetFetch => {
+            call.respond(&Box::pin(offset_fetch::serve(call, call.decode(body, memory).await?)).await?).await
+        }
+        Api::ConsumerGroupHeartbeat => {
+            call.respond(
+                &Box::pin(consumer_group_heartbeat::serve(call, call.decode(body, memory).await?, client_id)).await,
+            )
+            .await
+        }
         Api::AddOffsetsToTxn => serve!(add_offsets_to_txn::serve),
         Api::AddPartitionsToTxn => serve!(add_partitions_to_txn::serve),
         Api::AlterConfigs => serve!(alter_configs::serve),
@@ -277,6 +288,14 @@ impl<'c, H: Host> Call<'c, H> {
         self.client.credential()
     }
 
+    /// Encodes a response of any size.
+    async fn respond<'a>(self, response: &impl ResponseBody<'a>) -> Frame {
+        let Self { version, correlation_id, .. } = self;
+        let encode = || Frame::of(version, correlation_id, response);
+        self.charged(rt::sliced(response.work_bytes() / coop::UNIT_BYTES, encode).await)
+    }
+
+    /// Encodes a response that is always small.
     fn frame<'a>(self, response: &impl ResponseBody<'a>) -> Frame {
         self.charged(Frame::of(self.version, self.correlation_id, response))
     }
@@ -461,7 +480,13 @@ impl<'c, H: Host> Call<'c, H> {
 
 /// Serves the parts of a request, several at a time. The results are in their order.
 async fn for_each<P, R>(parts: impl IntoIterator<Item = P>, serve: impl AsyncFn(P) -> R) -> Vec<R> {
-    stream::iter(parts).map(|part| serve(part)).buffered(CONCURRENT_PARTS).collect().await
+    let parts = parts.into_iter();
+    let mut results = Vec::with_capacity(parts.size_hint().0);
+    let mut served = pacing::paced(parts).map(|part| serve(part)).buffered(CONCURRENT_PARTS);
+    while let Some(result) = served.next().await {
+        results.push(result);
+    }
+    results
 }
 
 /// Whether a request with this isolation level sees only committed records.
@@ -470,10 +495,17 @@ fn reads_committed(isolation_level: i8) -> bool {
 }
 
 /// Keeps the first part with each key. Returns the keys that there were several parts for.
-fn remove_repeats<P, K: Hash + Eq>(parts: &mut Vec<P>, key: impl Fn(&P) -> K) -> HashSet<K> {
-    let (mut seen, mut repeated) = (HashSet::new(), HashSet::new());
-    parts.retain(|part| seen.replace(key(part)).map(|key| repeated.insert(key)).is_none());
-    repeated
+async fn remove_repeats<P: Send, K: Hash + Eq>(parts: &mut Vec<P>, key: impl Fn(&P) -> K + Sync) -> HashSet<K> {
+    pacing::sliced(parts.len(), || {
+        let (mut seen, mut repeated) = (HashSet::with_capacity(parts.len()), HashSet::new());
+        parts.retain(|part| {
+            pacing::count_part();
+            seen.replace(key(part)).map(|key| repeated.insert(key)).is_none()
+        });
+        seen.into_iter().for_each(|_| pacing::count_part());
+        repeated
+    })
+    .await
 }
 
 /// Checks the topic at this place in a request that changes topics.

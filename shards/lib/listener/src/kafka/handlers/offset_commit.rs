@@ -12,7 +12,7 @@ use queen_wire::kafka::{
     offset_commit::{Request, RequestPartition, RequestTopic, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, Host, membership::member};
+use super::{Call, Host, membership::member, pacing};
 use crate::kafka::{
     groups::{GroupRequest, UNAVAILABLE, refusal_code},
     storage::Storage,
@@ -38,6 +38,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
     let generation = request.generation_id_or_member_epoch;
     let (mut commit, mut topics) = (Commit::default(), Vec::new());
     for RequestTopic { name, partitions } in &request.topics {
+        pacing::next_part().await;
         let index_max = partitions.iter().map(|partition| partition.partition_index).max();
         let copy = match allowed {
             Ok(()) => find_topic(call, name, index_max, generation).await,
@@ -50,7 +51,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
                 error_code: added.err().unwrap_or_default(),
             }
         });
-        topics.push(ResponseTopic { name: (*name).into(), partitions: partitions.collect() });
+        topics.push(ResponseTopic { name: (*name).into(), partitions: pacing::collect(partitions).await });
     }
     let sent = commit.send(call, request.group_id, |offsets| GroupRequest::Commit {
         member: member(request.member_id, request.group_instance_id),

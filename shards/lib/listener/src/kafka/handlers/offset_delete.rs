@@ -6,7 +6,7 @@ use queen_wire::kafka::{
     offset_delete::{Request, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, Host};
+use super::{Call, Host, pacing};
 use crate::kafka::{
     groups::{GroupAnswer, GroupRequest},
     topics::Freshness,
@@ -25,6 +25,7 @@ async fn delete<'a>(call: Call<'_, impl Host>, request: &Request<'a>) -> Result<
     call.stored_group(request.group_id).await?;
     let (mut topics, mut deletions) = (Vec::new(), Vec::new());
     for topic in &request.topics {
+        pacing::next_part().await;
         let copy =
             call.topic(&TopicRef::Name(topic.name.into()), Freshness::Confirmed).await.map_err(|error| error.code);
         let mut offsets = Vec::new();
@@ -35,7 +36,7 @@ async fn delete<'a>(call: Call<'_, impl Host>, request: &Request<'a>) -> Result<
             let error_code = write.map(|write| offsets.push(write)).err().unwrap_or_default();
             ResponsePartition { partition_index: partition.partition_index, error_code }
         });
-        topics.push(ResponseTopic { name: topic.name.into(), partitions: partitions.collect() });
+        topics.push(ResponseTopic { name: topic.name.into(), partitions: pacing::collect(partitions).await });
         deletions.push((topic.name.to_owned(), offsets));
     }
     let GroupAnswer::Codes(codes) = call.ask_group(request.group_id, GroupRequest::DeleteOffsets(deletions)).await?

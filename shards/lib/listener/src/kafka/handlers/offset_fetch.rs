@@ -14,7 +14,7 @@ use std::{
 
 use queen_kafka::topic::{StoredOffsets, TopicRef};
 use queen_model::{
-    id::QueueId,
+    id::{PartitionId, QueueId},
     kafka::{
         groups::{CommittedOffset, GroupId},
         transactions::UnstableOffsets,
@@ -29,7 +29,7 @@ use super::{
     Call, Hangup, Host, for_each,
     membership::member,
     memory::{RESPONSE_BYTES_MAX, ResponseMemory},
-    remove_repeats,
+    pacing, remove_repeats,
 };
 use crate::kafka::{
     groups::{GroupRequest, UNAVAILABLE, refusal_code},
@@ -51,8 +51,8 @@ const LIMITS: &str = "a response may take 100 MiB, and a sixteenth of a memory l
 /// A group's offsets as the store has them.
 #[derive(Default)]
 struct Stored {
-    /// By the name of their topic.
-    topics: BTreeMap<Arc<str>, (Rc<TopicCopy>, StoredOffsets)>,
+    /// By the name of their topic, with the row of each of its partitions.
+    topics: BTreeMap<Arc<str>, (Vec<Option<PartitionId>>, StoredOffsets)>,
     /// Empty unless the request requires stable offsets.
     unstable: UnstableOffsets,
 }
@@ -94,7 +94,7 @@ impl Room {
 }
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Result<Response<'a>, Hangup> {
-    remove_repeats(&mut request.groups, |group| group.group_id);
+    remove_repeats(&mut request.groups, |group| group.group_id).await;
     let room = Room::whole(call);
     let mut draft = Draft { requires_stable: request.require_stable, room, unnamed: ResponseMemory::default() };
     let wanted = request.groups.iter().map(|group| &group.topics).chain([&request.topics]);
@@ -111,6 +111,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a
     }
     let mut groups = Vec::new();
     for group in request.groups {
+        pacing::next_part().await;
         groups.push(match check_member(call, &group).await {
             Ok(()) => serve_group(call, group.group_id, group.topics, &mut draft).await,
             Err(error_code) => ResponseGroup { group_id: group.group_id.into(), topics: Vec::new(), error_code },
@@ -155,11 +156,13 @@ async fn answer<'a>(
     let group = call.group(group)?;
     if count_partitions(wanted) < room.offsets() {
         let stored = read(call, group, wanted, *requires_stable).await?;
-        let fitted = match wanted {
+        let stored_parts: usize = stored.topics.values().map(|(rows, offsets)| rows.len() + offsets.count()).sum();
+        let parts = stored_parts + count_partitions(wanted) + wanted.map_or(0, <[_]>::len);
+        let fit_all = || match wanted {
             Some(wanted) => fit(named_topics(wanted, stored, ErrorCode::NONE), *room),
             None => fit(all_topics(stored), *room),
         };
-        if let Some((topics, left)) = fitted {
+        if let Some((topics, left)) = pacing::sliced(parts, fit_all).await {
             if wanted.is_none() && !unnamed.try_add(call.kafka.host.unsent(), room.memory_bytes - left.memory_bytes) {
                 *room = Room::default();
                 return Err(UNAVAILABLE);
@@ -181,6 +184,7 @@ async fn answer<'a>(
 fn fit<'a>(topics: impl Iterator<Item = ResponseTopic<'a>>, mut room: Room) -> Option<(Vec<ResponseTopic<'a>>, Room)> {
     let mut fitted = Vec::new();
     for topic in topics {
+        pacing::count_part();
         room = room.beside(&topic)?;
         fitted.push(topic);
     }
@@ -195,12 +199,17 @@ fn named_topics<'a>(
 ) -> impl Iterator<Item = ResponseTopic<'a>> {
     let mut indexes = HashMap::<_, Vec<_>>::new();
     for topic in wanted {
+        pacing::count_part();
         indexes.entry(topic.name).or_default().extend_from_slice(&topic.partition_indexes);
     }
     wanted.iter().filter_map(move |&RequestTopic { name, .. }| {
-        let (mut indexes, mut seen) = (indexes.remove(name)?, HashSet::new());
-        indexes.retain(|&index: &i32| seen.insert(index));
-        let found = stored.topics.remove(name).map(|(topic, rows)| (rows.queue(), topic.get().committed(rows)));
+        let mut indexes = indexes.remove(name)?;
+        let mut seen = HashSet::with_capacity(indexes.len());
+        indexes.retain(|&index: &i32| {
+            pacing::count_part();
+            seen.insert(index)
+        });
+        let found = stored.topics.remove(name).map(|(rows, offsets)| (offsets.queue(), offsets.by_index(&rows)));
         let (queue, mut offsets) = found.unwrap_or_default();
         let partitions = indexes.into_iter().map(|index| match index.cast_unsigned() {
             index if stored.unstable.contains(&(queue, index)) => unstable_entry(index),
@@ -211,8 +220,8 @@ fn named_topics<'a>(
 }
 
 fn all_topics<'a>(Stored { topics, unstable }: Stored) -> impl Iterator<Item = ResponseTopic<'a>> {
-    let topics = topics.into_iter().map(move |(name, (topic, rows))| {
-        let (queue, offsets) = (rows.queue(), topic.get().committed(rows).into_iter());
+    let topics = topics.into_iter().map(move |(name, (rows, offsets))| {
+        let (queue, offsets) = (offsets.queue(), offsets.by_index(&rows).into_iter());
         let partitions = offsets.map(|(index, offset)| {
             let is_unstable = unstable.contains(&(queue, index));
             if is_unstable { unstable_entry(index) } else { entry(index, Some(offset), ErrorCode::NONE) }
@@ -227,6 +236,7 @@ fn unstable_entry<'a>(index: u32) -> ResponsePartition<'a> {
 }
 
 fn entry<'a>(index: u32, offset: Option<CommittedOffset>, error_code: ErrorCode) -> ResponsePartition<'a> {
+    pacing::count_part();
     let CommittedOffset { next, leader_epoch, metadata } =
         offset.unwrap_or(CommittedOffset { next: -1, leader_epoch: -1, metadata: String::new() });
     ResponsePartition {
@@ -262,12 +272,14 @@ async fn read(
     stored.extend(first.map(|&(queue, _)| StoredOffsets::empty(queue)));
     // Read after the cursors, the topics have the partitions of all of them.
     let mut topics = find_all(call, stored.iter().map(|offsets| TopicRef::Id(offsets.queue()))).await?;
-    let by_name = stored.into_iter().filter_map(|offsets| {
-        let topic = topics.remove(&offsets.queue())?;
-        let name = Arc::clone(&topic.get().row.queue.name);
-        Some((name, (topic, offsets)))
-    });
-    Ok(Stored { topics: by_name.collect(), unstable })
+    let mut by_name = BTreeMap::new();
+    for offsets in stored {
+        let Some(topic) = topics.remove(&offsets.queue()) else { continue };
+        let (name, indexes) = (Arc::clone(&topic.get().row.queue.name), topic.get().row.indexes);
+        let rows = pacing::collect((0..indexes).map(|index| topic.get().head(index).map(|head| head.id))).await;
+        by_name.insert(name, (rows, offsets));
+    }
+    Ok(Stored { topics: by_name, unstable })
 }
 
 /// Those of the topics that exist.

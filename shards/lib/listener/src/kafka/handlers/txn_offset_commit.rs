@@ -10,13 +10,14 @@ use queen_wire::kafka::{
     txn_offset_commit::{Request, RequestTopic, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, Host, membership::member, offset_commit::Commit};
+use super::{Call, Host, membership::member, offset_commit::Commit, pacing};
 use crate::kafka::groups::{GroupRequest, NOT_STAGED, Stage};
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
     let transaction = find_transaction(call, &request).await;
     let (mut commit, mut topics) = (Commit::default(), Vec::new());
     for RequestTopic { name, partitions } in &request.topics {
+        pacing::next_part().await;
         let copy = match &transaction {
             Ok(_) => call.topic_in_transaction(name).await,
             Err(code) => Err(*code),
@@ -31,7 +32,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
             let added = copy.clone().and_then(|copy| commit.add(&copy.get(), &offset));
             ResponsePartition { partition_index: offset.partition_index, error_code: added.err().unwrap_or_default() }
         });
-        topics.push(ResponseTopic { name: (*name).into(), partitions: partitions.collect() });
+        topics.push(ResponseTopic { name: (*name).into(), partitions: pacing::collect(partitions).await });
     }
     if let Ok((id, serial)) = transaction
         && let Err(code) = stage(call, &request, id, serial, commit).await

@@ -11,18 +11,12 @@
 mod outage;
 mod requests;
 
-use std::{
-    collections::HashMap,
-    mem,
-    pin::pin,
-    rc::Rc,
-    sync::atomic::Ordering,
-    time::{Duration, Instant},
-};
+use std::{collections::HashMap, mem, pin::pin, rc::Rc, sync::atomic::Ordering, time::Duration};
 
 use futures_channel::oneshot::Sender;
 use futures_util::{StreamExt, stream};
-use queen_kafka::group::{AnyGroup, GroupState};
+use queen_coop as coop;
+use queen_kafka::group::{AnyGroup, GroupState, consumer::Found};
 use queen_model::kafka::{
     groups::{GroupId, GroupWrite, OffsetWrite, PRESENCE_US, Presence, TakenGroup, Takeover},
     transactions::StagedOffsets,
@@ -47,8 +41,11 @@ const LOG_TARGET: &str = "queen_data::kafka::groups::coordinator";
 /// How many transactions have their offsets staged at the same time.
 const CONCURRENT_STAGES: usize = 32;
 
-/// How long a turn goes on applying requests once the group has changed. Each join may compute a new assignment.
-const TURN: Duration = Duration::from_millis(2);
+/// What a request or its answer costs of the budget, besides the partitions that it moves. An answer causes a write.
+const REQUEST_UNITS: usize = 8;
+
+/// A group that subscribes to more partitions than this is worked on in slices, as is one of more than [`USUAL_BYTES`].
+const QUICK_PARTITIONS: u64 = 1024;
 
 /// How often the presence is written if nothing changes.
 const RENEW_MS: u64 = PRESENCE_US as u64 / 1000 / 3;
@@ -101,6 +98,8 @@ struct Coordinator<'k, H> {
     /// What the shard's totals have of this group.
     counted_bytes: u64,
     counted_members: u64,
+    /// Present once the group has been large.
+    stack: Option<rt::Stack>,
 }
 
 /// Why a coordinator ends, unless it is for an error.
@@ -114,6 +113,8 @@ enum End {
 
 /// Coordinates a group until it is unused, deleted or another broker's.
 pub(super) async fn run(kafka: Rc<Kafka<impl Host>>, mut credential: Credential, id: GroupId, mailbox: Rc<Mailbox>) {
+    rt::name_task("kafka coordinator");
+    rt::set_tenant(id.tenant.turn_key());
     let code = loop {
         let mut coordinator = Coordinator::new(&kafka, &mailbox, credential, id.clone());
         let end = coordinator.serve().await;
@@ -160,6 +161,7 @@ impl<'k, H: Host> Coordinator<'k, H> {
             asked_ms: 0,
             counted_bytes: 0,
             counted_members: 0,
+            stack: None,
         }
     }
 
@@ -177,7 +179,8 @@ impl<'k, H: Host> Coordinator<'k, H> {
         }
         let (classic, consumer) = (kafka.config.groups, kafka.config.consumer_groups);
         self.group = AnyGroup::new(classic, consumer, generation);
-        if let Some(group) = AnyGroup::restore(classic, consumer, &snapshot, kafka.host.now_ms()) {
+        let restore = |_: &mut Self| AnyGroup::restore(classic, consumer, &snapshot, kafka.host.now_ms());
+        if let Some(group) = self.sliced(snapshot.len() > USUAL_BYTES, restore).await {
             tracing::info!(
                 target: LOG_TARGET,
                 group = &*name, %tenant, generation, members = group.members(), "Kafka group loaded"
@@ -204,8 +207,10 @@ impl<'k, H: Host> Coordinator<'k, H> {
             if !self.has_kept_group() {
                 return Ok(End::Outdated);
             }
-            let (now_ms, began) = (self.kafka.host.now_ms(), Instant::now());
-            while (!self.has_changed() || began.elapsed() < TURN)
+            let (now_ms, mut is_over) = (self.kafka.host.now_ms(), false);
+            let (generation, mut left) = (self.group.generation(), 0..self.mailbox.count());
+            while !is_over
+                && left.next().is_some()
                 && let Some(Asked { credential, request, found, sender }) =
                     self.mailbox.next_if(|asked| self.may_share_write(&asked.credential))
             {
@@ -216,14 +221,16 @@ impl<'k, H: Host> Coordinator<'k, H> {
                     answer(sender, self.delete().await);
                     return Ok(End::Done);
                 }
-                self.receive(request, found, sender, now_ms);
+                self.receive_sliced(request, found, sender, now_ms).await;
+                // Each join may compute a new assignment, and those that are applied wait for the write.
+                is_over = self.stack.is_some() && self.group.generation() != generation;
             }
-            self.answer_heartbeats();
+            self.answer_heartbeats().await;
             self.cancel_abandoned(now_ms);
             if !H::Storage::KEEPS_MEMBERS {
                 self.probe_before_expiry(now_ms).await?;
             }
-            self.group.tick(now_ms);
+            self.sliced(false, |this| this.group.tick(now_ms)).await;
             self.count(self.group.memory_bytes(), self.group.members());
             self.settle(now_ms).await?;
             if self.group.is_vacant() && now_ms >= self.asked_ms + VACANT_MS {
@@ -231,6 +238,30 @@ impl<'k, H: Host> Coordinator<'k, H> {
             }
             self.mailbox.wait(self.due_ms().saturating_sub(self.kafka.host.now_ms())).await;
         }
+    }
+
+    /// Works on the group, with pauses if it is large or about to be. No other task touches it.
+    async fn sliced<T>(&mut self, grows_large: bool, work: impl FnOnce(&mut Self) -> T) -> T {
+        let is_large = grows_large || self.group.memory_bytes() > USUAL_BYTES;
+        let Some(mut stack) = self.stack.take().or_else(|| is_large.then(rt::Stack::new)?.ok()) else {
+            return work(self);
+        };
+        let output = stack.run(|| work(self)).await;
+        self.stack = Some(stack);
+        output
+    }
+
+    async fn receive_sliced(
+        &mut self,
+        request: GroupRequest,
+        found: Option<Found>,
+        sender: Sender<GroupResult>,
+        now_ms: Millis,
+    ) {
+        let partitions: u64 = found.iter().flat_map(Found::values).flatten().map(|topic| u64::from(topic.width)).sum();
+        self.sliced(partitions > QUICK_PARTITIONS, |this| this.receive(request, found, sender, now_ms)).await;
+        coop::spend(REQUEST_UNITS);
+        rt::yield_if_spent().await;
     }
 
     fn has_kept_group(&self) -> bool {
@@ -251,10 +282,10 @@ impl<'k, H: Host> Coordinator<'k, H> {
     }
 
     /// Serves the heartbeats that wait behind other requests, or for a write.
-    fn answer_heartbeats(&mut self) {
+    async fn answer_heartbeats(&mut self) {
         let heartbeats = self.mailbox.take(|asked| asked.request.is_heartbeat());
         for Asked { request, found, sender, .. } in heartbeats {
-            self.receive(request, found, sender, self.kafka.host.now_ms());
+            self.receive_sliced(request, found, sender, self.kafka.host.now_ms()).await;
         }
     }
 
@@ -285,21 +316,25 @@ impl<'k, H: Host> Coordinator<'k, H> {
         let written = if needs_write { self.write().await } else { Ok(()) };
         for (sender, result) in self.after_write.drain(..) {
             answer(sender, written.map(|()| result));
+            coop::spend(REQUEST_UNITS);
+            rt::yield_if_spent().await;
         }
         // A group outlives a refusal, unless its snapshot is out of date by that. Its members only have to commit again.
         if has_changed && H::Storage::KEEPS_MEMBERS || written == Err(ErrorCode::NOT_COORDINATOR) {
             written?;
         }
-        self.send_replies();
+        self.send_replies().await;
         Ok(())
     }
 
-    fn send_replies(&mut self) {
+    async fn send_replies(&mut self) {
         for (token, reply) in self.group.take_replies() {
             answer(
                 self.waiting.remove(&token).expect("each token is answered once"),
                 Ok(GroupAnswer::Rebalance(reply)),
             );
+            coop::spend(REQUEST_UNITS);
+            rt::yield_if_spent().await;
         }
     }
 
@@ -363,7 +398,7 @@ impl<'k, H: Host> Coordinator<'k, H> {
             fence: self.fence_for(members > 0 || writes_snapshot),
             presence,
             renews_presence,
-            snapshot: writes_snapshot.then(|| self.snapshot()),
+            snapshot: self.sliced(false, |this| writes_snapshot.then(|| this.snapshot())).await,
             offsets: mem::take(&mut self.offsets),
         };
         let written = self.store(write).await;
@@ -389,7 +424,7 @@ impl<'k, H: Host> Coordinator<'k, H> {
         let written = loop {
             match rt::timeout(SLOW_WRITE, &mut writing).await {
                 Some(written) => break written,
-                None if self.is_undisputed() => self.answer_heartbeats(),
+                None if self.is_undisputed() => self.answer_heartbeats().await,
                 None => {}
             }
         };

@@ -97,7 +97,7 @@ impl<H: Host> Coordinator<'_, H> {
         for &token in self.waiting.keys() {
             self.group.cancel(token, now_ms);
         }
-        self.send_replies();
+        self.send_replies().await;
         self.mailbox.refuse(UNAVAILABLE, |_| true);
         self.mailbox.wait(CHECK_MS).await;
     }

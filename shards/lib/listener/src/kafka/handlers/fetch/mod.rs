@@ -7,12 +7,14 @@ mod epochs;
 mod idle;
 
 use std::{
+    mem,
     ops::RangeInclusive,
     rc::Rc,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use queen_coop as coop;
 use queen_kafka::{
     session::{FetchPartition, FetchSet, FetchTopic, positions_hash},
     topic::Topic,
@@ -28,7 +30,7 @@ use queen_wire::kafka::{
 };
 
 pub(in crate::kafka) use self::idle::IdleFetch;
-use super::{BUDGET_PAUSE, Call, Frame, Host, UNCHARGED_BYTES, produce::code_of, reads_committed};
+use super::{BUDGET_PAUSE, Call, Frame, Host, UNCHARGED_BYTES, pacing, produce::code_of, reads_committed};
 use crate::{
     kafka::{
         client::Wait,
@@ -77,7 +79,9 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Fr
     let [min_bytes, max_bytes] =
         [request.min_bytes, request.max_bytes].map(|bytes| bytes.clamp(0, RESPONSE_BYTES_MAX) as usize);
     let wait = Duration::from_millis(if min_bytes == 0 { 0 } else { request.max_wait_ms.clamp(0, WAIT_MAX_MS) as u64 });
-    let (deadline, positions_hash) = (Instant::now() + wait, positions_hash(&request));
+    let (deadline, named) =
+        (Instant::now() + wait, request.topics.iter().map(|topic| 1 + topic.partitions.len()).sum());
+    let positions_hash = pacing::sliced(named, || positions_hash(&request)).await;
     let reads_committed = reads_committed(request.isolation_level);
     let mut idle = IdleFetch::take(call, reads_committed).filter(|_| !wait.is_zero());
     if let Some(idle) = idle.take_if(|idle| positions_hash.is_some() && idle.positions_hash == positions_hash)
@@ -88,8 +92,7 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Fr
         return frame;
     }
     let only_waits = request.topics.is_empty() && request.forgotten_topics_data.is_empty();
-    let new_id = || ((rt::random::number() >> 33) as i32).max(1);
-    let mut set = match call.client.with_sessions(|sessions, _| sessions.take(request, call.version, new_id)) {
+    let mut set = match take_set(call, request, named).await {
         Ok(set) => set,
         Err(error_code) => return call.frame(&Response { error_code, ..Response::default() }),
     };
@@ -103,12 +106,22 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Fr
     if round.bytes > 0 {
         set.move_to_back(round.results.iter().map(has_batches));
     }
-    let chunks = respond(call, set, round.results);
+    let chunks = respond(call, set, round.results).await;
     if round.bytes == 0 && !round.is_withheld && !round.is_final && !wait.is_zero() {
         let (version, response) = (call.version, chunks[0].clone());
         IdleFetch { seen: round.seen, session_id, positions_hash, version, reads_committed, response }.keep(call);
     }
     Frame { chunks, charge }
+}
+
+/// The partitions that a request means, of which it has `named` some.
+async fn take_set(call: Call<'_, impl Host>, request: Request<'_>, named: usize) -> Result<FetchSet, ErrorCode> {
+    let (mut sessions, version) = (call.client.with_sessions(|sessions, _| mem::take(sessions)), call.version);
+    let new_id = || ((rt::random::number() >> 33) as i32).max(1);
+    let parts = if named == 0 { 0 } else { named.max(sessions.size()) };
+    let set = pacing::sliced(parts, || sessions.take(request, version, new_id)).await;
+    call.client.with_sessions(|others, _| *others = sessions);
+    set
 }
 
 /// Looks at the partitions until they have enough bytes, or the time is over.
@@ -161,17 +174,18 @@ impl Round {
             ErrorCode::NOT_LEADER_OR_FOLLOWER if call.throttle_time_ms() > 0 => ErrorCode::NONE,
             code => code,
         });
-        let topic = copy.as_ref().map(|copy| copy.get());
+        // The version from before the first look, so that a change during a pause ends the wait.
+        self.seen.extend(copy.iter().map(|copy| (Rc::clone(copy), copy.get().version)));
         self.results.reserve(partitions.len());
         for partition in partitions {
-            let result = match &topic {
-                Ok(topic) => self.look_at(topic, partition),
-                Err(code) => Err(**code),
+            pacing::next_part().await;
+            let result = match &copy {
+                Ok(copy) => self.look_at(&copy.get(), partition),
+                Err(code) => Err(*code),
             };
             self.is_final |= result.is_err();
             self.results.push(result.map(|watermarks| PartitionBatches { watermarks, ..PartitionBatches::default() }));
         }
-        self.seen.extend(copy.iter().map(|copy| (Rc::clone(copy), copy.get().version)));
     }
 
     fn look_at(&mut self, topic: &Topic, partition: &FetchPartition) -> Result<Watermarks, ErrorCode> {
@@ -196,9 +210,19 @@ impl Round {
         if self.reads.is_empty() {
             return;
         }
-        self.reads.sort_unstable_by_key(|read| read.turn);
-        self.is_final |= self.reads.len() > READS_MAX;
-        self.reads.truncate(READS_MAX);
+        let reads = &mut self.reads;
+        if reads.len() > READS_MAX {
+            self.is_final = true;
+            let keep_first = || {
+                reads.select_nth_unstable_by_key(READS_MAX, |read| {
+                    coop::spend_bytes(size_of::<u64>());
+                    read.turn
+                });
+                reads.drain(READS_MAX..).for_each(|_| pacing::count_part());
+            };
+            pacing::sliced(READS_MAX, keep_first).await;
+        }
+        reads.sort_unstable_by_key(|read| read.turn);
         let (places, entries): (Vec<_>, _) = self.reads.drain(..).map(|read| (read.place, read.entry)).unzip();
         let results = match call.client.deliveries.read(call.storage(), &call.credential(), entries, max_bytes).await {
             Ok(results) => results.into_iter().map(|result| result.map_err(code_of)).collect(),
@@ -265,7 +289,7 @@ fn size_bytes(batches: &PartitionBatches) -> usize {
 }
 
 /// The chunks of the response: its encoded fields, and between them the batches as the cache has them.
-fn respond(
+async fn respond(
     call: Call<'_, impl Host>,
     mut set: FetchSet,
     results: Vec<Result<PartitionBatches, ErrorCode>>,
@@ -274,6 +298,7 @@ fn respond(
     for topic in &mut set.topics {
         let mut partitions = Vec::with_capacity(if set.session_id == 0 { topic.partitions.len() } else { 0 });
         for (partition, result) in topic.partitions.iter_mut().zip(&mut results) {
+            pacing::next_part().await;
             let has_changed = partition.report(result.as_ref().ok().map(|batches| batches.watermarks));
             let has_batches = has_batches(&result);
             if has_changed || has_batches || result.as_ref().is_ok_and(|batches| batches.divergence.is_some()) {
@@ -289,9 +314,11 @@ fn respond(
         }
     }
     let session_id = call.client.with_sessions(|sessions, room| sessions.put_back(set, room));
-    let mut fields = Vec::with_capacity(responses.iter().map(|topic| 64 + 48 * topic.partitions.len()).sum());
+    let bytes = responses.iter().map(|topic| 64 + 48 * topic.partitions.len()).sum();
+    let (mut fields, Call { version, correlation_id, .. }) = (Vec::with_capacity(bytes), call);
     let response = Response { throttle_time_ms: call.throttle_time_ms(), session_id, responses, ..Response::default() };
-    let gaps = append_fetch_response(&mut fields, call.version, call.correlation_id, &response);
+    let encode = || append_fetch_response(&mut fields, version, correlation_id, &response);
+    let gaps = rt::sliced(bytes / coop::UNIT_BYTES, encode).await;
     let (fields, mut chunks, mut start) = (Bytes::from(fields), Vec::new(), 0);
     for (gap, slices) in gaps.into_iter().zip(records) {
         chunks.push(fields.slice(start..gap));

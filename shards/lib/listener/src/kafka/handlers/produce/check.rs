@@ -12,9 +12,9 @@ use std::{
 use bytes::Bytes;
 use queen_kafka::{
     config::BatchRules,
-    validate::{BatchError, check_header, check_records, check_records_quickly, repack, settle_time},
+    validate::{BatchError, CheckedRecords, check_header, check_records, check_records_quickly, repack, settle_time},
 };
-use queen_model::kafka::batch::RecordBatch;
+use queen_model::kafka::batch::{RecordBatch, checksum_units};
 use queen_runtime as rt;
 
 use super::{Call, Host};
@@ -23,16 +23,11 @@ use crate::{
     slow::Cause,
 };
 
-/// After checks that took this long together, the shard's other tasks get their turn.
-const TURN: Duration = Duration::from_micros(200);
-
 /// Checks the batches of a connection.
 #[derive(Default)]
 pub(super) struct Checker {
     /// Whether much came out of the last batch. Then a quick check of the next one would probably be in vain.
     was_large: Cell<bool>,
-    /// The time of the checks on the shard since this last yielded.
-    busy: Cell<Duration>,
 }
 
 impl Checker {
@@ -44,32 +39,30 @@ impl Checker {
         has_transactional_id: bool,
         rules: BatchRules,
     ) -> Result<Bytes, BatchError> {
-        if self.busy.get() >= TURN {
-            self.busy.take();
-            call.client.waiting(Wait::For(Cause::Turn), rt::yield_now()).await;
-        }
-        let (batch, now_ms) = (check_header(&bytes, call.version, has_transactional_id, rules)?, unix_ms());
+        let version = call.version;
+        let header = || check_header(&bytes, version, has_transactional_id, rules);
+        let (batch, now_ms) = (rt::sliced(checksum_units(bytes.len()), header).await?, unix_ms());
         let (quick, quick_time) =
             timed(|| if self.was_large.get() { None } else { check_records_quickly(batch, rules, now_ms) });
-        self.busy.update(|busy| busy + quick_time);
-        let (checked, offloaded_time) = match quick {
-            Some(checked) => (checked.map(|checked| (checked, None)), Duration::ZERO),
+        let settle = move |bytes: Bytes, checked: CheckedRecords| {
+            let batch = RecordBatch::first(&bytes).expect("just checked");
+            (settle_time(batch, checked.time_max_ms, rules, now_ms).map_or(bytes, Bytes::from), checked)
+        };
+        let (settled, offloaded_time) = match quick {
+            Some(checked) => (checked.map(|checked| settle(bytes, checked)), Duration::ZERO),
             None => {
-                let bytes = bytes.clone();
                 let check = move || {
                     let batch = RecordBatch::first(&bytes).expect("just checked");
                     let checked = check_records(batch, rules, now_ms)?;
-                    Ok((checked, repack(batch, checked)?))
+                    Ok(settle(repack(batch, checked)?.map_or(bytes, Bytes::from), checked))
                 };
                 call.client.waiting(Wait::For(Cause::Work), rt::offload(|| timed(check))).await
             }
         };
         call.kafka.counters.borrow_mut().check_time += quick_time + offloaded_time;
-        let (checked, repacked) = checked?;
+        let (bytes, checked) = settled?;
         self.was_large.set(checked.are_large());
-        let bytes = repacked.map_or(bytes, Bytes::from);
-        let batch = RecordBatch::first(&bytes).expect("just checked");
-        Ok(settle_time(batch, checked.time_max_ms, rules, now_ms).map_or(bytes, Bytes::from))
+        Ok(bytes)
     }
 }
 

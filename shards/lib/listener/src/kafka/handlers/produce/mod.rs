@@ -13,6 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use queen_contracts::DurableUsage;
+use queen_coop as coop;
 use queen_kafka::{
     KafkaError,
     topic::TopicRef,
@@ -34,7 +35,7 @@ use queen_wire::kafka::{
 };
 
 use self::{check::Checker, transactional::Transaction};
-use super::{Call, Frame, Hangup, Host, Reply};
+use super::{Call, Frame, Hangup, Host, Reply, pacing};
 use crate::{
     kafka::{
         storage::{Appended, Cause, Refusal, Storage},
@@ -145,15 +146,17 @@ pub(super) async fn serve<'c>(call: Call<'c, impl Host>, mut draft: Draft, frame
     if !draft.parts.is_empty() {
         let mut rate_charge = RateCharge::new(call.client, call.tenant, DurableUsage::of_batches(&draft.parts));
         rate_charge.wait_for_turn(frame.len(), acks != 0).await?;
-        hand_over(frame, &mut draft.parts);
+        // Only a batch that shares its request may be copied.
+        let units = if draft.parts.len() > 1 { frame.len() / (4 * coop::UNIT_BYTES) } else { 0 };
+        rt::sliced(units, || hand_over(frame, &mut draft.parts)).await;
         submitted = draft.submit(call, rate_charge);
     }
     Ok(Reply::AfterCommit(Box::pin(async move {
         if let Some(submitted) = submitted {
-            draft.complete(call, submitted.await);
+            draft.complete(call, submitted.await).await;
         }
         if acks != 0 {
-            return Ok(Reply::Now(call.frame(&draft.response)));
+            return Ok(Reply::Now(call.respond(&draft.response).await));
         }
         // The client expects no response. Only the end of its connection can tell it of an error.
         let mut partitions = draft.response.responses.iter().flat_map(|topic| &topic.partition_responses);
@@ -184,6 +187,8 @@ impl Draft {
         };
         let mut responses = Vec::with_capacity(request.partition_data.len());
         for partition in &request.partition_data {
+            coop::spend(1);
+            rt::yield_if_spent().await;
             let bytes = frame.slice_ref(partition.records.unwrap_or_default());
             let producer = RecordBatch::first(&bytes).and_then(RecordBatch::producer);
             let state = &call.client.producer;
@@ -313,7 +318,7 @@ impl Draft {
     }
 
     /// Fills in what storage has answered.
-    fn complete(&mut self, call: Call<'_, impl Host>, appended: Result<Appended, Refusal>) {
+    async fn complete(&mut self, call: Call<'_, impl Host>, appended: Result<Appended, Refusal>) {
         let Appended { results, refusals, pause_ms } = match appended {
             Ok(appended) => appended,
             Err(refusal) => return self.refuse_all(call, refusal),
@@ -321,6 +326,7 @@ impl Draft {
         self.note_pause(pause_ms);
         let mut refusals: BTreeMap<_, _> = refusals.into_iter().collect();
         for (place, (origin, result)) in self.origins.iter().zip(results).enumerate() {
+            pacing::next_part().await;
             let response = &mut self.response.responses[origin.topic].partition_responses[origin.partition];
             match result {
                 Ok(BatchOffsets { base, log_start, .. }) => {
