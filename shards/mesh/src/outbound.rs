@@ -282,7 +282,6 @@ impl Outbound {
 
     /// The next bytes to send: whole frames, about 64 KiB at most unless a single frame is larger.
     pub(crate) fn take_output(&mut self, heartbeat_every_ms: u64, now_ms: u64) -> Option<Vec<u8>> {
-        const TURN_BYTES: usize = 64 << 10;
         let mut out = std::mem::take(&mut self.handshake);
         if let Link::Up { seal, heartbeat_ms, .. } = &mut self.link {
             let mut put = |message: &Message, out: &mut Vec<u8>| {
@@ -295,7 +294,7 @@ impl Outbound {
             for message in std::mem::take(&mut self.urgent) {
                 put(&message, &mut out);
             }
-            while out.len() < TURN_BYTES
+            while out.len() < queen_coop::STEP_BYTES
                 && let Some(queued) = self.queue.pop_front()
             {
                 self.queued_bytes -= queued.bytes;

@@ -18,6 +18,7 @@ use std::{
 };
 
 use queen_cluster::{Adopted, InquiryAnswer, OutgoingTransfers, Owner, Piece, PieceId, Reply, Search, Step};
+use queen_coop as coop;
 use queen_ephemeral::{PartitionSnapshot, PutInLimits, ScanPosition, inbox};
 use queen_ids::{PartitionKey, TenantId};
 use queen_runtime::{self as rt, Deadline, timeout};
@@ -39,6 +40,9 @@ const PIECE_BYTES: usize = PART_BYTES - (4 << 10);
 
 /// The places in the engine that one step looks at when the remaining partitions are listed.
 const PLACES_PER_STEP: u32 = 2_000;
+
+/// What a step of the hand-over takes of the budget, besides its partitions and bytes.
+const STEP_UNITS: usize = 10;
 
 /// The delay of a search that is due only because messages were requeued. A node that stops searches at once.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
@@ -134,6 +138,7 @@ impl Peers {
             let is_searching = self.take_next_out(&mut search);
             match self.next_step() {
                 Step::Send(piece) => {
+                    coop::spend_bytes(piece.bytes.len());
                     self.send(piece, &mut in_flight);
                     self.collect_answers(&mut in_flight).await;
                 }
@@ -149,8 +154,8 @@ impl Peers {
                     }
                 }
             }
-            // Each turn handles one partition or piece, so that the other tasks of the shard do not wait for long.
-            rt::yield_now().await;
+            coop::spend(STEP_UNITS);
+            rt::yield_if_spent().await;
         }
     }
 
@@ -184,7 +189,10 @@ impl Peers {
             }
             return true;
         }
-        search.step(&self.engine.borrow(), |row| self.remote_owner(row.tenant, row.queue, row.partition))
+        search.step(&self.engine.borrow(), |row| {
+            coop::spend_bytes(coop::UNIT_BYTES / 8);
+            self.remote_owner(row.tenant, row.queue, row.partition)
+        })
     }
 
     /// Sends the partitions first for which requests wait at the new owner.
@@ -213,6 +221,7 @@ impl Peers {
             self.outlet.give(pop.waiter, WaitResult::Refused(ApiError::owner_moved()));
         }
         if let Some(snapshot) = taken.parcel {
+            coop::spend_bytes(snapshot.memory_bytes() as usize);
             self.node.handed.rings.fetch_add(1, Ordering::Relaxed);
             self.handover.transfers.borrow_mut().add(self.now_ms(), snapshot, owner);
         }

@@ -13,12 +13,17 @@ use std::{
     time::{Duration, Instant},
 };
 
+use queen_coop as coop;
 use queen_fabric::members::Member;
 use queen_ids::TenantId;
 use queen_runtime::{self as rt, Notify, timeout};
 use queen_wire::peer::{Answer, Ask, Dialing, DialingEvent, Limits, Read, Request, SendError};
 
-use super::{convert, dial::dial, pipe::Pipe};
+use super::{
+    convert,
+    dial::dial,
+    pipe::{FRAME_UNITS, Pipe},
+};
 use crate::{
     peers::Peers,
     shard::{
@@ -50,9 +55,6 @@ const FIRST_CONNECT_MAX: Duration = Duration::from_secs(1);
 
 /// How often to check whether the peer is silent.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The maximum number of consecutive reads from one link. Then the other tasks of the shard get their turn.
-const READS_PER_TURN: usize = 8;
 
 /// The queue and the partition that a probe asks for. No node has them.
 const PROBE_NAME: &str = "_quiet";
@@ -352,8 +354,8 @@ impl LinkDriver<'_> {
     /// Ready at the end of the connection. With `until_credited`, ready as soon as the peer accepts requests.
     fn poll(&mut self, cx: &mut Context<'_>, until_credited: bool) -> Poll<io::Result<()>> {
         while self.link.wake.poll_wait(cx).is_ready() {}
-        for _ in 0..READS_PER_TURN {
-            self.receive()?;
+        loop {
+            ready!(self.receive(cx))?;
             // The peer accepts requests once it has sent credits.
             let is_credited = self.link.connection.borrow().as_ref().is_some_and(|connection| connection.credit() > 0);
             self.write(cx)?;
@@ -366,8 +368,6 @@ impl LinkDriver<'_> {
                 return Poll::Ready(if until_credited { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) });
             }
         }
-        cx.waker().wake_by_ref();
-        Poll::Pending
     }
 
     fn write(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
@@ -384,18 +384,20 @@ impl LinkDriver<'_> {
     }
 
     /// Handles the frames that have arrived.
-    fn receive(&mut self) -> io::Result<()> {
+    fn receive(&mut self, cx: &Context<'_>) -> Poll<io::Result<()>> {
         let mut start = 0;
         let frame_bytes = loop {
+            ready!(self.pipe.poll_budget(cx, start));
             let read = match &mut *self.link.connection.borrow_mut() {
                 Some(connection) => connection.read(&self.pipe.input[start..]).map_err(io::Error::other)?,
-                None => return Err(io::Error::new(io::ErrorKind::TimedOut, PROBE_FAILED)),
+                None => return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, PROBE_FAILED))),
             };
             match read {
                 Read::NeedMore { bytes } => break bytes,
                 Read::Hold => break 0,
                 Read::Frame { consumed, event } => {
                     start += consumed;
+                    coop::spend(FRAME_UNITS);
                     self.link.silent_since.set(Instant::now());
                     if let Some(DialingEvent::Answer { token, answer, .. }) = event {
                         token.put(Ok(answer));
@@ -404,6 +406,6 @@ impl LinkDriver<'_> {
             }
         };
         self.pipe.consume(start, frame_bytes);
-        Ok(())
+        Poll::Ready(Ok(()))
     }
 }

@@ -8,6 +8,7 @@ use std::{
 };
 
 use queen_listener::net::stream::Stream;
+use queen_runtime as rt;
 
 use super::intake::Intake;
 use crate::shard::Shard;
@@ -20,6 +21,9 @@ const RETAINED_BYTES: usize = 64 << 10;
 
 /// How long a link may be idle before the kernel sends a keepalive probe. So no firewall drops an idle link.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
+
+/// What a frame takes of the budget: it starts a task, or wakes one that answers a client.
+pub(super) const FRAME_UNITS: usize = 2;
 
 /// A socket with its input and output buffers.
 pub(super) struct Pipe<'s> {
@@ -81,6 +85,15 @@ impl<'s> Pipe<'s> {
         let read = ready!(self.stream.poll_read(cx, scratch))?;
         self.input.extend_from_slice(&scratch[..read]);
         Poll::Ready(Ok(read > 0))
+    }
+
+    /// Pending if the budget does not last for the frames behind the first `handled_bytes`, which are consumed then.
+    pub(super) fn poll_budget(&mut self, cx: &Context<'_>, handled_bytes: usize) -> Poll<()> {
+        if (1..self.input.len()).contains(&handled_bytes) && rt::poll_budget(cx).is_pending() {
+            self.consume(handled_bytes, 0);
+            return Poll::Pending;
+        }
+        Poll::Ready(())
     }
 
     /// Removes the first `bytes` of `input`. If nothing is left, its memory is freed, so that an idle link holds none.

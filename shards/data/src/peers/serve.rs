@@ -17,6 +17,7 @@ use std::{
 };
 
 use queen_cluster::{Arrived, Pieces, parcel};
+use queen_coop as coop;
 use queen_fabric::port::{Asked as PendingReply, Reply as ShardReply};
 use queen_ids::{PartitionKey, TenantId};
 use queen_listener::net::stream::Stream;
@@ -27,7 +28,10 @@ use queen_wire::{
 };
 
 use super::{
-    DEFAULT_PARTITION, Owner, PATH, administer, convert, deferrals::Barrier, link::SILENCE_TIMEOUT, pipe::Pipe,
+    DEFAULT_PARTITION, Owner, PATH, administer, convert,
+    deferrals::Barrier,
+    link::SILENCE_TIMEOUT,
+    pipe::{FRAME_UNITS, Pipe},
 };
 use crate::{
     peers::Peers,
@@ -42,9 +46,6 @@ use crate::{
 
 /// The timeout of the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The maximum number of consecutive reads from one link. Then the other tasks of the shard get their turn.
-const READS_PER_TURN: usize = 8;
 
 /// A link that another node has opened, with its outstanding requests.
 struct AcceptedLink {
@@ -61,6 +62,7 @@ struct AcceptedLink {
 /// Serves a connection that was upgraded to the protocol of peer links, until either end closes it. `early` has the
 /// bytes that were already read after the upgrade request.
 pub(crate) async fn serve(peers: &Rc<Peers>, stream: &mut Stream, early: Vec<u8>) {
+    rt::name_task("peer link");
     peers.accepted_links.set(peers.accepted_links.get() + 1);
     serve_link(peers, stream, early).await;
     peers.accepted_links.set(peers.accepted_links.get() - 1);
@@ -115,8 +117,8 @@ impl AcceptedLink {
         until_authenticated: bool,
     ) -> Poll<io::Result<()>> {
         while self.wake.poll_wait(cx).is_ready() {}
-        for _ in 0..READS_PER_TURN {
-            let is_authenticated = self.receive(pipe)?;
+        loop {
+            let is_authenticated = ready!(self.receive(cx, pipe))?;
             let written = pipe.poll_write(cx, |out, bytes_max| self.connection.borrow_mut().output(out, bytes_max));
             if let Poll::Ready(written) = written {
                 written?;
@@ -133,20 +135,22 @@ impl AcceptedLink {
                 return Poll::Ready(Ok(()));
             }
         }
-        cx.waker().wake_by_ref();
-        Poll::Pending
     }
 
     /// Handles the frames that have arrived. Returns whether one of them authenticated the peer.
-    fn receive(self: &Rc<Self>, pipe: &mut Pipe<'_>) -> io::Result<bool> {
+    fn receive(self: &Rc<Self>, cx: &Context<'_>, pipe: &mut Pipe<'_>) -> Poll<io::Result<bool>> {
         let (mut start, mut is_authenticated) = (0, false);
         let frame_bytes = loop {
+            if !is_authenticated {
+                ready!(pipe.poll_budget(cx, start));
+            }
             let read = self.connection.borrow_mut().read(&pipe.input[start..]).map_err(io::Error::other)?;
             match read {
                 Read::NeedMore { bytes } => break bytes,
                 Read::Hold => break 0,
                 Read::Frame { consumed, event } => {
                     start += consumed;
+                    coop::spend(FRAME_UNITS);
                     match event {
                         None => {}
                         Some(AcceptedEvent::Proved(_)) => is_authenticated = true,
@@ -169,7 +173,7 @@ impl AcceptedLink {
             }
         };
         pipe.consume(start, frame_bytes);
-        Ok(is_authenticated)
+        Poll::Ready(Ok(is_authenticated))
     }
 
     fn serve(self: &Rc<Self>, id: u32, request: Request) {

@@ -10,6 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use queen_coop as coop;
 use queen_runtime::{Deadline, Notify, TcpStream};
 
 use super::Role;
@@ -18,8 +19,8 @@ use crate::Connection;
 /// Bytes read from a socket in one system call, into a buffer that all connections share.
 pub(super) const SCRATCH_BYTES: usize = 64 << 10;
 
-/// How many times one connection is read before the others get their turn.
-const READS_PER_TURN: usize = 4;
+/// What a byte takes of the budget. Frames are signed JSON.
+const WORK_PER_BYTE: usize = 4;
 
 /// What the role knows about a connection.
 pub(super) struct Socket {
@@ -118,7 +119,7 @@ impl ConnectionTask {
         if self.stall_deadline.poll(cx).is_ready() {
             return self.stalled();
         }
-        for _ in 0..READS_PER_TURN {
+        loop {
             if self.role.is_behind() {
                 return Poll::Pending;
             }
@@ -132,8 +133,6 @@ impl ConnectionTask {
                 return Poll::Ready(());
             }
         }
-        cx.waker().wake_by_ref();
-        Poll::Pending
     }
 
     /// The other end takes nothing: tells the node and ends.
@@ -156,6 +155,7 @@ impl ConnectionTask {
             role.node.borrow_mut().received(self.connection, &scratch[..read], role.now_ms());
             read
         };
+        coop::spend_bytes(read * WORK_PER_BYTE);
         // The answer is sent when the connection's task is woken, which this call does.
         role.act();
         Poll::Ready(Ok(read))
@@ -169,6 +169,7 @@ impl ConnectionTask {
                 let next = role.node.borrow_mut().take_output(self.connection, role.now_ms());
                 self.stall_deadline.set(None);
                 let Some(next) = next else { return Ok(()) };
+                coop::spend_bytes(next.len() * WORK_PER_BYTE);
                 // Any frame postpones the next heartbeat.
                 role.rearm.notify();
                 (self.out, self.written) = (next, 0);
