@@ -94,10 +94,7 @@ impl Edge {
             Ask::DropGroup(key) => self.drop_group_here(&key),
             Ask::Replicate(declaration) => return self.replicate_declaration(declaration, ticket),
             Ask::Scan(ask) => Answer::Piece(Box::new(self.scan_here(&ask))),
-            Ask::Rembus(batch) => {
-                self.rembus.take(*batch);
-                Answer::Taken
-            }
+            Ask::Rembus(batch) => return self.rembus.take(*batch, ticket),
             Ask::KafkaGroup(ask) => {
                 let listener = self.kafka.as_ref().expect("all shards have the listener");
                 return kafka::serve_forwarded(listener, ticket, *ask);

@@ -4,9 +4,11 @@ use std::{
     cell::{Cell, RefCell},
     collections::HashMap,
     rc::Rc,
+    sync::Arc,
     time::Duration,
 };
 
+use queen_coop as coop;
 use queen_rembus::{
     frame::Frame,
     json,
@@ -15,8 +17,9 @@ use queen_rembus::{
 use queen_runtime::{self as rt, Notify};
 
 use super::{
-    AUDIT_TARGET, LINK_BITS, Rembus, Shard,
+    AUDIT_TARGET, LINK_BITS, OUTPUT_WORK_BYTES, Rembus, Shard,
     credentials::{Credentials, tenant_name},
+    fan_out::DIRECT_OUTPUTS_MAX,
     host::RouterHost,
     link_tenants::LinkTenants,
     persistence::{self, Persister},
@@ -27,7 +30,10 @@ use super::{
 use crate::shard::{metrics::DropReason, protocol::LinkEvent};
 
 /// How often the router's timers are checked. Its shortest timeout is half a second.
-const TURN_INTERVAL: Duration = Duration::from_millis(50);
+const TIMER_INTERVAL: Duration = Duration::from_millis(50);
+
+/// An event takes as much of the budget as this many bytes, besides its outputs.
+const EVENT_WORK_BYTES: usize = 256;
 
 /// The limits of the router.
 const NAMES_MAX: usize = 100_000;
@@ -145,7 +151,11 @@ impl Rembus {
         loop {
             hub.has_timers.wait().await;
             while self.turn() {
-                rt::sleep(TURN_INTERVAL).await;
+                if coop::is_spent() {
+                    rt::yield_if_spent().await;
+                } else {
+                    rt::sleep(TIMER_INTERVAL).await;
+                }
             }
         }
     }
@@ -173,6 +183,7 @@ impl Rembus {
 
     /// Tells the router what has happened on a link.
     pub(super) fn report(self: &Rc<Self>, event: LinkEvent) {
+        coop::spend_bytes(EVENT_WORK_BYTES);
         let Some(hub) = &self.hub else { return self.events.add(event) };
         let (router, now_ms) = (&hub.router, self.shard.now_ms());
         let uncounted = hub.link_tenants.note(&event);
@@ -187,14 +198,41 @@ impl Rembus {
             LinkEvent::Closed(link) => router.borrow_mut().closed(link, now_ms),
             LinkEvent::Pushed { tenant, topic, args } => {
                 let tenant = tenant_name(tenant);
-                let mut router = router.borrow_mut();
-                args.iter().for_each(|args| router.pushed(&tenant, &topic, args, now_ms));
+                for args in args {
+                    self.route_pushed(&tenant, &topic, &args);
+                }
             }
         }
         if let Some(link) = uncounted {
             self.count_link(link);
         }
         self.apply_outputs();
+    }
+
+    /// The same with pauses, if the event is large.
+    pub(super) async fn report_sliced(self: &Rc<Self>, event: LinkEvent) {
+        match (&self.hub, event) {
+            (Some(hub), LinkEvent::Message(link, message)) if message.len() > coop::STEP_BYTES => {
+                let frame = rt::sliced(message.len() / coop::UNIT_BYTES, || Frame::read(&message).ok()).await;
+                hub.log("from", link, &message);
+                hub.router.borrow_mut().receive_read(link, &message, frame, self.shard.now_ms());
+                self.apply_outputs();
+            }
+            (Some(_), LinkEvent::Pushed { tenant, topic, args }) => {
+                let tenant = tenant_name(tenant);
+                for args in args {
+                    self.route_pushed(&tenant, &topic, &args);
+                    rt::yield_if_spent().await;
+                }
+            }
+            (_, event) => self.report(event),
+        }
+    }
+
+    fn route_pushed(self: &Rc<Self>, tenant: &Arc<str>, topic: &str, args: &[u8]) {
+        self.hub().router.borrow_mut().pushed(tenant, topic, args, self.shard.now_ms());
+        self.apply_outputs();
+        coop::pausable(|| coop::spend_bytes(EVENT_WORK_BYTES + args.len()));
     }
 
     /// Takes the router's outputs and applies them.
@@ -204,6 +242,8 @@ impl Rembus {
             hub.has_timers.notify();
         }
         let outputs = hub.router.borrow_mut().take_output();
+        let are_many = outputs.len() > DIRECT_OUTPUTS_MAX;
+        coop::spend_bytes(outputs.len() * OUTPUT_WORK_BYTES);
         for output in outputs {
             match output {
                 Output::Persist { parts, link, response } => hub.persister.persist(parts, link, response),
@@ -243,13 +283,17 @@ impl Rembus {
                     tracing::info!("rembus: an administrator stops the broker");
                     let _sent = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::TERM);
                 }
-                output => self.apply_to_link(output),
+                output => self.route_to_link(output, are_many),
             }
         }
     }
 
     /// Applies an output to its link, or relays it to the link's shard.
     pub(super) fn apply_to_link(&self, output: Output) {
+        self.route_to_link(output, false);
+    }
+
+    fn route_to_link(&self, output: Output, is_one_of_many: bool) {
         let hub = self.hub();
         let (Output::Send { link, .. } | Output::Close { link, .. } | Output::Ping(link) | Output::Proved(link)) =
             output
@@ -261,7 +305,7 @@ impl Rembus {
         }
         let shard = (link.0 >> LINK_BITS) as usize;
         if shard == usize::from(self.shard.id()) {
-            return self.apply_to_local_link(output);
+            return self.apply_to_local_link(output, is_one_of_many);
         }
         let is_dropped = matches!(output, Output::Send { is_droppable: true, .. }) && hub.outputs[shard].is_full();
         if is_dropped {

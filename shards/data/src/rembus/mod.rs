@@ -5,6 +5,7 @@
 //! batches and in order.
 
 mod credentials;
+mod fan_out;
 pub(crate) mod handshake;
 mod host;
 mod hub;
@@ -28,6 +29,8 @@ use std::{
     time::Duration,
 };
 
+use queen_coop as coop;
+use queen_fabric::port::Ticket;
 use queen_ids::{QueueKey, TenantId};
 use queen_listener::audit::AUDIT_TARGET;
 use queen_rembus::{
@@ -42,6 +45,7 @@ pub(crate) use self::{
     link::serve,
 };
 use self::{
+    fan_out::{DIRECT_OUTPUTS_MAX, FanOut},
     hub::Hub,
     link::{Close, Outbox},
     log_limit::LogLimit,
@@ -53,7 +57,7 @@ use crate::{
     shard::{
         Shard,
         metrics::{DropReason, RembusObservation},
-        protocol::{LinkEvent, RelayBatch},
+        protocol::{Answer, LinkEvent, RelayBatch},
     },
 };
 
@@ -71,6 +75,12 @@ const LOGIN_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
 const READY_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
+/// An output of the router takes as much of the budget as this many bytes.
+const OUTPUT_WORK_BYTES: usize = 100;
+
+/// A larger message is translated between JSON and CBOR on the shard's helper thread.
+const QUICK_TRANSLATION_BYTES: usize = 32 << 10;
+
 /// A data shard's part in Rembus.
 pub(crate) struct Rembus {
     shard: Rc<Peers>,
@@ -84,6 +94,7 @@ pub(crate) struct Rembus {
     dropped: [Cell<u64>; DropReason::ALL.len()],
     log_limit: LogLimit,
     translations: Translations,
+    fan_out: Rc<FanOut>,
 }
 
 impl Rembus {
@@ -96,6 +107,7 @@ impl Rembus {
             dropped: Default::default(),
             log_limit: LogLimit::default(),
             translations: Translations::default(),
+            fan_out: Rc::default(),
             shard,
         })
     }
@@ -107,6 +119,7 @@ impl Rembus {
 
     /// Starts the background tasks.
     pub(crate) fn start(self: &Rc<Self>) {
+        rt::spawn_local(Rc::clone(&self.fan_out).run()).detach();
         if let Some(hub) = &self.hub {
             rt::spawn_local(Rc::clone(self).run_router()).detach();
             for (to, outputs) in (0..).zip(&hub.outputs).skip(1) {
@@ -164,15 +177,38 @@ impl Rembus {
         }
     }
 
-    /// Handles a batch from another shard.
-    pub(crate) fn take(self: &Rc<Self>, batch: RelayBatch) {
+    /// Handles a batch from another shard, and then answers. That shard sends no other before, which keeps the order.
+    pub(crate) fn take(self: &Rc<Self>, batch: RelayBatch, ticket: Ticket) {
+        let rembus = Rc::clone(self);
+        rt::spawn_local(async move {
+            rt::name_task("rembus relay");
+            rembus.apply_batch(batch).await;
+            rembus.shard.lanes.answer(ticket, Answer::Taken);
+        })
+        .detach();
+    }
+
+    async fn apply_batch(self: &Rc<Self>, batch: RelayBatch) {
         match batch {
-            RelayBatch::Events(events) => events.into_iter().for_each(|event| self.report(event)),
-            RelayBatch::Outputs(outputs) => outputs.into_iter().for_each(|output| self.apply_to_local_link(output)),
+            RelayBatch::Events(events) => {
+                for event in events {
+                    self.report_sliced(event).await;
+                    rt::yield_if_spent().await;
+                }
+            }
+            RelayBatch::Outputs(outputs) => {
+                let are_many = outputs.len() > DIRECT_OUTPUTS_MAX;
+                for output in outputs {
+                    coop::spend_bytes(OUTPUT_WORK_BYTES);
+                    self.apply_to_local_link(output, are_many);
+                    rt::yield_if_spent().await;
+                }
+            }
         }
     }
 
-    /// Passes a push to an ephemeral queue on to the router, if a topic of that name has subscribers.
+    /// Passes a push to an ephemeral queue on to the router, if a topic of that name has subscribers. In sliced work,
+    /// this may [pause](coop::pausable).
     pub(crate) fn pushed<'p>(self: &Rc<Self>, tenant: TenantId, queue: &str, payloads: impl Iterator<Item = &'p [u8]>) {
         let wanted = &self.shard.node.rembus_topics;
         if !wanted.is_empty() && wanted.contains_key(&QueueKey { tenant, queue: queue.to_owned() }) {
@@ -180,10 +216,13 @@ impl Rembus {
             if self.hub.is_none() && self.events.is_full() {
                 return self.count_drops(DropReason::Lane, payloads.count() as u64);
             }
+            let node = &self.shard.node;
             let convert = |payload| {
-                memory::translated(&self.shard.node, |has_room| json::from_payload_within(payload, false, has_room))
-                    .inspect_err(|error| self.value_lost("a pushed message was not delivered", queue, *error))
-                    .ok()
+                coop::pausable(|| {
+                    memory::translated(node, |has_room| json::from_payload_within(payload, false, has_room))
+                })
+                .inspect_err(|error| self.value_lost("a pushed message was not delivered", queue, *error))
+                .ok()
             };
             let args = payloads.filter_map(convert).collect();
             self.report(LinkEvent::Pushed { tenant, topic: queue.into(), args });
@@ -221,13 +260,20 @@ impl Rembus {
     }
 
     /// Applies an output to a link of this shard. The link may have ended meanwhile.
-    fn apply_to_local_link(&self, output: Output) {
+    fn apply_to_local_link(&self, output: Output, is_one_of_many: bool) {
         let links = self.links.borrow();
         let outbox = |link| links.get(&link);
         match output {
             Output::Send { link, message, is_droppable } => {
-                if outbox(link).is_some_and(|outbox| !outbox.send(&self.shard.node, message, is_droppable)) {
+                let Some(outbox) = outbox(link) else { return };
+                // The subscribers of a publication share its buffer.
+                let is_fan_out = is_one_of_many && !message.is_unique();
+                if !outbox.send(&self.shard.node, message, is_droppable) {
                     self.count_drops(DropReason::SlowLink, 1);
+                } else if is_fan_out {
+                    self.fan_out.add(outbox);
+                } else {
+                    outbox.wake();
                 }
             }
             Output::Close { link, code, reason } => {

@@ -11,6 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::{LocalBoxFuture, Shared};
 use queen_rembus::json;
 use queen_runtime as rt;
 
@@ -24,8 +25,16 @@ const KEPT_BYTES_MAX: usize = 8 << 20;
 const ENTRY_BYTES: usize = 128;
 
 /// The text of a frame, or why it has none.
+#[derive(Clone)]
+pub(super) enum Text {
+    Done(Result<Bytes, json::Error>),
+    /// That of a large frame, which the helper thread makes.
+    Offloaded(Shared<LocalBoxFuture<'static, Result<Bytes, json::Error>>>),
+}
+
+/// A frame with its text.
 pub(super) struct Translation {
-    pub(super) text: Result<Bytes, json::Error>,
+    pub(super) text: Text,
     /// Keeps the frame alive, so that no other frame gets its address, which is the cache's key.
     _frame: Bytes,
 }
@@ -54,7 +63,7 @@ impl Entries {
 
 impl Translations {
     /// The translation of a frame. `translate` is called unless another link has just had it.
-    pub(super) fn get(&self, frame: &Bytes, translate: impl FnOnce() -> Result<Bytes, json::Error>) -> Rc<Translation> {
+    pub(super) fn get(&self, frame: &Bytes, translate: impl FnOnce() -> Text) -> Rc<Translation> {
         if frame.is_unique() {
             return Rc::new(Translation { text: translate(), _frame: Bytes::new() });
         }
@@ -66,7 +75,12 @@ impl Translations {
             entries.release_recent();
         }
         let translation = Rc::new(Translation { text: translate(), _frame: frame.clone() });
-        entries.recent_bytes += ENTRY_BYTES + frame.len() + translation.text.as_ref().map_or(0, Bytes::len);
+        let text_bytes = match &translation.text {
+            Text::Done(text) => text.as_ref().map_or(0, Bytes::len),
+            // A guess: a publication has its arguments twice, and numbers grow.
+            Text::Offloaded(_) => 4 * frame.len(),
+        };
+        entries.recent_bytes += ENTRY_BYTES + frame.len() + text_bytes;
         entries.recent.push(Rc::clone(&translation));
         entries.by_frame.insert(key, Rc::downgrade(&translation));
         if !std::mem::replace(&mut entries.has_timer, true) {

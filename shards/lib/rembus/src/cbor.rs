@@ -5,6 +5,9 @@
 /// How deep a payload may be nested.
 pub const DEPTH_MAX: u32 = 256;
 
+/// Reading the beginning of an item takes as much of the [budget](queen_coop) as this many bytes.
+const HEAD_WORK_BYTES: usize = 8;
+
 /// The input is not valid CBOR, is nested too deeply, or ends early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid CBOR")]
@@ -73,6 +76,7 @@ impl<'a> Reader<'a> {
 
     /// Reads the beginning of the next item.
     pub fn head(&mut self) -> Result<Head, Invalid> {
+        queen_coop::spend_bytes(HEAD_WORK_BYTES);
         let first = self.take(1)?[0];
         let (major, low) = (MAJORS[usize::from(first >> 5)], first & 31);
         let width = match low {

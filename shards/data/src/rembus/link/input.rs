@@ -1,15 +1,19 @@
 //! Assembles a link's incoming message, and converts it to a frame in CBOR.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use queen_coop as coop;
 use queen_rembus::{
     json,
     router::{LARGE_BYTES, close_code},
 };
+use queen_runtime as rt;
 use queen_wire::websocket::{self, Fault};
 
 use super::{
     super::{
-        Rembus,
+        QUICK_TRANSLATION_BYTES, Rembus,
         memory::{self, Buffered, Reservation},
     },
     Close,
@@ -36,6 +40,34 @@ impl Input {
     /// How much of the node's budget the bytes so far take.
     pub(super) fn charged_bytes(&self) -> usize {
         if self.charge.is_some() { self.bytes.len() } else { 0 }
+    }
+
+    /// Whether [`take`](Self::take) and the routing of its frame are quick for a part of this size.
+    pub(super) fn is_quick(&self, is_text: bool, part_bytes: usize, missing: Option<usize>) -> bool {
+        let bytes = self.bytes.len() + part_bytes;
+        match missing {
+            Some(0) if is_text => bytes <= QUICK_TRANSLATION_BYTES,
+            _ if bytes <= coop::BUDGET_UNITS * coop::UNIT_BYTES => true,
+            _ => missing != Some(0) && bytes <= self.bytes.capacity(),
+        }
+    }
+
+    /// [`take`](Self::take) for a part that is not quick.
+    pub(super) async fn take_slowly(
+        &mut self,
+        rembus: &Rembus,
+        is_text: bool,
+        part: &[u8],
+        missing: Option<usize>,
+    ) -> Result<Option<Bytes>, Close> {
+        let node = Arc::clone(&rembus.shard.node);
+        let moved_bytes = if self.bytes.len() + part.len() > self.bytes.capacity() { self.bytes.len() } else { 0 };
+        rt::sliced(moved_bytes / coop::UNIT_BYTES, || self.append(&node, part, missing)).await?;
+        if !is_text || missing != Some(0) {
+            return self.take(rembus, is_text, &[], missing);
+        }
+        let Self { bytes, charge: _charge } = std::mem::take(self);
+        frame_or_close(rembus, rt::offload(move || frame_of_text(&node, &bytes)).await).map(Some)
     }
 
     /// Takes a [part](websocket::Part::Message) of a message. Returns the frame if that was the last one.
@@ -83,12 +115,15 @@ impl Input {
             }
             let is_charged =
                 capacity <= UNCHARGED_BYTES || self.charge.get_or_insert_with(|| Buffered::new(node)).grow_to(capacity);
-            if !is_charged || self.bytes.try_reserve_exact(capacity - self.bytes.len()).is_err() {
+            let mut grown = Vec::new();
+            if !is_charged || grown.try_reserve_exact(capacity).is_err() {
                 // Waiting for room would let partial messages fill the budget for good, and a WebSocket cannot refuse
                 // one message. Closing frees the memory at once, and the component reconnects.
                 let reason = "unfinished messages and requests have used up QUEEN_HTTP_MAX_BUFFERED_BYTES";
                 return Err(Close::new(websocket::TRY_AGAIN_LATER, reason));
             }
+            coop::append(&mut grown, &self.bytes);
+            self.bytes = grown;
         }
         self.bytes.extend_from_slice(part);
         Ok(())
@@ -97,14 +132,22 @@ impl Input {
 
 /// The frame that a text message stands for.
 fn translate(rembus: &Rembus, text: &[u8]) -> Result<Bytes, Close> {
-    let text = websocket::text(text).map_err(|fault| Close::new(fault.close_code(), "a text message is not UTF-8"))?;
-    memory::translated(&rembus.shard.node, |has_room| json::to_frame_within(text, has_room)).map_err(
-        |error| match error {
-            json::Error::NoRoom => Close::no_memory(),
-            error => {
-                rembus.count_drops(DropReason::Value, error.is_about_a_value().into());
-                Close::new(close_code::NO_FRAME, error.to_string())
-            }
-        },
-    )
+    frame_or_close(rembus, frame_of_text(&rembus.shard.node, text))
+}
+
+type Translated = Result<Result<Bytes, json::Error>, Fault>;
+
+fn frame_of_text(node: &Node, text: &[u8]) -> Translated {
+    websocket::text(text).map(|text| memory::translated(node, |has_room| json::to_frame_within(text, has_room)))
+}
+
+fn frame_or_close(rembus: &Rembus, translated: Translated) -> Result<Bytes, Close> {
+    let frame = translated.map_err(|fault| Close::new(fault.close_code(), "a text message is not UTF-8"))?;
+    frame.map_err(|error| match error {
+        json::Error::NoRoom => Close::no_memory(),
+        error => {
+            rembus.count_drops(DropReason::Value, error.is_about_a_value().into());
+            Close::new(close_code::NO_FRAME, error.to_string())
+        }
+    })
 }

@@ -8,10 +8,13 @@ use std::{
     future::poll_fn,
     io,
     rc::Rc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::{Duration, Instant},
 };
 
+use futures_util::future::LocalBoxFuture;
+use queen_coop as coop;
+use queen_ids::TenantId;
 use queen_listener::net::stream::Stream;
 use queen_rembus::router::{Grant, LinkId};
 use queen_runtime as rt;
@@ -24,9 +27,6 @@ use self::{
 };
 use super::Rembus;
 use crate::shard::protocol::LinkEvent;
-
-/// Reads that a link does in a row before other tasks get their turn.
-const READS_PER_TURN: usize = 8;
 
 /// A link that is being closed is cut off if its peer reads nothing for this long.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -57,6 +57,8 @@ pub(crate) async fn serve(
     grant: Option<Grant>,
     token_end: Option<impl Future<Output = ()> + 'static>,
 ) {
+    let tenant = grant.as_ref().and_then(|grant| TenantId::parse(grant.tenant.as_ref()?.as_bytes()));
+    rt::set_tenant(tenant.unwrap_or(TenantId::DEFAULT).turn_key());
     let (id, outbox) = rembus.add_link();
     outbox.needs_proof.set(grant.is_none());
     rembus.report(LinkEvent::Accepted(id, grant));
@@ -79,6 +81,7 @@ pub(super) async fn run(
     stream: &mut Stream,
     mut early: Vec<u8>,
 ) {
+    rt::name_task("rembus link");
     let mut link = Link {
         rembus,
         id,
@@ -87,6 +90,8 @@ pub(super) async fn run(
         // What a client sends is masked.
         reader: Reader::new(side == Side::Peer),
         rest: Vec::new(),
+        has_unread_parts: false,
+        slow_part: None,
         input: Input::default(),
         alive_at_bytes: 0,
         output: Output::new(side != Side::Peer),
@@ -96,6 +101,7 @@ pub(super) async fn run(
     link.read(&mut early);
     drop(early);
     let served = poll_fn(|cx| link.poll(cx, stream)).await;
+    link.slow_part = None;
     // The router has to learn of the end, whatever caused it.
     rembus.remove_link(id);
     if served.is_ok() {
@@ -109,8 +115,11 @@ struct Link<'a> {
     side: Side,
     outbox: Rc<Outbox>,
     reader: Reader,
-    /// The incomplete frame head at the end of what was read.
+    /// What is left of the last read: an incomplete frame head, or parts that the budget did not last for.
     rest: Vec<u8>,
+    has_unread_parts: bool,
+    /// Takes a part that is not quick, and gives the input back.
+    slow_part: Option<LocalBoxFuture<'a, Result<Input, Close>>>,
     input: Input,
     /// How much of a large message had arrived at the last sign of life.
     alive_at_bytes: usize,
@@ -124,15 +133,21 @@ impl Link<'_> {
     /// Ready once the link is to be closed, or with an error if its connection has ended.
     fn poll(&mut self, cx: &mut Context<'_>, stream: &mut Stream) -> Poll<io::Result<()>> {
         while self.outbox.changed.poll_wait(cx).is_ready() {}
+        self.outbox.is_woken.set(false);
         if self.outbox.is_dead() {
             if self.input.charged_bytes() == 0 {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
             self.outbox.abort(Close::new(websocket::POLICY_VIOLATION, "a large message arrives too slowly"));
         }
-        for _ in 0..READS_PER_TURN {
+        loop {
             if self.outbox.close.get().is_some() {
                 return Poll::Ready(Ok(()));
+            }
+            // Before any write, which would end the link if the peer has sent its last messages and gone.
+            if self.has_unread_parts {
+                ready!(self.poll_unread(cx));
+                continue;
             }
             let _is_written = self.output.poll_write(cx, stream, self.rembus, &self.outbox)?;
             // Backpressure: stop reading from a peer that does not read its own messages.
@@ -152,15 +167,32 @@ impl Link<'_> {
                 }
             }
         }
-        cx.waker().wake_by_ref();
-        Poll::Pending
     }
 
-    /// Passes on the complete messages, and keeps the rest.
+    /// Goes on with what has been read.
+    fn poll_unread(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if let Some(part) = &mut self.slow_part {
+            match ready!(part.as_mut().poll(cx)) {
+                Ok(input) => self.input = input,
+                Err(close) => self.outbox.close(close),
+            }
+            self.slow_part = None;
+        }
+        ready!(rt::poll_budget(cx));
+        self.has_unread_parts = false;
+        let mut rest = std::mem::take(&mut self.rest);
+        self.read(&mut rest);
+        Poll::Ready(())
+    }
+
+    /// Passes on the complete messages as far as the budget lasts, and keeps the rest.
     fn read(&mut self, bytes: &mut [u8]) {
         self.outbox.has_received.set(true);
         if let Err(close) = self.read_parts(bytes) {
             self.outbox.close(close);
+        }
+        if self.slow_part.is_some() {
+            return;
         }
         // While a message holds memory that others could use, only its progress is a sign of life.
         let charged_bytes = self.input.charged_bytes();
@@ -183,11 +215,14 @@ impl Link<'_> {
                     self.rest = bytes.to_vec();
                     break;
                 }
+                Some(Part::Message { is_text, bytes, missing })
+                    if !self.input.is_quick(is_text, bytes.len(), missing) =>
+                {
+                    self.take_slowly(is_text, bytes.to_vec(), missing)
+                }
                 Some(Part::Message { is_text, bytes, missing }) => {
                     if let Some(frame) = self.input.take(self.rembus, is_text, bytes, missing)? {
-                        self.output.is_text = is_text;
-                        self.alive_at_bytes = 0;
-                        self.outbox.silent_checks.set(0);
+                        self.note_message(is_text);
                         self.rembus.report(LinkEvent::Message(self.id, frame));
                     }
                 }
@@ -203,8 +238,31 @@ impl Link<'_> {
                     self.outbox.abort(Close::new(code, ""));
                 }
             }
+            if self.slow_part.is_some() || coop::is_spent() && !bytes.is_empty() {
+                (self.rest, self.has_unread_parts) = (bytes.to_vec(), true);
+                break;
+            }
         }
         Ok(())
+    }
+
+    fn note_message(&mut self, is_text: bool) {
+        self.output.is_text = is_text;
+        self.alive_at_bytes = 0;
+        self.outbox.silent_checks.set(0);
+    }
+
+    fn take_slowly(&mut self, is_text: bool, part: Vec<u8>, missing: Option<usize>) {
+        if missing == Some(0) {
+            self.note_message(is_text);
+        }
+        let (rembus, id, mut input) = (self.rembus, self.id, std::mem::take(&mut self.input));
+        self.slow_part = Some(Box::pin(async move {
+            if let Some(frame) = input.take_slowly(rembus, is_text, &part, missing).await? {
+                rembus.report_sliced(LinkEvent::Message(id, frame)).await;
+            }
+            Ok(input)
+        }));
     }
 
     /// Sends what is left, then the close frame, and ends the connection.
@@ -250,7 +308,7 @@ impl Link<'_> {
             if !matches!(rt::timeout(idle, read).await, Some(Ok(1..))) {
                 return;
             }
-            rt::yield_now().await;
+            rt::yield_if_spent().await;
         }
     }
 }

@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use queen_coop as coop;
 use queen_rembus::router::NO_MEMORY;
 use queen_runtime::Notify;
 use queen_wire::websocket;
@@ -32,6 +33,10 @@ const END_AFTER_CHECKS: u32 = 5;
 
 /// After this many checks without a write, a link that is behind is closed if memory is short.
 const STALLED_AFTER_CHECKS: u32 = 2;
+
+/// What a write takes of the budget, and each message in it besides its bytes.
+const WRITE_UNITS: usize = 10;
+const MESSAGE_WORK_BYTES: usize = 32;
 
 /// Why a link is closed. A reason is sent to the peer, and logged.
 #[derive(Debug)]
@@ -75,10 +80,14 @@ pub(in crate::rembus) struct Outbox {
     pub(super) has_received: Cell<bool>,
     has_sent: Cell<bool>,
     pub(super) changed: Notify,
+    /// Whether the link has been [woken](Outbox::wake) and has not run since, and whether it waits to be.
+    pub(super) is_woken: Cell<bool>,
+    pub(in crate::rembus) is_in_fan_out: Cell<bool>,
 }
 
 impl Outbox {
-    /// Queues a message. Returns false if it is dropped, because the peer does not read fast enough.
+    /// Queues a message, for which the link has to be [woken](Self::wake). Returns false if it is dropped, because the peer
+    /// does not read fast enough.
     pub(in crate::rembus) fn send(&self, node: &Node, message: Bytes, is_droppable: bool) -> bool {
         if self.close.get().is_some() {
             return true;
@@ -109,8 +118,16 @@ impl Outbox {
         self.uncharged_bytes.set(uncharged_bytes);
         self.messages.borrow_mut().push_back((message, is_droppable));
         self.has_sent.set(true);
-        self.changed.notify();
         true
+    }
+
+    /// Has the link write its messages, and spends what its first turn will take.
+    pub(in crate::rembus) fn wake(&self) {
+        if !self.is_woken.replace(true) {
+            let bytes = self.bytes.get() + self.messages.borrow().len() * MESSAGE_WORK_BYTES;
+            coop::spend((WRITE_UNITS + bytes / coop::UNIT_BYTES).min(coop::BUDGET_UNITS));
+            self.changed.notify();
+        }
     }
 
     /// Takes the next message.
@@ -122,6 +139,7 @@ impl Outbox {
             }
             return None;
         };
+        coop::spend_bytes(MESSAGE_WORK_BYTES);
         self.bytes.set(self.bytes.get() - entry.0.len());
         self.uncharged_bytes.set(self.uncharged_bytes.get() - memory::uncharged_bytes::<Entry>(&entry.0));
         self.steps.borrow_mut().truncate(self.uncharged_bytes.get() / STEP_BYTES);

@@ -3,19 +3,25 @@
 use std::{
     io,
     rc::Rc,
+    sync::Arc,
     task::{Context, Poll},
 };
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use queen_listener::net::stream::Stream;
 use queen_rembus::{frame::Frame, json};
+use queen_runtime as rt;
 use queen_wire::websocket::{self, Opcode};
 
 use super::{
-    super::{Rembus, handshake, memory, translations::Translation},
+    super::{
+        QUICK_TRANSLATION_BYTES, Rembus, handshake, memory,
+        translations::{Text, Translation},
+    },
     Close, Outbox,
 };
-use crate::shard::metrics::DropReason;
+use crate::shard::{metrics::DropReason, node::Node};
 
 /// Messages are written together up to this size, and larger ones in pieces of it.
 const WRITE_BYTES: usize = 64 << 10;
@@ -37,12 +43,17 @@ pub(super) struct Output {
     pub(super) total_bytes: u64,
     /// The rest of the message whose beginning is in the buffer or was written.
     rest: Option<Rest>,
+    /// The next message, while it is being translated.
+    translating: Option<Outgoing>,
     /// Whole frames, and where the last of them begins.
     pongs: Vec<u8>,
     last_pong: usize,
     /// The close frame is in the buffer, or was written.
     has_closed: bool,
 }
+
+/// A frame, whether it may be dropped, and its text if the peer wants one.
+type Outgoing = (Bytes, bool, Option<(Text, Rc<Translation>)>);
 
 struct Rest {
     payload: Bytes,
@@ -59,6 +70,7 @@ impl Output {
             written: 0,
             total_bytes: 0,
             rest: None,
+            translating: None,
             pongs: Vec::new(),
             last_pong: 0,
             has_closed: false,
@@ -87,11 +99,11 @@ impl Output {
             if self.written == self.buffer.len() {
                 self.written = 0;
                 self.buffer.clear();
-                self.fill(rembus, outbox);
+                self.fill(cx, rembus, outbox);
                 if self.buffer.is_empty() {
                     // An idle link keeps no memory.
                     self.buffer = Vec::new();
-                    return Poll::Ready(Ok(()));
+                    return if self.translating.is_some() { Poll::Pending } else { Poll::Ready(Ok(())) };
                 }
             }
             let Poll::Ready(bytes) = stream.poll_write(cx, &self.buffer[self.written..])? else {
@@ -106,7 +118,7 @@ impl Output {
     }
 
     /// Fills the buffer, which is empty. Control frames can only stand between messages.
-    fn fill(&mut self, rembus: &Rembus, outbox: &Outbox) {
+    fn fill(&mut self, cx: &mut Context<'_>, rembus: &Rembus, outbox: &Outbox) {
         if let Some(rest) = self.rest.take() {
             self.append_piece(rest);
         }
@@ -115,11 +127,22 @@ impl Output {
         }
         self.buffer.extend(std::mem::take(&mut self.pongs));
         while self.buffer.len() < WRITE_BYTES
-            && let Some((frame, is_droppable)) = outbox.take()
+            && let Some((frame, is_droppable, mut text)) = self.next_message(rembus, outbox)
         {
-            let (opcode, payload, translation) = match self.is_text.then(|| rembus.text_of(&frame)) {
+            let translated = match &mut text {
+                None => None,
+                Some((Text::Done(done), _)) => Some(done.clone()),
+                Some((Text::Offloaded(later), _)) => match later.poll_unpin(cx) {
+                    Poll::Ready(done) => Some(done),
+                    Poll::Pending => {
+                        self.translating = Some((frame, is_droppable, text));
+                        return;
+                    }
+                },
+            };
+            let (opcode, payload, translation) = match translated {
                 None => (Opcode::Binary, frame, None),
-                Some(Ok((text, translation))) => (Opcode::Text, text, translation),
+                Some(Ok(payload)) => (Opcode::Text, payload, text.map(|(_, translation)| translation)),
                 Some(Err(json::Error::NoRoom)) if is_droppable => {
                     rembus.dropped_for_memory();
                     continue;
@@ -155,6 +178,14 @@ impl Output {
         }
     }
 
+    fn next_message(&mut self, rembus: &Rembus, outbox: &Outbox) -> Option<Outgoing> {
+        self.translating.take().or_else(|| {
+            let (frame, is_droppable) = outbox.take()?;
+            let translation = self.is_text.then(|| rembus.translation_of(&frame));
+            Some((frame, is_droppable, translation.map(|translation| (translation.text.clone(), translation))))
+        })
+    }
+
     /// Appends the next piece of a payload, and keeps the rest.
     fn append_piece(&mut self, mut rest: Rest) {
         let bytes = rest.payload.len().min(WRITE_BYTES);
@@ -177,12 +208,19 @@ impl Output {
 
 impl Rembus {
     /// A frame as a text message. Other links reuse the translation for as long as it is held.
-    fn text_of(&self, frame: &Bytes) -> Result<(Bytes, Option<Rc<Translation>>), json::Error> {
-        let translate =
-            |has_room: &mut dyn FnMut(usize) -> bool| json::from_frame_within(frame, has_room).map(String::into_bytes);
-        let translation = self.translations.get(frame, || memory::translated(&self.shard.node, translate));
-        Ok((translation.text.clone()?, Some(translation)))
+    fn translation_of(&self, frame: &Bytes) -> Rc<Translation> {
+        self.translations.get(frame, || {
+            if frame.len() <= QUICK_TRANSLATION_BYTES {
+                return Text::Done(text_of(&self.shard.node, frame));
+            }
+            let (node, frame) = (Arc::clone(&self.shard.node), frame.clone());
+            Text::Offloaded(rt::offload(move || text_of(&node, &frame)).boxed_local().shared())
+        })
     }
+}
+
+fn text_of(node: &Node, frame: &[u8]) -> Result<Bytes, json::Error> {
+    memory::translated(node, |has_room| json::from_frame_within(frame, has_room).map(String::into_bytes))
 }
 
 /// Describes a frame for the log.

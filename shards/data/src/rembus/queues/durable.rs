@@ -54,6 +54,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 impl DurableSubscription {
     /// Delivers messages whenever the subscriber is connected, until it unsubscribes.
     pub(super) async fn serve(self: Rc<Self>, rembus: Rc<Rembus>) {
+        rt::set_tenant(self.queue.0.turn_key());
         while !self.is_over.get() {
             if !rembus.hub().router.borrow().is_present(&self.name) {
                 self.changed.wait().await;
@@ -112,21 +113,26 @@ impl DurableSubscription {
     /// Sends messages to the subscriber, and commits those that it acks.
     async fn deliver(&self, rembus: &Rc<Rembus>, popped: &Popped) {
         let Some(lease) = popped.lease else { return };
+        let mut messages = Vec::new();
+        for run in &popped.runs {
+            for (record, id) in message::records(run.number, &run.slices) {
+                messages.push((run.partition_id, rembus.hub().queues.messages.read(&record, id)));
+                rt::yield_if_spent().await;
+            }
+        }
+        // Without a pause, or the later ones could reach a new link of the subscriber before the earlier ones.
         let (mut sent, mut is_present) = (Vec::new(), true);
         self.delivered.borrow_mut().clear();
-        'runs: for run in &popped.runs {
-            for (record, id) in message::records(run.number, &run.slices) {
-                let message = rembus.hub().queues.messages.read(&record, id);
-                match self.send(rembus, &message) {
-                    Sent::Yes => {}
-                    Sent::Skipped => drop(self.delivered.borrow_mut().insert(message.id())),
-                    Sent::Away => {
-                        is_present = false;
-                        break 'runs;
-                    }
+        for (partition, message) in messages {
+            match self.send(rembus, &message) {
+                Sent::Yes => {}
+                Sent::Skipped => drop(self.delivered.borrow_mut().insert(message.id())),
+                Sent::Away => {
+                    is_present = false;
+                    break;
                 }
-                sent.push((run.partition_id, message));
             }
+            sent.push((partition, message));
         }
         rembus.apply_outputs();
         let is_done = || sent.iter().all(|(_, message)| self.delivered.borrow().contains(&message.id()));

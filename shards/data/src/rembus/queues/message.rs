@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use queen_coop as coop;
 use queen_model::{
     id::{Uuid, message_id},
     record::{Content, Record, Records},
@@ -21,6 +22,8 @@ use queen_rembus::{
     json::{self, HasRoom},
     router::{StoredPublication, Submission},
 };
+
+use crate::rembus::QUICK_TRANSLATION_BYTES;
 
 /// The key of the header.
 const HEADER: &[u8] = b"rembus";
@@ -150,6 +153,7 @@ fn read_header(value: &[u8]) -> Result<(Flags, bool, Option<String>), Invalid> {
 
 impl Message {
     pub(super) fn read(record: &Record<'_>, message_id: Uuid) -> Self {
+        coop::spend(1);
         let header = record.headers.and_then(header_value).and_then(|value| read_header(value).ok());
         let (flags, is_list, publisher) = header.unwrap_or_default();
         let args = match record.content {
@@ -211,6 +215,11 @@ impl SharedMessages {
         by_id.insert(message_id.0, Rc::downgrade(&message));
         message
     }
+}
+
+/// What it takes of the budget to translate a message of this size.
+pub(super) fn translation_units(bytes: usize) -> usize {
+    bytes * coop::BUDGET_UNITS / QUICK_TRANSLATION_BYTES
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use queen_coop as coop;
 use queen_ids::{QueueKey, TenantId};
 use queen_model::{
     groups::{GroupAction, GroupChange},
@@ -202,10 +203,12 @@ impl Rembus {
         let mut by_tenant: HashMap<TenantId, Batch> = HashMap::new();
         let (mut converted_bytes, mut reservations) = (0, Vec::new());
         for (name, submission) in named {
+            coop::spend(1);
+            rt::yield_if_spent().await;
             match queues.catalog.kind(&name) {
                 Some(Kind::DurableQueue) => {
                     converted_bytes +=
-                        self.convert(&name, submission, by_tenant.entry(name.0).or_default(), &mut reservations);
+                        self.convert(&name, submission, by_tenant.entry(name.0).or_default(), &mut reservations).await;
                     if converted_bytes >= CONVERTED_BYTES_MAX {
                         self.store_all(mem::take(&mut by_tenant)).await;
                         converted_bytes = 0;
@@ -224,7 +227,7 @@ impl Rembus {
     }
 
     /// Adds a publication to a batch, and returns the size of its payload. One that cannot be a payload gets no ack.
-    fn convert(
+    async fn convert(
         &self,
         name: &QueueName,
         submission: Submission,
@@ -236,7 +239,8 @@ impl Rembus {
         // A later reader needs several times the message's size in memory.
         let bytes_max = node.config.max_body_bytes.max(node.config.max_buffered_bytes / 3);
         let mut has_room = |bytes: usize| bytes as u64 <= bytes_max && memory::reserve_into(node, bytes, reservations);
-        match message::append(&submission, records, &mut has_room) {
+        let units = message::translation_units(submission.message.len());
+        match rt::sliced(units, || message::append(&submission, records, &mut has_room)).await {
             Ok(bytes) => {
                 submissions.push(submission);
                 bytes
@@ -267,10 +271,10 @@ impl Rembus {
     /// Pushes a publication to the ephemeral queue of its name. Subscribers get it even if the push fails.
     async fn push(&self, tenant: TenantId, submission: &Submission) {
         let (queue, what) = (&submission.topic, "a publication was not pushed to the ephemeral queue");
-        let mut reservations = Vec::new();
-        match message::payload(submission, &mut |bytes| {
-            memory::reserve_into(&self.shard.node, bytes, &mut reservations)
-        }) {
+        let (node, mut reservations) = (&self.shard.node, Vec::new());
+        let translate =
+            || message::payload(submission, &mut |bytes| memory::reserve_into(node, bytes, &mut reservations));
+        match rt::sliced(message::translation_units(submission.message.len()), translate).await {
             Ok(payload) => {
                 if let Err(error) = self.try_push(tenant, queue, payload).await {
                     self.lost(DropReason::Store, what, queue, error);

@@ -58,6 +58,7 @@ impl Tail {
     /// Follows the queue until it has no live subscribers or is deleted. With `from_start`, the messages that it has
     /// already are delivered, too.
     pub(super) async fn follow(self: Rc<Self>, rembus: Rc<Rembus>, from_start: bool) {
+        rt::set_tenant(self.queue.0.turn_key());
         let mut offsets = Offsets::default();
         let mut is_new = !from_start;
         let mut pause = RETRY_INTERVAL;
@@ -137,7 +138,7 @@ impl Tail {
                 }
                 None => {
                     *next = fetched.slices.last().map_or(*next, |slice| slice.to);
-                    self.deliver(rembus, &fetched);
+                    self.deliver(rembus, &fetched).await;
                 }
             }
         }
@@ -145,15 +146,17 @@ impl Tail {
         gone.is_empty()
     }
 
-    fn deliver(&self, rembus: &Rc<Rembus>, fetched: &Fetched) {
-        let now_ms = rembus.shard.now_ms();
+    async fn deliver(&self, rembus: &Rc<Rembus>, fetched: &Fetched) {
         for (record, id) in message::records(fetched.number, &fetched.slices) {
-            let message = Message::read(&record, id);
+            let message =
+                rt::sliced(message::translation_units(record.payload.len()), || Message::read(&record, id)).await;
+            let now_ms = rembus.shard.now_ms();
             match message.publication(&self.queue.1) {
                 Ok(publication) => rembus.hub().router.borrow_mut().deliver_stored(&self.tenant, &publication, now_ms),
                 Err(error) => rembus.message_lost(&self.queue.1, &message, error),
             }
+            rembus.apply_outputs();
+            rt::yield_if_spent().await;
         }
-        rembus.apply_outputs();
     }
 }

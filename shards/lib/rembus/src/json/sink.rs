@@ -4,6 +4,10 @@
 use std::io;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use queen_coop as coop;
+
+/// What it takes of the budget to make a few bytes, such as those of a number.
+const PUT_WORK_BYTES: usize = 16;
 
 pub(super) trait Sink {
     fn put(&mut self, bytes: &[u8]);
@@ -26,6 +30,7 @@ pub(super) struct Counter(usize);
 
 impl Sink for Counter {
     fn put(&mut self, bytes: &[u8]) {
+        coop::spend_bytes(PUT_WORK_BYTES + bytes.len());
         self.0 += bytes.len();
     }
 
@@ -46,13 +51,18 @@ impl Sink for Counter {
 
 impl Sink for Vec<u8> {
     fn put(&mut self, bytes: &[u8]) {
-        self.extend_from_slice(bytes);
+        coop::spend_bytes(PUT_WORK_BYTES);
+        coop::append(self, bytes);
     }
 
     fn put_base64(&mut self, bytes: &[u8]) {
-        let start = self.len();
-        self.resize(start + base64_bytes(bytes), 0);
-        STANDARD.encode_slice(bytes, &mut self[start..]).expect("resized to the encoded length");
+        // Steps of a multiple of three bytes need no padding.
+        for bytes in bytes.chunks(coop::STEP_BYTES / 4 * 3) {
+            coop::spend_bytes(bytes.len());
+            let start = self.len();
+            self.resize(start + base64_bytes(bytes), 0);
+            STANDARD.encode_slice(bytes, &mut self[start..]).expect("resized to the encoded length");
+        }
     }
 
     fn position(&self) -> usize {

@@ -95,6 +95,7 @@ impl<'a> Tokens<'a> {
     }
 
     fn take(&mut self, bytes: usize) -> &'a str {
+        queen_coop::spend_bytes(2 * bytes);
         let (taken, rest) = self.rest.split_at(bytes);
         self.rest = rest;
         taken

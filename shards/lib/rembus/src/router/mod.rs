@@ -247,6 +247,10 @@ pub mod close_code {
 pub const NO_FRAME_REASON: &str =
     "the message is no Rembus frame, is nested too deeply, or has a topic or a name of more than 1024 bytes";
 
+/// What a command takes of the [budget](queen_coop), and a frame whose signature or key is checked.
+const COMMAND_UNITS: usize = 5;
+const SIGNATURE_UNITS: usize = 100;
+
 /// The reason of a refusal when the host has no memory.
 pub const NO_MEMORY: &str = "messages that wait for their receivers have used up QUEEN_HTTP_MAX_UNSENT_BYTES";
 
@@ -426,15 +430,25 @@ impl<H: Host> Router<H> {
 
     /// Takes a message from a link.
     pub fn receive(&mut self, link: LinkId, message: &Bytes, now_ms: u64) {
+        self.receive_read(link, message, Frame::read(message).ok(), now_ms);
+    }
+
+    /// The same with the frame that the message has been [read](Frame::read) as, if any. That takes long for a large one.
+    pub fn receive_read(&mut self, link: LinkId, message: &Bytes, frame: Option<Frame<'_>>, now_ms: u64) {
         self.now_ms = now_ms;
         self.received += 1;
         if !self.links.contains_key(&link) {
             return;
         }
-        let Ok(frame) = Frame::read(message) else { return self.close(link, close_code::NO_FRAME, NO_FRAME_REASON) };
+        let Some(frame) = frame else { return self.close(link, close_code::NO_FRAME, NO_FRAME_REASON) };
         if !self.is_allowed_now(link, &frame) {
             return self.close(link, close_code::NORMAL, "nothing is served before the proof of a name");
         }
+        queen_coop::spend(match frame {
+            Frame::Attestation { .. } | Frame::Register { .. } => SIGNATURE_UNITS,
+            Frame::Command { .. } | Frame::Identity { .. } => COMMAND_UNITS,
+            _ => 0,
+        });
         self.traffic.requests += u64::from(matches!(frame, Frame::Call { .. } | Frame::Publication(_)));
         match frame {
             Frame::Identity { id, name, is_broker } => self.identify(link, id, name, is_broker),
@@ -460,12 +474,14 @@ impl<H: Host> Router<H> {
         self.end_link(link);
     }
 
-    /// Handles the timers that are due.
+    /// Handles the timers that are due, as far as the [budget](queen_coop) lasts.
     pub fn turn(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         while let Some(&(due_ms, timer)) = self.timers.first()
             && due_ms <= now_ms
+            && !queen_coop::is_spent()
         {
+            queen_coop::spend(1);
             self.timers.pop_first();
             match timer {
                 Timer::Login(link) => self.login_timed_out(link),
