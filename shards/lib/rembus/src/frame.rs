@@ -175,6 +175,19 @@ impl<'a> Frame<'a> {
     ///
     /// [`Invalid`] if it is no frame. Its sender cannot be trusted to send others.
     pub fn read(message: &'a [u8]) -> Result<Self, Invalid> {
+        Self::parse(message, false)
+    }
+
+    /// The same for a message that has been read before. This is quick for a publication of any size.
+    ///
+    /// # Errors
+    ///
+    /// None that the first reading did not have.
+    pub fn read_again(message: &'a [u8]) -> Result<Self, Invalid> {
+        Self::parse(message, true)
+    }
+
+    fn parse(message: &'a [u8], is_checked: bool) -> Result<Self, Invalid> {
         let mut reader = Reader::new(message);
         let mut elements = reader.array()?.checked_sub(1).ok_or(Invalid)?;
         let first = u8::try_from(reader.unsigned()?).map_err(|_| Invalid)?;
@@ -188,8 +201,13 @@ impl<'a> Frame<'a> {
                 let id = if flags == 0 { None } else { next().and_then(|_| id(&mut reader)).map(Some)? };
                 next()?;
                 let topic = name(&mut reader)?;
-                next()?;
-                Self::Publication(Publication { id, flags: Flags(flags), topic, args: reader.item()? })
+                let is_last = next()? == 0;
+                let args = if is_checked && is_last {
+                    std::mem::replace(&mut reader, Reader::new(&[])).rest()
+                } else {
+                    reader.item()?
+                };
+                Self::Publication(Publication { id, flags: Flags(flags), topic, args })
             }
             (_, 1..) => return Err(Invalid),
             _ => {

@@ -32,7 +32,7 @@ const HEADER: &[u8] = b"rembus";
 const ID_PREFIX: &str = "rembus-";
 
 fn publication(submission: &Submission) -> Publication<'_> {
-    match Frame::read(&submission.message) {
+    match Frame::read_again(&submission.message) {
         Ok(Frame::Publication(publication)) => publication,
         _ => unreachable!("the router has read it as a publication"),
     }

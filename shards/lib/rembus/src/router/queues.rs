@@ -151,7 +151,7 @@ impl<H: Host> Router<H> {
 
     /// Reports that a publication was stored. Its publisher gets the ack.
     pub fn stored(&mut self, submission: &Submission) {
-        if let Ok(Frame::Publication(Publication { id: Some(id), flags, .. })) = Frame::read(&submission.message)
+        if let Ok(Frame::Publication(Publication { id: Some(id), flags, .. })) = Frame::read_again(&submission.message)
             && flags.is_acked()
             && self.links.contains_key(&submission.link)
         {
@@ -163,7 +163,7 @@ impl<H: Host> Router<H> {
     pub fn publish(&mut self, submission: &Submission, now_ms: u64) {
         self.now_ms = now_ms;
         let Submission { tenant, link, message, received, .. } = submission;
-        if let Ok(Frame::Publication(publication)) = Frame::read(message) {
+        if let Ok(Frame::Publication(publication)) = Frame::read_again(message) {
             self.publish_now(*link, tenant, &publication, message, *received);
         }
     }
