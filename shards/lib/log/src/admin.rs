@@ -40,8 +40,7 @@ impl<T: Copy> Log<T> {
     }
 
     /// Has a deletion take its next step. Each step has a timeout of its own.
-    fn go_on_deleting(&mut self, key: OpKey) {
-        self.timers.changed(self.mono_us);
+    pub(crate) fn go_on_deleting(&mut self, key: OpKey) {
         let Some(op) = self.ops.get_mut(key) else { return };
         self.deadlines.clear(op.due_us, key);
         op.due_us = self.mono_us + self.config.timeout_us;
@@ -63,7 +62,10 @@ impl<T: Copy> Log<T> {
                 self.finish(key, Answer::Configured(row));
             }
             AdminOutcome::Outdated => self.finish(key, Answer::Topic(None)),
-            AdminOutcome::TimersRemoved => self.go_on_deleting(key),
+            AdminOutcome::TimersRemoved => {
+                self.timers.changed(self.mono_us);
+                self.go_on_deleting(key);
+            }
             AdminOutcome::Deleted(id) => {
                 self.timers.changed(self.mono_us);
                 if let Some(Kind::Admin(Admin::Delete { tenant, name })) = self.ops.get(key).map(|op| &op.kind) {

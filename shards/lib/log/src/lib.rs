@@ -327,7 +327,7 @@ impl<T: Copy> Log<T> {
                 (Kind::Admin(Admin::Configure { id, must_exist: true, tenant, name, patch }), due_us)
             }
             Request::Delete { tenant, queue } => (Kind::Admin(Admin::Delete { tenant, name: queue }), due_us),
-            Request::DeleteRecords(deletion) => (Kind::Admin(Admin::DeleteRecords(Arc::new(deletion))), due_us),
+            Request::DeleteRecords(deletion) => (Kind::DeleteRecords(deletion, Vec::new()), due_us),
             Request::Timers(load) => (Kind::Timers(Box::new(load)), due_us),
             Request::ChangeGroup(change) => (Kind::ChangeGroup(Box::new(ChangeOp::new(change))), due_us),
             Request::Trace { tenant, trace } => {
@@ -349,7 +349,10 @@ impl<T: Copy> Log<T> {
 
     /// Starts an operation of the log's own, which has no client.
     fn spawn(&mut self, kind: Kind) {
+        let class =
+            if let Kind::Produce(markers) = &kind { self.class_by_width(markers.parts.len()) } else { Class::Ordinary };
         let key = self.ops.insert(None, kind, self.mono_us + self.config.timeout_us, self.jobs.last());
+        self.ops[key].class = class;
         self.launch(key);
     }
 
@@ -498,7 +501,7 @@ impl<T: Copy> Log<T> {
         if self.clock.is_old(self.mono_us) {
             match self.ops[key].kind {
                 // The store gives messages their timestamps itself. Only ids that contain a time wait, in `known_ids`.
-                Kind::Push(_) | Kind::Produce(_) | Kind::Admin(_) => self.read(Load::Clock),
+                Kind::Push(_) | Kind::Produce(_) | Kind::Admin(_) | Kind::DeleteRecords(..) => self.read(Load::Clock),
                 Kind::Consume(_) | Kind::Queue(..) | Kind::Topic(_) => {}
                 // Any other operation may judge a lease.
                 _ => {
@@ -531,6 +534,7 @@ impl<T: Copy> Log<T> {
             Kind::KafkaTransaction(task) => self.step_kafka_transaction(key, task),
             Kind::Admin(admin) => self.start_admin(key, admin.clone()),
             Kind::Extend(extend) => self.step_extend(key, *extend),
+            Kind::DeleteRecords(left, _) => self.step_delete_records(key, left),
             Kind::Stepping => unreachable!("steps do not nest"),
             Kind::Timers(load) => {
                 self.start(Job::ReadTimers(key), Work::Load(Load::Timers((**load).clone())));

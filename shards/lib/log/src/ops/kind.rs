@@ -7,6 +7,7 @@ use queen_model::{
     id::{LeaseId, PartitionId, QueueId, Uuid},
     kafka::request::{ConsumeRequest, TopicPartition},
     request::{AckRequest, Acked, Conflation, ExtendRequest, FetchRequest, Fetched, PopRequest, PushRequest, Pushed},
+    retention::{RecordDeletion, StartChange},
     store::Admin,
     timer::TimerLoad,
 };
@@ -44,6 +45,8 @@ pub(crate) enum Kind {
     /// The job is in flight.
     Admin(Admin),
     Extend(ExtendRequest),
+    /// The partitions that no step has had yet, and the results of the others.
+    DeleteRecords(RecordDeletion, Vec<StartChange>),
     Timers(Box<TimerLoad>),
     ChangeGroup(Box<ChangeOp>),
     /// Its step has taken the state out.

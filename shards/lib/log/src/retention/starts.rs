@@ -5,13 +5,13 @@ use std::{collections::BTreeMap, sync::Arc};
 use queen_model::{
     id::PartitionId,
     request::Answer,
-    retention::{QueueName, StartChange},
-    store::{ChangedStart, JobId, Load},
+    retention::{QueueName, RecordDeletion, StartChange},
+    store::{Admin, ChangedStart, JobId, Load},
 };
 
 use crate::{
-    Log, News,
-    ops::{jobs::Job, operations::OpKey},
+    Log, News, StepResult,
+    ops::{jobs::Job, kind::Kind, operations::OpKey},
     rows::table::PartitionSlot,
 };
 
@@ -54,10 +54,22 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    /// Answers a request to delete messages. The cache is updated even if the request has timed out.
+    /// Has the store move the next starts of a request to delete messages.
+    pub(crate) fn step_delete_records(&mut self, key: OpKey, left: &mut RecordDeletion) -> StepResult {
+        let starts = left.starts.drain(..left.starts.len().min(self.step_rows() as usize)).collect();
+        self.start_admin(key, Admin::DeleteRecords(Arc::new(RecordDeletion { queue: left.queue.clone(), starts })))
+    }
+
+    /// Processes the outcome of such a step. The cache is updated even if the request has timed out.
     pub(crate) fn records_deleted(&mut self, key: OpKey, queue: &QueueName, starts: Vec<StartChange>) {
         self.starts_moved(queue, &starts);
-        self.finish(key, Answer::RecordsDeleted(starts));
+        let Some(Kind::DeleteRecords(left, done)) = self.ops.get_mut(key).map(|op| &mut op.kind) else { return };
+        done.extend(starts);
+        if !left.starts.is_empty() {
+            return self.go_on_deleting(key);
+        }
+        let answer = Answer::RecordsDeleted(std::mem::take(done));
+        self.finish(key, answer);
     }
 
     /// Applies the starts that a refresh has found. A topic also needs partitions that are not cached, and new epochs.

@@ -105,6 +105,16 @@ impl<T: Copy> Log<T> {
         self.pacing.fixed_rows = Some(rows);
     }
 
+    /// Whether a new operation on this many partitions is wide. A store that commits in parallel lets others pass anyway.
+    pub(crate) fn class_by_width(&self, width: usize) -> Class {
+        let would_delay = self.mono_us < self.pacing.narrow_until_us && self.config.commits_max == 1;
+        if would_delay && width > self.pacing.small_rows() {
+            Class::Wide { since_us: self.mono_us }
+        } else {
+            Class::Ordinary
+        }
+    }
+
     /// The class of a client's new operation.
     pub(crate) fn classify(&mut self, kind: &Kind) -> Class {
         let (width, bytes) = match kind {
@@ -118,16 +128,10 @@ impl<T: Copy> Log<T> {
             Kind::CreatePartitions(_, partitions) => (partitions.len(), 0),
             _ => return Class::Ordinary,
         };
-        // A store that commits in parallel lets the others pass anyway.
-        if width > self.pacing.small_rows()
-            && self.mono_us < self.pacing.narrow_until_us
-            && self.config.commits_max == 1
-        {
-            return Class::Wide { since_us: self.mono_us };
-        }
+        let class = self.class_by_width(width);
         // Acks do not count: the consumers of a wide load would slow it down.
-        if bytes == 0 || width > SMALL_PARTS_MAX {
-            return Class::Ordinary;
+        if bytes == 0 || width > SMALL_PARTS_MAX || class != Class::Ordinary {
+            return class;
         }
         self.pacing.narrow_until_us = self.mono_us + ACTIVE_US;
         if bytes <= SMALL_BYTES_MAX { Class::Small } else { Class::Ordinary }

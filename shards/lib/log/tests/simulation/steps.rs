@@ -5,6 +5,7 @@ use queen_model::{
     options::{Change, OptionsPatch},
     record::{Record, Records},
     request::{Answer, PushPart, PushRequest, Request},
+    retention::RecordDeletion,
     store::{Admin, StoreFailure, Work},
 };
 
@@ -129,6 +130,17 @@ fn retention_takes_small_steps_only_beside_a_light_load() {
         finish_oldest(&mut node);
         assert_eq!(node.held[0].1, Work::Admin(Admin::Reclaim { limit: rows }));
     }
+}
+
+#[test]
+fn messages_in_many_partitions_are_deleted_in_steps_and_answered_together() {
+    let mut node = node(|work| matches!(work, Work::Admin(Admin::DeleteRecords(_))));
+    let queue = node.store.queue(TENANT, "q").expect("the queue").into();
+    let starts: Vec<_> = node.store.partitions.keys().take(100).map(|&id| (id, 1)).collect();
+    let deletion = node.start(0, Request::DeleteRecords(RecordDeletion { queue, starts: starts.clone() }));
+    assert_eq!(rows_of_steps(&mut node).len(), 4);
+    let Some(Answer::RecordsDeleted(changes)) = node.answer(deletion) else { panic!("no answer") };
+    assert!(changes.iter().map(|change| (change.partition, change.after)).eq(starts));
 }
 
 #[test]
