@@ -3,7 +3,7 @@
 //! Two things get in the way. The first is the allocator, mimalloc. It purges a page one second after the page became
 //! free, so that pages that are reused soon cost no system call. But it checks only when a thread has allocated a lot.
 //! After a large deletion no thread does, and the freed memory would stay with the process for as long as it is quiet.
-//! So a thread of its own triggers the check: purging many megabytes takes milliseconds, which no executor can spare.
+//! And purging many megabytes takes milliseconds, which no executor can spare. So a thread of its own does all of it.
 //!
 //! The second is huge pages. One small page in use keeps 2 MiB resident, and what was returned around it comes back
 //! within minutes. The remains of many queues are scattered like that. So the process runs without huge pages: see
@@ -23,9 +23,12 @@ use std::{
 
 pub use self::allocator::Allocator;
 
-/// How often the thread triggers the check. The allocator waits this long before it purges a page. Under load it checks
-/// that often by itself, and the thread adds nothing.
+/// How often the thread purges.
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// An option of mimalloc 3: after how long any thread that allocates may purge. Each purge starts that time anew.
+const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
+const PURGE_DELAY_MS: std::ffi::c_long = 60_000;
 
 /// Disables transparent huge pages for this process. Call it before the process has much memory.
 ///
@@ -62,9 +65,11 @@ fn purge_until(dropped: &Receiver<Infallible>) {
     // SAFETY: any thread may call it, any number of times. The allocator does nothing for a thread that it does not
     // know, and this thread may never have allocated anything.
     unsafe { libmimalloc_sys::mi_thread_init() };
+    // SAFETY: the option exists, and is a plain number that may change at any time.
+    unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS) };
     while dropped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
         // SAFETY: any thread may call it at any time. It touches the calling thread's own free lists, and of other
         // threads' memory only what is free, under the allocator's own synchronisation.
-        unsafe { libmimalloc_sys::mi_collect(false) };
+        unsafe { libmimalloc_sys::mi_collect(true) };
     }
 }
