@@ -252,7 +252,8 @@ fn a_deleted_queue_is_gone_at_once_and_its_rows_go_in_small_steps_also_after_a_r
 
     let mut before = connection.total_changes();
     while reclaim::remove_dropped(&connection, 50).unwrap() {
-        assert!(connection.total_changes() - before <= 200);
+        // Four tables, and `dropped_partition` twice.
+        assert!(connection.total_changes() - before <= 6 * 50);
         before = connection.total_changes();
     }
     assert!(!reclaim::has_dropped(&connection).unwrap());

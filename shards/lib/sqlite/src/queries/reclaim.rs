@@ -114,11 +114,12 @@ pub(crate) fn remove_partitions(transaction: &Connection, queue: [u8; 16], rows:
     Ok(())
 }
 
-/// Removes about this many rows of deleted queues, in a transaction of its own. True if there may be more.
+/// Removes about this many rows of deleted queues from each table, in a transaction of its own. True if there may be more.
 pub(crate) fn remove_dropped(transaction: &Connection, rows: u32) -> Result<bool> {
     let (bytes, rows) = (step_bytes(rows), rows.min(STEP_SEGMENTS));
-    if let Some(queue) = transaction.first("SELECT id FROM dropped_queue", [], |row| row.get(0))? {
-        return remove_partitions(transaction, queue, rows).map(|()| true);
+    let queue = transaction.first("SELECT id FROM dropped_queue", [], |row| row.get(0))?;
+    if let Some(queue) = queue {
+        remove_partitions(transaction, queue, rows)?;
     }
     if aborted::remove_dropped(transaction, rows)? == rows {
         return Ok(true);
@@ -139,7 +140,7 @@ pub(crate) fn remove_dropped(transaction: &Connection, rows: u32) -> Result<bool
         Some(partition) => transaction.execute("DELETE FROM dropped_partition WHERE id < ?1", [partition])?,
         None => transaction.execute("DELETE FROM dropped_partition", [])?,
     };
-    Ok(unfinished.is_some())
+    Ok(unfinished.is_some() || queue.is_some())
 }
 
 /// Whether deleted queues may have rows left.
