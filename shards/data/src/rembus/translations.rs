@@ -114,11 +114,13 @@ mod tests {
             let for_a_link = |frame: &Bytes| {
                 translations.get(&frame.clone(), || {
                     translated.set(translated.get() + 1);
-                    Ok(Bytes::copy_from_slice(frame))
+                    Text::Done(Ok(Bytes::copy_from_slice(frame)))
                 })
             };
             for _ in 0..100 {
-                frames.iter().for_each(|frame| assert_eq!(for_a_link(frame).text.as_ref(), Ok(frame)));
+                for frame in &frames {
+                    assert!(matches!(&for_a_link(frame).text, Text::Done(Ok(text)) if text == frame));
+                }
             }
             let being_written = for_a_link(&frames[1]);
             while !frames[0].is_unique() {

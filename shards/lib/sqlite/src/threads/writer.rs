@@ -22,7 +22,7 @@ use queen_model::{
     store::{Admin, StoreFailure, Work},
     stored::Packer,
 };
-use queen_runtime::{self as rt, mapped_writes};
+use queen_runtime::mapped_writes;
 use queen_storage::{
     job::{Job, Outcome},
     outcomes::Outcomes,
@@ -129,7 +129,6 @@ impl Writer {
 
     /// The body of the thread: runs until all senders are gone and all orders are done.
     pub(crate) fn serve(mut self, orders: &Receiver<Order>) {
-        rt::become_helper();
         let (mut checked_at, mut spinner, mut backlog) = (Instant::now(), Spinner::default(), Backlog::default());
         loop {
             if checked_at.elapsed() >= DISK_CHECK_INTERVAL {

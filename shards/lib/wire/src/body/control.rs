@@ -174,8 +174,12 @@ mod tests {
     fn limits_for_durable_queues_are_read_like_a_grant() {
         let parse = |body: &str| parse_durable_limits(body.as_bytes(), 8).map_err(|error| error.to_string());
         assert_eq!(parse(r#"{"maxBytesPerSec":null}"#), Ok(DurableLimitsBody::default()));
-        let all =
-            DurableLimitsBody { max_msgs_per_sec: Some(1), max_bytes_per_sec: Some(2), max_stored_bytes: Some(3) };
+        let all = DurableLimitsBody {
+            max_msgs_per_sec: Some(1),
+            max_bytes_per_sec: Some(2),
+            max_stored_bytes: Some(3),
+            ..DurableLimitsBody::default()
+        };
         assert_eq!(parse(r#"{"maxMsgsPerSec":1,"maxBytesPerSec":2,"max_stored_bytes":3}"#), Ok(all));
         assert!(parse(r#"{"maxStoredBytes":0}"#).is_err_and(|error| error.contains("`maxStoredBytes`")));
         assert!(parse(r#"{"maxBytes":1}"#).is_err_and(|error| error.ends_with(DURABLE_LIMITS_MEMBERS)));
