@@ -28,7 +28,7 @@ pub(crate) struct Queue {
     pub(crate) declared: Option<Box<Limits>>,
     drops: Option<Box<Drops>>,
     pub(crate) meter: Option<Box<Meter>>,
-    pub(crate) groups: Vec<Option<Group>>,
+    pub(crate) groups: Box<[Option<Group>]>,
     pub(crate) group_count: u16,
     /// Parked pops.
     pub(crate) parked: u32,
@@ -97,7 +97,7 @@ impl Queue {
             declared: None,
             drops: None,
             meter: None,
-            groups: Vec::new(),
+            groups: Box::default(),
             group_count: 0,
             parked: 0,
             group_timer: NONE,
@@ -158,10 +158,7 @@ impl Queue {
             self.groups[free] = Some(group);
             return free as u16;
         }
-        if self.groups.capacity() == 0 {
-            self.groups.reserve_exact(1);
-        }
-        self.groups.push(Some(group));
+        self.groups = std::mem::take(&mut self.groups).into_iter().chain([Some(group)]).collect();
         (self.groups.len() - 1) as u16
     }
 
