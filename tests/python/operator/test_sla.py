@@ -98,6 +98,35 @@ def test_messages_behind_a_dead_consumers_lease_are_overdue_and_a_replay_is_not_
     wait_for(node, "missed", 0, 0, 72)
 
 
+def test_a_retry_in_smaller_batches_counts_no_message_again(node):
+    node.configure(sla=LOOSE)
+    node.pop()
+    node.push(1, 2, 3)
+    failed = node.pop("batch=3")[0]
+    names = "transactionId", "partitionId", "leaseId", "consumerGroup"
+    node.call("POST", "ack", {name: failed[name] for name in names} | {"status": "retry"})
+    assert [len(node.pop("batch=1&autoAck=true")) for _ in range(3)] == [1, 1, 1]
+    assert samples(node, "sla_messages_total") == {("durable", TOPIC): 3}
+
+
+def test_reading_what_was_popped_before_there_was_a_target_is_no_delivery(node):
+    node.push(1, 2, 3)
+    partition = node.pop("batch=3&autoAck=true")[0]["partition"]
+    node.configure(sla=TIGHT)
+    read = node.call("POST", "fetch", {"entries": [{"queue": TOPIC, "partition": partition, "offset": 0}]})
+    assert len(read["entries"][0]["records"]) == 3
+    assert samples(node, "sla_messages_total") == {("durable", TOPIC): 0}
+
+
+def test_messages_that_retention_has_removed_are_no_longer_overdue(start_node):
+    node = start_node(RETENTION_INTERVAL_MS="200")
+    node.configure(sla=TIGHT)
+    node.push(1, 2, 3)
+    wait_for(node, "missed", 0, 0, 3)
+    node.configure(sla=TIGHT, retentionEnabled=True, retentionSeconds=1)
+    wait_for(node, "idle", 0, 0, 0)
+
+
 @pytest.mark.parametrize("mode", ["shards", "facade"])
 def test_a_topic_without_readers_misses_its_target_and_a_record_counts_once(node):
     wire = node.connect()

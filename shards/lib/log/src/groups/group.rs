@@ -83,6 +83,8 @@ pub(crate) struct Cursor {
     enqueued: bool,
     /// Whether a page has brought it, and it has not had its turn since.
     pub(crate) awaits_turn: bool,
+    /// The end of what this broker has delivered. The position forgets that when a retry takes a smaller batch.
+    pub(crate) delivered_until: u64,
 }
 
 /// The cached state of a cursor.

@@ -37,20 +37,11 @@ impl<T: Copy> Log<T> {
         self.cache.queue_of(partition).row.options.topic.configs.contains_key(SLA)
     }
 
-    /// In a queue with a target, whoever reads popped messages by offset is not their first reader.
-    pub(crate) fn note_popped(&mut self, partition: PartitionSlot, slices: &[Slice]) {
-        if let Some(last) = slices.last()
-            && self.has_target(partition)
-        {
-            self.cache[partition].fetched_until = self.cache[partition].fetched_until.max(last.to);
-        }
-    }
-
     /// Measures a read by offset, as that of a facade or for Rembus, in a queue with a target. Nothing tells one such reader
-    /// from another, so a message counts for its first.
+    /// from another, so a message counts for its first, unless a pop has had it.
     pub(crate) fn measure_read(&mut self, partition: PartitionSlot, slices: &[Slice]) {
         if self.has_target(partition) {
-            let fetched_until = self.cache[partition].fetched_until;
+            let fetched_until = self.cache[partition].fetched_until.max(self.cache[partition].popped_until);
             for Slice { segment, from, to } in slices.iter().filter(|slice| slice.to > fetched_until) {
                 self.measure_delivery(partition, segment.stamp_at(*from), *from..*to, |_| fetched_until);
                 self.cache[partition].fetched_until = *to;
@@ -64,7 +55,8 @@ impl<T: Copy> Log<T> {
     /// there before it. An older record only counts if this broker has seen it arrive, and has given it to no consumer
     /// yet. So a replay does not look like a delay.
     pub(crate) fn measure_fetch(&mut self, partition: PartitionSlot, offsets: Range<u64>, consumer: &ConsumerState) {
-        let fetched_until = self.cache[partition].fetched_until;
+        let popped_until = if self.has_target(partition) { self.cache[partition].popped_until } else { 0 };
+        let fetched_until = self.cache[partition].fetched_until.max(popped_until);
         self.cache[partition].fetched_until = fetched_until.max(offsets.end);
         let first_counted = |waited_us| if waited_us <= consumer.connected_for_us { 0 } else { fetched_until };
         let mut from = offsets.start.max(consumer.delivered_until);

@@ -337,14 +337,19 @@ impl<T: Copy> Log<T> {
     /// The messages of a claim that was written. Those that the group gets for the first time are measured, unless they
     /// are older than the group or than an operator's last change of it.
     fn delivered_run(&mut self, plan: RunPlan) -> Run {
-        let RunPlan { partition, group_since_us, run, .. } = plan;
+        let RunPlan { group, partition, to, group_since_us, run, .. } = plan;
+        let mut new_from = run.redelivered_below;
+        if let Some(cursor) = self.groups.get_mut(group).and_then(|group| group.cursors.get_mut(&partition)) {
+            new_from = new_from.max(cursor.delivered_until);
+            cursor.delivered_until = new_from.max(to);
+        }
         for Slice { segment, from, to } in &run.slices {
             let stamp_us = segment.stamp_at(*from);
             if stamp_us >= group_since_us {
-                self.measure_delivery(partition, stamp_us, run.redelivered_below.max(*from)..*to, |_| 0);
+                self.measure_delivery(partition, stamp_us, new_from.max(*from)..*to, |_| 0);
             }
         }
-        self.note_popped(partition, &run.slices);
+        self.cache[partition].popped_until = self.cache[partition].popped_until.max(to);
         run
     }
 }

@@ -127,14 +127,15 @@ impl Watch {
             let live = if unread > 0 && !has_other_brokers { late } else { surely_late };
             live + if has_stalled { replay.messages } else { 0 }
         };
-        // Without a group, nothing but the deliveries tells of readers.
+        // Without a group, nothing but the deliveries tells of readers. Retention may have removed what nobody read.
+        let kept = self.groups.values().map(|group| group.late + group.replay.messages).sum();
         self.overdue = self
             .groups
             .values()
             .filter(|group| group.exists)
             .map(of_group)
             .reduce(|sum, more| sum + more)
-            .unwrap_or(unread);
+            .unwrap_or(unread.min(kept));
     }
 }
 

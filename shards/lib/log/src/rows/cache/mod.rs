@@ -128,6 +128,8 @@ pub(crate) struct Partition {
     pub(crate) forgotten_by: JobId,
     /// The offset from which on the messages have arrived while it was cached, and no Kafka consumer has got them here.
     pub(crate) fetched_until: u64,
+    /// The same for pops.
+    pub(crate) popped_until: u64,
     /// How many rows a load of its segments looks at.
     pub(crate) load_limit: u32,
     pub(crate) index: Index,
@@ -198,6 +200,7 @@ impl Partition {
             confirmed_by: 0,
             forgotten_by: 0,
             fetched_until: row.next,
+            popped_until: 0,
             load_limit: SEGMENTS_PER_LOAD,
             index: Index::starting_at(row.next, row.stamp_us),
             producers: ProducerState::of(row),
@@ -429,6 +432,7 @@ impl Cache {
         // Where lost messages were read, the log seemed to start behind them. Its row or the next read will tell.
         partition.log_start = 0;
         partition.fetched_until = partition.fetched_until.min(next);
+        partition.popped_until = partition.popped_until.min(next);
         partition.isolation.forget_messages();
         self.aborted.forget(partition.id);
         for (_, cached) in std::mem::take(&mut partition.segments) {
