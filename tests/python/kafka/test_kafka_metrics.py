@@ -79,4 +79,5 @@ def test_queue_mode_has_a_backlog_only_where_somebody_has_popped(store, start_no
     node.call("DELETE", "consumer-groups/__QUEUE_MODE__/queues/given-up")
     node.restart()
     assert queues_with_a_backlog_of_queue_mode(node) == {"popped", "popped-while-empty"}
-    assert f'queue="{TOPIC}"' not in page(node)
+    # Every queue has a size.
+    assert all(line.startswith("queen_queue_") for line in page(node).splitlines() if f'queue="{TOPIC}"' in line)
