@@ -85,7 +85,7 @@ fn end_poll(stopwatch: Stopwatch) -> Label {
     label
 }
 
-/// Names the current task in the [long polls](crate::long_polls) from now on. At first it has the name of its function.
+/// Names the current task in the [long polls](crate::long_polls()) from now on. At first it has the name of its function.
 #[inline]
 pub fn name_task(name: &'static str) {
     CURRENT.set(Label { name, ..CURRENT.get() });

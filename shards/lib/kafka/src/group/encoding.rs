@@ -24,7 +24,10 @@ pub fn put_optional_text(out: &mut Vec<u8>, text: Option<&str>) {
 
 pub fn put_list<T>(out: &mut Vec<u8>, items: impl ExactSizeIterator<Item = T>, put: impl Fn(&mut Vec<u8>, T)) {
     out.put_u32(items.len() as u32);
-    items.inspect(|_| count_partition()).for_each(|item| put(out, item));
+    for item in items {
+        count_partition();
+        put(out, item);
+    }
 }
 
 pub fn put_profile(out: &mut Vec<u8>, profile: &Profile) {
