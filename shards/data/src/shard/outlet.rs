@@ -94,15 +94,11 @@ impl ResponseSink {
     /// Records how long the messages have waited, and returns about their size as JSON.
     fn measure(&self, delivery: &Delivery<'_>) -> usize {
         let (delivery_times, delivery_latencies) = &mut *self.delivery_times.borrow_mut();
-        let mut bytes = 0;
-        for message in delivery.messages() {
-            if message.attempts == 1 {
-                delivery_times.record(message.waited_us, 1);
-                delivery_latencies.record(message.waited_us, 1);
-            }
-            bytes += encoded_bytes(&message);
+        for (waited_us, messages) in delivery.first_waits() {
+            delivery_times.record(waited_us, messages);
+            delivery_latencies.record(waited_us, messages);
         }
-        bytes
+        delivery.messages().map(|message| encoded_bytes(&message)).sum()
     }
 
     fn render(&self, delivery: &Delivery<'_>, out: &mut Vec<u8>) {

@@ -69,6 +69,7 @@ impl Messages {
 }
 
 /// About the size of a message as JSON.
+#[inline]
 pub(super) fn encoded_bytes(message: &Message<'_>) -> usize {
     let reply_to_bytes = message.reply_to.map_or(0, |inbox| REPLY_TO.len() + inbox.len());
     MESSAGE_OVERHEAD_BYTES + 2 * message.partition.len() + message.payload.len() + reply_to_bytes

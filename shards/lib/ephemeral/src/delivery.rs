@@ -63,6 +63,11 @@ impl<'a> Delivery<'a> {
         })
     }
 
+    /// For how many microseconds the messages on their first attempt have waited, each time with their number.
+    pub fn first_waits(&self) -> impl Iterator<Item = (u64, u64)> {
+        first_waits(self.entries, self.now_us)
+    }
+
     /// The messages for use after the call. That copies few of their bytes.
     pub fn detach(&self) -> DetachedDelivery {
         let Some(contents) = self.contents else { return DetachedDelivery::default() };
@@ -133,6 +138,12 @@ pub(crate) struct DeliveryEntry {
     pub(crate) pushed_at: PushTime,
     pub(crate) partition: u32,
     pub(crate) attempts: u32,
+}
+
+/// See [`Delivery::first_waits`].
+pub(crate) fn first_waits(entries: &[DeliveryEntry], now_us: u64) -> impl Iterator<Item = (u64, u64)> {
+    let runs = entries.chunk_by(|one, next| (one.pushed_at, one.attempts) == (next.pushed_at, next.attempts));
+    runs.filter(|run| run[0].attempts == 1).map(move |run| (run[0].pushed_at.age_us(now_us), run.len() as u64))
 }
 
 impl DeliveryEntry {

@@ -49,10 +49,12 @@ impl Span {
         self.offset as usize + self.payload_bytes() as usize
     }
 
+    #[inline]
     fn payload_in(self, chunk: &[u8]) -> &[u8] {
         &chunk[self.offset as usize..self.end()]
     }
 
+    #[inline]
     fn reply_to_in(self, chunk: &[u8]) -> Option<&str> {
         if self.len & HAS_REPLY_TO == 0 {
             return None;
@@ -119,6 +121,7 @@ struct Chunk {
 }
 
 impl Chunk {
+    #[inline]
     fn bytes(&self) -> &Vec<u8> {
         self.sealed.as_deref().unwrap_or(&self.data)
     }
@@ -143,8 +146,9 @@ impl Chunks {
     }
 
     /// Makes the next chunk large enough for payloads of `bytes` that are about to be inserted, up to
-    /// [`CHUNK_MAX_BYTES`].
+    /// [`CHUNK_MAX_BYTES`], and pays for their copies.
     pub(crate) fn size_next_chunk(&mut self, bytes: u64) {
+        coop::spend_bytes(bytes as usize);
         let room = self.chunks.get(self.current as usize).map_or(0, |chunk| chunk.data.capacity() - chunk.data.len());
         if bytes > room as u64 {
             self.next_bytes = self.next_bytes.max((bytes.min(CHUNK_MAX_BYTES as u64)) as usize);
@@ -162,7 +166,6 @@ impl Chunks {
         let offset = chunk.data.len() as u32;
         let mut len = payload.len() as u32;
         chunk.data.extend_from_slice(payload);
-        coop::spend_bytes(bytes);
         if let Some(name) = reply_to {
             len |= HAS_REPLY_TO;
             let name_bytes = u16::try_from(name.len()).expect("a name is at most 512 bytes");
@@ -203,11 +206,13 @@ impl Chunks {
         SharedPayloads { chunks, spans }
     }
 
+    #[inline]
     pub(crate) fn get(&self, span: Span) -> &[u8] {
         span.payload_in(self.chunks[span.chunk as usize].bytes())
     }
 
     /// The inbox that the message's reply goes to.
+    #[inline]
     pub(crate) fn reply_to(&self, span: Span) -> Option<&str> {
         span.reply_to_in(self.chunks[span.chunk as usize].bytes())
     }

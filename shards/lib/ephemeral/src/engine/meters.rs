@@ -7,6 +7,7 @@ use queen_coop as coop;
 use queen_sla::{Meter, Reading, Selection, Size, Target};
 
 use super::Engine;
+use crate::delivery::first_waits;
 use crate::queue::{Partition, Queue};
 
 /// The queues that have a meter.
@@ -66,9 +67,8 @@ impl Engine {
     /// Counts the messages that a pop has just taken.
     pub(super) fn meter_delivery(&mut self, queue: u32) {
         let Some(meter) = &mut self.queues[queue].meter else { return };
-        let runs = self.entries.chunk_by(|one, next| (one.pushed_at, one.attempts) == (next.pushed_at, next.attempts));
-        for run in runs.filter(|run| run[0].attempts == 1) {
-            meter.delivered(run.len() as u64, run[0].pushed_at.age_us(self.now_us), self.now_us);
+        for (waited_us, messages) in first_waits(&self.entries, self.now_us) {
+            meter.delivered(messages, waited_us, self.now_us);
         }
     }
 

@@ -55,6 +55,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// The text of a span that this scanner returned.
+    #[inline]
     pub(crate) fn text(&self, span: Range<usize>) -> &'a str {
         self.start.get(span.clone()).unwrap_or_else(|| str::from_utf8(&self.bytes[span]).expect("checked at the start"))
     }
@@ -218,8 +219,13 @@ impl<'a> Scanner<'a> {
     #[inline]
     fn pay(&mut self) {
         if self.at - self.paid >= coop::UNIT_BYTES {
-            coop::spend_bytes(self.at - std::mem::replace(&mut self.paid, self.at));
+            self.pay_now();
         }
+    }
+
+    #[cold]
+    fn pay_now(&mut self) {
+        coop::spend_bytes(self.at - std::mem::replace(&mut self.paid, self.at));
     }
 
     fn error(&self, kind: JsonErrorKind) -> JsonError {
@@ -258,6 +264,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Skips a comma (true) or `bracket` (false).
+    #[inline]
     fn has_next(&mut self, bracket: u8) -> Result<bool, JsonError> {
         let more = match self.peek() {
             Some(b',') => true,

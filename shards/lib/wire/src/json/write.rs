@@ -16,10 +16,7 @@ use queen_coop as coop;
 
 use crate::{scan::plain_prefix_bytes, time};
 
-/// Bytes that are reserved after a value for the brackets that close the arrays and objects around it.
-const CLOSING_BYTES: usize = 16;
-
-/// What an element costs besides its texts, and the room that is made for it.
+/// What an element costs with its short texts, and the room that is made for it. Longer texts pay for themselves.
 const ELEMENT_BYTES: usize = 512;
 
 /// The place for one value.
@@ -58,9 +55,11 @@ impl<'o> Value<'o> {
 
     /// Appends a value that is JSON already.
     pub fn json(self, json: &[u8]) {
-        // Reserves the closing brackets too: otherwise they would double the buffer after a large value. After a very
-        // large one, there is also room for the head of a response.
-        coop::reserve(self.0, json.len() + if json.len() > coop::STEP_BYTES { ELEMENT_BYTES } else { CLOSING_BYTES });
+        if json.len() <= ELEMENT_BYTES {
+            return self.0.extend_from_slice(json);
+        }
+        // With room for the closing brackets and the head of a response, which would otherwise double the buffer.
+        coop::reserve(self.0, json.len() + ELEMENT_BYTES);
         coop::append(self.0, json);
     }
 
@@ -124,7 +123,7 @@ impl<'o> Value<'o> {
     pub fn base64(self, bytes: &[u8]) {
         self.quoted(|out| {
             let encoded = |bytes: &[u8]| encoded_len(bytes.len(), true).expect("the encoded length fits in usize");
-            coop::reserve(out, encoded(bytes) + CLOSING_BYTES);
+            coop::reserve(out, encoded(bytes) + ELEMENT_BYTES);
             // Multiples of three bytes have no padding.
             for step in bytes.chunks(coop::STEP_BYTES / 4 * 3) {
                 let start = out.len();
@@ -185,7 +184,11 @@ pub fn append_string(out: &mut Vec<u8>, text: &str) {
     let mut rest = text.as_bytes();
     loop {
         let (plain, special) = rest.split_at(plain_prefix_bytes(rest));
-        coop::append(out, plain);
+        if text.len() <= ELEMENT_BYTES {
+            out.extend_from_slice(plain);
+        } else {
+            coop::append(out, plain);
+        }
         let [byte, tail @ ..] = special else { break };
         append_escape(out, *byte);
         rest = tail;
