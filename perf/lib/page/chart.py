@@ -15,11 +15,13 @@ OURS, OTHERS, INK, FAINT = "#3b8bea", "#b4bcc6", "#1f2328", "#59636e"
 
 @dataclasses.dataclass(frozen=True)
 class Panel:
-    """A bar for each server, on a linear scale of its own from zero."""
+    """A bar for each server, on a linear scale from zero."""
 
     title: str
     unit: Unit
     bars: Mapping[str, Figure]
+    # The end of a scale that panels share. By default each has its own.
+    scale_end: float = 0
 
 
 def bar_chart(title: str, panels: Sequence[Panel]) -> str:
@@ -44,12 +46,13 @@ def bar_chart(title: str, panels: Sequence[Panel]) -> str:
 
 
 def panel_shapes(panel: Panel, servers: Sequence[str], left: float, width: float) -> list[str]:
-    scale = width / (max(max(figure.rounds) for figure in panel.bars.values()) or 1)
+    scale = width / (panel.scale_end or max(max(figure.rounds) for figure in panel.bars.values()) or 1)
     shapes = [text(left, BARS_TOP - 14, panel.title, f'fill="{FAINT}"')]
     for row, server in enumerate(servers):
         figure, y = panel.bars[server], middle(row)
         low, high = left + scale * min(figure.rounds), left + scale * max(figure.rounds)
-        look = f'height="{BAR}" fill="{OURS if server.startswith("Queen") else OTHERS}"'
+        is_ours = server.startswith("Queen") or panel.title == "Queen"
+        look = f'height="{BAR}" fill="{OURS if is_ours else OTHERS}"'
         shapes += [
             f'<rect x="{left:.1f}" y="{y - BAR // 2}" width="{scale * figure.median:.1f}" {look}/>',
             f'<path d="M{low:.1f} {y - 3}v6m0 -3H{high:.1f}m0 -3v6" fill="none" stroke="{INK}"/>',

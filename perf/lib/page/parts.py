@@ -22,6 +22,8 @@ PARTS = {
     "kafka": "kafka --broker {broker} --loadgen {loadgen} --rounds {rounds} --seconds {seconds}"
     " --servers queen-sqlite,cached-sqlite,queen-postgres,kafka,kafka-fsync,bare-file"
     " --only produce-1k,latency,producers-1,consume-hot",
+    "neighbours": "neighbours --broker {broker} --loadgen {loadgen} --rounds {rounds} --seconds {double_seconds}"
+    " --store sqlite --peers nats --only main --allow-misses",
 }
 
 
@@ -29,4 +31,5 @@ def command(part: str, programs: Mapping[str, pathlib.Path], rounds: int, second
     """The name of a part's script, and its arguments."""
     # A p99.9 needs more requests than a rate does.
     lengths = {"seconds": seconds, "whole_seconds": int(seconds), "tail_seconds": 4 * seconds}
+    lengths["double_seconds"] = 2 * seconds
     return [word.format(rounds=rounds, **lengths, **programs) for word in PARTS[part].split()]

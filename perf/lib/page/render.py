@@ -9,6 +9,7 @@ from .sections import SECTIONS, Chart, headline
 
 NOTICE = "<!-- perf/report writes this page. Its text is in perf/lib/page/sections.py. -->"
 # The table that follows this line of the README is replaced.
+README_CHART = "![The p99 of request and reply beside heavy neighbours, for Queen and NATS](docs/images/neighbours.svg)"
 README_MARK = "<!-- perf/report writes this table. -->\n"
 
 
@@ -23,8 +24,8 @@ def files(results: Results, readme: str) -> dict[str, str]:
             else:
                 blocks.append(re.sub(r"(?m)^    ", "", block).strip())
     texts["docs/performance.md"] = "\n\n".join([*blocks, NOTICE]) + "\n"
-    old_table = re.escape(README_MARK) + r"(\|.*\n)*"
-    texts["README.md"], marks = re.subn(old_table, lambda _: f"{README_MARK}{headline(results)}\n", readme)
+    old_table = re.escape(README_MARK) + r"(\|.*\n)*(\n!\[.*\n)?"
+    texts["README.md"], marks = re.subn(old_table, lambda _: f"{README_MARK}{headline(results)}\n\n{README_CHART}\n", readme)
     if marks != 1:
         raise Failed(f"README.md must have this line once, above its figures: {README_MARK.strip()}")
     return texts

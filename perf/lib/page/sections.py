@@ -3,6 +3,7 @@
 import dataclasses
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
 
 from .chart import Panel
 from .figures import Figure, Unit, factor, megabytes, micros, millis, number, seconds, size, table
@@ -69,7 +70,7 @@ def introduction(results: Results) -> Blocks:
 
     - **Compare within a table.** Its servers ran in turns, at normal priority. On another machine or day the figures differ.
     - **A figure is the median of the rounds.** Brackets and a chart's thin lines show their range, and ± half of it.
-      Treat a smaller difference as none. Ratios are taken within each round. Each panel of a chart has its own scale.
+      Treat a smaller difference as none. Ratios are taken within each round. Panels of different measures or loads have their own scales.
     - **Servers and load share the machine,** and talk over loopback. *CPU* is the server's user and system time.
     - **Loads are closed loops** with messages of 256 bytes, unless stated otherwise. A closed loop is blind to stalls.
 
@@ -111,6 +112,38 @@ def beside_redis(results: Results) -> Blocks:
     """
     loads = {"8 pairs": "request-reply-8", "64 pairs": "request-reply-64"}
     yield table(["full load", *COLUMNS], side_rows(results, loads, REDIS))
+
+
+def neighbours(results: Results) -> Blocks:
+    part = results.parts["neighbours"]
+    rows = {row["title"]: row["sides"] for row in part["rows"]}
+    shared = {title: sides for title, sides in rows.items() if "nats" in sides}
+    first = next(iter(shared.values()))
+
+    def p99(side: Any, probe: str = "reply", when: str = "beside") -> Figure:
+        return Figure([one[when][probe]["p99_ms"] for one in side["rounds"]])
+
+    def cells(sides: Any, when: str) -> list[str]:
+        ours = [p99(sides["sqlite"], probe, when).text(millis) for probe in ("push", "reply")]
+        return [*ours, p99(sides["nats"], when=when).text(millis) if "nats" in sides else ""]
+
+    yield f"""
+    ## Beside a heavy neighbour
+
+    The p99 of two open loops, 1,000 requests and replies and 200 durable pushes a second, while another client or a job uses the
+    broker. It has SQLite, and all its threads are on one core. The loops ran {"with" if part["has_real_time"] else "without"}
+    real-time priority, and NATS before Queen. [Benchmarks](../perf/README.md#neighbours) has the limits.
+    """
+    bars = {
+        name: {"no neighbour": p99(first[side], when="alone"), **{title: p99(of[side]) for title, of in shared.items()}}
+        for name, side in (("Queen", "sqlite"), ("NATS", "nats"))
+    }
+    end = max(max(figure.rounds) for figures in bars.values() for figure in figures.values())
+    panels = [Panel(name, millis, figures, end) for name, figures in bars.items()]
+    yield Chart("neighbours", "The p99 of request and reply beside a heavy neighbour (lower is better)", panels)
+    lines = ([title, *cells(of, "beside"), ", ".join(of["sqlite"]["misses"]) or "none"] for title, of in rows.items())
+    head = ["neighbour", "push", "reply", "reply of NATS", "limits missed"]
+    yield table(head, [["none", *cells(first, "alone"), ""], *lines])
 
 
 def ephemeral(results: Results) -> Blocks:
@@ -281,6 +314,7 @@ def the_rest(_: Results) -> Blocks:
     | Kafka's Java clients, compression, transactions, groups, cold reads, the facade | `perf/kafka`, `perf/member-leaves` |
     | compaction, tiering, encryption at rest | `perf/compaction`, `perf/tier`, `perf/encryption` |
     | many partitions, many timers, the start of a large store | `perf/partitions`, `perf/timers`, `perf/start` |
+    | more neighbours, also on PostgreSQL and beside Apache Kafka | `perf/neighbours` |
     | the dashboard's cost | `perf/pages` |
     | your own broker and load | [`loadgen`](internals/measuring.md) |
     """
@@ -290,6 +324,7 @@ SECTIONS = (
     introduction,
     beside_nats,
     beside_redis,
+    neighbours,
     ephemeral,
     durable,
     kafka,

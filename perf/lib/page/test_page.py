@@ -43,6 +43,12 @@ def compared(part):
     return {"contests": contests, "faults": [], "peers": dict.fromkeys(option(part, "peers"), "server v=1.2.3 lib-4.5.6")}
 
 
+def beside(reply_ms, *misses):
+    times_ms = {"alone": 1, "beside": reply_ms}
+    one = {when: {"reply": {"p99_ms": ms}, "push": {"p99_ms": 3 * ms}} for when, ms in times_ms.items()}
+    return {"rounds": [one], "misses": misses}
+
+
 def sample():
     metrics = ("records_per_s", "mb_per_s", "cpu_us", "p50_ms", "p99_ms", "memory_mb", "start_ms")
     servers = {name: [dict.fromkeys(metrics, 1000 * nth)] for nth, name in enumerate(option("kafka", "servers"), 1)}
@@ -53,6 +59,13 @@ def sample():
         "kafka": {"kafka": "4.0.0", "machine": {"cores": 2}, "rows": rows},
         "edge": {"rounds": [dict.fromkeys(("push", "push-batch", "connect"), edges)]},
         "mesh": {"delays_ms": {"mesh": [3, 4, 9], "no mesh": [300, 400, 500], "one broker": [-0.1, 0, 1]}},
+        "neighbours": {
+            "has_real_time": True,
+            "rows": [
+                {"title": "a backup", "sides": {"sqlite": beside(4, "push")}},
+                {"title": "batches", "sides": {"sqlite": beside(2), "nats": beside(10)}},
+            ],
+        },
         "cluster": {
             "round_trip_us": {"pairs": [{"right": 100, "wrong": 200}]},
             "hand_over": {"bytes": 2e8, "took_s": 0.5, "probes": {"moving": {"longest_ms": 50}}},
@@ -112,6 +125,12 @@ class Page(unittest.TestCase):
         shown = [f"docs/{path}" for path in re.findall(r"\((images/.*)\)", files[PAGE])]
         self.assertCountEqual([*shown, PAGE, "README.md"], files)
 
+    def test_neighbours_share_one_scale_and_show_their_misses(self):
+        files = render.files(sample(), README)
+        _, _, ours, _, theirs = ElementTree.fromstring(files["docs/images/neighbours.svg"]).findall("{*}rect")
+        self.assertAlmostEqual(float(theirs.get("width")) / float(ours.get("width")), 5, places=1)
+        self.assertIn("| a backup | 12 ms | 4 ms |  | push |\n| batches | 6 ms | 2 ms | 10 ms | none |", files[PAGE])
+
     def test_a_peers_faults_are_shown(self):
         found = sample()
         found.parts["ephemeral"]["faults"] = ["nats: 3 lost"]
@@ -125,7 +144,7 @@ class Page(unittest.TestCase):
 
     def test_only_the_marked_table_of_the_readme_changes(self):
         readme = render.files(sample(), README)["README.md"]
-        self.assertRegex(readme, r"^before\n\n<!--.*\n(\|.*\n){5}\n\| another table \|\n$")
+        self.assertRegex(readme, r"^before\n\n<!--.*\n(\|.*\n){5}\n!\[.*neighbours.svg\)\n\n\| another table \|\n$")
         self.assertIn("| 1,000 | Kafka: 4,000, or 5,000 if it syncs", readme)
         self.assertEqual(render.files(sample(), readme)["README.md"], readme)
 
