@@ -119,6 +119,8 @@ impl<T: Copy> Log<T> {
             skipped += if cursor.is_none() && row.number > counted { self.older_messages(slot, row) } else { 0 };
             room -= usize::from(self.take_row(slot, row, cursor.as_ref()));
             used += 1;
+            // Its look-ups miss the processor's cache.
+            queen_coop::spend(1);
         }
         let group = &mut self.groups[slot];
         let scan = group.scan.as_mut().expect("it has a page");
