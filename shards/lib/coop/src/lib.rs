@@ -23,6 +23,7 @@ pub const UNIT_BYTES: usize = 1024;
 /// Long runs of bytes are worked on in steps of this size.
 pub const STEP_BYTES: usize = 64 * UNIT_BYTES;
 
+// What uses these is not `#[inline]`: without link-time optimisation, another crate needs several calls to reach them.
 thread_local! {
     static LEFT_BYTES: Cell<i64> = const { Cell::new(i64::MAX) };
     static PAUSE: Cell<Pause> = const { Cell::new(Pause { call: None, is_allowed: false }) };
@@ -35,7 +36,6 @@ pub fn spend(units: usize) {
 }
 
 /// Counts the work on this many bytes, and may pause.
-#[inline]
 pub fn spend_bytes(bytes: usize) {
     let left_bytes = LEFT_BYTES.get() - bytes as i64;
     LEFT_BYTES.set(left_bytes);
@@ -52,7 +52,6 @@ fn pause() {
 }
 
 /// Whether it is time to let others run.
-#[inline]
 #[must_use]
 pub fn is_spent() -> bool {
     LEFT_BYTES.get() <= 0
@@ -73,10 +72,14 @@ pub fn pausable<T>(work: impl FnOnce() -> T + Send) -> T {
 
 #[inline]
 fn allowing<T>(is_allowed: bool, work: impl FnOnce() -> T) -> T {
-    let before = PAUSE.replace(Pause { is_allowed, ..PAUSE.get() });
+    let before = allow(is_allowed);
     let output = work();
-    PAUSE.set(before);
+    allow(before);
     output
+}
+
+fn allow(is_allowed: bool) -> bool {
+    PAUSE.replace(Pause { is_allowed, ..PAUSE.get() }).is_allowed
 }
 
 /// `Vec::extend_from_slice` that spends as it copies.
@@ -139,13 +142,11 @@ pub fn drop_all(items: impl IntoIterator) {
 }
 
 /// For runtimes and tests: gives this thread a new budget.
-#[inline]
 pub fn refill(units: usize) {
     LEFT_BYTES.set((units * UNIT_BYTES) as i64);
 }
 
 /// For runtimes and tests: what is left of the budget. It is negative if more was spent.
-#[inline]
 #[must_use]
 pub fn left_units() -> i64 {
     LEFT_BYTES.get() / UNIT_BYTES as i64

@@ -12,7 +12,7 @@ use std::{
 
 use queen_coop as coop;
 
-use crate::long_polls::Stopwatch;
+use crate::long_polls::lap;
 
 /// The most that one call reads from a socket, or writes to it.
 pub(crate) const TRANSFER_BYTES_MAX: usize = 256 * 1024;
@@ -65,35 +65,32 @@ impl<F: Future> Future for Budgeted<F> {
             let Self { future, label } = self.get_unchecked_mut();
             (Pin::new_unchecked(future), label)
         };
-        let stopwatch = begin_poll(*label);
+        begin_poll(*label);
         let polled = future.poll(cx);
-        *label = end_poll(stopwatch);
+        *label = end_poll();
         polled
     }
 }
 
-fn begin_poll(label: Label) -> Stopwatch {
+fn begin_poll(label: Label) {
     CURRENT.set(label);
     TRANSFERS.set(0);
     coop::refill(budget_units());
-    Stopwatch::start()
 }
 
-fn end_poll(stopwatch: Stopwatch) -> Label {
+fn end_poll() -> Label {
     let label = CURRENT.get();
-    stopwatch.stop(label.name, coop::left_units().abs_diff(budget_units() as i64));
+    lap(label.name, coop::left_units().abs_diff(budget_units() as i64));
     label
 }
 
 /// Names the current task in the [long polls](crate::long_polls()) from now on. At first it has the name of its function.
-#[inline]
 pub fn name_task(name: &'static str) {
     CURRENT.set(Label { name, ..CURRENT.get() });
 }
 
 /// Says for whom the current task works from now on. Bulk tasks take turns by this number. At first it is 0, which stands
 /// for the broker itself.
-#[inline]
 pub fn set_tenant(tenant: u64) {
     CURRENT.set(Label { tenant, ..CURRENT.get() });
 }

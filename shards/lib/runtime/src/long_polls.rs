@@ -33,8 +33,7 @@ static NEXT_LISTED: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
     static HERE: RefCell<Vec<&'static LongPolls>> = const { RefCell::new(Vec::new()) };
-    /// The last reading of the CPU clock, and until when it will do.
-    static READING: Cell<Option<(Duration, Instant)>> = const { Cell::new(None) };
+    static STOPWATCH: Cell<Stopwatch> = Cell::new(Stopwatch::start(Instant::now()));
 }
 
 /// The long polls of one thread's tasks of one name, since the start.
@@ -68,30 +67,38 @@ pub fn stalls_here() -> (u64, u64) {
     })
 }
 
-/// Times one poll.
-pub(crate) struct Stopwatch {
+/// Times polls. Each starts where the one before has ended, which saves a reading of the clock.
+#[derive(Clone, Copy)]
+struct Stopwatch {
     started: Instant,
-    cpu_before: Duration,
+    /// The last reading of the CPU clock, and until when it will do.
+    cpu_time: Duration,
+    until: Instant,
 }
 
 impl Stopwatch {
-    pub(crate) fn start() -> Self {
-        let started = Instant::now();
-        let reading = READING.get().filter(|(_, until)| started < *until);
-        let reading = reading.unwrap_or_else(|| (cpu_time(), started + NOTABLE));
-        READING.set(Some(reading));
-        Self { started, cpu_before: reading.0 }
+    fn start(now: Instant) -> Self {
+        Self { started: now, cpu_time: cpu_time(), until: now + NOTABLE }
     }
+}
 
-    pub(crate) fn stop(self, task: &'static str, units: u64) {
-        let mut took = self.started.elapsed();
-        if took >= NOTABLE {
-            took = took.min(cpu_time().saturating_sub(self.cpu_before));
-        }
-        // Nobody waits for the executor of a helper thread.
-        if (took >= NOTABLE || units >= NOTABLE_UNITS) && !is_helper() {
-            record(short_name(task), took, units);
-        }
+/// Says that the time up to now does not belong to the next poll.
+pub(crate) fn restart_stopwatch(now: Instant) {
+    let before = STOPWATCH.get();
+    STOPWATCH.set(if now < before.until { Stopwatch { started: now, ..before } } else { Stopwatch::start(now) });
+}
+
+/// Ends the time of a poll.
+pub(crate) fn lap(task: &'static str, units: u64) {
+    let (before, now) = (STOPWATCH.get(), Instant::now());
+    if now < before.until && units < NOTABLE_UNITS {
+        return STOPWATCH.set(Stopwatch { started: now, ..before });
+    }
+    STOPWATCH.set(Stopwatch::start(now));
+    let took = (now - before.started).min(STOPWATCH.get().cpu_time.saturating_sub(before.cpu_time));
+    // Nobody waits for the executor of a helper thread.
+    if (took >= NOTABLE || units >= NOTABLE_UNITS) && !is_helper() {
+        record(short_name(task), took, units);
     }
 }
 

@@ -15,13 +15,14 @@ use std::{
     rc::Rc,
     task::{Context, Poll, Waker, ready},
     thread,
+    time::Instant,
 };
 
 use glommio::TaskQueueHandle;
 use slab::Slab;
 
 use super::timer::Timer;
-use crate::notify::Notify;
+use crate::{long_polls::restart_stopwatch, notify::Notify};
 
 /// How often a task may run in one turn. A request that passes between a few tasks stays below it.
 const RUNS_PER_TURN_MAX: u32 = 4;
@@ -122,6 +123,7 @@ impl Guard {
         ready!(self.poll_may_run(tasks.turn(), cx));
 
         tasks.deferral.set(if self.is_deferred { Deferral::Impossible } else { Deferral::Possible });
+        restart_stopwatch(Instant::now());
         let polled = catch_unwind(AssertUnwindSafe(|| future.poll(cx)));
         self.is_deferred = tasks.deferral.take() == Deferral::Requested;
         // A task cannot change its task queue. So bulk tasks do not wait for small ones, but each runs only once a turn.

@@ -32,7 +32,7 @@ use super::{
     timers::Timers,
     watches::Watch,
 };
-use crate::{budget, executor::ExecutorOptions, helper::offer_core};
+use crate::{budget, executor::ExecutorOptions, helper::offer_core, long_polls::restart_stopwatch};
 
 /// For how long small tasks may keep all bulk tasks waiting.
 const SMALL_TIME_MAX: Duration = Duration::from_micros(500);
@@ -291,6 +291,7 @@ impl Local {
         self.poll_descriptors(sleep)?;
         let now = Instant::now();
         self.timeline.polled(now);
+        restart_stopwatch(now);
         self.wake(|woken| self.timers.borrow_mut().take_due(now, woken));
         if self.remote_queue.has_tasks() {
             self.remote_queue.take(&mut self.ready.borrow_mut());
