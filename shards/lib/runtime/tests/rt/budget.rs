@@ -154,7 +154,12 @@ fn work_in_parts_does_not_pause_with_a_borrow() {
                 coop::drop_all(0..10 * BUDGET_UNITS);
                 *count
             });
-            coop::pausable(|| coop::drop_all(0..10 * BUDGET_UNITS));
+            // The executor runs slices that take no time in a row.
+            let slice = |_| {
+                compute(Duration::from_micros(200));
+                coop::spend(BUDGET_UNITS);
+            };
+            (0..1000).take_while(|_| *shared.borrow() == before).for_each(|n| coop::pausable(|| slice(n)));
             assert!(*shared.borrow() > before);
         };
         rt::sliced_in_parts(usize::MAX, work).await;
