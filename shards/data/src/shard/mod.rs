@@ -123,13 +123,13 @@ impl Shard {
     pub(crate) fn new(init: ShardInit, routes: usize) -> (Rc<Self>, Option<Vec<Declaration>>) {
         let node = init.node;
         let config = &node.config;
-        let lanes = init.peers.open();
+        let lanes = init.peers.open().waking_by(queen_runtime::wake_within_budget);
         let shards = lanes.shards();
         let shard = Self {
             clock: Clock::starting_at(node.boot),
             engine: RefCell::new(Engine::new(init.engine)),
             outlet: ResponseSink::new(&node, lanes.clone()),
-            store: StoreLane::new(init.store.open()),
+            store: StoreLane::new(init.store.open().waking_by(queen_runtime::wake_within_budget)),
             mesh: MeshLane::new(init.mesh.open()),
             grants: Grants::default(),
             metrics: Metrics::new(routes),

@@ -153,12 +153,12 @@ pub async fn yield_now() {
     backend::yield_now().await;
 }
 
-/// Wakes one of what may be thousands of tasks, and pays for its run. Beyond the budget they run as bulk tasks, so in any
-/// order with those that are woken later.
+/// Wakes one of what may be thousands of tasks, and pays for its run. Beyond the budget a turn admits only some, so those
+/// that are woken later may overtake them.
 pub fn wake_within_budget(waker: Waker) {
     const RUN_UNITS: usize = 5;
     if queen_coop::is_spent() {
-        return backend::wake_as_bulk(waker);
+        return backend::wake_in_crowd(waker);
     }
     waker.wake();
     queen_coop::spend(RUN_UNITS);

@@ -52,6 +52,7 @@ mod slots;
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
+    task::Waker,
 };
 
 pub use asked::{Asked, FollowUp, Overloaded, Reply};
@@ -114,6 +115,7 @@ struct Shared<P: Protocol> {
     pump_sleeps: Cell<bool>,
     /// Number of sleeping pumps that this port has woken.
     wakes_sent: Cell<u64>,
+    wake: Cell<fn(Waker)>,
     /// The peers that a flush has to ring. Kept to reuse its memory.
     to_ring: Cell<Vec<ShardId>>,
 }
@@ -133,6 +135,7 @@ impl<P: Protocol> Shared<P> {
             inbox: RefCell::new(inbox),
             slots: RefCell::new(Slots::new()),
             pump_sleeps: Cell::new(false),
+            wake: Cell::new(Waker::wake),
             wakes_sent: Cell::new(0),
             to_ring: Cell::new(Vec::new()),
         }

@@ -78,6 +78,13 @@ impl<P: Protocol> Port<P> {
         }
     }
 
+    /// Wakes the tasks that wait for answers in this way. Thousands of answers may come at once.
+    #[must_use]
+    pub fn waking_by(self, wake: fn(std::task::Waker)) -> Self {
+        self.shared.wake.set(wake);
+        self
+    }
+
     /// Handles one envelope. A reply goes to the task that waits for it; everything else is returned.
     fn receive(&self, from: ShardId, envelope: Envelope<P>) -> Option<Incoming<P>> {
         match envelope {
@@ -89,7 +96,7 @@ impl<P: Protocol> Port<P> {
                 match arrival {
                     Arrival::Wake(waker) => {
                         if let Some(waker) = waker {
-                            waker.wake();
+                            self.shared.wake.get()(waker);
                         }
                         None
                     }

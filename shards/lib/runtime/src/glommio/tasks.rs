@@ -208,7 +208,7 @@ pub(crate) async fn yield_now() {
 }
 
 /// See [`crate::wake_within_budget`]. There is only one task queue.
-pub(crate) fn wake_as_bulk(waker: Waker) {
+pub(crate) fn wake_in_crowd(waker: Waker) {
     waker.wake();
 }
 

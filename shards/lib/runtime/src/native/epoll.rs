@@ -6,7 +6,6 @@
 use std::{
     io,
     os::fd::{BorrowedFd, OwnedFd},
-    task::Waker,
     time::Duration,
 };
 
@@ -19,6 +18,7 @@ use rustix::{
 };
 
 use super::{
+    crowd::Crowd,
     poller::Sleep,
     watches::{EVENTS, NO_WATCH, Watch, Watches},
 };
@@ -64,12 +64,7 @@ impl Epoll {
     }
 
     /// Processes all events that the kernel has. With `sleep`, waits until there is one.
-    pub(crate) fn turn(
-        &mut self,
-        sleep: Option<Sleep>,
-        watches: &mut Watches,
-        woken: &mut Vec<Waker>,
-    ) -> io::Result<()> {
+    pub(crate) fn turn(&mut self, sleep: Option<Sleep>, watches: &mut Watches, crowd: &mut Crowd) -> io::Result<()> {
         let limit = sleep.map_or(Some(Duration::ZERO), Sleep::limit);
         let mut timeout = limit.map(|limit| self.timeout(limit)).transpose()?;
         // Enough calls for one event of each descriptor. Those that keep coming wait for the next turn.
@@ -80,7 +75,7 @@ impl Epoll {
             };
             for epoll::Event { flags, data, .. } in self.events.drain(..) {
                 if let Some((_, state)) = watches.of_token(data.u64()) {
-                    state.report(flags.bits(), woken);
+                    state.report(flags.bits(), crowd);
                 }
             }
             if fetched < EVENTS_MAX {
@@ -130,7 +125,7 @@ mod tests {
         let counter = readable_counter();
         let copies: Vec<_> = (0..EVENTS_MAX + 10).map(|_| counter.try_clone().unwrap()).collect();
         let all: Vec<_> = copies.iter().map(|copy| add(&epoll, &mut watches, copy)).collect();
-        epoll.turn(None, &mut watches, &mut Vec::new()).unwrap();
+        epoll.turn(None, &mut watches, &mut Crowd::new()).unwrap();
         assert!(all.iter().all(|&watch| watches.may_read(watch)));
     }
 
@@ -148,7 +143,7 @@ mod tests {
         add(&epoll, &mut watches, &counter);
         epoll.remove(counter.as_fd());
         let again = add(&epoll, &mut watches, &counter);
-        epoll.turn(None, &mut watches, &mut Vec::new()).unwrap();
+        epoll.turn(None, &mut watches, &mut Crowd::new()).unwrap();
         assert!(watches.may_read(again) && !watches.has_ended(again));
     }
 

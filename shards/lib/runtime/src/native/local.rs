@@ -6,6 +6,7 @@
 //!
 //! A task that yields with its budget spent is *bulk*, and waits apart. Those run when no other task is ready, and under
 //! full load after each [`SMALL_TIME_MAX`]. So a small request waits for one slice of bulk work, however much there is.
+//! A [`Crowd`] of small tasks waits apart, too.
 //!
 //! Tasks may defer their writes to the end of the turn, so that these leave together. Such a turn goes on for a moment
 //! with the tasks that were woken during it, so that their writes leave with the others.
@@ -26,6 +27,7 @@ use slab::Slab;
 
 use super::{
     bulk::BulkQueue,
+    crowd::Crowd,
     poller::{Poller, Sleep},
     remote::RemoteQueue,
     timeline::Timeline,
@@ -55,6 +57,7 @@ pub(crate) struct Local {
     remote_queue: Arc<RemoteQueue>,
     ready: RefCell<VecDeque<Runnable>>,
     bulk: RefCell<BulkQueue>,
+    crowd: RefCell<Crowd>,
     /// Since when bulk tasks have been waiting, and none has run.
     bulk_waits_since: Cell<Option<Instant>>,
     /// A waker for every task that has not ended, to cancel those that are left when the executor ends.
@@ -94,6 +97,7 @@ impl Local {
             remote_queue,
             ready: RefCell::default(),
             bulk: RefCell::default(),
+            crowd: RefCell::new(Crowd::new()),
             bulk_waits_since: Cell::new(None),
             tasks: RefCell::default(),
             poller: RefCell::new(poller),
@@ -165,8 +169,8 @@ impl Local {
             if let Some(output) = ended.take() {
                 return Ok(output);
             }
-            let has_bulk = !self.bulk.borrow().is_empty();
-            if has_bulk { self.turn_with_bulk() } else { self.turn(spin) }?;
+            let has_backlog = !self.bulk.borrow().is_empty() || self.crowd.borrow().waits();
+            if has_backlog { self.turn_with_backlog() } else { self.turn(spin) }?;
         }
     }
 
@@ -186,7 +190,7 @@ impl Local {
         }
         self.poller.borrow_mut().unwatch(self.remote_wakes);
         // Cancels the polls of what was closed. The kernel keeps a file open for as long as it is polled.
-        let _no_task_left = self.poller.borrow_mut().turn(None, &mut Vec::new());
+        let _no_task_left = self.poller.borrow_mut().turn(None, &mut Crowd::new());
     }
 
     /// Runs the tasks that are ready now. If some are deferred, then those that were woken in the meantime, and the
@@ -229,13 +233,17 @@ impl Local {
         is_deferred
     }
 
-    /// Checks the timers and the poller, and runs bulk tasks if it is their turn.
-    fn turn_with_bulk(&self) -> io::Result<()> {
+    /// Checks the timers and the poller, admits some of the crowd, and runs bulk tasks if it is their turn.
+    fn turn_with_backlog(&self) -> io::Result<()> {
         self.poll_events(None)?;
         if self.ready.borrow().is_empty() {
             // A helper on this core may have small work too, such as a commit.
             offer_core();
             self.poll_events(None)?;
+        }
+        self.wake(|woken| self.crowd.borrow_mut().admit(self.ready.borrow().len(), woken));
+        if self.bulk.borrow().is_empty() {
+            return Ok(());
         }
         let now = self.timeline.polled_at();
         let since = self.bulk_waits_since.take().unwrap_or(now);
@@ -292,6 +300,7 @@ impl Local {
         let now = Instant::now();
         self.timeline.polled(now);
         restart_stopwatch(now);
+        self.crowd.borrow_mut().set_time(now);
         self.wake(|woken| self.timers.borrow_mut().take_due(now, woken));
         if self.remote_queue.has_tasks() {
             self.remote_queue.take(&mut self.ready.borrow_mut());
@@ -304,7 +313,12 @@ impl Local {
 
     /// The same for the poller alone.
     fn poll_descriptors(&self, sleep: Option<Sleep>) -> io::Result<()> {
-        self.wake(|woken| self.poller.borrow_mut().turn(sleep, woken))
+        self.wake(|woken| {
+            let crowd = &mut *self.crowd.borrow_mut();
+            let polled = self.poller.borrow_mut().turn(sleep.filter(|_| !crowd.waits()), crowd);
+            crowd.take_ahead(woken);
+            polled
+        })
     }
 
     /// Calls the wakers that `collect` finds, once it has let go of its cells.
@@ -348,13 +362,8 @@ pub(crate) fn defer_to_turn_end(cx: &Context<'_>) -> bool {
 }
 
 /// See [`crate::wake_within_budget`].
-pub(crate) fn wake_as_bulk(waker: Waker) {
-    let local = Local::here();
-    let ready_before = local.ready.borrow().len();
-    waker.wake();
-    for runnable in local.ready.borrow_mut().drain(ready_before..) {
-        local.bulk.borrow_mut().push(budget::tenant(), runnable);
-    }
+pub(crate) fn wake_in_crowd(waker: Waker) {
+    Local::here().crowd.borrow_mut().add_woken(waker);
 }
 
 /// See [`crate::spin_time`].

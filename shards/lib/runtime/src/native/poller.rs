@@ -3,11 +3,11 @@
 use std::{
     io,
     os::fd::{AsRawFd, BorrowedFd},
-    task::Waker,
     time::Duration,
 };
 
 use super::{
+    crowd::Crowd,
     epoll::Epoll,
     ring::Ring,
     watches::{Watch, Watches},
@@ -92,11 +92,11 @@ impl Poller {
     }
 
     /// Takes in the events that the kernel has. With `sleep`, waits until there is one, for that time at most. Adds the
-    /// wakers of all tasks that have an event to `woken`.
-    pub(crate) fn turn(&mut self, sleep: Option<Sleep>, woken: &mut Vec<Waker>) -> io::Result<()> {
+    /// wakers of all tasks that have an event to `crowd`.
+    pub(crate) fn turn(&mut self, sleep: Option<Sleep>, crowd: &mut Crowd) -> io::Result<()> {
         match &mut self.backend {
-            Backend::Ring(ring) => ring.turn(sleep, &mut self.watches, woken),
-            Backend::Epoll(epoll) => epoll.turn(sleep, &mut self.watches, woken),
+            Backend::Ring(ring) => ring.turn(sleep, &mut self.watches, crowd),
+            Backend::Epoll(epoll) => epoll.turn(sleep, &mut self.watches, crowd),
         }
     }
 }

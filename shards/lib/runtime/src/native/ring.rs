@@ -7,12 +7,13 @@
 //! The kernel delivers completions only when the thread asks for them (`DEFER_TASKRUN`). Older kernels do not have this
 //! mode: there, completions interrupt the thread.
 
-use std::{collections::VecDeque, io, task::Waker};
+use std::{collections::VecDeque, io};
 
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue, types};
 use rustix::io::Errno;
 
 use super::{
+    crowd::Crowd,
     poller::Sleep,
     watches::{EVENTS, NO_WATCH, Watch, Watches},
 };
@@ -89,16 +90,11 @@ impl Ring {
     }
 
     /// Submits the pending requests and processes the completions. With `sleep`, waits until there is one.
-    pub(crate) fn turn(
-        &mut self,
-        sleep: Option<Sleep>,
-        watches: &mut Watches,
-        woken: &mut Vec<Waker>,
-    ) -> io::Result<()> {
+    pub(crate) fn turn(&mut self, sleep: Option<Sleep>, watches: &mut Watches, crowd: &mut Crowd) -> io::Result<()> {
         self.push_backlog()?;
         // A request in the backlog may be the one that would end the sleep.
         self.enter(sleep.filter(|_| self.backlog.is_empty()))?;
-        self.process_completions(watches, woken);
+        self.process_completions(watches, crowd);
         Ok(())
     }
 
@@ -122,17 +118,17 @@ impl Ring {
         ignore_transient(entered).map(drop)
     }
 
-    fn process_completions(&mut self, watches: &mut Watches, woken: &mut Vec<Waker>) {
+    fn process_completions(&mut self, watches: &mut Watches, crowd: &mut Crowd) {
         let mut to_arm = Vec::new();
         for completion in self.ring.completion() {
             let Some((watch, state)) = watches.of_token(completion.user_data()) else { continue };
             let needs_poll = match u32::try_from(completion.result()) {
                 Ok(events) => {
-                    state.report(events, woken);
+                    state.report(events, crowd);
                     // The kernel ends a multishot poll when it has no room for a completion.
                     !cqueue::more(completion.flags())
                 }
-                Err(_) => state.report_failed_poll(woken),
+                Err(_) => state.report_failed_poll(crowd),
             };
             if needs_poll {
                 to_arm.push(watch);
@@ -222,7 +218,7 @@ mod tests {
     }
 
     fn turn(ring: &mut Ring, watches: &mut Watches) {
-        ring.turn(Some(Sleep::AtMost(Duration::from_millis(20))), watches, &mut Vec::new()).expect("a turn");
+        ring.turn(Some(Sleep::AtMost(Duration::from_millis(20))), watches, &mut Crowd::new()).expect("a turn");
     }
 
     /// Otherwise the descriptor would never report an event again, and it may be the one that wakes the executor.

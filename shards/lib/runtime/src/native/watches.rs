@@ -6,9 +6,12 @@
 use std::{
     os::fd::RawFd,
     task::{Context, Poll, Waker},
+    time::Instant,
 };
 
 use slab::Slab;
+
+use super::crowd::Crowd;
 
 /// The bits of an event, as the kernel's ABI has them for polls and for epoll.
 mod bits {
@@ -64,9 +67,11 @@ impl Direction {
         }
     }
 
-    fn wake(&mut self, woken: &mut Vec<Waker>) {
+    fn wake(&mut self, crowd: &mut Crowd, is_active: bool) {
         self.ready = true;
-        woken.extend(self.waker.take());
+        if let Some(waker) = self.waker.take() {
+            crowd.add(waker, is_active);
+        }
     }
 }
 
@@ -80,28 +85,29 @@ pub(crate) struct WatchState {
     ended: bool,
     /// The last poll ended with an error.
     has_failed: bool,
+    active_until: Option<Instant>,
 }
 
 impl WatchState {
     /// Takes in an event.
-    pub(crate) fn report(&mut self, events: u32, woken: &mut Vec<Waker>) {
+    pub(crate) fn report(&mut self, events: u32, crowd: &mut Crowd) {
         self.has_failed = false;
         let failed = events & (bits::ERR | bits::HUP) != 0;
         self.ended |= failed || events & bits::RDHUP != 0;
         if self.ended || events & bits::IN != 0 {
-            self.read.wake(woken);
+            self.read.wake(crowd, !self.ended && crowd.renew(&mut self.active_until));
         }
         if failed || events & bits::OUT != 0 {
-            self.write.wake(woken);
+            self.write.wake(crowd, !failed);
         }
     }
 
     /// Takes in that the poll itself has failed. That does not say what happened: the task that reads or writes finds
     /// out. Returns whether to poll once more; after two failures in a row the descriptor has ended.
-    pub(crate) fn report_failed_poll(&mut self, woken: &mut Vec<Waker>) -> bool {
+    pub(crate) fn report_failed_poll(&mut self, crowd: &mut Crowd) -> bool {
         self.ended |= std::mem::replace(&mut self.has_failed, true);
-        self.read.wake(woken);
-        self.write.wake(woken);
+        self.read.wake(crowd, false);
+        self.write.wake(crowd, false);
         !self.ended
     }
 }
@@ -118,7 +124,7 @@ impl Watches {
         self.last_generation = self.last_generation.wrapping_add(1);
         let generation = self.last_generation;
         let (read, write) = Default::default();
-        let state = WatchState { fd, generation, read, write, ended: false, has_failed: false };
+        let state = WatchState { fd, generation, read, write, ended: false, has_failed: false, active_until: None };
         let index = u32::try_from(self.states.insert(state)).expect("fewer than 2^32 descriptors");
         Watch { index, generation }
     }
@@ -144,7 +150,7 @@ impl Watches {
 
     /// Marks a descriptor that no task waits for yet as failed.
     pub(crate) fn fail(&mut self, watch: Watch) {
-        self.states[watch.index as usize].report(bits::ERR, &mut Vec::new());
+        self.states[watch.index as usize].report(bits::ERR, &mut Crowd::new());
     }
 
     /// Ready when a read may find something.

@@ -1,0 +1,90 @@
+//! Thousands of small tasks that become ready at once, as when a pool connects or hangs up, or a push wakes its pops.
+//!
+//! Together they are as long as a large request. So a turn admits only some of them, and connections that were already
+//! active go ahead.
+
+use std::{
+    collections::VecDeque,
+    task::Waker,
+    time::{Duration, Instant},
+};
+
+/// A descriptor is active for this long after it had something to read.
+const ACTIVE_TIME: Duration = Duration::from_millis(200);
+
+/// A turn admits this many of each kind, and two more for each other task. So the crowd gets most of a full core.
+const ADMITTED_MIN: usize = 6;
+
+pub(crate) struct Crowd {
+    /// The tasks that go ahead, until the executor wakes them.
+    ahead: Vec<Waker>,
+    /// Those of descriptors that were idle, or have ended.
+    idle: VecDeque<Waker>,
+    /// Those that a task has woken beyond its budget.
+    woken: VecDeque<Waker>,
+    now: Instant,
+}
+
+impl Crowd {
+    pub(super) fn new() -> Self {
+        Self { ahead: Vec::new(), idle: VecDeque::new(), woken: VecDeque::new(), now: Instant::now() }
+    }
+
+    pub(super) fn set_time(&mut self, now: Instant) {
+        self.now = now;
+    }
+
+    /// Notes that a descriptor has something to read, and returns whether it was active.
+    pub(super) fn renew(&self, active_until: &mut Option<Instant>) -> bool {
+        active_until.replace(self.now + ACTIVE_TIME) > Some(self.now)
+    }
+
+    /// Takes the task that waits for an event.
+    pub(super) fn add(&mut self, waker: Waker, is_active: bool) {
+        if is_active || self.idle.is_empty() && self.ahead.len() < ADMITTED_MIN {
+            self.ahead.push(waker);
+        } else {
+            self.idle.push_back(waker);
+        }
+    }
+
+    pub(super) fn add_woken(&mut self, waker: Waker) {
+        self.woken.push_back(waker);
+    }
+
+    pub(super) fn take_ahead(&mut self, wakers: &mut Vec<Waker>) {
+        wakers.append(&mut self.ahead);
+    }
+
+    /// Whether any tasks wait to be admitted.
+    pub(super) fn waits(&self) -> bool {
+        !self.idle.is_empty() || !self.woken.is_empty()
+    }
+
+    pub(super) fn admit(&mut self, other_tasks: usize, wakers: &mut Vec<Waker>) {
+        for waiting in [&mut self.idle, &mut self.woken] {
+            wakers.extend(waiting.drain(..waiting.len().min(ADMITTED_MIN + 2 * other_tasks)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_active_descriptor_passes_a_thousand_idle_ones_and_all_are_admitted() {
+        let (mut crowd, mut active_until, mut wakers) = (Crowd::new(), None, Vec::new());
+        assert!(!crowd.renew(&mut active_until));
+        (0..1000).for_each(|_| crowd.add(Waker::noop().clone(), false));
+        crowd.add(Waker::noop().clone(), crowd.renew(&mut active_until));
+        crowd.take_ahead(&mut wakers);
+        assert_eq!(wakers.len(), ADMITTED_MIN + 1);
+        crowd.admit(0, &mut wakers);
+        assert_eq!(wakers.len(), 2 * ADMITTED_MIN + 1);
+        crowd.admit(500, &mut wakers);
+        assert_eq!((wakers.len(), crowd.waits()), (1001, false));
+        crowd.set_time(crowd.now + ACTIVE_TIME);
+        assert!(!crowd.renew(&mut active_until));
+    }
+}
