@@ -8,7 +8,7 @@
 //! executor       threads, spawning, joining
 //! budget         how much a task may do in one poll; long_polls records those that did more
 //! sliced         long synchronous code, paused whenever the budget is spent
-//! helper         how threads share a core
+//! helper         how threads share a core; sqlite_io makes SQLite take part
 //! driver         which runtime and which driver this process uses
 //! deadline       waiting for a point in time; precise_timer does so on a descriptor
 //! net            listeners and streams; port reserves their address, and poll_set waits for many at once
@@ -47,6 +47,8 @@ pub mod random;
 mod resolve;
 mod sliced;
 mod sole_descriptor;
+#[cfg(feature = "sqlite")]
+mod sqlite_io;
 
 pub use backend::{RING_LOCKED_BYTES, RUNTIME, Timeline, ring_form};
 pub use budget::{budget_units, name_task, poll_budget, set_tenant, yield_if_spent};
@@ -68,3 +70,5 @@ pub use precise_timer::{PreciseTimer, monotonic_ns};
 pub use resolve::resolve;
 pub use sliced::{Stack, sliced, sliced_in_parts};
 pub use sole_descriptor::is_sole_descriptor;
+#[cfg(feature = "sqlite")]
+pub use sqlite_io::spend_on_sqlite_io;

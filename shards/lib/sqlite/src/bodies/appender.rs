@@ -94,6 +94,10 @@ impl Appender {
         None
     }
 
+    pub(crate) fn status(&self) -> &Status {
+        &self.status
+    }
+
     pub(crate) fn options(&self) -> FileOptions {
         self.status.options
     }

@@ -142,8 +142,10 @@ impl Housekeeper {
         if !reclaim::has_dropped(&self.connection)? {
             return Ok(None);
         }
-        let rows = self.outcomes.step_rows();
-        self.writers.transact(Growth::Freeing, move |writer| reclaim::remove_dropped(writer, rows))?;
+        let (rows, status) = (self.outcomes.step_rows(), Arc::clone(self.writers.status()));
+        self.writers.transact(Growth::Freeing, move |writer| {
+            status.steps.take(rows, |rows| reclaim::remove_dropped(writer, rows))
+        })?;
         self.writers.note_replaced();
         Ok(AT_ONCE)
     }

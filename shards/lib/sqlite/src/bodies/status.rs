@@ -9,12 +9,14 @@ use queen_storage::outcomes::Outcomes;
 
 use super::{directory::Directory, options::FileOptions};
 use crate::disk::disk_space;
+use crate::threads::steps::Steps;
 
 /// The state of the files. A value that is a moment old does no harm: the rows decide.
 #[derive(Debug)]
 pub(crate) struct Status {
     pub(super) directory: Directory,
     pub(super) options: FileOptions,
+    pub(crate) steps: Steps,
     are_wanted: AtomicBool,
     is_reserve_gone: AtomicBool,
     open_file: Mutex<Option<(u64, u64)>>,
@@ -32,6 +34,7 @@ impl Status {
             are_wanted,
             is_reserve_gone,
             open_file: Mutex::new(None),
+            steps: Steps::new(Arc::clone(&outcomes)),
             written_bytes: AtomicU64::new(0),
             has_small_commit: AtomicBool::new(false),
             outcomes,

@@ -18,7 +18,7 @@ use super::{
     spares::{Allocation, Ordered, Spares},
     status::Status,
 };
-use crate::disk::steps::STEP_BYTES;
+use crate::disk::steps::SYNC_BYTES;
 
 const LOG_TARGET: &str = "queen_store::sqlite::bodies::supply";
 
@@ -133,7 +133,7 @@ impl Supply {
         let number = open.number();
         self.shared_at = self.status.take_small_commit().then(Instant::now).or(self.shared_at);
         let is_shared = self.shared_at.is_some_and(|at| at.elapsed() < SHARING_TIME);
-        match open.append(bodies, if is_shared { STEP_BYTES } else { u64::MAX }) {
+        match open.append(bodies, if is_shared { SYNC_BYTES } else { u64::MAX }) {
             Ok(places) => {
                 self.status.set_open_file(Some((number, open.bytes())));
                 self.status.count_written(group_bytes(bodies));

@@ -96,7 +96,7 @@ impl Writers {
         self.writer.send(Order::Task(Box::new(task))).expect(ALIVE);
     }
 
-    pub(super) fn status(&self) -> &Status {
+    pub(super) fn status(&self) -> &Arc<Status> {
         &self.status
     }
 

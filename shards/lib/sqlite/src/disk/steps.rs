@@ -12,14 +12,17 @@ use std::{
 use queen_coop as coop;
 use queen_runtime as rt;
 
-/// This much is synced or freed at a time.
+/// This much is synced at a time.
+pub(crate) const SYNC_BYTES: u64 = 512 << 10;
+
+/// This much is freed at a time.
 pub(crate) const STEP_BYTES: u64 = 1 << 20;
 
 /// The pause between two steps of freeing.
 pub(crate) const FREEING_PAUSE: Duration = Duration::from_millis(2);
 
 /// This much is copied to or from the page cache within one budget.
-pub(crate) const COPY_BYTES: usize = 256 << 10;
+pub(crate) const COPY_BYTES: usize = 128 << 10;
 
 /// Copies all that `from` has, and syncs each step.
 pub(crate) fn copy(mut from: impl Read, to: &mut File) -> io::Result<()> {
@@ -27,7 +30,7 @@ pub(crate) fn copy(mut from: impl Read, to: &mut File) -> io::Result<()> {
     while let bytes @ 1.. = io::copy(&mut from.by_ref().take(COPY_BYTES as u64), to)? {
         coop::spend_bytes(bytes as usize);
         copied_bytes += bytes;
-        if copied_bytes % STEP_BYTES == 0 {
+        if copied_bytes % SYNC_BYTES == 0 {
             to.sync_data()?;
         }
     }

@@ -39,7 +39,11 @@ pub(crate) fn admin(connection: &Connection, admin: &Admin, appended_bytes: u64,
         }
         Admin::Delete { tenant, name } => Ok(AdminOutcome::Deleted(delete(connection, *tenant, name)?)),
         Admin::Extend { tenant, lease, among, for_us } => extend(connection, *tenant, *lease, among, *for_us, now_us),
-        Admin::Retain(step) => retain::retain(connection, step, now_us),
+        Admin::Retain(step) => {
+            let mut starts = Vec::new();
+            let resume_after = retain::retain(connection, step, &mut starts, now_us)?;
+            Ok(AdminOutcome::Retained { starts, resume_after })
+        }
         Admin::Trim(step) => Ok(AdminOutcome::Trimmed(retain::trim(connection, step)?)),
         Admin::DeleteRecords(deletion) => {
             Ok(AdminOutcome::RecordsDeleted(deletion.queue.clone(), retain::advance(connection, &deletion.starts)?))

@@ -108,7 +108,7 @@ fn by_partition(connection: &Connection, list: &LetterList, after: (i64, [u8; 16
 }
 
 impl Run<SelectLetters> for FileReader<'_> {
-    async fn run(&self, &SelectLetters { ref selection, limit, max_bytes }: &SelectLetters) -> Result<LetterPage> {
+    async fn run(&self, &SelectLetters { ref selection, limit, max_bytes, .. }: &SelectLetters) -> Result<LetterPage> {
         let rows = find(self.connection, selection, limit.saturating_add(1))?;
         self.opened(page(self.connection, &rows, limit, max_bytes, self.now_us)?)
     }

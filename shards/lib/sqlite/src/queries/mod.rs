@@ -27,7 +27,7 @@ mod meters;
 mod queue_mode;
 mod read;
 pub(crate) mod reclaim;
-mod retain;
+pub(crate) mod retain;
 pub(crate) mod segments;
 mod staged_offsets;
 mod stored;

@@ -6,7 +6,6 @@ use queen_model::{
     id::{PartitionId, QueueId},
     kafka::transactions::Visibility,
     retention::{Retain, StartChange, Trim, Trimmed},
-    store::AdminOutcome,
 };
 use queen_storage::{
     facade::{positions, positions::Hold},
@@ -68,7 +67,13 @@ struct Run {
     segments: u32,
 }
 
-pub(crate) fn retain(connection: &Connection, step: &Retain, now_us: i64) -> Result<AdminOutcome> {
+/// Adds the starts that it moves to `starts`. Returns the number of the partition after which the next step goes on.
+pub(crate) fn retain(
+    connection: &Connection,
+    step: &Retain,
+    starts: &mut Vec<StartChange>,
+    now_us: i64,
+) -> Result<Option<u64>> {
     let sql = format!(
         "SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.queue_id = ?1 AND p.number > ?2 ORDER BY p.number LIMIT ?3"
     );
@@ -78,7 +83,7 @@ pub(crate) fn retain(connection: &Connection, step: &Retain, now_us: i64) -> Res
     };
     let mut holds = at_once(positions::holds(&File { connection, now_us }, step))?;
     // All writes wait for the step, so its partitions share the limit.
-    let (mut starts, mut segments_left) = (Vec::new(), step.limit);
+    let mut segments_left = step.limit;
     for partition in &page {
         let hold = holds.remove(&partition.id).unwrap_or_default();
         let consumed =
@@ -92,10 +97,10 @@ pub(crate) fn retain(connection: &Connection, step: &Retain, now_us: i64) -> Res
         }
         segments_left -= expired.segments;
         if segments_left == 0 {
-            return Ok(AdminOutcome::Retained { starts, resume_after: Some(partition.number - 1) });
+            return Ok(Some(partition.number - 1));
         }
     }
-    Ok(AdminOutcome::Retained { starts, resume_after: page.get(step.limit as usize - 1).map(|last| last.number) })
+    Ok(page.get(step.limit as usize - 1).map(|last| last.number))
 }
 
 pub(crate) fn trim(connection: &Connection, step: &Trim) -> Result<Option<Trimmed>> {

@@ -31,9 +31,8 @@ enum Class {
 
 fn class_of(write: &Write) -> Class {
     match &write.job {
-        Job::Log(Work::Admin(Admin::Retain(_) | Admin::Trim(_) | Admin::Reclaim { .. } | Admin::Prune { .. })) => {
-            Class::Bulk
-        }
+        _ if write.is_maintenance() => Class::Bulk,
+        Job::Log(Work::Admin(Admin::DeleteRecords(_))) => Class::Bulk,
         Job::Log(work @ (Work::Commit(_) | Work::Bundles(_) | Work::Create(_))) => {
             // The rows of bodies in a file keep their place among the tasks that seal files.
             let is_bound = !write.places.is_empty() || matches!(work, Work::Commit(Batch { behind: Some(_), .. }));

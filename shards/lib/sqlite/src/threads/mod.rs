@@ -14,6 +14,7 @@ pub(crate) mod checkpoint;
 pub(crate) mod maintainer;
 pub(crate) mod readers;
 mod spin;
+pub(crate) mod steps;
 pub(crate) mod worker;
 pub(crate) mod write;
 pub(crate) mod writer;
@@ -115,7 +116,9 @@ impl Threads {
     }
 
     fn write(&self, number: u64, job: Job) {
-        if let Some(small) = self.appender.offer(Write::new(number, job)) {
+        let mut write = Write::new(number, job);
+        write.urgency = (!write.is_maintenance()).then(|| self.appender.status().steps.urgency());
+        if let Some(small) = self.appender.offer(write) {
             self.writer.send(Order::Write(small));
         }
     }

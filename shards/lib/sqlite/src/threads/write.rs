@@ -3,15 +3,16 @@
 use queen_contracts::queries::Output;
 use queen_model::{
     encryption::KeyRing,
-    store::{Append, Done, Work},
+    store::{Admin, AdminOutcome, Append, Done, Work},
     stored::{Packer, StoredBody},
 };
 use queen_storage::{encryption::payloads::Writes, job::Job};
 use rusqlite::{Result, Transaction};
 
+use super::steps::{Steps, Urgency};
 use crate::{
     bodies::file::Place,
-    queries::{File, admin, at_once, bundles, commit, create},
+    queries::{File, admin, at_once, bundles, commit, create, reclaim},
 };
 
 /// A job that writes.
@@ -23,11 +24,20 @@ pub(crate) struct Write {
     pub(crate) places: Vec<Option<Place>>,
     /// Whether the bodies that go into rows are compressed already, as far as that pays.
     is_compressed: bool,
+    pub(crate) urgency: Option<Urgency>,
 }
 
 impl Write {
     pub(crate) fn new(number: u64, job: Job) -> Self {
-        Self { number, job, places: Vec::new(), is_compressed: false }
+        Self { number, job, places: Vec::new(), is_compressed: false, urgency: None }
+    }
+
+    /// Whether no client waits for it.
+    pub(crate) fn is_maintenance(&self) -> bool {
+        matches!(
+            self.job,
+            Job::Log(Work::Admin(Admin::Retain(_) | Admin::Trim(_) | Admin::Reclaim { .. } | Admin::Prune { .. }))
+        )
     }
 
     /// The segments that it appends, in the order in which they are written.
@@ -83,7 +93,13 @@ impl Write {
     }
 
     /// Runs the job, in a transaction that appends this many bytes in all.
-    pub(crate) fn run(&self, transaction: &mut Transaction<'_>, appended_bytes: u64, now_us: i64) -> Result<Output> {
+    pub(crate) fn run(
+        &self,
+        transaction: &mut Transaction<'_>,
+        steps: &Steps,
+        appended_bytes: u64,
+        now_us: i64,
+    ) -> Result<Output> {
         let places = &self.places[..];
         Ok(Output::of::<Work>(match &self.job {
             Job::Log(Work::Commit(batch)) => Done::Committed(commit::commit(transaction, batch, places, now_us)?),
@@ -91,6 +107,11 @@ impl Write {
             Job::Log(Work::Create(creates)) => {
                 let created = creates.iter().map(|create| create::create(transaction, create, now_us));
                 Done::Created(created.collect::<Result<_>>()?)
+            }
+            Job::Log(Work::Admin(Admin::Retain(first))) => Done::Admin(steps.retain(transaction, first, now_us)?),
+            Job::Log(Work::Admin(Admin::Reclaim { limit })) => {
+                let more = steps.take(*limit, |rows| reclaim::reclaim(transaction, rows, appended_bytes))?;
+                Done::Admin(AdminOutcome::Reclaimed { more })
             }
             Job::Log(Work::Admin(job)) => Done::Admin(admin::admin(transaction, job, appended_bytes, now_us)?),
             Job::Write(write) => return at_once(write.run(&File { connection: transaction, now_us })),

@@ -351,7 +351,7 @@ impl Writer {
                     done.push((*number, Err(failure.clone())));
                     continue;
                 }
-                match write.run(&mut transaction, appended_bytes, self.clock.now_us()) {
+                match write.run(&mut transaction, &self.files.steps, appended_bytes, self.clock.now_us()) {
                     Ok(output) => done.push((write.number, Ok(output))),
                     Err(error) if is_unavailable(&error) => return Err(error),
                     Err(error) => {

@@ -1,0 +1,49 @@
+//! Charges SQLite's reads and writes to the [budget](queen_coop). A checkpoint or a commit moves thousands of pages without
+//! a callback of its own, and its thread would keep a shared core for all of them.
+
+use std::{
+    ffi::{c_int, c_void},
+    mem, ptr,
+    sync::Once,
+};
+
+const PAGE_UNITS: usize = 4;
+
+type Transfer = unsafe extern "C" fn(c_int, *mut c_void, usize, i64) -> isize;
+
+/// Call it before the process opens its first database. Only [helpers](crate::become_helper) notice.
+pub fn spend_on_sqlite_io() {
+    static DONE: Once = Once::new();
+    DONE.call_once(|| {
+        for (name, call) in [(c"pread64", read as Transfer), (c"pwrite64", write), (c"pread", read), (c"pwrite", write)]
+        {
+            // SAFETY: the default VFS lives for ever, and no connection uses its table of system calls yet. SQLite casts each
+            // entry back to the type of the call with that name. It is built with offsets of 64 bits.
+            unsafe {
+                let vfs = libsqlite3_sys::sqlite3_vfs_find(ptr::null());
+                if let Some(replace) = vfs.as_ref().and_then(|vfs| vfs.xSetSystemCall) {
+                    replace(vfs, name.as_ptr(), Some(mem::transmute::<Transfer, unsafe extern "C" fn()>(call)));
+                }
+            }
+        }
+    });
+}
+
+unsafe extern "C" fn read(fd: c_int, buffer: *mut c_void, bytes: usize, offset: i64) -> isize {
+    spend();
+    // SAFETY: the caller's promises are passed on.
+    unsafe { libc::pread64(fd, buffer, bytes, offset) }
+}
+
+unsafe extern "C" fn write(fd: c_int, buffer: *mut c_void, bytes: usize, offset: i64) -> isize {
+    spend();
+    // SAFETY: the caller's promises are passed on.
+    unsafe { libc::pwrite64(fd, buffer, bytes, offset) }
+}
+
+/// It comes before the call, whose `errno` has to stay.
+fn spend() {
+    if crate::helper::is_helper() {
+        queen_coop::spend(PAGE_UNITS);
+    }
+}
