@@ -141,6 +141,7 @@ pub struct Log<T> {
     mono_us: u64,
     clock: StoreClock,
     random: u64,
+    ids_made: u16,
 
     // What is known of the store's rows.
     cache: Cache,
@@ -249,6 +250,7 @@ impl<T: Copy> Log<T> {
             mono_us: 0,
             clock: StoreClock::default(),
             random: config.seed | 1,
+            ids_made: 0,
             cache: Cache::default(),
             groups: Table::default(),
             leases: Leases::default(),
@@ -615,8 +617,10 @@ impl<T: Copy> Log<T> {
         self.random.wrapping_mul(0x2545_f491_4f6c_dd1d)
     }
 
+    /// The ids of a millisecond rise, so that a step over some of their rows touches few pages of an index.
     fn new_id(&mut self) -> Uuid {
-        let bits = u128::from(self.draw()) << 64 | u128::from(self.draw());
+        self.ids_made = self.ids_made.wrapping_add(1);
+        let bits = u128::from(self.ids_made) << 62 | u128::from((self.draw() ^ self.draw()) >> 2);
         Uuid::v7(self.now_us().max(0) as u64 / 1000, bits)
     }
 

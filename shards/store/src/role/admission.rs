@@ -197,7 +197,13 @@ impl Role {
     }
 
     /// Starts a read once there is room for its answer.
-    pub(super) fn admit_read(&mut self, ticket: Ticket, read: Box<AnyRead>) {
+    pub(super) fn admit_read(&mut self, ticket: Ticket, mut read: Box<AnyRead>) {
+        if let AnyRead::SelectLetters(page) = &mut *read
+            && page.is_step
+        {
+            // A letter has many indexes.
+            page.limit = page.limit.min(self.log.step_rows() / 2);
+        }
         let need = match read.size() {
             Size::Small => Need::Nothing,
             Size::Page => Need::Bytes(MIB),

@@ -319,7 +319,7 @@ impl Settling {
 
     async fn next_letters(&self, limit: u32, max_bytes: Option<u32>) -> Result<(LetterPage, Reservation), ApiError> {
         let selection = self.selection.clone();
-        self.edge.read_letters(SelectLetters { selection, limit, max_bytes }).await
+        self.edge.read_letters(SelectLetters { selection, limit, max_bytes, is_step: true }).await
     }
 
     /// The next letters: about `limit`, but all those of a message together. Otherwise it would be pushed once more with
@@ -331,7 +331,7 @@ impl Settling {
             page.rows.truncate(1);
             // Most of these are dropped at once. A reservation for them might never fit beside the first.
             let (selection, limit) = (self.selection.clone(), PAGE_LETTERS_MAX);
-            let read = SelectLetters { selection, limit, max_bytes: None };
+            let read = SelectLetters { selection, limit, max_bytes: None, is_step: false };
             let all = self.edge.query(read).await?.rows.into_iter();
             let others =
                 all.filter(|row| is_same_message(row, &page.rows[0]) && row.letter.id != page.rows[0].letter.id);

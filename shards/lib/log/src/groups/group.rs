@@ -50,7 +50,8 @@ pub(crate) struct Group {
     pub(crate) changed_by: JobId,
     /// The time of that change, by which it is recognized when it is reported again.
     pub(crate) changed_us: i64,
-    pub(crate) cursors: HashMap<PartitionSlot, Cursor>,
+    /// Boxed, because the map moves all its entries when it grows.
+    pub(crate) cursors: HashMap<PartitionSlot, Box<Cursor>>,
     pub(crate) ready: VecDeque<PartitionSlot>,
     /// Removed partitions whose entries there wait for the [sweep](Self::sweep).
     dropped: Vec<usize>,

@@ -29,6 +29,9 @@ pub(crate) const PAGE_ROWS: u32 = 1000;
 /// The rows of a group's first page. Most queues have fewer partitions, and many small pages may be in flight.
 const FIRST_PAGE_ROWS: u32 = 64;
 
+/// This many rows are processed in the time that a store takes to write one.
+const ROWS_PER_STEP_ROW: u32 = 6;
+
 /// A pop that has candidates waits for more this many times.
 const ROUNDS_MAX: u32 = 8;
 
@@ -122,6 +125,9 @@ impl<T: Copy> Log<T> {
             // Its look-ups miss the processor's cache.
             queen_coop::spend(1);
         }
+        // A sweep that finds nothing may go on for long, and other requests wait while a page is processed.
+        let is_fruitless = self.groups[slot].ready.len() == ready_before;
+        let rows_max = if is_fruitless { PAGE_ROWS.min(ROWS_PER_STEP_ROW * self.step_rows()) } else { PAGE_ROWS };
         let group = &mut self.groups[slot];
         let scan = group.scan.as_mut().expect("it has a page");
         let is_whole = used == rows.len() && used < scan.page_rows as usize;
@@ -131,7 +137,7 @@ impl<T: Copy> Log<T> {
         scan.has_served = false;
         scan.skipped += if is_first_sweep { skipped } else { 0 };
         if !is_whole {
-            scan.page_rows = if room == 0 { used as u32 } else { PAGE_ROWS.min(2 * scan.page_rows) };
+            scan.page_rows = if room == 0 { used as u32 } else { rows_max.min(2 * scan.page_rows) };
         }
         // They have waited longer than those that were served since the sweep began, whose turn comes at its end.
         let added = group.ready.len().saturating_sub(ready_before);

@@ -43,7 +43,8 @@ slots! {
 /// Values of type `V`, each in a slot of type `S`.
 #[derive(Debug)]
 pub(crate) struct Table<S, V> {
-    values: Slab<V>,
+    /// Boxed, because the slab moves all its entries when it grows.
+    values: Slab<Box<V>>,
     slots: PhantomData<S>,
 }
 
@@ -56,14 +57,14 @@ impl<S, V> Default for Table<S, V> {
 impl<S: From<usize> + Into<usize>, V> Table<S, V> {
     pub(crate) fn insert(&mut self, value: V) -> S {
         coop::spend(1);
-        self.values.insert(value).into()
+        self.values.insert(Box::new(value)).into()
     }
 
     /// Removes a value, which has to be there.
     #[track_caller]
     pub(crate) fn remove(&mut self, slot: S) -> V {
         coop::spend(1);
-        self.values.remove(slot.into())
+        *self.values.remove(slot.into())
     }
 
     pub(crate) fn contains(&self, slot: S) -> bool {
@@ -72,12 +73,12 @@ impl<S: From<usize> + Into<usize>, V> Table<S, V> {
 
     pub(crate) fn get(&self, slot: S) -> Option<&V> {
         tick();
-        self.values.get(slot.into())
+        self.values.get(slot.into()).map(|value| &**value)
     }
 
     pub(crate) fn get_mut(&mut self, slot: S) -> Option<&mut V> {
         tick();
-        self.values.get_mut(slot.into())
+        self.values.get_mut(slot.into()).map(|value| &mut **value)
     }
 
     /// No slot has this number or a higher one.
@@ -90,11 +91,11 @@ impl<S: From<usize> + Into<usize>, V> Table<S, V> {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (S, &V)> {
-        self.values.iter().inspect(|_| tick()).map(|(key, value)| (key.into(), value))
+        self.values.iter().inspect(|_| tick()).map(|(key, value)| (key.into(), &**value))
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (S, &mut V)> {
-        self.values.iter_mut().inspect(|_| tick()).map(|(key, value)| (key.into(), value))
+        self.values.iter_mut().inspect(|_| tick()).map(|(key, value)| (key.into(), &mut **value))
     }
 }
 

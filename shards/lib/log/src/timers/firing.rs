@@ -107,13 +107,16 @@ impl Firing {
     }
 }
 
-/// The [weight](Work::weight_rows) of some work without the timers that it fires. Otherwise each round would pass for
-/// clients' writes that the next has to keep up with. Beside firings, a bundle counts by its timers, or as one row.
+/// The [weight](Work::weight_rows) of some work without the timers that it fires and the dead letters that it removes.
+/// Otherwise each step would pass for clients' writes that the next has to keep up with. Beside those, a bundle counts by its
+/// timers, or as one row.
 pub(crate) fn clients_rows(work: &Work) -> usize {
-    let fires = |bundle: &Bundle| bundle.timers.iter().any(|write| write.change == TimerChange::RemoveInOrder);
+    let is_step = |bundle: &Bundle| {
+        !bundle.letters.is_empty() || bundle.timers.iter().any(|write| write.change == TimerChange::RemoveInOrder)
+    };
     match work {
-        Work::Bundles(bundles) if bundles.iter().any(fires) => {
-            bundles.iter().filter(|bundle| !fires(bundle)).map(|bundle| bundle.timers.len().max(1)).sum()
+        Work::Bundles(bundles) if bundles.iter().any(is_step) => {
+            bundles.iter().filter(|bundle| !is_step(bundle)).map(|bundle| bundle.timers.len().max(1)).sum()
         }
         _ => work.weight_rows(),
     }

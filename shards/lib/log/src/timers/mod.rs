@@ -12,7 +12,7 @@ mod keyless;
 mod ops;
 mod turns;
 
-use std::mem;
+use std::{collections::VecDeque, mem};
 
 use queen_model::{
     store::{Load, Work},
@@ -29,6 +29,9 @@ use crate::{Log, ops::jobs::Job};
 /// The most timers in a round. After rounds that were lost, as few as a sixteenth: a small one is lost less often.
 const ROUND_TIMERS: u32 = 256;
 const HALVINGS_MAX: u32 = 4;
+
+/// What the segment of a firing counts as in a step.
+const SEGMENT_ROWS: usize = 2;
 
 /// For how long a timer is left to the broker that has scheduled it, and by how much more the others differ.
 const GRACE_US: i64 = 250_000;
@@ -91,6 +94,9 @@ enum Round {
 #[derive(Debug, Default)]
 struct Tally {
     running: usize,
+    /// The firings of its later steps, and the rows of a step.
+    waiting: VecDeque<Vec<TimerRow>>,
+    step_rows: usize,
     /// Whether more timers were due than the round has.
     more: bool,
     any_done: bool,
@@ -137,8 +143,8 @@ impl Timers {
         if is_own { due.at_us } else { due.at_us + GRACE_US }
     }
 
-    /// Begins a round of at most `step_rows` timers, and returns what it reads.
-    fn begin(&mut self, is_shared: bool, step_rows: u32, mono_us: u64) -> TimerLoad {
+    /// Begins a round and returns what it reads.
+    fn begin(&mut self, is_shared: bool, mono_us: u64) -> TimerLoad {
         (self.round, self.look_us) = (Round::Looking, None);
         let count_us = self.counted_us.map_or(0, |counted_us| counted_us + COUNT_INTERVAL_US);
         let counts = (is_shared || self.is_count_stale) && count_us <= mono_us;
@@ -147,11 +153,7 @@ impl Timers {
         } else if self.is_count_stale {
             self.look_by(count_us);
         }
-        let limit = if self.mode == TimerMode::Firing {
-            step_rows.min(ROUND_TIMERS >> self.losses.saturating_sub(1))
-        } else {
-            1
-        };
+        let limit = if self.mode == TimerMode::Firing { ROUND_TIMERS >> self.losses.saturating_sub(1) } else { 1 };
         let except = self.keyless.left_out(mono_us);
         if let Some(retry_us) = self.keyless.retry_us() {
             self.look_by(retry_us);
@@ -179,7 +181,7 @@ impl<T: Copy> Log<T> {
     /// Begins a round if one is due.
     pub(crate) fn look_for_timers(&mut self) {
         if self.timers.due_us().is_some_and(|due_us| due_us <= self.mono_us) {
-            let load = self.timers.begin(self.is_store_shared(), self.step_rows(), self.mono_us);
+            let load = self.timers.begin(self.is_store_shared(), self.mono_us);
             self.start(Job::Timers, Work::Load(Load::Timers(load)));
         }
     }
@@ -225,13 +227,12 @@ impl<T: Copy> Log<T> {
         let mut wait_for = |due: Due, turn_us: i64| {
             next_us.push(if turn_us > due.at_us { turn_us + jitter_us } else { turn_us });
         };
-        let mut tally = Tally { more, ..Tally::default() };
+        let mut tally = Tally { more, step_rows: self.step_rows() as usize, ..Tally::default() };
         for rows in firing::by_partition(rows) {
             let turns = rows.iter().map(|row| (row.due, self.timers.turn_us(row.due, is_shared)));
             let (due, turn_us) = turns.min_by_key(|(_, turn_us)| *turn_us).expect("no group is empty");
             if turn_us <= now_us {
-                self.fire(rows);
-                tally.running += 1;
+                tally.waiting.push_back(rows);
             } else {
                 wait_for(due, turn_us);
             }
@@ -242,18 +243,38 @@ impl<T: Copy> Log<T> {
         if let Some(at_us) = next_us.into_iter().min() {
             self.timers.look_by(self.clock.mono_of(at_us, mono_us));
         }
-        if tally.running > 0 {
-            self.timers.round = Round::Firing(tally);
+        if !tally.waiting.is_empty() {
+            self.fire_step(tally);
         } else if more {
             self.timers.look_by(mono_us + BEHIND_OTHERS_US);
         }
     }
 
-    /// Ends the round if its last firing has ended.
+    /// Starts the next firings of a round. No two are of the same partition, unless one has failed before.
+    fn fire_step(&mut self, mut tally: Tally) {
+        let mut rows_left = tally.step_rows;
+        while rows_left > 0
+            && let Some(mut rows) = tally.waiting.pop_front()
+        {
+            if rows.len() > tally.step_rows {
+                tally.waiting.push_front(rows.split_off(tally.step_rows));
+            }
+            rows_left = rows_left.saturating_sub(rows.len() + SEGMENT_ROWS);
+            tally.running += 1;
+            self.fire(rows);
+        }
+        self.timers.round = Round::Firing(tally);
+    }
+
+    /// Takes the next step or ends the round, if no firing is running. After a mishap the rest is read again.
     fn end_round(&mut self) {
-        let Round::Firing(Tally { running: 0, more, any_done, any_lost, any_failed }) = self.timers.round else {
-            return;
-        };
+        let Round::Firing(tally @ Tally { running: 0, .. }) = &mut self.timers.round else { return };
+        let tally = mem::take(tally);
+        let Tally { any_done, any_lost, any_failed, .. } = tally;
+        if !(tally.waiting.is_empty() || any_lost || any_failed) && self.timers.mode == TimerMode::Firing {
+            return self.fire_step(tally);
+        }
+        let more = tally.more || !tally.waiting.is_empty();
         let (random, is_shared, mono_us) = (self.draw(), self.is_store_shared(), self.mono_us);
         let timers = &mut self.timers;
         timers.round = Round::Idle;

@@ -54,8 +54,11 @@ pub(crate) fn names_to_read(ops: &[KeyOp], all: bool) -> Vec<KeyName> {
 }
 
 fn sorted(names: impl Iterator<Item = KeyName>) -> Vec<KeyName> {
-    let mut names: Vec<_> = names.collect();
-    names.sort_unstable();
+    let mut names: Vec<_> = names.inspect(|_| queen_coop::spend(1)).collect();
+    names.sort_unstable_by(|one, other| {
+        crate::meter::tick();
+        one.cmp(other)
+    });
     names.dedup();
     names
 }

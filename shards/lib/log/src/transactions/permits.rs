@@ -71,6 +71,7 @@ impl<'a> PermitPlanner<'a> {
     fn acquire(&mut self, turn: &KeyName, lock: &str, limit: u32, owner: Option<&str>, ttl_us: i64) -> PermitResult {
         let (mut holders, mut free) = (Vec::new(), None);
         for slot in 0..limit {
+            queen_coop::spend(1);
             let name = permit::slot_key(lock, slot);
             let Some((row, held)) = self.row(&name).and_then(|row| Some((row, Holder::of(row)?))) else {
                 free = free.or(Some((slot, name)));

@@ -355,7 +355,8 @@ fn timers_fire_in_small_steps_while_clients_write_and_in_large_ones_otherwise() 
     node.brokers[1].set_timer_mode(TimerMode::Off, node.now_us);
     node.brokers[0].set_small_step_rows(10);
     schedule_many(&mut node, directed::TENANT, 1000, 1000);
-    let largest_round = |node: &mut Node| {
+    let largest_step = |node: &mut Node| {
+        node.holds = Some((0, |work| matches!(work, Work::Bundles(_))));
         let round = |_| {
             let before = fired(node)[0];
             fire_round(node);
@@ -365,9 +366,9 @@ fn timers_fire_in_small_steps_while_clients_write_and_in_large_ones_otherwise() 
     };
     pass_without_firing(&mut node, SECOND_US);
     node.push(0, &["a small push"]);
-    assert_eq!(largest_round(&mut node), Some(10));
+    assert_eq!(largest_step(&mut node), Some(10));
     pass_without_firing(&mut node, 3 * SECOND_US);
-    assert_eq!(largest_round(&mut node), Some(256));
+    assert_eq!(largest_step(&mut node), Some(256));
 }
 
 #[test]

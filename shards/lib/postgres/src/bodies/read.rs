@@ -6,12 +6,14 @@
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
+use queen_coop as coop;
 use queen_model::{
     encryption::KeyRing,
     id::PartitionId,
     row::SegmentRow,
     stored::{decompressed_bytes, is_encrypted},
 };
+use queen_runtime as rt;
 use queen_storage::{
     bodies::Reference,
     encryption::payloads::open_rows,
@@ -131,8 +133,10 @@ async fn resolve(session: &Session, segments: &mut [SegmentRow], rows: &[Row]) -
         let keys: Vec<_> = wanted.iter().map(|(segment, _)| (segment.partition, segment.base)).collect();
         let bodies = Bodies::read(session, holder, &keys).await?;
         for ((segment, reference), body) in wanted.into_iter().zip(bodies.in_order()?) {
-            if reference.matches(body) {
-                segment.data = body.to_vec();
+            let checked = || reference.matches(body).then(|| coop::copy(body));
+            rt::yield_if_spent().await;
+            if let Some(body) = rt::sliced(body.len() / coop::UNIT_BYTES, checked).await {
+                segment.data = body;
             } else {
                 failed.push((holder, segment.partition, segment.base, reference.sum));
             }

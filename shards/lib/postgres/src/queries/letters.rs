@@ -284,7 +284,7 @@ const LAST: queen_model::id::Uuid = queen_model::id::Uuid([0xff; 16]);
 impl Run<SelectLetters> for Db<'_> {
     async fn run(
         &self,
-        &SelectLetters { ref selection, limit, max_bytes }: &SelectLetters,
+        &SelectLetters { ref selection, limit, max_bytes, .. }: &SelectLetters,
     ) -> Result<LetterPage, QueryError> {
         let (limit, max_bytes) = (i64::from(limit), max_bytes.map(i64::from));
         let rows =

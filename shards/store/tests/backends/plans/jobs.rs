@@ -188,7 +188,7 @@ impl Subject<'_> {
     async fn letters(&self, letters: &[Uuid]) {
         for ids in [None, Some(letters.to_vec())] {
             let selection = selection(&self.name, None, ids);
-            let page = SelectLetters { selection: selection.clone(), limit: 1000, max_bytes: None };
+            let page = SelectLetters { selection: selection.clone(), limit: 1000, max_bytes: None, is_step: false };
             self.meter.query(self.width, page).await;
             self.meter.query(self.width, CountLetters { selection, limit: 1000 }).await;
         }

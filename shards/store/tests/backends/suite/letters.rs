@@ -115,7 +115,7 @@ pub async fn selected_letters_come_in_the_order_of_their_messages(rig: &Rig) {
         until_us: None,
     };
     let select = async |selection: LetterSelection, limit, max_bytes| {
-        rig.query(SelectLetters { selection, limit, max_bytes }).await
+        rig.query(SelectLetters { selection, limit, max_bytes, is_step: false }).await
     };
     let page = select(all.clone(), 10, Some(1000)).await;
     assert_eq!(places(&page), [("a", 2), ("a", 2), ("a", 5), ("a", 7), ("b", 1)]);

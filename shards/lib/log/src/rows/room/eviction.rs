@@ -17,7 +17,6 @@ use queen_model::{id::PartitionId, store::JobId};
 use super::{CURSOR_BYTES, EvictionState, PARTITION_BYTES, Total};
 use crate::{
     Log,
-    groups::group::Cursor,
     meter::HashSet,
     ops::{operations::OpKey, waitlists::Awaited},
     rows::table::{GroupSlot, PartitionSlot, QueueSlot},
@@ -134,7 +133,9 @@ impl<T: Copy> Log<T> {
         let (mut bytes, mut is_leased) = (row.eviction_state.bytes, false);
         for group in self.cache[row.queue].groups.values().map(|&group| &self.groups[group]) {
             let cursor = group.cursors.get(&slot);
-            if cursor.is_some_and(Cursor::must_stay) || group.pinned.get(&slot).is_some_and(|it| self.any_runs(it)) {
+            if cursor.is_some_and(|cursor| cursor.must_stay())
+                || group.pinned.get(&slot).is_some_and(|it| self.any_runs(it))
+            {
                 return Visit::InUse;
             }
             bytes += cursor.map_or(0, |_| CURSOR_BYTES);
@@ -168,7 +169,7 @@ impl<T: Copy> Log<T> {
             || group.scan.as_ref().is_some_and(|scan| scan.unread.job().is_some())
             || self.any_runs(&group.parked)
             || group.pinned.values().any(|waiting| self.any_runs(waiting))
-            || group.cursors.values().any(Cursor::must_stay);
+            || group.cursors.values().any(|cursor| cursor.must_stay());
         if is_in_use { Visit::InUse } else { Visit::Evict(group.eviction_state.bytes) }
     }
 

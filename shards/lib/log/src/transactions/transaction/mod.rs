@@ -239,7 +239,7 @@ impl TransactionOp {
                 self.partial.found.insert(name.key, row);
             }
         } else {
-            self.rows = Some(names.into_iter().zip(rows).collect());
+            self.rows = Some(names.into_iter().zip(rows).inspect(|_| queen_coop::spend(1)).collect());
         }
     }
 }
