@@ -66,6 +66,22 @@ fn many_acks_are_applied_in_slices() {
 }
 
 #[test]
+fn a_large_request_and_its_reply_are_copied_in_slices_on_any_shard() {
+    let (broker, mut client) = start(2);
+    let (mut requester, payloads) = (broker.connect(), texts(2, 1 << 20));
+    for queue in ["a", "b", "c", "d"] {
+        let body = json!({"queue": queue, "payload": payloads[0]}).to_string();
+        requester.send(request("POST", "/api/v1/ephemeral/request", &[], body.as_bytes()));
+        let popped = client.get(&format!("/api/v1/ephemeral/pop?queue={queue}&wait=true&autoAck=true")).json();
+        assert!(popped["messages"][0]["payload"] == payloads[0]);
+        let reply = json!({"queue": popped["messages"][0]["replyTo"], "messages": [{"payload": payloads[1]}]});
+        assert_eq!(client.post(PUSH, reply.to_string()).status, 201);
+        assert!(requester.response().json()["reply"] == payloads[1]);
+    }
+    assert_polls_were_short(&mut client);
+}
+
+#[test]
 fn pipelined_requests_and_the_list_of_their_queues_take_turns() {
     let (_broker, mut client) = start(1);
     for thousand in 0..3 {

@@ -72,6 +72,9 @@ impl Edge {
             }
             Ask::PushShared(push) => self.push_shared_here(&push).map_or_else(refused, Answer::Pushed),
             Ask::Pop(pop) if self.pop_has_moved(&pop) => refused(ApiError::owner_moved()),
+            Ask::Push(push) if push.ends.len() == 1 && push.bytes.len() > coop::STEP_BYTES => {
+                self.push_large_here(*push).map_or_else(refused, Answer::Pushed)
+            }
             Ask::Push(push) => self.serve_push(&push),
             Ask::Pop(pop) => match self.serve_pop(ticket, &pop) {
                 Some(answer) => answer,
@@ -90,8 +93,14 @@ impl Edge {
             },
             Ask::Inquire(key) => self.inquire_here(&key),
             Ask::Reset(key) => self.reset_here(&key),
-            Ask::Depth(ask) => Answer::Depth(Box::new(self.depth_here(&ask))),
-            Ask::DropGroup(key) => self.drop_group_here(&key),
+            Ask::Depth(ask) => {
+                return self.answer_later(ticket, "depth", async move |edge| {
+                    Answer::Depth(Box::new(edge.depth_here(&ask).await))
+                });
+            }
+            Ask::DropGroup(key) => {
+                return self.answer_later(ticket, "delete_group", async move |edge| edge.drop_group_here(&key).await);
+            }
             Ask::Replicate(declaration) => return self.replicate_declaration(declaration, ticket),
             Ask::Scan(ask) => Answer::Piece(Box::new(self.scan_here(&ask))),
             Ask::Rembus(batch) => return self.rembus.take(*batch, ticket),
@@ -104,6 +113,21 @@ impl Edge {
             Ask::Observe => Answer::Observed(Box::new(self.observe_here())),
         };
         self.lanes.answer(ticket, answer);
+    }
+
+    /// Answers in a task of its own, which may yield while other requests are served.
+    fn answer_later(
+        self: &Rc<Self>,
+        ticket: Ticket,
+        name: &'static str,
+        answer: impl AsyncFnOnce(&Self) -> Answer + 'static,
+    ) {
+        let edge = Rc::clone(self);
+        rt::spawn_local(async move {
+            rt::name_task(name);
+            edge.lanes.answer(ticket, answer(&edge).await);
+        })
+        .detach();
     }
 
     /// Whether a partition belongs to another node by now. The shard that asks may not know that yet.

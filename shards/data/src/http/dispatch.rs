@@ -342,8 +342,7 @@ impl Edge {
             Route::Page => Ok(self.page(call, out)),
             Route::PageFile => Ok(self.page_file(call, out)),
             Route::OpenApi => {
-                out.with_body(&call.frame, 200, |body| body.extend_from_slice(&OPENAPI));
-                Ok(HandlerOutcome::Done)
+                Ok(call.respond_with(async { Ok(Reply::json(200, queen_runtime::offload(|| OPENAPI.clone()).await)) }))
             }
             Route::Live => self.live(call),
             Route::Slow => Ok(self.slow_requests(call)),

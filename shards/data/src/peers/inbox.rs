@@ -3,6 +3,7 @@
 
 use std::{future::poll_fn, rc::Rc};
 
+use queen_coop as coop;
 use queen_ephemeral::{Millis, WaiterId, inbox::GeneratedName};
 use queen_ids::{QueueKey, TenantId};
 use queen_runtime as rt;
@@ -58,11 +59,14 @@ impl Peers {
         };
         let owner = self.owner_of(tenant, queue, partition);
         let push = || {
-            if owner == Owner::Local && self.owner(tenant, queue) == self.id() {
+            if payload.len() <= coop::STEP_BYTES && owner == Owner::Local && self.owner(tenant, queue) == self.id() {
                 return self.push_request_here(now_ms, tenant, queue, partition, payload, reply_to);
             }
             let key = QueueKey { tenant, queue: queue.to_owned() };
-            let (bytes, ends) = (payload.to_owned(), vec![payload.len()]);
+            // The queue keeps a large buffer as it is, with the inbox's name at its end.
+            let (mut bytes, ends) =
+                (Vec::with_capacity(payload.len() + size_of::<u16>() + reply_to.len()), vec![payload.len()]);
+            coop::pausable(|| coop::append(&mut bytes, payload));
             let ask =
                 PushAsk { key, partition: partition.to_owned(), bytes, ends, reply_to: Some(reply_to.to_owned()) };
             let mut push = self.route_push(owner, Box::new(ask))?;

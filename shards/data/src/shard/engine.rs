@@ -7,17 +7,20 @@ use std::{cell::RefMut, time::Instant};
 
 use queen_coop as coop;
 use queen_ephemeral::{
-    Claim, Engine, InboxAddress, Millis, Policy, Pop, Popped as Outcome, PushError, QueueRow, WaiterId,
+    Claim, DepthScan, Engine, GroupDrain, InboxAddress, Millis, Policy, Pop, Popped as Outcome, PushError, QueueRow,
+    SharedPayloads, Sink, WaiterId,
     inbox::{self, GeneratedName},
 };
 use queen_fabric::{ShardId, port::Asked, slice};
 use queen_ids::{GroupKey, QueueKey, TenantId};
+use queen_runtime as rt;
 use queen_wire::peer::{DepthShare, QueueLimits, QueueShare};
 
 use crate::shard::{
     Shard,
     error::ApiError,
-    protocol::{AckAsk, AckResults, Answer, Ask, DataProtocol, DepthAsk, Piece, ScanAsk, SharedPush},
+    outlet::OwnedReply,
+    protocol::{AckAsk, AckResults, Answer, Ask, DataProtocol, DepthAsk, Piece, PushAsk, ScanAsk, SharedPush},
     waiters::WaiterPosition,
 };
 
@@ -56,7 +59,7 @@ impl Shard {
         payloads: impl ExactSizeIterator<Item = &'p [u8]> + Clone,
     ) -> Result<(), ApiError> {
         if inbox::is_inbox(queue) {
-            self.push_reply_here(now_ms, tenant, queue, payloads);
+            self.push_reply_here(now_ms, tenant, queue, payloads, &mut &self.outlet);
             return Ok(());
         }
         self.make_room_for(tenant, payloads.clone());
@@ -71,6 +74,21 @@ impl Shard {
         let pushed =
             self.engine_now().push_shared(now_ms, key.tenant, &key.queue, partition, payloads, &mut &self.outlet);
         self.pushed(pushed, key.tenant, &key.queue).map(|()| payloads.payloads().len() as u32)
+    }
+
+    /// The same for one large message, request or reply, which keeps its buffer.
+    pub(crate) fn push_large_here(
+        &self,
+        PushAsk { key, partition, bytes, reply_to, .. }: PushAsk,
+    ) -> Result<u32, ApiError> {
+        if inbox::is_inbox(&key.queue) {
+            let sink = &mut OwnedReply(&self.outlet, bytes);
+            self.push_reply_here(self.engine_now_ms(), key.tenant, &key.queue, std::iter::once(&[][..]), sink);
+            return Ok(1);
+        }
+        let payloads = SharedPayloads::of_one(bytes, reply_to.as_deref());
+        let payloads = payloads.ok_or_else(|| ApiError::push(PushError::MessageTooLarge, &key.queue))?;
+        self.push_shared_here(&SharedPush { key, partition, payloads })
     }
 
     fn make_room_for<'p>(&self, tenant: TenantId, payloads: impl ExactSizeIterator<Item = &'p [u8]>) {
@@ -119,6 +137,7 @@ impl Shard {
         tenant: TenantId,
         name: &str,
         payloads: impl ExactSizeIterator<Item = &'p [u8]>,
+        sink: &mut impl Sink,
     ) {
         let to = match GeneratedName::parse(name) {
             Some(generated) if generated.epoch == self.node.boot_epoch && generated.shard == self.id() => {
@@ -127,7 +146,7 @@ impl Shard {
             // This includes generated names of an earlier boot. No inbox has such a name, so the reply is late.
             _ => InboxAddress::Chosen(name),
         };
-        self.engine.borrow_mut().push_reply(now_ms, tenant, to, payloads, &mut &self.outlet);
+        self.engine.borrow_mut().push_reply(now_ms, tenant, to, payloads, sink);
     }
 
     /// Pops for `waiter`. While the node stops, no pop is parked.
@@ -178,7 +197,7 @@ impl Shard {
     pub(crate) fn ack_here(&self, now_ms: Millis, ask: AckAsk) -> AckResults {
         let AckAsk { key, group, acks } = ask;
         let ack = |id: &str, status| {
-            coop::pausable(|| coop::spend_bytes(coop::UNIT_BYTES / 4));
+            coop::pausable(|| coop::spend_bytes(coop::UNIT_BYTES / 2));
             self.engine.borrow_mut().ack(
                 now_ms,
                 key.tenant,
@@ -254,21 +273,28 @@ impl Shard {
 
 impl Shard {
     /// Drops a consumer group of a queue.
-    pub(crate) fn drop_group_here(&self, key: &GroupKey) -> Answer {
+    pub(crate) async fn drop_group_here(&self, key: &GroupKey) -> Answer {
+        let mut drain = GroupDrain::default();
+        while !self.engine.borrow_mut().drain_group(key.tenant, &key.queue, &key.group, &mut drain, &mut &self.outlet) {
+            rt::yield_if_spent().await;
+        }
         let now_ms = self.engine_now_ms();
         let mut engine = self.engine.borrow_mut();
         let before = engine.stats().messages;
         let existed = engine.drop_group(now_ms, key.tenant, &key.queue, &key.group, &mut &self.outlet);
-        let messages = before - engine.stats().messages;
+        let messages = drain.freed() + before - engine.stats().messages;
         drop(engine);
         self.timers.rearm(self);
         Answer::Dropped { existed, messages }
     }
 
     /// What this shard holds of a queue.
-    pub(crate) fn depth_here(&self, ask: &DepthAsk) -> Option<DepthShare> {
-        let key = &ask.key;
-        let depth = self.engine.borrow().depth(key.tenant, &key.queue, ask.group.as_deref())?;
+    pub(crate) async fn depth_here(&self, ask: &DepthAsk) -> Option<DepthShare> {
+        let (key, mut scan) = (&ask.key, DepthScan::default());
+        while !self.engine.borrow().scan_depth(key.tenant, &key.queue, ask.group.as_deref(), &mut scan)? {
+            rt::yield_if_spent().await;
+        }
+        let depth = scan.finish();
         let partitions = depth.partitions.into_iter().map(|row| (row.partition, row.pending, row.bytes));
         let groups = depth.groups.into_iter().map(|row| (row.group, row.pending, row.skipped));
         Some(DepthShare {

@@ -145,6 +145,19 @@ impl Sink for &ResponseSink {
     }
 }
 
+/// The sink for a large reply, which it has already and need not copy.
+pub(crate) struct OwnedReply<'a>(pub(crate) &'a ResponseSink, pub(crate) Vec<u8>);
+
+impl Sink for OwnedReply<'_> {
+    fn deliver(&mut self, waiter: WaiterId, delivery: Delivery<'_>) {
+        self.0.deliver(waiter, delivery);
+    }
+
+    fn reply(&mut self, waiter: WaiterId, _: Option<&[u8]>) {
+        self.0.give(waiter, WaitResult::Replied(std::mem::take(&mut self.1)));
+    }
+}
+
 impl From<WaitResult> for Answer {
     fn from(given: WaitResult) -> Self {
         match given {

@@ -6,9 +6,10 @@
 
 use std::hash::BuildHasher;
 
-use hashbrown::{DefaultHashBuilder, HashTable};
+use hashbrown::DefaultHashBuilder;
 
 use crate::Millis;
+use crate::index::Index;
 use crate::partition::{Cursor, List};
 use crate::slab::{NONE, Slab};
 
@@ -23,13 +24,13 @@ pub(crate) struct Lease {
 
 pub(crate) struct Leases {
     slab: Slab<Lease>,
-    index: HashTable<u32>,
+    index: Index,
     hasher: DefaultHashBuilder,
 }
 
 impl Leases {
     pub(crate) fn new(hasher: DefaultHashBuilder) -> Self {
-        Self { slab: Slab::new(), index: HashTable::new(), hasher }
+        Self { slab: Slab::new(), index: Index::default(), hasher }
     }
 
     pub(crate) const fn len(&self) -> u32 {
@@ -57,9 +58,7 @@ impl Leases {
         }
         cursor.leases.tail = index;
         cursor.leased += 1;
-        let (slab, hasher) = (&self.slab, &self.hasher);
-        let hash = |index: &u32| hasher.hash_one((slab[*index].sequence, slab[*index].group));
-        self.index.insert_unique(hash(&index), index, hash);
+        self.index.insert(index, hash_in(&self.slab, &self.hasher));
     }
 
     /// Ends a group's lease of a message, if there is one, and returns its attempts.
@@ -68,8 +67,7 @@ impl Leases {
             return None;
         }
         let index = self.find(cursor.group, sequence)?;
-        let hash = self.hasher.hash_one((sequence, cursor.group));
-        self.index.find_entry(hash, |&other| other == index).expect("an indexed lease").remove();
+        self.index.remove(index, hash_in(&self.slab, &self.hasher));
         let lease = self.slab.remove(index);
         if lease.prev == NONE {
             cursor.leases.head = lease.next;
@@ -97,6 +95,10 @@ impl Leases {
     fn find(&self, group: u16, sequence: u64) -> Option<u32> {
         let hash = self.hasher.hash_one((sequence, group));
         let same = |&index: &u32| self.slab[index].sequence == sequence && self.slab[index].group == group;
-        self.index.find(hash, same).copied()
+        self.index.find(hash, same)
     }
+}
+
+fn hash_in(slab: &Slab<Lease>, hasher: &DefaultHashBuilder) -> impl Fn(&u32) -> u64 {
+    |&index| hasher.hash_one((slab[index].sequence, slab[index].group))
 }

@@ -40,6 +40,7 @@ mod delivery;
 mod engine;
 pub mod id;
 pub mod inbox;
+mod index;
 mod leases;
 mod parcel;
 mod partition;
@@ -54,9 +55,9 @@ mod wheel;
 
 pub use delivery::{Claim, Delivery, DetachedDelivery, Message, Sink};
 pub use engine::{
-    BacklogScan, CountedQueue, DetachedPartition, Engine, GROUP_BYTES, INBOX_BYTES, LEASE_BYTES, MESSAGE_BYTES,
-    MeterScan, PARKED_BYTES, PARTITION_BYTES, PartitionRow, PutInError, PutInLimits, QUEUE_BYTES, ScanPosition,
-    UnparkedPop, Waiting,
+    BacklogScan, CountedQueue, DepthScan, DetachedPartition, Engine, GROUP_BYTES, GroupDrain, INBOX_BYTES, LEASE_BYTES,
+    MESSAGE_BYTES, MeterScan, PARKED_BYTES, PARTITION_BYTES, PartitionRow, PutInError, PutInLimits, QUEUE_BYTES,
+    ScanPosition, UnparkedPop, Waiting,
 };
 pub use id::MessageId;
 pub use inbox::InboxId;

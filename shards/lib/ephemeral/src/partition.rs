@@ -358,17 +358,21 @@ impl Partition {
     /// group.
     pub(crate) fn init_cursor(&mut self, group: u16, groups: u16) {
         let earlier = groups - 1;
-        let restored = self.oldest(earlier).is_some_and(|at| self.ring[at].sequence < self.floor);
+        let restored = self.floor > 0 && self.oldest(earlier).is_some_and(|at| self.ring[at].sequence < self.floor);
         if self.spent == 0 && self.dead == 0 && !restored {
             return;
         }
-        let next = self.ring.back().map_or(0, |slot| slot.sequence + 1);
-        let mut returned = BTreeMap::new();
-        for slot in self.ring.iter_mut().filter(|slot| !slot.is_dead()) {
-            if slot.is_spent(earlier) {
-                slot.consumed += 1;
-            } else {
+        let (mut next, mut returned, mut uncounted) = (0, BTreeMap::new(), self.spent + self.dead);
+        for slot in &mut self.ring {
+            if uncounted == 0 && slot.sequence >= self.floor {
+                break;
+            }
+            next = slot.sequence + 1;
+            if slot.is_counted(earlier) {
                 returned.insert(slot.sequence, 0);
+            } else {
+                slot.consumed += u16::from(!slot.is_dead());
+                uncounted -= 1;
             }
         }
         let cursor = self.cursor_or_new(group);

@@ -70,6 +70,14 @@ pub(crate) fn reply_to_bytes(reply_to: Option<&str>) -> usize {
     reply_to.map_or(0, |name| NAME_LENGTH_BYTES + name.len())
 }
 
+/// Appends that name behind a payload, and returns the flag for its span.
+fn append_name(data: &mut Vec<u8>, reply_to: Option<&str>) -> u32 {
+    let Some(name) = reply_to else { return 0 };
+    data.extend_from_slice(&u16::try_from(name.len()).expect("a name is at most 512 bytes").to_ne_bytes());
+    data.extend_from_slice(name.as_bytes());
+    HAS_REPLY_TO
+}
+
 /// Payloads outside the engine, in chunks that a queue may have too.
 #[derive(Debug, Default)]
 pub struct SharedPayloads {
@@ -99,6 +107,14 @@ impl SharedPayloads {
             shared.chunks.push(Arc::new(data));
         }
         Some(shared)
+    }
+
+    /// One payload without a copy, with the inbox of its reply. `None` if it is too long for any queue.
+    pub fn of_one(mut data: Vec<u8>, reply_to: Option<&str>) -> Option<Self> {
+        let len = (data.len() as u64 <= PAYLOAD_MAX_BYTES).then_some(data.len() as u32)?;
+        data.reserve_exact(reply_to_bytes(reply_to));
+        let span = Span { chunk: 0, offset: 0, len: len | append_name(&mut data, reply_to) };
+        Some(Self { chunks: vec![Arc::new(data)], spans: vec![span] })
     }
 
     /// The payloads in order.
@@ -164,14 +180,8 @@ impl Chunks {
         };
         let chunk = &mut self.chunks[index as usize];
         let offset = chunk.data.len() as u32;
-        let mut len = payload.len() as u32;
         chunk.data.extend_from_slice(payload);
-        if let Some(name) = reply_to {
-            len |= HAS_REPLY_TO;
-            let name_bytes = u16::try_from(name.len()).expect("a name is at most 512 bytes");
-            chunk.data.extend_from_slice(&name_bytes.to_ne_bytes());
-            chunk.data.extend_from_slice(name.as_bytes());
-        }
+        let len = payload.len() as u32 | append_name(&mut chunk.data, reply_to);
         chunk.live += 1;
         if index != self.current {
             chunk.seal();
@@ -188,7 +198,7 @@ impl Chunks {
             let index = self.add(Chunk { data: Vec::new(), sealed, live: run.len() as u32 });
             for span in run {
                 span.chunk = index;
-                self.live_bytes += span.payload_bytes();
+                self.live_bytes += self.held_bytes(*span);
             }
         }
         spans
@@ -247,6 +257,11 @@ impl Chunks {
     #[cfg(any(test, feature = "invariants"))]
     pub(crate) const fn allocated_bytes(&self) -> u64 {
         self.allocated_bytes
+    }
+
+    /// Frees a chunk with each step.
+    pub(crate) fn into_steps(self) -> impl Iterator<Item = ()> {
+        self.chunks.into_iter().map(drop)
     }
 
     /// Bytes of the live spans.

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use hashbrown::HashTable;
 use queen_sla::Meter;
 
 use crate::Millis;
+use crate::index::Index;
 use crate::payload::Chunks;
 use crate::slab::NONE;
 use crate::types::{Drops, Limits, QUEUE_MODE};
@@ -64,10 +64,16 @@ pub(crate) struct Group {
     pub(crate) waiters: List,
     /// All parked pops of the group, including those that take from a single partition.
     pub(crate) parked: u32,
-    /// Partitions with available messages, ordered by the sequence of the first one. Created when a pop of any
-    /// partition first finds more than one partition, and kept until the queue is drained.
-    #[expect(clippy::box_collection, reason = "two words less in each of millions of idle groups")]
-    pub(crate) ready: Option<Box<BTreeSet<(u64, u32)>>>,
+    /// Created when a pop of any partition first finds more than one partition, and kept until the queue is drained.
+    pub(crate) ready: Option<Box<Ready>>,
+}
+
+/// A group's partitions with available messages.
+pub(crate) struct Ready {
+    /// Ordered by the sequence of the first one.
+    pub(crate) heads: BTreeSet<(u64, u32)>,
+    /// Partitions from this key of the queue's [order by age](Contents::by_age) on may be missing. Pops list them as they get there.
+    pub(crate) unlisted_from: u64,
 }
 
 impl Group {
@@ -182,7 +188,7 @@ pub(crate) struct Contents {
     free: Vec<u32>,
     pub(crate) count: u32,
     /// Partitions by name, once there are more places than [`UNINDEXED_PLACES_MAX`].
-    index: HashTable<u32>,
+    index: Index,
     indexed: bool,
     /// The place of a partition that was recently used. Finds the only partition quickly.
     recent: u32,
@@ -191,17 +197,18 @@ pub(crate) struct Contents {
     pub(crate) bytes: u64,
     /// Groups that have a ready set.
     pub(crate) ready_groups: u32,
-    /// Partitions, ordered by their oldest counted message. Created when a drop first has to look beyond one partition.
+    /// Partitions, ordered by their oldest counted message. Created when a drop first has to look beyond one partition,
+    /// or before there are too many to order at once.
     pub(crate) by_age: Option<BTreeSet<(u64, u32)>>,
 }
 
 impl Contents {
-    pub(crate) const fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             partitions: Vec::new(),
             free: Vec::new(),
             count: 0,
-            index: HashTable::new(),
+            index: Index::default(),
             indexed: false,
             recent: 0,
             chunks: Chunks::new(),
@@ -253,7 +260,7 @@ impl Contents {
 
     pub(crate) fn find(&self, hash: impl Fn(&str) -> u64, name: &str) -> Option<u32> {
         if self.indexed {
-            return self.index.find(hash(name), |&place| self.partition(place).name() == name).copied();
+            return self.index.find(hash(name), |&place| self.partition(place).name() == name);
         }
         self.places().find(|&place| self.partition(place).name() == name)
     }
@@ -288,19 +295,21 @@ impl Contents {
     }
 
     fn add_to_index(&mut self, hash: &impl Fn(&str) -> u64, place: u32) {
-        let partitions = &self.partitions;
-        let hash_of = |place: &u32| hash(partitions[*place as usize].as_ref().expect("an indexed partition").name());
-        self.index.insert_unique(hash_of(&place), place, hash_of);
+        self.index.insert(place, hash_in(&self.partitions, hash));
     }
 
     pub(crate) fn remove(&mut self, hash: impl Fn(&str) -> u64, place: u32) -> Partition {
         if self.indexed {
-            let hash = hash(self.partition(place).name());
-            self.index.find_entry(hash, |&other| other == place).expect("an indexed partition").remove();
+            self.index.remove(place, hash_in(&self.partitions, &hash));
         }
         self.count -= 1;
         self.free.push(place);
         self.partitions[place as usize].take().expect("a live partition place")
+    }
+
+    /// Takes it apart, to free it in steps.
+    pub(crate) fn into_parts(self) -> (Vec<Option<Partition>>, impl Iterator<Item = ()>) {
+        (self.partitions, self.chunks.into_steps().chain(self.by_age.into_iter().flatten().map(drop)))
     }
 
     /// Copies every live payload into new chunks and frees the old ones.
@@ -314,4 +323,8 @@ impl Contents {
         }
         self.chunks = fresh;
     }
+}
+
+fn hash_in(partitions: &[Option<Partition>], hash: &impl Fn(&str) -> u64) -> impl Fn(&u32) -> u64 {
+    |&place| hash(partitions[place as usize].as_ref().expect("an indexed partition").name())
 }

@@ -341,7 +341,7 @@ pub struct QueueRow<'a> {
 }
 
 /// The depth of one queue.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Depth {
     /// Whether the queue has a declaration.
     pub declared: bool,

@@ -5,6 +5,7 @@
 
 use std::{borrow::Cow, rc::Rc, sync::Arc};
 
+use queen_coop as coop;
 use queen_model::{
     key::{Change, Expiry, KeyName, KeyOp, KeyRange, KeyResult, KeyRow, Number, Written},
     permit,
@@ -93,7 +94,8 @@ impl Edge {
             Route::PutKey => KeyVerb::Put,
             Route::DeleteKey => KeyVerb::Delete,
             _ => {
-                let (ops, planned) = PlannedOps::new(parse_keys(body, call)?)?;
+                let parsed = parse_keys(body, call)?;
+                let (ops, planned) = coop::pausable(|| PlannedOps::new(parsed))?;
                 return Ok((ops, KeysPlan { form: Form::List, ops: planned, checks: 0, of_read: None }));
             }
         };
@@ -247,6 +249,7 @@ impl PlannedOps {
                     let (kind, change) = to_log_change(&change)?;
                     if let Change::Put { value, .. } = &change {
                         planned.bytes += value.len() as u64;
+                        coop::spend_bytes(value.len());
                     }
                     let name = KeyName { namespace, key: Arc::clone(&key) };
                     (kind, key, KeyOp::Write { name, change, required })
@@ -271,16 +274,7 @@ impl PlannedOps {
 
     /// Counts the operations of a committed call.
     pub(super) fn count(&self, results: &[KeyResult], counters: &KeyCounters) {
-        let of_rows = |rows: &[KeyRow]| rows.iter().map(|row| row.value.len()).sum();
-        let returned: usize = results
-            .iter()
-            .map(|result| match result {
-                KeyResult::Found(row) => of_rows(row.as_slice()),
-                KeyResult::Many { rows, .. } | KeyResult::Page { rows, .. } => of_rows(rows),
-                KeyResult::Written(written) => written.value.as_ref().map_or(0, |value| value.len()),
-                KeyResult::Permit(_) => 0,
-            })
-            .sum();
+        let returned: usize = results.iter().map(value_bytes).sum();
         let outcomes = self.ops.iter().zip(results).map(|(op, result)| match result {
             KeyResult::Written(Written { refusal: Some(_), .. }) => (op.kind, KeyOutcome::Rejected),
             _ => (op.kind, KeyOutcome::Applied),
@@ -299,6 +293,17 @@ impl PlannedOps {
     /// Counts the operations of a call that committed nothing.
     pub(super) fn count_all(&self, outcome: KeyOutcome, counters: &KeyCounters) {
         counters.count(self.ops.iter().map(|op| (op.kind, outcome)), [0, 0]);
+    }
+}
+
+/// The size of the values in a result.
+pub(super) fn value_bytes(result: &KeyResult) -> usize {
+    let of_rows = |rows: &[KeyRow]| rows.iter().map(|row| row.value.len()).sum();
+    match result {
+        KeyResult::Found(row) => of_rows(row.as_slice()),
+        KeyResult::Many { rows, .. } | KeyResult::Page { rows, .. } => of_rows(rows),
+        KeyResult::Written(written) => written.value.as_ref().map_or(0, |value| value.len()),
+        KeyResult::Permit(_) => 0,
     }
 }
 

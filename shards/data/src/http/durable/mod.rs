@@ -55,6 +55,7 @@ use queen_model::{
     browse::MessageAddress,
     id::Uuid,
     request::{Answer, Failure, PushPart, Request},
+    transaction::TransactionOutcome,
 };
 use queen_wire::{body::BodyError, name, target};
 
@@ -195,6 +196,10 @@ impl Stored {
             + match &answer {
                 Answer::Popped(popped) => popped.runs.iter().map(|run| render::units(&run.slices)).sum(),
                 Answer::Fetched(entries) => entries.iter().map(|entry| render::units(&entry.slices)).sum(),
+                Answer::Transaction(TransactionOutcome::Committed(committed)) => {
+                    committed.keys.iter().map(keys::value_bytes).sum::<usize>().max(room.units() as usize)
+                        / queen_coop::UNIT_BYTES
+                }
                 _ => room.units() as usize / queen_coop::UNIT_BYTES,
             };
         Answered {
@@ -453,7 +458,10 @@ impl Edge {
     ) -> Result<HandlerOutcome, ApiError> {
         use AnyRead::{GetDepth, GetQueue, ListLags, ListQueues, ListSummaries, ListTopics};
         let ask = Q::Class::from(read).into();
-        let is_small = !matches!(&ask, StoreAsk::Read(read) if read.size() != Size::Small);
+        let is_small = match &ask {
+            StoreAsk::Read(read) => read.size() == Size::Small,
+            ask => !matches!(ask, StoreAsk::Groups(_)),
+        };
         let units = if is_small { 1 } else { queen_coop::BUDGET_UNITS };
         let source = if let StoreAsk::Read(read) = &ask
             && matches!(

@@ -94,7 +94,7 @@ impl Edge {
             self.rembus.pushed(call.tenant, &push.queue, payloads);
             return Ok(progress);
         }
-        if shard == self.id() && owner == Owner::Local {
+        if shard == self.id() && owner == Owner::Local && !is_large {
             self.push_here(call.now_ms, call.tenant, &push.queue, &push.partition, payloads.clone())?;
             self.rembus.pushed(call.tenant, &push.queue, payloads);
             return Ok(PushProgress::Done(spans.len() as u32));

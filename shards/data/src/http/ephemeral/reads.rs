@@ -86,6 +86,7 @@ impl Edge {
             Ok(Reply::list(share.partitions.len(), |body| {
                 append_depth(body, &ask, &share);
                 append_node(body, node);
+                queen_coop::drop_all(share.partitions);
             })
             .await)
         }))

@@ -35,8 +35,8 @@ const END_AFTER_CHECKS: u32 = 5;
 const STALLED_AFTER_CHECKS: u32 = 2;
 
 /// What a write takes of the budget, and each message in it besides its bytes.
-const WRITE_UNITS: usize = 10;
-const MESSAGE_WORK_BYTES: usize = 32;
+const WRITE_UNITS: usize = 15;
+const MESSAGE_WORK_BYTES: usize = 128;
 
 /// Why a link is closed. A reason is sent to the peer, and logged.
 #[derive(Debug)]

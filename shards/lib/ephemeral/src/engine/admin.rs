@@ -5,10 +5,12 @@ use queen_ids::TenantId;
 use super::Engine;
 use crate::Millis;
 use crate::delivery::Sink;
-use crate::partition::List;
-use crate::payload::Chunks;
+use crate::queue::Contents;
 use crate::slab::NONE;
 use crate::types::{ConfigureError, Deleted, Limits, Policy, QueueOptions};
+
+/// How many [remains](super::remains) the call itself frees.
+const FREED_AT_ONCE: usize = 1000;
 
 impl Engine {
     /// Checks whether a queue can be declared: it exists, or there is room for it. Idle queues may be removed to make
@@ -134,33 +136,37 @@ impl Engine {
 
     /// Drops every message and voids every lease. Returns how many of the messages were counted.
     fn empty(&mut self, queue: u32) -> u64 {
-        let (dropped, bytes) = self.queues[queue].load();
+        let record = &mut self.queues[queue];
+        let Some(contents) = record.contents.take() else { return 0 };
+        let (dropped, partitions) = (contents.depth, u64::from(contents.count));
         self.totals.messages -= dropped;
-        self.totals.payload_bytes -= bytes;
-        self.tenants.remove_bytes(self.queues[queue].tenant, bytes);
-        for place in self.places(queue) {
-            let contents = self.queues[queue].contents_mut();
-            (contents.depth, contents.bytes) = (0, 0);
-            let (partition, chunks) = contents.split(place);
-            let held = partition.ring.iter().filter(|slot| !slot.is_dead());
-            let memory: u64 = held.map(|slot| super::MESSAGE_BYTES + chunks.held_bytes(slot.span)).sum();
-            self.memory -= memory;
-            partition.ring = std::collections::VecDeque::new();
-            (partition.dead, partition.spent, partition.depth, partition.bytes) = (0, 0, 0, 0);
-            for cursor in &mut partition.cursors {
-                self.memory -= u64::from(cursor.leased) * super::LEASE_BYTES;
-                self.leases.clear(cursor);
-                debug_assert!(cursor.leases == List::EMPTY);
-                cursor.returned.clear();
-            }
+        self.totals.payload_bytes -= contents.bytes;
+        self.totals.partitions -= partitions;
+        self.tenants.remove_bytes(record.tenant, contents.bytes);
+        self.memory -=
+            dropped * super::MESSAGE_BYTES + contents.chunks.live_bytes() + partitions * super::PARTITION_BYTES;
+        for ready in record.groups.iter_mut().flatten().filter_map(|group| group.ready.take()) {
+            self.remains.add(ready.heads.into_iter());
         }
-        for place in self.places(queue) {
-            self.refresh(queue, place);
-            if let Some(contents) = self.queues[queue].contents.as_mut() {
-                contents.chunks = Chunks::new();
-            }
-            self.tidy(queue, place);
+        if record.parked > 0 {
+            self.move_parked(queue, &contents);
         }
+        self.remains.add_contents(*contents);
+        self.free_remains(&mut { FREED_AT_ONCE });
         dropped
+    }
+
+    /// Creates the partitions again that pops wait for.
+    fn move_parked(&mut self, queue: u32, old: &Contents) {
+        for index in self.waiters.indexes() {
+            let waiter = self.waiters.get(index);
+            let Some(before) = old.get(waiter.partition).filter(|_| waiter.queue == queue) else { continue };
+            let (group, name) = (waiter.group, before.name());
+            let place = self.find_partition(queue, name).unwrap_or_else(|| self.create_partition(queue, name));
+            self.waiters.get_mut(index).partition = place;
+            let partition = self.queues[queue].contents_mut().partition_mut(place);
+            partition.waiting += 1;
+            partition.cursor_or_new(group).waiters = before.cursor(group).expect("a parked pop has a cursor").waiters;
+        }
     }
 }

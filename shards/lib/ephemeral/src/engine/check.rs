@@ -74,8 +74,9 @@ impl Engine {
                         assert!(partition.ring.range(from..).all(|slot| slot.is_counted(queue.group_count)));
                         if let Some(ready) = &queue.group(group).ready {
                             let head = partition.head(group);
-                            assert_eq!(head.is_some(), ready.iter().any(|&(_, listed)| listed == place));
-                            assert!(head.is_none_or(|head| ready.contains(&(head, place))), "the ready set");
+                            let listed = ready.heads.iter().find(|&&(_, listed)| listed == place).map(|&(key, _)| key);
+                            let is_unlisted = listed.is_none() && partition.age_key >= Some(ready.unlisted_from);
+                            assert!(listed == head || is_unlisted, "the ready set");
                         }
                     }
                     for cursor in &partition.cursors {
@@ -106,6 +107,9 @@ impl Engine {
                 self.check_parked_pops(index);
             }
         }
+        let (spent, void_leases) = self.remains.counted();
+        memory += spent * super::MESSAGE_BYTES;
+        leased += void_leases;
         memory += partitions * super::PARTITION_BYTES + groups * super::GROUP_BYTES;
         memory += parked * super::PARKED_BYTES + leased * super::LEASE_BYTES;
         memory += self.queues() * super::QUEUE_BYTES + self.check_inboxes();

@@ -26,6 +26,14 @@ impl Engine {
         self.set_time(now_ms);
         let Some(queue) = self.find(tenant, queue) else { return false };
         let Some(group) = self.queues[queue].find_group(group) else { return false };
+        self.release_group(queue, group, sink);
+        self.remove_group(queue, group);
+        self.update_idle(queue);
+        true
+    }
+
+    /// Answers the parked pops of a group with an empty delivery.
+    pub(super) fn release_group<S: Sink>(&mut self, queue: u32, group: u16, sink: &mut S) {
         if self.queues[queue].group(group).parked > 0 {
             for index in self.waiters.indexes() {
                 let waiter = self.waiters.get(index);
@@ -34,9 +42,6 @@ impl Engine {
                 }
             }
         }
-        self.remove_group(queue, group);
-        self.update_idle(queue);
-        true
     }
 
     /// The group with the most messages left to consume, and their number. This is the group that keeps a full queue
@@ -88,6 +93,9 @@ impl Engine {
             None => Vec::new(),
         };
         for place in places {
+            if self.queues[queue].contents().partition(place).cursors.is_empty() {
+                continue;
+            }
             self.remove_cursor(queue, place, group);
             self.refresh(queue, place);
             self.tidy(queue, place);
@@ -103,7 +111,9 @@ impl Engine {
             Ok(at) => Some(partition.cursors.remove(at)),
             Err(_) => None,
         };
-        for at in 0..partition_len(self, queue, place) {
+        // No group has consumed what lies behind all cursors. A last group has only consumed what is spent.
+        let next = partition.cursors.iter().chain(&cursor).map(|cursor| cursor.next).max().unwrap_or(0);
+        for at in 0..if groups == 0 && partition.spent == 0 { 0 } else { partition.lower_bound(next) } {
             let partition = self.queues[queue].contents_mut().partition_mut(place);
             let slot = &mut partition.ring[at];
             if slot.is_dead() {
@@ -113,7 +123,7 @@ impl Engine {
             let consumed = cursor.as_ref().is_some_and(|cursor| {
                 slot.sequence < cursor.next
                     && !cursor.returned.contains_key(&slot.sequence)
-                    && self.leases.attempts(group, slot.sequence).is_none()
+                    && (cursor.leased == 0 || self.leases.attempts(group, slot.sequence).is_none())
             });
             slot.consumed -= u16::from(consumed);
             let is_spent = slot.is_spent(groups);
@@ -130,6 +140,7 @@ impl Engine {
         if let Some(cursor) = cursor.as_mut() {
             self.memory -= u64::from(cursor.leased) * LEASE_BYTES;
             self.leases.clear(cursor);
+            self.remains.add(std::mem::take(&mut cursor.returned).into_iter());
             if cursor.lease_timer != NONE {
                 self.state_timers.cancel(cursor.lease_timer);
             }
@@ -198,8 +209,4 @@ impl Engine {
             contents.places().any(|place| contents.partition(place).cursor(group).is_some_and(|it| it.leased > 0))
         })
     }
-}
-
-fn partition_len(engine: &Engine, queue: u32, place: u32) -> usize {
-    engine.queues[queue].contents().partition(place).ring.len()
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use super::{Engine, MESSAGE_BYTES, StateTimer};
 use crate::partition::Partition;
+use crate::queue::Ready;
 use crate::slab::NONE;
 
 /// Why a message was dropped.
@@ -205,7 +206,7 @@ impl Engine {
         if key.is_none() && partition.cursor(group).is_none() {
             return;
         }
-        move_key(ready, &mut partition.cursor_or_new(group).ready_key, key, place);
+        move_key(&mut ready.heads, &mut partition.cursor_or_new(group).ready_key, key, place);
     }
 
     /// Creates the group's ready set, if it has none. Pops of any partition need it when there are several.
@@ -214,12 +215,34 @@ impl Engine {
         if record.group(group).ready.is_some() {
             return;
         }
-        record.group_mut(group).ready = Some(Box::default());
         let contents = record.contents_mut();
         contents.ready_groups += 1;
-        let places: Vec<u32> = contents.places().collect();
+        let (unlisted_from, places) =
+            if contents.by_age.is_some() { (0, Vec::new()) } else { (u64::MAX, contents.places().collect()) };
+        record.group_mut(group).ready = Some(Box::new(Ready { heads: BTreeSet::new(), unlisted_from }));
         for place in places {
             self.refresh_ready(queue, place, group);
+        }
+    }
+
+    /// The partition with the oldest message that is available to a group, and the sequence from which another may have one.
+    pub(super) fn first_ready(&mut self, queue: u32, group: u16) -> Option<(u32, u64)> {
+        loop {
+            let record = &mut self.queues[queue];
+            let ready = record.groups[usize::from(group)].as_mut()?.ready.as_mut()?;
+            let by_age = record.contents.as_ref()?.by_age.as_ref().filter(|_| ready.unlisted_from < u64::MAX);
+            // No message of a partition is available before its oldest.
+            let (age, unlisted) = by_age
+                .and_then(|by_age| by_age.range((ready.unlisted_from, 0)..).next().copied())
+                .unwrap_or((u64::MAX, NONE));
+            let mut heads = ready.heads.iter();
+            let first = heads.next().filter(|(head, _)| *head < age);
+            if first.is_some() || unlisted == NONE {
+                ready.unlisted_from = age;
+                return first.map(|&(_, place)| (place, heads.next().map_or(age, |&(head, _)| head.min(age))));
+            }
+            ready.unlisted_from = age + 1;
+            self.refresh_ready(queue, unlisted, group);
         }
     }
 

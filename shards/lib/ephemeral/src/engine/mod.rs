@@ -11,6 +11,7 @@ mod backlog_scan;
 #[cfg(any(test, feature = "invariants"))]
 mod check;
 mod claims;
+mod drain;
 mod groups;
 mod idle;
 mod inboxes;
@@ -20,6 +21,7 @@ mod pop;
 mod push;
 mod put_in;
 mod read;
+mod remains;
 mod serve;
 mod take_out;
 mod tenants;
@@ -31,18 +33,21 @@ mod tests;
 
 use std::hash::BuildHasher;
 
-use hashbrown::{DefaultHashBuilder, HashTable};
+use hashbrown::DefaultHashBuilder;
 use queen_ids::TenantId;
 
 use self::backlog_scan::FilledQueues;
 pub use self::backlog_scan::{BacklogScan, CountedQueue, Waiting};
+pub use self::drain::GroupDrain;
 use self::inboxes::Inboxes;
 pub use self::meters::MeterScan;
 use self::meters::MeteredQueues;
 pub use self::put_in::{PutInError, PutInLimits};
+pub use self::read::DepthScan;
 pub use self::take_out::{DetachedPartition, PartitionRow, ScanPosition, UnparkedPop};
 use crate::Millis;
 use crate::delivery::{ClaimData, DeliveryEntry};
+use crate::index::Index;
 use crate::leases::Leases;
 use crate::partition::{List, Partition};
 use crate::queue::{Contents, Queue};
@@ -72,7 +77,10 @@ pub const INBOX_BYTES: u64 = 128;
 /// being written.
 const SPARE_CLAIMS: usize = 1024;
 
-/// A timer of the state wheel. Except for `Serve`, it is cancelled when its record is removed.
+/// From this many partitions on, a queue keeps them in order of age, so that a new group need not look at all.
+const ORDERED_FROM_PARTITIONS: u32 = 512;
+
+/// A timer of the state wheel. Except for `Serve` and `ServeMore`, it is cancelled when its record is removed.
 #[derive(Copy, Clone)]
 enum StateTimer {
     /// The oldest lease of a cursor expires.
@@ -84,6 +92,8 @@ enum StateTimer {
     /// A parked pop was cancelled while its window held others back. They could not be served then, because there was
     /// no sink.
     Serve { queue: u32 },
+    /// A partition had messages for more parked pops than one call serves.
+    ServeMore { queue: u32, partition: u32, group: u16 },
 }
 
 /// A timer of the wait wheel, with the index of what waits.
@@ -100,7 +110,7 @@ pub struct Engine {
     config: EngineConfig,
     implicit: Limits,
     hasher: DefaultHashBuilder,
-    names: HashTable<u32>,
+    names: Index,
     queues: Slab<Queue>,
     tenants: Tenants,
     leases: Leases,
@@ -112,6 +122,7 @@ pub struct Engine {
     idle: List,
     filled: FilledQueues,
     metered: MeteredQueues,
+    remains: remains::Remains,
     now_ms: Millis,
     /// The same, as precisely as the caller has said.
     now_us: u64,
@@ -149,7 +160,7 @@ impl Engine {
         Self {
             config,
             implicit: Limits::implicit(&config),
-            names: HashTable::new(),
+            names: Index::default(),
             queues: Slab::new(),
             tenants: Tenants::new(hasher.clone()),
             leases: Leases::new(hasher.clone()),
@@ -161,6 +172,7 @@ impl Engine {
             idle: List::EMPTY,
             filled: FilledQueues::new(),
             metered: MeteredQueues::default(),
+            remains: remains::Remains::default(),
             now_ms: 0,
             now_us: 0,
             sequences: Sequences::new(),
@@ -233,7 +245,7 @@ impl Engine {
             let queue = &self.queues[index];
             queue.name() == name && self.tenants.id(queue.tenant) == tenant
         };
-        self.names.find(hash, same).copied()
+        self.names.find(hash, same)
     }
 
     fn find_partition(&self, queue: u32, name: &str) -> Option<u32> {
@@ -244,9 +256,7 @@ impl Engine {
 
     fn create_queue(&mut self, tenant: TenantId, name: &str) -> u32 {
         let index = self.queues.insert(Queue::new(self.tenants.add_queue(tenant), name));
-        let (queues, tenants, hasher) = (&self.queues, &self.tenants, &self.hasher);
-        let hash = |index: &u32| hash_of(hasher, tenants, &queues[*index]);
-        self.names.insert_unique(hash(&index), index, hash);
+        self.names.insert(index, |&index| hash_of(&self.hasher, &self.tenants, &self.queues[index]));
         self.memory += QUEUE_BYTES;
         index
     }
@@ -257,8 +267,7 @@ impl Engine {
         self.remove_meter(queue);
         let record = &self.queues[queue];
         debug_assert!(record.contents.is_none() && record.parked == 0, "the queue is in use");
-        let hash = hash_of(&self.hasher, &self.tenants, record);
-        self.names.find_entry(hash, |&other| other == queue).expect("an indexed queue").remove();
+        self.names.remove(queue, |&index| hash_of(&self.hasher, &self.tenants, &self.queues[index]));
         let record = self.queues.remove(queue);
         self.tenants.remove_queue(record.tenant);
         if record.group_timer != NONE {
@@ -268,12 +277,6 @@ impl Engine {
         self.totals.groups -= groups;
         self.totals.declared -= u64::from(record.declared.is_some());
         self.memory -= QUEUE_BYTES + groups * GROUP_BYTES;
-        // Shrink the index after a burst of queues.
-        if self.names.capacity() > 1024 && self.names.len() < self.names.capacity() / 8 {
-            let (queues, tenants, hasher) = (&self.queues, &self.tenants, &self.hasher);
-            let to = self.names.len() * 2;
-            self.names.shrink_to(to, |index| hash_of(hasher, tenants, &queues[*index]));
-        }
     }
 
     // Partitions.
@@ -283,7 +286,11 @@ impl Engine {
         self.totals.partitions += 1;
         self.memory += PARTITION_BYTES;
         let contents = self.queues[queue].contents.get_or_insert_with(|| Box::new(Contents::new()));
-        contents.insert(hash, Partition::new(name))
+        let place = contents.insert(hash, Partition::new(name));
+        if contents.count >= ORDERED_FROM_PARTITIONS {
+            self.ensure_age_order(queue);
+        }
+        place
     }
 
     /// Sweeps a partition and compacts its payloads where that is worth it. Removes the partition when it holds neither
@@ -321,7 +328,7 @@ impl Engine {
             if let Some(key) = cursor.ready_key
                 && let Some(ready) = record.group_mut(cursor.group).ready.as_mut()
             {
-                ready.remove(&(key, place));
+                ready.heads.remove(&(key, place));
             }
         }
         if drained {

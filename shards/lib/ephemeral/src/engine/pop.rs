@@ -116,10 +116,7 @@ impl Engine {
             Scope::Any => {
                 self.ensure_ready_set(queue, group);
                 while self.entries.len() < batch {
-                    let ready = self.queues[queue].group(group).ready.as_ref().expect("`ensure_ready_set` creates it");
-                    let mut heads = ready.iter();
-                    let Some(&(_, place)) = heads.next() else { break };
-                    let until = heads.next().map_or(u64::MAX, |&(sequence, _)| sequence);
+                    let Some((place, until)) = self.first_ready(queue, group) else { break };
                     let left = batch - self.entries.len();
                     if !self.take_fitting(queue, place, left, until, &mut room_bytes, &mut claim) {
                         break;
@@ -149,7 +146,7 @@ impl Engine {
     ) -> bool {
         let before = self.entries.len();
         let most = match *room_bytes {
-            Some(bytes) => self.fitting(queue, place, claim.group, until, bytes).min(most),
+            Some(bytes) => self.fitting(queue, place, claim.group, most, until, bytes),
             None => most,
         };
         self.take_from(queue, place, most, until, claim);
@@ -161,13 +158,13 @@ impl Engine {
     }
 
     /// How many of a partition's next messages fit into `room_bytes`: at least one, if the answer is still empty.
-    fn fitting(&self, queue: u32, place: u32, group: u16, until: u64, room_bytes: u64) -> usize {
+    fn fitting(&self, queue: u32, place: u32, group: u16, most: usize, until: u64, room_bytes: u64) -> usize {
         let partition = self.queues[queue].contents().partition(place);
         let returned = partition.cursor(group).into_iter().flat_map(|cursor| cursor.returned.keys());
         let returned = returned.map(|&sequence| partition.find(sequence).expect("a returned message is live"));
         let next = returned.chain(partition.fresh_from(group)..partition.ring.len()).map(|at| &partition.ring[at]);
         let mut bytes = 0;
-        let fits = next.take_while(|slot| {
+        let fits = next.take(most).take_while(|slot| {
             bytes += slot.span.payload_bytes();
             slot.sequence < until && bytes <= room_bytes
         });

@@ -223,8 +223,12 @@ enum Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    const fn reply_to(self) -> Option<&'a str> {
-        if let Self::Request { reply_to } = self { Some(reply_to) } else { None }
+    fn reply_to(self) -> Option<&'a str> {
+        match self {
+            Self::Push => None,
+            Self::Request { reply_to } => Some(reply_to),
+            Self::Shared(shared) => shared.inboxes().next()?,
+        }
     }
 }
 

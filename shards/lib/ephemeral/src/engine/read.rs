@@ -1,10 +1,27 @@
 //! The reads: depth, listing, statistics.
 
+use queen_coop as coop;
 use queen_ids::TenantId;
 
 use super::Engine;
 use crate::queue::{Partition, Queue};
 use crate::types::{Depth, GroupDepth, PartitionDepth, QueueRow, Stats};
+
+/// How far [`Engine::scan_depth`] has come.
+#[derive(Default)]
+pub struct DepthScan {
+    place: u32,
+    depth: Depth,
+    /// For each slot of a group: its uid, and its pending messages so far.
+    pending: Vec<(u32, u64)>,
+}
+
+impl DepthScan {
+    /// The result of a complete scan.
+    pub fn finish(self) -> Depth {
+        self.depth
+    }
+}
 
 impl Engine {
     /// Whether a queue has partitions in this engine, which hold messages or parked pops.
@@ -22,18 +39,29 @@ impl Engine {
     /// The depth of one queue, for one group or for all. `None` if there is no such queue. A group that does not exist
     /// has everything pending, because it would start at the oldest message. Reads every cursor, and with a group every
     /// message, to add up the bytes.
-    pub fn depth(&self, tenant: TenantId, queue: &str, group: Option<&str>) -> Option<Depth> {
+    ///
+    /// It goes on until the budget is spent, and returns whether the scan is complete. Each partition is counted as it is when
+    /// the scan gets there.
+    pub fn scan_depth(&self, tenant: TenantId, queue: &str, group: Option<&str>, scan: &mut DepthScan) -> Option<bool> {
         let queue = &self.queues[self.find(tenant, queue)?];
-        let requested = group.and_then(|name| queue.find_group(name));
-        let mut depth = Depth {
-            declared: queue.declared.is_some(),
-            pending: 0,
-            partitions_pending: 0,
-            bytes: 0,
-            partitions: Vec::new(),
-            groups: Vec::with_capacity(usize::from(queue.group_count)),
-        };
-        for partition in partitions(queue) {
+        let (requested, depth) = (group.and_then(|name| queue.find_group(name)), &mut scan.depth);
+        scan.pending.resize(queue.groups.len(), (0, 0));
+        for slot in queue.group_slots() {
+            let (counted, uid) = (&mut scan.pending[usize::from(slot)], queue.group(slot).uid);
+            if counted.0 != uid {
+                *counted = (uid, depth.pending);
+            }
+        }
+        while let Some(contents) = &queue.contents
+            && scan.place < contents.place_limit()
+        {
+            depth.partitions.reserve(if scan.place == 0 { contents.count as usize } else { 0 });
+            if coop::is_spent() {
+                return Some(false);
+            }
+            scan.place += 1;
+            let Some(partition) = contents.get(scan.place - 1) else { continue };
+            coop::spend_bytes(coop::UNIT_BYTES / 32 * (8 + queue.groups.len()));
             let (pending, bytes) = match requested {
                 Some(group) => (partition.pending(group), self.pending_bytes(queue, partition, group)),
                 None => (partition.depth, partition.bytes),
@@ -42,20 +70,30 @@ impl Engine {
             depth.bytes += bytes;
             depth.partitions_pending += u64::from(pending > 0);
             depth.partitions.push(PartitionDepth { partition: partition.name().to_owned(), pending, bytes });
+            queue.group_slots().for_each(|slot| scan.pending[usize::from(slot)].1 += partition.pending(slot));
         }
-        for slot in queue.group_slots() {
-            let group = queue.group(slot);
-            depth.groups.push(GroupDepth {
+        depth.declared = queue.declared.is_some();
+        for (group, &(_, pending)) in queue.groups.iter().zip(&scan.pending) {
+            depth.groups.extend(group.as_ref().map(|group| GroupDepth {
                 group: group.name().to_owned(),
-                pending: partitions(queue).map(|partition| partition.pending(slot)).sum(),
+                pending,
                 skipped: group.skipped,
-            });
+            }));
         }
-        Some(depth)
+        Some(true)
+    }
+
+    /// The same at once, for callers without a budget.
+    #[cfg(any(test, feature = "invariants"))]
+    pub fn depth(&self, tenant: TenantId, queue: &str, group: Option<&str>) -> Option<Depth> {
+        let mut scan = DepthScan::default();
+        assert!(self.scan_depth(tenant, queue, group, &mut scan)?);
+        Some(scan.finish())
     }
 
     fn pending_bytes(&self, queue: &Queue, partition: &Partition, group: u16) -> u64 {
-        let Some(cursor) = partition.cursor(group) else { return partition.bytes };
+        let has_consumed = partition.pending(group) < partition.depth;
+        let Some(cursor) = partition.cursor(group).filter(|_| has_consumed) else { return partition.bytes };
         let floor = partition.floor;
         let counted = partition.ring.iter().filter(|slot| slot.is_counted(queue.group_count));
         counted
@@ -113,8 +151,4 @@ impl Engine {
             leases: u64::from(self.leases.len()),
         }
     }
-}
-
-fn partitions(queue: &Queue) -> impl Iterator<Item = &Partition> {
-    queue.contents.iter().flat_map(|contents| contents.places().map(|place| contents.partition(place)))
 }

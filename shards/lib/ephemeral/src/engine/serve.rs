@@ -15,6 +15,9 @@ use crate::slab::NONE;
 use crate::types::{ParkId, Pop, WaiterId};
 use crate::waiters::{NewWaiter, Waiter};
 
+/// The most pops of a group that one call serves. [`Engine::advance`] goes on with the others.
+pub(super) const SERVED_MAX: usize = 256;
+
 impl Engine {
     pub(super) fn park(&mut self, queue: u32, group: u16, request: &Pop<'_>, id: WaiterId) -> ParkId {
         let partition = match request.partition {
@@ -131,14 +134,19 @@ impl Engine {
 
     /// Serves the pops of one group, after messages may have become available in a partition or have gone from it.
     pub(super) fn serve<S: Sink>(&mut self, queue: u32, place: u32, group: u16, sink: &mut S) {
-        if self.queues[queue].groups[usize::from(group)].as_ref().is_none_or(|group| group.parked == 0) {
+        if self.queues[queue]
+            .groups
+            .get(usize::from(group))
+            .and_then(Option::as_ref)
+            .is_none_or(|group| group.parked == 0)
+        {
             return;
         }
         if self.limits(queue).window.is_some() {
             self.serve_group(queue, group, sink);
             return;
         }
-        loop {
+        for _ in 0..SERVED_MAX {
             let record = &self.queues[queue];
             let Some(partition) = record.contents.as_ref().and_then(|contents| contents.get(place)) else { return };
             let any = record.group(group).waiters.head;
@@ -149,6 +157,7 @@ impl Engine {
             }
             self.answer(first, sink);
         }
+        self.state_timers.insert(self.now_ms, StateTimer::ServeMore { queue, partition: place, group });
     }
 
     /// Serves the pops of all groups in all partitions, after the queue's options changed or it was emptied.

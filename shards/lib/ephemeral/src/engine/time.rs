@@ -2,7 +2,7 @@
 //! and timeouts of parked pops and inboxes end.
 
 use super::messages::Cause;
-use super::{Engine, StateTimer, WaitTimer};
+use super::{Engine, StateTimer, WaitTimer, serve::SERVED_MAX};
 use crate::Millis;
 use crate::delivery::Sink;
 use crate::slab::NONE;
@@ -19,6 +19,7 @@ impl Engine {
         self.set_time(now_ms);
         // One for a timer and one for what it does. With less there would be no progress.
         let mut left = budget.max(2);
+        self.free_remains(&mut left);
         let mut targets: Vec<ServeTarget> = Vec::new();
         while left > 0
             && let Some(timer) = self.state_timers.pop_due(now_ms)
@@ -38,6 +39,9 @@ impl Engine {
                 self.serve(queue, place, group, sink);
             }
         }
+        // A mass expiry must not hold up the windows and timeouts of other queues.
+        let is_spent = left == 0;
+        left = left.max(budget / 2);
         while left > 0
             && let Some(timer) = self.wait_timers.pop_due(now_ms)
         {
@@ -51,14 +55,18 @@ impl Engine {
             left -= 1;
             self.remove_queue(self.idle.head);
         }
-        left == 0 && self.next_deadline_ms().is_some_and(|at_ms| at_ms <= now_ms)
+        (is_spent || left == 0) && self.next_deadline_ms().is_some_and(|at_ms| at_ms <= now_ms)
     }
 
     /// When [`Engine::advance`] has work next: never later than the first deadline, sometimes earlier. `None` if no
     /// timer is running.
     pub fn next_deadline_ms(&self) -> Option<Millis> {
-        let deadlines =
-            [self.state_timers.next_deadline_ms(), self.wait_timers.next_deadline_ms(), self.idle_deadline_ms()];
+        let deadlines = [
+            self.state_timers.next_deadline_ms(),
+            self.wait_timers.next_deadline_ms(),
+            self.idle_deadline_ms(),
+            (!self.remains.is_empty()).then_some(self.now_ms),
+        ];
         deadlines.into_iter().flatten().min()
     }
 
@@ -84,6 +92,10 @@ impl Engine {
                 }
             }
             StateTimer::Groups { queue } => self.remove_idle_groups(queue, left),
+            StateTimer::ServeMore { queue, partition, group } => {
+                *left = left.saturating_sub(SERVED_MAX);
+                targets.push((queue, partition, group));
+            }
             StateTimer::Serve { queue } => {
                 if self.queues.get(queue).is_some() {
                     targets.push((queue, NONE, ANY));

@@ -488,6 +488,14 @@ impl World {
             Operation::DropGroup { key, group } => {
                 let (tenant, queue) = name(key);
                 let group_name = GROUPS[group].unwrap_or(queen_ephemeral::QUEUE_MODE);
+                // None, some or all steps of draining come first.
+                let mut drain = queen_ephemeral::GroupDrain::default();
+                for _ in 0..now_ms % 3 * (now_ms % 20) {
+                    queen_coop::refill(1);
+                    self.engine.drain_group(tenant, queue, group_name, &mut drain, &mut outcome);
+                    self.engine.check_invariants();
+                }
+                queen_coop::refill(u32::MAX as usize);
                 let dropped = self.engine.drop_group(now_ms, tenant, queue, group_name, &mut outcome);
                 let mut answered = Vec::new();
                 for (waiter, got, _) in std::mem::take(&mut outcome.popped) {

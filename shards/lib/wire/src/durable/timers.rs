@@ -156,7 +156,8 @@ impl From<BodyError> for TimerFault {
 /// # Errors
 /// The first [`TimerFault`].
 pub fn parse_timers(body: &[u8], context: impl Context) -> Result<Vec<TimerOp<'_>>, TimerFault> {
-    timer_ops(TimerList::of_body(body, &context).map_err(|detail| TimerFault::new(TimerReason::Body, detail))?)
+    let list = TimerList::of_body(body, &context).map_err(|detail| TimerFault::new(TimerReason::Body, detail))?;
+    queen_coop::pausable(|| timer_ops(list))
 }
 
 /// Checks the key of a timer, which the client sent as `field`.
@@ -287,6 +288,7 @@ impl<'a> Members<'a> {
         if base64.len() > TIMER_PAYLOAD_BYTES_MAX.div_ceil(3) * 4 {
             return Err(TimerFault::payload_too_large());
         }
+        queen_coop::spend_bytes(2 * base64.len());
         let payload = STANDARD.decode(&*base64).map_err(|_| wrong())?;
         if payload.len() > TIMER_PAYLOAD_BYTES_MAX { Err(TimerFault::payload_too_large()) } else { Ok(payload) }
     }

@@ -171,6 +171,7 @@ impl<'a> Scanner<'a> {
         loop {
             let key = self.key(Self::string)?;
             member(self, key)?;
+            self.pay();
             if !self.has_next(b'}')? {
                 return Ok(());
             }
@@ -190,6 +191,7 @@ impl<'a> Scanner<'a> {
         }
         loop {
             element(self)?;
+            self.pay();
             if !self.has_next(b']')? {
                 return Ok(());
             }
@@ -225,7 +227,9 @@ impl<'a> Scanner<'a> {
 
     #[cold]
     fn pay_now(&mut self) {
-        coop::spend_bytes(self.at - std::mem::replace(&mut self.paid, self.at));
+        let bytes = self.at - std::mem::replace(&mut self.paid, self.at);
+        // Only a long string gets far between two payments, and it is scanned faster than small values.
+        coop::spend_bytes(bytes + coop::UNIT_BYTES);
     }
 
     fn error(&self, kind: JsonErrorKind) -> JsonError {

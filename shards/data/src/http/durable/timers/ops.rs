@@ -141,6 +141,7 @@ fn payload(schedule: &Schedule<'_>, unpacked_bytes: &mut usize, depth_max: u32) 
         return Err(TimerFault::new(TimerReason::PayloadTooLarge, detail));
     }
     let bytes = unpacked.as_ref().unwrap_or(&schedule.payload);
+    queen_coop::spend_bytes(2 * bytes.len());
     if bytes.is_empty() {
         return Ok(Arc::from(*b"null"));
     }

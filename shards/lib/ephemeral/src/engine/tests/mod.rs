@@ -2,6 +2,7 @@
 
 mod handover;
 mod meters;
+mod steps;
 mod tenants;
 
 use queen_ids::TenantId;

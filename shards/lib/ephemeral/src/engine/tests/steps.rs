@@ -1,0 +1,60 @@
+//! Work that is too large for one call.
+
+use super::*;
+
+const COUNT: u64 = 900;
+
+fn large() -> Bench {
+    let config =
+        EngineConfig { queue_max_bytes: 1 << 20, queue_max_length: COUNT, max_partitions_per_queue: 1000, ..config() };
+    Bench { engine: Engine::new(config), sink: RecordingSink::default(), now_ms: 0 }
+}
+
+fn push(bench: &mut Bench, partition: u64, count: u64) {
+    let payloads = std::iter::repeat_n(&b"1"[..], count as usize);
+    bench.engine.push(0, TENANT, "q", &partition.to_string(), payloads, &mut bench.sink).unwrap();
+}
+
+fn pop(bench: &mut Bench, waiter: u64, partition: Option<&str>) {
+    let pop = Pop { tenant: TENANT, queue: "q", partition, group: None, batch: 1, auto_ack: false, wait_ms: 1000 };
+    bench.engine.pop(0, &pop, WaiterId(waiter), &mut bench.sink).unwrap();
+}
+
+fn leased_partitions() -> Bench {
+    let mut bench = large();
+    (0..COUNT).for_each(|n| push(&mut bench, n, 1));
+    (0..COUNT).for_each(|n| pop(&mut bench, n, None));
+    bench
+}
+
+#[test]
+fn a_new_group_gets_the_messages_of_many_partitions_by_age() {
+    let bench = leased_partitions();
+    assert!(bench.sink.answers.iter().map(|(_, got, _)| got[0].partition.parse::<u64>().unwrap()).eq(0..COUNT));
+}
+
+#[test]
+fn a_queue_is_in_use_again_while_the_remains_of_its_reset_are_freed() {
+    let mut bench = leased_partitions();
+    pop(&mut bench, COUNT, Some("7"));
+    assert_eq!(bench.engine.reset(0, TENANT, "q", &mut bench.sink), COUNT);
+    assert!(bench.engine.stats().leases > 0);
+    push(&mut bench, 7, 1);
+    assert_eq!(bench.sink.answers.last().map(|(waiter, got, _)| (*waiter, got.len())), Some((COUNT, 1)));
+    // The timers of the void leases are due by then.
+    while bench.engine.advance(30_000, 50, &mut bench.sink) {
+        bench.engine.check_invariants();
+    }
+    let stats = bench.engine.stats();
+    assert_eq!((stats.messages, stats.partitions, stats.leases), (1, 1, 0));
+}
+
+#[test]
+fn a_push_serves_many_parked_pops_in_steps_and_in_order() {
+    let mut bench = large();
+    (0..COUNT).for_each(|n| pop(&mut bench, n, None));
+    push(&mut bench, 0, COUNT);
+    assert!(bench.engine.stats().parked > 0);
+    while bench.engine.advance(0, 200, &mut bench.sink) {}
+    assert!(bench.sink.answers.iter().map(|(waiter, got, _)| (*waiter, got.len())).eq((0..COUNT).map(|n| (n, 1))));
+}
