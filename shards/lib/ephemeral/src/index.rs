@@ -5,8 +5,8 @@ use hashbrown::HashTable;
 /// Smaller tables grow at once, and never shrink.
 const STEPPED_FROM: usize = 1024;
 
-/// Each change moves this many entries. The new table has room for twice as many as the old one had.
-const MOVED_PER_CHANGE: usize = 2;
+/// Each change moves this many entries, so that the old table is soon freed.
+const MOVED_PER_CHANGE: usize = 8;
 
 #[derive(Default)]
 pub(crate) struct Index {

@@ -362,7 +362,8 @@ fn timers_fire_in_small_steps_while_clients_write_and_in_large_ones_otherwise() 
             fire_round(node);
             fired(node)[0] - before
         };
-        (0..6).map(round).max()
+        // A round keeps the size of its steps, of which it may have 26.
+        (0..30).map(round).max()
     };
     pass_without_firing(&mut node, SECOND_US);
     node.push(0, &["a small push"]);
