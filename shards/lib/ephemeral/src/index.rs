@@ -1,12 +1,12 @@
-//! A hash table of slab indexes that resizes in steps. Hashing a million names again would stop the shard for 100 ms.
+//! A hash table of slab indexes that resizes in steps. Hashing all leases again at once would stop the shard.
 
 use hashbrown::HashTable;
 
 /// Smaller tables grow at once, and never shrink.
 const STEPPED_FROM: usize = 1024;
 
-/// Each change moves this many entries, so that the old table is soon freed.
-const MOVED_PER_CHANGE: usize = 8;
+/// Each change moves this many entries. The new table has room for twice as many as the old one had.
+const MOVED_PER_CHANGE: usize = 2;
 
 #[derive(Default)]
 pub(crate) struct Index {

@@ -33,7 +33,7 @@ mod tests;
 
 use std::hash::BuildHasher;
 
-use hashbrown::DefaultHashBuilder;
+use hashbrown::{DefaultHashBuilder, HashTable};
 use queen_ids::TenantId;
 
 use self::backlog_scan::FilledQueues;
@@ -47,7 +47,6 @@ pub use self::read::DepthScan;
 pub use self::take_out::{DetachedPartition, PartitionRow, ScanPosition, UnparkedPop};
 use crate::Millis;
 use crate::delivery::{ClaimData, DeliveryEntry};
-use crate::index::Index;
 use crate::leases::Leases;
 use crate::partition::{List, Partition};
 use crate::queue::{Contents, Queue};
@@ -110,7 +109,8 @@ pub struct Engine {
     config: EngineConfig,
     implicit: Limits,
     hasher: DefaultHashBuilder,
-    names: Index,
+    /// It resizes at once: a second table would not fit into [`QUEUE_BYTES`].
+    names: HashTable<u32>,
     queues: Slab<Queue>,
     tenants: Tenants,
     leases: Leases,
@@ -160,7 +160,7 @@ impl Engine {
         Self {
             config,
             implicit: Limits::implicit(&config),
-            names: Index::default(),
+            names: HashTable::new(),
             queues: Slab::new(),
             tenants: Tenants::new(hasher.clone()),
             leases: Leases::new(hasher.clone()),
@@ -245,7 +245,7 @@ impl Engine {
             let queue = &self.queues[index];
             queue.name() == name && self.tenants.id(queue.tenant) == tenant
         };
-        self.names.find(hash, same)
+        self.names.find(hash, same).copied()
     }
 
     fn find_partition(&self, queue: u32, name: &str) -> Option<u32> {
@@ -256,7 +256,9 @@ impl Engine {
 
     fn create_queue(&mut self, tenant: TenantId, name: &str) -> u32 {
         let index = self.queues.insert(Queue::new(self.tenants.add_queue(tenant), name));
-        self.names.insert(index, |&index| hash_of(&self.hasher, &self.tenants, &self.queues[index]));
+        let (queues, tenants, hasher) = (&self.queues, &self.tenants, &self.hasher);
+        let hash = |index: &u32| hash_of(hasher, tenants, &queues[*index]);
+        self.names.insert_unique(hash(&index), index, hash);
         self.memory += QUEUE_BYTES;
         index
     }
@@ -267,7 +269,8 @@ impl Engine {
         self.remove_meter(queue);
         let record = &self.queues[queue];
         debug_assert!(record.contents.is_none() && record.parked == 0, "the queue is in use");
-        self.names.remove(queue, |&index| hash_of(&self.hasher, &self.tenants, &self.queues[index]));
+        let hash = hash_of(&self.hasher, &self.tenants, record);
+        self.names.find_entry(hash, |&other| other == queue).expect("an indexed queue").remove();
         let record = self.queues.remove(queue);
         self.tenants.remove_queue(record.tenant);
         if record.group_timer != NONE {
@@ -277,6 +280,12 @@ impl Engine {
         self.totals.groups -= groups;
         self.totals.declared -= u64::from(record.declared.is_some());
         self.memory -= QUEUE_BYTES + groups * GROUP_BYTES;
+        // Shrink the index after a burst of queues.
+        if self.names.capacity() > 1024 && self.names.len() < self.names.capacity() / 8 {
+            let (queues, tenants, hasher) = (&self.queues, &self.tenants, &self.hasher);
+            let to = self.names.len() * 2;
+            self.names.shrink_to(to, |index| hash_of(hasher, tenants, &queues[*index]));
+        }
     }
 
     // Partitions.

@@ -358,12 +358,14 @@ fn timers_fire_in_small_steps_while_clients_write_and_in_large_ones_otherwise() 
     let largest_step = |node: &mut Node| {
         node.holds = Some((0, |work| matches!(work, Work::Bundles(_))));
         let round = |_| {
+            // A broker pauses for others after a long commit.
+            node.now_us += 10_000;
             let before = fired(node)[0];
             fire_round(node);
             fired(node)[0] - before
         };
         // A round keeps the size of its steps, of which it may have 26.
-        (0..30).map(round).max()
+        (0..40).map(round).max()
     };
     pass_without_firing(&mut node, SECOND_US);
     node.push(0, &["a small push"]);
