@@ -364,7 +364,7 @@ fn timers_fire_in_small_steps_while_clients_write_and_in_large_ones_otherwise() 
             fire_round(node);
             fired(node)[0] - before
         };
-        // A round keeps the size of its steps, of which it may have 26.
+        // The step size only changes between rounds, and a round of 256 timers takes 26 small steps.
         (0..40).map(round).max()
     };
     pass_without_firing(&mut node, SECOND_US);
