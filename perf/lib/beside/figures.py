@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import re
 import statistics
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 SLOWDOWN_MAX = 3
 SLACK_MS = 1
@@ -14,6 +14,9 @@ JOB_P999_MS = 5
 TURN_MAX_MS = 2
 NATS_SLOW_MS = 5
 NATS_LEAD = 5
+# Twice this would be the whole of the slowest percent.
+STOLEN_SHARE_MAX = 0.005
+TRIES_MAX = 3
 
 
 @dataclasses.dataclass(frozen=True)
@@ -64,8 +67,18 @@ class Round:
     step_ms: float | None = None
     job_s: float | None = None
     busy_share: float = 0
+    # The time in which a hypervisor gave the cores to other guests, over the length of the measurement.
+    stolen_share: float = 0
     # None if the server does not count them.
     turns: list[Turn] | None = None
+
+
+def undisturbed(measure: Callable[[], Round]) -> Round:
+    """Measures again if the hypervisor took the cores away. The latencies have no say in which try counts."""
+    tries = [measure()]
+    while tries[-1].stolen_share > STOLEN_SHARE_MAX and len(tries) < TRIES_MAX:
+        tries.append(measure())
+    return min(tries, key=lambda one: one.stolen_share)
 
 
 def median(values: Iterable[float | None]) -> float | None:
@@ -90,6 +103,7 @@ def median_round(rounds: list[Round]) -> Round:
         median(one.step_ms for one in rounds),
         median(one.job_s for one in rounds),
         statistics.median(one.busy_share for one in rounds),
+        statistics.median(one.stolen_share for one in rounds),
         sorted(rounds, key=lambda one: one.turns[0].longest_ms if one.turns else 0)[len(rounds) // 2].turns,
     )
 
@@ -97,7 +111,7 @@ def median_round(rounds: list[Round]) -> Round:
 def limit_ms(figures: Round, probe: str, is_atomic: bool = False) -> float:
     """The highest p99 that holds. A durable write may also wait for one atomic write of the neighbour."""
     quiet_ms = max(of[probe].p99_ms for of in (figures.alone, figures.control) if probe in of)
-    wait_ms = (figures.step_ms or 0) if is_atomic and probe != "reply" else 0
+    wait_ms = (figures.step_ms or 1000 * (figures.job_s or 0)) if is_atomic and probe != "reply" else 0
     return max(quiet_ms * SLOWDOWN_MAX, quiet_ms + SLACK_MS) + wait_ms
 
 

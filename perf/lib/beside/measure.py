@@ -5,12 +5,13 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import math
+import os
 import pathlib
 import statistics
 import time
 from collections.abc import Callable, Iterator
 
-from .figures import Latency, Round, turns
+from .figures import Latency, Round, turns, undisturbed
 from .link import sink_for
 from .probes import Probe
 from .row import Row, Step
@@ -23,6 +24,11 @@ def sleep_until(due_s: float) -> None:
     time.sleep(max(0, due_s - time.monotonic()))
 
 
+def stolen_s(cpus: tuple[int, ...]) -> float:
+    lines = map(str.split, pathlib.Path("/proc/stat").read_text().splitlines())
+    return sum(int(words[8]) for words in lines if words[0] in [f"cpu{cpu}" for cpu in cpus]) / os.sysconf("SC_CLK_TCK")
+
+
 @dataclasses.dataclass(frozen=True)
 class Bench:
     start: Start
@@ -30,13 +36,20 @@ class Bench:
     loadgen: pathlib.Path
     seconds: float
     has_control: bool
+    cpus: tuple[int, ...]
 
     def alone(self, has_tls: bool) -> dict[str, Latency]:
-        with contextlib.ExitStack() as running, self._probing(self.start(running, Needs(has_tls))) as figures:
-            pass
-        return figures.beside
+        return undisturbed(lambda: self._alone(has_tls)).beside
 
     def beside(self, row: Row) -> Round:
+        return undisturbed(lambda: self._beside(row))
+
+    def _alone(self, has_tls: bool) -> Round:
+        with contextlib.ExitStack() as running, self._probing(self.start(running, Needs(has_tls))) as figures:
+            pass
+        return figures
+
+    def _beside(self, row: Row) -> Round:
         with contextlib.ExitStack() as running:
             server = self.start(running, row.needs)
             step = row.nats(server, row.size) if row.nats and isinstance(server, Nats) else row.prepare(server, row.size)
@@ -53,7 +66,8 @@ class Bench:
                 running.close()
                 with self._probing(self.start(running, row.needs)) as control:
                     self._repeat(replay, row.per_s)
-            return dataclasses.replace(figures, control=control.beside)
+            stolen_share = max(figures.stolen_share, control.stolen_share)
+            return dataclasses.replace(figures, control=control.beside, stolen_share=stolen_share)
 
     def _repeat(self, step: Step, per_s: float) -> tuple[float, float]:
         """Returns the share of the rate that was reached, and the median step in ms. Late steps catch up."""
@@ -79,10 +93,11 @@ class Bench:
             time.sleep(0.05)
             before = server.metrics()
             sleep_until(max(probe.measures_from_s for probe in probes))
-            began_s, cpu_s = time.monotonic(), server.cpu_s()
+            began_s, cpu_s, lost_s = time.monotonic(), server.cpu_s(), stolen_s(self.cpus)
             yield figures
             sleep_until(began_s + self.seconds)
             figures.busy_share = (server.cpu_s() - cpu_s) / (time.monotonic() - began_s)
+            figures.stolen_share = (stolen_s(self.cpus) - lost_s) / (time.monotonic() - began_s)
             # The durable probe ends last: it reads its messages back and deletes them, which must not be measured.
             figures.beside = {probe.name: probe.stop() for probe in others}
             after = server.metrics()

@@ -6,7 +6,7 @@ import collections
 import dataclasses
 from typing import Any
 
-from .figures import TURN_MAX_MS, Round, limit_ms, median_round, misses
+from .figures import STOLEN_SHARE_MAX, TURN_MAX_MS, Round, limit_ms, median_round, misses
 from .row import Row
 
 STORES = ("sqlite", "postgres")
@@ -89,7 +89,8 @@ class Results:
         else:
             baseline = self._baseline(side, row) if side.is_judged else None
             cells.append(f"done in {figures.job_s:.3f} s" + (f" (baseline {baseline.job_s:.3f})" if baseline else ""))
-        cells.append(f"{figures.busy_share:.0%}")
+        stolen = f", {figures.stolen_share:.1%} stolen" if figures.stolen_share > STOLEN_SHARE_MAX else ""
+        cells.append(f"{figures.busy_share:.0%}{stolen}")
         if side.is_judged:
             missed = self.misses(side, row)
             cells += [_turns_text(figures), f"misses {', '.join(missed)}" if missed else "holds"]

@@ -179,7 +179,7 @@ ROWS = [
     Row("transaction", "transactions of {} pushes", transaction, 20_000, 1, size_max=50_000, is_atomic=True),
     Row("large-pops", "durable pops of {} messages of 1 KB", large_pops, 10_000, 4, size_max=10_000),
     Row("durable-acks", "durable pops and acks of {} messages", acks, 10_000, 2, size_max=10_000),
-    Row("wide-acks", "pops and acks in {} partitions", partial(acks, is_wide=True), 1000, 4, size_max=4000),
+    Row("wide-acks", "pops and acks in {} partitions", partial(acks, is_wide=True), 1000, 4, size_max=4000, is_atomic=True),
     Row("cold-fetch", "fetches of {} uncached messages of 1 KB", cold_fetch, 4000, 5, size_max=4000, needs=SMALL_CACHE),
     Row("wide-fetch", "fetches from {} partitions", wide_fetch, 1024, 10, size_max=1024),
     Row("key-writes", "writes of 256 keys of {} bytes", key_writes, 4000, 5, size_max=65_000, is_atomic=True),

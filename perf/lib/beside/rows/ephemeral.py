@@ -83,6 +83,19 @@ def new_group(queen: Queen, size: int) -> Step:
     return asking(queen, "ephemeral/pop?queue=n&group=g", None, b'"messages"')
 
 
+def growth(queen: Queen, size: int) -> Step:
+    return in_turn(*[pushing(queen, [noise(100)] * 500)] * (size // 500))
+
+
+def new_options(queen: Queen, size: int) -> Step:
+    spread(queen, size, "partition")
+    return partial(configure, queen, ttlSeconds=3600, leaseSeconds=60)
+
+
+def new_names(queen: Queen, size: int, over: str) -> Step:
+    return partial(spread, queen, size, over)
+
+
 def reset(queen: Queen, size: int) -> Step:
     fill(queen, size)
     return asking(queen, "ephemeral/reset", {"queue": "n"}, b'"dropped":%d' % size)
@@ -137,6 +150,10 @@ ROWS = [
     Row("queue-list", "lists of {} queues", queue_list, 10_000, 2, nats=nats.subscription_list),
     Row("depth", "the depth of {} ephemeral partitions", depth, 10_000, 4, size_max=100_000),
     Row("ephemeral-group", "a new group on {} ephemeral partitions", new_group, 50_000, size_max=100_000),
+    Row("growth", "a backlog that grows to {} messages", growth, 500_000, size_max=LENGTH_MAX),
+    Row("new-queues", "creating {} ephemeral queues", partial(new_names, over="queue"), 50_000, size_max=99_000),
+    Row("new-partitions", "creating {} partitions", partial(new_names, over="partition"), 50_000, size_max=100_000),
+    Row("new-options", "new options for {} ephemeral partitions", new_options, 50_000, size_max=100_000),
     Row("reset", "resetting a queue of {} messages", reset, 500_000, size_max=LENGTH_MAX),
     Row("ephemeral-delete", "deleting {} messages in a tenth as many partitions", delete, 300_000, size_max=990_000),
     Row("ephemeral-delete-group", "deleting a group with {} leases", delete_group, 200_000, size_max=LENGTH_MAX),

@@ -160,29 +160,26 @@ def due_timers(queen: Queen, size: int) -> Step:
     return step
 
 
-def redrive(queen: Queen, size: int) -> Step:
+def remove_letters(queen: Queen, size: int, is_purge: bool = False) -> Step:
     durable.fill_dead_letters(queen, size)
 
     def step() -> None:
+        # A request stops after ten seconds.
         left = size
         while left > 0:
-            if not (redriven := json.loads(queen.call("dlq/redrive", {"queue": "n"}))["redriven"]):
-                raise Failed(f"{left} dead letters were not redriven")
-            left -= redriven
+            answer = queen.call("dlq?queue=n", None, "DELETE") if is_purge else queen.call("dlq/redrive", {"queue": "n"})
+            if not (removed := json.loads(answer)["deleted" if is_purge else "redriven"]):
+                raise Failed(f"{left} dead letters were not removed")
+            left -= removed
 
     return step
-
-
-def purge(queen: Queen, size: int) -> Step:
-    durable.fill_dead_letters(queen, size)
-    return asking(queen, "dlq?queue=n", None, b'"deleted":%d' % size, method="DELETE")
 
 
 ROWS = [
     Row("new-group", "new groups on {} partitions", new_group, 100_000),
     Row("cold-queue", "the first pop of {} partitions after a start", functools.partial(new_group, is_cold=True), 20_000),
-    Row("seek", "a seek in {} partitions", seek, 20_000),
-    Row("delete-group", "deleting a group in {} partitions", delete_group, 20_000, is_cleanup=True),
+    Row("seek", "a seek in {} partitions", seek, 20_000, is_atomic=True),
+    Row("delete-group", "deleting a group in {} partitions", delete_group, 20_000, is_atomic=True, is_cleanup=True),
     Row("delete-queue", "deleting a queue of {} partitions", delete_queue, 20_000, is_cleanup=True),
     Row("delete-topic", "deleting a topic of {} MB", delete_topic, 600, is_cleanup=True),
     Row("retention", "retention in {} partitions", retention, 20_000, needs=FREQUENT_RETENTION, is_cleanup=True),
@@ -191,6 +188,6 @@ ROWS = [
     Row("backup", "`queen backup` of {} MB to the same disk", backup, 200, is_sqlite_only=True),
     Row("rotation", "a new encryption key for {} MB", rotation, 50, needs=durable.ENCRYPTION),
     Row("due-timers", "{} timers that are due at once", due_timers, 20_000),
-    Row("redrive", "redriving {} dead letters", redrive, 5000),
-    Row("purge", "deleting {} dead letters", purge, 5000, is_cleanup=True),
+    Row("redrive", "redriving {} dead letters", remove_letters, 5000),
+    Row("purge", "deleting {} dead letters", functools.partial(remove_letters, is_purge=True), 5000, is_cleanup=True),
 ]

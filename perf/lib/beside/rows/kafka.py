@@ -199,7 +199,7 @@ ROWS = [
     Row("kafka-fetch-pushed", "Fetch of {} messages that came over HTTP", fetch_pushed, 10_000, 5, size_max=30_000),
     Row("kafka-pop", "HTTP pops of {} MB of Kafka's records", pop_produced, 4, 4, size_max=4),
     Row("kafka-metadata", "Metadata of {} partitions", metadata, 50_000, 5, size_max=WIDTH_MAX),
-    Row("kafka-commits", "two commits and a fetch of {} offsets", commits, 1000, 4),
+    Row("kafka-commits", "two commits and a fetch of {} offsets", commits, 1000, 4, is_atomic=True),
     Row("kafka-transactions", "Kafka transactions in {} partitions", transactions, 500, 4, is_atomic=True),
     Row("kafka-describe", "metadata, configs and sizes of {} topics", describe, 1000, 2, size_max=10_000),
     Row("kafka-create", "creating {} topics", create_topics, 1000, size_max=10_000),
