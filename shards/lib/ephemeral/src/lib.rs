@@ -42,6 +42,7 @@ pub mod id;
 pub mod inbox;
 mod index;
 mod leases;
+mod paged;
 mod parcel;
 mod partition;
 mod payload;

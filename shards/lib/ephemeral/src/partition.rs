@@ -20,9 +20,10 @@
 //! `next` of some groups. For these groups they become returned messages ([`Partition::import_position`]). Only then
 //! can a message reach its TTL before one in front of it does. Its dead slot is then removed at once.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use crate::Millis;
+use crate::paged::Paged;
 use crate::parcel::GroupPosition;
 use crate::payload::Span;
 use crate::slab::NONE;
@@ -142,7 +143,7 @@ impl Cursor {
 pub(crate) struct Partition {
     /// Empty for `Default`, the name of most partitions, which saves an allocation.
     name: Box<str>,
-    pub(crate) ring: VecDeque<Slot>,
+    pub(crate) ring: Paged<Slot>,
     pub(crate) dead: u32,
     pub(crate) spent: u32,
     /// Counted messages and their payload bytes.
@@ -171,7 +172,7 @@ impl Partition {
     pub(crate) fn new(name: &str) -> Self {
         Self {
             name: if name == DEFAULT_NAME { Box::default() } else { name.into() },
-            ring: VecDeque::new(),
+            ring: Paged::new(),
             dead: 0,
             spent: 0,
             depth: 0,
@@ -301,15 +302,6 @@ impl Partition {
         self.oldest_hint = self.oldest_hint.min(sequence);
     }
 
-    /// Makes room for `more` slots. The ring grows by a quarter, because spare room adds to the cost of each message.
-    pub(crate) fn reserve(&mut self, more: usize) {
-        let (len, capacity) = (self.ring.len(), self.ring.capacity());
-        if len + more > capacity {
-            let target = if capacity == 0 { more } else { (len + more).max(capacity + capacity / 4 + 4) };
-            self.ring.reserve_exact(target - len);
-        }
-    }
-
     /// Removes dead slots: from the front at once, from the middle once they outnumber the live ones.
     pub(crate) fn sweep(&mut self) {
         while self.dead > 0 && self.ring.front().is_some_and(Slot::is_dead) {
@@ -319,9 +311,7 @@ impl Partition {
         if self.dead as usize > self.ring.len() / 2 + 16 {
             self.remove_dead();
         }
-        if self.ring.capacity() > 256 && self.ring.len() < self.ring.capacity() / 8 {
-            self.ring.shrink_to(self.ring.len() * 2);
-        }
+        self.ring.shrink();
     }
 
     /// Removes all dead slots. This must happen at once where they may be among a group's fresh messages.
@@ -363,7 +353,8 @@ impl Partition {
             return;
         }
         let (mut next, mut returned, mut uncounted) = (0, BTreeMap::new(), self.spent + self.dead);
-        for slot in &mut self.ring {
+        for at in 0..self.ring.len() {
+            let slot = &mut self.ring[at];
             if uncounted == 0 && slot.sequence >= self.floor {
                 break;
             }

@@ -7,6 +7,7 @@ use queen_sla::Meter;
 
 use crate::Millis;
 use crate::index::Index;
+use crate::paged::Paged;
 use crate::payload::Chunks;
 use crate::slab::NONE;
 use crate::types::{Drops, Limits, QUEUE_MODE};
@@ -184,7 +185,7 @@ impl Queue {
 
 pub(crate) struct Contents {
     /// A partition's index in here is its `place` throughout the engine.
-    partitions: Vec<Option<Partition>>,
+    partitions: Paged<Option<Partition>>,
     free: Vec<u32>,
     pub(crate) count: u32,
     /// Partitions by name, once there are more places than [`UNINDEXED_PLACES_MAX`].
@@ -205,7 +206,7 @@ pub(crate) struct Contents {
 impl Contents {
     pub(crate) fn new() -> Self {
         Self {
-            partitions: Vec::new(),
+            partitions: Paged::new(),
             free: Vec::new(),
             count: 0,
             index: Index::default(),
@@ -242,7 +243,7 @@ impl Contents {
         self.partitions.iter().enumerate().filter(|(_, partition)| partition.is_some()).map(|(place, _)| place as u32)
     }
 
-    pub(crate) const fn place_limit(&self) -> u32 {
+    pub(crate) fn place_limit(&self) -> u32 {
         self.partitions.len() as u32
     }
 
@@ -273,10 +274,8 @@ impl Contents {
                 place
             }
             None => {
-                if self.partitions.capacity() == 0 {
-                    self.partitions.reserve_exact(1);
-                }
-                self.partitions.push(Some(partition));
+                self.partitions.reserve(1);
+                self.partitions.push_back(Some(partition));
                 (self.partitions.len() - 1) as u32
             }
         };
@@ -308,7 +307,7 @@ impl Contents {
     }
 
     /// Takes it apart, to free it in steps.
-    pub(crate) fn into_parts(self) -> (Vec<Option<Partition>>, impl Iterator<Item = ()>) {
+    pub(crate) fn into_parts(self) -> (Paged<Option<Partition>>, impl Iterator<Item = ()>) {
         (self.partitions, self.chunks.into_steps().chain(self.by_age.into_iter().flatten().map(drop)))
     }
 
@@ -316,8 +315,10 @@ impl Contents {
     pub(crate) fn compact(&mut self) {
         let mut fresh = Chunks::new();
         fresh.size_next_chunk(self.chunks.live_bytes());
-        for partition in self.partitions.iter_mut().flatten() {
-            for slot in partition.ring.iter_mut().filter(|slot| !slot.is_dead()) {
+        for place in 0..self.partitions.len() {
+            let Some(Partition { ring, .. }) = &mut self.partitions[place] else { continue };
+            for at in 0..ring.len() {
+                let Some(slot) = ring.get_mut(at).filter(|slot| !slot.is_dead()) else { continue };
                 slot.span = fresh.insert(self.chunks.get(slot.span), self.chunks.reply_to(slot.span));
             }
         }
@@ -325,6 +326,6 @@ impl Contents {
     }
 }
 
-fn hash_in(partitions: &[Option<Partition>], hash: &impl Fn(&str) -> u64) -> impl Fn(&u32) -> u64 {
+fn hash_in(partitions: &Paged<Option<Partition>>, hash: &impl Fn(&str) -> u64) -> impl Fn(&u32) -> u64 {
     |&place| hash(partitions[place as usize].as_ref().expect("an indexed partition").name())
 }

@@ -12,6 +12,8 @@ use crate::types::{ConfigureError, Deleted, Limits, Policy, QueueOptions};
 /// How many [remains](super::remains) the call itself frees.
 const FREED_AT_ONCE: usize = 1000;
 
+const REARMED_AT_ONCE: u32 = 512;
+
 impl Engine {
     /// Checks whether a queue can be declared: it exists, or there is room for it. Idle queues may be removed to make
     /// room.
@@ -56,7 +58,7 @@ impl Engine {
         if limits.policy == Policy::DropOldest {
             self.trim(queue, None, 0, 0);
         }
-        self.rearm_timers(queue);
+        self.rearm_timers(queue, 0);
         if self.queues[queue].parked > 0 {
             self.serve_queue(queue, sink);
         }
@@ -64,9 +66,14 @@ impl Engine {
         Ok(())
     }
 
-    /// Arms the timers of leases and TTL again, for the options now in effect.
-    fn rearm_timers(&mut self, queue: u32) {
-        for place in self.places(queue) {
+    /// Arms the timers of leases and TTL again, for the options now in effect. It does one step, and a timer the next.
+    pub(super) fn rearm_timers(&mut self, queue: u32, from: u32) {
+        let Some(contents) = self.queues.get(queue).and_then(|queue| queue.contents.as_ref()) else { return };
+        let to = contents.place_limit().min(from + REARMED_AT_ONCE);
+        if to < contents.place_limit() {
+            self.state_timers.insert(self.now_ms, super::StateTimer::Rearm { queue, from: to });
+        }
+        for place in Vec::from_iter((from..to).filter(|place| contents.get(*place).is_some())) {
             let partition = self.queues[queue].contents_mut().partition_mut(place);
             let timer = std::mem::replace(&mut partition.ttl_timer, NONE);
             if timer != NONE {
@@ -123,15 +130,11 @@ impl Engine {
         for group in self.queues[queue].groups.iter_mut().flatten() {
             group.skipped = 0;
         }
-        self.rearm_timers(queue);
+        self.rearm_timers(queue, 0);
         self.arm_groups(queue);
         self.serve_queue(queue, sink);
         self.update_idle(queue);
         Deleted { deleted: true, declared }
-    }
-
-    fn places(&self, queue: u32) -> Vec<u32> {
-        self.queues[queue].contents.iter().flat_map(|contents| contents.places()).collect()
     }
 
     /// Drops every message and voids every lease. Returns how many of the messages were counted.

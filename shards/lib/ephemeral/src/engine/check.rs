@@ -71,7 +71,7 @@ impl Engine {
                     }
                     for group in queue.group_slots() {
                         let from = partition.fresh_from(group);
-                        assert!(partition.ring.range(from..).all(|slot| slot.is_counted(queue.group_count)));
+                        assert!(partition.ring.iter_from(from).all(|slot| slot.is_counted(queue.group_count)));
                         if let Some(ready) = &queue.group(group).ready {
                             let head = partition.head(group);
                             let listed = ready.heads.iter().find(|&&(_, listed)| listed == place).map(|&(key, _)| key);

@@ -76,7 +76,8 @@ impl Engine {
         let (partition, chunks) = record.contents_mut().split(run.partition);
         let from = partition.lower_bound(run.first);
         let (mut freed, mut bytes) = (0, 0);
-        for slot in partition.ring.range_mut(from..) {
+        for at in from..partition.ring.len() {
+            let slot = &mut partition.ring[at];
             if slot.sequence > run.last {
                 break;
             }
@@ -136,7 +137,7 @@ impl Engine {
         let from = partition.lower_bound(run.first);
         let Ok(cursor_at) = partition.cursors.binary_search_by_key(&group, |cursor| cursor.group) else { return };
         let cursor = &mut partition.cursors[cursor_at];
-        for slot in partition.ring.range(from..) {
+        for slot in partition.ring.iter_from(from) {
             if slot.sequence > run.last {
                 return;
             }

@@ -79,7 +79,7 @@ const SPARE_CLAIMS: usize = 1024;
 /// From this many partitions on, a queue keeps them in order of age, so that a new group need not look at all.
 const ORDERED_FROM_PARTITIONS: u32 = 512;
 
-/// A timer of the state wheel. Except for `Serve` and `ServeMore`, it is cancelled when its record is removed.
+/// A timer of the state wheel. Except for `Serve` and `Rearm`, it is cancelled when its record is removed.
 #[derive(Copy, Clone)]
 enum StateTimer {
     /// The oldest lease of a cursor expires.
@@ -91,8 +91,8 @@ enum StateTimer {
     /// A parked pop was cancelled while its window held others back. They could not be served then, because there was
     /// no sink.
     Serve { queue: u32 },
-    /// A partition had messages for more parked pops than one call serves.
-    ServeMore { queue: u32, partition: u32, group: u16 },
+    /// The timers of the queue's partitions from this place on are still those of its earlier options.
+    Rearm { queue: u32, from: u32 },
 }
 
 /// A timer of the wait wheel, with the index of what waits.
@@ -109,8 +109,8 @@ pub struct Engine {
     config: EngineConfig,
     implicit: Limits,
     hasher: DefaultHashBuilder,
-    /// It resizes at once: a second table would not fit into [`QUEUE_BYTES`].
-    names: HashTable<u32>,
+    /// Divided by hash, so that a resize is short. One in steps needs a second table, which would not fit into [`QUEUE_BYTES`].
+    names: Vec<HashTable<u32>>,
     queues: Slab<Queue>,
     tenants: Tenants,
     leases: Leases,
@@ -123,6 +123,8 @@ pub struct Engine {
     filled: FilledQueues,
     metered: MeteredQueues,
     remains: remains::Remains,
+    /// The partitions that had messages for more parked pops than one call serves.
+    unserved: Vec<time::ServeTarget>,
     now_ms: Millis,
     /// The same, as precisely as the caller has said.
     now_us: u64,
@@ -160,7 +162,7 @@ impl Engine {
         Self {
             config,
             implicit: Limits::implicit(&config),
-            names: HashTable::new(),
+            names: vec![HashTable::new(); NAME_TABLES],
             queues: Slab::new(),
             tenants: Tenants::new(hasher.clone()),
             leases: Leases::new(hasher.clone()),
@@ -173,6 +175,7 @@ impl Engine {
             filled: FilledQueues::new(),
             metered: MeteredQueues::default(),
             remains: remains::Remains::default(),
+            unserved: Vec::new(),
             now_ms: 0,
             now_us: 0,
             sequences: Sequences::new(),
@@ -245,7 +248,7 @@ impl Engine {
             let queue = &self.queues[index];
             queue.name() == name && self.tenants.id(queue.tenant) == tenant
         };
-        self.names.find(hash, same).copied()
+        self.names[table_of(hash)].find(hash, same).copied()
     }
 
     fn find_partition(&self, queue: u32, name: &str) -> Option<u32> {
@@ -258,7 +261,8 @@ impl Engine {
         let index = self.queues.insert(Queue::new(self.tenants.add_queue(tenant), name));
         let (queues, tenants, hasher) = (&self.queues, &self.tenants, &self.hasher);
         let hash = |index: &u32| hash_of(hasher, tenants, &queues[*index]);
-        self.names.insert_unique(hash(&index), index, hash);
+        let of_new = hash(&index);
+        self.names[table_of(of_new)].insert_unique(of_new, index, hash);
         self.memory += QUEUE_BYTES;
         index
     }
@@ -270,7 +274,7 @@ impl Engine {
         let record = &self.queues[queue];
         debug_assert!(record.contents.is_none() && record.parked == 0, "the queue is in use");
         let hash = hash_of(&self.hasher, &self.tenants, record);
-        self.names.find_entry(hash, |&other| other == queue).expect("an indexed queue").remove();
+        self.names[table_of(hash)].find_entry(hash, |&other| other == queue).expect("an indexed queue").remove();
         let record = self.queues.remove(queue);
         self.tenants.remove_queue(record.tenant);
         if record.group_timer != NONE {
@@ -281,10 +285,10 @@ impl Engine {
         self.totals.declared -= u64::from(record.declared.is_some());
         self.memory -= QUEUE_BYTES + groups * GROUP_BYTES;
         // Shrink the index after a burst of queues.
-        if self.names.capacity() > 1024 && self.names.len() < self.names.capacity() / 8 {
+        let names = &mut self.names[table_of(hash)];
+        if names.capacity() > 16 && names.len() < names.capacity() / 8 {
             let (queues, tenants, hasher) = (&self.queues, &self.tenants, &self.hasher);
-            let to = self.names.len() * 2;
-            self.names.shrink_to(to, |index| hash_of(hasher, tenants, &queues[*index]));
+            names.shrink_to(names.len() * 2, |index| hash_of(hasher, tenants, &queues[*index]));
         }
     }
 
@@ -352,6 +356,13 @@ impl Engine {
         self.totals.partitions -= 1;
         self.memory -= PARTITION_BYTES;
     }
+}
+
+const NAME_TABLES: usize = 128;
+
+/// By bits that the tables themselves do not use.
+const fn table_of(hash: u64) -> usize {
+    (hash >> 40) as usize % NAME_TABLES
 }
 
 /// As [`Engine::queue_hash`], for an existing queue.

@@ -228,7 +228,8 @@ impl Engine {
         let cursor = &mut cursors[cursor_at];
         let first = ring[from].sequence;
         let (mut last, mut gone, mut gone_bytes, mut taken) = (first, 0, 0, 0_u64);
-        for slot in ring.range_mut(from..to) {
+        for at in from..to {
+            let slot = &mut ring[at];
             if slot.sequence >= until {
                 break;
             }

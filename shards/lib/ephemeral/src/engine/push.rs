@@ -13,8 +13,8 @@ use crate::types::{Policy, PushError};
 
 impl Engine {
     /// Appends payloads to a partition, in order, and serves the pops that wait for them. A push without payloads does
-    /// nothing and creates nothing. On an error nothing has changed, except that idle queues may have been removed to
-    /// make room.
+    /// nothing and creates nothing. On an error nothing has changed, except that idle queues may have been removed and
+    /// waiting pops served to make room.
     ///
     /// # Errors
     /// See [`PushError`].
@@ -89,9 +89,15 @@ impl Engine {
         if payloads.len() == 0 {
             return Ok(());
         }
-        let found = self.find(tenant, queue);
-        let place = found.and_then(|queue| self.find_partition(queue, partition));
-        let plan = self.plan(tenant, found, place, payloads.clone(), source.reply_to())?;
+        let (found, place, plan) = loop {
+            let found = self.find(tenant, queue);
+            let place = found.and_then(|queue| self.find_partition(queue, partition));
+            let plan = self.plan(tenant, found, place, payloads.clone(), source.reply_to());
+            // Messages that pops are waiting for must neither be dropped, nor take the room of these.
+            if plan.as_ref().is_ok_and(|plan| !plan.trims) || !found.is_some_and(|queue| self.serve_more(queue, sink)) {
+                break (found, place, plan?);
+            }
+        };
 
         let queue = found.unwrap_or_else(|| self.create_queue(tenant, queue));
         let kept = plan.messages - plan.skipped;
@@ -195,7 +201,7 @@ impl Engine {
         let pushed_at = PushTime::at(self.now_us);
         let name_bytes = messages * reply_to_bytes(reply_to) as u64;
         let (partition, chunks) = self.queues[queue].contents_mut().split(place);
-        partition.reserve(messages as usize);
+        partition.ring.reserve(messages as usize);
         let sequences = self.sequences.take_above(messages)..;
         let add = |(sequence, span)| partition.ring.push_back(Slot { sequence, pushed_at, span, consumed: 0, pins: 0 });
         if let Source::Shared(shared) = source {

@@ -140,18 +140,16 @@ impl Engine {
         let in_front = !partition.ring.is_empty();
         let first = if in_front { self.sequences.take_below(messages) } else { self.sequences.take_above(messages) };
         chunks.size_next_chunk(snapshot.message_bytes());
-        partition.reserve(messages as usize);
+        partition.ring.reserve(messages as usize);
         let slots = (first..first + messages).zip(snapshot.messages()).zip(consumed_counts(snapshot));
         let slots = slots.map(|((sequence, message), consumed)| {
             let pushed_at = PushTime::ago(now_ms, message.age_ms);
             Slot { sequence, pushed_at, span: chunks.insert(message.payload, message.reply_to), consumed, pins: 0 }
         });
         if in_front {
-            // Append them and rotate them to the front: that does not move the existing messages in the ring.
-            partition.ring.extend(slots);
-            partition.ring.rotate_right(messages as usize);
+            Vec::from_iter(slots).into_iter().rev().for_each(|slot| partition.ring.push_front(slot));
         } else {
-            partition.ring.extend(slots);
+            slots.for_each(|slot| partition.ring.push_back(slot));
         }
         partition.lower_oldest_hint(first);
         partition.update_mixed_ages();

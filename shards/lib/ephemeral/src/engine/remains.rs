@@ -2,12 +2,13 @@
 //! comes again. Its timers name places that may be in use again, so no timer of the state wheel fires until they are gone.
 
 use super::{Engine, LEASE_BYTES, MESSAGE_BYTES};
+use crate::paged::Paged;
 use crate::{partition::Partition, queue::Contents, slab::NONE};
 
 #[derive(Default)]
 pub(super) struct Remains {
     /// By queue. Their spent messages and their leases still count as memory.
-    partitions: Vec<Vec<Option<Partition>>>,
+    partitions: Vec<Paged<Option<Partition>>>,
     /// Collections that are freed by iterating.
     others: Vec<Box<dyn Iterator<Item = ()> + Send>>,
 }
@@ -32,7 +33,7 @@ impl Remains {
     /// Spent messages and leases.
     #[cfg(any(test, feature = "invariants"))]
     pub(super) fn counted(&self) -> (u64, u64) {
-        let partitions = || self.partitions.iter().flatten().flatten();
+        let partitions = || self.partitions.iter().flat_map(Paged::iter).flatten();
         let leases = partitions().flat_map(|partition| &partition.cursors).map(|cursor| u64::from(cursor.leased));
         (partitions().map(|partition| u64::from(partition.spent)).sum(), leases.sum())
     }
@@ -52,8 +53,8 @@ impl Engine {
             self.remains.others.pop_if(|items| items.nth(3).is_none());
             return;
         };
-        let Some(Some(partition)) = partitions.last_mut() else {
-            self.remains.partitions.pop_if(|partitions| partitions.pop().is_none());
+        let Some(Some(partition)) = partitions.get_mut(0) else {
+            self.remains.partitions.pop_if(|partitions| partitions.pop_front().is_none());
             return;
         };
         if let Some(cursor) = partition.cursors.last_mut()
@@ -68,7 +69,7 @@ impl Engine {
             cursor.lease_timer
         } else {
             self.memory -= u64::from(partition.spent) * MESSAGE_BYTES;
-            partitions.pop().flatten().map_or(NONE, |partition| partition.ttl_timer)
+            partitions.pop_front().flatten().map_or(NONE, |partition| partition.ttl_timer)
         };
         if timer != NONE {
             self.state_timers.cancel(timer);

@@ -16,7 +16,7 @@ use crate::types::{ParkId, Pop, WaiterId};
 use crate::waiters::{NewWaiter, Waiter};
 
 /// The most pops of a group that one call serves. [`Engine::advance`] goes on with the others.
-pub(super) const SERVED_MAX: usize = 256;
+const SERVED_MAX: usize = 256;
 
 impl Engine {
     pub(super) fn park(&mut self, queue: u32, group: u16, request: &Pop<'_>, id: WaiterId) -> ParkId {
@@ -157,7 +157,17 @@ impl Engine {
             }
             self.answer(first, sink);
         }
-        self.state_timers.insert(self.now_ms, StateTimer::ServeMore { queue, partition: place, group });
+        if !self.unserved.contains(&(queue, place, group)) {
+            self.unserved.push((queue, place, group));
+        }
+    }
+
+    /// Goes on with pops of a queue that [`serve`](Self::serve) has left. Returns whether there were any.
+    pub(super) fn serve_more<S: Sink>(&mut self, queue: u32, sink: &mut S) -> bool {
+        let Some(at) = self.unserved.iter().position(|target| target.0 == queue) else { return false };
+        let (_, place, group) = self.unserved.remove(at);
+        self.serve(queue, place, group, sink);
+        true
     }
 
     /// Serves the pops of all groups in all partitions, after the queue's options changed or it was emptied.

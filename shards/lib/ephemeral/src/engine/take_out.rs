@@ -184,7 +184,7 @@ impl Engine {
 
     /// A group's position among the messages that count.
     fn position(&self, record: &Queue, partition: &Partition, group: u16) -> GroupPosition {
-        let delivered = partition.ring.range(..partition.fresh_from(group));
+        let delivered = partition.ring.range(0..partition.fresh_from(group));
         let cursor = partition.cursor(group);
         let (mut fresh_from, mut returned) = (0, Vec::new());
         for slot in delivered.filter(|slot| slot.is_counted(record.group_count)) {

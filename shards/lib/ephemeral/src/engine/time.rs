@@ -2,13 +2,13 @@
 //! and timeouts of parked pops and inboxes end.
 
 use super::messages::Cause;
-use super::{Engine, StateTimer, WaitTimer, serve::SERVED_MAX};
+use super::{Engine, StateTimer, WaitTimer};
 use crate::Millis;
 use crate::delivery::Sink;
 use crate::slab::NONE;
 
 /// Parked pops to serve: queue, partition, group. The group [`ANY`] stands for all pops of the queue.
-type ServeTarget = (u32, u32, u16);
+pub(super) type ServeTarget = (u32, u32, u16);
 const ANY: u16 = u16::MAX;
 
 impl Engine {
@@ -20,7 +20,7 @@ impl Engine {
         // One for a timer and one for what it does. With less there would be no progress.
         let mut left = budget.max(2);
         self.free_remains(&mut left);
-        let mut targets: Vec<ServeTarget> = Vec::new();
+        let mut targets: Vec<ServeTarget> = self.unserved.drain(..self.unserved.len().min(1)).collect();
         while left > 0
             && let Some(timer) = self.state_timers.pop_due(now_ms)
         {
@@ -55,7 +55,8 @@ impl Engine {
             left -= 1;
             self.remove_queue(self.idle.head);
         }
-        (is_spent || left == 0) && self.next_deadline_ms().is_some_and(|at_ms| at_ms <= now_ms)
+        (is_spent || left == 0 || !self.unserved.is_empty())
+            && self.next_deadline_ms().is_some_and(|at_ms| at_ms <= now_ms)
     }
 
     /// When [`Engine::advance`] has work next: never later than the first deadline, sometimes earlier. `None` if no
@@ -65,7 +66,7 @@ impl Engine {
             self.state_timers.next_deadline_ms(),
             self.wait_timers.next_deadline_ms(),
             self.idle_deadline_ms(),
-            (!self.remains.is_empty()).then_some(self.now_ms),
+            (!self.remains.is_empty() || !self.unserved.is_empty()).then_some(self.now_ms),
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -92,9 +93,10 @@ impl Engine {
                 }
             }
             StateTimer::Groups { queue } => self.remove_idle_groups(queue, left),
-            StateTimer::ServeMore { queue, partition, group } => {
-                *left = left.saturating_sub(SERVED_MAX);
-                targets.push((queue, partition, group));
+
+            StateTimer::Rearm { queue, from } => {
+                *left = 0;
+                self.rearm_timers(queue, from);
             }
             StateTimer::Serve { queue } => {
                 if self.queues.get(queue).is_some() {

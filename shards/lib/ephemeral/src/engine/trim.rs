@@ -28,7 +28,7 @@ impl Engine {
         if let Some(place) = place {
             let partition = self.queues[queue].contents_mut().partition_mut(place);
             let from = partition.oldest(groups).unwrap_or(partition.ring.len());
-            let counted = partition.ring.range(from..).filter(|slot| slot.is_counted(groups));
+            let counted = partition.ring.iter_from(from).filter(|slot| slot.is_counted(groups));
             for slot in counted {
                 if !excess.remains() {
                     break;

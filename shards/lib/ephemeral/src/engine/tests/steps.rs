@@ -58,3 +58,25 @@ fn a_push_serves_many_parked_pops_in_steps_and_in_order() {
     while bench.engine.advance(0, 200, &mut bench.sink) {}
     assert!(bench.sink.answers.iter().map(|(waiter, got, _)| (*waiter, got.len())).eq((0..COUNT).map(|n| (n, 1))));
 }
+
+#[test]
+fn messages_that_parked_pops_have_yet_to_get_leave_room_for_the_next_push() {
+    let mut bench = large();
+    let pop = Pop { tenant: TENANT, queue: "q", partition: None, group: None, batch: 1, auto_ack: true, wait_ms: 1000 };
+    for waiter in 0..COUNT {
+        bench.engine.pop(0, &pop, WaiterId(waiter), &mut bench.sink).unwrap();
+    }
+    push(&mut bench, 0, COUNT);
+    push(&mut bench, 0, COUNT);
+    assert_eq!((bench.sink.answers.len() as u64, bench.engine.stats().messages), (COUNT, COUNT));
+}
+
+#[test]
+fn a_new_ttl_reaches_all_of_many_partitions() {
+    let mut bench = large();
+    (0..COUNT).for_each(|n| push(&mut bench, n, 1));
+    let options = QueueOptions { ttl_seconds: Some(1), ..QueueOptions::default() };
+    bench.engine.configure(0, TENANT, "q", options, &mut bench.sink).unwrap();
+    while bench.engine.advance(1000, 200, &mut bench.sink) {}
+    assert_eq!(bench.engine.stats().messages, 0);
+}
