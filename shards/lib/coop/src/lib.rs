@@ -136,6 +136,14 @@ pub fn push<T>(list: &mut Vec<T>, item: T) {
     list.push(item);
 }
 
+/// `sort_unstable_by` that spends as it compares.
+pub fn sort<T>(items: &mut [T], compare: impl Fn(&T, &T) -> std::cmp::Ordering) {
+    items.sort_unstable_by(|a, b| {
+        spend_bytes(size_of::<T>());
+        compare(a, b)
+    });
+}
+
 /// Drops items one by one, for a unit each.
 pub fn drop_all(items: impl IntoIterator) {
     items.into_iter().for_each(|_| spend(1));

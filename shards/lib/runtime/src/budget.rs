@@ -112,9 +112,17 @@ pub fn poll_budget(cx: &Context<'_>) -> Poll<()> {
 
 /// Lets all small tasks run if the budget is spent.
 pub async fn yield_if_spent() {
-    // Only once: the next poll may spend its budget on another future before it gets here.
-    let mut is_first = true;
-    poll_fn(|cx| if std::mem::take(&mut is_first) { poll_budget(cx) } else { Poll::Ready(()) }).await;
+    if coop::is_spent() {
+        // Only once: the next poll may spend its budget on another future before it gets here.
+        let mut is_first = true;
+        poll_fn(|cx| if std::mem::take(&mut is_first) { poll_budget(cx) } else { Poll::Ready(()) }).await;
+        halve();
+    }
+}
+
+/// Leaves half a budget to work that goes on after a pause. Its units take longer, because its memory is new or not cached.
+pub(crate) fn halve() {
+    coop::refill((coop::left_units().max(0) as usize).div_ceil(2));
 }
 
 #[derive(Clone, Copy)]

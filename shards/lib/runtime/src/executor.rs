@@ -156,12 +156,14 @@ pub async fn yield_now() {
 /// Wakes one of what may be thousands of tasks, and pays for its run. Beyond the budget a turn admits only some, so those
 /// that are woken later may overtake them.
 pub fn wake_within_budget(waker: Waker) {
-    const RUN_UNITS: usize = 5;
+    const RUN_UNITS: usize = 10;
+    // While a crowd waits, only a few may pass it.
+    const PASSING_UNITS: usize = 70;
     if queen_coop::is_spent() {
         return backend::wake_in_crowd(waker);
     }
     waker.wake();
-    queen_coop::spend(RUN_UNITS);
+    queen_coop::spend(if backend::has_crowd() { PASSING_UNITS } else { RUN_UNITS });
 }
 
 /// Defers the current task to the end of this turn, when the other ready tasks have run. Returns false if there is

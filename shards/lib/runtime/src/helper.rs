@@ -16,8 +16,9 @@ use rustix::{
     thread::{CpuSet, sched_getaffinity, sched_setaffinity},
 };
 
-/// A thread that keeps an offered core for longer than this makes no offers itself.
+/// A thread that keeps an offered core for longer than this, so many times in a row, makes no offers itself.
 const POLITE_MAX: Duration = Duration::from_millis(1);
+const LONG_WAITS_MAX: u8 = 3;
 
 /// The longest time without offers after that.
 const HOLD_MAX: Duration = Duration::from_millis(10);
@@ -26,7 +27,8 @@ static HELPER_CPUS: OnceLock<CpuSet> = OnceLock::new();
 
 thread_local! {
     static IS_HELPER: Cell<bool> = const { Cell::new(false) };
-    static NO_OFFER_BEFORE: Cell<Option<Instant>> = const { Cell::new(None) };
+    static LONG_WAITS: Cell<u8> = const { Cell::new(0) };
+static NO_OFFER_BEFORE: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
 /// Keeps the helpers that start from now on to these CPUs. Only the first call of a process has an effect.
@@ -66,7 +68,7 @@ pub(crate) fn become_helper_of_executor() {
     }
 }
 
-/// Lets threads run that wait for this core. Beside one that never does the same, this thread keeps its half of the time.
+/// Lets threads run that wait for this core. Beside one that never does the same, this thread keeps nearly half of the time.
 pub(crate) fn offer_core() {
     let offered = Instant::now();
     if NO_OFFER_BEFORE.get().is_some_and(|at| offered < at) {
@@ -74,5 +76,24 @@ pub(crate) fn offer_core() {
     }
     thread::yield_now();
     let away = offered.elapsed();
-    NO_OFFER_BEFORE.set((away > POLITE_MAX).then(|| offered + away + away.min(HOLD_MAX)));
+    NO_OFFER_BEFORE.set(hold_after(away).map(|hold| offered + away + hold));
+}
+
+/// For how long to make no offers. It is less than the wait, or two polite threads would keep each other waiting ever longer.
+fn hold_after(wait: Duration) -> Option<Duration> {
+    LONG_WAITS.set(if wait > POLITE_MAX { LONG_WAITS.get().saturating_add(1) } else { 0 });
+    (LONG_WAITS.get() >= LONG_WAITS_MAX).then(|| (wait * 3 / 4).min(HOLD_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn polite_threads_make_offers_again_once_a_rude_one_has_gone() {
+        let (tick, slice) = (Duration::from_millis(4), Duration::from_micros(200));
+        assert_eq!([tick; 3].map(|wait| hold_after(wait).is_some()), [false, false, true]);
+        let waits = std::iter::successors(Some(tick), |wait| Some(hold_after(*wait)? + slice));
+        assert!(waits.take(20).count() < 20);
+    }
 }

@@ -128,5 +128,6 @@ fn list(task: &'static str) -> &'static LongPolls {
 /// `data::pump::run` for `queen_data::pump::run<T>::{{closure}}`.
 fn short_name(task: &str) -> &str {
     let path = task.trim_start_matches('<').trim_start_matches("queen_");
-    path.split(['<', '{', ' ']).next().unwrap_or(path).trim_end_matches(':')
+    let path = path.split(" as ").next().unwrap_or(path);
+    path.split(['<', '{']).next().unwrap_or(path).trim_end_matches(':')
 }

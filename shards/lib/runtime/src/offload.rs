@@ -11,14 +11,18 @@ use crate::helper::become_helper_of_executor;
 
 thread_local! {
     /// The queue of this thread's helper, which starts with the first computation and ends with this thread.
-    static QUEUE: mpsc::Sender<Runnable> = start_helper();
+    static QUEUE: mpsc::Sender<Runnable> = start_helper("queen-offload", None);
 }
 
-fn start_helper() -> mpsc::Sender<Runnable> {
+pub(crate) fn start_helper(name: &str, nice: Option<i32>) -> mpsc::Sender<Runnable> {
     let (sender, queue) = mpsc::channel::<Runnable>();
     // If the thread cannot be started, sending fails and the caller does the work.
-    let _started = thread::Builder::new().name("queen-offload".into()).spawn(move || {
+    let _started = thread::Builder::new().name(name.into()).spawn(move || {
         become_helper_of_executor();
+        if let Some(nice) = nice {
+            // On Linux this concerns one thread.
+            let _lowered_or_left = rustix::process::setpriority_process(None, nice);
+        }
         for runnable in queue {
             runnable.run();
         }
@@ -29,15 +33,22 @@ fn start_helper() -> mpsc::Sender<Runnable> {
 /// Runs `work` on this thread's helper, after the computations before it. Dropping the future cancels it unless it has
 /// begun. The caller must limit how many it starts.
 pub async fn offload<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    spawn_on(&QUEUE, work).await
+}
+
+pub(crate) fn spawn_on<T: Send + 'static>(
+    queue: &'static thread::LocalKey<mpsc::Sender<Runnable>>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> async_task::Task<T> {
     // The task never waits, so it is scheduled only once, and on this thread.
-    let schedule = |runnable| {
-        if let Err(mpsc::SendError(runnable)) = QUEUE.with(|queue| queue.send(runnable)) {
+    let schedule = move |runnable| {
+        if let Err(mpsc::SendError(runnable)) = queue.with(|queue| queue.send(runnable)) {
             runnable.run();
         }
     };
     let (runnable, task) = Builder::new().propagate_panic(true).spawn(|()| async { work() }, schedule);
     runnable.schedule();
-    task.await
+    task
 }
 
 #[cfg(test)]

@@ -116,6 +116,7 @@ fn suspend() {
     {
         yielder.suspend(());
         YIELDER.set(pointer);
+        budget::halve();
     }
 }
 

@@ -26,6 +26,11 @@ pub use self::allocator::Allocator;
 /// How often the thread purges.
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// A busy process soon needs the pages again, and its executors would wait for the faults. So this many purges are left
+/// out while an interval takes more than this CPU time.
+const SKIPPED_MAX: u32 = 4;
+const QUIET_CPU_TIME: Duration = Duration::from_millis(100);
+
 /// An option of mimalloc 3: after how long any thread that allocates may purge. Each purge starts that time anew.
 const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 const PURGE_DELAY_MS: std::ffi::c_long = 60_000;
@@ -61,13 +66,24 @@ impl MemoryReleaser {
     }
 }
 
+fn process_cpu_time() -> Duration {
+    rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime).try_into().unwrap_or_default()
+}
+
 fn purge_until(dropped: &Receiver<Infallible>) {
     // SAFETY: any thread may call it, any number of times. The allocator does nothing for a thread that it does not
     // know, and this thread may never have allocated anything.
     unsafe { libmimalloc_sys::mi_thread_init() };
     // SAFETY: the option exists, and is a plain number that may change at any time.
     unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS) };
+    let (mut before, mut skipped) = (process_cpu_time(), 0);
     while dropped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        let now = process_cpu_time();
+        let is_busy = now > std::mem::replace(&mut before, now) + QUIET_CPU_TIME;
+        skipped = if is_busy && skipped < SKIPPED_MAX { skipped + 1 } else { 0 };
+        if skipped > 0 {
+            continue;
+        }
         // SAFETY: any thread may call it at any time. It touches the calling thread's own free lists, and of other
         // threads' memory only what is free, under the allocator's own synchronisation.
         unsafe { libmimalloc_sys::mi_collect(true) };

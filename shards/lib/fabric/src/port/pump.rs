@@ -78,7 +78,7 @@ impl<P: Protocol> Port<P> {
         }
     }
 
-    /// Wakes the tasks that wait for answers in this way. Thousands of answers may come at once.
+    /// Wakes the tasks that wait for the answers to parked requests in this way. Thousands may come at once.
     #[must_use]
     pub fn waking_by(self, wake: fn(std::task::Waker)) -> Self {
         self.shared.wake.set(wake);
@@ -94,9 +94,10 @@ impl<P: Protocol> Port<P> {
             Envelope::Answer { id, answer } => {
                 let arrival = self.shared.slots.borrow_mut().on_answer(from, id, answer);
                 match arrival {
-                    Arrival::Wake(waker) => {
+                    Arrival::Wake(charge, waker) => {
                         if let Some(waker) = waker {
-                            self.shared.wake.get()(waker);
+                            // Credits bound the others, which must not wait behind thousands of parked requests.
+                            if charge.credited { waker.wake() } else { self.shared.wake.get()(waker) }
                         }
                         None
                     }

@@ -38,7 +38,7 @@ pub(super) struct Slots<P: Protocol> {
 /// What to do with an answer that arrived.
 pub(super) enum Arrival<P: Protocol> {
     /// Wake the task that waits for it.
-    Wake(Option<Waker>),
+    Wake(Charge, Option<Waker>),
     /// The asker has dropped the request: the pump gets the answer.
     Orphan(Charge, P::Answer),
 }
@@ -112,9 +112,9 @@ impl<P: Protocol> Slots<P> {
         match slot {
             Slot::Waiting(charge, waker) => {
                 assert_eq!(charge.to, from, "only the shard that was asked may answer");
-                let waker = waker.take();
-                *slot = Slot::Answered(*charge, answer);
-                Arrival::Wake(waker)
+                let (charge, waker) = (*charge, waker.take());
+                *slot = Slot::Answered(charge, answer);
+                Arrival::Wake(charge, waker)
             }
             Slot::Cancelled(charge) => {
                 let charge = *charge;

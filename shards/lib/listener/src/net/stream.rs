@@ -243,7 +243,7 @@ impl TlsStream {
         if matches!(records, Ok(1..))
             && let Some(mut session) = self.session.take_if(is_step)
         {
-            self.step = Some(Box::pin(rt::offload(move || {
+            self.step = Some(Box::pin(rt::offload_unsliced(move || {
                 queen_coop::spend(HANDSHAKE_UNITS);
                 let processed = session.process_new_packets().map(drop);
                 (session, processed)

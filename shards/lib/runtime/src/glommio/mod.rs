@@ -21,7 +21,7 @@ pub(crate) use executor::Executor;
 pub use executor::{RING_LOCKED_BYTES, ring_form};
 pub(crate) use source::Source;
 pub(crate) use stream::Stream;
-pub(crate) use tasks::{Task, defer_to_turn_end, spawn, wake_in_crowd, yield_now};
+pub(crate) use tasks::{Task, defer_to_turn_end, has_crowd, spawn, wake_in_crowd, yield_now};
 pub use timeline::Timeline;
 pub(crate) use timeline::spin_time;
 pub(crate) use timer::Timer;

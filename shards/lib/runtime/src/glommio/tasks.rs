@@ -212,6 +212,10 @@ pub(crate) fn wake_in_crowd(waker: Waker) {
     waker.wake();
 }
 
+pub(crate) fn has_crowd() -> bool {
+    false
+}
+
 /// See [`crate::defer_to_turn_end`]. A task that wakes itself goes to the end of glommio's queue. Whether others are in
 /// the queue, glommio does not say.
 pub(crate) fn defer_to_turn_end(cx: &Context<'_>) -> bool {

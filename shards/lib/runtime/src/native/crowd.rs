@@ -15,11 +15,20 @@ const ACTIVE_TIME: Duration = Duration::from_millis(200);
 /// A turn admits this many of each kind, and two more for each other task. So the crowd gets most of a full core.
 const ADMITTED_MIN: usize = 6;
 
+/// What a descriptor did before an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Past {
+    Active,
+    Idle,
+    /// This is its first event, or its last.
+    ComesOrGoes,
+}
+
 pub(crate) struct Crowd {
     /// The tasks that go ahead, until the executor wakes them.
     ahead: Vec<Waker>,
-    /// Those of descriptors that were idle, or have ended.
     idle: VecDeque<Waker>,
+    coming_or_going: VecDeque<Waker>,
     /// Those that a task has woken beyond its budget.
     woken: VecDeque<Waker>,
     now: Instant,
@@ -27,24 +36,30 @@ pub(crate) struct Crowd {
 
 impl Crowd {
     pub(super) fn new() -> Self {
-        Self { ahead: Vec::new(), idle: VecDeque::new(), woken: VecDeque::new(), now: Instant::now() }
+        let (ahead, idle, coming_or_going, woken) = Default::default();
+        Self { ahead, idle, coming_or_going, woken, now: Instant::now() }
     }
 
     pub(super) fn set_time(&mut self, now: Instant) {
         self.now = now;
     }
 
-    /// Notes that a descriptor has something to read, and returns whether it was active.
-    pub(super) fn renew(&self, active_until: &mut Option<Instant>) -> bool {
-        active_until.replace(self.now + ACTIVE_TIME) > Some(self.now)
+    /// Notes that a descriptor has something to read.
+    pub(super) fn renew(&self, active_until: &mut Option<Instant>) -> Past {
+        match active_until.replace(self.now + ACTIVE_TIME) {
+            Some(until) if until > self.now => Past::Active,
+            Some(_) => Past::Idle,
+            None => Past::ComesOrGoes,
+        }
     }
 
     /// Takes the task that waits for an event.
-    pub(super) fn add(&mut self, waker: Waker, is_active: bool) {
-        if is_active || self.idle.is_empty() && self.ahead.len() < ADMITTED_MIN {
+    pub(super) fn add(&mut self, waker: Waker, past: Past) {
+        let waiting = if past == Past::Idle { &mut self.idle } else { &mut self.coming_or_going };
+        if past == Past::Active || waiting.is_empty() && self.ahead.len() < ADMITTED_MIN {
             self.ahead.push(waker);
         } else {
-            self.idle.push_back(waker);
+            waiting.push_back(waker);
         }
     }
 
@@ -58,11 +73,11 @@ impl Crowd {
 
     /// Whether any tasks wait to be admitted.
     pub(super) fn waits(&self) -> bool {
-        !self.idle.is_empty() || !self.woken.is_empty()
+        !self.idle.is_empty() || !self.coming_or_going.is_empty() || !self.woken.is_empty()
     }
 
     pub(super) fn admit(&mut self, other_tasks: usize, wakers: &mut Vec<Waker>) {
-        for waiting in [&mut self.idle, &mut self.woken] {
+        for waiting in [&mut self.idle, &mut self.coming_or_going, &mut self.woken] {
             wakers.extend(waiting.drain(..waiting.len().min(ADMITTED_MIN + 2 * other_tasks)));
         }
     }
@@ -75,8 +90,8 @@ mod tests {
     #[test]
     fn an_active_descriptor_passes_a_thousand_idle_ones_and_all_are_admitted() {
         let (mut crowd, mut active_until, mut wakers) = (Crowd::new(), None, Vec::new());
-        assert!(!crowd.renew(&mut active_until));
-        (0..1000).for_each(|_| crowd.add(Waker::noop().clone(), false));
+        assert_eq!(crowd.renew(&mut active_until), Past::ComesOrGoes);
+        (0..1000).for_each(|_| crowd.add(Waker::noop().clone(), Past::Idle));
         crowd.add(Waker::noop().clone(), crowd.renew(&mut active_until));
         crowd.take_ahead(&mut wakers);
         assert_eq!(wakers.len(), ADMITTED_MIN + 1);
@@ -85,6 +100,15 @@ mod tests {
         crowd.admit(500, &mut wakers);
         assert_eq!((wakers.len(), crowd.waits()), (1001, false));
         crowd.set_time(crowd.now + ACTIVE_TIME);
-        assert!(!crowd.renew(&mut active_until));
+        assert_eq!(crowd.renew(&mut active_until), Past::Idle);
+    }
+
+    #[test]
+    fn an_idle_descriptor_does_not_wait_for_a_pool_that_connects() {
+        let mut crowd = Crowd::new();
+        (0..1000).for_each(|_| crowd.add(Waker::noop().clone(), Past::ComesOrGoes));
+        crowd.add(Waker::noop().clone(), Past::Idle);
+        crowd.admit(0, &mut Vec::new());
+        assert!(crowd.idle.is_empty() && crowd.waits());
     }
 }

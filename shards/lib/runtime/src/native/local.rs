@@ -251,10 +251,15 @@ impl Local {
             self.bulk_waits_since.set(Some(since));
             return Ok(());
         }
-        let until = now + BULK_TIME_MIN.max((now - since) / BULK_PART);
+        let mut until = now + BULK_TIME_MIN.max((now - since) / BULK_PART);
         loop {
             let Some(runnable) = self.bulk.borrow_mut().next() else { return Ok(()) };
+            let ready_before = self.ready.borrow().len();
             runnable.run();
+            if self.ready.borrow().len() > ready_before {
+                // Its budget may have paid for the tasks that it woke, whose time is still to come.
+                until -= Duration::from_micros(budget::budget_units() as u64);
+            }
             if !self.ready.borrow().is_empty() && now == since || Instant::now() >= until {
                 return Ok(());
             }
@@ -364,6 +369,10 @@ pub(crate) fn defer_to_turn_end(cx: &Context<'_>) -> bool {
 /// See [`crate::wake_within_budget`].
 pub(crate) fn wake_in_crowd(waker: Waker) {
     Local::here().crowd.borrow_mut().add_woken(waker);
+}
+
+pub(crate) fn has_crowd() -> bool {
+    Local::with(|local| local.crowd.borrow().waits()).unwrap_or(false)
 }
 
 /// See [`crate::spin_time`].

@@ -32,7 +32,7 @@ use std::{io, rc::Rc, time::Duration};
 
 pub(crate) use async_task::Task;
 use local::Local;
-pub(crate) use local::{defer_to_turn_end, spin_time, wake_in_crowd, yield_now};
+pub(crate) use local::{defer_to_turn_end, has_crowd, spin_time, wake_in_crowd, yield_now};
 pub use ring::{RING_LOCKED_BYTES, ring_form};
 pub(crate) use source::Source;
 pub(crate) use stream::Stream;

@@ -25,6 +25,9 @@ const SUBMISSIONS_MAX: u32 = 256;
 /// Completions that fit into the ring before the kernel stores them elsewhere.
 const COMPLETIONS_MAX: u32 = 4_096;
 
+/// How often a turn asks for more events of a crowd.
+const CROWD_ENTERS_MAX: usize = 8;
+
 /// The maximum amount of memory that the kernel counts as locked for a ring, in bytes: an entry of 64 and an index of 4
 /// for each submission, 16 for each completion, and two pages that are partly filled.
 pub const RING_LOCKED_BYTES: u64 = SUBMISSIONS_MAX as u64 * (64 + 4) + COMPLETIONS_MAX as u64 * 16 + 2 * 4096;
@@ -95,6 +98,14 @@ impl Ring {
         // A request in the backlog may be the one that would end the sleep.
         self.enter(sleep.filter(|_| self.backlog.is_empty()))?;
         self.process_completions(watches, crowd);
+        // The kernel hands out some 20 events at a time, and that of an active connection may be behind a crowd's.
+        for _ in 0..CROWD_ENTERS_MAX {
+            if !crowd.waits() || !self.ring.submission().taskrun() {
+                break;
+            }
+            self.enter(None)?;
+            self.process_completions(watches, crowd);
+        }
         Ok(())
     }
 

@@ -11,7 +11,7 @@ use std::{
 
 use slab::Slab;
 
-use super::crowd::Crowd;
+use super::crowd::{Crowd, Past};
 
 /// The bits of an event, as the kernel's ABI has them for polls and for epoll.
 mod bits {
@@ -67,10 +67,10 @@ impl Direction {
         }
     }
 
-    fn wake(&mut self, crowd: &mut Crowd, is_active: bool) {
+    fn wake(&mut self, crowd: &mut Crowd, past: Past) {
         self.ready = true;
         if let Some(waker) = self.waker.take() {
-            crowd.add(waker, is_active);
+            crowd.add(waker, past);
         }
     }
 }
@@ -95,10 +95,10 @@ impl WatchState {
         let failed = events & (bits::ERR | bits::HUP) != 0;
         self.ended |= failed || events & bits::RDHUP != 0;
         if self.ended || events & bits::IN != 0 {
-            self.read.wake(crowd, !self.ended && crowd.renew(&mut self.active_until));
+            self.read.wake(crowd, if self.ended { Past::ComesOrGoes } else { crowd.renew(&mut self.active_until) });
         }
         if failed || events & bits::OUT != 0 {
-            self.write.wake(crowd, !failed);
+            self.write.wake(crowd, if failed { Past::ComesOrGoes } else { Past::Active });
         }
     }
 
@@ -106,8 +106,8 @@ impl WatchState {
     /// out. Returns whether to poll once more; after two failures in a row the descriptor has ended.
     pub(crate) fn report_failed_poll(&mut self, crowd: &mut Crowd) -> bool {
         self.ended |= std::mem::replace(&mut self.has_failed, true);
-        self.read.wake(crowd, false);
-        self.write.wake(crowd, false);
+        self.read.wake(crowd, Past::ComesOrGoes);
+        self.write.wake(crowd, Past::ComesOrGoes);
         !self.ended
     }
 }
