@@ -19,7 +19,7 @@ use crate::{
     key::{Expiry, KeyName},
     row::DeadLetter,
     store::{Append, CursorWrite},
-    timer::TimerWrite,
+    timer::{TimerChange, TimerWrite},
     transaction::Receipt,
 };
 
@@ -40,6 +40,14 @@ pub struct Bundle {
     pub letters: Vec<Uuid>,
     /// Receipts to keep for [`RECEIPT_US`](crate::transaction::RECEIPT_US). None of them may exist.
     pub receipts: Vec<(TenantId, Receipt)>,
+}
+
+impl Bundle {
+    /// Whether it is a step of bulk work: of firing timers, or of redriving or purging dead letters.
+    #[must_use]
+    pub fn is_step(&self) -> bool {
+        !self.letters.is_empty() || self.timers.iter().any(|write| write.change == TimerChange::RemoveInOrder)
+    }
 }
 
 /// A key to write or to check.

@@ -124,6 +124,7 @@ pub(crate) struct ProduceQueues(BTreeMap<Place, OpKey>);
 
 impl ProduceQueues {
     pub(crate) fn enqueue(&mut self, op: OpKey, produce: &mut ProduceOp, part: usize) {
+        queen_coop::spend_bytes(queen_coop::UNIT_BYTES / 4);
         produce.parts[part] = BatchState::Queued;
         self.0.insert(produce.place(op, part), op);
     }

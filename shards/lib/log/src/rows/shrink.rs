@@ -35,6 +35,11 @@ pub(crate) fn list<T>(list: &mut Vec<T>) {
     }
 }
 
+/// A queue without spare room. Unlike `shrink_to_fit`, it spends as it moves the items.
+pub(crate) fn fitted<T>(items: impl ExactSizeIterator<Item = T>) -> VecDeque<T> {
+    items.inspect(|_| crate::meter::tick()).collect()
+}
+
 /// Shrinks a queue after a removal, if that is worthwhile.
 pub(crate) fn queue<T>(queue: &mut VecDeque<T>) {
     if let Some(capacity) = target_capacity(queue.len(), queue.capacity()) {

@@ -111,12 +111,9 @@ impl Firing {
 /// Otherwise each step would pass for clients' writes that the next has to keep up with. Beside those, a bundle counts by its
 /// timers, or as one row.
 pub(crate) fn clients_rows(work: &Work) -> usize {
-    let is_step = |bundle: &Bundle| {
-        !bundle.letters.is_empty() || bundle.timers.iter().any(|write| write.change == TimerChange::RemoveInOrder)
-    };
     match work {
-        Work::Bundles(bundles) if bundles.iter().any(is_step) => {
-            bundles.iter().filter(|bundle| !is_step(bundle)).map(|bundle| bundle.timers.len().max(1)).sum()
+        Work::Bundles(bundles) if bundles.iter().any(Bundle::is_step) => {
+            bundles.iter().filter(|bundle| !bundle.is_step()).map(|bundle| bundle.timers.len().max(1)).sum()
         }
         _ => work.weight_rows(),
     }

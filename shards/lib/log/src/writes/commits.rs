@@ -319,7 +319,10 @@ impl Commits {
         let mut plan =
             Plan { appends: batch.appends.into_values().collect(), cursors: batch.cursors, pops: batch.pops };
         plan.appends.sort_unstable_by_key(|append| append.id);
-        plan.cursors.sort_by(|a, b| (a.id, &a.name).cmp(&(b.id, &b.name)));
+        plan.cursors.sort_by(|a, b| {
+            crate::meter::tick();
+            (a.id, &a.name).cmp(&(b.id, &b.name))
+        });
         plan
     }
 

@@ -93,7 +93,7 @@ impl Buffer {
     fn of(buffer: Vec<u8>, start: usize) -> Self {
         let len = buffer.len() - start;
         if buffer.capacity() - buffer.len() > len / 8 {
-            return Self { bytes: Bytes::copy_from_slice(&buffer[start..]), spare_bytes: 0 };
+            return Self { bytes: queen_coop::copy(&buffer[start..]).into(), spare_bytes: 0 };
         }
         let (spare_bytes, mut bytes) = (buffer.capacity() - len, Bytes::from(buffer));
         bytes.advance(start);

@@ -1,6 +1,6 @@
 //! The orders that wait for the writer, and which of them share its next transaction.
 //!
-//! Small commits overtake bulk work, but never twice in a row, so neither starves. All else keeps its order. The log has one
+//! Small commits overtake bulk work, but at most twice in a row, so neither starves. All else keeps its order. The log has one
 //! write to a partition, a cursor or a key under way at a time, unless a batch says that it is behind another.
 
 use std::collections::VecDeque;
@@ -21,6 +21,9 @@ const JOBS_MAX: usize = 256;
 const SMALL_ROWS_MAX: usize = 8;
 const BULK_ROWS_MIN: usize = 32;
 
+/// The second time is for the pushes that the log has held back during the first.
+const OVERTAKES_MAX: u8 = 2;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Class {
     Small,
@@ -29,13 +32,15 @@ enum Class {
     Bulk,
 }
 
-fn class_of(write: &Write) -> Class {
+fn class_of(write: &Write, last_small: Option<u64>) -> Class {
     match &write.job {
         _ if write.is_maintenance() => Class::Bulk,
         Job::Log(Work::Admin(Admin::DeleteRecords(_))) => Class::Bulk,
+        Job::Log(Work::Bundles(all)) if all.iter().all(queen_model::bundle::Bundle::is_step) => Class::Bulk,
         Job::Log(work @ (Work::Commit(_) | Work::Bundles(_) | Work::Create(_))) => {
             // The rows of bodies in a file keep their place among the tasks that seal files.
-            let is_bound = !write.places.is_empty() || matches!(work, Work::Commit(Batch { behind: Some(_), .. }));
+            let is_bound = !write.places.is_empty()
+                || matches!(work, Work::Commit(Batch { behind: Some(job), .. }) if Some(*job) != last_small);
             match work.rows() + write.inline_bytes() as usize / ROW_BYTES {
                 BULK_ROWS_MIN.. => Class::Bulk,
                 ..=SMALL_ROWS_MAX if !is_bound => Class::Small,
@@ -68,30 +73,46 @@ impl Waiting {
 #[derive(Default)]
 pub(super) struct Backlog {
     waiting: VecDeque<Waiting>,
-    /// Whether the last transaction went ahead of bulk work.
-    has_overtaken: bool,
+    /// How many transactions in a row went ahead of bulk work.
+    overtakes: u8,
+    /// The last small job. A batch behind it can be small too, because those keep their order.
+    last_small: Option<u64>,
 }
 
 impl Backlog {
     pub(super) fn add(&mut self, order: Order) {
-        let waiting = |write| Waiting::Write(class_of(&write), Box::new(write));
         match order {
-            Order::Write(write) => self.waiting.push_back(waiting(write)),
-            Order::Group(group) => self.waiting.extend(group.into_iter().map(waiting)),
+            Order::Write(write) => self.add_write(write),
+            Order::Group(group) => group.into_iter().for_each(|write| self.add_write(write)),
             Order::Task(task) => self.waiting.push_back(Waiting::Task(task)),
         }
     }
 
-    pub(super) fn take(&mut self) -> Option<Next> {
+    fn add_write(&mut self, write: Write) {
+        let class = class_of(&write, self.last_small);
+        if class == Class::Small {
+            self.last_small = Some(write.number);
+        }
+        self.waiting.push_back(Waiting::Write(class, Box::new(write)));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// If `holds_bulk`, bulk work stays, unless an ordinary write is behind it.
+    pub(super) fn take(&mut self, holds_bulk: bool) -> Option<Next> {
         let free =
             || self.waiting.iter().take(JOBS_MAX).map(Waiting::class).take_while(|class| *class != Class::Ordinary);
         let (count, small) = (free().count(), free().filter(|class| *class == Class::Small).count());
-        self.has_overtaken = !self.has_overtaken && 0 < small && small < count;
-        if self.has_overtaken {
+        let is_held = holds_bulk && count == self.waiting.len();
+        let overtakes = small < count && (is_held || small > 0 && self.overtakes < OVERTAKES_MAX);
+        self.overtakes = if overtakes { self.overtakes + u8::from(!is_held) } else { 0 };
+        if overtakes {
             self.waiting.make_contiguous()[..count].sort_by_key(|waiting| waiting.class() != Class::Small);
         }
         let mut writes = Vec::new();
-        while writes.len() < if self.has_overtaken { small } else { JOBS_MAX } {
+        while writes.len() < if overtakes { small } else { JOBS_MAX } {
             match self.waiting.pop_front_if(|next| writes.is_empty() || matches!(next, Waiting::Write(..))) {
                 Some(Waiting::Write(_, write)) => writes.push(*write),
                 Some(Waiting::Task(task)) => return Some(Next::Task(task)),
@@ -117,7 +138,7 @@ mod tests {
     /// The jobs of the next transaction after these orders. A task has none.
     fn next(backlog: &mut Backlog, orders: impl IntoIterator<Item = Order>) -> Vec<u64> {
         orders.into_iter().for_each(|order| backlog.add(order));
-        match backlog.take().unwrap() {
+        match backlog.take(false).unwrap() {
             Next::Writes(writes) => writes.iter().map(|write| write.number).collect(),
             Next::Task(_) => Vec::new(),
         }
@@ -130,10 +151,23 @@ mod tests {
             next(backlog, [task, commit(1, None), admin(2, Admin::Reclaim { limit: 1 }), commit(3, None)]),
             [1, 3]
         );
-        assert!(next(backlog, [commit(4, None)]).is_empty());
-        assert_eq!(next(backlog, []), [4]);
+        assert_eq!(next(backlog, [commit(4, Some(3))]), [4]);
+        assert!(next(backlog, [commit(5, None)]).is_empty());
+        assert_eq!(next(backlog, []), [5]);
         assert_eq!(next(backlog, []), [2]);
-        assert!(backlog.take().is_none());
+        assert!(backlog.take(false).is_none());
+    }
+
+    #[test]
+    fn bulk_work_that_is_held_keeps_no_other_write_waiting() {
+        let mut backlog = Backlog::default();
+        let mut taken_after = |order| {
+            backlog.add(order);
+            if let Some(Next::Writes(writes)) = backlog.take(true) { writes.len() } else { 0 }
+        };
+        assert_eq!(taken_after(admin(1, Admin::Reclaim { limit: 1 })), 0);
+        assert!((2..9).all(|number| taken_after(commit(number, None)) == 1));
+        assert_eq!(taken_after(admin(9, Admin::NoteQueueMode(Vec::new()))), 2);
     }
 
     #[test]

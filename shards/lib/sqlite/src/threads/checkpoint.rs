@@ -3,7 +3,12 @@
 //! SQLite runs a checkpoint in the commit that fills the WAL, and all writes wait for it. So another thread copies most
 //! pages before that, in small steps. The commit that fills the WAL only has the last few pages left.
 
-use std::{fs::File, io, path::Path, sync::mpsc::Receiver};
+use std::{
+    fs::File,
+    io,
+    path::Path,
+    sync::{Arc, mpsc::Receiver},
+};
 
 use rusqlite::{Connection, Result};
 
@@ -36,7 +41,9 @@ impl Pace {
 
 /// The writing thread's handle of the thread that runs the steps.
 pub(crate) struct Checkpoints {
-    worker: Worker<()>,
+    worker: Worker<Arc<()>>,
+    /// Each request has a clone until its step has ended.
+    running: Arc<()>,
     schedule: Schedule,
 }
 
@@ -45,7 +52,7 @@ impl Checkpoints {
     pub(crate) fn start(path: &Path, database: &'static File) -> Result<Self, SqliteError> {
         let connection = open_query_only(path)?;
         let worker = Worker::start("queen-wal", move |requests| serve_steps(&connection, database, &requests))?;
-        Ok(Self { worker, schedule: Schedule::new(Pace::SYNCED) })
+        Ok(Self { worker, running: Arc::default(), schedule: Schedule::new(Pace::SYNCED) })
     }
 
     /// Whether to start a step, after a commit that has left the WAL at this size.
@@ -55,10 +62,14 @@ impl Checkpoints {
 
     /// Starts a step, and goes on at this pace.
     pub(crate) fn step(&mut self, connection: &Connection, pace: Pace) {
-        self.worker.send(());
+        self.worker.send(Arc::clone(&self.running));
         if connection.pragma_update(None, "wal_autocheckpoint", pace.wal_pages.cast_signed()).is_ok() {
             self.schedule.pace = pace;
         }
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        Arc::strong_count(&self.running) > 1
     }
 
     pub(crate) fn pace(&self) -> Pace {
@@ -115,8 +126,8 @@ pub(crate) fn copy_wal(connection: &Connection) -> Result<()> {
 /// # Panics
 /// If the database cannot be synced. Linux may have dropped the pages then, while SQLite counts them as copied. The WAL
 /// still has them, and the next start copies them again.
-fn serve_steps(connection: &Connection, database: &File, requests: &Receiver<()>) {
-    while requests.recv().is_ok() {
+fn serve_steps(connection: &Connection, database: &File, requests: &Receiver<Arc<()>>) {
+    while let Ok(_running) = requests.recv() {
         // One step serves all requests that have piled up.
         requests.try_iter().for_each(drop);
         if let Err(error) = copy_wal(connection) {

@@ -32,10 +32,15 @@ impl Steps {
         Arc::clone(&self.urgency)
     }
 
+    /// Whether clients write, but so little that bulk work can take its time.
+    pub(crate) fn are_small(&self) -> bool {
+        2 * self.outcomes.step_rows() <= SHARED_ROWS_MAX
+    }
+
     /// Takes the steps of one transaction, which was asked for this many rows. `step` gets its own number of rows. Both return
     /// whether there may be more.
     pub(crate) fn take(&self, rows: u32, mut step: impl FnMut(u32) -> Result<bool>) -> Result<bool> {
-        if 2 * rows.max(self.outcomes.step_rows()) > SHARED_ROWS_MAX {
+        if 2 * rows > SHARED_ROWS_MAX || !self.are_small() {
             return step(rows);
         }
         let rows = rows.div_ceil(2).max(1);

@@ -58,6 +58,9 @@ const LOG_TARGET: &str = "queen_store::sqlite::writer";
 /// How often to look at the free space and at the size of the WAL.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How often to look whether the checkpoint has ended that bulk work waits for.
+const HOLD_INTERVAL: Duration = Duration::from_micros(200);
+
 /// What the thread is asked to do.
 pub(crate) enum Order {
     /// A job.
@@ -137,9 +140,14 @@ impl Writer {
             }
             orders.try_iter().for_each(|order| backlog.add(order));
 
-            match backlog.take() {
+            // A push may wait for a checkpoint or for a small step, but not for both.
+            match backlog.take(self.checkpoints.is_running() && self.files.steps.are_small()) {
                 Some(Next::Writes(mut writes)) => self.write_and_deliver(&mut writes),
                 Some(Next::Task(run)) => run(&mut self),
+                None if !backlog.is_empty() => {
+                    orders.recv_timeout(HOLD_INTERVAL).into_iter().for_each(|order| backlog.add(order));
+                    continue;
+                }
                 None => {
                     match spinner.recv_timeout(orders, DISK_CHECK_INTERVAL.saturating_sub(checked_at.elapsed())) {
                         Ok(order) => backlog.add(order),

@@ -106,7 +106,11 @@ impl TopicView {
         (has_news || is_over).then(|| TopicUpdate {
             row: self.row.clone(),
             version: self.version,
-            heads: changed.cloned().collect(),
+            heads: changed.fold(Vec::new(), |mut heads, head| {
+                queen_coop::spend_bytes(2 * size_of_val(head));
+                queen_coop::push(&mut heads, head.clone());
+                heads
+            }),
         })
     }
 }

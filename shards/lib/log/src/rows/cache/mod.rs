@@ -341,8 +341,8 @@ impl Cache {
 
     /// A queue's partitions, in a reproducible order too.
     pub(crate) fn partitions_of(&self, queue: QueueSlot) -> Vec<PartitionSlot> {
-        let mut partitions: Vec<_> = self.queues[queue].partitions.values().copied().collect();
-        partitions.sort_unstable();
+        let mut partitions: Vec<_> = self.queues[queue].partitions.values().inspect(|_| tick()).copied().collect();
+        coop::sort(&mut partitions, Ord::cmp);
         partitions
     }
 
@@ -701,7 +701,7 @@ impl Cache {
                 let cached = ids.get(id).and_then(|&key| partitions[key].segments.get(segment));
                 cached.is_some_and(|cached| cached.used.is_none())
             });
-            self.segments.shrink_to_fit();
+            self.segments = shrink::fitted(self.segments.drain(..));
         }
         // Each live entry stands for at least one id.
         if self.indexed.len() > 2 * self.indexed_ids + STALE_ENTRIES_MAX {
@@ -717,9 +717,7 @@ impl Cache {
                 *left -= usize::from(stays);
                 stays
             });
-            kept.reverse();
-            kept.shrink_to_fit();
-            self.indexed = kept.into();
+            self.indexed = shrink::fitted(kept.drain(..).rev());
         }
     }
 
