@@ -39,13 +39,19 @@ use crate::{
 /// How often rows are read while their bodies keep moving.
 const TRIES_MAX: usize = 4;
 
-/// For each table, the statement that returns the bodies with these keys, each with its place in the list.
+/// A body comes in rows of this size, because the client library moves a row in one piece whenever its buffer grows.
+const PIECE_BYTES: usize = 128 * 1024;
+
+/// For each table, the statement that returns the bodies with these keys: their places in the list, their sizes, and their
+/// pieces in order.
 static BODIES: LazyLock<BTreeMap<i32, Sql>> = LazyLock::new(|| {
     let text = |number| {
         format!(
-            "SELECT w.place, b.data FROM unnest($1, $2) WITH ORDINALITY AS w(partition_id, base, place)
+            "SELECT w.place, octet_length(b.data)::int8, substring(b.data, start, {PIECE_BYTES})
+             FROM unnest($1, $2) WITH ORDINALITY AS w(partition_id, base, place)
             CROSS JOIN LATERAL (
-                SELECT data FROM queen.body_{number} WHERE partition_id = w.partition_id AND base = w.base LIMIT 1) b"
+                SELECT data FROM queen.body_{number} WHERE partition_id = w.partition_id AND base = w.base LIMIT 1) b
+             CROSS JOIN LATERAL (SELECT generate_series(1, octet_length(b.data), {PIECE_BYTES})) AS piece(start)"
         )
     };
     let types = &[Type::UUID_ARRAY, Type::INT8_ARRAY];
@@ -131,11 +137,10 @@ async fn resolve(session: &Session, segments: &mut [SegmentRow], rows: &[Row]) -
     let mut failed = Vec::new();
     for (holder, wanted) in by_table {
         let keys: Vec<_> = wanted.iter().map(|(segment, _)| (segment.partition, segment.base)).collect();
-        let bodies = Bodies::read(session, holder, &keys).await?;
-        for ((segment, reference), body) in wanted.into_iter().zip(bodies.in_order()?) {
-            let checked = || reference.matches(body).then(|| coop::copy(body));
+        let bodies = bodies(session, holder, &keys).await?;
+        for ((segment, reference), body) in wanted.into_iter().zip(bodies) {
             rt::yield_if_spent().await;
-            if let Some(body) = rt::sliced(body.len() / coop::UNIT_BYTES, checked).await {
+            if rt::sliced(body.len() / coop::UNIT_BYTES, || reference.matches(&body)).await {
                 segment.data = body;
             } else {
                 failed.push((holder, segment.partition, segment.base, reference.sum));
@@ -145,30 +150,22 @@ async fn resolve(session: &Session, segments: &mut [SegmentRow], rows: &[Row]) -
     Ok(failed)
 }
 
-/// Some bodies of one table, in the driver's buffers.
-pub(super) struct Bodies {
-    rows: Vec<Row>,
-    wanted: usize,
-}
-
-impl Bodies {
-    pub(super) async fn read(session: &Session, holder: i32, keys: &[(PartitionId, u64)]) -> Result<Self, QueryError> {
-        let (partitions, bases): (Vec<_>, Vec<_>) = keys.iter().map(|&(id, base)| (Id(id), base.cast_signed())).unzip();
-        let rows = match BODIES.get(&holder) {
-            Some(sql) => session.query(sql, &[&partitions, &bases]).await?,
-            None => Vec::new(),
-        };
-        Ok(Self { rows, wanted: keys.len() })
+/// The body for each key, from one table. A missing one is empty.
+pub(super) async fn bodies(
+    session: &Session,
+    holder: i32,
+    keys: &[(PartitionId, u64)],
+) -> Result<Vec<Vec<u8>>, QueryError> {
+    let (partitions, bases): (Vec<_>, Vec<_>) = keys.iter().map(|&(id, base)| (Id(id), base.cast_signed())).unzip();
+    let mut bodies = vec![Vec::new(); keys.len()];
+    let Some(sql) = BODIES.get(&holder) else { return Ok(bodies) };
+    for row in session.query(sql, &[&partitions, &bases]).await? {
+        let body = &mut bodies[count(&row, 0)? as usize - 1];
+        body.reserve_exact(count(&row, 1)? as usize - body.len());
+        body.extend_from_slice(get(&row, 2)?);
+        rt::yield_if_spent().await;
     }
-
-    /// The body for each key. A missing one is empty.
-    pub(super) fn in_order(&self) -> Result<Vec<&[u8]>, QueryError> {
-        let mut bodies: Vec<&[u8]> = vec![&[]; self.wanted];
-        for row in &self.rows {
-            bodies[count(row, 0)? as usize - 1] = get(row, 1)?;
-        }
-        Ok(bodies)
-    }
+    Ok(bodies)
 }
 
 /// Decrypts and decompresses the segments of a load, on the helper thread unless they are plain and small.

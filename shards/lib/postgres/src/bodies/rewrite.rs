@@ -11,7 +11,7 @@ use queen_storage::bodies::{
 use tokio_postgres::{Row, types::Type};
 
 use super::{
-    read::Bodies,
+    read,
     write::{add_bodies, insert_bodies, open_table},
 };
 use crate::{
@@ -100,11 +100,11 @@ pub(super) async fn step(session: &Session, holder: i32) -> Result<Progress, Que
     // Those with bodies come first.
     segments.sort_by_key(|segment| (segment.reference.is_none(), segment.key));
     let keys: Vec<_> = segments.iter().map_while(|segment| segment.reference.map(|_| segment.key)).collect();
-    let mut read = Bodies::read(session, holder, &keys).await?;
-    let mut is_sound = check(&segments, &read)?;
+    let mut bodies = read::bodies(session, holder, &keys).await?;
+    let mut is_sound = check(&segments, &bodies);
     if is_sound.contains(&false) {
-        read = Bodies::read(session, holder, &keys).await?;
-        is_sound = check(&segments, &read)?;
+        bodies = read::bodies(session, holder, &keys).await?;
+        is_sound = check(&segments, &bodies);
     }
     for (Segment { key: (partition_id, first_offset), .. }, _) in segments.iter().zip(&is_sound).filter(|(_, is)| !**is)
     {
@@ -115,8 +115,8 @@ pub(super) async fn step(session: &Session, holder: i32) -> Result<Progress, Que
             "a body in queen.body_{holder} is damaged or missing; turning bodiesApart off drops what is left of it"
         );
     }
-    let mut bodies = read.in_order()?;
-    bodies.resize(segments.len(), &[]);
+
+    bodies.resize(segments.len(), Vec::new());
     is_sound.resize(segments.len(), false);
 
     let mut columns = Columns::default();
@@ -125,14 +125,14 @@ pub(super) async fn step(session: &Session, holder: i32) -> Result<Progress, Que
     columns.add(&segments, |segment| segment.mark);
     columns.add(&segments, |segment| segment.is_kept);
     columns.add_one(is_sound);
-    add_bodies(&mut columns, bodies.iter().map(|body| body.len()), bodies.iter().copied());
+    add_bodies(&mut columns, bodies.iter().map(Vec::len), bodies.iter().map(Vec::as_slice));
     columns.add(&segments, |segment| segment.revision);
     let moved = count(&session.query(&MOVE, &columns.after(&[&holder])).await?[0], 0)?;
     Ok(if moved == segments.len() as u64 { Progress::Moved } else { Progress::Contended })
 }
 
 /// Whether each body is the one that its segment names.
-fn check(segments: &[Segment], bodies: &Bodies) -> Result<Vec<bool>, QueryError> {
+fn check(segments: &[Segment], bodies: &[Vec<u8>]) -> Vec<bool> {
     let references = segments.iter().map_while(|segment| segment.reference);
-    Ok(references.zip(bodies.in_order()?).map(|(reference, body)| reference.matches(body)).collect())
+    references.zip(bodies).map(|(reference, body)| reference.matches(body)).collect()
 }

@@ -9,11 +9,15 @@ use std::{
     task::{Context, Poll},
 };
 
-use futures_util::future::{join3, try_join_all};
+use futures_util::{
+    TryStreamExt,
+    future::{join3, try_join_all},
+};
 use hashbrown::HashMap;
-use queen_runtime::Notify;
+use queen_coop as coop;
+use queen_runtime::{self as rt, Notify};
 use tokio_postgres::{
-    Client, Row, Statement,
+    Client, Row, RowStream, Statement,
     error::{DbError, Severity, SqlState},
     types::{ToSql, Type},
 };
@@ -221,10 +225,10 @@ impl Session {
         let statement = self.prepared(sql).await?;
         let run = async {
             if let Some(statement) = &statement {
-                return self.client.query(statement, parameters).await;
+                return collect(self.client.query_raw(statement, parameters.iter().copied()).await?).await;
             }
             let typed: Vec<_> = parameters.iter().copied().zip(sql.types.iter().cloned()).collect();
-            self.client.query_typed(sql.text, &typed).await
+            collect(self.client.query_typed_raw(sql.text, typed).await?).await
         };
         let Some(begin) = self.begin.as_deref().filter(|_| !self.in_transaction.get()) else { return run.await };
         // Each is sent when it is first polled, so all three take one round trip.
@@ -345,6 +349,30 @@ impl Session {
             (failure, _) => failure,
         }
     }
+}
+
+/// Collects rows, and lets other tasks run in between. One list that grew would be moved in one piece.
+async fn collect(rows: RowStream) -> Result<Vec<Row>, tokio_postgres::Error> {
+    const CHUNK_ROWS: usize = 256;
+    let (mut rows, mut full, mut last) = (pin!(rows), Vec::new(), Vec::new());
+    while let Some(row) = rows.try_next().await? {
+        if last.len() == CHUNK_ROWS {
+            full.push(std::mem::take(&mut last));
+            coop::spend(CHUNK_ROWS / 2);
+            rt::yield_if_spent().await;
+        }
+        last.push(row);
+    }
+    if full.is_empty() {
+        return Ok(last);
+    }
+    let mut all = Vec::with_capacity(full.len() * CHUNK_ROWS + last.len());
+    for chunk in full.into_iter().chain([last]) {
+        coop::spend_bytes(size_of_val(&chunk[..]));
+        all.extend(chunk);
+        rt::yield_if_spent().await;
+    }
+    Ok(all)
 }
 
 /// Counts `work` until it ends or is dropped, as [`Session::queries`] drops the others when a statement fails.

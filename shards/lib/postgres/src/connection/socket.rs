@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::silence::Progress;
 
 /// The most bytes of one read. Their room is zeroed first, and after a large row the library offers all of its buffer.
-const READ_BYTES_MAX: usize = 256 * 1024;
+const READ_BYTES_MAX: usize = 128 * 1024;
 
 /// A stream to the server.
 pub(crate) enum Socket {

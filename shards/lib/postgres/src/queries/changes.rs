@@ -94,6 +94,8 @@ pub(crate) async fn since(session: &Session, since_us: i64, limit: u32) -> Resul
         let asked = [&CHANGED_PARTITIONS, &CHANGED_STARTS, &CHANGED_QUEUES, &DROPPED_PARTITIONS, &groups::CHANGED];
         let asked = asked.map(|sql| (sql, &since[..]));
         let [of_partitions, of_starts, of_queues, of_dropped, of_groups] = session.queries(asked).await?;
+        partitions.reserve(of_partitions.len());
+        starts.reserve(of_starts.len());
         for row in of_partitions {
             rt::yield_if_spent().await;
             partitions.push(ChangedPartition {

@@ -39,7 +39,7 @@ pub(crate) mod values;
 use std::borrow::Borrow;
 
 use queen_contracts::queries::Backend;
-use queen_coop as coop;
+
 use queen_runtime as rt;
 use queen_storage::tier::reader::Reader;
 use tokio_postgres::{Row, types::ToSql};
@@ -87,7 +87,7 @@ pub(crate) async fn decode<T>(
     let mut decoded = Vec::with_capacity(rows.size_hint().0);
     for row in rows {
         decoded.push(read(row.borrow())?);
-        coop::spend_bytes(row.borrow().raw_size_bytes());
+
         rt::yield_if_spent().await;
     }
     Ok(decoded)

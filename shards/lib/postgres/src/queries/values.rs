@@ -178,7 +178,7 @@ pub(crate) use queue_columns;
 /// A column of a row, by index.
 pub(crate) fn get<'a, T: FromSql<'a>>(row: &'a Row, at: usize) -> Result<T, QueryError> {
     // Only counts: a loop over many rows has to yield.
-    coop::spend_bytes(coop::UNIT_BYTES / 8);
+    coop::spend_bytes(coop::UNIT_BYTES / 8 + row.raw_size_bytes() / row.len().max(1));
     row.try_get(at).map_err(|error| QueryError::Rejected(error.to_string().into()))
 }
 
