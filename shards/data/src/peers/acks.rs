@@ -8,7 +8,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use queen_ephemeral::id::MessageId;
+use queen_ephemeral::{AckOutcome, Millis, id::MessageId};
 use queen_ids::QueueKey;
 
 use super::{Owner, convert, request::RoutedRequest};
@@ -17,7 +17,7 @@ use crate::{
     shard::{
         error::Code,
         pending::{Operation, Outcome, Pending},
-        protocol::{AckAsk, Ask},
+        protocol::{AckAsk, AckResults, Ask},
     },
 };
 
@@ -50,6 +50,9 @@ impl Peers {
     /// Finds the owners of the partitions of a call's acks. An id that names no partition is invalid, so any node can
     /// answer it, and this one does.
     pub(crate) fn owner_of_acks(&self, ask: &AckAsk) -> AckOwner {
+        if self.node.cluster.is_none() {
+            return AckOwner::Local;
+        }
         let owners: Vec<_> = ask.acks.iter().map(|(id, _)| self.owner_of_ack(&ask.key, id)).collect();
         if owners.contains(&Owner::Pending) {
             AckOwner::Pending
@@ -68,6 +71,18 @@ impl Peers {
             Owner::Pending if !self.is_starting() => Owner::Local,
             owner => owner,
         }
+    }
+
+    /// Applies acks in this shard. A partition may have moved since they were routed, and its leases have ended with that.
+    pub(crate) fn ack_owned(&self, now_ms: Millis, ask: AckAsk) -> AckResults {
+        let key = self.node.cluster.is_some().then(|| ask.key.clone());
+        let mut results = self.ack_here(now_ms, ask);
+        for (id, outcome) in results.iter_mut().filter(|(_, outcome)| *outcome == Some(AckOutcome::Unknown)) {
+            if key.as_ref().is_some_and(|key| self.owner_of_ack(key, id) != Owner::Local) {
+                *outcome = Some(AckOutcome::Stale);
+            }
+        }
+        results
     }
 
     /// The first partition for which a call's acks are deferred.

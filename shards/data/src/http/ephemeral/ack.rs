@@ -18,7 +18,7 @@ impl Edge {
         let body = parse_ack(call.request.body, call)?;
         match self.forward_acks(ack_ask(call, body))? {
             AckRoute::Local(ask) => {
-                out.acked(&call.frame, &self.ack_here(call.now_ms, ask));
+                out.acked(&call.frame, &self.ack_owned(call.now_ms, ask));
                 Ok(HandlerOutcome::Done)
             }
             AckRoute::Forwarded(operation) => Ok(call.pending(operation)),

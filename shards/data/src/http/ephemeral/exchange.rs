@@ -39,7 +39,7 @@ impl Edge {
         let acks = body.acks.map(|acks| {
             let ask = ack_ask(call, acks);
             match self.forward_acks(ask) {
-                Ok(AckRoute::Local(ask)) => Part::Done(Outcome::Acked(self.ack_here(call.now_ms, ask))),
+                Ok(AckRoute::Local(ask)) => Part::Done(Outcome::Acked(self.ack_owned(call.now_ms, ask))),
                 Ok(AckRoute::Forwarded(operation)) => Part::Waiting(operation),
                 Err(error) => part(Err(error)),
             }
