@@ -67,7 +67,15 @@ pub fn raise_open_files() -> u64 {
         Ok(()) => raised.current,
         Err(_) => limit.current,
     };
-    current.unwrap_or(u64::MAX)
+    let current = current.unwrap_or(u64::MAX);
+    grow_descriptor_table(current);
+    current
+}
+
+/// Whenever the kernel doubles that table, it blocks the thread that accepts a connection for 10 ms or more. An entry takes 8 bytes.
+fn grow_descriptor_table(open_files: u64) {
+    const ENTRIES_MAX: u64 = 128 * 1024;
+    let _closed_again = rustix::io::fcntl_dupfd_cloexec(io::stderr(), open_files.min(ENTRIES_MAX) as i32 - 1);
 }
 
 /// Checks that executors can start on this machine with the chosen driver.
@@ -137,6 +145,9 @@ mod tests {
     #[test]
     fn the_raised_limit_is_the_hard_one() {
         assert_eq!(raise_open_files(), getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX));
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        let entries = status.lines().find_map(|line| line.strip_prefix("FDSize:")?.trim().parse().ok());
+        assert!(entries >= Some(raise_open_files().min(100_000)), "{entries:?}");
     }
 
     /// A limit of 64 KiB of locked memory used to be reported as "Cannot allocate memory".

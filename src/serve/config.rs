@@ -14,6 +14,7 @@ pub(super) fn data_config(
     settings: &Settings,
     listen: SocketAddr,
     max_connections: u64,
+    descriptor_max: u64,
     rembus: RembusConfig,
     kafka: Option<Arc<KafkaConfig>>,
 ) -> DataConfig {
@@ -25,6 +26,7 @@ pub(super) fn data_config(
         max_unsent_bytes: http.max_unsent_bytes,
         min_read_rate: http.min_read_rate,
         max_connections,
+        descriptor_max,
         header_timeout_ms: http.header_timeout_ms,
         idle_timeout_ms: http.idle_timeout_ms,
         json_depth_max: saturated(http.json_depth_max),

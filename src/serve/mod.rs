@@ -115,7 +115,8 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     let kafka_setting = if settings.kafka.is_by_flag { "--kafka" } else { "QUEEN_KAFKA_ADDR" };
     let kafka_reserved = reserve_other(kafka_setting, settings.kafka.listen.filter(|_| settings.kafka.enabled))?;
     let kafka = kafka_reserved.as_ref().map(|port| kafka::config(&settings, port.address(), kafka_tls));
-    let config = data_config(&settings, reserved.address(), max_connections, rembus, kafka);
+    let descriptor_max = open_files - checks::reserved_files(executors) / 2;
+    let config = data_config(&settings, reserved.address(), max_connections, descriptor_max, rembus, kafka);
     let lines = roles::lines(&roles, shards);
     let (auth, _fetcher) = auth::authentication(&settings.jwt)?.map(|found| shard_auth(found, &settings)).unzip();
     let mesh_listen = mesh_reserved.as_ref().map_or(mesh_address, ReservedPort::address);

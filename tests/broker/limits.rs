@@ -1,7 +1,9 @@
 //! Every limit that the operator can set for queues, memory, rates, waiting pops and connections, made small and then
 //! reached. Each has a documented error.
 
-use crate::common::{Broker, Connection, Response, eventually, payloads, request};
+use std::{net::TcpStream, process::Command};
+
+use crate::common::{Broker, Connection, Response, allow_open_files, cpus, eventually, free_port, payloads, request};
 use queen_testing::short_or_long;
 use serde_json::{Value, json};
 
@@ -146,6 +148,31 @@ fn livez_is_answered_when_the_connections_are_used_up() {
             eventually(path, || (status_of(&mut broker.connect(), path)? == status).then_some(()));
         }
     }
+}
+
+#[test]
+fn livez_is_answered_when_http_and_kafka_together_use_up_the_open_files() {
+    let (directory, kafka) = (tempfile::tempdir().unwrap(), format!("127.0.0.1:{}", free_port()));
+    let mut program = Command::new("prlimit");
+    program.args(["--nofile=400", env!("CARGO_BIN_EXE_queen")]);
+    let settings = [
+        ("QUEEN_DATA_CPUS", &*cpus(1)),
+        ("QUEEN_KAFKA", "true"),
+        ("QUEEN_KAFKA_ADDR", &kafka),
+        ("QUEEN_KAFKA_ADVERTISED_ADDR", &kafka),
+    ];
+    let mut broker = queen_testing::Broker::start(program, directory.path(), settings);
+    broker.wait_until_healthy();
+    let _room = allow_open_files(600);
+    let mut of_http: Vec<_> = (0..100).map(|_| broker.connect()).collect();
+    assert!(of_http.iter_mut().all(|connection| connection.get("/health").status == 200));
+    let _of_kafka: Vec<_> = (0..400).map(|_| TcpStream::connect(&kafka).unwrap()).collect();
+    eventually("a refusal", || broker.log().contains("the limit of open files is nearly reached").then_some(()));
+    eventually("/livez", || {
+        let mut probe = broker.connect();
+        probe.try_send(request("GET", "/livez", &[], b"")).ok()?;
+        probe.try_response().ok().filter(|response| response.status == 200)
+    });
 }
 
 #[test]

@@ -52,6 +52,7 @@ impl OpenPorts {
 
 /// Starts the task of a new connection. It goes to `overflow` if the node has as many as it may have.
 fn start_connection(edge: &Rc<Edge>, overflow: &Overflow, stream: TcpStream) {
+    let can_spare = edge.can_spare(&stream);
     let stream = match &edge.node.tls {
         None => Stream::Plain(stream),
         Some(tls) => match tls.accept() {
@@ -62,7 +63,7 @@ fn start_connection(edge: &Rc<Edge>, overflow: &Overflow, stream: TcpStream) {
             }
         },
     };
-    let Some(permit) = ConnectionPermit::take(edge) else { return overflow.answer(edge, stream) };
+    let Some(permit) = ConnectionPermit::take(edge).filter(|_| can_spare) else { return overflow.answer(edge, stream) };
     edge.metrics.connection_accepted();
     let edge = Rc::clone(edge);
     // During shutdown the node still accepts peer links, but refuses the requests of clients.

@@ -76,7 +76,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(2);
 const READY_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// An output of the router takes as much of the budget as this many bytes.
-const OUTPUT_WORK_BYTES: usize = 100;
+const OUTPUT_WORK_BYTES: usize = 200;
 
 /// A larger message is translated between JSON and CBOR on the shard's helper thread.
 const QUICK_TRANSLATION_BYTES: usize = 32 << 10;

@@ -23,6 +23,8 @@ pub struct DataConfig {
     pub min_read_rate: u64,
     /// Connections that the node may hold (`QUEEN_HTTP_MAX_CONNECTIONS`).
     pub max_connections: u64,
+    /// A connection with a higher file descriptor is one too many, whatever its port. The kernel gives out the lowest that is free.
+    pub descriptor_max: u64,
     /// The longest time from the first byte of a request to the end of its head (`QUEEN_HTTP_HEADER_TIMEOUT_MS`).
     pub header_timeout_ms: u64,
     /// A connection without a request for this long is closed (`QUEEN_HTTP_IDLE_TIMEOUT_MS`).

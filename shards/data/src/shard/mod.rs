@@ -38,6 +38,7 @@ pub(crate) mod waiters;
 
 use std::{
     cell::RefCell,
+    os::fd::{AsFd, AsRawFd},
     rc::Rc,
     sync::Arc,
     time::{Duration, Instant},
@@ -120,6 +121,11 @@ pub(crate) struct Shard {
 }
 
 impl Shard {
+    /// Whether a new connection leaves file descriptors for the store, and for the probes of a full broker.
+    pub(crate) fn can_spare(&self, stream: &queen_runtime::TcpStream) -> bool {
+        stream.as_fd().as_raw_fd() as u64 <= self.node.config.descriptor_max
+    }
+
     pub(crate) fn new(init: ShardInit, routes: usize) -> (Rc<Self>, Option<Vec<Declaration>>) {
         let node = init.node;
         let config = &node.config;

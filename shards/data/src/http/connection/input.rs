@@ -107,7 +107,7 @@ impl Input {
     /// Removes the first bytes, and frees the memory that is no longer needed. Returns false as [`Input::keep`] does.
     pub(super) fn discard(&mut self, consumed: usize, limits: &Limits) -> bool {
         self.bytes.drain(..consumed);
-        if self.bytes.is_empty() || self.bytes.capacity() > 2 * self.bytes.len() + SPARE_BYTES_MAX {
+        if self.bytes.is_empty() || consumed > 0 && self.bytes.capacity() > 2 * self.bytes.len() + SPARE_BYTES_MAX {
             self.bytes = self.bytes.to_vec();
         }
         self.keep(&[], limits)

@@ -51,11 +51,13 @@ impl Edge {
             let reader = Rc::clone(&edge);
             let sums = edge.queue_sums.read(tenant, move |tenant| Rc::clone(&reader).read_sums(tenant)).await;
             let sums = sums.map_err(|failure| ApiError::failed(&failure))?;
-            Ok(Reply::object(200, |body| match route {
+            let sums = &*sums;
+            Ok(Reply::list(sums.by_namespace.len() + sums.by_task.len(), |body| match route {
                 Route::Namespaces => append_grouped(body, &sums.by_namespace, ["namespaces", "namespace"]),
                 Route::Tasks => append_grouped(body, &sums.by_task, ["tasks", "task"]),
-                _ => append_overview(body, &sums),
-            }))
+                _ => append_overview(body, sums),
+            })
+            .await)
         })
     }
 
@@ -63,8 +65,12 @@ impl Edge {
         let (mut sums, mut after, max_bytes) = (Sums::default(), None, self.node.config.list_bytes_max());
         loop {
             let queues = self.store.query(ListQueues { tenant, after, max_bytes }).await?;
-            queues.iter().for_each(|queue| sums.add(queue));
             after = next_page(&queues, max_bytes);
+            for queue in queues {
+                sums.add(&queue);
+                queen_coop::spend(1);
+                queen_runtime::yield_if_spent().await;
+            }
             if after.is_none() {
                 return Ok(Rc::new(sums));
             }

@@ -373,22 +373,21 @@ impl Rembus {
     async fn find_new_queues(self: &Rc<Self>) {
         let Queues { catalog, last_looked_up, .. } = &self.hub().queues;
         let mut wanted = Vec::new();
-        {
-            let router = self.hub().router.borrow();
-            let after = last_looked_up.take().map_or(Bound::Unbounded, Bound::Excluded);
-            let mut last = None;
-            for entry in self.shard.node.rembus_topics.range((after, Bound::Unbounded)).take(TOPICS_PER_LOOK_UP) {
-                let QueueKey { tenant, queue } = entry.key();
-                let name = tenant_name(*tenant);
-                if router.has_live_subscribers(&name, queue) {
-                    wanted.push(((*tenant, Arc::from(queue.as_str())), name));
-                } else {
-                    entry.remove();
-                }
-                last = Some(entry.key().clone());
+        let after = last_looked_up.take().map_or(Bound::Unbounded, Bound::Excluded);
+        let mut last = None;
+        for entry in self.shard.node.rembus_topics.range((after, Bound::Unbounded)).take(TOPICS_PER_LOOK_UP) {
+            let QueueKey { tenant, queue } = entry.key();
+            let name = tenant_name(*tenant);
+            if self.hub().router.borrow().has_live_subscribers(&name, queue) {
+                wanted.push(((*tenant, Arc::from(queue.as_str())), name));
+            } else {
+                entry.remove();
             }
-            last_looked_up.replace(last);
+            last = Some(entry.key().clone());
+            coop::spend(1);
+            rt::yield_if_spent().await;
         }
+        last_looked_up.replace(last);
         let new: HashSet<_> =
             catalog.look_up(wanted.iter().map(|(queue, _)| queue.clone())).await.into_iter().collect();
         for (queue, tenant) in wanted {

@@ -118,6 +118,10 @@ impl Host for ShardHost {
         self.shard.node.config.tenancy_header
     }
 
+    fn can_spare(&self, stream: &rt::TcpStream) -> bool {
+        self.shard.can_spare(stream)
+    }
+
     fn admits(&self, connection: &ConnectionTenant, tenant: TenantId) -> bool {
         self.shard.count_connection(connection, tenant).is_ok()
     }

@@ -178,7 +178,7 @@ impl<T: Copy> Group<T> {
         let entry = |member: &Member<T>| join_group::Member {
             member_id: member.id.to_string().into(),
             group_instance_id: member.instance_id.as_ref().map(|id| id.to_string().into()),
-            metadata: member.profile.metadata(&self.protocol_name).to_vec().into(),
+            metadata: queen_coop::copy(member.profile.metadata(&self.protocol_name)).into(),
         };
         join_group::Response {
             generation_id: self.generation,

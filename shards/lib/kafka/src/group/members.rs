@@ -152,7 +152,7 @@ impl<T> Members<T> {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Member<T>> {
-        self.by_id.values()
+        self.by_id.values().inspect(|_| queen_coop::spend_bytes(queen_coop::UNIT_BYTES / 4))
     }
 
     pub fn ids_where(&self, predicate: impl Fn(&Member<T>) -> bool) -> Vec<MemberId> {

@@ -106,6 +106,7 @@ impl<T: Copy> Group<T> {
         self.protocol_name = self.members.elect_protocol(leader).to_owned();
         self.start_generation(Phase::Syncing { deadline_ms });
         for id in joiners {
+            queen_coop::spend(4);
             if let Some(Waiter::Join(token)) = self.members[&id].session.waiter {
                 self.replies.push((token, Reply::Join(self.join_response(&id))));
             }

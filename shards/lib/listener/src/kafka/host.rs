@@ -52,6 +52,11 @@ pub trait Host: 'static {
     /// Whether a tenant shares the node with others, and so only gets a part of its limits.
     fn is_one_of_many(&self, tenant: TenantId) -> bool;
 
+    /// Whether a new connection leaves enough file descriptors to the host.
+    fn can_spare(&self, _stream: &queen_runtime::TcpStream) -> bool {
+        true
+    }
+
     /// Makes a connection count for its tenant. Returns false if that has as many as it may have.
     fn admits(&self, _connection: &ConnectionTenant, _tenant: TenantId) -> bool {
         true

@@ -145,14 +145,20 @@ impl<H: Host> Kafka<H> {
 
     fn start_connection(self: &Rc<Self>, tcp: TcpStream) {
         let Ok(address) = tcp.peer_addr() else { return };
+        let refuse = |reason| {
+            self.counters.borrow_mut().connections_refused += 1;
+            self.warn(address.ip(), "refused a Kafka connection", reason);
+        };
+        if !self.host.can_spare(&tcp) {
+            return refuse("the limit of open files is nearly reached; raise it with `ulimit -n`");
+        }
         let stream = match self.config.tls.as_ref().map(|tls| tls.accept()) {
             None => Stream::Plain(tcp),
             Some(Ok(session)) => Stream::tls(tcp, session, &[]),
             Some(Err(error)) => return tracing::error!(target: LOG_TARGET, %error, "cannot start a TLS session"),
         };
         if self.shared().connections.take(1) == 0 {
-            self.counters.borrow_mut().connections_refused += 1;
-            return self.warn(address.ip(), "refused a Kafka connection", "QUEEN_KAFKA_MAX_CONNECTIONS is reached");
+            return refuse("QUEEN_KAFKA_MAX_CONNECTIONS is reached");
         }
         self.counters.borrow_mut().connections += 1;
         let kafka = Rc::clone(self);

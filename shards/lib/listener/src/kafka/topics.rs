@@ -258,8 +258,10 @@ impl<H: Host> Topics<H> {
         let topic = pacing::sliced(update.heads.len(), || Topic::new(update, default_width)).await;
         self.forget(credential, &topic.row.queue);
         if self.copies.borrow().len() >= 2 * TOPICS_MAX {
-            let oldest = self.copies.borrow().values().min_by_key(|copy| copy.used_ms.get()).cloned();
-            self.remove(&oldest.expect("there are many"));
+            // Each search reads all of them, so it makes room for several.
+            let mut copies: Vec<_> = self.copies.borrow().values().cloned().collect();
+            let (oldest, ..) = copies.select_nth_unstable_by_key(TOPICS_MAX / 100, |copy| copy.used_ms.get());
+            oldest.iter().filter(|copy| !copy.is_dropped.get()).for_each(|copy| self.remove(copy));
         }
         let copy = Rc::new(TopicCopy {
             expires_ms: (!is_settled(&topic.row.queue.options.topic)).then(|| self.host.now_ms() + UNSETTLED_MS),

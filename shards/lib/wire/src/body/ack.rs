@@ -48,7 +48,7 @@ pub(super) fn read_ack(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Resu
         } else if key.is("acks") {
             acks.clear();
             listed = fields::list(scanner, "acks", depth_max, |scanner, index| {
-                Ok(ack(scanner, index, depth_max)?.map(|ack| acks.push(ack)))
+                Ok(ack(scanner, index, depth_max)?.map(|ack| queen_coop::push(&mut acks, ack)))
             })?;
         } else {
             return Ok(false);
@@ -65,6 +65,7 @@ pub(super) fn read_ack(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Resu
 
 fn ack(scanner: &mut Scanner<'_>, index: usize, depth_max: u32) -> Result<Result<Ack, BodyError>, JsonError> {
     let path = |member: &str| Cow::Owned(format!("acks[{index}].{member}"));
+    queen_coop::spend_bytes(queen_coop::UNIT_BYTES / 4);
     let (mut id, mut status) = (Ok(None), Ok(None));
     fields::members(scanner, depth_max, |scanner, key| {
         if key.is("id") {

@@ -65,7 +65,7 @@ async fn delete(
     let wanted =
         pacing::collect(offsets.iter().map(|(&index, &offset)| wanted_start(&topic.get(), index, offset))).await;
     let mut starts: Vec<Start> = wanted.iter().flatten().flatten().copied().collect();
-    starts.sort_unstable();
+    pacing::sliced(starts.len(), || queen_coop::sort(&mut starts, Ord::cmp)).await;
     let mut changes = Vec::new();
     for starts in starts.chunks(PARTITIONS_PER_CALL) {
         let deletion = RecordDeletion { queue: (&topic.get().row.queue).into(), starts: starts.to_vec() };
