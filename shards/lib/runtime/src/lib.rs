@@ -73,4 +73,4 @@ pub use resolve::resolve;
 pub use sliced::{Stack, sliced, sliced_in_parts};
 pub use sole_descriptor::is_sole_descriptor;
 #[cfg(feature = "sqlite")]
-pub use sqlite_io::spend_on_sqlite_io;
+pub use sqlite_io::{spend_on_sqlite_io, take_sqlite_written_bytes};

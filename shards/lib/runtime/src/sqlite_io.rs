@@ -2,6 +2,7 @@
 //! a callback of its own, and its thread would keep a shared core for all of them.
 
 use std::{
+    cell::Cell,
     ffi::{c_int, c_void},
     mem, ptr,
     sync::Once,
@@ -10,6 +11,16 @@ use std::{
 const PAGE_UNITS: usize = 4;
 
 type Transfer = unsafe extern "C" fn(c_int, *mut c_void, usize, i64) -> isize;
+
+thread_local! {
+static WRITTEN_BYTES: Cell<usize> = const { Cell::new(0) };
+}
+
+/// What SQLite has written on this thread since the last call.
+#[must_use]
+pub fn take_sqlite_written_bytes() -> usize {
+    WRITTEN_BYTES.take()
+}
 
 /// Call it before the process opens its first database. Only [helpers](crate::become_helper) notice.
 pub fn spend_on_sqlite_io() {
@@ -37,6 +48,7 @@ unsafe extern "C" fn read(fd: c_int, buffer: *mut c_void, bytes: usize, offset: 
 
 unsafe extern "C" fn write(fd: c_int, buffer: *mut c_void, bytes: usize, offset: i64) -> isize {
     spend();
+    WRITTEN_BYTES.set(WRITTEN_BYTES.get().saturating_add(bytes));
     // SAFETY: the caller's promises are passed on.
     unsafe { libc::pwrite64(fd, buffer, bytes, offset) }
 }

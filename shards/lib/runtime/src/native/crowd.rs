@@ -12,8 +12,8 @@ use std::{
 /// A descriptor is active for this long after it had something to read.
 const ACTIVE_TIME: Duration = Duration::from_millis(200);
 
-/// A turn admits this many of each kind, and two more for each other task. So the crowd gets most of a full core.
-const ADMITTED_MIN: usize = 6;
+/// A turn admits this many of each kind, or two for each other task. So the crowd gets most of a full core.
+const ADMITTED_ALONE: usize = 6;
 
 /// What a descriptor did before an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl Crowd {
     /// Takes the task that waits for an event.
     pub(super) fn add(&mut self, waker: Waker, past: Past) {
         let waiting = if past == Past::Idle { &mut self.idle } else { &mut self.coming_or_going };
-        if past == Past::Active || waiting.is_empty() && self.ahead.len() < ADMITTED_MIN {
+        if past == Past::Active || waiting.is_empty() && self.ahead.len() < ADMITTED_ALONE {
             self.ahead.push(waker);
         } else {
             waiting.push_back(waker);
@@ -77,8 +77,9 @@ impl Crowd {
     }
 
     pub(super) fn admit(&mut self, other_tasks: usize, wakers: &mut Vec<Waker>) {
+        let admitted = if other_tasks == 0 { ADMITTED_ALONE } else { 2 * other_tasks };
         for waiting in [&mut self.idle, &mut self.coming_or_going, &mut self.woken] {
-            wakers.extend(waiting.drain(..waiting.len().min(ADMITTED_MIN + 2 * other_tasks)));
+            wakers.extend(waiting.drain(..waiting.len().min(admitted)));
         }
     }
 }
@@ -94,9 +95,9 @@ mod tests {
         (0..1000).for_each(|_| crowd.add(Waker::noop().clone(), Past::Idle));
         crowd.add(Waker::noop().clone(), crowd.renew(&mut active_until));
         crowd.take_ahead(&mut wakers);
-        assert_eq!(wakers.len(), ADMITTED_MIN + 1);
+        assert_eq!(wakers.len(), ADMITTED_ALONE + 1);
         crowd.admit(0, &mut wakers);
-        assert_eq!(wakers.len(), 2 * ADMITTED_MIN + 1);
+        assert_eq!(wakers.len(), 2 * ADMITTED_ALONE + 1);
         crowd.admit(500, &mut wakers);
         assert_eq!((wakers.len(), crowd.waits()), (1001, false));
         crowd.set_time(crowd.now + ACTIVE_TIME);

@@ -3,7 +3,10 @@
 //! A step that a push can wait for is so small that its sync costs more than its rows. So further steps join its
 //! transaction, until a client's write arrives.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicU32, Ordering::Relaxed},
+};
 
 use queen_model::{retention::Retain, store::AdminOutcome};
 use queen_storage::outcomes::Outcomes;
@@ -14,6 +17,9 @@ use crate::queries::retain;
 /// The most rows of steps that share a transaction. A write may still have to wait for their commit.
 const SHARED_ROWS_MAX: u32 = 192;
 
+/// They are fewer if the last ones have written more than this, as rows that are scattered over an index do.
+const SHARED_BYTES_MAX: usize = 256 * 1024;
+
 /// Held by a client's write until it is answered.
 pub(crate) type Urgency = Arc<()>;
 
@@ -21,11 +27,13 @@ pub(crate) type Urgency = Arc<()>;
 pub(crate) struct Steps {
     outcomes: Arc<Outcomes>,
     urgency: Urgency,
+    /// The rows of the last shared transaction.
+    last_rows: AtomicU32,
 }
 
 impl Steps {
     pub(crate) fn new(outcomes: Arc<Outcomes>) -> Self {
-        Self { outcomes, urgency: Urgency::default() }
+        Self { outcomes, urgency: Urgency::default(), last_rows: AtomicU32::new(1) }
     }
 
     pub(crate) fn urgency(&self) -> Urgency {
@@ -44,7 +52,10 @@ impl Steps {
             return step(rows);
         }
         let rows = rows.div_ceil(2).max(1);
-        for _ in 0..SHARED_ROWS_MAX / rows {
+        let row_bytes = queen_runtime::take_sqlite_written_bytes() / self.last_rows.load(Relaxed) as usize;
+        let shared_rows = ((SHARED_BYTES_MAX / row_bytes.max(1)) as u32).clamp(2 * rows, SHARED_ROWS_MAX);
+        for taken in 1..=shared_rows / rows {
+            self.last_rows.store(taken * rows, Relaxed);
             if !step(rows)? {
                 return Ok(false);
             }
