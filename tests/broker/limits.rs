@@ -3,8 +3,8 @@
 
 use std::{net::TcpStream, process::Command};
 
-use crate::common::{Broker, Connection, Response, allow_open_files, cpus, eventually, free_port, payloads, request};
-use queen_testing::short_or_long;
+use crate::common::{Broker, Connection, Response, allow_open_files, cpus, eventually, payloads, request};
+use queen_testing::{free_port, short_or_long};
 use serde_json::{Value, json};
 
 #[test]
@@ -161,7 +161,7 @@ fn livez_is_answered_when_http_and_kafka_together_use_up_the_open_files() {
         ("QUEEN_KAFKA_ADDR", &kafka),
         ("QUEEN_KAFKA_ADVERTISED_ADDR", &kafka),
     ];
-    let mut broker = queen_testing::Broker::start(program, directory.path(), settings);
+    let broker = queen_testing::Broker::start(program, directory.path(), settings);
     broker.wait_until_healthy();
     let _room = allow_open_files(600);
     let mut of_http: Vec<_> = (0..100).map(|_| broker.connect()).collect();

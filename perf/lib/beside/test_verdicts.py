@@ -2,7 +2,7 @@
 
 import unittest
 
-from .figures import Latency, Round, Turn, turns
+from .figures import Latency, Round, Turn, turns, undisturbed
 from .results import NATS, Results, Side
 from .rows import GROUPS, MAIN, ROWS
 
@@ -32,6 +32,11 @@ def scrape(longest_s, long_polls=0, stalls=0):
 
 
 class Verdicts(unittest.TestCase):
+    def test_the_least_stolen_of_up_to_three_tries_counts(self):
+        for shares, counted in ([0.004], 0.004), ([0.1, 0], 0), ([0.3, 0.1, 0.2, 0], 0.1):
+            tries = (Round(stolen_share=share) for share in shares)
+            self.assertEqual(undisturbed(tries.__next__).stolen_share, counted)
+
     def test_a_p99_may_triple_or_grow_by_a_millisecond(self):
         self.assertEqual(misses(measured(1.25, 6)), [])
         self.assertEqual(misses(measured(1.26, 6.1)), ["reply", "push"])

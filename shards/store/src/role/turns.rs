@@ -16,7 +16,7 @@ use queen_runtime as rt;
 pub(super) struct Pauses(Cell<u32>);
 
 impl Pauses {
-    /// Calls `step` until that returns false, or has had a whole budget. In that case another turn follows.
+    /// Calls `step` until that returns false, or has had a whole slice. In that case another turn follows.
     pub(super) fn repeat(&self, mut step: impl FnMut() -> bool) {
         // The first pause may come at once.
         let last = self.0.get() + 2;
@@ -57,10 +57,10 @@ mod tests {
             pauses.repeat(|| {
                 steps.update(|steps| steps + 1);
                 coop::spend(1);
-                steps.get() < 25
+                steps.get() < 18
             });
         }));
-        for expected in [(1, 10), (1, 20), (2, 25)] {
+        for expected in [(1, 10), (1, 15), (2, 18)] {
             coop::refill(10);
             assert!(running.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
             assert_eq!((turns.get(), steps.get()), expected);

@@ -75,7 +75,7 @@ fn messages_that_parked_pops_have_yet_to_get_leave_room_for_the_next_push() {
 fn a_new_ttl_reaches_all_of_many_partitions() {
     let mut bench = large();
     (0..COUNT).for_each(|n| push(&mut bench, n, 1));
-    let options = QueueOptions { ttl_seconds: Some(1), ..QueueOptions::default() };
+    let options = QueueOptions { ttl_ms: Some(1000), ..QueueOptions::default() };
     bench.engine.configure(0, TENANT, "q", options, &mut bench.sink).unwrap();
     while bench.engine.advance(1000, 200, &mut bench.sink) {}
     assert_eq!(bench.engine.stats().messages, 0);
