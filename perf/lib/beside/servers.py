@@ -87,7 +87,7 @@ class Server:
         return False
 
     def settle(self) -> None:
-        """Waits up to three seconds for the work that the set-up has left."""
+        """Waits for the work that the set-up has left."""
         for _ in range(30):
             before_s = self.cpu_s()
             time.sleep(0.1)
@@ -136,6 +136,12 @@ class Queen(Server):
         if self.has_tls:
             self.client.start_tls(self.tls)
         until(lambda: self.metric("queen_store_connected"))
+
+    def settle(self) -> None:
+        super().settle()
+        # A disk that has acknowledged much data may stall seconds later, when it empties its own cache.
+        counters = dict(line.split(": ") for line in pathlib.Path(f"/proc/{self.child.pid}/io").read_text().splitlines())
+        time.sleep(min(10, int(counters["write_bytes"]) / 70e6))
 
     def restart(self) -> None:
         """Empties its caches."""

@@ -110,14 +110,17 @@ impl<T, const PAGE: usize> Paged<T, PAGE> {
 
     #[inline]
     pub(crate) fn push_back(&mut self, item: T) {
-        self.end_with_room(|pages| pages.back_mut(), VecDeque::push_back).push_back(item);
+        match self {
+            Self::One(page) if page.len() < PAGE => page.push_back(item),
+            _ => self.end_with_room(|pages| pages.back_mut(), VecDeque::push_back).push_back(item),
+        }
     }
 
     pub(crate) fn push_front(&mut self, item: T) {
         self.end_with_room(|pages| pages.front_mut(), VecDeque::push_front).push_front(item);
     }
 
-    #[inline]
+    #[inline(never)]
     fn end_with_room(
         &mut self,
         end: impl Fn(&mut VecDeque<VecDeque<T>>) -> Option<&mut VecDeque<T>>,

@@ -12,7 +12,7 @@ use std::{
 
 use queen_coop as coop;
 
-use crate::long_polls::lap;
+use crate::long_polls::{lap, poll_time};
 
 /// The most that one call reads from a socket, or writes to it.
 pub(crate) const TRANSFER_BYTES_MAX: usize = 256 * 1024;
@@ -120,6 +120,10 @@ pub async fn yield_if_spent() {
     }
 }
 
+pub(crate) fn spend_rest() {
+    coop::spend(coop::left_units().max(0) as usize + 1);
+}
+
 /// Leaves half a budget to work that goes on after a pause. Its units take longer, because its memory is new or not cached.
 pub(crate) fn halve() {
     coop::refill((coop::left_units().max(0) as usize).div_ceil(2));
@@ -145,5 +149,9 @@ pub(crate) fn transfer(
     let bytes = ready!(call(cx))?;
     TRANSFERS.set(TRANSFERS.get() | direction as u8);
     coop::spend_bytes(TRANSFER_UNITS * coop::UNIT_BYTES + bytes);
+    // Page faults can make it take many times as long as its bytes tell.
+    if bytes >= coop::STEP_BYTES && poll_time().as_micros() > coop::BUDGET_UNITS as u128 {
+        spend_rest();
+    }
     Poll::Ready(Ok(bytes))
 }

@@ -88,6 +88,11 @@ pub(crate) fn restart_stopwatch(now: Instant) {
     STOPWATCH.set(if now < before.until { Stopwatch { started: now, ..before } } else { Stopwatch::start(now) });
 }
 
+/// For how long the current poll has run.
+pub(crate) fn poll_time() -> Duration {
+    STOPWATCH.get().started.elapsed()
+}
+
 /// Ends the time of a poll.
 pub(crate) fn lap(task: &'static str, units: u64) {
     let (before, now) = (STOPWATCH.get(), Instant::now());

@@ -50,7 +50,7 @@ pub async fn sliced_in_parts<T>(units: usize, work: impl FnOnce() -> T) -> T {
         return work();
     };
     // Even the first slice is bulk work.
-    coop::spend(coop::left_units().max(0) as usize + 1);
+    budget::spend_rest();
     budget::yield_if_spent().await;
     let output = stack.run(|| coop::unpaused(work)).await;
     LINE.with_borrow_mut(|line| line.spare = Some(stack));

@@ -10,7 +10,7 @@ use queen_model::{
 use queen_wire::{
     json::{
         self,
-        write::{Value, element, member},
+        write::{Value, element, member, next_member},
     },
     time,
 };
@@ -147,15 +147,15 @@ pub(super) fn append_run(out: &mut Vec<u8>, run: &Run, lease: &[u8], group: &[u8
         let id = record.message_id.unwrap_or_else(|| message_id(run.number, offset, stamp_us));
         element(out).object(|out| {
             member(out, "id").plain(id.text());
-            append_transaction_id(member(out, "transactionId"), &record, id);
-            member(out, "traceId").or_null(record.trace, |value, trace| value.plain(trace.text()));
+            append_transaction_id(next_member(out, "transactionId"), &record, id);
+            next_member(out, "traceId").or_null(record.trace, |value, trace| value.plain(trace.text()));
             payloads.append(out, &["data"], &record);
-            member(out, "producerSub").or_null(record.sub, |value, sub| value.text(&String::from_utf8_lossy(sub)));
-            member(out, "createdAt").plain(timestamp);
+            next_member(out, "producerSub").or_null(record.sub, |value, sub| value.text(&String::from_utf8_lossy(sub)));
+            next_member(out, "createdAt").plain(timestamp);
             out.push(b',');
             out.extend_from_slice(shared);
-            member(out, "deliveryAttempt").number(run.attempt(offset));
-            member(out, "offset").number(offset);
+            next_member(out, "deliveryAttempt").number(run.attempt(offset));
+            next_member(out, "offset").number(offset);
         });
     });
     count

@@ -15,10 +15,7 @@ use rustix::{
 };
 
 use super::{arrival, local::poll_events_now, source::Source};
-use crate::{
-    budget::TRANSFER_BYTES_MAX,
-    net::{SEND, plain_socket},
-};
+use crate::net::{SEND, plain_socket};
 
 /// A socket of this thread's executor. Closed on drop.
 pub(crate) struct Stream {
@@ -70,7 +67,9 @@ impl Stream {
     }
 
     pub(crate) fn poll_append(&mut self, cx: &mut Context<'_>, buffer: &mut Vec<u8>) -> Poll<io::Result<usize>> {
-        let wanted = (buffer.capacity() - buffer.len()).min(TRANSFER_BYTES_MAX);
+        /// Less than other transfers, because this memory is often new.
+        const BYTES_MAX: usize = 80 * 1024;
+        let wanted = (buffer.capacity() - buffer.len()).min(BYTES_MAX);
         self.source.poll_read(cx, wanted, |fd| {
             let ((filled, _), _) =
                 rustix::net::recv(fd, &mut buffer.spare_capacity_mut()[..wanted], RecvFlags::DONTWAIT)?;

@@ -34,6 +34,15 @@ pub fn member<'o>(out: &'o mut Vec<u8>, name: &str) -> Value<'o> {
     Value(out)
 }
 
+/// The same for a hot loop, behind the first member. Inlined, the name is copied without a call.
+#[inline(always)]
+pub fn next_member<'o>(out: &'o mut Vec<u8>, name: &str) -> Value<'o> {
+    out.extend_from_slice(b",\"");
+    out.extend_from_slice(name.as_bytes());
+    out.extend_from_slice(b"\":");
+    Value(out)
+}
+
 /// Appends the comma before an element of an array, where one is needed.
 pub fn element(out: &mut Vec<u8>) -> Value<'_> {
     if out.len() > coop::STEP_BYTES {
