@@ -71,7 +71,7 @@ fn response_to(edge: &Edge, request: &[u8]) -> Vec<u8> {
         Head::json(status)
     } else {
         edge.metrics.connection_refused();
-        let message = "The node has as many connections as QUEEN_HTTP_MAX_CONNECTIONS allows; try again";
+        let message = "The node has as many connections as QUEEN_HTTP_MAX_CONNECTIONS or `ulimit -n` allows; try again";
         response::append_error(&mut body, message, Code::Overloaded.word());
         Head { retry_after_s: Code::Overloaded.retry_after_s(), ..Head::json(Code::Overloaded.status()) }
     };

@@ -28,7 +28,7 @@ static HELPER_CPUS: OnceLock<CpuSet> = OnceLock::new();
 thread_local! {
     static IS_HELPER: Cell<bool> = const { Cell::new(false) };
     static LONG_WAITS: Cell<u8> = const { Cell::new(0) };
-static NO_OFFER_BEFORE: Cell<Option<Instant>> = const { Cell::new(None) };
+    static NO_OFFER_BEFORE: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
 /// Keeps the helpers that start from now on to these CPUs. Only the first call of a process has an effect.

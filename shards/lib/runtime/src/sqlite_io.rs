@@ -13,7 +13,7 @@ const PAGE_UNITS: usize = 4;
 type Transfer = unsafe extern "C" fn(c_int, *mut c_void, usize, i64) -> isize;
 
 thread_local! {
-static WRITTEN_BYTES: Cell<usize> = const { Cell::new(0) };
+    static WRITTEN_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
 /// What SQLite has written on this thread since the last call.

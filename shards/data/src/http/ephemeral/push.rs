@@ -94,7 +94,7 @@ impl Edge {
             self.rembus.pushed(call.tenant, &push.queue, payloads);
             return Ok(progress);
         }
-        if shard == self.id() && owner == Owner::Local && !is_large {
+        if shard == self.id() && owner == Owner::Local && (!is_large || spans.len() > 1) {
             self.push_here(call.now_ms, call.tenant, &push.queue, &push.partition, payloads.clone())?;
             self.rembus.pushed(call.tenant, &push.queue, payloads);
             return Ok(PushProgress::Done(spans.len() as u32));
@@ -110,6 +110,13 @@ impl Edge {
         let ends = coop::pausable(|| payloads.map(copy).collect());
         let key = QueueKey { tenant: call.tenant, queue: push.queue.into_owned() };
         let ask = PushAsk { key, partition: push.partition.into_owned(), bytes, ends, reply_to: None };
+        if shard == self.id()
+            && owner == Owner::Local
+            && self.owner_of(call.tenant, &ask.key.queue, &ask.partition) == Owner::Local
+        {
+            // On the lane, the next push of an exchange would overtake it.
+            return self.push_large_here(ask).map(PushProgress::Done);
+        }
         self.route_push(owner, Box::new(ask)).map(PushProgress::Forwarded)
     }
 

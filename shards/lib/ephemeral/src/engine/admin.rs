@@ -50,6 +50,7 @@ impl Engine {
     ) -> Result<(), ConfigureError> {
         self.check_configure(now_ms, tenant, queue)?;
         let queue = self.find(tenant, queue).unwrap_or_else(|| self.create_queue(tenant, queue));
+        self.serve_rest(queue, sink);
         let limits = Limits::in_force(&self.config, &options);
         let record = &mut self.queues[queue];
         self.totals.declared += u64::from(record.declared.is_none());
@@ -99,6 +100,7 @@ impl Engine {
     pub fn reset<S: Sink>(&mut self, now_ms: Millis, tenant: TenantId, queue: &str, sink: &mut S) -> u64 {
         self.set_time(now_ms);
         let Some(queue) = self.find(tenant, queue) else { return 0 };
+        self.serve_rest(queue, sink);
         let dropped = self.empty(queue);
         if self.queues[queue].parked > 0 {
             self.serve_queue(queue, sink);
@@ -113,6 +115,7 @@ impl Engine {
         let Some(queue) = self.find(tenant, queue) else {
             return Deleted { deleted: false, declared: false };
         };
+        self.serve_rest(queue, sink);
         self.remove_meter(queue);
         self.empty(queue);
         let record = &mut self.queues[queue];

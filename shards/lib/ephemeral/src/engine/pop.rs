@@ -33,6 +33,14 @@ impl Engine {
         let queue = found.unwrap_or_else(|| self.create_queue(request.tenant, request.queue));
         let group = group.unwrap_or_else(|| self.create_group(queue, group_name));
         self.queues[queue].group_mut(group).last_pop_ms = now_ms;
+        let has_unserved = self.unserved.iter().any(|&(of, _, to)| (of, to) == (queue, group));
+        let is_behind = has_unserved
+            && request.wait_ms > 0
+            && request.partition.is_none()
+            && self.queues[queue].group(group).waiters.head != crate::slab::NONE;
+        if has_unserved && !is_behind {
+            self.serve_rest(queue, sink);
+        }
         let place = request.partition.map(|name| self.find_partition(queue, name));
         let windowed = self.limits(queue).window.is_some();
 
@@ -47,7 +55,8 @@ impl Engine {
                 Some(None) => None,
             };
             let batch = request.batch.max(1);
-            let claim = scope.and_then(|scope| self.take(queue, group, scope, batch, request.auto_ack));
+            let claim =
+                scope.filter(|_| !is_behind).and_then(|scope| self.take(queue, group, scope, batch, request.auto_ack));
             match claim {
                 Some(claim) => {
                     self.deliver(queue, waiter, Some(claim), sink);

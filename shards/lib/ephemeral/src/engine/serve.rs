@@ -15,7 +15,8 @@ use crate::slab::NONE;
 use crate::types::{ParkId, Pop, WaiterId};
 use crate::waiters::{NewWaiter, Waiter};
 
-/// The most pops of a group that one call serves. [`Engine::advance`] goes on with the others.
+/// The most pops of a group that one call serves. [`Engine::advance`] goes on with the others, and so does any call that could
+/// otherwise take their messages.
 const SERVED_MAX: usize = 256;
 
 impl Engine {
@@ -146,6 +147,9 @@ impl Engine {
             self.serve_group(queue, group, sink);
             return;
         }
+        if self.unserved.iter().any(|&(of, other, to)| (of, to) == (queue, group) && other != place) {
+            self.serve_rest(queue, sink);
+        }
         for _ in 0..SERVED_MAX {
             let record = &self.queues[queue];
             let Some(partition) = record.contents.as_ref().and_then(|contents| contents.get(place)) else { return };
@@ -160,6 +164,10 @@ impl Engine {
         if !self.unserved.contains(&(queue, place, group)) {
             self.unserved.push((queue, place, group));
         }
+    }
+
+    pub(super) fn serve_rest<S: Sink>(&mut self, queue: u32, sink: &mut S) {
+        while self.serve_more(queue, sink) {}
     }
 
     /// Goes on with pops of a queue that [`serve`](Self::serve) has left. Returns whether there were any.

@@ -80,3 +80,23 @@ fn a_new_ttl_reaches_all_of_many_partitions() {
     while bench.engine.advance(1000, 200, &mut bench.sink) {}
     assert_eq!(bench.engine.stats().messages, 0);
 }
+
+#[test]
+fn nothing_takes_the_messages_that_parked_pops_have_yet_to_get() {
+    const WAITING: u64 = 600;
+    let intruders: [fn(&mut Bench); 4] = [
+        |bench| pop(bench, COUNT, None),
+        |bench| pop(bench, COUNT, Some("0")),
+        |bench| push(bench, 1, 1),
+        |bench| _ = bench.engine.reset(0, TENANT, "q", &mut bench.sink),
+    ];
+    for (intrude, partition) in intruders.into_iter().flat_map(|it| [(it, None), (it, Some("0"))]) {
+        let mut bench = large();
+        (0..=WAITING).for_each(|n| pop(&mut bench, n, partition.filter(|_| n < WAITING)));
+        push(&mut bench, 0, WAITING);
+        intrude(&mut bench);
+        while bench.engine.advance(0, 200, &mut bench.sink) {}
+        let of_first = bench.sink.answers.iter().filter(|(_, got, _)| got[0].partition == "0");
+        assert!(of_first.map(|(waiter, ..)| *waiter).eq(0..WAITING));
+    }
+}
