@@ -82,6 +82,18 @@ fn a_large_request_and_its_reply_are_copied_in_slices_on_any_shard() {
 }
 
 #[test]
+fn a_small_reply_does_not_overtake_a_large_one() {
+    let (broker, mut client) = start(1);
+    let (mut requester, large) = (broker.connect(), "x".repeat(300_000));
+    requester.send(request("POST", "/api/v1/ephemeral/request", &[], br#"{"queue":"q","payload":1}"#));
+    let popped = client.get("/api/v1/ephemeral/pop?queue=q&wait=true").json();
+    let pushes = [&*large, "small"]
+        .map(|text| json!({"queue": popped["messages"][0]["replyTo"], "messages": [{"payload": text}]}));
+    assert_eq!(client.post("/api/v1/ephemeral/exchange", json!({"pushes": pushes}).to_string()).status, 200);
+    assert!(requester.response().json()["reply"] == large);
+}
+
+#[test]
 fn pipelined_requests_and_the_list_of_their_queues_take_turns() {
     let (_broker, mut client) = start(1);
     for thousand in 0..3 {
