@@ -140,6 +140,12 @@ fn requests_time_out_while_the_server_hangs_and_work_again_afterwards() {
         }
         let asked =
             [control(ControlAsk::Set(Switch::Ephemeral, false)), control(ControlAsk::Load), control(ControlAsk::Load)];
+        // The change may be behind the regular read of the features, which the declaration must not hold up.
+        let waiting =
+            "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
+        while handle.sql(waiting) == "0" {
+            rt::sleep(Duration::from_millis(20)).await;
+        }
         let declared = declare();
         for asked in asked {
             let answer = asked.await;

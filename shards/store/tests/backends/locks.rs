@@ -100,10 +100,11 @@ fn commits_take_few_locks_and_only_one_of_them_creates_a_key() {
 fn commits_of_any_size_wait_for_an_older_broker_that_has_locked_a_key() {
     on_postgres(async |rig, database| {
         let lock = hash_of_id(&[&TENANT.0[..], b"n\0", b"0"].concat()).cast_signed();
-        rig.sql("INSERT INTO @lane (id, now_us) VALUES ('00000000-0000-0000-0000-000000000001', 0)");
+        // Housekeeping would remove an old row.
+        rig.sql("INSERT INTO @lane (id, now_us) VALUES ('00000000-0000-0000-0000-000000000001', 9e15)");
         let begin = format!(
             "SELECT pg_advisory_xact_lock({lock});
-            UPDATE queen.lane SET now_us = 1 WHERE id = '00000000-0000-0000-0000-000000000001'"
+            UPDATE queen.lane SET now_us = now_us + 1 WHERE id = '00000000-0000-0000-0000-000000000001'"
         );
         for count in [1, 1280] {
             rig.sql("DELETE FROM @key_value");
