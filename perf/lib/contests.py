@@ -227,6 +227,13 @@ DURABLE = (
         ("durable-pipe", "--pairs", "1", "--size", "256"),
         (("p50", 1 / 3),),
     ),
+    durable(
+        "spread",
+        "push of a message of 256 bytes to each of 100 of 10,000 partitions, 8 connections",
+        (*DURABLE_BATCHES, "--partitions", "10000", "--prefill", "10000", "--across", "100"),
+        (),
+    ),
+    by_script("acks", "pop of one message of 256 bytes and its ack in turns, 16 connections"),
     by_script("keys", "put and get of a key in turns, 16 connections"),
     by_script("transactions", "transactions of one ack and one push of 256 bytes, 16 connections"),
     many_partitions(

@@ -19,7 +19,7 @@ from .place import ROOT
 SERVER_CPU, LOAD_CPU = 0, 1
 
 # What wrk, or one of our scripts for it, prints if requests have failed.
-TROUBLES = ("Non-2xx", "Socket errors", "rolled back")
+TROUBLES = ("Non-2xx", "Socket errors", "rolled back", "rejected acks")
 SCHEMES = {"redis": "redis", "nats": "nats", "rembus": "ws"}
 
 # Estimates of the time that a run takes in addition to its warm-up and measured part: starting, draining, stopping.
