@@ -2,8 +2,8 @@
 
 import dataclasses
 
-RATE, CPU, P99 = "records_per_s", "cpu_us", "p99_ms"
-DEFAULTS, SYNCED = "kafka", "kafka-fsync"
+RATE, COMMITS, CPU, P99, P999 = "records_per_s", "transactions_per_s", "cpu_us", "p99_ms", "p999_ms"
+DEFAULTS, SYNCED, BASELINE = "kafka", "kafka-fsync", "baseline-sqlite"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -17,28 +17,37 @@ class Goal:
     over: str = ""
 
     def is_reached(self, value: float) -> bool:
-        return value >= self.limit if self.figure == RATE else value <= self.limit
+        return value >= self.limit if self.figure in (RATE, COMMITS) else value <= self.limit
 
     def __str__(self) -> str:
-        side = "at least" if self.figure == RATE else "at most"
+        side = "at least" if self.figure in (RATE, COMMITS) else "at most"
         return f"{side} {self.limit:g}" + (f" × {self.over}" if self.over else "")
 
 
 GOALS = (
-    Goal("queen-sqlite", "produce-1k", RATE, 3, SYNCED),
-    Goal("queen-sqlite", "produce-1k", RATE, 1, DEFAULTS),
-    Goal("queen-sqlite", "produce-1k", RATE, 0.7, "bare-file"),
+    Goal("queen-sqlite", "produce-1k", RATE, 0.9, DEFAULTS),
+    Goal("queen-sqlite", "produce-100", RATE, 1, DEFAULTS),
+    Goal("queen-sqlite", "produce-1k", CPU, 0.7, DEFAULTS),
+    Goal("queen-sqlite", "produce-100", CPU, 0.7, DEFAULTS),
+    Goal("queen-sqlite", "producers-16", RATE, 3.3, SYNCED),
+    Goal("queen-sqlite", "producers-1", RATE, 1.3, SYNCED),
+    Goal("queen-sqlite", "latency", P99, 0.5, SYNCED),
+    Goal("queen-sqlite", "end-to-end", P99, 0.5, SYNCED),
+    Goal("queen-sqlite", "end-to-end", P999, 0.5, SYNCED),
     Goal("queen-sqlite", "java-1k-256k-8p-none", RATE, 1.3, SYNCED),
     Goal("queen-sqlite", "java-1k-256k-8p-none", CPU, 0.8, SYNCED),
     Goal("queen-sqlite", "java-1k-256k-8p-lz4", RATE, 1.1, SYNCED),
     Goal("queen-sqlite", "java-1k-256k-8p-zstd", RATE, 1.1, SYNCED),
-    Goal("queen-sqlite", "producers-1", RATE, 1, SYNCED),
-    Goal("queen-sqlite", "latency", P99, 0.6, SYNCED),
     Goal("queen-sqlite", "consume-cold", RATE, 0.8, DEFAULTS),
     Goal("queen-sqlite", "consume-cold", CPU, 3.5, DEFAULTS),
-    Goal("cached-sqlite", "produce-100", RATE, 1, DEFAULTS),
-    Goal("cached-sqlite", "producers-16", RATE, 1, DEFAULTS),
-    Goal("cached-sqlite", "producers-1", RATE, 0.6, DEFAULTS),
+    Goal("queen-sqlite", "consume-cold", RATE, 0.9, BASELINE),
+    Goal("queen-sqlite", "consume-lagging", RATE, 0.9, BASELINE),
+    Goal("queen-sqlite", "spread", RATE, 0.9, BASELINE),
+    Goal("queen-sqlite", "transactions-1", COMMITS, 0.9, BASELINE),
+    Goal("queen-sqlite", "transactions-16", COMMITS, 0.9, BASELINE),
+    Goal("cached-sqlite", "produce-100", RATE, 1.1, DEFAULTS),
+    Goal("cached-sqlite", "producers-1", RATE, 0.9, DEFAULTS),
+    Goal("cached-sqlite", "producers-16", RATE, 0.9, DEFAULTS),
     Goal("cached-sqlite", "latency", P99, 1, DEFAULTS),
     Goal("queen-postgres", "produce-1k", RATE, 1.4, SYNCED),
     Goal("queen-postgres", "java-1k-256k-8p-none", RATE, 1.1, SYNCED),

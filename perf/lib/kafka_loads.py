@@ -28,6 +28,13 @@ WARM_UP_S = 0.5
 # Records of 1 KB. The hot backlog fits into the broker's cache; the cold one is many times as large as any.
 HOT_RECORDS = 100_000
 COLD_RECORDS = 5_000_000
+# A lagging consumer reads this many, and as many again are newer, which is more than the broker's cache holds.
+LAGGING_RECORDS = 400_000
+# The rate of the row end-to-end, and of the producer beside a lagging consumer.
+STEADY_RECORDS_PER_S = 30_000
+END_TO_END_LEAD_S, END_TO_END_S = 3, 180
+# The client's pauses count as latency. They are shortest with one collecting thread and a heap that never grows.
+END_TO_END_JVM = ("-XX:+UseSerialGC", "-Xms1g", "-Xmx1g", "-Xmn256m", "-XX:+AlwaysPreTouch", "-XX:+PerfDisableSharedMem")
 # What ProducerPerformance sends for each second of a measurement, by the size of a record.
 JAVA_RECORDS_PER_S = {100: 150_000, 1000: 30_000}
 JSON_LINES = 10_000
@@ -56,8 +63,8 @@ IDLE_ROWS = {
 class JavaTools:
     """Kafka's tools in one JVM, so that they are warmed up only once. The JVM ends with this process."""
 
-    def __init__(self, source="Tools.java"):
-        command = java(str(pathlib.Path(__file__).with_name(source)))
+    def __init__(self, source="Tools.java", options=()):
+        command = java(str(pathlib.Path(__file__).with_name(source)), options=options)
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         self.process = subprocess.Popen(command, text=True, **pipes)
 
@@ -80,6 +87,7 @@ class Loads:
         self.cold_topics = {}
         self.warm_codecs = set()
         self.warm_coordinators = set()
+        self.warm_groups = set()
 
     @functools.cached_property
     def tools(self):
@@ -116,6 +124,31 @@ class Loads:
         figures = reported_throughput(report, 1000) | reported_latencies(report) | {"disk_mb": wal.last / 1e6}
         if wal.per_s is not None:
             figures["wal_per_byte"] = wal.per_s / 1e6 / figures["mb_per_s"]
+        return figures
+
+    @functools.cached_property
+    def end_to_end_client(self):
+        return JavaTools("EndToEnd.java", END_TO_END_JVM)
+
+    def end_to_end(self, server, seconds):
+        """An open loop from a producer to a consumer group. A first run warms up the client and the server."""
+        if server not in self.warm_groups:
+            client_s = 0 if self.warm_groups else CLIENT_WARM_UP_S
+            self.warm_groups.add(server)
+            self._end_to_end(server, min(seconds, max(client_s, server.warm_up_s)))
+            server.settle()
+        return self._end_to_end(server, seconds)
+
+    def _end_to_end(self, server, seconds):
+        # Apache Kafka removes only whole segments, and would not fill one in this time.
+        topic = self._new_topic(server, PARTITIONS, [f"retention.ms={RETENTION_MS}", f"segment.ms={RETENTION_MS}"])
+        lead, records = (int(STEADY_RECORDS_PER_S * time_s) for time_s in (END_TO_END_LEAD_S, END_TO_END_LEAD_S + seconds))
+        before_s = server.cpu_s()
+        output = self.end_to_end_client.run(server.address, f"{topic} {STEADY_RECORDS_PER_S} {lead} {records}")
+        figures = json.loads(output.splitlines()[-1])
+        figures |= throughput(figures["records_per_s"], 1000, (server.cpu_s() - before_s) * 1e6 / records)
+        figures["disk_mb"] = server.disk_bytes() / 1e6
+        server.delete_topic(topic)
         return figures
 
     @functools.cached_property
@@ -191,6 +224,24 @@ class Loads:
         server.settle()
         return consume(server, topic, HOT_RECORDS)
 
+    def consume_lagging(self, server):
+        """Reads records that have left the broker's cache, beside a producer. The page cache is left as it is."""
+        topic = self._backlog(server, 2 * LAGGING_RECORDS)
+        server.settle()
+        load = f"push --target kafka://{server.address} --size 1000 --incompressible 1 --batch 64 --partitions {PARTITIONS}"
+        load += f" --rate {STEADY_RECORDS_PER_S} --warmup {WARM_UP_S}s --duration 10m --quiet --plot {os.devnull}"
+        with tempfile.TemporaryDirectory() as scratch:
+            report = pathlib.Path(scratch, "report.json")
+            with Child("the producer", [self.loadgen, *load.split(), "--json", report]) as producer:
+                time.sleep(WARM_UP_S)
+                figures = consume(server, topic, LAGGING_RECORDS)
+                producer.process.terminate()
+                if producer.process.wait(CLIENT_MAX_S) != 128 + signal.SIGTERM:
+                    raise Failed(f"the producer failed:\n{producer.output_text()}")
+            figures["producer_p99_ms"] = reported_latencies(json.loads(report.read_text()))["p99_ms"]
+        server.delete_topic(topic)
+        return figures
+
     def consume_cold(self, server):
         """Reads records from the disk with ConsumerPerformance. The time for joining the group does not count."""
         if server not in self.cold_topics:
@@ -239,9 +290,9 @@ class Loads:
         record_core_percent(figures, "watching_percent", self.idle_windows)
         return figures
 
-    def _new_topic(self, server, partitions):
+    def _new_topic(self, server, partitions, configs=()):
         topic = f"topic-{next(self.topic_numbers)}"
-        server.create_topic(topic, partitions)
+        server.create_topic(topic, partitions, configs)
         return topic
 
     def _backlog(self, server, records):

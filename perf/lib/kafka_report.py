@@ -20,6 +20,8 @@ HEADINGS = {
     "p50_ms": "p50 (ms)",
     "p99_ms": "p99 (ms)",
     "p999_ms": "p99.9 (ms)",
+    "max_ms": "longest (ms)",
+    "producer_p99_ms": "the producer's p99 (ms)",
     "memory_mb": "memory (MB)",
     "start_ms": "start (ms)",
     "join_ms": "until all read (ms)",
@@ -51,6 +53,7 @@ FACADE_FIGURES = ("records_per_s", "transactions_per_s", "cpu_us", "memory_mb")
 FACADE_TEXT = "Ratios are the facade's over the listener's on the same database. Its CPU time and memory include its broker's."
 NOT_FOR_FACADES = {
     "retention": "its 50 MB/s may be more than a facade takes",
+    **dict.fromkeys(("end-to-end", "consume-lagging"), "its 30 MB/s may be more than a facade takes"),
     "half-load": "the rate comes from the other servers, and may be more than a facade takes",
     "consume-cold": "its 5 GB take too long to write through a facade",
 }

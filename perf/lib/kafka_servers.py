@@ -130,9 +130,12 @@ class Server:
                 with contextlib.suppress(OSError), open(os.path.join(directory, name), "rb") as file:
                     os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
-    def create_topic(self, topic, partitions):
-        # One replica, no assignments and no configs; then the timeout and `validate_only`.
-        self._change_topic("create", 19, 2, topic, struct.pack(">ihiii?", partitions, 1, 0, 0, 60_000, False))
+    def create_topic(self, topic, partitions, configs=()):
+        texts = (text.encode() for config in configs for text in config.split("="))
+        # One replica, no assignments and the configs; then the timeout and `validate_only`.
+        fields = struct.pack(">ihii", partitions, 1, 0, len(configs))
+        fields += b"".join(struct.pack(">h", len(text)) + text for text in texts)
+        self._change_topic("create", 19, 2, topic, fields + struct.pack(">i?", 60_000, False))
 
     def delete_topic(self, topic):
         self._change_topic("delete", 20, 1, topic, struct.pack(">i", 60_000))

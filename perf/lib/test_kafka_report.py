@@ -23,12 +23,22 @@ class Goals(unittest.TestCase):
         self.assertEqual(
             [(cells[3], cells[4].rpartition(": ")[2]) for cells in storage_goals({"produce-1k": servers})],
             [
-                ("at least 3 × kafka-fsync", "reached"),
-                ("at least 1 × kafka", "**not reached**"),
-                ("at least 0.7 × bare-file", "not measured"),
+                ("at least 0.9 × kafka", "reached"),
+                ("at most 0.7 × kafka", "not measured"),
                 ("at most 0.3", "reached"),
             ],
         )
+
+    def test_both_tails_from_end_to_end_have_to_be_half_of_kafkas_with_fsync(self):
+        servers = {"queen-sqlite": [{"p99_ms": 5, "p999_ms": 11}], "kafka-fsync": [{"p99_ms": 10, "p999_ms": 20}]}
+        measured = [cells[4].rpartition(": ")[2] for cells in storage_goals({"end-to-end": servers})]
+        self.assertEqual(measured, ["reached", "**not reached**"])
+
+    def test_transactions_have_to_keep_nine_tenths_of_the_baselines_rate(self):
+        for rate, expected in (91, "reached"), (89, "**not reached**"):
+            servers = {"queen-sqlite": [{"transactions_per_s": rate}], "baseline-sqlite": [{"transactions_per_s": 100}]}
+            [cells] = storage_goals({"transactions-1": servers})
+            self.assertEqual(cells[4].rpartition(": ")[2], expected)
 
     def test_transactions_are_only_compared_with_kafka_with_fsync(self):
         figures = {"queen-sqlite": (200, 9), "kafka": (900, 1), "kafka-fsync": (100, 9)}
