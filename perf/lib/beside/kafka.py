@@ -97,9 +97,10 @@ def list_offsets(topic: str, width: int, timestamp_ms: int = -1) -> bytes:
     return request(2, 1, struct.pack(">i", -1), partitions(topic, width, struct.pack(">q", timestamp_ms)))
 
 
-def create_topics(topics: list[str], width: int) -> bytes:
-    # One replica, no assignments and no configs.
-    return request(19, 2, array(string(name) + struct.pack(">ihii", width, 1, 0, 0) for name in topics), TIMEOUT, b"\0")
+def create_topics(topics: list[str], width: int, configs: Iterable[tuple[str, str]] = ()) -> bytes:
+    # One replica and no assignments.
+    fields = struct.pack(">ihi", width, 1, 0) + array(string(name) + string(value) for name, value in configs)
+    return request(19, 2, array(string(name) + fields for name in topics), TIMEOUT, b"\0")
 
 
 def delete_topic(link: Link, topic: str) -> None:

@@ -28,9 +28,10 @@ def megabyte() -> bytes:
 class Topic:
     """A new topic, and a connection."""
 
-    def __init__(self, server: Server, width: int = 1, name: str = "") -> None:
+    def __init__(self, server: Server, width: int = 1, name: str = "", is_cached: bool = False) -> None:
         self.link, self.width, self.name = server.link(server.kafka_port), width, name or f"topic-{next(_numbers)}"
-        expect(ask(self.link, kafka.create_topics([self.name], width)), string(self.name) + b"\0\0")
+        configs = [("write.caching", "true")] if is_cached else []
+        expect(ask(self.link, kafka.create_topics([self.name], width, configs)), string(self.name) + b"\0\0")
         if isinstance(server, Kafka):
             server.running.callback(kafka.delete_topic, self.link, self.name)
             # It responds before the partitions have leaders.
@@ -58,6 +59,10 @@ class Topic:
 
 def produce(server: Server, size: int) -> Step:
     return Topic(server).producing(megabyte(), size)
+
+
+def cached(queen: Queen, size: int) -> Step:
+    return Topic(queen, is_cached=True).producing(kafka.batch((b"", random.randbytes(991)) for _ in range(16)), size)
 
 
 def pipeline(server: Server, size: int) -> Step:
@@ -190,6 +195,7 @@ QUICK_JOIN = Needs(settings={"QUEEN_KAFKA_GROUP_JOIN_DELAY_MS": "500"})
 
 ROWS = [
     Row("kafka-produce", "Kafka, {} batches of 1 MB in flight", produce, 5, 8, is_kafka=True),
+    Row("kafka-cached", "write caching, {} batches of 16 KB in flight", cached, 5, 375),
     Row("kafka-pipeline", "{} pipelined Produce requests", pipeline, 200, 5, is_kafka=True),
     Row("kafka-gzip", "gzip batches of {} records", compressed, 10_000, 5, size_max=80_000, is_kafka=True),
     Row("kafka-wide-produce", "Produce to {} partitions", wide_produce, 500, 5, is_kafka=True),
