@@ -17,13 +17,22 @@ NATS_LEAD = 5
 # Twice this would be the whole of the slowest percent.
 STOLEN_SHARE_MAX = 0.005
 TRIES_MAX = 3
+# Without a neighbour, a p99 above both of these is a stall of the machine.
+QUIET_P99_MS = 5
+QUIET_P99_OVER_P50 = 5
 
 
 @dataclasses.dataclass(frozen=True)
 class Latency:
+    p50_ms: float
     p99_ms: float
     p999_ms: float
     max_ms: float
+
+    @property
+    def has_stalled(self) -> bool:
+        """Only meaningful without a neighbour."""
+        return self.p99_ms > max(QUIET_P99_MS, QUIET_P99_OVER_P50 * self.p50_ms)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -81,6 +90,15 @@ def undisturbed(measure: Callable[[], Round]) -> Round:
     return min(tries, key=lambda one: one.stolen_share)
 
 
+def unstalled(measure: Callable[[], Round]) -> Round:
+    """Repeats a measurement without a neighbour if a probe has stalled, because limits are derived from it."""
+    for _ in range(TRIES_MAX):
+        figures = measure()
+        if not any(latency.has_stalled for latency in figures.beside.values()):
+            break
+    return figures
+
+
 def median(values: Iterable[float | None]) -> float | None:
     measured = [value for value in values if value is not None]
     return statistics.median(measured) if measured else None
@@ -110,7 +128,9 @@ def median_round(rounds: list[Round]) -> Round:
 
 def limit_ms(figures: Round, probe: str, is_atomic: bool = False) -> float:
     """The highest p99 that holds. A durable write may also wait for one atomic write of the neighbour."""
-    quiet_ms = max(of[probe].p99_ms for of in (figures.alone, figures.control) if probe in of)
+    quiet = [of[probe] for of in (figures.alone, figures.control) if probe in of]
+    # A stall must not widen the limit.
+    quiet_ms = max(latency.p50_ms if latency.has_stalled else latency.p99_ms for latency in quiet)
     wait_ms = (figures.step_ms or 1000 * (figures.job_s or 0)) if is_atomic and probe != "reply" else 0
     return max(quiet_ms * SLOWDOWN_MAX, quiet_ms + SLACK_MS) + wait_ms
 

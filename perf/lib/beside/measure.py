@@ -11,7 +11,7 @@ import statistics
 import time
 from collections.abc import Callable, Iterator
 
-from .figures import Latency, Round, turns, undisturbed
+from .figures import Latency, Round, turns, undisturbed, unstalled
 from .link import sink_for
 from .probes import Probe
 from .row import Row, Step
@@ -39,7 +39,7 @@ class Bench:
     cpus: tuple[int, ...]
 
     def alone(self, has_tls: bool) -> dict[str, Latency]:
-        return undisturbed(lambda: self._alone(has_tls)).beside
+        return unstalled(lambda: undisturbed(lambda: self._alone(has_tls))).beside
 
     def beside(self, row: Row) -> Round:
         return undisturbed(lambda: self._beside(row))

@@ -53,4 +53,4 @@ class Probe:
         latency_us = json.loads(self._report.read_text())["latency_us"]
         if not latency_us["max"]:
             raise Failed(f"the probe {self.name} has measured nothing")
-        return Latency(*(latency_us[key] / 1000 for key in ("p99", "p999", "max")))
+        return Latency(*(latency_us[key] / 1000 for key in ("p50", "p99", "p999", "max")))

@@ -79,8 +79,8 @@ class Results:
             return f"| {row.name} | **error:** {' '.join(self.errors[side, row.name].split())} |"
         cells = [row.name]
         for probe in side.probes:
-            notes = [f"alone {figures.alone[probe].p99_ms:.2f}"]
-            notes += [f"control {figures.control[probe].p99_ms:.2f}"] if figures.control else []
+            quiet = {name: of[probe] for name, of in (("alone", figures.alone), ("control", figures.control)) if of}
+            notes = [f"{name} {one.p99_ms:.2f}{' stalled' * one.has_stalled}" for name, one in quiet.items()]
             notes += [f"limit {limits_ms[probe]:.2f}"] if probe in limits_ms else []
             notes += [f"p99.9 {figures.beside[probe].p999_ms:.1f}"] if probe == "reply" and not row.per_s else []
             cells.append(f"**{figures.beside[probe].p99_ms:.2f}** ({', '.join(notes)})")
@@ -101,7 +101,7 @@ class Results:
         text = f"\n{sum(not self.misses(side, row) for row in rows)} of {len(rows)} rows hold."
         replies = (figures.alone.get("reply") for row in rows if (figures := self.median(side, row)))
         if any(reply and reply.p99_ms > QUIET_REPLY_MS for reply in replies):
-            text += " Replies were slow even alone, so the limits are too wide: is the machine busy?"
+            text += " Replies were slow even alone, so the limits are unreliable: is the machine busy?"
         return text if side.is_judged else ""
 
     def markdown(self) -> str:

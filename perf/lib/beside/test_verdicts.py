@@ -2,7 +2,7 @@
 
 import unittest
 
-from .figures import Latency, Round, Turn, turns, undisturbed
+from .figures import Latency, Round, Turn, turns, undisturbed, unstalled
 from .results import NATS, Results, Side
 from .rows import GROUPS, MAIN, ROWS
 
@@ -12,7 +12,7 @@ BY_NAME = {row.name: row for row in ROWS}
 
 
 def latencies(reply=0.25, push=2, p999=4):
-    return {"reply": Latency(reply, p999, 50), "push": Latency(push, 50, 50)}
+    return {"reply": Latency(0.1, reply, p999, 50), "push": Latency(0.5, push, 50, 50)}
 
 
 def measured(reply=0.25, push=2, p999=4, **others):
@@ -36,6 +36,21 @@ class Verdicts(unittest.TestCase):
         for shares, counted in ([0.004], 0.004), ([0.1, 0], 0), ([0.3, 0.1, 0.2, 0], 0.1):
             tries = (Round(stolen_share=share) for share in shares)
             self.assertEqual(undisturbed(tries.__next__).stolen_share, counted)
+
+    def test_a_stall_without_a_neighbour_is_measured_again_up_to_twice(self):
+        for pushes_ms, counted in ([4], 4), ([155, 2], 2), ([155, 60, 40, 2], 40):
+            tries = (measured(push=push) for push in pushes_ms)
+            self.assertEqual(unstalled(tries.__next__).beside["push"].p99_ms, counted)
+
+    def test_a_stall_alone_or_in_the_control_is_reported_and_widens_no_limit(self):
+        for alone, control in (latencies(push=155), {}), (latencies(), latencies(push=155)):
+            row = BY_NAME["backup"]
+            results = Results([SQLITE], [row])
+            results.rounds[SQLITE, row.name].append(Round(latencies(push=6.1), alone, control, job_s=1))
+            self.assertRegex(results.line(SQLITE, row), "155.00 stalled.*misses push")
+
+    def test_a_disk_that_is_always_slow_has_not_stalled(self):
+        self.assertEqual(misses(Round(latencies(push=60), latencies() | {"push": Latency(8, 20, 50, 50)})), [])
 
     def test_a_p99_may_triple_or_grow_by_a_millisecond(self):
         self.assertEqual(misses(measured(1.25, 6)), [])
