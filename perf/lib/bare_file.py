@@ -4,6 +4,8 @@ import os
 import tempfile
 import time
 
+from .disk import DISK
+
 BARE_FILE = "bare-file"
 WRITE_BYTES = 1 << 20
 RECORD_BYTES = 1000
@@ -32,4 +34,4 @@ class BareFile:
 
     def settle(self) -> None:
         """Waits until the file system has freed the file."""
-        os.sync()
+        DISK.rest()

@@ -13,6 +13,7 @@ import urllib.request
 from .apache_kafka import ApacheKafka
 from .broker import environment, listening
 from .children import HOST, TICKS_PER_S, Child, Failed, answers, free_port
+from .disk import DISK
 from .peers import Postgres
 
 QUEENS = ("queen-sqlite", "queen-postgres")
@@ -120,7 +121,7 @@ class Server:
                 break
         if self.postgres:
             self.postgres.run("CHECKPOINT")
-        os.sync()
+        DISK.rest()
 
     def drop_caches(self):
         """Evicts the server's files from the page cache."""

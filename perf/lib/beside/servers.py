@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import functools
-import os
 import pathlib
 import re
 import signal
@@ -19,6 +18,7 @@ from typing import Any
 
 from .. import apache_kafka, broker, children, kafka_servers, peers
 from ..children import HOST, Failed
+from ..disk import DISK
 from . import http
 from .link import TIMEOUT_S, Link
 
@@ -93,7 +93,7 @@ class Server:
             time.sleep(0.1)
             if self.cpu_s() - before_s < 0.01:
                 break
-        os.sync()
+        DISK.rest()
 
     def _create_certificate(self) -> None:
         command = f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=perf -addext subjectAltName=IP:{HOST}"
