@@ -110,7 +110,7 @@ class EndToEnd {
                 var polled = consumer.poll(TIMEOUT);
                 long nowNs = System.nanoTime() - startNs;
                 failure.getNow(null);
-                check(!polled.isEmpty(), "records are missing");
+                check(!polled.isEmpty(), "records are missing: lost, or removed by retention before the consumer came to them");
                 for (var record : polled) {
                     int number = (int) ByteBuffer.wrap(record.value()).getLong();
                     Integer before = lastNumbers.put(record.partition(), number);
