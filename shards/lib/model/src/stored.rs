@@ -194,6 +194,11 @@ impl StoredBody {
         std::iter::once(self.header.bytes()).chain(parts).filter(|part| !part.is_empty())
     }
 
+    /// The same in buffers that may outlive it. Some may be empty.
+    pub fn shared_parts(&self) -> impl Iterator<Item = Bytes> {
+        std::iter::once(Bytes::copy_from_slice(self.header.bytes())).chain(self.parts.iter().cloned())
+    }
+
     /// Its bytes in one piece. That takes a copy, unless it was compressed or made from one buffer.
     #[must_use]
     pub fn contiguous(&self) -> Cow<'_, [u8]> {

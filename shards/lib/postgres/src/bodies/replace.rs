@@ -20,7 +20,7 @@ use tokio_postgres::types::Type;
 
 use super::{
     read,
-    write::{add_bodies, insert_bodies, open_table},
+    write::{add_last_bodies, insert_bodies, open_table},
 };
 use crate::{
     commits::columns::{Columns, types},
@@ -168,7 +168,7 @@ impl Run<ReplaceSegments> for MaintenanceDb<'_> {
         columns.add(rows, |row| row.contents.as_ref().map(|contents| contents.hashes.as_slice()));
         columns.add(rows, |row| row.contents.as_ref().map(|contents| contents.time_max_ms));
         columns.add(&references, Option::as_deref);
-        add_bodies(&mut columns, rows.iter().map(|row| row.data.len()), rows.iter().flat_map(|row| row.data.parts()));
+        add_last_bodies(&mut columns, rows.iter().map(|row| &row.data));
 
         let (id, Range { start, end }) = (Id(partition), span(rows));
         let (start, end) = (start.cast_signed(), end.cast_signed());

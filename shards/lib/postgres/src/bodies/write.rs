@@ -8,7 +8,10 @@ use std::mem;
 use queen_model::{store::Append, stored::StoredBody};
 use queen_storage::bodies::{BODY_APART_FROM_BYTES, Reference, checksum};
 
-use crate::{commits::columns::Columns, queries::values::Joined};
+use crate::{commits::columns::Columns, connection::splice::Spliced, queries::values::Joined};
+
+/// The library copies smaller bodies within a budget, and they need no writes of their own.
+const SPLICED_FROM_BYTES: usize = 128 * 1024;
 
 /// The number of the open table, or null, in `open`.
 macro_rules! open_table {
@@ -107,8 +110,21 @@ impl Apart {
     }
 
     pub(crate) fn add_to<'a>(&'a self, columns: &mut Columns<'a>) {
-        add_bodies(columns, self.0.iter().map(StoredBody::len), self.0.iter().flat_map(StoredBody::parts));
+        add_last_bodies(columns, self.0.iter());
     }
+}
+
+/// As [`add_bodies`], for the last parameters of a statement. Those need not be copied.
+pub(super) fn add_last_bodies<'a>(
+    columns: &mut Columns<'a>,
+    bodies: impl Iterator<Item = &'a StoredBody> + Clone + Sync + 'a,
+) {
+    let lengths = bodies.clone().map(StoredBody::len);
+    if lengths.clone().sum::<usize>() < SPLICED_FROM_BYTES {
+        return add_bodies(columns, lengths, bodies.flat_map(StoredBody::parts));
+    }
+    add_places(columns, lengths);
+    columns.add_one(Spliced::new(bodies.flat_map(StoredBody::shared_parts).collect()));
 }
 
 /// Adds two columns, where each body starts (from 1) and how long it is, and then all of them as one value.
@@ -117,10 +133,14 @@ pub(super) fn add_bodies<'a>(
     lengths: impl Iterator<Item = usize> + Clone,
     parts: impl Iterator<Item = &'a [u8]> + Clone + Sync + 'a,
 ) {
-    // The driver refuses a value of 2 GB.
+    add_places(columns, lengths);
+    columns.add_one(Joined(parts));
+}
+
+fn add_places(columns: &mut Columns<'_>, lengths: impl Iterator<Item = usize> + Clone) {
+    // A value of 2 GB is not sent.
     let lengths = lengths.map(|length| i32::try_from(length).unwrap_or(i32::MAX));
     let starts = lengths.clone().scan(1_i32, |next, length| Some(mem::replace(next, next.saturating_add(length))));
     columns.add(starts, |start| start);
     columns.add(lengths, |length| length);
-    columns.add_one(Joined(parts));
 }

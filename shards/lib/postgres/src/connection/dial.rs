@@ -17,6 +17,7 @@ use super::{
     session::error_text,
     silence::Progress,
     socket::{Socket, WatchedSocket},
+    splice::Splicer,
     tls::{Connector, Encrypted},
 };
 use crate::config::{Host, PostgresConfig, SslMode, TcpConfig};
@@ -182,7 +183,7 @@ impl Login<'_> {
         let host = self.host().name.split('%').next().unwrap_or_default().to_owned();
         let connector = Connector { config: Arc::clone(self.tls), host, has_begun: Rc::clone(used_tls) };
         let progress = socket.progress();
-        let (client, connection) = login.connect_raw(socket, connector).await.map_err(|error| {
+        let (client, connection) = login.connect_raw(Splicer::new(socket), connector).await.map_err(|error| {
             let error = ConnectError::from(error);
             match is_direct && error.code.is_none() {
                 true => ConnectError::new(format!("{} (sslnegotiation=direct needs PostgreSQL 17)", error.reason)),
@@ -207,7 +208,7 @@ fn set_timeouts(stream: &TcpStream, tcp: &TcpConfig) -> io::Result<()> {
 }
 
 /// Moves the bytes of a connection until it ends or is cut.
-async fn drive(mut connection: Connection<WatchedSocket, Encrypted>, cut: Rc<Notify>) {
+async fn drive(mut connection: Connection<Splicer<WatchedSocket>, Encrypted>, cut: Rc<Notify>) {
     loop {
         let next =
             poll_fn(|cx| if cut.poll_wait(cx).is_ready() { Poll::Ready(None) } else { connection.poll_message(cx) });

@@ -8,7 +8,7 @@
 //! tls       encryption, with certificate     session   one connection and its statements
 //! socket    the executor's streams           pool      sharing at the connection limit
 //! faults    errors, counted and logged       restarts  when cached commits may be lost
-//! silence   ends connections that hang
+//! silence   ends connections that hang       splice    large parameters, without a copy
 //! ```
 
 pub(crate) mod access;
@@ -26,6 +26,7 @@ pub(crate) mod session;
 pub(crate) mod settings;
 mod silence;
 mod socket;
+pub(crate) mod splice;
 pub(crate) mod standby;
 pub(crate) mod tls;
 pub(crate) mod watch;

@@ -1,18 +1,9 @@
 //! TLS to the server, by rustls.
 
-use std::{
-    cell::Cell,
-    fmt, io,
-    path::Path,
-    pin::Pin,
-    rc::Rc,
-    sync::Arc,
-    task::{Context, Poll},
-};
+use std::{cell::Cell, fmt, io, path::Path, pin::Pin, rc::Rc, sync::Arc};
 
 use queen_runtime::parse_file;
 use queen_wire::pem;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 use tokio_rustls::{
     TlsConnector,
@@ -29,6 +20,7 @@ use tokio_rustls::{
 use super::{
     certificate::{self, Trust, Verifier},
     socket::WatchedSocket,
+    splice::Splicer,
 };
 use crate::config::{SslMode, TlsConfig, TlsVersion};
 
@@ -122,17 +114,17 @@ pub(crate) struct Connector {
     pub(crate) has_begun: Rc<Cell<bool>>,
 }
 
-impl TlsConnect<WatchedSocket> for Connector {
+impl TlsConnect<Splicer<WatchedSocket>> for Connector {
     type Stream = Encrypted;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Encrypted>>>>;
 
-    fn connect(self, socket: WatchedSocket) -> Self::Future {
+    fn connect(self, plain: Splicer<WatchedSocket>) -> Self::Future {
         self.has_begun.set(true);
         Box::pin(async move {
             let name = ServerName::try_from(self.host).map_err(io::Error::other)?;
-            let stream = TlsConnector::from(self.config).connect(name, socket).await.map_err(explain)?;
-            Ok(Encrypted(Box::new(stream)))
+            let stream = TlsConnector::from(self.config).connect(name, plain.stream).await.map_err(explain)?;
+            Ok(Splicer::new(Box::new(stream)))
         })
     }
 }
@@ -150,33 +142,13 @@ fn explain(error: io::Error) -> io::Error {
 }
 
 /// An encrypted stream.
-pub(crate) struct Encrypted(Box<RustlsStream<WatchedSocket>>);
+pub(crate) type Encrypted = Splicer<Box<RustlsStream<WatchedSocket>>>;
 
 impl TlsStream for Encrypted {
     fn channel_binding(&self) -> ChannelBinding {
-        let certificate = self.0.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let certificate = self.stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         certificate
             .and_then(certificate::end_point)
             .map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
-    }
-}
-
-impl AsyncRead for Encrypted {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.0).poll_read(cx, buffer)
-    }
-}
-
-impl AsyncWrite for Encrypted {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut *self.0).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.0).poll_shutdown(cx)
     }
 }
