@@ -129,6 +129,21 @@ fn durable_pushes_transactions_and_pops_are_parsed_and_rendered_in_slices() {
 }
 
 #[test]
+fn pushes_to_many_partitions_are_planned_and_freed_in_slices() {
+    let (_broker, mut client) = start(1);
+    let items = Vec::from_iter((0..3_000).map(|n| json!({"queue": "q", "partition": n.to_string(), "payload": n})));
+    assert!(
+        column(&client.post("/api/v1/push", json!({"items": items}).to_string()).json(), "offset") == vec![0; 3_000]
+    );
+    let push = json!({"type": "push", "items": items});
+    assert_eq!(
+        client.post("/api/v1/transaction", json!({"operations": [push, push]}).to_string()).json()["success"],
+        true
+    );
+    assert_polls_were_short(&mut client);
+}
+
+#[test]
 fn clients_that_pause_everywhere_get_their_own_messages() {
     let broker = Broker::start(&[("QUEEN_TEST_BUDGET", "1")]);
     thread::scope(|scope| {

@@ -292,11 +292,17 @@ impl Answered {
             Served::Log(plan, answer) => (plan, answer),
         };
         match (plan, answer) {
-            (Plan::Push(plan), Answer::Pushed(parts)) => plan.write(&parts, edge, frame, out),
+            (Plan::Push(plan), Answer::Pushed(parts)) => {
+                plan.write(&parts, edge, frame, out);
+                plan.free(parts);
+            }
             (Plan::Batches(plan), Answer::Produced(results)) => out.reply(frame, &plan.reply(&results, edge)),
             (Plan::Pop(plan), Answer::Popped(popped)) => plan.write(&popped, edge, frame, out),
             (Plan::Ack(plan), Answer::Acked(acked)) => plan.write(&acked, edge, frame, out),
-            (Plan::Transaction { plan, .. }, Answer::Transaction(outcome)) => plan.write(&outcome, edge, frame, out),
+            (Plan::Transaction { plan, .. }, Answer::Transaction(outcome)) => {
+                plan.write(&outcome, edge, frame, out);
+                plan.free(outcome);
+            }
             (Plan::Keys(plan), Answer::Transaction(outcome)) => plan.write(&outcome, edge, frame, out),
             (Plan::Locks(plan), Answer::Transaction(outcome)) => plan.write(&outcome, edge, frame, out),
             (Plan::Timers(plan), Answer::Transaction(outcome)) => out.reply(frame, &plan.reply(&outcome)),

@@ -34,6 +34,9 @@ use crate::{
 /// Maximum number of partitions in one push that are found by comparing their names. With more, a hash map is used.
 const LINEAR_SEARCH_MAX: usize = 8;
 
+/// With more partitions the map gets its final size, because it hashes all names at once whenever it grows.
+const GROWING_INDEX_MAX: usize = 400;
+
 /// Size in bytes of a record without its id and payload: flags and two lengths.
 const RECORD_OVERHEAD_BYTES: usize = 12;
 
@@ -128,7 +131,7 @@ pub(super) fn plan<'m>(
     producer: Option<&str>,
     queue_ids: &QueueIds,
 ) -> (Vec<PushPart>, PushPlan) {
-    let mut parts = Parts::default();
+    let mut parts = Parts { messages: messages.len(), ..Parts::default() };
     let mut planned = Vec::with_capacity(messages.len());
     let mut ids = Vec::new();
     let overhead = RECORD_OVERHEAD_BYTES + producer.map_or(0, str::len);
@@ -174,7 +177,7 @@ pub(super) fn plan<'m>(
             ..Record::default()
         });
     }
-    let queues = push_parts.iter().map(|part| quoted(&part.queue)).collect();
+    let queues = push_parts.iter().inspect(|_| coop::spend_bytes(PLAN_BYTES)).map(|part| quoted(&part.queue)).collect();
     (push_parts, PushPlan { items: planned, ids, queues })
 }
 
@@ -195,6 +198,8 @@ pub(super) fn queue_is_gone(queue: &[u8]) -> ApiError {
 #[derive(Default)]
 struct Parts<'i> {
     all: Vec<Part<'i>>,
+    /// The number of the push's messages. It has no more partitions than that.
+    messages: usize,
     /// Index of the previous item's partition. Most pushes go to few partitions, many to just one.
     last: usize,
     /// Index by name. Empty up to [`LINEAR_SEARCH_MAX`] partitions.
@@ -217,6 +222,7 @@ impl<'i> Parts<'i> {
         let known = if self.all.len() <= LINEAR_SEARCH_MAX {
             self.all.iter().position(|known| known.name == name)
         } else {
+            coop::spend_bytes(PLAN_BYTES);
             self.indexes.get(&name).copied()
         };
         self.last = known.unwrap_or_else(|| self.add(name));
@@ -225,10 +231,14 @@ impl<'i> Parts<'i> {
 
     fn add(&mut self, name: (&'i str, &'i str)) -> usize {
         let index = self.all.len();
-        self.all.push(Part { name, records: 0, bytes: 0 });
+        coop::push(&mut self.all, Part { name, records: 0, bytes: 0 });
         if index == LINEAR_SEARCH_MAX {
             self.indexes.extend(self.all.iter().enumerate().map(|(index, part)| (part.name, index)));
         } else if index > LINEAR_SEARCH_MAX {
+            if index == GROWING_INDEX_MAX {
+                self.indexes.reserve(self.messages - index);
+            }
+            coop::spend(1);
             self.indexes.insert(name, index);
         }
         index
@@ -256,6 +266,11 @@ impl PushPlan {
                 out.reply(frame, &ApiError::new(Code::SpoolFull, message).into());
             }
         }
+    }
+
+    /// Frees what it and its results have for each partition. It may pause.
+    pub(super) fn free(self, parts: Vec<PushPartResult>) {
+        coop::pausable(|| self.queues.into_iter().zip(parts).for_each(|_| coop::spend_bytes(2 * PLAN_BYTES)));
     }
 
     /// A buffer that has to grow would take twice the size of the response.

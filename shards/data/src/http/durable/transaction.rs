@@ -10,7 +10,7 @@ use queen_coop as coop;
 use queen_ids::TenantId;
 use queen_model::{
     id::Uuid,
-    request::{AckRefusal, AckRequest, Failure, Pushed, Request},
+    request::{AckRefusal, AckRequest, AckStatus, Failure, Pushed, Request},
     row::QUEUE_MODE,
     transaction::{Committed, Receipt, Rollback, TransactionOutcome, TransactionRequest},
 };
@@ -86,10 +86,12 @@ impl Edge {
         let memory =
             timers.map(|timers| PlannedTimers::reserve(timers, call.request.body, &self.requests)).transpose()?;
         let planned = parsed.and_then(|transaction| {
-            call.name_unknown_status(transaction.steps.iter().filter_map(|step| match step {
+            let mut statuses = scan(&transaction.steps).filter_map(|step| match step {
                 Step::Ack(_, ack) => ack.status.as_deref(),
                 Step::Push(_) => None,
-            }));
+            });
+            let unknown = coop::pausable(move || statuses.find(|status| AckStatus::known(status).is_none()));
+            call.name_unknown_status(unknown.into_iter());
             let (tenant, body, producer) = (call.tenant, call.request.body, call.producer());
             let depth_max = self.node.config.json_depth_max;
             coop::pausable(|| {
@@ -142,10 +144,15 @@ impl Edge {
     }
 }
 
+/// Goes through steps and spends for them. There may be megabytes, which no cache holds.
+fn scan<'s, 'a>(steps: &'s [Step<'a>]) -> impl Iterator<Item = &'s Step<'a>> {
+    steps.iter().inspect(|_| coop::spend_bytes(size_of::<Step<'_>>()))
+}
+
 /// Whether no client sends the same transaction twice and means two: it has an id of a message, or acknowledges what it
 /// has leased.
 fn is_sent_once(transaction: &Transaction<'_>) -> bool {
-    transaction.steps.iter().any(|step| match step {
+    scan(&transaction.steps).any(|step| match step {
         Step::Push(push) => push.transaction_id.is_some(),
         Step::Ack(_, ack) => {
             !transaction.leases.is_empty() || ack.lease_id.as_ref().is_some_and(|lease| !lease.is_empty())
@@ -175,9 +182,7 @@ fn plan(
     let queue_ids = parse_queue_ids(&transaction.queue_ids)?;
     let (keys, planned_keys) = PlannedOps::new(transaction.keys)?;
     let (timer_ops, timers) = PlannedTimers::new(transaction.timers, producer, depth_max)?;
-    let messages: Vec<_> = transaction
-        .steps
-        .iter()
+    let messages: Vec<_> = scan(&transaction.steps)
         .filter_map(|step| match step {
             Step::Push(push) => Some(push),
             Step::Ack(..) => None,
@@ -271,7 +276,14 @@ impl TransactionPlan {
         }
     }
 
-    /// The same as a complete response, for a task.
+    /// As [`PushPlan::free`].
+    pub(super) fn free(self, outcome: TransactionOutcome) {
+        if let TransactionOutcome::Committed(committed) = outcome {
+            self.pushes.free(committed.pushes);
+        }
+    }
+
+    /// The complete response, for a task.
     fn reply(&self, outcome: &TransactionOutcome, edge: &Edge) -> Reply {
         self.count(outcome, edge);
         match outcome {
