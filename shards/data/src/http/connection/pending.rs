@@ -211,28 +211,28 @@ impl Connection {
     /// Waits for a response and writes it. Reads ahead in the meantime, to notice if the client disconnects.
     pub(super) async fn await_response(&mut self, mut pending: Box<PendingResponse>) -> Result<(), Abort> {
         self.timer.disarm();
-        let completion = poll_fn(|cx| self.poll_completion(cx, &mut pending)).await?;
-        let (is_large, completed) = (completion.units() > rt::budget_units(), Instant::now());
-        let respond = |this: &mut Self, out: &mut ResponseBuffer| this.respond(&pending, completion, completed, out);
-        let result = if is_large {
-            Box::pin(self.in_slices(respond)).await
-        } else {
-            let mut respond = Some(respond);
-            poll_fn(|cx| Poll::Ready(self.with_out(cx, respond.take().expect("polled once")))).await
-        };
+        if let Some(large) = poll_fn(|cx| self.poll_response(cx, &mut pending)).await? {
+            let completed = Instant::now();
+            Box::pin(self.in_slices(|this, out| this.respond(&pending, *large, completed, out))).await?;
+        }
         self.timer.activity = Activity::Serving;
         self.copies.resize(0);
-        result
+        Ok(())
     }
 
-    fn poll_completion(
+    /// Writes a small response at once, which spares it all moves. Returns a large one.
+    fn poll_response(
         &mut self,
         cx: &mut Context<'_>,
         pending: &mut PendingResponse,
-    ) -> Poll<Result<Completion, Abort>> {
+    ) -> Poll<Result<Option<Box<Completion>>, Abort>> {
         loop {
             if let Poll::Ready(completion) = pending.work.poll(cx) {
-                return Poll::Ready(Ok(completion));
+                if completion.units() > rt::budget_units() {
+                    return Poll::Ready(Ok(Some(Box::new(completion))));
+                }
+                self.with_out(cx, |this, out| this.respond(pending, completion, Instant::now(), out))?;
+                return Poll::Ready(Ok(None));
             }
             match pending.waits {
                 // The work is completed even if the client disconnects, so there is no need to read.

@@ -171,7 +171,6 @@ impl<'a> Scanner<'a> {
         loop {
             let key = self.key(Self::string)?;
             member(self, key)?;
-            self.pay();
             if !self.has_next(b'}')? {
                 return Ok(());
             }
@@ -191,7 +190,6 @@ impl<'a> Scanner<'a> {
         }
         loop {
             element(self)?;
-            self.pay();
             if !self.has_next(b']')? {
                 return Ok(());
             }
@@ -276,8 +274,8 @@ impl<'a> Scanner<'a> {
             _ => return Err(self.unexpected(JsonErrorKind::ExpectedCommaOrEnd)),
         };
         self.at += 1;
+        self.pay();
         if more {
-            self.pay();
             self.skip_space();
         }
         Ok(more)
