@@ -75,13 +75,8 @@ impl Peers {
 
     /// Applies acks in this shard. A partition may have moved since they were routed, and its leases have ended with that.
     pub(crate) fn ack_owned(&self, now_ms: Millis, ask: AckAsk) -> AckResults {
-        let key = self.node.cluster.is_some().then(|| ask.key.clone());
-        let mut results = self.ack_here(now_ms, ask);
-        for (id, outcome) in results.iter_mut().filter(|(_, outcome)| *outcome == Some(AckOutcome::Unknown)) {
-            if key.as_ref().is_some_and(|key| self.owner_of_ack(key, id) != Owner::Local) {
-                *outcome = Some(AckOutcome::Stale);
-            }
-        }
+        let mut results = self.ack_here(now_ms, &ask.key, ask.group.as_deref(), ask.acks);
+        mark_stale(&mut results, |id| self.node.cluster.is_some() && self.owner_of_ack(&ask.key, id) != Owner::Local);
         results
     }
 
@@ -158,4 +153,32 @@ impl SplitAcks {
 /// Whether the error means that the owner was not reached, or not in time.
 fn is_unreached(code: Code) -> bool {
     matches!(code, Code::EphemeralForwardFailed | Code::OwnerMoved | Code::Overloaded)
+}
+
+/// The engine does not know the messages of a partition that has moved, but their new owner delivers them again.
+fn mark_stale(results: &mut AckResults, has_moved: impl Fn(&str) -> bool) {
+    for (id, outcome) in results {
+        if *outcome == Some(AckOutcome::Unknown) && has_moved(id) {
+            *outcome = Some(AckOutcome::Stale);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        AckOutcome::{Acked, Stale, Unknown},
+        mark_stale,
+    };
+
+    #[test]
+    fn an_ack_that_crosses_a_handover_is_stale_unless_it_was_applied_before() {
+        for (id, of_engine, expected) in
+            [("moved", Unknown, Stale), ("moved", Acked, Acked), ("here", Unknown, Unknown)]
+        {
+            let mut results = vec![(id.to_owned(), Some(of_engine))];
+            mark_stale(&mut results, |id| id == "moved");
+            assert_eq!(results[0].1, Some(expected));
+        }
+    }
 }

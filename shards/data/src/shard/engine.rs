@@ -7,8 +7,8 @@ use std::{cell::RefMut, time::Instant};
 
 use queen_coop as coop;
 use queen_ephemeral::{
-    Claim, DepthScan, Engine, GroupDrain, InboxAddress, Millis, Policy, Pop, Popped as Outcome, PushError, QueueRow,
-    SharedPayloads, Sink, WaiterId,
+    AckStatus, Claim, DepthScan, Engine, GroupDrain, InboxAddress, Millis, Policy, Pop, Popped as Outcome, PushError,
+    QueueRow, SharedPayloads, Sink, WaiterId,
     inbox::{self, GeneratedName},
 };
 use queen_fabric::{ShardId, port::Asked, slice};
@@ -20,7 +20,7 @@ use crate::shard::{
     Shard,
     error::ApiError,
     outlet::OwnedReply,
-    protocol::{AckAsk, AckResults, Answer, Ask, DataProtocol, DepthAsk, Piece, PushAsk, ScanAsk, SharedPush},
+    protocol::{AckResults, Answer, Ask, DataProtocol, DepthAsk, Piece, PushAsk, ScanAsk, SharedPush},
     waiters::WaiterPosition,
 };
 
@@ -194,19 +194,16 @@ impl Shard {
     }
 
     /// Applies acks in the order of the request. Sliced work may pause between them.
-    pub(crate) fn ack_here(&self, now_ms: Millis, ask: AckAsk) -> AckResults {
-        let AckAsk { key, group, acks } = ask;
+    pub(crate) fn ack_here(
+        &self,
+        now_ms: Millis,
+        key: &QueueKey,
+        group: Option<&str>,
+        acks: Vec<(String, AckStatus)>,
+    ) -> AckResults {
         let ack = |id: &str, status| {
             coop::pausable(|| coop::spend_bytes(coop::UNIT_BYTES / 2));
-            self.engine.borrow_mut().ack(
-                now_ms,
-                key.tenant,
-                &key.queue,
-                group.as_deref(),
-                id,
-                status,
-                &mut &self.outlet,
-            )
+            self.engine.borrow_mut().ack(now_ms, key.tenant, &key.queue, group, id, status, &mut &self.outlet)
         };
         // `collect` reuses the memory of the ids for the results.
         let results = acks.into_iter().map(|(id, status)| {
