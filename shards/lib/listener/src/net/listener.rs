@@ -12,9 +12,6 @@ const LOG_TARGET: &str = "queen_data::net::listener";
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// What a new connection takes of the budget, with its first poll.
-const ACCEPT_UNITS: usize = 25;
-
 /// A port on which a shard accepts connections.
 pub struct OpenPort {
     listener: Rc<TcpListener>,
@@ -52,7 +49,6 @@ async fn accept_all(listener: Rc<TcpListener>, on_accept: Rc<impl Fn(io::Result<
         let accepted = listener.accept().await;
         let has_failed = accepted.is_err();
         on_accept(accepted);
-        queen_coop::spend(ACCEPT_UNITS);
         rt::yield_if_spent().await;
         if has_failed {
             rt::sleep(backoff).await;
