@@ -4,7 +4,7 @@
 use std::{future::poll_fn, rc::Rc};
 
 use queen_coop as coop;
-use queen_ephemeral::{Millis, WaiterId, inbox::GeneratedName};
+use queen_ephemeral::{Millis, WaiterId, inbox::GeneratedName, reply_to_bytes};
 use queen_ids::{QueueKey, TenantId};
 use queen_runtime as rt;
 
@@ -65,7 +65,7 @@ impl Peers {
             let key = QueueKey { tenant, queue: queue.to_owned() };
             // The queue keeps a large buffer as it is, with the inbox's name at its end.
             let (mut bytes, ends) =
-                (Vec::with_capacity(payload.len() + size_of::<u16>() + reply_to.len()), vec![payload.len()]);
+                (Vec::with_capacity(payload.len() + reply_to_bytes(Some(reply_to))), vec![payload.len()]);
             coop::pausable(|| coop::append(&mut bytes, payload));
             let ask =
                 PushAsk { key, partition: partition.to_owned(), bytes, ends, reply_to: Some(reply_to.to_owned()) };

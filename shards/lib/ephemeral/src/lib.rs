@@ -63,7 +63,7 @@ pub use engine::{
 pub use id::MessageId;
 pub use inbox::InboxId;
 pub use parcel::{GroupPosition, MalformedSnapshot, PartitionSnapshot, Redelivery, SnapshotBuilder, SnapshotMessage};
-pub use payload::SharedPayloads;
+pub use payload::{SharedPayloads, reply_to_bytes};
 pub use types::{
     AckOutcome, AckStatus, ConfigureError, Deleted, Depth, Drops, EngineConfig, GroupDepth, InboxAddress, InboxInUse,
     Limits, ParkId, PartitionDepth, Policy, Pop, PopError, Popped, PushError, QUEUE_MODE, QueueOptions, QueueRow,

@@ -1,4 +1,5 @@
-//! A double-ended queue that never moves more than a page of its items. To copy a million would stop the shard.
+//! A double-ended queue that grows and shrinks without moving more than a page of its items. To copy a million would stop
+//! the shard. Only `retain` moves all.
 
 use std::{
     collections::VecDeque,
@@ -110,8 +111,12 @@ impl<T, const PAGE: usize> Paged<T, PAGE> {
 
     #[inline]
     pub(crate) fn push_back(&mut self, item: T) {
-        match self {
-            Self::One(page) if page.len() < PAGE => page.push_back(item),
+        let last = match self {
+            Self::One(page) => Some(page),
+            Self::Many(pages) => pages.back_mut(),
+        };
+        match last {
+            Some(page) if page.len() < PAGE => page.push_back(item),
             _ => self.end_with_room(|pages| pages.back_mut(), VecDeque::push_back).push_back(item),
         }
     }

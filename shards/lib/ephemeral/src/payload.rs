@@ -66,7 +66,8 @@ impl Span {
 }
 
 /// Bytes that the name of a message's inbox takes in the queue's memory.
-pub(crate) fn reply_to_bytes(reply_to: Option<&str>) -> usize {
+#[must_use]
+pub fn reply_to_bytes(reply_to: Option<&str>) -> usize {
     reply_to.map_or(0, |name| NAME_LENGTH_BYTES + name.len())
 }
 

@@ -620,7 +620,7 @@ impl<T: Copy> Log<T> {
     /// The ids of a millisecond rise, so that a step over some of their rows touches few pages of an index.
     fn new_id(&mut self) -> Uuid {
         self.ids_made = self.ids_made.wrapping_add(1);
-        let bits = u128::from(self.ids_made) << 62 | u128::from((self.draw() ^ self.draw()) >> 2);
+        let bits = u128::from(self.ids_made) << 62 | u128::from(self.draw() >> 2);
         Uuid::v7(self.now_us().max(0) as u64 / 1000, bits)
     }
 

@@ -54,11 +54,8 @@ pub(crate) fn names_to_read(ops: &[KeyOp], all: bool) -> Vec<KeyName> {
 }
 
 fn sorted(names: impl Iterator<Item = KeyName>) -> Vec<KeyName> {
-    let mut names: Vec<_> = names.inspect(|_| queen_coop::spend(1)).collect();
-    names.sort_unstable_by(|one, other| {
-        crate::meter::tick();
-        one.cmp(other)
-    });
+    let mut names: Vec<_> = names.inspect(|_| coop::spend(1)).collect();
+    coop::sort(&mut names, Ord::cmp);
     names.dedup();
     names
 }
