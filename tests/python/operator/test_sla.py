@@ -109,6 +109,30 @@ def test_a_retry_in_smaller_batches_counts_no_message_again(node):
     assert samples(node, "sla_messages_total") == {("durable", TOPIC): 3}
 
 
+def test_the_rest_of_a_split_retry_is_not_overdue_but_what_waits_behind_it_is(start_node, store):
+    node = start_node(**store)
+    node.configure(sla=TIGHT)
+    node.pop()
+    node.push(1, 2, 3)
+    failed = node.pop("batch=3")[0]
+    names = "transactionId", "partitionId", "leaseId", "consumerGroup"
+    node.call("POST", "ack", {name: failed[name] for name in names} | {"status": "retry"})
+    assert len(node.pop("batch=1&autoAck=true")) == 1
+    node.push(4)
+    wait_for(node, "missed", 3, 3, 1)
+
+
+def test_a_tail_delivers_nothing_and_a_late_first_group_misses_what_was_overdue(start_node, store):
+    node = start_node(**store)
+    node.configure(sla=TIGHT)
+    node.push("one", "two", "three")
+    assert "three" in Cli(node.url).run("tail", TOPIC)[0]
+    wait_for(node, "missed", 0, 0, 3)
+    for group in "first", "replays":
+        assert [len(node.pop("batch=2&autoAck=true", group=group)) for _ in range(2)] == [2, 1]
+    wait_for(node, "missed", 3, 3, 0)
+
+
 def test_reading_what_was_popped_before_there_was_a_target_is_no_delivery(node):
     node.push(1, 2, 3)
     partition = node.pop("batch=3&autoAck=true")[0]["partition"]

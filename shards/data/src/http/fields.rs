@@ -571,6 +571,7 @@ pub(crate) const FETCH: &[Field] = &[
         Kind::Boolean,
         "Whether each entry also has `nextOffset`, `lastStableOffset` and `logEndOffset`.",
     ),
+    field("peek", Kind::Boolean, "Whether to leave this read out of the queue's SLA and delivery times."),
     IF_QUEUE_IDS,
     field("maxWaitMs", Kind::Integer(0), "The longest wait for `minBytes`, in milliseconds; 0 by default."),
     field("minBytes", Kind::Integer(0), "The fewest bytes that end the wait; 1 by default."),

@@ -34,6 +34,11 @@ struct Entry {
     used_us: u64,
     /// The messages that were stored since the last delivery, and when the first was.
     unread: Option<(u64, u64)>,
+    delivered_us: u64,
+    /// Whether the store had no group at the last look, and none has popped since.
+    lacks_groups: bool,
+    /// When the group that unread messages were waiting for was created, and the time of the last delivery before it.
+    first_group: Option<(i64, u64)>,
 }
 
 impl QueueMeters {
@@ -78,11 +83,28 @@ impl QueueMeters {
     /// has a meter.
     pub(crate) fn delivered(&mut self, row: &QueueRow, waits: impl Iterator<Item = (u64, u64)>, mono_us: u64) {
         self.update(row, mono_us, |entry| {
-            entry.unread = None;
+            (entry.unread, entry.delivered_us) = (None, mono_us);
             for (waited_us, messages) in waits {
                 entry.meter.delivered(messages, waited_us.saturating_sub(row.options.delay_us()), mono_us);
             }
         });
+    }
+
+    /// Notes a pop of the group that was created at `created_us`. If that is the queue's first, returns since when messages have
+    /// been waiting for it.
+    pub(crate) fn note_pop(&mut self, row: &QueueRow, created_us: i64) -> Option<u64> {
+        let entry = self.entries.get_mut(&(row.tenant, Arc::clone(&row.name)))?;
+        if std::mem::take(&mut entry.lacks_groups) && entry.unread.is_some() {
+            entry.first_group = Some((created_us, entry.delivered_us));
+        }
+        entry.first_group.and_then(|(first_us, since_us)| (first_us == created_us).then_some(since_us))
+    }
+
+    /// Takes whether the store has any group of a queue.
+    pub fn set_has_groups(&mut self, name: &QueueName, has_groups: bool) {
+        if let Some(entry) = self.entries.get_mut(name) {
+            entry.lacks_groups = !has_groups;
+        }
     }
 
     /// Whether a queue may have got a target since the last call.

@@ -13,9 +13,11 @@ use crate::{
     Log,
     appends::routing::HiddenPushes,
     changed_queues::ChangedQueues,
+    meter::HashMap,
     peers::hints::News,
     queue_meters::QueueMeters,
     reads::damage::{DamageReports, DamagedSegment},
+    rows::table::{GroupSlot, PartitionSlot},
 };
 
 /// The reports that the caller has not taken yet, and the delivery times.
@@ -32,6 +34,8 @@ pub(crate) struct Reports {
     delivery_times: TimeHistogram,
     delivery_latencies: Latencies,
     meters: QueueMeters,
+    /// The cursors of [`Log::split_retries`], and when an operator had last changed their groups.
+    split_retries: HashMap<(GroupSlot, PartitionSlot), i64>,
 }
 
 impl Reports {
@@ -49,6 +53,10 @@ impl Reports {
 
     pub(crate) fn meters(&mut self) -> &mut QueueMeters {
         &mut self.meters
+    }
+
+    pub(crate) fn split_retries(&mut self) -> &mut HashMap<(GroupSlot, PartitionSlot), i64> {
+        &mut self.split_retries
     }
 
     pub(crate) fn add_lost(&mut self, partition: PartitionId) {

@@ -120,6 +120,9 @@ pub struct GroupPosition {
     pub run_end: Option<u64>,
 }
 
+/// The end of what was delivered, by partition and group, where a cursor has forgotten it because a retry took a smaller batch.
+pub type SplitRetries = std::collections::BTreeMap<(PartitionId, Arc<str>), u64>;
+
 /// One page of partitions, for a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PositionsPage {

@@ -503,6 +503,8 @@ pub struct FetchRequest {
     pub min_bytes: u64,
     /// Whether a partition without a row is empty, rather than unknown.
     pub missing_is_empty: bool,
+    /// Whether it counts as no delivery.
+    pub is_peek: bool,
     /// A queue that has another id than the one in here is unknown.
     pub queue_ids: QueueIds,
 }

@@ -265,7 +265,7 @@ impl Seek {
     fn reachable_offset(&self, client: &Client) -> u64 {
         let offset = self.offset.unwrap_or(0);
         let entry = json!({ "queue": self.queue, "partition": self.partition, "offset": offset, "maxBytes": 1 });
-        let body = json!({ "entries": [entry], "positions": true });
+        let body = json!({ "entries": [entry], "positions": true, "peek": true });
         let answer = client.call::<Value>(&Request::post("/api/v1/fetch", body.to_string())).unwrap_or_default();
         let [start, end] = ["logStartOffset", "logEndOffset"].map(|name| answer["entries"][0][name].as_u64());
         let reachable = offset.min(end.unwrap_or(offset)).max(start.unwrap_or(0));

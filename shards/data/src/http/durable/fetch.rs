@@ -42,6 +42,7 @@ pub(super) struct FetchPlan {
     /// The response takes no more messages once it has this size.
     rendered_bytes_max: usize,
     missing_is_empty: bool,
+    is_peek: bool,
     queue_ids: QueueIds,
     /// Whether the response says where to go on, and where the logs end.
     shows_positions: bool,
@@ -78,6 +79,7 @@ impl Edge {
             max_bytes: fetch.max_bytes.min(rendered_bytes_max as u64),
             rendered_bytes_max,
             missing_is_empty: fetch.missing_is_empty,
+            is_peek: fetch.peek,
             queue_ids: parse_queue_ids(&fetch.queue_ids).map_err(ApiError::bad_request)?,
             shows_positions: fetch.positions,
         };
@@ -144,6 +146,7 @@ impl FetchPlan {
             max_wait_ms,
             min_bytes,
             missing_is_empty: self.missing_is_empty,
+            is_peek: self.is_peek,
             queue_ids: self.queue_ids.clone(),
         }
     }

@@ -6,7 +6,7 @@ use queen_ids::TenantId;
 use queen_model::{
     browse::{MessageAddress, MessageDetail, MessageList, MessagePage},
     encryption::{KeyId, KeyTable},
-    groups::{Positions, PositionsPage},
+    groups::{Positions, PositionsPage, SplitRetries},
     id::{PartitionId, QueueId},
     kafka::{
         group_json::TopicOffsets,
@@ -110,7 +110,8 @@ crate::queries! {
     ListSlaQueues { after: (i64, QueueId), limit: u32 } -> Vec<QueueRow> as Size::Page;
     /// The store's time, and where groups are in a queue's partitions behind a number. Only messages that a group has never
     /// been given count as pending.
-    ListUndelivered { queue: Box<QueueRow>, after: u64, limit: u32 } -> (i64, Positions) as Size::Page;
+    ListUndelivered { queue: Box<QueueRow>, retries: Arc<SplitRetries>, after: u64, limit: u32 }
+        -> (i64, Positions) as Size::Page;
 
     /// All declarations of ephemeral queues.
     LoadDeclarations -> Vec<Declaration> as Size::List;

@@ -73,8 +73,7 @@ impl<T: Copy> Log<T> {
             if run.slices.is_empty() {
                 self.commits.require_append(tag);
             }
-            let group = &self.groups[claim.group];
-            let group_since_us = group.row.as_ref().map_or(0, |row| row.created_us).max(group.changed_us);
+            let group_since_us = self.measure_claim(claim.group, claim.partition, claim.end < run.redelivered_below);
             let (partition, from, to) = (claim.partition, claim.next, claim.end);
             let (failures, consumed) = (Failures::default(), 0);
             let before = before.unwrap_or(Position { next: from, run_end: from, failures, consumed, ..after });

@@ -2,13 +2,17 @@
 //!
 //! A message that was pushed here has waited since its request came, and any other one since its timestamp.
 
-use std::{mem, ops::Range};
+use std::{mem, ops::Range, sync::Arc};
 
-use queen_model::{kafka::request::ConsumerState, options::SLA, request::Slice, segment::Format};
+use queen_model::{groups::SplitRetries, kafka::request::ConsumerState, options::SLA, request::Slice, segment::Format};
 
 use crate::{
     Log,
-    rows::{cache::Arrival, table::PartitionSlot},
+    groups::group::CursorState,
+    rows::{
+        cache::Arrival,
+        table::{GroupSlot, PartitionSlot},
+    },
 };
 
 impl<T: Copy> Log<T> {
@@ -35,6 +39,39 @@ impl<T: Copy> Log<T> {
 
     fn has_target(&self, partition: PartitionSlot) -> bool {
         self.cache.queue_of(partition).row.options.topic.configs.contains_key(SLA)
+    }
+
+    /// Notes a claim, and returns the timestamp before which its messages are a replay. A queue's first group does not replay
+    /// those that have been waiting for it.
+    pub(crate) fn measure_claim(&mut self, key: GroupSlot, partition: PartitionSlot, splits_retry: bool) -> i64 {
+        let group = &self.groups[key];
+        let mut since_us = group.row.as_ref().map_or(0, |row| row.created_us);
+        if self.has_target(partition) {
+            if splits_retry {
+                self.reports.split_retries().insert((key, partition), group.changed_us);
+            }
+            if let Some(awaited_us) = self.reports.meters().note_pop(&self.cache.queue_of(partition).row, since_us) {
+                since_us = since_us.min(self.now_us().saturating_sub_unsigned(self.mono_us.saturating_sub(awaited_us)));
+            }
+        }
+        since_us.max(group.changed_us)
+    }
+
+    /// The retries in smaller batches that are under way in queues with a target. Forgets those that have ended.
+    pub fn split_retries(&mut self) -> SplitRetries {
+        let mut found = SplitRetries::new();
+        self.reports.split_retries().retain(|&(group, partition), changed_us| {
+            queen_coop::spend(1);
+            let Some(group) = self.groups.get(group).filter(|group| group.changed_us == *changed_us) else {
+                return false;
+            };
+            let Some((cursor, row)) = group.cursors.get(&partition).zip(self.cache.get(partition)) else {
+                return false;
+            };
+            found.insert((row.id, Arc::clone(&group.name)), cursor.delivered_until);
+            cursor.busy || !matches!(cursor.state, CursorState::Row(at) if at.run_end >= cursor.delivered_until)
+        });
+        found
     }
 
     /// Measures a read by offset, as that of a facade or for Rembus, in a queue with a target. Nothing tells one such reader

@@ -55,7 +55,9 @@ impl<T: Copy> Log<T> {
                 if let Some(first) = slices.first()
                     && let Some(key) = partition.and_then(|id| self.cache.partition_by_id(id))
                 {
-                    self.measure_read(key, slices);
+                    if !fetch.request.is_peek {
+                        self.measure_read(key, slices);
+                    }
                     self.cache.pass(key, &(first.from..*next));
                 }
             }

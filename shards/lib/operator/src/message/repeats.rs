@@ -63,7 +63,8 @@ impl Repeats {
         skipped.sort_by_key(|message| message.offset);
         let mut rest = &skipped[..];
         while let Some(offset) = rest.first().and_then(|first| first.offset) {
-            let body = json!({ "entries": [{ "queue": queue, "partition": partition, "offset": offset }] });
+            let entry = json!({ "queue": queue, "partition": partition, "offset": offset });
+            let body = json!({ "entries": [entry], "peek": true });
             let request = Request::post("/api/v1/fetch", body.to_string()).with("kafka", Some("envelope"));
             let Ok(Fetched { entries: [entry] }) = client.call(&request) else { return };
             let end = entry.records.last().map_or(entry.log_start_offset, |last| last.offset + 1);

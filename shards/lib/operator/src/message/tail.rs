@@ -235,7 +235,7 @@ impl Reader<'_> {
     fn fetch<'c>(&self, from: impl Iterator<Item = (&'c str, u64)>) -> Result<Vec<Entry>> {
         let entries = from
             .map(|(partition, offset)| json!({ "queue": self.tail.queue, "partition": partition, "offset": offset }));
-        let body = json!({ "entries": entries.collect::<Value>(), "positions": true });
+        let body = json!({ "entries": entries.collect::<Value>(), "positions": true, "peek": true });
         Ok(self.client.call::<Fetched>(&self.post("/api/v1/fetch", &body).with("kafka", self.kafka))?.entries)
     }
 

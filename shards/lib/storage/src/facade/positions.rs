@@ -223,7 +223,7 @@ pub async fn read<D: FacadeQueries>(db: &D, page: &PositionsPage) -> Result<Posi
 
 /// Reads a page of a queue's positions, behind what was delivered.
 pub async fn undelivered<D: FacadeQueries>(db: &D, list: &ListUndelivered) -> Result<(i64, Positions), D::Error> {
-    let &ListUndelivered { ref queue, after, limit } = list;
+    let &ListUndelivered { ref queue, ref retries, after, limit } = list;
     let now_us = db.run(&ReadClock).await?;
     // A page of positions would go on into the next queues.
     let partitions = db.run(&PartitionsAfter { queue: queue.id, after, limit }).await?.len() as u32;
@@ -231,14 +231,20 @@ pub async fn undelivered<D: FacadeQueries>(db: &D, list: &ListUndelivered) -> Re
     let mut found = read(db, &PositionsPage { tenant: queue.tenant, group: None, after, limit: partitions }).await?;
     found.rows.retain(|row| row.place.queue == queue.name);
     found.end.take_if(|end| partitions < limit || end.queue != queue.name);
+    for row in &mut found.rows {
+        row.run_end = row.run_end.max(retries.get(&(row.id, Arc::clone(&row.group))).copied());
+    }
     let mut in_runs: Vec<_> = found.rows.iter_mut().filter(|row| row.run_end.is_some()).collect();
     in_runs.sort_by(|one, other| one.group.cmp(&other.group));
     for of_group in in_runs.chunk_by_mut(|one, next| one.group == next.group) {
         let offsets: Vec<_> = of_group.iter().filter_map(|row| Some((row.id, row.run_end?))).collect();
         let lags = db.run(&LagsFrom { offsets: &offsets }).await?;
         for row in of_group {
-            (row.pending, row.oldest_us, row.age_us) =
-                lags.get(&row.id).map_or((0, None, None), |lag| (lag.pending, lag.oldest_us, lag.age_us));
+            let behind = lags.get(&row.id).map_or((0, None, None), |lag| (lag.pending, lag.oldest_us, lag.age_us));
+            // The cursor may have passed the end of a retry by now.
+            if row.oldest_us.is_some() && behind.1.is_none_or(|oldest_us| Some(oldest_us) >= row.oldest_us) {
+                (row.pending, row.oldest_us, row.age_us) = behind;
+            }
         }
     }
     Ok((now_us, found))

@@ -1,5 +1,5 @@
 //! The body of a fetch: `{"entries": [{"queue", "partition"?, "offset", "maxBytes"?}, …], "maxBytes"?, "maxWaitMs"?,
-//! "minBytes"?, "missing"?, "positions"?, "ifQueueIds"?}`.
+//! "minBytes"?, "missing"?, "positions"?, "peek"?, "ifQueueIds"?}`.
 //!
 //! Entries may have `atTimestamp` in place of `offset`. A fetch of watermarks has `"watch": {"queue", "since"?}` in place of
 //! `entries`.
@@ -47,6 +47,8 @@ pub struct Fetch<'a> {
     pub missing_is_empty: bool,
     /// Whether the answer says where to go on, and where the logs end.
     pub positions: bool,
+    /// Whether it counts as no delivery.
+    pub peek: bool,
     /// The ids that the queues must have.
     pub queue_ids: QueueIds<'a>,
 }
@@ -90,7 +92,7 @@ pub struct FetchEntry<'a> {
 /// [`BodyError`], naming the entry. `depth_max` bounds the nesting of ignored members.
 pub fn parse_fetch(body: &[u8], context: impl Context) -> Result<Fetch<'_>, BodyError> {
     fields::body(body, context, |scanner, depth_max| {
-        let (mut listed, mut entries) = (Ok(None), Vec::new());
+        let (mut listed, mut entries, mut peek) = (Ok(None), Vec::new(), Ok(None));
         let (mut max_bytes, mut max_wait_ms, mut min_bytes) = (Ok(None), Ok(None), Ok(None));
         let (mut watch, mut missing, mut positions, mut ids) = (Ok(None), Ok(None), Ok(None), Ok(None));
         fields::members(scanner, depth_max, |scanner, key| {
@@ -114,6 +116,8 @@ pub fn parse_fetch(body: &[u8], context: impl Context) -> Result<Fetch<'_>, Body
                 missing = MISSING.read(scanner, depth_max)?;
             } else if key.is("positions") {
                 positions = fields::boolean(scanner, "positions", depth_max)?;
+            } else if key.is("peek") {
+                peek = fields::boolean(scanner, "peek", depth_max)?;
             } else if key.is(IF_QUEUE_IDS) {
                 ids = queue_ids(scanner, depth_max)?;
             } else {
@@ -140,6 +144,7 @@ pub fn parse_fetch(body: &[u8], context: impl Context) -> Result<Fetch<'_>, Body
                 min_bytes: min_bytes?.unwrap_or(1),
                 missing_is_empty: missing?.unwrap_or(false),
                 positions: positions?.unwrap_or(false),
+                peek: peek?.unwrap_or(false),
                 queue_ids: ids?.unwrap_or_default(),
             })
         })())
@@ -241,6 +246,7 @@ mod tests {
                 watch: None,
                 missing_is_empty: false,
                 positions: false,
+                peek: false,
                 queue_ids: Vec::new(),
             })
         );

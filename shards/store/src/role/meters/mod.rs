@@ -20,7 +20,7 @@ use queen_contracts::{
 };
 use queen_fabric::port::Ticket;
 use queen_log::queue_meters::QueueName;
-use queen_model::{health::Health, row::QueueRow, store::StoreFailure};
+use queen_model::{groups::SplitRetries, health::Health, row::QueueRow, store::StoreFailure};
 use queen_runtime as rt;
 use queen_sla::Target;
 
@@ -85,7 +85,8 @@ impl Role {
         if mem::take(&mut self.meters.is_wanted) | self.log.queue_meters().take_has_new_target() {
             self.meters.is_busy = true;
             let (since, since_us) = (Instant::now(), self.now_us());
-            let round = round(Database::clone(&self.database), Rc::clone(&self.meters.watches));
+            let retries = Arc::new(self.log.split_retries());
+            let round = round(Database::clone(&self.database), Rc::clone(&self.meters.watches), retries);
             self.database.spawn(round, move |role, watches| {
                 role.meters.has_failed = watches.is_err();
                 match watches {
@@ -106,6 +107,7 @@ impl Role {
         for (name, watch) in &mut watches {
             queen_coop::spend(1);
             meters.set_stored_target(name, Some(watch.target()), since_us);
+            meters.set_has_groups(name, watch.has_groups());
             watch.settle(
                 meters.unread(name, since_us.saturating_sub(watch.overdue_after_us())),
                 self.database.is_shared(),
@@ -115,14 +117,14 @@ impl Role {
     }
 }
 
-async fn round(database: Database, before: Rc<Watches>) -> Result<Watches, StoreFailure> {
+async fn round(database: Database, before: Rc<Watches>, retries: Arc<SplitRetries>) -> Result<Watches, StoreFailure> {
     let (mut watches, mut next) = (Watches::with_capacity(before.len()), Some((i64::MIN, Default::default())));
     while let Some(after) = next {
         let rows = database.query(ListSlaQueues { after, limit: PAGE_ROWS }).await?;
         next = rows.get(PAGE_ROWS as usize - 1).map(|last| (last.created_us, last.id));
         for row in rows {
             let (name, Some(target)) = ((row.tenant, Arc::clone(&row.name)), row.options.sla()) else { continue };
-            let watch = look_at(&database, &row, target, before.get(&name)).await?;
+            let watch = look_at(&database, &row, target, before.get(&name), &retries).await?;
             watches.insert(name, watch);
         }
     }
@@ -134,11 +136,12 @@ async fn look_at(
     queue: &QueueRow,
     target: Target,
     before: Option<&Watch>,
+    retries: &Arc<SplitRetries>,
 ) -> Result<Watch, StoreFailure> {
     let (mut watch, mut next) = (Watch::new(target, &queue.options), Some(0));
     while let Some(after) = next {
-        let (now_us, page) =
-            database.query(ListUndelivered { queue: Box::new(queue.clone()), after, limit: PAGE_ROWS }).await?;
+        let (queue, retries) = (Box::new(queue.clone()), Arc::clone(retries));
+        let (now_us, page) = database.query(ListUndelivered { queue, retries, after, limit: PAGE_ROWS }).await?;
         watch.add(&page.rows, now_us, before);
         next = page.end.map(|end| end.partition);
     }

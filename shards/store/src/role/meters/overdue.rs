@@ -73,6 +73,10 @@ impl Watch {
         self.overdue_after_us
     }
 
+    pub(super) fn has_groups(&self) -> bool {
+        self.groups.values().any(|group| group.exists)
+    }
+
     /// The result, once it is [settled](Self::settle).
     pub(super) fn overdue(&self) -> u64 {
         self.overdue
