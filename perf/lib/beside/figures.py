@@ -137,7 +137,8 @@ def limit_ms(figures: Round, probe: str, is_atomic: bool = False) -> float:
 
 def misses(figures: Round, limits_ms: Mapping[str, float], baseline: Round | None, nats: Round | None) -> list[str]:
     """The limits that a row exceeds. It holds if there are none."""
-    reply, theirs_ms = figures.beside.get("reply"), nats.beside["reply"].p99_ms if nats else 0
+    reply = figures.beside["reply"] if "reply" in limits_ms else None
+    theirs_ms = nats.beside["reply"].p99_ms if nats else 0
     is_missed = {
         **{probe: figures.beside[probe].p99_ms > limit for probe, limit in limits_ms.items()},
         "rate": figures.rate_share is not None and figures.rate_share < RATE_SHARE_MIN,

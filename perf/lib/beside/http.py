@@ -9,18 +9,20 @@ from .link import Link
 LENGTH = re.compile(rb"content-length: (\d+)", re.IGNORECASE)
 
 
-def request(path: str, body: object = None, method: str = "") -> bytes:
+def request(path: str, body: object = None, method: str = "", token: str = "") -> bytes:
     """A GET, or with a body a POST. A relative path is below /api/v1."""
     target = path if path.startswith("/") else f"/api/v1/{path}"
     data = b"" if body is None else json.dumps(body, separators=(",", ":")).encode()
     head = f"{method or ('POST' if data else 'GET')} {target} HTTP/1.1\r\nHost: {HOST}\r\n"
+    if token:
+        head += f"Authorization: Bearer {token}\r\n"
     if data:
         head += f"Content-Type: application/json\r\nContent-Length: {len(data)}\r\n"
     return f"{head}\r\n".encode() + data
 
 
-def response(link: Link) -> bytes:
-    """The body of the next response, which has to be a success."""
+def response(link: Link, status: bytes = b"2") -> bytes:
+    """The body of the next response, whose status has to begin like this."""
     head = link.read_through(b"\r\n\r\n")
     parts = []
     if length := LENGTH.search(head):
@@ -29,7 +31,7 @@ def response(link: Link) -> bytes:
         while part := link.read(int(link.read_through(b"\r\n"), 16) + 2)[:-2]:
             parts.append(part)
     body = b"".join(parts)
-    if not head.startswith(b"HTTP/1.1 2"):
+    if not head.startswith(b"HTTP/1.1 " + status):
         raise Failed(f"{head.splitlines()[0].decode()}: {body[:300]!r}")
     return body
 
@@ -39,7 +41,7 @@ def ask(link: Link, built: bytes) -> bytes:
     return response(link)
 
 
-def pipeline(link: Link, requests: list[bytes]) -> bytes:
+def pipeline(link: Link, requests: list[bytes], status: bytes = b"2") -> bytes:
     """Sends all requests at once, and returns all bodies."""
     link.send(b"".join(requests))
-    return b"".join(response(link) for _ in requests)
+    return b"".join(response(link, status) for _ in requests)

@@ -53,7 +53,7 @@ class Bench:
         with contextlib.ExitStack() as running:
             server = self.start(running, row.needs)
             step = row.nats(server, row.size) if row.nats and isinstance(server, Nats) else row.prepare(server, row.size)
-            with self._probing(server) as figures:
+            with self._probing(server, row.exempt) as figures:
                 if row.per_s:
                     figures.rate_share, figures.step_ms = self._repeat(step, row.per_s)
                 else:
@@ -64,7 +64,7 @@ class Bench:
             with sink_for(step) as replay:
                 # On this server, the work that the neighbour has left behind would raise the limit.
                 running.close()
-                with self._probing(self.start(running, row.needs)) as control:
+                with self._probing(self.start(running, row.needs), row.exempt) as control:
                     self._repeat(replay, row.per_s)
             stolen_share = max(figures.stolen_share, control.stolen_share)
             return dataclasses.replace(figures, control=control.beside, stolen_share=stolen_share)
@@ -82,14 +82,14 @@ class Bench:
         return min(1, len(steps_ms) / per_s / (time.monotonic() - began_s)), statistics.median(steps_ms)
 
     @contextlib.contextmanager
-    def _probing(self, server: Server) -> Iterator[Round]:
+    def _probing(self, server: Server, exempt: str = "") -> Iterator[Round]:
         """Probes during the context, and for `seconds` at least. The figures are complete when it has ended."""
         figures = Round()
         server.settle()
         # The turn of a scrape shows in the next one.
         server.metrics()
         with contextlib.ExitStack() as running:
-            *others, last = probes = [Probe(name, self.loadgen, server, running) for name in self.probes]
+            *others, last = probes = [Probe(name, self.loadgen, server, running, name == exempt) for name in self.probes]
             time.sleep(0.05)
             before = server.metrics()
             sleep_until(max(probe.measures_from_s for probe in probes))

@@ -30,12 +30,13 @@ def has_real_time() -> bool:
 class Probe:
     """One of `LOADS`. It measures from `measures_from_s` until it is stopped."""
 
-    def __init__(self, name: str, loadgen: pathlib.Path, server: Server, running: contextlib.ExitStack) -> None:
+    def __init__(self, name: str, loadgen: pathlib.Path, server: Server, running: contextlib.ExitStack, may_fail: bool) -> None:
         self.name, self._report = name, server.scratch / f"{name}.json"
         target = ("--target", f"kafka://{HOST}:{server.kafka_port}") if name == "produce" else server.target
         command = [loadgen, *LOADS[name].split(), *target, "--warmup", f"{WARMUP_MS}ms", "--duration", "10m", "--quiet"]
         command += ["--json", self._report, "--plot", os.devnull, "--server-pid", server.child.pid]
-        self._child = Child(f"the probe {name}", command, environment())
+        command += ["--allow", "errors"] * may_fail
+        self._child = Child(f"the probe {name}", command, environment(**({"QUEEN_TOKEN": server.token} if server.token else {})))
         running.callback(self._child.stop, signal.SIGKILL)
         threads = pathlib.Path(f"/proc/{self._child.pid}/task")
         self._child.wait_until(lambda: len(os.listdir(threads)) > 1)

@@ -39,6 +39,8 @@ class Row:
     # Deletion, retention or compaction. Only beside these do durable writes have a limit on PostgreSQL.
     is_cleanup: bool = False
     is_sqlite_only: bool = False
+    # The probe that has no limit here, and whose requests may fail.
+    exempt: str = ""
 
     def scaled(self, scale: float) -> Row:
         """The row with larger steps, and as many times fewer, so that the load stays the same."""

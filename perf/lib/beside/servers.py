@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import dataclasses
 import functools
+import hmac
+import json
 import pathlib
 import re
 import signal
@@ -18,6 +21,7 @@ from typing import Any
 
 from .. import apache_kafka, broker, children, kafka_servers, peers
 from ..children import HOST, Failed
+from ..cluster import SECRET
 from ..disk import DISK
 from . import http
 from .link import TIMEOUT_S, Link
@@ -43,11 +47,26 @@ def until(is_true: Callable[[], object]) -> None:
         time.sleep(min(0.2, 0.02 + waited_s / 8))
 
 
+def base64url(data: bytes) -> str:
+    return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
+
+
+def unsigned(algorithm: str, claims: object) -> str:
+    return ".".join(base64url(json.dumps(part).encode()) for part in ({"alg": algorithm}, claims))
+
+
+def signed(secret: str, claims: object) -> str:
+    text = unsigned("HS256", claims)
+    return f"{text}.{base64url(hmac.digest(secret.encode(), text.encode(), 'sha256'))}"
+
+
 @dataclasses.dataclass(frozen=True)
 class Needs:
     """What a neighbour needs of its server."""
 
     has_tls: bool = False
+    # A second broker, on the load's core.
+    has_peer: bool = False
     settings: Mapping[str, str] = dataclasses.field(default_factory=dict)
 
 
@@ -59,6 +78,7 @@ class Server:
     kafka_port: int
     # The arguments that lead loadgen to `port`.
     target: tuple[str, ...]
+    token = ""
 
     def __init__(self, running: contextlib.ExitStack) -> None:
         self.running = running
@@ -126,7 +146,29 @@ class Queen(Server):
             self._create_certificate()
             self.settings |= {"QUEEN_TLS_CERT": str(self.certificate), "QUEEN_TLS_KEY": str(self.key)}
             self.target = ("--target", f"https://{HOST}:{self.port}", "--ca-file", str(self.certificate))
+        if "JWT_SECRET" in self.settings:
+            self.token = signed(self.settings["JWT_SECRET"], {"role": "admin"})
+        if needs.has_peer:
+            self._plan_cluster()
         self._start()
+        if needs.has_peer:
+            self.start_peer()
+
+    def _plan_cluster(self) -> None:
+        ports = free_port(), free_port()
+
+        def member(number: int) -> dict[str, str]:
+            mesh = {"QUEEN_MESH_PORT": str(ports[number]), "QUEEN_MESH_PEERS": f"{HOST}:{ports[1 - number]}"}
+            return {**mesh, "QUEEN_MESH_BIND_ADDR": HOST, "QUEEN_SERVER_ID": f"q{number}", "QUEEN_SYNC_SECRET": SECRET}
+
+        own = {"PORT": "0", "QUEEN_DATA_DIR": str(self.scratch / "peer"), "QUEEN_KAFKA": "false"}
+        self._peer_settings = self.settings | member(1) | own
+        self.settings |= member(0)
+
+    def start_peer(self) -> None:
+        self.peer = listening(Child("the peer", [self.program], environment(**self._peer_settings)))
+        self.running.callback(self.peer.stop, signal.SIGKILL)
+        self.peer.wait_until(lambda: "members: q0, q1" in self.peer.output_text())
 
     def _start(self) -> None:
         self.child = listening(Child("the broker", [self.program], environment(**self.settings), self.cpu))

@@ -6,8 +6,17 @@ from functools import partial
 from .. import http
 from ..link import Link, expect
 from ..row import Row, Step, noise
-from ..servers import Needs, Queen, until
+from ..servers import Needs, Queen, base64url, unsigned, until
 from . import durable, ephemeral, nats
+
+# Its private key does not exist any more.
+PUBLIC_KEY = """-----BEGIN PUBLIC KEY-----
+MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAEDfWoblOfkpsHnf5SDNcHaakxPGMQ
+rGPKsPsRosV1QP5kUpTiAQtMUJUonEWJDEtCOy4T8qXoZPhi29eHYk9wGw==
+-----END PUBLIC KEY-----"""
+TOKENS = Needs(
+    settings={"JWT_ENABLED": "true", "JWT_SECRET": "s" * 32, "JWT_PUBLIC_KEY": PUBLIC_KEY, "QUEEN_KAFKA_SASL": "plain"}
+)
 
 
 def pools(queen: Queen, size: int) -> Step:
@@ -25,6 +34,13 @@ def pools(queen: Queen, size: int) -> Step:
             link.close()
 
     return step
+
+
+def wrong_tokens(queen: Queen, size: int) -> Step:
+    """No cache helps against a wrong signature."""
+    token = f"{unsigned('ES256', {'role': 'admin'})}.{base64url(bytes(range(1, 65)))}"
+    built = [http.request("/auth/me", token=token)] * size
+    return lambda: expect(http.pipeline(queen.client, built, b"401"), b"signature", size)
 
 
 def park(queen: Queen, size: int, path: str) -> list[Link]:
@@ -72,6 +88,7 @@ def hang_up(queen: Queen, size: int) -> Step:
 ROWS = [
     Row("tls", "pools of {} TLS connections, RSA 2048", pools, 50, 4, needs=Needs(has_tls=True), nats=nats.pools),
     Row("connects", "pools of {} plain connections", pools, 400, 2, size_max=4000, nats=nats.pools),
+    Row("tokens", "{} pipelined requests with a wrong ES256 token", wrong_tokens, 200, 5, needs=TOKENS),
     Row("wake", "a push that wakes {} waiting pops", wake, 3000, size_max=ephemeral.BATCH_MAX, nats=nats.wake),
     Row("durable-wake", "a durable push that wakes {} groups", durable_wake, 1000, size_max=10_000),
     Row("hang-up", "{} waiting pops that disconnect", hang_up, 3000, size_max=15_000),

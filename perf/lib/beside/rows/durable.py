@@ -154,6 +154,44 @@ def timers(queen: Queen, size: int) -> Step:
     return scheduling(queen, range(256), 3_600_000, size)
 
 
+def queue_push(queen: Queen, size: int) -> Step:
+    fill_queues(queen, size)
+    return pushing(queen, [{"queue": f"n{number}", "payload": 1} for number in range(size)])
+
+
+def discovery(queen: Queen, size: int) -> Step:
+    for chunk in chunks(size, 100):
+        pushing(queen, [{"queue": f"n.q{number}", "payload": 1} for number in chunk])()
+    paths = (f"pop?namespace=n&subscriptionMode=all&autoAck=true&consumerGroup=g{n}" for n in itertools.count())
+    return lambda: expect(queen.call(next(paths)), b'"transactionId"')
+
+
+def extension(queen: Queen, size: int) -> Step:
+    fill_partitions(queen, size)
+    lease = json.loads(queen.call(f"{POP_ALL}&batch={size}&wait=true"))["leaseId"]
+    return asking(queen, f"lease/{lease}/extend", {}, b'"success":true')
+
+
+def changed(queen: Queen, size: int) -> Step:
+    fill_partitions(queen, size)
+    ask = asking(queen, "partitions/changed", {"entries": [{"queue": "n"}]}, b'"p', 1000)
+    return in_turn(ask, asking(queen, "resources/partitions", None, b'"p', 600))
+
+
+def traces(queen: Queen, size: int) -> Step:
+    fill(queen, 1)
+    message = json.loads(queen.call(f"{POP_ALL}&wait=true"))["messages"][0]
+    trace = {key: message[key] for key in ("partitionId", "transactionId")} | {"data": noise(size), "traceNames": "t"}
+    record = partial(http.pipeline, queen.client, [http.request("traces", trace)] * 10)
+    return in_turn(record, asking(queen, "traces/by-name/t?limit=100", None, b'"data"', 10))
+
+
+def fill_timers_and_locks(queen: Queen, count: int) -> None:
+    for chunk in chunks(count, 64):
+        scheduling(queen, chunk, 3_600_000)()
+        queen.call("locks", {"operations": [{"op": "acquire", "name": f"l{n}", "ttlSeconds": 600} for n in chunk]})
+
+
 def reading(fill_with: Callable[[Queen, int], None], *paths: str) -> Callable[[Queen, int], Step]:
     """A neighbour that gets each of these paths."""
 
@@ -168,10 +206,12 @@ queue_lists = reading(fill_queues, "resources/queues", "resources/overview", "re
 partition_lists = reading(fill_partitions, "resources/queues/n", "resources/queues/n/depth", "status/queues/n")
 group_lists = reading(fill_cursors, "consumer-groups", "consumer-groups/g", "consumer-groups/lagging?minLagSeconds=0")
 message_lists = reading(fill_dead_letters, "messages?queue=n&limit=1000", "dlq?queue=n&limit=1000")
+timer_lists = reading(fill_timers_and_locks, "timers/n?limit=1000", "locks?limit=1000")
 scrapes = reading(fill_queues, "/metrics/prometheus", "/metrics", "/status", "live", "slow", "/openapi.json")
 
 ROWS = [
     Row("wide-push", "pushes to {} partitions", wide_push, 1000, 5, size_max=20_000),
+    Row("queue-push", "pushes to {} durable queues", queue_push, 1000, 4, size_max=10_000),
     Row("large-push", "durable pushes of {} messages of 1 KB", large_push, 5000, 2, size_max=20_000, is_atomic=True),
     Row("encrypted-push", "encrypted pushes of {} KB", large_push, 5000, 2, 20_000, ENCRYPTION, is_atomic=True),
     Row("duplicates", "pushes of {} duplicates", duplicates, 10_000, 2, size_max=20_000),
@@ -180,12 +220,17 @@ ROWS = [
     Row("large-pops", "durable pops of {} messages of 1 KB", large_pops, 10_000, 4, size_max=10_000),
     Row("durable-acks", "durable pops and acks of {} messages", acks, 10_000, 2, size_max=10_000),
     Row("wide-acks", "pops and acks in {} partitions", partial(acks, is_wide=True), 1000, 4, size_max=4000, is_atomic=True),
+    Row("discovery", "new groups on a namespace of {} queues", discovery, 500, 2, size_max=5000),
+    Row("extend", "extensions of a lease on {} partitions", extension, 1000, 4, size_max=4000, is_atomic=True),
     Row("cold-fetch", "fetches of {} uncached messages of 1 KB", cold_fetch, 4000, 5, size_max=4000, needs=SMALL_CACHE),
     Row("wide-fetch", "fetches from {} partitions", wide_fetch, 1024, 10, size_max=1024),
     Row("key-writes", "writes of 256 keys of {} bytes", key_writes, 4000, 5, size_max=65_000, is_atomic=True),
     Row("key-reads", "reads of 1,000 keys of {} bytes", key_reads, 4000, 5, size_max=4000),
     Row("locks", "permits of {} semaphores", locks, 64, 5, size_max=64, is_atomic=True),
     Row("timers", "schedules of 256 timers of {} bytes", timers, 4000, 5, is_atomic=True),
+    Row("traces", "ten traces of {} bytes, and their list", traces, 6000, 5, size_max=60_000),
+    Row("timer-lists", "pages of 1,000 from {} timers and locks", timer_lists, 2000, 5),
+    Row("changed", "pages of the changes in {} partitions", changed, 5000, 4),
     Row("durable-lists", "lists and sums of {} durable queues", queue_lists, 2000, 2),
     Row("partition-lists", "descriptions of a queue of {} partitions", partition_lists, 10_000, 1),
     Row("group-lists", "the lag of a group in {} partitions", group_lists, 5000, 1),

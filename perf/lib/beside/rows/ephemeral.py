@@ -54,6 +54,11 @@ def documents(queen: Queen, size: int) -> Step:
     return in_turn(pushing(queen, [document(size)]), popping(queen, 1))
 
 
+def malformed(queen: Queen, size: int) -> Step:
+    built = http.request("ephemeral/push", {"queue": "n", "messages": [{"payload": document(size)}]})[:-1] + b"]"
+    return partial(http.pipeline, queen.client, [built], b"400")
+
+
 def acks(queen: Queen, size: int) -> Step:
     def ack() -> None:
         popped = b"".join(queen.call(f"ephemeral/pop?queue=n&batch={len(chunk)}") for chunk in chunks(size))
@@ -145,6 +150,7 @@ ROWS = [
     Row("pipeline", "{} pipelined pushes", pipeline, 5000, 10),
     Row("documents", "ephemeral documents of {} MB", documents, 8, 4, size_max=64, nats=nats.documents),
     Row("tls-documents", "documents of {} MB over TLS", documents, 8, 2, size_max=64, needs=Needs(has_tls=True)),
+    Row("malformed", "documents of {} MB with a wrong last byte", malformed, 8, 4, size_max=64),
     Row("acks", "ephemeral acks of {} messages", acks, 10_000, 4, size_max=BATCH_MAX),
     Row("exchange", "exchanges that push to {} queues", exchange, 1000, 10),
     Row("queue-list", "lists of {} queues", queue_list, 10_000, 2, nats=nats.subscription_list),

@@ -85,6 +85,44 @@ def retention(queen: Queen, size: int) -> Step:
     return step
 
 
+def key_expiry(queen: Queen, size: int) -> Step:
+    # All expire within the same second.
+    due_s = time.monotonic() + 4 + size / 10_000
+    for chunk in chunks(size, 256):
+        put = {"op": "put", "ns": "n", "value": 1, "ttlSeconds": max(1, round(due_s - time.monotonic()))}
+        queen.call("kv", {"operations": [{**put, "key": f"k{number}"} for number in chunk]})
+    has_keys = functools.partial(queen.has_rows, "@key_value WHERE namespace = 'n' AND value IS NOT NULL")
+    return lambda: duration_s(lambda: not has_keys(size), lambda: not has_keys(1))
+
+
+def lease_expiry(queen: Queen, size: int) -> Step:
+    durable.fill_partitions(queen, size)
+
+    def pop_all(query: str) -> None:
+        left = size
+        while left > 0:
+            left -= queen.call(f"{durable.POP_ALL}&batch=16&wait=true&{query}").count(b'"transactionId"')
+
+    def step() -> None:
+        pop_all("leaseSeconds=2")
+        time.sleep(2)
+        pop_all("autoAck=true")
+
+    return step
+
+
+def spool_drain(queen: Queen, size: int) -> Step:
+    queen.call("system/maintenance", {"enabled": True})
+    for chunk in chunks(size):
+        asking(queen, "push", {"items": durable.items(chunk, 8, 1000)}, b'"buffered"', len(chunk))()
+
+    def step() -> None:
+        queen.call("system/maintenance", {"enabled": False})
+        until(lambda: not queen.metric("queen_spool_pending_messages"))
+
+    return step
+
+
 @functools.cache
 def updates() -> list[bytes]:
     """Batches with one update of each key."""
@@ -139,8 +177,8 @@ def rotation(queen: Queen, size: int) -> Step:
     old_key = queen.settings["QUEEN_ENCRYPTION_KEY"]
     queen.settings |= {"QUEEN_ENCRYPTION_KEY": old_key[::-1], "QUEEN_ENCRYPTION_KEY_PREVIOUS": old_key}
     queen.restart()
-    # The job begins only when nobody has written with the old key for a while.
-    time.sleep(14 if queen.postgres else 2)
+    # The job begins only when nobody has written with the old key for a while. It must not end before the probes start.
+    time.sleep(12 if queen.postgres else 0)
     keys = functools.partial(queen.metric, "queen_encryption_keys_in_use")
     return lambda: duration_s(lambda: keys() > 1, lambda: keys() == 1)
 
@@ -183,6 +221,9 @@ ROWS = [
     Row("delete-queue", "deleting a queue of {} partitions", delete_queue, 20_000, is_cleanup=True),
     Row("delete-topic", "deleting a topic of {} MB", delete_topic, 600, is_cleanup=True),
     Row("retention", "retention in {} partitions", retention, 20_000, needs=FREQUENT_RETENTION, is_cleanup=True),
+    Row("key-expiry", "{} keys that expire", key_expiry, 20_000, needs=FREQUENT_RETENTION, is_cleanup=True),
+    Row("durable-lease-expiry", "leases on {} partitions that expire", lease_expiry, 5000),
+    Row("spool-drain", "draining {} messages of 1 KB from the spool", spool_drain, 50_000, exempt="push"),
     Row("compaction", "compaction of {} updates", compaction, 1_500_000, is_cleanup=True),
     Row("rewrite", "copying the live quarter out of {} MB of files", rewrite, 400, is_sqlite_only=True),
     Row("backup", "`queen backup` of {} MB to the same disk", backup, 200, is_sqlite_only=True),

@@ -1,0 +1,52 @@
+"""Neighbours whose ephemeral partitions belong to another broker, or move.
+
+Replies have no limit here: they may pass the other broker too, which shares its core with the neighbour.
+"""
+
+from functools import partial
+
+from ..row import Row, Step, asking, chunks, document, in_turn, noise
+from ..servers import Needs, Queen, until
+
+ClusterRow = partial(Row, needs=Needs(has_peer=True), exempt="reply")
+# Each broker owns some of so many partitions.
+WIDTH = 8
+
+
+def passing(queen: Queen, payloads: list[object]) -> Step:
+    """Pushes the payloads to each partition, and pops them."""
+    steps = []
+    for number in range(WIDTH):
+        body = {"queue": "n", "partition": f"p{number}", "messages": [{"payload": payload} for payload in payloads]}
+        pop = f"ephemeral/pop?queue=n&partition=p{number}&batch={len(payloads)}&autoAck=true"
+        steps += [asking(queen, "ephemeral/push", body, b'"pushed"'), asking(queen, pop, None, b'"attempts"', len(payloads))]
+    return in_turn(*steps)
+
+
+def batches(queen: Queen, size: int) -> Step:
+    return passing(queen, [noise(100)] * size)
+
+
+def documents(queen: Queen, size: int) -> Step:
+    return passing(queen, [document(size)])
+
+
+def hand_over(queen: Queen, size: int) -> Step:
+    for chunk in chunks(size):
+        messages = [{"payload": noise(100)}] * len(chunk)
+        queen.call("ephemeral/push", {"queue": "n", "partition": f"p{chunk.start * WIDTH // size}", "messages": messages})
+
+    def step() -> None:
+        queen.peer.stop()
+        held_bytes = queen.metric("queen_ephemeral_bytes")
+        queen.start_peer()
+        until(lambda: queen.metric("queen_ephemeral_bytes") < held_bytes * 0.9)
+
+    return step
+
+
+ROWS = [
+    ClusterRow("forward", "batches of {} to eight partitions of two brokers", batches, 2000, 4, size_max=10_000),
+    ClusterRow("forward-documents", "documents of {} MB, in the same way", documents, 1, 2, size_max=10),
+    ClusterRow("hand-over", "a broker that leaves and joins, with {} messages", hand_over, 100_000, size_max=1_000_000),
+]
