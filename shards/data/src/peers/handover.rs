@@ -22,7 +22,7 @@ use queen_coop as coop;
 use queen_ephemeral::{PartitionSnapshot, PutInLimits, ScanPosition, inbox};
 use queen_ids::{PartitionKey, TenantId};
 use queen_runtime::{self as rt, Deadline, timeout};
-use queen_wire::peer::{Answer, Ask, Chunk, PART_BYTES};
+use queen_wire::peer::{Answer, Ask, Chunk};
 
 use super::{convert, link::OutstandingRequest};
 use crate::{
@@ -35,8 +35,8 @@ use crate::{
     },
 };
 
-/// The largest piece of a partition. With the names of the queue and the partition it still fits into one frame.
-const PIECE_BYTES: usize = PART_BYTES - (4 << 10);
+/// The largest piece of a partition. Other requests on its link wait for one piece at a time.
+const PIECE_BYTES: usize = 252 << 10;
 
 /// The places in the engine that one step looks at when the remaining partitions are listed.
 const PLACES_PER_STEP: u32 = 2_000;

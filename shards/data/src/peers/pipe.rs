@@ -9,12 +9,13 @@ use std::{
 
 use queen_listener::net::stream::Stream;
 use queen_runtime as rt;
+use queen_wire::peer::PART_BYTES;
 
 use super::intake::Intake;
 use crate::shard::Shard;
 
-/// How many bytes of frames are buffered at a time to be written.
-const OUTPUT_BYTES: usize = 256 << 10;
+/// How many bytes of frames are buffered at a time to be written. The budget is only checked between such steps.
+const OUTPUT_BYTES: usize = PART_BYTES;
 
 /// The capacity of the output buffer that is kept while it is empty.
 const RETAINED_BYTES: usize = 64 << 10;

@@ -136,6 +136,7 @@ fn token_of(value: &[u8]) -> &[u8] {
 }
 
 fn digest_of(token: &[u8]) -> TokenDigest {
+    queen_coop::spend_hashed(token.len());
     digest(&SHA256, token).as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 

@@ -24,6 +24,9 @@ const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 /// The largest RSA exponent that the cryptographic library accepts. Nearly all keys have 65537.
 const RSA_EXPONENT_MAX: u64 = (1 << 33) - 1;
 
+/// What checking a signature takes of the [budget](queen_coop). No cache helps against wrong ones.
+const SIGNATURE_UNITS: usize = 150;
+
 /// What a public key's signatures are called in a token's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Algorithm {
@@ -177,6 +180,7 @@ impl PublicKey {
     }
 
     fn verifies_in(&self, p256_form: &'static EcdsaVerificationAlgorithm, message: &[u8], signature: &[u8]) -> bool {
+        queen_coop::spend(SIGNATURE_UNITS);
         match self {
             Self::Rsa { modulus, exponent } => {
                 let key = RsaPublicKeyComponents { n: modulus, e: exponent };

@@ -286,3 +286,13 @@ fn debug_output_and_errors_contain_no_secret_and_no_token() {
     let refusal = verifier.verify(token.as_bytes(), None, NOW_S).expect_err("another issuer");
     assert_eq!(refusal.to_string(), "Token is from another issuer than JWT_ISSUER");
 }
+
+#[test]
+fn two_signatures_spend_a_budget_whether_they_are_right_or_wrong() {
+    let (right, other) = (es256(None, &claims()), es256(None, &json!({})));
+    let wrong = [right.rsplit_once('.').expect("a token").0, other.rsplit_once('.').expect("a token").1].join(".");
+    queen_coop::refill(queen_coop::BUDGET_UNITS);
+    assert!(verify(with_public_key(P256_PUBLIC), &right, None).is_ok() && !queen_coop::is_spent());
+    assert_eq!(verify(with_public_key(P256_PUBLIC), &wrong, None).map(drop), Err(Refusal::Signature));
+    assert!(queen_coop::is_spent());
+}

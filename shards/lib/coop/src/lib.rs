@@ -44,6 +44,12 @@ pub fn spend_bytes(bytes: usize) {
     }
 }
 
+/// The same for bytes that pass SHA-256, which is slow on a CPU without instructions for it.
+#[inline]
+pub fn spend_hashed(bytes: usize) {
+    spend_bytes(4 * bytes);
+}
+
 #[cold]
 fn pause() {
     if let Pause { call: Some(call), is_allowed: true } = PAUSE.get() {

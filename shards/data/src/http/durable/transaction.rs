@@ -164,9 +164,9 @@ fn is_sent_once(transaction: &Transaction<'_>) -> bool {
 fn receipt(tenant: TenantId, body: &[u8]) -> Receipt {
     let mut digest = Context::new(&SHA256);
     digest.update(&tenant.0);
-    for step in body.chunks(coop::STEP_BYTES) {
+    for step in body.chunks(coop::STEP_BYTES / 4) {
         digest.update(step);
-        coop::spend_bytes(step.len());
+        coop::spend_hashed(step.len());
     }
     Uuid(*digest.finish().as_ref().first_chunk().expect("a digest has 32 bytes"))
 }

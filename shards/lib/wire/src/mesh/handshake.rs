@@ -257,6 +257,7 @@ impl Seal {
     fn next(&mut self, length: u32, tag: u8, payload: &[u8]) -> Hmac<Sha256> {
         let count = self.frames.to_be_bytes();
         self.frames += 1;
+        queen_coop::spend_hashed(payload.len());
         keyed(&self.key, &[&count, &length.to_be_bytes(), &[tag], payload])
     }
 

@@ -15,8 +15,8 @@ use crate::mesh::{FrameError, Framing, HandshakeError, MAC_BYTES, Next, Seal, ap
 /// The label of a peer link's handshake, and the protocol name in the HTTP upgrade of its connection.
 pub const LABEL: &str = "queen-peer/1";
 
-/// The maximum number of payload bytes in a frame that is sent. SHA-256 takes some 200 µs for them.
-pub const PART_BYTES: usize = 256 << 10;
+/// The maximum number of payload bytes in a frame that is sent. Its MAC takes most of a [budget](queen_coop).
+pub const PART_BYTES: usize = 32 << 10;
 
 /// Bytes of a frame besides its payload.
 const OVERHEAD_BYTES: usize = 4 + 1 + MAC_BYTES;

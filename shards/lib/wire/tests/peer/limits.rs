@@ -156,7 +156,7 @@ fn messages_above_the_size_limit_are_not_sent() {
 
 #[test]
 fn endless_parts_end_the_connection() {
-    let mut peer = RawDialer::up(Limits { message_bytes_max: 600_000, ..Limits::default() });
+    let mut peer = RawDialer::up(Limits { message_bytes_max: 5 * PART_BYTES / 2, ..Limits::default() });
     let part = vec![0; PART_BYTES];
     assert_eq!(peer.send_raw(70, &part), Ok(Vec::new()));
     assert_eq!(peer.send_raw(70, &part), Ok(Vec::new()));
