@@ -4,7 +4,10 @@ use std::thread;
 
 use serde_json::{Value, json};
 
-use crate::common::{Broker, Connection, cpus, request};
+use crate::{
+    common::{Broker, Connection, cpus, request},
+    mesh::cluster::{OWNED, PRESENCE, three_nodes},
+};
 
 /// Three budgets: a poll may begin its last step, such as a write of 256 KiB, when its budget is nearly spent.
 const POLL_UNITS_MAX: u64 = 600;
@@ -129,7 +132,7 @@ fn durable_pushes_transactions_and_pops_are_parsed_and_rendered_in_slices() {
 }
 
 #[test]
-fn pushes_to_many_partitions_are_planned_and_freed_in_slices() {
+fn pushes_to_many_partitions_and_lists_of_them_are_made_and_freed_in_slices() {
     let (_broker, mut client) = start(1);
     let items = Vec::from_iter((0..3_000).map(|n| json!({"queue": "q", "partition": n.to_string(), "payload": n})));
     assert!(
@@ -140,7 +143,23 @@ fn pushes_to_many_partitions_are_planned_and_freed_in_slices() {
         client.post("/api/v1/transaction", json!({"operations": [push, push]}).to_string()).json()["success"],
         true
     );
+    for path in ["resources/queues/q", "resources/queues/q/depth", "status/queues/q"] {
+        assert_eq!(column(&client.get(&format!("/api/v1/{path}")).json()["partitions"], "name").len(), 3_000);
+    }
     assert_polls_were_short(&mut client);
+}
+
+#[test]
+fn a_forwarded_document_is_signed_and_checked_in_slices() {
+    let (cluster, payloads, room) = (three_nodes(&[]), texts(1, 4 << 20), OWNED[1][0]);
+    let mut client = cluster.brokers[0].connect();
+    let push = json!({"queue": PRESENCE, "partition": room, "messages": [{"payload": payloads[0]}]});
+    assert_eq!(client.post(PUSH, push.to_string()).status, 201);
+    let popped = client.get(&format!("/api/v1/ephemeral/pop?queue={PRESENCE}&partition={room}")).json();
+    assert!(column(&popped["messages"], "payload") == payloads);
+    for broker in &cluster.brokers[..2] {
+        assert_polls_were_short(&mut broker.connect());
+    }
 }
 
 #[test]

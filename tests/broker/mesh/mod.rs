@@ -3,7 +3,7 @@
 
 mod administration;
 mod balancer;
-mod cluster;
+pub mod cluster;
 mod committing;
 mod declarations;
 #[cfg(feature = "engine-peer")]

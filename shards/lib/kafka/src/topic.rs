@@ -52,7 +52,7 @@ pub fn topic_id(queue: QueueId) -> Uuid {
 }
 
 /// How a request refers to a topic.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum TopicRef {
     /// By name.
     Name(Arc<str>),
@@ -212,7 +212,8 @@ pub struct Topic {
     pub rules: BatchRules,
     /// The version of the last update.
     pub version: u64,
-    heads: HashMap<u32, Head>,
+    /// Each with the version of its update.
+    heads: HashMap<u32, (u64, Head)>,
     default_width: DefaultWidth,
 }
 
@@ -233,19 +234,27 @@ impl Topic {
         if update.version <= self.version {
             return;
         }
+        self.apply_heads(update.version, update.heads);
         self.version = update.version;
         if self.row.queue != update.row {
             self.rules = BatchRules::of(&update.row.options);
             self.row.queue = update.row;
         }
-        for head in update.heads {
+    }
+
+    /// Applies a part of a large update, ahead of its [rest](Self::apply). Other updates may come in between.
+    pub fn apply_heads(&mut self, version: u64, heads: impl IntoIterator<Item = Head>) {
+        for head in heads {
             count_partition();
+            if self.heads.get(&head.index).is_some_and(|(known, _)| *known > version) {
+                continue;
+            }
             self.row.indexes = self.row.indexes.max(head.index + 1);
             match head.epochs.current() {
                 0 => self.row.leader_epochs.remove(&head.index),
                 epoch => self.row.leader_epochs.insert(head.index, epoch),
             };
-            self.heads.insert(head.index, head);
+            self.heads.insert(head.index, (version, head));
         }
         self.row.partitions = self.heads.len() as u32;
     }
@@ -273,13 +282,13 @@ impl Topic {
     /// A partition that has a row.
     #[must_use]
     pub fn head(&self, index: u32) -> Option<Head> {
-        self.heads.get(&index).cloned()
+        self.heads.get(&index).map(|(_, head)| head.clone())
     }
 
     /// The leader epochs of a partition.
     #[must_use]
     pub fn epochs(&self, index: u32) -> LeaderEpochs {
-        self.heads.get(&index).map(|head| head.epochs.clone()).unwrap_or_default()
+        self.heads.get(&index).map(|(_, head)| head.epochs.clone()).unwrap_or_default()
     }
 
     /// Checks the leader epoch that a client assumes. -1 stands for any.

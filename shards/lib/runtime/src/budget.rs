@@ -120,6 +120,15 @@ pub async fn yield_if_spent() {
     }
 }
 
+/// Drops items one by one, for a unit each, and yields whenever the budget is spent.
+pub async fn drop_all(items: impl IntoIterator) {
+    for item in items {
+        drop(item);
+        coop::spend(1);
+        yield_if_spent().await;
+    }
+}
+
 pub(crate) fn spend_rest() {
     coop::spend(coop::left_units().max(0) as usize + 1);
 }

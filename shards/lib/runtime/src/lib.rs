@@ -52,7 +52,7 @@ mod sole_descriptor;
 mod sqlite_io;
 
 pub use backend::{RING_LOCKED_BYTES, RUNTIME, Timeline, ring_form};
-pub use budget::{budget_units, name_task, poll_budget, set_tenant, yield_if_spent};
+pub use budget::{budget_units, drop_all, name_task, poll_budget, set_tenant, yield_if_spent};
 pub use deadline::{Deadline, sleep, sleep_until, timeout};
 pub use driver::{Driver, DriverChoice, NoRing, RingForm, Runtime, choose_driver, driver, fallback_cause};
 pub use executor::{

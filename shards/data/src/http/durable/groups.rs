@@ -66,7 +66,11 @@ impl Edge {
         };
         let request = GroupsRequest { tenant: call.tenant, view, after, limit: limit as usize };
         let plan = GroupsPlan { list, query: own_query };
-        self.serve_read(call, request, move |found, frame, out| plan.write(found, frame, out))
+        let free = |found: GroupsFound| {
+            queen_coop::drop_all(found.sums);
+            queen_coop::drop_all(found.positions);
+        };
+        self.serve_list(call, request, free, move |found, frame, out| plan.write(found, frame, out))
     }
 }
 

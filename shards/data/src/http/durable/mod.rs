@@ -124,7 +124,7 @@ enum Plan {
 }
 
 /// Writes the response to a read.
-type Render = Box<dyn FnOnce(&Output, &Frame, &mut ResponseBuffer)>;
+type Render = Box<dyn FnOnce(Rc<Output>, &Frame, &mut ResponseBuffer)>;
 
 /// A request that the store role has not answered yet. Dropping it cancels the request, and messages that were popped
 /// for it are requeued.
@@ -278,7 +278,7 @@ impl Answered {
     pub(crate) fn write(self, edge: &Edge, frame: &Frame, out: &mut ResponseBuffer) {
         let (plan, answer) = match self.served {
             Served::Spool(plan, outcome) => return plan.write_spooled(&outcome, frame, out),
-            Served::Read(render, output) => return render(&output, frame, out),
+            Served::Read(render, output) => return render(output, frame, out),
             Served::Log(plan, Answer::Failed(failure)) => {
                 return match plan {
                     Plan::Ack(plan) => plan.fail(&failure, frame, out),
@@ -462,6 +462,17 @@ impl Edge {
         read: Q,
         render: impl FnOnce(&Q::Output, &Frame, &mut ResponseBuffer) + 'static,
     ) -> Result<HandlerOutcome, ApiError> {
+        self.serve_list(call, read, drop, render)
+    }
+
+    /// The same for an output with so many rows that `free` has to drop them [in slices](queen_coop::drop_all).
+    fn serve_list<Q: queries::Query<Class: Into<StoreAsk>>>(
+        self: &Rc<Self>,
+        call: &Call<'_>,
+        read: Q,
+        free: fn(Q::Output),
+        render: impl FnOnce(&Q::Output, &Frame, &mut ResponseBuffer) + 'static,
+    ) -> Result<HandlerOutcome, ApiError> {
         use AnyRead::{GetDepth, GetQueue, ListLags, ListQueues, ListSummaries, ListTopics};
         let ask = Q::Class::from(read).into();
         let is_small = match &ask {
@@ -481,7 +492,12 @@ impl Edge {
         } else {
             Source::Own(self.store.ask(ask)?)
         };
-        let render: Render = Box::new(|output, frame, out| render(output.get::<Q>(), frame, out));
+        let render: Render = Box::new(move |output, frame, out| {
+            render(output.get::<Q>(), frame, out);
+            if let Some(output) = Rc::into_inner(output).map(Output::take::<Q>) {
+                queen_coop::pausable(|| free(output));
+            }
+        });
         Ok(call.pending(self.store_work(source, 0, Plan::Read(render, units), None)))
     }
 

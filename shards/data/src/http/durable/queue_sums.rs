@@ -50,14 +50,18 @@ impl Edge {
         call.respond_with(async move {
             let reader = Rc::clone(&edge);
             let sums = edge.queue_sums.read(tenant, move |tenant| Rc::clone(&reader).read_sums(tenant)).await;
-            let sums = sums.map_err(|failure| ApiError::failed(&failure))?;
-            let sums = &*sums;
-            Ok(Reply::list(sums.by_namespace.len() + sums.by_task.len(), |body| match route {
+            let shared = sums.map_err(|failure| ApiError::failed(&failure))?;
+            let (sums, rows) = (&*shared, shared.by_namespace.len() + shared.by_task.len());
+            let reply = Reply::list(rows, |body| match route {
                 Route::Namespaces => append_grouped(body, &sums.by_namespace, ["namespaces", "namespace"]),
                 Route::Tasks => append_grouped(body, &sums.by_task, ["tasks", "task"]),
                 _ => append_overview(body, sums),
             })
-            .await)
+            .await;
+            if let Some(Sums { by_namespace, by_task, .. }) = Rc::into_inner(shared) {
+                queen_runtime::drop_all(by_namespace.into_iter().chain(by_task)).await;
+            }
+            Ok(reply)
         })
     }
 

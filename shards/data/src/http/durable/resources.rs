@@ -3,6 +3,7 @@
 use std::{borrow::Cow, rc::Rc, sync::Arc};
 
 use queen_contracts::queries::reads::{GetDepth, GetQueue, ListLags, ListQueues};
+use queen_coop as coop;
 use queen_model::{
     id::QueueId,
     read::{Counts, Depth, PartitionLag, PartitionStats, QueueStats},
@@ -54,20 +55,26 @@ impl Edge {
                 let cached = call.parameter("stats")?.as_deref() == Some("cached");
                 let invalid = || ApiError::bad_request("`after` must come from the `Link` header of the previous page");
                 let after = call.parameter("after")?.map(|text| parse_cursor(&text).ok_or_else(invalid)).transpose()?;
-                self.serve_read(call, ListQueues { tenant, after, max_bytes }, move |queues, frame, out| {
-                    let stats = if cached { "stats=cached&" } else { "" };
-                    let link = next_page(queues, max_bytes)
-                        .map(|(us, id)| format!("\r\nlink: <?{stats}after={us}-{id}>; rel=\"next\""));
-                    let frame = &frame.with_header_lines(&link.unwrap_or_default());
-                    out.object(frame, 200, |body| append_queues(body, queues, cached));
-                })
+                self.serve_list(
+                    call,
+                    ListQueues { tenant, after, max_bytes },
+                    coop::drop_all,
+                    move |queues, frame, out| {
+                        let stats = if cached { "stats=cached&" } else { "" };
+                        let link = next_page(queues, max_bytes)
+                            .map(|(us, id)| format!("\r\nlink: <?{stats}after={us}-{id}>; rel=\"next\""));
+                        let frame = &frame.with_header_lines(&link.unwrap_or_default());
+                        out.object(frame, 200, |body| append_queues(body, queues, cached));
+                    },
+                )
             }
             Route::DurableQueue => self.serve_queue(call, append_queue),
             Route::DurableDepth => {
                 let queue = call.durable_queue()?;
                 let group = name("group", Query::new(call.request.query).group().map_err(ApiError::bad_request)?)?;
                 let read = GetDepth { tenant, queue: Arc::clone(&queue), group: group.clone(), max_bytes };
-                self.serve_read(call, read, move |depth, frame, out| match depth {
+                let free = |depth: Option<Depth>| coop::drop_all(depth.into_iter().flat_map(|depth| depth.pending));
+                self.serve_list(call, read, free, move |depth, frame, out| match depth {
                     Some(depth) => out.object(frame, 200, |body| append_depth(body, &queue, group.as_deref(), depth)),
                     None => out.reply(frame, &queue_not_found().into()),
                 })
@@ -91,7 +98,8 @@ impl Edge {
     ) -> Result<HandlerOutcome, ApiError> {
         let max_bytes = self.node.config.list_bytes_max();
         let read = GetQueue { tenant: call.tenant, queue: call.durable_queue()?, max_bytes };
-        self.serve_read(call, read, move |found, frame, out| match found {
+        let free = |found: Option<(_, Vec<_>)>| coop::drop_all(found.into_iter().flat_map(|(_, rows)| rows));
+        self.serve_list(call, read, free, move |found, frame, out| match found {
             Some((queue, partitions)) => out.object(frame, 200, |body| append(body, queue, partitions)),
             None => out.reply(frame, &queue_not_found().into()),
         })

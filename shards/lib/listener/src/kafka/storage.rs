@@ -29,7 +29,7 @@ use queen_model::{
 /// Whom a call acts for. The names in a call are those of its tenant.
 ///
 /// Credentials of one tenant see the same topics and groups, but only equal ones are sure to have the same rights.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Credential {
     /// The tenant whose names the call uses.
     pub tenant: TenantId,

@@ -7,7 +7,7 @@
 
 use std::{
     cell::{Cell, Ref, RefCell},
-    collections::HashMap,
+    collections::BTreeMap,
     future::poll_fn,
     pin::pin,
     rc::Rc,
@@ -42,6 +42,9 @@ const IDLE_MS: u64 = 60_000;
 
 /// The copy of a topic whose first contact could not be stored is used for this long. Then that is tried again.
 const UNSETTLED_MS: u64 = 2000;
+
+/// The partitions of an update that are applied without a pause.
+const HEADS_PER_STEP: usize = 1000;
 
 /// How recent a copy has to be.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -81,11 +84,15 @@ impl TopicCopy {
     }
 
     /// Applies an update. Returns `false` if the topic was deleted, even if there is a new one with its name.
-    fn apply(&self, update: Option<TopicUpdate>) -> bool {
+    async fn apply(&self, update: Option<TopicUpdate>) -> bool {
         let identity = |row: &QueueRow| (row.id, row.options.topic.indexing);
-        let Some(update) = update.filter(|update| identity(&update.row) == identity(&self.get().row.queue)) else {
+        let Some(mut update) = update.filter(|update| identity(&update.row) == identity(&self.get().row.queue)) else {
             return false;
         };
+        while let Some(from @ 1..) = update.heads.len().checked_sub(HEADS_PER_STEP) {
+            self.topic.borrow_mut().apply_heads(update.version, update.heads.drain(from..));
+            rt::yield_if_spent().await;
+        }
         self.topic.borrow_mut().apply(update);
         self.wake_fetches();
         true
@@ -142,7 +149,8 @@ pub(super) struct Topics<H> {
     host: Rc<H>,
     default_width: DefaultWidth,
     first_contact: Rc<FirstContact<H>>,
-    copies: RefCell<HashMap<(Credential, TopicRef), Rc<TopicCopy>>>,
+    /// A hash map would move all of them at once when it grows.
+    copies: RefCell<BTreeMap<(Credential, TopicRef), Rc<TopicCopy>>>,
 }
 
 impl<H: Host> Topics<H> {
@@ -240,17 +248,19 @@ impl<H: Host> Topics<H> {
     /// Asks storage what has changed. Returns `false` if the topic was deleted.
     async fn refresh(&self, credential: &Credential, copy: &TopicCopy, with_watermarks: bool) -> Result<bool, Refusal> {
         let (storage, (name, seen)) = (self.host.storage(), copy.name_and_version());
-        Ok(copy.apply(if with_watermarks {
+        let update = if with_watermarks {
             storage.watermarks(credential, name, seen).await?
         } else {
             storage.topic(credential, name, seen).await?
-        }))
+        };
+        Ok(copy.apply(update).await)
     }
 
     async fn insert(self: &Rc<Self>, credential: &Credential, update: TopicUpdate) -> Rc<TopicCopy> {
         // Another request may have loaded it meanwhile.
         if let Some(copy) = self.cached(credential, &TopicRef::Name(Arc::clone(&update.row.name)))
-            && copy.apply(Some(update.clone()))
+            && copy.apply(Some(update.clone())).await
+            && !copy.is_dropped.get()
         {
             return copy;
         }
@@ -312,7 +322,7 @@ impl<H: Host> Topics<H> {
         {
             if let Either::Right((update, _)) =
                 select(pin!(copy.rewatch.wait()), pin!(self.next_update(&copy, now_ms))).await
-                && !update.is_ok_and(|update| copy.apply(update))
+                && !copy.apply(update.ok().flatten()).await
             {
                 break;
             }

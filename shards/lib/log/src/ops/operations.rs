@@ -107,7 +107,8 @@ impl<T> Op<T> {
 
 /// The operations in progress. The lists may have keys of operations that have ended; those are skipped.
 pub(crate) struct Operations<T> {
-    ops: Slab<Op<T>>,
+    /// Boxed, because the slab moves all its entries when it grows.
+    ops: Slab<Box<Op<T>>>,
     /// How many of them have no client.
     own: usize,
     last_serial: u64,
@@ -137,7 +138,7 @@ impl<T> Operations<T> {
         self.own += usize::from(token.is_none());
         self.last_serial += 1;
         let serial = self.last_serial;
-        let slot = self.ops.insert(Op {
+        let slot = self.ops.insert(Box::new(Op {
             serial,
             token,
             kind,
@@ -156,7 +157,7 @@ impl<T> Operations<T> {
             probes: Vec::new(),
             originals: Vec::new(),
             paced: None,
-        });
+        }));
         OpKey { slot, serial }
     }
 
@@ -193,20 +194,20 @@ impl<T> Operations<T> {
     /// An operation, unless it has ended.
     pub(crate) fn get(&self, key: OpKey) -> Option<&Op<T>> {
         tick();
-        self.ops.get(key.slot).filter(|op| op.serial == key.serial)
+        self.ops.get(key.slot).map(|op| &**op).filter(|op| op.serial == key.serial)
     }
 
     pub(crate) fn get_mut(&mut self, key: OpKey) -> Option<&mut Op<T>> {
         tick();
-        self.ops.get_mut(key.slot).filter(|op| op.serial == key.serial)
+        self.ops.get_mut(key.slot).map(|op| &mut **op).filter(|op| op.serial == key.serial)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (OpKey, &Op<T>)> {
-        self.ops.iter().inspect(|_| tick()).map(|(slot, op)| (OpKey { slot, serial: op.serial }, op))
+        self.ops.iter().inspect(|_| tick()).map(|(slot, op)| (OpKey { slot, serial: op.serial }, &**op))
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Op<T>> {
-        self.ops.iter_mut().inspect(|_| tick()).map(|(_, op)| op)
+        self.ops.iter_mut().inspect(|_| tick()).map(|(_, op)| &mut **op)
     }
 
     /// Queues an operation for its next step.

@@ -13,7 +13,7 @@ use queen_wire::kafka::{
     describe_configs::{Config, Request, RequestResource, Response, ResponseResource, Synonym},
 };
 
-use super::{Call, Host, for_each, remove_repeats};
+use super::{Call, Frame, Host, for_each, remove_repeats};
 use crate::kafka::topics::Freshness;
 
 /// The types of resources.
@@ -22,7 +22,7 @@ const BROKER: i8 = 4;
 
 type Entry = (Definition, Cow<'static, str>, Source);
 
-pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
+pub(super) async fn serve(call: Call<'_, impl Host>, mut request: Request<'_>) -> Frame {
     remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name)).await;
     let results = for_each(&request.resources, async |resource| {
         let (entries, error) = match entries(call, resource).await {
@@ -39,7 +39,10 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a
             configs: wanted.map(|entry| describe(entry, &request)).collect(),
         }
     });
-    Response { throttle_time_ms: 0, results: results.await }
+    let response = Response { throttle_time_ms: 0, results: results.await };
+    let frame = call.respond(&response).await;
+    queen_runtime::drop_all(response.results).await;
+    frame
 }
 
 async fn entries(call: Call<'_, impl Host>, resource: &RequestResource<'_>) -> Result<Vec<Entry>, KafkaError> {

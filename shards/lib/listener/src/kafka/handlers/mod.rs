@@ -87,6 +87,9 @@ const PARTITION_BYTES: usize = 200;
 /// How many parts of a request wait for the store at the same time.
 const CONCURRENT_PARTS: usize = 32;
 
+/// The same for parts that create, change or delete a topic. They share a commit, for which others' writes may have to wait.
+const CONCURRENT_CHANGES: usize = 8;
+
 /// The bytes of a response, in chunks. One without chunks stands for no response.
 #[derive(Default)]
 pub(super) struct Frame {
@@ -254,7 +257,7 @@ async fn dispatch<'c>(
         Api::DeleteTopics => serve!(delete_topics::serve),
         Api::DescribeAcls => serve!(acls::serve_describe),
         Api::DescribeCluster => serve!(describe_cluster::serve),
-        Api::DescribeConfigs => serve!(describe_configs::serve),
+        Api::DescribeConfigs => Box::pin(describe_configs::serve(call, call.decode(body, memory).await?)).await,
         Api::DescribeGroups => serve!(describe_groups::serve),
         Api::DescribeTransactions => serve!(describe_transactions::serve),
         Api::ElectLeaders => serve!(leadership::serve_election),
@@ -480,9 +483,18 @@ impl<'c, H: Host> Call<'c, H> {
 
 /// Serves the parts of a request, several at a time. The results are in their order.
 async fn for_each<P, R>(parts: impl IntoIterator<Item = P>, serve: impl AsyncFn(P) -> R) -> Vec<R> {
+    serve_parts(CONCURRENT_PARTS, parts, serve).await
+}
+
+/// The same for changes of topics.
+async fn change_each<P, R>(parts: impl IntoIterator<Item = P>, serve: impl AsyncFn(P) -> R) -> Vec<R> {
+    serve_parts(CONCURRENT_CHANGES, parts, serve).await
+}
+
+async fn serve_parts<P, R>(at_once: usize, parts: impl IntoIterator<Item = P>, serve: impl AsyncFn(P) -> R) -> Vec<R> {
     let parts = parts.into_iter();
     let mut results = Vec::with_capacity(parts.size_hint().0);
-    let mut served = pacing::paced(parts).map(|part| serve(part)).buffered(CONCURRENT_PARTS);
+    let mut served = pacing::paced(parts).map(|part| serve(part)).buffered(at_once);
     while let Some(result) = served.next().await {
         results.push(result);
     }
