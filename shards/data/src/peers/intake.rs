@@ -16,6 +16,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// How long it waits for each message. The other broker takes a link for dead that is silent for much longer.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
+/// A link takes no turn while it holds no more than this of a message.
+const SMALL_BYTES_MAX: usize = 256 << 10;
+
 pub(super) struct Intake {
     reservation: Reservation,
     turns: Turns,
@@ -41,7 +44,7 @@ impl Intake {
 
     fn may_read(&mut self, parts_bytes: usize, input_bytes: usize, now: impl FnOnce() -> Instant) -> bool {
         self.reservation.resize(parts_bytes + input_bytes);
-        if parts_bytes == 0 {
+        if parts_bytes <= SMALL_BYTES_MAX {
             (self.turn, self.waits_until) = (None, None);
             return true;
         }
@@ -68,7 +71,7 @@ mod tests {
         let [mut first, mut second, mut third] = [(); 3].map(|()| Intake::new(budget.reservation(), turns.clone()));
         assert!(first.may_read(PARTS, 0, || start) && second.may_read(PARTS, 0, || start));
         assert!(!first.may_read(PARTS, 0, || start) && !budget.reservation().try_resize(PARTS));
-        assert!(third.may_read(0, 100, || start), "small messages pass");
+        assert!(third.may_read(SMALL_BYTES_MAX, 100, || start), "small messages pass");
         assert!(!third.may_read(PARTS, 0, || start) && third.may_read(PARTS, 0, || start + WAIT_MAX));
         assert!(second.may_read(0, 0, || start) && first.may_read(PARTS, 0, || start));
     }

@@ -6,7 +6,7 @@ use queen_kafka::{
 };
 use queen_wire::kafka::{ErrorCode, alter_configs as whole, incremental_alter_configs as incremental};
 
-use super::{Call, Host, change_each, describe_configs::TOPIC, remove_repeats};
+use super::{Call, Host, describe_configs::TOPIC, for_each, remove_repeats};
 
 /// The operation that puts a config back to its default.
 const DELETE: i8 = 1;
@@ -14,7 +14,7 @@ const DELETE: i8 = 1;
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: whole::Request<'a>) -> whole::Response<'a> {
     let repeated =
         remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name)).await;
-    let responses = change_each(request.resources, async |mut resource| {
+    let responses = for_each(request.resources, async |mut resource| {
         let key = (resource.resource_type, resource.resource_name);
         let has_repeats =
             repeated.contains(&key) || !remove_repeats(&mut resource.configs, |config| config.name).await.is_empty();
@@ -33,7 +33,7 @@ pub(super) async fn serve_incremental<'a>(
 ) -> incremental::Response<'a> {
     let repeated =
         remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name)).await;
-    let responses = change_each(request.resources, async |mut resource| {
+    let responses = for_each(request.resources, async |mut resource| {
         let key = (resource.resource_type, resource.resource_name);
         let has_repeats =
             repeated.contains(&key) || !remove_repeats(&mut resource.configs, |config| config.name).await.is_empty();

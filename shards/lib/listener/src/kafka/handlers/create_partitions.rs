@@ -7,12 +7,12 @@ use queen_wire::kafka::{
     create_partitions::{Request, RequestTopic, Response, ResponseTopic},
 };
 
-use super::{Call, Host, change_each, check_change, create_topics::check_width, remove_repeats};
+use super::{Call, Host, check_change, create_topics::check_width, for_each, remove_repeats};
 use crate::kafka::topics::TopicCopy;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
     let repeated = remove_repeats(&mut request.topics, |topic| topic.name).await;
-    let results = change_each(request.topics.iter().enumerate(), async |(place, topic)| {
+    let results = for_each(request.topics.iter().enumerate(), async |(place, topic)| {
         let grown = async {
             check_change(call, place, repeated.contains(topic.name))?;
             call.configure(topic.name, request.validate_only, |copy| grow(call, topic, copy)).await

@@ -11,12 +11,12 @@ use queen_wire::kafka::{
     create_topics::{Request, RequestTopic, Response, ResponseConfig, ResponseTopic},
 };
 
-use super::{Call, Host, change_each, check_change, remove_repeats};
+use super::{Call, Host, check_change, for_each, remove_repeats};
 use crate::kafka::storage::Storage;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
     let repeated = remove_repeats(&mut request.topics, |topic| topic.name).await;
-    let topics = change_each(request.topics.iter().enumerate(), async |(place, topic)| {
+    let topics = for_each(request.topics.iter().enumerate(), async |(place, topic)| {
         let created = async {
             check_change(call, place, repeated.contains(topic.name))?;
             create_topic(call, topic, request.validate_only).await

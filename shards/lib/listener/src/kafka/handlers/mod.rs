@@ -87,9 +87,6 @@ const PARTITION_BYTES: usize = 200;
 /// How many parts of a request wait for the store at the same time.
 const CONCURRENT_PARTS: usize = 32;
 
-/// The same for parts that create, change or delete a topic. They share a commit, for which others' writes may have to wait.
-const CONCURRENT_CHANGES: usize = 8;
-
 /// The bytes of a response, in chunks. One without chunks stands for no response.
 #[derive(Default)]
 pub(super) struct Frame {
@@ -483,18 +480,9 @@ impl<'c, H: Host> Call<'c, H> {
 
 /// Serves the parts of a request, several at a time. The results are in their order.
 async fn for_each<P, R>(parts: impl IntoIterator<Item = P>, serve: impl AsyncFn(P) -> R) -> Vec<R> {
-    serve_parts(CONCURRENT_PARTS, parts, serve).await
-}
-
-/// The same for changes of topics.
-async fn change_each<P, R>(parts: impl IntoIterator<Item = P>, serve: impl AsyncFn(P) -> R) -> Vec<R> {
-    serve_parts(CONCURRENT_CHANGES, parts, serve).await
-}
-
-async fn serve_parts<P, R>(at_once: usize, parts: impl IntoIterator<Item = P>, serve: impl AsyncFn(P) -> R) -> Vec<R> {
     let parts = parts.into_iter();
     let mut results = Vec::with_capacity(parts.size_hint().0);
-    let mut served = pacing::paced(parts).map(|part| serve(part)).buffered(at_once);
+    let mut served = pacing::paced(parts).map(|part| serve(part)).buffered(CONCURRENT_PARTS);
     while let Some(result) = served.next().await {
         results.push(result);
     }
