@@ -111,6 +111,18 @@ mod tests {
     }
 
     #[test]
+    fn the_savepoint_of_a_step_needs_no_temporary_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let connection = crate::file::Sqlite::open(dir.path()).unwrap().0.connection;
+        let pages = "CREATE TABLE page AS WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 100)
+            SELECT i, zeroblob(3000) AS data FROM n";
+        connection.execute(pages, []).unwrap();
+        assert!(queen_runtime::take_sqlite_written_bytes() > SHARED_BYTES_MAX);
+        connection.execute_batch("BEGIN; SAVEPOINT step; UPDATE page SET data = randomblob(3000)").unwrap();
+        assert_eq!(queen_runtime::take_sqlite_written_bytes(), 0);
+    }
+
+    #[test]
     fn a_step_that_has_to_keep_up_with_clients_stays_whole() {
         assert_eq!(rows_taken(1000, 0), 1000);
     }

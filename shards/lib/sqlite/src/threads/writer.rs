@@ -346,7 +346,7 @@ impl Writer {
     /// Runs all jobs in one transaction. If one of them is refused, the transaction starts over without it.
     ///
     /// A savepoint for each job would avoid that. But SQLite would then copy every page that a job changes, into a
-    /// temporary file from 64 KiB on, and jobs are hardly ever refused.
+    /// temporary file if they are many, and jobs are hardly ever refused.
     fn write_all(&mut self, writes: &[Write]) -> Result<Vec<Outcome>> {
         let appended_bytes = writes.iter().map(Write::appended_bytes).sum();
         let mut refused: Vec<(u64, StoreFailure)> = Vec::new();
