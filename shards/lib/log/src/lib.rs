@@ -470,7 +470,7 @@ impl<T: Copy> Log<T> {
             self.refresh.due_us(),
             self.retention.due_us(),
             self.losses.due_us(),
-            self.doomed.any().then_some(self.mono_us),
+            self.doomed.due_us(self.mono_us),
             self.timers.due_us(),
             self.kafka_transactions.due_us(),
             self.commits.next_due_us(self.mono_us),

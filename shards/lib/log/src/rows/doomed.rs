@@ -8,17 +8,25 @@ use crate::Log;
 /// A turn drops this many for each row of a small step.
 const PARTITIONS_PER_ROW: usize = 2;
 
-/// The queues that have lost their names, each with the partitions that it has left. Eviction may take some of those first.
+/// The time between two steps while clients write a little. Without it, each turn of their writes would wait for a step, and
+/// compete with the store's threads for a shared core.
+const PAUSE_US: u64 = 2000;
+
+/// The queues that have lost their names.
 #[derive(Debug, Default)]
-pub(crate) struct Doomed(Vec<(QueueSlot, Vec<PartitionSlot>)>);
+pub(crate) struct Doomed {
+    /// Each with the partitions that it has left. Eviction may take some of those first.
+    queues: Vec<(QueueSlot, Vec<PartitionSlot>)>,
+    next_step_us: u64,
+}
 
 impl Doomed {
-    pub(crate) fn any(&self) -> bool {
-        !self.0.is_empty()
+    pub(crate) fn due_us(&self, mono_us: u64) -> Option<u64> {
+        (!self.queues.is_empty()).then_some(self.next_step_us.max(mono_us))
     }
 
     pub(crate) fn has(&self, queue: QueueSlot) -> bool {
-        self.0.iter().any(|(doomed, _)| *doomed == queue)
+        self.queues.iter().any(|(doomed, _)| *doomed == queue)
     }
 }
 
@@ -32,13 +40,17 @@ impl<T: Copy> Log<T> {
         // Whoever finds one by its id has to ask the store.
         partitions.iter().for_each(|&partition| self.cache[partition].stale = true);
         self.cache.release_name(queue);
-        self.doomed.0.push((queue, partitions));
+        self.doomed.queues.push((queue, partitions));
         true
     }
 
-    /// Takes this turn's step.
+    /// Takes a step if one is due.
     pub(crate) fn drop_doomed(&mut self) {
-        let Some((queue, mut left)) = self.doomed.0.pop() else { return };
+        let is_due = self.doomed.next_step_us <= self.mono_us;
+        let Some((queue, mut left)) = self.doomed.queues.pop_if(|_| is_due) else { return };
+        if self.step_rows() as usize <= self.pacing.small_rows() {
+            self.doomed.next_step_us = self.mono_us + PAUSE_US;
+        }
         let mut step = left.split_off(left.len().saturating_sub(self.doomed_per_turn()));
         step.retain(|&slot| self.cache.get(slot).is_some_and(|partition| partition.queue == queue));
         // Freeing takes longer than its look-ups tell.
@@ -47,7 +59,7 @@ impl<T: Copy> Log<T> {
         if left.is_empty() {
             self.forget_queue_now(queue);
         } else {
-            self.doomed.0.push((queue, left));
+            self.doomed.queues.push((queue, left));
         }
     }
 

@@ -150,8 +150,13 @@ fn a_deleted_queue_leaves_the_cache_over_several_turns_and_its_name_is_free_at_o
     assert!(matches!(node.ask(0, Request::Delete { tenant: TENANT, queue: "q".into() }), Answer::Deleted(true)));
     let again = node.start_push_to(0, "0", &["a"]);
     assert_eq!(first_offset(&mut node, again), 0);
-    assert!(node.brokers[0].usage().partitions > 100);
-    while node.brokers[0].next_time_us() == Some(node.now_us) {
+    node.now_us += SECOND_US / 2;
+    node.run_until_idle();
+    let left = node.brokers[0].usage().partitions;
+    node.run_until_idle();
+    assert!(left > 100 && node.brokers[0].usage().partitions == left, "beside few writes, steps have pauses");
+    while node.brokers[0].next_time_us() == Some(node.now_us + 2000) {
+        node.now_us += 2000;
         node.run_until_idle();
     }
     let usage = node.brokers[0].usage();
