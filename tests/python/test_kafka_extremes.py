@@ -49,7 +49,8 @@ def test_an_http_fetch_of_both_formats_gets_by_with_a_small_cache(start_node):
 
 
 def test_millions_of_headers_are_not_put_into_an_envelope(node, wire):
-    headers = 20_000_000
+    # Just beyond the limit of 96 MiB for envelopes, at 20 bytes each. A debug build needs seconds for them.
+    headers = 5_500_000
     record = with_length(b"\0\0\0\1" + with_length(os.urandom(9000)) + varint(headers) + b"\0\1" * headers)
     wire.append(batch(attributes=1, count=1, body=gzip.compress(record)))
     node.push("behind it")
