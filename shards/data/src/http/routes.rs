@@ -1,8 +1,9 @@
 //! The table of routes: their methods and paths, the access level that each of them needs, and what they take and
 //! return. Requests are served by it, and the reference is made from it.
 
-use std::{collections::HashMap, sync::LazyLock};
+use std::sync::LazyLock;
 
+use hashbrown::HashMap;
 use queen_auth::Access;
 use queen_wire::http::Method;
 

@@ -69,7 +69,8 @@ impl Clock {
         }
     }
 
-    fn millis(&self, at: Instant) -> Millis {
+    /// What [`now_ms`](Self::now_ms) reads at `at`.
+    pub(crate) fn millis(&self, at: Instant) -> Millis {
         at.saturating_duration_since(self.boot).as_millis() as Millis
     }
 }

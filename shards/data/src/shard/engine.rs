@@ -3,7 +3,7 @@
 //! The HTTP layer calls them for clients of this shard, the pump for other shards. Before a call that may need memory
 //! or another queue, the shard draws on the node's budgets. After a call, the timer of the engine is armed again.
 
-use std::{cell::RefMut, time::Instant};
+use std::cell::RefMut;
 
 use queen_coop as coop;
 use queen_ephemeral::{
@@ -118,7 +118,7 @@ impl Shard {
     /// The engine with its clock set to the microsecond, for calls that push messages or deliver them.
     fn engine_now(&self) -> RefMut<'_, Engine> {
         let mut engine = self.engine.borrow_mut();
-        engine.set_time_us(self.clock.engine_micros(Instant::now()));
+        engine.set_time_us(self.clock.engine_micros(rt::poll_started()));
         engine
     }
 
@@ -181,6 +181,7 @@ impl Shard {
 
     pub(crate) fn confirm_here(&self, claim: Claim) {
         self.engine.borrow_mut().settle(claim);
+        self.timers.rearm(self);
     }
 
     pub(crate) fn requeue_here(&self, claim: Claim) {

@@ -34,6 +34,7 @@ fn take(counts: &SkipMap<TenantId, TenantCount>, tenant: TenantId, limit: Option
 
 impl Shard {
     /// Makes a connection count for a tenant. After an error it has to be closed.
+    #[inline]
     pub(crate) fn count_connection(&self, connection: &ConnectionTenant, tenant: TenantId) -> Result<(), ApiError> {
         let limit = || self.grants.durable_limits_of(tenant)?.max_connections;
         let counted = connection.set(tenant, || take(&self.node.tenant_counts.connections, tenant, limit()));

@@ -12,7 +12,7 @@ use std::{
 
 use queen_coop as coop;
 
-use crate::long_polls::{lap, poll_time};
+use crate::long_polls::{lap, poll_started};
 
 /// The most that one call reads from a socket, or writes to it.
 pub(crate) const TRANSFER_BYTES_MAX: usize = 256 * 1024;
@@ -159,7 +159,7 @@ pub(crate) fn transfer(
     TRANSFERS.set(TRANSFERS.get() | direction as u8);
     coop::spend_bytes(TRANSFER_UNITS * coop::UNIT_BYTES + bytes);
     // Page faults can make it take many times as long as its bytes tell.
-    if bytes >= coop::STEP_BYTES && poll_time().as_micros() > coop::BUDGET_UNITS as u128 {
+    if bytes >= coop::STEP_BYTES && poll_started().elapsed().as_micros() > coop::BUDGET_UNITS as u128 {
         spend_rest();
     }
     Poll::Ready(Ok(bytes))

@@ -61,7 +61,7 @@ pub use executor::{
 };
 pub use file::parse_file;
 pub use helper::{become_helper, confine_helpers};
-pub use long_polls::{LongPolls, long_polls, stalls_here};
+pub use long_polls::{LongPolls, long_polls, poll_started, stalls_here};
 pub use net::{TcpListener, TcpStream, UnixStream};
 pub use notify::Notify;
 pub use offload::offload;

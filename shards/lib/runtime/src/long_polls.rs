@@ -88,9 +88,10 @@ pub(crate) fn restart_stopwatch(now: Instant) {
     STOPWATCH.set(if now < before.until { Stopwatch { started: now, ..before } } else { Stopwatch::start(now) });
 }
 
-/// For how long the current poll has run.
-pub(crate) fn poll_time() -> Duration {
-    STOPWATCH.get().started.elapsed()
+/// When the current poll began. That costs no reading of the clock, and is at most a budget ago.
+#[must_use]
+pub fn poll_started() -> Instant {
+    STOPWATCH.get().started
 }
 
 /// Ends the time of a poll.

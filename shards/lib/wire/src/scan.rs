@@ -44,8 +44,9 @@ fn find_by_blocks(bytes: &[u8]) -> usize {
     skipped + find_by_words(&bytes[skipped..])
 }
 
+/// The same, for a few bytes.
 #[inline]
-fn find_by_words(bytes: &[u8]) -> usize {
+pub(crate) fn find_by_words(bytes: &[u8]) -> usize {
     let (words, rest) = bytes.as_chunks::<8>();
     for (index, word) in words.iter().enumerate() {
         let special = special_bytes(u64::from_le_bytes(*word));

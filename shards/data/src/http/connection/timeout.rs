@@ -7,6 +7,7 @@ use std::{
 
 use queen_ephemeral::Millis;
 use queen_listener::net::timeouts::Slot;
+use queen_runtime as rt;
 use queen_wire::http::{HttpError, Phase};
 
 use super::{Abort, Connection, Next};
@@ -85,7 +86,7 @@ impl Connection {
         if self.edge.is_grace_over.get() {
             return Poll::Ready(Err(Abort));
         }
-        let now_ms = self.edge.now_ms();
+        let now_ms = self.edge.clock.millis(rt::poll_started());
         if self.timer.activity != activity {
             self.timer.activity = activity;
             self.timer.since_ms = now_ms;

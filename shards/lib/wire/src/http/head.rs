@@ -264,8 +264,8 @@ fn split_target(target: &str) -> Result<(Option<&str>, Option<&str>), HttpError>
         }
         &rest[authority_bytes..]
     };
-    let (path, query) = match origin.split_once('?') {
-        Some((path, query)) => (path, Some(query)),
+    let (path, query) = match origin.bytes().position(|byte| byte == b'?') {
+        Some(at) => (&origin[..at], Some(&origin[at + 1..])),
         None => (origin, None),
     };
     Ok(((!path.is_empty()).then_some(path), query))

@@ -8,7 +8,7 @@ use queen_coop as coop;
 
 use super::nesting::{Container, Nesting};
 use super::{BYTE_ORDER_MARK, JsonError, JsonErrorKind};
-use crate::scan::plain_prefix_bytes;
+use crate::scan::{find_by_words, plain_prefix_bytes};
 
 /// The most different names of ignored members that a scanner remembers.
 const IGNORED_MAX: usize = 256;
@@ -131,9 +131,22 @@ impl<'a> Scanner<'a> {
     }
 
     /// Returns whether the string has escapes.
+    #[inline(always)]
     fn skip_string(&mut self) -> Result<bool, JsonError> {
         debug_assert_eq!(self.byte(), Some(b'"'));
         self.at += 1;
+        // Nearly all keys end here.
+        if let Some(start) = self.bytes[self.at..].first_chunk::<16>() {
+            self.at += find_by_words(start);
+            if self.byte() == Some(b'"') {
+                self.at += 1;
+                return Ok(false);
+            }
+        }
+        self.skip_rest_of_string()
+    }
+
+    fn skip_rest_of_string(&mut self) -> Result<bool, JsonError> {
         let mut escaped = false;
         loop {
             let rest = &self.bytes[self.at..];
@@ -208,7 +221,15 @@ impl<'a> Scanner<'a> {
         self.bytes.get(self.at).copied()
     }
 
+    #[inline(always)]
     fn skip_space(&mut self) {
+        if self.byte().is_some_and(|byte| byte <= b' ') {
+            self.skip_some_space();
+        }
+    }
+
+    #[inline(never)]
+    fn skip_some_space(&mut self) {
         while matches!(self.byte(), Some(b' ' | b'\n' | b'\r' | b'\t')) {
             self.at += 1;
             self.pay();
@@ -266,7 +287,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Skips a comma (true) or `bracket` (false).
-    #[inline]
+    #[inline(always)]
     fn has_next(&mut self, bracket: u8) -> Result<bool, JsonError> {
         let more = match self.peek() {
             Some(b',') => true,

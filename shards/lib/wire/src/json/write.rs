@@ -24,6 +24,7 @@ const ELEMENT_BYTES: usize = 512;
 pub struct Value<'o>(&'o mut Vec<u8>);
 
 /// Appends a member's name, and the comma before it where one is needed.
+#[inline]
 pub fn member<'o>(out: &'o mut Vec<u8>, name: &str) -> Value<'o> {
     if !matches!(out.last(), Some(b'{')) {
         out.push(b',');
@@ -173,6 +174,9 @@ impl<'o> Value<'o> {
 pub fn append_u64(out: &mut Vec<u8>, n: u64) {
     /// The digits of `u64::MAX`.
     const DIGITS_MAX: usize = 20;
+    if n < 10 {
+        return out.push(b'0' + n as u8);
+    }
     let mut digits = [0; DIGITS_MAX];
     let mut first = DIGITS_MAX;
     let mut rest = n;
