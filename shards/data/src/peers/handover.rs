@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use queen_cluster::{Adopted, InquiryAnswer, OutgoingTransfers, Owner, Piece, PieceId, Reply, Search, Step};
+use queen_cluster::{Adopted, InquiryAnswer, OutgoingTransfers, Owner, Piece, PieceId, Reply, Search, Step, parcel};
 use queen_coop as coop;
 use queen_ephemeral::{PartitionSnapshot, PutInLimits, ScanPosition, inbox};
 use queen_ids::{PartitionKey, TenantId};
@@ -43,6 +43,9 @@ const PLACES_PER_STEP: u32 = 2_000;
 
 /// What a step of the hand-over takes of the budget, besides its partitions and bytes.
 const STEP_UNITS: usize = 10;
+
+/// The engine takes out or puts in so many messages in a unit of the budget.
+const MESSAGES_PER_UNIT: usize = 32;
 
 /// The delay of a search that is due only because messages were requeued. A node that stops searches at once.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
@@ -136,6 +139,7 @@ impl Peers {
             }
             self.take_awaited_out();
             let is_searching = self.take_next_out(&mut search);
+            rt::yield_if_spent().await;
             match self.next_step() {
                 Step::Send(piece) => {
                     coop::spend_bytes(piece.bytes.len());
@@ -221,7 +225,7 @@ impl Peers {
             self.outlet.give(pop.waiter, WaitResult::Refused(ApiError::owner_moved()));
         }
         if let Some(snapshot) = taken.parcel {
-            coop::spend_bytes(snapshot.memory_bytes() as usize);
+            coop::spend(snapshot.messages().len() / MESSAGES_PER_UNIT);
             self.node.handed.rings.fetch_add(1, Ordering::Relaxed);
             self.handover.transfers.borrow_mut().add(self.now_ms(), snapshot, owner);
         }
@@ -367,6 +371,29 @@ impl Peers {
         }
     }
 
+    /// Decodes the pieces of a partition, and has the shard that owns its queue adopt it.
+    pub(super) async fn adopt(
+        self: Rc<Self>,
+        transfer: u64,
+        key: PartitionKey,
+        pieces: Vec<Vec<u8>>,
+    ) -> Result<(), ApiError> {
+        rt::set_tenant(key.tenant.turn_key());
+        let units = pieces.iter().map(Vec::len).sum::<usize>() / (coop::UNIT_BYTES / 4);
+        let snapshot = rt::sliced(units, || parcel::decode(pieces)).await;
+        let snapshot = snapshot.map_err(|error| ApiError::piece_failed(&error.to_string()))?;
+        if (snapshot.tenant(), snapshot.queue(), snapshot.partition()) != (key.tenant, &*key.queue, &*key.partition) {
+            return Err(ApiError::piece_failed("the pieces contain another partition"));
+        }
+        let ask = protocol::Ask::Adopt(Box::new(AdoptAsk { transfer, parcel: Some(snapshot) }));
+        let asked = self.ask(self.owner(key.tenant, &key.queue), ask);
+        match asked.map_err(|_| ApiError::piece_failed("the node is busy"))?.await.answer {
+            protocol::Answer::Adopted => Ok(()),
+            protocol::Answer::Refused(error) => Err(*error),
+            _ => unreachable!("a shard adopts a partition, or refuses it"),
+        }
+    }
+
     /// Adopts a partition that another node has handed over. A repeated transfer is adopted only once.
     pub(crate) fn adopt_here(&self, ask: &AdoptAsk) -> Result<(), ApiError> {
         if self.handover.adopted.borrow().contains(ask.transfer) {
@@ -394,6 +421,7 @@ impl Peers {
         };
         let put = self.engine.borrow_mut().put_in(self.engine_now_ms(), snapshot, limits, &mut &self.outlet);
         self.timers.rearm(self);
+        coop::spend(snapshot.messages().len() / MESSAGES_PER_UNIT);
         put.map_err(|error| ApiError::new(Code::Overloaded, format!("Queue {:?}: {error}", snapshot.queue())))
     }
 }

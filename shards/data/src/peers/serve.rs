@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use queen_cluster::{Arrived, Pieces, parcel};
+use queen_cluster::{Arrived, Pieces};
 use queen_coop as coop;
 use queen_fabric::port::{Asked as PendingReply, Reply as ShardReply};
 use queen_ids::{PartitionKey, TenantId};
@@ -105,6 +105,15 @@ impl Peers {
         self.node.cluster.is_some()
             && request.path == PATH
             && request.upgrade.is_some_and(|upgrade| upgrade.eq_ignore_ascii_case(LABEL.as_bytes()))
+    }
+}
+
+/// The answer if a shard has refused a request.
+fn refusal(error: &ApiError) -> Answer {
+    match error.code {
+        // This does not name the new owner. The other node finds it by itself.
+        Code::OwnerMoved => Answer::Moved { owner: String::new() },
+        _ => Answer::Refused(convert::peer_refusal(error)),
     }
 }
 
@@ -300,17 +309,15 @@ impl AcceptedLink {
         let Chunk { transfer, index, last, queue, partition, bytes } = chunk;
         let bytes_max = peers.node.config.ephemeral_max_bytes.saturating_mul(2);
         let arrived = self.pieces.borrow_mut().take((transfer, index), last, bytes, bytes_max);
-        let whole = match arrived.map_err(|misfit| ApiError::piece_failed(&misfit.to_string()))? {
-            Arrived::Piece => return Ok(Dispatch::Answer(Answer::Adopted)),
-            Arrived::Whole(whole) => whole,
-        };
-        let snapshot = parcel::decode(&whole).map_err(|error| ApiError::piece_failed(&error.to_string()))?;
-        if (snapshot.tenant(), snapshot.queue(), snapshot.partition()) != (tenant, &*queue, &*partition) {
-            return Err(ApiError::piece_failed("the pieces contain another partition"));
-        }
-        let ask = AdoptAsk { transfer, parcel: Some(snapshot) };
-        let asked = peers.ask(peers.owner(tenant, &queue), protocol::Ask::Adopt(Box::new(ask)));
-        Ok(Dispatch::Shard(asked.map_err(|_| ApiError::piece_failed("the node is busy"))?, None))
+        Ok(match arrived.map_err(|misfit| ApiError::piece_failed(&misfit.to_string()))? {
+            Arrived::Piece => Dispatch::Answer(Answer::Adopted),
+            Arrived::Whole(pieces) => {
+                let adopted = Rc::clone(peers).adopt(transfer, PartitionKey { tenant, queue, partition }, pieces);
+                Dispatch::Task(Box::pin(async {
+                    adopted.await.map_or_else(|error| refusal(&error), |()| Answer::Adopted)
+                }))
+            }
+        })
     }
 
     /// Answers a request with the reply of the shard that served it.
@@ -340,11 +347,7 @@ impl AcceptedLink {
             },
             protocol::Answer::Replied(payload) => Answer::Replied(payload),
             protocol::Answer::Acked(results) => Answer::Acked(convert::peer_results(results)),
-            // This does not name the new owner. The other node finds it by itself.
-            protocol::Answer::Refused(error) if error.code == Code::OwnerMoved => {
-                Answer::Moved { owner: String::new() }
-            }
-            protocol::Answer::Refused(error) => Answer::Refused(convert::peer_refusal(&error)),
+            protocol::Answer::Refused(error) => refusal(&error),
             protocol::Answer::Coming => Answer::Coming,
             protocol::Answer::Empty => Answer::Empty,
             protocol::Answer::Adopted => Answer::Adopted,

@@ -98,7 +98,7 @@ impl ResponseSink {
             delivery_times.record(waited_us, messages);
             delivery_latencies.record(waited_us, messages);
         }
-        delivery.messages().map(|message| encoded_bytes(&message)).sum()
+        encoded_bytes(delivery)
     }
 
     fn render(&self, delivery: &Delivery<'_>, out: &mut Vec<u8>) {

@@ -68,11 +68,9 @@ impl Messages {
     }
 }
 
-/// About the size of a message as JSON.
-#[inline]
-pub(super) fn encoded_bytes(message: &Message<'_>) -> usize {
-    let reply_to_bytes = message.reply_to.map_or(0, |inbox| REPLY_TO.len() + inbox.len());
-    MESSAGE_OVERHEAD_BYTES + 2 * message.partition.len() + message.payload.len() + reply_to_bytes
+/// About the size of its messages as JSON.
+pub(super) fn encoded_bytes(delivery: &Delivery<'_>) -> usize {
+    delivery.bytes(|partition| MESSAGE_OVERHEAD_BYTES + 2 * partition.len(), REPLY_TO.len())
 }
 
 /// Appends messages as JSON objects with commas between them. Payloads are copied as they were pushed. `quoted` is scratch

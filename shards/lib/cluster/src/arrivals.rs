@@ -27,8 +27,8 @@ struct IncompleteTransfer {
 pub enum Arrived {
     /// The partition is still incomplete. The piece may have arrived before, if its answer was lost.
     Piece,
-    /// The partition is complete: its bytes.
-    Whole(Vec<u8>),
+    /// The partition is complete: all its pieces.
+    Whole(Vec<Vec<u8>>),
 }
 
 /// Why a piece was rejected. The earlier pieces of the partition are dropped as well, and its sender starts over.
@@ -86,8 +86,7 @@ impl Pieces {
         if !is_last {
             return Ok(Arrived::Piece);
         }
-        let mut pieces = self.0.remove(at).expect("it was found above").pieces;
-        Ok(Arrived::Whole(if pieces.len() == 1 { pieces.swap_remove(0) } else { pieces.concat() }))
+        Ok(Arrived::Whole(self.0.remove(at).expect("it was found above").pieces))
     }
 }
 
@@ -125,17 +124,17 @@ mod tests {
 
     const MAX: u64 = 100;
 
+    fn whole(pieces: &[&str]) -> Arrived {
+        Arrived::Whole(pieces.iter().map(|piece| piece.as_bytes().to_vec()).collect())
+    }
+
     #[test]
     fn pieces_in_order_make_a_partition() {
         let mut pieces = Pieces::default();
         assert_eq!(pieces.take((7, 0), false, b"ab".to_vec(), MAX), Ok(Arrived::Piece));
-        assert_eq!(
-            pieces.take((8, 0), true, b"x".to_vec(), MAX),
-            Ok(Arrived::Whole(b"x".to_vec())),
-            "transfers do not mix"
-        );
+        assert_eq!(pieces.take((8, 0), true, b"x".to_vec(), MAX), Ok(whole(&["x"])), "transfers do not mix");
         assert_eq!(pieces.take((7, 1), false, b"c".to_vec(), MAX), Ok(Arrived::Piece));
-        assert_eq!(pieces.take((7, 2), true, b"d".to_vec(), MAX), Ok(Arrived::Whole(b"abcd".to_vec())));
+        assert_eq!(pieces.take((7, 2), true, b"d".to_vec(), MAX), Ok(whole(&["ab", "c", "d"])));
     }
 
     #[test]
@@ -144,7 +143,7 @@ mod tests {
         for _ in 0..2 {
             assert_eq!(pieces.take((7, 0), false, b"ab".to_vec(), MAX), Ok(Arrived::Piece));
         }
-        assert_eq!(pieces.take((7, 1), true, b"c".to_vec(), MAX), Ok(Arrived::Whole(b"abc".to_vec())));
+        assert_eq!(pieces.take((7, 1), true, b"c".to_vec(), MAX), Ok(whole(&["ab", "c"])));
     }
 
     #[test]
@@ -153,7 +152,7 @@ mod tests {
         assert_eq!(pieces.take((7, 0), false, b"ab".to_vec(), MAX), Ok(Arrived::Piece));
         assert_eq!(pieces.take((7, 2), true, b"d".to_vec(), MAX), Err(PieceError::Gap));
         assert_eq!(pieces.take((7, 1), true, b"d".to_vec(), MAX), Err(PieceError::Gap), "the first piece was dropped");
-        assert_eq!(pieces.take((7, 0), true, b"a".to_vec(), MAX), Ok(Arrived::Whole(b"a".to_vec())));
+        assert_eq!(pieces.take((7, 0), true, b"a".to_vec(), MAX), Ok(whole(&["a"])));
         assert_eq!(pieces.take((7, 0), false, vec![1; 60], MAX), Ok(Arrived::Piece));
         assert_eq!(pieces.take((7, 1), false, vec![1; 41], MAX), Err(PieceError::TooLarge));
         assert!(pieces.0.is_empty());
@@ -166,10 +165,7 @@ mod tests {
             assert_eq!(pieces.take((transfer, 0), false, b"a".to_vec(), MAX), Ok(Arrived::Piece));
         }
         assert_eq!(pieces.take((0, 1), true, b"b".to_vec(), MAX), Err(PieceError::Gap), "the oldest was dropped");
-        assert_eq!(
-            pieces.take((TRANSFERS_MAX as u64, 1), true, b"b".to_vec(), MAX),
-            Ok(Arrived::Whole(b"ab".to_vec()))
-        );
+        assert_eq!(pieces.take((TRANSFERS_MAX as u64, 1), true, b"b".to_vec(), MAX), Ok(whole(&["a", "b"])));
     }
 
     #[test]

@@ -20,8 +20,8 @@ use queen_ids::PartitionKey;
 use crate::{Owner, PreviousOwners, owner_of, parcel};
 
 /// The maximum number of partitions for one node that are out of the engine at a time. There are fewer if they are
-/// large: no further one is taken out while a full window has still to be sent. A partition on its way is in memory
-/// twice, and no node serves it.
+/// large: no further one is taken out while a full window has still to be sent. No node serves a partition on its
+/// way.
 pub const OUTGOING_MAX: usize = 64;
 
 /// The maximum number of additional partitions for one node that are taken out, of any size, because requests wait for
@@ -83,7 +83,9 @@ enum Stage {
 #[derive(Debug)]
 struct Attempt {
     to: Member,
-    bytes: Vec<u8>,
+    encoder: parcel::Encoder,
+    /// The size of all pieces, and of a full one.
+    bytes: usize,
     piece_bytes: usize,
     /// The number of pieces that were sent, and how many of those were answered. Answers arrive in order.
     sent: usize,
@@ -417,7 +419,7 @@ impl Transfer {
     /// The bytes that have still to arrive.
     fn left_bytes(&self) -> usize {
         match &self.stage {
-            Stage::Sending(attempt) => attempt.bytes.len() - attempt.answered_bytes(),
+            Stage::Sending(attempt) => attempt.bytes - attempt.answered_bytes(),
             Stage::Waiting { .. } | Stage::PuttingBack => self.snapshot.payload_bytes() as usize,
         }
     }
@@ -463,7 +465,8 @@ impl Transfer {
         self.to = Arc::clone(&to.id);
         self.stage = Stage::Sending(Attempt {
             to,
-            bytes: parcel::encode(&self.snapshot),
+            encoder: parcel::Encoder::default(),
+            bytes: parcel::encoded_bytes(&self.snapshot),
             piece_bytes,
             sent: 0,
             answered: 0,
@@ -480,7 +483,8 @@ impl Transfer {
         }
         let (index, start) = (attempt.sent, attempt.sent_bytes());
         attempt.sent += 1;
-        let bytes = attempt.bytes[start..attempt.sent_bytes()].to_vec();
+        let bytes = attempt.sent_bytes() - start;
+        let bytes = attempt.encoder.next_piece(&self.snapshot, bytes);
         let is_last = attempt.sent == attempt.pieces();
         if is_last && self.adopter.is_none() {
             self.adopter = Some(PossibleAdopter { member: attempt.to.clone(), absent_since_ms: None });
@@ -522,7 +526,7 @@ impl Transfer {
 
 impl Attempt {
     fn pieces(&self) -> usize {
-        self.bytes.len().div_ceil(self.piece_bytes)
+        self.bytes.div_ceil(self.piece_bytes)
     }
 
     fn is_waiting(&self) -> bool {
@@ -530,10 +534,10 @@ impl Attempt {
     }
 
     fn sent_bytes(&self) -> usize {
-        (self.sent * self.piece_bytes).min(self.bytes.len())
+        (self.sent * self.piece_bytes).min(self.bytes)
     }
 
     fn answered_bytes(&self) -> usize {
-        (self.answered * self.piece_bytes).min(self.bytes.len())
+        (self.answered * self.piece_bytes).min(self.bytes)
     }
 }

@@ -8,6 +8,7 @@
 //! Numbers are big-endian. The length of a text or payload precedes it as u32. A missing `reply_to` is encoded as an
 //! empty one.
 
+use queen_coop as coop;
 use queen_ephemeral::{GroupPosition, MalformedSnapshot, PartitionSnapshot, Redelivery, SnapshotBuilder};
 use queen_ids::TenantId;
 
@@ -25,51 +26,106 @@ pub enum SnapshotError {
 /// The encoded size of an empty message: its age and two lengths.
 const MESSAGE_BYTES_MIN: usize = 8 + 4 + 4;
 
-/// Encodes a snapshot.
-pub fn encode(snapshot: &PartitionSnapshot) -> Vec<u8> {
-    let mut out =
-        Vec::with_capacity(snapshot.payload_bytes() as usize + snapshot.messages().len() * MESSAGE_BYTES_MIN + 256);
-    out.extend_from_slice(&snapshot.tenant().0);
-    put_bytes(&mut out, snapshot.queue().as_bytes());
-    put_bytes(&mut out, snapshot.partition().as_bytes());
-    put_count(&mut out, snapshot.messages().len());
-    for message in snapshot.messages() {
-        out.extend_from_slice(&message.age_ms.to_be_bytes());
-        put_bytes(&mut out, message.payload);
-        put_bytes(&mut out, message.reply_to.unwrap_or_default().as_bytes());
-    }
-    put_count(&mut out, snapshot.groups().len());
-    for group in snapshot.groups() {
-        put_bytes(&mut out, group.name.as_bytes());
-        out.extend_from_slice(&group.fresh_from.to_be_bytes());
-        put_count(&mut out, group.returned.len());
-        for redelivery in &group.returned {
-            out.extend_from_slice(&redelivery.message.to_be_bytes());
-            out.extend_from_slice(&redelivery.attempts.to_be_bytes());
+/// What reading a field takes of the budget.
+const FIELD_WORK_BYTES: usize = 16;
+
+/// The size of a snapshot's encoding.
+#[must_use]
+pub fn encoded_bytes(snapshot: &PartitionSnapshot) -> usize {
+    let head = 16 + 4 + snapshot.queue().len() + 4 + snapshot.partition().len() + 4;
+    let contents = (snapshot.payload_bytes() + snapshot.inbox_bytes()) as usize;
+    let groups = snapshot.groups().iter().map(|group| 4 + group.name.len() + 4 + 4 + 8 * group.returned.len());
+    head + snapshot.messages().len() * MESSAGE_BYTES_MIN + contents + 4 + groups.sum::<usize>()
+}
+
+/// Encodes a snapshot piece by piece.
+#[derive(Debug, Default)]
+pub struct Encoder {
+    /// The part that is next, of the head, each message, the number of groups, and each group.
+    part: usize,
+    /// How much of it is in earlier pieces.
+    done_bytes: usize,
+}
+
+impl Encoder {
+    /// The next bytes. At least so many must be left.
+    pub fn next_piece(&mut self, snapshot: &PartitionSnapshot, bytes: usize) -> Vec<u8> {
+        let mut out = Window { piece: Vec::with_capacity(bytes), skip_bytes: self.done_bytes, room_bytes: bytes };
+        loop {
+            let start = out.piece.len();
+            out.put_part(snapshot, self.part);
+            if out.room_bytes == 0 {
+                self.done_bytes += out.piece.len() - start;
+                return out.piece;
+            }
+            (self.part, self.done_bytes) = (self.part + 1, 0);
         }
     }
-    out
 }
 
-fn put_count(out: &mut Vec<u8>, count: usize) {
-    out.extend_from_slice(&u32::try_from(count).expect("an engine's counts and lengths fit in u32").to_be_bytes());
+/// Keeps a range of the bytes that it is given.
+struct Window {
+    piece: Vec<u8>,
+    skip_bytes: usize,
+    room_bytes: usize,
 }
 
-fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_count(out, bytes.len());
-    out.extend_from_slice(bytes);
+impl Window {
+    fn put_part(&mut self, snapshot: &PartitionSnapshot, part: usize) {
+        let messages = snapshot.messages().len();
+        if part == 0 {
+            self.put(&snapshot.tenant().0);
+            self.put_bytes(snapshot.queue().as_bytes());
+            self.put_bytes(snapshot.partition().as_bytes());
+            self.put_count(messages);
+        } else if part <= messages {
+            let message = snapshot.message(part - 1);
+            self.put(&message.age_ms.to_be_bytes());
+            self.put_bytes(message.payload);
+            self.put_bytes(message.reply_to.unwrap_or_default().as_bytes());
+        } else if part == messages + 1 {
+            self.put_count(snapshot.groups().len());
+        } else {
+            let group = &snapshot.groups()[part - messages - 2];
+            self.put_bytes(group.name.as_bytes());
+            self.put(&group.fresh_from.to_be_bytes());
+            self.put_count(group.returned.len());
+            for redelivery in &group.returned {
+                self.put(&redelivery.message.to_be_bytes());
+                self.put(&redelivery.attempts.to_be_bytes());
+            }
+        }
+    }
+
+    fn put(&mut self, bytes: &[u8]) {
+        let skipped = self.skip_bytes.min(bytes.len());
+        let kept = self.room_bytes.min(bytes.len() - skipped);
+        self.piece.extend_from_slice(&bytes[skipped..skipped + kept]);
+        self.skip_bytes -= skipped;
+        self.room_bytes -= kept;
+    }
+
+    fn put_count(&mut self, count: usize) {
+        self.put(&u32::try_from(count).expect("an engine's counts and lengths fit in u32").to_be_bytes());
+    }
+
+    fn put_bytes(&mut self, bytes: &[u8]) {
+        self.put_count(bytes.len());
+        self.put(bytes);
+    }
 }
 
-/// Decodes a snapshot.
-pub fn decode(bytes: &[u8]) -> Result<PartitionSnapshot, SnapshotError> {
-    let mut reader = Reader(bytes);
+/// Decodes a snapshot from its pieces, and [spends](queen_coop) as it does.
+pub fn decode(pieces: Vec<Vec<u8>>) -> Result<PartitionSnapshot, SnapshotError> {
+    let mut bytes = Vec::with_capacity(pieces.iter().map(Vec::len).sum());
+    for piece in pieces {
+        coop::append(&mut bytes, &piece);
+    }
+    let mut reader = Reader(&bytes);
     let tenant = TenantId(*reader.take(16)?.first_chunk().ok_or(SnapshotError::Bytes)?);
     let (queue, partition) = (reader.text()?, reader.text()?);
     let mut builder = SnapshotBuilder::new(tenant, queue, partition);
-    let messages = reader.u32()?;
-    let possible = reader.0.len() / MESSAGE_BYTES_MIN;
-    builder.reserve(possible.min(messages as usize), reader.0.len());
-    for _ in 0..messages {
+    for _ in 0..reader.u32()? {
         let age_ms = u64::from_be_bytes(*reader.take(8)?.first_chunk().ok_or(SnapshotError::Bytes)?);
         let payload = reader.bytes()?;
         let reply_to = reader.text()?;
@@ -79,7 +135,7 @@ pub fn decode(bytes: &[u8]) -> Result<PartitionSnapshot, SnapshotError> {
         let (name, fresh_from) = (reader.text()?.into(), reader.u32()?);
         let mut returned = Vec::new();
         for _ in 0..reader.u32()? {
-            returned.push(Redelivery { message: reader.u32()?, attempts: reader.u32()? });
+            coop::push(&mut returned, Redelivery { message: reader.u32()?, attempts: reader.u32()? });
         }
         builder.group(GroupPosition { name, fresh_from, returned });
     }
@@ -95,6 +151,7 @@ impl<'b> Reader<'b> {
     fn take(&mut self, count: usize) -> Result<&'b [u8], SnapshotError> {
         let (taken, rest) = self.0.split_at_checked(count).ok_or(SnapshotError::Bytes)?;
         self.0 = rest;
+        coop::spend_bytes(FIELD_WORK_BYTES);
         Ok(taken)
     }
 
@@ -125,22 +182,29 @@ mod tests {
         builder.build().expect("well-formed")
     }
 
+    fn encode(snapshot: &PartitionSnapshot, piece_bytes: usize) -> Vec<Vec<u8>> {
+        let (mut encoder, bytes) = (Encoder::default(), encoded_bytes(snapshot));
+        (0..bytes).step_by(piece_bytes).map(|at| encoder.next_piece(snapshot, piece_bytes.min(bytes - at))).collect()
+    }
+
     #[test]
-    fn a_snapshot_round_trips() {
-        assert_eq!(decode(&encode(&snapshot())), Ok(snapshot()));
+    fn a_snapshot_round_trips_in_pieces_of_any_size() {
+        for piece_bytes in 1..200 {
+            assert_eq!(decode(encode(&snapshot(), piece_bytes)), Ok(snapshot()));
+        }
     }
 
     #[test]
     fn truncated_and_overlong_bytes_are_rejected() {
-        let bytes = encode(&snapshot());
+        let bytes = encode(&snapshot(), 1000).concat();
         for end in 0..bytes.len() {
-            assert_eq!(decode(&bytes[..end]), Err(SnapshotError::Bytes), "{end}");
+            assert_eq!(decode(vec![bytes[..end].to_vec()]), Err(SnapshotError::Bytes), "{end}");
         }
-        assert_eq!(decode(&[&bytes[..], b"x"].concat()), Err(SnapshotError::Bytes));
+        assert_eq!(decode(vec![bytes.clone(), b"x".to_vec()]), Err(SnapshotError::Bytes));
         // No memory is reserved for more messages than the bytes can hold.
         let mut many = bytes.clone();
         let at = 16 + 4 + 4 + 4 + 1;
         many[at..at + 4].copy_from_slice(&u32::MAX.to_be_bytes());
-        assert_eq!(decode(&many), Err(SnapshotError::Bytes));
+        assert_eq!(decode(vec![many]), Err(SnapshotError::Bytes));
     }
 }

@@ -63,6 +63,19 @@ impl<'a> Delivery<'a> {
         })
     }
 
+    /// The total length of the payloads and of the inboxes' names. It adds `each` for a message, by the name of its
+    /// partition, and `each_inbox` for an inbox.
+    pub fn bytes(&self, each: impl Fn(&str) -> usize, each_inbox: usize) -> usize {
+        let Some(contents) = self.contents else { return 0 };
+        let of_entry = |&DeliveryEntry { span, .. }: &DeliveryEntry| {
+            span.payload_bytes() as usize + contents.chunks.reply_to(span).map_or(0, |inbox| each_inbox + inbox.len())
+        };
+        let of_run = |run: &[DeliveryEntry]| {
+            run.iter().map(of_entry).sum::<usize>() + run.len() * each(contents.partition(run[0].partition).name())
+        };
+        self.entries.chunk_by(|one, next| one.partition == next.partition).map(of_run).sum()
+    }
+
     /// For how many microseconds the messages on their first attempt have waited, each time with their number.
     pub fn first_waits(&self) -> impl Iterator<Item = (u64, u64)> {
         first_waits(self.entries, self.now_us)

@@ -1,6 +1,6 @@
 //! Leases: which message is delivered to which group, on which attempt, and since when.
 //!
-//! The whole engine has one slab and one index. A lease is found by the sequence of its message (never reused) and the
+//! The whole engine has one slab. A lease is found by the sequence of its message (never reused) and the
 //! slot of its group. A cursor lists its leases in the order of their delivery, which is also the order in which they
 //! expire.
 
@@ -13,6 +13,13 @@ use crate::index::Index;
 use crate::partition::{Cursor, List};
 use crate::slab::{NONE, Slab};
 
+const INDEXES: usize = 64;
+
+/// Messages that are delivered together share an index.
+const fn index_of(sequence: u64) -> usize {
+    (sequence >> 8) as usize % INDEXES
+}
+
 pub(crate) struct Lease {
     pub(crate) sequence: u64,
     pub(crate) delivered_ms: Millis,
@@ -24,13 +31,14 @@ pub(crate) struct Lease {
 
 pub(crate) struct Leases {
     slab: Slab<Lease>,
-    index: Index,
+    /// By [`index_of`]. Nearly each first write to a new table is a page fault, so tables must not get large.
+    indexes: Vec<Index>,
     hasher: DefaultHashBuilder,
 }
 
 impl Leases {
     pub(crate) fn new(hasher: DefaultHashBuilder) -> Self {
-        Self { slab: Slab::new(), index: Index::default(), hasher }
+        Self { slab: Slab::new(), indexes: (0..INDEXES).map(|_| Index::default()).collect(), hasher }
     }
 
     pub(crate) const fn len(&self) -> u32 {
@@ -58,7 +66,7 @@ impl Leases {
         }
         cursor.leases.tail = index;
         cursor.leased += 1;
-        self.index.insert(index, hash_in(&self.slab, &self.hasher));
+        self.indexes[index_of(sequence)].insert(index, hash_in(&self.slab, &self.hasher));
     }
 
     /// Ends a group's lease of a message, if there is one, and returns its attempts.
@@ -67,7 +75,7 @@ impl Leases {
             return None;
         }
         let index = self.find(cursor.group, sequence)?;
-        self.index.remove(index, hash_in(&self.slab, &self.hasher));
+        self.indexes[index_of(sequence)].remove(index, hash_in(&self.slab, &self.hasher));
         let lease = self.slab.remove(index);
         if lease.prev == NONE {
             cursor.leases.head = lease.next;
@@ -95,7 +103,7 @@ impl Leases {
     fn find(&self, group: u16, sequence: u64) -> Option<u32> {
         let hash = self.hasher.hash_one((sequence, group));
         let same = |&index: &u32| self.slab[index].sequence == sequence && self.slab[index].group == group;
-        self.index.find(hash, same)
+        self.indexes[index_of(sequence)].find(hash, same)
     }
 }
 

@@ -56,7 +56,7 @@ mod wheel;
 
 pub use delivery::{Claim, Delivery, DetachedDelivery, Message, Sink};
 pub use engine::{
-    BacklogScan, CountedQueue, DepthScan, DetachedPartition, Engine, GROUP_BYTES, GroupDrain, INBOX_BYTES, LEASE_BYTES,
+    BacklogScan, CountedQueue, DepthScan, DetachedPartition, Engine, GROUP_BYTES, INBOX_BYTES, LEASE_BYTES,
     MESSAGE_BYTES, MeterScan, PARKED_BYTES, PARTITION_BYTES, PartitionRow, PutInError, PutInLimits, QUEUE_BYTES,
     ScanPosition, UnparkedPop, Waiting,
 };
@@ -64,6 +64,7 @@ pub use id::MessageId;
 pub use inbox::InboxId;
 pub use parcel::{GroupPosition, MalformedSnapshot, PartitionSnapshot, Redelivery, SnapshotBuilder, SnapshotMessage};
 pub use payload::{SharedPayloads, reply_to_bytes};
+pub use queue::GroupDrain;
 pub use types::{
     AckOutcome, AckStatus, ConfigureError, Deleted, Depth, Drops, EngineConfig, GroupDepth, InboxAddress, InboxInUse,
     Limits, ParkId, PartitionDepth, Policy, Pop, PopError, Popped, PushError, QUEUE_MODE, QueueOptions, QueueRow,

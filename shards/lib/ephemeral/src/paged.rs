@@ -147,7 +147,7 @@ impl<T, const PAGE: usize> Paged<T, PAGE> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn pop_front(&mut self) -> Option<T> {
         match self {
             Self::One(page) => page.pop_front(),
@@ -161,9 +161,13 @@ impl<T, const PAGE: usize> Paged<T, PAGE> {
         }
     }
 
-    pub(crate) fn retain(&mut self, keeps: impl Fn(&T) -> bool) {
+    pub(crate) fn retain(&mut self, mut keeps: impl FnMut(&mut T) -> bool) {
         for _ in 0..self.len() {
-            self.pop_front().into_iter().filter(&keeps).for_each(|item| self.push_back(item));
+            if let Some(mut item) = self.pop_front()
+                && keeps(&mut item)
+            {
+                self.push_back(item);
+            }
         }
     }
 }
@@ -206,7 +210,7 @@ mod tests {
                     }
                     2 => assert_eq!(paged.pop_front(), plain.pop_front()),
                     _ => {
-                        paged.retain(|item| item % 3 != 0);
+                        paged.retain(|item| *item % 3 != 0);
                         plain.retain(|item| item % 3 != 0);
                     }
                 }

@@ -2,36 +2,45 @@
 //!
 //! [`Engine::take_out`](crate::Engine::take_out) makes a [`PartitionSnapshot`] and
 //! [`Engine::put_in`](crate::Engine::put_in) adopts it. A [`SnapshotBuilder`] collects a snapshot that arrives over the
-//! network. It takes any input, but builds only snapshots that an engine can adopt. All payloads are in one buffer, so
-//! a million small ones do not need a million allocations.
+//! network. It takes any input, but builds only snapshots that an engine can adopt. The engines share the payloads'
+//! chunks with it, so they copy none.
 
+use queen_coop as coop;
 use queen_ids::TenantId;
 
 use crate::Millis;
 use crate::engine::{GROUP_BYTES, MESSAGE_BYTES, PARTITION_BYTES, QUEUE_BYTES};
 use crate::inbox::is_inbox;
-use crate::payload::{PAYLOAD_MAX_BYTES, reply_to_bytes};
+use crate::payload::{PAYLOAD_MAX_BYTES, SharedPayloads, reply_to_bytes};
 
 /// A partition snapshot: the messages of one partition, and what each consumer group of the queue has consumed of them.
 /// There is at least one message. Each message is one that at least one group has not consumed, unless the queue has no
 /// groups.
-#[derive(Clone, Eq, PartialEq, Debug)]
+#[derive(Clone, Debug)]
 pub struct PartitionSnapshot {
     tenant: TenantId,
     queue: Box<str>,
     partition: Box<str>,
-    messages: Vec<Item>,
-    payloads: Vec<u8>,
+    /// The ages when the snapshot was made, and the time since then.
+    ages_ms: Vec<u64>,
+    aged_ms: Millis,
+    payloads: SharedPayloads,
+    payload_bytes: u64,
+    /// How many messages have an inbox, and the length of their names.
+    inboxes: u64,
+    inbox_bytes: u64,
     groups: Vec<GroupPosition>,
 }
 
-#[derive(Clone, Eq, PartialEq, Debug)]
-struct Item {
-    age_ms: u64,
-    /// The end of its payload in the buffer. The payload begins where the previous one ends.
-    end: usize,
-    reply_to: Option<Box<str>>,
+impl PartialEq for PartitionSnapshot {
+    fn eq(&self, other: &Self) -> bool {
+        (self.tenant, &self.queue, &self.partition, &self.groups)
+            == (other.tenant, &other.queue, &other.partition, &other.groups)
+            && self.messages().eq(other.messages())
+    }
 }
+
+impl Eq for PartitionSnapshot {}
 
 /// One message of a snapshot.
 #[derive(Copy, Clone, Eq, PartialEq, Debug)]
@@ -80,15 +89,23 @@ impl PartitionSnapshot {
         &self.partition
     }
 
-    /// The messages, in order. Skipping ahead with `messages().skip(n)` costs nothing.
+    /// The messages, in order.
     pub fn messages(&self) -> impl ExactSizeIterator<Item = SnapshotMessage<'_>> + DoubleEndedIterator {
-        (0..self.messages.len()).map(|at| self.message(at))
+        (0..self.ages_ms.len()).map(|at| self.message(at))
     }
 
-    fn message(&self, at: usize) -> SnapshotMessage<'_> {
-        let start = at.checked_sub(1).map_or(0, |before| self.messages[before].end);
-        let Item { age_ms, end, reply_to } = &self.messages[at];
-        SnapshotMessage { age_ms: *age_ms, payload: &self.payloads[start..*end], reply_to: reply_to.as_deref() }
+    /// One of them.
+    pub fn message(&self, at: usize) -> SnapshotMessage<'_> {
+        let (payload, reply_to) = self.payloads.get(at);
+        SnapshotMessage { age_ms: self.age_ms(at), payload, reply_to }
+    }
+
+    pub(crate) fn age_ms(&self, at: usize) -> u64 {
+        self.ages_ms[at].saturating_add(self.aged_ms)
+    }
+
+    pub(crate) const fn payloads(&self) -> &SharedPayloads {
+        &self.payloads
     }
 
     /// Every group of the queue, in no particular order.
@@ -98,7 +115,12 @@ impl PartitionSnapshot {
 
     /// The total length of the payloads.
     pub const fn payload_bytes(&self) -> u64 {
-        self.payloads.len() as u64
+        self.payload_bytes
+    }
+
+    /// The total length of the names of the messages' inboxes.
+    pub const fn inbox_bytes(&self) -> u64 {
+        self.inbox_bytes
     }
 
     /// The maximum amount by which [`Engine::memory_bytes`](crate::Engine::memory_bytes) grows when an engine adopts
@@ -109,15 +131,13 @@ impl PartitionSnapshot {
 
     /// What the messages add to the engine's memory.
     pub(crate) fn message_bytes(&self) -> u64 {
-        let names: usize = self.messages.iter().map(|item| reply_to_bytes(item.reply_to.as_deref())).sum();
-        self.payload_bytes() + names as u64 + self.messages.len() as u64 * MESSAGE_BYTES
+        let names_bytes = self.inbox_bytes + self.inboxes * reply_to_bytes(Some("")) as u64;
+        self.payload_bytes + names_bytes + self.ages_ms.len() as u64 * MESSAGE_BYTES
     }
 
     /// Adds the time that the snapshot spent between two engines to the age of its messages.
-    pub fn advance_age(&mut self, by_ms: Millis) {
-        for item in &mut self.messages {
-            item.age_ms = item.age_ms.saturating_add(by_ms);
-        }
+    pub const fn advance_age(&mut self, by_ms: Millis) {
+        self.aged_ms = self.aged_ms.saturating_add(by_ms);
     }
 
     fn check(&self) -> Result<(), MalformedSnapshot> {
@@ -125,15 +145,11 @@ impl PartitionSnapshot {
         if named.into_iter().any(|name| name.is_empty()) || is_inbox(&self.queue) {
             return Err(MalformedSnapshot::Name);
         }
-        if self.messages.is_empty() {
+        if self.ages_ms.is_empty() {
             return Err(MalformedSnapshot::NoMessages);
         }
-        let count = u32::try_from(self.messages.len()).map_err(|_| MalformedSnapshot::TooLarge)?;
-        let fits = |message: SnapshotMessage<'_>| {
-            let name_bytes = message.reply_to.map_or(0, str::len);
-            message.payload.len() as u64 <= PAYLOAD_MAX_BYTES && name_bytes <= usize::from(u16::MAX)
-        };
-        if self.groups.len() > usize::from(u16::MAX) || !self.messages().all(fits) {
+        let count = u32::try_from(self.ages_ms.len()).map_err(|_| MalformedSnapshot::TooLarge)?;
+        if self.groups.len() > usize::from(u16::MAX) {
             return Err(MalformedSnapshot::TooLarge);
         }
         let mut names: Vec<&str> = self.groups.iter().map(|group| &*group.name).collect();
@@ -194,47 +210,53 @@ impl Redelivery {
 /// # Ok::<(), MalformedSnapshot>(())
 /// ```
 #[derive(Debug)]
-pub struct SnapshotBuilder(PartitionSnapshot);
+pub struct SnapshotBuilder {
+    snapshot: PartitionSnapshot,
+    is_too_large: bool,
+}
 
 impl SnapshotBuilder {
     /// An empty snapshot of a partition.
     pub fn new(tenant: TenantId, queue: &str, partition: &str) -> Self {
-        Self(PartitionSnapshot {
+        let (ages_ms, aged_ms, payloads, payload_bytes, inboxes, inbox_bytes, groups) = Default::default();
+        let (queue, partition) = (queue.into(), partition.into());
+        let snapshot = PartitionSnapshot {
             tenant,
-            queue: queue.into(),
-            partition: partition.into(),
-            messages: Vec::new(),
-            payloads: Vec::new(),
-            groups: Vec::new(),
-        })
+            queue,
+            partition,
+            ages_ms,
+            aged_ms,
+            payloads,
+            payload_bytes,
+            inboxes,
+            inbox_bytes,
+            groups,
+        };
+        Self { snapshot, is_too_large: false }
     }
 
-    /// Reserves memory for more messages and payload bytes.
-    pub fn reserve(&mut self, messages: usize, payload_bytes: usize) {
-        self.0.messages.reserve_exact(messages);
-        self.0.payloads.reserve_exact(payload_bytes);
-    }
-
-    /// Adds the next message.
+    /// Adds the next message, and spends as it copies it.
     pub fn message(&mut self, age_ms: u64, payload: &[u8], reply_to: Option<&str>) {
-        self.0.payloads.extend_from_slice(payload);
-        let end = self.0.payloads.len();
-        self.0.messages.push(Item { age_ms, end, reply_to: reply_to.map(Into::into) });
+        self.is_too_large |=
+            payload.len() as u64 > PAYLOAD_MAX_BYTES || reply_to.map_or(0, str::len) > usize::from(u16::MAX);
+        if !self.is_too_large {
+            self.snapshot.payloads.push(payload, reply_to);
+            coop::push(&mut self.snapshot.ages_ms, age_ms);
+            self.count(payload, reply_to);
+        }
     }
 
-    /// The number of messages so far.
-    pub const fn messages(&self) -> usize {
-        self.0.messages.len()
-    }
-
-    /// The total length of their payloads.
-    pub const fn payload_bytes(&self) -> u64 {
-        self.0.payload_bytes()
+    const fn count(&mut self, payload: &[u8], reply_to: Option<&str>) {
+        self.snapshot.payload_bytes += payload.len() as u64;
+        if let Some(name) = reply_to {
+            self.snapshot.inboxes += 1;
+            self.snapshot.inbox_bytes += name.len() as u64;
+        }
     }
 
     /// Adds a group. Its position may refer to messages that are added later.
     pub fn group(&mut self, group: GroupPosition) {
-        self.0.groups.push(group);
+        self.snapshot.groups.push(group);
     }
 
     /// Builds the snapshot.
@@ -242,14 +264,19 @@ impl SnapshotBuilder {
     /// # Errors
     /// See [`MalformedSnapshot`].
     pub fn build(self) -> Result<PartitionSnapshot, MalformedSnapshot> {
-        self.0.check()?;
-        Ok(self.0)
+        if self.is_too_large {
+            return Err(MalformedSnapshot::TooLarge);
+        }
+        self.snapshot.check()?;
+        Ok(self.snapshot)
     }
 
-    /// Builds a snapshot that an engine made. Only debug builds check it.
-    pub(crate) fn build_unchecked(self) -> PartitionSnapshot {
-        debug_assert_eq!(self.0.check(), Ok(()), "an engine takes out only what another one can adopt");
-        self.0
+    /// Builds the snapshot of an engine's messages. Only debug builds check it.
+    pub(crate) fn build_with(mut self, ages_ms: Vec<u64>, payloads: SharedPayloads) -> PartitionSnapshot {
+        payloads.payloads().zip(payloads.inboxes()).for_each(|(payload, reply_to)| self.count(payload, reply_to));
+        let snapshot = PartitionSnapshot { ages_ms, payloads, ..self.snapshot };
+        debug_assert_eq!(snapshot.check(), Ok(()), "an engine takes out only what another one can adopt");
+        snapshot
     }
 }
 

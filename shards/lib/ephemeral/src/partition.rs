@@ -343,6 +343,11 @@ impl Partition {
         cursor.returned.extend(came_back);
     }
 
+    /// Whether a new group may need a [cursor of its own](Self::init_cursor).
+    pub(crate) fn has_gaps(&self) -> bool {
+        self.spent + self.dead > 0 || self.floor > 0 && self.ring.front().is_some_and(|slot| slot.sequence < self.floor)
+    }
+
     /// Creates a new group's cursor where the default, everything from the floor on, would be wrong: the group must not
     /// get spent and dead slots, and it must get messages that were returned below the floor. `groups` includes the new
     /// group.

@@ -55,11 +55,11 @@ impl Span {
     }
 
     #[inline]
-    fn reply_to_in(self, chunk: &[u8]) -> Option<&str> {
+    fn reply_to_in<'c>(self, chunk: impl FnOnce() -> &'c [u8]) -> Option<&'c str> {
         if self.len & HAS_REPLY_TO == 0 {
             return None;
         }
-        let (length, name) = chunk[self.end()..].split_first_chunk().expect("a name has a length in front");
+        let (length, name) = chunk()[self.end()..].split_first_chunk().expect("a name has a length in front");
         let name = &name[..usize::from(u16::from_ne_bytes(*length))];
         Some(std::str::from_utf8(name).expect("a name is text"))
     }
@@ -72,6 +72,7 @@ pub fn reply_to_bytes(reply_to: Option<&str>) -> usize {
 }
 
 /// Appends that name behind a payload, and returns the flag for its span.
+#[inline]
 fn append_name(data: &mut Vec<u8>, reply_to: Option<&str>) -> u32 {
     let Some(name) = reply_to else { return 0 };
     data.extend_from_slice(&u16::try_from(name.len()).expect("a name is at most 512 bytes").to_ne_bytes());
@@ -80,7 +81,7 @@ fn append_name(data: &mut Vec<u8>, reply_to: Option<&str>) -> u32 {
 }
 
 /// Payloads outside the engine, in chunks that a queue may have too.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct SharedPayloads {
     chunks: Vec<Arc<Vec<u8>>>,
     spans: Vec<Span>,
@@ -118,6 +119,28 @@ impl SharedPayloads {
         Some(Self { chunks: vec![Arc::new(data)], spans: vec![span] })
     }
 
+    /// Appends a copy of a payload, and spends as it does.
+    pub(crate) fn push(&mut self, payload: &[u8], reply_to: Option<&str>) {
+        let bytes = payload.len() + reply_to_bytes(reply_to);
+        if self.chunks.last().is_none_or(|last| last.capacity() - last.len() < bytes) {
+            let doubled = self.chunks.last().map_or(0, |last| 2 * last.capacity());
+            self.chunks.push(Arc::new(Vec::with_capacity(doubled.min(CHUNK_MAX_BYTES).max(bytes))));
+        }
+        let chunk = self.chunks.len() - 1;
+        let data = Arc::make_mut(&mut self.chunks[chunk]);
+        let offset = data.len() as u32;
+        coop::append(data, payload);
+        let len = payload.len() as u32 | append_name(data, reply_to);
+        coop::push(&mut self.spans, Span { chunk: chunk as u32, offset, len });
+    }
+
+    /// A payload, and the inbox of its reply.
+    pub(crate) fn get(&self, at: usize) -> (&[u8], Option<&str>) {
+        let span = self.spans[at];
+        let chunk = &self.chunks[span.chunk as usize];
+        (span.payload_in(chunk), span.reply_to_in(|| chunk))
+    }
+
     /// The payloads in order.
     pub fn payloads(&self) -> impl ExactSizeIterator<Item = &[u8]> + Clone {
         self.spans.iter().map(|span| span.payload_in(&self.chunks[span.chunk as usize]))
@@ -125,7 +148,7 @@ impl SharedPayloads {
 
     /// The inbox of each payload's reply.
     pub(crate) fn inboxes(&self) -> impl Iterator<Item = Option<&str>> {
-        self.spans.iter().map(|span| span.reply_to_in(&self.chunks[span.chunk as usize]))
+        self.spans.iter().map(|span| span.reply_to_in(|| &self.chunks[span.chunk as usize]))
     }
 }
 
@@ -225,10 +248,11 @@ impl Chunks {
     /// The inbox that the message's reply goes to.
     #[inline]
     pub(crate) fn reply_to(&self, span: Span) -> Option<&str> {
-        span.reply_to_in(self.chunks[span.chunk as usize].bytes())
+        span.reply_to_in(|| self.chunks[span.chunk as usize].bytes())
     }
 
     /// Bytes that the span takes in the queue's memory: the payload and the name of the inbox.
+    #[inline]
     pub(crate) fn held_bytes(&self, span: Span) -> u64 {
         span.payload_bytes() + reply_to_bytes(self.reply_to(span)) as u64
     }
@@ -254,6 +278,22 @@ impl Chunks {
         self.allocated_bytes > 4 * self.live_bytes + SLACK_BYTES
     }
 
+    /// Ends the current chunk, so that all present ones can be emptied by [`relocate`](Self::relocate).
+    pub(crate) fn start_anew(&mut self) {
+        self.replace_current(NONE);
+        self.next_bytes = self.live_bytes.min(CHUNK_MAX_BYTES as u64) as usize;
+    }
+
+    /// Moves a payload from a chunk that has ended, unless it fills half of that.
+    pub(crate) fn relocate(&mut self, span: Span) -> Span {
+        let old = self.chunks[span.chunk as usize].sealed.as_ref();
+        let Some(old) = old.filter(|old| 2 * span.payload_bytes() < old.capacity() as u64).cloned() else {
+            return span;
+        };
+        coop::spend_bytes(self.free(span) as usize);
+        self.insert(span.payload_in(&old), span.reply_to_in(|| &old))
+    }
+
     /// Bytes allocated for chunks, used or not.
     #[cfg(any(test, feature = "invariants"))]
     pub(crate) const fn allocated_bytes(&self) -> u64 {
@@ -277,14 +317,18 @@ impl Chunks {
         let index = self.add(Chunk { data: Vec::with_capacity(bytes), ..Chunk::default() });
         if !own {
             self.next_bytes = (bytes * 2).clamp(64, CHUNK_MAX_BYTES);
-            let last = std::mem::replace(&mut self.current, index);
-            match self.chunks.get_mut(last as usize) {
-                Some(chunk) if chunk.live > 0 => chunk.seal(),
-                Some(_) => self.remove(last),
-                None => {}
-            }
+            self.replace_current(index);
         }
         index
+    }
+
+    fn replace_current(&mut self, index: u32) {
+        let last = std::mem::replace(&mut self.current, index);
+        match self.chunks.get_mut(last as usize) {
+            Some(chunk) if chunk.live > 0 => chunk.seal(),
+            Some(_) => self.remove(last),
+            None => {}
+        }
     }
 
     fn add(&mut self, chunk: Chunk) -> u32 {

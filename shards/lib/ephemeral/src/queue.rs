@@ -1,7 +1,10 @@
 //! A queue, in two parts. [`Queue`] is small, because request/reply creates millions of empty queues. [`Contents`] is
 //! boxed and exists only while the queue has partitions.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    ops::{Range, RangeInclusive},
+};
 
 use queen_sla::Meter;
 
@@ -67,6 +70,33 @@ pub(crate) struct Group {
     pub(crate) parked: u32,
     /// Created when a pop of any partition first finds more than one partition, and kept until the queue is drained.
     pub(crate) ready: Option<Box<Ready>>,
+}
+
+/// How far the removal of an idle group has come.
+#[derive(Default)]
+pub(crate) struct IdleRemoval {
+    /// The group's uid and its last pop. A later one makes this void.
+    pub(crate) of: (u32, Millis),
+    /// The next partition to search for leases, and whether the earlier ones had any.
+    pub(crate) place: u32,
+    pub(crate) has_leases: bool,
+    pub(crate) drain: GroupDrain,
+}
+
+/// How far [`Engine::drain_group`](crate::Engine::drain_group) has come.
+#[derive(Default)]
+pub struct GroupDrain {
+    pub(crate) place: u32,
+    /// The sequences that are left in that partition, of those that it had when it was reached.
+    pub(crate) sequences: Option<RangeInclusive<u64>>,
+    pub(crate) freed: u64,
+}
+
+impl GroupDrain {
+    /// The number of messages that it has freed.
+    pub const fn freed(&self) -> u64 {
+        self.freed
+    }
 }
 
 /// A group's partitions with available messages.
@@ -201,6 +231,17 @@ pub(crate) struct Contents {
     /// Partitions, ordered by their oldest counted message. Created when a drop first has to look beyond one partition,
     /// or before there are too many to order at once.
     pub(crate) by_age: Option<BTreeSet<(u64, u32)>>,
+    /// By place, once partitions are indexed: whether one may have [gaps](Partition::has_gaps).
+    has_gaps: Vec<bool>,
+    pub(crate) compaction: Option<Box<Compaction>>,
+    pub(crate) removal: Option<Box<IdleRemoval>>,
+}
+
+/// The messages that a compaction has yet to move.
+pub(crate) struct Compaction {
+    pub(crate) place: u32,
+    /// Those that are left in that partition. Later pushes are in new chunks already.
+    pub(crate) sequences: Range<u64>,
 }
 
 impl Contents {
@@ -217,6 +258,9 @@ impl Contents {
             bytes: 0,
             ready_groups: 0,
             by_age: None,
+            has_gaps: Vec::new(),
+            compaction: None,
+            removal: None,
         }
     }
 
@@ -282,6 +326,8 @@ impl Contents {
         self.recent = place;
         if self.indexed {
             self.add_to_index(&hash, place);
+            self.has_gaps.resize(self.partitions.len(), true);
+            self.note_gaps(place);
         } else if self.partitions.len() > UNINDEXED_PLACES_MAX {
             self.indexed = true;
             for place in 0..self.place_limit() {
@@ -311,18 +357,17 @@ impl Contents {
         (self.partitions, self.chunks.into_steps().chain(self.by_age.into_iter().flatten().map(drop)))
     }
 
-    /// Copies every live payload into new chunks and frees the old ones.
-    pub(crate) fn compact(&mut self) {
-        let mut fresh = Chunks::new();
-        fresh.size_next_chunk(self.chunks.live_bytes());
-        for place in 0..self.partitions.len() {
-            let Some(Partition { ring, .. }) = &mut self.partitions[place] else { continue };
-            for at in 0..ring.len() {
-                let Some(slot) = ring.get_mut(at).filter(|slot| !slot.is_dead()) else { continue };
-                slot.span = fresh.insert(self.chunks.get(slot.span), self.chunks.reply_to(slot.span));
-            }
+    /// Call it when messages of a partition were consumed, returned or adopted.
+    pub(crate) fn note_gaps(&mut self, place: u32) {
+        if (place as usize) < self.has_gaps.len() {
+            self.has_gaps[place as usize] = self.partition(place).has_gaps();
         }
-        self.chunks = fresh;
+    }
+
+    /// The places in use whose partitions may have [gaps](Partition::has_gaps). It does not touch the others.
+    pub(crate) fn places_with_gaps(&self) -> impl Iterator<Item = u32> + use<'_> {
+        let may_have_gaps = |place: u32| self.has_gaps.get(place as usize) != Some(&false);
+        (0..self.place_limit()).filter(move |&place| may_have_gaps(place) && self.get(place).is_some())
     }
 }
 

@@ -744,7 +744,7 @@ impl World {
             Ok(Arrived::Piece) => Reply::Taken,
             Ok(Arrived::Whole(_)) if was_adopted => Reply::Taken,
             Ok(Arrived::Whole(bytes)) => {
-                let snapshot = parcel::decode(&bytes).expect("it was encoded");
+                let snapshot = parcel::decode(bytes).expect("it was encoded");
                 broker.engine.put_in(now_ms, &snapshot, LIMITS, &mut broker.out).expect("there is no limit");
                 broker.adopted.note(id.0);
                 Reply::Taken

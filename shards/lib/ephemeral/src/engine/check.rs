@@ -93,7 +93,11 @@ impl Engine {
                     }
                 }
                 assert_eq!(contents.chunks.live_bytes(), live_bytes);
-                assert!(!contents.chunks.is_sparse(), "sparse chunks are compacted");
+                assert!(!contents.chunks.is_sparse() || contents.compaction.is_some(), "sparse chunks are compacted");
+                let marked = Vec::from_iter(contents.places_with_gaps());
+                assert!(
+                    contents.places().all(|place| !contents.partition(place).has_gaps() || marked.contains(&place))
+                );
                 assert!(contents.chunks.allocated_bytes() >= live_bytes);
             }
             assert_eq!(queue.load(), (queue_depth, queue_bytes));

@@ -64,7 +64,7 @@ impl Engine {
         self.recycle(claim.0);
     }
 
-    fn partition_exists(&self, queue: u32, place: u32) -> bool {
+    pub(super) fn partition_exists(&self, queue: u32, place: u32) -> bool {
         let contents = self.queues.get(queue).and_then(|queue| queue.contents.as_ref());
         contents.is_some_and(|contents| contents.get(place).is_some())
     }

@@ -4,27 +4,8 @@
 use queen_coop as coop;
 use queen_ids::TenantId;
 
-use super::{Engine, LEASE_BYTES};
-use crate::Sink;
-
-/// What a message takes of the budget.
-const MESSAGE_WORK_BYTES: usize = coop::UNIT_BYTES / 4;
-
-/// How far [`Engine::drain_group`] has come.
-#[derive(Default)]
-pub struct GroupDrain {
-    place: u32,
-    /// The sequences that are left in that partition, of those that it had when it was reached.
-    sequences: Option<std::ops::RangeInclusive<u64>>,
-    freed: u64,
-}
-
-impl GroupDrain {
-    /// The number of messages that it has freed.
-    pub const fn freed(&self) -> u64 {
-        self.freed
-    }
-}
+use super::{Engine, LEASE_BYTES, MESSAGE_WORK_BYTES};
+use crate::{GroupDrain, Sink};
 
 impl Engine {
     /// Prepares [`drop_group`](Self::drop_group) until the budget is spent: ends the group's waits and leases, and frees the
@@ -40,6 +21,11 @@ impl Engine {
         let Some(queue) = self.find(tenant, queue) else { return true };
         let Some(group) = self.queues[queue].find_group(group) else { return true };
         self.release_group(queue, group, sink);
+        self.drain(queue, group, drain)
+    }
+
+    /// The same for a group without parked pops.
+    pub(super) fn drain(&mut self, queue: u32, group: u16, drain: &mut GroupDrain) -> bool {
         while let Some(contents) = &self.queues[queue].contents
             && drain.place < contents.place_limit()
         {

@@ -1,12 +1,12 @@
-//! Creating and removing consumer groups. Both go through every partition of the queue. No other frequent operation
-//! does that.
+//! Creating and removing consumer groups.
 
+use queen_coop as coop;
 use queen_ids::TenantId;
 
-use super::{Engine, GROUP_BYTES, LEASE_BYTES, StateTimer};
+use super::{Engine, GROUP_BYTES, LEASE_BYTES, MESSAGE_WORK_BYTES, StateTimer};
 use crate::Millis;
 use crate::delivery::Sink;
-use crate::queue::Group;
+use crate::queue::{Group, IdleRemoval};
 use crate::slab::NONE;
 
 /// The maximum number of partitions that are searched for the slowest group. Each costs a read of every group's cursor.
@@ -63,10 +63,8 @@ impl Engine {
         let group = record.insert_group(Group::new(name, self.group_uids, self.now_ms));
         let groups = record.group_count;
         if let Some(contents) = record.contents.as_mut() {
-            for place in 0..contents.place_limit() {
-                if contents.get(place).is_some() {
-                    contents.partition_mut(place).init_cursor(group, groups);
-                }
+            for place in Vec::from_iter(contents.places_with_gaps()) {
+                contents.partition_mut(place).init_cursor(group, groups);
             }
         }
         self.totals.groups += 1;
@@ -160,7 +158,8 @@ impl Engine {
         };
         let first_ms: Option<Millis> = record.groups.iter().flatten().map(due).min();
         if let Some(first_ms) = first_ms {
-            record.group_timer = self.state_timers.insert(first_ms, StateTimer::Groups { queue });
+            // A time in the past would put it ahead of all other timers, for each step of a removal.
+            record.group_timer = self.state_timers.insert(first_ms.max(self.now_ms), StateTimer::Groups { queue });
         }
     }
 
@@ -185,11 +184,18 @@ impl Engine {
         // been idle longest goes first.
         idle.sort_by_key(|&slot| (record.group(slot).last_pop_ms, record.group(slot).uid));
         for group in idle {
-            let places: Vec<u32> = self.queues[queue].contents.iter().flat_map(|held| held.places()).collect();
-            for place in places {
-                self.expire_leases(queue, place, group, left);
+            let record = &mut self.queues[queue];
+            let of = (record.group(group).uid, record.group(group).last_pop_ms);
+            let begun = record.contents.as_mut().and_then(|contents| contents.removal.take());
+            let mut removal = begun
+                .filter(|begun| begun.of == of)
+                .map_or(IdleRemoval { of, ..IdleRemoval::default() }, |begun| *begun);
+            if !self.prepare_removal(queue, group, &mut removal, left) {
+                // The timer is due again at once.
+                (self.queues[queue].contents_mut().removal, *left) = (Some(Box::new(removal)), 0);
+                break;
             }
-            if self.has_leases(queue, group) {
+            if removal.has_leases {
                 self.queues[queue].group_mut(group).last_pop_ms = now_ms;
             } else {
                 self.remove_group(queue, group);
@@ -199,14 +205,25 @@ impl Engine {
         self.update_idle(queue);
     }
 
+    /// Looks for an idle group's leases, and drains it if it has none. Returns false if the budget did not last.
+    fn prepare_removal(&mut self, queue: u32, group: u16, removal: &mut IdleRemoval, left: &mut usize) -> bool {
+        while self.queues[queue].contents.as_ref().is_some_and(|contents| removal.place < contents.place_limit()) {
+            if coop::is_spent() {
+                return false;
+            }
+            coop::spend_bytes(MESSAGE_WORK_BYTES);
+            if self.partition_exists(queue, removal.place) {
+                self.expire_leases(queue, removal.place, group, left);
+            }
+            let cursor = || self.queues[queue].contents.as_ref()?.get(removal.place)?.cursor(group);
+            removal.has_leases |= cursor().is_some_and(|cursor| cursor.leased > 0);
+            removal.place += 1;
+        }
+        removal.has_leases || self.drain(queue, group, &mut removal.drain)
+    }
+
     /// Whether a queue's groups stay however long they are idle.
     fn keeps_groups(&self, queue: u32) -> bool {
         self.config.group_idle_ms == 0 || self.config.keeps_declared_groups && self.queues[queue].declared.is_some()
-    }
-
-    fn has_leases(&self, queue: u32, group: u16) -> bool {
-        self.queues[queue].contents.as_ref().is_some_and(|contents| {
-            contents.places().any(|place| contents.partition(place).cursor(group).is_some_and(|it| it.leased > 0))
-        })
     }
 }

@@ -30,18 +30,18 @@ impl Engine {
         }
     }
 
-    /// Subtracts a message that no longer counts from the totals of its partition, queue, tenant and engine.
-    pub(super) fn count_out(&mut self, queue: u32, place: u32, len: u64) {
+    /// Subtracts messages that no longer count from the totals of their partition, queue, tenant and engine.
+    pub(super) fn count_out(&mut self, queue: u32, place: u32, messages: u64, bytes: u64) {
         let record = &mut self.queues[queue];
-        self.tenants.remove_bytes(record.tenant, len);
+        self.tenants.remove_bytes(record.tenant, bytes);
         let contents = record.contents_mut();
-        contents.depth -= 1;
-        contents.bytes -= len;
+        contents.depth -= messages;
+        contents.bytes -= bytes;
         let partition = contents.partition_mut(place);
-        partition.depth -= 1;
-        partition.bytes -= len;
-        self.totals.messages -= 1;
-        self.totals.payload_bytes -= len;
+        partition.depth -= messages;
+        partition.bytes -= bytes;
+        self.totals.messages -= messages;
+        self.totals.payload_bytes -= bytes;
     }
 
     /// Adds messages that count to the totals of their partition, queue, tenant and engine.
@@ -95,7 +95,7 @@ impl Engine {
         if pinned {
             partition.spent += 1;
         }
-        self.count_out(queue, place, len);
+        self.count_out(queue, place, 1, len);
         if !pinned {
             self.free_payload(queue, place, at);
         }
@@ -130,7 +130,7 @@ impl Engine {
             };
             record.skipped += u64::from(dropped);
         }
-        self.count_out(queue, place, len);
+        self.count_out(queue, place, 1, len);
         self.free_payload(queue, place, at);
         self.count_drop(queue, cause, 1);
     }

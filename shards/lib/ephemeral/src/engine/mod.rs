@@ -11,6 +11,7 @@ mod backlog_scan;
 #[cfg(any(test, feature = "invariants"))]
 mod check;
 mod claims;
+mod compact;
 mod drain;
 mod groups;
 mod idle;
@@ -38,7 +39,6 @@ use queen_ids::TenantId;
 
 use self::backlog_scan::FilledQueues;
 pub use self::backlog_scan::{BacklogScan, CountedQueue, Waiting};
-pub use self::drain::GroupDrain;
 use self::inboxes::Inboxes;
 pub use self::meters::MeterScan;
 use self::meters::MeteredQueues;
@@ -76,10 +76,13 @@ pub const INBOX_BYTES: u64 = 128;
 /// being written.
 const SPARE_CLAIMS: usize = 1024;
 
+/// What the work on a message or a partition takes of the budget.
+const MESSAGE_WORK_BYTES: usize = queen_coop::UNIT_BYTES / 4;
+
 /// From this many partitions on, a queue keeps them in order of age, so that a new group need not look at all.
 const ORDERED_FROM_PARTITIONS: u32 = 512;
 
-/// A timer of the state wheel. Except for `Serve` and `Rearm`, it is cancelled when its record is removed.
+/// A timer of the state wheel. Except for the last three, it is cancelled when its record is removed.
 #[derive(Copy, Clone)]
 enum StateTimer {
     /// The oldest lease of a cursor expires.
@@ -93,6 +96,8 @@ enum StateTimer {
     Serve { queue: u32 },
     /// The timers of the queue's partitions from this place on are still those of its earlier options.
     Rearm { queue: u32, from: u32 },
+    /// The compaction of the queue's payloads goes on.
+    Compact { queue: u32 },
 }
 
 /// A timer of the wait wheel, with the index of what waits.
@@ -317,10 +322,8 @@ impl Engine {
         let partition = contents.partition_mut(place);
         partition.sweep();
         if !partition.ring.is_empty() || partition.waiting > 0 {
-            if contents.chunks.is_sparse() {
-                contents.compact();
-            }
-            return;
+            contents.note_gaps(place);
+            return self.compact_if_sparse(queue);
         }
         let hash = self.partition_hash();
         let record = &mut self.queues[queue];
@@ -330,9 +333,6 @@ impl Engine {
             by_age.remove(&(key, place));
         }
         let drained = contents.count == 0;
-        if contents.chunks.is_sparse() {
-            contents.compact();
-        }
         for cursor in &partition.cursors {
             debug_assert!(cursor.leased == 0 && cursor.returned.is_empty());
             if cursor.lease_timer != NONE {
@@ -355,6 +355,7 @@ impl Engine {
         }
         self.totals.partitions -= 1;
         self.memory -= PARTITION_BYTES;
+        self.compact_if_sparse(queue);
     }
 }
 

@@ -191,6 +191,7 @@ impl Engine {
         if claim.leased && self.entries.len() > before {
             self.arm_lease(queue, place, group);
         }
+        self.queues[queue].contents_mut().note_gaps(place);
         self.refresh_age(queue, place);
         self.refresh_ready(queue, place, group);
     }

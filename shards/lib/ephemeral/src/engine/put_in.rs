@@ -139,15 +139,19 @@ impl Engine {
         let (partition, chunks) = record.contents_mut().split(place);
         let in_front = !partition.ring.is_empty();
         let first = if in_front { self.sequences.take_below(messages) } else { self.sequences.take_above(messages) };
-        chunks.size_next_chunk(snapshot.message_bytes());
+        let spans = if snapshot.payload_bytes() > queen_coop::STEP_BYTES as u64 {
+            chunks.adopt(snapshot.payloads(), messages as usize)
+        } else {
+            chunks.size_next_chunk(snapshot.message_bytes());
+            snapshot.messages().map(|message| chunks.insert(message.payload, message.reply_to)).collect()
+        };
         partition.ring.reserve(messages as usize);
-        let slots = (first..first + messages).zip(snapshot.messages()).zip(consumed_counts(snapshot));
-        let slots = slots.map(|((sequence, message), consumed)| {
-            let pushed_at = PushTime::ago(now_ms, message.age_ms);
-            Slot { sequence, pushed_at, span: chunks.insert(message.payload, message.reply_to), consumed, pins: 0 }
+        let slots = spans.into_iter().zip(consumed_counts(snapshot)).enumerate().map(|(at, (span, consumed))| {
+            let pushed_at = PushTime::ago(now_ms, snapshot.age_ms(at));
+            Slot { sequence: first + at as u64, pushed_at, span, consumed, pins: 0 }
         });
         if in_front {
-            Vec::from_iter(slots).into_iter().rev().for_each(|slot| partition.ring.push_front(slot));
+            slots.rev().for_each(|slot| partition.ring.push_front(slot));
         } else {
             slots.for_each(|slot| partition.ring.push_back(slot));
         }

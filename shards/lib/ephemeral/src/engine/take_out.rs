@@ -162,7 +162,7 @@ impl Engine {
         pops.into_iter().map(|(_, pop)| pop).collect()
     }
 
-    /// Copies the messages that count and the groups' positions. `None` if no message counts.
+    /// The messages that count and the groups' positions. `None` if no message counts.
     fn pack(&self, queue: u32, place: u32) -> Option<PartitionSnapshot> {
         let record = &self.queues[queue];
         let contents = record.contents();
@@ -171,15 +171,14 @@ impl Engine {
             return None;
         }
         let mut builder = SnapshotBuilder::new(self.tenants.id(record.tenant), record.name(), partition.name());
-        builder.reserve(partition.depth as usize, partition.bytes as usize);
-        for slot in partition.ring.iter().filter(|slot| slot.is_counted(record.group_count)) {
-            let payload = contents.chunks.get(slot.span);
-            builder.message(slot.pushed_at.age_ms(self.now_ms), payload, contents.chunks.reply_to(slot.span));
-        }
         for group in record.group_slots() {
             builder.group(self.position(record, partition, group));
         }
-        Some(builder.build_unchecked())
+        let mut ages_ms = Vec::with_capacity(partition.depth as usize);
+        let counted = partition.ring.iter().filter(|slot| slot.is_counted(record.group_count));
+        let counted = counted.inspect(|slot| ages_ms.push(slot.pushed_at.age_ms(self.now_ms)));
+        let payloads = contents.chunks.share(counted.map(|slot| slot.span));
+        Some(builder.build_with(ages_ms, payloads))
     }
 
     /// A group's position among the messages that count.
@@ -189,7 +188,9 @@ impl Engine {
         let (mut fresh_from, mut returned) = (0, Vec::new());
         for slot in delivered.filter(|slot| slot.is_counted(record.group_count)) {
             let returned_attempts = cursor.and_then(|cursor| cursor.returned.get(&slot.sequence).copied());
-            if let Some(attempts) = returned_attempts.or_else(|| self.leases.attempts(group, slot.sequence)) {
+            let leased_attempts =
+                || cursor.filter(|cursor| cursor.leased > 0).and_then(|_| self.leases.attempts(group, slot.sequence));
+            if let Some(attempts) = returned_attempts.or_else(leased_attempts) {
                 let attempts = attempts.min(Redelivery::ATTEMPTS_MAX);
                 returned.push(Redelivery { message: fresh_from, attempts });
             }
@@ -225,24 +226,19 @@ impl Engine {
                 cursor.next = cursor.next.max(next);
             }
         }
-        for at in 0..self.queues[queue].contents().partition(place).ring.len() {
-            let partition = self.queues[queue].contents_mut().partition_mut(place);
-            let slot = &mut partition.ring[at];
-            if !slot.is_counted(groups) {
-                continue;
-            }
-            let bytes = slot.span.payload_bytes();
+        let (partition, chunks) = record.contents_mut().split(place);
+        partition.ring.retain(|slot| {
             // Without groups, there is none that the message could be returned to.
-            let stays = slot.pins > 0 && groups > 0;
+            let stays = !slot.is_dead() && slot.pins > 0 && groups > 0;
             if stays {
                 slot.consumed = groups;
-                partition.spent += 1;
+            } else if !slot.is_dead() {
+                self.memory -= super::MESSAGE_BYTES + chunks.free(slot.span);
             }
-            self.count_out(queue, place, bytes);
-            if !stays {
-                self.free_payload(queue, place, at);
-            }
-        }
-        self.queues[queue].contents_mut().partition_mut(place).remove_dead();
+            stays
+        });
+        (partition.dead, partition.spent) = (0, partition.ring.len() as u32);
+        let (messages, bytes) = (partition.depth, partition.bytes);
+        self.count_out(queue, place, messages, bytes);
     }
 }

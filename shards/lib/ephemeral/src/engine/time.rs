@@ -93,7 +93,10 @@ impl Engine {
                 }
             }
             StateTimer::Groups { queue } => self.remove_idle_groups(queue, left),
-
+            StateTimer::Compact { queue } => {
+                *left = 0;
+                self.on_compact_timer(queue);
+            }
             StateTimer::Rearm { queue, from } => {
                 *left = 0;
                 self.rearm_timers(queue, from);
