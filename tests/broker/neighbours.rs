@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use crate::{
     common::{Broker, Connection, cpus, request},
     mesh::cluster::{OWNED, PRESENCE, three_nodes},
+    values::link::Link,
 };
 
 /// Three budgets: a poll may begin its last step, such as a write of 256 KiB, when its budget is nearly spent.
@@ -166,6 +167,22 @@ fn a_forwarded_document_is_signed_and_checked_in_slices() {
         // The owner's answer is copied in one piece before it is sent.
         assert_short_but_for(&mut broker.connect(), Some("AcceptedLink::spawn"));
     }
+}
+
+#[test]
+fn a_pushed_document_reaches_live_and_durable_subscribers_in_slices() {
+    let ((broker, mut client), payload) = (start(1), json!(texts(40_000, 100)));
+    assert_eq!(client.post("/api/v1/configure", json!({"queue": "q"}).to_string()).status, 200);
+    let (live, durable) = (Link::open(&broker).subscribe("q", false), Link::named(&broker, "n").subscribe("q", true));
+    let ephemeral = Link::open(&broker).subscribe("e", false);
+    assert_eq!(
+        client.post("/api/v1/push", json!({"items": [{"queue": "q", "payload": payload}]}).to_string()).status,
+        201
+    );
+    assert_eq!(client.post(PUSH, json!({"queue": "e", "messages": [{"payload": payload}]}).to_string()).status, 201);
+    let args = queen_rembus::json::from_payload(payload.to_string().as_bytes(), false).unwrap();
+    assert!([live, durable, ephemeral].iter_mut().all(|link| link.next_args() == args));
+    assert_polls_were_short(&mut client);
 }
 
 #[test]

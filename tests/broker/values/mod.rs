@@ -1,6 +1,6 @@
 //! A value crosses Rembus, a queue and HTTP unchanged in meaning, or its loss is logged and counted.
 
-mod link;
+pub(crate) mod link;
 
 use std::sync::mpsc::channel;
 

@@ -10,7 +10,7 @@ use std::{
 
 use queen_coop as coop;
 use queen_rembus::{
-    frame::Frame,
+    frame::{Flags, Frame, Publication},
     json,
     router::{Config, LinkId, Output, Router},
 };
@@ -22,6 +22,7 @@ use super::{
     fan_out::DIRECT_OUTPUTS_MAX,
     host::RouterHost,
     link_tenants::LinkTenants,
+    memory,
     persistence::{self, Persister},
     queues::Queues,
     relay::Relay,
@@ -221,7 +222,8 @@ impl Rembus {
             (Some(_), LinkEvent::Pushed { tenant, topic, args }) => {
                 let tenant = tenant_name(tenant);
                 for args in args {
-                    self.route_pushed(&tenant, &topic, &args);
+                    rt::sliced_in_parts(args.len() / coop::UNIT_BYTES, || self.route_pushed(&tenant, &topic, &args))
+                        .await;
                     rt::yield_if_spent().await;
                 }
             }
@@ -230,9 +232,13 @@ impl Rembus {
     }
 
     fn route_pushed(self: &Rc<Self>, tenant: &Arc<str>, topic: &str, args: &[u8]) {
-        self.hub().router.borrow_mut().pushed(tenant, topic, args, self.shard.now_ms());
+        let publication = Publication { id: None, flags: Flags::default(), topic, args };
+        match memory::charged_publication(&self.shard.node, &publication) {
+            Some(frame) => self.hub().router.borrow_mut().pushed(tenant, &publication, &frame, self.shard.now_ms()),
+            None => self.dropped_for_memory(),
+        }
         self.apply_outputs();
-        coop::pausable(|| coop::spend_bytes(EVENT_WORK_BYTES + args.len()));
+        coop::pausable(|| coop::spend_bytes(EVENT_WORK_BYTES));
     }
 
     /// Takes the router's outputs and applies them.

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use queen_fabric::budget::Pool;
 use queen_listener::net::budget::Charge;
+use queen_rembus::frame::{self, Publication};
 use queen_rembus::router::LARGE_BYTES;
 
 use crate::shard::node::Node;
@@ -83,6 +84,12 @@ pub(super) fn charged(node: &Node, bytes: usize, make: impl FnOnce() -> Vec<u8>)
     } else {
         Reservation::take(node, bytes).map(|reservation| reservation.holding(make()))
     }
+}
+
+/// The same for the frame of a publication. It may pause.
+pub(super) fn charged_publication(node: &Node, publication: &Publication<'_>) -> Option<Bytes> {
+    let write = || queen_coop::pausable(|| frame::publication(publication));
+    charged(node, publication.topic.len() + publication.args.len(), write)
 }
 
 /// Charges a frame for durable subscribers, twice, because its arguments stay in memory beside it. It must not be lost,

@@ -249,7 +249,7 @@ pub fn append_text(text: &str, out: &mut Vec<u8>) {
 /// Appends a byte string.
 pub fn append_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     append_head(Major::Bytes, bytes.len() as u64, out);
-    out.extend_from_slice(bytes);
+    queen_coop::append(out, bytes);
 }
 
 #[cfg(test)]

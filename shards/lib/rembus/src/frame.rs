@@ -5,6 +5,8 @@
 
 use std::fmt;
 
+use queen_coop as coop;
+
 use crate::{
     cbor::{self, Invalid, Major, Reader, append_bytes, append_head, append_text},
     value::arguments,
@@ -398,7 +400,7 @@ pub fn call(id: FrameId, topic: &str, args: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Writes a publication.
+/// Writes a publication, and spends as it does.
 #[must_use]
 pub fn publication(publication: &Publication<'_>) -> Vec<u8> {
     let mut out = match publication.id {
@@ -406,7 +408,7 @@ pub fn publication(publication: &Publication<'_>) -> Vec<u8> {
         None => vec![0x83, 1],
     };
     append_text(publication.topic, &mut out);
-    out.extend_from_slice(publication.args);
+    coop::append(&mut out, publication.args);
     out
 }
 

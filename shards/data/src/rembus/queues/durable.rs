@@ -8,8 +8,13 @@ use std::{
     time::Duration,
 };
 
-use queen_model::request::{
-    Ack, AckRequest, AckStatus, Answer, ExtendRequest, FacadeRule, PopRequest, Popped, Request, Scope, Start,
+use queen_coop as coop;
+use queen_model::{
+    id::Uuid,
+    record::Record,
+    request::{
+        Ack, AckRequest, AckStatus, Answer, ExtendRequest, FacadeRule, PopRequest, Popped, Request, Scope, Start,
+    },
 };
 use queen_rembus::{frame::FrameId, router::Sent};
 use queen_runtime::{self as rt, Notify};
@@ -95,12 +100,21 @@ impl DurableSubscription {
         }
     }
 
+    /// Converts a record and writes its frame, unless another subscription has done that. It may pause.
+    fn read(&self, rembus: &Rembus, record: &Record<'_>, id: Uuid) -> Rc<Message> {
+        let message = rembus.hub().queues.messages.read(record, id);
+        if let (None, Ok(publication)) = (message.acked_frame.get(), message.publication(&self.queue.1)) {
+            let frame = coop::pausable(|| publication.acked_frame());
+            message.acked_frame.get_or_init(|| memory::charged_anyway(&rembus.shard.node, frame));
+        }
+        message
+    }
+
     /// Sends one message. One that cannot be converted to a publication is skipped, so that the group moves past it.
     fn send(&self, rembus: &Rembus, message: &Message) -> Sent {
         match message.publication(&self.queue.1) {
             Ok(publication) => {
-                let make = || memory::charged_anyway(&rembus.shard.node, publication.acked_frame());
-                let frame = message.acked_frame.get_or_init(make);
+                let frame = message.acked_frame.get().expect("it was written when the message was read");
                 rembus.hub().router.borrow_mut().send_durable(&self.name, &publication, frame, rembus.shard.now_ms())
             }
             Err(error) => {
@@ -116,7 +130,8 @@ impl DurableSubscription {
         let mut messages = Vec::new();
         for run in &popped.runs {
             for (record, id) in message::records(run.number, &run.slices) {
-                messages.push((run.partition_id, rembus.hub().queues.messages.read(&record, id)));
+                let units = message::translation_units(record.payload.len());
+                messages.push((run.partition_id, rt::sliced_in_parts(units, || self.read(rembus, &record, id)).await));
                 rt::yield_if_spent().await;
             }
         }

@@ -45,7 +45,7 @@ pub(super) fn is_acked(submission: &Submission) -> bool {
 
 /// The payload of a publication as JSON text.
 pub(super) fn payload(submission: &Submission, has_room: HasRoom<'_>) -> Result<Vec<u8>, json::Error> {
-    json::to_payload_within(publication(submission).args, has_room).map(|(payload, _)| payload.into_bytes())
+    json::to_payload_within(publication(submission).args, has_room).map(|(payload, _)| payload)
 }
 
 /// Appends a publication to the messages for its queue. Returns the size of its payload.
@@ -68,7 +68,7 @@ pub(super) fn append(
     records.push(&Record {
         id: Some(id.as_bytes()),
         headers: Some(&header(&value)),
-        payload: payload.as_bytes(),
+        payload: &payload,
         ..Record::default()
     });
     Ok(payload.len())
@@ -202,16 +202,17 @@ pub(super) struct SharedMessages {
 const SWEEP_AT_MIN: usize = 256;
 
 impl SharedMessages {
+    /// It may pause.
     pub(super) fn read(&self, record: &Record<'_>, message_id: Uuid) -> Rc<Message> {
-        let mut by_id = self.by_id.borrow_mut();
-        if let Some(message) = by_id.get(&message_id.0).and_then(Weak::upgrade) {
+        if let Some(message) = self.by_id.borrow().get(&message_id.0).and_then(Weak::upgrade) {
             return message;
         }
+        let message = Rc::new(coop::pausable(|| Message::read(record, message_id)));
+        let mut by_id = self.by_id.borrow_mut();
         if by_id.len() >= self.sweep_at.get() {
             by_id.retain(|_, message| message.strong_count() > 0);
             self.sweep_at.set(SWEEP_AT_MIN.max(2 * by_id.len()));
         }
-        let message = Rc::new(Message::read(record, message_id));
         by_id.insert(message_id.0, Rc::downgrade(&message));
         message
     }

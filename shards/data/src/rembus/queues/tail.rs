@@ -6,6 +6,7 @@
 use std::{cell::Cell, collections::BTreeMap, rc::Rc, sync::Arc, time::Duration};
 
 use queen_contracts::queries::reads::ListChanged;
+use queen_coop as coop;
 use queen_model::{
     read::{ChangedEntry, ChangedRow},
     request::{Answer, FetchEntry, FetchError, FetchRequest, Fetched, Request},
@@ -14,7 +15,7 @@ use queen_runtime as rt;
 use queen_runtime::Notify;
 
 use super::{
-    super::Rembus,
+    super::{Rembus, memory},
     cancellable,
     catalog::{Kind, QueueName},
     message,
@@ -148,15 +149,23 @@ impl Tail {
 
     async fn deliver(&self, rembus: &Rc<Rembus>, fetched: &Fetched) {
         for (record, id) in message::records(fetched.number, &fetched.slices) {
-            let message =
-                rt::sliced(message::translation_units(record.payload.len()), || Message::read(&record, id)).await;
-            let now_ms = rembus.shard.now_ms();
-            match message.publication(&self.queue.1) {
-                Ok(publication) => rembus.hub().router.borrow_mut().deliver_stored(&self.tenant, &publication, now_ms),
-                Err(error) => rembus.message_lost(&self.queue.1, &message, error),
-            }
+            let deliver = || self.deliver_one(rembus, &coop::pausable(|| Message::read(&record, id)));
+            rt::sliced_in_parts(message::translation_units(record.payload.len()), deliver).await;
             rembus.apply_outputs();
             rt::yield_if_spent().await;
+        }
+    }
+
+    fn deliver_one(&self, rembus: &Rembus, message: &Message) {
+        let stored = match message.publication(&self.queue.1) {
+            Ok(stored) => stored,
+            Err(error) => return rembus.message_lost(&self.queue.1, message, error),
+        };
+        match memory::charged_publication(&rembus.shard.node, &stored.original()) {
+            Some(frame) => {
+                rembus.hub().router.borrow_mut().deliver_stored(&self.tenant, &stored, &frame, rembus.shard.now_ms())
+            }
+            None => rembus.dropped_for_memory(),
         }
     }
 }

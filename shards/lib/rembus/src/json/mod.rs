@@ -322,21 +322,21 @@ fn into_text(bytes: Vec<u8>) -> String {
 ///
 /// If `args` is no item, or the text would be too long.
 pub fn to_payload(args: &[u8]) -> Result<(String, bool), Error> {
-    to_payload_within(args, &mut |_| true)
+    to_payload_within(args, &mut |_| true).map(|(payload, is_list)| (into_text(payload), is_list))
 }
 
-/// The same, if there is room for the text.
+/// The same as bytes, if there is room for them.
 ///
 /// # Errors
 ///
 /// Also [`Error::NoRoom`].
-pub fn to_payload_within(args: &[u8], has_room: HasRoom<'_>) -> Result<(String, bool), Error> {
+pub fn to_payload_within(args: &[u8], has_room: HasRoom<'_>) -> Result<(Vec<u8>, bool), Error> {
     let args = Reader::new(args).item()?;
     let (count, items) = arguments(args);
     let value = Measured::new(if count == 1 { items } else { args }, Numbers::All)?;
     let mut out = buffer(value.bytes, has_room)?;
     value.append(&mut out);
-    Ok((into_text(out), count != 1))
+    Ok((out, count != 1))
 }
 
 /// Translates the payload of a message to arguments, the other way round.

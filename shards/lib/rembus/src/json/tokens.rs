@@ -1,10 +1,23 @@
 //! Splits validated JSON into tokens.
 
-use std::borrow::Cow;
+use std::{
+    borrow::Cow,
+    io::{self, BufReader, Read},
+};
 
-use serde_json::value::RawValue;
+use queen_coop as coop;
+use serde::de::IgnoredAny;
 
 use super::Error;
+
+/// Lets a parser that knows no budget pause between its reads. It is slow, so each byte counts four times.
+struct Spending<'a>(&'a [u8]);
+
+impl Read for Spending<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer).inspect(|bytes| coop::spend_bytes(4 * bytes))
+    }
+}
 
 /// One valid JSON value, in place.
 #[derive(Clone, Copy, Debug)]
@@ -15,7 +28,12 @@ impl<'a> Json<'a> {
 
     /// Checks a text by the grammar, which allows any number, any nesting, and half of a surrogate pair.
     pub(super) fn check(text: &'a str) -> Result<Self, Error> {
-        serde_json::from_str::<&RawValue>(text).map(|_| Self(text)).map_err(|_| Error::NotJson)
+        let is_json = if text.len() > coop::STEP_BYTES {
+            serde_json::from_reader::<_, IgnoredAny>(BufReader::new(Spending(text.as_bytes()))).is_ok()
+        } else {
+            serde_json::from_str::<IgnoredAny>(text).is_ok()
+        };
+        if is_json { Ok(Self(text)) } else { Err(Error::NotJson) }
     }
 
     pub(super) fn tokens(self) -> Tokens<'a> {

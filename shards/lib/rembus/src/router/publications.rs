@@ -173,7 +173,7 @@ impl<H: Host> Router<H> {
     }
 
     /// Writes a publication. If there is no memory for it, it is dropped.
-    pub(super) fn make_publication(&mut self, publication: &Publication<'_>) -> Option<Bytes> {
+    fn make_publication(&mut self, publication: &Publication<'_>) -> Option<Bytes> {
         let message =
             self.make_message(publication.topic.len() + publication.args.len(), || frame::publication(publication));
         if message.is_none() {

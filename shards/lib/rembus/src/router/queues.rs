@@ -129,7 +129,8 @@ impl StoredPublication<'_> {
     }
 
     /// The publication as its publisher sent it.
-    fn original(&self) -> Publication<'_> {
+    #[must_use]
+    pub fn original(&self) -> Publication<'_> {
         let Flags(flags) = self.flags;
         let id = match flags {
             0 => None,
@@ -168,14 +169,11 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Delivers a message that was pushed to an ephemeral queue.
-    pub fn pushed(&mut self, tenant: &Arc<str>, topic: &str, args: &[u8], now_ms: u64) {
+    /// Delivers a message that was pushed to an ephemeral queue. The caller has written its `frame`, which may take long.
+    pub fn pushed(&mut self, tenant: &Arc<str>, publication: &Publication<'_>, frame: &Bytes, now_ms: u64) {
         self.now_ms = now_ms;
         let origin = Origin { peer: None, publisher: None, tenant, is_stored: false, received: u64::MAX };
-        let publication = Publication { id: None, flags: Flags::default(), topic, args };
-        if let Some(message) = self.make_publication(&publication) {
-            self.deliver(&origin, &publication, &message, None);
-        }
+        self.deliver(&origin, publication, frame, None);
     }
 
     /// Whether a topic has a subscriber that depends on [`deliver_stored`](Self::deliver_stored).
@@ -195,17 +193,15 @@ impl<H: Host> Router<H> {
         peer.durable.contains(topic) || peer.store.is_some() && peer.store == self.store
     }
 
-    /// Delivers a message of a queue to its live subscribers.
-    pub fn deliver_stored(&mut self, tenant: &Arc<str>, stored: &StoredPublication<'_>, now_ms: u64) {
+    /// Delivers a message of a queue to its live subscribers. `frame` is that of its [original](StoredPublication::original).
+    pub fn deliver_stored(&mut self, tenant: &Arc<str>, stored: &StoredPublication<'_>, frame: &Bytes, now_ms: u64) {
         self.now_ms = now_ms;
         // An anonymous publisher is known by its link only.
         let publisher = self.publishers.get(&stored.id).and_then(|link| self.links.get(link));
         let peer = publisher.map(|link| link.peer);
         let origin = Origin { peer, publisher: stored.publisher, tenant, is_stored: true, received: u64::MAX };
-        let publication = stored.original();
-        let Some(message) = self.make_publication(&publication) else { return };
         let flags = Flags(stored.flags.0 | Flags::WITH_ID);
-        self.deliver(&origin, &publication, &message, Some((stored.id, flags)));
+        self.deliver(&origin, &stored.original(), frame, Some((stored.id, flags)));
     }
 
     /// The name of a peer's durable subscriptions. An upstream broker never sends its name, so the configuration gives
