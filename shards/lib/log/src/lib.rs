@@ -414,13 +414,20 @@ impl<T: Copy> Log<T> {
         if self.can_plan_writes() {
             self.ops.resume_stalled();
         }
+        let mut pops = 0;
         while let Some(key) = self.ops.pop_ready() {
             let op = &self.ops[key];
             if op.waits() > 0 || op.committing {
                 continue;
             }
-            self.commits.plan_for(op.class);
-            let step = self.step(key);
+            let is_pop = matches!(op.kind, Kind::Pop(_));
+            let class = if is_pop && op.class == Class::Ordinary { self.class_in_crowd(pops) } else { op.class };
+            pops += usize::from(is_pop);
+            self.ops[key].class = class;
+            self.commits.plan_for(class);
+            // A pop would look for messages first, and that again after each step.
+            let is_held = is_pop && !self.commits.has_room_in_step(&self.pacing, mono_us);
+            let step = if is_held { StepResult::Stalled } else { self.step(key) };
             self.commits.plan_for(Class::Ordinary);
             match step {
                 StepResult::Pending => {}
@@ -439,6 +446,10 @@ impl<T: Copy> Log<T> {
         self.start_retention();
         self.look_for_timers();
         self.evict();
+        // While a queue is dropped, it would look up that one's entries again and again.
+        if self.doomed.is_empty() {
+            self.cache.tidy();
+        }
         self.cache.shrink(self.room.segment_bytes_max(self.config.cache_bytes));
     }
 

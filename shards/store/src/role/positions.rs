@@ -127,7 +127,7 @@ impl GroupsOp {
         if let Some(last) = last.filter(|_| self.found.positions.len() >= self.request.limit) {
             return Some(last.place.clone());
         }
-        self.found.positions.push(row);
+        coop::push(&mut self.found.positions, row);
         None
     }
 }

@@ -4,6 +4,7 @@
 
 use std::{borrow::Cow, collections::HashMap, fmt, ops::Deref, rc::Rc, sync::Arc, time::Duration};
 
+use futures_channel::oneshot;
 use futures_util::FutureExt;
 use queen_contracts::{
     DurableUsage, Feature,
@@ -124,7 +125,7 @@ impl Storage for StoreRole {
 
     async fn list_topics(&self, credential: &Credential) -> Result<TopicList, Refusal> {
         let list = self.shard.read_list(ListTopics { tenant: credential.tenant, id: None }.into()).await;
-        Ok(Box::new(SharedTopics(list.map_err(refusal)?)))
+        Ok(Box::new(SharedTopics::new(list.map_err(refusal)?)))
     }
 
     async fn create_topic(
@@ -361,13 +362,29 @@ impl Storage for StoreRole {
 }
 
 /// A list of topics that other clients may have too.
-struct SharedTopics(Rc<Output>);
+struct SharedTopics {
+    list: Rc<Output>,
+    _in_use: oneshot::Sender<()>,
+}
+
+impl SharedTopics {
+    /// After the last of them, a task frees the list in slices.
+    fn new(list: Rc<Output>) -> Self {
+        let ((in_use, used), kept) = (oneshot::channel(), Rc::clone(&list));
+        rt::spawn_local(async move {
+            let _dropped = used.await;
+            rt::drop_all(Rc::into_inner(kept).into_iter().flat_map(Output::take::<ListTopics>)).await;
+        })
+        .detach();
+        Self { list, _in_use: in_use }
+    }
+}
 
 impl Deref for SharedTopics {
     type Target = [TopicRow];
 
     fn deref(&self) -> &[TopicRow] {
-        self.0.get::<ListTopics>()
+        self.list.get::<ListTopics>()
     }
 }
 

@@ -8,6 +8,7 @@ use queen_model::kafka::transactions::{
 };
 
 use super::{Accepted, Refusal, TransactionCall};
+use crate::count_partition;
 
 /// The highest epoch that a producer gets.
 pub const EPOCH_MAX: u16 = FENCING_EPOCH - 1;
@@ -46,6 +47,7 @@ pub fn step(stored: Option<&TransactionRow>, call: &TransactionCall, unused_id: 
         return Ok(Step::Finish);
     }
     let mut row = stored.clone();
+    row.partitions.iter().for_each(|_| count_partition());
     match call {
         &TransactionCall::Init { timeout_ms, given } => {
             row.timeout_ms = timeout_ms;
@@ -53,7 +55,7 @@ pub fn step(stored: Option<&TransactionRow>, call: &TransactionCall, unused_id: 
         }
         TransactionCall::AddPartitions(_, partitions) => {
             row.begin();
-            row.partitions.extend(partitions.iter().cloned());
+            row.partitions.extend(partitions.iter().inspect(|_| count_partition()).cloned());
             require(row.partitions.len() <= TRANSACTION_PARTITIONS_MAX, Refusal::TooManyPartitions)?;
         }
         TransactionCall::AddGroup(_, group) => {

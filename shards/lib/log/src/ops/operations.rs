@@ -12,15 +12,14 @@ use queen_model::{
     segment::Format,
     store::{JobId, Load},
 };
-use slab::Slab;
 
 use super::kind::Kind;
 use crate::{
     appends::ids::{Originals, Probe},
     kafka::kafka_transactions::Task,
-    meter::{HashMap, HashSet, tick},
+    meter::{HashMap, HashSet},
     reads::paced_loads::PacedLoads,
-    rows::table::{GroupSlot, PartitionSlot},
+    rows::table::{GroupSlot, PartitionSlot, Table},
     transactions::locks::Lock,
     writes::pacing::Class,
 };
@@ -107,8 +106,7 @@ impl<T> Op<T> {
 
 /// The operations in progress. The lists may have keys of operations that have ended; those are skipped.
 pub(crate) struct Operations<T> {
-    /// Boxed, because the slab moves all its entries when it grows.
-    ops: Slab<Box<Op<T>>>,
+    ops: Table<usize, Op<T>>,
     /// How many of them have no client.
     own: usize,
     last_serial: u64,
@@ -123,7 +121,7 @@ pub(crate) struct Operations<T> {
 impl<T> Operations<T> {
     pub(crate) fn new() -> Self {
         Self {
-            ops: Slab::new(),
+            ops: Table::default(),
             own: 0,
             last_serial: 0,
             ready: VecDeque::new(),
@@ -138,7 +136,7 @@ impl<T> Operations<T> {
         self.own += usize::from(token.is_none());
         self.last_serial += 1;
         let serial = self.last_serial;
-        let slot = self.ops.insert(Box::new(Op {
+        let slot = self.ops.insert(Op {
             serial,
             token,
             kind,
@@ -157,7 +155,7 @@ impl<T> Operations<T> {
             probes: Vec::new(),
             originals: Vec::new(),
             paced: None,
-        }));
+        });
         OpKey { slot, serial }
     }
 
@@ -193,21 +191,19 @@ impl<T> Operations<T> {
 
     /// An operation, unless it has ended.
     pub(crate) fn get(&self, key: OpKey) -> Option<&Op<T>> {
-        tick();
-        self.ops.get(key.slot).map(|op| &**op).filter(|op| op.serial == key.serial)
+        self.ops.get(key.slot).filter(|op| op.serial == key.serial)
     }
 
     pub(crate) fn get_mut(&mut self, key: OpKey) -> Option<&mut Op<T>> {
-        tick();
-        self.ops.get_mut(key.slot).map(|op| &mut **op).filter(|op| op.serial == key.serial)
+        self.ops.get_mut(key.slot).filter(|op| op.serial == key.serial)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (OpKey, &Op<T>)> {
-        self.ops.iter().inspect(|_| tick()).map(|(slot, op)| (OpKey { slot, serial: op.serial }, &**op))
+        self.ops.iter().map(|(slot, op)| (OpKey { slot, serial: op.serial }, op))
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Op<T>> {
-        self.ops.iter_mut().inspect(|_| tick()).map(|(_, op)| &mut **op)
+        self.ops.iter_mut().map(|(_, op)| op)
     }
 
     /// Queues an operation for its next step.
@@ -330,7 +326,7 @@ impl<T> Operations<T> {
     pub(crate) fn check(&self, suspended: impl Iterator<Item = OpKey>, will_end: impl Fn(&Wait) -> bool) {
         assert_eq!(self.own, self.ops.iter().filter(|(_, op)| op.token.is_none()).count(), "the log's own operations");
         // By slot: in how many lists of waiters an operation is, and how often in the queue.
-        let mut listed = vec![(0, 0); self.ops.capacity()];
+        let mut listed = vec![(0, 0); self.ops.slots()];
         let is_live = |key: &OpKey| self.get(*key).is_some();
         for (wait, keys) in &self.waits {
             assert!(will_end(wait), "nothing will end {wait:?}");
@@ -340,7 +336,7 @@ impl<T> Operations<T> {
         }
         suspended.filter(is_live).for_each(|key| listed[key.slot].0 += 1);
         self.ready.iter().copied().filter(is_live).for_each(|key| listed[key.slot].1 += 1);
-        for (slot, op) in &self.ops {
+        for (slot, op) in self.ops.iter() {
             let (waits, queued) = listed[slot];
             assert_eq!(op.waits, waits, "an operation counts what it waits for");
             assert_eq!(u32::from(op.queued), queued, "an operation knows whether it is queued");

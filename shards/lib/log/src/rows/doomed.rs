@@ -22,7 +22,11 @@ pub(crate) struct Doomed {
 
 impl Doomed {
     pub(crate) fn due_us(&self, mono_us: u64) -> Option<u64> {
-        (!self.queues.is_empty()).then_some(self.next_step_us.max(mono_us))
+        (!self.is_empty()).then_some(self.next_step_us.max(mono_us))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queues.is_empty()
     }
 
     pub(crate) fn has(&self, queue: QueueSlot) -> bool {
@@ -48,7 +52,7 @@ impl<T: Copy> Log<T> {
     pub(crate) fn drop_doomed(&mut self) {
         let is_due = self.doomed.next_step_us <= self.mono_us;
         let Some((queue, mut left)) = self.doomed.queues.pop_if(|_| is_due) else { return };
-        if self.step_rows() as usize <= self.pacing.small_rows() {
+        if self.are_steps_small() {
             self.doomed.next_step_us = self.mono_us + PAUSE_US;
         }
         let mut step = left.split_off(left.len().saturating_sub(self.doomed_per_turn()));

@@ -670,7 +670,6 @@ impl Cache {
     /// Evicts segments and ids beyond the limits, oldest first. Segments that were read from the store go before those
     /// that were appended here only [if they take too much](UseOrder::goes_first).
     pub(crate) fn shrink(&mut self, max_bytes: usize) {
-        self.tidy();
         let segment_bytes_max = self.aborted.shrink(max_bytes);
         while self.held_bytes() > segment_bytes_max {
             let appended = if self.read.goes_first(max_bytes) { None } else { self.segments.pop_front() };
@@ -694,7 +693,7 @@ impl Cache {
     }
 
     /// Removes stale entries from `segments` and `indexed` when there are too many.
-    fn tidy(&mut self) {
+    pub(crate) fn tidy(&mut self) {
         if self.segments.len() > 2 * self.segment_count + STALE_ENTRIES_MAX {
             let (ids, partitions) = (&self.partition_ids, &self.partitions);
             self.segments.retain(|(id, segment)| {
@@ -877,7 +876,7 @@ mod tests {
             cache.index_appended(key, offset, offset as i64, &[7]);
             cache.set_log_start(key, offset.saturating_sub(10));
             cache.forget_ids_before(key, offset as i64 - 10);
-            cache.shrink(1 << 30);
+            cache.tidy();
         }
         assert!(cache.segments.len() <= 2 * STALE_ENTRIES_MAX, "{}", cache.segments.len());
         assert!(cache.indexed.len() <= 2 * STALE_ENTRIES_MAX, "{}", cache.indexed.len());
