@@ -180,10 +180,29 @@ class Queen(Server):
         until(lambda: self.metric("queen_store_connected"))
 
     def settle(self) -> None:
+        counters = dict(line.split(": ") for line in pathlib.Path(f"/proc/{self.child.pid}/io").read_text().splitlines())
+        written_bytes = int(counters["write_bytes"])
+        if self.postgres:
+            # Once to the WAL, and once to the tables.
+            written_bytes += 2 * int(self._ask_postgres("CHECKPOINT; SELECT pg_database_size(current_database())"))
         super().settle()
         # A disk that has acknowledged much data may stall seconds later, when it empties its own cache.
-        counters = dict(line.split(": ") for line in pathlib.Path(f"/proc/{self.child.pid}/io").read_text().splitlines())
-        time.sleep(min(10, int(counters["write_bytes"]) / 70e6))
+        time.sleep(min(10, written_bytes / 70e6))
+
+    @functools.cached_property
+    def _psql(self) -> subprocess.Popen[str]:
+        """One session for all questions. Starting one would take the database's core for longer than a probe may wait."""
+        command = ["psql", "-h", self.settings["PG_HOST"], "-U", "postgres", "-qXAt", "-v", "ON_ERROR_STOP=1"]
+        command.append(self.settings["PG_DATABASE"])
+        pipe = subprocess.PIPE
+        return self.running.enter_context(subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, cwd="/"))
+
+    def _ask_postgres(self, statements: str) -> str:
+        """They must return one row."""
+        print(f"{statements};", file=self._psql.stdin, flush=True)
+        if not (row := self._psql.stdout and self._psql.stdout.readline()):
+            raise Failed(f"psql has failed at: {statements}")
+        return row.strip()
 
     def restart(self) -> None:
         """Empties its caches."""
@@ -207,7 +226,7 @@ class Queen(Server):
         """Looks into the database, for jobs whose end no route shows. `source` follows FROM, with @ for the schema."""
         query = f"SELECT 1 FROM {source} LIMIT 1 OFFSET {count - 1}"
         if self.postgres:
-            return bool(self.postgres.run(query.replace("@", "queen."), self.settings["PG_DATABASE"]))
+            return self._ask_postgres(f"SELECT EXISTS ({query.replace('@', 'queen.')})") == "t"
         with contextlib.closing(sqlite3.connect(f"file:{self.scratch}/data/queen.db?mode=ro", uri=True)) as database:
             return bool(database.execute(query.replace("@", "")).fetchall())
 

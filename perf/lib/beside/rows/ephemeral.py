@@ -4,15 +4,17 @@ import re
 from collections.abc import Sequence
 from functools import partial
 
+from ...children import Failed
 from .. import http
 from ..link import expect
 from ..row import Row, Step, asking, chunks, document, duration_s, in_turn, noise
-from ..servers import Needs, Queen
+from ..servers import Needs, Queen, until
 from . import nats
 
 BATCH_MAX = 10_000
 LENGTH_MAX = 1_000_000
 ONE = [{"payload": noise(100)}]
+SOON_IDLE = Needs(settings={"QUEEN_EPHEMERAL_GROUP_IDLE_S": "4"})
 
 
 def configure(queen: Queen, **options: object) -> None:
@@ -119,6 +121,35 @@ def delete_group(queen: Queen, size: int) -> Step:
     return asking(queen, "ephemeral/queues/n/groups/g", None, b'"deleted":true', method="DELETE")
 
 
+def idle_group(queen: Queen, size: int) -> Step:
+    def pop_as_both() -> None:
+        for group in "idle", "busy":
+            queen.call(f"ephemeral/pop?queue=n&partition=none&group={group}")
+
+    for chunk in chunks(size, 5000):
+        pop_as_both()
+        fill(queen, len(chunk))
+        popping(queen, len(chunk), "group=busy&autoAck=true", 500)()
+    queen.call("ephemeral/pop?queue=n&group=busy")
+
+    def is_removed() -> bool:
+        return queen.metric("queen_ephemeral_bytes") < size * 50
+
+    def step() -> None:
+        if is_removed():
+            raise Failed("the group was removed during the set-up")
+        until(is_removed)
+
+    return step
+
+
+def sparse(queen: Queen, size: int) -> Step:
+    for _ in range(size // 100):
+        for partition, count in ("fast", 80), ("slow", 20):
+            queen.call("ephemeral/push", {"queue": "n", "partition": partition, "messages": ONE * count})
+    return popping(queen, size * 4 // 5, "partition=fast&autoAck=true", 500)
+
+
 def dropping_s(queen: Queen, count: int) -> float:
     dropped = partial(queen.metric, "queen_ephemeral_dropped_total")
     return duration_s(dropped, lambda: dropped() >= count)
@@ -163,6 +194,8 @@ ROWS = [
     Row("reset", "resetting a queue of {} messages", reset, 500_000, size_max=LENGTH_MAX),
     Row("ephemeral-delete", "deleting {} messages in a tenth as many partitions", delete, 300_000, size_max=990_000),
     Row("ephemeral-delete-group", "deleting a group with {} leases", delete_group, 200_000, size_max=LENGTH_MAX),
+    Row("idle-group", "an idle group that leaves {} messages", idle_group, 300_000, size_max=LENGTH_MAX, needs=SOON_IDLE),
+    Row("sparse", "{} messages of which a fifth stay", sparse, 300_000, size_max=LENGTH_MAX),
     Row("expiry", "{} ephemeral messages that expire", expiry, 500_000, size_max=LENGTH_MAX),
     Row("lease-expiry", "{} ephemeral leases that expire", lease_expiry, 100_000, size_max=LENGTH_MAX),
 ]

@@ -76,11 +76,15 @@ def delete_topic(queen: Queen, size: int) -> Step:
 
 def retention(queen: Queen, size: int) -> Step:
     durable.fill_partitions(queen, size)
-    are_trimmed = functools.partial(queen.has_rows, "@partition WHERE log_start > 0")
+
+    def is_trimmed(order: str) -> bool:
+        """Looks at the first or the last partition. To count all would be a load of its own."""
+        of_queue = "@partition WHERE queue_id = (SELECT id FROM @queue WHERE name = 'n')"
+        return queen.has_rows(f"(SELECT log_start FROM {of_queue} ORDER BY number {order} LIMIT 1) p WHERE log_start > 0", 1)
 
     def step() -> float:
         durable.configure(queen, retentionEnabled=True, retentionSeconds=1)
-        return duration_s(lambda: are_trimmed(1), lambda: are_trimmed(size))
+        return duration_s(lambda: is_trimmed("ASC"), lambda: is_trimmed("DESC"))
 
     return step
 

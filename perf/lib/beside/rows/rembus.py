@@ -4,7 +4,7 @@ import struct
 
 from ...children import HOST
 from ..link import Link, expect
-from ..row import Row, Step, document, noise
+from ..row import Row, Step, document, in_turn, noise
 from ..servers import Queen
 from . import durable, nats
 
@@ -130,10 +130,18 @@ def stored(queen: Queen, size: int) -> Step:
     return step
 
 
+def pushed(queen: Queen, size: int) -> Step:
+    durable.configure(queen)
+    queen.restart()
+    link, push = component(queen, command("n", "subscribe")), durable.pushing(queen, [{"queue": "n", "payload": document(size)}])
+    return in_turn(push, lambda: receive(link))
+
+
 ROWS = [
     Row("rembus-fan-out", "{} publications to 100 subscribers", fan_out, 200, 10, nats=nats.fan_out),
     Row("rembus-documents", "Rembus publications of {} MB", documents, 4, 4, size_max=50),
     Row("rembus-calls", "{} Rembus calls at once", calls, 2000, 5, size_max=10_000),
     Row("rembus-subscriptions", "{} subscriptions that begin and end", subscriptions, 2000, 2, size_max=10_000),
     Row("rembus-stored", "publications of {} MB to a durable queue", stored, 2, 2, size_max=50, is_atomic=True),
+    Row("rembus-pushed", "pushes of {} MB to a Rembus subscriber", pushed, 2, 2, size_max=20, is_atomic=True),
 ]
