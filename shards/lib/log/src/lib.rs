@@ -425,8 +425,9 @@ impl<T: Copy> Log<T> {
             pops += usize::from(is_pop);
             self.ops[key].class = class;
             self.commits.plan_for(class);
-            // A pop would look for messages first, and that again after each step.
-            let is_held = is_pop && !self.commits.has_room_in_step(&self.pacing, mono_us);
+            // A pop would look for messages first, and that again after each step. One whose wait is over may find none.
+            let is_held =
+                is_pop && mono_us < self.ops[key].due_us && !self.commits.has_room_in_step(&self.pacing, mono_us);
             let step = if is_held { StepResult::Stalled } else { self.step(key) };
             self.commits.plan_for(Class::Ordinary);
             match step {
