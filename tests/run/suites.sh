@@ -116,12 +116,13 @@ run_examples() {
 }
 
 # Runs the scenarios without their limits on speed, which only a quiet machine and an optimised build can keep. The limits on
-# errors and memory stay, and loadgen checks that every message arrives once, in order and unchanged.
+# errors and memory stay, and loadgen checks that every message arrives once, in order and unchanged. The loop is closed,
+# because a fixed rate would be a limit on speed too.
 check_scenarios() {
     local file
     start_broker
     for file in perf/sla/*.toml; do
         sed -E '/^\[limits\]/,${/^(p[0-9]+|max|rate|server_cpu_us_per_message) /d}' "$file" >"$directory/${file##*/}"
     done
-    "${QUEEN_BIN%/*}/loadgen" sla "$directory"/*.toml --target "http://$address" --quiet --duration 1s --warmup 200ms
+    "${QUEEN_BIN%/*}/loadgen" sla "$directory"/*.toml --target "http://$address" --quiet --closed --duration 1s --warmup 200ms
 }

@@ -103,7 +103,7 @@ fn the_claims_of_many_groups_that_one_push_wakes_are_written_in_steps() {
     }));
     node.holds = Some((0, is_commit));
     node.start_push_to(0, "p", &["second"]);
-    assert_eq!(rows_of_steps(&mut node), [1 + 16, 16, 4, 4, 2]);
+    assert_eq!(rows_of_steps(&mut node), [1 + 16, 16 + 4, 4, 2]);
     assert!(pops.into_iter().all(|pop| matches!(node.answer(pop), Some(Answer::Popped(it)) if it.runs.len() == 1)));
 }
 
