@@ -414,21 +414,13 @@ impl<T: Copy> Log<T> {
         if self.can_plan_writes() {
             self.ops.resume_stalled();
         }
-        let mut pops = 0;
         while let Some(key) = self.ops.pop_ready() {
             let op = &self.ops[key];
             if op.waits() > 0 || op.committing {
                 continue;
             }
-            let is_pop = matches!(op.kind, Kind::Pop(_));
-            let class = if is_pop && op.class == Class::Ordinary { self.class_in_crowd(pops) } else { op.class };
-            pops += usize::from(is_pop);
-            self.ops[key].class = class;
-            self.commits.plan_for(class);
-            // A pop would look for messages first, and that again after each step. One whose wait is over may find none.
-            let is_held =
-                is_pop && mono_us < self.ops[key].due_us && !self.commits.has_room_in_step(&self.pacing, mono_us);
-            let step = if is_held { StepResult::Stalled } else { self.step(key) };
+            self.commits.plan_for(op.class);
+            let step = self.step(key);
             self.commits.plan_for(Class::Ordinary);
             match step {
                 StepResult::Pending => {}

@@ -14,10 +14,7 @@ use crate::{
     groups::group::{CursorState, Position},
     ops::{kind::Kind, operations::OpKey},
     rows::table::{GroupSlot, PartitionSlot},
-    writes::{
-        batch::{PopPlan, RunPlan, WritePurpose},
-        pacing::Class,
-    },
+    writes::batch::{PopPlan, RunPlan, WritePurpose},
 };
 
 /// Messages that a pop can claim in one partition.
@@ -103,15 +100,11 @@ impl<T: Copy> Log<T> {
             if self.cache[partition].stable() < self.cache[partition].next {
                 continue;
             }
-            let mut claims = 0;
             for group in self.cache.groups_of(queue) {
-                // The rest of a crowd wakes after the commit, and claims in steps.
-                if self.class_in_crowd(claims) == Class::Ordinary
-                    && let Some(position) = self.would_claim(group, partition)
+                if let Some(position) = self.would_claim(group, partition)
                     && let Some(key) = self.first_waiting(group, partition)
                 {
                     self.claim_appended(key, group, partition, position);
-                    claims += 1;
                 }
             }
         }

@@ -13,7 +13,6 @@ use crate::{
     },
     reads::first_read::FirstRead,
     rows::table::{GroupSlot, PartitionSlot},
-    writes::pacing::Class,
 };
 
 impl<T: Copy> Log<T> {
@@ -69,7 +68,7 @@ impl<T: Copy> Log<T> {
         if op.due_us <= self.mono_us {
             return StepResult::Answer(Answer::Popped(pop.empty()));
         }
-        (op.parked, op.class) = (true, Class::Ordinary);
+        op.parked = true;
         // The next time it asks the store again what exists.
         op.absent.clear();
         op.confirmed.clear();

@@ -24,9 +24,6 @@ const WINDOW_US: u64 = 64_000;
 /// The steps of a wide request grow by their first size in this time, so that it ends long before its timeout.
 const GROWTH_US: u64 = 250_000;
 
-/// The claims of one turn's pops are written in steps that are so many times as large, because each pop is small itself.
-const CROWD_FACTOR: usize = 4;
-
 /// The most that a small request pushes.
 const SMALL_PARTS_MAX: usize = 4;
 const SMALL_BYTES_MAX: usize = 4096;
@@ -38,7 +35,7 @@ pub(crate) enum Class {
     Small,
     #[default]
     Ordinary,
-    /// It names many partitions, or is one of many pops, and has come at this time, beside narrow pushes. It is written in steps.
+    /// It names many partitions, and has come at this time, beside narrow pushes. It is written in steps.
     Wide { since_us: u64 },
 }
 
@@ -115,16 +112,6 @@ impl<T: Copy> Log<T> {
             Class::Wide { since_us: self.mono_us }
         } else {
             Class::Ordinary
-        }
-    }
-
-    /// The class of a pop behind this many others in one turn, as when a push wakes a thousand groups.
-    pub(crate) fn class_in_crowd(&self, ahead: usize) -> Class {
-        match self.class_by_width(ahead / CROWD_FACTOR + 1) {
-            Class::Wide { since_us } => {
-                Class::Wide { since_us: since_us.saturating_sub((CROWD_FACTOR as u64 - 1) * GROWTH_US) }
-            }
-            class => class,
         }
     }
 

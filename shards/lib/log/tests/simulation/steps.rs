@@ -4,14 +4,14 @@ use queen_coop as coop;
 use queen_model::{
     options::{Change, OptionsPatch},
     record::{Record, Records},
-    request::{Answer, PopRequest, PushPart, PushRequest, Request, Start},
+    request::{Answer, PushPart, PushRequest, Request},
     retention::RecordDeletion,
     store::{Admin, StoreFailure, Work},
 };
 
 use crate::{
     cluster::SECOND_US,
-    directed::{Node, TENANT, pop},
+    directed::{Node, TENANT},
     pipeline::{finish_oldest, first_offset},
 };
 
@@ -89,22 +89,6 @@ fn no_push_overtakes_a_wide_one_in_a_partition_of_a_later_step() {
     });
     node.release();
     assert_eq!(small.map(|push| first_offset(&mut node, push)), [2, 4]);
-}
-
-#[test]
-fn the_claims_of_many_groups_that_one_push_wakes_are_written_in_steps() {
-    let mut node = Node::with_commits_max(1);
-    node.brokers[0].set_small_step_rows(4);
-    node.push(0, &["first"]);
-    node.now_us += SECOND_US;
-    let pops = Vec::from_iter((0..42).map(|group| {
-        let Request::Pop(pop) = pop(1000, false) else { unreachable!() };
-        node.start(0, Request::Pop(PopRequest { group: group.to_string().into(), start: Some(Start::New), ..pop }))
-    }));
-    node.holds = Some((0, is_commit));
-    node.start_push_to(0, "p", &["second"]);
-    assert_eq!(rows_of_steps(&mut node), [1 + 16, 16 + 4, 4, 2]);
-    assert!(pops.into_iter().all(|pop| matches!(node.answer(pop), Some(Answer::Popped(it)) if it.runs.len() == 1)));
 }
 
 #[test]
