@@ -180,14 +180,14 @@ class Queen(Server):
         until(lambda: self.metric("queen_store_connected"))
 
     def settle(self) -> None:
-        counters = dict(line.split(": ") for line in pathlib.Path(f"/proc/{self.child.pid}/io").read_text().splitlines())
-        written_bytes = int(counters["write_bytes"])
+        postgres_bytes = 0
         if self.postgres:
             # Once to the WAL, and once to the tables.
-            written_bytes += 2 * int(self._ask_postgres("CHECKPOINT; SELECT pg_database_size(current_database())"))
+            postgres_bytes = 2 * int(self._ask_postgres("CHECKPOINT; SELECT pg_database_size(current_database())"))
         super().settle()
         # A disk that has acknowledged much data may stall seconds later, when it empties its own cache.
-        time.sleep(min(10, written_bytes / 70e6))
+        counters = dict(line.split(": ") for line in pathlib.Path(f"/proc/{self.child.pid}/io").read_text().splitlines())
+        time.sleep(min(10, (int(counters["write_bytes"]) + postgres_bytes) / 70e6))
 
     @functools.cached_property
     def _psql(self) -> subprocess.Popen[str]:
