@@ -167,6 +167,7 @@ fn describe(backup: &Backup, contents: &Contents, needs: Option<&Needs>) -> (Vec
         damaged_segments,
         unknown_files,
         checksum_matches,
+        ..
     } = *contents;
     let (path, damage) = (backup.path().to_string_lossy(), damage(contents, needs));
     let sound = if checksum_matches.is_some() { "sound" } else { "sound, as far as can be told without a checksum" };

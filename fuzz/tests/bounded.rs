@@ -219,6 +219,24 @@ fn references_to_bodies_keep_their_meaning_when_they_are_stored_again() {
 }
 
 #[test]
+fn the_rows_of_frames_keep_their_meaning_when_they_are_stored_again() {
+    let (id, reference) = (&[1; 16][..], b"\x01\x04\x0c\x01\x02\x01\0checksum");
+    let append = [b"\x01", id, id, b"\0\x01\0\0\x05\x01\x04\x01h\0\x01t\0\x01\x01\x01\0\x01\x07\0\x01\x02"].concat();
+    let cursor = [b"\x01", id, b"\x01g\x01\x02\x03\x01\0\x01\x01\x01", id, b"\0\x09\0\0\0\0\x02\x01\x01\x01"].concat();
+    let letter = [b"\x01\0", id, id, b"\0\x01g\x01t\x01e\0\x01r"].concat();
+    let frame = |rows: &[u8]| {
+        assert!(queen_store::journal_frame::Rows::decode(rows).is_some());
+        [&[rows.len() as u8, 9], rows, b"body"].concat()
+    };
+    let all = [&append[..], &cursor, &letter, b"\x01", reference].concat();
+    run(
+        queen_fuzz::journal_frame,
+        &[&frame(b"\0\0\0\0"), &frame(&[&append[..], b"\0\0\x01\0"].concat()), &frame(&all)],
+        &[b"\0", b"\x01", b"\x80", b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"],
+    );
+}
+
+#[test]
 fn a_spool_finds_its_records_around_any_bytes_and_keeps_their_pushes() {
     run(
         queen_fuzz::spool_file,

@@ -26,11 +26,13 @@ BASELINES = ("baseline-sqlite", "baseline-postgres")
 CACHED = ("cached-sqlite", "cached-postgres")
 # The broker with a core for its store role, so that the CPU time of that thread can be read.
 SPLIT = ("split-sqlite", "split-postgres")
-# The broker with all bodies in their rows.
-INLINE = ("inline-sqlite", "inline-postgres")
+# The broker with all bodies in their rows; with files of bodies but no journal; and with a thread that writes the journal.
+INLINE = ("inline-sqlite", "inline-postgres", "files-sqlite", "thread-sqlite")
 VARIANT_SETTINGS = {
     "split": {"QUEEN_DATA_CPUS": "0", "QUEEN_STORE_CPU": "1"},
     "inline": {"QUEEN_STORE_FEATURES": "kafka-transactions"},
+    "files": {"QUEEN_STORE_FEATURES": "kafka-transactions,bodiesApart"},
+    "thread": {"QUEEN_IO": "epoll"},
 }
 
 # A server has settled when it uses less than this share of a core.

@@ -635,7 +635,7 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         65_536..=1_073_741_824,
         storage.files.file_bytes,
-        "The size of the files in which the embedded store keeps large writes. Space is freed in whole files, and none is made unless the disk has room for two and 32 MiB."
+        "The size of the files in which the embedded store keeps its journal and large writes. Space is freed in whole files, and none is made unless the disk has room for two and 32 MiB."
     ),
     integer!(
         "QUEEN_BODY_GROUP_BYTES",
@@ -643,7 +643,7 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         0..=17_592_186_044_416,
         storage.files.group_bytes,
-        "The size from which the embedded store puts a commit's messages into a file instead of the database. That takes a second sync, so raise it on a disk with slow syncs."
+        "The size from which the embedded store puts a commit's messages into a file instead of the database, unless the commit goes to the journal. That takes a second sync, so raise it on a disk with slow syncs."
     ),
     integer!(
         "QUEEN_PG_BODY_GROUP_BYTES",
@@ -658,7 +658,7 @@ pub(super) const TABLE: &[Setting] = &[
         aliases: &[],
         unset: Unset::Value("false"),
         unit: "",
-        meaning: "Whether to start although files in the data directory's `bodies` are missing. Their messages then count as damaged. One start with it is enough.",
+        meaning: "Whether to start although files in the data directory's `bodies` are missing, or not all of the journal can be replayed. The messages of those files then count as damaged, and the journal's later commits are lost. One start with it is enough.",
         kind: Kind::Boolean(field!(storage.files.accepts_loss)),
     },
     integer!(

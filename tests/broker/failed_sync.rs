@@ -35,14 +35,21 @@ int fsync(int fd) { return sync_or_fail(SYS_fsync, fd); }
 int fdatasync(int fd) { return sync_or_fail(SYS_fdatasync, fd); }
 "#;
 
-/// Starts a broker whose syncs fail while the file `fails` exists in `dir`, and kill it while `kills` does.
+/// Starts a broker whose syncs fail while the file `fails` exists in `dir`, and kill it while `kills` does. It has no journal,
+/// so all its commits are SQLite's.
 pub fn start(dir: &Path) -> Broker {
     let [source, library, fails, kills] =
         ["sync.c", "sync.so", "fails", "kills"].map(|name| dir.join(name).display().to_string());
     fs::write(&source, LIBRARY).expect("a file");
     let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o", &library, &source]).status();
     assert!(compiled.expect("a C compiler, which SQLite needs too").success());
-    Broker::start(&[("LD_PRELOAD", &library), ("TEST_SYNC_FAILS", &fails), ("TEST_SYNC_KILLS", &kills)])
+    let features = "kafka-transactions,bodiesApart,timers";
+    Broker::start(&[
+        ("QUEEN_STORE_FEATURES", features),
+        ("LD_PRELOAD", &library),
+        ("TEST_SYNC_FAILS", &fails),
+        ("TEST_SYNC_KILLS", &kills),
+    ])
 }
 
 fn push(client: &mut Connection, id: &str) -> Response {

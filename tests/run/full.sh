@@ -39,8 +39,9 @@ standby     three brokers under load on a PostgreSQL primary with a synchronous 
             failovers (three minutes)
 upgrade     three brokers replaced by this build under load, one after the other, and back, and one with SQLite; from each
             release, which is built below target/ once; and a store of the last one with data of every kind (half an hour)
-storage     thousands of simulated power failures of the embedded store, the store's suite with bodiesApart on, off and switched
-            on both databases, and the long tests of files, space and write caching; needs Go 1.21 or newer (half an hour)
+storage     thousands of simulated power failures of the embedded store, the store's suite with bodiesApart and journal on,
+            off and switched, on both databases, on epoll and on tmpfs, and the long tests of files, space and write caching;
+            needs Go 1.21 or newer (within an hour)
 tier        old messages in SeaweedFS: 10 GB through three brokers, a kill at every step of an upload and a deletion, outages
             of a minute, and the way back; needs micromamba, and 35 GB of disk (half an hour)
 spool       PostgreSQL stopped under load 20 times, with a broker that is killed while it spools and drains (seven minutes)
@@ -64,8 +65,8 @@ package     ./release, and its deb and tar file in a clean Debian, under systemd
             last commit. Needs root and Debian (within an hour)
 rembus      everything that a broker for Rembus components has to pass, with the published package as component and as
             broker, and eight brokers of which some are always being stopped, killed or paused (ten minutes)
-glommio     the broker built on glommio, below target/glommio: Clippy, the runtime's own tests, and the end-to-end tests in Rust
-            and in Python (half an hour the first time)
+glommio     the broker built on glommio, below target/glommio: Clippy, the tests of the runtime and of the embedded store, and
+            the end-to-end tests in Rust and in Python (half an hour the first time)
 kafka       all tests of the Kafka port, with 14 published clients against the listener and the facade; Apache Kafka
             as oracle with the same seeded requests, compaction, a million fuzzed frames, both releases as older brokers, and
             brokers that are stopped, killed and paused under load;
@@ -209,7 +210,10 @@ full_storage() {
     need_kafka_clients
     build_older "${RELEASES[1]}"
     build_broker
-    cargo test -p queen-store --profile quick --test backends -- --include-ignored
+    local suite=(cargo test -p queen-store --profile quick --test backends -- --include-ignored)
+    "${suite[@]}"
+    QUEEN_TEST_EPOLL=1 "${suite[@]}" sqlite
+    TMPDIR=/dev/shm "${suite[@]}" sqlite
     QUEEN_BEFORE_FACADE_BIN="$TARGET/older/${RELEASES[1]}/queen" \
         python_tests --timeout 0 -n 2 --dist worksteal tests/python/storage/test_{storage_*,write_caching}.py
 }
@@ -305,6 +309,7 @@ full_glommio() {
     done
     cargo clippy -p queen-runtime --all-targets "${flags[@]}" -- -D warnings
     cargo test -p queen-runtime "${flags[@]}" --lib --test rt
+    cargo test -p queen -p queen-store "${flags[@]}" --test backends -- --include-ignored sqlite
     cargo test "${flags[@]}" --test broker -- "${skip[@]}"
     run_ignored "./test --all" "${flags[@]}"
     run_ignored "./test --full glommio" "${flags[@]}"

@@ -273,9 +273,14 @@ impl Database {
         &self.0.outcomes
     }
 
-    /// All finished outcomes, at least one. While pending, it wakes `cx` when there are some and when the
-    /// [health](Self::health) changes, so check the health too after each wake-up.
+    /// All finished outcomes, at least one. It wakes `cx` when there are more, and when the
+    /// [health](Self::health) changes, so check the health too after each wake-up. SQLite's commits only go on while this is
+    /// called.
     pub fn poll_done(&self, cx: &mut Context<'_>) -> Poll<Vec<Outcome>> {
+        if let Kind::Sqlite(threads) = &self.0.kind {
+            self.outcomes().forget_waker();
+            coop::unpaused(|| threads.poll(cx));
+        }
         self.outcomes().poll(cx)
     }
 

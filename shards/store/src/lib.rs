@@ -31,10 +31,11 @@ pub use queen_postgres::{
     TlsError, UnknownSslMode,
 };
 pub use queen_sqlite::{
-    BackupError, BackupReport, DATABASE_FILE, FileOptions, NeededObjects, SqliteError, Step, back_up, restore,
+    BackupError, BackupReport, DATABASE_FILE, FileOptions, NeededObjects, SqliteError, Step, back_up, journal_frame,
+    restore,
 };
 pub use queen_storage::{
-    bodies::Reference,
+    bodies::{Reference, checksum},
     disk,
     migration::SchemaVersion,
     tier::{TierConfig, TierError, TierMode},

@@ -20,7 +20,7 @@ from kafka_node import Node
 from kafka_transactions import COMMITTED, V2, Brokers, Producer, consume, retried
 from kafka_wire import EARLIEST, LATEST, Code, Wire, ok, produce_request, produced, request
 
-# Bodies of this size go into a file. About half of the requests have less.
+# Without the journal, bodies of this size go into a file. About half of the requests have less.
 GROUP_BYTES = 12_000
 
 # Each value begins with such a label, by which it is also found in the journal.
@@ -113,7 +113,7 @@ class KafkaClient(Client):
     def act(self) -> None:
         if self.state is None:
             self.step(Log(), lambda: ok(self.wire.create(self.name, configs=dict(self.configs))))
-            self._producer, self._sequence = self.wire.new_producer(), 0
+            self._producer, self._sequence, self._batches = self.wire.new_producer(), 0, {}
         self.produce()
         log = self.state
         end = log.start + len(log.values)
@@ -126,6 +126,7 @@ class KafkaClient(Client):
         for values in batches:
             records = batch(*values, producer=self._producer, sequence=self._sequence)
             requests.append(produce_request({0: records}, self.name))
+            self._batches[self._sequence + len(values)] = self._sequence, records
             self._sequence += len(values)
         sent = self.now()
         self.wire.send(*requests)
@@ -149,6 +150,17 @@ class KafkaClient(Client):
             assert [at for at, _ in records] == list(range(offset, offset + len(records))), f"{self.name} has a gap"
             values += [value for _, value in records]
         return Log(start, tuple(values), committed_offset(wire, self.name))
+
+
+class Retrying(KafkaClient):
+    """Sends the last batch that it finds once more, which the broker has to know by its sequence."""
+
+    def observe(self, node: Node, wire: Wire) -> Log | None:
+        log = super().observe(node, wire)
+        if log and log.values:
+            base, records = self._batches[len(log.values)]
+            assert ok(wire.produce(records, topic=self.name)).base_offset == base, f"{self.name} has lost its sequence"
+        return log
 
 
 class Deleter(KafkaClient):
@@ -186,8 +198,8 @@ class Trimmed(KafkaClient):
 class Cached(KafkaClient):
     """Its topic has write caching. Commits of offsets are synced all the same."""
 
-    # About half of its commits go into a file, and have to wait for that.
-    most_bytes = 2 * GROUP_BYTES
+    # The store role writes about half of its frames itself.
+    most_bytes = 4 * GROUP_BYTES
     configs = (("write.caching", "true"),)
     is_cached = True
 
@@ -293,12 +305,12 @@ class HttpClient(Client):
 
 
 class Operator(Client):
-    """Turns `bodiesApart` off and on. Its state is whether the feature is meant to be on."""
+    """Turns the feature of its name off and on. Its state is whether that is meant to be on."""
 
     initial = True
 
     def turn(self, on: bool) -> None:
-        change = {"enable" if on else "disable": ["bodiesApart"]}
+        change = {"enable" if on else "disable": [self.name]}
         # A request that changes nothing is no commit, and makes no earlier one durable.
         if on != self.state:
             self.step(on, lambda: self.node.call("PUT", "system/features", change))
@@ -307,9 +319,8 @@ class Operator(Client):
         feature = self.feature(node)
         return feature["enabled"] and not feature["disabling"]
 
-    @staticmethod
-    def feature(node: Node) -> dict[str, Any]:
-        return next(one for one in node.call("GET", "system/features")["features"] if one["name"] == "bodiesApart")
+    def feature(self, node: Node) -> dict[str, Any]:
+        return next(one for one in node.call("GET", "system/features")["features"] if one["name"] == self.name)
 
 
 def brief(state: Any) -> str:

@@ -1,7 +1,8 @@
 """A model of a disk with its cache, driven by the journal of power_journal.c.
 
 It promises what POSIX does and no more. The sync of a file covers the writes that ended before it began, and the size.
-The sync of a directory covers its names. At a power failure, anything else may or may not have reached the disk, in any
+A write with `RWF_DSYNC` covers only itself. The sync of a directory covers its names, but a new file is only
+sure to exist once it has been synced too. At a power failure, anything else may or may not have reached the disk, in any
 order, and a sector may have only some of its new bytes. Bytes that nobody has written to never change.
 
 A **moment** is a length of the journal. It is the clock that the broker and its clients have in common.
@@ -25,7 +26,7 @@ HEADER = struct.Struct("=IIQQ")
 class Kind(enum.IntEnum):
     """As in power_journal.c, which says what `number` and `data` are for each."""
 
-    WRITE, RESIZE, SYNC, CREATE, REMOVE, RENAME = range(6)
+    WRITE, RESIZE, SYNC, CREATE, REMOVE, RENAME, SYNCED_WRITE = range(7)
 
 
 class Entry(NamedTuple):
@@ -116,7 +117,7 @@ class File:
     """What is on the disk for sure, and the writes and resizes since."""
 
     def __init__(self, synced: bytearray | None = None) -> None:
-        self.synced = synced or bytearray()
+        self.synced, self.is_new = synced or bytearray(), synced is None
         self.unsynced: list[Entry] = []
 
     @staticmethod
@@ -131,9 +132,12 @@ class File:
 
     def after(self, fate: Fate) -> File:
         content, fate = self.synced.copy(), fate.of_one_file()
+        sure_bytes = len(self.synced)
         for change in self.unsynced:
-            self.apply(content, change, fate)
-        del content[fate.size(min(len(self.synced), len(content)), len(content)):]
+            is_sure = change.kind == Kind.SYNCED_WRITE
+            self.apply(content, change, ALL_KEPT if is_sure else fate)
+            sure_bytes = max(sure_bytes, change.number + len(change.data) if is_sure else 0)
+        del content[fate.size(min(sure_bytes, len(content)), len(content)):]
         return File(content)
 
 
@@ -146,6 +150,8 @@ class NameChange(NamedTuple):
 
 class Directory:
     """The names that are on the disk for sure, and their changes since."""
+
+    is_new = False
 
     def __init__(self, synced: dict[str, File | Directory] | None = None) -> None:
         self.synced = synced or {}
@@ -166,7 +172,9 @@ class Directory:
         return names
 
     def after(self, fate: Fate) -> Directory:
-        return Directory({name: node.after(fate) for name, node in self.names(fate.of_one_file()).items()})
+        names = self.names(fate.of_one_file())
+        lost = [name for name, node in names.items() if isinstance(node, File) and node.is_new and not fate.keeps()]
+        return Directory({name: node.after(fate) for name, node in names.items() if name not in lost})
 
 
 class Disk:
@@ -199,8 +207,12 @@ class Disk:
             self._by_inode[entry.inode].unsynced.append(entry)
         elif entry.kind == Kind.SYNC:
             node = self._by_inode[entry.inode]
+            node.is_new = False
             while node.unsynced and node.unsynced[0].moment <= entry.number:
                 node.apply(node.synced, node.unsynced.pop(0), ALL_KEPT)
+        elif entry.kind == Kind.SYNCED_WRITE:
+            node = self._by_inode[entry.inode]
+            node.unsynced = [one._replace(kind=entry.kind) if one.moment == entry.number else one for one in node.unsynced]
         elif entry.kind == Kind.RENAME:
             (directory, old), (target, new) = map(self._find, (entry.data[:entry.number], entry.data[entry.number:]))
             assert directory is target, "the model has no renames between directories"

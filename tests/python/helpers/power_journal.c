@@ -4,7 +4,7 @@
  *   POWER_ROOT      the root: an absolute path without links
  *   POWER_JOURNAL   the journal, outside of the root
  *   POWER_STALL     no sync ends while this file exists
- *   POWER_SWALLOW   optional: syncs of the paths that match this pattern report success and do nothing
+ *   POWER_SWALLOW   optional: the syncs whose "THREAD PATH" matches this pattern report success and do nothing
  *
  * One lock is held over each change and its entry, so the journal has the true order of all threads. A sync only takes
  * time and is noted: nothing has to reach the real disk. Calls that bypass libc are not seen, so the tests compare the
@@ -26,6 +26,8 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
+#include "ring_writes.h"
+
 #define SAME_AS(name) __attribute__((alias(#name)))
 
 enum kind {
@@ -35,6 +37,7 @@ enum kind {
     CREATE, /* number: 1 for a directory; data: the path */
     REMOVE, /* data: the path */
     RENAME, /* number: the length of the old path; data: both paths */
+    SYNCED_WRITE, /* one write has reached the disk; number: the length of the journal behind its entry */
 };
 
 struct entry {
@@ -97,6 +100,9 @@ static int find(int fd, struct file *file) {
     return is_watched(file->path);
 }
 
+/* The length of the journal behind this thread's last write. */
+static __thread uint64_t written_at;
+
 /* An offset of -1 stands for the descriptor's position. */
 static ssize_t write_parts(int fd, const struct iovec *parts, int count, off_t offset) {
     struct file file;
@@ -111,6 +117,7 @@ static ssize_t write_parts(int fd, const struct iovec *parts, int count, off_t o
             append(parts->iov_base, bytes);
             left -= bytes;
         }
+        written_at = journal_bytes;
     }
     return unlock_with(written);
 }
@@ -136,25 +143,53 @@ int ftruncate(int fd, off_t size) {
     return unlock_with(result);
 }
 
-int fsync(int fd) {
+static int is_swallowed(const struct file *file) {
+    char name[PATH_MAX + 32];
+    pthread_getname_np(pthread_self(), name, 16);
+    return swallow && fnmatch(swallow, strcat(strcat(name, " "), file->path), 0) == 0;
+}
+
+/* Now and then the disk is slow, so that a thread which does not wait for it gets ahead. */
+static void take_time(void) {
     static unsigned seed;
+    pthread_mutex_lock(&lock);
+    unsigned takes_us = rand_r(&seed) % 16 == 0 ? 10000 : rand_r(&seed) % 500;
+    pthread_mutex_unlock(&lock);
+    usleep(takes_us + 100);
+}
+
+static void end_sync(enum kind kind, const struct file *file, uint64_t number) {
+    do take_time();
+    while (access(stall, F_OK) == 0);
+    pthread_mutex_lock(&lock);
+    note(kind, file->status.st_ino, number, 0);
+    pthread_mutex_unlock(&lock);
+}
+
+int fsync(int fd) {
     struct file file;
     if (!find(fd, &file)) return syscall(SYS_fsync, fd);
-    if (swallow && fnmatch(swallow, file.path, 0) == 0) return 0;
+    if (is_swallowed(&file)) return 0;
     pthread_mutex_lock(&lock);
     /* The broker calls fallocate without libc, so this is where its effect on the size is seen. */
     if (S_ISREG(file.status.st_mode) && fstat(fd, &file.status) == 0) {
         note(RESIZE, file.status.st_ino, file.status.st_size, 0);
     }
     uint64_t began = journal_bytes;
-    /* Now and then a sync is slow, so that a thread which does not wait for it gets ahead. */
-    unsigned takes_us = rand_r(&seed) % 16 == 0 ? 10000 : rand_r(&seed) % 500;
     pthread_mutex_unlock(&lock);
-    do usleep(takes_us + 100);
-    while (access(stall, F_OK) == 0);
-    pthread_mutex_lock(&lock);
-    note(SYNC, file.status.st_ino, began, 0);
-    return unlock_with(0);
+    end_sync(SYNC, &file, began);
+    return 0;
+}
+
+/* Writes in a ring land in any order. */
+static long ring_write(int fd, const void *bytes, size_t count, off_t offset, int flags) {
+    struct file file;
+    take_time();
+    long written = pwrite(fd, bytes, count, offset);
+    if (written > 0 && flags & RWF_DSYNC && find(fd, &file) && !is_swallowed(&file)) {
+        end_sync(SYNCED_WRITE, &file, written_at);
+    }
+    return written;
 }
 
 int open(const char *path, int flags, ...) {

@@ -69,8 +69,8 @@ class Life:
         """Moments for failures, most of them where it is dangerous."""
         entries = self.journal.entries()
         answers = [step.answered for client in self.clients for step in client.steps if 0 < step.answered < math.inf]
-        before_syncs = [entry.moment - 1 for entry in entries if entry.kind == Kind.SYNC]
-        names = [at for at, entry in enumerate(entries) if entry.kind in (Kind.CREATE, Kind.REMOVE)]
+        before_syncs = [entry.moment - 1 for entry in entries if entry.kind in (Kind.SYNC, Kind.SYNCED_WRITE)]
+        names = [at for at, entry in enumerate(entries) if entry.kind in (Kind.CREATE, Kind.REMOVE, Kind.RENAME)]
         after_names = [entry.moment for at in names for entry in entries[at:at + 40:8]]
         kinds = answers, before_syncs, after_names, answers, [entry.moment for entry in entries]
         return sorted(random.choice(kinds[number % len(kinds)]) for number in range(count))
@@ -100,7 +100,8 @@ class Life:
         self.disk_at(self.journal.now()).check_against_real_files()
 
     def has_freed_a_file(self) -> bool:
-        return any(entry.kind == Kind.REMOVE and b"/bodies/" in entry.data for entry in self.journal.entries())
+        """Whether one was removed or recycled."""
+        return any(entry.kind in (Kind.REMOVE, Kind.RENAME) and b"/bodies/" in entry.data for entry in self.journal.entries())
 
     def has_rewritten_a_body(self) -> bool:
         """Whether a value was written to two files of bodies."""

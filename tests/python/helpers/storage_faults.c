@@ -1,8 +1,10 @@
 /* Preloaded into a broker, this makes calls on the files of bodies fail, wait, or end the process.
  *
- * The directory TEST_FAULTS has a file for each call that goes wrong, named after the call. It says what happens: "eio",
- * "enospc", "wait" (for as long as the file exists), "kill", or "kill after". Each call on a path below bodies/ adds a line
- * to the file "calls" there. */
+ * The directory TEST_FAULTS has a file for each call that goes wrong, named after the call. It says what happens: an
+ * error such as "eio", "enospc after" the call has had its effect, "short", "wait" (for as long as the file exists), "kill", or
+ * "kill after". Each call on a path below bodies/ adds a line to the file "calls" there.
+ *
+ * The call "ring" is a write through io_uring, "direct" one with O_DIRECT outside of it, and "wal" one to SQLite's log. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -16,9 +18,16 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
+#include "ring_writes.h"
+
 #define PATH_BYTES 4096
 
-enum { GO_ON, FAIL, KILL_AFTER };
+enum { GO_ON, FAIL, FAIL_AFTER, SHORT, KILL_AFTER };
+
+static const struct { const char *name; int number; } ERRORS[] = {
+    {"eio", EIO}, {"enospc", ENOSPC}, {"edquot", EDQUOT}, {"efbig", EFBIG},
+    {"eagain", EAGAIN}, {"eintr", EINTR}, {"ecanceled", ECANCELED}, {"einval", EINVAL},
+};
 
 static int open_ours(const char *name, int flags, char *path) {
     snprintf(path, PATH_BYTES, "%s/%s", getenv("TEST_FAULTS"), name);
@@ -26,8 +35,8 @@ static int open_ours(const char *name, int flags, char *path) {
 }
 
 static int before(const char *call, const char *target) {
-    char path[PATH_BYTES], fault[16] = {0};
-    const char *name = strstr(target, "/bodies");
+    char path[PATH_BYTES], fault[32] = {0};
+    const char *name = strstr(target, strcmp(call, "wal") ? "/bodies" : "/queen.db-wal");
     if (!name) return GO_ON;
     int calls = open_ours("calls", O_WRONLY | O_CREAT | O_APPEND, path);
     dprintf(calls, "%s %s\n", call, name + 1);
@@ -43,31 +52,46 @@ static int before(const char *call, const char *target) {
         while (access(path, F_OK) == 0) usleep(1000);
         return GO_ON;
     }
-    errno = strcmp(fault, "enospc") ? EIO : ENOSPC;
-    return FAIL;
+    if (!strcmp(fault, "short")) return SHORT;
+    for (size_t index = 0; index < sizeof ERRORS / sizeof *ERRORS; index++) {
+        if (strncmp(fault, ERRORS[index].name, strlen(ERRORS[index].name))) continue;
+        errno = ERRORS[index].number;
+        return strstr(fault, " after") ? FAIL_AFTER : FAIL;
+    }
+    abort();
 }
 
 static long call(const char *name, const char *target, long number, long a, long b, long c, long d) {
-    int fate = before(name, target);
+    int fate = before(name, target), error = errno;
     if (fate == FAIL) return -1;
-    long result = syscall(number, a, b, c, d);
+    long result = syscall(number, a, b, fate == SHORT && c > 4096 ? 4096 : c, d);
     if (fate == KILL_AFTER) kill(getpid(), SIGKILL);
-    return result;
+    return fate == FAIL_AFTER ? errno = error, -1 : result;
 }
 
-static long call_on(const char *name, long number, int fd, long b, long c) {
+static long call_on(const char *name, long number, int fd, long b, long c, long d) {
     char link[64], target[PATH_BYTES] = {0};
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
     if (readlink(link, target, sizeof target - 1) < 0) target[0] = 0;
-    return call(name, target, number, fd, b, c, 0);
+    if (!strcmp(name, "pwrite") && strstr(target, "/queen.db-wal")) name = "wal";
+    return call(name, target, number, fd, b, c, d);
 }
 
-int fsync(int fd) { return call_on("fsync", SYS_fsync, fd, 0, 0); }
+int fsync(int fd) { return call_on("fsync", SYS_fsync, fd, 0, 0, 0); }
 
-int fdatasync(int fd) { return call_on("fdatasync", SYS_fdatasync, fd, 0, 0); }
+int fdatasync(int fd) { return call_on("fdatasync", SYS_fdatasync, fd, 0, 0, 0); }
 
 ssize_t writev(int fd, const struct iovec *parts, int count) {
-    return call_on("writev", SYS_writev, fd, (long)parts, count);
+    return call_on("writev", SYS_writev, fd, (long)parts, count, 0);
+}
+
+ssize_t pwrite64(int fd, const void *bytes, size_t count, off64_t offset) {
+    return call_on(fcntl(fd, F_GETFL) & O_DIRECT ? "direct" : "pwrite", SYS_pwrite64, fd, (long)bytes, count, offset);
+}
+
+static long ring_write(int fd, const void *bytes, size_t count, off_t offset, int flags) {
+    if (flags != RWF_DSYNC || !(fcntl(fd, F_GETFL) & O_DIRECT)) abort();
+    return call_on("ring", SYS_pwrite64, fd, (long)bytes, count, offset);
 }
 
 int mkdir(const char *path, mode_t mode) { return call("mkdir", path, SYS_mkdirat, AT_FDCWD, (long)path, mode, 0); }

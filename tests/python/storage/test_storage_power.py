@@ -5,6 +5,7 @@ test that fails leaves the disk that it has failed on. QUEEN_POWER_SEEDS is the 
 """
 
 import contextlib
+import functools
 import os
 import shutil
 import time
@@ -23,6 +24,7 @@ from power_clients import (
     KafkaClient,
     Log,
     Operator,
+    Retrying,
     Transactional,
     Trimmed,
     divergence,
@@ -31,6 +33,8 @@ from power_disk import ALL_LOST, Disk, Kind, MixedFate, compile_library
 from power_lives import Life, run_rounds, running
 
 SEEDS = range(1, 1 + int(os.getenv("QUEEN_POWER_SEEDS", "12")))
+EPOLL = {"QUEEN_IO": "epoll"}
+NO_JOURNAL = {"QUEEN_STORE_FEATURES": "bodiesApart"}
 
 
 @pytest.fixture(scope="module")
@@ -47,11 +51,11 @@ def is_rewriting(life):
     return False
 
 
-def mixed_load(life, operator, name, random):
-    """Every kind of client. Files are filled, thinned out, rewritten and freed, and the feature goes off and on."""
+def mixed_load(life, operators, name, random):
+    """Every kind of client. Files are filled, thinned out, rewritten and freed, and a feature goes off and on."""
     seed = str(random.random())
     clients = life.join(
-        Deleter(name("deleter"), seed), KafkaClient(name("keeper"), seed, 0.5), Trimmed(name("trimmed"), seed, 0.5),
+        Deleter(name("deleter"), seed), Retrying(name("keeper"), seed, 0.5), Trimmed(name("trimmed"), seed, 0.5),
         HttpClient(name("shop"), seed, 0.7), Transactional(name("transactional"), seed, 0.4),
         Cached(name("cached"), seed, 0.5),
     )
@@ -59,6 +63,7 @@ def mixed_load(life, operator, name, random):
     eventually("a rewritten body", lambda: is_rewriting(life) or run_rounds(clients[:2], 5))
     eventually("a freed file", life.has_freed_a_file)
     run_rounds(clients, 2)
+    operator = random.choice(operators)
     operator.turn(on=False)
     run_rounds(clients, 2)
     if random.random() < 0.7:
@@ -67,28 +72,28 @@ def mixed_load(life, operator, name, random):
     run_rounds(clients, 3)
 
 
-def cached_load(life, _operator, name, random):
+def cached_load(life, _operators, name, random):
     """Few commits wait for the disk, so there is much to lose."""
     seed = str(random.random())
     run_rounds(life.join(Cached(name("one"), seed), Cached(name("two"), seed), Deleter(name("deleter"), seed, 0.15)), 25)
 
 
-def live_and_fail(library, directory, load, seed, lives, failures):
+def live_and_fail(library, directory, load, seed, lives, failures, **settings):
     """Each life has `failures` power failures, and goes on in the next from a kill or one more power failure.
 
     Returns how often a client has lost cached writes.
     """
-    random, operator = Random(seed), Operator("operator", "")
+    random, operators = Random(seed), [Operator(feature, "") for feature in ("bodiesApart", "journal")]
     disk, inherited, losses = Disk(), None, 0
     for number in range(lives):
         print(f"seed {seed}, life {number}")
-        life = Life(library, directory / f"life-{number}", disk)
+        life = Life(library, directory / f"life-{number}", disk, **settings)
         with running(life.node):
             if inherited:
                 life.inherit(*inherited)
-            life.join(operator)
-            operator.turn(on=True)
-            load(life, operator, lambda name, number=number: f"{name}-{number}", random)
+            for operator in life.join(*operators):
+                operator.turn(on=True)
+            load(life, operators, lambda name, number=number: f"{name}-{number}", random)
             life.stop()
         moments = life.moments(failures, random)
         last, has_lost_power = random.choice(moments), (seed + number) % 2 == 1
@@ -114,7 +119,7 @@ def test_write_caching_loses_only_the_newest_commits(library, tmp_path):
 @pytest.mark.full
 @pytest.mark.parametrize("seed", SEEDS)
 def test_what_was_answered_survives_many_power_failures(library, tmp_path, seed):
-    live_and_fail(library, tmp_path, mixed_load, seed, lives=4, failures=50)
+    live_and_fail(library, tmp_path, mixed_load, seed, lives=4, failures=50, **(EPOLL if seed % 3 == 0 else {}))
 
 
 @pytest.mark.full
@@ -124,26 +129,95 @@ def test_write_caching_loses_only_the_newest_commits_in_many_power_failures(libr
     assert losses > 0, "no failure has met a commit that was not synced"
 
 
-@pytest.mark.parametrize(("swallowed", "value_bytes", "finding"), [
-    pytest.param("*/bodies/*", 2 * GROUP_BYTES, "error_code|has nothing at", id="files of bodies"),
-    pytest.param("*/bodies", 2 * GROUP_BYTES, "bodies/0*1.* is missing", id="their directory"),
-    pytest.param("*/queen.db-wal", 100, "finds None", id="the WAL"),
-])
-def test_a_broker_whose_syncs_do_nothing_is_caught(library, tmp_path, swallowed, value_bytes, finding):
-    life = Life(library, tmp_path / "life", Disk(), POWER_SWALLOW=swallowed)
+def few_commits(life, number):
+    """Synced and cached frames, with cursors, and writes in SQL between them."""
+    seed = str(number)
+    clients = Retrying(f"keeper-{number}", seed), HttpClient(f"shop-{number}", seed), Cached(f"cached-{number}", seed)
+    run_rounds(life.join(*clients), 3)
+
+
+@pytest.mark.parametrize("count", [6, pytest.param(None, marks=pytest.mark.full, id="all")])
+def test_the_power_may_fail_at_every_write_and_sync_also_during_a_replay(library, tmp_path, count):
+    def fail_power_in(life, first, last):
+        moments = [entry.moment for entry in life.journal.entries() if first <= entry.moment <= last]
+        for moment in sorted(random.sample(moments, count) if count else moments):
+            life.fail_power(moment, MixedFate(random))
+
+    random, life = Random(0), Life(library, tmp_path / "life", Disk())
     with running(life.node):
-        [client] = life.join(KafkaClient("keeper-0", ""))
-        wire, value = client.wire, Random(0).randbytes(value_bytes)
-        client.step(Log(), lambda: ok(wire.create(client.name)))
-        client.step(Log(values=(value,)), lambda: wire.append(batch(value), topic=client.name))
+        started = life.journal.now()
+        few_commits(life, 0)
+    killed = max(step.answered for client in life.clients for step in client.steps)
+    fail_power_in(life, started, killed)
+    replaying = Life(library, tmp_path / "replaying", life.disk_at(killed).after_kill())
+    with running(replaying.node):
+        replaying.inherit(life.clients, killed, has_lost_power=False)
+        run_rounds(replaying.join(Retrying("keeper-1", "")), 1)
+    fail_power_in(replaying, 0, replaying.journal.now())
+
+
+def produce_once(life, client, value_bytes=2 * GROUP_BYTES):
+    [client], value = life.join(client), Random(0).randbytes(value_bytes)
+    client.step(Log(), lambda: ok(client.wire.create(client.name, configs=dict(client.configs))))
+    client.step(Log(values=(value,)), lambda: client.wire.append(batch(value), topic=client.name), client.is_cached)
+
+
+def synced_write(life):
+    produce_once(life, KafkaClient("keeper-0", ""))
+
+
+def synced_behind_cached(life):
+    """A write in SQL would sync the cached frame too, so the topics come first."""
+    clients = life.join(Cached("cached-0", ""), KafkaClient("keeper-0", ""))
+    for client in clients:
+        client.step(Log(), lambda it=client: ok(it.wire.create(it.name, configs=dict(it.configs))))
+    for count in 1, 2:
+        for client in clients:
+            append = functools.partial(client.wire.append, batch(b"x"), topic=client.name)
+            client.step(Log(values=(b"x",) * count), append, client.is_cached)
+
+
+def key_behind_cached(life):
+    produce_once(life, Cached("cached-0", ""))
+    life.node.call("PUT", "kv/power/synced", {"value": 1, "forever": True})
+
+
+@pytest.mark.parametrize(("swallowed", "load", "settings", "finding"), [
+    pytest.param("ring */bodies/*", synced_write, {}, "finds|error_code|nothing at", id="a frame in the ring"),
+    pytest.param("queen-journal *", synced_write, EPOLL, "finds|error_code|nothing at", id="a frame on epoll"),
+    pytest.param("queen-[jw]* */bodies/*", synced_behind_cached, {}, "finds", id="a frame behind cached ones"),
+    pytest.param("queen-write */bodies/*", key_behind_cached, {}, "error_code|nothing at", id="frames before their rows"),
+    pytest.param("queen-spare */bodies/*", synced_write, {}, "bodies/0*1.* is missing", id="a new file"),
+    pytest.param("*/bodies", synced_write, {}, "bodies/0*1.* is missing", id="its directory"),
+    pytest.param("*/queen.db-wal", synced_write, {}, "finds None|unknown to the database", id="the WAL"),
+    pytest.param("queen-files *", synced_write, NO_JOURNAL, "error_code|nothing at", id="bodies without the journal"),
+])
+def test_a_broker_that_lacks_one_of_its_syncs_is_caught(library, tmp_path, swallowed, load, settings, finding):
+    life = Life(library, tmp_path / "life", Disk(), POWER_SWALLOW=swallowed, **settings)
+    with running(life.node):
+        load(life)
+        moment = life.journal.now()
     with pytest.raises(AssertionError, match=finding):
-        life.fail_power(client.steps[-1].answered, ALL_LOST)
+        life.fail_power(moment, ALL_LOST)
+
+
+@pytest.mark.parametrize("swallowed", ["nothing", "*/bodies/0*1"])
+def test_a_replay_syncs_the_frames_that_a_kill_has_left_in_the_page_cache(library, tmp_path, swallowed):
+    life = Life(library, tmp_path / "life", Disk(), POWER_SWALLOW="queen-write */bodies/*")
+    with running(life.node):
+        produce_once(life, Cached("cached-0", ""))
+    written = max(entry.moment for entry in life.journal.entries() if Random(0).randbytes(64) in entry.data)
+    replaying = Life(library, tmp_path / "replaying", life.disk_at(written).after_kill(), POWER_SWALLOW=swallowed)
+    with running(replaying.node):
+        replaying.inherit(life.clients, written, has_lost_power=False)
+    with pytest.raises(AssertionError) if swallowed != "nothing" else contextlib.nullcontext():
+        replaying.fail_power(replaying.journal.now(), ALL_LOST)
 
 
 def test_a_life_may_be_cut_short_at_every_sync_of_the_first_start(library, tmp_path):
     life = Life(library, tmp_path / "life", Disk())
     with running(life.node):
-        life.join(Operator("operator", ""))
+        life.join(Operator("bodiesApart", ""))
     random = Random(0)
     for entry in life.journal.entries():
         if entry.kind == Kind.SYNC:
@@ -213,11 +287,11 @@ def test_a_cached_write_reaches_the_disk_with_no_further_request(library, tmp_pa
         [client] = life.join(Cached("cached-0", ""))
         client.step(Log(), lambda: ok(client.wire.create(client.name, configs=dict(client.configs))))
         client.step(Log(values=(b"cached",)), lambda: client.wire.append(batch(b"cached"), topic=client.name))
-        written = next(entry for entry in reversed(life.journal.entries()) if entry.kind == Kind.WRITE)
+        written = next(entry for entry in life.journal.entries() if b"\fcached" in entry.data)
 
         def later_sync():
             syncs = (entry for entry in life.journal.entries() if entry.kind == Kind.SYNC)
             return next((one for one in syncs if one.inode == written.inode and one.number >= written.moment), None)
 
-        moment = eventually("a sync of the WAL", later_sync).moment
+        moment = eventually("a sync of its file", later_sync).moment
     life.fail_power(max(moment, client.steps[-1].answered), ALL_LOST)

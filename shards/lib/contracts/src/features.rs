@@ -26,11 +26,14 @@ pub enum Feature {
     FacadeIdempotence,
     /// Declarations of ephemeral queues may have `sla`. An older broker would refuse them with all their other options.
     EphemeralSla,
+    /// The embedded store commits to a journal in its files of bodies, which an older broker would not replay. PostgreSQL
+    /// has its own.
+    Journal,
 }
 
 impl Feature {
     /// All features that this broker knows, oldest first.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::KafkaTransactions,
         Self::BodiesApart,
         Self::Timers,
@@ -38,6 +41,7 @@ impl Feature {
         Self::Compaction,
         Self::FacadeIdempotence,
         Self::EphemeralSla,
+        Self::Journal,
     ];
 
     /// Its name in the store, in settings and in the API.
@@ -51,6 +55,7 @@ impl Feature {
             Self::Compaction => "compaction",
             Self::FacadeIdempotence => "facade-idempotence",
             Self::EphemeralSla => "ephemeral-sla",
+            Self::Journal => "journal",
         }
     }
 
@@ -65,6 +70,7 @@ impl Feature {
             Self::Compaction => "Topics with cleanup.policy=compact lose the older records of each key",
             Self::FacadeIdempotence => "Idempotent producers behind queen-kafka are stored once and in order",
             Self::EphemeralSla => "Ephemeral queues take the option sla",
+            Self::Journal => "With bodiesApart, the embedded store commits to a journal, which is faster",
         }
     }
 
@@ -78,7 +84,7 @@ impl Feature {
             | Self::Compaction
             | Self::FacadeIdempotence
             | Self::EphemeralSla => false,
-            Self::BodiesApart => true,
+            Self::BodiesApart | Self::Journal => true,
         }
     }
 

@@ -3,7 +3,7 @@
 //! [`Engine::take_out`](crate::Engine::take_out) makes a [`PartitionSnapshot`] and
 //! [`Engine::put_in`](crate::Engine::put_in) adopts it. A [`SnapshotBuilder`] collects a snapshot that arrives over the
 //! network. It takes any input, but builds only snapshots that an engine can adopt. The engines share the payloads'
-//! chunks with it, so they copy none.
+//! chunks with it, so each copies at most 64 KiB.
 
 use queen_coop as coop;
 use queen_ids::TenantId;

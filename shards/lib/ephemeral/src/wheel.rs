@@ -26,7 +26,9 @@ struct Node<T> {
 }
 
 pub(crate) struct Wheel<T> {
+    /// How far the slots have been served. It is behind `latest_ms` while timers of earlier milliseconds are left.
     now_ms: Millis,
+    latest_ms: Millis,
     nodes: Slab<Node<T>>,
     heads: Box<[u32]>,
     occupied: [u64; LEVELS],
@@ -36,6 +38,7 @@ impl<T: Copy> Wheel<T> {
     pub(crate) fn new() -> Self {
         Self {
             now_ms: 0,
+            latest_ms: 0,
             nodes: Slab::new(),
             heads: vec![NONE; LEVELS * SLOTS + 1].into_boxed_slice(),
             occupied: [0; LEVELS],
@@ -48,10 +51,11 @@ impl<T: Copy> Wheel<T> {
         self.nodes.len()
     }
 
-    /// Arms a timer and returns its id. A deadline in the past is due at once.
+    /// Arms a timer and returns its id. A deadline in the past is due at once, but behind those of earlier milliseconds. So a
+    /// timer that is armed again for each step of long work keeps no other waiting.
     pub(crate) fn insert(&mut self, deadline_ms: Millis, item: T) -> u32 {
         let id = self.nodes.insert(Node { deadline_ms, item, prev: NONE, next: NONE, list: DUE });
-        self.link(id);
+        self.link(id, deadline_ms.max(self.latest_ms));
         id
     }
 
@@ -76,6 +80,7 @@ impl<T: Copy> Wheel<T> {
 
     /// Removes and returns one timer that is due at `now_ms`. Timers of earlier milliseconds come first.
     pub(crate) fn pop_due(&mut self, now_ms: Millis) -> Option<T> {
+        self.latest_ms = self.latest_ms.max(now_ms);
         loop {
             let head = self.heads[usize::from(DUE)];
             if head != NONE {
@@ -102,7 +107,7 @@ impl<T: Copy> Wheel<T> {
         self.occupied[level] &= !(1 << slot);
         while id != NONE {
             let next = self.nodes[id].next;
-            self.link(id);
+            self.link(id, self.nodes[id].deadline_ms);
             id = next;
         }
     }
@@ -129,12 +134,11 @@ impl<T: Copy> Wheel<T> {
         first
     }
 
-    fn link(&mut self, id: u32) {
-        let deadline_ms = self.nodes[id].deadline_ms;
-        let list = if deadline_ms <= self.now_ms {
+    fn link(&mut self, id: u32, due_ms: Millis) {
+        let list = if due_ms <= self.now_ms {
             DUE
         } else {
-            let at_ms = deadline_ms.min(self.now_ms.saturating_add(REACH_MS));
+            let at_ms = due_ms.min(self.now_ms.saturating_add(REACH_MS));
             // The level is that of the highest digit in which the deadline differs from now.
             let differs = (self.now_ms ^ at_ms) | 1;
             let level = ((63 - differs.leading_zeros()) / LEVEL_BITS) as usize;
@@ -217,6 +221,16 @@ mod tests {
                 assert_eq!(wheel.len() as usize, model.len());
             }
         }
+    }
+
+    #[test]
+    fn a_timer_that_is_armed_again_for_its_past_deadline_keeps_no_other_waiting() {
+        let mut wheel = Wheel::new();
+        wheel.insert(1, "steps");
+        wheel.insert(2, "other");
+        assert_eq!(wheel.pop_due(3), Some("steps"));
+        wheel.insert(1, "steps");
+        assert_eq!([(); 3].map(|()| wheel.pop_due(3)), [Some("other"), Some("steps"), None]);
     }
 
     #[test]

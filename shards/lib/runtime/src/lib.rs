@@ -13,6 +13,7 @@
 //! deadline       waiting for a point in time; precise_timer does so on a descriptor
 //! net            listeners and streams; port reserves their address, and poll_set waits for many at once
 //! resolve        from a host name to a connection
+//! ring_write     synced writes to files; huge_page makes the buffers of large ones faster
 //! notify         a wake-up between two tasks of an executor
 //! offload        long computations, on a helper thread for each executor
 //! random         random numbers from the operating system
@@ -35,6 +36,7 @@ mod driver;
 mod executor;
 mod file;
 mod helper;
+mod huge_page;
 mod long_polls;
 pub mod mapped_writes;
 mod net;
@@ -46,6 +48,7 @@ mod port;
 mod precise_timer;
 pub mod random;
 mod resolve;
+mod ring_write;
 mod sliced;
 mod sole_descriptor;
 #[cfg(feature = "sqlite")]
@@ -61,6 +64,7 @@ pub use executor::{
 };
 pub use file::parse_file;
 pub use helper::{become_helper, confine_helpers};
+pub use huge_page::{HUGE_PAGE_BYTES, move_to_huge_page};
 pub use long_polls::{LongPolls, long_polls, poll_started, stalls_here};
 pub use net::{TcpListener, TcpStream, UnixStream};
 pub use notify::Notify;
@@ -70,6 +74,7 @@ pub use poll_set::PollSet;
 pub use port::{ReservedPort, reserve_port};
 pub use precise_timer::{PreciseTimer, monotonic_ns};
 pub use resolve::resolve;
+pub use ring_write::RingWrite;
 pub use sliced::{Stack, sliced, sliced_in_parts};
 pub use sole_descriptor::is_sole_descriptor;
 #[cfg(feature = "sqlite")]

@@ -88,7 +88,7 @@ pub(crate) fn restart_stopwatch(now: Instant) {
     STOPWATCH.set(if now < before.until { Stopwatch { started: now, ..before } } else { Stopwatch::start(now) });
 }
 
-/// When the current poll began. That costs no reading of the clock, and is at most a budget ago.
+/// When the current poll began. That costs no reading of the clock, and is at most a budget of CPU time ago.
 #[must_use]
 pub fn poll_started() -> Instant {
     STOPWATCH.get().started

@@ -4,8 +4,9 @@
 //! little slower until the other has caught up. So leases and delays still end, and timestamps never decrease.
 
 use std::{
+    collections::VecDeque,
     sync::{
-        Mutex, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicI64, Ordering},
     },
     time::{Instant, SystemTime, UNIX_EPOCH},
@@ -20,6 +21,26 @@ pub(crate) struct Clock {
     latest: Mutex<Reading>,
     /// When the open transaction began; `i64::MAX` if there is none.
     open_us: AtomicI64,
+    /// The times of all [holds](Hold), the oldest first.
+    held_us: Mutex<VecDeque<i64>>,
+}
+
+/// The time of a frame. The safe time does not pass it until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Hold(Arc<Clock>, i64);
+
+impl Hold {
+    pub(crate) fn now_us(&self) -> i64 {
+        self.1
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        let mut held_us = self.0.held_us();
+        let index = held_us.partition_point(|us| *us < self.1);
+        held_us.remove(index);
+    }
 }
 
 /// A time of this clock, and the moment it was read.
@@ -42,7 +63,7 @@ impl Reading {
 impl Clock {
     pub(crate) fn new() -> Self {
         let latest = Reading { now_us: system_us(), at: Instant::now() };
-        Self { latest: Mutex::new(latest), open_us: AtomicI64::new(i64::MAX) }
+        Self { latest: Mutex::new(latest), open_us: AtomicI64::new(i64::MAX), held_us: Mutex::default() }
     }
 
     /// The present time in microseconds since 1970.
@@ -61,11 +82,23 @@ impl Clock {
         self.open_us.store(i64::MAX, Ordering::SeqCst);
     }
 
+    pub(crate) fn hold(self: &Arc<Self>) -> Hold {
+        // The time is read under the lock, so that `safe_us` sees either the hold or an earlier time.
+        let mut held_us = self.held_us();
+        let now_us = self.now_us();
+        held_us.push_back(now_us);
+        Hold(Arc::clone(self), now_us)
+    }
+
+    fn held_us(&self) -> MutexGuard<'_, VecDeque<i64>> {
+        self.held_us.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// The safe time: a query that begins after this call sees every segment with an earlier timestamp.
     pub(crate) fn safe_us(&self) -> i64 {
         // The order matters: a transaction that begins after `open_us` was read has timestamps after `now_us`.
         let now_us = self.now_us();
-        now_us.min(self.open_us.load(Ordering::SeqCst))
+        now_us.min(self.open_us.load(Ordering::SeqCst)).min(self.held_us().front().copied().unwrap_or(i64::MAX))
     }
 }
 
@@ -88,6 +121,19 @@ mod tests {
         assert!(clock.safe_us() <= stamp_us);
         clock.close();
         assert!(clock.safe_us() >= stamp_us);
+    }
+
+    #[test]
+    fn the_safe_time_stops_at_the_oldest_hold() {
+        let clock = Arc::new(Clock::new());
+        let [first, second, third] = [(); 3].map(|()| {
+            std::thread::sleep(Duration::from_micros(10));
+            clock.hold()
+        });
+        drop(second);
+        assert_eq!(clock.safe_us(), first.now_us());
+        drop(first);
+        assert_eq!(clock.safe_us(), third.now_us());
     }
 
     /// The clock used to stand still until the system clock had caught up, and no lease or delay ended meanwhile.

@@ -74,6 +74,35 @@ pub enum SqliteError {
         /// How many there are.
         files: usize,
     },
+    /// A frame of the journal is damaged, though it was synced.
+    #[error(
+        "the journal {path:?} is damaged at byte {at}, before commits that were acknowledged: restore a backup. To go on \
+         without the commits from there on, start once with QUEEN_ACCEPT_LOST_BODIES=true"
+    )]
+    DamagedJournal {
+        /// The file.
+        path: PathBuf,
+        /// Where the frame begins.
+        at: u64,
+    },
+    /// The journal has frames that depend on commits which the database lacks.
+    #[error(
+        "{path:?} is older than the journal in the directory bodies beside it: put the right queen.db back with its \
+         queen.db-wal, or restore a copy of the whole data directory. To go on without the newer commits, start once \
+         with QUEEN_ACCEPT_LOST_BODIES=true"
+    )]
+    OlderThanJournal {
+        /// The database.
+        path: PathBuf,
+    },
+    /// A file of the journal cannot be read or synced.
+    #[error("the journal {path:?} cannot be read or synced: {source}: check its permissions and its disk")]
+    UnusableJournal {
+        /// The file.
+        path: PathBuf,
+        /// The reason.
+        source: io::Error,
+    },
     /// The directory of the bodies cannot be read.
     #[error("{path:?} cannot be read: {source}: check that it is a directory, and its permissions")]
     UnusableBodies {
@@ -134,6 +163,9 @@ impl SqliteError {
             | Self::MissingBodies { .. }
             | Self::UnknownBodies { .. }
             | Self::UnusableBodies { .. }
+            | Self::DamagedJournal { .. }
+            | Self::OlderThanJournal { .. }
+            | Self::UnusableJournal { .. }
             | Self::Thread(_)
             | Self::Executor(_) => false,
         }

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `file`, `migrations` | open the file, and bring its schema up to date |
 //! | `threads` | take the jobs: one thread writes, and others read |
+//! | `journal` | commits batches to files instead, and has the database follow |
 //! | `queries`, `sql` | have their SQL, and run it |
 //! | `bodies`, `tier` | keep large bodies in files, and the index of those in a bucket |
 //! | `disk` | looks after the free space |
@@ -20,6 +21,7 @@ mod disk;
 mod error;
 mod failure;
 mod file;
+mod journal;
 mod migrations;
 mod queries;
 mod sql;
@@ -31,6 +33,7 @@ pub use self::{
     bodies::options::FileOptions,
     error::SqliteError,
     file::{DATABASE_FILE, Sqlite},
+    journal::frame as journal_frame,
     threads::{Threads, maintainer::Maintainer},
     tier::open_index,
 };

@@ -108,14 +108,16 @@ impl Outcomes {
         number
     }
 
-    /// All finished outcomes, at least one. While pending, it wakes `cx` when there are some or the health changes.
+    /// All finished outcomes, at least one. It wakes `cx` when there are more, or the health changes.
     pub fn poll(&self, cx: &mut Context<'_>) -> Poll<Vec<Outcome>> {
         let mut state = self.lock();
-        if state.done.is_empty() {
-            state.waker.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
-            return Poll::Pending;
-        }
-        Poll::Ready(std::mem::take(&mut state.done))
+        state.waker.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
+        if state.done.is_empty() { Poll::Pending } else { Poll::Ready(std::mem::take(&mut state.done)) }
+    }
+
+    /// Wakes nobody until the next [`poll`](Self::poll), which the caller is about to make.
+    pub fn forget_waker(&self) {
+        let _dropped_outside_the_lock = self.lock().waker.take();
     }
 
     /// The health of the database.

@@ -293,7 +293,6 @@ impl Role {
         self.check_failover();
         self.report_answer_budget();
         if let Poll::Ready(outcomes) = done {
-            more = true;
             for (job, outcome) in outcomes {
                 self.log.done(job, outcome.map(Output::take::<Work>), self.now_us());
                 self.admission.job_ended(job);

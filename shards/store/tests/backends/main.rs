@@ -25,6 +25,7 @@ macro_rules! on_both {
     ) => {
         on_both!(@ sqlite, on_sqlite_with, On, test, $($($module::$name)+)+ $($($other_module::$other)+)+);
         on_both!(@ sqlite_off, on_sqlite_with, Off, test, $($($module::$name)+)+);
+        on_both!(@ sqlite_files, on_sqlite_with, Files, full, $($($module::$name)+)+);
         on_both!(@ sqlite_switched, on_sqlite_with, Switched, full, $($($module::$name)+)+);
         on_both!(@ postgres, on_postgres_with, On, all, $($($module::$name)+)+ $($($other_module::$other)+)+);
         on_both!(@ postgres_off, on_postgres_with, Off, full, $($($module::$name)+)+);

@@ -1,5 +1,5 @@
-//! The suite runs in three modes: with the feature `bodiesApart` off, on, and turned off and on between the jobs of each
-//! test. A test need not know which.
+//! The suite runs in several modes: with the features `bodiesApart` and `journal` off, on, and turned off and on between the
+//! jobs of each test. A test need not know which.
 
 use std::{cell::Cell, time::Duration};
 
@@ -20,6 +20,8 @@ pub const APART: &str = "SELECT count(*) FROM @segment WHERE holder IS NOT NULL"
 pub enum Mode {
     /// As in a store of an older release.
     Off,
+    /// As in a store from before the journal.
+    Files,
     /// As in a new store.
     On,
     /// On until a body has gone apart. From then on, every second job that appends has a change beside it.
@@ -29,7 +31,11 @@ pub enum Mode {
 impl Mode {
     /// The features of the new store.
     pub fn features(self) -> Features {
-        if self == Self::Off { Features::NONE } else { Feature::BodiesApart.into() }
+        match self {
+            Self::Off => Features::NONE,
+            Self::Files => Feature::BodiesApart.into(),
+            Self::On | Self::Switched => Features::from(Feature::BodiesApart) | Feature::Journal.into(),
+        }
     }
 }
 
@@ -49,7 +55,8 @@ impl Switcher {
     pub async fn run(&self, rig: &Rig, work: Work) -> Result<Done, StoreFailure> {
         let (large, stored) = (large_appends(&work), self.stored.get());
         let is_due = self.mode == Mode::Switched && large.contains(&true) && stored % 2 == 1;
-        let change = is_due.then(|| rig.query(turn(stored % 4 == 3)));
+        let feature = if stored % 8 < 4 { Feature::Journal } else { Feature::BodiesApart };
+        let change = is_due.then(|| rig.query(turn_features(feature.into(), stored % 4 == 3)));
         let outcome = rig.outcome(rig.start(work)).await;
         if let Some(change) = change {
             change.await.expect(NO_OLDER_BROKER);
@@ -89,20 +96,23 @@ fn has_stored_one(done: &Done, large: &[bool]) -> bool {
     }
 }
 
-/// The query that turns the feature on, or begins to turn it off.
+/// The query that turns both features on, or begins to turn them off.
 pub fn turn(on: bool) -> ChangeControl {
-    let feature = Feature::BodiesApart.into();
-    ChangeControl { ask: if on { ControlAsk::Enable(feature) } else { ControlAsk::Disable(feature) } }
+    turn_features(Mode::On.features(), on)
+}
+
+fn turn_features(features: Features, on: bool) -> ChangeControl {
+    ChangeControl { ask: if on { ControlAsk::Enable(features) } else { ControlAsk::Disable(features) } }
 }
 
 /// Why turning a feature on succeeds.
 pub const NO_OLDER_BROKER: &str = "no older broker is connected";
 
-/// Turns the feature off, and waits until it is. Then every body is in its row.
+/// Turns them off, and waits until they are. Then every body is in its row.
 pub async fn turn_off_completely(rig: &Rig) {
     let (mut control, _) = rig.query(turn(false)).await.expect(NO_OLDER_BROKER);
     for _ in 0..6000 {
-        if !control.features.contains(Feature::BodiesApart) {
+        if (control.features & Mode::On.features()).is_empty() {
             assert_eq!((control.leaving, rig.count(APART)), (Features::NONE, 0));
             return;
         }

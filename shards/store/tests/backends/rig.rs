@@ -1,11 +1,20 @@
 //! A database under test, with short forms for jobs.
 
 use std::{
-    cell::RefCell, collections::HashMap, future::poll_fn, ops::Range, path::Path, pin::Pin, sync::Arc, task::Poll,
+    cell::RefCell,
+    collections::HashMap,
+    env,
+    future::poll_fn,
+    ops::Range,
+    path::Path,
+    pin::{Pin, pin},
+    sync::Arc,
+    task::{Context, Poll, Waker},
+    thread,
     time::Duration,
 };
 
-use queen_contracts::queries::{Output, Query};
+use queen_contracts::queries::{Output, Query, reads::CountQueues};
 use queen_ids::TenantId;
 use queen_model::{
     id::{PartitionId, QueueId, Uuid},
@@ -18,7 +27,7 @@ use queen_model::{
     },
     stored::StoredBody,
 };
-use queen_runtime::{self as rt, Executor, ExecutorOptions};
+use queen_runtime::{self as rt, Driver, Executor, ExecutorOptions};
 use queen_storage::job::Job;
 use queen_store::{Database, DatabaseConfig, DatabaseInit, DatabaseOptions, FileOptions};
 use queen_testing::{Random, TIMEOUT};
@@ -201,12 +210,23 @@ impl Rig {
 
     /// Runs SQL on a separate connection; `@` stands for the prefix of tables.
     pub fn sql(&self, sql: &str) {
-        (self.run_sql)(&sql.replace('@', self.schema));
+        self.run_sql(sql);
     }
 
     /// The number that a query returns on a separate connection.
     pub fn count(&self, sql: &str) -> u64 {
-        (self.run_sql)(&sql.replace('@', self.schema)).parse().expect("a number")
+        self.run_sql(sql).parse().expect("a number")
+    }
+
+    fn run_sql(&self, sql: &str) -> String {
+        if !self.database.is_shared() {
+            // A read waits until the database has the commits of the journal. Other threads run it.
+            let mut read = pin!(self.database.query(CountQueues { limit: 1 }));
+            while read.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+                thread::sleep(Duration::from_micros(100));
+            }
+        }
+        (self.run_sql)(&sql.replace('@', self.schema))
     }
 
     /// Waits until a query returns this number.
@@ -292,11 +312,13 @@ impl Rig {
     }
 }
 
-/// Runs a test on an executor and propagates its panic.
+/// Runs a test on an executor and propagates its panic. With `QUEEN_TEST_EPOLL`, that has no ring.
 pub fn run<F: Future<Output = ()> + 'static>(test: impl FnOnce() -> F + Send + 'static) {
     // With one type for all tests, the executor is compiled once.
     let test: Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = ()>>> + Send> = Box::new(|| Box::pin(test()));
-    let executor = Executor::spawn("store-test", ExecutorOptions::default(), test).expect("an executor");
+    let driver = env::var_os("QUEEN_TEST_EPOLL").map(|_| Driver::Epoll);
+    let executor = Executor::spawn("store-test", ExecutorOptions { driver, ..ExecutorOptions::default() }, test)
+        .expect("an executor");
     executor.join().expect("the test passes");
 }
 

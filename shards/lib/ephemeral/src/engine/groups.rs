@@ -158,8 +158,7 @@ impl Engine {
         };
         let first_ms: Option<Millis> = record.groups.iter().flatten().map(due).min();
         if let Some(first_ms) = first_ms {
-            // A time in the past would put it ahead of all other timers, for each step of a removal.
-            record.group_timer = self.state_timers.insert(first_ms.max(self.now_ms), StateTimer::Groups { queue });
+            record.group_timer = self.state_timers.insert(first_ms, StateTimer::Groups { queue });
         }
     }
 

@@ -40,6 +40,14 @@ const SET_LEAVING: Sql = Sql {
     types: &[Type::TEXT_ARRAY, Type::BOOL],
 };
 
+/// Removes the feature `$1` if it is leaving, and lowers the version by `$2` if it was the last.
+const END: Sql = Sql {
+    text: "WITH gone AS (DELETE FROM queen.feature WHERE name = $1 AND leaving RETURNING 1)
+        UPDATE queen.state SET version = version - $2
+        WHERE version > $2 AND EXISTS (SELECT FROM gone) AND NOT EXISTS (SELECT FROM queen.feature WHERE name <> $1)",
+    types: &[Type::TEXT, Type::INT4],
+};
+
 /// Every broker writes this row when it starts. So it has either left its sign by now, or it will find the feature.
 pub(crate) const LOCK: Sql = Sql { text: "SELECT FROM queen.state FOR UPDATE", types: &[] };
 
@@ -143,12 +151,15 @@ pub(crate) async fn enable(session: &Session, features: Features) -> Result<Resu
     }
 }
 
-/// Begins to turn features off, and returns whether any was on and not leaving. [`bodies`] does the rest.
+/// Begins to turn features off, and returns whether any was on and not leaving. [`bodies`] does the rest. The journal
+/// has no data here, and is off at once.
 pub(crate) async fn disable(session: &Session, features: Features) -> Result<bool, QueryError> {
     let names: Vec<_> = features.iter().filter(|feature| feature.is_reversible()).map(Feature::name).collect();
     let (set, seal): ([&(dyn ToSql + Sync); 2], [&(dyn ToSql + Sync); 1]) =
         ([&names, &true], [&Feature::BodiesApart.name()]);
-    Ok(!session.transaction(&[(&SET_LEAVING, &set), (&bodies::SEAL_IF_LEAVING, &seal)]).await?[0].is_empty())
+    let end: [&(dyn ToSql + Sync); 2] = [&Feature::Journal.name(), &FEATURES_OFFSET];
+    let steps = [(&LOCK, &[][..]), (&SET_LEAVING, &set), (&bodies::SEAL_IF_LEAVING, &seal), (&END, &end)];
+    Ok(!session.transaction(&steps).await?[1].is_empty())
 }
 
 fn names(features: Features) -> Vec<&'static str> {

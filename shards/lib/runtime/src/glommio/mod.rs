@@ -26,7 +26,16 @@ pub use timeline::Timeline;
 pub(crate) use timeline::spin_time;
 pub(crate) use timer::Timer;
 
-use crate::driver::Runtime;
+use crate::{driver::Runtime, ring_write::Request};
 
 /// The runtime of this build.
 pub const RUNTIME: Runtime = Runtime::Glommio;
+
+/// glommio's rings write only from buffers of its own, which no other thread can fill.
+pub(crate) fn has_ring() -> bool {
+    false
+}
+
+pub(crate) fn start_write(_: &std::sync::Arc<Request>) -> bool {
+    false
+}

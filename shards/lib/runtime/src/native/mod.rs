@@ -28,7 +28,7 @@ mod timeline;
 mod timers;
 mod watches;
 
-use std::{io, rc::Rc, time::Duration};
+use std::{io, rc::Rc, sync::Arc, time::Duration};
 
 pub(crate) use async_task::Task;
 use local::Local;
@@ -39,7 +39,7 @@ pub(crate) use stream::Stream;
 pub use timeline::Timeline;
 pub(crate) use timers::Timer;
 
-use crate::{driver::Runtime, executor::ExecutorOptions};
+use crate::{driver::Runtime, executor::ExecutorOptions, ring_write::Request};
 
 /// The runtime of this build.
 pub const RUNTIME: Runtime = Runtime::Native;
@@ -66,6 +66,18 @@ impl Executor {
 /// See [`crate::spawn_local`].
 pub(crate) fn spawn<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
     Local::here().spawn(future)
+}
+
+/// See [`crate::RingWrite::is_possible`].
+pub(crate) fn has_ring() -> bool {
+    Local::with(|local| local.poller.borrow_mut().ring().is_some()).unwrap_or(false)
+}
+
+/// Returns false if there is no ring.
+pub(crate) fn start_write(request: &Arc<Request>) -> bool {
+    Local::with(|local| local.poller.borrow_mut().ring().map(|ring| ring.write(Arc::clone(request))))
+        .flatten()
+        .is_some()
 }
 
 /// Tests that open hundreds of descriptors, or need certain numbers, take turns. Two of them at once would take each

@@ -86,6 +86,10 @@ impl Poller {
         }
     }
 
+    pub(crate) fn ring(&mut self) -> Option<&mut Ring> {
+        if let Backend::Ring(ring) = &mut self.backend { Some(ring) } else { None }
+    }
+
     /// Whether a turn that finds no event needs no system call.
     pub(crate) fn is_free_to_check(&self) -> bool {
         matches!(self.backend, Backend::Ring(_))

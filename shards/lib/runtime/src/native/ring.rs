@@ -1,23 +1,24 @@
-//! The driver on io_uring. The ring polls descriptors, and the thread sleeps in it.
+//! The driver on io_uring. The ring polls descriptors and [writes files](crate::RingWrite), and the thread sleeps in it.
 //!
 //! A descriptor gets a single poll for its whole life (a multishot poll). Each time that something happens to it, a
-//! completion says what. Reads and writes are separate calls that do not wait. So a turn of the executor costs one
+//! completion says what. A socket's reads and writes are separate calls that do not wait. So a turn of the executor costs one
 //! system call when it sleeps and none when there is no event, however many descriptors there are.
 //!
 //! The kernel delivers completions only when the thread asks for them (`DEFER_TASKRUN`). Older kernels do not have this
 //! mode: there, completions interrupt the thread.
 
-use std::{collections::VecDeque, io};
+use std::{collections::VecDeque, io, mem, os::fd::AsRawFd as _, sync::Arc};
 
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue, types};
 use rustix::io::Errno;
+use slab::Slab;
 
 use super::{
-    crowd::Crowd,
+    crowd::{Crowd, Past},
     poller::Sleep,
     watches::{EVENTS, NO_WATCH, Watch, Watches},
 };
-use crate::driver::RingForm;
+use crate::{driver::RingForm, ring_write::Request};
 
 /// Requests that fit into the ring before they have to be submitted.
 const SUBMISSIONS_MAX: u32 = 256;
@@ -27,6 +28,12 @@ const COMPLETIONS_MAX: u32 = 4_096;
 
 /// How often a turn asks for more events of a crowd.
 const CROWD_ENTERS_MAX: usize = 8;
+
+/// The lower half of a write's token, which no watch has. The upper half is its key.
+const WRITE: u32 = u32::MAX;
+
+/// A larger write is left to a worker of the kernel, because pinning its pages takes a while.
+const OWN_WRITE_BYTES_MAX: usize = 256 << 10;
 
 /// The maximum amount of memory that the kernel counts as locked for a ring, in bytes: an entry of 64 and an index of 4
 /// for each submission, 16 for each completion, and two pages that are partly filled.
@@ -67,6 +74,15 @@ pub(crate) struct Ring {
     backlog: VecDeque<squeue::Entry>,
     /// The flags of a turn that sleeps.
     sleep_flags: EnterFlags,
+    /// The writes that have not completed.
+    writes: Slab<Arc<Request>>,
+}
+
+impl Drop for Ring {
+    /// Closing a ring does not wait for its writes, so their memory is never freed.
+    fn drop(&mut self) {
+        self.writes.drain().for_each(mem::forget);
+    }
 }
 
 impl Ring {
@@ -76,7 +92,7 @@ impl Ring {
         // Otherwise polls in flight count as disk I/O, and an idle core looks as if it waited for a disk.
         let is_iowait = counts_iowait || !ring.params().is_feature_no_iowait();
         let sleep_flags = if is_iowait { EnterFlags::empty() } else { EnterFlags::NO_IOWAIT };
-        Ok(Self { ring, backlog: VecDeque::new(), sleep_flags })
+        Ok(Self { ring, backlog: VecDeque::new(), sleep_flags, writes: Slab::new() })
     }
 
     /// Starts the poll of a descriptor.
@@ -90,6 +106,16 @@ impl Ring {
     pub(crate) fn cancel(&mut self, watch: Watch) {
         // `PollRemove` would not do: it fails, and leaves the poll, while an event of it is on the way.
         self.push(opcode::AsyncCancel::new(watch.token()).build().user_data(NO_WATCH));
+    }
+
+    /// Starts a write with the executor's next turn.
+    pub(crate) fn write(&mut self, request: Arc<Request>) {
+        let (fd, bytes) = (types::Fd(request.file.as_raw_fd()), &(*request.buffer).as_ref()[..request.len]);
+        let write = opcode::Write::new(fd, bytes.as_ptr(), u32::try_from(bytes.len()).unwrap_or(u32::MAX));
+        let flags = if bytes.len() > OWN_WRITE_BYTES_MAX { squeue::Flags::ASYNC } else { squeue::Flags::empty() };
+        let entry = write.offset(request.at).rw_flags(libc::RWF_DSYNC).build().flags(flags);
+        let key = self.writes.insert(request) as u64;
+        self.push(entry.user_data(key << 32 | u64::from(WRITE)));
     }
 
     /// Submits the pending requests and processes the completions. With `sleep`, waits until there is one.
@@ -132,7 +158,14 @@ impl Ring {
     fn process_completions(&mut self, watches: &mut Watches, crowd: &mut Crowd) {
         let mut to_arm = Vec::new();
         for completion in self.ring.completion() {
-            let Some((watch, state)) = watches.of_token(completion.user_data()) else { continue };
+            let token = completion.user_data();
+            if token as u32 == WRITE
+                && let Some(write) = self.writes.try_remove((token >> 32) as usize)
+                && let Some(waker) = write.complete(completion.result())
+            {
+                crowd.add(waker, Past::Active);
+            }
+            let Some((watch, state)) = watches.of_token(token) else { continue };
             let needs_poll = match u32::try_from(completion.result()) {
                 Ok(events) => {
                     state.report(events, crowd);
@@ -156,9 +189,9 @@ impl Ring {
     }
 
     fn try_push(&mut self, entry: &squeue::Entry) -> bool {
-        // SAFETY: the entries of this ring are polls and cancellations. Neither refers to memory of ours. The owner of
-        // a polled descriptor keeps it open until `cancel`; if it is closed nevertheless, the poll fails with an
-        // error.
+        // SAFETY: polls and cancellations refer to no memory of ours. The owner of a polled descriptor keeps it open until
+        // `cancel`; if it is closed nevertheless, the poll fails with an error. The file and the buffer of a write stay in
+        // `writes` until its completion, and nobody can change a buffer that is shared.
         unsafe { self.ring.submission().push(entry) }.is_ok()
     }
 
@@ -251,6 +284,27 @@ mod tests {
             turn(&mut ring, &mut watches);
             assert!(watches.may_read(watch));
         }
+    }
+
+    #[test]
+    fn a_write_keeps_its_buffer_until_it_has_completed_also_if_nobody_waits_for_it() {
+        let Some(_) = new_ring(RingForm::Newest) else { return };
+        let write = async || {
+            let memory = rustix::fs::memfd_create("written", rustix::fs::MemfdFlags::CLOEXEC).expect("a file");
+            let (file, buffer) = (Arc::new(std::fs::File::from(memory)), Arc::new(b"abcdef".to_vec()));
+            let start = |len, at| crate::RingWrite::start(Arc::clone(&file), Arc::<Vec<u8>>::clone(&buffer), len, at);
+            drop(start(2, 0));
+            assert_eq!(Arc::strong_count(&buffer), 2);
+            let awaited = start(3, 2);
+            assert_eq!(std::future::poll_fn(|cx| awaited.poll(cx.waker())).await.expect("room"), 3);
+            drop(awaited);
+            while Arc::strong_count(&buffer) > 1 {
+                crate::sleep(Duration::from_millis(1)).await;
+            }
+            assert_eq!(io::read_to_string(&*file).expect("text"), "ababc");
+        };
+        let executor = crate::Executor::spawn("writes", crate::ExecutorOptions::default(), write);
+        executor.expect("an executor").join().expect("the test passes");
     }
 
     #[test]

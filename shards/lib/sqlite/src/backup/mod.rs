@@ -2,6 +2,7 @@
 //!
 //! A backup is a data directory: a snapshot of the database, and the files that its rows name. The broker frees no file
 //! meanwhile, and never overwrites a byte that a row has named. So the files can be copied at leisure after the snapshot.
+//! The commits that are only in the journal are applied to the copy, and its journal is ended.
 //!
 //! Objects in a bucket are not copied: see [`NeededObjects`].
 //!
@@ -41,6 +42,7 @@ use crate::{
     disk::{copy_on_write, steps::STEP_BYTES},
     error::SqliteError,
     file::{BUSY_TIMEOUT, DATABASE_FILE},
+    journal::replay::{Source, replay},
     migrations::{APPLICATION_ID, VERSION, identity},
     queries::features,
 };
@@ -114,6 +116,11 @@ pub fn back_up(data_dir: &Path, to: &Path, on_step: &mut dyn FnMut(Step)) -> Res
     let (mut report, mut needed) = (BackupReport::default(), BTreeSet::new());
     let mut copy = Connection::open(&path).map_err(failed)?;
     let rows = copy.transaction().map_err(failed)?;
+    match replay(&rows, &Directory::of(data_dir), Source::Original)?.loss {
+        // The broker has gone on since the snapshot.
+        None | Some(SqliteError::OlderThanJournal { .. }) => {}
+        Some(loss) => return Err(loss.into()),
+    }
     let has_holders = rows.table_exists(None, "holder").map_err(failed)?;
     let holders = if has_holders { holders::all(&rows).map_err(failed)? } else { Vec::new() };
     for (done, &holder) in (0..).zip(&holders) {

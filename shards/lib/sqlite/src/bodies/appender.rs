@@ -43,11 +43,14 @@ pub(super) enum Request {
     Seal(SyncSender<()>),
     /// The disk has more room.
     Freed,
+    /// The journal fills files, so `Rewrite` may need one.
+    KeepSpare,
 }
 
 /// The handle of the thread, for the store role.
 pub(crate) struct Appender {
     worker: Worker<Request>,
+    spares: Arc<Spares>,
     status: Arc<Status>,
     /// The numbers of the last jobs that were sent, the oldest first.
     sent: RefCell<VecDeque<u64>>,
@@ -64,15 +67,15 @@ impl Appender {
         keys: &KeyRing,
     ) -> io::Result<Self> {
         let (options, has_spare) = (status.options, leftovers.spare.is_some());
-        let spares = Spares::start(Arc::clone(status), writer.clone(), leftovers)?;
+        let spares = Arc::new(Spares::start(Arc::clone(status), writer.clone(), leftovers)?);
         let unfinished = Arc::new(AtomicUsize::new(0));
         let (supply, writer, shared) =
-            (Supply::new(Arc::clone(status), spares, has_spare), writer.clone(), Arc::clone(&unfinished));
+            (Supply::new(Arc::clone(status), Arc::clone(&spares), has_spare), writer.clone(), Arc::clone(&unfinished));
         let keys = keys.clone();
         let worker = Worker::start("queen-files", move |requests| {
             Stage { supply, options, packer: Packer::default(), keys, writer, unfinished: shared }.serve(&requests);
         })?;
-        Ok(Self { worker, status: Arc::clone(status), sent: RefCell::default(), unfinished })
+        Ok(Self { worker, spares, status: Arc::clone(status), sent: RefCell::default(), unfinished })
     }
 
     /// Takes a job that is large, or has to be written after one that the thread still has. Returns any other.
@@ -94,7 +97,15 @@ impl Appender {
         None
     }
 
-    pub(crate) fn status(&self) -> &Status {
+    pub(crate) fn keep_spare(&self) {
+        self.worker.send(Request::KeepSpare);
+    }
+
+    pub(crate) fn spares(&self) -> &Arc<Spares> {
+        &self.spares
+    }
+
+    pub(crate) fn status(&self) -> &Arc<Status> {
         &self.status
     }
 
@@ -107,7 +118,7 @@ impl Appender {
     }
 }
 
-pub(super) fn may_lie_apart(body: &StoredBody) -> bool {
+pub(crate) fn may_lie_apart(body: &StoredBody) -> bool {
     body.len() >= BODY_APART_FROM_BYTES
 }
 
@@ -155,6 +166,7 @@ impl Stage {
                 }
                 Request::Seal(done) => self.supply.seal(done),
                 Request::Freed => {}
+                Request::KeepSpare => self.supply.keep_spare(),
             }
             self.supply.replenish();
         }

@@ -14,13 +14,12 @@ use queen_model::stored::StoredBody;
 use queen_storage::bodies::{Reference, checksum};
 use rustix::fs::{FallocateFlags, fallocate};
 
-use super::holders::{Holder, State};
 use crate::disk::steps::COPY_BYTES;
 
 const LOG_TARGET: &str = "queen_store::sqlite::bodies::file";
 
 /// A group starts on a multiple of this.
-const BLOCK_BYTES: usize = 4096;
+pub(crate) const BLOCK_BYTES: usize = 4096;
 
 static PADDING: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
@@ -64,12 +63,12 @@ impl BodyFile {
         match fallocate(&self.file, FallocateFlags::KEEP_SIZE, 0, bytes).map_err(io::Error::from) {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(()),
             // A part may have been allocated.
-            result => result.inspect_err(|_| self.trim()),
+            result => result.inspect_err(|_| trim(&self.file, self.bytes)),
         }
     }
 
     /// Writes a group of bodies and syncs it, about `sync_bytes` at a time. After an error the file has to be
-    /// [sealed](Self::seal): Linux reports a lost page only once, so a later sync would prove nothing.
+    /// sealed: Linux reports a lost page only once, so a later sync would prove nothing.
     pub(super) fn append(&mut self, bodies: &[&StoredBody], sync_bytes: u64) -> io::Result<Vec<Place>> {
         let (mut places, mut end) = (Vec::with_capacity(bodies.len()), self.bytes);
         for body in bodies {
@@ -98,16 +97,6 @@ impl BodyFile {
         }
         self.bytes = padded_end;
         Ok(places)
-    }
-
-    /// Closes the file for good, and returns its new row.
-    pub(super) fn seal(self) -> Holder {
-        self.trim();
-        Holder { number: self.number, state: State::Sealed, bytes: self.bytes }
-    }
-
-    fn trim(&self) {
-        trim(&self.file, self.bytes);
     }
 }
 
@@ -187,7 +176,7 @@ mod tests {
             }
         }
         assert_eq!(starts, [0, 2004, 8192, 12_288, 27_292]);
-        assert_eq!(file.seal(), Holder { number: 7, state: State::Sealed, bytes: 28_672 });
+        assert_eq!(file.bytes(), 28_672);
     }
 
     #[test]

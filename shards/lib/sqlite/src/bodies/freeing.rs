@@ -1,4 +1,4 @@
-//! Frees files that no row names: first the file's row, then the file.
+//! Frees files that no row names: first the file's row, then the file, unless that is [recycled](super::recycled).
 //!
 //! - No append can be under way into such a file, since its row says "sealed" only after the last one has ended.
 //! - The commit that removes its row is synced, and with it all earlier ones. So no power failure brings back a segment
@@ -22,7 +22,7 @@ use super::{
     shrinker::Shrinker,
     writers::{Growth, Writers},
 };
-use crate::{backup::LOCK_FILE, disk::steps::Remains};
+use crate::{backup::LOCK_FILE, disk::steps::Remains, journal};
 
 const LOG_TARGET: &str = "queen_store::sqlite::bodies::freeing";
 
@@ -64,7 +64,12 @@ pub(super) fn step(
     writers.transact(Growth::Freeing, move |connection| {
         rows.iter().try_for_each(|&number| holders::remove(connection, number))
     })?;
+    let recycles = journal::rows::is_wanted(connection)? && writers.status().has_room_for(2 * writers.file_bytes());
     for number in dead {
+        open_files.close(number);
+        if recycles && writers.status().recycled.keep(number, writers.file_bytes()) {
+            continue;
+        }
         let path = open_files.directory().path_of(number);
         let remains = Remains::of(&path);
         if let Err(error) = open_files.remove(number) {

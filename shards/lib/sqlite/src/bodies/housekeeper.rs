@@ -38,6 +38,7 @@ use super::{
 };
 use crate::{
     error::SqliteError,
+    journal,
     queries::{features, reclaim},
     threads::readers::open_query_only,
 };
@@ -168,7 +169,12 @@ impl Housekeeper {
 
     /// Does the most urgent thing.
     fn step(&mut self) -> Result<Pause, HousekeepingError> {
-        let is_leaving = features::load_with_leaving(&self.connection)?.1.contains(Feature::BodiesApart);
+        let leaving = features::load_with_leaving(&self.connection)?.1;
+        // The journal seals its files by itself, which leads here again.
+        if leaving.contains(Feature::Journal) && journal::rows::file_numbers(&self.connection)?.is_empty() {
+            self.writers.transact(Growth::Freeing, features::end_journal)?;
+            return Ok(AT_ONCE);
+        }
         let files = liveness::files(&self.connection)?;
         self.report(&files);
         match freeing::step(&self.connection, &files, &self.open_files, &self.writers, &mut self.shrinker)? {
@@ -182,7 +188,7 @@ impl Housekeeper {
             return Ok(Some(until(retry_at)));
         }
         self.damaged.retain(|_, retry_at| *retry_at > Instant::now());
-        if is_leaving { self.leave(&files) } else { self.compact(&files) }
+        if leaving.contains(Feature::BodiesApart) { self.leave(&files) } else { self.compact(&files) }
     }
 
     /// Keeps the files within twice their live bytes.
@@ -196,9 +202,11 @@ impl Housekeeper {
         if self.clear_some(files, need)? {
             return Ok(AT_ONCE);
         }
-        if need == Need::DiskFull && measure_at.is_none() && self.is_open_file_worth_sealing(files)? {
-            self.writers.seal();
-            return Ok(Some(RETRY_TIME));
+        for (number, bytes) in self.writers.open_files().filter(|_| need == Need::DiskFull && measure_at.is_none()) {
+            if self.is_worth_sealing(number, bytes, files)? {
+                self.writers.seal();
+                return Ok(Some(RETRY_TIME));
+            }
         }
         Ok(measure_at.map(until))
     }
@@ -258,9 +266,8 @@ impl Housekeeper {
         Ok(true)
     }
 
-    /// Whether a full disk gains from sealing the open file, which can be neither freed nor cleared as it is.
-    fn is_open_file_worth_sealing(&self, files: &[FileUse]) -> rusqlite::Result<bool> {
-        let Some((number, bytes)) = self.writers.open_file() else { return Ok(false) };
+    /// Whether a full disk gains from sealing an open file, which can be neither freed nor cleared as it is.
+    fn is_worth_sealing(&self, number: u64, bytes: u64, files: &[FileUse]) -> rusqlite::Result<bool> {
         if !files.iter().any(|file| file.number == number && file.has_lost) {
             return Ok(false);
         }

@@ -4,6 +4,7 @@
 //! before its row, and a row never names a body in a file that a power failure could take.
 
 use std::{
+    fs::File,
     io,
     sync::{
         Arc,
@@ -11,6 +12,8 @@ use std::{
     },
     time::Duration,
 };
+
+use rusqlite::Connection;
 
 use super::{
     file::{self, BodyFile},
@@ -21,6 +24,7 @@ use super::{
 };
 use crate::{
     disk::disk_space::Growth,
+    journal,
     threads::{worker::Worker, writer::Order},
 };
 
@@ -39,48 +43,55 @@ pub(super) enum Allocation {
     Optional,
 }
 
-enum SpareJob {
-    Make(Allocation, SyncSender<io::Result<BodyFile>>),
-    Opened(u64),
-    Seal(BodyFile),
-    /// Answers once the jobs before it are done, by dropping the sender.
-    Flush(SyncSender<()>),
-}
+type SpareJob = Box<dyn FnOnce(&mut SpareThread) + Send>;
 
 /// The handle of the thread.
-pub(super) struct Spares(Worker<SpareJob>);
+pub(crate) struct Spares(Worker<SpareJob>);
 
 impl Spares {
     pub(super) fn start(status: Arc<Status>, writer: Sender<Order>, leftovers: Leftovers) -> io::Result<Self> {
-        let spare_thread = SpareThread { status, writer, unused: leftovers.spare, changes: leftovers.changes };
+        let Leftovers { spare, changes } = leftovers;
+        let spare_thread = SpareThread { status, writer, unused: spare, changes };
         Worker::start("queen-spare", move |jobs| spare_thread.serve(&jobs)).map(Self)
+    }
+
+    pub(crate) fn run(&self, job: impl FnOnce(&mut SpareThread) + Send + 'static) {
+        self.0.send(Box::new(job));
     }
 
     /// Starts to make a spare.
     pub(super) fn order(&self, allocation: Allocation) -> Ordered {
         let (made, ordered) = sync_channel(1);
-        self.0.send(SpareJob::Make(allocation, made));
+        // Nobody waits for it during a stop.
+        self.run(move |thread| drop(made.send(thread.make(allocation))));
         ordered
     }
 
     /// Notes that a spare has become the open file.
     pub(super) fn opened(&self, file: &BodyFile) {
-        self.0.send(SpareJob::Opened(file.number()));
+        let open = Holder { number: file.number(), state: State::Open, bytes: 0 };
+        self.run(move |thread| thread.changes.push(open));
     }
 
-    /// Seals a file. The writer must have been sent all that names it, because from now on it may be freed.
-    pub(super) fn seal(&self, file: BodyFile) {
-        self.0.send(SpareJob::Seal(file));
+    /// Seals a file at this size. The writer must have been sent all that names it, because from now on it may be freed.
+    pub(crate) fn seal(&self, number: u64, bytes: u64) {
+        self.run(move |thread| thread.seal(number, bytes));
     }
 
     /// Drops `done` once the rows of all files that were sealed are written, or that has failed.
     pub(super) fn flush(&self, done: SyncSender<()>) {
-        self.0.send(SpareJob::Flush(done));
+        self.run(move |thread| {
+            if let Some(number) = thread.unused.take_if(|_| !thread.status.are_wanted()) {
+                thread.seal(number, 0);
+            }
+            thread.write_changes();
+            drop(done);
+        });
     }
 }
 
 /// The state of the thread.
-struct SpareThread {
+pub(crate) struct SpareThread {
     status: Arc<Status>,
     writer: Sender<Order>,
     /// The number of a spare that has its row, and perhaps an empty file. It is the next to be made.
@@ -91,7 +102,7 @@ struct SpareThread {
 
 impl SpareThread {
     fn serve(mut self, jobs: &Receiver<SpareJob>) {
-        self.trim_leftovers();
+        self.changes.iter().filter(|holder| holder.state == State::Sealed).for_each(|holder| self.trim(*holder));
         loop {
             let job = match jobs.try_recv() {
                 Ok(job) => Ok(job),
@@ -99,7 +110,7 @@ impl SpareThread {
                 Err(_) => jobs.recv_timeout(RETRY_INTERVAL),
             };
             match job {
-                Ok(job) => self.run(job),
+                Ok(job) => job(&mut self),
                 Err(RecvTimeoutError::Timeout) => {}
                 // The next start seals what is left.
                 Err(RecvTimeoutError::Disconnected) => break,
@@ -107,60 +118,59 @@ impl SpareThread {
         }
     }
 
-    fn run(&mut self, job: SpareJob) {
-        match job {
-            SpareJob::Make(allocation, made) => {
-                // Nobody waits for it during a stop.
-                let _received = made.send(self.make(allocation));
-            }
-            SpareJob::Opened(number) => self.changes.push(Holder { number, state: State::Open, bytes: 0 }),
-            SpareJob::Seal(file) => self.changes.push(file.seal()),
-            SpareJob::Flush(done) => {
-                if let Some(number) = self.unused.take_if(|_| !self.status.are_wanted()) {
-                    self.changes.push(Holder { number, state: State::Sealed, bytes: 0 });
-                }
-                self.write_changes();
-                drop(done);
-            }
+    pub(crate) fn status(&self) -> &Arc<Status> {
+        &self.status
+    }
+
+    pub(crate) fn seal(&mut self, number: u64, bytes: u64) {
+        let sealed = Holder { number, state: State::Sealed, bytes };
+        self.trim(sealed);
+        self.changes.push(sealed);
+    }
+
+    /// Gives back the unused space of a file that is sealed.
+    fn trim(&self, Holder { number, bytes, .. }: Holder) {
+        if let Ok(file) = self.status.directory.open_to_write(number) {
+            file::trim(&file, bytes);
         }
     }
 
-    /// Gives back the unused space of the files that were open when the broker stopped.
-    fn trim_leftovers(&self) {
-        for holder in self.changes.iter().filter(|holder| holder.state == State::Sealed) {
-            if let Ok(file) = self.status.directory.open_to_write(holder.number) {
-                file::trim(&file, holder.bytes);
+    pub(crate) fn transact<T: Send + 'static>(
+        &self,
+        run: impl FnMut(&Connection) -> rusqlite::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        transact(&self.writer, Growth::Freeing, run).map_err(io::Error::other)
+    }
+
+    /// Makes the row of a spare, and then opens its file. That is created, unless `provide` has given another file its number.
+    pub(crate) fn create(&mut self, provide: impl FnOnce(u64)) -> io::Result<(u64, File)> {
+        let number = match self.unused {
+            Some(number) => number,
+            None => {
+                self.transact(holders::add)?.ok_or_else(|| io::Error::other("the store's feature for them is off"))?
             }
-        }
+        };
+        self.unused = Some(number);
+        provide(number);
+        let file = match self.status.directory.create(number) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => self.status.directory.open_to_write(number),
+            created => created,
+        }?;
+        self.unused = None;
+        Ok((number, file))
     }
 
     fn make(&mut self, allocation: Allocation) -> io::Result<BodyFile> {
-        let number = match self.unused {
-            Some(number) => number,
-            None => transact(&self.writer, Growth::Freeing, holders::add)
-                .map_err(io::Error::other)?
-                .ok_or_else(|| io::Error::other("the store's feature for them is off"))?,
-        };
-        self.unused = Some(number);
-        let directory = &self.status.directory;
-        let file = match directory.create(number) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => directory.open_to_write(number),
-            created => created,
-        };
-        let file = BodyFile::new(number, file?);
-        match file.allocate(self.status.options.file_bytes) {
-            Err(error) if allocation == Allocation::Required => return Err(error),
-            _ => {}
+        let (number, file) = self.create(|_| {})?;
+        let file = BodyFile::new(number, file);
+        if let Err(error) = file.allocate(self.status.options.file_bytes)
+            && allocation == Allocation::Required
+        {
+            self.unused = Some(number);
+            return Err(error);
         }
-        self.unused = None;
-        match directory.sync() {
-            Ok(()) => Ok(file),
-            Err(error) => {
-                // A second sync might succeed without having written the name.
-                self.changes.push(file.seal());
-                Err(error)
-            }
-        }
+        // A second sync might succeed without having written the name.
+        self.status.directory.sync().inspect_err(|_| self.seal(number, 0)).map(|()| file)
     }
 
     /// Returns whether all rows are written now.
@@ -169,8 +179,10 @@ impl SpareThread {
             return true;
         }
         let changes = self.changes.clone();
-        let written = transact(&self.writer, Growth::Freeing, move |connection| {
-            changes.iter().try_for_each(|holder| holders::update(connection, *holder))
+        let written = self.transact(move |connection| {
+            changes.iter().try_for_each(|holder| {
+                holders::update(connection, *holder).and_then(|()| journal::rows::end_file(connection, holder.number))
+            })
         });
         match written {
             Ok(()) => {

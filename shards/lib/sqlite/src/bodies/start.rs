@@ -1,6 +1,7 @@
 //! The checks at the start: whether the database and the files belong together, and what the last run has left.
 //!
-//! They compare the names of the files with the table `holder`. They read no body, and segments only for a missing file.
+//! They compare the names of the files with the table `holder`, and have the journal replayed. They read segments only for a
+//! missing file.
 
 use std::{fs, io};
 
@@ -9,8 +10,10 @@ use super::{
     holders::{self, Holder, State},
 };
 use crate::{
+    backup::restore::begin_epochs,
     error::SqliteError,
     file::{DATABASE_FILE, Sqlite},
+    journal::replay::{Replayed, Source, replay},
 };
 
 const LOG_TARGET: &str = "queen_store::sqlite::bodies::start";
@@ -32,15 +35,18 @@ pub(crate) fn check_database_exists(directory: &Directory) -> Result<(), SqliteE
     refuse_unknown(directory, &directory.numbers().map_err(|source| unusable(directory, source))?, 0)
 }
 
-/// Refuses a database and files that do not belong together, and changes nothing then. Otherwise removes the files whose
-/// freeing a crash has cut short.
+/// Refuses a database and files that do not belong together, and changes nothing then. Otherwise replays the journal,
+/// and removes the files whose freeing a crash has cut short.
 pub(crate) fn check(database: &Sqlite, directory: &Directory, accepts_loss: bool) -> Result<Leftovers, SqliteError> {
     let (connection, failed) = (&database.connection, |source| SqliteError::of(&database.path, source));
     let files = directory.numbers().map_err(|source| unusable(directory, source))?;
     refuse_unknown(directory, &files, holders::highest(connection).map_err(failed)?)?;
+    // Rolled back when dropped.
+    let transaction = connection.unchecked_transaction().map_err(failed)?;
+    let Replayed { sealed, loss } = replay(connection, directory, Source::Own)?;
     let (rows, are_wanted) =
         (holders::all(connection).map_err(failed)?, holders::are_wanted(connection).map_err(failed)?);
-    let (mut leftovers, mut missing) = (Leftovers::default(), Vec::new());
+    let (mut leftovers, mut missing) = (Leftovers { spare: None, changes: sealed }, Vec::new());
     for &Holder { number, state, .. } in &rows {
         let is_named = || holders::is_named(connection, number).map_err(failed);
         let (state, bytes) = match (state, files.binary_search(&number).is_ok()) {
@@ -66,6 +72,15 @@ pub(crate) fn check(database: &Sqlite, directory: &Directory, accepts_loss: bool
     {
         return Err(SqliteError::MissingBodies { path: directory.path_of(first), files: missing.len() });
     }
+    match loss {
+        Some(loss) if !accepts_loss => return Err(loss),
+        Some(_) => {
+            tracing::error!(target: LOG_TARGET, "not all of the journal can be replayed, and the loss of its commits is accepted");
+            begin_epochs(connection).map_err(failed)?;
+        }
+        None => {}
+    }
+    transaction.commit().map_err(failed)?;
     for number in missing {
         let file = directory.path_of(number);
         tracing::error!(

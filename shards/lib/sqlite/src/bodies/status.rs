@@ -7,19 +7,26 @@ use std::sync::{
 
 use queen_storage::outcomes::Outcomes;
 
-use super::{directory::Directory, options::FileOptions};
-use crate::disk::disk_space;
-use crate::threads::steps::Steps;
+use super::{directory::Directory, options::FileOptions, recycled::Recycled};
+use crate::{disk::disk_space, threads::steps::Steps};
+
+/// What an open file is written for. There is at most one for each.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Use {
+    Bodies,
+    Journal,
+}
 
 /// The state of the files. A value that is a moment old does no harm: the rows decide.
 #[derive(Debug)]
 pub(crate) struct Status {
-    pub(super) directory: Directory,
-    pub(super) options: FileOptions,
+    pub(crate) directory: Directory,
+    pub(crate) options: FileOptions,
+    pub(crate) recycled: Recycled,
     pub(crate) steps: Steps,
     are_wanted: AtomicBool,
     is_reserve_gone: AtomicBool,
-    open_file: Mutex<Option<(u64, u64)>>,
+    open_files: Mutex<[Option<(u64, u64)>; 2]>,
     written_bytes: AtomicU64,
     has_small_commit: AtomicBool,
     outcomes: Arc<Outcomes>,
@@ -29,11 +36,12 @@ impl Status {
     pub(crate) fn new(directory: Directory, options: FileOptions, outcomes: Arc<Outcomes>) -> Self {
         let (are_wanted, is_reserve_gone) = (AtomicBool::new(false), AtomicBool::new(false));
         Self {
+            recycled: Recycled::new(directory.clone()),
             directory,
             options,
             are_wanted,
             is_reserve_gone,
-            open_file: Mutex::new(None),
+            open_files: Mutex::default(),
             steps: Steps::new(Arc::clone(&outcomes)),
             written_bytes: AtomicU64::new(0),
             has_small_commit: AtomicBool::new(false),
@@ -62,20 +70,20 @@ impl Status {
     }
 
     /// Whether files may take this many more bytes of the disk, and still leave the database room to work.
-    pub(super) fn has_room_for(&self, bytes: u64) -> bool {
+    pub(crate) fn has_room_for(&self, bytes: u64) -> bool {
         !self.is_reserve_gone() && disk_space::can_spare(self.directory.data_dir(), bytes)
     }
 
-    /// The number of the open file, and how many bytes are written to it.
-    pub(crate) fn open_file(&self) -> Option<(u64, u64)> {
-        *self.open_file.lock().unwrap_or_else(PoisonError::into_inner)
+    /// The numbers of the open files, and how many bytes are written to each.
+    pub(crate) fn open_files(&self) -> impl Iterator<Item = (u64, u64)> + use<> {
+        (*self.open_files.lock().unwrap_or_else(PoisonError::into_inner)).into_iter().flatten()
     }
 
-    pub(super) fn set_open_file(&self, file: Option<(u64, u64)>) {
-        *self.open_file.lock().unwrap_or_else(PoisonError::into_inner) = file;
+    pub(crate) fn set_open_file(&self, used_for: Use, file: Option<(u64, u64)>) {
+        self.open_files.lock().unwrap_or_else(PoisonError::into_inner)[used_for as usize] = file;
     }
 
-    pub(super) fn count_written(&self, bytes: u64) {
+    pub(crate) fn count_written(&self, bytes: u64) {
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
@@ -84,11 +92,11 @@ impl Status {
         self.written_bytes.swap(0, Ordering::Relaxed)
     }
 
-    pub(super) fn note_small_commit(&self) {
+    pub(crate) fn note_small_commit(&self) {
         self.has_small_commit.store(true, Ordering::Relaxed);
     }
 
-    /// Whether a commit has gone straight to the database since the last call.
+    /// Whether there has been a small commit since the last call.
     pub(super) fn take_small_commit(&self) -> bool {
         self.has_small_commit.swap(false, Ordering::Relaxed)
     }

@@ -16,7 +16,7 @@ use queen_storage::disk::is_out_of_space;
 use super::{
     file::{BodyFile, Place, padded},
     spares::{Allocation, Ordered, Spares},
-    status::Status,
+    status::{Status, Use},
 };
 use crate::disk::steps::SYNC_BYTES;
 
@@ -26,12 +26,12 @@ const LOG_TARGET: &str = "queen_store::sqlite::bodies::supply";
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// For this long after a small commit, groups are synced [in steps](crate::disk::steps), because the next would wait for them.
-const SHARING_TIME: Duration = Duration::from_millis(100);
+pub(crate) const SHARING_TIME: Duration = Duration::from_millis(100);
 
 /// The files that the files' thread has at hand.
 pub(super) struct Supply {
     status: Arc<Status>,
-    spares: Spares,
+    spares: Arc<Spares>,
     open: Option<BodyFile>,
     spare: Option<Ordered>,
     /// Whether a file has been half full. A broker that writes less does not need a spare beside it.
@@ -43,7 +43,7 @@ pub(super) struct Supply {
 
 impl Supply {
     /// `has_spare` tells whether the last run has left one.
-    pub(super) fn new(status: Arc<Status>, spares: Spares, has_spare: bool) -> Self {
+    pub(super) fn new(status: Arc<Status>, spares: Arc<Spares>, has_spare: bool) -> Self {
         let spare = has_spare.then(|| spares.order(Allocation::Optional));
         Self { status, spares, open: None, spare, keeps_spare: has_spare, paused_until: None, shared_at: None }
     }
@@ -76,6 +76,10 @@ impl Supply {
         self.append(bodies)
     }
 
+    pub(super) fn keep_spare(&mut self) {
+        self.keeps_spare = true;
+    }
+
     /// Orders a spare if one is due and the disk has room for it.
     pub(super) fn replenish(&mut self) {
         let Status { options, .. } = &*self.status;
@@ -89,7 +93,7 @@ impl Supply {
     pub(super) fn seal(&mut self, done: SyncSender<()>) {
         self.seal_open();
         if let Some(Ok(Ok(spare))) = self.spare.take_if(|_| !self.status.are_wanted()).map(|ordered| ordered.recv()) {
-            self.spares.seal(spare);
+            self.spares.seal(spare.number(), 0);
         }
         self.spares.flush(done);
     }
@@ -135,7 +139,7 @@ impl Supply {
         let is_shared = self.shared_at.is_some_and(|at| at.elapsed() < SHARING_TIME);
         match open.append(bodies, if is_shared { SYNC_BYTES } else { u64::MAX }) {
             Ok(places) => {
-                self.status.set_open_file(Some((number, open.bytes())));
+                self.status.set_open_file(Use::Bodies, Some((number, open.bytes())));
                 self.status.count_written(group_bytes(bodies));
                 self.keeps_spare |= 2 * open.bytes() >= self.status.options.file_bytes;
                 Ok(places)
@@ -150,8 +154,8 @@ impl Supply {
 
     fn seal_open(&mut self) {
         if let Some(open) = self.open.take() {
-            self.status.set_open_file(None);
-            self.spares.seal(open);
+            self.status.set_open_file(Use::Bodies, None);
+            self.spares.seal(open.number(), open.bytes());
         }
     }
 

@@ -17,7 +17,10 @@ use super::{
     status::Status,
 };
 pub(crate) use crate::disk::disk_space::Growth;
-use crate::threads::writer::{Order, Writer};
+use crate::{
+    journal::unapplied::{Fence, Unapplied},
+    threads::writer::{Order, Writer},
+};
 
 /// They end only after all that send to them, or by a panic, which ends the process.
 const ALIVE: &str = "the threads that write are running";
@@ -39,11 +42,12 @@ pub(crate) struct Writers {
     status: Arc<Status>,
     appender: Sender<Request>,
     writer: Sender<Order>,
+    journal: Arc<Unapplied>,
 }
 
 impl Writers {
-    pub(crate) fn new(status: &Arc<Status>, appender: &Appender, writer: &Sender<Order>) -> Self {
-        Self { status: Arc::clone(status), appender: appender.sender().clone(), writer: writer.clone() }
+    pub(crate) fn new(appender: &Appender, Fence { unapplied, writer }: Fence) -> Self {
+        Self { status: Arc::clone(appender.status()), appender: appender.sender().clone(), writer, journal: unapplied }
     }
 
     /// Runs a transaction of its own on the writer, and returns once that is durable. On a full disk `run` may be called
@@ -79,8 +83,9 @@ impl Writers {
     }
 
     /// Seals the open file, and the spare too if files are no longer wanted. Returns once their rows say so, or writing
-    /// those has failed and will be tried again.
+    /// those has failed and will be tried again. The journal's open file follows soon.
     pub(crate) fn seal(&self) {
+        self.journal.request_seal();
         let (done, is_done) = sync_channel(0);
         self.appender.send(Request::Seal(done)).expect(ALIVE);
         let _dropped = is_done.recv();
@@ -120,9 +125,9 @@ impl Writers {
         self.status.options.file_bytes
     }
 
-    /// The number of the open file, and how many bytes are written to it.
-    pub(crate) fn open_file(&self) -> Option<(u64, u64)> {
-        self.status.open_file()
+    /// As [`Status::open_files`].
+    pub(crate) fn open_files(&self) -> impl Iterator<Item = (u64, u64)> + use<> {
+        self.status.open_files()
     }
 }
 

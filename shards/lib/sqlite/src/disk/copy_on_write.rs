@@ -4,7 +4,7 @@
 
 use std::{fs::File, path::Path};
 
-use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
+use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags, statfs};
 
 use super::disk_space::RESERVE_FILE;
 
@@ -12,6 +12,13 @@ use super::disk_space::RESERVE_FILE;
 pub(crate) fn turn_off(dir: &Path) {
     let set = |dir: File| Ok(ioctl_setflags(&dir, ioctl_getflags(&dir)? | IFlags::NOCOW)?);
     let _unsupported = File::open(dir).and_then(set);
+}
+
+/// Whether the file system of a directory is btrfs or ZFS.
+pub(crate) fn is_usual(dir: &Path) -> bool {
+    const BTRFS: u32 = 0x9123_683e;
+    const ZFS: u32 = 0x2fc1_2fc1;
+    statfs(dir).is_ok_and(|disk| [BTRFS, ZFS].contains(&(disk.f_type as u32)))
 }
 
 /// From now on, a write to the index that finds no space takes that of the reserve, if `may_use_reserve`. If there is still

@@ -180,6 +180,22 @@ impl DiskSpace {
         self.allow_spare_pages(if growth == Growth::Freeing { FREEING_PAGES } else { 0 }, connection)
     }
 
+    /// Lets the database grow as much as `write` needs, and keeps the spare pages of other jobs behind that. It is for the
+    /// journal's commits, which are acknowledged already, and which the reserve has room for.
+    pub(crate) fn exempt(
+        &mut self,
+        connection: &mut Connection,
+        write: impl FnOnce(&mut Connection) -> Result<()>,
+    ) -> Result<()> {
+        let before = get_pragma(connection, "page_count")?;
+        set_pragma(connection, "max_page_count", PAGES_MAX)?;
+        let written = write(connection);
+        let after = get_pragma(connection, "page_count")?;
+        self.pages_max = self.pages_max.map(|pages| pages + after.saturating_sub(before.max(pages)));
+        self.preallocate(connection);
+        written
+    }
+
     fn allow_spare_pages(&self, spare: u64, connection: &Connection) -> Result<()> {
         set_pragma(connection, "max_page_count", self.pages_max.map_or(PAGES_MAX, |pages| pages + spare))
     }

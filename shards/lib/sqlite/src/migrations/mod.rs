@@ -86,6 +86,8 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_26.sql")),
     // 5.27: queues with an SLA.
     Migration::Additive(include_str!("schema_5_27.sql")),
+    // 5.28: the journal.
+    Migration::Additive(include_str!("schema_5_28.sql")),
 ];
 
 /// The version that this broker writes.

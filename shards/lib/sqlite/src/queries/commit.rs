@@ -6,12 +6,13 @@ use std::borrow::Cow;
 
 use queen_coop as coop;
 use queen_model::{
+    id::PartitionId,
     row::DeadLetter,
     store::{Append, Batch, Committed, CursorWrite, KEEP_LEASE, LeaseWrite},
 };
 use rusqlite::{Connection, Result, params};
 
-use super::aborted;
+use super::{aborted, columns};
 use crate::{bodies::file::Place, sql::Sql};
 
 /// Writes those parts of a batch that find the rows they expect. `places` tells which bodies lie in files, in the order
@@ -62,6 +63,33 @@ pub(crate) fn bury(connection: &Connection, letter: &DeadLetter, now_us: i64) ->
     Ok(())
 }
 
+/// Where a partition's log ends, with what is known of its newest segment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct End {
+    next: u64,
+    pub(crate) stamp_us: i64,
+    mark: Option<i64>,
+}
+
+impl End {
+    pub(crate) fn of(connection: &Connection, partition: PartitionId) -> Result<Self> {
+        let sql = "SELECT next, stamp_us, mark FROM segment WHERE partition_id = ?1 ORDER BY base DESC LIMIT 1";
+        let newest = connection.first(sql, [partition.0], |row| {
+            Ok(Self { next: columns::count(row, 0)?, stamp_us: row.get(1)?, mark: row.get(2)? })
+        })?;
+        Ok(newest.unwrap_or(Self { next: 0, stamp_us: i64::MIN, mark: None }))
+    }
+
+    pub(crate) fn takes(self, append: &Append) -> bool {
+        self.next == append.base && (append.follows.is_none() || append.follows == self.mark)
+    }
+
+    /// The end behind an append that it takes.
+    pub(crate) fn after(self, append: &Append, now_us: i64) -> Self {
+        Self { next: append.next, stamp_us: append.floor_us.max(now_us).max(self.stamp_us), mark: Some(append.mark) }
+    }
+}
+
 /// Appends a segment and returns its timestamp, or `None` if the log does not end where the segment begins.
 pub(crate) fn append(
     connection: &Connection,
@@ -69,13 +97,11 @@ pub(crate) fn append(
     place: Option<&Place>,
     now_us: i64,
 ) -> Result<Option<i64>> {
-    let sql = "SELECT next, stamp_us, mark FROM segment WHERE partition_id = ?1 ORDER BY base DESC LIMIT 1";
-    let newest: Option<(i64, i64, _)> = connection.first(sql, [append.partition.0], |row| row.try_into())?;
-    let (end, before_us, mark) = newest.map_or((0, i64::MIN, None), |(end, us, mark)| (end, us, Some(mark)));
-    if end != append.base.cast_signed() || append.follows.is_some() && append.follows != mark {
+    let end = End::of(connection, append.partition)?;
+    if !end.takes(append) {
         return Ok(None);
     }
-    let stamp_us = append.floor_us.max(now_us).max(before_us);
+    let stamp_us = end.after(append, now_us).stamp_us;
     // As a condition of the insert, this would make SQLite keep a copy of each page that the statement changes.
     let sql = "SELECT 1 FROM partition WHERE id = ?1 AND ?2 NOT IN dropped_queue";
     if !connection.has_row(sql, [append.partition.0, append.queue.0])? {

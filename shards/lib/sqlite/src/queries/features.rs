@@ -56,13 +56,24 @@ pub(crate) fn disable(connection: &Connection, features: Features) -> Result<usi
 }
 
 /// Turns [`Feature::BodiesApart`] off, within a transaction, if it is still leaving and no file or object is left.
-/// Without any feature, the file has the version that older brokers accept.
 pub(crate) fn end_bodies_apart(connection: &Connection) -> Result<()> {
     let end = "DELETE FROM feature WHERE name = ?1 AND leaving AND NOT EXISTS (SELECT 1 FROM holder)";
     if has_objects(connection)? || connection.execute(end, [Feature::BodiesApart.name()])? == 0 {
         return Ok(());
     }
     liveness::end_tracking(connection)?;
+    admit_older_brokers(connection)
+}
+
+/// The same for [`Feature::Journal`], once all its files are sealed.
+pub(crate) fn end_journal(connection: &Connection) -> Result<()> {
+    let end = "DELETE FROM feature WHERE name = ?1 AND leaving AND NOT EXISTS (SELECT 1 FROM journal_file)";
+    connection.execute(end, [Feature::Journal.name()])?;
+    admit_older_brokers(connection)
+}
+
+/// Without any feature, the file has the version that older brokers accept.
+fn admit_older_brokers(connection: &Connection) -> Result<()> {
     let version = crate::migrations::stored_version(connection)?;
     if load_known(connection)?.is_empty() && version > FEATURES_OFFSET {
         connection.pragma_update(None, "user_version", version - FEATURES_OFFSET)?;

@@ -4,20 +4,30 @@ use queen_model::{id::PartitionId, row::SegmentRow};
 use rusqlite::{Connection, OptionalExtension, Result, params};
 
 use super::columns;
-use crate::bodies::reader::{BodyReader, SEGMENT, StoredRow};
+use crate::{
+    bodies::reader::{BodyReader, SEGMENT, StoredRow},
+    journal::unapplied::Fence,
+};
 
 /// Loads at most `limit` segments, beginning with the one that holds `from` or, if that is gone, with the next one. They
 /// are consecutive: the log would take a gap for the work of retention.
+///
+/// If the journal is ahead, it waits at the `fence` only when the database's segments are not enough.
 pub(crate) fn starting_at(
     connection: &Connection,
     bodies: &mut BodyReader,
+    mut fence: Option<&Fence>,
     partition: PartitionId,
     from: u64,
     max_bytes: u32,
     limit: u32,
 ) -> Result<Vec<SegmentRow>> {
     'load: loop {
-        let mut rows = rows_starting_at(connection, partition, from, max_bytes, limit)?;
+        let (mut rows, are_enough) = rows_starting_at(connection, partition, from, max_bytes, limit)?;
+        if let Some(fence) = fence.take_if(|_| !are_enough) {
+            fence.wait()?;
+            continue;
+        }
         match bodies.fetch(&mut rows) {
             // The first may lie before the object that cannot be read.
             Err(error) if rows.len() > 1 && crate::bodies::cold::failure(&error).is_some() => rows.truncate(1),
@@ -33,13 +43,14 @@ pub(crate) fn starting_at(
     }
 }
 
+/// Also returns whether they end at one of the limits.
 fn rows_starting_at(
     connection: &Connection,
     partition: PartitionId,
     from: u64,
     max_bytes: u32,
     limit: u32,
-) -> Result<Vec<StoredRow>> {
+) -> Result<(Vec<StoredRow>, bool)> {
     // SQLite reads all that a query selects, so the sizes come first. While they are being read, both statements see the
     // same snapshot.
     let mut segment = connection.prepare_cached(&format!("SELECT {SEGMENT} FROM segment WHERE rowid = ?1"))?;
@@ -55,14 +66,14 @@ fn rows_starting_at(
     while let Some(row) = rows.next()? {
         bytes = bytes.saturating_add(columns::count(row, 1)?);
         if !segments.is_empty() && bytes > u64::from(max_bytes) {
-            break;
+            return Ok((segments, true));
         }
         segments.push(segment.query_row([row.get::<_, i64>(0)?], StoredRow::of)?);
         if segments.len() >= limit as usize {
-            break;
+            return Ok((segments, true));
         }
     }
-    Ok(segments)
+    Ok((segments, false))
 }
 
 /// The segment that holds an offset.

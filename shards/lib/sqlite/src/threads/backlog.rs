@@ -3,7 +3,7 @@
 //! Small commits overtake bulk work, but at most twice in a row, so neither starves. All else keeps its order. The log has one
 //! write to a partition, a cursor or a key under way at a time, unless a batch says that it is behind another.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, sync::mpsc::SyncSender};
 
 use queen_model::store::{Admin, Batch, ROW_BYTES, Work};
 use queen_storage::job::Job;
@@ -77,6 +77,8 @@ pub(super) struct Backlog {
     overtakes: u8,
     /// The last small job. A batch behind it can be small too, because those keep their order.
     last_small: Option<u64>,
+    /// Readers that wait for the journal to be applied. They go first.
+    fences: Vec<SyncSender<()>>,
 }
 
 impl Backlog {
@@ -85,7 +87,12 @@ impl Backlog {
             Order::Write(write) => self.add_write(write),
             Order::Group(group) => group.into_iter().for_each(|write| self.add_write(write)),
             Order::Task(task) => self.waiting.push_back(Waiting::Task(task)),
+            Order::Apply(fence) => self.fences.extend(fence),
         }
+    }
+
+    pub(super) fn take_fences(&mut self) -> Vec<SyncSender<()>> {
+        std::mem::take(&mut self.fences)
     }
 
     fn add_write(&mut self, write: Write) {

@@ -48,7 +48,7 @@ pub(crate) struct WriteCache {
     is_noted: bool,
     /// Whether the connection has `synchronous = NORMAL`.
     is_on: bool,
-    /// Whether it has had that since the last [`take_use`](Self::take_use).
+    /// For [`take_use`](Self::take_use).
     was_on: bool,
     progress: Arc<Progress>,
     /// Started at the first cached commit. It gets the time by which to start each sync.
@@ -95,7 +95,6 @@ impl WriteCache {
     /// Chooses whether the next transactions are cached. They wait for the disk if caching cannot be set up.
     pub(crate) fn choose(&mut self, connection: &Connection, may_be_cached: bool) -> Result<()> {
         let is_on = may_be_cached && (self.is_on || self.prepare(connection));
-        self.was_on |= is_on;
         if is_on != self.is_on {
             connection.pragma_update(None, "synchronous", if is_on { "NORMAL" } else { "FULL" })?;
             self.is_on = is_on;
@@ -103,14 +102,24 @@ impl WriteCache {
         Ok(())
     }
 
-    /// Whether a transaction was cached since the last call.
+    /// Notes that clients' writes are cached, and not only frames of the journal, for which nobody waits.
+    pub(crate) fn note_use(&mut self) {
+        self.was_on |= self.is_on;
+    }
+
+    /// Whether they were since the last call.
     pub(crate) fn take_use(&mut self) -> bool {
         std::mem::take(&mut self.was_on)
     }
 
-    fn prepare(&mut self, connection: &Connection) -> bool {
+    /// Whether the next start would know that cached commits may be lost. It tries to see to that.
+    pub(crate) fn is_noted(&mut self, connection: &Connection) -> bool {
         self.is_noted = self.is_noted || self.note(connection, true).is_ok();
-        if self.is_noted && self.syncer.is_none() {
+        self.is_noted
+    }
+
+    fn prepare(&mut self, connection: &Connection) -> bool {
+        if self.is_noted(connection) && self.syncer.is_none() {
             match self.start_syncer() {
                 Ok(syncer) => self.syncer = Some(syncer),
                 Err(error) => tracing::debug!(target: LOG_TARGET, "a commit is not cached: {error}"),

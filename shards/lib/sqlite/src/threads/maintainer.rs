@@ -31,7 +31,9 @@ impl Maintainer {
     pub async fn serve(mut self) {
         while let Some((number, job)) = self.jobs.next().await {
             let result = match &job {
-                Job::Maintenance(query) => at_once(query.run(&self.reading.file(Some(&self.writers)))),
+                Job::Maintenance(query) => {
+                    self.reading.catch_up().and_then(|()| at_once(query.run(&self.reading.file(Some(&self.writers)))))
+                }
                 Job::Space(step) => Ok(Output::of::<SpaceStep>(self.housekeeper.take(*step))),
                 _ => unreachable!("other threads run all other jobs"),
             };

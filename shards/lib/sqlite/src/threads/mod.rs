@@ -1,6 +1,7 @@
 //! The threads of the embedded store, and which of them gets a job.
 //!
 //! ```text
+//! batches ──► the journal ──► a file ──┐
 //! small writes ─────────────────────► queen-write ──► queen-wal (checkpoints), queen-sync (cached commits)
 //! large writes ──► queen-files ─────►      ▲
 //!                       └──► queen-spare ──┘ (makes and seals files)
@@ -19,7 +20,7 @@ pub(crate) mod worker;
 pub(crate) mod write;
 pub(crate) mod writer;
 
-use std::{path::Path, sync::Arc};
+use std::{cell::RefCell, path::Path, sync::Arc, task::Context};
 
 use futures_channel::mpsc::{UnboundedSender, unbounded};
 use queen_contracts::{Control, Features, queries::AnyRead, store::Declaration};
@@ -34,7 +35,6 @@ use self::{
     maintainer::Maintainer,
     readers::Readers,
     worker::Worker,
-    write::Write,
     writer::{Order, Writer},
 };
 use crate::{
@@ -46,6 +46,7 @@ use crate::{
     disk::copy_on_write,
     error::SqliteError,
     file::Sqlite,
+    journal::{Journal, JournalInit, unapplied::Fence},
     queries::control,
 };
 
@@ -54,8 +55,8 @@ use crate::{
 pub struct Threads {
     maintenance: UnboundedSender<(u64, Job)>,
     readers: Readers,
-    appender: Appender,
-    writer: Worker<Order>,
+    journal: RefCell<Journal>,
+    _writer: Worker<Order>,
     last_restart: Restart,
 }
 
@@ -83,16 +84,20 @@ impl Threads {
         let leftovers = start::check(&file, &directory, options.accepts_loss)?;
         let (clock, open_files) = (Arc::new(Clock::new()), Arc::new(OpenFiles::new(directory.clone())));
         let status = Arc::new(Status::new(directory, options, Arc::clone(&outcomes)));
-        let writer = Writer::new(file, keys.clone(), Arc::clone(&clock), Arc::clone(&outcomes), Arc::clone(&status))?;
+        let journal = JournalInit::new(&file.connection).map_err(|source| SqliteError::of(&path, source))?;
+        let (files, unapplied) = (Arc::clone(&status), Arc::clone(&journal.unapplied));
+        let writer = Writer::new(file, keys.clone(), Arc::clone(&clock), Arc::clone(&outcomes), files, unapplied)?;
         let last_restart = writer.last_restart();
         let writer = Worker::start("queen-write", move |orders| writer.serve(&orders))?;
-        let (readers, reading) = Readers::start(&path, &open_files, tier, &outcomes, &clock, &keys)?;
+        let fence = Fence { unapplied: Arc::clone(&journal.unapplied), writer: writer.sender().clone() };
+        let (readers, reading) = Readers::start(&path, &open_files, tier, &outcomes, &clock, &keys, &fence)?;
         let appender = Appender::start(&status, writer.sender(), leftovers, &keys)?;
-        let writers = Writers::new(&status, &appender, writer.sender());
+        let writers = Writers::new(&appender, fence.clone());
+        let journal = journal.start(&path, fence, appender, &keys, clock, Arc::clone(&outcomes))?.into();
         let housekeeper = Housekeeper::open(&path, writers.clone(), open_files, Arc::clone(&outcomes))?;
         let (maintenance, jobs) = unbounded();
         let maintainer = Maintainer { jobs, reading, housekeeper, writers, outcomes };
-        Ok((Self { maintenance, readers, appender, writer, last_restart }, maintainer, declarations, control))
+        Ok((Self { maintenance, readers, journal, _writer: writer, last_restart }, maintainer, declarations, control))
     }
 
     /// Sends a job to the thread for its kind.
@@ -116,16 +121,17 @@ impl Threads {
     }
 
     fn write(&self, number: u64, job: Job) {
-        let mut write = Write::new(number, job);
-        write.urgency = (!write.is_maintenance()).then(|| self.appender.status().steps.urgency());
-        if let Some(small) = self.appender.offer(write) {
-            self.writer.send(Order::Write(small));
-        }
+        self.journal.borrow_mut().start(number, job);
     }
 
-    /// From this size on, a batch passes the files' thread on its way to the writer.
+    /// Lets the writes go on that this thread has to see to. Their outcomes may be there afterwards.
+    pub fn poll(&self, cx: &mut Context<'_>) {
+        self.journal.borrow_mut().poll(cx);
+    }
+
+    /// From this size on, one batch is prepared while the one before is written.
     pub fn large_from_bytes(&self) -> u64 {
-        self.appender.options().group_bytes
+        self.journal.borrow().appender().options().group_bytes
     }
 
     /// The last stop that was not clean.

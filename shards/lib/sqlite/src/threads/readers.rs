@@ -14,10 +14,10 @@ use std::{
     },
 };
 
-use queen_contracts::queries::Output;
+use queen_contracts::queries::{AnyRead, Output};
 use queen_model::{
     encryption::KeyRing,
-    store::{Done, Load, Loaded, Work},
+    store::{Admin, Done, Load, Loaded, Work},
     stored::Packer,
 };
 use queen_storage::{encryption::payloads, job::Job, outcomes::Outcomes, tier};
@@ -35,6 +35,7 @@ use crate::{
     error::SqliteError,
     failure::{failure, maintenance_failure},
     file::STATEMENT_CACHE_SIZE,
+    journal::unapplied::Fence,
     queries::{FileReader, admin, at_once, encryption::refusal, load, segments},
 };
 
@@ -63,11 +64,13 @@ impl Readers {
         outcomes: &Arc<Outcomes>,
         clock: &Arc<Clock>,
         keys: &KeyRing,
+        fence: &Fence,
     ) -> Result<(Self, Reading), SqliteError> {
         let open = |cold, cold_readers| -> Result<_, SqliteError> {
             let bodies = BodyReader::with_bucket(Arc::clone(open_files), cold);
             Ok(Reading {
                 cold_readers,
+                fence: Some(fence.clone()),
                 ..Reading::new(open_query_only(path)?, bodies, keys.clone(), Arc::clone(clock))
             })
         };
@@ -116,6 +119,28 @@ impl Reader {
     }
 }
 
+/// Whether a job may read segments, cursors or dead letters. A load of segments finds that out by itself.
+fn needs_frames(job: &Job) -> bool {
+    use AnyRead::{HasSnapshot, ListKeys, LoadControl, LoadDeclarations, LoadFeatures};
+    use Load::{Clock, Group, KafkaMembers, KeyPage, Keys, Queue, Receipt, Segments, Timers};
+    !matches!(
+        job,
+        Job::Log(
+            Work::Load(
+                Segments { .. }
+                    | Keys(_)
+                    | KeyPage { .. }
+                    | Receipt(..)
+                    | Timers(_)
+                    | Clock
+                    | Queue { .. }
+                    | Group { .. }
+                    | KafkaMembers(_)
+            ) | Work::Admin(Admin::KafkaTransactions(_))
+        ) | Job::Read(HasSnapshot(_) | ListKeys(_) | LoadControl(_) | LoadDeclarations(_) | LoadFeatures(_))
+    )
+}
+
 fn least_busy(readers: &[Reader]) -> &Reader {
     readers.iter().min_by_key(|reader| reader.unfinished_jobs.load(Ordering::Relaxed)).expect("there are some")
 }
@@ -142,11 +167,26 @@ pub(crate) struct Reading {
     packer: Packer,
     keys: KeyRing,
     clock: Arc<Clock>,
+    /// `None` outside of a broker.
+    fence: Option<Fence>,
 }
 
 impl Reading {
     pub(crate) fn new(connection: Connection, bodies: BodyReader, keys: KeyRing, clock: Arc<Clock>) -> Self {
-        Self { connection, bodies: bodies.into(), cold_readers: Arc::default(), packer: Packer::default(), keys, clock }
+        Self {
+            connection,
+            bodies: bodies.into(),
+            cold_readers: Arc::default(),
+            packer: Packer::default(),
+            keys,
+            clock,
+            fence: None,
+        }
+    }
+
+    /// Waits until the database has all commits that have been answered.
+    pub(super) fn catch_up(&self) -> rusqlite::Result<()> {
+        self.fence.as_ref().map_or(Ok(()), Fence::wait)
     }
 
     /// The file for a query that begins now.
@@ -168,6 +208,9 @@ impl Reading {
     }
 
     fn run(&mut self, job: &Job) -> rusqlite::Result<Output> {
+        if needs_frames(job) {
+            self.catch_up()?;
+        }
         let file @ FileReader { connection, now_us, safe_us, keys, .. } = self.file(None);
         Ok(Output::of::<Work>(match job {
             Job::Log(Work::Load(Load::Clock)) => Done::Loaded(Loaded::Clock(now_us)),
@@ -175,6 +218,7 @@ impl Reading {
                 let mut rows = segments::starting_at(
                     connection,
                     &mut file.bodies.borrow_mut(),
+                    self.fence.as_ref().filter(|fence| !fence.unapplied.is_empty()),
                     partition,
                     from,
                     max_bytes,

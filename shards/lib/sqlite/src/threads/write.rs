@@ -12,6 +12,7 @@ use rusqlite::{Result, Transaction};
 use super::steps::{Steps, Urgency};
 use crate::{
     bodies::file::Place,
+    journal::Receipt,
     queries::{File, admin, at_once, bundles, commit, create, reclaim},
 };
 
@@ -25,11 +26,12 @@ pub(crate) struct Write {
     /// Whether the bodies that go into rows are compressed already, as far as that pays.
     is_compressed: bool,
     pub(crate) urgency: Option<Urgency>,
+    pub(crate) receipt: Option<Receipt>,
 }
 
 impl Write {
     pub(crate) fn new(number: u64, job: Job) -> Self {
-        Self { number, job, places: Vec::new(), is_compressed: false, urgency: None }
+        Self { number, job, places: Vec::new(), is_compressed: false, urgency: None, receipt: None }
     }
 
     /// Whether no client waits for it.

@@ -8,7 +8,7 @@ use std::{
     slice,
     sync::{
         Arc,
-        mpsc::{Receiver, RecvTimeoutError},
+        mpsc::{Receiver, RecvTimeoutError, SyncSender},
     },
     time::{Duration, Instant},
 };
@@ -28,7 +28,7 @@ use queen_storage::{
     outcomes::Outcomes,
     retention::STEP_SEGMENTS,
 };
-use rusqlite::{Connection, Result, TransactionBehavior};
+use rusqlite::{Connection, Result, Transaction};
 
 use super::{
     backlog::{Backlog, Next},
@@ -50,6 +50,10 @@ use crate::{
     error::SqliteError,
     failure::{failure, is_unavailable, unavailable},
     file::{STATEMENT_CACHE_SIZE, Sqlite},
+    journal::{
+        applier::{Applier, Commit},
+        unapplied::Unapplied,
+    },
     queries::admin,
 };
 
@@ -69,6 +73,8 @@ pub(crate) enum Order {
     Group(Vec<Write>),
     /// Something else, between two transactions.
     Task(Task),
+    /// The journal has frames. If somebody waits for them, they are applied at once, and the sender is dropped.
+    Apply(Option<SyncSender<()>>),
 }
 
 pub(crate) type Task = Box<dyn FnOnce(&mut Writer) + Send>;
@@ -81,6 +87,7 @@ pub(crate) struct Writer {
     space: DiskSpace,
     wal: WalSize,
     cache: WriteCache,
+    journal: Applier,
     packer: Packer,
     keys: KeyRing,
     clock: Arc<Clock>,
@@ -98,14 +105,13 @@ impl Writer {
         clock: Arc<Clock>,
         outcomes: Arc<Outcomes>,
         files: Arc<Status>,
+        unapplied: Arc<Unapplied>,
     ) -> Result<Self, SqliteError> {
         let failed = |source| SqliteError::of(&path, source);
         connection.set_prepared_statement_cache_capacity(STATEMENT_CACHE_SIZE);
         let database = checkpoint::open_for_good(&path)?;
         let checkpoints = Checkpoints::start(&path, database)?;
         let space = DiskSpace::of(&path, database, &connection).map_err(failed)?;
-        files.set_wanted(holders::are_wanted(&connection).map_err(failed)?);
-        files.set_reserve_gone(space.is_low());
         let cache = WriteCache::open(&connection, &path, clock.now_us()).map_err(failed)?;
         let (wal, packer) = (WalSize::of(&path), Packer::default());
         let mut writer = Self {
@@ -114,6 +120,7 @@ impl Writer {
             space,
             wal,
             cache,
+            journal: Applier::new(unapplied),
             packer,
             keys,
             clock,
@@ -121,6 +128,8 @@ impl Writer {
             files,
             sealed_bytes: None,
         };
+        writer.load_features().map_err(failed)?;
+        writer.publish();
         writer.report_usage();
         Ok(writer)
     }
@@ -139,6 +148,11 @@ impl Writer {
                 checked_at = Instant::now();
             }
             orders.try_iter().for_each(|order| backlog.add(order));
+            let fences = backlog.take_fences();
+            if !fences.is_empty() || self.journal.due().is_some_and(|due| due <= Instant::now()) {
+                self.apply_frames();
+            }
+            drop(fences);
 
             // A push may wait for a checkpoint or for a small step, but not for both.
             match backlog.take(self.checkpoints.is_running() && self.files.steps.are_small()) {
@@ -149,7 +163,8 @@ impl Writer {
                     continue;
                 }
                 None => {
-                    match spinner.recv_timeout(orders, DISK_CHECK_INTERVAL.saturating_sub(checked_at.elapsed())) {
+                    let until = self.journal.due().into_iter().fold(checked_at + DISK_CHECK_INTERVAL, Instant::min);
+                    match spinner.recv_timeout(orders, until.saturating_duration_since(Instant::now())) {
                         Ok(order) => backlog.add(order),
                         Err(RecvTimeoutError::Timeout) => {}
                         Err(RecvTimeoutError::Disconnected) => break,
@@ -160,9 +175,31 @@ impl Writer {
                 }
             }
             self.watch_wal();
-            self.files.set_reserve_gone(self.space.is_low());
         }
+        self.apply_frames();
         self.close();
+    }
+
+    fn apply_frames(&mut self) {
+        if self.journal.has_frames() {
+            self.write_and_deliver(&mut []);
+            self.watch_wal();
+        }
+    }
+
+    fn load_features(&mut self) -> Result<()> {
+        self.files.set_wanted(holders::are_wanted(&self.connection)?);
+        self.journal.load_feature(&self.connection)
+    }
+
+    /// Tells other threads what they may write.
+    fn publish(&mut self) {
+        self.files.set_reserve_gone(self.space.is_low());
+        let is_ready = self.journal.is_wanted() && !self.space.is_low() && self.cache.is_noted(&self.connection);
+        self.journal.publish(is_ready);
+        if !is_ready {
+            self.files.recycled.clear();
+        }
     }
 
     /// Starts a step of a checkpoint if one is due, and notices when checkpoints find the disk full.
@@ -180,6 +217,7 @@ impl Writer {
         let is_due = self.checkpoints.is_due(wal_pages);
         if is_due || wal_pages >= self.checkpoints.pace().wal_pages {
             self.space.try_checkpoint(&self.connection);
+            self.publish();
         }
         if is_due && !self.space.is_low() {
             let may_be_long = self.cache.take_use() && self.space.has_room_for_long_wal();
@@ -206,6 +244,10 @@ impl Writer {
         let result = self.write_group(writes);
         self.clock.close();
         self.follow_up(writes);
+        if result.is_err() {
+            self.journal.note_failure();
+        }
+        self.publish();
         match result {
             Ok((done, health)) => {
                 self.outcomes.set_health(health);
@@ -237,9 +279,7 @@ impl Writer {
                 }
                 Job::Log(Work::Admin(Admin::Reclaim { .. })) => self.files.notify(),
                 Job::Write(AnyWrite::ChangeControl(_)) => {
-                    if let Ok(are_wanted) = holders::are_wanted(&self.connection) {
-                        self.files.set_wanted(are_wanted);
-                    }
+                    let _read_again_soon = self.load_features();
                     self.files.notify();
                 }
                 _ => {}
@@ -250,24 +290,44 @@ impl Writer {
     /// Runs a write that is not a job's in a transaction of its own. It is run again if the disk was full and room could be made.
     pub(crate) fn transact<T>(&mut self, growth: Growth, mut run: impl FnMut(&Connection) -> Result<T>) -> Result<T> {
         self.sealed_bytes = None;
-        let mut run = |connection: &mut Connection| {
-            let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
-            let output = run(&transaction)?;
-            transaction.commit().map(|()| output)
+        let mut attempt = |writer: &mut Self| {
+            if writer.space.is_low() {
+                writer.apply_on_full_disk()?;
+                writer.space.allow_growth(growth, &writer.connection)?;
+            }
+            writer.commit(Commit::Synced, |transaction| run(transaction))
         };
-        let Self { connection, space, cache, .. } = self;
-        cache.choose(connection, false)?;
-        if space.is_low() {
-            space.allow_growth(growth, connection)?;
-        }
-        match run(connection).inspect_err(|error| cache.failed(error)) {
+        let result = match attempt(self) {
             Err(error) if disk_space::is_disk_full(&error) => {
-                if space.is_low() { checkpoint::copy_wal(connection) } else { space.on_disk_full(connection) }?;
-                space.allow_growth(growth, connection)?;
-                run(connection)
+                let Self { connection, space, .. } = self;
+                if space.is_low() { checkpoint::copy_wal(connection) } else { space.on_disk_full(connection) }
+                    .and_then(|()| attempt(self))
             }
             result => result,
+        };
+        self.publish();
+        result
+    }
+
+    /// Runs a transaction, behind the frames of the journal.
+    fn commit<T>(&mut self, how: Commit, run: impl FnOnce(&mut Transaction<'_>) -> Result<T>) -> Result<T> {
+        self.cache.choose(&self.connection, how == Commit::Cached)?;
+        let output =
+            self.journal.transact(&mut self.connection, how, run).inspect_err(|error| self.cache.failed(error))?;
+        self.cache.committed();
+        Ok(output)
+    }
+
+    /// Applies the frames of the journal with the space that the reserve has left.
+    fn apply_on_full_disk(&mut self) -> Result<()> {
+        while self.journal.has_frames() {
+            let Self { connection, space, cache, journal, .. } = self;
+            cache.choose(connection, false)?;
+            let applied =
+                space.exempt(connection, |connection| journal.transact(connection, Commit::OneFrame, |_| Ok(())));
+            applied.inspect_err(|error| cache.failed(error))?;
         }
+        Ok(())
     }
 
     /// Shrinks the WAL if it is too large, checks whether a full disk has space again, and reports how much it has.
@@ -279,16 +339,20 @@ impl Writer {
         if space.is_low()
             && let Ok(health) = space.recheck(connection).and_then(|()| space.health(connection))
         {
-            self.files.set_reserve_gone(space.is_low());
             self.outcomes.set_health(health);
         }
+        if self.files.recycled.bytes() > 0 && !self.files.has_room_for(2 * self.files.options.file_bytes) {
+            self.files.recycled.clear();
+        }
+        let _read_again_soon = self.load_features();
+        self.publish();
         self.report_usage();
     }
 
     fn report_usage(&mut self) {
         self.sealed_bytes = self.sealed_bytes.or_else(|| holders::sealed_bytes(&self.connection).ok());
-        let open_bytes = self.files.open_file().map_or(0, |(_, bytes)| bytes);
-        self.outcomes.set_disk_usage(self.sealed_bytes.and_then(|sealed| self.space.usage(sealed + open_bytes)));
+        let other_bytes = self.files.open_files().map(|(_, bytes)| bytes).sum::<u64>() + self.files.recycled.bytes();
+        self.outcomes.set_disk_usage(self.sealed_bytes.and_then(|sealed| self.space.usage(sealed + other_bytes)));
     }
 
     /// Runs all jobs in one transaction. On a full disk each gets its own, so that jobs that free space do not fail with
@@ -297,7 +361,6 @@ impl Writer {
         if mapped_writes::take_failure() && !self.space.is_low() {
             self.space.on_disk_full(&self.connection)?;
         }
-        self.cache.choose(&self.connection, caching::may_be_cached(writes.iter().map(|write| &write.job)))?;
         if self.space.is_low() {
             self.space.recheck(&self.connection)?;
         }
@@ -312,6 +375,7 @@ impl Writer {
             }
             self.space.on_disk_full(&self.connection)?;
         }
+        self.apply_on_full_disk()?;
         let mut done = Vec::with_capacity(writes.len());
         for write in writes {
             match self.space.allow_growth_for(&write.job, &self.connection).and_then(|()| self.write_single(write)) {
@@ -349,28 +413,38 @@ impl Writer {
     /// temporary file if they are many, and jobs are hardly ever refused.
     fn write_all(&mut self, writes: &[Write]) -> Result<Vec<Outcome>> {
         let appended_bytes = writes.iter().map(Write::appended_bytes).sum();
+        let may_be_cached = !self.journal.is_wanted() && caching::may_be_cached(writes.iter().map(|write| &write.job));
+        // Frames are durable in the journal.
+        let how = if may_be_cached || writes.is_empty() { Commit::Cached } else { Commit::Synced };
+        let (files, clock) = (Arc::clone(&self.files), Arc::clone(&self.clock));
         let mut refused: Vec<(u64, StoreFailure)> = Vec::new();
-        'attempt: loop {
-            // Rolled back when dropped.
-            let mut transaction = self.connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
-            let mut done = Vec::with_capacity(writes.len());
-            for write in writes {
-                if let Some((number, failure)) = refused.iter().find(|(number, _)| *number == write.number) {
-                    done.push((*number, Err(failure.clone())));
-                    continue;
+        loop {
+            let mut running = None;
+            let run = |transaction: &mut Transaction<'_>| {
+                let mut done = Vec::with_capacity(writes.len());
+                for write in writes {
+                    running = Some(write.number);
+                    done.push(match refused.iter().find(|(number, _)| *number == write.number) {
+                        Some((number, failure)) => (*number, Err(failure.clone())),
+                        None => {
+                            (write.number, Ok(write.run(transaction, &files.steps, appended_bytes, clock.now_us())?))
+                        }
+                    });
                 }
-                match write.run(&mut transaction, &self.files.steps, appended_bytes, self.clock.now_us()) {
-                    Ok(output) => done.push((write.number, Ok(output))),
-                    Err(error) if is_unavailable(&error) => return Err(error),
-                    Err(error) => {
-                        refused.push((write.number, failure(&error, &self.outcomes)));
-                        continue 'attempt;
+                running = None;
+                Ok(done)
+            };
+            match (self.commit(how, run), running) {
+                (Err(error), Some(number)) if !is_unavailable(&error) => {
+                    refused.push((number, failure(&error, &self.outcomes)));
+                }
+                (result, _) => {
+                    if may_be_cached {
+                        self.cache.note_use();
                     }
+                    return result;
                 }
             }
-            transaction.commit().inspect_err(|error| self.cache.failed(error))?;
-            self.cache.committed();
-            return Ok(done);
         }
     }
 }

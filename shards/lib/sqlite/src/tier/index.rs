@@ -92,8 +92,9 @@ impl Run<MeasureLocal> for FileReader<'_> {
             FROM pragma_page_count, pragma_freelist_count, pragma_page_size";
         let bytes = self.connection.one(used, [], |row| columns::count(row, 0))?;
         let mut local = Local { bytes, counts_inline: true, ..Local::default() };
-        if let Some((number, bytes)) = self.writers()?.open_file() {
-            (local.bytes, local.open) = (local.bytes + bytes, self.holder(number, bytes)?);
+        for (number, bytes) in self.writers()?.open_files() {
+            local.bytes += bytes;
+            local.open = local.open.into_iter().chain(self.holder(number, bytes)?).min_by_key(|open| open.stamp_us);
         }
         let sealed = "SELECT number, bytes FROM holder WHERE state = 'sealed' ORDER BY number LIMIT ?1";
         for (number, bytes) in
@@ -119,7 +120,7 @@ impl Run<MeasureRecent> for FileReader<'_> {
 
 impl Run<SealHolder> for FileReader<'_> {
     async fn run(&self, &SealHolder { holder }: &SealHolder) -> Result<()> {
-        if self.writers()?.open_file().is_some_and(|(number, _)| number == holder.cast_unsigned()) {
+        if self.writers()?.open_files().any(|(number, _)| number == holder.cast_unsigned()) {
             self.writers()?.seal();
         }
         Ok(())

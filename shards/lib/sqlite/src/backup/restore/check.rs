@@ -42,6 +42,8 @@ pub struct Contents {
     pub damaged_segments: u64,
     /// Files that were made after the database was copied. Their messages are lost.
     pub unknown_files: u64,
+    /// Whether commits are lost that were only in the journal.
+    pub has_damaged_journal: bool,
     /// Whether the database has the checksum that was stored with it. `None` if none was.
     pub checksum_matches: Option<bool>,
 }
@@ -56,7 +58,11 @@ impl Contents {
             format!("has files that are newer than its queen.db ({unknown_files}), as a copy of a running broker does");
         let changed = "has a queen.db that has changed since it was written, as its checksum shows".to_owned();
         let is_changed = u64::from(self.checksum_matches == Some(false));
-        let found: Vec<_> = [(is_changed, changed), (damaged_segments, segments), (unknown_files, files)]
+        let journal = (
+            u64::from(self.has_damaged_journal),
+            "has a journal that is damaged, missing or newer than its queen.db".to_owned(),
+        );
+        let found: Vec<_> = [(is_changed, changed), (damaged_segments, segments), (unknown_files, files), journal]
             .into_iter()
             .filter_map(|(count, text)| (count > 0).then_some(text))
             .collect();

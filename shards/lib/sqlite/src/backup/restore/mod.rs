@@ -25,6 +25,7 @@ use queen_storage::disk;
 use rusqlite::Connection;
 use rustix::fs::OFlags;
 
+pub(crate) use self::renew::begin_epochs;
 pub use self::{
     check::Contents,
     source::Backup,
@@ -32,7 +33,12 @@ pub use self::{
 };
 use self::{owner::Owner, source::size_of_store, swap::Stage};
 use super::{BackupError, DATABASE_FILES, LOCK_FILE, Step, cannot, origin};
-use crate::{bodies::directory::Directory, disk::copy_on_write, file::DATABASE_FILE};
+use crate::{
+    bodies::directory::Directory,
+    disk::copy_on_write,
+    file::DATABASE_FILE,
+    journal::replay::{Source, replay},
+};
 
 /// Whoever uses a data directory has an exclusive lock on this file in it: a broker, or a restore.
 pub const BROKER_LOCK_FILE: &str = "queen.lock";
@@ -161,7 +167,11 @@ fn copy(backup: &Backup, to: &Path, on_step: &mut dyn FnMut(Step)) -> Result<Con
     let (database, files) = (to.join(DATABASE_FILE), Directory::of(to));
     let failed = |source| BackupError::Database { path: database.clone(), source };
     let mut connection = Connection::open(&database).map_err(failed)?;
-    let contents = check::contents(
+    // The directory of a broker that was killed has commits in its journal. A backup has none.
+    let rows = connection.transaction().map_err(|source| check::failed(backup.path(), source))?;
+    let loss = replay(&rows, &backup.files(), Source::Original)?.loss;
+    rows.commit().map_err(failed)?;
+    let mut contents = check::contents(
         backup,
         &connection,
         || Ok(sum),
@@ -170,6 +180,7 @@ fn copy(backup: &Backup, to: &Path, on_step: &mut dyn FnMut(Step)) -> Result<Con
             bodies.copy(file, None, &files, number).map_err(cannot("make the copy", &files.path_of(number)))
         },
     )?;
+    contents.has_damaged_journal = loss.is_some();
     renew::renew(&mut connection).map_err(failed)?;
     // SQLite syncs the database, and removes its write-ahead log. One that it cannot copy is moved with the database.
     connection.close().map_err(|(_, source)| failed(source))?;

@@ -31,7 +31,7 @@ pub(super) fn renew(connection: &mut Connection) -> Result<()> {
 
 /// Begins an epoch at the end of each log. The offsets behind it are given out again, and a Kafka consumer that has read
 /// them before goes back there.
-fn begin_epochs(connection: &Connection) -> Result<()> {
+pub(crate) fn begin_epochs(connection: &Connection) -> Result<()> {
     let now_us = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as i64;
     let mut topics = connection.prepare("SELECT queue_id FROM partition GROUP BY queue_id HAVING count(*) <= ?1")?;
     let topics: Vec<[u8; 16]> = topics.query_map([TOPIC_WIDTH_MAX], |row| row.get(0))?.collect::<Result<_>>()?;

@@ -1,0 +1,208 @@
+//! Applies the frames that a database lacks: at the start, and to the copy in a backup or a restore.
+//!
+//! Frames count in the order of their numbers, up to the first that is not whole. A crash leaves such a one, and maybe later
+//! ones behind it. But if one of those says that it was synced, it has been damaged since.
+
+use std::{
+    fs::File,
+    io,
+    os::unix::fs::FileExt as _,
+    path::{Path, PathBuf},
+};
+
+use memchr::memmem;
+use rusqlite::Connection;
+use rustix::fs::{Advice, fadvise};
+
+use super::{
+    frame::{HEADER_BYTES, Header, Rows},
+    rows::{self, FileRow, Placed},
+    unapplied::UNAPPLIED_MAX,
+};
+use crate::{
+    bodies::{
+        directory::Directory,
+        holders::{self, Holder, State},
+    },
+    error::SqliteError,
+    failure::is_unavailable,
+    file::DATABASE_FILE,
+};
+
+const LOG_TARGET: &str = "queen_store::sqlite::journal";
+
+const SCAN_STEP_BYTES: u64 = 1 << 20;
+
+/// Whose files they are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// The database's own, and no broker is writing.
+    Own,
+    /// Those of the store that the database is a copy of. They are only read, and may be written meanwhile.
+    Original,
+}
+
+/// What a replay has done. All files of the journal are sealed.
+#[derive(Debug, Default)]
+pub(crate) struct Replayed {
+    /// Their rows.
+    pub(crate) sealed: Vec<Holder>,
+    /// Why commits that were answered may be missing.
+    pub(crate) loss: Option<SqliteError>,
+}
+
+/// Applies the frames in `directory`, within a transaction. It ends before one that depends on a commit which the database lacks.
+///
+/// # Errors
+/// If the database cannot be written, or a file cannot be read.
+pub(crate) fn replay(connection: &Connection, directory: &Directory, source: Source) -> Result<Replayed, SqliteError> {
+    let database = directory.data_dir().join(DATABASE_FILE);
+    let failed = |source| SqliteError::of(&database, source);
+    let (file_rows, mut files, mut loss) = (rows::files(connection).map_err(failed)?, Vec::new(), None);
+    if file_rows.is_empty() {
+        return Ok(Replayed::default());
+    }
+    for &row in &file_rows {
+        let path = directory.path_of(row.holder);
+        match open(&path, source) {
+            Ok(file) => files.push(Reading { file, path, row }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                loss = loss.or(Some(SqliteError::MissingBodies { path, files: 1 }));
+            }
+            Err(source) => return Err(SqliteError::UnusableJournal { path, source }),
+        }
+    }
+    let (mut number, last_commit) = rows::numbers(connection).map_err(failed)?;
+    loop {
+        let (frame, rows) = match next(&mut files, number + 1)? {
+            Next::Frame(frame, rows) => (frame, rows),
+            Next::End => break,
+            Next::Damaged { path, at } => {
+                loss = loss.or(Some(SqliteError::DamagedJournal { path, at }));
+                break;
+            }
+        };
+        if frame.header.commit > last_commit {
+            loss = loss.or(Some(SqliteError::OlderThanJournal { path: database.clone() }));
+            break;
+        }
+        number += 1;
+        match frame.apply(connection, &rows) {
+            Ok(true) => {}
+            Err(error) if is_unavailable(&error) => return Err(failed(error)),
+            _ => tracing::error!(
+                target: LOG_TARGET,
+                file = ?directory.path_of(frame.holder),
+                at = frame.at,
+                "some writes of a commit in the journal do not fit the database, and are left out; has another program \
+                 changed {DATABASE_FILE}?"
+            ),
+        }
+        frame.note_applied(connection).map_err(failed)?;
+    }
+    let seal = |FileRow { holder: number, applied_bytes, .. }| {
+        let sealed = Holder { number, state: State::Sealed, bytes: applied_bytes };
+        holders::update(connection, sealed).and_then(|()| rows::end_file(connection, number)).map(|()| sealed)
+    };
+    let sealed = rows::files(connection).and_then(|files| files.into_iter().map(seal).collect()).map_err(failed)?;
+    Ok(Replayed { sealed, loss })
+}
+
+fn open(path: &Path, source: Source) -> io::Result<File> {
+    let file = File::options().read(true).write(source == Source::Own).open(path)?;
+    if source == Source::Own {
+        // A write in the ring of a broker that was killed keeps the lock until it has ended.
+        if file.try_lock().is_err() {
+            tracing::info!(target: LOG_TARGET, "waiting for the last write to {path:?}");
+            file.lock()?;
+        }
+        file.sync_data()?;
+        // After a failed sync, the cache may have bytes that the disk has not.
+        forget_cached(&file);
+    }
+    Ok(file)
+}
+
+fn forget_cached(file: &File) {
+    let _only_advice = fadvise(file, 0, None, Advice::DontNeed);
+}
+
+enum Next {
+    Frame(Placed, Box<Rows>),
+    End,
+    Damaged { path: PathBuf, at: u64 },
+}
+
+/// Finds the frame with this number. It follows the last one in its file, or begins a later file.
+fn next(files: &mut [Reading], number: u64) -> Result<Next, SqliteError> {
+    let take = |files: &mut [Reading]| {
+        let mut found = files.iter_mut().map(|file| file.take(number).map_err(|source| file.unusable(source)));
+        found.find_map(Result::transpose).transpose()
+    };
+    if let Some(frame) = take(files)? {
+        return Ok(frame);
+    }
+    for index in 0..files.len() {
+        if files[index].has_synced(number).map_err(|source| files[index].unusable(source))? {
+            // A broker that is running may have written both since the first look.
+            files.iter().for_each(|reading| forget_cached(&reading.file));
+            let Reading { path, row, .. } = files.iter().rfind(|it| it.row.applied_bytes > 0).unwrap_or(&files[0]);
+            let damaged = Next::Damaged { path: path.clone(), at: row.applied_bytes };
+            return Ok(take(files)?.unwrap_or(damaged));
+        }
+    }
+    Ok(Next::End)
+}
+
+/// A file, and how far it has been read.
+struct Reading {
+    file: File,
+    path: PathBuf,
+    row: FileRow,
+}
+
+impl Reading {
+    /// The next frame, if it has this number and is whole.
+    fn take(&mut self, number: u64) -> io::Result<Option<Next>> {
+        let at = self.row.applied_bytes;
+        let Some(header) = self.header_at(at)?.filter(|header| header.number == number) else { return Ok(None) };
+        let content = self.read(at + HEADER_BYTES as u64, header.bytes - HEADER_BYTES as u64)?;
+        Ok(header.rows_in(&content).map(|rows| {
+            self.row.applied_bytes += header.bytes;
+            Next::Frame(Placed { header, holder: self.row.holder, at }, Box::new(rows))
+        }))
+    }
+
+    /// Whether any header further on says that this frame was synced. None lies further than the backlog of the journal reaches.
+    fn has_synced(&self, number: u64) -> io::Result<bool> {
+        let (from, salt) = (self.row.applied_bytes, self.row.salt.to_le_bytes());
+        for start in (from..from + UNAPPLIED_MAX.bytes).step_by(SCAN_STEP_BYTES as usize) {
+            // Frames begin at multiples of the salt's size, so none is cut.
+            for offset in memmem::find_iter(&self.read(start, SCAN_STEP_BYTES)?, &salt) {
+                if self.header_at(start + offset as u64)?.is_some_and(|header| header.synced >= number) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    fn header_at(&self, at: u64) -> io::Result<Option<Header>> {
+        let stored = self.read(at, HEADER_BYTES as u64)?;
+        Ok(stored.first_chunk().and_then(|stored| Header::decode(stored, self.row.salt, at)))
+    }
+
+    /// These bytes, as far as the file has them.
+    fn read(&self, at: u64, bytes: u64) -> io::Result<Vec<u8>> {
+        let mut buffer = vec![0; bytes.min(self.file.metadata()?.len().saturating_sub(at)) as usize];
+        match self.file.read_exact_at(&mut buffer, at) {
+            // A broker that is running has trimmed it.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => self.read(at, bytes),
+            read => read.map(|()| buffer),
+        }
+    }
+
+    fn unusable(&self, source: io::Error) -> SqliteError {
+        SqliteError::UnusableJournal { path: self.path.clone(), source }
+    }
+}
