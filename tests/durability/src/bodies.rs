@@ -20,6 +20,9 @@ use crate::{
 /// The name of the feature.
 pub const FEATURE: &str = "bodiesApart";
 
+/// It is turned on and off together with the journal, which lies in its files.
+const BOTH: [&str; 2] = [FEATURE, "journal"];
+
 /// These send the longer messages of the load to files or tables, and make a run fill several files.
 pub const SETTINGS: [(&str, &str); 3] =
     [("QUEEN_BODY_GROUP_BYTES", "6000"), ("QUEEN_PG_BODY_GROUP_BYTES", "6000"), ("QUEEN_BODY_FILE_BYTES", "1048576")];
@@ -88,15 +91,15 @@ impl<'a> Holders<'a> {
 }
 
 fn change(broker: SocketAddr, verb: &str) -> Result<(), RunError> {
-    let answer = request(broker, "PUT", FEATURES, &json!({verb: [FEATURE]}))?;
+    let answer = request(broker, "PUT", FEATURES, &json!({verb: BOTH}))?;
     require(answer.status == 200, || format!("the PUT to {verb} {FEATURE} gets {}", answer.text()))
 }
 
 fn is_on(broker: SocketAddr) -> Result<bool, RunError> {
     let answer = request(broker, "GET", FEATURES, &Value::Null)?;
     let features = answer.json()["features"].take();
-    let feature = features.as_array().into_iter().flatten().find(|feature| feature["name"] == FEATURE);
-    let is_on = feature.and_then(|feature| feature["enabled"].as_bool());
+    let both = features.as_array().into_iter().flatten().filter(|feature| BOTH.iter().any(|it| feature["name"] == *it));
+    let is_on = both.filter_map(|feature| feature["enabled"].as_bool()).reduce(|one, other| one || other);
     is_on.ok_or_else(|| RunError(format!("{broker} lists its features as {}", answer.text())))
 }
 

@@ -19,6 +19,11 @@ def logged(node, text):
     return eventually(f"{text!r} in the log", lambda: [line for line in node.log if text in line])
 
 
+def catch_up(node):
+    """Returns once queen.db has all commits of the journal, as every read waits for that."""
+    node.call("GET", "resources/queues")
+
+
 @pytest.fixture
 def pooled(database):
     """The URL of PgBouncer in transaction mode, in front of `database`."""

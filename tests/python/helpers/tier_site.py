@@ -15,6 +15,7 @@ from kafka_batches import batch
 from kafka_cluster import query
 from kafka_node import Node
 from kafka_wire import TOPIC, ok
+from store_features import catch_up
 
 from perf.lib.seaweed import Seaweed
 
@@ -198,6 +199,8 @@ class Site:
         return self.number("SELECT count(*) FROM @segment WHERE coalesce(holder, 0) >= 0")
 
     def wait_until_moved(self):
+        if not self.database:
+            catch_up(self.nodes[0])
         eventually("all bodies to be in the bucket", lambda: self.local() == 0 and self.moved())
 
     def local_body_bytes(self):

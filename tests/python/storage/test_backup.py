@@ -13,6 +13,7 @@ from backups import VALUE_BYTES, back_up, backed_up, files, serving, value
 from conftest import eventually
 from kafka_batches import batch, values
 from kafka_wire import ok
+from store_features import catch_up
 
 
 @contextlib.contextmanager
@@ -37,6 +38,7 @@ def source(data):
         wire.create()
         for number in range(3):
             wire.append(batch(value(number)))
+        catch_up(node)
         assert files(data)
         yield node, wire
 
@@ -140,6 +142,7 @@ def test_damage_in_the_store_is_reported_and_never_replaces_a_sound_copy(source,
     backup = tmp_path / "backup"
     backed_up(data, backup)
     wire.append(batch(value(3)))
+    catch_up(node)
     node.kill()
     os.truncate(data / "bodies" / files(backup)[0], 3 * VALUE_BYTES // 2)
     done = back_up(data, backup)

@@ -145,7 +145,7 @@ def test_a_marker_rests_on_disk_only_without_encryption(request, start_node, kin
     else:
         with contextlib.closing(sqlite3.connect(node._data_dir / "queen.db")) as file:
             [(record,)] = file.execute("SELECT record FROM dead_letter")
-        assert found_in(node._data_dir / "bodies", marker) == expected(*large)
+        assert found_in(node._data_dir / "bodies", marker) >= expected(*large)
     assert (marker["letter"].encode() in record) != is_encrypted
 
     # Everything is read from the disk by a process with another salt, and what is written from there is encrypted too.

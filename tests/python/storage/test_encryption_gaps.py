@@ -212,5 +212,6 @@ def test_each_body_has_a_subkey_of_its_own(start):
     configure(node)
     for payload in range(3):
         node.push(payload)
+    assert node.stop() == 0
     with contextlib.closing(sqlite3.connect(node._data_dir / "queen.db")) as file:
         assert file.execute("SELECT count(DISTINCT substr(data, -40, 16)) FROM segment").fetchone() == (3,)

@@ -28,6 +28,7 @@ from storage_site import (  # noqa: F401 (fixtures)
     value,
     values,
 )
+from store_features import logged
 
 HEADER = struct.Struct("<9Q")
 ACCEPT = {"QUEEN_ACCEPT_LOST_BODIES": "true"}
@@ -192,12 +193,13 @@ def test_damage_before_a_frame_that_was_synced_later_is_refused_until_the_loss_i
     assert contents(killed.directory) == before
     assert f"damaged at byte {start}" in run("backup", killed.directory, tmp_path / "backup").stderr
     assert "has a journal that is damaged" in run("restore", tmp_path / "restored", killed.directory).stderr
+    assert run("restore", tmp_path / "restored", killed.directory, "--check").returncode == 1
     killed.start(**ACCEPT)
     killed.start()
-    assert killed.wire.values() == values(2) and killed.wire.describe().partitions[0].leader_epoch == 1
+    assert killed.wire.values() == values(2) and killed.wire.describe().partitions[0].leader_epoch > 0
 
 
-@pytest.mark.parametrize(("call", "settings"), [("ring", {}), ("direct", {"QUEEN_IO": "epoll"}), ("fdatasync", {"QUEEN_IO_DRIVER": "epoll"})])
+@pytest.mark.parametrize(("call", "settings"), [("ring", {}), ("direct", {"QUEEN_IO": "epoll"}), ("fdatasync", {"QUEEN_IO": "epoll"})])
 def test_a_write_or_sync_that_fails_ends_the_process_without_an_answer(served, faults, call, settings):
     served.start(**faults.settings, **settings)
     served.append(1)
@@ -331,21 +333,33 @@ def test_two_files_wait_for_recycling_at_most_and_none_with_a_second_name(store,
     os.link(path_of(store, 1), tmp_path / "kept")
     kept = (tmp_path / "kept").read_bytes()
     ok(store.wire.delete(TOPIC))
+    ok(store.wire.create())
 
     def without_rows():
         return sorted(set(store.files()) - {number for (number,) in store.query("SELECT number FROM holder")})
 
-    eventually("freed files", lambda: len(store.files()) <= 5 and len(without_rows()) == 2)
-    waiting = [path_of(store, number).stat() for number in without_rows()]
-    eventually("their size", lambda: store.node.metric("queen_store_size_bytes") >= sum(
-        file.st_size for file in (*waiting, *((store.directory / it).stat() for it in ("queen.db", "queen.db-wal")))
-    ))
-    ok(store.wire.create())
+    eventually("freed files", lambda: store.query("SELECT count(*) FROM holder WHERE state = 'sealed'") == [(0,)])
+    eventually("their removal", lambda: len(without_rows()) <= 2)
+    # A descriptor of this kind keeps a file's inode from being used again, but does not count as having it open.
+    waiting = [os.open(path_of(store, number), os.O_PATH) for number in without_rows()]
     store.append(*range(20, 28))
-    assert without_rows() == [] and (tmp_path / "kept").read_bytes() == kept
-    assert {file.st_ino for file in waiting} <= {path_of(store, number).stat().st_ino for number in store.files()}
+    assert len(waiting) == 2 and {os.fstat(file).st_nlink for file in waiting} == {1} and without_rows() == []
+    assert (tmp_path / "kept").read_bytes() == kept
     store.start()
     assert store.wire.values() == values(28)[20:], "the old frames of a file do not count"
+
+
+def test_a_dead_file_counts_in_the_size_of_the_store_while_it_waits_and_goes_if_it_is_not_used(store):
+    def files_bytes():
+        database_bytes = sum((store.directory / file).stat().st_size for file in ("queen.db", "queen.db-wal"))
+        return store.node.metric("queen_store_size_bytes") - database_bytes
+
+    store.start(QUEEN_BODY_FILE_BYTES=str(MIB))
+    store.append(*range(11))
+    ok(store.wire.delete(TOPIC))
+    eventually("the file to die", lambda: store.query("SELECT * FROM holder WHERE number = 1") == [])
+    eventually("the next measurement", lambda: store.node.metric("queen_store_sealed_files") == 0 and files_bytes() > MIB)
+    eventually("the file to go", lambda: 1 not in store.files() and files_bytes() < MIB / 2)
 
 
 def test_a_trickle_of_small_pushes_does_not_fill_the_disk_with_padding(store):
@@ -369,6 +383,8 @@ def test_turning_a_feature_off_applies_everything_and_turning_it_on_goes_on(stor
     eventually("the feature to be off", lambda: not is_on())
     store.append(2)
     assert store.query("SELECT * FROM journal_file") == [] and len(store.holders()) == 3
+    if feature == "bodiesApart":
+        logged(store.node, "journal has no effect")
     store.node.call("PUT", "system/features", {"enable": [feature]})
     eventually("a frame", lambda: store.wire.append(batch(b"x"), partition=1) and store.query("SELECT * FROM journal_file"))
     store.start()

@@ -190,7 +190,7 @@ def key_behind_cached(life):
     pytest.param("queen-spare */bodies/*", synced_write, {}, "bodies/0*1.* is missing", id="a new file"),
     pytest.param("*/bodies", synced_write, {}, "bodies/0*1.* is missing", id="its directory"),
     pytest.param("*/queen.db-wal", synced_write, {}, "finds None|unknown to the database", id="the WAL"),
-    pytest.param("queen-files *", synced_write, NO_JOURNAL, "error_code|nothing at", id="bodies without the journal"),
+    pytest.param("queen-files *", synced_write, NO_JOURNAL, "is missing", id="bodies without the journal"),
 ])
 def test_a_broker_that_lacks_one_of_its_syncs_is_caught(library, tmp_path, swallowed, load, settings, finding):
     life = Life(library, tmp_path / "life", Disk(), POWER_SWALLOW=swallowed, **settings)

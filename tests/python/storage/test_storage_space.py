@@ -16,6 +16,7 @@ import pytest
 from conftest import TIMEOUT_S, eventually
 from kafka_batches import batch, decode
 from kafka_wire import EARLIEST, ok, request
+from store_features import catch_up
 
 KIB, MIB = 1 << 10, 1 << 20
 FILE_BYTES, REAL_FILE_BYTES = 512 * KIB, 64 * MIB
@@ -57,6 +58,7 @@ class Store:
     def append(self, *topics, times=1):
         for topic in topics * times:
             assert self.try_append(topic)
+        catch_up(self.node)
 
     def delete_records(self, topic, below):
         topics = [{"name": topic, "partitions": [{"partition_index": 0, "offset": below}]}]
@@ -151,14 +153,14 @@ def flip_a_bit(path, at):
         file.write(bytes([byte ^ 1]))
 
 
-def test_with_mixed_retentions_the_files_take_at_most_twice_the_live_bytes_and_three_files(store):
+def test_with_mixed_retentions_the_files_take_at_most_twice_the_live_bytes_and_five_files(store):
     store.create("for-ever")
     store.create("short", configs={"retention.ms": "1000"})
     store.append("for-ever", *["short"] * 7, times=16)
     store.assert_whole("for-ever")
     eventually("retention", lambda: store.start_of("short") == store.ends["short"])
     live_bytes = store.ends["for-ever"] * VALUE_BYTES
-    eventually("space", lambda: store.disk_bytes() <= 2 * live_bytes + 3 * FILE_BYTES)
+    eventually("space", lambda: store.disk_bytes() <= 2 * live_bytes + 5 * FILE_BYTES)
     eventually("no descriptor of a removed file", lambda: not store.removed_but_open())
     eventually("the counter", lambda: store.node.metric("queen_store_rewritten_bytes_total") > 0)
     assert store.node.metric("queen_store_rewritten_bytes_total") < store.ends["short"] * VALUE_BYTES
@@ -178,10 +180,10 @@ def test_the_bound_holds_after_each_round_of_retention_of_a_minute_under_load(st
         excess_bytes.append(store.disk_bytes() - 2 * store.live_bytes())
         time.sleep(max(0, began + second - time.monotonic()))
     record_property("most MiB beyond twice the live bytes", max(excess_bytes) // MIB)
-    assert max(excess_bytes) <= 3 * REAL_FILE_BYTES
+    assert max(excess_bytes) <= (5 + 2) * REAL_FILE_BYTES, "two more wait for recycling"
     time.sleep(60)
     eventually("retention", lambda: store.start_of("minute") == store.ends["minute"])
-    eventually("space", lambda: store.disk_bytes() <= 2 * 500_000 * store.ends["for-ever"] + 3 * REAL_FILE_BYTES)
+    eventually("space", lambda: store.disk_bytes() <= 2 * 500_000 * store.ends["for-ever"] + 5 * REAL_FILE_BYTES)
     store.restart()
     store.assert_whole("for-ever")
 
@@ -406,12 +408,14 @@ def test_a_lost_file_that_was_put_back_is_moved_into_the_rows(thin, tmp_path):
     thin.assert_whole("kept")
 
 
-def test_nothing_is_acknowledged_into_an_open_file_that_was_replaced(store, tmp_path):
+@pytest.mark.parametrize("features", ["all", FEATURE])
+def test_nothing_is_acknowledged_into_an_open_file_that_was_replaced(start_node, tmp_path, features):
+    store = Store(start_node, QUEEN_STORE_FEATURES=features)
     store.create("kept")
     store.append("kept")
     [(path, _)] = store.copies_of("kept", 0)
     os.replace(shutil.copy(path, tmp_path / "copy"), path)
-    assert not store.try_append("kept")
+    assert store.try_append("kept") == (features == "all"), "the journal has the database take it"
     eventually("an append", lambda: store.try_append("kept"))
     store.restart()
     store.assert_whole("kept")

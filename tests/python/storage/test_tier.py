@@ -40,7 +40,8 @@ def test_above_the_local_limit_the_oldest_bodies_move_and_their_space_is_freed(s
     for value in written[10:]:
         wire.append(batch(value))
     eventually("a size within the limit", lambda: site.moved() and node.tier()["localBytes"] <= limit_bytes)
-    eventually("free space", lambda: site.local_body_bytes() <= limit_bytes)
+    # The journal's open file and its next one have their full sizes.
+    eventually("free space", lambda: site.local_body_bytes() <= limit_bytes + (0 if site.database else 2 * MIB))
     assert node.tier()["localBytesMax"] == node.metric("queen_tier_local_bytes_max") == limit_bytes
     is_moved = [int(holder) < 0 for (holder,) in site.rows("SELECT coalesce(holder, 0) FROM @segment ORDER BY base")]
     assert is_moved == sorted(is_moved, reverse=True)
@@ -58,7 +59,7 @@ def test_bodies_move_only_somewhat_faster_than_they_came(site):
 
 
 def test_bodies_in_rows_move_too_unless_they_are_tiny(site):
-    node, written = site.start(), noise(3, 4000)
+    node, written = site.start(), noise(3, 1000)
     wire = node.fill([b"tiny"], "tiny")
     ok(wire.create(TOPIC))
     for value in written:

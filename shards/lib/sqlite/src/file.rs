@@ -95,7 +95,7 @@ fn configure(connection: &mut Connection) -> rusqlite::Result<()> {
     plan_once(connection)?;
     spend_on_statements(connection)?;
     connection.pragma_update(None, "journal_mode", "WAL")?;
-    connection.pragma_update(None, "wal_autocheckpoint", checkpoint::Pace::SYNCED.wal_pages.cast_signed())?;
+    connection.pragma_update(None, "wal_autocheckpoint", checkpoint::WAL_PAGES.cast_signed())?;
     connection.pragma_update(None, "synchronous", "FULL")
 }
 

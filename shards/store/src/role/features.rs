@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use queen_contracts::{Control, Features};
+use queen_contracts::{Control, Feature, Features};
 
 use super::{control::ControlState, queries::Queries};
 
@@ -26,6 +26,10 @@ impl FeatureWatch {
     /// Logs changes, and has the features read if that is due. Returns when it is due next.
     pub(super) fn turn(&mut self, control: &mut ControlState, database: &Queries) -> Option<Instant> {
         let &Control { features: on, leaving, .. } = control.known()?;
+        let is_journal_idle = on.contains(Feature::Journal) && !on.contains(Feature::BodiesApart);
+        if self.seen != Some(on) && is_journal_idle && !database.is_shared() {
+            tracing::warn!("the store feature journal has no effect while bodiesApart is off");
+        }
         match self.seen.replace(on) {
             None => self.log_start(on),
             Some(before) if before != on => tracing::info!(features = %on, "the features of the store have changed"),

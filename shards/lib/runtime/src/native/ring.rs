@@ -108,7 +108,7 @@ impl Ring {
         self.push(opcode::AsyncCancel::new(watch.token()).build().user_data(NO_WATCH));
     }
 
-    /// Starts a write with the executor's next turn.
+    /// Starts a write at once, so that the disk works while the other tasks run.
     pub(crate) fn write(&mut self, request: Arc<Request>) {
         let (fd, bytes) = (types::Fd(request.file.as_raw_fd()), &(*request.buffer).as_ref()[..request.len]);
         let write = opcode::Write::new(fd, bytes.as_ptr(), u32::try_from(bytes.len()).unwrap_or(u32::MAX));
@@ -116,6 +116,7 @@ impl Ring {
         let entry = write.offset(request.at).rw_flags(libc::RWF_DSYNC).build().flags(flags);
         let key = self.writes.insert(request) as u64;
         self.push(entry.user_data(key << 32 | u64::from(WRITE)));
+        let _or_with_the_next_turn = self.ring.submit();
     }
 
     /// Submits the pending requests and processes the completions. With `sleep`, waits until there is one.

@@ -214,8 +214,7 @@ impl Stage {
             }
             Err(error) => {
                 tracing::error!(target: LOG_TARGET, jobs = group.len(), "commit to the database failed: {error}");
-                let numbers: Vec<_> = group.iter().map(|write| write.number).collect();
-                return Order::Task(Box::new(move |writer| writer.fail(&numbers, &error.to_string())));
+                return Order::Task(Box::new(move |writer| writer.fail(&group, &error.to_string())));
             }
         }
         Order::Group(group)

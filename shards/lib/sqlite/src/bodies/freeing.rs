@@ -51,6 +51,10 @@ pub(super) fn step(
     if room == 0 {
         return Ok(Freed::NotYet);
     }
+    if let Some(unused) = writers.status().recycled.take_due() {
+        remove(unused, open_files, writers, shrinker);
+        return Ok(Freed::Files);
+    }
     for file in files.iter().filter(|file| file.may_be_dead()) {
         if dead.len() < room && !holders::is_named(connection, file.number)? {
             dead.push(file.number);
@@ -67,22 +71,25 @@ pub(super) fn step(
     let recycles = journal::rows::is_wanted(connection)? && writers.status().has_room_for(2 * writers.file_bytes());
     for number in dead {
         open_files.close(number);
-        if recycles && writers.status().recycled.keep(number, writers.file_bytes()) {
-            continue;
-        }
-        let path = open_files.directory().path_of(number);
-        let remains = Remains::of(&path);
-        if let Err(error) = open_files.remove(number) {
-            tracing::warn!(
-                target: LOG_TARGET,
-                "cannot remove {path:?}, which is no longer needed: {error}; the next start tries again"
-            );
-        } else if let Some(remains) = remains {
-            shrinker.free(remains, writers);
+        if !(recycles && writers.status().recycled.keep(number, writers.file_bytes())) {
+            remove(number, open_files, writers, shrinker);
         }
     }
     writers.note_freed();
     Ok(Freed::Files)
+}
+
+fn remove(number: u64, open_files: &OpenFiles, writers: &Writers, shrinker: &mut Shrinker) {
+    let path = open_files.directory().path_of(number);
+    let remains = Remains::of(&path);
+    if let Err(error) = open_files.remove(number) {
+        tracing::warn!(
+            target: LOG_TARGET,
+            "cannot remove {path:?}, which is no longer needed: {error}; the next start tries again"
+        );
+    } else if let Some(remains) = remains {
+        shrinker.free(remains, writers);
+    }
 }
 
 /// Takes the lock until the file is dropped. `None` if a backup has it.

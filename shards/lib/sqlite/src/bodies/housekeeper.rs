@@ -131,7 +131,11 @@ impl Housekeeper {
     /// Takes a step, and returns the pause after it.
     pub(crate) fn take(&mut self, step: SpaceStep) -> Pause {
         match step {
-            SpaceStep::FreeHolders => self.free_holders(),
+            SpaceStep::FreeHolders => {
+                let pause = self.free_holders();
+                let unused = self.writers.status().recycled.due().map(|due| until(due).max(SHRINKING_TIME));
+                pause.into_iter().chain(unused).min()
+            }
             SpaceStep::RemoveObsolete => self.remove_dropped().unwrap_or_else(|error| {
                 tracing::warn!(target: LOG_TARGET, "messages of deleted queues not removed yet: {error}");
                 Some(DROPPED_RETRY_TIME)

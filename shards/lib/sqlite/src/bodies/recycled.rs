@@ -1,12 +1,14 @@
 //! Dead files that wait to be used again by the journal. Overwriting blocks is faster than writing new ones, since the file
 //! system has nothing to note.
 //!
-//! Such a file has no row any more, so a start removes it. Its old frames do not have its next salt.
+//! Such a file has no row any more, so a start removes it. Its old frames do not have its next salt. It waits only
+//! briefly, because deleting a queue has to free its space and remove its messages.
 
 use std::{
     fs,
     os::unix::fs::MetadataExt as _,
     sync::{Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
 };
 
 use queen_runtime as rt;
@@ -15,12 +17,20 @@ use super::directory::Directory;
 use crate::disk::copy_on_write;
 
 const FILES_MAX: usize = 2;
+const WAIT_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug)]
+struct Dead {
+    number: u64,
+    bytes: u64,
+    until: Instant,
+}
 
 #[derive(Debug)]
 pub(crate) struct Recycled {
     directory: Directory,
-    /// Their old numbers and their sizes.
-    files: Mutex<Vec<(u64, u64)>>,
+    /// The oldest first.
+    files: Mutex<Vec<Dead>>,
 }
 
 impl Recycled {
@@ -32,28 +42,44 @@ impl Recycled {
     pub(super) fn keep(&self, number: u64, file_bytes: u64) -> bool {
         let bytes = self.size_if_unshared(number).filter(|bytes| (file_bytes / 2..=file_bytes).contains(bytes));
         let (bytes, mut files) = (bytes.filter(|_| !copy_on_write::is_usual(self.directory.path())), self.lock());
-        bytes.filter(|_| files.len() < FILES_MAX).map(|bytes| files.push((number, bytes))).is_some()
+        let dead = bytes.filter(|_| files.len() < FILES_MAX).map(|bytes| Dead {
+            number,
+            bytes,
+            until: Instant::now() + WAIT_MAX,
+        });
+        files.extend(dead);
+        dead.is_some()
     }
 
     /// Gives one of them this number, if there is any.
     pub(crate) fn take_as(&self, number: u64) {
-        let Some((old, _)) = self.lock().pop() else { return };
+        let Some(Dead { number: old, .. }) = self.lock().pop() else { return };
         let rename = || fs::rename(self.directory.path_of(old), self.directory.path_of(number));
         if self.size_if_unshared(old).is_none() || rename().is_err() {
             let _or_at_the_next_start = self.directory.remove(old);
         }
     }
 
+    /// When the first has waited long enough.
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.lock().first().map(|dead| dead.until)
+    }
+
+    /// Takes one that has, for its removal.
+    pub(super) fn take_due(&self) -> Option<u64> {
+        self.lock().extract_if(.., |dead| dead.until <= Instant::now()).next().map(|dead| dead.number)
+    }
+
     /// Removes them all.
     pub(crate) fn clear(&self) {
         let files = std::mem::take(&mut *self.lock());
-        for (number, _) in files {
+        for Dead { number, .. } in files {
             let _or_at_the_next_start = self.directory.remove(number);
         }
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        self.lock().iter().map(|(_, bytes)| bytes).sum()
+        self.lock().iter().map(|dead| dead.bytes).sum()
     }
 
     /// `None` if the file has a second name, or anybody has it open.
@@ -62,7 +88,7 @@ impl Recycled {
         file.metadata().ok().filter(|file| file.nlink() == 1).map(|file| file.len())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<(u64, u64)>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<Dead>> {
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -48,9 +48,6 @@ const WAL_BYTES: u64 = RESERVE_BYTES / 2;
 /// On a full disk the WAL starts over at half of that, in pages of 4 KiB. The other half is for the commit that fills it.
 const FULL_DISK_WAL_PAGES: u64 = 1000;
 
-/// With less free space than this, the WAL stays short.
-const LONG_WAL_FREE_BYTES: u64 = 512 << 20;
-
 /// Commits that append at least this many bytes are written only after a check of the free space.
 const LARGE_COMMIT_BYTES: u64 = 1 << 20;
 
@@ -123,11 +120,6 @@ impl DiskSpace {
         bytes < LARGE_COMMIT_BYTES || free_bytes(&self.dir).is_none_or(|free| free >= 2 * bytes)
     }
 
-    /// Whether the WAL may be long. If the disk fills up, the reserve only has room for the changes in a short one.
-    pub(crate) fn has_room_for_long_wal(&self) -> bool {
-        free_bytes(&self.dir).is_some_and(|free| free >= LONG_WAL_FREE_BYTES)
-    }
-
     /// Copies the WAL if the disk is nearly full, to see whether it is. No commit notices that while the WAL's file has room,
     /// and the changes there must not outgrow the reserve.
     pub(crate) fn try_checkpoint(&mut self, connection: &Connection) {
@@ -157,7 +149,7 @@ impl DiskSpace {
             self.pages_max = None;
             set_pragma(connection, "max_page_count", PAGES_MAX)?;
             set_pragma(connection, "temp_store", 0)?;
-            set_pragma(connection, "wal_autocheckpoint", checkpoint::Pace::SYNCED.wal_pages)?;
+            set_pragma(connection, "wal_autocheckpoint", checkpoint::WAL_PAGES)?;
             tracing::info!(target: LOG_TARGET, "the disk has enough free space again");
         } else {
             // The limit rises only if the disk has more space. Otherwise spare pages that are in use would be granted a

@@ -12,7 +12,7 @@ use std::{
 
 use rusqlite::{Connection, Result};
 
-use crate::{file::BUSY_TIMEOUT, threads::checkpoint::Pace};
+use crate::{file::BUSY_TIMEOUT, threads::checkpoint::WAL_PAGES};
 
 const PAGE_BYTES: u64 = 4096;
 
@@ -61,9 +61,9 @@ impl WalSize {
     }
 
     /// Shrinks the file if the commits since the last call have used less than half of it. This waits for no reader.
-    pub(crate) fn shrink(&mut self, connection: &Connection, pace: Pace) -> Result<()> {
+    pub(crate) fn shrink(&mut self, connection: &Connection) -> Result<()> {
         // A full WAL always stays, and half as much for the commit that fills it.
-        let limit_bytes = (pace.wal_pages * 3 / 2).max(2 * std::mem::take(&mut self.peak_pages)) * PAGE_BYTES;
+        let limit_bytes = (WAL_PAGES * 3 / 2).max(2 * std::mem::take(&mut self.peak_pages)) * PAGE_BYTES;
         if fs::metadata(&self.path).is_ok_and(|file| file.len() > limit_bytes) {
             connection.busy_timeout(Duration::ZERO)?;
             let is_blocked = connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get::<_, bool>(0));

@@ -59,6 +59,17 @@ impl JournalFile {
         self.direct.is_some()
     }
 
+    /// Fails if another program has removed or replaced it, so that no start would find what was written.
+    pub(super) fn check_name(&self) -> io::Result<()> {
+        // Asking for its times would make the next write update them.
+        match statx(&self.cached, "", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::NLINK) {
+            Ok(file) if file.stx_nlink == 0 => {
+                Err(io::Error::new(io::ErrorKind::NotFound, "another program has removed or replaced the last one"))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Waits until the disk has all that was written.
     ///
     /// # Panics

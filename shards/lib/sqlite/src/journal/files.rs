@@ -58,8 +58,9 @@ impl Files {
             self.seal_open();
         }
         self.open = self.open.take().or_else(|| self.next.take().map(|next| (next, 0)));
-        // A broker that writes less than half a file needs no second one.
-        if self.next.is_none() && self.open.as_ref().is_none_or(|(_, end)| 2 * (end + bytes) >= file_bytes) {
+        // A broker that writes less than half a file needs no second one, but a dead file would not wait until then.
+        let is_due = self.open.as_ref().is_none_or(|(_, end)| 2 * (end + bytes) >= file_bytes);
+        if self.next.is_none() && (is_due || self.status.recycled.bytes() > 0) {
             self.order();
         }
         match &self.open {

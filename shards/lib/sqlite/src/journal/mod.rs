@@ -62,7 +62,7 @@ use self::{
     frame::{FRAME_BYTES_MAX, Header},
     guards::{Guards, Loaded, Scope, Verdict},
     helpers::{Helpers, Packing, batch_of, is_light},
-    unapplied::{Fence, UNAPPLIED_MAX, Unapplied},
+    unapplied::{Fence, LEFT_TO_SMALL, UNAPPLIED_MAX, Unapplied},
     waiting::{Behind, Candidate, Stage, Ticket, Waiting},
     writing::{Flight, Spot, Writing},
 };
@@ -294,10 +294,12 @@ impl Journal {
     fn place(&mut self, mut candidate: Candidate) -> Result<(Candidate, Spot), Stage> {
         let (unapplied, number, own) = (&self.fence.unapplied, candidate.write.number, candidate.packed.load());
         let batch = batch_of(&mut candidate.write);
-        let makes_way = own.bytes > SMALL_BYTES_MAX && self.small_at.is_some_and(|at| at.elapsed() < SHARING_TIME);
+        let is_bulk = own.bytes > SMALL_BYTES_MAX;
+        let load_max = if is_bulk { UNAPPLIED_MAX - LEFT_TO_SMALL } else { UNAPPLIED_MAX };
+        let makes_way = is_bulk && self.small_at.is_some_and(|at| at.elapsed() < SHARING_TIME);
         // Beside small commits, the files' thread syncs a large batch in steps, and they pass it.
         let bytes_max = if makes_way { SYNC_BYTES } else { BATCH_BYTES_MAX };
-        if !unapplied.is_open() || own.bytes > bytes_max || own.exceeds(UNAPPLIED_MAX) {
+        if !unapplied.is_open() || own.bytes > bytes_max || own.exceeds(load_max) {
             return Err(Stage::ForSql(candidate.write));
         }
         match self.guards.check(batch) {
@@ -310,7 +312,7 @@ impl Journal {
         }
         let under_way = self.writing.load() + own;
         if makes_way && under_way.bytes > SYNC_BYTES
-            || (under_way + unapplied.load()).exceeds(UNAPPLIED_MAX)
+            || (under_way + unapplied.load()).exceeds(load_max)
             || self.is_seal_due
         {
             return Err(Stage::Packed(candidate));

@@ -51,45 +51,15 @@ pub(crate) struct Replayed {
     pub(crate) loss: Option<SqliteError>,
 }
 
-/// Applies the frames in `directory`, within a transaction. It ends before one that depends on a commit which the database lacks.
+/// Applies the frames in `directory` that the database lacks, within a transaction.
 ///
 /// # Errors
 /// If the database cannot be written, or a file cannot be read.
 pub(crate) fn replay(connection: &Connection, directory: &Directory, source: Source) -> Result<Replayed, SqliteError> {
-    let database = directory.data_dir().join(DATABASE_FILE);
-    let failed = |source| SqliteError::of(&database, source);
-    let (file_rows, mut files, mut loss) = (rows::files(connection).map_err(failed)?, Vec::new(), None);
-    if file_rows.is_empty() {
-        return Ok(Replayed::default());
-    }
-    for &row in &file_rows {
-        let path = directory.path_of(row.holder);
-        match open(&path, source) {
-            Ok(file) => files.push(Reading { file, path, row }),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                loss = loss.or(Some(SqliteError::MissingBodies { path, files: 1 }));
-            }
-            Err(source) => return Err(SqliteError::UnusableJournal { path, source }),
-        }
-    }
-    let (mut number, last_commit) = rows::numbers(connection).map_err(failed)?;
-    loop {
-        let (frame, rows) = match next(&mut files, number + 1)? {
-            Next::Frame(frame, rows) => (frame, rows),
-            Next::End => break,
-            Next::Damaged { path, at } => {
-                loss = loss.or(Some(SqliteError::DamagedJournal { path, at }));
-                break;
-            }
-        };
-        if frame.header.commit > last_commit {
-            loss = loss.or(Some(SqliteError::OlderThanJournal { path: database.clone() }));
-            break;
-        }
-        number += 1;
-        match frame.apply(connection, &rows) {
+    let loss = read(connection, directory, source, |frame, rows| {
+        match frame.apply(connection, rows) {
             Ok(true) => {}
-            Err(error) if is_unavailable(&error) => return Err(failed(error)),
+            Err(error) if is_unavailable(&error) => return Err(error),
             _ => tracing::error!(
                 target: LOG_TARGET,
                 file = ?directory.path_of(frame.holder),
@@ -98,14 +68,56 @@ pub(crate) fn replay(connection: &Connection, directory: &Directory, source: Sou
                  changed {DATABASE_FILE}?"
             ),
         }
-        frame.note_applied(connection).map_err(failed)?;
-    }
+        frame.note_applied(connection)
+    })?;
     let seal = |FileRow { holder: number, applied_bytes, .. }| {
         let sealed = Holder { number, state: State::Sealed, bytes: applied_bytes };
         holders::update(connection, sealed).and_then(|()| rows::end_file(connection, number)).map(|()| sealed)
     };
-    let sealed = rows::files(connection).and_then(|files| files.into_iter().map(seal).collect()).map_err(failed)?;
-    Ok(Replayed { sealed, loss })
+    let sealed = rows::files(connection).and_then(|files| files.into_iter().map(seal).collect());
+    Ok(Replayed { sealed: sealed.map_err(|source| failed(directory, source))?, loss })
+}
+
+/// Gives `take` the frames that the database lacks, up to one that depends on a commit which it lacks too. Returns why commits
+/// that were answered may be missing.
+pub(crate) fn read(
+    connection: &Connection,
+    directory: &Directory,
+    source: Source,
+    mut take: impl FnMut(Placed, &Rows) -> rusqlite::Result<()>,
+) -> Result<Option<SqliteError>, SqliteError> {
+    let failed = |source| failed(directory, source);
+    let (mut files, mut missing) = (Vec::new(), None);
+    for row in rows::files(connection).map_err(failed)? {
+        let path = directory.path_of(row.holder);
+        match open(&path, source) {
+            Ok(file) => files.push(Reading { file, path, row }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                missing = missing.or(Some(SqliteError::MissingBodies { path, files: 1 }));
+            }
+            Err(source) => return Err(SqliteError::UnusableJournal { path, source }),
+        }
+    }
+    if files.is_empty() {
+        return Ok(missing);
+    }
+    let (mut number, last_commit) = rows::numbers(connection).map_err(failed)?;
+    let loss = loop {
+        number += 1;
+        match next(&mut files, number)? {
+            Next::Frame(frame, rows) if frame.header.commit <= last_commit => take(frame, &rows).map_err(failed)?,
+            Next::Frame(..) => {
+                break Some(SqliteError::OlderThanJournal { path: directory.data_dir().join(DATABASE_FILE) });
+            }
+            Next::Damaged { path, at } => break Some(SqliteError::DamagedJournal { path, at }),
+            Next::End => break None,
+        }
+    };
+    Ok(missing.or(loss))
+}
+
+fn failed(directory: &Directory, source: rusqlite::Error) -> SqliteError {
+    SqliteError::of(&directory.data_dir().join(DATABASE_FILE), source)
 }
 
 fn open(path: &Path, source: Source) -> io::Result<File> {

@@ -68,8 +68,8 @@ pub(super) fn set_last_commit(connection: &Connection, number: u64) -> Result<()
 
 /// Where a frame lies.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Placed {
-    pub(super) header: Header,
+pub(crate) struct Placed {
+    pub(crate) header: Header,
     pub(super) holder: u64,
     pub(super) at: u64,
 }

@@ -26,6 +26,9 @@ const APPLY_FROM: Load = Load { bytes: 8 << 20, row_bytes: 256 << 10 };
 /// Further frames wait. The files' part bounds the time of a replay, and the rows' part has to fit the disk's reserve.
 pub(super) const UNAPPLIED_MAX: Load = Load { bytes: 32 << 20, row_bytes: 4 << 20 };
 
+/// The part of that which only small commits may take, so that they do not wait while bulk work is applied.
+pub(super) const LEFT_TO_SMALL: Load = Load { bytes: 2 << 20, row_bytes: 512 << 10 };
+
 /// What a row is counted as beside its content, for the pages that it changes.
 const ROW_BYTES: u64 = 1024;
 

@@ -78,6 +78,17 @@ enum Progress {
     Ended(io::Result<()>),
 }
 
+impl Progress {
+    fn ended(written: io::Result<()>, flight: &Flight) -> Self {
+        Self::Ended(written.and_then(|()| flight.bytes.file.check_name()))
+    }
+}
+
+/// Whether a write has failed in a way that leaves the earlier frames as they are.
+fn leaves_earlier_frames(error: &io::Error) -> bool {
+    is_out_of_space(error) || matches!(error.kind(), io::ErrorKind::FileTooLarge | io::ErrorKind::NotFound)
+}
+
 /// A batch whose guards have held.
 pub(super) struct Flight {
     pub(super) ticket: Ticket,
@@ -147,7 +158,7 @@ impl Writing {
                 let (started, written) = (Instant::now(), flight.bytes.write_cached());
                 let took = started.elapsed();
                 self.stalls_until = (took > STALL).then(|| started + STALL_FACTOR * took);
-                Progress::Ended(written)
+                Progress::ended(written, &flight)
             }
             Way::Helper(how) => {
                 helpers.write(flight.write.number, how, flight.bytes.clone());
@@ -160,7 +171,8 @@ impl Writing {
     /// Takes in that the helper has written the frame of this job.
     pub(super) fn written(&mut self, job: u64, result: io::Result<()>) {
         let found = self.flights.iter_mut().find(|(flight, ..)| flight.write.number == job);
-        found.expect("a frame stays until its write has ended").2 = Progress::Ended(result);
+        let (flight, _, progress) = found.expect("a frame stays until its write has ended");
+        *progress = Progress::ended(result, flight);
     }
 
     /// Takes in what the ring has done.
@@ -169,7 +181,7 @@ impl Writing {
             let Progress::InRing(write) = progress else { continue };
             *progress = match write.poll(waker) {
                 Poll::Pending if !self.is_stopping => continue,
-                Poll::Ready(Ok(written)) if written == flight.bytes.len => Progress::Ended(Ok(())),
+                Poll::Ready(Ok(written)) if written == flight.bytes.len => Progress::ended(Ok(()), flight),
                 Poll::Ready(Err(error)) if !may_be_repeated(&error) => Progress::Ended(Err(error)),
                 _ => {
                     helpers.write(flight.write.number, Blocking::Direct, flight.bytes.clone());
@@ -194,18 +206,14 @@ impl Writing {
         self.flights.iter().any(|(_, _, progress)| matches!(progress, Progress::Ended(Err(_))))
     }
 
-    /// Takes all frames once their writes have ended, if the first has found no space. Returns that error too.
+    /// Takes all frames once their writes have ended, if the first has found no space or no file. Returns that error too.
     ///
     /// # Panics
     /// If a write has failed for another reason.
     pub(super) fn take_failed(&mut self) -> Option<(Vec<Flight>, io::Error)> {
         for (flight, _, progress) in &self.flights {
             match progress {
-                Progress::Ended(Err(error))
-                    if !is_out_of_space(error) && error.kind() != io::ErrorKind::FileTooLarge =>
-                {
-                    flight.bytes.file.give_up(error)
-                }
+                Progress::Ended(Err(error)) if !leaves_earlier_frames(error) => flight.bytes.file.give_up(error),
                 Progress::Ended(_) => {}
                 Progress::InRing(_) | Progress::AtHelper => return None,
             }

@@ -1,4 +1,5 @@
-//! Write caching: commits that do not wait for the disk, and the thread that syncs them soon afterwards.
+//! Commits of SQLite that do not wait for the disk, and the thread that syncs them soon afterwards. They apply frames of the
+//! journal, or are those of write caching in a store without it.
 //!
 //! With `synchronous = NORMAL`, a commit only writes to the write-ahead log (WAL). Each frame there has a checksum over all
 //! before it, so a power failure takes whole commits from the end, and a sync covers all earlier ones.
@@ -48,8 +49,6 @@ pub(crate) struct WriteCache {
     is_noted: bool,
     /// Whether the connection has `synchronous = NORMAL`.
     is_on: bool,
-    /// For [`take_use`](Self::take_use).
-    was_on: bool,
     progress: Arc<Progress>,
     /// Started at the first cached commit. It gets the time by which to start each sync.
     syncer: Option<Worker<Instant>>,
@@ -74,8 +73,7 @@ impl WriteCache {
             tracing::warn!(target: LOG_TARGET, "checkpoint failed, and will be tried again: {error}");
         }
         let (wal_path, progress) = (wal_path(database), Arc::default());
-        let mut cache =
-            Self { wal_path, restart, is_noted: false, is_on: false, was_on: false, progress, syncer: None };
+        let mut cache = Self { wal_path, restart, is_noted: false, is_on: false, progress, syncer: None };
         // A full disk must not prevent the start.
         cache.is_noted = cache.note(connection, true).is_ok();
         Ok(cache)
@@ -100,16 +98,6 @@ impl WriteCache {
             self.is_on = is_on;
         }
         Ok(())
-    }
-
-    /// Notes that clients' writes are cached, and not only frames of the journal, for which nobody waits.
-    pub(crate) fn note_use(&mut self) {
-        self.was_on |= self.is_on;
-    }
-
-    /// Whether they were since the last call.
-    pub(crate) fn take_use(&mut self) -> bool {
-        std::mem::take(&mut self.was_on)
     }
 
     /// Whether the next start would know that cached commits may be lost. It tries to see to that.

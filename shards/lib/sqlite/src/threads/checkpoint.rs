@@ -20,24 +20,14 @@ const LOG_TARGET: &str = "queen_store::sqlite::checkpoint";
 // In older versions, a checkpoint beside another connection's commit could corrupt the database.
 const _: () = assert!(rusqlite::ffi::SQLITE_VERSION_NUMBER >= 3_051_003);
 
-/// How often the WAL is copied, in its pages of 4 KiB.
+/// The WAL is full with this many pages. No step is requested from there on: while one runs, a commit skips its checkpoint, and
+/// the WAL cannot start over.
 ///
-/// That size is SQLite's default. Pages of 8 KiB gain nothing, and pages of 16 KiB slow a single producer by a third.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Pace {
-    /// The WAL is full with this many. No step is requested from there on: while one runs, a commit skips its checkpoint,
-    /// and the WAL cannot start over.
-    pub(crate) wal_pages: u64,
-    /// A step starts when the WAL has grown by this many.
-    step_pages: u64,
-}
+/// A page has 4 KiB, which is SQLite's default. Pages of 8 KiB gain nothing, and pages of 16 KiB slow a lone commit by a third.
+pub(crate) const WAL_PAGES: u64 = 2000;
 
-impl Pace {
-    /// Commits share the disk with a step, so it has to be short.
-    pub(crate) const SYNCED: Self = Self { wal_pages: 2000, step_pages: 256 };
-    /// With write caching, only the commit that fills the WAL waits for the disk. So that has to be rare.
-    pub(crate) const CACHED: Self = Self { wal_pages: 16_000, step_pages: 1000 };
-}
+/// A step starts when the WAL has grown by this many. Commits share the disk with it, so it has to be short.
+const STEP_PAGES: u64 = 256;
 
 /// The writing thread's handle of the thread that runs the steps.
 pub(crate) struct Checkpoints {
@@ -52,7 +42,7 @@ impl Checkpoints {
     pub(crate) fn start(path: &Path, database: &'static File) -> Result<Self, SqliteError> {
         let connection = open_query_only(path)?;
         let worker = Worker::start("queen-wal", move |requests| serve_steps(&connection, database, &requests))?;
-        Ok(Self { worker, running: Arc::default(), schedule: Schedule::new(Pace::SYNCED) })
+        Ok(Self { worker, running: Arc::default(), schedule: Schedule::default() })
     }
 
     /// Whether to start a step, after a commit that has left the WAL at this size.
@@ -60,20 +50,13 @@ impl Checkpoints {
         self.schedule.is_due(wal_pages)
     }
 
-    /// Starts a step, and goes on at this pace.
-    pub(crate) fn step(&mut self, connection: &Connection, pace: Pace) {
+    /// Starts a step.
+    pub(crate) fn step(&self) {
         self.worker.send(Arc::clone(&self.running));
-        if connection.pragma_update(None, "wal_autocheckpoint", pace.wal_pages.cast_signed()).is_ok() {
-            self.schedule.pace = pace;
-        }
     }
 
     pub(crate) fn is_running(&self) -> bool {
         Arc::strong_count(&self.running) > 1
-    }
-
-    pub(crate) fn pace(&self) -> Pace {
-        self.schedule.pace
     }
 }
 
@@ -86,24 +69,19 @@ pub(crate) fn open_for_good(path: &Path) -> io::Result<&'static File> {
 }
 
 /// Tells when to start a step.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Schedule {
-    pace: Pace,
     /// The size of the WAL at the last step, or 0 if the WAL has started over since.
     stepped_at_pages: u64,
 }
 
 impl Schedule {
-    fn new(pace: Pace) -> Self {
-        Self { pace, stepped_at_pages: 0 }
-    }
-
     /// Whether to start a step, after a commit that has left the WAL at this size.
     fn is_due(&mut self, wal_pages: u64) -> bool {
         if wal_pages < self.stepped_at_pages {
             self.stepped_at_pages = 0;
         }
-        let is_due = (self.stepped_at_pages + self.pace.step_pages..self.pace.wal_pages).contains(&wal_pages);
+        let is_due = (self.stepped_at_pages + STEP_PAGES..WAL_PAGES).contains(&wal_pages);
         if is_due {
             self.stepped_at_pages = wal_pages;
         }
@@ -148,7 +126,7 @@ mod tests {
 
     #[test]
     fn steps_follow_the_growth_of_the_wal_and_pause_while_it_is_full() {
-        let mut schedule = Schedule::new(Pace::SYNCED);
+        let mut schedule = Schedule::default();
         let sizes = [100, 300, 500, 600, 1900, 2200, 2600, 10, 280];
         let due: Vec<_> = sizes.into_iter().filter(|&pages| schedule.is_due(pages)).collect();
         assert_eq!(due, [300, 600, 1900, 280]);

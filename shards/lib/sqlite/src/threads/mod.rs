@@ -14,7 +14,6 @@ mod caching;
 pub(crate) mod checkpoint;
 pub(crate) mod maintainer;
 pub(crate) mod readers;
-mod spin;
 pub(crate) mod steps;
 pub(crate) mod worker;
 pub(crate) mod write;

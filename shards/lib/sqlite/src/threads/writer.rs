@@ -35,8 +35,7 @@ use super::{
     caching,
     caching::WriteCache,
     checkpoint,
-    checkpoint::{Checkpoints, Pace},
-    spin::Spinner,
+    checkpoint::{Checkpoints, WAL_PAGES},
     write::Write,
 };
 use crate::{
@@ -141,7 +140,7 @@ impl Writer {
 
     /// The body of the thread: runs until all senders are gone and all orders are done.
     pub(crate) fn serve(mut self, orders: &Receiver<Order>) {
-        let (mut checked_at, mut spinner, mut backlog) = (Instant::now(), Spinner::default(), Backlog::default());
+        let (mut checked_at, mut backlog) = (Instant::now(), Backlog::default());
         loop {
             if checked_at.elapsed() >= DISK_CHECK_INTERVAL {
                 self.check_disk();
@@ -164,7 +163,7 @@ impl Writer {
                 }
                 None => {
                     let until = self.journal.due().into_iter().fold(checked_at + DISK_CHECK_INTERVAL, Instant::min);
-                    match spinner.recv_timeout(orders, until.saturating_duration_since(Instant::now())) {
+                    match orders.recv_timeout(until.saturating_duration_since(Instant::now())) {
                         Ok(order) => backlog.add(order),
                         Err(RecvTimeoutError::Timeout) => {}
                         Err(RecvTimeoutError::Disconnected) => break,
@@ -215,13 +214,12 @@ impl Writer {
             return;
         }
         let is_due = self.checkpoints.is_due(wal_pages);
-        if is_due || wal_pages >= self.checkpoints.pace().wal_pages {
+        if is_due || wal_pages >= WAL_PAGES {
             self.space.try_checkpoint(&self.connection);
             self.publish();
         }
         if is_due && !self.space.is_low() {
-            let may_be_long = self.cache.take_use() && self.space.has_room_for_long_wal();
-            self.checkpoints.step(&self.connection, if may_be_long { Pace::CACHED } else { Pace::SYNCED });
+            self.checkpoints.step();
         }
     }
 
@@ -263,10 +261,13 @@ impl Writer {
     }
 
     /// Reports that jobs have failed on their way here, and that nothing of them is stored.
-    pub(crate) fn fail(&self, numbers: &[u64], reason: &str) {
+    pub(crate) fn fail(&mut self, writes: &[Write], reason: &str) {
+        // The journal counts on a job to apply all earlier frames.
+        self.journal.note_failure();
+        self.publish();
         self.outcomes.count(StoreFault::Internal);
         self.outcomes.set_health(Health::Disconnected(reason.into()));
-        self.outcomes.deliver(numbers.iter().map(|number| (*number, Err(StoreFailure::Unavailable(reason.into())))));
+        self.outcomes.deliver(writes.iter().map(|write| (write.number, Err(StoreFailure::Unavailable(reason.into())))));
     }
 
     /// Notes what these jobs may have left to do.
@@ -333,7 +334,7 @@ impl Writer {
     /// Shrinks the WAL if it is too large, checks whether a full disk has space again, and reports how much it has.
     pub(crate) fn check_disk(&mut self) {
         let Self { connection, space, .. } = self;
-        if let Err(error) = self.wal.shrink(connection, self.checkpoints.pace()) {
+        if let Err(error) = self.wal.shrink(connection) {
             tracing::debug!(target: LOG_TARGET, "the write-ahead log was not shrunk yet: {error}");
         }
         if space.is_low()
@@ -438,12 +439,7 @@ impl Writer {
                 (Err(error), Some(number)) if !is_unavailable(&error) => {
                     refused.push((number, failure(&error, &self.outcomes)));
                 }
-                (result, _) => {
-                    if may_be_cached {
-                        self.cache.note_use();
-                    }
-                    return result;
-                }
+                (result, _) => return result,
             }
         }
     }

@@ -19,6 +19,11 @@ use crate::{
     bodies::holders::{self, State},
     error::SqliteError,
     file::DATABASE_FILE,
+    journal::{
+        frame::Rows,
+        replay::{self, Source},
+        rows::Placed,
+    },
     migrations::identity,
     queries::columns,
 };
@@ -95,6 +100,13 @@ pub(super) fn contents(
     if !connection.table_exists(None, "holder").map_err(failed)? {
         return Ok(contents);
     }
+    let count = |frame: Placed, rows: &Rows| {
+        contents.messages +=
+            rows.batch.appends.iter().map(|append| append.next.saturating_sub(append.base)).sum::<u64>();
+        contents.newest_us = contents.newest_us.max((!rows.batch.appends.is_empty()).then_some(frame.header.now_us));
+        Ok(())
+    };
+    contents.has_damaged_journal = replay::read(connection, &backup.files(), Source::Original, count)?.is_some();
     let (files, holders) = (backup.files(), holders::all(connection).map_err(failed)?);
     for (done, holder) in (0..).zip(&holders) {
         on_step(Step::Files { done, total: holders.len() as u64 });
