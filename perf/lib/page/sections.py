@@ -233,7 +233,7 @@ def kafka(results: Results) -> Blocks:
     {factor(ours.over(defaults))} that of Kafka with its defaults.
 
     - A plain file on this disk takes {disk.text(number)} MB per second, with a sync after each MB. Without syncs, a short run
-      measures a burst into the page cache. Write caching still syncs the file of a large batch.
+      measures a burst into the page cache.
     - Kafka has its default heap of 1 GiB. It is warmed up, but its JVM may still be compiling during a load's first rounds.
     """
 

@@ -20,8 +20,9 @@ def logged(node, text):
 
 
 def catch_up(node):
-    """Returns once queen.db has all commits of the journal, as every read waits for that."""
-    node.call("GET", "resources/queues")
+    """Returns once queen.db has all commits of the journal, as every read waits for that. So does a clean stop."""
+    if node._process.poll() is None:
+        node.call("GET", "resources/queues")
 
 
 @pytest.fixture

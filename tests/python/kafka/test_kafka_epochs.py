@@ -47,7 +47,8 @@ def check_epoch_1_from_offset_5(wire):
 
 
 def test_each_loss_starts_an_epoch_that_survives_a_restart(store, start_node, tmp_path):
-    node, data_dir = start_node(**store), tmp_path / "node-0"
+    # Nothing may change queen.db beside a journal.
+    node, data_dir = start_node(**store or {"QUEEN_STORE_FEATURES": "bodiesApart"}), tmp_path / "node-0"
     wire = ten_records(node.connect())
     lose(store, data_dir, "DELETE FROM @segment WHERE base >= 5")
     assert wire.append(records("new", range(5, 13), TIME_MS + 1)) == 5

@@ -136,6 +136,7 @@ def test_a_marker_rests_on_disk_only_without_encryption(request, start_node, kin
         query(store["DATABASE_URL"], "CHECKPOINT")
         return query(store["DATABASE_URL"], "SHOW data_directory")
 
+    catch_up(node)
     assert found_in(spool, marker) == expected("spool")
     assert found_in(directory_of_database(), marker) == expected(*names) - {"spool"}
     # The segment has the letter's marker too, and the files of bodies are only a part of the directory.

@@ -11,17 +11,14 @@ from conftest import eventually
 from kafka_batches import batch
 from kafka_batches import values as decoded_values
 from kafka_wire import Code, ok, produce_request, produced
-from storage_site import (  # noqa: F401 (fixtures)
+from storage_site import (
     BLOCK_BYTES,
     MIB,
     VALUE_BYTES,
     Store,
     contents,
-    faults,
-    library,
     locked_for_backup,
     name,
-    small_disk,
     text,
     value,
     values,

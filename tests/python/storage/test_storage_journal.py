@@ -15,16 +15,14 @@ import urllib.error
 import pytest
 from conftest import TIMEOUT_S, eventually
 from kafka_batches import batch
-from kafka_wire import TOPIC, Code, ok, produce_request, produced
-from storage_site import (  # noqa: F401 (fixtures)
+from kafka_wire import TOPIC, Code, ok, produce_request
+from storage_site import (
     BLOCK_BYTES,
     MIB,
     Store,
     contents,
-    faults,
-    library,
+    locked_for_backup,
     name,
-    small_disk,
     value,
     values,
 )
@@ -362,6 +360,49 @@ def test_a_dead_file_counts_in_the_size_of_the_store_while_it_waits_and_goes_if_
     eventually("the file to go", lambda: 1 not in store.files() and files_bytes() < MIB / 2)
 
 
+@pytest.mark.full
+def test_what_the_journal_does_not_overwrite_in_a_recycled_file_is_cut_off(store):
+    def has_deleted_values():
+        with contextlib.suppress(FileNotFoundError):
+            return any(value(number)[:64] in path_of(store, file).read_bytes() for file in store.files() for number in range(10))
+        return True
+
+    store.start(QUEEN_BODY_FILE_BYTES=str(MIB))
+    store.append(*range(11))
+    ok(store.wire.delete(TOPIC))
+    ok(store.wire.create())
+    eventually("the file to die", lambda: store.query("SELECT * FROM holder WHERE number = 1") == [])
+    store.append(*range(20, 25))
+    time.sleep(25)
+    assert has_deleted_values(), "no file was recycled"
+    eventually("the old content to go", lambda: not has_deleted_values())
+    store.append(25)
+    store.start()
+    assert store.wire.values() == values(26)[20:]
+
+
+def test_cached_frames_are_synced_while_the_database_is_busy(served, faults):
+    served.node.call("POST", "configure", {"queue": "cached", "options": {"writeCaching": True}})
+    served.node.push(0, queue="cached")
+    with faults.during("wal", "wait"):
+        for number in range(1, 4):
+            before = len(faults.calls(1))
+            served.node.push(number, queue="cached")
+            eventually("a sync", lambda at=before: "pwrite fdatasync" in " ".join(faults.calls(1)[at:]))
+
+
+def test_small_pushes_do_not_fill_the_disk_with_padding_during_a_backup(store):
+    store.start(QUEEN_BODY_FILE_BYTES=str(16 * BLOCK_BYTES))
+    with locked_for_backup(store):
+        for number in range(1000):
+            store.node.push(number)
+        assert len(store.files()) < 30, "each push has taken a block"
+        [(last_frame,)] = store.query("SELECT last_frame FROM journal")
+    eventually("frames", lambda: store.node.push(0, queue="other") and store.query("SELECT last_frame FROM journal") > [(last_frame,)])
+    store.start()
+    assert store.node.pop_data(1000) == list(range(1000))
+
+
 def test_a_trickle_of_small_pushes_does_not_fill_the_disk_with_padding(store):
     store.start(QUEEN_BODY_FILE_BYTES=str(16 * BLOCK_BYTES))
     for number in range(300):
@@ -411,3 +452,22 @@ def test_frames_are_applied_on_a_disk_that_another_program_has_filled(store, sma
     assert store.wire.values() == written
     (disk / "filler").unlink()
     eventually("room", lambda: store.wire.produce(batch(value(0)), partition=1).error_code == 0)
+
+
+@pytest.mark.parametrize("has_reserve", [True, False], ids=["reserve", "unused space of the journal"])
+def test_a_killed_store_replays_its_journal_on_a_disk_that_is_nearly_full(store, faults, small_disk, has_reserve):
+    program, disk = small_disk
+    settings = {"program": program, "QUEEN_BODY_FILE_BYTES": str(6 * MIB)}
+    store.start(creates_topic=False, **settings, **faults.settings)
+    ok(store.wire.create(width=1000))
+    store.append(0)
+    assert store.wire.values() == values(1)
+    with faults.during("wal", "wait"):
+        store.wire.ask(produce_request({partition: batch(value(partition, 1200)) for partition in range(1000)}))
+        store.kill()
+    if not has_reserve:
+        (disk / "queen.reserve").unlink()
+    with (disk / "filler").open("wb") as filler:
+        os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(disk).free - MIB - 100_000)
+    store.start(**settings)
+    assert store.wire.values() == [value(0), value(0, 1200)] and set(store.wire.ends().values()) == {1, 2}

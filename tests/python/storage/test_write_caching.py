@@ -18,7 +18,7 @@ from kafka_cluster import query
 from kafka_configs import change_config, replace_configs
 from kafka_epochs import FENCED_LEADER_EPOCH, end_of, fetch, lose, records
 from kafka_wire import LATEST, TOPIC, Code, metadata_request, ok
-from store_features import pooled  # noqa: F401 (a fixture)
+from store_features import catch_up, pooled  # noqa: F401 (a fixture)
 
 CACHING = {"write.caching": "true"}
 SET, DELETE = 0, 1
@@ -122,6 +122,7 @@ def test_a_consumer_that_is_ahead_after_a_power_failure_goes_back(node, tmp_path
         wire.append(records("old", offsets))
     with consumer_of(name, node, 18) as values:
         assert [next(values) for _ in range(10)] == [f"old-{offset}" for offset in range(10)]
+        catch_up(node)
         node.kill()
         lose({}, tmp_path / "node-0", "DELETE FROM @segment WHERE base >= 5")
         node.restart()

@@ -407,7 +407,7 @@ routes! {
         200 r#"{"features":[{"name":"kafka-transactions","enabled":false,"disabling":false,"description":"Kafka producers with a transactional.id"}]}"#;
     /// Turns features of the store on or off for all brokers. Older brokers refuse a store that has one. While such a broker is
     /// connected, the answer is 409 `older_broker`. Only `bodiesApart` and `journal` can be turned off. Each is `disabling`, and stays
-    /// `enabled`, until all messages are back in their rows.
+    /// `enabled`, until older brokers can read all that is stored.
     ChangeFeatures "features_change" Put ["/api/v1/system/features"] Admin System body FEATURES =>
         200 r#"{"features":[{"name":"kafka-transactions","enabled":true,"disabling":false,"description":"Kafka producers with a transactional.id"}]}"#;
     /// Shows the maintenance switches in the form of queen-engine's report about shared state.

@@ -101,7 +101,7 @@ impl BodyFile {
 }
 
 /// Gives back the space behind the first `bytes` of a file.
-pub(super) fn trim(file: &File, bytes: u64) {
+pub(crate) fn trim(file: &File, bytes: u64) {
     if let Err(error) = file.set_len(bytes) {
         tracing::debug!(target: LOG_TARGET, "the unused space of a file of bodies stays allocated: {error}");
     }

@@ -47,6 +47,9 @@ pub(super) fn step(
     writers: &Writers,
     shrinker: &mut Shrinker,
 ) -> Result<Freed, HousekeepingError> {
+    if writers.status().recycled.take_seal_due() {
+        writers.seal();
+    }
     let (mut dead, room) = (Vec::new(), shrinker.room());
     if room == 0 {
         return Ok(Freed::NotYet);

@@ -181,7 +181,9 @@ impl Housekeeper {
         }
         let files = liveness::files(&self.connection)?;
         self.report(&files);
-        match freeing::step(&self.connection, &files, &self.open_files, &self.writers, &mut self.shrinker)? {
+        let freed = freeing::step(&self.connection, &files, &self.open_files, &self.writers, &mut self.shrinker)?;
+        self.writers.status().set_dead_kept(freed == Freed::NotDuringBackup);
+        match freed {
             Freed::Files => return Ok(AT_ONCE),
             // Copies would only take more space, as long as nothing can be freed.
             Freed::NotDuringBackup => return Ok(Some(RETRY_TIME)),

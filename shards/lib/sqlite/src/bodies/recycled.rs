@@ -2,7 +2,8 @@
 //! system has nothing to note.
 //!
 //! Such a file has no row any more, so a start removes it. Its old frames do not have its next salt. It waits only
-//! briefly, because deleting a queue has to free its space and remove its messages.
+//! briefly, because deleting a queue has to free its space and remove its messages. For the same reason it is sealed, which
+//! cuts off its old content, if the journal does not overwrite it soon.
 
 use std::{
     fs,
@@ -18,6 +19,7 @@ use crate::disk::copy_on_write;
 
 const FILES_MAX: usize = 2;
 const WAIT_MAX: Duration = Duration::from_secs(5);
+const OVERWRITE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug)]
 struct Dead {
@@ -31,11 +33,13 @@ pub(crate) struct Recycled {
     directory: Directory,
     /// The oldest first.
     files: Mutex<Vec<Dead>>,
+    /// When to seal the last one that was taken.
+    seal_at: Mutex<Option<Instant>>,
 }
 
 impl Recycled {
     pub(super) fn new(directory: Directory) -> Self {
-        Self { directory, files: Mutex::default() }
+        Self { directory, files: Mutex::default(), seal_at: Mutex::default() }
     }
 
     /// Keeps a dead file if that pays, for files of this size. Otherwise it has to be removed.
@@ -53,19 +57,28 @@ impl Recycled {
 
     /// Gives one of them this number, if there is any.
     pub(crate) fn take_as(&self, number: u64) {
-        let Some(Dead { number: old, .. }) = self.lock().pop() else { return };
+        let mut files = self.lock();
+        let Some(Dead { number: old, .. }) = files.pop() else { return };
+        *self.seal_at() = Some(Instant::now() + OVERWRITE_MAX);
+        drop(files);
         let rename = || fs::rename(self.directory.path_of(old), self.directory.path_of(number));
         if self.size_if_unshared(old).is_none() || rename().is_err() {
             let _or_at_the_next_start = self.directory.remove(old);
         }
     }
 
-    /// When the first has waited long enough.
+    /// When one is next to be removed or sealed.
     pub(super) fn due(&self) -> Option<Instant> {
-        self.lock().first().map(|dead| dead.until)
+        let first = self.lock().first().map(|dead| dead.until);
+        first.into_iter().chain(*self.seal_at()).min()
     }
 
-    /// Takes one that has, for its removal.
+    /// Whether the journal's files are to be sealed now.
+    pub(super) fn take_seal_due(&self) -> bool {
+        self.seal_at().take_if(|at| *at <= Instant::now()).is_some()
+    }
+
+    /// Takes one that has waited long enough, for its removal.
     pub(super) fn take_due(&self) -> Option<u64> {
         self.lock().extract_if(.., |dead| dead.until <= Instant::now()).next().map(|dead| dead.number)
     }
@@ -90,6 +103,10 @@ impl Recycled {
 
     fn lock(&self) -> MutexGuard<'_, Vec<Dead>> {
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn seal_at(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.seal_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

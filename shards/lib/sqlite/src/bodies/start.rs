@@ -11,9 +11,10 @@ use super::{
 };
 use crate::{
     backup::restore::begin_epochs,
+    disk::disk_space,
     error::SqliteError,
     file::{DATABASE_FILE, Sqlite},
-    journal::replay::{Replayed, Source, replay},
+    journal::replay::{self, Replayed, Source, replay},
 };
 
 const LOG_TARGET: &str = "queen_store::sqlite::bodies::start";
@@ -36,8 +37,20 @@ pub(crate) fn check_database_exists(directory: &Directory) -> Result<(), SqliteE
 }
 
 /// Refuses a database and files that do not belong together, and changes nothing then. Otherwise replays the journal,
-/// and removes the files whose freeing a crash has cut short.
+/// and removes the files whose freeing a crash has cut short. On a full disk, the replay gets the reserve and the journal's
+/// unused space.
 pub(crate) fn check(database: &Sqlite, directory: &Directory, accepts_loss: bool) -> Result<Leftovers, SqliteError> {
+    match try_check(database, directory, accepts_loss) {
+        Err(SqliteError::DiskFull { .. }) => {
+            disk_space::release_reserve(directory.data_dir());
+            replay::trim_files(&database.connection, directory)?;
+            try_check(database, directory, accepts_loss)
+        }
+        checked => checked,
+    }
+}
+
+fn try_check(database: &Sqlite, directory: &Directory, accepts_loss: bool) -> Result<Leftovers, SqliteError> {
     let (connection, failed) = (&database.connection, |source| SqliteError::of(&database.path, source));
     let files = directory.numbers().map_err(|source| unusable(directory, source))?;
     refuse_unknown(directory, &files, holders::highest(connection).map_err(failed)?)?;

@@ -26,6 +26,7 @@ pub(crate) struct Status {
     pub(crate) steps: Steps,
     are_wanted: AtomicBool,
     is_reserve_gone: AtomicBool,
+    are_dead_kept: AtomicBool,
     open_files: Mutex<[Option<(u64, u64)>; 2]>,
     written_bytes: AtomicU64,
     has_small_commit: AtomicBool,
@@ -41,6 +42,7 @@ impl Status {
             options,
             are_wanted,
             is_reserve_gone,
+            are_dead_kept: AtomicBool::new(false),
             open_files: Mutex::default(),
             steps: Steps::new(Arc::clone(&outcomes)),
             written_bytes: AtomicU64::new(0),
@@ -67,6 +69,15 @@ impl Status {
         if self.is_reserve_gone.swap(is_gone, Ordering::Relaxed) != is_gone {
             self.notify();
         }
+    }
+
+    /// Whether dead files wait for a backup to end.
+    pub(crate) fn are_dead_kept(&self) -> bool {
+        self.are_dead_kept.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_dead_kept(&self, are_kept: bool) {
+        self.are_dead_kept.store(are_kept, Ordering::Relaxed);
     }
 
     /// Whether files may take this many more bytes of the disk, and still leave the database room to work.

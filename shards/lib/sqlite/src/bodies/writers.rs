@@ -83,7 +83,7 @@ impl Writers {
     }
 
     /// Seals the open file, and the spare too if files are no longer wanted. Returns once their rows say so, or writing
-    /// those has failed and will be tried again. The journal's open file follows soon.
+    /// those has failed and will be tried again. The journal's files follow soon.
     pub(crate) fn seal(&self) {
         self.journal.request_seal();
         let (done, is_done) = sync_channel(0);

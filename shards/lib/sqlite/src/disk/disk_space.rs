@@ -285,9 +285,14 @@ pub(crate) fn can_spare(dir: &Path, bytes: u64) -> bool {
 /// Removes the reserve before the database is opened if the disk is full, as SQLite needs space for its other files.
 pub(crate) fn release_reserve_to_open(dir: &Path) {
     if is_full(dir) {
-        // If it is missing, it was removed earlier.
-        let _given_up = fs::remove_file(dir.join(RESERVE_FILE));
+        release_reserve(dir);
     }
+}
+
+/// Removes the reserve before there is a [`DiskSpace`].
+pub(crate) fn release_reserve(dir: &Path) {
+    // If it is missing, it was removed earlier.
+    let _given_up = fs::remove_file(dir.join(RESERVE_FILE));
 }
 
 /// Whether the disk of a directory has next to no space left.

@@ -38,11 +38,22 @@ pub(super) struct Files {
     is_ordered: bool,
     /// When to order again, if the last file has failed. No commit waits for that one.
     retry_at: Option<Instant>,
+    /// What frames of one block have taken since dead files could last be freed.
+    kept_padding_bytes: u64,
 }
 
 impl Files {
     pub(super) fn new(status: Arc<Status>, spares: Arc<Spares>, unapplied: Arc<Unapplied>) -> Self {
-        Self { status, spares, unapplied, open: None, next: None, is_ordered: false, retry_at: None }
+        Self {
+            status,
+            spares,
+            unapplied,
+            open: None,
+            next: None,
+            is_ordered: false,
+            retry_at: None,
+            kept_padding_bytes: 0,
+        }
     }
 
     /// Finds a place for a frame of this size. It goes on in the next file only if `is_idle`, with no frame under way.
@@ -58,22 +69,32 @@ impl Files {
             self.seal_open();
         }
         self.open = self.open.take().or_else(|| self.next.take().map(|next| (next, 0)));
-        // A broker that writes less than half a file needs no second one, but a dead file would not wait until then.
-        let is_due = self.open.as_ref().is_none_or(|(_, end)| 2 * (end + bytes) >= file_bytes);
-        if self.next.is_none() && (is_due || self.status.recycled.bytes() > 0) {
+        // A broker that writes less than half a file needs no second one.
+        if self.next.is_none() && self.open.as_ref().is_none_or(|(_, end)| 2 * (end + bytes) >= file_bytes) {
             self.order();
+            // The other half stays unused. If the disk fills up, it makes room to apply the last frames.
+            if self.retry_at.is_some() {
+                return Room::None;
+            }
         }
-        match &self.open {
-            Some((file, end)) => Room::At(Arc::clone(file), *end),
-            None if self.retry_at.is_none() => Room::Soon,
-            None => Room::None,
-        }
+        self.open.as_ref().map_or(Room::Soon, |(file, end)| Room::At(Arc::clone(file), *end))
+    }
+
+    /// Whether a frame of one block, which is mostly padding, is worth its space. A backup keeps all files until it ends.
+    pub(super) fn has_room_for_padding(&self) -> bool {
+        self.kept_padding_bytes < 2 * self.status.options.file_bytes || !self.status.are_dead_kept()
     }
 
     /// Notes where the open file's last frame ends.
     pub(super) fn set_end(&mut self, at: u64) {
         let (file, end) = self.open.as_mut().expect("it has room");
-        self.status.count_written(at.saturating_sub(*end));
+        let bytes = at.saturating_sub(*end);
+        if !self.status.are_dead_kept() {
+            self.kept_padding_bytes = 0;
+        } else if bytes == file.block_bytes as u64 {
+            self.kept_padding_bytes += bytes;
+        }
+        self.status.count_written(bytes);
         self.status.set_open_file(Use::Journal, Some((file.number, at)));
         *end = at;
     }
@@ -115,15 +136,14 @@ impl Files {
         self.is_ordered
     }
 
-    /// Seals the open file. No frame may be under way.
-    pub(super) fn seal_open(&mut self) {
+    fn seal_open(&mut self) {
         if let Some((file, end)) = self.open.take() {
             self.status.set_open_file(Use::Journal, None);
             self.spares.seal(file.number, end);
         }
     }
 
-    /// The same for both files.
+    /// Seals both files. No frame may be under way.
     pub(super) fn seal_all(&mut self) {
         self.seal_open();
         if let Some(next) = self.next.take() {

@@ -1,6 +1,7 @@
-//! The two threads that do for the journal what the store role's thread must not.
+//! The threads that do for the journal what the store role's thread must not.
 //!
 //! `queen-frames` packs large batches. `queen-journal` loads guards, and writes the frames that the ring does not.
+//! `queen-flush` syncs cached frames while the writer is busy.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -83,10 +84,11 @@ enum Request {
     Write(u64, Blocking, FrameWrite),
 }
 
-/// The handles of the threads. Each request ends with an [`Event`] under the number of its job.
+/// The handles of the threads. Each request for a job ends with an [`Event`] under its number.
 pub(super) struct Helpers {
     frames: Worker<(Box<Write>, usize)>,
     journal: Worker<Request>,
+    flush: Worker<()>,
 }
 
 impl Helpers {
@@ -112,7 +114,20 @@ impl Helpers {
                 });
             }
         })?;
-        Ok(Self { frames, journal })
+        let unapplied = Arc::clone(shared);
+        let flush = Worker::start("queen-flush", move |calls| {
+            for () in &calls {
+                while unapplied.watch_first_cached() {
+                    calls.try_iter().for_each(drop);
+                }
+            }
+        })?;
+        Ok(Self { frames, journal, flush })
+    }
+
+    /// Call it when a cached frame is answered behind synced ones.
+    pub(super) fn watch_cached(&self) {
+        self.flush.send(());
     }
 
     pub(super) fn pack(&self, write: Box<Write>, block_bytes: usize) {

@@ -259,19 +259,20 @@ impl Journal {
         self.writing.poll_ring(&self.waker, &self.helpers);
         let Fence { unapplied, writer } = &self.fence;
         while let Some(Flight { ticket, committed, frame, is_synced, .. }) = self.writing.take_written() {
+            let number = frame.placed.header.number;
             if unapplied.push(frame, is_synced) {
                 let _sent = writer.send(Order::Apply(None));
+            }
+            if unapplied.synced() + 1 == number {
+                self.helpers.watch_cached();
             }
             self.outcomes.deliver([(ticket.number, Ok(Output::of::<Work>(Done::Committed(committed))))]);
         }
         if let Some((flights, error)) = self.writing.take_failed() {
             self.cut_short(flights, &error);
         }
-        if self.writing.is_idle() && !self.fence.unapplied.is_open() {
+        if self.writing.is_idle() && (mem::take(&mut self.is_seal_due) || !self.fence.unapplied.is_open()) {
             self.files.seal_all();
-        }
-        if self.writing.is_idle() && mem::take(&mut self.is_seal_due) {
-            self.files.seal_open();
         }
     }
 
@@ -290,7 +291,6 @@ impl Journal {
     }
 
     /// Finds the place of a batch that is next for its rows, or else its stage.
-    #[expect(clippy::result_large_err, reason = "both have the batch")]
     fn place(&mut self, mut candidate: Candidate) -> Result<(Candidate, Spot), Stage> {
         let (unapplied, number, own) = (&self.fence.unapplied, candidate.write.number, candidate.packed.load());
         let batch = batch_of(&mut candidate.write);
@@ -299,7 +299,8 @@ impl Journal {
         let makes_way = is_bulk && self.small_at.is_some_and(|at| at.elapsed() < SHARING_TIME);
         // Beside small commits, the files' thread syncs a large batch in steps, and they pass it.
         let bytes_max = if makes_way { SYNC_BYTES } else { BATCH_BYTES_MAX };
-        if !unapplied.is_open() || own.bytes > bytes_max || own.exceeds(load_max) {
+        let wastes_space = !is_bulk && !batch.may_be_cached && !self.files.has_room_for_padding();
+        if !unapplied.is_open() || own.bytes > bytes_max || own.exceeds(load_max) || wastes_space {
             return Err(Stage::ForSql(candidate.write));
         }
         match self.guards.check(batch) {

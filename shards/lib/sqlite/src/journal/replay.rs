@@ -4,6 +4,7 @@
 //! ones behind it. But if one of those says that it was synced, it has been damaged since.
 
 use std::{
+    collections::BTreeMap,
     fs::File,
     io,
     os::unix::fs::FileExt as _,
@@ -22,6 +23,7 @@ use super::{
 use crate::{
     bodies::{
         directory::Directory,
+        file,
         holders::{self, Holder, State},
     },
     error::SqliteError,
@@ -76,6 +78,22 @@ pub(crate) fn replay(connection: &Connection, directory: &Directory, source: Sou
     };
     let sealed = rows::files(connection).and_then(|files| files.into_iter().map(seal).collect());
     Ok(Replayed { sealed: sealed.map_err(|source| failed(directory, source))?, loss })
+}
+
+/// Gives back the space behind the last frame of each file, unless there may be commits in it.
+pub(crate) fn trim_files(connection: &Connection, directory: &Directory) -> Result<(), SqliteError> {
+    let files = rows::files(connection).map_err(|source| failed(directory, source))?;
+    let mut ends: BTreeMap<_, _> = files.iter().map(|file| (file.holder, file.applied_bytes)).collect();
+    let loss = read(connection, directory, Source::Own, |frame, _| {
+        ends.insert(frame.holder, frame.end());
+        Ok(())
+    })?;
+    for (number, end) in ends.into_iter().filter(|_| loss.is_none()) {
+        if let Ok(file) = directory.open_to_write(number) {
+            file::trim(&file, end);
+        }
+    }
+    Ok(())
 }
 
 /// Gives `take` the frames that the database lacks, up to one that depends on a commit which it lacks too. Returns why commits

@@ -8,6 +8,7 @@ use std::{
         atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
         mpsc::{Sender, sync_channel},
     },
+    thread,
     time::{Duration, Instant},
 };
 
@@ -20,10 +21,13 @@ use crate::{clock::Hold, threads::writer::Order};
 /// Frames are synced and applied this long after the first. The disk has the other half of the 100 ms that write caching promises.
 const APPLY_AFTER: Duration = Duration::from_millis(50);
 
+/// If the writer is in a long transaction then, another thread syncs them.
+const SYNC_AFTER: Duration = Duration::from_millis(55);
+
 /// With this much they are applied at once. Writes in SQL wait for that, and reads too.
 const APPLY_FROM: Load = Load { bytes: 8 << 20, row_bytes: 256 << 10 };
 
-/// Further frames wait. The files' part bounds the time of a replay, and the rows' part has to fit the disk's reserve.
+/// Further frames wait. The files' part bounds the time of a replay, and the rows' part its space on a full disk.
 pub(super) const UNAPPLIED_MAX: Load = Load { bytes: 32 << 20, row_bytes: 4 << 20 };
 
 /// The part of that which only small commits may take, so that they do not wait while bulk work is applied.
@@ -72,6 +76,7 @@ pub(super) struct Frame {
     pub(super) file: Arc<JournalFile>,
     pub(super) rows: Vec<u8>,
     pub(super) load: Load,
+    pub(super) started_at: Instant,
     pub(super) _hold: Hold,
 }
 
@@ -148,6 +153,24 @@ impl Unapplied {
         frames
     }
 
+    /// Sleeps until the first cached one should be synced, and does that if the writer is late. False if none is cached.
+    pub(super) fn watch_first_cached(&self) -> bool {
+        let Some((number, started_at)) = self.first_cached() else { return false };
+        thread::sleep(SYNC_AFTER.saturating_sub(started_at.elapsed()));
+        // The writer may be at it.
+        drop(self.syncing.lock());
+        if self.synced() < number {
+            self.sync(None);
+        }
+        true
+    }
+
+    fn first_cached(&self) -> Option<(u64, Instant)> {
+        let (synced, frames) = (self.synced(), &self.lock().frames);
+        let first = frames.get(frames.partition_point(|frame| frame.placed.header.number <= synced))?;
+        Some((first.placed.header.number, first.started_at))
+    }
+
     /// Removes the first ones, which are applied. The next are due 50 ms after `taken_at`, since they have come later.
     pub(super) fn remove(&self, frames: &[Arc<Frame>], taken_at: Instant) {
         let Some(last) = frames.last() else { return };
@@ -199,7 +222,7 @@ impl Unapplied {
         }
     }
 
-    /// Has the journal seal its open file soon.
+    /// Has the journal seal its files soon.
     pub(crate) fn request_seal(&self) {
         self.tell(Event::Seal);
     }

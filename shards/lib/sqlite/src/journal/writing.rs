@@ -66,7 +66,7 @@ impl Spot {
         let (buffer, rows) = packed.finish(&mut header, file.salt, *at);
         let (placed, load) = (Placed { header, holder: file.number, at: *at }, Load { bytes: header.bytes, ..load });
         (
-            Frame { placed, file: Arc::clone(file), rows, load, _hold: hold },
+            Frame { placed, file: Arc::clone(file), rows, load, started_at: Instant::now(), _hold: hold },
             FrameWrite { file: Arc::clone(file), buffer: Arc::new(buffer), len: written_bytes as usize, at: *at },
         )
     }
