@@ -52,7 +52,8 @@ def check_every_kind_of_client_reads_moved_bodies(site):
     site.wait_until_settled()
     size_bytes = len(site.content())
     node.wait_for(phase="moving", objects=len(site.objects()), bytes=size_bytes, openObjects=0, condemnedObjects=0)
-    assert node.metric("queen_tier_uploaded_bytes_total") == size_bytes
+    # A body that is copied out of a thin file meanwhile may be uploaded twice.
+    assert 0 <= node.metric("queen_tier_uploaded_bytes_total") - size_bytes <= node.metric("queen_store_rewritten_bytes_total")
 
     node.restart()
     wire = node.connect()

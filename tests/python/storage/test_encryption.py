@@ -23,7 +23,7 @@ from kafka_wire import TOPIC, ok
 from outages import Postgres
 from rembus_link import ACK, ACKED, PUBLICATION, Link, new_id
 from spool_node import SpoolNode
-from store_features import logged
+from store_features import catch_up, logged
 
 # Enough for a body to leave its row.
 LARGE_BYTES = 300_000

@@ -59,7 +59,7 @@ def test_bodies_move_only_somewhat_faster_than_they_came(site):
 
 
 def test_bodies_in_rows_move_too_unless_they_are_tiny(site):
-    node, written = site.start(), noise(3, 1000)
+    node, written = site.start(), noise(3, 4000 if site.database else 1000)
     wire = node.fill([b"tiny"], "tiny")
     ok(wire.create(TOPIC))
     for value in written:
