@@ -26,7 +26,7 @@ from storage_site import (
     value,
     values,
 )
-from store_features import logged
+from store_features import catch_up, logged
 
 HEADER = struct.Struct("<9Q")
 ACCEPT = {"QUEEN_ACCEPT_LOST_BODIES": "true"}
@@ -460,8 +460,11 @@ def test_a_killed_store_replays_its_journal_on_a_disk_that_is_nearly_full(store,
     settings = {"program": program, "QUEEN_BODY_FILE_BYTES": str(6 * MIB)}
     store.start(creates_topic=False, **settings, **faults.settings)
     ok(store.wire.create(width=1000))
+    store.wire.ask(produce_request({partition: batch(b"first") for partition in range(1000)}))
+    assert store.node.stop() == 0, "that removes the write-ahead log, with its room"
+    store.start(**settings, **faults.settings)
     store.append(0)
-    assert store.wire.values() == values(1)
+    catch_up(store.node)
     with faults.during("wal", "wait"):
         store.wire.ask(produce_request({partition: batch(value(partition, 1200)) for partition in range(1000)}))
         store.kill()
@@ -470,4 +473,4 @@ def test_a_killed_store_replays_its_journal_on_a_disk_that_is_nearly_full(store,
     with (disk / "filler").open("wb") as filler:
         os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(disk).free - MIB - 100_000)
     store.start(**settings)
-    assert store.wire.values() == [value(0), value(0, 1200)] and set(store.wire.ends().values()) == {1, 2}
+    assert store.wire.values() == [b"first", value(0), value(0, 1200)] and set(store.wire.ends().values()) == {2, 3}
