@@ -6,7 +6,7 @@ use queen_data::{DataConfig, RembusConfig};
 use queen_ephemeral::EngineConfig;
 use queen_listener::kafka::KafkaConfig;
 use queen_runtime as rt;
-use queen_store::{SpoolConfig, Start, StoreConfig, TierConfig};
+use queen_store::{FileOptions, SpoolConfig, Start, StoreConfig, TierConfig};
 
 use crate::settings::{Settings, SubscriptionMode};
 
@@ -72,7 +72,8 @@ pub(super) fn store_config(settings: &Settings, tier: Option<TierConfig>) -> Sto
     let storage = &settings.storage;
     StoreConfig {
         database: storage.config(),
-        files: storage.files,
+        // A small cache says that memory is short.
+        files: FileOptions { keeps_buffers: storage.cache_bytes >= 64 << 20, ..storage.files },
         keys: settings.encryption.key_ring(),
         malformed_key: settings.encryption.malformed_key(),
         requires_encryption: settings.encryption.is_required,

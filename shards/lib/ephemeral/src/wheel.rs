@@ -54,8 +54,9 @@ impl<T: Copy> Wheel<T> {
     /// Arms a timer and returns its id. A deadline in the past is due at once, but behind those of earlier milliseconds. So a
     /// timer that is armed again for each step of long work keeps no other waiting.
     pub(crate) fn insert(&mut self, deadline_ms: Millis, item: T) -> u32 {
+        let deadline_ms = deadline_ms.max(self.latest_ms);
         let id = self.nodes.insert(Node { deadline_ms, item, prev: NONE, next: NONE, list: DUE });
-        self.link(id, deadline_ms.max(self.latest_ms));
+        self.link(id);
         id
     }
 
@@ -65,7 +66,7 @@ impl<T: Copy> Wheel<T> {
         self.nodes.remove(id);
     }
 
-    /// The deadline that a timer was armed with.
+    /// The deadline that a timer was armed with, or the time of that if it was later.
     pub(crate) fn deadline_ms(&self, id: u32) -> Millis {
         self.nodes[id].deadline_ms
     }
@@ -107,7 +108,7 @@ impl<T: Copy> Wheel<T> {
         self.occupied[level] &= !(1 << slot);
         while id != NONE {
             let next = self.nodes[id].next;
-            self.link(id, self.nodes[id].deadline_ms);
+            self.link(id);
             id = next;
         }
     }
@@ -134,11 +135,12 @@ impl<T: Copy> Wheel<T> {
         first
     }
 
-    fn link(&mut self, id: u32, due_ms: Millis) {
-        let list = if due_ms <= self.now_ms {
+    fn link(&mut self, id: u32) {
+        let deadline_ms = self.nodes[id].deadline_ms;
+        let list = if deadline_ms <= self.now_ms {
             DUE
         } else {
-            let at_ms = due_ms.min(self.now_ms.saturating_add(REACH_MS));
+            let at_ms = deadline_ms.min(self.now_ms.saturating_add(REACH_MS));
             // The level is that of the highest digit in which the deadline differs from now.
             let differs = (self.now_ms ^ at_ms) | 1;
             let level = ((63 - differs.leading_zeros()) / LEVEL_BITS) as usize;
@@ -225,12 +227,14 @@ mod tests {
 
     #[test]
     fn a_timer_that_is_armed_again_for_its_past_deadline_keeps_no_other_waiting() {
-        let mut wheel = Wheel::new();
-        wheel.insert(1, "steps");
-        wheel.insert(2, "other");
-        assert_eq!(wheel.pop_due(3), Some("steps"));
-        wheel.insert(1, "steps");
-        assert_eq!([(); 3].map(|()| wheel.pop_due(3)), [Some("other"), Some("steps"), None]);
+        for other_ms in [2, 100, 10_000] {
+            let mut wheel = Wheel::new();
+            wheel.insert(1, "steps");
+            wheel.insert(other_ms, "other");
+            assert_eq!(wheel.pop_due(other_ms + 1), Some("steps"));
+            wheel.insert(1, "steps");
+            assert_eq!([(); 3].map(|()| wheel.pop_due(other_ms + 1)), [Some("other"), Some("steps"), None]);
+        }
     }
 
     #[test]

@@ -256,7 +256,7 @@ impl Engine {
         let due_ms = partition.ring[at].pushed_at.plus(ttl_ms);
         if partition.ttl_timer != NONE {
             // A message that was returned or adopted can be older than the one that the timer was armed for.
-            if self.state_timers.deadline_ms(partition.ttl_timer) <= due_ms {
+            if self.state_timers.deadline_ms(partition.ttl_timer) <= due_ms.max(self.now_ms) {
                 return;
             }
             self.state_timers.cancel(partition.ttl_timer);

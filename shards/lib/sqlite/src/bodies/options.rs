@@ -11,11 +11,14 @@ pub struct FileOptions {
     pub group_bytes: u64,
     /// Whether the store opens although files are missing. Their segments then count as damaged.
     pub accepts_loss: bool,
+    /// Whether the journal may keep 12 MiB of buffers, which make large commits faster.
+    pub keeps_buffers: bool,
 }
 
 impl FileOptions {
     /// The defaults.
-    pub const DEFAULT: Self = Self { file_bytes: 64 << 20, group_bytes: 32 << 10, accepts_loss: false };
+    pub const DEFAULT: Self =
+        Self { file_bytes: 64 << 20, group_bytes: 32 << 10, accepts_loss: false, keeps_buffers: true };
 }
 
 impl Default for FileOptions {

@@ -64,15 +64,16 @@ impl fmt::Debug for Buffer {
 
 /// The buffers on huge pages. Each is made when it is first needed, and stays.
 pub(super) struct HugeBuffers {
-    made: usize,
+    /// How many more may be made.
+    left: usize,
     home: Sender<Vec<u8>>,
     returned: Receiver<Vec<u8>>,
 }
 
 impl HugeBuffers {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(may_keep_any: bool) -> Self {
         let (home, returned) = channel();
-        Self { made: 0, home, returned }
+        Self { left: if may_keep_any { HUGE_BUFFERS_MAX } else { 0 }, home, returned }
     }
 
     /// One of them if that suits this size, or else a new buffer.
@@ -82,8 +83,8 @@ impl HugeBuffers {
             if let Ok(memory) = self.returned.try_recv() {
                 return huge(memory, bytes);
             }
-            if self.made < HUGE_BUFFERS_MAX {
-                self.made += 1;
+            if self.left > 0 {
+                self.left -= 1;
                 let mut buffer = huge(vec![0; 2 * HUGE_PAGE_BYTES], HUGE_PAGE_BYTES);
                 move_to_huge_page(buffer.as_mut().try_into().expect("it has that size"));
                 buffer.aligned.end = buffer.aligned.start + bytes;

@@ -92,10 +92,14 @@ pub(super) struct Helpers {
 }
 
 impl Helpers {
-    pub(super) fn start(database: &Path, keys: &KeyRing, shared: &Arc<Unapplied>) -> Result<Self, SqliteError> {
+    pub(super) fn start(
+        database: &Path,
+        keys: &KeyRing,
+        mut buffers: HugeBuffers,
+        shared: &Arc<Unapplied>,
+    ) -> Result<Self, SqliteError> {
         let (mut packing, unapplied) = (Packing::new(keys), Arc::clone(shared));
         let frames = Worker::<(Box<Write>, usize)>::start("queen-frames", move |requests| {
-            let mut buffers = HugeBuffers::new();
             for (write, block_bytes) in requests {
                 unapplied.tell(Event::Packed(
                     packing.pack(write, block_bytes, |bytes, alignment| buffers.take(bytes, alignment)),

@@ -56,7 +56,7 @@ use queen_storage::{job::Job, outcomes::Outcomes};
 use rusqlite::Connection;
 
 use self::{
-    buffer::Buffer,
+    buffer::{Buffer, HugeBuffers},
     file::JournalFile,
     files::{Files, Room},
     frame::{FRAME_BYTES_MAX, Header},
@@ -151,11 +151,12 @@ impl JournalInit {
         clock: Arc<Clock>,
         outcomes: Arc<Outcomes>,
     ) -> Result<Journal, SqliteError> {
+        let buffers = HugeBuffers::new(appender.status().options.keeps_buffers);
         Ok(Journal {
             waiting: Waiting::default(),
             writing: Writing::default(),
             guards: Guards::default(),
-            helpers: Helpers::start(database, keys, &self.unapplied)?,
+            helpers: Helpers::start(database, keys, buffers, &self.unapplied)?,
             files: Files::new(Arc::clone(appender.status()), Arc::clone(appender.spares()), self.unapplied),
             packing: Packing::new(keys),
             small_at: None,

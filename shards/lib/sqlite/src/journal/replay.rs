@@ -12,6 +12,7 @@ use std::{
 };
 
 use memchr::memmem;
+use queen_coop as coop;
 use rusqlite::Connection;
 use rustix::fs::{Advice, fadvise};
 
@@ -26,14 +27,13 @@ use crate::{
         file,
         holders::{self, Holder, State},
     },
+    disk::steps::COPY_BYTES,
     error::SqliteError,
     failure::is_unavailable,
     file::DATABASE_FILE,
 };
 
 const LOG_TARGET: &str = "queen_store::sqlite::journal";
-
-const SCAN_STEP_BYTES: u64 = 1 << 20;
 
 /// Whose files they are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -206,9 +206,9 @@ impl Reading {
     /// Whether any header further on says that this frame was synced. None lies further than the backlog of the journal reaches.
     fn has_synced(&self, number: u64) -> io::Result<bool> {
         let (from, salt) = (self.row.applied_bytes, self.row.salt.to_le_bytes());
-        for start in (from..from + UNAPPLIED_MAX.bytes).step_by(SCAN_STEP_BYTES as usize) {
+        for start in (from..from + UNAPPLIED_MAX.bytes).step_by(COPY_BYTES) {
             // Frames begin at multiples of the salt's size, so none is cut.
-            for offset in memmem::find_iter(&self.read(start, SCAN_STEP_BYTES)?, &salt) {
+            for offset in memmem::find_iter(&self.read(start, COPY_BYTES as u64)?, &salt) {
                 if self.header_at(start + offset as u64)?.is_some_and(|header| header.synced >= number) {
                     return Ok(true);
                 }
@@ -225,6 +225,7 @@ impl Reading {
     /// These bytes, as far as the file has them.
     fn read(&self, at: u64, bytes: u64) -> io::Result<Vec<u8>> {
         let mut buffer = vec![0; bytes.min(self.file.metadata()?.len().saturating_sub(at)) as usize];
+        coop::spend_bytes(buffer.len());
         match self.file.read_exact_at(&mut buffer, at) {
             // A broker that is running has trimmed it.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => self.read(at, bytes),

@@ -7,6 +7,9 @@ use std::{
     thread::JoinHandle,
 };
 
+/// Half of the default, because `RLIMIT_DATA` counts all of it.
+const STACK_BYTES: usize = 1 << 20;
+
 /// A thread and the channel to it. Dropping it waits for the thread, which ends when all senders are gone.
 pub(crate) struct Worker<J> {
     /// `None` only during the drop, which ends the thread.
@@ -17,7 +20,7 @@ pub(crate) struct Worker<J> {
 impl<J: Send + 'static> Worker<J> {
     pub(crate) fn start(name: &str, body: impl FnOnce(Receiver<J>) + Send + 'static) -> io::Result<Self> {
         let (jobs, incoming) = channel();
-        let thread = thread::Builder::new().name(name.into()).spawn(move || {
+        let thread = thread::Builder::new().name(name.into()).stack_size(STACK_BYTES).spawn(move || {
             queen_runtime::become_helper();
             body(incoming);
         })?;
