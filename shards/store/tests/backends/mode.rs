@@ -116,7 +116,8 @@ pub async fn turn_off_completely(rig: &Rig) {
             assert_eq!((control.leaving, rig.count(APART)), (Features::NONE, 0));
             return;
         }
-        rt::sleep(Duration::from_millis(20)).await;
+        // The journal seals its files only while the database is polled, which the store role always does. No job has this number.
+        let _elapsed = rt::timeout(Duration::from_millis(20), rig.outcome(0)).await;
         control = rig.query(LoadControl).await;
     }
     panic!("the feature is still on, with {} bodies apart", rig.count(APART));
