@@ -10,7 +10,7 @@ use std::{
 };
 
 use queen_coop::{self as coop, BUDGET_UNITS};
-use queen_runtime::{self as rt, Executor, ExecutorError, Task, spawn_local, yield_if_spent, yield_now};
+use queen_runtime::{self as rt, Executor, ExecutorError, Task, spawn_local, yield_now};
 
 use super::{OPTIONS, cases::run};
 
@@ -22,7 +22,7 @@ fn bulk_task(tenant: u64, slices: usize, log: &Rc<RefCell<Vec<u64>>>) -> Task<()
         rt::set_tenant(tenant);
         for _ in 0..slices {
             coop::spend(BUDGET_UNITS);
-            yield_if_spent().await;
+            rt::yield_if_spent().await;
             log.borrow_mut().push(tenant);
             compute(Duration::from_micros(200));
         }
