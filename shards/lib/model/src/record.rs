@@ -222,7 +222,7 @@ pub(crate) fn ends_of(records: &[u8], count: u64) -> Option<Vec<u32>> {
 }
 
 /// Appends a length prefix and the bytes.
-fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+pub fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     queen_coop::append(out, bytes);
 }
@@ -285,7 +285,8 @@ impl<'a> Reader<'a> {
         Some(taken)
     }
 
-    fn bytes(&mut self) -> Option<&'a [u8]> {
+    /// Reads what [`put_bytes`] wrote. `None` if it is cut off.
+    pub fn bytes(&mut self) -> Option<&'a [u8]> {
         let length = usize::try_from(self.varint()?).ok()?;
         self.take(length)
     }

@@ -10,7 +10,7 @@ const MADV_COLLAPSE: libc::c_int = 25;
 
 /// Moves these bytes to a huge page, if they are aligned for one and the kernel has one. This may block for some milliseconds.
 pub fn move_to_huge_page(bytes: &mut [u8; HUGE_PAGE_BYTES]) {
-    // The kernel leaves a range alone of which no page is in use.
+    // Touch one page first: the kernel skips a range that has none in use.
     bytes[0] = std::hint::black_box(bytes[0]);
     let were_disabled =
         transparent_huge_pages_are_disabled() == Ok(true) && disable_transparent_huge_pages(false).is_ok();

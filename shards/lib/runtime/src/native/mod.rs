@@ -73,7 +73,7 @@ pub(crate) fn has_ring() -> bool {
     Local::with(|local| local.poller.borrow_mut().ring().is_some()).unwrap_or(false)
 }
 
-/// Returns false if there is no ring.
+/// Submits a write to this thread's ring. Returns false if the thread has none.
 pub(crate) fn start_write(request: &Arc<Request>) -> bool {
     Local::with(|local| local.poller.borrow_mut().ring().map(|ring| ring.write(Arc::clone(request))))
         .flatten()

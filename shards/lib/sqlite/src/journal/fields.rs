@@ -12,12 +12,11 @@
 
 use std::sync::Arc;
 
-use queen_coop as coop;
 use queen_model::{
     expiries::Expiries,
     id::Uuid,
     kafka::transactions::{AbortedRange, Visibility},
-    record::{Reader, put_varint},
+    record::{Reader, put_bytes, put_varint},
     row::{DeadLetter, Failures},
     store::{Append, Batch, CursorWrite, LeaseWrite},
     stored::StoredBody,
@@ -69,36 +68,22 @@ macro_rules! converted {
             }
 
             fn get(from: &mut Reader<'_>) -> Option<Self> {
-                $get(from).and_then(|$it| $of)
+                from.$get().and_then(|$it| $of)
             }
         }
     )*};
 }
 
 converted! {
-    u64: |it| put_varint(*it), number(Some(it));
-    i64: |it| put_varint(it.cast_unsigned()), number(Some(it.cast_signed()));
-    usize: |it| put_varint(*it as u64), number(it.try_into().ok());
+    u64: |it| put_varint(*it), varint(Some(it));
+    i64: |it| put_varint(it.cast_unsigned()), varint(Some(it.cast_signed()));
+    usize: |it| put_varint(*it as u64), varint(it.try_into().ok());
     Vec<u8>: |it| put_bytes(it), bytes(Some(it.to_vec()));
-    String: |it| put_bytes(it), bytes(str::from_utf8(it).ok().map(Self::from));
-    Arc<str>: |it| put_bytes(&**it), bytes(str::from_utf8(it).ok().map(Self::from));
-    Expiries: |it| put_bytes(it.encode().unwrap_or_default()), bytes(Some(Self::decode(it)));
-    StoredBody: |it| put_bytes(it.contiguous()), bytes(Some(it.to_vec().into()));
-    Reference: |it| put_bytes(it.encode()), bytes(Self::decode(it));
-}
-
-fn number(from: &mut Reader<'_>) -> Option<u64> {
-    from.varint()
-}
-
-fn put_bytes(out: &mut Vec<u8>, bytes: impl AsRef<[u8]>) {
-    bytes.as_ref().len().put(out);
-    coop::append(out, bytes.as_ref());
-}
-
-fn bytes<'a>(from: &mut Reader<'a>) -> Option<&'a [u8]> {
-    let length = usize::get(from)?;
-    from.0.split_off(..length)
+    String: |it| put_bytes(it.as_bytes()), bytes(str::from_utf8(it).ok().map(Self::from));
+    Arc<str>: |it| put_bytes(it.as_bytes()), bytes(str::from_utf8(it).ok().map(Self::from));
+    Expiries: |it| put_bytes(&it.encode().unwrap_or_default()), bytes(Some(Self::decode(it)));
+    StoredBody: |it| put_bytes(&it.contiguous()), bytes(Some(it.to_vec().into()));
+    Reference: |it| put_bytes(&it.encode()), bytes(Self::decode(it));
 }
 
 impl Field for Uuid {

@@ -363,8 +363,8 @@ impl Journal {
         }
     }
 
-    /// Deals with frames of which the first has found no space. Any of them may be whole in the file all the same, so their
-    /// batches go through SQL only once no replay would find them.
+    /// Sends these frames' batches through SQL, after the first could not be written. Some of the frames may have reached the
+    /// file anyway. So the database first records that the file ends before them, or a replay would find them too.
     fn cut_short(&mut self, flights: Vec<Flight>, error: &io::Error) {
         let (file, unapplied) = (Arc::clone(&flights[0].frame.file), Arc::clone(&self.fence.unapplied));
         self.files.set_end(flights[0].frame.placed.at);

@@ -51,7 +51,7 @@ pub(super) fn begin_file(connection: &Connection, number: u64, salt: u64) -> Res
     connection.change(sql, [number, salt].map(u64::cast_signed)).map(|_| true)
 }
 
-/// Notes that whatever a file has beyond its applied frames is no commit.
+/// Ends a file behind its applied frames. No replay reads it again.
 pub(crate) fn end_file(connection: &Connection, number: u64) -> Result<()> {
     connection.change("DELETE FROM journal_file WHERE holder = ?1", [number.cast_signed()]).map(drop)
 }
