@@ -62,6 +62,9 @@ const FREEING_PAGES: u64 = 2 * SPARE_PAGES;
 /// more than positions do.
 const ENDING_PAGES: u64 = SPARE_PAGES + SPARE_PAGES / 2;
 
+/// How much of their space is preallocated at a time.
+const STEP_BYTES: u64 = 256 << 10;
+
 /// With fewer free pages than this, pushes fail or will soon fail.
 const FREE_PAGES_MIN: u64 = 256;
 
@@ -261,15 +264,22 @@ impl DiskSpace {
         Ok(spare / get_pragma(connection, "page_size")?.max(1))
     }
 
-    /// Preallocates space after the ends of the WAL and the database. Skips this if the disk is full or the file system
-    /// does not support it.
-    fn preallocate(&self, connection: &Connection) {
+    /// Without a reserve, preallocates space after the ends of the WAL and the database, as far as the file system can.
+    ///
+    /// Call it right after whatever may have run a checkpoint. That truncates the database to its pages, and so offers
+    /// their spare space to other programs.
+    pub(crate) fn preallocate(&self, connection: &Connection) {
+        let Some(pages_max) = self.pages_max else { return };
         let preallocate = || -> io::Result<()> {
             let log = File::options().write(true).open(self.wal_path())?;
             fallocate(log, FallocateFlags::KEEP_SIZE, 0, WAL_BYTES)?;
             let pages = |pragma| get_pragma(connection, pragma).map_err(io::Error::other);
-            let bytes = (pages("page_count")? + FREEING_PAGES) * pages("page_size")?;
-            Ok(fallocate(self.database, FallocateFlags::KEEP_SIZE, 0, bytes)?)
+            let end = (pages("page_count")?.min(pages_max) + FREEING_PAGES) * pages("page_size")?;
+            // In steps, because tmpfs gives all that is asked for or nothing.
+            for at in (self.database.metadata()?.len()..end).step_by(STEP_BYTES as usize) {
+                fallocate(self.database, FallocateFlags::KEEP_SIZE, at, STEP_BYTES.min(end - at))?;
+            }
+            Ok(())
         };
         if let Err(error) = preallocate() {
             tracing::debug!(target: LOG_TARGET, "cannot preallocate disk space: {error}");

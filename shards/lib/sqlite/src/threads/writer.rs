@@ -313,8 +313,9 @@ impl Writer {
     /// Runs a transaction, behind the frames of the journal.
     fn commit<T>(&mut self, how: Commit, run: impl FnOnce(&mut Transaction<'_>) -> Result<T>) -> Result<T> {
         self.cache.choose(&self.connection, how == Commit::Cached)?;
-        let output =
-            self.journal.transact(&mut self.connection, how, run).inspect_err(|error| self.cache.failed(error))?;
+        let output = self.journal.transact(&mut self.connection, how, run);
+        self.space.preallocate(&self.connection);
+        let output = output.inspect_err(|error| self.cache.failed(error))?;
         self.cache.committed();
         Ok(output)
     }
@@ -397,7 +398,9 @@ impl Writer {
     fn write_single(&mut self, write: &Write) -> Result<Vec<Outcome>> {
         match &write.job {
             Job::Log(Work::Admin(Admin::Delete { tenant, name })) => {
-                while admin::remove_oldest(&self.connection, *tenant, name, STEP_SEGMENTS)? {}
+                while admin::remove_oldest(&self.connection, *tenant, name, STEP_SEGMENTS)? {
+                    self.space.preallocate(&self.connection);
+                }
             }
             Job::Log(Work::Admin(Admin::Reclaim { limit })) => {
                 let step = Admin::Reclaim { limit: STEP_SEGMENTS.min(*limit) };
