@@ -9,6 +9,7 @@ import sqlite3
 import subprocess
 import threading
 import time
+import urllib.error
 from pathlib import Path
 from random import Random
 
@@ -26,6 +27,7 @@ FEATURE = "bodiesApart"
 NOISE = Random(1).randbytes(MIB)
 # A byte in the index of SQLite's WAL.
 LAST_READ_LOCK = 127
+WIDTH, POP_WIDE = 1500, "pop/queue/wide?batch=1&autoAck=true"
 
 
 class Store:
@@ -225,11 +227,15 @@ def on_a_small_disk(start_node, tmp_path):
     return start
 
 
-def fill_the_disk(store):
-    """As another program might, until the broker refuses a write to `goes`."""
-    with open(store.directory / "of-another-program", "wb", buffering=0) as file, pytest.raises(OSError, match="space"):
+def take_the_free_space(store):
+    with open(store.directory / "of-another-program", "ab", buffering=0) as file, pytest.raises(OSError, match="space"):
         while True:
             file.write(NOISE)
+
+
+def fill_the_disk(store):
+    """As another program might, until the broker refuses a write to `goes`."""
+    take_the_free_space(store)
     eventually("a refusal", lambda: not store.try_append("goes"))
 
 
@@ -271,6 +277,36 @@ def test_deleting_a_queue_frees_a_full_disk_although_a_long_wal_had_room_for_mor
     ok(store.wire.delete("goes"))
     eventually("room", lambda: store.try_append("kept"))
     store.assert_whole("kept")
+
+
+@pytest.fixture
+def full_and_wide(on_a_small_disk):
+    """A full disk with a queue whose pops need new pages."""
+    store = on_a_small_disk(100 * MIB, 2 * MIB, 500_000)
+    store.create("goes")
+    store.node.call("POST", "push", {"items": [{"queue": "wide", "partition": str(n), "payload": 1} for n in range(WIDTH)]})
+    fill_the_disk(store)
+    return store
+
+
+def test_a_program_that_keeps_the_disk_full_does_not_get_the_space_of_pops_and_deletions(full_and_wide):
+    for _ in range(WIDTH):
+        assert full_and_wide.node.call("GET", POP_WIDE)["messages"]
+        take_the_free_space(full_and_wide)
+    assert full_and_wide.node.call("DELETE", "resources/queues/wide")["deleted"]
+
+
+def test_a_queue_can_be_deleted_although_another_program_has_got_the_spare_pages(full_and_wide):
+    database = full_and_wide.directory / "queen.db"
+    with full_and_wide.node.frozen():
+        # As a checkpoint does.
+        os.truncate(database, database.stat().st_size)
+        take_the_free_space(full_and_wide)
+    for _ in range(WIDTH):
+        with contextlib.suppress(urllib.error.HTTPError):
+            full_and_wide.node.call("GET", POP_WIDE)
+        take_the_free_space(full_and_wide)
+    assert full_and_wide.node.call("DELETE", "resources/queues/wide")["deleted"]
 
 
 @pytest.mark.full

@@ -29,7 +29,10 @@ use queen_model::{
 };
 use queen_storage::{disk::free_bytes, job::Job};
 use rusqlite::{Connection, ErrorCode, Result};
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::{
+    fs::{FallocateFlags, fallocate},
+    io::Errno,
+};
 
 use super::wal_size::wal_path;
 use crate::{file::DATABASE_FILE, threads::checkpoint};
@@ -192,7 +195,9 @@ impl DiskSpace {
     }
 
     fn allow_spare_pages(&self, spare: u64, connection: &Connection) -> Result<()> {
-        set_pragma(connection, "max_page_count", self.pages_max.map_or(PAGES_MAX, |pages| pages + spare))
+        let allowed = self.pages_max.map_or(PAGES_MAX, |pages| pages + spare);
+        // A page without space would make every checkpoint fail. Then the WAL fills up, and nothing can be deleted.
+        set_pragma(connection, "max_page_count", allowed.min(self.preallocate(connection).unwrap_or(PAGES_MAX)))
     }
 
     /// Notes that there was no room for a job.
@@ -265,25 +270,23 @@ impl DiskSpace {
     }
 
     /// Without a reserve, preallocates space after the ends of the WAL and the database, as far as the file system can.
+    /// If the disk lacks some of it, returns how many pages the database has room for.
     ///
     /// Call it right after whatever may have run a checkpoint. That truncates the database to its pages, and so offers
     /// their spare space to other programs.
-    pub(crate) fn preallocate(&self, connection: &Connection) {
-        let Some(pages_max) = self.pages_max else { return };
-        let preallocate = || -> io::Result<()> {
-            let log = File::options().write(true).open(self.wal_path())?;
-            fallocate(log, FallocateFlags::KEEP_SIZE, 0, WAL_BYTES)?;
-            let pages = |pragma| get_pragma(connection, pragma).map_err(io::Error::other);
-            let end = (pages("page_count")?.min(pages_max) + FREEING_PAGES) * pages("page_size")?;
-            // In steps, because tmpfs gives all that is asked for or nothing.
-            for at in (self.database.metadata()?.len()..end).step_by(STEP_BYTES as usize) {
-                fallocate(self.database, FallocateFlags::KEEP_SIZE, at, STEP_BYTES.min(end - at))?;
-            }
-            Ok(())
-        };
-        if let Err(error) = preallocate() {
-            tracing::debug!(target: LOG_TARGET, "cannot preallocate disk space: {error}");
+    pub(crate) fn preallocate(&self, connection: &Connection) -> Option<u64> {
+        let pages_max = self.pages_max?;
+        if let Ok(log) = File::options().write(true).open(self.wal_path()) {
+            let _tried_again = fallocate(log, FallocateFlags::KEEP_SIZE, 0, WAL_BYTES);
         }
+        let [pages, page_bytes] = ["page_count", "page_size"].map(|name| get_pragma(connection, name).ok());
+        let end = (pages?.min(pages_max) + FREEING_PAGES) * page_bytes?;
+        // In steps, because tmpfs gives all that is asked for or nothing.
+        let lacking = (self.database.metadata().ok()?.len()..end).step_by(STEP_BYTES as usize).find(|&at| {
+            let taken = fallocate(self.database, FallocateFlags::KEEP_SIZE, at, STEP_BYTES.min(end - at));
+            matches!(taken, Err(Errno::NOSPC | Errno::DQUOT))
+        });
+        Some(lacking? / page_bytes?)
     }
 }
 

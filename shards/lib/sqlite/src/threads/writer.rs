@@ -399,7 +399,7 @@ impl Writer {
         match &write.job {
             Job::Log(Work::Admin(Admin::Delete { tenant, name })) => {
                 while admin::remove_oldest(&self.connection, *tenant, name, STEP_SEGMENTS)? {
-                    self.space.preallocate(&self.connection);
+                    self.space.allow_growth_for(&write.job, &self.connection)?;
                 }
             }
             Job::Log(Work::Admin(Admin::Reclaim { limit })) => {
