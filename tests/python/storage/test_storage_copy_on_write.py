@@ -43,6 +43,11 @@ def fill(disk):
             run("sync", "-f", disk)
 
 
+def push_until_refused(node):
+    """The journal's open file may have 64 MiB of its own left."""
+    assert "store_unavailable" in (node.offer(item(os.urandom(20_000).hex(), "other")) for _ in range(4000))
+
+
 def consume(node, count):
     """Pops and acknowledges one message at a time."""
     for _ in range(count):
@@ -56,7 +61,7 @@ def consume(node, count):
 def test_a_full_disk_refuses_pushes_and_takes_acks_also_after_a_restart(tmp_path, kind):
     with serving_on(kind, tmp_path) as (node, disk):
         fill(disk)
-        assert "store_unavailable" in (node.offer(item(os.urandom(20_000).hex(), "other")) for _ in range(300))
+        push_until_refused(node)
         fill(disk)
         assert list(consume(node, 50)) == list(range(50))
         node.restart()
@@ -72,7 +77,7 @@ def test_with_shared_blocks_a_full_disk_is_named_and_nothing_is_lost(tmp_path, k
             run("cp", "-r", "--reflink=always", disk / "data", disk / "copy")
         fill(disk)
         try:
-            assert "store_unavailable" in (node.offer(item(os.urandom(20_000).hex(), "other")) for _ in range(300))
+            push_until_refused(node)
         except OSError:
             assert node.wait() == 1
         node.logged("is full")
