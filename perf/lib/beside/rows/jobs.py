@@ -180,6 +180,8 @@ def rotation(queen: Queen, size: int) -> Step:
     topic.producing(megabyte(), size)()
     old_key = queen.settings["QUEEN_ENCRYPTION_KEY"]
     queen.settings |= {"QUEEN_ENCRYPTION_KEY": old_key[::-1], "QUEEN_ENCRYPTION_KEY_PREVIOUS": old_key}
+    # After the restart, the disk's rest could outlast the job.
+    queen.settle()
     queen.restart()
     # The job begins only when nobody has written with the old key for a while. It must not end before the probes start.
     time.sleep(12 if queen.postgres else 0)
