@@ -44,7 +44,7 @@ impl<T: Copy> Log<T> {
         self.check_room();
         self.push_order.check(&self.ops);
         let will_end = |wait: &Wait| self.will_end(wait, &jobs) || self.jobs.will_create(wait);
-        self.ops.check(self.refresh.waiters().chain(self.awaiting_room()), will_end);
+        self.ops.check(self.refresh.waiters().chain(self.awaiting_room()).chain(self.herd.held()), will_end);
         self.check_ops(&jobs, &writes);
     }
 

@@ -77,7 +77,7 @@ use self::{
         waitlists::Waitlists,
     },
     peers::refresh::Refresh,
-    pops::leases::Leases,
+    pops::{herd::Herd, leases::Leases},
     reads::{answer_room::AnswerRoom, read_ahead::ReadAhead},
     reports::Reports,
     retention::Retention,
@@ -157,6 +157,7 @@ pub struct Log<T> {
     ops: Operations<T>,
     deadlines: Deadlines,
     waitlists: Waitlists,
+    herd: Herd,
     produce_queues: ProduceQueues,
     push_order: PushOrder,
     locks: Locks,
@@ -262,6 +263,7 @@ impl<T: Copy> Log<T> {
             ops: Operations::new(),
             deadlines: Deadlines::default(),
             waitlists: Waitlists::default(),
+            herd: Herd::default(),
             produce_queues: ProduceQueues::default(),
             push_order: PushOrder::default(),
             locks: Locks::default(),
@@ -414,12 +416,14 @@ impl<T: Copy> Log<T> {
         if self.can_plan_writes() {
             self.ops.resume_stalled();
         }
+        self.release_herd();
         while let Some(key) = self.ops.pop_ready() {
-            let op = &self.ops[key];
-            if op.waits() > 0 || op.committing {
+            let op = &mut self.ops[key];
+            let (class, is_woken) = (op.class, mem::take(&mut op.is_woken));
+            if op.waits() > 0 || op.committing || is_woken && self.hold_in_herd(key) {
                 continue;
             }
-            self.commits.plan_for(op.class);
+            self.commits.plan_for(class);
             let step = self.step(key);
             self.commits.plan_for(Class::Ordinary);
             match step {
@@ -475,6 +479,7 @@ impl<T: Copy> Log<T> {
             self.retention.due_us(),
             self.losses.due_us(),
             self.doomed.due_us(self.mono_us),
+            self.herd_due_us(),
             self.timers.due_us(),
             self.kafka_transactions.due_us(),
             self.commits.next_due_us(self.mono_us),

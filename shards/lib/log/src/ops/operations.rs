@@ -45,6 +45,8 @@ pub(crate) struct Op<T> {
     queued: bool,
     /// Whether it waits for messages.
     pub(crate) parked: bool,
+    /// Whether it did so before it was queued.
+    pub(crate) is_woken: bool,
     /// Whether it is a pop whose claims are in a commit. Only the outcome of that decides its answer.
     pub(crate) committing: bool,
     /// Whether it was cancelled during such a commit.
@@ -144,6 +146,7 @@ impl<T> Operations<T> {
             waits: 0,
             queued: false,
             parked: false,
+            is_woken: false,
             committing: false,
             is_cancelled: false,
             is_routed: false,
@@ -211,7 +214,7 @@ impl<T> Operations<T> {
         if let Some(op) = self.get_mut(key)
             && !mem::replace(&mut op.queued, true)
         {
-            op.parked = false;
+            op.is_woken = mem::take(&mut op.parked);
             self.ready.push_back(key);
         }
     }

@@ -14,7 +14,10 @@ use crate::{
     groups::group::{CursorState, Position},
     ops::{kind::Kind, operations::OpKey},
     rows::table::{GroupSlot, PartitionSlot},
-    writes::batch::{PopPlan, RunPlan, WritePurpose},
+    writes::{
+        batch::{PopPlan, RunPlan, WritePurpose},
+        pacing::Class,
+    },
 };
 
 /// Messages that a pop can claim in one partition.
@@ -100,11 +103,17 @@ impl<T: Copy> Log<T> {
             if self.cache[partition].stable() < self.cache[partition].next {
                 continue;
             }
+            let mut claims = 0;
             for group in self.cache.groups_of(queue) {
+                // The others are woken after the commit, as a herd.
+                if self.class_by_width(claims + 1) != Class::Ordinary {
+                    break;
+                }
                 if let Some(position) = self.would_claim(group, partition)
                     && let Some(key) = self.first_waiting(group, partition)
                 {
                     self.claim_appended(key, group, partition, position);
+                    claims += 1;
                 }
             }
         }

@@ -5,6 +5,7 @@ pub(crate) mod ack_search;
 mod attempts;
 mod claim;
 pub(crate) mod discovery;
+pub(crate) mod herd;
 pub(crate) mod leases;
 mod park;
 mod pop;

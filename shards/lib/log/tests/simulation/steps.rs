@@ -4,14 +4,14 @@ use queen_coop as coop;
 use queen_model::{
     options::{Change, OptionsPatch},
     record::{Record, Records},
-    request::{Answer, PushPart, PushRequest, Request},
+    request::{Answer, PopRequest, PushPart, PushRequest, Request},
     retention::RecordDeletion,
     store::{Admin, StoreFailure, Work},
 };
 
 use crate::{
     cluster::SECOND_US,
-    directed::{Node, TENANT},
+    directed::{Node, TENANT, pop},
     pipeline::{finish_oldest, first_offset},
 };
 
@@ -100,6 +100,43 @@ fn a_wide_push_that_fails_lets_those_behind_it_go_on() {
     node.release();
     assert!(matches!(node.answer(wide), Some(Answer::Failed(_))));
     assert_eq!(first_offset(&mut node, small), 1);
+}
+
+/// A broker whose commits are held, with a waiting pop of each of 70 groups.
+fn node_with_herd() -> (Node, Vec<u64>) {
+    let mut node = Node::with_commits_max(1);
+    node.brokers[0].set_small_step_rows(20);
+    let pop_of = |group: usize| {
+        let Request::Pop(request) = pop(5000, true) else { unreachable!() };
+        Request::Pop(PopRequest { group: group.to_string().into(), ..request })
+    };
+    let pops = (0..70).map(|group| node.start(0, pop_of(group))).collect();
+    node.holds = Some((0, is_commit));
+    (node, pops)
+}
+
+#[test]
+fn the_groups_that_one_push_wakes_claim_in_steps_and_all_get_the_message() {
+    let (mut node, pops) = node_with_herd();
+    node.start_push_to(0, "p", &["a"]);
+    assert_eq!(rows_of_steps(&mut node), [21, 20, 20, 10]);
+    for pop in pops {
+        assert!(matches!(node.answer(pop), Some(Answer::Popped(popped)) if popped.runs.len() == 1));
+    }
+}
+
+#[test]
+fn a_step_of_woken_pops_that_is_stuck_holds_up_the_next_one_only_briefly() {
+    let (mut node, pops) = node_with_herd();
+    node.start_push_to(0, "p", &["a"]);
+    finish_oldest(&mut node);
+    for _ in 0..2 {
+        assert_eq!(node.brokers[0].next_time_us(), Some(node.now_us + 10_000));
+        node.now_us += 10_000;
+        node.run_until_idle();
+    }
+    assert_eq!(rows_of_steps(&mut node), [20, 30]);
+    assert!(pops.into_iter().all(|pop| node.answer(pop).is_some()));
 }
 
 #[test]
