@@ -87,7 +87,7 @@ impl Edge {
             Ask::Ack(ack) => Answer::Acked(self.ack_owned(self.engine_now_ms(), *ack)),
             Ask::Configure(ask) => return self.declare_here(ask, Some(ticket)),
             Ask::Delete(key) => return self.delete_here(key, Some(ticket)),
-            Ask::Adopt(ask) => match self.adopt_here(&ask) {
+            Ask::Adopt(ask) => match self.adopt_here(*ask) {
                 Ok(()) => Answer::Adopted,
                 Err(error) => refused(error),
             },

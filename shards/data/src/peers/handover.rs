@@ -45,7 +45,7 @@ const PLACES_PER_STEP: u32 = 2_000;
 const STEP_UNITS: usize = 10;
 
 /// The engine takes out or puts in so many messages in a unit of the budget.
-const MESSAGES_PER_UNIT: usize = 32;
+const MESSAGES_PER_UNIT: usize = 128;
 
 /// The delay of a search that is due only because messages were requeued. A node that stops searches at once.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
@@ -395,22 +395,23 @@ impl Peers {
     }
 
     /// Adopts a partition that another node has handed over. A repeated transfer is adopted only once.
-    pub(crate) fn adopt_here(&self, ask: &AdoptAsk) -> Result<(), ApiError> {
+    pub(crate) fn adopt_here(&self, ask: AdoptAsk) -> Result<(), ApiError> {
         if self.handover.adopted.borrow().contains(ask.transfer) {
             return Ok(());
         }
-        let Some(snapshot) = &ask.parcel else { return Err(ApiError::owner_moved()) };
+        let Some(mut snapshot) = ask.parcel else { return Err(ApiError::owner_moved()) };
         // The shard that has the link may not know yet that another node owns the partition.
         if self.remote_owner(snapshot.tenant(), snapshot.queue(), snapshot.partition()).is_some() {
             return Err(ApiError::owner_moved());
         }
-        self.put_in(snapshot)?;
+        self.put_in(&mut snapshot)?;
         self.handover.adopted.borrow_mut().note(ask.transfer);
         Ok(())
     }
 
     /// Puts a partition into the engine. The node's memory limit may be exceeded by a quarter for this.
-    fn put_in(&self, snapshot: &PartitionSnapshot) -> Result<(), ApiError> {
+    fn put_in(&self, snapshot: &mut PartitionSnapshot) -> Result<(), ApiError> {
+        let messages = snapshot.messages().len();
         self.make_room(snapshot.tenant(), snapshot.payload_bytes(), snapshot.memory_bytes());
         let limits = {
             let engine = self.engine.borrow();
@@ -421,7 +422,7 @@ impl Peers {
         };
         let put = self.engine.borrow_mut().put_in(self.engine_now_ms(), snapshot, limits, &mut &self.outlet);
         self.timers.rearm(self);
-        coop::spend(snapshot.messages().len() / MESSAGES_PER_UNIT);
+        coop::spend(messages / MESSAGES_PER_UNIT);
         put.map_err(|error| ApiError::new(Code::Overloaded, format!("Queue {:?}: {error}", snapshot.queue())))
     }
 }

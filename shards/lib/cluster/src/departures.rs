@@ -221,10 +221,10 @@ impl OutgoingTransfers {
     }
 
     /// The partition of a transfer, with the ages of its messages as of now.
-    pub fn parcel(&mut self, now_ms: Millis, transfer: u64) -> Option<&PartitionSnapshot> {
+    pub fn parcel(&mut self, now_ms: Millis, transfer: u64) -> Option<&mut PartitionSnapshot> {
         let transfer = self.transfers.iter_mut().find(|one| one.number == transfer)?;
         transfer.update_ages(now_ms);
-        Some(&transfer.snapshot)
+        Some(&mut transfer.snapshot)
     }
 
     /// Adds a partition that was just taken out of the engine, with the id of its owner.

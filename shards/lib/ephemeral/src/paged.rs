@@ -1,13 +1,15 @@
-//! A double-ended queue that grows and shrinks without moving more than a page of its items. To copy a million would stop
+//! A queue that grows and shrinks without moving more than a page of its items. To copy a million would stop
 //! the shard. Only `retain` moves all.
 
 use std::{
     collections::VecDeque,
     mem,
     ops::{Index, IndexMut, Range},
+    slice,
 };
 
 /// It takes no more memory than a `VecDeque` while it fits into one page.
+#[derive(Clone, Debug)]
 pub(crate) enum Paged<T, const PAGE: usize = 2048> {
     One(VecDeque<T>),
     /// Two pages or more. None is empty, and all between the first and the last are full.
@@ -75,7 +77,23 @@ impl<T, const PAGE: usize> Paged<T, PAGE> {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &T> + Clone {
-        self.iter_from(0)
+        let (front, back) = match self {
+            Self::One(page) => (slice::from_ref(page), &[][..]),
+            Self::Many(pages) => pages.as_slices(),
+        };
+        front.iter().chain(back).flatten()
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.slices_mut().flatten()
+    }
+
+    pub(crate) fn slices_mut(&mut self) -> impl Iterator<Item = &mut [T]> {
+        let pages = match self {
+            Self::One(page) => slice::from_mut(page),
+            Self::Many(pages) => pages.make_contiguous(),
+        };
+        pages.iter_mut().flat_map(|page| <[_; 2]>::from(page.as_mut_slices()))
     }
 
     /// As [`slice::partition_point`].
@@ -117,34 +135,17 @@ impl<T, const PAGE: usize> Paged<T, PAGE> {
         };
         match last {
             Some(page) if page.len() < PAGE => page.push_back(item),
-            _ => self.end_with_room(|pages| pages.back_mut(), VecDeque::push_back).push_back(item),
+            _ => self.add_page().push_back(item),
         }
-    }
-
-    pub(crate) fn push_front(&mut self, item: T) {
-        self.end_with_room(|pages| pages.front_mut(), VecDeque::push_front).push_front(item);
     }
 
     #[inline(never)]
-    fn end_with_room(
-        &mut self,
-        end: impl Fn(&mut VecDeque<VecDeque<T>>) -> Option<&mut VecDeque<T>>,
-        add: impl FnOnce(&mut VecDeque<VecDeque<T>>, VecDeque<T>),
-    ) -> &mut VecDeque<T> {
-        if let Self::One(page) = self
-            && page.len() == PAGE
-        {
+    fn add_page(&mut self) -> &mut VecDeque<T> {
+        if let Self::One(page) = self {
             *self = Self::Many(Box::new([mem::take(page)].into()));
         }
-        match self {
-            Self::One(page) => page,
-            Self::Many(pages) => {
-                if end(pages).is_some_and(|page| page.len() == PAGE) {
-                    add(pages, VecDeque::with_capacity(PAGE));
-                }
-                end(pages).expect("there are pages")
-            }
-        }
+        let Self::Many(pages) = self else { unreachable!("it has just become that") };
+        pages.push_back_mut(VecDeque::with_capacity(PAGE))
     }
 
     #[inline(always)]
@@ -205,8 +206,8 @@ mod tests {
                         plain.push_back(step);
                     }
                     1 => {
-                        paged.push_front(-step);
-                        plain.push_front(-step);
+                        paged.iter_mut().for_each(|item| *item += 1);
+                        plain.iter_mut().for_each(|item| *item += 1);
                     }
                     2 => assert_eq!(paged.pop_front(), plain.pop_front()),
                     _ => {
@@ -217,7 +218,7 @@ mod tests {
             }
             assert!(paged.iter().eq(&plain) && paged.get(plain.len()).is_none(), "{changes}");
             assert_eq!((paged.back(), paged.is_empty()), (plain.back(), plain.is_empty()));
-            assert_eq!(paged.partition_point(|item| *item < 2), plain.partition_point(|item| *item < 2));
+            assert_eq!(paged.partition_point(|item| *item < 4), plain.partition_point(|item| *item < 4));
         }
     }
 }

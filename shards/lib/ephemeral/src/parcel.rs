@@ -3,15 +3,16 @@
 //! [`Engine::take_out`](crate::Engine::take_out) makes a [`PartitionSnapshot`] and
 //! [`Engine::put_in`](crate::Engine::put_in) adopts it. A [`SnapshotBuilder`] collects a snapshot that arrives over the
 //! network. It takes any input, but builds only snapshots that an engine can adopt. The engines share the payloads'
-//! chunks with it, so each copies at most 64 KiB.
+//! chunks with it, so each copies at most 64 KiB. The list of messages moves in and out, and is changed in place.
 
-use queen_coop as coop;
 use queen_ids::TenantId;
 
 use crate::Millis;
 use crate::engine::{GROUP_BYTES, MESSAGE_BYTES, PARTITION_BYTES, QUEUE_BYTES};
 use crate::inbox::is_inbox;
-use crate::payload::{PAYLOAD_MAX_BYTES, SharedPayloads, reply_to_bytes};
+use crate::paged::Paged;
+use crate::partition::{PushTime, Slot};
+use crate::payload::{PAYLOAD_MAX_BYTES, SharedChunks, reply_to_bytes};
 
 /// A partition snapshot: the messages of one partition, and what each consumer group of the queue has consumed of them.
 /// There is at least one message. Each message is one that at least one group has not consumed, unless the queue has no
@@ -21,15 +22,44 @@ pub struct PartitionSnapshot {
     tenant: TenantId,
     queue: Box<str>,
     partition: Box<str>,
-    /// The ages when the snapshot was made, and the time since then.
-    ages_ms: Vec<u64>,
-    aged_ms: Millis,
-    payloads: SharedPayloads,
+    messages: SnapshotMessages,
+    groups: Vec<GroupPosition>,
+}
+
+/// The messages of a snapshot.
+#[derive(Clone, Debug)]
+pub(crate) struct SnapshotMessages {
+    /// Only their spans and times count.
+    pub(crate) slots: Paged<Slot>,
+    pub(crate) chunks: SharedChunks,
+    /// The present time, on the clock of the slots.
+    pub(crate) now_ms: Millis,
+    pub(crate) sizes: Sizes,
+}
+
+impl SnapshotMessages {
+    fn none() -> Self {
+        Self { slots: Paged::new(), chunks: SharedChunks::default(), now_ms: 0, sizes: Sizes::default() }
+    }
+}
+
+/// What messages take in all.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Sizes {
     payload_bytes: u64,
-    /// How many messages have an inbox, and the length of their names.
+    /// How many have an inbox, and the length of their names.
     inboxes: u64,
     inbox_bytes: u64,
-    groups: Vec<GroupPosition>,
+}
+
+impl Sizes {
+    pub(crate) const fn add(&mut self, payload_bytes: u64, reply_to: Option<&str>) {
+        self.payload_bytes += payload_bytes;
+        if let Some(name) = reply_to {
+            self.inboxes += 1;
+            self.inbox_bytes += name.len() as u64;
+        }
+    }
 }
 
 impl PartialEq for PartitionSnapshot {
@@ -91,21 +121,23 @@ impl PartitionSnapshot {
 
     /// The messages, in order.
     pub fn messages(&self) -> impl ExactSizeIterator<Item = SnapshotMessage<'_>> + DoubleEndedIterator {
-        (0..self.ages_ms.len()).map(|at| self.message(at))
+        (0..self.messages.slots.len()).map(|at| self.message(at))
     }
 
     /// One of them.
     pub fn message(&self, at: usize) -> SnapshotMessage<'_> {
-        let (payload, reply_to) = self.payloads.get(at);
-        SnapshotMessage { age_ms: self.age_ms(at), payload, reply_to }
+        let SnapshotMessages { slots, chunks, now_ms, .. } = &self.messages;
+        let Slot { pushed_at, span, .. } = slots[at];
+        SnapshotMessage {
+            age_ms: pushed_at.age_ms(*now_ms),
+            payload: chunks.get(span),
+            reply_to: chunks.reply_to(span),
+        }
     }
 
-    pub(crate) fn age_ms(&self, at: usize) -> u64 {
-        self.ages_ms[at].saturating_add(self.aged_ms)
-    }
-
-    pub(crate) const fn payloads(&self) -> &SharedPayloads {
-        &self.payloads
+    /// Leaves it without messages.
+    pub(crate) fn take_messages(&mut self) -> SnapshotMessages {
+        std::mem::replace(&mut self.messages, SnapshotMessages::none())
     }
 
     /// Every group of the queue, in no particular order.
@@ -115,12 +147,12 @@ impl PartitionSnapshot {
 
     /// The total length of the payloads.
     pub const fn payload_bytes(&self) -> u64 {
-        self.payload_bytes
+        self.messages.sizes.payload_bytes
     }
 
     /// The total length of the names of the messages' inboxes.
     pub const fn inbox_bytes(&self) -> u64 {
-        self.inbox_bytes
+        self.messages.sizes.inbox_bytes
     }
 
     /// The maximum amount by which [`Engine::memory_bytes`](crate::Engine::memory_bytes) grows when an engine adopts
@@ -131,13 +163,14 @@ impl PartitionSnapshot {
 
     /// What the messages add to the engine's memory.
     pub(crate) fn message_bytes(&self) -> u64 {
-        let names_bytes = self.inbox_bytes + self.inboxes * reply_to_bytes(Some("")) as u64;
-        self.payload_bytes + names_bytes + self.ages_ms.len() as u64 * MESSAGE_BYTES
+        let Sizes { payload_bytes, inboxes, inbox_bytes } = self.messages.sizes;
+        let names_bytes = inbox_bytes + inboxes * reply_to_bytes(Some("")) as u64;
+        payload_bytes + names_bytes + self.messages.slots.len() as u64 * MESSAGE_BYTES
     }
 
     /// Adds the time that the snapshot spent between two engines to the age of its messages.
     pub const fn advance_age(&mut self, by_ms: Millis) {
-        self.aged_ms = self.aged_ms.saturating_add(by_ms);
+        self.messages.now_ms = self.messages.now_ms.saturating_add(by_ms);
     }
 
     fn check(&self) -> Result<(), MalformedSnapshot> {
@@ -145,10 +178,10 @@ impl PartitionSnapshot {
         if named.into_iter().any(|name| name.is_empty()) || is_inbox(&self.queue) {
             return Err(MalformedSnapshot::Name);
         }
-        if self.ages_ms.is_empty() {
+        if self.messages.slots.is_empty() {
             return Err(MalformedSnapshot::NoMessages);
         }
-        let count = u32::try_from(self.ages_ms.len()).map_err(|_| MalformedSnapshot::TooLarge)?;
+        let count = u32::try_from(self.messages.slots.len()).map_err(|_| MalformedSnapshot::TooLarge)?;
         if self.groups.len() > usize::from(u16::MAX) {
             return Err(MalformedSnapshot::TooLarge);
         }
@@ -218,20 +251,8 @@ pub struct SnapshotBuilder {
 impl SnapshotBuilder {
     /// An empty snapshot of a partition.
     pub fn new(tenant: TenantId, queue: &str, partition: &str) -> Self {
-        let (ages_ms, aged_ms, payloads, payload_bytes, inboxes, inbox_bytes, groups) = Default::default();
-        let (queue, partition) = (queue.into(), partition.into());
-        let snapshot = PartitionSnapshot {
-            tenant,
-            queue,
-            partition,
-            ages_ms,
-            aged_ms,
-            payloads,
-            payload_bytes,
-            inboxes,
-            inbox_bytes,
-            groups,
-        };
+        let (queue, partition, messages) = (queue.into(), partition.into(), SnapshotMessages::none());
+        let snapshot = PartitionSnapshot { tenant, queue, partition, messages, groups: Vec::new() };
         Self { snapshot, is_too_large: false }
     }
 
@@ -240,17 +261,11 @@ impl SnapshotBuilder {
         self.is_too_large |=
             payload.len() as u64 > PAYLOAD_MAX_BYTES || reply_to.map_or(0, str::len) > usize::from(u16::MAX);
         if !self.is_too_large {
-            self.snapshot.payloads.push(payload, reply_to);
-            coop::push(&mut self.snapshot.ages_ms, age_ms);
-            self.count(payload, reply_to);
-        }
-    }
-
-    const fn count(&mut self, payload: &[u8], reply_to: Option<&str>) {
-        self.snapshot.payload_bytes += payload.len() as u64;
-        if let Some(name) = reply_to {
-            self.snapshot.inboxes += 1;
-            self.snapshot.inbox_bytes += name.len() as u64;
+            let SnapshotMessages { slots, chunks, now_ms, sizes } = &mut self.snapshot.messages;
+            let (span, pushed_at) = (chunks.push(payload, reply_to), PushTime::ago(*now_ms, age_ms));
+            slots.reserve(1);
+            slots.push_back(Slot { sequence: 0, pushed_at, span, consumed: 0, pins: 0 });
+            sizes.add(span.payload_bytes(), reply_to);
         }
     }
 
@@ -272,9 +287,8 @@ impl SnapshotBuilder {
     }
 
     /// Builds the snapshot of an engine's messages. Only debug builds check it.
-    pub(crate) fn build_with(mut self, ages_ms: Vec<u64>, payloads: SharedPayloads) -> PartitionSnapshot {
-        payloads.payloads().zip(payloads.inboxes()).for_each(|(payload, reply_to)| self.count(payload, reply_to));
-        let snapshot = PartitionSnapshot { ages_ms, payloads, ..self.snapshot };
+    pub(crate) fn build_with(self, messages: SnapshotMessages) -> PartitionSnapshot {
+        let snapshot = PartitionSnapshot { messages, ..self.snapshot };
         debug_assert_eq!(snapshot.check(), Ok(()), "an engine takes out only what another one can adopt");
         snapshot
     }
@@ -327,12 +341,12 @@ mod tests {
         let mut builder = SnapshotBuilder::new(TenantId([3; 16]), "q", "p");
         builder.message(7, b"", None);
         builder.message(5, b"ask", Some("_inbox.mine"));
-        builder.message(u64::MAX, b"x", None);
+        builder.message(1 << 50, b"x", None);
         let mut parcel = builder.build().expect("well-formed");
         parcel.advance_age(2);
         let seen: Vec<_> = parcel.messages().map(|m| (m.age_ms, m.payload, m.reply_to)).collect();
         let expected: [(u64, &[u8], Option<&str>); 3] =
-            [(9, b"", None), (7, b"ask", Some("_inbox.mine")), (u64::MAX, b"x", None)];
+            [(9, b"", None), (7, b"ask", Some("_inbox.mine")), ((1 << 50) + 2, b"x", None)];
         assert_eq!(seen, expected);
         assert_eq!((parcel.tenant(), parcel.queue(), parcel.partition()), (TenantId([3; 16]), "q", "p"));
         assert_eq!((parcel.payload_bytes(), parcel.message_bytes()), (4, 4 + 2 + 11 + 3 * MESSAGE_BYTES));

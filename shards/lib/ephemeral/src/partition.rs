@@ -46,6 +46,16 @@ impl PushTime {
         Self(Self::at(now_ms.saturating_mul(1000)).0.saturating_sub_unsigned(age_ms.saturating_mul(1000)))
     }
 
+    /// The same time on a clock that is ahead by so much.
+    pub(crate) const fn shifted(self, by_us: i64) -> Self {
+        Self(self.0.saturating_add(by_us))
+    }
+
+    /// How far this is after another time.
+    pub(crate) const fn since_us(self, other: Self) -> i64 {
+        self.0.saturating_sub(other.0)
+    }
+
     pub(crate) fn age_ms(self, now_ms: Millis) -> u64 {
         u64::try_from(i64::try_from(now_ms).unwrap_or(i64::MAX).saturating_sub(self.ms())).unwrap_or(0)
     }
@@ -66,6 +76,7 @@ impl PushTime {
 }
 
 /// One message.
+#[derive(Clone, Debug)]
 pub(crate) struct Slot {
     pub(crate) sequence: u64,
     pub(crate) pushed_at: PushTime,

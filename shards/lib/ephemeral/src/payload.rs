@@ -54,7 +54,7 @@ impl Span {
         &chunk[self.offset as usize..self.end()]
     }
 
-    #[inline]
+    #[inline(always)]
     fn reply_to_in<'c>(self, chunk: impl FnOnce() -> &'c [u8]) -> Option<&'c str> {
         if self.len & HAS_REPLY_TO == 0 {
             return None;
@@ -66,6 +66,7 @@ impl Span {
 }
 
 /// Bytes that the name of a message's inbox takes in the queue's memory.
+#[inline]
 #[must_use]
 pub fn reply_to_bytes(reply_to: Option<&str>) -> usize {
     reply_to.map_or(0, |name| NAME_LENGTH_BYTES + name.len())
@@ -80,10 +81,63 @@ fn append_name(data: &mut Vec<u8>, reply_to: Option<&str>) -> u32 {
     HAS_REPLY_TO
 }
 
+/// Chunks outside the engine, which a queue may have too.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SharedChunks(Vec<Arc<Vec<u8>>>);
+
+impl SharedChunks {
+    /// Appends a copy of a payload, and spends as it does.
+    pub(crate) fn push(&mut self, payload: &[u8], reply_to: Option<&str>) -> Span {
+        let (chunks, bytes) = (&mut self.0, payload.len() + reply_to_bytes(reply_to));
+        if chunks.last().is_none_or(|last| last.capacity() - last.len() < bytes) {
+            let doubled = chunks.last().map_or(0, |last| 2 * last.capacity());
+            chunks.push(Arc::new(Vec::with_capacity(doubled.min(CHUNK_MAX_BYTES).max(bytes))));
+        }
+        let chunk = chunks.len() - 1;
+        let data = Arc::make_mut(&mut chunks[chunk]);
+        let offset = data.len() as u32;
+        coop::append(data, payload);
+        Span { chunk: chunk as u32, offset, len: payload.len() as u32 | append_name(data, reply_to) }
+    }
+
+    #[inline]
+    pub(crate) fn get(&self, span: Span) -> &[u8] {
+        span.payload_in(&self.0[span.chunk as usize])
+    }
+
+    #[inline]
+    pub(crate) fn reply_to(&self, span: Span) -> Option<&str> {
+        span.reply_to_in(|| &self.0[span.chunk as usize])
+    }
+}
+
+/// Collects the chunks of a queue's payloads, so that these stay whatever happens to the queue. Only its current chunk is
+/// copied. Nothing may be inserted into the queue meanwhile.
+#[derive(Default)]
+pub(crate) struct Sharing {
+    pub(crate) shared: SharedChunks,
+    /// The queue's index of the last one.
+    last: Option<u32>,
+    current: Option<Arc<Vec<u8>>>,
+}
+
+impl Sharing {
+    /// Returns where a payload lies in the shared chunks.
+    #[inline]
+    pub(crate) fn add(&mut self, from: &Chunks, span: Span) -> Span {
+        if self.last.replace(span.chunk) != Some(span.chunk) {
+            let chunk = &from.chunks[span.chunk as usize];
+            let copy = || Arc::clone(self.current.get_or_insert_with(|| Arc::new(coop::copy(&chunk.data))));
+            self.shared.0.push(chunk.sealed.clone().unwrap_or_else(copy));
+        }
+        Span { chunk: self.shared.0.len() as u32 - 1, ..span }
+    }
+}
+
 /// Payloads outside the engine, in chunks that a queue may have too.
 #[derive(Clone, Debug, Default)]
 pub struct SharedPayloads {
-    chunks: Vec<Arc<Vec<u8>>>,
+    chunks: SharedChunks,
     spans: Vec<Span>,
 }
 
@@ -91,7 +145,7 @@ impl SharedPayloads {
     /// Copies payloads for [`Engine::push_shared`](crate::Engine::push_shared), and spends as it does. `None` if one is too
     /// long for any queue.
     pub fn copy<'p>(mut payloads: impl ExactSizeIterator<Item = &'p [u8]> + Clone) -> Option<Self> {
-        let mut shared = Self { chunks: Vec::new(), spans: Vec::with_capacity(payloads.len()) };
+        let mut shared = Self { chunks: SharedChunks::default(), spans: Vec::with_capacity(payloads.len()) };
         while payloads.len() > 0 {
             let (mut count, mut bytes) = (0, 0);
             for payload in payloads.clone() {
@@ -101,12 +155,12 @@ impl SharedPayloads {
                 (count, bytes) = (count + 1, bytes + payload.len());
             }
             let mut data = (bytes as u64 <= PAYLOAD_MAX_BYTES).then(|| Vec::with_capacity(bytes))?;
-            let chunk = shared.chunks.len() as u32;
+            let chunk = shared.chunks.0.len() as u32;
             for payload in payloads.by_ref().take(count) {
                 shared.spans.push(Span { chunk, offset: data.len() as u32, len: payload.len() as u32 });
                 coop::append(&mut data, payload);
             }
-            shared.chunks.push(Arc::new(data));
+            shared.chunks.0.push(Arc::new(data));
         }
         Some(shared)
     }
@@ -116,39 +170,17 @@ impl SharedPayloads {
         let len = (data.len() as u64 <= PAYLOAD_MAX_BYTES).then_some(data.len() as u32)?;
         data.reserve_exact(reply_to_bytes(reply_to));
         let span = Span { chunk: 0, offset: 0, len: len | append_name(&mut data, reply_to) };
-        Some(Self { chunks: vec![Arc::new(data)], spans: vec![span] })
-    }
-
-    /// Appends a copy of a payload, and spends as it does.
-    pub(crate) fn push(&mut self, payload: &[u8], reply_to: Option<&str>) {
-        let bytes = payload.len() + reply_to_bytes(reply_to);
-        if self.chunks.last().is_none_or(|last| last.capacity() - last.len() < bytes) {
-            let doubled = self.chunks.last().map_or(0, |last| 2 * last.capacity());
-            self.chunks.push(Arc::new(Vec::with_capacity(doubled.min(CHUNK_MAX_BYTES).max(bytes))));
-        }
-        let chunk = self.chunks.len() - 1;
-        let data = Arc::make_mut(&mut self.chunks[chunk]);
-        let offset = data.len() as u32;
-        coop::append(data, payload);
-        let len = payload.len() as u32 | append_name(data, reply_to);
-        coop::push(&mut self.spans, Span { chunk: chunk as u32, offset, len });
-    }
-
-    /// A payload, and the inbox of its reply.
-    pub(crate) fn get(&self, at: usize) -> (&[u8], Option<&str>) {
-        let span = self.spans[at];
-        let chunk = &self.chunks[span.chunk as usize];
-        (span.payload_in(chunk), span.reply_to_in(|| chunk))
+        Some(Self { chunks: SharedChunks(vec![Arc::new(data)]), spans: vec![span] })
     }
 
     /// The payloads in order.
     pub fn payloads(&self) -> impl ExactSizeIterator<Item = &[u8]> + Clone {
-        self.spans.iter().map(|span| span.payload_in(&self.chunks[span.chunk as usize]))
+        self.spans.iter().map(|span| self.chunks.get(*span))
     }
 
     /// The inbox of each payload's reply.
     pub(crate) fn inboxes(&self) -> impl Iterator<Item = Option<&str>> {
-        self.spans.iter().map(|span| span.reply_to_in(|| &self.chunks[span.chunk as usize]))
+        self.spans.iter().map(|span| self.chunks.reply_to(*span))
     }
 }
 
@@ -217,27 +249,29 @@ impl Chunks {
     /// Takes in the last `count` of shared payloads without a copy, and returns their spans.
     pub(crate) fn adopt(&mut self, shared: &SharedPayloads, count: usize) -> Vec<Span> {
         let mut spans = shared.spans[shared.spans.len() - count..].to_vec();
-        for run in spans.chunk_by_mut(|one, next| one.chunk == next.chunk) {
-            let sealed = Some(Arc::clone(&shared.chunks[run[0].chunk as usize]));
-            let index = self.add(Chunk { data: Vec::new(), sealed, live: run.len() as u32 });
-            for span in run {
-                span.chunk = index;
-                self.live_bytes += self.held_bytes(*span);
-            }
-        }
+        self.adopt_spans(&shared.chunks, spans.iter_mut());
         spans
     }
 
-    /// Payloads that stay whatever happens to the queue. Only the current chunk is copied.
+    /// The same for any payloads of shared chunks, whose spans it changes.
+    pub(crate) fn adopt_spans<'s>(&mut self, shared: &SharedChunks, spans: impl Iterator<Item = &'s mut Span>) {
+        let (mut theirs, mut ours) = (NONE, NONE);
+        spans.for_each(|span| {
+            if span.chunk != theirs {
+                let sealed = Some(Arc::clone(&shared.0[span.chunk as usize]));
+                (theirs, ours) = (span.chunk, self.add(Chunk { sealed, ..Chunk::default() }));
+            }
+            span.chunk = ours;
+            self.chunks[ours as usize].live += 1;
+            self.live_bytes += self.held_bytes(*span);
+        });
+    }
+
+    /// Payloads that stay whatever happens to the queue.
     pub(crate) fn share(&self, spans: impl Iterator<Item = Span>) -> SharedPayloads {
-        let (mut chunks, mut spans, mut current) = (Vec::new(), Vec::from_iter(spans), None);
-        for run in spans.chunk_by_mut(|one, next| one.chunk == next.chunk) {
-            let chunk = &self.chunks[run[0].chunk as usize];
-            let copy = || Arc::clone(current.get_or_insert_with(|| Arc::new(coop::copy(&chunk.data))));
-            run.iter_mut().for_each(|span| span.chunk = chunks.len() as u32);
-            chunks.push(chunk.sealed.clone().unwrap_or_else(copy));
-        }
-        SharedPayloads { chunks, spans }
+        let mut sharing = Sharing::default();
+        let spans = spans.map(|span| sharing.add(self, span)).collect();
+        SharedPayloads { chunks: sharing.shared, spans }
     }
 
     #[inline]
@@ -258,19 +292,26 @@ impl Chunks {
     }
 
     /// Frees the span and returns how many bytes it took.
+    #[inline]
     pub(crate) fn free(&mut self, span: Span) -> u64 {
         let held_bytes = self.held_bytes(span);
+        self.free_in(span.chunk, 1, held_bytes);
+        held_bytes
+    }
+
+    /// Frees so many spans of one chunk, which have held these bytes.
+    #[inline]
+    pub(crate) fn free_in(&mut self, index: u32, spans: u32, held_bytes: u64) {
         self.live_bytes -= held_bytes;
-        let chunk = &mut self.chunks[span.chunk as usize];
-        chunk.live -= 1;
+        let chunk = &mut self.chunks[index as usize];
+        chunk.live -= spans;
         if chunk.live == 0 {
-            if span.chunk == self.current {
+            if index == self.current {
                 chunk.data.clear();
             } else {
-                self.remove(span.chunk);
+                self.remove(index);
             }
         }
-        held_bytes
     }
 
     /// Whether the live bytes are so few that copying them into new chunks is worth it.

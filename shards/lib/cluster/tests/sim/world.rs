@@ -744,8 +744,8 @@ impl World {
             Ok(Arrived::Piece) => Reply::Taken,
             Ok(Arrived::Whole(_)) if was_adopted => Reply::Taken,
             Ok(Arrived::Whole(bytes)) => {
-                let snapshot = parcel::decode(bytes).expect("it was encoded");
-                broker.engine.put_in(now_ms, &snapshot, LIMITS, &mut broker.out).expect("there is no limit");
+                let mut snapshot = parcel::decode(bytes).expect("it was encoded");
+                broker.engine.put_in(now_ms, &mut snapshot, LIMITS, &mut broker.out).expect("there is no limit");
                 broker.adopted.note(id.0);
                 Reply::Taken
             }
@@ -844,8 +844,8 @@ impl World {
                 }
                 Step::Wait(end_ms) => return end_ms,
                 Step::PutBack(transfer) => {
-                    let snapshot = broker.outgoing.parcel(now_ms, transfer).expect("a known transfer").clone();
-                    broker.engine.put_in(now_ms, &snapshot, LIMITS, &mut broker.out).expect("there is no limit");
+                    let snapshot = broker.outgoing.parcel(now_ms, transfer).expect("a known transfer");
+                    broker.engine.put_in(now_ms, snapshot, LIMITS, &mut broker.out).expect("there is no limit");
                     broker.outgoing.put_back(now_ms, transfer, true);
                     self.flush(node);
                 }

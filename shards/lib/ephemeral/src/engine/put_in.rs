@@ -4,7 +4,7 @@ use super::idle::Ceilings;
 use super::{Engine, GROUP_BYTES, PARTITION_BYTES, QUEUE_BYTES};
 use crate::Millis;
 use crate::delivery::Sink;
-use crate::parcel::{GroupPosition, PartitionSnapshot};
+use crate::parcel::{GroupPosition, PartitionSnapshot, SnapshotMessages};
 use crate::partition::{PushTime, Slot};
 
 /// The limits for adopting a partition: the shard's shares of the node's budgets, plus its share of the quarter by
@@ -37,7 +37,7 @@ pub enum PutInError {
 impl Engine {
     /// Adopts a whole partition and serves the pops that wait for it. The queue (an implicit one), the groups and the
     /// partition are created if they do not exist. On an error nothing has changed, except that idle queues may have
-    /// been removed to make room.
+    /// been removed to make room. Otherwise the snapshot is left without messages.
     ///
     /// The messages keep their order and their age. TTL counts from the first push, and messages that have reached it
     /// on the way are dropped at once and counted as such. The messages get new ids, of this engine. They go after the
@@ -63,7 +63,7 @@ impl Engine {
     pub fn put_in<S: Sink>(
         &mut self,
         now_ms: Millis,
-        snapshot: &PartitionSnapshot,
+        snapshot: &mut PartitionSnapshot,
         limits: PutInLimits,
         sink: &mut S,
     ) -> Result<(), PutInError> {
@@ -128,9 +128,10 @@ impl Engine {
     }
 
     /// Inserts the messages and sets the groups' positions.
-    fn unpack(&mut self, queue: u32, place: u32, snapshot: &PartitionSnapshot) {
-        let now_ms = self.now_ms;
-        let messages = snapshot.messages().len() as u64;
+    fn unpack(&mut self, queue: u32, place: u32, snapshot: &mut PartitionSnapshot) {
+        let (payload_bytes, message_bytes) = (snapshot.payload_bytes(), snapshot.message_bytes());
+        let SnapshotMessages { mut slots, chunks: shared, now_ms: their_now_ms, .. } = snapshot.take_messages();
+        let messages = slots.len() as u64;
         let record = &mut self.queues[queue];
         let positions: Vec<(u16, Option<&GroupPosition>)> = record
             .group_slots()
@@ -139,44 +140,36 @@ impl Engine {
         let (partition, chunks) = record.contents_mut().split(place);
         let in_front = !partition.ring.is_empty();
         let first = if in_front { self.sequences.take_below(messages) } else { self.sequences.take_above(messages) };
-        let spans = if snapshot.payload_bytes() > queen_coop::STEP_BYTES as u64 {
-            chunks.adopt(snapshot.payloads(), messages as usize)
-        } else {
-            chunks.size_next_chunk(snapshot.message_bytes());
-            snapshot.messages().map(|message| chunks.insert(message.payload, message.reply_to)).collect()
-        };
-        partition.ring.reserve(messages as usize);
-        let slots = spans.into_iter().zip(consumed_counts(snapshot)).enumerate().map(|(at, (span, consumed))| {
-            let pushed_at = PushTime::ago(now_ms, snapshot.age_ms(at));
-            Slot { sequence: first + at as u64, pushed_at, span, consumed, pins: 0 }
+        let ahead_us = PushTime::ago(self.now_ms, 0).since_us(PushTime::ago(their_now_ms, 0));
+        let (mut latest, mut has_mixed_ages) = (None, false);
+        let spans = slots.iter_mut().enumerate().map(|(at, slot)| {
+            let pushed_at = slot.pushed_at.shifted(ahead_us);
+            has_mixed_ages |= latest.replace(pushed_at) > Some(pushed_at);
+            *slot = Slot { sequence: first + at as u64, pushed_at, span: slot.span, consumed: 0, pins: 0 };
+            &mut slot.span
         });
-        if in_front {
-            slots.rev().for_each(|slot| partition.ring.push_front(slot));
+        if payload_bytes > queen_coop::STEP_BYTES as u64 {
+            chunks.adopt_spans(&shared, spans);
         } else {
-            slots.for_each(|slot| partition.ring.push_back(slot));
+            chunks.size_next_chunk(message_bytes);
+            spans.for_each(|span| *span = chunks.insert(shared.get(*span), shared.reply_to(*span)));
         }
+        for group in snapshot.groups() {
+            slots.iter_mut().take(group.fresh_from as usize).for_each(|slot| slot.consumed += 1);
+            group.returned.iter().for_each(|redelivery| slots[redelivery.message as usize].consumed -= 1);
+        }
+        partition.ring.iter().for_each(|slot| slots.push_back(slot.clone()));
+        partition.ring = slots;
         partition.lower_oldest_hint(first);
-        partition.update_mixed_ages();
+        if in_front || has_mixed_ages {
+            partition.update_mixed_ages();
+        }
         for (group, position) in positions {
             partition.import_position(group, first, messages, position);
         }
-        self.count_in(queue, place, messages, snapshot.payload_bytes());
-        self.memory += snapshot.message_bytes();
+        self.count_in(queue, place, messages, payload_bytes);
+        self.memory += message_bytes;
     }
-}
-
-/// How many groups have consumed each message.
-fn consumed_counts(snapshot: &PartitionSnapshot) -> Vec<u16> {
-    let mut consumed = vec![0; snapshot.messages().len()];
-    for group in snapshot.groups() {
-        for count in &mut consumed[..group.fresh_from as usize] {
-            *count += 1;
-        }
-        for redelivery in &group.returned {
-            consumed[redelivery.message as usize] -= 1;
-        }
-    }
-    consumed
 }
 
 /// A limit, plus the quarter by which adopted partitions may exceed it.

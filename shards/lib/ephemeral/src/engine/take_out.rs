@@ -5,8 +5,10 @@ use queen_ids::TenantId;
 use super::Engine;
 use crate::Millis;
 use crate::delivery::Sink;
-use crate::parcel::{GroupPosition, PartitionSnapshot, Redelivery, SnapshotBuilder};
-use crate::partition::Partition;
+use crate::paged::Paged;
+use crate::parcel::{GroupPosition, PartitionSnapshot, Redelivery, Sizes, SnapshotBuilder, SnapshotMessages};
+use crate::partition::{Partition, Slot};
+use crate::payload::{Sharing, reply_to_bytes};
 use crate::queue::Queue;
 use crate::slab::NONE;
 use crate::types::WaiterId;
@@ -125,8 +127,10 @@ impl Engine {
         let Some(queue) = self.find(tenant, queue) else { return DetachedPartition::default() };
         let Some(place) = self.find_partition(queue, partition) else { return DetachedPartition::default() };
         let pops = self.unpark_all(queue, place);
-        let parcel = self.pack(queue, place);
-        self.clear_out(queue, place);
+        let positions = self.positions(queue, place);
+        self.clear_cursors(queue, place);
+        let messages = self.take_messages(queue, place);
+        let parcel = positions.map(|builder| builder.build_with(messages));
         self.refresh(queue, place);
         self.tidy(queue, place);
         if self.queues[queue].parked > 0 {
@@ -162,11 +166,10 @@ impl Engine {
         pops.into_iter().map(|(_, pop)| pop).collect()
     }
 
-    /// The messages that count and the groups' positions. `None` if no message counts.
-    fn pack(&self, queue: u32, place: u32) -> Option<PartitionSnapshot> {
+    /// Begins a snapshot with the groups' positions. `None` if no message counts.
+    fn positions(&self, queue: u32, place: u32) -> Option<SnapshotBuilder> {
         let record = &self.queues[queue];
-        let contents = record.contents();
-        let partition = contents.partition(place);
+        let partition = record.contents().partition(place);
         if partition.depth == 0 {
             return None;
         }
@@ -174,16 +177,12 @@ impl Engine {
         for group in record.group_slots() {
             builder.group(self.position(record, partition, group));
         }
-        let mut ages_ms = Vec::with_capacity(partition.depth as usize);
-        let counted = partition.ring.iter().filter(|slot| slot.is_counted(record.group_count));
-        let counted = counted.inspect(|slot| ages_ms.push(slot.pushed_at.age_ms(self.now_ms)));
-        let payloads = contents.chunks.share(counted.map(|slot| slot.span));
-        Some(builder.build_with(ages_ms, payloads))
+        Some(builder)
     }
 
     /// A group's position among the messages that count.
     fn position(&self, record: &Queue, partition: &Partition, group: u16) -> GroupPosition {
-        let delivered = partition.ring.range(0..partition.fresh_from(group));
+        let delivered = partition.ring.iter().take(partition.fresh_from(group));
         let cursor = partition.cursor(group);
         let (mut fresh_from, mut returned) = (0, Vec::new());
         for slot in delivered.filter(|slot| slot.is_counted(record.group_count)) {
@@ -199,11 +198,9 @@ impl Engine {
         GroupPosition { name: record.group(group).name().into(), fresh_from, returned }
     }
 
-    /// Removes the messages that were packed. Messages in answers that are not written yet stay, as consumed by every
-    /// group.
-    fn clear_out(&mut self, queue: u32, place: u32) {
+    /// Ends a partition's leases and timers, and moves every group behind its messages.
+    fn clear_cursors(&mut self, queue: u32, place: u32) {
         let record = &mut self.queues[queue];
-        let groups = record.group_count;
         let slots: Vec<u16> = record.group_slots().collect();
         let partition = record.contents_mut().partition_mut(place);
         if partition.ttl_timer != NONE {
@@ -226,19 +223,43 @@ impl Engine {
                 cursor.next = cursor.next.max(next);
             }
         }
+    }
+
+    /// Removes all messages, and returns those that count. Those in answers that are not written yet also stay, as consumed
+    /// by every group.
+    fn take_messages(&mut self, queue: u32, place: u32) -> SnapshotMessages {
+        let record = &mut self.queues[queue];
+        let groups = record.group_count;
         let (partition, chunks) = record.contents_mut().split(place);
-        partition.ring.retain(|slot| {
-            // Without groups, there is none that the message could be returned to.
-            let stays = !slot.is_dead() && slot.pins > 0 && groups > 0;
-            if stays {
-                slot.consumed = groups;
-            } else if !slot.is_dead() {
-                self.memory -= super::MESSAGE_BYTES + chunks.free(slot.span);
+        let mut slots = std::mem::replace(&mut partition.ring, Paged::new());
+        let (mut sharing, mut sizes) = (Sharing::default(), Sizes::default());
+        let runs =
+            slots.slices_mut().flat_map(|slots| slots.chunk_by_mut(|one, next| one.span.chunk == next.span.chunk));
+        for run in runs.filter(|run| !run[0].is_dead()) {
+            let (ours, theirs) = (run[0].span.chunk, sharing.add(chunks, run[0].span).chunk);
+            let (mut freed, mut freed_bytes) = (0, 0);
+            for slot in run {
+                let (payload_bytes, reply_to) = (slot.span.payload_bytes(), chunks.reply_to(slot.span));
+                if !slot.is_spent(groups) {
+                    sizes.add(payload_bytes, reply_to);
+                }
+                // Without groups, there is none that the message could be returned to.
+                if slot.pins > 0 && groups > 0 {
+                    partition.ring.push_back(Slot { consumed: groups, ..*slot });
+                } else {
+                    (freed, freed_bytes) = (freed + 1, freed_bytes + payload_bytes + reply_to_bytes(reply_to) as u64);
+                }
+                slot.span.chunk = theirs;
             }
-            stays
-        });
-        (partition.dead, partition.spent) = (0, partition.ring.len() as u32);
+            chunks.free_in(ours, freed, freed_bytes);
+            self.memory -= u64::from(freed) * super::MESSAGE_BYTES + freed_bytes;
+        }
         let (messages, bytes) = (partition.depth, partition.bytes);
+        if slots.len() as u64 > messages {
+            slots.retain(|slot| slot.is_counted(groups));
+        }
+        (partition.dead, partition.spent) = (0, partition.ring.len() as u32);
         self.count_out(queue, place, messages, bytes);
+        SnapshotMessages { slots, chunks: sharing.shared, now_ms: self.now_ms, sizes }
     }
 }

@@ -234,7 +234,7 @@ impl World {
     ) -> Result<(), PutInError> {
         let mut outcome = Outcome::default();
         let before = self.engine.stats();
-        let answer = self.engine.put_in(self.model.now_ms, parcel, limits, &mut outcome);
+        let answer = self.engine.put_in(self.model.now_ms, &mut parcel.clone(), limits, &mut outcome);
         let engine = &self.engine;
         assert_eq!(answer, self.model.put_in(snapshot, limits, &|key| exists(engine, key)));
         let grown = self.engine.memory_bytes().saturating_sub(before.memory_bytes);

@@ -25,7 +25,7 @@ impl Bench {
     }
 
     fn try_put_in(&mut self, parcel: &PartitionSnapshot, limits: PutInLimits) -> Result<(), PutInError> {
-        let put = self.engine.put_in(self.now_ms, parcel, limits, &mut self.sink);
+        let put = self.engine.put_in(self.now_ms, &mut parcel.clone(), limits, &mut self.sink);
         self.engine.check_invariants();
         put
     }
@@ -347,7 +347,8 @@ fn limits_of_partitions_and_groups_apply_and_a_tenants_limit_does_not() {
     let mut to = Engine::new(config());
     to.set_tenant_limit(tenant, Some(TenantLimit { bytes: 0, queues: 0 }));
     let parcel = builder.build().expect("well-formed");
-    to.put_in(0, &parcel, UNLIMITED, &mut super::RecordingSink::default()).expect("a tenant's limit does not apply");
+    to.put_in(0, &mut parcel.clone(), UNLIMITED, &mut super::RecordingSink::default())
+        .expect("a tenant's limit does not apply");
     assert_eq!((to.tenant_usage(tenant).bytes, to.tenant_usage(tenant).queues), (4, 1));
     assert_eq!(to.take_out(0, tenant, "q", "Default", &mut super::RecordingSink::default()).parcel, Some(parcel));
     assert_eq!(to.tenant_usage(tenant).bytes, 0);
