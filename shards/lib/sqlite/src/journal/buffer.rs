@@ -34,6 +34,14 @@ impl Buffer {
     pub(super) fn new(bytes: usize, alignment: usize) -> Self {
         Self::within(vec![0; bytes + alignment], bytes, alignment, None)
     }
+
+    /// Gives it this size at least.
+    pub(super) fn extend_with_zeros(&mut self, bytes: usize, alignment: usize) {
+        if bytes > self.aligned.len() {
+            let shorter = std::mem::replace(self, Self::new(bytes, alignment));
+            self.as_mut()[..shorter.aligned.len()].copy_from_slice(shorter.as_ref());
+        }
+    }
 }
 
 impl AsRef<[u8]> for Buffer {

@@ -6,6 +6,7 @@
 use std::{
     fs::File,
     io,
+    ops::Range,
     os::unix::fs::{FileExt as _, OpenOptionsExt as _},
     path::PathBuf,
     sync::Arc,
@@ -16,10 +17,17 @@ use queen_runtime::RingWrite;
 use rustix::fs::{AtFlags, FallocateFlags, OFlags, StatxFlags, fallocate, statx};
 
 use super::buffer::Buffer;
-use crate::{bodies::file::BLOCK_BYTES, disk::steps::COPY_BYTES};
+use crate::{
+    bodies::file::BLOCK_BYTES,
+    disk::{copy_on_write, steps::COPY_BYTES},
+};
 
 /// A larger alignment is not worth its padding.
 const BLOCK_BYTES_MAX: usize = 64 << 10;
+
+/// A small direct write into new space fills a part of this size with zeros, so that the next ones only overwrite. Otherwise
+/// the file system would have to sync its own records for each.
+const AHEAD_BYTES: u64 = 128 << 10;
 
 /// How often a write is tried again that the system asks to repeat.
 const TRIES_MAX: usize = 10;
@@ -30,6 +38,8 @@ pub(super) struct JournalFile {
     pub(super) salt: u64,
     /// A direct write and a cached one must never share one of these.
     pub(super) block_bytes: usize,
+    /// The space that is allocated and was never written. It is empty if overwriting is no faster.
+    unwritten: Range<u64>,
     path: PathBuf,
     cached: File,
     /// `None` if the file system takes no direct writes.
@@ -39,6 +49,7 @@ pub(super) struct JournalFile {
 impl JournalFile {
     /// Gives a file this size, and finds out how it can be written.
     pub(super) fn prepare(number: u64, salt: u64, path: PathBuf, cached: File, bytes: u64) -> io::Result<Self> {
+        let unwritten = if copy_on_write::is_usual(&path) { bytes } else { cached.metadata()?.len() }..bytes;
         match fallocate(&cached, FallocateFlags::empty(), 0, bytes).map_err(io::Error::from) {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
             allocated => allocated?,
@@ -52,11 +63,21 @@ impl JournalFile {
         let direct =
             direct.ok().filter(|direct| direct.try_lock().is_ok() && direct.write_all_at(zeros.as_ref(), 0).is_ok());
         cached.sync_data()?;
-        Ok(Self { number, salt, block_bytes, path, cached, direct: direct.map(Arc::new) })
+        Ok(Self { number, salt, block_bytes, unwritten, path, cached, direct: direct.map(Arc::new) })
     }
 
     pub(super) fn takes_direct_writes(&self) -> bool {
         self.direct.is_some()
+    }
+
+    /// Where the direct write of a frame in these blocks should end.
+    pub(super) fn end_with_zeros(&self, Range { start, end }: Range<u64>) -> u64 {
+        let begins_part = start.next_multiple_of(AHEAD_BYTES) < end && self.unwritten.contains(&end);
+        if begins_part && end - start <= AHEAD_BYTES / 4 {
+            end.next_multiple_of(AHEAD_BYTES).min(self.unwritten.end - self.unwritten.end % self.block_bytes as u64)
+        } else {
+            end
+        }
     }
 
     /// Fails if another program has removed or replaced it, so that no start would find what was written.
@@ -140,4 +161,20 @@ pub(super) fn may_be_repeated(error: &io::Error) -> bool {
         Errno::from_io_error(error),
         Some(Errno::AGAIN | Errno::INTR | Errno::CANCELED | Errno::INVAL | Errno::NOMEM | Errno::OPNOTSUPP)
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_small_write_that_begins_a_part_of_new_space_fills_it() {
+        const KIB: u64 = 1024;
+        let (cached, path) = tempfile::NamedTempFile::new().unwrap().into_parts();
+        let file = JournalFile::prepare(1, 1, path.to_path_buf(), cached, 450 * KIB).unwrap();
+        let file = JournalFile { unwritten: 100 * KIB..450 * KIB, block_bytes: 4096, ..file };
+        let frames = [(0, 4), (124, 128), (128, 132), (132, 136), (252, 260), (256, 300), (384, 388), (512, 516)];
+        let ends = frames.map(|(start, end)| file.end_with_zeros(start * KIB..end * KIB) / KIB);
+        assert_eq!(ends, [4, 128, 256, 136, 384, 300, 448, 516]);
+    }
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | synced | through the ring, with `O_DIRECT` and `RWF_DSYNC` |
 //! | synced, behind cached ones | by the helper, with `fdatasync`: `RWF_DSYNC` covers only its own range |
+//! | synced and small, with zeros for the next ones | by the helper, with `O_DIRECT` |
 //! | cached and small | here, to the page cache |
 //! | any other, and what the ring has not written whole | by the helper |
 //!
@@ -63,11 +64,16 @@ impl Spot {
         header.bytes = if is_cached { end } else { block_end(end) } - at;
         // A cached frame fills a new block with zeros too. Otherwise the kernel would first read what the file had there.
         let written_bytes = if end > block_end(*at) { block_end(end) - at } else { header.bytes };
-        let (buffer, rows) = packed.finish(&mut header, file.salt, *at);
+        let (mut buffer, rows) = packed.finish(&mut header, file.salt, *at);
+        let mut len = written_bytes as usize;
+        if *way == Way::Helper(Blocking::Direct) {
+            len = (file.end_with_zeros(*at..at + written_bytes) - at) as usize;
+            buffer.extend_with_zeros(len, file.block_bytes);
+        }
         let (placed, load) = (Placed { header, holder: file.number, at: *at }, Load { bytes: header.bytes, ..load });
         (
             Frame { placed, file: Arc::clone(file), rows, load, started_at: Instant::now(), _hold: hold },
-            FrameWrite { file: Arc::clone(file), buffer: Arc::new(buffer), len: written_bytes as usize, at: *at },
+            FrameWrite { file: Arc::clone(file), buffer: Arc::new(buffer), len, at: *at },
         )
     }
 }
@@ -133,13 +139,16 @@ impl Writing {
         synced: u64,
     ) -> Option<Spot> {
         let has_stalled = || self.stalls_until.is_some_and(|until| Instant::now() < until);
+        let end = (at + bytes).next_multiple_of(file.block_bytes as u64);
+        // The ring keeps no order, so its zeros could overwrite a later frame.
+        let has_zeros = file.end_with_zeros(at..end) > end;
         let way = if is_cached && bytes <= OWN_BYTES_MAX && self.is_idle() && !has_stalled() {
             Way::Here
         } else if is_cached {
             Way::Helper(Blocking::Cached)
         } else if self.last_cached > synced || !at.is_multiple_of(file.block_bytes as u64) {
             Way::Helper(Blocking::Synced)
-        } else if file.takes_direct_writes() && !self.is_stopping && RingWrite::is_possible() {
+        } else if file.takes_direct_writes() && !has_zeros && !self.is_stopping && RingWrite::is_possible() {
             Way::Ring
         } else {
             Way::Helper(Blocking::Direct)
