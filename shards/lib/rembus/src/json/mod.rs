@@ -124,7 +124,7 @@ pub fn to_frame_within(text: &str, has_room: HasRoom<'_>) -> Result<Vec<u8>, Err
     use Element::{Bytes, Text, Value};
 
     let mut write = |first, id, more: &[Element<'_>]| write(first, id, more, has_room);
-    let message = Json::check(text.strip_prefix('\u{feff}').unwrap_or(text))?;
+    let message = Json::check(text.strip_prefix('\u{feff}').unwrap_or(text).as_bytes())?;
     let [id, method, params, result, error] = message.members(["id", "method", "params", "result", "error"]);
     let id = id.map(id_of).transpose()?;
     let body = params.or(result).or(error).ok_or(Error::NoFrame)?;
@@ -354,7 +354,7 @@ pub fn from_payload(payload: &[u8], is_list: bool) -> Result<Vec<u8>, Error> {
 ///
 /// Also [`Error::NoRoom`].
 pub fn from_payload_within(payload: &[u8], is_list: bool, has_room: HasRoom<'_>) -> Result<Vec<u8>, Error> {
-    let value = Json::check(str::from_utf8(payload).map_err(|_| Error::NotJson)?)?;
+    let value = Json::check(payload)?;
     let mut args = Vec::new();
     if !is_list {
         append_head(Major::Array, 1, &mut args);

@@ -53,7 +53,7 @@ impl<S: Sink> Converter<'_, '_, S> {
             Token::Null => self.out.put(&[cbor::NULL]),
             Token::Boolean(value) => self.out.put(&[if value { 0xf5 } else { 0xf4 }]),
             Token::Number(number) => self.number(number, depth)?,
-            Token::String(text) => self.string(Major::Text, text.decode()?.as_bytes()),
+            Token::String(text) => self.string(Major::Text, &text.decode()?),
             Token::Array => self.container(Major::Array, inner)?,
             Token::Object => match self.opaque() {
                 Some(item) => self.out.put(Reader::new(&item).item_within(depth).map_err(|_| Error::TooDeep)?),
@@ -68,11 +68,11 @@ impl<S: Sink> Converter<'_, '_, S> {
     fn opaque(&mut self) -> Option<Vec<u8>> {
         let mut ahead = self.tokens.clone();
         let Token::String(name) = ahead.next()? else { return None };
-        if name.decode().ok()? != OPAQUE {
+        if name.decode().ok()? != OPAQUE.as_bytes() {
             return None;
         }
         let (Token::String(text), Token::End) = (ahead.next()?, ahead.next()?) else { return None };
-        let item = opaque_item(&text.decode().ok()?)?;
+        let item = opaque_item(&text.text()?)?;
         self.tokens = ahead;
         Some(item)
     }
