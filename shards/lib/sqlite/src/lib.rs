@@ -31,6 +31,7 @@ mod tier;
 pub use self::{
     backup::{BackupReport, Step, back_up, error::BackupError, objects::NeededObjects, restore},
     bodies::options::FileOptions,
+    disk::steps::Remains,
     error::SqliteError,
     file::{DATABASE_FILE, Sqlite},
     journal::frame as journal_frame,

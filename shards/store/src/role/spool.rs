@@ -1,7 +1,7 @@
 //! Decides whether a push goes to the log or to the [spool](crate::spool), and serves the requests of the spool's drain.
 //!
 //! While the spool has anything, pushes go behind it. Under steady load it would then never run empty. So when little is
-//! left, new pushes wait here until the drain is done, and go on to the log in their order.
+//! left and the drain no longer gains, new pushes wait here until it is done, and go on to the log in their order.
 //!
 //! A push that is in flight when the database fails is not spooled. It may have been committed, and keeping a copy for
 //! that case would cost every push.
@@ -37,6 +37,9 @@ use crate::{
 /// How long a push waits for the drain's last rounds before it is spooled after all.
 const HOLD_MAX: Duration = Duration::from_secs(2);
 
+/// A round of less than this takes hardly longer than a commit.
+const SMALL_ROUND_BYTES: u64 = 64 << 10;
+
 /// The spool, and the requests that wait for it. Each of those is unanswered, which limits their number and size.
 pub(super) struct SpoolGate {
     // These two have to be dropped before the spool.
@@ -60,6 +63,9 @@ pub(super) struct SpoolGate {
     held: VecDeque<(Ticket, PushRequest, Instant)>,
     /// Whether the drain has kept held pushes waiting too long, and has not got further since.
     is_slow: bool,
+    /// What the drain's last round has left, and whether that was clearly less than the round before had left.
+    left_bytes: u64,
+    is_gaining: bool,
 }
 
 /// Requests of the drain that the log has.
@@ -103,6 +109,8 @@ impl SpoolGate {
             overdue: 0,
             held: VecDeque::new(),
             is_slow: false,
+            left_bytes: 0,
+            is_gaining: false,
         })
     }
 
@@ -142,7 +150,7 @@ impl SpoolGate {
             Way::Refused("the database cannot be reached")
         } else if self.progress.status.is_stalled {
             if self.on_outage { Way::Spool } else { Way::Refused("earlier pushes in the spool cannot be stored") }
-        } else if self.progress.pending_bytes <= ROUND_BYTES && !self.is_slow {
+        } else if self.progress.pending_bytes <= ROUND_BYTES && !self.is_slow && !self.is_gaining {
             Way::Hold
         } else {
             Way::Spool
@@ -247,6 +255,10 @@ impl Role {
             Event::Changed(progress) => {
                 let before = mem::replace(&mut gate.progress, progress);
                 gate.is_slow &= progress.pending_bytes >= before.pending_bytes;
+                if progress.pending_bytes < before.pending_bytes {
+                    let left_before = mem::replace(&mut gate.left_bytes, progress.pending_bytes);
+                    gate.is_gaining = (SMALL_ROUND_BYTES..left_before / 4 * 3).contains(&gate.left_bytes);
+                }
                 match (before.pending_bytes > 0, progress.pending_bytes > 0) {
                     (false, true) => tracing::warn!("spool: durable pushes are buffered on this broker's disk"),
                     (true, false) => {

@@ -117,8 +117,11 @@ impl Directory {
 
     /// Removes a file for good.
     pub(super) fn remove(&self, name: FileName) -> io::Result<()> {
+        let remains = queen_sqlite::Remains::of(&self.path_of(name));
         fs::remove_file(self.path_of(name))?;
-        sync(&self.path)
+        sync(&self.path)?;
+        remains.into_iter().for_each(queen_sqlite::Remains::free);
+        Ok(())
     }
 
     /// Writes a file in `failed/` and syncs it. Returns its path.

@@ -39,11 +39,12 @@ pub(crate) fn copy(mut from: impl Read, to: &mut File) -> io::Result<()> {
 
 /// Keeps the space of a file that is removed. Dropping it frees all that is left.
 #[derive(Debug)]
-pub(crate) struct Remains(File);
+pub struct Remains(File);
 
 impl Remains {
     /// Call it before the file is removed or replaced. `None` if that is going to free it at once.
-    pub(crate) fn of(path: &Path) -> Option<Self> {
+    #[must_use]
+    pub fn of(path: &Path) -> Option<Self> {
         File::options().write(true).open(path).ok().map(Self)
     }
 
@@ -54,7 +55,7 @@ impl Remains {
     }
 
     /// Frees it step by step. This blocks.
-    pub(crate) fn free(self) {
+    pub fn free(self) {
         while self.shrink(STEP_BYTES) {
             thread::sleep(FREEING_PAUSE);
         }
