@@ -172,10 +172,17 @@ impl Recorder {
     /// Records that `count` messages that were due at `due_ns` arrived at `now_ns`.
     pub fn received(&mut self, due_ns: u64, now_ns: u64, count: u64) {
         if self.measured_ns.contains(&due_ns) {
-            let latency_ns = now_ns.saturating_sub(due_ns);
             self.totals.received += count;
-            self.totals.latency_ns.saturating_record_n(latency_ns, count);
             self.slice.received += count;
+        }
+        self.waited(due_ns, now_ns, count);
+    }
+
+    /// Records only their latency.
+    pub fn waited(&mut self, due_ns: u64, now_ns: u64, count: u64) {
+        if self.measured_ns.contains(&due_ns) {
+            let latency_ns = now_ns.saturating_sub(due_ns);
+            self.totals.latency_ns.saturating_record_n(latency_ns, count);
             self.slice.latency_ns.saturating_record_n(latency_ns, count);
         }
     }

@@ -38,14 +38,14 @@ class Bench:
     has_control: bool
     cpus: tuple[int, ...]
 
-    def alone(self, has_tls: bool) -> dict[str, Latency]:
-        return unstalled(lambda: undisturbed(lambda: self._alone(has_tls))).beside
+    def alone(self, has_tls: bool, has_peer: bool) -> dict[str, Latency]:
+        return unstalled(lambda: undisturbed(lambda: self._alone(Needs(has_tls, has_peer)))).beside
 
     def beside(self, row: Row) -> Round:
         return undisturbed(lambda: self._beside(row))
 
-    def _alone(self, has_tls: bool) -> Round:
-        with contextlib.ExitStack() as running, self._probing(self.start(running, Needs(has_tls))) as figures:
+    def _alone(self, needs: Needs) -> Round:
+        with contextlib.ExitStack() as running, self._probing(self.start(running, needs)) as figures:
             pass
         return figures
 
@@ -53,7 +53,7 @@ class Bench:
         with contextlib.ExitStack() as running:
             server = self.start(running, row.needs)
             step = row.nats(server, row.size) if row.nats and isinstance(server, Nats) else row.prepare(server, row.size)
-            with self._probing(server, row.exempt) as figures:
+            with self._probing(server, row.is_spooled) as figures:
                 if row.per_s:
                     figures.rate_share, figures.step_ms = self._repeat(step, row.per_s)
                 else:
@@ -64,7 +64,7 @@ class Bench:
             with sink_for(step) as replay:
                 # On this server, the work that the neighbour has left behind would raise the limit.
                 running.close()
-                with self._probing(self.start(running, row.needs), row.exempt) as control:
+                with self._probing(self.start(running, row.needs), row.is_spooled) as control:
                     self._repeat(replay, row.per_s)
             stolen_share = max(figures.stolen_share, control.stolen_share)
             return dataclasses.replace(figures, control=control.beside, stolen_share=stolen_share)
@@ -82,14 +82,14 @@ class Bench:
         return min(1, len(steps_ms) / per_s / (time.monotonic() - began_s)), statistics.median(steps_ms)
 
     @contextlib.contextmanager
-    def _probing(self, server: Server, exempt: str = "") -> Iterator[Round]:
+    def _probing(self, server: Server, is_spooled: bool = False) -> Iterator[Round]:
         """Probes during the context, and for `seconds` at least. The figures are complete when it has ended."""
         figures = Round()
         server.settle()
         # The turn of a scrape shows in the next one.
         server.metrics()
         with contextlib.ExitStack() as running:
-            *others, last = probes = [Probe(name, self.loadgen, server, running, name == exempt) for name in self.probes]
+            *others, last = probes = [Probe(name, self.loadgen, server, running, is_spooled and name == "push") for name in self.probes]
             time.sleep(0.05)
             before = server.metrics()
             sleep_until(max(probe.measures_from_s for probe in probes))

@@ -52,7 +52,6 @@ class Results:
     def limits_ms(self, side: Side, row: Row) -> dict[str, float]:
         figures = self.median(side, row)
         probes = [probe for probe in side.probes if probe == "reply" or side.server == "sqlite" or row.is_cleanup]
-        probes = [probe for probe in probes if probe != row.exempt]
         return {probe: limit_ms(figures, probe, row.is_atomic) for probe in probes if figures and side.is_judged}
 
     def misses(self, side: Side, row: Row) -> list[str]:

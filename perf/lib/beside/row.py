@@ -39,8 +39,8 @@ class Row:
     # Deletion, retention or compaction. Only beside these do durable writes have a limit on PostgreSQL.
     is_cleanup: bool = False
     is_sqlite_only: bool = False
-    # The probe that has no limit here, and whose requests may fail.
-    exempt: str = ""
+    # Whether the probe's pushes may be answered as `buffered`, which loadgen counts as an error.
+    is_spooled: bool = False
 
     def scaled(self, scale: float) -> Row:
         """The row with larger steps, and as many times fewer, so that the load stays the same."""

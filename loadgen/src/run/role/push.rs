@@ -252,6 +252,8 @@ impl Role for Pusher {
                 }
                 if matches!(self.flow.kind, FlowKind::Push | FlowKind::Log) {
                     core.recorder.received(push.due_ns, core.now_ns, pushed);
+                    // The client has waited for those that were spooled, too.
+                    core.recorder.waited(push.due_ns, core.now_ns, push.count.saturating_sub(pushed));
                 }
             }
             Event::Refused { code } => {

@@ -1,14 +1,11 @@
-"""Neighbours whose ephemeral partitions belong to another broker, or move.
-
-Replies have no limit here: they may pass the other broker too, which shares its core with the neighbour.
-"""
+"""Neighbours whose ephemeral partitions belong to another broker, or move. Requests and replies of the probe pass that broker too."""
 
 from functools import partial
 
 from ..row import Row, Step, asking, chunks, document, in_turn, noise
 from ..servers import Needs, Queen, until
 
-ClusterRow = partial(Row, needs=Needs(has_peer=True), exempt="reply")
+ClusterRow = partial(Row, needs=Needs(has_peer=True))
 # Each broker owns some of so many partitions.
 WIDTH = 8
 

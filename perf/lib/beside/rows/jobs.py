@@ -229,7 +229,7 @@ ROWS = [
     Row("retention", "retention in {} partitions", retention, 20_000, needs=FREQUENT_RETENTION, is_cleanup=True),
     Row("key-expiry", "{} keys that expire", key_expiry, 20_000, needs=FREQUENT_RETENTION, is_cleanup=True),
     Row("durable-lease-expiry", "leases on {} partitions that expire", lease_expiry, 5000),
-    Row("spool-drain", "draining {} messages of 1 KB from the spool", spool_drain, 50_000, exempt="push"),
+    Row("spool-drain", "draining {} messages of 1 KB from the spool", spool_drain, 50_000, is_spooled=True),
     Row("compaction", "compaction of {} updates", compaction, 1_500_000, is_cleanup=True),
     Row("rewrite", "copying the live quarter out of {} MB of files", rewrite, 400, is_sqlite_only=True),
     Row("backup", "`queen backup` of {} MB to the same disk", backup, 200, is_sqlite_only=True),
