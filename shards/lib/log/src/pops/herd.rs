@@ -4,7 +4,12 @@
 
 use std::collections::VecDeque;
 
-use crate::{Log, ops::operations::OpKey, writes::pacing::Class};
+use crate::{
+    Log,
+    ops::{kind::Kind, operations::OpKey},
+    reads::first_read::FirstRead,
+    writes::pacing::Class,
+};
 
 /// The next step begins after this time, even if an operation of the last one still waits for the store.
 const STEP_MAX_US: u64 = 10_000;
@@ -41,6 +46,10 @@ impl<T: Copy> Log<T> {
         if is_held {
             herd.held.push_back(key);
             self.ops.suspend(key);
+            // If its wait ends meanwhile, it still gets the messages that have woken it.
+            if let Kind::Pop(pop) = &mut self.ops[key].kind {
+                pop.first_read = FirstRead::Pending;
+            }
         } else if herd.held.is_empty() {
             herd.step.push(key);
         }

@@ -140,6 +140,20 @@ fn a_step_of_woken_pops_that_is_stuck_holds_up_the_next_one_only_briefly() {
 }
 
 #[test]
+fn a_woken_pop_whose_wait_ends_before_its_step_still_gets_the_message() {
+    let (mut node, pops) = node_with_herd();
+    node.now_us += 5 * SECOND_US - 1000;
+    node.start_push_to(0, "p", &["a"]);
+    finish_oldest(&mut node);
+    node.now_us += 2000;
+    node.run_until_idle();
+    node.release();
+    for pop in pops {
+        assert!(matches!(node.answer(pop), Some(Answer::Popped(popped)) if popped.runs.len() == 1));
+    }
+}
+
+#[test]
 fn the_new_partitions_of_a_wide_push_are_created_in_steps() {
     let mut node = node(|work| matches!(work, Work::Create(_)));
     let Request::Push(mut request) = push(300, 1) else { unreachable!() };
