@@ -257,7 +257,8 @@ impl Role {
                 gate.is_slow &= progress.pending_bytes >= before.pending_bytes;
                 if progress.pending_bytes < before.pending_bytes {
                     let left_before = mem::replace(&mut gate.left_bytes, progress.pending_bytes);
-                    gate.is_gaining = (SMALL_ROUND_BYTES..left_before / 4 * 3).contains(&gate.left_bytes);
+                    gate.is_gaining =
+                        (SMALL_ROUND_BYTES..left_before.saturating_sub(SMALL_ROUND_BYTES)).contains(&gate.left_bytes);
                 }
                 match (before.pending_bytes > 0, progress.pending_bytes > 0) {
                     (false, true) => tracing::warn!("spool: durable pushes are buffered on this broker's disk"),

@@ -75,6 +75,8 @@ struct State {
     files: VecDeque<SpoolFile>,
     /// Whether the newest file may be about to grow.
     is_writing: bool,
+    /// What was written since the drain has last asked.
+    arrived_bytes: u64,
     is_stopped: bool,
     /// As in a [`FileName`].
     store: u64,
@@ -99,7 +101,8 @@ impl State {
 impl Backlog {
     pub(super) fn new(files: Vec<SpoolFile>, bytes_max: u64, events: UnboundedSender<Event>) -> Self {
         let status = SpoolStatus { bytes_max, ..SpoolStatus::default() };
-        let state = State { files: files.into(), is_writing: false, is_stopped: false, store: 0, status };
+        let state =
+            State { files: files.into(), is_writing: false, arrived_bytes: 0, is_stopped: false, store: 0, status };
         Self { state: Mutex::new(state), changed: Condvar::new(), events }
     }
 
@@ -133,6 +136,10 @@ impl Backlog {
         self.lock().files.iter().map(|file| file.shares.bytes_of(tenant)).sum()
     }
 
+    pub(super) fn take_arrived_bytes(&self) -> u64 {
+        std::mem::take(&mut self.lock().arrived_bytes)
+    }
+
     /// The number of the newest file.
     pub(super) fn last_number(&self) -> u64 {
         self.lock().files.back().map_or(0, |file| file.name.number)
@@ -160,6 +167,7 @@ impl Backlog {
                 file.grow(bytes, messages);
                 file.shares.add_all(&shares);
                 state.status.buffered_total += messages;
+                state.arrived_bytes += bytes;
             }
             state.status.rejected_total += outcomes.iter().filter(is_rejected).count() as u64;
             state.status.is_full = matches!(outcomes.last(), Some(SpoolOutcome::Full(_)));

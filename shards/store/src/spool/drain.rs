@@ -32,6 +32,12 @@ use super::{
 const MESSAGES_MAX: u64 = 20_000;
 const PARTITIONS_MAX: usize = 2_000;
 
+/// A push that is spooled may have to wait until the disk has taken a round. So for this long after one, rounds are smaller.
+/// They still take several times what has arrived meanwhile.
+const ACTIVE: Duration = Duration::from_secs(2);
+const ROUND_BYTES_MIN: u64 = 256 << 10;
+const ROUND_OVER_ARRIVED: u64 = 8;
+
 /// How often the database has to refuse a push before it is set aside.
 const REFUSALS_MAX: u32 = 5;
 
@@ -52,6 +58,9 @@ pub(super) struct Drain {
     foreign: Vec<FileName>,
     /// The maximum number of pushes in the next round.
     pushes_max: usize,
+    /// The size at which the present round ends, and until when more pushes are expected.
+    round_bytes: u64,
+    active_until: Instant,
     /// Failures in a row, and refusals in a row of a single push.
     failures: u32,
     refusals: u32,
@@ -87,7 +96,17 @@ impl Drain {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
         let positions = Positions::new(Arc::clone(&shared));
         let pushes_max = MESSAGES_MAX as usize;
-        Self { shared, positions, foreign: Vec::new(), pushes_max, failures: 0, refusals: 0, complained_at: None }
+        Self {
+            shared,
+            positions,
+            foreign: Vec::new(),
+            pushes_max,
+            round_bytes: ROUND_BYTES,
+            active_until: Instant::now(),
+            failures: 0,
+            refusals: 0,
+            complained_at: None,
+        }
     }
 
     /// Drains until the spool stops.
@@ -162,6 +181,7 @@ impl Drain {
 
     /// One round.
     fn drain(&mut self, file: FileName, rest: Range<u64>) -> Result<(), DrainError> {
+        self.size_round();
         let bytes = self.read(file, &rest)?;
         let entries = self.decode(file, &bytes, rest.start)?;
         let Some(first) = entries.first() else { return self.set_damage_aside(file, &bytes, rest.start) };
@@ -201,14 +221,24 @@ impl Drain {
         }
     }
 
+    fn size_round(&mut self) {
+        let (arrived_bytes, now) = (self.shared.backlog.take_arrived_bytes(), Instant::now());
+        if arrived_bytes > 0 {
+            self.active_until = now + ACTIVE;
+        }
+        let least = if now < self.active_until { ROUND_BYTES_MIN } else { ROUND_BYTES };
+        self.round_bytes = (ROUND_OVER_ARRIVED * arrived_bytes).clamp(least, ROUND_BYTES);
+    }
+
     /// Reads enough for a round. The first item is complete.
     fn read(&self, file: FileName, rest: &Range<u64>) -> io::Result<Vec<u8>> {
         let (directory, all_bytes) = (&self.shared.directory, rest.end - rest.start);
-        let bytes = directory.read(file, rest.start, all_bytes.min(ROUND_BYTES))?;
-        let is_enough =
-            all_bytes <= ROUND_BYTES || matches!(file.items(&bytes, rest.start).next(), Some((_, Item::Intact(_))));
-        if is_enough {
-            return Ok(bytes);
+        let smaller = (self.round_bytes < ROUND_BYTES).then_some(self.round_bytes);
+        for wanted in smaller.into_iter().chain([ROUND_BYTES]) {
+            let bytes = directory.read(file, rest.start, all_bytes.min(wanted))?;
+            if all_bytes <= wanted || matches!(file.items(&bytes, rest.start).next(), Some((_, Item::Intact(_)))) {
+                return Ok(bytes);
+            }
         }
         pieces::check_copy(all_bytes as usize).map_err(io::Error::other)?;
         directory.read(file, rest.start, all_bytes)
@@ -229,7 +259,7 @@ impl Drain {
             tenants.insert(push.tenant);
             partitions.extend(push.parts.iter().map(|part| (Arc::clone(&part.queue), Arc::clone(&part.partition))));
             messages += u64::from(frame.messages);
-            let is_large = place.end - offset >= ROUND_BYTES || messages >= MESSAGES_MAX;
+            let is_large = place.end - offset >= self.round_bytes || messages >= MESSAGES_MAX;
             entries.push(Entry { place, messages: frame.messages, push });
             if is_large || partitions.len() >= PARTITIONS_MAX || tenants.len() == TENANTS_MAX {
                 break;

@@ -49,7 +49,7 @@ pub(crate) use self::{seals::Seals, shares::Shares};
 /// Where the spool is in the data directory, unless a setting says otherwise.
 pub const SPOOL_DIRECTORY: &str = "spool";
 
-/// The drain stores about this many bytes in a round.
+/// The drain stores up to about this many bytes in a round.
 pub(crate) const ROUND_BYTES: u64 = 2 << 20;
 
 /// What the spool leaves free on its disk, to set a record aside. Beside the embedded store it leaves more: that needs
