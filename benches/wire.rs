@@ -23,8 +23,22 @@ fn payload() -> String {
     format!("{head}{}{tail}", text.collect::<String>())
 }
 
+/// A payload of about 1 KB with many small objects and numbers, whose lengths vary with `seed`.
+fn readings(seed: usize) -> String {
+    let reading = |at: usize| {
+        let number = (seed * 20 + at).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
+        let (id, value, x, y) = (number >> (number % 16), (number % 100_000) as f64 / 100.0, number % 997, number % 89);
+        format!(r#"{{"id":{id},"value":{value},"at":[{x},-{y}],"ok":{}}}"#, number % 3 > 0)
+    };
+    format!(r#"{{"sensor":"s-{seed}","readings":[{}]}}"#, Vec::from_iter((0..19).map(reading)).join(","))
+}
+
 fn push_body(messages: usize) -> String {
-    let messages = vec![format!(r#"{{"payload":{}}}"#, payload()); messages].join(",");
+    body_of(vec![payload(); messages])
+}
+
+fn body_of(payloads: Vec<String>) -> String {
+    let messages = Vec::from_iter(payloads.iter().map(|payload| format!(r#"{{"payload":{payload}}}"#))).join(",");
     format!(r#"{{"queue":"bench","partition":"p-7","messages":[{messages}]}}"#)
 }
 
@@ -65,17 +79,19 @@ fn decode(criterion: &mut Criterion) {
 fn push(criterion: &mut Criterion) {
     let limits = Limits::default();
     let mut group = criterion.benchmark_group("push");
-    for messages in [1, 100] {
-        let body = push_body(messages);
+    let of_numbers = body_of((0..100).map(readings).collect());
+    for (messages, each, body) in
+        [(1, "256 bytes", push_body(1)), (100, "256 bytes", push_body(100)), (100, "1 KB of numbers", of_numbers)]
+    {
         group.throughput(Throughput::Elements(messages as u64));
-        group.bench_function(format!("parse_push, {messages} x 256 bytes"), |bencher| {
+        group.bench_function(format!("parse_push, {messages} x {each}"), |bencher| {
             let mut spans = Vec::new();
             bencher.iter(|| {
                 let push = parse_push(black_box(body.as_bytes()), DEPTH_MAX, &mut spans).expect("a push");
                 push.queue.len() + spans.len()
             });
         });
-        group.bench_function(format!("simd-json, {messages} x 256 bytes"), |bencher| {
+        group.bench_function(format!("simd-json, {messages} x {each}"), |bencher| {
             // It decodes in place, so it needs a copy of the body, which is not counted. Its buffers are reused.
             let mut buffers = simd_json::Buffers::new(body.len());
             bencher.iter_batched(
@@ -87,6 +103,9 @@ fn push(criterion: &mut Criterion) {
                 BatchSize::SmallInput,
             );
         });
+    }
+    for messages in [1, 100] {
+        group.throughput(Throughput::Elements(messages as u64));
         let request = push_request(messages);
         group.bench_function(format!("decode and parse_push, {messages} x 256 bytes"), |bencher| {
             let (mut decoder, mut spans) = (Decoder::new(), Vec::new());

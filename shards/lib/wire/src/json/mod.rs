@@ -4,6 +4,7 @@
 //! [`validate`] checks a whole text. [`crate::body`] uses the [`Scanner`] directly, so that it validates a body and
 //! finds the spans in it in one pass.
 
+mod blocks;
 mod nesting;
 mod scanner;
 pub mod write;

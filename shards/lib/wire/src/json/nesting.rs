@@ -17,7 +17,26 @@ pub(super) struct Nesting {
     below: Vec<u64>,
 }
 
+/// A few open brackets in one word, below a bit that is set. Bit 0 is the innermost; 1 is an object, 0 an array.
+#[derive(Clone, Copy)]
+pub(super) struct Levels(pub(super) u64);
+
+impl Levels {
+    pub(super) const DEPTH_MAX: u32 = u64::BITS - 2;
+}
+
+impl From<Levels> for Nesting {
+    fn from(Levels(open): Levels) -> Self {
+        Self { depth: open.ilog2(), top: open ^ 1 << open.ilog2(), below: Vec::new() }
+    }
+}
+
 impl Nesting {
+    /// `None` if it is too deep for that.
+    pub(super) fn levels(&self) -> Option<Levels> {
+        (self.depth <= Levels::DEPTH_MAX).then(|| Levels(1 << self.depth | self.top))
+    }
+
     pub(super) fn depth(&self) -> u32 {
         self.depth
     }

@@ -6,12 +6,21 @@ use std::ops::Range;
 
 use queen_coop as coop;
 
-use super::nesting::{Container, Nesting};
+use super::blocks;
+use super::nesting::{Container, Levels, Nesting};
 use super::{BYTE_ORDER_MARK, JsonError, JsonErrorKind};
 use crate::scan::{find_by_words, plain_prefix_bytes};
 
 /// The most different names of ignored members that a scanner remembers.
 const IGNORED_MAX: usize = 256;
+
+/// [`blocks`] are tried after so many commas of one value, if those have come within so many bytes. Few members and long
+/// strings are faster without.
+const DENSE_COMMAS: u32 = 8;
+const DENSE_BYTES: usize = 192;
+
+/// Blocks are skipped in steps of this size, to pay in between.
+const BLOCKS_STEP_BYTES: usize = 16 * coop::UNIT_BYTES;
 
 /// A position in a JSON text.
 pub(crate) struct Scanner<'a> {
@@ -22,6 +31,8 @@ pub(crate) struct Scanner<'a> {
     at: usize,
     /// The offset up to which the work is paid for.
     paid: usize,
+    /// Only tests change this.
+    dense_commas: u32,
     /// The names of the members that were ignored, as they were sent, sorted and without repetitions.
     ignored: Vec<&'a str>,
 }
@@ -38,7 +49,7 @@ impl<'a> Scanner<'a> {
             coop::spend_bytes(coop::STEP_BYTES / 2);
             checked += check_step(text, checked)?.len();
         }
-        Ok(Self { bytes: text, start, at: 0, paid: 0, ignored: Vec::new() })
+        Ok(Self { bytes: text, start, at: 0, paid: 0, dense_commas: DENSE_COMMAS, ignored: Vec::new() })
     }
 
     /// A scanner for the body of a request, which may begin with a byte order mark. Offsets count the mark.
@@ -76,6 +87,7 @@ impl<'a> Scanner<'a> {
         self.skip_space();
         let start = self.at;
         let mut nesting = Nesting::default();
+        let (mut commas, mut counted_from) = (0, start);
         loop {
             match self.byte() {
                 Some(b'{') => {
@@ -95,6 +107,16 @@ impl<'a> Scanner<'a> {
             }
             if self.close(&mut nesting)? {
                 return Ok(start..self.at);
+            }
+            commas += 1;
+            if commas == self.dense_commas {
+                if self.at - counted_from <= DENSE_BYTES {
+                    self.skip_blocks(&mut nesting, depth_max);
+                }
+                (commas, counted_from) = (0, self.at);
+            }
+            if nesting.innermost() == Some(Container::Object) {
+                self.key(Self::skip_string)?;
             }
         }
     }
@@ -270,20 +292,28 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    /// Closes the arrays and objects that end after a value. True if none is open any more. Otherwise the scanner is at
-    /// the next value, after its key and colon.
+    /// Closes the arrays and objects that end after a value. True if none is open any more. Otherwise the scanner is behind
+    /// a comma.
+    #[inline(always)]
     fn close(&mut self, nesting: &mut Nesting) -> Result<bool, JsonError> {
         while let Some(container) = nesting.innermost() {
-            let bracket = if container == Container::Object { b'}' } else { b']' };
-            if self.has_next(bracket)? {
-                if container == Container::Object {
-                    self.key(Self::skip_string)?;
-                }
+            if self.has_next(if container == Container::Object { b'}' } else { b']' })? {
                 return Ok(false);
             }
             nesting.pop();
         }
         Ok(true)
+    }
+
+    /// Behind a comma, skips what is valid in whole blocks, up to the space behind another comma.
+    #[inline(never)]
+    fn skip_blocks(&mut self, nesting: &mut Nesting, depth_max: u32) {
+        let Some(levels) = nesting.levels() else { return };
+        let step = &self.bytes[self.at..self.bytes.len().min(self.at + BLOCKS_STEP_BYTES)];
+        let (bytes, levels) = blocks::skip(step, levels, depth_max.min(Levels::DEPTH_MAX));
+        (self.at, *nesting) = (self.at + bytes, levels.into());
+        self.pay();
+        self.skip_space();
     }
 
     /// Skips a comma (true) or `bracket` (false).
@@ -303,6 +333,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Reads a key, and skips its colon and the space after it.
+    #[inline(always)]
     fn key<K>(&mut self, read: impl FnOnce(&mut Self) -> Result<K, JsonError>) -> Result<K, JsonError> {
         if self.peek() != Some(b'"') {
             return Err(self.unexpected(JsonErrorKind::ExpectedKey));
@@ -511,6 +542,8 @@ fn code_unit(text: &str) -> Option<(u32, &str)> {
 
 #[cfg(test)]
 mod tests {
+    use queen_testing::Random;
+
     use super::{LoneSurrogate, Scanner};
 
     fn decoded(text: &str) -> Result<String, LoneSurrogate> {
@@ -569,6 +602,72 @@ mod tests {
             broken[before + 4] = b'x';
             assert_eq!(Scanner::new(&broken).err().map(|error| error.offset), Some(before + 1));
         }
+    }
+
+    /// A value with every kind of token, often many to a block.
+    fn append_value(random: &mut Random, depth: u64, out: &mut Vec<u8>) {
+        const SCALARS: &str =
+            r#"0 -0 7 10 -305 0.5 -1.250 1e9 2E-07 0e+1 6.02e23 true false null "" "a" "é,:]}[{" "\"," "1e""#;
+        let space = |random: &mut Random, out: &mut Vec<u8>| match random.below(200_usize) {
+            0 => out.push(b'\n'),
+            count @ 1..4 => out.extend(b" ".repeat(count)),
+            4..30 => out.push(b' '),
+            _ => {}
+        };
+        space(random, out);
+        if depth == 0 || !out.is_empty() && !random.one_in(3) {
+            let scalars: Vec<_> = SCALARS.split(' ').collect();
+            out.extend(random.pick(&scalars).bytes());
+        } else {
+            let brackets = if random.one_in(2) { b"[]" } else { b"{}" };
+            out.push(brackets[0]);
+            for member in 0..random.within(0..=8) {
+                out.extend((member > 0).then_some(b','));
+                if brackets == b"{}" {
+                    space(random, out);
+                    out.extend(b"\"k\"");
+                    space(random, out);
+                    out.push(b':');
+                }
+                append_value(random, depth - 1, out);
+            }
+            out.push(brackets[1]);
+        }
+        space(random, out);
+    }
+
+    #[test]
+    fn blocks_change_no_verdict_and_no_offset() {
+        const STRAY: &[u8] = b"{}[],:\"\\ \t019-+.eEtn;\x7f";
+        let mut long_and_valid = 0;
+        for seed in queen_testing::seeds(20_000, 3_000_000) {
+            let (mut random, mut text) = (Random::new(seed), Vec::new());
+            append_value(&mut random, 4, &mut text);
+            let outer = random.pick(&[0, 0, 1, 60]);
+            text = [b"[".repeat(outer), text, b"]".repeat(outer), b",1".repeat(40)].concat();
+            for _ in 0..random.within(0..=2) {
+                let (at, stray) = (random.below(text.len()), random.pick(STRAY));
+                text.splice(at..at + random.below(2_usize), (!random.one_in(3)).then_some(stray));
+            }
+            let depth_max = random.pick(&[128, 128, 64, 3]);
+            let [Ok(mut fast), Ok(mut plain)] = [Scanner::new(&text), Scanner::new(&text)] else { continue };
+            (fast.dense_commas, plain.dense_commas) = (random.pick(&[1, fast.dense_commas]), u32::MAX);
+            let verdict = plain.value(depth_max);
+            assert_eq!(fast.value(depth_max), verdict, "seed {seed}: {}", text.escape_ascii());
+            long_and_valid += u64::from(verdict.is_ok_and(|span| span.len() > 200));
+        }
+        assert!(queen_testing::is_one_seed() || long_and_valid > 500, "{long_and_valid}");
+    }
+
+    #[test]
+    fn a_block_counts_up_to_its_last_comma_within_the_value() {
+        let check = |text: &str| {
+            let (bytes, levels) = super::blocks::skip(format!("{text:72}").as_bytes(), super::Levels(0b11), 62);
+            (bytes, levels.0.ilog2())
+        };
+        assert_eq!(check(r#""a": [-1.5e3, {"b,":null}, true], "c":{"d":0,"e""#), (45, 2));
+        assert_eq!(check(r#""a":1,"b":2},{"c":3,"#), (6, 1));
+        assert_eq!(check(r#""a":01,"b":2,"#), (0, 1));
     }
 
     #[test]
