@@ -15,10 +15,7 @@ use std::{
     thread,
 };
 
-use queen_fabric::{
-    memory,
-    placement::{Available, PlacementError, Roles},
-};
+use queen_fabric::{memory, placement::PlacementError};
 use queen_facade::QueenConfigError;
 use queen_listener::net::tls::{Tls, TlsError, TlsPort};
 
@@ -27,6 +24,7 @@ use crate::{
     checks::{self, CheckError},
     child::Binary,
     cli::{self, Invocation, Local, UsageError},
+    cores,
     data_dir::{DataDir, DataDirError},
     doctor,
     identity::{self, IdentityError},
@@ -340,9 +338,8 @@ fn check_machine(settings: &Settings) -> Exit {
 /// Checks that the roles can be placed on the available cores.
 fn placement(settings: &Settings) -> Result<(), PlacementError> {
     // If the cores cannot be read, the settings are not at fault. The error is reported when the broker is to serve.
-    let Ok(available) = Available::of_this_thread() else { return Ok(()) };
-    let cores = &settings.cores;
-    Roles::plan(&available, cores.data.as_ref(), cores.mesh, cores.store).map(drop)
+    let Ok(available) = cores::available() else { return Ok(()) };
+    cores::roles(settings, &available).map(drop)
 }
 
 /// Reloads the certificate at SIGHUP. Settings are only read at boot.

@@ -20,8 +20,14 @@ use queen_store::{DatabaseConfig, restore::BROKER_LOCK_FILE};
 use crate::{boot, checks, memory, settings::Settings};
 
 /// The settings that a recording has. None of them is a secret or a name.
-const RECORDED_SETTINGS: [&str; 5] =
-    ["QUEEN_DATA_CPUS", "QUEEN_MESH_CPU", "QUEEN_STORE_CPU", "QUEEN_IO", "QUEEN_HTTP_MAX_CONNECTIONS"];
+const RECORDED_SETTINGS: [&str; 6] = [
+    "QUEEN_DATA_CPUS",
+    "QUEEN_DATA_SHARDS",
+    "QUEEN_MESH_CPU",
+    "QUEEN_STORE_CPU",
+    "QUEEN_IO",
+    "QUEEN_HTTP_MAX_CONNECTIONS",
+];
 
 const GROUPS_ROOT: &str = "/sys/fs/cgroup";
 
@@ -239,6 +245,8 @@ fn config(settings: &Settings) -> Config {
         data: cores.data.clone(),
         mesh: cores.mesh,
         store: cores.store,
+        shards: cores.shards.map(|shards| shards as usize),
+        shards_fitting: memory::shards_fitting,
         max_connections: settings.http.max_connections,
         io: match cores.driver {
             DriverChoice::Only(Driver::Epoll) => Io::Epoll,

@@ -14,6 +14,7 @@ mod boot;
 mod checks;
 mod child;
 mod cli;
+mod cores;
 mod data_dir;
 mod doctor;
 mod facade;

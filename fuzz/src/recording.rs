@@ -11,6 +11,8 @@ pub fn recording(data: &[u8]) {
         assert_eq!(Recording::parse(&written).as_ref(), Ok(&recording));
     }
     let config = Config {
+        shards: None,
+        shards_fitting: |bytes| (bytes >> 25).max(1) as usize,
         data: None,
         mesh: None,
         store: None,

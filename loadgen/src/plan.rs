@@ -118,13 +118,22 @@ pub struct Target {
     /// The URL as the user wrote it, for reports.
     pub url: String,
     /// The address that it resolved to.
-    pub address: SocketAddr,
+    pub address: Address,
     /// The value of the HTTP header `Host`.
     pub host: String,
     /// Its TLS, if it speaks that.
     pub tls: Option<Tls>,
     /// What is shown to it.
     pub credentials: Credentials,
+}
+
+/// Where connections go.
+#[derive(Clone, Debug)]
+pub enum Address {
+    /// A TCP port.
+    Tcp(SocketAddr),
+    /// A Unix socket.
+    Unix(std::path::PathBuf),
 }
 
 impl Target {

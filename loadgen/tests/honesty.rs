@@ -35,7 +35,7 @@ fn plan(scenario: Scenario, address: SocketAddr) -> Plan {
         driver: DriverKind::Queen,
         target: Target {
             url: format!("http://{address}"),
-            address,
+            address: loadgen::plan::Address::Tcp(address),
             host: address.to_string(),
             tls: None,
             credentials: Default::default(),

@@ -7,17 +7,24 @@ mod limit;
 
 use std::{env, fmt};
 
-use queen_fabric::placement::Available;
+use queen_fabric::placement::{Available, CpuList};
 
 use self::limit::GROUP_PARTS;
 pub use self::limit::{Limit, of_groups};
-use crate::settings::{Program, Settings, Tier};
+use crate::settings::{Cores, Program, Settings, Tier};
 
 const MIB: u64 = 1 << 20;
 
 /// What the process needs outside the budgets: stacks, lanes, the database's connections, the allocator's spare pages.
 const PROCESS_BYTES: u64 = 80 * MIB;
 const CORE_BYTES: u64 = 4 * MIB;
+
+/// The mesh and the store may have cores of their own.
+const ROLES: usize = 2;
+
+/// By default the data shards take at most one of so many parts of the limit, unless that makes fewer than the minimum.
+const SHARDS_PARTS: u64 = 8;
+const SHARDS_MIN: u64 = 2;
 
 /// The defaults shrink in this many steps, which is one MiB for most of them, down to the smallest scale.
 const FULL_SCALE: u64 = 256;
@@ -46,7 +53,7 @@ pub fn fit_to_process(settings: &mut Settings) -> Budgets {
     if let Some(limit) = limit {
         queen_kafka::validate::fit_memory_limit(limit.bytes);
     }
-    let cores = cores(settings, Available::of_this_thread().map_or(1, |available| available.parallelism()));
+    let cores = cores(settings, parallelism_within(limit));
     let program = settings.program;
     let is_set = |name: &str| program.reads(name) && env::var(name).is_ok_and(|value| !value.trim().is_empty());
     fit(settings, is_set, limit, cores)
@@ -55,10 +62,9 @@ pub fn fit_to_process(settings: &mut Settings) -> Budgets {
 /// The memory that the budgets leave for the rows of durable queues, partitions and groups: half of what is left of the
 /// limit, and twice the log's cache at most. So rows only displace messages from that cache where memory is short.
 pub fn spare_bytes(settings: &Settings) -> u64 {
-    let parallelism = Available::of_this_thread().map_or(1, |available| available.parallelism());
-    let needed_bytes = outside_bytes(cores(settings, parallelism)) + cost_bytes(settings);
-    let left_bytes =
-        Limit::of_this_process(settings).map_or(u64::MAX, |limit| limit.bytes.saturating_sub(needed_bytes));
+    let limit = Limit::of_this_process(settings);
+    let needed_bytes = outside_bytes(cores(settings, parallelism_within(limit))) + cost_bytes(settings);
+    let left_bytes = limit.map_or(u64::MAX, |limit| limit.bytes.saturating_sub(needed_bytes));
     (left_bytes / 2).min(2 * settings.storage.cache_bytes)
 }
 
@@ -68,9 +74,20 @@ pub fn needed_in_group_bytes(settings: &Settings, parallelism: usize) -> u64 {
     if settings.kafka.embedded { bytes.div_ceil(GROUP_PARTS - 1) * GROUP_PARTS } else { bytes }
 }
 
+/// The most data shards that a process with this limit has by default.
+pub fn shards_fitting(limit_bytes: u64) -> usize {
+    (limit_bytes / SHARDS_PARTS / CORE_BYTES).max(SHARDS_MIN) as usize
+}
+
+/// How many executors there are by default, at most.
+fn parallelism_within(limit: Option<Limit>) -> usize {
+    let parallelism = Available::of_this_thread().map_or(1, |available| available.parallelism());
+    limit.map_or(parallelism, |limit| parallelism.min(shards_fitting(limit.bytes) + ROLES))
+}
+
 fn cores(settings: &Settings, parallelism: usize) -> usize {
-    // The mesh and the store may have cores of their own.
-    settings.cores.data.as_ref().map_or(parallelism, |data| data.len() + 2)
+    let Cores { shards, data, .. } = &settings.cores;
+    shards.map(|shards| shards as usize).or(data.as_ref().map(CpuList::len)).map_or(parallelism, |data| data + ROLES)
 }
 
 fn outside_bytes(cores: usize) -> u64 {

@@ -32,6 +32,7 @@ pub(super) fn data_config(
         json_depth_max: saturated(http.json_depth_max),
         timers_max: http.timers_max,
         metrics_names_max: usize::try_from(settings.storage.metrics_queues_max).unwrap_or(usize::MAX),
+        sums_lane_metrics: http.sums_lane_metrics,
         slow_threshold_us: http.slow_threshold_us,
         tenancy_header: http.tenancy_header,
         allowed_origins: http.allowed_origins.clone(),

@@ -52,6 +52,8 @@ pub(super) enum ServeError {
         "{setting}: cannot listen on {address}: {source}; stop the process that uses it, or set another port or address"
     )]
     OtherPort { setting: &'static str, address: SocketAddr, source: io::Error },
+    #[error("QUEEN_UNIX_SOCKET: cannot listen on {path:?}: {source}")]
+    UnixSocket { path: String, source: io::Error },
     #[error("cannot listen for peers: {0}")]
     MeshListen(io::Error),
     #[error(transparent)]
@@ -79,6 +81,7 @@ impl ServeError {
             | Self::Port { .. }
             | Self::MeshPort { .. }
             | Self::OtherPort { .. }
+            | Self::UnixSocket { .. }
             | Self::Cluster(_)
             | Self::Child(ChildError::Binary { .. })
             | Self::KafkaNodeId(_)

@@ -9,10 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_fabric::{
-    memory::MemoryReleaser,
-    placement::{Available, Roles},
-};
+use queen_fabric::{memory::MemoryReleaser, placement::Roles};
 use queen_facade::{Facade, FacadeConfig, QueenConfig, StagingLimits, run_facade};
 use queen_listener::net::tls::Tls;
 use queen_runtime::{self as rt, Executor, ExecutorOptions};
@@ -40,7 +37,7 @@ pub fn run(ready: Ready) -> Exit {
 
 fn serve(ready: Ready) -> Result<(), ServeError> {
     let Ready { mut settings, open_files, queen, tls, stop } = ready;
-    let available = Available::of_this_thread().map_err(ServeError::Available)?;
+    let available = crate::cores::available().map_err(ServeError::Available)?;
     let roles = Roles::plan_data(&available, settings.cores.data.as_ref())?;
     let executors = roles.data.len();
     fit_connections(&mut settings, open_files, executors)?;
@@ -52,7 +49,7 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     let (facade, inits) = Facade::new(config, executors);
 
     let _memory = MemoryReleaser::start().map_err(ServeError::Memory)?;
-    let options = executor_options(&settings, &available);
+    let options = executor_options(&settings, &available, &roles);
     let starting = Arc::new(AtomicUsize::new(executors));
     let manager = Manager::of_this_process();
     let signs: Arc<[AtomicU64]> = (0..executors).map(|_| AtomicU64::new(0)).collect();

@@ -15,6 +15,7 @@ mod port;
 mod rembus;
 mod roles;
 mod service;
+mod unix_socket;
 
 use std::{
     net::SocketAddr,
@@ -49,6 +50,7 @@ use crate::{
     boot::{self, Exit, Ready},
     checks,
     child::{Binary, Child},
+    cores,
     jwks::Fetcher,
     settings::{Program, Settings},
     signals::Stop,
@@ -81,9 +83,8 @@ fn finish(program: Program, outcome: Result<(), ServeError>) -> Exit {
 fn serve(ready: Ready) -> Result<(), ServeError> {
     let Ready { settings, open_files, data_dir, tls, kafka_tls, server_id, stop: signalled } = ready;
     let child_binary = Binary::find(&settings)?;
-    let available = Available::of_this_thread().map_err(ServeError::Available)?;
-    let cores = &settings.cores;
-    let roles = Roles::plan(&available, cores.data.as_ref(), cores.mesh, cores.store)?;
+    let available = cores::available().map_err(ServeError::Available)?;
+    let roles = cores::roles(&settings, &available)?;
     queen_runtime::confine_helpers(roles.helper_cpus(&available));
     let shards = roles.data.len();
     let own = |location: &&RoleLocation| matches!(location, RoleLocation::Own { .. });
@@ -93,6 +94,11 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
         let address = SocketAddr::new(settings.listen.bind_addr, settings.listen.port);
         reserve(address).map_err(|source| ServeError::Port { address, source })?
     };
+    let listen = |path: &String| {
+        let listening = unix_socket::listen(path.as_ref()).inspect(|_| tracing::info!("unix socket: {path}"));
+        listening.map_err(|source| ServeError::UnixSocket { path: path.clone(), source })
+    };
+    let (_socket_file, mut unix_socket) = settings.listen.unix_socket.as_ref().map(listen).transpose()?.unzip();
     let mesh_alone = mesh::alone(&settings);
     let mesh_address = SocketAddr::new(settings.mesh.bind_addr, settings.mesh.port);
     let mesh_reserved = mesh_alone
@@ -177,7 +183,7 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
         node: Arc::clone(&node),
         stop,
         leave_notice,
-        options: executor_options(&settings, &available),
+        options: executor_options(&settings, &available, &roles),
         listening,
     };
 
@@ -194,7 +200,15 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     let runs_in = |location: RoleLocation, shard: usize| matches!(location, RoleLocation::InData { shard: host } if usize::from(host) == shard);
     for (shard, ((peers, store), mesh)) in peers.into_iter().zip(store_lanes).zip(mesh_lanes).enumerate() {
         let declared = declared.as_mut().map(|declared| std::mem::take(&mut declared[shard]));
-        let init = ShardInit { node: Arc::clone(&node), engine, peers, store, mesh, declared };
+        let init = ShardInit {
+            node: Arc::clone(&node),
+            engine,
+            peers,
+            store,
+            mesh,
+            declared,
+            unix_socket: unix_socket.take(),
+        };
         let hosted = HostedRoles {
             store: store_role.take_if(|_| runs_in(roles.store, shard)),
             mesh: mesh_role.take_if(|_| runs_in(roles.mesh, shard)),
@@ -216,9 +230,12 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
 }
 
 /// How the executors wait, whatever their cores.
-fn executor_options(settings: &Settings, available: &Available) -> ExecutorOptions {
-    // A child runs on the cores of its broker.
-    let shares_cores = available.parallelism() < SPIN_FROM_CPUS || settings.facade.is_child;
+fn executor_options(settings: &Settings, available: &Available, roles: &Roles) -> ExecutorOptions {
+    // Spinning would use up a quota. A child runs on the cores of its broker.
+    let shares_cores = available.cpus.len() < SPIN_FROM_CPUS
+        || available.quota.is_some()
+        || !roles.shared_cpus().is_empty()
+        || settings.facade.is_child;
     ExecutorOptions {
         spin: Duration::from_micros(settings.cores.spin_us.unwrap_or(if shares_cores { 0 } else { SPIN_DEFAULT_US })),
         counts_iowait: settings.cores.counts_iowait,

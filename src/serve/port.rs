@@ -14,12 +14,17 @@ use queen_runtime::{self as rt, ReservedPort};
 const PORT_TIMEOUT: Duration = Duration::from_secs(2);
 const PORT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Reserves a port for this process. If it is taken, this tries again for a short time: the last process may have been
-/// killed a moment ago, and the kernel closes its sockets a little later.
+/// Reserves a port for this process.
 pub(super) fn reserve(address: SocketAddr) -> io::Result<ReservedPort> {
+    retry_while_taken(|| rt::reserve_port(address))
+}
+
+/// If an address is taken, this tries again for a short time: the last process may have been killed a moment ago, and the
+/// kernel closes its sockets a little later.
+pub(super) fn retry_while_taken<T>(take: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let give_up = Instant::now() + PORT_TIMEOUT;
     loop {
-        match rt::reserve_port(address) {
+        match take() {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && Instant::now() < give_up => {
                 thread::sleep(PORT_RETRY_INTERVAL);
             }

@@ -40,7 +40,7 @@ pub(super) fn log(node: &Node, roles: &Roles) {
             "shards are not pinned, because the CPU quota is below the number of cores; QUEEN_DATA_CPUS pins them"
         );
     }
-    for cpu in roles.shared_cpus() {
+    for cpu in roles.shared_cpus().into_iter().filter(|&cpu| roles.pin(cpu).is_some()) {
         tracing::warn!("CPU {cpu} is set for more than one role; the roles will slow each other down");
     }
 }

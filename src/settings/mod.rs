@@ -102,6 +102,8 @@ pub struct Listen {
     pub bind_addr: IpAddr,
     /// `PORT`; 0 lets the kernel choose.
     pub port: u16,
+    /// `QUEEN_UNIX_SOCKET`.
+    pub unix_socket: Option<String>,
     /// `QUEEN_TLS_CERT`: set with the key or not at all.
     pub tls_certificate: Option<String>,
     /// `QUEEN_TLS_KEY`
@@ -139,6 +141,8 @@ pub struct Http {
     pub json_depth_max: u64,
     /// `QUEEN_TIMERS_MAX`: the most pending timers of a tenant.
     pub timers_max: u64,
+    /// `QUEEN_METRICS_SUM_LANES`.
+    pub sums_lane_metrics: bool,
     /// `QUEEN_SLOW_THRESHOLD_US`: from this time on a request counts as slow.
     pub slow_threshold_us: u64,
     /// `QUEEN_TENANCY_HEADER`: whether `x-queen-tenant` names the tenant.
@@ -154,6 +158,8 @@ pub struct Http {
 pub struct Cores {
     /// `QUEEN_DATA_CPUS`.
     pub data: Option<CpuList>,
+    /// `QUEEN_DATA_SHARDS`.
+    pub shards: Option<u64>,
     /// `QUEEN_MESH_CPU`.
     pub mesh: Option<usize>,
     /// `QUEEN_STORE_CPU`.
@@ -281,7 +287,13 @@ impl Settings {
     fn read(program: Program, lookup: &dyn Fn(&str) -> Option<String>) -> Result<Settings, Vec<SettingError>> {
         let mut settings = Settings {
             program,
-            listen: Listen { bind_addr: IpAddr::from([0, 0, 0, 0]), port: 0, tls_certificate: None, tls_key: None },
+            listen: Listen {
+                bind_addr: IpAddr::from([0, 0, 0, 0]),
+                port: 0,
+                unix_socket: None,
+                tls_certificate: None,
+                tls_key: None,
+            },
             http: Http::default(),
             cores: Cores::default(),
             process: Process::default(),

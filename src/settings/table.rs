@@ -122,6 +122,14 @@ pub(super) const TABLE: &[Setting] = &[
         kind: Kind::Address(field!(listen.bind_addr)),
     },
     Setting {
+        name: "QUEEN_UNIX_SOCKET",
+        aliases: &[],
+        unset: Unset::Derived("none"),
+        unit: "",
+        meaning: "The path of a Unix socket that serves the same as the port, without TLS. Everybody who can enter its directory may connect.",
+        kind: Kind::Text(field!(listen.unix_socket)),
+    },
+    Setting {
         name: "QUEEN_TLS_CERT",
         aliases: &[],
         unset: Unset::Derived("none: plain HTTP"),
@@ -258,6 +266,14 @@ pub(super) const TABLE: &[Setting] = &[
         kind: Kind::Cpus(field!(cores.data)),
     },
     Setting {
+        name: "QUEEN_DATA_SHARDS",
+        aliases: &[],
+        unset: Unset::Derived("one for each of those cores, as far as the memory allows"),
+        unit: "",
+        meaning: "The number of data shards. More than there are cores for them share those, which is only of use in tests.",
+        kind: Kind::OptionalInteger { min: 1, max: 1024, field: field!(cores.shards) },
+    },
+    Setting {
         name: "QUEEN_MESH_CPU",
         aliases: &[],
         unset: Unset::Derived("a core of its own from four cores on"),
@@ -276,7 +292,7 @@ pub(super) const TABLE: &[Setting] = &[
     Setting {
         name: "QUEEN_SPIN_US",
         aliases: &[],
-        unset: Unset::Derived("0 below four cores, 50 from four on"),
+        unset: Unset::Derived("50 from four cores on; 0 with fewer, or under a CPU quota"),
         unit: "µs",
         meaning: "How long an idle shard polls before it sleeps, which costs CPU time and reduces latency.",
         kind: Kind::OptionalInteger { min: 0, max: 10_000, field: field!(cores.spin_us) },
@@ -677,6 +693,14 @@ pub(super) const TABLE: &[Setting] = &[
         storage.cache_refresh_interval_ms,
         "How often PostgreSQL is checked for switches and grants that were set through other brokers."
     ),
+    Setting {
+        name: "QUEEN_METRICS_SUM_LANES",
+        aliases: &[],
+        unset: Unset::Value("false"),
+        unit: "",
+        meaning: "Whether the metrics of the lanes between shards are summed by sender, without the label `to`.",
+        kind: Kind::Boolean(field!(http.sums_lane_metrics)),
+    },
     integer!(
         "QUEEN_METRICS_QUEUES_MAX",
         "1000",

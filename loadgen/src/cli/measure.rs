@@ -78,7 +78,10 @@ pub struct Watch {
 /// [`CliError::Run`], or [`CliError::Conflict`] if a process does not exist.
 pub fn measure(plan: &Plan, watch: &Watch) -> Result<(Report, Histogram<u64>), CliError> {
     let server = match watch.server_pids.as_slice() {
-        [] => Server::listening_at(plan.target.address),
+        [] => match &plan.target.address {
+            crate::plan::Address::Tcp(address) => Server::listening_at(*address),
+            crate::plan::Address::Unix(path) => Server::behind(path),
+        },
         pids => Some(
             Server::named(pids)
                 .map_err(|pid| CliError::Conflict(format!("--server-pid {pid}: no such process on this machine")))?,

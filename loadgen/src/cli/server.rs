@@ -90,6 +90,12 @@ impl Server {
         (!pids.is_empty()).then_some(Self::Processes(pids))
     }
 
+    /// The server that listens on a Unix socket. `None` if it is in another namespace.
+    pub fn behind(path: &std::path::Path) -> Option<Self> {
+        let peer = rustix::net::sockopt::socket_peercred(std::os::unix::net::UnixStream::connect(path).ok()?).ok()?;
+        Self::named(&[peer.pid.as_raw_pid().cast_unsigned()]).ok()
+    }
+
     /// Its usage so far. Processes that have ended do not count.
     pub fn usage(&self) -> Usage {
         match self {

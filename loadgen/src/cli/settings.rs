@@ -29,7 +29,7 @@ pub struct Settings {
     #[arg(skip)]
     #[serde(deserialize_with = "as_flag")]
     pub scenario: Option<Scenario>,
-    /// The broker: http://, https://, kafka://, kafka+tls://, ws://, wss://, nats:// or redis://, with a host and a port
+    /// The broker: http://, https://, kafka://, kafka+tls://, ws://, wss://, nats:// or redis://, with a host and a port, or unix:// with a path
     /// [default: http://127.0.0.1:6632]
     #[arg(long, value_name = "URL")]
     pub target: Option<String>,

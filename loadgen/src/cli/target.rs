@@ -11,7 +11,7 @@ use rustls::pki_types::ServerName;
 use super::{access, error::CliError};
 use crate::{
     access::Credentials,
-    plan::{DriverKind, Target},
+    plan::{Address, DriverKind, Target},
 };
 
 /// The URL scheme of each driver, and the default port of its broker.
@@ -47,9 +47,25 @@ pub fn resolve(
     let shown = if url.contains(['@', '?', '#']) { HIDDEN } else { url };
     let invalid = |why: &str| CliError::Target { url: shown.to_owned(), why: why.to_owned() };
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+    if scheme == "unix" {
+        let driver = driver.unwrap_or(DriverKind::Queen);
+        if rest.is_empty()
+            || ca_file.is_some()
+            || !matches!(driver, DriverKind::Queen | DriverKind::Durable | DriverKind::Rembus)
+        {
+            return Err(invalid(
+                "a Unix socket has a path, such as unix:///run/queen/queen.sock, and speaks HTTP or Rembus without TLS",
+            ));
+        }
+        let (address, host) = (Address::Unix(rest.into()), "localhost".to_owned());
+        return Ok((
+            Target { url: url.to_owned(), address, host, tls: None, credentials: Credentials::default() },
+            driver,
+        ));
+    }
     let is_tls = TLS_SCHEMES.iter().any(|(known, ..)| *known == scheme);
     let &(_, of_scheme, port) = SCHEMES.iter().chain(&TLS_SCHEMES).find(|(known, ..)| *known == scheme).ok_or_else(|| {
-        invalid("a target must begin with http://, https://, kafka://, kafka+tls://, ws://, wss://, nats:// or redis://")
+        invalid("a target must begin with http://, https://, kafka://, kafka+tls://, ws://, wss://, unix://, nats:// or redis://")
     })?;
     let driver = driver.unwrap_or(of_scheme);
     let authority = rest.strip_suffix('/').unwrap_or(rest);
@@ -63,7 +79,7 @@ pub fn resolve(
         None => (authority, format!("{authority}:{}", if is_tls { port } else { plain_port })),
     };
     let addresses = host.to_socket_addrs().map_err(|error| invalid(&error.to_string()))?;
-    let address = preferred(addresses).ok_or_else(|| invalid("the host name has no address"))?;
+    let address = preferred(addresses).map(Address::Tcp).ok_or_else(|| invalid("the host name has no address"))?;
     let tls = match ServerName::try_from(name.trim_matches(['[', ']']).to_owned()) {
         _ if !is_tls && ca_file.is_some() => return Err(invalid("--ca-file needs https://, wss:// or kafka+tls://")),
         _ if !is_tls => None,
@@ -94,7 +110,8 @@ mod tests {
             ("redis://[::1]:7000", DriverKind::Redis, "[::1]:7000"),
         ] {
             let (target, found) = resolve(url, None, None).unwrap();
-            assert_eq!((found, target.address.to_string().as_str()), (driver, address), "{url}");
+            let Address::Tcp(resolved) = target.address else { panic!("{url} is no port") };
+            assert_eq!((found, resolved.to_string().as_str()), (driver, address), "{url}");
             assert_eq!(target.url, url);
         }
     }

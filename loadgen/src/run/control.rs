@@ -3,6 +3,7 @@
 use std::{
     io::{self, ErrorKind, Read, Write},
     net::TcpStream,
+    os::{fd::OwnedFd, unix::net::UnixStream},
     time::Duration,
 };
 
@@ -11,7 +12,7 @@ use rustls::StreamOwned;
 use super::{RunError, denial};
 use crate::{
     driver::{self, AnswerCount, Driver, Event, OverflowPolicy, Subscription},
-    plan::{DriverKind, Plan, Target},
+    plan::{Address, DriverKind, Plan, Target},
 };
 
 /// How long the target may take to answer one of these requests.
@@ -91,8 +92,15 @@ impl Control {
 
 fn connect(target: &Target) -> Result<Box<dyn Stream>, Failure> {
     let open = || {
-        let stream = TcpStream::connect_timeout(&target.address, ANSWER_TIMEOUT)?;
-        stream.set_nodelay(true)?;
+        let stream = match &target.address {
+            Address::Tcp(address) => {
+                let stream = TcpStream::connect_timeout(address, ANSWER_TIMEOUT)?;
+                stream.set_nodelay(true)?;
+                stream
+            }
+            // Reading, writing and their timeouts are the same for both.
+            Address::Unix(path) => OwnedFd::from(UnixStream::connect(path)?).into(),
+        };
         stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
         stream.set_write_timeout(Some(ANSWER_TIMEOUT))?;
         Ok(stream)
@@ -120,10 +128,14 @@ impl Failure {
         let has_hung_up =
             |error: &io::Error| matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset);
         RunError::Unreachable(match self {
-            Self::Connect(error) => format!(
-                "cannot connect to {url} (port {}: {error}): start the broker, or pass its address with --target",
-                target.address.port()
-            ),
+            Self::Connect(error) => {
+                let port = if let Address::Tcp(address) = target.address {
+                    format!("port {}: ", address.port())
+                } else {
+                    String::new()
+                };
+                format!("cannot connect to {url} ({port}{error}): start the broker, or pass its address with --target")
+            }
             Self::Handshake(error) => denial::of_handshake(target, error),
             Self::Io(error) if plan.driver == DriverKind::Kafka && has_hung_up(error) => {
                 denial::of_kafka_hangup(target)

@@ -3,7 +3,10 @@
 use std::{
     future::poll_fn,
     io::{self, ErrorKind, Read, Write},
-    os::fd::{AsFd, BorrowedFd, OwnedFd},
+    os::{
+        fd::{AsFd, BorrowedFd, OwnedFd},
+        unix::net::UnixStream,
+    },
     task::{Context, Poll},
     time::Duration,
 };
@@ -12,7 +15,7 @@ use queen_runtime::{TcpStream, timeout};
 use rustix::net::{RecvFlags, SendFlags};
 use rustls::ClientConnection;
 
-use crate::plan::Target;
+use crate::plan::{Address, Target};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -33,7 +36,10 @@ pub(super) struct Received {
 impl Socket {
     /// Connects, and does the handshake of TLS if the target has that.
     pub(super) async fn connect(target: &Target) -> io::Result<Self> {
-        let mut stream = TcpStream::connect(target.address).await?;
+        let mut stream = match &target.address {
+            Address::Tcp(address) => TcpStream::connect(*address).await?,
+            Address::Unix(path) => return Ok(Self { fd: UnixStream::connect(path)?.into(), tls: None }),
+        };
         let Some(tls) = &target.tls else { return Ok(Self { fd: stream.into_fd(), tls: None }) };
         let mut session = Box::new(tls.session()?);
         let handshake = poll_fn(|cx| poll_handshake(&mut session, Polled { stream: &mut stream, cx }));

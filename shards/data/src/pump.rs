@@ -91,6 +91,10 @@ impl Edge {
                 Ok(()) => Answer::Adopted,
                 Err(error) => refused(error),
             },
+            Ask::Connection(socket) => {
+                crate::http::listener::serve_unix(self, socket);
+                Answer::Adopted
+            }
             Ask::Inquire(key) => self.inquire_here(&key),
             Ask::Reset(key) => self.reset_here(&key),
             Ask::Depth(ask) => {

@@ -33,7 +33,8 @@ const DRAIN_TICK: Duration = Duration::from_millis(5);
 /// # Errors
 ///
 /// When the listener cannot be opened.
-pub async fn run(init: ShardInit, stop: impl Future<Output = ()>, listening: impl FnOnce()) -> std::io::Result<()> {
+pub async fn run(mut init: ShardInit, stop: impl Future<Output = ()>, listening: impl FnOnce()) -> std::io::Result<()> {
+    let unix_socket = init.unix_socket.take().map(rt::TcpListener::of_unix).transpose()?;
     let (shard, declared) = Shard::new(init, Route::ALL.len());
     let peers = Rc::new(Peers::new(Rc::clone(&shard)));
     let edge = Rc::new(Edge::new(Rc::clone(&peers)));
@@ -68,7 +69,7 @@ pub async fn run(init: ShardInit, stop: impl Future<Output = ()>, listening: imp
     if is_store_reachable {
         edge.rembus.until_ready().await;
     }
-    let ports = OpenPorts::new(&edge, listeners);
+    let ports = OpenPorts::new(&edge, listeners, unix_socket);
     let kafka_port = edge.kafka.as_ref().map(kafka::open_port).transpose()?;
     listening();
     stop.await;

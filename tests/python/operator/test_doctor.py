@@ -16,6 +16,7 @@ HOSTS = ROOT / "shards/lib/doctor/hosts"
 CPU = "/sys/devices/system/cpu"
 CLOCK = "/sys/devices/system/clocksource/clocksource0"
 WRITE = re.compile(r"echo (\S+) \| sudo tee (?:-a )?([\w/{}.,]+)")
+EVERY_THREAD = {"QUEEN_DATA_CPUS": "0-5", "QUEEN_MESH_CPU": "6", "QUEEN_STORE_CPU": "7"}
 ALL_LAPTOP_CPUS = f"{CPU}/cpu{{0-7}}"
 
 
@@ -86,8 +87,23 @@ def follow(commands, files, settings):
             files["/proc/self/status"] = f"Cpus_allowed_list:\t{taskset[1]}"
 
 
-def test_a_laptop_shares_its_cores_saves_power_and_sleeps_deeply():
-    checks = examine("--from", HOSTS / "laptop.txt")
+@pytest.mark.parametrize(
+    ("host", "changes", "has"),
+    [
+        ("laptop.txt", {}, "data on CPUs 0-1, mesh on 2, store on 3"),
+        ("laptop.txt", {"/proc/self/status": "Cpus_allowed_list:\t0-1,4-5"}, "data on CPUs 0-1, mesh in shard 0, store in shard 1"),
+        ("two-sockets.txt", {}, "mesh on 19, store on 21"),
+        ("two-sockets.txt", {"queen/memory_max_bytes": str(96 << 20)}, "data on CPUs 3,5,7, mesh on 19, store on 21"),
+    ],
+)
+def test_the_default_cores_get_no_warning(tmp_path, host, changes, has):
+    checks = examine("--from", changed(tmp_path, host, changes | {"/proc/sys/kernel/numa_balancing": "0"}))
+    assert {"cores", "hyperthreads", "numa"} <= with_status(checks, "ok")
+    assert checks["cores"]["has"].endswith(has)
+
+
+def test_a_laptop_with_a_role_on_every_thread_shares_its_cores_saves_power_and_sleeps_deeply():
+    checks = examine("--from", HOSTS / "laptop.txt", **EVERY_THREAD)
     assert with_status(checks, "warn") == {"hyperthreads", "interrupts", "governor", "c-states"}
     assert not with_status(checks, "unknown") | with_status(checks, "fail")
     assert checks["cores"]["has"] == "data on CPUs 0-5, mesh on 6, store on 7"
@@ -112,9 +128,9 @@ def test_a_virtual_machine_is_not_blamed_for_what_its_host_decides():
 
 
 def test_on_two_sockets_the_broker_is_sent_to_whole_cores_beside_the_network_card():
-    checks = examine("--from", HOSTS / "two-sockets.txt")
+    checks = examine("--from", HOSTS / "two-sockets.txt", QUEEN_DATA_CPUS="0-85", QUEEN_MESH_CPU="86", QUEEN_STORE_CPU="87")
     assert with_status(checks, "warn") == {"hyperthreads", "numa", "interrupts", "governor", "c-states"}
-    assert checks["numa"]["has"] == "executors on nodes 0-3 of 4 nodes, eth0 on node 1, balancing is on"
+    assert checks["numa"]["has"] == "executors on nodes 0-3 of 4 nodes, eth0 on node 1, the mesh and the store on different nodes, balancing is on"
     settings = "QUEEN_DATA_CPUS=3,5,7,9,11,13,15,17 QUEEN_MESH_CPU=19 QUEEN_STORE_CPU=21"
     assert checks["hyperthreads"]["commands"] == [
         f"printf '%s\\n' {settings} | sudo tee -a /etc/queen/queen.env", "sudo systemctl restart queen.service",
@@ -133,7 +149,7 @@ def test_after_its_commands_the_doctor_finds_nothing(tmp_path, host, allowed):
         assert found[0]["name"] not in followed, found[0]
         followed.append(found[0]["name"])
         follow(found[0]["commands"], files, settings)
-    assert len(followed) >= 4
+    assert len(followed) >= 3
 
 
 def limits(files="524288", locked="8388608"):
@@ -165,7 +181,7 @@ CASES = [
     ("c-states", "unknown", "tuned", {"queen/runs/tuned": "yes"}),
     ("interrupts", "warn", "irqbalance may", QUIET),
     ("interrupts", "ok", "cannot be moved", QUIET | {"/etc/default/irqbalance": 'IRQBALANCE_BANNED_CPUS="00,0000003f"'}),
-    ("interrupts", "warn", "sed -i", QUIET | {"/etc/default/irqbalance": "IRQBALANCE_BANNED_CPUS=1f"}),
+    ("interrupts", "warn", "sed -i", QUIET | {"/etc/default/irqbalance": "IRQBALANCE_BANNED_CPUS=1"}),
     ("interrupts", "warn", "export QUEEN_DATA_CPUS=0-1", {"queen/setting/QUEEN_DATA_CPUS": "0-7"}),
     ("interrupts", "unknown", "no device", {"/proc/interrupts": ""}),
     ("clock-source", "ok", "kvm-clock", {f"{CLOCK}/current_clocksource": "kvm-clock"}),
@@ -174,7 +190,7 @@ CASES = [
     ("clock-source", "warn", "echo tsc |", {f"{CLOCK}/current_clocksource": "hpet"}),
     ("clock-source", "warn", "dmesg", {f"{CLOCK}/current_clocksource": "hpet", f"{CLOCK}/available_clocksource": "hpet"}),
     ("open-files", "warn", "--nofile=524288", {"/proc/self/limits": limits(files="4096")}),
-    ("open-files", "fail", "--nofile=600384", {"queen/setting/QUEEN_HTTP_MAX_CONNECTIONS": "600000"}),
+    ("open-files", "fail", "--nofile=600256", {"queen/setting/QUEEN_HTTP_MAX_CONNECTIONS": "600000"}),
     ("locked-memory", "warn", "LimitMEMLOCK=8388608", NEW_KERNEL | {"queen/runner": "unit queen.service"}),
     ("locked-memory", "warn", "prlimit", NEW_KERNEL | {"queen/runner": "unit queen; true"}),
     ("locked-memory", "notApplicable", "6.8", {"/proc/self/limits": limits(locked="65536")}),
@@ -215,12 +231,12 @@ def test_a_directory_gives_what_its_recording_gives_and_the_recording_has_only_w
     assert {name for name in checks if checks[name] != recorded[name]} == {"cpu-quota", "memory", "io-uring", "sync"}
 
     (root / "proc/irq/130/smp_affinity_list").chmod(0o444)
-    checks = examine("--from", root)
+    checks = examine("--from", root, **EVERY_THREAD)
     assert "on data cores: xhci_hcd; 3 that" in checks["interrupts"]["has"]
-    recording = doctor("--from", root, "--record").stdout
+    recording = doctor("--from", root, "--record", **EVERY_THREAD).stdout
     assert "private" not in recording and f"{ALL_LAPTOP_CPUS}/cpufreq/scaling_governor:powersave\n" in recording
     (tmp_path / "again.txt").write_text(recording)
-    assert examine("--from", tmp_path / "again.txt") == checks
+    assert examine("--from", tmp_path / "again.txt", **EVERY_THREAD) == checks
 
 
 def test_on_this_machine_syncs_are_timed_and_nothing_is_made(tmp_path):
@@ -259,7 +275,7 @@ def test_a_running_broker_is_examined_with_its_own_settings_and_limits(tmp_path)
 def test_the_table_has_the_commands_and_no_escape_sequence(tmp_path):
     host = changed(tmp_path, "laptop.txt", {f"{CLOCK}/current_clocksource": "\x1b[2J\u202e"})
     table = doctor("--from", host, "--output", "table").stdout
-    assert re.search(r"^governor +WARN +CPUs 0-7: powersave", table, re.MULTILINE)
+    assert re.search(r"^governor +WARN +CPUs [-0-9]+: powersave", table, re.MULTILINE)
     assert "    echo performance | sudo tee" in table and "those of this shell" in table
     assert "\x1b" not in table and "\u202e" not in table
 

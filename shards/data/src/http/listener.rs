@@ -1,14 +1,17 @@
 //! The HTTP ports: starts a task for each connection, or refuses it.
+//!
+//! The kernel does not spread the connections of a Unix socket. So one shard accepts them, and hands them to all in turn.
 
-use std::{rc::Rc, sync::LazyLock};
+use std::{cell::Cell, io, os::fd::OwnedFd, rc::Rc, sync::LazyLock};
 
+use queen_fabric::{ShardId, port::Overloaded};
 use queen_listener::net::{listener::OpenPort, stream::Stream};
 use queen_runtime::{self as rt, TcpListener, TcpStream};
 use queen_wire::response::{self, Head};
 
 use crate::{
-    http::{Edge, connection, overflow::Overflow},
-    shard::error::Code,
+    http::{Edge, connection},
+    shard::{error::Code, protocol::Ask},
 };
 
 /// The response to a client that speaks plain HTTP on a TLS port.
@@ -29,16 +32,22 @@ pub(crate) struct OpenPorts {
 
 impl OpenPorts {
     /// Starts to accept connections.
-    pub(crate) fn new(edge: &Rc<Edge>, listeners: Vec<TcpListener>) -> Self {
-        let overflow = Rc::new(Overflow::default());
+    pub(crate) fn new(edge: &Rc<Edge>, listeners: Vec<TcpListener>, unix_socket: Option<TcpListener>) -> Self {
         let open = |listener| {
-            let (edge, overflow) = (Rc::clone(edge), Rc::clone(&overflow));
+            let edge = Rc::clone(edge);
+            OpenPort::new(listener, move |accepted| accept_tcp(&edge, accepted))
+        };
+        let open_unix = |listener| {
+            let (edge, last) = (Rc::clone(edge), Cell::new(0));
             OpenPort::new(listener, move |accepted| match accepted {
-                Ok(stream) => start_connection(&edge, &overflow, stream),
+                Ok(stream) => hand_on(&edge, stream.into_fd(), &last),
                 Err(error) => edge.accept_failed(&error),
             })
         };
-        Self { edge: Rc::clone(edge), ports: listeners.into_iter().map(open).collect() }
+        Self {
+            edge: Rc::clone(edge),
+            ports: listeners.into_iter().map(open).chain(unix_socket.map(open_unix)).collect(),
+        }
     }
 
     /// [Closes](OpenPort::close) the ports.
@@ -50,20 +59,41 @@ impl OpenPorts {
     }
 }
 
-/// Starts the task of a new connection. It goes to `overflow` if the node has as many as it may have.
-fn start_connection(edge: &Rc<Edge>, overflow: &Overflow, stream: TcpStream) {
-    let can_spare = edge.can_spare(&stream);
-    let stream = match &edge.node.tls {
-        None => Stream::Plain(stream),
-        Some(tls) => match tls.accept() {
-            Ok(session) => Stream::tls(stream, session, &TLS_REQUIRED),
-            Err(error) => {
-                tracing::error!(%error, "cannot start a TLS session");
-                return;
-            }
+fn accept_tcp(edge: &Rc<Edge>, accepted: io::Result<TcpStream>) {
+    match (accepted, &edge.node.tls) {
+        (Err(error), _) => edge.accept_failed(&error),
+        (Ok(stream), None) => start_connection(edge, Stream::Plain(stream)),
+        (Ok(stream), Some(tls)) => match tls.accept() {
+            Ok(session) => start_connection(edge, Stream::tls(stream, session, &TLS_REQUIRED)),
+            Err(error) => tracing::error!(%error, "cannot start a TLS session"),
         },
+    }
+}
+
+/// Gives a connection of the Unix socket to the shard after the `last`. During a stop that one may be done already.
+fn hand_on(edge: &Rc<Edge>, socket: OwnedFd, last: &Cell<ShardId>) {
+    last.update(|last| (last + 1) % edge.lanes.shards() as ShardId);
+    if last.get() == edge.id() || edge.node.is_stopping() {
+        serve_unix(edge, socket);
+    } else if let Err(Overloaded(Ask::Connection(socket))) = edge.lanes.ask(last.get(), Ask::Connection(socket)) {
+        serve_unix(edge, socket);
+    }
+}
+
+/// Serves a connection of the Unix socket, which never speaks TLS.
+pub(crate) fn serve_unix(edge: &Rc<Edge>, socket: OwnedFd) {
+    match TcpStream::from_fd(socket) {
+        Ok(stream) => start_connection(edge, Stream::Plain(stream)),
+        Err(error) => edge.accept_failed(&error),
+    }
+}
+
+/// Starts the task of a new connection. It goes to the overflow if the node has as many as it may have.
+fn start_connection(edge: &Rc<Edge>, stream: Stream) {
+    let can_spare = edge.can_spare(stream.tcp());
+    let Some(permit) = ConnectionPermit::take(edge).filter(|_| can_spare) else {
+        return edge.overflow.answer(edge, stream);
     };
-    let Some(permit) = ConnectionPermit::take(edge).filter(|_| can_spare) else { return overflow.answer(edge, stream) };
     edge.metrics.connection_accepted();
     let edge = Rc::clone(edge);
     // During shutdown the node still accepts peer links, but refuses the requests of clients.

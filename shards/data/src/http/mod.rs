@@ -72,6 +72,7 @@ pub(crate) struct Edge {
     buffers: Buffers,
     serial: SerialWork,
     queue_sums: SharedSums,
+    overflow: overflow::Overflow,
     /// The payload spans of the push that is being parsed. Kept to reuse the memory.
     spans: Cell<Vec<Span>>,
     /// The tenant of the request that was handled last, if its caller was admitted.
@@ -99,6 +100,7 @@ impl Edge {
             buffers: Buffers::default(),
             serial: SerialWork::default(),
             queue_sums: SharedSums::default(),
+            overflow: Default::default(),
             spans: Cell::default(),
             last_tenant: Cell::new(None),
             late_connections: Cell::new(0),

@@ -415,10 +415,11 @@ impl Peers {
         self.make_room(snapshot.tenant(), snapshot.payload_bytes(), snapshot.memory_bytes());
         let limits = {
             let engine = self.engine.borrow();
-            let quarter = self.node.config.ephemeral_max_bytes / 4 / self.lanes.shards() as u64;
-            let memory = self.memory.cover(&self.node.memory, engine.memory_bytes() + snapshot.memory_bytes());
+            let needed = engine.memory_bytes() + snapshot.memory_bytes();
+            let memory = self.memory.cover(&self.node.memory, needed);
+            let beyond = self.adopted_memory.cover(&self.node.adopted_memory, needed.saturating_sub(memory));
             let queues = self.queues.cover(&self.node.queues, engine.queues() + 1);
-            PutInLimits { memory_bytes: memory.saturating_add(quarter), queues }
+            PutInLimits { memory_bytes: memory + beyond, queues }
         };
         let put = self.engine.borrow_mut().put_in(self.engine_now_ms(), snapshot, limits, &mut &self.outlet);
         self.timers.rearm(self);

@@ -35,6 +35,8 @@ pub struct DataConfig {
     pub timers_max: u64,
     /// The most queues that a family of metrics names (`QUEEN_METRICS_QUEUES_MAX`).
     pub metrics_names_max: usize,
+    /// Whether the metrics of lanes are summed by shard (`QUEEN_METRICS_SUM_LANES`).
+    pub sums_lane_metrics: bool,
     /// From this time on a request counts as slow, in microseconds (`QUEEN_SLOW_THRESHOLD_US`).
     pub slow_threshold_us: u64,
     /// Whether the header `x-queen-tenant` names the tenant (`QUEEN_TENANCY_HEADER`).

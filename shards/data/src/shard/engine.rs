@@ -254,6 +254,7 @@ impl Shard {
         let mut engine = self.engine.borrow_mut();
         let memory = self.memory.trim(&self.node.memory, engine.memory_bytes());
         engine.set_memory_limit(memory);
+        self.adopted_memory.trim(&self.node.adopted_memory, engine.memory_bytes().saturating_sub(memory));
         let queues = self.queues.trim(&self.node.queues, engine.queues());
         engine.set_queue_limit(queues);
         self.return_grants(&mut engine);

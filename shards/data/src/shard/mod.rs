@@ -92,6 +92,8 @@ pub struct ShardInit {
     /// The stored declarations of this shard's queues. `None` if the store could not be read yet: the shard then asks
     /// for them, and its queues use the defaults until they arrive.
     pub declared: Option<Vec<Declaration>>,
+    /// The node's Unix socket, for one of the shards.
+    pub unix_socket: Option<std::os::unix::net::UnixListener>,
 }
 
 /// A running data shard. Its tasks share it through an `Rc`. They borrow its cells during synchronous calls only, never
@@ -110,6 +112,7 @@ pub(crate) struct Shard {
     pub(crate) live: live::Live,
     pub(crate) slow: SlowRequests,
     pub(crate) memory: BudgetShare,
+    pub(crate) adopted_memory: BudgetShare,
     pub(crate) queues: BudgetShare,
     pub(crate) parked: ResourceCounter,
     pub(crate) connections: ResourceCounter,
@@ -142,6 +145,7 @@ impl Shard {
             live: live::Live::default(),
             slow: SlowRequests::new(lanes.id(), Duration::from_micros(config.slow_threshold_us)),
             memory: BudgetShare::new(config.ephemeral_max_bytes, shards, MEMORY_CHUNK_MAX_BYTES),
+            adopted_memory: BudgetShare::new(config.ephemeral_max_bytes, shards, 1),
             queues: BudgetShare::new(config.ephemeral_max_queues, shards, COUNT_CHUNK_MAX),
             parked: ResourceCounter::new(config.ephemeral_max_parked, shards, COUNT_CHUNK_MAX),
             connections: ResourceCounter::new(config.max_connections, shards, COUNT_CHUNK_MAX),

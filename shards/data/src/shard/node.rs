@@ -146,6 +146,8 @@ pub struct Node {
     /// The state of the facade, if the broker runs it as a child.
     pub kafka_child: ChildReport,
     pub(crate) memory: Pool,
+    /// The quarter by which adopted partitions may exceed that.
+    pub(crate) adopted_memory: Pool,
     pub(crate) queues: Pool,
     pub(crate) parked: Pool,
     pub(crate) connections: Pool,
@@ -202,6 +204,7 @@ impl Node {
     ) -> Arc<Self> {
         Arc::new(Self {
             memory: Pool::new(config.ephemeral_max_bytes),
+            adopted_memory: Pool::new(config.ephemeral_max_bytes / 4),
             queues: Pool::new(config.ephemeral_max_queues),
             parked: Pool::new(config.ephemeral_max_parked),
             connections: Pool::new(config.max_connections),

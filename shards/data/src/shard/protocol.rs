@@ -51,6 +51,8 @@ impl Protocol for DataProtocol {
 /// A request for a queue that another shard owns.
 #[derive(Debug)]
 pub enum Ask {
+    /// Serve a new connection of the Unix socket.
+    Connection(std::os::fd::OwnedFd),
     /// Append messages.
     Push(Box<PushAsk>),
     /// The same for a large one.
@@ -154,7 +156,7 @@ pub enum Answer {
     Deleted(Box<Deleted>),
     /// The queue holds nothing on this node. The pop has to try other nodes.
     Elsewhere,
-    /// This node has adopted the partition.
+    /// The partition or the connection is this shard's now.
     Adopted,
     /// A queue was emptied, or a consumer group removed.
     Dropped {

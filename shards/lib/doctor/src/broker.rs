@@ -2,7 +2,7 @@
 
 use queen_fabric::placement::{Available, CpuList, PlacementError, RoleLocation, Roles};
 
-use crate::{Host, Unreadable, cpus::Cpus, facts, runner::Runner};
+use crate::{Host, Unreadable, cpus::Cpus, facts, layout, runner::Runner};
 
 /// What the checks need to know of the broker's settings and of its build.
 #[derive(Clone, Debug)]
@@ -13,6 +13,10 @@ pub struct Config {
     pub mesh: Option<usize>,
     /// `QUEEN_STORE_CPU`
     pub store: Option<usize>,
+    /// `QUEEN_DATA_SHARDS`
+    pub shards: Option<usize>,
+    /// How many data shards there are by default at most, with so many bytes of memory.
+    pub shards_fitting: fn(u64) -> usize,
     /// `QUEEN_HTTP_MAX_CONNECTIONS`
     pub max_connections: Option<u64>,
     /// What `QUEEN_IO` comes to in this build.
@@ -48,7 +52,8 @@ impl<'a> Broker<'a> {
     /// Places the roles as the broker does at its start.
     pub(crate) fn place(host: &Host, config: &'a Config) -> Result<Self, Unreadable> {
         let quota = host.fact(facts::CPU_QUOTA).and_then(|cpus| cpus.parse().ok()).filter(|cpus| *cpus > 0);
-        let available = Available { cpus: host.allowed_cpus()?, quota };
+        let cpus = host.allowed_cpus()?;
+        let available = Available { topology: layout::topology(host, &cpus), cpus, quota };
         let (roles, misplaced) = match Roles::plan(&available, config.data.as_ref(), config.mesh, config.store) {
             Ok(roles) => (roles, None),
             Err(error) => {
@@ -56,6 +61,10 @@ impl<'a> Broker<'a> {
                 (roles, Some(error))
             }
         };
+        let memory_bytes = host.fact(facts::MEMORY_MAX_BYTES).and_then(|bytes| bytes.parse().ok());
+        let fitting = memory_bytes.filter(|_| config.data.is_none()).map_or(usize::MAX, config.shards_fitting);
+        let shards = config.shards.unwrap_or(roles.data.len().min(fitting));
+        let roles = roles.with_shards(&available.topology, shards);
         Ok(Self { config, runner: Runner::of(host), available, roles, misplaced })
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use queen_fabric::placement::Setting;
+use queen_fabric::placement::{CpuList, Setting, Topology};
 
 use crate::{
     Host, Unreadable,
@@ -15,6 +15,16 @@ const OWN_CORES_FROM: usize = 4;
 
 /// With this many cores, the first is left to the system and its interrupts.
 const SPARE_CORE_FROM: usize = 6;
+
+/// How these CPUs of a host belong together, as far as that can be read.
+#[must_use]
+pub fn topology(host: &Host, cpus: &CpuList) -> Topology {
+    Topology {
+        cores: cpus.iter().filter_map(|cpu| Some((cpu, *siblings(host, cpu).ok()?.first()?))).collect(),
+        nodes: nodes(host).into_iter().flat_map(|(node, cpus)| cpus.into_iter().map(move |cpu| (cpu, node))).collect(),
+        card_nodes: network_cards(host).into_iter().map(|(_, node)| node).collect(),
+    }
+}
 
 /// The hardware threads of the core that a CPU is on, itself included.
 pub(crate) fn siblings(host: &Host, cpu: usize) -> Result<Cpus, Unreadable> {
@@ -43,8 +53,9 @@ pub(crate) fn network_cards(host: &Host) -> Vec<(String, usize)> {
 }
 
 /// The commands that put each executor on a core of its own, all on one node. There are no more data shards than now.
-pub(crate) fn commands(host: &Host, broker: &Broker<'_>) -> Vec<String> {
-    let cores = one_thread_per_core(host, &best_node(host, broker));
+pub(crate) fn commands(broker: &Broker<'_>) -> Vec<String> {
+    let topology = &broker.available.topology;
+    let cores = topology.on_best_node(&topology.one_per_core(broker.available.cpus.iter()));
     if cores.len() < OWN_CORES_FROM {
         // No setting keeps the mesh and the store off the siblings. Fewer CPUs do.
         let unset = [
@@ -64,25 +75,4 @@ pub(crate) fn commands(host: &Host, broker: &Broker<'_>) -> Vec<String> {
         format!("{}={}", Setting::Mesh.name(), others[0]),
         format!("{}={}", Setting::Store.name(), others[1]),
     ])
-}
-
-/// The available CPUs of a node with a network card, or else of the node that has the most of them.
-fn best_node(host: &Host, broker: &Broker<'_>) -> Cpus {
-    let available: Cpus = broker.available.cpus.iter().collect();
-    let cards = network_cards(host);
-    let usable =
-        nodes(host).into_iter().map(|(node, cpus)| (node, &cpus & &available)).filter(|(_, cpus)| !cpus.is_empty());
-    let best = usable.rev().max_by_key(|(node, cpus)| (cards.iter().any(|(_, of_card)| of_card == node), cpus.len()));
-    best.map_or_else(|| available.clone(), |(_, cpus)| cpus)
-}
-
-fn one_thread_per_core(host: &Host, cpus: &Cpus) -> Vec<usize> {
-    let (mut chosen, mut taken) = (Vec::new(), Cpus::new());
-    for &cpu in cpus {
-        if taken.insert(cpu) {
-            chosen.push(cpu);
-            taken.extend(siblings(host, cpu).unwrap_or_default());
-        }
-    }
-    chosen
 }

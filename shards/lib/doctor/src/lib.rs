@@ -20,6 +20,7 @@ mod sync_probe;
 
 pub use broker::{Config, Io};
 pub use host::{Host, Unreadable};
+pub use layout::topology;
 pub use recording::{Recording, RecordingError};
 pub use report::{Finding, Report, Status};
 pub use sync_probe::measure_syncs;

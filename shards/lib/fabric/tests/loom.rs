@@ -158,12 +158,12 @@ fn no_wake_is_lost_between_two_senders_and_a_receiver_that_sleeps() {
         let mut doorbell = Doorbell::new(2);
         let senders: Vec<_> = (0..2)
             .map(|sender| {
-                let ringer = doorbell.ringer(sender);
+                let ringer = doorbell.ringer();
                 let (mut producer, consumer) = ring::<usize>(1);
                 let thread = thread::spawn(move || {
                     producer.stage(sender).unwrap();
                     producer.publish();
-                    ringer.ring();
+                    ringer.ring(sender);
                 });
                 (thread, consumer)
             })
@@ -199,9 +199,9 @@ fn two_rings_of_a_sleeper_wake_it_once() {
     loom::model(|| {
         let mut doorbell = Doorbell::new(65);
         // These are in two words of the bitmap, so both senders find theirs clear.
-        let ringers = [doorbell.ringer(0), doorbell.ringer(64)];
+        let ringers = [(doorbell.ringer(), 0), (doorbell.ringer(), 64)];
         assert!(doorbell.sleep(Waker::noop()));
-        let threads = ringers.map(|ringer| thread::spawn(move || usize::from(ringer.ring())));
+        let threads = ringers.map(|(ringer, sender)| thread::spawn(move || usize::from(ringer.ring(sender))));
         let wakes: usize = threads.into_iter().map(|thread| thread.join().unwrap()).sum();
         assert_eq!(wakes, 1);
         RUNS.fetch_add(1, PlainOrdering::Relaxed);
@@ -213,10 +213,10 @@ fn two_rings_of_a_sleeper_wake_it_once() {
 fn a_changed_waker_is_the_one_that_is_woken() {
     loom::model(|| {
         let mut doorbell = Doorbell::new(1);
-        let ringer = doorbell.ringer(0);
+        let ringer = doorbell.ringer();
         assert!(doorbell.sleep(Waker::noop()));
         doorbell.awake();
-        let sender = thread::spawn(move || ringer.ring());
+        let sender = thread::spawn(move || ringer.ring(0));
         // The task has moved, so it sleeps with another waker.
         let (parker, waker) = parker();
         if doorbell.sleep(&waker) {

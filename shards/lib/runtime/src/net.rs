@@ -5,7 +5,10 @@
 use std::{
     io::{self, IoSlice},
     net::{Shutdown, SocketAddr},
-    os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
+    os::{
+        fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
+        unix::net::UnixListener,
+    },
     path::Path,
     task::{Context, Poll, ready},
     time::{Duration, Instant},
@@ -32,7 +35,14 @@ pub(crate) const SEND: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL
 
 /// Accepts connections for one shard. Every shard has one on the same address; the kernel spreads new connections over
 /// them (`SO_REUSEPORT`).
-pub struct TcpListener(Source);
+pub struct TcpListener(Source, Family);
+
+/// Whether its connections have the options of TCP.
+#[derive(Clone, Copy)]
+enum Family {
+    Internet,
+    Unix,
+}
 
 impl TcpListener {
     /// Listens on `address`, IPv4 or IPv6. Other listeners of this user may share the address if they were bound in the
@@ -45,7 +55,24 @@ impl TcpListener {
         let socket = reuse_port_socket(address)?;
         rustix::net::bind(&socket, &address)?;
         rustix::net::listen(&socket, BACKLOG)?;
-        Ok(Self(Source::new(socket)))
+        Ok(Self(Source::new(socket), Family::Internet))
+    }
+
+    /// Takes over a Unix socket, which only one shard can listen on. Its connections have no addresses and no options of TCP.
+    ///
+    /// # Errors
+    ///
+    /// When `fcntl` fails.
+    pub fn of_unix(listener: UnixListener) -> io::Result<Self> {
+        listener.set_nonblocking(true)?;
+        Ok(Self(Source::new(listener.into()), Family::Unix))
+    }
+
+    fn connection(&self, socket: OwnedFd) -> io::Result<TcpStream> {
+        if let Family::Internet = self.1 {
+            sockopt::set_tcp_nodelay(&socket, true)?;
+        }
+        TcpStream::from_fd(socket)
     }
 
     /// Has the kernel note when packets arrive, for [`TcpStream::arrival`] of the connections that it accepts.
@@ -78,7 +105,7 @@ impl TcpListener {
         };
         ready!(self.0.poll_read(cx, 1, accept))?;
         queen_coop::spend(ACCEPT_UNITS);
-        Poll::Ready(TcpStream::new(accepted.expect("a connection was accepted")))
+        Poll::Ready(self.connection(accepted.expect("a connection was accepted")))
     }
 
     /// [`poll_accept`](Self::poll_accept) as a future.
@@ -97,7 +124,7 @@ impl TcpListener {
     /// See [`poll_accept`](Self::poll_accept).
     pub fn accept_now(&self) -> io::Result<Option<TcpStream>> {
         match accept(self.0.as_fd()) {
-            Ok(socket) => TcpStream::new(socket).map(Some),
+            Ok(socket) => self.connection(socket).map(Some),
             Err(Errno::AGAIN) => Ok(None),
             Err(error) => Err(error.into()),
         }
@@ -152,18 +179,13 @@ fn write(stream: &mut Stream, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Re
     transfer(Direction::Write, cx, |cx| stream.poll_write(cx, &bytes[..bytes.len().min(TRANSFER_BYTES_MAX)]))
 }
 
-/// A TCP connection. Closed on drop.
+/// A TCP connection, or one that a [Unix socket](TcpListener::of_unix) has accepted. Closed on drop.
 ///
 /// Reads go straight into the caller's buffer. So a connection that waits for bytes holds no buffer, and a shard can
 /// read all of its connections into one scratch buffer.
 pub struct TcpStream(Stream);
 
 impl TcpStream {
-    fn new(socket: OwnedFd) -> io::Result<Self> {
-        sockopt::set_tcp_nodelay(&socket, true)?;
-        Ok(Self(Stream::new(socket)))
-    }
-
     /// Connects to `address`, with nodelay set.
     ///
     /// # Errors
@@ -324,6 +346,13 @@ impl TcpStream {
     /// When `getsockname` fails.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         SocketAddr::try_from(rustix::net::getsockname(self.as_fd())?).map_err(io::Error::other)
+    }
+
+    /// Whether the other end has come through loopback or a Unix socket.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        self.peer_addr().is_ok_and(|peer| peer.ip().is_loopback())
+            || sockopt::socket_domain(self.as_fd()) == Ok(AddressFamily::UNIX)
     }
 
     /// The other end's address.

@@ -36,7 +36,7 @@ impl Broker {
             .env_clear()
             .envs([("NO_COLOR", "1"), ("RUST_BACKTRACE", "1"), ("PORT", "0"), ("QUEEN_BIND_ADDR", "127.0.0.1")])
             .env("QUEEN_DATA_DIR", directory)
-            .envs(std::env::vars_os().filter(|(name, _)| name == "QUEEN_TEST_BUDGET"))
+            .envs(std::env::vars_os().filter(|(name, _)| name == "QUEEN_TEST_BUDGET" || name == "QUEEN_DATA_SHARDS"))
             .envs(settings);
         let log = directory.join("broker.log");
         let process = Process::start(&mut command, &log);

@@ -50,6 +50,13 @@ impl Connection {
         Ok(Self { tcp: stream, session: None, unread: Vec::new() })
     }
 
+    /// Connects to a Unix socket. Reading, writing and their timeouts are those of TCP.
+    pub fn open_unix(path: &std::path::Path) -> io::Result<Self> {
+        let tcp = TcpStream::from(std::os::fd::OwnedFd::from(std::os::unix::net::UnixStream::connect(path)?));
+        tcp.set_read_timeout(Some(TIMEOUT))?;
+        Ok(Self { tcp, session: None, unread: Vec::new() })
+    }
+
     /// Connects, and encrypts the bytes with the session that `start` makes of the connection, such as one of TLS.
     pub fn open_session<S: Read + Write + Send + Sync + 'static>(
         address: SocketAddr,

@@ -340,7 +340,7 @@ impl Connection {
                 }
                 Decoded::Request { request, consumed: taken } if edge.rembus.is_link(&request) => {
                     consumed += taken;
-                    let is_local = self.stream.tcp().peer_addr().is_ok_and(|peer| peer.ip().is_loopback());
+                    let is_local = self.stream.tcp().is_local();
                     match handshake::check(&request).and_then(|()| edge.admit_link(&request, is_local)) {
                         Ok(link) => {
                             out.append_raw(&handshake::switching(&request));

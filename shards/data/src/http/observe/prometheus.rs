@@ -108,7 +108,7 @@ pub(super) fn render(
     shard_families(&mut page, shards);
     busy_times(&mut page, node);
     long_polls::write_families(&mut page);
-    lane_families(&mut page, shards);
+    lane_families(&mut page, shards, node.config.sums_lane_metrics);
     request_durations(&mut page, shards);
     page.text
 }
@@ -601,7 +601,10 @@ fn busy_times(page: &mut Page, node: &Node) {
     }
 }
 
-fn lane_families(page: &mut Page, shards: &[Observation]) {
+/// With more shards than this, only the lanes whose value is not zero are listed.
+const ALL_LANES_SHARDS_MAX: usize = 16;
+
+fn lane_families(page: &mut Page, shards: &[Observation], are_summed: bool) {
     page.per_shard("queen_shard_sleeps_total", "counter", "Times that the shard went to sleep.", shards, |s| {
         s.lanes.sleeps
     });
@@ -615,12 +618,23 @@ fn lane_families(page: &mut Page, shards: &[Observation]) {
     let mut per_lane = |name: &str, kind: &str, help: &str, of: fn(&queen_fabric::port::PeerCounters) -> u64| {
         page.family(name, kind, help);
         for (from, shard) in shards.iter().enumerate() {
-            for (to, peer) in shard.lanes.peers.iter().enumerate().filter(|&(to, _)| to != from) {
-                page.sample(name, &[("shard", &from), ("to", &to)], of(peer));
+            queen_coop::spend_bytes(size_of_val(&shard.lanes.peers[..]));
+            let lanes = shard.lanes.peers.iter().map(of).enumerate().filter(|&(to, _)| to != from);
+            if are_summed {
+                page.sample(name, &[("shard", &from)], lanes.map(|(_, value)| value).sum::<u64>());
+                continue;
+            }
+            for (to, value) in lanes.filter(|&(_, value)| value > 0 || shards.len() <= ALL_LANES_SHARDS_MAX) {
+                page.sample(name, &[("shard", &from), ("to", &to)], value);
             }
         }
     };
-    per_lane("queen_shard_lane_depth", "gauge", "Envelopes in the lane.", |peer| peer.lane_depth as u64);
+    per_lane(
+        "queen_shard_lane_depth",
+        "gauge",
+        "Envelopes in the lane. Beyond 16 shards, the families of lanes leave out zeros.",
+        |peer| peer.lane_depth as u64,
+    );
     per_lane("queen_shard_lane_backlog", "gauge", "Envelopes that are waiting for room in the lane.", |peer| {
         peer.outbox_length as u64
     });

@@ -269,8 +269,10 @@ impl Link<'_> {
     async fn close(mut self, stream: &mut Stream) {
         self.input = Input::default();
         if let Some(Close { code, reason }) = self.outbox.close.get().filter(|close| !close.reason.is_empty()) {
-            let peer =
-                stream.tcp().peer_addr().map_or_else(|_| "a peer that is gone".to_owned(), |peer| peer.to_string());
+            let peer = stream
+                .tcp()
+                .peer_addr()
+                .map_or_else(|_| "a peer without an address".to_owned(), |peer| peer.to_string());
             self.rembus.warn(format_args!("closing the link of {peer} with {code}: {reason}"));
         }
         loop {

@@ -12,14 +12,14 @@ pub(super) const CHECK: Check = Check {
     look,
 };
 
-fn look(host: &Host, broker: &Broker<'_>) -> Outcome {
+fn look(_: &Host, broker: &Broker<'_>) -> Outcome {
     if let Some(error) = &broker.misplaced {
-        return fail(format!("{error}. The other checks assume the default cores"), layout::commands(host, broker));
+        return fail(format!("{error}. The other checks assume the default cores"), layout::commands(broker));
     }
     let roles = &broker.roles;
     let shared = roles.shared_cpus().into_iter().collect::<cpus::Cpus>();
     if !shared.is_empty() {
-        return warn(format!("several roles on {}", cpus::named(&shared)), layout::commands(host, broker));
+        return warn(format!("several roles on {}", cpus::named(&shared)), layout::commands(broker));
     }
     let place = |location| match location {
         RoleLocation::Own { cpu } => roles.pin(cpu).map_or_else(|| "on any".to_owned(), |cpu| format!("on {cpu}")),

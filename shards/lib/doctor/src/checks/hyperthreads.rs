@@ -21,7 +21,7 @@ fn look(host: &Host, broker: &Broker<'_>) -> Outcome {
     let shared = cores.iter().map(|core| core & &pinned).filter(|executors| executors.len() > 1);
     let shared: Vec<_> = shared.map(|cpus| cpus.iter().map(usize::to_string).collect::<Vec<_>>().join("+")).collect();
     if !shared.is_empty() {
-        return warn(format!("executors share a core on CPUs {}", some_of(&shared)), layout::commands(host, broker));
+        return warn(format!("executors share a core on CPUs {}", some_of(&shared)), layout::commands(broker));
     }
     match cores.iter().any(|core| core.len() > 1) {
         true => ok("each executor has a core of its own"),

@@ -89,7 +89,7 @@ fn look(host: &Host, broker: &Broker<'_>) -> Outcome {
     }
     match commands.is_empty() {
         true => ok(has),
-        false if targets.is_empty() => warn(has + "; no CPU is left for them", layout::commands(host, broker)),
+        false if targets.is_empty() => warn(has + "; no CPU is left for them", layout::commands(broker)),
         false => warn(has, commands),
     }
 }

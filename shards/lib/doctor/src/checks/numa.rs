@@ -1,11 +1,13 @@
-//! Whether the executors are on one NUMA node, and the network card is on it too.
+//! Whether the mesh and the store are on one NUMA node, and any executor is on that of the network card.
+
+use queen_fabric::placement::RoleLocation;
 
 use super::{Check, NOT_PINNED, Outcome, not_applicable, ok, some_of, unknown, warn};
 use crate::{Host, broker::Broker, cpus, layout};
 
 pub(super) const CHECK: Check = Check {
     name: "numa",
-    should: "all executors on the node of the network card, and no automatic balancing",
+    should: "the mesh and the store on one node, executors on that of the network card, and no automatic balancing",
     why: "Shards pass messages through memory, which is slower between nodes. Balancing unmaps pages to see who uses them.",
     look,
 };
@@ -30,7 +32,15 @@ fn look(host: &Host, broker: &Broker<'_>) -> Outcome {
         let cards: Vec<_> = cards.iter().map(|(name, node)| format!("{name} on node {node}")).collect();
         has += &format!(", {}", some_of(&cards));
     }
-    let mut commands = if used.len() > 1 || is_far { layout::commands(host, broker) } else { Vec::new() };
+    let node_of = |cpu| broker.available.topology.nodes.get(&cpu);
+    let are_apart = matches!(
+        (broker.roles.mesh, broker.roles.store),
+        (RoleLocation::Own { cpu: mesh }, RoleLocation::Own { cpu: store }) if node_of(mesh) != node_of(store)
+    );
+    if are_apart {
+        has += ", the mesh and the store on different nodes";
+    }
+    let mut commands = if are_apart || is_far { layout::commands(broker) } else { Vec::new() };
     // The second bit is for moving pages between tiers of memory.
     if host.number::<u32>("/proc/sys/kernel/numa_balancing").is_ok_and(|mode| mode & 1 == 1) {
         has += ", balancing is on";

@@ -37,11 +37,9 @@ pub struct Doorbell {
     registered: Option<Waker>,
 }
 
-/// One sender's side of a doorbell.
+/// The senders' side of a doorbell.
 pub struct Ringer {
     bell: Arc<Bell>,
-    word: usize,
-    bit: u64,
 }
 
 impl Doorbell {
@@ -57,16 +55,10 @@ impl Doorbell {
         Self { bell: Arc::new(bell), registered: None }
     }
 
-    /// Returns the side of sender number `sender`.
-    ///
-    /// # Panics
-    ///
-    /// When the doorbell was made for fewer senders.
+    /// Returns the senders' side.
     #[must_use]
-    pub fn ringer(&self, sender: usize) -> Ringer {
-        let word = sender / BITS;
-        assert!(word < self.bell.words.len(), "the doorbell has no bit for sender {sender}");
-        Ringer { bell: Arc::clone(&self.bell), word, bit: 1 << (sender % BITS) }
+    pub fn ringer(&self) -> Ringer {
+        Ringer { bell: Arc::clone(&self.bell) }
     }
 
     /// Adds the senders that rang since the last call to `dirty`, a word per 64 senders, and clears their bits here.
@@ -108,10 +100,14 @@ impl Doorbell {
 }
 
 impl Ringer {
-    /// Signals that this sender has something. Whatever it published before is visible to the receiver that collects
+    /// Signals that a sender has something. Whatever it published before is visible to the receiver that collects
     /// the bit. Returns whether the receiver slept and was woken.
-    pub fn ring(&self) -> bool {
-        let before = self.bell.words[self.word].fetch_or(self.bit, Ordering::AcqRel);
+    ///
+    /// # Panics
+    ///
+    /// When the doorbell was made for fewer senders.
+    pub fn ring(&self, sender: usize) -> bool {
+        let before = self.bell.words[sender / BITS].fetch_or(1 << (sender % BITS), Ordering::AcqRel);
         if before != 0 || !self.bell.sleeping.load(Ordering::Relaxed) {
             return false;
         }

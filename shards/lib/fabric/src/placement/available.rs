@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::CpuList;
+use super::{CpuList, Topology};
 
 /// What the process may use.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,6 +14,8 @@ pub struct Available {
     pub cpus: CpuList,
     /// The CPU time that its control groups allow, in whole CPUs and at least 1. `None` when there is no limit.
     pub quota: Option<usize>,
+    /// How the CPUs belong together. The constructors here leave it unknown.
+    pub topology: Topology,
 }
 
 impl Available {
@@ -35,7 +37,7 @@ impl Available {
     /// groups are mounted.
     #[must_use]
     pub fn in_groups(cpus: CpuList, groups: &str, root: &Path) -> Self {
-        Self { cpus, quota: quota(groups, root) }
+        Self { cpus, quota: quota(groups, root), topology: Topology::default() }
     }
 
     /// How many executors can run at the same time.

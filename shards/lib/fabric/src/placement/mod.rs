@@ -6,7 +6,9 @@
 mod available;
 mod cpu_list;
 mod roles;
+mod topology;
 
 pub use available::Available;
 pub use cpu_list::{CpuList, CpuListError};
 pub use roles::{PlacementError, RoleLocation, Roles, Setting};
+pub use topology::Topology;

@@ -1,11 +1,11 @@
 //! The plan: one data shard per data core, and where the mesh and the store run.
 //!
-//! Roles run on the CPUs that settings name for them. For the others, the number `N` of CPUs that can be busy at the
-//! same time decides:
+//! Roles run on the CPUs that settings name for them. The others get one hardware thread of a physical core each, and the
+//! number `N` of cores that can be busy at the same time decides:
 //!
-//! - With four or more, mesh and store each get a core of their own, the last two, and the other `N` − 2 hold data
-//!   shards.
-//! - With fewer, every CPU holds a data shard, and mesh and store are task queues in the first and the last of them. A
+//! - With four or more, mesh and store each get a core of their own, the last two of one NUMA node. From six on, the first
+//!   core of that node is left to helper threads and the system. All others hold data shards.
+//! - With fewer, every core holds a data shard, and mesh and store are task queues in the first and the last of them. A
 //!   second thread on a data shard's core would double its worst latencies.
 //! - A named mesh or store CPU gives the role an executor of its own at any `N`. Data shards stay off that CPU unless
 //!   no other is left for them or it is named for data too. One CPU may be named for two roles: the operator has chosen
@@ -14,7 +14,7 @@
 //! Under a CPU quota that is smaller than the set of CPUs, only named CPUs are pinned. The others are shared with the
 //! host's other processes, and every broker among them would choose the same ones.
 
-use super::{Available, CpuList};
+use super::{Available, CpuList, Topology};
 use crate::ShardId;
 
 /// Where a role runs.
@@ -93,8 +93,11 @@ pub enum PlacementError {
     },
 }
 
-/// With this many CPUs or more, mesh and store have executors of their own.
+/// With this many cores or more, mesh and store have executors of their own.
 const OWN_EXECUTORS_FROM: usize = 4;
+
+/// With this many, one has no executor.
+const SPARE_CORE_FROM: usize = 6;
 
 /// The maximum number of data shards that leave ids for the two other roles.
 const DATA_SHARDS_MAX: usize = ShardId::MAX as usize - 2;
@@ -114,7 +117,7 @@ impl Roles {
         mesh: Option<usize>,
         store: Option<usize>,
     ) -> Result<Self, PlacementError> {
-        Self::place(available, data, mesh, store, available.parallelism() >= OWN_EXECUTORS_FROM)
+        Self::place(available, data, mesh, store, true)
     }
 
     /// Makes the plan for a process without mesh and store: no core is kept for them.
@@ -126,33 +129,47 @@ impl Roles {
         Self::place(available, data, None, None, false)
     }
 
-    /// With `own_executors`, mesh and store get cores of their own even if none are named for them.
+    /// With `has_roles`, mesh and store may get cores of their own even if none are named for them.
     fn place(
         available: &Available,
         data: Option<&CpuList>,
         mesh: Option<usize>,
         store: Option<usize>,
-        own_executors: bool,
+        has_roles: bool,
     ) -> Result<Self, PlacementError> {
         check(available, Setting::Data, data.into_iter().flat_map(CpuList::iter), data)?;
         check(available, Setting::Mesh, mesh, mesh.as_ref())?;
         check(available, Setting::Store, store, store.as_ref())?;
 
         let named = |cpu: usize| mesh == Some(cpu) || store == Some(cpu) || data.is_some_and(|data| data.contains(cpu));
-        // How many CPUs can be busy beside the named ones.
-        let budget = available.parallelism().saturating_sub(available.cpus.iter().filter(|&cpu| named(cpu)).count());
-        let mut free: Vec<usize> = available.cpus.iter().filter(|&cpu| !named(cpu)).take(budget).collect();
+        let (named, mut free): (Vec<_>, Vec<_>) = available.cpus.iter().partition(|&cpu| named(cpu));
+        let is_pinned = available.parallelism() == available.cpus.len();
+        let unpinned = if is_pinned { Vec::new() } else { free.clone() };
+        // Only so many CPUs can be busy beside the named ones.
+        free.truncate(available.parallelism().saturating_sub(named.len()));
 
-        let unpinned = match available.parallelism() < available.cpus.len() {
-            true => available.cpus.iter().filter(|&cpu| !named(cpu)).collect(),
-            false => Vec::new(),
-        };
-
-        let unnamed_roles = usize::from(mesh.is_none()) + usize::from(store.is_none());
+        let topology = if is_pinned { &available.topology } else { &Topology::default() };
         // Data shards come first: an unnamed role gets a core only if one is left for them.
-        let spare = own_executors && free.len() >= unnamed_roles + usize::from(data.is_none());
-        let store_cpu = store.or_else(|| if spare { free.pop() } else { None });
-        let mesh_cpu = mesh.or_else(|| if spare { free.pop() } else { None });
+        let needed = usize::from(mesh.is_none()) + usize::from(store.is_none()) + usize::from(data.is_none());
+        let mut whole_cores = topology.one_per_core(named.iter().chain(&free).copied());
+        whole_cores.retain(|cpu| !named.contains(cpu));
+        if named.is_empty() || whole_cores.len() >= needed {
+            free = whole_cores;
+        }
+        let cores = named.len() + free.len();
+        let has_spare = has_roles && cores >= OWN_EXECUTORS_FROM && free.len() >= needed;
+
+        let mut near = match store.or(mesh) {
+            Some(role) => free.iter().copied().filter(|&cpu| topology.node(cpu) == topology.node(role)).collect(),
+            None => topology.on_best_node(&free),
+        };
+        let mut take =
+            |cpu: Option<usize>| cpu.or(free.last().copied()).inspect(|cpu| free.retain(|other| other != cpu));
+        let store_cpu = store.or_else(|| has_spare.then(|| take(near.pop()))?);
+        let mesh_cpu = mesh.or_else(|| has_spare.then(|| take(near.pop()))?);
+        if has_roles && is_pinned && named.is_empty() && cores >= SPARE_CORE_FROM && !near.is_empty() {
+            take(near.first().copied());
+        }
 
         let data: Vec<usize> = match data {
             Some(data) => data.iter().collect(),
@@ -177,16 +194,41 @@ impl Roles {
         (!self.unpinned.contains(&cpu)).then_some(cpu)
     }
 
-    /// The CPUs for helper threads. From four CPUs on they stay off those of the data shards, if that leaves them two.
+    /// The same plan with this many data shards. Fewer take the CPUs on the store's node first, and more share them in turn.
+    ///
+    /// # Panics
+    ///
+    /// When there would be none, or more than a [`ShardId`] can number.
+    #[must_use]
+    pub fn with_shards(mut self, topology: &Topology, shards: usize) -> Self {
+        assert!((1..=DATA_SHARDS_MAX).contains(&shards), "{shards} data shards");
+        if let RoleLocation::Own { cpu: store } = self.store {
+            self.data.sort_by_key(|&cpu| topology.node(cpu) != topology.node(store));
+        } else {
+            self.store = RoleLocation::InData { shard: shards as ShardId - 1 };
+        }
+        self.data.truncate(shards);
+        self.data.sort_unstable();
+        Self { data: self.data.iter().copied().cycle().take(shards).collect(), ..self }
+    }
+
+    /// The CPUs for helper threads. If the store has a core of its own, they stay off that and off the data shards' CPUs, and
+    /// on the store's node, as far as that leaves them any.
     #[must_use]
     pub fn helper_cpus(&self, available: &Available) -> Vec<usize> {
-        let has_shard = |cpu: &usize| self.data.contains(cpu) && !self.unpinned.contains(cpu);
-        let free: Vec<usize> = available.cpus.iter().filter(|cpu| !has_shard(cpu)).collect();
-        if available.cpus.len() >= OWN_EXECUTORS_FROM && free.len() >= 2 {
-            free
-        } else {
-            available.cpus.iter().collect()
+        let (mut cpus, topology) = (Vec::from_iter(available.cpus.iter()), &available.topology);
+        let RoleLocation::Own { cpu: store } = self.store else { return cpus };
+        let mut prefer = |is_better: &dyn Fn(usize) -> bool| {
+            if available.cpus.len() >= OWN_EXECUTORS_FROM && cpus.iter().any(|&cpu| is_better(cpu)) {
+                cpus.retain(|&cpu| is_better(cpu));
+            }
+        };
+        prefer(&|cpu| !self.data.contains(&cpu) || self.pin(cpu).is_none());
+        if self.pin(store).is_some() {
+            prefer(&|cpu| topology.core(cpu) != topology.core(store));
+            prefer(&|cpu| topology.node(cpu) == topology.node(store));
         }
+        cpus
     }
 
     /// CPUs that more than one executor is pinned to, ascending. Worth a warning, because these executors slow each
@@ -228,7 +270,7 @@ mod tests {
     use super::*;
 
     fn available(cpus: &str, quota: Option<usize>) -> Available {
-        Available { cpus: CpuList::parse(cpus).unwrap(), quota }
+        Available { cpus: CpuList::parse(cpus).unwrap(), quota, topology: Topology::default() }
     }
 
     fn plan(cpus: &str, data: Option<&str>, mesh: Option<usize>, store: Option<usize>) -> Roles {
@@ -253,14 +295,40 @@ mod tests {
     }
 
     #[test]
-    fn from_four_cpus_on_helpers_stay_off_the_data_shards_if_two_are_left() {
+    fn from_four_cpus_on_helpers_stay_off_the_data_shards_and_the_store() {
         let helpers = |cpus, data| plan(cpus, data, None, None).helper_cpus(&available(cpus, None));
-        assert_eq!(helpers("0-7", None), [6, 7]);
-        assert_eq!(helpers("0-3", Some("0")), [1, 2, 3]);
+        assert_eq!(helpers("0-7", None), [0, 6]);
+        assert_eq!(helpers("0-3", Some("0")), [1, 2]);
         assert_eq!(helpers("0-3", Some("0-2")), [0, 1, 2, 3]);
         assert_eq!(helpers("0-2", Some("0")), [0, 1, 2]);
         let under_quota = available("0-5", Some(4));
         assert_eq!(Roles::plan(&under_quota, None, None, None).unwrap().helper_cpus(&under_quota).len(), 6);
+    }
+
+    /// Two nodes of four cores. CPU `n + 8` is the second thread of CPU `n`.
+    fn two_sockets(cpus: &str) -> Available {
+        let (cores, nodes) = (0..16).map(|cpu| ((cpu, cpu % 8), (cpu, cpu % 8 / 4))).unzip();
+        Available { topology: Topology { cores, nodes, card_nodes: [1].into() }, ..available(cpus, None) }
+    }
+
+    #[test]
+    fn each_executor_has_a_physical_core_and_roles_and_helpers_are_beside_the_network_card() {
+        let machine = two_sockets("0-15");
+        let plan = Roles::plan(&machine, None, None, None).unwrap();
+        assert_eq!(plan, roles(&[0, 1, 2, 3, 5], own(6), own(7)));
+        assert_eq!(plan.helper_cpus(&machine), [4, 6, 12, 13, 14]);
+        assert_eq!(plan.with_shards(&machine.topology, 2).data, [0, 5]);
+        assert_eq!(Roles::plan(&machine, None, None, Some(8)).unwrap(), roles(&[1, 2, 4, 5, 6, 7], own(3), own(8)));
+        let plan = |cpus| Roles::plan(&two_sockets(cpus), None, None, None).unwrap();
+        assert_eq!(plan("0-4"), roles(&[0, 1, 4], own(2), own(3)));
+        assert_eq!(plan("0-1,8-9"), roles(&[0, 1], in_data(0), in_data(1)));
+    }
+
+    #[test]
+    fn more_shards_than_cpus_share_them_in_turn() {
+        let with_shards = |shards| plan("0-1", None, None, None).with_shards(&Topology::default(), shards);
+        assert_eq!(with_shards(5), roles(&[0, 1, 0, 1, 0], in_data(0), in_data(4)));
+        assert_eq!(with_shards(1), roles(&[0], in_data(0), in_data(0)));
     }
 
     #[test]
@@ -281,7 +349,7 @@ mod tests {
     #[test]
     fn from_four_on_mesh_and_store_have_a_core_each() {
         assert_eq!(plan("0-3", None, None, None), roles(&[0, 1], own(2), own(3)));
-        assert_eq!(plan("2-9", None, None, None), roles(&[2, 3, 4, 5, 6, 7], own(8), own(9)));
+        assert_eq!(plan("2-9", None, None, None), roles(&[3, 4, 5, 6, 7], own(8), own(9)));
     }
 
     #[test]
@@ -290,7 +358,7 @@ mod tests {
         assert_eq!(plan(1), roles(&[0], in_data(0), in_data(0)));
         assert_eq!(plan(3), roles(&[0, 1, 2], in_data(0), in_data(2)));
         assert_eq!(plan(5), roles(&[0, 1, 2], own(3), own(4)));
-        assert_eq!(plan(64), roles(&[0, 1, 2, 3, 4, 5], own(6), own(7)));
+        assert_eq!(plan(64), roles(&[1, 2, 3, 4, 5], own(6), own(7)));
 
         let data = CpuList::parse("0-5").unwrap();
         let named = Roles::plan(&available("0-7", Some(2)), Some(&data), None, None).unwrap();

@@ -1,8 +1,8 @@
 //! What a port receives: the lanes from its peers, served in turn, and its doorbell.
 
-use std::task::Waker;
+use std::{sync::mpsc, task::Waker};
 
-use super::{Envelope, Protocol};
+use super::{Envelope, Protocol, mesh::NewLane};
 use crate::{
     ShardId,
     lane::{ring::Consumer, wake::Doorbell},
@@ -17,7 +17,9 @@ pub(super) struct Inbox<P: Protocol> {
     doorbell: Doorbell,
     /// The pump's waker.
     pump: Option<Waker>,
-    lanes: Box<[Consumer<Envelope<P>>]>,
+    /// By peer, once that has sent anything.
+    lanes: Box<[Option<Consumer<Envelope<P>>>]>,
+    new_lanes: mpsc::Receiver<NewLane<P>>,
     /// A bit per peer, set if its lane may have envelopes.
     dirty: Box<[u64]>,
     /// The peers that rang, as `collect` finds them. Kept to reuse its memory.
@@ -45,14 +47,15 @@ pub(super) enum LaneEvent<P: Protocol> {
 }
 
 impl<P: Protocol> Inbox<P> {
-    pub(super) fn new(doorbell: Doorbell, lanes: Vec<Consumer<Envelope<P>>>) -> Self {
-        let words = || vec![0; lanes.len().div_ceil(64)].into_boxed_slice();
+    pub(super) fn new(doorbell: Doorbell, new_lanes: mpsc::Receiver<NewLane<P>>, peers: usize) -> Self {
+        let words = || vec![0; peers.div_ceil(64)].into_boxed_slice();
         let (dirty, rung) = (words(), words());
         Self {
             doorbell,
             pump: None,
-            served_last: lanes.len() - 1,
-            lanes: lanes.into(),
+            served_last: peers - 1,
+            lanes: (0..peers).map(|_| None).collect(),
+            new_lanes,
             dirty,
             rung,
             turn: None,
@@ -69,7 +72,7 @@ impl<P: Protocol> Inbox<P> {
                 continue;
             };
             let peer = turn.peer;
-            let lane = &mut self.lanes[peer];
+            let lane = self.lanes[peer].as_mut().expect("only a lane can be dirty");
             let id = ShardId::try_from(peer).expect("mesh() numbers its lanes with shard ids");
             if turn.envelopes_left > 0 {
                 turn.envelopes_left -= 1;
@@ -93,9 +96,13 @@ impl<P: Protocol> Inbox<P> {
             return false;
         }
         for (word, (rung, dirty)) in self.rung.iter_mut().zip(&mut self.dirty).enumerate() {
-            *dirty |= *rung;
             while *rung != 0 {
                 let peer = word * 64 + rung.trailing_zeros() as usize;
+                if self.lanes[peer].is_none() {
+                    self.new_lanes.try_iter().for_each(|(from, lane)| self.lanes[usize::from(from)] = Some(lane));
+                }
+                // A peer without a lane to this port has rung because the lane to it has room.
+                *dirty |= u64::from(self.lanes[peer].is_some()) << (peer % 64);
                 on_ring(ShardId::try_from(peer).expect("mesh() numbers its lanes with shard ids"));
                 *rung &= *rung - 1;
             }

@@ -1,14 +1,17 @@
-//! Connects shards to a mesh: makes the lanes, doorbells and limits of all ports, before the ports go to their
-//! executors.
+//! Connects shards to a mesh: makes the doorbells and limits of all ports, before the ports go to their executors.
+//!
+//! A lane is made by its sender, with its first envelope. So only the pairs that talk take memory.
 
-use std::rc::Rc;
+use std::{
+    rc::Rc,
+    sync::{Arc, mpsc},
+};
 
 use super::{ENVELOPE_BYTES_MAX, Envelope, Port, Protocol, Shared, inbox::Inbox, outbox::Outboxes};
 use crate::{
     ShardId,
     lane::{
-        LANE_DEPTH,
-        ring::{Consumer, Producer, ring},
+        ring::Consumer,
         wake::{Doorbell, Ringer},
     },
 };
@@ -32,10 +35,17 @@ pub struct PortInit<P: Protocol> {
     id: ShardId,
     options: MeshOptions,
     doorbell: Doorbell,
-    /// By peer: the lane to it, the lane from it, and this shard's side of its doorbell.
-    to: Vec<Producer<Envelope<P>>>,
-    from: Vec<Consumer<Envelope<P>>>,
-    ringers: Vec<Ringer>,
+    new_lanes: mpsc::Receiver<NewLane<P>>,
+    peers: Arc<[Address<P>]>,
+}
+
+/// The receiving end of a lane, with its sender.
+pub(super) type NewLane<P> = (ShardId, Consumer<Envelope<P>>);
+
+/// How all ports reach one of them.
+pub(super) struct Address<P: Protocol> {
+    pub(super) ringer: Ringer,
+    pub(super) new_lanes: mpsc::Sender<NewLane<P>>,
 }
 
 /// Connects `shards` shards, each with all others and with itself. Returns the ports in the order of their ids. Each is
@@ -50,22 +60,14 @@ pub fn mesh<P: Protocol>(shards: usize, options: MeshOptions) -> Vec<PortInit<P>
     let count = ShardId::try_from(shards).expect("a mesh has no more shards than ids");
     assert!(count > 0, "a mesh has at least one shard");
 
-    let doorbells: Vec<Doorbell> = (0..shards).map(|_| Doorbell::new(shards)).collect();
-    let mut ports: Vec<PortInit<P>> = Vec::with_capacity(shards);
-    let ringers: Vec<Vec<Ringer>> =
-        (0..shards).map(|from| doorbells.iter().map(|bell| bell.ringer(from)).collect()).collect();
-    for ((id, doorbell), ringers) in (0..count).zip(doorbells).zip(ringers) {
-        let (to, from) = (Vec::with_capacity(shards), Vec::with_capacity(shards));
-        ports.push(PortInit { id, options, doorbell, to, from, ringers });
-    }
-    for sender in 0..shards {
-        for receiver in 0..shards {
-            let (producer, consumer) = ring(LANE_DEPTH);
-            ports[sender].to.push(producer);
-            ports[receiver].from.push(consumer);
-        }
-    }
-    ports
+    let ends = |_| {
+        let (doorbell, (new_lanes, received)) = (Doorbell::new(shards), mpsc::channel());
+        (Address { ringer: doorbell.ringer(), new_lanes }, (doorbell, received))
+    };
+    let (addresses, receivers): (Vec<_>, Vec<_>) = (0..shards).map(ends).unzip();
+    let peers: Arc<[_]> = addresses.into();
+    let port = |(id, (doorbell, new_lanes))| PortInit { id, options, doorbell, new_lanes, peers: Arc::clone(&peers) };
+    (0..count).zip(receivers).map(port).collect()
 }
 
 impl<P: Protocol> PortInit<P> {
@@ -78,8 +80,8 @@ impl<P: Protocol> PortInit<P> {
     /// Makes the port, on the executor where it stays.
     #[must_use]
     pub fn open(self) -> Port<P> {
-        let outboxes = Outboxes::new(self.to, self.options.credits);
-        let inbox = Inbox::new(self.doorbell, self.from);
-        Port { shared: Rc::new(Shared::new(self.id, self.ringers.into(), outboxes, inbox)) }
+        let outboxes = Outboxes::new(self.id, Arc::clone(&self.peers), self.options.credits);
+        let inbox = Inbox::new(self.doorbell, self.new_lanes, self.peers.len());
+        Port { shared: Rc::new(Shared::new(self.id, self.peers, outboxes, inbox)) }
     }
 }

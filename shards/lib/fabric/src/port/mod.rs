@@ -52,6 +52,7 @@ mod slots;
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
+    sync::Arc,
     task::Waker,
 };
 
@@ -60,8 +61,9 @@ pub use counters::{PeerCounters, PortCounters};
 pub use mesh::{MeshOptions, PortInit, mesh};
 pub use pump::Incoming;
 
-use crate::{ShardId, lane::wake::Ringer};
+use crate::ShardId;
 use inbox::Inbox;
+use mesh::Address;
 use outbox::Outboxes;
 use slots::{Charge, Slots};
 
@@ -106,8 +108,7 @@ pub struct Port<P: Protocol> {
 /// What the clones of a port share. No cell is borrowed during a wake or any other call of foreign code.
 struct Shared<P: Protocol> {
     id: ShardId,
-    /// This port's side of each peer's doorbell.
-    ringers: Box<[Ringer]>,
+    peers: Arc<[Address<P>]>,
     outboxes: RefCell<Outboxes<P>>,
     inbox: RefCell<Inbox<P>>,
     slots: RefCell<Slots<P>>,
@@ -127,10 +128,10 @@ impl<P: Protocol> Clone for Port<P> {
 }
 
 impl<P: Protocol> Shared<P> {
-    fn new(id: ShardId, ringers: Box<[Ringer]>, outboxes: Outboxes<P>, inbox: Inbox<P>) -> Self {
+    fn new(id: ShardId, peers: Arc<[Address<P>]>, outboxes: Outboxes<P>, inbox: Inbox<P>) -> Self {
         Self {
             id,
-            ringers,
+            peers,
             outboxes: RefCell::new(outboxes),
             inbox: RefCell::new(inbox),
             slots: RefCell::new(Slots::new()),
@@ -172,7 +173,7 @@ impl<P: Protocol> Port<P> {
     /// Number of shards in the mesh, this one included.
     #[must_use]
     pub fn shards(&self) -> usize {
-        self.shared.ringers.len()
+        self.shared.peers.len()
     }
 
     /// Sends a request to `to`. It takes a credit, which is held until the reply's [`FollowUp`] is used or dropped.

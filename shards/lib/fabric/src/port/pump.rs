@@ -127,7 +127,7 @@ impl<P: Protocol> Port<P> {
     }
 
     fn ring(&self, peer: ShardId) {
-        let woke = self.shared.ringers[usize::from(peer)].ring();
+        let woke = self.shared.peers[usize::from(peer)].ringer.ring(self.id().into());
         self.shared.wakes_sent.set(self.shared.wakes_sent.get() + u64::from(woke));
     }
 }

@@ -7,6 +7,7 @@ use std::{
     pin::pin,
     rc::Rc,
     sync::Arc,
+    sync::atomic::Ordering::Relaxed,
     task::Poll,
     time::Duration,
 };
@@ -146,14 +147,16 @@ impl<'k, H: Host> Client<'k, H> {
         .await
     }
 
-    /// Changes the fetch sessions. `change` also gets the room that the shard has left for them.
+    /// Changes the fetch sessions. `change` also gets the room that the node has left for them.
     pub(super) fn with_sessions<T>(&self, change: impl FnOnce(&mut Sessions, usize) -> T) -> T {
-        let (mut sessions, total) = (self.sessions.borrow_mut(), &self.kafka.session_partitions);
-        let others = total.get() - sessions.size();
-        let shard_bytes = SESSION_PARTITION_BYTES * self.kafka.host.shards();
-        let partitions_max = self.kafka.config.within_limit(SESSION_PARTITIONS_MAX * shard_bytes) / shard_bytes;
-        let result = change(&mut sessions, partitions_max.saturating_sub(total.get()));
-        total.set(others + sessions.size());
+        let (mut sessions, total) = (self.sessions.borrow_mut(), &self.kafka.shared().session_partitions);
+        let wanted_bytes = SESSION_PARTITIONS_MAX * SESSION_PARTITION_BYTES * self.kafka.host.shards();
+        let partitions_max = self.kafka.config.within_limit(wanted_bytes) / SESSION_PARTITION_BYTES;
+        let before = sessions.size();
+        let result = change(&mut sessions, partitions_max.saturating_sub(total.load(Relaxed)));
+        if sessions.size() != before {
+            total.fetch_add(sessions.size().wrapping_sub(before), Relaxed);
+        }
         result
     }
 }

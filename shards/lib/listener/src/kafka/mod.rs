@@ -69,8 +69,6 @@ pub struct Kafka<H> {
     /// Tells the task that keeps this broker registered to leave.
     closing: Notify,
     memory: Rc<RequestMemory>,
-    /// The number of partitions in all fetch sessions.
-    session_partitions: Cell<usize>,
     /// The warnings that were logged lately, and when they are forgotten.
     warnings: RefCell<HashSet<(Option<IpAddr>, &'static str)>>,
     warnings_until_ms: Cell<Millis>,
@@ -106,13 +104,13 @@ impl<H: Host> Kafka<H> {
         Rc::new(Self {
             topics: Topics::new(Rc::clone(&host), config.default_partitions),
             memory: RequestMemory::new(
-                config.max_buffered_bytes as usize / host.shards(),
+                [&host.shared().buffered, &host.shared().in_advance],
+                host.shards(),
                 Rc::clone(host.requests()),
                 host.shared().reading_turns.clone(),
             ),
             groups: Groups::default(),
             closing: Notify::new(),
-            session_partitions: Cell::new(0),
             warnings: RefCell::default(),
             warnings_until_ms: Cell::new(0),
             counters: RefCell::default(),

@@ -2,24 +2,26 @@
 
 use std::sync::{
     OnceLock,
-    atomic::{AtomicBool, AtomicI64},
+    atomic::{AtomicBool, AtomicI64, AtomicUsize},
 };
 
 use arc_swap::ArcSwap;
 use queen_fabric::budget::Pool;
 use queen_kafka::registry::{Duplicate, View};
 
-use super::{KafkaConfig, departure::Departure};
+use super::{KafkaConfig, departure::Departure, groups::GroupUsage};
 use crate::net::requests::Turns;
-
-/// The maximum number of groups that a node coordinates at a time.
-pub(super) const GROUPS_MAX: u64 = 10_000;
 
 /// The node's state for Kafka's clients.
 #[derive(Debug)]
 pub struct KafkaShared {
     pub(super) connections: Pool,
-    pub(super) groups: Pool,
+    pub(super) groups: GroupUsage,
+    /// The bytes of requests, and those of buffers that are made before their frames have arrived.
+    pub(super) buffered: Pool,
+    pub(super) in_advance: Pool,
+    /// The number of partitions in all fetch sessions.
+    pub(super) session_partitions: AtomicUsize,
     /// Who may complete a frame, and who may serve a request, when memory is short.
     pub(super) reading_turns: Turns,
     pub(super) serving_turns: Turns,
@@ -40,7 +42,10 @@ impl KafkaShared {
     pub fn new(config: &KafkaConfig) -> Self {
         Self {
             connections: Pool::new(config.max_connections),
-            groups: Pool::new(GROUPS_MAX),
+            groups: GroupUsage::default(),
+            buffered: Pool::new(config.max_buffered_bytes),
+            in_advance: Pool::new(config.max_buffered_bytes / 4),
+            session_partitions: AtomicUsize::new(0),
             reading_turns: Turns::default(),
             serving_turns: Turns::default(),
             view: ArcSwap::from_pointee(View::new(config.node.clone(), config.cluster.is_some())),

@@ -4,6 +4,7 @@
 
 mod explain;
 mod options;
+mod unix;
 
 use std::{
     net::IpAddr,
@@ -23,9 +24,11 @@ use ureq::{
     Agent, Proxy,
     http::{self, HeaderMap, Uri},
     tls::{Certificate, RootCerts, TlsConfig},
+    unversioned::resolver::DefaultResolver,
 };
 
 pub(crate) use self::options::Options;
+use self::{options::UNIX_SCHEME, unix::UnixConnector};
 use crate::{
     error::{Error, Result, unless},
     output::note,
@@ -136,7 +139,7 @@ impl Answer {
 pub(crate) struct Client {
     agent: Agent,
     url: Uri,
-    /// The URL without a slash at its end.
+    /// The URL as the user has given it, without a slash at its end.
     base: String,
     token: Option<String>,
     tenant: Option<String>,
@@ -148,11 +151,13 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn new(options: &Options) -> Result<Self> {
-        Self::connect(options.url()?, options.token()?, options.tenant()?, options.ca_file(), options.timeout)
+        let (url, socket) = options.address()?;
+        Self::connect(url, socket, options.token()?, options.tenant()?, options.ca_file(), options.timeout)
     }
 
     fn connect(
         url: Uri,
+        socket: Option<PathBuf>,
         token: Option<String>,
         tenant: Option<String>,
         ca_file: Option<PathBuf>,
@@ -169,9 +174,15 @@ impl Client {
             .http_status_as_error(false)
             .timeout_connect(Some(timeout))
             .user_agent(concat!("queen/", env!("CARGO_PKG_VERSION")));
-        let base = url.to_string().trim_end_matches('/').to_owned();
+        let (base, agent) = match socket {
+            None => (url.to_string().trim_end_matches('/').to_owned(), config.build().new_agent()),
+            Some(path) => (
+                format!("{UNIX_SCHEME}{}", path.display()),
+                Agent::with_parts(config.build(), UnixConnector(path), DefaultResolver::default()),
+            ),
+        };
         let has_answered = AtomicBool::new(false);
-        Ok(Self { agent: config.build().new_agent(), url, base, token, tenant, ca_file, timeout, has_answered })
+        Ok(Self { agent, url, base, token, tenant, ca_file, timeout, has_answered })
     }
 
     /// The same caller at another member of the cluster, by the address that the broker has for it.
@@ -184,7 +195,7 @@ impl Client {
         if self.token.is_some() && is_encrypted(&self.url) && !is_encrypted(&url) {
             return Err(unusable("would get the token without TLS"));
         }
-        Self::connect(url, self.token.clone(), self.tenant.clone(), self.ca_file.clone(), self.timeout)
+        Self::connect(url, None, self.token.clone(), self.tenant.clone(), self.ca_file.clone(), self.timeout)
     }
 
     pub(crate) fn url(&self) -> &str {
@@ -304,7 +315,8 @@ impl Client {
 
     fn exchange(&self, request: &Request, tenant: Option<&str>) -> Result<Answer> {
         let url = format!("{}{}", self.base, request.target);
-        let mut head = http::Request::builder().method(request.method).uri(&url).header("accept", "application/json");
+        let uri = format!("{}{}", self.url.to_string().trim_end_matches('/'), request.target);
+        let mut head = http::Request::builder().method(request.method).uri(uri).header("accept", "application/json");
         if let Some(token) = &self.token {
             head = head.header("authorization", format!("Bearer {token}"));
         }
@@ -351,7 +363,7 @@ mod tests {
     use super::*;
 
     fn client(url: &str) -> Client {
-        Client::connect(url.parse().unwrap(), Some("secret".into()), None, None, Duration::from_secs(1)).unwrap()
+        Client::connect(url.parse().unwrap(), None, Some("secret".into()), None, None, Duration::from_secs(1)).unwrap()
     }
 
     #[test]

@@ -15,13 +15,16 @@ use crate::error::{Error, Result};
 
 const DEFAULT_URL: &str = "http://localhost:6632";
 
+/// What a path follows in a URL.
+pub(super) const UNIX_SCHEME: &str = "unix://";
+
 /// More than the longest token that a broker takes.
 const TOKEN_BYTES_MAX: u64 = 64 * 1024;
 
 /// The options of every command that calls a broker. It has no `Debug`, because of the token.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// The broker [default: QUEEN_URL, or http://localhost:6632]
+    /// The broker, also as unix:///PATH [default: QUEEN_URL, or http://localhost:6632]
     #[arg(long, global = true, value_hint = ValueHint::Url)]
     #[allow(rustdoc::bare_urls, reason = "it is a text for terminals")]
     url: Option<String>,
@@ -69,8 +72,13 @@ pub(super) fn base_url(text: &str) -> Result<Uri> {
 }
 
 impl Options {
-    pub(super) fn url(&self) -> Result<Uri> {
-        base_url(self.url.clone().or_else(|| variable("QUEEN_URL")).as_deref().unwrap_or(DEFAULT_URL))
+    /// The URL for requests, and the Unix socket if they go there.
+    pub(super) fn address(&self) -> Result<(Uri, Option<PathBuf>)> {
+        let url = self.url.clone().or_else(|| variable("QUEEN_URL")).unwrap_or_else(|| DEFAULT_URL.to_owned());
+        match url.strip_prefix(UNIX_SCHEME).filter(|path| !path.is_empty()) {
+            Some(path) => Ok((Uri::from_static("http://127.0.0.1"), Some(path.into()))),
+            None => Ok((base_url(&url)?, None)),
+        }
     }
 
     pub(super) fn token(&self) -> Result<Option<String>> {

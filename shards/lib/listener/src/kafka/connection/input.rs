@@ -4,7 +4,6 @@
 //! straight into a buffer of its size, which the log keeps if it has batches.
 
 use std::{
-    cell::Cell,
     collections::VecDeque,
     io, mem,
     rc::Rc,
@@ -12,9 +11,11 @@ use std::{
 };
 
 use bytes::Bytes;
+use queen_fabric::budget::Pool;
 use queen_wire::kafka::{Api, DecodeError, LENGTH_BYTES, next_frame};
 
 use crate::net::{
+    budget::ResourceCounter,
     requests::{RequestBudget, Reservation, Turn, Turns},
     stream::Stream,
 };
@@ -35,36 +36,53 @@ const PEEK_BYTES: usize = 8;
 /// Behind a large frame, the first read takes only this much. The next frame is probably large too.
 const PROBE_BYTES: usize = 2 * 1024;
 
-/// The buffers that a shard has made for frames that are still arriving may have this size together, or a quarter of its
-/// limit. So clients that declare large frames and send nothing take no memory from others.
+/// The buffers that a shard has made for frames that are still arriving may have this size together, and those of all
+/// shards a quarter of the limit. So clients that declare large frames and send nothing take no memory from others.
 const ADVANCE_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// The most that a shard draws from the node's limits at a time.
+const CHUNK_MAX_BYTES: u64 = 1024 * 1024;
 
 /// Moving a buffer of more than this would delay other clients. So it then grows by many times what has arrived.
 const MOVED_BYTES: usize = 256 * 1024;
 const LARGE_GROWTH: usize = 64;
 
-/// The memory of the requests of all Kafka connections of a shard. It has a limit of its own within the node's budget.
+/// A shard's part of one of the node's limits.
+struct Part {
+    pool: Pool,
+    counter: ResourceCounter,
+}
+
+/// The memory of the requests of all Kafka connections of a shard. Kafka has a limit of its own within the node's budget.
 pub(in crate::kafka) struct RequestMemory {
-    limit: usize,
-    used: Cell<usize>,
-    /// What is left for buffers that are made in advance.
-    advance_room: Cell<usize>,
+    held: Part,
+    in_advance: Part,
     budget: Rc<RequestBudget>,
     turns: Turns,
 }
 
 impl RequestMemory {
-    pub(in crate::kafka) fn new(limit: usize, budget: Rc<RequestBudget>, turns: Turns) -> Rc<Self> {
-        let advance_room = Cell::new(ADVANCE_BYTES_MAX.min(limit / 4));
-        Rc::new(Self { limit, used: Cell::new(0), advance_room, budget, turns })
+    /// `pools` are the node's limits for requests, and for buffers that are made in advance.
+    pub(in crate::kafka) fn new(pools: [&Pool; 2], shards: usize, budget: Rc<RequestBudget>, turns: Turns) -> Rc<Self> {
+        let [held, in_advance] = pools.map(|pool| Part {
+            pool: pool.clone(),
+            counter: ResourceCounter::new(pool.total(), shards, CHUNK_MAX_BYTES),
+        });
+        Rc::new(Self { held, in_advance, budget, turns })
     }
 
     pub(in crate::kafka) fn used(&self) -> usize {
-        self.used.get()
+        self.held.counter.used() as usize
     }
 
     pub(in crate::kafka) fn is_short(&self) -> bool {
-        self.used.get() >= self.limit || !self.budget.has_room()
+        self.held.pool.overdrawn() > 0 || !self.held.counter.has_room(&self.held.pool) || !self.budget.has_room()
+    }
+
+    /// Whether a buffer of this size may be made in advance. It is counted then.
+    fn take_in_advance(&self, bytes: usize) -> bool {
+        let Part { pool, counter } = &self.in_advance;
+        counter.used() as usize + bytes <= ADVANCE_BYTES_MAX && counter.try_take(pool, bytes as u64)
     }
 }
 
@@ -179,8 +197,7 @@ impl Input {
             return None;
         }
         if self.advance_bytes == 0 {
-            self.memory.advance_room.set(self.memory.advance_room.get().checked_sub(size)?);
-            self.advance_bytes = size;
+            self.advance_bytes = self.memory.take_in_advance(size).then_some(size)?;
             self.partial.reserve_exact(missing);
         }
         Some(&mut self.partial)
@@ -207,7 +224,7 @@ impl Input {
     fn hold(&mut self, bytes: usize) {
         self.held += bytes;
         self.reservation.resize(self.held);
-        self.memory.used.update(|used| used + bytes);
+        self.memory.held.counter.charge(&self.memory.held.pool, bytes as u64);
     }
 
     /// Copies bytes into their frames.
@@ -236,13 +253,13 @@ impl Input {
 
     fn end_advance(&mut self) {
         let bytes = mem::take(&mut self.advance_bytes);
-        self.memory.advance_room.update(|room| room + bytes);
+        self.memory.in_advance.counter.give(&self.memory.in_advance.pool, bytes as u64);
     }
 
     /// Releases the memory of a frame that has been served, with its length.
     pub(super) fn release(&mut self, bytes: usize) {
         self.held -= bytes;
-        self.memory.used.update(|used| used - bytes);
+        self.memory.held.counter.give(&self.memory.held.pool, bytes as u64);
         self.reservation.resize(self.held);
         self.turn = None;
     }
@@ -257,12 +274,12 @@ impl Drop for Input {
 
 #[cfg(test)]
 mod tests {
-    use queen_fabric::budget::Pool;
 
     use super::*;
 
     fn memory(kafka_bytes: usize, node_bytes: u64) -> Rc<RequestMemory> {
-        RequestMemory::new(kafka_bytes, RequestBudget::new(&Pool::new(node_bytes), 1), Turns::default())
+        let pools = [kafka_bytes, kafka_bytes / 4].map(|bytes| Pool::new(bytes as u64));
+        RequestMemory::new(pools.each_ref(), 1, RequestBudget::new(&Pool::new(node_bytes), 1), Turns::default())
     }
 
     #[test]
@@ -305,7 +322,7 @@ mod tests {
             let mut input = Input::new(Rc::clone(&memory));
             assert!(receive(&mut input, &frames.concat(), step) > 123_000 - 3 * PROBE_BYTES);
             assert!(input.frames.iter().eq(frames.iter().map(|frame| &frame[LENGTH_BYTES..])), "{step}");
-            assert_eq!((memory.used(), memory.advance_room.get()), (frames.concat().len(), 1 << 18));
+            assert_eq!((memory.used(), memory.in_advance.counter.used()), (frames.concat().len(), 0));
         }
     }
 

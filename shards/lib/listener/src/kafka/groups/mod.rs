@@ -9,6 +9,7 @@ mod lookup;
 mod mailbox;
 pub(crate) mod messages;
 mod preload;
+mod usage;
 
 use std::{
     cell::{Cell, RefCell},
@@ -24,13 +25,14 @@ use queen_runtime as rt;
 use queen_wire::kafka::ErrorCode;
 
 pub(super) use self::messages::{GroupAnswer, GroupRequest, Stage};
+pub(super) use self::usage::GroupUsage;
 use self::{
     mailbox::Mailbox,
     messages::{GroupAsk, GroupResult, Returned},
+    usage::Usage,
 };
 use super::{
     Host, Kafka,
-    shared::GROUPS_MAX,
     storage::{Cause, Credential, Refusal, Storage},
 };
 
@@ -46,23 +48,11 @@ pub(super) const NOT_STAGED: ErrorCode = ErrorCode::INVALID_TXN_STATE;
 /// Memory for the members of all groups of a node.
 const MEMORY_BYTES_MAX: usize = 512 * 1024 * 1024;
 
-/// Where there are tenants, each may use this part of the limits.
-const TENANT_SHARE: u64 = 10;
-
 /// The coordinators of a shard.
 #[derive(Default)]
 pub(super) struct Groups {
     mailboxes: RefCell<HashMap<GroupId, Rc<Mailbox>>>,
-    usage: RefCell<HashMap<TenantId, Usage>>,
-    memory_bytes: Cell<u64>,
     last_fence: Cell<i64>,
-}
-
-/// What the groups of a tenant take on a shard.
-#[derive(Clone, Copy, Default)]
-struct Usage {
-    groups: u64,
-    memory_bytes: u64,
 }
 
 impl<H: Host> Kafka<H> {
@@ -110,14 +100,13 @@ impl<H: Host> Kafka<H> {
     }
 
     fn start_coordinator(self: &Rc<Self>, credential: Credential, group: GroupId) -> Result<Rc<Mailbox>, ErrorCode> {
-        if !self.is_within_share(group.tenant, |usage| usage.groups, GROUPS_MAX) || self.shared().groups.take(1) == 0 {
+        let Some(usage) = self.shared().groups.add_group(group.tenant, self.host.is_one_of_many(group.tenant)) else {
             self.warn(None, "refused a Kafka group", "too many groups are in use on this broker");
             return Err(UNAVAILABLE);
-        }
-        self.groups.usage.borrow_mut().entry(group.tenant).or_default().groups += 1;
+        };
         let mailbox = Rc::<Mailbox>::default();
         self.groups.mailboxes.borrow_mut().insert(group.clone(), Rc::clone(&mailbox));
-        rt::spawn_local(coordinator::run(Rc::clone(self), credential, group, Rc::clone(&mailbox))).detach();
+        rt::spawn_local(coordinator::run(Rc::clone(self), credential, group, Rc::clone(&mailbox), usage)).detach();
         Ok(mailbox)
     }
 
@@ -136,34 +125,15 @@ impl<H: Host> Kafka<H> {
         }
     }
 
-    fn coordinator_has_ended(&self, group: &GroupId) {
+    fn coordinator_has_ended(&self, group: &GroupId, usage: &Arc<Usage>) {
         self.groups.mailboxes.borrow_mut().remove(group);
-        self.shared().groups.give(1);
-        let mut usage = self.groups.usage.borrow_mut();
-        let groups = &mut usage.entry(group.tenant).or_default().groups;
-        *groups -= 1;
-        if *groups == 0 {
-            usage.remove(&group.tenant);
-        }
-    }
-
-    fn is_within_share(&self, tenant: TenantId, of: fn(&Usage) -> u64, node_limit: u64) -> bool {
-        let used = self.groups.usage.borrow().get(&tenant).map_or(0, of);
-        !self.host.is_one_of_many(tenant) || used * TENANT_SHARE * (self.host.shards() as u64) < node_limit
+        self.shared().groups.remove_group(group.tenant, usage);
     }
 
     /// Whether a tenant's groups may grow.
-    fn has_group_memory(&self, tenant: TenantId) -> bool {
+    fn has_group_memory(&self, tenant: TenantId, usage: &Usage) -> bool {
         let bytes_max = self.config.within_limit(MEMORY_BYTES_MAX) as u64;
-        self.groups.memory_bytes.get() * (self.host.shards() as u64) < bytes_max
-            && self.is_within_share(tenant, |usage| usage.memory_bytes, bytes_max)
-    }
-
-    fn count_group_memory(&self, tenant: TenantId, before_bytes: u64, now_bytes: u64) {
-        self.groups.memory_bytes.update(|bytes| bytes - before_bytes + now_bytes);
-        let mut usage = self.groups.usage.borrow_mut();
-        let bytes = &mut usage.entry(tenant).or_default().memory_bytes;
-        *bytes = *bytes - before_bytes + now_bytes;
+        self.shared().groups.has_memory(usage, bytes_max, self.host.is_one_of_many(tenant))
     }
 }
 

@@ -11,7 +11,7 @@
 mod outage;
 mod requests;
 
-use std::{collections::HashMap, mem, pin::pin, rc::Rc, sync::atomic::Ordering, time::Duration};
+use std::{collections::HashMap, mem, pin::pin, rc::Rc, sync::Arc, sync::atomic::Ordering, time::Duration};
 
 use futures_channel::oneshot::Sender;
 use futures_util::{StreamExt, stream};
@@ -29,6 +29,7 @@ use super::{
     FORBIDDEN, GroupAnswer, GroupRequest, GroupResult, NOT_STAGED, Stage, UNAVAILABLE,
     mailbox::{Asked, Mailbox, answer},
     refusal_code,
+    usage::Usage,
 };
 use crate::kafka::{
     Host, Kafka,
@@ -71,6 +72,8 @@ const SNAPSHOT_COPIES: usize = 4;
 struct Coordinator<'k, H> {
     kafka: &'k Kafka<H>,
     mailbox: &'k Mailbox,
+    /// That of its tenant.
+    usage: &'k Usage,
     /// What it writes with: the credential of the last request that may have changed something.
     credential: Credential,
     id: GroupId,
@@ -112,11 +115,17 @@ enum End {
 }
 
 /// Coordinates a group until it is unused, deleted or another broker's.
-pub(super) async fn run(kafka: Rc<Kafka<impl Host>>, mut credential: Credential, id: GroupId, mailbox: Rc<Mailbox>) {
+pub(super) async fn run(
+    kafka: Rc<Kafka<impl Host>>,
+    mut credential: Credential,
+    id: GroupId,
+    mailbox: Rc<Mailbox>,
+    usage: Arc<Usage>,
+) {
     rt::name_task("kafka coordinator");
     rt::set_tenant(id.tenant.turn_key());
     let code = loop {
-        let mut coordinator = Coordinator::new(&kafka, &mailbox, credential, id.clone());
+        let mut coordinator = Coordinator::new(&kafka, &mailbox, &usage, credential, id.clone());
         let end = coordinator.serve().await;
         let code = end.as_ref().err().copied().unwrap_or(UNAVAILABLE);
         coordinator.count(0, 0);
@@ -133,15 +142,16 @@ pub(super) async fn run(kafka: Rc<Kafka<impl Host>>, mut credential: Credential,
             _ => break code,
         };
     };
-    kafka.coordinator_has_ended(&id);
+    kafka.coordinator_has_ended(&id, &usage);
     mailbox.refuse(code, |_| true);
 }
 
 impl<'k, H: Host> Coordinator<'k, H> {
-    fn new(kafka: &'k Kafka<H>, mailbox: &'k Mailbox, credential: Credential, id: GroupId) -> Self {
+    fn new(kafka: &'k Kafka<H>, mailbox: &'k Mailbox, usage: &'k Usage, credential: Credential, id: GroupId) -> Self {
         Self {
             kafka,
             mailbox,
+            usage,
             credential,
             id,
             group: AnyGroup::new(kafka.config.groups, kafka.config.consumer_groups, 0),
@@ -173,7 +183,7 @@ impl<'k, H: Host> Coordinator<'k, H> {
         kafka.check_coordinator(&name)?;
         let TakenGroup { fence, generation, snapshot } =
             self.unless_fenced(kafka.storage().take_group(&self.credential, takeover).await)?;
-        if snapshot.len() > USUAL_BYTES && !kafka.has_group_memory(tenant) {
+        if snapshot.len() > USUAL_BYTES && !kafka.has_group_memory(tenant, self.usage) {
             kafka.warn(None, "cannot load a Kafka group", "the members of all groups take too much memory");
             return Err(UNAVAILABLE);
         }
@@ -465,7 +475,7 @@ impl<'k, H: Host> Coordinator<'k, H> {
     /// Updates the shard's totals.
     fn count(&mut self, bytes: usize, members: usize) {
         let (bytes, members) = (bytes as u64, members as u64);
-        self.kafka.count_group_memory(self.id.tenant, mem::replace(&mut self.counted_bytes, bytes), bytes);
+        self.kafka.shared().groups.count_memory(self.usage, mem::replace(&mut self.counted_bytes, bytes), bytes);
         let (counters, before) =
             (&mut *self.kafka.counters.borrow_mut(), mem::replace(&mut self.counted_members, members));
         counters.members = counters.members - before + members;

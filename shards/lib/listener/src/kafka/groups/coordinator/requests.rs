@@ -22,7 +22,7 @@ impl<H: Host> Coordinator<'_, H> {
     ) {
         if let Some(mut found) = found {
             // New topics and subscriptions take memory too. Members keep those that they have.
-            if !self.kafka.has_group_memory(self.id.tenant) {
+            if !self.kafka.has_group_memory(self.id.tenant, self.usage) {
                 found.clear();
             }
             if let Err(error) = self.group.learn(&found) {
@@ -40,7 +40,7 @@ impl<H: Host> Coordinator<'_, H> {
     fn apply(&mut self, request: GroupRequest, found: &Found, sender: Sender<GroupResult>, now_ms: Millis) {
         let group = &mut self.group;
         match request {
-            _ if needs_memory(&request) && !self.kafka.has_group_memory(self.id.tenant) => {
+            _ if needs_memory(&request) && !self.kafka.has_group_memory(self.id.tenant, self.usage) => {
                 self.kafka.warn(
                     None,
                     "refused a member of a Kafka group",

@@ -1,0 +1,27 @@
+//! Plans which role runs on which CPU of this machine.
+
+use std::{io, path::Path};
+
+use queen_doctor::Host;
+use queen_fabric::placement::{Available, PlacementError, Roles};
+
+use crate::{
+    memory::{self, Limit},
+    settings::Settings,
+};
+
+/// The CPUs that this thread may use, as `queen doctor` sees them.
+pub fn available() -> io::Result<Available> {
+    let available = Available::of_this_thread()?;
+    Ok(Available { topology: queen_doctor::topology(&Host::below(Path::new("/"), None), &available.cpus), ..available })
+}
+
+/// The broker's plan. Unless a setting says how many data shards there are, no more than fit the memory.
+pub fn roles(settings: &Settings, available: &Available) -> Result<Roles, PlacementError> {
+    let cores = &settings.cores;
+    let roles = Roles::plan(available, cores.data.as_ref(), cores.mesh, cores.store)?;
+    let limit = Limit::of_this_process(settings).filter(|_| cores.data.is_none());
+    let fitting = limit.map_or(usize::MAX, |limit| memory::shards_fitting(limit.bytes));
+    let shards = cores.shards.map_or(roles.data.len().min(fitting), |shards| shards as usize);
+    Ok(roles.with_shards(&available.topology, shards))
+}
