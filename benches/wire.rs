@@ -28,7 +28,7 @@ fn readings(seed: usize) -> String {
     let reading = |at: usize| {
         let number = (seed * 20 + at).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
         let (id, value, x, y) = (number >> (number % 16), (number % 100_000) as f64 / 100.0, number % 997, number % 89);
-        format!(r#"{{"id":{id},"value":{value},"at":[{x},-{y}],"ok":{}}}"#, number % 3 > 0)
+        format!(r#"{{"id":{id},"value":{value},"at":[{x},-{y}],"ok":{}}}"#, !number.is_multiple_of(3))
     };
     format!(r#"{{"sensor":"s-{seed}","readings":[{}]}}"#, Vec::from_iter((0..19).map(reading)).join(","))
 }
