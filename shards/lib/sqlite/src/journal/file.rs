@@ -38,7 +38,8 @@ pub(super) struct JournalFile {
     pub(super) salt: u64,
     /// A direct write and a cached one must never share one of these.
     pub(super) block_bytes: usize,
-    /// The space that is allocated and was never written. It is empty if overwriting is no faster.
+    /// Space that we have allocated but not yet written to. We track it only on file systems
+    /// where overwriting is faster than a first write; elsewhere this range is empty.
     unwritten: Range<u64>,
     path: PathBuf,
     cached: File,
