@@ -166,6 +166,11 @@ def synced_write(life):
     produce_once(life, KafkaClient("keeper-0", ""))
 
 
+def synced_write_in_ring(life):
+    """A smaller frame would be followed by zeros, and go to the helper."""
+    produce_once(life, KafkaClient("keeper-0", ""), value_bytes=40 << 10)
+
+
 def synced_behind_cached(life):
     """A write in SQL would sync the cached frame too, so the topics come first."""
     clients = life.join(Cached("cached-0", ""), KafkaClient("keeper-0", ""))
@@ -183,11 +188,12 @@ def key_behind_cached(life):
 
 
 @pytest.mark.parametrize(("swallowed", "load", "settings", "finding"), [
-    pytest.param("ring */bodies/*", synced_write, {}, "finds|error_code|nothing at", id="a frame in the ring"),
+    pytest.param("ring */bodies/*", synced_write_in_ring, {}, "finds|error_code|nothing at", id="a frame in the ring"),
+    pytest.param("queen-journal *", synced_write, {}, "finds|error_code|nothing at", id="a frame with zeros"),
     pytest.param("queen-journal *", synced_write, EPOLL, "finds|error_code|nothing at", id="a frame on epoll"),
     pytest.param("queen-[jw]* */bodies/*", synced_behind_cached, {}, "finds", id="a frame behind cached ones"),
     pytest.param("queen-write */bodies/*", key_behind_cached, {}, "error_code|nothing at", id="frames before their rows"),
-    pytest.param("queen-spare */bodies/*", synced_write, {}, "bodies/0*1.* is missing", id="a new file"),
+    pytest.param("queen-spare */bodies/*", synced_write_in_ring, {}, "bodies/0*1.* is missing", id="a new file"),
     pytest.param("*/bodies", synced_write, {}, "bodies/0*1.* is missing", id="its directory"),
     pytest.param("*/queen.db-wal", synced_write, {}, "finds None|unknown to the database", id="the WAL"),
     pytest.param("queen-files *", synced_write, NO_JOURNAL, "is missing", id="bodies without the journal"),
