@@ -117,3 +117,13 @@ fn a_reset_drops_the_messages_and_a_delete_the_declaration_too() {
     assert_eq!(broker.row("q"), None);
     assert_eq!(client.pop("queue=q"), []);
 }
+
+#[test]
+fn a_ttl_and_a_lease_of_centuries_keep_no_shard_busy() {
+    let broker = Broker::start(&[]);
+    let mut client = broker.connect();
+    client.configure("q", &json!({ "ttlSeconds": 9_999_999_999_u64, "leaseSeconds": u64::MAX }));
+    client.push("q", json!(1));
+    assert_eq!(client.pop("queue=q").len(), 1);
+    assert!(client.pop("queue=q&wait=true&timeout=5").is_empty());
+}

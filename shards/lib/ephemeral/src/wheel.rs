@@ -12,8 +12,9 @@ use crate::slab::{NONE, Slab};
 const LEVEL_BITS: u32 = 6;
 const SLOTS: usize = 1 << LEVEL_BITS;
 const LEVELS: usize = 7;
-/// The reach of the wheel, 139 years. Deadlines beyond it wait in the last slot and are inserted again from there.
-const REACH_MS: u64 = (1 << (LEVEL_BITS * LEVELS as u32)) - 1;
+/// The reach of the wheel, 137 years. Deadlines beyond it wait in the last slot and are inserted again from there. A full turn of
+/// the top level would end in the present slot, which is due at once.
+const REACH_MS: u64 = (SLOTS as u64 - 1) << (LEVEL_BITS * (LEVELS as u32 - 1));
 /// The list of due timers. It comes after the lists of the slots.
 const DUE: u16 = (LEVELS * SLOTS) as u16;
 
@@ -181,6 +182,16 @@ mod tests {
     use super::*;
     use queen_testing::Random;
     use std::collections::BTreeMap;
+
+    #[test]
+    fn a_deadline_beyond_the_reach_is_not_due_at_once() {
+        for deadline_ms in [REACH_MS + 6, (1 << 42) + 4, u64::MAX] {
+            let mut wheel = Wheel::new();
+            assert_eq!(wheel.pop_due(5), None);
+            wheel.insert(deadline_ms, ());
+            assert_eq!(wheel.next_deadline_ms(), Some(REACH_MS));
+        }
+    }
 
     #[test]
     fn timers_come_due_at_their_millisecond_and_never_before() {
