@@ -22,6 +22,5 @@ pub fn roles(settings: &Settings, available: &Available) -> Result<Roles, Placem
     let roles = Roles::plan(available, cores.data.as_ref(), cores.mesh, cores.store)?;
     let limit = Limit::of_this_process(settings).filter(|_| cores.data.is_none());
     let fitting = limit.map_or(usize::MAX, |limit| memory::shards_fitting(limit.bytes));
-    let shards = cores.shards.map_or(roles.data.len().min(fitting), |shards| shards as usize);
-    Ok(roles.with_shards(&available.topology, shards))
+    Ok(roles.with_shards(&available.topology, cores.shards.map(|shards| shards as usize), fitting))
 }

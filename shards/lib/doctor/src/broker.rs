@@ -63,8 +63,7 @@ impl<'a> Broker<'a> {
         };
         let memory_bytes = host.fact(facts::MEMORY_MAX_BYTES).and_then(|bytes| bytes.parse().ok());
         let fitting = memory_bytes.filter(|_| config.data.is_none()).map_or(usize::MAX, config.shards_fitting);
-        let shards = config.shards.unwrap_or(roles.data.len().min(fitting));
-        let roles = roles.with_shards(&available.topology, shards);
+        let roles = roles.with_shards(&available.topology, config.shards, fitting);
         Ok(Self { config, runner: Runner::of(host), available, roles, misplaced })
     }
 

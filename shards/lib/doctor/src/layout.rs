@@ -2,19 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use queen_fabric::placement::{CpuList, Setting, Topology};
+use queen_fabric::placement::{CpuList, OWN_EXECUTORS_FROM, SPARE_CORE_FROM, Setting, Topology};
 
 use crate::{
     Host, Unreadable,
     broker::Broker,
     cpus::{self, CPU_DIR, Cpus},
 };
-
-/// With fewer cores, the mesh and the store get none of their own.
-const OWN_CORES_FROM: usize = 4;
-
-/// With this many cores, the first is left to the system and its interrupts.
-const SPARE_CORE_FROM: usize = 6;
 
 /// How these CPUs of a host belong together, as far as that can be read.
 #[must_use]
@@ -56,7 +50,7 @@ pub(crate) fn network_cards(host: &Host) -> Vec<(String, usize)> {
 pub(crate) fn commands(broker: &Broker<'_>) -> Vec<String> {
     let topology = &broker.available.topology;
     let cores = topology.on_best_node(&topology.one_per_core(broker.available.cpus.iter()));
-    if cores.len() < OWN_CORES_FROM {
+    if cores.len() < OWN_EXECUTORS_FROM {
         // No setting keeps the mesh and the store off the siblings. Fewer CPUs do.
         let unset = [
             (Setting::Data, broker.config.data.is_some()),

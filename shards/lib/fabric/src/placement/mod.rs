@@ -10,5 +10,5 @@ mod topology;
 
 pub use available::Available;
 pub use cpu_list::{CpuList, CpuListError};
-pub use roles::{PlacementError, RoleLocation, Roles, Setting};
+pub use roles::{OWN_EXECUTORS_FROM, PlacementError, RoleLocation, Roles, SPARE_CORE_FROM, Setting};
 pub use topology::Topology;

@@ -94,10 +94,10 @@ pub enum PlacementError {
 }
 
 /// With this many cores or more, mesh and store have executors of their own.
-const OWN_EXECUTORS_FROM: usize = 4;
+pub const OWN_EXECUTORS_FROM: usize = 4;
 
-/// With this many, one has no executor.
-const SPARE_CORE_FROM: usize = 6;
+/// With this many cores, one has no executor. It is left to helper threads and the system.
+pub const SPARE_CORE_FROM: usize = 6;
 
 /// The maximum number of data shards that leave ids for the two other roles.
 const DATA_SHARDS_MAX: usize = ShardId::MAX as usize - 2;
@@ -194,13 +194,15 @@ impl Roles {
         (!self.unpinned.contains(&cpu)).then_some(cpu)
     }
 
-    /// The same plan with this many data shards. Fewer take the CPUs on the store's node first, and more share them in turn.
+    /// The same plan with the `wanted` number of data shards, or else with no more than are `fitting` the memory. Fewer take the
+    /// CPUs on the store's node first, and more share them in turn.
     ///
     /// # Panics
     ///
     /// When there would be none, or more than a [`ShardId`] can number.
     #[must_use]
-    pub fn with_shards(mut self, topology: &Topology, shards: usize) -> Self {
+    pub fn with_shards(mut self, topology: &Topology, wanted: Option<usize>, fitting: usize) -> Self {
+        let shards = wanted.unwrap_or(self.data.len().min(fitting));
         assert!((1..=DATA_SHARDS_MAX).contains(&shards), "{shards} data shards");
         if let RoleLocation::Own { cpu: store } = self.store {
             self.data.sort_by_key(|&cpu| topology.node(cpu) != topology.node(store));
@@ -317,7 +319,7 @@ mod tests {
         let plan = Roles::plan(&machine, None, None, None).unwrap();
         assert_eq!(plan, roles(&[0, 1, 2, 3, 5], own(6), own(7)));
         assert_eq!(plan.helper_cpus(&machine), [4, 6, 12, 13, 14]);
-        assert_eq!(plan.with_shards(&machine.topology, 2).data, [0, 5]);
+        assert_eq!(plan.with_shards(&machine.topology, None, 2).data, [0, 5]);
         assert_eq!(Roles::plan(&machine, None, None, Some(8)).unwrap(), roles(&[1, 2, 4, 5, 6, 7], own(3), own(8)));
         let plan = |cpus| Roles::plan(&two_sockets(cpus), None, None, None).unwrap();
         assert_eq!(plan("0-4"), roles(&[0, 1, 4], own(2), own(3)));
@@ -326,7 +328,7 @@ mod tests {
 
     #[test]
     fn more_shards_than_cpus_share_them_in_turn() {
-        let with_shards = |shards| plan("0-1", None, None, None).with_shards(&Topology::default(), shards);
+        let with_shards = |shards| plan("0-1", None, None, None).with_shards(&Topology::default(), Some(shards), 2);
         assert_eq!(with_shards(5), roles(&[0, 1, 0, 1, 0], in_data(0), in_data(4)));
         assert_eq!(with_shards(1), roles(&[0], in_data(0), in_data(0)));
     }
