@@ -29,7 +29,7 @@ use crate::{
     doctor,
     identity::{self, IdentityError},
     log,
-    memory::fit_to_process,
+    memory::{check_shards, fit_to_process},
     restore, serve,
     settings::{self, KafkaFlag, Program, Settings},
     signals::{self, Stop},
@@ -331,7 +331,8 @@ fn check_machine(settings: &Settings) -> Exit {
     let key = auth::verifier(&settings.jwt).err().map(|error| error.to_string());
     let cores = placement(settings).err().map(|error| error.to_string());
     let child = Binary::find(settings).err().map(|error| error.to_string());
-    let faults: Vec<_> = tls.into_iter().chain(key).chain(cores).chain(child).collect();
+    let faults: Vec<_> =
+        tls.into_iter().chain(key).chain(cores).chain(check_shards(settings).err()).chain(child).collect();
     if faults.is_empty() { Exit::Clean } else { refuse(Program::Broker, faults) }
 }
 

@@ -79,6 +79,19 @@ pub fn shards_fitting(limit_bytes: u64) -> usize {
     (limit_bytes / SHARDS_PARTS / CORE_BYTES).max(SHARDS_MIN) as usize
 }
 
+/// Says why not, if the shards of `QUEEN_DATA_SHARDS` would take more than half of the memory limit by themselves.
+pub fn check_shards(settings: &Settings) -> Result<(), String> {
+    let (Some(shards), Some(limit)) = (settings.cores.shards, Limit::of_this_process(settings)) else { return Ok(()) };
+    let most = (limit.bytes / 2 / CORE_BYTES).max(SHARDS_MIN);
+    if shards <= most {
+        return Ok(());
+    }
+    Err(format!(
+        "QUEEN_DATA_SHARDS: {shards} shards do not fit a memory limit of {} MiB; at most {most} do",
+        limit.bytes >> 20
+    ))
+}
+
 /// How many executors there are by default, at most.
 fn parallelism_within(limit: Option<Limit>) -> usize {
     let parallelism = Available::of_this_thread().map_or(1, |available| available.parallelism());
@@ -241,6 +254,14 @@ mod tests {
             assert!(budgets.to_string().starts_with("memory: budgets of 1152 MiB, and "), "{budgets}");
             assert_eq!(budgets.warning(), None);
         }
+    }
+
+    #[test]
+    fn the_default_shards_of_a_large_machine_fit_half_a_gib() {
+        let (mut settings, bytes) = (Settings::default(), 512 * MIB);
+        let executors = shards_fitting(bytes) + ROLES;
+        let budgets = fit(&mut settings, |_| false, Some(Limit { bytes, source: "RLIMIT_DATA" }), executors);
+        assert_eq!((executors, budgets.warning()), (18, None));
     }
 
     #[test]

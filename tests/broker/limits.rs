@@ -157,6 +157,7 @@ fn livez_is_answered_when_http_and_kafka_together_use_up_the_open_files() {
     program.args(["--nofile=400", env!("CARGO_BIN_EXE_queen")]);
     let settings = [
         ("QUEEN_DATA_CPUS", &*cpus(1)),
+        ("QUEEN_DATA_SHARDS", "1"),
         ("QUEEN_KAFKA", "true"),
         ("QUEEN_KAFKA_ADDR", &kafka),
         ("QUEEN_KAFKA_ADVERTISED_ADDR", &kafka),

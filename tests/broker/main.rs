@@ -38,6 +38,7 @@ mod request_reply;
 mod restart;
 mod round_trips;
 mod secrets;
+mod sharded;
 mod shards;
 mod shared_lists;
 mod tenants;

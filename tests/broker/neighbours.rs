@@ -67,10 +67,14 @@ fn ephemeral_batches_and_documents_pass_in_slices_on_any_shard() {
 
 #[test]
 fn many_acks_are_applied_in_slices() {
-    let (_broker, mut client) = start(1);
-    let acks = Vec::from_iter(pass_through(&mut client, "q", &texts(10_000, 2)).iter().map(|id| json!({"id": id})));
-    let acked = client.post("/api/v1/ephemeral/ack", json!({"queue": "q", "acks": acks}).to_string()).json();
-    assert!(column(&acked["results"], "outcome") == vec!["acked"; 10_000]);
+    let (_broker, mut client) = start(2);
+    // Both shards own some of these.
+    for queue in ["a", "b", "c", "d"] {
+        let acks =
+            Vec::from_iter(pass_through(&mut client, queue, &texts(10_000, 2)).iter().map(|id| json!({"id": id})));
+        let acked = client.post("/api/v1/ephemeral/ack", json!({"queue": queue, "acks": acks}).to_string()).json();
+        assert!(column(&acked["results"], "outcome") == vec!["acked"; 10_000]);
+    }
     assert_polls_were_short(&mut client);
 }
 

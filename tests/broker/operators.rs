@@ -476,3 +476,19 @@ fn check_idle_groups(keeps: bool) {
     }
     eventually("the groups of the declared queue", || (groups(&declared) == if keeps { 2 } else { 0 }).then_some(()));
 }
+
+#[test]
+fn a_tenant_has_all_its_queues_however_many_shards_there_are() {
+    let broker = crate::shards::with_shards("16", &[TENANCY]);
+    let mut client = broker.connect();
+    grant(&mut client, ONE, &json!({ "maxQueues": 4 }));
+    let mut push = |queue: &str| push_as(&mut client, ONE, queue, &["x".into()]).status;
+    assert_eq!(["a", "a", "b", "b", "c", "c", "d", "e"].map(&mut push), [201, 201, 201, 201, 201, 201, 201, 403]);
+    for queue in ["a", "b", "c", "d"] {
+        let pop = format!("/api/v1/ephemeral/pop?queue={queue}&batch=10&autoAck=true");
+        assert_eq!(broker.connect().request_with("GET", &pop, &[("x-queen-tenant", ONE)], b"").status, 200);
+    }
+    for queue in ["e", "f", "g", "h"] {
+        eventually("an idle queue of any shard to make room", || (push(queue) == 201).then_some(()));
+    }
+}

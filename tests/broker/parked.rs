@@ -32,7 +32,7 @@ enum Disconnect {
 fn every_parked_pop_is_woken_and_disconnected_clients_leave_no_trace() {
     let (files, _turn) = common::allow_open_files(OPEN_FILES);
     let parked = parkable(files);
-    let broker = Broker::start(&[]);
+    let broker = Broker::start(&[common::TWO_SHARDS]);
     broker.limit_open_files(files);
     // What only the first pops cost is not counted.
     wake_all(&broker, park(&broker, 20));

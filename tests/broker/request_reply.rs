@@ -424,7 +424,7 @@ const BYTES_EACH_MAX: u64 = 2 * 4096;
 fn ten_thousand_open_requests_all_get_their_replies() {
     let (files, _turn) = common::allow_open_files(20_000);
     let open = (files as usize * 3 / 4).min(short_or_long(1_000, 10_000));
-    let broker = Broker::start(&[]);
+    let broker = Broker::start(&[common::TWO_SHARDS]);
     // What only the first requests cost is not counted.
     for _ in 0..8 {
         let mut requester = broker.connect();

@@ -20,6 +20,7 @@ const ALL_GROUPS: (u8, u8, &[u8]) = (16, 0, &[]);
 fn start() -> (Broker, String) {
     let address = format!("127.0.0.1:{}", free_port());
     let broker = Broker::start(&[
+        crate::common::TWO_SHARDS,
         ("QUEEN_KAFKA", "true"),
         ("QUEEN_KAFKA_ADDR", &address),
         ("QUEEN_KAFKA_ADVERTISED_ADDR", &address),

@@ -2,7 +2,7 @@
 # The long forms: ./test --full. Each part is a function `full_NAME`, and most run the profile `quick`, which is optimised.
 
 readonly FULL_PARTS=(
-    long pauses simulation fuzz client kill cuts standby upgrade storage tier spool encryption timers engine cluster faults crowd
+    long pauses shards simulation fuzz client kill cuts standby upgrade storage tier spool encryption timers engine cluster faults crowd
     api answers operator page boards package rembus glommio kafka
 )
 
@@ -27,6 +27,7 @@ list_parts() {
     cat <<'LIST'
 long        the Rust tests of --all with their long sizes, counts and numbers of seeds (twenty minutes)
 pauses      the end-to-end tests in Rust and kills under load, with brokers that pause wherever they can (ten minutes)
+shards      the end-to-end tests in Rust, with 64 shards in each broker
 simulation  50 million operations of the ephemeral engine against its model, 10,000 simulated runs each of one, two and
             four brokers over one store, 500 of timers and of compaction, 50 million steps of Kafka's transactions, 1,000
             runs of maintenance under faults, and 1,600 runs of clusters (within an hour)
@@ -110,6 +111,11 @@ full_pauses() {
     QUEEN_TEST_BUDGET=1 QUEEN_TEST_LONG=0 cargo test --workspace --profile quick --test broker
     QUEEN_TEST_BUDGET=1 durability kill --store sqlite --rounds 10
     QUEEN_TEST_BUDGET=1 durability kill --store postgres --rounds 10
+}
+
+full_shards() {
+    build_all
+    QUEEN_DATA_SHARDS=64 QUEEN_TEST_LONG=0 cargo test --workspace --profile quick --test broker
 }
 
 full_simulation() {

@@ -7,7 +7,7 @@
 use std::{future::poll_fn, rc::Rc};
 
 use queen_coop as coop;
-use queen_ephemeral::{Pop, Popped as Outcome};
+use queen_ephemeral::{Looked, Popped as Outcome};
 use queen_fabric::port::{Incoming, Ticket};
 use queen_ids::QueueKey;
 use queen_runtime as rt;
@@ -66,17 +66,29 @@ impl Edge {
 
     fn serve_ask(self: &Rc<Self>, ticket: Ticket, ask: Ask) {
         let answer = match ask {
-            Ask::Push(push) if self.has_moved(&push.key, Some(&push.partition)) => refused(ApiError::owner_moved()),
-            Ask::PushShared(push) if self.has_moved(&push.key, Some(&push.partition)) => {
-                refused(ApiError::owner_moved())
-            }
+            Ask::Push(push) if self.has_moved(&push.key, &push.partition) => refused(ApiError::owner_moved()),
+            Ask::PushShared(push) if self.has_moved(&push.key, &push.partition) => refused(ApiError::owner_moved()),
             Ask::PushShared(push) => self.push_shared_here(&push).map_or_else(refused, Answer::Pushed),
             Ask::Pop(pop) if self.pop_has_moved(&pop) => refused(ApiError::owner_moved()),
+            Ask::Look(pop) | Ask::Take(pop) if self.part_has_moved(&pop) => refused(ApiError::owner_moved()),
+            Ask::Look(pop) => match self.serve_look(ticket, &pop) {
+                Some(answer) => answer,
+                None => return,
+            },
+            Ask::Part(ask) => {
+                self.change_part(*ask);
+                Answer::Taken
+            }
             Ask::Push(push) if push.ends.len() == 1 && push.bytes.len() > coop::STEP_BYTES => {
                 self.push_large_here(*push).map_or_else(refused, Answer::Pushed)
             }
             Ask::Push(push) => self.serve_push(&push),
-            Ask::Pop(pop) => match self.serve_pop(ticket, &pop) {
+            Ask::Pop(pop)
+                if pop.unless_empty && !self.engine.borrow().has_partitions(pop.key.tenant, &pop.key.queue) =>
+            {
+                Answer::Elsewhere
+            }
+            Ask::Pop(pop) | Ask::Take(pop) => match self.serve_pop(ticket, &pop) {
                 Some(answer) => answer,
                 None => return,
             },
@@ -93,6 +105,10 @@ impl Edge {
             },
             Ask::Connection(socket) => {
                 crate::http::listener::serve_unix(self, socket);
+                Answer::Adopted
+            }
+            Ask::Move(connection) => {
+                crate::http::listener::serve_moved(self, *connection);
                 Answer::Adopted
             }
             Ask::Inquire(key) => self.inquire_here(&key),
@@ -134,23 +150,33 @@ impl Edge {
         .detach();
     }
 
-    /// Whether a partition belongs to another node by now. The shard that asks may not know that yet.
-    fn has_moved(&self, key: &QueueKey, partition: Option<&str>) -> bool {
-        partition.is_some_and(|partition| {
-            self.node.cluster.is_some() && matches!(self.owner_of(key.tenant, &key.queue, partition), Owner::Remote(_))
-        })
+    /// Whether a partition belongs to another node or shard by now. The shard that asks may not know that yet.
+    fn has_moved(&self, key: &QueueKey, partition: &str) -> bool {
+        self.is_remote(key, partition) || self.owner(key.tenant, &key.queue, partition) != self.id()
     }
 
-    /// The same for a pop. A pop without a partition may wait on a node where the queue has partitions, or on the owner
-    /// of its default partition.
+    fn is_remote(&self, key: &QueueKey, partition: &str) -> bool {
+        matches!(self.owner_of(key.tenant, &key.queue, partition), Owner::Remote(_))
+    }
+
+    /// The same for a pop.
     fn pop_has_moved(&self, pop: &PopAsk) -> bool {
-        if pop.partition.is_some() {
-            return self.has_moved(&pop.key, pop.partition.as_deref());
+        let key = &pop.key;
+        match &pop.partition {
+            Some(partition) => self.has_moved(key, partition),
+            None if self.is_sharded(key.tenant, &key.queue) => true,
+            None => self.waits_at_wrong_node(pop) && !self.engine.borrow().has_partitions(key.tenant, &key.queue),
         }
-        pop.wait_ms > 0
-            && !pop.unless_empty
-            && self.has_moved(&pop.key, Some(DEFAULT_PARTITION))
-            && !self.engine.borrow().has_partitions(pop.key.tenant, &pop.key.queue)
+    }
+
+    /// The same for a pop that goes through the parts of a sharded queue.
+    fn part_has_moved(&self, pop: &PopAsk) -> bool {
+        !self.is_sharded(pop.key.tenant, &pop.key.queue) || self.waits_at_wrong_node(pop)
+    }
+
+    /// A pop without a partition may wait on the owner of the default partition, or on a node where it has found others.
+    fn waits_at_wrong_node(&self, pop: &PopAsk) -> bool {
+        pop.wait_ms > 0 && !pop.unless_empty && self.is_remote(&pop.key, DEFAULT_PARTITION)
     }
 
     fn serve_push(&self, push: &PushAsk) -> Answer {
@@ -169,20 +195,8 @@ impl Edge {
 
     /// Returns `None` if the pop is parked, or if the engine has already answered it.
     fn serve_pop(&self, ticket: Ticket, ask: &PopAsk) -> Option<Answer> {
-        let pop = Pop {
-            tenant: ask.key.tenant,
-            queue: &ask.key.queue,
-            partition: ask.partition.as_deref(),
-            group: ask.group.as_deref(),
-            batch: ask.batch,
-            auto_ack: ask.auto_ack,
-            wait_ms: ask.wait_ms,
-        };
-        if ask.unless_empty && !self.engine.borrow().has_partitions(ask.key.tenant, &ask.key.queue) {
-            return Some(Answer::Elsewhere);
-        }
         let waiter = self.outlet.waiters().borrow_mut().add_for_shard(ticket);
-        let outcome = self.pop_here(self.engine_now_ms(), pop, waiter);
+        let outcome = self.pop_here(self.engine_now_ms(), ask.as_pop(), waiter);
         let mut waiters = self.outlet.waiters().borrow_mut();
         match outcome {
             Ok(Outcome::Delivered) => None,
@@ -199,6 +213,23 @@ impl Edge {
                 Some(refused(error))
             }
         }
+    }
+
+    /// Returns `None` if the look is parked.
+    fn serve_look(&self, ticket: Ticket, ask: &PopAsk) -> Option<Answer> {
+        let waiter = self.outlet.waiters().borrow_mut().add_for_shard(ticket);
+        let answer = match self.look_here(ask, waiter) {
+            Ok(Some(Looked::Parked(park))) => {
+                self.outlet.waiters().borrow_mut().set_position(waiter, WaiterPosition::Parked(park));
+                return None;
+            }
+            Ok(Some(Looked::Available { pushed_us })) => Answer::Looked { pushed_us: Some(pushed_us) },
+            Ok(Some(Looked::Empty)) => Answer::Looked { pushed_us: None },
+            Ok(None) => Answer::Popped(Box::new(PopResult::nothing())),
+            Err(error) => refused(error),
+        };
+        self.outlet.waiters().borrow_mut().remove(waiter);
+        Some(answer)
     }
 
     /// Pushes a message whose sender waits for a reply. The ticket is answered once the reply arrives or the wait ends.

@@ -18,6 +18,9 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+/// For a test whose numbers depend on that of the shards, which `./test --full shards` raises otherwise.
+pub const TWO_SHARDS: (&str, &str) = ("QUEEN_DATA_SHARDS", "2");
+
 /// Raises the open-file limit of this process to its hard limit, and returns how many of `count` files that allows. Tests
 /// share the limit, so those that need many files take turns: the next one waits until the guard is dropped.
 pub fn allow_open_files(count: u64) -> (u64, MutexGuard<'static, ()>) {

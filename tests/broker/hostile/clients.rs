@@ -172,8 +172,10 @@ fn without_free_file_descriptors_the_broker_backs_off_and_recovers() {
         let counts = lines.map(|line| line.rsplit(' ').next().and_then(|count| count.parse::<u128>().ok()));
         counts.sum::<Option<u128>>().filter(|failures| *failures >= 12)
     });
-    // Each of the two shards pauses for at least 10 ms after a failure.
-    let allowed = 2 * (1 + started.elapsed().as_millis() / 10);
+    // Each shard pauses for at least 10 ms after a failure.
+    let shards =
+        early.get("/status").json()["shards"].as_array().unwrap().iter().filter(|of| of["role"] == "data").count();
+    let allowed = shards as u128 * (1 + started.elapsed().as_millis() / 10);
     assert!(failures <= allowed, "accept is busy-waiting: {failures} failures in {:?}", started.elapsed());
 
     early.push("q", json!("still served"));

@@ -88,6 +88,19 @@ impl Client {
         Ok(response.split_off(4))
     }
 
+    /// Sends all of a request of this size but its last byte.
+    pub fn send_unfinished(&mut self, bytes: usize) {
+        let mut frame = fields![bytes as i32, 0_i16, 7_i16].0;
+        frame.resize(4 + bytes - 1, 0);
+        self.stream.write_all(&frame).expect("the broker reads on");
+    }
+
+    pub fn is_open(&self) -> bool {
+        let peeked =
+            rustix::net::recv(&self.stream, &mut [0], rustix::net::RecvFlags::DONTWAIT | rustix::net::RecvFlags::PEEK);
+        peeked == Err(rustix::io::Errno::AGAIN)
+    }
+
     /// Repeats a request for as long as its error only means "not yet", as every client does.
     fn ask<T>(&mut self, api: (i16, i16), body: Fields, read: impl Fn(&mut Reader) -> Answer<T>) -> Answer<T> {
         eventually(&format!("a final response to API {}", api.0), || {

@@ -61,6 +61,7 @@ cases! {
     }
     // The facade has these in memory only.
     shards {
+        records::paused_producers_hold_up_no_other_on_64_shards,
         restart::members_sequences_and_open_transactions_survive_kill_9,
     }
     child {

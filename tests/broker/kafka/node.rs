@@ -48,7 +48,7 @@ impl Node {
         Self::start(mode, &tokens, &[("QUEEN_KAFKA_SASL", "plain")])
     }
 
-    fn start(mode: Mode, of_broker: &[(&str, &str)], of_kafka: &[(&'static str, &'static str)]) -> Self {
+    pub fn start(mode: Mode, of_broker: &[(&str, &str)], of_kafka: &[(&'static str, &'static str)]) -> Self {
         let usual = [
             ("QUEEN_KAFKA_ADDR", "127.0.0.1:0"),
             ("QUEEN_KAFKA_ADVERTISED_ADDR", ADVERTISED),

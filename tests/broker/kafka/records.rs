@@ -92,3 +92,18 @@ pub fn a_repeated_batch_is_stored_once_and_a_gap_is_refused(mode: Mode) {
     assert_eq!(client.produce_as(other, 0, &["a", "b"]), Ok(4));
     assert_eq!(client.values(), ["a", "b", "c", "d", "a", "b"]);
 }
+
+/// With equal parts of the budget, a shard would have room for less than one of these requests. Another producer there would
+/// have to wait until the paused one is cut off.
+pub fn paused_producers_hold_up_no_other_on_64_shards(mode: Mode) {
+    let io = if queen_runtime::RUNTIME.has_epoll() { "epoll" } else { "auto" };
+    let node = Node::start(mode, &[("QUEEN_DATA_SHARDS", "64"), ("QUEEN_IO", io)], &[]);
+    assert_eq!(node.connect().create_topic(1), Ok(()));
+    let mut paused = Vec::from_iter((0..24).map(|_| node.connect()));
+    paused.iter_mut().for_each(|client| client.send_unfinished(3_000_000));
+    let large = [record(&"x".repeat(900_000))];
+    for offset in 0..12 {
+        assert_eq!(node.connect().produce(&large), Ok(offset));
+    }
+    assert!(paused.iter().all(|client| client.is_open()));
+}

@@ -52,8 +52,8 @@ fn many_faults_do_not_flood_the_log() {
     }
     broker.sigterm();
     let lines = broker.log().matches("closing the link").count();
-    // Each of the two shards may log 20 lines in ten seconds.
-    let allowed = 2 * 20 * (1 + started.elapsed().as_secs() / 10);
+    // The broker may log 20 lines in ten seconds.
+    let allowed = 20 * (1 + started.elapsed().as_secs() / 10);
     assert!((1..=allowed).contains(&(lines as u64)), "{lines}");
 }
 

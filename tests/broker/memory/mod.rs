@@ -59,7 +59,7 @@ impl Deref for Limited {
 impl Limited {
     fn start(settings: &[(&str, &str)]) -> Self {
         let (data_dir, cpus) = (TempDir::with_prefix("queen-test-").expect("a temporary directory"), cpus(2));
-        let settings = [&[("QUEEN_DATA_CPUS", &*cpus)], &KAFKA_ON[..], settings].concat();
+        let settings = [&[("QUEEN_DATA_CPUS", &*cpus), crate::common::TWO_SHARDS], &KAFKA_ON[..], settings].concat();
         let broker = queen_testing::Broker::start(limited_program(), data_dir.path(), settings);
         broker.wait_until_healthy();
         Self { broker, _data_dir: data_dir }

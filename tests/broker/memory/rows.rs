@@ -50,7 +50,9 @@ impl Rig {
         let (data_dir, cpus) = (TempDir::with_prefix("queen-test-").expect("a temporary directory"), cpus(2));
         let mut command = Command::new("prlimit");
         command.arg(format!("--data={limit_bytes}")).arg(env!("CARGO_BIN_EXE_queen"));
-        let settings = [("QUEEN_DATA_CPUS", &*cpus)].into_iter().chain(database.map(|it| ("DATABASE_URL", &*it.url)));
+        let settings = [("QUEEN_DATA_CPUS", &*cpus), crate::common::TWO_SHARDS]
+            .into_iter()
+            .chain(database.map(|it| ("DATABASE_URL", &*it.url)));
         let broker = Broker::start(command, data_dir.path(), settings);
         broker.wait_until_healthy();
         Self { broker, _data_dir: data_dir }

@@ -1,6 +1,7 @@
 //! Operations on a whole ephemeral queue apply to every node: declaring, resetting, deleting and listing it.
 
 use queen_testing::short_or_long;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{
@@ -282,4 +283,22 @@ fn a_cluster_listing_names_the_nodes_that_did_not_answer() {
         let unknown = broker.connect().get("/api/v1/ephemeral/queues/nobody-has-it/depth?cluster=true");
         assert_eq!(unknown.failure(), (503, "ephemeral_forward_failed".to_owned()));
     }
+}
+
+#[test]
+fn a_queue_is_not_declared_as_sharded_unless_every_member_says_that_it_knows_how() {
+    let cluster = three_nodes(&[]);
+    let declare = || {
+        cluster.brokers[0].connect().post("/api/v1/ephemeral/configure", r#"{"queue":"q","options":{"sharded":true}}"#)
+    };
+    cluster.brokers[2].signal(Signal::STOP);
+    let refused = declare();
+    assert!(
+        refused.status == 503 && refused.text().contains("sharded-queues. Asking has failed at queen-3"),
+        "{}",
+        refused.text()
+    );
+    assert_eq!(cluster.brokers[0].row("q"), None);
+    cluster.brokers[2].signal(Signal::CONT);
+    eventually("the declaration", || (declare().status == 201).then_some(()));
 }

@@ -142,3 +142,30 @@ fn a_waiting_pop_follows_its_partition_to_the_new_owner() {
         }
     }
 }
+
+#[test]
+fn a_sharded_queue_is_handed_over_to_a_node_with_another_number_of_shards_and_back() {
+    let mut cluster = three_nodes(&[("QUEEN_DATA_SHARDS", "3")]);
+    let mut client = cluster.brokers[0].connect();
+    client.configure("q", &json!({ "sharded": true }));
+    let rooms = Vec::from_iter((0..40).map(|room| format!("room-{room}")));
+    for (number, room) in (0..3).flat_map(|number| rooms.iter().map(move |room| (number, room))) {
+        client.push_to("q", room, json!(number));
+    }
+    assert!(cluster.brokers[2].sigterm().success() && cluster.brokers[2].log().contains("lost=0"));
+    cluster.brokers[2].set("QUEEN_DATA_SHARDS", Some("4"));
+    cluster.brokers[2].start_again();
+    wait_for_members(&Vec::from_iter(&cluster.brokers), &["queen-1", "queen-2", "queen-3"]);
+    for room in &rooms {
+        let popped = client.pop(&format!("queue=q&partition={room}&batch=2"));
+        assert_eq!(payloads(&popped), [0, 1], "{room}");
+        assert_eq!(client.ack("q", None, &[&popped[0].id, &popped[1].id], "completed"), ["acked"; 2]);
+    }
+    let mut left = Vec::new();
+    for broker in &cluster.brokers {
+        let mut client = broker.connect();
+        let pop = || Some(client.pop("queue=q&batch=100&autoAck=true")).filter(|popped| !popped.is_empty());
+        left.extend(std::iter::from_fn(pop).flat_map(|popped| payloads(&popped)));
+    }
+    assert_eq!(left, vec![2; rooms.len()]);
+}

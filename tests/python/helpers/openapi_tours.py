@@ -40,7 +40,7 @@ def address(message):
 
 def ephemeral_queues(api):
     limits = {"maxBytes": 1000, "maxLength": 3, "policy": "reject", "ttlSeconds": 600, "leaseSeconds": None}
-    options = limits | {"retryLimit": 2, "windowBuffer": {"ms": 1, "count": 1}, "sla": "99% within 1s"}
+    options = limits | {"retryLimit": 2, "windowBuffer": {"ms": 1, "count": 1}, "sla": "99% within 1s", "sharded": True}
     api.post("ephemeral/configure", {"queue": "jobs", "options": options})
     one = {"queue": "jobs", "messages": [{"payload": 1}]}
     api.post("ephemeral/push", one)

@@ -130,6 +130,11 @@ const EPHEMERAL_OPTIONS: Kind = Kind::Object(&[
     field("retryLimit", Kind::Integer(0), "How often a message is delivered before it is dropped."),
     SLA,
     field(
+        "sharded",
+        Kind::Boolean,
+        "Whether its partitions are spread over all shards. This is fixed once it is declared.",
+    ),
+    field(
         "windowBuffer",
         Kind::Object(&[
             field("ms", Kind::Integer(0), "The longest wait after the first message, in milliseconds."),

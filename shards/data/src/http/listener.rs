@@ -5,13 +5,16 @@
 use std::{cell::Cell, io, os::fd::OwnedFd, rc::Rc, sync::LazyLock};
 
 use queen_fabric::{ShardId, port::Overloaded};
-use queen_listener::net::{listener::OpenPort, stream::Stream};
+use queen_listener::net::{listener::OpenPort, stream::Stream, tenant::ConnectionTenant};
 use queen_runtime::{self as rt, TcpListener, TcpStream};
 use queen_wire::response::{self, Head};
 
 use crate::{
     http::{Edge, connection},
-    shard::{error::Code, protocol::Ask},
+    shard::{
+        error::Code,
+        protocol::{Ask, MovedConnection},
+    },
 };
 
 /// The response to a client that speaks plain HTTP on a TLS port.
@@ -95,11 +98,26 @@ fn start_connection(edge: &Rc<Edge>, stream: Stream) {
         return edge.overflow.answer(edge, stream);
     };
     edge.metrics.connection_accepted();
-    let edge = Rc::clone(edge);
+    spawn(permit, stream, None);
+}
+
+/// Serves a connection of another shard. It has had a permit, so it is not refused.
+pub(crate) fn serve_moved(edge: &Rc<Edge>, MovedConnection { stream, tenant, origin }: MovedConnection) {
+    match stream.attach() {
+        Ok(stream) => {
+            edge.connections.charge(&edge.node.connections, 1);
+            spawn(ConnectionPermit { edge: Rc::clone(edge) }, stream, Some((tenant, origin)));
+        }
+        Err(error) => edge.accept_failed(&error),
+    }
+}
+
+fn spawn(permit: ConnectionPermit, stream: Stream, moved: Option<(ConnectionTenant, ShardId)>) {
+    let edge = Rc::clone(&permit.edge);
     // During shutdown the node still accepts peer links, but refuses the requests of clients.
     let late = edge.node.is_stopping().then(|| LateConnection::new(&edge));
     rt::spawn_local(async move {
-        connection::serve(edge, stream, late).await;
+        connection::serve(edge, stream, late, moved).await;
         drop(permit);
     })
     .detach();

@@ -35,6 +35,7 @@ use std::{
 };
 
 use queen_auth::{Authenticator, TOKEN_BYTES_MAX};
+use queen_fabric::ShardId;
 use queen_ids::TenantId;
 use queen_wire::{body::Span, http::Limits};
 
@@ -77,6 +78,8 @@ pub(crate) struct Edge {
     spans: Cell<Vec<Span>>,
     /// The tenant of the request that was handled last, if its caller was admitted.
     last_tenant: Cell<Option<TenantId>>,
+    /// The shard that has served it, if it was for an ephemeral queue. Its connection takes this.
+    last_owner: Cell<Option<ShardId>>,
     /// The number of [late connections](listener::LateConnection).
     late_connections: Cell<u64>,
     /// No more connections are accepted.
@@ -103,6 +106,7 @@ impl Edge {
             overflow: Default::default(),
             spans: Cell::default(),
             last_tenant: Cell::new(None),
+            last_owner: Cell::new(None),
             late_connections: Cell::new(0),
             is_port_closed: Cell::new(false),
             is_grace_over: Cell::new(false),

@@ -103,10 +103,7 @@ impl Peers {
         let parts = grouped.into_iter().map(|(owner, indexes, part)| {
             let started = match owner {
                 Owner::Remote(_) => RoutedRequest::start(self, part.key.tenant, convert::peer_ack(part), None),
-                Owner::Local | Owner::Pending => {
-                    let shard = self.owner(part.key.tenant, &part.key.queue);
-                    self.ask(shard, Ask::Ack(Box::new(part))).map(Operation::Asked)
-                }
+                Owner::Local | Owner::Pending => self.ask_owner(Ask::Ack(Box::new(part))).map(Operation::Asked),
             };
             let operation = started.unwrap_or_else(|error| Operation::Ended(Some(Outcome::Refused(error))));
             Part { indexes, operation, outcome: None }

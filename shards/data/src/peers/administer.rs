@@ -3,6 +3,7 @@
 
 use std::rc::Rc;
 
+use queen_contracts::Feature;
 use queen_ids::{GroupKey, QueueKey, TenantId};
 use queen_wire::peer::{Answer, Ask, QUEUES_MAX};
 
@@ -27,34 +28,30 @@ pub(super) fn is_broadcast(ask: &Ask) -> bool {
             | Ask::Declare(_)
             | Ask::Depth { .. }
             | Ask::Queues { .. }
+            | Ask::Knows { .. }
     )
 }
 
 /// Passes such a request on. The node of the client has checked the client's access. This node checks whether ephemeral
 /// queues are enabled, except for declarations and deletions, which are allowed in any case.
 pub(super) fn dispatch(peers: &Rc<Peers>, tenant: TenantId, ask: Ask) -> Result<Dispatch, ApiError> {
-    if !matches!(ask, Ask::Delete { .. } | Ask::Declare(_)) {
+    if !matches!(ask, Ask::Delete { .. } | Ask::Declare(_) | Ask::Knows { .. }) {
         peers.check_ephemeral(tenant, true)?;
     }
-    let (queue, ask) = match ask {
-        Ask::Reset { queue } => (queue.clone(), protocol::Ask::Reset(Box::new(QueueKey { tenant, queue }))),
+    let key = |queue: String| check_not_inbox(&queue).map(|()| QueueKey { tenant, queue });
+    let ask = match ask {
+        Ask::Reset { queue } => protocol::Ask::Reset(Box::new(key(queue)?)),
         Ask::DropGroup { queue, group } => {
-            (queue.clone(), protocol::Ask::DropGroup(Box::new(GroupKey { tenant, queue, group })))
+            protocol::Ask::DropGroup(Box::new(GroupKey { tenant, queue: key(queue)?.queue, group }))
         }
-        Ask::Depth { queue, group } => {
-            let key = QueueKey { tenant, queue: queue.clone() };
-            (queue, protocol::Ask::Depth(Box::new(DepthAsk { key, group })))
-        }
-        Ask::Delete { queue } => {
-            let key = QueueKey { tenant, queue: queue.clone() };
-            (queue, protocol::Ask::Replicate(Box::new(undeclared_deletion(&key))))
-        }
+        Ask::Depth { queue, group } => protocol::Ask::Depth(Box::new(DepthAsk { key: key(queue)?, group })),
+        Ask::Delete { queue } => protocol::Ask::Replicate(Box::new(undeclared_deletion(&key(queue)?))),
         Ask::Declare(declaration) => {
-            let QueueKey { tenant, queue } = &declaration.key;
-            check_not_inbox(queue)?;
-            let owner = peers.owner(*tenant, queue);
-            let asked = peers.ask(owner, protocol::Ask::Replicate(Box::new(declaration)))?;
-            return Ok(Dispatch::Shard(asked, None));
+            check_not_inbox(&declaration.key.queue)?;
+            protocol::Ask::Replicate(Box::new(declaration))
+        }
+        Ask::Knows { feature } => {
+            return Ok(Dispatch::Answer(Answer::Declared { applied: Feature::of_name(&feature).is_some() }));
         }
         Ask::Queues { after, limit } => {
             let peers = Rc::clone(peers);
@@ -72,6 +69,5 @@ pub(super) fn dispatch(peers: &Rc<Peers>, tenant: TenantId, ask: Ask) -> Result<
         }
         _ => return Err(ApiError::unsupported()),
     };
-    check_not_inbox(&queue)?;
-    Ok(Dispatch::Shard(peers.ask(peers.owner(tenant, &queue), ask)?, None))
+    Ok(Dispatch::Shard(peers.ask_owner(ask)?, None))
 }

@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use queen_contracts::Feature;
 use queen_ids::{GroupKey, QueueKey, TenantId};
 use queen_runtime::timeout;
 use queen_wire::peer::{Answer, Ask};
@@ -27,6 +28,23 @@ impl Peers {
     /// This node's id, if it is part of a cluster.
     pub(crate) fn node_id(&self) -> Option<&str> {
         self.node.cluster.as_ref().map(|cluster| &*cluster.me.server_id)
+    }
+
+    /// Fails unless every member could read a declaration that needs this feature. A common store has seen to that.
+    pub(crate) async fn check_members_know(&self, tenant: TenantId, feature: Feature) -> Result<(), ApiError> {
+        if !self.keeps_own_declarations() {
+            return Ok(());
+        }
+        let failure = |(node, answer)| match answer {
+            Ok(Answer::Declared { applied: true }) => None,
+            Ok(_) => Some(Failed { node, why: ApiError::unsupported() }),
+            Err(why) => Some(Failed { node, why }),
+        };
+        let answers = self.broadcast(tenant, Ask::Knows { feature: feature.name().to_owned() }).await;
+        let failed = Vec::from_iter(answers.into_iter().filter_map(failure));
+        let what =
+            || format!("Nothing was declared, because every member has to know {}. Asking has failed", feature.name());
+        if failed.is_empty() { Ok(()) } else { Err(partial_failure(&what(), &failed)) }
     }
 
     /// Sends a request to every other member. Returns the answer of each, in the order of their ids.
@@ -88,24 +106,23 @@ impl Peers {
     /// Resets a queue at every member. Without a cluster, that is this node alone.
     pub(crate) async fn reset_everywhere(&self, key: &QueueKey) -> Result<DropOutcome, ApiError> {
         let theirs = Ask::Reset { queue: key.queue.clone() };
-        self.drop_everywhere(key.tenant, &key.queue, protocol::Ask::Reset(Box::new(key.clone())), theirs).await
+        self.drop_everywhere(key.tenant, protocol::Ask::Reset(Box::new(key.clone())), theirs).await
     }
 
     /// Drops a consumer group at every member.
     pub(crate) async fn drop_group_everywhere(&self, key: &GroupKey) -> Result<DropOutcome, ApiError> {
         let theirs = Ask::DropGroup { queue: key.queue.clone(), group: key.group.clone() };
-        self.drop_everywhere(key.tenant, &key.queue, protocol::Ask::DropGroup(Box::new(key.clone())), theirs).await
+        self.drop_everywhere(key.tenant, protocol::Ask::DropGroup(Box::new(key.clone())), theirs).await
     }
 
     /// Asks the shard of this node that owns the queue, and then every other member.
     async fn drop_everywhere(
         &self,
         tenant: TenantId,
-        queue: &str,
         mine: protocol::Ask,
         theirs: Ask,
     ) -> Result<DropOutcome, ApiError> {
-        let mut dropped = match self.ask(self.owner(tenant, queue), mine)?.await.answer {
+        let mut dropped = match self.ask_owner(mine)?.await.answer {
             protocol::Answer::Dropped { existed, messages } => DropOutcome { existed, messages, failed: Vec::new() },
             other => unreachable!("asked to drop something, got {other:?}"),
         };

@@ -37,7 +37,11 @@ pub(crate) fn access_to(ask: &peer::Ask) -> Option<Access> {
         peer::Ask::Pop(_) | peer::Ask::Request(_) | peer::Ask::Ack(_) => Some(Access::ReadWrite),
         peer::Ask::Reset { .. } | peer::Ask::DropGroup { .. } => Some(Access::ReadWrite),
         peer::Ask::Depth { .. } | peer::Ask::Queues { .. } => Some(Access::Read),
-        peer::Ask::Delete { .. } | peer::Ask::Declare(_) | peer::Ask::Chunk(_) | peer::Ask::Inquire { .. } => None,
+        peer::Ask::Delete { .. }
+        | peer::Ask::Declare(_)
+        | peer::Ask::Chunk(_)
+        | peer::Ask::Inquire { .. }
+        | peer::Ask::Knows { .. } => None,
     }
 }
 

@@ -303,7 +303,9 @@ impl Peers {
     /// Puts the partition of a transfer back into the engine, because this node owns it again.
     fn put_back(&self, transfer: u64) {
         let mut transfers = self.handover.transfers.borrow_mut();
-        let is_back = transfers.parcel(self.now_ms(), transfer).is_some_and(|snapshot| self.put_in(snapshot).is_ok());
+        // It has another shard only if its queue was deleted meanwhile.
+        let put_in = |snapshot: &mut _| !self.is_shard_of(snapshot) || self.put_in(snapshot).is_ok();
+        let is_back = transfers.parcel(self.now_ms(), transfer).is_some_and(put_in);
         transfers.put_back(self.now_ms(), transfer, is_back);
         if is_back {
             self.node.handed.rings.fetch_sub(1, Ordering::Relaxed);
@@ -386,7 +388,7 @@ impl Peers {
             return Err(ApiError::piece_failed("the pieces contain another partition"));
         }
         let ask = protocol::Ask::Adopt(Box::new(AdoptAsk { transfer, parcel: Some(snapshot) }));
-        let asked = self.ask(self.owner(key.tenant, &key.queue), ask);
+        let asked = self.ask(self.owner(key.tenant, &key.queue, &key.partition), ask);
         match asked.map_err(|_| ApiError::piece_failed("the node is busy"))?.await.answer {
             protocol::Answer::Adopted => Ok(()),
             protocol::Answer::Refused(error) => Err(*error),
@@ -404,15 +406,22 @@ impl Peers {
         if self.remote_owner(snapshot.tenant(), snapshot.queue(), snapshot.partition()).is_some() {
             return Err(ApiError::owner_moved());
         }
+        if !self.is_shard_of(&snapshot) {
+            return Err(ApiError::piece_failed("the queue is just being declared or deleted"));
+        }
         self.put_in(&mut snapshot)?;
         self.handover.adopted.borrow_mut().note(ask.transfer);
         Ok(())
     }
 
+    fn is_shard_of(&self, snapshot: &PartitionSnapshot) -> bool {
+        self.owner(snapshot.tenant(), snapshot.queue(), snapshot.partition()) == self.id()
+    }
+
     /// Puts a partition into the engine. The node's memory limit may be exceeded by a quarter for this.
     fn put_in(&self, snapshot: &mut PartitionSnapshot) -> Result<(), ApiError> {
         let messages = snapshot.messages().len();
-        self.make_room(snapshot.tenant(), snapshot.payload_bytes(), snapshot.memory_bytes());
+        self.make_room(snapshot.tenant(), snapshot.queue(), snapshot.payload_bytes(), snapshot.memory_bytes());
         let limits = {
             let engine = self.engine.borrow();
             let needed = engine.memory_bytes() + snapshot.memory_bytes();

@@ -59,7 +59,10 @@ impl Peers {
         };
         let owner = self.owner_of(tenant, queue, partition);
         let push = || {
-            if payload.len() <= coop::STEP_BYTES && owner == Owner::Local && self.owner(tenant, queue) == self.id() {
+            if payload.len() <= coop::STEP_BYTES
+                && owner == Owner::Local
+                && self.owner(tenant, queue, partition) == self.id()
+            {
                 return self.push_request_here(now_ms, tenant, queue, partition, payload, reply_to);
             }
             let key = QueueKey { tenant, queue: queue.to_owned() };

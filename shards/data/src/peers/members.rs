@@ -12,7 +12,10 @@ use queen_wire::{
 };
 
 use super::Peers;
-use crate::shard::{engine::check_not_inbox, protocol::payload_of};
+use crate::shard::{
+    engine::check_not_inbox,
+    protocol::{Ask, payload_of},
+};
 
 impl Peers {
     /// Follows changes of the members, for as long as the shard runs.
@@ -59,6 +62,11 @@ impl Peers {
         }
         tracing::debug!(queue = key.queue, ?operation, "carrying out an operation of a peer on an ephemeral queue");
         match operation {
+            Administration::Reset if self.is_sharded(key.tenant, &key.queue) => {
+                if let Err(error) = self.ask_owner(Ask::Reset(Box::new(key))) {
+                    tracing::warn!(%error, "a peer's reset of a sharded queue was not carried out");
+                }
+            }
             Administration::Reset => drop(self.reset_here(&key)),
             Administration::Delete => self.delete_here(Box::new(key), None),
             Administration::ConfigSet => {

@@ -40,10 +40,7 @@ impl Peers {
     /// Sends a push to the owner of its partition.
     pub(crate) fn route_push(self: &Rc<Self>, owner: Owner, push: Box<PushAsk>) -> Result<Operation, ApiError> {
         match owner {
-            Owner::Local => {
-                let shard = self.owner(push.key.tenant, &push.key.queue);
-                Ok(Operation::Asked(self.ask(shard, Ask::Push(push))?))
-            }
+            Owner::Local => self.ask_owner(Ask::Push(push)).map(Operation::Asked),
             Owner::Remote(_) | Owner::Pending => {
                 RoutedRequest::start(self, push.key.tenant, convert::peer_push(*push)?, None)
             }
@@ -60,21 +57,17 @@ impl Peers {
         if may_move || self.owner_of(tenant, &pop.key.queue, partition) != Owner::Local {
             return RoutedRequest::start(self, tenant, convert::peer_pop(pop), permit);
         }
-        let shard = self.owner(tenant, &pop.key.queue);
-        let ask = Ask::Pop(Box::new(pop));
+        let asked = self.ask_owner(Ask::Pop(Box::new(pop)))?;
         Ok(match permit {
-            Some(permit) => Operation::AskedParked { asked: self.lanes.ask_parked(shard, ask), _permit: permit },
-            None => Operation::Asked(self.ask(shard, ask)?),
+            Some(permit) => Operation::AskedParked { asked, _permit: permit },
+            None => Operation::Asked(asked),
         })
     }
 
     /// Sends acks to the owners of their partitions.
     pub(crate) fn route_acks(self: &Rc<Self>, to: &AckOwner, acks: Box<AckAsk>) -> Result<Operation, ApiError> {
         match to {
-            AckOwner::Local => {
-                let shard = self.owner(acks.key.tenant, &acks.key.queue);
-                Ok(Operation::Asked(self.ask(shard, Ask::Ack(acks))?))
-            }
+            AckOwner::Local => self.ask_owner(Ask::Ack(acks)).map(Operation::Asked),
             AckOwner::Pending => RoutedRequest::start(self, acks.key.tenant, convert::peer_ack(*acks), None),
             AckOwner::Remote(owners) => Ok(self.split_acks(*acks, owners)),
         }
@@ -90,8 +83,6 @@ impl Peers {
         if *to != Owner::Local {
             return RoutedRequest::start(self, request.key.tenant, convert::peer_request_reply(*request), Some(permit));
         }
-        let shard = self.owner(request.key.tenant, &request.reply_to);
-        let asked = self.lanes.ask_parked(shard, Ask::Request(request));
-        Ok(Operation::AskedParked { asked, _permit: permit })
+        Ok(Operation::AskedParked { asked: self.ask_owner(Ask::Request(request))?, _permit: permit })
     }
 }

@@ -12,7 +12,7 @@ use std::{
 
 use queen_cluster::{Redirect, Redirects, Rejection};
 use queen_ephemeral::Millis;
-use queen_fabric::{members::Member, port::Asked};
+use queen_fabric::members::Member;
 use queen_ids::TenantId;
 use queen_runtime::Deadline;
 use queen_wire::peer::{Answer, Ask, Request};
@@ -27,8 +27,9 @@ use crate::{
     shard::{
         claim::DeliveryClaim,
         error::{ApiError, Code},
+        owners::OwnerReply,
         pending::{Operation, Outcome, ParkedPermit, Pending},
-        protocol::{self, DataProtocol},
+        protocol,
     },
 };
 
@@ -51,7 +52,7 @@ enum Stage {
     Local(Operation),
     /// A pop from any partition of a queue, and the owner of the queue's default partition. This node is asked first,
     /// because it may own other partitions of the queue.
-    LocalFirst(Asked<DataProtocol>, Member),
+    LocalFirst(OwnerReply, Member),
     /// Another node serves the request.
     Remote(OutstandingRequest),
     /// The request is routed again after a pause.
@@ -125,8 +126,7 @@ impl RoutedRequest {
                 if let protocol::Ask::Pop(pop) = &mut ask {
                     pop.unless_empty = true;
                 }
-                let to = self.peers.owner(tenant, queue);
-                Ok(Stage::LocalFirst(self.start_locally(to, ask)?, member))
+                Ok(Stage::LocalFirst(self.peers.ask_owner(ask)?, member))
             }
         }
     }
@@ -147,13 +147,7 @@ impl RoutedRequest {
 
     /// Asks the shard of this node that owns the queue.
     fn ask_shard(&self) -> Result<Stage, Failure> {
-        let (queue, _) = convert::routing_key(&self.request.ask).expect("routed requests name a queue");
-        let to = self.peers.owner(self.request.tenant, queue);
-        Ok(Stage::Local(Operation::Asked(self.start_locally(to, self.local_ask())?)))
-    }
-
-    fn start_locally(&self, to: queen_fabric::ShardId, ask: protocol::Ask) -> Result<Asked<DataProtocol>, ApiError> {
-        if self.request.ask.waits() { Ok(self.peers.lanes.ask_parked(to, ask)) } else { self.peers.ask(to, ask) }
+        Ok(Stage::Local(Operation::Asked(self.peers.ask_owner(self.local_ask())?)))
     }
 
     fn local_ask(&self) -> protocol::Ask {

@@ -18,7 +18,7 @@ use std::{
 
 use queen_cluster::{Arrived, Pieces};
 use queen_coop as coop;
-use queen_fabric::port::{Asked as PendingReply, Reply as ShardReply};
+use queen_fabric::port::Reply as ShardReply;
 use queen_ids::{PartitionKey, TenantId};
 use queen_listener::net::stream::Stream;
 use queen_runtime::{self as rt, Notify, Task, timeout};
@@ -38,6 +38,7 @@ use crate::{
     shard::{
         claim::DeliveryClaim,
         error::{ApiError, Code},
+        owners::OwnerReply,
         pending::ParkedPermit,
         protocol::{self, AdoptAsk, DataProtocol, Tell},
         reply::PopResult,
@@ -260,9 +261,8 @@ impl AcceptedLink {
             peers.check_ephemeral(tenant, false)?;
         }
         if let Ask::Inquire { queue, partition } = request.ask {
-            let to = peers.owner(tenant, &queue);
             let ask = protocol::Ask::Inquire(Box::new(PartitionKey { tenant, queue, partition }));
-            return Ok(Dispatch::Shard(peers.ask(to, ask)?, None));
+            return Ok(Dispatch::Shard(peers.ask_owner(ask)?, None));
         }
         let Some((queue, partition)) = convert::routing_key(&request.ask) else {
             return Err(ApiError::unsupported());
@@ -272,7 +272,9 @@ impl AcceptedLink {
             // The partition may have been adopted in an earlier attempt whose answer was lost.
             Owner::Remote(_) if let Ask::Chunk(chunk) = &request.ask => {
                 let ask = AdoptAsk { transfer: chunk.transfer, parcel: None };
-                let asked = peers.ask(peers.owner(tenant, queue), protocol::Ask::Adopt(Box::new(ask)));
+                let asked =
+                    peers.ask(peers.owner(tenant, queue, &chunk.partition), protocol::Ask::Adopt(Box::new(ask)));
+                let asked = asked.map(OwnerReply::One);
                 return Ok(Dispatch::Shard(asked.map_err(|_| ApiError::piece_failed("the node is busy"))?, None));
             }
             // A pop that waits here without a partition would miss the messages that are pushed at the new owner.
@@ -290,17 +292,12 @@ impl AcceptedLink {
             // No pop waits on a stopping node. The node that sent this one may not know yet that this node is leaving.
             return Ok(Dispatch::Answer(Answer::Moved { owner: String::new() }));
         }
-        let to = peers.owner(tenant, queue);
         if let Ask::Chunk(chunk) = request.ask {
             return self.take_piece(tenant, chunk);
         }
         let ask = convert::local_ask(tenant, request.ask).ok_or_else(ApiError::unsupported)?;
-        Ok(if waits {
-            let permit = peers.park_permit(tenant)?;
-            Dispatch::Shard(peers.lanes.ask_parked(to, ask), Some(permit))
-        } else {
-            Dispatch::Shard(peers.ask(to, ask)?, None)
-        })
+        let permit = waits.then(|| peers.park_permit(tenant)).transpose()?;
+        Ok(Dispatch::Shard(peers.ask_owner(ask)?, permit))
     }
 
     /// Takes a piece of a partition. After the last one, the shard that owns the queue adopts the partition.
@@ -355,6 +352,7 @@ impl AcceptedLink {
             protocol::Answer::Declared { applied } => Answer::Declared { applied },
             protocol::Answer::Depth(share) => Answer::Depth(*share),
             protocol::Answer::Elsewhere
+            | protocol::Answer::Looked { .. }
             | protocol::Answer::Configured(_)
             | protocol::Answer::Deleted(_)
             | protocol::Answer::Piece(_)
@@ -395,7 +393,7 @@ impl AcceptedLink {
 /// Where a request was passed to.
 pub(super) enum Dispatch {
     /// A shard of this node serves it. A request that may wait has a permit.
-    Shard(PendingReply<DataProtocol>, Option<ParkedPermit>),
+    Shard(OwnerReply, Option<ParkedPermit>),
     /// A future that produces the answer. It runs as a task of this shard.
     Task(Pin<Box<dyn Future<Output = Answer>>>),
     /// It is answered already.

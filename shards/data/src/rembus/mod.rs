@@ -11,7 +11,6 @@ mod host;
 mod hub;
 mod link;
 mod link_tenants;
-mod log_limit;
 mod losses;
 mod memory;
 mod persistence;
@@ -48,7 +47,6 @@ use self::{
     fan_out::{DIRECT_OUTPUTS_MAX, FanOut},
     hub::Hub,
     link::{Close, Outbox},
-    log_limit::LogLimit,
     relay::Relay,
     translations::Translations,
 };
@@ -92,7 +90,6 @@ pub(crate) struct Rembus {
     events: Rc<Relay<LinkEvent>>,
     /// Frames that were dropped, by [`DropReason`].
     dropped: [Cell<u64>; DropReason::ALL.len()],
-    log_limit: LogLimit,
     translations: Translations,
     fan_out: Rc<FanOut>,
 }
@@ -105,7 +102,6 @@ impl Rembus {
             last_link: Cell::new(0),
             events: Rc::default(),
             dropped: Default::default(),
-            log_limit: LogLimit::default(),
             translations: Translations::default(),
             fan_out: Rc::default(),
             shard,
@@ -133,7 +129,9 @@ impl Rembus {
             loop {
                 rt::sleep(CHECK_INTERVAL).await;
                 rembus.links.borrow().values().for_each(|outbox| outbox.check(&rembus.shard.node));
-                rembus.log_limit.renew();
+                if rembus.hub.is_some() {
+                    rembus.shard.node.rembus_log.renew();
+                }
             }
         })
         .detach();
@@ -231,7 +229,7 @@ impl Rembus {
 
     /// Logs a warning that a peer can cause at will, within a rate limit.
     fn warn(&self, what: fmt::Arguments<'_>) {
-        self.log_limit.warn(what);
+        self.shard.node.rembus_log.warn(what);
     }
 
     pub(crate) fn observe(&self) -> RembusObservation {

@@ -1,7 +1,7 @@
 //! Caches the translations of frames to text messages, for peers that speak JSON.
 //!
 //! The router gives all subscribers of a publication the same buffer. A shard translates it once, and its links share the
-//! text.
+//! text. That of a large frame counts against a budget, so all shards share it.
 
 use std::{
     cell::RefCell,
@@ -11,9 +11,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::future::{LocalBoxFuture, Shared};
+use futures_channel::oneshot;
+use futures_util::future::{FutureExt, Shared};
 use queen_rembus::json;
 use queen_runtime as rt;
+
+use crate::shard::node::{Node, Translating};
 
 /// How long a text is kept for links that have not had their turn. One that a link is still writing is kept for longer.
 const KEPT_FOR: Duration = Duration::from_millis(10);
@@ -29,7 +32,30 @@ const ENTRY_BYTES: usize = 128;
 pub(super) enum Text {
     Done(Result<Bytes, json::Error>),
     /// That of a large frame, which the helper thread makes.
-    Offloaded(Shared<LocalBoxFuture<'static, Result<Bytes, json::Error>>>),
+    Offloaded(Shared<Translating>),
+}
+
+impl Text {
+    /// The text of a large frame. Unless another shard has it, this one's helper thread calls `translate`.
+    pub(super) fn offloaded(
+        node: &Node,
+        frame: &Bytes,
+        translate: impl FnOnce() -> Result<Bytes, json::Error> + Send + 'static,
+    ) -> Self {
+        let (texts, (sender, receiver)) = (&node.rembus_texts, oneshot::channel());
+        for unused in texts.iter().filter(|text| text.value().upgrade().is_none()) {
+            unused.remove();
+        }
+        // A shard that has stopped sends nothing.
+        let held = frame.clone();
+        let own = receiver.map(|sent| (sent.unwrap_or(Err(json::Error::NoRoom)), held)).boxed().shared();
+        let (key, weak) = ((frame.as_ptr().addr(), frame.len()), own.downgrade().expect("it was not polled"));
+        let first = texts.compare_insert(key, weak, |other| other.upgrade().is_none()).value().upgrade();
+        Self::Offloaded(first.filter(|first| !first.ptr_eq(&own)).unwrap_or_else(|| {
+            rt::spawn_local(async { drop(sender.send(rt::offload(translate).await)) }).detach();
+            own
+        }))
+    }
 }
 
 /// A frame with its text.

@@ -11,7 +11,6 @@ use queen_ephemeral::{
     QueueRow, SharedPayloads, Sink, WaiterId,
     inbox::{self, GeneratedName},
 };
-use queen_fabric::{ShardId, port::Asked, slice};
 use queen_ids::{GroupKey, QueueKey, TenantId};
 use queen_runtime as rt;
 use queen_wire::peer::{DepthShare, QueueLimits, QueueShare};
@@ -20,12 +19,12 @@ use crate::shard::{
     Shard,
     error::ApiError,
     outlet::OwnedReply,
-    protocol::{AckResults, Answer, Ask, DataProtocol, DepthAsk, Piece, PushAsk, ScanAsk, SharedPush},
+    protocol::{AckResults, Answer, DepthAsk, Piece, PushAsk, ScanAsk, SharedPush},
     waiters::WaiterPosition,
 };
 
 /// The memory that a push may need besides its messages: for a new queue, a partition and their names.
-const PUSH_RECORDS_BYTES: u64 = 1024;
+pub(super) const PUSH_RECORDS_BYTES: u64 = 1024;
 
 /// The memory per message besides its payload, as it counts towards `QUEEN_EPHEMERAL_MAX_BYTES`.
 const MESSAGE_RECORD_BYTES: u64 = 48;
@@ -34,22 +33,6 @@ const MESSAGE_RECORD_BYTES: u64 = 48;
 const SCAN_SLOTS: u32 = coop::BUDGET_UNITS as u32;
 
 impl Shard {
-    /// The data shard of this node that owns a queue. Every shard computes the same, also after a restart. If this node
-    /// generated the name of an inbox, the name contains its shard.
-    pub(crate) fn owner(&self, tenant: TenantId, queue: &str) -> ShardId {
-        if self.lanes.shards() == 1 {
-            return 0;
-        }
-        if inbox::is_inbox(queue)
-            && let Some(generated) = GeneratedName::parse(queue)
-            && generated.epoch == self.node.boot_epoch
-            && usize::from(generated.shard) < self.lanes.shards()
-        {
-            return generated.shard;
-        }
-        slice::owner(slice::slice(tenant, queue), self.lanes.shards())
-    }
-
     pub(crate) fn push_here<'p>(
         &self,
         now_ms: Millis,
@@ -62,7 +45,7 @@ impl Shard {
             self.push_reply_here(now_ms, tenant, queue, payloads, &mut &self.outlet);
             return Ok(());
         }
-        self.make_room_for(tenant, payloads.clone());
+        self.make_room_for(tenant, queue, payloads.clone());
         let pushed = self.engine_now().push(now_ms, tenant, queue, partition, payloads, &mut &self.outlet);
         self.pushed(pushed, tenant, queue)
     }
@@ -70,7 +53,7 @@ impl Shard {
     /// The same for a large push, which must not be for an inbox. Returns the number of its messages.
     pub(crate) fn push_shared_here(&self, push: &SharedPush) -> Result<u32, ApiError> {
         let (SharedPush { key, partition, payloads }, now_ms) = (push, self.engine_now_ms());
-        self.make_room_for(key.tenant, payloads.payloads());
+        self.make_room_for(key.tenant, &key.queue, payloads.payloads());
         let pushed =
             self.engine_now().push_shared(now_ms, key.tenant, &key.queue, partition, payloads, &mut &self.outlet);
         self.pushed(pushed, key.tenant, &key.queue).map(|()| payloads.payloads().len() as u32)
@@ -91,10 +74,10 @@ impl Shard {
         self.push_shared_here(&SharedPush { key, partition, payloads })
     }
 
-    fn make_room_for<'p>(&self, tenant: TenantId, payloads: impl ExactSizeIterator<Item = &'p [u8]>) {
+    fn make_room_for<'p>(&self, tenant: TenantId, queue: &str, payloads: impl ExactSizeIterator<Item = &'p [u8]>) {
         let records_bytes = payloads.len() as u64 * MESSAGE_RECORD_BYTES + PUSH_RECORDS_BYTES;
         let bytes: u64 = payloads.map(|payload| payload.len() as u64).sum();
-        self.make_room(tenant, bytes, bytes + records_bytes);
+        self.make_room(tenant, queue, bytes, bytes + records_bytes);
     }
 
     /// Pushes one message with the name of the inbox for its reply.
@@ -108,7 +91,7 @@ impl Shard {
         reply_to: &str,
     ) -> Result<(), ApiError> {
         let bytes = payload.len() as u64;
-        self.make_room(tenant, bytes, bytes + reply_to.len() as u64 + MESSAGE_RECORD_BYTES + PUSH_RECORDS_BYTES);
+        self.make_room(tenant, queue, bytes, bytes + reply_to.len() as u64 + MESSAGE_RECORD_BYTES + PUSH_RECORDS_BYTES);
         let mut engine = self.engine_now();
         let pushed = engine.push_request(now_ms, tenant, queue, partition, payload, reply_to, &mut &self.outlet);
         drop(engine);
@@ -116,7 +99,7 @@ impl Shard {
     }
 
     /// The engine with its clock set to the microsecond, for calls that push messages or deliver them.
-    fn engine_now(&self) -> RefMut<'_, Engine> {
+    pub(super) fn engine_now(&self) -> RefMut<'_, Engine> {
         let mut engine = self.engine.borrow_mut();
         engine.set_time_us(self.clock.engine_micros(rt::poll_started()));
         engine
@@ -159,7 +142,7 @@ impl Shard {
         if self.node.is_stopping() {
             pop.wait_ms = 0;
         }
-        self.make_room(pop.tenant, 0, PUSH_RECORDS_BYTES);
+        self.make_room(pop.tenant, pop.queue, 0, PUSH_RECORDS_BYTES);
         let popped = self.engine_now().pop(now_ms, &pop, waiter, &mut &self.outlet);
         self.timers.rearm(self);
         popped.map_err(|error| self.retryable_while_counting(pop.tenant, ApiError::pop(error, pop.queue)))
@@ -237,12 +220,12 @@ impl Shard {
         Piece { rows, next }
     }
 
-    /// Lets the engine grow by one queue, `payload_bytes` of the tenant's grant and `memory_bytes` of the node's
+    /// Lets the engine grow by this queue, `payload_bytes` of the tenant's grant and `memory_bytes` of the node's
     /// memory, as far as these have room.
-    pub(crate) fn make_room(&self, tenant: TenantId, payload_bytes: u64, memory_bytes: u64) {
+    pub(crate) fn make_room(&self, tenant: TenantId, queue: &str, payload_bytes: u64, memory_bytes: u64) {
         self.catch_up_with_grants();
         let mut engine = self.engine.borrow_mut();
-        self.draw_on_grant(&mut engine, tenant, payload_bytes);
+        self.draw_on_grant(&mut engine, tenant, queue, payload_bytes);
         let memory = self.memory.cover(&self.node.memory, engine.memory_bytes() + memory_bytes);
         engine.set_memory_limit(memory);
         let queues = self.queues.cover(&self.node.queues, engine.queues() + 1);
@@ -259,18 +242,7 @@ impl Shard {
         engine.set_queue_limit(queues);
         self.return_grants(&mut engine);
     }
-}
 
-impl Shard {
-    /// Sends a request to the shard that owns the queue. An error means that the lane to it is full.
-    pub(crate) fn ask(&self, owner: ShardId, ask: Ask) -> Result<Asked<DataProtocol>, ApiError> {
-        self.lanes
-            .ask(owner, ask)
-            .map_err(|_| ApiError::overloaded("The lane to the shard that owns the queue is full"))
-    }
-}
-
-impl Shard {
     /// Drops a consumer group of a queue.
     pub(crate) async fn drop_group_here(&self, key: &GroupKey) -> Answer {
         let mut drain = GroupDrain::default();
@@ -329,6 +301,7 @@ pub(crate) fn share_of(row: &QueueRow<'_>) -> QueueShare {
             window_ms,
             window_count,
             sla: limits.sla,
+            is_sharded: limits.is_sharded,
         },
     }
 }

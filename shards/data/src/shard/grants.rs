@@ -54,11 +54,13 @@ pub(crate) struct TenantPools {
 struct TenantPool {
     bytes: Pool,
     queues: Pool,
+    /// How often a shard has found no room for another queue. Each of the others then gives up an idle one.
+    shortages: Arc<AtomicU64>,
 }
 
 impl TenantPools {
     fn of(&self, tenant: TenantId) -> TenantPool {
-        let empty = || TenantPool { bytes: Pool::new(0), queues: Pool::new(0) };
+        let empty = || TenantPool { bytes: Pool::new(0), queues: Pool::new(0), shortages: Arc::default() };
         self.pools.get_or_insert_with(tenant, empty).value().clone()
     }
 }
@@ -70,12 +72,16 @@ struct Credit {
     queues: BudgetShare,
     /// Whether the grant is in force. Until then the tenant's usage is counted and cannot grow.
     in_force: bool,
+    /// The pool's count of shortages, as far as this shard has dealt with them.
+    shortages: Cell<u64>,
 }
 
 impl Credit {
     /// Counts the usage of a tenant whose limit is not in force yet.
     fn counting(pool: TenantPool, usage: TenantUsage) -> Self {
-        let credit = Self { pool, bytes: BudgetShare::default(), queues: BudgetShare::default(), in_force: false };
+        let shortages = Cell::new(pool.shortages.load(Ordering::Relaxed));
+        let credit =
+            Self { pool, bytes: BudgetShare::default(), queues: BudgetShare::default(), in_force: false, shortages };
         credit.count(usage);
         credit
     }
@@ -93,23 +99,23 @@ impl Credit {
             bytes: self.bytes.resized(limit.bytes, shards, BYTES_CHUNK_MAX),
             queues: self.queues.resized(limit.queues, shards, QUEUES_CHUNK_MAX),
             in_force: true,
-            pool: self.pool,
+            ..self
         };
         // Partitions that other nodes have handed over since the last count were adopted regardless of the limit.
         credit.count(usage);
         credit
     }
 
-    /// Draws on the grant for `bytes` and one queue more, as far as it has them. Returns what the tenant may hold on
+    /// Draws on the grant for `bytes` and `queues` more, as far as it has them. Returns what the tenant may hold on
     /// this shard.
-    fn draw(&self, usage: TenantUsage, bytes: u64) -> TenantLimit {
+    fn draw(&self, usage: TenantUsage, bytes: u64, queues: u64) -> TenantLimit {
         if !self.in_force {
             return TenantLimit { bytes: usage.bytes, queues: usage.queues };
         }
         let pool = &self.pool;
         TenantLimit {
             bytes: pool.bytes.usable(self.bytes.cover(&pool.bytes, usage.bytes.saturating_add(bytes))),
-            queues: pool.queues.usable(self.queues.cover(&pool.queues, usage.queues + 1)),
+            queues: pool.queues.usable(self.queues.cover(&pool.queues, usage.queues + queues)),
         }
     }
 
@@ -277,16 +283,25 @@ impl Shard {
         }
     }
 
-    /// Draws on a tenant's grant for `bytes` and one queue more, as far as it has them.
-    pub(crate) fn draw_on_grant(&self, engine: &mut Engine, tenant: TenantId, bytes: u64) {
+    /// Draws on a tenant's grant for `bytes` more, and for the queue if it is new, as far as it has them.
+    pub(crate) fn draw_on_grant(&self, engine: &mut Engine, tenant: TenantId, queue: &str, bytes: u64) {
         if let Some(credit) = self.grants.credits.borrow().get(&tenant) {
-            engine.set_tenant_limit(tenant, Some(credit.draw(engine.tenant_usage(tenant), bytes)));
+            let (usage, is_new) = (engine.tenant_usage(tenant), !engine.has_queue(tenant, queue));
+            let limit = credit.draw(usage, bytes, is_new.into());
+            if is_new && limit.queues <= usage.queues && credit.in_force && !engine.has_idle_queue(tenant) {
+                credit.pool.shortages.fetch_add(1, Ordering::Relaxed);
+            }
+            engine.set_tenant_limit(tenant, Some(limit));
         }
     }
 
     /// Returns what tenants do not use at the moment to their pools.
     pub(crate) fn return_grants(&self, engine: &mut Engine) {
         for (tenant, credit) in &*self.grants.credits.borrow() {
+            let shortages = credit.pool.shortages.load(Ordering::Relaxed);
+            if credit.shortages.replace(shortages) != shortages {
+                engine.remove_idle_queue(*tenant);
+            }
             engine.set_tenant_limit(*tenant, Some(credit.trim(engine.tenant_usage(*tenant))));
         }
     }
@@ -321,7 +336,7 @@ impl Shard {
             credits.entry(tenant).or_insert_with(|| {
                 let usage = engine.tenant_usage(tenant);
                 let credit = Credit::counting(self.node.tenants.of(tenant), usage);
-                engine.set_tenant_limit(tenant, Some(credit.draw(usage, 0)));
+                engine.set_tenant_limit(tenant, Some(credit.draw(usage, 0, 0)));
                 credit
             });
         }
@@ -438,14 +453,14 @@ mod tests {
         let (pools, tenant) = (TenantPools::default(), TenantId([7; 16]));
         let limit = TenantLimit { bytes: 850, queues: 10 };
         let first = Credit::counting(pools.of(tenant), holds(0));
-        assert_eq!(first.draw(holds(0), 100).bytes, 0);
+        assert_eq!(first.draw(holds(0), 100, 1).bytes, 0);
         let other = Credit::counting(pools.of(tenant), holds(800));
         // It is in force here and not there yet.
         let first = first.limited(limit, holds(0), 2);
-        assert_eq!(first.draw(holds(0), 100).bytes, 50);
-        assert_eq!(other.draw(holds(800), 100).bytes, 800);
+        assert_eq!(first.draw(holds(0), 100, 1).bytes, 50);
+        assert_eq!(other.draw(holds(800), 100, 1).bytes, 800);
         let other = other.limited(limit, holds(800), 2);
-        assert_eq!(other.draw(holds(800), 100).bytes, 800);
+        assert_eq!(other.draw(holds(800), 100, 1).bytes, 800);
     }
 
     #[test]
@@ -454,8 +469,8 @@ mod tests {
         let limit = TenantLimit { bytes: 500, queues: 10 };
         let [one, other] = [600, 300].map(|bytes| Credit::counting(pools.of(tenant), holds(bytes)));
         let (one, other) = (one.limited(limit, holds(600), 2), other.limited(limit, holds(300), 2));
-        assert!(one.draw(holds(600), 1).bytes <= 600 && other.draw(holds(300), 1).bytes <= 300);
+        assert!(one.draw(holds(600), 1, 1).bytes <= 600 && other.draw(holds(300), 1, 1).bytes <= 300);
         one.trim(holds(0));
-        assert!(other.draw(holds(300), 1).bytes > 300, "200 are free");
+        assert!(other.draw(holds(300), 1, 1).bytes > 300, "200 are free");
     }
 }

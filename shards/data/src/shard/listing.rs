@@ -1,6 +1,6 @@
 //! The listing and the depth of a tenant's ephemeral queues on this node, collected from all its shards.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, rc::Rc};
 
 use queen_fabric::ShardId;
 use queen_ids::TenantId;
@@ -11,6 +11,7 @@ use crate::shard::{
     Shard,
     error::ApiError,
     protocol::{Answer, Ask, DepthAsk, Piece, ScanAsk, payload_of},
+    sums::add_queue,
 };
 
 /// The part of the listing that a request asks for.
@@ -49,9 +50,8 @@ impl Shard {
     }
 
     /// The depth of a queue on this node. `None` if the queue is not here.
-    pub(crate) async fn depth_of(&self, ask: &DepthAsk) -> Result<Option<DepthShare>, ApiError> {
-        let owner = self.owner(ask.key.tenant, &ask.key.queue);
-        Ok(*payload_of!(Answer::Depth, self.ask(owner, Ask::Depth(Box::new(ask.clone())))?.await.answer))
+    pub(crate) async fn depth_of(self: &Rc<Self>, ask: &DepthAsk) -> Result<Option<DepthShare>, ApiError> {
+        Ok(*payload_of!(Answer::Depth, self.ask_owner(Ask::Depth(Box::new(ask.clone())))?.await.answer))
     }
 }
 
@@ -73,7 +73,10 @@ impl Listing {
             if self.selection.after.as_ref().is_some_and(|after| row.queue <= *after) {
                 continue;
             }
-            self.rows.insert(row.queue.clone(), row);
+            match self.rows.get_mut(&row.queue) {
+                Some(sum) => add_queue(sum, &row),
+                None => drop(self.rows.insert(row.queue.clone(), row)),
+            }
             self.keep_to_limit();
         }
     }

@@ -21,17 +21,21 @@ pub(crate) mod kafka;
 pub(crate) mod key_counters;
 pub(crate) mod listing;
 pub(crate) mod live;
+pub(crate) mod log_limit;
 pub(crate) mod mesh;
 pub(crate) mod metrics;
 pub(crate) mod node;
 pub(crate) mod outlet;
+pub(crate) mod owners;
 pub(crate) mod pending;
 pub(crate) mod protocol;
 pub(crate) mod quotas;
 pub(crate) mod rate;
 pub(crate) mod reply;
+mod sharded;
 pub(crate) mod store;
 pub(crate) mod store_health;
+pub(crate) mod sums;
 mod tenant_counts;
 pub(crate) mod timers;
 pub(crate) mod waiters;
@@ -105,6 +109,7 @@ pub(crate) struct Shard {
     pub(crate) outlet: ResponseSink,
     pub(crate) lanes: Port<DataProtocol>,
     pub(crate) changes: Changes,
+    sharded: sharded::Sharded,
     pub(crate) store: StoreLane,
     pub(crate) mesh: MeshLane,
     pub(crate) grants: Grants,
@@ -155,6 +160,7 @@ impl Shard {
             scratch: RefCell::new(vec![0; SCRATCH_BYTES].into_boxed_slice()),
             lanes,
             changes: Changes::default(),
+            sharded: sharded::Sharded::default(),
             node,
         };
         shard.engine.borrow_mut().set_meter_limit(shard.node.config.metrics_names_max);

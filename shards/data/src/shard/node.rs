@@ -12,7 +12,9 @@ use std::{
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use bytes::Bytes;
 use crossbeam_skiplist::SkipMap;
+use futures_util::future::{BoxFuture, WeakShared};
 use queen_auth::{Authenticator, SharedKeys, Verifier};
 use queen_contracts::{
     spool::SpoolStatus,
@@ -25,6 +27,7 @@ use queen_listener::{
     kafka::KafkaShared,
     net::{budget::UnsentBudget, requests::Turns, tls::Tls},
 };
+use queen_rembus::json;
 use queen_runtime as rt;
 use queen_wire::mesh::{Identity, Secret};
 use rustls::ClientConfig;
@@ -39,6 +42,9 @@ use crate::shard::{
     rate::Rates,
     store_health::{StoreHealth, StoreState},
 };
+
+/// Yields the text of a Rembus frame, and that frame. So no other frame gets its address while anybody has the text.
+pub(crate) type Translating = BoxFuture<'static, (Result<Bytes, json::Error>, Bytes)>;
 
 /// How all shards verify tokens.
 #[derive(Debug)]
@@ -162,6 +168,9 @@ pub struct Node {
     pub(super) tenant_counts: super::tenant_counts::TenantCounts,
     /// The topics that Rembus components subscribe to, with the tenant whose queues have these names.
     pub(crate) rembus_topics: SkipMap<QueueKey, ()>,
+    pub(crate) rembus_log: super::log_limit::LogLimit,
+    /// The texts of large Rembus frames that any shard holds or makes, by the frame's address and length.
+    pub(crate) rembus_texts: SkipMap<(usize, usize), WeakShared<Translating>>,
     /// Counts the partitions that were handed over to other nodes.
     pub(crate) handed: HandoverCounts,
     pub(crate) broken_links: super::broken_links::BrokenLinks,
@@ -218,6 +227,8 @@ impl Node {
             tenant_counts: Default::default(),
             rembus_topics: SkipMap::new(),
             broken_links: super::broken_links::BrokenLinks::default(),
+            rembus_log: super::log_limit::LogLimit::default(),
+            rembus_texts: SkipMap::new(),
             handed: HandoverCounts::default(),
             live_snapshot: ArcSwapOption::empty(),
             loads: roles.iter().map(|_| Load::default()).collect(),

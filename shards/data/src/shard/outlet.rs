@@ -136,6 +136,11 @@ impl Sink for &ResponseSink {
         self.give(waiter, WaitResult::Popped(PopResult { messages, claim: delivery.take_claim() }));
     }
 
+    fn wake(&mut self, waiter: WaiterId, pushed_us: i64) {
+        let ticket = self.waiters.borrow_mut().remove(waiter).expect("looks come over a lane");
+        self.port.answer(ticket, Answer::Looked { pushed_us: Some(pushed_us) });
+    }
+
     fn reply(&mut self, waiter: WaiterId, reply: Option<&[u8]>) {
         let given = match reply {
             Some(payload) => WaitResult::Replied(payload.to_vec()),

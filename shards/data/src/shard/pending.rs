@@ -9,7 +9,7 @@ use std::{
 
 use queen_coop::UNIT_BYTES;
 use queen_ephemeral::WaiterId;
-use queen_fabric::port::{Asked, Reply as AnswerOf};
+use queen_fabric::port::Reply as AnswerOf;
 use queen_ids::TenantId;
 use queen_listener::net::tenant::TenantPermit;
 
@@ -17,6 +17,7 @@ use crate::shard::{
     Shard,
     claim::DeliveryClaim,
     error::{ApiError, Code},
+    owners::OwnerReply,
     protocol::{AckResults, Answer, DataProtocol, Tell},
     reply::{Messages, PopResult},
     waiters::{AbandonedWaiter, WaitResult},
@@ -28,9 +29,9 @@ pub(crate) enum Operation {
     /// A pop or a request that waits in this shard's engine.
     Waiting(EngineWait),
     /// An operation that another shard performs.
-    Asked(Asked<DataProtocol>),
+    Asked(OwnerReply),
     /// A pop or a request that may wait in another shard's engine.
-    AskedParked { asked: Asked<DataProtocol>, _permit: ParkedPermit },
+    AskedParked { asked: OwnerReply, _permit: ParkedPermit },
     /// The partition belongs to another node, or may move to one before the operation ends.
     Remote(Box<dyn Pending>),
     /// The operation has ended with this result.
@@ -153,6 +154,7 @@ impl From<AnswerOf<DataProtocol>> for Outcome {
             Answer::Acked(results) => Self::Acked(results),
             Answer::Refused(error) => Self::Refused(*error),
             Answer::Adopted
+            | Answer::Looked { .. }
             | Answer::Elsewhere
             | Answer::Dropped { .. }
             | Answer::Declared { .. }

@@ -7,11 +7,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use queen_ephemeral::{AckOutcome, AckStatus, Claim, PartitionSnapshot};
-use queen_fabric::port::Protocol;
+use queen_ephemeral::{AckOutcome, AckStatus, Claim, Part, PartitionSnapshot, Pop, QueueOptions};
+use queen_fabric::{ShardId, port::Protocol};
 use queen_ids::{GroupKey, PartitionKey, QueueKey, TenantId};
 use queen_listener::{
     kafka::{GroupAsk, GroupResult},
+    net::{stream::DetachedStream, tenant::ConnectionTenant},
     slow::SlowRequest,
 };
 use queen_rembus::router::{Grant, LinkId, Output};
@@ -53,12 +54,21 @@ impl Protocol for DataProtocol {
 pub enum Ask {
     /// Serve a new connection of the Unix socket.
     Connection(std::os::fd::OwnedFd),
+    /// Serve a connection that keeps asking this shard, or that comes back to it.
+    Move(Box<MovedConnection>),
     /// Append messages.
     Push(Box<PushAsk>),
     /// The same for a large one.
     PushShared(Box<SharedPush>),
     /// Take messages, or wait for them.
     Pop(Box<PopAsk>),
+    /// Tell whether this shard's part of a sharded queue has messages for a pop. Answered by [`Answer::Looked`], or as a pop
+    /// if the wait ends otherwise.
+    Look(Box<PopAsk>),
+    /// Take messages from any partition of that part.
+    Take(Box<PopAsk>),
+    /// Make, change or delete that part. Answered by [`Answer::Taken`].
+    Part(Box<PartAsk>),
     /// Push a message and wait for its reply. The hash of the inbox's name leads to this shard.
     Request(Box<RequestAsk>),
     /// Acknowledge messages.
@@ -146,6 +156,11 @@ pub enum Answer {
     Pushed(u32),
     /// The result of a pop.
     Popped(Box<PopResult>),
+    /// The result of a look.
+    Looked {
+        /// When the first available message was pushed, if there is one.
+        pushed_us: Option<i64>,
+    },
     /// The payload of the reply to a request.
     Replied(Vec<u8>),
     /// The results of acks.
@@ -306,6 +321,40 @@ pub struct PopAsk {
     pub wait_ms: u64,
     /// Whether to answer with [`Answer::Elsewhere`], without waiting, if the queue holds nothing on this node.
     pub unless_empty: bool,
+}
+
+impl PopAsk {
+    /// The same as the engine takes it.
+    pub(crate) fn as_pop(&self) -> Pop<'_> {
+        Pop {
+            tenant: self.key.tenant,
+            queue: &self.key.queue,
+            partition: self.partition.as_deref(),
+            group: self.group.as_deref(),
+            batch: self.batch,
+            auto_ack: self.auto_ack,
+            wait_ms: self.wait_ms,
+        }
+    }
+}
+
+/// What the home of a sharded queue tells the other shards.
+#[derive(Debug)]
+pub struct PartAsk {
+    pub(crate) key: QueueKey,
+    /// `None` if the queue is deleted.
+    pub(crate) declared: Option<(Part, QueueOptions)>,
+    /// The groups that a new part starts with.
+    pub(crate) groups: Vec<String>,
+}
+
+/// An HTTP connection between two requests.
+#[derive(Debug)]
+pub struct MovedConnection {
+    pub(crate) stream: DetachedStream,
+    pub(crate) tenant: ConnectionTenant,
+    /// The shard that has accepted it.
+    pub(crate) origin: ShardId,
 }
 
 /// The acks of one request.

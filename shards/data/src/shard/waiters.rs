@@ -97,11 +97,11 @@ impl Waiters {
         }
     }
 
-    /// Removes an entry that the engine neither keeps nor answers.
-    pub(crate) fn remove(&mut self, waiter: WaiterId) {
-        if let Waiter::Shard { ticket, .. } = self.entries.remove(waiter.0 as usize) {
-            self.tickets.remove(&ticket);
-        }
+    /// Removes an entry that the engine neither keeps nor answers. Returns its ticket, if it is another shard's.
+    pub(crate) fn remove(&mut self, waiter: WaiterId) -> Option<Ticket> {
+        let Waiter::Shard { ticket, .. } = self.entries.remove(waiter.0 as usize) else { return None };
+        self.tickets.remove(&ticket);
+        Some(ticket)
     }
 
     /// Takes the result for a connection of this shard once it is ready, and removes the entry.

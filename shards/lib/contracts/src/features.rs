@@ -29,11 +29,13 @@ pub enum Feature {
     /// The embedded store commits to a journal in its files of bodies, which an older broker would not replay. PostgreSQL
     /// has its own.
     Journal,
+    /// Declarations of ephemeral queues may have `sharded`, which an older broker would refuse as it does `sla`.
+    ShardedQueues,
 }
 
 impl Feature {
     /// All features that this broker knows, oldest first.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::KafkaTransactions,
         Self::BodiesApart,
         Self::Timers,
@@ -42,6 +44,7 @@ impl Feature {
         Self::FacadeIdempotence,
         Self::EphemeralSla,
         Self::Journal,
+        Self::ShardedQueues,
     ];
 
     /// Its name in the store, in settings and in the API.
@@ -56,6 +59,7 @@ impl Feature {
             Self::FacadeIdempotence => "facade-idempotence",
             Self::EphemeralSla => "ephemeral-sla",
             Self::Journal => "journal",
+            Self::ShardedQueues => "sharded-queues",
         }
     }
 
@@ -71,6 +75,7 @@ impl Feature {
             Self::FacadeIdempotence => "Idempotent producers behind queen-kafka are stored once and in order",
             Self::EphemeralSla => "Ephemeral queues take the option sla",
             Self::Journal => "With bodiesApart, the embedded store commits to a journal, which is faster",
+            Self::ShardedQueues => "Ephemeral queues take the option sharded",
         }
     }
 
@@ -83,7 +88,8 @@ impl Feature {
             | Self::Encryption
             | Self::Compaction
             | Self::FacadeIdempotence
-            | Self::EphemeralSla => false,
+            | Self::EphemeralSla
+            | Self::ShardedQueues => false,
             Self::BodiesApart | Self::Journal => true,
         }
     }

@@ -1,6 +1,6 @@
 //! The queues and consumer groups that are furthest behind, of either kind, as the live report lists them.
 
-use std::{cmp::Reverse, sync::Arc, time::Instant};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Instant};
 
 use queen_ids::TenantId;
 
@@ -63,6 +63,11 @@ impl QueueLag {
     fn key(&self) -> (&str, QueueKind, TenantId) {
         (&self.name, self.kind, self.tenant)
     }
+
+    fn add(&mut self, part: &Self) {
+        self.messages += part.messages;
+        self.oldest = self.oldest.into_iter().chain(part.oldest).min();
+    }
 }
 
 /// Queues and groups, each with the one that is furthest behind first.
@@ -86,6 +91,21 @@ impl Ranking {
                 (group.queue.urgency(), Reverse(group.dead_letters), group.queue.key(), &*group.name)
             }),
         }
+    }
+
+    /// One ranking of several. It adds up the rows of a sharded queue.
+    pub fn merged<'a>(rankings: impl IntoIterator<Item = &'a Self>) -> Self {
+        let (mut queues, mut groups) = (BTreeMap::<_, QueueLag>::new(), BTreeMap::<_, GroupLag>::new());
+        for ranking in rankings {
+            for row in &ranking.queues {
+                queues.entry(row.key()).and_modify(|sum| sum.add(row)).or_insert_with(|| row.clone());
+            }
+            for row in &ranking.groups {
+                let entry = groups.entry((row.queue.key(), &row.name));
+                entry.and_modify(|sum| sum.queue.add(&row.queue)).or_insert_with(|| row.clone());
+            }
+        }
+        Self::of(queues.values(), groups.values())
     }
 }
 
@@ -117,6 +137,18 @@ mod tests {
         let queues: Vec<_> = [queue("empty", None)].into_iter().chain(waiting).collect();
         let names: Vec<_> = Ranking::of(&queues, []).queues.iter().map(|queue| queue.name.to_string()).collect();
         assert_eq!(names, (0..LISTED_MAX).map(|n| n.to_string()).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn the_parts_of_a_queue_are_one_row() {
+        let now = Instant::now();
+        let parts = [None, Some(now + Duration::from_secs(1)), Some(now)].map(|oldest| {
+            let part = queue("q", oldest);
+            Ranking::of([&part], [&GroupLag { name: "g".into(), queue: part.clone(), dead_letters: 0 }])
+        });
+        let (ranking, sum) = (Ranking::merged(&parts), QueueLag { messages: 3, ..queue("q", Some(now)) });
+        assert_eq!((ranking.groups.len(), &ranking.groups[0].queue), (1, &sum));
+        assert_eq!(ranking.queues, [sum]);
     }
 
     #[test]

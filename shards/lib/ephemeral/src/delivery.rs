@@ -19,6 +19,11 @@ pub trait Sink {
     fn reply(&mut self, waiter: WaiterId, reply: Option<&[u8]>) {
         let _ = (waiter, reply);
     }
+
+    /// Ends a parked [look](crate::Engine::look), because a message is available that was pushed at this time.
+    fn wake(&mut self, waiter: WaiterId, pushed_us: i64) {
+        let _ = (waiter, pushed_us);
+    }
 }
 
 /// The messages of one answer, borrowed from the engine for the length of the call.

@@ -44,9 +44,11 @@ mod index;
 mod leases;
 mod paged;
 mod parcel;
+mod part;
 mod partition;
 mod payload;
 mod queue;
+pub mod search;
 mod sequence;
 mod slab;
 mod tenants;
@@ -63,12 +65,13 @@ pub use engine::{
 pub use id::MessageId;
 pub use inbox::InboxId;
 pub use parcel::{GroupPosition, MalformedSnapshot, PartitionSnapshot, Redelivery, SnapshotBuilder, SnapshotMessage};
+pub use part::Part;
 pub use payload::{SharedPayloads, reply_to_bytes};
 pub use queue::GroupDrain;
 pub use types::{
     AckOutcome, AckStatus, ConfigureError, Deleted, Depth, Drops, EngineConfig, GroupDepth, InboxAddress, InboxInUse,
-    Limits, ParkId, PartitionDepth, Policy, Pop, PopError, Popped, PushError, QUEUE_MODE, QueueOptions, QueueRow,
-    Stats, TenantLimit, TenantUsage, WaiterId, Window,
+    Limits, Looked, ParkId, PartitionDepth, Policy, Pop, PopError, Popped, PushError, QUEUE_MODE, QueueOptions,
+    QueueRow, Stats, TenantLimit, TenantUsage, WaiterId, Window,
 };
 
 /// Milliseconds since boot, on the caller's monotonic clock.

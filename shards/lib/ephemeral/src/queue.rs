@@ -11,6 +11,7 @@ use queen_sla::Meter;
 use crate::Millis;
 use crate::index::Index;
 use crate::paged::Paged;
+use crate::part::Part;
 use crate::payload::Chunks;
 use crate::slab::NONE;
 use crate::types::{Drops, Limits, QUEUE_MODE};
@@ -28,8 +29,7 @@ pub(crate) struct Queue {
     /// The index of its tenant's record. [`NONE`] is the default tenant, which has no record.
     pub(crate) tenant: u32,
     pub(crate) contents: Option<Box<Contents>>,
-    /// The effective options, if the queue is declared.
-    pub(crate) declared: Option<Box<Limits>>,
+    pub(crate) declared: Option<Box<Declared>>,
     drops: Option<Box<Drops>>,
     pub(crate) meter: Option<Box<Meter>>,
     pub(crate) groups: Box<[Option<Group>]>,
@@ -43,6 +43,13 @@ pub(crate) struct Queue {
     pub(crate) idle: Links,
     /// Its links in the list of its tenant's idle queues.
     pub(crate) idle_of_tenant: Links,
+}
+
+/// What only a declared queue has.
+pub(crate) struct Declared {
+    /// The effective options.
+    pub(crate) limits: Limits,
+    pub(crate) part: Option<Part>,
 }
 
 /// The neighbours in a list of queues.
@@ -168,6 +175,19 @@ impl Queue {
 
     pub(crate) fn reset_drops(&mut self) {
         self.drops = None;
+    }
+
+    #[inline]
+    pub(crate) fn part(&self) -> Option<&Part> {
+        self.declared.as_ref()?.part.as_ref()
+    }
+
+    /// Tells the other parts of a sharded queue that this one holds less.
+    #[inline]
+    pub(crate) fn share_removal(&self, messages: u64, bytes: u64) {
+        if let Some(part) = self.part().filter(|_| messages > 0) {
+            part.remove(messages, bytes);
+        }
     }
 
     /// Counted messages and their payload bytes.

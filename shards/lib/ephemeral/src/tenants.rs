@@ -17,6 +17,14 @@ pub(crate) struct Tenant {
     pub(crate) limit: Option<TenantLimit>,
     /// Its idle queues, longest idle first.
     pub(crate) idle: List,
+    /// Its queues that count in another engine, where their first part is.
+    further_parts: u64,
+}
+
+impl Tenant {
+    pub(crate) const fn is_used(&self) -> bool {
+        self.usage.queues > 0 || self.further_parts > 0 || self.limit.is_some()
+    }
 }
 
 /// The records of all tenants. The index [`NONE`] stands for the default tenant.
@@ -59,7 +67,10 @@ impl Tenants {
         }
         let records = &mut self.records;
         let usage = TenantUsage { bytes: 0, queues: 0 };
-        *self.index.entry(id).or_insert_with(|| records.insert(Tenant { id, usage, limit: None, idle: List::EMPTY }))
+        *self
+            .index
+            .entry(id)
+            .or_insert_with(|| records.insert(Tenant { id, usage, limit: None, idle: List::EMPTY, further_parts: 0 }))
     }
 
     /// Counts one more queue of a tenant and returns its record.
@@ -76,6 +87,15 @@ impl Tenants {
         if let Some(record) = self.get_mut(tenant) {
             record.usage.queues -= 1;
             self.remove_if_unused(tenant);
+        }
+    }
+
+    /// Takes one of its queues out of the usage, or puts it back.
+    pub(crate) fn count_as_further_part(&mut self, tenant: u32, is_part: bool) {
+        if let Some(Tenant { usage: TenantUsage { queues, .. }, further_parts, .. }) = self.get_mut(tenant) {
+            let (from, to) = if is_part { (queues, further_parts) } else { (further_parts, queues) };
+            *from -= 1;
+            *to += 1;
         }
     }
 
@@ -110,7 +130,7 @@ impl Tenants {
     /// Removes the record of a tenant that has neither queues nor a limit.
     fn remove_if_unused(&mut self, tenant: u32) {
         let record = &self.records[tenant];
-        if record.usage.queues > 0 || record.limit.is_some() {
+        if record.is_used() {
             return;
         }
         debug_assert!(record.usage.bytes == 0 && record.idle == List::EMPTY, "a tenant without queues holds nothing");

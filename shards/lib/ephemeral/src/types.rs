@@ -86,6 +86,8 @@ pub struct QueueOptions {
     pub window: Option<Window>,
     /// The target for its deliveries.
     pub sla: Option<Target>,
+    /// Whether the queue should have [parts](crate::Part). The engine only keeps this.
+    pub is_sharded: bool,
 }
 
 /// A queue's effective options: defaults are filled in, and values are clamped to the node's maximums.
@@ -107,6 +109,8 @@ pub struct Limits {
     pub window: Option<Window>,
     /// The target for its deliveries.
     pub sla: Option<Target>,
+    /// Whether it is declared as sharded.
+    pub is_sharded: bool,
 }
 
 impl Limits {
@@ -130,6 +134,7 @@ impl Limits {
             retry_limit: options.retry_limit.filter(|&n| n > 0).unwrap_or(config.retry_limit),
             window: options.window.filter(|window| window.ms > 0 && window.count > 0),
             sla: options.sla,
+            is_sharded: options.is_sharded,
         }
     }
 }
@@ -192,6 +197,20 @@ pub enum Popped {
     /// No message was available and the pop did not wait. The sink was not called.
     Empty,
     /// The pop waits. The sink is called later: with messages, or with none at the timeout.
+    Parked(ParkId),
+}
+
+/// The outcome of a [look](crate::Engine::look).
+#[derive(Copy, Clone, Eq, PartialEq, Debug)]
+pub enum Looked {
+    /// A pop would get a message.
+    Available {
+        /// The time of its push, on the engine's clock.
+        pushed_us: i64,
+    },
+    /// It would not, and the look did not wait.
+    Empty,
+    /// The look waits. The sink is called later: to wake it, or with an empty delivery if it ends otherwise.
     Parked(ParkId),
 }
 

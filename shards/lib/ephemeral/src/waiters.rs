@@ -16,6 +16,7 @@ pub(crate) struct Waiter {
     pub(crate) queue: u32,
     /// The partition to take from; [`NONE`] is any.
     pub(crate) partition: u32,
+    /// 0 for a [look](crate::Engine::look).
     pub(crate) batch: u32,
     pub(crate) generation: u32,
     pub(crate) timer: u32,

@@ -1,5 +1,5 @@
 //! Deterministic simulation of the engine against a tiny model: one engine alone, and two engines that exchange
-//! partitions.
+//! partitions. Also of a queue that is sharded over several.
 //!
 //! `QUEEN_SIM_RUNS` sets the number of seeds, `QUEEN_SIM_SEED` runs one seed alone. A failure prints its seed, its step
 //! and the operations before it.
@@ -71,4 +71,18 @@ fn partitions_move_between_two_engines_as_between_two_models() {
     }
     println!("adopted, in front, refused, served a pop, left unwritten answers behind, dropped on arrival: {totals:?}");
     assert!(totals.iter().all(|&count| count > seeds.end - seeds.start) || is_one_seed());
+}
+
+#[test]
+fn pops_without_a_partition_get_every_message_of_a_sharded_queue_once() {
+    let seeds = seeds(24, 500);
+    let mut totals = [0; 3];
+    for seed in seeds.clone() {
+        let mut node = sim::parts::Node::new(seed);
+        (0..OPERATIONS_PER_SEED).for_each(|_| node.step());
+        node.settle();
+        totals.iter_mut().zip(node.counts).for_each(|(sum, count)| *sum += count);
+    }
+    println!("refused, looks cancelled, given back: {totals:?}");
+    assert!(totals.iter().all(|&count| count > 0) || is_one_seed());
 }

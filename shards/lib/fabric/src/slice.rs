@@ -3,10 +3,10 @@
 //! The hash is XXH3 with 64 bits and seed 0 over the tenant's 16 bytes followed by the queue's name in UTF-8. The
 //! algorithm is frozen (<https://github.com/Cyan4973/xxHash>, specified since 0.8.0) and independent of platform,
 //! process and node: data that is stored or sent under one hash is always found under it. All partitions of a queue
-//! share its hash, so they live on one shard.
+//! share its hash, so they live on one shard, unless the queue is sharded.
 
 use queen_ids::TenantId;
-use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed};
 
 use crate::ShardId;
 
@@ -28,6 +28,12 @@ pub fn slice(tenant: TenantId, queue: &str) -> u64 {
     key[..tenant.len()].copy_from_slice(&tenant);
     key[tenant.len()..length].copy_from_slice(name);
     xxh3_64(&key[..length])
+}
+
+/// The hash of a partition of a sharded queue.
+#[must_use]
+pub fn of_partition(tenant: TenantId, queue: &str, partition: &str) -> u64 {
+    xxh3_64_with_seed(partition.as_bytes(), slice(tenant, queue))
 }
 
 /// The shard out of `shards` that owns a queue with this hash.

@@ -212,6 +212,11 @@ impl TcpStream {
         self.0.release()
     }
 
+    /// The same in place. Any further use of this stream panics.
+    pub fn release(&mut self) -> OwnedFd {
+        self.0.release()
+    }
+
     /// Reads the available bytes into `buffer`; 0 means that the peer has closed its side. While this is pending, the
     /// task is woken as soon as there may be something to read.
     ///

@@ -83,6 +83,15 @@ pub struct Compliance {
     pub overdue: Option<u64>,
 }
 
+impl std::ops::AddAssign for Compliance {
+    fn add_assign(&mut self, other: Self) {
+        self.total = self.total.plus(other.total);
+        self.last_5m = self.last_5m.plus(other.last_5m);
+        self.last_1h = self.last_1h.plus(other.last_1h);
+        self.overdue = self.overdue.zip(other.overdue).map(|(one, other)| one + other);
+    }
+}
+
 /// The verdict on a target, from the best to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {

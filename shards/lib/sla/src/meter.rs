@@ -61,6 +61,17 @@ pub struct Reading {
     pub sla: Option<Compliance>,
 }
 
+/// Adds the reading of another part of the same queue.
+impl AddAssign for Reading {
+    fn add_assign(&mut self, Self { traffic, size, sla, .. }: Self) {
+        self.traffic.pushed += traffic.pushed;
+        self.traffic.deliveries.iter_mut().zip(traffic.deliveries).for_each(|(sum, count)| *sum += count);
+        self.traffic.waited_us = self.traffic.waited_us.saturating_add(traffic.waited_us);
+        self.size.iter_mut().zip(size).for_each(|(sum, size)| *sum += size);
+        self.sla.iter_mut().zip(sla).for_each(|(sum, sla)| *sum += sla);
+    }
+}
+
 /// Counts what goes through a queue.
 #[derive(Debug, Default)]
 pub struct Meter {

@@ -115,6 +115,7 @@ const DECLARED_OPTIONS: Kind = shape(
         maybe("ttlSeconds", OrNull(&Count), "The age at which a message is dropped."),
         maybe("leaseSeconds", OrNull(&Count), "How long a message waits for its ack."),
         maybe("sla", OrNull(&Text), "The target for its deliveries."),
+        maybe("sharded", OrNull(&Boolean), "Whether its partitions are spread over all shards."),
         maybe("retryLimit", OrNull(&Count), "How often a message is delivered before it is dropped."),
         maybe(
             "windowBuffer",
@@ -178,6 +179,7 @@ const OPTIONS: Kind = shape(
         always("ttlSeconds", Count, "The age at which a message is dropped; 0 keeps it."),
         always("leaseSeconds", Count, "How long a message waits for its ack."),
         maybe("sla", Text, "The target for its deliveries, if it has one."),
+        maybe("sharded", Boolean, "True if its partitions are spread over all shards."),
         always("retryLimit", Count, "How often a message is delivered before it is dropped."),
         always(
             "windowBuffer",

@@ -5,6 +5,7 @@
 //! own for three things only: an incomplete request, requests that it reads ahead while it waits for a response, and
 //! responses that the socket does not accept at once.
 
+mod affinity;
 mod end;
 mod excerpt;
 mod exchange;
@@ -27,6 +28,7 @@ use std::{
 };
 
 use queen_coop as coop;
+use queen_fabric::ShardId;
 use queen_listener::{
     net::{requests::Reservation, stream::Stream, tenant::ConnectionTenant},
     slow::Cause,
@@ -34,12 +36,8 @@ use queen_listener::{
 use queen_runtime as rt;
 use queen_wire::http::{CONTINUE, Decoded, Method, Phase};
 
-pub(crate) use self::{
-    exchange::{Exchange, Part},
-    out::{Buffers, Extra, Frame, Mark, ResponseBuffer, empty},
-    pending::{PendingResponse, WaitKind, Work},
-};
 use self::{
+    affinity::Affinity,
     head::HeadCheck,
     input::Input,
     key_wait::UnverifiedRequest,
@@ -47,11 +45,19 @@ use self::{
     timing::{Handled, Timing},
     unsent::Unsent,
 };
+pub(crate) use self::{
+    exchange::{Exchange, Part},
+    out::{Buffers, Extra, Frame, Mark, ResponseBuffer, empty},
+    pending::{PendingResponse, WaitKind, Work},
+};
 use crate::{
     http::{Edge, dispatch::HandlerOutcome, links::AdmittedLink, listener::LateConnection, observe::is_probe},
     peers,
     rembus::handshake,
-    shard::error::ApiError,
+    shard::{
+        error::ApiError,
+        protocol::{Ask, MovedConnection},
+    },
 };
 
 /// The response that turns a connection into a peer link.
@@ -67,10 +73,16 @@ const FLUSH_BYTES: usize = 256 * 1024;
 const UNCHARGED_BODY_BYTES: usize = 1024;
 
 /// Serves a connection until either side closes it. `late` is present if the node was shutting down when it accepted
-/// the connection. Such a connection can become a peer link; all other requests on it are refused.
-pub(crate) async fn serve(edge: Rc<Edge>, stream: Stream, late: Option<LateConnection>) {
+/// the connection. Such a connection can become a peer link; all other requests on it are refused. If it has
+/// `moved` here, that is its tenant and the shard that has accepted it.
+pub(crate) async fn serve(
+    edge: Rc<Edge>,
+    stream: Stream,
+    late: Option<LateConnection>,
+    moved: Option<(ConnectionTenant, ShardId)>,
+) {
     rt::name_task("http");
-    let mut connection = Connection::new(&edge, stream, late);
+    let mut connection = Connection::new(&edge, stream, late, moved);
     while poll_fn(|cx| connection.poll_serve(cx)).await.is_ok() {
         let waited = match std::mem::replace(&mut connection.next, Next::Read) {
             // `poll_serve` does these itself.
@@ -93,6 +105,12 @@ pub(crate) async fn serve(edge: Rc<Edge>, stream: Stream, late: Option<LateConne
                 let early = connection.input.take_rest();
                 connection.timer.disarm();
                 return Box::pin(link.serve(&edge, &mut connection.stream, early)).await;
+            }
+            Next::Move { to, origin } => {
+                let (stream, tenant) = (connection.stream.detach(), std::mem::take(&mut connection.tenant));
+                let moved = MovedConnection { stream, tenant, origin };
+                // The shard's admission bounds these, and one that is dropped is served all the same.
+                return drop(edge.lanes.ask_parked(to, Ask::Move(Box::new(moved))));
             }
             Next::Close => return connection.end().await,
         };
@@ -120,6 +138,8 @@ enum Next {
     Upgrade,
     /// Become a link of a Rembus component.
     Link(Box<AdmittedLink>),
+    /// Go on at another shard.
+    Move { to: ShardId, origin: ShardId },
     /// Close gracefully.
     Close,
 }
@@ -141,10 +161,17 @@ struct Connection {
     timer: Timer,
     timing: Timing,
     tenant: ConnectionTenant,
+    affinity: Affinity,
 }
 
 impl Connection {
-    fn new(edge: &Rc<Edge>, stream: Stream, late: Option<LateConnection>) -> Self {
+    fn new(
+        edge: &Rc<Edge>,
+        stream: Stream,
+        late: Option<LateConnection>,
+        moved: Option<(ConnectionTenant, ShardId)>,
+    ) -> Self {
+        let (tenant, origin) = moved.unzip();
         Self {
             stream,
             late,
@@ -154,7 +181,8 @@ impl Connection {
             next: Next::Read,
             timer: Timer::new(edge),
             timing: Timing::default(),
-            tenant: ConnectionTenant::default(),
+            tenant: tenant.unwrap_or_default(),
+            affinity: Affinity::new(edge.id(), origin),
             edge: Rc::clone(edge),
         }
     }
@@ -171,6 +199,13 @@ impl Connection {
             }
             match self.next {
                 Next::Read if self.input.has_ended => self.next = Next::Close,
+                Next::Read
+                    if self.input.is_between_requests()
+                        && let Some((to, origin)) = self.affinity.take_move()
+                        && !self.edge.node.is_stopping() =>
+                {
+                    self.next = Next::Move { to, origin };
+                }
                 Next::Read | Next::Serve if coop::is_spent() => return self.poll_again(cx),
                 Next::Read => {
                     if self.poll_read(cx)?.is_pending() {
@@ -189,6 +224,7 @@ impl Connection {
                 | Next::AwaitKeyOfHead(_)
                 | Next::Upgrade
                 | Next::Link(_)
+                | Next::Move { .. }
                 | Next::Close => {
                     return Poll::Ready(Ok(()));
                 }
@@ -282,6 +318,7 @@ impl Connection {
             | Next::AwaitResponse(_)
             | Next::AwaitKey(_)
             | Next::Upgrade
+            | Next::Move { .. }
             | Next::Link(_) => {
                 self.input.keep_ahead(&bytes[consumed..], &self.edge.limits);
             }
@@ -371,6 +408,7 @@ impl Connection {
                     self.input.head_check = HeadCheck::Due;
                     let keep_alive = request.keep_alive && !edge.node.is_stopping();
                     let (route, outcome) = edge.handle(&request, started, &self.stream, &self.tenant, out);
+                    self.affinity.note(&edge);
                     consumed += taken;
                     // The next request gets its own timeout. Only the pieces of one request share a timeout.
                     self.timer.activity = Activity::Serving;
@@ -449,7 +487,9 @@ mod tests {
     /// Each connection has one, also while it is idle or its pop waits.
     #[test]
     fn the_task_of_a_connection_is_small() {
-        fn future_bytes<F>(_: impl Fn(Rc<Edge>, Stream, Option<LateConnection>) -> F) -> usize {
+        fn future_bytes<F>(
+            _: impl Fn(Rc<Edge>, Stream, Option<LateConnection>, Option<(ConnectionTenant, ShardId)>) -> F,
+        ) -> usize {
             size_of::<F>()
         }
         let bytes = future_bytes(serve);

@@ -27,9 +27,9 @@ impl Edge {
 
     /// Sends acks to the owners of their partitions. Acks that are all for this shard are returned instead.
     pub(super) fn forward_acks(self: &Rc<Self>, ask: AckAsk) -> Result<AckRoute, ApiError> {
-        let shard = self.owner(ask.key.tenant, &ask.key.queue);
+        let is_here = self.note_owner(self.sole_owner(ask.key.tenant, &ask.key.queue));
         match self.owner_of_acks(&ask) {
-            AckOwner::Local if shard == self.id() => Ok(AckRoute::Local(ask)),
+            AckOwner::Local if is_here => Ok(AckRoute::Local(ask)),
             owner => self.route_acks(&owner, Box::new(ask)).map(AckRoute::Forwarded),
         }
     }

@@ -29,11 +29,14 @@ impl Edge {
         });
         let edge = Rc::clone(self);
         Ok(call.respond_with(async move {
-            if ask.options.sla.is_some() {
-                edge.check_sla_feature().await?;
+            if ask.options.names_sla {
+                edge.check_feature("sla", Feature::EphemeralSla).await?;
             }
-            let owner = edge.owner(ask.key.tenant, &ask.key.queue);
-            match edge.ask(owner, Ask::Configure(ask))?.await.answer {
+            if ask.options.sharded.is_some() && !edge.is_sharded(ask.key.tenant, &ask.key.queue) {
+                edge.check_feature("sharded", Feature::ShardedQueues).await?;
+                edge.check_members_know(ask.key.tenant, Feature::ShardedQueues).await?;
+            }
+            match edge.ask_owner(Ask::Configure(ask))?.await.answer {
                 Answer::Configured(configured) => Ok(configured_reply(&configured)),
                 Answer::Refused(error) => Err(*error),
                 other => unreachable!("asked to configure a queue, got {other:?}"),
@@ -41,12 +44,11 @@ impl Edge {
         }))
     }
 
-    async fn check_sla_feature(&self) -> Result<(), ApiError> {
-        match self.confirm_feature(Feature::EphemeralSla).await {
+    async fn check_feature(&self, option: &str, feature: Feature) -> Result<(), ApiError> {
+        match self.confirm_feature(feature).await {
             Some(true) => Ok(()),
             Some(false) => {
-                let message =
-                    format!("`sla` needs the store feature ephemeral-sla: {}", Feature::EphemeralSla.remedy());
+                let message = format!("`{option}` needs the store feature {}: {}", feature.name(), feature.remedy());
                 Err(ApiError::new(Code::EphemeralBadRequest, message))
             }
             None => Err(ApiError::new(Code::EphemeralUnavailable, "The store is unavailable; try again")),
@@ -57,7 +59,7 @@ impl Edge {
         let key = Box::new(QueueKey { tenant: call.tenant, queue: call.queue()? });
         let edge = Rc::clone(self);
         Ok(call.respond_with(async move {
-            match edge.ask(edge.owner(key.tenant, &key.queue), Ask::Delete(key))?.await.answer {
+            match edge.ask_owner(Ask::Delete(key))?.await.answer {
                 Answer::Deleted(deleted) => Ok(deleted_reply(&deleted)),
                 Answer::Refused(error) => Err(*error),
                 other => unreachable!("asked to delete a queue, got {other:?}"),

@@ -13,12 +13,25 @@ pub(crate) mod reads;
 pub(crate) mod request;
 pub(crate) mod reset;
 
+use queen_fabric::ShardId;
 use queen_wire::{body::BodyError, name, target};
 
 use crate::{
-    http::dispatch::{Call, HandlerOutcome},
+    http::{
+        Edge,
+        dispatch::{Call, HandlerOutcome},
+    },
     shard::{engine::check_not_inbox, error::ApiError},
 };
+
+impl Edge {
+    /// Notes the shard that serves a request, which its connection may [move](crate::http::connection) to. Returns whether that
+    /// is this one.
+    fn note_owner(&self, shard: Option<ShardId>) -> bool {
+        self.last_owner.set(shard);
+        shard == Some(self.id())
+    }
+}
 
 impl Call<'_> {
     /// The queue that the path names, decoded and checked.

@@ -61,7 +61,7 @@ impl Edge {
     /// Whether only this shard's engine has to be asked.
     pub(super) fn is_local(&self, pop: &Pop<'_>) -> bool {
         let partition = pop.partition.unwrap_or(DEFAULT_PARTITION);
-        self.owner(pop.tenant, pop.queue) == self.id()
+        self.note_owner(self.owner_of_pop(pop.tenant, pop.queue, pop.partition))
             && self.owner_of(pop.tenant, pop.queue, partition) == Owner::Local
     }
 

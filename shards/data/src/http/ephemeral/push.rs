@@ -82,14 +82,17 @@ impl Edge {
         }
         self.take_rate(call, spans.len() as u64)?;
         let owner = self.owner_of(call.tenant, &push.queue, &push.partition);
-        let shard = self.owner(call.tenant, &push.queue);
+        let shard = self.owner(call.tenant, &push.queue, &push.partition);
+        if !inbox::is_inbox(&push.queue) {
+            self.note_owner(Some(shard));
+        }
         if let (Some(shared), Owner::Local) = (shared, &owner) {
             let key = QueueKey { tenant: call.tenant, queue: push.queue.to_string() };
             let ask = SharedPush { key, partition: push.partition.into_owned(), payloads: shared };
             let progress = if shard == self.id() {
                 PushProgress::Done(self.push_shared_here(&ask)?)
             } else {
-                PushProgress::Forwarded(Operation::Asked(self.ask(shard, Ask::PushShared(Box::new(ask)))?))
+                PushProgress::Forwarded(Operation::Asked(self.ask_owner(Ask::PushShared(Box::new(ask)))?))
             };
             self.rembus.pushed(call.tenant, &push.queue, payloads);
             return Ok(progress);
@@ -110,7 +113,7 @@ impl Edge {
         let ends = coop::pausable(|| payloads.map(copy).collect());
         let key = QueueKey { tenant: call.tenant, queue: push.queue.into_owned() };
         let ask = PushAsk { key, partition: push.partition.into_owned(), bytes, ends, reply_to: None };
-        if shard == self.id()
+        if self.owner(call.tenant, &ask.key.queue, &ask.partition) == self.id()
             && owner == Owner::Local
             && self.owner_of(call.tenant, &ask.key.queue, &ask.partition) == Owner::Local
         {

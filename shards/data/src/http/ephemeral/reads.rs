@@ -190,6 +190,9 @@ fn append_row(body: &mut Vec<u8>, row: &QueueShare) {
         if let Some(target) = limits.sla {
             member(body, "sla").text(&target.to_string());
         }
+        if limits.is_sharded {
+            member(body, "sharded").boolean(true);
+        }
         member(body, "windowBuffer").object(|body| {
             member(body, "ms").number(limits.window_ms);
             member(body, "count").number(limits.window_count.into());

@@ -42,6 +42,9 @@ impl Edge {
         }
         let permit = self.park_permit(call.tenant)?;
         self.take_rate(call, 1)?;
+        if request.reply_to.is_none() {
+            self.note_owner(Some(self.owner(request.tenant, request.queue, request.partition)));
+        }
         let inbox_owner = match request.reply_to {
             Some(name) => self.owner_of(request.tenant, name, DEFAULT_PARTITION),
             None => Owner::Local,
@@ -54,7 +57,7 @@ impl Edge {
             wait_ms: request.wait_ms,
         };
         let operation = match request.reply_to {
-            Some(name) if inbox_owner != Owner::Local || self.owner(request.tenant, name) != self.id() => {
+            Some(name) if inbox_owner != Owner::Local || self.home(request.tenant, name) != self.id() => {
                 self.route_request(&inbox_owner, Box::new(ask(name)), permit)?
             }
             _ => {

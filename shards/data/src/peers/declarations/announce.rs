@@ -3,6 +3,7 @@
 
 use std::{future::poll_fn, rc::Rc, time::Duration};
 
+use futures_util::future::OptionFuture;
 use queen_fabric::port::Ticket;
 use queen_ids::QueueKey;
 use queen_runtime::{self as rt, timeout};
@@ -26,7 +27,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 impl Peers {
-    /// Announces a declaration or deletion to the other members, and then answers. Without a ticket nothing is
+    /// Announces a declaration or deletion to the other members, and answers when they and the other parts of a sharded queue have it. Without a ticket nothing is
     /// announced: another broker has announced the change, or it reverts a declaration that was not announced.
     pub(super) fn answer_after_broadcast(
         self: &Rc<Self>,
@@ -34,9 +35,14 @@ impl Peers {
         mut answer: Answer,
         announcement: Option<Declaration>,
     ) {
-        let (Some(_), Some(announcement)) = (ticket, announcement) else { return self.answer(ticket, Ok(answer)) };
+        let parts_told = self.parts_told();
+        if ticket.is_none() || announcement.is_none() && parts_told.is_none() {
+            return self.answer(ticket, Ok(answer));
+        }
         let peers = Rc::clone(self);
         rt::spawn_local(async move {
+            OptionFuture::from(parts_told).await;
+            let Some(announcement) = announcement else { return peers.answer(ticket, Ok(answer)) };
             let (existed, failed) = peers.broadcast_declaration(announcement).await;
             match &mut answer {
                 Answer::Configured(configured) => configured.failed = failed,

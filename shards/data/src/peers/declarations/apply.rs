@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use queen_contracts::store::Declaration;
 use queen_ephemeral::{Policy, QueueOptions, Window};
-use queen_ids::{QueueKey, TenantId};
+use queen_ids::TenantId;
 use queen_wire::body::{self, Options, parse_options};
 
 use crate::{peers::Peers, shard::error::ApiError};
@@ -12,7 +12,7 @@ use crate::{peers::Peers, shard::error::ApiError};
 impl Peers {
     /// Returns an error if the engine has no room for the declaration of a queue.
     pub(super) fn check_room(&self, tenant: TenantId, queue: &str) -> Result<(), ApiError> {
-        self.make_room(tenant, 0, queue.len() as u64 + 1024);
+        self.make_room(tenant, queue, 0, queue.len() as u64 + 1024);
         let possible = self.engine.borrow_mut().check_configure(self.engine_now_ms(), tenant, queue);
         possible.map_err(|error| self.retryable_while_counting(tenant, ApiError::configure(error, queue)))
     }
@@ -20,19 +20,14 @@ impl Peers {
     /// Applies a declaration to the engine.
     pub(super) fn apply(&self, tenant: TenantId, queue: &str, options: &Options) -> Result<(), ApiError> {
         let now_ms = self.engine_now_ms();
-        self.make_room(tenant, 0, queue.len() as u64 + 1024);
-        let applied =
-            self.engine.borrow_mut().configure(now_ms, tenant, queue, engine_options(options), &mut &self.outlet);
+        self.make_room(tenant, queue, 0, queue.len() as u64 + 1024);
+        let options = engine_options(options);
+        let applied = self.engine.borrow_mut().configure(now_ms, tenant, queue, options, &mut &self.outlet);
+        if applied.is_ok() {
+            self.configure_parts(tenant, queue, options);
+        }
         self.timers.rearm(self);
         applied.map_err(|error| self.retryable_while_counting(tenant, ApiError::configure(error, queue)))
-    }
-
-    /// Deletes a queue in the engine. Returns whether it existed.
-    pub(super) fn remove_here(&self, key: &QueueKey) -> bool {
-        let now_ms = self.engine_now_ms();
-        let deleted = self.engine.borrow_mut().delete(now_ms, key.tenant, &key.queue, &mut &self.outlet).deleted;
-        self.timers.rearm(self);
-        deleted
     }
 
     /// Applies the stored declarations as soon as the store can be reached.
@@ -95,6 +90,7 @@ fn engine_options(options: &Options) -> QueueOptions {
         lease_ms: seconds(options.lease_seconds),
         retry_limit: set(options.retry_limit).map(|limit| u32::try_from(limit).unwrap_or(u32::MAX)),
         sla: options.sla,
+        is_sharded: options.sharded == Some(true),
         window: options
             .window_buffer
             .as_ref()

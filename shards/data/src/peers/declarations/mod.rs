@@ -91,14 +91,15 @@ impl Declarations {
 
 impl Peers {
     /// Whether this node is part of a cluster and keeps declarations in a store of its own.
-    fn keeps_own_declarations(&self) -> bool {
+    pub(super) fn keeps_own_declarations(&self) -> bool {
         self.node.cluster.as_ref().is_some_and(|cluster| !cluster.is_store_shared)
     }
 
     /// Declares a queue of this shard's slice.
     pub(crate) fn declare_here(&self, ask: Box<ConfigureAsk>, ticket: Option<Ticket>) {
         // A declaration that cannot be applied is not stored either.
-        match self.check_room(ask.key.tenant, &ask.key.queue) {
+        let sharded = if ask.is_amendment { ask.options.sharded } else { ask.options.sharded.or(Some(false)) };
+        match self.check_sharding(&ask.key, sharded).and_then(|()| self.check_room(ask.key.tenant, &ask.key.queue)) {
             Ok(()) => self.start_change(Change::Declare(ask), ticket),
             Err(refusal) => self.answer(ticket, Err(refusal)),
         }
@@ -120,12 +121,15 @@ impl Peers {
     }
 
     /// Applies a declaration or deletion of another node, if it is the newest.
-    pub(crate) fn replicate_declaration(&self, declaration: Box<Declaration>, ticket: Ticket) {
+    pub(crate) fn replicate_declaration(self: &Rc<Self>, declaration: Box<Declaration>, ticket: Ticket) {
         if self.keeps_own_declarations() {
             return self.enqueue_own(Work::Replicate(declaration), Some(ticket));
         }
         // The other node has stored it, so there is nothing to wait for.
-        self.answer(Some(ticket), self.apply_replicated(&declaration));
+        match self.apply_replicated(&declaration) {
+            Ok(answer) => self.answer_after_broadcast(Some(ticket), answer, None),
+            Err(error) => self.answer(Some(ticket), Err(error)),
+        }
     }
 
     /// Queues a change for this node's own store.

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use queen_listener::net::stream::Stream;
 use queen_rembus::{frame::Frame, json};
-use queen_runtime as rt;
 use queen_wire::websocket::{self, Opcode};
 
 use super::{
@@ -133,7 +132,7 @@ impl Output {
                 None => None,
                 Some((Text::Done(done), _)) => Some(done.clone()),
                 Some((Text::Offloaded(later), _)) => match later.poll_unpin(cx) {
-                    Poll::Ready(done) => Some(done),
+                    Poll::Ready((done, _)) => Some(done),
                     Poll::Pending => {
                         self.translating = Some((frame, is_droppable, text));
                         return;
@@ -213,8 +212,8 @@ impl Rembus {
             if frame.len() <= QUICK_TRANSLATION_BYTES {
                 return Text::Done(text_of(&self.shard.node, frame));
             }
-            let (node, frame) = (Arc::clone(&self.shard.node), frame.clone());
-            Text::Offloaded(rt::offload(move || text_of(&node, &frame)).boxed_local().shared())
+            let (node, owned) = (Arc::clone(&self.shard.node), frame.clone());
+            Text::offloaded(&self.shard.node, frame, move || text_of(&node, &owned))
         })
     }
 }

@@ -183,7 +183,7 @@ impl Catalog {
     async fn are_ephemeral(&self, tenant: TenantId, topics: &[Arc<str>]) -> Vec<bool> {
         let ask = |topic: &Arc<str>| {
             let key = QueueKey { tenant, queue: topic.to_string() };
-            let owner = self.shard.owner(tenant, topic);
+            let owner = self.shard.home(tenant, topic);
             self.shard.ask(owner, Ask::Depth(Box::new(DepthAsk { key, group: None })))
         };
         let asked: Vec<_> = topics.iter().map(ask).collect();

@@ -10,7 +10,10 @@ use std::{
 /// The load is a moving average over about this time. An executor that records nothing for longer is stuck in a task.
 const SMOOTHING: Duration = Duration::from_secs(2);
 
-/// The load of one executor. Only that executor writes it.
+/// How many connections may move to a shard before it records its load again.
+pub(crate) const CONNECTIONS_PER_SAMPLE: u64 = 32;
+
+/// The load of one executor. Only that executor records it.
 #[derive(Debug, Default)]
 pub(crate) struct Load {
     /// Since the node's boot.
@@ -18,8 +21,10 @@ pub(crate) struct Load {
     cpu_us: AtomicU64,
     spin_us: AtomicU64,
     busy_us: AtomicU64,
-    /// The bits of an `f64`.
+    /// The bits of two `f64`: the average, and the load between the last two records.
     share: AtomicU64,
+    latest: AtomicU64,
+    admitted_connections: AtomicU64,
 }
 
 impl Load {
@@ -37,6 +42,18 @@ impl Load {
         let weight = (passed_us as f64 / SMOOTHING.as_micros() as f64).min(1.0);
         let share = f64::from_bits(self.share.load(Relaxed));
         self.share.store((share + (latest - share) * weight).to_bits(), Relaxed);
+        self.latest.store(latest.to_bits(), Relaxed);
+        self.admitted_connections.store(0, Relaxed);
+    }
+
+    /// The load between the last two records, from 0 to 1.
+    pub(crate) fn latest(&self) -> f64 {
+        f64::from_bits(self.latest.load(Relaxed))
+    }
+
+    /// Whether one more connection may move to this shard.
+    pub(crate) fn admit_connection(&self) -> bool {
+        self.admitted_connections.fetch_add(1, Relaxed) < CONNECTIONS_PER_SAMPLE
     }
 
     /// The load of the last seconds, from 0 to 1.

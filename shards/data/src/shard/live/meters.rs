@@ -2,7 +2,8 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, btree_map::Entry},
+    mem,
     sync::Arc,
     time::Instant,
 };
@@ -70,19 +71,27 @@ impl Shard {
 }
 
 fn ranked(pages: Vec<(QueueKind, Vec<Reading>)>) -> Vec<QueueReading> {
-    let (mut names, mut ranks) = (BTreeSet::new(), BTreeMap::new());
-    for (kind, readings) in pages {
+    let (mut sums, mut ranks) = (BTreeMap::<_, (usize, Box<Reading>)>::new(), BTreeMap::new());
+    for (page, (kind, readings)) in pages.into_iter().enumerate() {
         for reading in readings {
-            coop::spend(2);
-            let name = (Arc::clone(&reading.queue), kind, reading.tenant);
-            // Numbers that are not negative have the order of their bits.
-            let urgency = reading.sla.map(|sla| (sla.state(), sla.burn_rate(sla.last_5m).to_bits()));
-            // A queue that is deleted and made again during a scan may be read twice.
-            if names.insert(name.clone()) {
-                ranks.insert((Reverse((urgency, reading.traffic.pushed.messages)), name), (kind, Box::new(reading)));
+            coop::spend(1);
+            match sums.entry((Arc::clone(&reading.queue), kind, reading.tenant)) {
+                Entry::Vacant(place) => drop(place.insert((page, Box::new(reading)))),
+                // Each shard has a part of a sharded queue. Any other was deleted and made again during a scan.
+                Entry::Occupied(sum) => {
+                    let (last_page, sum) = sum.into_mut();
+                    if kind == QueueKind::Ephemeral && mem::replace(last_page, page) != page {
+                        **sum += reading;
+                    }
+                }
             }
         }
     }
-    coop::drop_all(names);
+    for (name, (_, reading)) in sums {
+        coop::spend(1);
+        // Numbers that are not negative have the order of their bits.
+        let (kind, urgency) = (name.1, reading.sla.map(|sla| (sla.state(), sla.burn_rate(sla.last_5m).to_bits())));
+        ranks.insert((Reverse((urgency, reading.traffic.pushed.messages)), name), (kind, reading));
+    }
     ranks.into_values().inspect(|_| coop::spend(1)).collect()
 }

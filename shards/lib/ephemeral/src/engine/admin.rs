@@ -5,7 +5,7 @@ use queen_ids::TenantId;
 use super::Engine;
 use crate::Millis;
 use crate::delivery::Sink;
-use crate::queue::Contents;
+use crate::queue::{Contents, Declared};
 use crate::slab::NONE;
 use crate::types::{ConfigureError, Deleted, Limits, Policy, QueueOptions};
 
@@ -50,13 +50,19 @@ impl Engine {
     ) -> Result<(), ConfigureError> {
         self.check_configure(now_ms, tenant, queue)?;
         let queue = self.find(tenant, queue).unwrap_or_else(|| self.create_queue(tenant, queue));
+        self.set_options(queue, options, sink);
+        Ok(())
+    }
+
+    pub(super) fn set_options<S: Sink>(&mut self, queue: u32, options: QueueOptions, sink: &mut S) {
         self.serve_rest(queue, sink);
         let limits = Limits::in_force(&self.config, &options);
         let record = &mut self.queues[queue];
         self.totals.declared += u64::from(record.declared.is_none());
-        record.declared = Some(Box::new(limits));
+        record.declared.get_or_insert_with(|| Box::new(Declared { limits, part: None })).limits = limits;
         self.set_target(queue, limits.sla);
         if limits.policy == Policy::DropOldest {
+            self.read_other_parts(queue);
             self.trim(queue, None, 0, 0);
         }
         self.rearm_timers(queue, 0);
@@ -64,7 +70,6 @@ impl Engine {
             self.serve_queue(queue, sink);
         }
         self.update_idle(queue);
-        Ok(())
     }
 
     /// Arms the timers of leases and TTL again, for the options now in effect. It does one step, and a timer the next.
@@ -109,7 +114,8 @@ impl Engine {
         dropped
     }
 
-    /// Deletes a queue with its declaration. Parked pops stay, and with them an implicit queue of the same name.
+    /// Deletes a queue with its declaration. Parked pops stay, and with them an implicit queue of the same name. Those
+    /// of a part are answered.
     pub fn delete<S: Sink>(&mut self, now_ms: Millis, tenant: TenantId, queue: &str, sink: &mut S) -> Deleted {
         self.set_time(now_ms);
         let Some(queue) = self.find(tenant, queue) else {
@@ -118,6 +124,7 @@ impl Engine {
         self.serve_rest(queue, sink);
         self.remove_meter(queue);
         self.empty(queue);
+        self.end_part(queue, sink);
         let record = &mut self.queues[queue];
         let declared = record.declared.take().is_some();
         self.totals.declared -= u64::from(declared);
@@ -149,6 +156,7 @@ impl Engine {
         self.totals.payload_bytes -= contents.bytes;
         self.totals.partitions -= partitions;
         self.tenants.remove_bytes(record.tenant, contents.bytes);
+        record.share_removal(dropped, contents.bytes);
         self.memory -=
             dropped * super::MESSAGE_BYTES + contents.chunks.live_bytes() + partitions * super::PARTITION_BYTES;
         for ready in record.groups.iter_mut().flatten().filter_map(|group| group.ready.take()) {

@@ -23,7 +23,7 @@ impl Engine {
             assert_eq!(queue.group_count as usize, queue.group_slots().count());
             assert_eq!(queue.idle_since_ms().is_some(), self.is_idle(index), "idle queues are listed");
             groups += u64::from(queue.group_count);
-            declared += u64::from(queue.declared.is_some());
+            declared += u64::from(queue.declared.is_some() && is_counted(queue));
             idle += u64::from(queue.idle_since_ms().is_some());
             let (mut queue_depth, mut queue_bytes, mut live_bytes, mut waiting) = (0, 0, 0, 0);
             if let Some(contents) = &queue.contents {
@@ -116,7 +116,7 @@ impl Engine {
         leased += void_leases;
         memory += partitions * super::PARTITION_BYTES + groups * super::GROUP_BYTES;
         memory += parked * super::PARKED_BYTES + leased * super::LEASE_BYTES;
-        memory += self.queues() * super::QUEUE_BYTES + self.check_inboxes();
+        memory += u64::from(self.queues.len()) * super::QUEUE_BYTES + self.check_inboxes();
         let stats = self.stats();
         assert_eq!((stats.messages, stats.payload_bytes, stats.memory_bytes), (messages, bytes, memory));
         assert_eq!((stats.partitions, stats.groups, stats.declared), (partitions, groups, declared));
@@ -145,14 +145,15 @@ impl Engine {
 
     fn check_tenants(&self) {
         let queues = || (0..self.queues.slots()).filter_map(|index| self.queues.get(index));
-        let mut owned = queues().filter(|queue| queue.tenant == NONE).count() as u64;
+        let mut owned = queues().filter(|queue| queue.tenant == NONE && is_counted(queue)).count() as u64;
         for (id, record) in self.tenants.iter() {
             assert_ne!(id, TenantId::DEFAULT);
-            assert!(record.usage.queues > 0 || record.limit.is_some(), "a record without queues and limit is removed");
+            assert!(record.is_used(), "a record without queues and limit is removed");
             let tenant = self.tenants.find(id).expect("the index finds the tenant");
             let own = || queues().filter(|queue| queue.tenant == tenant);
             let bytes = own().map(|queue| queue.load().1).sum();
-            assert_eq!(record.usage, TenantUsage { bytes, queues: own().count() as u64 }, "the usage of {id}");
+            let queues = own().filter(|queue| is_counted(queue)).count() as u64;
+            assert_eq!(record.usage, TenantUsage { bytes, queues }, "the usage of {id}");
             let idle = own().filter(|queue| queue.idle_since_ms().is_some()).count() as u64;
             assert_eq!(self.check_idle(record.idle, |queue| queue.idle_of_tenant), idle);
             owned += record.usage.queues;
@@ -171,4 +172,8 @@ impl Engine {
             }
         }
     }
+}
+
+fn is_counted(queue: &Queue) -> bool {
+    queue.part().is_none_or(|part| part.is_first)
 }

@@ -34,6 +34,7 @@ impl Engine {
     pub(super) fn count_out(&mut self, queue: u32, place: u32, messages: u64, bytes: u64) {
         let record = &mut self.queues[queue];
         self.tenants.remove_bytes(record.tenant, bytes);
+        record.share_removal(messages, bytes);
         let contents = record.contents_mut();
         contents.depth -= messages;
         contents.bytes -= bytes;
@@ -48,6 +49,9 @@ impl Engine {
     pub(super) fn count_in(&mut self, queue: u32, place: u32, messages: u64, bytes: u64) {
         let record = &mut self.queues[queue];
         self.tenants.add_bytes(record.tenant, bytes);
+        if let Some(part) = record.part() {
+            part.add(messages, bytes);
+        }
         let contents = record.contents_mut();
         if contents.depth == 0 {
             self.filled.note(queue);

@@ -39,7 +39,7 @@ impl Engine {
     }
 
     #[cold]
-    fn add_meter(&mut self, queue: u32) -> &mut Meter {
+    pub(super) fn add_meter(&mut self, queue: u32) -> &mut Meter {
         self.metered.slots.insert(queue);
         self.queues[queue].meter.get_or_insert_default()
     }

@@ -2,7 +2,8 @@
 //!
 //! There is a file for each kind of call: [`push`] (with [`trim`]), [`pop`] (with [`serve`] for parked pops),
 //! [`claims`] (written and lost answers, acks), [`inboxes`] (one-time inboxes of requests), [`admin`] (configure,
-//! reset, delete), [`take_out`] and [`put_in`] (a partition moves to another engine), [`tenants`] (their limits),
+//! reset, delete), [`take_out`] and [`put_in`] (a partition moves to another engine), [`parts`] (of sharded queues),
+//! [`tenants`] (their limits),
 //! [`time`] (timers), [`read`] (depth, listing, statistics). This file creates and removes the records that they share,
 //! and keeps the totals. [`idle`] keeps the lists of idle queues, and [`backlog_scan`] finds those with the oldest messages.
 
@@ -18,6 +19,7 @@ mod idle;
 mod inboxes;
 mod messages;
 mod meters;
+mod parts;
 mod pop;
 mod push;
 mod put_in;
@@ -156,6 +158,9 @@ struct Totals {
     messages: u64,
     payload_bytes: u64,
     declared: u64,
+    /// Parts of sharded queues, and those of them that are not the first.
+    parts: u64,
+    further_parts: u64,
     partitions: u64,
     groups: u64,
 }
@@ -211,9 +216,9 @@ impl Engine {
         self.queue_limit = queues;
     }
 
-    /// The number of queues.
+    /// The number of queues. A sharded one counts where its first part is.
     pub const fn queues(&self) -> u64 {
-        self.queues.len() as u64
+        self.queues.len() as u64 - self.totals.further_parts
     }
 
     /// Sets the clock to a microsecond, from which the waits of messages count
@@ -232,7 +237,7 @@ impl Engine {
     }
 
     fn limits(&self, queue: u32) -> &Limits {
-        self.queues[queue].declared.as_deref().unwrap_or(&self.implicit)
+        self.queues[queue].declared.as_ref().map_or(&self.implicit, |declared| &declared.limits)
     }
 
     // Names.

@@ -24,15 +24,7 @@ impl Engine {
         waiter: WaiterId,
         sink: &mut S,
     ) -> Result<Popped, PopError> {
-        self.set_time(now_ms);
-        let found = self.find(request.tenant, request.queue);
-        let group_name = request.group.unwrap_or(QUEUE_MODE);
-        let group = found.and_then(|queue| self.queues[queue].find_group(group_name));
-        self.check_pop(found, group, request)?;
-
-        let queue = found.unwrap_or_else(|| self.create_queue(request.tenant, request.queue));
-        let group = group.unwrap_or_else(|| self.create_group(queue, group_name));
-        self.queues[queue].group_mut(group).last_pop_ms = now_ms;
+        let (queue, group) = self.admit_pop(now_ms, request)?;
         let has_unserved = self.unserved.iter().any(|&(of, _, to)| (of, to) == (queue, group));
         let is_behind = has_unserved
             && request.wait_ms > 0
@@ -71,6 +63,21 @@ impl Engine {
         };
         self.mark_used(queue);
         Ok(popped)
+    }
+
+    /// Finds or creates the queue and the group of a pop.
+    #[inline]
+    pub(super) fn admit_pop(&mut self, now_ms: Millis, request: &Pop<'_>) -> Result<(u32, u16), PopError> {
+        self.set_time(now_ms);
+        let found = self.find(request.tenant, request.queue);
+        let group_name = request.group.unwrap_or(QUEUE_MODE);
+        let group = found.and_then(|queue| self.queues[queue].find_group(group_name));
+        self.check_pop(found, group, request)?;
+
+        let queue = found.unwrap_or_else(|| self.create_queue(request.tenant, request.queue));
+        let group = group.unwrap_or_else(|| self.create_group(queue, group_name));
+        self.queues[queue].group_mut(group).last_pop_ms = now_ms;
+        Ok((queue, group))
     }
 
     fn check_pop(&mut self, queue: Option<u32>, group: Option<u16>, request: &Pop<'_>) -> Result<(), PopError> {
@@ -268,6 +275,7 @@ impl Engine {
         *bytes -= gone_bytes;
         contents.depth -= gone;
         contents.bytes -= gone_bytes;
+        record.share_removal(gone, gone_bytes);
         self.tenants.remove_bytes(tenant, gone_bytes);
         self.totals.messages -= gone;
         self.totals.payload_bytes -= gone_bytes;

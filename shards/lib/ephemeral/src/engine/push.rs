@@ -127,7 +127,11 @@ impl Engine {
         payloads: impl ExactSizeIterator<Item = &'p [u8]> + Clone,
         reply_to: Option<&str>,
     ) -> Result<PushPlan, PushError> {
+        if let Some(queue) = queue {
+            self.read_other_parts(queue);
+        }
         let limits = queue.map_or(&self.implicit, |queue| self.limits(queue));
+        let (max_length, max_bytes) = queue.map_or((limits.max_length, limits.max_bytes), |queue| self.bounds(queue));
         let (depth, held) = queue.map_or((0, 0), |queue| self.queues[queue].load());
         let messages = payloads.len() as u64;
         let (mut bytes, mut largest) = (0, 0);
@@ -139,7 +143,7 @@ impl Engine {
             return Err(PushError::MessageTooLarge);
         }
         let mut plan = PushPlan { messages, skipped: 0, bytes, trims: false };
-        if depth + messages > limits.max_length || held + bytes > limits.max_bytes {
+        if depth + messages > max_length || held + bytes > max_bytes {
             match limits.policy {
                 Policy::Reject => return Err(PushError::QueueFull),
                 Policy::DropOldest => {

@@ -24,6 +24,11 @@ impl DepthScan {
 }
 
 impl Engine {
+    /// Whether a queue exists.
+    pub fn has_queue(&self, tenant: TenantId, queue: &str) -> bool {
+        self.find(tenant, queue).is_some()
+    }
+
     /// Whether a queue has partitions in this engine, which hold messages or parked pops.
     pub fn has_partitions(&self, tenant: TenantId, queue: &str) -> bool {
         self.find(tenant, queue).is_some_and(|queue| self.queues[queue].contents.is_some())
@@ -143,7 +148,7 @@ impl Engine {
             payload_bytes: self.totals.payload_bytes,
             memory_bytes: self.memory,
             queues: self.queues(),
-            declared: self.totals.declared,
+            declared: self.totals.declared - self.totals.further_parts,
             partitions: self.totals.partitions,
             groups: self.totals.groups,
             parked: u64::from(self.waiters.len()),

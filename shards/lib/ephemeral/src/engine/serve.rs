@@ -284,6 +284,12 @@ impl Engine {
         let (queue, group, id) = (waiter.queue, waiter.group, waiter.id);
         let scope = if waiter.partition == NONE { Scope::Any } else { Scope::One(waiter.partition) };
         let (batch, auto_ack) = (waiter.batch, waiter.auto_ack);
+        if batch == 0 {
+            let Some(pushed_us) = self.first_push_us(queue, group) else { return false };
+            self.unpark(index);
+            sink.wake(id, pushed_us);
+            return true;
+        }
         let Some(claim) = self.take(queue, group, scope, batch, auto_ack) else { return false };
         self.unpark(index);
         self.deliver(queue, id, Some(claim), sink);

@@ -26,6 +26,22 @@ impl Engine {
         limited.map(|(tenant, record)| (tenant, record.usage))
     }
 
+    /// Removes the tenant's queue that has been idle longest, if it has an idle one.
+    pub fn remove_idle_queue(&mut self, tenant: TenantId) {
+        if let Some(idle) = self.longest_idle(tenant) {
+            self.remove_queue(idle);
+        }
+    }
+
+    /// Whether a tenant has a queue that would be removed to make room for another.
+    pub fn has_idle_queue(&self, tenant: TenantId) -> bool {
+        self.longest_idle(tenant).is_some()
+    }
+
+    fn longest_idle(&self, tenant: TenantId) -> Option<u32> {
+        Some(self.tenants.get(self.tenants.find(tenant)?)?.idle.head).filter(|&idle| idle != NONE)
+    }
+
     /// Removes the tenant's idle queues, longest idle first, until it may have one more queue. Returns whether it may.
     pub(super) fn make_tenant_room(&mut self, tenant: TenantId) -> bool {
         let Some(tenant) = self.tenants.find(tenant) else { return true };

@@ -65,11 +65,11 @@ impl Engine {
 
     /// How far `messages` and `bytes` more would put a queue over its bounds.
     fn excess(&self, queue: u32, messages: u64, bytes: u64) -> Excess {
-        let limits = self.limits(queue);
-        let (depth, held) = self.queues[queue].load();
+        let ((max_length, max_bytes), (depth, held)) = (self.bounds(queue), self.queues[queue].load());
         Excess {
-            messages: (depth + messages).saturating_sub(limits.max_length),
-            bytes: (held + bytes).saturating_sub(limits.max_bytes),
+            // A push may be larger than the room of a part.
+            messages: (depth + messages).saturating_sub(max_length.max(messages)),
+            bytes: (held + bytes).saturating_sub(max_bytes.max(bytes)),
             freed_bytes: 0,
         }
     }

@@ -1,7 +1,8 @@
-//! The parts of the simulation: the model, the world that runs it beside the engine, and a pair of worlds that exchange
-//! partitions.
+//! The parts of the simulation: the model, the world that runs it beside the engine, a pair of worlds that exchange
+//! partitions, and the parts of a sharded queue.
 
 pub mod model;
 pub mod moves;
 pub mod pair;
+pub mod parts;
 pub mod world;

@@ -198,6 +198,11 @@ impl<P: Protocol> Port<P> {
         self.send_ask(Charge { to, credited: false }, ask)
     }
 
+    /// An answer that this shard gives itself, in the form of those that it receives.
+    pub fn own_reply(&self, answer: P::Answer) -> Reply<P> {
+        Reply { answer, follow: FollowUp::new(self.clone(), Charge { to: self.id(), credited: false }) }
+    }
+
     /// Answers a request. Has to be called exactly once per request, also if it was cancelled. Never waits and never
     /// fails.
     pub fn answer(&self, ticket: Ticket, answer: P::Answer) {

@@ -100,7 +100,7 @@ impl ResourceCounter {
     }
 
     /// Takes `n` units that are in use already, even if the node does not have that many left.
-    pub(crate) fn charge(&self, pool: &Pool, n: u64) {
+    pub fn charge(&self, pool: &Pool, n: u64) {
         self.used.update(|used| used + n);
         self.share.cover(pool, self.used.get());
         self.share.charge(pool, self.used.get());

@@ -4,6 +4,7 @@
 use std::{
     io::{self, ErrorKind, IoSlice, Read, Write},
     net::Shutdown,
+    os::fd::OwnedFd,
     pin::Pin,
     task::{Context, Poll, ready},
 };
@@ -29,30 +30,49 @@ pub enum Stream {
     Tls(Box<TlsStream>),
 }
 
+/// A stream on its way to another executor.
+#[derive(Debug)]
+pub struct DetachedStream(OwnedFd, Option<Connection>);
+
+impl DetachedStream {
+    /// Takes it over on this executor.
+    ///
+    /// # Errors
+    /// The executor takes no more descriptors.
+    pub fn attach(self) -> io::Result<Stream> {
+        let (tcp, session) = (TcpStream::from_fd(self.0)?, self.1);
+        Ok(match session {
+            None => Stream::Plain(tcp),
+            Some(session) => Stream::of_session(tcp, session, None),
+        })
+    }
+}
+
 impl Stream {
     /// The server's end of a TLS connection. A client that does not begin with a handshake receives `plain_response`,
     /// and the connection ends.
     pub fn tls(tcp: TcpStream, session: ServerConnection, plain_response: &'static [u8]) -> Self {
-        Self::Tls(Box::new(TlsStream {
-            tcp,
-            session: Some(session.into()),
-            step: None,
-            accepted: 0,
-            checked: false,
-            plain_response,
-        }))
+        Self::of_session(tcp, session.into(), Some(plain_response))
     }
 
     /// The client's end of a TLS connection. The handshake takes place with the first reads and writes.
     pub fn tls_client(tcp: TcpStream, session: ClientConnection) -> Self {
-        Self::Tls(Box::new(TlsStream {
-            tcp,
-            session: Some(session.into()),
-            step: None,
-            accepted: 0,
-            checked: true,
-            plain_response: &[],
-        }))
+        Self::of_session(tcp, session.into(), None)
+    }
+
+    fn of_session(tcp: TcpStream, session: Connection, plain_response: Option<&'static [u8]>) -> Self {
+        let (session, checked, plain_response) =
+            (Some(session), plain_response.is_none(), plain_response.unwrap_or_default());
+        Self::Tls(Box::new(TlsStream { tcp, session, step: None, accepted: 0, checked, plain_response }))
+    }
+
+    /// Releases a stream for another executor. No handshake and no write may be under way. What is left can only be dropped.
+    pub fn detach(&mut self) -> DetachedStream {
+        debug_assert!(!self.is_handshaking());
+        match self {
+            Self::Plain(tcp) => DetachedStream(tcp.release(), None),
+            Self::Tls(tls) => DetachedStream(tls.tcp.release(), tls.session.take()),
+        }
     }
 
     /// The socket below.
@@ -177,7 +197,7 @@ fn receive_now(tcp: &TcpStream, buffer: &mut [u8]) -> io::Result<Option<usize>> 
 /// This broker's end of a TLS connection.
 pub struct TlsStream {
     tcp: TcpStream,
-    /// `None` while `step` has it.
+    /// `None` while `step` has it, and after the stream was detached.
     session: Option<Connection>,
     step: Option<HandshakeStep>,
     /// Plaintext bytes that the session has accepted from the caller. The records for them are not all sent yet.
@@ -193,7 +213,7 @@ type HandshakeStep = Pin<Box<dyn Future<Output = (Connection, Result<(), rustls:
 
 impl TlsStream {
     fn is_handshaking(&self) -> bool {
-        self.session.as_ref().is_none_or(|session| session.is_handshaking())
+        self.step.is_some() || self.session.as_ref().is_some_and(|session| session.is_handshaking())
     }
 
     /// The session, once the helper has returned it, and the socket for it.

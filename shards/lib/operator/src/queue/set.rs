@@ -54,6 +54,7 @@ const EPHEMERAL_OPTIONS: &[&str] = &[
     "maxLength",
     "policy",
     "retryLimit",
+    "sharded",
     "sla",
     "ttlSeconds",
     "windowBuffer.count",

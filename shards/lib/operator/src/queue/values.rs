@@ -14,6 +14,7 @@ const BOOLEANS: &[&str] = &[
     "encryptionEnabled",
     "retentionEnabled",
     "retentionSinkHold",
+    "sharded",
     "writeCaching",
 ];
 

@@ -10,7 +10,7 @@ use super::{BodyError, Context};
 use crate::json::{JsonError, RawString, Scanner};
 
 /// The known options, for the error about an unknown one.
-const OPTIONS: &str = "maxBytes, maxLength, policy, ttlSeconds, leaseSeconds, retryLimit, windowBuffer, sla";
+const OPTIONS: &str = "maxBytes, maxLength, policy, ttlSeconds, leaseSeconds, retryLimit, windowBuffer, sla, sharded";
 
 /// The known members of `windowBuffer`, for the same error.
 const WINDOW_BUFFER_OPTIONS: &str = "ms, count";
@@ -52,6 +52,10 @@ pub struct Options {
     pub window_buffer: Option<WindowBuffer>,
     /// `sla`: the target for deliveries.
     pub sla: Option<Target>,
+    /// Whether `sla` is there, even as null. An older broker could not read that either.
+    pub names_sla: bool,
+    /// `sharded`: whether each partition is placed on a shard by itself. Null is false.
+    pub sharded: Option<bool>,
 }
 
 /// What happens to a push at a bound of its queue.
@@ -130,7 +134,7 @@ fn read_options(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Member<Opti
     let (mut max_bytes, mut max_length, mut policy) = (Ok(None), Ok(None), Ok(None));
     let (mut ttl_seconds, mut lease_seconds) = (Ok(None), Ok(None));
     let (mut retry_limit, mut window_buffer, mut sla) = (Ok(None), Ok(None), Ok(None));
-    let mut unknown = Ok(());
+    let (mut names_sla, mut sharded, mut unknown) = (false, Ok(None), Ok(()));
     scanner.members(|scanner, key| {
         let mut read = |field| fields::integer(scanner, field, depth_max, Minimum::Zero);
         if key.is("maxBytes") {
@@ -146,7 +150,9 @@ fn read_options(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Member<Opti
         } else if key.is("policy") {
             policy = read_policy(scanner, depth_max)?;
         } else if key.is("sla") {
-            sla = fields::sla(scanner, "options.sla", depth_max)?;
+            (sla, names_sla) = (fields::sla(scanner, "options.sla", depth_max)?, true);
+        } else if key.is("sharded") {
+            sharded = fields::boolean(scanner, "options.sharded", depth_max)?.map(|value| value.or(Some(false)));
         } else if key.is("windowBuffer") {
             window_buffer = read_window_buffer(scanner, depth_max)?;
         } else {
@@ -166,6 +172,8 @@ fn read_options(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Member<Opti
             retry_limit: retry_limit?,
             window_buffer: window_buffer?,
             sla: sla?,
+            names_sla,
+            sharded: sharded?,
         }))
     })())
 }
@@ -222,7 +230,7 @@ mod tests {
     #[test]
     fn every_option_is_read_and_the_text_kept_as_sent() {
         let text = r#"{ "maxBytes":1, "maxLength" : 2,"policy":"dropOldest","ttlSeconds":3,"sla":"99% within 1s",
-            "leaseSeconds":4,"retryLimit":18446744073709551615,"windowBuffer":{"count":6,"ms":5} }"#;
+            "sharded":true,"leaseSeconds":4,"retryLimit":18446744073709551615,"windowBuffer":{"count":6,"ms":5} }"#;
         let options = Options {
             max_bytes: Some(1),
             max_length: Some(2),
@@ -232,6 +240,8 @@ mod tests {
             retry_limit: Some(u64::MAX),
             window_buffer: Some(WindowBuffer { ms: 5, count: 6 }),
             sla: queen_sla::Target::parse("99% within 1s"),
+            names_sla: true,
+            sharded: Some(true),
         };
         let body = format!(r#"{{"options" : {text} ,"queue":"q"}}"#);
         assert_eq!(
@@ -264,7 +274,7 @@ mod tests {
         assert_eq!(
             message(r#"{"maxlength":1}"#),
             "unknown option `maxlength`: the options are maxBytes, maxLength, policy, ttlSeconds, \
-             leaseSeconds, retryLimit, windowBuffer, sla"
+             leaseSeconds, retryLimit, windowBuffer, sla, sharded"
         );
         assert_eq!(
             message(r#"{"windowBuffer":{"ms":1,"size":2}}"#),

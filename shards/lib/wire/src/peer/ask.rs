@@ -79,6 +79,11 @@ pub enum Ask {
         /// The maximum number of queues to return. There are never more than [`QUEUES_MAX`](super::QUEUES_MAX).
         limit: u32,
     },
+    /// Ask whether the node could read a declaration that needs a feature of the store. Answered by `Declared`.
+    Knows {
+        /// The feature's name.
+        feature: String,
+    },
 }
 
 /// Messages to append.
@@ -164,6 +169,7 @@ const QUEUES: u8 = 11;
 const DROP_GROUP: u8 = 12;
 /// Acks of which some are [`AckStatus::Unread`]. It is a kind of its own, so that an older node refuses it.
 const ACK_WITH_UNREAD: u8 = 13;
+const KNOWS: u8 = 14;
 
 fn name(reader: &mut Reader<'_>) -> Result<String, FieldError> {
     reader.text(NAME_BYTES_MAX)
@@ -220,6 +226,7 @@ impl Ask {
             CHUNK => Self::Chunk(Chunk::read(reader)?),
             INQUIRE => Self::Inquire { queue: name(reader)?, partition: name(reader)? },
             QUEUES => Self::Queues { after: optional_name(reader)?, limit: reader.u32()? },
+            KNOWS => Self::Knows { feature: name(reader)? },
             _ => return Ok(None),
         }))
     }
@@ -277,6 +284,10 @@ impl Ask {
                 writer.u8(QUEUES);
                 put_optional_name(writer, after.as_deref());
                 writer.u32(*limit);
+            }
+            Self::Knows { feature } => {
+                writer.u8(KNOWS);
+                put_names(writer, &[feature]);
             }
         }
     }

@@ -53,6 +53,8 @@ pub struct QueueLimits {
     pub window_count: u32,
     /// The target for deliveries. It is not sent: the node that asks has the declaration too.
     pub sla: Option<Target>,
+    /// Whether it is declared as sharded. That is not sent either.
+    pub is_sharded: bool,
 }
 
 /// A node's share of one queue, as its depth shows it.
@@ -98,6 +100,7 @@ impl QueueShare {
                 window_ms: reader.u64()?,
                 window_count: reader.u32()?,
                 sla: None,
+                is_sharded: false,
             },
         })
     }

@@ -82,6 +82,7 @@ pub fn asks() -> Vec<Ask> {
             bytes: vec![0xff; 40],
         }),
         Ask::Inquire { queue: text("q"), partition: text("p") },
+        Ask::Knows { feature: text("timers") },
         Ask::Queues { after: None, limit: 1_000 },
         Ask::Queues { after: Some(text("q")), limit: 1 },
     ]
@@ -125,6 +126,7 @@ fn queue_share(ttl_ms: Option<u64>) -> QueueShare {
         lease_ms: 30_000,
         retry_limit: 5,
         sla: None,
+        is_sharded: false,
         window_ms: 20,
         window_count: 3,
     };

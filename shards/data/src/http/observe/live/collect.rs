@@ -111,7 +111,7 @@ impl Edge {
         let (store, reports) = (collector.store.latest.as_ref(), collector.shards.iter().map(|shard| &shard.latest));
         let shards: Vec<_> = reports.clone().map(|report| report.as_ref().map(|of| of.0).unwrap_or_default()).collect();
         let rankings = reports.flatten().map(|(_, ranking)| ranking).chain(store.map(|store| &store.ranking));
-        let ranking = Ranking::of(rankings.clone().flat_map(|of| &of.queues), rankings.flat_map(|of| &of.groups));
+        let ranking = Ranking::merged(rankings);
         let unix_ms_at = |at: Instant| boot_ms + at.saturating_duration_since(self.node.boot).as_millis() as u64;
         let mut figures_json = render::figures(&collector.history, &shards, store, taken, unix_ms_at);
         let store_figures = collector.store_figures.latest.clone().unwrap_or_default();

@@ -2,6 +2,7 @@
 
 mod handover;
 mod meters;
+mod parts;
 mod steps;
 mod tenants;
 

@@ -1,0 +1,139 @@
+//! The calls for queues that are [parts](Part) of sharded ones.
+
+use queen_ids::TenantId;
+
+use super::Engine;
+use crate::Millis;
+use crate::delivery::Sink;
+use crate::part::Part;
+use crate::partition::PushTime;
+use crate::types::{Limits, Looked, Pop, PopError, QueueOptions, WaiterId};
+
+impl Engine {
+    /// The part of a sharded queue, with the queue's options. `None` for any other queue.
+    pub fn part(&self, tenant: TenantId, queue: &str) -> Option<(&Part, &Limits)> {
+        let queue = if self.totals.parts == 0 { None } else { self.find(tenant, queue) }?;
+        Some((self.queues[queue].part()?, self.limits(queue)))
+    }
+
+    /// The options of a declared queue.
+    pub fn declared(&self, tenant: TenantId, queue: &str) -> Option<&Limits> {
+        Some(&self.queues[self.find(tenant, queue)?].declared.as_ref()?.limits)
+    }
+
+    /// Whether a queue holds no message, not even for a response that may still be lost.
+    pub fn is_empty(&self, tenant: TenantId, queue: &str) -> bool {
+        let contents = self.find(tenant, queue).and_then(|queue| self.queues[queue].contents.as_ref());
+        contents.is_none_or(|contents| contents.depth == 0 && contents.chunks.live_bytes() == 0)
+    }
+
+    /// Makes a declared queue the first of this many parts, if it [is empty](Self::is_empty), and answers its parked pops
+    /// without messages. Returns the names of its groups, which the other parts need too.
+    pub fn shard<S: Sink>(&mut self, tenant: TenantId, name: &str, parts: usize, sink: &mut S) -> Option<Vec<String>> {
+        let queue = self.find(tenant, name).filter(|_| self.is_empty(tenant, name))?;
+        self.release_queue(queue, sink);
+        self.set_part(queue, Part::first_of(parts));
+        let record = &self.queues[queue];
+        Some(record.group_slots().map(|group| record.group(group).name().to_owned()).collect())
+    }
+
+    /// Declares [another](Part::another) part, which starts with these groups, or gives it new options. The first part has
+    /// passed the limits on queues.
+    pub fn configure_part<S: Sink>(
+        &mut self,
+        now_ms: Millis,
+        (tenant, name): (TenantId, &str),
+        (part, options): (Part, QueueOptions),
+        groups: &[String],
+        sink: &mut S,
+    ) {
+        self.set_time(now_ms);
+        let queue = self.find(tenant, name).unwrap_or_else(|| {
+            let queue = self.create_queue(tenant, name);
+            self.set_options(queue, options, sink);
+            self.set_part(queue, part);
+            for group in groups {
+                self.create_group(queue, group);
+            }
+            queue
+        });
+        self.set_options(queue, options, sink);
+    }
+
+    fn set_part(&mut self, queue: u32, part: Part) {
+        if !part.is_first {
+            self.totals.further_parts += 1;
+            self.tenants.count_as_further_part(self.queues[queue].tenant, true);
+        }
+        self.totals.parts += 1;
+        self.queues[queue].declared.as_mut().expect("only a declared queue is sharded").part = Some(part);
+        // Otherwise the sum of the parts' meters could lack some.
+        self.add_meter(queue);
+    }
+
+    /// Makes an emptied part an ordinary queue without parked pops. Those would wait at the wrong engine from now on.
+    pub(super) fn end_part<S: Sink>(&mut self, queue: u32, sink: &mut S) {
+        let Some(part) = self.queues[queue].declared.as_mut().and_then(|declared| declared.part.take()) else { return };
+        if !part.is_first {
+            self.totals.further_parts -= 1;
+            self.tenants.count_as_further_part(self.queues[queue].tenant, false);
+        }
+        self.totals.parts -= 1;
+        self.release_queue(queue, sink);
+    }
+
+    fn release_queue<S: Sink>(&mut self, queue: u32, sink: &mut S) {
+        if self.queues[queue].parked > 0 {
+            for index in self.waiters.indexes() {
+                if self.waiters.get(index).queue == queue {
+                    self.answer_empty(index, sink);
+                }
+            }
+        }
+    }
+
+    /// Lets a part know what the others hold, before its bounds are checked.
+    pub(super) fn read_other_parts(&mut self, queue: u32) {
+        let record = &mut self.queues[queue];
+        let load = record.load();
+        if let Some(part) = record.declared.as_mut().and_then(|declared| declared.part.as_mut()) {
+            part.read_others(load);
+        }
+    }
+
+    /// The messages and bytes that a queue may hold in this engine.
+    pub(super) fn bounds(&self, queue: u32) -> (u64, u64) {
+        let limits = self.limits(queue);
+        self.queues[queue].part().map_or((limits.max_length, limits.max_bytes), |part| part.bounds(limits))
+    }
+
+    /// Does what a pop of any partition does, but takes nothing. If it parks, [`Sink::wake`] tells when a message is available.
+    ///
+    /// # Errors
+    /// See [`PopError`].
+    pub fn look(&mut self, now_ms: Millis, request: &Pop<'_>, waiter: WaiterId) -> Result<Looked, PopError> {
+        debug_assert!(request.partition.is_none());
+        let (queue, group) = self.admit_pop(now_ms, request)?;
+        let looked = match self.first_push_us(queue, group) {
+            Some(pushed_us) => Looked::Available { pushed_us },
+            None if request.wait_ms == 0 => Looked::Empty,
+            None => {
+                let park = self.park(queue, group, request, waiter);
+                self.waiters.get_mut(park.index).batch = 0;
+                Looked::Parked(park)
+            }
+        };
+        self.mark_used(queue);
+        Ok(looked)
+    }
+
+    /// When the first message that is available to a group was pushed.
+    pub(super) fn first_push_us(&mut self, queue: u32, group: u16) -> Option<i64> {
+        let place = self.queues[queue].contents.as_mut()?.only().or_else(|| {
+            self.ensure_ready_set(queue, group);
+            Some(self.first_ready(queue, group)?.0)
+        })?;
+        let partition = self.queues[queue].contents().partition(place);
+        Some(partition.ring[partition.find(partition.head(group)?)?].pushed_at.since_us(PushTime::at(0)))
+    }
+}
