@@ -48,6 +48,8 @@ pub struct Plan {
     pub incompressible: f64,
     /// The configs that Kafka's topics are created with.
     pub topic_configs: TopicConfigs,
+    /// Whether ephemeral queues are declared as sharded.
+    pub is_sharded: bool,
     /// How `request-reply` and `churn` make a round trip.
     pub style: Style,
     /// Makes payloads, arrivals and choices the same in every run.

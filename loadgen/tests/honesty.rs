@@ -56,6 +56,7 @@ fn plan(scenario: Scenario, address: SocketAddr) -> Plan {
         prefill: messages() as _,
         size: Size::Fixed(128),
         incompressible: 0.5,
+        is_sharded: false,
         topic_configs: loadgen::plan::TopicConfigs::default(),
         style: Style::PushPop,
         seed: 1,

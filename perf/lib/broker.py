@@ -36,7 +36,7 @@ def start_broker(binary, data_dir, data_cpus, store=None):
         "QUEEN_BIND_ADDR": HOST,
         "QUEEN_DATA_DIR": str(data_dir),
         "QUEEN_DATA_CPUS": str(data_cpus),
-        "QUEEN_SPIN_US": "0",
+        "QUEEN_SPIN_US": "" if data_cpus == "" else "0",
         # The broker logs next to nothing after its start.
         "LOG_LEVEL": "info",
     }

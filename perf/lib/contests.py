@@ -164,6 +164,28 @@ def two_shards(pairs, limits):
     )
 
 
+def shards_by_the_verbs(name, queues, limits):
+    return Contest(
+        f"two-shards-{name}",
+        f"two data shards compared with one, request and reply by request and exchange, 16 pairs on {name}",
+        ("request-reply", "--pairs", "16", "--queues", str(queues), "--style", "verbs"),
+        (queen(name="two-shards", data_cpus="0,1"), queen(name="one-shard")),
+        limits,
+        (FREE,),
+    )
+
+
+def on_defaults(pairs):
+    return dataclasses.replace(
+        by_the_verbs(pairs),
+        name=f"defaults-{pairs}",
+        title=f"{by_the_verbs(pairs).title}, both servers on their defaults",
+        sides=(queen("--style", "verbs", data_cpus=""), Side("nats", "nats")),
+        limits=tuple(Limit(metric, 1.0, "nats") for metric in ("p50", "p99", "cpu_us")),
+        placements=(FREE,),
+    )
+
+
 def durable(name, title, load, limits):
     """Compares the broker on PostgreSQL, queen-engine on the same PostgreSQL, and the broker on SQLite."""
     sides = (
@@ -281,6 +303,9 @@ CONTESTS = (
     *map(rembus_publications, (1, 10)),
     two_shards(64, (Limit("cpu_us", 1.25, "one-shard"),)),
     two_shards(8, ()),
+    shards_by_the_verbs("16-queues", 16, (Limit("cpu_us", 1.15, "one-shard"),)),
+    shards_by_the_verbs("1-queue", 1, ()),
+    *map(on_defaults, (1, 8, 64)),
     Contest(
         "parked",
         "15,000 parked pops, then a push to each, all due at once",

@@ -123,6 +123,9 @@ pub struct Settings {
     #[arg(long, value_name = "LIST")]
     #[serde(deserialize_with = "as_flag")]
     pub topic_configs: Option<TopicConfigs>,
+    /// Declares ephemeral queues as sharded, which spreads their partitions over the broker's cores
+    #[arg(long)]
+    pub sharded: bool,
     /// Requests of a round trip: push-pop or verbs (request and exchange) [default: push-pop]
     #[arg(long, value_name = "WORD")]
     #[serde(deserialize_with = "as_flag")]
@@ -194,6 +197,7 @@ impl Settings {
             size: self.size.or(base.size),
             incompressible: self.incompressible.or(base.incompressible),
             topic_configs: self.topic_configs.or(base.topic_configs),
+            sharded: self.sharded || base.sharded,
             style: self.style.or(base.style),
             seed: self.seed.or(base.seed),
             cpus: self.cpus.or(base.cpus),
@@ -252,6 +256,7 @@ impl Settings {
             size: self.size.clone().unwrap_or(Size::Fixed(256)),
             incompressible: self.incompressible.map_or(0.5, |Share(share)| share),
             topic_configs: self.topic_configs.clone().unwrap_or_default(),
+            is_sharded: self.sharded,
             style: self.style.unwrap_or(Style::PushPop),
             seed: self.seed.unwrap_or(1),
             cpus: self.cpus.iter().flat_map(CpuList::iter).collect(),

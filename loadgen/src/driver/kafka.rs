@@ -161,8 +161,8 @@ impl Driver for Kafka {
         self.send(&api_versions::Request::default(), 0, out)
     }
 
-    fn set_topic_configs(&mut self, configs: &TopicConfigs) {
-        self.topic_configs.clone_from(configs);
+    fn set_queue_options(&mut self, plan: &crate::plan::Plan) {
+        self.topic_configs.clone_from(&plan.topic_configs);
     }
 
     fn declare(&mut self, name: &str, partitions: usize, _overflow: OverflowPolicy, out: &mut Vec<u8>) -> AnswerCount {

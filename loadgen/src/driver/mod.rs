@@ -16,7 +16,7 @@ mod rembus;
 mod sasl;
 mod scan;
 
-use crate::plan::{DriverKind, Style, Target, TopicConfigs};
+use crate::plan::{DriverKind, Plan, Style, Target};
 
 /// The client side of a protocol on one connection.
 pub trait Driver {
@@ -35,8 +35,8 @@ pub trait Driver {
     /// Has its pops name this partition from now on. Only for drivers that [need that](Self::needs_named_partitions).
     fn name_partition(&mut self, _partition: usize) {}
 
-    /// Gives these configs to the topics that it declares from now on. Only Kafka has any.
-    fn set_topic_configs(&mut self, _configs: &TopicConfigs) {}
+    /// Gives a plan's options to the queues that it declares from now on, if the protocol has any.
+    fn set_queue_options(&mut self, _plan: &Plan) {}
 
     /// Appends the request that creates a queue, if the protocol has one.
     fn declare(&mut self, queue: &str, partitions: usize, overflow: OverflowPolicy, out: &mut Vec<u8>) -> AnswerCount;

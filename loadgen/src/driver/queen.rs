@@ -51,6 +51,7 @@ pub(super) struct Queen {
     is_in_cluster: bool,
     /// The partition that pops name.
     partition: Option<usize>,
+    is_sharded: bool,
 }
 
 struct Finders {
@@ -79,6 +80,7 @@ impl Queen {
             body: Vec::new(),
             is_in_cluster: false,
             partition: None,
+            is_sharded: false,
         }
     }
 
@@ -111,13 +113,18 @@ impl Driver for Queen {
         self.partition = Some(partition);
     }
 
+    fn set_queue_options(&mut self, plan: &crate::plan::Plan) {
+        self.is_sharded = plan.is_sharded;
+    }
+
     fn declare(&mut self, queue: &str, _partitions: usize, overflow: OverflowPolicy, out: &mut Vec<u8>) -> AnswerCount {
         let (length, policy) = match overflow {
             OverflowPolicy::DropOldest => (KEPT_LENGTH, "dropOldest"),
             OverflowPolicy::Reject => (QUEUE_LENGTH, "reject"),
         };
+        let sharded = if self.is_sharded { ",\"sharded\":true" } else { "" };
         let body = format!(
-            "{{\"queue\":\"{queue}\",\"options\":{{\"maxLength\":{length},\"maxBytes\":{QUEUE_BYTES},\"policy\":\"{policy}\"}}}}"
+            "{{\"queue\":\"{queue}\",\"options\":{{\"maxLength\":{length},\"maxBytes\":{QUEUE_BYTES},\"policy\":\"{policy}\"{sharded}}}}}"
         );
         out.extend_from_slice(&post_head("/api/v1/ephemeral/configure", &self.headers));
         out.extend_from_slice(format!("{}\r\n\r\n{body}", body.len()).as_bytes());

@@ -44,7 +44,7 @@ impl Control {
     /// Connects, and does the handshakes of TLS and of the protocol.
     pub(super) fn open(plan: &Plan) -> Result<Self, Failure> {
         let mut driver = driver::new(plan.driver, &plan.target, Subscription::None, OverflowPolicy::Reject);
-        driver.set_topic_configs(&plan.topic_configs);
+        driver.set_queue_options(plan);
         let mut control = Self { driver, stream: connect(&plan.target)?, input: Vec::new() };
         control.ask(|driver, out| driver.handshake(out))?;
         Ok(control)

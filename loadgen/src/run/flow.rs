@@ -327,6 +327,9 @@ pub(super) fn check(plan: &Plan) -> Result<(), RunError> {
     if !plan.topic_configs.0.is_empty() && plan.driver != DriverKind::Kafka {
         return refuse("only Kafka has topic configs: use a kafka:// target, or leave out --topic-configs".into());
     }
+    if plan.is_sharded && plan.driver != DriverKind::Queen {
+        return refuse("only Queen's ephemeral queues can be sharded: leave out --sharded".into());
+    }
     if !(0.0..=1.0).contains(&plan.incompressible) {
         return refuse(format!("the incompressible share is {}, but must be from 0 to 1", plan.incompressible));
     }

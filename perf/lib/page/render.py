@@ -1,8 +1,9 @@
-"""Turns results into the page, its charts and the README's figures."""
+"""Turns results into the pages, their charts and the README's figures."""
 
 import re
 
 from ..children import Failed
+from . import sizing
 from .chart import bar_chart
 from .results import Results
 from .sections import SECTIONS, Chart, headline
@@ -11,6 +12,10 @@ NOTICE = "<!-- perf/report writes this page. Its text is in perf/lib/page/sectio
 # The table that follows this line of the README is replaced.
 README_CHART = "![The p99 of request and reply beside heavy neighbours, for Queen and NATS](docs/images/neighbours.svg)"
 README_MARK = "<!-- perf/report writes this table. -->\n"
+
+
+def unindented(block: str) -> str:
+    return re.sub(r"(?m)^    ", "", block).strip()
 
 
 def files(results: Results, readme: str) -> dict[str, str]:
@@ -22,8 +27,9 @@ def files(results: Results, readme: str) -> dict[str, str]:
                 texts[f"docs/images/{block.name}.svg"] = bar_chart(block.title, block.panels)
                 blocks.append(f"![{block.title}](images/{block.name}.svg)")
             else:
-                blocks.append(re.sub(r"(?m)^    ", "", block).strip())
+                blocks.append(unindented(block))
     texts["docs/performance.md"] = "\n\n".join([*blocks, NOTICE]) + "\n"
+    texts["docs/operate/sizing.md"] = "\n\n".join([*map(unindented, sizing.page(results)), NOTICE.replace("sections", "sizing")]) + "\n"
     old_table = re.escape(README_MARK) + r"(\|.*\n)*(\n!\[.*\n)?"
     texts["README.md"], marks = re.subn(old_table, lambda _: f"{README_MARK}{headline(results)}\n\n{README_CHART}\n", readme)
     if marks != 1:

@@ -156,12 +156,12 @@ def ephemeral(results: Results) -> Blocks:
     pushes = side_rows(results, {"pushed one at a time": "push"}, REDIS | {"floor": "floor"})
     batches = side_rows(results, {"pushed and popped, 100 at a time": "batches"}, REDIS)
     yield table(["messages", *COLUMNS], [*pushes, *batches])
-    two, one = (results.contest("two-shards-64", side, CPU) for side in ("two-shards", "one-shard"))
+    two, one = (results.contest("two-shards-16-queues", side, CPU) for side in ("two-shards", "one-shard"))
     yield f"""
     - **A waiting pop** takes {cell(results, "parked", "queen", "bytes_each")}, with its connection, queue and group.
       After a push to each of 15,000, all have their response within {cell(results, "parked", "queen", "max")}.
-    - **Two data shards** take {factor(two.over(one))} the CPU of one for a round trip, at 64 pairs.
-      A request for a queue of the other shard crosses threads. No figure here shows how the broker scales on many cores.
+    - **Two data shards** take {factor(two.over(one))} the CPU of one for a round trip, on 16 queues.
+      No figure here shows many cores: [Sizing](operate/sizing.md) estimates them.
     """
 
 

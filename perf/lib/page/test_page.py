@@ -18,6 +18,7 @@ from lib.page.chart import WIDTH, Panel, bar_chart
 from lib.page.figures import Figure, micros, number
 from lib.page.parts import PARTS
 from lib.page.results import Results, Setup
+from lib.page.sizing import LOADS
 from lib.place import ROOT
 
 SETUP = Setup("0123abcd", "dist", "2 cores of Z80", 3, 1.5)
@@ -59,6 +60,7 @@ def sample():
         "kafka": {"kafka": "4.0.0", "machine": {"cores": 2}, "rows": rows},
         "edge": {"rounds": [dict.fromkeys(("push", "push-batch", "connect"), edges)]},
         "mesh": {"delays_ms": {"mesh": [3, 4, 9], "no mesh": [300, 400, 500], "one broker": [-0.1, 0, 1]}},
+        "sizing": {"threads_us": dict.fromkeys(LOADS, [{"queen-data-0": 2, "queen-data-1": 5, "queen-store": 3}])},
         "neighbours": {
             "has_real_time": True,
             "rows": [
@@ -123,7 +125,12 @@ class Page(unittest.TestCase):
     def test_it_shows_exactly_the_charts_that_are_written(self):
         files = render.files(sample(), README)
         shown = [f"docs/{path}" for path in re.findall(r"\((images/.*)\)", files[PAGE])]
-        self.assertCountEqual([*shown, PAGE, "README.md"], files)
+        self.assertCountEqual([*shown, PAGE, "docs/operate/sizing.md", "README.md"], files)
+
+    def test_the_first_thread_to_fill_up_is_a_shard_only_where_more_shards_would_not_help(self):
+        page = render.files(sample(), README)["docs/operate/sizing.md"]
+        self.assertIn("one queue | 5, 2 | `queen-store` 3 | one shard | 200,000 | 2.0 |", page)
+        self.assertIn("64 queues | 5, 2 | `queen-store` 3 | `queen-store` | 333,000 | 3.3 |", page)
 
     def test_neighbours_share_one_scale_and_show_their_misses(self):
         files = render.files(sample(), README)
