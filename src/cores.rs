@@ -20,7 +20,11 @@ pub fn available() -> io::Result<Available> {
 pub fn roles(settings: &Settings, available: &Available) -> Result<Roles, PlacementError> {
     let cores = &settings.cores;
     let roles = Roles::plan(available, cores.data.as_ref(), cores.mesh, cores.store)?;
-    let limit = Limit::of_this_process(settings).filter(|_| cores.data.is_none());
-    let fitting = limit.map_or(usize::MAX, |limit| memory::shards_fitting(limit.bytes));
-    Ok(roles.with_shards(&available.topology, cores.shards.map(|shards| shards as usize), fitting))
+    Ok(roles.with_shards(&available.topology, cores.shards.map(|shards| shards as usize), shards_fitting(settings)))
+}
+
+/// The most data shards, or executors of a facade, that fit the memory. Cores that a setting names are all used.
+pub fn shards_fitting(settings: &Settings) -> usize {
+    let limit = Limit::of_this_process(settings).filter(|_| settings.cores.data.is_none());
+    limit.map_or(usize::MAX, |limit| memory::shards_fitting(limit.bytes))
 }

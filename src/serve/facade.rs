@@ -39,6 +39,7 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     let Ready { mut settings, open_files, queen, tls, stop } = ready;
     let available = crate::cores::available().map_err(ServeError::Available)?;
     let roles = Roles::plan_data(&available, settings.cores.data.as_ref())?;
+    let roles = roles.with_shards(&available.topology, None, crate::cores::shards_fitting(&settings));
     let executors = roles.data.len();
     fit_connections(&mut settings, open_files, executors)?;
     let address = settings.kafka.listen.expect("it has a default");
