@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use crate::{
-    common::{Broker, Connection, Response, eventually, payloads},
+    common::{Broker, Connection, Response, eventually, payloads, request},
     shards::{series, with_shards},
 };
 
@@ -129,6 +129,42 @@ fn a_window_gathers_the_messages_of_one_shard() {
     waiting.send_pop("queue=q&batch=10&wait=true&timeout=300000");
     (0..3).for_each(|number| client.push_to("q", "p", json!(number)));
     assert_eq!(payloads(&waiting.popped()), [0, 1, 2]);
+
+    // Open windows hold up no full one, and a timeout ends them.
+    waiting.send_pop("queue=q&batch=3&wait=true&timeout=300000");
+    let others = Vec::from_iter((0..PARTITIONS).map(|number| format!("p{number}")));
+    let mut others = others.iter();
+    while shards_with_messages(&broker) < 2 {
+        client.push_to("q", others.next().unwrap(), json!("early"));
+    }
+    client.push_all("q", &[json!(3), json!(4), json!(5)]);
+    assert_eq!(waiting.popped().len(), 3);
+    assert!(!client.pop("queue=q&wait=true&batch=10&timeout=20").is_empty());
+}
+
+#[test]
+fn messages_that_arrive_while_it_is_declared_move_to_their_shards_in_order() {
+    let broker = with_shards("4", &[]);
+    let (mut operator, mut producer) = (broker.connect(), broker.connect());
+    let mut declared = 0;
+    while declared < 20 {
+        let declaration = br#"{"queue":"q","options":{"sharded":true}}"#;
+        operator.send(request("POST", "/api/v1/ephemeral/configure", &[], declaration));
+        for number in 0..2 * PARTITIONS {
+            let push = json!({ "queue": "q", "partition": format!("p{}", number % PARTITIONS), "messages": [{ "payload": number }] });
+            while producer.post("/api/v1/ephemeral/push", push.to_string()).status == 503 {}
+        }
+        // Otherwise a push was first.
+        if operator.response().status == 201 {
+            declared += 1;
+            assert_eq!(shards_with_messages(&broker), 4);
+            for number in 0..PARTITIONS {
+                let popped = producer.pop(&format!("queue=q&partition=p{number}&batch=9&autoAck=true"));
+                assert_eq!(payloads(&popped), [number, number + PARTITIONS]);
+            }
+        }
+        assert_eq!(operator.request_with("DELETE", "/api/v1/ephemeral/queue/q", &[], b"").status, 200);
+    }
 }
 
 #[test]
@@ -140,7 +176,7 @@ fn the_option_is_fixed_with_the_first_declaration_and_survives_a_restart() {
     client.push("q", json!(1));
     assert_refused(declare(&mut client, "options", &sharded), "holds messages");
     assert_eq!(client.pop("queue=q&group=early&autoAck=true").len(), 1);
-    eventually("an empty queue", || (declare(&mut client, "options", &sharded).status == 201).then_some(()));
+    assert_eq!(declare(&mut client, "options", &sharded).status, 201);
     assert_refused(declare(&mut client, "options", &json!({})), "is sharded");
     assert_refused(declare(&mut client, "changes", &json!({ "sharded": null })), "is sharded");
     assert_eq!(declare(&mut client, "changes", &json!({ "maxLength": PARTITIONS })).status, 201);

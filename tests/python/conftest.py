@@ -56,6 +56,7 @@ class Broker:
             "QUEEN_BIND_ADDR": "127.0.0.1",
             "QUEEN_DATA_DIR": str(data_dir),
             "QUEEN_DATA_CPUS": ",".join(map(str, cores)),
+            **{name: value for name, value in os.environ.items() if name == "QUEEN_DATA_SHARDS"},
             **(settings or {}),
         }
         self._base = f"{scheme}://" + ("127.0.0.1" if scheme == "http" else "localhost")

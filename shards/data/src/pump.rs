@@ -215,7 +215,7 @@ impl Edge {
         }
     }
 
-    /// Returns `None` if the look is parked.
+    /// Returns `None` if the look is parked, or if the engine has already answered it.
     fn serve_look(&self, ticket: Ticket, ask: &PopAsk) -> Option<Answer> {
         let waiter = self.outlet.waiters().borrow_mut().add_for_shard(ticket);
         let answer = match self.look_here(ask, waiter) {
@@ -223,6 +223,7 @@ impl Edge {
                 self.outlet.waiters().borrow_mut().set_position(waiter, WaiterPosition::Parked(park));
                 return None;
             }
+            Ok(Some(Looked::Woken)) => return None,
             Ok(Some(Looked::Available { pushed_us })) => Answer::Looked { pushed_us: Some(pushed_us) },
             Ok(Some(Looked::Empty)) => Answer::Looked { pushed_us: None },
             Ok(None) => Answer::Popped(Box::new(PopResult::nothing())),

@@ -170,6 +170,7 @@ impl Shard {
     pub(crate) fn requeue_here(&self, claim: Claim) {
         let now_ms = self.engine_now_ms();
         self.engine.borrow_mut().requeue(now_ms, claim, &mut &self.outlet);
+        self.pass_on_strays();
         self.timers.rearm(self);
         if self.node.cluster.is_some() {
             // The messages may be of a partition that has moved to another node in the meantime.

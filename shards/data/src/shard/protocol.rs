@@ -344,8 +344,9 @@ pub struct PartAsk {
     pub(crate) key: QueueKey,
     /// `None` if the queue is deleted.
     pub(crate) declared: Option<(Part, QueueOptions)>,
-    /// The groups that a new part starts with.
+    /// What a new part starts with.
     pub(crate) groups: Vec<String>,
+    pub(crate) partitions: Vec<PartitionSnapshot>,
 }
 
 /// An HTTP connection between two requests.

@@ -1,13 +1,15 @@
-//! Sharded queues, of which every shard has a [part](Part).
+//! Sharded queues, of which every shard has a [part](queen_ephemeral::Part).
 //!
 //! The queue's home makes, changes and deletes its own part first, and then tells the others. For that moment shards disagree on
 //! the owner of a partition, so each refuses what it does not own. The declaration is answered when all have heard.
 //!
-//! Sharding only concerns this node. If the queue holds messages here when its declaration arrives, it stays whole.
+//! A client cannot shard a queue that holds messages. But some may arrive before the declaration is stored, or lie on another node.
+//! Their partitions then travel with the new parts.
 
 use std::{
     cell::{Cell, RefCell},
     collections::HashMap,
+    mem,
     pin::Pin,
     rc::Rc,
     task::{Context, Poll},
@@ -15,7 +17,7 @@ use std::{
 };
 
 use queen_ephemeral::{
-    Looked, Part, QUEUE_MODE, QueueOptions, WaiterId,
+    Looked, PartitionSnapshot, PutInLimits, QUEUE_MODE, QueueOptions, WaiterId,
     search::{Parts, Watch, take_oldest},
 };
 use queen_fabric::{
@@ -39,6 +41,8 @@ use crate::shard::{
 pub(crate) struct Sharded {
     /// What it has last told the other shards as a home.
     told: RefCell<Vec<Asked<DataProtocol>>>,
+    /// Its queues that still hold messages of other parts, because the responses with them are not written yet.
+    unsettled: RefCell<HashMap<QueueKey, QueueOptions>>,
     lines: RefCell<HashMap<GroupKey, Rc<Line>>>,
 }
 
@@ -71,23 +75,63 @@ impl Shard {
 
     /// Passes the options that a queue's home has just applied to its other parts, and makes those if they are wanted.
     pub(crate) fn configure_parts(&self, tenant: TenantId, queue: &str, options: QueueOptions) {
-        let (mut engine, mut groups) = (self.engine.borrow_mut(), Vec::new());
-        if options.is_sharded && self.lanes.shards() > 1 && engine.part(tenant, queue).is_none() {
-            let Some(known) = engine.shard(tenant, queue, self.lanes.shards(), &mut &self.outlet) else {
-                let until = "until it is declared again while it is empty, or the broker restarts";
-                return tracing::warn!(queue, "the queue holds messages here, so it stays on one shard {until}");
-            };
-            groups = known;
+        let (shards, was_sharded) = (self.lanes.shards(), self.is_sharded(tenant, queue));
+        if !was_sharded && (!options.is_sharded || shards == 1) {
+            return;
         }
-        if let Some((part, _)) = engine.part(tenant, queue) {
-            self.tell_parts(tenant, queue, || Some((part.another(), options)), &groups);
+        let key = QueueKey { tenant, queue: queue.to_owned() };
+        let groups = if was_sharded {
+            Vec::new()
+        } else {
+            self.engine.borrow_mut().shard(tenant, queue, shards, &mut &self.outlet)
+        };
+        let mut partitions = Vec::from_iter((0..shards).map(|_| Vec::new()));
+        if self.sharded.unsettled.borrow_mut().remove(&key).is_some() || !was_sharded {
+            self.take_out_strays(&key, options, &mut partitions);
         }
+        let engine = self.engine.borrow();
+        let (part, _) = engine.part(tenant, queue).expect("it is sharded by now");
+        self.tell_parts(|to| {
+            let (declared, partitions) = (Some((part.another(), options)), mem::take(&mut partitions[usize::from(to)]));
+            PartAsk { key: key.clone(), declared, groups: groups.clone(), partitions }
+        });
+    }
+
+    /// Takes out the partitions that other shards own, and adds each to the list of its shard.
+    fn take_out_strays(&self, key: &QueueKey, options: QueueOptions, by_shard: &mut [Vec<PartitionSnapshot>]) {
+        let (tenant, queue) = (key.tenant, &key.queue);
+        let strays = || {
+            let engine = self.engine.borrow();
+            let owners =
+                engine.partitions_of(tenant, queue).map(|name| (self.owner(tenant, queue, name), name.to_owned()));
+            Vec::from_iter(owners.filter(|(owner, _)| *owner != self.id()))
+        };
+        for (owner, name) in strays() {
+            let taken =
+                self.engine.borrow_mut().take_out(self.engine_now_ms(), tenant, queue, &name, &mut &self.outlet);
+            by_shard[usize::from(owner)].extend(taken.parcel);
+        }
+        if !strays().is_empty() {
+            self.sharded.unsettled.borrow_mut().insert(key.clone(), options);
+        }
+    }
+
+    /// Called after messages were requeued. They may be of a partition that has left for another part since their pop.
+    pub(super) fn pass_on_strays(&self) {
+        let unsettled = self.sharded.unsettled.borrow().clone();
+        unsettled.into_iter().for_each(|(key, options)| self.configure_parts(key.tenant, &key.queue, options));
     }
 
     /// Deletes a queue at its home, and its other parts. Returns whether it existed.
     pub(crate) fn remove_here(&self, key: &QueueKey) -> bool {
         if self.is_sharded(key.tenant, &key.queue) {
-            self.tell_parts(key.tenant, &key.queue, || None, &[]);
+            self.sharded.unsettled.borrow_mut().remove(key);
+            self.tell_parts(|_| PartAsk {
+                key: key.clone(),
+                declared: None,
+                groups: Vec::new(),
+                partitions: Vec::new(),
+            });
         }
         self.delete_in_engine(key)
     }
@@ -99,21 +143,8 @@ impl Shard {
         deleted
     }
 
-    fn tell_parts(
-        &self,
-        tenant: TenantId,
-        queue: &str,
-        declared: impl Fn() -> Option<(Part, QueueOptions)>,
-        groups: &[String],
-    ) {
-        let tell = |to| {
-            let ask = PartAsk {
-                key: QueueKey { tenant, queue: queue.to_owned() },
-                declared: declared(),
-                groups: groups.to_vec(),
-            };
-            self.lanes.ask_parked(to, Ask::Part(Box::new(ask)))
-        };
+    fn tell_parts(&self, mut ask: impl FnMut(ShardId) -> PartAsk) {
+        let tell = |to| self.lanes.ask_parked(to, Ask::Part(Box::new(ask(to))));
         // Lanes keep their order, so the answers to these stand for all earlier ones.
         self.sharded
             .told
@@ -131,13 +162,25 @@ impl Shard {
     }
 
     /// Does what a queue's home says.
-    pub(crate) fn change_part(&self, PartAsk { key, declared, groups }: PartAsk) {
+    pub(crate) fn change_part(&self, PartAsk { key, declared, groups, partitions }: PartAsk) {
         let Some(declared) = declared else {
             self.delete_in_engine(&key);
             return;
         };
         let now_ms = self.engine_now_ms();
         self.engine.borrow_mut().configure_part(now_ms, (key.tenant, &key.queue), declared, &groups, &mut &self.outlet);
+        for mut snapshot in partitions {
+            // They only move within the node, and have all fitted into one queue.
+            self.make_room(key.tenant, &key.queue, snapshot.payload_bytes(), snapshot.memory_bytes());
+            let limits = PutInLimits { memory_bytes: u64::MAX, queues: u64::MAX };
+            if let Err(error) = self.engine.borrow_mut().put_in(now_ms, &mut snapshot, limits, &mut &self.outlet) {
+                tracing::error!(
+                    queue = key.queue,
+                    partition = snapshot.partition(),
+                    "its messages are dropped: {error}"
+                );
+            }
+        }
         self.timers.rearm(self);
     }
 
@@ -151,23 +194,23 @@ impl Shard {
             return Ok(None);
         }
         self.make_room(*tenant, queue, 0, PUSH_RECORDS_BYTES);
-        let looked = self.engine_now().look(self.engine_now_ms(), &ask.as_pop(), waiter);
+        let looked = self.engine_now().look(self.engine_now_ms(), &ask.as_pop(), waiter, &mut &self.outlet);
         self.timers.rearm(self);
         looked.map(Some).map_err(|error| ApiError::pop(error, queue))
     }
 
     /// Serves a pop without a partition.
     pub(super) async fn pop_any_part(self: Rc<Self>, ask: PopAsk) -> Reply<DataProtocol> {
-        let (messages, window_ms) = self
+        let (messages, has_window) = self
             .engine
             .borrow()
             .part(ask.key.tenant, &ask.key.queue)
-            .map_or((0, 0), |(part, limits)| (part.messages(), limits.window.map_or(0, |window| window.ms)));
+            .map_or((0, false), |(part, limits)| (part.messages(), limits.window.is_some()));
         if ask.unless_empty && messages == 0 {
             return self.lanes.own_reply(Answer::Elsewhere);
         }
         let until = Instant::now() + Duration::from_millis(ask.wait_ms);
-        let search = Search { shard: &self, ask: &ask, until, window_ms };
+        let search = Search { shard: &self, ask: &ask, until, has_window };
         let taken = if ask.wait_ms == 0 { take_oldest(&search).await } else { search.wait_in_line().await };
         match taken {
             Ok(Some(reply)) => reply,
@@ -182,22 +225,19 @@ struct Search<'a> {
     shard: &'a Shard,
     ask: &'a PopAsk,
     until: Instant,
-    window_ms: u64,
+    has_window: bool,
 }
 
 impl Search<'_> {
     async fn wait_in_line(&self) -> Result<Option<Reply<DataProtocol>>, End> {
         let place = Place::join(&self.shard.sharded, self.ask);
-        let Some(_turn) = rt::timeout(self.time_left(), place.line.turns.acquire()).await else { return Ok(None) };
+        let time_left = self.until.saturating_duration_since(Instant::now());
+        let Some(_turn) = rt::timeout(time_left, place.line.turns.acquire()).await else { return Ok(None) };
         if let Some(end) = place.line.end.borrow().clone() {
             return Err(end);
         }
         let mut watch = HeldWatch(place.line.watch.take(), &place.line);
         watch.0.take(self, rt::sleep_until(self.until)).await.inspect_err(|end| place.end_line(end))
-    }
-
-    fn time_left(&self) -> Duration {
-        self.until.saturating_duration_since(Instant::now())
     }
 
     fn ask_part(&self, part: usize, kind: fn(Box<PopAsk>) -> Ask, wait_ms: u64) -> Asked<DataProtocol> {
@@ -215,13 +255,16 @@ impl Parts for Search<'_> {
         self.shard.lanes.shards()
     }
 
+    fn gathers(&self) -> bool {
+        self.has_window
+    }
+
     fn look(&self, part: usize, waits: bool) -> Look {
         Look(self.ask_part(part, Ask::Look, if waits { u64::MAX } else { 0 }))
     }
 
     async fn take(&self, part: usize) -> Result<Option<Self::Taken>, End> {
-        // It waits only while a window gathers messages.
-        let reply = self.ask_part(part, Ask::Take, self.window_ms.min(self.time_left().as_millis() as u64)).await;
+        let reply = self.ask_part(part, Ask::Take, 0).await;
         match reply.answer {
             Answer::Refused(error) => Err(Some(*error)),
             Answer::Popped(ref popped) if popped.claim.is_none() => Ok(None),
@@ -249,7 +292,7 @@ struct HeldWatch<'a>(Watch<Look>, &'a Line);
 
 impl Drop for HeldWatch<'_> {
     fn drop(&mut self) {
-        self.1.watch.replace(std::mem::take(&mut self.0));
+        self.1.watch.replace(mem::take(&mut self.0));
     }
 }
 

@@ -22,6 +22,9 @@ pub trait Parts {
     /// Their number.
     fn count(&self) -> usize;
 
+    /// Whether a look that waits lets messages gather in a window. A pop that waits then takes nothing before such a look has ended.
+    fn gathers(&self) -> bool;
+
     /// Starts a look at a part. Dropping the result cancels it.
     fn look(&self, part: usize, waits: bool) -> Self::Look;
 
@@ -74,7 +77,9 @@ impl<L> Watch<L> {
         L: Future<Output = Result<Option<i64>, P::End>> + Unpin,
     {
         if self.looks.is_empty() {
-            if let Some(taken) = take_oldest(parts).await? {
+            if !parts.gathers()
+                && let Some(taken) = take_oldest(parts).await?
+            {
                 return Ok(Some(taken));
             }
             self.looks.extend((0..parts.count()).map(|part| Some(parts.look(part, true))));
@@ -95,12 +100,17 @@ impl<L> Watch<L> {
                 }
                 Poll::Pending
             });
-            let Some(part) = next.await? else { return Ok(None) };
+            let Some(part) = next.await? else {
+                return if parts.gathers() { take_oldest(parts).await } else { Ok(None) };
+            };
             self.next = part + 1;
-            if let Some(taken) = parts.take(part).await? {
-                return Ok(Some(taken));
+            let taken = parts.take(part).await?;
+            if taken.is_none() || parts.gathers() {
+                self.looks[part] = Some(parts.look(part, true));
             }
-            self.looks[part] = Some(parts.look(part, true));
+            if taken.is_some() {
+                return Ok(taken);
+            }
         }
     }
 }

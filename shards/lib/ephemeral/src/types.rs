@@ -210,6 +210,8 @@ pub enum Looked {
     },
     /// It would not, and the look did not wait.
     Empty,
+    /// The sink was called to wake it, because its window is full.
+    Woken,
     /// The look waits. The sink is called later: to wake it, or with an empty delivery if it ends otherwise.
     Parked(ParkId),
 }

@@ -16,12 +16,13 @@ pub(crate) struct Waiter {
     pub(crate) queue: u32,
     /// The partition to take from; [`NONE`] is any.
     pub(crate) partition: u32,
-    /// 0 for a [look](crate::Engine::look).
     pub(crate) batch: u32,
     pub(crate) generation: u32,
     pub(crate) timer: u32,
     pub(crate) group: u16,
     pub(crate) auto_ack: bool,
+    /// Whether it only [looks](crate::Engine::look).
+    pub(crate) is_look: bool,
     prev: u32,
     next: u32,
 }
@@ -82,6 +83,7 @@ impl Waiters {
             timer: NONE,
             group: new.group,
             auto_ack: new.auto_ack,
+            is_look: false,
             prev: list.tail,
             next: NONE,
         });

@@ -21,20 +21,27 @@ impl Engine {
         Some(&self.queues[self.find(tenant, queue)?].declared.as_ref()?.limits)
     }
 
-    /// Whether a queue holds no message, not even for a response that may still be lost.
+    /// Whether a queue holds no message.
     pub fn is_empty(&self, tenant: TenantId, queue: &str) -> bool {
-        let contents = self.find(tenant, queue).and_then(|queue| self.queues[queue].contents.as_ref());
-        contents.is_none_or(|contents| contents.depth == 0 && contents.chunks.live_bytes() == 0)
+        self.find(tenant, queue).is_none_or(|queue| self.queues[queue].load().0 == 0)
     }
 
-    /// Makes a declared queue the first of this many parts, if it [is empty](Self::is_empty), and answers its parked pops
-    /// without messages. Returns the names of its groups, which the other parts need too.
-    pub fn shard<S: Sink>(&mut self, tenant: TenantId, name: &str, parts: usize, sink: &mut S) -> Option<Vec<String>> {
-        let queue = self.find(tenant, name).filter(|_| self.is_empty(tenant, name))?;
+    /// The names of a queue's partitions.
+    pub fn partitions_of(&self, tenant: TenantId, queue: &str) -> impl Iterator<Item = &str> {
+        let contents = self.find(tenant, queue).and_then(|queue| self.queues[queue].contents.as_deref());
+        contents.into_iter().flat_map(|contents| contents.places().map(|place| contents.partition(place).name()))
+    }
+
+    /// Makes a declared queue the first of this many parts, and answers its parked pops without messages. Returns the names of
+    /// its groups, which the other parts need too. The caller moves the partitions that belong there.
+    pub fn shard<S: Sink>(&mut self, tenant: TenantId, name: &str, parts: usize, sink: &mut S) -> Vec<String> {
+        let queue = self.find(tenant, name).expect("it is declared");
         self.release_queue(queue, sink);
-        self.set_part(queue, Part::first_of(parts));
+        let (part, (messages, bytes)) = (Part::first_of(parts), self.queues[queue].load());
+        part.add(messages, bytes);
+        self.set_part(queue, part);
         let record = &self.queues[queue];
-        Some(record.group_slots().map(|group| record.group(group).name().to_owned()).collect())
+        record.group_slots().map(|group| record.group(group).name().to_owned()).collect()
     }
 
     /// Declares [another](Part::another) part, which starts with these groups, or gives it new options. The first part has
@@ -107,24 +114,31 @@ impl Engine {
         self.queues[queue].part().map_or((limits.max_length, limits.max_bytes), |part| part.bounds(limits))
     }
 
-    /// Does what a pop of any partition does, but takes nothing. If it parks, [`Sink::wake`] tells when a message is available.
+    /// Does what a pop of any partition does, but takes nothing. If it parks, [`Sink::wake`] tells when that pop would be answered.
     ///
     /// # Errors
     /// See [`PopError`].
-    pub fn look(&mut self, now_ms: Millis, request: &Pop<'_>, waiter: WaiterId) -> Result<Looked, PopError> {
+    pub fn look<S: Sink>(
+        &mut self,
+        now_ms: Millis,
+        request: &Pop<'_>,
+        waiter: WaiterId,
+        sink: &mut S,
+    ) -> Result<Looked, PopError> {
         debug_assert!(request.partition.is_none());
         let (queue, group) = self.admit_pop(now_ms, request)?;
-        let looked = match self.first_push_us(queue, group) {
-            Some(pushed_us) => Looked::Available { pushed_us },
-            None if request.wait_ms == 0 => Looked::Empty,
-            None => {
-                let park = self.park(queue, group, request, waiter);
-                self.waiters.get_mut(park.index).batch = 0;
-                Looked::Parked(park)
-            }
-        };
-        self.mark_used(queue);
-        Ok(looked)
+        let gathers = request.wait_ms > 0 && self.limits(queue).window.is_some();
+        match self.first_push_us(queue, group).filter(|_| !gathers) {
+            Some(pushed_us) => return Ok(Looked::Available { pushed_us }),
+            None if request.wait_ms == 0 => return Ok(Looked::Empty),
+            None => {}
+        }
+        let park = self.park(queue, group, request, waiter);
+        self.waiters.get_mut(park.index).is_look = true;
+        if gathers {
+            self.serve_group(queue, group, sink);
+        }
+        Ok(if self.waiters.find(park).is_some() { Looked::Parked(park) } else { Looked::Woken })
     }
 
     /// When the first message that is available to a group was pushed.

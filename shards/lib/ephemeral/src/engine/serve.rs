@@ -284,7 +284,7 @@ impl Engine {
         let (queue, group, id) = (waiter.queue, waiter.group, waiter.id);
         let scope = if waiter.partition == NONE { Scope::Any } else { Scope::One(waiter.partition) };
         let (batch, auto_ack) = (waiter.batch, waiter.auto_ack);
-        if batch == 0 {
+        if waiter.is_look {
             let Some(pushed_us) = self.first_push_us(queue, group) else { return false };
             self.unpark(index);
             sink.wake(id, pushed_us);

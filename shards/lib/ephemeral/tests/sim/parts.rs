@@ -15,7 +15,7 @@ use std::{
 
 use queen_ephemeral::{
     Claim, Delivery, Engine, EngineConfig, Looked, ParkId, Policy, Pop, Popped, PushError, QueueOptions, Sink,
-    WaiterId,
+    WaiterId, Window,
     search::{Parts, Watch, take_oldest},
 };
 use queen_ids::TenantId;
@@ -53,6 +53,7 @@ type Lane = VecDeque<(Kind, Rc<Call>)>;
 
 struct Consumer {
     group: usize,
+    has_window: bool,
     /// By part.
     lanes: Vec<RefCell<Lane>>,
     /// The parts and claims of what it has received, until they are settled.
@@ -108,6 +109,10 @@ impl Parts for Consumer {
 
     fn count(&self) -> usize {
         self.lanes.len()
+    }
+
+    fn gathers(&self) -> bool {
+        self.has_window
     }
 
     fn look(&self, part: usize, waits: bool) -> Asked {
@@ -188,6 +193,7 @@ impl Node {
             max_groups_per_queue: 100,
         };
         let policy = if seed % 3 == 2 { Policy::DropOldest } else { Policy::Reject };
+        let window = (seed % 4 == 3).then_some(Window { ms: 30, count: 2 });
         let options =
             QueueOptions { policy, max_length: Some(config.queue_max_length), is_sharded: true, ..Default::default() };
         let (parts, mut calls) = (random.within(2..=5) as usize, Calls::default());
@@ -197,7 +203,7 @@ impl Node {
             home.pop(0, &pop(group, 1), WaiterId(0), &mut calls).unwrap();
         }
         home.configure(0, TENANT, "q", options, &mut calls).unwrap();
-        let groups = home.shard(TENANT, "q", parts, &mut calls).unwrap();
+        let groups = home.shard(TENANT, "q", parts, &mut calls);
         for other in others {
             other.configure_part(
                 0,
@@ -209,7 +215,14 @@ impl Node {
         }
         let consumers = Vec::from_iter([0, 1, 1, 1].map(|group| {
             let (received, times_out, hangs_up) = Default::default();
-            Rc::new(Consumer { group, lanes: vec![RefCell::default(); parts], received, times_out, hangs_up })
+            Rc::new(Consumer {
+                group,
+                has_window: window.is_some(),
+                lanes: vec![RefCell::default(); parts],
+                received,
+                times_out,
+                hangs_up,
+            })
         }));
         let task = |consumer: &Rc<Consumer>| Box::pin(Rc::clone(consumer).consume(Random::new(random.next_u64()))) as _;
         let tasks = consumers.iter().map(task).collect();
@@ -274,9 +287,12 @@ impl Node {
                 }
             }
             Kind::Look { waits } => {
-                match engine.look(self.steps, &Pop { wait_ms: u64::from(waits) * u64::MAX, ..request }, waiter).unwrap()
+                match engine
+                    .look(self.steps, &Pop { wait_ms: u64::from(waits) * u64::MAX, ..request }, waiter, &mut self.calls)
+                    .unwrap()
                 {
                     Looked::Available { pushed_us } => self.calls.wake(waiter, pushed_us),
+                    Looked::Woken => {}
                     Looked::Empty => self.calls.answer(waiter, Answer::default()),
                     Looked::Parked(park) => call.park.set(Some(park)),
                 }
@@ -316,9 +332,16 @@ impl Node {
 
     /// Delivers all that is under way, with no push and no timeout. Every consumer then waits, so nothing may be left.
     pub fn settle(&mut self) {
-        let mut is_moving = true;
+        let (mut is_moving, end) = (true, self.steps + 10_000);
         while std::mem::take(&mut is_moving) {
             self.run_consumers();
+            if self.options.window.is_some() && self.size() > 0 {
+                // Windows end.
+                (self.steps, is_moving) = (self.steps + 1, self.steps < end);
+            }
+            for engine in &mut self.engines {
+                engine.advance(self.steps, usize::MAX, &mut self.calls);
+            }
             for (consumer, part) in (0..self.consumers.len() * self.engines.len()).map(|at| (at % 4, at / 4)) {
                 is_moving |= self.serve(consumer, part);
             }

@@ -9,7 +9,7 @@ const TENANT: TenantId = TenantId([1; 16]);
 fn two_parts(options: QueueOptions) -> [Engine; 2] {
     let ([mut home, mut other], sink) = ([(); 2].map(|()| Engine::new(config())), &mut RecordingSink::default());
     home.configure(0, TENANT, "q", options, sink).unwrap();
-    home.shard(TENANT, "q", 2, sink).unwrap();
+    home.shard(TENANT, "q", 2, sink);
     other.configure_part(0, (TENANT, "q"), (home.part(TENANT, "q").unwrap().0.another(), options), &[], sink);
     [home, other]
 }
@@ -34,7 +34,7 @@ fn a_deleted_part_ends_its_waits_and_leaves_nothing() {
     let ([mut home, mut other], mut sink) = (two_parts(QueueOptions::default()), RecordingSink::default());
     let pop =
         Pop { tenant: TENANT, queue: "q", partition: None, group: None, batch: 1, auto_ack: true, wait_ms: u64::MAX };
-    assert!(matches!(other.look(0, &pop, WaiterId(7)), Ok(Looked::Parked(_))));
+    assert!(matches!(other.look(0, &pop, WaiterId(7), &mut sink), Ok(Looked::Parked(_))));
     push(&mut home, 2);
     for engine in [&mut home, &mut other] {
         engine.delete(0, TENANT, "q", &mut sink);
@@ -42,12 +42,4 @@ fn a_deleted_part_ends_its_waits_and_leaves_nothing() {
         assert_eq!((engine.memory_bytes(), engine.queues()), (0, 0));
     }
     assert!(matches!(&sink.answers[..], [(7, messages, None)] if messages.is_empty()));
-}
-
-#[test]
-fn a_queue_with_messages_stays_whole() {
-    let (mut engine, sink) = (Engine::new(config()), &mut RecordingSink::default());
-    push(&mut engine, 1);
-    engine.configure(0, TENANT, "q", QueueOptions::default(), sink).unwrap();
-    assert!(engine.shard(TENANT, "q", 2, sink).is_none() && engine.part(TENANT, "q").is_none());
 }
