@@ -60,7 +60,7 @@ def sample():
         "kafka": {"kafka": "4.0.0", "machine": {"cores": 2}, "rows": rows},
         "edge": {"rounds": [dict.fromkeys(("push", "push-batch", "connect"), edges)]},
         "mesh": {"delays_ms": {"mesh": [3, 4, 9], "no mesh": [300, 400, 500], "one broker": [-0.1, 0, 1]}},
-        "sizing": {"threads_us": dict.fromkeys(LOADS, [{"queen-data-0": 2, "queen-data-1": 5, "queen-store": 3}])},
+        "sizing": {"threads_us": {load: [{"queen-data-0": 2, "queen-data-1": 5, "queen-store": 3}] for load in LOADS}},
         "neighbours": {
             "has_real_time": True,
             "rows": [
