@@ -180,6 +180,8 @@ pub enum Spread {
     Uniform,
     /// Round-robin.
     Turns,
+    /// Each producer keeps to one key.
+    Own,
     /// By rank, with this exponent: the first keys are far more frequent.
     Zipf(f64),
 }

@@ -54,18 +54,21 @@ pub enum Chooser {
         /// The key chosen last.
         last: Option<usize>,
     },
+    /// Always this key.
+    Own(usize),
     /// By weight. Holds the cumulative shares of the keys, which end at 1.
     Weighted(Vec<f64>),
 }
 
 impl Chooser {
-    /// A chooser among `keys` keys. There must be at least one.
+    /// A producer's chooser among `keys` keys. There must be at least one.
     #[must_use]
-    pub fn new(spread: Spread, keys: usize) -> Self {
+    pub fn new(spread: Spread, keys: usize, producer: usize) -> Self {
         assert!(keys > 0, "there are no keys to choose from");
         match spread {
             Spread::Uniform => Self::Uniform(keys),
             Spread::Turns => Self::Turns { keys, last: None },
+            Spread::Own => Self::Own(producer % keys),
             Spread::Zipf(exponent) => {
                 let mut sum = 0.0;
                 let mut sums: Vec<f64> = (1..=keys)
@@ -90,6 +93,7 @@ impl Chooser {
                 *last = Some(next);
                 next
             }
+            Self::Own(key) => *key,
             Self::Weighted(sums) => {
                 let at = random.unit();
                 sums.partition_point(|&sum| sum < at).min(sums.len() - 1)
@@ -105,7 +109,7 @@ mod tests {
     const DRAWS: usize = 100_000;
 
     fn drawn(spread: Spread, keys: usize) -> Vec<usize> {
-        let (mut chooser, mut random) = (Chooser::new(spread, keys), Random::new(7, 1));
+        let (mut chooser, mut random) = (Chooser::new(spread, keys, 5), Random::new(7, 1));
         let mut counts = vec![0; keys];
         (0..DRAWS).for_each(|_| counts[chooser.choose(&mut random)] += 1);
         counts
@@ -130,8 +134,13 @@ mod tests {
     }
 
     #[test]
+    fn a_producer_keeps_to_its_own_key() {
+        assert_eq!(drawn(Spread::Own, 3), [0, 0, DRAWS]);
+    }
+
+    #[test]
     fn keys_in_turns_follow_each_other() {
-        let (mut chooser, mut random) = (Chooser::new(Spread::Turns, 3), Random::new(7, 1));
+        let (mut chooser, mut random) = (Chooser::new(Spread::Turns, 3, 0), Random::new(7, 1));
         let first = chooser.choose(&mut random);
         assert_eq!([(); 4].map(|()| chooser.choose(&mut random)), [1, 2, 3, 4].map(|step| (first + step) % 3));
     }

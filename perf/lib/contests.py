@@ -164,11 +164,11 @@ def two_shards(pairs, limits):
     )
 
 
-def shards_by_the_verbs(name, queues, limits):
+def shards_by_the_verbs(name, queues, spread, limits):
     return Contest(
         f"two-shards-{name}",
-        f"two data shards compared with one, request and reply by request and exchange, 16 pairs on {name}",
-        ("request-reply", "--pairs", "16", "--queues", str(queues), "--style", "verbs"),
+        f"two data shards compared with one, request and reply by request and exchange, 16 pairs, {name}",
+        ("request-reply", "--pairs", "16", "--queues", str(queues), "--spread", spread, "--style", "verbs"),
         (queen(name="two-shards", data_cpus="0,1"), queen(name="one-shard")),
         limits,
         (FREE,),
@@ -303,8 +303,9 @@ CONTESTS = (
     *map(rembus_publications, (1, 10)),
     two_shards(64, (Limit("cpu_us", 1.25, "one-shard"),)),
     two_shards(8, ()),
-    shards_by_the_verbs("16-queues", 16, (Limit("cpu_us", 1.15, "one-shard"),)),
-    shards_by_the_verbs("1-queue", 1, ()),
+    shards_by_the_verbs("own-queues", 16, "own", (Limit("cpu_us", 1.15, "one-shard"),)),
+    shards_by_the_verbs("random-queues", 16, "uniform", ()),
+    shards_by_the_verbs("one-queue", 1, "own", ()),
     *map(on_defaults, (1, 8, 64)),
     Contest(
         "parked",

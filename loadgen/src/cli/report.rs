@@ -287,6 +287,7 @@ impl Parameters {
             spread: match plan.spread {
                 Spread::Uniform => "uniform".into(),
                 Spread::Turns => "turns".into(),
+                Spread::Own => "own".into(),
                 Spread::Zipf(exponent) => format!("zipf:{exponent}"),
             },
             groups: plan.groups,

@@ -89,8 +89,8 @@ pub struct Settings {
     #[arg(long, value_name = "N")]
     #[serde(deserialize_with = "as_flag")]
     pub partitions: Option<NonZeroUsize>,
-    /// How queues and partitions are chosen: uniform, turns, zipf or zipf:EXPONENT [default: uniform; for durable
-    /// scenarios: turns]
+    /// How queues and partitions are chosen: uniform, turns, own (each producer keeps to one), zipf or zipf:EXPONENT
+    /// [default: uniform; for durable scenarios: turns]
     #[arg(long, value_name = "WORD")]
     #[serde(deserialize_with = "as_flag")]
     pub spread: Option<Spread>,

@@ -216,11 +216,12 @@ impl FromStr for Spread {
         let exponent = match text {
             "uniform" => return Ok(Self::Uniform),
             "turns" => return Ok(Self::Turns),
+            "own" => return Ok(Self::Own),
             "zipf" => Some(1.0),
             _ => text.strip_prefix("zipf:").and_then(|exponent| exponent.parse().ok()),
         };
         exponent.filter(|exponent: &f64| exponent.is_finite() && *exponent > 0.0).map(Self::Zipf).ok_or_else(|| {
-            ParseError("a spread is uniform, turns, zipf, or zipf:EXPONENT with an exponent above zero".into())
+            ParseError("a spread is uniform, turns, own, zipf, or zipf:EXPONENT with an exponent above zero".into())
         })
     }
 }
@@ -311,6 +312,7 @@ mod tests {
     fn a_spread_has_an_exponent_above_zero() {
         assert_eq!("uniform".parse(), Ok(Spread::Uniform));
         assert_eq!("turns".parse(), Ok(Spread::Turns));
+        assert_eq!("own".parse(), Ok(Spread::Own));
         assert_eq!("zipf".parse(), Ok(Spread::Zipf(1.0)));
         assert_eq!("zipf:1.2".parse(), Ok(Spread::Zipf(1.2)));
         for wrong in ["", "zipf:", "zipf:0", "zipf:-1", "zipf:inf", "zipf:NaN", "pareto"] {

@@ -11,7 +11,7 @@ PARTS = {
     "open-loop": PINNED + " --seconds {tail_seconds} --peers nats --only verbs-open",
     "ephemeral": PINNED + " --seconds {seconds} --peers nats,redis"
     " --only verbs-1,verbs-8,verbs-64,request-reply-8,request-reply-64,push,batches,parked",
-    "shards": FREE + " --seconds {seconds} --only two-shards-16-queues",
+    "shards": FREE + " --seconds {seconds} --only two-shards-own-queues,two-shards-random-queues",
     "sizing": "sizing --broker {broker} --loadgen {loadgen} --rounds {rounds} --seconds {seconds}",
     "rembus": PINNED + " --seconds {seconds} --peers rembus --only rembus-calls-16,rembus-publications-10",
     "edge": "edge --broker {broker} --rounds {rounds} --seconds {whole_seconds}",

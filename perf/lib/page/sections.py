@@ -156,12 +156,15 @@ def ephemeral(results: Results) -> Blocks:
     pushes = side_rows(results, {"pushed one at a time": "push"}, REDIS | {"floor": "floor"})
     batches = side_rows(results, {"pushed and popped, 100 at a time": "batches"}, REDIS)
     yield table(["messages", *COLUMNS], [*pushes, *batches])
-    two, one = (results.contest("two-shards-16-queues", side, CPU) for side in ("two-shards", "one-shard"))
+    own, random = (
+        factor(results.contest(name, "two-shards", CPU).over(results.contest(name, "one-shard", CPU)))
+        for name in ("two-shards-own-queues", "two-shards-random-queues")
+    )
     yield f"""
     - **A waiting pop** takes {cell(results, "parked", "queen", "bytes_each")}, with its connection, queue and group.
       After a push to each of 15,000, all have their response within {cell(results, "parked", "queen", "max")}.
-    - **Two data shards** take {factor(two.over(one))} the CPU of one for a round trip, on 16 queues.
-      No figure here shows many cores: [Sizing](operate/sizing.md) estimates them.
+    - **Two data shards** take {own} the CPU of one for a round trip if each of 16 pairs keeps to a queue, and {random}
+      if each request picks one at random. No figure here shows many cores: [Sizing](operate/sizing.md) estimates them.
     """
 
 

@@ -235,7 +235,7 @@ impl Pusher {
             }
             FlowKind::Pipe => (keys, Targets::Own { queue: producer }),
             // A push to several partitions covers `across` of them, so one choice stands for that many keys.
-            _ => (keys, Targets::Spread(Chooser::new(core.plan.spread, keys.div_ceil(core.plan.across)))),
+            _ => (keys, Targets::Spread(Chooser::new(core.plan.spread, keys.div_ceil(core.plan.across), producer))),
         };
         let gate = (flow.kind == FlowKind::Pipe).then(Gate::default);
         Self { flow, pacer, slot, producer: Producer::new(producer, keys, sizes, core), targets, gate }

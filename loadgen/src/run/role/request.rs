@@ -65,7 +65,7 @@ enum RequestState {
 impl Requester {
     pub(super) fn new(pacer: usize, slot: usize, producer: usize, sizes: Sizes, core: &Core) -> Self {
         let flow = Arc::clone(&core.flows[pacer]);
-        let queues = Chooser::new(core.plan.spread, flow.queues.len());
+        let queues = Chooser::new(core.plan.spread, flow.queues.len(), producer);
         Self {
             flow,
             pacer,

@@ -70,7 +70,7 @@ impl Edge {
     pub(super) fn pending_pop(self: &Rc<Self>, call: &Call<'_>, pop: Pop<'_>) -> Result<Operation, ApiError> {
         // In a cluster, a pop that waits may have to follow its partition to another node.
         let may_move = self.node.cluster.is_some() && pop.wait_ms > 0;
-        if !may_move && self.is_local(&pop) { self.pop_or_park(call, pop) } else { self.route_pop(pop_ask(&pop)) }
+        if self.is_local(&pop) && !may_move { self.pop_or_park(call, pop) } else { self.route_pop(pop_ask(&pop)) }
     }
 
     fn pop_immediately(
