@@ -53,6 +53,8 @@ struct Line {
     /// What has ended the wait of all of them.
     end: RefCell<Option<End>>,
     pops: Cell<usize>,
+    /// How many have joined, which gives each another part to try first.
+    joined: Cell<usize>,
 }
 
 /// An error, or `None` if pops end without messages: the node stops, or the queue or the group is deleted.
@@ -231,6 +233,14 @@ struct Search<'a> {
 impl Search<'_> {
     async fn wait_in_line(&self) -> Result<Option<Reply<DataProtocol>>, End> {
         let place = Place::join(&self.shard.sharded, self.ask);
+        // The line serves one pop for each trip through a lane, which is too few for a backlog. So a newcomer tries one part first.
+        let number = place.line.joined.replace(place.line.joined.get() + 1);
+        if place.line.pops.get() > 1
+            && !self.has_window
+            && let Some(taken) = self.take(number % self.count()).await?
+        {
+            return Ok(Some(taken));
+        }
         let time_left = self.until.saturating_duration_since(Instant::now());
         let Some(_turn) = rt::timeout(time_left, place.line.turns.acquire()).await else { return Ok(None) };
         if let Some(end) = place.line.end.borrow().clone() {
@@ -312,6 +322,7 @@ impl<'a> Place<'a> {
             watch: RefCell::default(),
             end: RefCell::default(),
             pops: Cell::new(0),
+            joined: Cell::new(0),
         };
         let line = Rc::clone(sharded.lines.borrow_mut().entry(key.clone()).or_insert_with(|| Rc::new(new())));
         line.pops.update(|pops| pops + 1);
