@@ -29,7 +29,8 @@ LOADS = {
     "requests": Load("request and reply, 64 queues", "request-reply --style verbs --pairs 64 --queues 64"),
     "hot-queue": Load("request and reply, one queue", "request-reply --style verbs --pairs 64", has_hot_shard=True),
     "batches": Load("ephemeral message in batches of 100, one queue", BATCHES, has_hot_shard=True),
-    "sharded": Load("the same, sharded", BATCHES + " --sharded"),
+    # A pop without a partition costs more than a push, so a closed loop may fill the queue.
+    "sharded": Load("the same, sharded, 400,000 a second", BATCHES + " --sharded --rate 400000"),
     "rembus": Load("Rembus call", "request-reply --driver rembus --pairs 64 --queues 64", has_hot_shard=True),
     "durable": Load("durable push, SQLite", DURABLE),
     "durable-batches": Load("durable message in batches of 100, SQLite", DURABLE + " --batch 100"),
