@@ -23,6 +23,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+use queen_auth::{Secret, UsersConfig};
 use queen_contracts::{
     mesh::{MeshProtocol, ROLE_COUNT},
     store::{Declaration, StoreProtocol},
@@ -124,7 +125,7 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     let descriptor_max = open_files - checks::reserved_files(executors) / 2;
     let config = data_config(&settings, reserved.address(), max_connections, descriptor_max, rembus, kafka);
     let lines = roles::lines(&roles, shards);
-    let (auth, _fetcher) = auth::authentication(&settings.jwt)?.map(|found| shard_auth(found, &settings)).unzip();
+    let (auth, _fetcher) = shard_auth(auth::authentication(&settings.jwt)?, &settings);
     let mesh_listen = mesh_reserved.as_ref().map_or(mesh_address, ReservedPort::address);
     let mesh_config = mesh::config(&settings, server_id, boot_epoch, mesh_listen, reserved.address());
     let cluster = mesh::cluster(&settings, &mesh_config)?;
@@ -244,9 +245,15 @@ fn executor_options(settings: &Settings, available: &Available, roles: &Roles) -
 }
 
 /// What shards need to verify tokens, and the fetcher of the keys, which runs until it is dropped.
-fn shard_auth(found: Authentication, settings: &Settings) -> (Auth, Option<Fetcher>) {
-    let Authentication { verifier, keys, fetcher } = found;
-    (Auth { verifier, keys, skip_paths: settings.jwt.skip_paths.clone() }, fetcher)
+fn shard_auth(jwt: Option<Authentication>, settings: &Settings) -> (Option<Auth>, Option<Fetcher>) {
+    let operator_key = settings.users.operator_key.as_ref().map(|key| Secret::new(key.reveal()));
+    let users = settings.users.enabled.then(|| UsersConfig::new(operator_key.as_ref()));
+    let (verifier, keys, fetcher) = match jwt {
+        Some(Authentication { verifier, keys, fetcher }) => (Some(verifier), keys, fetcher),
+        None if users.is_some() => (None, None, None),
+        None => return (None, None),
+    };
+    (Some(Auth { verifier, keys, users, skip_paths: settings.jwt.skip_paths.clone() }), fetcher)
 }
 
 /// Sorts the declarations by the shard that owns the queue.

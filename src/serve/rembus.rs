@@ -59,7 +59,7 @@ pub(super) fn config(settings: &Settings) -> Result<RembusConfig, RembusError> {
         links,
         tls: is_encrypted.then(|| mesh::tls_to_peers(settings)).transpose()?,
         admins: admins.map(|name| name.trim().to_owned()).filter(|name| !name.is_empty()).collect(),
-        needs_proof: rembus.authenticated.unwrap_or(settings.jwt.enabled),
+        needs_proof: rembus.authenticated.unwrap_or(settings.jwt.enabled || settings.users.enabled),
         is_loopback_open: rembus.loopback_open,
         pin: rembus.pin.as_ref().map(|pin| PinDigest::of(pin.reveal())),
         key: key(rembus)?,

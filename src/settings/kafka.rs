@@ -192,7 +192,7 @@ pub(super) fn contradictions(settings: &Settings) -> Vec<Contradiction> {
         let expected = "false, or QUEEN_KAFKA_TLS_CERT set: only TLS has a server name";
         refuse("QUEEN_KAFKA_FORWARD_SNI_HOST", "true", expected, "QUEEN_KAFKA_TLS_CERT");
     }
-    match (mechanism_names(&kafka.sasl), settings.jwt.enabled) {
+    match (mechanism_names(&kafka.sasl), settings.jwt.enabled || settings.users.enabled) {
         // A facade leaves tokens to the Queen that it calls.
         _ if settings.has_facade() => {}
         (None, true) => refuse(

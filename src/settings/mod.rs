@@ -26,6 +26,7 @@ mod storage;
 mod table;
 mod tier;
 mod unknown;
+mod users;
 
 use std::{net::IpAddr, path::PathBuf};
 
@@ -57,6 +58,7 @@ pub use storage::{Secret, Storage, SubscriptionMode};
 pub use table::secret_names;
 pub use tier::Tier;
 pub use unknown::unknown_names;
+pub use users::Users;
 
 /// The effective settings. Every value is within its range, and all of them are consistent.
 #[derive(Clone, Debug)]
@@ -89,8 +91,10 @@ pub struct Settings {
     pub kafka: Kafka,
     /// What only the facade has, and how a broker runs it.
     pub facade: Facade,
-    /// Who may do what.
+    /// How tokens are verified.
     pub jwt: Jwt,
+    /// Whether there are users and rules.
+    pub users: Users,
     /// What is logged, and how.
     pub log: Log,
 }
@@ -307,6 +311,7 @@ impl Settings {
             kafka: Kafka::default(),
             facade: Facade::default(),
             jwt: Jwt::default(),
+            users: Users::default(),
             log: Log::default(),
         };
         let lookup = |name: &str| match lookup(name)? {
@@ -487,6 +492,20 @@ fn contradictions(settings: &Settings) -> Vec<Contradiction> {
             let error = SettingError { name, value: previous.to_string(), expected };
             found.push(Contradiction { error, others: vec![current_name] });
         }
+    }
+    if let Some(key) = &settings.users.operator_key {
+        let is_guessable = key.reveal().trim().len() < users::OPERATOR_KEY_BYTES_MIN;
+        let expected = match (settings.users.enabled, is_guessable) {
+            (false, _) => Some("unset, or QUEEN_USERS true: without users, it would protect nothing".to_owned()),
+            (true, true) => {
+                Some(format!("at least {} bytes, as from `openssl rand -hex 32`", users::OPERATOR_KEY_BYTES_MIN))
+            }
+            (true, false) => None,
+        };
+        found.extend(expected.map(|expected| Contradiction {
+            error: SettingError { name: "QUEEN_OPERATOR_KEY", value: key.to_string(), expected },
+            others: vec!["QUEEN_USERS"],
+        }));
     }
     if settings.jwt.enabled && !settings.jwt.has_key() {
         let others = vec!["JWT_SECRET", "JWT_PUBLIC_KEY", "JWT_JWKS_URL"];

@@ -1297,6 +1297,22 @@ pub(super) const TABLE: &[Setting] = &[
         "The records that the facade holds for all open transactions together. The default shrinks under a memory limit."
     ),
     Setting {
+        name: "QUEEN_USERS",
+        aliases: &[],
+        unset: Unset::Value("false"),
+        unit: "",
+        meaning: "Whether requests need a credential, and the users and rules in the store decide what they may do.",
+        kind: Kind::Boolean(field!(users.enabled)),
+    },
+    Setting {
+        name: "QUEEN_OPERATOR_KEY",
+        aliases: &[],
+        unset: Unset::Derived("none"),
+        unit: "",
+        meaning: "A token of at least 32 bytes that may do everything, to add the first users or to end a lockout; never shown.",
+        kind: Kind::Secret(field!(users.operator_key)),
+    },
+    Setting {
         name: "JWT_ENABLED",
         aliases: &[],
         unset: Unset::Value("false"),

@@ -128,6 +128,15 @@ impl Edge {
                 let listener = self.kafka.as_ref().expect("all shards have the listener");
                 return kafka::serve_forwarded(listener, ticket, *ask);
             }
+            Ask::EditUsers(ask) => {
+                return self.answer_later(ticket, "edit_users", async move |edge| {
+                    Answer::Edited(Box::new(edge.shard().edit_users(*ask).await))
+                });
+            }
+            Ask::Users(table) => {
+                self.take_users(table);
+                Answer::Taken
+            }
             Ask::Live(ask) => return self.serve_live(ticket, *ask),
             Ask::Slowest { limit } => Answer::Slowest(self.slow.slowest(limit)),
             Ask::Observe => Answer::Observed(Box::new(self.observe_here())),

@@ -39,6 +39,7 @@ pub async fn run(mut init: ShardInit, stop: impl Future<Output = ()>, listening:
     let peers = Rc::new(Peers::new(Rc::clone(&shard)));
     let edge = Rc::new(Edge::new(Rc::clone(&peers)));
     rt::spawn_local(store::run(Rc::clone(&shard))).detach();
+    shard.take_users(Default::default());
     let is_store_reachable = declared.is_some();
     match declared {
         Some(declared) => {

@@ -29,7 +29,7 @@ pub(crate) struct Caller {
 impl Caller {
     /// Whether the caller is an operator: an admin for all tenants.
     pub(crate) fn is_operator(&self) -> bool {
-        self.identity.as_ref().is_some_and(|identity| identity.roles.allow(Access::Admin) && !is_bound(identity))
+        self.identity.as_ref().is_some_and(|identity| identity.is_operator())
     }
 }
 
@@ -58,6 +58,9 @@ impl Edge {
     /// without a valid token cannot find out. Probes and the files of the page have no token, whatever the
     /// settings say.
     pub(crate) fn caller_of(&self, request: &Request<'_>, route: Route) -> Result<Caller, AdmissionError> {
+        if self.node.refuses_clients() && route.row().access != Access::Open {
+            return Err(ApiError::ignores_users().into());
+        }
         let Some(auth) = &self.node.auth else { return Ok(Caller { identity: None }) };
         if matches!(route, Route::Livez | Route::Ready | Route::PageFile)
             || auth.skip_paths.iter().any(|path| path == request.path)
@@ -76,7 +79,7 @@ impl Edge {
             Ok(identity) => Ok(identity),
             Err(Denial::Wait { until }) => Err(AdmissionError::KeyPending { until }),
             Err(Denial::Refused(refusal)) => Err(AdmissionError::Refused(refusal.into())),
-            Err(denial @ Denial::Unavailable) => {
+            Err(denial @ (Denial::Unavailable | Denial::UsersUnknown)) => {
                 Err(AdmissionError::Refused(ApiError::new(Code::AuthUnavailable, format!("{denial}; try again"))))
             }
         }
@@ -86,6 +89,11 @@ impl Edge {
     /// token that is bound to a tenant makes its holder an admin of that tenant alone.
     pub(crate) fn check_access(&self, caller: &Caller, route: Route) -> Result<(), ApiError> {
         let Some(identity) = &caller.identity else { return Ok(()) };
+        if let Some(users) = self.users.as_ref().filter(|_| route.surface().has_resources()) {
+            // The handler asks about each resource.
+            let unknown = || ApiError::new(Code::AuthUnavailable, format!("{}; try again", Denial::UsersUnknown));
+            return if users.are_known() || identity.is_operator() { Ok(()) } else { Err(unknown()) };
+        }
         let tenants = self.node.config.tenancy_header;
         let access = route.access(tenants);
         if !identity.roles.allow(access) {
@@ -96,7 +104,8 @@ impl Edge {
             let message = format!("Insufficient permissions: this needs {}, but {has}", access.requirement());
             return Err(ApiError::new(Code::Forbidden, message));
         }
-        let covers_all_tenants = tenants && access == Access::Admin && route.surface() != Surface::Durable;
+        let covers_all_tenants =
+            tenants && access == Access::Admin && !matches!(route.surface(), Surface::Durable | Surface::Users);
         if covers_all_tenants && is_bound(identity) {
             let message = "Insufficient permissions: this covers all tenants, but the token is bound to one";
             return Err(ApiError::new(Code::Forbidden, message));
@@ -175,7 +184,7 @@ mod tests {
     const OTHER: TenantId = TenantId([2; 16]);
 
     fn token(tenant: TenantClaim, role: &str) -> Identity {
-        Identity { roles: Roles::from_names([role]), subject: None, expires_s: None, tenant }
+        Identity { tenant, ..Identity::unlisted(None, Roles::from_names([role])) }
     }
 
     fn tenant(tenant: TenantClaim, role: &str, named: Option<TenantId>) -> Result<TenantId, Code> {

@@ -17,6 +17,7 @@ use queen_model::{
 use queen_wire::http::Request;
 
 use super::{
+    access::without_password,
     connection::{Extra, PendingResponse},
     dispatch::{Call, HandlerOutcome},
     routes::Route,
@@ -47,7 +48,12 @@ impl AuditEntry {
         request: &Request<'_>,
         client: impl FnOnce() -> Option<SocketAddr>,
     ) -> Option<Self> {
-        route.is_audited().then(|| Self::of(route.name(), request, request.body, client()))
+        route.is_audited().then(|| match route {
+            Route::AddUser | Route::ChangeUser => {
+                Self::of(route.name(), request, without_password(request.body).as_bytes(), client())
+            }
+            _ => Self::of(route.name(), request, request.body, client()),
+        })
     }
 
     fn of(action: &'static str, request: &Request<'_>, body: &[u8], client: Option<SocketAddr>) -> Self {

@@ -21,6 +21,7 @@ use crate::{
         audit::AuditEntry,
         browsers::PREFLIGHT_LINES,
         connection::{Extra, Frame, Mark, PendingResponse, ResponseBuffer, WaitKind, Work},
+        guard::Guard,
         ignored::{ignored_members, ignored_parameters, ignored_value},
         preconditions,
         reference::OPENAPI,
@@ -58,6 +59,7 @@ pub(crate) struct Call<'r> {
     pub(crate) tenant: TenantId,
     /// The identity in the token. `None` if the request needs no token.
     pub(crate) identity: Option<Rc<Identity>>,
+    pub(crate) guard: Guard,
     pub(crate) frame: Frame,
     pub(crate) now: Instant,
     /// The same time on the engine's clock.
@@ -236,11 +238,15 @@ impl Edge {
             }
             preconditions::check_supported(route, request)?;
             let Caller { identity } = caller;
+            let principal = self.users.as_ref().zip(identity.clone()).map(|(users, identity)| {
+                users.principal(identity, tenant, stream.tcp().peer_addr().ok().map(|address| address.ip()))
+            });
             let frame = frame.clone();
             let call = Call {
                 request,
                 tenant,
                 identity,
+                guard: Guard::new(principal, route.row().access),
                 frame,
                 now,
                 now_ms: self.clock.engine_millis(now),
@@ -327,6 +333,15 @@ impl Edge {
             Route::DeleteLetter => self.delete_letter(call),
             Route::RetryLetter => self.retry_letter(call),
             Route::WhoAmI => Ok(self.who_am_i(call, out)),
+            Route::AuthCheck => self.auth_check(call),
+            Route::Users | Route::User => self.list_users(call),
+            Route::AddUser | Route::ChangeUser | Route::DeleteUser => self.change_user(call),
+            Route::AddApiKey | Route::DeleteApiKey => self.change_api_keys(call),
+            Route::Rules => self.list_rules(call),
+            Route::AddRules | Route::DeleteRules => self.change_rules(call),
+            Route::Why => self.why(call),
+            Route::ClientQuotas => self.list_client_quotas(call),
+            Route::PutClientQuota => self.put_client_quota(call),
             Route::EphemeralState | Route::SwitchEphemeral => self.switch_ephemeral(call),
             Route::Quotas => self.quotas(call),
             Route::Quota | Route::PutQuota | Route::DeleteQuota => self.quota(call),

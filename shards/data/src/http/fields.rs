@@ -1,6 +1,8 @@
 //! The query parameters and body members of the API: their names, types and meanings. The table of routes refers to
 //! them, and the reference is made from both.
 
+pub(crate) use super::access::fields::*;
+
 /// A query parameter, or a member of a JSON object in a body.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Field {
@@ -31,11 +33,11 @@ pub(crate) enum Kind {
     Texts,
 }
 
-const fn field(name: &'static str, kind: Kind, meaning: &'static str) -> Field {
+pub(super) const fn field(name: &'static str, kind: Kind, meaning: &'static str) -> Field {
     Field { name, kind, is_required: false, meaning }
 }
 
-const fn required(name: &'static str, kind: Kind, meaning: &'static str) -> Field {
+pub(super) const fn required(name: &'static str, kind: Kind, meaning: &'static str) -> Field {
     Field { is_required: true, ..field(name, kind, meaning) }
 }
 

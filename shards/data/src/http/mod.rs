@@ -2,11 +2,13 @@
 //!
 //! [`listener`] accepts connections, and [`connection`] reads their requests. [`dispatch`] finds the route of each
 //! request ([`routes`]), has the caller checked ([`admission`]), and calls the handler: in [`ephemeral`], [`durable`],
-//! [`system`], [`switches`], [`features`], [`observe`] or [`page`].
+//! [`access`], [`system`], [`switches`], [`features`], [`observe`] or [`page`].
 
+mod access;
 pub(crate) mod admission;
 pub(crate) mod answers;
 pub(crate) mod audit;
+mod auth_check;
 pub(crate) mod browsers;
 pub(crate) mod connection;
 pub(crate) mod dispatch;
@@ -14,6 +16,7 @@ pub(crate) mod durable;
 pub(crate) mod ephemeral;
 pub(crate) mod features;
 pub(crate) mod fields;
+pub(crate) mod guard;
 pub(crate) mod ignored;
 pub(crate) mod links;
 pub(crate) mod listener;
@@ -47,10 +50,7 @@ use self::{
 use crate::{
     peers::Peers,
     rembus::Rembus,
-    shard::{
-        kafka::{self, ShardKafka},
-        node::Auth,
-    },
+    shard::kafka::{self, ShardKafka},
 };
 
 /// The largest head of an HTTP request: the longest token, and 16 KiB for the rest.
@@ -98,7 +98,7 @@ impl Edge {
                 headers_max: HEADERS_MAX,
                 body_bytes_max: peers.node.config.max_body_bytes,
             },
-            authenticator: RefCell::new(peers.node.auth.as_ref().map(Auth::authenticator)),
+            authenticator: RefCell::new(peers.authenticator()),
             out: RefCell::default(),
             buffers: Buffers::default(),
             serial: SerialWork::default(),

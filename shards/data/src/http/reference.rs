@@ -21,6 +21,7 @@ fn error_statuses(surface: Surface) -> &'static [u16] {
     match surface {
         Surface::Ephemeral => &[400, 401, 403, 404, 409, 413, 429, 503, 504],
         Surface::Durable => &[400, 401, 403, 404, 412, 413, 429, 503],
+        Surface::Users => &[400, 401, 403, 404, 409, 412, 413, 429, 503],
         Surface::System => &[400, 401, 403, 404, 409, 412, 413, 503],
         Surface::Node => &[400, 401, 403, 503],
     }
@@ -258,6 +259,12 @@ const FAMILIES: &[Family] = &[
         title: "Status and analytics",
         guide: "operate/monitor.md",
         prefixes: &["/api/v1/status", "/api/v1/stats/", "/api/v1/analytics/"],
+    },
+    Family {
+        file: "users.md",
+        title: "Users, rules and client quotas",
+        guide: "operate/users.md",
+        prefixes: &["/api/v1/access/"],
     },
     Family {
         file: "system.md",

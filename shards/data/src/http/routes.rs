@@ -51,11 +51,20 @@ pub(crate) enum Surface {
     Ephemeral,
     /// Durable queues.
     Durable,
+    /// A tenant's users, rules and client quotas.
+    Users,
     /// The caller's identity, and the switches and grants that operators set.
     System,
     /// The node itself. These routes have no tenant. If there are tenants, totals over all of them are for operators
     /// only.
     Node,
+}
+
+impl Surface {
+    /// Whether its routes are about resources of a tenant, on which rules decide.
+    pub(crate) fn has_resources(self) -> bool {
+        matches!(self, Self::Ephemeral | Self::Durable | Self::Users)
+    }
 }
 
 /// A row of the table.
@@ -354,6 +363,47 @@ routes! {
     /// Says who the caller is.
     WhoAmI "auth_me" Read ["/auth/me"] Open System =>
         200 r#"{"user_id":"ann","role":"read-write","tenant_id":"11111111-1111-4111-8111-111111111111","standalone":false}"#;
+    /// Says what the caller may do with some resources. Facades ask this for their clients.
+    AuthCheck "auth_check" Post ["/auth/check"] Open System => 200 "";
+    /// Lists the users, by name.
+    Users "users" Read ["/api/v1/access/users"] Read Users query USERS =>
+        200 r#"{"users":[{"name":"shop","roles":[],"keys":[{"id":"5f0c2a9e41b7d368","createdAt":"2026-11-30T05:41:44.000Z","expiresAt":null}],"scram":[],"subjects":[]}],"next":null}"#;
+    /// Adds a user. Its API key is in this answer only.
+    AddUser "user_add" Post ["/api/v1/access/users"] Admin Users body NEW_USER =>
+        201 r#"{"name":"shop","roles":[],"keys":[{"id":"5f0c2a9e41b7d368","createdAt":"2026-11-30T05:41:44.000Z","expiresAt":null}],"scram":[],"subjects":[],"apiKey":"queen_5f0c2a9e41b7d368_…"}"#;
+    /// Shows a user.
+    User "user" Read ["/api/v1/access/users/:user"] Read Users =>
+        200 r#"{"name":"shop","roles":[],"keys":[{"id":"5f0c2a9e41b7d368","createdAt":"2026-11-30T05:41:44.000Z","expiresAt":null}],"scram":[],"subjects":[]}"#;
+    /// Changes a user. What the body leaves out stays as it is.
+    ChangeUser "user_change" Put ["/api/v1/access/users/:user"] Admin Users body USER =>
+        200 r#"{"name":"shop","roles":[],"keys":[{"id":"5f0c2a9e41b7d368","createdAt":"2026-11-30T05:41:44.000Z","expiresAt":null}],"scram":[],"subjects":[]}"#;
+    /// Removes a user with its credentials, and closes its connections. Its rules stay.
+    DeleteUser "user_delete" Delete ["/api/v1/access/users/:user"] Admin Users =>
+        200 r#"{"name":"shop","deleted":true,"rules":1}"#;
+    /// Gives a user another API key, which is in this answer only.
+    AddApiKey "api_key_add" Post ["/api/v1/access/users/:user/keys"] Admin Users body API_KEY =>
+        201 r#"{"id":"5f0c2a9e41b7d368","createdAt":"2026-11-30T05:41:44.000Z","expiresAt":null,"apiKey":"queen_5f0c2a9e41b7d368_…"}"#;
+    /// Removes an API key, and closes its connections.
+    DeleteApiKey "api_key_delete" Delete ["/api/v1/access/users/:user/keys/:id"] Admin Users =>
+        200 r#"{"id":"5f0c2a9e41b7d368","deleted":true}"#;
+    /// Lists the rules that match, by principal.
+    Rules "rules" Read ["/api/v1/access/rules"] Read Users query RULE_LIST =>
+        200 r#"{"rules":[{"resourceType":"topic","pattern":"literal","name":"orders","principal":"User:shop","host":"*","operation":"write","permission":"allow"}],"total":1}"#;
+    /// Adds rules, all or none. One that exists already is stored once.
+    AddRules "rules_add" Post ["/api/v1/access/rules"] Admin Users body RULES =>
+        200 r#"{"rules":[{"resourceType":"topic","pattern":"literal","name":"orders","principal":"User:shop","host":"*","operation":"write","permission":"allow"}],"total":1}"#;
+    /// Removes the rules that match, and lists them. At least one parameter is needed.
+    DeleteRules "rules_delete" Delete ["/api/v1/access/rules"] Admin Users query RULE_FILTER =>
+        200 r#"{"rules":[{"resourceType":"topic","pattern":"literal","name":"orders","principal":"User:shop","host":"*","operation":"write","permission":"allow"}],"total":1}"#;
+    /// Says whether a user may do something, and names the rule or role that decides.
+    Why "why" Read ["/api/v1/access/why"] Read Users query WHY =>
+        200 r#"{"allowed":true,"reason":"rule","rule":{"resourceType":"topic","pattern":"literal","name":"orders","principal":"User:shop","host":"*","operation":"write","permission":"allow"},"roles":[],"userExists":true}"#;
+    /// Lists the client quotas.
+    ClientQuotas "client_quotas" Read ["/api/v1/access/quotas"] Read Users =>
+        200 r#"{"quotas":[{"user":"shop","clientId":null,"producerByteRate":1000000,"consumerByteRate":null}]}"#;
+    /// Replaces both rates of a client quota. Without any rate, it is removed.
+    PutClientQuota "client_quota_put" Put ["/api/v1/access/quotas"] Admin Users body CLIENT_QUOTA =>
+        200 r#"{"user":"shop","clientId":null,"producerByteRate":1000000,"consumerByteRate":null}"#;
     /// Says whether ephemeral queues are switched on.
     EphemeralState "ephemeral_state" Read ["/api/v1/system/ephemeral"] Admin System => 200 r#"{"enabled":true}"#;
     /// Switches ephemeral queues on or off, on all brokers with the same store.
@@ -500,7 +550,7 @@ impl Route {
                 | Self::SwitchPopMaintenance
                 | Self::SwitchKeysTimers
                 | Self::ChangeFeatures
-        )
+        ) || (self.surface() == Surface::Users && !self.only_reads())
     }
 
     /// Whether an error may replace a response that is complete already. That is so if the request has changed nothing

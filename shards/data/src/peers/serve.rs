@@ -360,6 +360,7 @@ impl AcceptedLink {
             | protocol::Answer::Reported(_)
             | protocol::Answer::Meters(_)
             | protocol::Answer::Slowest(_)
+            | protocol::Answer::Edited(_)
             | protocol::Answer::KafkaGroup(_)
             | protocol::Answer::Taken => {
                 unreachable!("other nodes do not ask for this")

@@ -11,10 +11,7 @@ use queen_ids::TenantId;
 use queen_rembus::router::{Grant, Level, NO_TENANT, Source};
 use rustls::{SignatureScheme, sign::SigningKey};
 
-use crate::shard::{
-    config::PinDigest,
-    node::{Auth, Node},
-};
+use crate::shard::{Shard, config::PinDigest};
 
 /// Verifies the credentials of components, and signs with this broker's own key.
 pub(super) struct Credentials {
@@ -29,9 +26,10 @@ pub(super) struct Credentials {
 const SCHEMES: [SignatureScheme; 2] = [SignatureScheme::RSA_PKCS1_SHA256, SignatureScheme::ECDSA_NISTP256_SHA256];
 
 impl Credentials {
-    pub(super) fn new(node: &Node) -> Self {
+    pub(super) fn new(shard: &Shard) -> Self {
+        let node = &shard.node;
         Self {
-            authenticator: node.auth.as_ref().map(Auth::authenticator).map(RefCell::new),
+            authenticator: shard.authenticator().map(RefCell::new),
             pin: node.config.rembus.pin,
             own: node.config.rembus.key.clone(),
             has_tenants: node.config.tenancy_header,
@@ -50,6 +48,7 @@ impl Credentials {
         match authenticator.borrow_mut().authenticate(Some(pin.as_bytes()), now_s) {
             Ok(identity) => grant_of(&identity, self.has_tenants),
             Err(Denial::Refused(refusal)) => Err(format!("the pin is not a valid token: {refusal}").into()),
+            Err(denial @ Denial::UsersUnknown) => Err(format!("{denial}; try again").into()),
             Err(Denial::Wait { .. } | Denial::Unavailable) => {
                 Err("the signing keys of tokens are being fetched; try again".into())
             }

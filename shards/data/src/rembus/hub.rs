@@ -93,7 +93,7 @@ impl Hub {
         let queues = Queues::new(shard);
         let host = RouterHost {
             shard: Rc::clone(shard),
-            credentials: Credentials::new(&shard.node),
+            credentials: Credentials::new(shard),
             catalog: Rc::clone(&queues.catalog),
         };
         Self {

@@ -95,6 +95,14 @@ codes! {
     MessageNotFound 404 "message_not_found" None;
     /// Another request already waits at the inbox that the requester chose.
     InboxInUse 409 "inbox_in_use" None;
+    /// The tenant has no such user, or the user has no such credential.
+    UserNotFound 404 "user_not_found" None;
+    /// The tenant has a user with this name, or another user has the certificate's subject. Nothing was changed.
+    UserExists 409 "user_exists" None;
+    /// The broker runs without `QUEEN_USERS`.
+    UsersOff 409 "users_off" None;
+    /// The tenant has reached its limit of users, rules or client quotas, or a user its limit of credentials.
+    AccessLimit 429 "access_limit" None;
     /// A broker that does not know the feature uses the store.
     OlderBroker 409 "older_broker" None;
     /// `If-Match` or another conditional header does not hold, or the route cannot check it. Nothing was changed.

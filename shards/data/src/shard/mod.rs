@@ -38,6 +38,7 @@ pub(crate) mod store_health;
 pub(crate) mod sums;
 mod tenant_counts;
 pub(crate) mod timers;
+pub(crate) mod users;
 pub(crate) mod waiters;
 
 use std::{
@@ -48,6 +49,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use queen_auth::Users;
 use queen_contracts::{
     mesh::MeshProtocol,
     store::{Declaration, StoreProtocol},
@@ -113,6 +115,8 @@ pub(crate) struct Shard {
     pub(crate) store: StoreLane,
     pub(crate) mesh: MeshLane,
     pub(crate) grants: Grants,
+    /// Present with `QUEEN_USERS`.
+    pub(crate) users: Option<Rc<Users>>,
     pub(crate) metrics: Metrics,
     pub(crate) live: live::Live,
     pub(crate) slow: SlowRequests,
@@ -146,6 +150,7 @@ impl Shard {
             store: StoreLane::new(init.store.open().waking_by(queen_runtime::wake_within_budget)),
             mesh: MeshLane::new(init.mesh.open()),
             grants: Grants::default(),
+            users: node.auth.as_ref().and_then(|auth| auth.users.clone()).map(Users::new),
             metrics: Metrics::new(routes),
             live: live::Live::default(),
             slow: SlowRequests::new(lanes.id(), Duration::from_micros(config.slow_threshold_us)),

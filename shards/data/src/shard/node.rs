@@ -15,7 +15,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use crossbeam_skiplist::SkipMap;
 use futures_util::future::{BoxFuture, WeakShared};
-use queen_auth::{Authenticator, SharedKeys, Verifier};
+use queen_auth::{SharedKeys, UsersConfig, Verifier};
 use queen_contracts::{
     spool::SpoolStatus,
     store::{StoreEvent, StoreFault},
@@ -49,19 +49,14 @@ pub(crate) type Translating = BoxFuture<'static, (Result<Bytes, json::Error>, By
 /// How all shards verify tokens.
 #[derive(Debug)]
 pub struct Auth {
-    /// Checks a token's signature and claims.
-    pub verifier: Arc<Verifier>,
+    /// Checks a token's signature and claims. `None` if there are users, but no JWT is valid.
+    pub verifier: Option<Arc<Verifier>>,
+    /// Present with `QUEEN_USERS`.
+    pub users: Option<UsersConfig>,
     /// The keys that are fetched from `JWT_JWKS_URL`, if it is set.
     pub keys: Option<Arc<SharedKeys>>,
     /// Paths that need no token (`JWT_SKIP_PATHS`).
     pub skip_paths: Vec<String>,
-}
-
-impl Auth {
-    /// Creates the authenticator of one shard.
-    pub(crate) fn authenticator(&self) -> Authenticator {
-        Authenticator::new(Arc::clone(&self.verifier), self.keys.clone())
-    }
 }
 
 /// What a node needs to join a cluster.
@@ -182,6 +177,8 @@ pub struct Node {
     /// Whether the broker knows the keys and private topics of Rembus components.
     rembus_ready: AtomicBool,
     stopping: AtomicBool,
+    /// The store has users or rules, and this node runs without `QUEEN_USERS`.
+    pub(crate) ignores_users: AtomicBool,
     /// The state of the database of the durable queues.
     pub(crate) store_health: StoreHealth,
     spool: ArcSwap<SpoolStatus>,
@@ -244,6 +241,7 @@ impl Node {
             kafka_child: ChildReport::default(),
             rembus_ready: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
+            ignores_users: AtomicBool::new(false),
             store_health: StoreHealth::default(),
             spool: ArcSwap::default(),
             store_faults: Default::default(),

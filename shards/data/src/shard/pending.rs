@@ -168,6 +168,7 @@ impl From<AnswerOf<DataProtocol>> for Outcome {
             | Answer::Reported(_)
             | Answer::Meters(_)
             | Answer::Slowest(_)
+            | Answer::Edited(_)
             | Answer::KafkaGroup(_)
             | Answer::Taken => {
                 unreachable!("only tasks receive these answers, not operations")

@@ -105,6 +105,10 @@ pub enum Ask {
     Rembus(Box<RelayBatch>),
     /// Serve a request for a Kafka group. Answered by [`Answer::KafkaGroup`].
     KafkaGroup(Box<GroupAsk>),
+    /// Change users or rules. Answered by [`Answer::Edited`].
+    EditUsers(Box<super::users::EditAsk>),
+    /// Put this version of the users and rules in force. Answered by [`Answer::Taken`].
+    Users(std::sync::Arc<queen_auth::Table>),
 }
 
 /// What has happened on a Rembus link.
@@ -207,6 +211,8 @@ pub enum Answer {
     Taken,
     /// What the group's coordinator has answered.
     KafkaGroup(Box<GroupResult>),
+    /// What has become of edits of users or rules.
+    Edited(Box<super::users::EditResult>),
 }
 
 /// The message ids of a request's acks, in their order. Each has its outcome, or `None` if its owner could not be

@@ -81,6 +81,7 @@ pub(crate) async fn authenticate(backend: &Rc<Backend>, login: Login<'_>) -> Res
     Ok(Bearer {
         credential: Credential { tenant: identity.label, ..credential },
         roles: Roles::from_names(["admin"]),
+        authority: Default::default(),
         subject: identity.subject.or_else(|| Some(user.into())),
         expires_s: identity.expires_s,
         recheck_ms: RECHECK_MS,

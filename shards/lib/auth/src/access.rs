@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
 /// The access that a route requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Access {
@@ -80,6 +82,12 @@ impl Roles {
         Self(names.into_iter().map(role_of).fold(0, |roles, role| roles | role))
     }
 
+    /// The role with exactly this name.
+    #[must_use]
+    pub fn of_name(name: &str) -> Option<Self> {
+        Some(Self(role_of(name))).filter(|role| *role != Self::NONE)
+    }
+
     /// Whether one of the roles grants this access.
     #[must_use]
     pub fn allow(self, access: Access) -> bool {
@@ -99,8 +107,22 @@ impl Roles {
         self.names().next().unwrap_or("none")
     }
 
-    fn names(self) -> impl Iterator<Item = &'static str> {
+    /// Their names, the strongest first.
+    pub fn names(self) -> impl Iterator<Item = &'static str> {
         NAMES.iter().filter(move |(role, _)| self.0 & role != 0).map(|(_, word)| *word)
+    }
+}
+
+/// A list of names.
+impl Serialize for Roles {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.names())
+    }
+}
+
+impl<'de> Deserialize<'de> for Roles {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(Self::from_names(Vec::<String>::deserialize(deserializer)?.iter().map(String::as_str)))
     }
 }
 

@@ -7,7 +7,9 @@ use ring::digest::{SHA256, digest};
 
 use crate::cache::{Bearer, TokenCache, TokenDigest};
 use crate::shared::{Cooldown, KeySnapshot};
-use crate::{Identity, KeySet, Refusal, SharedKeys, TOKEN_BYTES_MAX, Verifier, without_byte_order_mark};
+use crate::{
+    Identity, KeySet, Refusal, SharedKeys, TOKEN_BYTES_MAX, Users, VerifiedToken, Verifier, without_byte_order_mark,
+};
 
 /// The scheme before the token, in any letter case.
 const SCHEME: &[u8] = b"bearer";
@@ -16,8 +18,19 @@ const SCHEME: &[u8] = b"bearer";
 #[derive(Debug)]
 pub struct Authenticator {
     shared: Option<Arc<SharedKeys>>,
-    tokens: CachingVerifier,
+    /// `None` if no JWT is valid.
+    tokens: Option<CachingVerifier>,
+    users: Option<KnownKeys>,
     by_previous_secret: u64,
+}
+
+/// Finds the bearers of API keys and of the operator's key.
+#[derive(Debug)]
+struct KnownKeys {
+    users: Rc<Users>,
+    /// Those that were found in this generation of the users.
+    cache: TokenCache,
+    generation: u64,
 }
 
 /// A verifier with a cache of the tokens that it has verified.
@@ -45,6 +58,9 @@ pub enum Denial {
     /// No keys were ever fetched, and none can be fetched now: 503.
     #[error("Signing keys cannot be fetched")]
     Unavailable,
+    /// The users have not been read from the store yet: 503.
+    #[error("The users have not been read from the store yet")]
+    UsersUnknown,
 }
 
 impl Authenticator {
@@ -53,7 +69,19 @@ impl Authenticator {
     #[must_use]
     pub fn new(verifier: Arc<Verifier>, shared: Option<Arc<SharedKeys>>) -> Self {
         let tokens = CachingVerifier { verifier, keys: None, cache: TokenCache::default() };
-        Self { shared, tokens, by_previous_secret: 0 }
+        Self { shared, tokens: Some(tokens), users: None, by_previous_secret: 0 }
+    }
+
+    /// Creates one that accepts no JWT.
+    #[must_use]
+    pub fn without_jwt() -> Self {
+        Self { shared: None, tokens: None, users: None, by_previous_secret: 0 }
+    }
+
+    /// The same authenticator, which also accepts API keys and the operator's key if there are users.
+    #[must_use]
+    pub fn with_users(self, users: Option<Rc<Users>>) -> Self {
+        Self { users: users.map(|users| KnownKeys { users, cache: TokenCache::default(), generation: 0 }), ..self }
     }
 
     /// How many requests had a token that was signed with the previous secret.
@@ -82,10 +110,16 @@ impl Authenticator {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(Refusal::TooLong.into());
         }
-        let Some(shared) = &self.shared else { return Ok(self.tokens.bearer(token, now_s)?) };
+        queen_coop::spend_hashed(token.len());
+        let digest = digest_of(token);
+        if let Some(bearer) = self.users.as_mut().and_then(|keys| keys.bearer(token, digest, now_s)) {
+            return bearer;
+        }
+        let tokens = self.tokens.as_mut().ok_or(Refusal::UnknownApiKey)?;
+        let Some(shared) = &self.shared else { return Ok(tokens.bearer(token, digest, now_s)?) };
         let latest = shared.latest();
-        self.tokens.adopt(&latest);
-        match self.tokens.bearer(token, now_s) {
+        tokens.adopt(&latest);
+        match tokens.bearer(token, digest, now_s) {
             Err(Refusal::UnknownKey) => Err(match shared.request_fetch(&latest, now_s) {
                 Ok(until) => Denial::Wait { until },
                 Err(Cooldown) if latest.keys.is_none() => Denial::Unavailable,
@@ -93,6 +127,23 @@ impl Authenticator {
             }),
             outcome => Ok(outcome?),
         }
+    }
+}
+
+impl KnownKeys {
+    /// The bearer of a key. `None` if the token is not like one.
+    fn bearer(&mut self, token: &[u8], digest: TokenDigest, now_s: u64) -> Option<Result<Bearer, Denial>> {
+        if self.generation != self.users.generation() {
+            self.generation = self.users.generation();
+            self.cache.clear();
+        }
+        if let Some(bearer) = self.cache.get(&digest, now_s) {
+            return Some(Ok(bearer));
+        }
+        Some(self.users.of_key(token, &digest, now_s)?.map(|identity| {
+            let expires_s = identity.expires_s;
+            self.cache.insert(digest, VerifiedToken { identity, expires_s, by_previous_secret: false })
+        }))
     }
 }
 
@@ -112,8 +163,7 @@ impl CachingVerifier {
     }
 
     /// The bearer of a token, from the cache or by verifying it.
-    fn bearer(&mut self, token: &[u8], now_s: u64) -> Result<Bearer, Refusal> {
-        let digest = digest_of(token);
+    fn bearer(&mut self, token: &[u8], digest: TokenDigest, now_s: u64) -> Result<Bearer, Refusal> {
         if let Some(bearer) = self.cache.get(&digest, now_s) {
             return Ok(bearer);
         }
@@ -135,8 +185,7 @@ fn token_of(value: &[u8]) -> &[u8] {
     }
 }
 
-fn digest_of(token: &[u8]) -> TokenDigest {
-    queen_coop::spend_hashed(token.len());
+pub(crate) fn digest_of(token: &[u8]) -> TokenDigest {
     digest(&SHA256, token).as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 

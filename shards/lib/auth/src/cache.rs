@@ -86,10 +86,10 @@ impl TokenCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Roles, TenantClaim};
+    use crate::Roles;
 
     fn verified(expires_s: Option<u64>) -> VerifiedToken {
-        let identity = Identity { roles: Roles::NONE, subject: None, expires_s: None, tenant: TenantClaim::Absent };
+        let identity = Identity::unlisted(None, Roles::NONE);
         VerifiedToken { identity, expires_s, by_previous_secret: false }
     }
 

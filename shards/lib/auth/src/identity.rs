@@ -1,10 +1,10 @@
-//! The identity in a valid token.
+//! The identity in a valid token, or of a stored user.
 
 use queen_ids::TenantId;
 
-use crate::Roles;
+use crate::{Access, KeyId, Roles, ScramMechanism};
 
-/// The bearer of a valid token.
+/// The bearer of a valid credential.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// What the bearer may do: the roles in the configured claim, or else in `role` and `roles`.
@@ -15,9 +15,47 @@ pub struct Identity {
     pub tenant: TenantClaim,
     /// The claim `exp`, in seconds since 1970.
     pub expires_s: Option<u64>,
+    /// What a stored user has shown. The other fields are then that user's, as of that moment.
+    pub proof: Option<Proof>,
+}
+
+/// How a stored user has logged in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Proof {
+    /// The user's own tenant.
+    pub tenant: TenantId,
+    /// The user's [id](crate::User::id).
+    pub user_id: u64,
+    /// What it has shown.
+    pub credential: Credential,
+}
+
+/// A credential of a stored user.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Credential {
+    /// The API key with this id.
+    ApiKey(KeyId),
+    /// Its password.
+    Password(ScramMechanism),
+    /// A certificate with this subject.
+    Certificate(Box<str>),
+    /// Something that it has registered, which lasts as long as the user.
+    Registration,
 }
 
 impl Identity {
+    /// One that is not a stored user, has no tenant and never expires.
+    #[must_use]
+    pub fn unlisted(subject: Option<&str>, roles: Roles) -> Self {
+        Self { roles, subject: subject.map(Into::into), tenant: TenantClaim::Absent, expires_s: None, proof: None }
+    }
+
+    /// Whether it is an admin for all tenants.
+    #[must_use]
+    pub fn is_operator(&self) -> bool {
+        self.roles.allow(Access::Admin) && self.tenant == TenantClaim::Absent
+    }
+
     /// The name of the bearer's strongest role, or `none`.
     #[must_use]
     pub fn role(&self) -> &'static str {

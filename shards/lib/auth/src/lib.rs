@@ -6,6 +6,9 @@
 //! the [`Verifier`], which never changes, and [`SharedKeys`], which a thread outside this crate fills with the keys
 //! that it fetches.
 //!
+//! With `QUEEN_USERS`, a shard also has [`Users`]. An identity then becomes a [`Principal`], which is asked about each
+//! operation and resource.
+//!
 //! ```
 //! use std::sync::Arc;
 //! use queen_auth::{Authenticator, Denial, Refusal, Secret, Verifier, VerifierConfig};
@@ -28,17 +31,19 @@ mod refusal;
 mod secret;
 mod shared;
 mod token;
+mod users;
 
 pub use access::{Access, Roles};
 pub use authenticator::{Authenticator, Denial};
 pub use cache::TOKENS_CACHED;
-pub use identity::{Identity, TenantClaim};
+pub use identity::{Credential, Identity, Proof, TenantClaim};
 pub use keys::{KEYS_MAX, KeySet, KeySetError};
 pub use public_key::PublicKey;
 pub use refusal::Refusal;
 pub use secret::Secret;
 pub use shared::{SharedKeys, UNKNOWN_KEY_COOLDOWN_S};
 pub use token::{LEEWAY_S, TOKEN_BYTES_MAX, VerifiedToken, Verifier, VerifierConfig, VerifierError};
+pub use users::*;
 
 /// A text without the byte order mark with which some editors and libraries begin UTF-8.
 fn without_byte_order_mark(text: &[u8]) -> &[u8] {

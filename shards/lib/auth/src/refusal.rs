@@ -24,6 +24,9 @@ pub enum Refusal {
     /// The signature does not match the key.
     #[error("Invalid token signature")]
     Signature,
+    /// It is no API key of any user, and not the operator's key.
+    #[error("Unknown API key: it is mistyped, or was removed")]
+    UnknownApiKey,
     /// It has expired.
     #[error("Token has expired")]
     Expired,

@@ -183,7 +183,7 @@ impl Verifier {
             return Err(Refusal::Audience);
         }
         let (roles, tenant) = (claims.roles(self.role_claim.as_deref()), claims.tenant(&self.tenant_claim));
-        let identity = Identity { roles, subject: subject.map(Box::from), tenant, expires_s: claims.expires_s()? };
+        let identity = Identity { tenant, expires_s: claims.expires_s()?, ..Identity::unlisted(subject, roles) };
         Ok((identity, expires_s))
     }
 }

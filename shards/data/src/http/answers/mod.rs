@@ -5,6 +5,7 @@
 //!
 //! Handlers write JSON straight into the response buffer, so there are no types to derive the schemas from.
 
+mod access;
 mod consuming;
 mod ephemeral;
 mod errors;
@@ -103,6 +104,17 @@ pub(crate) fn success(route: Route) -> Option<Body> {
         Route::SystemMetrics => &status::SYSTEM_METRICS,
         Route::WorkerMetrics => &status::WORKER_METRICS,
         Route::WhoAmI => &system::CALLER,
+        Route::AuthCheck => &system::CALLER,
+        Route::Users => &access::USERS,
+        Route::AddUser => &access::NEW_USER,
+        Route::User | Route::ChangeUser => &access::USER,
+        Route::DeleteUser => &access::USER_DELETED,
+        Route::AddApiKey => &access::NEW_KEY,
+        Route::DeleteApiKey => &access::KEY_DELETED,
+        Route::Rules | Route::AddRules | Route::DeleteRules => &access::RULES,
+        Route::Why => &access::WHY,
+        Route::ClientQuotas => &access::QUOTAS,
+        Route::PutClientQuota => &access::QUOTA,
         Route::EphemeralState | Route::SwitchEphemeral => &system::EPHEMERAL_SWITCH,
         Route::Quotas => &system::GRANTS,
         Route::Quota | Route::PutQuota => &system::GRANT,

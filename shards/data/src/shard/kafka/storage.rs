@@ -6,6 +6,7 @@ use std::{borrow::Cow, collections::HashMap, fmt, ops::Deref, rc::Rc, sync::Arc,
 
 use futures_channel::oneshot;
 use futures_util::FutureExt;
+use queen_auth::{Edit, EditError, Edited, Principal, Users};
 use queen_contracts::{
     DurableUsage, Feature,
     queries::{
@@ -50,6 +51,7 @@ use queen_model::{
 use queen_runtime as rt;
 
 use super::tokens::Tokens;
+use crate::shard::users::EditAsk;
 use crate::shard::{Shard, protocol::payload_of};
 
 const MAINTENANCE: Refusal =
@@ -67,7 +69,7 @@ pub(crate) struct StoreRole {
 
 impl StoreRole {
     pub(super) fn new(shard: Rc<Shard>) -> Self {
-        Self { tokens: Tokens::new(&shard.node), shard, group_lists: SharedReads::default() }
+        Self { tokens: Tokens::new(&shard), shard, group_lists: SharedReads::default() }
     }
 
     async fn ask(&self, request: Request) -> Result<Answer, Refusal> {
@@ -90,7 +92,16 @@ impl StoreRole {
 
 impl Storage for StoreRole {
     async fn authenticate(&self, login: Login<'_>) -> Result<Bearer, Refusal> {
-        self.tokens.authenticate(login.token).await
+        self.tokens.authenticate(login).await
+    }
+
+    fn users(&self) -> Option<&Rc<Users>> {
+        self.shard.users.as_ref()
+    }
+
+    async fn edit_users(&self, by: &Principal, edits: Vec<Edit>) -> Result<Vec<Result<Edited, EditError>>, Refusal> {
+        let ask = EditAsk { tenant: by.tenant(), by_operator: by.is_operator(), is_all_or_nothing: false, edits };
+        self.shard.edit_users(ask).await.map_err(|error| Refusal::new(Cause::Unavailable, error.message))
     }
 
     async fn is_still_valid(&self, credential: &Credential) -> bool {

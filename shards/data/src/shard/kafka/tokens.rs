@@ -2,15 +2,16 @@
 
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
-use queen_auth::{Authenticator, Denial, Identity, Refusal as Flaw, TenantClaim};
+use queen_auth::{Authenticator, Denial, Identity, Refusal as Flaw, TenantClaim, Users};
 use queen_ids::TenantId;
 use queen_listener::kafka::{
-    storage::{Bearer, Cause, Credential, Refusal},
+    Authority,
+    storage::{Bearer, Cause, Credential, Login, Refusal},
     unix_ms,
 };
 use queen_runtime as rt;
 
-use crate::shard::node::{Auth, Node};
+use crate::shard::Shard;
 
 /// How often the token of a connection is verified again. Its signing key may have been withdrawn.
 const RECHECK_MS: u64 = 10_000;
@@ -22,16 +23,17 @@ const KEY_CHECK: Duration = Duration::from_millis(20);
 /// What a shard needs to verify tokens.
 pub(super) struct Tokens {
     authenticator: Option<RefCell<Authenticator>>,
+    users: Option<Rc<Users>>,
     has_tenants: bool,
 }
 
 impl Tokens {
-    pub(super) fn new(node: &Node) -> Self {
-        let authenticator = node.auth.as_ref().map(Auth::authenticator).map(RefCell::new);
-        Self { authenticator, has_tenants: node.config.tenancy_header }
+    pub(super) fn new(shard: &Shard) -> Self {
+        let authenticator = shard.authenticator().map(RefCell::new);
+        Self { authenticator, users: shard.users.clone(), has_tenants: shard.node.config.tenancy_header }
     }
 
-    pub(super) async fn authenticate(&self, token: &str) -> Result<Bearer, Refusal> {
+    pub(super) async fn authenticate(&self, Login { token, address, .. }: Login<'_>) -> Result<Bearer, Refusal> {
         let verified = rt::timeout(KEY_WAIT, async {
             loop {
                 match self.verify(token) {
@@ -56,7 +58,10 @@ impl Tokens {
                 return Err(Refusal::new(Cause::Forbidden, "the token's tenant claim is not a UUID"));
             }
         };
+        let principal =
+            self.users.as_ref().map(|users| users.principal(Rc::clone(&identity), tenant, Some(address.ip())));
         Ok(Bearer {
+            authority: principal.map_or(Authority::Roles, Authority::Users),
             credential: Credential { tenant, token: Some(token.into()), server_name: None },
             roles: identity.roles,
             subject: identity.subject.clone(),

@@ -14,11 +14,15 @@ use std::{
 
 use queen_auth::Roles;
 use queen_ids::TenantId;
-use queen_kafka::{KafkaError, session::Sessions};
+use queen_kafka::{
+    KafkaError,
+    cluster::{Address, KafkaNode},
+    session::Sessions,
+};
 use queen_runtime as rt;
 
 use super::{
-    Host, Kafka,
+    Authority, Host, Kafka,
     deliveries::Deliveries,
     handlers::{IdleFetch, ProducerState, SaslState},
     storage::{Credential, Storage},
@@ -37,6 +41,7 @@ pub(super) struct Client<'k, H: Host> {
     pub(super) address: SocketAddr,
     /// Whom it acts for. `None` until it has authenticated.
     pub(super) principal: Cell<Option<Principal>>,
+    authority: RefCell<Authority>,
     pub(super) counted: ConnectionTenant,
     /// What storage is shown of it, once it has a principal.
     credential: RefCell<Credential>,
@@ -81,6 +86,7 @@ impl<'k, H: Host> Client<'k, H> {
             kafka,
             address,
             principal: Cell::new(kafka.config.sasl.is_empty().then_some(anonymous)),
+            authority: RefCell::default(),
             counted: ConnectionTenant::default(),
             credential: RefCell::new(Credential::PROCESS),
             server_name: OnceCell::new(),
@@ -102,7 +108,11 @@ impl<'k, H: Host> Client<'k, H> {
     pub(super) fn has_dialled(&self, server_name: Option<&str>) {
         self.server_name.get_or_init(|| {
             if let Some(principal) = self.principal.get() {
-                self.act_as(self.kafka.storage().anonymous(server_name), principal.roles);
+                self.act_as(
+                    self.kafka.storage().anonymous(server_name),
+                    principal.roles,
+                    self.kafka.storage().anonymous_authority(),
+                );
             }
             server_name.map(Into::into)
         });
@@ -112,10 +122,21 @@ impl<'k, H: Host> Client<'k, H> {
         self.server_name.get()?.as_deref()
     }
 
-    pub(super) fn act_as(&self, credential: Credential, roles: Roles) {
+    pub(super) fn act_as(&self, credential: Credential, roles: Roles, authority: Authority) {
+        self.authority.replace(authority);
         self.principal.set(Some(Principal { tenant: credential.tenant, roles }));
         rt::set_tenant(credential.tenant.turn_key());
         self.credential.replace(credential);
+    }
+
+    /// Who decides what it may do.
+    pub(super) fn authority(&self) -> Authority {
+        self.authority.borrow().clone()
+    }
+
+    /// The address at which it reaches a broker. `None` if that lacks the listener by which it has come.
+    pub(super) fn address_of<'n>(&self, node: &'n KafkaNode) -> Option<&'n Address> {
+        Some(&node.address)
     }
 
     pub(super) fn credential(&self) -> Credential {

@@ -8,6 +8,7 @@
 //! All of this is generic over a [`Host`], which is the shard that it runs on, and reaches records and offsets through
 //! that host's [`Storage`] alone.
 
+mod authority;
 mod client;
 mod config;
 mod connection;
@@ -42,6 +43,7 @@ use queen_kafka::registry::View;
 use queen_runtime::{self as rt, Notify, Task, TcpListener, TcpStream};
 
 pub use self::{
+    authority::{Authority, Verdicts},
     config::KafkaConfig,
     groups::messages::{GroupAsk, GroupResult},
     host::Host,

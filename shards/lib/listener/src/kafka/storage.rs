@@ -3,7 +3,7 @@
 
 use std::{borrow::Cow, collections::HashMap, fmt, net::SocketAddr, ops::Deref, rc::Rc, sync::Arc, time::Duration};
 
-use queen_auth::Roles;
+use queen_auth::{Edit, EditError, Edited, Principal, Roles, Users};
 use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
 use queen_kafka::topic::StoredOffsets;
@@ -80,6 +80,8 @@ pub struct Bearer {
     pub credential: Credential,
     /// What the handlers let it do. Storage may still refuse a call.
     pub roles: Roles,
+    /// Who decides about each resource.
+    pub authority: super::Authority,
     /// Its name in the audit log.
     pub subject: Option<Box<str>>,
     /// When the token expires, in seconds since 1970.
@@ -234,8 +236,23 @@ pub trait Storage: 'static {
         Credential::PROCESS
     }
 
+    /// Who decides what such a client may do.
+    fn anonymous_authority(&self) -> super::Authority {
+        super::Authority::Roles
+    }
+
     /// Verifies a token. Any refusal but [`Cause::Forbidden`] means that this cannot be done now.
     async fn authenticate(&self, login: Login<'_>) -> Result<Bearer, Refusal>;
+
+    /// The users of this shard. `None` without `QUEEN_USERS`, and in a facade.
+    fn users(&self) -> Option<&Rc<Users>> {
+        None
+    }
+
+    /// Changes the [users](Self::users), rules or quotas of a principal's tenant. Each edit succeeds or fails on its own.
+    async fn edit_users(&self, _by: &Principal, _edits: Vec<Edit>) -> Result<Vec<Result<Edited, EditError>>, Refusal> {
+        Err(Refusal::new(Cause::Forbidden, "there are no users here"))
+    }
 
     /// Whether a connection may go on with the credential that it has authenticated with.
     async fn is_still_valid(&self, credential: &Credential) -> bool;

@@ -83,6 +83,11 @@ impl Stream {
         }
     }
 
+    /// The subject of the client's certificate, if it has shown one and that is verified.
+    pub fn client_subject(&self) -> Option<String> {
+        None
+    }
+
     /// Whether the TLS handshake is not complete. Until then the client cannot be sent a response.
     pub fn is_handshaking(&self) -> bool {
         match self {

@@ -67,11 +67,9 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
     }
     // A response without brokers is no statement about topics. Clients keep what they know, and ask again.
     let nodes = if matches!(found, Found::All(Listed { is_unknown: true, .. })) { &[] } else { cluster.nodes() };
-    let brokers = nodes.iter().map(|node| Broker {
-        node_id: node.id,
-        host: node.address.host.as_str().into(),
-        port: node.address.port.into(),
-        rack: None,
+    let brokers = nodes.iter().filter_map(|node| {
+        let address = call.client.address_of(node)?;
+        Some(Broker { node_id: node.id, host: address.host.as_str().into(), port: address.port.into(), rack: None })
     });
     let response = Response {
         throttle_time_ms: call.throttle_time_ms(),

@@ -196,14 +196,14 @@ async fn step(client: &Client<'_, impl Host>, message: &[u8]) -> Result<Step, Ha
 
 /// Lets a client act as the bearer of its token. Returns the length of the session, as in [`Step::Success`].
 fn start_session(client: &Client<'_, impl Host>, user: &str, bearer: Bearer) -> Result<u64, &'static str> {
-    let Bearer { credential, roles, subject, expires_s, recheck_ms } = bearer;
+    let Bearer { credential, roles, authority, subject, expires_s, recheck_ms } = bearer;
     let session = &mut client.sasl.borrow_mut().session;
     if let (Some(before), Some(principal)) = (&*session, client.principal.get())
         && (&*before.user, &before.subject, principal.tenant) != (user, &subject, credential.tenant)
     {
         return Err("a connection cannot change its user or its tenant");
     }
-    client.act_as(credential, roles);
+    client.act_as(credential, roles, authority);
     let now_ms = client.kafka.host.now_ms();
     // Clients convert the length to nanoseconds, so it must not be huge.
     let left_ms = |expires_s: u64| expires_s.saturating_mul(1000).saturating_sub(unix_ms().cast_unsigned());

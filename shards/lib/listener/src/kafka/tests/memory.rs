@@ -256,7 +256,14 @@ impl Storage for Memory {
         let tenant = login.token.split_once(' ').and_then(|(tenant, _)| TenantId::parse(tenant.as_bytes()));
         let credential =
             Credential { token: Some(login.token.into()), ..Credential::on_behalf_of(tenant.expect("a token")) };
-        Ok(Bearer { credential, roles: Roles::from_names(["admin"]), subject: None, expires_s: None, recheck_ms: 0 })
+        Ok(Bearer {
+            credential,
+            roles: Roles::from_names(["admin"]),
+            authority: Default::default(),
+            subject: None,
+            expires_s: None,
+            recheck_ms: 0,
+        })
     }
 
     async fn is_still_valid(&self, _: &Credential) -> bool {

@@ -1,0 +1,99 @@
+//! Client quotas: byte rates for users and client ids, as Kafka has them.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use super::QuotaMeters;
+
+/// One part of a quota's entity: a user, or a client id.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum QuotaName {
+    /// The entity lacks this part, so all share the quota.
+    #[default]
+    Absent,
+    /// Each that has no quota of its own gets one like this.
+    Default,
+    /// This one.
+    Named(String),
+}
+
+/// Whom a quota is for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct QuotaEntity {
+    /// The user.
+    pub user: QuotaName,
+    /// Kafka's `client.id`. Other protocols have an empty one.
+    pub client_id: QuotaName,
+}
+
+/// The direction of bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Flow {
+    /// To the broker: `producer_byte_rate`.
+    Produce,
+    /// From it: `consumer_byte_rate`.
+    Consume,
+}
+
+/// Bytes per second and broker. `None` is no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rates {
+    /// For [`Flow::Produce`].
+    pub produce: Option<u64>,
+    /// For [`Flow::Consume`].
+    pub consume: Option<u64>,
+}
+
+impl Rates {
+    pub(super) fn of(&mut self, flow: Flow) -> &mut Option<u64> {
+        match flow {
+            Flow::Produce => &mut self.produce,
+            Flow::Consume => &mut self.consume,
+        }
+    }
+}
+
+/// The most specific entity that has a rate for a client, with that rate.
+pub(super) fn find<'q>(
+    quotas: &'q BTreeMap<QuotaEntity, Rates>,
+    flow: Flow,
+    user: &str,
+    client_id: &str,
+) -> Option<(&'q QuotaEntity, u64)> {
+    let choices = |name: &str| [QuotaName::Named(name.to_owned()), QuotaName::Default, QuotaName::Absent];
+    let (mut wanted, mut client_ids) = (QuotaEntity::default(), choices(client_id));
+    for user in choices(user) {
+        wanted.user = user;
+        for client_id in &mut client_ids {
+            std::mem::swap(&mut wanted.client_id, client_id);
+            let found = quotas.get_key_value(&wanted);
+            std::mem::swap(&mut wanted.client_id, client_id);
+            if let Some((entity, &(mut rates))) = found
+                && let Some(rate) = *rates.of(flow)
+            {
+                return Some((entity, rate));
+            }
+        }
+    }
+    None
+}
+
+/// The quota that applies to a client. All clients under it share its meter, on every shard.
+#[derive(Clone, Debug)]
+pub struct Quota {
+    pub(super) meters: Arc<QuotaMeters>,
+    pub(super) meter: u64,
+    /// The rate.
+    pub bytes_per_s: u64,
+}
+
+impl Quota {
+    /// Counts bytes, and returns how long the client has to pause, in milliseconds. With 0 bytes it only asks. `now_ms` is
+    /// on the clock that all shards share.
+    pub fn charge(&self, bytes: u64, now_ms: u64) -> u64 {
+        self.meters.charge(self.meter, bytes, self.bytes_per_s, now_ms)
+    }
+}
