@@ -6,12 +6,15 @@
 //!
 //! Anybody who may write keys can put any JSON there. A value that is not of its kind counts as no key.
 
+mod rights;
+
 use std::collections::BTreeMap;
 use std::{fmt::Write, sync::Arc};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use xxhash_rust::xxh3::xxh3_128;
 
+pub use self::rights::{KeyUse, authorize, is_own_prefix};
 use super::{
     groups::{CommittedOffset, GroupType, PRESENCE_US, Presence},
     request::{PARTITIONS_MAX, index_of},
@@ -34,6 +37,7 @@ pub const TRANSACTIONS_PREFIX: &str = "qk:txn:";
 const STAGE_PREFIX: &str = "qk:stage:";
 const FENCE_PREFIX: &str = "qk:fence:";
 const NODE_PREFIX: &str = "qk:node:";
+const WIDTH_PREFIX: &str = "qk:topiccfg:";
 
 const KEY_BYTES_MAX: usize = 512;
 /// `~` and 32 hexadecimal digits.
@@ -91,7 +95,7 @@ pub fn fence_key(group: &str) -> String {
 /// The key of a topic's [`Width`].
 #[must_use]
 pub fn width_key(topic: &str) -> String {
-    with_name("qk:topiccfg:", topic, 0)
+    with_name(WIDTH_PREFIX, topic, 0)
 }
 
 /// The key of a transactional id. Only facades read it.
