@@ -60,19 +60,21 @@ impl AuthError {
     }
 }
 
-/// Reads the configured keys, and starts to fetch the others. Returns `None` if requests need no token.
+/// Reads the configured keys, and starts to fetch the others. Returns `None` if no JWT is accepted.
 ///
 /// # Errors
 /// See [`AuthError`].
-pub fn authentication(jwt: &Jwt) -> Result<Option<Authentication>, AuthError> {
+pub fn authentication(settings: &Settings) -> Result<Option<Authentication>, AuthError> {
+    let jwt = &settings.jwt;
+    for path in jwt.skip_paths.iter().filter(|path| needs_credentials(settings) && path.starts_with("/api/")) {
+        tracing::warn!("JWT_SKIP_PATHS: {path} needs no token, whatever the method");
+    }
     if !jwt.enabled {
         if jwt.has_key() || jwt.issuer.is_some() || jwt.audience.is_some() {
-            tracing::warn!("JWT_ENABLED is off: the other JWT settings have no effect, and requests need no token");
+            let effect = if settings.users.enabled { "no JWT is accepted" } else { "requests need no token" };
+            tracing::warn!("JWT_ENABLED is off: the other JWT settings have no effect, and {effect}");
         }
         return Ok(None);
-    }
-    for path in jwt.skip_paths.iter().filter(|path| path.starts_with("/api/")) {
-        tracing::warn!("JWT_SKIP_PATHS: {path} needs no token, whatever the method");
     }
     if jwt.secret.as_ref().is_some_and(|secret| secret.reveal().len() < SECRET_BYTES_MIN) {
         tracing::warn!(
@@ -88,6 +90,12 @@ pub fn authentication(jwt: &Jwt) -> Result<Option<Authentication>, AuthError> {
     Ok(Some(Authentication { verifier: Arc::new(verifier), keys, fetcher }))
 }
 
+/// Whether requests on the HTTP port need a token or a key.
+#[must_use]
+pub fn needs_credentials(settings: &Settings) -> bool {
+    settings.jwt.enabled || settings.users.enabled
+}
+
 /// Warns, in one line, of the ports that other machines can reach and that need no credential.
 pub fn warn_of_open_ports(settings: &Settings) {
     let is_public = |address: &SocketAddr| !address.ip().to_canonical().is_loopback();
@@ -95,7 +103,7 @@ pub fn warn_of_open_ports(settings: &Settings) {
     if settings.program == Program::Broker {
         let own = SocketAddr::new(settings.listen.bind_addr, settings.listen.port);
         for address in [own].into_iter().chain(settings.rembus.listen).filter(is_public) {
-            if !settings.jwt.enabled {
+            if !needs_credentials(settings) {
                 open.push(format!("{address} (JWT_ENABLED is off)"));
             } else if settings.rembus.authenticated == Some(false) {
                 open.push(format!("Rembus on {address} (QUEEN_REMBUS_AUTHENTICATED is off)"));
@@ -107,7 +115,7 @@ pub fn warn_of_open_ports(settings: &Settings) {
     }
     if !open.is_empty() {
         tracing::warn!(
-            "anyone who reaches {} needs no token to read and write messages; require tokens, or bind 127.0.0.1",
+            "anyone who reaches {} needs no token to read and write messages; require tokens or set QUEEN_USERS, or bind 127.0.0.1",
             open.join(" or ")
         );
     }
@@ -174,7 +182,7 @@ mod tests {
 
     fn of(vars: &[(&str, &str)]) -> Result<Option<Authentication>, AuthError> {
         let lookup = |name: &str| vars.iter().find(|(var, _)| *var == name).map(|(_, value)| (*value).to_owned());
-        authentication(&Settings::from_env(lookup).expect("valid settings").jwt)
+        authentication(&Settings::from_env(lookup).expect("valid settings"))
     }
 
     #[test]

@@ -294,9 +294,9 @@ fn prepare(mut settings: Settings) -> Result<Ready, BootError> {
     for warning in &settings.kafka.warnings {
         tracing::warn!("ignoring a setting while QUEEN_KAFKA is off: {warning}");
     }
-    if settings.http.tenancy_header && !settings.jwt.enabled {
+    if settings.http.tenancy_header && !auth::needs_credentials(&settings) {
         tracing::warn!(
-            "QUEEN_TENANCY_HEADER is set without JWT_ENABLED: anyone who reaches the port can act for any tenant and use /api/v1/system; let only a proxy reach it"
+            "QUEEN_TENANCY_HEADER is set without JWT_ENABLED or QUEEN_USERS: anyone who reaches the port can act for any tenant and use /api/v1/system; let only a proxy reach it"
         );
     }
     let open_files = checks::raise_open_files();

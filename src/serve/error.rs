@@ -3,6 +3,7 @@
 use std::{io, net::SocketAddr};
 
 use queen_bucket::OpenError;
+use queen_data::UsersError;
 use queen_fabric::placement::PlacementError;
 use queen_runtime::ExecutorError;
 use queen_store::StoreError;
@@ -40,6 +41,8 @@ pub(super) enum ServeError {
     Bucket(#[from] OpenError),
     #[error(transparent)]
     Auth(#[from] AuthError),
+    #[error(transparent)]
+    Users(#[from] UsersError),
     #[error(
         "PORT, QUEEN_BIND_ADDR: cannot listen on {address}: {source}; stop the process that uses it, or set another port or address"
     )]
@@ -92,6 +95,7 @@ impl ServeError {
             Self::Store(error) if error.is_configuration_error() => Exit::Configuration,
             Self::Bucket(error) if error.is_configuration_error() => Exit::Configuration,
             Self::Auth(error) if error.is_configuration_error() => Exit::Configuration,
+            Self::Users(error) if error.is_configuration_error() => Exit::Configuration,
             _ => Exit::Failure,
         }
     }

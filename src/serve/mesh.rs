@@ -163,6 +163,11 @@ pub(super) fn log(settings: &Settings, config: &MeshConfig, is_shared: bool) {
             "mesh: without PostgreSQL, each broker has its own durable queues, grants and switches; set DATABASE_URL or PG_HOST to share them"
         );
     }
+    if !is_shared && settings.users.enabled {
+        tracing::warn!(
+            "mesh: without PostgreSQL, each broker has its own users and rules, but lets its users reach the ephemeral queues of all: make every change, and every revocation, at each broker"
+        );
+    }
     if settings.mesh.bind_addr.is_loopback() && config.node.peers.iter().any(|peer| !is_local(&peer.host)) {
         tracing::warn!("mesh: QUEEN_MESH_BIND_ADDR={} cannot be reached from other hosts", settings.mesh.bind_addr);
     }

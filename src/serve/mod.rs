@@ -28,7 +28,7 @@ use queen_contracts::{
     mesh::{MeshProtocol, ROLE_COUNT},
     store::{Declaration, StoreProtocol},
 };
-use queen_data::{AccessConfig, Auth, Node, ShardInit};
+use queen_data::{AccessConfig, Auth, KeeperConfig, Node, ShardInit};
 use queen_fabric::{
     memory::MemoryReleaser,
     placement::{Available, RoleLocation, Roles},
@@ -125,11 +125,13 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     let descriptor_max = open_files - checks::reserved_files(executors) / 2;
     let config = data_config(&settings, reserved.address(), max_connections, descriptor_max, rembus, kafka);
     let lines = roles::lines(&roles, shards);
-    let (auth, _fetcher) = shard_auth(auth::authentication(&settings.jwt)?, &settings);
+    let (auth, _fetcher) = shard_auth(auth::authentication(&settings)?, &settings);
     let mesh_listen = mesh_reserved.as_ref().map_or(mesh_address, ReservedPort::address);
     let mesh_config = mesh::config(&settings, server_id, boot_epoch, mesh_listen, reserved.address());
     let cluster = mesh::cluster(&settings, &mesh_config)?;
-    mesh::log(&settings, &mesh_config, matches!(settings.storage.config(), DatabaseConfig::Postgres(_)));
+    let is_store_shared = matches!(settings.storage.config(), DatabaseConfig::Postgres(_));
+    mesh::log(&settings, &mesh_config, is_store_shared);
+    let needs_stored_operator = settings.users.operator_key.is_none() && !settings.jwt.enabled;
     let node =
         Node::new(config, AccessConfig { auth, tls, cluster }, lines, env!("CARGO_PKG_VERSION"), boot_epoch, shards);
     roles::log(&node, &roles);
@@ -208,6 +210,7 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
             store,
             mesh,
             declared,
+            keeper: KeeperConfig { is_store_shared, needs_stored_operator },
             unix_socket: unix_socket.take(),
         };
         let hosted = HostedRoles {
@@ -224,6 +227,7 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
         service::report(manager, &settings, &launcher, child.as_ref(), &signalled);
     }
     let outcome = join(running);
+    let outcome = node.users_error().map_or(outcome, |error| Err(error.clone().into()));
     drop(child);
     // The ports stay reserved until the last listener and the child are gone.
     drop((reserved, mesh_reserved, rembus_reserved, kafka_reserved));

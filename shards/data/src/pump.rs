@@ -137,6 +137,11 @@ impl Edge {
                 self.take_users(table);
                 Answer::Taken
             }
+            Ask::RefuseClients => {
+                self.engine.borrow_mut().release_waiters(&mut &self.outlet);
+                self.timeouts.wake_all();
+                Answer::Taken
+            }
             Ask::Live(ask) => return self.serve_live(ticket, *ask),
             Ask::Slowest { limit } => Answer::Slowest(self.slow.slowest(limit)),
             Ask::Observe => Answer::Observed(Box::new(self.observe_here())),

@@ -32,14 +32,14 @@ const DRAIN_TICK: Duration = Duration::from_millis(5);
 ///
 /// # Errors
 ///
-/// When the listener cannot be opened.
+/// When the listener cannot be opened, or the [stored users](crate::Node::users_error) forbid serving.
 pub async fn run(mut init: ShardInit, stop: impl Future<Output = ()>, listening: impl FnOnce()) -> std::io::Result<()> {
     let unix_socket = init.unix_socket.take().map(rt::TcpListener::of_unix).transpose()?;
+    let keeper = init.keeper;
     let (shard, declared) = Shard::new(init, Route::ALL.len());
     let peers = Rc::new(Peers::new(Rc::clone(&shard)));
     let edge = Rc::new(Edge::new(Rc::clone(&peers)));
     rt::spawn_local(store::run(Rc::clone(&shard))).detach();
-    shard.take_users(Default::default());
     let is_store_reachable = declared.is_some();
     match declared {
         Some(declared) => {
@@ -51,10 +51,11 @@ pub async fn run(mut init: ShardInit, stop: impl Future<Output = ()>, listening:
         }
         None => rt::spawn_local(Rc::clone(&peers).restore_from_store()).detach(),
     }
+    rt::spawn_local(pump::run(Rc::clone(&edge))).detach();
+    shard.start_users(keeper, is_store_reachable).await.map_err(std::io::Error::other)?;
     let addresses = [Some(shard.node.config.listen), shard.node.config.rembus.listen];
     let listeners = addresses.into_iter().flatten().map(rt::TcpListener::bind).collect::<Result<Vec<_>, _>>()?;
     listeners.iter().for_each(stamp_arrivals);
-    rt::spawn_local(pump::run(Rc::clone(&edge))).detach();
     rt::spawn_local(timers::run_engine(Rc::clone(&shard))).detach();
     rt::spawn_local(timers::run_sweep(Rc::clone(&shard))).detach();
     rt::spawn_local(Rc::clone(&edge).sample_every_second()).detach();

@@ -99,7 +99,7 @@ codes! {
     UserNotFound 404 "user_not_found" None;
     /// The tenant has a user with this name, or another user has the certificate's subject. Nothing was changed.
     UserExists 409 "user_exists" None;
-    /// The broker runs without `QUEEN_USERS`.
+    /// The broker runs without `QUEEN_USERS`, or the store feature `access` is off.
     UsersOff 409 "users_off" None;
     /// The tenant has reached its limit of users, rules or client quotas, or a user its limit of credentials.
     AccessLimit 429 "access_limit" None;

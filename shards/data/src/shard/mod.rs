@@ -98,6 +98,8 @@ pub struct ShardInit {
     /// The stored declarations of this shard's queues. `None` if the store could not be read yet: the shard then asks
     /// for them, and its queues use the defaults until they arrive.
     pub declared: Option<Vec<Declaration>>,
+    /// How users and rules are kept.
+    pub keeper: users::KeeperConfig,
     /// The node's Unix socket, for one of the shards.
     pub unix_socket: Option<std::os::unix::net::UnixListener>,
 }
@@ -117,6 +119,7 @@ pub(crate) struct Shard {
     pub(crate) grants: Grants,
     /// Present with `QUEEN_USERS`.
     pub(crate) users: Option<Rc<Users>>,
+    user_edits: users::EditQueue,
     pub(crate) metrics: Metrics,
     pub(crate) live: live::Live,
     pub(crate) slow: SlowRequests,
@@ -151,6 +154,7 @@ impl Shard {
             mesh: MeshLane::new(init.mesh.open()),
             grants: Grants::default(),
             users: node.auth.as_ref().and_then(|auth| auth.users.clone()).map(Users::new),
+            user_edits: users::EditQueue::default(),
             metrics: Metrics::new(routes),
             live: live::Live::default(),
             slow: SlowRequests::new(lanes.id(), Duration::from_micros(config.slow_threshold_us)),

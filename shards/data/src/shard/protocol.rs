@@ -109,6 +109,8 @@ pub enum Ask {
     EditUsers(Box<super::users::EditAsk>),
     /// Put this version of the users and rules in force. Answered by [`Answer::Taken`].
     Users(std::sync::Arc<queen_auth::Table>),
+    /// End all waits and links of clients, because the node has begun to refuse them. Answered by [`Answer::Taken`].
+    RefuseClients,
 }
 
 /// What has happened on a Rembus link.

@@ -31,11 +31,13 @@ pub enum Feature {
     Journal,
     /// Declarations of ephemeral queues may have `sharded`, which an older broker would refuse as it does `sla`.
     ShardedQueues,
+    /// Users, rules and client quotas. An older broker would serve clients that they refuse.
+    Access,
 }
 
 impl Feature {
     /// All features that this broker knows, oldest first.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::KafkaTransactions,
         Self::BodiesApart,
         Self::Timers,
@@ -45,6 +47,7 @@ impl Feature {
         Self::EphemeralSla,
         Self::Journal,
         Self::ShardedQueues,
+        Self::Access,
     ];
 
     /// Its name in the store, in settings and in the API.
@@ -60,6 +63,7 @@ impl Feature {
             Self::EphemeralSla => "ephemeral-sla",
             Self::Journal => "journal",
             Self::ShardedQueues => "sharded-queues",
+            Self::Access => "access",
         }
     }
 
@@ -76,6 +80,7 @@ impl Feature {
             Self::EphemeralSla => "Ephemeral queues take the option sla",
             Self::Journal => "With bodiesApart, the embedded store commits to a journal, which is faster",
             Self::ShardedQueues => "Ephemeral queues take the option sharded",
+            Self::Access => "Users, rules and client quotas, for brokers with QUEEN_USERS",
         }
     }
 
@@ -89,7 +94,8 @@ impl Feature {
             | Self::Compaction
             | Self::FacadeIdempotence
             | Self::EphemeralSla
-            | Self::ShardedQueues => false,
+            | Self::ShardedQueues
+            | Self::Access => false,
             Self::BodiesApart | Self::Journal => true,
         }
     }

@@ -14,6 +14,7 @@ pub mod store;
 pub mod survey;
 pub mod tier;
 pub mod usage;
+pub mod users;
 
 pub use control::{Control, ControlAsk, DurableLimits, Grant, Switch};
 pub use features::{Feature, Features};

@@ -64,6 +64,9 @@ impl Server {
             | Job::Read(R::HasSnapshot(_) | R::GetCommitted(_))
             | Job::Write(W::TakeGroup(_)) => &self.kafka_groups,
             Job::Write(W::RenewNode(_) | W::RemoveNode(_) | W::RenewSeal(_) | W::RegisterSeal(_)) => &self.registry,
+            // A revocation must not wait behind retention or a list.
+            Job::Read(R::SumUserHeads(_) | R::ListUserHeads(_) | R::ReadUserRows(_))
+            | Job::Write(W::StoreUserRows(_)) => &self.registry,
             // The last two wait for any other job about keys. A broker without a key need not open that connection.
             Job::Read(R::ListKeys(_)) | Job::Write(W::RelistPlaintext(_) | W::RequireEncryption(_))
                 if self.keys.present().is_some() =>
@@ -71,9 +74,9 @@ impl Server {
                 &self.registry
             }
             Job::Read(R::AwaitStandby(_)) => &self.standby,
-            Job::Read(R::ListKeys(_) | R::LoadControl(_) | R::LoadDeclarations(_) | R::LoadFeatures(_)) => {
-                &self.changer
-            }
+            Job::Read(
+                R::ListKeys(_) | R::LoadControl(_) | R::LoadDeclarations(_) | R::LoadFeatures(_) | R::HasUsers(_),
+            ) => &self.changer,
             Job::Read(_)
             | Job::Maintenance(
                 M::ListPartitionStates(_)
@@ -87,7 +90,7 @@ impl Server {
     }
 
     /// Jobs are idempotent, so they are retried when the connection is lost. The counts of what tenants have used are not:
-    /// rather than added twice, they are lost.
+    /// rather than added twice, they are lost. Nor is an edit of users, which would take its own first attempt for a conflict.
     async fn run_on(self: &Rc<Self>, connection: &SharedConnection, job: &Job) -> Result<Output, StoreFailure> {
         let mut may_be_done = matches!(job, Job::Write(AnyWrite::Undeclare(_)));
         let attempt = async |session: &Rc<Session>| {
@@ -102,7 +105,12 @@ impl Server {
             }
             Ok(output)
         };
-        self.with_retries(connection, !matches!(job, Job::Write(AnyWrite::AddUsage(_))), attempt).await
+        self.with_retries(
+            connection,
+            !matches!(job, Job::Write(AnyWrite::AddUsage(_) | AnyWrite::StoreUserRows(_))),
+            attempt,
+        )
+        .await
     }
 }
 

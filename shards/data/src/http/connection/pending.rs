@@ -237,14 +237,14 @@ impl Connection {
             match pending.waits {
                 // The work is completed even if the client disconnects, so there is no need to read.
                 WaitKind::No | WaitKind::Ended => return Poll::Pending,
-                WaitKind::ForStore if self.edge.node.is_stopping() => {
+                WaitKind::ForStore if self.edge.node.is_stopping() || self.edge.node.refuses_clients() => {
                     pending.end_wait();
                     continue;
                 }
                 WaitKind::ForStore => self.timer.arm_for_shutdown(cx),
                 // On shutdown, this node's engines end the waits that are theirs. All others have to end here.
                 WaitKind::ForMessages | WaitKind::ForReply if pending.work.is_elsewhere() => {
-                    if self.edge.node.is_stopping() {
+                    if self.edge.node.is_stopping() || self.edge.node.refuses_clients() {
                         pending.end_wait();
                         continue;
                     }

@@ -55,10 +55,10 @@ impl Edge {
             Phase::Starting => (503, "starting"),
             Phase::Stopping => (503, "stopping"),
             // Consumers must stay while the disk is full, since they can drain it.
-            Phase::Serving if store.serves_pops() => (200, "ready"),
+            Phase::Serving if store.serves_pops() && !self.node.refuses_clients() => (200, "ready"),
             Phase::Serving => (503, "degraded"),
         };
-        let degraded = degraded(store, needs_store && self.node.spool_status().is_stalled);
+        let degraded = self.degraded(store, needs_store && self.node.spool_status().is_stalled);
         Ok(answer(call, out, status, state, |body| append_list(body, "degraded", degraded)))
     }
 
@@ -66,7 +66,7 @@ impl Edge {
     /// With `QUEEN_HEALTH_NEEDS_STORE` it is unhealthy.
     pub(crate) fn health(&self, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerOutcome {
         let store = self.node.store_health.state();
-        let degraded = degraded(store, self.node.spool_status().is_stalled);
+        let degraded = self.degraded(store, self.node.spool_status().is_stalled);
         let (status, state) = match self.node.phase() {
             Phase::Stopping => (503, "stopping"),
             Phase::Starting | Phase::Serving if degraded.is_empty() => (200, "healthy"),
@@ -82,10 +82,17 @@ impl Edge {
             member(body, "version").text(self.node.version);
         })
     }
+
+    /// What does not work at the moment, and why.
+    fn degraded(&self, store: StoreState, is_spool_stalled: bool) -> &'static [&'static str] {
+        if self.node.refuses_clients() {
+            return &["all clients are refused: the store has users or rules, and this broker lacks QUEEN_USERS=true"];
+        }
+        degraded_store(store, is_spool_stalled)
+    }
 }
 
-/// What does not work at the moment, and why.
-fn degraded(store: StoreState, is_spool_stalled: bool) -> &'static [&'static str] {
+fn degraded_store(store: StoreState, is_spool_stalled: bool) -> &'static [&'static str] {
     match store {
         StoreState::Connected if is_spool_stalled => {
             &["durable queues: the spool cannot be drained, so new pushes are not stored; the log has the cause"]

@@ -1,23 +1,52 @@
-//! Users and rules on a data shard. One shard keeps the table: it makes every change, and hands each version to the others.
+//! Users and rules on a data shard. They are in the store, and one shard hands each version of their table to the others.
+//!
+//! | part | does |
+//! |---|---|
+//! | [`keeper`], [`queue`] | make the edits of all shards, one after the other |
+//! | [`follower`] | reads what has changed, and puts it in force |
+//! | [`replica`], [`worker`] | turn rows into tables and edits into rows, off the shard |
+//! | [`refusal`] | takes the place of all that without `QUEEN_USERS` |
 
-use std::{
-    rc::Rc,
-    sync::{Arc, atomic::Ordering},
-};
+mod error;
+mod follower;
+mod keeper;
+mod queue;
+mod refusal;
+mod replica;
+mod worker;
 
+use std::{rc::Rc, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
 use queen_auth::{Authenticator, Edit, EditError, Edited, Table};
 use queen_fabric::ShardId;
 use queen_ids::TenantId;
+use queen_runtime as rt;
 
+pub use self::error::UsersError;
+use self::keeper::Keeper;
+pub(super) use self::queue::EditQueue;
 use crate::shard::{
     Shard,
-    error::{ApiError, Code},
+    error::ApiError,
     node::Node,
     protocol::{Answer, Ask, payload_of},
 };
 
 /// The shard that keeps the table.
 const KEEPER: ShardId = 0;
+
+/// How often the other shards check at boot whether it has read the store.
+const BOOT_CHECK_INTERVAL: Duration = Duration::from_millis(1);
+
+/// What the shard that keeps the table has to know.
+#[derive(Clone, Copy, Debug)]
+pub struct KeeperConfig {
+    /// Whether other brokers may write to the store.
+    pub is_store_shared: bool,
+    /// Whether neither a key nor a JWT can make somebody an operator.
+    pub needs_stored_operator: bool,
+}
 
 /// Edits of a tenant's users, rules and quotas. Their author may alter its cluster.
 #[derive(Debug)]
@@ -36,18 +65,9 @@ pub struct EditAsk {
 pub type EditResult = Result<Vec<Result<Edited, EditError>>, ApiError>;
 
 impl Node {
-    /// Whether it would ignore the rules in its store, and so must not serve anybody.
-    pub(crate) fn refuses_clients(&self) -> bool {
-        self.ignores_users.load(Ordering::Relaxed)
-    }
-}
-
-impl ApiError {
-    /// See [`Node::refuses_clients`].
-    pub(crate) fn ignores_users() -> Self {
-        let message =
-            "The store has users or rules, but this broker runs without QUEEN_USERS=true: restart it with that";
-        Self::new(Code::AuthUnavailable, message)
+    /// Why the stored users have stopped the boot, if they have.
+    pub fn users_error(&self) -> Option<&UsersError> {
+        self.users_at_boot.get()?.as_ref().err()
     }
 }
 
@@ -59,22 +79,12 @@ impl Shard {
         Some(for_jwt.unwrap_or_else(Authenticator::without_jwt).with_users(self.users.clone()))
     }
 
-    /// Makes edits. Once this returns, they are in force on every shard.
+    /// Makes edits. Once this returns, they are stored, and in force on every shard. Dropping the future does not stop them.
     pub(crate) async fn edit_users(self: &Rc<Self>, ask: EditAsk) -> EditResult {
         if self.id() != KEEPER {
             return *payload_of!(Answer::Edited, self.ask(KEEPER, Ask::EditUsers(Box::new(ask)))?.await.answer);
         }
-        let mut table = Table::clone(&self.users.as_ref().expect("the caller has checked").table());
-        let plan = table.plan(ask.tenant, ask.by_operator, &ask.edits);
-        let plan = if ask.is_all_or_nothing { plan.all_or_nothing() } else { plan };
-        table.apply(ask.tenant, table.version(ask.tenant) + 1, &plan.changes);
-        let table = Arc::new(table);
-        self.take_users(Arc::clone(&table));
-        let others = (0..self.lanes.shards() as ShardId).filter(|shard| *shard != KEEPER);
-        for asked in Vec::from_iter(others.map(|to| self.lanes.ask_parked(to, Ask::Users(Arc::clone(&table))))) {
-            drop(asked.await);
-        }
-        Ok(plan.outcomes)
+        self.user_edits.push(ask)?.await.unwrap_or_else(|_| Err(ApiError::stopping()))
     }
 
     /// Puts a version of the table in force on this shard.
@@ -82,5 +92,53 @@ impl Shard {
         if let Some(users) = &self.users {
             users.set(table);
         }
+    }
+
+    /// Returns once the stored users are in force on every shard, or the store has turned out to be unavailable. The shard has
+    /// to serve its lanes meanwhile.
+    pub(crate) async fn start_users(
+        self: &Rc<Self>,
+        config: KeeperConfig,
+        is_store_reachable: bool,
+    ) -> Result<(), UsersError> {
+        if self.id() == KEEPER {
+            let started = self.start_keeper(config, is_store_reachable).await;
+            self.node.users_at_boot.get_or_init(|| started);
+        }
+        loop {
+            match self.node.users_at_boot.get() {
+                Some(started) => return started.clone(),
+                None => rt::sleep(BOOT_CHECK_INTERVAL).await,
+            }
+        }
+    }
+
+    async fn start_keeper(self: &Rc<Self>, config: KeeperConfig, is_store_reachable: bool) -> Result<(), UsersError> {
+        let Some(users) = self.users.clone() else {
+            let has_users = refusal::has_users(self).await;
+            if has_users == Ok(true) {
+                return Err(UsersError::Ignored);
+            }
+            if config.is_store_shared {
+                rt::spawn_local(refusal::watch(Rc::clone(self))).detach();
+                return Ok(());
+            }
+            // Nothing would look again.
+            return has_users.map(drop);
+        };
+        let mut keeper = Keeper::new(Rc::clone(self), users, config.needs_stored_operator)?;
+        if is_store_reachable {
+            match keeper.follow().await {
+                Ok(()) | Err(UsersError::Unavailable(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        rt::spawn_local(keeper.run()).detach();
+        Ok(())
+    }
+
+    /// Returns once every shard, this one included, has served a request.
+    async fn tell_all(&self, ask: impl Fn() -> Ask) {
+        join_all((0..self.lanes.shards() as ShardId).map(|to| self.lanes.ask_parked(to, ask()))).await;
     }
 }

@@ -29,6 +29,7 @@ use crate::{
     meters::{SegmentPlace, SizePage},
     store::Declaration,
     survey::{QueueList, SurveyFindings, SurveyPage},
+    users::{Head, HeadSums, Row},
 };
 
 crate::queries! {
@@ -112,6 +113,16 @@ crate::queries! {
     /// been given count as pending.
     ListUndelivered { queue: Box<QueueRow>, retries: Arc<SplitRetries>, after: u64, limit: u32 }
         -> (i64, Positions) as Size::Page;
+
+    /// Whether any tenant has a user, a rule or a client quota.
+    HasUsers -> bool as Size::Small;
+    /// What tells whether any of those has changed.
+    SumUserHeads -> HeadSums as Size::Small;
+    /// A [page](crate::users::PAGE_ROWS) of the tenants that have ever had one, by id.
+    ListUserHeads { after: Option<TenantId> } -> Vec<(TenantId, Head)> as Size::Small;
+    /// A tenant's head, and a page of its rows after a version, oldest first. It waits for no room, because a revocation must
+    /// not be held up by clients' lists, and a broker reads one at a time.
+    ReadUserRows { tenant: TenantId, after: u64 } -> (Head, Vec<Row>) as Size::Small;
 
     /// All declarations of ephemeral queues.
     LoadDeclarations -> Vec<Declaration> as Size::List;

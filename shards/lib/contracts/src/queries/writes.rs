@@ -9,7 +9,7 @@ use queen_model::{
     kafka::groups::{NodeRow, TakenGroup, Takeover},
 };
 
-use crate::{Control, ControlAsk, DurableUsage, store::Declaration};
+use crate::{Control, ControlAsk, DurableUsage, store::Declaration, users::Step};
 
 crate::queries! {
     /// Any write.
@@ -25,6 +25,9 @@ crate::queries! {
     ChangeControl { ask: ControlAsk } -> Result<(Control, bool), Vec<String>>;
     /// Adds to what tenants have used, and returns the sums. It is not idempotent: if it fails, it may have been done.
     AddUsage { used: Vec<(TenantId, DurableUsage)> } -> Vec<(TenantId, DurableUsage)>;
+    /// Stores changes of users, rules and client quotas. `false` if the tenant's head is not the expected one. It is not
+    /// idempotent either.
+    StoreUserRows { step: Box<Step> } -> bool;
 
     /// Gives a Kafka group a new coordinator, and creates it if necessary. The error is the group's higher fence.
     TakeGroup { takeover: Takeover } -> Result<TakenGroup, i64>;

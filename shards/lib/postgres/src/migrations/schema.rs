@@ -56,6 +56,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_3_25.sql")),
     Migration::Additive(include_str!("schema_3_26.sql")),
     Migration::Additive(include_str!("schema_3_27.sql")),
+    Migration::Additive(include_str!("schema_3_28.sql")),
 ];
 
 /// The version that this broker writes.

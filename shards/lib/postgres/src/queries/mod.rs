@@ -34,6 +34,7 @@ pub(crate) mod timers;
 mod topics;
 mod traces;
 mod usage;
+mod users;
 pub(crate) mod values;
 
 use std::borrow::Borrow;

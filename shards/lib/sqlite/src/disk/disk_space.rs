@@ -368,6 +368,8 @@ fn spare_pages(job: &Job) -> u64 {
         // Kafka's consumers cannot read a queue with named partitions before that is stored.
         Job::Log(Work::Admin(Admin::Configure { must_exist: true, patch, .. })) => patch.topic.indexing.is_none(),
         Job::Log(Work::Admin(Admin::Configure { .. } | Admin::Trace(_))) | Job::Write(AnyWrite::Declare(_)) => true,
+        // A full disk must not keep anybody from revoking a credential. A large edit would use up what consumers need.
+        Job::Write(AnyWrite::StoreUserRows(write)) => write.step.after.is_open,
         _ => false,
     };
     if adds_data { 0 } else { SPARE_PAGES }

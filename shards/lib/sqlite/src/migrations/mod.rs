@@ -88,6 +88,8 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_27.sql")),
     // 5.28: the journal.
     Migration::Additive(include_str!("schema_5_28.sql")),
+    // 5.29: users, rules and client quotas.
+    Migration::Additive(include_str!("schema_5_29.sql")),
 ];
 
 /// The version that this broker writes.

@@ -37,6 +37,7 @@ mod timers;
 mod topics;
 mod traces;
 mod usage;
+mod users;
 
 use std::{cell::RefCell, future::Future};
 

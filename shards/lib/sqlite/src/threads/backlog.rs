@@ -5,6 +5,7 @@
 
 use std::{collections::VecDeque, sync::mpsc::SyncSender};
 
+use queen_contracts::queries::AnyWrite;
 use queen_model::store::{Admin, Batch, ROW_BYTES, Work};
 use queen_storage::job::Job;
 
@@ -36,6 +37,7 @@ fn class_of(write: &Write, last_small: Option<u64>) -> Class {
     match &write.job {
         _ if write.is_maintenance() => Class::Bulk,
         Job::Log(Work::Admin(Admin::DeleteRecords(_))) => Class::Bulk,
+        Job::Write(AnyWrite::StoreUserRows(write)) if write.step.rows.len() >= BULK_ROWS_MIN => Class::Bulk,
         Job::Log(Work::Bundles(all)) if all.iter().all(queen_model::bundle::Bundle::is_step) => Class::Bulk,
         Job::Log(work @ (Work::Commit(_) | Work::Bundles(_) | Work::Create(_))) => {
             // The rows of bodies in a file keep their place among the tasks that seal files.

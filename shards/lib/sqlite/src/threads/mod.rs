@@ -22,7 +22,7 @@ pub(crate) mod writer;
 use std::{cell::RefCell, path::Path, sync::Arc, task::Context};
 
 use futures_channel::mpsc::{UnboundedSender, unbounded};
-use queen_contracts::{Control, Features, queries::AnyRead, store::Declaration};
+use queen_contracts::{Control, Features, store::Declaration};
 use queen_model::{
     encryption::KeyRing,
     kafka::{epochs::Restart, transactions::TransactionJob},
@@ -101,13 +101,10 @@ impl Threads {
 
     /// Sends a job to the thread for its kind.
     pub fn start_job(&self, number: u64, job: Job) {
-        use AnyRead::{HasSnapshot, ListKeys, LoadControl, LoadDeclarations, LoadFeatures};
         match &job {
             // These are short, and must not wait behind a long list.
-            Job::Log(Work::Load(_))
-            | Job::Read(HasSnapshot(_) | ListKeys(_) | LoadControl(_) | LoadDeclarations(_) | LoadFeatures(_)) => {
-                self.readers.load(number, job);
-            }
+            Job::Log(Work::Load(_)) => self.readers.load(number, job),
+            Job::Read(read) if readers::is_short(read) => self.readers.load(number, job),
             Job::Read(_) => self.readers.read(number, job),
             Job::Log(Work::Admin(Admin::KafkaTransactions(asked))) => match **asked {
                 TransactionJob::Read(_) | TransactionJob::Unfinished => self.readers.load(number, job),

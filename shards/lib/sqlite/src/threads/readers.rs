@@ -119,9 +119,15 @@ impl Reader {
     }
 }
 
+/// Whether a read is short, and has nothing to do with messages.
+pub(super) fn is_short(read: &AnyRead) -> bool {
+    use AnyRead as R;
+    matches!(read, R::HasSnapshot(_) | R::ListKeys(_) | R::LoadControl(_) | R::LoadDeclarations(_) | R::LoadFeatures(_))
+        || matches!(read, R::HasUsers(_) | R::SumUserHeads(_) | R::ListUserHeads(_) | R::ReadUserRows(_))
+}
+
 /// Whether a job may read segments, cursors or dead letters. A load of segments finds that out by itself.
 fn needs_frames(job: &Job) -> bool {
-    use AnyRead::{HasSnapshot, ListKeys, LoadControl, LoadDeclarations, LoadFeatures};
     use Load::{Clock, Group, KafkaMembers, KeyPage, Keys, Queue, Receipt, Segments, Timers};
     !matches!(
         job,
@@ -137,8 +143,8 @@ fn needs_frames(job: &Job) -> bool {
                     | Group { .. }
                     | KafkaMembers(_)
             ) | Work::Admin(Admin::KafkaTransactions(_))
-        ) | Job::Read(HasSnapshot(_) | ListKeys(_) | LoadControl(_) | LoadDeclarations(_) | LoadFeatures(_))
-    )
+        )
+    ) && !matches!(job, Job::Read(read) if is_short(read))
 }
 
 fn least_busy(readers: &[Reader]) -> &Reader {
