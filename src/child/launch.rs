@@ -169,6 +169,7 @@ mod tests {
     fn the_facade_gets_its_token_and_the_path_of_its_key_but_no_secret_of_the_broker() {
         let withheld = ["PG_PASSWORD", "JWT_SECRET", "QUEEN_ENCRYPTION_KEY", "QUEEN_SYNC_SECRET", "DATABASE_URL"];
         assert_eq!(withheld.map(|name| is_withheld(name.as_ref())), [true; 5]);
+        assert_eq!(["QUEEN_OPERATOR_KEY", "QUEEN_OPERATOR_KEY_FILE"].map(|name| is_withheld(name.as_ref())), [true; 2]);
         assert_eq!(
             ["QUEEN_TOKEN", "QUEEN_URL", "QUEEN_KAFKA_TLS_KEY"].map(|name| is_withheld(name.as_ref())),
             [false; 3]

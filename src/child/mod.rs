@@ -66,9 +66,12 @@ impl Child {
     /// # Errors
     /// [`ChildError::Supervise`].
     pub fn new(binary: Binary, settings: &Settings, address: SocketAddr, node: Arc<Node>) -> Result<Self, ChildError> {
-        if settings.jwt.enabled && settings.facade.token.is_none() && settings.kafka.sasl.is_empty() {
+        let required_by =
+            settings.users.enabled.then_some("QUEEN_USERS").or(settings.jwt.enabled.then_some("JWT_ENABLED"));
+        if let Some(setting) = required_by.filter(|_| settings.facade.token.is_none() && settings.kafka.sasl.is_empty())
+        {
             tracing::warn!(
-                "JWT_ENABLED is true, but neither QUEEN_TOKEN nor QUEEN_KAFKA_SASL=plain is set: every produce and fetch of the facade will be answered 401"
+                "{setting} is true, but neither QUEEN_TOKEN nor QUEEN_KAFKA_SASL=plain is set: every produce and fetch of the facade will be answered 401"
             );
         }
         let (events, inbox) = mpsc::channel();

@@ -6,7 +6,7 @@
 //! | part | does |
 //! |---|---|
 //! | `queen` | calls Queen, each time with the token of the connection that the call serves |
-//! | `access` | asks Queen whether a token is valid, and whose it is |
+//! | `access` | asks Queen whether a token is valid, whose it is, and what it may do |
 //! | `topics`, `produce`, `fetch` | map topics to queues, and records to messages |
 //! | `keys`, `groups`, `registry` | keep offsets, groups and the cluster's nodes in Queen's keys |
 //! | `transactions` | holds the records of open transactions, and commits each in one call |
@@ -70,5 +70,10 @@ impl Backend {
             config,
             shards,
         })
+    }
+
+    /// Whether the credentials of one tenant may have different rights on a topic or a group, as far as is known.
+    fn has_users(&self) -> bool {
+        self.shards.facade().has_users()
     }
 }

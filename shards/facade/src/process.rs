@@ -34,6 +34,7 @@ pub struct Facade {
     /// The right to hold a message that is too large for the budgets.
     pub(crate) large_message: Turns,
     is_stopping: AtomicBool,
+    has_users: AtomicBool,
     /// The executors that have connections, or may still get some.
     serving: AtomicUsize,
 }
@@ -56,6 +57,7 @@ impl Facade {
             staging: StagingBudget::new(config.staging),
             large_message: Turns::default(),
             is_stopping: AtomicBool::new(false),
+            has_users: AtomicBool::new(false),
             serving: AtomicUsize::new(executors),
             config: Arc::new(config),
         });
@@ -75,6 +77,15 @@ impl Facade {
 
     pub(crate) fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::Acquire)
+    }
+
+    /// Notes that Queen has users. That is never taken back.
+    pub(crate) fn note_users(&self) {
+        self.has_users.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn has_users(&self) -> bool {
+        self.has_users.load(Ordering::Acquire)
     }
 
     /// Notes that an executor has served its last connection. Each calls it once.

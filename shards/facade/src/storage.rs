@@ -5,9 +5,12 @@ use std::{collections::HashMap, rc::Rc, sync::Arc, time::Duration};
 use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
 use queen_kafka::topic::StoredOffsets;
-use queen_listener::kafka::storage::{
-    Appended, Bearer, Credential, Debt, Fenced, GroupList, GroupWritten, Login, PerPartition, Refusal, Staging,
-    Storage, TimedOffset, TopicList,
+use queen_listener::kafka::{
+    Authority,
+    storage::{
+        Appended, Bearer, Credential, Debt, Fenced, GroupList, GroupWritten, Login, PerPartition, Refusal, Staging,
+        Storage, TimedOffset, TopicList,
+    },
 };
 use queen_model::{
     id::{PartitionId, QueueId},
@@ -114,6 +117,10 @@ impl Storage for HttpStorage {
 
     fn anonymous(&self, server_name: Option<&str>) -> Credential {
         access::anonymous(&self.0, server_name)
+    }
+
+    fn anonymous_authority(&self) -> Authority {
+        access::authority(&self.0, &Credential::PROCESS)
     }
 
     fn note_group(&self, credential: &Credential, name: &str) {

@@ -11,7 +11,7 @@ use ring::digest::{Context, SHA256};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::LOGIN_CHECK;
+use super::{LOGIN_CHECK, report::Report};
 use crate::{
     Backend,
     queen::{Answer, Call, Caller, Queen},
@@ -98,13 +98,27 @@ pub(crate) async fn name_own_tenant(backend: Rc<Backend>) {
         target: LOG_TARGET,
         tenant = me.tenant_id.or(me.tenant_slug).as_deref().unwrap_or("unknown"),
         cluster = backend.config.kafka.cluster_id.as_str(),
-        "the tenant of QUEEN_TOKEN has the cluster's registry, and must be the facades' own: whoever may write keys in it \
-         can add a broker to the cluster (qk:node:)"
+        "the tenant of QUEEN_TOKEN has the cluster's registry, and must be the facades' own: whoever may write keys in it, \
+         or with QUEEN_USERS has ClusterAction, can add a broker to the cluster (qk:node:)"
     );
 }
 
 fn is_settled(answer: &Answer) -> bool {
     !matches!(answer.status, 408 | 429 | 500..)
+}
+
+impl Identity {
+    /// That of a token about which a broker with users has reported. It has the label that `/auth/me` gives its tenant.
+    pub(super) fn of_user(Report { user, tenant, .. }: Report, token: &str, server_name: Option<&str>) -> Self {
+        let label = label(&["tenant", &tenant, "", ""], server_name);
+        let is_default = TenantId::parse(tenant.as_bytes()) == Some(TenantId::DEFAULT);
+        Self {
+            label: if is_default { outside_tenants(label) } else { label },
+            subject: user,
+            expires_s: claims(token).and_then(|claims| claims.exp).map(|seconds| seconds as u64),
+            is_final: true,
+        }
+    }
 }
 
 impl Me {

@@ -5,11 +5,14 @@
 
 mod identity;
 mod recent;
+mod report;
+mod rights;
+mod users;
 mod verdicts;
 
 use std::{cell::RefCell, rc::Rc, sync::Arc};
 
-use queen_auth::Roles;
+use queen_auth::{CLUSTER_NAME, ResourceType, Roles};
 use queen_fabric::{ShardId, slice};
 use queen_ids::TenantId;
 use queen_listener::kafka::{
@@ -17,15 +20,16 @@ use queen_listener::kafka::{
     unix_ms,
 };
 use queen_wire::kafka::error_message;
-use serde::de::IgnoredAny;
 
 use self::{
     identity::{Identity, anonymous_label, identify, own_label},
+    report::{Checked, Named},
     verdicts::Verdicts,
 };
 pub(crate) use self::{
     identity::{may_be_of_tenant, name_own_tenant},
     recent::Recent,
+    rights::{authority, first_unwritable, is_ruled},
 };
 use crate::{
     Backend,
@@ -56,6 +60,8 @@ pub(crate) struct Access {
     /// The tokens that this executor asks about, each with the label of its own.
     tokens: Rc<Verdicts<Identity>>,
     consumers: Rc<Verdicts<()>>,
+    probes: users::Probes,
+    rights: rights::Rights,
     /// The first credential without an identity that has joined a group. `None` once the log has the warning.
     groups: RefCell<Recent<Box<str>, Option<TenantId>, GROUPS_MIN>>,
 }
@@ -78,10 +84,11 @@ pub(crate) async fn authenticate(backend: &Rc<Backend>, login: Login<'_>) -> Res
     };
     let (from, server_name) = (login.address, login.server_name);
     tracing::info!(target: LOG_TARGET, user = user.as_str(), %from, server_name, "Kafka client authenticated");
+    let credential = Credential { tenant: identity.label, ..credential };
     Ok(Bearer {
-        credential: Credential { tenant: identity.label, ..credential },
+        authority: authority(backend, &credential),
+        credential,
         roles: Roles::from_names(["admin"]),
-        authority: Default::default(),
         subject: identity.subject.or_else(|| Some(user.into())),
         expires_s: identity.expires_s,
         recheck_ms: RECHECK_MS,
@@ -91,14 +98,21 @@ pub(crate) async fn authenticate(backend: &Rc<Backend>, login: Login<'_>) -> Res
 /// A token stays valid while Queen is away. If it gets another label, its connections end and come back under that.
 pub(crate) async fn is_still_valid(backend: &Rc<Backend>, credential: &Credential) -> bool {
     let Some(token) = credential.token.clone() else { return true };
+    if is_ruled(backend, credential).await.is_err_and(|refusal| refusal.cause == Cause::Forbidden) {
+        return false;
+    }
     match check(backend, filed_under_itself(token, credential.server_name.clone()), CheckReason::Recheck).await {
         Ok(identity) => identity.label == credential.tenant,
         Err(refusal) => refusal.cause != Cause::Forbidden,
     }
 }
 
-/// A yes holds until Queen says no. It is confirmed every minute, and no request waits for that.
+/// A yes holds until Queen says no. It is confirmed every minute, and no request waits for that. Where rules apply, the
+/// handlers ask about each topic and group instead.
 pub(crate) async fn may_consume(backend: &Rc<Backend>, credential: &Credential) -> Result<(), Refusal> {
+    if is_ruled(backend, credential).await? {
+        return Ok(());
+    }
     let (consumers, now_ms) = (&backend.access.consumers, backend.shards.now_ms());
     let last = consumers.last(credential, now_ms);
     if last == Some(((), true)) {
@@ -106,6 +120,19 @@ pub(crate) async fn may_consume(backend: &Rc<Backend>, credential: &Credential) 
     }
     let answer = consumers.ask(credential, now_ms, Box::pin(probe(Rc::clone(backend), credential.clone())));
     if last.is_some() { Ok(()) } else { answer.await }
+}
+
+/// Whether Queen's lists leave out no topic, and no offset in one, for a credential.
+pub(crate) async fn sees_all_topics(backend: &Backend, credential: &Credential) -> Result<bool, Refusal> {
+    if !users::ask(backend, credential).await? {
+        return Ok(true);
+    }
+    let cluster = Named { resource_type: ResourceType::Cluster, name: CLUSTER_NAME.into() };
+    Ok(match report::ask(backend, credential, &[cluster]).await? {
+        Checked::Ruled(report) => report.may_describe_all_topics == Some(true),
+        Checked::NoUsers => true,
+        Checked::NoRoute => false,
+    })
 }
 
 /// Warns if two credentials run one group id, and Queen has not said whose they are.
@@ -199,7 +226,7 @@ async fn verify(backend: Rc<Backend>, credential: Credential, known: Option<Iden
     let token = credential.token.as_deref().expect("only tokens are checked");
     let caller = Caller { token: Some(token), server_name };
     let answer = queen.send(caller, &Call::get(LOGIN_CHECK)).await?;
-    match (answer.status, queen.refusal(caller, &answer)) {
+    let has_users = match (answer.status, queen.refusal(caller, &answer)) {
         (401, Some(Refusal { cause, message })) => {
             return Err(Refusal::new(cause, format!("Queen does not accept the password as a token (401): {message}")));
         }
@@ -210,11 +237,16 @@ async fn verify(backend: Rc<Backend>, credential: Credential, known: Option<Iden
             ));
         }
         (_, Some(refusal)) => return Err(refusal),
-        // Any web server may answer 200.
-        (_, None) => answer.success().and_then(|answer| answer.json::<IgnoredAny>()).inspect_err(|refusal| {
+        (_, None) => users::read(&backend, answer).inspect_err(|refusal| {
             queen.warn("cannot check the passwords of Kafka's clients at QUEEN_URL", &refusal.message);
         })?,
     };
+    if has_users
+        && let Checked::Ruled(report) = report::ask(&backend, &credential, &[]).await?
+        && report.is_token == Some(true)
+    {
+        return Ok(Identity::of_user(report, token, server_name));
+    }
     Ok(match known {
         Some(identity) if identity.is_final => identity,
         _ => identify(queen, token, server_name).await,

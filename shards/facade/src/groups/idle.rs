@@ -13,7 +13,7 @@ use queen_model::kafka::{
     groups::GroupId,
 };
 
-use crate::{Backend, keys, transactions};
+use crate::{Backend, access, keys, transactions};
 
 pub(crate) async fn idle_groups(
     backend: &Rc<Backend>,
@@ -43,6 +43,11 @@ pub(crate) async fn idle_groups(
             if transactions::staged_keys(backend, &group).await?.is_empty() {
                 idle.push(group);
             }
+        }
+        // A group might seem to have no offsets only because they are hidden.
+        if !idle.is_empty() && !access::sees_all_topics(backend, &credential).await? {
+            backend.queen.warn("unused Kafka groups do not expire", "QUEEN_TOKEN needs Describe on every topic");
+            return Ok(Vec::new());
         }
         after = page.next;
         if after.is_none() || !idle.is_empty() {

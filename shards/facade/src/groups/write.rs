@@ -24,8 +24,9 @@ use super::{
     read,
 };
 use crate::{
-    Backend,
+    Backend, access,
     keys::{self, Op},
+    queen::{Call, escaped},
     topics, transactions,
 };
 
@@ -250,6 +251,11 @@ pub(crate) async fn delete_group(
 
 /// Hides the group's cursors behind tombstones, and then deletes its other offsets.
 async fn delete_offsets(backend: &Rc<Backend>, credential: &Credential, held: &Held) -> Result<(), Stopped> {
+    if access::is_ruled(backend, credential).await? {
+        // Deleting a group needs no right on its topics, whereas the keys of its offsets do.
+        let call = Call::delete(format!("/api/v1/consumer-groups/{}", escaped(&held.name))).repeatable();
+        return Ok(backend.queen.call(credential, call).await?.success().map(drop)?);
+    }
     let now_ms = unix_ms().unsigned_abs();
     for topic in read::counting(backend, credential, &held.name, None).await? {
         let (group, queue) = (Arc::clone(&held.name), Some(topic.id));

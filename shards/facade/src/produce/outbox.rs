@@ -249,7 +249,7 @@ impl Outbox {
     }
 
     /// Refuses the batches of a partition that are late, and those that would overtake them or the ones that have
-    /// `failed`: the later ones of the same origin. The others learn of the refusal's pause.
+    /// `failed`: the later ones of the same origin. If none has failed, all learn of the refusal's pause.
     pub(super) fn refuse(
         &mut self,
         index: u32,
@@ -258,9 +258,12 @@ impl Outbox {
         refusal: &Refusal,
     ) {
         let waiting = &mut self.lines.get_mut(&index).expect("it is busy or ready").waiting;
+        let is_for_all = failed.is_empty();
         for mut batch in std::mem::take(waiting) {
-            batch.pause_ms = batch.pause_ms.max(refusal.throttle_ms().unwrap_or(0));
             let origin = batch.origin();
+            if is_for_all || failed.contains(&origin) {
+                batch.pause_ms = batch.pause_ms.max(refusal.throttle_ms().unwrap_or(0));
+            }
             if !failed.contains(&origin) {
                 if !is_late(&batch) {
                     waiting.push_back(batch);

@@ -237,6 +237,11 @@ async fn push(backend: Rc<Backend>, topic: QueueId, body: Vec<u8>, mut batches: 
             producers.change(topic, |outbox| outbox.put_back(batches));
         }
         Err(refusal) => match refusal.throttle_ms() {
+            // A user's quota must not hold up the batches of others in the same partitions.
+            Some(pause_ms) if backend.has_users() => {
+                batches.iter_mut().for_each(|batch| batch.pause_ms = batch.pause_ms.max(pause_ms));
+                refuse(&backend, topic, batches, &indexes, refusal);
+            }
             Some(pause_ms) => pause = hold(&backend, topic, batches, &indexes, &refusal, pause_ms),
             None => refuse(&backend, topic, batches, &indexes, refusal),
         },

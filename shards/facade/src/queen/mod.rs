@@ -67,6 +67,7 @@ pub(crate) struct Queen {
     /// The one that was used last is at the back.
     idle: RefCell<VecDeque<Box<Link>>>,
     scratch: Scratch,
+    failed_calls: Cell<u64>,
 }
 
 impl Queen {
@@ -77,6 +78,7 @@ impl Queen {
             long_polls: Semaphore::new(LONG_POLLS_MAX),
             idle: RefCell::default(),
             scratch: Rc::new(RefCell::new(vec![0; READ_BYTES_MAX].into())),
+            failed_calls: Cell::new(0),
             config,
         }
     }
@@ -87,12 +89,8 @@ impl Queen {
     /// # Errors
     /// The statuses 401 and 403, 429, 3xx, 408 and 5xx, and a call without an answer. Other statuses are the caller's.
     pub(crate) async fn call(&self, credential: &Credential, call: Call) -> Result<Answer, Refusal> {
-        let (token, server_name) = (credential.token.as_deref(), credential.server_name.as_deref());
-        if token.is_none() && server_name.is_none() && credential.tenant != TenantId::DEFAULT {
-            return Err(Refusal::new(Cause::Forbidden, "The facade has no token of this tenant"));
-        }
-        let caller = Caller { token: token.or(self.config.token.as_deref()), server_name };
-        let answer = self.send(caller, &call).await?;
+        let caller = self.caller_for(credential)?;
+        let answer = self.send(caller, &call).await.inspect_err(|refusal| self.count_failure(refusal))?;
         if let (401, Some(token)) = (answer.status, &credential.token) {
             self.config.notices.doubt(token);
         }
@@ -101,9 +99,10 @@ impl Queen {
             self.config.notices.warn(&format!("Queen does not know the route {}", call.route()), &detail);
         }
         let Some(refusal) = self.refusal(caller, &answer) else { return Ok(answer) };
+        self.count_failure(&refusal);
         if refusal.cause == Cause::Forbidden {
             // Many of Kafka's responses have no room for the sentence.
-            let whose = match (token, caller.token) {
+            let whose = match (&credential.token, caller.token) {
                 (Some(_), _) => "a client's token",
                 (None, Some(_)) => "QUEEN_TOKEN",
                 (None, None) => "a client, because QUEEN_TOKEN is not set",
@@ -112,6 +111,25 @@ impl Queen {
             self.config.notices.warn(&subject, &format!("status {}", answer.status));
         }
         Err(refusal)
+    }
+
+    /// How many [calls](Self::call) Queen has not answered, or has refused for their credential.
+    pub(crate) fn failed_calls(&self) -> u64 {
+        self.failed_calls.get()
+    }
+
+    fn count_failure(&self, refusal: &Refusal) {
+        let counts = matches!(refusal.cause, Cause::Unavailable | Cause::Unreached | Cause::Forbidden);
+        self.failed_calls.update(|calls| calls + u64::from(counts));
+    }
+
+    /// Who makes the calls for a credential.
+    pub(crate) fn caller_for<'c>(&'c self, credential: &'c Credential) -> Result<Caller<'c>, Refusal> {
+        let (token, server_name) = (credential.token.as_deref(), credential.server_name.as_deref());
+        if token.is_none() && server_name.is_none() && credential.tenant != TenantId::DEFAULT {
+            return Err(Refusal::new(Cause::Forbidden, "The facade has no token of this tenant"));
+        }
+        Ok(Caller { token: token.or(self.config.token.as_deref()), server_name })
     }
 
     /// The process as a caller.

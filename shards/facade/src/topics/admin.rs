@@ -129,7 +129,7 @@ pub(crate) async fn configure_topic(
 
 /// An older Queen takes the options of retention. The rest is in the key.
 async fn configure_older(
-    backend: &Backend,
+    backend: &Rc<Backend>,
     credential: &Credential,
     queue: QueueRow,
     patch: OptionsPatch,

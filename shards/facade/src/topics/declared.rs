@@ -5,6 +5,7 @@
 
 use std::{
     collections::HashMap,
+    rc::Rc,
     time::{SystemTime, UNIX_EPOCH},
 };
 
@@ -25,7 +26,7 @@ use super::{
     read::{apply, lacks_width},
 };
 use crate::{
-    Backend,
+    Backend, access,
     keys::{self, Op, Row},
 };
 
@@ -81,7 +82,7 @@ pub(super) async fn complete(backend: &Backend, credential: &Credential, rows: &
 
 /// Writes the key of a topic that has a width.
 pub(super) async fn write(
-    backend: &Backend,
+    backend: &Rc<Backend>,
     credential: &Credential,
     name: &str,
     queue: QueueId,
@@ -94,11 +95,15 @@ pub(super) async fn write(
 }
 
 /// Removes the key of a deleted topic, if that is possible. It would not count for another.
-pub(super) async fn remove(backend: &Backend, credential: &Credential, name: &str) {
+pub(super) async fn remove(backend: &Rc<Backend>, credential: &Credential, name: &str) {
     let _removed = change(backend, credential, Op::delete(width_key(name))).await;
 }
 
-async fn change(backend: &Backend, credential: &Credential, op: Op) -> Result<(), Refusal> {
+async fn change(backend: &Rc<Backend>, credential: &Credential, op: Op) -> Result<(), Refusal> {
+    // No older Queen serves a store with users, and the key needs a right that the client's request does not.
+    if access::is_ruled(backend, credential).await? {
+        return Ok(());
+    }
     if backend.lacks_right(credential, Right::UseKeys) {
         return Err(Refusal::new(Cause::Forbidden, "The credential may not write the key qk:topiccfg of the topic"));
     }

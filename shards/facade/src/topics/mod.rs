@@ -194,7 +194,10 @@ pub(crate) async fn list_topics(backend: &Rc<Backend>, credential: &Credential) 
         async move { read_rows(&backend, &credential, None).await.map(Rc::<[TopicRow]>::from) }
     };
     let rows = backend.topics.lists.read(credential.clone(), read).await?;
-    backend.topics.last_lists.borrow_mut().insert(credential.tenant, Rc::clone(&rows));
+    // With users, another client of the tenant may see other topics.
+    if !backend.has_users() {
+        backend.topics.last_lists.borrow_mut().insert(credential.tenant, Rc::clone(&rows));
+    }
     Ok(Box::new(rows) as Box<dyn Deref<Target = [TopicRow]>>)
 }
 
@@ -203,7 +206,7 @@ pub(crate) fn last_topic(backend: &Rc<Backend>, credential: &Credential, name: &
 }
 
 pub(crate) fn last_topics(backend: &Rc<Backend>, tenant: TenantId) -> Option<TopicList> {
-    Some(Box::new(Rc::clone(backend.topics.last_lists.borrow_mut().get(&tenant)?)))
+    Some(Box::new(Rc::clone(backend.topics.last_lists.borrow_mut().get(&tenant).filter(|_| !backend.has_users())?)))
 }
 
 /// All queues, or the one with this id, sorted by name.

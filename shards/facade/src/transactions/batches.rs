@@ -117,6 +117,9 @@ impl Batches {
         }
         let added: Result<(), Excess> = match stage.room_for(count, self.is_queen_older) {
             Ok(bytes_max) => match produce::items_of(&backend, credential, part, bytes_max).await? {
+                Ok(items) if backend.has_users() => {
+                    stage.add_writer(credential, &part.to.name).and_then(|()| stage.add_items(&part.to, items))
+                }
                 Ok(items) => stage.add_items(&part.to, items),
                 Err(PartitionError::TooLarge) => Err(TOO_LONG_BODY),
                 Err(error) => return Err(error.into()),

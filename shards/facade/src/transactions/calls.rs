@@ -6,14 +6,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use queen_listener::kafka::storage::{Credential, Refusal};
+use queen_listener::kafka::storage::{Cause, Credential, Refusal};
 use queen_model::kafka::facade_keys::transaction_key;
 use queen_runtime as rt;
 use serde::Deserialize;
 
-use super::stage::TOPIC_DELETED;
+use super::stage::{Stage, TOPIC_DELETED};
 use crate::{
-    Backend,
+    Backend, access,
     keys::{self, Op, Row},
     queen::Call,
 };
@@ -75,6 +75,19 @@ pub(super) async fn commit(backend: &Rc<Backend>, credential: &Credential, body:
 pub(super) async fn check_may_commit(backend: &Rc<Backend>, credential: &Credential) -> Result<(), Refusal> {
     let call = Call::post(ROUTE, r#"{"operations":[]}"#).repeatable();
     unthrottled(|| backend.queen.call(credential, call.clone())).await?.success().map(drop)
+}
+
+/// Checks that all who have a part in a stage, besides the one who commits it, could commit their part themselves.
+pub(super) async fn check_others(backend: &Rc<Backend>, stage: &Stage, committer: &Credential) -> Result<(), Refusal> {
+    if stage.credential != *committer {
+        check_may_commit(backend, &stage.credential).await?;
+    }
+    for (writer, topics) in stage.writers().iter().filter(|(writer, _)| *writer != committer) {
+        if let Some(topic) = access::first_unwritable(backend, writer, topics.iter().map(|topic| &**topic)).await? {
+            return Err(Refusal::new(Cause::Forbidden, format!("a producer of its records lacks Write on {topic}")));
+        }
+    }
+    Ok(())
 }
 
 async fn unthrottled<T, F: Future<Output = Result<T, Refusal>>>(call: impl Fn() -> F) -> Result<T, Refusal> {

@@ -27,9 +27,9 @@ use queen_runtime as rt;
 use super::{
     ask,
     order::{Entry, Order, Outcome},
-    owner::{Job, Reply},
+    owner::Job,
     predecessor,
-    state::READS_MAX,
+    state::{READS_MAX, Resolution},
 };
 use crate::{
     Backend, groups,
@@ -63,7 +63,7 @@ pub(crate) async fn unstable_offsets(
     let entries = entries_of(backend, &group).await?;
     // A commit stays in doubt until its key is read, and its own credential may have ended.
     for id in BTreeSet::from_iter(entries.iter().filter(|(_, entry)| entry.is_sent).map(|(_, entry)| &entry.id)) {
-        ask_without_waiting(backend, credential, Arc::clone(id), Job::Read);
+        ask_without_waiting(backend, credential, Arc::clone(id), Resolution::Look);
     }
     Ok(entries.into_iter().map(|(_, entry)| entry.partition).collect())
 }
@@ -82,7 +82,7 @@ pub(crate) async fn overtake(backend: &Rc<Backend>, credential: &Credential, key
             return Ok(());
         }
         for id in sent {
-            ask(backend, credential, id, Job::StopCommit).await?;
+            ask(backend, credential, id, |reply| Job::Resolve(Resolution::Stop, reply)).await?;
         }
     }
     Err(Refusal::new(Cause::Unavailable, "a transaction keeps committing offsets in the same partitions"))
@@ -102,12 +102,8 @@ async fn with_order<T: Send + 'static>(
     backend.on_shard(owner, |backend| std::future::ready(work(&mut backend.transactions.order.borrow_mut()))).await
 }
 
-fn ask_without_waiting<T: Send + 'static>(
-    backend: &Rc<Backend>,
-    credential: &Credential,
-    id: Arc<str>,
-    job: fn(Reply<T>) -> Job,
-) {
+fn ask_without_waiting(backend: &Rc<Backend>, credential: &Credential, id: Arc<str>, resolution: Resolution) {
+    let job = move |reply| Job::Resolve(resolution, reply);
     rt::spawn_local(backend.ask_owner(credential.clone(), id, Box::new(job))).detach();
 }
 
@@ -175,7 +171,7 @@ impl OwnEntries {
         let counting = match with_order(backend, id.tenant, move |order| order.send(&id, kept)).await? {
             Ok(counting) => counting,
             Err(other) => {
-                ask_without_waiting(backend, credential, other, Job::StopCommit);
+                ask_without_waiting(backend, credential, other, Resolution::Stop);
                 return Ok(None);
             }
         };
@@ -197,6 +193,11 @@ impl OwnEntries {
             let is_committed = row.is_some_and(|row| (row.serial, row.state) == committed);
             self.progress = Progress::Ended(if is_committed { Outcome::Committed } else { Outcome::Stopped });
         }
+    }
+
+    /// Takes it as certain that no commit is on its way any more.
+    pub(super) fn end_doubt(&mut self) {
+        self.key_has_changed(None);
     }
 
     /// Tells the order what has become of them. `staged` is the transaction that has a stage now.

@@ -21,7 +21,7 @@ use super::{
     batches::{Batches, Sequences},
     order::Order,
     predecessor::Settled,
-    state::IdState,
+    state::{IdState, Resolution},
 };
 use crate::Backend;
 
@@ -44,7 +44,7 @@ pub(super) enum Job {
     Write(Box<RowWrite>, Reply<TransactionAnswer>),
     Batches(Batches, Reply<PerPartition<BatchOffsets>>),
     Offsets(Serial, Vec<Offset>, Reply<Staging>),
-    StopCommit(Reply<()>),
+    Resolve(Resolution, Reply<()>),
 }
 
 impl Job {
@@ -53,7 +53,7 @@ impl Job {
             Self::Read(reply) | Self::Write(_, reply) => reply.is_canceled(),
             Self::Batches(_, reply) => reply.is_canceled(),
             Self::Offsets(.., reply) => reply.is_canceled(),
-            Self::StopCommit(reply) => reply.is_canceled(),
+            Self::Resolve(_, reply) => reply.is_canceled(),
         }
     }
 }
@@ -121,7 +121,7 @@ async fn serve(state: &mut IdState, sequences: &mut Sequences, credential: &Cred
         Job::Write(write, reply) => answer(reply, state.write(credential, write.expect, write.row).await, state).await,
         Job::Batches(batches, reply) => answer(reply, batches.stage(state, sequences, credential).await, state).await,
         Job::Offsets(serial, offsets, reply) => answer(reply, state.stage_offsets(serial, offsets).await, state).await,
-        Job::StopCommit(reply) => answer(reply, state.stop_commit(credential).await, state).await,
+        Job::Resolve(resolution, reply) => answer(reply, state.resolve(credential, resolution).await, state).await,
     }
 }
 

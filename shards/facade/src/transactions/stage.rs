@@ -22,6 +22,9 @@ use crate::{
 /// The most partitions that a transaction writes to.
 pub(super) const PARTITIONS_MAX: usize = 200;
 
+/// The most credentials that add records to a transaction, on a broker with users. A producer may renew its token.
+const WRITERS_MAX: usize = 16;
+
 /// The most items that Queen takes in a transaction, and those of a release without routes for the facade.
 const ITEMS_MAX: u64 = StagingLimits::RECORDS_MAX;
 const OLDER_ITEMS_MAX: u64 = 20_000;
@@ -42,6 +45,8 @@ pub(super) const TOO_LONG_BODY: Excess = "its records are too large for one call
 const NO_ROOM: Excess = "all open transactions together have more bytes than QUEEN_KAFKA_TXN_MAX_STAGED_BYTES";
 const TOO_MANY_OFFSETS: Excess = "it has more than 62 offsets, less one for each group beyond the first";
 pub(super) const TOO_MANY_PARTITIONS: Excess = "it has more than 200 partitions";
+
+const TOO_MANY_WRITERS: Excess = "more than 16 tokens have added records to it";
 
 pub(super) const TOPIC_DELETED: &str = "one of its topics has been deleted";
 
@@ -70,6 +75,8 @@ pub(super) struct Stage {
     /// The items of each batch, in the order of their arrival.
     items: Vec<Box<[u8]>>,
     topics: BTreeMap<Arc<str>, QueueId>,
+    /// The topics for which each credential has added records, on a broker with users.
+    writers: BTreeMap<Credential, BTreeSet<Arc<str>>>,
     offsets: BTreeMap<String, Offset>,
     records: u64,
     record_bytes: u64,
@@ -88,6 +95,7 @@ impl Stage {
             is_sealed: false,
             items: Vec::new(),
             topics: BTreeMap::new(),
+            writers: BTreeMap::new(),
             offsets: BTreeMap::new(),
             records: 0,
             record_bytes: 0,
@@ -127,6 +135,16 @@ impl Stage {
         self.topics.insert(Arc::clone(&to.name), to.key.topic);
         self.items.push(items.json.into());
         Ok(())
+    }
+
+    /// Notes who has added records for a topic.
+    pub(super) fn add_writer(&mut self, credential: &Credential, topic: &Arc<str>) -> Result<(), Excess> {
+        self.writers.entry(credential.clone()).or_default().insert(Arc::clone(topic));
+        if self.writers.len() <= WRITERS_MAX { Ok(()) } else { Err(TOO_MANY_WRITERS) }
+    }
+
+    pub(super) fn writers(&self) -> &BTreeMap<Credential, BTreeSet<Arc<str>>> {
+        &self.writers
     }
 
     /// Adds offsets, which replace earlier ones of their partitions. After an error it has only some of them.

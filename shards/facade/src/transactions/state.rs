@@ -30,6 +30,15 @@ const LOG_TARGET: &str = "queen_data::facade::transactions::state";
 /// How often a job reads the key while somebody else keeps writing it.
 pub(super) const READS_MAX: usize = 4;
 
+/// What is done about a commit that may be on its way.
+#[derive(Clone, Copy)]
+pub(super) enum Resolution {
+    /// Finds out whether it has arrived.
+    Look,
+    /// Makes sure that it does nothing if it arrives later.
+    Stop,
+}
+
 pub(super) struct IdState {
     backend: Rc<Backend>,
     id: TransactionalId,
@@ -118,9 +127,31 @@ impl IdState {
         Err(contended())
     }
 
+    /// Settles a commit that may be on its way, for a client that needs its offsets.
+    ///
+    /// With users, that client needs no right on this id, so the credential of the commit is tried first. If both are
+    /// refused, the commit stays in doubt until the transaction's time is over. Queen would refuse it too.
+    pub(super) async fn resolve(&mut self, asker: &Credential, resolution: Resolution) -> Result<(), Refusal> {
+        let sender = self.offsets.in_doubt().filter(|sender| self.backend.has_users() && *sender != asker).cloned();
+        for credential in sender.iter().chain([asker]) {
+            let outcome = match resolution {
+                Resolution::Look => self.read(credential).await.map(drop),
+                Resolution::Stop => self.stop_commit(credential).await,
+            };
+            if !is_refused_by_rule(&self.backend, &outcome) {
+                return outcome;
+            }
+        }
+        if self.stage.as_ref().is_none_or(|stage| stage.due_us <= now_us()) {
+            self.stage = None;
+            self.offsets.end_doubt();
+        }
+        Ok(())
+    }
+
     /// Writes the key again if a commit may be on its way, which stops that. Another process may have sent one for a
     /// doomed transaction.
-    pub(super) async fn stop_commit(&mut self, credential: &Credential) -> Result<(), Refusal> {
+    async fn stop_commit(&mut self, credential: &Credential) -> Result<(), Refusal> {
         for _ in 0..READS_MAX {
             let row = match self.read(credential).await? {
                 TransactionAnswer::Doomed(row) => row,
@@ -142,7 +173,7 @@ impl IdState {
             None => self.offsets.in_doubt(),
         };
         if let Some(credential) = due.cloned() {
-            let _ = self.read(&credential).await;
+            let _ = self.resolve(&credential, Resolution::Look).await;
             self.stage = None;
         }
         let _or_next_time = self.settle_offsets().await;
@@ -242,19 +273,23 @@ impl IdState {
             return Ok(Commit::Impossible("it has met a limit, or has lost its records in a restart".into()));
         };
         // Nobody gets records stored by having somebody else commit them.
-        if stage.credential != *credential {
-            match calls::check_may_commit(backend, &stage.credential).await {
-                Err(Refusal { cause: Cause::Forbidden, message }) => return Ok(Commit::Impossible(message.into())),
-                checked => checked?,
-            }
+        match calls::check_others(backend, stage, credential).await {
+            Err(Refusal { cause: Cause::Forbidden, message }) => return Ok(Commit::Impossible(message.into())),
+            checked => checked?,
         }
+        let was_in_doubt = self.offsets.in_doubt().is_some();
         let mut ops = vec![key::put(&self.id.name, row, self.incarnation, self.version.unwrap_or_default())];
         match self.offsets.prepare_commit(backend, credential, stage.offsets()).await? {
             Some(puts) => ops.extend(puts),
             None => return Ok(Commit::Conflict),
         }
         stage.is_sealed = true;
-        calls::commit(backend, credential, stage.body(&ops).into()).await
+        let commit = calls::commit(backend, credential, stage.body(&ops).into()).await;
+        // Nothing is on its way, and this credential may not be able to find that out any more.
+        if !was_in_doubt && is_refused_by_rule(backend, &commit) {
+            self.offsets.end_doubt();
+        }
+        commit
     }
 
     async fn load(&mut self, credential: &Credential) -> Result<(), Refusal> {
@@ -292,6 +327,10 @@ impl IdState {
             row => TransactionAnswer::Row(row),
         }
     }
+}
+
+fn is_refused_by_rule<T>(backend: &Backend, outcome: &Result<T, Refusal>) -> bool {
+    backend.has_users() && outcome.as_ref().is_err_and(|refusal| refusal.cause == Cause::Forbidden)
 }
 
 pub(super) fn contended() -> Refusal {
