@@ -40,6 +40,9 @@ impl Edge {
     /// Checks a request that opens a link. `is_local` is whether it comes from this machine.
     pub(crate) fn admit_link(&self, request: &Request<'_>, is_local: bool) -> Result<AdmittedLink, ApiError> {
         let (config, has_tenants) = (&self.node.config.rembus, self.node.config.tenancy_header);
+        if self.node.refuses_clients() {
+            return Err(ApiError::ignores_users());
+        }
         self.check_link_sender(request)?;
         if !self.node.is_rembus_ready() {
             // A component dials again after this. It would give up if its login took too long.
@@ -53,7 +56,8 @@ impl Edge {
                     ApiError::new(Code::AuthUnavailable, "Signing keys are being fetched; try again")
                 }
             })?;
-            let grant = grant_of(&identity, has_tenants).map_err(|refusal| ApiError::new(Code::Forbidden, refusal))?;
+            let grant = grant_of(&identity, has_tenants, self.users.is_some())
+                .map_err(|refusal| ApiError::new(Code::Forbidden, refusal))?;
             let token = Token { authorization: request.authorization.map(Into::into), expires_s: identity.expires_s };
             return Ok(AdmittedLink { grant: Some(grant), token: Some(token) });
         }
@@ -71,8 +75,20 @@ impl Edge {
 impl AdmittedLink {
     /// Serves it until it ends. `early` has arrived already.
     pub(crate) async fn serve(self, edge: &Rc<Edge>, stream: &mut Stream, early: Vec<u8>) {
+        let mut grant = self.grant;
+        if let Some(users) = &edge.users {
+            // A token wins over a certificate.
+            if let Some(subject) = stream.client_subject().filter(|_| self.token.is_none()) {
+                let has_tenants = edge.node.config.tenancy_header;
+                let Ok(identity) = users.of_certificate(&subject) else { return };
+                let Ok(certified) = grant_of(&identity, has_tenants, true) else { return };
+                grant = Some(certified);
+            }
+            let unproved = || Grant { source: Source::Unproved, ..Grant::default() };
+            grant.get_or_insert_with(unproved).address = stream.tcp().peer_addr().ok().map(|address| address.ip());
+        }
         let token_end = self.token.map(|token| token.end(Rc::clone(edge)));
-        rembus::serve(&edge.rembus, stream, early, self.grant, token_end).await;
+        rembus::serve(&edge.rembus, stream, early, grant, token_end).await;
     }
 }
 

@@ -20,6 +20,7 @@ pub(super) struct Credentials {
     pin: Option<PinDigest>,
     own: Option<Arc<dyn SigningKey>>,
     has_tenants: bool,
+    has_users: bool,
 }
 
 /// The signature schemes that other Rembus implementations support.
@@ -33,6 +34,7 @@ impl Credentials {
             pin: node.config.rembus.pin,
             own: node.config.rembus.key.clone(),
             has_tenants: node.config.tenancy_header,
+            has_users: shard.users.is_some(),
         }
     }
 }
@@ -46,7 +48,7 @@ impl Credentials {
         let Some(authenticator) = &self.authenticator else { return Err("the pin is not valid".into()) };
         let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         match authenticator.borrow_mut().authenticate(Some(pin.as_bytes()), now_s) {
-            Ok(identity) => grant_of(&identity, self.has_tenants),
+            Ok(identity) => grant_of(&identity, self.has_tenants, self.has_users),
             Err(Denial::Refused(refusal)) => Err(format!("the pin is not a valid token: {refusal}").into()),
             Err(denial @ Denial::UsersUnknown) => Err(format!("{denial}; try again").into()),
             Err(Denial::Wait { .. } | Denial::Unavailable) => {
@@ -77,11 +79,12 @@ fn public_key(key: &[u8]) -> Option<PublicKey> {
     PublicKey::from_der(key).or_else(|| PublicKey::from_pem(std::str::from_utf8(key).ok()?))
 }
 
-/// The grant of a token. An error says why the token grants nothing.
-pub(crate) fn grant_of(identity: &Identity, has_tenants: bool) -> Result<Grant, Box<str>> {
+/// The grant of a token. An error says why the token grants nothing. With users it needs no role: rules decide.
+pub(crate) fn grant_of(identity: &Identity, has_tenants: bool, has_users: bool) -> Result<Grant, Box<str>> {
     let level = [(Access::Admin, Level::Administer), (Access::ReadWrite, Level::Use), (Access::Push, Level::Publish)]
         .into_iter()
         .find_map(|(access, level)| identity.roles.allow(access).then_some(level))
+        .or(has_users.then_some(Level::Publish))
         .ok_or("the token has none of the roles write-only, read-write and admin")?;
     let tenant = match identity.tenant {
         _ if !has_tenants => None,
@@ -90,7 +93,9 @@ pub(crate) fn grant_of(identity: &Identity, has_tenants: bool) -> Result<Grant, 
         TenantClaim::Absent if level == Level::Administer => None,
         TenantClaim::Absent => Some(tenant_name(TenantId::DEFAULT)),
     };
-    Ok(Grant { level, tenant, subject: identity.subject.as_deref().map(Into::into), source: Source::Token })
+    let (subject, identity) =
+        (identity.subject.as_deref().map(Into::into), has_users.then(|| Arc::new(identity.clone())));
+    Ok(Grant { level, tenant, subject, source: Source::Token, identity, address: None })
 }
 
 /// A tenant as it follows the first dot of a component's name. A name without a dot belongs to the default tenant.

@@ -17,7 +17,7 @@ use queen_rembus::{
 use queen_runtime::{self as rt, Notify};
 
 use super::{
-    AUDIT_TARGET, LINK_BITS, OUTPUT_WORK_BYTES, Rembus, Shard,
+    AUDIT_TARGET, LINK_BITS, OUTPUT_WORK_BYTES, READY_CHECK_INTERVAL, Rembus, Shard,
     credentials::{Credentials, tenant_name},
     fan_out::DIRECT_OUTPUTS_MAX,
     host::RouterHost,
@@ -60,7 +60,7 @@ pub(super) struct Hub {
     pub(super) link_tenants: LinkTenants,
     /// Notified when the router has a timer.
     has_timers: Notify,
-    persister: Persister,
+    pub(super) persister: Persister,
     /// The result of the latest login at each upstream broker.
     pub(super) joined: RefCell<HashMap<usize, Result<(), &'static str>>>,
     /// Whether all frames are logged.
@@ -96,8 +96,12 @@ impl Hub {
             credentials: Credentials::new(shard),
             catalog: Rc::clone(&queues.catalog),
         };
+        let mut router = Router::new(config, host, shard.now_ms());
+        if let Some(users) = &shard.users {
+            router.set_users(Rc::clone(users), shard.node.config.tenancy_header);
+        }
         Self {
-            router: RefCell::new(Router::new(config, host, shard.now_ms())),
+            router: RefCell::new(router),
             queues,
             link_tenants: LinkTenants::default(),
             has_timers: Notify::new(),
@@ -129,11 +133,20 @@ impl Rembus {
         let hub = self.hub();
         for part in persistence::load(&self.shard).await {
             if hub.router.borrow_mut().restore(&part).is_err() {
-                tracing::error!("rembus: a stored key or private topic cannot be read, and is ignored");
+                tracing::error!(
+                    "rembus: a stored key or private topic cannot be read, or needs QUEEN_USERS, and is ignored"
+                );
             }
         }
         let store = persistence::store_id(&self.shard).await;
         hub.router.borrow_mut().set_store(&store);
+        if let Some(users) = &self.shard.users {
+            // Until then every login would be refused, and a component does not recover from that.
+            while !users.are_known() {
+                rt::sleep(READY_CHECK_INTERVAL).await;
+            }
+            rt::spawn_local(Rc::clone(&self).review_changes(Rc::clone(users))).detach();
+        }
         self.start_queues();
         self.shard.node.rembus_is_ready();
         for (number, urls) in self.shard.node.config.rembus.links.iter().enumerate() {
@@ -279,10 +292,11 @@ impl Rembus {
                 Output::Dropped => self.dropped_for_memory(),
                 Output::Warning(what) => self.warn(format_args!("{what}")),
                 Output::Debug(is_on) => hub.is_debugging.set(is_on),
-                Output::Audit { name, command, topic, is_allowed } => {
+                Output::Audit { name, user, command, topic, is_allowed } => {
                     let name = name.as_deref().unwrap_or("an anonymous component");
                     let outcome = if is_allowed { "has used" } else { "was refused" };
-                    tracing::info!(target: AUDIT_TARGET, "rembus: {name} {outcome} the command {command} on {topic}");
+                    let user = user.map(|user| format!(" (User:{})", user.escape_debug())).unwrap_or_default();
+                    tracing::info!(target: AUDIT_TARGET, "rembus: {name}{user} {outcome} the command {command} on {topic}");
                 }
                 // Stop the way an operator would: by a signal.
                 Output::Shutdown => {
@@ -301,8 +315,11 @@ impl Rembus {
 
     fn route_to_link(&self, output: Output, is_one_of_many: bool) {
         let hub = self.hub();
-        let (Output::Send { link, .. } | Output::Close { link, .. } | Output::Ping(link) | Output::Proved(link)) =
-            output
+        let (Output::Send { link, .. }
+        | Output::Close { link, .. }
+        | Output::Principal { link, .. }
+        | Output::Ping(link)
+        | Output::Proved(link)) = output
         else {
             unreachable!("the router's shard does the others")
         };

@@ -16,6 +16,7 @@ mod memory;
 mod persistence;
 mod queues;
 mod relay;
+mod review;
 mod translations;
 mod upstream;
 
@@ -28,13 +29,14 @@ use std::{
     time::Duration,
 };
 
+use queen_auth::Identity;
 use queen_coop as coop;
 use queen_fabric::port::Ticket;
 use queen_ids::{QueueKey, TenantId};
 use queen_listener::audit::AUDIT_TARGET;
 use queen_rembus::{
     json,
-    router::{LinkId, Output, Traffic},
+    router::{LinkId, Output, Traffic, close_code},
 };
 use queen_runtime as rt;
 use queen_wire::http::Request;
@@ -135,6 +137,12 @@ impl Rembus {
             }
         })
         .detach();
+    }
+
+    /// Closes this shard's links at once, because the store has rules that this broker would ignore.
+    #[allow(dead_code)]
+    pub(crate) fn close_links(&self) {
+        self.links.borrow().values().for_each(|outbox| outbox.abort(Close::GOING_AWAY));
     }
 
     /// Waits until links can be accepted, for at most two seconds. Otherwise the first components would be refused.
@@ -252,6 +260,13 @@ impl Rembus {
         (link, outbox)
     }
 
+    /// Tells a link whose client quotas it has. Those do not depend on its address.
+    fn set_principal(&self, outbox: &Outbox, identity: Identity, tenant: TenantId) {
+        if let Some(users) = &self.shard.users {
+            outbox.throttle.set_principal(users.principal(Rc::new(identity), tenant, None));
+        }
+    }
+
     fn remove_link(self: &Rc<Self>, link: LinkId) {
         self.links.borrow_mut().remove(&link);
         self.report(LinkEvent::Closed(link));
@@ -272,6 +287,15 @@ impl Rembus {
                     self.fan_out.add(outbox);
                 } else {
                     outbox.wake();
+                }
+            }
+            // A revoked link does not get what still waits for it.
+            Output::Close { link, code: code @ close_code::TOKEN_ENDED, reason } if self.shard.users.is_some() => {
+                outbox(link).into_iter().for_each(|outbox| outbox.abort(Close::new(code, reason)))
+            }
+            Output::Principal { link, identity, tenant } => {
+                if let Some(outbox) = outbox(link) {
+                    self.set_principal(outbox, *identity, tenant);
                 }
             }
             Output::Close { link, code, reason } => {

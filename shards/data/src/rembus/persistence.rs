@@ -41,14 +41,19 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const PREFIX: &str = "kept/";
 
 impl Persister {
-    /// Queues parts to be stored, and a response to send afterwards.
-    pub(super) fn persist(&self, parts: Vec<StatePart>, link: LinkId, response: Bytes) {
+    /// Queues parts to be stored.
+    pub(super) fn add(&self, parts: impl IntoIterator<Item = StatePart>) {
         self.parts.borrow_mut().extend(parts.into_iter().map(|part| (part.name, part.value)));
+        self.changed.notify();
+    }
+
+    /// The same with a response to send afterwards.
+    pub(super) fn persist(&self, parts: Vec<StatePart>, link: LinkId, response: Bytes) {
+        self.add(parts);
         let mut responses = self.responses.borrow_mut();
         if responses.len() < RESPONSES_MAX {
             responses.push((link, response));
         }
-        self.changed.notify();
     }
 
     /// Waits for queued parts and stores them. Returns the responses that can be sent now.

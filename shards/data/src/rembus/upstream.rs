@@ -39,6 +39,10 @@ impl Upstream {
     pub(super) async fn run(self, rembus: Rc<Rembus>) {
         let mut is_reported = false;
         while !rembus.shard.node.is_stopping() {
+            if rembus.shard.node.refuses_clients() {
+                rt::sleep(RETRY_INTERVAL).await;
+                continue;
+            }
             let since = Instant::now();
             match self.dial(rembus.shard.node.config.rembus.tls.as_ref()).await {
                 Ok((at, mut stream, early)) => {

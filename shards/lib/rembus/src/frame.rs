@@ -84,6 +84,31 @@ impl Status {
     pub const NAME_TAKEN: Self = Self(60);
 }
 
+/// The kinds of frames that carry what components send each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Payload {
+    /// The arguments of a publication.
+    Publication,
+    /// Those of a call.
+    Call,
+    /// A result.
+    Response,
+}
+
+impl Payload {
+    /// What a message carries, by its first element alone.
+    #[must_use]
+    pub fn of(message: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(message);
+        match reader.array().and_then(|_| reader.unsigned()).ok()? & 15 {
+            1 => Some(Self::Publication),
+            2 => Some(Self::Call),
+            4 => Some(Self::Response),
+            _ => None,
+        }
+    }
+}
+
 /// A frame.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Frame<'a> {

@@ -3,6 +3,7 @@
 mod input;
 mod outbox;
 mod output;
+mod throttle;
 
 use std::{
     future::poll_fn,
@@ -16,7 +17,7 @@ use futures_util::future::LocalBoxFuture;
 use queen_coop as coop;
 use queen_ids::TenantId;
 use queen_listener::net::stream::Stream;
-use queen_rembus::router::{Grant, LinkId};
+use queen_rembus::router::{Grant, LinkId, Source};
 use queen_runtime as rt;
 use queen_wire::websocket::{self, Fault, Part, Reader};
 
@@ -60,7 +61,11 @@ pub(crate) async fn serve(
     let tenant = grant.as_ref().and_then(|grant| TenantId::parse(grant.tenant.as_ref()?.as_bytes()));
     rt::set_tenant(tenant.unwrap_or(TenantId::DEFAULT).turn_key());
     let (id, outbox) = rembus.add_link();
-    outbox.needs_proof.set(grant.is_none());
+    outbox.needs_proof.set(grant.as_ref().is_none_or(|grant| grant.source == Source::Unproved));
+    if let Some(identity) = grant.as_ref().and_then(|grant| grant.identity.as_deref()) {
+        // The router says so too, but from another shard that comes after the first messages.
+        rembus.set_principal(&outbox, identity.clone(), tenant.unwrap_or(TenantId::DEFAULT));
+    }
     rembus.report(LinkEvent::Accepted(id, grant));
     let _watch = token_end.map(|token_end| {
         let rembus = Rc::clone(rembus);
@@ -97,6 +102,7 @@ pub(super) async fn run(
         output: Output::new(side != Side::Peer),
         has_peer_closed: false,
         is_beyond_limit: false,
+        pause_end: rt::Deadline::default(),
     };
     link.read(&mut early);
     drop(early);
@@ -127,11 +133,24 @@ struct Link<'a> {
     has_peer_closed: bool,
     /// Whether the peer has begun a message above the size limit of all brokers.
     is_beyond_limit: bool,
+    /// When a frame that waits for a client quota is tried again.
+    pause_end: rt::Deadline,
 }
 
 impl Link<'_> {
     /// Ready once the link is to be closed, or with an error if its connection has ended.
     fn poll(&mut self, cx: &mut Context<'_>, stream: &mut Stream) -> Poll<io::Result<()>> {
+        let served = self.poll_frames(cx, stream);
+        if let Some(pause_ms) = self.outbox.throttle.take_pause_ms() {
+            self.pause_end = rt::Deadline::until(Instant::now() + Duration::from_millis(pause_ms));
+            if self.pause_end.poll(cx).is_ready() {
+                cx.waker().wake_by_ref();
+            }
+        }
+        served
+    }
+
+    fn poll_frames(&mut self, cx: &mut Context<'_>, stream: &mut Stream) -> Poll<io::Result<()>> {
         while self.outbox.changed.poll_wait(cx).is_ready() {}
         self.outbox.is_woken.set(false);
         if self.outbox.is_dead() {
@@ -143,6 +162,10 @@ impl Link<'_> {
         loop {
             if self.outbox.close.get().is_some() {
                 return Poll::Ready(Ok(()));
+            }
+            if self.outbox.throttle.is_holding() && !self.resume() {
+                let _is_written = self.output.poll_write(cx, stream, self.rembus, &self.outbox)?;
+                return Poll::Pending;
             }
             // Before any write, which would end the link if the peer has sent its last messages and gone.
             if self.has_unread_parts {
@@ -169,6 +192,22 @@ impl Link<'_> {
         }
     }
 
+    /// Passes on the frame that waits for a client quota, if it may go on now.
+    fn resume(&mut self) -> bool {
+        let (rembus, id) = (self.rembus, self.id);
+        let Some(frame) = self.outbox.throttle.release(|| rembus.shard.now_ms()) else {
+            // Pongs are not read now, so only a ping that cannot be written shows that the peer has gone.
+            self.outbox.excuse_silence();
+            return false;
+        };
+        self.has_unread_parts = true;
+        self.slow_part = Some(Box::pin(async move {
+            rembus.report_sliced(LinkEvent::Message(id, frame)).await;
+            Ok(Input::default())
+        }));
+        true
+    }
+
     /// Goes on with what has been read.
     fn poll_unread(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if let Some(part) = &mut self.slow_part {
@@ -177,6 +216,9 @@ impl Link<'_> {
                 Err(close) => self.outbox.close(close),
             }
             self.slow_part = None;
+            if self.outbox.throttle.is_holding() {
+                return Poll::Ready(());
+            }
         }
         ready!(rt::poll_budget(cx));
         self.has_unread_parts = false;
@@ -223,7 +265,9 @@ impl Link<'_> {
                 Some(Part::Message { is_text, bytes, missing }) => {
                     if let Some(frame) = self.input.take(self.rembus, is_text, bytes, missing)? {
                         self.note_message(is_text);
-                        self.rembus.report(LinkEvent::Message(self.id, frame));
+                        if let Some(frame) = self.outbox.throttle.pass(frame, || self.rembus.shard.now_ms()) {
+                            self.rembus.report(LinkEvent::Message(self.id, frame));
+                        }
                     }
                 }
                 Some(Part::Ping(payload)) => self.output.pong(payload),
@@ -238,7 +282,7 @@ impl Link<'_> {
                     self.outbox.abort(Close::new(code, ""));
                 }
             }
-            if self.slow_part.is_some() || coop::is_spent() && !bytes.is_empty() {
+            if self.slow_part.is_some() || self.outbox.throttle.is_holding() || coop::is_spent() && !bytes.is_empty() {
                 (self.rest, self.has_unread_parts) = (bytes.to_vec(), true);
                 break;
             }
@@ -257,8 +301,10 @@ impl Link<'_> {
             self.note_message(is_text);
         }
         let (rembus, id, mut input) = (self.rembus, self.id, std::mem::take(&mut self.input));
+        let outbox = Rc::clone(&self.outbox);
         self.slow_part = Some(Box::pin(async move {
-            if let Some(frame) = input.take_slowly(rembus, is_text, &part, missing).await? {
+            let frame = input.take_slowly(rembus, is_text, &part, missing).await?;
+            if let Some(frame) = frame.and_then(|frame| outbox.throttle.pass(frame, || rembus.shard.now_ms())) {
                 rembus.report_sliced(LinkEvent::Message(id, frame)).await;
             }
             Ok(input)

@@ -7,12 +7,16 @@ use std::{
 };
 
 use bytes::Bytes;
+use queen_auth::Flow;
 use queen_coop as coop;
 use queen_rembus::router::NO_MEMORY;
 use queen_runtime::Notify;
 use queen_wire::websocket;
 
-use super::super::memory::{self, Reservation};
+use super::{
+    super::memory::{self, Reservation},
+    throttle::Throttle,
+};
 use crate::shard::node::Node;
 
 /// Beyond this many unsent bytes, publications that need no ack are dropped. Beyond twice as many, the link is closed.
@@ -83,6 +87,7 @@ pub(in crate::rembus) struct Outbox {
     /// Whether the link has been [woken](Outbox::wake) and has not run since, and whether it waits to be.
     pub(super) is_woken: Cell<bool>,
     pub(in crate::rembus) is_in_fan_out: Cell<bool>,
+    pub(in crate::rembus) throttle: Throttle,
 }
 
 impl Outbox {
@@ -130,8 +135,13 @@ impl Outbox {
         }
     }
 
-    /// Takes the next message.
-    pub(super) fn take(&self) -> Option<Entry> {
+    /// Takes the next message, unless it has to wait for a client quota.
+    pub(super) fn take_admitted(&self, now_ms: impl Fn() -> u64) -> Option<Entry> {
+        let has_to_wait = |(frame, _): &Entry| !self.throttle.admits(Flow::Consume, frame, now_ms);
+        if self.messages.borrow().front().is_some_and(has_to_wait) { None } else { self.take() }
+    }
+
+    fn take(&self) -> Option<Entry> {
         let mut messages = self.messages.borrow_mut();
         let Some(entry) = messages.pop_front() else {
             if messages.capacity() > KEPT_ENTRIES_MAX {
@@ -154,6 +164,13 @@ impl Outbox {
     /// Whether the peer has given no sign of life for too long.
     pub(super) fn is_dead(&self) -> bool {
         self.silent_checks.get() >= END_AFTER_CHECKS
+    }
+
+    /// Keeps a link that is not being read from counting as dead. It is still pinged.
+    pub(super) fn excuse_silence(&self) {
+        if self.silent_checks.get() >= PING_AFTER_CHECKS {
+            self.silent_checks.set(0);
+        }
     }
 
     /// Whether the peer waits for the answer to its first message.
@@ -193,7 +210,7 @@ impl Outbox {
     }
 
     /// Closes the link without sending what waits.
-    pub(super) fn abort(&self, close: Close) {
+    pub(in crate::rembus) fn abort(&self, close: Close) {
         while self.take().is_some() {}
         self.close(close);
     }

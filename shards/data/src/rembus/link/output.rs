@@ -179,7 +179,7 @@ impl Output {
 
     fn next_message(&mut self, rembus: &Rembus, outbox: &Outbox) -> Option<Outgoing> {
         self.translating.take().or_else(|| {
-            let (frame, is_droppable) = outbox.take()?;
+            let (frame, is_droppable) = outbox.take_admitted(|| rembus.shard.now_ms())?;
             let translation = self.is_text.then(|| rembus.translation_of(&frame));
             Some((frame, is_droppable, translation.map(|translation| (translation.text.clone(), translation))))
         })

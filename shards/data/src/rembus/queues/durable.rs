@@ -32,7 +32,7 @@ pub(super) struct DurableSubscription {
     pub(super) name: Arc<str>,
     /// Where the group starts if it is new.
     pub(super) start: Start,
-    /// Notified when the subscriber connects, disconnects, acks or unsubscribes.
+    /// Notified when the subscriber connects, disconnects, acks or unsubscribes, and when the rules change.
     pub(super) changed: Notify,
     /// The publications that the subscriber has acked.
     pub(super) delivered: RefCell<HashSet<FrameId>>,
@@ -57,11 +57,12 @@ const EXTENSIONS_MAX: u32 = 7;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 impl DurableSubscription {
-    /// Delivers messages whenever the subscriber is connected, until it unsubscribes.
+    /// Delivers messages whenever the subscriber is connected and may have them, until it unsubscribes.
     pub(super) async fn serve(self: Rc<Self>, rembus: Rc<Rembus>) {
         rt::set_tenant(self.queue.0.turn_key());
+        let is_served = || rembus.hub().router.borrow().is_served(&self.name, &self.queue.1);
         while !self.is_over.get() {
-            if !rembus.hub().router.borrow().is_present(&self.name) {
+            if !is_served() {
                 self.changed.wait().await;
                 continue;
             }
@@ -69,7 +70,7 @@ impl DurableSubscription {
                 rt::sleep(RETRY_INTERVAL).await;
                 continue;
             }
-            let is_gone = || self.is_over.get() || !rembus.hub().router.borrow().is_present(&self.name);
+            let is_gone = || self.is_over.get() || !is_served();
             let Some(popped) = cancellable(is_gone, &self.changed, self.pop(&rembus)).await else { continue };
             match popped {
                 Some(popped) if !popped.runs.is_empty() => self.deliver(&rembus, &popped).await,

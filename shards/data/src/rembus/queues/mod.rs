@@ -399,7 +399,7 @@ impl Rembus {
     }
 
     /// Prepares for subscriptions, then sends the response to them.
-    pub(super) async fn prepare(self: Rc<Self>, subscriptions: Vec<Subscription>, link: LinkId, message: Bytes) {
+    pub(super) async fn prepare(self: Rc<Self>, subscriptions: Vec<Subscription>, link: LinkId, mut message: Bytes) {
         let catalog = &self.hub().queues.catalog;
         let named = subscriptions.into_iter().filter_map(|subscription| {
             Some(((catalog.tenant(&subscription.tenant)?, Arc::clone(&subscription.topic)), subscription))
@@ -407,14 +407,19 @@ impl Rembus {
         let named: Vec<_> = named.collect();
         catalog.look_up(named.iter().map(|(name, _)| name.clone())).await;
         for (queue, subscription) in named {
-            self.prepare_one(&queue, &subscription).await;
+            if subscription.name.is_some() && subscription.no_creation.is_some() && !catalog.is_durable(&queue) {
+                message = self.hub().router.borrow_mut().refuse_creation(&subscription).unwrap_or(message);
+            } else {
+                self.prepare_one(&queue, &subscription).await;
+            }
             self.hub().router.borrow_mut().prepared(&subscription);
         }
+        self.apply_outputs();
         self.apply_to_link(Output::Send { link, message, is_droppable: false });
     }
 
     async fn prepare_one(self: &Rc<Self>, queue: &QueueName, subscription: &Subscription) {
-        let Subscription { tenant, topic, name, since } = subscription;
+        let Subscription { tenant, topic, name, since, no_creation } = subscription;
         let is_queue = self.hub().queues.catalog.is_durable(queue);
         let subscriber = match (name, since) {
             (Some(name), Since::Missed(ns)) => Some((name, start_at(*ns))),
@@ -441,7 +446,8 @@ impl Rembus {
         if *since != Since::AsBefore {
             persistence::set_subscription(&self.shard, queue, name, true).await;
         }
-        self.hub().router.borrow_mut().add_durable_subscription(name, topic, *since != Since::AsBefore);
+        let is_known = *since != Since::AsBefore && no_creation.is_none();
+        self.hub().router.borrow_mut().add_durable_subscription(name, topic, is_known);
         let mut durables = self.hub().queues.durables.borrow_mut();
         let durables = durables.entry(Arc::clone(name)).or_default();
         if durables.iter().all(|durable| durable.queue != *queue) {

@@ -1,11 +1,12 @@
 //! Private topics, administrators, and the keys of names.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
 use bytes::Bytes;
 use hashbrown::HashMap;
+use queen_auth::{Credential, Identity, Principal};
 
-use super::{Host, LinkId, Output, PeerKey, Router, persistent::StatePart};
+use super::{Host, LinkId, Output, PeerKey, Router, persistent::StatePart, rights::Verb, tenant_of};
 use crate::frame::{self, FrameId, Status};
 
 /// A topic's tenant and name.
@@ -30,7 +31,7 @@ pub enum Level {
 /// What a peer may do, and for whom. A token says so, or the key that was registered with one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Grant {
-    /// What it may do.
+    /// What it may do. With users, its principal decides instead.
     pub level: Level,
     /// The only tenant that its name may have. `None` allows any, and commands that concern the whole broker.
     pub tenant: Option<Arc<str>>,
@@ -38,6 +39,10 @@ pub struct Grant {
     pub subject: Option<Arc<str>>,
     /// Who has given it. This is not stored with a key.
     pub source: Source,
+    /// With users, who has shown a credential for it.
+    pub identity: Option<Arc<Identity>>,
+    /// With users, the address of the link that is opened with it. This is not stored with a key.
+    pub address: Option<IpAddr>,
 }
 
 /// Who has given a grant.
@@ -46,10 +51,12 @@ pub enum Source {
     /// The operator: by the pin, or by settings that ask for no credential.
     #[default]
     Operator,
-    /// The issuer of a token.
+    /// The issuer of a token, an API key or a certificate.
     Token,
     /// Nobody. The broker has tokens, and lets this peer in without one.
     Nobody,
+    /// Nobody yet. The grant only tells the address of a peer that has to prove its name.
+    Unproved,
 }
 
 /// The reason of a refusal by [`Router::may_take`].
@@ -62,6 +69,23 @@ pub(super) struct Registration {
     pub(super) key: Vec<u8>,
     /// What its owner may do.
     pub(super) grant: Grant,
+}
+
+impl Registration {
+    /// A key outlasts the credential with which it was registered.
+    fn new(key: &[u8], mut grant: Grant) -> Self {
+        if let Some(identity) = grant.identity.as_mut().map(Arc::make_mut) {
+            identity.expires_s = None;
+            if let Some(proof) = &mut identity.proof {
+                proof.credential = Credential::Registration;
+            }
+        }
+        Self { key: key.to_vec(), grant }
+    }
+
+    pub(super) fn is_of_stored_user(&self) -> bool {
+        self.grant.identity.as_ref().is_some_and(|identity| identity.proof.is_some())
+    }
 }
 
 /// Who may do what.
@@ -86,7 +110,7 @@ pub(super) enum AccessCommand<'a> {
 }
 
 impl<H: Host> Router<H> {
-    /// Whether a peer may use a topic.
+    /// Whether a topic is public, or a peer is on its list.
     pub(super) fn is_allowed(&self, key: PeerKey, topic: &str) -> bool {
         if self.access.private.is_empty() {
             return true;
@@ -97,14 +121,15 @@ impl<H: Host> Router<H> {
         let grant = peer.link.and_then(|link| self.links.get(&link)).map(|link| &link.grant);
         let subject = grant.and_then(|grant| grant.subject.as_ref());
         // A name without a key may have been taken before it got a right.
-        let name = name.filter(|name| peer.is_proved || grant.is_none_or(|grant| grant.vouches_for(name)));
+        let is_vouched_for = |name| grant.is_none_or(|grant| grant.vouches_for(name, self.principal(key)));
+        let name = name.filter(|name| peer.is_proved || is_vouched_for(name));
         let names = self.access.private.get(&(Arc::clone(&peer.tenant), topic.into()));
         names.is_none_or(|names| [name, subject].into_iter().flatten().any(|name| names.contains(name)))
     }
 
-    /// Whether a peer may do more than publish.
+    /// Whether a peer may do more than publish. With users, rules decide that for each topic.
     pub(super) fn may_use(&self, link: LinkId) -> bool {
-        self.links[&link].grant.level >= Level::Use
+        self.authority.is_some() || self.links[&link].grant.level >= Level::Use
     }
 
     /// Whether a peer has a link on which it may get calls and publications. Its name's topics do not decide that, since
@@ -114,20 +139,19 @@ impl<H: Host> Router<H> {
     }
 
     /// Whether a grant allows using a name that has no key, or giving it one.
-    pub(super) fn may_take(&self, grant: &Grant, name: &str) -> bool {
-        let tenant = super::tenant_of(name);
+    pub(super) fn may_take(&self, grant: &Grant, principal: Option<&Principal>, name: &str) -> bool {
+        let tenant = tenant_of(name);
         let is_on_a_list = || self.access.private.iter().any(|((of, _), names)| *of == tenant && names.contains(name));
-        grant.vouches_for(name) || !self.config.admins.contains(name) && !is_on_a_list()
+        grant.vouches_for(name, principal) || !self.config.admins.contains(name) && !is_on_a_list()
     }
 
-    /// Whether a peer may use the administrator's commands. If its name has a key, it has to have proved the name.
-    pub(super) fn is_admin(&self, link: LinkId) -> bool {
+    /// Whether a peer has the name of an administrator. If that has a key, it has to have proved the name.
+    pub(super) fn is_listed_admin(&self, link: LinkId) -> bool {
         let Some(open) = self.links.get(&link) else { return false };
         let peer = &self.peers[open.peer];
         let needs_proof = |name| self.config.needs_proof || self.access.keys.contains_key(name);
         let is_listed = |name: &&Arc<str>| self.config.admins.contains(*name);
-        open.grant.level == Level::Administer
-            || peer.name.as_ref().filter(is_listed).is_some_and(|name| peer.is_proved || !needs_proof(name))
+        peer.name.as_ref().filter(is_listed).is_some_and(|name| peer.is_proved || !needs_proof(name))
     }
 
     /// Changes who may use a topic, and responds once the change is stored.
@@ -162,8 +186,10 @@ impl<H: Host> Router<H> {
 
     /// Reports an administrator's command for the audit log.
     pub(super) fn audit(&mut self, link: LinkId, command: &str, topic: &str, is_allowed: bool) {
-        let name = self.peers[self.links[&link].peer].name.clone();
-        self.output.push(Output::Audit { name, command: command.into(), topic: topic.into(), is_allowed });
+        let peer = self.links[&link].peer;
+        let name = self.peers[peer].name.clone();
+        let user = self.principal(peer).and_then(|principal| principal.identity().subject.clone());
+        self.output.push(Output::Audit { name, user, command: command.into(), topic: topic.into(), is_allowed });
     }
 
     /// Gives a name a key, if the pin allows it.
@@ -172,20 +198,30 @@ impl<H: Host> Router<H> {
             let why = format!("a pin may have {PIN_BYTES_MAX} bytes, and a key {KEY_BYTES_MAX}");
             return self.answer_with_text(link, id, Status::REFUSED, &why);
         }
-        let refusal = match self.host.grant(pin) {
-            Err(refusal) => refusal,
-            Ok(_) if name.is_empty() => "the name is empty".into(),
-            Ok(grant) if !grant.is_for(name) => "the pin belongs to another tenant".into(),
+        let grant = self.host.grant(pin);
+        let address = self.links[&link].address;
+        let principal = grant.as_ref().ok().and_then(|grant| self.principal_for(grant, &tenant_of(name), address));
+        let principal = principal.as_ref();
+        let forbidden = principal.and_then(|principal| Verb::TakeName.check(principal, name).err());
+        let refusal = match (grant, forbidden) {
+            (Err(refusal), _) => refusal,
+            _ if name.is_empty() => "the name is empty".into(),
+            (Ok(grant), _) if !grant.is_for(name) => "the pin belongs to another tenant".into(),
+            (_, Some(forbidden)) => forbidden.0.into(),
             // Only those who could register the name learn that it has a key.
-            Ok(_) if self.access.keys.contains_key(name) => return self.answer(link, id, Status::NAME_TAKEN, &[]),
-            Ok(grant) if !self.may_take(&grant, name) => RESERVED_NAME.into(),
-            Ok(grant) if grant.level < Level::Use && !grant.vouches_for(name) && self.has_topics(name) => {
+            _ if self.access.keys.contains_key(name) => return self.answer(link, id, Status::NAME_TAKEN, &[]),
+            (Ok(grant), _) if !self.may_take(&grant, principal, name) => RESERVED_NAME.into(),
+            (Ok(grant), _)
+                if grant.only_publishes(name, principal)
+                    && !grant.vouches_for(name, principal)
+                    && self.has_topics(name) =>
+            {
                 "the name is that of a subscriber or a server, and the pin may only publish".into()
             }
-            Ok(_) if !self.host.is_key(key) => "the key is not an RSA key or one on the curve P-256".into(),
-            Ok(_) if self.access.keys.len() >= self.config.names_max => "too many keys".into(),
-            Ok(grant) => {
-                let registration = Registration { key: key.to_vec(), grant };
+            _ if !self.host.is_key(key) => "the key is not an RSA key or one on the curve P-256".into(),
+            _ if self.access.keys.len() >= self.config.names_max => "too many keys".into(),
+            (Ok(grant), _) => {
+                let registration = Registration::new(key, grant);
                 let part = StatePart::key(name, Some(&registration));
                 self.access.keys.insert(name.into(), registration);
                 return self.persist(vec![part], link, frame::response(id, Status::OK, &[]));
@@ -223,15 +259,20 @@ impl<H: Host> Router<H> {
 impl Grant {
     /// Whether it covers the tenant of this name.
     pub(super) fn is_for(&self, name: &str) -> bool {
-        self.tenant.as_ref().is_none_or(|tenant| *tenant == super::tenant_of(name))
+        self.tenant.as_ref().is_none_or(|tenant| *tenant == tenant_of(name))
+    }
+
+    /// Whether its holder has a name only as a publisher. With users, `principal` is that holder.
+    pub(super) fn only_publishes(&self, name: &str, principal: Option<&Principal>) -> bool {
+        principal.map_or(self.level < Level::Use, |principal| !Verb::Replay.is_allowed(principal, name))
     }
 
     /// Whether its holder may have the rights of a name without proving it. The subject `ann` stands for `ann`, and
     /// for that name in its tenant.
-    fn vouches_for(&self, name: &str) -> bool {
+    fn vouches_for(&self, name: &str, principal: Option<&Principal>) -> bool {
         let in_tenant = self.tenant.as_deref().and_then(|tenant| name.strip_suffix(tenant)?.strip_suffix('.'));
         self.source == Source::Operator
-            || self.level == Level::Administer
+            || principal.map_or(self.level == Level::Administer, |it| it.has_role(queen_auth::Access::Admin))
             || self.subject.as_deref().is_some_and(|subject| subject == name || Some(subject) == in_tenant)
     }
 }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::{
     Host, LinkId, NO_MEMORY, PeerKey, Policy, Router,
     memory::Reservation,
+    rights::Verb,
     tables::{Role, Topic},
 };
 use crate::frame::{self, FrameId, Status};
@@ -45,10 +46,16 @@ impl<H: Host> Router<H> {
         message: &Bytes,
     ) {
         let caller = self.links[&link].peer;
+        let target = target.filter(|target| **target != *self.config.name);
+        let own_result = self.own_method(topic).filter(|_| target.is_none());
+        if own_result.is_none()
+            && let Err(forbidden) = self.check(caller, Verb::Call, topic)
+        {
+            return self.answer_with_text(link, id, Status::REFUSED, &forbidden.0);
+        }
         if !self.may_use(link) || !self.is_allowed(caller, topic) {
             return self.answer_with_text(link, id, Status::REFUSED, "unauthorized");
         }
-        let target = target.filter(|target| **target != *self.config.name);
         let is_direct = target.is_some();
         let message = if is_direct {
             self.make_message(message.len(), || frame::call(id, topic, args))
@@ -63,7 +70,7 @@ impl<H: Host> Router<H> {
         if let Some(target) = target {
             return self.call_directly(call, target);
         }
-        if let Some(result) = self.own_method(topic) {
+        if let Some(result) = own_result {
             return self.answer_with_text(link, id, Status::OK, &result);
         }
         // The call has looped through brokers whose routing tables are stale.
@@ -105,6 +112,7 @@ impl<H: Host> Router<H> {
                 && self.may_receive(peer)
                 && self.config.relays
                 && self.is_allowed(peer, &call.topic)
+                && self.may(peer, Verb::Receive, &call.topic)
         };
         let picked = self.topics.get(&call.topic).and_then(|row| self.pick(row, may_answer));
         let Some((peer, turn)) = picked else { return self.fail(&call, self.why_unanswered(&call, caller)) };
@@ -141,7 +149,8 @@ impl<H: Host> Router<H> {
     /// Forwards a call to the target that the caller has named. If no peer has the name `target`, any `target@…` will
     /// do.
     fn call_directly(&mut self, call: Call, target: &str) {
-        let tenant = &self.peers[self.links[&call.caller].peer].tenant;
+        let caller = self.links[&call.caller].peer;
+        let tenant = &self.peers[caller].tenant;
         let targets: Vec<PeerKey> = match self.names.get(target) {
             Some(peer) => vec![*peer],
             None => {
@@ -151,10 +160,17 @@ impl<H: Host> Router<H> {
             }
         };
         let targets: Vec<_> = targets.into_iter().filter(|peer| self.peers[*peer].tenant == *tenant).collect();
-        let reachable = targets.iter().copied().filter(|peer| self.may_receive(*peer));
+        let may_answer = |peer: &PeerKey| {
+            self.may_receive(*peer) && self.may_keep_name(*peer) && self.may(*peer, Verb::Receive, &call.topic)
+        };
+        let reachable = targets.iter().copied().filter(may_answer);
         match reachable.min_by_key(|peer| (self.peers[*peer].calls.len(), *peer)) {
             Some(peer) => self.forward(peer, call),
-            None => self.fail(&call, if targets.is_empty() { Status::UNKNOWN_TARGET } else { Status::TARGET_AWAY }),
+            None => {
+                let mut names = targets.iter().filter_map(|peer| self.peers[*peer].name.as_ref());
+                let is_known = names.any(|name| self.may(caller, Verb::SeeName, name));
+                self.fail(&call, if is_known { Status::TARGET_AWAY } else { Status::UNKNOWN_TARGET });
+            }
         }
     }
 
@@ -213,18 +229,31 @@ impl<H: Host> Router<H> {
             return self.change_answered(link, id, status, data);
         };
         let mut call = calls.remove(0);
-        match calls.first().map(|next| next.message.clone().expect("a call that waits has its frame")) {
-            Some(next) => self.send(link, next),
-            None => drop(self.peers[peer].calls.remove(&id)),
-        }
+        self.send_next_call(link, id);
         let is_unreachable = [Status::UNKNOWN_METHOD, Status::UNAVAILABLE, Status::ONLY_CALLER].contains(&status);
         if is_unreachable && self.peers[peer].is_broker && !call.is_direct {
             // The method has not run, so it is safe to try another exposer.
             call.tried.push(peer);
             if call.message.is_some() { self.route(call) } else { self.fail(&call, Status::UNAVAILABLE) }
-        } else if self.links.contains_key(&call.caller) {
-            self.send(call.caller, message.clone());
+        } else if let Some(caller) = self.links.get(&call.caller) {
+            match self.check(caller.peer, Verb::Call, &call.topic) {
+                Ok(()) => self.send(call.caller, message.clone()),
+                Err(forbidden) => self.answer_with_text(call.caller, id, Status::REFUSED, &forbidden.0),
+            }
         }
+    }
+
+    /// Sends the next of the calls that wait for each other because they have one id.
+    fn send_next_call(&mut self, link: LinkId, id: FrameId) {
+        let peer = self.links[&link].peer;
+        while let Some(next) = self.peers[peer].calls[&id].first() {
+            if self.may(peer, Verb::Receive, &next.topic) {
+                return self.send(link, next.message.clone().expect("a call that waits has its frame"));
+            }
+            let withheld = self.peers[peer].calls.get_mut(&id).expect("just seen").remove(0);
+            self.fail(&withheld, Status::UNAVAILABLE);
+        }
+        self.peers[peer].calls.remove(&id);
     }
 
     /// Fails or reroutes the calls with one id that a peer had not answered when its link ended.

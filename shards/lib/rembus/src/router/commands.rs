@@ -5,34 +5,35 @@ use std::{
     sync::Arc,
 };
 
+use queen_auth::Forbidden;
+
 use super::{
     Host, LinkId, NO_MEMORY, Output, PeerKey, Router, Since,
     access::AccessCommand,
-    floods::{Change, texts},
+    floods::{Change, FROM_NOW, texts},
+    rights::Verb,
     tables::{Role, append_topics},
 };
 use crate::{
     cbor::{Major, Reader, append_head, append_text},
     frame::{self, FrameId, Members, NAME_BYTES_MAX, Status},
+    pattern,
 };
 
 /// The commands of administrators.
-const ADMINISTRATION: [&str; 11] = [
-    "private_topic",
-    "public_topic",
-    "authorize",
-    "unauthorize",
-    "broker_config",
-    "private_topics_config",
-    "save_config",
-    "load_config",
-    "enable_debug",
-    "disable_debug",
-    "shutdown",
+const ADMINISTRATION: [(&str, Verb); 11] = [
+    ("private_topic", Verb::Configure),
+    ("public_topic", Verb::Configure),
+    ("authorize", Verb::Configure),
+    ("unauthorize", Verb::Configure),
+    ("broker_config", Verb::ReadConfig),
+    ("private_topics_config", Verb::ReadConfig),
+    ("save_config", Verb::Configure),
+    ("load_config", Verb::Configure),
+    ("enable_debug", Verb::Operate),
+    ("disable_debug", Verb::Operate),
+    ("shutdown", Verb::Operate),
 ];
-
-/// The administrators' commands that affect all tenants.
-const FOR_ALL_TENANTS: [&str; 3] = ["enable_debug", "disable_debug", "shutdown"];
 
 /// The largest change of the tables, in bytes. Each neighbour gets a copy of it.
 const CHANGE_BYTES_MAX: usize = 256 << 10;
@@ -42,7 +43,10 @@ const PREPARING_MAX: usize = 1000;
 
 /// The name of every command. No other is served, so a test that takes all of these leaves none out.
 pub fn command_names() -> impl Iterator<Item = &'static str> {
-    ["setup", "reactive"].into_iter().chain(Change::ALL.map(|(name, _)| name)).chain(ADMINISTRATION)
+    ["setup", "reactive"]
+        .into_iter()
+        .chain(Change::ALL.map(|(name, _)| name))
+        .chain(ADMINISTRATION.map(|(name, _)| name))
 }
 
 impl<H: Host> Router<H> {
@@ -75,6 +79,15 @@ impl<H: Host> Router<H> {
     /// Applies a change of the routing tables, from a component or flooded by a broker.
     fn change_tables(&mut self, link: LinkId, id: FrameId, change: Change, topic: &str, members: Members<'_>) {
         let peer = self.links[&link].peer;
+        let since = members.get("msg_from").map_or(Some(Since::Now), Since::read);
+        let is_subscription = change == Change { role: Role::Subscriber, is_addition: true };
+        let is_durable = is_subscription && matches!(since, Some(Since::Missed(_))) && !pattern::is_pattern(topic);
+        if let Err(forbidden) = self.check_change(peer, change, topic, is_durable) {
+            if self.peers[peer].is_broker {
+                self.note_gap(peer);
+            }
+            return self.answer_with_text(link, id, Status::REFUSED, &forbidden.0);
+        }
         if !self.may_use(link) || !self.is_allowed(peer, topic) {
             return self.answer_with_text(link, id, Status::REFUSED, "unauthorized");
         }
@@ -88,7 +101,7 @@ impl<H: Host> Router<H> {
         if let Some((name, _)) = wrong {
             return self.answer_with_text(link, id, Status::REFUSED, &format!("`{name}` must be a list"));
         }
-        let Some(since) = members.get("msg_from").map_or(Some(Since::Now), Since::read) else {
+        let Some(since) = since else {
             return self.answer_with_text(link, id, Status::REFUSED, "`msg_from` must be a number of nanoseconds");
         };
         if self.has_own_mark(members) {
@@ -105,17 +118,28 @@ impl<H: Host> Router<H> {
             self.remove_from_table(peer, change.role, &topic)
         };
         let response = frame::response(id, Status::OK, &[]);
-        match change {
-            Change { role: Role::Subscriber, is_addition: true } => {
-                self.prepare(link, &[(Arc::clone(&topic), since)], response)
-            }
-            _ => self.send(link, response),
+        if is_subscription {
+            self.prepare(link, &[(Arc::clone(&topic), since)], response, Some((id, has_changed)));
+        } else {
+            self.send(link, response);
+        }
+        if is_durable && !self.may_create(peer, &topic) {
+            // Other brokers would create the queue. They hear of the replay once it is known to exist here.
+            return self.flood_own(peer, change, &topic, FROM_NOW);
         }
         // Flood it even if nothing has changed here: another broker may not have it yet.
         self.tell_brokers(peer, change, id, &topic, members);
         if has_changed {
             self.tell_components(peer, change, id, &topic, members);
         }
+    }
+
+    fn check_change(&self, peer: PeerKey, change: Change, topic: &str, is_durable: bool) -> Result<(), Forbidden> {
+        if !change.is_addition {
+            return self.check_withdrawal(peer, change.role, topic);
+        }
+        self.check_entry(peer, change.role, topic)?;
+        if is_durable { self.check_group(peer) } else { Ok(()) }
     }
 
     /// Handles `setup`, which lists a peer's topics after a reconnect. A component's lists replace its entries in the
@@ -140,9 +164,12 @@ impl<H: Host> Router<H> {
         };
         self.prepare_all(link, response, members);
         self.report_presence(peer);
+        // Only now is it known whether a broker dials again, and its rules may have changed since its login.
+        self.review_link(link, self.now_ms);
     }
 
-    /// Withdraws the topics of a peer that are not in a list, or not allowed.
+    /// Withdraws the topics of a peer that are not in a list, or not allowed. Those for which its link lacks the right
+    /// stay, so that nothing is lost when the right returns.
     pub(super) fn withdraw_unlisted(
         &mut self,
         peer: PeerKey,
@@ -156,6 +183,7 @@ impl<H: Host> Router<H> {
                 gone.remove(topic);
             }
         }
+        gone.retain(|topic| self.check_withdrawal(peer, role, topic).inspect_err(|_| self.note_gap(peer)).is_ok());
         gone.iter().for_each(|topic| self.withdraw(peer, role, topic));
     }
 
@@ -167,8 +195,17 @@ impl<H: Host> Router<H> {
         list: Option<&[u8]>,
         is_allowed: impl Fn(&Self, &str) -> bool,
     ) -> Result<(), String> {
+        let mut is_reported = false;
         for topic in texts(list) {
-            if is_allowed(self, topic) {
+            if topic.len() <= NAME_BYTES_MAX
+                && !self.peers[peer].topics(role).contains(topic)
+                && let Err(forbidden) = self.check_entry(peer, role, topic)
+            {
+                self.note_gap(peer);
+                if !std::mem::replace(&mut is_reported, true) {
+                    self.warn_of_refusal(peer, &forbidden.0);
+                }
+            } else if is_allowed(self, topic) {
                 self.make_room_for(peer, role, topic).inspect_err(|why| self.warn_of_refusal(peer, why))?;
                 self.add_and_flood(peer, role, topic);
             }
@@ -202,7 +239,7 @@ impl<H: Host> Router<H> {
         durable.extend(texts(members.get("missed")).filter(|topic| subscribed.contains(*topic)));
         let since = |topic: &str| if durable.contains(topic) { Since::Missed(None) } else { Since::AsBefore };
         let topics: Vec<_> = subscribed.iter().map(|topic| (Arc::clone(topic), since(topic))).collect();
-        self.prepare(link, &topics, response);
+        self.prepare(link, &topics, response, None);
     }
 
     /// Notes which database a broker uses, if it says so.
@@ -215,13 +252,14 @@ impl<H: Host> Router<H> {
     }
 
     fn administrate(&mut self, link: LinkId, id: FrameId, command: &str, topic: &str, members: Members<'_>) {
-        let is_bound = self.links[&link].grant.tenant.is_some();
-        let is_allowed = self.is_admin(link) && !(is_bound && FOR_ALL_TENANTS.contains(&command));
-        self.audit(link, command, topic, is_allowed);
-        if !is_allowed {
-            return self.answer_with_text(link, id, Status::REFUSED, "unauthorized");
+        let (_, verb) = ADMINISTRATION.into_iter().find(|(name, _)| *name == command).expect("no other is left");
+        let verdict = self.check_administration(link, verb);
+        self.audit(link, command, topic, verdict.is_ok());
+        if let Err(forbidden) = verdict {
+            return self.answer_with_text(link, id, Status::REFUSED, &forbidden.0);
         }
-        let tenant = Arc::clone(&self.peers[self.links[&link].peer].tenant);
+        let reader = self.links[&link].peer;
+        let tenant = Arc::clone(&self.peers[reader].tenant);
         let name = members.text("cid").filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len()));
         let data = match (command, name) {
             ("private_topic", _) => return self.change_access(link, id, topic, AccessCommand::MakePrivate),
@@ -237,9 +275,13 @@ impl<H: Host> Router<H> {
             }
             ("save_config", _) => return self.save_config(link, id, &tenant),
             ("load_config", _) => return self.load_config(link, id, &tenant),
-            ("broker_config", _) => self.broker_config(&tenant),
+            ("broker_config", _) => self.broker_config(&tenant, reader),
             ("private_topics_config", _) => {
-                let topics = self.private_topics(&tenant);
+                let mut topics = self.private_topics(&tenant);
+                topics.retain_mut(|(topic, names)| {
+                    names.retain(|name| self.may(reader, Verb::SeeName, name));
+                    self.may(reader, Verb::SeeTopic, topic)
+                });
                 let mut data = Vec::new();
                 append_lists(topics.iter().map(|(topic, names)| (topic, &names[..])), &mut data);
                 data
@@ -270,15 +312,16 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// A tenant's topics with the names of their exposers and subscribers.
-    fn broker_config(&self, tenant: &str) -> Vec<u8> {
+    /// A tenant's topics with the names of their exposers and subscribers, as far as a peer may see them.
+    fn broker_config(&self, tenant: &str, reader: PeerKey) -> Vec<u8> {
         let mut data = Vec::new();
         append_head(Major::Map, 2, &mut data);
         for (role, name) in [(Role::Exposer, "exposers"), (Role::Subscriber, "subscribers")] {
             let mut topics: BTreeMap<Arc<str>, Vec<Arc<str>>> = BTreeMap::new();
             for (_, peer) in &self.peers {
-                let Some(name) = peer.name.as_ref().filter(|_| *peer.tenant == *tenant) else { continue };
-                for topic in peer.topics(role) {
+                let is_shown = |name: &&Arc<str>| *peer.tenant == *tenant && self.may(reader, Verb::SeeName, name);
+                let Some(name) = peer.name.as_ref().filter(is_shown) else { continue };
+                for topic in peer.topics(role).iter().filter(|topic| self.may(reader, Verb::SeeTopic, topic)) {
                     topics.entry(Arc::clone(topic)).or_default().push(Arc::clone(name));
                 }
             }

@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{Host, LinkId, NO_MEMORY, Output, PeerKey, Router, close_code, tables::Role};
+use super::{Host, LinkId, NO_MEMORY, Output, PeerKey, Router, close_code, rights::Verb, tables::Role};
 use crate::{
     cbor::{Major, Reader, append_head, append_text},
     frame::{self, FrameId, Members, Status},
@@ -105,7 +105,7 @@ impl<H: Host> Router<H> {
         for key in self.brokers.difference(&had_it).copied().collect::<Vec<_>>() {
             let peer = &self.peers[key];
             let Some(link) = peer.link.filter(|_| peer.tenant == self.peers[from].tenant) else { continue };
-            if !change.is_addition && self.is_reachable_for(change.role, topic, key) {
+            if !change.is_addition && self.is_reachable_for(change.role, topic, key) || !self.may_tell(key, topic) {
                 continue;
             }
             if let Some(flooded_to) = self.flooded_to.insert(self.now_ms, id, vec![link]) {
@@ -115,8 +115,12 @@ impl<H: Host> Router<H> {
             touched.truncate(TOUCHED_MAX);
             // An upstream broker has no name here, so ours is listed: it tells that broker where the command came from.
             touched.push(Arc::clone(peer.name.as_ref().unwrap_or(&self.config.name)));
-            let before = members.get("touch");
-            match self.flood_command(id, topic, members, before, &touched) {
+            let (before, (others, last)) = (members.get("touch"), touched.split_at(touched.len() - 1));
+            let may_see = |name| self.may(key, Verb::SeeName, name);
+            let is_shown =
+                self.authority.is_none() || texts(before).chain(others.iter().map(|name| &**name)).all(may_see);
+            let (before, shown) = if is_shown { (before, &touched[..]) } else { (None, last) };
+            match self.flood_command(id, topic, members, before, shown) {
                 Some(message) => self.send(link, message),
                 // The broker gets the whole tables when it reconnects. This link is removed when its end is reported.
                 None => self.output.push(Output::Close { link, code: close_code::NO_MEMORY, reason: NO_MEMORY }),
@@ -139,7 +143,7 @@ impl<H: Host> Router<H> {
         if !self.config.relays {
             return;
         }
-        let tenant = &self.peers[from].tenant;
+        let (tenant, has_room) = (&self.peers[from].tenant, self.output.len() < OUTPUTS_MAX);
         let concerned = match self.others(change.role, topic, from).take(2).collect::<Vec<_>>()[..] {
             [] => 0..=PeerKey::MAX,
             [only] => only..=only,
@@ -147,14 +151,16 @@ impl<H: Host> Router<H> {
         };
         let present = (Arc::clone(tenant), *concerned.start())..=(Arc::clone(tenant), *concerned.end());
         let others = self.present.range(present).filter(|(_, peer)| *peer != from);
-        let mut links = others.filter_map(|(_, peer)| self.peers[*peer].link).peekable();
-        if links.peek().is_none() {
+        let others = others.filter(|(_, peer)| self.may(*peer, Verb::SeeTopic, topic));
+        let links: Vec<_> =
+            others.filter_map(|(_, peer)| self.peers[*peer].link).take(if has_room { usize::MAX } else { 1 }).collect();
+        if links.is_empty() {
             return;
         }
-        match (self.output.len() < OUTPUTS_MAX).then(|| self.flood_command(id, topic, members, None, &[])).flatten() {
+        match has_room.then(|| self.flood_command(id, topic, members, None, &[])).flatten() {
             Some(message) => {
                 let send = |link| Output::Send { link, message: message.clone(), is_droppable: false };
-                self.output.extend(links.map(send));
+                self.output.extend(links.into_iter().map(send));
             }
             None => self.output.push(Output::Dropped),
         }
@@ -199,7 +205,7 @@ impl<H: Host> Router<H> {
 }
 
 /// The `msg_from` of a live subscription: 0 as a float, as other implementations write it.
-const FROM_NOW: &[u8] = &[0xfb, 0, 0, 0, 0, 0, 0, 0, 0];
+pub(super) const FROM_NOW: &[u8] = &[0xfb, 0, 0, 0, 0, 0, 0, 0, 0];
 
 /// The `msg_from` of a durable subscription to everything that is stored: infinity.
 pub(super) const FROM_THE_START: &[u8] = &[0xfb, 0x7f, 0xf0, 0, 0, 0, 0, 0, 0];

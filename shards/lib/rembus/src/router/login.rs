@@ -6,9 +6,10 @@
 use std::sync::Arc;
 
 use super::{
-    Grant, Host, Level, Link, LinkId, NO_MEMORY, Output, PeerKey, Router, Source, Timer,
+    Grant, Host, Link, LinkId, NO_MEMORY, Output, PeerKey, Router, Source, Timer,
     access::RESERVED_NAME,
     close_code,
+    rights::Verb,
     tables::{Role, append_topics},
     tenant_of,
 };
@@ -66,14 +67,15 @@ impl<H: Host> Router<H> {
         self.now_ms = now_ms;
         let peer = self.add_peer();
         self.peers[peer].link = Some(link);
+        let address = grant.as_ref().and_then(|grant| grant.address);
+        let grant = grant.filter(|grant| grant.source != Source::Unproved);
         let needs_proof = self.config.needs_proof && grant.is_none();
-        self.links.insert(link, Link::new(peer, !needs_proof));
-        if let Some(grant) = grant {
-            self.set_grant(link, grant);
-        }
+        self.links.insert(link, Link { address, ..Link::new(peer, !needs_proof) });
         if needs_proof {
             let challenge = self.challenge(link, FIRST_CHALLENGE);
             self.await_login(link, Login::Required { challenge }, PROOF_TIMEOUT_MS);
+        } else {
+            self.set_grant(link, grant.unwrap_or_default());
         }
     }
 
@@ -91,6 +93,7 @@ impl<H: Host> Router<H> {
             peer.tenant = Arc::clone(tenant);
         }
         open.grant = grant;
+        self.set_principal(link);
     }
 
     /// Reports that the token with which a link was opened is no longer valid. It stays only if it has proved a key.
@@ -118,6 +121,7 @@ impl<H: Host> Router<H> {
         self.peers[peer].tenant = tenant_of(&self.config.name);
         self.peers[peer].link = Some(link);
         self.links.insert(link, Link::new(peer, true));
+        self.set_principal(link);
         if self.host.can_sign() {
             self.await_login(link, Login::Waiting, CHALLENGE_WAIT_MS);
         } else {
@@ -160,11 +164,21 @@ impl<H: Host> Router<H> {
         }
         // The answer must not tell which names of other tenants have keys.
         let is_foreign = !open.grant.is_for(name);
-        if is_foreign && (open.grant.source == Source::Token || !open.is_exempt) {
+        let has_credential = open.grant.source == Source::Token || !open.is_exempt;
+        if is_foreign && has_credential {
             return self.answer_with_text(link, id, Status::REFUSED, FOREIGN_NAME);
         }
+        // Nor which of the names that its rules forbid. An open link may still prove that it is somebody else.
+        let principal = self.principal_for(&open.grant, &tenant_of(name), open.address);
+        let forbidden = principal.and_then(|principal| Verb::TakeName.check(&principal, name).err());
+        if let Some(forbidden) = forbidden.as_ref().filter(|_| has_credential) {
+            return self.answer_with_text(link, id, Status::REFUSED, &forbidden.0);
+        }
         let claim = Claim { id, name: name.into(), is_broker, proved: None };
-        if self.access.keys.contains_key(name) || is_foreign && open.grant.source == Source::Nobody {
+        if self.access.keys.contains_key(name)
+            || forbidden.is_some()
+            || is_foreign && open.grant.source == Source::Nobody
+        {
             let challenge = self.challenge(link, id);
             self.set_login(link, Login::Challenged { claim, challenge });
         } else if open.is_exempt {
@@ -198,15 +212,20 @@ impl<H: Host> Router<H> {
     /// Gives a link its name, unless another open link has it.
     fn claim(&mut self, link: LinkId, claim: Claim) {
         let grant = claim.proved.as_ref().unwrap_or(&self.links[&link].grant);
-        let may_use = grant.level >= Level::Use;
         if !grant.is_for(&claim.name) {
             return self.answer_with_text(link, claim.id, Status::REFUSED, FOREIGN_NAME);
         }
+        let principal = self.principal_for(grant, &tenant_of(&claim.name), self.links[&link].address);
+        if let Some(Err(forbidden)) = principal.as_ref().map(|principal| Verb::TakeName.check(principal, &claim.name)) {
+            self.output.push(Output::Warning(format!("a login was refused: {forbidden}").into()));
+            return self.answer_with_text(link, claim.id, Status::REFUSED, &forbidden.0);
+        }
+        let may_use = !grant.only_publishes(&claim.name, principal.as_ref());
         // The durable subscriptions of upstream brokers have these names.
         if self.config.upstreams.contains(&claim.name) {
             return self.answer_with_text(link, claim.id, Status::REFUSED, "the name cannot be used");
         }
-        if claim.proved.is_none() && !self.may_take(grant, &claim.name) {
+        if claim.proved.is_none() && !self.may_take(grant, principal.as_ref(), &claim.name) {
             return self.answer_with_text(link, claim.id, Status::REFUSED, RESERVED_NAME);
         }
         // Any other link keeps its grant until it has the name. It would otherwise use the key's in its present tenant.
@@ -217,11 +236,17 @@ impl<H: Host> Router<H> {
         let holder =
             self.names.get(&claim.name).and_then(|peer| self.peers[*peer].link).filter(|holder| *holder != link);
         let Some(holder) = holder else { return self.admit(link, claim) };
+        let held = &self.links[&holder];
+        if !self.may_keep_name(held.peer) {
+            self.close(holder, close_code::NORMAL, "it may no longer have its name, and a newer link wants that");
+            return self.admit(link, claim);
+        }
+        let may_holder_use = !held.grant.only_publishes(&claim.name, self.principal(held.peer));
         // A peer that may only publish does not keep a name from one that needs it to receive, nor take it from one.
-        if !may_use && claim.proved.is_none() && self.may_use(holder) {
+        if !may_use && claim.proved.is_none() && may_holder_use {
             return self.answer_with_text(link, claim.id, Status::REFUSED, "the name is in use");
         }
-        if may_use && !self.may_use(holder) && !self.peers[self.links[&holder].peer].has_no_topics() {
+        if may_use && !may_holder_use && !self.peers[held.peer].has_no_topics() {
             self.close(holder, close_code::NORMAL, "it may only publish, and its name has topics");
             return self.admit(link, claim);
         }
@@ -268,13 +293,15 @@ impl<H: Host> Router<H> {
             // A key proves its own name. For others, the link is trusted no more than before.
             open.grant = Grant { source: open.grant.source, ..grant.clone() };
         }
+        self.set_principal(link);
+        let may_use = self.may_use(link);
         let row = &mut self.peers[peer];
         self.away.remove(&(row.left_ms, peer));
         row.link = Some(link);
         row.is_broker = claim.is_broker;
         row.is_proved = claim.proved.is_some();
         // A broker never sends `reactive`, and always accepts publications.
-        row.is_reactive = claim.is_broker && open.grant.level >= Level::Use;
+        row.is_reactive = claim.is_broker && may_use;
         if claim.is_broker {
             self.brokers.insert(peer);
             self.present.remove(&(Arc::clone(&row.tenant), peer));

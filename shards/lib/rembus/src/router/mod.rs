@@ -12,21 +12,31 @@ mod memory;
 mod persistent;
 mod publications;
 mod queues;
+mod rights;
 mod tables;
 mod traffic;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     hash::BuildHasher,
+    net::IpAddr,
     sync::Arc,
 };
 
 use bytes::Bytes;
 use hashbrown::{DefaultHashBuilder, HashMap};
+use queen_auth::Identity;
+use queen_ids::TenantId;
 use slab::Slab;
 
 use self::{
-    access::Access, calls::Call, floods::FloodedLinks, login::Login, memory::ByteCounter, publications::Unacked,
+    access::Access,
+    calls::Call,
+    floods::FloodedLinks,
+    login::Login,
+    memory::ByteCounter,
+    publications::Unacked,
+    rights::{Actor, Authority},
     tables::Topics,
 };
 pub use self::{
@@ -34,7 +44,7 @@ pub use self::{
     commands::command_names,
     memory::LARGE_BYTES,
     persistent::StatePart,
-    queues::{Sent, Since, StoredPublication, Submission, Subscription},
+    queues::{NoCreation, Sent, Since, StoredPublication, Submission, Subscription},
     traffic::Traffic,
 };
 use crate::{
@@ -147,6 +157,15 @@ pub enum Output {
     },
     /// The peer has passed the required proof of its name.
     Proved(LinkId),
+    /// With users: a link has a new principal, whose client quotas apply to it.
+    Principal {
+        /// The link.
+        link: LinkId,
+        /// Who it is.
+        identity: Box<Identity>,
+        /// The tenant that it acts for.
+        tenant: TenantId,
+    },
     /// A frame was not sent, because there is no memory for it.
     Dropped,
     /// Log a problem that cannot be reported to the peer that it affects.
@@ -207,6 +226,8 @@ pub enum Output {
     Audit {
         /// Its name.
         name: Option<Arc<str>>,
+        /// With users, the name of its principal.
+        user: Option<Box<str>>,
         /// The command.
         command: Box<str>,
         /// What it was about.
@@ -235,7 +256,7 @@ pub mod close_code {
     pub const NORMAL: u16 = 1000;
     /// The peer has sent a message that is no frame.
     pub const NO_FRAME: u16 = 1007;
-    /// The token with which the peer has logged in is no longer valid.
+    /// The token with which the peer has logged in is no longer valid, or its user was removed.
     pub const TOKEN_ENDED: u16 = 1008;
     /// The broker has no memory for a message that the peer must not miss.
     pub const NO_MEMORY: u16 = 1013;
@@ -278,6 +299,8 @@ pub struct Router<H> {
     upstreams: BTreeMap<usize, PeerKey>,
     topics: Topics,
     access: Access,
+    /// Present if rules decide.
+    authority: Option<Authority>,
     /// The id of the database that this broker uses.
     store: Option<Box<str>>,
     /// The tables that administrators have saved, by tenant.
@@ -307,6 +330,10 @@ struct Link {
     peer: PeerKey,
     /// What the peer may do.
     grant: Grant,
+    /// With users, who it is. `None` until it has logged in.
+    actor: Option<Box<Actor>>,
+    /// The peer's address, for rules by host.
+    address: Option<IpAddr>,
     /// Whether it is served without a proof of its name.
     is_exempt: bool,
     login: Login,
@@ -323,6 +350,8 @@ impl Link {
         Self {
             peer,
             grant: Grant::default(),
+            actor: None,
+            address: None,
             is_exempt,
             login: Login::Done,
             login_due_ms: 0,
@@ -409,6 +438,7 @@ impl<H: Host> Router<H> {
             upstreams: BTreeMap::new(),
             topics: Topics::default(),
             access: Access::default(),
+            authority: None,
             store: None,
             saved: HashMap::new(),
             flooded_to: Recent::new(REMEMBERED_MS, REMEMBERED_MAX),

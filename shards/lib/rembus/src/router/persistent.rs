@@ -4,10 +4,14 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use queen_auth::{Access, Credential, Identity, Proof, Roles, TenantClaim};
+use queen_ids::TenantId;
+
 use super::{
     Host, Router,
-    access::{Grant, Level, Registration, Source, TopicKey},
+    access::{Grant, Level, Registration, TopicKey},
     floods::items,
+    rights::claim_of,
     tables::{Role, append_topics},
 };
 use crate::cbor::{Invalid, Major, NULL, Reader, append_bytes, append_head, append_text};
@@ -24,6 +28,8 @@ pub struct StatePart {
 const KEY: u64 = 0;
 const TOPIC: u64 = 1;
 const TABLES: u64 = 2;
+/// A key whose level must not count, because its owner is a stored user or has no role. Brokers without users skip it.
+const RULED_KEY: u64 = 3;
 
 const LEVELS: [Level; 3] = [Level::Publish, Level::Use, Level::Administer];
 
@@ -33,12 +39,19 @@ const TABLES_BYTES_MAX: usize = 4 << 20;
 impl StatePart {
     pub(super) fn key(name: &str, registration: Option<&Registration>) -> Self {
         let value = registration.map(|Registration { key, grant }| {
-            let mut value = begin(KEY, 5);
+            let owner = grant.identity.as_deref();
+            let is_ruled = owner.is_some_and(|owner| owner.proof.is_some() || !owner.roles.allow(Access::Push));
+            let mut value = begin(if is_ruled { RULED_KEY } else { KEY }, if owner.is_some() { 8 } else { 5 });
             append_text(name, &mut value);
             append_bytes(key, &mut value);
             append_head(Major::Unsigned, grant.level as u64, &mut value);
             append_optional(grant.tenant.as_deref(), &mut value);
             append_optional(grant.subject.as_deref(), &mut value);
+            if let Some(Identity { tenant, proof, .. }) = owner {
+                append_head(Major::Unsigned, u64::from(*tenant != TenantClaim::Absent), &mut value);
+                append_optional(proof.as_ref().map(|proof| proof.tenant.to_string()).as_deref(), &mut value);
+                append_head(Major::Unsigned, proof.as_ref().map_or(0, |proof| proof.user_id), &mut value);
+            }
             value
         });
         Self { name: format!("key/{name}"), value }
@@ -77,6 +90,17 @@ fn read_optional(reader: &mut Reader<'_>) -> Result<Option<Arc<str>>, Invalid> {
     if reader.peek()?.is_null() { reader.item().map(|_| None) } else { reader.text().map(|text| Some(text.into())) }
 }
 
+/// Reads what a broker with users adds to a key: whether its owner is bound to a tenant, and which stored user it is.
+fn read_owner(reader: &mut Reader<'_>, grant: &Grant, roles: Roles) -> Result<Identity, Invalid> {
+    let (is_bound, tenant_of_user, user_id) = (reader.unsigned()? != 0, read_optional(reader)?, reader.unsigned()?);
+    let tenant_of_user = tenant_of_user.map(|text| TenantId::parse(text.as_bytes()).ok_or(Invalid)).transpose()?;
+    Ok(Identity {
+        tenant: claim_of(is_bound.then(|| grant.tenant.as_deref().unwrap_or(super::NO_TENANT))),
+        proof: tenant_of_user.map(|tenant| Proof { tenant, user_id, credential: Credential::Registration }),
+        ..Identity::unlisted(grant.subject.as_deref(), roles)
+    })
+}
+
 fn read_texts(reader: &mut Reader<'_>) -> Result<Vec<Arc<str>>, Invalid> {
     let list = reader.item()?;
     items(Some(list)).map(|item| Reader::new(item).text().map(Into::into)).collect()
@@ -87,16 +111,21 @@ impl<H: Host> Router<H> {
     ///
     /// # Errors
     ///
-    /// [`Invalid`] if no router has written it.
+    /// [`Invalid`] if no router has written it, or if it is a key that needs users and there are none.
     pub fn restore(&mut self, value: &[u8]) -> Result<(), Invalid> {
         let mut reader = Reader::new(value);
         reader.array()?;
         match reader.unsigned()? {
-            KEY => {
+            RULED_KEY if self.authority.is_none() => return Err(Invalid),
+            kind @ (KEY | RULED_KEY) => {
                 let (name, key) = (Arc::from(reader.text()?), reader.bytes()?.to_vec());
                 let level = *LEVELS.get(reader.unsigned()? as usize).ok_or(Invalid)?;
                 let (tenant, subject) = (read_optional(&mut reader)?, read_optional(&mut reader)?);
-                let grant = Grant { level, tenant, subject, source: Source::default() };
+                let mut grant = Grant { level, tenant, subject, ..Grant::default() };
+                if kind == RULED_KEY || !reader.rest().is_empty() {
+                    let roles = if kind == KEY { level.role() } else { Roles::NONE };
+                    grant.identity = Some(Arc::new(read_owner(&mut reader, &grant, roles)?));
+                }
                 self.access.keys.insert(name, Registration { key, grant });
             }
             TOPIC => {

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Host, LinkId, Output, PeerKey, Router, Submission, Timer, memory::Reservation};
+use super::{Host, LinkId, Output, PeerKey, Router, Submission, Timer, memory::Reservation, rights::Verb};
 use crate::{
-    frame::{self, Flags, FrameId, Publication},
+    frame::{self, Flags, FrameId, Publication, Status},
     pattern,
     recent::Recent,
 };
@@ -66,6 +66,11 @@ pub(super) struct Origin<'a> {
 impl<H: Host> Router<H> {
     pub(super) fn take_publication(&mut self, link: LinkId, publication: &Publication<'_>, message: &Bytes) {
         let publisher = self.links[&link].peer;
+        if let Err(forbidden) = self.check(publisher, Verb::Publish, self.ruling_topic(publication)) {
+            // The protocol has no refusal of a publication, only the lack of an ack.
+            self.traffic.answered(Status::REFUSED);
+            return self.output.push(Output::Warning(format!("a publication was dropped: {forbidden}").into()));
+        }
         if !self.is_allowed(publisher, publication.topic) {
             return;
         }
@@ -120,9 +125,9 @@ impl<H: Host> Router<H> {
         message: &Bytes,
         unique: Option<(FrameId, Flags)>,
     ) {
-        let topic = publication.topic;
+        let (topic, ruling_topic) = (publication.topic, self.ruling_topic(publication));
         let mut brokers = Vec::new();
-        for peer in self.subscribers(origin, topic) {
+        for peer in self.subscribers(origin, topic, ruling_topic) {
             if self.peers[peer].is_broker {
                 brokers.push(peer);
             } else {
@@ -132,7 +137,7 @@ impl<H: Host> Router<H> {
         if !pattern::is_pattern(topic) {
             for pattern in self.topics.patterns.matching(topic) {
                 let mut matched = None;
-                for peer in self.subscribers(origin, &pattern) {
+                for peer in self.subscribers(origin, &pattern, topic) {
                     if !self.is_allowed(peer, topic) {
                         continue;
                     }
@@ -182,8 +187,8 @@ impl<H: Host> Router<H> {
         message
     }
 
-    /// The subscribers of a topic that can receive this publication now.
-    fn subscribers(&self, origin: &Origin<'_>, topic: &str) -> Vec<PeerKey> {
+    /// The subscribers of a topic that can receive this publication now, and may read the topic that it is about.
+    fn subscribers(&self, origin: &Origin<'_>, topic: &str, ruling_topic: &str) -> Vec<PeerKey> {
         let wants = |peer: &PeerKey| {
             let to = &self.peers[*peer];
             Some(*peer) != origin.peer
@@ -195,6 +200,7 @@ impl<H: Host> Router<H> {
                 && !(origin.is_stored && (to.unprepared.contains(topic) || self.reads_queue_itself(*peer, topic)))
                 && (origin.publisher.is_none() || to.name.as_deref() != origin.publisher)
                 && self.is_allowed(*peer, topic)
+                && self.may(*peer, Verb::Receive, ruling_topic)
         };
         self.topics.get(topic).map_or_else(Vec::new, |row| row.subscribers.iter().copied().filter(wants).collect())
     }

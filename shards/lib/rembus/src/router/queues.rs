@@ -13,11 +13,12 @@ use super::{
     Host, LinkId, Output, PeerKey, Router,
     floods::{Change, FROM_THE_START},
     publications::Origin,
+    rights::Verb,
     tables::{Role, append_topics},
 };
 use crate::{
     cbor::{Major, Reader},
-    frame::{self, Flags, Frame, FrameId, Publication},
+    frame::{self, Flags, Frame, FrameId, Publication, Status},
     pattern,
 };
 
@@ -66,6 +67,16 @@ pub struct Subscription {
     pub name: Option<Arc<str>>,
     /// Where the subscription starts.
     pub since: Since,
+    /// Present if it is durable, and its subscriber may not create the queue.
+    pub no_creation: Option<NoCreation>,
+}
+
+/// What [`Router::refuse_creation`] does if the queue of a subscription does not exist.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NoCreation {
+    why: Box<str>,
+    /// The `subscribe` command of a component, and whether it has added the topic. A broker's subscription stays, live.
+    command: Option<(FrameId, bool)>,
 }
 
 /// Where a subscription starts.
@@ -86,7 +97,7 @@ pub enum Sent {
     Yes,
     /// The subscriber is not allowed to get it, has published it, or reads the queue itself.
     Skipped,
-    /// The subscriber is disconnected, or does not accept publications now.
+    /// The subscriber is disconnected, does not accept publications now, or is forbidden them by rules for now.
     Away,
 }
 
@@ -224,6 +235,29 @@ impl<H: Host> Router<H> {
         }
     }
 
+    /// Reports that the queue of a subscription does not exist, and must not be created. Returns the response to send in
+    /// place of that of [`Output::Prepare`], if any.
+    pub fn refuse_creation(&mut self, subscription: &Subscription) -> Option<Bytes> {
+        let NoCreation { why, command } = subscription.no_creation.as_ref()?;
+        let peer = self.peer_of_subscriber(subscription.name.as_ref()?)?;
+        let Some((id, is_new)) = *command else {
+            self.note_gap(peer);
+            let warning = format!("{} gets no replay of a topic without a queue: {why}", self.label(peer));
+            self.output.push(Output::Warning(warning.into()));
+            return None;
+        };
+        if is_new {
+            self.withdraw(peer, Role::Subscriber, &subscription.topic);
+        }
+        self.traffic.answered(Status::REFUSED);
+        Some(frame::text_response(id, Status::REFUSED, why).into())
+    }
+
+    /// Whether a peer's durable subscription may create the queue of a topic. One without a name has none.
+    pub(super) fn may_create(&self, peer: PeerKey, topic: &str) -> bool {
+        self.subscriber_name(peer).is_none() || self.check(peer, Verb::Create, topic).is_ok()
+    }
+
     /// Reports that an [`Output::Prepare`] with this many subscriptions is done.
     pub fn all_prepared(&mut self, link: LinkId, subscriptions: usize) {
         if let Some(open) = self.links.get_mut(&link) {
@@ -248,6 +282,12 @@ impl<H: Host> Router<H> {
             .is_some_and(|peer| self.peers[peer].link.is_some() && self.peers[peer].is_reactive)
     }
 
+    /// Whether it does, and rules let it have those of this queue.
+    #[must_use]
+    pub fn is_served(&self, name: &str, topic: &str) -> bool {
+        self.is_present(name) && self.peer_of_subscriber(name).is_some_and(|peer| self.may_replay(peer, topic))
+    }
+
     /// Reports that a durable subscription has committed a publication that the subscriber has acked.
     pub fn committed(&mut self, name: &str, stored: &StoredPublication<'_>) {
         let link = self.peer_of_subscriber(name).and_then(|peer| self.peers[peer].link);
@@ -260,7 +300,9 @@ impl<H: Host> Router<H> {
     /// [`acked_frame`](StoredPublication::acked_frame), which subscribers may share.
     pub fn send_durable(&mut self, name: &str, stored: &StoredPublication<'_>, frame: &Bytes, now_ms: u64) -> Sent {
         self.now_ms = now_ms;
-        let Some(peer) = self.peer_of_subscriber(name).filter(|_| self.is_present(name)) else { return Sent::Away };
+        let Some(peer) = self.peer_of_subscriber(name).filter(|_| self.is_served(name, stored.topic)) else {
+            return Sent::Away;
+        };
         let shares_store = self.peers[peer].store.is_some() && self.peers[peer].store == self.store;
         if stored.publisher == Some(name) || shares_store || !self.is_allowed(peer, stored.topic) {
             return Sent::Skipped;
@@ -273,16 +315,27 @@ impl<H: Host> Router<H> {
     pub(super) fn reachable_durable_topics(&self, neighbour: PeerKey) -> Vec<u8> {
         let peers =
             self.peers.iter().filter(|(key, peer)| *key != neighbour && peer.tenant == self.peers[neighbour].tenant);
-        let topics: BTreeSet<_> = peers.flat_map(|(_, peer)| &peer.durable).cloned().collect();
+        let topics: BTreeSet<_> = peers
+            .flat_map(|(_, peer)| &peer.durable)
+            .filter(|topic| self.may_tell(neighbour, topic))
+            .cloned()
+            .collect();
         let mut list = Vec::new();
         append_topics(&topics.into_iter().collect::<Vec<_>>(), &mut list);
         list
     }
 
-    /// Responds to a command that subscribes to these topics, once the queues among them are prepared.
-    pub(super) fn prepare(&mut self, link: LinkId, topics: &[(Arc<str>, Since)], response: Vec<u8>) {
+    /// Responds to a command that subscribes to these topics, once the queues among them are prepared. For a single
+    /// `subscribe`, `command` is its id and whether it has added the topic.
+    pub(super) fn prepare(
+        &mut self,
+        link: LinkId,
+        topics: &[(Arc<str>, Since)],
+        response: Vec<u8>,
+        command: Option<(FrameId, bool)>,
+    ) {
         let key = self.links[&link].peer;
-        if !self.peers[key].is_broker {
+        if !self.peers[key].is_broker && self.check_group(key).is_ok() {
             for (topic, _) in topics.iter().filter(|(_, since)| *since == Since::Now) {
                 self.peers[key].durable.remove(topic);
             }
@@ -290,8 +343,15 @@ impl<H: Host> Router<H> {
         let peer = &self.peers[key];
         let (tenant, name) = (&peer.tenant, self.subscriber_name(key));
         let shares_store = peer.store.is_some() && peer.store == self.store;
-        // A broker stands for all its components, and others among them may still subscribe durably.
-        let since_of = |since: &Since| if peer.is_broker && *since == Since::Now { Since::AsBefore } else { *since };
+        // A broker stands for all its components, and others among them may still subscribe durably. A link without
+        // the right to a consumer group neither starts nor ends one.
+        let since_of = |topic: &str, since: Since| {
+            if peer.is_broker && since == Since::Now || !self.may_replay(key, topic) { Since::AsBefore } else { since }
+        };
+        let no_creation = |topic: &str, since: Since| {
+            let forbidden = matches!(since, Since::Missed(_)).then(|| self.check(key, Verb::Create, topic).err())??;
+            Some(NoCreation { why: forbidden.0.into(), command: command.filter(|_| !peer.is_broker) })
+        };
         let needs_queue = |topic: &str, since: &Since| {
             !shares_store
                 && !pattern::is_pattern(topic)
@@ -299,12 +359,14 @@ impl<H: Host> Router<H> {
         };
         let subscriptions: Vec<_> = topics
             .iter()
+            .map(|(topic, since)| (topic, since_of(topic, *since)))
             .filter(|(topic, since)| needs_queue(topic, since))
             .map(|(topic, since)| Subscription {
                 tenant: Arc::clone(tenant),
                 topic: Arc::clone(topic),
                 name: name.cloned(),
-                since: since_of(since),
+                since,
+                no_creation: no_creation(topic, since),
             })
             .collect();
         if subscriptions.is_empty() {

@@ -216,10 +216,11 @@ impl<H: Host> Router<H> {
         peers.filter(move |peer| *peer != one && self.peers[*peer].tenant == *tenant)
     }
 
-    /// All topics that a neighbour can reach through this broker.
+    /// All topics that a neighbour can reach through this broker, and may be told of.
     pub(super) fn reachable_topics(&self, role: Role, neighbour: PeerKey) -> Vec<Arc<str>> {
         let rows = self.topics.rows(role).map(|(topic, _)| topic);
-        let mut topics: Vec<_> = rows.filter(|topic| self.is_reachable_for(role, topic, neighbour)).cloned().collect();
+        let reachable = rows.filter(|topic| self.is_reachable_for(role, topic, neighbour));
+        let mut topics: Vec<_> = reachable.filter(|topic| self.may_tell(neighbour, topic)).cloned().collect();
         topics.sort_unstable();
         topics
     }

@@ -1,16 +1,24 @@
 //! Brokers, components and the links between them.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    rc::Rc,
+};
 
 use bytes::Bytes;
+use queen_auth::{ANONYMOUS, Operation, Permission, ResourceType, Users};
 use queen_rembus::{
-    frame::{self, Flags, Publication, Status},
+    cbor::Reader,
+    frame::{self, Flags, Frame, Publication, Status},
     pattern,
     router::{Config, Grant, Host, LinkId, Output, Policy, Router, close_code},
 };
 use queen_testing::Random;
 
-use crate::component::{Component, args};
+use crate::{
+    component::{Component, args},
+    rules,
+};
 
 const METHODS: [&str; 4] = ["add", "sub", "mul", "div"];
 const TOPICS: [&str; 5] = ["a/b", "a/c", "d", "a/*", "**"];
@@ -89,6 +97,10 @@ pub struct World {
     published: u64,
     /// Publications that may come more than once.
     repeatable: BTreeSet<u64>,
+    /// Those of all brokers.
+    users: Option<Rc<Users>>,
+    /// The users with the topics that rules deny them. Links between brokers are anonymous.
+    denied: BTreeSet<(String, &'static str)>,
 }
 
 impl World {
@@ -132,12 +144,87 @@ impl World {
             last_link,
             published: 0,
             repeatable: BTreeSet::new(),
+            users: None,
+            denied: BTreeSet::new(),
         }
+    }
+
+    /// The same with a user for each component.
+    pub fn with_users(seed: u64) -> Self {
+        let mut world = Self { users: Some(rules::users()), ..Self::new(seed) };
+        (0..world.brokers.len()).for_each(|at| world.give_users(at));
+        world
+    }
+
+    fn give_users(&mut self, at: usize) {
+        if let Some(users) = &self.users {
+            self.brokers[at].set_users(Rc::clone(users), false);
+            self.brokers[at].set_store(&format!("store-{at}"));
+        }
+    }
+
+    /// Denies a user a topic, or removes all its rules.
+    fn change_rules(&mut self, users: &Users) {
+        let user = if self.random.chance(30) {
+            ANONYMOUS.into()
+        } else {
+            format!("u{}", self.random.below(self.components.len()))
+        };
+        if self.random.chance(30) {
+            rules::remove_rules(users, &user);
+            self.denied.retain(|(other, _)| *other != user);
+        } else {
+            let topic = if self.random.chance(50) { self.random.pick(&METHODS) } else { self.random.pick(&PUBLISHED) };
+            rules::add_rule(users, &user, Permission::Deny, (Operation::All, ResourceType::Topic, topic));
+            self.denied.insert((user, topic));
+        }
+        self.review();
+    }
+
+    fn review(&mut self) {
+        for at in 0..self.brokers.len() {
+            let mut links = self.brokers[at].open_links();
+            links.sort_unstable();
+            links.into_iter().for_each(|link| self.brokers[at].review_link(link, self.now_ms));
+            self.collect(at);
+        }
+    }
+
+    /// Removes all rules. A component does not repeat a command that was refused, so each has to send its `setup` again.
+    /// Brokers have to find each other's topics by themselves.
+    fn remove_all_rules(&mut self, users: &Users) {
+        std::mem::take(&mut self.denied).iter().for_each(|(user, _)| rules::remove_rules(users, user));
+        self.review();
+        let of_components = self.links.iter().filter(|(_, link)| matches!(link.ends[0], End::Component(_)));
+        for link in of_components.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.close(link, None);
+        }
+    }
+
+    /// Checks that a frame names no topic that its receiver is denied. A publication may be one that it has had before.
+    fn check_sent(&self, to: End, message: &[u8], is_resend: bool) {
+        let topic = match Frame::read(message).expect("a frame") {
+            Frame::Publication(_) if is_resend => return,
+            Frame::Publication(Publication { topic, args, .. }) if pattern::is_pattern(topic) => {
+                let mut args = Reader::new(args);
+                args.array().and_then(|_| args.text()).expect("the real topic comes first")
+            }
+            Frame::Publication(Publication { topic, .. })
+            | Frame::Call { topic, .. }
+            | Frame::Command { topic, .. } => topic,
+            _ => return,
+        };
+        let user = if let End::Component(at) = to { format!("u{at}") } else { ANONYMOUS.into() };
+        assert!(!self.denied.iter().any(|denied| (&denied.0, denied.1) == (&user, topic)), "{user} was sent {topic}");
     }
 
     pub fn run(mut self) {
         self.connect_all();
+        let users = self.users.clone();
         for _ in 0..600 {
+            if let Some(users) = users.as_ref().filter(|_| self.random.chance(4)) {
+                self.change_rules(users);
+            }
             match self.random.below(100) {
                 0..60 => self.move_message(),
                 60..75 => self.change_component(),
@@ -150,6 +237,9 @@ impl World {
                 _ => self.pass(self.random.clone().below(3_000)),
             }
         }
+        if let Some(users) = &users {
+            self.remove_all_rules(users);
+        }
         self.connect_all();
         self.settle();
         self.check_calls();
@@ -161,7 +251,7 @@ impl World {
         self.now_ms += ms;
         for at in 0..self.brokers.len() {
             self.brokers[at].turn(self.now_ms);
-            self.collect(at);
+            self.collect_after(at, true);
         }
     }
 
@@ -180,7 +270,8 @@ impl World {
             let home = self.homes[at];
             if !self.is_linked(End::Component(at), End::Broker(home)) {
                 let link = self.open(End::Component(at), End::Broker(home));
-                self.brokers[home].accepted(link, None, self.now_ms);
+                let grant = self.users.as_ref().map(|_| rules::token(&format!("u{at}"), &["read-write"]));
+                self.brokers[home].accepted(link, grant, self.now_ms);
                 let first = self.components[at].connected();
                 self.links.get_mut(&link).expect("just opened").ways[1].extend(first.into_iter().map(Bytes::from));
             }
@@ -212,6 +303,7 @@ impl World {
             self.close(link, Some(End::Broker(at)));
         }
         self.brokers[at] = Router::new(config(&format!("broker-{at}"), self.random.next_u64()), NoKeys, self.now_ms);
+        self.give_users(at);
     }
 
     /// A component finds its way to another broker.
@@ -242,12 +334,17 @@ impl World {
 
     /// Does what a broker wants to be done.
     fn collect(&mut self, at: usize) {
+        self.collect_after(at, false);
+    }
+
+    fn collect_after(&mut self, at: usize, is_timeout: bool) {
         for output in self.brokers[at].take_output() {
             match output {
                 Output::Send { link, message, .. } => {
-                    if let Some(link) = self.links.get_mut(&link) {
-                        let way = usize::from(link.ends[0] == End::Broker(at));
-                        link.ways[way].push_back(message);
+                    if let Some(ends) = self.links.get(&link).map(|link| link.ends) {
+                        let way = usize::from(ends[0] == End::Broker(at));
+                        self.check_sent(ends[way], &message, is_timeout);
+                        self.links.get_mut(&link).expect("it is open").ways[way].push_back(message);
                     }
                 }
                 Output::Close { link, code, .. } => {
@@ -256,6 +353,7 @@ impl World {
                 }
                 // The old link of a component that has returned does not answer.
                 Output::Ping(_) | Output::Joined { .. } => {}
+                Output::Principal { .. } | Output::Warning(_) if self.users.is_some() => {}
                 other => panic!("{other:?}"),
             }
         }
