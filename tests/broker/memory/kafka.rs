@@ -187,6 +187,19 @@ impl<'a> Shape<'a> {
                 let partitions = self.indexes(|partition_index| of!(delete_records::RequestPartition, partition_index));
                 of!(delete_records::RequestTopic, name, partitions)
             })),
+            Api::DescribeClientQuotas => request!(describe_client_quotas, components: {
+                self.each(|entity_type| of!(describe_client_quotas::Component, entity_type))
+            }),
+            Api::AlterClientQuotas => request!(alter_client_quotas, entries: self.each(|_| {
+                let part = |_| of!(describe_client_quotas::EntityPart, entity_name: Some(text.into()));
+                of!(alter_client_quotas::RequestEntry, entity: self.indexes(part))
+            })),
+            Api::DescribeUserScramCredentials => request!(describe_user_scram_credentials, users: {
+                Some(self.each(|name| of!(describe_user_scram_credentials::UserName, name)))
+            }),
+            Api::AlterUserScramCredentials => request!(alter_user_scram_credentials, deletions: {
+                self.each(|name| of!(alter_user_scram_credentials::Deletion, name))
+            }),
             Api::DescribeCluster => request!(describe_cluster),
             Api::DescribeTopicPartitions => {
                 request!(describe_topic_partitions, topics: self.each(|name| of!(describe_topic_partitions::RequestTopic, name)))

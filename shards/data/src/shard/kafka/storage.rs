@@ -52,7 +52,7 @@ use queen_runtime as rt;
 
 use super::tokens::Tokens;
 use crate::shard::users::EditAsk;
-use crate::shard::{Shard, protocol::payload_of};
+use crate::shard::{Shard, error::Code, protocol::payload_of};
 
 const MAINTENANCE: Refusal =
     Refusal { cause: Cause::Maintenance, message: Cow::Borrowed("The broker is in maintenance; try again") };
@@ -101,7 +101,10 @@ impl Storage for StoreRole {
 
     async fn edit_users(&self, by: &Principal, edits: Vec<Edit>) -> Result<Vec<Result<Edited, EditError>>, Refusal> {
         let ask = EditAsk { tenant: by.tenant(), by_operator: by.is_operator(), is_all_or_nothing: false, edits };
-        self.shard.edit_users(ask).await.map_err(|error| Refusal::new(Cause::Unavailable, error.message))
+        self.shard.edit_users(ask).await.map_err(|error| {
+            let cause = if error.code == Code::UsersOff { Cause::Forbidden } else { Cause::Unavailable };
+            Refusal::new(cause, error.message)
+        })
     }
 
     async fn is_still_valid(&self, credential: &Credential) -> bool {

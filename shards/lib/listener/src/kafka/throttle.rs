@@ -1,4 +1,4 @@
-//! Holds producers to the rates of their tenant, by delay alone (KIP-219).
+//! Holds producers to the rates of their tenant, and all clients to their client quotas, by delay alone (KIP-219).
 //!
 //! A request is stored and answered whatever its tenant owes. Then its connection pauses until the debt is paid. A client
 //! could escape that by connecting anew, so the first request of a connection waits for the debt that it finds. So does
@@ -8,8 +8,9 @@
 //! Refusing instead would lose records that were sent with `acks=0`, use up the retries of other producers, and reorder
 //! what they have in flight.
 
-use std::cell::Cell;
+use std::{cell::Cell, time::Duration};
 
+use queen_auth::Quota;
 use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
 use queen_runtime as rt;
@@ -77,6 +78,41 @@ pub(super) fn has_long_wait(client: &Client<'_, impl Host>) -> bool {
 
 fn owed_ms(client: &Client<'_, impl Host>, tenant: TenantId) -> u64 {
     client.kafka.storage().charge(tenant, DurableUsage::default()).after_ms
+}
+
+/// Charges bytes to a client quota, and pauses the connection while that is in debt. Returns the length of the pause.
+pub(super) fn pay(client: &Client<'_, impl Host>, quota: &Quota, bytes: usize, expects_answer: bool) -> u32 {
+    let (throttle, now_ms) = (&client.throttle, client.kafka.host.now_ms());
+    let pause_ms = quota.charge(bytes as u64, now_ms).min(PAUSE_MAX_MS);
+    if pause_ms > 0 {
+        throttle.paused_until_ms.update(|until_ms| until_ms.max(now_ms + pause_ms));
+        throttle.has_delayed_unacked.update(|has_delayed| has_delayed || !expects_answer);
+    }
+    pause_ms as u32
+}
+
+/// Holds a produce request back while its client quota owes more than a pause pays off. Otherwise large batches or new
+/// connections would get around the quota. It ends early, or fails, as [`RateCharge::wait_for_turn`] does.
+pub(super) async fn wait_for_quota(
+    client: &Client<'_, impl Host>,
+    quota: &Quota,
+    frame_bytes: usize,
+    expects_answer: bool,
+) -> Result<(), Hangup> {
+    let (kafka, users) = (client.kafka, client.kafka.storage().users());
+    // An operator may have lifted the quota.
+    let generation = || users.map(|users| users.generation());
+    let seen = generation();
+    while quota.charge(0, kafka.host.now_ms()) > PAUSE_MAX_MS && generation() == seen {
+        if kafka.host.is_stopping() || frame_bytes > RESERVED_BYTES && kafka.memory.is_short() {
+            break;
+        }
+        if expects_answer && client.is_leaving.get() {
+            return Err(Hangup::Routine("it has left while it was throttled"));
+        }
+        client.pause(Duration::from_millis(CHECK_MS)).await;
+    }
+    Ok(())
 }
 
 /// The charge for the batches of a request. It is taken back if this is dropped before it is confirmed.

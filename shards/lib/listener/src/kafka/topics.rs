@@ -83,6 +83,10 @@ impl TopicCopy {
         self.topic.borrow()
     }
 
+    pub(super) fn name(&self) -> Arc<str> {
+        Arc::clone(&self.get().row.queue.name)
+    }
+
     /// Applies an update. Returns `false` if the topic was deleted, even if there is a new one with its name.
     async fn apply(&self, update: Option<TopicUpdate>) -> bool {
         let identity = |row: &QueueRow| (row.id, row.options.topic.indexing);
@@ -113,8 +117,7 @@ impl TopicCopy {
     }
 
     fn name_and_version(&self) -> (Arc<str>, u64) {
-        let topic = self.get();
-        (Arc::clone(&topic.row.queue.name), topic.version)
+        (self.name(), self.get().version)
     }
 
     fn keys(&self) -> [(Credential, TopicRef); 2] {
@@ -209,6 +212,14 @@ impl<H: Host> Topics<H> {
 
     fn cached(&self, credential: &Credential, topic: &TopicRef) -> Option<Rc<TopicCopy>> {
         self.copies.borrow().get(&(Self::scope(credential), topic.clone())).cloned()
+    }
+
+    /// The name of a topic, if that is known without asking storage.
+    pub(super) fn name_of(&self, credential: &Credential, topic: TopicRef) -> Option<Arc<str>> {
+        match topic {
+            TopicRef::Name(name) => Some(name),
+            TopicRef::Id(_) => self.cached(credential, &topic).map(|copy| copy.name()),
+        }
     }
 
     /// Brings a copy up to date, or makes a new one.

@@ -109,6 +109,10 @@ apis! {
     IncrementalAlterConfigs = 44, incremental_alter_configs, 0..=1, Some(1);
     ListPartitionReassignments = 46, list_partition_reassignments, 0..=0, Some(0);
     OffsetDelete = 47, offset_delete, 0..=0, None;
+    DescribeClientQuotas = 48, describe_client_quotas, 0..=1, Some(1);
+    AlterClientQuotas = 49, alter_client_quotas, 0..=1, Some(1);
+    DescribeUserScramCredentials = 50, describe_user_scram_credentials, 0..=0, Some(0);
+    AlterUserScramCredentials = 51, alter_user_scram_credentials, 0..=0, Some(0);
     DescribeCluster = 60, describe_cluster, 0..=2, Some(0);
     DescribeProducers = 61, describe_producers, 0..=0, Some(0);
     DescribeTransactions = 65, describe_transactions, 0..=0, Some(0);

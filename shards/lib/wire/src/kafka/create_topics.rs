@@ -51,6 +51,7 @@ messages! {
         replication_factor: i16 [5..] = -1,
         configs: Vec<ResponseConfig<'a>> [5..],
     }
+    tagged { 0 => topic_config_error_code: ErrorCode }
 
     /// A setting in effect on the new topic.
     struct ResponseConfig<'a> {

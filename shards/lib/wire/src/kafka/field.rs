@@ -21,6 +21,18 @@ impl Uuid {
     pub const ZERO: Self = Self(0);
 }
 
+/// A floating-point number. Two are equal if their bits are, so a message with a NaN equals itself.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Float(pub f64);
+
+impl PartialEq for Float {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.to_bits() == other.0.to_bits()
+    }
+}
+
+impl Eq for Float {}
+
 /// The record batches of one partition in a Fetch response. They are never sent as null, which librdkafka rejects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Records<'a> {
@@ -111,6 +123,7 @@ macro_rules! conversions {
 conversions! {
     bool as i8: |flag| read Ok(flag != 0), write i8::from(*flag);
     ErrorCode as i16: |code| read Ok(Self(code)), write code.0;
+    Float as i64: |bits| read Ok(Self(f64::from_bits(bits.cast_unsigned()))), write bits.0.to_bits().cast_signed();
     Uuid as u128: |id| read Ok(Self(id)), write id.0;
     &'a str as Option<&str>: |text| read text.ok_or(DecodeError::UnexpectedNull), write Some(*text);
     &'a [u8] as Option<&[u8]>: |bytes| read bytes.ok_or(DecodeError::UnexpectedNull), write Some(*bytes);

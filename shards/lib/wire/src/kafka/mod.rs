@@ -37,7 +37,9 @@ mod writer;
 
 pub mod add_offsets_to_txn;
 pub mod add_partitions_to_txn;
+pub mod alter_client_quotas;
 pub mod alter_configs;
+pub mod alter_user_scram_credentials;
 pub mod api_versions;
 pub mod consumer_group_describe;
 pub mod consumer_group_heartbeat;
@@ -50,6 +52,7 @@ pub mod delete_groups;
 pub mod delete_records;
 pub mod delete_topics;
 pub mod describe_acls;
+pub mod describe_client_quotas;
 pub mod describe_cluster;
 pub mod describe_configs;
 pub mod describe_groups;
@@ -57,6 +60,7 @@ pub mod describe_log_dirs;
 pub mod describe_producers;
 pub mod describe_topic_partitions;
 pub mod describe_transactions;
+pub mod describe_user_scram_credentials;
 pub mod elect_leaders;
 pub mod end_txn;
 pub mod fetch;
@@ -83,7 +87,7 @@ pub mod txn_offset_commit;
 
 pub use api::{Api, RequestBody, ResponseBody, Visitor};
 pub use error_code::{ErrorCode, error_message};
-pub use field::{QUICK_ELEMENTS, Records, Uuid};
+pub use field::{Float, QUICK_ELEMENTS, Records, Uuid};
 pub use frame::{
     LENGTH_BYTES, RequestHeader, append_fetch_response, append_request, append_response, count_elements_lossy,
     decode_request, decode_request_lossy, decode_request_within, decode_response, next_frame,

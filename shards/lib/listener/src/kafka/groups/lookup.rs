@@ -1,7 +1,7 @@
 //! Finds the topics of the subscriptions that a coordinator asks about.
 //!
 //! It runs for a member's request, on the shard of its connection and with its credential. So a group only learns of
-//! topics that a member may read, and its coordinator never waits for them.
+//! topics that a member may describe, and its coordinator never waits for them.
 
 use std::{
     collections::HashMap,
@@ -10,6 +10,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, TryStreamExt};
+use queen_auth::{Access, Operation, Resource};
 use queen_coop as coop;
 use queen_kafka::{
     group::consumer::{Found, Lookup, Pattern, TOPICS_MAX, TopicShape},
@@ -21,7 +22,7 @@ use queen_wire::kafka::ErrorCode;
 
 use super::{UNAVAILABLE, refusal_code};
 use crate::kafka::{
-    Host, Kafka, pacing,
+    Authority, Host, Kafka, pacing,
     storage::{Credential, Refusal},
     topics::Freshness,
     unknown_topics::UnknownTopics,
@@ -33,9 +34,18 @@ const CONCURRENT_READS: usize = 32;
 /// How long a lookup may take. If the group can do without it, it may only take a third of a session.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
 
+async fn may_describe<'n>(authority: &Authority, names: impl Iterator<Item = &'n str>) -> Result<Vec<bool>, Refusal> {
+    authority.allows_each(Access::ReadWrite, Operation::Describe, names.map(Resource::Topic)).await
+}
+
 impl<H: Host> Kafka<H> {
     /// The topics of these subscriptions. If the group has known them before, a failure only leaves it with those.
-    pub(super) async fn look_up(&self, credential: &Credential, lookups: &[Lookup]) -> Result<Found, ErrorCode> {
+    pub(super) async fn look_up(
+        &self,
+        credential: &Credential,
+        authority: &Authority,
+        lookups: &[Lookup],
+    ) -> Result<Found, ErrorCode> {
         let is_needed = lookups.iter().any(|lookup| lookup.is_first);
         let session = Duration::from_millis(self.config.consumer_groups.session_timeout_ms);
         let (freshness, timeout) = if is_needed {
@@ -43,7 +53,7 @@ impl<H: Host> Kafka<H> {
         } else {
             (Freshness::Cached, LOOKUP_TIMEOUT.min(session / 3))
         };
-        match rt::timeout(timeout, self.find_all(credential, lookups, freshness)).await {
+        match rt::timeout(timeout, self.find_all(credential, authority, lookups, freshness)).await {
             Some(Ok(found)) => Ok(found),
             _ if !is_needed => Ok(Found::new()),
             Some(Err(refusal)) => Err(refusal_code(refusal)),
@@ -54,13 +64,20 @@ impl<H: Host> Kafka<H> {
     async fn find_all(
         &self,
         credential: &Credential,
+        authority: &Authority,
         lookups: &[Lookup],
         freshness: Freshness,
     ) -> Result<Found, Refusal> {
         let (mut found, mut named) = (Found::new(), HashMap::<Arc<str>, Option<TopicShape>>::new());
         let unknown = &UnknownTopics::default();
-        for Lookup { subscription, .. } in lookups {
-            let unread = Vec::from_iter(subscription.names.iter().filter(|name| !named.contains_key(*name)));
+        for Lookup { subscription, is_first } in lookups {
+            let are_allowed = may_describe(authority, subscription.names.iter().map(|name| &**name)).await?;
+            // A member that has lost a right must not take the topic from the others with its subscription.
+            if !is_first && are_allowed.contains(&false) {
+                continue;
+            }
+            let allowed = subscription.names.iter().zip(are_allowed).filter_map(|(name, it)| it.then_some(name));
+            let unread = Vec::from_iter(allowed.filter(|name| !named.contains_key(*name)));
             let reads = pacing::paced(unread).map(|name| async move {
                 let topic = TopicRef::Name(Arc::clone(name));
                 let find = || self.topics.find(credential, &topic, freshness);
@@ -68,9 +85,9 @@ impl<H: Host> Kafka<H> {
                 Ok::<_, Refusal>((Arc::clone(name), copy.map(|copy| self.shape(&copy.get().row))))
             });
             named.extend(reads.buffered(CONCURRENT_READS).try_collect::<Vec<_>>().await?);
-            let mut topics = Vec::from_iter(subscription.names.iter().filter_map(|name| named[name].clone()));
+            let mut topics = Vec::from_iter(subscription.names.iter().filter_map(|name| named.get(name)?.clone()));
             if let Some(pattern) = subscription.regex.as_deref().and_then(|regex| Pattern::new(regex).ok()) {
-                let matched = self.find_matching(credential, &pattern).await?;
+                let matched = self.find_matching(credential, authority, &pattern).await?;
                 topics
                     .extend(matched.into_iter().filter(|topic| subscription.names.binary_search(&topic.name).is_err()));
                 topics.sort();
@@ -81,10 +98,18 @@ impl<H: Host> Kafka<H> {
     }
 
     /// The topics that match a pattern, but only one more than a subscription may have.
-    async fn find_matching(&self, credential: &Credential, pattern: &Pattern) -> Result<Vec<TopicShape>, Refusal> {
+    async fn find_matching(
+        &self,
+        credential: &Credential,
+        authority: &Authority,
+        pattern: &Pattern,
+    ) -> Result<Vec<TopicShape>, Refusal> {
         let rows = self.topics.list(credential).await?;
         let mut matched = Vec::new();
-        for row in rows.iter().filter(|row| check_name(&row.queue.name).is_ok()) {
+        let are_allowed = may_describe(authority, rows.iter().map(|row| &*row.queue.name)).await?;
+        for (row, _) in
+            rows.iter().zip(are_allowed).filter(|(row, is_allowed)| *is_allowed && check_name(&row.queue.name).is_ok())
+        {
             let began = Instant::now();
             matched.extend(pattern.matches(&row.queue.name).then(|| self.shape(row)));
             if matched.len() > TOPICS_MAX {

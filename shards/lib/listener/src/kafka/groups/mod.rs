@@ -32,7 +32,7 @@ use self::{
     usage::Usage,
 };
 use super::{
-    Host, Kafka,
+    Authority, Host, Kafka,
     storage::{Cause, Credential, Refusal, Storage},
 };
 
@@ -62,10 +62,12 @@ impl<H: Host> Kafka<H> {
         if is_own && !self.host.is_stopping() { Ok(()) } else { Err(ErrorCode::NOT_COORDINATOR) }
     }
 
-    /// Asks a group's coordinator on this broker, and looks up the topics that it needs for its answer.
+    /// Asks a group's coordinator on this broker, and looks up the topics that it needs for its answer. `authority`
+    /// decides which of those the sender may know of.
     pub(super) async fn ask_group(
         self: &Rc<Self>,
         credential: Credential,
+        authority: &Authority,
         group: GroupId,
         request: GroupRequest,
     ) -> GroupResult {
@@ -74,7 +76,7 @@ impl<H: Host> Kafka<H> {
             GroupAnswer::Returned(returned) => *returned,
             answer => return Ok(answer),
         };
-        let found = Some(Box::pin(self.look_up(&credential, &lookups)).await?);
+        let found = Some(Box::pin(self.look_up(&credential, authority, &lookups)).await?);
         self.ask_owner(GroupAsk { credential, group, request, found }).await
     }
 

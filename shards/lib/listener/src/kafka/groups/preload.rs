@@ -8,7 +8,7 @@ use queen_runtime as rt;
 
 use super::GroupRequest;
 use crate::kafka::{
-    Host, Kafka,
+    Authority, Host, Kafka,
     storage::{Credential, Refusal, Storage},
 };
 
@@ -49,7 +49,8 @@ impl<H: Host> Kafka<H> {
             let own = page.iter().filter(|group| self.check_coordinator(&group.name).is_ok());
             let load = stream::iter(own).for_each_concurrent(CONCURRENT_LOADS, |group| async move {
                 let credential = Credential::on_behalf_of(group.tenant);
-                let _or_next_time = self.ask_group(credential, group.clone(), GroupRequest::Load).await;
+                let _or_next_time =
+                    self.ask_group(credential, &Authority::Roles, group.clone(), GroupRequest::Load).await;
             });
             load.await;
             after = page.pop();

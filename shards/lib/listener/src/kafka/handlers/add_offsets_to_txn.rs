@@ -14,6 +14,7 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
 
 async fn add(call: Call<'_, impl Host>, request: Request<'_>) -> Result<(), ErrorCode> {
     let id = call.own_transactional_id(request.transactional_id).await?;
-    let (producer, group) = (producer_of(request.producer_id, request.producer_epoch), call.group(request.group_id)?);
+    let (producer, group) =
+        (producer_of(request.producer_id, request.producer_epoch), call.group(request.group_id).await?);
     call.transact(id, TransactionCall::AddGroup(producer, group.name)).await.map(drop)
 }

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use queen_auth::Resource;
 use queen_kafka::{
     topic::Topic,
     transaction::{TransactionCall, producer_of},
@@ -34,6 +35,7 @@ impl Partitions {
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
     let id = call.own_transactional_id(request.v3_and_below_transactional_id).await;
+    call.prepare(request.v3_and_below_topics.iter().map(|topic| Resource::Topic(topic.name))).await;
     let (mut partitions, mut topics) = (Partitions::default(), Vec::new());
     for RequestTopic { name, partitions: indexes } in request.v3_and_below_topics {
         pacing::next_part().await;

@@ -6,7 +6,11 @@ use queen_kafka::{
 };
 use queen_wire::kafka::{ErrorCode, alter_configs as whole, incremental_alter_configs as incremental};
 
-use super::{Call, Host, describe_configs::TOPIC, for_each, remove_repeats};
+use super::{
+    Call, Host,
+    describe_configs::{TOPIC, resource_of},
+    for_each, remove_repeats,
+};
 
 /// The operation that puts a config back to its default.
 const DELETE: i8 = 1;
@@ -58,7 +62,7 @@ async fn alter(
     validate_only: bool,
     change: impl Fn(&mut Configs) -> Result<(), KafkaError>,
 ) -> Result<(), KafkaError> {
-    call.authorize()?;
+    call.authorize(resource_of(resource_type, name)).await?;
     if has_repeats {
         return Err(KafkaError::new(
             ErrorCode::INVALID_REQUEST,

@@ -6,6 +6,7 @@ use queen_wire::kafka::{
 };
 
 use super::{Call, Host};
+use crate::kafka::storage::Storage;
 
 const LOG_TARGET: &str = "queen_data::kafka::handlers::api_versions";
 
@@ -18,6 +19,14 @@ const TRANSACTION_LEVEL: i16 = 2;
 
 /// The features with their levels. The second says that groups may have the type `consumer` (KIP-848).
 const FEATURES: [(&str, i16); 2] = [(TRANSACTION_FEATURE, TRANSACTION_LEVEL), ("group.version", 1)];
+
+/// These are only listed by a broker with users. Tools hide their pages for what is not listed.
+const NEED_USERS: [Api; 4] = [
+    Api::DescribeClientQuotas,
+    Api::AlterClientQuotas,
+    Api::DescribeUserScramCredentials,
+    Api::AlterUserScramCredentials,
+];
 
 pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Response<'static> {
     let (software, version) = (request.client_software_name, request.client_software_version);
@@ -33,8 +42,9 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
         max_version_level: level,
         min_version_level: level,
     };
+    let is_listed = |api: &Api| call.storage().users().is_some() || !NEED_USERS.contains(api);
     Response {
-        api_keys: Api::ALL.iter().copied().map(versions).collect(),
+        api_keys: Api::ALL.iter().copied().filter(is_listed).map(versions).collect(),
         supported_features: FEATURES.map(supported).into(),
         // Clients take the features with the highest epoch, so it has to rise whenever they change.
         finalized_features_epoch: 2,

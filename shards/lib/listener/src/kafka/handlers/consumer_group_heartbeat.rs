@@ -1,5 +1,6 @@
 //! ConsumerGroupHeartbeat: checks the request, and hands it to the group's coordinator.
 
+use queen_auth::Resource;
 use queen_kafka::{KafkaError, group::consumer::Heartbeat};
 use queen_runtime::random;
 use queen_wire::kafka::{
@@ -31,12 +32,18 @@ async fn beat<H: Host>(
     request: &Request<'_>,
     client_id: Option<&str>,
 ) -> Result<Response<'static>, KafkaError> {
-    call.authorize()?;
+    call.authorize(Resource::Group(request.group_id)).await?;
+    let topics = request.subscribed_topic_names.as_deref().unwrap_or_default();
+    call.prepare(topics.iter().map(|name| Resource::Topic(name))).await;
+    for name in topics {
+        call.authorize(Resource::Topic(name)).await?;
+        pacing::next_part().await;
+    }
     let (client_id, client_host) = (client_id.unwrap_or_default().to_owned(), format!("/{}", call.client.address.ip()));
     let (version, entropy) = (call.version, u128::from_ne_bytes(random::bytes()));
     let owned = request.topic_partitions.iter().flatten().map(|topic| topic.partitions.len()).sum();
     let heartbeat = pacing::sliced(owned, || Heartbeat::new(request, version, client_id, client_host, entropy)).await?;
-    if H::Storage::CHECKS_RIGHTS && heartbeat.is_join() && call.own_group(request.group_id).is_ok() {
+    if H::Storage::CHECKS_RIGHTS && heartbeat.is_join() && call.own_group(request.group_id).await.is_ok() {
         call.storage().note_group(&call.credential(), request.group_id);
     }
     match call.ask_group(request.group_id, GroupRequest::ConsumerHeartbeat(Box::new(heartbeat))).await? {

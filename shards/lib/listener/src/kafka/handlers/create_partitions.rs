@@ -1,5 +1,6 @@
 //! CreatePartitions: raises the width of topics. The new partitions get their rows with their first records.
 
+use queen_auth::Resource;
 use queen_kafka::{KafkaError, assignment};
 use queen_model::options::{Indexing, OptionsPatch, TopicPatch};
 use queen_wire::kafka::{
@@ -12,6 +13,7 @@ use crate::kafka::topics::TopicCopy;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
     let repeated = remove_repeats(&mut request.topics, |topic| topic.name).await;
+    call.prepare(request.topics.iter().map(|topic| Resource::Topic(topic.name))).await;
     let results = for_each(request.topics.iter().enumerate(), async |(place, topic)| {
         let grown = async {
             check_change(call, place, repeated.contains(topic.name))?;

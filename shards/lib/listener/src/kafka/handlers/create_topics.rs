@@ -1,7 +1,10 @@
 //! CreateTopics: creates queues with a width and topic configs.
 
+use queen_auth::{Access, Operation, Resource};
 use queen_kafka::{
-    KafkaError, assignment,
+    KafkaError,
+    access::Needs,
+    assignment,
     config::{self, Configs},
     topic::{TopicRef, check_name, topic_id},
 };
@@ -16,6 +19,7 @@ use crate::kafka::storage::Storage;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
     let repeated = remove_repeats(&mut request.topics, |topic| topic.name).await;
+    call.prepare(request.topics.iter().map(|topic| Resource::Topic(topic.name))).await;
     let topics = for_each(request.topics.iter().enumerate(), async |(place, topic)| {
         let created = async {
             check_change(call, place, repeated.contains(topic.name))?;
@@ -32,15 +36,19 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a
     Response { throttle_time_ms: call.throttle_time_ms(), topics }
 }
 
-async fn create_topic<'a>(
-    call: Call<'_, impl Host>,
+async fn create_topic<'a, H: Host>(
+    call: Call<'_, H>,
     topic: &RequestTopic<'a>,
     validate_only: bool,
 ) -> Result<ResponseTopic<'a>, KafkaError> {
     let name = topic.name;
+    call.authorize_creation(Needs::of(call.api).access, name).await?;
     check_name(name)?;
+    let may = |operation| call.client.authority().allows(Access::Read, operation, Resource::Topic(name));
     let exists = || KafkaError::new(ErrorCode::TOPIC_ALREADY_EXISTS, format_args!("Topic '{name}' already exists."));
-    if call.topic_row(&TopicRef::Name(name.into())).await?.is_some() {
+    // A broker shows a facade no topic that its client may not describe. Creating it finds out too.
+    let can_look = !H::Storage::CHECKS_RIGHTS || may(Operation::Describe);
+    if can_look && call.topic_row(&TopicRef::Name(name.into())).await?.is_some() {
         return Err(exists());
     }
     let width = assignment::requested_width(topic, &call.kafka.view().cluster)?.map(check_width).transpose()?;
@@ -53,6 +61,10 @@ async fn create_topic<'a>(
     if width.is_none() && !validate_only {
         call.kafka.topics.note_default_width(name);
     }
+    let created = ResponseTopic { name: name.into(), topic_id: topic_id(id), ..ResponseTopic::default() };
+    if !may(Operation::DescribeConfigs) {
+        return Ok(ResponseTopic { topic_config_error_code: ErrorCode::TOPIC_AUTHORIZATION_FAILED, ..created });
+    }
     let configs = config::describe(&options).map(|(definition, value, source)| ResponseConfig {
         name: definition.name.into(),
         value: Some(value),
@@ -60,12 +72,10 @@ async fn create_topic<'a>(
         ..ResponseConfig::default()
     });
     Ok(ResponseTopic {
-        name: name.into(),
-        topic_id: topic_id(id),
         num_partitions: options.topic.partitions.map_or(-1, u32::cast_signed),
         replication_factor: 1,
         configs: configs.collect(),
-        ..ResponseTopic::default()
+        ..created
     })
 }
 

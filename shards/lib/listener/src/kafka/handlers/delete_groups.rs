@@ -1,5 +1,6 @@
 //! DeleteGroups: deletes groups without members, with their offsets.
 
+use queen_auth::Resource;
 use queen_wire::kafka::{
     ErrorCode,
     delete_groups::{Request, Response, ResponseGroup},
@@ -11,6 +12,7 @@ use crate::kafka::storage::Storage;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
     remove_repeats(&mut request.groups_names, |name| *name).await;
+    call.prepare(request.groups_names.iter().map(|name| Resource::Group(name))).await;
     let results = for_each(request.groups_names.into_iter().enumerate(), async |(place, name)| {
         let error_code = if place < CHANGES_MAX { delete(call, name).await } else { UNAVAILABLE };
         ResponseGroup { group_id: name.into(), error_code }

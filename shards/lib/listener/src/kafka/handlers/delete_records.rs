@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use queen_auth::Resource;
 use queen_kafka::topic::{Topic, TopicRef};
 use queen_model::{
     id::PartitionId,
@@ -40,6 +41,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
             pacing::next_part().await;
         }
     }
+    call.prepare(topics.keys().map(|name| Resource::Topic(name))).await;
     let topics = for_each(topics, async |(name, offsets)| {
         let results = delete(call, name, &offsets).await.unwrap_or_else(|code| vec![Err(code); offsets.len()]);
         // It counts as done if any of its records may be gone.

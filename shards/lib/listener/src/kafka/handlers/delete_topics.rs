@@ -17,6 +17,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
     let mut topics = request.topics;
     topics.extend(request.topic_names.iter().map(|name| RequestTopic { name: Some(name), topic_id: Uuid::ZERO }));
     let repeated = remove_repeats(&mut topics, |topic| (topic.name, topic.topic_id)).await;
+    call.prepare_topics(topics.iter().map(|topic| TopicRef::new(topic.name.unwrap_or_default(), topic.topic_id))).await;
     let responses = for_each(topics.into_iter().enumerate(), async |(place, RequestTopic { name, topic_id: id })| {
         let deleted = async {
             check_change(call, place, repeated.contains(&(name, id)))?;
@@ -41,7 +42,11 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
 }
 
 async fn delete(call: Call<'_, impl Host>, topic: &TopicRef) -> Result<QueueRow, KafkaError> {
+    call.authorize_by_name(topic).await?;
     let row = call.topic_row(topic).await?.ok_or_else(|| topic.unknown())?;
+    if let TopicRef::Id(_) = topic {
+        call.authorize_by_id(&row.name).await?;
+    }
     let deleted =
         call.unthrottled(async || call.storage().delete_topic(&call.credential(), row.name.clone()).await).await;
     let has_deleted = deleted.map_err(|refusal| call.refused(refusal))?;

@@ -1,12 +1,11 @@
 //! DescribeCluster: the brokers.
 
-use queen_kafka::access::{Resource, operations};
 use queen_wire::kafka::{
     ErrorCode,
     describe_cluster::{Broker, Request, Response},
 };
 
-use super::{Call, Host};
+use super::{Call, Host, metadata::controller_id};
 
 /// The kinds of endpoints.
 const BROKERS: i8 = 1;
@@ -22,22 +21,22 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request) -> Respon
         let error_message = Some("There are only brokers: use bootstrap.servers".into());
         return Response { error_code, error_message, ..Response::default() };
     }
+    let cluster_authorized_operations = call.cluster_operations(request.include_cluster_authorized_operations).await;
     let cluster = &call.kafka.view().cluster;
-    let brokers = cluster.nodes().iter().map(|node| Broker {
-        broker_id: node.id,
-        host: node.address.host.clone().into(),
-        port: node.address.port.into(),
-        ..Broker::default()
+    let brokers = cluster.nodes().iter().filter_map(|node| {
+        let address = call.client.address_of(node)?;
+        Some(Broker {
+            broker_id: node.id,
+            host: address.host.clone().into(),
+            port: address.port.into(),
+            ..Broker::default()
+        })
     });
     Response {
         cluster_id: call.kafka.config.cluster_id.as_str().into(),
-        controller_id: cluster.controller(),
+        controller_id: controller_id(call, cluster),
         brokers: brokers.collect(),
-        cluster_authorized_operations: operations(
-            call.roles,
-            Resource::Cluster,
-            request.include_cluster_authorized_operations,
-        ),
+        cluster_authorized_operations,
         ..Response::default()
     }
 }

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use queen_auth::Resource;
 use queen_kafka::{
     KafkaError,
     config::{self, Definition, Kind, Source},
@@ -24,6 +25,7 @@ type Entry = (Definition, Cow<'static, str>, Source);
 
 pub(super) async fn serve(call: Call<'_, impl Host>, mut request: Request<'_>) -> Frame {
     remove_repeats(&mut request.resources, |resource| (resource.resource_type, resource.resource_name)).await;
+    call.prepare(request.resources.iter().map(|it| resource_of(it.resource_type, it.resource_name))).await;
     let results = for_each(&request.resources, async |resource| {
         let (entries, error) = match entries(call, resource).await {
             Ok(entries) => (entries, KafkaError::default()),
@@ -45,8 +47,13 @@ pub(super) async fn serve(call: Call<'_, impl Host>, mut request: Request<'_>) -
     frame
 }
 
+/// What rules call a resource with configs.
+pub(super) fn resource_of(resource_type: i8, name: &str) -> Resource<'_> {
+    if resource_type == TOPIC { Resource::Topic(name) } else { Resource::Cluster }
+}
+
 async fn entries(call: Call<'_, impl Host>, resource: &RequestResource<'_>) -> Result<Vec<Entry>, KafkaError> {
-    call.authorize()?;
+    call.authorize(resource_of(resource.resource_type, resource.resource_name)).await?;
     let (name, id) = (resource.resource_name, call.kafka.config.node.id);
     let message = match resource.resource_type {
         TOPIC => {

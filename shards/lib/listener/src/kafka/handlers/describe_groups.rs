@@ -1,8 +1,8 @@
 //! DescribeGroups: the members of classic groups, with their assignments.
 
+use queen_auth::Resource;
 use queen_kafka::{
     KafkaError,
-    access::{Resource, operations},
     group::{Description, GroupState},
 };
 use queen_model::kafka::groups::{GroupType, Presence};
@@ -31,11 +31,15 @@ pub(super) enum Described {
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Response<'a> {
     remove_repeats(&mut request.groups, |name| *name).await;
-    let authorized_operations = operations(call.roles, Resource::Group, request.include_authorized_operations);
+    call.prepare(request.groups.iter().map(|name| Resource::Group(name))).await;
     let groups = for_each(request.groups.into_iter().enumerate(), async |(place, name)| {
         let described = if place < GROUPS_MAX { describe(call, name).await } else { Err(UNAVAILABLE.into()) };
         let group = match described.and_then(|described| entry(name, described)) {
-            Ok(group) => Group { authorized_operations, ..group },
+            Ok(group) => {
+                let authorized_operations =
+                    call.operations(Resource::Group(name), request.include_authorized_operations);
+                Group { authorized_operations, ..group }
+            }
             Err(KafkaError { code: NOT_FOUND, message }) => Group {
                 error_code: if call.version >= NOT_FOUND_VERSION { NOT_FOUND } else { ErrorCode::NONE },
                 error_message: message,

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use queen_auth::Resource;
 use queen_kafka::topic::{NAME_BYTES_MAX, width};
 use queen_model::kafka::request::{PARTITIONS_MAX, TopicRow};
 use queen_wire::kafka::{
@@ -23,7 +24,7 @@ const PARTITION_BYTES: usize = 64;
 type Named<'a> = Option<HashMap<&'a str, BTreeSet<u32>>>;
 
 pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Result<Response<'static>, Hangup> {
-    if let Err(error) = call.authorize() {
+    if let Err(error) = call.authorize(Resource::Cluster).await {
         return Ok(Response { error_code: error.code, ..Response::default() });
     }
     let mut named: Named<'_> = request.topics.is_some().then(HashMap::new);

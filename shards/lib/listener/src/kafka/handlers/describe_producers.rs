@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use queen_auth::Resource;
 use queen_kafka::{KafkaError, topic::TopicRef};
 use queen_model::kafka::transactions::ActiveProducer;
 use queen_wire::kafka::{
@@ -35,6 +36,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
         return Err(Hangup::fault("refused a large Kafka DescribeProducers", reason));
     }
     memory.wait_for(call, named_bytes).await?;
+    call.prepare(wanted.keys().map(|name| Resource::Topic(name))).await;
     let mut topics = Vec::new();
     for (name, indexes) in wanted {
         let copy = call.topic(&TopicRef::Name(name.into()), Freshness::Confirmed).await;

@@ -1,15 +1,17 @@
 //! DescribeTopicPartitions: what Metadata says of topics, in pages. Java's admin client prefers it.
 
-use queen_kafka::{
-    access::{Resource, operations},
-    topic::{topic_id, width},
-};
+use queen_auth::Resource;
+use queen_kafka::topic::{topic_id, width};
 use queen_wire::kafka::{
     describe_topic_partitions::{Cursor, Request, Response, ResponsePartition, ResponseTopic},
     metadata::RequestTopic,
 };
 
-use super::{Call, Hangup, Host, metadata::find_topics, pacing};
+use super::{
+    Call, Hangup, Host,
+    metadata::{Unreachable, find_topics},
+    pacing,
+};
 
 /// The maximum number of partitions on a page.
 const PARTITIONS_MAX: i32 = 2000;
@@ -40,9 +42,12 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
         let first = if name == start.topic_name { start.partition_index.clamp(0, width) } else { 0 };
         let end = width.min(first + room);
         let leaders = view.cluster.leaders(name, width.cast_unsigned()).skip(first as usize);
+        let unreachable = Unreachable::among(call, &view.cluster);
         let partitions = (first..end).zip(leaders).map(|(partition_index, leader_id)| {
             let (replica_nodes, isr_nodes) = (vec![leader_id], vec![leader_id]);
+            let (error_code, leader_id) = unreachable.leader(leader_id);
             ResponsePartition {
+                error_code,
                 partition_index,
                 leader_id,
                 leader_epoch: row.leader_epoch(partition_index.cast_unsigned()),
@@ -55,7 +60,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
             name: Some(name.to_owned().into()),
             topic_id: topic_id(row.queue.id),
             partitions: partitions.collect(),
-            topic_authorized_operations: operations(call.roles, Resource::Topic, true),
+            topic_authorized_operations: call.operations(Resource::Topic(name), true),
             ..Default::default()
         }));
         room -= end - first;

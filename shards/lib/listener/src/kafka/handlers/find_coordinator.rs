@@ -1,12 +1,14 @@
 //! FindCoordinator: the broker that coordinates a consumer group or a transactional id.
 
-use queen_kafka::{KafkaError, cluster::KafkaNode};
+use queen_auth::Resource;
+use queen_kafka::KafkaError;
 use queen_wire::kafka::{
     ErrorCode,
     find_coordinator::{Coordinator, Request, Response},
 };
 
 use super::{Call, Host, pacing};
+use crate::kafka::groups::UNAVAILABLE;
 
 /// The types of keys.
 const GROUP: i8 = 0;
@@ -24,36 +26,38 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
             format_args!("Key type {other} is not supported: use 0, a consumer group, or 1, a transactional id"),
         )),
     };
-    let coordinator = |key: &'a str| match is_served.clone().and_then(|()| Ok(find(call, request.key_type, key)?)) {
-        Ok(KafkaNode { id, address }) => Coordinator {
-            key: key.into(),
-            node_id: id,
-            host: address.host.into(),
-            port: address.port.into(),
-            ..Coordinator::default()
-        },
-        Err(error) => Coordinator {
-            key: key.into(),
+    let resource = if request.key_type == TRANSACTION { Resource::TransactionalId } else { Resource::Group };
+    let coordinator = async |key: &'a str| {
+        let allowed = call.authorize(resource(key)).await.and_then(|()| is_served.clone());
+        let found = allowed.and_then(|()| Ok(find(call, request.key_type, key)?));
+        let coordinator = found.unwrap_or_else(|error| Coordinator {
             node_id: -1,
-            host: "".into(),
             port: -1,
             error_code: error.code,
             error_message: error.message,
-        },
+            ..Coordinator::default()
+        });
+        Coordinator { key: key.into(), ..coordinator }
     };
-    if call.version >= BATCHED_VERSION {
-        return Response {
-            coordinators: pacing::collect(request.coordinator_keys.iter().copied().map(coordinator)).await,
-            ..Response::default()
-        };
+    if call.version < BATCHED_VERSION {
+        let Coordinator { node_id, host, port, error_code, error_message, .. } = coordinator(request.key).await;
+        return Response { error_code, error_message, node_id, host, port, ..Response::default() };
     }
-    let Coordinator { node_id, host, port, error_code, error_message, .. } = coordinator(request.key);
-    Response { error_code, error_message, node_id, host, port, ..Response::default() }
+    call.prepare(request.coordinator_keys.iter().map(|key| resource(key))).await;
+    let mut coordinators = Vec::with_capacity(request.coordinator_keys.len());
+    for key in &request.coordinator_keys {
+        coordinators.push(coordinator(key).await);
+        pacing::next_part().await;
+    }
+    Response { coordinators, ..Response::default() }
 }
 
-fn find(call: Call<'_, impl Host>, key_type: i8, key: &str) -> Result<KafkaNode, ErrorCode> {
-    if key_type == TRANSACTION {
-        return call.transaction_coordinator(key);
-    }
-    call.kafka.view().coordinator(key, call.kafka.host.now_ms()).cloned()
+fn find(call: Call<'_, impl Host>, key_type: i8, key: &str) -> Result<Coordinator<'static>, ErrorCode> {
+    let node = match key_type {
+        TRANSACTION => call.transaction_coordinator(key)?,
+        _ => call.kafka.view().coordinator(key, call.kafka.host.now_ms())?.clone(),
+    };
+    let address = call.client.address_of(&node).ok_or(UNAVAILABLE)?;
+    let (host, port) = (address.host.clone().into(), address.port.into());
+    Ok(Coordinator { node_id: node.id, host, port, ..Coordinator::default() })
 }

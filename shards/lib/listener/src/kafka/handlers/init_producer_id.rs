@@ -26,10 +26,10 @@ async fn init(call: Call<'_, impl Host>, request: Request<'_>) -> Result<Produce
     let Request { transactional_id, transaction_timeout_ms, producer_id, producer_epoch } = request;
     // Some clients send an empty id for none.
     let Some(name) = transactional_id.filter(|name| !name.is_empty()) else {
-        call.authorize().map_err(|error| error.code)?;
+        call.authorize_idempotence().await.map_err(|error| error.code)?;
         return Ok(ProducerEpoch { id: random::number() >> 2, epoch: 0 });
     };
-    call.authorize().map_err(|_| FORBIDDEN)?;
+    call.check_roles().map_err(|_| FORBIDDEN)?;
     let id = call.own_transactional_id(name).await?;
     let timeout_max_ms = call.kafka.config.transaction_timeout_max_ms;
     let init = TransactionCall::init(transaction_timeout_ms, producer_id, producer_epoch, timeout_max_ms);

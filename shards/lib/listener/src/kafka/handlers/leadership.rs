@@ -1,6 +1,7 @@
 //! OffsetForLeaderEpoch, ElectLeaders and ListPartitionReassignments. The log is in one database, so every partition has
 //! the right leader and never moves. It only gets [a new epoch](queen_model::kafka::epochs) if the database loses records.
 
+use queen_auth::Resource;
 use queen_kafka::topic::{Topic, TopicRef};
 use queen_model::kafka::epochs::EpochEnd;
 use queen_wire::kafka::{
@@ -11,6 +12,7 @@ use super::{Call, Host, for_each, pacing};
 use crate::kafka::topics::Freshness;
 
 pub(super) async fn serve_epochs<'a>(call: Call<'_, impl Host>, request: epochs::Request<'a>) -> epochs::Response<'a> {
+    call.prepare(request.topics.iter().map(|topic| Resource::Topic(topic.topic))).await;
     let topics = for_each(&request.topics, async |topic| {
         let copy =
             call.topic(&TopicRef::Name(topic.topic.into()), Freshness::Watermarks).await.map_err(|error| error.code);
@@ -40,9 +42,13 @@ pub(super) async fn serve_election<'a>(
     call: Call<'_, impl Host>,
     request: elect_leaders::Request<'a>,
 ) -> elect_leaders::Response<'a> {
+    let allowed = call.authorize(Resource::Cluster).await.map_err(|error| error.code);
     let results = for_each(request.topic_partitions.unwrap_or_default(), async |topic| {
-        let copy =
-            call.topic(&TopicRef::Name(topic.topic.into()), Freshness::Confirmed).await.map_err(|error| error.code);
+        let name = TopicRef::Name(topic.topic.into());
+        let copy = match allowed {
+            Ok(()) => call.existing_topic(&name, Freshness::Confirmed).await.map_err(|error| error.code),
+            Err(code) => Err(code),
+        };
         let partitions = topic.partitions.iter().map(|&partition_id| {
             let error_code = copy
                 .clone()
@@ -53,7 +59,7 @@ pub(super) async fn serve_election<'a>(
         });
         elect_leaders::ResponseTopic { topic: topic.topic.into(), partition_result: pacing::collect(partitions).await }
     });
-    let error_code = call.authorize().err().unwrap_or_default().code;
+    let error_code = allowed.err().unwrap_or_default();
     elect_leaders::Response { throttle_time_ms: 0, error_code, replica_election_results: results.await }
 }
 
@@ -61,6 +67,6 @@ pub(super) async fn serve_reassignments<'a>(
     call: Call<'_, impl Host>,
     _: reassignments::Request<'a>,
 ) -> reassignments::Response<'a> {
-    let error = call.authorize().err().unwrap_or_default();
+    let error = call.authorize(Resource::Cluster).await.err().unwrap_or_default();
     reassignments::Response { error_code: error.code, error_message: error.message, ..Default::default() }
 }

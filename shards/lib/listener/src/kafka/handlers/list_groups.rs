@@ -1,5 +1,6 @@
 //! ListGroups: the groups that this broker coordinates. Clients ask every broker.
 
+use queen_auth::{Resource, ResourceType};
 use queen_wire::kafka::{
     ErrorCode,
     list_groups::{Group, Request, Response},
@@ -19,18 +20,25 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
 }
 
 async fn list(call: Call<'_, impl Host>, request: &Request<'_>) -> Result<Vec<Group<'static>>, ErrorCode> {
-    call.authorize().map_err(|error| error.code)?;
+    call.check_roles().map_err(|error| error.code)?;
+    call.learn(Resource::Cluster).await.map_err(|error| error.code)?;
     let passes = |filter: &[&str], word: &str| {
         filter.is_empty() || filter.iter().take(FILTERS_MAX).any(|wanted| wanted.eq_ignore_ascii_case(word))
     };
     let stored = call.storage().list_groups(&call.credential()).await.map_err(refusal_code)?;
+    let are_shown = if call.allows(Resource::Cluster) {
+        vec![true; stored.len()]
+    } else {
+        let names = stored.iter().map(|(name, _)| name.as_str());
+        call.allows_each(ResourceType::Group, names).await.map_err(|error| error.code)?
+    };
     let mut groups = Vec::new();
-    for (name, presence) in stored.iter() {
+    for ((name, presence), _) in stored.iter().zip(are_shown).filter(|(_, is_shown)| *is_shown) {
         pacing::next_part().await;
-        match call.own_group(name) {
+        match call.group_id(name).and_then(|_| call.kafka.check_coordinator(name)) {
             Err(ErrorCode::NOT_COORDINATOR | ErrorCode::INVALID_GROUP_ID) => continue,
             checked => checked?,
-        };
+        }
         let group_type = presence.group_type.name();
         if passes(&request.states_filter, &presence.state) && passes(&request.types_filter, group_type) {
             groups.push(Group {

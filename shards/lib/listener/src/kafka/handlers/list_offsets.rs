@@ -1,6 +1,7 @@
 //! ListOffsets: the ends of partitions, and offsets by time. For a reader of committed records, a partition ends at its
 //! last stable offset.
 
+use queen_auth::Resource;
 use queen_kafka::topic::TopicRef;
 use queen_model::kafka::{batch::NO_TIME, time::TimeTarget};
 use queen_wire::kafka::{
@@ -22,6 +23,7 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
+    call.prepare(request.topics.iter().map(|topic| Resource::Topic(topic.name))).await;
     let copies = for_each(&request.topics, async |topic| {
         call.topic(&TopicRef::Name(topic.name.into()), Freshness::Watermarks).await
     })

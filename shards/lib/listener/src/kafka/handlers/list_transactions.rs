@@ -1,5 +1,6 @@
 //! ListTransactions: the transactional ids that this broker coordinates. Clients ask every broker.
 
+use queen_auth::ResourceType;
 use queen_kafka::transaction::{is_state_name, state_name};
 use queen_model::kafka::transactions::{ListedTransaction, PAGE_ROWS, TransactionState};
 use queen_wire::kafka::{
@@ -56,13 +57,15 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
 }
 
 async fn list(call: Call<'_, impl Host>, filter: &Filter<'_>) -> Result<Vec<Transaction<'static>>, ErrorCode> {
-    call.authorize().map_err(|error| error.code)?;
+    call.check_roles().map_err(|error| error.code)?;
     let (mut memory, mut transactions, mut after) = (ResponseMemory::default(), Vec::new(), None);
     loop {
         let page = call.storage().list_transactions(&call.credential(), after).await;
         let page = page.map_err(|refusal| call.refused(refusal).code)?;
         let mut page_bytes = 0;
-        for listed in page.iter().filter(|listed| filter.passes(listed)) {
+        let names = page.iter().map(|listed| &*listed.name);
+        let are_shown = call.allows_each(ResourceType::TransactionalId, names).await.map_err(|error| error.code)?;
+        for (listed, _) in page.iter().zip(are_shown).filter(|(listed, is_shown)| *is_shown && filter.passes(listed)) {
             match call.check_transaction_coordinator(&listed.name) {
                 Err(ErrorCode::NOT_COORDINATOR) => continue,
                 checked => checked?,

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use queen_kafka::group::{Join, MemberRef, Reply as GroupReply, SessionLimit, SyncRequest};
-use queen_model::kafka::groups::GroupId;
 use queen_runtime::random;
 use queen_wire::kafka::{ErrorCode, heartbeat, join_group, leave_group, sync_group};
 
@@ -41,7 +40,7 @@ fn park<'c>(
     }))
 }
 
-pub(super) fn serve_join<'c, H: Host>(
+pub(super) async fn serve_join<'c, H: Host>(
     call: Call<'c, H>,
     request: &join_group::Request<'_>,
     client_id: Option<&str>,
@@ -52,8 +51,11 @@ pub(super) fn serve_join<'c, H: Host>(
     if request.protocol_type.contains('\0') {
         return Reply::Now(call.frame(&refusal(ErrorCode::INCONSISTENT_GROUP_PROTOCOL)));
     }
+    if let Err(code) = call.own_group(request.group_id).await {
+        return Reply::Now(call.frame(&refusal(code)));
+    }
     report_session_timeout(call, request);
-    if H::Storage::CHECKS_RIGHTS && call.own_group(request.group_id).is_ok() {
+    if H::Storage::CHECKS_RIGHTS {
         call.storage().note_group(&call.credential(), request.group_id);
     }
     let protocols =
@@ -76,7 +78,7 @@ pub(super) fn serve_join<'c, H: Host>(
 fn report_session_timeout(call: Call<'_, impl Host>, request: &join_group::Request<'_>) {
     let (config, asked_ms) = (call.kafka.config.groups, request.session_timeout_ms);
     let Err(limit) = config.check_session_timeout(asked_ms) else { return };
-    let Ok(GroupId { name, .. }) = call.own_group(request.group_id) else { return };
+    let name = request.group_id;
     let (event, setting, limit_ms) = match limit {
         SessionLimit::Min => {
             ("refused a short Kafka session", "QUEEN_KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS", config.session_min_ms)

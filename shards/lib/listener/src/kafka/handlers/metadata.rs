@@ -2,10 +2,9 @@
 
 use std::{cell::Cell, time::Duration};
 
-use queen_auth::Access;
+use queen_auth::{Access, Operation, Resource};
 use queen_kafka::{
     KafkaError,
-    access::{Resource, operations},
     cluster::Cluster,
     config::with_retention_ms,
     topic::{NAME_BYTES_MAX, Topic, TopicRef, check_name, is_internal, topic_id, width},
@@ -19,6 +18,7 @@ use queen_wire::kafka::{
 
 use super::{Call, Frame, Hangup, Host, PARTITION_BYTES, create_topics, for_each, pacing, remove_repeats};
 use crate::kafka::{
+    Authority,
     storage::{Cause, Refusal, Storage, TopicList},
     topics::Freshness,
 };
@@ -26,6 +26,9 @@ use crate::kafka::{
 /// The most bytes that the topics of a response take. With its other fields it stays below the largest frame that clients
 /// accept, which for librdkafka is 100,000,000 bytes.
 const TOPICS_BYTES_MAX: usize = 99_900_000;
+
+/// The first version of Metadata that knows `LISTENER_NOT_FOUND`.
+const LISTENER_VERSION: i16 = 6;
 
 /// How long a request for all topics waits for the end of a throttle, if no earlier list is known.
 const THROTTLE_WAIT_MAX_MS: u32 = 2000;
@@ -47,15 +50,20 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
     }
     // One topic at a time is built before it is encoded.
     let _memory = call.reserve_bytes(bytes + widest * PARTITION_BYTES).await?;
+    let cluster_authorized_operations = call.cluster_operations(request.include_cluster_authorized_operations).await;
     let cluster = &call.kafka.view().cluster;
-    let topic_authorized_operations =
-        operations(call.roles, Resource::Topic, request.include_topic_authorized_operations);
+    let unreachable = Unreachable::among(call, cluster);
     let mut topics = MetadataTopics::with_capacity(call.version, bytes);
     for topic in found.iter() {
         match topic.map(|row| (row, width_of(row))) {
             Ok((row, width)) => {
+                let topic_authorized_operations =
+                    call.operations(Resource::Topic(&row.queue.name), request.include_topic_authorized_operations);
                 let add = || {
-                    let topic = ResponseTopic { topic_authorized_operations, ..describe(cluster, row, width as u32) };
+                    let topic = ResponseTopic {
+                        topic_authorized_operations,
+                        ..describe(cluster, &unreachable, row, width as u32)
+                    };
                     topics.push(&topic);
                     topic.partitions.into_iter().for_each(|_| pacing::count_part());
                 };
@@ -75,27 +83,53 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
         throttle_time_ms: call.throttle_time_ms(),
         brokers: brokers.collect(),
         cluster_id: Some(call.kafka.config.cluster_id.as_str().into()),
-        controller_id: cluster.controller(),
-        cluster_authorized_operations: operations(
-            call.roles,
-            Resource::Cluster,
-            request.include_cluster_authorized_operations,
-        ),
+        controller_id: controller_id(call, cluster),
+        cluster_authorized_operations,
         ..Response::default()
     };
     let chunks = topics.into_frame(call.correlation_id, &response).map(Into::into).into();
     Ok(call.charged(Frame { chunks, charge: None }))
 }
 
-fn describe(cluster: &Cluster, row: &TopicRow, width: u32) -> ResponseTopic<'static> {
+/// The broker to which the client is to send its administrative requests. Any serves them, if it can be reached.
+pub(super) fn controller_id(call: Call<'_, impl Host>, cluster: &Cluster) -> i32 {
+    let is_unreachable = Unreachable::among(call, cluster).ids.contains(&cluster.controller());
+    if is_unreachable { call.kafka.config.node.id } else { cluster.controller() }
+}
+
+/// The brokers that lack the listener by which a client has come.
+pub(super) struct Unreachable {
+    ids: Vec<i32>,
+    code: ErrorCode,
+}
+
+impl Unreachable {
+    pub(super) fn among(call: Call<'_, impl Host>, cluster: &Cluster) -> Self {
+        let ids = cluster.nodes().iter().filter(|node| call.client.address_of(node).is_none()).map(|node| node.id);
+        let is_old = call.api == Api::Metadata && call.version < LISTENER_VERSION;
+        let code = if is_old { ErrorCode::LEADER_NOT_AVAILABLE } else { ErrorCode::LISTENER_NOT_FOUND };
+        Self { ids: ids.collect(), code }
+    }
+
+    /// The error and the leader that the client is shown for a partition of this broker.
+    pub(super) fn leader(&self, id: i32) -> (ErrorCode, i32) {
+        if self.ids.contains(&id) { (self.code, -1) } else { (ErrorCode::NONE, id) }
+    }
+}
+
+fn describe(cluster: &Cluster, unreachable: &Unreachable, row: &TopicRow, width: u32) -> ResponseTopic<'static> {
     let leaders = cluster.leaders(&row.queue.name, width).inspect(|_| pacing::count_part());
-    let partitions = (0_u32..).zip(leaders).map(|(index, leader_id)| ResponsePartition {
-        partition_index: index.cast_signed(),
-        leader_id,
-        leader_epoch: row.leader_epoch(index),
-        replica_nodes: vec![leader_id],
-        isr_nodes: vec![leader_id],
-        ..ResponsePartition::default()
+    let partitions = (0_u32..).zip(leaders).map(|(index, node_id)| {
+        let (error_code, leader_id) = unreachable.leader(node_id);
+        ResponsePartition {
+            error_code,
+            partition_index: index.cast_signed(),
+            leader_id,
+            leader_epoch: row.leader_epoch(index),
+            replica_nodes: vec![node_id],
+            isr_nodes: vec![node_id],
+            ..ResponsePartition::default()
+        }
     });
     ResponseTopic {
         name: Some(row.queue.name.to_string().into()),
@@ -219,7 +253,8 @@ async fn list_while_throttled(call: Call<'_, impl Host>, pause_ms: u32) -> Optio
 
 /// The topics that the client may list.
 pub(super) async fn all_topics(call: Call<'_, impl Host>) -> Result<Listed, Refusal> {
-    if !call.roles.allow(Access::Read) {
+    let authority = call.client.authority();
+    if matches!(authority, Authority::Roles) && !call.roles.allow(Access::Read) {
         return Ok(Listed::default());
     }
     let rows = match call.kafka.topics.list(&call.credential()).await {
@@ -232,15 +267,23 @@ pub(super) async fn all_topics(call: Call<'_, impl Host>) -> Result<Listed, Refu
         }
         rows => rows?,
     };
-    let is_shown = pacing::collect(rows.iter().map(|row| check_name(&row.queue.name).is_ok())).await;
-    let hidden = is_shown.iter().filter(|is_shown| !**is_shown).count();
+    let topics = rows.iter().map(|row| Resource::Topic(&row.queue.name));
+    let is_shown = match authority.allows_each(Access::Read, Operation::Describe, topics).await {
+        Err(refusal @ Refusal { cause: Cause::Throttled { .. }, .. }) if call.api == Api::Metadata => {
+            call.note_throttle(&refusal);
+            return Ok(Listed { is_unknown: true, ..Listed::default() });
+        }
+        verdicts => verdicts?,
+    };
+    let (mut listed, mut hidden) = (Listed { rows: Some(rows), is_shown, is_unknown: false }, 0);
+    listed.retain(|row| check_name(&row.queue.name).inspect_err(|_| hidden += 1).is_ok()).await;
     if hidden > 0 {
         call.warn(
             "left queues out of the list of Kafka topics",
             format_args!("{hidden} have names that Kafka does not allow"),
         );
     }
-    Ok(Listed { rows: Some(rows), is_shown, is_unknown: false })
+    Ok(listed)
 }
 
 async fn named_topics<'a, H: Host>(
@@ -253,8 +296,10 @@ async fn named_topics<'a, H: Host>(
         _ => TopicRef::new("", topic.topic_id),
     };
     remove_repeats(&mut topics, reference).await;
-    let creations_left =
-        (allows_creation && call.roles.allow(Access::Push)).then(|| Cell::new(H::Storage::AUTO_CREATIONS_MAX));
+    call.prepare_topics(topics.iter().map(reference)).await;
+    // Without users, a client that may not create a topic is only told that there is none.
+    let lacks_role = matches!(call.client.authority(), Authority::Roles) && !call.roles.allow(Access::Push);
+    let creations_left = (allows_creation && !lacks_role).then(|| Cell::new(H::Storage::AUTO_CREATIONS_MAX));
     let was_refused = Cell::new(false);
     let found = for_each(topics, async |topic| (find(call, &reference(&topic), &was_refused).await, topic)).await;
     // A second pass, so that the first topics of the request are the ones that are created.
@@ -274,7 +319,7 @@ async fn named_topics<'a, H: Host>(
 /// and it would report the topic as unknown. After the first refusal, the request does not wait for more of them.
 async fn find(call: Call<'_, impl Host>, topic: &TopicRef, was_refused: &Cell<bool>) -> Result<TopicRow, KafkaError> {
     let last_known = || match topic {
-        TopicRef::Name(name) if call.api == Api::Metadata => {
+        TopicRef::Name(name) if call.api == Api::Metadata && call.allows(Resource::Topic(name)) => {
             let update = call.storage().last_topic(&call.credential(), name)?;
             Some(Topic::new(update, call.kafka.config.default_partitions).row)
         }
@@ -306,6 +351,7 @@ async fn create_if_missing(
         check_name(name)?;
         match creations_left {
             Some(left) if call.kafka.config.auto_creates_topics => {
+                call.authorize_creation(Access::Push, name).await?;
                 // The client asks for the others again.
                 left.set(left.get().checked_sub(1).ok_or(ErrorCode::LEADER_NOT_AVAILABLE)?);
                 let options =

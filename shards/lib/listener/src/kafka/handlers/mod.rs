@@ -5,6 +5,7 @@ mod add_offsets_to_txn;
 mod add_partitions_to_txn;
 mod alter_configs;
 mod api_versions;
+mod client_quotas;
 mod consumer_group_describe;
 mod consumer_group_heartbeat;
 mod create_partitions;
@@ -36,18 +37,20 @@ mod offset_fetch;
 mod produce;
 mod rights;
 mod sasl;
+mod scram_credentials;
 mod throttled;
 mod transaction;
 mod txn_offset_commit;
+mod users;
 
 use std::{collections::HashSet, fmt, hash::Hash, rc::Rc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, future::LocalBoxFuture};
-use queen_auth::Roles;
+use queen_auth::{Flow, Quota, Resource, Roles};
 use queen_coop as coop;
 use queen_ids::TenantId;
-use queen_kafka::{KafkaError, access, topic::TopicRef};
+use queen_kafka::{KafkaError, topic::TopicRef};
 use queen_model::{
     kafka::groups::{GroupId, Presence},
     options::OptionsPatch,
@@ -58,7 +61,7 @@ use queen_wire::kafka::{Api, DecodeError, ErrorCode, Replacements, RequestHeader
 
 pub(super) use self::{fetch::IdleFetch, produce::ProducerState, sasl::SaslState};
 use super::{
-    GroupResult, Host, Kafka,
+    Authority, GroupResult, Host, Kafka,
     client::{Client, Principal},
     groups::{GroupRequest, UNAVAILABLE, refusal_code},
     pacing,
@@ -197,6 +200,7 @@ async fn dispatch<'c>(
     let call = Call { kafka: client.kafka, client, tenant, roles, api, version, correlation_id };
     *call.kafka.counters.borrow_mut().requests.entry(api.name()).or_default() += 1;
     client.throttle.asked_ms.set(0);
+    client.denial.take();
     if call.needs_consent() {
         Box::pin(call.ask_for_consent()).await;
     }
@@ -209,14 +213,20 @@ async fn dispatch<'c>(
     let response = match api {
         Api::Produce => {
             let draft = produce::check(call, call.decode(body, memory).await?, &frame).await;
-            return produce::serve(call, draft, frame).await;
+            let quota = call.quota(Flow::Produce, client_id);
+            return produce::serve(call, draft, frame, quota).await;
         }
         Api::Fetch if call.throttle_time_ms() > 0 => call.frame(&queen_wire::kafka::fetch::Response {
             throttle_time_ms: call.throttle_time_ms(),
             ..Default::default()
         }),
-        Api::Fetch => Box::pin(fetch::serve(call, call.decode(body, memory).await?)).await,
-        Api::JoinGroup => return Ok(membership::serve_join(call, &call.decode(body, memory).await?, client_id)),
+        Api::Fetch => {
+            let request = call.decode(body, memory).await?;
+            Box::pin(fetch::serve(call, request, call.quota(Flow::Consume, client_id))).await
+        }
+        Api::JoinGroup => {
+            return Ok(Box::pin(membership::serve_join(call, &call.decode(body, memory).await?, client_id)).await);
+        }
         Api::SyncGroup => return Ok(membership::serve_sync(call, &call.decode(body, memory).await?)),
         Api::SaslHandshake => return Ok(sasl::serve_handshake(call, &call.decode(body, memory).await?)),
         Api::SaslAuthenticate => return sasl::serve_authenticate(call, call.decode(body, memory).await?).await,
@@ -242,21 +252,29 @@ async fn dispatch<'c>(
         }
         Api::AddOffsetsToTxn => serve!(add_offsets_to_txn::serve),
         Api::AddPartitionsToTxn => serve!(add_partitions_to_txn::serve),
+        Api::AlterClientQuotas => serve!(client_quotas::serve_alter),
         Api::AlterConfigs => serve!(alter_configs::serve),
+        Api::AlterUserScramCredentials => serve!(scram_credentials::serve_alter),
         Api::ApiVersions => serve!(api_versions::serve),
         Api::ConsumerGroupDescribe => serve!(consumer_group_describe::serve),
         Api::CreateAcls => serve!(acls::serve_create),
         Api::CreatePartitions => serve!(create_partitions::serve),
         Api::CreateTopics => serve!(create_topics::serve),
-        Api::DeleteAcls => serve!(acls::serve_delete),
+        Api::DeleteAcls => Box::pin(acls::serve_delete(call, call.decode(body, memory).await?)).await,
         Api::DeleteGroups => serve!(delete_groups::serve),
         Api::DeleteRecords => serve!(delete_records::serve),
         Api::DeleteTopics => serve!(delete_topics::serve),
-        Api::DescribeAcls => serve!(acls::serve_describe),
+        Api::DescribeAcls => Box::pin(acls::serve_describe(call, call.decode(body, memory).await?)).await,
+        Api::DescribeClientQuotas => {
+            Box::pin(client_quotas::serve_describe(call, call.decode(body, memory).await?)).await
+        }
         Api::DescribeCluster => serve!(describe_cluster::serve),
         Api::DescribeConfigs => Box::pin(describe_configs::serve(call, call.decode(body, memory).await?)).await,
         Api::DescribeGroups => serve!(describe_groups::serve),
         Api::DescribeTransactions => serve!(describe_transactions::serve),
+        Api::DescribeUserScramCredentials => {
+            Box::pin(scram_credentials::serve_describe(call, call.decode(body, memory).await?)).await
+        }
         Api::ElectLeaders => serve!(leadership::serve_election),
         Api::EndTxn => serve!(end_txn::serve),
         Api::FindCoordinator => serve!(find_coordinator::serve),
@@ -319,11 +337,10 @@ impl<'c, H: Host> Call<'c, H> {
         }
     }
 
-    /// Checks whether the client may make this kind of request.
-    fn authorize(self) -> Result<(), KafkaError> {
-        self.check_consent()?;
-        access::authorize(self.roles, self.api)
-            .inspect_err(|error| self.warn("refused a Kafka request", error.message.as_deref().unwrap_or_default()))
+    /// The client quota that applies to the request, if any. Behind a facade, the broker applies it.
+    fn quota(self, flow: Flow, client_id: Option<&str>) -> Option<Quota> {
+        let Authority::Users(principal) = self.client.authority() else { return None };
+        principal.quota(flow, client_id.unwrap_or_default())
     }
 
     async fn find_topic(self, topic: &TopicRef, freshness: Freshness) -> Result<Option<Rc<TopicCopy>>, Refusal> {
@@ -340,11 +357,33 @@ impl<'c, H: Host> Call<'c, H> {
         found.map_err(|refusal| self.refused(refusal))
     }
 
-    /// Finds a topic, if the client may make this kind of request.
-    async fn topic(self, topic: &TopicRef, freshness: Freshness) -> Result<Rc<TopicCopy>, KafkaError> {
-        self.authorize()?;
+    /// Finds a topic, whatever the client may do with it.
+    async fn existing_topic(self, topic: &TopicRef, freshness: Freshness) -> Result<Rc<TopicCopy>, KafkaError> {
         let found = self.unthrottled(|| self.find_topic(topic, freshness)).await;
-        let copy = found.map_err(|refusal| self.refused(refusal))?.ok_or_else(|| topic.unknown())?;
+        Ok(found.map_err(|refusal| self.refused(refusal))?.ok_or_else(|| topic.unknown())?)
+    }
+
+    /// Authorizes a topic before it is looked up. One that is given by its id also needs
+    /// [`authorize_by_id`](Self::authorize_by_id) afterwards.
+    async fn authorize_by_name(self, topic: &TopicRef) -> Result<(), KafkaError> {
+        match topic {
+            TopicRef::Name(name) => self.authorize(Resource::Topic(name)).await,
+            TopicRef::Id(_) => self.check_roles(),
+        }
+    }
+
+    /// Authorizes the topic that an id has led to. The refusal has no message, because that would name it.
+    async fn authorize_by_id(self, name: &str) -> Result<(), KafkaError> {
+        self.authorize(Resource::Topic(name)).await.map_err(|error| error.code.into())
+    }
+
+    /// Finds a topic, if the client may use it in this kind of request.
+    async fn topic(self, topic: &TopicRef, freshness: Freshness) -> Result<Rc<TopicCopy>, KafkaError> {
+        self.authorize_by_name(topic).await?;
+        let copy = self.existing_topic(topic, freshness).await?;
+        if let TopicRef::Id(_) = topic {
+            self.authorize_by_id(&copy.name()).await?;
+        }
         self.client.topic.set(self.client.topic.take().or_else(|| Some(copy.get().row.queue.name.clone())));
         Ok(copy)
     }
@@ -387,30 +426,36 @@ impl<'c, H: Host> Call<'c, H> {
         Err(KafkaError::new(ErrorCode::REQUEST_TIMED_OUT, "Other requests keep changing this topic; try again"))
     }
 
-    /// The group with this name, if the client may make this kind of request.
-    fn group(self, name: &str) -> Result<GroupId, ErrorCode> {
-        self.authorize().map_err(|error| error.code)?;
+    /// The group with this name, if there can be one.
+    fn group_id(self, name: &str) -> Result<GroupId, ErrorCode> {
         let is_valid = (1..=GROUP_CHARS_MAX).contains(&name.chars().count())
             && !name.contains(char::is_control)
             && name != QUEUE_MODE;
         is_valid.then(|| GroupId { tenant: self.tenant, name: name.into() }).ok_or(ErrorCode::INVALID_GROUP_ID)
     }
 
+    /// The same, if the client may use it in this kind of request.
+    async fn group(self, name: &str) -> Result<GroupId, ErrorCode> {
+        self.authorize(Resource::Group(name)).await.map_err(|error| error.code)?;
+        self.group_id(name)
+    }
+
     /// The same, if this broker coordinates it.
-    fn own_group(self, name: &str) -> Result<GroupId, ErrorCode> {
-        let group = self.group(name)?;
+    async fn own_group(self, name: &str) -> Result<GroupId, ErrorCode> {
+        let group = self.group(name).await?;
         self.kafka.check_coordinator(name).map(|()| group)
     }
 
     /// What the store has of such a group.
     async fn stored_group(self, name: &str) -> Result<Presence, ErrorCode> {
-        self.own_group(name)?;
+        self.own_group(name).await?;
         let found = self.storage().group(&self.credential(), name).await;
         found.map_err(refusal_code)?.ok_or(ErrorCode::GROUP_ID_NOT_FOUND)
     }
 
     async fn ask_group(self, name: &str, request: GroupRequest) -> GroupResult {
-        self.kafka.ask_group(self.credential(), self.own_group(name)?, request).await
+        let group = self.own_group(name).await?;
+        self.kafka.ask_group(self.credential(), &self.client.authority(), group, request).await
     }
 
     /// The error for a refusal of storage. If that may pass, the code is one that clients retry for this kind of
@@ -465,11 +510,16 @@ impl<'c, H: Host> Call<'c, H> {
         if matches!(outcome, ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE) {
             return;
         }
+        let (authority, sasl) = (self.client.authority(), self.client.sasl.borrow());
+        let by = match &authority {
+            Authority::Users(principal) => principal.identity().subject.as_deref(),
+            _ => sasl.subject(),
+        };
         tracing::info!(
             target: AUDIT_TARGET,
             action = self.api.name(),
             outcome = if outcome == ErrorCode::NONE { Some("done") } else { outcome.name() },
-            by = self.client.sasl.borrow().subject(),
+            by,
             from = %self.client.address,
             tenant = %self.tenant,
             name = &name[..name.floor_char_boundary(255)],
@@ -510,7 +560,7 @@ async fn remove_repeats<P: Send, K: Hash + Eq>(parts: &mut Vec<P>, key: impl Fn(
 
 /// Checks the topic at this place in a request that changes topics.
 fn check_change(call: Call<'_, impl Host>, place: usize, is_repeated: bool) -> Result<(), KafkaError> {
-    call.authorize()?;
+    call.check_roles()?;
     if is_repeated {
         return Err(KafkaError::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."));
     }

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use queen_auth::Resource;
 use queen_kafka::topic::{Topic, TopicRef};
 use queen_model::kafka::{
     groups::{CommittedOffset, OffsetWrite},
@@ -34,7 +35,8 @@ pub(super) struct Commit {
 }
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
-    let allowed = call.own_group(request.group_id).map(drop);
+    let allowed = call.own_group(request.group_id).await.map(drop);
+    call.prepare(request.topics.iter().map(|topic| Resource::Topic(topic.name))).await;
     let generation = request.generation_id_or_member_epoch;
     let (mut commit, mut topics) = (Commit::default(), Vec::new());
     for RequestTopic { name, partitions } in &request.topics {

@@ -1,5 +1,6 @@
 //! OffsetDelete: removes a group's offsets in topics that none of its members subscribes to.
 
+use queen_auth::Resource;
 use queen_kafka::topic::TopicRef;
 use queen_wire::kafka::{
     ErrorCode,
@@ -23,6 +24,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
 
 async fn delete<'a>(call: Call<'_, impl Host>, request: &Request<'a>) -> Result<Vec<ResponseTopic<'a>>, ErrorCode> {
     call.stored_group(request.group_id).await?;
+    call.prepare(request.topics.iter().map(|topic| Resource::Topic(topic.name))).await;
     let (mut topics, mut deletions) = (Vec::new(), Vec::new());
     for topic in &request.topics {
         pacing::next_part().await;

@@ -12,6 +12,7 @@ use std::{
     sync::Arc,
 };
 
+use queen_auth::{Resource, ResourceType};
 use queen_kafka::topic::{StoredOffsets, TopicRef};
 use queen_model::{
     id::{PartitionId, QueueId},
@@ -55,6 +56,8 @@ struct Stored {
     topics: BTreeMap<Arc<str>, (Vec<Option<PartitionId>>, StoredOffsets)>,
     /// Empty unless the request requires stable offsets.
     unstable: UnstableOffsets,
+    /// The topics that are asked for, but that the client may not describe.
+    forbidden: HashSet<Box<str>>,
 }
 
 /// A response in the making.
@@ -109,6 +112,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a
             serve_group(call, request.group_id, request.topics, &mut draft).await;
         return Ok(Response { topics, error_code, ..Response::default() });
     }
+    call.prepare(request.groups.iter().map(|group| Resource::Group(group.group_id))).await;
     let mut groups = Vec::new();
     for group in request.groups {
         pacing::next_part().await;
@@ -121,7 +125,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a
 }
 
 async fn check_member(call: Call<'_, impl Host>, group: &RequestGroup<'_>) -> Result<(), ErrorCode> {
-    if group.member_epoch < 0 || call.own_group(group.group_id).is_err() {
+    if group.member_epoch < 0 || call.own_group(group.group_id).await.is_err() {
         return Ok(());
     }
     let (member, epoch) = (member(group.member_id.unwrap_or_default(), None), group.member_epoch);
@@ -153,7 +157,7 @@ async fn answer<'a>(
     wanted: Option<&[RequestTopic<'a>]>,
     Draft { requires_stable, room, unnamed }: &mut Draft,
 ) -> Result<Vec<ResponseTopic<'a>>, ErrorCode> {
-    let group = call.group(group)?;
+    let group = call.group(group).await?;
     if count_partitions(wanted) < room.offsets() {
         let stored = read(call, group, wanted, *requires_stable).await?;
         let stored_parts: usize = stored.topics.values().map(|(rows, offsets)| rows.len() + offsets.count()).sum();
@@ -209,6 +213,8 @@ fn named_topics<'a>(
             pacing::count_part();
             seen.insert(index)
         });
+        let error_code =
+            if stored.forbidden.contains(name) { ErrorCode::TOPIC_AUTHORIZATION_FAILED } else { error_code };
         let found = stored.topics.remove(name).map(|(rows, offsets)| (offsets.queue(), offsets.by_index(&rows)));
         let (queue, mut offsets) = found.unwrap_or_default();
         let partitions = indexes.into_iter().map(|index| match index.cast_unsigned() {
@@ -219,7 +225,7 @@ fn named_topics<'a>(
     })
 }
 
-fn all_topics<'a>(Stored { topics, unstable }: Stored) -> impl Iterator<Item = ResponseTopic<'a>> {
+fn all_topics<'a>(Stored { topics, unstable, .. }: Stored) -> impl Iterator<Item = ResponseTopic<'a>> {
     let topics = topics.into_iter().map(move |(name, (rows, offsets))| {
         let (queue, offsets) = (offsets.queue(), offsets.by_index(&rows).into_iter());
         let partitions = offsets.map(|(index, offset)| {
@@ -255,8 +261,18 @@ async fn read(
     wanted: Option<&[RequestTopic<'_>]>,
     requires_stable: bool,
 ) -> Result<Stored, ErrorCode> {
-    let names = wanted.unwrap_or_default().iter().map(|topic| TopicRef::Name(topic.name.into()));
-    let named = find_all(call, names).await?;
+    let names = wanted.unwrap_or_default().iter().map(|topic| topic.name);
+    let are_allowed = call.allows_each(ResourceType::Topic, names.clone()).await.map_err(|error| error.code)?;
+    let (mut allowed, mut forbidden) = (Vec::new(), HashSet::new());
+    for (name, is_allowed) in names.zip(are_allowed) {
+        if is_allowed {
+            allowed.push(name);
+        } else {
+            forbidden.insert(name.into());
+        }
+        pacing::next_part().await;
+    }
+    let named = find_all(call, allowed.into_iter().map(|name| TopicRef::Name(name.into()))).await?;
     let (storage, credential) = (call.storage(), call.credential());
     // Read before the cursors. The other way round, a commit in between would be in neither.
     let unstable = if requires_stable {
@@ -272,14 +288,17 @@ async fn read(
     stored.extend(first.map(|&(queue, _)| StoredOffsets::empty(queue)));
     // Read after the cursors, the topics have the partitions of all of them.
     let mut topics = find_all(call, stored.iter().map(|offsets| TopicRef::Id(offsets.queue()))).await?;
-    let mut by_name = BTreeMap::new();
+    let mut by_name = BTreeMap::<Arc<str>, _>::new();
     for offsets in stored {
         let Some(topic) = topics.remove(&offsets.queue()) else { continue };
         let (name, indexes) = (Arc::clone(&topic.get().row.queue.name), topic.get().row.indexes);
         let rows = pacing::collect((0..indexes).map(|index| topic.get().head(index).map(|head| head.id))).await;
         by_name.insert(name, (rows, offsets));
     }
-    Ok(Stored { topics: by_name, unstable })
+    let are_shown = call.allows_each(ResourceType::Topic, by_name.keys().map(|name| &**name)).await;
+    let mut are_shown = are_shown.map_err(|error| error.code)?.into_iter();
+    by_name.retain(|_, _| are_shown.next() == Some(true));
+    Ok(Stored { topics: by_name, unstable, forbidden })
 }
 
 /// Those of the topics that exist.

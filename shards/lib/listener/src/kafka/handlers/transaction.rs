@@ -4,6 +4,7 @@
 
 use std::{rc::Rc, time::Duration};
 
+use queen_auth::Resource;
 use queen_contracts::Feature;
 use queen_kafka::{
     KafkaError,
@@ -63,9 +64,9 @@ impl<H: Host> Call<'_, H> {
         if is_own { Ok(()) } else { Err(ErrorCode::NOT_COORDINATOR) }
     }
 
-    /// The transactional id with this name, if the client may make this kind of request and transactions are on.
+    /// The transactional id with this name, if the client may use it in this kind of request and transactions are on.
     pub(super) async fn transactional_id(self, name: &str) -> Result<TransactionalId, ErrorCode> {
-        self.authorize().map_err(|error| error.code)?;
+        self.authorize(Resource::TransactionalId(name)).await.map_err(|error| error.code)?;
         self.check_transactions_are_on().await.map_err(|error| error.code)?;
         check_id(name).map_err(|refusal| self.code_for(refusal))?;
         Ok(TransactionalId { tenant: self.tenant, name: name.into() })

@@ -3,6 +3,7 @@
 //! Clients send it to the coordinator of the group, which checks the member and writes. The producer is checked here,
 //! because any broker can read the row of its id.
 
+use queen_auth::Resource;
 use queen_kafka::transaction::{Refusal, TransactionCall, producer_of};
 use queen_model::kafka::transactions::{Serial, TransactionalId};
 use queen_wire::kafka::{
@@ -15,6 +16,7 @@ use crate::kafka::groups::{GroupRequest, NOT_STAGED, Stage};
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
     let transaction = find_transaction(call, &request).await;
+    call.prepare(request.topics.iter().map(|topic| Resource::Topic(topic.name))).await;
     let (mut commit, mut topics) = (Commit::default(), Vec::new());
     for RequestTopic { name, partitions } in &request.topics {
         pacing::next_part().await;
@@ -52,7 +54,7 @@ async fn find_transaction(
 ) -> Result<(TransactionalId, Serial), ErrorCode> {
     let id = call.transactional_id(request.transactional_id).await?;
     let (producer, group) =
-        (producer_of(request.producer_id, request.producer_epoch), call.own_group(request.group_id)?);
+        (producer_of(request.producer_id, request.producer_epoch), call.own_group(request.group_id).await?);
     let accepted =
         call.transact(id.clone(), TransactionCall::commit_offsets(producer, group.name, call.version)).await?;
     Ok((id, accepted.serial))

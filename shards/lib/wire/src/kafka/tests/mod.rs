@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use queen_testing::Random;
 
-use super::{ErrorCode, Records, Uuid};
+use super::{ErrorCode, Float, Records, Uuid};
 
 /// A type with random values. `messages!` implements it for every struct.
 pub(super) trait Sample {
@@ -31,6 +31,7 @@ samples! {
     i16 = random.next_u64() as i16,
     i32 = random.next_u64() as i32,
     i64 = random.next_u64() as i64,
+    Float = Self(f64::from(i32::sample(random)) / 4.0),
     ErrorCode = Self(Sample::sample(random)),
     Uuid = Self(u128::from(random.next_u64()).pow(2)),
     &str = random.pick(&["", "a", "orders", "größe"]),

@@ -70,6 +70,10 @@ fn every_version_of_every_api_agrees_with_the_oracle() {
                 IncrementalAlterConfigs: incremental_alter_configs, IncrementalAlterConfigsRequest;
                 ListPartitionReassignments: list_partition_reassignments, ListPartitionReassignmentsRequest;
                 OffsetDelete: offset_delete, OffsetDeleteRequest;
+                DescribeClientQuotas: describe_client_quotas, DescribeClientQuotasRequest;
+                AlterClientQuotas: alter_client_quotas, AlterClientQuotasRequest;
+                DescribeUserScramCredentials: describe_user_scram_credentials, DescribeUserScramCredentialsRequest;
+                AlterUserScramCredentials: alter_user_scram_credentials, AlterUserScramCredentialsRequest;
                 DescribeCluster: describe_cluster, DescribeClusterRequest;
                 DescribeProducers: describe_producers, DescribeProducersRequest;
                 DescribeTransactions: describe_transactions, DescribeTransactionsRequest;
@@ -148,7 +152,8 @@ fn compare<Header: Decodable + Encodable, Body: Decodable + Encodable + HeaderVe
 
 /// The values of a message by field path, such as `topics.partitions.fetch_offset`, read from its `Debug` output.
 fn fields(message: &dyn Debug) -> BTreeMap<String, Vec<String>> {
-    let text = format!("{message:#?}");
+    // `match` is a keyword, which each side avoids in its own way.
+    let text = format!("{message:#?}").replace(" _match: ", " match_name: ");
     let mut fields = BTreeMap::<_, Vec<_>>::new();
     let mut open_names = Vec::new();
     for line in text.lines().map(|line| line.trim().trim_end_matches(',')) {

@@ -30,7 +30,7 @@ impl IdleFetch {
     /// Takes the client's last fetch, if it was idle, is of the same kind, and the shard still follows its topics.
     pub(super) fn take(call: Call<'_, impl Host>, reads_committed: bool) -> Option<Self> {
         let is_alike = |idle: &Self| (idle.version, idle.reads_committed) == (call.version, reads_committed);
-        let idle = call.client.idle_fetch.take().filter(|idle| is_alike(idle) && call.authorize().is_ok())?;
+        let idle = call.client.idle_fetch.take().filter(|idle| is_alike(idle) && call.check_roles().is_ok())?;
         idle.seen.iter().all(|(copy, _)| copy.keep_following(call.kafka.host.now_ms())).then_some(idle)
     }
 

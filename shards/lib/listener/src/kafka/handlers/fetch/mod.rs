@@ -14,6 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use queen_auth::{Quota, ResourceType};
 use queen_coop as coop;
 use queen_kafka::{
     session::{FetchPartition, FetchSet, FetchTopic, positions_hash},
@@ -33,8 +34,10 @@ pub(in crate::kafka) use self::idle::IdleFetch;
 use super::{BUDGET_PAUSE, Call, Frame, Host, UNCHARGED_BYTES, pacing, produce::code_of, reads_committed};
 use crate::{
     kafka::{
+        Authority,
         client::Wait,
         storage::{Cause, Refusal},
+        throttle,
         topics::{Freshness, TopicCopy, until_changed},
     },
     net::budget::Charge,
@@ -47,6 +50,12 @@ const RESPONSE_BYTES_MAX: i32 = 32 * 1024 * 1024;
 
 /// The maximum number of partitions that one fetch reads, because storage holds them in memory meanwhile.
 const READS_MAX: usize = 4096;
+
+/// A response has at most what its client quota allows in this time. The first batch is sent whatever its size.
+const QUOTA_S: u64 = 10;
+
+/// How often a fetch that waits checks that its client may still read its topics.
+const RIGHTS_CHECK: Duration = Duration::from_secs(1);
 
 /// One look at the partitions of a fetch.
 #[derive(Default)]
@@ -75,12 +84,17 @@ struct Read {
     entry: ConsumeEntry,
 }
 
-pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Frame {
-    let [min_bytes, max_bytes] =
-        [request.min_bytes, request.max_bytes].map(|bytes| bytes.clamp(0, RESPONSE_BYTES_MAX) as usize);
+/// Batches are paid for after they are sent: the next fetch is empty, and has the throttle time.
+pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>, quota: Option<Quota>) -> Frame {
+    let pause_ms = quota.as_ref().map_or(0, |quota| throttle::pay(call.client, quota, 0, true));
+    if pause_ms > 0 {
+        return serve_throttled(call, request, pause_ms).await;
+    }
+    let allowed_bytes = quota.as_ref().map_or(u64::MAX, |quota| quota.bytes_per_s.saturating_mul(QUOTA_S));
+    let [min_bytes, max_bytes] = [request.min_bytes, request.max_bytes]
+        .map(|bytes| allowed_bytes.min(bytes.clamp(0, RESPONSE_BYTES_MAX) as u64) as usize);
     let wait = Duration::from_millis(if min_bytes == 0 { 0 } else { request.max_wait_ms.clamp(0, WAIT_MAX_MS) as u64 });
-    let (deadline, named) =
-        (Instant::now() + wait, request.topics.iter().map(|topic| 1 + topic.partitions.len()).sum());
+    let (deadline, named) = (Instant::now() + wait, count_parts(&request));
     let positions_hash = pacing::sliced(named, || positions_hash(&request)).await;
     let reads_committed = reads_committed(request.isolation_level);
     let mut idle = IdleFetch::take(call, reads_committed).filter(|_| !wait.is_zero());
@@ -106,12 +120,34 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Fr
     if round.bytes > 0 {
         set.move_to_back(round.results.iter().map(has_batches));
     }
+    if let Some(quota) = quota {
+        let bytes: usize = round.results.iter().flatten().map(size_bytes).sum();
+        quota.charge(bytes as u64, call.kafka.host.now_ms());
+    }
     let chunks = respond(call, set, round.results).await;
     if round.bytes == 0 && !round.is_withheld && !round.is_final && !wait.is_zero() {
         let (version, response) = (call.version, chunks[0].clone());
         IdleFetch { seen: round.seen, session_id, positions_hash, version, reads_committed, response }.keep(call);
     }
     Frame { chunks, charge }
+}
+
+/// Answers without partitions. A session goes on, but none begins.
+async fn serve_throttled(call: Call<'_, impl Host>, request: Request<'_>, pause_ms: u32) -> Frame {
+    call.client.throttle.asked_ms.set(pause_ms);
+    // The positions in the session may move.
+    call.client.idle_fetch.take();
+    let (is_incremental, named) = (request.session_epoch > 0, count_parts(&request));
+    let response = Response { throttle_time_ms: call.throttle_time_ms(), ..Response::default() };
+    match take_set(call, request, named).await {
+        Ok(set) if is_incremental => Frame { chunks: respond(call, set, Vec::new()).await, charge: None },
+        Ok(_) => call.frame(&response),
+        Err(error_code) => call.frame(&Response { error_code, ..response }),
+    }
+}
+
+fn count_parts(request: &Request<'_>) -> usize {
+    request.topics.iter().map(|topic| 1 + topic.partitions.len()).sum()
 }
 
 /// The partitions that a request means, of which it has `named` some.
@@ -136,10 +172,15 @@ async fn gather(
     let freshness = if Instant::now() < deadline { Freshness::Followed } else { Freshness::Watermarks };
     loop {
         let mut round = Round { reads_committed, ..Round::default() };
+        call.prepare_topics(set.topics.iter().map(|topic| topic.topic.clone())).await;
         for topic in &set.topics {
             round.add_topic(call, topic, freshness).await;
         }
         round.read(call, *bytes.end()).await;
+        // The read may have found records that were written after a revocation.
+        if round.bytes > 0 && is_revoked(call, &round.seen).await {
+            continue;
+        }
         round.is_final |= round.results.is_empty();
         let is_over = Instant::now() >= deadline || call.client.is_leaving.get();
         if round.is_final || round.bytes >= *bytes.start() || is_over {
@@ -154,10 +195,33 @@ async fn gather(
     }
 }
 
-/// Waits for a change of these topics. Returns `false` if there is none by the deadline, or the connection ends.
+/// Waits for a change of these topics, or of the right to read them. Returns `false` if there is none by the deadline, or
+/// the connection ends.
 async fn has_changed(call: Call<'_, impl Host>, seen: &[(Rc<TopicCopy>, u64)], deadline: Instant) -> bool {
-    let changed = rt::timeout(deadline.saturating_duration_since(Instant::now()), until_changed(seen));
-    call.client.waiting(Wait::Wished, call.client.unless_leaving(changed)).await.flatten().is_some()
+    let step = if matches!(call.client.authority(), Authority::Roles) { Duration::MAX } else { RIGHTS_CHECK };
+    loop {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let changed = rt::timeout(left.min(step), until_changed(seen));
+        let Some(changed) = call.client.waiting(Wait::Wished, call.client.unless_leaving(changed)).await else {
+            return false;
+        };
+        if changed.is_some() || is_revoked(call, seen).await {
+            return true;
+        }
+        if left <= step {
+            return false;
+        }
+    }
+}
+
+/// Whether the client may no longer read one of these topics. A facade that cannot ask goes by the last verdicts.
+async fn is_revoked(call: Call<'_, impl Host>, seen: &[(Rc<TopicCopy>, u64)]) -> bool {
+    if matches!(call.client.authority(), Authority::Roles) {
+        return false;
+    }
+    let names = pacing::collect(seen.iter().map(|(copy, _)| copy.name())).await;
+    let verdicts = call.allows_each(ResourceType::Topic, names.iter().map(|name| &**name)).await;
+    verdicts.is_ok_and(|verdicts| verdicts.contains(&false))
 }
 
 impl Round {

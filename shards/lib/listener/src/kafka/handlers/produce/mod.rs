@@ -12,6 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use queen_auth::Quota;
 use queen_contracts::DurableUsage;
 use queen_coop as coop;
 use queen_kafka::{
@@ -39,7 +40,7 @@ use super::{Call, Frame, Hangup, Host, Reply, pacing};
 use crate::{
     kafka::{
         storage::{Appended, Cause, Refusal, Storage},
-        throttle::RateCharge,
+        throttle::{self, RateCharge},
         topics::{Freshness, TopicCopy},
     },
     net::{budget::Charge, requests::Reservation},
@@ -134,6 +135,10 @@ pub(super) async fn check(call: Call<'_, impl Host>, request: Request<'_>, frame
     let mut draft = Draft { acks, timeout: if acks == 0 { UNACKED_TIMEOUT } else { timeout }, ..Draft::default() };
     // Some clients send an empty id for none.
     let transactional_id = request.transactional_id.filter(|name| !name.is_empty());
+    if let Some(name) = transactional_id {
+        draft.transaction.authorize(call, name, &request).await;
+    }
+    call.prepare_topics(request.topic_data.iter().map(|topic| TopicRef::new(topic.name, topic.topic_id))).await;
     for topic in &request.topic_data {
         draft.add_topic(call, topic, transactional_id, frame).await;
     }
@@ -141,8 +146,16 @@ pub(super) async fn check(call: Call<'_, impl Host>, request: Request<'_>, frame
 }
 
 /// Submits the batches that have passed. They get the frame's memory, so nothing else should refer to that any more.
-pub(super) async fn serve<'c>(call: Call<'c, impl Host>, mut draft: Draft, frame: Bytes) -> Result<Reply<'c>, Hangup> {
-    let (acks, mut submitted) = (draft.acks, None);
+pub(super) async fn serve<'c>(
+    call: Call<'c, impl Host>,
+    mut draft: Draft,
+    frame: Bytes,
+    quota: Option<Quota>,
+) -> Result<Reply<'c>, Hangup> {
+    let (acks, frame_bytes, mut submitted) = (draft.acks, frame.len(), None);
+    if let Some(quota) = &quota {
+        Box::pin(throttle::wait_for_quota(call.client, quota, frame_bytes, acks != 0)).await?;
+    }
     if !draft.parts.is_empty() {
         let mut rate_charge = RateCharge::new(call.client, call.tenant, DurableUsage::of_batches(&draft.parts));
         rate_charge.wait_for_turn(frame.len(), acks != 0).await?;
@@ -150,6 +163,9 @@ pub(super) async fn serve<'c>(call: Call<'c, impl Host>, mut draft: Draft, frame
         let units = if draft.parts.len() > 1 { frame.len() / (4 * coop::UNIT_BYTES) } else { 0 };
         rt::sliced(units, || hand_over(frame, &mut draft.parts)).await;
         submitted = draft.submit(call, rate_charge);
+    }
+    if let Some(quota) = quota {
+        draft.note_pause(throttle::pay(call.client, &quota, frame_bytes, acks != 0));
     }
     Ok(Reply::AfterCommit(Box::pin(async move {
         if let Some(submitted) = submitted {
@@ -181,8 +197,9 @@ impl Draft {
     ) {
         let topic = TopicRef::new(request.name, request.topic_id);
         let index_max = request.partition_data.iter().map(|partition| partition.index).max();
-        let copy = match self.acks {
-            -1..=1 => self.find_topic(call, &topic, index_max).await,
+        let copy = match (self.acks, self.transaction.refusal()) {
+            (-1..=1, Some(refusal)) => Err(refusal),
+            (-1..=1, None) => self.find_topic(call, &topic, index_max).await,
             _ => Err(KafkaError::new(ErrorCode::INVALID_REQUIRED_ACKS, "acks must be -1, 0 or 1")),
         };
         let mut responses = Vec::with_capacity(request.partition_data.len());

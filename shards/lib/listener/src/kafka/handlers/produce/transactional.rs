@@ -1,37 +1,58 @@
 //! The transaction of a produce request. Storage checks the producer against the row of its id, at any broker.
 
+use queen_auth::Resource;
 use queen_kafka::{
     KafkaError,
     transaction::{Refusal, check_id},
 };
-use queen_model::kafka::{request::PartitionError, transactions::ProduceTransaction};
-use queen_wire::kafka::ErrorCode;
+use queen_model::kafka::{batch::RecordBatch, request::PartitionError, transactions::ProduceTransaction};
+use queen_wire::kafka::{ErrorCode, produce::Request};
 
-use super::{Call, Host, code_of};
+use super::{Call, Host, code_of, pacing};
 
 /// The first version that knows `TRANSACTION_ABORTABLE`, and the first whose batches add their partitions (KIP-890).
 const ABORTABLE_VERSION: i16 = 11;
 const ADDING_VERSION: i16 = 12;
 
-/// What a request's transactional batches belong to, or why they are refused. `None` before the first of them: without one,
-/// its transactional id means nothing.
+/// The transaction of a request. Without a transactional batch, its transactional id means nothing.
 #[derive(Default)]
-pub(super) struct Transaction(Option<Box<Result<ProduceTransaction, KafkaError>>>);
+pub(super) struct Transaction {
+    /// What the batches belong to, or why they are refused. `None` before the first of them.
+    found: Option<Box<Result<ProduceTransaction, KafkaError>>>,
+    /// Why the client may not write with that id.
+    refusal: Option<Box<KafkaError>>,
+}
 
 impl Transaction {
+    /// Refuses the whole request if it has a transactional batch, and the client may not write with its id.
+    pub(super) async fn authorize(&mut self, call: Call<'_, impl Host>, name: &str, request: &Request<'_>) {
+        for partition in request.topic_data.iter().flat_map(|topic| &topic.partition_data) {
+            if RecordBatch::first(partition.records.unwrap_or_default()).is_some_and(RecordBatch::is_transactional) {
+                self.refusal = call.authorize(Resource::TransactionalId(name)).await.err().map(Box::new);
+                return;
+            }
+            pacing::next_part().await;
+        }
+    }
+
+    /// The error for all batches, if the request was refused.
+    pub(super) fn refusal(&self) -> Option<KafkaError> {
+        self.refusal.as_deref().cloned()
+    }
+
     /// Checks that the request may have a transactional batch.
     pub(super) async fn admit(&mut self, call: Call<'_, impl Host>, name: &str) -> Result<(), KafkaError> {
-        let found = match &self.0 {
+        let found = match &self.found {
             Some(found) => found,
             // Boxed, so that the future of every produce request does not grow by it.
-            None => self.0.insert(Box::new(Box::pin(find(call, name)).await)),
+            None => self.found.insert(Box::new(Box::pin(find(call, name)).await)),
         };
         found.as_ref().as_ref().map(drop).map_err(KafkaError::clone)
     }
 
     /// The transaction, if a batch was admitted to it.
     pub(super) fn take(&mut self) -> Option<ProduceTransaction> {
-        self.0.take()?.ok()
+        self.found.take()?.ok()
     }
 }
 
