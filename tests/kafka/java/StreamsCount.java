@@ -1,3 +1,5 @@
+import java.io.FileReader;
+import java.io.IOException;
 import java.util.Map;
 import java.util.Properties;
 import org.apache.kafka.common.serialization.Serdes.StringSerde;
@@ -7,12 +9,12 @@ import org.apache.kafka.streams.kstream.Materialized;
 import org.apache.kafka.streams.state.Stores;
 
 /**
- * StreamsCount BOOTSTRAP INPUT OUTPUT STATE_DIRECTORY: for each record "WORD NUMBER", writes "WORD NUMBER COUNT" with
- * the count of that word so far, until it is killed. The records pass a repartition topic, and each start restores the
- * counts from the changelog.
+ * StreamsCount BOOTSTRAP INPUT OUTPUT STATE_DIRECTORY [PROPERTIES_FILE]: for each record "WORD NUMBER", writes "WORD
+ * NUMBER COUNT" with the count of that word so far, until it is killed. The records pass a repartition topic, and each
+ * start restores the counts from the changelog.
  */
 public class StreamsCount {
-    public static void main(String[] arguments) {
+    public static void main(String[] arguments) throws IOException {
         var config = new Properties();
         config.putAll(Map.of(
             "application.id", "count-" + arguments[1],
@@ -26,6 +28,11 @@ public class StreamsCount {
             // By default the successor of a killed process waits for 45 seconds.
             "session.timeout.ms", 6000,
             "heartbeat.interval.ms", 1000));
+        if (arguments.length > 4) {
+            try (var file = new FileReader(arguments[4])) {
+                config.load(file);
+            }
+        }
         var builder = new StreamsBuilder();
         builder.<String, String>stream(arguments[1])
             .groupBy((key, line) -> line.split(" ")[0])

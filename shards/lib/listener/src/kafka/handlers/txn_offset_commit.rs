@@ -11,7 +11,7 @@ use queen_wire::kafka::{
     txn_offset_commit::{Request, RequestTopic, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, Host, membership::member, offset_commit::Commit, pacing};
+use super::{Call, Host, membership::member, offset_commit::Commit, pacing, transaction::FORBIDDEN};
 use crate::kafka::groups::{GroupRequest, NOT_STAGED, Stage};
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
@@ -22,7 +22,9 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
         pacing::next_part().await;
         let copy = match &transaction {
             Ok(_) => call.topic_in_transaction(name).await,
-            Err(code) => Err(*code),
+            &Err(code @ (FORBIDDEN | ErrorCode::GROUP_AUTHORIZATION_FAILED)) => Err(code),
+            // As in Kafka, a missing right is reported before the state of the transaction.
+            Err(code) => Err(call.authorize(Resource::Topic(name)).await.map_or_else(|error| error.code, |()| *code)),
         };
         let partitions = partitions.iter().map(|partition| {
             let offset = offset_commit::RequestPartition {
