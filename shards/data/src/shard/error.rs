@@ -307,6 +307,7 @@ impl ApiError {
             Failure::Overloaded | Failure::NoRoom => Code::Overloaded,
             Failure::UnencodableName(_) => Code::BadRequest,
             Failure::KafkaMembers => Code::KafkaMembers,
+            Failure::Forbidden(_) => Code::Forbidden,
         };
         Self::new(code, failure.to_string())
     }

@@ -2,18 +2,17 @@
 
 use std::sync::Arc;
 
-use queen_ids::TenantId;
 use queen_model::{
     kafka::transactions::TransactionOutcome,
     request::{Answer, ExtendRequest, Extended},
-    store::{Admin, AdminOutcome, Work},
+    store::{Admin, AdminOutcome, CursorName, Load, Work},
 };
 
 use crate::{
     Log, News, StepResult,
     groups::group::CursorState,
     ops::{jobs::Job, kind::Kind, operations::OpKey},
-    rows::resolve::Resolution,
+    rows::{resolve::Resolution, table::QueueSlot},
 };
 
 impl<T: Copy> Log<T> {
@@ -22,20 +21,36 @@ impl<T: Copy> Log<T> {
         StepResult::Pending
     }
 
-    pub(crate) fn step_queue(&mut self, key: OpKey, tenant: TenantId, name: &Arc<str>) -> StepResult {
-        match self.confirm_queue(key, tenant, name) {
+    pub(crate) fn answer_with_row(&self, queue: Resolution<QueueSlot>) -> StepResult {
+        match queue {
             Resolution::Found(queue) => StepResult::Answer(Answer::Queue(Some(self.cache[queue].row.clone().into()))),
             Resolution::Pending => StepResult::Pending,
             Resolution::Absent => StepResult::Answer(Answer::Queue(None)),
         }
     }
 
-    pub(crate) fn step_extend(&mut self, key: OpKey, extend: ExtendRequest) -> StepResult {
-        let Some(lease) = extend.lease else {
+    pub(crate) fn step_extend(
+        &mut self,
+        key: OpKey,
+        extend: &ExtendRequest,
+        read: Option<&[CursorName]>,
+    ) -> StepResult {
+        let Some(lease) = extend.lease.filter(|_| read.is_none_or(|cursors| !cursors.is_empty())) else {
             return StepResult::Answer(Answer::Extended(Extended { renewed: 0, until_us: None }));
         };
         let for_us = i64::try_from(extend.seconds).unwrap_or(i64::MAX).saturating_mul(1_000_000);
         let among = self.leases.cursors(lease);
+        if extend.clearance.is_limited() {
+            let known = read.unwrap_or(&among);
+            if known.is_empty() {
+                self.read_own(key, Load::Lease { tenant: extend.tenant, lease, among });
+                return StepResult::Pending;
+            }
+            let cursors = known.iter().map(|(partition, group)| (*partition, &**group));
+            if let Some(step) = self.check_leased(key, extend.tenant, cursors, &extend.clearance) {
+                return step;
+            }
+        }
         self.start_admin(key, Admin::Extend { tenant: extend.tenant, lease, among, for_us })
     }
 

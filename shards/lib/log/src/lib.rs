@@ -40,6 +40,7 @@ pub mod queue_meters;
 mod reads;
 mod reports;
 mod retention;
+mod rights;
 mod rows;
 mod timers;
 mod transactions;
@@ -315,13 +316,14 @@ impl<T: Copy> Log<T> {
             Request::Topic(request) => watch(TopicOp::new(request, mono_us)),
             Request::TaggedTopic(request) => watch(self.tagged_topic_op(request)),
             Request::Queue { tenant, name } => (Kind::Queue(tenant, name), due_us),
+            Request::QueueOfPartition(tenant, partition) => (Kind::QueueOfPartition(tenant, partition), due_us),
             Request::CreateTopic { tenant, name, options } => {
                 (Kind::CreateTopic(CreateTopicOp { tenant, name, options, ids: Vec::new() }), due_us)
             }
             Request::CreatePartitions(tenant, partitions) => (Kind::CreatePartitions(tenant, partitions), due_us),
             Request::KafkaGroups(job) => (Kind::Admin(Admin::KafkaGroups(Arc::new(job))), due_us),
             Request::KafkaTransaction(request) => (Kind::KafkaTransaction(Box::new(Task::Request(*request))), due_us),
-            Request::Extend(request) => (Kind::Extend(request), due_us),
+            Request::Extend(request) => (Kind::Extend(request, None), due_us),
             Request::Configure { tenant, queue, patch } => {
                 let id = self.new_id();
                 (Kind::Admin(Admin::Configure { id, must_exist: false, tenant, name: queue, patch }), due_us)
@@ -513,7 +515,7 @@ impl<T: Copy> Log<T> {
             match self.ops[key].kind {
                 // The store gives messages their timestamps itself. Only ids that contain a time wait, in `known_ids`.
                 Kind::Push(_) | Kind::Produce(_) | Kind::Admin(_) | Kind::DeleteRecords(..) => self.read(Load::Clock),
-                Kind::Consume(_) | Kind::Queue(..) | Kind::Topic(_) => {}
+                Kind::Consume(_) | Kind::Queue(..) | Kind::QueueOfPartition(..) | Kind::Topic(_) => {}
                 // Any other operation may judge a lease.
                 _ => {
                     self.need(key, Load::Clock);
@@ -538,13 +540,20 @@ impl<T: Copy> Log<T> {
             Kind::Fetch(fetch) => self.step_fetch(key, fetch),
             Kind::Produce(produce) => self.step_produce(key, produce),
             Kind::Consume(request) => self.step_consume(key, request),
-            Kind::Queue(tenant, name) => self.step_queue(key, *tenant, name),
+            Kind::Queue(tenant, name) => {
+                let queue = self.confirm_queue(key, *tenant, name);
+                self.answer_with_row(queue)
+            }
+            Kind::QueueOfPartition(tenant, partition) => {
+                let queue = self.resolve_queue_of(key, *tenant, *partition);
+                self.answer_with_row(queue)
+            }
             Kind::Topic(topic) => self.step_topic(key, topic),
             Kind::CreateTopic(create) => self.step_create_topic(key, create),
             Kind::CreatePartitions(tenant, partitions) => self.step_create_partitions(key, *tenant, partitions),
             Kind::KafkaTransaction(task) => self.step_kafka_transaction(key, task),
             Kind::Admin(admin) => self.start_admin(key, admin.clone()),
-            Kind::Extend(extend) => self.step_extend(key, *extend),
+            Kind::Extend(extend, cursors) => self.step_extend(key, extend, cursors.as_deref()),
             Kind::DeleteRecords(left, _) => self.step_delete_records(key, left),
             Kind::Stepping => unreachable!("steps do not nest"),
             Kind::Timers(load) => {

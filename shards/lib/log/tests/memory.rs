@@ -111,6 +111,7 @@ impl Node {
                 conflation: None,
                 yields_to_kafka: false,
                 facades: FacadeRule::Ignore,
+                clearance: Default::default(),
             }));
             let Answer::Popped(popped) = answer else { panic!("{answer:?}") };
             if popped.runs.is_empty() {

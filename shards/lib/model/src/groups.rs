@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use queen_ids::TenantId;
 
 use crate::{
+    clearance::{Clearance, Operation, Resource},
     id::{LeaseId, PartitionId, QueueId},
     kafka::groups::Presence,
     row::GroupRow,
@@ -42,6 +43,8 @@ pub struct GroupsRequest {
     pub after: Place,
     /// The answer ends with the queue or the partition that brings it to this number of rows.
     pub limit: usize,
+    /// Only queues and groups with Describe.
+    pub clearance: Clearance,
 }
 
 /// What a [`GroupsRequest`] returns.
@@ -183,8 +186,16 @@ pub enum GroupAction {
         registration: bool,
     },
     /// Changes where it starts in partitions in which it has no cursor: at the first message with this timestamp or a
-    /// later one. Only applies where it is registered.
-    StartFrom(i64),
+    /// later one. Only applies where it is registered, and to queues with Read.
+    StartFrom(i64, Clearance),
+}
+
+impl GroupAction {
+    /// Whether it leaves a queue as it is, because its client may not read that.
+    #[must_use]
+    pub fn skips(&self, queue: &str) -> bool {
+        matches!(self, Self::StartFrom(_, clearance) if !clearance.allows(Operation::Read, Resource::Topic(queue)))
+    }
 }
 
 /// Where a cursor moves to.

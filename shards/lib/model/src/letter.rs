@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use queen_ids::TenantId;
 
-use crate::{id::Uuid, row::DeadLetter};
+use crate::{clearance::Clearance, id::Uuid, row::DeadLetter};
 
 /// A dead letter, and where its message was.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +38,8 @@ pub struct LetterList {
     pub limit: u32,
     /// Maximum size of their records in bytes. The first letter is returned whatever its size.
     pub max_bytes: u32,
+    /// Only letters of queues with Read.
+    pub clearance: Clearance,
 }
 
 /// Dead letters of a queue, to be put back or deleted.

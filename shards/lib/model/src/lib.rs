@@ -9,6 +9,7 @@
 
 pub mod browse;
 pub mod bundle;
+pub mod clearance;
 pub mod compaction;
 pub mod encryption;
 pub mod expiries;

@@ -5,6 +5,7 @@ use std::{collections::HashMap, sync::Arc};
 use queen_ids::TenantId;
 
 use crate::{
+    clearance::Clearance,
     groups::{GroupChange, GroupChanged},
     id::{LeaseId, PartitionId, QueueId, Uuid, message_id},
     kafka::{
@@ -60,6 +61,8 @@ pub enum Request {
         /// Its name.
         name: Arc<str>,
     },
+    /// Read the row of the queue that has a partition.
+    QueueOfPartition(TenantId, PartitionId),
     /// Give Kafka partitions their rows, unless they have them.
     CreatePartitions(TenantId, Vec<TopicPartition>),
     /// Read or write Kafka's groups.
@@ -152,6 +155,8 @@ pub struct PushPart {
     pub was_encrypted: bool,
     /// The id that the queue must have. Such a queue is never created.
     pub queue_id: Option<QueueId>,
+    /// Whether the client may not create the queue. If that is missing, the whole request is [forbidden](Failure::Forbidden).
+    pub must_exist: bool,
     /// The latest timestamp in the envelopes of its messages, in milliseconds since 1970. Without it, a search by time finds
     /// them by when they were stored.
     pub time_max_ms: Option<i64>,
@@ -164,7 +169,16 @@ impl PushPart {
     /// A part for whichever queue has this name.
     #[must_use]
     pub fn new(queue: Arc<str>, partition: Arc<str>, records: Records) -> Self {
-        Self { queue, partition, records, was_encrypted: false, queue_id: None, time_max_ms: None, batches: Vec::new() }
+        Self {
+            queue,
+            partition,
+            records,
+            was_encrypted: false,
+            queue_id: None,
+            must_exist: false,
+            time_max_ms: None,
+            batches: Vec::new(),
+        }
     }
 }
 
@@ -199,6 +213,8 @@ pub struct PopRequest {
     pub yields_to_kafka: bool,
     /// What it makes of a facade's group of the same name.
     pub facades: FacadeRule,
+    /// A missing queue needs Create. A pop by namespace or task skips the queues without Read.
+    pub clearance: Clearance,
 }
 
 /// What a pop makes of a group that Kafka's clients use through a facade.
@@ -405,6 +421,8 @@ pub struct AckRequest {
     pub group: Arc<str>,
     /// The acks, in order.
     pub acks: Vec<Ack>,
+    /// The queue of each partition needs Read, or nothing is acknowledged.
+    pub clearance: Clearance,
 }
 
 /// One ack.
@@ -469,7 +487,7 @@ pub enum AckRefusal {
 }
 
 /// A lease extension.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct ExtendRequest {
     /// The tenant.
     pub tenant: TenantId,
@@ -477,6 +495,8 @@ pub struct ExtendRequest {
     pub lease: Option<LeaseId>,
     /// The new duration in seconds from now, at least 1.
     pub seconds: u64,
+    /// The lease's group and its queues need Read.
+    pub clearance: Clearance,
 }
 
 /// The result of an extension.
@@ -663,4 +683,7 @@ pub enum Failure {
     /// The encoding of the database lacks a character of a name. Nothing was written under that name.
     #[error("{0}")]
     UnencodableName(Box<str>),
+    /// The client lacks a right that its [`Clearance`] was asked for. Nothing was done.
+    #[error("Insufficient permissions: {0}")]
+    Forbidden(Box<str>),
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use queen_ids::TenantId;
 
-use crate::{read::Counts, row::QueueRow, trace::Page};
+use crate::{clearance::Clearance, read::Counts, row::QueueRow, trace::Page};
 
 /// A page of a tenant's queues, newest first.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,6 +15,8 @@ pub struct SummaryPage {
     pub namespace: Option<Arc<str>>,
     /// Only queues with this task, if given.
     pub task: Option<Arc<str>>,
+    /// Only queues with Describe.
+    pub clearance: Clearance,
     /// Which of them.
     pub page: Page,
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use queen_ids::TenantId;
 
 use crate::{
+    clearance::Clearance,
     id::{LeaseId, Uuid},
     key::{KeyOp, KeyResult, Written},
     quota::StoredBytes,
@@ -36,6 +37,9 @@ pub struct TransactionRequest {
     /// Identifies the request, so that a client may send it again if the answer was lost. `None` if two equal requests
     /// may be meant as two.
     pub receipt: Option<Receipt>,
+    /// A required lease needs Read on its group and its queues. A timer needs Create for a missing queue, and Read to replace
+    /// another. Pages of keys leave out those without Read.
+    pub clearance: Clearance,
 }
 
 /// A digest of a request's tenant and body. The store keeps it for [`RECEIPT_US`] after the commit.

@@ -8,6 +8,7 @@ use queen_contracts::queries::{
 };
 use queen_coop as coop;
 use queen_model::{
+    clearance::{Operation, Resource},
     groups::{GroupPosition, GroupSum, GroupsFound, GroupsRequest, GroupsView, Place, Positions, PositionsPage},
     store::StoreFailure,
 };
@@ -57,11 +58,18 @@ impl GroupsOp {
         PositionsPage { tenant: *tenant, group, after: after.clone(), limit: PAGE_PARTITIONS }
     }
 
+    fn shows(&self, resource: Resource<'_>) -> bool {
+        self.request.clearance.allows(Operation::Describe, resource)
+    }
+
     /// Takes a page. Returns the answer when it is complete.
     fn add(&mut self, page: Positions) -> Option<GroupsFound> {
         let sums = self.request.view == GroupsView::Sums;
         for row in page.rows {
             coop::spend(1);
+            if !self.shows(Resource::Topic(&row.place.queue)) || !self.shows(Resource::Group(&row.group)) {
+                continue;
+            }
             let next = if sums { self.add_to_sums(row) } else { self.add_position(row) };
             if next.is_some() {
                 return Some(GroupsFound { next, ..mem::take(&mut self.found) });
@@ -69,6 +77,11 @@ impl GroupsOp {
         }
         self.partitions += PAGE_PARTITIONS;
         match page.end {
+            // An answer never ends there, because the place has the queue's name.
+            Some(end) if !self.shows(Resource::Topic(&end.queue)) => {
+                self.request.after = Place::end_of(end.queue);
+                None
+            }
             Some(end) if sums || self.partitions < PARTITIONS_MAX => {
                 self.request.after = end;
                 None
@@ -143,7 +156,13 @@ mod tests {
     use super::*;
 
     fn op(view: GroupsView, limit: usize) -> GroupsOp {
-        GroupsOp::new(GroupsRequest { tenant: TenantId::DEFAULT, view, after: Place::default(), limit })
+        GroupsOp::new(GroupsRequest {
+            tenant: TenantId::DEFAULT,
+            view,
+            after: Place::default(),
+            limit,
+            clearance: Default::default(),
+        })
     }
 
     fn place(queue: &str, partition: u64) -> Place {

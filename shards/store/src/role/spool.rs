@@ -192,6 +192,15 @@ impl Role {
                 "the database's encoding is not UTF-8, so names with other than ASCII characters are not spooled"
                     .into(),
             ),
+            // The drain creates what is missing, and nobody is there to be refused then.
+            Way::Spool if self.log.unknown_queues(&push).next().is_some() => {
+                if !self.conditions().is_away {
+                    self.log.read_unknown_queues(&push, self.now_us());
+                }
+                let why =
+                    "without Create, a push is only spooled for queues that this broker has seen; nothing was spooled";
+                StoreAnswer::Unavailable(why.into())
+            }
             Way::Spool if self.spool.overdue > 0 => slow_disk(),
             Way::Spool => {
                 let bytes = if self.counts_usage() { self.usage.count_spooled(&push, &self.on_event) } else { 0 };

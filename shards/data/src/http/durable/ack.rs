@@ -4,6 +4,7 @@ use std::{rc::Rc, sync::Arc};
 
 use queen_coop as coop;
 use queen_model::{
+    clearance::Clearance,
     id::Uuid,
     request::{Ack, AckRequest, AckStatus, Acked, Failure, Request},
     row::QUEUE_MODE,
@@ -68,7 +69,8 @@ impl Edge {
             to_log_ack(ack)
         };
         let acks = coop::pausable(|| acks.acks.into_iter().map(convert).collect());
-        let mut request = AckRequest { tenant: call.tenant, group, acks };
+        let mut request = AckRequest { tenant: call.tenant, group, acks, clearance: Clearance::default() };
+        call.guard.check_acks(&mut request)?;
         self.fit_errors(&mut request);
         self.serve_from_store(call, Request::Ack(request), Plan::Ack(plan))
     }

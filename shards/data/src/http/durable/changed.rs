@@ -2,6 +2,7 @@
 
 use std::{rc::Rc, sync::Arc};
 
+use queen_auth::Operation;
 use queen_contracts::queries::reads::ListChanged;
 use queen_fabric::slice;
 use queen_ids::TenantId;
@@ -38,6 +39,7 @@ struct Entry {
 impl Edge {
     pub(crate) fn changed_partitions(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let entries = parse_changed(call.request.body, call).map_err(ApiError::bad_request)?;
+        call.guard.check_queues(Operation::Describe, entries.iter().map(|entry| &*entry.queue))?;
         let tenant = call.tenant;
         let (mut planned, mut asked) = (Vec::with_capacity(entries.len()), Vec::with_capacity(entries.len()));
         // The entries share one response. Those that get less than their limit have a `next`.

@@ -2,9 +2,12 @@
 //!
 //! Most calls are one write. One that has conditions, or topic configs from which the retention follows, reads the queue
 //! first. Its write only counts if the queue is still as it was read.
+//!
+//! Create suffices for a new queue, whatever its options. To change one takes Alter for its width, and AlterConfigs for the rest.
 
 use std::{convert::Infallible, rc::Rc, sync::Arc};
 
+use queen_auth::{Operation, Resource};
 use queen_contracts::Feature;
 use queen_ids::TenantId;
 use queen_kafka::config::{self, Configs};
@@ -14,7 +17,7 @@ use queen_model::{
     options::{
         Change, Indexing, OptionsPatch, QueueOptions, SLA, TopicOptions, TopicPatch, WRITE_CACHING, namespace_and_task,
     },
-    request::{Answer, Request},
+    request::{Answer, Failure, Request},
     row::QueueRow,
 };
 use queen_wire::{
@@ -27,6 +30,7 @@ use crate::{
     http::{
         Edge,
         dispatch::{Call, HandlerOutcome},
+        guard::Guard,
         reply::Reply,
     },
     shard::error::{ApiError, Code},
@@ -43,6 +47,8 @@ pub(super) struct ConfigurePlan {
     has_key: bool,
     /// Whether the store has the feature for encryption.
     has_feature: bool,
+    /// Whether the client may read all options. Otherwise it gets those that the view `topic` has.
+    shows_options: bool,
 }
 
 impl Edge {
@@ -55,26 +61,48 @@ impl Edge {
             encryption: patch.encryption_enabled == Change::Set(true),
             has_key: self.node.config.has_encryption_key,
             has_feature: self.has_feature(Feature::Encryption),
+            shows_options: call.guard.allows(Operation::DescribeConfigs, Resource::Topic(&queue)),
         };
-        if !if_absent && id.is_none() && patch.topic.based_on.is_none() && patch.topic.configs.is_empty() {
+        let is_conditional = id.is_some() || patch.topic.based_on.is_some();
+        let (creation, change) = (call.guard.check_create(&queue), check_change(&call.guard, &queue, &patch));
+        let may_create = creation.is_ok();
+        if if_absent {
+            creation?;
+        } else if is_conditional || !may_create {
+            change.clone()?;
+        }
+        if !if_absent && !is_conditional && patch.topic.configs.is_empty() && may_create && change.is_ok() {
             return self.serve_from_store(call, Request::Configure { tenant, queue, patch }, Plan::Configure(plan));
         }
         let edge = Rc::clone(self);
         Ok(call.respond_with(async move {
-            let row = if if_absent {
-                edge.create_queue(tenant, queue, &patch).await?
-            } else {
-                edge.change_queue(tenant, queue, id, &patch).await?
+            let row = match change {
+                _ if if_absent => {
+                    let (namespace, task) = namespace_and_task(&queue);
+                    edge.create_queue(tenant, Arc::clone(&queue), &patch, (QueueOptions::implicit(), namespace, task))
+                        .await?
+                }
+                Ok(()) => edge.change_queue(tenant, queue, id, &patch, may_create).await?,
+                Err(refusal) => {
+                    let created = edge.create_queue(tenant, queue, &patch, (QueueOptions::default(), "", "")).await;
+                    created.map_err(|error| if error.code == Code::QueueExists { refusal } else { error })?
+                }
             };
             Ok(Reply::object(200, |body| plan.append(body, &row)))
         }))
     }
 
-    /// Creates a queue, unless there is one with this name.
-    async fn create_queue(&self, tenant: TenantId, name: Arc<str>, patch: &OptionsPatch) -> Result<QueueRow, ApiError> {
+    /// Creates a queue, unless there is one with this name. The patch applies to these options, namespace and task.
+    async fn create_queue(
+        &self,
+        tenant: TenantId,
+        name: Arc<str>,
+        patch: &OptionsPatch,
+        (base, namespace, task): (QueueOptions, &str, &str),
+    ) -> Result<QueueRow, ApiError> {
         self.check_durable_storage(tenant, 0)?;
-        let (implicit, labels) = (QueueOptions::implicit(), namespace_and_task(&name));
-        let (options, namespace, task) = with_retention(patch, &implicit).apply(&implicit, labels.0, labels.1);
+        let labels = namespace_and_task(&name);
+        let (options, namespace, task) = with_retention(patch, &base).apply(&base, namespace, task);
         let has_own_labels = (&*namespace, &*task) != labels;
         let request = Request::CreateTopic { tenant, name: Arc::clone(&name), options: Box::new(options.clone()) };
         let Answer::TopicCreated(Some(id)) = self.ask_log(request).await? else {
@@ -83,7 +111,7 @@ impl Edge {
         if has_own_labels {
             let labels =
                 OptionsPatch { namespace: Change::Set(namespace), task: Change::Set(task), ..OptionsPatch::default() };
-            return self.change_queue(tenant, name, Some(id), &labels).await;
+            return self.change_queue(tenant, name, Some(id), &labels, false).await;
         }
         // With QUEEN_ENCRYPTION_REQUIRED, it has more than was asked for.
         if self.node.config.has_encryption_key
@@ -101,10 +129,12 @@ impl Edge {
         queue: Arc<str>,
         id: Option<QueueId>,
         patch: &OptionsPatch,
+        may_create: bool,
     ) -> Result<QueueRow, ApiError> {
         for _ in 0..ATTEMPTS_MAX {
             let request = match self.queue_row(tenant, &queue, id).await? {
                 None if id.is_some() || patch.topic.based_on.is_some() => return Err(ApiError::queue_gone(&queue)),
+                None if !may_create => return Err(ApiError::failed(&Failure::needs_create(&queue))),
                 None => {
                     let patch = Box::new(with_retention(patch, &QueueOptions::default()));
                     Request::Configure { tenant, queue: Arc::clone(&queue), patch }
@@ -127,6 +157,20 @@ impl Edge {
         }
         Err(ApiError::overloaded("Other requests keep changing this queue"))
     }
+}
+
+/// Checks that the caller may apply a patch to a queue that exists.
+fn check_change(guard: &Guard, queue: &str, patch: &OptionsPatch) -> Result<(), ApiError> {
+    let TopicPatch { partitions, first_partitions, indexing, ref based_on, .. } = patch.topic;
+    if partitions.is_some() || first_partitions.is_some() || indexing.is_some() {
+        guard.check(Operation::Alter, Resource::Topic(queue))?;
+        let width =
+            TopicPatch { partitions, first_partitions, indexing, based_on: based_on.clone(), ..TopicPatch::default() };
+        if *patch == width.into() {
+            return Ok(());
+        }
+    }
+    guard.check(Operation::AlterConfigs, Resource::Topic(queue))
 }
 
 /// Adds the retention that follows from a patch's topic configs, on a queue with these options. What the patch says itself
@@ -282,6 +326,10 @@ impl ConfigurePlan {
         member(body, "task").text(&row.task);
         member(body, "partitionId").null();
         member(body, "storage").plain("segments");
+        if !self.shows_options {
+            let options = serde_json::to_vec(&KafkaOptions::from(&row.options)).expect("its keys are strings");
+            return member(body, "options").json(&options);
+        }
         member(body, "options").object(|body| append_options(body, row));
         if row.options.encryption_enabled {
             member(body, "encryptionActive").boolean(self.has_key && self.has_feature);
@@ -300,7 +348,7 @@ impl ConfigurePlan {
 /// Appends the members of the options object.
 pub(super) fn append_options(body: &mut Vec<u8>, row: &QueueRow) {
     let options = &row.options;
-    append_topic_options(body, &options.topic);
+    append_topic_options(body, &options.topic, true);
     if options.topic.hashes_names {
         member(body, "kafkaPartitioner").plain("hash");
     }
@@ -338,14 +386,14 @@ pub(super) fn append_options(body: &mut Vec<u8>, row: &QueueRow) {
 }
 
 /// Appends `kafkaPartitions`, `kafkaWidth` and `kafkaConfigs`, if the queue has them.
-pub(super) fn append_topic_options(body: &mut Vec<u8>, topic: &TopicOptions) {
+pub(super) fn append_topic_options(body: &mut Vec<u8>, topic: &TopicOptions, shows_configs: bool) {
     if let Some(indexing) = topic.indexing {
         member(body, "kafkaPartitions").plain(if indexing == Indexing::Ranked { "ranked" } else { "numbered" });
     }
     if let Some(width) = topic.partitions {
         member(body, "kafkaWidth").number(width.into());
     }
-    if !topic.configs.is_empty() {
+    if shows_configs && !topic.configs.is_empty() {
         member(body, "kafkaConfigs").json(&serde_json::to_vec(&topic.configs).expect("it has only strings"));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{rc::Rc, sync::Arc};
 
+use queen_auth::Operation;
 use queen_model::request::Request;
 use queen_wire::json::write::member;
 
@@ -17,7 +18,7 @@ use crate::{
 
 impl Edge {
     pub(crate) fn durable_delete(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        let queue = call.durable_queue()?;
+        let queue = call.durable_queue(Operation::Delete)?;
         let request = Request::Delete { tenant: call.tenant, queue: Arc::clone(&queue) };
         self.serve_from_store(call, request, Plan::Delete(queue))
     }

@@ -2,6 +2,7 @@
 
 use std::{rc::Rc, sync::Arc};
 
+use queen_auth::Operation;
 use queen_contracts::queries::reads::FindSegmentAt;
 use queen_ids::TenantId;
 use queen_model::{
@@ -83,7 +84,11 @@ impl Edge {
             queue_ids: parse_queue_ids(&fetch.queue_ids).map_err(ApiError::bad_request)?,
             shows_positions: fetch.positions,
         };
-        if plan.positions[0].time_target().is_some() {
+        // A search by time returns offsets, and no messages.
+        let is_search = plan.positions[0].time_target().is_some();
+        let operation = if is_search { Operation::Describe } else { Operation::Read };
+        call.guard.check_queues(operation, plan.positions.iter().map(|position| &*position.queue))?;
+        if is_search {
             let edge = Rc::clone(self);
             return Ok(call.respond_with(async move { edge.search_by_time(&plan).await }));
         }

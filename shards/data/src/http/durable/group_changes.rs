@@ -2,6 +2,7 @@
 
 use std::{rc::Rc, sync::Arc};
 
+use queen_auth::{Operation, Resource};
 use queen_model::{
     groups::{GroupAction, GroupChange, GroupChanged, SeekTarget},
     request::Request,
@@ -74,7 +75,7 @@ impl Edge {
     pub(crate) fn subscribe_consumer_group(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let timestamp = parse_subscription(call.request.body, call).map_err(ApiError::bad_request)?;
         let action = Action::StartFrom { timestamp: timestamp.text.into() };
-        self.change_group(call, None, GroupAction::StartFrom(timestamp.us), action)
+        self.change_group(call, None, GroupAction::StartFrom(timestamp.us, call.guard.clearance()), action)
     }
 
     fn change_group(
@@ -85,6 +86,9 @@ impl Edge {
         action: Action,
     ) -> Result<HandlerOutcome, ApiError> {
         let group = call.segment(0, "group", name::check_partition)?;
+        let operation = if matches!(action, Action::Delete) { Operation::Delete } else { Operation::Read };
+        call.guard.check(operation, Resource::Group(&group))?;
+        call.guard.check_queues(Operation::Read, queue.as_deref())?;
         let plan = GroupChangePlan { group: Arc::clone(&group), queue: queue.clone(), action };
         let change = GroupChange { tenant: call.tenant, group, queue, action: change };
         self.serve_from_store(call, Request::ChangeGroup(change), Plan::GroupChange(plan))

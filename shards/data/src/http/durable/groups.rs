@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use queen_auth::{Operation, Resource};
 use queen_model::{
     groups::{GroupPosition, GroupSum, GroupsFound, GroupsRequest, GroupsView},
     kafka::groups::Presence,
@@ -62,9 +63,19 @@ impl Edge {
                 let lag_us = lag_s.saturating_add(1).saturating_mul(US_PER_S).saturating_sub(1);
                 (GroupsView::Older(lag_us), List::Lagging)
             }
-            _ => (GroupsView::One(call.segment(0, "group", name::check_partition)?), List::Partitions),
+            _ => {
+                let group = call.segment(0, "group", name::check_partition)?;
+                call.guard.check(Operation::Describe, Resource::Group(&group))?;
+                (GroupsView::One(group), List::Partitions)
+            }
         };
-        let request = GroupsRequest { tenant: call.tenant, view, after, limit: limit as usize };
+        let request = GroupsRequest {
+            tenant: call.tenant,
+            view,
+            after,
+            limit: limit as usize,
+            clearance: call.guard.clearance(),
+        };
         let plan = GroupsPlan { list, query: own_query };
         let free = |found: GroupsFound| {
             queen_coop::drop_all(found.sums);

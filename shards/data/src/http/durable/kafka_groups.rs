@@ -3,6 +3,7 @@
 
 use std::{rc::Rc, sync::Arc};
 
+use queen_auth::{Operation, Resource};
 use queen_contracts::queries::reads::{GetCommitted, ListGroups};
 use queen_model::kafka::{
     group_json::{GroupJson, GroupNames, GroupOffsets, View},
@@ -10,7 +11,7 @@ use queen_model::kafka::{
 };
 use queen_wire::name;
 
-use super::{queue_ids::parse_optional_id, topics::write_json};
+use super::{queue_ids::parse_optional_id, rights::spend_verdict, topics::write_json};
 use crate::{
     http::{
         Edge,
@@ -26,10 +27,16 @@ impl Edge {
         let group = call.parameter("group")?.map(|group| Arc::<str>::from(&*group));
         if let Some(group) = &group {
             name::check_partition("group", group).map_err(ApiError::bad_request)?;
+            call.guard.check(Operation::Describe, Resource::Group(group))?;
         }
+        let clearance = call.guard.clearance();
         match view {
             View::Groups => self.serve_read(call, ListGroups { tenant, name: group }, move |groups, frame, out| {
-                let groups = groups.iter().map(|(name, of)| (name.to_string(), of.clone().unwrap_or_default()));
+                let may_list_all = clearance.allows_by_rule(Operation::Describe, Resource::Cluster);
+                let groups = groups.iter().inspect(|_| spend_verdict());
+                let groups = groups
+                    .filter(|(name, _)| may_list_all || clearance.allows(Operation::Describe, Resource::Group(name)));
+                let groups = groups.map(|(name, of)| (name.to_string(), of.clone().unwrap_or_default()));
                 write_json(&GroupNames { view, groups: groups.map(GroupJson::from).collect() }, frame, out);
             }),
             View::Offsets => {
@@ -37,7 +44,10 @@ impl Edge {
                 let queue = parse_optional_id("id", call.parameter("id")?.as_deref())?;
                 let read = GetCommitted { group: GroupId { tenant, name }, queue };
                 self.serve_read(call, read, move |queues, frame, out| {
-                    write_json(&GroupOffsets { view, queues: queues.clone() }, frame, out);
+                    let queues = queues.iter().inspect(|_| spend_verdict());
+                    let queues =
+                        queues.filter(|queue| clearance.allows(Operation::Describe, Resource::Topic(&queue.name)));
+                    write_json(&GroupOffsets { view, queues: queues.cloned().collect() }, frame, out);
                 })
             }
         }

@@ -77,8 +77,9 @@ impl Edge {
             _ if !self.grants.are_keys_enabled() => out.reply(&call.frame, &keys_disabled()),
             Ok((keys, plan)) if keys.is_empty() => plan.write_results(&[], &call.frame, out),
             Ok((keys, plan)) => {
-                let lock_break = LockBreak::of(call, &keys);
-                let request = TransactionRequest { tenant: call.tenant, keys, ..TransactionRequest::default() };
+                let mut request = TransactionRequest { tenant: call.tenant, keys, ..TransactionRequest::default() };
+                call.guard.check_transaction(&mut request)?;
+                let lock_break = LockBreak::of(call, &request.keys);
                 let handled = self.serve_from_store(call, Request::Transaction(Box::new(request)), Plan::Keys(plan));
                 return lock_break.attach(handled);
             }

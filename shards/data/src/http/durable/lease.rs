@@ -31,7 +31,12 @@ impl Edge {
             call.add_header_lines(&ignored_body(&fault, "the extension is 60 seconds"));
             EXTEND_DEFAULT_S
         });
-        let request = ExtendRequest { tenant: call.tenant, lease: Uuid::parse(&lease), seconds };
+        let request = ExtendRequest {
+            tenant: call.tenant,
+            lease: Uuid::parse(&lease),
+            seconds,
+            clearance: call.guard.clearance(),
+        };
         self.serve_from_store(call, Request::Extend(request), Plan::Extend(lease))
     }
 }

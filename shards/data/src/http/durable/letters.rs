@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use queen_auth::Operation;
 use queen_contracts::queries::reads::ListLetters;
 use queen_model::{
     id::Uuid,
@@ -33,6 +34,7 @@ impl Edge {
         let after = query.after.map(|text| parse_cursor(&text).ok_or_else(not_a_cursor)).transpose()?;
         let list = LetterList {
             tenant: call.tenant,
+            clearance: call.guard.list_filter(Operation::Read, query.queue.as_deref())?,
             queue: query.queue.map(|queue| (&*queue).into()),
             group: query.group.map(|group| (&*group).into()),
             after,

@@ -5,6 +5,7 @@
 
 use std::{borrow::Cow, rc::Rc, sync::Arc};
 
+use queen_auth::{Operation, Resource};
 use queen_model::{
     key::{KeyOp, KeyRange, KeyResult, KeyRow},
     permit::{self, Holder, PermitChange, PermitResult},
@@ -66,7 +67,8 @@ impl Edge {
         match planned {
             Ok((keys, _)) if keys.is_empty() => write_results(&[], &[], &call.frame, out),
             Ok((keys, plan)) => {
-                let request = TransactionRequest { tenant: call.tenant, keys, ..TransactionRequest::default() };
+                let mut request = TransactionRequest { tenant: call.tenant, keys, ..TransactionRequest::default() };
+                call.guard.check_transaction(&mut request)?;
                 return self.serve_from_store(call, Request::Transaction(Box::new(request)), Plan::Locks(plan));
             }
             Err(refusal) => out.reply(&call.frame, &refusal),
@@ -78,6 +80,10 @@ impl Edge {
 fn plan_operations(call: &Call<'_>) -> Result<(Vec<KeyOp>, LocksPlan), Reply> {
     let ops = parse_locks(call.request.body, call);
     let ops = ops.map_err(|fault| error_reply(Code::LocksBadRequest, fault.reason, &fault.detail))?;
+    // A list would just leave the holders out, and so call the lock free.
+    for op in ops.iter().filter(|op| call.guard.principal().is_some() && matches!(op.action, LockAction::Get)) {
+        call.guard.check(Operation::Read, Resource::Key(permit::NAMESPACE, &permit::slot_key(&op.name, 0).key))?;
+    }
     let (keys, planned) = ops.into_iter().map(plan_operation).unzip();
     Ok((keys, LocksPlan::Operations(planned)))
 }

@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use queen_auth::Operation;
 use queen_ids::TenantId;
 use queen_model::{
     id::{PartitionId, QueueId},
@@ -60,7 +61,7 @@ impl Edge {
         let id = parse_optional_id("ifQueueId", body.queue_id.as_deref())?;
         let wanted: Vec<_> =
             body.starts.iter().map(Wanted::new).collect::<Result<_, _>>().map_err(ApiError::bad_request)?;
-        let (edge, tenant, name) = (Rc::clone(self), call.tenant, call.durable_queue()?);
+        let (edge, tenant, name) = (Rc::clone(self), call.tenant, call.durable_queue(Operation::Delete)?);
         Ok(call.respond_with(async move { edge.delete_below(tenant, &name, id, &wanted).await }))
     }
 

@@ -2,12 +2,14 @@
 
 use std::{collections::BTreeSet, rc::Rc, sync::Arc};
 
+use queen_auth::{Operation, Resource};
 use queen_contracts::queries::reads::{GetMessage, ListMessages};
 use queen_model::{
     browse::{
         GroupProgress, MessageDetail, MessageList, MessagePage, MessageRow, MessageStatus, PartitionProgress,
         digest_of_id,
     },
+    clearance::Clearance,
     record::{Content, Record, decode},
     row::QUEUE_MODE,
 };
@@ -37,11 +39,13 @@ impl Edge {
         out: &mut ResponseBuffer,
     ) -> Result<HandlerOutcome, ApiError> {
         let query = MessageQuery::parse(call.request.query).map_err(ApiError::bad_request)?;
+        let filter = call.guard.list_filter(Operation::Read, query.queue.as_deref())?;
+        let clearance = call.guard.clearance();
         let status = query.status.as_deref().map(MessageStatus::from_word);
         if status == Some(None) {
             let instead = "no message has it; there are pending, processing, completed and dead_letter";
             call.value_ignored("status", query.status.as_deref().unwrap_or_default(), instead);
-            out.with_body(&call.frame, 200, |body| append_page(body, &MessagePage::default(), None, 0));
+            out.with_body(&call.frame, 200, |body| append_page(body, &MessagePage::default(), None, 0, &clearance));
             return Ok(HandlerOutcome::Done);
         }
         let name = |name: Option<std::borrow::Cow<'_, str>>| name.map(|name| Arc::from(&*name));
@@ -56,24 +60,28 @@ impl Edge {
             to_us: query.to_us,
             skip: query.page.offset,
             limit: query.page.limit,
+            clearance: filter,
         };
         let (plain, bytes_max) = (call.plain_payloads()?, self.node.config.rendered_bytes_max());
         self.serve_read(call, ListMessages { list }, move |page, frame, out| {
-            out.with_body(frame, 200, |body| append_page(body, page, plain, bytes_max));
+            out.with_body(frame, 200, |body| append_page(body, page, plain, bytes_max, &clearance));
         })
     }
 
     pub(crate) fn message(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let (address, plain) = (call.message_address()?, call.plain_payloads()?);
-        self.serve_read(call, GetMessage { address }, move |detail, frame, out| match detail {
-            Some(detail) => out.object(frame, 200, |body| append_detail(body, detail, plain)),
-            None => out.reply(frame, &ApiError::new(Code::MessageNotFound, "Message not found").into()),
+        let check = |detail: &Option<MessageDetail>| {
+            detail.as_ref().map(drop).ok_or_else(|| ApiError::new(Code::MessageNotFound, "Message not found"))
+        };
+        let clearance = call.guard.clearance();
+        self.serve_of_partition(call, address.partition, GetMessage { address }, check, move |body, detail| {
+            append_detail(body, detail.as_ref().expect("it is checked"), plain, &clearance);
         })
     }
 }
 
 /// `{"messages":[…],"mode":{…},"total","more"}`. `total` is the number of messages on the page.
-fn append_page(body: &mut Vec<u8>, page: &MessagePage, plain: Option<bool>, bytes_max: usize) {
+fn append_page(body: &mut Vec<u8>, page: &MessagePage, plain: Option<bool>, bytes_max: usize, clearance: &Clearance) {
     // Each payload is there twice.
     let mut bytes = 0;
     let fitting = page.rows.iter().take_while(|row| {
@@ -83,7 +91,7 @@ fn append_page(body: &mut Vec<u8>, page: &MessagePage, plain: Option<bool>, byte
     let rows = &page.rows[..fitting.count().max(1).min(page.rows.len())];
     Value::new(body).object(|body| {
         body.reserve(rows.iter().map(|row| 2 * row.record.len() + ROW_BYTES).sum());
-        append_array(body, "messages", rows, |body, row| append_row(body, row, plain));
+        append_array(body, "messages", rows, |body, row| append_row(body, row, plain, clearance));
         append_mode(body, rows.iter().map(|row| &*row.progress));
         member(body, "total").number(rows.len() as u64);
         member(body, "more").boolean(page.more || rows.len() < page.rows.len());
@@ -134,7 +142,7 @@ fn append_message(body: &mut Vec<u8>, row: &MessageRow, plain: Option<bool>) {
     member(body, "isEncrypted").boolean(row.is_encrypted);
 }
 
-fn append_row(body: &mut Vec<u8>, row: &MessageRow, plain: Option<bool>) {
+fn append_row(body: &mut Vec<u8>, row: &MessageRow, plain: Option<bool>, clearance: &Clearance) {
     append_message(body, row, plain);
     let record = decode(&row.record).map(|(record, _)| record).unwrap_or_default();
     let digest = digest_of_id(record.id.unwrap_or(&row.id().text()));
@@ -145,7 +153,9 @@ fn append_row(body: &mut Vec<u8>, row: &MessageRow, plain: Option<bool>) {
         member(body, "consumedBy").number(consumed as u64);
         member(body, "totalGroups").number(row.progress.named_groups().count() as u64);
     });
-    member(body, "queuePriority").signed(row.progress.queue.options.priority);
+    if clearance.allows(Operation::DescribeConfigs, Resource::Topic(&row.progress.queue.name)) {
+        member(body, "queuePriority").signed(row.progress.queue.options.priority);
+    }
     member(body, "payloadAvailable").boolean(!row.record.is_empty());
     member(body, "segment").object(|body| {
         member(body, "seq").number(row.base);
@@ -153,21 +163,30 @@ fn append_row(body: &mut Vec<u8>, row: &MessageRow, plain: Option<bool>) {
     });
 }
 
-fn append_detail(body: &mut Vec<u8>, MessageDetail { row, letter }: &MessageDetail, plain: Option<bool>) {
+fn append_detail(
+    body: &mut Vec<u8>,
+    MessageDetail { row, letter }: &MessageDetail,
+    plain: Option<bool>,
+    clearance: &Clearance,
+) {
     append_message(body, row, plain);
     member(body, "errorMessage").or_null(letter.as_ref(), |value, (error, _)| value.text(error));
     member(body, "retryCount").signed(letter.as_ref().map_or(0, |(_, retries)| *retries));
     append_mode(body, std::iter::once(&*row.progress));
     let options = &row.progress.queue.options;
-    member(body, "queueConfig").object(|body| {
-        member(body, "leaseTime").signed(options.lease_s);
-        member(body, "retryLimit").signed(options.retry_limit);
-        super::configure::append_optional(body, options);
-        member(body, "retryDelay").signed(options.retry_delay_ms);
-        member(body, "ttl").signed(options.ttl_s);
-        member(body, "priority").signed(options.priority);
-    });
-    append_array(body, "consumerGroups", &row.progress.groups, |body, group: &GroupProgress| {
+    if clearance.allows(Operation::DescribeConfigs, Resource::Topic(&row.progress.queue.name)) {
+        member(body, "queueConfig").object(|body| {
+            member(body, "leaseTime").signed(options.lease_s);
+            member(body, "retryLimit").signed(options.retry_limit);
+            super::configure::append_optional(body, options);
+            member(body, "retryDelay").signed(options.retry_delay_ms);
+            member(body, "ttl").signed(options.ttl_s);
+            member(body, "priority").signed(options.priority);
+        });
+    }
+    let groups = row.progress.groups.iter();
+    let groups = groups.filter(|group| clearance.allows(Operation::Describe, Resource::Group(&group.group)));
+    append_array(body, "consumerGroups", groups, |body, group: &GroupProgress| {
         for name in ["name", "group"] {
             member(body, name).text(&group.group);
         }
@@ -240,7 +259,7 @@ mod tests {
     #[test]
     fn a_row_says_what_became_of_the_message_in_each_kind_of_group() {
         let row = row(vec![group(QUEUE_MODE, 6, None), group("a", 6, None), group("b", 2, Some((7, 2_000_000)))]);
-        let text = text(|body| append_row(body, &row, None));
+        let text = text(|body| append_row(body, &row, None, &Clearance::default()));
         for part in [
             r#""queuePath":"q/p\"","namespace":"n","task":"","status":"processing""#,
             r#""leaseExpiresAt":"1970-01-01T00:00:02.000Z","data":[1.50],"payload":[1.50],"isEncrypted":false"#,
@@ -269,7 +288,7 @@ mod tests {
     #[test]
     fn details_name_each_group_and_the_error_of_the_dead_letter() {
         let detail = MessageDetail { row: row(vec![group("a", 6, None)]), letter: Some(("no".to_owned(), 3)) };
-        let text = text(|body| append_detail(body, &detail, None));
+        let text = text(|body| append_detail(body, &detail, None, &Clearance::default()));
         for part in [
             r#""errorMessage":"no","retryCount":3"#,
             r#""queueConfig":{"leaseTime":300,"retryLimit":3,"retryDelay":1000,"ttl":3600,"priority":0}"#,
@@ -282,7 +301,7 @@ mod tests {
     #[test]
     fn a_damaged_message_has_no_payload() {
         let row = MessageRow { record: Vec::new(), ..row(Vec::new()) };
-        let text = text(|body| append_row(body, &row, None));
+        let text = text(|body| append_row(body, &row, None, &Clearance::default()));
         assert!(
             text.contains(r#""data":null,"payload":null"#) && text.contains(r#""payloadAvailable":false"#),
             "{text}"

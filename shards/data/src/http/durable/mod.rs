@@ -28,6 +28,7 @@ mod quota;
 mod redrive;
 mod render;
 mod resources;
+mod rights;
 mod status;
 mod timers;
 mod topics;
@@ -42,6 +43,7 @@ use std::{
 };
 
 use futures_channel::oneshot::Receiver;
+use queen_auth::Resource;
 use queen_contracts::{
     queries,
     queries::{AnyRead, Output, Size},
@@ -281,6 +283,9 @@ impl Answered {
             Served::Read(render, output) => return render(output, frame, out),
             Served::Log(plan, Answer::Failed(failure)) => {
                 return match plan {
+                    _ if matches!(failure, Failure::Forbidden(_)) => {
+                        out.reply(frame, &ApiError::failed(&failure).into())
+                    }
                     Plan::Ack(plan) => plan.fail(&failure, frame, out),
                     Plan::Transaction { plan, .. } => plan.fail(&failure, edge, frame, out),
                     Plan::Keys(plan) => plan.fail(&failure, edge, frame, out),
@@ -314,7 +319,7 @@ impl Answered {
             (Plan::Topic(_), Answer::TopicChanges(changes)) => topics::write_json(&changes, frame, out),
             (Plan::Topic(_), Answer::Topic(None)) => out.reply(frame, &resources::queue_not_found().into()),
             (Plan::GroupChange(plan), Answer::GroupChanged(changed)) => plan.write(&changed, frame, out),
-            (Plan::Trace, Answer::Traced(id)) => traces::write_stored(id, frame, out),
+            (Plan::Trace, Answer::Traced(id)) => out.object(frame, 201, |body| traces::append_stored(body, id)),
             _ => unreachable!("the answer matches the request"),
         }
     }
@@ -367,9 +372,11 @@ impl Call<'_> {
         })
     }
 
-    /// The queue that the path begins with.
-    fn durable_queue(&self) -> Result<Arc<str>, ApiError> {
-        self.segment(0, "queue", name::check_queue)
+    /// The queue that the path begins with, if the caller may do this with it.
+    fn durable_queue(&self, operation: queen_auth::Operation) -> Result<Arc<str>, ApiError> {
+        let queue = self.segment(0, "queue", name::check_queue)?;
+        self.guard.check(operation, Resource::Topic(&queue))?;
+        Ok(queue)
     }
 
     /// The subject of the caller's token, which is stored with the messages that the caller pushes.

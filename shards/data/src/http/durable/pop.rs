@@ -2,6 +2,7 @@
 
 use std::{rc::Rc, sync::Arc};
 
+use queen_auth::{Operation, Resource};
 use queen_model::{
     id::Uuid,
     request::{Conflation, FacadeRule, PopRequest, Popped, Request, Scope, Start},
@@ -73,6 +74,10 @@ impl Edge {
         mut pop: PopRequest,
         plan: PopPlan,
     ) -> Result<HandlerOutcome, ApiError> {
+        match &plan.queue {
+            Some(queue) => call.guard.check_consume(queue, &pop.group)?,
+            None => call.guard.check(Operation::Read, Resource::Group(&pop.group))?,
+        }
         if pop.auto_ack && !self.node.unsent.has_room() {
             return Err(ApiError::unsent());
         }
@@ -141,6 +146,7 @@ fn parse_pop(call: &Call<'_>) -> Result<(PopRequest, PopPlan), String> {
             Some(_) if query.takeover => FacadeRule::Follow,
             Some(_) => FacadeRule::Yield,
         },
+        clearance: call.guard.clearance(),
     };
     Ok((pop, plan))
 }

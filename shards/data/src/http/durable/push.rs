@@ -92,7 +92,8 @@ impl Edge {
             return Ok(HandlerOutcome::Done);
         }
         let producer = call.producer();
-        let (parts, plan) = coop::pausable(|| plan(messages(body, &items), producer, &queue_ids));
+        let (mut parts, plan) = coop::pausable(|| plan(messages(body, &items), producer, &queue_ids));
+        call.guard.check_pushes(&mut parts)?;
         // Only the database can tell whether a queue has an id, and whether a batch is its producer's next.
         let may_spool = !forbids_spool && queue_ids.is_empty() && kafka_batches.is_empty();
         if self.grants.is_push_maintenance() && !(may_spool && self.node.config.spools_on_maintenance) {
@@ -160,6 +161,7 @@ pub(super) fn plan<'m>(
             },
             was_encrypted: false,
             queue_id: queue_ids.get(queue).copied(),
+            must_exist: false,
             time_max_ms: None,
             batches: Vec::new(),
         })

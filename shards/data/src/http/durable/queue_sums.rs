@@ -2,10 +2,12 @@
 
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
+use queen_auth::Operation;
 use queen_contracts::queries::reads::ListQueues;
 use queen_ids::TenantId;
 use queen_listener::net::shared_reads::SharedReads;
 use queen_model::{
+    clearance::Clearance,
     read::{Counts, QueueStats},
     request::Failure,
 };
@@ -25,8 +27,8 @@ use crate::{
     shard::error::ApiError,
 };
 
-/// Clients that ask at the same time share the sums.
-pub(crate) type SharedSums = SharedReads<TenantId, Result<Rc<Sums>, Failure>>;
+/// Clients that ask at the same time, and see the same queues, share the sums.
+pub(crate) type SharedSums = SharedReads<(TenantId, Clearance), Result<Rc<Sums>, Failure>>;
 
 /// The sums of a tenant's queues.
 #[derive(Default)]
@@ -45,11 +47,12 @@ struct Sum {
 }
 
 impl Edge {
-    pub(crate) fn sum_queues(self: &Rc<Self>, call: &Call<'_>) -> HandlerOutcome {
-        let (edge, tenant, route) = (Rc::clone(self), call.tenant, call.frame.route);
-        call.respond_with(async move {
+    pub(crate) fn sum_queues(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+        let (edge, route) = (Rc::clone(self), call.frame.route);
+        let of = (call.tenant, call.guard.list_filter(Operation::Describe, None)?);
+        Ok(call.respond_with(async move {
             let reader = Rc::clone(&edge);
-            let sums = edge.queue_sums.read(tenant, move |tenant| Rc::clone(&reader).read_sums(tenant)).await;
+            let sums = edge.queue_sums.read(of, move |of| Rc::clone(&reader).read_sums(of)).await;
             let shared = sums.map_err(|failure| ApiError::failed(&failure))?;
             let (sums, rows) = (&*shared, shared.by_namespace.len() + shared.by_task.len());
             let reply = Reply::list(rows, |body| match route {
@@ -62,13 +65,14 @@ impl Edge {
                 queen_runtime::drop_all(by_namespace.into_iter().chain(by_task)).await;
             }
             Ok(reply)
-        })
+        }))
     }
 
-    async fn read_sums(self: Rc<Self>, tenant: TenantId) -> Result<Rc<Sums>, Failure> {
+    async fn read_sums(self: Rc<Self>, (tenant, clearance): (TenantId, Clearance)) -> Result<Rc<Sums>, Failure> {
         let (mut sums, mut after, max_bytes) = (Sums::default(), None, self.node.config.list_bytes_max());
         loop {
-            let queues = self.store.query(ListQueues { tenant, after, max_bytes }).await?;
+            let queues =
+                self.store.query(ListQueues { tenant, after, max_bytes, clearance: clearance.clone() }).await?;
             after = next_page(&queues, max_bytes);
             for queue in queues {
                 sums.add(&queue);

@@ -9,6 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use queen_auth::{Operation, Resource};
 use queen_contracts::{
     queries::{
         Query,
@@ -20,6 +21,7 @@ use queen_ids::TenantId;
 use queen_listener::net::requests::Reservation;
 use queen_model::{
     browse::MessageAddress,
+    clearance::Clearance,
     id::{Uuid, message_id},
     kafka::{batch::NO_TIME, envelope::EnvelopeReader},
     letter::{LetterPage, LetterPlace, LetterRow, LetterSelection},
@@ -53,8 +55,8 @@ const REMAINING_MAX: u32 = 10_000;
 
 /// What to do with dead letters.
 enum Action {
-    /// Push their messages to this queue, and remove them.
-    PutBack(Arc<str>),
+    /// Push their messages to this queue, and remove them. The clearance says whether that may create the queue.
+    PutBack(Arc<str>, Clearance),
     /// Remove them.
     Delete,
 }
@@ -63,7 +65,7 @@ impl Action {
     /// What is done, as in the response.
     fn word(&self) -> &'static str {
         match self {
-            Self::PutBack(_) => "redriven",
+            Self::PutBack(..) => "redriven",
             Self::Delete => "deleted",
         }
     }
@@ -74,21 +76,24 @@ impl Edge {
     pub(crate) fn redrive(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let body = durable::LetterSelection::parse_body(call.request.body, self.node.config.json_depth_max);
         let body = body.map_err(ApiError::bad_request)?;
+        let to_queue = body.to_queue.as_ref().unwrap_or(&body.queue);
+        call.guard.check(Operation::Read, Resource::Topic(&body.queue))?;
+        call.guard.check_queues(Operation::Write, [&*body.queue, &**to_queue])?;
         if self.grants.is_push_maintenance() {
             return Err(ApiError::maintenance());
         }
-        let to_queue = body.to_queue.as_ref().unwrap_or(&body.queue);
         let placement = |queue: &str| placement_of(call.tenant, &Subject::Queue(queue));
         if placement(to_queue) != placement(&body.queue) {
             return Err(ApiError::bad_request("`toQueue` is stored in another database than `queue`"));
         }
-        self.settle_selected(call, &body, Action::PutBack(Arc::from(&**to_queue)))
+        self.settle_selected(call, &body, Action::PutBack(Arc::from(&**to_queue), call.guard.clearance()))
     }
 
     /// DELETE dlq.
     pub(crate) fn delete_letters(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        let query = durable::LetterSelection::parse_query(call.request.query);
-        self.settle_selected(call, &query.map_err(ApiError::bad_request)?, Action::Delete)
+        let query = durable::LetterSelection::parse_query(call.request.query).map_err(ApiError::bad_request)?;
+        call.guard.check(Operation::Delete, Resource::Topic(&query.queue))?;
+        self.settle_selected(call, &query, Action::Delete)
     }
 
     fn settle_selected(
@@ -129,12 +134,14 @@ impl Edge {
         if self.grants.is_push_maintenance() {
             return Err(ApiError::maintenance());
         }
-        let (edge, address) = (Rc::clone(self), call.message_address()?);
+        let (edge, address, clearance) = (Rc::clone(self), call.message_address()?, call.guard.clearance());
         Ok(call.respond_with(async move {
+            edge.check_partition(&clearance, address.tenant, address.partition, &[Operation::Read, Operation::Write])
+                .await?;
             loop {
                 let (letters, _memory) = edge.letters_of(&address).await?;
                 let Some(letter) = letters.first() else { return Ok(not_found(&address)) };
-                let action = Action::PutBack(Arc::clone(&letter.queue));
+                let action = Action::PutBack(Arc::clone(&letter.queue), clearance.clone());
                 if let Some(settled) = edge.settle(address.tenant, &letters, &action).await? {
                     let unreadable =
                         || ApiError::new(Code::MessageNotFound, "the dead letter has no message to put back");
@@ -146,8 +153,9 @@ impl Edge {
 
     /// DELETE messages/:partition/:transaction.
     pub(crate) fn delete_letter(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        let (edge, address) = (Rc::clone(self), call.message_address()?);
+        let (edge, address, clearance) = (Rc::clone(self), call.message_address()?, call.guard.clearance());
         Ok(call.respond_with(async move {
+            edge.check_partition(&clearance, address.tenant, address.partition, &[Operation::Delete]).await?;
             loop {
                 let (letters, _memory) = edge.letters_of(&address).await?;
                 if letters.is_empty() {
@@ -211,10 +219,11 @@ impl Edge {
         action: &Action,
     ) -> Result<Option<Settled>, ApiError> {
         let (pushes, letters) = match action {
-            Action::PutBack(queue) => {
+            Action::PutBack(queue, clearance) => {
                 let (mut parts, ids) = pushes(queue, letters);
                 let was_encrypted = self.check_encryption(tenant, letters, queue).await?;
-                parts.iter_mut().for_each(|part| part.was_encrypted = was_encrypted);
+                let must_exist = !clearance.may_create(queue);
+                parts.iter_mut().for_each(|part| (part.was_encrypted, part.must_exist) = (was_encrypted, must_exist));
                 (parts, ids)
             }
             Action::Delete => (Vec::new(), letters.iter().map(|row| row.letter.id).collect()),
@@ -292,7 +301,7 @@ impl Settling {
         let started = Instant::now();
         while self.settled < self.limit {
             let _turn = match self.action {
-                Action::PutBack(_) => Some(self.edge.serial.redrives.turn().await),
+                Action::PutBack(..) => Some(self.edge.serial.redrives.turn().await),
                 Action::Delete => None,
             };
             if started.elapsed() >= TIME_MAX || stop.is_set() {
@@ -300,7 +309,7 @@ impl Settling {
             }
             let left = self.limit - self.settled;
             let (page, _memory) = match self.action {
-                Action::PutBack(_) => self.next_messages(left).await?,
+                Action::PutBack(..) => self.next_messages(left).await?,
                 Action::Delete => self.next_letters(left.min(PAGE_LETTERS_MAX.into()) as u32, None).await?,
             };
             let Some(last) = page.rows.last() else { return Ok(0) };

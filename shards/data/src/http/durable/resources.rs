@@ -2,9 +2,11 @@
 
 use std::{borrow::Cow, rc::Rc, sync::Arc};
 
+use queen_auth::{Operation, Resource};
 use queen_contracts::queries::reads::{GetDepth, GetQueue, ListLags, ListQueues};
 use queen_coop as coop;
 use queen_model::{
+    clearance::Clearance,
     id::QueueId,
     read::{Counts, Depth, PartitionLag, PartitionStats, QueueStats},
     row::QueueRow,
@@ -55,23 +57,27 @@ impl Edge {
                 let cached = call.parameter("stats")?.as_deref() == Some("cached");
                 let invalid = || ApiError::bad_request("`after` must come from the `Link` header of the previous page");
                 let after = call.parameter("after")?.map(|text| parse_cursor(&text).ok_or_else(invalid)).transpose()?;
+                let (filter, clearance) = (call.guard.list_filter(Operation::Describe, None)?, call.guard.clearance());
                 self.serve_list(
                     call,
-                    ListQueues { tenant, after, max_bytes },
+                    ListQueues { tenant, after, max_bytes, clearance: filter },
                     coop::drop_all,
                     move |queues, frame, out| {
                         let stats = if cached { "stats=cached&" } else { "" };
                         let link = next_page(queues, max_bytes)
                             .map(|(us, id)| format!("\r\nlink: <?{stats}after={us}-{id}>; rel=\"next\""));
                         let frame = &frame.with_header_lines(&link.unwrap_or_default());
-                        out.object(frame, 200, |body| append_queues(body, queues, cached));
+                        out.object(frame, 200, |body| append_queues(body, queues, cached, &clearance));
                     },
                 )
             }
             Route::DurableQueue => self.serve_queue(call, append_queue),
             Route::DurableDepth => {
-                let queue = call.durable_queue()?;
+                let queue = call.durable_queue(Operation::Describe)?;
                 let group = name("group", Query::new(call.request.query).group().map_err(ApiError::bad_request)?)?;
+                if let Some(group) = &group {
+                    call.guard.check(Operation::Describe, Resource::Group(group))?;
+                }
                 let read = GetDepth { tenant, queue: Arc::clone(&queue), group: group.clone(), max_bytes };
                 let free = |depth: Option<Depth>| coop::drop_all(depth.into_iter().flat_map(|depth| depth.pending));
                 self.serve_list(call, read, free, move |depth, frame, out| match depth {
@@ -79,28 +85,33 @@ impl Edge {
                     None => out.reply(frame, &queue_not_found().into()),
                 })
             }
-            Route::Namespaces | Route::Tasks | Route::Overview => Ok(self.sum_queues(call)),
+            Route::Namespaces | Route::Tasks | Route::Overview => self.sum_queues(call),
             _ => {
                 let queue = name("queue", call.parameter("queue")?)?;
                 // As in other listings, an invalid limit means the default.
                 let limit = call.parameter("limit")?.and_then(|limit| limit.parse::<u64>().ok());
                 let limit = limit.map_or(LAG_ROWS, |limit| limit.min(LAG_ROWS_MAX.into()) as u32);
-                self.serve_object(call, ListLags { tenant, queue, limit }, |body, rows| append_lags(body, rows))
+                let clearance = call.guard.list_filter(Operation::Describe, queue.as_deref())?;
+                self.serve_object(call, ListLags { tenant, queue, limit, clearance }, |body, rows| {
+                    append_lags(body, rows)
+                })
             }
         }
     }
 
-    /// Serves a call with what `append` makes of the queue in its path, and of that queue's partitions.
+    /// Serves a call with what `append` makes of the queue in its path, and of that queue's partitions. It is told whether
+    /// to show the options.
     pub(super) fn serve_queue(
         self: &Rc<Self>,
         call: &Call<'_>,
-        append: fn(&mut Vec<u8>, &QueueStats, &[PartitionStats]),
+        append: fn(&mut Vec<u8>, &QueueStats, &[PartitionStats], bool),
     ) -> Result<HandlerOutcome, ApiError> {
         let max_bytes = self.node.config.list_bytes_max();
-        let read = GetQueue { tenant: call.tenant, queue: call.durable_queue()?, max_bytes };
+        let read = GetQueue { tenant: call.tenant, queue: call.durable_queue(Operation::Describe)?, max_bytes };
+        let shows_options = call.guard.allows(Operation::DescribeConfigs, Resource::Topic(&read.queue));
         let free = |found: Option<(_, Vec<_>)>| coop::drop_all(found.into_iter().flat_map(|(_, rows)| rows));
         self.serve_list(call, read, free, move |found, frame, out| match found {
-            Some((queue, partitions)) => out.object(frame, 200, |body| append(body, queue, partitions)),
+            Some((queue, partitions)) => out.object(frame, 200, |body| append(body, queue, partitions, shows_options)),
             None => out.reply(frame, &queue_not_found().into()),
         })
     }
@@ -154,10 +165,11 @@ fn append_segments(body: &mut Vec<u8>, queue: &QueueStats) {
     });
 }
 
-fn append_queues(body: &mut Vec<u8>, queues: &[QueueStats], cached: bool) {
+fn append_queues(body: &mut Vec<u8>, queues: &[QueueStats], cached: bool, clearance: &Clearance) {
     append_array(body, "queues", queues, |body, queue| {
         append_identity(body, &queue.row);
-        append_topic_options(body, &queue.row.options.topic);
+        let shows_configs = clearance.allows(Operation::DescribeConfigs, Resource::Topic(&queue.row.name));
+        append_topic_options(body, &queue.row.options.topic, shows_configs);
         member(body, "partitions").number(queue.partitions);
         member(body, "retainedBytes").number(queue.retained_bytes);
         member(body, "messages").object(|body| {
@@ -174,12 +186,14 @@ fn append_queues(body: &mut Vec<u8>, queues: &[QueueStats], cached: bool) {
     }
 }
 
-fn append_queue(body: &mut Vec<u8>, queue: &QueueStats, partitions: &[PartitionStats]) {
+fn append_queue(body: &mut Vec<u8>, queue: &QueueStats, partitions: &[PartitionStats], shows_options: bool) {
     append_identity(body, &queue.row);
-    append_topic_options(body, &queue.row.options.topic);
+    append_topic_options(body, &queue.row.options.topic, shows_options);
     member(body, "retainedBytes").number(queue.retained_bytes);
     append_segments(body, queue);
-    member(body, "options").object(|body| append_options(body, &queue.row));
+    if shows_options {
+        member(body, "options").object(|body| append_options(body, &queue.row));
+    }
     append_counts(body, "totals", queue.counts);
     append_array(body, "partitions", partitions, append_partition);
     append_more(body, partitions.len(), queue.partitions);
@@ -260,10 +274,13 @@ pub(super) mod tests {
         );
         let tail = r#"}],"kvRows":0,"kvBytes":0,"timerRows":0,"timerBytes":0}"#;
         assert_eq!(
-            text(|body| append_queues(body, &queues, false)),
+            text(|body| append_queues(body, &queues, false, &Clearance::default())),
             format!(r#"{{"queues":[{{{row},"segments":{{"segments":3,"messages":10}}{tail}"#)
         );
-        assert_eq!(text(|body| append_queues(body, &queues, true)), format!(r#"{{"queues":[{{{row}{tail}"#));
+        assert_eq!(
+            text(|body| append_queues(body, &queues, true, &Clearance::default())),
+            format!(r#"{{"queues":[{{{row}{tail}"#)
+        );
     }
 
     #[test]

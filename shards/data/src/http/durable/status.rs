@@ -5,6 +5,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use queen_auth::{Operation, Resource};
 use queen_contracts::{queries::reads::ListSummaries, spool::SpoolStatus};
 use queen_model::{
     read::{Counts, PartitionStats, QueueStats},
@@ -50,7 +51,9 @@ impl Edge {
             Route::QueueStatus => self.serve_queue(call, append_queue),
             Route::QueueStatuses => {
                 let page = paging::page(&query, QUEUE_ROWS, QUEUES_MAX)?;
-                let summaries = SummaryPage { tenant, namespace: text("namespace")?, task: text("task")?, page };
+                let clearance = call.guard.list_filter(Operation::Describe, None)?;
+                let summaries =
+                    SummaryPage { tenant, namespace: text("namespace")?, task: text("task")?, clearance, page };
                 self.serve_object(call, ListSummaries { page: summaries }, move |body, queues| {
                     append_array(body, "queues", queues, append_summary);
                     paging::append_pagination(body, page);
@@ -61,7 +64,8 @@ impl Edge {
                 let to_us = us("to")?.unwrap_or_else(now_us);
                 let from_us = us("from")?.unwrap_or(to_us - HOUR_US);
                 let page = Page { offset: 0, limit: QUEUES_MAX };
-                let summaries = SummaryPage { tenant, namespace: None, task: None, page };
+                let clearance = call.guard.list_filter(Operation::Describe, None)?;
+                let summaries = SummaryPage { tenant, namespace: None, task: None, clearance, page };
                 self.serve_object(call, ListSummaries { page: summaries }, move |body, queues| {
                     append_sums(body, queues, from_us, to_us)
                 })
@@ -69,9 +73,11 @@ impl Edge {
         }
     }
 
-    /// GET status/buffers. The spool counts all tenants together, so with tenants only an operator sees its counts.
+    /// GET status/buffers. The spool counts all tenants and queues together, so with tenants only an operator sees its
+    /// counts, and otherwise only who sees all queues.
     pub(crate) fn buffer_status(&self, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerOutcome {
         let may_see = !self.node.config.tenancy_header || Caller { identity: call.identity.clone() }.is_operator();
+        let may_see = may_see && call.guard.allows_on_all_queues(Operation::Describe);
         let spool = if may_see { self.node.spool_status() } else { SpoolStatus::default() };
         let reply = Reply::object(200, |body| {
             member(body, "pending").number(spool.pending_messages);
@@ -85,6 +91,10 @@ impl Edge {
 
     /// POST stats/refresh. Every answer counts anew, so there is nothing to refresh.
     pub(crate) fn refresh_stats(&self, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerOutcome {
+        if let Err(refusal) = call.guard.check(Operation::Alter, Resource::Cluster) {
+            out.reply(&call.frame, &refusal.into());
+            return HandlerOutcome::Done;
+        }
         let reply = Reply::object(200, |body| {
             member(body, "engine").plain("segments");
             member(body, "queuesUpdated").number(0);
@@ -148,10 +158,13 @@ fn append_summary(body: &mut Vec<u8>, queue: &QueueSummary) {
     append_counts(body, "messages", queue.counts);
 }
 
-fn append_queue(body: &mut Vec<u8>, queue: &QueueStats, partitions: &[PartitionStats]) {
+fn append_queue(body: &mut Vec<u8>, queue: &QueueStats, partitions: &[PartitionStats], shows_options: bool) {
     let options = &queue.row.options;
     member(body, "queue").object(|body| {
         append_identity(body, &queue.row);
+        if !shows_options {
+            return;
+        }
         member(body, "priority").signed(options.priority);
         member(body, "config").object(|body| {
             member(body, "leaseTime").signed(options.lease_s);

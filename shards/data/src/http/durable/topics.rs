@@ -3,6 +3,7 @@
 
 use std::{rc::Rc, sync::Arc};
 
+use queen_auth::{Operation, Resource};
 use queen_contracts::queries::reads::{ListPartitionBytes, ListTopics};
 use queen_model::{
     kafka::{
@@ -13,10 +14,13 @@ use queen_model::{
     },
     request::Request,
 };
-use queen_wire::durable::{FetchWatch, WAIT_MAX_MS};
+use queen_wire::{
+    durable::{FetchWatch, WAIT_MAX_MS},
+    name,
+};
 use serde::Serialize;
 
-use super::{Plan, queue_ids::parse_optional_id, resources::queue_not_found};
+use super::{Plan, queue_ids::parse_optional_id, resources::queue_not_found, rights::spend_verdict};
 use crate::{
     http::{
         Edge,
@@ -39,8 +43,11 @@ impl Edge {
         let outcome = match (call.frame.route, view) {
             (Route::DurableQueues, "topic") => {
                 let read = ListTopics { tenant, id: parse_optional_id("id", call.parameter("id")?.as_deref())? };
-                self.serve_read(call, read, |rows, frame, out| {
-                    let list = TopicList { view: View::Topic, queues: rows.iter().map(TopicJson::from).collect() };
+                let (filter, users) = (call.guard.list_filter(Operation::Describe, None)?, self.users.is_some());
+                self.serve_read(call, read, move |rows, frame, out| {
+                    let rows = rows.iter().inspect(|_| spend_verdict());
+                    let rows = rows.filter(|row| filter.allows(Operation::Describe, Resource::Topic(&row.queue.name)));
+                    let list = TopicList { view: View::Topic, queues: rows.map(TopicJson::from).collect(), users };
                     write_json(&list, frame, out);
                 })
             }
@@ -50,9 +57,14 @@ impl Edge {
                 let max_wait_ms = call.parameter("maxWaitMs")?.map_or(Ok(0), |text| text.parse::<u64>());
                 let max_wait_ms =
                     max_wait_ms.map_err(|_| ApiError::bad_request("`maxWaitMs` must be a whole number from 0 on"))?;
+                let name = call.segment(0, "queue", name::check_queue)?;
+                // A facade reads this for DescribeConfigs too, which does not imply Describe.
+                if !call.guard.clearance().allows_by_rule(Operation::DescribeConfigs, Resource::Topic(&name)) {
+                    call.guard.check(Operation::Describe, Resource::Topic(&name))?;
+                }
                 let request = TaggedTopicRequest {
                     tenant,
-                    name: call.durable_queue()?,
+                    name,
                     since: call.parameter("since")?.as_deref().and_then(TopicTag::parse),
                     wait: TopicWait::Metadata,
                     max_wait_ms: max_wait_ms.min(WAIT_MAX_MS),
@@ -72,6 +84,7 @@ impl Edge {
         watch: &FetchWatch<'_>,
         max_wait_ms: u64,
     ) -> Result<HandlerOutcome, ApiError> {
+        call.guard.check(Operation::Describe, Resource::Topic(&watch.queue))?;
         let (name, since) = (Arc::from(&*watch.queue), watch.since.as_deref().and_then(TopicTag::parse));
         let request = TaggedTopicRequest { tenant: call.tenant, name, since, wait: TopicWait::Watermarks, max_wait_ms };
         self.serve_topic(call, request, Route::WaitingFetch)
@@ -99,7 +112,7 @@ impl Edge {
     }
 
     fn partition_sizes(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        let (edge, tenant, name) = (Rc::clone(self), call.tenant, call.durable_queue()?);
+        let (edge, tenant, name) = (Rc::clone(self), call.tenant, call.durable_queue(Operation::Describe)?);
         Ok(call.respond_with(async move {
             let row = edge.queue_row(tenant, &name, None).await?.ok_or_else(queue_not_found)?;
             let sizes = edge.query(ListPartitionBytes { queue: row.id }).await?;

@@ -2,11 +2,13 @@
 
 use std::{ops::Range, rc::Rc};
 
+use queen_auth::Operation;
 use queen_contracts::queries::reads::{FindTraces, ListTraceNames};
 use queen_model::{
+    clearance::Clearance,
     id::{PartitionId, Uuid},
     quota::StoredBytes,
-    request::Request,
+    request::{Answer, Request},
     row::QUEUE_MODE,
     trace::{Page, Trace, TraceFilter, TraceName, TraceRow},
 };
@@ -21,12 +23,11 @@ use super::{Plan, paging};
 use crate::{
     http::{
         Edge,
-        connection::{Frame, ResponseBuffer},
         dispatch::{Call, HandlerOutcome},
-        reply::append_array,
+        reply::{Reply, append_array},
         routes::Route,
     },
-    shard::error::ApiError,
+    shard::{error::ApiError, protocol::payload_of},
 };
 
 /// Rows of each listing without a `limit`.
@@ -59,8 +60,17 @@ impl Edge {
             data: body[Range::from(data)].into(),
         };
         self.check_durable_storage(call.tenant, StoredBytes::of_trace(&trace).counted.unsigned_abs())?;
-        let request = Request::Trace { tenant: call.tenant, trace: Box::new(trace) };
-        self.serve_from_store(call, request, Plan::Trace)
+        let (tenant, partition, clearance) = (call.tenant, trace.partition, call.guard.clearance());
+        let request = Request::Trace { tenant, trace: Box::new(trace) };
+        if !clearance.is_limited() {
+            return self.serve_from_store(call, request, Plan::Trace);
+        }
+        let edge = Rc::clone(self);
+        Ok(call.respond_with(async move {
+            edge.check_partition(&clearance, tenant, partition, &[Operation::Write]).await?;
+            let id = payload_of!(Answer::Traced, edge.ask_log(request).await?);
+            Ok(Reply::object(201, |body| append_stored(body, id)))
+        }))
     }
 
     pub(crate) fn traces(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
@@ -69,7 +79,8 @@ impl Edge {
         match call.frame.route {
             Route::TraceNames => {
                 let page = paging::page(&query, NAME_ROWS, ROWS_MAX)?;
-                self.serve_object(call, ListTraceNames { tenant, page }, move |body, (rows, total)| {
+                let clearance = call.guard.list_filter(Operation::Read, None)?;
+                self.serve_object(call, ListTraceNames { tenant, page, clearance }, move |body, (rows, total)| {
                     append_array(body, "trace_names", rows, append_name);
                     append_total(body, *total, page);
                 })
@@ -77,32 +88,42 @@ impl Edge {
             Route::TracesByName => {
                 let page = paging::page(&query, ROWS, ROWS_MAX)?;
                 let filter = TraceFilter::Name(call.segment(0, "name", name::check_partition)?);
-                self.serve_object(call, FindTraces { tenant, filter, page, max_bytes }, move |body, (rows, total)| {
-                    append_array(body, "traces", rows, append_named);
-                    append_more(body, rows.len(), *total, page);
-                    append_total(body, *total, page);
-                })
+                let clearance = call.guard.list_filter(Operation::Read, None)?;
+                self.serve_object(
+                    call,
+                    FindTraces { tenant, filter, page, max_bytes, clearance },
+                    move |body, (rows, total)| {
+                        append_array(body, "traces", rows, append_named);
+                        append_more(body, rows.len(), *total, page);
+                        append_total(body, *total, page);
+                    },
+                )
             }
             _ => {
                 let page = paging::page(&query, MESSAGE_ROWS, ROWS_MAX)?;
                 let partition = partition_id(&call.segment(0, "partitionId", |_, _| Ok(()))?)?;
                 let transaction_id = (&*call.segment(1, "transactionId", name::check_transaction_id)?).into();
                 let filter = TraceFilter::Message { partition, transaction_id };
-                self.serve_object(call, FindTraces { tenant, filter, page, max_bytes }, move |body, (rows, total)| {
-                    append_array(body, "traces", rows, append_trace);
-                    append_more(body, rows.len(), *total, page);
-                })
+                let read = FindTraces { tenant, filter, page, max_bytes, clearance: Clearance::default() };
+                self.serve_of_partition(
+                    call,
+                    partition,
+                    read,
+                    |_| Ok(()),
+                    move |body, (rows, total)| {
+                        append_array(body, "traces", rows, append_trace);
+                        append_more(body, rows.len(), *total, page);
+                    },
+                )
             }
         }
     }
 }
 
-/// Writes the answer to a stored trace.
-pub(super) fn write_stored(id: Uuid, frame: &Frame, out: &mut ResponseBuffer) {
-    out.object(frame, 201, |body| {
-        member(body, "success").boolean(true);
-        member(body, "traceId").plain(id.text());
-    });
+/// Appends the members of the answer to a stored trace.
+pub(super) fn append_stored(body: &mut Vec<u8>, id: Uuid) {
+    member(body, "success").boolean(true);
+    member(body, "traceId").plain(id.text());
 }
 
 /// Says so if a page has ended early because of its size.

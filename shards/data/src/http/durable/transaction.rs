@@ -9,6 +9,7 @@ use std::{borrow::Cow, collections::HashMap, rc::Rc, sync::Arc};
 use queen_coop as coop;
 use queen_ids::TenantId;
 use queen_model::{
+    clearance::Clearance,
     id::Uuid,
     request::{AckRefusal, AckRequest, AckStatus, Failure, Pushed, Request},
     row::QUEUE_MODE,
@@ -107,6 +108,7 @@ impl Edge {
                 return Ok(HandlerOutcome::Done);
             }
         };
+        call.guard.check_transaction(&mut request)?;
         if !request.pushes.is_empty() && self.grants.is_push_maintenance() {
             return Err(ApiError::maintenance());
         }
@@ -207,7 +209,12 @@ fn plan(
             Step::Ack(group, ack) => {
                 let group = group.unwrap_or(Cow::Borrowed(QUEUE_MODE));
                 let request = *by_group.entry(group).or_insert_with_key(|group| {
-                    acks.push(AckRequest { tenant, group: Arc::from(&**group), acks: Vec::new() });
+                    acks.push(AckRequest {
+                        tenant,
+                        group: Arc::from(&**group),
+                        acks: Vec::new(),
+                        clearance: Clearance::default(),
+                    });
                     acks.len() - 1
                 });
                 append_string(&mut ack_ids, ack.transaction_id.as_deref().unwrap_or_default());

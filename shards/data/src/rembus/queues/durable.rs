@@ -94,6 +94,7 @@ impl DurableSubscription {
             conflation: None,
             yields_to_kafka: false,
             facades: FacadeRule::Ignore,
+            clearance: Default::default(),
         };
         match rembus.shard.store.request(Request::Pop(request)).await {
             Ok(Answer::Popped(popped)) => Some(popped),
@@ -162,7 +163,12 @@ impl DurableSubscription {
             if rt::timeout(EXTEND_INTERVAL, acked).await.is_some() {
                 break;
             }
-            let request = ExtendRequest { tenant: self.queue.0, lease: Some(lease), seconds: LEASE_S };
+            let request = ExtendRequest {
+                tenant: self.queue.0,
+                lease: Some(lease),
+                seconds: LEASE_S,
+                clearance: Default::default(),
+            };
             // If this fails, the messages are delivered again.
             let _extended = rembus.shard.store.request(Request::Extend(request)).await;
         }
@@ -179,7 +185,7 @@ impl DurableSubscription {
         let (tenant, group, acks) = (self.queue.0, Arc::clone(&self.name), acks.collect::<Vec<_>>());
         let is_complete = is_present && acked.len() == sent.len();
         if !acks.is_empty() {
-            let request = AckRequest { tenant, group: Arc::clone(&group), acks };
+            let request = AckRequest { tenant, group: Arc::clone(&group), acks, clearance: Default::default() };
             // If this fails, the lease expires, and the messages are delivered again.
             if rembus.shard.store.request(Request::Ack(request)).await.is_ok() {
                 let mut router = rembus.hub().router.borrow_mut();

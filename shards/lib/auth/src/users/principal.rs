@@ -8,7 +8,7 @@ use super::{
     Flow, Operation, Quota, QuotaName, Reason, Resource, Rights, Table, User, Users, quota,
     rights::{Borrowed, Standing},
 };
-use crate::{Access, Credential, Identity, Proof, Roles};
+use crate::{Access, Credential, Identity, Proof};
 
 /// A refusal. Its text names what is missing, and no name that the request did not have.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -72,11 +72,17 @@ impl Principal {
     /// # Errors
     /// It may not.
     pub fn check_create(&self, access: Access, queue: &str) -> Result<(), Forbidden> {
-        // Only a rule counts for the cluster, or every role would get around that Deny.
-        let table = self.users.table();
-        let without_roles = Standing { roles: Roles::NONE, ..self.standing(&table) };
-        let by_rule = without_roles.decide(access, Operation::Create, Resource::Cluster).is_allowed();
-        if by_rule { Ok(()) } else { self.check(access, Operation::Create, Resource::Topic(queue)) }
+        if self.may_create(access, queue) {
+            Ok(())
+        } else {
+            self.check(access, Operation::Create, Resource::Topic(queue))
+        }
+    }
+
+    /// The same without the cost of a refusal.
+    #[must_use]
+    pub fn may_create(&self, access: Access, queue: &str) -> bool {
+        self.standing(&self.users.borrow_table()).may_create(access, queue)
     }
 
     /// What it may do now, for other threads and for many questions in a row.

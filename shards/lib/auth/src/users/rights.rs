@@ -66,6 +66,16 @@ impl<'t> Borrowed<'t> {
         }
     }
 
+    /// Whether it is allowed without any role.
+    fn allows_by_rule(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        Self { roles: Roles::NONE, ..*self }.decide(Access::Admin, operation, resource).is_allowed()
+    }
+
+    pub(super) fn may_create(&self, access: Access, queue: &str) -> bool {
+        self.decide(access, Operation::Create, Resource::Topic(queue)).is_allowed()
+            || self.allows_by_rule(Operation::Create, Resource::Cluster)
+    }
+
     /// What any valid token may do without users takes some role here, or everybody would learn all names.
     fn has_role_for(&self, access: Access) -> bool {
         self.roles != Roles::NONE && self.roles.allow(access)
@@ -132,7 +142,20 @@ impl Rights {
         self.borrowed().decide(access, operation, resource).is_allowed()
     }
 
-    /// What decides that.
+    /// The same, whatever its roles are. This is for a right that stands in for another, even against a Deny: otherwise every
+    /// role would get around that.
+    #[must_use]
+    pub fn allows_by_rule(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.borrowed().allows_by_rule(operation, resource)
+    }
+
+    /// Whether it may create a queue. A rule for Create on the cluster suffices, even against a Deny on the topic.
+    #[must_use]
+    pub fn may_create(&self, access: Access, queue: &str) -> bool {
+        self.borrowed().may_create(access, queue)
+    }
+
+    /// What decides whether it may do this.
     #[must_use]
     pub fn why(&self, access: Access, operation: Operation, resource: Resource<'_>) -> Reason {
         match self.borrowed().decide(access, operation, resource) {

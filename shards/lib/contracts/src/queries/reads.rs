@@ -1,10 +1,11 @@
-//! The queries that write nothing.
+//! The queries that write nothing. One with a [`Clearance`] leaves out the queues without Describe, or their traces without Read.
 
 use std::sync::Arc;
 
 use queen_ids::TenantId;
 use queen_model::{
     browse::{MessageAddress, MessageDetail, MessageList, MessagePage},
+    clearance::Clearance,
     encryption::{KeyId, KeyTable},
     groups::{Positions, PositionsPage, SplitRetries},
     id::{PartitionId, QueueId},
@@ -38,7 +39,8 @@ crate::queries! {
 
     /// A page of a tenant's queues, newest first, after one's time of creation and id. It ends with the queue that brings it
     /// to this [size](QueueStats::listed_bytes).
-    ListQueues { tenant: TenantId, after: Option<(i64, QueueId)>, max_bytes: usize } -> Vec<QueueStats> as Size::List;
+    ListQueues { tenant: TenantId, after: Option<(i64, QueueId)>, max_bytes: usize, clearance: Clearance }
+        -> Vec<QueueStats> as Size::List;
     /// A queue and its partitions, up to the one that brings them to this [size](queen_model::read::PARTITION_ROW_BYTES).
     GetQueue { tenant: TenantId, queue: Arc<str>, max_bytes: usize }
         -> Option<(QueueStats, Vec<PartitionStats>)> as Size::List;
@@ -47,7 +49,8 @@ crate::queries! {
     GetDepth { tenant: TenantId, queue: Arc<str>, group: Option<Arc<str>>, max_bytes: usize }
         -> Option<Depth> as Size::List;
     /// The partitions with the most pending messages, of one queue or of all.
-    ListLags { tenant: TenantId, queue: Option<Arc<str>>, limit: u32 } -> Vec<PartitionLag> as Size::List;
+    ListLags { tenant: TenantId, queue: Option<Arc<str>>, limit: u32, clearance: Clearance }
+        -> Vec<PartitionLag> as Size::List;
     /// The partitions that were written to since a time.
     ListChanged { tenant: TenantId, entries: Vec<ChangedEntry> } -> ChangedPartitions as Size::List;
     /// Queues with their counts, newest first.
@@ -56,10 +59,10 @@ crate::queries! {
     ListPositions { page: PositionsPage } -> Positions as Size::List;
 
     /// Traces, oldest first, and the number of all that match. The page ends once its data has more than `max_bytes`.
-    FindTraces { tenant: TenantId, filter: TraceFilter, page: Page, max_bytes: usize }
+    FindTraces { tenant: TenantId, filter: TraceFilter, page: Page, max_bytes: usize, clearance: Clearance }
         -> (Vec<TraceRow>, u64) as Size::Large;
     /// The names of traces, those of the newest first, and the number of all.
-    ListTraceNames { tenant: TenantId, page: Page } -> (Vec<TraceName>, u64) as Size::List;
+    ListTraceNames { tenant: TenantId, page: Page, clearance: Clearance } -> (Vec<TraceName>, u64) as Size::List;
 
     /// Dead letters, the newest failure first.
     ListLetters { list: LetterList } -> LetterPage as Size::List;

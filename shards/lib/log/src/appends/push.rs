@@ -5,7 +5,7 @@ use queen_ids::TenantId;
 use queen_model::{
     id::Uuid,
     record::{Records, decode},
-    request::{Answer, PushPart, PushPartResult, PushRequest, Pushed},
+    request::{Answer, Failure, PushPart, PushPartResult, PushRequest, Pushed},
     segment::{BatchesBuilder, Format},
     store::Load,
 };
@@ -24,6 +24,7 @@ use crate::{
         kind::{PartState, PushOp},
         operations::{OpKey, Wait},
     },
+    rights::required_queues,
     rows::{cache::Partition, resolve::Resolution, table::PartitionSlot},
     writes::batch::{AppendPlan, MessagePlan, PartPlan},
     writes::pacing::Class,
@@ -42,6 +43,12 @@ pub(crate) enum PartCheck {
 
 impl<T: Copy> Log<T> {
     pub(crate) fn step_push(&mut self, key: OpKey, push: &mut PushOp) -> StepResult {
+        if push.is_unchecked {
+            if let Some(step) = self.require_queues(key, push.request.tenant, required_queues(&push.request.parts)) {
+                return step;
+            }
+            push.is_unchecked = false;
+        }
         let mut stalled = false;
         for index in 0..push.parts.len() {
             if !matches!(push.parts[index], PartState::Todo) {
@@ -57,6 +64,7 @@ impl<T: Copy> Log<T> {
             let part = &push.request.parts[index];
             match self.check_part(key, push.request.tenant, part) {
                 PartCheck::Pending => {}
+                PartCheck::QueueGone if part.must_exist => return Failure::needs_create(&part.queue).into(),
                 PartCheck::QueueGone => {
                     push.verdicts.withdraw(index);
                     push.parts[index] = PartState::Done { number: 0, messages: Vec::new() };
@@ -386,7 +394,9 @@ impl AppendPlan {
 impl PushOp {
     pub(crate) fn new(request: PushRequest) -> Self {
         let parts: Vec<_> = request.parts.iter().map(|_| PartState::Todo).collect();
-        Self { left: parts.len(), parts, request, own_ids: Vec::new(), verdicts: Verdicts::default() }
+        // A single part finds out by itself.
+        let is_unchecked = parts.len() > 1;
+        Self { left: parts.len(), parts, request, own_ids: Vec::new(), verdicts: Verdicts::default(), is_unchecked }
     }
 
     fn results(&mut self) -> Vec<PushPartResult> {

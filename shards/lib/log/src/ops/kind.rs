@@ -8,7 +8,7 @@ use queen_model::{
     kafka::request::{ConsumeRequest, TopicPartition},
     request::{AckRequest, Acked, Conflation, ExtendRequest, FetchRequest, Fetched, PopRequest, PushRequest, Pushed},
     retention::{RecordDeletion, StartChange},
-    store::Admin,
+    store::{Admin, CursorName},
     timer::TimerLoad,
 };
 
@@ -38,13 +38,15 @@ pub(crate) enum Kind {
     Produce(ProduceOp),
     Consume(ConsumeRequest),
     Queue(TenantId, Arc<str>),
+    QueueOfPartition(TenantId, PartitionId),
     Topic(TopicOp),
     CreateTopic(CreateTopicOp),
     CreatePartitions(TenantId, Vec<TopicPartition>),
     KafkaTransaction(Box<Task>),
     /// The job is in flight.
     Admin(Admin),
-    Extend(ExtendRequest),
+    /// With the cursors that have the lease, if they had to be read for the client's rights.
+    Extend(ExtendRequest, Option<Vec<CursorName>>),
     /// The partitions that no step has had yet, and the results of the others.
     DeleteRecords(RecordDeletion, Vec<StartChange>),
     Timers(Box<TimerLoad>),
@@ -62,6 +64,8 @@ pub(crate) struct PushOp {
     /// The [ids](queen_model::request::PushPartResult::own_ids) for the results of the parts that have any.
     pub(crate) own_ids: Vec<(usize, Vec<(u64, Uuid)>)>,
     pub(crate) verdicts: Verdicts,
+    /// Whether the queues that it may not create have yet to be found.
+    pub(crate) is_unchecked: bool,
 }
 
 /// The state of one part of a push.
@@ -113,6 +117,8 @@ pub(crate) struct AckOp {
     /// The acks, grouped by partition and lease.
     pub(crate) groups: Vec<AckGroup>,
     pub(crate) results: Vec<Option<Acked>>,
+    /// For how many of the first groups the client's rights have yet to be checked.
+    pub(crate) unchecked: usize,
 }
 
 /// The acks of one request for the same partition and lease. They succeed or fail together.

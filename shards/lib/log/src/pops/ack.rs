@@ -84,7 +84,8 @@ impl AckOp {
             });
             groups[place].items.push(item);
         }
-        Self { request, groups, results }
+        let unchecked = if request.clearance.is_limited() { groups.len() } else { 0 };
+        Self { request, groups, results, unchecked }
     }
 
     /// The answer if the store is unavailable. Acks that have no result yet are refused.
@@ -100,6 +101,9 @@ fn refused(refusal: AckRefusal) -> Acked {
 
 impl<T: Copy> Log<T> {
     pub(crate) fn step_ack(&mut self, key: OpKey, ack: &mut AckOp) -> StepResult {
+        if let Some(step) = self.check_acked_queues(key, ack) {
+            return step;
+        }
         let mut stalled = false;
         for index in 0..ack.groups.len() {
             if ack.groups[index].state == AckState::Todo && self.step_ack_group(key, ack, index) {

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use queen_model::{
-    request::{Answer, Conflation, FacadeRule, MESSAGE_METADATA_BYTES, PopRequest, Popped},
+    request::{Answer, Conflation, FacadeRule, Failure, MESSAGE_METADATA_BYTES, PopRequest, Popped},
     store::Load,
 };
 
@@ -126,6 +126,7 @@ impl<T: Copy> Log<T> {
         let one = match self.targets(key, pop) {
             Targets::Pending => return StepResult::Pending,
             Targets::Absent => return self.found_nothing(key, pop, None),
+            Targets::Forbidden(queue) => return Failure::needs_create(&queue).into(),
             Targets::One(group, partition) => Some((group, partition)),
             Targets::Groups => None,
         };

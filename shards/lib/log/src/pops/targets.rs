@@ -33,6 +33,8 @@ pub(crate) enum Targets {
     One(GroupSlot, PartitionSlot),
     /// No queue or partition has the name.
     Absent,
+    /// The queue with this name is missing, and the client may not create it.
+    Forbidden(Arc<str>),
     /// Something is being read or created.
     Pending,
 }
@@ -67,9 +69,13 @@ impl<T: Copy> Log<T> {
                 self.set_conflation(pop, group);
                 Targets::One(group, partition)
             }
-            Scope::Queue(queue) => {
-                let Resolution::Found(queue) = self.resolve_queue(key, tenant, &queue, true) else {
-                    return Targets::Pending;
+            Scope::Queue(name) => {
+                let may_create = !pop.request.clearance.is_limited()
+                    || self.cache.queue(tenant, &name).is_none() && pop.request.clearance.may_create(&name);
+                let queue = match self.resolve_queue(key, tenant, &name, may_create) {
+                    Resolution::Found(queue) => queue,
+                    Resolution::Pending => return Targets::Pending,
+                    Resolution::Absent => return Targets::Forbidden(name),
                 };
                 if self.prepare_group(key, pop, queue) { Targets::Groups } else { Targets::Pending }
             }
@@ -77,7 +83,9 @@ impl<T: Copy> Log<T> {
                 let Some(queues) = self.discover(key, pop) else { return Targets::Pending };
                 let mut prepared = true;
                 for queue in queues {
-                    prepared &= self.prepare_group(key, pop, queue);
+                    if self.may_read(queue, &pop.request.clearance) {
+                        prepared &= self.prepare_group(key, pop, queue);
+                    }
                 }
                 match (prepared, pop.groups.is_empty()) {
                     (false, _) => Targets::Pending,

@@ -178,10 +178,11 @@ impl<T: Copy> Log<T> {
     }
 
     /// Finds the partition that a part of a push goes to, and creates what is missing. It is only absent if the part
-    /// demands a queue that is gone.
+    /// demands a queue that is gone, or may not create it.
     pub(crate) fn resolve_part(&mut self, key: OpKey, tenant: TenantId, part: &PushPart) -> Resolution<PartitionSlot> {
         let queue = match part.queue_id {
             Some(id) => self.resolve_queue_with_id(key, tenant, &part.queue, id),
+            None if part.must_exist => self.resolve_queue(key, tenant, &part.queue, false),
             None if part.was_encrypted => self.resolve_or_create_encrypted(key, tenant, &part.queue),
             None => self.resolve_queue(key, tenant, &part.queue, true),
         };

@@ -38,7 +38,7 @@ impl World {
             0..6 => (Some(&*queue), seek(partition.as_deref(), to)),
             6..8 => (Some(&*queue), GroupAction::Delete { registration: self.chance(50) }),
             8 => (None, GroupAction::Delete { registration: self.chance(50) }),
-            _ => (None, GroupAction::StartFrom(time_us)),
+            _ => (None, GroupAction::StartFrom(time_us, Default::default())),
         };
         (change(GROUPS[MOVED].0, queue, action), PendingRequest::Other)
     }

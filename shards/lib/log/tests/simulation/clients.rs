@@ -433,7 +433,10 @@ impl World {
             90..93 => self.fetch(),
             93..95 => {
                 let lease = self.deliveries.iter().flatten().filter_map(|delivery| delivery.lease).next_back();
-                (Request::Extend(ExtendRequest { tenant: TENANT, lease, seconds: 3 }), PendingRequest::Other)
+                (
+                    Request::Extend(ExtendRequest { tenant: TENANT, lease, seconds: 3, clearance: Default::default() }),
+                    PendingRequest::Other,
+                )
             }
             95 => self.change_group(),
             96..98 => {
@@ -528,6 +531,7 @@ impl World {
             conflation: None,
             yields_to_kafka: false,
             facades: FacadeRule::Ignore,
+            clearance: Default::default(),
         };
         let mut done = self.done.clone();
         done.retain(|(_, group), _| *group != MOVED);
@@ -557,7 +561,7 @@ impl World {
             let transaction_id = Some(delivery.id.into());
             acks.push(Ack { partition: Some(partition), transaction_id, status, lease: lease.map(Some), error: None });
         }
-        let request = AckRequest { tenant: TENANT, group: GROUPS[group].0.into(), acks };
+        let request = AckRequest { tenant: TENANT, group: GROUPS[group].0.into(), acks, clearance: Default::default() };
         (Request::Ack(request), PendingRequest::Ack { group, items })
     }
 
@@ -758,6 +762,7 @@ impl World {
                         conflation: None,
                         yields_to_kafka: false,
                         facades: FacadeRule::Ignore,
+                        clearance: Default::default(),
                     };
                     let before = self.done.clone();
                     let broker = self.below(self.brokers.len() as u64) as usize;

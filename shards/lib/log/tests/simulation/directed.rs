@@ -209,7 +209,8 @@ impl Node {
             lease: lease.map(Some),
             error: None,
         };
-        let request = AckRequest { tenant: TENANT, group: group.into(), acks: vec![ack] };
+        let request =
+            AckRequest { tenant: TENANT, group: group.into(), acks: vec![ack], clearance: Default::default() };
         self.tokens += 1;
         self.brokers[broker].submit(self.tokens, Request::Ack(request), self.now_us);
         self.tokens
@@ -236,7 +237,15 @@ impl Node {
         let partition = Some(self.pop(0).runs[0].partition_id);
         let ack =
             Ack { partition, transaction_id: Some("dead".into()), status: AckStatus::Dead, lease: None, error: None };
-        self.ask(0, Request::Ack(AckRequest { tenant: TENANT, group: QUEUE_MODE.into(), acks: vec![ack] }));
+        self.ask(
+            0,
+            Request::Ack(AckRequest {
+                tenant: TENANT,
+                group: QUEUE_MODE.into(),
+                acks: vec![ack],
+                clearance: Default::default(),
+            }),
+        );
         self.store.dead.last().expect("a dead letter").id
     }
 
@@ -267,6 +276,7 @@ pub fn pop(wait_ms: u64, auto_ack: bool) -> Request {
         conflation: None,
         yields_to_kafka: false,
         facades: FacadeRule::Ignore,
+        clearance: Default::default(),
     })
 }
 

@@ -50,7 +50,10 @@ impl Consumer {
             error: None,
         };
         let acks = statuses.iter().map(ack).collect();
-        match self.node.ask(0, Request::Ack(AckRequest { tenant: TENANT, group: QUEUE_MODE.into(), acks })) {
+        match self.node.ask(
+            0,
+            Request::Ack(AckRequest { tenant: TENANT, group: QUEUE_MODE.into(), acks, clearance: Default::default() }),
+        ) {
             Answer::Acked(acked) => acked,
             other => panic!("{other:?}"),
         }

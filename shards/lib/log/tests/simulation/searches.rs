@@ -38,7 +38,7 @@ fn acks(popped: &Popped, ids: &[&str], status: AckStatus) -> AckRequest {
     let (lease, runs) = (Some(popped.lease), popped.runs.iter());
     let ack = |partition, id: &str| Ack { partition, transaction_id: Some(id.into()), status, lease, error: None };
     let acks = runs.flat_map(|run| ids.iter().map(|id| ack(Some(run.partition_id), id))).collect();
-    AckRequest { tenant: TENANT, group: QUEUE_MODE.into(), acks }
+    AckRequest { tenant: TENANT, group: QUEUE_MODE.into(), acks, clearance: Default::default() }
 }
 
 /// Three large segments in each of three partitions, all leased, and a broker with a small cache.
@@ -106,7 +106,10 @@ fn the_store_searches_for_a_lease_only_at_its_first_extension_at_another_broker(
     let lease = pop_all(&mut node, 0).lease;
     let named = [0, 1, 1].map(|broker| {
         node.holds = Some((broker, |work| matches!(work, Work::Admin(Admin::Extend { .. }))));
-        node.start(broker, Request::Extend(ExtendRequest { tenant: TENANT, lease, seconds: 100 }));
+        node.start(
+            broker,
+            Request::Extend(ExtendRequest { tenant: TENANT, lease, seconds: 100, clearance: Default::default() }),
+        );
         let [(_, Work::Admin(Admin::Extend { among, .. }))] = &node.held[..] else { panic!("one extension") };
         let named = among.len();
         node.release();

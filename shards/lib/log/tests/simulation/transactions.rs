@@ -104,7 +104,12 @@ impl World {
                 error: None,
             };
             request.leases.push(delivery.lease);
-            request.acks.push(AckRequest { tenant: TENANT, group: GROUPS[*group].0.into(), acks: vec![ack] });
+            request.acks.push(AckRequest {
+                tenant: TENANT,
+                group: GROUPS[*group].0.into(),
+                acks: vec![ack],
+                clearance: Default::default(),
+            });
         }
         (Request::Transaction(Box::new(request)), PendingRequest::Transaction(sent))
     }

@@ -411,6 +411,7 @@ mod tests {
             to_us: None,
             skip,
             limit,
+            clearance: Default::default(),
         }
     }
 

@@ -15,6 +15,7 @@ pub use self::{
     hidden::AbortedSearch,
 };
 use crate::{
+    clearance::Clearance,
     id::{PartitionId, Uuid, message_id, offset_of_message_id},
     kafka::{aborted::range_with, transactions::Visibility},
     letter::LetterRow,
@@ -57,6 +58,8 @@ pub struct MessageList {
     pub skip: u32,
     /// Maximum number of messages.
     pub limit: u32,
+    /// Only messages of queues with Read.
+    pub clearance: Clearance,
 }
 
 impl MessageList {

@@ -32,6 +32,9 @@ pub struct TopicList {
     pub view: View,
     /// The queues, sorted by name.
     pub queues: Vec<TopicJson>,
+    /// Whether the broker has users, so that a facade has to ask for its clients' rights.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub users: bool,
 }
 
 /// A [`TopicRow`].

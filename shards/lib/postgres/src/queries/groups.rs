@@ -360,7 +360,12 @@ impl Run<ChangeCursors<'_>> for Session {
         let limit = i64::from(step.limit);
         let rows =
             self.query(&QUEUES, &[&Id::from(*tenant), &queue.as_deref(), &step.after.as_deref(), &limit]).await?;
-        let queues = rows.iter().map(|row| get::<Id>(row, 0)).collect::<Result<Vec<_>, _>>()?;
+        let mut queues = Vec::with_capacity(rows.len());
+        for row in &rows {
+            if !action.skips(get(row, 1)?) {
+                queues.push(get::<Id>(row, 0)?);
+            }
+        }
         let last = rows.last().filter(|_| queue.is_none() && rows.len() as i64 == limit);
         let mut changed = GroupChanged { next: last.map(|row| text(row, 1)).transpose()?, ..GroupChanged::default() };
         let rows = match action {
@@ -375,7 +380,7 @@ impl Run<ChangeCursors<'_>> for Session {
                 let deletion: [&(dyn ToSql + Sync); 3] = [&queues, &&**group, registration];
                 staged_offsets::forget_group_with(self, (*tenant, group), (&queues, None), (&DELETE, &deletion)).await?
             }
-            GroupAction::StartFrom(from_us) => self.query(&START_FROM, &[&queues, &&**group, from_us]).await?,
+            GroupAction::StartFrom(from_us, _) => self.query(&START_FROM, &[&queues, &&**group, from_us]).await?,
         };
         for row in &rows {
             changed.cursors += count(row, 3)?;

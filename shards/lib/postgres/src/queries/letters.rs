@@ -6,6 +6,7 @@ use queen_contracts::queries::{
 };
 use queen_model::{
     browse::MessageAddress,
+    clearance::Operation,
     encryption::KeyRing,
     id::QueueId,
     letter::{LetterList, LetterPage, LetterRow, LetterSelection},
@@ -19,7 +20,9 @@ use tokio_postgres::{
 };
 
 use super::{
-    Db, encryption,
+    Db,
+    allowed::{allowed_queues, is_allowed},
+    encryption,
     lookup::{partitions_of, queue_by_name, with_owners},
     values::{Id, count, get, id, text},
 };
@@ -107,7 +110,8 @@ macro_rules! selected_by_id {
 }
 
 /// Parameters: 1 tenant, 2 queue, 3 group; 4 time and 5 id of the letter before; 6 limit of what is sorted, 7 letters to
-/// skip, 8 limit, 9 bytes. `dead` finds the partitions that have letters with one search in the index for each.
+/// skip, 8 limit, 9 bytes; 10 the allowed queues. `dead` finds the partitions that have letters with one search in the index
+/// for each.
 const LIST: Sql = Sql {
     text: concat!(
         "WITH RECURSIVE dead AS (
@@ -123,8 +127,9 @@ const LIST: Sql = Sql {
         with_owners!("dead.id"),
         "CROSS JOIN LATERAL (
                 SELECT d.* FROM queen.dead_letter d
-                WHERE q.tenant = $1 AND ($2 IS NULL OR q.name = $2)
-                AND d.partition_id = p.id AND ($3 IS NULL OR d.group_name = $3) AND (d.failed_us, d.id) < ($4, $5)
+                WHERE q.tenant = $1 AND ($2 IS NULL OR q.name = $2) AND ",
+        is_allowed!("q.id", "$10"),
+        "       AND d.partition_id = p.id AND ($3 IS NULL OR d.group_name = $3) AND (d.failed_us, d.id) < ($4, $5)
                 ORDER BY d.failed_us DESC, d.id DESC LIMIT $6) d
             ORDER BY d.failed_us DESC, d.id DESC LIMIT $6
         ) ",
@@ -140,18 +145,22 @@ const LIST: Sql = Sql {
         Type::INT8,
         Type::INT8,
         Type::INT8,
+        Type::UUID_ARRAY,
     ],
 };
-/// The next letters by time, each with whether it belongs to the list. Parameters as in [`LIST`].
+/// The next letters by time, each with whether it belongs to the list. Parameters: 1 to 6 as in [`LIST`], 7 the allowed
+/// queues.
 const BY_TIME: Sql = Sql {
     text: concat!(
         "SELECT d.failed_us, d.id, ($3 IS NULL OR d.group_name = $3) AND EXISTS (SELECT FROM (SELECT) one",
         with_owners!("d.partition_id"),
-        "WHERE q.tenant = $1 AND ($2 IS NULL OR q.name = $2) OFFSET 0)
+        "WHERE q.tenant = $1 AND ($2 IS NULL OR q.name = $2) AND ",
+        is_allowed!("q.id", "$7"),
+        " OFFSET 0)
         FROM queen.dead_letter d WHERE d.failed_us >= 0 AND (d.failed_us, d.id) < ($4, $5)
         ORDER BY d.failed_us DESC, d.id DESC LIMIT $6"
     ),
-    types: &[Type::UUID, Type::TEXT, Type::TEXT, Type::INT8, Type::UUID, Type::INT8],
+    types: &[Type::UUID, Type::TEXT, Type::TEXT, Type::INT8, Type::UUID, Type::INT8, Type::UUID_ARRAY],
 };
 /// The number of partitions that have letters, up to a limit.
 const PARTITIONS: Sql = Sql {
@@ -220,8 +229,9 @@ impl Run<ListLetters> for Db<'_> {
     /// Then it costs less to look into each of those. So all pages together read each letter about once.
     async fn run(&self, ListLetters { list }: &ListLetters) -> Result<LetterPage, QueryError> {
         let session = self.session;
-        let Some(ids) = by_time(session, list).await? else {
-            return self.opened(by_partition(session, list).await?).await;
+        let allowed = allowed_queues(session, list.tenant, &list.clearance, Operation::Read).await?;
+        let Some(ids) = by_time(session, list, allowed.as_deref()).await? else {
+            return self.opened(by_partition(session, list, allowed.as_deref()).await?).await;
         };
         let ids = ids.get(list.skip as usize..).unwrap_or_default();
         let rows = &session.query(&LIST_BY_ID, &[&ids, &i64::from(list.limit), &i64::from(list.max_bytes)]).await?;
@@ -230,15 +240,16 @@ impl Run<ListLetters> for Db<'_> {
 }
 
 /// The ids of the letters up to the one after the page. `None` if they are too far apart.
-async fn by_time(session: &Session, list: &LetterList) -> Result<Option<Vec<Id>>, QueryError> {
+async fn by_time(session: &Session, list: &LetterList, allowed: Option<&[Id]>) -> Result<Option<Vec<Id>>, QueryError> {
     let (tenant, queue, group) = (Id::from(list.tenant), list.queue.as_deref(), list.group.as_deref());
     let (mut after_us, mut after_id) = list.after.unwrap_or((i64::MAX, LAST));
     let wanted = list.skip as usize + list.limit as usize + 1;
     let (mut found, mut passed, mut passed_max) = (Vec::new(), 0, wanted);
     loop {
         let step = wanted.max(passed.min(STEP_LETTERS_MAX));
-        let rows =
-            session.query(&BY_TIME, &[&tenant, &queue, &group, &after_us, &Id(after_id), &(step as i64)]).await?;
+        let rows = session
+            .query(&BY_TIME, &[&tenant, &queue, &group, &after_us, &Id(after_id), &(step as i64), &allowed])
+            .await?;
         for row in &rows {
             rt::yield_if_spent().await;
             (after_us, after_id) = (get(row, 0)?, id(row, 1)?);
@@ -261,10 +272,10 @@ async fn by_time(session: &Session, list: &LetterList) -> Result<Option<Vec<Id>>
     }
 }
 
-async fn by_partition(session: &Session, list: &LetterList) -> Result<LetterPage, QueryError> {
+async fn by_partition(session: &Session, list: &LetterList, allowed: Option<&[Id]>) -> Result<LetterPage, QueryError> {
     let (after_us, after_id) = list.after.map_or((i64::MAX, Id(LAST)), |(failed_us, id)| (failed_us, Id(id)));
     let (skip, limit) = (i64::from(list.skip), i64::from(list.limit));
-    let parameters: [&(dyn ToSql + Sync); 9] = [
+    let parameters: [&(dyn ToSql + Sync); 10] = [
         &Id::from(list.tenant),
         &list.queue.as_deref(),
         &list.group.as_deref(),
@@ -274,6 +285,7 @@ async fn by_partition(session: &Session, list: &LetterList) -> Result<LetterPage
         &skip,
         &limit,
         &i64::from(list.max_bytes),
+        &allowed,
     ];
     page(&session.query(&LIST, &parameters).await?, list.skip)
 }

@@ -11,6 +11,7 @@ use queen_model::{
         AbortedSearch, BrowseRead, Browser, GroupProgress, MessageAddress, MessageDetail, MessagePage,
         PartitionProgress, SEARCHED_SEGMENTS_MAX, SEGMENT_BYTES_MAX, Span, SpanRead,
     },
+    clearance::Operation,
     encryption::KeyRing,
     id::{PartitionId, hash_of_id, offset_of_message_id},
     row::{PartitionRow, QueueRow, SegmentRow},
@@ -27,7 +28,9 @@ use tokio_postgres::{
 };
 
 use super::{
-    Db, encryption, letters, load,
+    Db,
+    allowed::{allowed_queues, is_allowed},
+    encryption, letters, load,
     lookup::{groups_of, has_no_cursor, offset_at_time, partitions_of, queues_of, segment_at},
     values,
     values::{Id, count, cursor_columns, get, id, partition_columns, partition_from, queue_columns, text},
@@ -50,10 +53,11 @@ const PARTITIONS: Sql = Sql {
         " q CROSS JOIN LATERAL ",
         partition_from!(partitions_of!("q.id", "$5")),
         " WHERE ($3 IS NULL OR q.namespace = $3) AND ($4 IS NULL OR q.task = $4)
-        AND n.stamp_us >= $6 AND n.next > p.log_start
-        ORDER BY n.stamp_us DESC, p.number DESC LIMIT $7"
+        AND n.stamp_us >= $6 AND n.next > p.log_start AND ",
+        is_allowed!("q.id", "$8"),
+        " ORDER BY n.stamp_us DESC, p.number DESC LIMIT $7"
     ),
-    types: &[Type::UUID, Type::TEXT, Type::TEXT, Type::TEXT, Type::TEXT, Type::INT8, Type::INT8],
+    types: &[Type::UUID, Type::TEXT, Type::TEXT, Type::TEXT, Type::TEXT, Type::INT8, Type::INT8, Type::UUID_ARRAY],
 };
 const CURSORS: Sql = Sql {
     text: concat!("SELECT ", cursor_columns!(), " FROM queen.cursor c WHERE c.partition_id = ANY($1)"),
@@ -115,7 +119,7 @@ impl Run<ListMessages> for Db<'_> {
     async fn run(&self, ListMessages { list }: &ListMessages) -> Result<MessagePage, QueryError> {
         let (session, Server { keys, tier, .. }) = (self.session, self.server);
         let now_us = session.run(&ReadClock).await?;
-        let parameters: [&(dyn ToSql + Sync); 7] = [
+        let parameters: [&(dyn ToSql + Sync); 8] = [
             &Id::from(list.tenant),
             &list.queue.as_deref(),
             &list.namespace.as_deref(),
@@ -123,6 +127,7 @@ impl Run<ListMessages> for Db<'_> {
             &list.partition.as_deref(),
             &list.from_us(now_us),
             &i64::from(list.partitions_max()),
+            &allowed_queues(session, list.tenant, &list.clearance, Operation::Read).await?,
         ];
         let rows = session.query(&PARTITIONS, &parameters).await?;
         let found =

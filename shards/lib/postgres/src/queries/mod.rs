@@ -3,6 +3,7 @@
 
 pub(crate) mod aborted;
 pub(crate) mod admin;
+mod allowed;
 mod changes;
 pub(crate) mod control;
 pub(crate) mod create;

@@ -11,6 +11,7 @@ use queen_contracts::queries::{
 };
 use queen_ids::TenantId;
 use queen_model::{
+    clearance::Operation,
     groups::Positions,
     id::{QueueId, Uuid},
     kafka::transactions::Visibility,
@@ -24,7 +25,9 @@ use queen_storage::facade::positions;
 use tokio_postgres::{Row, types::Type};
 
 use super::{
-    Db, changes, load,
+    Db,
+    allowed::{allowed_queues, is_allowed},
+    changes, load,
     lookup::{group_by_name, is_hidden_from_group, offset_at_time, partitions_of, queues_of},
     values,
     values::{Id, count, get, id, partition_columns, partition_from, queue_columns, text},
@@ -72,7 +75,8 @@ macro_rules! oldest_column {
 pub(crate) use count_columns;
 pub(crate) use partitions;
 
-/// Parameters: 2 tenant, 3 name; 4 time and 5 id of the queue before; 6 size of a row without its names, 7 size of the page.
+/// Parameters: 2 tenant, 3 name; 4 time and 5 id of the queue before; 6 size of a row without its names, 7 size of the page;
+/// 8 the allowed queues.
 const QUEUES: Sql = Sql {
     text: concat!(
         "SELECT ",
@@ -85,7 +89,9 @@ const QUEUES: Sql = Sql {
                     OVER (ORDER BY q.created_us DESC, q.id DESC ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS before
                 FROM ",
         queues_of!("$2", "$3"),
-        " q WHERE (q.created_us, q.id) < ($4, $5)) q
+        " q WHERE (q.created_us, q.id) < ($4, $5) AND ",
+        is_allowed!("q.id", "$8"),
+        ") q
             WHERE coalesce(before, 0) < $7 OFFSET 0
          ) q CROSS JOIN LATERAL (
             SELECT count(*) AS partitions, sum(p.bytes)::int8 AS bytes, sum(p.segments)::int8 AS segments,
@@ -100,7 +106,7 @@ const QUEUES: Sql = Sql {
             ) p
          ) p ORDER BY q.created_us DESC, q.id DESC"
     ),
-    types: &[Type::TEXT, Type::UUID, Type::TEXT, Type::INT8, Type::UUID, Type::INT4, Type::INT8],
+    types: &[Type::TEXT, Type::UUID, Type::TEXT, Type::INT8, Type::UUID, Type::INT4, Type::INT8, Type::UUID_ARRAY],
 };
 /// Parameters: 2 queue, 3 size of a row without its name, 4 size of the list.
 const PARTITIONS: Sql = Sql {
@@ -189,9 +195,11 @@ const LAGS: Sql = Sql {
         count_columns!(),
         " FROM ",
         partitions!(partitions_of!("q.id")),
-        ") p ORDER BY p.pending DESC, p.number LIMIT $4"
+        ") p WHERE ",
+        is_allowed!("q.id", "$5"),
+        " ORDER BY p.pending DESC, p.number LIMIT $4"
     ),
-    types: &[Type::TEXT, Type::UUID, Type::TEXT, Type::INT8],
+    types: &[Type::TEXT, Type::UUID, Type::TEXT, Type::INT8, Type::UUID_ARRAY],
 };
 const CHANGED: Sql = Sql {
     text: concat!(
@@ -205,8 +213,12 @@ const CHANGED: Sql = Sql {
 };
 
 impl Run<ListQueues> for Db<'_> {
-    async fn run(&self, ListQueues { tenant, after, max_bytes }: &ListQueues) -> Result<Vec<QueueStats>, QueryError> {
-        queues(self.session, *tenant, None, *after, *max_bytes).await
+    async fn run(
+        &self,
+        ListQueues { tenant, after, max_bytes, clearance }: &ListQueues,
+    ) -> Result<Vec<QueueStats>, QueryError> {
+        let allowed = allowed_queues(self.session, *tenant, clearance, Operation::Describe).await?;
+        queues(self.session, *tenant, None, allowed, *after, *max_bytes).await
     }
 }
 
@@ -215,7 +227,9 @@ impl Run<GetQueue> for Db<'_> {
         &self,
         GetQueue { tenant, queue, max_bytes }: &GetQueue,
     ) -> Result<Option<(QueueStats, Vec<PartitionStats>)>, QueryError> {
-        let Some(stats) = queues(self.session, *tenant, Some(queue), None, 1).await?.pop() else { return Ok(None) };
+        let Some(stats) = queues(self.session, *tenant, Some(queue), None, None, 1).await?.pop() else {
+            return Ok(None);
+        };
         let partitions = partition_stats(self.session, &stats.row, *max_bytes).await?;
         Ok(Some((stats, partitions)))
     }
@@ -229,8 +243,14 @@ impl Run<GetDepth> for Db<'_> {
 }
 
 impl Run<ListLags> for Db<'_> {
-    async fn run(&self, ListLags { tenant, queue, limit }: &ListLags) -> Result<Vec<PartitionLag>, QueryError> {
-        self.session.rows(&LAGS, &[&QUEUE_MODE, &Id::from(*tenant), &queue.as_deref(), &i64::from(*limit)], lag).await
+    async fn run(
+        &self,
+        ListLags { tenant, queue, limit, clearance }: &ListLags,
+    ) -> Result<Vec<PartitionLag>, QueryError> {
+        let allowed = allowed_queues(self.session, *tenant, clearance, Operation::Describe).await?;
+        self.session
+            .rows(&LAGS, &[&QUEUE_MODE, &Id::from(*tenant), &queue.as_deref(), &i64::from(*limit), &allowed], lag)
+            .await
     }
 }
 
@@ -264,13 +284,17 @@ async fn queues(
     session: &Session,
     tenant: TenantId,
     name: Option<&str>,
+    allowed: Option<Vec<Id>>,
     after: Option<(i64, QueueId)>,
     max_bytes: usize,
 ) -> Result<Vec<QueueStats>, QueryError> {
     let (after_us, after_id) = after.unwrap_or((i64::MAX, Uuid([0xff; 16])));
     let (tenant, row_bytes) = (Id::from(tenant), QUEUE_ROW_BYTES as i32);
     let rows = session
-        .query(&QUEUES, &[&QUEUE_MODE, &tenant, &name, &after_us, &Id(after_id), &row_bytes, &int8(max_bytes)])
+        .query(
+            &QUEUES,
+            &[&QUEUE_MODE, &tenant, &name, &after_us, &Id(after_id), &row_bytes, &int8(max_bytes), &allowed],
+        )
         .await?;
     let stats = |row: &Row| {
         Ok(QueueStats {

@@ -3,11 +3,12 @@
 use std::collections::HashMap;
 
 use queen_contracts::queries::{Run, reads::ListSummaries};
-use queen_model::{read::Counts, row::QUEUE_MODE, summary::QueueSummary};
+use queen_model::{clearance::Operation, read::Counts, row::QUEUE_MODE, summary::QueueSummary};
 use tokio_postgres::types::Type;
 
 use super::{
     Db,
+    allowed::{allowed_queues, is_allowed},
     lookup::offset_at_time,
     read,
     read::{count_columns, partitions},
@@ -16,15 +17,17 @@ use super::{
 };
 use crate::connection::session::{QueryError, Sql};
 
-/// Parameters: 1 tenant, 2 namespace, 3 task, 4 number of rows, 5 rows to skip.
+/// Parameters: 1 tenant, 2 namespace, 3 task, 4 number of rows, 5 rows to skip, 6 the allowed queues.
 const QUEUES: Sql = Sql {
     text: concat!(
         "SELECT ",
         queue_columns!(),
         " FROM queen.queue q WHERE q.tenant = $1 AND ($2 IS NULL OR q.namespace = $2) AND ($3 IS NULL OR q.task = $3)
-        ORDER BY q.created_us DESC, q.id DESC LIMIT $4 OFFSET $5"
+        AND ",
+        is_allowed!("q.id", "$6"),
+        " ORDER BY q.created_us DESC, q.id DESC LIMIT $4 OFFSET $5"
     ),
-    types: &[Type::UUID, Type::TEXT, Type::TEXT, Type::INT8, Type::INT8],
+    types: &[Type::UUID, Type::TEXT, Type::TEXT, Type::INT8, Type::INT8, Type::UUID_ARRAY],
 };
 /// Parameters: 1 queue mode, 2 queues.
 const SUMS: Sql = Sql {
@@ -44,7 +47,11 @@ impl Run<ListSummaries> for Db<'_> {
     async fn run(&self, ListSummaries { page }: &ListSummaries) -> Result<Vec<QueueSummary>, QueryError> {
         let (limit, offset) = (i64::from(page.page.limit), i64::from(page.page.offset));
         let (namespace, task) = (page.namespace.as_deref(), page.task.as_deref());
-        let rows = self.session.query(&QUEUES, &[&Id::from(page.tenant), &namespace, &task, &limit, &offset]).await?;
+        let allowed = allowed_queues(self.session, page.tenant, &page.clearance, Operation::Describe).await?;
+        let rows = self
+            .session
+            .query(&QUEUES, &[&Id::from(page.tenant), &namespace, &task, &limit, &offset, &allowed])
+            .await?;
         let queues = super::decode(rows, |row| values::queue(row, 0)).await?;
         let ids: Vec<_> = queues.iter().map(|queue| Id(queue.id)).collect();
         let sums = self.session.query(&SUMS, &[&QUEUE_MODE, &ids]).await?;

@@ -6,6 +6,7 @@ use queen_contracts::queries::{
 };
 use queen_ids::TenantId;
 use queen_model::{
+    clearance::Operation,
     id::hash_of_id,
     trace::{NewTrace, Page, TRACE_KEPT_US, TRACES_MAX, TRACES_WITH_NAMES, Trace, TraceFilter, TraceName, TraceRow},
 };
@@ -18,6 +19,7 @@ use tokio_postgres::{
 
 use super::{
     Db,
+    allowed::{allowed_queues, is_allowed},
     lookup::{partition_by_id, queue_by_id},
     values::{Id, count, get, id, text},
 };
@@ -45,6 +47,12 @@ macro_rules! names_of_trace {
 macro_rules! newest_traces {
     () => {
         "FROM queen.trace WHERE tenant BETWEEN $1 AND $1 ORDER BY tenant DESC, number DESC"
+    };
+}
+/// The condition that the queue of a trace `t` is among the allowed ones in a parameter.
+macro_rules! is_trace_allowed {
+    ($parameter:literal) => {
+        is_allowed!(concat!("(SELECT o.queue_id FROM ", partition_by_id!("t.partition_id"), " o)"), $parameter)
     };
 }
 /// Deletes the names of the traces in `gone`.
@@ -105,14 +113,16 @@ const PRUNE: Sql = Sql {
     types: &[Type::INT8, Type::INT8],
 };
 
-/// Finds traces `$from`. Parameters: 1 tenant, 2 the longest age, 3 number of rows, 4 rows to skip. The first column is
-/// the number of all that match.
+/// Finds traces `$from`. Parameters: 1 tenant, 2 the longest age, 3 number of rows, 4 rows to skip, 5 the allowed queues.
+/// The first column is the number of all that match.
 macro_rules! find {
     ($from:expr) => {
         concat!(
             "WITH found AS MATERIALIZED (
                 SELECT t.number FROM ",
             $from,
+            " AND ",
+            is_trace_allowed!("$5"),
             "   AND t.created_us > (extract(epoch FROM now()) * 1000000)::int8 - $2)
             SELECT (SELECT count(*) FROM found), t.id, t.partition_id, t.transaction_id, t.group_name, t.event, t.data,
                 t.created_us, (SELECT coalesce(array_agg(n.name ORDER BY n.name), '{}') FROM ",
@@ -130,24 +140,25 @@ macro_rules! find {
         )
     };
 }
-/// Parameter 5 is the name.
+/// Parameter 6 is the name.
 const NAMED: Sql = Sql {
     text: find!(concat!(
-        "(SELECT number FROM queen.trace_name WHERE tenant = $1 AND name = $5 OFFSET 0) f CROSS JOIN LATERAL ",
+        "(SELECT number FROM queen.trace_name WHERE tenant = $1 AND name = $6 OFFSET 0) f CROSS JOIN LATERAL ",
         trace_by_number!("f.number"),
         " t WHERE t.tenant = $1"
     )),
-    types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8, Type::TEXT],
+    types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8, Type::UUID_ARRAY, Type::TEXT],
 };
-/// Parameters: 5 partition, 6 hash, 7 transaction id.
+/// Parameters: 6 partition, 7 hash, 8 transaction id.
 const OF_MESSAGE: Sql = Sql {
     text: find!(
-        "(SELECT * FROM queen.trace WHERE partition_id = $5 AND hash = $6 OFFSET 0) t
-        WHERE t.tenant = $1 AND t.transaction_id = $7"
+        "(SELECT * FROM queen.trace WHERE partition_id = $6 AND hash = $7 OFFSET 0) t
+        WHERE t.tenant = $1 AND t.transaction_id = $8"
     ),
-    types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8, Type::UUID, Type::INT8, Type::BYTEA],
+    types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8, Type::UUID_ARRAY, Type::UUID, Type::INT8, Type::BYTEA],
 };
-/// Parameters: 1 tenant, 2 number of traces, 3 number of rows, 4 rows to skip. The first column is the number of names.
+/// Parameters: 1 tenant, 2 number of traces, 3 number of rows, 4 rows to skip, 5 the allowed queues. The first column is the
+/// number of names.
 const NAMES: Sql = Sql {
     text: concat!(
         "WITH newest AS MATERIALIZED (SELECT number, partition_id, hash, created_us ",
@@ -158,12 +169,14 @@ const NAMES: Sql = Sql {
                 max(t.created_us) AS last_us
             FROM newest t CROSS JOIN LATERAL ",
         names_of_trace!(),
-        " n GROUP BY n.name)
+        " n WHERE ",
+        is_trace_allowed!("$5"),
+        " GROUP BY n.name)
         SELECT (SELECT count(*) FROM names), n.* FROM (SELECT) one
         LEFT JOIN (SELECT * FROM names ORDER BY last_us DESC, name LIMIT $3 OFFSET $4) n ON true
         ORDER BY n.last_us DESC, n.name"
     ),
-    types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8],
+    types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8, Type::UUID_ARRAY],
 };
 
 /// Stores a trace. Now and then, removes the tenant's oldest traces if there are too many.
@@ -199,13 +212,14 @@ const SLICE_ROWS: u32 = 128;
 impl Run<FindTraces> for Db<'_> {
     async fn run(
         &self,
-        &FindTraces { tenant, ref filter, page, max_bytes }: &FindTraces,
+        &FindTraces { tenant, ref filter, page, max_bytes, ref clearance }: &FindTraces,
     ) -> Result<(Vec<TraceRow>, u64), QueryError> {
+        let allowed = allowed_queues(self.session, tenant, clearance, Operation::Read).await?;
         let (mut rows, mut bytes) = (Vec::new(), 0);
         loop {
             let read = rows.len() as u32;
             let slice = Page { offset: page.offset.saturating_add(read), limit: (page.limit - read).min(SLICE_ROWS) };
-            let (found, total) = find_slice(self.session, tenant, filter, slice).await?;
+            let (found, total) = find_slice(self.session, tenant, filter, allowed.as_deref(), slice).await?;
             let is_last = found.len() < SLICE_ROWS as usize || read + SLICE_ROWS >= page.limit;
             for row in found {
                 if bytes <= max_bytes {
@@ -225,16 +239,21 @@ async fn find_slice(
     session: &Session,
     tenant: TenantId,
     filter: &TraceFilter,
+    allowed: Option<&[Id]>,
     page: Page,
 ) -> Result<(Vec<TraceRow>, u64), QueryError> {
     let (tenant, limit, offset) = (Id::from(tenant), i64::from(page.limit), i64::from(page.offset));
     let found = match filter {
-        TraceFilter::Name(name) => session.query(&NAMED, &[&tenant, &TRACE_KEPT_US, &limit, &offset, &&**name]).await?,
+        TraceFilter::Name(name) => {
+            session.query(&NAMED, &[&tenant, &TRACE_KEPT_US, &limit, &offset, &allowed, &&**name]).await?
+        }
         TraceFilter::Message { partition, transaction_id } => {
             let id = transaction_id.as_bytes();
             let hash = hash_of_id(id).cast_signed();
             let partition = Id(*partition);
-            session.query(&OF_MESSAGE, &[&tenant, &TRACE_KEPT_US, &limit, &offset, &partition, &hash, &id]).await?
+            session
+                .query(&OF_MESSAGE, &[&tenant, &TRACE_KEPT_US, &limit, &offset, &allowed, &partition, &hash, &id])
+                .await?
         }
     };
     // Without any row on the page, there is one with the total alone.
@@ -272,10 +291,11 @@ fn row(row: &Row) -> Result<TraceRow, QueryError> {
 impl Run<ListTraceNames> for Db<'_> {
     async fn run(
         &self,
-        &ListTraceNames { tenant, page }: &ListTraceNames,
+        &ListTraceNames { tenant, page, ref clearance }: &ListTraceNames,
     ) -> Result<(Vec<TraceName>, u64), QueryError> {
         let (traces, limit, offset) = (i64::from(TRACES_WITH_NAMES), i64::from(page.limit), i64::from(page.offset));
-        let found = self.session.query(&NAMES, &[&Id::from(tenant), &traces, &limit, &offset]).await?;
+        let allowed = allowed_queues(self.session, tenant, clearance, Operation::Read).await?;
+        let found = self.session.query(&NAMES, &[&Id::from(tenant), &traces, &limit, &offset, &allowed]).await?;
         let total = found.first().map_or(Ok(0), |row| count(row, 0))?;
         let mut rows = Vec::with_capacity(found.len());
         for row in &found {

@@ -1,6 +1,38 @@
 //! Conditions that several statements share.
 
-use queen_model::store::CursorName;
+use queen_ids::TenantId;
+use queen_model::{
+    clearance::{Clearance, Operation, Resource},
+    store::CursorName,
+};
+use rusqlite::{Connection, Result};
+
+use super::columns;
+
+/// The parameter for [`is_allowed`]: the ids of the tenant's queues on which a client may do something. `None` stands for all.
+pub(crate) fn allowed_queues(
+    connection: &Connection,
+    tenant: TenantId,
+    clearance: &Clearance,
+    operation: Operation,
+) -> Result<Option<String>> {
+    if !clearance.is_limited() {
+        return Ok(None);
+    }
+    let mut statement = connection.prepare_cached("SELECT id, name FROM queue WHERE tenant = ?1")?;
+    let (mut rows, mut ids) = (statement.query([tenant.0])?, Vec::new());
+    while let Some(row) = rows.next()? {
+        if clearance.allows(operation, Resource::Topic(row.get_ref(1)?.as_str()?)) {
+            ids.push(format!("\"{}\"", columns::id(row, 0)?));
+        }
+    }
+    Ok(Some(format!("[{}]", ids.join(","))))
+}
+
+/// The condition that the queue with this id is among the [`allowed_queues`] in `parameter`.
+pub(crate) fn is_allowed(id: &str, parameter: &str) -> String {
+    format!("({parameter} IS NULL OR {id} IN (SELECT unhex(value, '-') FROM json_each({parameter})))")
+}
 
 /// The condition that `column` is `parameter`, if that has a value. SQLite plans a statement without its values, so it
 /// would use no index for `parameter IS NULL OR column = parameter`.

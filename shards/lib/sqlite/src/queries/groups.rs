@@ -191,13 +191,13 @@ impl Run<ChangeCursors<'_>> for File<'_> {
         let is_full = queues.len() == step.limit as usize && queue.is_none();
         let next = queues.last().filter(|_| is_full).map(|(_, name)| Arc::clone(name));
         let mut changed = GroupChanged { next, ..GroupChanged::default() };
-        for (queue, queue_name) in queues {
+        for (queue, queue_name) in queues.into_iter().filter(|(_, name)| !action.skips(name)) {
             match action {
                 GroupAction::Delete { .. } => staged_offsets::forget_group(connection, *tenant, group, queue, None)?,
                 GroupAction::Seek { partition, .. } => {
                     staged_offsets::forget_group(connection, *tenant, group, queue, partition.as_deref())?;
                 }
-                GroupAction::StartFrom(_) => {}
+                GroupAction::StartFrom(..) => {}
             }
             let (cursors, registrations) = change_on(connection, queue, group, action, now_us)?;
             changed.cursors += cursors;
@@ -251,7 +251,7 @@ fn change_on(
             let registrations = connection.change(sql, params![queue.0, group, registration])?;
             (cursors, registrations)
         }
-        GroupAction::StartFrom(from_us) => {
+        GroupAction::StartFrom(from_us, _) => {
             let sql = "UPDATE queue_group SET from_us = ?3, mode = 'timestamp' WHERE queue_id = ?1 AND group_name = ?2";
             let registrations = connection.change(sql, params![queue.0, group, from_us])?;
             (0, registrations)

@@ -123,11 +123,12 @@ fn a_read_of_one_queue_or_partition_reads_no_others() {
         to_us: None,
         skip: 0,
         limit: 10,
+        clearance: Default::default(),
     };
     let after = LetterPlace::default();
     let selection = LetterSelection { tenant, queue: wide, partition, group: None, ids: None, after, until_us: None };
     meter.assert_cheap_read(GetQueue { tenant, queue: "small".into(), max_bytes: usize::MAX });
-    meter.assert_cheap_read(ListLags { tenant, queue: Some("small".into()), limit: 10 });
+    meter.assert_cheap_read(ListLags { tenant, queue: Some("small".into()), limit: 10, clearance: Default::default() });
     meter.assert_cheap_read(ListTopics { tenant, id: Some(Uuid(*b"0000000000000001")) });
     meter.assert_cheap_read(ListMessages { list: messages });
     meter.assert_cheap_read(CountLetters { selection, limit: 10 });
@@ -145,7 +146,16 @@ fn a_page_of_dead_letters_reads_neither_all_partitions_nor_all_letters_of_others
     };
     let expect = |queue: Option<&str>, after_us: Option<i64>, failed_us: &[i64]| {
         let (queue, after) = (queue.map(Arc::from), after_us.map(|us| (us, Uuid::default())));
-        let list = LetterList { tenant: TENANT, queue, group: None, after, skip: 0, limit: 3, max_bytes: 99 };
+        let list = LetterList {
+            tenant: TENANT,
+            queue,
+            group: None,
+            after,
+            skip: 0,
+            limit: 3,
+            max_bytes: 99,
+            clearance: Default::default(),
+        };
         let page = meter.assert_cheap_read(ListLetters { list });
         assert_eq!(page.rows.iter().map(|row| row.failed_us).collect::<Vec<_>>(), failed_us);
     };
@@ -168,7 +178,7 @@ fn a_job_for_a_group_or_a_late_page_reads_no_rows_before_it() {
     let after = Some(GroupId { tenant, name: "99".into() });
     for job in [
         change(Some("wide"), None, GroupAction::Seek { partition: Some("999".into()), to: SeekTarget::End }),
-        change(None, Some("other-9"), GroupAction::StartFrom(0)),
+        change(None, Some("other-9"), GroupAction::StartFrom(0, Default::default())),
     ] {
         meter.assert_cheap(&job, |connection| admin::admin(connection, &job, 0, 1));
     }

@@ -6,6 +6,7 @@ use queen_contracts::queries::{
 };
 use queen_model::{
     browse::MessageAddress,
+    clearance::Operation,
     id::QueueId,
     letter::{LetterList, LetterPage, LetterRow, LetterSelection},
     row::DeadLetter,
@@ -13,7 +14,11 @@ use queen_model::{
 use queen_storage::encryption::payloads::open_letters;
 use rusqlite::{Connection, Result, Row, named_params, params};
 
-use super::{FileReader, columns, encryption::refusal, filter::equals_if};
+use super::{
+    FileReader, columns,
+    encryption::refusal,
+    filter::{allowed_queues, equals_if, is_allowed},
+};
 use crate::sql::Sql;
 
 /// The maximum number of letters of one message in a result, and the maximum size of their records in bytes.
@@ -27,9 +32,10 @@ impl Run<ListLetters> for FileReader<'_> {
         let Self { connection, now_us, .. } = *self;
         let after = list.after.map_or((i64::MAX, [0xff; 16]), |(failed_us, id)| (failed_us, id.0));
         let count = list.skip as usize + list.limit as usize + 1;
-        let rows = match by_time(connection, list, after, count)? {
+        let allowed = allowed_queues(connection, list.tenant, &list.clearance, Operation::Read)?;
+        let rows = match by_time(connection, list, allowed.as_deref(), after, count)? {
             Some(rows) => rows,
-            None => by_partition(connection, list, after, count)?,
+            None => by_partition(connection, list, allowed.as_deref(), after, count)?,
         };
         let rows = rows.get(list.skip as usize..).unwrap_or_default();
         self.opened(page(connection, rows, list.limit, Some(list.max_bytes), now_us)?)
@@ -40,18 +46,21 @@ impl Run<ListLetters> for FileReader<'_> {
 fn by_time(
     connection: &Connection,
     list: &LetterList,
+    allowed: Option<&str>,
     after: (i64, [u8; 16]),
     count: usize,
 ) -> Result<Option<Vec<i64>>> {
-    let mut statement = connection.prepare_cached(
+    let mut statement = connection.prepare_cached(&format!(
         "SELECT d.rowid, (:group IS NULL OR d.group_name = :group) AND EXISTS (
              SELECT 1 FROM partition p CROSS JOIN queue q ON q.id = p.queue_id
-             WHERE p.id = d.partition_id AND q.tenant = :tenant AND (:queue IS NULL OR q.name = :queue))
+             WHERE p.id = d.partition_id AND q.tenant = :tenant AND (:queue IS NULL OR q.name = :queue) AND {})
          FROM dead_letter d INDEXED BY dead_letter_newest
          WHERE d.failed_us >= 0 AND (d.failed_us, d.id) < (:after_us, :after_id) ORDER BY d.failed_us DESC, d.id DESC",
-    )?;
+        is_allowed("q.id", ":allowed")
+    ))?;
     let mut rows = statement.query(named_params! {
-        ":tenant": list.tenant.0, ":queue": list.queue, ":group": list.group, ":after_us": after.0, ":after_id": after.1
+        ":tenant": list.tenant.0, ":queue": list.queue, ":group": list.group, ":after_us": after.0, ":after_id": after.1,
+        ":allowed": allowed
     })?;
     let (mut found, mut passed, mut passed_max) = (Vec::new(), 0, count);
     while found.len() < count
@@ -84,10 +93,17 @@ fn partitions_with_letters(connection: &Connection, limit: usize) -> Result<usiz
 }
 
 /// The row ids of the first `count` letters of a list.
-fn by_partition(connection: &Connection, list: &LetterList, after: (i64, [u8; 16]), count: usize) -> Result<Vec<i64>> {
+fn by_partition(
+    connection: &Connection,
+    list: &LetterList,
+    allowed: Option<&str>,
+    after: (i64, [u8; 16]),
+    count: usize,
+) -> Result<Vec<i64>> {
     let (after_us, after_id) = after;
     // `dead` finds the partitions that have letters with one search in the index for each.
-    let sql = "WITH RECURSIVE dead (id) AS (
+    let sql = format!(
+        "WITH RECURSIVE dead (id) AS (
             SELECT min(partition_id) FROM dead_letter
             UNION ALL
             SELECT (SELECT min(l.partition_id) FROM dead_letter l WHERE l.partition_id > dead.id) FROM dead
@@ -98,13 +114,15 @@ fn by_partition(connection: &Connection, list: &LetterList, after: (i64, [u8; 16
             WHERE l.partition_id = p.id AND (:group IS NULL OR l.group_name = :group)
             AND (l.failed_us, l.id) < (:after_us, :after_id)
             ORDER BY l.failed_us DESC, l.id DESC LIMIT :count)
-        WHERE q.tenant = :tenant AND (:queue IS NULL OR q.name = :queue)
-        ORDER BY d.failed_us DESC, d.id DESC LIMIT :count";
+        WHERE q.tenant = :tenant AND (:queue IS NULL OR q.name = :queue) AND {}
+        ORDER BY d.failed_us DESC, d.id DESC LIMIT :count",
+        is_allowed("q.id", ":allowed")
+    );
     let parameters = named_params! {
         ":tenant": list.tenant.0, ":queue": list.queue, ":group": list.group, ":after_us": after_us,
-        ":after_id": after_id, ":count": count as i64
+        ":after_id": after_id, ":count": count as i64, ":allowed": allowed
     };
-    connection.all(sql, parameters, |row| row.get(0))
+    connection.all(&sql, parameters, |row| row.get(0))
 }
 
 impl Run<SelectLetters> for FileReader<'_> {

@@ -11,6 +11,7 @@ use queen_model::{
         AbortedSearch, BrowseRead, Browser, GroupProgress, MessageAddress, MessageDetail, MessageList, MessagePage,
         PartitionProgress, SEARCHED_SEGMENTS_MAX, SEGMENT_BYTES_MAX, Span, SpanRead,
     },
+    clearance::Operation,
     encryption::KeyRing,
     id::{PartitionId, hash_of_id, offset_of_message_id},
     row::{PartitionRow, QueueRow, SegmentRow},
@@ -22,7 +23,7 @@ use super::{
     FileReader, columns,
     columns::{CURSOR, PARTITION, PARTITION_FROM, QUEUE},
     encryption::refusal,
-    filter::equals_if,
+    filter::{allowed_queues, equals_if, is_allowed},
     letters, load, segments,
 };
 use crate::{bodies::reader::BodyReader, sql::Sql};
@@ -108,7 +109,8 @@ impl Run<GetMessage> for FileReader<'_> {
 
 /// The partitions that match, those with the newest messages first.
 fn partitions(connection: &Connection, list: &MessageList, now_us: i64) -> Result<Vec<PartitionProgress>> {
-    let MessageList { tenant, queue, partition, namespace, task, .. } = list;
+    let MessageList { tenant, queue, partition, namespace, task, clearance, .. } = list;
+    let allowed = allowed_queues(connection, *tenant, clearance, Operation::Read)?;
     let is_queue = |parameter| equals_if("q.name", parameter, queue.is_some());
     let queues: HashMap<_, _> = connection
         .prepare_cached(&format!(
@@ -122,14 +124,15 @@ fn partitions(connection: &Connection, list: &MessageList, now_us: i64) -> Resul
         "SELECT {PARTITION} FROM queue q CROSS JOIN {PARTITION_FROM}
          WHERE p.queue_id = q.id AND q.tenant = :tenant AND {}
          AND (:namespace IS NULL OR q.namespace = :namespace) AND (:task IS NULL OR q.task = :task)
-         AND {} AND s.stamp_us >= :from_us AND s.next > p.log_start
+         AND {} AND s.stamp_us >= :from_us AND s.next > p.log_start AND {}
          ORDER BY s.stamp_us DESC, p.number DESC LIMIT :limit",
         is_queue(":queue"),
-        equals_if("p.name", ":partition", partition.is_some())
+        equals_if("p.name", ":partition", partition.is_some()),
+        is_allowed("q.id", ":allowed")
     );
     let parameters = named_params! {
         ":tenant": tenant.0, ":queue": queue, ":namespace": namespace, ":task": task, ":partition": partition,
-        ":from_us": list.from_us(now_us), ":limit": list.partitions_max()
+        ":from_us": list.from_us(now_us), ":limit": list.partitions_max(), ":allowed": allowed
     };
     let partitions: Vec<PartitionRow> = connection.all(&sql, parameters, columns::partition)?;
     let with_queue = partitions.into_iter().filter_map(|row| Some((queues.get(&row.queue)?.clone(), row)));

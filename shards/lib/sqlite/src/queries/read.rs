@@ -14,6 +14,7 @@ use queen_contracts::queries::{
 };
 use queen_ids::TenantId;
 use queen_model::{
+    clearance::Operation,
     groups::Positions,
     kafka::transactions::Visibility,
     read::{
@@ -28,7 +29,7 @@ use rusqlite::{Connection, Result, Row, named_params};
 use super::{
     File, FileReader, at_once, columns,
     columns::{PARTITION, PARTITION_FROM, QUEUE},
-    filter::{equals_if, is_hidden_from_group},
+    filter::{allowed_queues, equals_if, is_allowed, is_hidden_from_group},
 };
 use crate::sql::Sql;
 
@@ -108,16 +109,23 @@ pub(crate) fn counts(row: &Row<'_>, at: usize) -> Result<Counts> {
 }
 
 impl Run<ListQueues> for FileReader<'_> {
-    async fn run(&self, &ListQueues { tenant, after, max_bytes }: &ListQueues) -> Result<Vec<QueueStats>> {
+    async fn run(
+        &self,
+        &ListQueues { tenant, after, max_bytes, ref clearance }: &ListQueues,
+    ) -> Result<Vec<QueueStats>> {
         let Self { connection, now_us, .. } = *self;
         let (after_us, after_id) = after.map_or((i64::MAX, [0xff; 16]), |(created_us, id)| (created_us, id.0));
         let mut statement = connection.prepare_cached(&format!(
             "SELECT {QUEUE} FROM queue q WHERE q.tenant = :tenant AND (q.created_us, q.id) < (:after_us, :after_id)
-         ORDER BY q.created_us DESC, q.id DESC LIMIT :limit"
+             AND {} ORDER BY q.created_us DESC, q.id DESC LIMIT :limit",
+            is_allowed("q.id", ":allowed")
         ))?;
+        let allowed = allowed_queues(connection, tenant, clearance, Operation::Describe)?;
         let limit = (max_bytes / QUEUE_ROW_BYTES + 1) as i64;
         let mut rows = statement.query_map(
-            named_params! {":tenant": tenant.0, ":after_us": after_us, ":after_id": after_id, ":limit": limit},
+            named_params! {
+                ":tenant": tenant.0, ":after_us": after_us, ":after_id": after_id, ":limit": limit, ":allowed": allowed
+            },
             |row| with_counts(connection, columns::queue(row)?, now_us),
         )?;
         first_rows(&mut rows, max_bytes, QueueStats::listed_bytes)
@@ -236,16 +244,19 @@ fn first_rows<T>(
 }
 
 impl Run<ListLags> for FileReader<'_> {
-    async fn run(&self, ListLags { tenant, queue, limit }: &ListLags) -> Result<Vec<PartitionLag>> {
+    async fn run(&self, ListLags { tenant, queue, limit, clearance }: &ListLags) -> Result<Vec<PartitionLag>> {
         let Self { connection, now_us, .. } = *self;
         let sql = format!(
             "SELECT q.name, p.name, p.id, {OLDEST}, {COUNTS} FROM queue q CROSS JOIN ({PARTITIONS}) AS p
-             ON p.queue_id = q.id WHERE q.tenant = :tenant AND {}
+             ON p.queue_id = q.id WHERE q.tenant = :tenant AND {} AND {}
              ORDER BY pending DESC, p.number LIMIT :limit",
-            equals_if("q.name", ":queue", queue.is_some())
+            equals_if("q.name", ":queue", queue.is_some()),
+            is_allowed("q.id", ":allowed")
         );
+        let allowed = allowed_queues(connection, *tenant, clearance, Operation::Describe)?;
         let parameters = named_params! {
-            ":tenant": tenant.0, ":queue": queue, ":limit": limit, ":now_us": now_us, ":queue_mode": QUEUE_MODE
+            ":tenant": tenant.0, ":queue": queue, ":limit": limit, ":now_us": now_us, ":queue_mode": QUEUE_MODE,
+            ":allowed": allowed
         };
         connection.all(&sql, parameters, |row| {
             let oldest_us: Option<i64> = row.get(3)?;

@@ -2,6 +2,7 @@
 
 use queen_contracts::queries::{Run, reads::ListSummaries};
 use queen_model::{
+    clearance::Operation,
     row::QUEUE_MODE,
     summary::{QueueSummary, SummaryPage},
 };
@@ -10,6 +11,7 @@ use rusqlite::{Result, named_params};
 use super::{
     FileReader, columns,
     columns::QUEUE,
+    filter::{allowed_queues, is_allowed},
     read,
     read::{COUNTS, PARTITIONS},
 };
@@ -18,14 +20,17 @@ use crate::sql::Sql;
 impl Run<ListSummaries> for FileReader<'_> {
     async fn run(&self, ListSummaries { page }: &ListSummaries) -> Result<Vec<QueueSummary>> {
         let Self { connection, now_us, .. } = *self;
-        let SummaryPage { tenant, namespace, task, page } = page;
+        let SummaryPage { tenant, namespace, task, clearance, page } = page;
+        let allowed = allowed_queues(connection, *tenant, clearance, Operation::Describe)?;
         let sql = format!(
             "SELECT {QUEUE} FROM queue q WHERE q.tenant = :tenant AND (:namespace IS NULL OR q.namespace = :namespace)
-             AND (:task IS NULL OR q.task = :task) ORDER BY q.created_us DESC, q.id DESC LIMIT :limit OFFSET :offset"
+             AND (:task IS NULL OR q.task = :task) AND {}
+             ORDER BY q.created_us DESC, q.id DESC LIMIT :limit OFFSET :offset",
+            is_allowed("q.id", ":allowed")
         );
         let parameters = named_params! {
             ":tenant": tenant.0, ":namespace": namespace, ":task": task, ":limit": page.limit,
-            ":offset": page.offset
+            ":offset": page.offset, ":allowed": allowed
         };
         let queues = connection.all(&sql, parameters, columns::queue)?;
         let mut sums = connection.prepare_cached(&format!(

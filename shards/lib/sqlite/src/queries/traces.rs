@@ -7,17 +7,24 @@ use queen_contracts::queries::{
     reads::{FindTraces, ListTraceNames},
 };
 use queen_model::{
+    clearance::Operation,
     id::hash_of_id,
     trace::{NewTrace, TRACE_KEPT_US, TRACES_MAX, TRACES_WITH_NAMES, Trace, TraceFilter, TraceName, TraceRow},
 };
 use queen_storage::traces::CHECK_EVERY;
 use rusqlite::{Connection, Result, Row, ToSql, params};
 
-use super::{FileReader, columns};
+use super::{
+    FileReader, columns,
+    filter::{allowed_queues, is_allowed},
+};
 use crate::sql::Sql;
 
 /// Separates names in a column. No name has a control character.
 const SEPARATOR: char = '\u{1f}';
+
+/// The id of the queue of a trace `t`.
+const QUEUE_ID: &str = "(SELECT o.queue_id FROM partition o WHERE o.id = t.partition_id)";
 
 /// Stores a trace. Now and then, removes the tenant's oldest traces if there are too many.
 pub(crate) fn store(connection: &Connection, new: &NewTrace, now_us: i64) -> Result<()> {
@@ -68,22 +75,27 @@ pub(crate) fn prune(connection: &Connection, limit: u32, now_us: i64) -> Result<
 }
 
 impl Run<FindTraces> for FileReader<'_> {
-    async fn run(&self, FindTraces { tenant, filter, page, max_bytes }: &FindTraces) -> Result<(Vec<TraceRow>, u64)> {
+    async fn run(
+        &self,
+        FindTraces { tenant, filter, page, max_bytes, clearance }: &FindTraces,
+    ) -> Result<(Vec<TraceRow>, u64)> {
         let Self { connection, now_us, .. } = *self;
         let since_us = now_us - TRACE_KEPT_US;
+        let allowed = allowed_queues(connection, *tenant, clearance, Operation::Read)?;
         let hash;
-        let mut parameters: Vec<&dyn ToSql> = vec![&tenant.0, &since_us, &page.limit, &page.offset];
+        let mut parameters: Vec<&dyn ToSql> = vec![&tenant.0, &since_us, &page.limit, &page.offset, &allowed];
         let from = match filter {
             TraceFilter::Name(name) => {
                 parameters.push(name);
-                "trace_name f CROSS JOIN trace t ON t.number = f.number WHERE f.tenant = ?1 AND f.name = ?5"
+                "trace_name f CROSS JOIN trace t ON t.number = f.number WHERE f.tenant = ?1 AND f.name = ?6"
             }
             TraceFilter::Message { partition, transaction_id } => {
                 hash = hash_of_id(transaction_id.as_bytes()).cast_signed();
                 parameters.extend([&partition.0 as &dyn ToSql, &hash, transaction_id]);
-                "trace t WHERE t.tenant = ?1 AND t.partition_id = ?5 AND t.hash = ?6 AND t.transaction_id = ?7"
+                "trace t WHERE t.tenant = ?1 AND t.partition_id = ?6 AND t.hash = ?7 AND t.transaction_id = ?8"
             }
         };
+        let from = format!("{from} AND {}", is_allowed(QUEUE_ID, "?5"));
         let sql = format!("SELECT count(*) FROM {from} AND t.created_us > ?2");
         let total = connection.one(&sql, &*parameters, |row| columns::count(row, 0))?;
         let mut bytes = 0;
@@ -126,24 +138,30 @@ fn row(row: &Row<'_>) -> Result<TraceRow> {
 }
 
 impl Run<ListTraceNames> for FileReader<'_> {
-    async fn run(&self, ListTraceNames { tenant, page }: &ListTraceNames) -> Result<(Vec<TraceName>, u64)> {
+    async fn run(&self, ListTraceNames { tenant, page, clearance }: &ListTraceNames) -> Result<(Vec<TraceName>, u64)> {
         let connection = self.connection;
-        let newest = "(SELECT number, partition_id, hash, created_us FROM trace WHERE tenant = ?1
-        ORDER BY number DESC LIMIT ?2) t CROSS JOIN trace_name n ON n.number = t.number";
+        let allowed = allowed_queues(connection, *tenant, clearance, Operation::Read)?;
+        let newest = format!(
+            "(SELECT number, partition_id, hash, created_us FROM trace WHERE tenant = ?1
+        ORDER BY number DESC LIMIT ?2) t CROSS JOIN trace_name n ON n.number = t.number WHERE {}",
+            is_allowed(QUEUE_ID, "?3")
+        );
         let sql = format!("SELECT count(DISTINCT n.name) FROM {newest}");
-        let total = connection.one(&sql, params![tenant.0, TRACES_WITH_NAMES], |row| columns::count(row, 0))?;
+        let total =
+            connection.one(&sql, params![tenant.0, TRACES_WITH_NAMES, allowed], |row| columns::count(row, 0))?;
         let sql = format!(
             "SELECT n.name, count(*), count(DISTINCT hex(t.partition_id) || t.hash), max(t.created_us) AS last_us
-             FROM {newest} GROUP BY n.name ORDER BY last_us DESC, n.name LIMIT ?3 OFFSET ?4"
+             FROM {newest} GROUP BY n.name ORDER BY last_us DESC, n.name LIMIT ?4 OFFSET ?5"
         );
-        let rows = connection.all(&sql, params![tenant.0, TRACES_WITH_NAMES, page.limit, page.offset], |row| {
-            Ok(TraceName {
-                name: columns::text(row, 0)?,
-                traces: columns::count(row, 1)?,
-                messages: columns::count(row, 2)?,
-                last_us: row.get(3)?,
-            })
-        })?;
+        let rows =
+            connection.all(&sql, params![tenant.0, TRACES_WITH_NAMES, allowed, page.limit, page.offset], |row| {
+                Ok(TraceName {
+                    name: columns::text(row, 0)?,
+                    traces: columns::count(row, 1)?,
+                    messages: columns::count(row, 2)?,
+                    last_us: row.get(3)?,
+                })
+            })?;
         Ok((rows, total))
     }
 }

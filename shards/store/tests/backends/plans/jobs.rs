@@ -140,6 +140,7 @@ fn messages(queue: &str, partition: Option<&str>) -> ListMessages {
             to_us: None,
             skip: 0,
             limit: 10,
+            clearance: Default::default(),
         },
     }
 }
@@ -193,7 +194,16 @@ impl Subject<'_> {
             self.meter.query(self.width, CountLetters { selection, limit: 1000 }).await;
         }
         for queue in [None, Some(Arc::clone(&self.name))] {
-            let list = LetterList { tenant: TENANT, queue, group: None, after: None, skip: 0, limit: 9, max_bytes: 99 };
+            let list = LetterList {
+                tenant: TENANT,
+                queue,
+                group: None,
+                after: None,
+                skip: 0,
+                limit: 9,
+                max_bytes: 99,
+                clearance: Default::default(),
+            };
             self.meter.query(self.width, ListLetters { list }).await;
         }
     }
@@ -269,7 +279,9 @@ impl Subject<'_> {
         self.meter
             .query(self.width, GetDepth { tenant, queue: queue(), group: Some("new".into()), max_bytes: usize::MAX })
             .await;
-        self.meter.query(self.width, ListLags { tenant, queue: Some(queue()), limit: 10 }).await;
+        self.meter
+            .query(self.width, ListLags { tenant, queue: Some(queue()), limit: 10, clearance: Default::default() })
+            .await;
         self.meter.query(self.width, ListChanged { tenant, entries }).await;
         self.meter
             .query(self.width, ListPositions { page: PositionsPage { tenant, group: None, after, limit: 10 } })
@@ -278,7 +290,13 @@ impl Subject<'_> {
             .query(
                 self.width,
                 ListSummaries {
-                    page: SummaryPage { tenant, namespace: None, task: None, page: Page { offset: 0, limit: 1 } },
+                    page: SummaryPage {
+                        tenant,
+                        namespace: None,
+                        task: None,
+                        page: Page { offset: 0, limit: 1 },
+                        clearance: Default::default(),
+                    },
                 },
             )
             .await;
@@ -327,7 +345,9 @@ impl Subject<'_> {
     async fn groups(&self) {
         let seek = GroupAction::Seek { partition: None, to: SeekTarget::Time(i64::MAX) };
         self.meter.admin(self.width, change(Some(&self.name), None, 1, seek)).await;
-        self.meter.admin(self.width, change(None, Some("other-5"), self.width, GroupAction::StartFrom(5))).await;
+        self.meter
+            .admin(self.width, change(None, Some("other-5"), self.width, GroupAction::StartFrom(5, Default::default())))
+            .await;
         let delete = || GroupAction::Delete { registration: true };
         self.meter.admin(self.width, change(None, Some("other-7"), self.width, delete())).await;
         self.meter.admin(self.width, change(Some(&self.name), None, 1, delete())).await;
@@ -459,10 +479,17 @@ impl Subject<'_> {
         self.meter.admin(OTHERS, Admin::Trace(Arc::new(NewTrace { id: id(), tenant, trace }))).await;
         let of_message = TraceFilter::Message { partition, transaction_id: "t".into() };
         for filter in [of_message, TraceFilter::Name(Arc::clone(&self.name))] {
-            self.meter.query(1, FindTraces { tenant, filter, page: PAGE, max_bytes: usize::MAX }).await;
+            self.meter
+                .query(
+                    1,
+                    FindTraces { tenant, filter, page: PAGE, max_bytes: usize::MAX, clearance: Default::default() },
+                )
+                .await;
         }
-        self.meter.query(1, ListTraceNames { tenant: TenantId([9; 16]), page: PAGE }).await;
-        self.meter.query(OTHERS, ListTraceNames { tenant, page: PAGE }).await;
+        self.meter
+            .query(1, ListTraceNames { tenant: TenantId([9; 16]), page: PAGE, clearance: Default::default() })
+            .await;
+        self.meter.query(OTHERS, ListTraceNames { tenant, page: PAGE, clearance: Default::default() }).await;
     }
 
     /// Jobs that read a table from end to end. They must do so only once.
@@ -494,7 +521,9 @@ impl Subject<'_> {
         let among = vec![(row.id, "leased".into())];
         self.meter.load(1, Load::Lease { tenant, lease, among: among.clone() }).await;
         self.meter.admin(1, Admin::Extend { tenant, lease, among, for_us: 1 }).await;
-        self.meter.query(OTHERS, ListQueues { tenant, after: None, max_bytes: usize::MAX }).await;
+        self.meter
+            .query(OTHERS, ListQueues { tenant, after: None, max_bytes: usize::MAX, clearance: Default::default() })
+            .await;
         self.meter.query(OTHERS, ListTopics { tenant, id: None }).await;
         self.meter.query(OTHERS, MeasureStored { tenant, after: None }).await;
     }

@@ -70,7 +70,16 @@ fn a_page_of_dead_letters_does_not_read_all_partitions_that_have_some() {
         let rig = rig_on(init.start(), &database);
         let meter = Meter::new(&rig, &database);
         for (queue, after) in [(None, None), (Some("wide".into()), Some((1000, Uuid::default())))] {
-            let list = LetterList { tenant: rig::TENANT, queue, group: None, after, skip: 0, limit: 10, max_bytes: 99 };
+            let list = LetterList {
+                tenant: rig::TENANT,
+                queue,
+                group: None,
+                after,
+                skip: 0,
+                limit: 10,
+                max_bytes: 99,
+                clearance: Default::default(),
+            };
             meter.query(10, ListLetters { list }).await;
         }
         meter.assert_no_excess();

@@ -186,6 +186,8 @@ pub async fn no_rows_remain_of_a_deleted_queue(rig: &Rig) {
         queen_runtime::sleep(std::time::Duration::from_millis(50)).await;
     }
     assert_eq!(left, 0);
-    let queues = rig.query(ListQueues { tenant: rig::TENANT, after: None, max_bytes: usize::MAX }).await;
+    let queues = rig
+        .query(ListQueues { tenant: rig::TENANT, after: None, max_bytes: usize::MAX, clearance: Default::default() })
+        .await;
     assert_eq!(queues, []);
 }

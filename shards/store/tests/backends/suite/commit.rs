@@ -207,7 +207,9 @@ pub async fn dead_letters_are_written_only_with_their_cursors(rig: &Rig) {
     let replaced = CursorWrite { expect: Some(1), version: 2, ..cursor(&partition, "made", 2) };
     let batch = Batch { cursors: vec![replaced], dead: vec![(0, letter(1, "made"))], ..Batch::default() };
     assert_eq!(rig.commit(batch).await.cursors, [true]);
-    let queues = rig.query(ListQueues { tenant: rig::TENANT, after: None, max_bytes: usize::MAX }).await;
+    let queues = rig
+        .query(ListQueues { tenant: rig::TENANT, after: None, max_bytes: usize::MAX, clearance: Default::default() })
+        .await;
     assert_eq!(queues[0].counts.dead, 2);
 }
 

@@ -132,7 +132,7 @@ pub async fn a_seek_moves_cursors_creates_missing_ones_and_ends_leases(rig: &Rig
     assert!(again.groups[0].changed_us >= group.changed_us);
     let nowhere = GroupAction::Seek { partition: Some("none".into()), to: SeekTarget::End };
     assert_eq!(change(rig, "q", nowhere).await, GroupChanged::default());
-    assert_eq!(change(rig, "none", GroupAction::StartFrom(0)).await, GroupChanged::default());
+    assert_eq!(change(rig, "none", GroupAction::StartFrom(0, Default::default())).await, GroupChanged::default());
 }
 
 pub async fn a_seek_to_a_time_finds_the_first_message_that_is_not_older(rig: &Rig) {
@@ -169,7 +169,7 @@ pub async fn deleting_a_group_keeps_its_registration_if_asked_to(rig: &Rig) {
     assert!(kept.groups[0].row.is_some());
     assert_eq!(rig.cursor_now(partition.id, "g").await, None);
     assert!(rig.cursor_now(partition.id, "h").await.is_some());
-    let moved = change(rig, "q", GroupAction::StartFrom(77)).await;
+    let moved = change(rig, "q", GroupAction::StartFrom(77, Default::default())).await;
     assert_eq!((moved.cursors, moved.registrations), (0, 1));
     let row = moved.groups[0].row.as_ref().expect("registered");
     assert_eq!((row.from_us, &*row.mode), (77, "timestamp"));

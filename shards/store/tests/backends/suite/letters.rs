@@ -47,7 +47,16 @@ async fn partitions(rig: &Rig) -> [PartitionRow; 3] {
 }
 
 fn list() -> LetterList {
-    LetterList { tenant: TENANT, queue: None, group: None, after: None, skip: 0, limit: 10, max_bytes: 1000 }
+    LetterList {
+        tenant: TENANT,
+        queue: None,
+        group: None,
+        after: None,
+        skip: 0,
+        limit: 10,
+        max_bytes: 1000,
+        clearance: Default::default(),
+    }
 }
 
 pub async fn letters_are_listed_from_the_newest_failure_on(rig: &Rig) {

@@ -50,6 +50,7 @@ fn list() -> MessageList {
         to_us: None,
         skip: 0,
         limit: 100,
+        clearance: Default::default(),
     }
 }
 

@@ -82,7 +82,7 @@ pub async fn lags_list_the_most_pending_first(rig: &Rig) {
     rig.append(&one, 0, 4).await.expect("stored");
     rig.append(&two, 0, 9).await.expect("stored");
     let lags = async |queue: Option<&str>, limit| {
-        rig.query(ListLags { tenant: TENANT, queue: queue.map(Into::into), limit }).await
+        rig.query(ListLags { tenant: TENANT, queue: queue.map(Into::into), limit, clearance: Default::default() }).await
     };
     let rows = lags(None, 10).await;
     assert_eq!(rows.iter().map(|row| (&*row.queue, row.counts.pending)).collect::<Vec<_>>(), [("two", 9), ("one", 4)]);
@@ -123,7 +123,9 @@ pub async fn queues_are_listed_newest_first(rig: &Rig) {
         let partition = rig.partition(name).await;
         rig.append(&partition, 0, 2).await.expect("stored");
     }
-    let queues = rig.query(ListQueues { tenant: TENANT, after: None, max_bytes: usize::MAX }).await;
+    let queues = rig
+        .query(ListQueues { tenant: TENANT, after: None, max_bytes: usize::MAX, clearance: Default::default() })
+        .await;
     assert_eq!(queues.iter().map(|stats| &*stats.row.name).collect::<Vec<_>>(), ["third", "second", "first"]);
     assert!(queues.iter().all(|stats| stats.counts.total == 2 && stats.partitions == 1));
 }
@@ -134,7 +136,13 @@ pub async fn summaries_of_queues_come_in_pages(rig: &Rig) {
         rig.append(&partition, 0, 2).await.expect("stored");
     }
     let summaries = async |tenant, task: Option<&str>, offset, limit| {
-        let page = SummaryPage { tenant, namespace: None, task: task.map(Into::into), page: Page { offset, limit } };
+        let page = SummaryPage {
+            tenant,
+            namespace: None,
+            task: task.map(Into::into),
+            page: Page { offset, limit },
+            clearance: Default::default(),
+        };
         rig.query(ListSummaries { page }).await
     };
     let rows = summaries(TENANT, None, 1, 5).await;

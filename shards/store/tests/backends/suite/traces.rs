@@ -32,11 +32,11 @@ async fn store(rig: &Rig, tenant: TenantId, trace: Trace) -> Uuid {
 }
 
 async fn find(rig: &Rig, tenant: TenantId, filter: TraceFilter, page: Page) -> (Vec<TraceRow>, u64) {
-    rig.query(FindTraces { tenant, filter, page, max_bytes: usize::MAX }).await
+    rig.query(FindTraces { tenant, filter, page, max_bytes: usize::MAX, clearance: Default::default() }).await
 }
 
 async fn names(rig: &Rig, page: Page) -> (Vec<TraceName>, u64) {
-    rig.query(ListTraceNames { tenant: TENANT, page }).await
+    rig.query(ListTraceNames { tenant: TENANT, page, clearance: Default::default() }).await
 }
 
 pub async fn traces_are_found_by_message_and_by_name(rig: &Rig) {

@@ -145,8 +145,14 @@ pub async fn markers_and_aborted_records_count_as_consumed_with_the_last_message
 async fn assert_counts(rig: &Rig, total: u64, pending: u64) {
     let (tenant, queue, is_behind) = (TENANT, || "q".into(), pending > 0);
     let found = rig.query(GetQueue { tenant, queue: queue(), max_bytes: usize::MAX }).await.expect("it exists");
-    let lags = rig.query(ListLags { tenant, queue: None, limit: 9 }).await;
-    let page = SummaryPage { tenant, namespace: None, task: None, page: Page { offset: 0, limit: 9 } };
+    let lags = rig.query(ListLags { tenant, queue: None, limit: 9, clearance: Default::default() }).await;
+    let page = SummaryPage {
+        tenant,
+        namespace: None,
+        task: None,
+        page: Page { offset: 0, limit: 9 },
+        clearance: Default::default(),
+    };
     let summaries = rig.query(ListSummaries { page }).await;
     for counts in [found.0.counts, found.1[0].counts, lags[0].counts, summaries[0].counts] {
         assert_eq!((counts.total, counts.pending), (total, pending));

@@ -58,12 +58,19 @@ pub(super) struct TimerRefusal {
 
 impl TimerRefusal {
     fn reply(&self) -> Reply {
-        error_reply(self.code, self.reason, &self.detail)
+        match self.code {
+            Code::Forbidden => ApiError::new(self.code, self.detail.clone()).into(),
+            code => error_reply(code, self.reason, &self.detail),
+        }
     }
 
     /// The store did not serve a request.
     fn failed(error: ApiError) -> Self {
-        let code = if error.code == Code::BadRequest { Code::TimersBadRequest } else { Code::TimersUnavailable };
+        let code = match error.code {
+            Code::BadRequest => Code::TimersBadRequest,
+            Code::Forbidden => Code::Forbidden,
+            _ => Code::TimersUnavailable,
+        };
         Self { code, reason: error.code.word(), detail: error.message }
     }
 
@@ -99,6 +106,7 @@ impl Edge {
         let reply = match self.plan_timers(call) {
             Ok((request, plan)) if request.timers.ops.is_empty() => plan.results(&[]),
             Ok((mut request, plan)) => {
+                call.guard.check_transaction(&mut request)?;
                 self.charge_schedules(&mut request, call)?;
                 if !self.must_confirm(&plan.ops) {
                     return self.serve_from_store(call, Request::Transaction(Box::new(request)), Plan::Timers(plan));

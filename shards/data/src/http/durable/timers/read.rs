@@ -2,6 +2,7 @@
 
 use std::{rc::Rc, sync::Arc};
 
+use queen_auth::Operation;
 use queen_model::{
     request::Request,
     timer::{TimerLoad, TimerName, TimerRow, TimersFound},
@@ -48,7 +49,10 @@ impl Edge {
         out: &mut ResponseBuffer,
     ) -> Result<HandlerOutcome, ApiError> {
         match plan(call) {
-            Ok((load, plan)) => self.serve_from_store(call, Request::Timers(load), Plan::TimerRead(plan)),
+            Ok((load, plan)) => {
+                call.durable_queue(Operation::Read)?;
+                self.serve_from_store(call, Request::Timers(load), Plan::TimerRead(plan))
+            }
             Err(fault) => {
                 out.reply(&call.frame, &TimerRefusal::from(&TimerFault::from(fault)).reply());
                 Ok(HandlerOutcome::Done)

@@ -8,6 +8,7 @@
 
 mod growth;
 mod results;
+mod rights;
 
 use std::{mem, sync::Arc};
 
@@ -104,6 +105,9 @@ struct Partial {
     /// Number of keys that were asked for.
     asked: usize,
     found: HashMap<Arc<str>, Option<queen_model::key::KeyRow>>,
+    /// Of a page: the keys that the client may read, and the last of all that were looked at.
+    page: Vec<queen_model::key::KeyRow>,
+    scanned: Option<Arc<str>>,
 }
 
 /// What a transaction writes, once all its parts are decided.
@@ -215,7 +219,8 @@ impl TransactionOp {
                 self.rows.take_if(|_| is_kept);
                 self.timers.take_if(|_| is_kept);
             }
-            (Load::KeyPage { range, .. }, Loaded::KeyPage { rows, truncated }) => {
+            (Load::KeyPage { range, max_bytes, .. }, Loaded::KeyPage { rows, truncated }) => {
+                let Some((rows, truncated)) = self.fill_page(rows, truncated, *max_bytes) else { return };
                 self.read_bytes += rows.iter().map(|row| row.value.len()).sum::<usize>();
                 // Without any row, the next page starts where this one did.
                 let next_after = rows.last().map(|row| Arc::clone(&row.key)).or_else(|| range.after.clone());
@@ -269,6 +274,9 @@ impl<T: Copy> Log<T> {
         {
             self.deadlines.wake_at(until_us, key);
             return StepResult::Pending;
+        }
+        if let Some(step) = self.check_rights(key, tx) {
+            return step;
         }
         let prepared = match tx.repeats {
             Some(true) => self.prepare_repeated(key, tx),
@@ -581,6 +589,9 @@ impl<T: Copy> Log<T> {
                 if let Loaded::Cursors(rows) = &loaded {
                     for (_, row) in rows {
                         self.cursor_read(row.partition, &row.group, Some(row));
+                    }
+                    if let Some(Kind::Extend(_, read)) = self.ops.get_mut(key).map(|op| &mut op.kind) {
+                        *read = Some(rows.iter().map(|(_, row)| (row.partition, Arc::clone(&row.group))).collect());
                     }
                 }
                 if let Some(tx) = self.transaction(key) {

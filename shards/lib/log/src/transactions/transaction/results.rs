@@ -87,7 +87,7 @@ impl<T: Copy> Log<T> {
                     KeyResult::Page { rows: Vec::new(), truncated: true, next_after: range.after.clone() }
                 }
                 KeyOp::GetPrefix(range) => {
-                    self.read_own(key, Load::KeyPage { tenant, range: range.clone(), max_bytes: left as u32 });
+                    self.read_own(key, Load::KeyPage { tenant, range: tx.next_range(range), max_bytes: left as u32 });
                     return StepResult::Pending;
                 }
                 KeyOp::GetMany { namespace, keys } => {

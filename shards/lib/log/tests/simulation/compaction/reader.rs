@@ -106,7 +106,12 @@ impl Reader {
                 let removed = acks.iter().filter(|(offset, _)| !is_stored(&scene.cluster, *offset));
                 scene.totals.acks_of_removed += removed.count() as u64;
                 let acks = acks.into_iter().map(|(_, ack)| ack).collect();
-                Request::Ack(AckRequest { tenant: TENANT, group: Arc::clone(&self.group), acks })
+                Request::Ack(AckRequest {
+                    tenant: TENANT,
+                    group: Arc::clone(&self.group),
+                    acks,
+                    clearance: Default::default(),
+                })
             }
         }
     }

@@ -131,6 +131,7 @@ impl Readers {
             conflation: None,
             yields_to_kafka: false,
             facades: FacadeRule::Ignore,
+            clearance: Default::default(),
         };
         let pending = Pending::Pop { group, acknowledged: self.acknowledged };
         self.pending.insert(scene.cluster.submit(at, Request::Pop(request)), pending);
@@ -201,7 +202,10 @@ impl Readers {
             .unzip();
         let pending = Pending::Ack { index, last: offsets[offsets.len() - 1], ack: acks[0].clone() };
         let at = cluster.any_broker();
-        let token = cluster.submit(at, Request::Ack(AckRequest { tenant: TENANT, group: WORKERS.into(), acks }));
+        let token = cluster.submit(
+            at,
+            Request::Ack(AckRequest { tenant: TENANT, group: WORKERS.into(), acks, clearance: Default::default() }),
+        );
         self.pending.insert(token, pending);
     }
 

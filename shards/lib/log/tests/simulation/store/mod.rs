@@ -781,7 +781,7 @@ impl Store {
                     let is_deleted = *registration && self.groups.remove(&key).is_some();
                     (before - self.cursors.len(), u64::from(is_deleted))
                 }
-                GroupAction::StartFrom(from_us) => match self.groups.get_mut(&key) {
+                GroupAction::StartFrom(from_us, _) => match self.groups.get_mut(&key) {
                     Some(row) => {
                         row.from_us = *from_us;
                         (0, 1)

@@ -1,0 +1,195 @@
+//! The checks of rights that several durable routes share. A handler checks what its request names. What only the log or the store
+//! knows is checked there, by the request's [`Clearance`].
+
+use std::rc::Rc;
+
+use queen_auth::{Operation, Resource, Rights};
+use queen_contracts::{queries::Query, store::StoreAsk};
+use queen_coop as coop;
+use queen_ids::TenantId;
+use queen_model::{
+    clearance::Clearance,
+    id::PartitionId,
+    kafka::facade_keys::{self, KeyUse},
+    key::{Change, KeyName, KeyOp},
+    permit::{self, PermitChange},
+    request::{AckRequest, Answer, Failure, PushPart, Request},
+    timer::TimerOp,
+    transaction::TransactionRequest,
+};
+use queen_runtime as rt;
+
+use crate::{
+    http::{
+        Edge,
+        dispatch::{Call, HandlerOutcome},
+        guard::Guard,
+        reply::Reply,
+    },
+    shard::{error::ApiError, protocol::payload_of},
+};
+
+/// Spends for one verdict, and may pause.
+pub(super) fn spend_verdict() {
+    coop::pausable(|| coop::spend_bytes(coop::UNIT_BYTES / 4));
+}
+
+impl Guard {
+    /// What the caller may do now.
+    pub(super) fn clearance(&self) -> Clearance {
+        self.rights().map(|rights| Clearance::new(rights, self.access())).unwrap_or_default()
+    }
+
+    /// The filter for a list that needs `operation` on each queue. A request for one queue is refused rather than filtered.
+    /// Callers from whom nothing is hidden need no filter, and so share their reads.
+    pub(super) fn list_filter(&self, operation: Operation, queue: Option<&str>) -> Result<Clearance, ApiError> {
+        if let Some(queue) = queue {
+            return self.check(operation, Resource::Topic(queue)).map(|()| Clearance::default());
+        }
+        Ok(Some(self.clearance()).filter(|_| !self.allows_on_all_queues(operation)).unwrap_or_default())
+    }
+
+    /// Whether the caller may do this with every queue. It may pause.
+    pub(super) fn allows_on_all_queues(&self, operation: Operation) -> bool {
+        let clearance = self.clearance();
+        coop::pausable(|| clearance.allows_on_all_queues(operation))
+    }
+
+    /// Checks an operation on each of these queues.
+    pub(super) fn check_queues<'q>(
+        &self,
+        operation: Operation,
+        queues: impl IntoIterator<Item = &'q str>,
+    ) -> Result<(), ApiError> {
+        if self.principal().is_none() {
+            return Ok(());
+        }
+        queues
+            .into_iter()
+            .inspect(|_| spend_verdict())
+            .try_for_each(|queue| self.check(operation, Resource::Topic(queue)))
+    }
+
+    /// Checks that the caller may write the queues of these parts, and marks those that it may not create.
+    pub(super) fn check_pushes(&self, parts: &mut [PushPart]) -> Result<(), ApiError> {
+        let Some(principal) = self.principal() else { return Ok(()) };
+        for of_queue in parts.chunk_by_mut(|one, next| one.queue == next.queue) {
+            let PushPart { queue, queue_id, .. } = &of_queue[0];
+            self.check(Operation::Write, Resource::Topic(queue))?;
+            let must_exist = queue_id.is_none() && !principal.may_create(self.access(), queue);
+            of_queue.iter_mut().for_each(|part| part.must_exist = must_exist);
+            spend_verdict();
+        }
+        Ok(())
+    }
+
+    /// Checks the group of acks, and leaves their queues to the log.
+    pub(super) fn check_acks(&self, request: &mut AckRequest) -> Result<(), ApiError> {
+        request.clearance = self.clearance();
+        self.check(Operation::Read, Resource::Group(&request.group))
+    }
+
+    /// Checks all that a transaction names, and leaves the rest to the log.
+    pub(super) fn check_transaction(&self, request: &mut TransactionRequest) -> Result<(), ApiError> {
+        let Some(rights) = self.rights() else { return Ok(()) };
+        self.check_pushes(&mut request.pushes)?;
+        request.acks.iter_mut().inspect(|_| spend_verdict()).try_for_each(|acks| self.check_acks(acks))?;
+        request.keys.iter().try_for_each(|op| self.check_key_op(&rights, op))?;
+        let timers = || request.timers.ops.iter();
+        self.check_queues(Operation::Write, timers().map(|op| &*op.name().queue))?;
+        let cancels = timers().filter(|op| matches!(op, TimerOp::Cancel(_)));
+        self.check_queues(Operation::Read, cancels.map(|op| &*op.name().queue))?;
+        request.clearance = Clearance::new(rights, self.access());
+        Ok(())
+    }
+
+    fn check_key_op(&self, rights: &Rights, op: &KeyOp) -> Result<(), ApiError> {
+        let check = |name: &KeyName, key_use| self.check_key(rights, &name.namespace, &name.key, key_use);
+        match op {
+            KeyOp::Get(name) => check(name, KeyUse::Read),
+            KeyOp::GetMany { namespace, keys } => {
+                keys.iter().try_for_each(|key| self.check_key(rights, namespace, key, KeyUse::Read))
+            }
+            KeyOp::GetPrefix(_) => Ok(()),
+            KeyOp::Write { name, change, .. } => match change {
+                Change::Check { .. } | Change::CheckAmong { .. } => check(name, KeyUse::Read),
+                Change::Put { value, .. } => check(name, KeyUse::Put(value)),
+                Change::Delete { .. } => check(name, KeyUse::Delete),
+                // It may take any slot, and is told who holds the others.
+                Change::Permit(PermitChange::Acquire { lock, limit, .. }) => {
+                    (0..*limit).try_for_each(|slot| check(&permit::slot_key(lock, slot), KeyUse::Put(b"")))
+                }
+                Change::Increment { .. } | Change::Permit(_) => check(name, KeyUse::Put(b"")),
+            },
+        }
+    }
+
+    /// A write needs Read too, because its result has the key's value.
+    fn check_key(&self, rights: &Rights, namespace: &str, key: &str, key_use: KeyUse<'_>) -> Result<(), ApiError> {
+        spend_verdict();
+        let (resource, is_write) = (Resource::Key(namespace, key), !matches!(key_use, KeyUse::Read));
+        if let Some(verdict) = facade_keys::authorize(rights, self.access(), namespace, key, key_use) {
+            return Ok(verdict?);
+        }
+        if is_write {
+            self.check(Operation::Write, resource)?;
+        }
+        self.check(Operation::Read, resource)
+    }
+}
+
+impl Edge {
+    /// Checks operations on the queue of a partition. The refusal is the same whether or not the partition exists, so one that is
+    /// gone needs them on all queues.
+    pub(super) async fn check_partition(
+        &self,
+        clearance: &Clearance,
+        tenant: TenantId,
+        partition: PartitionId,
+        operations: &[Operation],
+    ) -> Result<(), ApiError> {
+        if !clearance.is_limited() {
+            return Ok(());
+        }
+        let row = payload_of!(Answer::Queue, self.ask_log(Request::QueueOfPartition(tenant, partition)).await?);
+        for &operation in operations {
+            let is_allowed = match &row {
+                Some(row) => clearance.allows(operation, Resource::Topic(&row.name)),
+                None => clearance.allows_on_all_queues(operation),
+            };
+            if !is_allowed {
+                let what = format_args!("the Topic of partition {partition}");
+                return Err(ApiError::failed(&Failure::needs(operation, what)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Serves a read that needs Read on the queue of a partition. The response is the error of `check`, or else an object whose
+    /// members `append` writes.
+    pub(super) fn serve_of_partition<Q: Query<Class: Into<StoreAsk>, Output: Sync> + 'static>(
+        self: &Rc<Self>,
+        call: &Call<'_>,
+        partition: PartitionId,
+        read: Q,
+        check: fn(&Q::Output) -> Result<(), ApiError>,
+        append: impl FnOnce(&mut Vec<u8>, &Q::Output) + Send + 'static,
+    ) -> Result<HandlerOutcome, ApiError> {
+        let clearance = call.guard.list_filter(Operation::Read, None)?;
+        if !clearance.is_limited() {
+            return self.serve_read(call, read, move |output, frame, out| match check(output) {
+                Ok(()) => out.object(frame, 200, |body| append(body, output)),
+                Err(error) => out.reply(frame, &error.into()),
+            });
+        }
+        let (edge, tenant) = (Rc::clone(self), call.tenant);
+        Ok(call.respond_with(async move {
+            edge.check_partition(&clearance, tenant, partition, &[Operation::Read]).await?;
+            let (output, _room) =
+                edge.store.query_with_room(read).await.map_err(|failure| ApiError::failed(&failure))?;
+            check(&output)?;
+            // Its size is not known before it is written.
+            Ok(rt::sliced(2 * coop::BUDGET_UNITS, || Reply::object(200, |body| append(body, &output))).await)
+        }))
+    }
+}

@@ -1,0 +1,143 @@
+//! Checks the rights that depend on rows: on the queue behind an id, and to create a queue that is missing. These are rows that
+//! the operation needs anyway, and all of it is checked before any of it is written.
+//!
+//! Each check returns `None` if the operation may go on.
+
+use std::sync::Arc;
+
+use queen_ids::TenantId;
+use queen_model::{
+    clearance::{Clearance, Operation, Resource},
+    id::PartitionId,
+    request::{Answer, Failure, PushPart, PushRequest},
+    store::Load,
+};
+
+use crate::{
+    Log, StepResult,
+    meter::tick,
+    ops::{
+        kind::{AckOp, Kind},
+        operations::OpKey,
+    },
+    rows::{resolve::Resolution, table::QueueSlot},
+};
+
+/// No queue is read for a push that does not wait for it while the log has this many operations of its own.
+const OWN_OPS_MAX: usize = 256;
+
+impl From<Failure> for StepResult {
+    fn from(failure: Failure) -> Self {
+        Self::Answer(Answer::Failed(failure))
+    }
+}
+
+/// The queues that pushes may not create.
+pub(crate) fn required_queues(parts: &[PushPart]) -> impl Iterator<Item = &Arc<str>> {
+    parts.iter().filter(|part| part.must_exist).map(|part| &part.queue)
+}
+
+impl<T: Copy> Log<T> {
+    /// The queues that a push may not create, and that are not cached.
+    pub fn unknown_queues<'p>(&self, push: &'p PushRequest) -> impl Iterator<Item = &'p Arc<str>> {
+        required_queues(&push.parts).filter(|name| self.cache.queue(push.tenant, name).is_none())
+    }
+
+    /// Reads some of those queues, so that they are cached when the push is sent again.
+    pub fn read_unknown_queues(&mut self, push: &PushRequest, mono_us: u64) {
+        self.mono_us = mono_us;
+        let names: Vec<_> = self.unknown_queues(push).take(OWN_OPS_MAX.saturating_sub(self.ops.own())).collect();
+        names.into_iter().for_each(|name| self.spawn(Kind::Queue(push.tenant, Arc::clone(name))));
+    }
+
+    /// Checks that these queues exist.
+    pub(crate) fn require_queues<'n>(
+        &mut self,
+        key: OpKey,
+        tenant: TenantId,
+        names: impl Iterator<Item = &'n Arc<str>>,
+    ) -> Option<StepResult> {
+        let mut step = None;
+        for name in names {
+            tick();
+            match self.resolve_queue(key, tenant, name, false) {
+                Resolution::Found(_) => {}
+                Resolution::Pending => step = Some(StepResult::Pending),
+                Resolution::Absent => return Some(Failure::needs_create(name).into()),
+            }
+        }
+        step
+    }
+
+    /// Checks that the client may read the queues of its acks. Those for unknown partitions are refused later, as anybody's are.
+    pub(crate) fn check_acked_queues(&mut self, key: OpKey, ack: &mut AckOp) -> Option<StepResult> {
+        let (mut unchecked, mut is_pending) = (ack.unchecked, false);
+        for group in ack.groups[..ack.unchecked].iter().rev() {
+            match self.may_read_partition(key, ack.request.tenant, group.partition, &ack.request.clearance) {
+                Some(true) => unchecked -= usize::from(!is_pending),
+                Some(false) => {
+                    let what = format_args!("the Topic of partition {}", group.partition);
+                    return Some(Failure::needs(Operation::Read, what).into());
+                }
+                None => is_pending = true,
+            }
+        }
+        ack.unchecked = unchecked;
+        is_pending.then_some(StepResult::Pending)
+    }
+
+    /// Checks that the client may read the groups and the queues of the cursors that have a lease.
+    pub(crate) fn check_leased<'c>(
+        &mut self,
+        key: OpKey,
+        tenant: TenantId,
+        cursors: impl Iterator<Item = (PartitionId, &'c str)>,
+        clearance: &Clearance,
+    ) -> Option<StepResult> {
+        let mut step = None;
+        for (partition, group) in cursors {
+            match self.may_read_partition(key, tenant, partition, clearance) {
+                Some(true) if clearance.allows(Operation::Read, Resource::Group(group)) => {}
+                Some(true) => return Some(Failure::needs(Operation::Read, "the Group of the lease").into()),
+                Some(false) => return Some(Failure::needs(Operation::Read, "the Topic of the lease").into()),
+                None => step = Some(StepResult::Pending),
+            }
+        }
+        step
+    }
+
+    /// `None` while the partition is being read. Nothing forbids one that the tenant does not have.
+    fn may_read_partition(
+        &mut self,
+        key: OpKey,
+        tenant: TenantId,
+        id: PartitionId,
+        clearance: &Clearance,
+    ) -> Option<bool> {
+        tick();
+        match self.resolve_queue_of(key, tenant, id) {
+            Resolution::Found(queue) => Some(self.may_read(queue, clearance)),
+            Resolution::Absent => Some(true),
+            Resolution::Pending => None,
+        }
+    }
+
+    pub(crate) fn may_read(&self, queue: QueueSlot, clearance: &Clearance) -> bool {
+        clearance.allows(Operation::Read, Resource::Topic(&self.cache[queue].row.name))
+    }
+
+    /// Finds the queue of a tenant's partition in the cache, or starts reading it.
+    pub(crate) fn resolve_queue_of(&mut self, key: OpKey, tenant: TenantId, id: PartitionId) -> Resolution<QueueSlot> {
+        let load = Load::PartitionById(id);
+        if self.is_absent(key, &load) {
+            return Resolution::Absent;
+        }
+        let Some(partition) = self.cache.partition_by_id(id) else {
+            self.need(key, load);
+            return Resolution::Pending;
+        };
+        self.hold_partition(key, partition);
+        let queue = self.cache[partition].queue;
+        if self.cache[queue].row.tenant == tenant { Resolution::Found(queue) } else { Resolution::Absent }
+    }
+}
