@@ -1,4 +1,4 @@
-# A broker with its PostgreSQL, for clients on this machine: docs/operate/deploy.md. In this directory, run:
+# A broker with its PostgreSQL, for clients on this machine and in other containers: docs/operate/deploy.md. In this directory, run:
 #   echo "POSTGRES_PASSWORD=$(openssl rand -hex 16)" >.env
 #   docker compose up --wait
 
@@ -17,7 +17,9 @@ services:
       PG_USER: queen
       PG_PASSWORD: ${POSTGRES_PASSWORD:?put it into the file .env}
       QUEEN_KAFKA: "true"
+      # Kafka's clients on this machine use localhost:9092, and containers in this network queen:19092.
       QUEEN_KAFKA_ADVERTISED_ADDR: localhost:9092
+      QUEEN_KAFKA_EXTRA_LISTENERS: inside addr=0.0.0.0:19092 advertised=queen:19092
       QUEEN_KAFKA_DEFAULT_PARTITIONS: "8"
     # Without tokens everybody may do everything, so only this machine can connect.
     ports:

@@ -110,8 +110,12 @@ pub fn warn_of_open_ports(settings: &Settings) {
             }
         }
     }
-    if (kafka.enabled || kafka.embedded) && kafka.sasl.is_empty() {
-        open.extend(kafka.listen.filter(is_public).map(|address| format!("{address} (QUEEN_KAFKA_SASL is not set)")));
+    for listener in kafka.listeners() {
+        if listener.sasl.is_empty() && !listener.has_client_ca() && is_public(&listener.listen) {
+            let cause =
+                listener.name.map_or("QUEEN_KAFKA_SASL is not set".to_owned(), |name| format!("{name} has no sasl="));
+            open.push(format!("{} ({cause})", listener.listen));
+        }
     }
     if !open.is_empty() {
         tracing::warn!(

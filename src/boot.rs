@@ -17,7 +17,7 @@ use std::{
 
 use queen_fabric::{memory, placement::PlacementError};
 use queen_facade::QueenConfigError;
-use queen_listener::net::tls::{Tls, TlsError, TlsPort};
+use queen_listener::net::tls::{Tls, TlsError};
 
 use crate::{
     audit, auth, backup,
@@ -68,8 +68,8 @@ pub struct Ready {
     pub data_dir: DataDir,
     /// The certificate of the HTTP port, if it speaks TLS; SIGHUP reads it again.
     pub tls: Option<Arc<Tls>>,
-    /// The same for the Kafka port.
-    pub kafka_tls: Option<Arc<Tls>>,
+    /// The same for each Kafka listener.
+    pub kafka_tls: Vec<Option<Arc<Tls>>>,
     /// This broker's id in its cluster.
     pub server_id: String,
     /// Set by the first SIGTERM or SIGINT.
@@ -304,10 +304,10 @@ fn prepare(mut settings: Settings) -> Result<Ready, BootError> {
     queen_runtime::choose_driver(settings.cores.driver);
     let data_dir = DataDir::open(&settings.process.data_dir)?;
     let server_id = identity::server_id(settings.mesh.server_id.as_deref(), data_dir.path())?;
-    let [tls, kafka_tls] = load_tls(&settings)?;
-    // That of a child is only checked. The child reads it itself.
-    let kafka_tls = kafka_tls.filter(|_| settings.kafka.enabled);
-    let certificates: Vec<_> = tls.iter().chain(&kafka_tls).cloned().collect();
+    let (tls, mut kafka_tls) = (settings.listen.load_tls()?, settings.kafka.load_tls()?);
+    // Those of a child are only checked. The child reads them itself.
+    kafka_tls.retain(|_| settings.kafka.enabled);
+    let certificates: Vec<_> = tls.iter().chain(kafka_tls.iter().flatten()).cloned().collect();
     certificates.iter().for_each(|tls| tls.log_expiry());
     let hang_up = move || {
         audit::reopen();
@@ -317,17 +317,9 @@ fn prepare(mut settings: Settings) -> Result<Ready, BootError> {
     Ok(Ready { settings, open_files, data_dir, tls, kafka_tls, server_id, stop })
 }
 
-/// The certificates of the HTTP port and of the Kafka port.
-fn load_tls(settings: &Settings) -> Result<[Option<Arc<Tls>>; 2], TlsError> {
-    let load = |port, files: Option<_>| {
-        files.map(|(certificate, key)| Tls::load(port, certificate, key).map(Arc::new)).transpose()
-    };
-    Ok([load(TlsPort::HTTP, settings.listen.tls())?, load(TlsPort::KAFKA, settings.kafka.tls())?])
-}
-
 /// Checks the files and cores that the settings name, as far as that is possible without serving.
 fn check_machine(settings: &Settings) -> Exit {
-    let tls = load_tls(settings).err().map(|error| error.to_string());
+    let tls = settings.listen.load_tls().and_then(|_| settings.kafka.load_tls()).err().map(|error| error.to_string());
     let key = auth::verifier(&settings.jwt).err().map(|error| error.to_string());
     let cores = placement(settings).err().map(|error| error.to_string());
     let child = Binary::find(settings).err().map(|error| error.to_string());

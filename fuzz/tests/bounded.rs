@@ -250,6 +250,34 @@ fn a_spool_finds_its_records_around_any_bytes_and_keeps_their_pushes() {
 }
 
 #[test]
+fn only_the_right_proof_with_the_nonce_of_its_exchange_logs_in() {
+    run(
+        queen_fuzz::scram,
+        &[
+            b"n,,n=a=3Dn,r=xy\nc=biws,r=@",
+            b"y,a=a=3Dn,n=a=3Dn,r=xy,more=1\nc=biws,r=xy@,more=2",
+            b"n,,n=bob,r=z\nc=biws,r=@,p=AAAA",
+        ],
+        &[
+            b",",
+            b"=",
+            b"=2C",
+            b"@",
+            b"xy",
+            b",p=",
+            b",tokenauth=true",
+            b".00000000-0000-0000-0000-000000000001",
+            b"\xc3\xab",
+        ],
+    );
+}
+
+#[test]
+fn a_name_in_a_certificate_cannot_pass_for_other_attributes() {
+    run(queen_fuzz::subject, &[b"ann", b" a,O=b+c\\00 "], &[b",", b"\\", b"\0", b"00", b" ", b"\r", b"#", b"\xc3\xab"]);
+}
+
+#[test]
 fn the_target_of_a_queue_means_the_same_when_it_is_written_again() {
     run(queen_fuzz::sla, &[b"99.9% within 5ms", b"5 % within 0.25 h"], &[b"9", b"0000000000", b".", b" ", b"min"]);
 }

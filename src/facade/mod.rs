@@ -12,7 +12,7 @@ use queen_fabric::{
     placement::{Available, Roles},
 };
 use queen_facade::{QueenConfig, QueenConfigError};
-use queen_listener::net::tls::{Tls, TlsError, TlsPort};
+use queen_listener::net::tls::Tls;
 
 pub use self::parent::{PARENT_URL_VARIABLE, PARENT_VARIABLE};
 use crate::{
@@ -37,8 +37,8 @@ pub struct Ready {
     pub open_files: u64,
     /// How Queen is reached.
     pub queen: QueenConfig,
-    /// The certificate of the port, if it speaks TLS; SIGHUP reads it again.
-    pub tls: Option<Arc<Tls>>,
+    /// The certificate of each listener, if it speaks TLS; SIGHUP reads them again.
+    pub tls: Vec<Option<Arc<Tls>>>,
     /// Set by the first SIGTERM or SIGINT.
     pub stop: Stop,
 }
@@ -82,8 +82,8 @@ fn prepare(mut settings: Settings) -> Result<Ready, BootError> {
     checks::driver(settings.cores.driver)?;
     queen_runtime::choose_driver(settings.cores.driver);
     let queen = queen_config(&settings)?;
-    let tls = load_tls(&settings)?;
-    let certificates = Vec::from_iter(tls.clone());
+    let tls = settings.kafka.load_tls()?;
+    let certificates = Vec::from_iter(tls.iter().flatten().cloned());
     certificates.iter().for_each(|tls| tls.log_expiry());
     let stop = signals::install(move || boot::reload_on_thread(certificates.clone())).map_err(BootError::Signals)?;
     Ok(Ready { settings, open_files, queen, tls, stop })
@@ -97,14 +97,10 @@ fn queen_config(settings: &Settings) -> Result<QueenConfig, QueenConfigError> {
     Ok(config.within(Limit::of_this_process(settings).map(|limit| limit.bytes)))
 }
 
-fn load_tls(settings: &Settings) -> Result<Option<Arc<Tls>>, TlsError> {
-    settings.kafka.tls().map(|(certificate, key)| Tls::load(TlsPort::KAFKA, certificate, key).map(Arc::new)).transpose()
-}
-
 /// Checks the files and cores that the settings name, and prints the settings. Queen is not asked.
 fn check_config(mut settings: Settings) -> Exit {
     boot::print_warnings(&mut settings);
-    let tls = load_tls(&settings).err().map(|error| error.to_string());
+    let tls = settings.kafka.load_tls().err().map(|error| error.to_string());
     let queen = queen_config(&settings).err().map(|error| error.to_string());
     let plan = Available::of_this_thread().map(|available| Roles::plan_data(&available, settings.cores.data.as_ref()));
     let cores = plan.ok().and_then(Result::err).map(|error| error.to_string());

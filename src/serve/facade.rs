@@ -12,7 +12,7 @@ use std::{
 use queen_fabric::{memory::MemoryReleaser, placement::Roles};
 use queen_facade::{Facade, FacadeConfig, QueenConfig, StagingLimits, run_facade};
 use queen_listener::net::tls::Tls;
-use queen_runtime::{self as rt, Executor, ExecutorOptions};
+use queen_runtime::{self as rt, Executor, ExecutorOptions, ReservedPort};
 
 use super::{
     error::ServeError,
@@ -20,7 +20,6 @@ use super::{
     executors::{SIGN_OF_LIFE_INTERVAL, StopOnDrop, join},
     finish, kafka,
     notify::{Manager, Service},
-    port::reserve,
     roles,
 };
 use crate::{boot::Exit, checks, facade::Ready, settings::Settings, signals};
@@ -42,10 +41,8 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     let roles = roles.with_shards(&available.topology, None, crate::cores::shards_fitting(&settings));
     let executors = roles.data.len();
     fit_connections(&mut settings, open_files, executors)?;
-    let address = settings.kafka.listen.expect("it has a default");
-    let reserved =
-        reserve(address).map_err(|source| ServeError::OtherPort { setting: "QUEEN_KAFKA_ADDR", address, source })?;
-    let config = config(&settings, reserved.address(), queen, tls);
+    let reserved = kafka::reserve_ports(&settings)?;
+    let config = config(&settings, &reserved, queen, tls);
     kafka::log(&settings, &config.kafka, config.queen.url(), config.queen.has_token(), "queen-kafka starting");
     let (facade, inits) = Facade::new(config, executors);
 
@@ -76,10 +73,10 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     if let Some(manager) = manager {
         while starting.load(Ordering::Acquire) > 0 && !signals::block_until_any(&[&stop], START_POLL_INTERVAL) {}
         let stop_time = Duration::from_millis(settings.process.shutdown_grace_ms);
-        manager.report(&Serving { address: reserved.address(), signs }, &[&stop], stop_time);
+        manager.report(&Serving { address: reserved[0].address(), signs }, &[&stop], stop_time);
     }
     let outcome = join(running);
-    // The port stays reserved until the last listener is gone.
+    // The ports stay reserved until the last listener is gone.
     drop(reserved);
     facade.twin().map_or(outcome, |twin| Err(ServeError::FacadeTwin(twin.to_string())))
 }
@@ -124,9 +121,9 @@ fn fit_connections(settings: &mut Settings, open_files: u64, executors: usize) -
     Ok(())
 }
 
-fn config(settings: &Settings, listen: SocketAddr, queen: QueenConfig, tls: Option<Arc<Tls>>) -> FacadeConfig {
+fn config(settings: &Settings, ports: &[ReservedPort], queen: QueenConfig, tls: Vec<Option<Arc<Tls>>>) -> FacadeConfig {
     FacadeConfig {
-        kafka: Arc::new(kafka::listener(settings, listen, tls, "queen")),
+        kafka: Arc::new(kafka::listeners(settings, ports, tls, "queen")),
         queen: Arc::new(queen),
         deduplicates: settings.facade.deduplicates,
         staging: StagingLimits {

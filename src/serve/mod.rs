@@ -119,9 +119,8 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     if let Some(address) = rembus.listen {
         tracing::info!("rembus: components are served on {address}, too");
     }
-    let kafka_setting = if settings.kafka.is_by_flag { "--kafka" } else { "QUEEN_KAFKA_ADDR" };
-    let kafka_reserved = reserve_other(kafka_setting, settings.kafka.listen.filter(|_| settings.kafka.enabled))?;
-    let kafka = kafka_reserved.as_ref().map(|port| kafka::config(&settings, port.address(), kafka_tls));
+    let kafka_reserved = kafka::reserve_ports(&settings)?;
+    let kafka = settings.kafka.enabled.then(|| kafka::config(&settings, &kafka_reserved, kafka_tls));
     let descriptor_max = open_files - checks::reserved_files(executors) / 2;
     let config = data_config(&settings, reserved.address(), max_connections, descriptor_max, rembus, kafka);
     let lines = roles::lines(&roles, shards);

@@ -1,10 +1,14 @@
 //! The settings of the Kafka listener, and the checks that involve several of them.
 
-use std::{net::SocketAddr, path::PathBuf};
+use std::{net::SocketAddr, sync::Arc};
 
 use queen_kafka::{cluster::Address, sasl::Mechanism, topic::DefaultWidth};
+use queen_listener::net::tls::{Tls, TlsError, TlsPort};
 
-use super::{Contradiction, Program, SettingError, Settings, half_a_certificate};
+use super::{
+    Contradiction, Listener, Program, SettingError, Settings, client_ca_without_tls, half_a_certificate, listeners,
+    tls_files,
+};
 
 /// How the names of these settings begin, except for `QUEEN_KAFKA` itself.
 pub(super) const PREFIX: &str = "QUEEN_KAFKA_";
@@ -37,8 +41,12 @@ pub struct Kafka {
     pub tls_certificate: Option<String>,
     /// `QUEEN_KAFKA_TLS_KEY`
     pub tls_key: Option<String>,
+    /// `QUEEN_KAFKA_TLS_CLIENT_CA`
+    pub tls_client_ca: Option<String>,
     /// `QUEEN_KAFKA_SASL`
     pub sasl: Vec<Mechanism>,
+    /// `QUEEN_KAFKA_EXTRA_LISTENERS`
+    pub extra_listeners: Vec<Listener>,
     /// `QUEEN_KAFKA_FORWARD_SNI_HOST`
     pub forwards_sni_host: bool,
     /// `QUEEN_KAFKA_EMBEDDED`
@@ -78,11 +86,26 @@ pub struct Kafka {
 }
 
 impl Kafka {
-    /// The files of the certificate and its key, if there is a port that speaks TLS.
+    /// The listeners of this process or of its child: the first, and then the extra ones.
     #[must_use]
-    pub fn tls(&self) -> Option<(PathBuf, PathBuf)> {
-        (self.enabled || self.embedded)
-            .then_some((self.tls_certificate.as_ref()?.into(), self.tls_key.as_ref()?.into()))
+    pub fn listeners(&self) -> Vec<Listener> {
+        let (true, Some(listen), Some(advertised)) =
+            (self.enabled || self.embedded, self.listen, self.advertised.clone())
+        else {
+            return Vec::new();
+        };
+        let tls = tls_files(&self.tls_certificate, &self.tls_key, &self.tls_client_ca);
+        let first = Listener { name: None, listen, advertised, sasl: self.sasl.clone(), tls };
+        [first].into_iter().chain(self.extra_listeners.iter().cloned()).collect()
+    }
+
+    /// Reads the certificate of each listener that has one.
+    ///
+    /// # Errors
+    /// See [`TlsError`].
+    pub fn load_tls(&self) -> Result<Vec<Option<Arc<Tls>>>, TlsError> {
+        let load = |Listener { name, tls, .. }| tls.map(|files| Tls::load(TlsPort::Kafka(name), files)).transpose();
+        self.listeners().into_iter().map(load).collect()
     }
 }
 
@@ -105,6 +128,11 @@ pub fn mechanism_names(mechanisms: &[Mechanism]) -> Option<String> {
     (!names.is_empty()).then(|| names.join(","))
 }
 
+/// Reads such names.
+pub(super) fn mechanisms(names: &str) -> Option<Vec<Mechanism>> {
+    names.split(',').map(|name| Mechanism::named(name.trim())).collect()
+}
+
 /// Whether a broker refuses this setting unless it starts a facade.
 pub(super) fn needs_facade(name: &str) -> bool {
     NEED_FACADE.iter().any(|(setting, _)| *setting == name)
@@ -124,6 +152,11 @@ pub(super) fn contradictions(settings: &Settings) -> Vec<Contradiction> {
         ("QUEEN_KAFKA_TLS_CERT", &kafka.tls_certificate),
         ("QUEEN_KAFKA_TLS_KEY", &kafka.tls_key),
     ));
+    found.extend(client_ca_without_tls(
+        ("QUEEN_KAFKA_TLS_CLIENT_CA", &kafka.tls_client_ca),
+        ("QUEEN_KAFKA_TLS_CERT", &kafka.tls_certificate),
+    ));
+    found.extend(listeners::contradictions(settings));
     let mut refuse = |name, value: &str, expected: &str, other| {
         let error = SettingError { name, value: value.to_owned(), expected: expected.to_owned() };
         found.push(Contradiction { error, others: vec![other] });
@@ -188,23 +221,11 @@ pub(super) fn contradictions(settings: &Settings) -> Vec<Contradiction> {
         );
         refuse("QUEEN_KAFKA_ADVERTISED_ADDR", "", &expected, "QUEEN_KAFKA");
     }
-    if kafka.forwards_sni_host && kafka.tls_certificate.is_none() {
+    let has_tls =
+        kafka.tls_certificate.is_some() || kafka.extra_listeners.iter().any(|listener| listener.tls.is_some());
+    if kafka.forwards_sni_host && !has_tls {
         let expected = "false, or QUEEN_KAFKA_TLS_CERT set: only TLS has a server name";
         refuse("QUEEN_KAFKA_FORWARD_SNI_HOST", "true", expected, "QUEEN_KAFKA_TLS_CERT");
-    }
-    match (mechanism_names(&kafka.sasl), settings.jwt.enabled || settings.users.enabled) {
-        // A facade leaves tokens to the Queen that it calls.
-        _ if settings.has_facade() => {}
-        (None, true) => refuse(
-            "QUEEN_KAFKA_SASL",
-            "",
-            "plain where JWT_ENABLED is true: clients need SASL to show a token",
-            "JWT_ENABLED",
-        ),
-        (Some(names), false) => {
-            refuse("QUEEN_KAFKA_SASL", &names, "unset, or JWT_ENABLED true: the passwords are tokens", "JWT_ENABLED")
-        }
-        _ => {}
     }
     found
 }

@@ -23,12 +23,12 @@ use queen_wire::{
 use ureq::http::Uri;
 
 use super::{
-    Program, Settings,
+    Listener, Program, Settings,
     env_file::oddity,
     facade,
     jwt::{self, PublicKeySource},
-    kafka::mechanism_names,
-    kafka_flag,
+    kafka::{mechanism_names, mechanisms},
+    kafka_flag, listeners,
     log_filter::{is_mistyped_level, log_targets},
     mesh,
     redact::{redacted, redacted_url},
@@ -78,6 +78,8 @@ pub(super) enum Kind {
     Advertised(Field<Option<Address>>),
     /// A list of SASL mechanisms.
     Mechanisms(Field<Vec<Mechanism>>),
+    /// A list of Kafka listeners.
+    Listeners(Field<Vec<Listener>>),
     /// The name or address of a host.
     Host(Field<Option<String>>),
     /// A list of peers. Only their number is checked here.
@@ -161,7 +163,8 @@ impl Kind {
             Self::Advertised(_) => {
                 "a host and a port that clients can dial, such as queen-1:9092 or [::1]:9092, and not a wildcard".into()
             }
-            Self::Mechanisms(_) => "plain, oauthbearer, or both with a comma".into(),
+            Self::Mechanisms(_) => "some of plain, oauthbearer, scram-sha-256 and scram-sha-512, separated by commas".into(),
+            Self::Listeners(_) => "listeners such as `inside addr=0.0.0.0:19092 advertised=queen:19092`, separated by semicolons".into(),
             Self::Host(_) => "the name or address of a host, such as queen-1.internal or 10.0.0.7".into(),
             Self::Peers(_) => {
                 format!("at most {PEERS_MAX} hosts such as queen-1 or queen-1:6633, separated by commas")
@@ -219,6 +222,7 @@ impl Kind {
         match self {
             Self::Advertised(_) if is_wildcard() => Some("a wildcard belongs in QUEEN_KAFKA_ADDR, the address to bind"),
             Self::Advertised(_) => Some(kafka_flag::fault(text.trim())),
+            Self::Listeners(_) => listeners::parse(text).err(),
             _ => None,
         }
     }
@@ -246,6 +250,7 @@ impl Kind {
         match self {
             _ if self.is_secret() => Secret::HIDDEN.to_owned(),
             Self::PemFile(_) => redacted(&shown_path(text)),
+            Self::Listeners(_) => redacted(&listeners::shown(text)),
             Self::WebUrl(_) | Self::QueenUrl(_) | Self::Endpoint(_) => redacted_url(&redacted(text)),
             _ => redacted(text),
         }
@@ -276,10 +281,8 @@ impl Kind {
             }
             Self::HostAndPort(field) => *(field.get_mut)(settings) = Some(host_and_port(text.trim())?),
             Self::Advertised(field) => *(field.get_mut)(settings) = Some(Address::parse(text.trim())?),
-            Self::Mechanisms(field) => {
-                *(field.get_mut)(settings) =
-                    text.split(',').map(|name| Mechanism::named(name.trim())).collect::<Option<_>>()?
-            }
+            Self::Mechanisms(field) => *(field.get_mut)(settings) = mechanisms(text)?,
+            Self::Listeners(field) => *(field.get_mut)(settings) = listeners::parse(utf8(text)?).ok()?,
             Self::Host(field) => *(field.get_mut)(settings) = Some(mesh::host(text)?),
             Self::Peers(field) => {
                 parse_peers(utf8(text)?, 1).ok()?;
@@ -368,6 +371,9 @@ impl Kind {
             }
             Self::Advertised(field) => (field.get)(settings).as_ref().map(ToString::to_string),
             Self::Mechanisms(field) => mechanism_names((field.get)(settings)),
+            Self::Listeners(field) => {
+                (field.get)(settings).iter().map(ToString::to_string).reduce(|all, next| format!("{all}; {next}"))
+            }
             Self::Directory(field) => Some((field.get)(settings).display().to_string()),
             Self::Cpu(field) => (field.get)(settings).map(|cpu| cpu.to_string()),
             Self::Cpus(field) => (field.get)(settings).as_ref().map(ToString::to_string),
@@ -434,7 +440,7 @@ fn utf8(text: &str) -> Option<&str> {
 }
 
 /// An address to bind. Of the addresses of a name it takes the first of IPv4, which more clients try.
-fn host_and_port(text: &str) -> Option<SocketAddr> {
+pub(super) fn host_and_port(text: &str) -> Option<SocketAddr> {
     if let Ok(address) = text.replace("localhost:", "127.0.0.1:").parse() {
         return Some(address);
     }

@@ -12,6 +12,7 @@ pub mod jwt;
 pub mod kafka;
 mod kafka_flag;
 mod kind;
+mod listeners;
 mod local_store;
 mod log_filter;
 mod mesh;
@@ -28,7 +29,7 @@ mod tier;
 mod unknown;
 mod users;
 
-use std::{net::IpAddr, path::PathBuf};
+use std::{net::IpAddr, path::PathBuf, sync::Arc};
 
 pub use encryption::Encryption;
 pub use env_file::env_file_warnings;
@@ -37,12 +38,14 @@ pub use ineffective::ineffective_settings;
 use jwt::Jwt;
 pub use kafka::Kafka;
 pub use kafka_flag::{BadKafkaFlag, KafkaFlag};
+pub use listeners::Listener;
 pub use local_store::{LocalStore, spool_directory};
 pub use log_filter::log_targets;
 pub use mesh::Mesh;
 pub use program::Program;
 use queen_fabric::placement::CpuList;
 use queen_kafka::topic::DefaultWidth;
+use queen_listener::net::tls::{Tls, TlsError, TlsFiles, TlsPort};
 use queen_runtime::DriverChoice;
 use queen_wire::{
     http::browser::{Hosts, Origins},
@@ -112,14 +115,29 @@ pub struct Listen {
     pub tls_certificate: Option<String>,
     /// `QUEEN_TLS_KEY`
     pub tls_key: Option<String>,
+    /// `QUEEN_TLS_CLIENT_CA`
+    pub tls_client_ca: Option<String>,
 }
 
 impl Listen {
-    /// The files of certificate and key, if the port speaks TLS.
+    /// The files of the port, if it speaks TLS.
     #[must_use]
-    pub fn tls(&self) -> Option<(PathBuf, PathBuf)> {
-        Some((self.tls_certificate.as_ref()?.into(), self.tls_key.as_ref()?.into()))
+    pub fn tls(&self) -> Option<TlsFiles> {
+        tls_files(&self.tls_certificate, &self.tls_key, &self.tls_client_ca)
     }
+
+    /// Reads those files.
+    ///
+    /// # Errors
+    /// See [`TlsError`].
+    pub fn load_tls(&self) -> Result<Option<Arc<Tls>>, TlsError> {
+        self.tls().map(|files| Tls::load(TlsPort::Http, files)).transpose()
+    }
+}
+
+fn tls_files(certificate: &Option<String>, key: &Option<String>, client_ca: &Option<String>) -> Option<TlsFiles> {
+    let client_ca = client_ca.as_ref().map(Into::into);
+    Some(TlsFiles { certificate: certificate.as_ref()?.into(), key: key.as_ref()?.into(), client_ca })
 }
 
 /// Limits of the HTTP edge.
@@ -297,6 +315,7 @@ impl Settings {
                 unix_socket: None,
                 tls_certificate: None,
                 tls_key: None,
+                tls_client_ca: None,
             },
             http: Http::default(),
             cores: Cores::default(),
@@ -460,6 +479,13 @@ fn contradictions(settings: &Settings) -> Vec<Contradiction> {
         ("QUEEN_TLS_CERT", &settings.listen.tls_certificate),
         ("QUEEN_TLS_KEY", &settings.listen.tls_key),
     ));
+    let client_ca = ("QUEEN_TLS_CLIENT_CA", &settings.listen.tls_client_ca);
+    found.extend(client_ca_without_tls(client_ca, ("QUEEN_TLS_CERT", &settings.listen.tls_certificate)));
+    if let ((name, Some(path)), false) = (client_ca, settings.users.enabled) {
+        let error =
+            SettingError { name, value: shown_path(path), expected: listeners::CLIENT_CA_NEEDS_USERS.to_owned() };
+        found.push(Contradiction { error, others: vec!["QUEEN_USERS"] });
+    }
     found.extend(settings.encryption.error().map(|error| Contradiction { error, others: Vec::new() }));
     found.extend(settings.tier.contradictions(queen_bucket::HAS_CLIENT, &settings.process.data_dir));
     let storage = &settings.storage;
@@ -525,6 +551,13 @@ fn half_a_certificate(certificate: Named<'_>, key: Named<'_>) -> Option<Contradi
         return None;
     };
     let expected = format!("unset, or {other} set too: a port that speaks TLS needs both");
+    Some(Contradiction { error: SettingError { name, value: shown_path(value), expected }, others: vec![other] })
+}
+
+/// The contradiction if a port has authorities for its clients, but no certificate.
+fn client_ca_without_tls(client_ca: Named<'_>, certificate: Named<'_>) -> Option<Contradiction> {
+    let ((name, Some(value)), (other, None)) = (client_ca, certificate) else { return None };
+    let expected = format!("unset, or {other} set too: only TLS has client certificates");
     Some(Contradiction { error: SettingError { name, value: shown_path(value), expected }, others: vec![other] })
 }
 
@@ -630,7 +663,10 @@ mod tests {
     #[test]
     fn a_certificate_needs_its_key_and_a_key_its_certificate() {
         let both = read(&[("QUEEN_TLS_CERT", "c.pem"), ("QUEEN_TLS_KEY", "k.pem")]).unwrap();
-        assert_eq!(both.listen.tls(), Some(("c.pem".into(), "k.pem".into())));
+        assert_eq!(
+            both.listen.tls(),
+            Some(TlsFiles { certificate: "c.pem".into(), key: "k.pem".into(), client_ca: None })
+        );
         assert_eq!(
             errors(&[("QUEEN_TLS_CERT", "c.pem")]),
             ["QUEEN_TLS_CERT=\"c.pem\": must be unset, or QUEEN_TLS_KEY set too: a port that speaks TLS needs both"]

@@ -97,7 +97,7 @@ impl Host for FacadeHost {
 
     /// With SASL, each connection has the tenant of its own token.
     fn is_one_of_many(&self, tenant: TenantId) -> bool {
-        !self.backend().config.kafka.sasl.is_empty() && may_be_of_tenant(tenant)
+        self.backend().config.kafka.has_sasl() && may_be_of_tenant(tenant)
     }
 
     fn requests(&self) -> &Rc<RequestBudget> {

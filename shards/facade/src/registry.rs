@@ -4,7 +4,12 @@
 //! written, so both times are from the clock of Queen's store. Every put expects the version that this process has last
 //! written: it never overwrites another process's row unawares, and a late one of its own does nothing.
 
-use std::{cell::Cell, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    collections::HashMap,
+    rc::Rc,
+    time::Duration,
+};
 
 use queen_kafka::registry::Timing;
 use queen_listener::kafka::{
@@ -26,9 +31,20 @@ const NODES_MAX: usize = 64;
 /// How often a call is made with the version that the previous one has met.
 const ATTEMPTS_MAX: usize = 3;
 
-/// What this process knows of the key with its node id. Only the first executor uses it.
+/// The keys with this process's node id, by the name of the cluster: each extra listener has a name of its own. Only the
+/// first executor uses it.
 #[derive(Default)]
-pub(crate) struct Registry {
+pub(crate) struct Registry(RefCell<HashMap<String, Rc<OwnKey>>>);
+
+impl Registry {
+    fn of(&self, cluster: &str) -> Rc<OwnKey> {
+        Rc::clone(self.0.borrow_mut().entry(cluster.to_owned()).or_default())
+    }
+}
+
+/// What this process knows of one such key.
+#[derive(Default)]
+struct OwnKey {
     /// The version that it may replace, or 0 if there is no key.
     version: Cell<u64>,
     /// When it has first tried to register, in milliseconds since 1970.
@@ -88,7 +104,7 @@ fn incarnation(own: &NodeRow) -> serde_json::Value {
     format!("{:016x}", own.incarnation).into()
 }
 
-impl Registry {
+impl OwnKey {
     /// Learns from a conflict which version may be replaced. Returns `false` if the key is another process's.
     fn follow(&self, conflict: &Conflict, own: &NodeRow) -> bool {
         // The key has expired, or the answer to an earlier put was lost.
@@ -116,7 +132,7 @@ pub(crate) async fn renew_node(backend: &Backend, cluster: &str, own: NodeRow) -
 }
 
 async fn renew(backend: &Backend, cluster: &str, own: &NodeRow, timing: Timing) -> Result<Vec<NodeRow>, Refusal> {
-    let (registry, key) = (&backend.registry, facade_keys::node_key(cluster, own.id));
+    let (registry, key) = (backend.registry.of(cluster), facade_keys::node_key(cluster, own.id));
     let since = registry.since.get().unwrap_or_else(unix_ms);
     registry.since.set(Some(since));
     let value = serde_json::to_vec(&NodeValue::of(own, since)).expect("it has no maps");
@@ -155,7 +171,7 @@ fn live_nodes(cluster: &str, own: &NodeRow, written: &Row, rows: &[Row]) -> Vec<
 
 /// Deletes this process's row, and never that of its successor.
 pub(crate) async fn remove_node(backend: &Backend, cluster: &str, own: NodeRow) -> Result<(), Refusal> {
-    let (registry, delete) = (&backend.registry, Op::delete(facade_keys::node_key(cluster, own.id)));
+    let (registry, delete) = (backend.registry.of(cluster), Op::delete(facade_keys::node_key(cluster, own.id)));
     for _ in 0..ATTEMPTS_MAX {
         match keys::write(backend, &Credential::PROCESS, &[delete.clone().expecting(registry.version.get())]).await? {
             // The last heartbeat was dropped before its answer.

@@ -44,8 +44,10 @@ public class Client {
         }
         if (getenv("KAFKA_CA") != null) {
             config.put("security.protocol", "SASL_SSL");
-            config.put("sasl.mechanism", "PLAIN");
-            config.put("sasl.jaas.config", "org.apache.kafka.common.security.plain.PlainLoginModule required "
+            var mechanism = getenv().getOrDefault("KAFKA_MECHANISM", "PLAIN");
+            var module = mechanism.equals("PLAIN") ? "plain.PlainLoginModule" : "scram.ScramLoginModule";
+            config.put("sasl.mechanism", mechanism);
+            config.put("sasl.jaas.config", "org.apache.kafka.common.security." + module + " required "
                 + "username=\"%s\" password=\"%s\";".formatted(getenv("KAFKA_USERNAME"), getenv("KAFKA_PASSWORD")));
             config.put("ssl.truststore.location", trustStore(getenv("KAFKA_CA")));
         }

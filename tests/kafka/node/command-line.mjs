@@ -2,11 +2,11 @@
 import { readFileSync } from 'node:fs'
 import { text } from 'node:stream/consumers'
 
-const { KAFKA_BOOTSTRAP, KAFKA_CA, KAFKA_USERNAME, KAFKA_PASSWORD } = process.env
+const { KAFKA_BOOTSTRAP, KAFKA_CA, KAFKA_USERNAME, KAFKA_PASSWORD, KAFKA_MECHANISM = 'PLAIN' } = process.env
 
 export const brokers = [KAFKA_BOOTSTRAP]
 export const tls = KAFKA_CA && { ca: readFileSync(KAFKA_CA) }
-export const sasl = KAFKA_CA && { mechanism: 'PLAIN', username: KAFKA_USERNAME, password: KAFKA_PASSWORD }
+export const sasl = KAFKA_CA && { mechanism: KAFKA_MECHANISM, username: KAFKA_USERNAME, password: KAFKA_PASSWORD }
 
 export async function inputRecords(topic) {
   const lines = (await text(process.stdin)).trim().split('\n')

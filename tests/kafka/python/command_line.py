@@ -8,6 +8,7 @@ import sys
 
 BOOTSTRAP = os.environ["KAFKA_BOOTSTRAP"]
 CA, USERNAME, PASSWORD = (os.environ.get(f"KAFKA_{name}") for name in ("CA", "USERNAME", "PASSWORD"))
+MECHANISM = os.environ.get("KAFKA_MECHANISM", "PLAIN")
 CODEC = os.environ.get("KAFKA_CODEC", "none")
 HEADERS = [("origin", b"test")]
 
@@ -17,7 +18,7 @@ def connection_options():
     options = {"bootstrap_servers": BOOTSTRAP}
     if CA:
         options.update(security_protocol="SASL_SSL", ssl_context=ssl.create_default_context(cafile=CA))
-        options.update(sasl_mechanism="PLAIN", sasl_plain_username=USERNAME, sasl_plain_password=PASSWORD)
+        options.update(sasl_mechanism=MECHANISM, sasl_plain_username=USERNAME, sasl_plain_password=PASSWORD)
     return options
 
 

@@ -2,7 +2,7 @@
 
 import os
 
-from command_line import BOOTSTRAP, CA, CODEC, HEADERS, PASSWORD, USERNAME, input_records, print_record, run
+from command_line import BOOTSTRAP, CA, CODEC, HEADERS, MECHANISM, PASSWORD, USERNAME, input_records, print_record, run
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
@@ -18,7 +18,7 @@ if protocol := os.environ.get("KAFKA_GROUP_PROTOCOL"):
 if CA:
     CONFIG.update({
         "security.protocol": "SASL_SSL",
-        "sasl.mechanisms": "PLAIN",
+        "sasl.mechanisms": MECHANISM,
         "sasl.username": USERNAME,
         "sasl.password": PASSWORD,
         "ssl.ca.location": CA,

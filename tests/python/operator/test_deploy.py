@@ -22,7 +22,7 @@ def effective(command, settings, others=()):
     assert set(settings) - set(others) <= SETTINGS
     checked = subprocess.run(command, env=settings, capture_output=True, text=True, check=False)
     assert checked.returncode == 0, checked.stderr
-    return dict(re.findall(r"^(\w+)=(\S*)", checked.stdout, re.MULTILINE))
+    return dict(re.findall(r"^(\w+)=(.*)", checked.stdout, re.MULTILINE))
 
 
 def check_config(program=None):
@@ -93,6 +93,9 @@ def test_the_compose_file_has_a_broker_on_its_postgresql_for_this_machine():
     assert settings["PG_USER"] == services["postgres"]["environment"]["POSTGRES_USER"]
     assert services["queen"]["ports"] == [f"127.0.0.1:{port}:{port}" for port in (settings["PORT"], 9092)]
     assert "ports" not in services["postgres"]
+    assert settings["QUEEN_KAFKA_ADVERTISED_ADDR"] == "localhost:9092"
+    inside = re.fullmatch(r"inside addr=0\.0\.0\.0:(\d+) advertised=(\w+):\1", settings["QUEEN_KAFKA_EXTRA_LISTENERS"])
+    assert services[inside[2]] is services["queen"]
 
 
 def test_each_pod_has_its_own_ids_and_address_and_knows_all_others():

@@ -22,7 +22,7 @@ pub(crate) async fn idle_groups(
     without_offsets: Duration,
 ) -> Result<Vec<GroupId>, Refusal> {
     let (credential, mut idle) = (Credential::PROCESS, Vec::new());
-    if !backend.config.kafka.sasl.is_empty() && !backend.config.queen.has_token() {
+    if backend.config.kafka.has_sasl() && !backend.config.queen.has_token() {
         return Ok(idle);
     }
     let mut after = after.map(|group| facade_keys::group_key(&group.name));

@@ -28,8 +28,10 @@ mod identity;
 mod keys;
 mod public_key;
 mod refusal;
+mod scram;
 mod secret;
 mod shared;
+mod subject;
 mod token;
 mod users;
 
@@ -40,8 +42,10 @@ pub use identity::{Credential, Identity, Proof, TenantClaim};
 pub use keys::{KEYS_MAX, KeySet, KeySetError};
 pub use public_key::PublicKey;
 pub use refusal::Refusal;
+pub use scram::{SaltSeed, ScramError, ScramExchange, ScramLogin};
 pub use secret::Secret;
 pub use shared::{SharedKeys, UNKNOWN_KEY_COOLDOWN_S};
+pub use subject::Subject;
 pub use token::{LEEWAY_S, TOKEN_BYTES_MAX, VerifiedToken, Verifier, VerifierConfig, VerifierError};
 pub use users::*;
 

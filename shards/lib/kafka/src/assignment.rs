@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn partitions_may_have_several_live_brokers_if_all_have_as_many() {
-        let node = |id| KafkaNode { id, address: Address { host: "host".into(), port: 1 } };
+        let node = |id| KafkaNode::new(id, Address { host: "host".into(), port: 1 });
         let cluster = Cluster::new(node(1), [node(2), node(3)]);
         let check =
             |partitions: [&[i32]; 2]| check_replicas(partitions.into_iter(), &cluster).map_err(|error| error.code);

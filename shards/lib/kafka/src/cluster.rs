@@ -43,8 +43,23 @@ impl fmt::Display for Address {
 pub struct KafkaNode {
     /// Its node id. A broker that is not part of a cluster has 0.
     pub id: i32,
-    /// Its advertised address.
+    /// The advertised address of its first listener.
     pub address: Address,
+    /// Its address for the clients of each extra listener, in the order in which this broker has those.
+    pub extra_addresses: Vec<Address>,
+}
+
+impl KafkaNode {
+    /// A broker with one listener.
+    #[must_use]
+    pub fn new(id: i32, address: Address) -> Self {
+        Self { id, address, extra_addresses: Vec::new() }
+    }
+
+    /// Its address for each listener.
+    pub fn addresses(&self) -> impl Iterator<Item = &Address> {
+        [&self.address].into_iter().chain(&self.extra_addresses)
+    }
 }
 
 /// The live brokers, by id. There is at least one.
@@ -76,6 +91,13 @@ impl Cluster {
     #[must_use]
     pub fn with_uneven_leaders(self) -> Self {
         Self { has_even_leaders: false, ..self }
+    }
+
+    /// The same with the extra addresses that `of` gives for a node id.
+    #[must_use]
+    pub fn with_extra_addresses(mut self, of: impl Fn(i32) -> Vec<Address>) -> Self {
+        self.nodes.iter_mut().for_each(|node| node.extra_addresses = of(node.id));
+        self
     }
 
     /// The brokers.
@@ -167,7 +189,7 @@ mod tests {
     use super::*;
 
     fn three() -> Cluster {
-        let node = |id| KafkaNode { id, address: Address::parse("[::1]:9092").unwrap() };
+        let node = |id| KafkaNode::new(id, Address::parse("[::1]:9092").unwrap());
         Cluster::new(node(2), [node(3), node(1)])
     }
 

@@ -119,15 +119,14 @@ impl Membership {
     #[must_use]
     pub fn new(own: KafkaNode, entropy: i64, timing: Timing) -> Self {
         let incarnation = (EVEN_LEADERS_MARK << RANDOM_BITS) | (entropy & ((1 << RANDOM_BITS) - 1));
-        let KafkaNode { id, address: Address { host, port } } = own;
+        let KafkaNode { id, address: Address { host, port }, .. } = own;
         let row = NodeRow { id, host, port, incarnation, fence: 0, lease_us: timing.ttl_ms.cast_signed() * 1000 };
         Self { row, timing, view: None, duplicate_fences: Vec::new() }
     }
 
     /// Takes the live rows, with which a heartbeat that was sent at `sent_ms` is answered.
     pub fn answered(&mut self, rows: &[NodeRow], sent_ms: u64, now_ms: u64) -> RegistryStatus {
-        let node =
-            |row: &NodeRow| KafkaNode { id: row.id, address: Address { host: row.host.clone(), port: row.port } };
+        let node = |row: &NodeRow| KafkaNode::new(row.id, Address { host: row.host.clone(), port: row.port });
         let Some(own) = rows.iter().find(|row| row.id == self.row.id) else { return RegistryStatus::Waiting };
         if own.incarnation != self.row.incarnation {
             self.duplicate_fences.push((own.fence, now_ms));
@@ -174,7 +173,7 @@ mod tests {
     use super::*;
 
     fn membership() -> Membership {
-        let own = KafkaNode { id: 1, address: Address::parse("one:9092").unwrap() };
+        let own = KafkaNode::new(1, Address::parse("one:9092").unwrap());
         Membership::new(own, 7, Timing { heartbeat_ms: 1000, ttl_ms: 3000 })
     }
 

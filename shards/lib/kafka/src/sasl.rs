@@ -1,6 +1,8 @@
-//! The SASL mechanisms. Each is a way for a client to hand over a token.
+//! The SASL mechanisms. With two of them a client hands over a token; with SCRAM it proves a stored user's password.
 
 use std::borrow::Cow;
+
+use queen_auth::ScramMechanism;
 
 /// A SASL mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -9,6 +11,8 @@ pub enum Mechanism {
     Plain,
     /// RFC 7628. Clients get the token from their own source, and renew it.
     OAuthBearer,
+    /// RFC 5802. Its messages go to a [`ScramExchange`](queen_auth::ScramExchange).
+    Scram(ScramMechanism),
 }
 
 /// What a client has sent to authenticate. It has no `Debug`, so that the token cannot reach a log.
@@ -20,7 +24,8 @@ pub struct Credentials<'a> {
 }
 
 impl Mechanism {
-    const ALL: [Self; 2] = [Self::Plain, Self::OAuthBearer];
+    const ALL: [Self; 4] =
+        [Self::Plain, Self::OAuthBearer, Self::Scram(ScramMechanism::Sha256), Self::Scram(ScramMechanism::Sha512)];
 
     /// Its registered name.
     #[must_use]
@@ -28,6 +33,7 @@ impl Mechanism {
         match self {
             Self::Plain => "PLAIN",
             Self::OAuthBearer => "OAUTHBEARER",
+            Self::Scram(mechanism) => mechanism.name(),
         }
     }
 
@@ -43,7 +49,7 @@ impl Mechanism {
         (self == Self::OAuthBearer).then_some(br#"{"status":"invalid_token"}"#)
     }
 
-    /// Reads a client's first message.
+    /// Reads the token in a client's first message.
     ///
     /// # Errors
     /// What is wrong with it. The text never quotes the message.
@@ -66,6 +72,7 @@ impl Mechanism {
                     .map(|(_, token)| Credentials { user: "".into(), token })
                     .ok_or("OAUTHBEARER needs a GS2 header and auth=Bearer with a token")
             }
+            Self::Scram(_) => Err("SCRAM has no token"),
         }
     }
 }

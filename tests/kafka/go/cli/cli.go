@@ -16,6 +16,7 @@ var (
 	Bootstrap = os.Getenv("KAFKA_BOOTSTRAP")
 	Username  = os.Getenv("KAFKA_USERNAME")
 	Password  = os.Getenv("KAFKA_PASSWORD")
+	Mechanism = os.Getenv("KAFKA_MECHANISM")
 )
 
 type Commands struct {

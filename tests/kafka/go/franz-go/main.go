@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
 
 var ctx = context.Background()
@@ -26,8 +27,14 @@ func withConnection(options ...kgo.Opt) []kgo.Opt {
 		options = append(options, kgo.ServerSideBalancer())
 	}
 	if tls := TLS(); tls != nil {
-		login := plain.Auth{User: Username, Pass: Password}
-		options = append(options, kgo.DialTLSConfig(tls), kgo.SASL(login.AsMechanism()))
+		login := plain.Auth{User: Username, Pass: Password}.AsMechanism()
+		switch auth := (scram.Auth{User: Username, Pass: Password}); Mechanism {
+		case "SCRAM-SHA-256":
+			login = auth.AsSha256Mechanism()
+		case "SCRAM-SHA-512":
+			login = auth.AsSha512Mechanism()
+		}
+		options = append(options, kgo.DialTLSConfig(tls), kgo.SASL(login))
 	}
 	return options
 }

@@ -7,6 +7,7 @@ import (
 	. "clients/cli"
 
 	"github.com/IBM/sarama"
+	"github.com/xdg-go/scram"
 )
 
 func main() {
@@ -21,8 +22,19 @@ func newConfig() *sarama.Config {
 	if tls := TLS(); tls != nil {
 		config.Net.TLS.Enable, config.Net.TLS.Config = true, tls
 		config.Net.SASL.Enable, config.Net.SASL.User, config.Net.SASL.Password = true, Username, Password
+		config.Net.SASL.Mechanism = sarama.SASLMechanism(Mechanism)
+		config.Net.SASL.SCRAMClientGeneratorFunc = func() sarama.SCRAMClient { return &scramClient{} }
 	}
 	return config
+}
+
+// sarama leaves the messages of SCRAM to a library.
+type scramClient struct{ *scram.ClientConversation }
+
+func (client *scramClient) Begin(user, password, actingAs string) error {
+	hash := map[string]scram.HashGeneratorFcn{"SCRAM-SHA-256": scram.SHA256, "SCRAM-SHA-512": scram.SHA512}[Mechanism]
+	client.ClientConversation = Must(hash.NewClientUnprepped(user, password, actingAs)).NewConversation()
+	return nil
 }
 
 func connect() sarama.Client {

@@ -114,6 +114,10 @@ impl Host for ShardHost {
         self.shard.node.is_stopping()
     }
 
+    fn refuses_clients(&self) -> bool {
+        self.shard.node.refuses_clients()
+    }
+
     fn is_one_of_many(&self, _: TenantId) -> bool {
         self.shard.node.config.tenancy_header
     }

@@ -1,4 +1,4 @@
-//! Verifies the tokens of Kafka's clients with the broker's own keys, as the HTTP port does.
+//! Verifies the tokens and API keys of Kafka's clients, as the HTTP port does.
 
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
@@ -43,7 +43,20 @@ impl Tokens {
             }
         });
         let identity = match verified.await {
+            // Without the rules it would be refused everything, which clients take for final.
+            Some(Ok(identity))
+                if !identity.is_operator() && self.users.as_ref().is_some_and(|users| !users.are_known()) =>
+            {
+                return Err(Refusal::new(Cause::Unavailable, Denial::UsersUnknown.to_string()));
+            }
             Some(Ok(identity)) => identity,
+            Some(Err(Denial::Refused(Flaw::Missing | Flaw::Malformed | Flaw::UnknownApiKey)))
+                if self.users.is_some() =>
+            {
+                let message =
+                    "the token is mistyped, or is an API key that was removed; a user's password only works with SCRAM";
+                return Err(Refusal::new(Cause::Forbidden, message));
+            }
             Some(Err(Denial::Refused(Flaw::Missing | Flaw::Malformed))) => {
                 return Err(Refusal::new(Cause::Forbidden, "the password must be a token (a JWT)"));
             }

@@ -22,7 +22,7 @@ use queen_kafka::{
 use queen_runtime as rt;
 
 use super::{
-    Authority, Host, Kafka,
+    Authority, Host, Kafka, Listener,
     deliveries::Deliveries,
     handlers::{IdleFetch, ProducerState, SaslState},
     storage::{Credential, Storage},
@@ -39,6 +39,8 @@ const SESSION_PARTITION_BYTES: usize = 64;
 pub(super) struct Client<'k, H: Host> {
     pub(super) kafka: &'k Rc<Kafka<H>>,
     pub(super) address: SocketAddr,
+    /// The index of the listener by which it has come.
+    listener: usize,
     /// Whom it acts for. `None` until it has authenticated.
     pub(super) principal: Cell<Option<Principal>>,
     authority: RefCell<Authority>,
@@ -80,12 +82,14 @@ pub(super) struct Principal {
 }
 
 impl<'k, H: Host> Client<'k, H> {
-    pub(super) fn new(kafka: &'k Rc<Kafka<H>>, address: SocketAddr) -> Self {
+    pub(super) fn new(kafka: &'k Rc<Kafka<H>>, address: SocketAddr, listener: usize) -> Self {
+        let is_open = kafka.config.listeners[listener].sasl.is_empty() && kafka.logins.is_none();
         let anonymous = Principal { tenant: TenantId::DEFAULT, roles: Roles::from_names(["admin"]) };
         Self {
             kafka,
             address,
-            principal: Cell::new(kafka.config.sasl.is_empty().then_some(anonymous)),
+            listener,
+            principal: Cell::new(is_open.then_some(anonymous)),
             authority: RefCell::default(),
             counted: ConnectionTenant::default(),
             credential: RefCell::new(Credential::PROCESS),
@@ -134,9 +138,19 @@ impl<'k, H: Host> Client<'k, H> {
         self.authority.borrow().clone()
     }
 
-    /// The address at which it reaches a broker. `None` if that lacks the listener by which it has come.
+    /// The listener by which it has come.
+    pub(super) fn listener(&self) -> &'k Listener {
+        &self.kafka.config.listeners[self.listener]
+    }
+
+    /// The address at which it reaches a broker. `None` if none is known for the listener by which it has come.
     pub(super) fn address_of<'n>(&self, node: &'n KafkaNode) -> Option<&'n Address> {
-        Some(&node.address)
+        node.addresses().nth(self.listener)
+    }
+
+    /// Whether it has logged in, needs no login, or has shown a certificate.
+    pub(super) fn is_trusted(&self) -> bool {
+        self.principal.get().is_some() || self.sasl.borrow().certificate.is_some()
     }
 
     pub(super) fn credential(&self) -> Credential {

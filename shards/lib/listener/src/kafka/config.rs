@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use queen_auth::SaltSeed;
 use queen_kafka::{
     cluster::KafkaNode,
     group::{GroupConfig, consumer::ConsumerConfig},
@@ -16,9 +17,9 @@ use crate::net::tls::Tls;
 /// The settings of the Kafka listener.
 #[derive(Debug)]
 pub struct KafkaConfig {
-    /// The address to listen on (`QUEEN_KAFKA_ADDR`).
-    pub listen: SocketAddr,
-    /// This broker, as clients are told of it (`QUEEN_KAFKA_NODE_ID`, `QUEEN_KAFKA_ADVERTISED_ADDR`).
+    /// Its ports: that of `QUEEN_KAFKA_ADDR`, and then those of `QUEEN_KAFKA_EXTRA_LISTENERS`.
+    pub listeners: Vec<Listener>,
+    /// This broker, as clients are told of it (`QUEEN_KAFKA_NODE_ID`), with an address for each listener.
     pub node: KafkaNode,
     /// The name of its cluster (`QUEEN_KAFKA_CLUSTER`).
     pub cluster_id: String,
@@ -48,17 +49,67 @@ pub struct KafkaConfig {
     pub max_request_bytes: u64,
     /// The memory that the process may use, if it has a limit.
     pub memory_limit_bytes: Option<u64>,
-    /// The mechanisms with which clients authenticate (`QUEEN_KAFKA_SASL`). There are some exactly if the node verifies
-    /// tokens.
+    /// Makes the salts that SCRAM shows for unknown users.
+    pub salt_seed: SaltSeed,
+}
+
+/// A port for Kafka's clients.
+#[derive(Debug)]
+pub struct Listener {
+    /// Its name, which is the same on all brokers. The first listener has none.
+    pub name: Option<String>,
+    /// The address to listen on.
+    pub listen: SocketAddr,
+    /// The mechanisms with which clients authenticate.
     pub sasl: Vec<Mechanism>,
-    /// The port's certificate, if it speaks TLS.
+    /// Its certificate, if it speaks TLS.
     pub tls: Option<Arc<Tls>>,
+}
+
+impl Listener {
+    pub(super) fn has_client_ca(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.has_client_ca())
+    }
+
+    /// What sets its mechanisms, for messages.
+    pub(super) fn sasl_setting(&self) -> String {
+        self.name.as_ref().map_or_else(|| "QUEEN_KAFKA_SASL".to_owned(), |name| format!("sasl= of the listener {name}"))
+    }
+
+    /// Its name in Kafka's broker configs. That of the first is its `security.protocol`.
+    fn label(&self) -> String {
+        let protocol = match (self.sasl.is_empty(), self.tls.is_some()) {
+            (true, false) => "PLAINTEXT",
+            (true, true) => "SSL",
+            (false, false) => "SASL_PLAINTEXT",
+            (false, true) => "SASL_SSL",
+        };
+        self.name.as_deref().unwrap_or(protocol).to_uppercase()
+    }
 }
 
 /// The memory that an array element of a Kafka request takes while the request is served.
 pub(super) const ELEMENT_BYTES: usize = 400;
 
 impl KafkaConfig {
+    /// Whether any listener has SASL.
+    pub fn has_sasl(&self) -> bool {
+        self.listeners.iter().any(|listener| !listener.sasl.is_empty())
+    }
+
+    pub(super) fn extra_names(&self) -> impl Iterator<Item = &str> {
+        self.listeners.iter().filter_map(|listener| listener.name.as_deref())
+    }
+
+    /// The values of Kafka's broker configs `listeners` and `advertised.listeners`.
+    pub(super) fn listener_configs(&self) -> [String; 2] {
+        let listed = self.listeners.iter().zip(self.node.addresses()).map(|(listener, advertised)| {
+            (format!("{}://{}", listener.label(), listener.listen), format!("{}://{advertised}", listener.label()))
+        });
+        let (bound, advertised): (Vec<_>, Vec<_>) = listed.unzip();
+        [bound.join(","), advertised.join(",")]
+    }
+
     /// The size of something that has no setting: `bytes`, or a sixteenth of the memory limit if that is less.
     pub fn within_limit(&self, bytes: usize) -> usize {
         self.memory_limit_bytes.map_or(bytes, |limit_bytes| (limit_bytes / 16).min(bytes as u64) as usize)

@@ -49,6 +49,11 @@ pub trait Host: 'static {
     /// Whether the node has begun to stop.
     fn is_stopping(&self) -> bool;
 
+    /// Whether the node may serve no client now. The host wakes all [timeouts](Self::timeouts) when that begins.
+    fn refuses_clients(&self) -> bool {
+        false
+    }
+
     /// Whether a tenant shares the node with others, and so only gets a part of its limits.
     fn is_one_of_many(&self, tenant: TenantId) -> bool;
 

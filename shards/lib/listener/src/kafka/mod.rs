@@ -1,4 +1,4 @@
-//! Kafka's clients: their port, their connections and the handlers of their requests.
+//! Kafka's clients: their ports, their connections and the handlers of their requests.
 //!
 //! A connection stays on the shard that has accepted it. [`connection`] cuts its bytes into frames and keeps the
 //! responses in order, [`handlers`] serves each frame, and [`topics`] has the shard's copies of the topics in use.
@@ -8,6 +8,7 @@
 //! All of this is generic over a [`Host`], which is the shard that it runs on, and reaches records and offsets through
 //! that host's [`Storage`] alone.
 
+mod addresses;
 mod authority;
 mod client;
 mod config;
@@ -18,6 +19,7 @@ mod first_contact;
 mod groups;
 mod handlers;
 mod host;
+mod logins;
 mod observation;
 mod pacing;
 mod registry;
@@ -28,10 +30,10 @@ mod tests;
 mod throttle;
 mod topics;
 mod unknown_topics;
+mod warnings;
 
 use std::{
-    cell::{Cell, RefCell},
-    collections::HashSet,
+    cell::RefCell,
     fmt, io,
     net::IpAddr,
     rc::Rc,
@@ -44,23 +46,19 @@ use queen_runtime::{self as rt, Notify, Task, TcpListener, TcpStream};
 
 pub use self::{
     authority::{Authority, Verdicts},
-    config::KafkaConfig,
+    config::{KafkaConfig, Listener},
     groups::messages::{GroupAsk, GroupResult},
     host::Host,
     observation::KafkaObservation,
     shared::KafkaShared,
 };
-use self::{connection::RequestMemory, groups::Groups, host::Millis, storage::Storage, topics::Topics};
+use self::{connection::RequestMemory, groups::Groups, logins::Logins, storage::Storage, topics::Topics};
 use crate::net::{
     listener::{OpenPort, stamp_arrivals},
     stream::Stream,
 };
 
 const LOG_TARGET: &str = "queen_data::kafka";
-
-/// A shard logs at most one warning of each kind for an address within this time, and at most [`WARNINGS_MAX`] in all.
-const WARNING_INTERVAL_MS: u64 = 60_000;
-const WARNINGS_MAX: usize = 100;
 
 /// What the Kafka connections of a shard share.
 pub struct Kafka<H> {
@@ -71,26 +69,27 @@ pub struct Kafka<H> {
     /// Tells the task that keeps this broker registered to leave.
     closing: Notify,
     memory: Rc<RequestMemory>,
-    /// The warnings that were logged lately, and when they are forgotten.
-    warnings: RefCell<HashSet<(Option<IpAddr>, &'static str)>>,
-    warnings_until_ms: Cell<Millis>,
+    /// Present with `QUEEN_USERS`.
+    logins: Option<Logins>,
     counters: RefCell<KafkaObservation>,
 }
 
-/// A shard's open Kafka port.
+/// A shard's open Kafka ports.
 pub struct KafkaPort<H> {
     kafka: Rc<Kafka<H>>,
-    port: OpenPort,
+    ports: Vec<OpenPort>,
     registration: Option<Task<()>>,
     _expiry: Option<Task<()>>,
     _preload: Option<Task<()>>,
 }
 
 impl<H: Host> KafkaPort<H> {
-    /// Closes the port once the node is stopping, and hands the node id back. Connections end when their requests are
+    /// Closes the ports once the node is stopping, and hands the node id back. Connections end when their requests are
     /// answered.
     pub async fn close(self) {
-        self.port.close().await;
+        for port in self.ports {
+            port.close().await;
+        }
         self.kafka.topics.clear();
         self.kafka.closing.notify();
         if let Some(registration) = self.registration {
@@ -113,8 +112,7 @@ impl<H: Host> Kafka<H> {
             ),
             groups: Groups::default(),
             closing: Notify::new(),
-            warnings: RefCell::default(),
-            warnings_until_ms: Cell::new(0),
+            logins: host.storage().users().map(|users| Logins::new(users, config.salt_seed.clone())),
             counters: RefCell::default(),
             config,
             host,
@@ -123,27 +121,32 @@ impl<H: Host> Kafka<H> {
 
     /// Starts to accept connections. The first shard also starts the tasks that a node has only once.
     pub fn open(self: &Rc<Self>) -> io::Result<KafkaPort<H>> {
-        let kafka = Rc::clone(self);
-        let listener = TcpListener::bind(self.config.listen)?;
-        if self.host.slow_requests().is_some() {
-            stamp_arrivals(&listener);
-        }
-        let port = OpenPort::new(listener, move |accepted| match accepted {
-            Ok(stream) => kafka.start_connection(stream),
-            Err(error) => kafka.host.accept_failed(&error),
-        });
+        let ports =
+            (0..self.config.listeners.len()).map(|listener| self.open_port(listener)).collect::<io::Result<_>>()?;
         let is_first = self.host.id() == 0;
         let timing = self.config.cluster.filter(|_| is_first);
         Ok(KafkaPort {
             kafka: Rc::clone(self),
-            port,
+            ports,
             registration: timing.map(|timing| rt::spawn_local(Rc::clone(self).stay_registered(timing))),
             _expiry: is_first.then(|| rt::spawn_local(Rc::clone(self).expire_groups())),
             _preload: is_first.then(|| rt::spawn_local(Rc::clone(self).preload_groups())),
         })
     }
 
-    fn start_connection(self: &Rc<Self>, tcp: TcpStream) {
+    fn open_port(self: &Rc<Self>, listener: usize) -> io::Result<OpenPort> {
+        let kafka = Rc::clone(self);
+        let socket = TcpListener::bind(self.config.listeners[listener].listen)?;
+        if self.host.slow_requests().is_some() {
+            stamp_arrivals(&socket);
+        }
+        Ok(OpenPort::new(socket, move |accepted| match accepted {
+            Ok(stream) => kafka.start_connection(stream, listener),
+            Err(error) => kafka.host.accept_failed(&error),
+        }))
+    }
+
+    fn start_connection(self: &Rc<Self>, tcp: TcpStream, listener: usize) {
         let Ok(address) = tcp.peer_addr() else { return };
         let refuse = |reason| {
             self.counters.borrow_mut().connections_refused += 1;
@@ -152,7 +155,7 @@ impl<H: Host> Kafka<H> {
         if !self.host.can_spare(&tcp) {
             return refuse("the limit of open files is nearly reached; raise it with `ulimit -n`");
         }
-        let stream = match self.config.tls.as_ref().map(|tls| tls.accept()) {
+        let stream = match self.config.listeners[listener].tls.as_ref().map(|tls| tls.accept()) {
             None => Stream::Plain(tcp),
             Some(Ok(session)) => Stream::tls(tcp, session, &[]),
             Some(Err(error)) => return tracing::error!(target: LOG_TARGET, %error, "cannot start a TLS session"),
@@ -163,7 +166,7 @@ impl<H: Host> Kafka<H> {
         self.counters.borrow_mut().connections += 1;
         let kafka = Rc::clone(self);
         rt::spawn_local(async move {
-            connection::serve(&kafka, stream, address).await;
+            connection::serve(&kafka, stream, address, listener).await;
             kafka.counters.borrow_mut().connections -= 1;
             kafka.shared().connections.give(1);
         })
@@ -207,12 +210,7 @@ impl<H: Host> Kafka<H> {
     /// repetitions are left out.
     fn warn(&self, from: impl Into<Option<IpAddr>>, event: &'static str, reason: impl fmt::Display) {
         let from = from.into();
-        let (mut warnings, now_ms) = (self.warnings.borrow_mut(), self.host.now_ms());
-        if now_ms >= self.warnings_until_ms.get() {
-            warnings.clear();
-            self.warnings_until_ms.set(now_ms + WARNING_INTERVAL_MS);
-        }
-        if warnings.len() < WARNINGS_MAX && warnings.insert((from, event)) {
+        if warnings::LOGGED.admit((from, event), self.host.now_ms()) {
             tracing::warn!(target: LOG_TARGET, from = from.map(tracing::field::display), "{event}: {reason}");
         }
     }

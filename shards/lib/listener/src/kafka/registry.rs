@@ -14,7 +14,7 @@ use queen_model::kafka::groups::NodeRow;
 use queen_runtime as rt;
 use rustix::process::{Signal, getpid, kill_process};
 
-use super::{Host, Kafka, Storage, host::Millis, storage::Refusal};
+use super::{Host, Kafka, Storage, addresses::ExtraAddresses, host::Millis, storage::Refusal};
 
 const LOG_TARGET: &str = "queen_data::kafka::registry";
 
@@ -38,7 +38,8 @@ impl<H: Host> Kafka<H> {
         let mut membership = Membership::new(self.config.node.clone(), rt::random::number().cast_signed(), timing);
         let row = membership.row.clone();
         let contact = RefCell::new(Contact { excused_until_ms: self.excuse_ends_ms(timing), refusal: None });
-        let heartbeats = self.send_heartbeats(&mut membership, timing, &contact);
+        let mut extra = ExtraAddresses::new(&self.config, &row);
+        let heartbeats = self.send_heartbeats(&mut membership, &mut extra, timing, &contact);
         let reports = self.report_lease(timing, &contact);
         let departure = &self.shared().departure;
         let serving = async {
@@ -55,7 +56,10 @@ impl<H: Host> Kafka<H> {
         departure.set_member(true);
         select(pin!(self.closing.wait()), pin!(serving)).await;
         departure.set_member(false);
-        let leave = self.storage().remove_node(&self.config.cluster_id, row);
+        let leave = async {
+            self.storage().remove_node(&self.config.cluster_id, row).await?;
+            extra.remove(self.storage()).await
+        };
         if !matches!(rt::timeout(LEAVE_TIMEOUT, leave).await, Some(Ok(()))) {
             tracing::warn!(
                 target: LOG_TARGET,
@@ -88,16 +92,27 @@ impl<H: Host> Kafka<H> {
     }
 
     /// Returns only if another broker has this one's id.
-    async fn send_heartbeats(&self, membership: &mut Membership, timing: Timing, contact: &RefCell<Contact>) {
+    async fn send_heartbeats(
+        &self,
+        membership: &mut Membership,
+        extra: &mut ExtraAddresses,
+        timing: Timing,
+        contact: &RefCell<Contact>,
+    ) {
         let (id, mut was_waiting) = (self.config.node.id, false);
         loop {
             membership.row.fence = membership.row.fence.max(self.shared().fence_seen.load(Ordering::Relaxed));
+            // These must not cost the lease. If they fail, the real heartbeat tells why.
+            rt::timeout(Duration::from_millis(timing.heartbeat_ms), extra.renew(self.storage())).await;
             let sent_ms = self.host.now_ms();
             let renewed = self.storage().renew_node(&self.config.cluster_id, membership.row.clone()).await;
             contact.borrow_mut().refusal = renewed.as_ref().err().cloned();
             let rows = renewed.unwrap_or_default();
             match membership.answered(&rows, sent_ms, self.host.now_ms()) {
-                RegistryStatus::Member(view) => self.publish(view),
+                RegistryStatus::Member(mut view) => {
+                    view.cluster = extra.add_to(view.cluster);
+                    self.publish(view);
+                }
                 RegistryStatus::Waiting if rows.is_empty() => {}
                 RegistryStatus::Waiting => {
                     contact.borrow_mut().excused_until_ms = self.excuse_ends_ms(timing);
@@ -130,8 +145,24 @@ impl<H: Host> Kafka<H> {
                     "another Kafka node has the same QUEEN_KAFKA_ADVERTISED_ADDR; each needs its own"
                 );
             }
+            self.warn_of_missing_listeners(&view);
         }
         self.shared().view.store(Arc::new(view));
+    }
+
+    fn warn_of_missing_listeners(&self, view: &View) {
+        let own = &self.config.node;
+        for node in view.cluster.nodes().iter().filter(|node| node.id != own.id) {
+            let listeners = self.config.extra_names().zip(node.extra_addresses.iter().zip(&own.extra_addresses));
+            for (name, _) in listeners.filter(|(_, (other, own))| other == own) {
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    "Kafka node {} has no listener {name} with an address of its own: clients of that listener cannot use \
+                     the groups and transactions that it coordinates",
+                    node.id
+                );
+            }
+        }
     }
 
     /// Logs when the lease is lost and when it is back. A heartbeat that hangs could not say so itself.

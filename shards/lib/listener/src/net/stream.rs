@@ -7,8 +7,10 @@ use std::{
     os::fd::OwnedFd,
     pin::Pin,
     task::{Context, Poll, ready},
+    time::UNIX_EPOCH,
 };
 
+use queen_auth::Subject;
 use queen_runtime::{self as rt, TcpStream};
 use rustix::{
     io::Errno,
@@ -83,9 +85,19 @@ impl Stream {
         }
     }
 
-    /// The subject of the client's certificate, if it has shown one and that is verified.
+    /// The holder of the client's certificate, if it has shown one and that is verified. Each call parses it.
+    pub fn client_certificate(&self) -> Option<Subject> {
+        let Self::Tls(tls) = self else { return None };
+        let Some(Connection::Server(session)) = &tls.session else { return None };
+        let chain = session.peer_certificates().filter(|_| !session.is_handshaking())?;
+        // The certificate of a resumed session is not verified again.
+        let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        Subject::of_certificate(chain.first()?).filter(|subject| now_s <= subject.expires_s)
+    }
+
+    /// The subject of that certificate.
     pub fn client_subject(&self) -> Option<String> {
-        None
+        self.client_certificate().map(|subject| subject.name.into())
     }
 
     /// Whether the TLS handshake is not complete. Until then the client cannot be sent a response.

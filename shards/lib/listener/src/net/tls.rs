@@ -1,4 +1,4 @@
-//! The TLS certificate of a port. The broker reads it at boot and again at SIGHUP.
+//! The TLS certificate of a port, and the authorities of its clients. The broker reads them at boot and again at SIGHUP.
 //!
 //! A reload applies to new connections. Open ones keep the certificate that they began with, so none is dropped.
 
@@ -16,10 +16,10 @@ use arc_swap::ArcSwap;
 use queen_runtime::parse_file;
 use queen_wire::pem::{self, shown_path};
 use rustls::{
-    ServerConfig, ServerConnection,
+    RootCertStore, ServerConfig, ServerConnection,
     crypto::ring::{self, Ticketer},
     pki_types::{CertificateDer, PrivateKeyDer},
-    server::NoServerSessionStorage,
+    server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
 };
 
 const LOG_TARGET: &str = "queen_data::net::tls";
@@ -27,17 +27,17 @@ const LOG_TARGET: &str = "queen_data::net::tls";
 /// A certificate that expires within this time is logged as a warning.
 const EXPIRES_SOON_S: i64 = 14 * 24 * 3600;
 
-/// Why the certificate or its key cannot be used.
+/// Why a file of a port cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// The certificate chain cannot be read.
     #[error(
-        "{prefix}_CERT: {:?} {reason}; set it to a PEM file that begins with the broker's certificate",
+        "{setting}: {:?} {reason}; set it to a PEM file that begins with the broker's certificate",
         shown_path(path)
     )]
     Certificate {
-        /// How the names of the port's settings begin.
-        prefix: &'static str,
+        /// What names the file.
+        setting: String,
         /// The file.
         path: PathBuf,
         /// What is wrong.
@@ -45,22 +45,35 @@ pub enum TlsError {
     },
     /// The private key cannot be read.
     #[error(
-        "{prefix}_KEY: {:?} {reason}; set it to a PEM file with the certificate's private key, not encrypted",
+        "{setting}: {:?} {reason}; set it to a PEM file with the certificate's private key, not encrypted",
         shown_path(path)
     )]
     Key {
-        /// How the names of the port's settings begin.
-        prefix: &'static str,
+        /// What names the file.
+        setting: String,
+        /// The file.
+        path: PathBuf,
+        /// What is wrong.
+        reason: String,
+    },
+    /// The authorities of clients cannot be read.
+    #[error(
+        "{setting}: {:?} {reason}; set it to a PEM file with the certificates that sign those of clients",
+        shown_path(path)
+    )]
+    ClientCa {
+        /// What names the file.
+        setting: String,
         /// The file.
         path: PathBuf,
         /// What is wrong.
         reason: String,
     },
     /// Both can be read, but the key does not belong to the certificate, or TLS does not support its type.
-    #[error("{prefix}_CERT, {prefix}_KEY: {certificate:?} and {key:?} cannot be used together: {reason}")]
+    #[error("{settings}: {certificate:?} and {key:?} cannot be used together: {reason}")]
     Pair {
-        /// How the names of the port's settings begin.
-        prefix: &'static str,
+        /// What names the two files.
+        settings: String,
         /// The file of the certificate.
         certificate: PathBuf,
         /// The file of the key.
@@ -71,25 +84,50 @@ pub enum TlsError {
 }
 
 /// A port that can speak TLS. Each has a certificate of its own.
-#[derive(Clone, Copy, Debug)]
-pub struct TlsPort {
-    name: &'static str,
-    settings_prefix: &'static str,
-    alpn: Option<&'static [u8]>,
+#[derive(Clone, Debug)]
+pub enum TlsPort {
+    /// The HTTP port.
+    Http,
+    /// Kafka's first listener, or the extra one with this name.
+    Kafka(Option<String>),
 }
 
 impl TlsPort {
-    /// The HTTP port.
-    pub const HTTP: Self = Self { name: "HTTP", settings_prefix: "QUEEN_TLS", alpn: Some(b"http/1.1") };
-    /// The Kafka port.
-    pub const KAFKA: Self = Self { name: "Kafka", settings_prefix: "QUEEN_KAFKA_TLS", alpn: None };
+    /// What names one of its files: `cert`, `key` or `client_ca`.
+    fn setting(&self, file: &str) -> String {
+        match self {
+            Self::Http => format!("QUEEN_TLS_{}", file.to_uppercase()),
+            Self::Kafka(None) => format!("QUEEN_KAFKA_TLS_{}", file.to_uppercase()),
+            Self::Kafka(Some(name)) => format!("{file}= of {name} in QUEEN_KAFKA_EXTRA_LISTENERS"),
+        }
+    }
+}
+
+impl fmt::Display for TlsPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Http => f.write_str("HTTP port"),
+            Self::Kafka(None) => f.write_str("Kafka port"),
+            Self::Kafka(Some(name)) => write!(f, "Kafka listener {name}"),
+        }
+    }
+}
+
+/// The PEM files of a port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TlsFiles {
+    /// A certificate chain, the server's own first.
+    pub certificate: PathBuf,
+    /// Its private key.
+    pub key: PathBuf,
+    /// The authorities that sign the certificates of clients. With them a client may show one, and need not.
+    pub client_ca: Option<PathBuf>,
 }
 
 /// The certificate and key for new connections.
 pub struct Tls {
     port: TlsPort,
-    certificate: PathBuf,
-    key: PathBuf,
+    files: TlsFiles,
     config: ArcSwap<ServerConfig>,
     /// When the certificate expires, in seconds since 1970.
     expires_s: AtomicI64,
@@ -97,18 +135,18 @@ pub struct Tls {
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tls").field("certificate", &self.certificate).field("key", &self.key).finish_non_exhaustive()
+        f.debug_struct("Tls").field("files", &self.files).finish_non_exhaustive()
     }
 }
 
 impl Tls {
-    /// Reads a certificate chain, the server's own first, and its private key. Both files are PEM. Blocks on the disk.
+    /// Reads the files of a port. Blocks on the disk.
     ///
     /// # Errors
     /// See [`TlsError`].
-    pub fn load(port: TlsPort, certificate: PathBuf, key: PathBuf) -> Result<Self, TlsError> {
-        let LoadedCertificate { config, expires_s } = read(port, &certificate, &key)?;
-        Ok(Self { port, certificate, key, config: ArcSwap::from_pointee(config), expires_s: AtomicI64::new(expires_s) })
+    pub fn load(port: TlsPort, files: TlsFiles) -> Result<Arc<Self>, TlsError> {
+        let LoadedCertificate { config, expires_s } = read(&port, &files)?;
+        Ok(Arc::new(Self { port, files, config: ArcSwap::from_pointee(config), expires_s: AtomicI64::new(expires_s) }))
     }
 
     /// Reads the files again, for new connections. Blocks on the disk.
@@ -116,25 +154,30 @@ impl Tls {
     /// # Errors
     /// See [`TlsError`]. The old certificate stays in use then.
     pub fn reload(&self) -> Result<(), TlsError> {
-        let LoadedCertificate { config, expires_s } = read(self.port, &self.certificate, &self.key)?;
+        let LoadedCertificate { config, expires_s } = read(&self.port, &self.files)?;
         self.config.store(Arc::new(config));
         self.expires_s.store(expires_s, Ordering::Relaxed);
         Ok(())
     }
 
+    /// Whether clients may show a certificate.
+    pub fn has_client_ca(&self) -> bool {
+        self.files.client_ca.is_some()
+    }
+
     /// Logs when the certificate expires: as a warning if that is soon or past.
     pub fn log_expiry(&self) {
-        let (port, expires_s) = (self.port.name, self.expires_s());
+        let (port, expires_s) = (&self.port, self.expires_s());
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let left_s = expires_s - i64::try_from(since_1970.as_secs()).unwrap_or(i64::MAX);
         let at = UNIX_EPOCH + Duration::from_secs(u64::try_from(expires_s).unwrap_or(0));
         let at = humantime::format_rfc3339_seconds(at);
         if left_s <= 0 {
-            tracing::warn!(target: LOG_TARGET, "TLS certificate of the {port} port expired at {at}: clients refuse it");
+            tracing::warn!(target: LOG_TARGET, "TLS certificate of the {port} expired at {at}: clients refuse it");
         } else if left_s < EXPIRES_SOON_S {
-            tracing::warn!(target: LOG_TARGET, "TLS certificate of the {port} port expires soon, at {at}");
+            tracing::warn!(target: LOG_TARGET, "TLS certificate of the {port} expires soon, at {at}");
         } else {
-            tracing::info!(target: LOG_TARGET, "TLS certificate of the {port} port is valid until {at}");
+            tracing::info!(target: LOG_TARGET, "TLS certificate of the {port} is valid until {at}");
         }
     }
 
@@ -155,36 +198,58 @@ struct LoadedCertificate {
     expires_s: i64,
 }
 
-fn read(port: TlsPort, certificate: &Path, key: &Path) -> Result<LoadedCertificate, TlsError> {
-    let prefix = port.settings_prefix;
-    let bad_certificate = |reason: String| TlsError::Certificate { prefix, path: certificate.to_owned(), reason };
+fn read(port: &TlsPort, TlsFiles { certificate, key, client_ca }: &TlsFiles) -> Result<LoadedCertificate, TlsError> {
+    let bad_certificate =
+        |reason| TlsError::Certificate { setting: port.setting("cert"), path: certificate.clone(), reason };
     let chain = parse_file(certificate, pem::certificates).map_err(bad_certificate)?;
     let (_, parsed) = x509_parser::parse_x509_certificate(&chain[0])
         .map_err(|_| bad_certificate("contains an invalid certificate".to_owned()))?;
     let expires_s = parsed.validity().not_after.timestamp();
-    let private =
-        parse_file(key, pem::private_key).map_err(|reason| TlsError::Key { prefix, path: key.to_owned(), reason })?;
-    let config = config(port, chain, private).map_err(|reason| TlsError::Pair {
-        prefix,
-        certificate: certificate.to_owned(),
-        key: key.to_owned(),
+    let private = parse_file(key, pem::private_key).map_err(|reason| TlsError::Key {
+        setting: port.setting("key"),
+        path: key.clone(),
+        reason,
+    })?;
+    let clients = match client_ca {
+        None => WebPkiClientVerifier::no_client_auth(),
+        Some(path) => client_verifier(path).map_err(|reason| TlsError::ClientCa {
+            setting: port.setting("client_ca"),
+            path: path.clone(),
+            reason,
+        })?,
+    };
+    let config = config(port, chain, private, clients).map_err(|reason| TlsError::Pair {
+        settings: format!("{}, {}", port.setting("cert"), port.setting("key")),
+        certificate: certificate.clone(),
+        key: key.clone(),
         reason: reason.into(),
     })?;
     Ok(LoadedCertificate { config, expires_s })
 }
 
+/// A client without a certificate may connect, and show another credential. One with a bad certificate may not.
+fn client_verifier(authorities: &Path) -> Result<Arc<dyn ClientCertVerifier>, String> {
+    let mut roots = RootCertStore::empty();
+    for certificate in parse_file(authorities, pem::certificates)? {
+        roots.add(certificate).map_err(|_| "contains an invalid certificate")?;
+    }
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::new(ring::default_provider()));
+    verifier.allow_unauthenticated().build().map_err(|error| format!("cannot be used: {error}"))
+}
+
 /// TLS 1.3 and 1.2. Clients resume sessions by tickets, which they keep themselves. So the broker
 /// stores no sessions, and all that the shards share is the key of the tickets.
 fn config(
-    port: TlsPort,
+    port: &TlsPort,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
+    clients: Arc<dyn ClientCertVerifier>,
 ) -> Result<ServerConfig, rustls::Error> {
     let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()?
-        .with_no_client_auth()
+        .with_client_cert_verifier(clients)
         .with_single_cert(chain, key)?;
-    config.alpn_protocols = port.alpn.into_iter().map(<[u8]>::to_vec).collect();
+    config.alpn_protocols = Vec::from_iter(matches!(port, TlsPort::Http).then(|| b"http/1.1".to_vec()));
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.ticketer = Ticketer::new()?;
     config.send_tls13_tickets = 1;

@@ -92,6 +92,12 @@ struct Connection<'c, H: Host> {
     /// The timer for timeouts, and a precise one for the end of a pause.
     timeout: Rc<Slot>,
     pause: Deadline,
+    /// Woken when the users change, if there are any.
+    users_changed: Option<Rc<Slot>>,
+    /// Whether the TLS handshake, in which the client may show a certificate, has yet to end.
+    awaits_certificate: bool,
+    /// Whether it has yet to send the response to a change of credentials.
+    is_altering_credentials: bool,
     /// Whether the last response says why the connection ends.
     has_final_response: bool,
     /// Whether the budget has ended the last round. Then the requests that have arrived go on before more are read.
@@ -101,10 +107,11 @@ struct Connection<'c, H: Host> {
 }
 
 /// Serves a connection until it ends.
-pub(super) async fn serve(kafka: &Rc<Kafka<impl Host>>, stream: Stream, address: SocketAddr) {
+pub(super) async fn serve(kafka: &Rc<Kafka<impl Host>>, stream: Stream, address: SocketAddr, listener: usize) {
     rt::name_task("kafka");
-    let (client, timeouts) = (Client::new(kafka, address), kafka.host.timeouts());
+    let (client, timeouts) = (Client::new(kafka, address, listener), kafka.host.timeouts());
     let (slot, timeout) = timeouts.add_slot();
+    let (watch, users_changed) = kafka.logins.as_ref().map(|logins| logins.connections.add_slot()).unzip();
     let mut connection = Connection {
         client: &client,
         stream,
@@ -118,16 +125,27 @@ pub(super) async fn serve(kafka: &Rc<Kafka<impl Host>>, stream: Stream, address:
         last_read_ms: None,
         timeout,
         pause: Deadline::new(),
+        users_changed,
+        awaits_certificate: client.listener().has_client_ca(),
+        is_altering_credentials: false,
         has_final_response: false,
         is_interrupted: false,
         timing: kafka.host.slow_requests().map(Timing::new),
     };
     let ended = poll_fn(|cx| connection.poll(cx)).await;
     timeouts.remove_slot(slot);
+    if let (Some(logins), Some(watch)) = (&kafka.logins, watch) {
+        logins.connections.remove_slot(watch);
+    }
     match ended {
         Ok(()) => connection.linger().await,
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            let hint = "clients need security.protocol=SSL or SASL_SSL, and must trust the certificate";
+            let hint = match error.get_ref().and_then(|error| error.downcast_ref()) {
+                Some(rustls::Error::InvalidCertificate(_)) => {
+                    "a client's certificate must be a valid one of version 3 from the client CA, and allow client authentication"
+                }
+                _ => "clients need security.protocol=SSL or SASL_SSL, and must trust the certificate",
+            };
             kafka.warn(address.ip(), "TLS failed on the Kafka port", format_args!("{error}; {hint}"));
         }
         Err(error) => tracing::debug!(target: LOG_TARGET, from = %address, %error, "Kafka connection ended"),
@@ -138,6 +156,9 @@ impl<'c, H: Host> Connection<'c, H> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let host = self.client.kafka.host();
         let now_ms = host.now_ms();
+        if host.refuses_clients() {
+            return Poll::Ready(Err(io::Error::other("the store has users, and this broker lacks QUEEN_USERS")));
+        }
         if host.is_stopping() {
             let backlog_ms = if self.client.throttle.has_delayed_unacked() { BACKLOG_MS } else { 0 };
             if *self.last_read_ms.get_or_insert(now_ms + backlog_ms) <= now_ms {
@@ -145,6 +166,10 @@ impl<'c, H: Host> Connection<'c, H> {
             }
         }
         loop {
+            if self.is_shut_out(cx, now_ms) {
+                self.report(Hangup::Routine("its credential is removed or has expired"));
+                return Poll::Ready(Ok(()));
+            }
             self.pause.set(None);
             let may_read_more = mem::take(&mut self.is_interrupted) || self.read(cx, now_ms)?;
             let has_served = self.serve_requests(cx, now_ms);
@@ -162,7 +187,8 @@ impl<'c, H: Host> Connection<'c, H> {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
             let last_read_ms = self.last_read_ms.filter(|&last_ms| now_ms < last_ms);
-            self.timeout.arm(due_ms.min(last_read_ms.unwrap_or(due_ms)), cx);
+            let lapses_ms = self.client.sasl.borrow().lapses_ms();
+            self.timeout.arm(last_read_ms.into_iter().chain(lapses_ms).fold(due_ms, Millis::min), cx);
             if self.pause.poll(cx).is_pending() {
                 return Poll::Pending;
             }
@@ -170,6 +196,15 @@ impl<'c, H: Host> Connection<'c, H> {
         }
         cx.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    /// Whether the client has lost its credential. It gets no more responses then, except to the request that may have
+    /// removed it.
+    fn is_shut_out(&mut self, cx: &Context<'_>, now_ms: Millis) -> bool {
+        let Some(users_changed) = &self.users_changed else { return false };
+        users_changed.arm(Millis::MAX, cx);
+        self.is_altering_credentials &= self.current.is_some() || !self.output.is_empty();
+        !self.is_altering_credentials && self.client.sasl.borrow().has_lapsed(now_ms)
     }
 
     fn has_requests(&self) -> bool {
@@ -186,11 +221,7 @@ impl<'c, H: Host> Connection<'c, H> {
             Some(active_ms) if self.input.has_partial_frame() => self.partial_since_ms.max(active_ms) + FRAME_MS,
             Some(active_ms) => active_ms + IDLE_MS,
         };
-        if self.client.principal.get().is_some() {
-            by_activity
-        } else {
-            by_activity.min(self.opened_ms + AUTHENTICATION_MS)
-        }
+        if self.client.is_trusted() { by_activity } else { by_activity.min(self.opened_ms + AUTHENTICATION_MS) }
     }
 
     fn pause_until(&mut self, until_ms: Millis) {
@@ -208,6 +239,13 @@ impl<'c, H: Host> Connection<'c, H> {
         let client = self.client;
         if client.is_leaving.get() {
             return Ok(false);
+        }
+        if self.awaits_certificate {
+            if self.stream.poll_handshake(cx)?.is_pending() {
+                return Ok(false);
+            }
+            self.awaits_certificate = false;
+            client.sasl.borrow_mut().certificate = self.stream.client_certificate();
         }
         if matches!(self.current, Some((_, 0, _))) && self.input.held_bytes() > PARKED_BYTES_MAX {
             // What is piled up behind a parked request would keep memory from other clients for minutes.
@@ -234,9 +272,9 @@ impl<'c, H: Host> Connection<'c, H> {
         };
         // Of a client that has to wait, no more is taken than it may always hold.
         let room_bytes = if self.is_throttled(now_ms) { room_bytes.min(RESERVED_BYTES) } else { room_bytes };
-        let (bytes_max, limit) = match client.principal.get() {
-            Some(_) => (client.kafka.config.max_request_bytes as usize, "QUEEN_KAFKA_MAX_REQUEST_BYTES"),
-            None => (ANONYMOUS_FRAME_BYTES_MAX, "before authentication"),
+        let (bytes_max, limit) = match client.is_trusted() {
+            true => (client.kafka.config.max_request_bytes as usize, "QUEEN_KAFKA_MAX_REQUEST_BYTES"),
+            false => (ANONYMOUS_FRAME_BYTES_MAX, "before authentication"),
         };
         let (mut scratch, is_at_start) = (client.kafka.host.scratch().borrow_mut(), !self.input.has_partial_frame());
         let read = match self.input.poll_read(cx, &mut self.stream, &mut scratch, room_bytes, bytes_max) {
@@ -305,6 +343,7 @@ impl<'c, H: Host> Connection<'c, H> {
             if let Some(timing) = &mut self.timing {
                 timing.starts(self.client, &frame);
             }
+            self.is_altering_credentials |= frame.starts_with(&Api::AlterUserScramCredentials.key().to_be_bytes());
             self.client.has_dialled(self.stream.server_name());
             self.current = Some((Box::pin(handlers::handle(self.client, frame)), frame_bytes, start));
             self.active_ms = Some(now_ms);

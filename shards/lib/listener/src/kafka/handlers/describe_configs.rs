@@ -81,13 +81,7 @@ fn broker_entries(call: Call<'_, impl Host>) -> Vec<Entry> {
             Source::Broker,
         )
     };
-    let protocol = match (config.sasl.is_empty(), config.tls.is_some()) {
-        (true, false) => "PLAINTEXT",
-        (true, true) => "SSL",
-        (false, false) => "SASL_PLAINTEXT",
-        (false, true) => "SASL_SSL",
-    };
-    let advertised = format!("{protocol}://{}", config.node.address);
+    let [listeners, advertised] = config.listener_configs();
     let mut entries = vec![
         entry("advertised.listeners", TEXT, &advertised, "QUEEN_KAFKA_ADVERTISED_ADDR"),
         entry(
@@ -124,7 +118,7 @@ fn broker_entries(call: Call<'_, impl Host>) -> Vec<Entry> {
             &config.groups.session_min_ms,
             "QUEEN_KAFKA_GROUP_MIN_SESSION_TIMEOUT_MS",
         ),
-        entry("listeners", TEXT, &format!("{protocol}://{}", config.listen), "QUEEN_KAFKA_ADDR"),
+        entry("listeners", TEXT, &listeners, "QUEEN_KAFKA_ADDR"),
         entry(
             "log.retention.ms",
             Kind::Long(-1),

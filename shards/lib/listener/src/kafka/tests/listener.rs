@@ -26,7 +26,7 @@ use queen_testing::TIMEOUT;
 
 use super::memory::Memory;
 use crate::{
-    kafka::{GroupAsk, GroupResult, Host, Kafka, KafkaConfig, KafkaShared},
+    kafka::{self, GroupAsk, GroupResult, Host, Kafka, KafkaConfig, KafkaShared},
     net::{budget::UnsentBudget, requests::RequestBudget, timeouts::Timeouts},
 };
 
@@ -48,7 +48,7 @@ impl Listener {
 
     /// One whose clients need tokens.
     pub(super) fn start_with_tokens() -> Self {
-        Self::start_with(|config| config.sasl = vec![Mechanism::Plain])
+        Self::start_with(|config| config.listeners[0].sasl = vec![Mechanism::Plain])
     }
 
     pub(super) fn start_with(change: impl FnOnce(&mut KafkaConfig)) -> Self {
@@ -85,8 +85,8 @@ impl Drop for Listener {
 
 fn config(listen: SocketAddr) -> KafkaConfig {
     KafkaConfig {
-        listen,
-        node: KafkaNode { id: 7, address: Address { host: listen.ip().to_string(), port: listen.port() } },
+        listeners: vec![kafka::Listener { name: None, listen, sasl: Vec::new(), tls: None }],
+        node: KafkaNode::new(7, Address { host: listen.ip().to_string(), port: listen.port() }),
         cluster_id: "test".to_owned(),
         cluster: None,
         groups: GroupConfig { join_delay_ms: 0, session_min_ms: 1, session_max_ms: 3_600_000 },
@@ -101,8 +101,7 @@ fn config(listen: SocketAddr) -> KafkaConfig {
         max_buffered_bytes: BUDGET_BYTES,
         max_request_bytes: 1 << 20,
         memory_limit_bytes: None,
-        sasl: Vec::new(),
-        tls: None,
+        salt_seed: queen_auth::SaltSeed::new(None, [0; 32]),
     }
 }
 
