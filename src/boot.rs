@@ -160,6 +160,7 @@ fn run_local(command: &Local) -> ExitCode {
         Local::Restore(args) => read_settings(None).map(|settings| restore::run(&settings, args)),
         Local::Tier(args) => read_settings(None).map(|settings| tier::run(&settings, args)),
         Local::Doctor(args) => read_settings(None).map(|settings| doctor::run(&settings, args)),
+        Local::Token(args) => read_settings(None).map(|settings| crate::token::run(&settings, args)),
         Local::Completions { shell } => Ok(print(&shell.completions(cli::tree())).into()),
         Local::Man => Ok(print(&cli::manual()).into()),
     };

@@ -27,6 +27,7 @@ mod serve;
 mod settings;
 mod signals;
 mod tier;
+mod token;
 
 use std::{env, process::ExitCode};
 

@@ -16,7 +16,7 @@ pub use self::{
     texts::{facade_help, help, manual, version},
     usage::UsageError,
 };
-use crate::{backup, doctor, restore, settings::Program, tier};
+use crate::{backup, doctor, restore, settings::Program, tier, token};
 
 /// What a command line of `queen` asks for.
 #[derive(Debug, PartialEq, Eq)]
@@ -31,13 +31,14 @@ pub enum Invocation {
     Help(String),
 }
 
-/// The commands that work on this machine. The first four have their texts on their arguments.
+/// The commands that work on this machine. The first five have their texts on their arguments.
 #[derive(Debug, PartialEq, Eq, clap::Subcommand)]
 pub enum Local {
     Backup(backup::Args),
     Restore(restore::Args),
     Tier(tier::Args),
     Doctor(doctor::Args),
+    Token(token::Args),
     /// Print completions for a shell
     ///
     /// For the running bash: source <(queen completions bash)

@@ -64,7 +64,12 @@ impl Edge {
         }
     }
 
-    fn serve_ask(self: &Rc<Self>, ticket: Ticket, ask: Ask) {
+    fn serve_ask(self: &Rc<Self>, ticket: Ticket, mut ask: Ask) {
+        if let Ask::Push(push) = &mut ask
+            && let Err(error) = self.admit_reply(push)
+        {
+            return self.lanes.answer(ticket, refused(error));
+        }
         let answer = match ask {
             Ask::Push(push) if self.has_moved(&push.key, &push.partition) => refused(ApiError::owner_moved()),
             Ask::PushShared(push) if self.has_moved(&push.key, &push.partition) => refused(ApiError::owner_moved()),

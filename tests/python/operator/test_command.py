@@ -16,7 +16,7 @@ from kafka_transactions import Brokers, Producer
 from kafka_wire import TOPIC, ok
 
 # These call no broker. They are in test_command_line.py, test_backup.py and the tests of tiering, the doctor and the facade.
-LOCAL = {"backup", "restore", "tier check", "tier adopt", "doctor", "completions", "man", "kafka"}
+LOCAL = {"backup", "restore", "tier check", "tier adopt", "doctor", "completions", "man", "kafka", "token"}
 # A name cannot have C0 controls, but payloads and errors can.
 HOSTILE_NAME = "\x9b2J\u202egpj.\x9d0;x\x9c"
 HOSTILE = "\x1b]0;owned\x07\x1b[2J\r\x7f" + HOSTILE_NAME

@@ -10,11 +10,13 @@ use std::{
 
 use queen_auth::{Access, Denial, Identity, Refusal, TenantClaim};
 use queen_ids::TenantId;
+use queen_listener::net::stream::Stream;
 use queen_wire::http::Request;
 
 use crate::{
     http::{
         Edge,
+        client::Client,
         routes::{Route, Surface},
     },
     shard::error::{ApiError, Code},
@@ -53,11 +55,29 @@ impl From<ApiError> for AdmissionError {
     }
 }
 
+impl From<Denial> for AdmissionError {
+    fn from(denial: Denial) -> Self {
+        match denial {
+            Denial::Wait { until } => Self::KeyPending { until },
+            Denial::Refused(refusal) => Self::Refused(refusal.into()),
+            Denial::Unavailable | Denial::UsersUnknown => {
+                Self::Refused(ApiError::new(Code::AuthUnavailable, format!("{denial}; try again")))
+            }
+        }
+    }
+}
+
 impl Edge {
     /// Authenticates the sender of a request. This comes before the check whether the path exists, so that callers
     /// without a valid token cannot find out. Probes and the files of the page have no token, whatever the
     /// settings say.
-    pub(crate) fn caller_of(&self, request: &Request<'_>, route: Route) -> Result<Caller, AdmissionError> {
+    pub(crate) fn caller_of(
+        &self,
+        request: &Request<'_>,
+        route: Route,
+        stream: &Stream,
+        client: &Client,
+    ) -> Result<Caller, AdmissionError> {
         if self.node.refuses_clients() && route.row().access != Access::Open {
             return Err(ApiError::ignores_users().into());
         }
@@ -67,7 +87,12 @@ impl Edge {
         {
             return Ok(Caller { identity: None });
         }
-        self.authenticate(request.authorization).map(|identity| Caller { identity: Some(identity) })
+        let users = self.users.as_ref().filter(|_| request.authorization.is_none());
+        let identity = match users.and_then(|users| client.certified(stream, users)) {
+            Some(certified) => certified?,
+            None => self.authenticate(request.authorization)?,
+        };
+        Ok(Caller { identity: Some(identity) })
     }
 
     /// Verifies the token in the value of an `Authorization` header.
@@ -75,14 +100,7 @@ impl Edge {
         let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let mut authenticator = self.authenticator.borrow_mut();
         let authenticator = authenticator.as_mut().expect("with authentication, every shard has an authenticator");
-        match authenticator.authenticate(authorization, now_s) {
-            Ok(identity) => Ok(identity),
-            Err(Denial::Wait { until }) => Err(AdmissionError::KeyPending { until }),
-            Err(Denial::Refused(refusal)) => Err(AdmissionError::Refused(refusal.into())),
-            Err(denial @ (Denial::Unavailable | Denial::UsersUnknown)) => {
-                Err(AdmissionError::Refused(ApiError::new(Code::AuthUnavailable, format!("{denial}; try again"))))
-            }
-        }
+        Ok(authenticator.authenticate(authorization, now_s)?)
     }
 
     /// Checks whether the caller may use a route. With tenants, routes that cover all of them are for operators only: a

@@ -3,7 +3,7 @@
 
 use std::{borrow::Cow, cell::Cell, net::SocketAddr, rc::Rc, time::Instant};
 
-use queen_auth::Identity;
+use queen_auth::{Flow, Identity};
 use queen_ephemeral::Millis;
 use queen_ids::TenantId;
 use queen_listener::net::{stream::Stream, tenant::ConnectionTenant};
@@ -20,6 +20,7 @@ use crate::{
         admission::{AdmissionError, Caller},
         audit::AuditEntry,
         browsers::PREFLIGHT_LINES,
+        client::Client,
         connection::{Extra, Frame, Mark, PendingResponse, ResponseBuffer, WaitKind, Work},
         guard::Guard,
         ignored::{ignored_members, ignored_parameters, ignored_value},
@@ -175,7 +176,7 @@ impl Edge {
         request: &Request<'_>,
         now: Instant,
         stream: &Stream,
-        counted: &ConnectionTenant,
+        (counted, client): (&ConnectionTenant, &Client),
         out: &mut ResponseBuffer,
     ) -> (Route, HandlerOutcome) {
         let route_match = resolve(request.method, request.path);
@@ -204,7 +205,7 @@ impl Edge {
         }
         let mark = out.mark();
         let (header_lines, mut admitted) = (Cell::default(), None);
-        let handled = self.caller_of(request, route).and_then(|caller| {
+        let handled = self.caller_of(request, route, stream, client).and_then(|caller| {
             let segments = match route_match {
                 RouteMatch::Route { segments, .. } => segments,
                 RouteMatch::WrongMethod { allow } => {
@@ -238,15 +239,15 @@ impl Edge {
             }
             preconditions::check_supported(route, request)?;
             let Caller { identity } = caller;
-            let principal = self.users.as_ref().zip(identity.clone()).map(|(users, identity)| {
-                users.principal(identity, tenant, stream.tcp().peer_addr().ok().map(|address| address.ip()))
-            });
+            let users = self.users.as_ref().zip(identity.as_ref());
+            let principal = users.map(|(users, it)| users.principal(Rc::clone(it), tenant, client.host(stream)));
+            let generation = users.map(|(users, _)| users.generation());
             let frame = frame.clone();
             let call = Call {
                 request,
                 tenant,
                 identity,
-                guard: Guard::new(principal, route.row().access),
+                guard: Guard::new(principal, route),
                 frame,
                 now,
                 now_ms: self.clock.engine_millis(now),
@@ -256,7 +257,13 @@ impl Edge {
                 header_lines: &header_lines,
                 client: &|| stream.tcp().peer_addr().ok(),
             };
-            Ok(self.dispatch(&call, out)?)
+            let Some(generation) = generation else { return Ok(self.dispatch(&call, out)?) };
+            let handled = self.take_durable_quota(&call).and_then(|()| self.dispatch(&call, out))?;
+            match handled {
+                HandlerOutcome::Pending(_) => client.await_response(call.guard, generation, self),
+                _ => call.guard.count_response(route, out.bytes_since(mark), self),
+            }
+            Ok(handled)
         });
         let mut handled = handled.unwrap_or_else(|error| match error {
             AdmissionError::Refused(error) => {
@@ -278,6 +285,15 @@ impl Edge {
         // Only now, because other requests may have been handled in a pause.
         self.last_tenant.set(admitted);
         (route, handled)
+    }
+
+    /// Applies the caller's client quota to a durable route. Those of ephemeral queues do that for each of their parts.
+    fn take_durable_quota(&self, call: &Call<'_>) -> Result<(), ApiError> {
+        match call.frame.route {
+            Route::DurablePush | Route::Timers => call.guard.take_quota(Flow::Produce, call.request.body.len(), self),
+            Route::DurablePop | Route::Fetch => call.guard.take_quota(Flow::Consume, 0, self),
+            _ => Ok(()),
+        }
     }
 
     fn dispatch(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> Result<HandlerOutcome, ApiError> {

@@ -1,9 +1,15 @@
 //! What a handler asks before it uses a queue, a group or a key. Without users every answer is yes: the caller's role was
 //! checked for the whole route.
 
-use queen_auth::{Access, Forbidden, Operation, Principal, Resource, Rights};
+use std::{cell::RefCell, rc::Rc};
 
-use crate::shard::error::{ApiError, Code};
+use queen_auth::{Access, Flow, Forbidden, Operation, Principal, Resource, ResourceType, Rights};
+
+use super::routes::Route;
+use crate::shard::{
+    Shard,
+    error::{ApiError, Code},
+};
 
 /// Decides about the resources of one request. A task may keep a clone, which sees later changes of the rules.
 #[derive(Clone)]
@@ -12,11 +18,22 @@ pub(crate) struct Guard {
     principal: Option<Principal>,
     /// The role that allows the route without any rule.
     access: Access,
+    /// What a request that may wait for messages relies on.
+    granted: Option<Rc<RefCell<Granted>>>,
+}
+
+/// What was allowed for reading.
+#[derive(Default)]
+struct Granted {
+    uses: Vec<(Operation, ResourceType, Box<str>)>,
+    /// The rights that a filter has got.
+    filter: Option<Rights>,
 }
 
 impl Guard {
-    pub(crate) fn new(principal: Option<Principal>, access: Access) -> Self {
-        Self { principal, access }
+    pub(crate) fn new(principal: Option<Principal>, route: Route) -> Self {
+        let granted = (principal.is_some() && route.may_wait_for_messages()).then(Rc::default);
+        Self { principal, access: route.row().access, granted }
     }
 
     /// The caller, if rules decide about it.
@@ -29,14 +46,34 @@ impl Guard {
         self.access
     }
 
+    /// Whether there can be something that the caller may not do.
+    pub(crate) fn has_limits(&self) -> bool {
+        self.principal.as_ref().is_some_and(|principal| !principal.is_operator())
+    }
+
     /// Whether the caller may do this.
     pub(crate) fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
-        self.principal.as_ref().is_none_or(|principal| principal.allows(self.access, operation, resource))
+        let Some(principal) = &self.principal else { return true };
+        let is_allowed = principal.allows(self.access, operation, resource);
+        if let Some(granted) = self.granted.as_ref().filter(|_| is_allowed && operation != Operation::Write) {
+            let (uses, name) = (&mut granted.borrow_mut().uses, resource.name());
+            // A fetch names a queue once for each partition.
+            if uses.last().is_none_or(|last| (last.0, last.1, &*last.2) != (operation, resource.resource_type(), &name))
+            {
+                uses.push((operation, resource.resource_type(), name.into()));
+            }
+        }
+        is_allowed
     }
 
     /// The same with an error that names operation and resource.
     pub(crate) fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ApiError> {
-        Ok(self.principal.as_ref().map_or(Ok(()), |principal| principal.check(self.access, operation, resource))?)
+        match &self.principal {
+            Some(principal) if !self.allows(operation, resource) => {
+                Ok(principal.check(self.access, operation, resource)?)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Checks that the caller may consume a queue in a group.
@@ -52,7 +89,52 @@ impl Guard {
 
     /// What the caller may do now, for a filter on another thread. `None` if it may do everything.
     pub(crate) fn rights(&self) -> Option<Rights> {
-        self.principal.as_ref().filter(|principal| !principal.is_operator()).map(Principal::rights)
+        let rights = self.principal.as_ref()?.rights();
+        if let Some(granted) = &self.granted {
+            granted.borrow_mut().filter = Some(rights.clone());
+        }
+        self.has_limits().then_some(rights)
+    }
+
+    /// Repeats the checks of a request that waits, after the rules have changed. Returns whether it may go on waiting: one
+    /// whose filter is out of date may not.
+    pub(super) fn check_again(&self) -> Result<bool, ApiError> {
+        let Some(principal) = &self.principal else { return Ok(true) };
+        if principal.is_revoked() {
+            return Err(ApiError::new(Code::InvalidToken, "The credential was removed during the request"));
+        }
+        let Some(granted) = self.granted.as_ref().map(|granted| granted.borrow()) else { return Ok(true) };
+        for (operation, resource_type, name) in &granted.uses {
+            let resource =
+                if *resource_type == ResourceType::Group { Resource::Group(name) } else { Resource::Topic(name) };
+            principal.check(self.access, *operation, resource)?;
+        }
+        Ok(granted.filter.as_ref().is_none_or(|filter| *filter == principal.rights()))
+    }
+
+    /// Refuses a caller that is over its client quota, and otherwise counts these bytes.
+    pub(crate) fn take_quota(&self, flow: Flow, bytes: usize, shard: &Shard) -> Result<(), ApiError> {
+        let Some(quota) = self.principal.as_ref().and_then(|principal| principal.quota(flow, "")) else {
+            return Ok(());
+        };
+        let now_ms = shard.now_ms();
+        let pause_ms = quota.charge(0, now_ms);
+        if pause_ms > 0 {
+            let rate = quota.bytes_per_s;
+            let message = format!("The client quota of {rate} bytes a second is used up; try again in {pause_ms} ms");
+            return Err(ApiError::new(Code::RateLimited, message).with_retry_after_s(pause_ms.div_ceil(1000)));
+        }
+        quota.charge(bytes as u64, now_ms);
+        Ok(())
+    }
+
+    /// Counts the response to a pop or a fetch towards the caller's client quota.
+    pub(super) fn count_response(&self, route: Route, bytes: usize, shard: &Shard) {
+        if let Some(principal) = self.principal.as_ref().filter(|_| route.returns_messages())
+            && let Some(quota) = principal.quota(Flow::Consume, "")
+        {
+            quota.charge(bytes as u64, shard.now_ms());
+        }
     }
 }
 

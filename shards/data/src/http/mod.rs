@@ -10,6 +10,7 @@ pub(crate) mod answers;
 pub(crate) mod audit;
 mod auth_check;
 pub(crate) mod browsers;
+mod client;
 pub(crate) mod connection;
 pub(crate) mod dispatch;
 pub(crate) mod durable;
@@ -20,6 +21,7 @@ pub(crate) mod guard;
 pub(crate) mod ignored;
 pub(crate) mod links;
 pub(crate) mod listener;
+mod needs;
 pub(crate) mod observe;
 mod overflow;
 pub(crate) mod page;
@@ -90,6 +92,11 @@ pub(crate) struct Edge {
 
 impl Edge {
     pub(crate) fn new(peers: Rc<Peers>) -> Self {
+        if let Some(users) = &peers.users {
+            // Requests that wait check their rights again.
+            let shard = Rc::downgrade(peers.shard());
+            users.watch(move || shard.upgrade().iter().for_each(|shard| shard.timeouts.wake_all()));
+        }
         Self {
             rembus: Rembus::new(Rc::clone(&peers)),
             kafka: kafka::on_shard(peers.shard()),

@@ -91,6 +91,9 @@ fn append_operation(out: &mut Vec<u8>, route: Route, path: &str) {
     let suffix = if index == 0 { String::new() } else { format!("_{}", index + 1) };
     member(out, "operationId").plain(format!("{}{suffix}", row.name));
     member(out, "summary").text(&summary(row));
+    if let Some(needs) = route.needs() {
+        member(out, "x-queen-rights").text(needs);
+    }
     member(out, "parameters").elements(|out| {
         for name in path.split('/').filter_map(variable) {
             element(out).object(|out| {
@@ -333,7 +336,9 @@ fn index_page() -> String {
          - A GET route also accepts HEAD, except for the pops.\n\
          - An error has a body with `error` for people and `code` for programs. [Errors](../errors.md) lists the codes and \
          their statuses.\n\
-         - Roles apply only if [tokens](../../operate/access.md) are required. The paths in `JWT_SKIP_PATHS` need no token.\n",
+         - Roles apply only if [tokens](../../operate/access.md) are required. The paths in `JWT_SKIP_PATHS` need no token.\n\
+         - With [users](../../operate/users.md), rules can give the rights of a route in place of its role. A rule that \
+         denies one of them wins over the role.\n",
     );
     text
 }
@@ -374,7 +379,8 @@ impl RouteWriter<'_> {
             Access::ReadWrite => "`read-write` or `admin`",
             Access::Admin => "`admin`",
         };
-        let _ = writeln!(self.text, "Role: {role}.");
+        let rights = self.route.needs().map(|needs| format!(" Rights: {needs}.")).unwrap_or_default();
+        let _ = writeln!(self.text, "Role: {role}.{rights}");
         for (title, fields) in [("Query parameter", row.query), ("Body", row.body)] {
             if !fields.is_empty() {
                 let _ = write!(self.text, "\n| {title} | type | meaning |\n|---|---|---|\n");

@@ -564,6 +564,26 @@ impl Route {
         }
     }
 
+    /// Whether it is a pop or a fetch, or has a pop in it.
+    pub(crate) fn returns_messages(self) -> bool {
+        matches!(
+            self,
+            Self::Pop
+                | Self::WaitingPop
+                | Self::Exchange
+                | Self::WaitingExchange
+                | Self::DurablePop
+                | Self::DurableWaitingPop
+                | Self::Fetch
+                | Self::WaitingFetch
+        )
+    }
+
+    /// Whether its request may wait until a queue has something new.
+    pub(crate) fn may_wait_for_messages(self) -> bool {
+        self.returns_messages() || self == Self::DurableQueue
+    }
+
     /// Whether it changes nothing.
     pub(crate) fn only_reads(self) -> bool {
         self.row().methods == Methods::Read

@@ -57,7 +57,7 @@ pub(super) fn dispatch(peers: &Rc<Peers>, tenant: TenantId, ask: Ask) -> Result<
             let peers = Rc::clone(peers);
             let limit = (limit as usize).clamp(1, QUEUES_MAX);
             return Ok(Dispatch::Task(Box::pin(async move {
-                match peers.list_here(tenant, Selection { limit, after }).await {
+                match peers.list_here(tenant, Selection { limit, after, rights: None }).await {
                     Ok(listing) => Answer::Queues {
                         bytes: listing.bytes,
                         queues: listing.rows.into_values().collect(),

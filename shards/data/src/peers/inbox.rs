@@ -47,6 +47,9 @@ impl Peers {
             self.outlet.waiters().borrow_mut().remove(waiter);
             ApiError::new(Code::InboxInUse, format!("Inbox {:?}: {error}", reply_to.unwrap_or_default()))
         })?;
+        if self.users.is_some() {
+            self.engine.borrow_mut().set_queue_of_inbox(inbox, queue);
+        }
         self.outlet.waiters().borrow_mut().set_position(waiter, WaiterPosition::Inbox(inbox));
         self.timers.rearm(self);
         let generated;

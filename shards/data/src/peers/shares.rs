@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use queen_ids::TenantId;
-use queen_wire::peer::{Answer, Ask, DepthShare, QUEUES_MAX};
+use queen_wire::peer::{Answer, Ask, DepthShare, QUEUES_MAX, QueueShare};
 
 use super::broadcast::partial_failure;
 use crate::{
@@ -56,7 +56,12 @@ impl Peers {
         }
         let selection = Selection { limit: selection.limit.min(QUEUES_MAX), ..selection };
         let theirs = Ask::Queues { after: selection.after.clone(), limit: selection.limit as u32 };
+        let is_filtered = selection.rights.is_some();
         let mut all = ClusterTotal::of(self.list_here(tenant, selection).await?, &self.node_name());
+        if is_filtered {
+            self.add_every_queue(tenant, &mut all).await;
+            return Ok(all);
+        }
         for (node, answer) in self.broadcast(tenant, theirs).await {
             all.add(node, answer, |listing, answer| {
                 let Answer::Queues { bytes, queues, more } = answer else { return false };
@@ -73,6 +78,37 @@ impl Peers {
         }
         all.sum.keep_to_limit();
         Ok(all)
+    }
+
+    /// Adds all queues of the other members, a page at a time. They know nothing of the caller, so their own limits and sums
+    /// would count queues that it may not see.
+    async fn add_every_queue(&self, tenant: TenantId, all: &mut ClusterTotal<Listing>) {
+        let mut after = None;
+        loop {
+            let answers = self.broadcast(tenant, Ask::Queues { after, limit: QUEUES_MAX as u32 }).await;
+            let last_names = answers.iter().filter_map(|(_, answer)| match answer {
+                Ok(Answer::Queues { queues, more: true, .. }) => Some(&queues.last()?.queue),
+                _ => None,
+            });
+            // Up to here, all members are complete.
+            after = last_names.min().cloned();
+            all.nodes.truncate(1);
+            for (node, answer) in answers {
+                if all.failed.iter().any(|failed| failed.node == node) {
+                    continue;
+                }
+                let add = |listing: &mut Listing, answer| {
+                    let Answer::Queues { queues, .. } = answer else { return false };
+                    let is_due = |row: &QueueShare| after.as_ref().is_none_or(|last| row.queue <= *last);
+                    listing.add(queues.into_iter().inspect(|_| queen_coop::spend(1)).take_while(is_due));
+                    true
+                };
+                queen_runtime::sliced(usize::MAX, || all.add(node, answer, add)).await;
+            }
+            if after.is_none() {
+                return;
+            }
+        }
     }
 
     /// The depth of a queue at all members together.

@@ -122,14 +122,22 @@ impl Shard {
         payloads: impl ExactSizeIterator<Item = &'p [u8]>,
         sink: &mut impl Sink,
     ) {
-        let to = match GeneratedName::parse(name) {
+        self.engine.borrow_mut().push_reply(now_ms, tenant, self.address_of_inbox(name), payloads, sink);
+    }
+
+    /// The queue whose readers may reply to an inbox of this shard. `None` if it is not open, or if anybody may.
+    pub(crate) fn queue_of_inbox(&self, tenant: TenantId, name: &str) -> Option<String> {
+        self.engine.borrow().queue_of_inbox(tenant, self.address_of_inbox(name)).map(Into::into)
+    }
+
+    fn address_of_inbox<'n>(&self, name: &'n str) -> InboxAddress<'n> {
+        match GeneratedName::parse(name) {
             Some(generated) if generated.epoch == self.node.boot_epoch && generated.shard == self.id() => {
                 InboxAddress::GeneratedName(generated.inbox)
             }
             // This includes generated names of an earlier boot. No inbox has such a name, so the reply is late.
             _ => InboxAddress::Chosen(name),
-        };
-        self.engine.borrow_mut().push_reply(now_ms, tenant, to, payloads, sink);
+        }
     }
 
     /// Pops for `waiter`. While the node stops, no pop is parked.

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, rc::Rc};
 
+use queen_auth::{Access, Operation, Resource, Rights};
 use queen_fabric::ShardId;
 use queen_ids::TenantId;
 use queen_runtime as rt;
@@ -10,7 +11,7 @@ use queen_wire::peer::{DepthShare, QueueShare};
 use crate::shard::{
     Shard,
     error::ApiError,
-    protocol::{Answer, Ask, DepthAsk, Piece, ScanAsk, payload_of},
+    protocol::{Answer, Ask, DepthAsk, ScanAsk, payload_of},
     sums::add_queue,
 };
 
@@ -20,6 +21,8 @@ pub(crate) struct Selection {
     pub(crate) limit: usize,
     /// The listing starts after this name.
     pub(crate) after: Option<String>,
+    /// The caller's, unless it may see all. Other queues do not count at all.
+    pub(crate) rights: Option<Rights>,
 }
 
 impl Shard {
@@ -43,7 +46,7 @@ impl Shard {
                     *payload_of!(Answer::Piece, self.ask(id, Ask::Scan(Box::new(ask)))?.await.answer)
                 };
                 from = piece.next;
-                listing.add(piece);
+                listing.add(piece.rows);
             }
         }
         Ok(())
@@ -67,8 +70,19 @@ pub(crate) struct Listing {
 }
 
 impl Listing {
-    fn add(&mut self, piece: Piece) {
-        for row in piece.rows {
+    /// Whether its caller may do this with a queue.
+    pub(crate) fn allows(&self, operation: Operation, queue: &str) -> bool {
+        self.selection
+            .rights
+            .as_ref()
+            .is_none_or(|rights| rights.allows(Access::Read, operation, Resource::Topic(queue)))
+    }
+
+    pub(crate) fn add(&mut self, rows: impl IntoIterator<Item = QueueShare>) {
+        for row in rows {
+            if !self.allows(Operation::Describe, &row.queue) {
+                continue;
+            }
             self.bytes += row.bytes;
             if self.selection.after.as_ref().is_some_and(|after| row.queue <= *after) {
                 continue;

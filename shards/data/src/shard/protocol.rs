@@ -265,7 +265,8 @@ pub struct PushAsk {
     pub bytes: Vec<u8>,
     /// Where each payload ends in `bytes`.
     pub ends: Vec<usize>,
-    /// The inbox for the reply, if the push is a request. It has a single message then.
+    /// The inbox for the reply, if the push is a request. It has a single message then. In a push to an inbox:
+    /// the queue whose requests the sender may answer, unless it may answer all.
     pub reply_to: Option<String>,
 }
 

@@ -9,9 +9,10 @@ use std::borrow::Cow;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use ring::hmac;
 use serde::{Deserialize, de::IgnoredAny};
+use serde_json::json;
 
 use crate::{
-    Identity, KeySet, Refusal, Secret,
+    Identity, KeySet, Refusal, Roles, Secret, TenantClaim,
     claims::Claims,
     public_key::{Algorithm, PublicKey},
     without_byte_order_mark,
@@ -132,6 +133,26 @@ impl Verifier {
         let claims = Claims::parse(&decode(parts.claims).ok_or(Refusal::Claims)?)?;
         let (identity, expires_s) = self.check_claims(&claims, now_s)?;
         Ok(VerifiedToken { identity, expires_s, by_previous_secret })
+    }
+
+    /// Signs a token that this verifier accepts, with the secret. `None` if it has none.
+    #[must_use]
+    pub fn sign(&self, identity: &Identity) -> Option<String> {
+        let roles = Some(identity.roles).filter(|roles| *roles != Roles::NONE);
+        let tenant = if let TenantClaim::Is(tenant) = identity.tenant { Some(tenant.to_string()) } else { None };
+        let claims = [
+            ("sub", json!(identity.subject)),
+            ("exp", json!(identity.expires_s)),
+            ("iss", json!(self.issuer)),
+            ("aud", json!(self.audience)),
+            (self.role_claim.as_deref().unwrap_or("roles"), json!(roles)),
+            (&self.tenant_claim, json!(tenant)),
+        ];
+        let claims = serde_json::Value::from_iter(claims.into_iter().filter(|(_, value)| !value.is_null()));
+        let [header, claims] =
+            [r#"{"alg":"HS256","typ":"JWT"}"#, &claims.to_string()].map(|part| URL_SAFE_NO_PAD.encode(part));
+        let signed = format!("{header}.{claims}");
+        Some(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(hmac::sign(self.secret.as_ref()?, signed.as_bytes()))))
     }
 
     /// Checks the signature. Returns whether it was made with the previous secret.

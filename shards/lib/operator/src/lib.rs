@@ -5,6 +5,7 @@
 //!
 //! Nothing here depends on the broker's own crates, so that it compiles beside them.
 
+mod acl;
 mod check;
 mod client;
 mod completions;
@@ -21,6 +22,7 @@ mod status;
 mod switches;
 mod timer;
 mod typed;
+mod user;
 
 use std::{ffi::OsString, process::ExitCode};
 
@@ -55,6 +57,10 @@ enum Command {
     Timer(timer::Command),
     #[command(subcommand)]
     Lock(lock::Command),
+    #[command(subcommand)]
+    User(user::Command),
+    #[command(subcommand)]
+    Acl(acl::Command),
     Maintenance(switches::Maintenance),
     Features(switches::Features),
     #[command(subcommand)]
@@ -160,6 +166,8 @@ impl Command {
             Self::Dlq(command) => command.run(context),
             Self::Timer(command) => command.run(context),
             Self::Lock(command) => command.run(context),
+            Self::User(command) => command.run(context),
+            Self::Acl(command) => command.run(context),
             Self::Maintenance(maintenance) => maintenance.run(context),
             Self::Features(features) => features.run(context),
             Self::Slow(slow) => slow.run(context),

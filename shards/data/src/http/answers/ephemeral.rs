@@ -211,7 +211,11 @@ const LISTED_QUEUE: Kind = shape(
             ]),
             "The numbers of messages that it has dropped, by cause.",
         ),
-        always("options", OPTIONS, "Its options, with the defaults and the broker's limits."),
+        maybe(
+            "options",
+            OPTIONS,
+            "Its options, with the defaults and the broker's limits. A user needs DescribeConfigs for them.",
+        ),
     ],
 );
 

@@ -49,7 +49,7 @@ impl Connection {
             RouteMatch::WrongMethod { .. } | RouteMatch::Unknown => Route::None,
         };
         let now = Instant::now();
-        let error = match edge.caller_of(&request, route) {
+        let error = match edge.caller_of(&request, route, &self.stream, &self.client) {
             // An operator may have opened a route that takes a body (`JWT_SKIP_PATHS`).
             Ok(caller) if caller.identity.is_some() || !route.row().body.is_empty() => {
                 input.head_check = HeadCheck::Passed;

@@ -142,7 +142,8 @@ impl Connection {
         let edge = Rc::clone(&self.edge);
         let mut out = edge.out.borrow_mut();
         let now = Instant::now();
-        let (route, mut handled) = edge.handle(&unverified.request(), now, &self.stream, &self.tenant, &mut out);
+        let (route, mut handled) =
+            edge.handle(&unverified.request(), now, &self.stream, (&self.tenant, &self.client), &mut out);
         let mut keep_alive = unverified.keep_alive;
         let is_last_try = now >= unverified.started + KEY_TIMEOUT || edge.node.is_stopping();
         if is_last_try && matches!(handled, HandlerOutcome::KeyPending { .. }) {

@@ -41,7 +41,7 @@ impl Connection {
     fn take_turns_as_sender(&self) {
         if let Some(request) = self.input.decoder.head(&self.input.bytes)
             && let RouteMatch::Route { route, .. } = resolve(request.method, request.path)
-            && let Ok(caller) = self.edge.caller_of(&request, route)
+            && let Ok(caller) = self.edge.caller_of(&request, route, &self.stream, &self.client)
             && let Ok(tenant) = self.edge.tenant_of(&caller, route, &request)
         {
             rt::name_task(route.name());

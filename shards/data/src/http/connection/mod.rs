@@ -51,7 +51,10 @@ pub(crate) use self::{
     pending::{PendingResponse, WaitKind, Work},
 };
 use crate::{
-    http::{Edge, dispatch::HandlerOutcome, links::AdmittedLink, listener::LateConnection, observe::is_probe},
+    http::{
+        Edge, client::Client, dispatch::HandlerOutcome, links::AdmittedLink, listener::LateConnection,
+        observe::is_probe,
+    },
     peers,
     rembus::handshake,
     shard::{
@@ -161,6 +164,7 @@ struct Connection {
     timer: Timer,
     timing: Timing,
     tenant: ConnectionTenant,
+    client: Client,
     affinity: Affinity,
 }
 
@@ -182,6 +186,7 @@ impl Connection {
             timer: Timer::new(edge),
             timing: Timing::default(),
             tenant: tenant.unwrap_or_default(),
+            client: Client::default(),
             affinity: Affinity::new(edge.id(), origin),
             edge: Rc::clone(edge),
         }
@@ -407,7 +412,8 @@ impl Connection {
                 Decoded::Request { request, consumed: taken } => {
                     self.input.head_check = HeadCheck::Due;
                     let keep_alive = request.keep_alive && !edge.node.is_stopping();
-                    let (route, outcome) = edge.handle(&request, started, &self.stream, &self.tenant, out);
+                    let (route, outcome) =
+                        edge.handle(&request, started, &self.stream, (&self.tenant, &self.client), out);
                     self.affinity.note(&edge);
                     consumed += taken;
                     // The next request gets its own timeout. Only the pieces of one request share a timeout.

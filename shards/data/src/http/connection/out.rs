@@ -172,6 +172,11 @@ impl ResponseBuffer {
         Mark { bytes: self.bytes.len(), deliveries: self.deliveries.len(), charges: self.charges.len() }
     }
 
+    /// The size of the responses from `mark` on.
+    pub(crate) fn bytes_since(&self, mark: Mark) -> usize {
+        self.bytes.len() - mark.bytes
+    }
+
     /// Adds header lines, each beginning with CRLF, to the complete response that begins at `mark`.
     pub(crate) fn add_header_lines(&mut self, mark: Mark, lines: &str) {
         let status_line =
@@ -187,7 +192,7 @@ impl ResponseBuffer {
     /// Charges the response that begins at `mark` to the node's budget, if it is large. Without room for it the
     /// response is replaced by an error and its messages are requeued, provided that its route allows that.
     pub(crate) fn charge_since(&mut self, mark: Mark, edge: &Rc<Edge>, frame: &Frame) {
-        let bytes = self.bytes.len() - mark.bytes;
+        let bytes = self.bytes_since(mark);
         if bytes <= UNCHARGED_MAX_BYTES || self.charges.len() > mark.charges {
             return;
         }

@@ -197,6 +197,16 @@ impl Completion {
         }
     }
 
+    /// Whether nothing is lost if an error takes its place, once its messages are requeued. Those of a durable pop with
+    /// autoAck cannot be.
+    fn can_be_refused(&self, route: Route) -> bool {
+        match self {
+            Self::Stored(_) if matches!(route, Route::DurablePop | Route::DurableWaitingPop) => false,
+            Self::Outcome(Outcome::Replied(_)) => true,
+            _ => route.allows_late_error(),
+        }
+    }
+
     /// The messages for the pop, and the claim on them.
     fn popped_mut(&mut self) -> Option<(&mut Messages, &mut Option<DeliveryClaim>)> {
         match self {
@@ -237,20 +247,17 @@ impl Connection {
             match pending.waits {
                 // The work is completed even if the client disconnects, so there is no need to read.
                 WaitKind::No | WaitKind::Ended => return Poll::Pending,
-                WaitKind::ForStore if self.edge.node.is_stopping() || self.edge.node.refuses_clients() => {
-                    pending.end_wait();
-                    continue;
-                }
-                WaitKind::ForStore => self.timer.arm_for_shutdown(cx),
-                // On shutdown, this node's engines end the waits that are theirs. All others have to end here.
-                WaitKind::ForMessages | WaitKind::ForReply if pending.work.is_elsewhere() => {
-                    if self.edge.node.is_stopping() || self.edge.node.refuses_clients() {
+                WaitKind::ForStore | WaitKind::ForMessages | WaitKind::ForReply => {
+                    // On shutdown, this node's engines end the waits that are theirs. All others have to end here.
+                    let is_own = !matches!(pending.waits, WaitKind::ForStore) && !pending.work.is_elsewhere();
+                    let has_to_end = self.edge.node.refuses_clients() || (!is_own && self.edge.node.is_stopping());
+                    let Some(due_ms) = self.client.may_wait_until(&self.edge).filter(|_| !has_to_end) else {
                         pending.end_wait();
                         continue;
-                    }
-                    self.timer.arm_for_shutdown(cx);
+                    };
+                    self.timer.arm(due_ms, cx);
                 }
-                WaitKind::ForMessages | WaitKind::ForReply | WaitKind::ForAutoAck => {}
+                WaitKind::ForAutoAck => {}
             }
             ready!(self.poll_ahead(cx))?;
             pending.end_wait();
@@ -269,18 +276,26 @@ impl Connection {
         frame.keep_alive &= !self.edge.node.is_stopping();
         self.edge.metrics.observe_request(frame.route as usize, completed - frame.started);
         let edge = Rc::clone(&self.edge);
-        if let (WaitKind::ForMessages, Some((messages, claimed @ Some(_)))) = (&pending.waits, completion.popped_mut())
-            && !self.is_client_connected()
+        let (guard, verdict) = self.client.take_pending(&edge).unzip();
+        let is_withheld = verdict.as_ref().is_some_and(|verdict| *verdict != Ok(true));
+        if let Some((messages, claimed @ Some(_))) = completion.popped_mut()
+            && (is_withheld || (matches!(pending.waits, WaitKind::ForMessages) && !self.is_client_connected()))
         {
-            // The client disconnected before the messages arrived, so they go to another consumer.
+            // The client disconnected or lost its right before the messages arrived, so they go to another consumer.
             claimed.take().into_iter().for_each(|claimed| claimed.requeue(&edge));
             *messages = Messages::default();
         }
-        if let (WaitKind::ForStore | WaitKind::Ended, Completion::Stored(answered)) = (&pending.waits, &mut completion)
+        if let Completion::Stored(answered) = &mut completion
             && answered.has_leased_messages()
-            && !self.is_client_connected()
+            && (is_withheld
+                || (matches!(pending.waits, WaitKind::ForStore | WaitKind::Ended) && !self.is_client_connected()))
         {
             answered.requeue(&edge);
+        }
+        if let Some(Err(refusal)) = verdict
+            && completion.can_be_refused(frame.route)
+        {
+            completion = Completion::Outcome(Outcome::Refused(refusal));
         }
         let mark = out.mark();
         match completion {
@@ -296,6 +311,7 @@ impl Connection {
             Completion::Exchange(result) => out.exchanged(&frame, &pending.queue, *result),
         }
         out.charge_since(mark, &edge, &frame);
+        guard.inspect(|guard| guard.count_response(frame.route, out.bytes_since(mark), &edge));
         self.timing.responded(&edge, pending, completed, out.bytes().len());
         self.next = self.next_after_wait(frame.keep_alive);
     }

@@ -64,6 +64,11 @@ impl Timer {
         }
     }
 
+    /// Wakes the connection's task at this time, and before that if the node stops or its users change.
+    pub(super) fn arm(&self, due_ms: Millis, cx: &Context<'_>) {
+        self.slot.arm(due_ms, cx);
+    }
+
     /// Wakes the connection's task only if the node is stopping.
     pub(super) fn arm_for_shutdown(&self, cx: &Context<'_>) {
         self.slot.arm(Millis::MAX, cx);

@@ -16,7 +16,7 @@ use crate::{
 impl Edge {
     pub(crate) fn ack(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> Result<HandlerOutcome, ApiError> {
         let body = parse_ack(call.request.body, call)?;
-        match self.forward_acks(ack_ask(call, body))? {
+        match self.forward_acks(ack_ask(call, body)?)? {
             AckRoute::Local(ask) => {
                 out.acked(&call.frame, &self.ack_owned(call.now_ms, ask));
                 Ok(HandlerOutcome::Done)
@@ -43,11 +43,12 @@ pub(super) enum AckRoute {
     Forwarded(Operation),
 }
 
-/// The acks of a body, as they are sent to an owner.
-pub(super) fn ack_ask(call: &Call<'_>, body: AckBody) -> AckAsk {
+/// The acks of a body, as they are sent to an owner, if the caller may send them.
+pub(super) fn ack_ask(call: &Call<'_>, body: AckBody) -> Result<AckAsk, ApiError> {
+    call.check_consumer(&body.queue, body.group.as_deref())?;
     let statuses = body.acks.iter().filter_map(|ack| ack.status.as_deref());
     call.name_unknown_status(statuses.filter(|status| AckStatus::from_word(Some(status)) != AckStatus::Unread));
     let acks = body.acks.into_iter().map(|ack| (ack.id, AckStatus::from_word(ack.status.as_deref())));
     let key = QueueKey { tenant: call.tenant, queue: body.queue };
-    AckAsk { key, group: body.group, acks: acks.collect() }
+    Ok(AckAsk { key, group: body.group, acks: acks.collect() })
 }

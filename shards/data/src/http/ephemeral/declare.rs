@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use queen_auth::{Operation, Resource::Topic};
 use queen_contracts::Feature;
 use queen_ids::QueueKey;
 use queen_wire::{body::parse_configure, json::write::member};
@@ -20,6 +21,7 @@ impl Edge {
     pub(crate) fn configure(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let body = parse_configure(call.request.body, call)?;
         check_not_inbox(&body.queue)?;
+        call.guard.check(Operation::AlterConfigs, Topic(&body.queue))?;
         let key = QueueKey { tenant: call.tenant, queue: body.queue };
         let ask = Box::new(ConfigureAsk {
             key,
@@ -57,6 +59,7 @@ impl Edge {
 
     pub(crate) fn delete(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let key = Box::new(QueueKey { tenant: call.tenant, queue: call.queue()? });
+        call.guard.check(Operation::Delete, Topic(&key.queue))?;
         let edge = Rc::clone(self);
         Ok(call.respond_with(async move {
             match edge.ask_owner(Ask::Delete(key))?.await.answer {

@@ -20,7 +20,6 @@ use crate::{
         routes::Route,
     },
     shard::{
-        engine::check_not_inbox,
         error::ApiError,
         pending::{Operation, Outcome},
     },
@@ -36,22 +35,15 @@ impl Edge {
     }
 
     fn start_exchange(self: &Rc<Self>, call: &Call<'_>, body: ExchangeBody<'_>, spans: &[Span]) -> HandlerOutcome {
-        let acks = body.acks.map(|acks| {
-            let ask = ack_ask(call, acks);
-            match self.forward_acks(ask) {
-                Ok(AckRoute::Local(ask)) => Part::Done(Outcome::Acked(self.ack_owned(call.now_ms, ask))),
-                Ok(AckRoute::Forwarded(operation)) => Part::Waiting(operation),
-                Err(error) => part(Err(error)),
-            }
+        let acks = body.acks.map(|acks| match ack_ask(call, acks).and_then(|ask| self.forward_acks(ask)) {
+            Ok(AckRoute::Local(ask)) => Part::Done(Outcome::Acked(self.ack_owned(call.now_ms, ask))),
+            Ok(AckRoute::Forwarded(operation)) => Part::Waiting(operation),
+            Err(error) => part(Err(error)),
         });
         let pushes = body.pushes.map(|pushes| {
             let push = |push: queen_wire::body::ExchangePush<'_>| {
                 coop::pausable(|| coop::spend(1));
-                let spans = &spans[push.spans];
-                if spans.is_empty() {
-                    return Part::Done(Outcome::Pushed(0));
-                }
-                match self.start_push(call, push.push, spans) {
+                match self.start_push(call, push.push, &spans[push.spans]) {
                     Ok(PushProgress::Done(messages)) => Part::Done(Outcome::Pushed(messages)),
                     Ok(PushProgress::Forwarded(operation)) => Part::Waiting(operation),
                     Err(error) => Part::Done(Outcome::Refused(error)),
@@ -61,10 +53,10 @@ impl Edge {
         });
         let (mut route, mut waits, mut queue) = (Route::Exchange, WaitKind::No, Box::default());
         let pop = body.pop.map(|query| {
-            let pop = self.pop_request(call, &query);
-            if let Err(error) = check_not_inbox(pop.queue) {
-                return part(Err(error));
-            }
+            let pop = match self.pop_request(call, &query) {
+                Ok(pop) => pop,
+                Err(error) => return part(Err(error)),
+            };
             queue = pop.queue.into();
             if pop.wait_ms == 0 && self.is_local(&pop) {
                 return match self.pop_now(call, pop) {

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use queen_auth::{Operation, Resource};
 use queen_ids::GroupKey;
 use queen_wire::json::write::member;
 
@@ -14,6 +15,8 @@ use crate::{
 impl Edge {
     pub(crate) fn delete_group(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let key = GroupKey { tenant: call.tenant, queue: call.queue()?, group: call.name(1, "group")? };
+        call.guard.check(Operation::Delete, Resource::Group(&key.group))?;
+        call.guard.check(Operation::Read, Resource::Topic(&key.queue))?;
         let edge = Rc::clone(self);
         Ok(call.respond_with(async move {
             let dropped = edge.drop_group_everywhere(&key).await?;

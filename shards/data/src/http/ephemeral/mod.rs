@@ -10,9 +10,11 @@ pub(crate) mod group;
 mod pop;
 mod push;
 pub(crate) mod reads;
+mod reply;
 pub(crate) mod request;
 pub(crate) mod reset;
 
+use queen_ephemeral::QUEUE_MODE;
 use queen_fabric::ShardId;
 use queen_wire::{body::BodyError, name, target};
 
@@ -34,6 +36,11 @@ impl Edge {
 }
 
 impl Call<'_> {
+    /// Checks that the caller may pop and acknowledge messages of a queue in a group, or without one.
+    fn check_consumer(&self, queue: &str, group: Option<&str>) -> Result<(), ApiError> {
+        self.guard.check_consume(queue, group.unwrap_or(QUEUE_MODE))
+    }
+
     /// The queue that the path names, decoded and checked.
     fn queue(&self) -> Result<String, ApiError> {
         let queue = self.name(0, "queue")?;

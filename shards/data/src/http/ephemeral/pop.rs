@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use queen_auth::Flow;
 use queen_ephemeral::{Pop, Popped};
 use queen_ids::QueueKey;
 use queen_wire::target::PopQuery;
@@ -28,8 +29,7 @@ use crate::{
 impl Edge {
     pub(crate) fn pop(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> Result<HandlerOutcome, ApiError> {
         let query = PopQuery::parse(call.request.query)?;
-        let pop = self.pop_request(call, &query);
-        check_not_inbox(pop.queue)?;
+        let pop = self.pop_request(call, &query)?;
         let waits = pop.wait_ms > 0;
         if !waits && self.is_local(&pop) {
             return self.pop_immediately(call, pop, out);
@@ -45,9 +45,12 @@ impl Edge {
         }))
     }
 
-    /// The pop that a query asks for. On a stopping node it does not wait.
-    pub(super) fn pop_request<'q>(&self, call: &Call<'_>, query: &'q PopQuery<'_>) -> Pop<'q> {
-        Pop {
+    /// The pop that a query asks for, if the caller may make it. On a stopping node it does not wait.
+    pub(super) fn pop_request<'q>(&self, call: &Call<'_>, query: &'q PopQuery<'_>) -> Result<Pop<'q>, ApiError> {
+        check_not_inbox(&query.queue)?;
+        call.check_consumer(&query.queue, query.group.as_deref())?;
+        call.guard.take_quota(Flow::Consume, 0, self)?;
+        Ok(Pop {
             tenant: call.tenant,
             queue: &query.queue,
             partition: query.partition.as_deref(),
@@ -55,7 +58,7 @@ impl Edge {
             batch: query.batch,
             auto_ack: query.auto_ack,
             wait_ms: if query.wait && !self.node.is_stopping() { query.timeout_ms } else { 0 },
-        }
+        })
     }
 
     /// Whether only this shard's engine has to be asked.

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use queen_auth::{Flow, Operation::Write, Resource::Topic};
 use queen_coop as coop;
 use queen_ephemeral::{SharedPayloads, inbox};
 use queen_ids::QueueKey;
@@ -12,7 +13,7 @@ use queen_wire::{
 
 use super::{Call, HandlerOutcome};
 use crate::{
-    http::{Edge, admission::Caller, connection::ResponseBuffer},
+    http::{Edge, connection::ResponseBuffer},
     peers::Owner,
     shard::{
         error::{ApiError, Code},
@@ -45,10 +46,6 @@ impl Edge {
     ) -> Result<HandlerOutcome, ApiError> {
         let body = call.request.body;
         let push = parse_push(body, call, spans)?;
-        if spans.is_empty() {
-            out.pushed(&call.frame, 0);
-            return Ok(HandlerOutcome::Done);
-        }
         match self.start_push(call, push, spans)? {
             PushProgress::Done(messages) => {
                 out.pushed(&call.frame, messages);
@@ -66,24 +63,30 @@ impl Edge {
         push: PushBody<'_>,
         spans: &[Span],
     ) -> Result<PushProgress, ApiError> {
+        let is_reply = inbox::is_inbox(&push.queue);
+        if !is_reply {
+            call.guard.check(Write, Topic(&push.queue))?;
+        }
+        if spans.is_empty() {
+            return Ok(PushProgress::Done(0));
+        }
         let body = call.request.body;
         let payloads = spans.iter().map(|span| &body[span.start as usize..span.end as usize]);
         let is_large = spans
             .first()
             .zip(spans.last())
             .is_some_and(|(first, last)| (last.end - first.start) as usize > coop::STEP_BYTES);
-        let is_shared = is_large
-            && !inbox::is_inbox(&push.queue)
-            && self.owner_of(call.tenant, &push.queue, &push.partition) == Owner::Local;
+        let is_shared =
+            is_large && !is_reply && self.owner_of(call.tenant, &push.queue, &push.partition) == Owner::Local;
         let shared = if is_shared { coop::pausable(|| SharedPayloads::copy(payloads.clone())) } else { None };
         if body.len() > coop::STEP_BYTES {
             // The request may have paused since it was admitted.
-            self.check_ephemeral(call.tenant, Caller { identity: call.identity.clone() }.is_operator())?;
+            self.check_ephemeral(call.tenant, call.identity.as_ref().is_some_and(|it| it.is_operator()))?;
         }
-        self.take_rate(call, spans.len() as u64)?;
+        self.take_rate(call, spans.len() as u64, spans[spans.len() - 1].end - spans[0].start)?;
         let owner = self.owner_of(call.tenant, &push.queue, &push.partition);
         let shard = self.owner(call.tenant, &push.queue, &push.partition);
-        if !inbox::is_inbox(&push.queue) {
+        if !is_reply {
             self.note_owner(Some(shard));
         }
         if let (Some(shared), Owner::Local) = (shared, &owner) {
@@ -97,12 +100,21 @@ impl Edge {
             self.rembus.pushed(call.tenant, &push.queue, payloads);
             return Ok(progress);
         }
+        // Rembus must not get it, since anybody may send one to an inbox that is not open.
+        let is_checked_reply = is_reply && call.guard.has_limits();
         if shard == self.id() && owner == Owner::Local && (!is_large || spans.len() > 1) {
+            if is_checked_reply {
+                call.guard.check_reply(self.queue_of_inbox(call.tenant, &push.queue).as_deref())?;
+            }
             self.push_here(call.now_ms, call.tenant, &push.queue, &push.partition, payloads.clone())?;
-            self.rembus.pushed(call.tenant, &push.queue, payloads);
+            if !is_checked_reply {
+                self.rembus.pushed(call.tenant, &push.queue, payloads);
+            }
             return Ok(PushProgress::Done(spans.len() as u32));
         }
-        self.rembus.pushed(call.tenant, &push.queue, payloads.clone());
+        if !is_checked_reply {
+            self.rembus.pushed(call.tenant, &push.queue, payloads.clone());
+        }
         // The request is in a buffer that connections share, so its payloads are copied for the owner.
         let mut bytes = Vec::with_capacity(payloads.clone().map(<[u8]>::len).sum());
         let copy = |payload| {
@@ -113,6 +125,9 @@ impl Edge {
         let ends = coop::pausable(|| payloads.map(copy).collect());
         let key = QueueKey { tenant: call.tenant, queue: push.queue.into_owned() };
         let ask = PushAsk { key, partition: push.partition.into_owned(), bytes, ends, reply_to: None };
+        if is_checked_reply {
+            return Ok(PushProgress::Forwarded(self.forward_reply(call.guard.clone(), ask)));
+        }
         if self.owner(call.tenant, &ask.key.queue, &ask.partition) == self.id()
             && owner == Owner::Local
             && self.owner_of(call.tenant, &ask.key.queue, &ask.partition) == Owner::Local
@@ -123,7 +138,9 @@ impl Edge {
         self.route_push(owner, Box::new(ask)).map(PushProgress::Forwarded)
     }
 
-    pub(super) fn take_rate(&self, call: &Call<'_>, messages: u64) -> Result<(), ApiError> {
+    /// Counts a push towards the client's quota and the tenant's rate.
+    pub(super) fn take_rate(&self, call: &Call<'_>, messages: u64, bytes: u32) -> Result<(), ApiError> {
+        call.guard.take_quota(Flow::Produce, bytes as usize, self)?;
         let now_ns = call.now.saturating_duration_since(self.node.boot).as_nanos() as u64;
         let (rate, limit) = self.rate_of(call.tenant);
         self.node.rates.take(call.tenant, limit, messages, now_ns).map_err(|wait_ms| {

@@ -3,6 +3,7 @@
 
 use std::{borrow::Cow, rc::Rc};
 
+use queen_auth::{Access, Operation, Resource, Rights};
 use queen_ids::QueueKey;
 use queen_wire::{
     json::write::{Value, member},
@@ -29,7 +30,7 @@ const ROW_BYTES: usize = 1024;
 
 impl Edge {
     pub(crate) fn queues(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        let mut selection = selection(call.request.query)?;
+        let mut selection = selection(call.request.query, call.guard.rights())?;
         let rows_max = self.node.config.list_bytes_max() / ROW_BYTES;
         let is_cluster_wide = is_cluster_wide(call.request.query)?;
         let (edge, tenant) = (Rc::clone(self), call.tenant);
@@ -64,7 +65,11 @@ impl Edge {
     pub(crate) fn depth(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let key = QueueKey { tenant: call.tenant, queue: call.queue()? };
         let group = Query::new(call.request.query).group()?.map(Cow::into_owned);
-        let ask = DepthAsk { key, group };
+        call.guard.check(Operation::Describe, Resource::Topic(&key.queue))?;
+        if let Some(group) = &group {
+            call.guard.check(Operation::Describe, Resource::Group(group))?;
+        }
+        let (ask, rights) = (DepthAsk { key, group }, call.guard.rights());
         let is_cluster_wide = is_cluster_wide(call.request.query)?;
         let edge = Rc::clone(self);
         Ok(call.respond_with(async move {
@@ -72,7 +77,7 @@ impl Edge {
                 let _turn = edge.serial.cluster_reports.turn().await;
                 let all = edge.cluster_depth(&ask).await?;
                 return Ok(Reply::list(all.sum.partitions.len(), |body| {
-                    append_depth(body, &ask, &all.sum);
+                    append_depth(body, &ask, &all.sum, rights.as_ref());
                     append_members(body, &all);
                 })
                 .await);
@@ -84,7 +89,7 @@ impl Edge {
             })?;
             let node = edge.node_id();
             Ok(Reply::list(share.partitions.len(), |body| {
-                append_depth(body, &ask, &share);
+                append_depth(body, &ask, &share, rights.as_ref());
                 append_node(body, node);
                 queen_coop::drop_all(share.partitions);
             })
@@ -93,17 +98,20 @@ impl Edge {
     }
 }
 
-fn append_depth(body: &mut Vec<u8>, ask: &DepthAsk, depth: &DepthShare) {
+fn append_depth(body: &mut Vec<u8>, ask: &DepthAsk, depth: &DepthShare, rights: Option<&Rights>) {
     member(body, "queue").text(&ask.key.queue);
     member(body, "group").or_null(ask.group.as_deref(), Value::text);
     member(body, "tier").plain(tier(depth.is_declared));
     member(body, "pending").number(depth.pending);
     member(body, "partitionsPending").number(depth.partitions_pending);
     member(body, "bytes").number(depth.bytes);
-    for (list, rows, names) in [
-        ("partitions", &depth.partitions, ["partition", "pending", "bytes"]),
-        ("groups", &depth.groups, ["group", "pending", "skipped"]),
+    for (list, rows, names, rights) in [
+        ("partitions", &depth.partitions, ["partition", "pending", "bytes"], None),
+        ("groups", &depth.groups, ["group", "pending", "skipped"], rights),
     ] {
+        let is_shown =
+            |name| rights.is_none_or(|it| it.allows(Access::Read, Operation::Describe, Resource::Group(name)));
+        let rows = rows.iter().filter(|(name, ..)| is_shown(name));
         append_array(body, list, rows, |body, (name, first, second)| {
             member(body, names[0]).text(name);
             member(body, names[1]).number(*first);
@@ -147,7 +155,7 @@ fn is_cluster_wide(query: Option<&str>) -> Result<bool, ApiError> {
 }
 
 /// The part of the listing that a query asks for.
-fn selection(query: Option<&str>) -> Result<Selection, ApiError> {
+fn selection(query: Option<&str>, rights: Option<Rights>) -> Result<Selection, ApiError> {
     let query = Query::new(query);
     let limit = query.once("limit")?;
     let limit = match limit.as_deref() {
@@ -157,11 +165,16 @@ fn selection(query: Option<&str>) -> Result<Selection, ApiError> {
             ApiError::new(Code::EphemeralBadRequest, message)
         })?,
     };
-    Ok(Selection { limit, after: query.once("after")?.map(Cow::into_owned) })
+    Ok(Selection { limit, after: query.once("after")?.map(Cow::into_owned), rights })
 }
 
 fn append_listing(body: &mut Vec<u8>, listing: &Listing) {
-    append_array(body, "queues", listing.rows.values(), append_row);
+    append_array(body, "queues", listing.rows.values(), |body, row| {
+        append_row(body, row);
+        if listing.allows(Operation::DescribeConfigs, &row.queue) {
+            append_options(body, row);
+        }
+    });
     member(body, "count").number(listing.rows.len() as u64);
     member(body, "cellBytes").number(listing.bytes);
 }
@@ -179,6 +192,9 @@ fn append_row(body: &mut Vec<u8>, row: &QueueShare) {
         member(body, "ttl").number(ttl);
         member(body, "retry").number(retry);
     });
+}
+
+fn append_options(body: &mut Vec<u8>, row: &QueueShare) {
     let limits = &row.limits;
     member(body, "options").object(|body| {
         member(body, "maxBytes").number(limits.max_bytes);

@@ -6,6 +6,7 @@
 
 use std::rc::Rc;
 
+use queen_auth::{Operation::Write, Resource::Topic};
 use queen_ephemeral::inbox::{self, GeneratedName};
 use queen_ids::QueueKey;
 use queen_wire::body::parse_request;
@@ -37,11 +38,12 @@ impl Edge {
             wait_ms: body.timeout_ms,
         };
         check_names(&request)?;
+        call.guard.check(Write, Topic(request.queue))?;
         if self.node.is_stopping() {
             return Err(ApiError::new(Code::EphemeralUnavailable, "The node is stopping; nothing was pushed"));
         }
         let permit = self.park_permit(call.tenant)?;
-        self.take_rate(call, 1)?;
+        self.take_rate(call, 1, request.payload.len() as u32)?;
         if request.reply_to.is_none() {
             self.note_owner(Some(self.owner(request.tenant, request.queue, request.partition)));
         }

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use queen_auth::{Operation, Resource::Topic};
 use queen_ids::QueueKey;
 use queen_wire::{body::parse_reset, json::write::member};
 
@@ -15,6 +16,7 @@ impl Edge {
     pub(crate) fn reset(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let queue = parse_reset(call.request.body, call)?;
         check_not_inbox(&queue)?;
+        call.guard.check(Operation::Delete, Topic(&queue))?;
         let key = QueueKey { tenant: call.tenant, queue };
         let edge = Rc::clone(self);
         Ok(call.respond_with(async move {

@@ -22,7 +22,7 @@ mod transactions;
 use std::{rc::Rc, sync::Arc};
 
 pub(crate) use probes::is_probe;
-use queen_auth::Authenticator;
+use queen_auth::{Access, Authenticator, Operation, ResourceType, Rights};
 use queen_fabric::ShardId;
 use queen_wire::response::ContentType;
 
@@ -67,7 +67,15 @@ impl Edge {
     }
 
     /// Whether a report may name queues. Its route may be open to everybody, and names are the tenants' own business.
+    /// All readers share the reports, so with users it takes the right to see every queue and group.
     pub(crate) fn shows_names(&self, call: &Call<'_>) -> bool {
+        if self.users.is_some() || self.node.refuses_clients() {
+            let sees_all = |rights: Rights| {
+                [ResourceType::Topic, ResourceType::Group]
+                    .map(|of| rights.allows_all(Access::Read, Operation::Describe, of))
+            };
+            return call.guard.principal().is_some_and(|principal| sees_all(principal.rights()) == [true; 2]);
+        }
         !self.node.config.tenancy_header || self.node.auth.is_none() || call.identity.is_some()
     }
 

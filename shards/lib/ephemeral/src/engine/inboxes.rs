@@ -27,11 +27,13 @@ struct Inbox {
     waiter: WaiterId,
     timer: u32,
     name: Option<Box<str>>,
+    /// The queue of its request, if that decides who may reply.
+    queue: Option<Box<str>>,
 }
 
 impl Inbox {
     fn memory_bytes(&self) -> u64 {
-        INBOX_BYTES + self.name.as_ref().map_or(0, |name| name.len() as u64)
+        INBOX_BYTES + self.name.iter().chain(&self.queue).map(|name| name.len() as u64).sum::<u64>()
     }
 }
 
@@ -71,7 +73,7 @@ impl Engine {
         }
         let serial = self.inboxes.serials;
         self.inboxes.serials += 1;
-        let inbox = Inbox { serial, tenant, waiter, timer: NONE, name: name.map(Into::into) };
+        let inbox = Inbox { serial, tenant, waiter, timer: NONE, name: name.map(Into::into), queue: None };
         self.memory += inbox.memory_bytes();
         let index = self.inboxes.slab.insert(inbox);
         let timer = self.wait_timers.insert(now_ms.saturating_add(wait_ms), WaitTimer::Inbox(index));
@@ -83,6 +85,17 @@ impl Engine {
             chosen.insert_unique(hash_of(hasher, tenant, Some(name)), index, hash);
         }
         Ok(InboxId { index, serial })
+    }
+
+    /// Has an inbox that was just opened remember the queue of its request.
+    pub fn set_queue_of_inbox(&mut self, inbox: InboxId, queue: &str) {
+        self.inboxes.slab[inbox.index].queue = Some(queue.into());
+        self.memory += queue.len() as u64;
+    }
+
+    /// That queue, if the inbox is open and remembers one.
+    pub fn queue_of_inbox(&self, tenant: TenantId, address: InboxAddress<'_>) -> Option<&str> {
+        self.inboxes.slab[self.inbox_at(tenant, address)?].queue.as_deref()
     }
 
     /// Closes an inbox, in O(1), because its requester has gone or the request could not be pushed. Returns its waiter,
@@ -104,15 +117,7 @@ impl Engine {
     ) {
         self.set_time(now_ms);
         self.totals.pushed += payloads.len() as u64;
-        let open = match to {
-            InboxAddress::GeneratedName(inbox) => {
-                let open = self.inboxes.slab.get(inbox.index);
-                let same = open.is_some_and(|open| open.serial == inbox.serial && open.tenant == tenant);
-                same.then_some(inbox.index)
-            }
-            InboxAddress::Chosen(name) => self.find_inbox(tenant, name),
-        };
-        if let Some(open) = open
+        if let Some(open) = self.inbox_at(tenant, to)
             && let Some(reply) = payloads.next()
         {
             let waiter = self.remove_inbox(open);
@@ -146,6 +151,17 @@ impl Engine {
     fn end_inbox<S: Sink>(&mut self, index: u32, sink: &mut S) {
         let waiter = self.remove_inbox(index);
         sink.reply(waiter, None);
+    }
+
+    fn inbox_at(&self, tenant: TenantId, address: InboxAddress<'_>) -> Option<u32> {
+        match address {
+            InboxAddress::GeneratedName(inbox) => {
+                let open = self.inboxes.slab.get(inbox.index);
+                let same = open.is_some_and(|open| open.serial == inbox.serial && open.tenant == tenant);
+                same.then_some(inbox.index)
+            }
+            InboxAddress::Chosen(name) => self.find_inbox(tenant, name),
+        }
     }
 
     fn find_inbox(&self, tenant: TenantId, name: &str) -> Option<u32> {

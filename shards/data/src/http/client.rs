@@ -1,0 +1,107 @@
+//! What a connection remembers of its client on a broker with users: its address, its certificate, and the rights on
+//! which its pending response relies.
+
+use std::{
+    cell::{OnceCell, RefCell},
+    net::IpAddr,
+    rc::Rc,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use queen_auth::{Denial, Identity, Users};
+use queen_ephemeral::Millis;
+use queen_listener::net::stream::Stream;
+
+use super::guard::Guard;
+use crate::shard::{
+    Shard,
+    error::{ApiError, Code},
+};
+
+/// The client of a connection. Without users it stays empty.
+#[derive(Default)]
+pub(crate) struct Client(OnceCell<Box<Known>>);
+
+struct Known {
+    host: Option<IpAddr>,
+    subject: Option<String>,
+    /// The identity of that subject, and the generation of the users that has it.
+    certified: RefCell<Option<(Rc<Identity>, u64)>>,
+    pending: RefCell<Option<Pending>>,
+}
+
+/// A request whose response is still being made.
+struct Pending {
+    guard: Guard,
+    /// The generation of the users at its last check, and the outcome of that.
+    generation: u64,
+    verdict: Result<bool, ApiError>,
+    /// When its API key expires.
+    ends_ms: Millis,
+}
+
+impl Client {
+    fn known(&self, stream: &Stream) -> &Known {
+        self.0.get_or_init(|| {
+            let host = stream.tcp().peer_addr().ok().map(|address| address.ip());
+            let (certified, pending) = Default::default();
+            Box::new(Known { host, subject: stream.client_subject(), certified, pending })
+        })
+    }
+
+    /// Its IP address. One on the Unix socket has none.
+    pub(super) fn host(&self, stream: &Stream) -> Option<IpAddr> {
+        self.known(stream).host
+    }
+
+    /// The identity of its certificate, if it has shown one.
+    pub(super) fn certified(&self, stream: &Stream, users: &Users) -> Option<Result<Rc<Identity>, Denial>> {
+        let known = self.known(stream);
+        let (subject, mut certified) = (known.subject.as_ref()?, known.certified.borrow_mut());
+        Some(match &*certified {
+            Some((identity, generation)) if *generation == users.generation() => Ok(Rc::clone(identity)),
+            _ => users
+                .of_certificate(subject)
+                .map(|found| Rc::clone(&certified.insert((found.into(), users.generation())).0)),
+        })
+    }
+
+    /// Keeps the guard of a request until its response is written. It was checked in this generation of the users.
+    pub(super) fn await_response(&self, guard: Guard, generation: u64, shard: &Shard) {
+        let (Some(known), Some(principal)) = (self.0.get(), guard.principal()) else { return };
+        // The wait of a JWT outlasts it, as it does without users.
+        let expires_s = principal.identity().expires_s.filter(|_| principal.identity().proof.is_some());
+        let ends_ms = expires_s.map_or(Millis::MAX, |expires_s| {
+            let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+            shard.now_ms().saturating_add(expires_s.saturating_mul(1000).saturating_sub(now_ms))
+        });
+        known.pending.replace(Some(Pending { guard, generation, verdict: Ok(true), ends_ms }));
+    }
+
+    /// Until when that request may wait, unless the rules change. `None` if its wait has to end now.
+    pub(super) fn may_wait_until(&self, shard: &Shard) -> Option<Millis> {
+        let Some(mut pending) = self.0.get().map(|known| known.pending.borrow_mut()) else { return Some(Millis::MAX) };
+        let Some(pending) = &mut *pending else { return Some(Millis::MAX) };
+        pending.check(shard);
+        (pending.verdict == Ok(true)).then_some(pending.ends_ms)
+    }
+
+    /// Ends that request. Returns its guard, and what [`Guard::check_again`] says.
+    pub(super) fn take_pending(&self, shard: &Shard) -> Option<(Guard, Result<bool, ApiError>)> {
+        let mut pending = self.0.get()?.pending.take()?;
+        pending.check(shard);
+        Some((pending.guard, pending.verdict))
+    }
+}
+
+impl Pending {
+    fn check(&mut self, shard: &Shard) {
+        let generation = shard.users.as_ref().map_or(0, |users| users.generation());
+        if std::mem::replace(&mut self.generation, generation) != generation {
+            self.verdict = self.guard.check_again();
+        }
+        if self.ends_ms != Millis::MAX && self.ends_ms <= shard.now_ms() {
+            self.verdict = Err(ApiError::new(Code::TokenExpired, "The credential has expired during the request"));
+        }
+    }
+}

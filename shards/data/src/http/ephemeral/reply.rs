@@ -1,0 +1,81 @@
+//! Who may reply to a request: those who may read its queue. Names of inboxes can be guessed, so a name is no right.
+//!
+//! Only the owner of an inbox knows that queue, and only the client's broker decides. So a reply to another shard or node
+//! says in `reply_to` for which queue its sender is cleared. If the inbox has another one, the owner refuses with that
+//! queue's name. An empty push asks for it first.
+
+use std::{
+    future::poll_fn,
+    pin::Pin,
+    rc::Rc,
+    task::{Context, Poll},
+};
+
+use queen_auth::{Operation::Read, Resource::Topic};
+use queen_ephemeral::inbox;
+
+use crate::{
+    http::{Edge, guard::Guard},
+    shard::{
+        error::{ApiError, Code},
+        pending::{Operation, Outcome, Pending},
+        protocol::PushAsk,
+    },
+};
+
+impl Guard {
+    /// Checks a reply to an inbox that remembers this queue, or none. The error does not name it.
+    pub(super) fn check_reply(&self, queue: Option<&str>) -> Result<(), ApiError> {
+        if queue.is_none_or(|queue| self.allows(Read, Topic(queue))) { Ok(()) } else { Err(not_a_reader()) }
+    }
+}
+
+fn not_a_reader() -> ApiError {
+    ApiError::new(Code::Forbidden, "Insufficient permissions: a reply needs Read on the Topic of its request")
+}
+
+impl Edge {
+    /// At the owner of an inbox: refuses a reply whose sender is not cleared for its queue, and leaves a plain push.
+    pub(crate) fn admit_reply(&self, push: &mut PushAsk) -> Result<(), ApiError> {
+        let Some(cleared) = push.reply_to.take_if(|_| inbox::is_inbox(&push.key.queue)) else { return Ok(()) };
+        let other = self.queue_of_inbox(push.key.tenant, &push.key.queue).filter(|queue| *queue != cleared);
+        other.map_or(Ok(()), |queue| Err(ApiError::new(Code::Forbidden, queue)))
+    }
+
+    /// Sends a reply to an inbox elsewhere, if the caller may.
+    pub(super) fn forward_reply(self: &Rc<Self>, guard: Guard, reply: PushAsk) -> Operation {
+        let edge = Rc::clone(self);
+        let send = async move |push: PushAsk| {
+            let owner = edge.owner_of(push.key.tenant, &push.key.queue, &push.partition);
+            match edge.route_push(owner, Box::new(push)) {
+                Ok(mut operation) => poll_fn(|cx| operation.poll(cx)).await,
+                Err(error) => Outcome::Refused(error),
+            }
+        };
+        Operation::Remote(Box::new(ForwardedReply(Box::pin(async move {
+            let (key, partition) = (reply.key.clone(), reply.partition.clone());
+            let question =
+                PushAsk { key, partition, bytes: Vec::new(), ends: Vec::new(), reply_to: Some(String::new()) };
+            let queue = match send(question).await {
+                Outcome::Refused(ApiError { code: Code::Forbidden, message, .. }) => Some(message),
+                Outcome::Refused(error) => return Outcome::Refused(error),
+                _ => None,
+            };
+            if let Err(error) = guard.check_reply(queue.as_deref()) {
+                return Outcome::Refused(error);
+            }
+            match send(PushAsk { reply_to: Some(queue.unwrap_or_default()), ..reply }).await {
+                Outcome::Refused(error) if error.code == Code::Forbidden => Outcome::Refused(not_a_reader()),
+                outcome => outcome,
+            }
+        }))))
+    }
+}
+
+struct ForwardedReply(Pin<Box<dyn Future<Output = Outcome>>>);
+
+impl Pending for ForwardedReply {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Outcome> {
+        self.0.as_mut().poll(cx)
+    }
+}
