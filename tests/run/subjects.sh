@@ -9,7 +9,7 @@ mesh       several brokers
 rembus     Rembus components
 kafka      the Kafka port, with the cases that also run against the facade
 facade     queen-kafka, alone and as the broker's child
-access     tokens, roles, tenants and TLS
+access     users, rules, tokens, roles, tenants and TLS
 clients    the published clients of the HTTP API, and the examples
 operator   the command, the doctor, the live page, health, metrics and deployment files
 http       the HTTP API as a whole: parsers, hostile input, limits and memory
@@ -44,7 +44,7 @@ is_wanted() {
     shards/store/* | shards/lib/sqlite/* | shards/lib/postgres/* | */bucket/* | */storage/* | */database/* | */full_disk/* | */failed_sync/* | */old_snapshot/*) subject=storage ;;
     */log/* | */model/* | */durab* | */consumer_groups/* | */dead_letters/* | */exactly_once/* | */restart/* | */shared_lists/*) subject=durable ;;
     */ephemeral/* | */request_reply/* | */parked/* | */round_trips/*) subject=ephemeral ;;
-    */auth/* | */jwks/* | */tenants/* | */secrets/* | */tls/* | */test_tls.py) subject=access ;;
+    tests/python/access/* | */auth/* | */jwks/* | */tenants/* | */secrets/* | */tls/* | */test_tls.py) subject=access ;;
     src/* | */operator* | */lib/input/* | */doctor/* | */boot/* | */health/* | */observability/* | */slow/*) subject=operator ;;
     */runtime/* | */coop/* | */fabric/* | */drivers/*) subject=runtime ;;
     *) subject=http ;;

@@ -79,7 +79,7 @@ def lines(values):
 
 
 @contextlib.contextmanager
-def three_brokers():
+def three_brokers(**settings):
     """Three members of a cluster on one PostgreSQL."""
     with tempfile.TemporaryDirectory() as parent, contextlib.ExitStack() as stack:
         database = stack.enter_context(fresh_database())
@@ -91,7 +91,7 @@ def three_brokers():
                 # As in Kubernetes, each finds itself among its peers.
                 QUEEN_MESH_PEERS=",".join(f"127.0.0.1:{peer}" for peer in ports),
                 # So a switch reaches the others through the mesh, or not at all.
-                QUEEN_CACHE_REFRESH_INTERVAL_MS="3600000", **PATIENT,
+                QUEEN_CACHE_REFRESH_INTERVAL_MS="3600000", **PATIENT, **settings,
             ))
             stack.callback(nodes[-1].kill)
         eventually("all members", lambda: all(map(reaches_all, nodes)))

@@ -17,6 +17,10 @@ from kafka_wire import TOPIC, ok
 
 # These call no broker. They are in test_command_line.py, test_backup.py and the tests of tiering, the doctor and the facade.
 LOCAL = {"backup", "restore", "tier check", "tier adopt", "doctor", "completions", "man", "kafka", "token"}
+# These are in test_command_users.py.
+FOR_USERS = {f"user {verb}" for verb in ("add", "ls", "show", "set", "rm", "add-key", "rm-key", "quota")} | {
+    f"acl {verb}" for verb in ("allow", "deny", "ls", "rm", "why")
+}
 # A name cannot have C0 controls, but payloads and errors can.
 HOSTILE_NAME = "\x9b2J\u202egpj.\x9d0;x\x9c"
 HOSTILE = "\x1b]0;owned\x07\x1b[2J\r\x7f" + HOSTILE_NAME
@@ -64,7 +68,7 @@ def commands_below(cli, *path):
 def test_every_command_has_a_test_and_a_section_in_the_manual():
     cli = Cli("")
     commands = commands_below(cli)
-    assert commands == COVERED | LOCAL
+    assert commands == COVERED | LOCAL | FOR_USERS
     manual = cli.run("man")[0]
     assert [command for command in commands if f'.SS "queen {command}"' not in manual] == []
 

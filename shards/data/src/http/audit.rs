@@ -52,6 +52,12 @@ impl AuditEntry {
             Route::AddUser | Route::ChangeUser => {
                 Self::of(route.name(), request, without_password(request.body).as_bytes(), client())
             }
+            // Somebody may send the whole key in place of its id.
+            Route::DeleteApiKey if let Some((user, _)) = request.path.split_once("/keys/queen_") => {
+                let mut entry = Self::of(route.name(), request, b"", client());
+                entry.path = user.into();
+                entry
+            }
             _ => Self::of(route.name(), request, request.body, client()),
         })
     }

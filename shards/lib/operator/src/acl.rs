@@ -297,7 +297,10 @@ fn explained(verdict: &Value, user: &str) -> String {
         COLUMNS.map(|(_, pointer, cell)| cell(rule.pointer(pointer).unwrap_or(&Value::Null)));
     match verdict["reason"].as_str() {
         Some("operator") => format!("{answer}: {user:?} is an operator"),
-        Some("role") => format!("{answer} by the roles {} of {user:?}", verdict["roles"]),
+        Some("role") => {
+            let roles: Vec<_> = cells::elements(&verdict["roles"]).iter().map(plain).collect();
+            format!("{answer} by the role {} of {user:?}", roles.join(" or "))
+        }
         Some("rule") => {
             let prefix = if pattern == "prefixed" { " prefix" } else { "" };
             let from = if host == "*" { String::new() } else { format!(" from {host}") };

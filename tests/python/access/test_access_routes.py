@@ -1,0 +1,108 @@
+"""Walks every route of the reference as a user without rights."""
+
+import json
+import re
+
+from conftest import Broker
+from users import USERS, Operator
+
+HIDDEN = "hidden"
+# What any valid credential may call.
+OPEN = {"auth_me", "auth_check", "page", "page_file", "openapi", "livez", "readyz", "health"}
+# The default of JWT_SKIP_PATHS has them.
+SKIPPED = {"metrics", "prometheus"}
+
+
+def requests(message):
+    """The query or the body of each route that needs one. All names in them exist."""
+    queue = {"queue": HIDDEN}
+    ack = {name: message[name] for name in ("transactionId", "partitionId", "leaseId", "consumerGroup")}
+    ack["status"] = "completed"
+    one = queue | {"messages": [{"payload": 1}]}
+    key = {"ns": HIDDEN, "key": HIDDEN}
+    return {
+        "push": one,
+        "pop": f"queue={HIDDEN}",
+        "ack": queue | {"acks": [{"id": "x"}]},
+        "request": queue | {"payload": 1},
+        "exchange": {"pushes": [one], "pop": queue},
+        "configure": queue | {"options": {}},
+        "reset": queue,
+        "durable_push": {"items": [queue | {"payload": 1}]},
+        "durable_pop_3": f"namespace={HIDDEN}",
+        "durable_ack": ack,
+        "durable_ack_batch": {"consumerGroup": HIDDEN, "acknowledgments": [ack]},
+        "transaction": {"operations": [{"type": "push", "items": [queue | {"payload": 1}]}]},
+        "keys": [key | {"op": "get"}],
+        "key_put": {"value": 1, "forever": True},
+        "locks": [{"op": "get", "name": HIDDEN}],
+        "timers": [queue | {"op": "schedule", "timerKey": "new", "txn": "new", "delayMs": 1, "payload": "MQ=="}],
+        "lease_extend": {"seconds": 60},
+        "durable_configure": queue | {"options": {}},
+        "log_start": {"partitions": [{"partition": "Default", "offset": 1}]},
+        "fetch": {"entries": [queue | {"offset": 0}]},
+        "partitions_changed": {"entries": [queue]},
+        "group_seek": {"toEnd": True},
+        "group_seek_2": {"toEnd": True},
+        "group_subscription": {"subscriptionTimestamp": "2026-01-01T00:00:00Z"},
+        "trace": {name: message[name] for name in ("transactionId", "partitionId")} | {"data": {}},
+        "dlq_delete": f"queue={HIDDEN}",
+        "dlq_redrive": queue,
+        "rules_delete": "principal=User:x",
+    }
+
+
+def fill(operator):
+    """Gives everything a name that begins with `hidden`, and a payload that says `classified`. Returns a dead letter."""
+    operator.ok("POST", "/api/v1/ephemeral/push", {"queue": HIDDEN, "messages": [{"payload": "classified"}]})
+    options = {"queue": HIDDEN, "namespace": HIDDEN, "task": HIDDEN, "options": {"sla": "99% within 1s"}}
+    operator.ok("POST", "/api/v1/configure", options)
+    operator.ok("POST", "/api/v1/push", {"items": [{"queue": HIDDEN, "payload": "classified"}] * 3})
+    pop = f"/api/v1/pop/queue/{HIDDEN}?consumerGroup={HIDDEN}&subscriptionMode=all"
+    [dead] = operator.ok("GET", pop)["messages"]
+    ids = {name: dead[name] for name in ("transactionId", "partitionId")}
+    operator.ok("POST", "/api/v1/ack", ids | {"leaseId": dead["leaseId"], "consumerGroup": HIDDEN, "status": "dlq"})
+    operator.ok("POST", "/api/v1/traces", ids | {"data": {"text": "classified"}, "traceNames": [HIDDEN]})
+    operator.ok("PUT", f"/api/v1/kv/{HIDDEN}/{HIDDEN}", {"value": "classified", "forever": True})
+    operator.ok("POST", "/api/v1/locks", [{"op": "acquire", "name": HIDDEN, "owner": "classified", "ttlSeconds": 600}])
+    timer = {"op": "schedule", "queue": HIDDEN, "timerKey": HIDDEN, "txn": "classified", "delayMs": 600_000, "payload": "MQ=="}
+    operator.ok("POST", "/api/v1/timers", [timer])
+    operator.add_user(HIDDEN)
+    return dead | {"leaseId": operator.ok("GET", pop)["leaseId"]}
+
+
+def test_a_user_without_rights_is_refused_or_shown_nothing_on_every_route(tmp_path):
+    node = Broker(tmp_path, settings=USERS)
+    try:
+        operator = Operator(node.url)
+        message, nobody = fill(operator), operator.add_user("nobody")
+        sent, walked, wrong = requests(message), set(), {}
+        for template, operations in operator.ok("GET", "/openapi.json")["paths"].items():
+            by_id = template.startswith(("/api/v1/messages", "/api/v1/traces"))
+            values = {"partition": message["partitionId"] if by_id else "Default", "transaction": message["transactionId"],
+                      "lease": message["leaseId"], "file": "page.css"}
+            path = re.sub(r"{(\w+)}", lambda found, values=values: values.get(found[1], HIDDEN), template)
+            for method, operation in operations.items():
+                name = operation["operationId"]
+                walked.add(name)
+                extra = sent.get(name, {} if "requestBody" in operation else None)
+                target, body = (f"{path}?{extra}", None) if isinstance(extra, str) else (path, extra)
+                status, answer = nobody.call(method.upper(), target, body)
+                text, is_named = json.dumps(answer), HIDDEN in target + json.dumps(body)
+                filters = name in OPEN | SKIPPED or (status < 300 and is_filtered(name, operation, answer))
+                leaks = name not in ("page", "page_file", "openapi") and (
+                    "classified" in text or (HIDDEN in text and not is_named)
+                )
+                if leaks or (status != 403 and not filters):
+                    wrong[name] = status, text[:300]
+        assert wrong == {}
+        assert walked > set(sent) | OPEN | SKIPPED
+    finally:
+        node.kill()
+
+
+def is_filtered(name, operation, answer):
+    """Whether a success is right for a user without rights."""
+    if name == "exchange":
+        return [part["code"] for part in (*answer["pushes"], answer["popError"])] == ["forbidden"] * 2
+    return "leaves out" in operation.get("x-queen-rights", "") and HIDDEN not in json.dumps(answer)
