@@ -116,7 +116,7 @@ def test_only_who_may_read_a_queue_answers_its_requests(operator, pool):
 
 
 def test_a_cluster_obeys_the_rules_for_replies_and_lists(pool):
-    with three_brokers(**USERS) as nodes:
+    with three_brokers(**USERS, QUEEN_KAFKA_SASL="plain") as nodes:
         operator = Operator(nodes[0].url)
         check_replies(operator, [node.url for node in nodes], pool)
         ann = operator.add_user("ann")

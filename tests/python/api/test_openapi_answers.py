@@ -12,6 +12,7 @@ from credentials import SECRET, TENANTS, token
 from kafka_cluster import query
 from mesh_nodes import PATIENT
 from openapi_client import JSON, Client, Description
+from users import OPERATOR_KEY, USERS
 
 # The members that no tour brings about, and why.
 UNSEEN = {
@@ -20,6 +21,7 @@ UNSEEN = {
     "QueueDetails.more": "needs more partitions than an answer holds",
     "QueueDepth.more": "the same",
     "QueueStatus.more": "the same",
+    "ResourceRights.denied[]": "needs a rule that denies; the tests of the facade have those",
     "Liveness.stalled": "needs a shard that stands still",
     "Liveness.stalled[]": "the same",
     "MeshStats.faults_by_reason[]": "needs a peer that breaks the protocol",
@@ -51,6 +53,8 @@ def test_every_answer_is_described_and_everything_described_is_answered(start_no
     for tour in tours.kafka_records_and_groups, *SINGLE_TOURS, tours.encryption, tours.page_files:
         tour(api)
     tours.traces(api, count=10)
+
+    tours.users_and_rules(Client(description, start_node("http", **USERS), OPERATOR_KEY))
 
     first, second = start_cluster(start_node, database)
     operator = Client(description, first, token(sub="ann", role="admin"))

@@ -1,6 +1,7 @@
 """Runs `queen COMMAND` as its users do, in a pipe or on a terminal, and the cluster that it is run against."""
 
 import contextlib
+import functools
 import http.server
 import json
 import os
@@ -14,6 +15,7 @@ from pathlib import Path
 from conftest import TIMEOUT_S, eventually, free_ports, fresh_database
 from kafka_node import Node
 from mesh_nodes import PATIENT
+from users import Operator
 
 IDS = ["a", "b", "c"]
 
@@ -99,10 +101,12 @@ def three_brokers(**settings):
 
 
 def reaches_all(node):
-    status = node.get("/status")
+    # A broker without users ignores the key.
+    get = functools.partial(Operator(node.url).ok, "GET")
+    status = get("/status")
     versions = {shard["membersVersion"] for shard in status["shards"] if shard["role"] == "data"}
     has_all = len(status["mesh"]["members"]) == len(IDS) and versions == {status["mesh"]["membersVersion"]}
-    return has_all and not any(node.get("/api/v1/ephemeral/queues?cluster=true")["failed"] for _ in range(16))
+    return has_all and not any(get("/api/v1/ephemeral/queues?cluster=true")["failed"] for _ in range(16))
 
 
 @contextlib.contextmanager

@@ -333,3 +333,23 @@ def what_takes_time(api):
         return api.get("slow?limit=3")["requests"]
 
     eventually("a slow request", slow_requests)
+
+
+def users_and_rules(api):
+    """Needs a broker with users."""
+    api.post("access/users", {"name": "ann", "roles": ["read-only"], "password": "secret", "subjects": ["CN=ann"]})
+    api.post("access/users", {"name": "bob"})
+    key = api.post("access/users/bob/keys", {"ttlSeconds": 60})
+    api.put("access/users/bob", {"roles": []})
+    api.get("access/users?limit=1")
+    api.get("access/users/ann")
+    api.delete(f"access/users/bob/keys/{key['id']}")
+    api.post("access/rules", {"rules": [{"principal": "User:ann", "operation": "read", "name": "orders"}]})
+    api.get("access/rules")
+    api.get("access/why?user=ann&operation=read&name=orders")
+    api.put("access/quotas", {"user": "ann", "producerByteRate": 1000})
+    api.get("access/quotas")
+    api.post("/auth/check", {"resources": [{"resourceType": "cluster"}]})
+    api.get("resources/queues?view=topic")
+    api.delete("access/rules?principal=User:ann")
+    api.delete("access/users/bob")

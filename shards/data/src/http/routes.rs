@@ -364,7 +364,8 @@ routes! {
     WhoAmI "auth_me" Read ["/auth/me"] Open System =>
         200 r#"{"user_id":"ann","role":"read-write","tenant_id":"11111111-1111-4111-8111-111111111111","standalone":false}"#;
     /// Says what the caller may do with some resources. Facades ask this for their clients.
-    AuthCheck "auth_check" Post ["/auth/check"] Open System => 200 "";
+    AuthCheck "auth_check" Post ["/auth/check"] Open System body AUTH_CHECK =>
+        200 r#"{"users":true,"user":"shop","tenant":"11111111-1111-4111-8111-111111111111","roles":[],"isToken":null,"hasHostRules":false,"mayWriteSomeTopic":null,"mayDescribeAllTopics":null,"resources":[{"allowed":["write","describe"],"denied":[]}]}"#;
     /// Lists the users, by name.
     Users "users" Read ["/api/v1/access/users"] Read Users query USERS =>
         200 r#"{"users":[{"name":"shop","roles":[],"keys":[{"id":"5f0c2a9e41b7d368","createdAt":"2026-11-30T05:41:44.000Z","expiresAt":null}],"scram":[],"subjects":[]}],"next":null}"#;

@@ -2,8 +2,8 @@
 
 use super::shape::{
     Entry::{self, AllOf},
-    Kind::{self, Boolean, Count, Is, List, OrNull, Text, Time, Word},
-    always, shape,
+    Kind::{self, Boolean, Count, Is, List, OrNull, Text, Time, Uuid, Word},
+    always, maybe, shape,
 };
 use crate::http::access::fields::{OPERATIONS, PATTERNS, PERMISSIONS, RESOURCE_TYPES};
 
@@ -117,4 +117,33 @@ pub(super) const QUOTAS: Kind = shape(
     "ClientQuotas",
     "A tenant's client quotas.",
     &[always("quotas", List(&QUOTA), "By user, then by client id.")],
+);
+
+const ON_RESOURCE: Kind = shape(
+    "ResourceRights",
+    "What the caller may do with a resource. Its roles decide about the operations that are in neither list.",
+    &[
+        always("allowed", List(&Word(OPERATIONS)), "What it may do in any case."),
+        always("denied", List(&Word(OPERATIONS)), "What a rule denies."),
+    ],
+);
+
+pub(super) const CHECKED: Kind = shape(
+    "CallerRights",
+    "What the caller may do.",
+    &[
+        always("users", Boolean, "Whether the broker has users. Without them, there is no other member."),
+        maybe("user", OrNull(&Text), "The caller's name."),
+        maybe("tenant", Uuid, "The tenant that it acts for."),
+        maybe("roles", List(&Text), "Its roles, with those that they include."),
+        maybe(
+            "isToken",
+            OrNull(&Boolean),
+            "Whether `tokenSha256` is that of its token. A proxy may have replaced that.",
+        ),
+        maybe("hasHostRules", Boolean, "Whether one of its rules is for a host."),
+        maybe("mayWriteSomeTopic", OrNull(&Boolean), "Null unless the cluster is among the resources."),
+        maybe("mayDescribeAllTopics", OrNull(&Boolean), "The same."),
+        maybe("resources", List(&ON_RESOURCE), "One for each in the request, in order."),
+    ],
 );

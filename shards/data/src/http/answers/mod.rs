@@ -104,7 +104,7 @@ pub(crate) fn success(route: Route) -> Option<Body> {
         Route::SystemMetrics => &status::SYSTEM_METRICS,
         Route::WorkerMetrics => &status::WORKER_METRICS,
         Route::WhoAmI => &system::CALLER,
-        Route::AuthCheck => &system::CALLER,
+        Route::AuthCheck => &access::CHECKED,
         Route::Users => &access::USERS,
         Route::AddUser => &access::NEW_USER,
         Route::User | Route::ChangeUser => &access::USER,

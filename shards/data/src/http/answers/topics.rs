@@ -46,7 +46,11 @@ const LISTED_TOPIC: Kind = shape(
 pub(super) const TOPICS: Kind = shape(
     "TopicList",
     "The queues with `view=topic`.",
-    &[always("view", Word(&["topic"]), "The view."), always("queues", List(&LISTED_TOPIC), "Sorted by name.")],
+    &[
+        always("view", Word(&["topic"]), "The view."),
+        always("queues", List(&LISTED_TOPIC), "Sorted by name."),
+        maybe("users", Boolean, "True on a broker with users, and missing otherwise."),
+    ],
 );
 
 const EPOCH: Kind = shape(
