@@ -148,6 +148,7 @@ class Queen(Server):
             self.target = ("--target", f"https://{HOST}:{self.port}", "--ca-file", str(self.certificate))
         if "JWT_SECRET" in self.settings:
             self.token = signed(self.settings["JWT_SECRET"], {"role": "admin"})
+        self.token = self.settings.get("QUEEN_OPERATOR_KEY", self.token)
         if needs.has_peer:
             self._plan_cluster()
         self._start()
