@@ -145,7 +145,7 @@ def test_lists_and_sums_leave_out_what_a_user_may_not_describe(operator):
 
 
 def test_reports_name_queues_only_to_who_may_see_them_all(tmp_path):
-    skipped = {"JWT_SKIP_PATHS": "/health,/status,/metrics", "QUEEN_SLOW_THRESHOLD_US": "1"}
+    skipped = {"JWT_SKIP_PATHS": "/health,/status,/metrics", "QUEEN_SLOW_THRESHOLD_US": "100"}
     for settings, paths in ({}, ["/metrics/prometheus"]), (skipped, ["/metrics/prometheus", "/api/v1/live", "/api/v1/slow"]):
         node = Broker(tmp_path / str(len(paths)), settings=USERS | settings)
         try:
@@ -170,11 +170,11 @@ def test_reports_name_queues_only_to_who_may_see_them_all(tmp_path):
 @pytest.mark.parametrize("kind", ["ephemeral", "durable", "fetch"])
 def test_a_revocation_ends_a_wait_and_the_messages_stay(operator, pool, kind, revocation):
     ann, bob = consumer(operator, "ann", "q", "g"), consumer(operator, "bob", "q", "g")
-    operator.ok("POST", "/api/v1/configure", {"queue": "q", "options": {}})
+    operator.ok("POST", "/api/v1/push", {"items": [{"queue": "q", "payload": "earlier"}]})
     waiting, pushing = {
         "ephemeral": (("GET", f"{EPHEMERAL}/pop?queue=q&group=g&wait=true"), push("q", "payload")),
-        "durable": (("GET", "/api/v1/pop/queue/q?consumerGroup=g&subscriptionMode=all&wait=true"), None),
-        "fetch": (("POST", "/api/v1/fetch", {"maxWaitMs": 30_000, "entries": [{"queue": "q", "offset": 0}]}), None),
+        "durable": (("GET", "/api/v1/pop/queue/q?consumerGroup=g&subscriptionMode=new&wait=true"), None),
+        "fetch": (("POST", "/api/v1/fetch", {"maxWaitMs": 30_000, "entries": [{"queue": "q", "offset": 1}]}), None),
     }[kind]
     first = pool.submit(ann.call, *waiting)
     until_parked(operator, 1)

@@ -201,7 +201,7 @@ impl Completion {
     /// autoAck cannot be.
     fn can_be_refused(&self, route: Route) -> bool {
         match self {
-            Self::Stored(_) if matches!(route, Route::DurablePop | Route::DurableWaitingPop) => false,
+            Self::Stored(answered) if answered.has_popped_messages() => false,
             Self::Outcome(Outcome::Replied(_)) => true,
             _ => route.allows_late_error(),
         }

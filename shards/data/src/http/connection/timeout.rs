@@ -69,11 +69,6 @@ impl Timer {
         self.slot.arm(due_ms, cx);
     }
 
-    /// Wakes the connection's task only if the node is stopping.
-    pub(super) fn arm_for_shutdown(&self, cx: &Context<'_>) {
-        self.slot.arm(Millis::MAX, cx);
-    }
-
     /// Ends the timeout, because the connection waits for something that has a timeout of its own or none.
     pub(super) fn disarm(&self) {
         self.slot.disarm();

@@ -262,6 +262,11 @@ impl Answered {
         self.units
     }
 
+    /// Whether it has popped messages, leased or not.
+    pub(crate) fn has_popped_messages(&self) -> bool {
+        matches!(&self.served, Served::Log(_, Answer::Popped(popped)) if !popped.runs.is_empty())
+    }
+
     /// Whether it has leased messages, which can be requeued.
     pub(crate) fn has_leased_messages(&self) -> bool {
         matches!(&self.served, Served::Log(_, Answer::Popped(popped)) if popped.lease.is_some() && !popped.runs.is_empty())

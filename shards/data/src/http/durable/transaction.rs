@@ -112,6 +112,9 @@ impl Edge {
         if !request.pushes.is_empty() && self.grants.is_push_maintenance() {
             return Err(ApiError::maintenance());
         }
+        if !request.pushes.is_empty() || plan.timers.has_schedules() {
+            call.guard.take_quota(queen_auth::Flow::Produce, call.request.body.len(), self)?;
+        }
         if plan.timers.has_schedules() {
             self.charge_schedules(&mut request, call)?;
         } else {
