@@ -172,7 +172,7 @@ def test_a_revocation_ends_a_wait_and_the_messages_stay(operator, pool, kind, re
     ann, bob = consumer(operator, "ann", "q", "g"), consumer(operator, "bob", "q", "g")
     operator.ok("POST", "/api/v1/push", {"items": [{"queue": "q", "payload": "earlier"}]})
     waiting, pushing = {
-        "ephemeral": (("GET", f"{EPHEMERAL}/pop?queue=q&group=g&wait=true"), push("q", "payload")),
+        "ephemeral": (("GET", f"{EPHEMERAL}/pop?queue=q&group=g&wait=true"), push("q", "later")),
         "durable": (("GET", "/api/v1/pop/queue/q?consumerGroup=g&subscriptionMode=new&wait=true"), None),
         "fetch": (("POST", "/api/v1/fetch", {"maxWaitMs": 30_000, "entries": [{"queue": "q", "offset": 1}]}), None),
     }[kind]
@@ -186,9 +186,9 @@ def test_a_revocation_ends_a_wait_and_the_messages_stay(operator, pool, kind, re
         operator.remove_rules("ann", resourceType="topic")
     else:
         operator.deny("ann", "all", "*")
-    operator.ok(*pushing or ("POST", "/api/v1/push", {"items": [{"queue": "q", "payload": "payload"}]}))
+    operator.ok(*pushing or ("POST", "/api/v1/push", {"items": [{"queue": "q", "payload": "later"}]}))
     assert first.result()[0] == (401 if revocation == "user" else 403)
-    assert '"payload": "payload"' in json.dumps(second.result())
+    assert "later" in json.dumps(second.result())
 
 
 def test_a_key_that_expires_ends_its_wait(operator):

@@ -58,7 +58,7 @@ def fill(operator):
     options = {"queue": HIDDEN, "namespace": HIDDEN, "task": HIDDEN, "options": {"sla": "99% within 1s"}}
     operator.ok("POST", "/api/v1/configure", options)
     operator.ok("POST", "/api/v1/push", {"items": [{"queue": HIDDEN, "payload": "classified"}] * 3})
-    pop = f"/api/v1/pop/queue/{HIDDEN}?consumerGroup={HIDDEN}&subscriptionMode=all"
+    pop = f"/api/v1/pop/queue/{HIDDEN}?consumerGroup={HIDDEN}&subscriptionMode=all&batch=1"
     [dead] = operator.ok("GET", pop)["messages"]
     ids = {name: dead[name] for name in ("transactionId", "partitionId")}
     operator.ok("POST", "/api/v1/ack", ids | {"leaseId": dead["leaseId"], "consumerGroup": HIDDEN, "status": "dlq"})
