@@ -3,7 +3,7 @@
 
 readonly FULL_PARTS=(
     long pauses shards simulation fuzz client kill cuts standby upgrade storage tier spool encryption timers engine cluster faults crowd
-    api answers operator page boards package rembus glommio kafka
+    access api answers operator page boards package rembus glommio kafka
 )
 
 # The releases that a cluster can be upgraded from, and be taken back to. The first has no Kafka port.
@@ -55,6 +55,8 @@ faults      faults that take a while to show: standbys of PostgreSQL, consuming 
             every kind and a million partitions under a memory limit, and 1,000 times a limit that is put in force while it
             is drawn on
 crowd       under a memory limit, 200 clients at once ask each route for its largest answer, on both databases (within an hour)
+access      users and rules with Kafka's tools, Streams and five clients, and the same verdicts as from Apache Kafka (a quarter of
+            an hour)
 answers     the same 4,000 generated requests to a published queen-engine and to this broker: every difference between the
             answers is listed with its reason (four minutes, and some to install queen-engine once)
 api         thousands of generated requests, valid and not: every answer is one that /openapi.json describes (two minutes)
@@ -330,6 +332,13 @@ full_kafka() {
     QUEEN_OLDER_BIN="$TARGET/older/${RELEASES[0]}/queen" \
         QUEEN_BEFORE_FACADE_BIN="$TARGET/older/${RELEASES[1]}/queen" \
         python_tests --timeout 0 -n 4 --dist worksteal tests/python/{,kafka/,facade/}test_kafka*.py
+}
+
+full_access() {
+    need_kafka_clients
+    build_older "${RELEASES[-1]}"
+    build_broker
+    QUEEN_LAST_RELEASE_BIN="$TARGET/older/${RELEASES[-1]}/queen" python_tests --timeout 0 -n 2 tests/python/access
 }
 
 full_fuzz() {

@@ -5,10 +5,10 @@ use std::{
     cell::{OnceCell, RefCell},
     net::IpAddr,
     rc::Rc,
-    time::{SystemTime, UNIX_EPOCH},
+    time::UNIX_EPOCH,
 };
 
-use queen_auth::{Denial, Identity, Users};
+use queen_auth::{Denial, Identity, Refusal, Subject, Users};
 use queen_ephemeral::Millis;
 use queen_listener::net::stream::Stream;
 
@@ -24,7 +24,7 @@ pub(crate) struct Client(OnceCell<Box<Known>>);
 
 struct Known {
     host: Option<IpAddr>,
-    subject: Option<String>,
+    subject: Option<Subject>,
     /// The identity of that subject, and the generation of the users that has it.
     certified: RefCell<Option<(Rc<Identity>, u64)>>,
     pending: RefCell<Option<Pending>>,
@@ -36,7 +36,7 @@ struct Pending {
     /// The generation of the users at its last check, and the outcome of that.
     generation: u64,
     verdict: Result<bool, ApiError>,
-    /// When its API key expires.
+    /// When its credential expires.
     ends_ms: Millis,
 }
 
@@ -45,7 +45,7 @@ impl Client {
         self.0.get_or_init(|| {
             let host = stream.tcp().peer_addr().ok().map(|address| address.ip());
             let (certified, pending) = Default::default();
-            Box::new(Known { host, subject: stream.client_subject(), certified, pending })
+            Box::new(Known { host, subject: stream.client_certificate(), certified, pending })
         })
     }
 
@@ -59,10 +59,12 @@ impl Client {
         let known = self.known(stream);
         let (subject, mut certified) = (known.subject.as_ref()?, known.certified.borrow_mut());
         Some(match &*certified {
+            _ if subject.expires_s < unix_ms() / 1000 => Err(Refusal::Expired.into()),
             Some((identity, generation)) if *generation == users.generation() => Ok(Rc::clone(identity)),
-            _ => users
-                .of_certificate(subject)
-                .map(|found| Rc::clone(&certified.insert((found.into(), users.generation())).0)),
+            _ => users.of_certificate(&subject.name).map(|found| {
+                let identity = Identity { expires_s: Some(subject.expires_s + 1), ..found };
+                Rc::clone(&certified.insert((identity.into(), users.generation())).0)
+            }),
         })
     }
 
@@ -72,8 +74,7 @@ impl Client {
         // The wait of a JWT outlasts it, as it does without users.
         let expires_s = principal.identity().expires_s.filter(|_| principal.identity().proof.is_some());
         let ends_ms = expires_s.map_or(Millis::MAX, |expires_s| {
-            let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-            shard.now_ms().saturating_add(expires_s.saturating_mul(1000).saturating_sub(now_ms))
+            shard.now_ms().saturating_add(expires_s.saturating_mul(1000).saturating_sub(unix_ms()))
         });
         known.pending.replace(Some(Pending { guard, generation, verdict: Ok(true), ends_ms }));
     }
@@ -104,4 +105,8 @@ impl Pending {
             self.verdict = Err(ApiError::new(Code::TokenExpired, "The credential has expired during the request"));
         }
     }
+}
+
+fn unix_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }

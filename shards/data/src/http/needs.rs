@@ -13,17 +13,18 @@ impl Route {
             DurablePush => "Write on each queue, and Create on one that does not exist",
             RecordTrace => "Write on the queue",
             Timers => "Write on each queue, Create on one that does not exist, and Read to replace or cancel a timer",
-            Pop | WaitingPop | Ack | DurableAck | DurableAckBatch | ExtendLease | SeekGroup | SubscribeGroup => {
+            Pop | WaitingPop | Ack | DurableAck | DurableAckBatch | ExtendLease | SeekGroup => {
                 "Read on the queue and on the group"
             }
+            SubscribeGroup => "Read on the group; it skips the queues without Read",
             DurablePop | DurableWaitingPop => {
                 "Read on the queue and on the group, and Create if the queue does not exist"
             }
             Exchange | WaitingExchange | Transaction => "what each of its parts needs",
             Fetch | WaitingFetch => "Read on each queue, or Describe for offsets alone",
-            Letters | Messages | Message | TraceNames | TracesByName | MessageTraces | ListTimers | PeekTimer => {
-                "Read on the queue"
-            }
+            Message | MessageTraces | ListTimers | PeekTimer => "Read on the queue",
+            Letters | Messages | TraceNames | TracesByName => "none, but it leaves out the queues without Read",
+            BufferStatus => "none, but it leaves out the counts without Describe on all queues",
             RetryLetter | CancelTimer => "Read and Write on the queue",
             Redrive => "Read and Write on the queue, and Write on `toQueue`",
             Depth | DurableDepth => "Describe on the queue, and on the group if one is named",
@@ -41,8 +42,9 @@ impl Route {
             DeleteGroup | DeleteQueueGroup => "Delete on the group, and Read on the queue",
             GetKey => "Read on the key",
             Keys | PutKey | DeleteKey => "Read on each key, and Write too for a change",
-            Locks | ListLocks => "those of its keys in the namespace `queen-locks`",
-            BufferStatus | Users | User | Rules | Why => "Describe on the cluster",
+            Locks => "those of its keys in the namespace `queen-locks`",
+            ListLocks => "none, but it leaves out the locks without Read",
+            Users | User | Rules | Why => "Describe on the cluster",
             RefreshStats | AddUser | ChangeUser | DeleteUser | AddApiKey | DeleteApiKey | AddRules | DeleteRules => {
                 "Alter on the cluster"
             }
