@@ -182,6 +182,7 @@ CASES = {
     "add to a key": lambda w: (
         w.read_key + w.write_key, kv({"op": "incr", "ns": "n", "key": w.key, "delta": 1, "forever": True}),
     ),
+    "commit as a facade": lambda w: (w.consume, kv(put("queen-kafka", f"qk:group:{w.g}:{w.q}:0", {"offset": 1}))),
     "look at a lock": lambda w: ([topic("read", f"{w.lock}#0")], lock("get", w.word)),
     "release a lock": lambda w: (
         [topic("read", f"{w.lock}#0"), topic("write", f"{w.lock}#0")], lock("release", w.word, slot=0, token=1),

@@ -1,5 +1,5 @@
-//! The checks of rights that several durable routes share. A handler checks what its request names. What only the log or the store
-//! knows is checked there, by the request's [`Clearance`].
+//! The checks of rights that several durable routes share. A handler checks what its request names. What only the log or
+//! the store knows is checked there, by the request's [`Clearance`].
 
 use std::rc::Rc;
 
