@@ -1,9 +1,10 @@
 """Logging in at the Kafka port as a stored user: SCRAM, API keys, and what ends a connection."""
 
+import hashlib
 import time
 
 import pytest
-from conftest import eventually
+from conftest import eventually, free_ports
 from credentials import SECRET, TENANTS, certify, token
 from kafka_batches import batch
 from kafka_clients import Client, ClientFailed, with_clients
@@ -176,6 +177,30 @@ def test_a_removed_credential_closes_its_connections_and_no_others(node):
     assert by_key.gets_closed() and is_served(by_password)
     operator.remove_user("leaving")
     assert by_password.gets_closed()
+
+
+def test_a_password_from_kafkas_call_logs_in_and_who_removes_its_own_gets_the_answer(node):
+    salted = hashlib.pbkdf2_hmac("sha256", PASSWORD.encode(), b"salt", 8192)
+    password = {"name": "self", "mechanism": 1}
+    upsertion = password | {"iterations": 8192, "salt": b"salt", "salted_password": salted}
+    ok(node.connect(OPERATOR_KEY).ask(request("AlterUserScramCredentials", 0, upsertions=[upsertion])).results[0])
+    Operator(node.url).allow("self", "alter", resource_type="cluster")
+    assert Scram("self", mechanism=SHA_512).log_in(node.connect()).error_code == FAILED
+    wire = logged_in(node, "self")
+    ok(wire.ask(request("AlterUserScramCredentials", 0, deletions=[password])).results[0])
+    assert wire.gets_closed()
+
+
+def test_until_the_users_are_read_a_login_is_closed_without_a_code(node, start_node, monkeypatch):
+    monkeypatch.setattr(Node, "_is_healthy", lambda _: True)
+    away = f"postgres://queen:secret@127.0.0.1:{free_ports(1)[0]}/queen"
+    unread = start_node(**SETTINGS, DATABASE_URL=away, JWT_ENABLED="true", JWT_SECRET=SECRET)
+    with pytest.raises(ConnectionError):
+        Scram("ann").start(unread.connect())
+    for key in add_user(node, "early").key, token(role="read-write"):
+        with pytest.raises(ConnectionError):
+            unread.connect(key)
+    unread.connect(OPERATOR_KEY)
 
 
 def test_a_password_that_is_replaced_between_the_two_messages_fails(node):

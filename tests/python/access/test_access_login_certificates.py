@@ -6,13 +6,18 @@ import signal
 import ssl
 import subprocess
 import urllib.parse
+from datetime import UTC, datetime, timedelta
 
 import pytest
+from confluent_kafka import Producer
 from conftest import TIMEOUT_S, Broker, eventually
 from credentials import certify
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 from kafka_batches import batch
 from kafka_wire import TOPIC, Code, Wire, ok, request
 from logins import ALL_MECHANISMS, PASSWORD, Scram, certify_client, is_served, kafka_tls
+from rembus_link import OK, REFUSED, Link
 from users import OPERATOR_KEY, USERS, Operator
 
 # As OpenSSL takes a subject, and as Kafka writes it.
@@ -84,6 +89,33 @@ def test_java_writes_these_subjects_in_the_same_way(ca):
     assert subprocess.check_output(command, cwd=ca.parent).decode().splitlines() == list(SUBJECTS.values())
 
 
+def test_a_published_client_with_an_unlisted_certificate_has_the_rules_of_its_subject(start, ca, ann):
+    node = start()
+    for operation in "create", "write":
+        Operator(node.url).allow("CN=ann,O=shop", operation, TOPIC)
+    wire, errors = Wire(node.port, ann), []
+    ok(wire.create())
+    assert wire.fetch().error_code == Code.TOPIC_AUTHORIZATION_FAILED
+    producer = Producer({
+        "bootstrap.servers": node.address, "security.protocol": "SSL", "ssl.ca.location": str(ca),
+        "ssl.certificate.location": str(ca.with_name("ann.pem")), "ssl.key.location": str(ca.with_name("ann.key")),
+    })
+    producer.produce(TOPIC, b"a", on_delivery=lambda error, _: errors.append(error))
+    producer.flush(TIMEOUT_S)
+    assert errors == [None]
+
+
+def test_a_certificate_that_expires_closes_its_connection(start, ca, ann):
+    node, path = start(), ca.with_name("ann.pem")
+    held, now = x509.load_pem_x509_certificate(path.read_bytes()), datetime.now(UTC)
+    brief = x509.CertificateBuilder(held.issuer, held.subject, held.public_key(), 1, now, now + timedelta(seconds=4))
+    signer = serialization.load_pem_private_key(ca.with_name("ca.key").read_bytes(), None)
+    path.write_bytes(brief.sign(signer, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
+    ann.load_cert_chain(path, ca.with_name("ann.key"))
+    wire = Wire(node.port, ann)
+    assert is_served(wire) and wire.gets_closed() and not is_served(Wire(node.port, ann))
+
+
 def test_the_first_request_of_a_certificate_may_be_large(start, ann):
     node = start()
     Operator(node.url).add_user("ann", subjects=["CN=ann,O=shop"], roles=["admin"])
@@ -125,26 +157,37 @@ def test_a_sasl_login_wins_over_a_certificate_and_needs_none(start, ann):
     assert "cannot change its user" in Scram("bob").log_in(as_ann).error_message
 
 
-def test_over_http_a_certificate_is_a_credential_and_a_token_wins(ca, ann, stranger, monkeypatch):
+@pytest.fixture
+def broker(ca, monkeypatch):
+    """A broker whose HTTP port takes certificates."""
     monkeypatch.setenv("SSL_CERT_FILE", str(ca))
     tls = {"QUEEN_TLS_CERT": ca.with_name("broker.pem"), "QUEEN_TLS_KEY": ca.with_name("key.pem")}
     broker = Broker(ca.parent / "data", scheme="https", settings={**USERS, **tls, "QUEEN_TLS_CLIENT_CA": ca})
+    yield broker
+    broker.kill()
+    print("".join(broker.log))
 
+
+def test_over_http_a_certificate_is_a_credential_and_a_token_wins(broker, ca, ann, stranger):
     def push(context, key=None):
         connection = http.client.HTTPSConnection(urllib.parse.urlsplit(broker.url).netloc, timeout=TIMEOUT_S, context=context)
         body = json.dumps({"items": [{"queue": TOPIC, "payload": 1}]})
         connection.request("POST", "/api/v1/push", body, {"authorization": f"Bearer {key}"} if key else {})
         return connection.getresponse().status
 
-    try:
-        operator, without = Operator(broker.url), ssl.create_default_context(cafile=ca)
-        assert [push(without), push(ann)] == [401, 403]
-        operator.add_user("ann", subjects=["CN=ann,O=shop"], roles=["read-write"])
-        assert [push(ann), push(ann, operator.add_user("bob").key), push(ann, "wrong")] == [201, 403, 401]
-        with pytest.raises((ssl.SSLError, ConnectionError)):
-            push(stranger[0])
-    finally:
-        broker.kill()
+    operator, without = Operator(broker.url), ssl.create_default_context(cafile=ca)
+    assert [push(without), push(ann)] == [401, 403]
+    operator.add_user("ann", subjects=["CN=ann,O=shop"], roles=["read-write"])
+    assert [push(ann), push(ann, operator.add_user("bob").key), push(ann, "wrong")] == [201, 403, 401]
+    with pytest.raises((ssl.SSLError, ConnectionError)):
+        push(stranger[0])
+
+
+async def test_a_rembus_link_has_the_rights_of_its_certificate(broker, ann):
+    Operator(broker.url).allow("CN=ann,O=shop", "read", TOPIC)
+    link = await Link.open(broker, ssl=ann)
+    assert [(await link.command("subscribe", topic))[2] for topic in (TOPIC, "other")] == [OK, REFUSED]
+    await link.socket.close()
 
 
 @pytest.mark.parametrize("prefix", ["QUEEN_TLS", "QUEEN_KAFKA_TLS"])

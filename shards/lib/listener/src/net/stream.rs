@@ -92,7 +92,7 @@ impl Stream {
         let chain = session.peer_certificates().filter(|_| !session.is_handshaking())?;
         // The certificate of a resumed session is not verified again.
         let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        Subject::of_certificate(chain.first()?).filter(|subject| now_s <= subject.expires_s)
+        Subject::of_certificate(chain.first()?).filter(|subject| now_s < subject.expires_s)
     }
 
     /// The subject of that certificate.
