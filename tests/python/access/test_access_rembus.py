@@ -4,13 +4,15 @@ The rule of each verb and command is checked in the router's simulation.
 """
 
 import asyncio
+import ssl
 import time
+import urllib.request
 
 import cbor2
 import pytest
 import rembus
 from conftest import TIMEOUT_S, Broker, eventually, eventually_async, eventually_awaited
-from credentials import SECRET, TENANTS, token
+from credentials import CURVE, SECRET, TENANTS, certify, openssl, token
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from rembus_fixtures import home, start  # noqa: F401
@@ -256,6 +258,51 @@ async def test_a_replay_creates_its_queue_only_with_the_right_to(broker, operato
     operator.allow("ann", "create", "news")
     await subscribe(ann, "news", msg_from=MISSED)
     assert exists(operator, "news")
+
+
+async def test_neither_a_publisher_nor_a_subscriber_creates_a_deleted_queue_without_the_right(broker, operator):
+    for queue in "news", "other":
+        operator.ok("POST", "/api/v1/configure", {"queue": queue})
+    ann = await link(broker, user(operator, "ann", read=["news"], names=["ann"]), "ann")
+    await subscribe(ann, "news", msg_from=MISSED)
+    bob = await link(broker, user(operator, "bob", write=["news", "other"]))
+    await publish(bob, "news", 1)
+    assert await next_heard(ann) == [1]
+    operator.ok("DELETE", "/api/v1/resources/queues/news")
+    # The broker still takes both for queues, and stores them together.
+    for topic in "news", "other":
+        await bob.send(PUBLICATION, topic, [2])
+    await publish(bob, "other", 3)
+    assert [it["data"] for it in operator.ok("GET", "/api/v1/pop/queue/other?batch=9")["messages"]] == [2, 3]
+    await ann.socket.close()
+    ann = await link(broker, operator.ok("POST", "/api/v1/access/users/ann/keys", {})["apiKey"], "ann")
+    await subscribe(ann)
+    assert await ann.receive_kind(PUBLICATION, 0.5) is None
+    assert not exists(operator, "news")
+
+
+async def test_a_certificate_is_its_user_unless_there_is_a_token(tmp_path, monkeypatch):
+    certify(tmp_path)
+    openssl(tmp_path, "req", *CURVE, "-keyout", "ann.key", "-out", "ann.csr", "-subj", "/O=shop/CN=ann")
+    (tmp_path / "use").write_text("extendedKeyUsage=clientAuth")
+    openssl(tmp_path, "x509", "-req", "-in", "ann.csr", "-CA", "ca.pem", "-CAkey", "ca.key", "-extfile", "use", "-out", "ann.pem")
+    monkeypatch.setattr(urllib.request, "_opener", None)
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
+    files = {"QUEEN_TLS_CERT": "broker.pem", "QUEEN_TLS_KEY": "key.pem", "QUEEN_TLS_CLIENT_CA": "ca.pem"}
+    broker = Broker(tmp_path / "data", "https", USERS | {name: str(tmp_path / file) for name, file in files.items()})
+    try:
+        operator, context = Operator(broker.url), ssl.create_default_context()
+        context.load_cert_chain(tmp_path / "ann.pem", tmp_path / "ann.key")
+        unlisted = await Link.open(broker, ssl=context)
+        assert "User:CN=ann,O=shop needs" in (await unlisted.call("add"))[3]
+        user(operator, "ann", read=["news"], subjects=["CN=ann,O=shop"])
+        ann = await subscribe(await Link.open(broker, ssl=context), "news")
+        bob = await Link.open(broker, ssl=context, additional_headers={"Authorization": f"Bearer {user(operator, 'bob')}"})
+        assert "User:bob needs" in (await bob.command("subscribe", "news"))[3]
+        operator.ok("PUT", "/api/v1/access/users/ann", {"subjects": []})
+        assert await close_of(ann) == 1008
+    finally:
+        broker.kill()
 
 
 async def test_a_publication_reaches_a_queue_only_with_write_and_never_an_inbox(broker, operator):

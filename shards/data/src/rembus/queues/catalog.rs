@@ -135,6 +135,13 @@ impl Catalog {
         topics.insert(Arc::clone(topic), Entry { kind, checked_ms: now_ms });
     }
 
+    /// Has the next [`look_up`](Self::look_up) ask for a topic again.
+    pub(super) fn doubt(&self, (tenant, topic): &QueueName) {
+        if let Some(entry) = self.topics.borrow_mut().get_mut(tenant).and_then(|topics| topics.get_mut(topic)) {
+            entry.checked_ms = entry.checked_ms.saturating_sub(FRESH_MS);
+        }
+    }
+
     /// Looks up the topics whose entries are missing or stale. Returns those that have become durable queues since
     /// their last lookup. If a lookup fails, the entry stays as it was.
     pub(super) async fn look_up(&self, names: impl IntoIterator<Item = QueueName>) -> Vec<QueueName> {

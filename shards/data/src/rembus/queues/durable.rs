@@ -8,8 +8,10 @@ use std::{
     time::Duration,
 };
 
+use queen_auth::Access;
 use queen_coop as coop;
 use queen_model::{
+    clearance::Clearance,
     id::Uuid,
     record::Record,
     request::{
@@ -81,6 +83,7 @@ impl DurableSubscription {
     }
 
     async fn pop(&self, rembus: &Rc<Rembus>) -> Option<Popped> {
+        let rights = rembus.hub().router.borrow().rights_of_subscriber(&self.name);
         let request = PopRequest {
             tenant: self.queue.0,
             scope: Scope::Queue(Arc::clone(&self.queue.1)),
@@ -94,7 +97,8 @@ impl DurableSubscription {
             conflation: None,
             yields_to_kafka: false,
             facades: FacadeRule::Ignore,
-            clearance: Default::default(),
+            // Or the pop would create the queue again after its deletion.
+            clearance: rights.map_or_else(Clearance::default, |rights| Clearance::new(rights, Access::ReadWrite)),
         };
         match rembus.shard.store.request(Request::Pop(request)).await {
             Ok(Answer::Popped(popped)) => Some(popped),

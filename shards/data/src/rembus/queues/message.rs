@@ -247,6 +247,7 @@ mod tests {
                 tenant: ".".into(),
                 topic: "t".into(),
                 publisher: publisher.map(Into::into),
+                may_create: true,
                 link: LinkId(1),
                 received: 0,
                 id,

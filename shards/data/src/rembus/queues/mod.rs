@@ -29,7 +29,7 @@ use queen_model::{
     groups::{GroupAction, GroupChange},
     options::{Change, OptionsPatch},
     record::Records,
-    request::{Answer, PushPart, PushRequest, Request, Start},
+    request::{Answer, Failure, PushPart, PushRequest, Request, Start},
 };
 use queen_rembus::{
     frame::FrameId,
@@ -123,6 +123,13 @@ impl Queues {
         self.submissions.borrow_mut().push(submission);
         self.has_submissions.notify();
         true
+    }
+
+    /// Puts publications back in front of those that wait. They still count as waiting for their topics.
+    fn resubmit(&self, submissions: Vec<Submission>) {
+        let bytes: usize = submissions.iter().map(|submission| submission.message.len()).sum();
+        self.submitted_bytes.set(self.submitted_bytes.get() + bytes);
+        self.submissions.borrow_mut().splice(..0, submissions);
     }
 
     /// Ends all requests that wait for messages, because the broker stops.
@@ -305,7 +312,8 @@ impl Rembus {
             if has_live_subscribers {
                 self.follow(&submissions[0].tenant, &(tenant, Arc::clone(&topic)), false).await;
             }
-            parts.push(PushPart::new(Arc::clone(&topic), DEFAULT_PARTITION.into(), records));
+            let must_exist = submissions.iter().all(|submission| !submission.may_create);
+            parts.push(PushPart { must_exist, ..PushPart::new(Arc::clone(&topic), DEFAULT_PARTITION.into(), records) });
             topics.insert(topic, submissions);
         }
         let allowed = if self.shard.grants.is_push_maintenance() {
@@ -317,7 +325,14 @@ impl Rembus {
         let outcome = match allowed {
             Ok(()) => {
                 let request = Request::Push(PushRequest { tenant, parts });
-                self.shard.store.request(request).await.map_err(|failure| ApiError::failed(&failure))
+                match self.shard.store.request(request).await {
+                    // One of the queues was deleted, so its name is a plain topic again.
+                    Err(Failure::Forbidden(_)) => {
+                        names.iter().for_each(|name| self.hub().queues.catalog.doubt(name));
+                        return self.hub().queues.resubmit(topics.into_values().flatten().collect());
+                    }
+                    outcome => outcome.map_err(|failure| ApiError::failed(&failure)),
+                }
             }
             Err(refusal) => Err(refusal),
         };

@@ -123,7 +123,7 @@ impl<H: Host> Router<H> {
         } else {
             self.send(link, response);
         }
-        if is_durable && !self.may_create(peer, &topic) {
+        if is_durable && self.subscriber_name(peer).is_some() && !self.may(peer, Verb::Create, &topic) {
             // Other brokers would create the queue. They hear of the replay once it is known to exist here.
             return self.flood_own(peer, change, &topic, FROM_NOW);
         }

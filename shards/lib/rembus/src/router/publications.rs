@@ -84,6 +84,7 @@ impl<H: Host> Router<H> {
             tenant,
             topic: publication.topic.into(),
             publisher: self.peers[publisher].name.clone(),
+            may_create: self.may(publisher, Verb::Create, publication.topic),
             link,
             received: self.received,
             id,

@@ -8,6 +8,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
+use queen_auth::{Principal, Rights};
 
 use super::{
     Host, LinkId, Output, PeerKey, Router,
@@ -31,6 +32,8 @@ pub struct Submission {
     pub topic: Arc<str>,
     /// The publisher's name, if it has one.
     pub publisher: Option<Arc<str>>,
+    /// Whether the publisher may create the queue, if that has just been deleted.
+    pub may_create: bool,
     /// The link that it came by.
     pub link: LinkId,
     /// How many messages the router had received when it arrived.
@@ -253,9 +256,11 @@ impl<H: Host> Router<H> {
         Some(frame::text_response(id, Status::REFUSED, why).into())
     }
 
-    /// Whether a peer's durable subscription may create the queue of a topic. One without a name has none.
-    pub(super) fn may_create(&self, peer: PeerKey, topic: &str) -> bool {
-        self.subscriber_name(peer).is_none() || self.check(peer, Verb::Create, topic).is_ok()
+    /// With users, the rights of a durable subscriber's present link. Without a link it has none.
+    #[must_use]
+    pub fn rights_of_subscriber(&self, name: &str) -> Option<Rights> {
+        let principal = || self.principal(self.peer_of_subscriber(name)?);
+        self.authority.as_ref().map(|_| principal().map(Principal::rights).unwrap_or_default())
     }
 
     /// Reports that an [`Output::Prepare`] with this many subscriptions is done.

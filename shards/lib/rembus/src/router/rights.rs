@@ -65,8 +65,10 @@ impl Verb {
     }
 
     pub(super) fn is_allowed(self, principal: &Principal, name: &str) -> bool {
-        let (access, operation, resource) = self.about(name);
-        principal.allows(access, operation, resource)
+        match self.about(name) {
+            (access, Operation::Create, _) => principal.may_create(access, name),
+            (access, operation, resource) => principal.allows(access, operation, resource),
+        }
     }
 
     pub(super) fn check(self, principal: &Principal, name: &str) -> Result<(), Forbidden> {
