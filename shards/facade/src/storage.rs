@@ -119,8 +119,8 @@ impl Storage for HttpStorage {
         access::anonymous(&self.0, server_name)
     }
 
-    fn anonymous_authority(&self) -> Authority {
-        access::authority(&self.0, &Credential::PROCESS)
+    fn anonymous_authority(&self, credential: &Credential) -> Authority {
+        access::authority(&self.0, credential)
     }
 
     fn note_group(&self, credential: &Credential, name: &str) {

@@ -2,6 +2,9 @@
 //!
 //! One executor, chosen by the hash of a token, asks about it for all. So Queen is asked at each login, and then once a
 //! minute however many connections have that token, and they all get the same label (see [`identity`]).
+//!
+//! If Queen has [`users`], each executor also asks for a [`report`] on the resources that its clients name, and keeps their
+//! [`rights`] for a second.
 
 mod identity;
 mod recent;

@@ -35,6 +35,9 @@ use crate::Backend;
 const VERDICT_MS: u64 = 1_000;
 const NO_RULES_MS: u64 = 10_000;
 
+/// The verdicts of a list are renewed at this age. Its handler asks about each again, and would renew them one by one.
+const LISTED_MS: u64 = VERDICT_MS / 2;
+
 /// When a call has taken this long, old verdicts are used without waiting for it.
 const PATIENCE_MS: u64 = 1_000;
 
@@ -203,10 +206,11 @@ impl Known {
         let now_ms = self.now_ms();
         self.sweep(now_ms);
         let (mut is_recent, mut has_all) = (now_ms < self.standing_until_ms.get(), true);
+        let age_max_ms = if resources.len() > 1 { LISTED_MS } else { VERDICT_MS };
         let needs_verdicts = !is_recent || self.is_ruled();
         for &resource in resources.iter().filter(|_| needs_verdicts) {
             let age_ms = self.mark_used(resource, now_ms);
-            if age_ms.is_none_or(|age_ms| age_ms >= VERDICT_MS) {
+            if age_ms.is_none_or(|age_ms| age_ms >= age_max_ms) {
                 self.add_to_next(resource)?;
                 (is_recent, has_all) = (false, has_all && age_ms.is_some());
             }
@@ -227,12 +231,25 @@ impl Known {
             };
             if let Some(outcome) = outcome.filter(|_| !has_fallback()) {
                 outcome.expect("its task runs as long as the executor")?;
+                self.check_complete(resources).await?;
             }
         }
         match &*self.standing.borrow() {
             Standing::Refused(refusal) => Err(refusal.clone()),
             standing => Ok(!matches!(standing, Standing::NoRules)),
         }
+    }
+
+    /// The first resources of a long list may have gone into an earlier question, and that may have failed.
+    async fn check_complete(&self, resources: &[Resource<'_>]) -> Result<(), Refusal> {
+        for &resource in resources {
+            if self.is_ruled() && self.mark_used(resource, self.now_ms()).is_none() {
+                return Err(unasked());
+            }
+            coop::spend(1);
+            rt::yield_if_spent().await;
+        }
+        Ok(())
     }
 
     /// Returns the age of the verdict on a resource, if there is one.
@@ -298,7 +315,7 @@ impl Known {
     async fn renew(&self, resources: HashMap<u64, Named>) -> Result<(), Refusal> {
         let (now_ms, mut keys, mut named) = (self.now_ms(), Vec::new(), Vec::new());
         for (key, resource) in resources {
-            if self.entries.borrow().get(&key).is_none_or(|entry| entry.asked_ms + VERDICT_MS <= now_ms) {
+            if self.entries.borrow().get(&key).is_none_or(|entry| entry.asked_ms + LISTED_MS <= now_ms) {
                 keys.push(key);
                 named.push(resource);
             }
@@ -325,9 +342,7 @@ impl Known {
                 (Standing::Ruled(report.roles), VERDICT_MS)
             }
             // A proxy that has lost its way lifts no rules.
-            Ok(Checked::NoRoute) if self.is_ruled() => {
-                return Err(Refusal::new(Cause::Unreached, "Queen cannot be asked for a client's rights"));
-            }
+            Ok(Checked::NoRoute) if self.is_ruled() => return Err(unasked()),
             Ok(Checked::NoRoute | Checked::NoUsers) => (Standing::NoRules, NO_RULES_MS),
             Err(refusal) if refusal.cause == Cause::Forbidden => (Standing::Refused(refusal), VERDICT_MS),
             // The request of the client has not got anywhere.
@@ -360,6 +375,10 @@ impl Known {
         let bytes = self.entries.borrow().len() * ENTRY_BYTES + self.next.borrow().bytes;
         self.backend.access.rights.bytes.update(|total| total + bytes - self.counted_bytes.replace(bytes));
     }
+}
+
+fn unasked() -> Refusal {
+    Refusal::new(Cause::Unreached, "Queen cannot be asked for the client's rights; try again")
 }
 
 impl Drop for Known {

@@ -112,11 +112,9 @@ impl<'k, H: Host> Client<'k, H> {
     pub(super) fn has_dialled(&self, server_name: Option<&str>) {
         self.server_name.get_or_init(|| {
             if let Some(principal) = self.principal.get() {
-                self.act_as(
-                    self.kafka.storage().anonymous(server_name),
-                    principal.roles,
-                    self.kafka.storage().anonymous_authority(),
-                );
+                let credential = self.kafka.storage().anonymous(server_name);
+                let authority = self.kafka.storage().anonymous_authority(&credential);
+                self.act_as(credential, principal.roles, authority);
             }
             server_name.map(Into::into)
         });

@@ -237,7 +237,7 @@ pub trait Storage: 'static {
     }
 
     /// Who decides what such a client may do.
-    fn anonymous_authority(&self) -> super::Authority {
+    fn anonymous_authority(&self, _credential: &Credential) -> super::Authority {
         super::Authority::Roles
     }
 

@@ -14,7 +14,7 @@ use std::{fmt::Write, sync::Arc};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use xxhash_rust::xxh3::xxh3_128;
 
-pub use self::rights::{KeyUse, authorize, is_own_prefix};
+pub use self::rights::{KeyUse, authorize};
 use super::{
     groups::{CommittedOffset, GroupType, PRESENCE_US, Presence},
     request::{PARTITIONS_MAX, index_of},

@@ -44,13 +44,6 @@ pub fn authorize(
     Some([need].into_iter().chain(other).try_for_each(|need| need.check(rights, access)))
 }
 
-/// Whether all keys with this prefix are those of a facade. A list of them needs no right, but has only what
-/// [`authorize`] allows.
-#[must_use]
-pub fn is_own_prefix(namespace: &str, prefix: &str) -> bool {
-    namespace == NAMESPACE && prefix.starts_with(PREFIX)
-}
-
 fn needs<'k>(key: &'k str, key_use: KeyUse<'_>) -> Option<(Need<'k>, Option<Need<'k>>)> {
     let (kind, name) = key.split_at(PREFIX.len() + key.strip_prefix(PREFIX)?.find(':')? + 1);
     let need = |operations, resource_type| Some((Need(operations, resource_type, name), None));
