@@ -1,5 +1,6 @@
 """A store of the last release, with all its features and data of every kind, opens whole, and still does there afterwards."""
 
+import contextlib
 import os
 import subprocess
 
@@ -8,11 +9,12 @@ from conftest import TIMEOUT_S, eventually
 from encrypted_queues import KEY, OLD_KEY, configure, messages
 from kafka_batches import Record, batch
 from kafka_compaction import EAGER, read
-from kafka_node import Node
+from kafka_node import HttpNode, Node
 from kafka_transactions import Brokers, Producer
 from kafka_wire import ok
 from lock_clients import Api
 from tier_site import NEVER_S, Site, digests, noise
+from users import USERS, Caller, Operator
 
 pytestmark = pytest.mark.full
 
@@ -97,6 +99,17 @@ class Data:
         assert ok(brokers.stable_offset(self.group)).committed_offset == 7
 
 
+@contextlib.contextmanager
+def serving_users(data_dir, store):
+    """The operator of a broker of this build."""
+    node = HttpNode(data_dir, **store, **USERS)
+    try:
+        yield Operator(node.url)
+    finally:
+        node.kill()
+        print("".join(node.log))
+
+
 @pytest.fixture
 def older():
     return os.environ["QUEEN_LAST_RELEASE_BIN"]
@@ -141,3 +154,23 @@ def test_a_backup_of_the_last_release_is_restored_and_replaced(older, tmp_path):
         api.call("POST", "system/maintenance", {"enabled": False})
         data.check_what_never_changes(wire, api)
         data.check_open_transaction_and_commit()
+
+
+def test_users_wait_for_their_feature_which_then_keeps_the_last_release_out(store, older, tmp_path):
+    def run_older():
+        node = HttpNode(tmp_path, older, **store)
+        assert node.stop() == 0
+
+    run_older()
+    with serving_users(tmp_path, store) as admin:
+        status, refusal = admin.call("POST", "/api/v1/access/users", {"name": "ann"})
+        assert status == 409 and "store feature access" in refusal["error"]
+    run_older()
+    with serving_users(tmp_path, store) as admin:
+        eventually("the feature", lambda: admin.call("PUT", "/api/v1/system/features", {"enable": ["access"]})[0] == 200)
+        ann = admin.add_user("ann")
+    environment = {"PORT": "0", "QUEEN_BIND_ADDR": "127.0.0.1", "QUEEN_DATA_DIR": tmp_path, **store}
+    refused = subprocess.run(older, env=environment, capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert refused.returncode == 2 and '"access"' in refused.stderr
+    with serving_users(tmp_path, store) as admin:
+        Caller(admin.url, ann.key).ok("GET", "/auth/me")

@@ -7,6 +7,7 @@ mod jobs;
 mod maintenance;
 mod meter;
 mod timers;
+mod users;
 
 use queen_contracts::{Features, queries::reads::ListLetters};
 use queen_model::{id::Uuid, letter::LetterList};
@@ -49,6 +50,7 @@ fn check_jobs_after(history: &str) {
             jobs::run_all(&meter, name, 100).await;
             encryption::run_all(&meter).await;
             maintenance::run_all(&meter).await;
+            users::run_all(&meter).await;
             if name == "late" {
                 compaction::run_all(&meter, name).await;
             }

@@ -43,3 +43,6 @@ INSERT INTO queen.kafka_staged_offset (tenant, group_name, queue_id, partition_i
 INSERT INTO queen.timer (target, due_us, broker, written_us, deliver_us, created_us, attempts, bytes, tenant, queue, key,
         partition_name, transaction_id, payload)
     SELECT n % 2, us * 2, 1, us, us * 2, us, 0, 2, tenant, 'wide', n::text, 'p', 't', '1' FROM other;
+INSERT INTO queen.access_head SELECT tenant, 50000, 1, false FROM other UNION ALL SELECT queue, 1, 1, false FROM other
+    ON CONFLICT DO NOTHING;
+INSERT INTO queen.access_entry SELECT tenant, n, sha256(n::text::bytea), n % 2 = 0, '{}' FROM other ON CONFLICT DO NOTHING;

@@ -1,0 +1,410 @@
+"""Users, rules and client quotas are kept in the store, reach every broker, and are never ignored."""
+
+import contextlib
+import os
+import sqlite3
+import subprocess
+import time
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import websockets
+from backups import backed_up
+from conftest import TIMEOUT_S, eventually, eventually_async, free_ports
+from credentials import SECRET
+from kafka_node import HttpNode
+from kafka_wire import ok
+from outages import outage
+from rembus_link import Link
+from store_features import logged, pooled  # noqa: F401
+from users import OPERATOR_KEY, USERS, Caller, Operator
+
+ACCESS = "/api/v1/access"
+TENANT = str(uuid.UUID(int=7))
+NO_KEY = {"QUEEN_USERS": "true"}
+FULL = pytest.mark.full
+# For what the database has little part in.
+MOSTLY_SQLITE = pytest.mark.parametrize("store", ["sqlite", pytest.param("postgres", marks=FULL)], indirect=True)
+MESSAGE = {"queue": "q", "messages": [{"payload": 1}]}
+
+
+class Site:
+    """Brokers on one store, without a mesh. With SQLite they share the data directory, so only one runs at a time."""
+
+    def __init__(self, tmp_path, settings):
+        self.nodes, self.settings, self._tmp_path = [], settings, tmp_path
+        self.url, self.data_dir = settings.get("DATABASE_URL"), tmp_path / "data"
+
+    def start(self, users=USERS, kind=HttpNode, **settings):
+        """The node's `admin` is an operator."""
+        node = kind(self._tmp_path / f"data-{len(self.nodes)}" if self.url else self.data_dir, **self.settings | users | settings)
+        node.admin = Operator(node.url)
+        self.nodes.append(node)
+        return node
+
+    def refusal(self, users):
+        """The exit status and the log of a boot that fails."""
+        environment = {"PORT": "0", "QUEEN_BIND_ADDR": "127.0.0.1", "QUEEN_DATA_DIR": self.data_dir, **self.settings, **users}
+        ended = subprocess.run(os.environ["QUEEN_BIN"], env=environment, capture_output=True, text=True, timeout=TIMEOUT_S)
+        assert "listening on" not in ended.stderr and "panicked" not in ended.stderr, ended.stderr
+        return ended.returncode, ended.stderr
+
+    def sql(self, statement):
+        """Runs a statement in which @ stands for the schema, and returns the first value."""
+        if self.url:
+            command = ["psql", "-qXAt", "-v", "ON_ERROR_STOP=1", self.url, "-c", statement.replace("@", "queen.")]
+            return subprocess.check_output(command, text=True, timeout=TIMEOUT_S).strip()
+        with contextlib.closing(sqlite3.connect(self.data_dir / "queen.db", isolation_level=None)) as database:
+            return next((str(row[0]) for row in database.execute(statement.replace("@", ""))), "")
+
+    def close(self):
+        for node in self.nodes:
+            node.kill()
+            print("".join(node.log))
+        assert not [line for node in self.nodes for line in node.log if "panicked" in line]
+
+
+class UnreadyNode(HttpNode):
+    """A broker that starts without its database."""
+
+    def _is_healthy(self):
+        return True
+
+
+@pytest.fixture
+def site(tmp_path, store):
+    with contextlib.closing(Site(tmp_path, store)) as site:
+        yield site
+
+
+@pytest.fixture
+def cluster(tmp_path, database):
+    with contextlib.closing(Site(tmp_path, {"DATABASE_URL": database})) as site:
+        yield site
+
+
+def status_at(node, user):
+    """Whether a broker knows a user's key: 200 or 401."""
+    return Caller(node.url, user.key).call("GET", "/auth/me")[0]
+
+
+def everything(admin):
+    return [admin.ok("GET", f"{ACCESS}/{kind}") for kind in ("users", "rules", "quotas")]
+
+
+def user_names(node):
+    return [user["name"] for user in node.admin.ok("GET", f"{ACCESS}/users")["users"]]
+
+
+def rules(numbers, user="many"):
+    return {"rules": [{"principal": f"User:{user}", "operation": "read", "name": f"queue-{n}"} for n in numbers]}
+
+
+def rule_count(node):
+    return node.admin.ok("GET", f"{ACCESS}/rules?limit=1")["total"]
+
+
+def test_everything_outlives_a_crash_and_is_in_force_from_the_first_request(site):
+    node = site.start(QUEEN_TENANCY_HEADER="true")
+    admins, users = [node.admin, Operator(node.url, TENANT)], []
+    for admin in admins:
+        users += [admin.add_user("ann", password="pencil", subjects=[f"CN={admin.tenant}"]), admin.add_user("gone")]
+        admin.remove_user("gone")
+        admin.deny("ann", "write", "naïve \0 ☃")
+        admin.allow("gone", "read", "orders")
+        admin.remove_rules("gone")
+        admin.set_quota("ann", producerByteRate=1000)
+    node.admin.ok("POST", f"{ACCESS}/rules", rules(range(1100)))
+    before = [everything(admin) for admin in admins]
+    node.restart()
+    assert [status_at(node, user) for user in users] == [200, 401, 200, 401]
+    assert [everything(admin) for admin in admins] == before and rule_count(node) == 1101
+
+
+def test_a_change_at_any_broker_reaches_the_others_without_a_mesh(cluster, time_factor):
+    nodes = [cluster.start() for _ in range(3)]
+
+    def reaches_all(user, status):
+        since = time.monotonic()
+        eventually(f"{status} everywhere", lambda: all(status_at(node, user) == status for node in nodes))
+        assert time.monotonic() - since < 2 * time_factor
+
+    ann = nodes[0].admin.add_user("ann")
+    reaches_all(ann, 200)
+    nodes[1].admin.remove_user("ann")
+    assert {status_at(nodes[1], ann) for _ in range(10)} == {401}, "on every shard, once it is answered"
+    reaches_all(ann, 401)
+
+
+def test_edits_at_two_brokers_at_once_are_made_one_after_the_other(cluster):
+    nodes = [cluster.start() for _ in range(2)]
+
+    def at_once(count, route, body):
+        with ThreadPoolExecutor(count) as pool:
+            return list(pool.map(lambda n: nodes[n % 2].admin.call("POST", f"{ACCESS}/{route}", body(n)), range(count)))
+
+    added = at_once(8, "users", lambda _: {"name": "ann"})
+    assert sorted(status for status, _ in added) == [201] + [409] * 7
+    keys = at_once(20, "users/ann/keys", lambda _: {})
+    assert sorted(status for status, _ in keys) == [201] * 15 + [429] * 5, "a user may have 16"
+    assert {status for status, _ in at_once(6, "rules", lambda n: rules(range(n * 300, n * 300 + 400)))} <= {200, 201}
+    for node in nodes:
+        eventually("all rules", lambda node=node: rule_count(node) == 1900)
+        assert {status_at(node, Caller(None, body["apiKey"])) for status, body in added + keys if status == 201} == {200}
+
+
+def test_a_change_is_read_without_the_rows_before_it(cluster):
+    writer, reader = cluster.start(), cluster.start()
+    writer.admin.deny("ann", "write", "orders")
+    eventually("the rule", lambda: rule_count(reader) == 1)
+    cluster.sql("UPDATE @access_entry SET change = 'would fail if it were read'")
+    ann = writer.admin.add_user("ann")
+    eventually("the user", lambda: status_at(reader, ann) == 200)
+
+
+def test_in_an_outage_the_last_table_holds_and_a_new_broker_waits_for_its_first(cluster):
+    node = cluster.start()
+    ann = node.admin.add_user("ann", roles=["read-write"])
+    with outage(cluster.url):
+        status, refusal = node.admin.call("DELETE", f"{ACCESS}/users/ann")
+        assert (status, refusal["code"]) == (503, "store_unavailable") and "Nothing was changed" in refusal["error"]
+        late, lacking = cluster.start(kind=UnreadyNode), cluster.start({}, kind=UnreadyNode)
+        ann.ok("POST", "/api/v1/ephemeral/push", MESSAGE)
+        assert status_at(late, ann) == 503
+        assert late.admin.call("POST", f"{ACCESS}/users", {"name": "ann"})[0] == 503
+    eventually("the users", lambda: status_at(late, ann) == 200)
+    logged(lacking, "refusing all clients")
+    eventually("an edit", lambda: node.admin.call("DELETE", f"{ACCESS}/users/ann")[0] == 200)
+    eventually("the removal", lambda: status_at(late, ann) == 401)
+
+
+@pytest.mark.parametrize("later", [pytest.param([], marks=FULL), ["cy"], ["cy", "di"]], ids=["behind", "level", "ahead"])
+def test_a_broker_notices_a_restore_wherever_the_version_is_by_then(cluster, later):
+    writer, reader = cluster.start(), cluster.start()
+    writer.admin.add_user("ann")
+    cluster.sql("CREATE TABLE head AS TABLE @access_head; CREATE TABLE entry AS TABLE @access_entry")
+    lost = writer.admin.add_user("bob")
+    eventually("bob", lambda: status_at(reader, lost) == 200)
+    with reader.frozen():
+        cluster.sql("""DELETE FROM @access_head; DELETE FROM @access_entry;
+            INSERT INTO @access_head TABLE head; INSERT INTO @access_entry TABLE entry""")
+        for name in later:
+            writer.admin.add_user(name)
+    for node in reader, writer:
+        eventually("the restored users", lambda node=node: user_names(node) == ["ann", *later])
+
+
+def test_old_removals_are_dropped_and_a_broker_that_has_missed_one_catches_up(site):
+    writer = site.start()
+    ann = writer.admin.add_user("ann")
+    reader = site.url and site.start()
+    with reader.frozen() if reader else contextlib.nullcontext():
+        writer.admin.add_user("bob")
+        writer.admin.remove_user("ann")
+        writer.admin.add_user("cy")
+        writer.admin.remove_user("cy")
+        # As if that many changes had been made since. The next ones are 50,000 versions after ann's and cy's removals.
+        site.sql("UPDATE @access_head SET version = 50001")
+        writer.admin.ok("POST", f"{ACCESS}/rules", rules(range(2)))
+        assert site.sql("SELECT count(*) FROM @access_entry WHERE is_removal") == "1"
+        writer.admin.ok("POST", f"{ACCESS}/rules", rules([2]))
+        writer.admin.add_user("cy")
+        assert site.sql("SELECT count(*) FROM @access_entry") == "5"
+    eventually("the removal", lambda: status_at(reader or writer, ann) == 401)
+    eventually("the others", lambda: user_names(reader or writer) == ["bob", "cy"])
+
+
+@pytest.mark.parametrize(("damage", "cause"), [
+    ("UPDATE @access_entry SET change = '{' WHERE version = 1", "version 1 cannot be decoded"),
+    ("UPDATE @access_entry SET change = replace(change, 'deny', 'allow')", "missing or was changed"),
+    ("DELETE FROM @access_entry WHERE version = 1", "missing or was changed"),
+], ids=["garbled", "changed", "missing"])
+@MOSTLY_SQLITE
+def test_a_damaged_rule_stops_the_boot_until_an_operator_accepts_the_loss(site, damage, cause):
+    node = site.start()
+    node.admin.deny("ann", "write", "orders")
+    ann = node.admin.add_user("ann")
+    node.stop()
+    site.sql(damage)
+    status, log = site.refusal(USERS)
+    assert status == 1 and cause in log and "set the tenant's checksum in access_head to null" in log
+    site.sql("DELETE FROM @access_entry WHERE version = 1")
+    site.sql("UPDATE @access_head SET checksum = NULL")
+    node.restart()
+    node.admin.add_user("bob")
+    assert (status_at(node, ann), site.sql("SELECT count(checksum) FROM @access_head")) == (200, "1")
+
+
+def test_damage_leaves_a_running_broker_its_table_and_other_tenants_their_changes(cluster):
+    writer, reader = (cluster.start(QUEEN_TENANCY_HEADER="true") for _ in range(2))
+    ann = writer.admin.add_user("ann")
+    eventually("ann", lambda: status_at(reader, ann) == 200)
+    with reader.frozen():
+        writer.admin.deny("ann", "write", "orders")
+        cluster.sql("UPDATE @access_entry SET change = '{' WHERE version = 2")
+    logged(reader, "the row of version 2 cannot be decoded")
+    status, refusal = reader.admin.call("POST", f"{ACCESS}/users", {"name": "bob"})
+    assert status == 503 and "damaged" in refusal["error"]
+    other = Operator(writer.url, TENANT).add_user("other")
+    eventually("the other tenant", lambda: status_at(reader, other) == 200)
+    assert status_at(reader, ann) == 200
+
+
+@FULL
+def test_a_large_edit_that_was_given_up_holds_others_back_only_for_a_while(site):
+    node = site.start()
+    node.admin.add_user("ann")
+    site.sql("UPDATE @access_head SET is_open = true")
+    since = time.monotonic()
+    node.admin.add_user("bob")
+    assert time.monotonic() - since >= 5 and site.sql("SELECT count(*) FROM @access_head WHERE is_open") == "0"
+
+
+def test_an_edit_needs_the_store_feature_and_names_the_remedy(site):
+    node = site.start(QUEEN_STORE_FEATURES="none")
+    status, refusal = node.admin.call("POST", f"{ACCESS}/users", {"name": "ann"})
+    assert status == 409 and "store feature access" in refusal["error"] and '{"enable":["access"]}' in refusal["error"]
+    node.admin.ok("PUT", "/api/v1/system/features", {"enable": ["access"]})
+    assert status_at(node, node.admin.add_user("ann")) == 200
+    assert node.admin.call("PUT", "/api/v1/system/features", {"disable": ["access"]})[0] == 400
+
+
+@MOSTLY_SQLITE
+def test_the_boot_needs_a_key_a_jwt_or_a_stored_operator(site):
+    node = site.start()
+    node.admin.add_user("reader", roles=["read-write"])
+    node.admin.add_user("locked-out", roles=["admin"], apiKey=False)
+    node.stop()
+    status, log = site.refusal(NO_KEY)
+    assert status == 2 and "QUEEN_USERS needs an operator" in log and "QUEEN_OPERATOR_KEY" in log
+    site.start(NO_KEY, JWT_ENABLED="true", JWT_SECRET=SECRET).stop()
+    node.restart()
+    root = node.admin.add_user("root", roles=["admin"])
+    node.stop()
+    node = site.start(NO_KEY)
+    Caller(node.url, root.key).ok("POST", f"{ACCESS}/users", {"name": "next"})
+
+
+@pytest.mark.parametrize(("add", "remove"), [
+    (lambda admin: admin.add_user("ann"), lambda admin: admin.remove_user("ann")),
+    (lambda admin: admin.deny("ann", "all", "*"), lambda admin: admin.remove_rules("ann")),
+    (lambda admin: admin.set_quota("ann", producerByteRate=1), lambda admin: admin.set_quota("ann")),
+], ids=["user", "rule", "quota"])
+@MOSTLY_SQLITE
+def test_a_broker_without_users_starts_only_once_the_store_has_none(site, add, remove):
+    node = site.start(QUEEN_TENANCY_HEADER="true")
+    admin = Operator(node.url, TENANT)
+    add(admin)
+    node.stop()
+    status, log = site.refusal({})
+    assert status == 2 and "set QUEEN_USERS=true" in log
+    node.restart()
+    remove(admin)
+    node.stop()
+    Caller(site.start({}).url, None).ok("POST", "/api/v1/ephemeral/push", MESSAGE)
+
+
+async def test_a_running_broker_without_users_refuses_all_clients_while_the_store_has_any(cluster, start_node):
+    admin, node = cluster.start().admin, start_node(**cluster.settings)
+    anybody, wire, link = Caller(node.url, None), node.connect(), await Link.open(node, "early")
+    ok(wire.create("kept", 1))
+    with ThreadPoolExecutor() as pool:
+        targets = ["ephemeral/pop?queue=q&wait=true&timeout=80000", "pop/queue/kept?wait=true&timeout=80000"]
+        pops = [pool.submit(anybody.call, "GET", f"/api/v1/{target}") for target in targets]
+        await eventually_async("both pops", lambda: node.parked() == 2)
+        admin.add_user("ann")
+        assert all(pop.result(TIMEOUT_S)[0] in (200, 204) for pop in pops)
+    status, refusal = anybody.call("POST", "/api/v1/ephemeral/push", MESSAGE)
+    assert status == 503 and "QUEEN_USERS" in refusal["error"]
+    status, readiness = anybody.call("GET", "/readyz")
+    assert status == 503 and "QUEEN_USERS" in readiness["degraded"][0]
+    assert anybody.call("GET", "/livez")[0] == 200
+    logged(node, "refusing all clients")
+    for connect in lambda: wire, node.connect:
+        with pytest.raises(ConnectionError):
+            connect().create("refused", 1)
+    with pytest.raises(websockets.ConnectionClosed):
+        await link.receive()
+    with pytest.raises(websockets.InvalidHandshake, match="503"):
+        await Link.open(node, "late")
+
+    admin.remove_user("ann")
+    await eventually_async("readiness", lambda: anybody.call("GET", "/readyz")[0] == 200)
+    anybody.ok("POST", "/api/v1/ephemeral/push", MESSAGE)
+    ok(node.connect().create("served", 1))
+    await (await Link.open(node, "again")).socket.close()
+
+
+def test_no_secret_is_in_the_store_a_backup_the_log_or_the_audit_file(site, tmp_path):
+    node = site.start(QUEEN_AUDIT_LOG=str(tmp_path / "audit"), LOG_LEVEL="trace")
+    passwords = ["the-first-password", "the-second-password", "a-password-that-is-refused"]
+    ann = node.admin.add_user("marker-of-ann", password=passwords[0])
+    node.admin.ok("PUT", f"{ACCESS}/users/marker-of-ann", {"password": passwords[1]})
+    assert node.admin.call("POST", f"{ACCESS}/users", {"name": "marker-of-ann", "password": passwords[2]})[0] == 409
+    second_key = node.admin.ok("POST", f"{ACCESS}/users/marker-of-ann/keys", {})["apiKey"]
+    assert status_at(node, ann) == 200
+    if site.url:
+        subprocess.run(["pg_dump", site.url, "-f", tmp_path / "backup"], check=True, timeout=TIMEOUT_S)
+    else:
+        backed_up(site.data_dir, tmp_path / "backup")
+    node.stop()
+    (tmp_path / "log").write_text("".join(node.log))
+    # The end of an API key is its secret.
+    secrets = [*passwords, OPERATOR_KEY, ann.key[-32:], second_key[-32:]]
+    with_name = set()
+    for path in filter(lambda path: path.is_file(), tmp_path.rglob("*")):
+        content = path.read_bytes()
+        assert not [secret for secret in secrets if secret.encode() in content], path
+        with_name |= {path.relative_to(tmp_path).parts[0]} if b"marker-of-ann" in content else set()
+    assert with_name >= {"audit", "backup"} | (set() if site.url else {"data"}), "the search would find a secret"
+
+
+def test_a_restore_brings_back_the_users_of_the_backup(tmp_path):
+    with contextlib.closing(Site(tmp_path, {})) as site:
+        node = site.start()
+        ann = node.admin.add_user("ann")
+        backed_up(site.data_dir, tmp_path / "backup")
+        bob = node.admin.add_user("bob")
+        node.stop()
+        command = [os.environ["QUEEN_BIN"], "restore", tmp_path / "backup", "--yes"]
+        subprocess.run(command, env={"QUEEN_DATA_DIR": site.data_dir}, check=True, timeout=TIMEOUT_S)
+        node.restart()
+        assert [status_at(node, user) for user in (ann, bob)] == [200, 401]
+
+
+def test_users_are_kept_through_a_pooler(cluster, pooled):  # noqa: F811
+    direct, behind = cluster.start(), cluster.start(DATABASE_URL=pooled)
+    ann = behind.admin.add_user("ann")
+    direct.admin.remove_user("ann")
+    eventually("the removal", lambda: status_at(behind, ann) == 401)
+
+
+def test_a_mesh_without_postgres_says_that_its_brokers_share_no_users(tmp_path):
+    [own, peer] = free_ports(2)
+    mesh = {"QUEEN_MESH_PEERS": f"127.0.0.1:{peer}", "QUEEN_MESH_PORT": str(own), "QUEEN_MESH_BIND_ADDR": "127.0.0.1"}
+    with contextlib.closing(Site(tmp_path, mesh)) as site:
+        node = site.start(QUEEN_TENANCY_HEADER="true")
+        logged(node, "each broker has its own users and rules")
+        assert not [line for line in node.log if "anyone who reaches the port can act for any tenant" in line]
+
+
+@FULL
+def test_a_tenant_with_10_000_users_and_100_000_rules_is_loaded_followed_and_emptied(site):
+    node = site.start()
+    node.admin.add_user("first", password="pencil", apiKey=False)
+    # A request for each user would take minutes.
+    entry = "sha256(n::text::bytea)" if site.url else "randomblob(32)"
+    site.sql(f"""WITH RECURSIVE numbers(n) AS (SELECT 2 UNION ALL SELECT n + 1 FROM numbers WHERE n < 9999)
+        INSERT INTO @access_entry SELECT tenant, n, {entry}, false, replace(change, '"first"', '"user-' || n || '"')
+        FROM numbers, @access_entry""")
+    site.sql("UPDATE @access_head SET version = 9999, checksum = NULL")
+    last = node.admin.add_user("last")
+    for first in range(0, 100_000, 10_000):
+        node.admin.ok("POST", f"{ACCESS}/rules", rules(range(first, first + 10_000)))
+    node.restart()
+    other = site.start() if site.url else node
+    assert (rule_count(other), status_at(other, last)) == (100_000, 200)
+    node.admin.remove_rules("many")
+    eventually("no rules", lambda: rule_count(other) == 0)
+    assert site.sql("SELECT count(*) FROM @access_entry") == "60000", "the users, and the removals that are kept"
