@@ -172,6 +172,7 @@ def test_in_an_outage_the_last_table_holds_and_a_new_broker_waits_for_its_first(
         late, lacking = cluster.start(kind=UnreadyNode), cluster.start({}, kind=UnreadyNode)
         ann.ok("POST", "/api/v1/ephemeral/push", MESSAGE)
         assert status_at(late, ann) == 503
+        assert [broker.admin.call("GET", "/readyz")[0] for broker in (node, late)] == [200, 503]
         assert late.admin.call("POST", f"{ACCESS}/users", {"name": "ann"})[0] == 503
     eventually("the users", lambda: status_at(late, ann) == 200)
     logged(lacking, "refusing all clients")
@@ -193,6 +194,17 @@ def test_a_broker_notices_a_restore_wherever_the_version_is_by_then(cluster, lat
             writer.admin.add_user(name)
     for node in reader, writer:
         eventually("the restored users", lambda node=node: user_names(node) == ["ann", *later])
+
+
+def test_the_empty_tables_of_a_dump_that_is_being_restored_do_not_count(cluster):
+    node = cluster.start()
+    ann = node.admin.add_user("ann")
+    cluster.sql("""CREATE TABLE head AS TABLE @access_head;
+        ALTER TABLE @access_head DROP CONSTRAINT access_head_pkey; DELETE FROM @access_head""")
+    logged(node, "missing or incomplete")
+    assert status_at(node, ann) == 200
+    cluster.sql("INSERT INTO @access_head TABLE head; ALTER TABLE @access_head ADD PRIMARY KEY (tenant)")
+    eventually("an edit", lambda: node.admin.call("DELETE", f"{ACCESS}/users/ann")[0] == 200)
 
 
 def test_old_removals_are_dropped_and_a_broker_that_has_missed_one_catches_up(site):
@@ -244,11 +256,15 @@ def test_damage_leaves_a_running_broker_its_table_and_other_tenants_their_change
         writer.admin.deny("ann", "write", "orders")
         cluster.sql("UPDATE @access_entry SET change = '{' WHERE version = 2")
     logged(reader, "the row of version 2 cannot be decoded")
+    eventually("the health to say so", lambda: "damaged" in str(reader.get("/health").get("degraded")))
     status, refusal = reader.admin.call("POST", f"{ACCESS}/users", {"name": "bob"})
     assert status == 503 and "damaged" in refusal["error"]
     other = Operator(writer.url, TENANT).add_user("other")
     eventually("the other tenant", lambda: status_at(reader, other) == 200)
     assert status_at(reader, ann) == 200
+    cluster.sql("DELETE FROM @access_entry WHERE version = 2; UPDATE @access_head SET checksum = NULL")
+    eventually("a healthy broker", lambda: reader.get("/health")["status"] == "healthy")
+    reader.admin.add_user("bob")
 
 
 @FULL

@@ -179,6 +179,8 @@ pub struct Node {
     stopping: AtomicBool,
     /// The store has users or rules, and this node runs without `QUEEN_USERS`.
     pub(crate) ignores_users: AtomicBool,
+    /// Some tenant's stored users cannot be read, so its last table holds.
+    pub(crate) has_damaged_users: AtomicBool,
     /// Set once the boot has looked at the stored users.
     pub(super) users_at_boot: OnceLock<Result<(), super::users::UsersError>>,
     /// The state of the database of the durable queues.
@@ -244,6 +246,7 @@ impl Node {
             rembus_ready: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             ignores_users: AtomicBool::new(false),
+            has_damaged_users: AtomicBool::new(false),
             users_at_boot: OnceLock::new(),
             store_health: StoreHealth::default(),
             spool: ArcSwap::default(),

@@ -1,5 +1,7 @@
 //! What machines ask before they act on a node: `/livez`, `/readyz` and `/health`. Cheap, and the same for every caller.
 
+use std::sync::atomic::Ordering;
+
 use queen_wire::{json::write::member, target::Query};
 
 use super::ENGINE;
@@ -55,7 +57,7 @@ impl Edge {
             Phase::Starting => (503, "starting"),
             Phase::Stopping => (503, "stopping"),
             // Consumers must stay while the disk is full, since they can drain it.
-            Phase::Serving if store.serves_pops() && !self.node.refuses_clients() => (200, "ready"),
+            Phase::Serving if store.serves_pops() && self.why_nobody_is_served().is_none() => (200, "ready"),
             Phase::Serving => (503, "degraded"),
         };
         let degraded = self.degraded(store, needs_store && self.node.spool_status().is_stalled);
@@ -85,10 +87,23 @@ impl Edge {
 
     /// What does not work at the moment, and why.
     fn degraded(&self, store: StoreState, is_spool_stalled: bool) -> &'static [&'static str] {
+        let users = || -> Option<&[_]> {
+            let is_damaged = self.node.has_damaged_users.load(Ordering::Relaxed);
+            is_damaged
+                .then_some(&["users: some stored rows are damaged, so changes do not arrive; the log has the remedy"])
+        };
+        let store = Some(degraded_store(store, is_spool_stalled)).filter(|reasons| !reasons.is_empty());
+        self.why_nobody_is_served().or(store).or_else(users).unwrap_or_default()
+    }
+
+    fn why_nobody_is_served(&self) -> Option<&'static [&'static str]> {
         if self.node.refuses_clients() {
-            return &["all clients are refused: the store has users or rules, and this broker lacks QUEEN_USERS=true"];
+            Some(&["all clients are refused: the store has users or rules, and this broker lacks QUEEN_USERS=true"])
+        } else if self.users.as_ref().is_some_and(|users| !users.are_known()) {
+            Some(&["only operators are served: the users and rules have not been read from the store yet"])
+        } else {
+            None
         }
-        degraded_store(store, is_spool_stalled)
     }
 }
 

@@ -6,7 +6,7 @@
 
 use std::{
     rc::Rc,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
@@ -36,7 +36,7 @@ pub(super) struct Keeper {
     follower: Follower,
     /// Whether a stored operator is the only kind that there can be, until that has been checked.
     needs_operator: bool,
-    /// The damage that the log has last named, while it lasts.
+    /// The error that the log has last named, while it lasts.
     logged: Option<UsersError>,
 }
 
@@ -86,6 +86,8 @@ impl Keeper {
             Err(error) => tracing::error!("{}", self.logged.insert(error)),
             Ok(()) => self.logged = None,
         }
+        let is_damaged = matches!(self.logged, Some(UsersError::Damaged { .. }));
+        self.shard.node.has_damaged_users.store(is_damaged, Ordering::Relaxed);
     }
 
     async fn edit(&mut self, ask: &Arc<EditAsk>, deadline: Instant) -> EditResult {

@@ -122,7 +122,7 @@ impl Table {
             removed_rules: BTreeSet::new(),
             quotas: BTreeMap::new(),
         };
-        let outcomes = edits.iter().map(|edit| draft.edit(edit)).collect();
+        let outcomes = edits.iter().inspect(|_| queen_coop::spend(1)).map(|edit| draft.edit(edit)).collect();
         Plan { changes: draft.into_changes(), outcomes }
     }
 }

@@ -199,6 +199,7 @@ impl TenantTable {
         self.version = version;
         let mut rules = HashMap::<&str, BTreeMap<&Rule, bool>>::new();
         for change in changes {
+            queen_coop::spend(1);
             match change {
                 Change::User(user) => self.put_user(user.clone()),
                 Change::NoUser(name) => self.remove_user(name),
@@ -212,6 +213,7 @@ impl TenantTable {
         for (name, changes) in rules {
             let before = self.rules.remove(name).unwrap_or_default();
             let after = before.with(changes);
+            queen_coop::spend(1 + after.all().len());
             self.rule_count = self.rule_count + after.all().len() - before.all().len();
             if !after.all().is_empty() {
                 self.rules.insert(name.into(), Arc::new(after));

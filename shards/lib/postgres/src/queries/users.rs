@@ -17,9 +17,21 @@ use super::{
 };
 use crate::connection::session::{QueryError, Sql};
 
+/// A condition that fails its statement while a dump is being restored, in which tables get their keys after their rows. An
+/// empty table would pass for one without any Deny.
+macro_rules! is_restored {
+    () => {
+        "'queen.access_head_pkey'::text::regclass IS NOT NULL"
+    };
+}
+
 const HAS_USERS: Sql = Sql {
-    text: "SELECT FROM queen.access_head
-        WHERE tenant >= '00000000-0000-0000-0000-000000000000' AND checksum IS DISTINCT FROM 0 LIMIT 1",
+    text: concat!(
+        "SELECT FROM queen.access_head WHERE ",
+        is_restored!(),
+        "
+        AND tenant >= '00000000-0000-0000-0000-000000000000' AND checksum IS DISTINCT FROM 0 LIMIT 1"
+    ),
     types: &[],
 };
 const SUM_HEADS: Sql = Sql {
@@ -36,12 +48,15 @@ const LIST_HEADS: Sql = Sql {
 
 /// The head beside each row, or beside nulls. One statement sees both at the same moment.
 const READ_ROWS: Sql = Sql {
-    text: "SELECT h.version, h.checksum, h.is_open, e.entry, e.version, e.is_removal, e.change
+    text: concat!(
+        "SELECT h.version, h.checksum, h.is_open, e.entry, e.version, e.is_removal, e.change
         FROM queen.access_head h LEFT JOIN (
             SELECT *, sum(octet_length(change)) OVER (ORDER BY version) - octet_length(change) AS bytes_before
             FROM (SELECT * FROM queen.access_entry WHERE tenant = $1 AND version > $2 ORDER BY version LIMIT $3) page
         ) e ON e.bytes_before < $4
-        WHERE h.tenant = $1",
+        WHERE h.tenant = $1 AND ",
+        is_restored!()
+    ),
     types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8],
 };
 
