@@ -145,6 +145,7 @@ impl Edge {
             Ask::RefuseClients => {
                 self.engine.borrow_mut().release_waiters(&mut &self.outlet);
                 self.timeouts.wake_all();
+                self.rembus.close_links();
                 Answer::Taken
             }
             Ask::Live(ask) => return self.serve_live(ticket, *ask),

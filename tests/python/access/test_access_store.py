@@ -46,7 +46,9 @@ class Site:
     def refusal(self, users):
         """The exit status and the log of a boot that fails."""
         environment = {"PORT": "0", "QUEEN_BIND_ADDR": "127.0.0.1", "QUEEN_DATA_DIR": self.data_dir, **self.settings, **users}
-        ended = subprocess.run(os.environ["QUEEN_BIN"], env=environment, capture_output=True, text=True, timeout=TIMEOUT_S)
+        ended = subprocess.run(
+            os.environ["QUEEN_BIN"], env=environment, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
+        )
         assert "listening on" not in ended.stderr and "panicked" not in ended.stderr, ended.stderr
         return ended.returncode, ended.stderr
 

@@ -170,7 +170,7 @@ def test_users_wait_for_their_feature_which_then_keeps_the_last_release_out(stor
         eventually("the feature", lambda: admin.call("PUT", "/api/v1/system/features", {"enable": ["access"]})[0] == 200)
         ann = admin.add_user("ann")
     environment = {"PORT": "0", "QUEEN_BIND_ADDR": "127.0.0.1", "QUEEN_DATA_DIR": tmp_path, **store}
-    refused = subprocess.run(older, env=environment, capture_output=True, text=True, timeout=TIMEOUT_S)
+    refused = subprocess.run(older, env=environment, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
     assert refused.returncode == 2 and '"access"' in refused.stderr
     with serving_users(tmp_path, store) as admin:
         Caller(admin.url, ann.key).ok("GET", "/auth/me")

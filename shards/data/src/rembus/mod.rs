@@ -140,7 +140,6 @@ impl Rembus {
     }
 
     /// Closes this shard's links at once, because the store has rules that this broker would ignore.
-    #[allow(dead_code)]
     pub(crate) fn close_links(&self) {
         self.links.borrow().values().for_each(|outbox| outbox.abort(Close::GOING_AWAY));
     }
