@@ -528,7 +528,9 @@ fn run_alone(seed: u64, steps_min: usize) -> (Actor, usize) {
     const STEPS_MAX: usize = 2_000;
     // These show the whole broker. If there are tokens, only operators see them.
     let is_report = |path: &str| path.contains("analytics") || matches!(path, "/api/v1/live" | "/api/v1/slow");
-    let is_for_tenants = |path: &str| path.contains("/v1/") && !path.contains("/system/") && !is_report(path);
+    // Those of users need a credential. tests/python/access has their tenants.
+    let is_managed = |path: &str| path.contains("/system/") || path.contains("/access/");
+    let is_for_tenants = |path: &str| path.contains("/v1/") && !is_managed(path) && !is_report(path);
     let all = queen_data::route_lines().filter(|line| is_for_tenants(line.path));
     let mut unused: Vec<_> = all.map(|line| format!("{} {}", line.method, line.path)).collect();
     let broker = start_for_actors();

@@ -561,7 +561,7 @@ impl Route {
         match self {
             Self::Pop | Self::WaitingPop | Self::DurablePop | Self::DurableWaitingPop => true,
             Self::Fetch | Self::WaitingFetch | Self::ChangedPartitions => true,
-            _ => matches!(self.row(), Row { surface: Surface::Ephemeral | Surface::Durable, access: Access::Read, .. }),
+            _ => self.surface().has_resources() && self.row().access == Access::Read,
         }
     }
 

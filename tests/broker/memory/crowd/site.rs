@@ -18,6 +18,8 @@ use crate::{
 
 const DATA_LIMIT: u64 = 256 << 20;
 
+pub const OPERATOR_KEY: &str = "the-key-with-which-every-client-asks";
+
 /// The longest value of a key, and the longest name of a partition.
 pub const VALUE_BYTES: usize = 65_000;
 pub const NAME_BYTES: usize = 2_000;
@@ -37,7 +39,9 @@ impl Site {
         let (data_dir, cpus) = (TempDir::with_prefix("queen-test-").expect("a temporary directory"), cpus(2));
         let mut program = Command::new("prlimit");
         program.arg(format!("--data={DATA_LIMIT}")).arg(env!("CARGO_BIN_EXE_queen"));
-        let settings = [("QUEEN_DATA_CPUS", &*cpus)].into_iter().chain(database_url.map(|url| ("DATABASE_URL", url)));
+        let settings = [("QUEEN_DATA_CPUS", &*cpus), ("QUEEN_USERS", "true"), ("QUEEN_OPERATOR_KEY", OPERATOR_KEY)]
+            .into_iter()
+            .chain(database_url.map(|url| ("DATABASE_URL", url)));
         let broker = queen_testing::Broker::start(program, data_dir.path(), settings);
         broker.wait_until_healthy();
         let broker = Limited { broker, _data_dir: data_dir };
@@ -84,6 +88,15 @@ impl Site {
             self.call("POST", target, &wrap(items.by_ref().take(step).collect()));
         }
         Value::Null
+    }
+
+    /// A user for each client, and 10,000 rules of `User:many`. Returns the users.
+    pub fn users(&self) -> Value {
+        self.once("users", || {
+            self.call("POST", "/api/v1/access/rules", &rules("many"));
+            let add = |client| self.call("POST", "/api/v1/access/users", &json!({ "name": format!("u{client}") }));
+            (0..self.clients).map(add).collect()
+        })
     }
 
     pub fn push(&self, step: usize, items: impl Iterator<Item = Value>) -> Value {
@@ -217,4 +230,10 @@ pub fn tenant(number: usize) -> String {
 
 pub fn schedule(key: &str, transaction_id: &str, payload: &str) -> Value {
     json!({ "op": "schedule", "queue": "later", "timerKey": key, "delayMs": 86_400_000, "txn": transaction_id, "payload": payload })
+}
+
+/// A body with as many rules as one may have.
+pub fn rules(user: &str) -> Value {
+    let rule = |n| json!({ "principal": format!("User:{user}"), "operation": "read", "name": format!("{n:0100}") });
+    json!({ "rules": Value::from_iter((0..10_000).map(rule)) })
 }

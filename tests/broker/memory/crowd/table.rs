@@ -4,7 +4,7 @@
 
 use serde_json::{Value, json};
 
-use super::site::{NAME_BYTES, Site, VALUE_BYTES, schedule, tenant};
+use super::site::{NAME_BYTES, OPERATOR_KEY, Site, VALUE_BYTES, rules, schedule, tenant};
 use crate::{common::request, memory::noise};
 
 const MB: usize = 1_000_000;
@@ -37,7 +37,10 @@ pub struct Request {
 impl Request {
     pub fn new(method: &str, target: &str, body: &Value) -> Self {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        Self { target: format!("{method} {target:.100}"), bytes: request(method, target, &[], body.as_bytes()) }
+        Self {
+            target: format!("{method} {target:.100}"),
+            bytes: request(method, target, &[("authorization", OPERATOR_KEY)], body.as_bytes()),
+        }
     }
 }
 
@@ -80,6 +83,21 @@ fn delete(path: &str) -> Case {
 
 fn of_tenant(method: &'static str, kind: &'static str, body: Value) -> Case {
     each(method, move |client| (format!("system/{kind}/quota/{}", tenant(client)), body.clone()))
+}
+
+fn with_users(site: &Site, case: Case) -> Case {
+    site.users();
+    case
+}
+
+fn api_key_deletion(site: &Site) -> Case {
+    let users = site.users();
+    each("DELETE", move |client| {
+        (
+            format!("access/users/u{client}/keys/{}", users[client]["keys"][0]["id"].as_str().expect("an id")),
+            Value::Null,
+        )
+    })
 }
 
 /// Pops of a largest message, each for a group of its own. `#` in the query stands for the client's number.
@@ -284,6 +302,20 @@ pub const ROUTES: &[Route] = routes! {
     "durable_quota_delete" => [of_tenant("DELETE", "durable", Value::Null)];
     "durable_usage" => [get("system/durable/usage")];
     "auth_me" => [get("/auth/me")];
+    "auth_check" => [post("/auth/check", json!({ "resources": vec![json!({ "resourceType": "cluster" }); 1000] }))];
+    "user_add" => [each("POST", |client| ("access/users".into(), json!({ "name": format!("new{client}"), "password": "p" })))];
+    "users" site => [with_users(site, get("access/users"))];
+    "user" site => [with_users(site, get("access/users/u#"))];
+    "user_change" site => [with_users(site, all("PUT", "access/users/u#", json!({ "password": "p" })))];
+    "api_key_add" site => [with_users(site, post("access/users/u#/keys", json!({})))];
+    "api_key_delete" site => [api_key_deletion(site)];
+    "rules" site => [with_users(site, get("access/rules?limit=10000").at_least(2 * MB))];
+    "rules_add" => [post("access/rules", rules("more")).at_least(2 * MB)];
+    "why" site => [with_users(site, get("access/why?user=many&operation=read&name=q"))];
+    "rules_delete" site => [with_users(site, delete("access/rules?principal=User:many").at_least(2 * MB))];
+    "user_delete" site => [with_users(site, delete("access/users/u#"))];
+    "client_quota_put" => [each("PUT", |client| ("access/quotas".into(), json!({ "user": format!("u{client}"), "producerByteRate": 1 })))];
+    "client_quotas" => [get("access/quotas")];
     "ephemeral_state" => [get("system/ephemeral")];
     "ephemeral_switch" => [post("system/ephemeral", json!({ "enabled": true }))];
     "maintenance" => [get("system/maintenance")];

@@ -49,13 +49,20 @@ impl Call<'_> {
 
     /// The body, which is parsed on the helper thread. An empty one is like `{}`.
     fn body<T: DeserializeOwned + Send + 'static>(&self) -> impl Future<Output = Result<T, ApiError>> + use<T> {
+        self.with_body(Ok as fn(T) -> Result<T, ApiError>)
+    }
+
+    /// What `convert` makes of it there.
+    fn with_body<T: DeserializeOwned + 'static, U: Send + 'static>(
+        &self,
+        convert: fn(T) -> Result<U, ApiError>,
+    ) -> impl Future<Output = Result<U, ApiError>> + use<T, U> {
         let body = Some(self.request.body).filter(|body| body.len() <= BODY_BYTES_MAX).map(queen_coop::copy);
-        async move {
+        rt::offload(move || {
             let too_large =
                 || ApiError::new(Code::PayloadTooLarge, format!("The body may have {BODY_BYTES_MAX} bytes"));
-            let body = body.ok_or_else(too_large)?;
-            rt::offload(move || parse(&body)).await.map_err(ApiError::bad_request)
-        }
+            convert(parse(&body.ok_or_else(too_large)?)?)
+        })
     }
 
     /// A parameter that counts something.
@@ -90,9 +97,11 @@ impl Edge {
     }
 }
 
-fn parse<T: DeserializeOwned>(body: &[u8]) -> serde_json::Result<T> {
+/// Parses a body. The error may quote some of it.
+pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii();
-    serde_json::from_slice(if body.is_empty() { b"{}" } else { body })
+    let parsed = serde_json::from_slice(if body.is_empty() { b"{}" } else { body });
+    parsed.map_err(|error| ApiError::bad_request(format_args!("The body is not valid: {:.400}", error.to_string())))
 }
 
 fn reply(status: u16, body: &Value) -> Reply {

@@ -119,17 +119,15 @@ impl Edge {
                 Ok(rt::offload(show).await)
             }));
         }
-        let body = call.body::<RulesBody>();
-        Ok(call.respond_with(async move {
-            let rules = body.await?.rules;
+        let planned = call.with_body(|RulesBody { rules }| {
             if rules.len() > PAGE_ITEMS_MAX {
                 return Err(ApiError::bad_request(format_args!("`rules` may have {PAGE_ITEMS_MAX} items")));
             }
-            let (added, edits) = rt::offload(move || {
-                let rules: Vec<_> = rules.into_iter().map(RuleBody::into_rule).collect();
-                (reply(200, &rules_json(rules.len(), rules.iter())), rules.into_iter().map(Edit::AddRule).collect())
-            })
-            .await;
+            let rules: Vec<_> = rules.into_iter().map(RuleBody::into_rule).collect();
+            Ok((reply(200, &rules_json(rules.len(), rules.iter())), rules.into_iter().map(Edit::AddRule).collect()))
+        });
+        Ok(call.respond_with(async move {
+            let (added, edits) = planned.await?;
             edge.edit_all(&by, edits).await.map(|_| added)
         }))
     }
