@@ -31,7 +31,9 @@ pub(crate) struct AdmittedLink {
     token: Option<Token>,
 }
 
+/// A token, or a client certificate.
 struct Token {
+    /// `None` for a certificate.
     authorization: Option<Box<[u8]>>,
     expires_s: Option<u64>,
 }
@@ -75,19 +77,20 @@ impl Edge {
 impl AdmittedLink {
     /// Serves it until it ends. `early` has arrived already.
     pub(crate) async fn serve(self, edge: &Rc<Edge>, stream: &mut Stream, early: Vec<u8>) {
-        let mut grant = self.grant;
+        let Self { mut grant, mut token } = self;
         if let Some(users) = &edge.users {
             // A token wins over a certificate.
-            if let Some(subject) = stream.client_subject().filter(|_| self.token.is_none()) {
+            if let Some(subject) = stream.client_certificate().filter(|_| token.is_none()) {
                 let has_tenants = edge.node.config.tenancy_header;
-                let Ok(identity) = users.of_certificate(&subject) else { return };
+                let Ok(identity) = users.of_certificate(&subject.name) else { return };
                 let Ok(certified) = grant_of(&identity, has_tenants, true) else { return };
                 grant = Some(certified);
+                token = Some(Token { authorization: None, expires_s: Some(subject.expires_s + 1) });
             }
             let unproved = || Grant { source: Source::Unproved, ..Grant::default() };
             grant.get_or_insert_with(unproved).address = stream.tcp().peer_addr().ok().map(|address| address.ip());
         }
-        let token_end = self.token.map(|token| token.end(Rc::clone(edge)));
+        let token_end = token.map(|token| token.end(Rc::clone(edge)));
         rembus::serve(&edge.rembus, stream, early, grant, token_end).await;
     }
 }
@@ -101,7 +104,9 @@ impl Token {
         };
         loop {
             rt::sleep(left().clamp(LIFE_MIN, RECHECK_INTERVAL)).await;
-            if left().is_zero() || edge.authenticate(self.authorization.as_deref()).is_err() {
+            if left().is_zero()
+                || self.authorization.as_deref().is_some_and(|token| edge.authenticate(Some(token)).is_err())
+            {
                 return;
             }
         }

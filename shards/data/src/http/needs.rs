@@ -26,7 +26,7 @@ impl Route {
             Letters | Messages | TraceNames | TracesByName => "none, but it leaves out the queues without Read",
             BufferStatus => "none, but it leaves out the counts without Describe on all queues",
             RetryLetter | CancelTimer => "Read and Write on the queue",
-            Redrive => "Read and Write on the queue, and Write on `toQueue`",
+            Redrive => "Read and Write on the queue, and Write on `toQueue`, with Create if that does not exist",
             Depth | DurableDepth => "Describe on the queue, and on the group if one is named",
             DurableQueue | WaitingQueue | QueueStatus => "Describe on the queue, and DescribeConfigs for its options",
             ChangedPartitions => "Describe on each queue",

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, net::IpAddr, rc::Rc, sync::Arc};
 
 use queen_auth::*;
 use queen_ids::TenantId;
-use queen_testing::{forms, random::Random};
+use queen_testing::{Random, is_one_seed, seeds};
 
 const TENANT: TenantId = TenantId::DEFAULT;
 const OTHER: TenantId = TenantId([7; 16]);
@@ -111,7 +111,7 @@ fn model_allows(rules: &BTreeSet<Rule>, host: Option<IpAddr>, operation: Operati
 #[test]
 fn verdicts_are_those_of_the_model_after_any_edits_and_after_a_reload() {
     let mut counts = [0; 2];
-    for seed in forms::seeds(40, 4000) {
+    for seed in seeds(40, 4000) {
         let (mut random, mut broker, mut rules) = (Random::new(seed), Broker::new(), BTreeSet::new());
         for _ in 0..random.within(1..=40) {
             let rule = random_rule(&mut random);
@@ -151,7 +151,7 @@ fn verdicts_are_those_of_the_model_after_any_edits_and_after_a_reload() {
             assert_eq!(rights.may_write_some_topic(), writable.any(|is_writable| is_writable), "seed {seed}");
         }
     }
-    assert!(forms::is_one_seed() || counts.iter().all(|count| *count > 1000), "{counts:?}");
+    assert!(is_one_seed() || counts.iter().all(|count| *count > 1000), "{counts:?}");
 }
 
 #[test]

@@ -27,7 +27,7 @@ use queen_coop as coop;
 use queen_ids::{QueueKey, TenantId};
 use queen_model::{
     groups::{GroupAction, GroupChange},
-    options::{Change, OptionsPatch},
+    options::{Change, OptionsPatch, QueueOptions},
     record::Records,
     request::{Answer, Failure, PushPart, PushRequest, Request, Start},
 };
@@ -481,15 +481,18 @@ impl Rembus {
 
     /// Creates a queue that keeps its messages for an hour. Returns whether the queue exists now.
     async fn make_queue(&self, queue: &QueueName) -> bool {
-        let patch = OptionsPatch {
-            retention_enabled: Change::Set(true),
-            retention_s: Change::Set(RETENTION_S),
-            ..OptionsPatch::default()
-        };
-        let (tenant, name) = queue.clone();
-        let request = Request::Configure { tenant, queue: name, patch: Box::new(patch) };
-        match self.shard.store.request(request).await {
-            Ok(Answer::Configured(_)) => {
+        let ((tenant, name), store) = (queue.clone(), &self.shard.store);
+        // The catalog may not know of a queue that exists. That one has to keep its own retention.
+        let options =
+            Box::new(QueueOptions { retention_enabled: true, retention_s: RETENTION_S, ..QueueOptions::default() });
+        match store.request(Request::CreateTopic { tenant, name: Arc::clone(&name), options }).await {
+            Ok(Answer::TopicCreated(created)) => {
+                if created.is_some() {
+                    // It has the namespace and the task that its name suggests, so pops by those would take from it.
+                    let (namespace, task) = (Change::Set(String::new()), Change::Set(String::new()));
+                    let patch = Box::new(OptionsPatch { namespace, task, ..OptionsPatch::default() });
+                    drop(store.request(Request::Configure { tenant, queue: name, patch }).await);
+                }
                 self.hub().queues.catalog.note(queue, Kind::DurableQueue);
                 true
             }

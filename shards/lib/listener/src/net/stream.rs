@@ -95,11 +95,6 @@ impl Stream {
         Subject::of_certificate(chain.first()?).filter(|subject| now_s < subject.expires_s)
     }
 
-    /// The subject of that certificate.
-    pub fn client_subject(&self) -> Option<String> {
-        self.client_certificate().map(|subject| subject.name.into())
-    }
-
     /// Whether the TLS handshake is not complete. Until then the client cannot be sent a response.
     pub fn is_handshaking(&self) -> bool {
         match self {
