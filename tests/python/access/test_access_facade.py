@@ -347,7 +347,7 @@ def test_a_commit_in_doubt_does_not_block_a_consumer_without_rights_on_its_id(si
 def test_a_users_quota_does_not_hold_up_another_in_the_same_partition(site, facade):
     slow, other = facade.connect(site.writer()), facade.connect(site.writer("other"))
     site.operator.set_quota("a", producerByteRate=100)
-    eventually("the quota", lambda: slow.produce(batch(bytes(50_000))).error_code == Code.NOT_ENOUGH_REPLICAS)
+    eventually("the quota", lambda: slow.produce(batch(bytes(50_000))).error_code == Code.REQUEST_TIMED_OUT)
     other.append(batch(b"prompt"))
 
 

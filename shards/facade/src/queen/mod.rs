@@ -67,7 +67,6 @@ pub(crate) struct Queen {
     /// The one that was used last is at the back.
     idle: RefCell<VecDeque<Box<Link>>>,
     scratch: Scratch,
-    failed_calls: Cell<u64>,
 }
 
 impl Queen {
@@ -78,7 +77,6 @@ impl Queen {
             long_polls: Semaphore::new(LONG_POLLS_MAX),
             idle: RefCell::default(),
             scratch: Rc::new(RefCell::new(vec![0; READ_BYTES_MAX].into())),
-            failed_calls: Cell::new(0),
             config,
         }
     }
@@ -113,14 +111,15 @@ impl Queen {
         Err(refusal)
     }
 
-    /// How many [calls](Self::call) Queen has not answered, or has refused for their credential.
+    /// How many [calls](Self::call) of any executor Queen has not answered, or has refused for their credential.
     pub(crate) fn failed_calls(&self) -> u64 {
-        self.failed_calls.get()
+        self.config.notices.failed_calls()
     }
 
     fn count_failure(&self, refusal: &Refusal) {
-        let counts = matches!(refusal.cause, Cause::Unavailable | Cause::Unreached | Cause::Forbidden);
-        self.failed_calls.update(|calls| calls + u64::from(counts));
+        if matches!(refusal.cause, Cause::Unavailable | Cause::Unreached | Cause::Forbidden) {
+            self.config.notices.count_failed_call();
+        }
     }
 
     /// Who makes the calls for a credential.

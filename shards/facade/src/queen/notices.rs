@@ -28,6 +28,7 @@ pub(super) struct Notices {
     tickets: AtomicU64,
     /// Whether the last line about Queen says that it is away.
     is_away: AtomicBool,
+    failed_calls: AtomicU64,
     /// The tokens to which Queen has answered 401 since they were last verified.
     doubts: SkipSet<Arc<str>>,
 }
@@ -68,6 +69,14 @@ impl Notices {
         if self.is_away.load(Ordering::Relaxed) && self.is_away.swap(false, Ordering::Relaxed) {
             tracing::info!(target: LOG_TARGET, "Queen answers again");
         }
+    }
+
+    pub(super) fn count_failed_call(&self) {
+        self.failed_calls.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn failed_calls(&self) -> u64 {
+        self.failed_calls.load(Ordering::Relaxed)
     }
 
     pub(super) fn doubt(&self, token: &Arc<str>) {
