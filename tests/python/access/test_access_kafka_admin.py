@@ -1,10 +1,12 @@
 """Kafka's calls for rules, passwords and client quotas, and what those quotas do."""
 
+import contextlib
 import hashlib
 import time
 
 import pytest
-from conftest import eventually
+from confluent_kafka import Consumer, Producer
+from conftest import TIMEOUT_S, eventually
 from kafka_batches import batch, values
 from kafka_rights import (
     ALL, ALTER, ANY, API_NAMES, CLUSTER, DENY, GROUP, LITERAL, MATCH, PREFIXED, PROBES, READ, SETTINGS, TOPIC, WRITE, Names,
@@ -115,7 +117,8 @@ def alter_passwords(wire, *upsertions, deletions=()):
 
 
 def passwords(wire, *names):
-    results = ok(wire.ask(request("DescribeUserScramCredentials", 0, users=[{"name": name} for name in names]))).results
+    users = [{"name": name} for name in names] or None
+    results = ok(wire.ask(request("DescribeUserScramCredentials", 0, users=users))).results
     return {it.user: it.error_code or [(info.mechanism, info.iterations) for info in it.credential_infos] for it in results}
 
 
@@ -215,15 +218,45 @@ def test_a_fetch_has_ten_seconds_of_its_quota_or_one_batch_and_the_next_is_empty
         assert wire.stays_silent()
 
 
-def test_a_throttled_consumer_gets_its_whole_backlog_at_its_rate(site):
+def test_a_request_that_waits_for_its_quota_obeys_a_revocation(site):
     ok(site.admin.create())
-    site.set_rules(Rule(READ, TOPIC, "orders"))
-    site.operator.set_quota("*", consumerByteRate=100_000)
-    for _ in range(6):
-        site.admin.append(batch(bytes(50_000)))
-    started_s, offset = time.monotonic(), 0
-    while offset < 6:
-        answer = fetched(ok(site.user.ask(fetch_request({0: offset}, partition_max_bytes=1))))
-        offset += len(values(ok(answer[0]).records)) if answer else 0
+    site.set_rules(Rule(WRITE, TOPIC, "orders"))
+    site.operator.set_quota("test", producerByteRate=1)
+    site.user.append(batch(bytes(1000)))
+    other = site.node.connect(site.key)
+    other.send(produce_request({0: batch(b"held")}))
+    assert other.stays_silent(0.3)
+    remove_rules(site.admin)
+    assert produced(other.receive())[0].error_code == Code.TOPIC_AUTHORIZATION_FAILED
+
+
+def test_librdkafka_writes_and_reads_everything_at_the_rates_of_its_quota(site):
+    ok(site.admin.create())
+    site.set_rules(Rule(WRITE, TOPIC, "orders"), Rule(READ, TOPIC, "orders"), Rule(READ, GROUP, "readers"))
+    site.operator.set_quota("*", producerByteRate=100_000, consumerByteRate=100_000)
+    sent, received = [bytes([number]) * 50_000 for number in range(6)], []
+    config = {
+        "bootstrap.servers": site.node.address, "security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN",
+        "sasl.username": "label", "sasl.password": site.key,
+    }
+    producer = Producer(config | {"enable.idempotence": True, "batch.num.messages": 1})
+    started_s = time.monotonic()
+    for value in sent:
+        producer.produce("orders", value)
+    assert producer.flush(TIMEOUT_S) == 0
+    written_s = time.monotonic()
+    reading = {"group.id": "readers", "auto.offset.reset": "earliest", "max.partition.fetch.bytes": 1000}
+    with contextlib.closing(Consumer(config | reading)) as consumer:
+        consumer.subscribe(["orders"])
+        eventually("all", lambda: received.extend(it.value() for it in consumer.consume(6, 0.1)) or len(received) >= 6)
+    assert received == sent
     # One second's worth is saved up, and the last batch is paid for afterwards.
-    assert time.monotonic() - started_s >= 1.4
+    assert min(written_s - started_s, time.monotonic() - written_s) >= 1.4
+
+
+@pytest.mark.full
+def test_100_000_rules_are_listed_and_removed_by_one_request(site):
+    rules = [Rule(READ, TOPIC, f"topic-{number}", principal=f"User:{number % 10_000}") for number in range(100_000)]
+    for first in range(0, len(rules), 10_000):
+        add_rules(site.admin, *rules[first:first + 10_000])
+    assert list_rules(site.admin) == remove_rules(site.admin) == sorted(rules)

@@ -241,7 +241,7 @@ PROBES = [
     simple("DescribeAcls", {CLUSTER: DESCRIBE}, lambda _: acl_filter()),
     Probe("CreateAcls", {CLUSTER: ALTER}, lambda _: creation([Rule(READ, TOPIC, "")])),
     simple("DeleteAcls", {CLUSTER: ALTER}, lambda _: {"filters": [acl_filter(principal_filter="User:nobody")]}),
-    simple("DescribeUserScramCredentials", {CLUSTER: DESCRIBE}, lambda _: {"users": None}, version=0),
+    simple("DescribeUserScramCredentials", {CLUSTER: DESCRIBE}, lambda _: {"users": []}, version=0),
     simple("AlterUserScramCredentials", {CLUSTER: ALTER}, lambda _: {
         "deletions": [{"name": "nobody", "mechanism": 1}]}, version=0),
     simple("DescribeClientQuotas", {CLUSTER: DESCRIBE_CONFIGS}, version=1),

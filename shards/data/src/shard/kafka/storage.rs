@@ -1,6 +1,6 @@
 //! Kafka's storage in the broker: each call is a request over the lane to the store role. The operators' switches and
 //! the tenants' limits are applied here. Of a credential only the tenant matters, because the listener has checked the
-//! token's roles.
+//! client's rights.
 
 use std::{borrow::Cow, collections::HashMap, fmt, ops::Deref, rc::Rc, sync::Arc, time::Duration};
 

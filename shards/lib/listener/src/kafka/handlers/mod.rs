@@ -66,6 +66,7 @@ use super::{
     groups::{GroupRequest, UNAVAILABLE, refusal_code},
     pacing,
     storage::{Cause, Credential, Refusal, Storage},
+    throttle,
     topics::{Freshness, TopicCopy},
 };
 use crate::{audit::AUDIT_TARGET, net::budget::Charge};
@@ -212,8 +213,13 @@ async fn dispatch<'c>(
     }
     let response = match api {
         Api::Produce => {
-            let draft = produce::check(call, call.decode(body, memory).await?, &frame).await;
+            let request: queen_wire::kafka::produce::Request<'_> = call.decode(body, memory).await?;
             let quota = call.quota(Flow::Produce, client_id);
+            // Before the checks, because a right may be revoked during the wait.
+            if let Some(quota) = &quota {
+                Box::pin(throttle::wait_for_quota(client, quota, frame.len(), request.acks != 0)).await?;
+            }
+            let draft = produce::check(call, request, &frame).await;
             return produce::serve(call, draft, frame, quota).await;
         }
         Api::Fetch if call.throttle_time_ms() > 0 => call.frame(&queen_wire::kafka::fetch::Response {

@@ -153,9 +153,6 @@ pub(super) async fn serve<'c>(
     quota: Option<Quota>,
 ) -> Result<Reply<'c>, Hangup> {
     let (acks, frame_bytes, mut submitted) = (draft.acks, frame.len(), None);
-    if let Some(quota) = &quota {
-        Box::pin(throttle::wait_for_quota(call.client, quota, frame_bytes, acks != 0)).await?;
-    }
     if !draft.parts.is_empty() {
         let mut rate_charge = RateCharge::new(call.client, call.tenant, DurableUsage::of_batches(&draft.parts));
         rate_charge.wait_for_turn(frame.len(), acks != 0).await?;
