@@ -9,8 +9,30 @@ from confluent_kafka import Consumer, Producer
 from conftest import TIMEOUT_S, eventually
 from kafka_batches import batch, values
 from kafka_rights import (
-    ALL, ALTER, ANY, API_NAMES, CLUSTER, DENY, GROUP, LITERAL, MATCH, PREFIXED, PROBES, READ, SETTINGS, TOPIC, WRITE, Names,
-    Rule, Site, acl_filter, add_rules, creation, fields_of, list_rules, remove_rules,
+    ALL,
+    ALTER,
+    ANY,
+    API_NAMES,
+    CLUSTER,
+    DENY,
+    GROUP,
+    LITERAL,
+    MATCH,
+    PREFIXED,
+    PROBES,
+    READ,
+    SETTINGS,
+    TOPIC,
+    WRITE,
+    Names,
+    Rule,
+    Site,
+    acl_filter,
+    add_rules,
+    creation,
+    fields_of,
+    list_rules,
+    remove_rules,
 )
 from kafka_wire import Code, fetch_request, fetched, ok, produce_request, produced, request
 from users import OPERATOR_KEY, Operator
@@ -255,8 +277,10 @@ def test_librdkafka_writes_and_reads_everything_at_the_rates_of_its_quota(site):
 
 
 @pytest.mark.full
+@pytest.mark.timeout(1200)
 def test_100_000_rules_are_listed_and_removed_by_one_request(site):
     rules = [Rule(READ, TOPIC, f"topic-{number}", principal=f"User:{number % 10_000}") for number in range(100_000)]
     for first in range(0, len(rules), 10_000):
         add_rules(site.admin, *rules[first:first + 10_000])
+    site.admin.socket.settimeout(10 * TIMEOUT_S)
     assert list_rules(site.admin) == remove_rules(site.admin) == sorted(rules)

@@ -12,9 +12,35 @@ from kafka_differential.servers import PASSWORD, Reference, wait_until
 from kafka_groups import Group
 from kafka_node import wait_for_width
 from kafka_rights import (
-    ALL, ALLOW, CLUSTER, CLUSTER_ACTION, CLUSTER_NAME, CREATE, DELETE, DENY, DESCRIBE, GROUP, IDEMPOTENT_WRITE, LITERAL,
-    PREFIXED, PROBES, READ, SETTINGS, TOPIC, TRANSACTION, WRITE, Names, Probe, Rule, Site, add_rules, fields_of, list_rules,
-    refusals, remove_rules, simple,
+    ALL,
+    ALLOW,
+    CLUSTER,
+    CLUSTER_ACTION,
+    CLUSTER_NAME,
+    CREATE,
+    DELETE,
+    DENY,
+    DESCRIBE,
+    GROUP,
+    IDEMPOTENT_WRITE,
+    LITERAL,
+    PREFIXED,
+    PROBES,
+    READ,
+    SETTINGS,
+    TOPIC,
+    TRANSACTION,
+    WRITE,
+    Names,
+    Probe,
+    Rule,
+    Site,
+    add_rules,
+    fields_of,
+    list_rules,
+    refusals,
+    remove_rules,
+    simple,
 )
 from kafka_transactions import consume
 from kafka_wire import Wire, metadata_request, new_topic, ok, request, retried
@@ -172,7 +198,7 @@ COMMANDS = [
 def run(address, line, *more):
     tool, *arguments = line.split()
     command = java(TOOLS[tool], "--bootstrap-server", address, *more, *arguments, options=[QUICK_START])
-    done = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=2 * TIMEOUT_S)
+    done = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False, timeout=2 * TIMEOUT_S)
     return done.returncode, sorted(done.stdout.replace(",", " ").split())
 
 

@@ -10,8 +10,19 @@ from kafka_batches import batch
 from kafka_groups import JOIN_FIELDS
 from kafka_transactions import TRANSACTIONAL
 from kafka_wire import (
-    BROKER_RESOURCE, LATEST, MESSAGES, TOPIC_RESOURCE, configs_request, delete_request, fetch_request, metadata_request,
-    new_topic, offset_request, ok, produce_request, request,
+    BROKER_RESOURCE,
+    LATEST,
+    MESSAGES,
+    TOPIC_RESOURCE,
+    configs_request,
+    delete_request,
+    fetch_request,
+    metadata_request,
+    new_topic,
+    offset_request,
+    ok,
+    produce_request,
+    request,
 )
 from users import OPERATOR_KEY, USERS, Operator
 
