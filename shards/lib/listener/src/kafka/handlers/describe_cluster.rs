@@ -5,7 +5,7 @@ use queen_wire::kafka::{
     describe_cluster::{Broker, Request, Response},
 };
 
-use super::{Call, Host, metadata::controller_id};
+use super::{Call, Host};
 
 /// The kinds of endpoints.
 const BROKERS: i8 = 1;
@@ -34,7 +34,7 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request) -> Respon
     });
     Response {
         cluster_id: call.kafka.config.cluster_id.as_str().into(),
-        controller_id: controller_id(call, cluster),
+        controller_id: cluster.controller(),
         brokers: brokers.collect(),
         cluster_authorized_operations,
         ..Response::default()

@@ -7,11 +7,7 @@ use queen_wire::kafka::{
     metadata::RequestTopic,
 };
 
-use super::{
-    Call, Hangup, Host,
-    metadata::{Unreachable, find_topics},
-    pacing,
-};
+use super::{Call, Hangup, Host, metadata::find_topics, pacing};
 
 /// The maximum number of partitions on a page.
 const PARTITIONS_MAX: i32 = 2000;
@@ -42,12 +38,9 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
         let first = if name == start.topic_name { start.partition_index.clamp(0, width) } else { 0 };
         let end = width.min(first + room);
         let leaders = view.cluster.leaders(name, width.cast_unsigned()).skip(first as usize);
-        let unreachable = Unreachable::among(call, &view.cluster);
         let partitions = (first..end).zip(leaders).map(|(partition_index, leader_id)| {
             let (replica_nodes, isr_nodes) = (vec![leader_id], vec![leader_id]);
-            let (error_code, leader_id) = unreachable.leader(leader_id);
             ResponsePartition {
-                error_code,
                 partition_index,
                 leader_id,
                 leader_epoch: row.leader_epoch(partition_index.cast_unsigned()),

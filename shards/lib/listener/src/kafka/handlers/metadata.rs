@@ -27,9 +27,6 @@ use crate::kafka::{
 /// accept, which for librdkafka is 100,000,000 bytes.
 const TOPICS_BYTES_MAX: usize = 99_900_000;
 
-/// The first version of Metadata that knows `LISTENER_NOT_FOUND`.
-const LISTENER_VERSION: i16 = 6;
-
 /// How long a request for all topics waits for the end of a throttle, if no earlier list is known.
 const THROTTLE_WAIT_MAX_MS: u32 = 2000;
 
@@ -52,7 +49,6 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
     let _memory = call.reserve_bytes(bytes + widest * PARTITION_BYTES).await?;
     let cluster_authorized_operations = call.cluster_operations(request.include_cluster_authorized_operations).await;
     let cluster = &call.kafka.view().cluster;
-    let unreachable = Unreachable::among(call, cluster);
     let mut topics = MetadataTopics::with_capacity(call.version, bytes);
     for topic in found.iter() {
         match topic.map(|row| (row, width_of(row))) {
@@ -60,10 +56,7 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
                 let topic_authorized_operations =
                     call.operations(Resource::Topic(&row.queue.name), request.include_topic_authorized_operations);
                 let add = || {
-                    let topic = ResponseTopic {
-                        topic_authorized_operations,
-                        ..describe(cluster, &unreachable, row, width as u32)
-                    };
+                    let topic = ResponseTopic { topic_authorized_operations, ..describe(cluster, row, width as u32) };
                     topics.push(&topic);
                     topic.partitions.into_iter().for_each(|_| pacing::count_part());
                 };
@@ -83,7 +76,7 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
         throttle_time_ms: call.throttle_time_ms(),
         brokers: brokers.collect(),
         cluster_id: Some(call.kafka.config.cluster_id.as_str().into()),
-        controller_id: controller_id(call, cluster),
+        controller_id: cluster.controller(),
         cluster_authorized_operations,
         ..Response::default()
     };
@@ -91,45 +84,15 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
     Ok(call.charged(Frame { chunks, charge: None }))
 }
 
-/// The broker to which the client is to send its administrative requests. Any serves them, if it can be reached.
-pub(super) fn controller_id(call: Call<'_, impl Host>, cluster: &Cluster) -> i32 {
-    let is_unreachable = Unreachable::among(call, cluster).ids.contains(&cluster.controller());
-    if is_unreachable { call.kafka.config.node.id } else { cluster.controller() }
-}
-
-/// The brokers that lack the listener by which a client has come.
-pub(super) struct Unreachable {
-    ids: Vec<i32>,
-    code: ErrorCode,
-}
-
-impl Unreachable {
-    pub(super) fn among(call: Call<'_, impl Host>, cluster: &Cluster) -> Self {
-        let ids = cluster.nodes().iter().filter(|node| call.client.address_of(node).is_none()).map(|node| node.id);
-        let is_old = call.api == Api::Metadata && call.version < LISTENER_VERSION;
-        let code = if is_old { ErrorCode::LEADER_NOT_AVAILABLE } else { ErrorCode::LISTENER_NOT_FOUND };
-        Self { ids: ids.collect(), code }
-    }
-
-    /// The error and the leader that the client is shown for a partition of this broker.
-    pub(super) fn leader(&self, id: i32) -> (ErrorCode, i32) {
-        if self.ids.contains(&id) { (self.code, -1) } else { (ErrorCode::NONE, id) }
-    }
-}
-
-fn describe(cluster: &Cluster, unreachable: &Unreachable, row: &TopicRow, width: u32) -> ResponseTopic<'static> {
+fn describe(cluster: &Cluster, row: &TopicRow, width: u32) -> ResponseTopic<'static> {
     let leaders = cluster.leaders(&row.queue.name, width).inspect(|_| pacing::count_part());
-    let partitions = (0_u32..).zip(leaders).map(|(index, node_id)| {
-        let (error_code, leader_id) = unreachable.leader(node_id);
-        ResponsePartition {
-            error_code,
-            partition_index: index.cast_signed(),
-            leader_id,
-            leader_epoch: row.leader_epoch(index),
-            replica_nodes: vec![node_id],
-            isr_nodes: vec![node_id],
-            ..ResponsePartition::default()
-        }
+    let partitions = (0_u32..).zip(leaders).map(|(index, leader_id)| ResponsePartition {
+        partition_index: index.cast_signed(),
+        leader_id,
+        leader_epoch: row.leader_epoch(index),
+        replica_nodes: vec![leader_id],
+        isr_nodes: vec![leader_id],
+        ..ResponsePartition::default()
     });
     ResponseTopic {
         name: Some(row.queue.name.to_string().into()),
