@@ -260,6 +260,16 @@ async def test_a_replay_creates_its_queue_only_with_the_right_to(broker, operato
     assert exists(operator, "news")
 
 
+async def test_a_replay_leaves_the_retention_of_a_queue_that_was_just_created(broker, operator):
+    # For a second after this, the broker takes the topic for no queue.
+    ann = await subscribe(await link(broker, name="ann"), "news")
+    before = operator.ok("POST", "/api/v1/configure", {"queue": "news", "options": {}})["options"]
+    await subscribe(ann, "news", msg_from=MISSED)
+    push(operator, "news", 0)
+    assert await next_heard(ann) == [0]
+    assert operator.ok("GET", "/api/v1/resources/queues/news")["options"]["retentionSeconds"] == before["retentionSeconds"]
+
+
 async def test_neither_a_publisher_nor_a_subscriber_creates_a_deleted_queue_without_the_right(broker, operator):
     for queue in "news", "other":
         operator.ok("POST", "/api/v1/configure", {"queue": queue})
