@@ -9,7 +9,7 @@ from conftest import free_ports
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 sys.path.append(str(ROOT / "tests/docs"))
 
-import console  # noqa: E402
+import console
 
 
 def test_the_commands_that_secure_a_cluster_print_what_the_page_shows(database):

@@ -15,10 +15,8 @@ from kafka_rights import (
     ALL,
     ALLOW,
     CLUSTER,
-    CLUSTER_ACTION,
     CLUSTER_NAME,
     CREATE,
-    DELETE,
     DENY,
     DESCRIBE,
     GROUP,
@@ -104,24 +102,6 @@ def verdict(probe, answer, names):
     return refusals(answer), shown, not refusals(answer) and operations, dict(fields).get("topic_config_error_code")
 
 
-def is_known_difference(probe, verdicts):
-    """Kafka lets two rights on the cluster stand in for those on a topic, and does not delete what it may not describe."""
-    of_cluster, of_topic = verdicts["cluster"], verdicts["topic"]
-    if probe.name == "DeleteTopics":
-        return DELETE in of_cluster or DELETE in of_topic and DESCRIBE not in of_topic
-    return probe.name == "OffsetForLeaderEpoch" and CLUSTER_ACTION in of_cluster
-
-
-def allowed(site, names):
-    def is_allowed(operation, kind, name):
-        query = f"user=test&operation={operation}&resourceType={kind}&name={name}&host=127.0.0.1"
-        return site.operator.ok("GET", f"/api/v1/access/why?{query}")["allowed"]
-
-    words = {DELETE: "delete", DESCRIBE: "describe", CLUSTER_ACTION: "clusterAction"}
-    resources = {"cluster": CLUSTER_NAME, "topic": names.topic}
-    return {kind: {code for code, word in words.items() if is_allowed(word, kind, name)} for kind, name in resources.items()}
-
-
 def prepare(admin, user, names, rules):
     """Makes a topic, a group and a transactional id of each name, and waits until only these rules hold."""
     for name in names:
@@ -145,7 +125,7 @@ def prepare(admin, user, names, rules):
 def test_seeded_rules_and_requests_get_the_verdicts_of_apache_kafka(reference, site, record_property):
     user = Wire(reference.sasl_port)
     ok(user.log_in(PASSWORD))
-    admin, differences, outcomes, known = reference.connect(), [], set(), 0
+    admin, differences, outcomes = reference.connect(), [], set()
     for seed in SEEDS:
         names = [f"s{seed}-a", f"s{seed}-ab", f"s{seed}-b"]
         rules, choose = seeded_rules(seed, names), random.Random(seed)
@@ -157,14 +137,11 @@ def test_seeded_rules_and_requests_get_the_verdicts_of_apache_kafka(reference, s
             for chosen in used:
                 theirs, ours = (verdict(probe, probe.ask(wire, chosen), names) for wire in (user, site.user))
                 outcomes.add((probe.name, bool(theirs[0])))
-                if theirs != ours and is_known_difference(probe, allowed(site, chosen)):
-                    known += 1
-                elif theirs != ours:
+                if theirs != ours:
                     differences.append(f"seed {seed}, {probe.name} of {chosen}: Kafka {theirs}, ours {ours}")
     assert not differences, "\n".join(differences)
     assert {(probe.name, is_refused) for probe in PROBES if probe.needs for is_refused in (True, False)} <= outcomes
-    compared = len(SEEDS) * 3 * len(MORE_PROBES + PROBES)
-    record_property("verdicts", f"{compared}, of which {known} differ in a known way")
+    record_property("verdicts", len(SEEDS) * 3 * len(MORE_PROBES + PROBES))
 
 
 def login(key):

@@ -4,7 +4,7 @@
 //! [authorizes](Call::authorize) a resource before it looks at it. A facade also asks storage whether the client may consume
 //! at all. Otherwise a key that may only produce could read watermarks, or join a group and take partitions from its members.
 
-use queen_auth::{Access, Operation, Resource, ResourceType};
+use queen_auth::{Access, Operation, Reason, Resource, ResourceType};
 use queen_kafka::{
     KafkaError,
     access::{self, Needs},
@@ -81,11 +81,27 @@ impl<H: Host> Call<'_, H> {
     pub(super) async fn authorize(self, resource: Resource<'_>) -> Result<(), KafkaError> {
         self.check_roles()?;
         self.learn(resource).await?;
-        if self.allows(resource) {
-            return Ok(());
-        }
         let needs = Needs::of(self.api);
-        Err(self.forbidden(needs.access, needs.operation(resource.resource_type()), resource))
+        // Kafka deletes no topic that the client may not describe.
+        let is_hidden = self.api == Api::DeleteTopics
+            && !self.client.authority().allows(needs.access, Operation::Describe, resource);
+        match self.allows(resource) {
+            true if !is_hidden => Ok(()),
+            _ if self.is_allowed_by_cluster() => Ok(()),
+            true => Err(self.forbidden(needs.access, Operation::Describe, resource)),
+            false => Err(self.forbidden(needs.access, needs.operation(resource.resource_type()), resource)),
+        }
+    }
+
+    /// In two kinds of request, Kafka lets a rule for the cluster stand in for those on any topic.
+    fn is_allowed_by_cluster(self) -> bool {
+        let operation = match self.api {
+            Api::DeleteTopics => Operation::Delete,
+            Api::OffsetForLeaderEpoch => Operation::ClusterAction,
+            _ => return false,
+        };
+        let Authority::Users(principal) = self.client.authority() else { return false };
+        matches!(principal.rights().why(Access::Admin, operation, Resource::Cluster), Reason::Allowed(_))
     }
 
     /// Checks whether the client may create a topic. `access` is the role that allows it.
