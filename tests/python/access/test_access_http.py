@@ -191,6 +191,14 @@ def test_a_revocation_ends_a_wait_and_the_messages_stay(operator, pool, kind, re
     assert "later" in json.dumps(second.result())
 
 
+def test_a_revocation_refuses_the_waiting_pop_of_an_exchange(operator, pool):
+    ann = consumer(operator, "ann", "q")
+    waiting = pool.submit(ann.ok, "POST", f"{EPHEMERAL}/exchange", {"pop": {"queue": "q", "wait": True}})
+    until_parked(operator, 1)
+    operator.remove_rules("ann")
+    assert waiting.result()["popError"]["code"] == "forbidden"
+
+
 def test_a_key_that_expires_ends_its_wait(operator):
     key = operator.ok("POST", "/api/v1/access/users", {"name": "ann", "roles": ["read-write"], "ttlSeconds": 2})["apiKey"]
     for _ in range(2):
@@ -219,6 +227,8 @@ def test_a_quota_throttles_pushes_and_pops_but_no_ack(operator):
     large = "x" * 10_000
     durable = "POST", "/api/v1/push", {"items": [{"queue": "d", "payload": large}]}
     transaction = "POST", "/api/v1/transaction", {"operations": [{"type": "push", **durable[2]}]}
+    for _ in range(3):
+        ann.ok("POST", f"{EPHEMERAL}/exchange", {"pushes": [push("q")[2]]})
     ann.ok(*push("q", large))
     [message] = ann.ok("GET", f"{EPHEMERAL}/pop?queue=q")["messages"]
     for request in push("q", 1), durable, transaction, ("GET", f"{EPHEMERAL}/pop?queue=q"), ("GET", "/api/v1/pop/queue/d"):
@@ -283,12 +293,14 @@ def test_changes_are_audited_without_secrets(node, operator, tmp_path):
     answers = operator.call("PUT", "/api/v1/access/users/ann", {"password": 31415926535}), operator.call(
         "DELETE", f"/api/v1/access/users/ann/keys/{ann.key}"
     )
+    operator.call("POST", "/api/v1/access/users/ann/keys", {"password": "third-secret"})
+    operator.call("DELETE", f"/api/v1/access/users/{ann.key}")
     operator.allow("ann", "read", "audited-queue")
     audit = tmp_path / "audit"
     eventually("the last line", lambda: "audited-queue" in audit.read_text())
     everything = audit.read_text() + "".join(node.log) + json.dumps(answers)
     assert "user_add" in everything and "(set)" in everything
-    for secret in "first-secret", "second-secret", "31415926535", ann.key[-20:], OPERATOR_KEY:
+    for secret in "first-secret", "second-secret", "third-secret", "31415926535", ann.key[-20:], OPERATOR_KEY:
         assert secret not in everything
 
 

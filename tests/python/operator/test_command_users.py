@@ -90,6 +90,18 @@ def test_rules_that_would_not_do_what_they_say_are_refused(cli):
     assert cli.json("acl", "ls") == {"rules": []}
 
 
+def test_denying_everything_shuts_out_a_role(cli):
+    ann = Caller(cli.url, cli.json("user", "add", "User:ann", "--role", "read-write")["apiKey"])
+    targets = "/api/v1/kv/shop/a", "/api/v1/ephemeral/pop?queue=q", "/api/v1/access/users"
+    cli.run("acl", "deny", "ann", "--everything")
+    assert [ann.call("GET", target)[0] for target in targets] == [403] * 3
+    assert "--deny" in cli.error("acl", "rm", "ann", "--everything", "--yes")
+    cli.run("acl", "rm", "ann", "--everything", "--deny", "--yes")
+    assert [ann.call("GET", target)[0] for target in targets] == [200] * 3
+    cli.run("user", "set", "ann", "--role", "admin")
+    assert "operator" in cli.run("acl", "deny", "ann", "--operation", "all", "--keys", "*")[1]
+
+
 def test_why_names_what_decides(cli):
     cli.run("user", "add", "ann", "--role", "write-only")
     cli.run("acl", "allow", "*", "--consumer", "o", "--group", "g", "--prefix")
@@ -98,6 +110,7 @@ def test_why_names_what_decides(cli):
         ("ann read orders", 'Allowed by the rule: allow User:* read on topic prefix "o"'),
         ("ann read orders --host ::1", 'Refused by the rule: deny User:ann all on topic "orders" from ::1'),
         ("ann write jobs", 'Allowed by the role write-only of "ann"'),
+        ("ann create jobs", 'Refused in general: no rule allows it, but the role write-only of "ann" allows some'),
         ("ann read h --type group", "Refused: no rule or role allows it"),
         ("bob alter --type cluster", 'Refused: no rule allows it, and there is no user "bob"'),
     ]:

@@ -116,6 +116,7 @@ impl Edge {
         let access = route.access(tenants);
         if !identity.roles.allow(access) {
             let has = match identity.role() {
+                "none" if identity.proof.is_some() => "the user has none, and no rule can take its place".to_owned(),
                 "none" => "the token has none (claims `role` and `roles`, or the one in JWT_ROLE_CLAIM)".to_owned(),
                 role => format!("the token has the role {role}"),
             };

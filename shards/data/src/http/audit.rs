@@ -7,7 +7,7 @@ use std::{
     rc::Rc,
 };
 
-use queen_auth::Identity;
+use queen_auth::{ApiKey, Identity};
 use queen_ids::TenantId;
 use queen_listener::audit::AUDIT_TARGET;
 use queen_model::{
@@ -20,7 +20,7 @@ use super::{
     access::without_password,
     connection::{Extra, PendingResponse},
     dispatch::{Call, HandlerOutcome},
-    routes::Route,
+    routes::{Route, Surface},
 };
 use crate::shard::error::ApiError;
 
@@ -48,17 +48,17 @@ impl AuditEntry {
         request: &Request<'_>,
         client: impl FnOnce() -> Option<SocketAddr>,
     ) -> Option<Self> {
-        route.is_audited().then(|| match route {
-            Route::AddUser | Route::ChangeUser => {
-                Self::of(route.name(), request, without_password(request.body).as_bytes(), client())
+        route.is_audited().then(|| {
+            let mut entry = Self::of(route.name(), request, request.body, client());
+            if route.surface() == Surface::Users {
+                // A secret may also be where it does not belong.
+                if matches!(route, Route::AddUser | Route::ChangeUser) || entry.body.to_lowercase().contains("passw") {
+                    let shown = without_password(request.body);
+                    entry.body = shown[..shown.floor_char_boundary(BODY_BYTES_MAX)].into();
+                }
+                (entry.path, entry.body) = (ApiKey::redact(&entry.path).into(), ApiKey::redact(&entry.body).into());
             }
-            // Somebody may send the whole key in place of its id.
-            Route::DeleteApiKey if let Some((user, _)) = request.path.split_once("/keys/queen_") => {
-                let mut entry = Self::of(route.name(), request, b"", client());
-                entry.path = user.into();
-                entry
-            }
-            _ => Self::of(route.name(), request, request.body, client()),
+            entry
         })
     }
 

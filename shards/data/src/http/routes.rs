@@ -398,7 +398,7 @@ routes! {
         200 r#"{"rules":[{"resourceType":"topic","pattern":"literal","name":"orders","principal":"User:shop","host":"*","operation":"write","permission":"allow"}],"total":1}"#;
     /// Says whether a user may do something, and names the rule or role that decides.
     Why "why" Read ["/api/v1/access/why"] Read Users query WHY =>
-        200 r#"{"allowed":true,"reason":"rule","rule":{"resourceType":"topic","pattern":"literal","name":"orders","principal":"User:shop","host":"*","operation":"write","permission":"allow"},"roles":[],"userExists":true}"#;
+        200 r#"{"allowed":true,"reason":"rule","roleAllowsSome":false,"rule":{"resourceType":"topic","pattern":"literal","name":"orders","principal":"User:shop","host":"*","operation":"write","permission":"allow"},"roles":[],"userExists":true}"#;
     /// Lists the client quotas.
     ClientQuotas "client_quotas" Read ["/api/v1/access/quotas"] Read Users =>
         200 r#"{"quotas":[{"user":"shop","clientId":null,"producerByteRate":1000000,"consumerByteRate":null}]}"#;

@@ -10,10 +10,11 @@ use crate::{
     error::{Error, Result, suggestion},
     not_empty,
     output::{
-        self, Listing,
+        Listing,
         cells::{self, plain},
         confirm, counted,
     },
+    user::user_name,
 };
 
 const RULES: &str = "/api/v1/access/rules";
@@ -59,7 +60,7 @@ pub(crate) enum Command {
     #[command(alias = "list")]
     Ls {
         /// Only those of this user
-        #[arg(value_parser = user)]
+        #[arg(value_parser = user_name)]
         user: Option<String>,
         /// Only those that apply to this queue, also by a prefix or by *
         #[arg(long, alias = "topic", value_parser = not_empty)]
@@ -80,7 +81,7 @@ pub(crate) enum Command {
     /// Say whether a user may do something, and name the rule that decides
     Why {
         /// The user
-        #[arg(value_parser = user)]
+        #[arg(value_parser = user_name)]
         user: String,
         /// What it wants to do, such as read or write
         #[arg(value_parser = operation)]
@@ -102,7 +103,7 @@ pub(crate) enum Command {
 #[derive(Debug, clap::Args)]
 pub(crate) struct Rules {
     /// The user, or * for everybody
-    #[arg(value_parser = user)]
+    #[arg(value_parser = user_name)]
     user: String,
     /// Write and Create on this queue, and Write on each --transactional-id
     #[arg(long, value_name = "QUEUE", value_parser = not_empty, conflicts_with = "operation")]
@@ -123,22 +124,21 @@ pub(crate) struct Rules {
     /// A Kafka producer's transactional.id, or * for all
     #[arg(long, value_name = "ID", value_parser = not_empty)]
     transactional_id: Vec<String>,
-    /// The keys of a namespace, or those with a prefix in it. Locks are in queen-locks
+    /// The keys of a namespace, or those with a prefix in it, or * for all. Locks are in queen-locks
     #[arg(long, value_name = "NAMESPACE[/PREFIX]", value_parser = not_empty, requires = "operation")]
     keys: Vec<String>,
     /// The tenant as a whole, as for managing users and rules
     #[arg(long, requires = "operation")]
     cluster: bool,
+    /// Every operation on everything, as to shut out a token
+    #[arg(long, conflicts_with_all = ["operation", "producer", "consumer", "group", "transactional_id", "prefix"])]
+    everything: bool,
     /// Take the names as prefixes
     #[arg(long)]
     prefix: bool,
     /// Only from this IP address
     #[arg(long)]
     host: Option<IpAddr>,
-}
-
-fn user(text: &str) -> std::result::Result<String, &'static str> {
-    not_empty(text.strip_prefix("User:").unwrap_or(text))
 }
 
 fn operation(text: &str) -> std::result::Result<&'static str, String> {
@@ -168,10 +168,20 @@ impl Rules {
         add(given, "topic", &self.queue, pattern);
         add(given_or(&["read"]), "group", &self.group, pattern);
         add(given_or(&["write"]), "transactionalId", &self.transactional_id, pattern);
-        let keys = self.keys.iter().map(|keys| format!("$kv/{keys}{}", if keys.contains('/') { "" } else { "/" }));
+        let keys = self.keys.iter().map(|keys| match keys.as_str() {
+            "*" => "$kv/".to_owned(),
+            keys if keys.contains('/') => format!("$kv/{keys}"),
+            namespace => format!("$kv/{namespace}/"),
+        });
         add(given, "topic", &Vec::from_iter(keys), "prefixed");
-        if self.cluster {
-            add(given, "cluster", &["kafka-cluster".to_owned()], "literal");
+        if self.cluster || self.everything {
+            add(given_or(&["all"]), "cluster", &["kafka-cluster".to_owned()], "literal");
+        }
+        if self.everything {
+            add(&["all"], "topic", &["$kv/".to_owned()], "prefixed");
+            for resource_type in ["topic", "group", "transactionalId"] {
+                add(&["all"], resource_type, &["*".to_owned()], "literal");
+            }
         }
         // A Deny on that group would take all other queues away too.
         if !self.consumer.is_empty() && self.group.is_empty() && permission == "allow" {
@@ -187,7 +197,11 @@ impl Rules {
 
     fn check(&self) -> Result {
         let named = [&self.producer, &self.consumer, &self.queue, &self.group, &self.transactional_id];
-        let mut names = named.into_iter().flatten().filter(|name| self.prefix || *name != "*").chain(&self.keys);
+        let mut names = named
+            .into_iter()
+            .flatten()
+            .filter(|name| self.prefix || *name != "*")
+            .chain(self.keys.iter().filter(|keys| *keys != "*"));
         let fault = if let Some(name) = names.find(|name| name.ends_with('*')) {
             format!("{name:?} would match only that very name: leave out the *, and use --prefix")
         } else if self.operation.is_empty() && !self.group.is_empty() && self.consumer.is_empty() {
@@ -242,12 +256,7 @@ fn add(context: &Context, wanted: &Rules, permission: &str) -> Result {
         return Err(Error::Usage(format!("say what to {permission}: --producer, --consumer or --operation")));
     }
     let added: Value = context.client.call(&Request::post(RULES, json!({ "rules": rules }).to_string()))?;
-    let stored = context.client.get::<Value>(&format!("/api/v1/access/users/{}", crate::client::escaped(user)));
-    if stored.is_err_and(|error| error.code() == "user_not_found") && user != "*" && user != "ANONYMOUS" {
-        output::note(&format!(
-            "there is no user {user:?} yet; the rules also apply to tokens and certificates of that name"
-        ));
-    }
+    crate::user::warn_unless_it_applies(context, user, permission == "deny");
     context.report(&added, || cells::table(cells::elements(&added["rules"]), &COLUMNS))
 }
 
@@ -278,7 +287,8 @@ fn remove(context: &Context, wanted: &Rules, is_deny: bool, yes: bool) -> Result
         count += found["total"].as_u64().unwrap_or(0);
     }
     if count == 0 {
-        return Err(Error::Failed(format!("{:?} has no such rule: `queen acl ls` lists them", wanted.user)));
+        let hint = if is_deny { "" } else { ", and one that denies needs --deny" };
+        return Err(Error::Failed(format!("{:?} has no such rule: `queen acl ls` lists them{hint}", wanted.user)));
     }
     confirm(&format!("remove {} of {:?}", counted(count, "rule"), wanted.user), yes)?;
     let (mut removed, mut total) = (Vec::new(), 0);
@@ -295,17 +305,20 @@ fn explained(verdict: &Value, user: &str) -> String {
     let (rule, answer) = (&verdict["rule"], if verdict["allowed"] == true { "Allowed" } else { "Refused" });
     let [principal, permission, operation, resource_type, name, pattern, host] =
         COLUMNS.map(|(_, pointer, cell)| cell(rule.pointer(pointer).unwrap_or(&Value::Null)));
+    let roles = Vec::from_iter(cells::elements(&verdict["roles"]).iter().map(plain)).join(" or ");
     match verdict["reason"].as_str() {
         Some("operator") => format!("{answer}: {user:?} is an operator"),
-        Some("role") => {
-            let roles: Vec<_> = cells::elements(&verdict["roles"]).iter().map(plain).collect();
-            format!("{answer} by the role {} of {user:?}", roles.join(" or "))
-        }
+        Some("role") => format!("{answer} by the role {roles} of {user:?}"),
         Some("rule") => {
             let prefix = if pattern == "prefixed" { " prefix" } else { "" };
             let from = if host == "*" { String::new() } else { format!(" from {host}") };
             format!(
                 "{answer} by the rule: {permission} {principal} {operation} on {resource_type}{prefix} {name:?}{from}"
+            )
+        }
+        _ if verdict["roleAllowsSome"] == true => {
+            format!(
+                "{answer} in general: no rule allows it, but the role {roles} of {user:?} allows some such requests"
             )
         }
         _ if verdict["userExists"] == true => format!("{answer}: no rule or role allows it"),

@@ -18,7 +18,7 @@ use crate::{
     output::{
         Listing,
         cells::{self, plain},
-        confirm, counted, safe,
+        confirm, counted, note, safe,
     },
     typed,
 };
@@ -43,7 +43,7 @@ pub(crate) enum Command {
     #[command(alias = "create")]
     Add {
         /// Its name
-        #[arg(value_parser = not_empty)]
+        #[arg(value_parser = user_name)]
         name: String,
         #[command(flatten)]
         fields: Fields,
@@ -60,13 +60,13 @@ pub(crate) enum Command {
     /// Show a user, with the ids of its API keys
     Show {
         /// The user
-        #[arg(value_parser = not_empty)]
+        #[arg(value_parser = user_name)]
         name: String,
     },
     /// Replace a user's roles, password or subjects. The rest stays
     Set {
         /// The user
-        #[arg(value_parser = not_empty)]
+        #[arg(value_parser = user_name)]
         name: String,
         #[command(flatten)]
         fields: Fields,
@@ -78,7 +78,7 @@ pub(crate) enum Command {
     #[command(aliases = ["remove", "delete"])]
     Rm {
         /// The user
-        #[arg(value_parser = not_empty)]
+        #[arg(value_parser = user_name)]
         name: String,
         /// Do not ask
         #[arg(short, long)]
@@ -87,7 +87,7 @@ pub(crate) enum Command {
     /// Give a user another API key, to replace one without downtime
     AddKey {
         /// The user
-        #[arg(value_parser = not_empty)]
+        #[arg(value_parser = user_name)]
         name: String,
         /// Let it expire after this time, such as 90d
         #[arg(long, value_name = "TIME", value_parser = ttl)]
@@ -96,7 +96,7 @@ pub(crate) enum Command {
     /// Remove an API key, and close its connections
     RmKey {
         /// The user
-        #[arg(value_parser = not_empty)]
+        #[arg(value_parser = user_name)]
         name: String,
         /// The key's id, as `queen user show` has it
         #[arg(value_parser = not_empty)]
@@ -108,7 +108,7 @@ pub(crate) enum Command {
     /// Limit a user's bytes per second at each broker, or list all quotas
     Quota {
         /// The user, or * for each user without a quota of its own
-        #[arg(value_parser = not_empty, requires = "rates")]
+        #[arg(value_parser = user_name, requires = "rates")]
         name: Option<String>,
         #[command(flatten)]
         rates: Rates,
@@ -142,6 +142,28 @@ pub(crate) struct Rates {
     /// What it may receive, or none
     #[arg(long, value_name = "SIZE", value_parser = rate)]
     consume: Option<Value>,
+}
+
+/// Reads a user's name, which may be written as in a rule.
+pub(crate) fn user_name(text: &str) -> std::result::Result<String, &'static str> {
+    not_empty(text.strip_prefix("User:").unwrap_or(text))
+}
+
+/// Warns if a rule or a quota names nobody that is stored, or if it denies something to an operator.
+pub(crate) fn warn_unless_it_applies(context: &Context, name: &str, is_deny: bool) {
+    if name == "*" || name == "ANONYMOUS" {
+        return;
+    }
+    let question = Request::get("/api/v1/access/why?operation=all&resourceType=cluster").with("user", Some(name));
+    match context.client.call::<Value>(&question) {
+        Ok(verdict) if verdict["userExists"] == false => {
+            note(&format!("there is no user {name:?} yet; this also applies to tokens and certificates of that name"));
+        }
+        Ok(verdict) if is_deny && verdict["reason"] == "operator" => {
+            note(&format!("{name:?} is an operator, whom no rule stops"));
+        }
+        _ => {}
+    }
 }
 
 fn ttl(text: &str) -> std::result::Result<u64, &'static str> {
@@ -320,6 +342,7 @@ fn quota(context: &Context, name: Option<String>, rates: Rates) -> Result {
         }
         all = context.client.call(&Request::put(QUOTAS, quota.to_string()))?;
         rows = vec![all.clone()];
+        warn_unless_it_applies(context, &name, false);
     }
     let columns: [(_, _, cells::Cell); 4] = [
         ("USER", "/user", plain),

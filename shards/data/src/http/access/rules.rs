@@ -166,6 +166,7 @@ impl Edge {
             Ok(json!({
                 "allowed": reason.is_allowed(),
                 "reason": word,
+                "roleAllowsSome": reason == Reason::Nothing && rights.allows(weakest_role(operation, resource), operation, resource),
                 "rule": rule,
                 "roles": stored.map(|user| user.roles).unwrap_or_default(),
                 "userExists": stored.is_some(),
@@ -174,7 +175,7 @@ impl Edge {
     }
 }
 
-/// The role that allows the usual request for an operation. A few requests need a weaker or a stronger one.
+/// The role that allows the usual request for an operation.
 fn usual_role(operation: Operation, resource: Resource<'_>) -> Access {
     match (operation, resource) {
         (Operation::Describe | Operation::DescribeConfigs, _) | (Operation::Read, Resource::Key(..)) => Access::Read,
@@ -183,6 +184,18 @@ fn usual_role(operation: Operation, resource: Resource<'_>) -> Access {
         (Operation::Delete | Operation::ClusterAction | Operation::All, _) => Access::Admin,
         (Operation::Alter | Operation::AlterConfigs, Resource::Cluster) => Access::Admin,
         (Operation::Read | Operation::Create | Operation::Alter | Operation::AlterConfigs, _) => Access::ReadWrite,
+    }
+}
+
+/// The role that allows some requests for it: to list messages, to delete ephemeral queues and dead letters, to create a queue by
+/// a push, or to look a topic up.
+fn weakest_role(operation: Operation, resource: Resource<'_>) -> Access {
+    match (operation, resource) {
+        (Operation::Read, Resource::Topic(_)) => Access::Read,
+        (Operation::Delete, Resource::Topic(_) | Resource::Group(_)) => Access::ReadWrite,
+        (Operation::Create, Resource::Topic(_)) => Access::Push,
+        (Operation::Describe, Resource::Topic(_)) => Access::Open,
+        _ => usual_role(operation, resource),
     }
 }
 

@@ -96,6 +96,7 @@ pub(super) const WHY: Kind = shape(
     &[
         always("allowed", Boolean, "Whether it may."),
         always("reason", Word(&["operator", "role", "rule", "nothing"]), "What decides."),
+        always("roleAllowsSome", Boolean, "Whether a role allows a few such requests, although it does not allow all."),
         always("rule", OrNull(&RULE), "The rule that decides, if one does."),
         ROLES,
         always("userExists", Boolean, "Whether it is a stored user. A token of that name brings its own roles."),

@@ -197,13 +197,15 @@ impl Completion {
         }
     }
 
-    /// Whether nothing is lost if an error takes its place, once its messages are requeued. Those of a durable pop with
-    /// autoAck cannot be.
-    fn can_be_refused(&self, route: Route) -> bool {
+    /// Puts an error in place of what was read, once its messages are requeued. Those of a durable pop with autoAck cannot be,
+    /// so they stay.
+    fn refuse(&mut self, refusal: ApiError, route: Route) {
         match self {
-            Self::Stored(answered) if answered.has_popped_messages() => false,
-            Self::Outcome(Outcome::Replied(_)) => true,
-            _ => route.allows_late_error(),
+            Self::Stored(answered) if answered.has_popped_messages() => {}
+            Self::Exchange(result) => result.pop = result.pop.take().map(|_| Outcome::Refused(refusal)),
+            Self::Outcome(reply @ Outcome::Replied(_)) => *reply = Outcome::Refused(refusal),
+            _ if route.allows_late_error() => *self = Self::Outcome(Outcome::Refused(refusal)),
+            _ => {}
         }
     }
 
@@ -292,10 +294,8 @@ impl Connection {
         {
             answered.requeue(&edge);
         }
-        if let Some(Err(refusal)) = verdict
-            && completion.can_be_refused(frame.route)
-        {
-            completion = Completion::Outcome(Outcome::Refused(refusal));
+        if let Some(Err(refusal)) = verdict {
+            completion.refuse(refusal, frame.route);
         }
         let mark = out.mark();
         match completion {
@@ -311,7 +311,9 @@ impl Connection {
             Completion::Exchange(result) => out.exchanged(&frame, &pending.queue, *result),
         }
         out.charge_since(mark, &edge, &frame);
-        guard.inspect(|guard| guard.count_response(frame.route, out.bytes_since(mark), &edge));
+        if let Some(guard) = guard.filter(|_| frame.route != Route::Exchange || !pending.queue.is_empty()) {
+            guard.count_response(frame.route, out.bytes_since(mark), &edge);
+        }
         self.timing.responded(&edge, pending, completed, out.bytes().len());
         self.next = self.next_after_wait(frame.keep_alive);
     }

@@ -60,6 +60,20 @@ impl ApiKey {
         (Self { id, sha256: digest_of(text.as_bytes()).into(), created_s, expires_s }, text)
     }
 
+    /// A text without the secrets of the keys in it. Their ids stay.
+    #[must_use]
+    pub fn redact(text: &str) -> String {
+        let mut pieces = text.split(PREFIX);
+        let first = pieces.next().unwrap_or_default().to_owned();
+        pieces.fold(first, |shown, piece| match piece.split_once('_').filter(|(id, _)| KeyId::parse(id).is_some()) {
+            Some((id, secret)) => {
+                let rest = secret.trim_start_matches(|it: char| it.is_ascii_alphanumeric() || "-_".contains(it));
+                format!("{shown}{PREFIX}{id}_…{rest}")
+            }
+            None => shown + PREFIX + piece,
+        })
+    }
+
     /// Whether a token is meant to be an API key. No JWT begins like one.
     pub(crate) fn is_like(token: &[u8]) -> bool {
         token.starts_with(PREFIX.as_bytes())

@@ -186,8 +186,8 @@ impl Draft<'_> {
             format!("a user's name has 1 to {NAME_BYTES_MAX} bytes")
         } else if name.trim() != name || name.contains(char::is_control) {
             format!("the name {name:?} has a control character, or a space at an end")
-        } else if name == WILDCARD || name == ANONYMOUS {
-            format!("the name {name} has a meaning in rules, so no user can have it")
+        } else if [WILDCARD, ANONYMOUS, super::user::OPERATOR].contains(&name) {
+            format!("the name {name} has a meaning of its own, so no user can have it")
         } else if split_login(name).1 != name {
             format!("the name {name:?} ends in a tenant's id: that is how a user of that tenant logs in")
         } else if self.user_count >= USERS_MAX {

@@ -132,7 +132,7 @@ impl Users {
     /// The identity of the operator's key or an API key. `None` if the token is like neither.
     pub(crate) fn of_key(&self, token: &[u8], digest: &TokenDigest, now_s: u64) -> Option<Result<Identity, Denial>> {
         if self.config.operator_key == Some(*digest) {
-            return Some(Ok(Identity::unlisted(Some("operator"), Roles::from_names(["admin"]))));
+            return Some(Ok(Identity::unlisted(Some(super::user::OPERATOR), Roles::from_names(["admin"]))));
         }
         ApiKey::is_like(token).then(|| {
             let table = self.known_table()?;

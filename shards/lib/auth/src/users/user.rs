@@ -12,6 +12,9 @@ use crate::{Access, Roles};
 /// The user of a client that has shown no credential.
 pub const ANONYMOUS: &str = "ANONYMOUS";
 
+/// The user of the operator's key.
+pub(super) const OPERATOR: &str = "QUEEN_OPERATOR_KEY";
+
 /// The iterations that a SCRAM credential may have, as in Kafka.
 pub const SCRAM_ITERATIONS: RangeInclusive<u32> = 4096..=16384;
 

@@ -70,7 +70,7 @@ impl Client {
                 format!("{url} redirects to {place}, which is not followed: give --url the broker's own address")
             }
             (401, ..) if self.token.is_none() => format!("{url} needs a token: set QUEEN_TOKEN, or use --token-file"),
-            (401, _, Some(said)) => format!("{url} refuses the token: {said}; get a new one from your issuer"),
+            (401, _, Some(said)) => format!("{url} refuses the token: {said}; get a new token or API key"),
             (_, "forbidden", Some(said)) => format!("the token does not allow this: {said}; use one with more rights"),
             (_, "tls_required", _) => format!("{url} speaks TLS: use https://"),
             (_, "no_such_route" | "method_not_allowed", _) => format!(
