@@ -87,7 +87,7 @@ def test_filters_select_rules_as_in_kafka(site, tmp_path):
     assert remove_rules(site.admin, resource_name_filter="orders") == sorted([literal, group])
     assert len(site.operator.ok("GET", "/api/v1/access/rules")["rules"]) == 2
     for action in "CreateAcls", "DeleteAcls":
-        wait_for_audit(tmp_path, action, "done", "operator", 'Allow User:test Read on Group "orders"')
+        wait_for_audit(tmp_path, action, "done", "QUEEN_OPERATOR_KEY", 'Allow User:test Read on Group "orders"')
 
 
 def test_a_bad_rule_fails_alone_and_a_filter_fails_its_request(site):
