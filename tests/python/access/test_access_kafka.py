@@ -84,8 +84,9 @@ def test_each_request_needs_exactly_its_operations(site):
     for probe in PROBES:
         needed = [Rule(operation, kind, SECRET.of(kind)) for kind, operation in probe.needs.items()]
         for rule in needed:
-            # Both have a second way, by the other type of resource.
-            others = needed if probe.name in ("CreateTopics", "InitProducerId") else everything
+            # These have a second way, by another type of resource.
+            has_second_way = probe.name in ("CreateTopics", "InitProducerId", "DeleteTopics", "OffsetForLeaderEpoch")
+            others = needed if has_second_way else everything
             site.set_rules(*others, rule._replace(permission_type=DENY))
             assert refusals(probe.ask(site.user, SECRET)) == {REFUSALS[rule.resource_type]}, (probe.name, rule)
         site.set_rules(*needed)
