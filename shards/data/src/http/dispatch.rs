@@ -260,6 +260,8 @@ impl Edge {
             let Some(generation) = generation else { return Ok(self.dispatch(&call, out)?) };
             let handled = self.take_durable_quota(&call).and_then(|()| self.dispatch(&call, out))?;
             match handled {
+                // Nothing takes a push back, and it counts for no quota afterwards.
+                HandlerOutcome::Pending(_) if matches!(route, Route::Push | Route::DurablePush) => {}
                 HandlerOutcome::Pending(_) => client.await_response(call.guard, generation, self),
                 _ => call.guard.count_response(route, out.bytes_since(mark), self),
             }

@@ -17,6 +17,7 @@ mod shard;
 mod table;
 mod terms;
 mod user;
+mod verdicts;
 
 pub use api_key::{ApiKey, KeyId};
 pub use edit::{Edit, EditError, Edited, Plan, QUOTAS_MAX, RULES_MAX, USERS_MAX};

@@ -7,6 +7,7 @@ use queen_ids::TenantId;
 use super::{
     Flow, Operation, Quota, QuotaName, Reason, Resource, Rights, Table, User, Users, quota,
     rights::{Borrowed, Standing},
+    verdicts::Question,
 };
 use crate::{Access, Credential, Identity, Proof};
 
@@ -49,7 +50,13 @@ impl Principal {
     /// Whether it may do this.
     #[must_use]
     pub fn allows(&self, access: Access, operation: Operation, resource: Resource<'_>) -> bool {
-        self.standing(&self.users.borrow_table()).decide(access, operation, resource).is_allowed()
+        let decide = || self.standing(&self.users.borrow_table()).decide(access, operation, resource).is_allowed();
+        let (question, name) = match resource {
+            Resource::Topic(name) => (Question::OnTopic(access, operation), name),
+            Resource::Group(name) => (Question::OnGroup(access, operation), name),
+            _ => return decide(),
+        };
+        self.users.verdicts.borrow_mut().get(self, question, name, decide)
     }
 
     /// The same with a refusal for the client.
@@ -82,7 +89,8 @@ impl Principal {
     /// The same without the cost of a refusal.
     #[must_use]
     pub fn may_create(&self, access: Access, queue: &str) -> bool {
-        self.standing(&self.users.borrow_table()).may_create(access, queue)
+        let decide = || self.standing(&self.users.borrow_table()).may_create(access, queue);
+        self.users.verdicts.borrow_mut().get(self, Question::MayCreate(access), queue, decide)
     }
 
     /// What it may do now, for other threads and for many questions in a row.
@@ -113,7 +121,7 @@ impl Principal {
     /// The quota that applies to it, if any. Only Kafka's clients have a client id that is not empty.
     #[must_use]
     pub fn quota(&self, flow: Flow, client_id: &str) -> Option<Quota> {
-        let table = self.users.borrow_table();
+        let table = self.users.has_quotas.get().then(|| self.users.borrow_table())?;
         let quotas = table.tenant(self.tenant).map(|table| &table.quotas).filter(|quotas| !quotas.is_empty())?;
         let user = self.identity.subject.as_deref().unwrap_or_default();
         let (entity, bytes_per_s) = quota::find(quotas, flow, user, client_id)?;

@@ -10,7 +10,7 @@ use std::{
 
 use queen_ids::TenantId;
 
-use super::{ANONYMOUS, ApiKey, Principal, QuotaMeters, ScramMechanism, Table, User};
+use super::{ANONYMOUS, ApiKey, Principal, QuotaMeters, ScramMechanism, Table, User, verdicts::Verdicts};
 use crate::{
     Credential, Denial, Identity, Proof, Refusal, Roles, Secret, TenantClaim, authenticator::digest_of,
     cache::TokenDigest,
@@ -42,6 +42,9 @@ pub struct Users {
     config: UsersConfig,
     table: RefCell<Arc<Table>>,
     generation: Cell<u64>,
+    /// Whether any tenant has a client quota, which spares most requests a lookup.
+    pub(super) has_quotas: Cell<bool>,
+    pub(super) verdicts: RefCell<Verdicts>,
     watchers: RefCell<Vec<Rc<dyn Fn()>>>,
 }
 
@@ -49,11 +52,13 @@ impl Users {
     /// Starts without a table: until the first comes, only operators with a key or a token may do anything.
     #[must_use]
     pub fn new(config: UsersConfig) -> Rc<Self> {
-        Rc::new(Self { config, table: RefCell::default(), generation: Cell::new(0), watchers: RefCell::default() })
+        let (table, generation, has_quotas, verdicts, watchers) = Default::default();
+        Rc::new(Self { config, table, generation, has_quotas, verdicts, watchers })
     }
 
     /// Takes the next table, and calls those who watch.
     pub fn set(&self, table: Arc<Table>) {
+        self.has_quotas.set(table.tenants().any(|(_, tenant)| !tenant.quotas.is_empty()));
         self.table.replace(table);
         self.generation.set(self.generation.get() + 1);
         let watchers = self.watchers.borrow().clone();

@@ -234,7 +234,7 @@ async fn dispatch<'c>(
             return Ok(Box::pin(membership::serve_join(call, &call.decode(body, memory).await?, client_id)).await);
         }
         Api::SyncGroup => return Ok(membership::serve_sync(call, &call.decode(body, memory).await?)),
-        Api::SaslHandshake => return Ok(sasl::serve_handshake(call, &call.decode(body, memory).await?)),
+        Api::SaslHandshake => return Ok(sasl::serve_handshake(call, &call.decode(body, memory).await?).await),
         Api::SaslAuthenticate => return sasl::serve_authenticate(call, call.decode(body, memory).await?).await,
         Api::Metadata => Box::pin(metadata::serve(call, call.decode(body, memory).await?)).await?,
         Api::DescribeLogDirs => {

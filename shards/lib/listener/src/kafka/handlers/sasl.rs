@@ -186,7 +186,8 @@ fn count_connection(client: &Client<'_, impl Host>) -> Result<(), Hangup> {
     }
 }
 
-pub(super) fn serve_handshake<'c>(call: Call<'c, impl Host>, request: &sasl_handshake::Request<'_>) -> Reply<'c> {
+pub(super) async fn serve_handshake<'c>(call: Call<'c, impl Host>, request: &sasl_handshake::Request<'_>) -> Reply<'c> {
+    let_others_go_first().await;
     let listener = call.client.listener();
     let enabled = &listener.sasl;
     let frame = |error_code| {
@@ -248,7 +249,14 @@ pub(super) async fn serve_bare<'c>(client: &Client<'_, impl Host>, message: &[u8
     }
 }
 
+/// Makes the rest of a request bulk work. Each step of a login is small, but a pool or a fleet that restarts sends hundreds at once.
+async fn let_others_go_first() {
+    queen_coop::spend(queen_runtime::budget_units());
+    queen_runtime::yield_if_spent().await;
+}
+
 async fn step(client: &Client<'_, impl Host>, message: &[u8]) -> Result<Step, Hangup> {
+    let_others_go_first().await;
     let exchange = client.sasl.borrow_mut().exchange.take().expect("the caller has checked");
     match (exchange.stage, exchange.mechanism) {
         (Stage::Confirmation(reason), _) => Ok(Step::Failure(reason)),
