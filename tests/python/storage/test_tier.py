@@ -64,6 +64,8 @@ def test_bodies_in_rows_move_too_unless_they_are_tiny(site):
     ok(wire.create(TOPIC))
     for value in written:
         wire.append(batch(value))
+    # With the journal, SQLite gets a row after its answer. The tiny one alone would look like the end.
+    eventually("all rows", lambda: site.number("SELECT count(*) FROM @segment") == 1 + len(written))
     assert site.number("SELECT count(*) FROM @segment WHERE holder > 0") == 0
     eventually("all but one to move", lambda: site.local() == 1)
     assert site.number("SELECT max(length(data)) FROM @segment") < 256
