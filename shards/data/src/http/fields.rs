@@ -201,6 +201,12 @@ const KAFKA_TIMESTAMP: Field = field(
     "The `t` of the payload, if that is the envelope of a Kafka record. Searches by time then find the messages of this partition by their `t`.",
 );
 
+pub(super) const HEADERS: Field = field(
+    "headers",
+    Kind::Object(&[]),
+    "The message's headers, an object of strings. Kafka's consumers get them as the record's headers.",
+);
+
 /// The body of a durable push.
 pub(crate) const DURABLE_PUSH: &[Field] = &[
     required(
@@ -214,6 +220,7 @@ pub(crate) const DURABLE_PUSH: &[Field] = &[
                 Kind::Text,
                 "Makes it safe to push again: within `dedupWindowSeconds`, the partition takes only one message with this id.",
             ),
+            HEADERS,
             KAFKA_TIMESTAMP,
         ]),
         "The messages, in order; at most 20,000. With `kafkaBatches`, one for every 56 bytes of the body if that is more.",
@@ -333,6 +340,11 @@ pub(crate) const LOCKS: &[Field] = &[required(
             "Who asks, in up to 256 bytes. With it, an `acquire` or `renew` is safe to send again.",
         ),
         field("limit", Kind::Integer(1), "Of `acquire`: the number of permits, up to 1,024; 1 by default."),
+        field(
+            "maxWaitMs",
+            Kind::Integer(0),
+            "Of an `acquire` that is the call's only operation: the longest wait for a permit, in milliseconds; 0 by default, and at most 300,000.",
+        ),
         field("token", Kind::Integer(1), "The permit's latest token. `renew` and `release` need it."),
         field("slot", Kind::Integer(0), "Of `renew` and `release`: the permit's slot; 0 by default."),
     ]),
@@ -397,6 +409,7 @@ pub(crate) const TRANSACTION: &[Field] = &[
                         "If a message with this id is stored already, nothing is committed.",
                     ),
                     field("traceId", Kind::Text, "A UUID that comes back with the message."),
+                    HEADERS,
                     KAFKA_TIMESTAMP,
                 ]),
                 "The messages of a push. It may also have the members of one message itself.",
@@ -712,6 +725,7 @@ pub(crate) const REDRIVE: &[Field] = &[
     field("partition", Kind::Text, "Only dead letters of this partition."),
     field("ids", Kind::Texts, "Only dead letters with these ids, at most 500."),
     field("toQueue", Kind::Text, "The queue to put them into; the one that they are from by default."),
+    field("groupOnly", Kind::Boolean, "Whether only `consumerGroup` gets them again. By default every group does."),
     LETTER_LIMIT,
 ];
 

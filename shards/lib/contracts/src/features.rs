@@ -33,11 +33,17 @@ pub enum Feature {
     ShardedQueues,
     /// Users, rules and client quotas. An older broker would serve clients that they refuse.
     Access,
+    /// A redrive may be for one group. An older broker would deliver its messages to everybody.
+    GroupRedrive,
+    /// Timers have headers. An older broker's change of key would leave them under the old key.
+    TimerHeaders,
+    /// The queries and the state of streams. An older broker's change of key would leave the state under the old key.
+    Streams,
 }
 
 impl Feature {
     /// All features that this broker knows, oldest first.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 13] = [
         Self::KafkaTransactions,
         Self::BodiesApart,
         Self::Timers,
@@ -48,6 +54,9 @@ impl Feature {
         Self::Journal,
         Self::ShardedQueues,
         Self::Access,
+        Self::GroupRedrive,
+        Self::TimerHeaders,
+        Self::Streams,
     ];
 
     /// Its name in the store, in settings and in the API.
@@ -64,6 +73,9 @@ impl Feature {
             Self::Journal => "journal",
             Self::ShardedQueues => "sharded-queues",
             Self::Access => "access",
+            Self::GroupRedrive => "group-redrive",
+            Self::TimerHeaders => "timer-headers",
+            Self::Streams => "streams",
         }
     }
 
@@ -81,6 +93,9 @@ impl Feature {
             Self::Journal => "With bodiesApart, the embedded store commits to a journal, which is faster",
             Self::ShardedQueues => "Ephemeral queues take the option sharded",
             Self::Access => "Users, rules and client quotas, for brokers with QUEEN_USERS",
+            Self::GroupRedrive => "A redrive takes groupOnly",
+            Self::TimerHeaders => "Timers keep their headers",
+            Self::Streams => "The streams of the published clients",
         }
     }
 
@@ -95,7 +110,10 @@ impl Feature {
             | Self::FacadeIdempotence
             | Self::EphemeralSla
             | Self::ShardedQueues
-            | Self::Access => false,
+            | Self::Access
+            | Self::GroupRedrive
+            | Self::TimerHeaders
+            | Self::Streams => false,
             Self::BodiesApart | Self::Journal => true,
         }
     }
