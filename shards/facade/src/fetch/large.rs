@@ -105,7 +105,7 @@ fn render_in_place(
     let value = start..start + payload.len();
     drop(entry);
     let mut bytes = Vec::from(answer.body);
-    build_in_place(&mut bytes, value, stored_ms);
+    build_in_place(&mut bytes, value, stored_ms, Default::default());
     set_base(&mut bytes, offset, wanted.epochs.at(offset));
     let (slices, next) = (vec![Bytes::from_owner(LargeBatch { bytes, _turn: turn })], offset + 1);
     Ok(Ok(PartitionBatches { watermarks, slices, next, is_complete: next >= watermarks.stable, divergence: None }))

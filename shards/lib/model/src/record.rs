@@ -59,7 +59,7 @@ pub struct Record<'a> {
     pub id: Option<&'a [u8]>,
     /// Kafka's key.
     pub key: Option<&'a [u8]>,
-    /// Kafka's headers, encoded as Kafka encodes them.
+    /// Its [headers](crate::kafka::headers), encoded as Kafka encodes them.
     pub headers: Option<&'a [u8]>,
     /// When it was pushed, if it has waited in a spool: milliseconds since 1970 by the store's clock.
     pub time_ms: Option<i64>,

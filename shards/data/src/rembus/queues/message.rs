@@ -1,7 +1,7 @@
 //! Publications as messages of a queue.
 //!
 //! The payload is JSON, so that every consumer of the queue can read it. The publication's flags and publisher are in a
-//! record header, which Kafka clients see, too.
+//! record header, which other readers do not get.
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
@@ -89,9 +89,9 @@ fn header(value: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The value of our header, if it is the first one.
+/// The value of our header, if it is the only one. Headers that were pushed over HTTP have no count before them.
 fn header_value(mut headers: &[u8]) -> Option<&[u8]> {
-    let _count = take_length(&mut headers)?;
+    take_length(&mut headers).filter(|&count| count == 1)?;
     let key = take_bytes(&mut headers)?;
     take_bytes(&mut headers).filter(|_| key == HEADER)
 }

@@ -282,18 +282,21 @@ pub fn marker(producer: ProducerEpoch, decision: Decision, time_ms: i64) -> Vec<
 }
 
 /// Turns a buffer into a batch of one record, whose value is a part of that buffer. It takes no second copy.
-pub fn build_in_place(buffer: &mut Vec<u8>, value: Range<usize>, time_ms: i64) {
+pub fn build_in_place(buffer: &mut Vec<u8>, value: Range<usize>, time_ms: i64, headers: Headers<'_>) {
     // The attributes, the deltas of time and offset, and no key.
     let mut fields = vec![0, 0, 0, 1];
     put_zigzag(&mut fields, value.len() as i64);
-    let mut head = Vec::new();
+    let (mut head, mut tail) = (Vec::new(), Vec::new());
+    put_zigzag(&mut tail, headers.count() as i64);
+    tail.extend_from_slice(headers.0);
     let open = OpenBatch { count: 1, base_time_ms: time_ms, time_max_ms: time_ms, ..OpenBatch::begin(&mut head) };
-    put_zigzag(&mut head, (fields.len() + value.len() + 1) as i64);
+    put_zigzag(&mut head, (fields.len() + value.len() + tail.len()) as i64);
     head.extend(fields);
     buffer.truncate(value.end);
     buffer.splice(..value.start, head);
-    // The number of headers.
-    buffer.push(0);
+    // A buffer that grows by itself would take twice its size.
+    buffer.reserve_exact(tail.len());
+    buffer.extend(tail);
     open.finish(buffer, 0, NO_PRODUCER);
 }
 
@@ -547,12 +550,12 @@ mod tests {
     #[test]
     fn a_batch_that_is_built_in_place_equals_one_that_is_written() {
         let text = b"0123456789".repeat(30);
-        for value in [0..300, 5..9, 100..290] {
+        for (value, headers) in [(0..300, Headers(b"")), (5..9, Headers(b"\x02a\x02b")), (100..290, Headers(b""))] {
             let mut buffer = text.clone();
-            build_in_place(&mut buffer, value.clone(), 9);
+            build_in_place(&mut buffer, value.clone(), 9, headers);
             assert_eq!(
                 buffer,
-                written(&[BatchRecord { time_ms: 9, value: Some(&text[value]), ..BatchRecord::default() }])
+                written(&[BatchRecord { time_ms: 9, value: Some(&text[value]), headers, ..BatchRecord::default() }])
             );
         }
     }

@@ -4,9 +4,10 @@ use std::{ops::Range, sync::Arc};
 
 use super::{
     aborted::range_with,
-    batch::{BatchRecord, BatchWriter, Headers, RecordBatch},
+    batch::{BatchRecord, BatchWriter, RecordBatch},
     compression::{Codec, DecodeError},
     envelope::{self, EnvelopeReader},
+    headers,
     sparse::{Packing, SparseWriter},
 };
 use crate::{
@@ -149,9 +150,9 @@ fn render(segment: &Segment) -> Segment {
 
 /// The Kafka record for a message. A payload that is not an envelope becomes its value.
 fn as_kafka<'a>(record: Record<'a>, stamp_us: i64, envelopes: &'a mut EnvelopeReader) -> BatchRecord<'a> {
-    let Record { content, payload, headers, .. } = record;
+    let Record { content, payload, .. } = record;
     let value = (content != Content::Null).then_some(payload);
     let unwrapped = if content == Content::Json { envelopes.read(payload) } else { None };
-    let unwrapped = unwrapped.map(|kafka| BatchRecord { headers: headers.map_or(kafka.headers, Headers), ..kafka });
-    unwrapped.unwrap_or(BatchRecord { time_ms: stamp_us / 1000, value, ..BatchRecord::default() })
+    let kafka = unwrapped.unwrap_or(BatchRecord { time_ms: stamp_us / 1000, value, ..BatchRecord::default() });
+    BatchRecord { headers: headers::stored(&record).unwrap_or(kafka.headers), ..kafka }
 }

@@ -13,6 +13,7 @@ pub mod epochs;
 pub mod facade_keys;
 pub mod group_json;
 pub mod groups;
+pub mod headers;
 pub mod participation;
 pub mod producers;
 pub mod request;
