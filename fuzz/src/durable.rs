@@ -32,6 +32,7 @@ struct Item<'a> {
     transaction_id: Option<String>,
     #[serde(borrow)]
     payload: &'a RawValue,
+    headers: Option<Value>,
 }
 
 /// Checks the parser of durable pushes against serde_json. If it accepts a push, every span is a whole JSON value and
@@ -56,6 +57,10 @@ pub fn durable_push_body(data: &[u8]) {
                 assert_eq!(ours.partition, theirs.partition.as_deref().unwrap_or("Default"));
                 assert_eq!(ours.transaction_id.as_deref(), theirs.transaction_id.as_deref());
                 assert_eq!(&data[Range::from(ours.payload)], theirs.payload.get().as_bytes());
+                // A repeated name hides the values before its last from serde_json, so only this direction holds.
+                let headers: Map<_, _> =
+                    ours.headers.pairs().map(|(name, value)| (name.into(), value.into())).collect();
+                assert!(ours.headers.is_empty() || theirs.headers == Some(Value::Object(headers)));
             }
         }
         (Err(error), Ok(theirs)) => {

@@ -3,6 +3,7 @@
 //! The binaries in `fuzz_targets/` call them from libFuzzer. `tests/bounded.rs` calls them with seeded mutations, so
 //! that every `cargo test` runs them for a few seconds.
 
+mod binary;
 mod compacted;
 mod connection_string;
 mod durable;
@@ -31,6 +32,7 @@ mod spool;
 mod token;
 mod transaction;
 
+pub use binary::binary_body;
 pub use compacted::compacted;
 pub use connection_string::connection_string;
 pub use durable::{durable_bodies, durable_push_body, durable_query};

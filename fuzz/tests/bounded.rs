@@ -333,10 +333,29 @@ fn an_accepted_durable_push_is_what_serde_json_reads() {
         queen_fuzz::durable_push_body,
         &[
             br#"{"items":[{"queue":"orders","payload":{"n":1.50},"partition":"p","transactionId":"t-1"}]}"#,
+            br#"{"items":[{"headers":{"Type":"pa\u0069d","a\"b" : "\\","":""},"queue":"q","payload":1}]}"#,
             br#" { "items" : [ { "payload" : 1e999 , "queue" : "\u0071" } , { "queue":"a b/c:\u00e9","payload":null } ] } "#,
             br#"{"x":[],"items":[]}"#,
         ],
         &words,
+    );
+}
+
+#[test]
+fn an_accepted_binary_body_has_only_messages_that_a_json_push_could_have() {
+    let frames = b"\x16\0\0\0\0ABCDEFGHIJKLMNOP\x01\0t{}\x17\0\0\0\0ABCDEFGHIJKLMNOP\x01\0u 1 ";
+    // In a zstd frame of one block that is not compressed.
+    let groups = [&b"\x01\0\0\0\x01\0q\0\0\x02\0\0\0\x3e\0\0\0\x28\xb5\x2f\xfd\x20\x35\xa9\x01\0"[..], frames].concat();
+    run(
+        queen_fuzz::binary_body,
+        &[
+            b"QPB1\0\x01\0\0\0\x01\0q\x01\0p\x02\0\0\0\x01\0\0\x001\x07\0\0\0{\"a\":1}",
+            b"QPB1\x04\x02\0\0\0\x01\0q\0\0\x01\0\0\0\x01\0t\x04\0\0\0null\x01\0r\0\0\x01\0\0\0\0\0\x02\0\0\0[]",
+            &[&b"\x02"[..], frames].concat(),
+            &[&b"QPB1\x08"[..], &groups].concat(),
+            &[&b"QTB1\x02\x1f\0\0\0{\"operations\":[{\"type\":\"ack\"}]}"[..], &groups].concat(),
+        ],
+        &[JSON_WORDS, &[&b"\0\0\0\0"[..], b"\xff\xff\xff\xff", b"\x28\xb5\x2f\xfd"]].concat(),
     );
 }
 

@@ -7,7 +7,7 @@ use queen_wire::target::RawQuery;
 
 use super::{
     fields::{Field, Kind},
-    routes::Row,
+    routes::{Route, Row},
 };
 
 /// The beginning of the header line.
@@ -57,6 +57,9 @@ fn unknown_parameter(name: &str, route: &Row) -> Option<String> {
     if name == "kafka" {
         return Some("kafka (this route shows Kafka's records in their envelopes)".into());
     }
+    if name == "frames" && route.name == Route::DurablePop.row().name {
+        return Some("frames (pops are always answered in JSON)".into());
+    }
     let misplaced = || names(route.body).contains(&name).then(|| format!("{name} (it belongs into the body)"));
     suggestion(name, route.query.iter().map(|field| field.name))
         .or_else(misplaced)
@@ -69,7 +72,9 @@ pub(crate) fn ignored_members(ignored: &[&str], known: &[Field]) -> String {
     let known = names(known);
     let (mut explained, mut others) = (Vec::new(), Vec::new());
     for name in ignored.iter().filter(|name| !name.is_empty()) {
-        if known.contains(name) {
+        if *name == "headers" && known.contains(name) {
+            explained.push("headers (it must be an object of strings, beside a message's payload)".into());
+        } else if known.contains(name) {
             explained.push(format!("{name} (it has no effect in this place)"));
         } else if let Some(suggestion) = suggestion(name, known.iter().copied()) {
             explained.push(suggestion);
@@ -148,10 +153,7 @@ fn printable(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::{
-        fields::{DURABLE_ACKS, DURABLE_PUSH, FETCH},
-        routes::Route,
-    };
+    use crate::http::fields::{DURABLE_ACKS, DURABLE_PUSH, FETCH};
 
     #[test]
     fn a_misspelled_parameter_is_named_with_the_one_that_was_meant() {

@@ -43,6 +43,8 @@ codes! {
     BadRequest 400 "bad_request" None;
     /// The body or query of an ephemeral request is malformed, or one of its fields is missing or out of range.
     EphemeralBadRequest 400 "ephemeral_bad_request" None;
+    /// The binary body of a push or a transaction is malformed, or has an invalid message. Nothing was stored.
+    BadBody 400 "bad_body" None;
     /// Plain HTTP on a port that speaks TLS.
     TlsRequired 400 "tls_required" None;
     /// A call on keys is invalid. `reason` says in a word why.
@@ -153,6 +155,14 @@ codes! {
     TimersUnavailable 503 "timers_unavailable" Some(1);
     /// An operator has switched the scheduling of timers off, or the store feature `timers` is not on.
     TimersDisabled 503 "timers_disabled" Some(5);
+    /// The store feature `streams` is not on.
+    StreamsDisabled 503 "streams_disabled" Some(5);
+    /// The stream's query is registered with another `config_hash`. Nothing was changed.
+    StreamChanged 409 "stream_changed" None;
+    /// A value of a stream's state, or all that a read of it finds, is larger than allowed.
+    StateTooLarge 413 "state_too_large" None;
+    /// The tenant has reached its limit of stream queries.
+    StreamLimit 429 "stream_limit" None;
     /// A lane or the node's buffers are full, or the node is stopping and accepts no more clients.
     Overloaded 503 "overloaded" Some(1);
 }

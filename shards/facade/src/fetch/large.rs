@@ -11,7 +11,7 @@ use queen_listener::{
 };
 use queen_model::kafka::{
     batch::{build_in_place, set_base},
-    envelope,
+    envelope, headers,
     request::{ConsumerState, PartitionBatches, PartitionError},
 };
 use queen_runtime as rt;
@@ -28,6 +28,9 @@ use crate::{
 
 /// The largest message without a memory limit.
 const BYTES_MAX: u64 = 1 << 30;
+
+/// Headers are copied even where the value is not.
+const COPIED_HEADERS_BYTES_MAX: usize = 1024 * 1024;
 
 /// How long a read waits for its turn, and how often it looks.
 const TURN_WAIT: Duration = Duration::from_secs(1);
@@ -98,14 +101,17 @@ fn render_in_place(
         Ok(None) => {}
         other => return Ok(other.map(|divergence| PartitionBatches { watermarks, divergence, ..Default::default() })),
     }
-    let Some((offset, stored_ms, payload)) = entry.first().filter(|(.., json)| !envelope::may_be_one(json)) else {
+    let Some((offset, stored_ms, payload, pushed)) = entry.first() else { return Ok(Err(PartitionError::TooLarge)) };
+    if envelope::may_be_one(payload) || pushed.json_bytes() > COPIED_HEADERS_BYTES_MAX {
         return Ok(Err(PartitionError::TooLarge));
-    };
+    }
+    let mut encoded_headers = Vec::new();
+    let headers = headers::append(Default::default(), pushed.pairs(), &mut encoded_headers);
     let start = payload.as_ptr().addr() - answer.body.as_ptr().addr();
     let value = start..start + payload.len();
     drop(entry);
     let mut bytes = Vec::from(answer.body);
-    build_in_place(&mut bytes, value, stored_ms, Default::default());
+    build_in_place(&mut bytes, value, stored_ms, headers);
     set_base(&mut bytes, offset, wanted.epochs.at(offset));
     let (slices, next) = (vec![Bytes::from_owner(LargeBatch { bytes, _turn: turn })], offset + 1);
     Ok(Ok(PartitionBatches { watermarks, slices, next, is_complete: next >= watermarks.stable, divergence: None }))

@@ -1,6 +1,7 @@
 //! Renders the messages of a fetch's answer as record batches, within the limits of the consumer.
 //!
 //! An envelope becomes the record that it was. Any other payload becomes a value, with the time at which it was stored.
+//! The headers that a message was pushed with come behind those of its envelope.
 
 use std::borrow::Cow;
 
@@ -8,10 +9,11 @@ use queen_model::kafka::{
     batch::{BatchRecord, BatchWriter, NO_TIME, marker, set_base},
     envelope::EnvelopeReader,
     epochs::LeaderEpochs,
+    headers,
     request::{PartitionBatches, PartitionError, Watermarks},
     transactions::{Decision, ProducerEpoch},
 };
-use queen_wire::time;
+use queen_wire::{headers::Headers, time};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -52,9 +54,20 @@ struct Message<'a> {
     payload: &'a RawValue,
     #[serde(borrow)]
     ts: Cow<'a, str>,
+    #[serde(borrow)]
+    headers: Option<&'a RawValue>,
 }
 
 impl Message<'_> {
+    fn headers(&self) -> Headers<'_> {
+        self.headers.and_then(|json| Headers::of(json.get())).unwrap_or_default()
+    }
+
+    /// The size of its payload and its headers as JSON.
+    fn json_bytes(&self) -> usize {
+        self.payload.get().len() + self.headers.map_or(0, |json| json.get().len())
+    }
+
     fn stored_ms(&self) -> i64 {
         time::parse_us(&self.ts).map_or(NO_TIME, |time_us| time_us / 1000)
     }
@@ -67,9 +80,9 @@ impl Entry<'_> {
         Watermarks { log_start: self.log_start_offset, high, stable }
     }
 
-    /// The offset of its first message, when that was stored, and its payload.
-    pub(super) fn first(&self) -> Option<(u64, i64, &str)> {
-        self.records.first().map(|first| (first.offset, first.stored_ms(), first.payload.get()))
+    /// The offset of its first message, when that was stored, its payload and its headers.
+    pub(super) fn first(&self) -> Option<(u64, i64, &str, Headers<'_>)> {
+        self.records.first().map(|first| (first.offset, first.stored_ms(), first.payload.get(), first.headers()))
     }
 
     pub(super) fn error(&self) -> Option<PartitionError> {
@@ -113,12 +126,13 @@ pub(super) fn render(
     envelopes: &mut EnvelopeReader,
 ) -> PartitionBatches {
     let (watermarks, bytes_max) = (entry.watermarks(), wanted.max_bytes.min(room.bytes));
-    let payload_bytes: usize = entry.records.iter().map(|message| message.payload.get().len()).sum();
+    let payload_bytes: usize = entry.records.iter().map(Message::json_bytes).sum();
     // The first record may exceed the limit. A buffer that grows for its last bytes would take twice its size.
-    let first_bytes = entry.records.first().filter(|_| room.is_untouched).map_or(0, |first| first.payload.get().len());
+    let first_bytes = entry.records.first().filter(|_| room.is_untouched).map_or(0, Message::json_bytes);
     let capacity = payload_bytes.min(bytes_max.max(first_bytes));
     let mut out = Vec::with_capacity(if capacity == 0 { 0 } else { capacity + FRAMING_BYTES });
     let (mut next, mut is_whole) = (wanted.offset, true);
+    let mut encoded_headers = Vec::new();
     let follows = |one: &Message<'_>, other: &Message<'_>| one.offset + 1 == other.offset && one.ts == other.ts;
     for run in entry.records.chunk_by(follows) {
         let (start, base) = (out.len(), run[0].offset);
@@ -128,7 +142,11 @@ pub(super) fn render(
             let payload = message.payload.get().as_bytes();
             let bare = BatchRecord { time_ms: stored_ms, value: Some(payload), ..BatchRecord::default() };
             let limit = if std::mem::take(&mut room.is_untouched) { usize::MAX } else { bytes_max };
-            writer.push_within(&envelopes.read(payload).unwrap_or(bare), limit)
+            let mut record = envelopes.read(payload).unwrap_or(bare);
+            if message.headers.is_some() {
+                record.headers = headers::append(record.headers, message.headers().pairs(), &mut encoded_headers);
+            }
+            writer.push_within(&record, limit)
         };
         let count = run.iter().take_while(fits).count();
         if count == 0 {

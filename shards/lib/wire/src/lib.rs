@@ -20,8 +20,10 @@
 //! }
 //! ```
 
+pub mod binary;
 pub mod body;
 pub mod durable;
+pub mod headers;
 pub mod http;
 pub mod json;
 pub mod kafka;

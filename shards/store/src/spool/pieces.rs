@@ -37,7 +37,9 @@ pub(super) fn commit(
         let (mut ids, mut is_in_piece) = (HashSet::new(), false);
         for message in (0..part.records.len()).map(|index| part.records.get(index)) {
             if message.id.is_none_or(|id| ids.insert(id)) && passed >= stored {
-                if bytes > 0 && bytes + message.payload.len() as u64 > ROUND_BYTES {
+                if bytes > 0
+                    && bytes + (message.payload.len() + message.headers.map_or(0, <[u8]>::len)) as u64 > ROUND_BYTES
+                {
                     check_memory(&piece)?;
                     positions.commit_piece(file, tenant, std::mem::take(&mut piece), place.start, passed)?;
                     (bytes, is_in_piece) = (0, false);

@@ -4,7 +4,7 @@ use super::{
     keys,
     shape::{
         Entry::{self, AllOf},
-        Kind::{self, Any, Boolean, Count, Either, Is, List, Object, OrNull, Text, Time, Uuid, Word},
+        Kind::{self, Any, Boolean, Count, Either, Is, List, Map, Object, OrNull, Text, Time, Uuid, Word},
         always, empty, maybe, null, shape,
     },
     timers,
@@ -55,11 +55,19 @@ const HEADER: Kind = shape(
     &[always("key", BYTES, "Its name."), always("value", OrNull(&BYTES), "Its value, if it has one.")],
 );
 
-/// The rest of the envelope of a Kafka record whose value is returned as the payload.
+/// The headers, and the rest of the envelope of a Kafka record whose value is returned as the payload.
 pub(super) const PLAIN_RECORD: &[Entry] = &[
     maybe("key", OrNull(&BYTES), "Of a Kafka record with a plain payload: its key, if it has one."),
-    maybe("headers", List(&HEADER), "Of such a record: its headers."),
-    maybe("producedAt", OrNull(&Time), "Of such a record: its timestamp, if that is in the years 1970 to 9999."),
+    maybe(
+        "headers",
+        Either(&[Map(&Text), List(&HEADER)]),
+        "The headers that it was pushed with, if any. With plain payloads they are a list, behind those of a Kafka record.",
+    ),
+    maybe(
+        "producedAt",
+        OrNull(&Time),
+        "Of a Kafka record with a plain payload: its timestamp, if that is in the years 1970 to 9999.",
+    ),
 ];
 
 /// What a message has in a pop, in the list of messages, and alone.
@@ -216,6 +224,13 @@ pub(super) const TRANSACTION: Kind = shape(
             List(&Either(&[PUSH_STEP, ACK_STEP, KEY_STEP, TIMER_STEP])),
             "The messages and acks in order, then the operations on keys, then those on timers. Empty without success.",
         ),
+        maybe(
+            "pushed",
+            Count,
+            "If a binary body asks for counts: the messages that were stored. They have no `results`.",
+        ),
+        maybe("duplicate", Count, "With `pushed`: the messages that were stored before."),
+        maybe("acked", Count, "With `pushed`: the acks. They have no `results` either."),
         maybe("reason", ROLLBACK_REASON, "Without success: why, for programs."),
         maybe("error", Text, "Without success: why, for people."),
         maybe("detail", Text, "What is wrong with an operation on keys that is not valid."),

@@ -5,7 +5,7 @@ use super::{
     queues::{COMMON_OPTIONS, PRIORITY},
     shape::{
         Entry::{self, AllOf},
-        Kind::{self, Any, Boolean, Count, Integer, Is, List, Object, OrNull, Text, Time, Uuid, Word},
+        Kind::{self, Any, Boolean, Count, Integer, Is, List, Map, Object, OrNull, Text, Time, Uuid, Word},
         always, maybe, null, shape,
     },
 };
@@ -129,6 +129,7 @@ const LETTER: Kind = shape(
         always("errorMessage", Text, "Why it failed."),
         always("retryCount", Integer, "How often it was tried again."),
         always("data", Any, "The message's payload. Null if it cannot be read."),
+        maybe("headers", Map(&Text), "The headers that it was pushed with, if any."),
         always("producerSub", OrNull(&Text), "The subject of the token of its push, if there was one."),
         always("failedAt", Time, "When it became a dead letter."),
         always("createdAt", Time, "The same as `failedAt`."),

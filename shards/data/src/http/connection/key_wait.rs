@@ -2,11 +2,11 @@
 //!
 //! The connection keeps a copy of the request and handles it again once the fetch has ended. Until then it reads
 //! nothing. Other connections are not affected.
+//!
+//! A copy is handled in slices. So a small request that [needs them](super::large) comes here too, and waits for no fetch.
 
 use std::{
-    future::poll_fn,
     rc::Rc,
-    task::{Context, Poll},
     time::{Duration, Instant},
 };
 
@@ -14,7 +14,7 @@ use queen_listener::net::requests::Reservation;
 use queen_runtime as rt;
 use queen_wire::http::{Method, Request, browser::Provenance};
 
-use super::{Abort, Connection, Next, out::Frame};
+use super::{Abort, Connection, Frame, Next, ResponseBuffer, large::Weight, timing::Handled};
 use crate::{
     http::{Edge, dispatch::HandlerOutcome},
     shard::error::{ApiError, Code},
@@ -26,7 +26,7 @@ pub(super) const KEY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to check whether the key fetch has ended. Such a wait is rare: keys change a few times a year.
 pub(super) const KEY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A copy of a request whose token cannot be verified yet.
+/// A copy of a request whose token has not been verified yet.
 pub(super) struct UnverifiedRequest {
     started: Instant,
     /// The request can be handled once this many key fetches have ended.
@@ -42,6 +42,7 @@ pub(super) struct UnverifiedRequest {
     allowed_origin: Option<String>,
     conditions: Option<Vec<u8>>,
     body: Vec<u8>,
+    weight: Weight,
     _memory: Reservation,
 }
 
@@ -51,7 +52,13 @@ impl UnverifiedRequest {
     /// # Errors
     ///
     /// When the node's budget for requests has no room for it.
-    pub(super) fn new(edge: &Rc<Edge>, request: &Request<'_>, started: Instant, until: u64) -> Result<Self, ApiError> {
+    pub(super) fn new(
+        edge: &Rc<Edge>,
+        request: &Request<'_>,
+        weight: Weight,
+        started: Instant,
+        until: u64,
+    ) -> Result<Self, ApiError> {
         let pieces = [
             request.conditions.map_or(0, <[u8]>::len),
             request.path.len(),
@@ -75,6 +82,7 @@ impl UnverifiedRequest {
             allowed_origin: edge.allowed_origin(request).map(str::to_owned),
             conditions: request.conditions.map(<[u8]>::to_owned),
             body: request.body.to_owned(),
+            weight,
             _memory: memory,
         })
     }
@@ -124,10 +132,13 @@ impl Connection {
             {
                 rt::sleep(KEY_POLL_INTERVAL).await;
             }
-            match poll_fn(|cx| Poll::Ready(self.handle_again(cx, &unverified))).await? {
+            self.take_turns_as_sender(&unverified.request());
+            let mut handled = HandlerOutcome::Done;
+            Box::pin(self.in_slices(|this, out| handled = this.handle_again(&unverified, out))).await?;
+            match handled {
                 HandlerOutcome::Done => return Ok(()),
                 HandlerOutcome::Pending(pending) => {
-                    self.copies.resize(pending.memory_bytes(unverified.body.len()));
+                    self.copies.resize(pending.memory_bytes(unverified.weight.bytes));
                     self.next = Next::AwaitResponse(Box::new(pending));
                     return Ok(());
                 }
@@ -136,14 +147,16 @@ impl Connection {
         }
     }
 
-    /// Handles the request again, and sends its response if that is complete. Refuses the request if it still has no
+    /// Handles the request again, and writes its response if that is complete. Refuses the request if it still has no
     /// key, and its timeout is over or the node is stopping.
-    fn handle_again(&mut self, cx: &mut Context<'_>, unverified: &UnverifiedRequest) -> Result<HandlerOutcome, Abort> {
+    fn handle_again(&mut self, unverified: &UnverifiedRequest, out: &mut ResponseBuffer) -> HandlerOutcome {
         let edge = Rc::clone(&self.edge);
-        let mut out = edge.out.borrow_mut();
-        let now = Instant::now();
-        let (route, mut handled) =
-            edge.handle(&unverified.request(), now, &self.stream, (&self.tenant, &self.client), &mut out);
+        let (request, now) = (unverified.request(), Instant::now());
+        let (route, mut handled) = edge.handle(&request, now, &self.stream, (&self.tenant, &self.client), out);
+        if let HandlerOutcome::Pending(pending) = &handled {
+            let times = Handled { request: &request, route, started: now, ended: Instant::now() };
+            self.timing.parked(&edge, &self.stream, &times, pending);
+        }
         let mut keep_alive = unverified.keep_alive;
         let is_last_try = now >= unverified.started + KEY_TIMEOUT || edge.node.is_stopping();
         if is_last_try && matches!(handled, HandlerOutcome::KeyPending { .. }) {
@@ -155,7 +168,6 @@ impl Connection {
             edge.metrics.observe_request(route as usize, unverified.started.elapsed());
             self.next = self.next_after_wait(keep_alive && !edge.node.is_stopping());
         }
-        self.send(cx, &mut out)?;
-        Ok(handled)
+        handled
     }
 }

@@ -41,6 +41,7 @@ use self::{
     head::HeadCheck,
     input::Input,
     key_wait::UnverifiedRequest,
+    large::Weight,
     timeout::{Activity, Timer},
     timing::{Handled, Timing},
     unsent::Unsent,
@@ -53,7 +54,7 @@ pub(crate) use self::{
 use crate::{
     http::{
         Edge, client::Client, dispatch::HandlerOutcome, links::AdmittedLink, listener::LateConnection,
-        observe::is_probe,
+        observe::is_probe, routes::Route,
     },
     peers,
     rembus::handshake,
@@ -133,7 +134,8 @@ enum Next {
     ServeLarge,
     /// Wait for a response, and watch the socket in the meantime. No other request is served until then.
     AwaitResponse(Box<PendingResponse>),
-    /// Wait for the signing key of a request's token. No other request is served until then.
+    /// Wait for the signing key of a request's token, if it needs one, and handle it in slices. No other request is served
+    /// until then.
     AwaitKey(Box<UnverifiedRequest>),
     /// Wait until this many key fetches have ended, before the body of a request is read.
     AwaitKeyOfHead(u64),
@@ -145,6 +147,13 @@ enum Next {
     Move { to: ShardId, origin: ShardId },
     /// Close gracefully.
     Close,
+}
+
+/// Whether the work that is running can pause.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pace {
+    AtOnce,
+    InSlices,
 }
 
 /// The connection ends without another response: the client has disconnected or reads too slowly, the node has no room
@@ -291,14 +300,14 @@ impl Connection {
         if self.input.is_large_with(0) || self.input.next_capacity().is_some() {
             self.next = Next::ServeLarge;
         } else {
-            self.serve_input(out);
+            self.serve_input(Pace::AtOnce, out);
         }
     }
 
     /// Serves the complete requests in the connection's own buffer.
-    fn serve_input(&mut self, out: &mut ResponseBuffer) {
+    fn serve_input(&mut self, pace: Pace, out: &mut ResponseBuffer) {
         let bytes = std::mem::take(&mut self.input.bytes);
-        let (consumed, next) = self.serve_requests(&bytes, out);
+        let (consumed, next) = self.serve_requests(&bytes, pace, out);
         self.input.bytes = bytes;
         if !self.input.discard(consumed, &self.edge.limits) && !matches!(next, Next::Close) {
             return self.refuse(out);
@@ -308,7 +317,7 @@ impl Connection {
 
     /// Serves the complete requests in the shard's buffer, and keeps the rest of the bytes.
     fn serve_bytes(&mut self, bytes: &[u8], out: &mut ResponseBuffer) {
-        let (consumed, next) = self.serve_requests(bytes, out);
+        let (consumed, next) = self.serve_requests(bytes, Pace::AtOnce, out);
         match next {
             Next::Close => {}
             Next::Read | Next::AwaitKeyOfHead(_) => {
@@ -332,7 +341,7 @@ impl Connection {
     }
 
     /// Serves the complete requests at the start of `bytes`. Returns how many bytes they took, and what comes next.
-    fn serve_requests(&mut self, bytes: &[u8], out: &mut ResponseBuffer) -> (usize, Next) {
+    fn serve_requests(&mut self, bytes: &[u8], pace: Pace, out: &mut ResponseBuffer) -> (usize, Next) {
         let edge = Rc::clone(&self.edge);
         let mut consumed = 0;
         let mut started = Instant::now();
@@ -395,22 +404,20 @@ impl Connection {
                         }
                     }
                 }
-                Decoded::Request { request, .. }
-                    if request.body.len() > UNCHARGED_BODY_BYTES && !edge.requests.has_room_for_small() =>
-                {
-                    // Even if its body is charged already: the work on many small items takes ten times as much.
-                    out.reply(&Frame::last(started), &ApiError::buffered().into());
-                    break Next::Close;
-                }
-                Decoded::Request { request, .. }
-                    if request.body.len() > UNCHARGED_BODY_BYTES && edge.node.unsent.is_overdrawn() =>
-                {
-                    // Its response could be large too, and could not be refused once the work is done.
-                    out.reply(&Frame::last(started), &ApiError::unsent().into());
-                    break Next::Close;
-                }
                 Decoded::Request { request, consumed: taken } => {
+                    let weight = Weight::of(request.body, &edge.limits);
+                    if let Some(refusal) = lack_of_room(&edge, weight) {
+                        out.reply(&Frame::last(started), &refusal.into());
+                        break Next::Close;
+                    }
                     self.input.head_check = HeadCheck::Due;
+                    // A copy does not say where it came from, so a sender that is refused has to be refused now.
+                    if weight.needs_slices && pace == Pace::AtOnce && edge.check_sender(&request, Route::None).is_ok() {
+                        consumed += taken;
+                        self.timer.activity = Activity::Serving;
+                        self.timing.idle();
+                        break defer(UnverifiedRequest::new(&edge, &request, weight, started, 0), started, out);
+                    }
                     let keep_alive = request.keep_alive && !edge.node.is_stopping();
                     let (route, outcome) =
                         edge.handle(&request, started, &self.stream, (&self.tenant, &self.client), out);
@@ -424,18 +431,12 @@ impl Connection {
                     match outcome {
                         HandlerOutcome::Pending(pending) => {
                             self.timing.parked(&edge, &self.stream, &handled, &pending);
-                            self.copies.resize(pending.memory_bytes(request.body.len()));
+                            self.copies.resize(pending.memory_bytes(weight.bytes));
                             break Next::AwaitResponse(Box::new(pending));
                         }
                         HandlerOutcome::KeyPending { until } => {
                             self.timing.idle();
-                            match UnverifiedRequest::new(&edge, &request, started, until) {
-                                Ok(request) => break Next::AwaitKey(Box::new(request)),
-                                Err(error) => {
-                                    out.reply(&Frame::last(started), &error.into());
-                                    break Next::Close;
-                                }
-                            }
+                            break defer(UnverifiedRequest::new(&edge, &request, weight, started, until), started, out);
                         }
                         HandlerOutcome::Done => {
                             edge.metrics.observe_request(route as usize, took);
@@ -473,6 +474,27 @@ impl Connection {
         out.reply(&Frame::last(Instant::now()), &ApiError::buffered().into());
         self.next = Next::Close;
     }
+}
+
+/// The error for a request that the node's budgets have no room for.
+fn lack_of_room(edge: &Edge, weight: Weight) -> Option<ApiError> {
+    if weight.bytes <= UNCHARGED_BODY_BYTES {
+        None
+    } else if !edge.requests.has_room_for_small() {
+        // Even if its body is charged already: the work on many small items takes ten times as much.
+        Some(ApiError::buffered())
+    } else {
+        // Its response could be large too, and could not be refused once the work is done.
+        edge.node.unsent.is_overdrawn().then(ApiError::unsent)
+    }
+}
+
+/// Goes on with the copy of a request, or refuses it if there was no room for one.
+fn defer(copy: Result<UnverifiedRequest, ApiError>, started: Instant, out: &mut ResponseBuffer) -> Next {
+    copy.map(|request| Next::AwaitKey(Box::new(request))).unwrap_or_else(|error| {
+        out.reply(&Frame::last(started), &error.into());
+        Next::Close
+    })
 }
 
 impl Drop for Connection {

@@ -14,7 +14,7 @@ use queen_wire::{
     json::write::member,
 };
 
-use super::render::append_payload;
+use super::render::{append_headers, append_payload};
 use crate::{
     http::{
         Edge,
@@ -80,6 +80,7 @@ fn append_letter(body: &mut Vec<u8>, row: &LetterRow) {
     member(body, "errorMessage").text(&letter.error);
     member(body, "retryCount").signed(letter.retries);
     member(body, "data").or_null(record, |value, record| append_payload(value, &record));
+    append_headers(body, &record.unwrap_or_default());
     let sub = record.and_then(|record| record.sub);
     member(body, "producerSub").or_null(sub, |value, sub| value.text(&String::from_utf8_lossy(sub)));
     for name in ["createdAt", "failedAt"] {

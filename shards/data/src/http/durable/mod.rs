@@ -5,6 +5,7 @@
 //! response buffer.
 
 mod ack;
+mod binary;
 mod changed;
 mod configure;
 mod delete;

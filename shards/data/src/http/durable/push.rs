@@ -11,17 +11,20 @@ use queen_model::{
     id::Uuid,
     kafka::{
         batch::NO_TIME,
+        headers,
         routing::{HIDDEN_WARNING, Routing},
     },
     record::{Record, Records},
     request::{PushPart, PushPartResult, PushRequest, Pushed, QueueIds, Request},
 };
 use queen_wire::{
+    binary::Form,
     durable::{Item, Push, parse_push},
+    headers::Headers,
     json::write::{Value, append_string, member},
 };
 
-use super::{Plan, Source, items_of_parts, queue_ids::parse_queue_ids, render::FRAME_BYTES};
+use super::{Plan, Source, binary::BinaryBody, items_of_parts, queue_ids::parse_queue_ids, render::FRAME_BYTES};
 use crate::{
     http::{
         Edge,
@@ -55,6 +58,7 @@ pub(super) struct Message<'a> {
     pub(super) trace: Option<Uuid>,
     /// JSON text.
     pub(super) payload: &'a [u8],
+    pub(super) headers: Headers<'a>,
     /// The timestamp in the payload, if that is an envelope.
     pub(super) kafka_time_ms: Option<i64>,
 }
@@ -66,6 +70,8 @@ pub(super) struct PushPlan {
     ids: Vec<u8>,
     /// The queue's name as a JSON string, for each part of the request.
     queues: Vec<Vec<u8>>,
+    /// Whether the client wants counts instead of results, as a binary body can say.
+    pub(super) is_counted: bool,
 }
 
 struct PlannedItem {
@@ -83,16 +89,21 @@ impl Edge {
         call: &Call<'_>,
         out: &mut ResponseBuffer,
     ) -> Result<HandlerOutcome, ApiError> {
-        let body = call.request.body;
-        let Push { items, queue_ids, forbids_spool, kafka_batches } =
-            parse_push(body, call).map_err(ApiError::bad_request)?;
+        let binary = BinaryBody::of(call, Form::Push, self)?;
+        let (body, Push { items, queue_ids, forbids_spool, kafka_batches }) = match &binary {
+            Some(binary) => (binary.unpacked.payloads(), binary.unpacked.push(self.node.config.json_depth_max)?),
+            None => (call.request.body, parse_push(call.request.body, call).map_err(ApiError::bad_request)?),
+        };
+        let is_counted = binary.as_ref().is_some_and(|binary| binary.unpacked.wants_counts());
         let queue_ids = parse_queue_ids(&queue_ids).map_err(ApiError::bad_request)?;
         if items.is_empty() {
-            out.with_body(&call.frame, 201, |body| body.extend_from_slice(b"[]"));
+            let none = Counts::default();
+            out.with_body(&call.frame, 201, |body| if is_counted { none.render(body) } else { body.extend(b"[]") });
             return Ok(HandlerOutcome::Done);
         }
         let producer = call.producer();
-        let (mut parts, plan) = coop::pausable(|| plan(messages(body, &items), producer, &queue_ids));
+        let (mut parts, mut plan) = coop::pausable(|| plan(messages(body, &items), producer, &queue_ids));
+        plan.is_counted = is_counted;
         call.guard.check_pushes(&mut parts)?;
         // Only the database can tell whether a queue has an id, and whether a batch is its producer's next.
         let may_spool = !forbids_spool && queue_ids.is_empty() && kafka_batches.is_empty();
@@ -121,6 +132,7 @@ fn messages<'i>(body: &'i [u8], items: &'i [Item<'_>]) -> impl ExactSizeIterator
         id: item.transaction_id.as_deref(),
         trace: None,
         payload: &body[Range::from(item.payload)],
+        headers: item.headers,
         kafka_time_ms: item.kafka_time_ms,
     })
 }
@@ -145,7 +157,7 @@ pub(super) fn plan<'m>(
         }
         planned.push(PlannedItem { part: part as u32, at: *records as u32, id_end: ids.len() as u32 });
         *records += 1;
-        *bytes += message.payload.len() + message.id.map_or(0, str::len) + overhead;
+        *bytes += message.payload.len() + message.headers.json_bytes() + message.id.map_or(0, str::len) + overhead;
     }
     let mut push_parts: Vec<PushPart> = parts
         .all
@@ -166,21 +178,26 @@ pub(super) fn plan<'m>(
             batches: Vec::new(),
         })
         .collect();
+    let mut encoded_headers = Vec::new();
     for (message, planned) in messages.zip(&planned) {
         coop::spend_bytes(PLAN_BYTES);
         let part = &mut push_parts[planned.part as usize];
         part.time_max_ms = part.time_max_ms.max(message.kafka_time_ms);
-        part.records.push(&Record {
+        let mut record = Record {
             id: message.id.map(str::as_bytes),
             is_untimed: message.kafka_time_ms == Some(NO_TIME),
             trace: message.trace,
             sub: producer.map(str::as_bytes),
             payload: message.payload,
             ..Record::default()
-        });
+        };
+        if !message.headers.is_empty() {
+            record = headers::attach(record, message.headers.pairs(), &mut encoded_headers);
+        }
+        part.records.push(&record);
     }
     let queues = push_parts.iter().inspect(|_| coop::spend_bytes(PLAN_BYTES)).map(|part| quoted(&part.queue)).collect();
-    (push_parts, PushPlan { items: planned, ids, queues })
+    (push_parts, PushPlan { items: planned, ids, queues, is_counted: false })
 }
 
 pub(super) fn quoted(text: &str) -> Vec<u8> {
@@ -282,6 +299,9 @@ impl PushPlan {
     }
 
     fn render_buffered(&self, ids: BufferedIds, body: &mut Vec<u8>) {
+        if self.is_counted {
+            return Counts { buffered: self.items.len() as u64, ..Counts::default() }.render(body);
+        }
         self.reserve(body);
         Value::new(body).array(self.places().enumerate(), |(index, (part, at, own_id)), value| {
             let id = ids.of(part, at);
@@ -307,6 +327,11 @@ impl PushPlan {
 
     /// Renders the results and returns how many messages were stored.
     fn render(&self, parts: &[PushPartResult], body: &mut Vec<u8>) -> u64 {
+        if self.is_counted {
+            let counts = self.counts(parts);
+            counts.render(body);
+            return counts.queued;
+        }
         self.reserve(body);
         let mut queued = 0;
         Value::new(body).array(self.results(parts).enumerate(), |(index, result), value| {
@@ -323,6 +348,13 @@ impl PushPlan {
             });
         });
         queued
+    }
+
+    pub(super) fn counts(&self, parts: &[PushPartResult]) -> Counts {
+        let pushed = || parts.iter().flat_map(|part| &part.messages);
+        let queued = pushed().filter(|message| matches!(message, Pushed::Queued { .. })).count() as u64;
+        let answered = pushed().count() as u64;
+        Counts { queued, duplicate: answered - queued, failed: self.items.len() as u64 - answered, buffered: 0 }
     }
 
     /// The result of each message, in the order of the request. `None` if its queue is gone.
@@ -350,6 +382,30 @@ impl PushPlan {
     /// The place in the request of a message, which is given by its part and its place there.
     pub(super) fn position(&self, part: usize, message: usize) -> Option<usize> {
         self.items.iter().position(|item| (item.part as usize, item.at as usize) == (part, message))
+    }
+}
+
+/// How many messages of a push have each status.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Counts {
+    pub(super) queued: u64,
+    pub(super) duplicate: u64,
+    failed: u64,
+    buffered: u64,
+}
+
+impl Counts {
+    /// `{"count","queued","duplicate","error","buffered"?}`.
+    fn render(self, body: &mut Vec<u8>) {
+        Value::new(body).object(|body| {
+            member(body, "count").number(self.queued + self.duplicate + self.failed + self.buffered);
+            member(body, "queued").number(self.queued);
+            member(body, "duplicate").number(self.duplicate);
+            member(body, "error").number(self.failed);
+            if self.buffered > 0 {
+                member(body, "buffered").number(self.buffered);
+            }
+        });
     }
 }
 

@@ -3,7 +3,7 @@
 use queen_coop as coop;
 use queen_model::{
     id::{Uuid, message_id},
-    kafka::envelope::EnvelopeReader,
+    kafka::{envelope::EnvelopeReader, headers},
     record::{Content, Record},
     request::{Run, Slice},
 };
@@ -48,6 +48,40 @@ pub(super) fn append_payload(value: Value<'_>, record: &Record<'_>) {
     }
 }
 
+/// Appends the member `headers` to an object, if the record was pushed with any.
+pub(super) fn append_headers(out: &mut Vec<u8>, record: &Record<'_>) {
+    let mut pushed = headers::pushed(record).peekable();
+    if pushed.peek().is_none() {
+        return;
+    }
+    member(out, "headers").object(|out| {
+        for (name, value) in pushed {
+            // `member` takes only names that need no escapes.
+            if out.last() != Some(&b'{') {
+                out.push(b',');
+            }
+            Value::new(out).text(name);
+            out.push(b':');
+            Value::new(out).text(value);
+        }
+    });
+}
+
+/// Appends the member `headers` as Kafka's records have it: those of an envelope, then those that were pushed.
+fn append_header_list<'r>(
+    out: &mut Vec<u8>,
+    own: impl IntoIterator<Item = (&'r [u8], Option<&'r [u8]>)>,
+    record: &Record<'r>,
+) {
+    let pushed = headers::pushed(record).map(|(name, value)| (name.as_bytes(), Some(value.as_bytes())));
+    member(out, "headers").array(own.into_iter().chain(pushed), |(key, value), header| {
+        header.object(|out| {
+            append_bytes(member(out, "key"), key);
+            member(out, "value").or_null(value, append_bytes);
+        })
+    });
+}
+
 /// Appends a time with the zone `+00:00`, which the published clients know in groups and keys.
 pub(super) fn append_time_with_zone(value: Value<'_>, us: i64) {
     let mut text = Vec::with_capacity(32);
@@ -65,12 +99,20 @@ impl Payloads {
         Self(are_plain.then(EnvelopeReader::default))
     }
 
-    /// Appends a record's payload to an object, under each of these names. The rest of an envelope goes beside it.
+    /// Appends a record's payload to an object, under each of these names. Its headers and the rest of an envelope go
+    /// beside it.
     pub(super) fn append(&mut self, out: &mut Vec<u8>, names: &[&str], record: &Record<'_>) {
+        let are_plain = self.0.is_some();
         let Some(kafka) =
             self.0.as_mut().filter(|_| record.content == Content::Json).and_then(|reader| reader.read(record.payload))
         else {
-            return names.iter().for_each(|name| append_payload(member(out, name), record));
+            names.iter().for_each(|name| append_payload(member(out, name), record));
+            if record.headers.is_some() && !are_plain {
+                append_headers(out, record);
+            } else if record.headers.is_some() && headers::pushed(record).next().is_some() {
+                append_header_list(out, None, record);
+            }
+            return;
         };
         for name in names {
             match kafka.value {
@@ -79,12 +121,7 @@ impl Payloads {
             }
         }
         member(out, "key").or_null(kafka.key, append_bytes);
-        member(out, "headers").array(kafka.headers, |(key, value), header| {
-            header.object(|out| {
-                append_bytes(member(out, "key"), key);
-                member(out, "value").or_null(value, append_bytes);
-            })
-        });
+        append_header_list(out, kafka.headers, record);
         let produced_us = (0..YEAR_10000_MS).contains(&kafka.time_ms).then(|| kafka.time_ms * 1000);
         member(out, "producedAt").or_null(produced_us, Value::time_with_ms);
     }

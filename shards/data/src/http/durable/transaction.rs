@@ -16,6 +16,7 @@ use queen_model::{
     transaction::{Committed, Receipt, Rollback, TransactionOutcome, TransactionRequest},
 };
 use queen_wire::{
+    binary::Form,
     body::BodyError,
     durable::{KeyReason, Step, Transaction, TransactionFault, parse_transaction},
     json::write::{Value, append_string, element, member},
@@ -25,6 +26,7 @@ use ring::digest::{Context, SHA256};
 use super::{
     Plan,
     ack::to_log_ack,
+    binary::BinaryBody,
     keys::{KEYS_DISABLED, PlannedOps, append_lost},
     new_id,
     push::{self, Message, PushPlan},
@@ -79,7 +81,11 @@ impl Edge {
         call: &Call<'_>,
         out: &mut ResponseBuffer,
     ) -> Result<HandlerOutcome, ApiError> {
-        let parsed = parse_transaction(call.request.body, call);
+        let binary = BinaryBody::of(call, Form::Transaction, self)?;
+        let (parsed, body_bytes) = match &binary {
+            Some(binary) => (binary.unpacked.transaction(call)?, binary.bytes),
+            None => (parse_transaction(call.request.body, call), call.request.body.len()),
+        };
         if let Err(TransactionFault::Body(fault @ BodyError::Json(_))) = &parsed {
             return Err(ApiError::bad_request(fault));
         }
@@ -101,19 +107,20 @@ impl Edge {
             })
         });
         let planned = planned.map_err(|fault| refusal(new_id(), &fault));
-        let (mut request, plan) = match planned.and_then(|planned| self.check_switches(planned)) {
+        let (mut request, mut plan) = match planned.and_then(|planned| self.check_switches(planned)) {
             Ok(planned) => planned,
             Err(refusal) => {
                 out.reply(&call.frame, &refusal);
                 return Ok(HandlerOutcome::Done);
             }
         };
+        plan.pushes.is_counted = binary.as_ref().is_some_and(|binary| binary.unpacked.wants_counts());
         call.guard.check_transaction(&mut request)?;
         if !request.pushes.is_empty() && self.grants.is_push_maintenance() {
             return Err(ApiError::maintenance());
         }
         if !request.pushes.is_empty() || plan.timers.has_schedules() {
-            call.guard.take_quota(queen_auth::Flow::Produce, call.request.body.len(), self)?;
+            call.guard.take_quota(queen_auth::Flow::Produce, body_bytes, self)?;
         }
         if plan.timers.has_schedules() {
             self.charge_schedules(&mut request, call)?;
@@ -166,7 +173,7 @@ fn is_sent_once(transaction: &Transaction<'_>) -> bool {
 }
 
 /// Identifies a transaction by its tenant and its body.
-fn receipt(tenant: TenantId, body: &[u8]) -> Receipt {
+pub(super) fn receipt(tenant: TenantId, body: &[u8]) -> Receipt {
     let mut digest = Context::new(&SHA256);
     digest.update(&tenant.0);
     for step in body.chunks(coop::STEP_BYTES / 4) {
@@ -199,6 +206,7 @@ fn plan(
         id: push.transaction_id.as_deref(),
         trace: push.trace_id.as_deref().and_then(Uuid::parse),
         payload: push.payload.as_bytes(),
+        headers: push.headers,
         kafka_time_ms: push.kafka_time_ms,
     });
     let (pushes, planned_pushes) = push::plan(messages, producer, &queue_ids);
@@ -335,8 +343,14 @@ impl TransactionPlan {
         Value::new(body).object(|body| {
             member(body, "transactionId").plain(self.id.text());
             member(body, "success").boolean(true);
+            if self.pushes.is_counted {
+                let counts = self.pushes.counts(&committed.pushes);
+                member(body, "pushed").number(counts.queued);
+                member(body, "duplicate").number(counts.duplicate);
+                member(body, "acked").number(committed.acks.iter().map(|acks| acks.len() as u64).sum());
+            }
             member(body, "results").elements(|body| {
-                for (index, step) in self.steps.iter().enumerate() {
+                for (index, step) in self.steps.iter().enumerate().take_while(|_| !self.pushes.is_counted) {
                     element(body).object(|body| {
                         member(body, "index").number(index as u64);
                         match step {

@@ -1,5 +1,5 @@
-//! The body of a push: `{"items": [{"queue": …, "payload": …, "partition"?: …, "transactionId"?: …}, …],
-//! "ifQueueIds"?: {…}, "spool"?: …, "kafkaBatches"?: […]}`.
+//! The body of a push: `{"items": [{"queue": …, "payload": …, "partition"?: …, "transactionId"?: …,
+//! "headers"?: {…}}, …], "ifQueueIds"?: {…}, "spool"?: …, "kafkaBatches"?: […]}`.
 
 use std::borrow::Cow;
 
@@ -8,6 +8,7 @@ use super::queue_ids::{IF_QUEUE_IDS, QueueIds, queue_ids};
 use super::{ITEMS_MAX, kafka_timestamp, queue, text};
 use crate::body::fields::{self, required};
 use crate::body::{BodyError, Context, Span};
+use crate::headers::Headers;
 use crate::json::{JsonError, Scanner};
 use crate::name;
 
@@ -38,6 +39,8 @@ pub struct Item<'a> {
     pub transaction_id: Option<Cow<'a, str>>,
     /// Where the payload is in the body.
     pub payload: Span,
+    /// Its headers.
+    pub headers: Headers<'a>,
     /// The timestamp in the payload, if that is an envelope, in milliseconds since 1970.
     pub kafka_time_ms: Option<i64>,
 }
@@ -104,7 +107,7 @@ fn parse_within(
 
 fn item<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<Item<'a>, BodyError>, JsonError> {
     let (mut queue_name, mut partition, mut transaction_id, mut payload) = (Ok(None), Ok(None), Ok(None), None);
-    let mut kafka_time_ms = Ok(None);
+    let (mut headers, mut kafka_time_ms) = (Headers::default(), Ok(None));
     fields::members(scanner, depth_max, |scanner, key| {
         if key.is("queue") {
             queue_name = queue(scanner, depth_max)?;
@@ -114,6 +117,8 @@ fn item<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<Item<'a>
             transaction_id = text(scanner, "transactionId", depth_max, name::check_transaction_id)?;
         } else if key.is("partition") {
             partition = text(scanner, "partition", depth_max, name::check_partition)?;
+        } else if key.is("headers") {
+            headers = Headers::read(scanner, key, depth_max)?;
         } else if key.is("kafkaTimestamp") {
             kafka_time_ms = kafka_timestamp(scanner, depth_max)?;
         } else {
@@ -127,6 +132,7 @@ fn item<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<Item<'a>
             partition: partition?.unwrap_or(Cow::Borrowed(DEFAULT_PARTITION)),
             transaction_id: transaction_id?,
             payload: required(Ok(payload), "payload", "any JSON value")?.into(),
+            headers,
             kafka_time_ms: kafka_time_ms?,
         })
     })())

@@ -12,6 +12,7 @@ use super::timers::{TimerFault, TimerList, TimerOp, timer_ops};
 use super::{checked, free_text, kafka_timestamp, queue, text};
 use crate::body::fields::{self, Member, required};
 use crate::body::{BodyError, Context};
+use crate::headers::Headers;
 use crate::json::{JsonError, RawString, Scanner};
 use crate::name;
 
@@ -61,6 +62,8 @@ pub struct TransactionPush<'a> {
     pub trace_id: Option<Cow<'a, str>>,
     /// The payload: JSON text.
     pub payload: &'a str,
+    /// Its headers.
+    pub headers: Headers<'a>,
     /// The timestamp in the payload, if that is an envelope, in milliseconds since 1970.
     pub kafka_time_ms: Option<i64>,
 }
@@ -84,6 +87,17 @@ pub enum TransactionFault {
 /// # Errors
 /// [`TransactionFault`]. A payload may be nested `depth_max` deep.
 pub fn parse_transaction(body: &[u8], context: impl Context) -> Result<Transaction<'_>, TransactionFault> {
+    parse(body, context, true)
+}
+
+impl<'a> Transaction<'a> {
+    /// Reads the head of a [binary](crate::binary) body. Its messages come behind it, so it may be empty.
+    pub(crate) fn parse_head(head: &'a [u8], context: impl Context) -> Result<Self, TransactionFault> {
+        if head.is_empty() { Ok(Self::default()) } else { parse(head, context, false) }
+    }
+}
+
+fn parse(body: &[u8], context: impl Context, is_whole: bool) -> Result<Transaction<'_>, TransactionFault> {
     let (mut transaction, keys, timers) = fields::body(body, context, |scanner, depth_max| {
         let (mut listed, mut steps, mut required_leases) = (Ok(None), Vec::new(), Ok(None));
         let (mut keys, mut timers, mut ids) = (Ok(None), Ok(None), Ok(None));
@@ -117,7 +131,7 @@ pub fn parse_transaction(body: &[u8], context: impl Context) -> Result<Transacti
             if let Some(misnamed) = misnamed {
                 return Err(misnamed.into());
             }
-            if listed.is_none() && keys.is_empty() && timers.count == 0 {
+            if is_whole && listed.is_none() && keys.is_empty() && timers.count == 0 {
                 return Err(BodyError::Missing { field: "operations".into(), expected: "an array of pushes and acks" });
             }
             if steps.len() > STEPS_MAX {
@@ -170,6 +184,10 @@ fn operation<'a>(
         }
         Ok(true)
     })?;
+    let is_message = matches!((&kind, &listed), (Ok(Some(kind)), Ok(None)) if kind == "push");
+    if let Some((key, _)) = message.headers.filter(|_| !is_message) {
+        scanner.note_ignored(key);
+    }
     Ok((|| {
         let expected = "\"push\" or \"ack\"; `kv` is an array beside `operations`";
         let kind = required(kind, "type", expected)?;
@@ -212,6 +230,8 @@ struct Message<'a> {
     payload: Option<&'a str>,
     /// Another name for the payload.
     data: Option<&'a str>,
+    /// With the member's name, for a place where it has no effect.
+    headers: Option<(RawString<'a>, Headers<'a>)>,
     kafka_time_ms: Member<i64>,
 }
 
@@ -224,6 +244,7 @@ impl Default for Message<'_> {
             trace_id: None,
             payload: None,
             data: None,
+            headers: None,
             kafka_time_ms: Ok(None),
         }
     }
@@ -245,6 +266,8 @@ impl<'a> Message<'a> {
             self.partition = text(scanner, "partition", depth_max, name::check_partition)?;
         } else if key.is("traceId") {
             self.trace_id = json(scanner)?;
+        } else if key.is("headers") {
+            self.headers = Some((key, Headers::read(scanner, key, depth_max)?));
         } else if key.is("kafkaTimestamp") {
             self.kafka_time_ms = kafka_timestamp(scanner, depth_max)?;
         } else {
@@ -261,6 +284,7 @@ impl<'a> Message<'a> {
             transaction_id: id.filter(|id| !id.is_empty()),
             trace_id: self.trace_id.and_then(RawString::of).map(RawString::decode_lossy),
             payload: self.payload.or(self.data).unwrap_or(NO_PAYLOAD),
+            headers: self.headers.map(|(_, headers)| headers).unwrap_or_default(),
             kafka_time_ms: self.kafka_time_ms?,
         })
     }
@@ -321,8 +345,16 @@ mod tests {
     }
 
     fn push(payload: &str) -> TransactionPush<'_> {
-        let (queue, partition) = ("q".into(), "Default".into());
-        TransactionPush { queue, partition, transaction_id: None, trace_id: None, payload, kafka_time_ms: None }
+        let (queue, partition, headers) = ("q".into(), "Default".into(), Headers::default());
+        TransactionPush {
+            queue,
+            partition,
+            transaction_id: None,
+            trace_id: None,
+            payload,
+            headers,
+            kafka_time_ms: None,
+        }
     }
 
     #[test]
