@@ -44,6 +44,13 @@ impl Route {
             Keys | PutKey | DeleteKey => "Read on each key, and Write too for a change",
             Locks => "those of its keys in the namespace `queen-locks`",
             ListLocks => "none, but it leaves out the locks without Read",
+            RegisterStream => "Read on the source queue and on the group `streams.NAME`, and Write on the sink",
+            DeleteStream => "Read on the source queue, and Delete on the group `streams.NAME`",
+            StreamState | StreamPartitions => "Read on the queue and on the group `streams.NAME`",
+            StreamClaim => "Read on the queue, on the group `streams.NAME`, and on `consumer_group`",
+            StreamCycle => {
+                "Read on the queue, on the group `streams.NAME` and on `consumer_group`, and what its pushes need"
+            }
             Users | User | Rules | Why => "Describe on the cluster",
             RefreshStats | AddUser | ChangeUser | DeleteUser | AddApiKey | DeleteApiKey | AddRules | DeleteRules => {
                 "Alter on the cluster"

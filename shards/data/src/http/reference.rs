@@ -257,6 +257,7 @@ const FAMILIES: &[Family] = &[
         guide: "guide/keys.md",
         prefixes: &["/api/v1/transaction"],
     },
+    Family { file: "streams.md", title: "Streams", guide: "guide/streams.md", prefixes: &["/streams/"] },
     Family {
         file: "status.md",
         title: "Status and analytics",

@@ -7,7 +7,12 @@ use hashbrown::HashMap;
 use queen_auth::Access;
 use queen_wire::http::Method;
 
-use super::fields::{self, Field};
+use super::fields::Field;
+
+/// All lists of fields that rows name.
+mod fields {
+    pub(super) use crate::http::{durable::streams::fields::*, fields::*};
+}
 
 /// The methods that a route allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -360,6 +365,24 @@ routes! {
     /// Puts the dead letter of a message back into its queue, as a new message for all groups.
     RetryLetter "message_retry" Post ["/api/v1/messages/:partition/:transaction/retry"] ReadWrite Durable =>
         200 r#"{"success":true,"queue":"orders","partition":"eu","replayedAs":{"index":0,"message_id":"01a22c75-2a11-7000-8000-010000000001","transaction_id":"01a22c75-2a11-7000-8000-010000000001","queueName":"orders","status":"queued","offset":1},"dlqRowRemoved":true}"#;
+    /// Registers the query of a stream, or finds it again. 409 if it has another `config_hash`.
+    RegisterStream "stream_register" Post ["/streams/v1/queries"] ReadWrite Durable body STREAM_QUERY =>
+        200 r#"{"success":true,"query_id":"01a22c71-9d0e-7c5b-a3f1-6c0b7d1e2f34","name":"totals","config_hash":"5f0c2a9e","fresh":true,"reset":false}"#;
+    /// Deletes a query with its state. Its consumer group stays.
+    DeleteStream "stream_delete" Delete ["/streams/v1/queries/:name"] Admin Durable =>
+        200 r#"{"success":true,"name":"totals","deleted":true}"#;
+    /// Reads the state that a query has in a partition. 413 if the rows have more than 32 MiB.
+    StreamState "stream_state" Post ["/streams/v1/state/get"] Read Durable body STREAM_STATE =>
+        200 r#"{"success":true,"rows":[{"key":"eu","value":{"count":7},"updated_at":"2026-11-30T05:41:44.750000Z"}]}"#;
+    /// Changes a partition's state, pushes messages and acknowledges the partition's leased ones, all or nothing.
+    StreamCycle "stream_cycle" Post ["/streams/v1/cycle"] ReadWrite Durable body STREAM_CYCLE =>
+        200 r#"{"success":true,"query_id":"01a22c71-9d0e-7c5b-a3f1-6c0b7d1e2f34","partition_id":"01a22c71-876f-7782-b533-e4d9568608bb","queueName":"orders","state_ops_applied":1,"push_results":[],"ack_result":{"success":true,"count":7,"lease_released":true,"dlq":false}}"#;
+    /// Lists the partitions in which a query has state.
+    StreamPartitions "stream_partitions" Post ["/streams/v1/state/partitions"] Read Durable body STREAM_PARTITIONS =>
+        200 r#"{"success":true,"partitions":[{"partition_id":"01a22c71-876f-7782-b533-e4d9568608bb","partition":"eu","queue":"orders","updated_at":"2026-11-30T05:41:44.750000Z"}],"next":null}"#;
+    /// Leases the partitions that a query has consumed to their ends, so that one runner closes their windows with a cycle.
+    StreamClaim "stream_claim" Post ["/streams/v1/claim"] ReadWrite Durable body STREAM_CLAIM =>
+        200 r#"{"success":true,"lease_id":"01a22c71-883a-7e60-b423-f19a512e55f3","lease_seconds":30,"now_ms":1796017304750,"partitions":[{"partition_id":"01a22c71-876f-7782-b533-e4d9568608bb","partition":"eu","status":"claimed","lease_expires_at":"2026-11-30T05:42:14.750000Z"}]}"#;
     /// Says who the caller is.
     WhoAmI "auth_me" Read ["/auth/me"] Open System =>
         200 r#"{"user_id":"ann","role":"read-write","tenant_id":"11111111-1111-4111-8111-111111111111","standalone":false}"#;
@@ -542,6 +565,8 @@ impl Route {
                 | Self::DeleteLetters
                 | Self::DeleteLetter
                 | Self::Redrive
+                | Self::RegisterStream
+                | Self::DeleteStream
                 | Self::SwitchEphemeral
                 | Self::PutQuota
                 | Self::DeleteQuota

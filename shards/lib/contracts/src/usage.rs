@@ -35,6 +35,8 @@ impl DurableUsage {
                 usage += Self { requests: 0, messages: 1, bytes: message.bytes() };
             }
         }
+        let changes = transaction.cycle().into_iter().flat_map(|cycle| &*cycle.changes);
+        usage.bytes += changes.map(|change| change.bytes.cast_unsigned()).sum::<u64>();
         usage
     }
 

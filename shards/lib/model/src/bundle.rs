@@ -4,11 +4,11 @@
 //! a whole then, and the outcome names the first part that did not fit. Transactions are bundles, and so is a single
 //! write of a key. Several bundles share a commit, and each has an outcome of its own.
 //!
-//! The bundles of one commit have no partition, cursor, key, timer, dead letter or receipt in common, and no bundle names one
-//! twice. The log ensures that.
+//! The bundles of one commit have no partition, cursor, key, timer, dead letter, receipt or state in common, and no bundle names
+//! one twice. The log ensures that.
 //!
-//! A store that several brokers share takes its locks in one order: keys and timers, partitions, cursors, each sorted. Then two
-//! bundles never wait for each other.
+//! A store that several brokers share takes its locks in one order: keys, timers and state, partitions, cursors, each sorted.
+//! Then two bundles never wait for each other.
 
 use std::sync::Arc;
 
@@ -19,6 +19,7 @@ use crate::{
     key::{Expiry, KeyName},
     row::DeadLetter,
     store::{Append, CursorWrite},
+    stream::StateWrite,
     timer::{TimerChange, TimerWrite},
     transaction::Receipt,
 };
@@ -40,6 +41,8 @@ pub struct Bundle {
     pub letters: Vec<Uuid>,
     /// Receipts to keep for [`RECEIPT_US`](crate::transaction::RECEIPT_US). None of them may exist.
     pub receipts: Vec<(TenantId, Receipt)>,
+    /// The state of streams.
+    pub states: Vec<StateWrite>,
 }
 
 impl Bundle {

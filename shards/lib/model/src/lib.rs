@@ -34,6 +34,7 @@ pub mod row;
 pub mod segment;
 pub mod store;
 pub mod stored;
+pub mod stream;
 pub mod summary;
 pub mod timer;
 pub mod trace;

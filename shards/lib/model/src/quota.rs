@@ -1,4 +1,4 @@
-//! What a tenant's keys, timers and traces count toward its limit on stored bytes.
+//! What a tenant's keys, timers, traces and streams count toward its limit on stored bytes.
 //!
 //! Locks and the keys of Kafka's facade are *reserved*: they have a bound of their own, because a tenant that is over its
 //! limit needs them to consume what it stores.
@@ -14,7 +14,7 @@ use crate::{
     transaction::TransactionRequest,
 };
 
-/// What each key and each trace counts besides its text.
+/// What each key, trace and row of a stream counts besides its text.
 pub const ROW_BYTES: i64 = 64;
 
 /// The reserved keys of a tenant may have as many bytes as its limit, or this many if that is more.
@@ -32,7 +32,7 @@ pub struct StoredBytes {
     pub reserved: i64,
 }
 
-/// What a page of a tenant's keys amounts to. The first page includes its timers and traces.
+/// What a page of a tenant's keys amounts to. The first page includes its timers, traces and streams.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredPage {
     /// Their size.
@@ -64,7 +64,7 @@ impl StoredBytes {
         Self { counted: ROW_BYTES + text as i64, reserved: 0 }
     }
 
-    /// About the most that a transaction's keys and timers can add.
+    /// About the most that a transaction's keys, timers and state can add.
     #[must_use]
     pub fn most_added_by(transaction: &TransactionRequest) -> Self {
         let mut sum = Self::default();
@@ -82,6 +82,7 @@ impl StoredBytes {
                 sum.counted += message.bytes().cast_signed();
             }
         }
+        sum.counted += transaction.cycle().map_or(0, |cycle| cycle.growth_bytes.max(0));
         sum
     }
 }

@@ -646,7 +646,9 @@ impl Work {
     #[must_use]
     pub fn rows(&self) -> usize {
         let of_bundle = |it: &Bundle| {
-            it.appends.len() + it.cursors.len() + it.keys.len() + it.timers.len() + it.letters.len() + it.receipts.len()
+            let states: usize = it.states.iter().map(|state| state.changes.len()).sum();
+            let others = it.keys.len() + it.timers.len() + it.letters.len() + it.receipts.len();
+            it.appends.len() + it.cursors.len() + others + states
         };
         match self {
             Self::Commit(batch) => batch.appends.len() + batch.cursors.len(),

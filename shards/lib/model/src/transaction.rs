@@ -10,6 +10,7 @@ use crate::{
     key::{KeyOp, KeyResult, Written},
     quota::StoredBytes,
     request::{AckRefusal, AckRequest, Acked, PushPart, PushPartResult},
+    stream::{Claimed, Cycle, StreamStep},
     timer::{PendingTimers, TimerOps, TimerResult},
 };
 
@@ -28,7 +29,9 @@ pub struct TransactionRequest {
     pub keys: Vec<KeyOp>,
     /// The operations on timers.
     pub timers: TimerOps,
-    /// By how much its keys and timers may grow. `None` if the tenant has no limit.
+    /// What it does for a stream.
+    pub stream: Option<Box<StreamStep>>,
+    /// By how much its keys, timers and state may grow. `None` if the tenant has no limit.
     pub storage_left: Option<StoredBytes>,
     /// Whether duplicates are left out, as in a push. Otherwise one rolls the transaction back.
     pub skips_duplicates: bool,
@@ -40,6 +43,17 @@ pub struct TransactionRequest {
     /// A required lease needs Read on its group and its queues. A timer needs Create for a missing queue, and Read to replace
     /// another. Pages of keys leave out those without Read.
     pub clearance: Clearance,
+}
+
+impl TransactionRequest {
+    /// The cycle that it commits.
+    #[must_use]
+    pub fn cycle(&self) -> Option<&Cycle> {
+        match self.stream.as_deref()? {
+            StreamStep::Cycle(cycle) => Some(cycle),
+            StreamStep::Claim(_) => None,
+        }
+    }
 }
 
 /// A digest of a request's tenant and body. The store keeps it for [`RECEIPT_US`] after the commit.
@@ -69,7 +83,9 @@ pub struct Committed {
     pub keys: Vec<KeyResult>,
     /// For each operation on a timer.
     pub timers: Vec<TimerResult>,
-    /// By how much its keys and timers have grown, if it had a [limit](TransactionRequest::storage_left).
+    /// Of a stream's claim.
+    pub claimed: Option<Box<Claimed>>,
+    /// By how much its keys, timers and state have grown, if it had a [limit](TransactionRequest::storage_left).
     pub growth: StoredBytes,
     /// Whether it asked for writes and needed none. Its results then rest on what others have written.
     pub wrote_nothing: bool,
@@ -118,7 +134,7 @@ pub enum Rollback {
         /// The limit.
         limit: PendingTimers,
     },
-    /// Its keys and timers would grow by more than is [left](TransactionRequest::storage_left).
+    /// Its keys, timers and state would grow by more than is [left](TransactionRequest::storage_left).
     StorageQuota {
         /// Whether the [reserved](crate::quota) keys would.
         is_reserved: bool,

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use queen_contracts::queries::{AnyRead, AnyWrite, Output};
+use queen_contracts::queries::{AnyRead, AnyWrite, Output, Size};
 use queen_model::{
     encryption::{KeyRing, is_sealed},
     store::{Admin, Done, Load, Loaded, StoreFailure, Work},
@@ -57,8 +57,12 @@ impl Server {
         use AnyMaintenance as M;
         use AnyRead as R;
         use AnyWrite as W;
+        let next_loader = || &self.loaders[self.next_loader.replace((self.next_loader.get() + 1) % LOADERS)];
         match job {
-            Job::Log(Work::Load(_)) => &self.loaders[self.next_loader.replace((self.next_loader.get() + 1) % LOADERS)],
+            Job::Log(Work::Load(_)) => next_loader(),
+            // Every cycle of a stream waits for these.
+            Job::Read(R::GetStream(_) | R::FindStream(_) | R::ReadStateStamps(_)) => next_loader(),
+            Job::Read(read @ R::ReadState(_)) if read.size() == Size::Page => next_loader(),
             Job::Maintenance(M::ListQueuesLike(_)) => &self.loaders[0],
             Job::Log(Work::Admin(Admin::KafkaGroups(_)))
             | Job::Read(R::HasSnapshot(_) | R::GetCommitted(_))

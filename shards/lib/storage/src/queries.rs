@@ -10,6 +10,7 @@ use queen_model::{
     id::{PartitionId, QueueId, Uuid},
     kafka::transactions::AbortedRange,
     row::QueueRow,
+    stream::StreamId,
 };
 
 use crate::{
@@ -17,7 +18,7 @@ use crate::{
         claim::{Claim, PartitionState},
         replace::{Replacement, StoredSegment},
     },
-    encryption::{LetterCopy, ListedKey, TimerCopy},
+    encryption::{LetterCopy, ListedKey, StateCopy, TimerCopy},
     tier::{
         index::{Body, BucketOwner, HolderPage, Key, Local, Object, ObjectState, Packed, Recent, Status},
         names::ObjectId,
@@ -66,6 +67,10 @@ queen_contracts::queries! {
     ReadTimerCopies { tenant: TenantId, queue: Arc<str>, after: Arc<str> } -> Vec<TimerCopy>;
     /// Replaces the payloads of those that are still there.
     ReplaceTimerCopies { key: ListedKey, tenant: TenantId, queue: Arc<str>, timers: Vec<TimerCopy> } -> ();
+    /// A page of the state that streams have in a partition, by query and key.
+    ReadStateCopies { partition: PartitionId, after: (StreamId, Vec<u8>) } -> Vec<StateCopy>;
+    /// Replaces the values of those that have not been written since.
+    ReplaceStateCopies { key: ListedKey, partition: PartitionId, states: Vec<StateCopy> } -> ();
 
     /// What ties this store to its bucket.
     GetBucketOwner -> BucketOwner;

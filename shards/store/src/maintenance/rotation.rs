@@ -1,7 +1,7 @@
 //! Moves old payloads to the present key: those under previous keys, and those from before a queue asked for encryption.
 //!
-//! It makes one pass over each queue that lists something else than the present key, through its segments, dead letters
-//! and timers, and then removes those rows from the list. A pass begins only when nobody writes such payloads any more, so
+//! It makes one pass over each queue that lists something else than the present key, through its segments, dead letters,
+//! state and timers, and then removes those rows from the list. A pass begins only when nobody writes such payloads any more, so
 //! none can appear behind it. One that is interrupted begins again, and finds less to write. Of several brokers with the
 //! same present key, one has the lead.
 
@@ -27,13 +27,14 @@ use queen_model::{
     row::SegmentRow,
     store::StoreFailure,
     stored::StoredBody,
+    stream::{StateOwner, StreamId},
 };
 use queen_storage::{
     bodies::replace::Replacement,
     encryption::{INTERVAL, ListedKey, SILENCE_MAX_US},
     queries::{
-        LeadRotation, ListPartitionStates, ReadLetterCopies, ReadSegments, ReadTimerCopies, ReplaceLetterCopies,
-        ReplaceSegments, ReplaceTimerCopies, RetireSeal,
+        LeadRotation, ListPartitionStates, ReadLetterCopies, ReadSegments, ReadStateCopies, ReadTimerCopies,
+        ReplaceLetterCopies, ReplaceSegments, ReplaceStateCopies, ReplaceTimerCopies, RetireSeal,
     },
 };
 
@@ -86,6 +87,7 @@ enum Step {
     Partitions(u64),
     Segments(PartitionId, Range<u64>),
     Letters(PartitionId, (i64, Uuid)),
+    State(PartitionId, (StreamId, Vec<u8>)),
     Timers(Arc<str>),
 }
 
@@ -176,6 +178,7 @@ impl Pass {
                 for partition in &partitions {
                     self.steps.push_back(Step::Segments(partition.id, partition.head.log_start..partition.head.next));
                     self.steps.push_back(Step::Letters(partition.id, (i64::MIN, Uuid::default())));
+                    self.steps.push_back(Step::State(partition.id, Default::default()));
                 }
                 self.steps.extend(partitions.last().map(|last| Step::Partitions(last.number)));
                 None
@@ -191,6 +194,19 @@ impl Pass {
                 if !letters.is_empty() {
                     let key = self.list(keys, key, cx).await?;
                     cx.run(ReplaceLetterCopies { key, letters }).await?;
+                }
+                next
+            }
+            Some(Step::State(partition, after)) => {
+                let mut states = cx.run(ReadStateCopies { partition, after }).await?;
+                let next = states.last().map(|last| Step::State(partition, (last.query, last.row.key.clone())));
+                states.retain_mut(|it| {
+                    let owner = StateOwner { query: it.query, partition };
+                    self.move_copy(keys, Purpose::State(owner, &it.row.key), &mut it.row.value)
+                });
+                if !states.is_empty() {
+                    let key = self.list(keys, key, cx).await?;
+                    cx.run(ReplaceStateCopies { key, partition, states }).await?;
                 }
                 next
             }

@@ -1,4 +1,4 @@
-//! Holds keys, timers and traces to their tenant's limit on stored bytes.
+//! Holds keys, timers, traces and the state of streams to their tenant's limit on stored bytes.
 //!
 //! Only the log knows whether a write makes a key or a timer grow. So a transaction gets what is left of the limit, and
 //! its answer tells what it has used. Until then it counts with all that it could add.
@@ -29,10 +29,11 @@ impl Role {
         durable_limits(&self.control).get(&tenant)?.max_stored_bytes
     }
 
-    /// Marks a transaction that writes keys or timers of a tenant with a limit. It has to read all that it replaces.
+    /// Marks a transaction that writes keys, timers or state of a tenant with a limit. It has to read all that it replaces.
     pub(super) fn mark_limited(&self, request: &mut Request) {
         if let Request::Transaction(transaction) = request
             && (!transaction.timers.ops.is_empty()
+                || transaction.cycle().is_some_and(|cycle| !cycle.changes.is_empty())
                 || transaction.keys.iter().any(|op| matches!(op, KeyOp::Write { .. })))
         {
             transaction.storage_left = self.max_stored_bytes(transaction.tenant).map(|_| StoredBytes::default());

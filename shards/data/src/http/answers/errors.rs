@@ -50,6 +50,9 @@ pub(super) const TRANSACTION: Kind = shape(
     ],
 );
 
+pub(super) const STREAM: Kind =
+    shape("StreamError", "A query that is registered with another hash.", &[AllOf(MEMBERS), FAILED]);
+
 pub(super) const KEYS: Kind = shape(
     "KeyError",
     "An error of a call on keys, locks or timers. If it has a `detail`, `error` is the same as `code`.",

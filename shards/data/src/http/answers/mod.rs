@@ -20,6 +20,7 @@ mod queues;
 pub(crate) mod render;
 pub(crate) mod shape;
 mod status;
+mod streams;
 mod system;
 mod timers;
 mod topics;
@@ -94,6 +95,12 @@ pub(crate) fn success(route: Route) -> Option<Body> {
         Route::Message => &messages::MESSAGE,
         Route::DeleteLetter => &messages::LETTER_DELETED,
         Route::RetryLetter => &messages::LETTER_RETRIED,
+        Route::RegisterStream => &streams::REGISTERED,
+        Route::DeleteStream => &streams::DELETED,
+        Route::StreamState => &streams::STATE,
+        Route::StreamCycle => &streams::CYCLE,
+        Route::StreamPartitions => &streams::PARTITIONS,
+        Route::StreamClaim => &streams::CLAIM,
         Route::Overview => &status::OVERVIEW,
         Route::DurableStatus => &status::SUMS,
         Route::QueueStatuses => &status::QUEUES,
@@ -169,6 +176,7 @@ pub(crate) fn own_errors(route: Route) -> Option<(&'static [u16], &'static Kind)
         Route::GetKey | Route::PutKey | Route::DeleteKey => (&[400, 412, 413, 503], &errors::KEYS),
         Route::SeekGroup => (&[404], &errors::SEEK),
         Route::DeleteLetter | Route::RetryLetter => (&[404], &errors::LETTER),
+        Route::RegisterStream => (&[409], &errors::STREAM),
         Route::Livez => (&[503], &errors::NOT_ALIVE),
         Route::Ready => (&[503], &errors::NOT_READY),
         Route::Health => (&[503], &errors::NOT_HEALTHY),

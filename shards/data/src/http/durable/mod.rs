@@ -31,6 +31,7 @@ mod render;
 mod resources;
 mod rights;
 mod status;
+pub(super) mod streams;
 mod timers;
 mod topics;
 mod traces;

@@ -20,6 +20,10 @@ use queen_model::{
     quota::StoredPage,
     read::{ChangedEntry, ChangedPartitions, Depth, PartitionLag, PartitionStats, QueueStats},
     row::QueueRow,
+    stream::{
+        StateChange, StateOwner, StatePartition, StateRow, StateSelection, StateStamp, StreamId, StreamQuery,
+        Unreadable,
+    },
     summary::{QueueSummary, SummaryPage},
     trace::{Page, TraceFilter, TraceName, TraceRow},
 };
@@ -32,6 +36,9 @@ use crate::{
     survey::{QueueList, SurveyFindings, SurveyPage},
     users::{Head, HeadSums, Row},
 };
+
+/// The most bytes of a [`ReadState`] that does not count as large.
+pub const STATE_PAGE_BYTES: i64 = 512 * 1024;
 
 crate::queries! {
     /// Any read.
@@ -116,6 +123,18 @@ crate::queries! {
     /// been given count as pending.
     ListUndelivered { queue: Box<QueueRow>, retries: Arc<SplitRetries>, after: u64, limit: u32 }
         -> (i64, Positions) as Size::Page;
+
+    /// The query of a stream, whatever its tenant.
+    GetStream { id: StreamId } -> Option<StreamQuery> as Size::Small;
+    /// The same by its name.
+    FindStream { tenant: TenantId, name: Arc<str> } -> Option<StreamQuery> as Size::Small;
+    /// Rows of state by key, decrypted, unless they [count](StateChange::bytes) more than `max_bytes`.
+    ReadState { selection: StateSelection, max_bytes: i64 }
+        -> Result<Vec<StateRow>, Unreadable> as if *max_bytes > STATE_PAGE_BYTES { Size::Large } else { Size::Page };
+    /// The row that each of these changes would replace.
+    ReadStateStamps { owner: StateOwner, changes: Arc<[StateChange]> } -> Vec<Option<StateStamp>> as Size::Page;
+    /// The partitions in which a query has state, by id.
+    ListStatePartitions { query: StreamId, after: PartitionId, limit: u32 } -> Vec<StatePartition> as Size::List;
 
     /// Whether any tenant has a user, a rule or a client quota.
     HasUsers -> bool as Size::Small;

@@ -7,6 +7,7 @@ use queen_model::{
     encryption::{KeyId, KeyTable, PlainWrites, Seal},
     id::QueueId,
     kafka::groups::{NodeRow, TakenGroup, Takeover},
+    stream::{StreamId, StreamQuery},
 };
 
 use crate::{Control, ControlAsk, DurableUsage, store::Declaration, users::Step};
@@ -28,6 +29,14 @@ crate::queries! {
     /// Stores changes of users, rules and client quotas. `false` if the tenant's head is not the expected one. It is not
     /// idempotent either.
     StoreUserRows { step: Box<Step> } -> bool;
+
+    /// Replaces the query with this id if it still has `replaced_hash`. Without that, adds it unless its name is taken or its
+    /// tenant has [too many](queen_model::stream::QUERIES_MAX). Returns whether it was written.
+    PutStream { query: StreamQuery, replaced_hash: Option<Arc<str>> } -> bool;
+    /// Removes a query, and leaves its state.
+    RemoveStream { id: StreamId } -> ();
+    /// Removes [some](queen_model::stream::CLEAR_ROWS) of a query's state. Returns whether there may be more.
+    ClearState { query: StreamId } -> bool;
 
     /// Gives a Kafka group a new coordinator, and creates it if necessary. The error is the group's higher fence.
     TakeGroup { takeover: Takeover } -> Result<TakenGroup, i64>;

@@ -1,4 +1,4 @@
-//! Locks for the rows that only transactions write: keys, timers, dead letters and receipts.
+//! Locks for the rows that only transactions write: keys, timers, dead letters, receipts and the state of streams.
 //!
 //! A store checks each bundle of a commit against the rows as they were before that commit. So two bundles with a row in
 //! common would both fit. Partitions and cursors are locked by their planned writes; all other rows are locked here.
@@ -12,6 +12,7 @@ use queen_ids::TenantId;
 use queen_model::{
     id::Uuid,
     key::KeyName,
+    stream::StateOwner,
     timer::TimerName,
     transaction::{Receipt, TransactionRequest},
 };
@@ -32,6 +33,7 @@ pub(crate) enum Lock {
     Timer(TenantId, TimerName),
     Letter(Uuid),
     Receipt(TenantId, Receipt),
+    State(StateOwner),
 }
 
 /// The locks that transactions of this broker hold.
@@ -61,7 +63,8 @@ impl<T: Copy> Log<T> {
         let keys = keys::names_to_lock(&request.keys).into_iter().map(|name| Lock::Key(request.tenant, name));
         let letters = request.letters.iter().copied().map(Lock::Letter);
         let receipt = request.receipt.map(|receipt| Lock::Receipt(request.tenant, receipt));
-        let mut locks: Vec<_> = keys.chain(letters).chain(receipt).collect();
+        let state = request.cycle().map(|cycle| Lock::State(cycle.owner));
+        let mut locks: Vec<_> = keys.chain(letters).chain(receipt).chain(state).collect();
         let timers = request.timers.ops.iter().map(|op| op.name()).chain(firing.into_iter().flat_map(Firing::names));
         locks.extend(timers.map(|name| Lock::Timer(request.tenant, name.clone())));
         if let Some(taken) = locks.iter().find(|lock| self.locks.is_held(lock)) {

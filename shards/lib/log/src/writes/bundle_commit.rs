@@ -39,6 +39,7 @@ impl<T: Copy> Log<T> {
             bundle.dead.extend(member.dead.as_deref().map(|letter| (0, letter.clone())));
             bundle.letters.extend_from_slice(&member.letters);
             bundle.receipts.extend(member.receipt.map(|receipt| (member.tenant, receipt)));
+            bundle.states.extend(member.state.clone());
         }
         bundle
     }

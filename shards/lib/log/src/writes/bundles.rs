@@ -13,6 +13,7 @@ use queen_model::{
     id::Uuid,
     row::DeadLetter,
     store::StoreFailure,
+    stream::StateWrite,
     timer::{TimerChange, TimerWrite},
     transaction::Receipt,
 };
@@ -26,7 +27,7 @@ use crate::{meter::tick, ops::operations::OpKey, rows::table::PartitionSlot, tra
 /// Number of commits of bundles that run at the same time. Transactions that arrive meanwhile share the next one.
 const COMMITS_MAX: usize = 2;
 
-/// Maximum number of bundles in one commit, and of bytes in their segments, dead letters and timers.
+/// Maximum number of bundles in one commit, and of bytes in their segments, dead letters, timers and state.
 const BUNDLES_MAX: usize = 256;
 const BYTES_MAX: usize = 8 * 1024 * 1024;
 
@@ -59,6 +60,7 @@ pub(crate) struct Member {
     pub(crate) locks: Vec<Lock>,
     pub(crate) letters: Vec<Uuid>,
     pub(crate) receipt: Option<Receipt>,
+    pub(crate) state: Option<StateWrite>,
 }
 
 impl BundlePlan {
@@ -70,7 +72,8 @@ impl BundlePlan {
             _ => 0,
         });
         let appends = self.appends.iter().map(|append| append.bytes.len());
-        appends.chain(letters.map(|letter| letter.record.len())).chain(timers).sum()
+        let states = self.members.iter().filter_map(|member| member.state.as_ref()).map(|state| state.bytes() as usize);
+        appends.chain(letters.map(|letter| letter.record.len())).chain(timers).chain(states).sum()
     }
 
     /// Which transaction a part belongs to, and the part's index there. `None` for segments, which they share.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! sealed body  := header ciphertext trailer     the header of its stored form, with bit 0x80 in the form byte
-//! sealed bytes := 0xff 0xff ciphertext trailer  a dead letter's record, a timer's message, a record of the spool
+//! sealed bytes := 0xff 0xff ciphertext trailer  a dead letter, a timer's message, a record of the spool, a stream's state
 //! trailer      := key_id:u32be salt:16 counter:u64be tag:16
 //! ```
 //!
@@ -46,6 +46,7 @@ use crate::{
     id::{PartitionId, Uuid},
     row::SegmentRow,
     stored::{self, StoredBody},
+    stream::StateOwner,
 };
 
 /// How much longer a body gets when it is sealed.
@@ -70,6 +71,8 @@ pub enum Purpose<'a> {
     },
     /// A record of the spool.
     Spool,
+    /// The value of a stream's state with this key.
+    State(StateOwner, &'a [u8]),
 }
 
 impl Purpose<'_> {
@@ -81,6 +84,7 @@ impl Purpose<'_> {
                 [b"T", &tenant.0[..], &(queue.len() as u64).to_be_bytes(), queue.as_bytes(), key.as_bytes()].concat()
             }
             Self::Spool => b"S".to_vec(),
+            Self::State(owner, key) => [b"R", &owner.partition.0[..], &owner.query.0, key].concat(),
         }
     }
 }

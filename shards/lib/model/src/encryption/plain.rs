@@ -22,7 +22,7 @@ const ENTRIES_MAX: usize = 100_000;
 pub struct PlainWrites {
     /// Those of messages.
     pub queues: HashSet<QueueId>,
-    /// The partitions of dead letters.
+    /// The partitions of dead letters, and of the state of streams.
     pub partitions: HashSet<PartitionId>,
     /// Those of timers and of spooled pushes.
     pub names: HashSet<(TenantId, Arc<str>)>,
@@ -38,7 +38,13 @@ impl PlainWrites {
     pub fn note(&mut self, work: &Work) {
         match work {
             Work::Commit(batch) => self.note_writes(&batch.appends, &batch.dead, &[]),
-            Work::Bundles(bundles) => bundles.iter().for_each(|it| self.note_writes(&it.appends, &it.dead, &it.timers)),
+            Work::Bundles(bundles) => {
+                for bundle in bundles {
+                    self.note_writes(&bundle.appends, &bundle.dead, &bundle.timers);
+                    let states = bundle.states.iter().filter(|state| state.encrypted_in.is_none());
+                    add(&mut self.partitions, states.map(|state| state.owner.partition));
+                }
+            }
             _ => {}
         }
     }

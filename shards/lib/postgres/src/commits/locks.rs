@@ -1,4 +1,4 @@
-//! The locks of a commit for its keys, timers and receipts. There may be no row to lock, so these are advisory locks.
+//! The locks of a commit for its keys, timers, receipts and state. There may be no row to lock, so these are advisory locks.
 //!
 //! All sessions of a server share one table of locks, which by default has room for 64 of each. So only a commit with few
 //! names takes a lock for each of them, and then the lock for all keys in shared mode. A commit with more takes nothing but
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use queen_ids::TenantId;
 use queen_model::{
     bundle::{Bundle, KeyWrite},
-    id::hash_of_id,
+    id::{PartitionId, hash_of_id},
     timer::counter_of,
     transaction::Receipt,
 };
@@ -45,7 +45,8 @@ impl Locks {
         let receipts = bundles.iter().flat_map(|bundle| &bundle.receipts).map(lock_of_receipt);
         let timers = bundles.iter().flat_map(|bundle| &bundle.timers);
         let timers: BTreeSet<_> = timers.map(|timer| lock_of_timers(timer.tenant, &timer.name.queue)).collect();
-        let mut numbers: Vec<_> = keys.chain(receipts).chain(timers).take(NAMES_MAX + 1).collect();
+        let states = bundles.iter().flat_map(|bundle| &bundle.states).map(|state| lock_of_state(state.owner.partition));
+        let mut numbers: Vec<_> = keys.chain(receipts).chain(timers).chain(states).take(NAMES_MAX + 1).collect();
         numbers.sort_unstable();
         Self(numbers)
     }
@@ -53,6 +54,11 @@ impl Locks {
     /// The lock for all timers of a queue.
     pub(crate) fn of_timers(tenant: TenantId, queue: &str) -> Self {
         Self(vec![lock_of_timers(tenant, queue)])
+    }
+
+    /// The lock for the state that streams have in a partition.
+    pub(crate) fn of_state(partition: PartitionId) -> Self {
+        Self(vec![lock_of_state(partition)])
     }
 
     /// The statement that takes the locks, with its parameters. `None` if there is nothing to lock.
@@ -73,6 +79,10 @@ fn lock_of_key(key: &KeyWrite) -> i64 {
 /// Queues that share a counter share the lock.
 fn lock_of_timers(tenant: TenantId, queue: &str) -> i64 {
     hash_of_id(&[&tenant.0[..], &counter_of(queue).to_le_bytes()].concat()).cast_signed()
+}
+
+fn lock_of_state(partition: PartitionId) -> i64 {
+    hash_of_id(&partition.0).cast_signed()
 }
 
 fn lock_of_receipt((tenant, receipt): &(TenantId, Receipt)) -> i64 {

@@ -57,6 +57,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_3_26.sql")),
     Migration::Additive(include_str!("schema_3_27.sql")),
     Migration::Additive(include_str!("schema_3_28.sql")),
+    Migration::Additive(include_str!("schema_3_29.sql")),
 ];
 
 /// The version that this broker writes.

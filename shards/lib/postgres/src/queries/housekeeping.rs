@@ -1,4 +1,4 @@
-//! Removes obsolete rows: segments and aborted ranges of deleted queues, and the lanes of dead brokers.
+//! Removes obsolete rows: segments, aborted ranges and the state of streams of deleted queues, and the lanes of dead brokers.
 
 use std::{fmt::Debug, rc::Rc, time::Duration};
 
@@ -47,6 +47,17 @@ const RANGES_OF_DROPPED: Sql = Sql {
         SELECT id FROM found ORDER BY id DESC LIMIT 1",
     types: &[Type::UUID, Type::INT8],
 };
+/// The same for at most `$2` rows of state.
+const STATE_OF_DROPPED: Sql = Sql {
+    text: "WITH found AS MATERIALIZED (
+            SELECT d.id, s.at FROM queen.dropped_partition d CROSS JOIN LATERAL (
+                SELECT ctid AS at FROM queen.stream_state WHERE partition_id = d.id ORDER BY query_id, key
+                LIMIT $2 FOR UPDATE SKIP LOCKED) s
+            WHERE d.id >= $1 ORDER BY d.id LIMIT $2),
+        gone AS (DELETE FROM queen.stream_state WHERE ctid = ANY(ARRAY(SELECT at FROM found)))
+        SELECT id FROM found ORDER BY id DESC LIMIT 1",
+    types: &[Type::UUID, Type::INT8],
+};
 /// Removes what concurrent statements wrote for partitions of a deleted queue, once these statements must have ended.
 const DROPPED: Sql = Sql {
     text: "WITH over AS MATERIALIZED (
@@ -55,7 +66,9 @@ const DROPPED: Sql = Sql {
            cursors AS (DELETE FROM queen.cursor WHERE partition_id = ANY(ARRAY(SELECT id FROM over))),
            letters AS (DELETE FROM queen.dead_letter WHERE partition_id = ANY(ARRAY(SELECT id FROM over))),
            segments AS (DELETE FROM queen.segment WHERE partition_id = ANY(ARRAY(SELECT id FROM over))),
-           ranges AS (DELETE FROM queen.aborted_range WHERE partition_id = ANY(ARRAY(SELECT id FROM over)))
+           ranges AS (DELETE FROM queen.aborted_range WHERE partition_id = ANY(ARRAY(SELECT id FROM over))),
+           states AS (DELETE FROM queen.stream_state WHERE ctid = ANY(ARRAY(SELECT s.ctid FROM over o CROSS JOIN LATERAL (
+               SELECT ctid FROM queen.stream_state WHERE partition_id = o.id ORDER BY query_id, key) s)))
            DELETE FROM queen.dropped_partition WHERE id = ANY(ARRAY(SELECT id FROM over))",
     types: &[Type::INT8],
 };
@@ -76,10 +89,18 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// How far a sweep has come.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sweep {
-    /// Whether the aborted ranges are done, which come before the segments.
-    is_at_segments: bool,
+    stage: Stage,
     from: PartitionId,
     has_freed: bool,
+}
+
+/// What a sweep is removing, in this order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Ranges,
+    State,
+    Segments,
 }
 
 /// Takes a step of the sweep, and returns the pause after it. After an error, the next sweep goes on.
@@ -105,15 +126,17 @@ impl Sweep {
     /// Returns whether there is more to do.
     async fn step(&mut self, session: &Session, rows: u32) -> Result<bool, QueryError> {
         let (from, rows, bytes) = (Id(self.from), i64::from(rows.min(STEP_SEGMENTS)), step_bytes(rows).cast_signed());
-        let last = match self.is_at_segments {
-            false => session.query(&RANGES_OF_DROPPED, &[&from, &rows]).await?,
-            true => session.query(&SEGMENTS_OF_DROPPED, &[&from, &rows, &bytes]).await?,
+        let last = match self.stage {
+            Stage::Ranges => session.query(&RANGES_OF_DROPPED, &[&from, &rows]).await?,
+            Stage::State => session.query(&STATE_OF_DROPPED, &[&from, &rows]).await?,
+            Stage::Segments => session.query(&SEGMENTS_OF_DROPPED, &[&from, &rows, &bytes]).await?,
         };
         match last.first() {
-            Some(row) => (self.from, self.has_freed) = (id(row, 0)?, self.is_at_segments),
+            Some(row) => (self.from, self.has_freed) = (id(row, 0)?, self.stage == Stage::Segments),
             // More queues may have been deleted meanwhile.
             None if self.from != PartitionId::default() => self.from = PartitionId::default(),
-            None if !self.is_at_segments => self.is_at_segments = true,
+            None if self.stage == Stage::Ranges => self.stage = Stage::State,
+            None if self.stage == Stage::State => self.stage = Stage::Segments,
             None => {
                 session.query(&DROPPED, &[&REMOVAL_DELAY_US]).await?;
                 session.query(&LANES, &[]).await?;

@@ -29,6 +29,7 @@ mod registry;
 mod retain;
 mod staged_offsets;
 mod stored;
+pub(crate) mod streams;
 mod summary;
 mod survey;
 pub(crate) mod timers;

@@ -13,11 +13,14 @@ use super::{
 };
 use crate::connection::session::{QueryError, Sql};
 
-const TIMERS_AND_TRACES: Sql = Sql {
+const ALL_BUT_KEYS: Sql = Sql {
     text: "SELECT ((SELECT coalesce(sum(bytes), 0) FROM queen.timer_count WHERE tenant = $1)
         + (SELECT coalesce(sum($2 + octet_length(data) + octet_length(transaction_id) + octet_length(event)
             + coalesce(octet_length(group_name), 0)), 0) FROM queen.trace WHERE tenant = $1)
-        + (SELECT coalesce(sum(octet_length(name)), 0) FROM queen.trace_name WHERE tenant = $1))::int8",
+        + (SELECT coalesce(sum(octet_length(name)), 0) FROM queen.trace_name WHERE tenant = $1)
+        + (SELECT coalesce(sum(q.bytes + (SELECT coalesce(sum(bytes), 0) FROM (
+                SELECT bytes FROM queen.stream_state WHERE query_id BETWEEN q.id AND q.id ORDER BY query_id, partition_id) s)), 0)
+            FROM queen.stream_query q WHERE tenant = $1))::int8",
     types: &[Type::UUID, Type::INT8],
 };
 const KEYS: Sql = Sql {
@@ -30,7 +33,7 @@ impl Run<MeasureStored> for Db<'_> {
     async fn run(&self, MeasureStored { tenant, after }: &MeasureStored) -> Result<StoredPage, QueryError> {
         let (session, tenant) = (self.session, Id::from(*tenant));
         let other_bytes = match after {
-            None => get(&session.row(&TIMERS_AND_TRACES, &[&tenant, &ROW_BYTES]).await?, 0)?,
+            None => get(&session.row(&ALL_BUT_KEYS, &[&tenant, &ROW_BYTES]).await?, 0)?,
             Some(_) => 0,
         };
         let (namespace, key) = after.as_ref().map_or(("", ""), |name| (&*name.namespace, &*name.key));

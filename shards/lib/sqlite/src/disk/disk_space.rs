@@ -348,7 +348,7 @@ fn spare_pages(job: &Job) -> u64 {
             | Admin::Reclaim { .. }
             | Admin::Prune { .. },
         ))
-        | Job::Write(AnyWrite::Undeclare(_)) => {
+        | Job::Write(AnyWrite::Undeclare(_) | AnyWrite::ClearState(_) | AnyWrite::RemoveStream(_)) => {
             return FREEING_PAGES;
         }
         Job::Log(Work::Admin(Admin::KafkaTransactions(job))) => {
@@ -368,6 +368,7 @@ fn spare_pages(job: &Job) -> u64 {
         // Kafka's consumers cannot read a queue with named partitions before that is stored.
         Job::Log(Work::Admin(Admin::Configure { must_exist: true, patch, .. })) => patch.topic.indexing.is_none(),
         Job::Log(Work::Admin(Admin::Configure { .. } | Admin::Trace(_))) | Job::Write(AnyWrite::Declare(_)) => true,
+        Job::Write(AnyWrite::PutStream(put)) => put.replaced_hash.is_none(),
         // A full disk must not keep anybody from revoking a credential. A large edit would use up what consumers need.
         Job::Write(AnyWrite::StoreUserRows(write)) => write.step.after.is_open,
         _ => false,
@@ -375,7 +376,7 @@ fn spare_pages(job: &Job) -> u64 {
     if adds_data { 0 } else { SPARE_PAGES }
 }
 
-/// Whether a bundle has messages, values or new timers. The keys of a facade's commit record what was consumed, as cursors do.
+/// Whether a bundle has messages, values, state or new timers. The keys of a facade's commit record what was consumed, as cursors do.
 fn adds_data_for_clients(bundle: &Bundle) -> bool {
     let is_data = |KeyWrite { name, change, .. }: &KeyWrite| match change {
         // Consumers need their locks to make room.
@@ -386,6 +387,7 @@ fn adds_data_for_clients(bundle: &Bundle) -> bool {
     !bundle.appends.is_empty()
         || bundle.keys.iter().any(is_data)
         || bundle.timers.iter().any(|timer| timer.is_schedule())
+        || bundle.states.iter().any(|state| state.bytes() > 0)
 }
 
 /// The same as [`spare_pages`] for a transaction's row. A transaction that has only offsets records what was consumed.

@@ -90,6 +90,8 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_28.sql")),
     // 5.29: users, rules and client quotas.
     Migration::Additive(include_str!("schema_5_29.sql")),
+    // 5.30: streams.
+    Migration::Additive(include_str!("schema_5_30.sql")),
 ];
 
 /// The version that this broker writes.

@@ -2,12 +2,13 @@
 
 use queen_model::{
     bundle::{Bundle, BundlePart, BundleWritten, Bundled, KeyChange, KeyExpectation, KeyWrite},
+    stream::StateWrite,
     timer::TimerChange,
     transaction::RECEIPT_US,
 };
 use rusqlite::{Connection, Result, Transaction, params};
 
-use super::{commit, timers};
+use super::{commit, streams, timers};
 use crate::{bodies::file::Place, sql::Sql};
 
 /// How long the version of a deleted key is kept, in microseconds.
@@ -77,6 +78,9 @@ fn write(
             return Ok(Err(BundlePart::Receipt(at)));
         }
     }
+    for state in &bundle.states {
+        streams::write(connection, state, now_us)?;
+    }
     match timers::write(connection, &bundle.timers, now_us)? {
         Ok(numbers) => Ok(Ok(BundleWritten { numbers, ..written })),
         Err(at) => Ok(Err(BundlePart::Timer(at))),
@@ -114,7 +118,7 @@ fn write_key(connection: &Connection, write: &KeyWrite, now_us: i64) -> Result<O
     Ok(Some(if value.is_some() { version.cast_unsigned() } else { 0 }))
 }
 
-/// Size in bytes of the values and timers in bundles.
+/// Size in bytes of the values, timers and state in bundles.
 pub(crate) fn value_bytes(bundles: &[Bundle]) -> u64 {
     let values = bundles.iter().flat_map(|bundle| &bundle.keys).map(|key| match &key.change {
         KeyChange::Put { value, .. } => value.len() as u64,
@@ -124,5 +128,6 @@ pub(crate) fn value_bytes(bundles: &[Bundle]) -> u64 {
         TimerChange::Schedule { bytes, .. } => bytes,
         TimerChange::Postpone { .. } | TimerChange::Remove | TimerChange::RemoveInOrder => 0,
     });
-    values.chain(timers).sum()
+    let states = bundles.iter().flat_map(|bundle| &bundle.states).map(StateWrite::bytes);
+    values.chain(timers).chain(states).sum()
 }

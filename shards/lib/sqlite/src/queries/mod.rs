@@ -31,6 +31,7 @@ pub(crate) mod retain;
 pub(crate) mod segments;
 mod staged_offsets;
 mod stored;
+mod streams;
 mod summary;
 mod survey;
 mod timers;

@@ -89,10 +89,10 @@ pub(crate) fn is_pending(connection: &Connection) -> Result<bool> {
     connection.has_row(sql, [])
 }
 
-/// Removes the first `rows` partitions of a deleted queue, or some of their cursors and dead letters if those are many.
+/// Removes the first `rows` partitions of a deleted queue, or some of their cursors, dead letters and state if those are many.
 pub(crate) fn remove_partitions(transaction: &Connection, queue: [u8; 16], rows: u32) -> Result<()> {
     const FIRST: &str = "(SELECT id, number FROM partition WHERE queue_id = ?1 ORDER BY number LIMIT ?2) p";
-    for (table, key) in [("cursor", "partition_id, group_name"), ("dead_letter", "rowid")] {
+    for (table, key) in [("cursor", "partition_id, group_name"), ("dead_letter", "rowid"), ("stream_state", "rowid")] {
         let sql = format!(
             "DELETE FROM {table} WHERE ({key}) IN (
                 SELECT t.{key} FROM {FIRST} CROSS JOIN {table} t ON t.partition_id = p.id LIMIT ?2 + 1)"

@@ -10,10 +10,12 @@ use rusqlite::{Result, params};
 use super::{FileReader, columns};
 use crate::sql::Sql;
 
-const TIMERS_AND_TRACES: &str = "SELECT (SELECT coalesce(sum(bytes), 0) FROM timer_count WHERE tenant = ?1)
+const ALL_BUT_KEYS: &str = "SELECT (SELECT coalesce(sum(bytes), 0) FROM timer_count WHERE tenant = ?1)
     + (SELECT coalesce(sum(?2 + length(data) + octet_length(transaction_id) + octet_length(event)
         + coalesce(octet_length(group_name), 0)), 0) FROM trace WHERE tenant = ?1)
-    + (SELECT coalesce(sum(octet_length(name)), 0) FROM trace_name WHERE tenant = ?1)";
+    + (SELECT coalesce(sum(octet_length(name)), 0) FROM trace_name WHERE tenant = ?1)
+    + (SELECT coalesce(sum(q.bytes + (SELECT coalesce(sum(bytes), 0) FROM stream_state WHERE query_id = q.id)), 0)
+        FROM stream_query q WHERE tenant = ?1)";
 
 const KEYS: &str = "SELECT namespace, key, length(value) FROM key_value
     WHERE tenant = ?1 AND (namespace, key) > (?2, ?3) ORDER BY namespace, key LIMIT ?4";
@@ -22,7 +24,7 @@ impl Run<MeasureStored> for FileReader<'_> {
     async fn run(&self, MeasureStored { tenant, after }: &MeasureStored) -> Result<StoredPage> {
         let connection = self.connection;
         let other_bytes = match after {
-            None => connection.one(TIMERS_AND_TRACES, params![tenant.0, ROW_BYTES], |row| row.get(0))?,
+            None => connection.one(ALL_BUT_KEYS, params![tenant.0, ROW_BYTES], |row| row.get(0))?,
             Some(_) => 0,
         };
         let (namespace, key) = after.as_ref().map_or(("", ""), |name| (&*name.namespace, &*name.key));

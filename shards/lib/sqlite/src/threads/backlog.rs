@@ -36,7 +36,7 @@ enum Class {
 fn class_of(write: &Write, last_small: Option<u64>) -> Class {
     match &write.job {
         _ if write.is_maintenance() => Class::Bulk,
-        Job::Log(Work::Admin(Admin::DeleteRecords(_))) => Class::Bulk,
+        Job::Log(Work::Admin(Admin::DeleteRecords(_))) | Job::Write(AnyWrite::ClearState(_)) => Class::Bulk,
         Job::Write(AnyWrite::StoreUserRows(write)) if write.step.rows.len() >= BULK_ROWS_MIN => Class::Bulk,
         Job::Log(Work::Bundles(all)) if all.iter().all(queen_model::bundle::Bundle::is_step) => Class::Bulk,
         Job::Log(work @ (Work::Commit(_) | Work::Bundles(_) | Work::Create(_))) => {

@@ -14,7 +14,7 @@ use std::{
     },
 };
 
-use queen_contracts::queries::{AnyRead, Output};
+use queen_contracts::queries::{AnyRead, Output, Size};
 use queen_model::{
     encryption::KeyRing,
     store::{Admin, Done, Load, Loaded, Work},
@@ -124,6 +124,8 @@ pub(super) fn is_short(read: &AnyRead) -> bool {
     use AnyRead as R;
     matches!(read, R::HasSnapshot(_) | R::ListKeys(_) | R::LoadControl(_) | R::LoadDeclarations(_) | R::LoadFeatures(_))
         || matches!(read, R::HasUsers(_) | R::SumUserHeads(_) | R::ListUserHeads(_) | R::ReadUserRows(_))
+        || matches!(read, R::GetStream(_) | R::FindStream(_) | R::ReadStateStamps(_))
+        || matches!(read, R::ReadState(_)) && read.size() == Size::Page
 }
 
 /// Whether a job may read segments, cursors or dead letters. A load of segments finds that out by itself.

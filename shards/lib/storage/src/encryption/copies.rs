@@ -1,13 +1,15 @@
-//! What the change of keys reads of a database: seals as numbers, and the copies of messages in dead letters and timers.
+//! What the change of keys reads of a database: seals as numbers, and the copies of messages in dead letters and timers, and
+//! the state of streams.
 
 use std::{fmt::Debug, sync::Arc};
 
 use queen_model::{
     encryption::{KeyId, Seal},
     id::{QueueId, Uuid},
+    stream::{StateRow, StreamId},
 };
 
-/// The maximum number of dead letters, timers or queues in a page.
+/// The maximum number of dead letters, timers, rows of state or queues in a page.
 pub const PAGE_ROWS: u32 = 500;
 
 /// A page ends with the row that brings it to this size.
@@ -44,6 +46,15 @@ pub struct LetterCopy {
     pub offset: i64,
     /// The record.
     pub record: Vec<u8>,
+}
+
+/// A row of a stream's state, with its value as it is stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StateCopy {
+    /// The query.
+    pub query: StreamId,
+    /// The row.
+    pub row: StateRow,
 }
 
 /// The payload of a timer.

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use queen_model::{options::QueueOptions, row::QueueRow};
 
-pub use self::copies::{LetterCopy, ListedKey, PAGE_BYTES, PAGE_ROWS, TimerCopy, number_of, seal_of};
+pub use self::copies::{LetterCopy, ListedKey, PAGE_BYTES, PAGE_ROWS, StateCopy, TimerCopy, number_of, seal_of};
 
 const LOG_TARGET: &str = "queen_store::encryption";
 

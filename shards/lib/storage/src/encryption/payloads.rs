@@ -9,6 +9,7 @@ use queen_model::{
     letter::LetterRow,
     row::{DeadLetter, SegmentRow},
     store::{Append, Batch, Work},
+    stream::StateWrite,
     timer::{TimerChange, TimerRow, TimerWrite},
 };
 
@@ -54,10 +55,15 @@ impl<'a> Writes<'a> {
         self.bundles.iter_mut().flat_map(|bundle| &mut bundle.timers)
     }
 
+    fn states(&mut self) -> impl Iterator<Item = &mut StateWrite> {
+        self.bundles.iter_mut().flat_map(|bundle| &mut bundle.states)
+    }
+
     /// Whether any payload is marked.
     pub fn has_marks(&mut self) -> bool {
         self.appends().any(|append| append.data.wants_encryption())
             || self.letters().any(|letter| letter.encrypted_in.is_some())
+            || self.states().any(|state| state.encrypted_in.is_some())
             || self.timers().any(|timer| match &timer.change {
                 TimerChange::Schedule { message, encrypted_in: Some(_), .. } => !is_sealed(&message.payload),
                 _ => false,
@@ -75,6 +81,7 @@ impl<'a> Writes<'a> {
                 keys.seal(Purpose::Letter(letter.id), &mut letter.record);
             }
         }
+        self.states().for_each(|state| state.seal(keys));
         for TimerWrite { tenant, name, change, .. } in self.timers() {
             // The mark stays, because the commit checks that its queue exists.
             if let TimerChange::Schedule { message, encrypted_in: Some(_), .. } = change
@@ -93,6 +100,7 @@ impl<'a> Writes<'a> {
             append.data = std::mem::take(&mut append.data).encrypted_if(false);
         }
         self.letters().for_each(|letter| letter.encrypted_in = None);
+        self.states().for_each(|state| state.encrypted_in = None);
         for timer in self.timers() {
             if let TimerChange::Schedule { encrypted_in, .. } = &mut timer.change {
                 *encrypted_in = None;
@@ -101,8 +109,8 @@ impl<'a> Writes<'a> {
     }
 }
 
-/// Calls `each` with the queue of every payload that some work writes, and whether that is marked. Of dead letters and
-/// timers, only the marked ones name their queues.
+/// Calls `each` with the queue of every payload that some work writes, and whether that is marked. Of dead letters,
+/// timers and state, only the marked ones name their queues.
 pub fn for_each_queue(work: &Work, mut each: impl FnMut(QueueId, bool)) {
     let mut visit = |appends: &[Append], dead: &[(usize, DeadLetter)], timers: &[TimerWrite]| {
         appends.iter().for_each(|append| each(append.queue, append.data.wants_encryption()));
@@ -116,7 +124,9 @@ pub fn for_each_queue(work: &Work, mut each: impl FnMut(QueueId, bool)) {
     match work {
         Work::Commit(batch) => visit(&batch.appends, &batch.dead, &[]),
         Work::Bundles(bundles) => {
-            bundles.iter().for_each(|bundle| visit(&bundle.appends, &bundle.dead, &bundle.timers))
+            bundles.iter().for_each(|bundle| visit(&bundle.appends, &bundle.dead, &bundle.timers));
+            let states = bundles.iter().flat_map(|bundle| &bundle.states);
+            states.filter_map(|state| state.encrypted_in).for_each(|queue| each(queue, true));
         }
         _ => {}
     }

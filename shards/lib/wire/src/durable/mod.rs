@@ -21,6 +21,7 @@ mod operations;
 mod pop;
 mod push;
 mod queue_ids;
+pub mod streams;
 mod switches;
 mod timers;
 mod trace;

@@ -169,6 +169,8 @@ impl Database {
             ReplaceLetterCopies { letters, .. } => self.replace_letters(letters),
             ReadTimerCopies { queue, after, .. } => self.timer_copies(&queue, &after),
             ReplaceTimerCopies { queue, timers, .. } => self.replace_timers(&queue, timers),
+            ReadStateCopies { .. } => Vec::new(),
+            ReplaceStateCopies { .. } => (),
 
             GetBucketOwner {} => self.bucket_owner(),
             SetTokens { before, tokens, .. } => self.set_tokens(&before, tokens),

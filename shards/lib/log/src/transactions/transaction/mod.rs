@@ -9,6 +9,7 @@
 mod growth;
 mod results;
 mod rights;
+mod stream;
 
 use std::{mem, sync::Arc};
 
@@ -19,6 +20,7 @@ use queen_model::{
     request::{AckRequest, Acked, Answer, Failure, PushPart, PushPartResult, Pushed},
     row::CursorRow,
     store::{LeaseWrite, Load, Loaded, StoreFailure, Work},
+    stream::{StateWrite, StreamStep},
     timer::TimersFound,
     transaction::{Committed, Rollback, TransactionOutcome, TransactionRequest},
 };
@@ -37,7 +39,10 @@ use crate::{
         kind::{AckOp, Kind},
         operations::{OpKey, Wait},
     },
-    pops::ack::{AckDecision, AckWrite, CursorRef, kept},
+    pops::{
+        ack::{AckDecision, AckWrite, CursorRef, kept},
+        ack_search::AckSearch,
+    },
     rows::{resolve::Resolution, table::PartitionSlot},
     timers::{Firing, TimerPlan},
     writes::{
@@ -60,6 +65,8 @@ pub(crate) struct TransactionOp {
     request: TransactionRequest,
     /// Its acks, one per consumer group.
     acks: Vec<AckOp>,
+    /// The search for the message that the ack of its cycle names.
+    cycle_search: Option<AckSearch>,
     pub(crate) stage: Stage,
     pub(crate) locks: Vec<Lock>,
     /// The rows of its keys, once they are read.
@@ -120,6 +127,9 @@ struct Writes {
     acks: Vec<AckWrite>,
     /// Cursors with required leases, which have to stay as they are.
     guards: Vec<CursorRef>,
+    /// Cursors that a stream's claim creates, as they are to be.
+    new_cursors: Vec<(CursorRef, LeaseWrite)>,
+    state: Option<StateWrite>,
     keys: KeyPlan,
     timers: TimerPlan,
     results: Vec<Vec<Acked>>,
@@ -138,6 +148,7 @@ impl TransactionOp {
         Self {
             request,
             acks,
+            cycle_search: None,
             stage: Stage::Preparing,
             locks: Vec::new(),
             rows: None,
@@ -181,9 +192,13 @@ impl TransactionOp {
         self.request.tenant
     }
 
-    /// How many partitions it pushes to, or acks in if those are more.
+    /// How many partitions it pushes to, or acks in or claims if those are more.
     pub(crate) fn width(&self) -> usize {
-        self.request.pushes.len().max(self.acks.iter().map(|acks| acks.groups.len()).sum())
+        let claims = match self.request.stream.as_deref() {
+            Some(StreamStep::Claim(claim)) => claim.partitions.len(),
+            _ => 0,
+        };
+        self.request.pushes.len().max(self.acks.iter().map(|acks| acks.groups.len()).sum()).max(claims)
     }
 
     /// Notes the results of one part of its pushes.
@@ -202,6 +217,11 @@ impl TransactionOp {
         TimerPlan::complete(&mut self.results.timers, &self.request.timers.ops, now_us, numbers);
         if let Some(firing) = &mut self.firing {
             firing.committed(&self.results.pushes);
+        }
+        if let (Some(claimed), Some(StreamStep::Claim(claim))) =
+            (&mut self.results.claimed, self.request.stream.as_deref())
+        {
+            claimed.until_us = now_us + claim.for_us;
         }
         self.stage = Stage::Reading;
     }
@@ -339,6 +359,7 @@ impl<T: Copy> Log<T> {
             let acks = tx.acks.iter().flat_map(|acks| &acks.request.acks).zip(writes.results.iter().flatten());
             self.follow_acks(&mut writes.timers, acks);
         }
+        is_ready &= self.decide_stream(key, tx, &mut writes)?;
         is_ready &= self.check_leases(key, tx, &mut writes)?;
         for (index, part) in tx.request.pushes.iter().enumerate() {
             let mut check = self.check_bundled_part(key, tx, part, is_ready);
@@ -486,7 +507,7 @@ impl<T: Copy> Log<T> {
 
     /// Adds a transaction's writes to a bundle. Without any, it is committed already.
     fn plan_transaction(&mut self, key: OpKey, tx: &mut TransactionOp, writes: Writes) {
-        let Writes { parts, duplicates, acks, guards, keys, timers, results } = writes;
+        let Writes { parts, duplicates, acks, guards, new_cursors, state, keys, timers, results } = writes;
         let is_repeated = tx.repeats == Some(true);
         tx.keys = keys;
         tx.results.acks = results;
@@ -496,7 +517,8 @@ impl<T: Copy> Log<T> {
             duplicates.into_iter().for_each(|(index, result)| tx.results.pushes[index] = result);
         }
         let letters = if is_repeated { Vec::new() } else { tx.request.letters.clone() };
-        if [parts.len(), acks.len(), tx.keys.writes.len(), timers.writes.len(), letters.len()] == [0; 5] {
+        let of_stream = new_cursors.len() + usize::from(state.is_some());
+        if [parts.len(), acks.len(), tx.keys.writes.len(), timers.writes.len(), letters.len(), of_stream] == [0; 6] {
             let asks_to_write = tx.request.keys.iter().any(|op| matches!(op, KeyOp::Write { .. }));
             tx.results.wrote_nothing = is_repeated
                 || asks_to_write
@@ -540,6 +562,10 @@ impl<T: Copy> Log<T> {
             let after = Position { version: self.new_version(), ..cursor.position };
             cursors.push(self.plan_bundled_cursor(cursor, after, cursor.position.lease.map(kept)));
         }
+        for (CursorRef { group, partition, position }, lease) in new_cursors {
+            self.lock_cursor(group, partition);
+            cursors.push(self.cursor_plan(group, partition, None, position, Some(lease), WritePurpose::Bundle));
+        }
         plan.members.push(Member {
             op: key,
             tenant: tx.tenant(),
@@ -550,6 +576,7 @@ impl<T: Copy> Log<T> {
             locks: mem::take(&mut tx.locks),
             letters,
             receipt: tx.request.receipt,
+            state,
         });
         self.bundles.push(plan);
         let pushed_bytes = || tx.request.pushes.iter().map(|part| part.records.bytes.len()).sum::<usize>();

@@ -2,7 +2,7 @@
 //!
 //! These are its statements, in order:
 //!
-//! 1. [`Locks`] has the statement that locks the keys, timers and receipts.
+//! 1. [`Locks`] has the statement that locks the keys, timers, receipts and state.
 //! 2. [`OPEN`] locks the lane's row and notes the time there.
 //! 3. [`APPEND`] inserts the segments, like a batch does.
 //! 4. [`CURSORS`] locks the cursors that have the expected version, and inserts new ones.
@@ -11,6 +11,7 @@
 //!    letters and receipts. If the bundles have only keys, [`WRITE_KEYS`] does, and [`WRITE_WITH_TIMERS`] if they have timers.
 //! 7. [`UNDO`] deletes the segments and new cursors of the bundles that do not fit. Their bodies stay as dead space.
 //! 8. [`aborted::STORE`] stores the aborted transactions of the segments that are left.
+//! 9. [`streams::WRITE`] writes the state of the bundles that fit.
 //!
 //! Each statement sees what was committed before it began. So a statement that has waited for a lock must not be the one
 //! that reads what the lock protects. Every broker takes its locks in this order, and batches take theirs in the same one.
@@ -23,6 +24,7 @@ use queen_model::{
     bundle::{Bundle, BundlePart, BundleWritten, Bundled, KeyChange, KeyExpectation, KeyExpiry, KeyWrite},
     row::DeadLetter,
     store::{Append, CursorWrite},
+    stream::StateWrite,
     timer::TimerWrite,
 };
 use tokio_postgres::types::ToSql;
@@ -38,7 +40,7 @@ use super::{
 use crate::{
     bodies::write::Apart,
     connection::session::{QueryError, Session, Sql},
-    queries::{aborted, values::Id},
+    queries::{aborted, streams, values::Id},
 };
 
 /// The parts of several bundles by kind, each with the place of its bundle from 1.
@@ -52,6 +54,7 @@ pub(crate) struct Parts<'a> {
     letters: Vec<(i64, Id)>,
     receipts: Vec<(i64, (Id, Id))>,
     timers: Vec<(i64, &'a TimerWrite)>,
+    states: Vec<(i64, &'a StateWrite)>,
     locks: Locks,
 }
 
@@ -71,6 +74,7 @@ impl<'a> Parts<'a> {
             letters: all(bundles, |bundle| bundle.letters.iter().copied().map(Id)),
             receipts: all(bundles, |bundle| bundle.receipts.iter().map(|&(tenant, id)| (Id::from(tenant), Id(id)))),
             timers: all(bundles, |bundle| &bundle.timers),
+            states: all(bundles, |bundle| &bundle.states),
             locks: Locks::of(bundles),
         }
     }
@@ -95,6 +99,8 @@ impl<'a> Parts<'a> {
         let undo = undo.after(&first[..1]);
         let prolonged = crate::queries::keys::prolonged(&self.keys);
         let prolonged = prolonged.as_ref().map(|keys| keys.after(&first));
+        let states = streams::columns(&self.states);
+        let states = states.as_ref().map(|states| states.after(&first));
         let lock = self.locks.statement();
         let letters: Vec<_> = self.letters.iter().map(|(_, letter)| *letter).collect();
         let letters: [&(dyn ToSql + Sync); 1] = [&letters];
@@ -126,6 +132,9 @@ impl<'a> Parts<'a> {
         }
         if let Some(ranges) = &ranges {
             steps.push((&aborted::STORE, ranges));
+        }
+        if let Some(states) = &states {
+            steps.push((&streams::WRITE, states));
         }
         let rows = session.transaction(&steps).await?;
         rows[write].first().map(Outcome::of).transpose()
