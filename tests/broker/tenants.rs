@@ -206,7 +206,7 @@ impl Actor {
                 let normalize = |(name, member): (&String, &Value)| match name.as_str() {
                     // The version of a key is a time as well.
                     "lagSeconds" | "version" | "token" | "expect" | "maxTimeLag" | "timeLagSeconds" | "lag_hours"
-                    | "time_lag_seconds" | "lag" | "throughput" => (name.clone(), json!("a time")),
+                    | "time_lag_seconds" | "lag" | "throughput" | "now_ms" => (name.clone(), json!("a time")),
                     "txnHash" | "tag" => (name.clone(), json!("a hash")),
                     _ => (name.clone(), self.normalized(member)),
                 };
@@ -219,6 +219,7 @@ impl Actor {
     fn step(&mut self) {
         if self.transcript.len().is_multiple_of(16) {
             self.use_locks_and_timers(self.transcript.len() / 16);
+            self.use_streams();
         }
         match self.random.below(20) {
             0..=1 => return self.use_keys(),
@@ -410,6 +411,27 @@ impl Actor {
                 self.send("POST", "/api/v1/timers", "/api/v1/timers", &ops);
                 self.send("GET", "/api/v1/timers/:queue", "/api/v1/timers/orders", &Value::Null);
             }
+        }
+    }
+
+    fn use_streams(&mut self) {
+        let query = json!({ "name": "totals", "source_queue": "sales", "config_hash": "h" });
+        let query_id = self.send("POST", "/streams/v1/queries", "/streams/v1/queries", &query)["query_id"].take();
+        self.send("POST", "/api/v1/push", "/api/v1/push", &json!({ "items": [{ "queue": "sales", "payload": 1 }] }));
+        let pop = "/api/v1/pop/queue/sales?consumerGroup=streams.totals&subscriptionMode=all";
+        let popped = self.send("GET", "/api/v1/pop/queue/:queue", pop, &Value::Null);
+        let (partition_id, key) = (&popped["partitionId"], self.random.below(3).to_string());
+        let body = json!({
+            "query_id": query_id, "partition_id": partition_id, "partition_ids": [partition_id],
+            "state_ops": [{ "type": "upsert", "key": key, "value": 1 }], "ack": { "leaseId": popped["leaseId"] },
+        });
+        // With the lease of the pop, the partition is busy.
+        for route in ["claim", "cycle", "state/get", "state/partitions"] {
+            let target = format!("/streams/v1/{route}");
+            self.send("POST", &target, &target, &body);
+        }
+        if key == "0" {
+            self.send("DELETE", "/streams/v1/queries/:name", "/streams/v1/queries/totals", &Value::Null);
         }
     }
 

@@ -7,6 +7,7 @@ from conftest import Broker
 from users import USERS, Operator
 
 HIDDEN = "hidden"
+STREAM = {"name": HIDDEN, "source_queue": HIDDEN, "config_hash": HIDDEN}
 # What any valid credential may call.
 OPEN = {"auth_me", "auth_check", "page", "page_file", "openapi", "livez", "readyz", "health"}
 # The default of JWT_SKIP_PATHS has them.
@@ -20,6 +21,7 @@ def requests(message):
     ack["status"] = "completed"
     one = queue | {"messages": [{"payload": 1}]}
     key = {"ns": HIDDEN, "key": HIDDEN}
+    stream = {"query_id": message["query_id"]}
     return {
         "push": one,
         "pop": f"queue={HIDDEN}",
@@ -48,12 +50,18 @@ def requests(message):
         "trace": {name: message[name] for name in ("transactionId", "partitionId")} | {"data": {}},
         "dlq_delete": f"queue={HIDDEN}",
         "dlq_redrive": queue,
+        "stream_register": STREAM,
+        "stream_state": stream | {"partition_id": message["partitionId"]},
+        "stream_cycle": stream | {"partition_id": message["partitionId"]},
+        "stream_partitions": stream,
+        "stream_claim": stream | {"partition_ids": [message["partitionId"]]},
         "rules_delete": "principal=User:x",
     }
 
 
 def fill(operator):
-    """Gives everything a name that begins with `hidden`, and a payload that says `classified`. Returns a dead letter."""
+    """Gives everything a name that begins with `hidden`, and a payload that says `classified`. Returns a dead letter, with
+    the id of a stream."""
     operator.ok("POST", "/api/v1/ephemeral/push", {"queue": HIDDEN, "messages": [{"payload": "classified"}]})
     options = {"queue": HIDDEN, "namespace": HIDDEN, "task": HIDDEN, "options": {"sla": "99% within 1s"}}
     operator.ok("POST", "/api/v1/configure", options)
@@ -68,7 +76,10 @@ def fill(operator):
     timer = {"op": "schedule", "queue": HIDDEN, "timerKey": HIDDEN, "txn": "classified", "delayMs": 600_000, "payload": "MQ=="}
     operator.ok("POST", "/api/v1/timers", [timer])
     operator.add_user(HIDDEN)
-    return dead | {"leaseId": operator.ok("GET", pop)["leaseId"]}
+    stream = {"query_id": operator.ok("POST", "/streams/v1/queries", STREAM)["query_id"]}
+    state = [{"type": "upsert", "key": HIDDEN, "value": "classified"}]
+    operator.ok("POST", "/streams/v1/cycle", stream | {"partition_id": dead["partitionId"], "state_ops": state})
+    return dead | stream | {"leaseId": operator.ok("GET", pop)["leaseId"]}
 
 
 def test_a_user_without_rights_is_refused_or_shown_nothing_on_every_route(tmp_path):

@@ -30,7 +30,7 @@ UNSEEN = {
 
 SINGLE_TOURS = (
     tours.ephemeral_queues, tours.pushes_and_pops, tours.keys, tours.transactions, tours.queues_and_groups, tours.logs,
-    tours.locks, tours.timers, tours.spool, tours.dead_letters, tours.switches_and_grants, tours.reports,
+    tours.locks, tours.timers, tours.streams, tours.spool, tours.dead_letters, tours.switches_and_grants, tours.reports,
 )
 
 

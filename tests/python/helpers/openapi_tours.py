@@ -163,6 +163,25 @@ def timers(api):
     api.post("transaction", {"timers": [schedule | {"delayMs": 1e12}]}, status=403)
 
 
+def streams(api):
+    def call(route, **members):
+        return api.post(f"/streams/v1/{route}", query | members)
+
+    registration = {"name": "totals", "source_queue": "sales", "config_hash": "one"}
+    query = {"query_id": api.post("/streams/v1/queries", registration)["query_id"]}
+    api.post("/streams/v1/queries", registration | {"config_hash": "two"}, status=409)
+    push(api, "sales")
+    [message] = pop(api, "sales", "streams.totals")
+    partition = {"partition_id": message["partitionId"]}
+    cycle = partition | {"ack": {"leaseId": message["leaseId"]}, "push_items": [{"queue": "totals"}]}
+    call("cycle", **cycle, state_ops=[{"type": "upsert", "key": "sum", "value": 7}])
+    call("cycle", **cycle)
+    call("state/get", **partition)
+    call("state/partitions")
+    call("claim", partition_ids=[message["partitionId"]])
+    api.delete("/streams/v1/queries/totals")
+
+
 def spool(api):
     api.post("system/maintenance", {"enabled": True})
     assert push(api, "postponed")[0]["status"] == "buffered"

@@ -166,6 +166,22 @@ impl Site {
         self.once("keys", || self.post_all("/api/v1/kv", 32, (0..256).map(put), |ops| ops));
     }
 
+    /// A stream with 8 MB of state in one partition. Returns their ids, as the members of a request.
+    pub fn stream(&self) -> Value {
+        self.once("stream", || {
+            let query = json!({ "name": "stream", "source_queue": "source", "config_hash": "h" });
+            let query_id = self.call("POST", "/streams/v1/queries", &query)["query_id"].take();
+            self.push(1, [json!({ "queue": "source", "payload": 1 })].into_iter());
+            let partition_id = self.call("GET", "/api/v1/pop/queue/source", &Value::Null)["partitionId"].take();
+            for n in 0..8 {
+                let ops = json!([{ "type": "upsert", "key": format!("k{n}"), "value": noise(1_000_000) }]);
+                let cycle = json!({ "query_id": query_id, "partition_id": partition_id, "state_ops": ops });
+                self.call("POST", "/streams/v1/cycle", &cycle);
+            }
+            json!({ "query_id": query_id, "partition_id": partition_id })
+        })
+    }
+
     /// A full page of locks with long names.
     pub fn locks(&self) {
         let acquire = |n| json!({ "op": "acquire", "name": format!("{}{n}", noise(200)), "owner": noise(200), "ttlSeconds": 86_400 });

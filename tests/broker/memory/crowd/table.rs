@@ -186,6 +186,21 @@ pub const ROUTES: &[Route] = routes! {
     };
     "lock_list" site => { site.locks(); [get("locks?limit=1000").at_least(400_000)] };
 
+    "stream_register" => [post("/streams/v1/queries", json!({ "name": "other", "source_queue": "q", "config_hash": "h" }))];
+    "stream_state" site => [post("/streams/v1/state/get", site.stream()).at_least(8 * MB)];
+    "stream_cycle" site => {
+        let mut cycle = site.stream();
+        cycle["state_ops"] = json!([{ "type": "upsert", "key": "k0", "value": noise(MB) }]);
+        cycle["push_items"] = vec![json!({ "queue": "sink" }); site.up_to(20_000)].into();
+        [post("/streams/v1/cycle", cycle)]
+    };
+    "stream_partitions" site => [post("/streams/v1/state/partitions", json!({ "query_id": site.stream()["query_id"] }))];
+    "stream_claim" site => {
+        let ids: Vec<_> = (0..site.up_to(1000)).map(tenant).collect();
+        [post("/streams/v1/claim", json!({ "query_id": site.stream()["query_id"], "partition_ids": ids }))]
+    };
+    "stream_delete" site => { site.stream(); [delete("/streams/v1/queries/stream")] };
+
     "durable_push" site => {
         let items = vec![json!({ "queue": "pushed", "payload": 1 }); site.up_to(20_000)];
         [post("push", json!({ "items": items }))]

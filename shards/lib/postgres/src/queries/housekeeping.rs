@@ -51,8 +51,8 @@ const RANGES_OF_DROPPED: Sql = Sql {
 const STATE_OF_DROPPED: Sql = Sql {
     text: "WITH found AS MATERIALIZED (
             SELECT d.id, s.at FROM queen.dropped_partition d CROSS JOIN LATERAL (
-                SELECT ctid AS at FROM queen.stream_state WHERE partition_id = d.id ORDER BY query_id, key
-                LIMIT $2 FOR UPDATE SKIP LOCKED) s
+                SELECT ctid AS at FROM queen.stream_state WHERE partition_id BETWEEN d.id AND d.id
+                ORDER BY partition_id LIMIT $2 FOR UPDATE SKIP LOCKED) s
             WHERE d.id >= $1 ORDER BY d.id LIMIT $2),
         gone AS (DELETE FROM queen.stream_state WHERE ctid = ANY(ARRAY(SELECT at FROM found)))
         SELECT id FROM found ORDER BY id DESC LIMIT 1",
@@ -68,7 +68,7 @@ const DROPPED: Sql = Sql {
            segments AS (DELETE FROM queen.segment WHERE partition_id = ANY(ARRAY(SELECT id FROM over))),
            ranges AS (DELETE FROM queen.aborted_range WHERE partition_id = ANY(ARRAY(SELECT id FROM over))),
            states AS (DELETE FROM queen.stream_state WHERE ctid = ANY(ARRAY(SELECT s.ctid FROM over o CROSS JOIN LATERAL (
-               SELECT ctid FROM queen.stream_state WHERE partition_id = o.id ORDER BY query_id, key) s)))
+               SELECT ctid FROM queen.stream_state WHERE partition_id BETWEEN o.id AND o.id ORDER BY partition_id) s)))
            DELETE FROM queen.dropped_partition WHERE id = ANY(ARRAY(SELECT id FROM over))",
     types: &[Type::INT8],
 };

@@ -6,6 +6,7 @@ mod encryption;
 mod jobs;
 mod maintenance;
 mod meter;
+mod streams;
 mod timers;
 mod users;
 
@@ -51,6 +52,7 @@ fn check_jobs_after(history: &str) {
             encryption::run_all(&meter).await;
             maintenance::run_all(&meter).await;
             users::run_all(&meter).await;
+            streams::run_all(&meter, name).await;
             if name == "late" {
                 compaction::run_all(&meter, name).await;
             }

@@ -46,3 +46,6 @@ INSERT INTO queen.timer (target, due_us, broker, written_us, deliver_us, created
 INSERT INTO queen.access_head SELECT tenant, 50000, 1, false FROM other UNION ALL SELECT queue, 1, 1, false FROM other
     ON CONFLICT DO NOTHING;
 INSERT INTO queen.access_entry SELECT tenant, n, sha256(n::text::bytea), n % 2 = 0, '{}' FROM other ON CONFLICT DO NOTHING;
+INSERT INTO queen.stream_query SELECT queue, queue, 'other', 'wide', 'h', 1 FROM other ON CONFLICT DO NOTHING;
+INSERT INTO queen.stream_state SELECT partition, md5('queue1')::uuid, 'k'::bytea, NULL::int8, us, 1, '1'::bytea FROM other
+    UNION ALL SELECT md5('partition2')::uuid, queue, 'k', NULL, us, 1, '1' FROM other ON CONFLICT DO NOTHING;

@@ -80,7 +80,9 @@ impl Edge {
         if !request.pushes.is_empty() && self.grants.is_push_maintenance() {
             return Err(ApiError::maintenance());
         }
-        call.guard.take_quota(Flow::Produce, sent.len(), self)?;
+        if plan.items > 0 || plan.state_bytes() > 0 {
+            call.guard.take_quota(Flow::Produce, sent.len(), self)?;
+        }
         let mut usage = DurableUsage::of_messages(&request.pushes);
         usage.bytes += plan.state_bytes().cast_unsigned();
         self.check_durable_usage(tenant, usage, &request.pushes, call.now)?;
@@ -144,6 +146,7 @@ fn plan(body: CycleBody<'_>, producer: Option<&str>) -> Result<(TransactionReque
         trace: None,
         payload: item.payload.as_bytes(),
         kafka_time_ms: None,
+        headers: item.headers,
     });
     let (pushes, planned_pushes) = push::plan(messages, producer, &QueueIds::new());
     let ack = body.ack.map(|ack| {

@@ -1,7 +1,7 @@
 //! The members of the bodies of streams, for the table of routes.
 
 use crate::http::fields::{
-    Field,
+    Field, HEADERS,
     Kind::{Any, Boolean, Integer, Number, Object, Objects, Text, Texts, Word},
     field, required,
 };
@@ -52,6 +52,7 @@ pub(crate) const STREAM_CYCLE: &[Field] = &[
             field("data", Any, "The same as `payload`."),
             field("transactionId", Text, "If the partition has a message with this id, the item is left out."),
             field("messageId", Text, "The `transactionId` of an item without one."),
+            HEADERS,
         ]),
         "The messages to push, at most 50,000.",
     ),

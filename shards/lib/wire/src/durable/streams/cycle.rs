@@ -7,6 +7,7 @@ use super::{check_key, partition_id, query_id, rounded};
 use crate::body::fields::{self, Member, Minimum, required};
 use crate::body::{BodyError, Context};
 use crate::durable::{Choice, STEPS_MAX, ack::read_group, free_text, push::DEFAULT_PARTITION, queue, text};
+use crate::headers::Headers;
 use crate::json::{JsonError, Scanner};
 use crate::name;
 
@@ -58,6 +59,8 @@ pub struct SinkItem<'a> {
     pub transaction_id: Option<Cow<'a, str>>,
     /// JSON text.
     pub payload: &'a str,
+    /// Its headers.
+    pub headers: Headers<'a>,
 }
 
 /// The ack of a cycle.
@@ -177,7 +180,7 @@ fn value<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<(&'a str, Opti
 /// An item that names no queue is `None`.
 fn item<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Member<SinkItem<'a>>, JsonError> {
     let (mut queue_name, mut partition, mut transaction_id, mut message_id) = (Ok(None), Ok(None), Ok(None), Ok(None));
-    let (mut payload, mut data) = (None, None);
+    let (mut payload, mut data, mut headers) = (None, None, Headers::default());
     fields::members(scanner, depth_max, |scanner, key| {
         let json = |scanner: &mut Scanner<'a>| scanner.value(depth_max).map(|span| Some(scanner.text(span)));
         if key.is("queue") {
@@ -190,6 +193,8 @@ fn item<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Member<SinkItem
             data = json(scanner)?;
         } else if key.is("transactionId") {
             transaction_id = text(scanner, "transactionId", depth_max, name::check_transaction_id)?;
+        } else if key.is("headers") {
+            headers = Headers::read(scanner, key, depth_max)?;
         } else if key.is("messageId") {
             message_id = text(scanner, "messageId", depth_max, name::check_transaction_id)?;
         } else {
@@ -201,7 +206,7 @@ fn item<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Member<SinkItem
         let partition = not_empty(partition?).unwrap_or(Cow::Borrowed(DEFAULT_PARTITION));
         let transaction_id = not_empty(transaction_id?).or(not_empty(message_id?));
         let payload = payload.or(data).unwrap_or(NO_PAYLOAD);
-        Ok(queue_name?.map(|queue| SinkItem { queue, partition, transaction_id, payload }))
+        Ok(queue_name?.map(|queue| SinkItem { queue, partition, transaction_id, payload, headers }))
     })())
 }
 
