@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::{
     http::{
-        Edge,
+        Edge, access,
         dispatch::{Call, HandlerOutcome},
         fields::{Field, Kind, RESOURCE_TYPES, field, required},
         reply::Reply,
@@ -79,7 +79,10 @@ impl Edge {
         let body = queen_coop::copy(call.request.body);
         // A caller may have many thousands of rules.
         Ok(call.respond_with(rt::offload(move || {
-            let question = parse(&body)?;
+            let question: Question = access::parse(&body)?;
+            if question.resources.len() > RESOURCES_MAX {
+                return Err(ApiError::bad_request(format_args!("`resources` may have {RESOURCES_MAX} elements")));
+            }
             let resources: Vec<_> = question.resources.iter().map(Named::resource).collect::<Result<_, _>>()?;
             let answer = caller.map_or_else(
                 || json!({"users": false}),
@@ -88,16 +91,6 @@ impl Edge {
             Ok(Reply::json(200, answer.to_string().into_bytes()))
         })))
     }
-}
-
-fn parse(body: &[u8]) -> Result<Question, ApiError> {
-    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii();
-    let question: Question = serde_json::from_slice(if body.is_empty() { b"{}" } else { body })
-        .map_err(|error| ApiError::bad_request(format!("{:.300}", error.to_string())))?;
-    if question.resources.len() > RESOURCES_MAX {
-        return Err(ApiError::bad_request(format_args!("`resources` may have {RESOURCES_MAX} elements")));
-    }
-    Ok(question)
 }
 
 impl Named {
