@@ -5,12 +5,11 @@ use std::{
     cell::{OnceCell, RefCell},
     net::IpAddr,
     rc::Rc,
-    time::UNIX_EPOCH,
 };
 
 use queen_auth::{Denial, Identity, Refusal, Subject, Users};
 use queen_ephemeral::Millis;
-use queen_listener::net::stream::Stream;
+use queen_listener::{kafka::unix_ms, net::stream::Stream};
 
 use super::guard::Guard;
 use crate::shard::{
@@ -59,7 +58,7 @@ impl Client {
         let known = self.known(stream);
         let (subject, mut certified) = (known.subject.as_ref()?, known.certified.borrow_mut());
         Some(match &*certified {
-            _ if subject.expires_s < unix_ms() / 1000 => Err(Refusal::Expired.into()),
+            _ if subject.expires_s < unix_ms().unsigned_abs() / 1000 => Err(Refusal::Expired.into()),
             Some((identity, generation)) if *generation == users.generation() => Ok(Rc::clone(identity)),
             _ => users.of_certificate(&subject.name).map(|found| {
                 let identity = Identity { expires_s: Some(subject.expires_s + 1), ..found };
@@ -74,7 +73,7 @@ impl Client {
         // The wait of a JWT outlasts it, as it does without users.
         let expires_s = principal.identity().expires_s.filter(|_| principal.identity().proof.is_some());
         let ends_ms = expires_s.map_or(Millis::MAX, |expires_s| {
-            shard.now_ms().saturating_add(expires_s.saturating_mul(1000).saturating_sub(unix_ms()))
+            shard.now_ms().saturating_add(expires_s.saturating_mul(1000).saturating_sub(unix_ms().unsigned_abs()))
         });
         known.pending.replace(Some(Pending { guard, generation, verdict: Ok(true), ends_ms }));
     }
@@ -105,8 +104,4 @@ impl Pending {
             self.verdict = Err(ApiError::new(Code::TokenExpired, "The credential has expired during the request"));
         }
     }
-}
-
-fn unix_ms() -> u64 {
-    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }
