@@ -291,15 +291,9 @@ fn list(context: &Context) -> Result {
         ("PASSWORD", "/scram", yes_or_no),
         ("SUBJECTS", "/subjects", joined),
     ];
-    let (mut listing, mut after) = (Listing::new(context.format, "users", &columns), None::<String>);
-    loop {
-        let page: Value = context.client.call(&Request::get(USERS).with("after", after.as_deref()))?;
-        cells::elements(&page["users"]).iter().try_for_each(|user| listing.add(user.clone()))?;
-        match page["next"].as_str() {
-            Some(next) if after.as_deref() != Some(next) => after = Some(next.to_owned()),
-            _ => return Ok(listing.finish(json!({}), "There are no users\n")?),
-        }
-    }
+    let mut listing = Listing::new(context.format, "users", &columns);
+    context.client.each_row_in(["users", "next"], USERS, None, None, |user| Ok(listing.add(user)?))?;
+    Ok(listing.finish(json!({}), "There are no users\n")?)
 }
 
 fn show(context: &Context, mut user: Value, password: Option<String>) -> Result {

@@ -261,6 +261,18 @@ impl Client {
         path: &str,
         prefix: Option<&str>,
         limit: Option<u64>,
+        visit: impl FnMut(Value) -> Result,
+    ) -> Result<u64> {
+        self.each_row_in(["rows", "nextAfter"], path, prefix, limit, visit)
+    }
+
+    /// The same for a listing with other names for its rows and its next page.
+    pub(crate) fn each_row_in(
+        &self,
+        [rows_member, next_member]: [&str; 2],
+        path: &str,
+        prefix: Option<&str>,
+        limit: Option<u64>,
         mut visit: impl FnMut(Value) -> Result,
     ) -> Result<u64> {
         const PAGE_ROWS: u64 = 1000;
@@ -273,10 +285,12 @@ impl Client {
             let request = Request::get(path).with("prefix", prefix).with("after", after.as_deref());
             let answer = self.send(&request.with("limit", Some(&wanted.to_string())))?;
             let mut page: serde_json::Map<String, Value> = answer.json()?;
-            let Some(Value::Array(rows)) = page.remove("rows") else { return Err(Error::Failed(answer.foreign())) };
+            let Some(Value::Array(rows)) = page.remove(rows_member) else {
+                return Err(Error::Failed(answer.foreign()));
+            };
             count += rows.len() as u64;
             rows.into_iter().try_for_each(&mut visit)?;
-            match page.remove("nextAfter") {
+            match page.remove(next_member) {
                 Some(Value::String(next)) if after.as_ref() == Some(&next) => {
                     return Err(Error::Failed(answer.foreign()));
                 }
