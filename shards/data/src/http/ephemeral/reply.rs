@@ -1,8 +1,11 @@
-//! Who may reply to a request: those who may read its queue. Names of inboxes can be guessed, so a name is no right.
+//! Checks the right to reply to a request. The replier needs Read on the queue that the request was sent to. Knowing the
+//! name of the inbox is not enough, because that can be guessed.
 //!
-//! Only the owner of an inbox knows that queue, and only the client's broker decides. So a reply to another shard or node
-//! says in `reply_to` for which queue its sender is cleared. If the inbox has another one, the owner refuses with that
-//! queue's name. An empty push asks for it first.
+//! The replier's broker checks its rights, but only the shard that owns the inbox knows the queue. If that is another shard,
+//! a reply takes two pushes:
+//!
+//! 1. An empty push, with an empty `reply_to`. The owner refuses it, and the error's message is the name of the queue.
+//! 2. The reply, with the queue that was checked in `reply_to`. The owner refuses it if the inbox has another queue by then.
 
 use std::{
     future::poll_fn,

@@ -40,8 +40,10 @@ pub(super) struct Replica {
 
 struct Known {
     head: Head,
-    /// The hash of each row that is no removal, by its entry, and their sum.
+    /// The hash of each stored row, by the id of what it describes, such as a user or a rule. Rows that record a removal are
+    /// left out.
     hashes: HashMap<[u8; 32], i64>,
+    /// The sum of these hashes. It differs from the store's checksum if a row is missing or was changed.
     checksum: i64,
 }
 
