@@ -135,6 +135,107 @@ def test_set_says_when_an_option_is_not_what_was_asked(clis, queue):
     assert "retentionEnabled=true" in clis[0].run("queue", "set", queue, "-d", "retentionSeconds=60")[1]
 
 
+def test_set_gives_a_topic_more_partitions_and_never_fewer(nodes, clis, queue):
+    a, b, c = clis
+
+    def partitions():
+        return len(nodes[1].connect().describe(queue).partitions)
+
+    assert a.json("queue", "set", queue, "partitions=4")["options"]["kafkaWidth"] == 4
+    assert partitions() == 4
+    assert b.json("queue", "set", queue, "partitions=6")["options"]["kafkaWidth"] == 6
+    eventually("six partitions", lambda: partitions() == 6)
+    assert "has 6 partitions" in b.error("queue", "set", queue, "partitions=5", "retryLimit=9")
+    for wrong in "", "0", "many":
+        assert "nothing was changed" in c.error("queue", "set", queue, f"partitions={wrong}", code=2)
+    assert "100000" in c.error("queue", "set", queue, "partitions=1000000")
+    assert "no option" in c.error("queue", "set", queue, "-e", "partitions=2", code=2)
+    assert c.json("queue", "show", queue)["options"]["retryLimit"] == 3
+
+
+def test_set_takes_a_backoff_with_units(clis, queue):
+    a, b, _ = clis
+    assert "without backoffMs" in a.run("queue", "set", queue, "backoffFactor=3")[1]
+    assert a.run("queue", "set", queue, "backoffMs=1.5s", "backoffMaxMs=10m", "backoffJitterPercent=20%")[1] == ""
+    shown = {name: value for name, value in b.json("queue", "show", queue)["options"].items() if name.startswith("backoff")}
+    assert shown == {"backoffMs": 1500, "backoffFactor": 3, "backoffMaxMs": 600_000, "backoffJitterPercent": 20}
+    assert re.search(r"backoffMs +1500\n", b.terminal("queue", "show", queue))
+    assert "backoffFactor" in a.error("queue", "set", queue, "backoffFactor=1.5")
+    assert "backoffMs" not in a.json("queue", "set", queue, "backoffMs=")["options"]
+
+
+def test_what_the_broker_ignores_is_printed_once(clis, queue):
+    def with_a_header(request, body):
+        status, headers, answer = forward(clis[0].url, request.path, body.replace(b'"backoffMs":5,', b""))
+        return status, headers | {"x-queen-ignored": "backoffMs, priority (it is off)"}, answer
+
+    told = "queen: the broker ignores backoffMs, priority (it is off)\n"
+    with server(with_a_header) as url:
+        for command in ["push", queue, 1], ["queue", "set", queue, "priority=1"], ["queue", "show", queue], ["status"]:
+            assert Cli(url).run(*command)[1] == told
+        assert "applied all but this: backoffMs\n" in Cli(url).error("queue", "set", queue, "backoffMs=5", "priority=2")
+    assert clis[0].run("queue", "set", queue, "ttl=60")[1].count("queen: ") == 1
+
+
+@covers("queue purge")
+def test_purge_deletes_messages_and_keeps_the_rest(nodes, clis, queue):
+    a, b, c = clis
+    a.json("queue", "set", queue, "retryLimit=9")
+    a.json("push", queue, "-p", "eu", 1)
+    give_up(nodes[0], queue)
+    a.json("push", queue, "-p", "eu", 2, 3)
+    a.json("push", queue, "-p", "us", 4, 5)
+    assert re.search("delete 5 messages.*--yes", b.error("queue", "purge", queue))
+    assert "no partition" in b.error("queue", "purge", queue, "-p", "typo", "--yes")
+    assert b.json("queue", "purge", queue, "-p", "us", "-y") == {"name": queue, "kind": "durable", "partition": "us", "purged": 2}
+    assert c.payloads("tail", queue) == [1, 2, 3]
+
+    def with_a_late_push(request, body):
+        if request.path.endswith("/log-start"):
+            a.json("push", queue, "-p", "eu", 6)
+        return forward(b.url, request.path, body)
+
+    with server(with_a_late_push) as url:
+        assert "Deleted 3 messages" in Cli(url).terminal("queue", "purge", queue, typed="y\n")
+    assert b.payloads("pop", queue, "-g", "g", "--all") == [6]
+    shown = c.json("queue", "show", queue)
+    assert (shown["messages"], shown["deadLetters"], shown["options"]["retryLimit"]) == (1, 1, 9)
+    assert [b.json("queue", "purge", queue, "-y")["purged"] for _ in range(2)] == [1, 0]
+    a.json("push", queue, 7)
+    a.json("queue", "set", queue, "kafkaConfigs.cleanup.policy=compact")
+    assert "cleanup.policy" in a.error("queue", "purge", queue, "-y")
+    assert "there is no queue" in a.error("queue", "purge", "typo", "-y")
+
+
+def test_purge_reaches_all_partitions_of_both_kinds(nodes, clis, queue):
+    a, b, c = clis
+    nodes[0].call("POST", "push", {"items": [{"queue": queue, "partition": f"p{at}", "payload": at} for at in range(1100)]})
+    for partition in range(6):
+        a.json("push", queue, "-e", "-p", partition, 1)
+    assert "--durable or --ephemeral" in b.error("queue", "purge", queue, "-y", code=2)
+    assert "delete 6 messages of the ephemeral" in b.error("queue", "purge", queue, "-e")
+    for kind, count in ("-e", 6), ("-d", 1100):
+        assert b.json("queue", "purge", queue, kind, "-y")["purged"] == count
+        assert c.json("queue", "show", queue, kind)["messages"] == 0
+    a.json("queue", "rm", queue, "-d", "-y")
+    assert "needs a durable queue" in b.error("queue", "purge", queue, "-p", 1, "-y", code=2)
+
+
+def test_pushed_headers_come_back_in_their_order(clis, queue):
+    a, b, c = clis
+    headers = {"type": "paid", "Note": 'a="é"', "empty": ""}
+    assert a.run("push", queue, 1, 2, *(f"--header={name}={value}" for name, value in headers.items()))[1] == ""
+    a.json("push", queue, 3)
+    assert re.search(r'headers=\{"type":"paid".*\}  1\n', b.terminal("tail", queue))
+    for command in "tail", "pop":
+        shown = [list(message.get("headers", {}).items()) for message in c.messages(command, queue, "--all")]
+        assert shown == [list(headers.items())] * 2 + [[]]
+    assert "given twice" in a.error("push", queue, 1, "-H", "a=1", "-H", "a=2", code=2)
+    assert "type=paid" in a.error("push", queue, 1, "-H", "type: paid", code=2)
+    a.json("push", f"e{queue}", "-e", 1)
+    assert "--header needs a durable queue" in a.error("push", f"e{queue}", 1, "-H", "a=1", code=2)
+
+
 @covers("push", "pop")
 @pytest.mark.parametrize("kind", ["--durable", "--ephemeral"])
 def test_payloads_arrive_byte_for_byte_and_in_order(clis, queue, kind):
@@ -269,6 +370,49 @@ def test_a_group_shows_its_lag_and_can_be_moved(clis, queue, group):
     assert "there is no group" in a.error("group", "lag", "typo", "-q", queue)
     assert "--create" in a.error("group", "seek", "new", queue, "--to", "start", "--yes")
     assert a.json("group", "seek", "new", queue, "--to", "start", "--create", "--yes")["lag"] == 5
+
+
+@covers("group show")
+def test_a_group_with_its_first_lease_is_starting_for_people_and_dead_for_programs(nodes, clis, queue):
+    a, b, c = clis
+    for name in queue, f"{queue}2":
+        a.json("push", name, 1, 2, 3)
+    a.json("group", "seek", queue, f"{queue}2", "--to", "start", "--create", "--yes")
+    [message] = nodes[0].call("GET", f"pop/queue/{queue}?group={queue}&subscriptionMode=all&batch=1")["messages"]
+    for screen in b.terminal("group", "ls"), b.terminal("group", "show", queue):
+        assert re.search(rf"{queue} +Starting +3 (?s:.*){queue}2 +Dead +3 ", screen)
+    [row] = b.json("group", "ls", "-q", queue)["groups"]
+    assert row | {"lagSeconds": 0} == {"group": queue, "queue": queue, "kind": "group", "state": "Dead", "lag": 3, "lagSeconds": 0}
+    shown = c.json("group", "show", queue)
+    assert (shown["kind"], shown["members"], shown["lag"]) == ("group", None, 6)
+    assert [(row["state"], row["leasedPartitions"]) for row in shown["queues"]] == [("Dead", 1), ("Dead", 0)]
+    ack = {name: message[name] for name in ("transactionId", "partitionId", "leaseId")}
+    nodes[0].call("POST", "ack", ack | {"group": queue, "status": "completed"})
+    [row] = c.json("group", "show", queue, "-q", queue)["queues"]
+    assert (row["state"], row["lag"], row["consumed"], row["subscriptionMode"]) == ("Stable", 2, 1, "all")
+    assert "there is no group" in a.error("group", "show", "typo")
+
+
+@covers("group rm")
+def test_a_group_is_deleted_on_one_queue_or_on_all(clis, queue):
+    a, b, c = clis
+    group, queues = f"{queue}/g", [f"{queue}-{number}" for number in range(3)]
+    for name in queues:
+        a.json("push", name, 1, 2)
+        a.run("pop", name, "-g", group)
+    a.run("pop", queues[0], "-g", "other")
+    assert re.search("on 3 queues.*3 messages.*--yes", b.error("group", "rm", group))
+    assert "nothing was changed" in b.terminal("group", "rm", group, typed="n\n", code=1)
+    assert b.json("group", "rm", group, "-q", queues[2], "-y") == {"group": group, "queues": queues[2:], "deleted": True, "lag": 1}
+    assert b.json("group", "rm", group, "-y")["queues"] == queues[:2]
+    assert "there is no group" in c.error("group", "rm", group, "-y")
+    assert (b.payloads("pop", queues[0], "-g", group), b.payloads("pop", queues[0], "-g", "other")) == ([1], [2])
+
+    a.json("push", queue, "-e", 1, 2)
+    a.run("pop", queue, "-g", group)
+    assert "1 message to consume" in b.error("group", "rm", group, "-q", queue, "-e")
+    assert b.json("group", "rm", group, "-q", queue, "-e", "-y")["deleted"]
+    assert "there is no group" in c.error("group", "rm", group, "-q", queue, "-e", "-y")
 
 
 @pytest.mark.full
@@ -495,7 +639,7 @@ def test_escape_sequences_stay_text_on_the_terminal(nodes, clis, queue):
     assert (letter["payload"], letter["error"]) == (HOSTILE, HOSTILE)
     commands = [
         ["pop", name, "-g", name], ["tail", name], ["tail", name, "--raw"], ["queue", "ls"], ["queue", "show", name],
-        ["queue", "set", name, f"task={name}"], ["group", "ls"], ["group", "lag", name], ["dlq", "ls", queue],
+        ["queue", "set", name, f"task={name}"], ["group", "ls"], ["group", "lag", name], ["group", "show", name], ["dlq", "ls", queue],
         ["dlq", "show", queue, letter["id"]], ["check", "lag", "-q", name, "-c", "1h"],
     ]
     screens = [cli.terminal(*command, *form) for command in commands for form in ([], ["-o", "json"])]

@@ -151,6 +151,7 @@ def test_an_unset_variable_is_no_name_and_no_id(nowhere):
     for line in [
         "push _ 1", "push q 1 --id _", "push q 1 -p _", "pop _", "pop q -g _", "pop q -p _", "tail _", "queue show _",
         "queue set _", "queue rm _", "group lag _", "group seek _ q --to end", "dlq ls _", "dlq rm _", "dlq redrive q --to _",
+        "queue purge _", "queue purge q -p _", "group show _", "group rm _", "group rm g -q _",
     ]:
         assert "must not be empty" in Cli(nowhere).error(*(word.strip("_") for word in line.split()), code=2), line
 

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// The most that is shown of a text from the other side, in columns.
-const MESSAGE_COLUMNS_MAX: usize = 600;
+const MESSAGE_COLUMNS_MAX: usize = 1000;
 
 impl Client {
     /// Why no answer came.
@@ -86,7 +86,7 @@ impl Client {
     }
 
     /// A text from the other side, which may repeat the token.
-    fn quote(&self, text: &str) -> String {
+    pub(super) fn quote(&self, text: &str) -> String {
         let text = self.token.as_ref().map_or_else(|| text.to_owned(), |token| text.replace(token, "(not shown)"));
         shortened(&text, MESSAGE_COLUMNS_MAX)
     }

@@ -7,10 +7,11 @@ mod options;
 mod unix;
 
 use std::{
+    collections::BTreeSet,
     net::IpAddr,
     path::PathBuf,
     sync::{
-        Arc,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     thread,
@@ -42,6 +43,9 @@ const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 const TENANT_HEADER: &str = "x-queen-tenant";
+
+/// The most texts about what was ignored that one command prints.
+const IGNORED_MAX: usize = 100;
 
 /// A dot is escaped too, or `..` would leave the path.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
@@ -130,6 +134,16 @@ impl Answer {
         self.headers.get(name)?.to_str().ok()
     }
 
+    /// What the broker has ignored of the request. The header may come several times.
+    fn ignored(&self) -> impl Iterator<Item = &str> {
+        self.headers.get_all("x-queen-ignored").iter().filter_map(|value| value.to_str().ok())
+    }
+
+    /// Whether the broker names this member of the request as ignored.
+    pub(crate) fn ignores(&self, name: &str) -> bool {
+        self.ignored().flat_map(|text| text.split(", ")).any(|note| note.split([' ', '=']).next() == Some(name))
+    }
+
     pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T> {
         serde_json::from_slice(&self.body).map_err(|_| Error::Failed(self.foreign()))
     }
@@ -147,6 +161,8 @@ pub(crate) struct Client {
     timeout: Duration,
     /// Until something has answered, a missing answer is more likely a wrong URL than a restart.
     has_answered: AtomicBool,
+    /// What the user has been told of that the broker ignores.
+    ignored: Mutex<BTreeSet<String>>,
 }
 
 impl Client {
@@ -182,7 +198,7 @@ impl Client {
             ),
         };
         let has_answered = AtomicBool::new(false);
-        Ok(Self { agent, url, base, token, tenant, ca_file, timeout, has_answered })
+        Ok(Self { agent, url, base, token, tenant, ca_file, timeout, has_answered, ignored: Mutex::default() })
     }
 
     /// The same caller at another member of the cluster, by the address that the broker has for it.
@@ -347,7 +363,19 @@ impl Client {
             body.with_config().limit(ANSWER_BYTES_MAX).read_to_vec().map_err(|error| self.unreachable(&error))?;
         self.has_answered.store(true, Ordering::Relaxed);
         let url = url.split('?').next().unwrap_or_default().to_owned();
-        Ok(Answer { url, status: head.status.as_u16(), headers: head.headers, body })
+        let answer = Answer { url, status: head.status.as_u16(), headers: head.headers, body };
+        self.note_ignored(&answer);
+        Ok(answer)
+    }
+
+    /// Prints what the broker has ignored, once, however many requests the command makes.
+    fn note_ignored(&self, answer: &Answer) {
+        let mut told = self.ignored.lock().unwrap_or_else(PoisonError::into_inner);
+        for text in answer.ignored() {
+            if told.len() < IGNORED_MAX && told.insert(text.to_owned()) {
+                note(&format!("the broker ignores {}", self.quote(text)));
+            }
+        }
     }
 
     fn run(

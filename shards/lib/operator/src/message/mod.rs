@@ -34,9 +34,10 @@ struct Message {
     /// Of a request: the inbox that waits for its reply.
     #[serde(skip_serializing_if = "Option::is_none")]
     reply_to: Option<String>,
-    /// Of a Kafka record, as its headers are.
+    /// Of a Kafka record.
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<Box<RawValue>>,
+    /// An object, or in a Kafka topic a list.
     #[serde(skip_serializing_if = "Option::is_none")]
     headers: Option<Box<RawValue>>,
     #[serde(alias = "data")]

@@ -4,7 +4,7 @@
 //! knows no such ids: there a batch is only repeated if the broker has refused it.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{self, BufRead as _, BufReader, IsTerminal as _, Read as _},
     mem,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -57,8 +57,16 @@ pub(crate) struct Push {
     /// Give the messages the transaction ids ID-1, ID-2 and so on, so that it can be run again with the same input
     #[arg(long, conflicts_with = "ephemeral", value_parser = crate::not_empty)]
     id: Option<String>,
+    /// Give each message this header, in a durable queue. It can be repeated
+    #[arg(short = 'H', long = "header", value_name = "NAME=VALUE", conflicts_with = "ephemeral", value_parser = header)]
+    headers: Vec<(String, String)>,
     #[command(flatten)]
     kind: KindArgs,
+}
+
+fn header(text: &str) -> std::result::Result<(String, String), &'static str> {
+    let parts = text.split_once('=').filter(|(name, _)| !name.is_empty());
+    parts.map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or("it takes a name and a value, as in type=paid")
 }
 
 impl Push {
@@ -110,6 +118,17 @@ impl Push {
         context.say(&result, &line)
     }
 
+    /// The member `headers` with a comma before it, or nothing. A map would lose their order.
+    fn headers_member(&self) -> Result<String> {
+        let mut names = BTreeSet::new();
+        if let Some((name, _)) = self.headers.iter().find(|(name, _)| !names.insert(name)) {
+            return Err(Error::Usage(format!("the header {name:?} is given twice, and can have only one value")));
+        }
+        let members: Vec<_> =
+            self.headers.iter().map(|(name, value)| format!("{}:{}", json!(name), json!(value))).collect();
+        Ok(if members.is_empty() { String::new() } else { format!(r#","headers":{{{}}}"#, members.join(",")) })
+    }
+
     fn read_stdin(&self, producer: &mut Producer<'_>) -> Result {
         if io::stdin().is_terminal() {
             note("reading messages from the terminal; Ctrl-D ends");
@@ -150,6 +169,7 @@ struct Producer<'a> {
     retry: Retry,
     /// The first four groups of a version 7 UUID, which the broker finds fastest. The last is the message's number.
     id_prefix: String,
+    headers_member: String,
     batch: Vec<String>,
     batch_bytes: usize,
     /// How many messages the broker has, with the `repeats` that it had before this command.
@@ -178,11 +198,13 @@ struct Pushed {
 
 impl<'a> Producer<'a> {
     fn new(push: &'a Push, client: &'a Client) -> Result<Self> {
+        let headers_member = push.headers_member()?;
         let found = push.kind.find_for_push(client, &push.queue)?;
         let default = if push.queue.starts_with(INBOX_PREFIX) { Kind::Ephemeral } else { Kind::Durable };
         let kind = found.as_ref().map(Queue::kind).or(push.kind.named()).unwrap_or(default);
-        if kind == Kind::Ephemeral && push.id.is_some() {
-            return Err(Error::Usage(format!("--id needs a durable queue, and {:?} is ephemeral", push.queue)));
+        if kind == Kind::Ephemeral && (push.id.is_some() || !push.headers.is_empty()) {
+            let flag = if push.id.is_some() { "--id" } else { "--header" };
+            return Err(Error::Usage(format!("{flag} needs a durable queue, and {:?} is ephemeral", push.queue)));
         }
         let window = match &found {
             Some(Queue::Durable(queue)) => queue.options.get("dedupWindowSeconds").and_then(Value::as_u64),
@@ -206,6 +228,7 @@ impl<'a> Producer<'a> {
             kind,
             retry,
             id_prefix,
+            headers_member,
             batch: Vec::new(),
             batch_bytes: 0,
             done: 0,
@@ -217,7 +240,7 @@ impl<'a> Producer<'a> {
     }
 
     fn add(&mut self, payload: String) -> Result {
-        self.batch_bytes += payload.len();
+        self.batch_bytes += payload.len() + self.headers_member.len();
         self.batch.push(payload);
         if self.batch.len() < BATCH_MESSAGES_MAX && self.batch_bytes < BATCH_BYTES_MAX { Ok(()) } else { self.flush() }
     }
@@ -263,7 +286,7 @@ impl<'a> Producer<'a> {
                 Some(id) => format!("{id}-{number}"),
                 None => format!("{}-{number:012x}", self.id_prefix),
             };
-            format!(r#"{{{address},"transactionId":{},"payload":{payload}}}"#, json!(id))
+            format!(r#"{{{address},"transactionId":{}{},"payload":{payload}}}"#, json!(id), self.headers_member)
         });
         let body = format!(r#"{{"items":[{}]}}"#, items.collect::<Vec<_>>().join(","));
         let results: Vec<Stored> = self.client.call(&Request::post("/api/v1/push", body).retrying(self.retry))?;

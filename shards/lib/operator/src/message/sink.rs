@@ -93,7 +93,15 @@ impl Sink {
         let place = format!("{}{offset}", message.partition);
         let key = message.key.as_ref().map(|key| format!("key={key}"));
         let reply_to = message.reply_to.as_ref().map(|inbox| format!("replyTo={inbox}"));
-        let parts = [message.time.as_deref(), Some(&place), key.as_deref(), reply_to.as_deref(), Some(payload)];
+        let headers = message.headers.as_ref().filter(|list| list.get() != "[]").map(|all| format!("headers={all}"));
+        let parts = [
+            message.time.as_deref(),
+            Some(&place),
+            key.as_deref(),
+            reply_to.as_deref(),
+            headers.as_deref(),
+            Some(payload),
+        ];
         Ok(safe(&parts.into_iter().flatten().collect::<Vec<_>>().join("  ")).into_owned())
     }
 }

@@ -14,7 +14,10 @@ use crate::{
     client::{Client, Request, Retry},
     error::{Error, Result},
     output::{Progress, counted, note},
-    queue::{Durable, Ephemeral, Kind, missing},
+    queue::{
+        Durable, Ephemeral, Kind, missing,
+        offsets::{self, Partition},
+    },
 };
 
 /// How often a follower asks for news.
@@ -46,37 +49,6 @@ pub(crate) struct Tail {
     partition: Option<String>,
     #[command(flatten)]
     form: Form,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Changes {
-    safe_time: String,
-    entries: [ChangedPage; 1],
-}
-
-#[derive(Debug, Deserialize)]
-struct ChangedPage {
-    /// `None` if there is no such queue.
-    partitions: Option<Vec<Partition>>,
-    next: Option<String>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Partition {
-    name: String,
-    id: String,
-    log_start: u64,
-    /// -1 if it never had a message.
-    last_offset: i64,
-    last_write_at: String,
-}
-
-impl Partition {
-    fn end(&self) -> u64 {
-        self.last_offset.saturating_add(1).unsigned_abs()
-    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -211,25 +183,8 @@ impl Reader<'_> {
 
     /// The partitions that were written to since a time, and the time for the next such question.
     fn changed(&self, since: Option<&str>) -> Result<(Vec<Partition>, String)> {
-        let (mut partitions, mut safe_time) = (Vec::new(), None);
-        let mut entry = json!({ "queue": self.tail.queue });
-        if let Some(since) = since {
-            entry["since"] = since.into();
-        }
-        loop {
-            let changes: Changes =
-                self.client.call(&self.post("/api/v1/partitions/changed", &json!({ "entries": [entry] })))?;
-            let ([page], first_time) = (changes.entries, safe_time.get_or_insert(changes.safe_time));
-            let found =
-                page.partitions.ok_or_else(|| Error::Failed(format!("the queue {:?} was deleted", self.tail.queue)))?;
-            partitions.extend(
-                found.into_iter().filter(|row| self.tail.partition.as_ref().is_none_or(|name| row.name == *name)),
-            );
-            match page.next {
-                Some(next) => entry["after"] = next.into(),
-                None => return Ok((partitions, first_time.clone())),
-            }
-        }
+        let Tail { queue, partition, follow, .. } = self.tail;
+        offsets::changed(self.client, queue, partition.as_deref(), since, Retry::following(*follow))
     }
 
     fn fetch<'c>(&self, from: impl Iterator<Item = (&'c str, u64)>) -> Result<Vec<Entry>> {

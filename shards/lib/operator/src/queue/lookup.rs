@@ -48,6 +48,7 @@ pub(crate) enum Queue {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Durable {
+    pub(crate) id: Option<String>,
     pub(crate) namespace: String,
     pub(crate) task: String,
     pub(crate) created_at: String,

@@ -1,6 +1,8 @@
-//! `queen queue`: lists, shows, changes and deletes queues of both kinds.
+//! `queen queue`: lists, shows, changes, purges and deletes queues of both kinds.
 
 mod lookup;
+pub(crate) mod offsets;
+mod purge;
 mod set;
 mod values;
 
@@ -21,7 +23,7 @@ use crate::{
     timer,
 };
 
-/// List, show, change and delete queues
+/// List, show, change, purge and delete queues
 ///
 /// A durable and an ephemeral queue may have the same name. Then --durable or --ephemeral has to say which is meant.
 /// Ephemeral queues are counted over all members of a cluster.
@@ -44,6 +46,7 @@ pub(crate) enum Command {
         kind: KindArgs,
     },
     Set(set::Set),
+    Purge(purge::Purge),
     /// Delete a queue with all its messages and timers
     #[command(alias = "delete")]
     Rm {
@@ -96,6 +99,7 @@ impl Command {
             Self::Ls { kind } => list(context, kind),
             Self::Show { queue, kind } => show(context, &queue, kind),
             Self::Set(set) => set.run(context),
+            Self::Purge(purge) => purge.run(context),
             Self::Rm { queue, kind, yes } => delete(context, &queue, kind, yes),
         }
     }

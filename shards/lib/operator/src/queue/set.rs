@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use super::{
     lookup::{Ephemeral, Kind, KindArgs, Queue},
-    values::{KAFKA_CONFIGS, assignment, warn_of_readings},
+    values::{KAFKA_CONFIGS, assignment, warn_of_idle_options, warn_of_readings},
 };
 use crate::{
     Context,
@@ -16,6 +16,10 @@ use crate::{
 };
 
 const DURABLE_OPTIONS: &[&str] = &[
+    "backoffFactor",
+    "backoffJitterPercent",
+    "backoffMaxMs",
+    "backoffMs",
     "completedRetentionSeconds",
     "deadLetterQueue",
     "dedupWindowSeconds",
@@ -33,6 +37,7 @@ const DURABLE_OPTIONS: &[&str] = &[
     "maxWaitTimeSeconds",
     "minPopWaitTime",
     "namespace",
+    "partitions",
     "priority",
     "retentionBytes",
     "retentionEnabled",
@@ -65,12 +70,14 @@ const EPHEMERAL_OPTIONS: &[&str] = &[
 ///
 /// Options that are not named stay as they are. A queue that does not exist is created: durable, unless --ephemeral is
 /// given. `queen queue show` lists a queue's options. Kafka's topic configs are named like kafkaConfigs.retention.ms.
+///
+/// partitions=N sets the number of partitions that Kafka's clients see, which can only grow. It is shown as kafkaWidth.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Set {
     /// The queue
     #[arg(value_parser = crate::not_empty)]
     queue: String,
-    /// As in leaseTime=30s or retentionBytes=1GiB. Without a value, an option goes back to its default
+    /// As in leaseTime=30s, backoffMs=2s or retentionBytes=1GiB. Without a value, an option goes back to its default
     #[arg(value_name = "OPTION=VALUE", value_parser = assignment)]
     options: Vec<(String, Value)>,
     #[command(flatten)]
@@ -78,11 +85,12 @@ pub(crate) struct Set {
 }
 
 impl Set {
-    pub(super) fn run(self, context: &Context) -> Result {
+    pub(super) fn run(mut self, context: &Context) -> Result {
         let client = &context.client;
         let found = self.kind.find(client, &self.queue)?;
         let kind = found.as_ref().map(Queue::kind).or(self.kind.named()).unwrap_or(Kind::Durable);
         self.check_names(kind)?;
+        self.resolve_partitions(found.as_ref())?;
         let created = found.is_none();
         let options = match found {
             Some(Queue::Ephemeral(queue)) => self.declare(client, queue.options)?,
@@ -109,6 +117,25 @@ impl Set {
         }
     }
 
+    /// Gives `partitions` the broker's name. The broker would ignore a lower number, and apply the other options.
+    fn resolve_partitions(&mut self, queue: Option<&Queue>) -> Result {
+        let before = match queue {
+            Some(Queue::Durable(queue)) => queue.options.get("kafkaWidth").and_then(Value::as_u64).unwrap_or(0),
+            _ => 0,
+        };
+        for (name, value) in self.options.iter_mut().filter(|(name, _)| name == "partitions") {
+            let Some(wanted) = value.as_u64().filter(|&wanted| wanted > 0) else {
+                return Err(Error::Usage("nothing was changed, because partitions takes a number from 1 on".into()));
+            };
+            if wanted < before {
+                let fault = format!("the queue has {before} partitions, and their number can only grow");
+                return Err(Error::Failed(format!("nothing was changed, because {fault}")));
+            }
+            "kafkaWidth".clone_into(name);
+        }
+        Ok(())
+    }
+
     /// The named options on top of `options`.
     fn over(&self, options: Map<String, Value>) -> Value {
         let mut options = Value::Object(options);
@@ -125,10 +152,7 @@ impl Set {
     fn configure(&self, client: &Client) -> Result<Value> {
         let body = json!({ "queue": self.queue, "options": self.over(Map::new()) });
         let answer = client.send(&Request::post("/api/v1/configure", body.to_string()))?;
-        if let Some(ignored) = answer.header("x-queen-ignored") {
-            let fault = format!("the broker is of an older release, and has applied all but this: {ignored}");
-            return Err(Error::Failed(fault));
-        }
+        warn_of_idle_options(&self.options, &answer);
         let mut configured: Map<String, Value> = answer.json()?;
         if configured.get("encryptionActive") == Some(&Value::Bool(false)) {
             note(
@@ -137,6 +161,14 @@ impl Set {
         }
         let mut options = configured.get("options").and_then(Value::as_object).cloned().unwrap_or_default();
         options.extend(["namespace", "task"].into_iter().filter_map(|name| configured.remove_entry(name)));
+        // A broker shows the options that it knows, also those that it ignores.
+        let names = self.options.iter().filter_map(|(name, _)| name.split('.').next());
+        let unknown: Vec<_> = names.filter(|name| answer.ignores(name) && !options.contains_key(*name)).collect();
+        if !unknown.is_empty() {
+            let fault =
+                format!("the broker is of an older release, and has applied all but this: {}", unknown.join(", "));
+            return Err(Error::Failed(fault));
+        }
         Ok(options.into())
     }
 
@@ -165,6 +197,9 @@ impl Set {
             let is_retention = matches!(name.as_str(), "retentionSeconds" | "completedRetentionSeconds");
             if is_retention && *wanted != 0 && options["retentionEnabled"] == false {
                 note(&format!("{name} has no effect without retentionEnabled=true"));
+            }
+            if name.starts_with("backoff") && name != "backoffMs" && options["backoffMs"].as_u64().unwrap_or(0) == 0 {
+                note(&format!("{name} has no effect without backoffMs"));
             }
         }
     }

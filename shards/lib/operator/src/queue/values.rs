@@ -3,7 +3,7 @@
 use queen_input::Unit;
 use serde_json::Value;
 
-use crate::{output::note, typed::told};
+use crate::{client::Answer, output::note, typed::told};
 
 /// Kafka's topic configs are the members of this option of a durable queue. The broker checks their names.
 pub(super) const KAFKA_CONFIGS: &str = "kafkaConfigs.";
@@ -18,18 +18,26 @@ const BOOLEANS: &[&str] = &[
     "writeCaching",
 ];
 
-/// The options that the broker only stores, because the published clients send them.
-const WITHOUT_EFFECT: &[&str] =
-    &["maxSize", "priority", "retentionSinkHold", "retentionSinkHoldMaxSeconds", "retryDelay", "ttl"];
+/// The options that the broker only stores, because the published clients send them. An older broker does not say so.
+const WITHOUT_EFFECT: &[&str] = &["retentionSinkHold", "retentionSinkHoldMaxSeconds", "ttl"];
 
 fn unit_of(name: &str) -> Option<Unit> {
     Some(match name {
         "delayedProcessing" | "leaseTime" | "ttl" | "windowBuffer" => Unit::Seconds,
         "minPopWaitTime" | "retryDelay" => Unit::Millis,
-        "deliveryLimit" | "kafkaFirstWidth" | "kafkaWidth" | "maxLength" | "maxSize" | "priority" | "retryLimit"
+        "backoffFactor"
+        | "backoffJitterPercent"
+        | "deliveryLimit"
+        | "kafkaFirstWidth"
+        | "kafkaWidth"
+        | "maxLength"
+        | "maxSize"
+        | "partitions"
+        | "priority"
+        | "retryLimit"
         | "windowBuffer.count" => Unit::Count,
         _ if name.ends_with("Seconds") => Unit::Seconds,
-        _ if name.ends_with(".ms") => Unit::Millis,
+        _ if name.ends_with("Ms") || name.ends_with(".ms") => Unit::Millis,
         _ if name.ends_with("Bytes") || name.ends_with(".bytes") => Unit::Bytes,
         _ => return None,
     })
@@ -38,6 +46,7 @@ fn unit_of(name: &str) -> Option<Unit> {
 /// Reads `NAME=VALUE`. What cannot be read is passed on, and the broker says which values the option has.
 pub(super) fn assignment(text: &str) -> Result<(String, Value), &'static str> {
     let (name, value) = text.split_once('=').ok_or("it takes a name and a value, as in leaseTime=30")?;
+    let value = value.strip_suffix('%').filter(|rest| name.ends_with("Percent") && !rest.is_empty()).unwrap_or(value);
     let is_text = matches!(name, "namespace" | "task") || name.starts_with(KAFKA_CONFIGS);
     let json = serde_json::from_str::<Value>(value).ok();
     let is_plain = value.trim().parse::<i64>().is_ok() || !value.starts_with(|first: char| first.is_ascii_digit());
@@ -57,6 +66,15 @@ pub(super) fn assignment(text: &str) -> Result<(String, Value), &'static str> {
     Ok((name.to_owned(), value))
 }
 
+/// Names the options without effect, unless the broker has.
+pub(super) fn warn_of_idle_options(assignments: &[(String, Value)], answer: &Answer) {
+    for (name, value) in assignments {
+        if WITHOUT_EFFECT.contains(&name.as_str()) && !value.is_null() && !answer.ignores(name) {
+            note(&format!("{name} is stored and shown, but has no effect"));
+        }
+    }
+}
+
 /// Says how values were read that mean something else in other programs. `options` are those in force.
 pub(super) fn warn_of_readings(assignments: &[(String, Value)], options: &Value) {
     for (at, (name, value)) in assignments.iter().enumerate() {
@@ -71,7 +89,6 @@ pub(super) fn warn_of_readings(assignments: &[(String, Value)], options: &Value)
             "retentionSeconds" | "completedRetentionSeconds" if number == Some(0) => {
                 "of 0 is read as no limit, not as removal at once"
             }
-            name if WITHOUT_EFFECT.contains(&name) && !value.is_null() => "is stored and shown, but has no effect",
             _ => continue,
         };
         note(&format!("{name} {warning}"));

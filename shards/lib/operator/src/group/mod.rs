@@ -1,7 +1,10 @@
-//! `queen group`: how far the consumer groups of durable queues are behind, and moving them.
+//! `queen group`: how far the consumer groups of durable queues are behind, and moving and deleting them.
+
+mod rm;
+mod show;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{SystemTime, UNIX_EPOCH},
 };
 
@@ -23,7 +26,7 @@ use crate::{
 
 const GROUPS: &str = "/api/v1/consumer-groups";
 
-/// List consumer groups, show their lag, or move them
+/// List, show, move and delete consumer groups
 ///
 /// These are the groups of durable queues, Kafka's too. Consumers without a group are the group __QUEUE_MODE__.
 /// `queen queue show` has the groups of an ephemeral queue.
@@ -36,6 +39,7 @@ pub(crate) enum Command {
         #[arg(short, long)]
         queue: Option<String>,
     },
+    Show(show::Show),
     /// Show the lag of a group in each partition
     Lag {
         /// The group
@@ -46,6 +50,8 @@ pub(crate) enum Command {
         queue: Option<String>,
     },
     Seek(Seek),
+    #[command(alias = "delete")]
+    Rm(rm::Rm),
 }
 
 /// Move a group back to consume messages again, or forward to skip them
@@ -133,6 +139,33 @@ pub(crate) struct Group {
     /// The age of the oldest message that it has yet to consume.
     #[serde(rename(deserialize = "maxTimeLag"))]
     pub(crate) lag_seconds: u64,
+    /// What only `show` prints.
+    #[serde(flatten, skip_serializing)]
+    details: Details,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Details {
+    /// Of a Kafka group. For others, the broker counts partitions here.
+    members: u64,
+    partition_cursors: u64,
+    partitions_with_lag: u64,
+    conflation: bool,
+    subscription_mode: Option<String>,
+    subscription_created_at: Option<String>,
+}
+
+impl Group {
+    /// The broker calls a group dead until it has completed a message. While it holds a lease, people are told `Starting`.
+    fn may_be_starting(&self) -> bool {
+        self.state == "Dead" && self.kind != "kafka" && self.details.partition_cursors > 0 && self.lag > 0
+    }
+
+    /// The number of its members, if Kafka's clients use it.
+    fn kafka_members(&self) -> Option<u64> {
+        (self.kind == "kafka").then_some(self.details.members)
+    }
 }
 
 /// The groups on all queues, or only some.
@@ -178,12 +211,17 @@ impl Command {
             Self::Ls { queue } => show_list(context, queue.as_deref()),
             Self::Lag { group, queue } => show_lag(context, &group, queue.as_deref()),
             Self::Seek(seek) => seek.run(context),
+            Self::Show(show) => show.run(context),
+            Self::Rm(rm) => rm.run(context),
         }
     }
 }
 
 fn show_list(context: &Context, queue: Option<&str>) -> Result {
-    let groups = list(&context.client, None, queue)?;
+    let mut groups = list(&context.client, None, queue)?;
+    if context.format == Format::Table {
+        mark_starting(&context.client, &mut groups)?;
+    }
     if let Some(queue) = queue.filter(|_| groups.is_empty()) {
         Durable::require(&context.client, queue)?;
     }
@@ -197,6 +235,24 @@ fn show_list(context: &Context, queue: Option<&str>) -> Result {
     let mut listing = Listing::new(context.format, "groups", &columns);
     groups.into_iter().try_for_each(|group| listing.add(json!(group)))?;
     Ok(listing.finish(json!({}), "No consumer groups\n")?)
+}
+
+/// Gives the groups that work on their first messages the state `Starting`.
+fn mark_starting(client: &Client, groups: &mut [Group]) -> Result {
+    let mut leased_queues = BTreeMap::<String, BTreeSet<String>>::new();
+    for row in groups.iter_mut().filter(|row| row.may_be_starting()) {
+        if !leased_queues.contains_key(&row.group) {
+            let queues = leased_queues.entry(row.group.clone()).or_default();
+            each_position(client, &row.group, None, |position| {
+                queues.extend((position["leased"] == true).then(|| plain(&position["queue"])));
+                Ok(())
+            })?;
+        }
+        if leased_queues[&row.group].contains(&row.queue) {
+            "Starting".clone_into(&mut row.state);
+        }
+    }
+    Ok(())
 }
 
 fn show_lag(context: &Context, group: &str, queue: Option<&str>) -> Result {

@@ -1,0 +1,91 @@
+//! `queen group rm`: deletes a consumer group, on all durable queues or on one queue of either kind.
+
+use serde_json::{Value, json};
+
+use super::{Group, list, missing, path};
+use crate::{
+    Context,
+    client::{Client, Request, escaped},
+    error::{Error, Result},
+    output::{cells::elements, confirm, counted},
+    queue::Ephemeral,
+};
+
+/// Delete a group with its positions and leases
+///
+/// Stop its consumers first: their next pop creates the group anew, and may skip or repeat messages. Durable messages and
+/// dead letters stay. An ephemeral queue drops the messages that only this group had yet to consume.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Rm {
+    /// The group
+    #[arg(value_parser = crate::not_empty)]
+    group: String,
+    /// Only on this queue [default: all durable queues]
+    #[arg(short, long, value_parser = crate::not_empty)]
+    queue: Option<String>,
+    /// The queue is ephemeral
+    #[arg(short, long, requires = "queue")]
+    ephemeral: bool,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+}
+
+/// What is about to be deleted.
+struct Target {
+    path: String,
+    queues: Vec<String>,
+    lag: u64,
+    kafka_members: u64,
+}
+
+impl Rm {
+    pub(super) fn run(self, context: &Context) -> Result {
+        let (client, group) = (&context.client, &self.group);
+        let Target { path, queues, lag, kafka_members } = match self.queue.as_deref().filter(|_| self.ephemeral) {
+            Some(queue) => self.find_ephemeral(client, queue)?,
+            None => self.find_durable(client)?,
+        };
+        let scope = match &queues[..] {
+            [queue] => format!("the queue {queue:?}"),
+            queues => counted(queues.len() as u64, "queue"),
+        };
+        let what = format!("the group {group:?} on {scope}");
+        let mut state = format!("It has {} to consume", counted(lag, "message"));
+        if kafka_members > 0 {
+            state += &format!(", and {} at work", counted(kafka_members, "Kafka member"));
+        }
+        confirm(&format!("delete {what} at {}. {state}", client.url()), self.yes)?;
+        client.call::<Value>(&Request::delete(&path))?;
+        context
+            .say(&json!({ "group": group, "queues": queues, "deleted": true, "lag": lag }), &format!("Deleted {what}"))
+    }
+
+    fn find_durable(&self, client: &Client) -> Result<Target> {
+        let (group, queue) = (&self.group, self.queue.as_deref());
+        let rows = list(client, Some(group), queue)?;
+        if rows.is_empty() {
+            return Err(missing(group, queue).and("that of an ephemeral queue needs --queue and --ephemeral"));
+        }
+        Ok(Target {
+            path: path(group) + &queue.map(|queue| format!("/queues/{}", escaped(queue))).unwrap_or_default(),
+            lag: rows.iter().map(|row| row.lag).sum(),
+            kafka_members: rows.iter().find_map(Group::kafka_members).unwrap_or(0),
+            queues: rows.into_iter().map(|row| row.queue).collect(),
+        })
+    }
+
+    fn find_ephemeral(&self, client: &Client, queue: &str) -> Result<Target> {
+        let (group, depth) = (&self.group, Ephemeral::depth(client, queue, None)?);
+        let Some(row) = elements(&depth["groups"]).iter().find(|row| row["group"] == *group) else {
+            let fault = format!("there is no group {group:?} on an ephemeral queue {queue:?}");
+            return Err(Error::Failed(format!("{fault}; `queen queue show` lists a queue's groups")));
+        };
+        Ok(Target {
+            path: format!("/api/v1/ephemeral/queues/{}/groups/{}", escaped(queue), escaped(group)),
+            queues: vec![queue.to_owned()],
+            lag: row["pending"].as_u64().unwrap_or(0),
+            kafka_members: 0,
+        })
+    }
+}
