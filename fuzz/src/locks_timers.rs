@@ -18,6 +18,8 @@ pub fn lock_and_timer_bodies(data: &[u8]) {
     let operations = value.as_ref().map(|value| value.get("operations").unwrap_or(value));
     if let Ok(ops) = parse_locks(data, DEPTH_MAX) {
         check_each(&ops, 64, operations, check_lock);
+        let waits = |op: &LockOp<'_>| matches!(op.action, LockAction::Acquire { max_wait_ms: 1.., .. });
+        assert!(ops.len() == 1 || !ops.iter().any(waits));
     }
     if let Ok(ops) = parse_timers(data, DEPTH_MAX) {
         check_each(&ops, 256, operations, check_timer);
@@ -48,7 +50,8 @@ fn check_lock(op: &LockOp<'_>, theirs: Option<&Value>) {
     assert_eq!(theirs["name"], *op.name);
     let number = |name: &str, default| theirs[name].as_u64().unwrap_or(default);
     match &op.action {
-        LockAction::Acquire { ttl_s, owner, limit } => {
+        LockAction::Acquire { ttl_s, owner, limit, max_wait_ms } => {
+            assert!(*max_wait_ms <= 300_000 && number("maxWaitMs", 0) == *max_wait_ms);
             assert!(theirs["op"] == "acquire" && (1..=1024).contains(limit) && *ttl_s > 0);
             assert_eq!((number("ttlSeconds", 0), number("limit", 1)), (*ttl_s, u64::from(*limit)));
             assert_eq!(theirs["owner"].as_str(), owner.as_deref());

@@ -15,11 +15,17 @@ class HoldingProxy:
         self._server, self._listener = (server.hostname, server.port), socket.create_server(("127.0.0.1", 0))
         self.url = url.replace(f":{server.port}/", f":{self._listener.getsockname()[1]}/") + "?sslmode=disable"
         self.has_held, self._plan, self._sockets = threading.Event(), [], [self._listener]
+        self._watched = {}
         threading.Thread(target=self._accept, daemon=True).start()
 
     def hold(self, marker, part):
         """Holds the next connection that sends `marker`, from its `request`, its last `sync`, or its `answer` on."""
         self._plan.append((marker, part))
+
+    def watch(self, marker):
+        """Returns a list that gets each piece of data with `marker` that the broker sends from now on."""
+        self._watched = self._watched | {marker: []}
+        return self._watched[marker]
 
     def close(self):
         for one in self._sockets:
@@ -40,6 +46,9 @@ class HoldingProxy:
     def _pass_on(self, source, sink, is_held):
         with contextlib.suppress(OSError):
             while (data := source.recv(1 << 20)) and not is_held.is_set():
+                for marker, pieces in self._watched.items():
+                    if marker in data and sink.getpeername()[1] == self._server[1]:
+                        pieces.append(data)
                 if self._plan and self._plan[0][0] in data:
                     part = self._plan.pop()[1]
                     is_held.set()

@@ -317,7 +317,7 @@ impl Edge {
             Route::DurableAckBatch => self.durable_ack_batch(call, out),
             Route::Transaction => self.transaction(call, out),
             Route::Keys | Route::GetKey | Route::PutKey | Route::DeleteKey => self.keys(call, out),
-            Route::Locks | Route::ListLocks => self.locks(call, out),
+            Route::Locks | Route::WaitingLock | Route::ListLocks => self.locks(call, out),
             Route::Timers | Route::CancelTimer => self.timers(call, out),
             Route::ListTimers | Route::PeekTimer => self.read_timers(call, out),
             Route::ExtendLease => self.extend_lease(call),

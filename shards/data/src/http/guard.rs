@@ -1,9 +1,14 @@
 //! What a handler asks before it uses a queue, a group or a key. Without users every answer is yes: the caller's role was
 //! checked for the whole route.
 
-use std::{cell::RefCell, rc::Rc};
+use std::{
+    cell::{OnceCell, RefCell},
+    rc::Rc,
+    sync::Arc,
+};
 
 use queen_auth::{Access, Flow, Forbidden, Operation, Principal, Resource, ResourceType, Rights};
+use queen_model::permit;
 
 use super::routes::Route;
 use crate::shard::{
@@ -20,6 +25,14 @@ pub(crate) struct Guard {
     access: Access,
     /// What a request that may wait for messages relies on.
     granted: Option<Rc<RefCell<Granted>>>,
+    /// What an acquire that waits relies on.
+    permits: Option<Rc<OnceCell<Permits>>>,
+}
+
+/// The first `limit` slots of a lock or semaphore.
+struct Permits {
+    lock: Arc<str>,
+    limit: u32,
 }
 
 /// What was allowed for reading.
@@ -33,7 +46,8 @@ struct Granted {
 impl Guard {
     pub(crate) fn new(principal: Option<Principal>, route: Route) -> Self {
         let granted = (principal.is_some() && route.may_wait_for_messages()).then(Rc::default);
-        Self { principal, access: route.row().access, granted }
+        let permits = (principal.is_some() && route == Route::Locks).then(Rc::default);
+        Self { principal, access: route.row().access, granted, permits }
     }
 
     /// The caller, if rules decide about it.
@@ -96,12 +110,26 @@ impl Guard {
         self.has_limits().then_some(rights)
     }
 
+    /// Notes that the request waits for one of these permits.
+    pub(super) fn rely_on_permits(&self, lock: &Arc<str>, limit: u32) {
+        if let Some(permits) = &self.permits {
+            permits.get_or_init(|| Permits { lock: Arc::clone(lock), limit });
+        }
+    }
+
     /// Repeats the checks of a request that waits, after the rules have changed. Returns whether it may go on waiting: one
     /// whose filter is out of date may not.
     pub(super) fn check_again(&self) -> Result<bool, ApiError> {
         let Some(principal) = &self.principal else { return Ok(true) };
         if principal.is_revoked() {
             return Err(ApiError::new(Code::InvalidToken, "The credential was removed during the request"));
+        }
+        if let Some(Permits { lock, limit }) = self.permits.as_ref().and_then(|permits| permits.get()) {
+            for name in (0..*limit).map(|slot| permit::slot_key(lock, slot)) {
+                let resource = Resource::Key(&name.namespace, &name.key);
+                principal.check(self.access, Operation::Write, resource)?;
+                principal.check(self.access, Operation::Read, resource)?;
+            }
         }
         let Some(granted) = self.granted.as_ref().map(|granted| granted.borrow()) else { return Ok(true) };
         for (operation, resource_type, name) in &granted.uses {

@@ -42,7 +42,7 @@ impl Route {
             DeleteGroup | DeleteQueueGroup => "Delete on the group, and Read on the queue",
             GetKey => "Read on the key",
             Keys | PutKey | DeleteKey => "Read on each key, and Write too for a change",
-            Locks => "those of its keys in the namespace `queen-locks`",
+            Locks | WaitingLock => "those of its keys in the namespace `queen-locks`",
             ListLocks => "none, but it leaves out the locks without Read",
             RegisterStream => "Read on the source queue and on the group `streams.NAME`, and Write on the sink",
             DeleteStream => "Read on the source queue, and Delete on the group `streams.NAME`",

@@ -120,6 +120,7 @@ struct ReplySlot {
     reply: Cell<Option<Reply>>,
     sent: Notify,
     is_stop_set: Cell<bool>,
+    stopped: Notify,
 }
 
 /// A channel for one response.
@@ -132,6 +133,13 @@ impl StopSignal {
     /// Whether the client has disconnected or sent its last byte, or the node is stopping.
     pub(crate) fn is_set(&self) -> bool {
         self.0.is_stop_set.get()
+    }
+
+    /// Returns once it is set.
+    pub(crate) async fn wait(&self) {
+        while !self.is_set() {
+            self.0.stopped.wait().await;
+        }
     }
 }
 
@@ -155,6 +163,7 @@ impl Drop for ReplyReceiver {
 impl ReplyReceiver {
     pub(crate) fn ask_to_stop(&self) {
         self.0.is_stop_set.set(true);
+        self.0.stopped.notify();
     }
 
     pub(crate) fn poll(&self, cx: &mut Context<'_>) -> Poll<Reply> {

@@ -234,6 +234,8 @@ routes! {
     /// and the status is 200 either way.
     Locks "locks" Post ["/api/v1/locks"] ReadWrite Durable body LOCKS =>
         200 r#"{"results":[{"index":0,"op":"acquire","name":"report","acquired":true,"slot":0,"token":1796017304750000,"owner":"worker-1","guard":{"op":"check","ns":"queen-locks","key":"report#0","expect":1796017304750000,"required":true}}]}"#;
+    /// See [`Route::WaitingPop`].
+    WaitingLock "locks_wait" Post [] ReadWrite Durable => ;
     /// Lists who holds which lock.
     ListLocks "lock_list" Read ["/api/v1/locks"] Read Durable query LOCK_LIST =>
         200 r#"{"rows":[{"name":"report","slot":0,"owner":"worker-1","token":1796017304750000,"since":"2026-11-30T05:41:44.750000Z","expiresAt":"2026-11-30T05:42:14.750000Z","renewedAt":"2026-11-30T05:41:44.750000Z"}],"truncated":false,"nextAfter":null}"#;

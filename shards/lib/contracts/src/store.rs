@@ -200,6 +200,8 @@ pub enum StoreAsk {
     Deliveries,
     /// Read a page of the queues' meters, from this queue on. Answered at once, by [`StoreAnswer::Meters`].
     Meters(crate::meters::Selection, Option<Box<(TenantId, Arc<str>)>>),
+    /// Join the line for a lock, wait in it, or leave it. Answered by [`StoreAnswer::LockLine`].
+    LockLine(Box<crate::lock_lines::LineAsk>),
 }
 
 impl From<AnyRead> for StoreAsk {
@@ -259,6 +261,8 @@ pub enum StoreAnswer {
     Deliveries(Latencies),
     /// A page of the queues' meters.
     Meters(Box<crate::meters::MeterPage>),
+    /// A waiter's place in the line for a lock.
+    LockLine(Box<crate::lock_lines::Place>),
     /// The store cannot do it now. Nothing was changed. If the store failed while committing, the outcome is unknown.
     Unavailable(Box<str>),
 }

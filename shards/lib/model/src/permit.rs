@@ -12,7 +12,8 @@ use crate::key::{Change, KeyName, KeyOp, KeyRange, KeyRow};
 /// The namespace of permits.
 pub const NAMESPACE: &str = "queen-locks";
 
-/// The namespace of the keys that put the acquires of a semaphore in order. No client can name it.
+/// The namespace of the keys that put the acquires of a semaphore in order, and of [marks](repeat_mark). No client can
+/// name it.
 const TURNS: &str = "_semaphores";
 
 /// The most permits of a semaphore.
@@ -34,6 +35,11 @@ pub enum PermitChange {
         owner: Option<Arc<str>>,
         /// The lifetime from the commit on, in microseconds.
         ttl_us: i64,
+        /// Whether it is an attempt of an acquire that waits. Its grant may be [taken back](take_back).
+        waits: bool,
+        /// How many acquires wait before it at this broker. It leaves a free slot for each. The store role sets it for an
+        /// acquire that does not wait.
+        waiters_ahead: u32,
     },
     /// Gives a permit a new lifetime and a new token.
     Renew {
@@ -129,6 +135,28 @@ pub fn slot_key(lock: &str, slot: u32) -> KeyName {
     KeyName { namespace: NAMESPACE.into(), key: format!("{lock}#{slot}").into() }
 }
 
+/// The lock of which a key is a slot.
+#[must_use]
+pub fn lock_of(name: &KeyName) -> Option<&str> {
+    (&*name.namespace == NAMESPACE).then(|| name.key.split_once('#')).flatten().map(|(lock, _)| lock)
+}
+
+/// The operations that release a waiter's permit, because its client has gone. They are rolled back if the permit has a
+/// [mark](repeat_mark).
+#[must_use]
+pub fn take_back(lock: &str, slot: u32, token: u64) -> Vec<KeyOp> {
+    let name = repeat_mark(lock, slot, token);
+    let unmarked = KeyOp::Write { name, change: Change::Check { expect: 0 }, required: true };
+    vec![unmarked, PermitChange::Release { slot, token }.into_op(lock)]
+}
+
+/// The key that says that the owner of a waiter's permit has asked again, at any broker. A client whose connection has broken
+/// gets the same token that way, and relies on it.
+#[must_use]
+pub fn repeat_mark(lock: &str, slot: u32, token: u64) -> KeyName {
+    KeyName { namespace: TURNS.into(), key: format!("{lock}#{slot}#{token}").into() }
+}
+
 /// The operation that reads all permits of a lock. [`Holder::of`] reads the rows of its result.
 #[must_use]
 pub fn read_holders(lock: &str) -> KeyOp {
@@ -154,4 +182,16 @@ pub fn value(owner: Option<&str>, since_us: Option<i64>) -> Arc<[u8]> {
         None => json!({"owner": owner}),
     };
     value.to_string().into_bytes().into()
+}
+
+/// The value of a new permit for an acquire that waits. A renewal gives it an ordinary one.
+#[must_use]
+pub fn value_for_waiter(owner: Option<&str>) -> Arc<[u8]> {
+    json!({"owner": owner, "waited": true}).to_string().into_bytes().into()
+}
+
+/// Whether a permit has [such a value](value_for_waiter).
+#[must_use]
+pub fn is_of_waiter(row: &KeyRow) -> bool {
+    row.value.ends_with(br#""waited":true}"#)
 }

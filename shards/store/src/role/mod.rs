@@ -15,6 +15,7 @@ mod encryption;
 mod features;
 mod health_log;
 mod leaders;
+mod lock_lines;
 mod meters;
 mod overview;
 mod peers;
@@ -192,6 +193,7 @@ struct Role {
     survey: SurveyState,
     overview: Overview,
     meters: meters::Meters,
+    lock_lines: lock_lines::LockLines,
     dormant_limits: DormantLimits,
     encryption: Gate,
     spool: SpoolGate,
@@ -270,6 +272,7 @@ impl Role {
             survey: SurveyState::new(config.metrics_names_max),
             overview: Overview::new(),
             meters: meters::Meters::new(config.metrics_names_max),
+            lock_lines: Default::default(),
             dormant_limits,
             encryption: Gate::new(config.keys, config.requires_encryption),
             spool,
@@ -324,6 +327,7 @@ impl Role {
                 Caller::Shard(ticket) => {
                     self.operations.remove(&ticket);
                     self.count_growth(ticket, &answer);
+                    self.lock_lines.end_request(ticket, &self.port);
                     let room = self.admission.room_of(ticket, &answer);
                     self.unconfirmed.send(ticket, answer, room, &self.database, &self.port);
                 }
@@ -379,7 +383,8 @@ impl Role {
         let log_time = self.log.next_time_us().map(|at_us| self.started + Duration::from_micros(at_us));
         let hints = self.peers.as_ref().and_then(Peers::due);
         let (control, room) = (self.control.due(), self.admission.due());
-        let due = [log_time, control, features, keys, surveys, overview, hints, timeout, standby, spool, room];
+        let lines = self.lock_lines.turn(&self.port);
+        let due = [log_time, control, features, keys, surveys, overview, hints, timeout, standby, spool, room, lines];
         self.deadline.set(due.iter().flatten().min().copied());
         more |= self.deadline.poll(cx).is_ready() || self.database.has_new();
         if more {
@@ -510,6 +515,7 @@ impl Role {
                     self.port.answer(ticket, StoreAnswer::Figures(Box::new(figures)));
                 }
                 StoreAsk::Meters(selection, from) => self.read_meters(ticket, selection, from.map(|from| *from)),
+                StoreAsk::LockLine(ask) => self.lock_lines.ask(ticket, *ask, &self.port),
                 StoreAsk::Overview => self.ask_overview(ticket),
                 StoreAsk::Deliveries => {
                     self.port.answer(ticket, StoreAnswer::Deliveries(self.log.delivery_latencies().clone()));
@@ -521,6 +527,7 @@ impl Role {
             // A query cannot be cancelled, as it may be in a commit already. It is answered as usual.
             Incoming::Cancel { ticket } => match self.operations.get(&ticket) {
                 Some(&key) => self.log.cancel(key, self.now_us()),
+                None if self.lock_lines.cancel(ticket, &self.port) => {}
                 None => self.control.cancel(ticket, &self.port),
             },
             Incoming::Tell { tell, .. } => match tell {},
@@ -542,6 +549,7 @@ impl Role {
 
     /// Hands the log a request that has room for what it reads.
     fn start_request(&mut self, ticket: Ticket, mut request: Request) {
+        self.lock_lines.start_request(ticket, &mut request);
         if self.counts_usage() {
             self.limit_growth(ticket, &mut request);
             self.usage.count(&request);

@@ -151,6 +151,7 @@ pub(crate) fn success(route: Route) -> Option<Body> {
         | Route::DurableWaitingPop
         | Route::WaitingQueue
         | Route::WaitingFetch
+        | Route::WaitingLock
         | Route::None => return None,
     }))
 }

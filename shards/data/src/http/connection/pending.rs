@@ -79,6 +79,7 @@ impl PendingResponse {
         match (&self.waits, &self.work) {
             (WaitKind::ForMessages | WaitKind::ForReply, _) => Wish::Unlimited,
             (WaitKind::ForStore, Work::Stored(stored)) => Wish::AtMost(Duration::from_millis(stored.wait_ms())),
+            (WaitKind::ForStore, _) if self.frame.route == Route::WaitingLock => Wish::Unlimited,
             _ => Wish::None,
         }
     }

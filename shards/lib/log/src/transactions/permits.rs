@@ -5,7 +5,7 @@
 //! again and sees the other's permit, even if they have chosen different slots: no owner gets two. Renewals, releases and
 //! guards leave the turn alone, and do not wait for each other.
 
-use std::sync::Arc;
+use std::{ops::ControlFlow, sync::Arc};
 
 use queen_ids::TenantId;
 use queen_model::{
@@ -26,6 +26,9 @@ use crate::{
 
 /// How long a turn is kept, in microseconds. No commit takes that long.
 const TURN_US: i64 = 60_000_000;
+
+/// How long a [mark](permit::repeat_mark) is kept, in microseconds. No two commits take that long.
+const MARK_US: i64 = 600_000_000;
 
 /// The keys that a change reads beside the one that it names.
 pub(crate) fn slots_to_read(change: &PermitChange) -> Vec<KeyName> {
@@ -48,8 +51,18 @@ impl<'a> PermitPlanner<'a> {
     pub(crate) fn plan(mut self, name: &KeyName, change: &PermitChange) -> PermitResult {
         let holder = || self.row(name).and_then(Holder::of);
         match change {
-            PermitChange::Acquire { lock, limit, owner, ttl_us } => {
-                self.acquire(name, lock, *limit, owner.as_deref(), *ttl_us)
+            PermitChange::Acquire { lock, limit, owner, ttl_us, waits, waiters_ahead } => {
+                let (slot, slot_name) = match self.choose_slot(lock, *limit, owner.as_deref(), *ttl_us, *waiters_ahead)
+                {
+                    ControlFlow::Continue(free) => free,
+                    ControlFlow::Break(result) => return result,
+                };
+                if slot_name != *name {
+                    self.write(name, KeyChange::Put { value: Arc::from(*b"0"), expiry: KeyExpiry::After(TURN_US) });
+                }
+                let owner = owner.as_deref();
+                let value = if *waits { permit::value_for_waiter(owner) } else { permit::value(owner, None) };
+                self.grant(&slot_name, slot, value, *ttl_us)
             }
             PermitChange::Renew { slot, token, owner, ttl_us } => match holder() {
                 // The owner has an older token if the answer to its last renewal was lost.
@@ -68,7 +81,15 @@ impl<'a> PermitPlanner<'a> {
         }
     }
 
-    fn acquire(&mut self, turn: &KeyName, lock: &str, limit: u32, owner: Option<&str>, ttl_us: i64) -> PermitResult {
+    /// The free slot that an acquire gets, or its result if its owner has one or none is left for it.
+    fn choose_slot(
+        &mut self,
+        lock: &str,
+        limit: u32,
+        owner: Option<&str>,
+        ttl_us: i64,
+        waiters_ahead: u32,
+    ) -> ControlFlow<PermitResult, (u32, KeyName)> {
         let (mut holders, mut free) = (Vec::new(), None);
         for slot in 0..limit {
             queen_coop::spend(1);
@@ -81,15 +102,18 @@ impl<'a> PermitPlanner<'a> {
                 // The client counts the lifetime from this request on.
                 let longer = |_| KeyChange::Prolong { row: row.clone(), for_us: ttl_us };
                 self.write(&name, row.expires_us.map_or(KeyChange::Keep, longer));
-                return PermitResult::Granted { slot, token: held.token, already: true };
+                if permit::is_of_waiter(row) {
+                    let change = KeyChange::Put { value: Arc::from(*b"0"), expiry: KeyExpiry::After(MARK_US) };
+                    let name = permit::repeat_mark(lock, slot, held.token);
+                    self.plan.writes.push(KeyWrite { tenant: self.tenant, name, expect: KeyExpectation::Any, change });
+                }
+                return ControlFlow::Break(PermitResult::Granted { slot, token: held.token, already: true });
             }
             holders.push(held);
         }
-        let Some((slot, name)) = free else { return PermitResult::Refused(holders) };
-        if name != *turn {
-            self.write(turn, KeyChange::Put { value: Arc::from(*b"0"), expiry: KeyExpiry::After(TURN_US) });
-        }
-        self.grant(&name, slot, permit::value(owner, None), ttl_us)
+        let has_enough = limit - holders.len() as u32 > waiters_ahead;
+        free.filter(|_| has_enough)
+            .map_or_else(|| ControlFlow::Break(PermitResult::Refused(holders)), ControlFlow::Continue)
     }
 
     /// Writes a permit. The commit gives it its token.
@@ -147,7 +171,14 @@ mod tests {
     }
 
     fn acquire(owner: &str, limit: u32) -> PermitChange {
-        PermitChange::Acquire { lock: "l".into(), limit, owner: Some(owner.into()), ttl_us: 10 }
+        PermitChange::Acquire {
+            lock: "l".into(),
+            limit,
+            owner: Some(owner.into()),
+            ttl_us: 10,
+            waits: false,
+            waiters_ahead: 0,
+        }
     }
 
     /// The result after a commit in which every written key got the version 100, and the writes.
@@ -169,6 +200,18 @@ mod tests {
         let written: Vec<_> = writes.iter().map(|write| (&*write.name.key, write.expect)).collect();
         assert_eq!(written, [("l", KeyExpectation::Absent), ("l#1", KeyExpectation::Absent)]);
         assert_eq!(planned(acquire("c", 1), []).1.len(), 1, "the only slot of a lock is its turn");
+    }
+
+    #[test]
+    fn an_acquire_leaves_a_slot_for_each_waiter_before_it() {
+        let behind = |waiters_ahead, owner: &str| {
+            let (lock, owner) = ("l".into(), Some(owner.into()));
+            let change = PermitChange::Acquire { lock, limit: 3, owner, ttl_us: 10, waits: false, waiters_ahead };
+            planned(change, [held(0, "a", 7)]).0
+        };
+        assert_eq!(behind(1, "b"), PermitResult::Granted { slot: 1, token: 100, already: false });
+        assert!(matches!(behind(2, "b"), PermitResult::Refused(holders) if holders.len() == 1));
+        assert_eq!(behind(2, "a"), PermitResult::Granted { slot: 0, token: 7, already: true });
     }
 
     #[test]

@@ -12,6 +12,9 @@ pub const LOCK_NAME_BYTES_MAX: usize = 256;
 /// The most permits of a semaphore.
 const LIMIT_MAX: u64 = 1024;
 
+/// The longest wait of an acquire, in milliseconds.
+const WAIT_MS_MAX: u64 = 300_000;
+
 /// The most slots in the operations of a call. An acquire has as many as its `limit`, and every other operation has one.
 const CALL_SLOTS_MAX: u32 = 4096;
 
@@ -35,6 +38,8 @@ pub enum LockAction<'a> {
         owner: Option<Cow<'a, str>>,
         /// The number of permits.
         limit: u32,
+        /// The longest wait for a permit, in milliseconds. Unless it is 0, this is the call's only operation.
+        max_wait_ms: u64,
     },
     /// Gives a permit a new lifetime.
     Renew {
@@ -81,8 +86,10 @@ pub fn parse_locks(body: &[u8], context: impl Context) -> Result<Vec<LockOp<'_>>
     if let Some(detail) = list.excess() {
         return Err(fault("locks_too_many_ops", detail));
     }
+    let is_alone = list.ops.len() == 1;
     let ops = list.ops.into_iter().enumerate().map(|(index, members)| {
-        let op = members.ok_or_else(|| fault("locks_bad_body", "an operation must be an object")).and_then(Members::op);
+        let op = members.ok_or_else(|| fault("locks_bad_body", "an operation must be an object"));
+        let op = op.and_then(|members| members.op(is_alone));
         op.map_err(|wrong| fault(wrong.reason, format!("in operation {index}: {wrong}")))
     });
     let ops = ops.collect::<Result<Vec<_>, _>>()?;
@@ -104,6 +111,7 @@ struct Members<'a> {
     ttl: Option<&'a str>,
     owner: Option<&'a str>,
     limit: Option<&'a str>,
+    max_wait: Option<&'a str>,
     slot: Option<&'a str>,
     token: Option<&'a str>,
     tenant: Option<&'a str>,
@@ -119,6 +127,7 @@ impl<'a> operations::Members<'a> for Members<'a> {
             "ttlSeconds" => &mut self.ttl,
             "owner" => &mut self.owner,
             "limit" => &mut self.limit,
+            "maxWaitMs" => &mut self.max_wait,
             "slot" => &mut self.slot,
             "token" => &mut self.token,
             "tenant" | "tenantId" | "tenant_id" | "_tenant" => &mut self.tenant,
@@ -128,7 +137,7 @@ impl<'a> operations::Members<'a> for Members<'a> {
 }
 
 impl<'a> Members<'a> {
-    fn op(self) -> Result<LockOp<'a>, LockFault> {
+    fn op(self, is_alone: bool) -> Result<LockOp<'a>, LockFault> {
         if self.tenant.is_some() {
             let detail = "the tenant comes from the request, and an operation cannot name one";
             return Err(fault("locks_tenant_not_an_input", detail));
@@ -137,11 +146,12 @@ impl<'a> Members<'a> {
             let detail = "`name` must have 1 to 256 bytes, and neither a control character nor `#`";
             self.name.and_then(label).filter(|name| !name.contains('#')).ok_or_else(|| fault("locks_bad_name", detail))
         };
+        let max_wait_ms = number("maxWaitMs", self.max_wait, 0..=WAIT_MS_MAX, "locks_bad_wait")?.unwrap_or(0);
         let (name, action) = match self.op.and_then(text).as_deref() {
             Some("acquire") => {
                 let limit = || number("limit", self.limit, 1..=LIMIT_MAX, "locks_bad_limit");
                 let (name, ttl_s, owner) = (name()?, self.ttl_s()?, self.owner()?);
-                (name, LockAction::Acquire { ttl_s, owner, limit: limit()?.unwrap_or(1) as u32 })
+                (name, LockAction::Acquire { ttl_s, owner, limit: limit()?.unwrap_or(1) as u32, max_wait_ms })
             }
             Some("renew") => {
                 let (name, token, ttl_s) = (name()?, self.token()?, self.ttl_s()?);
@@ -151,6 +161,12 @@ impl<'a> Members<'a> {
             Some("get") => (name()?, LockAction::Get),
             _ => return Err(fault("locks_unknown_op", "`op` must be one of acquire, renew, release, get")),
         };
+        if max_wait_ms > 0 && !(is_alone && matches!(action, LockAction::Acquire { .. })) {
+            return Err(fault(
+                "locks_bad_wait",
+                "`maxWaitMs` is for an acquire that is the only operation of its call",
+            ));
+        }
         Ok(LockOp { name, action })
     }
 

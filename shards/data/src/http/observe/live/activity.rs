@@ -26,8 +26,11 @@ use crate::{
 
 /// Whether the time of a route's requests is mostly a wait that their clients have asked for.
 fn waits_by_wish(route: Route) -> bool {
-    use Route::{DurableWaitingPop, Request, WaitingExchange, WaitingFetch, WaitingPop, WaitingQueue};
-    matches!(route, WaitingPop | WaitingExchange | Request | DurableWaitingPop | WaitingQueue | WaitingFetch)
+    use Route::{DurableWaitingPop, Request, WaitingExchange, WaitingFetch, WaitingLock, WaitingPop, WaitingQueue};
+    matches!(
+        route,
+        WaitingPop | WaitingExchange | Request | DurableWaitingPop | WaitingQueue | WaitingFetch | WaitingLock
+    )
 }
 
 impl Edge {

@@ -1,7 +1,9 @@
 //! Locks and semaphores: the operations in a POST, and the list of all permits.
 //!
 //! A call is a transaction on the keys that hold [permits](queen_model::permit), so it is one commit. Its errors have the form
-//! of those of keys.
+//! of those of keys. An acquire with `maxWaitMs` may take several, in [`waiting`].
+
+mod waiting;
 
 use std::{borrow::Cow, rc::Rc, sync::Arc};
 
@@ -18,6 +20,7 @@ use queen_wire::{
     target::Query,
 };
 
+use self::waiting::Acquire;
 use super::{
     Plan,
     keys::{error_reply, keys_disabled, over_quota, unavailable},
@@ -62,10 +65,16 @@ impl Edge {
         let planned = match call.frame.route {
             _ if !self.grants.are_keys_enabled() => Err(keys_disabled()),
             Route::ListLocks => Ok((vec![plan_list(call)?], LocksPlan::List)),
-            _ => plan_operations(call),
+            _ => match parse_locks(call.request.body, call) {
+                Ok(ops) => match Acquire::of(&ops).filter(|_| !self.node.is_stopping()) {
+                    Some(acquire) => return self.wait_for_permit(call, acquire),
+                    None => plan_operations(call, ops),
+                },
+                Err(fault) => Err(error_reply(Code::LocksBadRequest, fault.reason, &fault.detail)),
+            },
         };
         match planned {
-            Ok((keys, _)) if keys.is_empty() => write_results(&[], &[], &call.frame, out),
+            Ok((keys, _)) if keys.is_empty() => out.object(&call.frame, 200, |body| append_results(body, &[], &[])),
             Ok((keys, plan)) => {
                 let mut request = TransactionRequest { tenant: call.tenant, keys, ..TransactionRequest::default() };
                 call.guard.check_transaction(&mut request)?;
@@ -77,9 +86,7 @@ impl Edge {
     }
 }
 
-fn plan_operations(call: &Call<'_>) -> Result<(Vec<KeyOp>, LocksPlan), Reply> {
-    let ops = parse_locks(call.request.body, call);
-    let ops = ops.map_err(|fault| error_reply(Code::LocksBadRequest, fault.reason, &fault.detail))?;
+fn plan_operations(call: &Call<'_>, ops: Vec<LockOp<'_>>) -> Result<(Vec<KeyOp>, LocksPlan), Reply> {
     // A list would just leave the holders out, and so call the lock free.
     for op in ops.iter().filter(|op| call.guard.principal().is_some() && matches!(op.action, LockAction::Get)) {
         call.guard.check(Operation::Read, Resource::Key(permit::NAMESPACE, &permit::slot_key(&op.name, 0).key))?;
@@ -93,9 +100,16 @@ fn plan_operation(LockOp { name, action }: LockOp<'_>) -> (KeyOp, PlannedOp) {
     let us = |seconds: u64| seconds.cast_signed() * 1_000_000;
     let planned = |kind, owner, slot| PlannedOp { kind, name: Box::from(&*name), owner, slot };
     match action {
-        LockAction::Acquire { ttl_s, owner, limit } => {
+        LockAction::Acquire { ttl_s, owner, limit, .. } => {
             let (lock, owner) = (Arc::from(&*name), shared(owner));
-            let change = PermitChange::Acquire { lock, limit, owner: owner.clone(), ttl_us: us(ttl_s) };
+            let change = PermitChange::Acquire {
+                lock,
+                limit,
+                owner: owner.clone(),
+                ttl_us: us(ttl_s),
+                waits: false,
+                waiters_ahead: 0,
+            };
             (change.into_op(&name), planned(LockOpKind::Acquire, owner, 0))
         }
         LockAction::Renew { slot, token, ttl_s, owner } => {
@@ -124,20 +138,16 @@ fn plan_list(call: &Call<'_>) -> Result<KeyOp, ApiError> {
 
 impl LocksPlan {
     pub(super) fn write(&self, outcome: &TransactionOutcome, edge: &Edge, frame: &Frame, out: &mut ResponseBuffer) {
-        if let TransactionOutcome::RolledBack(Rollback::StorageQuota { is_reserved }) = outcome {
-            return out.reply(frame, &over_quota(*is_reserved));
-        }
-        let TransactionOutcome::Committed(committed) = outcome else {
-            // Nothing in the call is required, so only the placement of its names can still stand in the way.
-            let detail = "the locks of this call are not stored together";
-            return out.reply(frame, &error_reply(Code::LocksBadRequest, "locks_placement", detail));
+        let committed = match outcome {
+            TransactionOutcome::Committed(committed) => committed,
+            TransactionOutcome::RolledBack(rollback) => return out.reply(frame, &rolled_back(rollback)),
         };
         let Self::Operations(ops) = self else { return write_list(&committed.keys[0], frame, out) };
         edge.metrics.keys.count_locks(ops.iter().zip(&committed.keys).map(|(op, result)| match result {
             KeyResult::Permit(PermitResult::Refused(_)) => (op.kind, KeyOutcome::Rejected),
             _ => (op.kind, KeyOutcome::Applied),
         }));
-        write_results(ops, &committed.keys, frame, out);
+        out.object(frame, 200, |body| append_results(body, ops, &committed.keys));
     }
 
     /// Reports that the store is unavailable or overloaded.
@@ -145,22 +155,32 @@ impl LocksPlan {
         if let Self::Operations(ops) = self {
             edge.metrics.keys.count_locks(ops.iter().map(|op| (op.kind, KeyOutcome::Failed)));
         }
-        out.reply(frame, &unavailable(failure, Code::LocksBadRequest, Code::KvUnavailable));
+        out.reply(frame, &failed(failure));
     }
 }
 
-fn write_results(ops: &[PlannedOp], results: &[KeyResult], frame: &Frame, out: &mut ResponseBuffer) {
-    out.object(frame, 200, |body| {
-        append_array(body, "results", ops.iter().zip(results).enumerate(), |body, (index, (op, result))| {
-            member(body, "index").number(index as u64);
-            member(body, "op").plain(op.kind.as_str());
-            member(body, "name").text(&op.name);
-            match result {
-                KeyResult::Permit(result) => append_change(body, op, result),
-                KeyResult::Page { rows, truncated, .. } => append_holders(body, rows, *truncated),
-                _ => unreachable!("the result matches the operation"),
-            }
-        });
+fn failed(failure: &Failure) -> Reply {
+    unavailable(failure, Code::LocksBadRequest, Code::KvUnavailable)
+}
+
+fn rolled_back(rollback: &Rollback) -> Reply {
+    match rollback {
+        Rollback::StorageQuota { is_reserved } => over_quota(*is_reserved),
+        // Nothing in the call is required, so only the placement of its names can still stand in the way.
+        _ => error_reply(Code::LocksBadRequest, "locks_placement", "the locks of this call are not stored together"),
+    }
+}
+
+fn append_results(body: &mut Vec<u8>, ops: &[PlannedOp], results: &[KeyResult]) {
+    append_array(body, "results", ops.iter().zip(results).enumerate(), |body, (index, (op, result))| {
+        member(body, "index").number(index as u64);
+        member(body, "op").plain(op.kind.as_str());
+        member(body, "name").text(&op.name);
+        match result {
+            KeyResult::Permit(result) => append_change(body, op, result),
+            KeyResult::Page { rows, truncated, .. } => append_holders(body, rows, *truncated),
+            _ => unreachable!("the result matches the operation"),
+        }
     });
 }
 
