@@ -351,8 +351,9 @@ routes! {
     /// Deletes the dead letters that match. `remaining` counts those that are left, up to 10,000.
     DeleteLetters "dlq_delete" Delete ["/api/v1/dlq"] ReadWrite Durable query DELETE_LETTERS =>
         200 r#"{"queue":"orders","deleted":3,"remaining":0}"#;
-    /// Puts the dead letters that match back into a queue, as new messages for all groups, each exactly once. It stops
-    /// after 10 seconds. `remaining` counts those that are left, up to 10,000: send the request again until it is 0.
+    /// Puts the dead letters that match back into a queue, as new messages, each exactly once. All groups get them,
+    /// unless `groupOnly` is set. It stops after 10 seconds. `remaining` counts those that are left, up to 10,000: send the
+    /// request again until it is 0.
     Redrive "dlq_redrive" Post ["/api/v1/dlq/redrive"] ReadWrite Durable body REDRIVE =>
         200 r#"{"queue":"orders","redriven":3,"remaining":0}"#;
     /// Lists messages, the newest first.

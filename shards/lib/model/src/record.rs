@@ -1,8 +1,8 @@
 //! Records: the encoded messages in a segment.
 //!
 //! ```text
-//! record  := flags:u8 [more:u8] [id] [key] [headers] [time] [producer] [trace] [sub] [own] payload
-//! id, key, headers, sub, payload := length:varint bytes
+//! record  := flags:u8 [more:u8] [id] [key] [headers] [time] [producer] [trace] [sub] [own] [group] payload
+//! id, key, headers, sub, group, payload := length:varint bytes
 //! time    := zigzag varint, milliseconds since 1970
 //! producer:= id:varint epoch:varint sequence:varint
 //! trace, own := 16 bytes
@@ -28,6 +28,8 @@ const NULL: u8 = 1 << 2;
 const OWN_ID: u8 = 1 << 3;
 /// Older brokers ignore it.
 const UNTIMED: u8 = 1 << 4;
+/// Older brokers cannot read such a record, so it needs the store feature `group-redrive`.
+const GROUP: u8 = 1 << 5;
 
 /// The kind of a payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -71,6 +73,8 @@ pub struct Record<'a> {
     pub sub: Option<&'a [u8]>,
     /// The id that a timer has promised for its message. Other messages' ids follow from where they lie.
     pub message_id: Option<Uuid>,
+    /// The only group that gets it, after a redrive for that group. Only a transaction may push such a record.
+    pub only_for: Option<&'a [u8]>,
     /// Whether the payload is the envelope of a Kafka record that has no timestamp.
     pub is_untimed: bool,
     /// Whether this is a control record: a marker, not a message.
@@ -148,6 +152,7 @@ pub fn encode(out: &mut Vec<u8>, record: &Record<'_>) {
     more |= if record.content == Content::Null { NULL } else { 0 };
     more |= if record.message_id.is_some() { OWN_ID } else { 0 };
     more |= if record.is_untimed { UNTIMED } else { 0 };
+    more |= if record.only_for.is_some() { GROUP } else { 0 };
     let mut flags = 0;
     flags |= if record.content == Content::Bytes { BYTES } else { 0 };
     flags |= if record.id.is_some() { ID } else { 0 };
@@ -181,6 +186,9 @@ pub fn encode(out: &mut Vec<u8>, record: &Record<'_>) {
     if let Some(message_id) = record.message_id {
         out.extend_from_slice(&message_id.0);
     }
+    if let Some(group) = record.only_for {
+        put_bytes(out, group);
+    }
     put_bytes(out, record.payload);
 }
 
@@ -199,6 +207,7 @@ pub fn decode(bytes: &[u8]) -> Option<(Record<'_>, usize)> {
     let trace = if more & TRACE != 0 { Some(Uuid(reader.take(16)?.try_into().ok()?)) } else { None };
     let sub = reader.field(more & SUB)?;
     let message_id = if more & OWN_ID != 0 { Some(Uuid(reader.take(16)?.try_into().ok()?)) } else { None };
+    let only_for = reader.field(more & GROUP)?;
     let payload = reader.bytes()?;
     let content = match (flags & BYTES != 0, more & NULL != 0) {
         (_, true) => Content::Null,
@@ -206,9 +215,31 @@ pub fn decode(bytes: &[u8]) -> Option<(Record<'_>, usize)> {
         (false, false) => Content::Json,
     };
     let (control, is_untimed) = (flags & CONTROL != 0, more & UNTIMED != 0);
-    let record =
-        Record { id, key, headers, time_ms, producer, trace, sub, message_id, is_untimed, control, content, payload };
+    let record = Record {
+        id,
+        key,
+        headers,
+        time_ms,
+        producer,
+        trace,
+        sub,
+        message_id,
+        only_for,
+        is_untimed,
+        control,
+        content,
+        payload,
+    };
     Some((record, bytes.len() - reader.0.len()))
+}
+
+/// Whether any of the records with these ends is [for one group](Record::only_for). It reads only their flags.
+#[must_use]
+pub fn any_for_one_group(records: &[u8], ends: &[u32]) -> bool {
+    let mut starts = std::iter::once(&0).chain(ends).take(ends.len());
+    starts.any(|&start| {
+        matches!(records.get(start as usize..), Some([flags, more, ..]) if flags & MORE != 0 && more & GROUP != 0)
+    })
 }
 
 /// Where each record ends, of which there should be `count`. `None` if the last is truncated.
@@ -311,6 +342,7 @@ mod tests {
             trace: Some(Uuid([9; 16])),
             sub: Some(b"me"),
             message_id: Some(Uuid([8; 16])),
+            only_for: Some(b"billing"),
             is_untimed: true,
             control: true,
             content: Content::Bytes,

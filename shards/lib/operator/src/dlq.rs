@@ -57,13 +57,16 @@ pub(crate) enum Command {
     },
     /// Put dead letters back into a queue
     ///
-    /// Each becomes a new message, once, which all groups get.
+    /// Each becomes a new message, once, which all groups get unless --group-only is given.
     Redrive {
         #[command(flatten)]
         selection: Selection,
         /// Another queue to put them into
         #[arg(long, value_name = "QUEUE", value_parser = crate::not_empty)]
         to: Option<String>,
+        /// Only the group of --group gets them again
+        #[arg(long, requires = "group", conflicts_with = "to")]
+        group_only: bool,
     },
     /// Delete dead letters
     #[command(alias = "delete")]
@@ -142,7 +145,7 @@ impl Command {
         match self {
             Self::Ls { queue, filter, limit } => list(context, queue.as_deref(), &filter, limit.unwrap_or(u64::MAX)),
             Self::Show { queue, id } => show(context, &queue, &id),
-            Self::Redrive { selection, to } => selection.redrive(context, to.as_deref()),
+            Self::Redrive { selection, to, group_only } => selection.redrive(context, to.as_deref(), group_only),
             Self::Rm { selection } => selection.delete(context),
         }
     }
@@ -278,7 +281,8 @@ impl Selection {
         context.say(&json!({ "queue": queue, "deleted": deleted }), &line)
     }
 
-    fn redrive(&self, context: &Context, to: Option<&str>) -> Result {
+    fn redrive(&self, context: &Context, to: Option<&str>, group_only: bool) -> Result {
+        let only_for = self.filter.group.as_deref().filter(|_| group_only);
         let (queue, to) = (&self.queue, to.unwrap_or(&self.queue));
         // Only ids that were asked for are needed, and there may be too many others to keep.
         let id_of = |id: String| (!self.ids.is_empty()).then(|| id.into_boxed_str());
@@ -292,12 +296,19 @@ impl Selection {
         if total > 0 {
             let new = if Durable::find(&context.client, to)?.is_none() { "new " } else { "" };
             let letters = counted(total, "dead letter");
-            confirm(&format!("move {letters} of {queue:?} into the {new}queue {to:?}, for all its groups"), self.yes)?;
+            let whom =
+                only_for.map_or_else(|| "all its groups".to_owned(), |group| format!("the group {group:?} only"));
+            confirm(&format!("move {letters} of {queue:?} into the {new}queue {to:?}, for {whom}"), self.yes)?;
         }
         let (mut redriven, progress) = (0, Progress::items("putting back", Some(total)));
         // The broker goes by offsets, which keeps the order. So the letters that were counted come before newer ones.
         for (partition, (count, ids)) in &partitions {
-            let mut body = json!({ "queue": queue, "toQueue": to, "partition": partition });
+            let mut body = json!({ "queue": queue, "partition": partition });
+            if group_only {
+                body["groupOnly"] = json!(true);
+            } else {
+                body["toQueue"] = json!(to);
+            }
             if let Some(group) = &self.filter.group {
                 body["consumerGroup"] = json!(group);
             }
@@ -322,7 +333,8 @@ impl Selection {
             let left = counted(total - redriven, "dead letter");
             output::note(&format!("{left} not put back by this command; `queen dlq ls` shows what is left"));
         }
-        let line = format!("Put {} back into {to:?}", counted(redriven, "dead letter"));
+        let whom = only_for.map(|group| format!(", for the group {group:?} only")).unwrap_or_default();
+        let line = format!("Put {} back into {to:?}{whom}", counted(redriven, "dead letter"));
         context.say(&json!({ "queue": queue, "toQueue": to, "redriven": redriven }), &line)
     }
 }

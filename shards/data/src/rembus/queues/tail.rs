@@ -138,7 +138,8 @@ impl Tail {
                     *next = fetched.watermarks.log_start.max((*next).min(fetched.high_watermark))
                 }
                 None => {
-                    *next = fetched.slices.last().map_or(*next, |slice| slice.to);
+                    // That is also behind what was redriven for one group, which would otherwise be read again and again.
+                    *next = fetched.next.max(*next);
                     self.deliver(rembus, &fetched).await;
                 }
             }

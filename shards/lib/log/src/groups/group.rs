@@ -308,7 +308,7 @@ impl Group {
         let options = &queue.row.options;
         if options.delayed_s > 0 || options.window_buffer_s > 0 {
             // A segment that is not cached has to be checked. Old messages are not delayed for long anyway.
-            let next = partition.past_gaps(next);
+            let next = partition.past_gaps_for(next, Some(&self.name));
             if let Some(cached) = partition.segment(next) {
                 let stamp_us = cached.segment.stamp_at(next);
                 from_us = from_us.max(stamp_us + options.delayed_s * 1_000_000);

@@ -184,9 +184,10 @@ impl<T: Copy> Log<T> {
         if update.dead.is_some_and(|offset| !is_asked_for(&offset)) && !self.are_options_confirmed(key, partition) {
             return AckDecision::Pending;
         }
-        let row = &self.cache[partition];
+        let (row, reader) = (&self.cache[partition], Some(&*self.groups[group].name));
         // Markers and aborted records behind the last message that is done must not count as pending.
-        let (next, passed) = (row.past_gaps(update.next), row.count_messages(position.next..update.next));
+        let next = row.past_gaps_for(update.next, reader);
+        let passed = row.count_messages_for(position.next..update.next, reader);
         // The acks of removed messages may still come, and the last one has to find its place in the run.
         let next = if !update.released && row.has_hole_in(update.next..next) { update.next } else { next };
         let kept_letter = ack.groups[index].search.as_mut().and_then(|search| search.letter.take());
@@ -269,7 +270,7 @@ impl<T: Copy> Log<T> {
         let AckGroup { items, search: known, .. } = &mut ack.groups[index];
         let id = |&item: &usize| ack.request.acks[item].transaction_id.as_deref().expect("it is in a group");
         let ids: Vec<&str> = items.iter().map(id).collect();
-        let search = AckSearch::resume(known, ids.len(), &position);
+        let search = AckSearch::resume(known, ids.len(), &position, &self.groups[group].name);
         if !self.search_acked(key, search, &ids, partition, &position) {
             return None;
         }
@@ -343,7 +344,8 @@ impl<T: Copy> Log<T> {
         kept_letter: bool,
     ) -> Vec<(usize, Acked)> {
         let conflates = self.groups[cursor.group].row.as_ref().is_some_and(|row| row.conflation);
-        let skipped_before = |offset| self.cache[cursor.partition].count_messages(cursor.position.next..offset);
+        let (row, reader) = (&self.cache[cursor.partition], Some(&*self.groups[cursor.group].name));
+        let skipped_before = |offset| row.count_messages_for(cursor.position.next..offset, reader);
         let results = found.iter().map(|&(item, found)| {
             tick();
             let status = ack.request.acks[item].status;

@@ -5,6 +5,10 @@
 //!
 //! A run may have the same id twice, after a timer has brought a job back or in a queue without deduplication. The first
 //! ack with that id means the first message: the later one would complete all that lie between them.
+//!
+//! A message for another group is not found, even if it lies in the run.
+
+use std::sync::Arc;
 
 use queen_model::{
     id::{hash_of_id, offset_of_message_id},
@@ -45,6 +49,7 @@ pub(crate) enum AckTarget {
 pub(crate) struct AckSearch {
     /// The version of the cursor for which it holds.
     version: i64,
+    group: Arc<str>,
     /// One for each ack.
     targets: Vec<Option<AckTarget>>,
     /// The run is searched up to this offset.
@@ -68,11 +73,24 @@ struct Wanted<'a> {
 
 impl AckSearch {
     /// Goes on with a search if it was made for this cursor, or begins one.
-    pub(crate) fn resume<'a>(search: &'a mut Option<Self>, acks: usize, position: &Position) -> &'a mut Self {
+    pub(crate) fn resume<'a>(
+        search: &'a mut Option<Self>,
+        acks: usize,
+        position: &Position,
+        group: &Arc<str>,
+    ) -> &'a mut Self {
         search.take_if(|search| search.version != position.version);
         search.get_or_insert_with(|| {
             let (version, offset, targets) = (position.version, position.next, vec![None; acks]);
-            Self { version, targets, offset, has_hole: false, messages_end: offset, letter: None }
+            Self {
+                version,
+                group: Arc::clone(group),
+                targets,
+                offset,
+                has_hole: false,
+                messages_end: offset,
+                letter: None,
+            }
         })
     }
 
@@ -115,7 +133,10 @@ impl AckSearch {
         number: u64,
     ) {
         let (offsets, ids) = (self.offset..end, wanted.ids);
-        let has_id = |offset, at: usize| segment.has_id(offset, ids[at].as_bytes(), number);
+        let reader = Some(&*self.group);
+        let has_id = |offset, at: usize| {
+            segment.has_id(offset, ids[at].as_bytes(), number) && segment.hidden_at(offset, reader).is_none()
+        };
         while let Some((offset, at)) = wanted.by_offset.pop_if(|(offset, _)| *offset < end) {
             tick();
             if self.targets[at].is_none() && (has_id(offset, at) || segment.hole_at(offset).is_some()) {
@@ -128,7 +149,7 @@ impl AckSearch {
             return;
         }
         self.has_hole |= segment.count_in(offsets.clone()) < end - offsets.start;
-        for run in segment.runs_in(offsets) {
+        for run in segment.runs_for(offsets, reader) {
             self.messages_end = run.to;
             let hashes = hashes.get(segment.index_of(run.from)..).unwrap_or_default();
             for (&hash, offset) in hashes.iter().zip(run.from..run.to) {
@@ -217,9 +238,12 @@ impl<T: Copy> Log<T> {
         let options = &self.cache.queue_of(partition).row.options;
         let reach_s = options.dedup_window_s.max(options.completed_retention_s).max(ACK_INDEX_S);
         let since_us = self.now_us() - reach_s * 1_000_000;
-        let mut is_probing = false;
+        let (mut is_probing, reader) = (false, Some(&*search.group));
         for (id, target) in ids.iter().zip(&mut search.targets).filter(|(_, target)| target.is_none()) {
             *target = match self.find_id(key, partition, id.as_bytes(), since_us, |_| true) {
+                Lookup::At { offset, .. } if self.cache[partition].hidden_at(offset, reader).is_some() => {
+                    Some(AckTarget::NotFound)
+                }
                 Lookup::At { offset, .. } if offset < position.next => Some(AckTarget::Passed),
                 Lookup::At { offset, .. } if offset < position.run_end => Some(AckTarget::InRun(offset)),
                 Lookup::NotFound if hole_of(&self.cache[partition], id).is_some_and(|at| at < position.next) => {

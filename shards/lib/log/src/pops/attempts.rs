@@ -81,8 +81,9 @@ impl<T: Copy> Log<T> {
             let error = format!("Delivery limit reached: not completed in {deliveries} deliveries");
             DeadLetter { retries: deliveries - 1, ..self.letter_of(cursor, offset, error) }
         });
-        let row = &self.cache[partition];
-        let (next, passed) = (row.past_gaps(offset + 1), row.count_messages(position.next..offset + 1));
+        let (row, reader) = (&self.cache[partition], Some(&*self.groups[group].name));
+        let next = row.past_gaps_for(offset + 1, reader);
+        let passed = row.count_messages_for(position.next..offset + 1, reader);
         let after = Position {
             version: self.new_version(),
             next,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use queen_model::{
+    record::any_for_one_group,
     request::{Run, Slice},
     row::Failures,
     segment::Format,
@@ -50,9 +51,9 @@ impl<T: Copy> Log<T> {
             let lease_s = options.lease_s.unwrap_or(queue.options.lease_s);
             let for_us = lease_s.saturating_mul(1_000_000);
             let lease = lease_id.map(|id| LeaseWrite { id, floor_us: i64::MIN, for_us, length_us: Some(for_us) });
-            let before = claim.position;
-            let passed = if options.auto_ack { row.count_messages(claim.next..claim.end) } else { 0 };
-            let next = if options.auto_ack { row.past_gaps(claim.end) } else { claim.next };
+            let (before, reader) = (claim.position, Some(&*self.groups[claim.group].name));
+            let passed = if options.auto_ack { row.count_messages_for(claim.next..claim.end, reader) } else { 0 };
+            let next = if options.auto_ack { row.past_gaps_for(claim.end, reader) } else { claim.next };
             let run = Run {
                 queue: Arc::clone(&queue.name),
                 partition: Arc::clone(&row.name),
@@ -145,6 +146,7 @@ impl<T: Copy> Log<T> {
         let Kind::Pop(pop) = &op.kind else { unreachable!("only pops wait in a group") };
         let options = ClaimOptions { auto_ack: pop.request.auto_ack, lease_s: pop.request.lease_s };
         let append = self.commits.open_append(partition).expect("the next batch appends to it");
+        debug_assert!(!any_for_one_group(append.bytes.records(), &append.ends), "a redrive is a transaction");
         let messages = append.fitting(messages_max.min(pop.request.batch.into()), self.config.answer_bytes_max);
         let payload_bytes = append.ends[..messages as usize].last().map_or(0, |&end| end as usize);
         let base = append.base;

@@ -38,6 +38,8 @@ enum CandidateCheck {
     Nothing,
     /// Something is being read.
     Pending,
+    /// Its cursor is being moved past offsets without messages for the group.
+    Passing,
 }
 
 /// What a pop may still claim.
@@ -50,7 +52,13 @@ struct PopBudget {
     wait_for_more: bool,
     /// Whether it has passed over a partition whose bucket is away.
     lacks_bucket: bool,
+    /// In how many partitions it moves the cursor without a claim.
+    passes: usize,
 }
+
+/// Up to this many passes in one step let a pop check further partitions. A redrive for another group may leave it nothing but
+/// passes in thousands of them, which would otherwise take a commit each.
+const PASSES_MAX: usize = 64;
 
 /// The metadata of an answer may be this many times as large as its payloads may be, or the minimum if that is more.
 const METADATA_FACTOR: usize = 4;
@@ -146,6 +154,7 @@ impl<T: Copy> Log<T> {
             metadata_bytes: self.metadata_bytes_max(),
             wait_for_more,
             lacks_bucket: false,
+            passes: 0,
         };
         if let Some((group, partition)) = one {
             if let CandidateCheck::Claim(claim) = self.check_candidate(key, group, partition, &mut budget) {
@@ -223,7 +232,11 @@ impl<T: Copy> Log<T> {
                     budget.metadata_bytes = budget.metadata_bytes.saturating_sub(metadata_bytes);
                     claims.push(claim);
                 }
-                CandidateCheck::Pending => budget.partitions -= 1,
+                // The pop waits for that write, and so claims nothing in this step.
+                CandidateCheck::Passing if budget.passes < PASSES_MAX && self.can_plan_writes() => {
+                    (budget.passes, budget.partitions) = (budget.passes + 1, budget.partitions + 1);
+                }
+                CandidateCheck::Pending | CandidateCheck::Passing => budget.partitions -= 1,
                 CandidateCheck::Nothing => self.cache[partition].eviction_state.release(key),
             }
         }
@@ -273,13 +286,14 @@ impl<T: Copy> Log<T> {
             return CandidateCheck::Nothing;
         }
         let conflates = self.groups[group].row.as_ref().is_some_and(|row| row.conflation);
-        let row = &mut self.cache[partition];
-        let first = row.past_gaps(next);
-        let from = if conflates { row.find_newest().filter(|&newest| newest >= first).unwrap_or(end) } else { first };
+        let (row, name) = (&mut self.cache[partition], &self.groups[group].name);
+        let first = row.past_gaps_for(next, Some(name));
+        let from =
+            if conflates { row.find_newest_for(name).filter(|&newest| newest >= first).unwrap_or(end) } else { first };
         // A long way through aborted records or holes is stored step by step, so that it outlasts this pop and the cache.
         if from >= end || first > next && !budget.wait_for_more && row.segment(first).is_none() {
             self.pass_offsets(key, group, partition, position, if from >= end { from } else { first }, 0);
-            return CandidateCheck::Pending;
+            return CandidateCheck::Passing;
         }
         let (row, queue) = (&self.cache[partition], self.cache.queue_of(partition));
         // Without a delay, every stored message is visible, even if its timestamp is ahead of the time as known here.
@@ -293,6 +307,7 @@ impl<T: Copy> Log<T> {
         let messages =
             budget.messages.min(budget.metadata_bytes.div_ceil(self.metadata_bytes(group, partition)) as u64);
         let range = ReadRange {
+            group: Some(group),
             from,
             until: match allowance {
                 None => u64::MAX,

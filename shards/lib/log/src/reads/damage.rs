@@ -116,7 +116,7 @@ impl<T: Copy> Log<T> {
                 CursorState::Absent { start } => start.or_else(|| group.start(row))?,
                 CursorState::Unread => return None,
             };
-            let next = row.past_gaps(next.max(row.log_start));
+            let next = row.past_gaps_for(next.max(row.log_start), Some(&group.name));
             (base..known.end).contains(&next).then_some((id, next))
         });
         stops.min_by_key(|(id, _)| id.0)

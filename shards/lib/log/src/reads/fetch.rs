@@ -135,13 +135,14 @@ impl<T: Copy> Log<T> {
             return Some((fetched, more, 0));
         }
         // The next step goes on behind the gaps and holes, even if they are evicted by then.
-        entry.offset = row.past_gaps(entry.offset);
+        entry.offset = row.past_gaps_for(entry.offset, None);
         if bytes_left == 0 {
             fetched.next = next_readable(row, entry.offset);
             return Some((fetched, more, 0));
         }
         let bytes = usize::try_from(entry.max_bytes.min(bytes_left)).unwrap_or(usize::MAX);
         let range = ReadRange {
+            group: None,
             from: entry.offset,
             until: u64::MAX,
             messages: u64::MAX,
@@ -167,11 +168,12 @@ impl<T: Copy> Log<T> {
     }
 }
 
-/// Where a reader at this offset goes on: behind the gaps, holes and unreadable batches that are known to follow.
+/// Where a reader at this offset goes on: behind the gaps, holes, hidden messages and unreadable batches that are known to
+/// follow.
 fn next_readable(partition: &Partition, mut offset: u64) -> u64 {
     while offset < partition.readable_end() {
         let unreadable = partition.segment(offset).filter(|cached| cached.segment.unreadable().is_some());
-        match unreadable.map_or_else(|| partition.past_gaps(offset), |cached| cached.segment.next()) {
+        match unreadable.map_or_else(|| partition.past_gaps_for(offset, None), |cached| cached.segment.next()) {
             next if next > offset => offset = next,
             _ => return offset,
         }

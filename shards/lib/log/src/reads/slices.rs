@@ -1,17 +1,24 @@
-//! Takes the next messages of a partition from the cache, for a pop or a fetch. Only gaps and holes lie between them.
+//! Takes the next messages of a partition from the cache, for a pop or a fetch. Only gaps, holes and messages
+//! for another group lie between them.
 
 use std::sync::Arc;
 
 use queen_model::{request::Slice, segment::Format, store::Load};
 
 use super::read_ahead::segments_from;
-use crate::{Log, ops::operations::OpKey, rows::table::PartitionSlot};
+use crate::{
+    Log,
+    ops::operations::OpKey,
+    rows::table::{GroupSlot, PartitionSlot},
+};
 
 /// Size in bytes of the stored segments that one request reads.
 pub(crate) const LOAD_BYTES: u32 = 1024 * 1024;
 
 /// The messages to take from a partition, and the limits.
 pub(crate) struct ReadRange {
+    /// The group that reads, if any.
+    pub(crate) group: Option<GroupSlot>,
     pub(crate) from: u64,
     /// No message from this offset on is taken.
     pub(crate) until: u64,
@@ -55,7 +62,7 @@ impl<T: Copy> Log<T> {
         let row = &self.cache[partition];
         let (mut offset, mut left, mut bytes) = (range.from, range.messages, 0);
         let (end, mut hidden_bytes, mut slices) = (row.readable_end().min(range.until), 0, Vec::new());
-        let mut obstacle = None;
+        let (mut obstacle, reader) = (None, range.group.map(|group| &*self.groups[group].name));
         while offset < end && left > 0 && (bytes < range.bytes || slices.is_empty()) {
             let Some(cached) = row.segment(offset) else {
                 let load = segments_from(row.id, offset);
@@ -67,13 +74,14 @@ impl<T: Copy> Log<T> {
                 return None;
             };
             let segment = &cached.segment;
-            if let Some(gap_bytes) = segment.hidden_bytes() {
+            let hidden = segment.hidden_at(offset, reader).map(|run| (segment.bytes_between(offset, run.end), run.end));
+            if let Some((gap_bytes, gap_end)) = hidden.or_else(|| Some((segment.hidden_bytes()?, segment.next()))) {
                 // An ack may have to read all that lies between the messages again, so that has a limit too.
                 hidden_bytes += if slices.is_empty() { 0 } else { gap_bytes };
                 if hidden_bytes > self.config.answer_bytes_max {
                     break;
                 }
-                offset = segment.next();
+                offset = gap_end;
                 continue;
             }
             let Some(run) = segment.run_from(offset).filter(|run| run.from == offset) else {
@@ -92,6 +100,7 @@ impl<T: Copy> Log<T> {
                 continue;
             }
             let mut to = run.to.min(range.until).min(offset.saturating_add(left));
+            to = segment.hidden_in(offset..to, reader).next().map_or(to, |hidden| hidden.start);
             while to > offset + 1 && bytes + segment.bytes_between(offset, to) > range.bytes {
                 to = offset + (to - offset).div_ceil(2);
             }

@@ -22,6 +22,7 @@ mod expiries;
 mod finisher;
 mod kafka;
 mod letters;
+mod one_group;
 mod pipeline;
 mod read_ahead;
 mod retention;

@@ -174,6 +174,7 @@ impl Run {
             let is_aborted = |batch: RecordBatch<'_>| aborted.is_aborted(batch);
             let undecodable = for_each_message(&segment, is_aborted, |message: &Message<'_>| {
                 if let Some(key) = message.key.filter(|_| message.offset >= from && full_at.is_none())
+                    && !message.is_for_one_group
                     && !keys.insert(key, message.offset)
                 {
                     full_at = Some(message.offset);

@@ -129,15 +129,23 @@ pub(crate) fn decode(batch: RecordBatch<'_>, source: &Segment) -> Segment {
     }
 }
 
-/// The messages of a segment as one uncompressed batch, or as several if it was compacted.
+/// The messages of a segment as one uncompressed batch, or as several if it was compacted. Those for one group
+/// become holes.
 fn render(segment: &Segment) -> Segment {
     let mut envelopes = EnvelopeReader::default();
-    if segment.is_compacted() {
+    if segment.is_compacted() || segment.hides_any() {
         let mut writer = SparseWriter::default();
-        for (offset, stamp_us) in segment.messages_in(segment.base..segment.next()) {
-            writer.push(offset, &as_kafka(segment.record(offset), stamp_us, &mut envelopes), Packing::PLAIN);
+        for run in segment.runs_for(segment.base..segment.next(), None) {
+            for offset in run.from..run.to {
+                writer.push(offset, &as_kafka(segment.record(offset), run.stamp_us, &mut envelopes), Packing::PLAIN);
+            }
         }
-        return segment.with_compacted_batches(writer.finish(), 0);
+        let bytes = writer.finish();
+        return if segment.hides_any() {
+            segment.with_shared_batches(bytes)
+        } else {
+            segment.with_compacted_batches(bytes, 0)
+        };
     }
     let mut bytes = Vec::with_capacity(segment.memory_bytes());
     let mut writer = BatchWriter::new(&mut bytes);

@@ -45,6 +45,8 @@ pub struct Message<'a> {
     pub key: Option<&'a [u8]>,
     /// Whether it has a key and no value.
     pub is_tombstone: bool,
+    /// Whether it is for one group. It then replaces no other message, since the other readers would be left without any.
+    pub is_for_one_group: bool,
     /// The time of an earlier [`Verdict::KeepUntil`].
     pub horizon_ms: Option<i64>,
 }
@@ -58,6 +60,7 @@ impl<'a> Message<'a> {
             time_ms: record.time_ms,
             key: record.key,
             is_tombstone: record.key.is_some() && record.value.is_none(),
+            is_for_one_group: segment.hidden_at(offset, None).is_some(),
             horizon_ms: run.and_then(|run| run.horizon_ms),
         }
     }

@@ -28,12 +28,16 @@ impl Segment {
             }
         };
         let segment = Self::with_layout(offsets.clone(), stamp_us, body, layout);
-        if segment.fits_layout() { Ok(segment) } else { Err(damaged("its messages differ from its layout")) }
+        if segment.fits_layout() {
+            Ok(segment.with_groups_found())
+        } else {
+            Err(damaged("its messages differ from its layout"))
+        }
     }
 
     fn with_layout(offsets: Range<u64>, stamp_us: i64, body: Body, mut layout: Layout) -> Self {
         layout.shrink_to_fit();
-        Self { base: offsets.start, next: offsets.end, stamp_us, body, layout: Some(Arc::new(layout)) }
+        Self { layout: Some(Arc::new(layout)), ..Self::new(offsets, stamp_us, body) }
     }
 
     /// Whether its body has as many messages as its layout, and each batch those of its offsets.
@@ -65,10 +69,11 @@ impl Segment {
     /// A compacted segment with the messages of this one in these batches, which have their offsets.
     pub(crate) fn with_compacted_batches(&self, bytes: Vec<u8>, leader_epoch: i32) -> Self {
         let body = Body::Batches(Batches::of_compacted(bytes, 0, leader_epoch));
-        Self { body, layout: self.layout.clone(), ..*self }
+        Self { body, layout: self.layout.clone(), for_one_group: None, ..*self }
     }
 
-    /// Whether compaction has written it, or what it was converted from. Only then can it have holes.
+    /// Whether compaction has written it, or what it was converted from, or a conversion has left out hidden messages. Only
+    /// then can it have holes.
     #[must_use]
     pub fn is_compacted(&self) -> bool {
         self.layout.is_some()

@@ -1,12 +1,14 @@
 //! Segments: consecutive messages of one partition, in memory. [`stored`](crate::stored) has their stored form.
 //!
 //! Not every offset has a message. A *hole* is what [compaction](compacted) has left in a segment. A *gap* is a segment that
-//! stands for markers and aborted batches. Readers pass both without a trace. An *unreadable* batch is a fault.
+//! stands for markers and aborted batches. Readers pass both without a trace. An *unreadable* batch is a fault. A message
+//! for one group is *hidden* from all other readers.
 
 mod batches;
 pub mod compacted;
 mod holes;
 pub mod layout;
+mod one_group;
 
 use std::{ops::Range, sync::Arc};
 
@@ -63,6 +65,8 @@ pub struct Segment {
     body: Body,
     /// Where its messages are, if it was compacted.
     layout: Option<Arc<Layout>>,
+    /// The runs of its messages that are for one group each, in order, if there are any.
+    for_one_group: Option<Arc<[Range<u64>]>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -102,6 +106,10 @@ impl Buffer {
 }
 
 impl Segment {
+    fn new(offsets: Range<u64>, stamp_us: i64, body: Body) -> Self {
+        Self { base: offsets.start, next: offsets.end, stamp_us, body, layout: None, for_one_group: None }
+    }
+
     /// A segment of encoded records. `ends` has the end of each in `bytes`.
     #[must_use]
     pub fn of_records(base: u64, stamp_us: i64, bytes: impl Into<Vec<u8>>, ends: impl Into<Arc<[u32]>>) -> Self {
@@ -111,7 +119,7 @@ impl Segment {
     /// The same for records that begin at `start` in a buffer.
     pub(crate) fn of_records_at(start: usize, base: u64, stamp_us: i64, buffer: Vec<u8>, ends: Arc<[u32]>) -> Self {
         let next = base + ends.len() as u64;
-        Self { base, next, stamp_us, body: Body::Records { buffer: Buffer::of(buffer, start), ends }, layout: None }
+        Self::new(base..next, stamp_us, Body::Records { buffer: Buffer::of(buffer, start), ends }).with_groups_found()
     }
 
     /// A segment of batches, which get the offsets from `base` on.
@@ -130,7 +138,7 @@ impl Segment {
     }
 
     fn with_batches(base: u64, stamp_us: i64, batches: Batches) -> Self {
-        Self { base, next: batches.next().unwrap_or(base), stamp_us, body: Body::Batches(batches), layout: None }
+        Self::new(base..batches.next().unwrap_or(base), stamp_us, Body::Batches(batches))
     }
 
     /// A copy whose batches have this leader epoch, unless its own have it.
@@ -146,25 +154,19 @@ impl Segment {
     }
 
     pub(crate) fn of_unreadable(offsets: Range<u64>, stamp_us: i64, reason: DecodeError) -> Self {
-        Self { base: offsets.start, next: offsets.end, stamp_us, body: Body::Unreadable(reason), layout: None }
+        Self::new(offsets, stamp_us, Body::Unreadable(reason))
     }
 
     /// The gap that a batch leaves which readers of records do not get.
     pub(crate) fn of_gap(batch: RecordBatch<'_>, stamp_us: i64) -> Self {
         let (base, body) = (batch.base(), Body::Gap { hidden_bytes: batch.bytes().len() });
-        Self { base, next: base + batch.offsets(), stamp_us, body, layout: None }
+        Self::new(base..base + batch.offsets(), stamp_us, body)
     }
 
     /// One gap for both, if they are gaps and the other one follows this one.
     pub fn joined_with(&self, other: &Self) -> Option<Self> {
         let body = Body::Gap { hidden_bytes: self.hidden_bytes()?.saturating_add(other.hidden_bytes()?) };
-        (self.next == other.base).then_some(Self {
-            base: self.base,
-            next: other.next,
-            stamp_us: self.stamp_us,
-            body,
-            layout: None,
-        })
+        (self.next == other.base).then(|| Self::new(self.base..other.next, self.stamp_us, body))
     }
 
     /// The offset after its last one.
@@ -282,7 +284,9 @@ impl Segment {
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         let overhead_bytes = match &self.body {
-            Body::Records { buffer, ends } => buffer.spare_bytes + size_of_val(&**ends),
+            Body::Records { buffer, ends } => {
+                buffer.spare_bytes + size_of_val(&**ends) + self.for_one_group.as_deref().map_or(0, size_of_val)
+            }
             Body::Batches(batches) => batches.overhead_bytes(),
             Body::Unreadable(_) | Body::Gap { .. } => 0,
         };

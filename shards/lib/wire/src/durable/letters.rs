@@ -23,7 +23,7 @@ const ROWS_DEFAULT: u32 = 100;
 pub const LETTER_IDS_MAX: usize = 500;
 
 /// What a request that changes dead letters can say.
-const KNOWN: &str = "queue, consumerGroup, partition, ids, limit, and when putting back toQueue";
+const KNOWN: &str = "queue, consumerGroup, partition, ids, limit, and when putting back toQueue or groupOnly";
 
 /// Which dead letters to list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,6 +73,8 @@ pub struct LetterSelection<'a> {
     pub ids: Option<Vec<Cow<'a, str>>>,
     /// The queue to put them into. Always `None` in a query.
     pub to_queue: Option<Cow<'a, str>>,
+    /// Whether only `group` is to get them back. Then there is a group, and no `to_queue`.
+    pub group_only: bool,
     /// The most letters to change.
     pub limit: Option<u64>,
 }
@@ -107,7 +109,7 @@ impl<'a> LetterSelection<'a> {
             }
         }
         let missing = BodyError::Missing { field: "queue".into(), expected: "a query parameter with the queue's name" };
-        Self { queue: queue.ok_or(missing)?, partition, group, ids, to_queue: None, limit }.checked()
+        Self { queue: queue.ok_or(missing)?, partition, group, ids, to_queue: None, group_only: false, limit }.checked()
     }
 
     /// Parses the body of a request that puts letters back. An unknown member is refused, as in
@@ -118,7 +120,7 @@ impl<'a> LetterSelection<'a> {
     pub fn parse_body(body: &'a [u8], depth_max: u32) -> Result<Self, BodyError> {
         fields::body(body, depth_max, |scanner, depth_max| {
             let (mut from, mut partition, mut group, mut ids) = (Ok(None), Ok(None), Ok(None), Ok(None));
-            let (mut to_queue, mut limit, mut unknown) = (Ok(None), Ok(None), Ok(()));
+            let (mut to_queue, mut group_only, mut limit, mut unknown) = (Ok(None), Ok(None), Ok(None), Ok(()));
             fields::members(scanner, depth_max, |scanner, key| {
                 if key.is("queue") {
                     from = queue(scanner, depth_max)?;
@@ -130,6 +132,8 @@ impl<'a> LetterSelection<'a> {
                     ids = read_ids(scanner, depth_max)?;
                 } else if key.is("toQueue") {
                     to_queue = text(scanner, "toQueue", depth_max, name::check_queue)?;
+                } else if key.is("groupOnly") {
+                    group_only = fields::boolean(scanner, "groupOnly", depth_max)?;
                 } else if key.is("limit") {
                     limit = fields::integer(scanner, "limit", depth_max, Minimum::One)?;
                 } else {
@@ -141,8 +145,15 @@ impl<'a> LetterSelection<'a> {
             Ok((|| {
                 unknown?;
                 let queue = required(from, "queue", "a string")?;
-                let selection =
-                    Self { queue, partition: partition?, group: group?, ids: ids?, to_queue: to_queue?, limit: limit? };
+                let selection = Self {
+                    queue,
+                    partition: partition?,
+                    group: group?,
+                    ids: ids?,
+                    to_queue: to_queue?,
+                    group_only: group_only? == Some(true),
+                    limit: limit?,
+                };
                 selection.checked()
             })())
         })
@@ -151,6 +162,14 @@ impl<'a> LetterSelection<'a> {
     fn checked(self) -> Result<Self, BodyError> {
         match &self.ids {
             Some(ids) if ids.len() > LETTER_IDS_MAX => Err(BodyError::TooMany { field: "ids", max: LETTER_IDS_MAX }),
+            _ if self.group_only && self.group.is_none() => Err(BodyError::Missing {
+                field: "consumerGroup".into(),
+                expected: "the group that gets its dead letters back, since `groupOnly` is true",
+            }),
+            _ if self.group_only && self.to_queue.is_some() => Err(BodyError::Wrong {
+                field: "toQueue".into(),
+                expected: "left out with `groupOnly`, which puts dead letters back into their own queue",
+            }),
             _ => Ok(self),
         }
     }
@@ -203,6 +222,7 @@ mod tests {
             group: Some("g".into()),
             ids: Some(vec!["a".into(), "b".into()]),
             to_queue: None,
+            group_only: false,
             limit: Some(5),
         };
         assert_eq!(query, Ok(selection.clone()));
@@ -227,6 +247,9 @@ mod tests {
             (r#"{"queue":"q","ids":"a"}"#, "`ids` must be an array of strings"),
             (r#"{"queue":"q","ids":["a",1]}"#, "`ids` must be an array of strings"),
             (r#"{"queue":"q","toQueue":""}"#, "`toQueue` is empty"),
+            (r#"{"queue":"q","group":"g","groupOnly":1}"#, "`groupOnly` must be true or false"),
+            (r#"{"queue":"q","groupOnly":true}"#, "`consumerGroup` is missing"),
+            (r#"{"queue":"q","group":"g","groupOnly":true,"toQueue":"q"}"#, "`toQueue` must be left out"),
         ] {
             let error = LetterSelection::parse_body(body.as_bytes(), 8).expect_err(body).to_string();
             assert!(error.starts_with(expected), "{body}: {error}");

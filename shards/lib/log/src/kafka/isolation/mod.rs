@@ -90,7 +90,7 @@ impl Partition {
     }
 
     /// The offsets of the cached gap or hole that an offset is in.
-    fn gap(&self, offset: u64) -> Option<Range<u64>> {
+    pub(crate) fn gap(&self, offset: u64) -> Option<Range<u64>> {
         let gap = self.isolation.has_gaps.then(|| self.segment(offset)).flatten().filter(|it| it.segment.is_gap());
         gap.map(|gap| gap.segment.base..gap.segment.next()).or_else(|| self.hole(offset))
     }

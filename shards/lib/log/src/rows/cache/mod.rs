@@ -2,6 +2,7 @@
 //! write names the cached row that it is based on, and the store skips it if that is out of date.
 
 mod compacted;
+mod one_group;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -24,7 +25,10 @@ use queen_model::{
     store::{JobId, Load, SEGMENTS_PER_LOAD},
 };
 
-use self::compacted::{Compacted, is_compacting};
+use self::{
+    compacted::{Compacted, is_compacting},
+    one_group::Hidden,
+};
 use super::{
     evicted::Evicted,
     pinned::PinnedRequests,
@@ -139,6 +143,8 @@ pub(crate) struct Partition {
     pub(crate) isolation: Isolation,
     pub(crate) eviction_state: EvictionState,
     compacted: Compacted,
+    /// Boxed, because most partitions have no message for one group.
+    hidden: Option<Box<Hidden>>,
     segments: BTreeMap<SegmentKey, CachedSegment>,
 }
 
@@ -208,6 +214,7 @@ impl Partition {
             isolation: Isolation::of(row.visibility),
             eviction_state: EvictionState::default(),
             compacted: Compacted::default(),
+            hidden: None,
             segments: BTreeMap::new(),
         }
     }
@@ -434,6 +441,7 @@ impl Cache {
         partition.fetched_until = partition.fetched_until.min(next);
         partition.popped_until = partition.popped_until.min(next);
         partition.isolation.forget_messages();
+        partition.hidden = None;
         self.aborted.forget(partition.id);
         for (_, cached) in std::mem::take(&mut partition.segments) {
             self.subtract(&cached);
@@ -567,6 +575,9 @@ impl Cache {
         self.segment_count += 1;
         self.segment_bytes += bytes;
         self.pinned.add(&cached.segment);
+        if cached.segment.hides_any() {
+            self.partitions[key].hidden.get_or_insert_default();
+        }
         if let Some(used) = cached.used {
             self.read.insert(used, (self.partitions[key].id, cached.key()), bytes);
         }

@@ -82,10 +82,10 @@ impl<T: Copy> Log<T> {
             return if self.is_cursor_confirmed(key, group, partition) { Err(lost) } else { Ok(false) };
         };
         let Some(next) = self.next_after_cycle(key, ack, search, cursor)? else { return Ok(false) };
-        let row = &self.cache[partition];
-        let consumed = position.consumed + row.count_messages(position.next..next);
+        let (row, reader) = (&self.cache[partition], Some(&*ack.group));
+        let consumed = position.consumed + row.count_messages_for(position.next..next, reader);
         // Markers and aborted records behind the run must not count as pending.
-        let next = if ack.progress == Progress::All { row.past_gaps(next) } else { next };
+        let next = if ack.progress == Progress::All { row.past_gaps_for(next, reader) } else { next };
         let (run_end, failures) = (position.run_end.max(next), position.failures_at(next));
         let mut after = Position { version: self.new_version(), lease: None, ..position };
         (after.next, after.run_end, after.failures, after.consumed) = (next, run_end, failures, consumed);
@@ -104,7 +104,7 @@ impl<T: Copy> Log<T> {
     ) -> Result<Option<u64>, Rollback> {
         let mut named = None;
         if let Some(id) = ack.transaction_id.as_deref() {
-            let search = AckSearch::resume(known, 1, &position);
+            let search = AckSearch::resume(known, 1, &position, &ack.group);
             if !self.search_acked(key, search, &[id], partition, &position) {
                 return Ok(None);
             }
@@ -125,15 +125,17 @@ impl<T: Copy> Log<T> {
             }
         }
         let (row, run) = (&self.cache[partition], position.next..position.run_end.max(position.next));
-        let offsets = run.end - run.start;
+        let (offsets, reader) = (run.end - run.start, Some(&*ack.group));
         Ok(Some(match (ack.progress, named) {
             (Progress::All, _) => run.end,
             (Progress::Nothing | Progress::Messages(0), _) => run.start,
             // A hole may be newer than the delivery, so that counting would pass too many.
-            (Progress::Messages(_), Some(offset)) if row.count_messages(run.clone()) < offsets => offset + 1,
+            (Progress::Messages(_), Some(offset)) if row.count_messages_for(run.clone(), reader) < offsets => {
+                offset + 1
+            }
             (Progress::Messages(count), _) => {
                 let steps = (0..count.min(offsets)).inspect(|_| tick());
-                steps.fold(run.start, |next, _| row.past_gaps(next) + 1).min(run.end)
+                steps.fold(run.start, |next, _| row.past_gaps_for(next, reader) + 1).min(run.end)
             }
         }))
     }
@@ -174,7 +176,7 @@ impl<T: Copy> Log<T> {
             CursorState::Absent { start } => start.or_else(|| self.groups[group].start(row)),
             CursorState::Unread => None,
         };
-        let next = row.past_gaps(next.unwrap_or_default().max(row.log_start));
+        let next = row.past_gaps_for(next.unwrap_or_default().max(row.log_start), Some(&claim.group));
         if next < row.readable_end() {
             return Some((ClaimStatus::Backlog, name));
         }

@@ -30,6 +30,7 @@ use queen_model::{
         Admin, AdminOutcome, Batch, ChangedPartition, ChangedStart, Committed, Create, Created, Done, GROUPS_PER_QUEUE,
         HORIZON_LAG_MAX_US, Load, Loaded, Work,
     },
+    stored::Packer,
     transaction::{RECEIPT_US, Receipt},
 };
 
@@ -423,12 +424,13 @@ impl Store {
                 if let (Some(live), Some(new)) = (live, lease) {
                     assert_eq!(live.id, new.id, "a live lease is not replaced");
                 }
-                // An ack may pass the gaps and holes behind a run. The readers check that it passes no more.
-                let has_holes = || self.segments_of(key.0).any(|row| row.hashes.len() % 8 == 1);
+                // An ack may pass the gaps, holes and hidden messages behind a run. The readers check that it passes no more.
+                let hides_any = |row: &SegmentRow| Packer::default().unpack(row.clone()).is_ok_and(|it| it.hides_any());
+                let has_holes = || self.segments_of(key.0).any(|row| row.hashes.len() % 8 == 1 || hides_any(row));
                 let has_transactions = self.stables.range((key.0, 0)..=(key.0, u64::MAX)).next().is_some();
-                if live.is_some() && lease.is_none() && write.next > before.next && !has_transactions && !has_holes() {
+                if live.is_some() && lease.is_none() && write.next > before.next && !has_transactions {
                     assert!(
-                        write.run_end <= before.run_end,
+                        write.run_end <= before.run_end || has_holes(),
                         "autoAck does not pass a live lease's run: {before:?} {write:?}"
                     );
                 }

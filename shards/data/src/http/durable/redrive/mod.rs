@@ -3,6 +3,8 @@
 //! Each page of letters is one transaction: the log pushes the messages and removes their letters, or does neither. So a
 //! request can be cut off at any point and sent again, and no message is lost or doubled.
 
+mod one_group;
+
 use std::{
     rc::Rc,
     sync::Arc,
@@ -55,8 +57,14 @@ const REMAINING_MAX: u32 = 10_000;
 
 /// What to do with dead letters.
 enum Action {
-    /// Push their messages to this queue, and remove them. The clearance says whether that may create the queue.
-    PutBack(Arc<str>, Clearance),
+    /// Push their messages, and remove them.
+    PutBack {
+        queue: Arc<str>,
+        /// Says whether that may create the queue.
+        clearance: Clearance,
+        /// The only group that gets them, if not all do.
+        only_for: Option<Arc<str>>,
+    },
     /// Remove them.
     Delete,
 }
@@ -65,7 +73,7 @@ impl Action {
     /// What is done, as in the response.
     fn word(&self) -> &'static str {
         match self {
-            Self::PutBack(..) => "redriven",
+            Self::PutBack { .. } => "redriven",
             Self::Delete => "deleted",
         }
     }
@@ -86,7 +94,9 @@ impl Edge {
         if placement(to_queue) != placement(&body.queue) {
             return Err(ApiError::bad_request("`toQueue` is stored in another database than `queue`"));
         }
-        self.settle_selected(call, &body, Action::PutBack(Arc::from(&**to_queue), call.guard.clearance()))
+        let only_for = body.group.as_deref().filter(|_| body.group_only).map(Arc::from);
+        let action = Action::PutBack { queue: Arc::from(&**to_queue), clearance: call.guard.clearance(), only_for };
+        self.settle_selected(call, &body, action)
     }
 
     /// DELETE dlq.
@@ -141,7 +151,8 @@ impl Edge {
             loop {
                 let (letters, _memory) = edge.letters_of(&address).await?;
                 let Some(letter) = letters.first() else { return Ok(not_found(&address)) };
-                let action = Action::PutBack(Arc::clone(&letter.queue), clearance.clone());
+                let action =
+                    Action::PutBack { queue: Arc::clone(&letter.queue), clearance: clearance.clone(), only_for: None };
                 if let Some(settled) = edge.settle(address.tenant, &letters, &action).await? {
                     let unreadable =
                         || ApiError::new(Code::MessageNotFound, "the dead letter has no message to put back");
@@ -219,8 +230,11 @@ impl Edge {
         action: &Action,
     ) -> Result<Option<Settled>, ApiError> {
         let (pushes, letters) = match action {
-            Action::PutBack(queue, clearance) => {
-                let (mut parts, ids) = pushes(queue, letters);
+            Action::PutBack { queue, clearance, only_for } => {
+                if let Some(group) = only_for {
+                    self.check_group_gets(tenant, group, letters).await?;
+                }
+                let (mut parts, ids) = pushes(queue, letters, only_for.as_deref());
                 let was_encrypted = self.check_encryption(tenant, letters, queue).await?;
                 let must_exist = !clearance.may_create(queue);
                 parts.iter_mut().for_each(|part| (part.was_encrypted, part.must_exist) = (was_encrypted, must_exist));
@@ -252,9 +266,9 @@ struct Settled {
 /// The pushes that put letters back into a queue, and the ids of these letters. Each message goes to the partition that
 /// it was in. If several groups gave it up, it is pushed once, because all groups get it. A letter whose message cannot be
 /// read stays.
-fn pushes(queue: &Arc<str>, letters: &[LetterRow]) -> (Vec<PushPart>, Vec<Uuid>) {
+fn pushes(queue: &Arc<str>, letters: &[LetterRow], only_for: Option<&str>) -> (Vec<PushPart>, Vec<Uuid>) {
     let (mut parts, mut ids) = (Vec::new(), Vec::with_capacity(letters.len()));
-    let mut envelopes = EnvelopeReader::default();
+    let (mut envelopes, only_for) = (EnvelopeReader::default(), only_for.map(str::as_bytes));
     for of_partition in letters.chunk_by(|one, other| one.number == other.number) {
         let (mut records, mut times_ms) = (Records::default(), Vec::new());
         for of_message in of_partition.chunk_by(is_same_message) {
@@ -263,7 +277,7 @@ fn pushes(queue: &Arc<str>, letters: &[LetterRow]) -> (Vec<PushPart>, Vec<Uuid>)
                 times_ms.push(own_ms);
                 let is_untimed = own_ms == Some(NO_TIME);
                 // With its old id, it would be a duplicate of itself.
-                records.push(&Record { id: None, message_id: None, producer: None, is_untimed, ..record });
+                records.push(&Record { id: None, message_id: None, producer: None, only_for, is_untimed, ..record });
                 ids.extend(of_message.iter().map(|row| row.letter.id));
             }
         }
@@ -299,9 +313,12 @@ impl Settling {
     /// once would keep this busy.
     async fn run(&mut self, stop: &StopSignal) -> Result<u64, ApiError> {
         let started = Instant::now();
+        if let Action::PutBack { only_for: Some(group), .. } = &self.action {
+            self.edge.check_group_only(group).await?;
+        }
         while self.settled < self.limit {
             let _turn = match self.action {
-                Action::PutBack(..) => Some(self.edge.serial.redrives.turn().await),
+                Action::PutBack { .. } => Some(self.edge.serial.redrives.turn().await),
                 Action::Delete => None,
             };
             if started.elapsed() >= TIME_MAX || stop.is_set() {
@@ -309,7 +326,7 @@ impl Settling {
             }
             let left = self.limit - self.settled;
             let (page, _memory) = match self.action {
-                Action::PutBack(..) => self.next_messages(left).await?,
+                Action::PutBack { .. } => self.next_messages(left).await?,
                 Action::Delete => self.next_letters(left.min(PAGE_LETTERS_MAX.into()) as u32, None).await?,
             };
             let Some(last) = page.rows.last() else { return Ok(0) };
@@ -427,7 +444,7 @@ mod tests {
             letter(3, 7, &record(b"damaged")),
         ];
         letters[4].letter.record.truncate(3);
-        let (parts, ids) = pushes(&"other".into(), &letters);
+        let (parts, ids) = pushes(&"other".into(), &letters, None);
         let names: Vec<_> = parts.iter().map(|part| (&*part.queue, &*part.partition, part.records.len())).collect();
         assert_eq!(names, [("other", "p1", 2), ("other", "p2", 1)]);
         let second = parts[0].records.get(1);
