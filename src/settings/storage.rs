@@ -53,6 +53,8 @@ pub struct Storage {
     pub retention_interval_ms: u64,
     /// `DEFAULT_SUBSCRIPTION_MODE`: where a new consumer group starts if its first pop does not say.
     pub subscription_mode: SubscriptionMode,
+    /// `QUEEN_JOB_OPTIONS`: whether `retryDelay`, `maxSize` and `priority` take effect.
+    pub has_job_options: bool,
 }
 
 /// Where a new consumer group starts.

@@ -637,6 +637,14 @@ pub(super) const TABLE: &[Setting] = &[
         meaning: "Where a durable queue's new consumer group starts if its first pop does not say: `all` is at the oldest message, `new` skips what is there already. The published clients expect `new`.",
         kind: Kind::Subscription(field!(storage.subscription_mode)),
     },
+    Setting {
+        name: "QUEEN_JOB_OPTIONS",
+        aliases: &[],
+        unset: Unset::Value("false"),
+        unit: "",
+        meaning: "Whether the queue options `retryDelay`, `maxSize` and `priority` take effect. Set it alike on all brokers of a cluster.",
+        kind: Kind::Boolean(field!(storage.has_job_options)),
+    },
     integer!(
         "POP_WAIT_MAX_INTERVAL_MS",
         "1000",

@@ -46,6 +46,8 @@ pub struct StoreConfig {
     pub metrics_names_max: usize,
     /// Where a new consumer group starts if its first pop does not say.
     pub default_start: Start,
+    /// Whether `retryDelay`, `maxSize` and `priority` are in force.
+    pub has_job_options: bool,
     /// The features that the store gets if it is new.
     pub new_store_features: Features,
     /// The maximum number of Kafka's transactions that are open at a time.

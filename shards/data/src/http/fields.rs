@@ -248,7 +248,7 @@ pub(crate) const DURABLE_PUSH: &[Field] = &[
     IF_QUEUE_IDS,
 ];
 
-const ACK_MEMBERS: [Field; 5] = [
+const ACK_MEMBERS: [Field; 6] = [
     field(
         "transactionId",
         Kind::Text,
@@ -262,6 +262,11 @@ const ACK_MEMBERS: [Field; 5] = [
     ),
     field("leaseId", Kind::Text, "The lease that the pop returned."),
     field("error", Kind::Text, "Why it failed. A dead letter keeps it."),
+    field(
+        "retryAfterMs",
+        Kind::Integer(0),
+        "With `failed` or `retry`: the milliseconds until the next attempt, whatever the queue's options are.",
+    ),
 ];
 
 /// The body of a durable ack.
@@ -273,6 +278,7 @@ pub(crate) const DURABLE_ACK: &[Field] = &[
     ACK_MEMBERS[2],
     ACK_MEMBERS[3],
     ACK_MEMBERS[4],
+    ACK_MEMBERS[5],
 ];
 
 /// The body of several durable acks.
@@ -420,6 +426,7 @@ pub(crate) const TRANSACTION: &[Field] = &[
             ACK_MEMBERS[2],
             ACK_MEMBERS[3],
             ACK_MEMBERS[4],
+            ACK_MEMBERS[5],
         ]),
         "The pushes and acks, in the order of the results; at most 50,000 messages and acks.",
     ),
@@ -472,9 +479,39 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
                 "After this many failures and expired leases together, a message is a dead letter. 0, the default, is no limit.",
             ),
             field(
+                "backoffMs",
+                Kind::Integer(0),
+                "Milliseconds that a message waits after its first failure, with its partition. 0, the default, is off.",
+            ),
+            field(
+                "backoffFactor",
+                Kind::Integer(1),
+                "Each further failure multiplies the delay by this, up to 100; 2 by default.",
+            ),
+            field(
+                "backoffMaxMs",
+                Kind::Integer(0),
+                "The longest delay. By default it is an hour, or `backoffMs` if that is more.",
+            ),
+            field(
+                "backoffJitterPercent",
+                Kind::Integer(0),
+                "A random share of each delay is taken off, up to this; 0 by default.",
+            ),
+            field(
                 "retryDelay",
                 Kind::Integer(0),
-                "Stored and shown, without effect: a failed message comes back at once.",
+                "With `QUEEN_JOB_OPTIONS`: a delay in milliseconds that does not grow. `backoffMs` wins over it.",
+            ),
+            field(
+                "maxSize",
+                Kind::Integer(0),
+                "With `QUEEN_JOB_OPTIONS`: a push beyond this many pending messages gets 429. 0, the default, is no limit.",
+            ),
+            field(
+                "priority",
+                Kind::Integer(-2_147_483_647),
+                "With `QUEEN_JOB_OPTIONS`: a pop over several queues takes the higher priority first; 0 by default.",
             ),
             field("delayedProcessing", Kind::Integer(0), "Seconds until a pushed message can be popped."),
             field("windowBuffer", Kind::Integer(0), "Seconds that messages are gathered before they can be popped."),

@@ -43,7 +43,7 @@ pub(crate) fn ignored_parameters(query: &str, route: &Row) -> String {
             _ => {}
         }
     }
-    line(notes)
+    ignored_line(notes)
 }
 
 /// What to say about a parameter that is no whole number from `least` on. Listings then use their default.
@@ -82,7 +82,7 @@ pub(crate) fn ignored_members(ignored: &[&str], known: &[Field]) -> String {
             others.push(printable(name));
         }
     }
-    line(explained.into_iter().chain(others))
+    ignored_line(explained.into_iter().chain(others))
 }
 
 /// The header line for a member or parameter whose value is unknown. `instead` says what is done.
@@ -97,7 +97,7 @@ pub(crate) fn ignored_body(fault: &impl std::fmt::Display, instead: &str) -> Str
 }
 
 /// The header line with as many of the notes as fit. Empty if there are none.
-fn line(notes: impl IntoIterator<Item = String>) -> String {
+pub(crate) fn ignored_line(notes: impl IntoIterator<Item = String>) -> String {
     let mut line = String::new();
     for note in notes {
         let separator = if line.is_empty() { HEADER } else { ", " };

@@ -35,11 +35,21 @@ pub struct Reply {
     pub allow: Option<&'static str>,
     /// The error code, if the response is an error.
     pub code: Option<Code>,
+    /// Further header lines, each beginning with CRLF.
+    pub header_lines: Box<str>,
 }
 
 impl Reply {
     pub(crate) fn json(status: u16, body: Vec<u8>) -> Self {
-        Self { status, content_type: ContentType::Json, body, retry_after_s: None, allow: None, code: None }
+        Self {
+            status,
+            content_type: ContentType::Json,
+            body,
+            retry_after_s: None,
+            allow: None,
+            code: None,
+            header_lines: Box::default(),
+        }
     }
 
     /// A response with a JSON object. `append` writes its members.

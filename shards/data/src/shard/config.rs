@@ -63,6 +63,8 @@ pub struct DataConfig {
     pub shutdown_grace_ms: u64,
     /// Whether `/health` is 503 without the database (`QUEEN_HEALTH_NEEDS_STORE`).
     pub health_needs_store: bool,
+    /// Whether `retryDelay`, `maxSize` and `priority` take effect (`QUEEN_JOB_OPTIONS`).
+    pub has_job_options: bool,
     /// Whether pushes are spooled during push maintenance (`QUEEN_SPOOL_ON_MAINTENANCE`).
     pub spools_on_maintenance: bool,
     /// How Rembus components are served.

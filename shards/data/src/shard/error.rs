@@ -113,7 +113,7 @@ codes! {
     PayloadTooLarge 413 "payload_too_large" None;
     /// The request asks for another version of WebSocket than 13.
     UpgradeRequired 426 "upgrade_required" None;
-    /// The queue has reached its limits, and its policy is `reject`.
+    /// An ephemeral queue with the policy `reject` has reached its limits, or a push would exceed a durable one's `maxSize`.
     QueueFull 429 "queue_full" None;
     /// The tenant pushes faster than its rate allows.
     RateLimited 429 "rate_limited" Some(1);
@@ -318,6 +318,7 @@ impl ApiError {
             Failure::UnencodableName(_) => Code::BadRequest,
             Failure::KafkaMembers => Code::KafkaMembers,
             Failure::Forbidden(_) => Code::Forbidden,
+            Failure::QueueFull(_) => return Self::new(Code::QueueFull, failure.to_string()).with_retry_after_s(1),
         };
         Self::new(code, failure.to_string())
     }

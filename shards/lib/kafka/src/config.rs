@@ -20,6 +20,8 @@ pub type Configs = BTreeMap<String, String>;
 
 const VALUE_BYTES_MAX: usize = 4096;
 
+const ONLY_KEPT: &str = "Kept and reported, but has no effect here.";
+
 /// The values that a config may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -104,13 +106,7 @@ impl Definition {
     }
 
     const fn kept(name: &'static str, kind: Kind) -> Self {
-        Self {
-            name,
-            kind,
-            default: None,
-            broker_name: None,
-            documentation: "Kept and reported, but has no effect here.",
-        }
+        Self { name, kind, default: None, broker_name: None, documentation: ONLY_KEPT }
     }
 
     const fn or(self, default: &'static str) -> Self {
@@ -263,6 +259,12 @@ const DEFINITIONS: &[Definition] = &[
 
 fn invalid(message: impl std::fmt::Display) -> KafkaError {
     KafkaError::new(ErrorCode::INVALID_CONFIG, message)
+}
+
+/// Whether a config is accepted and has no effect.
+#[must_use]
+pub fn is_only_kept(name: &str) -> bool {
+    Definition::named(name).is_ok_and(|definition| definition.documentation == ONLY_KEPT)
 }
 
 /// Sets a config.

@@ -43,6 +43,7 @@ impl<T: Copy> Log<T> {
         self.check_kafka_transactions(&jobs);
         self.check_room();
         self.push_order.check(&self.ops);
+        self.bounds.check(|key| self.ops.get(key).is_some());
         let will_end = |wait: &Wait| self.will_end(wait, &jobs) || self.jobs.will_create(wait);
         self.ops.check(self.refresh.waiters().chain(self.awaiting_room()).chain(self.herd.held()), will_end);
         self.check_ops(&jobs, &writes);
@@ -153,6 +154,7 @@ impl<T: Copy> Log<T> {
                 jobs.iter().any(|job| matches!(job, Job::Create(rows) if rows.iter().any(|(ends, _)| ends == wait)))
             }
             Wait::Epochs(queue) => jobs.iter().any(|job| matches!(job, Job::Epochs(of, _) if of == queue)),
+            Wait::Count(queue) => self.bounds.will_count(*queue),
             Wait::Adoption(group) => jobs.iter().any(|job| matches!(job, Job::Adoption(of, _) if of == group)),
             Wait::Scan(group) => self.groups.get(*group).and_then(|group| group.scan.as_ref()?.unread.job()).is_some(),
             Wait::Append(partition) => self.cache.get(*partition).is_some_and(|row| row.inflight.any()),

@@ -27,6 +27,7 @@
 
 mod admin;
 mod appends;
+mod bounds;
 mod changed_queues;
 #[cfg(feature = "invariants")]
 mod check;
@@ -63,6 +64,7 @@ use self::{
         produce::{ProduceOp, ProduceQueues},
         push_order::PushOrder,
     },
+    bounds::counts::Bounds,
     groups::{changes::ChangeOp, group::Group, members::KafkaMembers},
     kafka::{
         kafka_transactions::{KafkaTransactions, Task},
@@ -139,6 +141,7 @@ pub struct LogConfig {
 pub struct Log<T> {
     config: LogConfig,
     requires_encryption: bool,
+    has_job_options: bool,
     mono_us: u64,
     clock: StoreClock,
     random: u64,
@@ -150,6 +153,7 @@ pub struct Log<T> {
     leases: Leases,
     room: Room,
     doomed: Doomed,
+    bounds: Bounds,
     topics: Topics,
     kafka_members: KafkaMembers,
     kafka_transactions: KafkaTransactions,
@@ -249,6 +253,7 @@ impl<T: Copy> Log<T> {
         Self {
             config,
             requires_encryption: false,
+            has_job_options: false,
             mono_us: 0,
             clock: StoreClock::default(),
             random: config.seed | 1,
@@ -258,6 +263,7 @@ impl<T: Copy> Log<T> {
             leases: Leases::default(),
             room: Room::new(config.cache_bytes),
             doomed: Doomed::default(),
+            bounds: Bounds::default(),
             topics: Topics::default(),
             kafka_members: KafkaMembers::default(),
             kafka_transactions: KafkaTransactions::default(),
@@ -312,6 +318,7 @@ impl<T: Copy> Log<T> {
                 (Kind::Fetch(FetchOp { request, refreshed: false, last, awaited, lacks_bucket: false }), due_us)
             }
             Request::Produce(request) => (Kind::Produce(ProduceOp::new(request)), due_us),
+            Request::Room { tenant, queue, messages } => (Kind::Room(tenant, queue, messages), due_us),
             Request::Consume(request) => (Kind::Consume(request), due_us),
             Request::Topic(request) => watch(TopicOp::new(request, mono_us)),
             Request::TaggedTopic(request) => watch(self.tagged_topic_op(request)),
@@ -367,6 +374,8 @@ impl<T: Copy> Log<T> {
         let op = &mut self.ops[key];
         if let Kind::Produce(produce) = &mut op.kind {
             (0..produce.parts.len()).for_each(|part| self.produce_queues.enqueue(key, produce, part));
+            self.bounds
+                .admit(key, produce.request.parts.iter().map(|part| (part.to.key.topic, part.batch().offsets())));
         } else if let Kind::Push(push) = &op.kind {
             self.push_order.add(key, op.class, &push.request);
         }
@@ -440,6 +449,7 @@ impl<T: Copy> Log<T> {
         self.emit_key_reads();
         self.emit_kafka_transactions();
         self.emit_losses();
+        self.emit_counts();
         self.emit_read_ahead();
         self.start_refresh();
         self.start_retention();
@@ -480,6 +490,7 @@ impl<T: Copy> Log<T> {
             self.refresh.due_us(),
             self.retention.due_us(),
             self.losses.due_us(),
+            self.bounds.due_us(),
             self.doomed.due_us(self.mono_us),
             self.herd_due_us(),
             self.timers.due_us(),
@@ -515,7 +526,7 @@ impl<T: Copy> Log<T> {
             match self.ops[key].kind {
                 // The store gives messages their timestamps itself. Only ids that contain a time wait, in `known_ids`.
                 Kind::Push(_) | Kind::Produce(_) | Kind::Admin(_) | Kind::DeleteRecords(..) => self.read(Load::Clock),
-                Kind::Consume(_) | Kind::Queue(..) | Kind::QueueOfPartition(..) | Kind::Topic(_) => {}
+                Kind::Consume(_) | Kind::Room(..) | Kind::Queue(..) | Kind::QueueOfPartition(..) | Kind::Topic(_) => {}
                 // Any other operation may judge a lease.
                 _ => {
                     self.need(key, Load::Clock);
@@ -539,6 +550,7 @@ impl<T: Copy> Log<T> {
             Kind::Requeue(requeue) => self.step_requeue(key, requeue),
             Kind::Fetch(fetch) => self.step_fetch(key, fetch),
             Kind::Produce(produce) => self.step_produce(key, produce),
+            Kind::Room(tenant, queue, messages) => self.step_room(key, *tenant, queue, *messages),
             Kind::Consume(request) => self.step_consume(key, request),
             Kind::Queue(tenant, name) => {
                 let queue = self.confirm_queue(key, *tenant, name);
@@ -571,6 +583,7 @@ impl<T: Copy> Log<T> {
         let Some((kind, due_us)) = self.ops.answer(key, answer) else { return };
         self.deadlines.clear(due_us, key);
         self.leave_room(key);
+        self.bounds.release(key);
         match kind {
             Kind::Push(push) => {
                 // Only a push that has failed still has its parts.

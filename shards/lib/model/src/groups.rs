@@ -121,6 +121,8 @@ pub struct GroupPosition {
     pub is_leased: bool,
     /// The offset behind its last run, if some of the pending messages were delivered in that.
     pub run_end: Option<u64>,
+    /// The end of the delay before a retry, while it holds the partition.
+    pub delayed_until_us: Option<i64>,
 }
 
 /// The end of what was delivered, by partition and group, where a cursor has forgotten it because a retry took a smaller batch.

@@ -7,10 +7,12 @@
 //! The log, which is the engine in `queen_log`, takes [requests](request), asks the [store] for the [rows](row) that it
 //! needs, and gives it the writes. Protocols and databases need only this crate.
 
+pub mod bound;
 pub mod browse;
 pub mod bundle;
 pub mod clearance;
 pub mod compaction;
+pub mod delay;
 pub mod encryption;
 pub mod expiries;
 pub mod groups;

@@ -5,10 +5,15 @@ use std::{collections::BTreeMap, sync::Arc};
 use queen_sla::Target;
 use serde::{Deserialize, Serialize};
 
+use crate::delay::{Backoff, BackoffPatch};
+
 /// Default lease in seconds of a queue that `configure` creates.
 pub const LEASE_CONFIGURED_S: i64 = 300;
 /// Default lease in seconds of a queue that a push or a pop creates.
 pub const LEASE_IMPLICIT_S: i64 = 60;
+
+/// What `retryDelay` shows unless it is set.
+const RETRY_DELAY_SHOWN_MS: i64 = 1000;
 
 /// The topic config that says whether a topic's records may be removed.
 pub const CLEANUP_POLICY: &str = "cleanup.policy";
@@ -53,14 +58,18 @@ pub struct QueueOptions {
     /// Remove the oldest messages of a partition beyond this many stored bytes, even if `retention_enabled` is off. 0
     /// keeps them. Use [`size_limit_bytes`](Self::size_limit_bytes) for what is in force.
     pub retention_bytes: i64,
-    /// Stored and returned, without effect.
+    /// With `QUEEN_JOB_OPTIONS`, a pop over several queues takes the higher priority first.
     pub priority: i64,
     /// Stored and returned, without effect.
     pub ttl_s: i64,
-    /// Stored and returned, without effect.
+    /// With `QUEEN_JOB_OPTIONS`, the most [pending](crate::bound) messages. 0 is no limit.
     pub max_size: i64,
-    /// Stored and returned, without effect.
+    /// As it is shown. Use [`fixed_delay_ms`](Self::fixed_delay_ms) for what `QUEEN_JOB_OPTIONS` puts in force.
     pub retry_delay_ms: i64,
+    /// Whether a client has set that. Earlier releases store its default with every queue, and drop this.
+    pub is_retry_delay_set: bool,
+    /// The delay after a failure. If it is on, it wins over `retry_delay_ms`.
+    pub backoff: Backoff,
     /// Stored and returned, without effect.
     pub retention_sink_hold: bool,
     /// Stored and returned, without effect.
@@ -173,7 +182,9 @@ impl Default for QueueOptions {
             priority: 0,
             ttl_s: 3600,
             max_size: 0,
-            retry_delay_ms: 1000,
+            retry_delay_ms: RETRY_DELAY_SHOWN_MS,
+            is_retry_delay_set: false,
+            backoff: Backoff::default(),
             retention_sink_hold: false,
             retention_sink_hold_max_s: 0,
             topic: Arc::default(),
@@ -186,6 +197,13 @@ impl QueueOptions {
     #[must_use]
     pub fn implicit() -> Self {
         Self { lease_s: LEASE_IMPLICIT_S, ..Self::default() }
+    }
+
+    /// The `retryDelay` that somebody has asked for, or 0.
+    #[must_use]
+    pub fn fixed_delay_ms(&self) -> u64 {
+        let is_asked_for = self.is_retry_delay_set || self.retry_delay_ms != RETRY_DELAY_SHOWN_MS;
+        if is_asked_for { self.retry_delay_ms.max(0).cast_unsigned() } else { 0 }
     }
 
     /// The age in seconds at which messages are removed, consumed or not, if there is such a limit.
@@ -330,6 +348,8 @@ pub struct OptionsPatch {
     pub max_size: Change<i64>,
     /// `retryDelay`
     pub retry_delay_ms: Change<i64>,
+    /// `backoffMs`, and the options that shape it.
+    pub backoff: BackoffPatch,
     /// `retentionSinkHold`
     pub retention_sink_hold: Change<bool>,
     /// `retentionSinkHoldMaxSeconds`
@@ -388,6 +408,10 @@ impl OptionsPatch {
         self.priority.apply(&mut options.priority, default.priority);
         self.ttl_s.apply(&mut options.ttl_s, default.ttl_s);
         self.max_size.apply(&mut options.max_size, default.max_size);
+        if self.retry_delay_ms != Change::Keep {
+            options.is_retry_delay_set = self.retry_delay_ms != Change::Default;
+        }
+        self.backoff.apply(&mut options.backoff);
         self.retry_delay_ms.apply(&mut options.retry_delay_ms, default.retry_delay_ms);
         self.retention_sink_hold.apply(&mut options.retention_sink_hold, default.retention_sink_hold);
         self.retention_sink_hold_max_s.apply(&mut options.retention_sink_hold_max_s, default.retention_sink_hold_max_s);
@@ -412,6 +436,17 @@ mod tests {
     fn a_name_without_dots_is_its_own_namespace() {
         assert_eq!(namespace_and_task("a.b.c"), ("a", "b"));
         assert_eq!(namespace_and_task("orders"), ("orders", ""));
+    }
+
+    #[test]
+    fn a_retry_delay_of_a_second_counts_only_if_it_was_set() {
+        let after = |change, before: &QueueOptions| {
+            OptionsPatch { retry_delay_ms: change, ..OptionsPatch::default() }.apply(before, "", "").0
+        };
+        let set = after(Change::Set(1000), &QueueOptions::default());
+        let stored_earlier = QueueOptions { retry_delay_ms: 999, ..QueueOptions::default() };
+        let all = [QueueOptions::default(), after(Change::Keep, &set), after(Change::Default, &set), stored_earlier];
+        assert_eq!(all.map(|options| options.fixed_delay_ms()), [0, 1000, 0, 999]);
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::{collections::HashMap, sync::Arc};
 use queen_ids::TenantId;
 
 use crate::{
+    bound::FullQueue,
     clearance::Clearance,
     groups::{GroupChange, GroupChanged},
     id::{LeaseId, PartitionId, QueueId, Uuid, message_id},
@@ -48,6 +49,15 @@ pub enum Request {
     Fetch(FetchRequest),
     /// Append Kafka's batches.
     Produce(ProduceRequest),
+    /// Ask whether a queue's `maxSize` has room for more messages. A produce request is not checked itself.
+    Room {
+        /// The tenant.
+        tenant: TenantId,
+        /// Its name.
+        queue: Arc<str>,
+        /// How many.
+        messages: u64,
+    },
     /// Read batches for Kafka's consumers.
     Consume(ConsumeRequest),
     /// Describe a queue as a topic, or wait until it changes.
@@ -438,6 +448,8 @@ pub struct Ack {
     pub lease: Option<Option<LeaseId>>,
     /// The client's error message.
     pub error: Option<Box<str>>,
+    /// The delay that the client wants if the message is delivered again, whatever the queue's options are.
+    pub retry_after_ms: Option<u32>,
 }
 
 /// The result of one ack.
@@ -634,6 +646,8 @@ pub enum Answer {
     Fetched(Vec<Fetched>),
     /// To a produce request: the results for its parts, in order.
     Produced(Vec<Result<BatchOffsets, PartitionError>>),
+    /// To a request for room, if there is enough. Otherwise it fails with [`Failure::QueueFull`].
+    Room,
     /// To a consume request: the results for its entries, in order.
     Consumed(Vec<Result<PartitionBatches, PartitionError>>),
     /// To a request for a topic. `None` if there is no such queue.
@@ -686,4 +700,7 @@ pub enum Failure {
     /// The client lacks a right that its [`Clearance`] was asked for. Nothing was done.
     #[error("Insufficient permissions: {0}")]
     Forbidden(Box<str>),
+    /// A push would exceed a queue's `maxSize`. Nothing was done.
+    #[error("{0}")]
+    QueueFull(Box<FullQueue>),
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use queen_ids::TenantId;
 
 use crate::{
+    delay::Delay,
     expiries::Expiries,
     id::{LeaseId, PartitionId, QueueId, Uuid},
     kafka::{epochs::LeaderEpochs, transactions::Visibility},
@@ -113,6 +114,8 @@ pub struct Failures {
     pub since_move: i64,
     /// The leases that have expired without an ack. They do not count towards the retry limit.
     pub expiries: Expiries,
+    /// The delay before the next attempt. It may be over.
+    pub delay: Delay,
 }
 
 impl Failures {

@@ -17,6 +17,7 @@ use std::{ops::RangeInclusive, sync::Arc};
 use queen_ids::TenantId;
 
 use crate::{
+    bound::{PendingPage, PlannedAcks},
     bundle::{Bundle, Bundled},
     groups::{ChangedGroup, GroupChanged, GroupStep},
     id::{LeaseId, PartitionId, QueueId},
@@ -106,6 +107,17 @@ pub enum Load {
         /// Maximum number of rows.
         limit: u32,
     },
+    /// The pending messages in a page of a queue's partitions: [`Loaded::Pending`].
+    Pending {
+        /// The queue.
+        queue: QueueId,
+        /// The last number of the previous page, 0 for the first page.
+        after: u64,
+        /// Maximum number of partitions.
+        limit: u32,
+    },
+    /// How many of a queue's pending messages these acks would complete. They are sorted by partition: [`Loaded::Freed`].
+    Freed(QueueId, Vec<PlannedAcks>),
     /// One group's cursor in one partition: [`Loaded::Cursor`].
     Cursor {
         /// The partition.
@@ -242,6 +254,10 @@ pub enum Loaded {
     Partitions(Vec<PartitionRow>),
     /// Partitions, each with its cursor if it has one.
     Candidates(Vec<(PartitionRow, Option<CursorRow>)>),
+    /// Pending messages. There are none in a queue that is gone.
+    Pending(PendingPage),
+    /// A number of messages.
+    Freed(u64),
     /// Cursors, each with its partition's number.
     Cursors(Vec<(u64, CursorRow)>),
     /// A cursor.

@@ -21,6 +21,7 @@ pub mod limit;
 pub mod migration;
 pub mod options_text;
 pub mod outcomes;
+pub mod pending;
 pub mod queries;
 pub mod random;
 pub mod retention;

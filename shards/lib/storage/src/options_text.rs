@@ -1,7 +1,10 @@
 //! A queue's options as JSON text, the form in which both databases store them. Other programs can read it, and new
 //! options need no migration.
 
-use queen_model::options::{QueueOptions, TopicOptions};
+use queen_model::{
+    delay::Backoff,
+    options::{QueueOptions, TopicOptions},
+};
 use serde_json::{Map, Value, json};
 
 /// Marks the queues that no earlier release has written. Those releases drop it when they configure a queue.
@@ -14,9 +17,12 @@ macro_rules! options {
         /// Converts options to text.
         pub fn write(options: &QueueOptions) -> String {
             // Names every field, so that the compiler complains if a new option is missing here.
-            let QueueOptions { $($field,)+ topic } = options.clone();
+            let QueueOptions { $($field,)+ backoff, topic } = options.clone();
             let mut map = Map::new();
             $(map.insert(stringify!($field).to_owned(), Value::from($field));)+
+            if backoff != Backoff::default() {
+                map.insert("backoff".to_owned(), json!(backoff));
+            }
             if *topic != TopicOptions::default() {
                 map.insert("topic".to_owned(), json!(*topic));
             }
@@ -33,6 +39,7 @@ macro_rules! options {
             $(if let Some(value) = map.get(stringify!($field)).and_then(Value::$read) {
                 options.$field = value;
             })+
+            options.backoff = map.remove("backoff").and_then(|it| serde_json::from_value(it).ok()).unwrap_or_default();
             let topic = map.remove("topic").and_then(|topic| serde_json::from_value::<TopicOptions>(topic).ok());
             let is_from_earlier_release = !map.contains_key(HAS_NEW_DEFAULTS);
             options.topic = TopicOptions { is_from_earlier_release, ..topic.unwrap_or_default() }.into();
@@ -61,6 +68,7 @@ options! {
     ttl_s: as_i64,
     max_size: as_i64,
     retry_delay_ms: as_i64,
+    is_retry_delay_set: as_bool,
     retention_sink_hold: as_bool,
     retention_sink_hold_max_s: as_i64,
 }
@@ -80,8 +88,14 @@ mod tests {
 
     #[test]
     fn options_survive_a_round_trip_and_missing_ones_have_defaults() {
-        let options =
-            QueueOptions { lease_s: -5, retention_sink_hold: true, ttl_s: i64::MAX, ..QueueOptions::implicit() };
+        let backoff = Backoff { first_ms: Some(5), max_ms: Some(0), ..Backoff::default() };
+        let options = QueueOptions {
+            lease_s: -5,
+            retention_sink_hold: true,
+            ttl_s: i64::MAX,
+            backoff,
+            ..QueueOptions::implicit()
+        };
         assert_eq!(read(&write(&options)), options);
         assert_eq!(
             read("{\"lease_s\": 7, \"new\": [], \"ttl_s\": \"x\", \"has_new_defaults\": true}"),

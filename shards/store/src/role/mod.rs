@@ -244,6 +244,9 @@ impl Role {
         if config.requires_encryption {
             log.require_encryption();
         }
+        if config.has_job_options {
+            log.enable_job_options();
+        }
         log.set_retention_interval(micros(config.retention_interval), 0);
         let reconcile_interval = config.reconcile_interval.max(RECONCILE_MIN);
         let control = ControlState::new(control, database.is_shared().then_some(reconcile_interval));

@@ -185,6 +185,7 @@ mod tests {
             lease: None,
             is_leased: false,
             run_end: None,
+            delayed_until_us: None,
         }
     }
 

@@ -87,6 +87,7 @@ pub fn config(database: DatabaseConfig) -> StoreConfig {
         has_tenants: false,
         metrics_names_max: 10,
         default_start: Start::New,
+        has_job_options: false,
         seed: 1,
     }
 }

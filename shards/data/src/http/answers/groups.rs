@@ -75,6 +75,7 @@ const POSITION: Kind = shape(
         always("timeLagSeconds", Count, "The age of the oldest of them, or 0."),
         always("leaseActive", Boolean, "Whether the lease is in force."),
         null("lastConsumedAt"),
+        maybe("delayedUntil", Time, "There while the partition waits for the retry of a message."),
     ],
 );
 

@@ -42,7 +42,15 @@ pub(super) const COMMON_OPTIONS: &[Entry] = &[
     maybe("retentionBytes", Count, "If set: the size limit of each partition."),
     maybe("sla", Text, "The target for its deliveries, if it has one."),
     maybe("writeCaching", Is(true), "There if writes are answered before the disk has them."),
-    always("retryDelay", Integer, "Stored and shown, without effect."),
+    maybe("backoffMs", Count, "If set: the delay after a message's first failure."),
+    maybe("backoffFactor", Count, "If set: what each further failure multiplies the delay by."),
+    maybe("backoffMaxMs", Count, "If set: the longest delay."),
+    maybe("backoffJitterPercent", Count, "If set: the largest share that is taken off a delay."),
+    always(
+        "retryDelay",
+        Integer,
+        "With `QUEEN_JOB_OPTIONS`: the delay after a failure. It shows 1000 until it is set, and has no effect until then.",
+    ),
     always("ttl", Integer, "Stored and shown, without effect."),
 ];
 
@@ -52,7 +60,8 @@ pub(super) const RETENTION: &[Entry] = &[
     always("completedRetentionSeconds", Integer, "The age at which a consumed message is removed; 0 keeps it."),
 ];
 
-pub(super) const PRIORITY: Entry = always("priority", Integer, "Stored and shown, without effect.");
+pub(super) const PRIORITY: Entry =
+    always("priority", Integer, "With `QUEEN_JOB_OPTIONS`: a pop over several queues takes the higher one first.");
 
 const OPTIONS: Kind = shape(
     "QueueOptions",
@@ -71,7 +80,7 @@ const OPTIONS: Kind = shape(
         KAFKA_PAYLOAD,
         maybe("kafkaPartitioner", Word(&["hash"]), "There if pushes are hashed onto Kafka's partitions."),
         PRIORITY,
-        always("maxSize", Integer, "Stored and shown, without effect."),
+        always("maxSize", Integer, "With `QUEEN_JOB_OPTIONS`: the most pending messages; 0 is no limit."),
         always("encryptionEnabled", Boolean, "Whether payloads are stored encrypted, if the broker has a key."),
         always("retentionSinkHold", Boolean, "Stored and shown, without effect."),
         always("retentionSinkHoldMaxSeconds", Integer, "Stored and shown, without effect."),

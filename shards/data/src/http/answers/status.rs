@@ -107,7 +107,7 @@ const CONFIG: Kind = shape(
     "The options in the status of a queue.",
     &[
         AllOf(COMMON_OPTIONS),
-        always("maxQueueSize", Integer, "The option `maxSize`, which has no effect."),
+        always("maxQueueSize", Integer, "The option `maxSize`."),
         always("deadLetterQueue", Boolean, "Whether dead letters are kept."),
     ],
 );

@@ -4,7 +4,7 @@ use super::{
     locks::NEXT_PAGE,
     shape::{
         Entry::{self, AllOf},
-        Kind::{self, Boolean, Count, Either, Is, List, OrNull, Text, Time, Uuid, Word},
+        Kind::{self, Boolean, Count, Either, Is, List, Map, OrNull, Text, Time, Uuid, Word},
         always, maybe, null, shape, zero,
     },
 };

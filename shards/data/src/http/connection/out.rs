@@ -259,6 +259,7 @@ impl ResponseBuffer {
         if let Some(code) = reply.code {
             self.refused.0[code as usize] += 1;
         }
+        let frame = &frame.with_header_lines(&reply.header_lines);
         let head = Head {
             retry_after_s: reply.retry_after_s,
             allow: reply.allow,

@@ -71,6 +71,7 @@ impl Edge {
         let acks = coop::pausable(|| acks.acks.into_iter().map(convert).collect());
         let mut request = AckRequest { tenant: call.tenant, group, acks, clearance: Clearance::default() };
         call.guard.check_acks(&mut request)?;
+        call.name_unused_delay(&request.acks);
         self.fit_errors(&mut request);
         self.serve_from_store(call, Request::Ack(request), Plan::Ack(plan))
     }
@@ -95,6 +96,14 @@ impl Call<'_> {
             self.value_ignored("status", status, "it counts as failed; did you mean completed or retry?");
         }
     }
+
+    /// Names the first `retryAfterMs` of an ack after which there is no retry.
+    pub(super) fn name_unused_delay<'a>(&self, acks: impl IntoIterator<Item = &'a Ack>) {
+        let is_final = |ack: &&Ack| matches!(ack.status, AckStatus::Completed | AckStatus::Dead);
+        if let Some(delay_ms) = acks.into_iter().filter(is_final).find_map(|ack| ack.retry_after_ms) {
+            self.value_ignored("retryAfterMs", &delay_ms.to_string(), "it only counts with failed and retry");
+        }
+    }
 }
 
 /// Converts a parsed ack to the log's type.
@@ -108,6 +117,7 @@ pub(super) fn to_log_ack(ack: durable::Ack<'_>) -> Ack {
         lease: ack.lease_id.filter(|lease| !lease.is_empty()).map(|lease| Uuid::parse(&lease)),
         // A dead letter is stored with its error, in a column that does not accept U+0000.
         error: ack.error.map(|error| error.replace('\0', "\u{fffd}").into_boxed_str()),
+        retry_after_ms: ack.retry_after_ms,
     }
 }
 

@@ -12,6 +12,7 @@ use queen_contracts::Feature;
 use queen_ids::TenantId;
 use queen_kafka::config::{self, Configs};
 use queen_model::{
+    delay::Backoff,
     id::QueueId,
     kafka::topic_json::KafkaOptions,
     options::{
@@ -25,12 +26,17 @@ use queen_wire::{
     json::write::member,
 };
 
-use super::{Plan, queue_ids::parse_optional_id};
+use super::{
+    Plan,
+    ineffective::{Broker, ineffective_options},
+    queue_ids::parse_optional_id,
+};
 use crate::{
     http::{
         Edge,
         dispatch::{Call, HandlerOutcome},
         guard::Guard,
+        ignored::ignored_line,
         reply::Reply,
     },
     shard::error::{ApiError, Code},
@@ -41,8 +47,8 @@ const ATTEMPTS_MAX: usize = 16;
 
 /// What the response to a configuration needs from the request.
 pub(super) struct ConfigurePlan {
-    /// The client asked for encrypted payloads.
-    encryption: bool,
+    asked: Box<OptionsPatch>,
+    has_job_options: bool,
     /// Whether the broker has a key.
     has_key: bool,
     /// Whether the store has the feature for encryption.
@@ -58,7 +64,8 @@ impl Edge {
         let id = parse_optional_id("ifQueueId", configure.conditions.queue_id.as_deref())?;
         let patch = Box::new(patch(configure)?);
         let plan = ConfigurePlan {
-            encryption: patch.encryption_enabled == Change::Set(true),
+            asked: patch.clone(),
+            has_job_options: self.node.config.has_job_options,
             has_key: self.node.config.has_encryption_key,
             has_feature: self.has_feature(Feature::Encryption),
             shows_options: call.guard.allows(Operation::DescribeConfigs, Resource::Topic(&queue)),
@@ -88,7 +95,7 @@ impl Edge {
                     created.map_err(|error| if error.code == Code::QueueExists { refusal } else { error })?
                 }
             };
-            Ok(Reply::object(200, |body| plan.append(body, &row)))
+            Ok(plan.reply(&row))
         }))
     }
 
@@ -285,6 +292,10 @@ fn set_number(patch: &mut OptionsPatch, number: Number, given: Given<i64>) {
         Number::TtlS => &mut patch.ttl_s,
         Number::MaxSize => &mut patch.max_size,
         Number::RetryDelayMs => &mut patch.retry_delay_ms,
+        Number::BackoffMs => &mut patch.backoff.first_ms,
+        Number::BackoffFactor => &mut patch.backoff.factor,
+        Number::BackoffMaxMs => &mut patch.backoff.max_ms,
+        Number::BackoffJitterPercent => &mut patch.backoff.jitter_percent,
         Number::RetentionSinkHoldMaxS => &mut patch.retention_sink_hold_max_s,
     };
     *option = change(given);
@@ -307,11 +318,18 @@ fn set_switch(patch: &mut OptionsPatch, switch: Switch, given: Given<bool>) {
 }
 
 impl ConfigurePlan {
+    /// The response, which names the options that were asked for in vain.
+    pub(super) fn reply(&self, row: &QueueRow) -> Reply {
+        let broker = Broker { has_job_options: self.has_job_options, encrypts: self.has_key && self.has_feature };
+        let header_lines = ignored_line(ineffective_options(&self.asked, &row.options, broker)).into();
+        Reply { header_lines, ..Reply::object(200, |body| self.append(body, row)) }
+    }
+
     /// The members of `200 {"configured","queueId","queue","namespace","task","partitionId","storage","options"}`.
     /// The options are those now in effect. If they ask for encryption, `encryptionActive` tells whether it takes
     /// place.
-    pub(super) fn append(&self, body: &mut Vec<u8>, row: &QueueRow) {
-        if let Some(reason) = self.why_not_encrypted().filter(|_| self.encryption) {
+    fn append(&self, body: &mut Vec<u8>, row: &QueueRow) {
+        if let Some(reason) = self.why_not_encrypted().filter(|_| self.asked.encryption_enabled == Change::Set(true)) {
             let queue = &*row.name;
             tracing::warn!(queue, "encryptionEnabled is stored and shown, but payloads are not encrypted: {reason}");
         }
@@ -398,7 +416,7 @@ pub(super) fn append_topic_options(body: &mut Vec<u8>, topic: &TopicOptions, sho
     }
 }
 
-/// Appends `sla`, `writeCaching`, `deliveryLimit` and `retentionBytes`, if the queue has them.
+/// Appends the options that are only shown once they are set.
 pub(super) fn append_optional(body: &mut Vec<u8>, options: &QueueOptions) {
     if let Some(target) = options.sla() {
         member(body, "sla").text(&target.to_string());
@@ -409,6 +427,17 @@ pub(super) fn append_optional(body: &mut Vec<u8>, options: &QueueOptions) {
     for (name, limit) in [("deliveryLimit", options.delivery_limit), ("retentionBytes", options.retention_bytes)] {
         if limit > 0 {
             member(body, name).signed(limit);
+        }
+    }
+    let Backoff { first_ms, factor, max_ms, jitter_percent } = options.backoff;
+    for (name, value) in [
+        ("backoffMs", first_ms),
+        ("backoffFactor", factor),
+        ("backoffMaxMs", max_ms),
+        ("backoffJitterPercent", jitter_percent),
+    ] {
+        if let Some(value) = value {
+            member(body, name).number(value.into());
         }
     }
 }
@@ -423,7 +452,7 @@ mod tests {
             "retryLimit":2,"delayedProcessing":3,"windowBuffer":4,"minPopWaitTime":5,"dedupWindowSeconds":6,
             "retentionSeconds":7,"completedRetentionSeconds":8,"maxWaitTimeSeconds":9,"priority":10,"ttl":11,
             "maxSize":12,"retryDelay":13,"retentionSinkHoldMaxSeconds":14,"deliveryLimit":15,"deadLetterQueue":false,
-            "retentionBytes":16000000000,
+            "retentionBytes":16000000000,"backoffMs":17,"backoffFactor":18,"backoffMaxMs":19,"backoffJitterPercent":20,
             "dlqAfterMaxRetries":false,"encryptionEnabled":true,"retentionEnabled":true,"retentionSinkHold":true}}"#;
         let patch = patch(parse_configure(body, 8).expect("a configuration")).expect("a patch");
         assert!(patch.replace);
@@ -448,6 +477,8 @@ mod tests {
                 ttl_s: 11,
                 max_size: 12,
                 retry_delay_ms: 13,
+                is_retry_delay_set: true,
+                backoff: Backoff { first_ms: Some(17), factor: Some(18), max_ms: Some(19), jitter_percent: Some(20) },
                 retention_sink_hold_max_s: 14,
                 dead_letter_queue: false,
                 dlq_after_max_retries: false,

@@ -196,6 +196,9 @@ fn append_position(value: Value<'_>, row: &GroupPosition) {
         member(body, "timeLagSeconds").number(seconds(row.age_us));
         member(body, "leaseActive").boolean(row.is_leased);
         member(body, "lastConsumedAt").null();
+        if let Some(until_us) = row.delayed_until_us {
+            member(body, "delayedUntil").time_with_ms(until_us);
+        }
     });
 }
 
@@ -255,6 +258,7 @@ mod tests {
             lease: Some(Uuid([0x22; 16])),
             is_leased: true,
             run_end: None,
+            delayed_until_us: None,
         };
         let partition = r#""workerId":"22222222-2222-2222-2222-222222222222","totalConsumed":4,"offsetLag":2,"timeLagSeconds":9,"leaseActive":true,"lastConsumedAt":null}"#;
         let rows = [row("a\"", "p"), row("a\"", "r"), row("b", "p")];

@@ -12,6 +12,7 @@ mod delete;
 mod fetch;
 mod group_changes;
 mod groups;
+mod ineffective;
 mod kafka_groups;
 mod keys;
 mod lease;
@@ -74,6 +75,7 @@ use self::{
     pop::PopPlan,
     push::PushPlan,
     push_batches::BatchesPlan,
+    rights::Viewer,
     timers::{TimerReadPlan, TimersPlan},
     topics::TopicPlan,
     transaction::TransactionPlan,
@@ -142,6 +144,8 @@ pub(crate) struct Stored {
     items: usize,
     /// How long the client has asked to wait.
     wait_ms: u64,
+    /// Who has asked, if the answer may name a group that the request does not.
+    viewer: Option<Viewer>,
 }
 
 /// Where an answer comes from.
@@ -192,7 +196,10 @@ impl Stored {
         })
     }
 
-    fn answered(&mut self, answer: Answer, room: Room) -> Answered {
+    fn answered(&mut self, mut answer: Answer, room: Room) -> Answered {
+        if let Answer::Failed(Failure::QueueFull(full)) = &mut answer {
+            full.slowest.take_if(|group| self.viewer.as_ref().is_none_or(|viewer| !viewer.may_see_group(group)));
+        }
         if matches!(answer, Answer::Failed(Failure::NoRoom)) {
             self.edge.node.unsent.count_refusal();
         }
@@ -320,7 +327,7 @@ impl Answered {
             (Plan::Timers(plan), Answer::Transaction(outcome)) => out.reply(frame, &plan.reply(&outcome)),
             (Plan::TimerRead(plan), Answer::Timers(found)) => plan.write(&found, frame, out),
             (Plan::Extend(id), Answer::Extended(extended)) => lease::write(&id, extended, frame, out),
-            (Plan::Configure(plan), Answer::Configured(row)) => out.object(frame, 200, |body| plan.append(body, &row)),
+            (Plan::Configure(plan), Answer::Configured(row)) => out.reply(frame, &plan.reply(&row)),
             (Plan::Delete(queue), Answer::Deleted(existed)) => delete::write(&queue, existed, frame, out),
             (Plan::Fetch(plan), Answer::Fetched(entries)) => plan.write(&entries, frame, out),
             (Plan::Topic(_), Answer::TopicChanges(changes)) => topics::write_json(&changes, frame, out),
@@ -449,7 +456,15 @@ impl Edge {
         parked: Option<(ParkedPermit, u64)>,
     ) -> Work {
         let (parked, wait_ms) = parked.map_or((None, 0), |(permit, wait_ms)| (Some(permit), wait_ms));
-        Work::Stored(Box::new(Stored { edge: Rc::clone(self), source, plan: Some(plan), parked, items, wait_ms }))
+        Work::Stored(Box::new(Stored {
+            edge: Rc::clone(self),
+            source,
+            plan: Some(plan),
+            parked,
+            items,
+            wait_ms,
+            viewer: None,
+        }))
     }
 
     /// Sends a request for a task of this shard, and waits for the answer.
@@ -465,7 +480,15 @@ impl Edge {
         request: Request,
         plan: Plan,
     ) -> Result<HandlerOutcome, ApiError> {
-        Ok(call.pending(self.ask_store(request, plan)?))
+        Ok(self.pending_for(call, self.ask_store(request, plan)?))
+    }
+
+    /// The outcome of a call that the store role may refuse because a queue is full.
+    fn pending_for(&self, call: &Call<'_>, mut work: Work) -> HandlerOutcome {
+        if let Work::Stored(stored) = &mut work {
+            stored.viewer = self.node.config.has_job_options.then(|| Viewer::of(call));
+        }
+        call.pending(work)
     }
 
     /// Serves a call with what `render` makes of the output of a read. Calls that ask for the same list of queues or

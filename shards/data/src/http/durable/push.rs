@@ -120,7 +120,7 @@ impl Edge {
         }
         let items = items_of_parts(&request.parts);
         let asked = self.store.ask(StoreAsk::Push(Box::new(request)))?;
-        Ok(call.pending(self.store_work(Source::Own(asked), items, Plan::Push(plan), None)))
+        Ok(self.pending_for(call, self.store_work(Source::Own(asked), items, Plan::Push(plan), None)))
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use queen_auth::{Operation, Resource, Rights};
+use queen_auth::{Access, Operation, Principal, Resource, Rights};
 use queen_contracts::{queries::Query, store::StoreAsk};
 use queen_coop as coop;
 use queen_ids::TenantId;
@@ -32,6 +32,27 @@ use crate::{
 /// Spends for one verdict, and may pause.
 pub(super) fn spend_verdict() {
     coop::pausable(|| coop::spend_bytes(coop::UNIT_BYTES / 4));
+}
+
+/// The caller, for an error that names more than the request has.
+pub(super) enum Viewer {
+    User(Principal),
+    /// Without users: whether its role lets it read.
+    Role(bool),
+}
+
+impl Viewer {
+    pub(super) fn of(call: &Call<'_>) -> Self {
+        let may_read = || call.identity.as_ref().is_none_or(|identity| identity.roles.allow(Access::Read));
+        call.guard.principal().map_or_else(|| Self::Role(may_read()), |principal| Self::User(principal.clone()))
+    }
+
+    pub(super) fn may_see_group(&self, group: &str) -> bool {
+        match self {
+            Self::User(principal) => principal.allows(Access::Read, Operation::Describe, Resource::Group(group)),
+            Self::Role(may_read) => *may_read,
+        }
+    }
 }
 
 impl Guard {

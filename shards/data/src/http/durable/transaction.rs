@@ -116,6 +116,7 @@ impl Edge {
         };
         plan.pushes.is_counted = binary.as_ref().is_some_and(|binary| binary.unpacked.wants_counts());
         call.guard.check_transaction(&mut request)?;
+        call.name_unused_delay(request.acks.iter().flat_map(|acks| &acks.acks));
         if !request.pushes.is_empty() && self.grants.is_push_maintenance() {
             return Err(ApiError::maintenance());
         }
@@ -328,12 +329,14 @@ impl TransactionPlan {
         }
     }
 
-    /// Reports that the store is unavailable or overloaded. Clients send the transaction again then. If it was committed
-    /// all the same, its receipt says so.
+    /// Reports that the store is unavailable or overloaded, or that a queue is full. Clients send the transaction again then.
+    /// If it was committed all the same, its receipt says so.
     pub(super) fn fail(&self, fault: &Failure, edge: &Edge, frame: &Frame, out: &mut ResponseBuffer) {
         self.keys.count_all(KeyOutcome::Failed, &edge.metrics.keys);
         let error = ApiError::failed(fault);
-        out.reply(frame, &failure(self.id, Some(error.code), "db_error", &error.message, |_| {}));
+        let reason = if error.code == Code::QueueFull { error.code.word() } else { "db_error" };
+        let reply = failure(self.id, Some(error.code), reason, &error.message, |_| {});
+        out.reply(frame, &Reply { retry_after_s: error.retry_after_s(), ..reply });
     }
 
     fn render(&self, committed: &Committed, body: &mut Vec<u8>) {

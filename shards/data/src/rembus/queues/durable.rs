@@ -185,6 +185,7 @@ impl DurableSubscription {
             status: AckStatus::Completed,
             lease: Some(Some(lease)),
             error: None,
+            retry_after_ms: None,
         });
         let (tenant, group, acks) = (self.queue.0, Arc::clone(&self.name), acks.collect::<Vec<_>>());
         let is_complete = is_present && acked.len() == sent.len();

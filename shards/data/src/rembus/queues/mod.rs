@@ -321,7 +321,7 @@ impl Rembus {
         } else {
             self.shard.check_durable_push(tenant, &parts, Instant::now())
         };
-        let names = parts.iter().map(|part| (tenant, Arc::clone(&part.queue))).collect::<Vec<_>>();
+        let mut names = parts.iter().map(|part| (tenant, Arc::clone(&part.queue))).collect::<Vec<_>>();
         let outcome = match allowed {
             Ok(()) => {
                 let request = Request::Push(PushRequest { tenant, parts });
@@ -330,6 +330,13 @@ impl Rembus {
                     Err(Failure::Forbidden(_)) => {
                         names.iter().for_each(|name| self.hub().queues.catalog.doubt(name));
                         return self.hub().queues.resubmit(topics.into_values().flatten().collect());
+                    }
+                    // The other queues must not be refused with it.
+                    Err(Failure::QueueFull(full)) => {
+                        let others = topics.extract_if(|topic, _| *topic != full.queue);
+                        self.hub().queues.resubmit(others.flat_map(|(_, submissions)| submissions).collect());
+                        names.retain(|name| name.1 == full.queue);
+                        Err(ApiError::failed(&Failure::QueueFull(full)))
                     }
                     outcome => outcome.map_err(|failure| ApiError::failed(&failure)),
                 }

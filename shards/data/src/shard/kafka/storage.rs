@@ -205,6 +205,12 @@ impl Storage for StoreRole {
         self.shard.give_back_durable(tenant, usage);
     }
 
+    async fn is_full(&self, tenant: TenantId, topic: &Arc<str>, messages: u64) -> bool {
+        let request = Request::Room { tenant, queue: Arc::clone(topic), messages };
+        self.shard.node.config.has_job_options
+            && matches!(self.shard.store.request(request).await, Err(Failure::QueueFull(_)))
+    }
+
     fn append(
         &self,
         credential: &Credential,

@@ -362,6 +362,11 @@ pub trait Storage: 'static {
     /// Takes a charge back, because its records are not appended.
     fn refund(&self, tenant: TenantId, usage: DurableUsage);
 
+    /// Whether a topic's `maxSize` lacks room for this many records. Storage that holds batches back by itself says no.
+    async fn is_full(&self, _: TenantId, _topic: &Arc<str>, _records: u64) -> bool {
+        false
+    }
+
     /// Hands batches over, at once: those for one partition are stored in the order of the calls, whenever the futures
     /// are polled. The future is ready when they are durable. Those that are transactional belong to `transaction`.
     ///

@@ -1,4 +1,5 @@
-//! Holds producers to the rates of their tenant, and all clients to their client quotas, by delay alone (KIP-219).
+//! Holds producers to the rates of their tenant and the `maxSize` of their topics, and all clients to their client quotas, by
+//! delay alone (KIP-219).
 //!
 //! A request is stored and answered whatever its tenant owes. Then its connection pauses until the debt is paid. A client
 //! could escape that by connecting anew, so the first request of a connection waits for the debt that it finds. So does
@@ -8,7 +9,7 @@
 //! Refusing instead would lose records that were sent with `acks=0`, use up the retries of other producers, and reorder
 //! what they have in flight.
 
-use std::{cell::Cell, time::Duration};
+use std::{cell::Cell, sync::Arc, time::Duration};
 
 use queen_auth::Quota;
 use queen_contracts::DurableUsage;
@@ -29,6 +30,9 @@ const PAUSE_MAX_MS: u64 = 30_000;
 
 /// How often a wait looks whether it is still needed. An operator may have lifted the limit.
 const CHECK_MS: u64 = 250;
+
+/// The first pause of a request whose topic is full. It doubles up to [`CHECK_MS`].
+const ROOM_CHECK_MIN_MS: u64 = 4;
 
 /// The longest pause of a connection whose reads storage has throttled. Storage keeps the rate itself: this only keeps a
 /// client that ignores `throttle_time_ms` from spinning.
@@ -111,6 +115,33 @@ pub(super) async fn wait_for_quota(
             return Err(Hangup::Routine("it has left while it was throttled"));
         }
         client.pause(Duration::from_millis(CHECK_MS)).await;
+    }
+    Ok(())
+}
+
+/// Holds a produce request back while a topic's `maxSize` has no room for its records.
+///
+/// # Errors
+/// The client expects an answer, and has left or holds memory that others need. It will send the batches again.
+pub(super) async fn wait_for_room(
+    client: &Client<'_, impl Host>,
+    tenant: TenantId,
+    (topic, records): &(Arc<str>, u64),
+    frame_bytes: usize,
+    expects_answer: bool,
+) -> Result<(), Hangup> {
+    let (kafka, mut pause_ms) = (client.kafka, ROOM_CHECK_MIN_MS);
+    while kafka.storage().is_full(tenant, topic, *records).await {
+        let must_end = kafka.host.is_stopping() || frame_bytes > RESERVED_BYTES && kafka.memory.is_short();
+        if expects_answer && (must_end || client.is_leaving.get()) {
+            return Err(Hangup::Routine("its topic is full"));
+        }
+        if must_end {
+            break;
+        }
+        client.throttle.has_delayed_unacked.update(|has_delayed| has_delayed || !expects_answer);
+        client.pause(Duration::from_millis(pause_ms)).await;
+        pause_ms = CHECK_MS.min(2 * pause_ms);
     }
     Ok(())
 }

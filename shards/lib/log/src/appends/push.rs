@@ -49,6 +49,12 @@ impl<T: Copy> Log<T> {
             }
             push.is_unchecked = false;
         }
+        if self.has_job_options && !push.is_admitted {
+            if let Some(step) = self.check_bounds(key, &push.request) {
+                return step;
+            }
+            push.is_admitted = true;
+        }
         let mut stalled = false;
         for index in 0..push.parts.len() {
             if !matches!(push.parts[index], PartState::Todo) {
@@ -396,7 +402,8 @@ impl PushOp {
         let parts: Vec<_> = request.parts.iter().map(|_| PartState::Todo).collect();
         // A single part finds out by itself.
         let is_unchecked = parts.len() > 1;
-        Self { left: parts.len(), parts, request, own_ids: Vec::new(), verdicts: Verdicts::default(), is_unchecked }
+        let (own_ids, verdicts) = (Vec::new(), Verdicts::default());
+        Self { left: parts.len(), parts, request, own_ids, verdicts, is_unchecked, is_admitted: false }
     }
 
     fn results(&mut self) -> Vec<PushPartResult> {

@@ -98,6 +98,12 @@ impl<T: Copy> Log<T> {
         false
     }
 
+    /// How many messages of these batches would be appended.
+    pub(crate) fn count_new_in_batches(&self, partition: PartitionSlot, batches: &[PushedBatch], known: &Known) -> u64 {
+        let judged = batches.iter().zip(self.judge_in_turn(partition, batches, known));
+        judged.filter(|(_, fate)| *fate == Ok(None)).map(|(batch, _)| u64::from(batch.count)).sum()
+    }
+
     /// Judges each batch as if those before it that have passed were stored.
     fn judge_in_turn(&self, partition: PartitionSlot, batches: &[PushedBatch], mut known: &Known) -> Vec<Fate> {
         let (producers, lost_at) = (self.cache[partition].producers.known(), self.cached_writes_lost_at(partition));

@@ -36,6 +36,11 @@ impl<T: Copy> Log<T> {
         for partition in self.cache.partitions_of(queue) {
             self.evaluate_groups(partition);
         }
+        self.reread_timed(queue);
+    }
+
+    /// Has the groups of a queue read the evicted partitions again that were held back, since that may have ended.
+    pub(crate) fn reread_timed(&mut self, queue: QueueSlot) {
         for group in self.cache.groups_of(queue) {
             self.change_unread(group, |unread| unread.pass_time(i64::MAX));
         }

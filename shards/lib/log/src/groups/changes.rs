@@ -85,6 +85,7 @@ impl<T: Copy> Log<T> {
     /// Drops what is cached about a group that an operator has changed. Returns whether the change is news.
     pub(crate) fn group_changed(&mut self, changed: &ChangedGroup) -> bool {
         self.reports.add_changed(changed.queue);
+        self.bounds.outdate(changed.queue, self.jobs.last());
         let Some(queue) = self.cache.queue_by_id(changed.queue) else { return false };
         let Some(&key) = self.cache[queue].groups.get(&changed.group) else {
             // A read in flight may bring its registration from before.

@@ -6,18 +6,16 @@
 //!
 //! Only cached partitions are listed. The group's [scan](super::scan) brings in the others.
 
-use std::{
-    collections::{BTreeSet, VecDeque},
-    sync::Arc,
-};
+use std::{collections::VecDeque, sync::Arc};
 
 use queen_coop as coop;
 use queen_model::{
+    delay::Delay,
     row::{CursorRow, Failures, GroupRow, Lease},
     store::JobId,
 };
 
-use super::scan::Scan;
+use super::{scan::Scan, timed::Timed};
 use crate::{
     meter::HashMap,
     ops::operations::OpKey,
@@ -55,7 +53,7 @@ pub(crate) struct Group {
     pub(crate) ready: VecDeque<PartitionSlot>,
     /// Removed partitions whose entries there wait for the [sweep](Self::sweep).
     dropped: Vec<usize>,
-    pub(crate) timed: BTreeSet<(i64, PartitionSlot)>,
+    pub(crate) timed: Timed,
     /// When the log's timer for this group fires.
     pub(crate) timer_us: Option<i64>,
     /// Pops that wait for any partition, the longest waiting first. May contain operations that are gone.
@@ -86,6 +84,8 @@ pub(crate) struct Cursor {
     pub(crate) awaits_turn: bool,
     /// The end of what this broker has delivered. The position forgets that when a retry takes a smaller batch.
     pub(crate) delivered_until: u64,
+    /// When a pop looks next whether compaction has removed its delayed message.
+    pub(crate) recheck_delay_us: i64,
 }
 
 /// The cached state of a cursor.
@@ -115,6 +115,11 @@ impl Position {
     /// The lease, unless it has expired.
     pub(crate) fn live_lease(&self, now_us: i64) -> Option<Lease> {
         self.lease.filter(|lease| lease.until_us > now_us)
+    }
+
+    /// The delay, unless it is over or its message lies below the start of the log.
+    pub(crate) fn live_delay(&self, log_start: u64, now_us: i64) -> Option<Delay> {
+        Some(self.failures.delay).filter(|delay| delay.holds(log_start, now_us))
     }
 }
 
@@ -147,6 +152,8 @@ pub(crate) enum Availability {
     Nothing,
     /// Messages that can be popped from this store time on.
     Later(i64),
+    /// The same, where a retry waits for that time.
+    Delayed(i64),
     /// Messages that can be popped now, or the partition has to be checked.
     Now,
 }
@@ -204,7 +211,7 @@ impl Group {
             cursors: HashMap::default(),
             ready: VecDeque::new(),
             dropped: Vec::new(),
-            timed: BTreeSet::new(),
+            timed: Timed::default(),
             timer_us: None,
             parked: VecDeque::new(),
             pinned: HashMap::default(),
@@ -226,7 +233,7 @@ impl Group {
     /// When the next candidate or unread partition becomes ready.
     pub(crate) fn timed_us(&self) -> Option<i64> {
         let unread_us = self.scan.as_ref().and_then(|scan| scan.unread.timed_us());
-        self.timed.first().map(|&(at_us, _)| at_us).into_iter().chain(unread_us).min()
+        self.timed.first().map(|(at_us, _)| at_us).into_iter().chain(unread_us).min()
     }
 
     /// Keeps the number of a partition that is about to be evicted, if it may have messages. One with a lease is read again
@@ -290,19 +297,26 @@ impl Group {
         if self.is_busy(key) {
             return Availability::Nothing;
         }
-        let (next, lease) = match self.cursor_state(key) {
+        let (next, lease, delay) = match self.cursor_state(key) {
             CursorState::Unread => return Availability::Now,
             CursorState::Absent { start } => match start.or_else(|| self.start(partition)) {
-                Some(start) => (start, None),
+                Some(start) => (start, None, None),
                 None => return Availability::Now,
             },
-            CursorState::Row(position) => (position.next, position.lease),
+            CursorState::Row(position) => {
+                (position.next, position.lease, position.live_delay(partition.log_start, now_us))
+            }
         };
         let next = next.max(partition.log_start);
         // If the row is stale, the end of the log is unknown.
         let end = partition.readable_end();
         if next >= end && !partition.stale {
             return Availability::Nothing;
+        }
+        if let Some(Delay { until_us, .. }) = delay {
+            let at_us =
+                if queue.may_be_compacted() { until_us.min(self.cursors[&key].recheck_delay_us) } else { until_us };
+            return if at_us > now_us { Availability::Delayed(at_us) } else { Availability::Now };
         }
         let mut from_us = lease.map_or(0, |lease| lease.until_us);
         let options = &queue.row.options;
@@ -324,7 +338,7 @@ impl Group {
     pub(crate) fn update_candidate(&mut self, key: PartitionSlot, availability: Availability) -> bool {
         let list = match availability {
             Availability::Nothing => CandidateList::None,
-            Availability::Later(at_us) => CandidateList::Timed(at_us),
+            Availability::Later(at_us) | Availability::Delayed(at_us) => CandidateList::Timed(at_us),
             Availability::Now => CandidateList::Ready,
         };
         let before = self.cursors.get(&key).map_or(CandidateList::None, |cursor| cursor.list);
@@ -333,7 +347,7 @@ impl Group {
         }
         // If it was ready, its entry in `ready` stays and is skipped later.
         if let CandidateList::Timed(at_us) = before {
-            self.timed.remove(&(at_us, key));
+            self.timed.remove((at_us, key));
         }
         self.cursor(key).list = list;
         match list {
@@ -344,7 +358,7 @@ impl Group {
                 }
             }
             CandidateList::Timed(at_us) => {
-                self.timed.insert((at_us, key));
+                self.timed.insert((at_us, key), availability == Availability::Delayed(at_us))
             }
         }
         list == CandidateList::Ready
@@ -420,7 +434,7 @@ impl Group {
                 CandidateList::None => {}
                 CandidateList::Ready => assert!(self.ready.contains(&partition), "a ready candidate is listed"),
                 CandidateList::Timed(at_us) => {
-                    assert!(self.timed.contains(&(at_us, partition)), "a timed candidate is listed");
+                    assert!(self.timed.contains((at_us, partition)), "a timed candidate is listed");
                     assert!(self.timer_us.is_some_and(|timer_us| timer_us <= at_us), "the timer fires in time");
                     timed += 1;
                 }

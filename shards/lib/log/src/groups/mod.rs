@@ -7,4 +7,5 @@ pub(crate) mod group;
 pub(crate) mod members;
 mod queue_mode;
 pub(crate) mod scan;
+pub(crate) mod timed;
 pub(crate) mod unread;

@@ -85,7 +85,7 @@ impl<T: Copy> Log<T> {
     /// Checks the candidates of a group whose time has come.
     fn evaluate_timed(&mut self, group: GroupSlot, now_us: i64) {
         self.groups[group].timer_us = None;
-        while let Some(&(at_us, partition)) = self.groups[group].timed.first()
+        while let Some((at_us, partition)) = self.groups[group].timed.first()
             && at_us <= now_us
         {
             // The partition becomes ready or gets a later time, because both are computed from the same clock.

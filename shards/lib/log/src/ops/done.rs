@@ -43,6 +43,8 @@ impl<T: Copy> Log<T> {
                 self.page_read(queue, &group, &rows)
             }
             (Job::Candidates(queue, group), Err(failure)) => self.page_failed(queue, &group, &failure),
+            (Job::Count(queue), Ok(Done::Loaded(Loaded::Pending(page)))) => self.pending_read(queue, page),
+            (Job::Count(queue), Err(failure)) => self.count_failed(queue, &failure),
             (Job::Convert(partition, wait), Ok(Done::Converted(segments))) => {
                 self.converted(partition, &wait, segments)
             }

@@ -40,6 +40,8 @@ pub(crate) enum Job {
     Load(Load),
     /// Reads a page for a group of a queue.
     Candidates(QueueId, Arc<str>),
+    /// Reads a page of a queue's pending messages.
+    Count(QueueId),
     Convert(PartitionId, Wait),
     Create(Vec<(Wait, Create)>),
     Commit(Box<Plan>),
@@ -102,7 +104,9 @@ fn brings_rows(work: &Work) -> bool {
 fn lane_of(work: &Work) -> Option<(usize, u32)> {
     let Work::Load(load) = work else { return None };
     match load {
-        Load::Partitions { limit, .. } | Load::Candidates { limit, .. } => Some((PAGES, *limit)),
+        Load::Partitions { limit, .. } | Load::Candidates { limit, .. } | Load::Pending { limit, .. } => {
+            Some((PAGES, *limit))
+        }
         Load::Discover { .. } => Some((PAGES, QUEUE_PAGE_ROWS)),
         Load::Queue { .. }
         | Load::Group { .. }

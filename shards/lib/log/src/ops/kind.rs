@@ -36,6 +36,8 @@ pub(crate) enum Kind {
     Requeue(RequeueOp),
     Fetch(FetchOp),
     Produce(ProduceOp),
+    /// A queue, and the messages that it is to have room for.
+    Room(TenantId, Arc<str>, u64),
     Consume(ConsumeRequest),
     Queue(TenantId, Arc<str>),
     QueueOfPartition(TenantId, PartitionId),
@@ -66,6 +68,8 @@ pub(crate) struct PushOp {
     pub(crate) verdicts: Verdicts,
     /// Whether the queues that it may not create have yet to be found.
     pub(crate) is_unchecked: bool,
+    /// Whether the bounds of its queues have room for it.
+    pub(crate) is_admitted: bool,
 }
 
 /// The state of one part of a push.

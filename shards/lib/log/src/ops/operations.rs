@@ -81,6 +81,8 @@ pub(crate) enum Wait {
     CreatePartition(QueueId, Arc<str>),
     CreateGroup(QueueId, Arc<str>),
     Epochs(QueueId),
+    /// The next count of a queue's pending messages.
+    Count(QueueId),
     Adoption(GroupId),
     Scan(GroupSlot),
     Append(PartitionSlot),

@@ -99,9 +99,7 @@ impl<T: Copy> Log<T> {
 
     /// Reads the cursors of a group's leased or delayed partitions again.
     fn reread_blocking_cursors(&mut self, key: OpKey, group: GroupSlot) {
-        let blocking: Vec<_> =
-            self.groups[group].timed.iter().take(CURSORS_MAX).map(|&(_, partition)| partition).collect();
-        for partition in blocking {
+        for partition in self.groups[group].timed.take_rereads(CURSORS_MAX) {
             let load = Load::Cursor {
                 partition: self.cache[partition].id,
                 group: std::sync::Arc::clone(&self.groups[group].name),
@@ -249,9 +247,9 @@ impl<T: Copy> Log<T> {
         let groups: Vec<GroupSlot> = waiting.map(|(key, _)| key).collect();
         let mut blocking = Vec::new();
         for &key in &groups {
-            let group = &self.groups[key];
-            let partitions = group.timed.iter().take(CURSORS_MAX.saturating_sub(blocking.len())).map(|&(_, key)| key);
-            blocking.extend(partitions.map(|partition| Load::Cursor {
+            let group = &mut self.groups[key];
+            let partitions = group.timed.take_rereads(CURSORS_MAX - blocking.len());
+            blocking.extend(partitions.into_iter().map(|partition| Load::Cursor {
                 partition: self.cache[partition].id,
                 group: std::sync::Arc::clone(&group.name),
             }));

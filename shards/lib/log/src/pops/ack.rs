@@ -206,7 +206,7 @@ impl<T: Copy> Log<T> {
             next,
             run_end: position.run_end.max(next),
             lease: None,
-            failures: update.failures,
+            failures: self.with_delay(cursor, &update, &ack.request.acks, &found),
             consumed: position.consumed + passed,
         };
         let lease = position.lease.filter(|_| !update.released).map(kept);

@@ -1,9 +1,10 @@
 //! Plans the claims of a pop: for each partition, the write of a cursor that leases or passes a run of messages.
 
-use std::sync::Arc;
+use std::{cmp::Reverse, sync::Arc};
 
 use queen_model::{
     record::any_for_one_group,
+    delay::Delay,
     request::{Run, Slice},
     row::Failures,
     segment::Format,
@@ -64,12 +65,13 @@ impl<T: Copy> Log<T> {
                 plain_payloads: queue.options.topic.plain_payloads,
                 slices: claim.slices,
             };
+            let failures = before.map_or(Failures::default(), |position| position.failures_at(next));
             let after = Position {
                 version: self.new_version(),
                 next,
                 run_end: claim.end.max(next),
                 lease: None,
-                failures: before.map_or(Failures::default(), |position| position.failures_at(next)),
+                failures: Failures { delay: Delay::NONE, ..failures },
                 consumed: before.map_or(0, |position| position.consumed) + passed,
             };
             let expect = before.map(|position| position.version);
@@ -94,7 +96,7 @@ impl<T: Copy> Log<T> {
     pub(crate) fn claim_on_append(&mut self) {
         let of_records = self.commits.next_appends().filter(|append| append.format == Format::Records);
         let mut appended: Vec<_> = of_records.map(|append| append.partition).collect();
-        appended.sort_unstable();
+        appended.sort_unstable_by_key(|&partition| (Reverse(self.priority_of(self.cache[partition].queue)), partition));
         for partition in appended {
             let queue = self.cache[partition].queue;
             let options = &self.cache[queue].row.options;

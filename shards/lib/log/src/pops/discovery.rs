@@ -4,8 +4,10 @@
 //! page has them all. Otherwise the pages take turns too: a group stays on a page for as many pops as that has queues, and
 //! a pop that finds nothing goes on to the next. Such a pop cannot wait on all its queues, so it polls them. So does one
 //! whose groups would take more than the room has, since those of a waiting pop cannot be evicted.
+//!
+//! Within a page, a higher priority goes first. The queues of each priority take turns among themselves.
 
-use std::{mem, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeMap, mem, sync::Arc};
 
 use queen_ids::TenantId;
 use queen_model::{
@@ -35,6 +37,9 @@ const WAITING_GROUPS_MIN: usize = 8;
 /// Maximum number of turns that are remembered.
 const TURNS_MAX: usize = 4096;
 
+/// Maximum number of priorities of which a turn remembers the last queue.
+const PRIORITIES_MAX: usize = 64;
+
 /// A tenant, a namespace, a task and a group.
 type Selection = (TenantId, Option<Arc<str>>, Option<Arc<str>>, Arc<str>);
 
@@ -47,7 +52,8 @@ struct Turn {
     /// The name at which the page begins, and how many pops it has served.
     from: Arc<str>,
     served: usize,
-    last: Option<QueueId>,
+    /// The queue that was served last, for each priority.
+    last: BTreeMap<i64, QueueId>,
     /// When the group's first pop came, until it has been through all pages. It starts there in the queues of each.
     since_us: Option<i64>,
 }
@@ -105,11 +111,10 @@ impl<T: Copy> Log<T> {
             pop.arrived_us = turn.since_us.or(pop.arrived_us);
         }
         if let Some(Page { queues, .. }) = page {
-            let first = queues.iter().position(|id| Some(*id) == turn.last).map_or(0, |last| last + 1);
-            let in_turn = queues[first..].iter().chain(&queues[..first]);
+            let last = turn.last.clone();
             // One that is missing was deleted or evicted.
-            if let Some(queues) = in_turn.map(|id| self.cache.queue_by_id(*id)).collect() {
-                return Some(queues);
+            if let Some(queues) = queues.iter().map(|id| self.cache.queue_by_id(*id)).collect() {
+                return Some(self.in_turn(queues, &last));
             }
         }
         let (tenant, namespace, task, group) = selection(&pop.request)?;
@@ -117,6 +122,30 @@ impl<T: Copy> Log<T> {
         let limit = self.room.queues_per_page() as u32 + 1;
         self.need(key, Load::Discover { tenant, namespace, task, group, from, limit });
         None
+    }
+
+    /// Orders queues by priority. Within each, the one behind the last that was served comes first.
+    fn in_turn(&self, mut queues: Vec<QueueSlot>, last: &BTreeMap<i64, QueueId>) -> Vec<QueueSlot> {
+        if self.has_job_options {
+            queues.sort_by_key(|&queue| Reverse(self.priority_of(queue)));
+        }
+        for equals in queues.chunk_by_mut(|&one, &next| self.priority_of(one) == self.priority_of(next)) {
+            let last = last.get(&self.priority_of(equals[0]));
+            let served = equals.iter().position(|&queue| Some(&self.cache[queue].row.id) == last);
+            equals.rotate_left(served.map_or(0, |served| served + 1));
+        }
+        queues
+    }
+
+    /// The priority that is in force for a queue.
+    pub(crate) fn priority_of(&self, queue: QueueSlot) -> i64 {
+        if self.has_job_options { self.cache[queue].row.options.priority } else { 0 }
+    }
+
+    /// Whether the queues of a pop's groups, which are in turn, differ in priority.
+    pub(crate) fn has_mixed_priorities(&self, groups: &[GroupSlot]) -> bool {
+        let priority = |&group: &GroupSlot| self.priority_of(self.groups[group].queue);
+        groups.first().map(priority) != groups.last().map(priority)
     }
 
     /// Caches a page of queues, and hands it to the pops that wait for it.
@@ -148,8 +177,12 @@ impl<T: Copy> Log<T> {
     /// Notes the last group that a pop has claimed messages of.
     pub(crate) fn note_turn(&mut self, pop: &PopOp, group: GroupSlot) {
         let (Some(from), Some(page)) = (&pop.discovery.from, &pop.discovery.page) else { return };
+        let (queue, priority) = (self.groups[group].queue, self.priority_of(self.groups[group].queue));
         let Some(turn) = self.waitlists.turns().of(pop) else { return };
-        turn.last = Some(self.cache[self.groups[group].queue].row.id);
+        if turn.last.len() == PRIORITIES_MAX && !turn.last.contains_key(&priority) {
+            turn.last.pop_first();
+        }
+        turn.last.insert(priority, self.cache[queue].row.id);
         turn.served += usize::from(turn.from == *from);
         if turn.from == *from && turn.served >= page.queues.len() {
             turn.turn_page(page.next.clone());

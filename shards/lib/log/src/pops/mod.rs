@@ -4,6 +4,7 @@ pub(crate) mod ack;
 pub(crate) mod ack_search;
 mod attempts;
 mod claim;
+pub(crate) mod delays;
 pub(crate) mod discovery;
 pub(crate) mod herd;
 pub(crate) mod leases;

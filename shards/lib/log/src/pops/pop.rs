@@ -17,6 +17,7 @@ use super::{
     ack::CursorRef,
     attempts::Allowance,
     claim::{Claim, ClaimOptions},
+    delays::DelayCheck,
     discovery::Discovery,
     targets::Targets,
 };
@@ -145,6 +146,10 @@ impl<T: Copy> Log<T> {
         {
             return StepResult::Pending;
         }
+        // So may a message with a higher priority.
+        if self.has_mixed_priorities(&pop.groups) && self.refresh_once(key, &mut pop.refreshed, &pop.groups) {
+            return StepResult::Pending;
+        }
         self.count_skipped(pop);
         let wait_for_more = self.may_wait_for_more(key);
         let mut budget = PopBudget {
@@ -260,6 +265,11 @@ impl<T: Copy> Log<T> {
         }
         if self.reread_partition(key, partition) {
             return CandidateCheck::Pending;
+        }
+        match self.check_delay(key, group, partition, budget.wait_for_more) {
+            DelayCheck::Over => {}
+            DelayCheck::Holds => return CandidateCheck::Nothing,
+            DelayCheck::Pending => return CandidateCheck::Pending,
         }
         let row = &self.cache[partition];
         let (id, log_start, end) = (row.id, row.log_start, row.readable_end());

@@ -20,7 +20,7 @@
 //!   and ending the run. So the failures of all messages are counted too, for as long as the cursor does not move. When
 //!   there are [`TOTAL_FAILURES_FACTOR`] times as many as one message may have, the lowest failed message is given up.
 
-use queen_model::{request::AckStatus, row::Failures};
+use queen_model::{delay::Delay, request::AckStatus, row::Failures};
 
 use crate::groups::group::Position;
 
@@ -37,6 +37,16 @@ pub(crate) struct CursorUpdate {
     pub(crate) released: bool,
     /// The message that is given up, if any.
     pub(crate) dead: Option<u64>,
+    /// The open message that ends the run, unless one is given up.
+    pub(crate) retried: Option<Retried>,
+}
+
+/// A message that will be delivered again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Retried {
+    pub(crate) offset: u64,
+    /// Which of its failures this is, from 1, if one was counted. Above the lowest failed message, all share a count.
+    pub(crate) nth_failure: Option<i64>,
 }
 
 /// Applies acks to a cursor. Their offsets have to be in the cursor's run: at or above `next` and below `run_end`.
@@ -54,12 +64,15 @@ pub(crate) fn apply_acks(position: &Position, retry_limit: i64, acks: &[(u64, Ac
     let next = completed.map(|&(offset, _)| offset + 1).max().unwrap_or(position.next);
     let failures = position.failures_at(next);
     let Some((stop, status)) = stop else {
-        return CursorUpdate { next, failures, released: next >= position.run_end, dead: None };
+        return CursorUpdate { next, failures, released: next >= position.run_end, dead: None, retried: None };
     };
+    let mut nth_failure = None;
     let (failures, dead) = match status {
         AckStatus::Failed => {
             let charged = charge(failures, stop, position.lease.is_some());
             let is_exceeded = charged != failures && exceeds_limit(&charged, retry_limit);
+            let nth = if charged.offset == stop { charged.count } else { charged.since_move - charged.count };
+            nth_failure = (charged != failures).then_some(nth);
             (charged, is_exceeded.then_some(charged.offset))
         }
         AckStatus::Dead => (failures, Some(stop)),
@@ -68,9 +81,12 @@ pub(crate) fn apply_acks(position: &Position, retry_limit: i64, acks: &[(u64, Ac
     match dead {
         Some(dead) => {
             let next = dead + 1;
-            CursorUpdate { next, failures: position.failures_at(next), released: true, dead: Some(dead) }
+            CursorUpdate { next, failures: position.failures_at(next), released: true, dead: Some(dead), retried: None }
         }
-        None => CursorUpdate { next, failures, released: true, dead: None },
+        None => {
+            let retried = Some(Retried { offset: stop, nth_failure });
+            CursorUpdate { next, failures, released: true, dead: None, retried }
+        }
     }
 }
 
@@ -81,10 +97,11 @@ impl Position {
             return self.failures;
         }
         let expiries = self.failures.expiries.since(next);
+        let delay = if self.failures.delay.offset < next { Delay::NONE } else { self.failures.delay };
         if self.failures.offset < next {
-            Failures { expiries, ..Failures::default() }
+            Failures { expiries, delay, ..Failures::default() }
         } else {
-            Failures { since_move: self.failures.count, expiries, ..self.failures }
+            Failures { since_move: self.failures.count, expiries, delay, ..self.failures }
         }
     }
 }
@@ -114,7 +131,8 @@ mod tests {
 
     use super::*;
 
-    const NONE: Failures = Failures { offset: 0, count: 0, since_move: 0, expiries: Expiries::NONE };
+    const NONE: Failures =
+        Failures { offset: 0, count: 0, since_move: 0, expiries: Expiries::NONE, delay: Delay::NONE };
 
     /// A cursor with a leased run and failures of one message.
     fn at(next: u64, run_end: u64, offset: u64, count: i64) -> Position {
@@ -128,7 +146,24 @@ mod tests {
     }
 
     fn update(next: u64, failures: Failures, released: bool, dead: Option<u64>) -> CursorUpdate {
-        CursorUpdate { next, failures, released, dead }
+        CursorUpdate { next, failures, released, dead, retried: None }
+    }
+
+    /// An update without the message that is retried.
+    fn apply_acks(position: &Position, retry_limit: i64, acks: &[(u64, AckStatus)]) -> CursorUpdate {
+        CursorUpdate { retried: None, ..super::apply_acks(position, retry_limit, acks) }
+    }
+
+    #[test]
+    fn a_retried_message_is_named_with_the_failure_that_was_counted() {
+        let retried = |position: Position, acks: &[(u64, AckStatus)]| {
+            super::apply_acks(&position, 3, acks).retried.map(|retried| (retried.offset, retried.nth_failure))
+        };
+        assert_eq!(retried(at(0, 3, 1, 2), &[(0, Completed), (1, Failed), (2, Failed)]), Some((1, Some(3))));
+        assert_eq!(retried(at(0, 3, 1, 2), &[(2, Failed)]), Some((2, Some(1))));
+        assert_eq!(retried(at(0, 3, 1, 2), &[(1, Retry)]), Some((1, None)));
+        assert_eq!(retried(Position { lease: None, ..at(0, 3, 1, 2) }, &[(1, Failed)]), Some((1, None)));
+        assert_eq!(retried(at(0, 3, 1, 3), &[(1, Failed)]), None);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use queen_model::{
 use crate::{
     Log, News, StepResult,
     ops::{jobs::Job, kind::Kind, operations::OpKey},
-    rows::table::PartitionSlot,
+    rows::table::{PartitionSlot, QueueSlot},
 };
 
 /// The starts that became known while rows of partitions were being read. Those rows may have older ones, and nothing
@@ -48,9 +48,19 @@ impl<T: Copy> Log<T> {
         for change in changes {
             if let Some(key) = self.cache.partition_by_id(change.partition) {
                 self.set_start(key, change.after);
-            } else if let Some(topic) = self.cache.queue_by_id(queue.id).filter(|&queue| self.is_topic(queue)) {
-                self.read_new_partition(topic, change.partition);
+            } else if let Some(queue) = self.cache.queue_by_id(queue.id) {
+                self.uncached_start_changed(queue, change.partition, change.after > change.before);
             }
+        }
+    }
+
+    /// A topic needs the partition's row. If messages are gone, one of them may have had a delay.
+    fn uncached_start_changed(&mut self, queue: QueueSlot, partition: PartitionId, has_moved: bool) {
+        if self.is_topic(queue) {
+            self.read_new_partition(queue, partition);
+        }
+        if has_moved {
+            self.reread_timed(queue);
         }
     }
 
@@ -84,8 +94,7 @@ impl<T: Copy> Log<T> {
                     }
                     self.set_start(key, start.log_start);
                 }
-                None if self.is_topic(queue) => self.read_new_partition(queue, start.partition),
-                None => {}
+                None => self.uncached_start_changed(queue, start.partition, start.log_start > 0),
             }
         }
     }

@@ -70,6 +70,7 @@ impl<T: Copy> Log<T> {
         let (number, log_start) = (partition.number, partition.log_start);
         self.retention.appended(&self.cache.queue_of(key).row, append.id, append.bytes.len(), self.mono_us);
         self.reports.add_changed(self.cache.queue_of(key).row.id);
+        self.bounds.note_appended(self.cache.queue_of(key).row.id, append.len());
         self.counters.appends += 1;
         self.counters.messages_in += append.messages();
         let size = queen_sla::Size { bytes: append.bytes.len() as u64, messages: append.messages() };
@@ -188,6 +189,7 @@ impl<T: Copy> Log<T> {
         let ops: Vec<_> = plan.appends.iter().flat_map(|append| &append.parts).map(|part| part.op).collect();
         let has_messages = plan.appends.iter().any(|append| append.messages() > 0);
         for append in plan.appends {
+            self.bounds.outdate(self.cache.queue_of(append.partition).row.id, self.jobs.last());
             // Writes of other brokers were ignored during the append, so the partition's row may be out of date.
             self.append_failed(append);
         }
@@ -268,6 +270,7 @@ impl<T: Copy> Log<T> {
         match plan.purpose {
             WritePurpose::Ack { op, group, results } => self.acks_written(op, group, results, now_us.is_some()),
             WritePurpose::Start { op, skipped } if now_us.is_some() => {
+                self.bounds.outdate(self.cache.queue_of(plan.partition).row.id, self.jobs.last());
                 self.report_skipped(plan.group, skipped);
                 if let Some(Kind::Pop(pop)) = self.ops.get_mut(op).map(|op| &mut op.kind) {
                     pop.skipped += skipped;
@@ -277,8 +280,9 @@ impl<T: Copy> Log<T> {
             }
         }
         self.cursor_freed(plan.group, plan.partition);
-        if !claims && now_us.is_some() && self.groups[plan.group].is_ready(plan.partition) {
-            // The partition is free again and has messages, which pops on other brokers may want.
+        let is_delayed = plan.after.failures.delay.until_us > self.now_us();
+        if !claims && now_us.is_some() && (is_delayed || self.groups[plan.group].is_ready(plan.partition)) {
+            // The lease has ended and there are messages, which pops on other brokers may want now or after the delay.
             self.tell_available(plan.partition);
         }
     }

@@ -559,7 +559,14 @@ impl World {
             let lease = delivery.lease.filter(|_| self.chance(85));
             items.push(SentAck { partition, offset, status, lease });
             let transaction_id = Some(delivery.id.into());
-            acks.push(Ack { partition: Some(partition), transaction_id, status, lease: lease.map(Some), error: None });
+            acks.push(Ack {
+                partition: Some(partition),
+                transaction_id,
+                status,
+                lease: lease.map(Some),
+                error: None,
+                retry_after_ms: None,
+            });
         }
         let request = AckRequest { tenant: TENANT, group: GROUPS[group].0.into(), acks, clearance: Default::default() };
         (Request::Ack(request), PendingRequest::Ack { group, items })

@@ -53,6 +53,7 @@ pub struct Setup {
     pub cache_bytes_min: usize,
     pub has_retention: bool,
     pub has_timers: bool,
+    pub has_job_options: bool,
     pub transactions_open_max: usize,
     /// Whether odd seeds leave them room for only two partitions.
     pub may_be_cramped: bool,
@@ -65,6 +66,7 @@ impl Default for Setup {
             cache_bytes_min: 500,
             has_retention: false,
             has_timers: false,
+            has_job_options: false,
             transactions_open_max: 100,
             may_be_cramped: true,
         }
@@ -146,6 +148,9 @@ impl Cluster {
         log.set_small_step_rows(1);
         if self.setup.has_retention {
             log.set_retention_interval(5 * SECOND_US, self.now_us);
+        }
+        if self.setup.has_job_options {
+            log.enable_job_options();
         }
         if self.setup.has_timers {
             log.set_timer_mode(TimerMode::Firing, self.now_us);

@@ -208,6 +208,7 @@ impl Node {
             status: AckStatus::Completed,
             lease: lease.map(Some),
             error: None,
+            retry_after_ms: None,
         };
         let request =
             AckRequest { tenant: TENANT, group: group.into(), acks: vec![ack], clearance: Default::default() };
@@ -235,8 +236,14 @@ impl Node {
     pub fn dead_letter(&mut self) -> Uuid {
         self.push(0, &["dead"]);
         let partition = Some(self.pop(0).runs[0].partition_id);
-        let ack =
-            Ack { partition, transaction_id: Some("dead".into()), status: AckStatus::Dead, lease: None, error: None };
+        let ack = Ack {
+            partition,
+            transaction_id: Some("dead".into()),
+            status: AckStatus::Dead,
+            lease: None,
+            error: None,
+            retry_after_ms: None,
+        };
         self.ask(
             0,
             Request::Ack(AckRequest {

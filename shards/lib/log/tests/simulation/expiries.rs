@@ -40,7 +40,14 @@ fn attempts(popped: &Popped) -> Vec<(u64, u64)> {
 
 fn ack(node: &mut Node, broker: usize, popped: &Popped, offset: u64, status: AckStatus) {
     let (partition, lease) = (Some(popped.runs[0].partition_id), Some(popped.lease));
-    let acks = vec![Ack { partition, transaction_id: Some(offset.to_string().into()), status, lease, error: None }];
+    let acks = vec![Ack {
+        partition,
+        transaction_id: Some(offset.to_string().into()),
+        status,
+        lease,
+        error: None,
+        retry_after_ms: None,
+    }];
     let answer = node.ask(
         broker,
         Request::Ack(AckRequest { tenant: TENANT, group: QUEUE_MODE.into(), acks, clearance: Default::default() }),

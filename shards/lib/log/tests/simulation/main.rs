@@ -20,6 +20,7 @@ mod eviction;
 mod exactly_once;
 mod expiries;
 mod finisher;
+mod jobs;
 mod kafka;
 mod letters;
 mod one_group;

@@ -48,6 +48,7 @@ impl Consumer {
             status,
             lease: lease.then_some(popped.lease),
             error: None,
+            retry_after_ms: None,
         };
         let acks = statuses.iter().map(ack).collect();
         match self.node.ask(

@@ -36,7 +36,14 @@ fn pop_all(node: &mut Node, broker: usize) -> Popped {
 
 fn acks(popped: &Popped, ids: &[&str], status: AckStatus) -> AckRequest {
     let (lease, runs) = (Some(popped.lease), popped.runs.iter());
-    let ack = |partition, id: &str| Ack { partition, transaction_id: Some(id.into()), status, lease, error: None };
+    let ack = |partition, id: &str| Ack {
+        partition,
+        transaction_id: Some(id.into()),
+        status,
+        lease,
+        error: None,
+        retry_after_ms: None,
+    };
     let acks = runs.flat_map(|run| ids.iter().map(|id| ack(Some(run.partition_id), id))).collect();
     AckRequest { tenant: TENANT, group: QUEUE_MODE.into(), acks, clearance: Default::default() }
 }

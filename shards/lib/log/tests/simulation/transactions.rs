@@ -102,6 +102,7 @@ impl World {
                 status: AckStatus::Completed,
                 lease: delivery.lease.map(Some),
                 error: None,
+                retry_after_ms: None,
             };
             request.leases.push(delivery.lease);
             request.acks.push(AckRequest {

@@ -28,7 +28,7 @@ macro_rules! types {
     (@ $done:tt cursor_names $($rest:tt)*) => { types!(@ $done UUID_ARRAY TEXT_ARRAY INT8_ARRAY INT8_ARRAY $($rest)*) };
     (@ $done:tt cursor_places $($rest:tt)*) => {
         types!(@ $done INT8_ARRAY INT8_ARRAY UUID_ARRAY INT8_ARRAY INT8_ARRAY INT8_ARRAY INT8_ARRAY INT8_ARRAY
-            INT8_ARRAY INT8_ARRAY BYTEA_ARRAY $($rest)*)
+            INT8_ARRAY INT8_ARRAY BYTEA_ARRAY BYTEA_ARRAY $($rest)*)
     };
     (@ $done:tt letter_contents $($rest:tt)*) => {
         types!(@ $done UUID_ARRAY INT8_ARRAY TEXT_ARRAY BYTEA_ARRAY BYTEA_ARRAY INT8_ARRAY BYTEA_ARRAY $($rest)*)
@@ -81,13 +81,13 @@ impl<'a> Columns<'a> {
         self.add(appends, |append| append.mark);
     }
 
-    /// Fifteen columns.
+    /// Sixteen columns.
     pub(crate) fn add_cursors(&mut self, cursors: impl Iterator<Item = &'a CursorWrite> + Clone) {
         self.add_cursor_names(cursors.clone());
         self.add_cursor_places(cursors);
     }
 
-    /// Sixteen columns: the fifth is the partition of the append that a cursor needs.
+    /// Seventeen columns: the fifth is the partition of the append that a cursor needs.
     pub(crate) fn add_cursors_with_needs(&mut self, batch: &'a Batch) {
         self.add_cursor_names(batch.cursors.iter());
         self.add(&batch.cursors, |cursor| cursor.needs_append.map(|needed| Id(batch.appends[needed].partition)));
@@ -113,7 +113,8 @@ impl<'a> Columns<'a> {
         self.add(cursors.clone(), |cursor| cursor.failures.offset.cast_signed());
         self.add(cursors.clone(), |cursor| cursor.failures.since_move);
         self.add(cursors.clone(), |cursor| cursor.lease.and_then(|lease| lease.length_us));
-        self.add(cursors, |cursor| cursor.failures.expiries.encode());
+        self.add(cursors.clone(), |cursor| cursor.failures.expiries.encode());
+        self.add(cursors, |cursor| cursor.failures.delay.encode(cursor.version));
     }
 
     /// Nine columns: the second is the place of the cursor in the batch, from 1.

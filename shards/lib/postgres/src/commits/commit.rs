@@ -127,7 +127,7 @@ macro_rules! cursor_place {
 }
 pub(crate) use cursor_place;
 
-/// The cursors to write, from the parameters 3 to 17.
+/// The cursors to write, from the parameters 3 to 18.
 macro_rules! wanted_cursors {
     () => {
         concat!(
@@ -136,10 +136,11 @@ macro_rules! wanted_cursors {
             cursor_place!(),
             "
     FROM clock CROSS JOIN unnest($3::uuid[], $4::text[], $5::int8[], $6::int8[], $7::int8[], $8::int8[], $9::uuid[],
-        $10::int8[], $11::int8[], $12::int8[], $13::int8[], $14::int8[], $15::int8[], $16::int8[], $17::bytea[])
+        $10::int8[], $11::int8[], $12::int8[], $13::int8[], $14::int8[], $15::int8[], $16::int8[], $17::bytea[],
+        $18::bytea[])
         WITH ORDINALITY
         AS w(partition_id, group_name, expect, version, next, run_end, lease_id, floor_us, for_us, retries, consumed,
-            failed_at, failures, lease_length_us, expiries, place)
+            failed_at, failures, lease_length_us, expiries, delay, place)
 )"
         )
     };
@@ -165,7 +166,7 @@ macro_rules! update_cursors {
         "UPDATE queen.cursor c SET version = w.version, next = w.next, run_end = w.run_end, lease_id = w.lease_id,
         lease_until_us = greatest(w.floor_us, w.now_us + w.for_us), retries = w.retries, consumed = w.consumed,
         failed_at = w.failed_at, failures = w.failures, lease_length_us = w.lease_length_us, as_of_version = w.version,
-        expiries = w.expiries, moved_us = CASE WHEN c.next = w.next THEN c.moved_us ELSE w.now_us END"
+        expiries = w.expiries, delay = w.delay, moved_us = CASE WHEN c.next = w.next THEN c.moved_us ELSE w.now_us END"
     };
 }
 pub(crate) use update_cursors;
@@ -174,10 +175,10 @@ pub(crate) use update_cursors;
 macro_rules! insert_cursors {
     () => {
         "INSERT INTO queen.cursor (partition_id, group_name, version, next, run_end, lease_id, lease_until_us, retries,
-        consumed, failed_at, failures, lease_length_us, as_of_version, expiries, moved_us)
+        consumed, failed_at, failures, lease_length_us, as_of_version, expiries, delay, moved_us)
     SELECT w.partition_id, w.group_name, w.version, w.next, w.run_end, w.lease_id,
         greatest(w.floor_us, w.now_us + w.for_us), w.retries, w.consumed, w.failed_at, w.failures, w.lease_length_us,
-        w.version, w.expiries, w.now_us
+        w.version, w.expiries, w.delay, w.now_us
     FROM wanted w
     WHERE (SELECT count(*) FROM held) >= 0 AND w.expect IS NULL
     AND EXISTS (SELECT FROM queen.partition p WHERE p.id = w.partition_id OFFSET 0)
@@ -241,8 +242,8 @@ RETURNING l.batch, l.now_us, l.left_appends, l.left_cursors"
     };
 }
 
-/// Parameters: 1 lane, 2 batch; 3-13 appends; 14-29 cursors; 30-38 dead letters; 39-41 the visibility behind the
-/// appends, and 42-44 their bodies, if the form has them. Returns no row if the lane's row is not as expected.
+/// Parameters: 1 lane, 2 batch; 3-13 appends; 14-30 cursors; 31-39 dead letters; 40-42 the visibility behind the
+/// appends, and 43-45 their bodies, if the form has them. Returns no row if the lane's row is not as expected.
 macro_rules! commit_batch {
     ($appended:expr $(, $last:ident)*) => {
         Sql {
@@ -262,9 +263,9 @@ macro_rules! commit_batch {
                 "
     FROM done CROSS JOIN unnest($14::uuid[], $15::text[], $16::int8[], $17::int8[], $18::uuid[], $19::int8[],
         $20::int8[], $21::uuid[], $22::int8[], $23::int8[], $24::int8[], $25::int8[], $26::int8[], $27::int8[],
-        $28::int8[], $29::bytea[]) WITH ORDINALITY
+        $28::int8[], $29::bytea[], $30::bytea[]) WITH ORDINALITY
         AS w(partition_id, group_name, expect, version, needs, next, run_end, lease_id, floor_us, for_us, retries,
-            consumed, failed_at, failures, lease_length_us, expiries, place)
+            consumed, failed_at, failures, lease_length_us, expiries, delay, place)
     WHERE w.needs IS NULL OR w.needs IN (SELECT partition_id FROM appended)
 ), ",
                 cursors_written!(),
@@ -272,8 +273,8 @@ macro_rules! commit_batch {
     ",
                 insert_letters!(),
                 "
-    FROM done t CROSS JOIN unnest($30::uuid[], $31::int8[], $32::uuid[], $33::int8[], $34::text[], $35::bytea[],
-        $36::bytea[], $37::int8[], $38::bytea[])
+    FROM done t CROSS JOIN unnest($31::uuid[], $32::int8[], $33::uuid[], $34::int8[], $35::text[], $36::bytea[],
+        $37::bytea[], $38::int8[], $39::bytea[])
         AS d(id, place, partition_id, at_offset, group_name, transaction_id, error, retries, record)
     WHERE d.place IN (SELECT place FROM changed)
         OR (d.partition_id, d.group_name) IN (SELECT partition_id, group_name FROM made)
@@ -304,18 +305,18 @@ macro_rules! appended {
 }
 const COMMIT: Forms = Forms {
     plain: commit_batch!(appended!()),
-    with_visibility: commit_batch!(appended!("$39, $40, $41"), visibility),
+    with_visibility: commit_batch!(appended!("$40, $41, $42"), visibility),
     with_bodies: commit_batch!(
         append_apart!(
             "$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13",
-            keys "$3, $4, $8", visibility "$39, $40, $41", places "$42, $43", bodies "$44"
+            keys "$3, $4, $8", visibility "$40, $41, $42", places "$43, $44", bodies "$45"
         ),
         visibility,
         bodies
     ),
 };
 
-/// The same for a batch of cursors alone. Parameters: 1 lane, 2 batch; 3-17 cursors, which need no appends.
+/// The same for a batch of cursors alone. Parameters: 1 lane, 2 batch; 3-18 cursors, which need no appends.
 const COMMIT_CURSORS: Sql = Sql {
     text: concat!(
         "WITH ",

@@ -212,7 +212,7 @@ async fn extend(
         [&Id::from(tenant), &Id(lease), &for_us, &random::number(), &partitions, &groups];
     let sql = if among.is_empty() { &EXTEND } else { &EXTEND_AMONG };
     let rows = session.query(sql, &parameters[..sql.types.len()]).await?;
-    let now_us = rows.first().map_or(Ok(0), |row| get(row, 13))?;
+    let now_us = rows.first().map_or(Ok(0), |row| get(row, 14))?;
     let mut cursors = Vec::with_capacity(rows.len());
     for row in &rows {
         // If no lease was extended, there is one row without a cursor, for the time.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use queen_contracts::queries::Run;
 use queen_ids::TenantId;
 use queen_model::{
+    delay::Delay,
     groups::{
         ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupPosition, Place, Positions, PositionsPage,
         SeekTarget,
@@ -52,7 +53,7 @@ const POSITIONS: Sql = Sql {
             ORDER BY q.name, p.number LIMIT $4
         ), placed AS (
             SELECT p.*, c.group_name, c.next AS at, c.consumed, c.lease_id, c.lease_until_us, true AS has_cursor,
-                c.run_end
+                c.run_end, c.delay, c.version
             FROM page p CROSS JOIN LATERAL ",
  cursors_of!("p.id"),
  " c
@@ -60,7 +61,7 @@ const POSITIONS: Sql = Sql {
             SELECT p.*, g.group_name, CASE WHEN g.from_us <= 0 THEN 0 ELSE coalesce(",
         offset_at_time!("p.id", "g.from_us"),
         ", 0) END,
-                0, NULL, NULL, false, 0
+                0, NULL, NULL, false, 0, NULL, 0
             FROM page p CROSS JOIN LATERAL ",
  groups_of!("p.queue_id"),
  " g WHERE ",
@@ -69,18 +70,19 @@ const POSITIONS: Sql = Sql {
  is_hidden_from_group!("p.name"),
  "
             UNION ALL
-            SELECT p.*, $6, 0, 0, NULL, NULL, false, 0 FROM page p WHERE ",
+            SELECT p.*, $6, 0, 0, NULL, NULL, false, 0, NULL, 0 FROM page p WHERE ",
  has_no_cursor!("p.id", "$6"),
  "
             UNION ALL
-            SELECT p.*, NULL, 0, 0, NULL, NULL, false, 0 FROM page p
+            SELECT p.*, NULL, 0, 0, NULL, NULL, false, 0, NULL, 0 FROM page p
         )
         SELECT p.queue, p.number, p.name, p.id, p.group_name, p.has_cursor, p.pending,
             CASE WHEN p.group_name IS NOT NULL AND p.pending > 0 THEN (
                 SELECT s.stamp_us FROM queen.segment s WHERE s.partition_id = p.id AND s.base <= p.start
                 ORDER BY s.base DESC LIMIT 1) END,
             p.consumed, p.lease_id, coalesce(p.lease_until_us > (extract(epoch FROM now()) * 1000000)::int8, false),
-            (extract(epoch FROM now()) * 1000000)::int8, CASE WHEN p.run_end > p.start THEN p.run_end END, ",
+            (extract(epoch FROM now()) * 1000000)::int8, CASE WHEN p.run_end > p.start THEN p.run_end END,
+            p.delay, p.version, p.start, ",
         group_columns!(),
         " FROM (
             SELECT p.*, greatest(p.log_start, p.at) AS start,
@@ -309,12 +311,13 @@ impl Run<CursorPage<'_>> for Session {
 
 fn position(row: &Row, place: Place) -> Result<GroupPosition, QueryError> {
     let (oldest_us, now_us): (Option<i64>, i64) = (get(row, 7)?, get(row, 11)?);
+    let delay = Delay::decode(get::<Option<&[u8]>>(row, 13)?.unwrap_or_default(), get(row, 14)?);
     Ok(GroupPosition {
         place,
         partition: text(row, 2)?,
         id: id(row, 3)?,
         group: text(row, 4)?,
-        row: registration(row, 13)?,
+        row: registration(row, 16)?,
         has_cursor: get(row, 5)?,
         pending: count(row, 6)?,
         oldest_us,
@@ -323,6 +326,7 @@ fn position(row: &Row, place: Place) -> Result<GroupPosition, QueryError> {
         lease: get::<Option<Id>>(row, 9)?.map(|id| id.0),
         is_leased: get(row, 10)?,
         run_end: get::<Option<i64>>(row, 12)?.map(i64::cast_unsigned),
+        delayed_until_us: delay.holds(count(row, 15)?, now_us).then_some(delay.until_us),
     })
 }
 

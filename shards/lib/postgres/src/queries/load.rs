@@ -10,6 +10,7 @@ use queen_model::{
     row::{GroupRow, QueueRow, SegmentRow},
     store::{GROUPS_PER_QUEUE, Load, Loaded},
 };
+use queen_storage::pending;
 use queen_storage::{
     facade::{ReadClock, groups::facade_use},
     options_text::HAS_RETENTION_BYTES,
@@ -273,9 +274,11 @@ pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             let parameters: [&(dyn ToSql + Sync); 4] = [&Id::from(*tenant), &Id(*lease), &partitions, &groups];
             let sql = if among.is_empty() { &LEASE } else { &LEASE_AMONG };
             let rows = session.query(sql, &parameters[..sql.types.len()]).await?;
-            let row = |row: &Row| Ok((count(row, 13)?, values::cursor(row, 0)?));
+            let row = |row: &Row| Ok((count(row, 14)?, values::cursor(row, 0)?));
             Loaded::Cursors(super::decode(rows, row).await?)
         }
+        Load::Pending { queue, after, limit } => Loaded::Pending(pending::page(session, *queue, *after, *limit).await?),
+        Load::Freed(queue, acks) => Loaded::Freed(pending::freed(session, *queue, acks).await?),
         Load::FacadeUse(group) => Loaded::FacadeUse(facade_use(session, group).await?),
         Load::KafkaMembers(group) => Loaded::KafkaMembers(kafka_groups::has_members(session, group).await?),
         Load::Keys(names) => Loaded::Keys(keys::load(session, names).await?),

@@ -6,6 +6,7 @@ use bytes::{BufMut, BytesMut};
 use queen_coop as coop;
 use queen_ids::TenantId;
 use queen_model::{
+    delay::Delay,
     expiries::Expiries,
     id::Uuid,
     kafka::{epochs::LeaderEpochs, transactions::Visibility},
@@ -133,14 +134,14 @@ macro_rules! group_columns {
         "g.group_name, g.mode, g.from_us, g.created_us, g.conflation"
     };
 }
-/// The thirteen columns of [`cursor`], from the table `c`. If an older broker has written the row last, its failures
+/// The fourteen columns of [`cursor`], from the table `c`. If an older broker has written the row last, its failures
 /// count for the next message, and the length of the lease is unknown.
 macro_rules! cursor_columns {
     () => {
         "c.partition_id, c.group_name, c.version, c.next, c.run_end, c.lease_id, c.lease_until_us, c.retries, c.consumed,
          CASE WHEN c.as_of_version = c.version THEN c.failed_at ELSE c.next END AS failed_at,
          CASE WHEN c.as_of_version = c.version THEN c.failures ELSE c.retries END AS failures,
-         CASE WHEN c.as_of_version = c.version THEN c.lease_length_us END AS lease_length_us, c.expiries"
+         CASE WHEN c.as_of_version = c.version THEN c.lease_length_us END AS lease_length_us, c.expiries, c.delay"
     };
 }
 
@@ -261,6 +262,7 @@ pub(crate) fn cursor(row: &Row, at: usize) -> Result<CursorRow, QueryError> {
             count: get(row, at + 7)?,
             since_move: get(row, at + 10)?,
             expiries: Expiries::decode(get::<Option<&[u8]>>(row, at + 12)?.unwrap_or_default()),
+            delay: Delay::decode(get::<Option<&[u8]>>(row, at + 13)?.unwrap_or_default(), get(row, at + 2)?),
         },
         consumed: count(row, at + 8)?,
     })

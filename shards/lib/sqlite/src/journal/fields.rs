@@ -13,6 +13,7 @@
 use std::sync::Arc;
 
 use queen_model::{
+    delay::Delay,
     expiries::Expiries,
     id::Uuid,
     kafka::transactions::{AbortedRange, Visibility},
@@ -54,7 +55,8 @@ fields! {
     AbortedRange { producer_id, first, last, stable };
     CursorWrite { partition, group, expect, version, needs_append, next, run_end, lease, failures, consumed };
     LeaseWrite { id, floor_us, for_us, length_us };
-    Failures { offset, count, since_move, expiries };
+    Failures { offset, count, since_move, expiries } without { delay };
+    Delay { offset, until_us };
     DeadLetter { id, partition, offset, group, transaction_id, error, retries, record } without { encrypted_in };
 }
 

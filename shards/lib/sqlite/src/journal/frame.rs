@@ -3,7 +3,7 @@
 //! ```text
 //! frame  := header rows body* zero*
 //! header := salt number synced commit now_us rows_bytes bytes rows_sum sum      each u64le
-//! rows   := batch list(option(bytes:number reference:bytes))
+//! rows   := batch list(option(bytes:number reference:bytes)) [list(delay)]      a delay for each cursor, if any has one
 //! ```
 //!
 //! A small body lies in its row. A large one lies behind the rows, where it stays, and the list has its size and its
@@ -16,7 +16,7 @@
 use std::mem;
 
 use queen_coop as coop;
-use queen_model::{record::Reader, store::Batch, stored::StoredBody};
+use queen_model::{delay::Delay, record::Reader, store::Batch, stored::StoredBody};
 use queen_storage::bodies::{Reference, checksum};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -101,6 +101,10 @@ impl Rows {
         let mut stored = Vec::with_capacity(256 * (self.batch.appends.len() + self.batch.cursors.len()));
         self.batch.put(&mut stored);
         self.apart.put(&mut stored);
+        let delays = || self.batch.cursors.iter().map(|cursor| cursor.failures.delay);
+        if delays().any(|delay| delay != Delay::NONE) {
+            Vec::from_iter(delays()).put(&mut stored);
+        }
         stored
     }
 
@@ -108,7 +112,11 @@ impl Rows {
     #[must_use]
     pub fn decode(stored: &[u8]) -> Option<Self> {
         let mut reader = Reader(stored);
-        let (batch, apart): (Batch, Vec<_>) = Field::get(&mut reader)?;
+        let (mut batch, apart): (Batch, Vec<_>) = Field::get(&mut reader)?;
+        if !reader.0.is_empty() {
+            let delays = Vec::get(&mut reader).filter(|delays| delays.len() == batch.cursors.len())?;
+            batch.cursors.iter_mut().zip(delays).for_each(|(cursor, delay)| cursor.failures.delay = delay);
+        }
         let is_sound = reader.0.is_empty()
             && apart.len() == batch.appends.len()
             && batch.cursors.iter().filter_map(|cursor| cursor.needs_append).all(|index| index < apart.len())
@@ -226,7 +234,13 @@ mod tests {
             next: 19,
             run_end: 20,
             lease: Some(LeaseWrite { id: Uuid([3; 16]), floor_us: 21, for_us: KEEP_LEASE, length_us: Some(22) }),
-            failures: Failures { offset: 23, count: 24, since_move: 25, expiries: Expiries::NONE.plus_run(26) },
+            failures: Failures {
+                offset: 23,
+                count: 24,
+                since_move: 25,
+                expiries: Expiries::NONE.plus_run(26),
+                delay: Delay::NONE,
+            },
             consumed: 27,
         };
         let letter = DeadLetter {
@@ -277,6 +291,14 @@ mod tests {
         Packed::of(&mut packed_batch, 4096, Buffer::new);
         assert!(rows.batch == batch() && packed_batch == batch());
         assert_eq!(frame[bytes..], [0; 4096]);
+    }
+
+    #[test]
+    fn rows_keep_the_delays_of_their_cursors() {
+        let mut rows = Rows { batch: batch(), apart: vec![None; 3] };
+        rows.batch.cursors.push(rows.batch.cursors[0].clone());
+        rows.batch.cursors[1].failures.delay = Delay { offset: 31, until_us: 32 };
+        assert_eq!(Rows::decode(&rows.encode()), Some(rows));
     }
 
     /// A broker replays what the release before has written.

@@ -92,6 +92,8 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_29.sql")),
     // 5.30: streams.
     Migration::Additive(include_str!("schema_5_30.sql")),
+    // 5.31: delays before retries.
+    Migration::Additive(include_str!("schema_5_31.sql")),
 ];
 
 /// The version that this broker writes.

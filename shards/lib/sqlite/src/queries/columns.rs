@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use queen_ids::TenantId;
 use queen_model::{
+    delay::Delay,
     expiries::Expiries,
     id::Uuid,
     kafka::{epochs::LeaderEpochs, transactions::Visibility},
@@ -32,7 +33,7 @@ pub(crate) const CURSOR: &str = "c.partition_id, c.group_name, c.version, c.next
     c.lease_until_us, c.retries, c.consumed, \
     CASE WHEN c.as_of_version = c.version THEN c.failed_at ELSE c.next END AS failed_at, \
     CASE WHEN c.as_of_version = c.version THEN c.failures ELSE c.retries END AS failures, \
-    CASE WHEN c.as_of_version = c.version THEN c.lease_length_us END AS lease_length_us, c.expiries";
+    CASE WHEN c.as_of_version = c.version THEN c.lease_length_us END AS lease_length_us, c.expiries, c.delay";
 
 /// Reads an id.
 pub(crate) fn id(row: &Row<'_>, at: usize) -> Result<Uuid> {
@@ -115,6 +116,7 @@ pub(crate) fn cursor(row: &Row<'_>) -> Result<CursorRow> {
             count: row.get(7)?,
             since_move: row.get(10)?,
             expiries: Expiries::decode(row.get_ref(12)?.as_blob_or_null()?.unwrap_or_default()),
+            delay: Delay::decode(row.get_ref(13)?.as_blob_or_null()?.unwrap_or_default(), row.get(2)?),
         },
         consumed: count(row, 8)?,
     })

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use queen_contracts::queries::Run;
 use queen_model::{
+    delay::Delay,
     groups::{
         ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupPosition, Place, Positions, PositionsPage,
         SeekTarget,
@@ -37,26 +38,28 @@ const POSITIONS: &str = concat!(
         FROM queue q CROSS JOIN partition p ON p.queue_id = q.id AND p.number > iif(q.name = :queue, :number, 0)
         WHERE q.tenant = :tenant AND q.name >= :queue ORDER BY q.name, p.number LIMIT :limit
     ), placed AS (
-        SELECT p.*, c.group_name, c.next AS at, c.consumed, c.lease_id, c.lease_until_us, 1 AS has_cursor, c.run_end
+        SELECT p.*, c.group_name, c.next AS at, c.consumed, c.lease_id, c.lease_until_us, 1 AS has_cursor, c.run_end,
+            c.delay, c.version
         FROM page p CROSS JOIN cursor c ON c.partition_id = p.id
         UNION ALL
         SELECT p.*, g.group_name, iif(g.from_us <= 0, 0, coalesce((SELECT s.stable FROM segment_end s
-            WHERE s.partition_id = p.id AND s.stamp_us < g.from_us ORDER BY s.base DESC LIMIT 1), 0)), 0, NULL, NULL, 0, 0
+            WHERE s.partition_id = p.id AND s.stamp_us < g.from_us ORDER BY s.base DESC LIMIT 1), 0)), 0, NULL, NULL, 0, 0, NULL, 0
         FROM page p CROSS JOIN queue_group g ON g.queue_id = p.queue_id
         WHERE NOT EXISTS (SELECT 1 FROM cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name)
             AND NOT ",
     is_hidden_from_group!("p.name"),
     "
         UNION ALL
-        SELECT p.*, :queue_mode, 0, 0, NULL, NULL, 0, 0 FROM page p
+        SELECT p.*, :queue_mode, 0, 0, NULL, NULL, 0, 0, NULL, 0 FROM page p
         WHERE NOT EXISTS (SELECT 1 FROM cursor c WHERE c.partition_id = p.id AND c.group_name = :queue_mode)
         UNION ALL
-        SELECT p.*, NULL, 0, 0, NULL, NULL, 0, 0 FROM page p
+        SELECT p.*, NULL, 0, 0, NULL, NULL, 0, 0, NULL, 0 FROM page p
     )
     SELECT g.group_name, g.mode, g.from_us, g.created_us, g.conflation, p.queue, p.number, p.name, p.id, p.group_name,
         p.has_cursor, p.pending, iif(p.group_name IS NOT NULL AND p.pending > 0, (SELECT s.stamp_us FROM segment s
             WHERE s.partition_id = p.id AND s.base <= p.start ORDER BY s.base DESC LIMIT 1), NULL),
-        p.consumed, p.lease_id, coalesce(p.lease_until_us > :now_us, 0), iif(p.run_end > p.start, p.run_end, NULL)
+        p.consumed, p.lease_id, coalesce(p.lease_until_us > :now_us, 0), iif(p.run_end > p.start, p.run_end, NULL),
+        p.delay, p.version, p.start
     FROM (
         SELECT p.*, max(p.log_start, p.at) AS start, max(p.readable_end - max(p.log_start, p.at), 0) AS pending
         FROM placed p WHERE p.group_name IS NULL OR :group IS NULL OR p.group_name = :group
@@ -158,6 +161,7 @@ impl Run<CursorPage<'_>> for File<'_> {
 fn position(row: &Row<'_>, place: Place, now_us: i64) -> Result<GroupPosition> {
     let is_registered = row.get_ref(0)?.as_str_or_null()?.is_some();
     let oldest_us: Option<i64> = row.get(12)?;
+    let delay = Delay::decode(row.get_ref(17)?.as_blob_or_null()?.unwrap_or_default(), row.get(18)?);
     Ok(GroupPosition {
         place,
         partition: columns::text(row, 7)?,
@@ -172,6 +176,7 @@ fn position(row: &Row<'_>, place: Place, now_us: i64) -> Result<GroupPosition> {
         lease: row.get::<_, Option<[u8; 16]>>(14)?.map(Uuid),
         is_leased: row.get(15)?,
         run_end: row.get::<_, Option<i64>>(16)?.map(i64::cast_unsigned),
+        delayed_until_us: delay.holds(columns::count(row, 19)?, now_us).then_some(delay.until_us),
     })
 }
 

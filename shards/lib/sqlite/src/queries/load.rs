@@ -9,6 +9,7 @@ use queen_model::{
     row::{CursorRow, GroupRow, PartitionRow, QueueRow},
     store::{ChangedPartition, Load, Loaded},
 };
+use queen_storage::pending;
 use queen_storage::{facade::groups::facade_use, options_text::HAS_RETENTION_BYTES};
 use rusqlite::{Connection, Result, params};
 
@@ -59,6 +60,10 @@ pub(crate) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
             )?)
         }
         Load::Candidates { queue, group, numbers, limit } => candidates(connection, *queue, group, numbers, *limit)?,
+        Load::Pending { queue, after, limit } => {
+            Loaded::Pending(at_once(pending::page(&File { connection, now_us }, *queue, *after, *limit))?)
+        }
+        Load::Freed(queue, acks) => Loaded::Freed(at_once(pending::freed(&File { connection, now_us }, *queue, acks))?),
         Load::Cursor { partition, group } => Loaded::Cursor(cursor(connection, *partition, group)?),
         Load::Segments { .. } => unreachable!("threads of their own load segments"),
         Load::Indexes { partition, since_us, below } => indexes(connection, *partition, *since_us, *below)?,
@@ -77,7 +82,7 @@ pub(crate) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
             ))?;
             let mut cursors = Vec::new();
             for (partition, group) in filter::names_or_any(among) {
-                let row = |row: &rusqlite::Row<'_>| Ok((columns::count(row, 13)?, columns::cursor(row)?));
+                let row = |row: &rusqlite::Row<'_>| Ok((columns::count(row, 14)?, columns::cursor(row)?));
                 let rows = held.query_map(params![lease.0, tenant.0, partition, group], row)?;
                 cursors.extend(rows.collect::<Result<Vec<_>>>()?);
             }

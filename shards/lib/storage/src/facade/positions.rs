@@ -194,6 +194,7 @@ async fn lay_over<D: FacadeQueries>(
                 lease: None,
                 is_leased: false,
                 run_end: None,
+                delayed_until_us: None,
             })
         }));
         groups.push(group);

@@ -33,12 +33,14 @@ pub struct Ack<'a> {
     pub lease_id: Option<Cow<'a, str>>,
     /// Why it failed.
     pub error: Option<Cow<'a, str>>,
+    /// The delay before it is delivered again.
+    pub retry_after_ms: Option<u32>,
 }
 
 /// Reads the body of a single ack.
 ///
 /// # Errors
-/// [`BodyError`] if the body is not an object, or a member is not a string. `depth_max` bounds the nesting of ignored
+/// [`BodyError`] if the body is not an object, or a member is of the wrong type. `depth_max` bounds the nesting of ignored
 /// members.
 pub fn parse_ack(body: &[u8], context: impl Context) -> Result<Acks<'_>, BodyError> {
     fields::body(body, context, |scanner, depth_max| {
@@ -98,6 +100,14 @@ pub(super) fn read_group<'a>(
     text(scanner, field, depth_max, name::check_partition)
 }
 
+fn read_delay_ms(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Member<u32>, JsonError> {
+    let read = fields::integer(scanner, "retryAfterMs", depth_max, fields::Minimum::Zero)?;
+    Ok(match read.map(|read| read.map(i32::try_from).transpose()) {
+        Ok(Ok(delay_ms)) => Ok(delay_ms.map(i32::cast_unsigned)),
+        _ => Err(BodyError::Wrong { field: "retryAfterMs".into(), expected: "a whole number from 0 to 2147483647" }),
+    })
+}
+
 /// The members of an ack that were read so far.
 pub(super) struct Members<'a> {
     pub(super) transaction_id: Member<Cow<'a, str>>,
@@ -105,11 +115,19 @@ pub(super) struct Members<'a> {
     status: Member<Cow<'a, str>>,
     lease_id: Member<Cow<'a, str>>,
     error: Member<Cow<'a, str>>,
+    retry_after_ms: Member<u32>,
 }
 
 impl Default for Members<'_> {
     fn default() -> Self {
-        Self { transaction_id: Ok(None), partition_id: Ok(None), status: Ok(None), lease_id: Ok(None), error: Ok(None) }
+        Self {
+            transaction_id: Ok(None),
+            partition_id: Ok(None),
+            status: Ok(None),
+            lease_id: Ok(None),
+            error: Ok(None),
+            retry_after_ms: Ok(None),
+        }
     }
 }
 
@@ -131,6 +149,8 @@ impl<'a> Members<'a> {
             self.lease_id = free_text(scanner, "leaseId", depth_max)?;
         } else if key.is("error") {
             self.error = free_text(scanner, "error", depth_max)?;
+        } else if key.is("retryAfterMs") {
+            self.retry_after_ms = read_delay_ms(scanner, depth_max)?;
         } else {
             return Ok(false);
         }
@@ -144,6 +164,7 @@ impl<'a> Members<'a> {
             status: self.status?,
             lease_id: self.lease_id?,
             error: self.error?,
+            retry_after_ms: self.retry_after_ms?,
         })
     }
 }

@@ -102,6 +102,14 @@ pub enum Number {
     MaxSize,
     /// `retryDelay`: milliseconds.
     RetryDelayMs,
+    /// `backoffMs`
+    BackoffMs,
+    /// `backoffFactor`
+    BackoffFactor,
+    /// `backoffMaxMs`
+    BackoffMaxMs,
+    /// `backoffJitterPercent`
+    BackoffJitterPercent,
     /// `retentionSinkHoldMaxSeconds`: seconds.
     RetentionSinkHoldMaxS,
     /// `kafkaWidth`: a number of partitions, which counts if it is higher than before.
@@ -145,7 +153,7 @@ const SIGNED: Range = Range::Within(-SECONDS_MAX, SECONDS_MAX, "a whole number o
 /// The longest that a pop may wait for more messages, in milliseconds.
 const MIN_POP_WAIT_MAX_MS: i64 = 60_000;
 
-const NUMBERS: [(&str, Number, Range); 18] = [
+const NUMBERS: [(&str, Number, Range); 22] = [
     ("leaseTime", Number::LeaseS, FROM_1),
     ("retryLimit", Number::RetryLimit, SIGNED),
     ("deliveryLimit", Number::DeliveryLimit, COUNT),
@@ -161,6 +169,10 @@ const NUMBERS: [(&str, Number, Range); 18] = [
     ("ttl", Number::TtlS, COUNT),
     ("maxSize", Number::MaxSize, COUNT),
     ("retryDelay", Number::RetryDelayMs, COUNT),
+    ("backoffMs", Number::BackoffMs, COUNT),
+    ("backoffFactor", Number::BackoffFactor, Range::Within(1, 100, "a whole number from 1 to 100")),
+    ("backoffMaxMs", Number::BackoffMaxMs, COUNT),
+    ("backoffJitterPercent", Number::BackoffJitterPercent, Range::Within(0, 100, "a whole number from 0 to 100")),
     ("retentionSinkHoldMaxSeconds", Number::RetentionSinkHoldMaxS, COUNT),
     ("kafkaWidth", Number::KafkaWidth, WIDTH),
     ("kafkaFirstWidth", Number::KafkaFirstWidth, WIDTH),

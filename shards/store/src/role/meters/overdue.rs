@@ -171,6 +171,7 @@ mod tests {
                 lease,
                 is_leased,
                 run_end,
+                delayed_until_us: None,
             };
             let mut watch = Watch::new(Target::parse("99% within 2s").expect("a target"), options);
             watch.add(&[row], now_s * SECOND_US, before.as_ref());

@@ -99,7 +99,7 @@ pub async fn a_cursor_is_created_once_and_then_replaced_by_version(rig: &Rig) {
             version: 11,
             next: 3,
             run_end: 7,
-            failures: Failures { offset: 5, count: 2, since_move: 2, expiries: Expiries::NONE },
+            failures: Failures { offset: 5, count: 2, since_move: 2, ..Failures::default() },
             consumed: 4,
             ..made.clone()
         })
@@ -160,7 +160,7 @@ pub async fn leases_end_at_the_later_of_floor_and_length(rig: &Rig) {
 pub async fn failures_written_by_an_older_broker_count_for_the_next_message(rig: &Rig) {
     let partition = rig.partition("q").await;
     let expiries = Expiries::NONE.plus_run(6).plus_run(9);
-    let failures = Failures { offset: 7, count: 2, since_move: 5, expiries };
+    let failures = Failures { offset: 7, count: 2, since_move: 5, expiries, ..Failures::default() };
     let lease = LeaseWrite { id: id(), floor_us: 0, for_us: 60_000_000, length_us: Some(60_000_000) };
     let write = CursorWrite { run_end: 9, failures, lease: Some(lease), ..cursor(&partition, "g", 4) };
     rig.commit(Batch { cursors: vec![write.clone()], ..Batch::default() }).await;
@@ -169,7 +169,7 @@ pub async fn failures_written_by_an_older_broker_count_for_the_next_message(rig:
 
     rig.sql("UPDATE @cursor SET version = 77, next = 5, retries = 3");
     let read = rig.cursor_now(partition.id, "g").await.expect("there");
-    assert_eq!(read.failures, Failures { offset: 5, count: 3, since_move: 3, expiries });
+    assert_eq!(read.failures, Failures { offset: 5, count: 3, since_move: 3, expiries, ..Failures::default() });
     assert_eq!(read.lease.expect("kept").length_us, None);
     let extend = Admin::Extend { tenant: rig::TENANT, lease: lease.id, among: Vec::new(), for_us: 90_000_000 };
     let AdminOutcome::Extended { cursors, .. } = rig.admin(extend).await else { panic!("extended") };

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use queen_contracts::queries::reads::ListPositions;
 use queen_ids::TenantId;
 use queen_model::{
+    delay::Delay,
     expiries::Expiries,
     groups::{
         GroupAction, GroupChange, GroupChanged, GroupPosition, GroupStep, Place, Positions, PositionsPage, SeekTarget,
@@ -104,7 +105,13 @@ pub async fn a_seek_moves_cursors_creates_missing_ones_and_ends_leases(rig: &Rig
     let leased = |partition| CursorWrite {
         run_end: 4,
         lease: Some(LeaseWrite { id: id(), floor_us: 0, for_us: 60_000_000, length_us: Some(5) }),
-        failures: Failures { offset: 3, count: 2, since_move: 2, expiries: Expiries::NONE.plus_run(4) },
+        failures: Failures {
+            offset: 3,
+            count: 2,
+            since_move: 2,
+            expiries: Expiries::NONE.plus_run(4),
+            delay: Delay { offset: 3, until_us: i64::MAX },
+        },
         ..cursor(partition, "g", 3)
     };
     let mut cursors = vec![leased(&one), leased(&other), cursor(&one, "else", 3)];

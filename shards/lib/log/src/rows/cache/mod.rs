@@ -83,6 +83,10 @@ impl Queue {
         self.listing == Listing::Complete
     }
 
+    pub(crate) fn may_be_compacted(&self) -> bool {
+        self.may_be_compacted
+    }
+
     /// Notes that all its partitions have been read.
     pub(crate) fn note_all_read(&mut self) {
         if self.listing == Listing::Named {

@@ -6,6 +6,7 @@
 //!
 //! Reads of several keys come last. They see what the transaction has written.
 
+mod bounds;
 mod growth;
 mod results;
 mod rights;
@@ -77,6 +78,8 @@ pub(crate) struct TransactionOp {
     pub(crate) firing: Option<Box<Firing>>,
     /// The cursors that have its required leases, as far as they are read.
     leases: HashMap<LeaseId, Vec<CursorRow>>,
+    /// How many pending messages its acks complete, as far as a bound has needed to know.
+    freed: HashMap<Load, u64>,
     /// Whether the same request was committed before, if that is known.
     pub(crate) repeats: Option<bool>,
     /// A dead letter that does not exist.
@@ -155,6 +158,7 @@ impl TransactionOp {
             timers: None,
             firing: None,
             leases: HashMap::default(),
+            freed: HashMap::default(),
             repeats: None,
             missing_letter: None,
             alone: false,
@@ -233,6 +237,7 @@ impl TransactionOp {
                 self.leases.insert(*lease, rows.into_iter().map(|(_, row)| row).collect());
             }
             (Load::Timers(_), Loaded::Timers(found)) => self.timers = Some(Box::new(found)),
+            (Load::Freed(..), Loaded::Freed(messages)) => drop(self.freed.insert(load.clone(), messages)),
             (Load::Receipt(..), Loaded::Receipt(is_kept)) => {
                 self.repeats = Some(is_kept);
                 // Its keys and timers may have been read before the first attempt was committed.
@@ -305,6 +310,9 @@ impl<T: Copy> Log<T> {
         match prepared {
             Ok(None) => StepResult::Pending,
             Ok(Some(writes)) => {
+                if let Some(step) = self.check_bounds_after_acks(key, tx, &writes) {
+                    return step;
+                }
                 self.plan_transaction(key, tx, writes);
                 if tx.stage == Stage::Reading { self.read_for_answer(key, tx) } else { StepResult::Pending }
             }

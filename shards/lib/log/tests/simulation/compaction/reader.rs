@@ -180,6 +180,7 @@ impl Reader {
                         status: if fails { AckStatus::Failed } else { AckStatus::Completed },
                         lease: Some(popped.lease),
                         error: None,
+                        retry_after_ms: None,
                     };
                     self.acks.push((offset, ack));
                 }

@@ -197,7 +197,17 @@ impl Readers {
             .take(count)
             .map(|(offset, id)| {
                 let (partition, transaction_id) = (Some(run.partition_id), Some(id.to_string().into()));
-                (offset, Ack { partition, transaction_id, status, lease: Some(popped.lease), error: None })
+                (
+                    offset,
+                    Ack {
+                        partition,
+                        transaction_id,
+                        status,
+                        lease: Some(popped.lease),
+                        error: None,
+                        retry_after_ms: None,
+                    },
+                )
             })
             .unzip();
         let pending = Pending::Ack { index, last: offsets[offsets.len() - 1], ack: acks[0].clone() };

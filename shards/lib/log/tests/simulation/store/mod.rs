@@ -3,6 +3,7 @@
 mod bodies;
 mod caching;
 pub mod compaction;
+mod pending;
 mod timers;
 mod transactions;
 
@@ -301,6 +302,8 @@ impl Store {
                 log_start: self.partitions.get(partition).map_or(0, |row| row.log_start),
             },
             Load::KafkaMembers(_) => Loaded::KafkaMembers(false),
+            Load::Pending { queue, after, .. } => Loaded::Pending(self.pending_page(*queue, *after)),
+            Load::Freed(queue, acks) => Loaded::Freed(self.pending(*queue, &[]) - self.pending(*queue, acks)),
             Load::FacadeUse(_) => Loaded::FacadeUse(queen_model::kafka::groups::FacadeUse::default()),
             Load::Clock => Loaded::Clock(now_us),
             Load::RetentionQueues { after } => {

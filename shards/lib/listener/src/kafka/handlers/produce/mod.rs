@@ -8,6 +8,7 @@ use std::{
     collections::BTreeMap,
     hash::{BuildHasher, RandomState},
     rc::Rc,
+    sync::Arc,
     time::Duration,
 };
 
@@ -108,6 +109,8 @@ pub(super) struct Draft {
     parts: Vec<ProducePart>,
     /// One for each part.
     origins: Vec<Origin>,
+    /// The topics that have a `maxSize`, each with its number of records.
+    bounded: Vec<(Arc<str>, u64)>,
     transaction: Transaction,
     /// For how much longer the batches may be held while storage is throttled.
     timeout: Duration,
@@ -154,6 +157,9 @@ pub(super) async fn serve<'c>(
 ) -> Result<Reply<'c>, Hangup> {
     let (acks, frame_bytes, mut submitted) = (draft.acks, frame.len(), None);
     if !draft.parts.is_empty() {
+        for topic in &draft.bounded {
+            Box::pin(throttle::wait_for_room(call.client, call.tenant, topic, frame.len(), acks != 0)).await?;
+        }
         let mut rate_charge = RateCharge::new(call.client, call.tenant, DurableUsage::of_batches(&draft.parts));
         rate_charge.wait_for_turn(frame.len(), acks != 0).await?;
         // Only a batch that shares its request may be copied.
@@ -199,7 +205,7 @@ impl Draft {
             (-1..=1, None) => self.find_topic(call, &topic, index_max).await,
             _ => Err(KafkaError::new(ErrorCode::INVALID_REQUIRED_ACKS, "acks must be -1, 0 or 1")),
         };
-        let mut responses = Vec::with_capacity(request.partition_data.len());
+        let (mut responses, first_part) = (Vec::with_capacity(request.partition_data.len()), self.parts.len());
         for partition in &request.partition_data {
             coop::spend(1);
             rt::yield_if_spent().await;
@@ -247,6 +253,11 @@ impl Draft {
                 }
             }
             responses.push(response);
+        }
+        if let (Ok(copy), parts @ [first, ..]) = (&copy, &self.parts[first_part..])
+            && copy.get().row.queue.options.max_size > 0
+        {
+            self.bounded.push((Arc::clone(&first.to.name), parts.iter().map(|part| part.batch().offsets()).sum()));
         }
         let (name, topic_id) = (request.name.to_owned().into(), request.topic_id);
         self.response.responses.push(ResponseTopic { name, topic_id, partition_responses: responses });

@@ -1,0 +1,189 @@
+//! Holds pushes to their queues' `maxSize`.
+//!
+//! A push that fits by the [estimate](counts) goes on at once. Any other waits for a count that begins after it came, so
+//! no push is refused for messages that were completed before. Later pushes wait behind it, and keep their order.
+
+pub(crate) mod counts;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use queen_ids::TenantId;
+use queen_model::{
+    bound::{FullQueue, PendingPage},
+    id::QueueId,
+    request::{Answer, Failure, PushPart, PushRequest},
+    store::{Load, StoreFailure, Work},
+};
+
+use crate::{
+    Log, StepResult,
+    appends::push::PartCheck,
+    meter::{HashSet, tick},
+    ops::{
+        jobs::Job,
+        operations::{OpKey, Wait},
+    },
+    rows::{resolve::Resolution, table::QueueSlot},
+};
+
+/// The partitions in a page of a count. Other reads wait for it.
+const PAGE_PARTITIONS: u32 = 250;
+
+/// For this long, a push waits to learn whether those that were admitted before it leave room. Then they are taken not to.
+const DOUBT_US: u64 = 100_000;
+
+/// Whether a queue takes some messages.
+pub(crate) enum Verdict {
+    Fits,
+    Full(Failure),
+    /// The queue has to be counted first.
+    Unknown,
+}
+
+impl<T: Copy> Log<T> {
+    /// Puts `retryDelay`, `maxSize` and `priority` in force.
+    pub fn enable_job_options(&mut self) {
+        self.has_job_options = true;
+    }
+
+    /// The `maxSize` that is in force for a queue.
+    pub(crate) fn bound_of(&self, queue: QueueSlot) -> Option<u64> {
+        u64::try_from(self.cache[queue].row.options.max_size).ok().filter(|&max| max > 0 && self.has_job_options)
+    }
+
+    /// Admits all of a push or none. Returns `None` if it may go on.
+    pub(crate) fn check_bounds(&mut self, key: OpKey, push: &PushRequest) -> Option<StepResult> {
+        let (mut bounded, mut is_pending) = (BTreeMap::<_, Vec<_>>::new(), false);
+        for part in push.parts.iter().inspect(|_| tick()) {
+            match self.resolve_queue(key, push.tenant, &part.queue, false) {
+                Resolution::Found(queue) if self.bound_of(queue).is_some() => {
+                    if part.queue_id.is_none_or(|id| id == self.cache[queue].row.id) {
+                        bounded.entry(queue).or_default().push(part);
+                    }
+                }
+                Resolution::Found(_) | Resolution::Absent => {}
+                Resolution::Pending => is_pending = true,
+            }
+        }
+        if is_pending {
+            return Some(StepResult::Pending);
+        }
+        let mut admitted = Vec::with_capacity(bounded.len());
+        for (queue, parts) in bounded {
+            let mut messages = parts.iter().map(|part| part.records.len() as u64).sum();
+            let mut verdict = self.judge_room(key, queue, messages, 0);
+            if matches!(verdict, Verdict::Full(_)) {
+                // All parts ask for what they lack, so that it is read at once.
+                let counts: Vec<_> = parts.iter().map(|part| self.count_new(key, queue, part)).collect();
+                let Some(new) = counts.into_iter().sum() else { return Some(StepResult::Pending) };
+                (messages, verdict) = (new, self.judge_room(key, queue, new, 0));
+            }
+            match verdict {
+                Verdict::Fits => admitted.push((self.cache[queue].row.id, messages)),
+                Verdict::Full(failure) => return Some(failure.into()),
+                Verdict::Unknown => return Some(self.await_count(key, queue)),
+            }
+        }
+        self.bounds.admit(key, admitted);
+        None
+    }
+
+    /// How many messages of a part are no duplicates. `None` while the store is asked. It creates nothing.
+    fn count_new(&mut self, key: OpKey, queue: QueueSlot, part: &PushPart) -> Option<u64> {
+        let PushPart { records, batches, .. } = part;
+        if records.hashes.iter().all(|&hash| hash == 0) && batches.iter().all(|batch| batch.producer.is_none()) {
+            return Some(records.len() as u64);
+        }
+        let known = match self.resolve_pushed(key, queue, &part.partition, false) {
+            Resolution::Pending => return None,
+            Resolution::Absent => vec![None; records.len()],
+            Resolution::Found(partition) => {
+                let PartCheck::Ready(_, known) = self.check_ids(key, partition, records) else { return None };
+                // Another broker may have stored them.
+                if !self.is_confirmed(key, partition) {
+                    return None;
+                }
+                if !batches.is_empty() {
+                    return Some(self.count_new_in_batches(partition, batches, &known));
+                }
+                known
+            }
+        };
+        let mut seen = HashSet::default();
+        let unknown = records.hashes.iter().zip(known).filter(|(_, original)| original.is_none());
+        Some(unknown.filter(|&(&hash, _)| hash == 0 || seen.insert(hash)).count() as u64)
+    }
+
+    /// Answers whether a queue has room for messages of Kafka's producers.
+    pub(crate) fn step_room(&mut self, key: OpKey, tenant: TenantId, name: &Arc<str>, messages: u64) -> StepResult {
+        match self.resolve_queue(key, tenant, name, false) {
+            Resolution::Pending => StepResult::Pending,
+            Resolution::Absent => StepResult::Answer(Answer::Room),
+            Resolution::Found(queue) => match self.judge_room(key, queue, messages, 0) {
+                Verdict::Fits => StepResult::Answer(Answer::Room),
+                Verdict::Full(failure) => failure.into(),
+                Verdict::Unknown => self.await_count(key, queue),
+            },
+        }
+    }
+
+    /// Whether a queue takes new messages from an operation that completes `freed` of its pending ones. What adds nothing
+    /// always fits, and so does anything if nothing is pending.
+    pub(crate) fn judge_room(&mut self, key: OpKey, queue: QueueSlot, new: u64, freed: u64) -> Verdict {
+        let Some(max_size) = self.bound_of(queue).filter(|_| new > freed) else { return Verdict::Fits };
+        let (row, op) = (&self.cache[queue].row, &self.ops[key]);
+        let Some(estimate) = self.bounds.estimate(row.id, op.last_job_before, self.mono_us) else {
+            return Verdict::Unknown;
+        };
+        let must_decide = estimate.is_fresh && op.due_us + DOUBT_US <= self.mono_us + self.config.timeout_us;
+        let fits = |pending: u64| pending <= freed || pending - freed + new <= max_size;
+        if fits(estimate.most) {
+            let is_first = self.ops.waiters(&Wait::Count(row.id)).iter().all(|other| other.serial() >= key.serial());
+            if is_first || must_decide { Verdict::Fits } else { Verdict::Unknown }
+        } else if must_decide || estimate.is_fresh && !fits(estimate.counted) {
+            let pending = if fits(estimate.counted) { estimate.most } else { estimate.counted };
+            let full = FullQueue {
+                queue: Arc::clone(&row.name),
+                max_size,
+                pending,
+                slowest: self.bounds.slowest_group(row.id),
+            };
+            Verdict::Full(Failure::QueueFull(Box::new(full)))
+        } else {
+            Verdict::Unknown
+        }
+    }
+
+    pub(crate) fn await_count(&mut self, key: OpKey, queue: QueueSlot) -> StepResult {
+        let id = self.cache[queue].row.id;
+        self.bounds.want_count(id, self.mono_us);
+        self.ops.wait(key, Wait::Count(id));
+        StepResult::Pending
+    }
+
+    /// Begins the counts that are due.
+    pub(crate) fn emit_counts(&mut self) {
+        while let Some(queue) = self.bounds.begin_count(self.jobs.last() + 1, self.mono_us) {
+            self.read_pending(queue, 0);
+        }
+    }
+
+    fn read_pending(&mut self, queue: QueueId, after: u64) {
+        self.start(Job::Count(queue), Work::Load(Load::Pending { queue, after, limit: PAGE_PARTITIONS }));
+    }
+
+    pub(crate) fn pending_read(&mut self, queue: QueueId, page: PendingPage) {
+        let last = page.last;
+        self.bounds.add_page(queue, page);
+        if let Some(after) = last {
+            return self.read_pending(queue, after);
+        }
+        self.bounds.end_count(queue, true, self.mono_us);
+        self.ops.wake(&Wait::Count(queue));
+    }
+
+    pub(crate) fn count_failed(&mut self, queue: QueueId, failure: &StoreFailure) {
+        self.bounds.end_count(queue, false, self.mono_us);
+        self.fail_all(&Wait::Count(queue), failure);
+    }
+}

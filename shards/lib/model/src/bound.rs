@@ -1,0 +1,55 @@
+//! What the bound `maxSize` is checked against: a queue's pending messages.
+//!
+//! In each partition, those are what the slowest named group has not completed. Queue mode only counts where no named
+//! group does.
+
+use std::{fmt, sync::Arc};
+
+/// The pending messages in a page of a queue's partitions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PendingPage {
+    /// Their number.
+    pub messages: u64,
+    /// What each named group has not completed.
+    pub groups: Vec<(Arc<str>, u64)>,
+    /// The number of its last partition, if there may be more.
+    pub last: Option<u64>,
+}
+
+/// Acks that are not stored yet.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct PlannedAcks {
+    /// The partition's number.
+    pub partition: u64,
+    /// The group.
+    pub group: Arc<str>,
+    /// How many offsets its cursor will pass.
+    pub offsets: u64,
+}
+
+/// A queue that has no room for a push.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FullQueue {
+    /// Its name.
+    pub queue: Arc<str>,
+    /// Its `maxSize`.
+    pub max_size: u64,
+    /// Its pending messages.
+    pub pending: u64,
+    /// The named group that has most of them, unless there is none or the client may not see it.
+    pub slowest: Option<Arc<str>>,
+}
+
+impl fmt::Display for FullQueue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { queue, max_size, pending, slowest } = self;
+        write!(
+            f,
+            "Queue {queue:?} has {pending} pending messages, and the push would exceed its maxSize of {max_size}"
+        )?;
+        if let Some(group) = slowest {
+            write!(f, "; its slowest group is {group:?}")?;
+        }
+        f.write_str("; nothing was stored")
+    }
+}

@@ -1,0 +1,67 @@
+//! Counts a queue's [pending](queen_model::bound) messages from the positions of its groups, those at facades included.
+
+use std::sync::Arc;
+
+use hashbrown::HashMap;
+use queen_model::{
+    bound::{PendingPage, PlannedAcks},
+    groups::{GroupPosition, Place, PositionsPage},
+    id::QueueId,
+    row::{QUEUE_MODE, QueueRow},
+};
+
+use crate::facade::{FacadeQueries, PartitionsAfter, QueueById, positions};
+
+/// Runs a [`Load::Pending`](queen_model::store::Load::Pending).
+pub async fn page<D: FacadeQueries>(db: &D, queue: QueueId, after: u64, limit: u32) -> Result<PendingPage, D::Error> {
+    let Some(queue) = db.run(&QueueById { id: queue }).await? else { return Ok(PendingPage::default()) };
+    // A page of positions would go on into the next queues.
+    let partitions = db.run(&PartitionsAfter { queue: queue.id, after, limit }).await?;
+    let rows = positions_of(db, &queue, after, partitions.len() as u32).await?;
+    let mut groups = HashMap::new();
+    for row in rows.iter().filter(|row| row.pending > 0 && is_named(row)) {
+        *groups.entry(Arc::clone(&row.group)).or_default() += row.pending;
+    }
+    Ok(PendingPage {
+        messages: rows.chunk_by(|one, next| one.id == next.id).map(|rows| pending(rows, &[])).sum(),
+        groups: groups.into_iter().collect(),
+        last: partitions.last().filter(|_| partitions.len() == limit as usize).map(|last| last.number),
+    })
+}
+
+/// Runs a [`Load::Freed`](queen_model::store::Load::Freed).
+pub async fn freed<D: FacadeQueries>(db: &D, queue: QueueId, acks: &[PlannedAcks]) -> Result<u64, D::Error> {
+    let Some(queue) = db.run(&QueueById { id: queue }).await? else { return Ok(0) };
+    let mut freed = 0;
+    for acks in acks.chunk_by(|one, next| one.partition == next.partition) {
+        let rows = positions_of(db, &queue, acks[0].partition - 1, 1).await?;
+        freed += pending(&rows, &[]) - pending(&rows, acks);
+    }
+    Ok(freed)
+}
+
+/// The positions in some partitions of a queue, ordered by partition.
+async fn positions_of<D: FacadeQueries>(
+    db: &D,
+    queue: &QueueRow,
+    after: u64,
+    limit: u32,
+) -> Result<Vec<GroupPosition>, D::Error> {
+    let after = Place { queue: Arc::clone(&queue.name), partition: after };
+    let mut rows = positions::read(db, &PositionsPage { tenant: queue.tenant, group: None, after, limit }).await?.rows;
+    rows.retain(|row| row.place.queue == queue.name);
+    Ok(rows)
+}
+
+/// The pending messages of one partition once these acks are stored.
+fn pending(rows: &[GroupPosition], acks: &[PlannedAcks]) -> u64 {
+    let left = |row: &GroupPosition| {
+        row.pending.saturating_sub(acks.iter().filter(|acks| acks.group == row.group).map(|acks| acks.offsets).sum())
+    };
+    let of_named = rows.iter().filter(|row| is_named(row)).map(left).max();
+    of_named.or_else(|| rows.first().map(left)).unwrap_or(0)
+}
+
+fn is_named(row: &GroupPosition) -> bool {
+    &*row.group != QUEUE_MODE
+}
