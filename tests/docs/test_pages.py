@@ -17,7 +17,7 @@ README = ROOT / "README.md"
 README_LINES_MAX = 180
 FIRST_PAGES = [README, *sorted((ROOT / "docs/start").glob("*.md"))]
 # What these show does not depend on ids, so it can be run as well.
-RUN_PAGES = [*FIRST_PAGES, ROOT / "docs/guide/keys.md", ROOT / "docs/guide/rembus.md"]
+RUN_PAGES = [*FIRST_PAGES, ROOT / "docs/guide/keys.md", ROOT / "docs/guide/rembus.md", ROOT / "docs/guide/workers.md"]
 
 
 class Pages(unittest.TestCase):

@@ -372,6 +372,7 @@ const TIMER_OP: &[Field] = &[
     field("delayMs", Kind::Number, "The time until it fires, up to 90 days. A schedule needs it."),
     field("txn", Kind::Text, "The message's `transactionId`. A schedule needs it."),
     field("payload", Kind::Text, "The message: up to 1 MiB of JSON, in base64. A schedule needs it."),
+    HEADERS,
     field("payloadZstd", Kind::Boolean, "Whether the JSON is compressed with zstd."),
     field(
         "encrypted",

@@ -35,7 +35,7 @@ pub enum Feature {
     Access,
     /// A redrive may be for one group. An older broker would deliver its messages to everybody.
     GroupRedrive,
-    /// Timers have headers. An older broker's change of key would leave them under the old key.
+    /// Timers have headers. An older broker would push them as a part of the payload.
     TimerHeaders,
     /// The queries and the state of streams. An older broker's change of key would leave the state under the old key.
     Streams,

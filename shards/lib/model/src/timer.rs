@@ -12,7 +12,7 @@ use queen_ids::TenantId;
 
 use crate::{
     id::{QueueId, Uuid, hash_of_id, message_id},
-    record::Record,
+    record::{Reader, Record, put_bytes},
 };
 
 /// The longest delay, in microseconds: 90 days.
@@ -48,7 +48,7 @@ pub struct TimerMessage {
     pub transaction_id: Arc<str>,
     /// The verified subject of the token that scheduled it.
     pub sub: Option<Arc<str>>,
-    /// JSON text. Empty in rows that were read without it.
+    /// JSON text, [behind its headers](stored_payload) if it has any. Empty in rows that were read without it.
     pub payload: Arc<[u8]>,
 }
 
@@ -182,8 +182,31 @@ impl TimerRow {
     pub fn record(&self) -> Record<'_> {
         let TimerMessage { transaction_id, sub, payload, .. } = &self.message;
         let (id, sub) = (Some(transaction_id.as_bytes()), sub.as_deref().map(str::as_bytes));
-        Record { id, sub, message_id: Some(self.message_id()), payload, ..Record::default() }
+        let mut rest = Reader(payload);
+        let (headers, payload) = match (rest.byte() == Some(HAS_HEADERS)).then(|| rest.bytes()).flatten() {
+            Some(headers) => (Some(headers), rest.0),
+            None => (None, &**payload),
+        };
+        Record { id, sub, message_id: Some(self.message_id()), headers, payload, ..Record::default() }
     }
+}
+
+/// No JSON text begins with this byte, and nothing that is encrypted.
+const HAS_HEADERS: u8 = 0;
+
+/// A record's payload as a timer stores it. Its headers go in front, so that they are encrypted and counted with it. Those
+/// need the store feature `timer-headers`.
+///
+/// ```text
+/// stored := json | 0x00 length:varint headers json
+/// ```
+#[must_use]
+pub fn stored_payload(record: &Record<'_>) -> Arc<[u8]> {
+    let Some(headers) = record.headers else { return record.payload.into() };
+    let mut stored = vec![HAS_HEADERS];
+    put_bytes(&mut stored, headers);
+    stored.extend_from_slice(record.payload);
+    stored.into()
 }
 
 /// The id of a timer's message. No partition has the number 0, so no other message has such an id.

@@ -68,6 +68,7 @@ const FOUND: Kind = shape(
         always("found", Is(true), "Always true."),
         AllOf(ROW_MEMBERS),
         always("payload", Text, "Its message's JSON in base64, neither compressed nor encrypted."),
+        maybe("headers", Map(&Text), "Its message's headers, if it has any."),
     ],
 );
 

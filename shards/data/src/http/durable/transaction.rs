@@ -92,7 +92,8 @@ impl Edge {
         let timers = parsed.as_ref().ok().map(|parsed| &parsed.timers);
         let memory =
             timers.map(|timers| PlannedTimers::reserve(timers, call.request.body, &self.requests)).transpose()?;
-        let planned = parsed.and_then(|transaction| {
+        let planned = parsed.and_then(|mut transaction| {
+            self.ignore_unusable_headers(&mut transaction.timers, call);
             let mut statuses = scan(&transaction.steps).filter_map(|step| match step {
                 Step::Ack(_, ack) => ack.status.as_deref(),
                 Step::Push(_) => None,

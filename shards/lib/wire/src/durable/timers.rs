@@ -7,6 +7,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use super::operations::{self, Operations, repeated, text};
 use super::push::DEFAULT_PARTITION;
 use crate::body::{BodyError, Context};
+use crate::headers::Headers;
 use crate::name;
 
 /// The longest key of a timer, in bytes of UTF-8.
@@ -69,6 +70,8 @@ pub struct Schedule<'a> {
     pub transaction_id: Cow<'a, str>,
     /// The payload, decoded from base64. Nothing else about it is checked yet.
     pub payload: Vec<u8>,
+    /// The message's headers. `None` if the member has another shape, and is ignored.
+    pub headers: Option<Headers<'a>>,
     /// Whether the payload is compressed with zstd.
     pub is_zstd: bool,
     /// Whether the client has encrypted the payload.
@@ -141,7 +144,10 @@ impl TimerFault {
     /// A payload is too long.
     #[must_use]
     pub fn payload_too_large() -> Self {
-        Self::new(TimerReason::PayloadTooLarge, format!("`payload` has more than {TIMER_PAYLOAD_BYTES_MAX} bytes"))
+        Self::new(
+            TimerReason::PayloadTooLarge,
+            format!("`payload` has more than {TIMER_PAYLOAD_BYTES_MAX} bytes, with its headers"),
+        )
     }
 }
 
@@ -200,6 +206,7 @@ pub(super) struct Members<'a> {
     delay: Option<&'a str>,
     txn: Option<&'a str>,
     payload: Option<&'a str>,
+    headers: Option<&'a str>,
     is_zstd: Option<&'a str>,
     is_encrypted: Option<&'a str>,
     /// The name and the value of a member that only the broker sets.
@@ -221,6 +228,7 @@ impl<'a> operations::Members<'a> for Members<'a> {
             "delayMs" => &mut self.delay,
             "txn" => &mut self.txn,
             "payload" => &mut self.payload,
+            "headers" => &mut self.headers,
             "payloadZstd" => &mut self.is_zstd,
             "encrypted" => &mut self.is_encrypted,
             _ => return None,
@@ -265,6 +273,7 @@ impl<'a> Members<'a> {
             delay_us: self.delay_us()?,
             transaction_id: required("txn", self.txn, name::check_transaction_id)?,
             payload: self.payload()?,
+            headers: self.headers.map_or(Some(Headers::default()), Headers::of),
             is_zstd: boolean("payloadZstd", self.is_zstd)?,
             is_encrypted: boolean("encrypted", self.is_encrypted)?,
         })

@@ -19,7 +19,7 @@ use queen_model::{
 };
 use queen_wire::{
     body::Context,
-    durable::{TimerAction, TimerFault, TimerOp, TimerReason, parse_timers},
+    durable::{Schedule, TimerAction, TimerFault, TimerOp, TimerReason, parse_timers},
     target::Query,
 };
 
@@ -30,6 +30,7 @@ use crate::{
         Edge,
         connection::ResponseBuffer,
         dispatch::{Call, HandlerOutcome},
+        ignored::ignored_line,
         reply::{Reply, append_array},
         routes::Route,
     },
@@ -127,7 +128,8 @@ impl Edge {
         let is_single = call.frame.route == Route::CancelTimer;
         let mut request = TransactionRequest { tenant: call.tenant, ..TransactionRequest::default() };
         let parsed = if is_single { cancel_in_path(call) } else { parse_timers(call.request.body, call) };
-        let parsed = parsed.map_err(|fault| TimerRefusal::from(&fault))?;
+        let mut parsed = parsed.map_err(|fault| TimerRefusal::from(&fault))?;
+        self.ignore_unusable_headers(&mut parsed, call);
         let memory =
             PlannedTimers::reserve(&parsed, call.request.body, &self.requests).map_err(TimerRefusal::failed)?;
         let (producer, depth_max) = (call.producer(), call.depth_max());
@@ -136,6 +138,26 @@ impl Edge {
         request.timers.ops = ops;
         self.check_timers_switch(&planned)?;
         Ok((request, TimersPlan { ops: planned, is_single, _memory: memory }))
+    }
+
+    /// Names headers of the wrong shape, and drops and names all while the store cannot have them.
+    pub(super) fn ignore_unusable_headers(&self, ops: &mut [TimerOp<'_>], call: &Call<'_>) {
+        let (mut any_malformed, mut any_dropped) = (false, false);
+        for op in ops {
+            if let TimerAction::Schedule(Schedule { headers, .. }) = &mut op.action {
+                any_malformed |= headers.is_none();
+                any_dropped |=
+                    headers.take_if(|it| !it.is_empty() && !self.has_feature(Feature::TimerHeaders)).is_some();
+            }
+        }
+        if any_malformed {
+            call.members_ignored(&["headers"]);
+        }
+        if any_dropped {
+            call.add_header_lines(&ignored_line([
+                "headers (timers need the store feature timer-headers for them)".into()
+            ]));
+        }
     }
 
     /// Refuses schedules while an operator has switched them off. A cancel is never refused.

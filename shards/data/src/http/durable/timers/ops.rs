@@ -4,7 +4,11 @@
 use std::{rc::Rc, sync::Arc};
 
 use queen_listener::net::requests::{RequestBudget, Reservation};
-use queen_model::timer::{self, TimerMessage, TimerName, TimerOp, TimerResult};
+use queen_model::{
+    kafka::headers,
+    record::Record,
+    timer::{self, TimerMessage, TimerName, TimerOp, TimerResult},
+};
 use queen_wire::{
     durable::{self, Schedule, TIMER_PAYLOAD_BYTES_MAX, TimerAction, TimerFault, TimerReason},
     json::{
@@ -132,7 +136,7 @@ impl PlannedTimers {
     }
 }
 
-/// The JSON that a timer pushes. Anything else would break the answers to the pops of its partition.
+/// What a timer pushes, with its headers. Anything but JSON would break the answers to the pops of its partition.
 fn payload(schedule: &Schedule<'_>, unpacked_bytes: &mut usize, depth_max: u32) -> Result<Arc<[u8]>, TimerFault> {
     let unpacked = schedule.is_zstd.then(|| unpack(&schedule.payload)).transpose()?;
     *unpacked_bytes += unpacked.as_ref().map_or(0, Vec::len);
@@ -142,13 +146,13 @@ fn payload(schedule: &Schedule<'_>, unpacked_bytes: &mut usize, depth_max: u32) 
     }
     let bytes = unpacked.as_ref().unwrap_or(&schedule.payload);
     queen_coop::spend_bytes(2 * bytes.len());
-    if bytes.is_empty() {
-        return Ok(Arc::from(*b"null"));
+    let (payload, given) = (if bytes.is_empty() { b"null" } else { &bytes[..] }, schedule.headers.unwrap_or_default());
+    json::validate(payload, depth_max)
+        .map_err(|fault| TimerFault::new(TimerReason::Payload, format!("`payload` is not JSON: {fault}")))?;
+    if payload.len() + given.json_bytes() > TIMER_PAYLOAD_BYTES_MAX {
+        return Err(TimerFault::payload_too_large());
     }
-    match json::validate(bytes, depth_max) {
-        Ok(()) => Ok(Arc::from(&bytes[..])),
-        Err(fault) => Err(TimerFault::new(TimerReason::Payload, format!("`payload` is not JSON: {fault}"))),
-    }
+    Ok(timer::stored_payload(&headers::attach(Record { payload, ..Record::default() }, given.pairs(), &mut Vec::new())))
 }
 
 /// The most that a payload unpacks to. Unpacking fails if a frame has more than it declares.

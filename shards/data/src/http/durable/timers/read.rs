@@ -15,7 +15,7 @@ use queen_wire::{
     target::Query,
 };
 
-use super::TimerRefusal;
+use super::{super::render::append_headers, TimerRefusal};
 use crate::{
     http::{
         Edge,
@@ -83,7 +83,9 @@ impl TimerReadPlan {
                 member(body, "found").boolean(!found.rows.is_empty());
                 let Some(row) = found.rows.first() else { return append_name(body, name) };
                 append_row(body, row);
-                member(body, "payload").base64(&row.message.payload);
+                let record = row.record();
+                member(body, "payload").base64(record.payload);
+                append_headers(body, &record);
             }
             Self::List => {
                 append_array(body, "rows", &found.rows, append_row);
