@@ -27,6 +27,9 @@ macro_rules! codes {
     };
 }
 
+/// The `Retry-After` of a full durable queue. A full ephemeral one has none.
+pub(crate) const QUEUE_FULL_RETRY_S: u32 = 1;
+
 /// What is known about a code.
 struct Row {
     code: Code,
@@ -318,7 +321,9 @@ impl ApiError {
             Failure::UnencodableName(_) => Code::BadRequest,
             Failure::KafkaMembers => Code::KafkaMembers,
             Failure::Forbidden(_) => Code::Forbidden,
-            Failure::QueueFull(_) => return Self::new(Code::QueueFull, failure.to_string()).with_retry_after_s(1),
+            Failure::QueueFull(_) => {
+                return Self::new(Code::QueueFull, failure.to_string()).with_retry_after_s(QUEUE_FULL_RETRY_S.into());
+            }
         };
         Self::new(code, failure.to_string())
     }

@@ -75,7 +75,7 @@ use self::{
     pop::PopPlan,
     push::PushPlan,
     push_batches::BatchesPlan,
-    rights::Viewer,
+    rights::{Viewer, hide_groups},
     timers::{TimerReadPlan, TimersPlan},
     topics::TopicPlan,
     transaction::TransactionPlan,
@@ -197,8 +197,8 @@ impl Stored {
     }
 
     fn answered(&mut self, mut answer: Answer, room: Room) -> Answered {
-        if let Answer::Failed(Failure::QueueFull(full)) = &mut answer {
-            full.slowest.take_if(|group| self.viewer.as_ref().is_none_or(|viewer| !viewer.may_see_group(group)));
+        if let Answer::Failed(failure) = &mut answer {
+            hide_groups(failure, self.viewer.as_ref());
         }
         if matches!(answer, Answer::Failed(Failure::NoRoom)) {
             self.edge.node.unsent.count_refusal();
@@ -469,8 +469,10 @@ impl Edge {
 
     /// Sends a request for a task of this shard, and waits for the answer.
     async fn ask_log(&self, request: Request) -> Result<Answer, ApiError> {
-        logged(self.store.ask(StoreAsk::Log(Box::new(request)))?.await.answer)
-            .map_err(|failure| ApiError::failed(&failure))
+        logged(self.store.ask(StoreAsk::Log(Box::new(request)))?.await.answer).map_err(|mut failure| {
+            hide_groups(&mut failure, None);
+            ApiError::failed(&failure)
+        })
     }
 
     /// Serves a call with the log's answer to `request`.

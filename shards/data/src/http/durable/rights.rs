@@ -47,11 +47,18 @@ impl Viewer {
         call.guard.principal().map_or_else(|| Self::Role(may_read()), |principal| Self::User(principal.clone()))
     }
 
-    pub(super) fn may_see_group(&self, group: &str) -> bool {
+    fn may_see_group(&self, group: &str) -> bool {
         match self {
             Self::User(principal) => principal.allows(Access::Read, Operation::Describe, Resource::Group(group)),
             Self::Role(may_read) => *may_read,
         }
+    }
+}
+
+/// Takes the groups out of a failure that the caller may not see, and all if the caller is unknown.
+pub(super) fn hide_groups(failure: &mut Failure, viewer: Option<&Viewer>) {
+    if let Failure::QueueFull(full) = failure {
+        full.slowest.take_if(|group| viewer.is_none_or(|viewer| !viewer.may_see_group(group)));
     }
 }
 

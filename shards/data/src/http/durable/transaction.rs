@@ -42,7 +42,7 @@ use crate::{
         reply::Reply,
     },
     shard::{
-        error::{ApiError, Code},
+        error::{ApiError, Code, QUEUE_FULL_RETRY_S},
         key_counters::KeyOutcome,
         quotas::storage_exceeded,
     },
@@ -274,7 +274,7 @@ fn of_timers(id: Uuid, refusal: &TimerRefusal) -> Reply {
 
 /// The response to a transaction that was not committed: an error, or a 200 if there is no code. `append` adds members.
 fn failure(id: Uuid, code: Option<Code>, reason: &str, error: &str, append: impl FnOnce(&mut Vec<u8>)) -> Reply {
-    Reply::with_code(code, |body| {
+    let reply = Reply::with_code(code, |body| {
         member(body, "transactionId").plain(id.text());
         member(body, "success").boolean(false);
         member(body, "reason").plain(reason);
@@ -284,7 +284,8 @@ fn failure(id: Uuid, code: Option<Code>, reason: &str, error: &str, append: impl
         }
         append(body);
         member(body, "results").elements(|_| {});
-    })
+    });
+    if code == Some(Code::QueueFull) { Reply { retry_after_s: Some(QUEUE_FULL_RETRY_S), ..reply } } else { reply }
 }
 
 impl TransactionPlan {
@@ -336,8 +337,7 @@ impl TransactionPlan {
         self.keys.count_all(KeyOutcome::Failed, &edge.metrics.keys);
         let error = ApiError::failed(fault);
         let reason = if error.code == Code::QueueFull { error.code.word() } else { "db_error" };
-        let reply = failure(self.id, Some(error.code), reason, &error.message, |_| {});
-        out.reply(frame, &Reply { retry_after_s: error.retry_after_s(), ..reply });
+        out.reply(frame, &failure(self.id, Some(error.code), reason, &error.message, |_| {}));
     }
 
     fn render(&self, committed: &Committed, body: &mut Vec<u8>) {

@@ -257,6 +257,7 @@ impl Subject<'_> {
             Load::PartitionById(partition),
             Load::Partitions { queue, after: 0, limit: 5 },
             Load::Candidates { queue, group: "g".into(), numbers: vec![0..=0, 1..=i64::MAX.cast_unsigned()], limit: 5 },
+            Load::Pending { queue, after: 0, limit: 5 },
             Load::Group { queue, group: "g".into() },
             Load::Cursor { partition, group: "g".into() },
             Load::Segments { partition, from: 0, max_bytes: 10_000, limit: 3 },

@@ -69,7 +69,7 @@ impl TimerRefusal {
     fn failed(error: ApiError) -> Self {
         let code = match error.code {
             Code::BadRequest => Code::TimersBadRequest,
-            Code::Forbidden => Code::Forbidden,
+            Code::Forbidden | Code::QueueFull => error.code,
             _ => Code::TimersUnavailable,
         };
         Self { code, reason: error.code.word(), detail: error.message }

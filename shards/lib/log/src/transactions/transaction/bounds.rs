@@ -19,8 +19,8 @@ impl<T: Copy> Log<T> {
         writes: &Writes,
     ) -> Option<StepResult> {
         // The messages of timers, redrives and the spool have been accepted before.
-        if !self.has_job_options || tx.firing.is_some() || tx.request.skips_duplicates || !tx.request.letters.is_empty()
-        {
+        let is_exempt = tx.request.skips_duplicates && tx.request.stream.is_none() || !tx.request.letters.is_empty();
+        if !self.has_job_options || is_exempt {
             return None;
         }
         // It may have been admitted before, and lost against another broker's write.
