@@ -12,8 +12,9 @@ from job_site import GROUP, QUEUE, SWITCH, Jobs, ack_of, names, start
 from kafka_batches import batch
 from kafka_wire import LATEST, TOPIC, ok, produce_request, produced
 from rembus_link import ACK, ACKED, PUBLICATION, Link, new_id
+from stream_queries import Query, upsert
 from timer_site import schedule
-from users import OPERATOR_KEY, USERS, Operator
+from users import OPERATOR_KEY, USERS, Caller, Operator
 
 
 def filled(jobs, size=3):
@@ -237,3 +238,13 @@ def test_a_rembus_publication_gets_no_ack_and_holds_up_no_other_queue(start_node
 
     asyncio.run(publish())
     assert (jobs.pending(), len(names(jobs.of("other").pop(batch=10)))) == (3, 1)
+
+
+def test_a_transaction_with_a_confirmed_timer_and_the_output_of_a_stream_obey_the_bound(start_node):
+    node = start_node("http", **SWITCH)
+    query = Query(Caller(node.url, None), "counts")
+    partition, jobs = query.partition(), filled(Jobs(node.url, query.sink))
+    timers = [schedule("timer", 0, encrypted=True)]
+    assert_full(jobs.send("POST", "transaction", {"operations": [{"type": "push", "items": jobs.items("d")}], "timers": timers}))
+    status, answer = query.send("cycle", partition_id=partition, state_ops=[upsert("k", 1)], push_items=jobs.items("d"))
+    assert (status, answer["code"], query.state(partition), jobs.pending()) == (429, "queue_full", {}, 3)

@@ -37,6 +37,7 @@ pub(super) const TRANSACTION: Kind = shape(
                 "bad_request",
                 "payload_too_large",
                 "db_error",
+                "queue_full",
                 "kv_disabled",
                 "timers_bad_request",
                 "timer_horizon_exceeded",
