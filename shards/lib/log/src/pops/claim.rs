@@ -3,8 +3,8 @@
 use std::{cmp::Reverse, sync::Arc};
 
 use queen_model::{
-    record::any_for_one_group,
     delay::Delay,
+    record::any_for_one_group,
     request::{Run, Slice},
     row::Failures,
     segment::Format,
