@@ -827,7 +827,7 @@ pub(super) const TABLE: &[Setting] = &[
         "pops",
         1..=1_000_000_000,
         ephemeral.max_parked,
-        "The most pops and requests that wait on this node; beyond that, 429 `parked_limit`."
+        "The most pops, acquires and requests that wait on this node; beyond that, 429 `parked_limit`."
     ),
     integer!(
         "QUEEN_EPHEMERAL_RATE",

@@ -17,7 +17,8 @@ README = ROOT / "README.md"
 README_LINES_MAX = 180
 FIRST_PAGES = [README, *sorted((ROOT / "docs/start").glob("*.md"))]
 # What these show does not depend on ids, so it can be run as well.
-RUN_PAGES = [*FIRST_PAGES, ROOT / "docs/guide/keys.md", ROOT / "docs/guide/rembus.md", ROOT / "docs/guide/workers.md"]
+GUIDES = ["keys", "rembus", "workers", "headers", "streams"]
+RUN_PAGES = [*FIRST_PAGES, *(ROOT / f"docs/guide/{name}.md" for name in GUIDES)]
 
 
 class Pages(unittest.TestCase):

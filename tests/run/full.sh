@@ -29,8 +29,8 @@ long        the Rust tests of --all with their long sizes, counts and numbers of
 pauses      the end-to-end tests in Rust and kills under load, with brokers that pause wherever they can (ten minutes)
 shards      the end-to-end tests in Rust, with 64 shards in each broker
 simulation  50 million operations of the ephemeral engine against its model, 10,000 simulated runs each of one, two and
-            four brokers over one store, 500 of timers and of compaction, 50 million steps of Kafka's transactions, 1,000
-            runs of maintenance under faults, and 1,600 runs of clusters (within an hour)
+            four brokers over one store, 500 each of timers, compaction and delays, 50 million steps of Kafka's transactions,
+            1,000 runs of maintenance under faults, and 1,600 runs of clusters (within an hour)
 fuzz        every fuzz target for two minutes (QUEEN_FUZZ_S: seconds each)
 client      the published Rust client's own tests, on SQLite and on PostgreSQL
 kill        the broker killed under load, 200 times on each database, and what it promised checked
@@ -124,8 +124,8 @@ full_simulation() {
     local simulation=(--profile quick --test simulation --)
     QUEEN_SIM_RUNS=25000 cargo test -p queen-ephemeral "${simulation[@]}" --nocapture --skip partitions_move
     QUEEN_SIM_RUNS=6250 cargo test -p queen-ephemeral "${simulation[@]}" --nocapture partitions_move
-    QUEEN_SIM_RUNS=10000 cargo test -p queen-log "${simulation[@]}" --skip compaction:: --skip timers::
-    QUEEN_SIM_RUNS=500 cargo test -p queen-log "${simulation[@]}" compaction:: timers::
+    QUEEN_SIM_RUNS=10000 cargo test -p queen-log "${simulation[@]}" --skip compaction:: --skip timers:: --skip jobs::
+    QUEEN_SIM_RUNS=500 cargo test -p queen-log "${simulation[@]}" compaction:: timers:: jobs::
     QUEEN_SIM_RUNS=1000 cargo test -p queen-store "${simulation[@]}"
     QUEEN_SIM_RUNS=20000 cargo test -p queen-kafka --profile quick --test group simulation
     QUEEN_SIM_RUNS=600 cargo test -p queen-cluster "${simulation[@]}" --nocapture --skip only_crashes

@@ -316,7 +316,7 @@ def the_rest(_: Results) -> Blocks:
     | queen-engine, or an older build | `perf/compare` |
     | Kafka's Java clients, compression, transactions, groups, cold reads, the facade | `perf/kafka`, `perf/member-leaves` |
     | compaction, tiering, encryption at rest | `perf/compaction`, `perf/tier`, `perf/encryption` |
-    | many partitions, many timers, the start of a large store | `perf/partitions`, `perf/timers`, `perf/start` |
+    | many partitions, timers or delayed retries, the start of a large store | `perf/partitions`, `perf/timers`, `perf/retries`, `perf/start` |
     | more neighbours, also on PostgreSQL and beside Apache Kafka | `perf/neighbours` |
     | the dashboard's cost | `perf/pages` |
     | your own broker and load | [`loadgen`](internals/measuring.md) |

@@ -128,7 +128,7 @@ codes! {
     PartitionLimit 429 "partition_limit" None;
     /// The queue has reached its limit of consumer groups.
     GroupLimit 429 "group_limit" None;
-    /// The node or the tenant has reached its limit of waiting pops.
+    /// The node or the tenant has reached its limit of waiting pops and acquires.
     ParkedLimit 429 "parked_limit" None;
     /// The tenant has reached its limit of connections, so this one is closed.
     TenantConnectionLimit 429 "tenant_connection_limit" Some(1);

@@ -193,6 +193,7 @@ fn each_position(client: &Client, group: &str, queue: Option<&str>, mut visit: i
                 visit(json!({
                     "queue": name, "partition": row["partition"], "lag": row["offsetLag"],
                     "lagSeconds": row["timeLagSeconds"], "consumed": row["totalConsumed"], "leased": row["leaseActive"],
+                    "delayedUntil": row["delayedUntil"],
                 }))?;
             }
         }
@@ -256,13 +257,14 @@ fn mark_starting(client: &Client, groups: &mut [Group]) -> Result {
 }
 
 fn show_lag(context: &Context, group: &str, queue: Option<&str>) -> Result {
-    let columns: [(_, _, cells::Cell); 6] = [
+    let columns: [(_, _, cells::Cell); 7] = [
         ("QUEUE", "/queue", plain),
         ("PARTITION", "/partition", plain),
         ("LAG", "/lag", plain),
         ("OLDEST", "/lagSeconds", seconds),
         ("CONSUMED", "/consumed", plain),
         ("LEASED", "/leased", plain),
+        ("RETRY AT", "/delayedUntil", plain),
     ];
     let (mut listing, mut lag, mut oldest_s) = (Listing::new(context.format, "partitions", &columns), 0, 0);
     each_position(&context.client, group, queue, |row| {

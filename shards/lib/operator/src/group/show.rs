@@ -16,7 +16,8 @@ use crate::{
 
 /// Show a group with its state, progress and subscription on each queue
 ///
-/// LEASED counts the partitions whose messages its consumers hold now. `queen group lag` lists the partitions.
+/// LEASED counts the partitions whose messages its consumers hold now, and DELAYED those that wait for a retry.
+/// `queen group lag` lists the partitions.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Show {
     /// The group
@@ -32,6 +33,7 @@ pub(crate) struct Show {
 struct Sums {
     consumed: u64,
     leased: u64,
+    delayed: u64,
 }
 
 impl Show {
@@ -47,13 +49,15 @@ impl Show {
             let sums = sums.entry(plain(&position["queue"])).or_default();
             sums.consumed += position["consumed"].as_u64().unwrap_or(0);
             sums.leased += u64::from(position["leased"] == true);
+            sums.delayed += u64::from(!position["delayedUntil"].is_null());
             Ok(())
         })?;
         let queues = rows.iter().map(|row| {
-            let (Sums { consumed, leased }, details) = (sums.remove(&row.queue).unwrap_or_default(), &row.details);
+            let Sums { consumed, leased, delayed } = sums.remove(&row.queue).unwrap_or_default();
+            let details = &row.details;
             json!({
                 "queue": row.queue, "state": row.state, "lag": row.lag, "lagSeconds": row.lag_seconds, "consumed": consumed,
-                "partitionsWithLag": details.partitions_with_lag, "leasedPartitions": leased,
+                "partitionsWithLag": details.partitions_with_lag, "leasedPartitions": leased, "delayedPartitions": delayed,
                 "subscriptionMode": details.subscription_mode, "createdAt": details.subscription_created_at,
                 "conflation": details.conflation,
             })
@@ -75,13 +79,14 @@ fn text(group: &Value) -> String {
         ("Lag", "/lag", plain),
         ("Oldest", "/lagSeconds", seconds),
     ];
-    let columns: [(_, _, cells::Cell); 8] = [
+    let columns: [(_, _, cells::Cell); 9] = [
         ("QUEUE", "/queue", plain),
         ("STATE", "/state", plain),
         ("LAG", "/lag", plain),
         ("OLDEST", "/lagSeconds", seconds),
         ("CONSUMED", "/consumed", plain),
         ("LEASED", "/leasedPartitions", plain),
+        ("DELAYED", "/delayedPartitions", plain),
         ("MODE", "/subscriptionMode", plain),
         ("CREATED AT", "/createdAt", plain),
     ];
