@@ -204,7 +204,7 @@ def test_waiters_do_not_keep_others_from_permits_that_they_do_not_need(api, name
 def test_the_holder_and_waiters_with_its_owner_get_already(node, api, name):
     permit = api.lock("acquire", name, owner="ann", **LONG)
     first, other, *twins = [Waiter(node, name, owner=owner) for owner in ("bob", "cy", "bob", "bob")]
-    for members in LONG, WAIT:
+    for members in LONG, WAIT, LONG | {"maxWaitMs": 1}:
         assert api.lock("acquire", name, owner="ann", **members) == permit | {"already": True}
     release(api, permit)
     granted = first.result()
@@ -259,10 +259,8 @@ def test_only_the_first_in_line_asks_the_store_and_a_release_here_does_not_wait_
     with contextlib.closing(HoldingProxy(database)) as proxy, brokers(DATABASE_URL=proxy.url) as [node]:
         api = Api(node.url)
         permit = api.lock("acquire", name, **LONG)
-        waiters = [Waiter(node, name) for _ in range(20)]
-        # Its attempt comes after theirs.
-        api.lock("acquire", name, **LONG)
         started, reads = time.monotonic(), proxy.watch(f"{name}#0".encode())
+        waiters = [Waiter(node, name) for _ in range(20)]
         eventually("three attempts", lambda: len(reads) >= 3)
         assert len(reads) <= (time.monotonic() - started) / POLL_INTERVAL_S + 2
         waits_s = []

@@ -26,8 +26,8 @@ pub enum LineAsk {
         /// The owner in the acquire.
         owner: Option<Arc<str>>,
     },
-    /// Report an attempt, and wait until another one may succeed. Cancelling the request gets an answer at once.
-    Wait(WaiterId, Refusal),
+    /// Report the last attempt, if there was one, and wait until one may succeed. Cancelling the request gets an answer at once.
+    Wait(WaiterId, Option<Refusal>),
     /// Leave the line. Answered at once.
     Leave {
         /// The waiter.

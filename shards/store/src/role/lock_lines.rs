@@ -139,22 +139,29 @@ impl LockLines {
         id
     }
 
-    fn wait(&mut self, ticket: Ticket, id: WaiterId, refusal: Refusal, port: &Port<StoreProtocol>) {
+    fn wait(&mut self, ticket: Ticket, id: WaiterId, refusal: Option<Refusal>, port: &Port<StoreProtocol>) {
         let interval = POLL_INTERVAL.max(POLL_INTERVAL_PER_LINE * self.lines.len() as u32);
         let waiter = self.waiters.get_mut(&id).expect("it has joined");
         let key = waiter.line.clone();
         let line = self.lines.get_mut(&key).expect("a waiter has a line");
-        line.refusal.clone_from(&refusal);
+        if let Some(refusal) = &refusal {
+            line.refusal.clone_from(refusal);
+        }
         let poll_at = (line.order.first() == Some(&id)).then(|| Instant::now() + interval);
-        let is_outdated = matches!(waiter.state, State::Outdated);
+        let (is_outdated, has_owner) = (matches!(waiter.state, State::Outdated), waiter.owner.is_some());
         waiter.state = State::Parked { ticket, poll_at };
         self.parked.insert(ticket, id);
         self.polls.extend(poll_at.map(|at| (at, id)));
         if is_outdated {
             self.wake(id, port);
         }
-        for owner in refusal.iter().flat_map(|holders| holders.iter()).filter_map(|holder| holder.owner.as_ref()) {
-            self.wake_owner(&key, owner, port);
+        match refusal {
+            Some(Ok(holders)) => {
+                holders.iter().filter_map(|it| it.owner.as_ref()).for_each(|owner| self.wake_owner(&key, owner, port));
+            }
+            // The next attempt of the first shows whether that owner holds a permit. Many arrivals share it.
+            None if has_owner => self.wake_first(&key, port),
+            Some(Err(_)) | None => {}
         }
     }
 

@@ -1,7 +1,6 @@
 //! An acquire with `maxWaitMs`: a task that stands in the [line](queen_contracts::lock_lines) of its lock, and tries when it is
 //! its turn.
 //!
-//! Every waiter also tries when it arrives, because its owner may hold a permit already, or there may be enough for all.
 //! An attempt always runs to its end. If the client has gone by then, or has lost its rights, the permit is taken back.
 
 use std::{
@@ -42,6 +41,10 @@ use crate::{
         protocol::payload_of,
     },
 };
+
+/// A shorter wait may be over before the first in line has seen who holds the permits. So it begins with an attempt of its own,
+/// in case its owner does.
+const LONG_WAIT: Duration = Duration::from_secs(1);
 
 /// An acquire that may wait.
 pub(super) struct Acquire {
@@ -147,15 +150,19 @@ impl Waiter<'_> {
     }
 
     async fn acquire(&self, mut place: Place) -> Result<PermitResult, Reply> {
-        let mut has_waited = false;
+        let tries_at_once = place.ahead < self.acquire.limit || self.acquire.max_wait < LONG_WAIT;
+        let mut attempt = if tries_at_once { Some(self.attempt(place.ahead).await?) } else { None };
+        // Only those who wait already keep their places through an outage.
+        if let Some(Attempt::Refused(Err(failure))) = &attempt {
+            return Err(failed(failure));
+        }
         loop {
-            let refusal = match self.attempt(place.ahead).await? {
-                Attempt::Granted(granted) => return Ok(granted),
-                // Only those who wait already keep their places through an outage.
-                Attempt::Refused(Err(failure)) if !has_waited => return Err(failed(&failure)),
-                Attempt::Refused(refusal) => refusal,
+            let refusal = match attempt {
+                Some(Attempt::Granted(granted)) => return Ok(granted),
+                Some(Attempt::Refused(refusal)) => Some(refusal),
+                None => None,
             };
-            (place, has_waited) = (self.wait(place.waiter, refusal).await, true);
+            place = self.wait(place.waiter, refusal).await;
             self.guard.check_again()?;
             if !self.edge.grants.are_keys_enabled() {
                 return Err(keys_disabled());
@@ -166,11 +173,12 @@ impl Waiter<'_> {
                 let own = holders.iter().filter(|holder| holder.slot < self.acquire.limit);
                 return Ok(PermitResult::Refused(own.cloned().collect()));
             }
+            attempt = Some(self.attempt(place.ahead).await?);
         }
     }
 
     /// Returns when it is time to try again, or the wait has to end.
-    async fn wait(&self, waiter: WaiterId, refusal: Refusal) -> Place {
+    async fn wait(&self, waiter: WaiterId, refusal: Option<Refusal>) -> Place {
         let mut asked = self.edge.ask_line(LineAsk::Wait(waiter, refusal));
         let (stop, timeout) = (pin!(self.stop.wait()), pin!(rt::sleep_until(self.until)));
         if let Either::Left((reply, _)) = select(&mut asked, select(stop, timeout)).await {
