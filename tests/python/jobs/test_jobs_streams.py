@@ -97,6 +97,13 @@ def test_state_is_read_by_key_prefix_and_ripeness_in_byte_order(query, other):
     assert other.state(query.partition("another")) == other.state(NO_ID) == {}
 
 
+def test_state_beyond_a_small_read_is_returned_whole(query):
+    partition, rows = query.partition(), {key: key * 300_000 for key in "abc"}
+    query.cycle(partition, *(upsert(*row) for row in rows.items()))
+    assert query.state(partition) == rows
+
+
+@pytest.mark.full
 def test_a_value_may_have_16_mib_and_a_read_is_never_cut_short(query):
     partition, largest = query.partition(), "x" * (16 * MIB - 2)
     status, refusal = query.send("cycle", partition_id=partition, state_ops=[upsert("a", largest + "x")])

@@ -1,7 +1,11 @@
 //! The reference of the HTTP API, made from the tables of routes, answers and error codes: as OpenAPI 3.1 for programs,
 //! and as Markdown for `docs/reference`.
 
-use std::{collections::BTreeMap, fmt::Write as _, sync::LazyLock};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+    sync::LazyLock,
+};
 
 use queen_auth::Access;
 use queen_wire::json::write::{Value, element, member};
@@ -143,7 +147,8 @@ fn append_responses(out: &mut Vec<u8>, route: Route) {
     if answers::has_etag(route) {
         member(out, "304").json(br#"{"description":"`If-None-Match` has its `etag`."}"#);
     }
-    for status in error_statuses(row.surface) {
+    let own_statuses = answers::own_errors(route).into_iter().flat_map(|(statuses, _)| statuses);
+    for status in error_statuses(row.surface).iter().chain(own_statuses).collect::<BTreeSet<_>>() {
         let own = answers::own_errors(route).filter(|(statuses, _)| statuses.contains(status));
         let kind = own.map_or(&answers::ERROR, |(_, kind)| kind);
         member(out, &status.to_string()).object(|out| append_json(out, "An error.", kind, ""));

@@ -144,7 +144,7 @@ const PARTITIONS: Sql = Sql {
         now_us!(),
         " - s.updated_us, p.name, q.name FROM (
             SELECT partition_id AS id, max(updated_us) AS updated_us FROM queen.stream_state
-            WHERE (query_id, partition_id) > ($1, $2) AND query_id BETWEEN $1 AND $1
+            WHERE (query_id, partition_id) > ($1, $2) AND query_id <= $1
             GROUP BY query_id, partition_id ORDER BY query_id, partition_id LIMIT $3) s
         LEFT JOIN LATERAL ",
         partition_by_id!("s.id"),
@@ -159,8 +159,8 @@ const PARTITIONS: Sql = Sql {
 const COPIES: Sql = Sql {
     text: "SELECT key, updated_us, value, query_id FROM (
             SELECT s.*, sum(bytes) OVER (ROWS UNBOUNDED PRECEDING) - bytes AS before FROM (
-                SELECT * FROM queen.stream_state WHERE (partition_id, query_id, key) > ($1, $2, $3)
-                AND partition_id BETWEEN $1 AND $1 ORDER BY partition_id, query_id, key LIMIT $4) s) s
+                SELECT * FROM queen.stream_state WHERE (partition_id, query_id, key) > ($1, $2, $3) AND partition_id <= $1
+                ORDER BY partition_id, query_id, key LIMIT $4) s) s
         WHERE before < $5",
     types: &[Type::UUID, Type::UUID, Type::BYTEA, Type::INT8, Type::INT8],
 };
