@@ -2,8 +2,8 @@
 # The long forms: ./test --full. Each part is a function `full_NAME`, and most run the profile `quick`, which is optimised.
 
 readonly FULL_PARTS=(
-    long pauses shards simulation fuzz client kill cuts standby upgrade storage tier spool encryption timers engine cluster faults crowd
-    access api answers operator page boards package rembus glommio kafka
+    long pauses shards simulation fuzz client kill cuts standby upgrade storage tier spool encryption timers jobs engine cluster faults
+    crowd access api answers operator page boards package rembus glommio kafka
 )
 
 # The releases that a cluster can be upgraded from, and be taken back to. The first has no Kafka port.
@@ -32,7 +32,8 @@ simulation  50 million operations of the ephemeral engine against its model, 10,
             four brokers over one store, 500 each of timers, compaction and delays, 50 million steps of Kafka's transactions,
             1,000 runs of maintenance under faults, and 1,600 runs of clusters (within an hour)
 fuzz        every fuzz target for two minutes (QUEEN_FUZZ_S: seconds each)
-client      the published Rust client's own tests, on SQLite and on PostgreSQL
+client      the published Rust client's own tests on SQLite and on PostgreSQL, also with binary and compressed pushes and
+            with framed pops
 kill        the broker killed under load, 200 times on each database, and what it promised checked
 cuts        its connections to PostgreSQL cut under load, 500 times, and two brokers over one PostgreSQL, with transactions
             that contend for the same rows for five minutes
@@ -49,6 +50,7 @@ spool       PostgreSQL stopped under load 20 times, with a broker that is killed
 encryption  all tests of encryption at rest, and a change of the key on three brokers under load (three minutes, and some to
             build a release once)
 timers      timers and locks at two brokers, through kills, pauses, outages and wrong clocks (six minutes)
+jobs        all tests of the subject jobs, with their long forms and with the last release as older broker
 engine      a published queen-engine as a peer of the mesh, installed from crates.io below target/ once
 cluster     owners of ephemeral queues stopped under load, and whole clusters restarted, 50 times in each way
 faults      faults that take a while to show: standbys of PostgreSQL, consuming beside an old snapshot, the largest input of
@@ -160,8 +162,8 @@ full_cluster() {
 
 full_client() {
     build_all
-    tests/live_client "$TARGET/quick/queen" --store sqlite
-    tests/live_client "$TARGET/quick/queen" --store postgres
+    tests/live_client "$TARGET/quick/queen" --store sqlite --all-forms
+    tests/live_client "$TARGET/quick/queen" --store postgres --all-forms
 }
 
 full_kill() {
@@ -248,6 +250,13 @@ full_encryption() {
 full_timers() {
     build_all
     python_tests tests/python/durable/test_{timer*,lock*}.py
+}
+
+full_jobs() {
+    build_older "${RELEASES[-1]}"
+    build_all
+    shorten_path
+    QUEEN_LAST_RELEASE_BIN="$TARGET/older/${RELEASES[-1]}/queen" python_tests -n 2 tests/python/jobs
 }
 
 full_answers() {

@@ -4,6 +4,7 @@
 readonly SUBJECTS="\
 ephemeral  ephemeral queues, request and reply
 durable    durable queues, groups, dead letters, keys, timers, locks and the spool
+jobs       what job queues need: delays, bounds, headers, streams, waiting for locks; and binary bodies
 storage    the store on SQLite and PostgreSQL, files, backup, encryption and tiering
 mesh       several brokers
 rembus     Rembus components
@@ -36,6 +37,7 @@ is_wanted() {
     case $1 in
     loadgen/* | perf/* | */testing/* | tests/runner/* | tests/layers/*) subject=tools ;;
     docs/* | tests/docs/* | */readme/* | */reference/*) subject=docs ;;
+    tests/python/jobs/*) subject=jobs ;;
     *facade* | src/child/*) subject=facade ;;
     *rembus* | */links/* | */values/* | */component/*) subject=rembus ;;
     *kafka*) subject=kafka ;;
