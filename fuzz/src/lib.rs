@@ -29,6 +29,7 @@ mod rembus;
 mod sealed;
 mod sla;
 mod spool;
+mod streams;
 mod token;
 mod transaction;
 
@@ -58,5 +59,6 @@ pub use rembus::rembus;
 pub use sealed::sealed;
 pub use sla::sla;
 pub use spool::spool_file;
+pub use streams::stream_bodies;
 pub use token::token;
 pub use transaction::transaction_bodies;

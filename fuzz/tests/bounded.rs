@@ -360,6 +360,21 @@ fn an_accepted_binary_body_has_only_messages_that_a_json_push_could_have() {
 }
 
 #[test]
+fn the_bodies_of_streams_are_what_serde_json_reads() {
+    run(
+        queen_fuzz::stream_bodies,
+        &[
+            br#"{"name":"n","source_queue":"s","sink_queue":"o","config_hash":"h","reset":true}"#,
+            br#"{"query_id":"q","partition_id":"p","keys":["k"],"key_prefix":"k","ripe_at_or_before":5}"#,
+            br#"{"query_id":"q","partition_ids":["p"],"lease_seconds":30,"untouched_for_ms":1,"after":"p","limit":10}"#,
+            br#"{"query_id":"q","partition_id":"p","state_ops":[{"type":"upsert","key":"k","value":{"windowEnd":1}},{"type":"delete","key":"l"}]}"#,
+            br#"{"query_id":"q","partition_id":"p","push_items":[{"queue":"o","payload":1},{}],"ack":{"leaseId":"l","count":1}}"#,
+        ],
+        &[JSON_WORDS, &[&b"\"query_id\":\"r\","[..], b"\"key\":\"m\",", b"\"state_ops\":[],", b"18446744073709551615"]].concat(),
+    );
+}
+
+#[test]
 fn the_other_durable_bodies_are_what_serde_json_reads() {
     let words = [
         JSON_WORDS,
