@@ -39,7 +39,7 @@ enum CandidateCheck {
     Nothing,
     /// Something is being read.
     Pending,
-    /// Its cursor is being moved past offsets without messages for the group.
+    /// Its cursor is being moved past messages for another group.
     Passing,
 }
 
@@ -303,7 +303,7 @@ impl<T: Copy> Log<T> {
         // A long way through aborted records or holes is stored step by step, so that it outlasts this pop and the cache.
         if from >= end || first > next && !budget.wait_for_more && row.segment(first).is_none() {
             self.pass_offsets(key, group, partition, position, if from >= end { from } else { first }, 0);
-            return CandidateCheck::Passing;
+            return if self.cache[partition].may_hide() { CandidateCheck::Passing } else { CandidateCheck::Pending };
         }
         let (row, queue) = (&self.cache[partition], self.cache.queue_of(partition));
         // Without a delay, every stored message is visible, even if its timestamp is ahead of the time as known here.

@@ -17,6 +17,11 @@ pub(super) struct Hidden {
 }
 
 impl Partition {
+    /// Whether it has had a cached message for one group.
+    pub(crate) fn may_hide(&self) -> bool {
+        self.hidden.is_some()
+    }
+
     /// The cached run of messages that an offset is in, if a reader does not get them.
     pub(crate) fn hidden_at(&self, offset: u64, reader: Option<&str>) -> Option<Range<u64>> {
         // A load may bring what another broker has written behind the known end.
@@ -36,7 +41,7 @@ impl Partition {
     /// As [`count_messages`](Self::count_messages), without those that are hidden from a reader.
     pub(crate) fn count_messages_for(&self, Range { mut start, end }: Range<u64>, reader: Option<&str>) -> u64 {
         let mut count = self.count_messages(start..end);
-        while self.hidden.is_some()
+        while self.may_hide()
             && start < end
             && let Some(CachedSegment { segment, .. }) = self.segment(start)
         {
