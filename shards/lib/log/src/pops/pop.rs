@@ -333,9 +333,16 @@ impl<T: Copy> Log<T> {
             return CandidateCheck::Pending;
         };
         let Some(last) = slices.last() else {
+            let cached = self.cache[partition].segment(from);
+            let visible_us = cached.map_or(0, |cached| cached.segment.stamp_at(from) + delayed_s * 1_000_000);
             match obstacle {
                 Some(Obstacle::BucketOutage) => budget.lacks_bucket = true,
                 Some(Obstacle::Damage) => self.put_off_damaged(group, partition),
+                // A group that conflates waits for the newest message, whereas its availability goes by the oldest.
+                None if from > first && visible_us > now_us => {
+                    self.groups[group].update_candidate(partition, Availability::Later(visible_us));
+                    self.set_group_timer(group);
+                }
                 // The message is not visible yet, which only the segment could tell.
                 None => self.evaluate_or_drop(group, partition),
             }

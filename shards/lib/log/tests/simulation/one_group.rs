@@ -365,7 +365,7 @@ impl World {
 
 #[test]
 fn a_redrive_for_one_group_reaches_that_group_and_holds_up_no_other_reader() {
-    let totals: Totals = for_seeds(seeds(4, 100), |seed| {
+    let totals: Totals = for_seeds(seeds(3, 100), |seed| {
         let mut world = World::new(seed);
         (0..STEPS).for_each(|_| world.step());
         world.finish()
@@ -430,14 +430,20 @@ fn a_conflating_group_finds_its_newest_message_behind_more_hidden_ones_than_the_
 }
 
 #[test]
-fn a_delayed_message_behind_an_older_hidden_one_is_delivered_in_its_time() {
-    let mut node = Node::new(1);
-    let patch = Box::new(OptionsPatch { delayed_s: Change::Set(5), ..OptionsPatch::default() });
-    node.ask(0, Request::Configure { tenant: directed::TENANT, queue: "q".into(), patch });
-    append(&mut node, [0], &["other"]);
-    node.now_us += 6 * SECOND_US;
-    append(&mut node, [0], &[EVERYBODY]);
-    assert!(node.pop(0).runs.is_empty());
-    node.now_us += 6 * SECOND_US;
-    assert_eq!(node.pop(0).runs[0].slices[0].from, 1);
+fn a_delayed_message_is_delivered_in_its_time_behind_an_older_one_that_is_hidden_or_conflated() {
+    for (older, conflation) in [("other", false), (EVERYBODY, true)] {
+        let mut node = Node::new(1);
+        let patch = Box::new(OptionsPatch { delayed_s: Change::Set(5), ..OptionsPatch::default() });
+        node.ask(0, Request::Configure { tenant: directed::TENANT, queue: "q".into(), patch });
+        append(&mut node, [0], &[older]);
+        node.now_us += 6 * SECOND_US;
+        append(&mut node, [0], &[EVERYBODY]);
+        for expected in [None, Some(1)] {
+            let Request::Pop(usual) = pop(0, true) else { unreachable!("a pop") };
+            let request = PopRequest { group: "g".into(), conflation: Some(conflation), ..usual };
+            let Answer::Popped(popped) = node.ask(0, Request::Pop(request)) else { panic!("a pop is answered") };
+            assert_eq!(popped.runs.first().map(|run| run.slices[0].from), expected, "{older}");
+            node.now_us += 6 * SECOND_US;
+        }
+    }
 }

@@ -4,7 +4,7 @@
 //! [envelope](super::envelope), a copy of its `h` comes before the pushed ones: older brokers deliver the field in place of `h`.
 //!
 //! Two other kinds of record have the field, and no pushed headers: that of a Kafka producer if one of its names is not UTF-8,
-//! and a Rembus publication, whose one header is [not for other readers](REMBUS).
+//! and a Rembus publication, whose one header is not for other readers.
 
 use queen_coop as coop;
 
