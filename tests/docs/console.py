@@ -175,6 +175,7 @@ class Session:
                 os.path.dirname(sys.executable), os.path.dirname(os.path.abspath(os.environ["QUEEN_BIN"])), os.environ["PATH"],
             ]),
             "PYTHONUNBUFFERED": "1",
+            "QUEEN_URL": f"http://localhost:{port}",
         }
         self._shell = subprocess.Popen(
             ["bash", "--noprofile", "--norc"], cwd=self.folder, env=environment, start_new_session=True,

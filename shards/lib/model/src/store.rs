@@ -586,6 +586,7 @@ pub enum Admin {
 
 /// The outcome of an [`Admin`] operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "it travels in `Done`, which is larger")]
 pub enum AdminOutcome {
     /// The queue as it is now, and its groups.
     Configured(QueueRow, Vec<GroupRow>),

@@ -190,6 +190,6 @@ impl Bounds {
     pub(crate) fn check(&self, is_live: impl Fn(OpKey) -> bool) {
         assert!(self.admitted.keys().all(|&key| is_live(key)), "an operation that ends gives its room back");
         let listed: u64 = self.admitted.values().flatten().map(|(_, messages)| messages).sum();
-        assert_eq!(listed, self.queues.values().map(|tally| tally.admitted).sum(), "admitted messages");
+        assert_eq!(listed, self.queues.values().map(|tally| tally.admitted).sum::<u64>(), "admitted messages");
     }
 }

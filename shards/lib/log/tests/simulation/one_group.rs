@@ -289,7 +289,10 @@ impl World {
                 let (partition, lease) = (Some(run.partition_id), Some(popped.lease));
                 // Those of hidden messages come first, while the lease holds.
                 let at = if is_hidden { 0 } else { reader.acks.len() };
-                reader.acks.insert(at, (Ack { partition, transaction_id, status, lease, error: None }, is_hidden));
+                reader.acks.insert(
+                    at,
+                    (Ack { partition, transaction_id, status, lease, error: None, retry_after_ms: None }, is_hidden),
+                );
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Headers that were pushed over HTTP, as they are stored in [`Record::headers`].
 //!
 //! That field has all headers that Kafka's consumers get, in Kafka's encoding. So if the payload is an
-//! [envelope](super::envelope), a copy of its `h` comes before the pushed ones: older brokers deliver the field in place of `h`.
+//! [envelope](super::envelope), a copy of its `h` comes before the pushed ones: the field is delivered in place of `h`.
 //!
 //! Two other kinds of record have the field, and no pushed headers: that of a Kafka producer if one of its names is not UTF-8,
 //! and a Rembus publication, whose one header is not for other readers.

@@ -180,13 +180,14 @@ mod tests {
     #[test]
     fn an_ack_has_all_its_members() {
         let body = r#"{"error":"x\ud800","leaseId":"l","consumerGroup":"","status":"COMPLETED","partitionId":"p",
-            "transactionId":"t","more":[1]}"#;
+            "transactionId":"t","more":[1],"retryAfterMs":5}"#;
         let expected = Ack {
             transaction_id: Some("t".into()),
             partition_id: Some("p".into()),
             status: Some("COMPLETED".into()),
             lease_id: Some("l".into()),
             error: Some("x\u{fffd}".into()),
+            retry_after_ms: Some(5),
         };
         let expected = Ok(Acks { group: Some("".into()), acks: vec![expected] });
         assert_eq!(parse_ack(body.as_bytes(), 8), expected);

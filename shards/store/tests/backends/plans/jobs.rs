@@ -217,6 +217,7 @@ impl Subject<'_> {
                 dead: vec![(0, letter(row))],
                 keys: vec![KeyWrite { expect, ..put(&format!("m-{}", row.name)) }],
                 timers: Vec::new(),
+                states: Vec::new(),
                 letters: vec![*old],
                 receipts: vec![(TENANT, id())],
             };

@@ -71,6 +71,7 @@ impl World {
             cache_bytes_min: 8000,
             has_retention: seed.is_multiple_of(3),
             has_timers: false,
+            has_job_options: false,
             transactions_open_max: if seed % 7 == 2 { 2 } else { 100 },
             may_be_cramped: true,
         };
