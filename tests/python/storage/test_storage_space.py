@@ -467,3 +467,13 @@ def test_the_feature_is_turned_off_although_a_file_is_lost(thin):
     thin.wait_until_off()
     assert thin.wire.fetch(0, topic="kept").error_code == KAFKA_STORAGE_ERROR
     thin.assert_whole("kept", 3)
+
+
+def test_a_commit_that_overwrites_megabytes_is_not_taken_for_a_full_disk(start_node):
+    node = start_node()
+    for letter in "abc":
+        puts = [{"op": "put", "ns": "n", "key": str(key), "value": letter * 60_000, "forever": True} for key in range(40)]
+        node.call("POST", "kv", {"operations": puts})
+    assert node.call("GET", "kv/n/39")["value"] == "c" * 60_000
+    node.stop()
+    assert not [line for line in node.log if "is full" in line]
