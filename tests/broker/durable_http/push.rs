@@ -155,9 +155,10 @@ fn a_rejected_push_stores_nothing() {
         assert_error(&response, 400, "bad_request");
         assert!(response.text().contains("items[1]"), "{}", response.text());
     }
-    for body in ["", "{}", "[]", r#"{"items":7}"#, r#"{"items":[}"#, "QPB1\u{1}"] {
+    for body in ["", "{}", "[]", r#"{"items":7}"#, r#"{"items":[}"#] {
         assert_error(&client.post("/api/v1/push", body), 400, "bad_request");
     }
+    assert_error(&client.post("/api/v1/push", "QPB1\u{1}"), 400, "bad_body");
     let long = format!(r#"{{"items":[{good},{{"queue":"{}","payload":1}}]}}"#, "é".repeat(256));
     assert_error(&client.post("/api/v1/push", long), 400, "bad_request");
     assert_eq!(read(&mut client, "/api/v1/resources/queues")["queues"], json!([]), "no queue was created");

@@ -248,3 +248,25 @@ def test_a_transaction_with_a_confirmed_timer_and_the_output_of_a_stream_obey_th
     assert_full(jobs.send("POST", "transaction", {"operations": [{"type": "push", "items": jobs.items("d")}], "timers": timers}))
     status, answer = query.send("cycle", partition_id=partition, state_ops=[upsert("k", 1)], push_items=jobs.items("d"))
     assert (status, answer["code"], query.state(partition), jobs.pending()) == (429, "queue_full", {}, 3)
+
+
+@pytest.mark.parametrize("store", ["sqlite", "postgres"])
+def test_an_open_kafka_transaction_takes_room_from_others_and_can_end(start_node, request, store):
+    node = start_node(**SWITCH, **({"DATABASE_URL": request.getfixturevalue("database")} if store == "postgres" else {}))
+    jobs = Jobs(node.url, TOPIC)
+    jobs.configure(maxSize=3, kafkaWidth=1)
+    producer = Producer({"bootstrap.servers": node.address, "transactional.id": "one"})
+    producer.init_transactions(TIMEOUT_S)
+    producer.begin_transaction()
+
+    def produce():
+        producer.produce(TOPIC, b"1", partition=0)
+        assert producer.flush(TIMEOUT_S) == 0
+
+    produce()
+    assert jobs.push("a") + jobs.push("b") == ["queued"] * 2
+    assert_full(jobs.try_push("c"))
+    produce()
+    produce()
+    producer.commit_transaction(TIMEOUT_S)
+    assert jobs.pending() == 5

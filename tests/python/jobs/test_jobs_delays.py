@@ -254,3 +254,12 @@ def test_the_last_release_stores_no_delay_of_a_second_and_its_write_ends_a_delay
     jobs.ack(jobs.pop()[0], "retry")
     replace(None)
     assert names(jobs.pop()) == ["a"]
+
+
+def test_a_message_behind_a_dead_letter_of_its_batch_gets_the_delay_that_it_names(job_store):
+    jobs = start(job_store)
+    jobs.push("a", "b")
+    a, b = jobs.pop(batch=2)
+    acks = [ack_of(a, "dlq"), ack_of(b, "failed", retryAfterMs=HOUR_MS)]
+    jobs.ok("POST", "ack/batch", {"consumerGroup": GROUP, "acknowledgments": acks})
+    assert jobs.pop() == [] and len(shown_delays(jobs)) == 1

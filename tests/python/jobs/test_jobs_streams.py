@@ -172,6 +172,25 @@ def test_a_cycle_that_keeps_its_lease_holds_the_rest_back_in_order(query, other)
     assert ([message["data"] for message in query.pop()], query.output()) == ([3, 4], [0])
 
 
+@pytest.mark.parametrize("last_id", ["same", ""])
+def test_a_cycle_that_keeps_its_lease_counts_past_a_message_for_another_group(query, other, last_id):
+    api, source = query.api, query.source
+    api.ok("POST", "/api/v1/configure", {"queue": source, "options": {"dedupWindowSeconds": 0}})
+    item = {"queue": source, "partition": "p", "transactionId": "same"}
+    api.ok("POST", "/api/v1/push", {"items": [item | {"payload": 1}]})
+    [given_up] = api.ok("GET", f"/api/v1/pop/queue/{source}?consumerGroup=x&subscriptionMode=all")["messages"]
+    names = {name: given_up[name] for name in ("transactionId", "partitionId", "leaseId")}
+    api.ok("POST", "/api/v1/ack", names | {"consumerGroup": "x", "status": "dlq"})
+    assert api.ok("POST", "/api/v1/dlq/redrive", {"queue": source, "consumerGroup": "x", "groupOnly": True})["redriven"] == 1
+    api.ok("POST", "/api/v1/push", {"items": [item | {"payload": 2}]})
+    query.push(3)
+    messages = query.pop()
+    partition = messages[0]["partitionId"]
+    assert other.cycle(partition, ack=ack_of(messages[:2], transactionId=last_id), release_lease=False)["success"]
+    assert other.cycle(partition, ack=ack_of(messages[2:], status="failed"))["success"]
+    assert [message["data"] for message in messages + other.pop()] == [1, 2, 3, 3]
+
+
 def test_a_flush_closes_a_window_once_and_an_equal_one_later_again(query, other):
     partition = query.partition()
     for closed in 1, 2:

@@ -318,7 +318,7 @@ impl<T: Copy> Log<T> {
                 (Kind::Fetch(FetchOp { request, refreshed: false, last, awaited, lacks_bucket: false }), due_us)
             }
             Request::Produce(request) => (Kind::Produce(ProduceOp::new(request)), due_us),
-            Request::Room { tenant, queue, messages } => (Kind::Room(tenant, queue, messages), due_us),
+            Request::Room(tenant, arrival) => (Kind::Room(tenant, arrival), due_us),
             Request::Consume(request) => (Kind::Consume(request), due_us),
             Request::Topic(request) => watch(TopicOp::new(request, mono_us)),
             Request::TaggedTopic(request) => watch(self.tagged_topic_op(request)),
@@ -550,7 +550,7 @@ impl<T: Copy> Log<T> {
             Kind::Requeue(requeue) => self.step_requeue(key, requeue),
             Kind::Fetch(fetch) => self.step_fetch(key, fetch),
             Kind::Produce(produce) => self.step_produce(key, produce),
-            Kind::Room(tenant, queue, messages) => self.step_room(key, *tenant, queue, *messages),
+            Kind::Room(tenant, arrival) => self.step_room(key, *tenant, arrival),
             Kind::Consume(request) => self.step_consume(key, request),
             Kind::Queue(tenant, name) => {
                 let queue = self.confirm_queue(key, *tenant, name);

@@ -1,7 +1,7 @@
 //! What the bound `maxSize` is checked against: a queue's pending messages.
 //!
 //! In each partition, those are what the slowest named group has not completed. Queue mode only counts where no named
-//! group does.
+//! group does. What an open transaction of Kafka holds back counts too.
 
 use std::{fmt, sync::Arc};
 
@@ -10,10 +10,23 @@ use std::{fmt, sync::Arc};
 pub struct PendingPage {
     /// Their number.
     pub messages: u64,
+    /// Those of them that an open transaction holds back.
+    pub unstable: u64,
     /// What each named group has not completed.
     pub groups: Vec<(Arc<str>, u64)>,
     /// The number of its last partition, if there may be more.
     pub last: Option<u64>,
+}
+
+/// Records of a Kafka producer that need room.
+#[derive(Clone, Debug)]
+pub struct Arrival {
+    /// Their topic.
+    pub queue: Arc<str>,
+    /// Their number.
+    pub messages: u64,
+    /// Whether they are part of a transaction. Then they must not wait for what only its end can make readable.
+    pub is_transactional: bool,
 }
 
 /// Acks that are not stored yet.

@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc};
 use queen_ids::TenantId;
 
 use crate::{
-    bound::FullQueue,
+    bound::{Arrival, FullQueue},
     clearance::Clearance,
     groups::{GroupChange, GroupChanged},
     id::{LeaseId, PartitionId, QueueId, Uuid, message_id},
@@ -50,14 +50,7 @@ pub enum Request {
     /// Append Kafka's batches.
     Produce(ProduceRequest),
     /// Ask whether a queue's `maxSize` has room for more messages. A produce request is not checked itself.
-    Room {
-        /// The tenant.
-        tenant: TenantId,
-        /// Its name.
-        queue: Arc<str>,
-        /// How many.
-        messages: u64,
-    },
+    Room(TenantId, Arrival),
     /// Read batches for Kafka's consumers.
     Consume(ConsumeRequest),
     /// Describe a queue as a topic, or wait until it changes.

@@ -10,20 +10,23 @@ use queen_model::{
     row::{QUEUE_MODE, QueueRow},
 };
 
-use crate::facade::{FacadeQueries, PartitionsAfter, QueueById, positions};
+use crate::facade::{CountUnstable, FacadeQueries, PartitionsAfter, QueueById, positions};
 
 /// Runs a [`Load::Pending`](queen_model::store::Load::Pending).
 pub async fn page<D: FacadeQueries>(db: &D, queue: QueueId, after: u64, limit: u32) -> Result<PendingPage, D::Error> {
     let Some(queue) = db.run(&QueueById { id: queue }).await? else { return Ok(PendingPage::default()) };
     // A page of positions would go on into the next queues.
     let partitions = db.run(&PartitionsAfter { queue: queue.id, after, limit }).await?;
+    // Before the positions, so that a commit between the two hides no message.
+    let unstable = db.run(&CountUnstable { queue: queue.id, after, limit }).await?;
     let rows = positions_of(db, &queue, after, partitions.len() as u32).await?;
     let mut groups = HashMap::new();
     for row in rows.iter().filter(|row| row.pending > 0 && is_named(row)) {
         *groups.entry(Arc::clone(&row.group)).or_default() += row.pending;
     }
     Ok(PendingPage {
-        messages: rows.chunk_by(|one, next| one.id == next.id).map(|rows| pending(rows, &[])).sum(),
+        messages: unstable + rows.chunk_by(|one, next| one.id == next.id).map(|rows| pending(rows, &[])).sum::<u64>(),
+        unstable,
         groups: groups.into_iter().collect(),
         last: partitions.last().filter(|_| partitions.len() == limit as usize).map(|last| last.number),
     })

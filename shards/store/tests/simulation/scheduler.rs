@@ -37,7 +37,8 @@ fn with_backlog() -> World {
 
 /// Has the steps of space ask for all the time that they can get, and returns the database's busy share of each second.
 fn busy_shares(world: &mut World, seconds: usize) -> Vec<f64> {
-    (world.latency_ms, world.database.space_pause, world.busy_time) = (5..=5, Duration::ZERO, Duration::ZERO);
+    // Beside all other jobs, slower queries would put the mover a second behind between two objects, at any rate.
+    (world.latency_ms, world.database.space_pause, world.busy_time) = (3..=3, Duration::ZERO, Duration::ZERO);
     let second = |_| {
         world.run_for(Duration::from_secs(1));
         mem::take(&mut world.busy_time).as_secs_f64()

@@ -26,6 +26,7 @@ use queen_listener::{
     net::shared_reads::SharedReads,
 };
 use queen_model::{
+    bound::Arrival,
     groups::{GroupAction, GroupChange},
     id::{PartitionId, QueueId},
     kafka::{
@@ -205,8 +206,8 @@ impl Storage for StoreRole {
         self.shard.give_back_durable(tenant, usage);
     }
 
-    async fn is_full(&self, tenant: TenantId, topic: &Arc<str>, messages: u64) -> bool {
-        let request = Request::Room { tenant, queue: Arc::clone(topic), messages };
+    async fn is_full(&self, tenant: TenantId, arrival: &Arrival) -> bool {
+        let request = Request::Room(tenant, arrival.clone());
         self.shard.node.config.has_job_options
             && matches!(self.shard.store.request(request).await, Err(Failure::QueueFull(_)))
     }

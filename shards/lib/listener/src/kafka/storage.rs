@@ -8,6 +8,7 @@ use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
 use queen_kafka::topic::StoredOffsets;
 use queen_model::{
+    bound::Arrival,
     id::{PartitionId, QueueId},
     kafka::{
         groups::{GroupId, GroupWrite, NodeRow, Presence, TakenGroup, Takeover},
@@ -362,8 +363,8 @@ pub trait Storage: 'static {
     /// Takes a charge back, because its records are not appended.
     fn refund(&self, tenant: TenantId, usage: DurableUsage);
 
-    /// Whether a topic's `maxSize` lacks room for this many records. Storage that holds batches back by itself says no.
-    async fn is_full(&self, _: TenantId, _topic: &Arc<str>, _records: u64) -> bool {
+    /// Whether a topic's `maxSize` lacks room for some records. Storage that holds batches back by itself says no.
+    async fn is_full(&self, _: TenantId, _: &Arrival) -> bool {
         false
     }
 

@@ -9,11 +9,12 @@
 //! Refusing instead would lose records that were sent with `acks=0`, use up the retries of other producers, and reorder
 //! what they have in flight.
 
-use std::{cell::Cell, sync::Arc, time::Duration};
+use std::{cell::Cell, time::Duration};
 
 use queen_auth::Quota;
 use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
+use queen_model::bound::Arrival;
 use queen_runtime as rt;
 
 use super::{
@@ -126,12 +127,12 @@ pub(super) async fn wait_for_quota(
 pub(super) async fn wait_for_room(
     client: &Client<'_, impl Host>,
     tenant: TenantId,
-    (topic, records): &(Arc<str>, u64),
+    arrival: &Arrival,
     frame_bytes: usize,
     expects_answer: bool,
 ) -> Result<(), Hangup> {
     let (kafka, mut pause_ms) = (client.kafka, ROOM_CHECK_MIN_MS);
-    while kafka.storage().is_full(tenant, topic, *records).await {
+    while kafka.storage().is_full(tenant, arrival).await {
         let must_end = kafka.host.is_stopping() || frame_bytes > RESERVED_BYTES && kafka.memory.is_short();
         if expects_answer && (must_end || client.is_leaving.get()) {
             return Err(Hangup::Routine("its topic is full"));

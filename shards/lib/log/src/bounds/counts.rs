@@ -58,6 +58,7 @@ struct Count {
     ended_us: u64,
     appended_before: u64,
     messages: u64,
+    unstable: u64,
     groups: HashMap<Arc<str>, u64>,
 }
 
@@ -85,6 +86,11 @@ impl Bounds {
             self.want_count(queue, mono_us);
         }
         is_usable.then_some(estimate)
+    }
+
+    /// The messages that open transactions held back at the last count.
+    pub(super) fn unstable(&self, queue: QueueId) -> u64 {
+        self.queues.get(&queue).and_then(|tally| tally.last.as_ref()).map_or(0, |count| count.unstable)
     }
 
     /// The named group with the most pending messages at the last count.
@@ -124,6 +130,7 @@ impl Bounds {
             unreachable!("a queue is kept while it is counted")
         };
         count.messages += page.messages;
+        count.unstable += page.unstable;
         for (group, messages) in page.groups {
             *count.groups.entry(group).or_default() += messages;
         }

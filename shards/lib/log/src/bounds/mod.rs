@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use queen_ids::TenantId;
 use queen_model::{
-    bound::{FullQueue, PendingPage},
+    bound::{Arrival, FullQueue, PendingPage},
     id::QueueId,
     request::{Answer, Failure, PushPart, PushRequest},
     store::{Load, StoreFailure, Work},
@@ -115,28 +115,35 @@ impl<T: Copy> Log<T> {
     }
 
     /// Answers whether a queue has room for messages of Kafka's producers.
-    pub(crate) fn step_room(&mut self, key: OpKey, tenant: TenantId, name: &Arc<str>, messages: u64) -> StepResult {
-        match self.resolve_queue(key, tenant, name, false) {
-            Resolution::Pending => StepResult::Pending,
-            Resolution::Absent => StepResult::Answer(Answer::Room),
-            Resolution::Found(queue) => match self.judge_room(key, queue, messages, 0) {
-                Verdict::Fits => StepResult::Answer(Answer::Room),
-                Verdict::Full(failure) => failure.into(),
-                Verdict::Unknown => self.await_count(key, queue),
-            },
+    pub(crate) fn step_room(&mut self, key: OpKey, tenant: TenantId, arrival: &Arrival) -> StepResult {
+        let queue = match self.resolve_queue(key, tenant, &arrival.queue, false) {
+            Resolution::Pending => return StepResult::Pending,
+            Resolution::Absent => return StepResult::Answer(Answer::Room),
+            Resolution::Found(queue) => queue,
+        };
+        let exempt = if arrival.is_transactional { self.bounds.unstable(self.cache[queue].row.id) } else { 0 };
+        match self.judge_room_without(key, queue, arrival.messages, exempt) {
+            Verdict::Fits => StepResult::Answer(Answer::Room),
+            Verdict::Full(failure) => failure.into(),
+            Verdict::Unknown => self.await_count(key, queue),
         }
     }
 
     /// Whether a queue takes new messages from an operation that completes `freed` of its pending ones. What adds nothing
-    /// always fits, and so does anything if nothing is pending.
+    /// always fits.
     pub(crate) fn judge_room(&mut self, key: OpKey, queue: QueueSlot, new: u64, freed: u64) -> Verdict {
-        let Some(max_size) = self.bound_of(queue).filter(|_| new > freed) else { return Verdict::Fits };
+        if new <= freed { Verdict::Fits } else { self.judge_room_without(key, queue, new, freed) }
+    }
+
+    /// Whether a queue takes new messages if `exempt` of its pending ones do not count. Any number fits if none is left.
+    fn judge_room_without(&mut self, key: OpKey, queue: QueueSlot, new: u64, exempt: u64) -> Verdict {
+        let Some(max_size) = self.bound_of(queue) else { return Verdict::Fits };
         let (row, op) = (&self.cache[queue].row, &self.ops[key]);
         let Some(estimate) = self.bounds.estimate(row.id, op.last_job_before, self.mono_us) else {
             return Verdict::Unknown;
         };
         let must_decide = estimate.is_fresh && op.due_us + DOUBT_US <= self.mono_us + self.config.timeout_us;
-        let fits = |pending: u64| pending <= freed || pending - freed + new <= max_size;
+        let fits = |pending: u64| pending <= exempt || pending - exempt + new <= max_size;
         if fits(estimate.most) {
             let is_first = self.ops.waiters(&Wait::Count(row.id)).iter().all(|other| other.serial() >= key.serial());
             if is_first || must_decide { Verdict::Fits } else { Verdict::Unknown }

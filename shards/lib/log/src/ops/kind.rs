@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use queen_ids::TenantId;
 use queen_model::{
+    bound::Arrival,
     id::{LeaseId, PartitionId, QueueId, Uuid},
     kafka::request::{ConsumeRequest, TopicPartition},
     request::{AckRequest, Acked, Conflation, ExtendRequest, FetchRequest, Fetched, PopRequest, PushRequest, Pushed},
@@ -36,8 +37,7 @@ pub(crate) enum Kind {
     Requeue(RequeueOp),
     Fetch(FetchOp),
     Produce(ProduceOp),
-    /// A queue, and the messages that it is to have room for.
-    Room(TenantId, Arc<str>, u64),
+    Room(TenantId, Arrival),
     Consume(ConsumeRequest),
     Queue(TenantId, Arc<str>),
     QueueOfPartition(TenantId, PartitionId),

@@ -9,7 +9,11 @@ use queen_model::{
     row::Failures,
 };
 
-use super::{ack::CursorRef, ack_search::AckTarget, settle::CursorUpdate};
+use super::{
+    ack::CursorRef,
+    ack_search::AckTarget,
+    settle::{CursorUpdate, Retried},
+};
 use crate::{
     Log,
     groups::group::CursorState,
@@ -40,7 +44,14 @@ impl<T: Copy> Log<T> {
         found: &[(usize, AckTarget)],
     ) -> Failures {
         let failures = update.failures;
-        let Some(retried) = update.retried else { return failures };
+        // Behind a dead letter no failure is counted, but the first open message can still name its delay.
+        let behind_dead = |dead| {
+            let open = found.iter().filter(|&&(item, _)| acks[item].status != AckStatus::Completed);
+            let offsets =
+                open.filter_map(|&(_, target)| if let AckTarget::InRun(at) = target { Some(at) } else { None });
+            offsets.filter(|&offset| offset > dead).min().map(|offset| Retried { offset, nth_failure: None })
+        };
+        let Some(retried) = update.retried.or_else(|| behind_dead(update.dead?)) else { return failures };
         let own = found.iter().filter(|(_, target)| *target == AckTarget::InRun(retried.offset));
         let own = own.map(|&(item, _)| &acks[item]).filter(|ack| ack.status != AckStatus::Completed);
         let delay_ms = match (own.filter_map(|ack| ack.retry_after_ms).max(), retried.nth_failure) {

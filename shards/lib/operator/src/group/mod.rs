@@ -157,7 +157,8 @@ struct Details {
 }
 
 impl Group {
-    /// The broker calls a group dead until it has completed a message. While it holds a lease, people are told `Starting`.
+    /// The broker calls a group dead until it has completed a message. While it holds a lease or waits for a retry,
+    /// people are told `Starting`.
     fn may_be_starting(&self) -> bool {
         self.state == "Dead" && self.kind != "kafka" && self.details.partition_cursors > 0 && self.lag > 0
     }
@@ -240,16 +241,17 @@ fn show_list(context: &Context, queue: Option<&str>) -> Result {
 
 /// Gives the groups that work on their first messages the state `Starting`.
 fn mark_starting(client: &Client, groups: &mut [Group]) -> Result {
-    let mut leased_queues = BTreeMap::<String, BTreeSet<String>>::new();
+    let mut queues_at_work = BTreeMap::<String, BTreeSet<String>>::new();
     for row in groups.iter_mut().filter(|row| row.may_be_starting()) {
-        if !leased_queues.contains_key(&row.group) {
-            let queues = leased_queues.entry(row.group.clone()).or_default();
+        if !queues_at_work.contains_key(&row.group) {
+            let queues = queues_at_work.entry(row.group.clone()).or_default();
             each_position(client, &row.group, None, |position| {
-                queues.extend((position["leased"] == true).then(|| plain(&position["queue"])));
+                let is_at_work = position["leased"] == true || !position["delayedUntil"].is_null();
+                queues.extend(is_at_work.then(|| plain(&position["queue"])));
                 Ok(())
             })?;
         }
-        if leased_queues[&row.group].contains(&row.queue) {
+        if queues_at_work[&row.group].contains(&row.queue) {
             "Starting".clone_into(&mut row.state);
         }
     }

@@ -20,7 +20,7 @@ const PARTITIONS_MAX: usize = 1024;
 /// Delete the messages of a queue, for all groups
 ///
 /// The queue keeps its options, groups, dead letters and timers. A durable queue also keeps the messages that arrive after
-/// the question, and goes on with the next offsets.
+/// the question or that an open Kafka transaction holds back, and goes on with the next offsets.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Purge {
     /// The queue

@@ -14,8 +14,8 @@ use queen_model::{
 };
 use queen_storage::{
     facade::{
-        AdoptKeys, Adoption, CursorMoves, DeleteKeys, Lag, LagsFrom, NewestKeyTime, Partition, PartitionRank,
-        PartitionsAfter, QueueById, QueueByName, ReadClock, ReadKeyPage, ReadKeys, SampleKeys,
+        AdoptKeys, Adoption, CountUnstable, CursorMoves, DeleteKeys, Lag, LagsFrom, NewestKeyTime, Partition,
+        PartitionRank, PartitionsAfter, QueueById, QueueByName, ReadClock, ReadKeyPage, ReadKeys, SampleKeys,
     },
     key_range::end_of_prefix,
     random,
@@ -87,6 +87,14 @@ const QUEUE: Sql =
 const PARTITIONS: Sql = Sql {
     text: "SELECT id, number, name FROM queen.partition WHERE queue_id = $1 AND number > $2 ORDER BY number LIMIT $3",
     types: &[Type::UUID, Type::INT8, Type::INT8],
+};
+
+const UNSTABLE: Sql = Sql {
+    text: "SELECT coalesce(sum(unstable), 0)::int8 FROM (
+        SELECT (SELECT s.next - s.stable FROM queen.segment s WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1)
+            AS unstable
+        FROM queen.partition p WHERE p.queue_id = $1 AND p.number > $2 ORDER BY p.number LIMIT $3) page",
+    types: PARTITIONS.types,
 };
 
 const RANK: Sql = Sql {
@@ -240,6 +248,12 @@ impl Run<PartitionsAfter> for Session {
     ) -> Result<Vec<Partition>, QueryError> {
         let partition = |row: &Row| Ok(Partition { id: id(row, 0)?, number: count(row, 1)?, name: text(row, 2)? });
         self.rows(&PARTITIONS, &[&Id(queue), &after.cast_signed(), &i64::from(limit)], partition).await
+    }
+}
+
+impl Run<CountUnstable> for Session {
+    async fn run(&self, &CountUnstable { queue, after, limit }: &CountUnstable) -> Result<u64, QueryError> {
+        count(&self.row(&UNSTABLE, &[&Id(queue), &after.cast_signed(), &i64::from(limit)]).await?, 0)
     }
 }
 

@@ -114,7 +114,10 @@ impl Rows {
         let mut reader = Reader(stored);
         let (mut batch, apart): (Batch, Vec<_>) = Field::get(&mut reader)?;
         if !reader.0.is_empty() {
-            let delays = Vec::get(&mut reader).filter(|delays| delays.len() == batch.cursors.len())?;
+            let delays = Vec::<Delay>::get(&mut reader)?;
+            if delays.len() != batch.cursors.len() || delays.iter().all(|&delay| delay == Delay::NONE) {
+                return None;
+            }
             batch.cursors.iter_mut().zip(delays).for_each(|(cursor, delay)| cursor.failures.delay = delay);
         }
         let is_sound = reader.0.is_empty()

@@ -14,8 +14,8 @@ use queen_model::{
 };
 use queen_storage::{
     facade::{
-        AdoptKeys, Adoption, CursorMoves, DeleteKeys, Lag, LagsFrom, NewestKeyTime, Partition, PartitionRank,
-        PartitionsAfter, QueueById, QueueByName, ReadClock, ReadKeyPage, ReadKeys, SampleKeys,
+        AdoptKeys, Adoption, CountUnstable, CursorMoves, DeleteKeys, Lag, LagsFrom, NewestKeyTime, Partition,
+        PartitionRank, PartitionsAfter, QueueById, QueueByName, ReadClock, ReadKeyPage, ReadKeys, SampleKeys,
     },
     key_range::end_of_prefix,
     random,
@@ -109,6 +109,16 @@ impl Run<PartitionsAfter> for File<'_> {
         self.connection.all(sql, params![queue.0, after.cast_signed(), limit], |row| {
             Ok(Partition { id: columns::id(row, 0)?, number: columns::count(row, 1)?, name: columns::text(row, 2)? })
         })
+    }
+}
+
+impl Run<CountUnstable> for File<'_> {
+    async fn run(&self, &CountUnstable { queue, after, limit }: &CountUnstable) -> Result<u64> {
+        let sql = "SELECT coalesce(sum(unstable), 0) FROM (
+            SELECT (SELECT s.next - s.stable FROM segment_end s WHERE s.partition_id = p.id ORDER BY s.base DESC LIMIT 1)
+                AS unstable
+            FROM partition p WHERE p.queue_id = ?1 AND p.number > ?2 ORDER BY p.number LIMIT ?3)";
+        self.connection.one(sql, params![queue.0, after.cast_signed(), limit], |row| columns::count(row, 0))
     }
 }
 

@@ -56,6 +56,8 @@ queen_contracts::queries! {
     QueueByName<'a> { tenant: TenantId, name: &'a str } -> Option<QueueRow>;
     /// A queue's partitions behind a number, in order.
     PartitionsAfter { queue: QueueId, after: u64, limit: u32 } -> Vec<Partition>;
+    /// The offsets of those partitions that open transactions hold back.
+    CountUnstable { queue: QueueId, after: u64, limit: u32 } -> u64;
     /// How many of a queue's partitions come before a number.
     PartitionRank { queue: QueueId, number: u64 } -> u64;
     /// What a reader has yet to consume from each of these offsets on. Partitions that are gone are left out.

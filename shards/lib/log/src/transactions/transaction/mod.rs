@@ -40,10 +40,7 @@ use crate::{
         kind::{AckOp, Kind},
         operations::{OpKey, Wait},
     },
-    pops::{
-        ack::{AckDecision, AckWrite, CursorRef, kept},
-        ack_search::AckSearch,
-    },
+    pops::ack::{AckDecision, AckWrite, CursorRef, kept},
     rows::{resolve::Resolution, table::PartitionSlot},
     timers::{Firing, TimerPlan},
     writes::{
@@ -67,7 +64,7 @@ pub(crate) struct TransactionOp {
     /// Its acks, one per consumer group.
     acks: Vec<AckOp>,
     /// The search for the message that the ack of its cycle names.
-    cycle_search: Option<AckSearch>,
+    cycle_search: stream::CycleSearch,
     pub(crate) stage: Stage,
     pub(crate) locks: Vec<Lock>,
     /// The rows of its keys, once they are read.
@@ -151,7 +148,7 @@ impl TransactionOp {
         Self {
             request,
             acks,
-            cycle_search: None,
+            cycle_search: stream::CycleSearch::default(),
             stage: Stage::Preparing,
             locks: Vec::new(),
             rows: None,

@@ -22,8 +22,24 @@ use crate::{
         ack::{AckWrite, CursorRef, kept},
         ack_search::{AckSearch, AckTarget},
     },
+    reads::read_ahead::segments_from,
     rows::resolve::Resolution,
 };
+
+/// What is known of the messages that a cycle has consumed. Their segments may not fit into the cache together.
+#[derive(Debug, Default)]
+pub(super) struct CycleSearch {
+    named: Option<AckSearch>,
+    counted: Option<Counted>,
+}
+
+/// How far the messages of a run are counted, for one version of its cursor.
+#[derive(Debug)]
+struct Counted {
+    version: i64,
+    next: u64,
+    left: u64,
+}
 
 /// The rollback of a cycle that names something which is not there.
 fn refused(refusal: AckRefusal) -> Rollback {
@@ -59,7 +75,7 @@ impl<T: Copy> Log<T> {
         key: OpKey,
         tenant: TenantId,
         Cycle { owner, changes, ack, .. }: &Cycle,
-        search: &mut Option<AckSearch>,
+        search: &mut CycleSearch,
         writes: &mut Writes,
     ) -> Result<bool, Rollback> {
         let queue = match self.resolve_queue_of(key, tenant, owner.partition) {
@@ -99,12 +115,13 @@ impl<T: Copy> Log<T> {
         &mut self,
         key: OpKey,
         ack: &CycleAck,
-        known: &mut Option<AckSearch>,
-        CursorRef { group, partition, position }: CursorRef,
+        known: &mut CycleSearch,
+        cursor: CursorRef,
     ) -> Result<Option<u64>, Rollback> {
-        let mut named = None;
+        let CursorRef { group, partition, position } = cursor;
+        let mut named_end = 0;
         if let Some(id) = ack.transaction_id.as_deref() {
-            let search = AckSearch::resume(known, 1, &position, &ack.group);
+            let search = AckSearch::resume(&mut known.named, 1, &position, &ack.group);
             if !self.search_acked(key, search, &[id], partition, &position) {
                 return Ok(None);
             }
@@ -113,31 +130,49 @@ impl<T: Copy> Log<T> {
             if search.has_unknown_id()
                 && !(self.is_cursor_confirmed(key, group, partition) && self.is_confirmed(key, partition))
             {
-                *known = None;
+                known.named = None;
                 return Ok(None);
             }
             match target {
-                Some(AckTarget::InRun(offset)) => named = Some(offset),
+                Some(AckTarget::InRun(offset)) => named_end = offset + 1,
                 // Compaction or retention has taken it since it was delivered.
                 Some(AckTarget::Removed) => {}
                 Some(AckTarget::NotFound) if self.cache[partition].log_start > position.next => {}
                 _ => return Err(refused(AckRefusal::Unresolvable)),
             }
         }
-        let (row, run) = (&self.cache[partition], position.next..position.run_end.max(position.next));
-        let (offsets, reader) = (run.end - run.start, Some(&*ack.group));
-        Ok(Some(match (ack.progress, named) {
-            (Progress::All, _) => run.end,
-            (Progress::Nothing | Progress::Messages(0), _) => run.start,
-            // A hole may be newer than the delivery, so that counting would pass too many.
-            (Progress::Messages(_), Some(offset)) if row.count_messages_for(run.clone(), reader) < offsets => {
-                offset + 1
+        Ok(match ack.progress {
+            Progress::All => Some(position.run_end.max(position.next)),
+            Progress::Nothing | Progress::Messages(0) => Some(position.next),
+            // Neither passes too much, but each can fall short: the count at a hole, and the id if the run has it twice.
+            Progress::Messages(count) => {
+                known.counted.take_if(|counted| counted.version != position.version);
+                let new = Counted { version: position.version, next: position.next, left: count };
+                self.count_run(key, known.counted.get_or_insert(new), cursor, &ack.group).map(|end| end.max(named_end))
             }
-            (Progress::Messages(count), _) => {
-                let steps = (0..count.min(offsets)).inspect(|_| tick());
-                steps.fold(run.start, |next, _| row.past_gaps_for(next, reader) + 1).min(run.end)
+        })
+    }
+
+    /// Counts the first messages of a run, and returns the offset behind them. `None` while a segment is being read.
+    ///
+    /// What compaction or retention has removed counts too, since it may have been delivered.
+    fn count_run(&mut self, key: OpKey, counted: &mut Counted, cursor: CursorRef, group: &str) -> Option<u64> {
+        let (row, end) = (&self.cache[cursor.partition], cursor.position.run_end.max(cursor.position.next));
+        while counted.left > 0 && counted.next < end {
+            tick();
+            let (offset, load) = (counted.next, segments_from(row.id, counted.next));
+            let is_unread = (row.log_start..row.stable()).contains(&offset) && row.segment(offset).is_none();
+            if is_unread && !self.is_absent(key, &load) {
+                self.need_in_turn(key, load);
+                return None;
             }
-        }))
+            let gap = row.gap(offset).filter(|_| row.hole(offset).is_none());
+            match gap.or_else(|| row.hidden_at(offset, Some(group))) {
+                Some(undelivered) => counted.next = undelivered.end,
+                None => (counted.next, counted.left) = (offset + 1, counted.left - 1),
+            }
+        }
+        Some(counted.next.min(end))
     }
 
     /// Leases a partition if it is idle. Returns its status and its name, or `None` while something is being read.

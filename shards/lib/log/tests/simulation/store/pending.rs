@@ -25,6 +25,7 @@ impl Store {
         let groups = rows.iter().flat_map(|row| self.backlogs(row)).filter(|(group, _)| &**group != QUEUE_MODE);
         PendingPage {
             messages: rows.iter().map(|row| self.pending_in(row, &[])).sum(),
+            unstable: 0,
             groups: groups.collect(),
             last: rows.get(1).map(|row| row.number),
         }

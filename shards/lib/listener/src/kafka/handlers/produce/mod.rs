@@ -22,6 +22,7 @@ use queen_kafka::{
     validate::{BAD_RECORDS_MAX, BatchError, RecordFault},
 };
 use queen_model::{
+    bound::Arrival,
     kafka::{
         batch::RecordBatch,
         buffer::hand_over,
@@ -109,8 +110,8 @@ pub(super) struct Draft {
     parts: Vec<ProducePart>,
     /// One for each part.
     origins: Vec<Origin>,
-    /// The topics that have a `maxSize`, each with its number of records.
-    bounded: Vec<(Arc<str>, u64)>,
+    /// One for each topic that has a `maxSize`.
+    bounded: Vec<Arrival>,
     transaction: Transaction,
     /// For how much longer the batches may be held while storage is throttled.
     timeout: Duration,
@@ -157,8 +158,8 @@ pub(super) async fn serve<'c>(
 ) -> Result<Reply<'c>, Hangup> {
     let (acks, frame_bytes, mut submitted) = (draft.acks, frame.len(), None);
     if !draft.parts.is_empty() {
-        for topic in &draft.bounded {
-            Box::pin(throttle::wait_for_room(call.client, call.tenant, topic, frame.len(), acks != 0)).await?;
+        for arrival in &draft.bounded {
+            Box::pin(throttle::wait_for_room(call.client, call.tenant, arrival, frame.len(), acks != 0)).await?;
         }
         let mut rate_charge = RateCharge::new(call.client, call.tenant, DurableUsage::of_batches(&draft.parts));
         rate_charge.wait_for_turn(frame.len(), acks != 0).await?;
@@ -257,7 +258,11 @@ impl Draft {
         if let (Ok(copy), parts @ [first, ..]) = (&copy, &self.parts[first_part..])
             && copy.get().row.queue.options.max_size > 0
         {
-            self.bounded.push((Arc::clone(&first.to.name), parts.iter().map(|part| part.batch().offsets()).sum()));
+            self.bounded.push(Arrival {
+                queue: Arc::clone(&first.to.name),
+                messages: parts.iter().map(|part| part.batch().offsets()).sum(),
+                is_transactional: first.batch().is_transactional(),
+            });
         }
         let (name, topic_id) = (request.name.to_owned().into(), request.topic_id);
         self.response.responses.push(ResponseTopic { name, topic_id, partition_responses: responses });
