@@ -136,7 +136,7 @@ class Client:
     def send(self, method, target, body=None, headers=None):
         """Returns the status, the headers and the JSON or text of the answer, after the description has checked it."""
         target = target if target.startswith("/") else f"/api/v1/{target}"
-        data = None if body is None else json.dumps(body).encode()
+        data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
         request = urllib.request.Request(self.broker.url + target, data, self._headers | (headers or {}), method=method)
         try:
             response = urllib.request.urlopen(request, timeout=TIMEOUT_S)

@@ -3,6 +3,7 @@
 The client checks the answers, so the tours only bring them about.
 """
 
+import json
 from concurrent.futures import ThreadPoolExecutor
 from uuid import uuid4
 
@@ -15,7 +16,7 @@ from kafka_wire import GROUP, TOPIC, ok
 FOREVER = {"ns": "shop", "forever": True}
 # Every option that an answer only has if it is set.
 RARE_OPTIONS = {
-    "sla": "99% within 1s",
+    "sla": "99% within 1s", "backoffMs": 1000, "backoffFactor": 3, "backoffMaxMs": 60_000, "backoffJitterPercent": 10,
     "deliveryLimit": 5, "retentionBytes": 1 << 30, "writeCaching": True, "kafkaPartitions": "numbered", "kafkaWidth": 2,
     "kafkaPayload": "plain", "kafkaPartitioner": "hash", "kafkaConfigs": {"max.message.bytes": "100000"},
 }
@@ -154,7 +155,10 @@ def locks(api):
 def timers(api):
     schedule = {"op": "schedule", "queue": "reminders", "timerKey": "a", "delayMs": 600_000, "txn": "a", "payload": "e30="}
     api.post("timers", {"operations": [schedule]})
-    api.post("transaction", {"timers": [schedule]})
+    head = json.dumps({"timers": [schedule]}).encode()
+    # A binary transaction without pushes, which asks for counts.
+    api.post("transaction", b"QTB1\x02" + len(head).to_bytes(4, "little") + head + bytes(4))
+    api.post("transaction", {"timers": [schedule | {"headers": {"type": "reminder"}}]})
     api.get("timers/reminders")
     for _ in range(2):
         api.get("timers/reminders/a")
@@ -226,6 +230,8 @@ def queues_and_groups(api):
     ):
         api.get(target)
     api.post("stats/refresh")
+    api.post("ack", ack_of(message, "failed") | {"retryAfterMs": 600_000})
+    api.get("consumer-groups/billing")
 
     group = "consumer-groups/billing"
     api.post(f"{group}/queues/mail/seek", {"timestamp": "2020-01-01T00:00:00Z"})
@@ -256,7 +262,7 @@ def logs(api):
 
 def dead_letters(api):
     for partition in range(4):
-        push(api, "refunds", partition=str(partition))
+        push(api, "refunds", partition=str(partition), headers={"type": "refund"})
     messages = pop(api, "refunds", query="partitions=4")
     acks = [ack_of(message, "dlq") | {"error": "no such customer"} for message in messages]
     api.post("ack/batch", {"consumerGroup": "billing", "acknowledgments": acks})
