@@ -37,7 +37,7 @@ is_wanted() {
     case $1 in
     loadgen/* | perf/* | */testing/* | tests/runner/* | tests/layers/*) subject=tools ;;
     docs/* | tests/docs/* | */readme/* | */reference/*) subject=docs ;;
-    tests/python/jobs/*) subject=jobs ;;
+    tests/python/jobs/*) subject="jobs" ;;
     *facade* | src/child/*) subject=facade ;;
     *rembus* | */links/* | */values/* | */component/*) subject=rembus ;;
     *kafka*) subject=kafka ;;

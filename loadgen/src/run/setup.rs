@@ -11,10 +11,11 @@ use super::{
     RunError,
     control::{Control, Failure},
     denial,
-    flow::Flow,
+    flow::{Flow, FlowKind},
 };
 use crate::{
     access::Mechanism,
+    driver::Source,
     plan::{DriverKind, Plan},
 };
 
@@ -40,6 +41,9 @@ pub(super) fn prepare(plan: &mut Plan, flows: &[impl AsRef<Flow>]) -> Result<boo
                 control.ask(|driver, out| driver.declare(queue, flow.partitions, flow.overflow_policy(), out))?;
                 declared.push((queue.clone(), flow.partitions));
                 wait_until_ready(&mut control, queue, flow.partitions)?;
+                if flow.kind == FlowKind::FanOut && plan.driver == DriverKind::Queen {
+                    create_groups(&mut control, queue, flow.partitions, plan.groups)?;
+                }
             }
         }
         Ok(control.needs_named_partitions())
@@ -69,6 +73,14 @@ fn wait_until_ready(control: &mut Control, queue: &str, partitions: usize) -> Re
             result => return result,
         }
     }
+}
+
+/// An ephemeral queue keeps a message only for the groups that it knows, and the first push may overtake a consumer's first pop.
+fn create_groups(control: &mut Control, queue: &str, partitions: usize, groups: usize) -> Result<(), Failure> {
+    (0..groups).try_for_each(|group| {
+        let source = Source { queue, partitions, partitions_max: 1, group: Some(group) };
+        control.ask(|driver, out| driver.pop(source, 1, 1, out))
+    })
 }
 
 /// Removes the run's queues. Returns a sentence about those that are left, if any.

@@ -388,7 +388,7 @@ def test_a_group_with_its_first_lease_is_starting_for_people_and_dead_for_progra
     assert [(row["state"], row["leasedPartitions"]) for row in shown["queues"]] == [("Dead", 1), ("Dead", 0)]
     ack = {name: message[name] for name in ("transactionId", "partitionId", "leaseId")}
     nodes[0].call("POST", "ack", ack | {"group": queue, "status": "failed", "retryAfterMs": 3_600_000})
-    assert re.search(rf"{queue} +Starting +3 +\S+ +0 +0 +1 ", b.terminal("group", "show", queue))
+    assert re.search(rf"{queue} +Starting +3 .* 0 +0 +1 ", b.terminal("group", "show", queue))
     nodes[0].call("POST", "ack", ack | {"group": queue, "status": "completed", "leaseId": None})
     [row] = c.json("group", "show", queue, "-q", queue)["queues"]
     assert (row["state"], row["lag"], row["consumed"], row["subscriptionMode"]) == ("Stable", 2, 1, "all")

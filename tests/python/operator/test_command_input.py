@@ -71,7 +71,7 @@ def test_wrong_input_is_refused_with_its_line_and_its_cause(cli, stdin, flags, t
 
 def test_options_take_units_and_words(cli):
     typed = ["leaseTime=30s", "retentionSeconds=7d", "retentionBytes=1GiB", "retentionEnabled=True", "minPopWaitTime=2s"]
-    out, err = cli.run("queue", "set", "units", *typed, "deadLetterQueue=off", "kafkaConfigs.segment.ms=1h")
+    out, err = cli.run("queue", "set", "units", *typed, "deadLetterQueue=off", "dlqAfterMaxRetries=off", "kafkaConfigs.segment.ms=1h")
     expected = {
         "leaseTime": 30, "retentionSeconds": 604800, "retentionBytes": 2**30, "retentionEnabled": True,
         "minPopWaitTime": 2000, "deadLetterQueue": False, "kafkaConfigs": {"segment.ms": "3600000"},

@@ -67,10 +67,10 @@ def listed(node, provoke, at_least_us=0, **members):
     """Calls `provoke` until the list has a request with these members, and returns that."""
 
     def found():
+        provoke()
         for request in slow(node):
             if request["totalUs"] >= at_least_us and members.items() <= request.items():
                 return request
-        provoke()
         return None
 
     try:
