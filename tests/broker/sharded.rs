@@ -1,6 +1,6 @@
 //! Ephemeral queues whose partitions are spread over all shards.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, thread, time::Duration};
 
 use serde_json::{Value, json};
 
@@ -146,22 +146,27 @@ fn a_window_gathers_the_messages_of_one_shard() {
 fn messages_that_arrive_while_it_is_declared_move_to_their_shards_in_order() {
     let broker = with_shards("4", &[]);
     let (mut operator, mut producer) = (broker.connect(), broker.connect());
-    let mut declared = 0;
+    // Which request comes first depends on the shards of the connections. So the declaration gets the head start that it needs.
+    let (mut declared, mut head_start_us) = (0, 0);
     while declared < 20 {
         let declaration = br#"{"queue":"q","options":{"sharded":true}}"#;
         operator.send(request("POST", "/api/v1/ephemeral/configure", &[], declaration));
+        thread::sleep(Duration::from_micros(head_start_us));
         for number in 0..2 * PARTITIONS {
             let push = json!({ "queue": "q", "partition": format!("p{}", number % PARTITIONS), "messages": [{ "payload": number }] });
             while producer.post("/api/v1/ephemeral/push", push.to_string()).status == 503 {}
         }
-        // Otherwise a push was first.
-        if operator.response().status == 201 {
-            declared += 1;
+        let response = operator.response();
+        if response.status == 201 {
+            (declared, head_start_us) = (declared + 1, head_start_us / 2);
             assert_eq!(shards_with_messages(&broker), 4);
             for number in 0..PARTITIONS {
                 let popped = producer.pop(&format!("queue=q&partition=p{number}&batch=9&autoAck=true"));
                 assert_eq!(payloads(&popped), [number, number + PARTITIONS]);
             }
+        } else {
+            assert!(response.text().contains("holds messages"), "{}", response.text());
+            head_start_us = 2 * head_start_us + 10;
         }
         assert_eq!(operator.request_with("DELETE", "/api/v1/ephemeral/queue/q", &[], b"").status, 200);
     }
