@@ -98,6 +98,7 @@ impl<T: Copy> Log<T> {
             let appends = writes.appends.iter().filter(|append| append.partition == slot).count();
             partition.inflight.check(appends, |job| self.commits.is_in_flight(job));
         }
+        self.deferred_ends.check(|partition| self.cache[partition].inflight.any());
     }
 
     /// A cursor is locked by exactly one write. Groups belong to cached queues, and their timers are set.

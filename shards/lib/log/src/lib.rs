@@ -79,7 +79,7 @@ use self::{
         operations::Operations,
         waitlists::Waitlists,
     },
-    peers::refresh::Refresh,
+    peers::{log_ends::DeferredEnds, refresh::Refresh},
     pops::{herd::Herd, leases::Leases},
     reads::{answer_room::AnswerRoom, read_ahead::ReadAhead},
     reports::Reports,
@@ -149,6 +149,7 @@ pub struct Log<T> {
 
     // What is known of the store's rows.
     cache: Cache,
+    deferred_ends: DeferredEnds,
     groups: Table<GroupSlot, Group>,
     leases: Leases,
     room: Room,
@@ -281,6 +282,7 @@ impl<T: Copy> Log<T> {
             pacing: Pacing::default(),
             read_ahead: ReadAhead::default(),
             refresh: Refresh::default(),
+            deferred_ends: DeferredEnds::default(),
             retention: Retention::default(),
             losses: Losses::default(),
             timers: Timers::new((config.seed | 1).cast_signed()),

@@ -4,11 +4,7 @@
 //! segment that it follows, so that the store skips it if the first was skipped, even if another broker has written
 //! just as many messages meanwhile. After that, what was to follow the first segment is planned again.
 
-use queen_model::{
-    kafka::transactions::Visibility,
-    record::Records,
-    store::{ChangedPartition, JobId, Load},
-};
+use queen_model::{kafka::transactions::Visibility, record::Records, store::JobId};
 
 use crate::{
     Log,
@@ -23,9 +19,6 @@ pub(crate) struct InflightAppends {
     count: u32,
     /// The last one that was sent, while it is in commit and may be followed. `None` once one before it was skipped.
     last: Option<InflightAppend>,
-    /// The highest end of the log that was reported meanwhile. Either one of these appends or another broker has caused
-    /// it.
-    deferred_end: Option<Box<ChangedPartition>>,
     /// An operation that waits for the partition. While it does, no append follows the one in commit.
     reserved_by: Option<OpKey>,
 }
@@ -76,18 +69,6 @@ impl InflightAppends {
         self.last = None;
         self.count -= 1;
     }
-
-    /// Keeps a reported end of the log until it can be compared with what these appends have written.
-    pub(crate) fn defer_log_end(&mut self, end: &ChangedPartition) {
-        if self.deferred_end.as_ref().is_none_or(|known| (known.next, known.stamp_us) < (end.next, end.stamp_us)) {
-            self.deferred_end = Some(Box::new(end.clone()));
-        }
-    }
-
-    /// Takes the reported end of the log, once no append is in progress.
-    fn take_deferred_end(&mut self) -> Option<Box<ChangedPartition>> {
-        self.deferred_end.take_if(|_| self.count == 0)
-    }
 }
 
 impl<T: Copy> Log<T> {
@@ -121,46 +102,6 @@ impl<T: Copy> Log<T> {
         !ids.is_empty() && records.hashes.iter().any(|hash| *hash != 0 && ids.contains_key(hash))
     }
 
-    /// Processes the end of a partition's log as the store reports it. If another broker has written, the groups check
-    /// the partition again. Returns whether that was news.
-    pub(crate) fn observe_log_end(&mut self, key: PartitionSlot, end: &ChangedPartition) -> bool {
-        let &ChangedPartition { next, stamp_us, visibility, .. } = end;
-        let partition = &mut self.cache[key];
-        if partition.inflight.any() {
-            partition.inflight.defer_log_end(end);
-            return false;
-        }
-        if next <= partition.next {
-            // Its row will tell. If messages were lost, the operations that wait behind them have the row read.
-            let (is_same, is_stale) = (stamp_us == partition.stamp_us, partition.stale);
-            let (id, queue) = (partition.id, partition.queue);
-            let has_lost = self.has_lost(key, next, is_same);
-            if has_lost && self.has_kafka_clients(queue) {
-                self.read_for_topic(queue, Load::PartitionById(id));
-            }
-            let is_news = !is_stale && has_lost;
-            if is_news {
-                self.cache[key].stale = true;
-                self.evaluate_groups(key);
-            }
-            return is_news;
-        }
-        partition.stale = true;
-        partition.known_by = self.jobs.last();
-        self.cache.advance(key, next, stamp_us, visibility);
-        self.confirm_for_kafka(key);
-        self.note_stable_offset(key);
-        self.update_groups(key, true);
-        true
-    }
-
-    /// Ends an append. After the last one, processes the log end that was reported meanwhile.
-    pub(crate) fn append_is_over(&mut self, key: PartitionSlot) {
-        if let Some(end) = self.cache[key].inflight.take_deferred_end() {
-            self.observe_log_end(key, &end);
-        }
-    }
-
     /// Handles an append that was not written. The pushes in it and in the segment that follows it are planned again,
     /// after the partition's row was read.
     pub(crate) fn append_failed(&mut self, append: AppendPlan) {
@@ -184,6 +125,5 @@ impl InflightAppends {
         assert_eq!(self.count as usize, appends, "a partition counts its appends");
         assert!(appends <= 2, "at most one append follows another");
         assert!(self.last.is_none_or(|last| is_in_commit(last.job)), "only an append in commit can be followed");
-        assert!(self.deferred_end.is_none() || self.any(), "a log end is only deferred during an append");
     }
 }

@@ -1,4 +1,5 @@
 //! How this broker and the others on the same store learn of each other's writes.
 
 pub(crate) mod hints;
+pub(crate) mod log_ends;
 pub(crate) mod refresh;

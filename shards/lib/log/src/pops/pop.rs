@@ -150,6 +150,9 @@ impl<T: Copy> Log<T> {
         if self.has_mixed_priorities(&pop.groups) && self.refresh_once(key, &mut pop.refreshed, &pop.groups) {
             return StepResult::Pending;
         }
+        if pop.refreshed && pop.first_read != FirstRead::Done && self.await_deferred_ends_of(key, pop, one) {
+            return StepResult::Pending;
+        }
         self.count_skipped(pop);
         let wait_for_more = self.may_wait_for_more(key);
         let mut budget = PopBudget {
@@ -193,6 +196,14 @@ impl<T: Copy> Log<T> {
         let options = ClaimOptions { auto_ack: pop.request.auto_ack, lease_s: pop.request.lease_s };
         self.claim(key, options, claims);
         StepResult::Pending
+    }
+
+    /// Makes a pop wait for what its refresh has found and could not apply yet. Returns whether it waits.
+    fn await_deferred_ends_of(&mut self, key: OpKey, pop: &PopOp, one: Option<(GroupSlot, PartitionSlot)>) -> bool {
+        match one {
+            Some((_, partition)) => self.await_deferred_end(key, partition),
+            None => pop.groups.iter().any(|&group| self.await_deferred_ends(key, self.groups[group].queue)),
+        }
     }
 
     fn conflates_any(&self, groups: &[GroupSlot]) -> bool {

@@ -116,7 +116,10 @@ impl<T: Copy> Log<T> {
         };
         // Another broker may have written up to there.
         let is_ahead = entry.offset > self.cache[partition].next;
-        if self.reread_partition(key, partition) || is_ahead && !self.is_confirmed(key, partition) {
+        if self.reread_partition(key, partition)
+            || is_ahead && !self.is_confirmed(key, partition)
+            || fetch.request.max_wait_ms == 0 && self.await_deferred_end(key, partition)
+        {
             return None;
         }
         let (row, more) = (&self.cache[partition], Some(Awaited::Messages(partition)));

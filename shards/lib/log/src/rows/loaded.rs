@@ -7,7 +7,7 @@ use queen_model::{
     id::{PartitionId, QueueId},
     row::{CursorRow, GroupRow, PartitionRow, QueueRow, SegmentRow},
     segment::{Segment, SegmentError, layout},
-    store::{Created, GROUPS_PER_QUEUE, Load, Loaded},
+    store::{ChangedPartition, Created, GROUPS_PER_QUEUE, Load, Loaded},
     stored::Packer,
 };
 
@@ -249,6 +249,10 @@ impl<T: Copy> Log<T> {
         }
         if !partition.inflight.any() && partition.next == row.next {
             partition.confirmed_by = self.jobs.current();
+        } else if row.next > partition.next {
+            // It has come during an append.
+            let (&PartitionRow { id, number, next, stamp_us, visibility, .. }, queue) = (row, self.cache[queue].row.id);
+            self.observe_log_end(key, &ChangedPartition { queue, partition: id, number, next, stamp_us, visibility });
         }
         if new {
             self.wake_awaiting_creation();

@@ -14,6 +14,7 @@ mod clock_steps;
 mod cluster;
 mod compaction;
 mod damage;
+mod deferred_ends;
 mod directed;
 mod epochs;
 mod eviction;
