@@ -14,6 +14,7 @@ mod forwarding;
 mod handover;
 mod handshakes;
 mod late;
+mod locks;
 mod loss;
 mod peer;
 mod proxy;

@@ -7,6 +7,7 @@ use super::{
     WAIT,
     cluster::{Cluster, Durable as _, MeshNode, database, free_port, start},
     eventually,
+    locks::{Lock, blocked_sessions, sql},
     peer::Peer,
 };
 use crate::common::{Broker, unique};
@@ -206,4 +207,31 @@ fn the_store_overrides_the_switches_that_a_peer_announces() {
         let state = broker.connect().get(PUSHES).json();
         (state["maintenanceMode"] == false && state["popMaintenanceMode"] == false).then_some(())
     });
+}
+
+/// `queen maintenance off` ends one switch after the other, and the first makes every broker read both.
+#[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
+fn a_read_from_before_a_switch_does_not_undo_it() {
+    let (database, port) = (database(), free_port());
+    let broker = start(&MeshNode { id: "told", port, peers: &[free_port()] }, &[("DATABASE_URL", &database)]);
+    let mut peer = Peer::connect_legacy(port, "by-hand");
+    put(&broker, PUSHES, true);
+    put(&broker, POPS, true);
+    let mut switch_off = |name: &str, field: &str, message| {
+        sql(&database, &format!("UPDATE queen.switch SET enabled = false WHERE name = '{name}'"));
+        peer.send(&message);
+        eventually("the switch of the peer", || (broker.connect().get(PUSHES).json()[field] == false).then_some(()));
+    };
+    // The features are read after the switches.
+    let lock = Lock::take(&database, "feature", "ACCESS EXCLUSIVE");
+    switch_off("maintenance", "maintenanceMode", Message::Maintenance(false));
+    eventually("the read to wait", || (blocked_sessions(&database) > 0).then_some(()));
+    switch_off("pop_maintenance", "popMaintenanceMode", Message::PopMaintenance(false));
+    drop(lock);
+    // This comes after all reads.
+    put(&broker, PUSHES, true);
+    let changes = |switch: &str| broker.log().matches(&format!("{switch} maintenance: durable")).count();
+    eventually("the last switch in the log", || (changes("push") == 3).then_some(()));
+    assert_eq!(changes("pop"), 2, "{}", broker.log());
 }

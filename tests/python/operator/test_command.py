@@ -476,7 +476,6 @@ def test_maintenance_holds_for_all_brokers_and_is_a_warning(clis, queue):
         eventually("the message in the status", lambda: a.json("status")["spool"]["pendingMessages"] == 1)
         assert "keeps 1 in its spool" in a.run("push", queue, 2, "-o", "table")[0]
         assert a.json("check", "health", "-o", "json", code=1)["state"] == "warning"
-        # `maintenance show` reads the database. A broker that learns of a switch there passes it on, perhaps after its end.
         eventually("the switch at another broker", lambda: b.json("status")["maintenance"]["push"])
         assert a.json("maintenance", "on", "pop") == a.json("maintenance", "show") == {"push": True, "pop": True}
         eventually("both switches everywhere", lambda: all(all(cli.json("status")["maintenance"].values()) for cli in clis))

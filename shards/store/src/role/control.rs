@@ -55,6 +55,8 @@ struct ControlJob {
     ticket: Option<Ticket>,
     ask: ControlAsk,
     since: Instant,
+    /// The switches that peers have announced while it ran. What it has read of them may be older.
+    announced: Vec<(Switch, bool)>,
 }
 
 impl ControlState {
@@ -148,11 +150,12 @@ impl ControlState {
             }
             let mut control = Control::clone(&self.control);
             control.set(switch, on);
-            let is_news = control != *self.control;
             self.update(control, port);
-            if is_news || switch == Switch::PopMaintenance {
-                self.reload(database);
+            if let Some(ControlJob { announced, .. }) = self.jobs.front_mut() {
+                announced.retain(|&(other, _)| other != switch);
+                announced.push((switch, on));
             }
+            self.reload(database);
         }
     }
 
@@ -188,10 +191,15 @@ impl ControlState {
     }
 
     /// Takes all switches and grants, and whether the running job has changed any.
-    fn confirm(&mut self, control: Control, changed: bool, port: &Port<StoreProtocol>) -> StoreAnswer {
+    fn confirm(&mut self, mut control: Control, changed: bool, port: &Port<StoreProtocol>) -> StoreAnswer {
+        let ControlJob { ask, announced, .. } = &self.jobs[0];
+        // An outdated value would be passed on, and undo the switch at every broker. The reload that follows decides.
+        for &(switch, on) in announced.iter().filter(|(it, _)| !matches!(ask, ControlAsk::Set(own, _) if own == it)) {
+            control.set(switch, on);
+        }
         self.confirmed = Some(switches(&control));
         self.has_other_news |=
-            matches!(self.jobs[0].ask, ControlAsk::Set(Switch::Keys | Switch::TimersSchedule | Switch::TimersFire, _));
+            matches!(ask, ControlAsk::Set(Switch::Keys | Switch::TimersSchedule | Switch::TimersFire, _));
         self.update(control, port);
         self.answer(changed)
     }
@@ -235,7 +243,7 @@ impl ControlState {
         if self.jobs.is_empty() {
             start(ask.clone(), database);
         }
-        self.jobs.push_back(ControlJob { ticket, ask, since: Instant::now() });
+        self.jobs.push_back(ControlJob { ticket, ask, since: Instant::now(), announced: Vec::new() });
     }
 
     /// Replaces the switches and grants. If anything changed, this raises the version and answers those who watch it.
