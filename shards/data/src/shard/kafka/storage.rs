@@ -207,9 +207,10 @@ impl Storage for StoreRole {
     }
 
     async fn is_full(&self, tenant: TenantId, arrival: &Arrival) -> bool {
-        let request = Request::Room(tenant, arrival.clone());
-        self.shard.node.config.has_job_options
-            && matches!(self.shard.store.request(request).await, Err(Failure::QueueFull(_)))
+        if !self.shard.node.config.has_job_options {
+            return false;
+        }
+        matches!(self.shard.store.request(Request::Room(tenant, arrival.clone())).await, Err(Failure::QueueFull(_)))
     }
 
     fn append(
