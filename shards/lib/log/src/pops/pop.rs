@@ -98,6 +98,11 @@ impl PopOp {
         self.request.partitions.min(self.request.batch) as usize
     }
 
+    /// Whether it has had its refresh, and has not waited for new messages yet.
+    fn has_just_refreshed(&self) -> bool {
+        self.refreshed && self.first_read != FirstRead::Done
+    }
+
     /// An answer without messages.
     pub(crate) fn empty(&self) -> Popped {
         Popped {
@@ -150,9 +155,6 @@ impl<T: Copy> Log<T> {
         if self.has_mixed_priorities(&pop.groups) && self.refresh_once(key, &mut pop.refreshed, &pop.groups) {
             return StepResult::Pending;
         }
-        if pop.refreshed && pop.first_read != FirstRead::Done && self.await_deferred_ends_of(key, pop, one) {
-            return StepResult::Pending;
-        }
         self.count_skipped(pop);
         let wait_for_more = self.may_wait_for_more(key);
         let mut budget = PopBudget {
@@ -167,6 +169,8 @@ impl<T: Copy> Log<T> {
         if let Some((group, partition)) = one {
             if let CandidateCheck::Claim(claim) = self.check_candidate(key, group, partition, &mut budget) {
                 claims.push(claim);
+            } else if pop.has_just_refreshed() && self.ops[key].waits() == 0 {
+                self.await_deferred_end(key, partition);
             }
         } else {
             self.check_groups_of(key, pop, &mut claims, &mut budget);
@@ -198,14 +202,6 @@ impl<T: Copy> Log<T> {
         StepResult::Pending
     }
 
-    /// Makes a pop wait for what its refresh has found and could not apply yet. Returns whether it waits.
-    fn await_deferred_ends_of(&mut self, key: OpKey, pop: &PopOp, one: Option<(GroupSlot, PartitionSlot)>) -> bool {
-        match one {
-            Some((_, partition)) => self.await_deferred_end(key, partition),
-            None => pop.groups.iter().any(|&group| self.await_deferred_ends(key, self.groups[group].queue)),
-        }
-    }
-
     fn conflates_any(&self, groups: &[GroupSlot]) -> bool {
         groups.iter().any(|&group| self.groups[group].row.as_ref().is_some_and(|row| row.conflation))
     }
@@ -223,6 +219,10 @@ impl<T: Copy> Log<T> {
             }
             self.check_group(key, group, claims, budget);
             awaits_page |= budget.is_left() && self.top_up(key, pop, group, true);
+            let has_nothing = claims.is_empty() && self.ops[key].waits() == 0;
+            if has_nothing && pop.has_just_refreshed() && self.await_deferred_ends(key, self.groups[group].queue) {
+                break;
+            }
         }
         if awaits_page || claims.is_empty() && self.ops[key].waits() == 0 && self.await_pages(key, pop) {
             // That is no round of reading segments.
@@ -307,6 +307,9 @@ impl<T: Copy> Log<T> {
             return CandidateCheck::Nothing;
         }
         let conflates = self.groups[group].row.as_ref().is_some_and(|row| row.conflation);
+        if conflates && self.await_deferred_end(key, partition) {
+            return CandidateCheck::Pending;
+        }
         let (row, name) = (&mut self.cache[partition], &self.groups[group].name);
         let first = row.past_gaps_for(next, Some(name));
         let from =

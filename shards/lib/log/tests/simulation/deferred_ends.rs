@@ -1,6 +1,7 @@
 //! A broker's own append hides none of the messages that another broker has acknowledged.
 
 use queen_model::{
+    kafka::request::{TopicRequest, TopicWait},
     request::{Answer, FetchEntry, FetchRequest, Request, Scope},
     store::{Load, Work},
 };
@@ -67,6 +68,42 @@ fn a_fetch_during_an_append_gets_what_another_broker_stored_before() {
     release_one(&mut node);
     let Some(Answer::Fetched(fetched)) = node.answer(token) else { panic!("a fetch") };
     assert_eq!((fetched[0].high_watermark, fetched[0].next), (2, 2));
+}
+
+#[test]
+fn a_conflating_pop_during_an_append_gets_the_newest_message_of_another_broker() {
+    let mut node = Node::new(2);
+    node.push(1, &["a"]);
+    node.push(0, &["b"]);
+    node.holds = Some((1, is_append));
+    node.start_push_to(1, "p", &["c"]);
+    let Request::Pop(mut request) = pop(0, true) else { unreachable!("a pop") };
+    (request.group, request.conflation) = ("newest".into(), Some(true));
+    let token = node.start(1, Request::Pop(request));
+    node.release();
+    assert_ne!(popped(&mut node, token), "a");
+}
+
+#[test]
+fn the_end_of_a_topic_during_an_append_is_behind_what_another_broker_stored_before() {
+    let topic = || Request::Topic(TopicRequest { tenant: TENANT, name: "q".into(), seen: 0, wait: TopicWait::Refresh });
+    let mut node = Node::new(2);
+    node.start_push_to(1, "0", &["a"]);
+    node.ask(1, topic());
+    node.start_push_to(0, "0", &["b"]);
+    node.holds = Some((1, is_append));
+    node.start_push_to(1, "0", &["c"]);
+    let token = node.start(1, topic());
+    release_one(&mut node);
+    let Some(Answer::Topic(Some(update))) = node.answer(token) else { panic!("a topic") };
+    assert_eq!(update.heads[0].watermarks.high, 2);
+}
+
+#[test]
+fn a_pop_that_finds_messages_in_another_partition_does_not_wait_for_that_append() {
+    let mut node = appending_behind(&["c"]);
+    node.start_push_to(0, "other", &["x"]);
+    assert_eq!(payload(&node.take(1)), "x");
 }
 
 #[test]

@@ -195,6 +195,7 @@ impl<T: Copy> Log<T> {
         if self.read_view(key, queue)
             || mem::take(&mut op.needs_new_partitions) && self.await_new_partitions(key, queue)
             || self.await_epochs(key, queue)
+            || wait == TopicWait::Refresh && self.await_deferred_ends(key, queue)
         {
             return StepResult::Pending;
         }
