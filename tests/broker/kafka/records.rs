@@ -100,6 +100,8 @@ pub fn paused_producers_hold_up_no_other_on_64_shards(mode: Mode) {
     let node = Node::start(mode, &[("QUEEN_DATA_SHARDS", "64"), ("QUEEN_IO", io)], &[]);
     assert_eq!(node.connect().create_topic(1), Ok(()));
     let mut paused = Vec::from_iter((0..24).map(|_| node.connect()));
+    // A producer asks for metadata first. A connection without any request is cut off as a stray one, and much sooner.
+    paused.iter_mut().for_each(|client| drop(client.topics()));
     paused.iter_mut().for_each(|client| client.send_unfinished(3_000_000));
     let large = [record(&"x".repeat(900_000))];
     for offset in 0..12 {
