@@ -5,13 +5,15 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
+use crate::common::Database;
+
 /// A session that holds a lock on a table until it is dropped.
 pub struct Lock(Child);
 
 impl Lock {
-    pub fn take(database: &str, table: &str, mode: &str) -> Self {
+    pub fn take(database: &Database, table: &str, mode: &str) -> Self {
         let mut psql = Command::new("psql");
-        psql.args(["-XqAt", database]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        psql.args(["-XqAt", &database.url]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = psql.spawn().expect("psql runs");
         let input = child.stdin.as_mut().expect("its input");
         writeln!(input, "BEGIN; LOCK TABLE queen.{table} IN {mode} MODE; SELECT 'locked';").expect("it reads");
@@ -31,13 +33,7 @@ impl Drop for Lock {
 }
 
 /// The number of sessions that wait for a lock.
-pub fn blocked_sessions(database: &str) -> usize {
+pub fn blocked_sessions(database: &Database) -> usize {
     let count = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
-    sql(database, count).parse().expect("a number")
-}
-
-pub fn sql(database: &str, statement: &str) -> String {
-    let output = Command::new("psql").args(["-XqAt", database, "-c", statement]).output().expect("psql runs");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+    database.sql(count).parse().expect("a number")
 }

@@ -7,10 +7,10 @@ use super::{
     WAIT,
     cluster::{Cluster, Durable as _, MeshNode, database, free_port, start},
     eventually,
-    locks::{Lock, blocked_sessions, sql},
+    locks::{Lock, blocked_sessions},
     peer::Peer,
 };
-use crate::common::{Broker, unique};
+use crate::common::{Broker, Database, unique};
 
 const PUSHES: &str = "/api/v1/system/maintenance";
 /// With this, the status of a push tells whether maintenance is on.
@@ -213,13 +213,13 @@ fn the_store_overrides_the_switches_that_a_peer_announces() {
 #[test]
 #[ignore = "needs PostgreSQL: ./test --all"]
 fn a_read_from_before_a_switch_does_not_undo_it() {
-    let (database, port) = (database(), free_port());
-    let broker = start(&MeshNode { id: "told", port, peers: &[free_port()] }, &[("DATABASE_URL", &database)]);
+    let (database, port) = (Database::new(), free_port());
+    let broker = start(&MeshNode { id: "told", port, peers: &[free_port()] }, &[("DATABASE_URL", &database.url)]);
     let mut peer = Peer::connect_legacy(port, "by-hand");
     put(&broker, PUSHES, true);
     put(&broker, POPS, true);
     let mut switch_off = |name: &str, field: &str, message| {
-        sql(&database, &format!("UPDATE queen.switch SET enabled = false WHERE name = '{name}'"));
+        database.sql(&format!("UPDATE queen.switch SET enabled = false WHERE name = '{name}'"));
         peer.send(&message);
         eventually("the switch of the peer", || (broker.connect().get(PUSHES).json()[field] == false).then_some(()));
     };
