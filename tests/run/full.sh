@@ -3,7 +3,7 @@
 
 readonly FULL_PARTS=(
     long pauses shards simulation fuzz client kill cuts standby upgrade storage tier spool encryption timers jobs engine cluster faults
-    crowd access api answers operator page boards package rembus glommio kafka
+    crowd access api answers operator page boards package rembus glommio kafka kernels
 )
 
 # The releases that a cluster can be upgraded from, and be taken back to. The first has no Kafka port.
@@ -76,6 +76,8 @@ kafka       all tests of the Kafka port, with 14 published clients against the l
             as oracle with the same seeded requests, compaction, a million fuzzed frames, both releases as older brokers, and
             brokers that are stopped, killed and paused under load;
             needs Go 1.21 or newer (within an hour, and some more to install the clients and build the releases once)
+kernels     the broker in qemu on Debian 12's Linux 6.1 and 6.12, with eight cores: where its threads run, freezes under load,
+            and power cuts on ext4 and XFS. QUEEN_KERNELS adds packages or .deb files (five minutes for each kernel)
 LIST
 }
 
@@ -154,6 +156,13 @@ full_faults() {
 # A faster broker has more requests in memory at once.
 full_crowd() {
     run_ignored "./test --full crowd" --release
+}
+
+# Emulation is slow enough with the fastest build.
+full_kernels() {
+    need_packages binutils cpio e2fsprogs qemu-system-x86 xfsprogs
+    cargo build -p queen --release
+    "$PYTHON" -m tests.kernels --broker "$TARGET/release/queen" --keep "$TARGET/kernels"
 }
 
 full_cluster() {
