@@ -363,6 +363,11 @@ fn reload(certificates: &[Arc<Tls>]) {
 /// A panic in any thread ends the process. Otherwise the queues of a dead shard would not be served, and the other
 /// shards would wait for answers that never come.
 fn exit_at_panic(program: Program, info: &PanicHookInfo<'_>) {
+    if let Some(queen_store::disk::DiskFailure(reason)) = info.payload().downcast_ref() {
+        log_fatal(program, reason);
+        log::finish();
+        signal_hook::low_level::exit(1);
+    }
     log::finish();
     let thread = thread::current();
     let name = thread.name().unwrap_or("unnamed");

@@ -54,6 +54,7 @@ static void take_writes(void) {
         if (request->opcode == IORING_OP_POLL_ADD || request->opcode == IORING_OP_ASYNC_CANCEL) continue;
         /* The broker has to run on Linux 6.1, which lacks some other requests. */
         if (request->opcode != IORING_OP_WRITE) abort();
+        int is_inline = !(request->flags & IOSQE_ASYNC);
         struct taken_write *write = malloc(sizeof *write);
         *write = (struct taken_write){.request = *request, .event = eventfd(0, EFD_CLOEXEC), .next = ring.taken};
         ring.taken = write;
@@ -61,7 +62,9 @@ static void take_writes(void) {
             .opcode = IORING_OP_POLL_ADD, .fd = write->event, .poll32_events = POLLIN, .user_data = request->user_data};
         pthread_t thread;
         if (pthread_create(&thread, NULL, run_taken_write, write) != 0) abort();
-        pthread_detach(thread);
+        /* The kernel may make the submitter of such a write wait for the disk. */
+        if (is_inline) pthread_join(thread, NULL);
+        else pthread_detach(thread);
     }
 }
 

@@ -89,8 +89,9 @@ class Store:
         if is_new and creates_topic:
             ok(self.wire.create(width=2))
 
-    def wait_for_its_end(self, last_words):
+    def wait_for_its_end(self, last_words, is_bug=False):
         assert self.node.wait() != 0
+        assert any("this is a bug" in line for line in self.node.log) == is_bug
         eventually(last_words, lambda: any(last_words in line for line in self.node.log))
         self.node.log.clear()
 

@@ -292,6 +292,38 @@ def test_a_missing_file_of_the_journal_is_refused_also_if_no_row_names_it(store,
     assert f'{name(missing)}" is missing' in boot_error(QUEEN_DATA_DIR=store.directory)
 
 
+@pytest.mark.parametrize("frames_left", [0, 1, 2, 3, 3.5])
+def test_a_truncated_journal_is_refused_until_the_loss_is_accepted(killed, boot_error, tmp_path, frames_left):
+    start, end = frames(killed)[int(frames_left)]
+    size = start + int((end - start) * (frames_left % 1))
+    os.truncate(path_of(killed), size)
+    said = boot_error(QUEEN_DATA_DIR=killed.directory)
+    assert f'{name(1)}" is truncated to {size} bytes' in said and "QUEEN_ACCEPT_LOST_BODIES" in said
+    assert "is truncated" in run("backup", killed.directory, tmp_path / "backup").stderr
+    assert run("restore", tmp_path / "restored", killed.directory, "--check").returncode == 1
+    killed.start(**ACCEPT)
+    killed.start()
+    assert killed.wire.ends()[0] == max(1, int(frames_left) - 1)
+
+
+def test_an_emptied_journal_is_refused_also_if_none_of_its_frames_was_applied(killed, boot_error):
+    killed.query("UPDATE journal_file SET applied_bytes = 0")
+    os.truncate(path_of(killed), 0)
+    assert "is truncated to 0 bytes" in boot_error(QUEEN_DATA_DIR=killed.directory)
+
+
+def test_a_file_that_was_trimmed_before_the_database_knew_is_replayed(served, faults):
+    served.append(*range(1, 30))
+    eventually("the next file", lambda: served.query("SELECT holder FROM journal_file") == [(1,), (2,)])
+    catch_up(served.node)
+    with faults.during("wal", "wait"):
+        served.append(*range(30, 45))
+        eventually("the trim", lambda: path_of(served).stat().st_size < 4 * MIB)
+        served.kill()
+    served.start()
+    assert served.wire.values() == values(45)
+
+
 def test_a_backup_of_a_killed_store_has_all_its_frames_and_so_has_a_restore_of_its_directory(killed, tmp_path):
     assert run("backup", killed.directory, tmp_path / "backup").returncode == 0
     assert restored_values(tmp_path / "backup", tmp_path / "one") == values(4)
@@ -320,7 +352,7 @@ def test_frames_wait_for_a_commit_after_one_that_has_failed(served, faults):
 def test_a_frame_that_does_not_fit_the_database_ends_the_process_and_the_store_opens_again(served):
     served.query("DELETE FROM segment WHERE holder = 1")
     served.wire.send(produce_request({0: batch(value(1))}))
-    served.wait_for_its_end("does not fit the database")
+    served.wait_for_its_end("does not fit the database", is_bug=True)
     served.start()
     assert served.wire.ends() == {0: 0, 1: 1} and any("are left out" in line for line in served.node.log)
 

@@ -85,6 +85,17 @@ pub enum SqliteError {
         /// Where the frame begins.
         at: u64,
     },
+    /// A file of the journal has lost its end.
+    #[error(
+        "the journal {path:?} is truncated to {bytes} bytes, so commits that were acknowledged may be missing: put the \
+         whole file back, or restore a backup. To go on without them, start once with QUEEN_ACCEPT_LOST_BODIES=true"
+    )]
+    TruncatedJournal {
+        /// The file.
+        path: PathBuf,
+        /// Its length.
+        bytes: u64,
+    },
     /// The journal has frames that depend on commits which the database lacks.
     #[error(
         "{path:?} is older than the journal in the directory bodies beside it: put the right queen.db back with its \
@@ -164,6 +175,7 @@ impl SqliteError {
             | Self::UnknownBodies { .. }
             | Self::UnusableBodies { .. }
             | Self::DamagedJournal { .. }
+            | Self::TruncatedJournal { .. }
             | Self::OlderThanJournal { .. }
             | Self::UnusableJournal { .. }
             | Self::Thread(_)

@@ -1,8 +1,21 @@
-//! What a file system says about its space.
+//! What a file system says about its space, and what follows when it fails.
 
-use std::{io, path::Path};
+use std::{error::Error, io, panic, path::Path};
 
 use rustix::fs::statvfs;
+
+/// The payload of a panic that is no bug: the disk has failed, and only a new start can find out what it has stored.
+#[derive(Debug)]
+pub struct DiskFailure(pub String);
+
+impl DiskFailure {
+    /// Ends the process, through the program's panic hook.
+    pub fn raise(what: &str, error: &dyn Error) -> ! {
+        panic::panic_any(Self(format!(
+            "{what}: {error}; check the disk and its free space, then start the broker again"
+        )))
+    }
+}
 
 /// The free space for this process on the disk of a directory. `None` if it is unknown: ramfs, tmpfs without a limit and
 /// some network file systems report no size at all.

@@ -32,9 +32,6 @@ const CROWD_ENTERS_MAX: usize = 8;
 /// The lower half of a write's token, which no watch has. The upper half is its key.
 const WRITE: u32 = u32::MAX;
 
-/// A larger write is left to a worker of the kernel, because pinning its pages takes a while.
-const OWN_WRITE_BYTES_MAX: usize = 256 << 10;
-
 /// The maximum amount of memory that the kernel counts as locked for a ring, in bytes: an entry of 64 and an index of 4
 /// for each submission, 16 for each completion, and two pages that are partly filled.
 pub const RING_LOCKED_BYTES: u64 = SUBMISSIONS_MAX as u64 * (64 + 4) + COMPLETIONS_MAX as u64 * 16 + 2 * 4096;
@@ -109,11 +106,14 @@ impl Ring {
     }
 
     /// Starts a write at once, so that the disk works while the other tasks run.
+    ///
+    /// A worker of the kernel issues it, because this thread must not wait for the disk. Inline, it would: ext4 updates the
+    /// file's time in its own journal. Before Linux 6.12 it could also wait for a freeze of the file system, which waits for
+    /// this thread to complete the write before.
     pub(crate) fn write(&mut self, request: Arc<Request>) {
         let (fd, bytes) = (types::Fd(request.file.as_raw_fd()), &(*request.buffer).as_ref()[..request.len]);
         let write = opcode::Write::new(fd, bytes.as_ptr(), u32::try_from(bytes.len()).unwrap_or(u32::MAX));
-        let flags = if bytes.len() > OWN_WRITE_BYTES_MAX { squeue::Flags::ASYNC } else { squeue::Flags::empty() };
-        let entry = write.offset(request.at).rw_flags(libc::RWF_DSYNC).build().flags(flags);
+        let entry = write.offset(request.at).rw_flags(libc::RWF_DSYNC).build().flags(squeue::Flags::ASYNC);
         let key = self.writes.insert(request) as u64;
         self.push(entry.user_data(key << 32 | u64::from(WRITE)));
         let _or_with_the_next_turn = self.ring.submit();

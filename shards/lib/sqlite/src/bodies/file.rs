@@ -100,9 +100,9 @@ impl BodyFile {
     }
 }
 
-/// Gives back the space behind the first `bytes` of a file.
+/// Gives back the space behind the first `bytes` of a file. It never makes the file longer.
 pub(crate) fn trim(file: &File, bytes: u64) {
-    if let Err(error) = file.set_len(bytes) {
+    if let Err(error) = file.metadata().and_then(|found| file.set_len(bytes.min(found.len()))) {
         tracing::debug!(target: LOG_TARGET, "the unused space of a file of bodies stays allocated: {error}");
     }
 }

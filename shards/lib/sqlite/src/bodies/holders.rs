@@ -52,7 +52,7 @@ impl FromSql for State {
 pub(crate) struct Holder {
     pub(crate) number: u64,
     pub(crate) state: State,
-    /// The size of the file once it is sealed, and 0 before.
+    /// The size of the file once it is sealed. Before that it is 0, or for the journal the size that is allocated.
     pub(crate) bytes: u64,
 }
 
@@ -65,7 +65,7 @@ pub(crate) fn all(connection: &Connection) -> Result<Vec<Holder>> {
 
 /// The size of all sealed files.
 pub(crate) fn sealed_bytes(connection: &Connection) -> Result<u64> {
-    connection.one("SELECT coalesce(sum(bytes), 0) FROM holder", [], |row| columns::count(row, 0))
+    connection.one("SELECT coalesce(sum(bytes), 0) FROM holder WHERE state <> 'open'", [], |row| columns::count(row, 0))
 }
 
 /// Whether new bodies may go into files: the feature is on, and is not being turned off.

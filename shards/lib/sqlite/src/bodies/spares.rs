@@ -50,9 +50,9 @@ pub(crate) struct Spares(Worker<SpareJob>);
 
 impl Spares {
     pub(super) fn start(status: Arc<Status>, writer: Sender<Order>, leftovers: Leftovers) -> io::Result<Self> {
-        let Leftovers { spare, changes } = leftovers;
+        let Leftovers { spare, changes, replayed } = leftovers;
         let spare_thread = SpareThread { status, writer, unused: spare, changes };
-        Worker::start("queen-spare", move |jobs| spare_thread.serve(&jobs)).map(Self)
+        Worker::start("queen-spare", move |jobs| spare_thread.serve(replayed, &jobs)).map(Self)
     }
 
     pub(crate) fn run(&self, job: impl FnOnce(&mut SpareThread) + Send + 'static) {
@@ -74,7 +74,7 @@ impl Spares {
     }
 
     /// Seals a file at this size. The writer must have been sent all that names it, because from now on it may be freed.
-    pub(crate) fn seal(&self, number: u64, bytes: u64) {
+    pub(super) fn seal(&self, number: u64, bytes: u64) {
         self.run(move |thread| thread.seal(number, bytes));
     }
 
@@ -101,8 +101,13 @@ pub(crate) struct SpareThread {
 }
 
 impl SpareThread {
-    fn serve(mut self, jobs: &Receiver<SpareJob>) {
-        self.changes.iter().filter(|holder| holder.state == State::Sealed).for_each(|holder| self.trim(*holder));
+    fn serve(mut self, replayed: Vec<Holder>, jobs: &Receiver<SpareJob>) {
+        for holder in self.changes.iter().filter(|holder| holder.state == State::Sealed) {
+            self.trim(holder.number, holder.bytes);
+        }
+        for Holder { number, bytes, .. } in replayed {
+            self.seal_with_length(number, bytes, journal::length::trimmed_bytes(bytes));
+        }
         loop {
             let job = match jobs.try_recv() {
                 Ok(job) => Ok(job),
@@ -122,14 +127,18 @@ impl SpareThread {
         &self.status
     }
 
-    pub(crate) fn seal(&mut self, number: u64, bytes: u64) {
-        let sealed = Holder { number, state: State::Sealed, bytes };
-        self.trim(sealed);
-        self.changes.push(sealed);
+    fn seal(&mut self, number: u64, bytes: u64) {
+        self.seal_with_length(number, bytes, bytes);
+    }
+
+    /// Seals a file with this much content, and trims it to `length_bytes`.
+    pub(crate) fn seal_with_length(&mut self, number: u64, bytes: u64, length_bytes: u64) {
+        self.trim(number, length_bytes);
+        self.changes.push(Holder { number, state: State::Sealed, bytes });
     }
 
     /// Gives back the unused space of a file that is sealed.
-    fn trim(&self, Holder { number, bytes, .. }: Holder) {
+    fn trim(&self, number: u64, bytes: u64) {
         if let Ok(file) = self.status.directory.open_to_write(number) {
             file::trim(&file, bytes);
         }

@@ -26,6 +26,8 @@ pub(crate) struct Leftovers {
     pub(super) spare: Option<u64>,
     /// Rows to write. Writing never goes on in a file of the last run, which may have failed.
     pub(super) changes: Vec<Holder>,
+    /// Files of the journal to trim.
+    pub(super) replayed: Vec<Holder>,
 }
 
 /// Refuses files without a database, before an empty one is made.
@@ -59,7 +61,7 @@ fn try_check(database: &Sqlite, directory: &Directory, accepts_loss: bool) -> Re
     let Replayed { sealed, loss } = replay(connection, directory, Source::Own)?;
     let (rows, are_wanted) =
         (holders::all(connection).map_err(failed)?, holders::are_wanted(connection).map_err(failed)?);
-    let (mut leftovers, mut missing) = (Leftovers { spare: None, changes: sealed }, Vec::new());
+    let (mut leftovers, mut missing) = (Leftovers { replayed: sealed, ..Leftovers::default() }, Vec::new());
     for &Holder { number, state, .. } in &rows {
         let is_named = || holders::is_named(connection, number).map_err(failed);
         let (state, bytes) = match (state, files.binary_search(&number).is_ok()) {

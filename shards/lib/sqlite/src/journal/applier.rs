@@ -83,6 +83,11 @@ impl Applier {
             frames.truncate(1);
         }
         let (number, changes_before) = (self.unapplied.last_commit() + 1, connection.total_changes());
+        for (Frame { placed, .. }, next) in frames.iter().map(|frame| &**frame).zip(self.unapplied.applied() + 1..) {
+            assert_eq!(placed.header.number, next, "each frame is applied once, in order");
+            assert!(next <= self.unapplied.synced(), "no row names a byte that is not synced");
+            assert!(placed.header.commit < number, "a frame depends only on commits that are synced");
+        }
         let attempt = || {
             // Rolled back when dropped.
             let mut transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;

@@ -14,6 +14,7 @@ use std::{
 
 use queen_coop as coop;
 use queen_runtime::RingWrite;
+use queen_storage::disk::DiskFailure;
 use rustix::fs::{AtFlags, FallocateFlags, OFlags, StatxFlags, fallocate, statx};
 
 use super::buffer::Buffer;
@@ -67,6 +68,10 @@ impl JournalFile {
         Ok(Self { number, salt, block_bytes, unwritten, path, cached, direct: direct.map(Arc::new) })
     }
 
+    pub(super) fn bytes(&self) -> io::Result<u64> {
+        Ok(self.cached.metadata()?.len())
+    }
+
     pub(super) fn takes_direct_writes(&self) -> bool {
         self.direct.is_some()
     }
@@ -83,7 +88,7 @@ impl JournalFile {
 
     /// Fails if another program has removed or replaced it, so that no start would find what was written.
     pub(super) fn check_name(&self) -> io::Result<()> {
-        // Asking for its times would make the next write update them.
+        // This reads only the inode in memory. Asking for its times would make the next write update them.
         match statx(&self.cached, "", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::NLINK) {
             Ok(file) if file.stx_nlink == 0 => {
                 Err(io::Error::new(io::ErrorKind::NotFound, "another program has removed or replaced the last one"))
@@ -104,10 +109,7 @@ impl JournalFile {
 
     /// Ends the process after a write or a sync has failed. Those bytes may be a commit or not, which only a replay can settle.
     pub(super) fn give_up(&self, error: &dyn std::error::Error) -> ! {
-        panic!(
-            "cannot write the journal {:?}: {error}; check the disk and its free space, then start the broker again",
-            self.path
-        );
+        DiskFailure::raise(&format!("cannot write the journal {:?}", self.path), error)
     }
 }
 

@@ -8,7 +8,7 @@ use std::{
 
 use queen_storage::random;
 
-use super::{Event, file::JournalFile, rows, unapplied::Unapplied};
+use super::{Event, file::JournalFile, length::trimmed_bytes, rows, unapplied::Unapplied};
 use crate::bodies::{
     spares::{SpareThread, Spares},
     status::{Status, Use},
@@ -136,10 +136,15 @@ impl Files {
         self.is_ordered
     }
 
+    /// The other thread closes it too, because that may wait for the disk.
+    fn seal(&self, file: Arc<JournalFile>, end: u64) {
+        self.spares.run(move |thread| thread.seal_with_length(file.number, end, trimmed_bytes(end)));
+    }
+
     fn seal_open(&mut self) {
         if let Some((file, end)) = self.open.take() {
             self.status.set_open_file(Use::Journal, None);
-            self.spares.seal(file.number, end);
+            self.seal(file, end);
         }
     }
 
@@ -147,7 +152,7 @@ impl Files {
     pub(super) fn seal_all(&mut self) {
         self.seal_open();
         if let Some(next) = self.next.take() {
-            self.spares.seal(next.number, 0);
+            self.seal(next, 0);
         }
     }
 }
@@ -165,10 +170,12 @@ fn make(thread: &mut SpareThread) -> io::Result<JournalFile> {
     let begin = |file| {
         let file = JournalFile::prepare(number, salt, status.directory.path_of(number), file, file_bytes)?;
         status.directory.sync()?;
-        match thread.transact(move |connection| rows::begin_file(connection, number, salt))? {
+        let bytes = file.bytes()?;
+        match thread.transact(move |connection| rows::begin_file(connection, number, salt, bytes))? {
             true => Ok(file),
             false => Err(io::Error::other("the store's feature for it is off")),
         }
     };
-    begin(file).inspect_err(|_| thread.seal(number, 0))
+    // A restart might find its row, though that commit has failed.
+    begin(file).inspect_err(|_| thread.seal_with_length(number, 0, trimmed_bytes(0)))
 }

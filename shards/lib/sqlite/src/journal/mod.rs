@@ -18,7 +18,7 @@
 //! | `guards` | the rows that batches expect |
 //! | `frame`, `fields`, `buffer` | the stored form, and its memory |
 //! | `writing`, `helpers` | the frames under way, and the threads that help with them |
-//! | `files`, `file` | the open file and the next |
+//! | `files`, `file`, `length` | the open file and the next, and how a truncated one is recognized |
 //! | `unapplied`, `applier`, `rows` | the way from the answer into the database |
 //! | `replay` | the same after a crash, and in a backup |
 
@@ -30,6 +30,7 @@ mod files;
 pub mod frame;
 mod guards;
 mod helpers;
+pub(crate) mod length;
 pub(crate) mod replay;
 pub(crate) mod rows;
 pub(crate) mod unapplied;
@@ -331,9 +332,13 @@ impl Journal {
     }
 
     fn start_frame(&mut self, ticket: Ticket, Candidate { mut write, packed, .. }: Candidate, spot: Spot) {
+        // Comparing rows is not cheap.
+        debug_assert!(!ticket.follows(self.waiting.in_sql()), "a frame waits for writes in SQL to its rows");
+        assert!(!self.is_cutting_short, "no frame starts while a replay could find one that has failed");
         let (batch, unapplied, hold) = (batch_of(&mut write), &self.fence.unapplied, self.clock.hold());
         let (number, now_us) = (unapplied.answered() + self.writing.tickets().len() as u64 + 1, hold.now_us());
         let stamps = self.guards.advance(batch, number, now_us);
+        assert!(stamps.iter().all(Option::is_some), "each append of a frame has its guard");
         let committed = Committed { now_us, stamps, cursors: vec![true; batch.cursors.len()] };
         self.guards.evict(unapplied.applied());
         if packed.load().bytes <= SMALL_BYTES_MAX {
@@ -350,6 +355,7 @@ impl Journal {
     }
 
     fn start_in_sql(&mut self, ticket: Ticket, mut write: Write) {
+        debug_assert!(!ticket.follows(self.writing.tickets()), "a write in SQL waits for frames with its rows");
         self.guards.forget(&ticket.scope);
         self.waiting.started_in_sql(ticket);
         write.receipt = Some(Receipt(write.number, Arc::clone(&self.fence.unapplied)));

@@ -18,6 +18,7 @@ use rustix::fs::{Advice, fadvise};
 
 use super::{
     frame::{HEADER_BYTES, Header, Rows},
+    length::{is_truncated, trimmed_bytes},
     rows::{self, FileRow, Placed},
     unapplied::UNAPPLIED_MAX,
 };
@@ -90,7 +91,7 @@ pub(crate) fn trim_files(connection: &Connection, directory: &Directory) -> Resu
     })?;
     for (number, end) in ends.into_iter().filter(|_| loss.is_none()) {
         if let Ok(file) = directory.open_to_write(number) {
-            file::trim(&file, end);
+            file::trim(&file, trimmed_bytes(end));
         }
     }
     Ok(())
@@ -108,8 +109,13 @@ pub(crate) fn read(
     let (mut files, mut missing) = (Vec::new(), None);
     for row in rows::files(connection).map_err(failed)? {
         let path = directory.path_of(row.holder);
-        match open(&path, source) {
-            Ok(file) => files.push(Reading { file, path, row }),
+        match open(&path, source).and_then(|file| Ok((file.metadata()?.len(), file))) {
+            Ok((bytes, file)) => {
+                if is_truncated(&row, bytes) {
+                    missing = missing.or(Some(SqliteError::TruncatedJournal { path: path.clone(), bytes }));
+                }
+                files.push(Reading { file, path, row });
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 missing = missing.or(Some(SqliteError::MissingBodies { path, files: 1 }));
             }

@@ -16,6 +16,8 @@ pub(super) struct FileRow {
     pub(super) holder: u64,
     pub(super) salt: u64,
     pub(super) applied_bytes: u64,
+    /// The size that it was given. Release 0.3 stored 0.
+    pub(super) allocated_bytes: u64,
 }
 
 /// Whether commits are to go to the journal: its feature and that of the files are on, and are not being turned off.
@@ -30,9 +32,11 @@ pub(super) fn files(connection: &Connection) -> Result<Vec<FileRow>> {
     if !connection.table_exists(None, "journal_file")? {
         return Ok(Vec::new());
     }
-    connection.all("SELECT holder, salt, applied_bytes FROM journal_file ORDER BY holder", [], |row| {
+    let sql = "SELECT holder, salt, applied_bytes, coalesce(bytes, 0)
+               FROM journal_file LEFT JOIN holder ON number = journal_file.holder ORDER BY journal_file.holder";
+    connection.all(sql, [], |row| {
         let column = |index| row.get(index).map(i64::cast_unsigned);
-        Ok(FileRow { holder: column(0)?, salt: column(1)?, applied_bytes: column(2)? })
+        Ok(FileRow { holder: column(0)?, salt: column(1)?, applied_bytes: column(2)?, allocated_bytes: column(3)? })
     })
 }
 
@@ -41,12 +45,12 @@ pub(crate) fn file_numbers(connection: &Connection) -> Result<Vec<u64>> {
     Ok(files(connection)?.iter().map(|file| file.holder).collect())
 }
 
-/// Makes a spare a file of the journal. False if no journal is wanted any more.
-pub(super) fn begin_file(connection: &Connection, number: u64, salt: u64) -> Result<bool> {
+/// Makes a spare of this size a file of the journal. False if no journal is wanted any more.
+pub(super) fn begin_file(connection: &Connection, number: u64, salt: u64, bytes: u64) -> Result<bool> {
     if !is_wanted(connection)? {
         return Ok(false);
     }
-    holders::update(connection, Holder { number, state: State::Open, bytes: 0 })?;
+    holders::update(connection, Holder { number, state: State::Open, bytes })?;
     let sql = "INSERT OR REPLACE INTO journal_file (holder, salt) VALUES (?1, ?2)";
     connection.change(sql, [number, salt].map(u64::cast_signed)).map(|_| true)
 }
@@ -78,6 +82,12 @@ impl Placed {
     /// The position behind it.
     pub(super) fn end(&self) -> u64 {
         self.at + self.header.bytes
+    }
+
+    /// Whether a replay finds it next after `last`: right behind that, or at the start of a later file.
+    pub(super) fn follows(&self, last: &Self) -> bool {
+        let adjoins = (self.holder, self.at) == (last.holder, last.end()) || self.holder > last.holder && self.at == 0;
+        adjoins && self.header.number == last.header.number + 1
     }
 
     /// Writes its rows. False if some did not find what they expect, though their guards had held.

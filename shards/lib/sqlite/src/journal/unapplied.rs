@@ -119,6 +119,8 @@ impl Unapplied {
     /// Adds the next frame, before it is answered. Returns whether the writer has to look at [`due`](Self::due) again.
     pub(super) fn push(&self, frame: Frame, is_synced: bool) -> bool {
         let (mut queue, number) = (self.lock(), frame.placed.header.number);
+        assert_eq!(number, self.answered() + 1, "frames are answered in order");
+        assert!(queue.frames.back().is_none_or(|last| frame.placed.follows(&last.placed)), "a replay finds each frame");
         let (was_empty, was_long) = (queue.due.is_none(), queue.load.exceeds(APPLY_FROM));
         queue.load = queue.load + frame.load;
         queue.frames.push_back(Arc::new(frame));
@@ -175,6 +177,7 @@ impl Unapplied {
     pub(super) fn remove(&self, frames: &[Arc<Frame>], taken_at: Instant) {
         let Some(last) = frames.last() else { return };
         let mut queue = self.lock();
+        assert!(Arc::ptr_eq(last, &queue.frames[frames.len() - 1]), "the oldest frames are applied first");
         queue.load = frames.iter().fold(queue.load, |load, frame| load - frame.load);
         queue.frames.drain(..frames.len());
         queue.due = (!queue.frames.is_empty()).then(|| taken_at + APPLY_AFTER);
@@ -208,7 +211,8 @@ impl Unapplied {
     }
 
     pub(super) fn set_last_commit(&self, number: u64) {
-        self.last_commit.store(number, SeqCst);
+        let before = self.last_commit.swap(number, SeqCst);
+        assert_eq!(number, before + 1, "commits are counted one by one");
     }
 
     /// Whether the writer takes further frames.

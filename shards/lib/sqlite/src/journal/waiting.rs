@@ -105,6 +105,10 @@ impl Waiting {
         self.in_sql.push(ticket);
     }
 
+    pub(super) fn in_sql(&self) -> &[Ticket] {
+        &self.in_sql
+    }
+
     pub(super) fn ended_in_sql(&mut self, number: u64) {
         self.in_sql.retain(|ticket| ticket.number != number);
     }

@@ -5,18 +5,17 @@
 //! | synced | through the ring, with `O_DIRECT` and `RWF_DSYNC` |
 //! | synced, behind cached ones | by the helper, with `fdatasync`: `RWF_DSYNC` covers only its own range |
 //! | synced and small, with zeros for the next ones | by the helper, with `O_DIRECT` |
-//! | cached and small | here, to the page cache |
 //! | any other, and what the ring has not written whole | by the helper |
 //!
 //! A synced frame ends on a block, so that no later write touches what it has acknowledged. The ring and the page cache never
-//! write at the same time.
+//! write at the same time. The role's thread writes nothing itself, since even the page cache may wait for the disk.
 
 use std::{
     collections::VecDeque,
     io,
     sync::Arc,
     task::{Poll, Waker},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use queen_model::store::Committed;
@@ -33,18 +32,10 @@ use super::{
 };
 use crate::{clock::Hold, threads::write::Write};
 
-/// A cached frame of up to this size is written on the role's thread.
-const OWN_BYTES_MAX: u64 = 32 << 10;
-
-/// If that takes longer than this, the kernel has made it wait. The helper then writes them, for so many times as long.
-const STALL: Duration = Duration::from_millis(5);
-const STALL_FACTOR: u32 = 200;
-
 /// Who writes a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Way {
     Ring,
-    Here,
     Helper(Blocking),
 }
 
@@ -60,7 +51,7 @@ impl Spot {
     pub(super) fn take(&self, packed: Packed, mut header: Header, hold: Hold) -> (Frame, FrameWrite) {
         let (Self { file, at, way }, load) = (self, packed.load());
         let block_end = |at: u64| at.next_multiple_of(file.block_bytes as u64);
-        let (end, is_cached) = (at + load.bytes, matches!(way, Way::Here | Way::Helper(Blocking::Cached)));
+        let (end, is_cached) = (at + load.bytes, *way == Way::Helper(Blocking::Cached));
         header.bytes = if is_cached { end } else { block_end(end) } - at;
         // A cached frame fills a new block with zeros too. Otherwise the kernel would first read what the file had there.
         let written_bytes = if end > block_end(*at) { block_end(end) - at } else { header.bytes };
@@ -110,8 +101,6 @@ pub(super) struct Writing {
     flights: VecDeque<(Flight, Way, Progress)>,
     /// The number of the last frame that was cached.
     last_cached: u64,
-    /// Until when the helper writes all cached frames.
-    stalls_until: Option<Instant>,
     /// The executor may not turn again, so the ring is of no use.
     is_stopping: bool,
 }
@@ -138,13 +127,10 @@ impl Writing {
         is_cached: bool,
         synced: u64,
     ) -> Option<Spot> {
-        let has_stalled = || self.stalls_until.is_some_and(|until| Instant::now() < until);
         let end = (at + bytes).next_multiple_of(file.block_bytes as u64);
         // The ring keeps no order, so its zeros could overwrite a later frame.
         let has_zeros = file.end_with_zeros(at..end) > end;
-        let way = if is_cached && bytes <= OWN_BYTES_MAX && self.is_idle() && !has_stalled() {
-            Way::Here
-        } else if is_cached {
+        let way = if is_cached {
             Way::Helper(Blocking::Cached)
         } else if self.last_cached > synced || !at.is_multiple_of(file.block_bytes as u64) {
             Way::Helper(Blocking::Synced)
@@ -158,23 +144,33 @@ impl Writing {
     }
 
     pub(super) fn start(&mut self, flight: Flight, way: Way, helpers: &Helpers) {
+        self.assert_may_start(&flight, way);
         if !flight.is_synced {
             self.last_cached = flight.frame.placed.header.number;
         }
         let progress = match way {
             Way::Ring => Progress::InRing(flight.bytes.start_in_ring()),
-            Way::Here => {
-                let (started, written) = (Instant::now(), flight.bytes.write_cached());
-                let took = started.elapsed();
-                self.stalls_until = (took > STALL).then(|| started + STALL_FACTOR * took);
-                Progress::ended(written, &flight)
-            }
             Way::Helper(how) => {
                 helpers.write(flight.write.number, how, flight.bytes.clone());
                 Progress::AtHelper
             }
         };
         self.flights.push_back((flight, way, progress));
+    }
+
+    fn assert_may_start(&self, Flight { frame: Frame { placed, file, .. }, is_synced, .. }: &Flight, way: Way) {
+        let is_on_block = |at: u64| at.is_multiple_of(file.block_bytes as u64);
+        assert!(!self.has_failed(), "no frame follows one that has failed");
+        assert_eq!(*is_synced, way != Way::Helper(Blocking::Cached), "only a cached frame is answered before a sync");
+        assert!(!is_synced || is_on_block(placed.end()), "a synced frame ends on a block");
+        if matches!(way, Way::Ring | Way::Helper(Blocking::Direct)) {
+            assert!(is_on_block(placed.at), "a direct write shares no block with an earlier frame");
+            assert!(self.last_cached <= placed.header.synced, "a direct write does not pass a cached frame");
+        }
+        if let Some((Flight { frame: Frame { placed: last, .. }, .. }, last_way, _)) = self.flights.back() {
+            assert!(last.holder == placed.holder && placed.follows(last), "frames under way adjoin in one file");
+            assert_eq!(*last_way == Way::Ring, way == Way::Ring, "the ring and the helper take turns");
+        }
     }
 
     /// Takes in that the helper has written the frame of this job.

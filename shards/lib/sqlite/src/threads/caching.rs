@@ -19,6 +19,7 @@ use std::{
 };
 
 use queen_model::{kafka::epochs::Restart, store::Work};
+use queen_storage::disk::DiskFailure;
 use queen_storage::job::Job;
 use rusqlite::{Connection, Error, Result, ffi, params};
 
@@ -173,10 +174,7 @@ fn serve_syncs(wal: &File, progress: &Progress, requests: &Receiver<Instant>) {
 }
 
 fn give_up(error: &dyn std::error::Error) -> ! {
-    panic!(
-        "cannot sync the write-ahead log, which has cached commits: {error}; check the disk and its free space, then start \
-         the broker again"
-    );
+    DiskFailure::raise("cannot sync the write-ahead log, which has cached commits", error)
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use std::{
     sync::{Arc, mpsc::Receiver},
 };
 
+use queen_storage::disk::DiskFailure;
 use rusqlite::{Connection, Result};
 
 use super::{readers::open_query_only, worker::Worker};
@@ -113,9 +114,7 @@ fn serve_steps(connection: &Connection, database: &File, requests: &Receiver<Arc
         }
         // SQLite only syncs the database if no commit has come in between.
         if let Err(error) = database.sync_data() {
-            panic!(
-                "cannot sync the database file: {error}; check the disk and its free space, then start the broker again"
-            );
+            DiskFailure::raise("cannot sync the database file", &error);
         }
     }
 }

@@ -88,7 +88,8 @@ impl Run<CountObjects> for FileReader<'_> {
 
 impl Run<MeasureLocal> for FileReader<'_> {
     async fn run(&self, _: &MeasureLocal) -> Result<Local> {
-        let used = "SELECT (page_count - freelist_count) * page_size + (SELECT coalesce(sum(bytes), 0) FROM holder)
+        let used = "SELECT (page_count - freelist_count) * page_size
+                         + (SELECT coalesce(sum(bytes), 0) FROM holder WHERE state <> 'open')
             FROM pragma_page_count, pragma_freelist_count, pragma_page_size";
         let bytes = self.connection.one(used, [], |row| columns::count(row, 0))?;
         let mut local = Local { bytes, counts_inline: true, ..Local::default() };
