@@ -7,7 +7,7 @@ readonly FULL_PARTS=(
 )
 
 # The releases that a cluster can be upgraded from, and be taken back to. The first has no Kafka port.
-readonly RELEASES=(5841d96 38239ad fdbdbe48)
+readonly RELEASES=(5841d96 38239ad fdbdbe48 d51988b6)
 
 # The tests that --full glommio leaves out, as "SUITE NAME: REASON".
 readonly NOT_ON_GLOMMIO=(
@@ -40,17 +40,17 @@ cuts        its connections to PostgreSQL cut under load, 500 times, and two bro
 standby     three brokers under load on a PostgreSQL primary with a synchronous standby, through ten switchovers and ten
             failovers (three minutes)
 upgrade     three brokers replaced by this build under load, one after the other, and back, and one with SQLite; from each
-            release, which is built below target/ once; and a store of the last one with data of every kind (half an hour)
+            release, which is built below target/ once; and stores of the last two with data of every kind (half an hour)
 storage     thousands of simulated power failures of the embedded store, the store's suite with bodiesApart and journal on,
-            off and switched, on both databases, on epoll and on tmpfs, and the long tests of files, space and write caching;
-            needs Go 1.21 or newer (within an hour)
+            off and switched, on both databases, on epoll and on tmpfs, and the long tests of files, space, write caching and
+            stalls; needs Go 1.21 or newer (within an hour)
 tier        old messages in SeaweedFS: 10 GB through three brokers, a kill at every step of an upload and a deletion, outages
             of a minute, and the way back; needs micromamba, and 35 GB of disk (half an hour)
 spool       PostgreSQL stopped under load 20 times, with a broker that is killed while it spools and drains (seven minutes)
 encryption  all tests of encryption at rest, and a change of the key on three brokers under load (three minutes, and some to
             build a release once)
 timers      timers and locks at two brokers, through kills, pauses, outages and wrong clocks (six minutes)
-jobs        all tests of the subject jobs, with their long forms and with the last release as older broker
+jobs        all tests of the subject jobs, with their long forms and with 0.2.0 as older broker
 engine      a published queen-engine as a peer of the mesh, installed from crates.io below target/ once
 cluster     owners of ephemeral queues stopped under load, and whole clusters restarted, 50 times in each way
 faults      faults that take a while to show: standbys of PostgreSQL, consuming beside an old snapshot, the largest input of
@@ -221,7 +221,9 @@ full_upgrade() {
             "$TARGET/quick/durability" upgrade --older "$TARGET/older/$release/queen" --broker "$TARGET/quick/queen" --store "$store"
         done
     done
-    QUEEN_LAST_RELEASE_BIN="$TARGET/older/${RELEASES[-1]}/queen" python_tests tests/python/storage/test_upgrade.py
+    QUEEN_BEFORE_USERS_BIN="$TARGET/older/${RELEASES[2]}/queen" \
+        QUEEN_LAST_RELEASE_BIN="$TARGET/older/${RELEASES[-1]}/queen" \
+        python_tests tests/python/storage/test_upgrade.py
 }
 
 full_storage() {
@@ -262,10 +264,10 @@ full_timers() {
 }
 
 full_jobs() {
-    build_older "${RELEASES[-1]}"
+    build_older "${RELEASES[2]}"
     build_all
     shorten_path
-    QUEEN_LAST_RELEASE_BIN="$TARGET/older/${RELEASES[-1]}/queen" python_tests -n 2 tests/python/jobs
+    QUEEN_BEFORE_USERS_BIN="$TARGET/older/${RELEASES[2]}/queen" python_tests -n 2 tests/python/jobs
 }
 
 full_answers() {
@@ -354,9 +356,9 @@ full_kafka() {
 
 full_access() {
     need_kafka_clients
-    build_older "${RELEASES[-1]}"
+    build_older "${RELEASES[2]}"
     build_broker
-    QUEEN_LAST_RELEASE_BIN="$TARGET/older/${RELEASES[-1]}/queen" python_tests --timeout 0 -n 2 tests/python/access
+    QUEEN_BEFORE_USERS_BIN="$TARGET/older/${RELEASES[2]}/queen" python_tests --timeout 0 -n 2 tests/python/access
 }
 
 full_fuzz() {

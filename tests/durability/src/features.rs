@@ -63,10 +63,11 @@ impl LastUpgrade {
         Ok(())
     }
 
-    /// Turns all features on at one broker, and runs transactions at each, the others first.
-    pub fn enable_and_transact(&self) -> Result<(), RunError> {
-        for feature in features_off(self.upgraded[0].0)? {
-            let answer = enable(self.upgraded[0].0, &feature)?;
+    /// Turns all features on at one broker, and runs transactions at each, the others first. Returns whether any was off.
+    pub fn enable_and_transact(&self) -> Result<bool, RunError> {
+        let off = features_off(self.upgraded[0].0)?;
+        for feature in &off {
+            let answer = enable(self.upgraded[0].0, feature)?;
             require(answer.status == 200, || format!("after the last upgrade, {feature} gets {}", answer.text()))?;
         }
         for (number, &(http, kafka)) in self.upgraded.iter().enumerate().rev() {
@@ -86,7 +87,7 @@ impl LastUpgrade {
                 format!("of an abort and a commit at {kafka}, a pop gets {}", popped.text())
             })?;
         }
-        Ok(())
+        Ok(!off.is_empty())
     }
 }
 

@@ -81,7 +81,7 @@ pub fn run(context: &Context<'_>, older: &Path, rounds: u32) -> Result<Verdict, 
         older_brokers.replace(&mut brokers[broker], newer, true, &load)?;
         last.check_refusals(&addresses)?;
     }
-    last.enable_and_transact()?;
+    let has_new_features = last.enable_and_transact()?;
     println!("new features were refused until the last upgrade, and transactions work at every broker");
     context.holders().turn_on(addresses[0])?;
     let ephemeral = ephemeral.map(Ephemeral::finish).transpose()?;
@@ -111,8 +111,13 @@ pub fn run(context: &Context<'_>, older: &Path, rounds: u32) -> Result<Verdict, 
         verdict.figures.extend(ephemeral.figures);
     }
     verdict.violations.extend(brokers.iter().flat_map(reported_losses));
-    check_no_way_back(&mut brokers[0], older)?;
-    println!("the older version refuses the store now");
+    if has_new_features {
+        check_no_way_back(&mut brokers[0], older)?;
+        println!("the older version refuses the store now");
+    } else {
+        brokers[0].replace(older)?;
+        println!("the older version has every feature, and still opens the store");
+    }
     context.holders().require_use(require_enough_messages(verdict))
 }
 

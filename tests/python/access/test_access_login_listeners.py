@@ -105,9 +105,9 @@ def check_stand_in(node, port, lacking):
 
 
 @pytest.mark.full
-def test_the_last_release_stays_in_a_cluster_with_several_listeners(start_node, database):
+def test_the_release_before_users_stays_in_a_cluster_with_several_listeners(start_node, database):
     [port] = free_ports(1)
-    older = start_node(program=os.environ["QUEEN_LAST_RELEASE_BIN"], **patient_settings(database, 2))
+    older = start_node(program=os.environ["QUEEN_BEFORE_USERS_BIN"], **patient_settings(database, 2))
     node = start_node(**patient_settings(database, 1), **{EXTRA: listener(port)})
     check_stand_in(node, port, older)
     assert node.stop() == 0

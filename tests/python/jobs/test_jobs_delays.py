@@ -236,8 +236,8 @@ def test_retry_delay_does_not_grow_and_backoff_wins_over_it(start_node, time_fac
 
 
 @pytest.mark.full
-def test_the_last_release_stores_no_delay_of_a_second_and_its_write_ends_a_delay(job_store):
-    older = job_store.start(os.environ["QUEEN_LAST_RELEASE_BIN"], QUEEN_STORE_FEATURES="none")
+def test_the_release_before_users_stores_no_delay_of_a_second_and_its_write_ends_a_delay(job_store):
+    older = job_store.start(os.environ["QUEEN_BEFORE_USERS_BIN"], QUEEN_STORE_FEATURES="none")
     jobs = Jobs(older.broker.url)
 
     def replace(program):
@@ -250,7 +250,7 @@ def test_the_last_release_stores_no_delay_of_a_second_and_its_write_ends_a_delay
     replace(None)
     jobs.ack(jobs.pop()[0], "failed")
     jobs.ack(jobs.pop()[0], "failed", retryAfterMs=HOUR_MS)
-    replace(os.environ["QUEEN_LAST_RELEASE_BIN"])
+    replace(os.environ["QUEEN_BEFORE_USERS_BIN"])
     jobs.ack(jobs.pop()[0], "retry")
     replace(None)
     assert names(jobs.pop()) == ["a"]

@@ -209,12 +209,12 @@ def test_they_count_for_the_limits_of_tenants_clients_bodies_and_fetches(start_n
 
 
 @pytest.mark.full
-def test_the_last_release_delivers_such_messages_and_keeps_their_headers(store, start_node):
+def test_the_release_before_users_delivers_such_messages_and_keeps_their_headers(store, start_node):
     node = start_node(**store, **OFF)
     ok(node.connect().create())
     push(node, item(headers=HEADERS), item(ENVELOPE, headers=HEADERS))
     node.stop()
-    node.restart(os.environ["QUEEN_LAST_RELEASE_BIN"])
+    node.restart(os.environ["QUEEN_BEFORE_USERS_BIN"])
     first, second = node.pop("batch=2")
     assert (first["data"], second["data"], headers_of([first, second])) == (1, ENVELOPE, [MISSING, MISSING])
     assert [record.headers for record in node.connect().records()] == [(), OWN]

@@ -1,4 +1,4 @@
-"""A store of the last release, with all its features and data of every kind, opens whole, and still does there afterwards."""
+"""A store of a release, with all its features and data of every kind, opens whole, and still does there afterwards."""
 
 import contextlib
 import os
@@ -7,19 +7,24 @@ import subprocess
 import pytest
 from conftest import TIMEOUT_S, eventually
 from encrypted_queues import KEY, OLD_KEY, configure, messages
+from job_site import HOUR_MS, SWITCH, Jobs, names
 from kafka_batches import Record, batch
 from kafka_compaction import EAGER, read
 from kafka_node import HttpNode, Node
 from kafka_transactions import Brokers, Producer
 from kafka_wire import ok
 from lock_clients import Api
+from storage_site import Store, values
+from store_features import catch_up
+from stream_queries import Query, upsert
 from tier_site import NEVER_S, Site, digests, noise
-from users import USERS, Caller, Operator
+from users import OPERATOR_KEY, USERS, Caller, Operator
 
 pytestmark = pytest.mark.full
 
 MOVED, APART = noise(3, seed=1), noise(3, seed=2)
 HOUR_S = 3600
+HEADERS = {"type": "paid"}
 
 
 def replace(node, program=None, **changes):
@@ -36,7 +41,7 @@ def timer(key, delay_ms):
 
 
 class Data:
-    """Writes data of every kind with a broker of the last release."""
+    """Writes data of every kind with a broker of a release."""
 
     def __init__(self, site, older):
         self.node = node = site.start(program=older, **{KEY: OLD_KEY})
@@ -99,6 +104,46 @@ class Data:
         assert ok(brokers.stable_offset(self.group)).committed_offset == 7
 
 
+class DataWithUsers:
+    """Writes what 0.3.0 has added: users, rules, headers, delays, redrives for one group, stream state and ephemeral options."""
+
+    def __init__(self, url):
+        self.admin, self.jobs = admin, jobs = Operator(url), Jobs(url, key=OPERATOR_KEY)
+        assert all(feature["enabled"] for feature in jobs.ok("GET", "system/features")["features"])
+        self.ann, self.removed = admin.add_user("ann", password="a long password"), admin.add_user("bob")
+        admin.remove_user("bob")
+        admin.allow("ann", "write", "pay", pattern="prefixed")
+        admin.deny("ann", "write", "payroll")
+        admin.set_quota("ann", producerByteRate=1_000_000)
+        for queue in "payments", "payroll":
+            jobs.of(queue).configure(maxSize=100)
+        jobs.ok("POST", "push", {"items": [item | {"headers": HEADERS} for item in jobs.items("delayed")]})
+        jobs.ack(jobs.pop()[0], "failed", retryAfterMs=HOUR_MS)
+        jobs.ack(jobs.pop("billing")[0], "dlq")
+        jobs.ok("POST", "dlq/redrive", {"queue": jobs.queue, "consumerGroup": "billing", "groupOnly": True})
+        jobs.ok("POST", "timers", {"operations": [timer("far", HOUR_MS) | {"headers": HEADERS}]})
+        jobs.ok("POST", "ephemeral/configure", {"queue": "wide", "options": {"sharded": True, "sla": "99% within 5ms"}})
+        self.stream, self.checks = Query(admin, "sums"), 0
+        self.partition = self.stream.partition()
+        assert self.stream.cycle(self.partition, upsert("checks", 0))["success"]
+        self.rules = jobs.ok("GET", "access/rules")["rules"]
+
+    def check(self):
+        jobs = self.jobs
+        assert jobs.ok("GET", "access/rules")["rules"] == self.rules
+        assert [quota["producerByteRate"] for quota in jobs.ok("GET", "access/quotas")["quotas"]] == [1_000_000]
+        attempts = (self.ann, "payments"), (self.ann, "payroll"), (self.ann, "jobs"), (self.removed, "payments")
+        assert [Jobs(jobs.url, queue, user.key).try_push("a").status for user, queue in attempts] == [201, 403, 403, 401]
+        assert jobs.pop() == [], "the delay lasts"
+        assert [(it["data"], it["headers"]) for it in jobs.pop(f"new-{self.checks}", batch=10)] == [("delayed", HEADERS)]
+        assert jobs.ok("GET", "timers/later/far")["headers"] == HEADERS
+        [wide] = jobs.ok("GET", "ephemeral/queues")["queues"]
+        assert wide["options"]["sharded"] and wide["options"]["sla"]
+        assert self.stream.state(self.partition) == {"checks": self.checks}
+        self.checks += 1
+        assert self.stream.cycle(self.partition, upsert("checks", self.checks))["success"]
+
+
 @contextlib.contextmanager
 def serving_users(data_dir, store):
     """The operator of a broker of this build."""
@@ -110,9 +155,9 @@ def serving_users(data_dir, store):
         print("".join(node.log))
 
 
-@pytest.fixture
-def older():
-    return os.environ["QUEEN_LAST_RELEASE_BIN"]
+@pytest.fixture(params=["QUEEN_BEFORE_USERS_BIN", "QUEEN_LAST_RELEASE_BIN"])
+def older(request):
+    return os.environ[request.param]
 
 
 def test_data_of_every_kind_opens_after_an_upgrade_and_after_going_back(store, older, tmp_path):
@@ -136,12 +181,12 @@ def test_data_of_every_kind_opens_after_an_upgrade_and_after_going_back(store, o
         assert digests(wire.values(topic="newer")) == digests(APART)
 
         wire, api = replace(data.node)
-        names = [feature["name"] for feature in api.call("GET", "system/features")["features"]]
-        eventually("all features", lambda: api.send("PUT", "system/features", {"enable": names})[0] == 200)
+        features = [feature["name"] for feature in api.call("GET", "system/features")["features"]]
+        eventually("all features", lambda: api.send("PUT", "system/features", {"enable": features})[0] == 200)
         data.check_what_never_changes(wire, api)
 
 
-def test_a_backup_of_the_last_release_is_restored_and_replaced(older, tmp_path):
+def test_a_backup_of_a_release_is_restored_and_replaced(older, tmp_path):
     with Site(tmp_path) as site:
         data, backup = Data(site, older), tmp_path / "backup"
         environment = {"QUEEN_DATA_DIR": data.node.data_dir}
@@ -156,7 +201,9 @@ def test_a_backup_of_the_last_release_is_restored_and_replaced(older, tmp_path):
         data.check_open_transaction_and_commit()
 
 
-def test_users_wait_for_their_feature_which_then_keeps_the_last_release_out(store, older, tmp_path):
+def test_users_wait_for_their_feature_which_then_keeps_older_releases_out(store, tmp_path):
+    older = os.environ["QUEEN_BEFORE_USERS_BIN"]
+
     def run_older():
         node = HttpNode(tmp_path, older, **store)
         assert node.stop() == 0
@@ -174,3 +221,49 @@ def test_users_wait_for_their_feature_which_then_keeps_the_last_release_out(stor
     assert refused.returncode == 2 and '"access"' in refused.stderr
     with serving_users(tmp_path, store) as admin:
         Caller(admin.url, ann.key).ok("GET", "/auth/me")
+
+
+def test_users_jobs_and_streams_open_after_an_upgrade_and_after_going_back(store, tmp_path):
+    older = os.environ["QUEEN_LAST_RELEASE_BIN"]
+    node = HttpNode(tmp_path, older, **store, **USERS, **SWITCH)
+    try:
+        data = DataWithUsers(node.url)
+        for program in None, older, None:
+            node.kill()
+            node._start_broker(program)
+            data.check()
+        assert names(data.jobs.pop("billing")) == ["delayed"]
+    finally:
+        node.kill()
+        print("".join(node.log))
+
+
+@pytest.mark.parametrize("is_upgrade", [True, False], ids=["upgrade", "back"])
+def test_frames_that_are_not_applied_are_replayed_by_the_other_version(tmp_path, faults, is_upgrade):
+    writer, reader = [os.environ["QUEEN_LAST_RELEASE_BIN"], None][::1 if is_upgrade else -1]
+    embedded = Store(tmp_path / "data", QUEEN_BODY_FILE_BYTES=str(4 << 20), **SWITCH)
+    try:
+        embedded.start(program=writer, **faults.settings)
+        embedded.append(0)
+        jobs = Jobs(embedded.node.url)
+        jobs.push("delayed")
+        [delayed], [done], [dead] = jobs.pop(), jobs.pop("done"), jobs.pop("dead")
+        catch_up(embedded.node)
+        applied = embedded.query("SELECT last_frame FROM journal")
+        with faults.during("wal", "wait"):
+            embedded.append(1, 2)
+            jobs.ok("POST", "push", {"items": [item | {"headers": HEADERS} for item in jobs.items("next")]})
+            jobs.ack(delayed, "failed", retryAfterMs=HOUR_MS)
+            jobs.ack(done)
+            jobs.ack(dead, "dlq")
+            [leased] = jobs.ok("GET", "pop/queue/jobs?consumerGroup=dead")["messages"]
+            embedded.kill()
+        assert embedded.query("SELECT last_frame FROM journal") == applied
+        embedded.start(program=reader)
+        jobs = Jobs(embedded.node.url)
+        assert embedded.wire.values() == values(3) and jobs.pop() == []
+        assert [(it["data"], it["headers"]) for it in jobs.pop("done", batch=10)] == [("next", HEADERS)]
+        assert names(jobs.ok("GET", "dlq?queue=jobs")["messages"]) == ["delayed"]
+        jobs.ack(leased)
+    finally:
+        embedded.kill()
