@@ -5,7 +5,7 @@ use queen_listener::net::requests::Reservation;
 use queen_runtime as rt;
 use queen_wire::http::{Decoder, Limits, Phase};
 
-use super::head::HeadCheck;
+use super::{head::HeadCheck, large::is_ephemeral};
 use crate::http::Edge;
 
 /// A connection may hold this much without charging it to the node's budget.
@@ -85,6 +85,10 @@ impl Input {
         self.decoder.forget_request();
         let (needed, mut capacity) = (self.bytes.len() + bytes.len(), self.bytes.capacity());
         if needed > capacity {
+            // The head may not be parsed yet.
+            if let Some(target) = if self.bytes.is_empty() { bytes } else { &self.bytes }.strip_prefix(b"POST ") {
+                self.reservation.set_ephemeral(is_ephemeral(target));
+            }
             // The buffer grows with what arrives, never by the length that the client declares. That only stops it.
             let declared = self.decoder.declared_bytes().filter(|declared| *declared >= needed);
             capacity = (2 * capacity).min(declared.unwrap_or(needed + SPARE_BYTES_MAX)).max(needed);

@@ -23,17 +23,25 @@ pub(super) struct Weight {
     pub(super) bytes: usize,
     /// Whether it is binary, and takes more than one poll.
     pub(super) needs_slices: bool,
+    pub(super) is_ephemeral: bool,
+}
+
+/// Whether a request with this target is for ephemeral queues, as far as the budget for requests is concerned.
+pub(super) fn is_ephemeral(target: &[u8]) -> bool {
+    target.starts_with(b"/api/v1/ephemeral/")
 }
 
 impl Weight {
     /// It may pause.
-    pub(super) fn of(body: &[u8], limits: &Limits) -> Self {
+    pub(super) fn of(request: &Request<'_>, limits: &Limits) -> Self {
+        let (body, is_ephemeral) = (request.body, is_ephemeral(request.path.as_bytes()));
         let packed = Form::of(body).and_then(|form| coop::pausable(|| Packed::read(body, form)).ok());
         // Any other is refused before it is unpacked.
         let packed = packed.filter(|packed| packed.unpacked_bytes() <= limits.body_bytes_max);
-        packed.map_or(Self { bytes: body.len(), needs_slices: false }, |packed| Self {
+        packed.map_or(Self { bytes: body.len(), needs_slices: false, is_ephemeral }, |packed| Self {
             bytes: body.len().max(packed.unpacked_bytes() as usize),
             needs_slices: packed.units() > rt::budget_units(),
+            is_ephemeral,
         })
     }
 }

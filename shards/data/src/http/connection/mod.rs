@@ -405,7 +405,7 @@ impl Connection {
                     }
                 }
                 Decoded::Request { request, consumed: taken } => {
-                    let weight = Weight::of(request.body, &edge.limits);
+                    let weight = Weight::of(&request, &edge.limits);
                     if let Some(refusal) = lack_of_room(&edge, weight) {
                         out.reply(&Frame::last(started), &refusal.into());
                         break Next::Close;
@@ -431,6 +431,7 @@ impl Connection {
                     match outcome {
                         HandlerOutcome::Pending(pending) => {
                             self.timing.parked(&edge, &self.stream, &handled, &pending);
+                            self.copies.set_ephemeral(weight.is_ephemeral);
                             self.copies.resize(pending.memory_bytes(weight.bytes));
                             break Next::AwaitResponse(Box::new(pending));
                         }
@@ -480,7 +481,7 @@ impl Connection {
 fn lack_of_room(edge: &Edge, weight: Weight) -> Option<ApiError> {
     if weight.bytes <= UNCHARGED_BODY_BYTES {
         None
-    } else if !edge.requests.has_room_for_small() {
+    } else if !(edge.requests.has_room_for_small() || weight.is_ephemeral && edge.requests.has_room_for_ephemeral(0)) {
         // Even if its body is charged already: the work on many small items takes ten times as much.
         Some(ApiError::buffered())
     } else {

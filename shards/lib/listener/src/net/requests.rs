@@ -5,6 +5,7 @@
 //! [`Turn`]: if none could finish its message, halves of messages might fill the budget for good.
 
 use std::{
+    cell::Cell,
     rc::Rc,
     sync::{
         Arc,
@@ -26,22 +27,29 @@ const SMALL_BYTES: u64 = 128 * 1024;
 const OVERDRAFT_PARTS: u64 = 4;
 const OVERDRAFT_MIN_BYTES: u64 = 4 * 1024 * 1024;
 
+/// A shard's requests to ephemeral queues may always hold this much, because requests that wait for a stalled store can fill the
+/// budget and its overdraft.
+const EPHEMERAL_MIN_BYTES: u64 = 1024 * 1024;
+
 /// A shard's part of the budget.
 #[derive(Debug)]
 pub struct RequestBudget {
     pool: Pool,
     counter: ResourceCounter,
+    /// The part of `counter` that is for requests to ephemeral queues.
+    ephemeral_bytes: Cell<u64>,
 }
 
 impl RequestBudget {
     /// The part of one of `shards` shards in the node's `pool`.
     pub fn new(pool: &Pool, shards: usize) -> Rc<Self> {
-        Rc::new(Self { pool: pool.clone(), counter: ResourceCounter::new(pool.total(), shards, CHUNK_MAX_BYTES) })
+        let counter = ResourceCounter::new(pool.total(), shards, CHUNK_MAX_BYTES);
+        Rc::new(Self { pool: pool.clone(), counter, ephemeral_bytes: Cell::new(0) })
     }
 
     /// A reservation of no bytes.
     pub fn reservation(self: &Rc<Self>) -> Reservation {
-        Reservation { budget: Rc::clone(self), bytes: 0 }
+        Reservation { budget: Rc::clone(self), bytes: 0, is_ephemeral: false }
     }
 
     /// The most to reserve for what is made from a body of this size. More might never fit, since the body is charged too,
@@ -64,6 +72,11 @@ impl RequestBudget {
     pub fn has_room_for_small(&self) -> bool {
         self.has_room() || self.pool.overdrawn() < (self.pool.total() / OVERDRAFT_PARTS).max(OVERDRAFT_MIN_BYTES)
     }
+
+    /// Whether requests to ephemeral queues may hold this much more, however full the budget is.
+    pub fn has_room_for_ephemeral(&self, more_bytes: u64) -> bool {
+        self.ephemeral_bytes.get() + more_bytes <= EPHEMERAL_MIN_BYTES.min(self.pool.total() / OVERDRAFT_PARTS)
+    }
 }
 
 /// Bytes of the budget. Dropping it frees them.
@@ -71,18 +84,36 @@ impl RequestBudget {
 pub struct Reservation {
     budget: Rc<RequestBudget>,
     bytes: u64,
+    is_ephemeral: bool,
 }
 
 impl Reservation {
+    /// Says whether it is for a request to an ephemeral queue.
+    pub fn set_ephemeral(&mut self, is_ephemeral: bool) {
+        let bytes = self.bytes;
+        self.set_bytes(0);
+        self.is_ephemeral = is_ephemeral;
+        self.set_bytes(bytes);
+    }
+
+    fn set_bytes(&mut self, bytes: u64) {
+        if self.is_ephemeral {
+            self.budget.ephemeral_bytes.update(|held| held - self.bytes + bytes);
+        }
+        self.bytes = bytes;
+    }
+
     /// Changes its size and returns true. If there is no room for that, it stays as it is.
     #[must_use]
     pub fn try_resize(&mut self, bytes: usize) -> bool {
-        let (RequestBudget { pool, counter }, wanted) = (&*self.budget, self.counted(bytes));
+        let (RequestBudget { pool, counter, .. }, wanted) = (&*self.budget, self.counted(bytes));
         if wanted > self.bytes && counter.try_take(pool, wanted - self.bytes) {
-            self.bytes = wanted;
+            self.set_bytes(wanted);
             return true;
         }
-        let fits = wanted <= self.bytes || bytes as u64 <= SMALL_BYTES && self.budget.has_room_for_small();
+        let fits = wanted <= self.bytes
+            || bytes as u64 <= SMALL_BYTES && self.budget.has_room_for_small()
+            || self.is_ephemeral && self.budget.has_room_for_ephemeral(wanted - self.bytes);
         if fits {
             self.resize(bytes);
         }
@@ -91,13 +122,13 @@ impl Reservation {
 
     /// Changes its size to that of what is held already, even if that overdraws the budget.
     pub fn resize(&mut self, bytes: usize) {
-        let (RequestBudget { pool, counter }, wanted) = (&*self.budget, self.counted(bytes));
+        let (RequestBudget { pool, counter, .. }, wanted) = (&*self.budget, self.counted(bytes));
         if wanted > self.bytes {
             counter.charge(pool, wanted - self.bytes);
         } else if wanted < self.bytes {
             counter.give(pool, self.bytes - wanted);
         }
-        self.bytes = wanted;
+        self.set_bytes(wanted);
     }
 
     /// The budget that it is taken from.
@@ -186,6 +217,20 @@ mod tests {
         assert_eq!(small.len(), 64);
         drop((large, small));
         assert!(a.counter.used() + b.counter.used() == 0 && a.has_room());
+    }
+
+    #[test]
+    fn ephemeral_requests_have_a_little_room_beyond_the_overdraft() {
+        let [a, _] = shards();
+        let [mut full, mut overdraft, mut first, mut second] = [(); 4].map(|()| a.reservation());
+        full.resize(12 * MIB);
+        overdraft.resize(12 * MIB);
+        assert!(!first.try_resize(1));
+        first.set_ephemeral(true);
+        second.set_ephemeral(true);
+        assert!(first.try_resize(MIB) && !second.try_resize(1));
+        drop(first);
+        assert!(second.try_resize(MIB));
     }
 
     #[test]
