@@ -172,6 +172,19 @@ def test_a_cycle_that_keeps_its_lease_holds_the_rest_back_in_order(query, other)
     assert ([message["data"] for message in query.pop()], query.output()) == ([3, 4], [0])
 
 
+def test_a_cycle_that_keeps_its_lease_stops_behind_the_last_counted_message_with_its_id(query, other):
+    query.api.ok("POST", "/api/v1/configure", {"queue": query.source, "options": {"dedupWindowSeconds": 0}})
+    for ids, count, left in ("abcd", 3, "bcd"), ("abaca", 4, "ca"), ("bcad", 1, "d"), ("ab", 99, "b"):
+        for name in ids:
+            item = {"queue": query.source, "partition": ids, "transactionId": name, "payload": name}
+            query.api.ok("POST", "/api/v1/push", {"items": [item]})
+        messages = query.pop(ids)
+        partition = messages[0]["partitionId"]
+        assert other.cycle(partition, ack=ack_of(messages, transactionId="a", count=count), release_lease=False)["success"]
+        assert other.cycle(partition, ack=ack_of(messages, status="failed"))["success"]
+        assert "".join(message["data"] for message in other.pop(ids)) == left
+
+
 @pytest.mark.parametrize("last_id", ["same", ""])
 def test_a_cycle_that_keeps_its_lease_counts_past_a_message_for_another_group(query, other, last_id):
     api, source = query.api, query.source

@@ -167,7 +167,7 @@ pub struct CycleAck {
 pub enum Progress {
     /// To its end. The lease ends.
     All,
-    /// By this many messages. The lease stays, and holds back the others.
+    /// By this many messages, or to the last of them that has the named id. The lease stays, and holds back the others.
     Messages(u64),
     /// Not at all. The lease ends, and no failure is counted.
     Nothing,

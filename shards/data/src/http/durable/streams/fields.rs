@@ -69,7 +69,8 @@ pub(crate) const STREAM_CYCLE: &[Field] = &[
     field(
         "release_lease",
         Boolean,
-        "True, the default, completes all leased messages and ends the lease. False completes `count` of them, and keeps it.",
+        "True, the default, completes all leased messages and ends the lease. False keeps it, and completes `count` of \
+         them, but none behind the last of those that has the `transactionId`.",
     ),
 ];
 

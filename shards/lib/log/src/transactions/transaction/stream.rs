@@ -39,6 +39,9 @@ struct Counted {
     version: i64,
     next: u64,
     left: u64,
+    /// The offsets behind the last of them that has the named id, and behind the last that is removed.
+    named_end: Option<u64>,
+    removed_end: Option<u64>,
 }
 
 /// The rollback of a cycle that names something which is not there.
@@ -119,7 +122,7 @@ impl<T: Copy> Log<T> {
         cursor: CursorRef,
     ) -> Result<Option<u64>, Rollback> {
         let CursorRef { group, partition, position } = cursor;
-        let mut named_end = 0;
+        let mut named_end = None;
         if let Some(id) = ack.transaction_id.as_deref() {
             let search = AckSearch::resume(&mut known.named, 1, &position, &ack.group);
             if !self.search_acked(key, search, &[id], partition, &position) {
@@ -134,7 +137,7 @@ impl<T: Copy> Log<T> {
                 return Ok(None);
             }
             match target {
-                Some(AckTarget::InRun(offset)) => named_end = offset + 1,
+                Some(AckTarget::InRun(offset)) => named_end = Some(offset + 1),
                 // Compaction or retention has taken it since it was delivered.
                 Some(AckTarget::Removed) => {}
                 Some(AckTarget::NotFound) if self.cache[partition].log_start > position.next => {}
@@ -144,11 +147,21 @@ impl<T: Copy> Log<T> {
         Ok(match ack.progress {
             Progress::All => Some(position.run_end.max(position.next)),
             Progress::Nothing | Progress::Messages(0) => Some(position.next),
-            // Neither passes too much, but each can fall short: the count at a hole, and the id if the run has it twice.
+            // The count is too high if a client counts its outputs, and falls short at a hole. So the id decides, and the
+            // count only chooses among the messages that may have it.
             Progress::Messages(count) => {
                 known.counted.take_if(|counted| counted.version != position.version);
-                let new = Counted { version: position.version, next: position.next, left: count };
-                self.count_run(key, known.counted.get_or_insert(new), cursor, &ack.group).map(|end| end.max(named_end))
+                let new = Counted {
+                    version: position.version,
+                    next: position.next,
+                    left: count,
+                    named_end: None,
+                    removed_end: None,
+                };
+                let counted = known.counted.get_or_insert(new);
+                let end = self.count_run(key, counted, cursor, ack);
+                let removed_end = counted.removed_end.filter(|_| ack.transaction_id.is_some());
+                end.map(|end| counted.named_end.or(named_end).or(removed_end).unwrap_or(end))
             }
         })
     }
@@ -156,7 +169,7 @@ impl<T: Copy> Log<T> {
     /// Counts the first messages of a run, and returns the offset behind them. `None` while a segment is being read.
     ///
     /// What compaction or retention has removed counts too, since it may have been delivered.
-    fn count_run(&mut self, key: OpKey, counted: &mut Counted, cursor: CursorRef, group: &str) -> Option<u64> {
+    fn count_run(&mut self, key: OpKey, counted: &mut Counted, cursor: CursorRef, ack: &CycleAck) -> Option<u64> {
         let (row, end) = (&self.cache[cursor.partition], cursor.position.run_end.max(cursor.position.next));
         while counted.left > 0 && counted.next < end {
             tick();
@@ -167,9 +180,17 @@ impl<T: Copy> Log<T> {
                 return None;
             }
             let gap = row.gap(offset).filter(|_| row.hole(offset).is_none());
-            match gap.or_else(|| row.hidden_at(offset, Some(group))) {
-                Some(undelivered) => counted.next = undelivered.end,
-                None => (counted.next, counted.left) = (offset + 1, counted.left - 1),
+            if let Some(undelivered) = gap.or_else(|| row.hidden_at(offset, Some(&ack.group))) {
+                counted.next = undelivered.end;
+                continue;
+            }
+            (counted.next, counted.left) = (offset + 1, counted.left - 1);
+            if offset < row.log_start || row.hole(offset).is_some() {
+                counted.removed_end = Some(counted.next);
+            } else if let (Some(cached), Some(id)) = (row.segment(offset), &ack.transaction_id)
+                && cached.segment.has_id(offset, id.as_bytes(), row.number)
+            {
+                counted.named_end = Some(counted.next);
             }
         }
         Some(counted.next.min(end))
