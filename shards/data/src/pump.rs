@@ -127,6 +127,10 @@ impl Edge {
                 return self.answer_later(ticket, "delete_group", async move |edge| edge.drop_group_here(&key).await);
             }
             Ask::Replicate(declaration) => return self.replicate_declaration(declaration, ticket),
+            Ask::RereadDeclarations => {
+                self.reread_declarations();
+                Answer::Taken
+            }
             Ask::Scan(ask) => Answer::Piece(Box::new(self.scan_here(&ask))),
             Ask::Rembus(batch) => return self.rembus.take(*batch, ticket),
             Ask::KafkaGroup(ask) => {

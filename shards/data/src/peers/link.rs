@@ -21,6 +21,7 @@ use queen_wire::peer::{Answer, Ask, Dialing, DialingEvent, Limits, Read, Request
 
 use super::{
     convert,
+    declarations::Missed,
     dial::dial,
     pipe::{FRAME_UNITS, Pipe},
 };
@@ -78,6 +79,8 @@ pub(crate) struct Link {
     is_outage_logged: Cell<bool>,
     /// Until when requests are retried because the first connection is being made. `None` once there was one.
     connecting_until: Cell<Option<Instant>>,
+    /// The declarations that were not announced over it.
+    pub(super) missed: Missed,
 }
 
 /// Receives the answer to a request.
@@ -111,6 +114,7 @@ impl Link {
             wake: Notify::new(),
             is_outage_logged: Cell::new(false),
             connecting_until: Cell::new(Some(Instant::now() + FIRST_CONNECT_MAX)),
+            missed: Missed::default(),
         }
     }
 
@@ -313,7 +317,7 @@ async fn run(peers: &Rc<Peers>, link: &Rc<Link>, outage: &Outage<'_>) -> io::Res
     handshake.ok_or_else(timed_out)??;
     link.connecting_until.set(None);
     outage.end();
-    peers.link_is_up(link);
+    let _announcing = peers.link_is_up(link);
     if link.is_outage_logged.replace(false) {
         tracing::info!(shard = peers.id(), "peer link to {} is up", member.id);
     }

@@ -31,6 +31,11 @@ impl Links {
         self.0.borrow().get(id).map(|entry| Rc::clone(&entry.link))
     }
 
+    /// All links, also those to former members.
+    pub(super) fn all(&self) -> Vec<Rc<Link>> {
+        self.0.borrow().values().map(|entry| Rc::clone(&entry.link)).collect()
+    }
+
     /// Opens links to new members, and closes those to nodes that are no longer needed.
     pub(crate) fn update(&self, peers: &Rc<Peers>, members: &Members) {
         let mut others: Vec<_> = members.members.iter().filter(|member| !members.is_me(member)).cloned().collect();

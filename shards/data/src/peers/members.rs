@@ -29,6 +29,12 @@ impl Peers {
             if self.node.cluster.is_some() {
                 self.note_previous_owners(before.as_deref(), &members);
                 self.links.update(&self, &members);
+                // A member that is gone may not have announced its last changes.
+                if before.is_some_and(|before| {
+                    before.members.iter().any(|former| !members.members.iter().any(|member| member.is_same(former)))
+                }) {
+                    self.reread_declarations();
+                }
                 let peers = Rc::clone(&self);
                 rt::spawn_local(async move { peers.forget_previous_owners().await }).detach();
             }

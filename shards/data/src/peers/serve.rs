@@ -87,7 +87,10 @@ async fn serve_link(peers: &Rc<Peers>, stream: &mut Stream, early: Vec<u8>) {
     let outcome = match handshake {
         None => Err(io::ErrorKind::TimedOut.into()),
         Some(Err(error)) => Err(error),
-        Some(Ok(())) => poll_fn(|cx| link.poll(cx, &mut pipe, false)).await,
+        Some(Ok(())) => {
+            peers.link_is_accepted();
+            poll_fn(|cx| link.poll(cx, &mut pipe, false)).await
+        }
     };
     if let Err(error) = outcome {
         tracing::debug!(shard = peers.id(), "peer link failed: {error}");

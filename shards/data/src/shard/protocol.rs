@@ -85,6 +85,8 @@ pub enum Ask {
     Reset(Box<QueueKey>),
     /// Apply a declaration of another node, if it is newer than what this shard knows.
     Replicate(Box<Declaration>),
+    /// Read the declarations in the common database again. Answered by [`Answer::Taken`].
+    RereadDeclarations,
     /// The new owner of a partition asks whether messages of it are still to come. Answered by [`Answer::Coming`] or
     /// [`Answer::Empty`], or refused if the partition is still served here.
     Inquire(Box<PartitionKey>),

@@ -1,4 +1,5 @@
-//! Gives data shards the declarations of their queues, if the database was unavailable at their start.
+//! Gives data shards the declarations of their queues, if the database was unavailable at their start, or if they may have
+//! missed a change.
 
 use queen_contracts::{
     queries::reads::LoadDeclarations,
@@ -23,17 +24,22 @@ impl Role {
         if matches!(self.health, Health::Disconnected(_)) || waiting.is_empty() || std::mem::replace(is_loading, true) {
             return;
         }
-        self.database.ask(LoadDeclarations, |role, loaded| {
+        // A shard that asks later may know of a declaration that this load misses, and would take it for deleted.
+        let asked = waiting.len();
+        self.database.ask(LoadDeclarations, move |role, loaded| {
             role.declarations.is_loading = false;
-            loaded.iter().for_each(|all| role.answer_declarations(all));
+            if let Ok(all) = loaded {
+                role.answer_declarations(asked, &all);
+                role.load_declarations();
+            }
         });
     }
 
-    /// Answers every waiting shard with the declarations of its slice.
-    fn answer_declarations(&mut self, all: &[Declaration]) {
+    /// Answers the first waiting shards with the declarations of their slices.
+    fn answer_declarations(&mut self, count: usize, all: &[Declaration]) {
         // The port connects all data shards and the store.
         let shards = self.port.shards() - 1;
-        for ticket in std::mem::take(&mut self.declarations.waiting) {
+        for ticket in self.declarations.waiting.drain(..count) {
             let owned = |declared: &&Declaration| {
                 slice::owner(slice::slice(declared.key.tenant, &declared.key.queue), shards) == ticket.from
             };

@@ -442,6 +442,8 @@ impl Role {
     fn on_remote_switch(&mut self, switch: Switch, on: bool) {
         if self.database.is_shared() {
             self.control.set_by_peer(switch, on, &self.database, &self.port);
+            // Each connection of a peer begins with the switches, and its hints were lost while it had none.
+            self.log.look_again(self.now_us());
         }
     }
 

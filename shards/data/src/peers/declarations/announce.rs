@@ -1,12 +1,13 @@
 //! Sends declarations to the other members: each one when it is made, and all of them when a link comes up. So a new
 //! node learns all declarations, and a member gets those that it has missed.
 
-use std::{future::poll_fn, rc::Rc, time::Duration};
+use std::{cell::Cell, future::poll_fn, rc::Rc, time::Duration};
 
 use futures_util::future::OptionFuture;
+use queen_coop as coop;
 use queen_fabric::port::Ticket;
 use queen_ids::QueueKey;
-use queen_runtime::{self as rt, timeout};
+use queen_runtime::{self as rt, Notify, Task, timeout};
 use queen_wire::peer::{self, Declaration, DeclarationState};
 
 use crate::{
@@ -25,6 +26,23 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The pause before a declaration is sent again to a member that was overloaded.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// The pause between two passes over all declarations for one member.
+const ROUND_PAUSE: Duration = Duration::from_millis(500);
+
+/// The changes that a node has missed although the link to it stayed up: it was overloaded, or no member for a moment.
+#[derive(Default)]
+pub(in crate::peers) struct Missed {
+    first_revision: Cell<Option<u64>>,
+    noted: Notify,
+}
+
+impl Missed {
+    fn note(&self, revision: u64) {
+        self.first_revision.set(Some(self.first_revision.get().map_or(revision, |first| first.min(revision))));
+        self.noted.notify();
+    }
+}
 
 impl Peers {
     /// Announces a declaration or deletion to the other members, and answers when they and the other parts of a sharded queue have it. Without a ticket nothing is
@@ -58,15 +76,21 @@ impl Peers {
     }
 
     /// Announces a declaration or deletion to every other member. Returns whether any of them had the deleted queue,
-    /// and the members that failed. Those learn of the change when the link to them is up again.
+    /// and the members that failed. Those learn of the change later, and so do former members.
     async fn broadcast_declaration(&self, declaration: Declaration) -> (bool, Vec<Failed>) {
         let (mut existed, mut failed) = (false, Vec::new());
         let tenant = declaration.key.tenant;
+        let revision = self.declarations.known.revision_of(&declaration.key);
         let ask = match declaration.updated_at_ms {
             0 => peer::Ask::Delete { queue: declaration.key.queue },
             _ => peer::Ask::Declare(declaration),
         };
-        for (node, answer) in self.broadcast(tenant, ask).await {
+        let answers = self.broadcast(tenant, ask).await;
+        if let Some(revision) = revision {
+            let has_it = |link: &Link| answers.iter().any(|(node, answer)| *node == link.member().id && answer.is_ok());
+            self.links.all().iter().filter(|link| !has_it(link)).for_each(|link| link.missed.note(revision));
+        }
+        for (node, answer) in answers {
             match answer {
                 Ok(peer::Answer::Dropped { existed: existed_there, .. }) => existed |= existed_there,
                 Ok(peer::Answer::Declared { .. }) => {}
@@ -78,25 +102,39 @@ impl Peers {
     }
 
     /// Called when the link to a member has come up. Sends it all declarations. With a common database, this node reads
-    /// that again instead.
-    pub(in crate::peers) fn link_is_up(self: &Rc<Self>, link: &Rc<Link>) {
-        if !self.keeps_own_declarations() {
-            return self.declarations.is_stale.notify();
-        }
+    /// that again instead. Until it is dropped, the task then sends what the member misses.
+    pub(in crate::peers) fn link_is_up(self: &Rc<Self>, link: &Rc<Link>) -> Task<()> {
+        self.reread_declarations();
+        link.missed.first_revision.set(self.keeps_own_declarations().then_some(0));
         let (peers, link) = (Rc::clone(self), Rc::clone(link));
         rt::spawn_local(async move {
-            if let Err(error) = peers.send_all(&link).await {
-                let node = &link.member().id;
-                tracing::debug!(shard = peers.id(), "cannot send all declarations to {node}: {error}");
+            loop {
+                let Some(revision) = link.missed.first_revision.take() else {
+                    link.missed.noted.wait().await;
+                    continue;
+                };
+                if let Err(error) = peers.send_from(&link, revision).await {
+                    let node = &link.member().id;
+                    tracing::debug!(shard = peers.id(), "cannot send all declarations to {node}: {error}");
+                    link.missed.note(revision);
+                }
+                rt::sleep(ROUND_PAUSE).await;
             }
         })
-        .detach();
     }
 
-    /// Sends all declarations and tombstones over a link. Fails if the link does. The next link starts over.
-    async fn send_all(&self, link: &Rc<Link>) -> Result<(), ApiError> {
+    /// Sends the declarations and tombstones from a revision on over a link. Fails if the link does.
+    async fn send_from(&self, link: &Rc<Link>, revision: u64) -> Result<(), ApiError> {
         let mut last = None;
         while let Some((key, declaration)) = self.declarations.known.next_after(last.as_ref()) {
+            coop::spend(1);
+            rt::yield_if_spent().await;
+            // What this node has only read from a common database may be outdated.
+            let is_relevant = self.keeps_own_declarations() || self.node_id() == Some(&*declaration.origin);
+            if !is_relevant || self.declarations.known.revision_of(&key) < Some(revision) {
+                last = Some(key);
+                continue;
+            }
             let request = convert::request(key.tenant, peer::Ask::Declare(declaration));
             loop {
                 let mut sent = match link.ask(&request) {

@@ -1,7 +1,7 @@
 //! Declarations in a store that decides which one is the newest: the only node's, or the database that all nodes use.
 //!
 //! In a cluster, a declaration is announced to the other members once it is stored. A member that is not reached reads
-//! the database when its link is up again.
+//! the database when a link from it or to it is up again, and when another member is gone.
 
 use std::rc::Rc;
 
@@ -12,6 +12,7 @@ use queen_contracts::queries::{
 };
 use queen_ids::QueueKey;
 use queen_model::request::Failure;
+use queen_runtime as rt;
 use queen_wire::{
     body::parse_options,
     peer::{Declaration, DeclarationState},
@@ -22,7 +23,7 @@ use crate::{
     peers::Peers,
     shard::{
         error::ApiError,
-        protocol::{Answer, ConfigureAsk, Configured, Deleted},
+        protocol::{Answer, Ask, ConfigureAsk, Configured, Deleted},
     },
 };
 
@@ -121,6 +122,22 @@ impl Peers {
                 }
                 Ok(Answer::Dropped { existed, messages: 0 })
             }
+        }
+    }
+
+    /// Has this shard read its declarations again, if other nodes write to the same database.
+    pub(crate) fn reread_declarations(&self) {
+        if !self.keeps_own_declarations() {
+            self.declarations.is_stale.notify();
+        }
+    }
+
+    /// Called when another node has opened a link. Without one, it could not announce its changes, whichever shard they
+    /// concern. This node may not have noticed: its own links outlast a pause of its process.
+    pub(in crate::peers) fn link_is_accepted(self: &Rc<Self>) {
+        if !self.keeps_own_declarations() {
+            let peers = Rc::clone(self);
+            rt::spawn_local(async move { peers.tell_all(|| Ask::RereadDeclarations).await }).detach();
         }
     }
 

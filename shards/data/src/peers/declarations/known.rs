@@ -105,6 +105,11 @@ impl KnownDeclarations {
         Some((key.clone(), declaration(key, entry.updated_at_ms, &entry.origin, entry.options_text.clone())))
     }
 
+    /// The revision that last changed a queue's entry.
+    pub(super) fn revision_of(&self, key: &QueueKey) -> Option<u64> {
+        self.entries.borrow().get(key).map(|entry| entry.revision)
+    }
+
     /// The number of changes so far. [`forget_outdated`](Self::forget_outdated) needs it.
     pub(super) fn revision(&self) -> u64 {
         self.revision.get()

@@ -28,7 +28,7 @@ use queen_model::request::Failure;
 use queen_runtime::Notify;
 use queen_wire::{body::parse_options, peer::Declaration};
 
-pub(super) use self::announce::undeclared_deletion;
+pub(super) use self::announce::{Missed, undeclared_deletion};
 use self::{common_store::Confirmation, known::KnownDeclarations};
 use crate::{
     peers::Peers,

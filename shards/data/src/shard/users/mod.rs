@@ -138,7 +138,7 @@ impl Shard {
     }
 
     /// Returns once every shard, this one included, has served a request.
-    async fn tell_all(&self, ask: impl Fn() -> Ask) {
+    pub(crate) async fn tell_all(&self, ask: impl Fn() -> Ask) {
         join_all((0..self.lanes.shards() as ShardId).map(|to| self.lanes.ask_parked(to, ask()))).await;
     }
 }
