@@ -167,7 +167,7 @@ const DURABLE_GROUP_ALIAS: Field = field("group", Kind::Text, "The same as `cons
 pub(crate) const DURABLE_POP: &[Field] = &[
     DURABLE_GROUP,
     DURABLE_GROUP_ALIAS,
-    field("batch", Kind::Integer(0), "The most messages to return; 200 by default."),
+    field("batch", Kind::Integer(0), "The most messages to return; 200 by default. Without it, acks renew the lease."),
     field("partitions", Kind::Integer(0), "The most partitions to take messages from; 1 by default, 0 is no limit."),
     WAIT,
     TIMEOUT,

@@ -38,6 +38,8 @@ impl<T: Copy> Log<T> {
         self.check_jobs(&jobs);
         self.check_appends(&writes);
         self.check_groups(&writes);
+        self.moving.check(|&(group, partition)| self.groups[group].is_busy(partition));
+        self.renewals.check(self.ops.iter().filter(|(_, op)| matches!(op.kind, Kind::Renew(_))).count());
         self.check_locks(&writes);
         self.check_isolation();
         self.check_kafka_transactions(&jobs);

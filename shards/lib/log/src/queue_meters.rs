@@ -68,6 +68,10 @@ impl QueueMeters {
         self.update(row, mono_us, |_| {});
     }
 
+    pub(crate) fn lease_expired(&mut self, row: &QueueRow, mono_us: u64) {
+        self.update(row, mono_us, |entry| entry.meter.lease_expired());
+    }
+
     pub(crate) fn deleted(&mut self, name: &QueueName) {
         self.entries.remove(name);
     }

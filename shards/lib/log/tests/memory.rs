@@ -109,6 +109,7 @@ impl Node {
                 lease_s: None,
                 start: Some(Start::All),
                 conflation: None,
+                acks_renew: false,
                 yields_to_kafka: false,
                 facades: FacadeRule::Ignore,
                 clearance: Default::default(),

@@ -207,6 +207,8 @@ pub struct PopRequest {
     pub auto_ack: bool,
     /// Duration of the lease in seconds, at least 1. Overrides the queue's.
     pub lease_s: Option<i64>,
+    /// Whether each ack that makes progress renews the lease. Only for batches of less than 1,000 messages.
+    pub acks_renew: bool,
     /// Where the group starts if it is new. `None` if the client did not say: then it is the log's
     /// log's default, and the answer says what the group skips.
     pub start: Option<Start>,

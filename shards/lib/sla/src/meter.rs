@@ -19,6 +19,8 @@ pub struct Traffic {
     pub deliveries: [u64; BOUNDS_US.len() + 1],
     /// The sum of their waits.
     pub waited_us: u64,
+    /// Leases that have expired: of a durable partition, or of an ephemeral message.
+    pub expired_leases: u64,
 }
 
 /// An amount of messages.
@@ -65,6 +67,7 @@ pub struct Reading {
 impl AddAssign for Reading {
     fn add_assign(&mut self, Self { traffic, size, sla, .. }: Self) {
         self.traffic.pushed += traffic.pushed;
+        self.traffic.expired_leases += traffic.expired_leases;
         self.traffic.deliveries.iter_mut().zip(traffic.deliveries).for_each(|(sum, count)| *sum += count);
         self.traffic.waited_us = self.traffic.waited_us.saturating_add(traffic.waited_us);
         self.size.iter_mut().zip(size).for_each(|(sum, size)| *sum += size);
@@ -91,6 +94,11 @@ impl Meter {
         if target != self.target() {
             self.budget = target.map(|target| Box::new(Budget::new(target)));
         }
+    }
+
+    /// Counts a lease that has expired.
+    pub fn lease_expired(&mut self) {
+        self.traffic.expired_leases += 1;
     }
 
     /// Counts a push.

@@ -140,6 +140,7 @@ fn parse_pop(call: &Call<'_>) -> Result<(PopRequest, PopPlan), String> {
             durable::Start::From(us) => Start::From(us),
         }),
         conflation: query.conflation,
+        acks_renew: query.is_batch_default,
         yields_to_kafka: query.group.is_some() && !query.takeover,
         facades: match query.group {
             None => FacadeRule::Ignore,

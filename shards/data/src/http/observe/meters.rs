@@ -115,6 +115,10 @@ fn traffic(page: &mut Page, named: &[(Labels, &Reading)]) {
         of.messages
     });
     counter("queen_queue_pushed_bytes_total", "Bytes of the messages that the queue has taken.", |of| of.bytes);
+    let name = "queen_queue_expired_leases_total";
+    let help = "Leases that expired before their ack: one for each ephemeral message, or for each durable partition at its next pop.";
+    page.family(name, "counter", help);
+    named.iter().for_each(|(labels, of)| labels.sample(page, name, None, of.traffic.expired_leases));
     let help = "As queen_delivery_seconds, for one queue and without its delayedProcessing.";
     page.family("queen_queue_delivery_seconds", "histogram", help);
     let bounds: Vec<_> = BOUNDS_US.iter().map(|&us| (us as f64 / 1e6).to_string()).chain(["+Inf".to_owned()]).collect();

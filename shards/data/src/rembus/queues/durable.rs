@@ -95,6 +95,7 @@ impl DurableSubscription {
             lease_s: Some(LEASE_S as i64),
             start: Some(self.start),
             conflation: None,
+            acks_renew: false,
             yields_to_kafka: false,
             facades: FacadeRule::Ignore,
             // Or the pop would create the queue again after its deletion.

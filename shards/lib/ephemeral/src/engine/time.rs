@@ -136,6 +136,9 @@ impl Engine {
                 let at = partition.find(sequence).expect("a leased message is live");
                 self.drop_exhausted(queue, place, at, group);
             }
+            if let Some(meter) = &mut self.queues[queue].meter {
+                meter.lease_expired();
+            }
         }
         self.arm_lease(queue, place, group);
         self.refresh(queue, place);

@@ -16,6 +16,7 @@ impl<T: Copy> Log<T> {
         let now_us = self.now_us();
         let Some(row) = self.cache.get(partition) else { return };
         let queue = &self.cache[row.queue];
+        self.moving.note_log_end((group, partition), row.readable_end());
         let group_row = &mut self.groups[group];
         let availability = group_row.availability(partition, row, queue, now_us);
         let ready = group_row.update_candidate(partition, availability);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use queen_ids::TenantId;
 use queen_model::{
-    id::{PartitionId, message_id},
+    id::{LeaseId, PartitionId, message_id},
     record::{Record, encode},
     request::{Ack, AckRefusal, AckRequest, AckStatus, AckSuccess, Acked, Answer},
     row::{DeadLetter, Lease},
@@ -104,14 +104,15 @@ impl<T: Copy> Log<T> {
         if let Some(step) = self.check_acked_queues(key, ack) {
             return step;
         }
-        let mut stalled = false;
+        let (mut stalled, mut renewed) = (false, Vec::new());
         for index in 0..ack.groups.len() {
-            if ack.groups[index].state == AckState::Todo && self.step_ack_group(key, ack, index) {
+            if ack.groups[index].state == AckState::Todo && self.step_ack_group(key, ack, index, &mut renewed) {
                 // The batch is full for the others too, and deciding them may copy their messages.
                 stalled = true;
                 break;
             }
         }
+        self.renew_other_partitions(ack.request.tenant, renewed);
         if ack.groups.iter().all(|group| group.state == AckState::Done) {
             let results = std::mem::take(&mut ack.results).into_iter();
             return StepResult::Answer(Answer::Acked(
@@ -122,7 +123,7 @@ impl<T: Copy> Log<T> {
     }
 
     /// Processes one group of acks. Returns whether it only needs room in the next batch.
-    fn step_ack_group(&mut self, key: OpKey, ack: &mut AckOp, index: usize) -> bool {
+    fn step_ack_group(&mut self, key: OpKey, ack: &mut AckOp, index: usize, renewed: &mut Vec<LeaseId>) -> bool {
         match self.decide_acks(key, ack, index) {
             AckDecision::Pending => {}
             AckDecision::Refused(refusal) => refuse_all(ack, index, refusal),
@@ -133,7 +134,8 @@ impl<T: Copy> Log<T> {
                 ack.groups[index].state = AckState::Done;
             }
             AckDecision::Write(_) if !self.can_plan_writes() => return true,
-            AckDecision::Write(write) => {
+            AckDecision::Write(mut write) => {
+                renewed.extend(self.renew_with(&mut write));
                 let purpose = WritePurpose::Ack { op: key, group: index, results: write.results };
                 let AckWrite { cursor, after, lease, dead, .. } = *write;
                 self.counters.dead += u64::from(dead.is_some());

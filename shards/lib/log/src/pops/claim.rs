@@ -5,12 +5,13 @@ use std::{cmp::Reverse, sync::Arc};
 use queen_model::{
     delay::Delay,
     record::any_for_one_group,
-    request::{Run, Slice},
+    request::{PopRequest, Run, Slice},
     row::Failures,
     segment::Format,
     store::LeaseWrite,
 };
 
+use super::renewal;
 use crate::{
     Log,
     groups::group::{CursorState, Position},
@@ -38,13 +39,20 @@ pub(crate) struct Claim {
 /// How a pop claims messages.
 #[derive(Clone, Copy)]
 pub(crate) struct ClaimOptions {
-    pub(crate) auto_ack: bool,
-    pub(crate) lease_s: Option<i64>,
+    auto_ack: bool,
+    lease_s: Option<i64>,
+    acks_renew: bool,
+}
+
+impl ClaimOptions {
+    pub(crate) fn of(request: &PopRequest) -> Self {
+        Self { auto_ack: request.auto_ack, lease_s: request.lease_s, acks_renew: request.acks_renew }
+    }
 }
 
 impl<T: Copy> Log<T> {
     pub(crate) fn claim(&mut self, key: OpKey, options: ClaimOptions, claims: Vec<Claim>) {
-        let lease_id = (!options.auto_ack).then(|| self.new_id());
+        let lease_id = (!options.auto_ack).then(|| renewal::lease_id(self.new_id(), options.acks_renew, claims.len()));
         let mut runs = Vec::with_capacity(claims.len());
         for claim in claims {
             let row = &self.cache[claim.partition];
@@ -146,7 +154,7 @@ impl<T: Copy> Log<T> {
         let op = &mut self.ops[key];
         op.parked = false;
         let Kind::Pop(pop) = &op.kind else { unreachable!("only pops wait in a group") };
-        let options = ClaimOptions { auto_ack: pop.request.auto_ack, lease_s: pop.request.lease_s };
+        let options = ClaimOptions::of(&pop.request);
         let append = self.commits.open_append(partition).expect("the next batch appends to it");
         debug_assert!(!any_for_one_group(append.bytes.records(), &append.ends), "a redrive is a transaction");
         let messages = append.fitting(messages_max.min(pop.request.batch.into()), self.config.answer_bytes_max);

@@ -46,6 +46,11 @@ impl Leases {
         self.0.remove(&(lease, partition));
     }
 
+    /// Whether the cursors of a lease are known.
+    pub(crate) fn knows(&self, lease: LeaseId) -> bool {
+        self.0.range(keys_of(lease)).next().is_some()
+    }
+
     /// The cursors that may have a lease, sorted. Empty if they are unknown.
     pub(crate) fn cursors(&self, lease: LeaseId) -> Vec<CursorName> {
         self.0.range(keys_of(lease)).map(|(&(_, partition), group)| (partition, Arc::clone(group))).collect()

@@ -44,6 +44,12 @@ impl<T: Copy> Log<T> {
         one: Option<(GroupSlot, PartitionSlot)>,
     ) -> StepResult {
         self.note_queue_mode(&pop.groups);
+        let may_park = pop.request.wait_ms > 0 && pop.first_read != FirstRead::Late;
+        // A pop of one partition has waited for its cursor already.
+        let moving = self.moving.find(&pop.groups).filter(|_| one.is_none());
+        if !may_park && moving.is_some_and(|cursor| self.await_moving(key, pop.arrived_us, cursor)) {
+            return StepResult::Pending;
+        }
         if let Some(step) = self.discover_more(key, pop) {
             return step;
         }
@@ -54,10 +60,13 @@ impl<T: Copy> Log<T> {
             Some((group, partition)) => self.stop_at_damage(&[group], Some(partition)),
             None => self.stop_at_damage(&pop.groups, None),
         };
-        if pop.request.wait_ms == 0 || pop.first_read == FirstRead::Late {
+        if !may_park {
             return StepResult::Answer(Answer::Popped(pop.empty()));
         }
-        pop.first_read = FirstRead::Done;
+        // Otherwise it looks again at the end of its wait, which may be shorter than the commit.
+        if moving.is_none() {
+            pop.first_read = FirstRead::Done;
+        }
         // Each append to an open transaction at another broker wakes it in vain. That must not cost it its full batch.
         (self.ops[key].rounds, pop.page_rounds) = (0, 0);
         self.park(key, pop, one)

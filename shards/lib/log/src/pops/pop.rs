@@ -181,6 +181,13 @@ impl<T: Copy> Log<T> {
         if claims.is_empty() {
             return if budget.lacks_bucket { self.fail_for_bucket() } else { self.found_nothing(key, pop, one) };
         }
+        if self.has_mixed_priorities(&pop.groups)
+            && let Some(cursor) = self.moving.find(&pop.groups)
+            && self.priority_of(self.groups[cursor.0].queue) > self.priority_of(self.groups[claims[0].group].queue)
+            && self.await_moving(key, pop.arrived_us, cursor)
+        {
+            return StepResult::Pending;
+        }
         let messages: u64 = claims.iter().map(|claim| claim.messages).sum();
         if messages < u64::from(pop.request.batch)
             && pop.request.batch > 1
@@ -197,7 +204,7 @@ impl<T: Copy> Log<T> {
             return StepResult::Pending;
         }
         self.note_turn(pop, claims[claims.len() - 1].group);
-        let options = ClaimOptions { auto_ack: pop.request.auto_ack, lease_s: pop.request.lease_s };
+        let options = ClaimOptions::of(&pop.request);
         self.claim(key, options, claims);
         StepResult::Pending
     }

@@ -234,6 +234,10 @@ impl<T: Copy> Log<T> {
         purpose: WritePurpose,
     ) -> usize {
         self.lock_cursor(group, partition);
+        // Until an ack is answered, its partition counts as leased.
+        if lease.is_none() && !matches!(purpose, WritePurpose::Ack { .. }) {
+            self.moving.begin((group, partition), after.next, self.cache[partition].readable_end());
+        }
         self.commits.add_cursor(self.cursor_plan(group, partition, expect, after, lease, purpose))
     }
 

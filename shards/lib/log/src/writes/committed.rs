@@ -239,10 +239,14 @@ impl<T: Copy> Log<T> {
         let cursor = self.groups[plan.group].cursor(plan.partition);
         match now_us {
             Some(now_us) => {
-                if let CursorState::Row(Position { lease: Some(ended), .. }) = cursor.state
+                if let CursorState::Row(Position { lease: Some(ended), next, run_end, .. }) = cursor.state
                     && plan.lease.is_none_or(|lease| lease.id != ended.id)
                 {
                     self.leases.remove(ended.id, plan.id);
+                    let is_taken = matches!(plan.purpose, WritePurpose::Claim | WritePurpose::Internal { .. });
+                    if is_taken && ended.until_us <= now_us && next < run_end {
+                        self.reports.meters().lease_expired(&self.cache.queue_of(plan.partition).row, self.mono_us);
+                    }
                 }
                 let lease = plan.lease.map(|lease| Lease {
                     id: lease.id,
@@ -304,6 +308,7 @@ impl<T: Copy> Log<T> {
     /// Unlocks a cursor whose write is done.
     pub(crate) fn cursor_freed(&mut self, group: GroupSlot, partition: PartitionSlot) {
         self.groups[group].cursor(partition).busy = false;
+        self.moving.end((group, partition));
         self.note_cursor_write(group, partition);
         self.ops.wake(&Wait::Cursor(group, partition));
         self.evaluate(group, partition);

@@ -281,6 +281,7 @@ pub fn pop(wait_ms: u64, auto_ack: bool) -> Request {
         lease_s: None,
         start: Some(Start::All),
         conflation: None,
+        acks_renew: false,
         yields_to_kafka: false,
         facades: FacadeRule::Ignore,
         clearance: Default::default(),

@@ -27,6 +27,7 @@ mod letters;
 mod one_group;
 mod pipeline;
 mod read_ahead;
+mod renewal;
 mod retention;
 mod retries;
 mod searches;

@@ -31,6 +31,8 @@ pub struct PopQuery<'a> {
     pub group: Option<Cow<'a, str>>,
     /// The maximum number of messages, at least 1.
     pub batch: u32,
+    /// Whether the client has left that to the broker.
+    pub is_batch_default: bool,
     /// The maximum number of partitions, at least 1; `u32::MAX` for no cap.
     pub partitions: u32,
     /// Whether to wait for a message.
@@ -114,6 +116,7 @@ impl<'a> PopQuery<'a> {
         Ok(Self {
             group,
             batch: batch.map_or(if autopilot { BATCH_AUTOPILOT } else { BATCH }, at_least_1),
+            is_batch_default: batch.is_none(),
             partitions: match partitions {
                 None if autopilot => PARTITIONS_AUTOPILOT,
                 None => PARTITIONS,
@@ -185,6 +188,7 @@ mod tests {
             Ok(PopQuery {
                 group: None,
                 batch: 200,
+                is_batch_default: true,
                 partitions: 1,
                 wait: false,
                 timeout_ms: 30_000,
@@ -211,6 +215,7 @@ mod tests {
             PopQuery {
                 group: Some("g 1".into()),
                 batch: 5,
+                is_batch_default: false,
                 partitions: 3,
                 wait: true,
                 timeout_ms: 0,

@@ -512,7 +512,7 @@ impl<T: Copy> Log<T> {
 
     /// Adds a transaction's writes to a bundle. Without any, it is committed already.
     fn plan_transaction(&mut self, key: OpKey, tx: &mut TransactionOp, writes: Writes) {
-        let Writes { parts, duplicates, acks, guards, new_cursors, state, keys, timers, results } = writes;
+        let Writes { parts, duplicates, mut acks, guards, new_cursors, state, keys, timers, results } = writes;
         let is_repeated = tx.repeats == Some(true);
         tx.keys = keys;
         tx.results.acks = results;
@@ -558,6 +558,8 @@ impl<T: Copy> Log<T> {
             append.planned_us = now_us;
             append.parts.push(PartPlan { op: key, part: index, messages });
         }
+        let renewed = acks.iter_mut().filter_map(|write| self.renew_with(write)).collect();
+        self.renew_other_partitions(tx.tenant(), renewed);
         let mut cursors = Vec::with_capacity(acks.len() + guards.len());
         for AckWrite { cursor, after, lease, dead, .. } in acks {
             cursors.push(self.plan_bundled_cursor(cursor, after, lease));
@@ -622,8 +624,12 @@ impl<T: Copy> Log<T> {
                     for (_, row) in rows {
                         self.cursor_read(row.partition, &row.group, Some(row));
                     }
-                    if let Some(Kind::Extend(_, read)) = self.ops.get_mut(key).map(|op| &mut op.kind) {
-                        *read = Some(rows.iter().map(|(_, row)| (row.partition, Arc::clone(&row.group))).collect());
+                    let names = rows.iter().map(|(_, row)| (row.partition, Arc::clone(&row.group)));
+                    match (self.ops.get_mut(key).map(|op| &mut op.kind), load) {
+                        (Some(Kind::Extend(_, read)), _) => *read = Some(names.collect()),
+                        // A batch that the broker has chosen has fewer partitions than one load returns.
+                        (Some(Kind::Renew(_)), Load::Lease { lease, .. }) => self.leases.add(*lease, names),
+                        _ => {}
                     }
                 }
                 if let Some(tx) = self.transaction(key) {

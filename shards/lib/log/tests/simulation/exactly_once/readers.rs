@@ -129,6 +129,7 @@ impl Readers {
             lease_s: Some(1),
             start: Some(Start::All),
             conflation: None,
+            acks_renew: false,
             yields_to_kafka: false,
             facades: FacadeRule::Ignore,
             clearance: Default::default(),

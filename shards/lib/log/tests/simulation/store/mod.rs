@@ -426,6 +426,8 @@ impl Store {
                 let live = before.lease.filter(|_| end_us > self.true_us && !may_be_wrong);
                 if let (Some(live), Some(new)) = (live, lease) {
                     assert_eq!(live.id, new.id, "a live lease is not replaced");
+                    let is_shortened = new.until_us < live.until_us && self.clock_is_right();
+                    assert!(!is_shortened, "a lease is never shortened: {before:?} {write:?}");
                 }
                 // An ack may pass the gaps, holes and hidden messages behind a run. The readers check that it passes no more.
                 let hides_any = |row: &SegmentRow| Packer::default().unpack(row.clone()).is_ok_and(|it| it.hides_any());
