@@ -314,6 +314,7 @@ fn prepare(mut settings: Settings) -> Result<Ready, BootError> {
         audit::reopen();
         reload_on_thread(certificates.clone());
     };
+    cores::move_to_helpers(&settings);
     let stop = signals::install(hang_up).map_err(BootError::Signals)?;
     Ok(Ready { settings, open_files, data_dir, tls, kafka_tls, server_id, stop })
 }

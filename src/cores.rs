@@ -23,6 +23,16 @@ pub fn roles(settings: &Settings, available: &Available) -> Result<Roles, Placem
     Ok(roles.with_shards(&available.topology, cores.shards.map(|shards| shards as usize), shards_fitting(settings)))
 }
 
+/// Moves the main thread to the helpers' CPUs ahead of time, so that no thread that it starts begins on a shard's isolated CPU.
+/// A fault of the plan is reported when the broker is to serve.
+pub fn move_to_helpers(settings: &Settings) {
+    if let Ok(available) = available()
+        && let Ok(roles) = roles(settings, &available)
+    {
+        queen_runtime::confine_helpers(roles.helper_cpus(&available));
+    }
+}
+
 /// The most data shards, or executors of a facade, that fit the memory. Cores that a setting names are all used.
 pub fn shards_fitting(settings: &Settings) -> usize {
     let limit = Limit::of_this_process(settings).filter(|_| settings.cores.data.is_none());

@@ -61,8 +61,6 @@ pub struct Child {
 impl Child {
     /// Prepares a facade for the broker that has bound `address`. It does not run yet.
     ///
-    /// Call it on a thread that is not pinned: the facade may use the cores that this thread may use.
-    ///
     /// # Errors
     /// [`ChildError::Supervise`].
     pub fn new(binary: Binary, settings: &Settings, address: SocketAddr, node: Arc<Node>) -> Result<Self, ChildError> {
@@ -87,6 +85,7 @@ impl Child {
         let stopped = stopper.stopped.clone();
         // The kernel sends the parent-death signal when the thread that has spawned a process ends. This one outlives it.
         let thread = thread::Builder::new().name("queen-child".into()).spawn(move || {
+            queen_runtime::become_helper();
             supervisor.run();
             stopped.set();
         })?;

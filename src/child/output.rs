@@ -33,6 +33,7 @@ impl Output {
     pub(super) fn start() -> io::Result<Self> {
         let ((reader, pipe), (is_reading, reading)) = (io::pipe()?, mpsc::channel());
         thread::Builder::new().name("queen-child-log".into()).spawn(move || {
+            queen_runtime::become_helper();
             forward(reader);
             drop(is_reading);
         })?;

@@ -102,7 +102,7 @@ impl Supervisor {
     fn spawn(&self) -> io::Result<(u32, Group)> {
         let mut command = self.launch.command();
         self.output.attach(&mut command)?;
-        let mut process = command.spawn()?;
+        let mut process = queen_runtime::with_process_cpus(|| command.spawn())?;
         let (pid, group, events) = (process.id(), Group(Pid::from_child(&process)), self.events.clone());
         let waiter = thread::Builder::new().name("queen-child-end".into()).spawn(move || {
             let exit = process.wait().map_or_else(|error| error.to_string(), describe);

@@ -47,6 +47,7 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     let (facade, inits) = Facade::new(config, executors);
 
     let _memory = MemoryReleaser::start().map_err(ServeError::Memory)?;
+    rt::confine_helpers(roles.helper_cpus(&available));
     let options = executor_options(&settings, &available, &roles);
     let starting = Arc::new(AtomicUsize::new(executors));
     let manager = Manager::of_this_process();

@@ -86,6 +86,7 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     let child_binary = Binary::find(&settings)?;
     let available = cores::available().map_err(ServeError::Available)?;
     let roles = cores::roles(&settings, &available)?;
+    let _memory = MemoryReleaser::start().map_err(ServeError::Memory)?;
     queen_runtime::confine_helpers(roles.helper_cpus(&available));
     let shards = roles.data.len();
     let own = |location: &&RoleLocation| matches!(location, RoleLocation::Own { .. });
@@ -189,7 +190,6 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
         listening,
     };
 
-    let _memory = MemoryReleaser::start().map_err(ServeError::Memory)?;
     let mut running = Vec::with_capacity(executors);
     if let RoleLocation::Own { cpu } = roles.store {
         let role = store_role.take().map(|role| move || role.run());

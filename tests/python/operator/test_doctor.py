@@ -170,6 +170,9 @@ CASES = [
     ("cores", "fail", "CPU 8 of", {"queen/setting/QUEEN_DATA_CPUS": "7-8"}),
     ("cores", "warn", "several roles on CPU 1", {"queen/setting/QUEEN_MESH_CPU": "1", "queen/setting/QUEEN_STORE_CPU": "1"}),
     ("cpu-quota", "warn", "--cpuset-cpus 0-1", {"queen/cpu_quota": "2", "queen/runner": "container"}),
+    ("cores", "ok", "data on CPUs 0-2,", {"queen/cpu_quota": "3", f"{CPU}/isolated": "0-7"}),
+    ("cores", "ok", "data on CPUs 1-3,", {"queen/cpu_quota": "3", "/sys/fs/cgroup/cpuset.cpus.isolated": "1-3,5-7"}),
+    ("cores", "warn", "taskset -c 0-2,4-6 queen", {"queen/taken_cpus": "7"}),
     ("cpu-quota", "ok", "8 of 8", {"queen/cpu_quota": "8"}),
     ("hyperthreads", "notApplicable", "not pinned", {"queen/cpu_quota": "2"}),
     ("governor", "ok", "amd-pstate-epp", cpufreq("amd-pstate-epp", "powersave", "performance")),
@@ -237,6 +240,30 @@ def test_a_directory_gives_what_its_recording_gives_and_the_recording_has_only_w
     assert "private" not in recording and f"{ALL_LAPTOP_CPUS}/cpufreq/scaling_governor:powersave\n" in recording
     (tmp_path / "again.txt").write_text(recording)
     assert examine("--from", tmp_path / "again.txt", **EVERY_THREAD) == checks
+
+
+FIRST_BROKER = {"queen": "0-7", "queen-data-0": 0, "queen-data-1": 1, "queen-mesh": 6, "queen-store": 7}
+
+
+@pytest.mark.parametrize(("data", "parent", "second", "has"), [
+    ("2-3", 1, {}, "another broker or facade on CPUs 6-7"),
+    ("0-1", 1, {}, "data on CPUs 0-1"),
+    ("0-1", 1, {"queen-data-0": 2, "queen-store": 7}, "another broker or facade on CPU 7"),
+    ("0-1", 1, {"queen-data-0": "0-7", "other": 1}, "data on CPUs 0-1"),
+    ("0-1", 1, {"queen-kafka-0": 1}, "another broker or facade on CPU 1"),
+    ("0-1", 100, {"queen-kafka-0": 1}, "data on CPUs 0-1"),
+])
+def test_executors_of_other_processes_on_the_same_cpus_are_found(tmp_path, data, parent, second, has):
+    files = {"proc/self/status": "Cpus_allowed_list:\t0-7"}
+    for pid, ppid, threads in (100, 1, FIRST_BROKER), (200, parent, second):
+        for thread, (name, cpus) in enumerate(threads.items(), pid):
+            files[f"proc/{pid}/task/{thread}/status"] = f"Name:\t{name}\nPPid:\t{ppid}\nCpus_allowed_list:\t{cpus}"
+    for path, text in files.items():
+        (tmp_path / path).parent.mkdir(parents=True)
+        (tmp_path / path).write_text(text)
+    (tmp_path / "host.txt").write_text(doctor("--from", tmp_path, "--record", QUEEN_DATA_CPUS=data).stdout)
+    for host in tmp_path, tmp_path / "host.txt":
+        assert examine("--from", host, QUEEN_DATA_CPUS=data)["cores"]["has"].startswith(has)
 
 
 def test_on_this_machine_syncs_are_timed_and_nothing_is_made(tmp_path):

@@ -33,6 +33,9 @@ pub const POSTGRES: &str = "queen/postgres";
 /// There is no limit.
 pub const NONE: &str = "none";
 
+/// The CPUs that executors of other brokers and facades are pinned to, if there are any.
+pub(crate) const TAKEN_CPUS: &str = "queen/taken_cpus";
+
 /// The type of the file system of the data directory.
 pub(crate) const FILE_SYSTEM: &str = "queen/sync/file_system";
 

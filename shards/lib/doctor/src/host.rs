@@ -83,6 +83,11 @@ impl Host {
         CpuList::from_cpus(allowed).ok_or_else(|| Unreadable("no CPU is online".to_owned()))
     }
 
+    /// The running broker that is examined, if one is named.
+    pub(crate) fn pid(&self) -> Option<u32> {
+        self.pid
+    }
+
     /// The text of a file.
     pub(crate) fn read(&self, path: &str) -> Result<String, Unreadable> {
         if self.fact(path).is_none() {
@@ -194,7 +199,7 @@ impl Host {
     }
 
     /// Reads a file from the disk, and does not record it.
-    fn load(&self, path: &str) -> Result<String, Unreadable> {
+    pub(crate) fn load(&self, path: &str) -> Result<String, Unreadable> {
         let missing = || Unreadable(format!("there is no {path}"));
         read_regular(&self.on_disk(path).ok_or_else(missing)?).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => missing(),

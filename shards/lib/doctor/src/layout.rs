@@ -10,6 +10,9 @@ use crate::{
     cpus::{self, CPU_DIR, Cpus},
 };
 
+/// The CPUs of the boot option `isolcpus`, and those of isolated cpuset partitions.
+const ISOLATED_FILES: [&str; 2] = ["/sys/devices/system/cpu/isolated", "/sys/fs/cgroup/cpuset.cpus.isolated"];
+
 /// How these CPUs of a host belong together, as far as that can be read.
 #[must_use]
 pub fn topology(host: &Host, cpus: &CpuList) -> Topology {
@@ -17,6 +20,7 @@ pub fn topology(host: &Host, cpus: &CpuList) -> Topology {
         cores: cpus.iter().filter_map(|cpu| Some((cpu, *siblings(host, cpu).ok()?.first()?))).collect(),
         nodes: nodes(host).into_iter().flat_map(|(node, cpus)| cpus.into_iter().map(move |cpu| (cpu, node))).collect(),
         card_nodes: network_cards(host).into_iter().map(|(_, node)| node).collect(),
+        isolated: ISOLATED_FILES.iter().flat_map(|file| host.cpus(file).unwrap_or_default()).collect(),
     }
 }
 
@@ -46,21 +50,26 @@ pub(crate) fn network_cards(host: &Host) -> Vec<(String, usize)> {
     host.names("/sys/class/net").into_iter().filter_map(card).collect()
 }
 
+/// The commands that leave it to the broker to place its roles, on these CPUs.
+pub(crate) fn confine(broker: &Broker<'_>, allowed: &Cpus) -> Vec<String> {
+    let unset = [
+        (Setting::Data, broker.config.data.is_some()),
+        (Setting::Mesh, broker.config.mesh.is_some()),
+        (Setting::Store, broker.config.store.is_some()),
+    ];
+    let unset: Vec<_> =
+        unset.iter().filter(|(_, is_set)| *is_set).map(|(name, _)| format!("{}=", name.name())).collect();
+    let unset = if unset.is_empty() { Vec::new() } else { broker.runner.set(&unset) };
+    [unset, broker.runner.confine(&cpus::list(allowed))].concat()
+}
+
 /// The commands that put each executor on a core of its own, all on one node. There are no more data shards than now.
 pub(crate) fn commands(broker: &Broker<'_>) -> Vec<String> {
     let topology = &broker.available.topology;
     let cores = topology.on_best_node(&topology.one_per_core(broker.available.cpus.iter()));
     if cores.len() < OWN_EXECUTORS_FROM {
         // No setting keeps the mesh and the store off the siblings. Fewer CPUs do.
-        let unset = [
-            (Setting::Data, broker.config.data.is_some()),
-            (Setting::Mesh, broker.config.mesh.is_some()),
-            (Setting::Store, broker.config.store.is_some()),
-        ];
-        let unset: Vec<_> =
-            unset.iter().filter(|(_, is_set)| *is_set).map(|(name, _)| format!("{}=", name.name())).collect();
-        let unset = if unset.is_empty() { Vec::new() } else { broker.runner.set(&unset) };
-        return [unset, broker.runner.confine(&cpus::list(&cores.into_iter().collect()))].concat();
+        return confine(broker, &cores.into_iter().collect());
     }
     let usable = &cores[usize::from(cores.len() >= SPARE_CORE_FROM)..];
     let (data, others) = usable.split_at(broker.roles.data.len().min(usable.len() - 2));

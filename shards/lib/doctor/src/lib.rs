@@ -13,6 +13,7 @@ mod cpus;
 pub mod facts;
 mod host;
 mod layout;
+mod neighbours;
 mod recording;
 mod report;
 mod runner;

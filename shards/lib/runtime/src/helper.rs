@@ -5,6 +5,7 @@
 
 use std::{
     cell::Cell,
+    fs,
     sync::OnceLock,
     thread,
     time::{Duration, Instant},
@@ -12,7 +13,7 @@ use std::{
 
 use queen_coop::{self as coop, Pause};
 use rustix::{
-    process::getpid,
+    process::{Pid, getpid},
     thread::{CpuSet, sched_getaffinity, sched_setaffinity},
 };
 
@@ -31,19 +32,54 @@ thread_local! {
     static NO_OFFER_BEFORE: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Keeps the helpers that start from now on to these CPUs. Only the first call of a process has an effect.
+/// Keeps to these CPUs the threads that run already, the helpers that start from now on, and the kernel's workers for rings.
+/// Call it on the main thread, before any executor starts. A later call keeps the CPUs of the first.
+///
+/// The main thread moves there too, but keeps its affinity, which stands for that of the process.
 pub fn confine_helpers(cpus: impl IntoIterator<Item = usize>) {
     let mut set = CpuSet::new();
     cpus.into_iter().filter(|cpu| *cpu < CpuSet::MAX_CPU).for_each(|cpu| set.set(cpu));
-    HELPER_CPUS.get_or_init(|| set);
+    let cpus = HELPER_CPUS.get_or_init(|| set);
+    for thread in other_threads() {
+        let _placed_or_left = sched_setaffinity(Some(thread), cpus);
+    }
+    with_cpus(cpus, || ());
+}
+
+/// All threads but the main one. Libraries start some, so only the kernel knows them all.
+fn other_threads() -> Vec<Pid> {
+    let tasks = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
+    let threads = tasks.filter_map(|task| Pid::from_raw(task.file_name().to_str()?.parse().ok()?));
+    let (main, others): (Vec<_>, Vec<_>) = threads.partition(|thread| *thread == getpid());
+    // The /proc of another namespace has other ids.
+    if main.is_empty() { Vec::new() } else { others }
+}
+
+/// Lets this thread use all CPUs of the process during `work`, so that a process which it starts inherits them.
+pub fn with_process_cpus<T>(work: impl FnOnce() -> T) -> T {
+    match sched_getaffinity(Some(getpid())) {
+        Ok(cpus) => with_cpus(&cpus, work),
+        Err(_) => work(),
+    }
+}
+
+fn with_cpus<T>(cpus: &CpuSet, work: impl FnOnce() -> T) -> T {
+    let before = sched_getaffinity(None).and_then(|before| sched_setaffinity(None, cpus).map(|()| before));
+    let output = work();
+    let _placed_or_left = before.and_then(|before| sched_setaffinity(None, &before));
+    output
+}
+
+/// The CPUs of [`confine_helpers`], or else those of the process.
+pub(crate) fn helper_cpus() -> rustix::io::Result<CpuSet> {
+    HELPER_CPUS.get().copied().map_or_else(|| sched_getaffinity(Some(getpid())), Ok)
 }
 
 /// Makes this thread a helper: it runs on the [helpers' CPUs](confine_helpers), and offers its core whenever it has
 /// [spent](coop::spend) a budget.
 pub fn become_helper() {
     // It may have inherited the core of the executor that started it.
-    let cpus = HELPER_CPUS.get().copied().map_or_else(|| sched_getaffinity(Some(getpid())), Ok);
-    let _placed_or_left = cpus.and_then(|cpus| sched_setaffinity(None, &cpus));
+    let _placed_or_left = helper_cpus().and_then(|cpus| sched_setaffinity(None, &cpus));
     coop::refill(coop::BUDGET_UNITS);
     let pause = || {
         offer_core();

@@ -63,7 +63,7 @@ pub use executor::{
     wake_within_budget, yield_now,
 };
 pub use file::parse_file;
-pub use helper::{become_helper, confine_helpers};
+pub use helper::{become_helper, confine_helpers, with_process_cpus};
 pub use huge_page::{HUGE_PAGE_BYTES, move_to_huge_page};
 pub use long_polls::{LongPolls, long_polls, poll_started, stalls_here};
 pub use net::{TcpListener, TcpStream, UnixStream};

@@ -29,6 +29,7 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     thread::Builder::new().name("queen-resolve".into()).spawn({
         let (host, answer) = (host.to_owned(), Arc::clone(&answer));
         move || {
+            crate::become_helper();
             let found = (host.as_str(), port).to_socket_addrs().map(Iterator::collect);
             let mut found = Some(found);
             let mut waker = None;

@@ -12,7 +12,8 @@
 //!   it, and tests on two cores need it. [`Roles::shared_cpus`] lists such CPUs for the boot log.
 //!
 //! Under a CPU quota that is smaller than the set of CPUs, only named CPUs are pinned. The others are shared with the
-//! host's other processes, and every broker among them would choose the same ones.
+//! host's other processes, and every broker among them would choose the same ones. But if the quota can only be used with
+//! isolated CPUs, all are pinned, because the scheduler would not spread the threads over those.
 
 use super::{Available, CpuList, Topology};
 use crate::ShardId;
@@ -143,10 +144,12 @@ impl Roles {
 
         let named = |cpu: usize| mesh == Some(cpu) || store == Some(cpu) || data.is_some_and(|data| data.contains(cpu));
         let (named, mut free): (Vec<_>, Vec<_>) = available.cpus.iter().partition(|&cpu| named(cpu));
-        let is_pinned = available.parallelism() == available.cpus.len();
-        let unpinned = if is_pinned { Vec::new() } else { free.clone() };
+        let is_balanced = |cpu: &usize| !available.topology.isolated.contains(cpu);
         // Only so many CPUs can be busy beside the named ones.
-        free.truncate(available.parallelism().saturating_sub(named.len()));
+        let free_max = available.parallelism().saturating_sub(named.len());
+        let is_pinned = available.parallelism() == available.cpus.len()
+            || free.iter().copied().filter(is_balanced).count() < free_max;
+        let unpinned = if is_pinned { Vec::new() } else { free.clone() };
 
         let topology = if is_pinned { &available.topology } else { &Topology::default() };
         // Data shards come first: an unnamed role gets a core only if one is left for them.
@@ -156,6 +159,10 @@ impl Roles {
         if named.is_empty() || whole_cores.len() >= needed {
             free = whole_cores;
         }
+        let takes_all = free.len() <= free_max;
+        free.sort_by_key(|cpu| is_pinned && is_balanced(cpu));
+        free.truncate(free_max);
+        free.sort_unstable();
         let cores = named.len() + free.len();
         let has_spare = has_roles && cores >= OWN_EXECUTORS_FROM && free.len() >= needed;
 
@@ -167,7 +174,7 @@ impl Roles {
             |cpu: Option<usize>| cpu.or(free.last().copied()).inspect(|cpu| free.retain(|other| other != cpu));
         let store_cpu = store.or_else(|| has_spare.then(|| take(near.pop()))?);
         let mesh_cpu = mesh.or_else(|| has_spare.then(|| take(near.pop()))?);
-        if has_roles && is_pinned && named.is_empty() && cores >= SPARE_CORE_FROM && !near.is_empty() {
+        if has_roles && takes_all && named.is_empty() && cores >= SPARE_CORE_FROM && !near.is_empty() {
             take(near.first().copied());
         }
 
@@ -214,18 +221,24 @@ impl Roles {
         Self { data: self.data.iter().copied().cycle().take(shards).collect(), ..self }
     }
 
-    /// The CPUs for helper threads. If the store has a core of its own, they stay off that and off the data shards' CPUs, and
-    /// on the store's node, as far as that leaves them any.
+    /// The CPUs for helper threads. From four CPUs on, they stay off the physical cores of the data shards and the store,
+    /// and on the store's node, as far as that leaves them any.
     #[must_use]
     pub fn helper_cpus(&self, available: &Available) -> Vec<usize> {
         let (mut cpus, topology) = (Vec::from_iter(available.cpus.iter()), &available.topology);
-        let RoleLocation::Own { cpu: store } = self.store else { return cpus };
+        // Executors that are not pinned start on these CPUs too, and would never leave an isolated one.
+        if self.unpinned.iter().any(|cpu| !topology.isolated.contains(cpu)) {
+            cpus.retain(|cpu| !topology.isolated.contains(cpu));
+        }
         let mut prefer = |is_better: &dyn Fn(usize) -> bool| {
             if available.cpus.len() >= OWN_EXECUTORS_FROM && cpus.iter().any(|&cpu| is_better(cpu)) {
                 cpus.retain(|&cpu| is_better(cpu));
             }
         };
-        prefer(&|cpu| !self.data.contains(&cpu) || self.pin(cpu).is_none());
+        let data: Vec<_> = self.data.iter().filter_map(|&cpu| self.pin(cpu)).collect();
+        prefer(&|cpu| data.iter().all(|&shard| topology.core(shard) != topology.core(cpu)));
+        let RoleLocation::Own { cpu: store } = self.store else { return cpus };
+        prefer(&|cpu| !data.contains(&cpu));
         if self.pin(store).is_some() {
             prefer(&|cpu| topology.core(cpu) != topology.core(store));
             prefer(&|cpu| topology.node(cpu) == topology.node(store));
@@ -301,7 +314,8 @@ mod tests {
         let helpers = |cpus, data| plan(cpus, data, None, None).helper_cpus(&available(cpus, None));
         assert_eq!(helpers("0-7", None), [0, 6]);
         assert_eq!(helpers("0-3", Some("0")), [1, 2]);
-        assert_eq!(helpers("0-3", Some("0-2")), [0, 1, 2, 3]);
+        assert_eq!(helpers("0-3", Some("0-2")), [3]);
+        assert_eq!(helpers("0-3", Some("0-3")), [0, 1, 2, 3]);
         assert_eq!(helpers("0-2", Some("0")), [0, 1, 2]);
         let under_quota = available("0-5", Some(4));
         assert_eq!(Roles::plan(&under_quota, None, None, None).unwrap().helper_cpus(&under_quota).len(), 6);
@@ -310,7 +324,23 @@ mod tests {
     /// Two nodes of four cores. CPU `n + 8` is the second thread of CPU `n`.
     fn two_sockets(cpus: &str) -> Available {
         let (cores, nodes) = (0..16).map(|cpu| ((cpu, cpu % 8), (cpu, cpu % 8 / 4))).unzip();
-        Available { topology: Topology { cores, nodes, card_nodes: [1].into() }, ..available(cpus, None) }
+        let topology = Topology { cores, nodes, card_nodes: [1].into(), ..Topology::default() };
+        Available { topology, ..available(cpus, None) }
+    }
+
+    #[test]
+    fn a_quota_that_needs_isolated_cpus_pins_the_executors_to_them() {
+        let plan = |cpus, quota| {
+            let mut machine = available(cpus, Some(quota));
+            machine.topology.isolated = (2..8).collect();
+            let plan = Roles::plan(&machine, None, None, None).unwrap();
+            (plan.helper_cpus(&machine), plan)
+        };
+        assert_eq!(plan("2-7", 5), (vec![5, 7], roles(&[2, 3, 4], own(5), own(6))));
+        assert_eq!(plan("2-7", 2), (vec![4, 5, 6, 7], roles(&[2, 3], in_data(0), in_data(1))));
+        assert_eq!(plan("0-7", 6), (vec![0, 1, 6], roles(&[2, 3, 4, 5], own(6), own(7))));
+        let (helpers, floating) = plan("0-7", 2);
+        assert_eq!((helpers, floating.pin(floating.data[0])), (vec![0, 1], None));
     }
 
     #[test]
@@ -318,7 +348,7 @@ mod tests {
         let machine = two_sockets("0-15");
         let plan = Roles::plan(&machine, None, None, None).unwrap();
         assert_eq!(plan, roles(&[0, 1, 2, 3, 5], own(6), own(7)));
-        assert_eq!(plan.helper_cpus(&machine), [4, 6, 12, 13, 14]);
+        assert_eq!(plan.helper_cpus(&machine), [4, 6, 12, 14]);
         assert_eq!(plan.with_shards(&machine.topology, None, 2).data, [0, 5]);
         assert_eq!(Roles::plan(&machine, None, None, Some(8)).unwrap(), roles(&[1, 2, 4, 5, 6, 7], own(3), own(8)));
         let plan = |cpus| Roles::plan(&two_sockets(cpus), None, None, None).unwrap();

@@ -1,4 +1,4 @@
-//! Which CPUs are threads of one physical core, and which NUMA node they are on.
+//! Which CPUs are threads of one physical core, which NUMA node they are on, and which are isolated.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +11,8 @@ pub struct Topology {
     pub nodes: BTreeMap<usize, usize>,
     /// The nodes with a network card that is up.
     pub card_nodes: BTreeSet<usize>,
+    /// The CPUs to and from which the scheduler moves no thread, as with `isolcpus`.
+    pub isolated: BTreeSet<usize>,
 }
 
 impl Topology {

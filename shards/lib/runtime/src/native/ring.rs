@@ -64,6 +64,19 @@ fn build(form: RingForm, submissions: u32, completions: u32) -> io::Result<(IoUr
     }
 }
 
+/// Keeps the kernel's workers for this thread to the helpers' CPUs. By default they ignore even the affinity of the process.
+/// Linux 5.13 refuses it.
+fn confine_workers(ring: &IoUring) -> io::Result<()> {
+    let cpus = crate::helper::helper_cpus()?;
+    // SAFETY: the set is an array of integers, and empty with zeros.
+    let mut set: libc::cpu_set_t = unsafe { mem::zeroed() };
+    for cpu in (0..rustix::thread::CpuSet::MAX_CPU).filter(|cpu| cpus.is_set(*cpu)) {
+        // SAFETY: it only sets a bit, and both kinds of sets have the same size.
+        unsafe { libc::CPU_SET(cpu, &mut set) };
+    }
+    ring.submitter().register_iowq_aff(&set)
+}
+
 /// The ring of one executor.
 pub(crate) struct Ring {
     ring: IoUring,
@@ -86,6 +99,7 @@ impl Ring {
     /// Creates a ring for this thread only.
     pub(crate) fn new(form: RingForm, counts_iowait: bool) -> io::Result<Self> {
         let (ring, _) = build(form, SUBMISSIONS_MAX, COMPLETIONS_MAX)?;
+        let _placed_or_left = confine_workers(&ring);
         // Otherwise polls in flight count as disk I/O, and an idle core looks as if it waited for a disk.
         let is_iowait = counts_iowait || !ring.params().is_feature_no_iowait();
         let sleep_flags = if is_iowait { EnterFlags::empty() } else { EnterFlags::NO_IOWAIT };
