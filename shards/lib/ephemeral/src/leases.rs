@@ -1,8 +1,8 @@
-//! Leases: which message is delivered to which group, on which attempt, and since when.
+//! Leases: which message is delivered to which group, on which attempt, and until when.
 //!
 //! The whole engine has one slab. A lease is found by the sequence of its message (never reused) and the
-//! slot of its group. A cursor lists its leases in the order of their delivery, which is also the order in which they
-//! expire.
+//! slot of its group. A cursor lists its leases in the order in which they expire. The list's `tail` is where the latest
+//! one was inserted, which is its end unless the queue's lease time has been shortened.
 
 use std::hash::BuildHasher;
 
@@ -22,7 +22,7 @@ const fn index_of(sequence: u64) -> usize {
 
 pub(crate) struct Lease {
     pub(crate) sequence: u64,
-    pub(crate) delivered_ms: Millis,
+    pub(crate) due_ms: Millis,
     pub(crate) attempts: u32,
     group: u16,
     prev: u32,
@@ -45,7 +45,7 @@ impl Leases {
         self.slab.len()
     }
 
-    /// The cursor's oldest lease.
+    /// The cursor's lease that expires first.
     pub(crate) fn first(&self, cursor: &Cursor) -> Option<&Lease> {
         self.slab.get(cursor.leases.head)
     }
@@ -55,14 +55,24 @@ impl Leases {
         self.find(group, sequence).map(|index| self.slab[index].attempts)
     }
 
-    pub(crate) fn insert(&mut self, cursor: &mut Cursor, sequence: u64, attempts: u32, delivered_ms: Millis) {
+    pub(crate) fn insert(&mut self, cursor: &mut Cursor, sequence: u64, attempts: u32, due_ms: Millis) {
         let group = cursor.group;
-        let prev = cursor.leases.tail;
-        let index = self.slab.insert(Lease { sequence, delivered_ms, attempts, group, prev, next: NONE });
+        let mut prev = cursor.leases.tail;
+        while let Some(later) = self.slab.get(prev).filter(|lease| lease.due_ms > due_ms) {
+            prev = later.prev;
+        }
+        let mut next = self.slab.get(prev).map_or(cursor.leases.head, |lease| lease.next);
+        while let Some(earlier) = self.slab.get(next).filter(|lease| lease.due_ms <= due_ms) {
+            (prev, next) = (next, earlier.next);
+        }
+        let index = self.slab.insert(Lease { sequence, due_ms, attempts, group, prev, next });
         if prev == NONE {
             cursor.leases.head = index;
         } else {
             self.slab[prev].next = index;
+        }
+        if next != NONE {
+            self.slab[next].prev = index;
         }
         cursor.leases.tail = index;
         cursor.leased += 1;
@@ -82,9 +92,10 @@ impl Leases {
         } else {
             self.slab[lease.prev].next = lease.next;
         }
-        if lease.next == NONE {
+        if cursor.leases.tail == index {
             cursor.leases.tail = lease.prev;
-        } else {
+        }
+        if lease.next != NONE {
             self.slab[lease.next].prev = lease.prev;
         }
         cursor.leased -= 1;

@@ -125,7 +125,7 @@ pub(crate) struct Cursor {
     pub(crate) next: u64,
     /// Messages that were returned to the group, with the attempts made so far.
     pub(crate) returned: BTreeMap<u64, u32>,
-    /// Leases, in the order of their delivery.
+    /// Leases, in the order in which they expire.
     pub(crate) leases: List,
     pub(crate) leased: u32,
     /// The timer of the oldest lease, or of an older one that has ended since.

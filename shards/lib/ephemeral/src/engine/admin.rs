@@ -34,9 +34,9 @@ impl Engine {
         Ok(())
     }
 
-    /// Declares a queue, or replaces its whole declaration. Bounds, TTL, lease time and retry limit apply at once, also
-    /// to existing messages and leases: a `dropOldest` queue is trimmed now, and the new lease time counts from the
-    /// delivery. The next [`Engine::advance`] handles messages and leases that are due under the new options.
+    /// Declares a queue, or replaces its whole declaration. Bounds, TTL and retry limit apply at once, also to existing
+    /// messages: a `dropOldest` queue is trimmed now, and the next [`Engine::advance`] handles messages that are due under
+    /// the new options. Running leases keep their time.
     ///
     /// # Errors
     /// See [`ConfigureError`].

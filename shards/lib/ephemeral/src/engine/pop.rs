@@ -192,9 +192,10 @@ impl Engine {
     fn take_from(&mut self, queue: u32, place: u32, most: usize, until: u64, claim: &mut ClaimData) {
         let group = claim.group;
         let before = self.entries.len();
-        self.take_returned(queue, place, most, until, claim);
+        let due_ms = self.now_ms.saturating_add(self.limits(queue).lease_ms);
+        self.take_returned(queue, place, most, until, due_ms, claim);
         let left = most - (self.entries.len() - before);
-        self.take_fresh(queue, place, left, until, claim);
+        self.take_fresh(queue, place, left, until, due_ms, claim);
         if claim.leased && self.entries.len() > before {
             self.arm_lease(queue, place, group);
         }
@@ -204,7 +205,15 @@ impl Engine {
     }
 
     /// Takes messages that were returned to the group. They go ahead of newer messages, in the order of their sequence.
-    fn take_returned(&mut self, queue: u32, place: u32, most: usize, until: u64, claim: &mut ClaimData) {
+    fn take_returned(
+        &mut self,
+        queue: u32,
+        place: u32,
+        most: usize,
+        until: u64,
+        due_ms: Millis,
+        claim: &mut ClaimData,
+    ) {
         for _ in 0..most {
             let partition = self.queues[queue].contents_mut().partition_mut(place);
             let Some(cursor) = partition.cursor_mut(claim.group) else { return };
@@ -218,7 +227,7 @@ impl Engine {
             let Slot { span, pushed_at, .. } = partition.ring[at];
             if claim.leased {
                 let cursor = partition.cursor_mut(claim.group).expect("the cursor has a returned message");
-                self.leases.insert(cursor, sequence, attempts, self.now_ms);
+                self.leases.insert(cursor, sequence, attempts, due_ms);
                 self.memory += LEASE_BYTES;
             } else {
                 partition.ring[at].pins += 1;
@@ -230,7 +239,7 @@ impl Engine {
     }
 
     /// Takes messages that were never delivered to the group. They are consecutive live slots at the end of the ring.
-    fn take_fresh(&mut self, queue: u32, place: u32, most: usize, until: u64, claim: &mut ClaimData) {
+    fn take_fresh(&mut self, queue: u32, place: u32, most: usize, until: u64, due_ms: Millis, claim: &mut ClaimData) {
         let record = &mut self.queues[queue];
         let (groups, tenant) = (record.group_count, record.tenant);
         let contents = record.contents_mut();
@@ -253,7 +262,7 @@ impl Engine {
             debug_assert!(!slot.is_dead(), "fresh slots are live");
             last = slot.sequence;
             if claim.leased {
-                self.leases.insert(cursor, last, 1, self.now_ms);
+                self.leases.insert(cursor, last, 1, due_ms);
             } else {
                 slot.pins += 1;
                 slot.consumed += 1;
@@ -282,7 +291,7 @@ impl Engine {
         claim.runs.push(Run { first, last, partition: place, attempts: 1 });
     }
 
-    /// Arms the cursor's lease timer for its oldest lease, unless it is armed already.
+    /// Arms the cursor's lease timer for its first lease, unless it is armed already.
     pub(super) fn arm_lease(&mut self, queue: u32, place: u32, group: u16) {
         let lease_ms = self.limits(queue).lease_ms;
         let partition = self.queues[queue].contents_mut().partition_mut(place);
@@ -290,8 +299,9 @@ impl Engine {
         if cursor.lease_timer != NONE {
             return;
         }
-        if let Some(oldest) = self.leases.first(cursor) {
-            let due_ms = oldest.delivered_ms.saturating_add(lease_ms);
+        if let Some(first) = self.leases.first(cursor) {
+            // After the lease time was shortened, a lease that is yet to come may expire before it.
+            let due_ms = first.due_ms.min(self.now_ms.saturating_add(lease_ms));
             let timer = StateTimer::Lease { queue, partition: place, group };
             cursor.lease_timer = self.state_timers.insert(due_ms, timer);
         }

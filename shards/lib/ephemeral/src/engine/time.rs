@@ -123,7 +123,7 @@ impl Engine {
             let partition = self.queues[queue].contents_mut().partition_mut(place);
             let cursor = partition.cursor_mut(group).expect("a cursor with leases");
             let Some(oldest) = self.leases.first(cursor) else { break };
-            if oldest.delivered_ms.saturating_add(limits.lease_ms) > self.now_ms || *left == 0 {
+            if oldest.due_ms > self.now_ms || *left == 0 {
                 break;
             }
             *left -= 1;

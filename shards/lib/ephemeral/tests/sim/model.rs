@@ -24,7 +24,7 @@ pub struct Message {
     pub done: Vec<u64>,
     /// Groups that the message was returned to, with the attempts made so far.
     pub returned: Vec<(u64, u32)>,
-    /// Leases: group, attempts, time of delivery.
+    /// Leases: group, attempts, time of expiry.
     pub leases: Vec<(u64, u32, u64)>,
     /// AutoAck deliveries whose answer is not written.
     pub pins: u32,
@@ -461,8 +461,8 @@ impl Model {
         batch: usize,
         auto_ack: bool,
     ) -> Vec<ReceivedMessage> {
-        let now_ms = self.now_ms;
         let at = self.find(key).expect("the queue exists");
+        let due_ms = self.now_ms + self.limits(at).lease_ms;
         let queue = &mut self.queues[at];
         let sequences = queue.available(group, partition);
         let mut got = Vec::new();
@@ -474,7 +474,7 @@ impl Model {
                 message.done.push(group);
                 message.pins += 1;
             } else {
-                message.leases.push((group, attempts, now_ms));
+                message.leases.push((group, attempts, due_ms));
             }
             got.push((message.partition, sequence, attempts, message.payload.clone(), message.reply_to.clone()));
         }
@@ -682,9 +682,7 @@ impl Model {
             self.drop_expired(at, None);
             let mut due = Vec::new();
             for message in &mut self.queues[at].messages {
-                due.extend(
-                    message.leases.extract_if(.., |l| l.2 + limits.lease_ms <= now_ms).map(|l| (message.sequence, l)),
-                );
+                due.extend(message.leases.extract_if(.., |l| l.2 <= now_ms).map(|l| (message.sequence, l)));
             }
             for (sequence, (group, attempts, _)) in due {
                 if attempts >= limits.retry_limit {
