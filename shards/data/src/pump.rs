@@ -17,8 +17,9 @@ use crate::{
     peers::{DEFAULT_PARTITION, InboxRequest, Owner},
     shard::{
         error::ApiError,
+        held_pushes::Pushed,
         kafka,
-        protocol::{Answer, Ask, DataProtocol, PopAsk, PushAsk, RequestAsk, Tell},
+        protocol::{Answer, Ask, DataProtocol, PopAsk, PushAsk, RequestAsk, SharedPush, Tell},
         reply::PopResult,
         waiters::WaiterPosition,
     },
@@ -26,6 +27,9 @@ use crate::{
 
 /// Takes requests from the lanes, for as long as the shard runs.
 pub(crate) async fn run(edge: Rc<Edge>) {
+    let owner = Rc::clone(&edge);
+    let has_moved = move |push: &SharedPush| owner.has_moved(&push.key, &push.partition);
+    rt::spawn_local(Rc::clone(edge.shard()).serve_held_pushes(has_moved)).detach();
     loop {
         let incoming = poll_fn(|cx| edge.lanes.poll_incoming(cx)).await;
         edge.serve_peer(incoming);
@@ -73,10 +77,10 @@ impl Edge {
         let answer = match ask {
             Ask::Push(push) if self.has_moved(&push.key, &push.partition) => refused(ApiError::owner_moved()),
             Ask::PushShared(push) if self.has_moved(&push.key, &push.partition) => refused(ApiError::owner_moved()),
-            Ask::PushShared(push) => self.push_shared_here(&push).map_or_else(refused, Answer::Pushed),
+            Ask::PushShared(push) => return self.answer_push(ticket, self.push_shared_here(*push)),
             Ask::Pop(pop) if self.pop_has_moved(&pop) => refused(ApiError::owner_moved()),
-            Ask::Look(pop) | Ask::Take(pop) if self.part_has_moved(&pop) => refused(ApiError::owner_moved()),
-            Ask::Look(pop) => match self.serve_look(ticket, &pop) {
+            Ask::Look(pop, _) | Ask::Take(pop) if self.part_has_moved(&pop) => refused(ApiError::owner_moved()),
+            Ask::Look(pop, _woken) => match self.serve_look(ticket, &pop) {
                 Some(answer) => answer,
                 None => return,
             },
@@ -85,9 +89,9 @@ impl Edge {
                 Answer::Taken
             }
             Ask::Push(push) if push.ends.len() == 1 && push.bytes.len() > coop::STEP_BYTES => {
-                self.push_large_here(*push).map_or_else(refused, Answer::Pushed)
+                return self.answer_push(ticket, self.push_large_here(*push));
             }
-            Ask::Push(push) => self.serve_push(&push),
+            Ask::Push(push) => return self.answer_push(ticket, self.serve_push(&push)),
             Ask::Pop(pop)
                 if pop.unless_empty && !self.engine.borrow().has_partitions(pop.key.tenant, &pop.key.queue) =>
             {
@@ -203,17 +207,21 @@ impl Edge {
         pop.wait_ms > 0 && !pop.unless_empty && self.is_remote(&pop.key, DEFAULT_PARTITION)
     }
 
-    fn serve_push(&self, push: &PushAsk) -> Answer {
+    fn serve_push(&self, push: &PushAsk) -> Result<Pushed, ApiError> {
         let (key, partition) = (&push.key, &push.partition);
-        let pushed = match push.reply_to.as_deref() {
+        match push.reply_to.as_deref() {
             Some(inbox) => {
                 self.push_request_here(self.engine_now_ms(), key.tenant, &key.queue, partition, &push.bytes, inbox)
             }
             None => self.push_here(self.engine_now_ms(), key.tenant, &key.queue, partition, push.payloads()),
-        };
+        }
+    }
+
+    fn answer_push(self: &Rc<Self>, ticket: Ticket, pushed: Result<Pushed, ApiError>) {
         match pushed {
-            Ok(()) => Answer::Pushed(push.ends.len() as u32),
-            Err(error) => refused(error),
+            Ok(Pushed::Now(messages)) => self.lanes.answer(ticket, Answer::Pushed(messages)),
+            Ok(Pushed::Held(answer)) => self.answer_later(ticket, "push", async move |_| answer.get().await),
+            Err(error) => self.lanes.answer(ticket, refused(error)),
         }
     }
 
@@ -242,14 +250,20 @@ impl Edge {
     /// Returns `None` if the look is parked, or if the engine has already answered it.
     fn serve_look(&self, ticket: Ticket, ask: &PopAsk) -> Option<Answer> {
         let waiter = self.outlet.waiters().borrow_mut().add_for_shard(ticket);
+        self.held_pushes.wake();
         let answer = match self.look_here(ask, waiter) {
             Ok(Some(Looked::Parked(park))) => {
                 self.outlet.waiters().borrow_mut().set_position(waiter, WaiterPosition::Parked(park));
                 return None;
             }
             Ok(Some(Looked::Woken)) => return None,
-            Ok(Some(Looked::Available { pushed_us })) => Answer::Looked { pushed_us: Some(pushed_us) },
-            Ok(Some(Looked::Empty)) => Answer::Looked { pushed_us: None },
+            Ok(Some(Looked::Available { pushed_us })) => {
+                let engine = self.engine.borrow();
+                let part = engine.part(ask.key.tenant, &ask.key.queue).filter(|_| ask.wait_ms > 0);
+                let woken = part.map(|(part, limits)| part.woken_pops(limits.policy).clone());
+                Answer::Looked { pushed_us: Some(pushed_us), woken }
+            }
+            Ok(Some(Looked::Empty)) => Answer::Looked { pushed_us: None, woken: None },
             Ok(None) => Answer::Popped(Box::new(PopResult::nothing())),
             Err(error) => refused(error),
         };

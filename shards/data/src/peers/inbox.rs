@@ -11,6 +11,7 @@ use queen_runtime as rt;
 use super::{Owner, Peers};
 use crate::shard::{
     error::{ApiError, Code},
+    held_pushes::Pushed,
     pending::Outcome,
     protocol::PushAsk,
     waiters::{WaitResult, WaiterPosition},
@@ -62,20 +63,24 @@ impl Peers {
         };
         let owner = self.owner_of(tenant, queue, partition);
         let push = || {
-            if payload.len() <= coop::STEP_BYTES
+            let mut push = if payload.len() <= coop::STEP_BYTES
                 && owner == Owner::Local
                 && self.owner(tenant, queue, partition) == self.id()
             {
-                return self.push_request_here(now_ms, tenant, queue, partition, payload, reply_to);
-            }
-            let key = QueueKey { tenant, queue: queue.to_owned() };
-            // The queue keeps a large buffer as it is, with the inbox's name at its end.
-            let (mut bytes, ends) =
-                (Vec::with_capacity(payload.len() + reply_to_bytes(Some(reply_to))), vec![payload.len()]);
-            coop::pausable(|| coop::append(&mut bytes, payload));
-            let ask =
-                PushAsk { key, partition: partition.to_owned(), bytes, ends, reply_to: Some(reply_to.to_owned()) };
-            let mut push = self.route_push(owner, Box::new(ask))?;
+                match self.push_request_here(now_ms, tenant, queue, partition, payload, reply_to)? {
+                    Pushed::Now(_) => return Ok(()),
+                    Pushed::Held(answer) => answer.into_operation(self),
+                }
+            } else {
+                let key = QueueKey { tenant, queue: queue.to_owned() };
+                // The queue keeps a large buffer as it is, with the inbox's name at its end.
+                let (mut bytes, ends) =
+                    (Vec::with_capacity(payload.len() + reply_to_bytes(Some(reply_to))), vec![payload.len()]);
+                coop::pausable(|| coop::append(&mut bytes, payload));
+                let ask =
+                    PushAsk { key, partition: partition.to_owned(), bytes, ends, reply_to: Some(reply_to.to_owned()) };
+                self.route_push(owner, Box::new(ask))?
+            };
             let peers = Rc::clone(self);
             rt::spawn_local(async move {
                 let Outcome::Refused(refusal) = poll_fn(|cx| push.poll(cx)).await else { return };

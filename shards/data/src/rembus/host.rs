@@ -5,7 +5,11 @@ use std::rc::Rc;
 use bytes::Bytes;
 use queen_rembus::router::{Grant, Host};
 
-use super::{credentials::Credentials, memory, queues::Catalog};
+use super::{
+    credentials::Credentials,
+    memory,
+    queues::{Backlogs, Catalog},
+};
 use crate::shard::Shard;
 
 /// What the router asks.
@@ -13,11 +17,15 @@ pub(super) struct RouterHost {
     pub(super) shard: Rc<Shard>,
     pub(super) credentials: Credentials,
     pub(super) catalog: Rc<Catalog>,
+    pub(super) backlogs: Rc<Backlogs>,
 }
 
 impl Host for RouterHost {
     fn is_queue(&self, tenant: &str, topic: &str) -> bool {
-        self.catalog.may_be_queue(tenant, topic)
+        // A publication must not overtake one that waits.
+        self.catalog
+            .tenant(tenant)
+            .is_some_and(|tenant| self.catalog.may_be_queue(tenant, topic) || self.backlogs.have(tenant, topic))
     }
 
     fn note_subscribed(&self, tenant: &str, topic: &str) {

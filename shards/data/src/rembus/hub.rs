@@ -5,6 +5,7 @@ use std::{
     collections::HashMap,
     rc::Rc,
     sync::Arc,
+    task::{Context, Poll},
     time::Duration,
 };
 
@@ -18,6 +19,7 @@ use queen_runtime::{self as rt, Notify};
 
 use super::{
     AUDIT_TARGET, LINK_BITS, OUTPUT_WORK_BYTES, READY_CHECK_INTERVAL, Rembus, Shard,
+    backpressure::{Backpressure, Bottleneck},
     credentials::{Credentials, tenant_name},
     fan_out::DIRECT_OUTPUTS_MAX,
     host::RouterHost,
@@ -28,13 +30,16 @@ use super::{
     relay::Relay,
     upstream::Upstream,
 };
-use crate::shard::{metrics::DropReason, protocol::LinkEvent};
+use crate::shard::protocol::LinkEvent;
 
 /// How often the router's timers are checked. Its shortest timeout is half a second.
 const TIMER_INTERVAL: Duration = Duration::from_millis(50);
 
 /// An event takes as much of the budget as this many bytes, besides its outputs.
 const EVENT_WORK_BYTES: usize = 256;
+
+/// The most outputs for which memory is kept.
+const KEPT_OUTPUTS_MAX: usize = 1024;
 
 /// The limits of the router.
 const NAMES_MAX: usize = 100_000;
@@ -67,6 +72,11 @@ pub(super) struct Hub {
     is_debugging: Cell<bool>,
     /// The outputs that wait to be sent to each shard.
     pub(super) outputs: Vec<Rc<Relay<Output>>>,
+    /// Whether one of those may be without room.
+    may_lack_room: Cell<bool>,
+    /// Empty, and kept to reuse its memory.
+    spare_outputs: Cell<Vec<Output>>,
+    pub(super) backpressure: Backpressure,
 }
 
 impl Hub {
@@ -95,6 +105,7 @@ impl Hub {
             shard: Rc::clone(shard),
             credentials: Credentials::new(shard),
             catalog: Rc::clone(&queues.catalog),
+            backlogs: Rc::clone(&queues.backlogs),
         };
         let mut router = Router::new(config, host, shard.now_ms());
         if let Some(users) = &shard.users {
@@ -109,7 +120,19 @@ impl Hub {
             joined: RefCell::default(),
             is_debugging: Cell::new(false),
             outputs: (0..shard.lanes.shards()).map(|_| Rc::default()).collect(),
+            may_lack_room: Cell::new(false),
+            spare_outputs: Cell::default(),
+            backpressure: Backpressure::default(),
         }
+    }
+
+    /// Ready while the lanes to all shards have room.
+    pub(super) fn poll_room(&self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.may_lack_room.get() && self.outputs.iter().any(|relay| relay.poll_room(cx).is_pending()) {
+            return Poll::Pending;
+        }
+        self.may_lack_room.set(false);
+        Poll::Ready(())
     }
 
     /// Logs a frame, if an administrator wants to see them. Pins are secrets.
@@ -199,8 +222,8 @@ impl Rembus {
     pub(super) fn report(self: &Rc<Self>, event: LinkEvent) {
         coop::spend_bytes(EVENT_WORK_BYTES);
         let Some(hub) = &self.hub else { return self.events.add(event) };
-        let (router, now_ms) = (&hub.router, self.shard.now_ms());
-        let uncounted = hub.link_tenants.note(&event);
+        let (router, now_ms) = (&hub.router, self.shard.clock.millis(rt::poll_started()));
+        let sender = hub.link_tenants.note(&event);
         match event {
             LinkEvent::Accepted(link, grant) => router.borrow_mut().accepted(link, grant, now_ms),
             LinkEvent::Message(link, message) => {
@@ -210,17 +233,14 @@ impl Rembus {
             LinkEvent::Answered(link) => router.borrow_mut().answered(link, now_ms),
             LinkEvent::TokenEnded(link) => router.borrow_mut().token_ended(link, now_ms),
             LinkEvent::Closed(link) => router.borrow_mut().closed(link, now_ms),
-            LinkEvent::Pushed { tenant, topic, args } => {
-                let tenant = tenant_name(tenant);
-                for args in args {
-                    self.route_pushed(&tenant, &topic, &args);
-                }
-            }
+            LinkEvent::Behind(link, true) => hub.backpressure.begin(Bottleneck::Subscriber(link)),
+            LinkEvent::Behind(link, false) => self.end_bottleneck(Bottleneck::Subscriber(link)),
+            LinkEvent::Pushed { .. } => unreachable!("pushes are reported in slices"),
         }
-        if let Some(link) = uncounted {
+        if let Some(link) = sender {
             self.count_link(link);
         }
-        self.apply_outputs();
+        self.apply_outputs_of(sender);
     }
 
     /// The same with pauses, if the event is large.
@@ -230,14 +250,14 @@ impl Rembus {
                 let frame = rt::sliced(message.len() / coop::UNIT_BYTES, || Frame::read(&message).ok()).await;
                 hub.log("from", link, &message);
                 hub.router.borrow_mut().receive_read(link, &message, frame, self.shard.now_ms());
-                self.apply_outputs();
+                self.apply_outputs_of(Some(link));
             }
             (Some(_), LinkEvent::Pushed { tenant, topic, args }) => {
                 let tenant = tenant_name(tenant);
                 for args in args {
                     rt::sliced_in_parts(args.len() / coop::UNIT_BYTES, || self.route_pushed(&tenant, &topic, &args))
                         .await;
-                    rt::yield_if_spent().await;
+                    self.pace().await;
                 }
             }
             (_, event) => self.report(event),
@@ -256,21 +276,27 @@ impl Rembus {
 
     /// Takes the router's outputs and applies them.
     pub(super) fn apply_outputs(self: &Rc<Self>) {
+        self.apply_outputs_of(None);
+    }
+
+    /// The same after a message. If that has met a bottleneck, which is returned, its sender may be paused.
+    pub(super) fn apply_outputs_of(self: &Rc<Self>, sender: Option<LinkId>) -> Option<Bottleneck> {
         let hub = self.hub();
         if hub.router.borrow().next_time_ms().is_some() {
             hub.has_timers.notify();
         }
-        let outputs = hub.router.borrow_mut().take_output();
+        let (mut outputs, mut met) = (hub.spare_outputs.take(), None);
+        hub.router.borrow_mut().swap_output(&mut outputs);
         let are_many = outputs.len() > DIRECT_OUTPUTS_MAX;
         coop::spend_bytes(outputs.len() * OUTPUT_WORK_BYTES);
-        for output in outputs {
+        for output in outputs.drain(..) {
+            if let Some((bottleneck, bytes)) = hub.backpressure.met_by(&output) {
+                met = Some(bottleneck);
+                sender.into_iter().for_each(|link| self.press_back(bottleneck, link, bytes));
+            }
             match output {
                 Output::Persist { parts, link, response } => hub.persister.persist(parts, link, response),
-                Output::Store(submission) => {
-                    if !hub.queues.submit(submission) {
-                        self.count_drops(DropReason::Store, 1);
-                    }
-                }
+                Output::Store(submission) => self.submit(submission),
                 Output::Prepare { subscriptions, link, response } => {
                     let (rembus, count) = (Rc::clone(self), subscriptions.len());
                     rt::spawn_local(async move {
@@ -306,18 +332,23 @@ impl Rembus {
                 output => self.route_to_link(output, are_many),
             }
         }
+        if outputs.capacity() <= KEPT_OUTPUTS_MAX {
+            hub.spare_outputs.set(outputs);
+        }
+        met
     }
 
     /// Applies an output to its link, or relays it to the link's shard.
-    pub(super) fn apply_to_link(&self, output: Output) {
+    pub(super) fn apply_to_link(self: &Rc<Self>, output: Output) {
         self.route_to_link(output, false);
     }
 
-    fn route_to_link(&self, output: Output, is_one_of_many: bool) {
+    fn route_to_link(self: &Rc<Self>, output: Output, is_one_of_many: bool) {
         let hub = self.hub();
         let (Output::Send { link, .. }
         | Output::Close { link, .. }
         | Output::Principal { link, .. }
+        | Output::Pause { link, .. }
         | Output::Ping(link)
         | Output::Proved(link)) = output
         else {
@@ -330,11 +361,9 @@ impl Rembus {
         if shard == usize::from(self.shard.id()) {
             return self.apply_to_local_link(output, is_one_of_many);
         }
-        let is_dropped = matches!(output, Output::Send { is_droppable: true, .. }) && hub.outputs[shard].is_full();
-        if is_dropped {
-            self.count_drops(DropReason::Lane, 1);
-        } else {
-            hub.outputs[shard].add(output);
+        hub.outputs[shard].add(output);
+        if !hub.outputs[shard].has_room() {
+            hub.may_lack_room.set(true);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Counts links as connections of their tenants. The router's shard does that, because a login may change a link's tenant.
 
-use std::{cell::RefCell, collections::BTreeMap};
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
 
 use queen_listener::net::tenant::ConnectionTenant;
 use queen_rembus::router::{LinkId, Output};
@@ -33,7 +33,7 @@ impl LinkTenants {
 
 impl Rembus {
     /// Makes a link count for its tenant, or closes it if that has too many connections.
-    pub(super) fn count_link(&self, link: LinkId) {
+    pub(super) fn count_link(self: &Rc<Self>, link: LinkId) {
         let hub = self.hub();
         let tenant = || hub.queues.catalog.tenant(hub.router.borrow().tenant_of_link(link)?);
         if self.shard.grants.has_durable_limits()

@@ -131,6 +131,11 @@ pub(super) fn uncharged_bytes<Entry>(message: &[u8]) -> usize {
     size_of::<Entry>() + if message.len() < LARGE_BYTES { message.len() } else { 0 }
 }
 
+/// Whether memory is halfway to [being short](is_short).
+pub(super) fn is_getting_short(node: &Node) -> bool {
+    node.unsent.used() > node.config.max_unsent_bytes / 4
+}
+
 /// Whether half of the budget for unsent responses is used. Receivers that lag may not use the other half.
 pub(super) fn is_short(node: &Node) -> bool {
     node.unsent.used() > node.config.max_unsent_bytes / 2

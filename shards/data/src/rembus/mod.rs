@@ -4,6 +4,7 @@
 //! shards send it the events of their links over a [lane](relay), and get its outputs back the same way, both in
 //! batches and in order.
 
+mod backpressure;
 mod credentials;
 mod fan_out;
 pub(crate) mod handshake;
@@ -22,13 +23,14 @@ mod upstream;
 
 use std::{
     cell::{Cell, RefCell},
-    collections::HashMap,
     fmt,
+    future::poll_fn,
     rc::Rc,
     task::{Context, Poll},
     time::Duration,
 };
 
+use hashbrown::HashMap;
 use queen_auth::Identity;
 use queen_coop as coop;
 use queen_fabric::port::Ticket;
@@ -56,6 +58,7 @@ use crate::{
     peers::Peers,
     shard::{
         Shard,
+        error::ApiError,
         metrics::{DropReason, RembusObservation},
         protocol::{Answer, LinkEvent, RelayBatch},
     },
@@ -88,7 +91,7 @@ pub(crate) struct Rembus {
     last_link: Cell<u64>,
     /// On the first shard only.
     hub: Option<Hub>,
-    /// The events that wait to be sent to the router's shard.
+    /// The events that wait to be sent to the router's shard. On that shard itself, only pushes do.
     events: Rc<Relay<LinkEvent>>,
     /// Frames that were dropped, by [`DropReason`].
     dropped: [Cell<u64>; DropReason::ALL.len()],
@@ -123,9 +126,8 @@ impl Rembus {
             for (to, outputs) in (0..).zip(&hub.outputs).skip(1) {
                 rt::spawn_local(Rc::clone(outputs).run(Rc::clone(&self.shard), to)).detach();
             }
-        } else {
-            rt::spawn_local(Rc::clone(&self.events).run(Rc::clone(&self.shard), 0)).detach();
         }
+        rt::spawn_local(Rc::clone(&self.events).run(Rc::clone(&self.shard), 0)).detach();
         let rembus = Rc::clone(self);
         rt::spawn_local(async move {
             loop {
@@ -154,9 +156,18 @@ impl Rembus {
         let _in_time = rt::timeout(READY_TIMEOUT, ready).await;
     }
 
-    /// Ready while the lane to the router has room. Links stop reading while it has none.
+    /// Ready while the lanes to the router, or from it, have room. Links stop reading while they have none.
     fn poll_room(&self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.hub.is_some() { Poll::Ready(()) } else { self.events.poll_room(cx, &self.shard.node) }
+        match &self.hub {
+            Some(hub) => hub.poll_room(cx),
+            None => self.events.poll_room(cx),
+        }
+    }
+
+    /// Call it between messages for the router. It lets other tasks run, and waits for room on the lanes.
+    async fn pace(&self) {
+        rt::yield_if_spent().await;
+        poll_fn(|cx| self.poll_room(cx)).await;
     }
 
     /// Closes all links. Call it once no new connections are accepted, because components reconnect at once. A
@@ -198,7 +209,7 @@ impl Rembus {
             RelayBatch::Events(events) => {
                 for event in events {
                     self.report_sliced(event).await;
-                    rt::yield_if_spent().await;
+                    self.pace().await;
                 }
             }
             RelayBatch::Outputs(outputs) => {
@@ -212,15 +223,23 @@ impl Rembus {
         }
     }
 
+    fn is_subscribed(&self, tenant: TenantId, queue: &str) -> bool {
+        let wanted = &self.shard.node.rembus_topics;
+        !wanted.is_empty() && wanted.contains_key(&QueueKey { tenant, queue: queue.to_owned() })
+    }
+
+    /// Refuses a push to an ephemeral queue that could not be [passed on](Self::pushed).
+    pub(crate) fn check_room(&self, tenant: TenantId, queue: &str) -> Result<(), ApiError> {
+        if self.events.is_full() && self.is_subscribed(tenant, queue) {
+            return Err(ApiError::overloaded("The lane to the queue's Rembus subscribers is full"));
+        }
+        Ok(())
+    }
+
     /// Passes a push to an ephemeral queue on to the router, if a topic of that name has subscribers. In sliced work,
     /// this may [pause](coop::pausable).
-    pub(crate) fn pushed<'p>(self: &Rc<Self>, tenant: TenantId, queue: &str, payloads: impl Iterator<Item = &'p [u8]>) {
-        let wanted = &self.shard.node.rembus_topics;
-        if !wanted.is_empty() && wanted.contains_key(&QueueKey { tenant, queue: queue.to_owned() }) {
-            // Links wait for room on the lane to the router. A push cannot.
-            if self.hub.is_none() && self.events.is_full() {
-                return self.count_drops(DropReason::Lane, payloads.count() as u64);
-            }
+    pub(crate) fn pushed<'p>(&self, tenant: TenantId, queue: &str, payloads: impl Iterator<Item = &'p [u8]>) {
+        if self.is_subscribed(tenant, queue) {
             let node = &self.shard.node;
             let convert = |payload| {
                 coop::pausable(|| {
@@ -230,7 +249,7 @@ impl Rembus {
                 .ok()
             };
             let args = payloads.filter_map(convert).collect();
-            self.report(LinkEvent::Pushed { tenant, topic: queue.into(), args });
+            self.events.add(LinkEvent::Pushed { tenant, topic: queue.into(), args });
         }
     }
 
@@ -272,7 +291,7 @@ impl Rembus {
     }
 
     /// Applies an output to a link of this shard. The link may have ended meanwhile.
-    fn apply_to_local_link(&self, output: Output, is_one_of_many: bool) {
+    fn apply_to_local_link(self: &Rc<Self>, output: Output, is_one_of_many: bool) {
         let links = self.links.borrow();
         let outbox = |link| links.get(&link);
         match output {
@@ -287,7 +306,11 @@ impl Rembus {
                 } else {
                     outbox.wake();
                 }
+                if outbox.begins_catching_up(&self.shard.node) {
+                    rt::spawn_local(Rc::clone(self).let_catch_up(link, Rc::clone(outbox))).detach();
+                }
             }
+            Output::Pause { link, is_paused } => outbox(link).into_iter().for_each(|outbox| outbox.pause(is_paused)),
             // A revoked link does not get what still waits for it.
             Output::Close { link, code: code @ close_code::TOKEN_ENDED, reason } if self.shard.users.is_some() => {
                 outbox(link).into_iter().for_each(|outbox| outbox.abort(Close::new(code, reason)))

@@ -14,7 +14,6 @@ use queen_runtime::{self as rt, Notify};
 use super::memory;
 use crate::shard::{
     Shard,
-    node::Node,
     protocol::{Ask, LinkEvent, RelayBatch},
 };
 
@@ -24,7 +23,7 @@ pub(super) struct Relay<T> {
     /// Size of the messages in it.
     bytes: Cell<usize>,
     changed: Notify,
-    /// The links that wait until there is room.
+    /// The tasks that wait until there is room.
     blocked: RefCell<Vec<Waker>>,
 }
 
@@ -62,11 +61,11 @@ impl Relayed for Output {
     }
 }
 
-/// Beyond this many bytes, links read no more, and publications that need no ack are dropped.
-const BYTES_MAX: usize = 16 << 20;
+/// Beyond this many bytes, whatever fills the relay waits.
+const BATCH_BYTES: usize = 256 << 10;
 
-/// While memory is short, links read no more beyond this many.
-const SHORT_BYTES_MAX: usize = 256 << 10;
+/// Pushes over HTTP cannot wait, and are refused beyond this many.
+const BYTES_MAX: usize = 16 << 20;
 
 /// The pause after a lane was full.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
@@ -87,9 +86,13 @@ impl<T: Relayed> Relay<T> {
         self.bytes.get() > BYTES_MAX
     }
 
+    pub(super) fn has_room(&self) -> bool {
+        self.bytes.get() <= BATCH_BYTES
+    }
+
     /// Ready while more may be added. Links that wait here are not closed for a lack of memory.
-    pub(super) fn poll_room(&self, cx: &mut Context<'_>, node: &Node) -> Poll<()> {
-        if self.bytes.get() <= SHORT_BYTES_MAX || !self.is_full() && !memory::is_short(node) {
+    pub(super) fn poll_room(&self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.has_room() {
             return Poll::Ready(());
         }
         self.blocked.borrow_mut().push(cx.waker().clone());

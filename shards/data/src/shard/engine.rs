@@ -18,6 +18,7 @@ use queen_wire::peer::{DepthShare, QueueLimits, QueueShare};
 use crate::shard::{
     Shard,
     error::ApiError,
+    held_pushes::Pushed,
     outlet::OwnedReply,
     protocol::{AckResults, Answer, DepthAsk, Piece, PushAsk, ScanAsk, SharedPush},
     waiters::WaiterPosition,
@@ -40,38 +41,45 @@ impl Shard {
         queue: &str,
         partition: &str,
         payloads: impl ExactSizeIterator<Item = &'p [u8]> + Clone,
-    ) -> Result<(), ApiError> {
+    ) -> Result<Pushed, ApiError> {
+        let messages = payloads.len();
         if inbox::is_inbox(queue) {
             self.push_reply_here(now_ms, tenant, queue, payloads, &mut &self.outlet);
-            return Ok(());
+            return Ok(Pushed::Now(messages as u32));
         }
         self.make_room_for(tenant, queue, payloads.clone());
-        let pushed = self.engine_now().push(now_ms, tenant, queue, partition, payloads, &mut &self.outlet);
-        self.pushed(pushed, tenant, queue)
+        let push = |()| self.engine_now().push(now_ms, tenant, queue, partition, payloads.clone(), &mut &self.outlet);
+        let pushed = self.held_pushes.check_order(tenant, queue).and_then(push);
+        self.pushed(pushed.map(|()| messages), tenant, queue, partition, || SharedPayloads::copy(payloads))
     }
 
-    /// The same for a large push, which must not be for an inbox. Returns the number of its messages.
-    pub(crate) fn push_shared_here(&self, push: &SharedPush) -> Result<u32, ApiError> {
+    /// The same for a large push, which must not be for an inbox.
+    pub(crate) fn push_shared_here(&self, push: SharedPush) -> Result<Pushed, ApiError> {
+        let (QueueKey { tenant, queue }, messages) = (&push.key, push.payloads.payloads().len());
+        let pushed = self.held_pushes.check_order(*tenant, queue).and_then(|()| self.append_shared(&push, false));
+        self.pushed(pushed.map(|()| messages), *tenant, queue, &push.partition, || Some(push.payloads))
+    }
+
+    pub(super) fn append_shared(&self, push: &SharedPush, is_overdue: bool) -> Result<(), PushError> {
         let (SharedPush { key, partition, payloads }, now_ms) = (push, self.engine_now_ms());
         self.make_room_for(key.tenant, &key.queue, payloads.payloads());
-        let pushed =
-            self.engine_now().push_shared(now_ms, key.tenant, &key.queue, partition, payloads, &mut &self.outlet);
-        self.pushed(pushed, key.tenant, &key.queue).map(|()| payloads.payloads().len() as u32)
+        let append = if is_overdue { Engine::push_overdue } else { Engine::push_shared };
+        append(&mut self.engine_now(), now_ms, key.tenant, &key.queue, partition, payloads, &mut &self.outlet)
     }
 
     /// The same for one large message, request or reply, which keeps its buffer.
     pub(crate) fn push_large_here(
         &self,
         PushAsk { key, partition, bytes, reply_to, .. }: PushAsk,
-    ) -> Result<u32, ApiError> {
+    ) -> Result<Pushed, ApiError> {
         if inbox::is_inbox(&key.queue) {
             let sink = &mut OwnedReply(&self.outlet, bytes);
             self.push_reply_here(self.engine_now_ms(), key.tenant, &key.queue, std::iter::once(&[][..]), sink);
-            return Ok(1);
+            return Ok(Pushed::Now(1));
         }
         let payloads = SharedPayloads::of_one(bytes, reply_to.as_deref());
         let payloads = payloads.ok_or_else(|| ApiError::push(PushError::MessageTooLarge, &key.queue))?;
-        self.push_shared_here(&SharedPush { key, partition, payloads })
+        self.push_shared_here(SharedPush { key, partition, payloads })
     }
 
     fn make_room_for<'p>(&self, tenant: TenantId, queue: &str, payloads: impl ExactSizeIterator<Item = &'p [u8]>) {
@@ -89,13 +97,14 @@ impl Shard {
         partition: &str,
         payload: &[u8],
         reply_to: &str,
-    ) -> Result<(), ApiError> {
+    ) -> Result<Pushed, ApiError> {
         let bytes = payload.len() as u64;
         self.make_room(tenant, queue, bytes, bytes + reply_to.len() as u64 + MESSAGE_RECORD_BYTES + PUSH_RECORDS_BYTES);
-        let mut engine = self.engine_now();
-        let pushed = engine.push_request(now_ms, tenant, queue, partition, payload, reply_to, &mut &self.outlet);
-        drop(engine);
-        self.pushed(pushed, tenant, queue)
+        let push =
+            |()| self.engine_now().push_request(now_ms, tenant, queue, partition, payload, reply_to, &mut &self.outlet);
+        let pushed = self.held_pushes.check_order(tenant, queue).and_then(push);
+        let copy = || SharedPayloads::of_one(payload.to_vec(), Some(reply_to));
+        self.pushed(pushed.map(|()| 1), tenant, queue, partition, copy)
     }
 
     /// The engine with its clock set to the microsecond, for calls that push messages or deliver them.
@@ -105,12 +114,28 @@ impl Shard {
         engine
     }
 
-    fn pushed(&self, pushed: Result<(), PushError>, tenant: TenantId, queue: &str) -> Result<(), ApiError> {
+    /// Ends a push of this many messages, or holds its `payloads`.
+    fn pushed(
+        &self,
+        pushed: Result<usize, PushError>,
+        tenant: TenantId,
+        queue: &str,
+        partition: &str,
+        payloads: impl FnOnce() -> Option<SharedPayloads>,
+    ) -> Result<Pushed, ApiError> {
         self.timers.rearm(self);
-        pushed.map_err(|error| match error {
+        match pushed {
+            Ok(messages) => Ok(Pushed::Now(messages as u32)),
+            Err(PushError::PopsUnderWay) => self.hold_push(tenant, queue, partition, coop::unpaused(payloads)),
+            Err(error) => Err(self.push_refusal(error, tenant, queue)),
+        }
+    }
+
+    pub(super) fn push_refusal(&self, error: PushError, tenant: TenantId, queue: &str) -> ApiError {
+        match error {
             PushError::QueueFull => ApiError::queue_full(queue, self.engine.borrow().slowest_group(tenant, queue)),
             _ => self.retryable_while_counting(tenant, ApiError::push(error, queue)),
-        })
+        }
     }
 
     /// Delivers a reply to the requester that waits at the inbox. A reply is never refused and never stored.

@@ -331,7 +331,7 @@ impl ApiError {
     /// The engine refused a push.
     pub(crate) fn push(error: PushError, queue: &str) -> Self {
         let code = match error {
-            PushError::QueueFull => Code::QueueFull,
+            PushError::QueueFull | PushError::PopsUnderWay => Code::QueueFull,
             PushError::MessageTooLarge => Code::PayloadTooLarge,
             PushError::NodeMemory => Code::EphemeralUnavailable,
             PushError::QueueLimit => Code::QueueLimit,

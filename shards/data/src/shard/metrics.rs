@@ -87,7 +87,7 @@ pub struct Observation {
 pub(crate) enum DropReason {
     /// The peer does not read fast enough.
     SlowLink,
-    /// The lane to the link's shard is behind.
+    /// Never counted, since publishers wait for the lanes. Dashboards may name it.
     Lane,
     /// A publication without an ack could not be stored.
     Store,

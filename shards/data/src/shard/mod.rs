@@ -16,6 +16,7 @@ pub(crate) mod error;
 pub(crate) mod features;
 pub(crate) mod grants;
 pub(crate) mod health;
+pub(crate) mod held_pushes;
 pub(crate) mod hours;
 pub(crate) mod kafka;
 pub(crate) mod key_counters;
@@ -114,6 +115,7 @@ pub(crate) struct Shard {
     pub(crate) lanes: Port<DataProtocol>,
     pub(crate) changes: Changes,
     sharded: sharded::Sharded,
+    pub(crate) held_pushes: held_pushes::HeldPushes,
     pub(crate) store: StoreLane,
     pub(crate) mesh: MeshLane,
     pub(crate) grants: Grants,
@@ -170,6 +172,7 @@ impl Shard {
             lanes,
             changes: Changes::default(),
             sharded: sharded::Sharded::default(),
+            held_pushes: held_pushes::HeldPushes::default(),
             node,
         };
         shard.engine.borrow_mut().set_meter_limit(shard.node.config.metrics_names_max);

@@ -6,7 +6,7 @@
 use std::{cell::RefCell, sync::Arc};
 
 use queen_contracts::observation::{Latencies, TimeHistogram};
-use queen_ephemeral::{Claim, Delivery, Sink, WaiterId};
+use queen_ephemeral::{Claim, Delivery, Sink, WaiterId, WokenPops};
 use queen_fabric::port::Port;
 use queen_runtime as rt;
 
@@ -136,9 +136,9 @@ impl Sink for &ResponseSink {
         self.give(waiter, WaitResult::Popped(PopResult { messages, claim: delivery.take_claim() }));
     }
 
-    fn wake(&mut self, waiter: WaiterId, pushed_us: i64) {
+    fn wake(&mut self, waiter: WaiterId, pushed_us: i64, woken: Option<WokenPops>) {
         let ticket = self.waiters.borrow_mut().remove(waiter).expect("looks come over a lane");
-        self.port.answer(ticket, Answer::Looked { pushed_us: Some(pushed_us) });
+        self.port.answer(ticket, Answer::Looked { pushed_us: Some(pushed_us), woken });
     }
 
     fn reply(&mut self, waiter: WaiterId, reply: Option<&[u8]>) {

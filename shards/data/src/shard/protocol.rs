@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use queen_ephemeral::{AckOutcome, AckStatus, Claim, Part, PartitionSnapshot, Pop, QueueOptions};
+use queen_ephemeral::{AckOutcome, AckStatus, Claim, Part, PartitionSnapshot, Pop, QueueOptions, WokenPops};
 use queen_fabric::{ShardId, port::Protocol};
 use queen_ids::{GroupKey, PartitionKey, QueueKey, TenantId};
 use queen_listener::{
@@ -63,8 +63,8 @@ pub enum Ask {
     /// Take messages, or wait for them.
     Pop(Box<PopAsk>),
     /// Tell whether this shard's part of a sharded queue has messages for a pop. Answered by [`Answer::Looked`], or as a pop
-    /// if the wait ends otherwise.
-    Look(Box<PopAsk>),
+    /// if the wait ends otherwise. It gives back what the last answer has brought.
+    Look(Box<PopAsk>, Option<WokenPops>),
     /// Take messages from any partition of that part.
     Take(Box<PopAsk>),
     /// Make, change or delete that part. Answered by [`Answer::Taken`].
@@ -122,6 +122,8 @@ pub enum LinkEvent {
     Accepted(LinkId, Option<Grant>),
     /// A message has arrived.
     Message(LinkId, Bytes),
+    /// It is about to lose publications unless their publishers pause, or no longer so.
+    Behind(LinkId, bool),
     /// It has answered a ping.
     Answered(LinkId),
     /// The token with which it was opened is no longer valid.
@@ -168,6 +170,8 @@ pub enum Answer {
     Looked {
         /// When the first available message was pushed, if there is one.
         pushed_us: Option<i64>,
+        /// For pops that wait, to keep until they look again.
+        woken: Option<WokenPops>,
     },
     /// The payload of the reply to a request.
     Replied(Vec<u8>),

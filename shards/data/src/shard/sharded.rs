@@ -17,7 +17,7 @@ use std::{
 };
 
 use queen_ephemeral::{
-    Looked, PartitionSnapshot, PutInLimits, QUEUE_MODE, QueueOptions, WaiterId,
+    Looked, PartitionSnapshot, PutInLimits, QUEUE_MODE, QueueOptions, WaiterId, WokenPops,
     search::{Parts, Watch, take_oldest},
 };
 use queen_fabric::{
@@ -50,12 +50,16 @@ pub(crate) struct Sharded {
 struct Line {
     turns: Semaphore,
     watch: RefCell<Watch<Look>>,
+    woken: WokenByPart,
     /// What has ended the wait of all of them.
     end: RefCell<Option<End>>,
     pops: Cell<usize>,
     /// How many have joined, which gives each another part to try first.
     joined: Cell<usize>,
 }
+
+/// The parts that have told a line of messages, and that it has not found empty since.
+type WokenByPart = Rc<RefCell<HashMap<usize, WokenPops>>>;
 
 /// An error, or `None` if pops end without messages: the node stops, or the queue or the group is deleted.
 type End = Option<ApiError>;
@@ -212,7 +216,7 @@ impl Shard {
             return self.lanes.own_reply(Answer::Elsewhere);
         }
         let until = Instant::now() + Duration::from_millis(ask.wait_ms);
-        let search = Search { shard: &self, ask: &ask, until, has_window };
+        let search = Search { shard: &self, ask: &ask, until, has_window, woken: None };
         let taken = if ask.wait_ms == 0 { take_oldest(&search).await } else { search.wait_in_line().await };
         match taken {
             Ok(Some(reply)) => reply,
@@ -228,6 +232,8 @@ struct Search<'a> {
     ask: &'a PopAsk,
     until: Instant,
     has_window: bool,
+    /// That of its line.
+    woken: Option<WokenByPart>,
 }
 
 impl Search<'_> {
@@ -247,10 +253,11 @@ impl Search<'_> {
             return Err(end);
         }
         let mut watch = HeldWatch(place.line.watch.take(), &place.line);
-        watch.0.take(self, rt::sleep_until(self.until)).await.inspect_err(|end| place.end_line(end))
+        let search = Search { woken: Some(Rc::clone(&place.line.woken)), ..*self };
+        watch.0.take(&search, rt::sleep_until(self.until)).await.inspect_err(|end| place.end_line(end))
     }
 
-    fn ask_part(&self, part: usize, kind: fn(Box<PopAsk>) -> Ask, wait_ms: u64) -> Asked<DataProtocol> {
+    fn ask_part(&self, part: usize, kind: impl FnOnce(Box<PopAsk>) -> Ask, wait_ms: u64) -> Asked<DataProtocol> {
         queen_coop::spend(1);
         self.shard.lanes.ask_parked(part as ShardId, kind(Box::new(PopAsk { wait_ms, ..self.ask.clone() })))
     }
@@ -270,7 +277,10 @@ impl Parts for Search<'_> {
     }
 
     fn look(&self, part: usize, waits: bool) -> Look {
-        Look(self.ask_part(part, Ask::Look, if waits { u64::MAX } else { 0 }))
+        let woken = self.woken.clone().filter(|_| waits);
+        let last = woken.as_ref().and_then(|woken| woken.borrow_mut().remove(&part));
+        let asked = self.ask_part(part, |pop| Ask::Look(pop, last), if waits { u64::MAX } else { 0 });
+        Look { asked, part, woken }
     }
 
     async fn take(&self, part: usize) -> Result<Option<Self::Taken>, End> {
@@ -283,14 +293,23 @@ impl Parts for Search<'_> {
     }
 }
 
-struct Look(Asked<DataProtocol>);
+struct Look {
+    asked: Asked<DataProtocol>,
+    part: usize,
+    woken: Option<WokenByPart>,
+}
 
 impl Future for Look {
     type Output = Result<Option<i64>, End>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.0).poll(cx).map(|reply| match reply.answer {
-            Answer::Looked { pushed_us } => Ok(pushed_us),
+        Pin::new(&mut self.asked).poll(cx).map(|reply| match reply.answer {
+            Answer::Looked { pushed_us, woken } => {
+                if let (Some(by_part), Some(woken)) = (&self.woken, woken) {
+                    by_part.borrow_mut().insert(self.part, woken);
+                }
+                Ok(pushed_us)
+            }
             Answer::Refused(error) => Err(Some(*error)),
             _ => Err(None),
         })
@@ -320,6 +339,7 @@ impl<'a> Place<'a> {
         let new = || Line {
             turns: Semaphore::new(1),
             watch: RefCell::default(),
+            woken: Rc::default(),
             end: RefCell::default(),
             pops: Cell::new(0),
             joined: Cell::new(0),

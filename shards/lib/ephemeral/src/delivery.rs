@@ -21,8 +21,8 @@ pub trait Sink {
     }
 
     /// Ends a parked [look](crate::Engine::look), because a message is available that was pushed at this time.
-    fn wake(&mut self, waiter: WaiterId, pushed_us: i64) {
-        let _ = (waiter, pushed_us);
+    fn wake(&mut self, waiter: WaiterId, pushed_us: i64, woken: Option<crate::WokenPops>) {
+        let _ = (waiter, pushed_us, woken);
     }
 }
 

@@ -65,7 +65,7 @@ pub use engine::{
 pub use id::MessageId;
 pub use inbox::InboxId;
 pub use parcel::{GroupPosition, MalformedSnapshot, PartitionSnapshot, Redelivery, SnapshotBuilder, SnapshotMessage};
-pub use part::Part;
+pub use part::{Part, WokenPops};
 pub use payload::{SharedPayloads, reply_to_bytes};
 pub use queue::GroupDrain;
 pub use types::{

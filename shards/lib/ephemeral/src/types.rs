@@ -272,6 +272,10 @@ pub enum PushError {
     /// The queue is full and its policy is `reject`. Push again when its consumers have caught up.
     #[error("the queue is full")]
     QueueFull,
+    /// The push does not fit into a sharded queue before [waiting pops](crate::WokenPops) have been served. Try again
+    /// shortly, or insist with [`Engine::push_overdue`](crate::Engine::push_overdue).
+    #[error("the queue is full until its waiting pops are served")]
+    PopsUnderWay,
     /// A single message is larger than the queue may be. Split it.
     #[error("a message is larger than the queue's maxBytes")]
     MessageTooLarge,

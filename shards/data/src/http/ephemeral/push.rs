@@ -17,6 +17,7 @@ use crate::{
     peers::Owner,
     shard::{
         error::{ApiError, Code},
+        held_pushes::Pushed,
         pending::Operation,
         protocol::{Ask, PushAsk, SharedPush},
     },
@@ -83,6 +84,7 @@ impl Edge {
             // The request may have paused since it was admitted.
             self.check_ephemeral(call.tenant, call.identity.as_ref().is_some_and(|it| it.is_operator()))?;
         }
+        self.rembus.check_room(call.tenant, &push.queue)?;
         self.take_rate(call, spans.len() as u64, spans[spans.len() - 1].end - spans[0].start)?;
         let owner = self.owner_of(call.tenant, &push.queue, &push.partition);
         let shard = self.owner(call.tenant, &push.queue, &push.partition);
@@ -93,7 +95,7 @@ impl Edge {
             let key = QueueKey { tenant: call.tenant, queue: push.queue.to_string() };
             let ask = SharedPush { key, partition: push.partition.into_owned(), payloads: shared };
             let progress = if shard == self.id() {
-                PushProgress::Done(self.push_shared_here(&ask)?)
+                self.progress_of(self.push_shared_here(ask)?)
             } else {
                 PushProgress::Forwarded(Operation::Asked(self.ask_owner(Ask::PushShared(Box::new(ask)))?))
             };
@@ -106,11 +108,11 @@ impl Edge {
             if is_checked_reply {
                 call.guard.check_reply(self.queue_of_inbox(call.tenant, &push.queue).as_deref())?;
             }
-            self.push_here(call.now_ms, call.tenant, &push.queue, &push.partition, payloads.clone())?;
+            let pushed = self.push_here(call.now_ms, call.tenant, &push.queue, &push.partition, payloads.clone())?;
             if !is_checked_reply {
                 self.rembus.pushed(call.tenant, &push.queue, payloads);
             }
-            return Ok(PushProgress::Done(spans.len() as u32));
+            return Ok(self.progress_of(pushed));
         }
         if !is_checked_reply {
             self.rembus.pushed(call.tenant, &push.queue, payloads.clone());
@@ -133,9 +135,16 @@ impl Edge {
             && self.owner_of(call.tenant, &ask.key.queue, &ask.partition) == Owner::Local
         {
             // On the lane, the next push of an exchange would overtake it.
-            return self.push_large_here(ask).map(PushProgress::Done);
+            return self.push_large_here(ask).map(|pushed| self.progress_of(pushed));
         }
         self.route_push(owner, Box::new(ask)).map(PushProgress::Forwarded)
+    }
+
+    fn progress_of(&self, pushed: Pushed) -> PushProgress {
+        match pushed {
+            Pushed::Now(messages) => PushProgress::Done(messages),
+            Pushed::Held(answer) => PushProgress::Forwarded(answer.into_operation(self)),
+        }
     }
 
     /// Counts a push towards the client's quota and the tenant's rate.

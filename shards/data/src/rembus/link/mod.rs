@@ -173,6 +173,10 @@ impl Link<'_> {
                 continue;
             }
             let _is_written = self.output.poll_write(cx, stream, self.rembus, &self.outbox)?;
+            if self.outbox.is_paused() {
+                self.outbox.excuse_silence();
+                return Poll::Pending;
+            }
             // Backpressure: stop reading from a peer that does not read its own messages.
             if self.outbox.is_full() || self.rembus.poll_room(cx).is_pending() {
                 return Poll::Pending;
@@ -221,6 +225,7 @@ impl Link<'_> {
             }
         }
         ready!(rt::poll_budget(cx));
+        ready!(self.rembus.poll_room(cx));
         self.has_unread_parts = false;
         let mut rest = std::mem::take(&mut self.rest);
         self.read(&mut rest);

@@ -28,6 +28,9 @@ const BEHIND_BYTES: usize = 1 << 20;
 /// Small messages are charged to the node's budget in steps of this many bytes. The first step is free.
 const STEP_BYTES: usize = 64 << 10;
 
+/// The longest head of a WebSocket frame of up to 64 KiB.
+const FRAME_HEAD_BYTES: usize = 8;
+
 /// The most entries for which an empty outbox keeps memory.
 const KEPT_ENTRIES_MAX: usize = 1024;
 
@@ -64,6 +67,17 @@ impl Close {
 /// A frame in CBOR, and whether it may be dropped.
 type Entry = (Bytes, bool);
 
+/// How a peer copes with its publications.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Pace {
+    #[default]
+    KeepingUp,
+    /// Its publishers wait for it.
+    CatchingUp,
+    /// They have waited in vain, and do not wait again before it has read everything.
+    Slow,
+}
+
 #[derive(Default)]
 pub(in crate::rembus) struct Outbox {
     messages: RefCell<VecDeque<Entry>>,
@@ -71,6 +85,11 @@ pub(in crate::rembus) struct Outbox {
     bytes: Cell<usize>,
     uncharged_bytes: Cell<usize>,
     steps: RefCell<Vec<Reservation>>,
+    /// The size of all messages that have left.
+    taken_bytes: Cell<u64>,
+    pace: Cell<Pace>,
+    /// How many bottlenecks keep the link from reading.
+    pauses: Cell<u32>,
     /// Whether a ping is to be sent. Several requests result in one ping.
     pub(super) wants_ping: Cell<bool>,
     pub(super) close: OnceCell<Close>,
@@ -144,6 +163,9 @@ impl Outbox {
     fn take(&self) -> Option<Entry> {
         let mut messages = self.messages.borrow_mut();
         let Some(entry) = messages.pop_front() else {
+            if self.pace.get() == Pace::Slow {
+                self.pace.set(Pace::KeepingUp);
+            }
             if messages.capacity() > KEPT_ENTRIES_MAX {
                 *messages = VecDeque::new();
             }
@@ -151,9 +173,52 @@ impl Outbox {
         };
         coop::spend_bytes(MESSAGE_WORK_BYTES);
         self.bytes.set(self.bytes.get() - entry.0.len());
+        self.taken_bytes.update(|bytes| bytes + entry.0.len() as u64);
         self.uncharged_bytes.set(self.uncharged_bytes.get() - memory::uncharged_bytes::<Entry>(&entry.0));
         self.steps.borrow_mut().truncate(self.uncharged_bytes.get() / STEP_BYTES);
         Some(entry)
+    }
+
+    pub(in crate::rembus) fn taken_bytes(&self) -> u64 {
+        self.taken_bytes.get()
+    }
+
+    pub(in crate::rembus) fn is_empty(&self) -> bool {
+        self.bytes.get() == 0
+    }
+
+    /// About the size of its messages in a WebSocket.
+    pub(super) fn framed_bytes(&self) -> usize {
+        self.bytes.get() + self.messages.borrow().len() * FRAME_HEAD_BYTES
+    }
+
+    /// Whether it is halfway to dropping publications.
+    pub(in crate::rembus) fn is_near_limit(&self, node: &Node) -> bool {
+        let bytes = self.bytes.get();
+        bytes > BEHIND_BYTES / 2 && (bytes > UNSENT_BYTES_MAX / 2 || memory::is_getting_short(node))
+    }
+
+    /// Returns whether its publishers have to wait from now on, until [`end_catching_up`](Self::end_catching_up).
+    pub(in crate::rembus) fn begins_catching_up(&self, node: &Node) -> bool {
+        let begins = self.pace.get() == Pace::KeepingUp && self.is_near_limit(node);
+        if begins {
+            self.pace.set(Pace::CatchingUp);
+        }
+        begins
+    }
+
+    pub(in crate::rembus) fn end_catching_up(&self, keeps_up: bool) {
+        self.pace.set(if keeps_up { Pace::KeepingUp } else { Pace::Slow });
+    }
+
+    /// Begins or ends one pause of reading.
+    pub(in crate::rembus) fn pause(&self, is_paused: bool) {
+        self.pauses.update(|pauses| if is_paused { pauses + 1 } else { pauses - 1 });
+        self.changed.notify();
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.pauses.get() > 0
     }
 
     /// Whether so much is unsent that the link stops reading from the peer.

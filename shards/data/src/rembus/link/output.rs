@@ -125,6 +125,7 @@ impl Output {
             return;
         }
         self.buffer.extend(std::mem::take(&mut self.pongs));
+        self.buffer.reserve(outbox.framed_bytes().min(WRITE_BYTES));
         while self.buffer.len() < WRITE_BYTES
             && let Some((frame, is_droppable, mut text)) = self.next_message(rembus, outbox)
         {

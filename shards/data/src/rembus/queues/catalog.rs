@@ -1,14 +1,21 @@
 //! Which topics are queues.
 //!
 //! Most topics are not, and a publication must not cost a query of the database. So both positive and negative results
-//! are cached.
+//! are cached, and those in use are refreshed beside the traffic. They do not age while the database owes an answer.
 
-use std::{cell::RefCell, collections::HashMap, rc::Rc, sync::Arc};
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+    sync::Arc,
+    time::Duration,
+};
 
+use hashbrown::{HashMap, HashSet};
 use queen_contracts::queries::reads::ListChanged;
 use queen_ids::{QueueKey, TenantId};
 use queen_model::read::{ChangedEntry, ChangedPartitions};
 use queen_rembus::router::NO_TENANT;
+use queen_runtime::{self as rt, Notify};
 
 use crate::shard::{
     Shard,
@@ -21,8 +28,15 @@ pub(super) type QueueName = (TenantId, Arc<str>);
 pub(crate) struct Catalog {
     shard: Rc<Shard>,
     topics: RefCell<HashMap<TenantId, HashMap<Arc<str>, Entry>>>,
-    /// How many publications wait until their topic is looked up or their queue has them.
-    waiting: RefCell<HashMap<QueueName, usize>>,
+    /// The topics to look up next.
+    wanted: RefCell<HashSet<QueueName>>,
+    has_wanted: Notify,
+    /// How many queries are under way, since when the database owes an answer, and when a query has last failed.
+    queries: Cell<usize>,
+    unanswered_since_ms: Cell<Option<u64>>,
+    failed_ms: Cell<Option<u64>>,
+    /// Whether publications that wait for a lookup may be able to go on.
+    has_news: Cell<bool>,
 }
 
 /// Which kind of queue has a topic's name, if any.
@@ -34,15 +48,23 @@ pub(super) enum Kind {
     DurableQueue,
 }
 
-#[derive(Clone, Copy)]
 struct Entry {
     kind: Kind,
-    /// When that was found out.
-    checked_ms: u64,
+    /// Until when that counts as true.
+    fresh_until_ms: u64,
+    /// Whether it is about to be refreshed.
+    is_wanted: Cell<bool>,
 }
 
-/// After this time the answer for a topic that is in use is looked up again.
+/// How long an answer counts as true. If its topic is in use, it is refreshed in the second half of that time.
 const FRESH_MS: u64 = 1000;
+
+/// A database that owes an answer for this long has stalled. Answers then last twice as long, which is still within the
+/// two seconds that a new queue may take to join its topic.
+pub(super) const LOOK_UP_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The pause after a lookup has failed.
+const RETRY_MS: u64 = 100;
 
 /// After this time it is forgotten.
 const KEPT_MS: u64 = 60_000;
@@ -53,9 +75,28 @@ const TOPICS_MAX: usize = 100_000;
 /// Topics that are looked up together.
 const TOPICS_AT_ONCE: usize = 1000;
 
+fn can_be_queue(topic: &str) -> bool {
+    !topic.is_empty() && !topic.contains('\0')
+}
+
+impl Entry {
+    fn is_due(&self, now_ms: u64) -> bool {
+        now_ms + FRESH_MS / 2 >= self.fresh_until_ms
+    }
+}
+
 impl Catalog {
     pub(super) fn new(shard: Rc<Shard>) -> Self {
-        Self { shard, topics: RefCell::default(), waiting: RefCell::default() }
+        Self {
+            shard,
+            topics: RefCell::default(),
+            wanted: RefCell::default(),
+            has_wanted: Notify::new(),
+            queries: Cell::new(0),
+            unanswered_since_ms: Cell::new(None),
+            failed_ms: Cell::new(None),
+            has_news: Cell::new(false),
+        }
     }
 
     /// The tenant whose queues are topics of a Rembus tenant. Without the tenancy header, only names without a dot have
@@ -70,39 +111,63 @@ impl Catalog {
 
     /// Whether a topic is a queue, or may be one. While the database cannot be reached, a topic that is not cached
     /// counts as a plain topic, so that publishing keeps working.
-    pub(crate) fn may_be_queue(&self, tenant: &str, topic: &str) -> bool {
-        let Some(tenant) = self.tenant(tenant) else { return false };
-        if topic.is_empty() || topic.contains('\0') {
-            return false;
-        }
-        if !self.waiting.borrow().is_empty() && self.waiting.borrow().contains_key(&(tenant, topic.into())) {
-            // An earlier publication to the topic is waiting, and this one must not overtake it.
-            return true;
-        }
+    pub(crate) fn may_be_queue(&self, tenant: TenantId, topic: &str) -> bool {
         let topics = self.topics.borrow();
-        let known = topics.get(&tenant);
-        match known.and_then(|topics| topics.get(topic)) {
-            Some(entry) => entry.kind != Kind::Topic || self.shard.now_ms() >= entry.checked_ms + FRESH_MS,
-            None => self.shard.node.is_store_connected(),
+        let Some(entry) = topics.get(&tenant).and_then(|topics| topics.get(topic)) else {
+            return can_be_queue(topic) && self.shard.node.is_store_connected();
+        };
+        let now_ms = self.shard.clock.millis(rt::poll_started());
+        if entry.is_due(now_ms) && !entry.is_wanted.replace(true) {
+            self.want((tenant, topic.into()));
         }
+        entry.kind != Kind::Topic || !self.holds(entry, now_ms)
     }
 
-    /// Notes that a publication waits, until [`done`](Self::done).
-    pub(super) fn wait(&self, tenant: &str, topic: &Arc<str>) {
-        if let Some(tenant) = self.tenant(tenant) {
-            *self.waiting.borrow_mut().entry((tenant, Arc::clone(topic))).or_default() += 1;
-        }
+    fn holds(&self, entry: &Entry, at_ms: u64) -> bool {
+        let at_ms = self.unanswered_since_ms.get().map_or(at_ms, |since_ms| since_ms.min(at_ms));
+        at_ms < entry.fresh_until_ms || at_ms < entry.fresh_until_ms + FRESH_MS && self.has_stalled()
     }
 
-    /// Notes that a publication was delivered or stored.
-    pub(super) fn done(&self, name: &QueueName) {
-        let mut waiting = self.waiting.borrow_mut();
-        if let Some(count) = waiting.get_mut(name) {
-            *count -= 1;
-            if *count == 0 {
-                waiting.remove(name);
-            }
+    /// Whether the database has owed an answer for the [`LOOK_UP_TIMEOUT`].
+    pub(super) fn has_stalled(&self) -> bool {
+        self.unanswered_since_ms
+            .get()
+            .is_some_and(|since_ms| self.shard.clock.instant(since_ms).elapsed() >= LOOK_UP_TIMEOUT)
+    }
+
+    /// What a topic counts as for a publication from this time. `None` if it has to be looked up first.
+    pub(super) fn kind_at(&self, (tenant, topic): &QueueName, at_ms: u64) -> Option<Kind> {
+        let topics = self.topics.borrow();
+        let entry = topics.get(tenant).and_then(|topics| topics.get(topic));
+        // A durable queue is checked again before it is pushed to.
+        let is_decided = entry.is_some_and(|entry| entry.kind == Kind::DurableQueue || self.holds(entry, at_ms))
+            || self.failed_ms.get() >= Some(at_ms)
+            || !self.shard.node.is_store_connected();
+        is_decided.then(|| entry.map_or(Kind::Topic, |entry| entry.kind))
+    }
+
+    /// Has a topic looked up soon.
+    pub(super) fn want(&self, name: QueueName) {
+        self.wanted.borrow_mut().insert(name);
+        self.has_wanted.notify();
+    }
+
+    /// Waits for topics that are [wanted](Self::want).
+    pub(super) async fn take_wanted(&self) -> HashSet<QueueName> {
+        self.has_wanted.wait().await;
+        if self.failed_ms.get().is_some_and(|failed_ms| self.shard.now_ms() < failed_ms + RETRY_MS) {
+            rt::sleep(Duration::from_millis(RETRY_MS)).await;
         }
+        self.wanted.take()
+    }
+
+    pub(super) fn announce_news(&self) {
+        self.has_news.set(true);
+    }
+
+    /// Whether [`kind_at`](Self::kind_at) may know more than at the last call.
+    pub(super) fn take_news(&self) -> bool {
+        self.has_news.take()
     }
 
     /// What is known about a topic.
@@ -117,28 +182,43 @@ impl Catalog {
 
     /// Notes that a topic has a subscriber, so that pushes to an ephemeral queue of that name reach the router.
     pub(crate) fn note_subscribed(&self, tenant: &str, topic: &str) {
-        if let Some(tenant) = self.tenant(tenant) {
-            self.shard.node.rembus_topics.insert(QueueKey { tenant, queue: topic.to_owned() }, ());
+        let Some(tenant) = self.tenant(tenant) else { return };
+        let key = QueueKey { tenant, queue: topic.to_owned() };
+        // Otherwise a queue that was made since the last lookup would count as younger than the subscription.
+        let is_outdated = |entry: &Entry| entry.kind != Kind::DurableQueue && !self.holds(entry, self.shard.now_ms());
+        if !self.shard.node.rembus_topics.contains_key(&key)
+            && let Some(topics) = self.topics.borrow_mut().get_mut(&tenant)
+            && topics.get(topic).is_some_and(is_outdated)
+        {
+            topics.remove(topic);
         }
+        self.shard.node.rembus_topics.insert(key, ());
     }
 
-    pub(super) fn note(&self, (tenant, topic): &QueueName, kind: Kind) {
-        let now_ms = self.shard.now_ms();
+    pub(super) fn note(&self, name: &QueueName, kind: Kind) {
+        self.note_at(name, kind, self.shard.now_ms());
+    }
+
+    fn note_at(&self, (tenant, topic): &QueueName, kind: Kind, now_ms: u64) {
         let mut topics = self.topics.borrow_mut();
         let topics = topics.entry(*tenant).or_default();
         if topics.len() >= TOPICS_MAX && !topics.contains_key(topic) {
-            topics.retain(|_, entry| now_ms <= entry.checked_ms + KEPT_MS);
+            topics.retain(|_, entry| now_ms <= entry.fresh_until_ms + KEPT_MS);
             if topics.len() >= TOPICS_MAX {
                 topics.clear();
             }
         }
-        topics.insert(Arc::clone(topic), Entry { kind, checked_ms: now_ms });
+        let fresh_until_ms = now_ms + FRESH_MS;
+        // A lookup may have been overtaken by the creation of its queue.
+        if topics.get(topic).is_none_or(|entry| entry.fresh_until_ms <= fresh_until_ms) {
+            topics.insert(Arc::clone(topic), Entry { kind, fresh_until_ms, is_wanted: Cell::new(false) });
+        }
     }
 
     /// Has the next [`look_up`](Self::look_up) ask for a topic again.
     pub(super) fn doubt(&self, (tenant, topic): &QueueName) {
         if let Some(entry) = self.topics.borrow_mut().get_mut(tenant).and_then(|topics| topics.get_mut(topic)) {
-            entry.checked_ms = entry.checked_ms.saturating_sub(FRESH_MS);
+            entry.fresh_until_ms = 0;
         }
     }
 
@@ -147,10 +227,11 @@ impl Catalog {
     pub(super) async fn look_up(&self, names: impl IntoIterator<Item = QueueName>) -> Vec<QueueName> {
         let mut asked: HashMap<TenantId, Vec<Arc<str>>> = HashMap::new();
         let now_ms = self.shard.now_ms();
-        for (tenant, topic) in names {
+        // The database may refuse a name that no queue can have.
+        for (tenant, topic) in names.into_iter().filter(|(_, topic)| can_be_queue(topic)) {
             let topics = self.topics.borrow();
             let entry = topics.get(&tenant).and_then(|topics| topics.get(&topic));
-            if entry.is_none_or(|entry| now_ms >= entry.checked_ms + FRESH_MS) {
+            if entry.is_none_or(|entry| entry.is_due(now_ms)) {
                 asked.entry(tenant).or_default().push(topic);
             }
         }
@@ -159,14 +240,8 @@ impl Catalog {
             topics.sort_unstable();
             topics.dedup();
             for topics in topics.chunks(TOPICS_AT_ONCE) {
-                // This only asks whether the queues exist.
-                let entry = |queue| ChangedEntry { queue, since_us: Some(i64::MAX), after: 0, limit: 1 };
-                let entries = topics.iter().cloned().map(entry).collect();
-                let Ok(ChangedPartitions { entries, .. }) =
-                    self.shard.store.query(ListChanged { tenant, entries }).await
-                else {
-                    continue;
-                };
+                let asked_ms = self.shard.now_ms();
+                let Some(ChangedPartitions { entries, .. }) = self.query(tenant, topics).await else { continue };
                 let ephemeral = self.are_ephemeral(tenant, topics).await;
                 for ((topic, found), is_ephemeral) in topics.iter().zip(entries).zip(ephemeral) {
                     let name = (tenant, Arc::clone(topic));
@@ -176,7 +251,7 @@ impl Catalog {
                         (None, true) => Kind::EphemeralQueue,
                         (None, false) => Kind::Topic,
                     };
-                    self.note(&name, kind);
+                    self.note_at(&name, kind, asked_ms);
                     if kind == Kind::DurableQueue && before.is_some_and(|before| before != kind) {
                         new.push(name);
                     }
@@ -184,6 +259,24 @@ impl Catalog {
             }
         }
         new
+    }
+
+    /// Asks only whether durable queues exist.
+    async fn query(&self, tenant: TenantId, topics: &[Arc<str>]) -> Option<ChangedPartitions> {
+        let entry = |queue| ChangedEntry { queue, since_us: Some(i64::MAX), after: 0, limit: 1 };
+        let entries = topics.iter().cloned().map(entry).collect();
+        self.unanswered_since_ms.update(|since_ms| since_ms.or(Some(self.shard.now_ms())));
+        self.queries.update(|queries| queries + 1);
+        let found = self.shard.store.query(ListChanged { tenant, entries }).await.ok();
+        self.queries.update(|queries| queries - 1);
+        if found.is_some() {
+            self.unanswered_since_ms.set((self.queries.get() > 0).then(|| self.shard.now_ms()));
+        } else {
+            self.failed_ms.set(Some(self.shard.now_ms()));
+            // Entries age again only once a query has succeeded.
+            self.want((tenant, Arc::clone(&topics[0])));
+        }
+        found
     }
 
     /// Which topics are ephemeral queues on this node.

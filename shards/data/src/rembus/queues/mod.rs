@@ -4,6 +4,7 @@
 //! queues. Messages reach live subscribers through the queue's [`Tail`], and durable ones through a
 //! [`DurableSubscription`] each.
 
+mod backlog;
 mod catalog;
 mod durable;
 mod message;
@@ -11,7 +12,7 @@ mod tail;
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{HashMap, HashSet},
+    collections::HashMap,
     future::poll_fn,
     mem,
     ops::Bound,
@@ -38,12 +39,16 @@ use queen_rembus::{
 };
 use queen_runtime::{self as rt, Notify};
 
-pub(super) use self::catalog::Catalog;
 use self::{
-    catalog::{Kind, QueueName},
+    backlog::{Backlog, Waiting},
+    catalog::{Kind, LOOK_UP_TIMEOUT, QueueName},
     durable::DurableSubscription,
     message::{Message, SharedMessages},
     tail::Tail,
+};
+pub(super) use self::{
+    backlog::{Backlogs, Stage},
+    catalog::Catalog,
 };
 use super::{
     Rembus,
@@ -58,10 +63,7 @@ use crate::{
 /// The state of queues on the router's shard.
 pub(super) struct Queues {
     pub(super) catalog: Rc<Catalog>,
-    submissions: RefCell<Vec<Submission>>,
-    has_submissions: Notify,
-    /// Size of the frames that wait to be stored.
-    submitted_bytes: Cell<usize>,
+    pub(super) backlogs: Rc<Backlogs>,
     /// The last topic that was looked up in case it has become a queue.
     last_looked_up: RefCell<Option<QueueKey>>,
     tails: RefCell<HashMap<QueueName, Rc<Tail>>>,
@@ -82,10 +84,6 @@ const SUBMISSIONS_AT_ONCE: usize = 1000;
 /// With this many bytes of payloads, no more are converted until they are stored. JSON may be much longer than its CBOR.
 const CONVERTED_BYTES_MAX: usize = 16 << 20;
 
-/// The maximum size of the publications that wait to be stored. Further ones are dropped; publishers that expect an ack
-/// resend them.
-const SUBMITTED_BYTES_MAX: usize = 64 << 20;
-
 /// How much of a transaction id is logged.
 const LOGGED_ID_BYTES_MAX: usize = 255;
 
@@ -102,9 +100,7 @@ impl Queues {
     pub(super) fn new(shard: &Rc<Shard>) -> Self {
         Self {
             catalog: Rc::new(Catalog::new(Rc::clone(shard))),
-            submissions: RefCell::default(),
-            has_submissions: Notify::new(),
-            submitted_bytes: Cell::new(0),
+            backlogs: Rc::default(),
             last_looked_up: RefCell::default(),
             tails: RefCell::default(),
             durables: RefCell::default(),
@@ -112,24 +108,9 @@ impl Queues {
         }
     }
 
-    /// Queues a publication to be stored if its topic is a queue. Returns false if too many are waiting.
-    pub(super) fn submit(&self, submission: Submission) -> bool {
-        let bytes = self.submitted_bytes.get() + submission.message.len();
-        if bytes > SUBMITTED_BYTES_MAX {
-            return false;
-        }
-        self.submitted_bytes.set(bytes);
-        self.catalog.wait(&submission.tenant, &submission.topic);
-        self.submissions.borrow_mut().push(submission);
-        self.has_submissions.notify();
-        true
-    }
-
-    /// Puts publications back in front of those that wait. They still count as waiting for their topics.
-    fn resubmit(&self, submissions: Vec<Submission>) {
-        let bytes: usize = submissions.iter().map(|submission| submission.message.len()).sum();
-        self.submitted_bytes.set(self.submitted_bytes.get() + bytes);
-        self.submissions.borrow_mut().splice(..0, submissions);
+    /// The publications that wait for their durable queues.
+    fn unstored(&self) -> &Backlog {
+        self.backlogs.of(Stage::Store)
     }
 
     /// Ends all requests that wait for messages, because the broker stops.
@@ -171,6 +152,8 @@ impl Queues {
 impl Rembus {
     /// Starts the tasks that store publications and find new queues.
     pub(super) fn start_queues(self: &Rc<Self>) {
+        rt::spawn_local(Rc::clone(self).sort_submissions()).detach();
+        rt::spawn_local(Rc::clone(self).look_up_wanted()).detach();
         let rembus = Rc::clone(self);
         rt::spawn_local(async move {
             loop {
@@ -188,30 +171,65 @@ impl Rembus {
         .detach();
     }
 
-    /// Stores the publications that wait, and delivers those whose topics are no queues.
+    /// Looks up the topics of publications, for as long as the shard runs.
+    async fn look_up_wanted(self: Rc<Self>) {
+        let Queues { catalog, backlogs, .. } = &self.hub().queues;
+        let announce = || {
+            catalog.announce_news();
+            backlogs.of(Stage::Sorting).wake();
+        };
+        loop {
+            let mut look_up = pin!(self.look_up(catalog.take_wanted().await));
+            let mut had_stalled = false;
+            while rt::timeout(LOOK_UP_TIMEOUT / 8, look_up.as_mut()).await.is_none() {
+                if had_stalled != catalog.has_stalled() {
+                    had_stalled = !had_stalled;
+                    announce();
+                }
+            }
+            announce();
+        }
+    }
+
+    /// Looks up topics, and follows the subscribed ones that have become queues.
+    async fn look_up(self: &Rc<Self>, names: impl IntoIterator<Item = QueueName>) {
+        for queue in self.hub().queues.catalog.look_up(names).await {
+            if self.is_subscribed(queue.0, &queue.1) {
+                // A new queue is younger than the subscription, so all its messages are delivered.
+                self.tail_of(&tenant_name(queue.0), &queue, true);
+            }
+        }
+    }
+
+    /// Puts publications back in front of those that wait to be stored.
+    fn resubmit(&self, tenant: TenantId, submissions: Vec<Submission>) {
+        let arrived_ms = self.shard.now_ms();
+        for submission in submissions.into_iter().rev() {
+            self.hub().queues.unstored().put_back(Waiting { tenant, submission, arrived_ms });
+        }
+    }
+
+    /// Delivers a publication whose topic is no durable queue.
+    async fn publish(self: &Rc<Self>, kind: Kind, tenant: TenantId, submission: &Submission) {
+        if kind == Kind::EphemeralQueue {
+            self.push(tenant, submission).await;
+        }
+        self.hub().router.borrow_mut().publish(submission, self.shard.now_ms());
+        self.apply_outputs_of(Some(submission.link));
+    }
+
+    /// Stores the publications that wait for that, and delivers those whose queues are gone.
     async fn store_submissions(self: &Rc<Self>) {
         let queues = &self.hub().queues;
-        while queues.submissions.borrow().is_empty() {
-            queues.has_submissions.wait().await;
-        }
-        let batch: Vec<_> = {
-            let mut waiting = queues.submissions.borrow_mut();
-            let count = waiting.len().min(SUBMISSIONS_AT_ONCE);
-            waiting.drain(..count).collect()
-        };
-        let bytes: usize = batch.iter().map(|submission: &Submission| submission.message.len()).sum();
-        queues.submitted_bytes.set(queues.submitted_bytes.get() - bytes);
-        let named = batch.into_iter().filter_map(|submission| {
-            let tenant = queues.catalog.tenant(&submission.tenant)?;
-            Some(((tenant, Arc::clone(&submission.topic)), submission))
-        });
-        let named: Vec<_> = named.collect();
-        queues.catalog.look_up(named.iter().map(|(name, _)| name.clone())).await;
+        let batch = queues.unstored().take(SUBMISSIONS_AT_ONCE).await;
+        let named = Vec::from_iter(batch.into_iter().map(|waiting| (waiting.name(), waiting.submission)));
+        self.look_up(named.iter().map(|(name, _)| name.clone())).await;
         let mut by_tenant: HashMap<TenantId, Batch> = HashMap::new();
         let (mut converted_bytes, mut reservations) = (0, Vec::new());
         for (name, submission) in named {
             coop::spend(1);
-            rt::yield_if_spent().await;
+            self.pace().await;
+            queues.unstored().note_progress();
             match queues.catalog.kind(&name) {
                 Some(Kind::DurableQueue) => {
                     converted_bytes +=
@@ -221,14 +239,12 @@ impl Rembus {
                         converted_bytes = 0;
                         reservations.clear();
                     }
-                    continue;
                 }
-                Some(Kind::EphemeralQueue) => self.push(name.0, &submission).await,
-                Some(Kind::Topic) | None => {}
+                kind => {
+                    self.publish(kind.unwrap_or(Kind::Topic), name.0, &submission).await;
+                    queues.unstored().done(&name);
+                }
             }
-            self.hub().router.borrow_mut().publish(&submission, self.shard.now_ms());
-            queues.catalog.done(&name);
-            self.apply_outputs();
         }
         self.store_all(by_tenant).await;
     }
@@ -254,7 +270,7 @@ impl Rembus {
             }
             Err(error) => {
                 self.value_lost("a publication was not stored", &name.1, error);
-                self.hub().queues.catalog.done(name);
+                self.hub().queues.unstored().done(name);
                 0
             }
         }
@@ -310,7 +326,7 @@ impl Rembus {
         for (topic, (submissions, records)) in batch {
             let has_live_subscribers = self.hub().router.borrow().has_live_subscribers(&submissions[0].tenant, &topic);
             if has_live_subscribers {
-                self.follow(&submissions[0].tenant, &(tenant, Arc::clone(&topic)), false).await;
+                self.follow(&submissions[0].tenant, &(tenant, Arc::clone(&topic))).await;
             }
             let must_exist = submissions.iter().all(|submission| !submission.may_create);
             parts.push(PushPart { must_exist, ..PushPart::new(Arc::clone(&topic), DEFAULT_PARTITION.into(), records) });
@@ -329,12 +345,12 @@ impl Rembus {
                     // One of the queues was deleted, so its name is a plain topic again.
                     Err(Failure::Forbidden(_)) => {
                         names.iter().for_each(|name| self.hub().queues.catalog.doubt(name));
-                        return self.hub().queues.resubmit(topics.into_values().flatten().collect());
+                        return self.resubmit(tenant, topics.into_values().flatten().collect());
                     }
                     // The other queues must not be refused with it.
                     Err(Failure::QueueFull(full)) => {
                         let others = topics.extract_if(|topic, _| *topic != full.queue);
-                        self.hub().queues.resubmit(others.flat_map(|(_, submissions)| submissions).collect());
+                        self.resubmit(tenant, others.flat_map(|(_, submissions)| submissions).collect());
                         names.retain(|name| name.1 == full.queue);
                         Err(ApiError::failed(&Failure::QueueFull(full)))
                     }
@@ -344,7 +360,7 @@ impl Rembus {
             Err(refusal) => Err(refusal),
         };
         for name in &names {
-            topics[&name.1].iter().for_each(|_| self.hub().queues.catalog.done(name));
+            topics[&name.1].iter().for_each(|_| self.hub().queues.unstored().done(name));
             // Wake the tail, which polls a queue without partitions only rarely.
             if let Some(tail) = self.hub().queues.tails.borrow().get(name) {
                 tail.changed.notify();
@@ -366,10 +382,10 @@ impl Rembus {
         self.apply_outputs();
     }
 
-    /// Starts a tail of the queue if there is none. Returns once it is sure to see every later push.
-    async fn follow(self: &Rc<Self>, tenant: &Arc<str>, queue: &QueueName, from_start: bool) {
+    /// The tail of a queue, which is started if there is none.
+    fn tail_of(self: &Rc<Self>, tenant: &Arc<str>, queue: &QueueName, from_start: bool) -> Rc<Tail> {
         let known = self.hub().queues.tails.borrow().get(queue).cloned();
-        let tail = known.unwrap_or_else(|| {
+        known.unwrap_or_else(|| {
             let (tenant, queue) = (Arc::clone(tenant), queue.clone());
             let tail = Rc::new(Tail {
                 tenant,
@@ -381,7 +397,12 @@ impl Rembus {
             self.hub().queues.tails.borrow_mut().insert(queue, Rc::clone(&tail));
             rt::spawn_local(Rc::clone(&tail).follow(Rc::clone(self), from_start)).detach();
             tail
-        });
+        })
+    }
+
+    /// Returns once the tail of a queue is sure to see every later push.
+    async fn follow(self: &Rc<Self>, tenant: &Arc<str>, queue: &QueueName) {
+        let tail = self.tail_of(tenant, queue, false);
         let has_offsets = async {
             while !tail.has_offsets.get() {
                 rt::sleep(Duration::from_millis(1)).await;
@@ -409,13 +430,12 @@ impl Rembus {
             coop::spend(1);
             rt::yield_if_spent().await;
         }
-        last_looked_up.replace(last);
-        let new: HashSet<_> =
-            catalog.look_up(wanted.iter().map(|(queue, _)| queue.clone())).await.into_iter().collect();
+        let topics = &self.shard.node.rembus_topics;
+        last_looked_up.replace(last.filter(|last| topics.back().is_some_and(|end| end.key() > last)));
+        self.look_up(wanted.iter().map(|(queue, _)| queue.clone())).await;
         for (queue, tenant) in wanted {
             if catalog.is_durable(&queue) {
-                // A new queue is younger than the subscription, so all its messages are delivered.
-                self.follow(&tenant, &queue, new.contains(&queue)).await;
+                self.follow(&tenant, &queue).await;
             }
         }
     }
@@ -427,7 +447,18 @@ impl Rembus {
             Some(((catalog.tenant(&subscription.tenant)?, Arc::clone(&subscription.topic)), subscription))
         });
         let named: Vec<_> = named.collect();
-        catalog.look_up(named.iter().map(|(name, _)| name.clone())).await;
+        let mut look_up = pin!(catalog.look_up(Vec::from_iter(named.iter().map(|(name, _)| name.clone()))));
+        let needs_store =
+            named.iter().any(|(name, it)| matches!(it.since, Since::Missed(_)) || catalog.is_durable(name));
+        let mut has_responded = false;
+        if rt::timeout(LOOK_UP_TIMEOUT, look_up.as_mut()).await.is_none() {
+            // Plain topics work without the database. If one turns out to be a queue, its messages begin a little later.
+            if !needs_store {
+                self.apply_to_link(Output::Send { link, message: message.clone(), is_droppable: false });
+                has_responded = true;
+            }
+            look_up.await;
+        }
         for (queue, subscription) in named {
             if subscription.name.is_some() && subscription.no_creation.is_some() && !catalog.is_durable(&queue) {
                 message = self.hub().router.borrow_mut().refuse_creation(&subscription).unwrap_or(message);
@@ -437,7 +468,9 @@ impl Rembus {
             self.hub().router.borrow_mut().prepared(&subscription);
         }
         self.apply_outputs();
-        self.apply_to_link(Output::Send { link, message, is_droppable: false });
+        if !has_responded {
+            self.apply_to_link(Output::Send { link, message, is_droppable: false });
+        }
     }
 
     async fn prepare_one(self: &Rc<Self>, queue: &QueueName, subscription: &Subscription) {
@@ -458,7 +491,7 @@ impl Rembus {
         };
         let Some((name, start)) = subscriber else {
             if is_queue {
-                self.follow(tenant, queue, false).await;
+                self.follow(tenant, queue).await;
             }
             return;
         };

@@ -15,7 +15,7 @@ use queen_runtime as rt;
 use queen_runtime::Notify;
 
 use super::{
-    super::{Rembus, memory},
+    super::{Rembus, backpressure::until, memory},
     cancellable,
     catalog::{Kind, QueueName},
     message,
@@ -152,8 +152,10 @@ impl Tail {
         for (record, id) in message::records(fetched.number, &fetched.slices) {
             let deliver = || self.deliver_one(rembus, &coop::pausable(|| Message::read(&record, id)));
             rt::sliced_in_parts(message::translation_units(record.payload.len()), deliver).await;
-            rembus.apply_outputs();
-            rt::yield_if_spent().await;
+            if let Some(bottleneck) = rembus.apply_outputs_of(None) {
+                until(|| !rembus.hub().backpressure.has(bottleneck)).await;
+            }
+            rembus.pace().await;
         }
     }
 

@@ -5,7 +5,7 @@ use queen_ids::TenantId;
 use super::Engine;
 use crate::Millis;
 use crate::delivery::Sink;
-use crate::part::Part;
+use crate::part::{Part, WokenPops};
 use crate::partition::PushTime;
 use crate::types::{Limits, Looked, Pop, PopError, QueueOptions, WaiterId};
 
@@ -106,6 +106,16 @@ impl Engine {
         if let Some(part) = record.declared.as_mut().and_then(|declared| declared.part.as_mut()) {
             part.read_others(load);
         }
+    }
+
+    pub(super) fn woken_pops(&self, queue: u32) -> Option<WokenPops> {
+        Some(self.queues[queue].part()?.woken_pops(self.limits(queue).policy).clone())
+    }
+
+    /// Whether a queue is a part whose waiting pops are about to make room.
+    pub(super) fn expects_room(&self, queue: u32) -> bool {
+        let record = &self.queues[queue];
+        record.part().is_some_and(|part| part.expects_room(self.limits(queue).policy, record.load().0))
     }
 
     /// The messages and bytes that a queue may hold in this engine.

@@ -46,6 +46,22 @@ impl Engine {
         self.append_and_serve(now_ms, tenant, queue, partition, shared.payloads(), Source::Shared(shared), sink)
     }
 
+    /// The same for a push that has waited long enough after [`PushError::PopsUnderWay`].
+    ///
+    /// # Errors
+    /// Any other [`PushError`].
+    pub fn push_overdue<S: Sink>(
+        &mut self,
+        now_ms: Millis,
+        tenant: TenantId,
+        queue: &str,
+        partition: &str,
+        shared: &SharedPayloads,
+        sink: &mut S,
+    ) -> Result<(), PushError> {
+        self.append_and_serve(now_ms, tenant, queue, partition, shared.payloads(), Source::Overdue(shared), sink)
+    }
+
     /// Pushes one message with the name of the inbox that its reply goes to
     /// ([`Message::reply_to`](crate::Message::reply_to)). The name counts towards the node's memory, but not towards
     /// the queue's bounds. The caller opens the inbox.
@@ -94,9 +110,15 @@ impl Engine {
             let place = found.and_then(|queue| self.find_partition(queue, partition));
             let plan = self.plan(tenant, found, place, payloads.clone(), source.reply_to());
             // Messages that pops are waiting for must neither be dropped, nor take the room of these.
-            if plan.as_ref().is_ok_and(|plan| !plan.trims) || !found.is_some_and(|queue| self.serve_more(queue, sink)) {
-                break (found, place, plan?);
+            if let Some(queue) = found.filter(|_| !plan.as_ref().is_ok_and(|plan| !plan.trims)) {
+                if self.serve_more(queue, sink) {
+                    continue;
+                }
+                if !matches!(source, Source::Overdue(_)) && self.expects_room(queue) {
+                    return Err(PushError::PopsUnderWay);
+                }
             }
+            break (found, place, plan?);
         };
 
         let queue = found.unwrap_or_else(|| self.create_queue(tenant, queue));
@@ -108,6 +130,8 @@ impl Engine {
         self.totals.pushed += plan.messages;
         self.meter_push(queue, plan.messages, plan.bytes, plan.skipped);
         if kept > 0 {
+            // Other parts see these messages before the pops here have them.
+            let _woken = (self.totals.parts > 0 && self.queues[queue].parked > 0).then(|| self.woken_pops(queue));
             // The trim may have removed other partitions, but not this one, so `place` is still valid.
             let place = place.unwrap_or_else(|| self.create_partition(queue, partition));
             self.append(queue, place, kept, plan.bytes, payloads.skip(plan.skipped as usize), source);
@@ -208,7 +232,7 @@ impl Engine {
         partition.ring.reserve(messages as usize);
         let sequences = self.sequences.take_above(messages)..;
         let add = |(sequence, span)| partition.ring.push_back(Slot { sequence, pushed_at, span, consumed: 0, pins: 0 });
-        if let Source::Shared(shared) = source {
+        if let Source::Shared(shared) | Source::Overdue(shared) = source {
             sequences.zip(chunks.adopt(shared, messages as usize)).for_each(add);
         } else {
             chunks.size_next_chunk(bytes + name_bytes);
@@ -230,6 +254,7 @@ enum Source<'a> {
     Push,
     Request { reply_to: &'a str },
     Shared(&'a SharedPayloads),
+    Overdue(&'a SharedPayloads),
 }
 
 impl<'a> Source<'a> {
@@ -237,7 +262,7 @@ impl<'a> Source<'a> {
         match self {
             Self::Push => None,
             Self::Request { reply_to } => Some(reply_to),
-            Self::Shared(shared) => shared.inboxes().next()?,
+            Self::Shared(shared) | Self::Overdue(shared) => shared.inboxes().next()?,
         }
     }
 }

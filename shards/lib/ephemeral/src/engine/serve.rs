@@ -287,7 +287,7 @@ impl Engine {
         if waiter.is_look {
             let Some(pushed_us) = self.first_push_us(queue, group) else { return false };
             self.unpark(index);
-            sink.wake(id, pushed_us);
+            sink.wake(id, pushed_us, self.woken_pops(queue));
             return true;
         }
         let Some(claim) = self.take(queue, group, scope, batch, auto_ack) else { return false };

@@ -147,7 +147,7 @@ impl Sink for Calls {
         self.answer(waiter, Answer { pushed_us: None, taken: Some((messages, claim)) });
     }
 
-    fn wake(&mut self, waiter: WaiterId, pushed_us: i64) {
+    fn wake(&mut self, waiter: WaiterId, pushed_us: i64, _: Option<queen_ephemeral::WokenPops>) {
         self.answer(waiter, Answer { pushed_us: Some(pushed_us), taken: None });
     }
 }

@@ -155,6 +155,13 @@ pub enum Output {
         /// The reason, for the peer and for the log. Empty if another output reports it.
         reason: &'static str,
     },
+    /// Stop reading from a link, or undo one such output. The router's caller makes these itself, for backpressure.
+    Pause {
+        /// The link.
+        link: LinkId,
+        /// Whether a pause begins.
+        is_paused: bool,
+    },
     /// The peer has passed the required proof of its name.
     Proved(LinkId),
     /// With users: a link has a new principal, whose client quotas apply to it.
@@ -319,6 +326,8 @@ pub struct Router<H> {
     /// Number of publications that were sent and had to be acked.
     tracked_count: u64,
     output: Vec<Output>,
+    /// Empty between publications. Kept to reuse its memory.
+    receivers: Vec<PeerKey>,
     timers: BTreeSet<(u64, Timer)>,
 }
 
@@ -450,6 +459,7 @@ impl<H: Host> Router<H> {
             traffic: Traffic::default(),
             tracked_count: 0,
             output: Vec::new(),
+            receivers: Vec::new(),
             timers: BTreeSet::new(),
             host,
             config,
@@ -546,6 +556,11 @@ impl<H: Host> Router<H> {
     /// Takes the outputs. They have to be carried out in order.
     pub fn take_output(&mut self) -> Vec<Output> {
         std::mem::take(&mut self.output)
+    }
+
+    /// The same into an empty list, whose memory takes the next outputs.
+    pub fn swap_output(&mut self, empty: &mut Vec<Output>) {
+        std::mem::swap(&mut self.output, empty);
     }
 
     fn send(&mut self, link: LinkId, message: impl Into<Bytes>) {

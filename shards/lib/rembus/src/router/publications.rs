@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Host, LinkId, Output, PeerKey, Router, Submission, Timer, memory::Reservation, rights::Verb};
+use super::{
+    Host, LinkId, Output, PeerKey, Router, Submission, Timer, memory::Reservation, rights::Verb, tables::Role,
+};
 use crate::{
     frame::{self, Flags, FrameId, Publication, Status},
     pattern,
@@ -128,7 +130,9 @@ impl<H: Host> Router<H> {
     ) {
         let (topic, ruling_topic) = (publication.topic, self.ruling_topic(publication));
         let mut brokers = Vec::new();
-        for peer in self.subscribers(origin, topic, ruling_topic) {
+        let mut receivers = std::mem::take(&mut self.receivers);
+        self.add_subscribers(origin, topic, ruling_topic, &mut receivers);
+        for peer in receivers.drain(..) {
             if self.peers[peer].is_broker {
                 brokers.push(peer);
             } else {
@@ -138,7 +142,8 @@ impl<H: Host> Router<H> {
         if !pattern::is_pattern(topic) {
             for pattern in self.topics.patterns.matching(topic) {
                 let mut matched = None;
-                for peer in self.subscribers(origin, &pattern, topic) {
+                self.add_subscribers(origin, &pattern, topic, &mut receivers);
+                for peer in receivers.drain(..) {
                     if !self.is_allowed(peer, topic) {
                         continue;
                     }
@@ -159,6 +164,7 @@ impl<H: Host> Router<H> {
                 }
             }
         }
+        self.receivers = receivers;
         brokers.sort_unstable();
         brokers.dedup();
         if brokers.is_empty() {
@@ -188,8 +194,8 @@ impl<H: Host> Router<H> {
         message
     }
 
-    /// The subscribers of a topic that can receive this publication now, and may read the topic that it is about.
-    fn subscribers(&self, origin: &Origin<'_>, topic: &str, ruling_topic: &str) -> Vec<PeerKey> {
+    /// Adds the subscribers of a topic that can receive this publication now, and may read the topic that it is about.
+    fn add_subscribers(&self, origin: &Origin<'_>, topic: &str, ruling_topic: &str, found: &mut Vec<PeerKey>) {
         let wants = |peer: &PeerKey| {
             let to = &self.peers[*peer];
             Some(*peer) != origin.peer
@@ -203,7 +209,7 @@ impl<H: Host> Router<H> {
                 && self.is_allowed(*peer, topic)
                 && self.may(*peer, Verb::Receive, ruling_topic)
         };
-        self.topics.get(topic).map_or_else(Vec::new, |row| row.subscribers.iter().copied().filter(wants).collect())
+        found.extend(self.topics.peers(Role::Subscriber, topic).iter().copied().filter(wants));
     }
 
     /// The id and flags with which a publication goes to other brokers. They detect loops by the id, so it has to be

@@ -1,0 +1,172 @@
+"""Publications reach subscribers that keep up, however fast they come, and while the database stalls."""
+
+import contextlib
+import json
+import re
+import subprocess
+import threading
+import time
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from conftest import TIMEOUT_S, eventually
+from rembus_fixtures import start  # noqa: F401
+from rembus_link import ACK, ACKED, OK, PUBLICATION, Link, new_id, url
+
+from perf.lib.beside import link as tcp
+from perf.lib.beside.rows import rembus as wire
+
+BEFORE_QUERY_TIMEOUT_S = 20
+PONG = b"\x8a\x80" + bytes(4)
+BUDGETS = ("HTTP_MAX_BUFFERED", "MAX_BODY", "HTTP_MAX_UNSENT", "HTTP_MAX_ANSWER")
+SMALL_BUDGETS = {f"QUEEN_{name}_BYTES": str(4 << 20) for name in BUDGETS}
+
+
+def post(broker, route, body):
+    with urllib.request.urlopen(f"{broker.url}/api/v1/{route}", json.dumps(body).encode(), TIMEOUT_S) as response:
+        return json.load(response)
+
+
+def metric(broker, name):
+    with urllib.request.urlopen(f"{broker.url}/metrics/prometheus", timeout=TIMEOUT_S) as response:
+        return sum(map(int, re.findall(rf"^queen_rembus_{name}\S* (\d+)$", response.read().decode(), re.MULTILINE)))
+
+
+def component(broker, *topics):
+    link = tcp.Link(int(broker.url.rpartition(":")[2]))
+    link.socket.settimeout(TIMEOUT_S)
+    link.send(wire.UPGRADE)
+    link.read_through(b"\r\n\r\n")
+    link.send(b"".join(wire.command(topic, "subscribe") for topic in topics) + wire.command("__config__", "reactive"))
+    wire.expect_successes(link, len(topics) + 1)
+    return link
+
+
+def payloads(count, size):
+    return (f"{number:0{size}}" for number in range(count))
+
+
+def publish(link, count, size):
+    with contextlib.suppress(OSError):
+        for payload in payloads(count, size):
+            link.socket.sendall(wire.frame(PUBLICATION, "news", [payload.encode()]))
+
+
+def expect_all(link, count, size, pause_s=0):
+    for number, payload in enumerate(payloads(count, size)):
+        while len(frame := wire.receive(link)) < size:
+            pass
+        assert frame[-9:] == payload[-9:].encode(), number
+        if number % 100 == 0:
+            link.socket.sendall(PONG)
+        if pause_s:
+            time.sleep(pause_s)
+
+
+def flood(publisher, subscribers, count, size, pause_s=0):
+    threading.Thread(target=publish, args=(publisher, count, size), daemon=True).start()
+    with ThreadPoolExecutor(len(subscribers)) as pool:
+        list(pool.map(lambda link: expect_all(link, count, size, pause_s), subscribers))
+
+
+def test_a_fast_publisher_loses_nothing_while_its_topic_is_looked_up_again(start, database):  # noqa: F811
+    broker = start(DATABASE_URL=database)
+    publisher, subscriber = component(broker), component(broker, "news")
+    with stalled(database):
+        time.sleep(1)
+        flood(publisher, [subscriber], 800, 100_000)
+
+
+@pytest.mark.parametrize("queue", ["ephemeral", "durable"])
+def test_a_fast_publisher_waits_for_its_queue(start, queue):  # noqa: F811
+    broker = start(**SMALL_BUDGETS)
+    if queue == "durable":
+        post(broker, "configure", {"queue": "news"})
+    else:
+        post(broker, "ephemeral/configure", {"queue": "news", "options": {"policy": "dropOldest"}})
+    flood(component(broker), [component(broker, "news")], 1200, 10_000)
+    assert metric(broker, "dropped_total") == 0
+
+
+def test_a_fast_publisher_waits_for_a_subscriber_behind_another_broker(start):  # noqa: F811
+    above = start(QUEEN_REMBUS_NAME="above")
+    below = start(QUEEN_REMBUS_NAME="below", QUEEN_REMBUS_LINKS=url(above))
+    subscriber = component(below, "news")
+    eventually("the subscription above", lambda: metric(above, "topics"))
+    flood(component(above), [subscriber], 1500, 100_000, pause_s=0.002)
+
+
+def test_a_subscriber_that_reads_nothing_stops_no_other(start):  # noqa: F811
+    broker = start(**SMALL_BUDGETS)
+    _stalled = component(broker, "news")
+    flood(component(broker), [component(broker, "news")], 1200, 10_000)
+    assert metric(broker, "dropped_total") > 0
+
+
+def test_a_large_push_reaches_many_subscribers_on_other_shards(broker):
+    subscribers = [component(broker, "news") for _ in range(60)]
+    post(broker, "ephemeral/push", {"queue": "news", "messages": [{"payload": text} for text in payloads(250, 4000)]})
+    for link in subscribers:
+        expect_all(link, 250, 4000)
+
+
+@contextlib.contextmanager
+def stalled(server):
+    """Holds up every query of queues. Unlike with a stopped server, the broker does not give up its connections."""
+    with subprocess.Popen(["psql", "-qXAt", server], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as psql:
+        print("SELECT 'BEGIN; LOCK ' || oid::regclass FROM pg_class WHERE relname = 'queue' \\gexec", file=psql.stdin)
+        print("SELECT count(*) FROM pg_locks WHERE mode = 'AccessExclusiveLock' AND pid = pg_backend_pid();", file=psql.stdin, flush=True)
+        assert int(psql.stdout.readline()) > 0
+        yield
+
+
+async def subscribe(link, *topics):
+    for topic in topics:
+        assert (await link.command("subscribe", topic, msg_from=0.0))[2] == OK
+    await link.command("reactive", status=True)
+
+
+async def publish_acked(link, topic, value):
+    request = new_id()
+    await link.send(PUBLICATION | ACKED, request, topic, [value])
+    assert await link.receive_kind(ACK) == [ACK, request]
+
+
+async def test_topics_and_calls_go_on_while_postgresql_stalls(start, database):  # noqa: F811
+    broker = start(DATABASE_URL=database)
+    post(broker, "configure", {"queue": "stored"})
+    post(broker, "ephemeral/configure", {"queue": "signals", "options": {}})
+    publisher, subscriber = await Link.open(broker), await Link.open(broker)
+    await subscribe(subscriber, "news", "signals", "house/*")
+    await publish_acked(publisher, "stored", "before")
+    with stalled(database):
+        await publisher.send(PUBLICATION, "stored", ["meanwhile"])
+        # For longer than the broker trusts what it knows of a topic.
+        for number in range(6):
+            for topic in ("news", "signals", f"house/{number}"):
+                await publisher.send(PUBLICATION, topic, [number])
+                assert (await subscriber.receive_kind(PUBLICATION, BEFORE_QUERY_TIMEOUT_S))[-1][-1] == number
+            assert (await publisher.call("rid"))[2] == OK
+            time.sleep(0.4)
+        late = await Link.open(broker, "late")
+        await subscribe(late, "new")
+        await publisher.send(PUBLICATION, "new", ["first"])
+        assert (await late.receive_kind(PUBLICATION))[-1] == ["first"]
+        await publish_acked(publisher, "news", "acked")
+        assert broker.row("signals")["depth"] == 6
+
+
+async def test_a_new_queue_joins_its_topic_and_replays_nothing_to_a_later_subscriber(broker):
+    publisher, subscriber = await Link.open(broker), await Link.open(broker)
+    for topic in ("busy", "idle", "subscribed"):
+        await publish_acked(publisher, topic, "plain")
+        post(broker, "push", {"items": [{"queue": topic, "payload": "pushed"}]})
+    for _ in range(20):
+        await publish_acked(publisher, "busy", "early")
+        time.sleep(0.1)
+    await subscribe(subscriber, "subscribed")
+    for topic in ("busy", "idle", "subscribed"):
+        await publish_acked(publisher, topic, "late")
+        assert broker.get(f"/api/v1/pop/queue/{topic}?batch=99")["messages"][-1]["data"] == "late"
+    assert (await subscriber.receive_kind(PUBLICATION))[-1] == ["late"]
