@@ -71,6 +71,8 @@ class Contest:
     share_of_peak: float = None
     # If set, how many long polls the server holds at once, to measure the memory of one.
     parked: int = None
+    # If set, flood.py sends this many publications, instead of loadgen.
+    publications: int = None
 
     def among(self, missing, placements):
         """The same contest without the missing servers, and only in the given placements.
@@ -301,6 +303,15 @@ CONTESTS = (
     # That is at least 0.8 times the rate.
     rembus_calls(16, Limit("interval_us", 1.25, "request")),
     *map(rembus_publications, (1, 10)),
+    Contest(
+        "rembus-flood",
+        "ten million publications of 100 bytes to one subscriber, sent without waiting",
+        (),
+        (queen(), Side("nats", "nats")),
+        (Limit("cpu_us", 1.4, "nats"),),
+        (PINNED,),
+        publications=10_000_000,
+    ),
     two_shards(64, (Limit("cpu_us", 1.25, "one-shard"),)),
     two_shards(8, ()),
     shards_by_the_verbs("own-queues", 16, "own", (Limit("cpu_us", 1.15, "one-shard"),)),

@@ -147,6 +147,8 @@ def figures(run):
 
 def command_text(turns, contest, placement, side, rounds):
     """The command that generated the load of a side, so that it can be repeated."""
+    if contest.publications:
+        return f"perf/compare --only {contest.name}"
     if side.script:
         return f"wrk -t1 -c16 -s perf/wrk/{side.script}"
     pace = contest.pace
@@ -240,7 +242,8 @@ def contest_section(contest):
     title = contest["title"][0].upper() + contest["title"][1:]
     lines = ["", f"## {title}, {contest['placement']}", ""]
     commands = list(dict.fromkeys(f"`{command}`" for command in contest["commands"].values()))
-    lines += [", ".join(commands) + ("" if "--rate" in commands[0] else f". {CLOSED_LOOP}"), ""]
+    is_open_loop = "--rate" in commands[0] or "perf/compare" in commands[0]
+    lines += [", ".join(commands) + ("" if is_open_loop else f". {CLOSED_LOOP}"), ""]
     measured = {metric for values in contest["medians"].values() for metric, value in values.items() if value}
     # The rate column already shows the time per message.
     columns = [metric for metric in METRICS if metric in measured - {"interval_us"}]

@@ -3,6 +3,7 @@
 import contextlib
 import dataclasses
 import json
+import os
 import pathlib
 import re
 import shutil
@@ -12,6 +13,7 @@ import threading
 from .broker import exchange, record_answers, start_broker, start_floor
 from .children import HOST, Failed
 from .contests import PINNED
+from .flood import flood
 from .neighbours import Neighbour
 from .numbers import median
 from .place import ROOT
@@ -106,6 +108,10 @@ class Turns:
             server = undo.enter_context(self.server(side, placement, directory, settings))
             if neighbour:
                 undo.enter_context(neighbour.running())
+            if contest.publications:
+                undo.callback(os.sched_setaffinity, 0, os.sched_getaffinity(0))
+                os.sched_setaffinity(0, {LOAD_CPU})
+                return flood(side.server, server.port, server.cpu_s, contest.publications)
             if side.script:
                 return self.run_wrk(server, placement, side.script)
             if contest.parked:
