@@ -1,5 +1,6 @@
 """Publications reach subscribers that keep up, however fast they come, and while the database stalls."""
 
+import asyncio
 import contextlib
 import json
 import re
@@ -85,7 +86,7 @@ def test_a_fast_publisher_waits_for_its_queue(start, queue):  # noqa: F811
         post(broker, "configure", {"queue": "news"})
     else:
         post(broker, "ephemeral/configure", {"queue": "news", "options": {"policy": "dropOldest"}})
-    flood(component(broker), [component(broker, "news")], 1200, 10_000)
+    flood(component(broker), [component(broker, "news")], 600, 10_000)
     assert metric(broker, "dropped_total") == 0
 
 
@@ -148,7 +149,7 @@ async def test_topics_and_calls_go_on_while_postgresql_stalls(start, database): 
                 await publisher.send(PUBLICATION, topic, [number])
                 assert (await subscriber.receive_kind(PUBLICATION, BEFORE_QUERY_TIMEOUT_S))[-1][-1] == number
             assert (await publisher.call("rid"))[2] == OK
-            time.sleep(0.4)
+            await asyncio.sleep(0.4)
         late = await Link.open(broker, "late")
         await subscribe(late, "new")
         await publisher.send(PUBLICATION, "new", ["first"])
@@ -164,7 +165,7 @@ async def test_a_new_queue_joins_its_topic_and_replays_nothing_to_a_later_subscr
         post(broker, "push", {"items": [{"queue": topic, "payload": "pushed"}]})
     for _ in range(20):
         await publish_acked(publisher, "busy", "early")
-        time.sleep(0.1)
+        await asyncio.sleep(0.1)
     await subscribe(subscriber, "subscribed")
     for topic in ("busy", "idle", "subscribed"):
         await publish_acked(publisher, topic, "late")

@@ -28,7 +28,7 @@ use super::{
 };
 use crate::shard::{metrics::DropReason, node::Node};
 
-/// Publishers are paused when a list has more than this, until it has an eighth of it.
+/// Publishers are paused when a list has more than this, until it is empty. Only then can their topics bypass it again.
 fn pause_bytes(node: &Node) -> usize {
     (node.config.max_unsent_bytes as usize / 16).min(4 << 20)
 }
@@ -192,7 +192,7 @@ impl Rembus {
             let rembus = Rc::clone(self);
             rt::spawn_local(async move {
                 let backlog = rembus.hub().queues.backlogs.of(stage);
-                until(|| backlog.bytes.get() <= pause_bytes / 8 || backlog.has_stalled()).await;
+                until(|| backlog.len() == 0 || backlog.has_stalled()).await;
                 rembus.end_bottleneck(bottleneck);
             })
             .detach();
