@@ -45,9 +45,12 @@ pub fn scram(data: &[u8]) {
 }
 
 /// The input is the common name in a certificate. Whatever it is, it cannot pass for several attributes, and it can be read
-/// back from the subject. As a whole certificate, the input causes no panic.
+/// back from the subject. As a whole certificate, the input causes no panic. Normalizing leaves a subject as it is.
 pub fn subject(data: &[u8]) {
     drop(Subject::of_certificate(data));
+    if let Some(normal) = queen_auth::normalized_subject(&String::from_utf8_lossy(data)) {
+        assert_eq!(queen_auth::normalized_subject(&normal), Some(normal));
+    }
     let element = |tag: u8, parts: &[&[u8]]| {
         let content = parts.concat();
         [&[tag, 0x84], &(content.len() as u32).to_be_bytes()[..], &content].concat()
@@ -57,6 +60,7 @@ pub fn subject(data: &[u8]) {
     let (validity, key) = (element(0x30, &[time, time]), element(0x30, &[algorithm, bits]));
     let signed = element(0x30, &[b"\x02\x01\x01", algorithm, &name, &validity, &name, &key]);
     let subject = Subject::of_certificate(&element(0x30, &[&signed, algorithm, bits])).expect("it is a certificate");
+    assert_eq!(queen_auth::normalized_subject(&subject.name).as_deref(), Some(&*subject.name));
     let text = subject.name.strip_prefix("CN=").expect("it has a common name");
     let Ok(expected) = str::from_utf8(data) else { return assert!(text.starts_with("#0c")) };
     let (mut read, mut letters) = (String::new(), text.chars());

@@ -37,7 +37,7 @@ pub enum Credential {
     ApiKey(KeyId),
     /// Its password.
     Password(ScramMechanism),
-    /// A certificate with this subject.
+    /// A certificate with this subject, as the user lists it.
     Certificate(Box<str>),
     /// Something that it has registered, which lasts as long as the user.
     Registration,

@@ -32,6 +32,7 @@ mod scram;
 mod secret;
 mod shared;
 mod subject;
+mod subject_text;
 mod token;
 mod users;
 
@@ -46,6 +47,7 @@ pub use scram::{SaltSeed, ScramError, ScramExchange, ScramLogin};
 pub use secret::Secret;
 pub use shared::{SharedKeys, UNKNOWN_KEY_COOLDOWN_S};
 pub use subject::Subject;
+pub use subject_text::normalized_subject;
 pub use token::{LEEWAY_S, TOKEN_BYTES_MAX, VerifiedToken, Verifier, VerifierConfig, VerifierError};
 pub use users::*;
 

@@ -9,7 +9,7 @@ use x509_parser::{
 };
 
 /// The attributes that have a name. Any other is written as its object identifier.
-const KEYWORDS: [(&str, &str); 9] = [
+pub(crate) const KEYWORDS: [(&str, &str); 9] = [
     ("2.5.4.3", "CN"),
     ("2.5.4.6", "C"),
     ("2.5.4.7", "L"),
@@ -62,7 +62,7 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     })
 }
 
-fn escaped(value: &str) -> String {
+pub(crate) fn escaped(value: &str) -> String {
     const PADDING: [char; 2] = [' ', '\r'];
     let inner = value.len() - value.trim_start_matches(PADDING).len()..value.trim_end_matches(PADDING).len();
     let mut text = String::with_capacity(value.len());
@@ -77,7 +77,7 @@ fn escaped(value: &str) -> String {
 }
 
 /// `None` for a tag of several bytes, which Java refuses too.
-fn hex_of_der(value: &Any<'_>) -> Option<String> {
+pub(crate) fn hex_of_der(value: &Any<'_>) -> Option<String> {
     let number = u8::try_from(value.tag().0).ok().filter(|number| *number < 0x1f)?;
     let mut der = vec![(value.class() as u8) << 6 | u8::from(value.header.is_constructed()) << 5 | number];
     let length = Vec::from_iter(value.data.len().to_be_bytes().into_iter().skip_while(|byte| *byte == 0));

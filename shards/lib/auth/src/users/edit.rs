@@ -8,7 +8,7 @@ use super::{
     ANONYMOUS, ApiKey, Change, Flow, KeyId, QuotaEntity, QuotaName, Rates, Rule, RuleFilter, SCRAM_ITERATIONS,
     ScramCredential, ScramMechanism, Table, TenantTable, User, rule::WILDCARD, split_login,
 };
-use crate::Roles;
+use crate::{Roles, normalized_subject};
 
 /// The most users of a tenant.
 pub const USERS_MAX: usize = 20_000;
@@ -222,7 +222,13 @@ impl Draft<'_> {
                 return Err(EditError::Unacceptable(message));
             }
             let is_edited = |(tenant, user): &(_, &User)| *tenant == self.tenant && self.users.contains_key(&user.name);
-            if self.table.user_of_subject(subject).is_some_and(|holder| !is_edited(&holder))
+            let is_own = |(tenant, holder): &(_, &User)| *tenant == self.tenant && holder.name == user.name;
+            let normal = normalized_subject(subject).unwrap_or_else(|| subject.clone());
+            // The exact spelling wins over another. That may take a certificate from any user, so it is left to operators.
+            let is_rival = |listed: &&str| !self.by_operator || (*listed == normal) == (*subject == normal);
+            let rivals = self.table.spellings(&normal).into_iter().filter(is_rival);
+            let mut holders = rivals.filter_map(|listed| self.table.user_of_subject(listed));
+            if holders.any(|holder| !is_edited(&holder) && !is_own(&holder))
                 || self.users.values().flatten().any(|other| other.subjects.contains(subject))
             {
                 return Err(EditError::Exists(format!("another user has the subject {subject:?}")));
@@ -233,7 +239,10 @@ impl Draft<'_> {
 
     fn add_key(&mut self, mut user: User, key: &ApiKey) -> Result<(), EditError> {
         if user.keys.len() >= CREDENTIALS_MAX {
-            return Err(EditError::Full(format!("a user may have {CREDENTIALS_MAX} API keys: remove one first")));
+            // An expired key stays until its place is needed, so that its holder is told why it fails.
+            let expired = user.keys.iter().position(|old| old.expires_s.is_some_and(|at_s| at_s <= key.created_s));
+            let full = || EditError::Full(format!("a user may have {CREDENTIALS_MAX} API keys: remove one first"));
+            user.keys.remove(expired.ok_or_else(full)?);
         }
         user.keys.push(key.clone());
         self.put_user(&user.name.clone(), Some(user))

@@ -122,9 +122,9 @@ impl Principal {
     #[must_use]
     pub fn quota(&self, flow: Flow, client_id: &str) -> Option<Quota> {
         let table = self.users.has_quotas.get().then(|| self.users.borrow_table())?;
-        let quotas = table.tenant(self.tenant).map(|table| &table.quotas).filter(|quotas| !quotas.is_empty())?;
+        let table = table.tenant(self.tenant).filter(|table| !table.quotas.is_empty())?;
         let user = self.identity.subject.as_deref().unwrap_or_default();
-        let (entity, bytes_per_s) = quota::find(quotas, flow, user, client_id)?;
+        let (entity, bytes_per_s) = quota::find(table, flow, user, client_id)?;
         let part = |part: &QuotaName, name| (*part != QuotaName::Absent).then_some(name);
         let meters = self.users.meters();
         // With the rate in its name, a debt from a rate that was set too low ends when that is corrected.

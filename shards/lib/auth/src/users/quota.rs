@@ -1,10 +1,10 @@
 //! Client quotas: byte rates for users and client ids, as Kafka has them.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::QuotaMeters;
+use super::{QuotaMeters, TenantTable};
 
 /// One part of a quota's entity: a user, or a client id.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -58,7 +58,7 @@ impl Rates {
 
 /// The most specific entity that has a rate for a client, with that rate.
 pub(super) fn find<'q>(
-    quotas: &'q BTreeMap<QuotaEntity, Rates>,
+    table: &'q TenantTable,
     flow: Flow,
     user: &str,
     client_id: &str,
@@ -69,7 +69,7 @@ pub(super) fn find<'q>(
         wanted.user = user;
         for client_id in &mut client_ids {
             std::mem::swap(&mut wanted.client_id, client_id);
-            let found = quotas.get_key_value(&wanted);
+            let found = table.quotas.get_key_value(&wanted).or_else(|| table.respelled_quotas.get_key_value(&wanted));
             std::mem::swap(&mut wanted.client_id, client_id);
             if let Some((entity, &(mut rates))) = found
                 && let Some(rate) = *rates.of(flow)

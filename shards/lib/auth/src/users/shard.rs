@@ -114,8 +114,10 @@ impl Users {
     /// # Errors
     /// The users are not known yet.
     pub fn of_certificate(&self, subject: &str) -> Result<Identity, Denial> {
-        Ok(match self.known_table()?.user_of_subject(subject) {
-            Some((tenant, user)) => identity_of(tenant, user, Credential::Certificate(subject.into())),
+        let table = self.known_table()?;
+        let listed = table.spellings(subject).first().copied().unwrap_or(subject);
+        Ok(match table.user_of_subject(listed) {
+            Some((tenant, user)) => identity_of(tenant, user, Credential::Certificate(listed.into())),
             None => Identity::unlisted(Some(subject), Roles::NONE),
         })
     }

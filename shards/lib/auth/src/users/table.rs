@@ -3,19 +3,23 @@
 //! Versions share what has not changed. Still, making or dropping one takes milliseconds for a tenant with many users, so
 //! neither belongs on a shard.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+};
 
 use hashbrown::HashMap;
 use queen_ids::TenantId;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    KeyId, QuotaEntity, Rates, Rights, Rule, RuleFilter, User,
+    KeyId, QuotaEntity, QuotaName, Rates, Rights, Rule, RuleFilter, User,
     rights::{Borrowed, Standing},
     rule::WILDCARD,
     rule_set::RuleSet,
 };
-use crate::{Roles, authenticator::digest_of};
+use crate::{Roles, authenticator::digest_of, subject_text::respelled};
 
 /// A step from one version of a tenant's table to the next. The store keeps the latest change of each
 /// [entry](Self::entry), as [JSON](Self::to_json).
@@ -122,6 +126,14 @@ impl Table {
         users.min_by_key(|(tenant, _)| *tenant)
     }
 
+    /// How users list the subject of a certificate: exactly so first, and then in other spellings.
+    pub(super) fn spellings<'t>(&'t self, subject: &'t str) -> Vec<&'t str> {
+        let from = (Arc::<str>::from(subject), Arc::<str>::default());
+        let of_tenant = |table: &'t Arc<TenantTable>| table.spellings.range(&from..).take_while(|it| *it.0 == *subject);
+        let others = BTreeSet::from_iter(self.tenants.values().flat_map(of_tenant).map(|(_, listed)| &**listed));
+        self.user_of_subject(subject).map(|_| subject).into_iter().chain(others).collect()
+    }
+
     /// What the principal `User:NAME` may do from an address, with the roles of the stored user if there is one.
     #[must_use]
     pub fn rights_of(&self, tenant: TenantId, name: &str, host: Option<IpAddr>) -> Rights {
@@ -150,12 +162,17 @@ pub struct TenantTable {
     pub(super) users: HashMap<Arc<str>, Arc<User>>,
     by_key: HashMap<KeyId, Arc<User>>,
     by_subject: HashMap<Arc<str>, Arc<User>>,
-    /// By the name of the user. Principals of other types share the set of [`NOBODY`].
+    /// The listed subjects that a certificate spells otherwise, each after that spelling.
+    spellings: BTreeSet<(Arc<str>, Arc<str>)>,
+    /// By the name of the user. Principals of other types share the set of [`NOBODY`]. A rule for a subject is also in the set
+    /// of a certificate's spelling.
     rules: HashMap<Arc<str>, Arc<RuleSet>>,
     /// The set of `User:*` once more, which saves every request a lookup.
     for_everybody: Option<Arc<RuleSet>>,
     pub(super) rule_count: usize,
     pub(super) quotas: BTreeMap<QuotaEntity, Rates>,
+    /// The quotas for subjects once more, if a certificate spells those otherwise.
+    pub(super) respelled_quotas: BTreeMap<QuotaEntity, Rates>,
 }
 
 /// A name that no principal is looked up by.
@@ -176,9 +193,11 @@ impl TenantTable {
     /// The rules that a filter selects, in no order. Iterating may pause.
     pub fn rules<'t>(&'t self, filter: &RuleFilter) -> impl Iterator<Item = &'t Arc<Rule>> {
         let only = filter.principal.as_ref().map(|principal| principal.strip_prefix("User:").unwrap_or(NOBODY));
-        let all = only.is_none().then(|| self.rules.values()).into_iter().flatten();
-        let sets = all.chain(only.and_then(|name| self.rules.get(name)));
-        sets.flat_map(|set| set.all()).inspect(|_| queen_coop::spend(1)).filter(|rule| filter.matches(rule))
+        let all = only.is_none().then(|| self.rules.iter()).into_iter().flatten();
+        let sets = all.chain(only.and_then(|name| self.rules.get_key_value(name)));
+        let own =
+            sets.flat_map(|(name, set)| set.all().iter().filter(move |rule| rule.user().unwrap_or(NOBODY) == &**name));
+        own.inspect(|_| queen_coop::spend(1)).filter(|rule| filter.matches(rule))
     }
 
     /// Its client quotas, sorted.
@@ -211,15 +230,34 @@ impl TenantTable {
             }
         }
         for (name, changes) in rules {
-            let before = self.rules.remove(name).unwrap_or_default();
-            let after = before.with(changes);
-            queen_coop::spend(1 + after.all().len());
-            self.rule_count = self.rule_count + after.all().len() - before.all().len();
-            if !after.all().is_empty() {
-                self.rules.insert(name.into(), Arc::new(after));
+            if let Some(subject) = respelled(name) {
+                self.change_rules(&subject, changes.clone());
             }
+            self.rule_count = self.rule_count.saturating_add_signed(self.change_rules(name, changes));
         }
         self.for_everybody = self.rules.get(WILDCARD).cloned();
+        if changes.iter().any(|change| matches!(change, Change::Quota(..))) {
+            let respell = |(entity, rates): (&QuotaEntity, &Rates)| {
+                let QuotaName::Named(user) = &entity.user else { return None };
+                Some((
+                    QuotaEntity { user: QuotaName::Named(respelled(user)?), client_id: entity.client_id.clone() },
+                    *rates,
+                ))
+            };
+            self.respelled_quotas = self.quotas.iter().filter_map(respell).collect();
+        }
+    }
+
+    /// Returns by how many rules the set has grown.
+    fn change_rules(&mut self, name: &str, changes: BTreeMap<&Rule, bool>) -> isize {
+        let before = self.rules.remove(name).unwrap_or_default();
+        let after = before.with(changes);
+        let count = after.all().len();
+        queen_coop::spend(1 + count);
+        if count > 0 {
+            self.rules.insert(name.into(), Arc::new(after));
+        }
+        count.cast_signed() - before.all().len().cast_signed()
     }
 
     fn put_user(&mut self, user: User) {
@@ -227,6 +265,7 @@ impl TenantTable {
         let user = Arc::new(user);
         self.by_key.extend(user.keys.iter().map(|key| (key.id, Arc::clone(&user))));
         self.by_subject.extend(user.subjects.iter().map(|subject| (subject.as_str().into(), Arc::clone(&user))));
+        self.spellings.extend(user.subjects.iter().filter_map(|subject| spelling(subject)));
         self.users.insert(user.name.as_str().into(), user);
     }
 
@@ -239,7 +278,14 @@ impl TenantTable {
         for subject in &user.subjects {
             if self.by_subject.get(subject.as_str()).is_some_and(|holder| Arc::ptr_eq(holder, &user)) {
                 self.by_subject.remove(subject.as_str());
+                if let Some(spelling) = spelling(subject) {
+                    self.spellings.remove(&spelling);
+                }
             }
         }
     }
+}
+
+fn spelling(listed: &str) -> Option<(Arc<str>, Arc<str>)> {
+    Some((respelled(listed)?.into(), listed.into()))
 }

@@ -31,7 +31,7 @@ pub struct User {
     pub keys: Vec<ApiKey>,
     /// Its password, once for each mechanism.
     pub scram: Vec<ScramCredential>,
-    /// The subjects of its client certificates, as in RFC 2253.
+    /// The subjects of its client certificates, as they were given.
     pub subjects: Vec<String>,
 }
 
