@@ -2,6 +2,7 @@
 //! responses.
 
 pub mod budget;
+mod client_trust;
 pub mod listener;
 pub mod requests;
 pub mod semaphore;

@@ -6,6 +6,7 @@ use std::{
     net::Shutdown,
     os::fd::OwnedFd,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll, ready},
     time::UNIX_EPOCH,
 };
@@ -16,7 +17,12 @@ use rustix::{
     io::Errno,
     net::{RecvFlags, SendFlags},
 };
-use rustls::{ClientConnection, Connection, ServerConnection};
+use rustls::{ClientConnection, Connection};
+
+use super::{
+    client_trust::CertifiedClient,
+    tls::{Enrolment, ServerSession},
+};
 
 /// The first byte of a TLS connection: the type of a handshake record.
 const HANDSHAKE: u8 = 0x16;
@@ -34,7 +40,7 @@ pub enum Stream {
 
 /// A stream on its way to another executor.
 #[derive(Debug)]
-pub struct DetachedStream(OwnedFd, Option<Connection>);
+pub struct DetachedStream(OwnedFd, Option<Connection>, Option<Arc<CertifiedClient>>);
 
 impl DetachedStream {
     /// Takes it over on this executor.
@@ -45,7 +51,7 @@ impl DetachedStream {
         let (tcp, session) = (TcpStream::from_fd(self.0)?, self.1);
         Ok(match session {
             None => Stream::Plain(tcp),
-            Some(session) => Stream::of_session(tcp, session, None),
+            Some(session) => Stream::Tls(Box::new(TlsStream { client: self.2, ..TlsStream::new(tcp, session) })),
         })
     }
 }
@@ -53,27 +59,27 @@ impl DetachedStream {
 impl Stream {
     /// The server's end of a TLS connection. A client that does not begin with a handshake receives `plain_response`,
     /// and the connection ends.
-    pub fn tls(tcp: TcpStream, session: ServerConnection, plain_response: &'static [u8]) -> Self {
-        Self::of_session(tcp, session.into(), Some(plain_response))
+    pub fn tls(tcp: TcpStream, session: ServerSession, plain_response: &'static [u8]) -> Self {
+        let ServerSession { connection, enrolment } = session;
+        Self::Tls(Box::new(TlsStream {
+            checked: false,
+            plain_response,
+            enrolment,
+            ..TlsStream::new(tcp, connection.into())
+        }))
     }
 
     /// The client's end of a TLS connection. The handshake takes place with the first reads and writes.
     pub fn tls_client(tcp: TcpStream, session: ClientConnection) -> Self {
-        Self::of_session(tcp, session.into(), None)
-    }
-
-    fn of_session(tcp: TcpStream, session: Connection, plain_response: Option<&'static [u8]>) -> Self {
-        let (session, checked, plain_response) =
-            (Some(session), plain_response.is_none(), plain_response.unwrap_or_default());
-        Self::Tls(Box::new(TlsStream { tcp, session, step: None, accepted: 0, checked, plain_response }))
+        Self::Tls(Box::new(TlsStream::new(tcp, session.into())))
     }
 
     /// Releases a stream for another executor. No handshake and no write may be under way. What is left can only be dropped.
     pub fn detach(&mut self) -> DetachedStream {
         debug_assert!(!self.is_handshaking());
         match self {
-            Self::Plain(tcp) => DetachedStream(tcp.release(), None),
-            Self::Tls(tls) => DetachedStream(tls.tcp.release(), tls.session.take()),
+            Self::Plain(tcp) => DetachedStream(tcp.release(), None, None),
+            Self::Tls(tls) => DetachedStream(tls.tcp.release(), tls.session.take(), tls.client.take()),
         }
     }
 
@@ -166,12 +172,16 @@ impl Stream {
 
     /// Ready once the client has closed its side or the connection has failed, even if there is something left to read.
     pub fn poll_ended(&self, cx: &mut Context<'_>) -> Poll<()> {
-        self.tcp().poll_ended(cx)
+        if self.is_revoked(Some(cx)) { Poll::Ready(()) } else { self.tcp().poll_ended(cx) }
     }
 
     /// Whether the client has closed its side or the connection has failed, as far as the kernel knows at this moment.
     pub fn has_ended_now(&self) -> bool {
-        self.tcp().has_ended_now()
+        self.is_revoked(None) || self.tcp().has_ended_now()
+    }
+
+    fn is_revoked(&self, cx: Option<&Context<'_>>) -> bool {
+        matches!(self, Self::Tls(tls) if tls.check_trust(cx).is_err())
     }
 
     /// Makes the kernel drop the bytes that the client has not read, as soon as the connection is closed.
@@ -218,12 +228,35 @@ pub struct TlsStream {
     checked: bool,
     /// The response to a client that does not speak TLS.
     plain_response: &'static [u8],
+    /// On a port that takes client certificates.
+    enrolment: Option<Enrolment>,
+    /// Once the client has shown one.
+    client: Option<Arc<CertifiedClient>>,
 }
 
 /// A step of the server's handshake, on the helper thread: an RSA signature takes a millisecond, and cannot pause.
-type HandshakeStep = Pin<Box<dyn Future<Output = (Connection, Result<(), rustls::Error>)>>>;
+type HandshakeStep = Pin<Box<dyn Future<Output = (Connection, Result<Option<Arc<CertifiedClient>>, rustls::Error>)>>>;
 
 impl TlsStream {
+    fn new(tcp: TcpStream, session: Connection) -> Self {
+        Self {
+            tcp,
+            session: Some(session),
+            step: None,
+            accepted: 0,
+            checked: true,
+            plain_response: &[],
+            enrolment: None,
+            client: None,
+        }
+    }
+
+    /// Fails once the authority of the client's certificate is removed.
+    fn check_trust(&self, cx: Option<&Context<'_>>) -> io::Result<()> {
+        let is_revoked = self.client.as_ref().is_some_and(|client| client.is_revoked(cx));
+        if is_revoked { Err(ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
+    }
+
     fn is_handshaking(&self) -> bool {
         self.step.is_some() || self.session.as_ref().is_some_and(|session| session.is_handshaking())
     }
@@ -236,8 +269,9 @@ impl TlsStream {
         if let Some(step) = &mut self.step {
             let (session, processed) = ready!(step.as_mut().poll(cx));
             (self.session, self.step) = (Some(session), None);
-            processed.map_err(|error| self.alert(error))?;
+            self.client = processed.map_err(|error| self.alert(error))?;
         }
+        self.check_trust(Some(cx))?;
         let socket =
             PolledSocket { tcp: &mut self.tcp, cx, checked: &mut self.checked, plain_response: self.plain_response };
         Poll::Ready(Ok((self.session.as_mut().expect("no step has it"), socket)))
@@ -275,9 +309,11 @@ impl TlsStream {
         if matches!(records, Ok(1..))
             && let Some(mut session) = self.session.take_if(is_step)
         {
+            let enrolment = self.enrolment.clone();
             self.step = Some(Box::pin(rt::offload_unsliced(move || {
                 queen_coop::spend(HANDSHAKE_UNITS);
                 let processed = session.process_new_packets().map(drop);
+                let processed = processed.map(|()| enrolment?.enrol(&session));
                 (session, processed)
             })));
             return Poll::Ready(records);
@@ -289,6 +325,11 @@ impl TlsStream {
     }
 
     fn read_now(&mut self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+        self.check_trust(None)?;
+        if self.enrolment.is_some() && self.is_handshaking() {
+            // Only the helper can enrol the client.
+            return Ok(None);
+        }
         loop {
             if let Some(n) = self.read_plaintext(buffer)? {
                 return Ok(Some(n));

@@ -1,14 +1,12 @@
 //! The TLS certificate of a port, and the authorities of its clients. The broker reads them at boot and again at SIGHUP.
 //!
-//! A reload applies to new connections. Open ones keep the certificate that they began with, so none is dropped.
+//! A reload applies to new connections. Open ones keep the certificate that they began with, and end only if their
+//! client's authority is gone.
 
 use std::{
     fmt, io,
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicI64, Ordering},
-    },
+    sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -21,6 +19,8 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer},
     server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
 };
+
+use super::client_trust::{Authorities, CertifiedClient, CertifiedClients};
 
 const LOG_TARGET: &str = "queen_data::net::tls";
 
@@ -128,9 +128,8 @@ pub struct TlsFiles {
 pub struct Tls {
     port: TlsPort,
     files: TlsFiles,
-    config: ArcSwap<ServerConfig>,
-    /// When the certificate expires, in seconds since 1970.
-    expires_s: AtomicI64,
+    loaded: ArcSwap<LoadedCertificate>,
+    clients: Arc<CertifiedClients>,
 }
 
 impl fmt::Debug for Tls {
@@ -145,18 +144,22 @@ impl Tls {
     /// # Errors
     /// See [`TlsError`].
     pub fn load(port: TlsPort, files: TlsFiles) -> Result<Arc<Self>, TlsError> {
-        let LoadedCertificate { config, expires_s } = read(&port, &files)?;
-        Ok(Arc::new(Self { port, files, config: ArcSwap::from_pointee(config), expires_s: AtomicI64::new(expires_s) }))
+        let loaded = read(&port, &files)?;
+        let clients = Arc::new(CertifiedClients::new(Arc::clone(&loaded.authorities)));
+        Ok(Arc::new(Self { port, files, loaded: ArcSwap::from_pointee(loaded), clients }))
     }
 
-    /// Reads the files again, for new connections. Blocks on the disk.
+    /// Reads the files again, and ends the connections whose client certificate is no longer trusted. Blocks on the disk.
     ///
     /// # Errors
     /// See [`TlsError`]. The old certificate stays in use then.
     pub fn reload(&self) -> Result<(), TlsError> {
-        let LoadedCertificate { config, expires_s } = read(&self.port, &self.files)?;
-        self.config.store(Arc::new(config));
-        self.expires_s.store(expires_s, Ordering::Relaxed);
+        let (port, loaded) = (&self.port, Arc::new(read(&self.port, &self.files)?));
+        self.loaded.store(Arc::clone(&loaded));
+        let connections = self.clients.trust_only(&loaded.authorities);
+        if connections > 0 {
+            tracing::warn!(target: LOG_TARGET, connections, "closing connections of the {port}: their client CA is removed");
+        }
         Ok(())
     }
 
@@ -183,18 +186,45 @@ impl Tls {
 
     /// When the certificate expires, in seconds since 1970.
     pub fn expires_s(&self) -> i64 {
-        self.expires_s.load(Ordering::Relaxed)
+        self.loaded.load().expires_s
     }
 
     /// Starts the TLS session of a new connection.
-    pub fn accept(&self) -> io::Result<ServerConnection> {
-        ServerConnection::new(self.config.load_full()).map_err(io::Error::other)
+    pub fn accept(&self) -> io::Result<ServerSession> {
+        let loaded = self.loaded.load();
+        let connection = ServerConnection::new(Arc::clone(&loaded.config)).map_err(io::Error::other)?;
+        let enrolment =
+            || Enrolment { clients: Arc::clone(&self.clients), verified_by: Arc::clone(&loaded.authorities) };
+        Ok(ServerSession { connection, enrolment: self.has_client_ca().then(enrolment) })
+    }
+}
+
+/// A TLS session before its handshake.
+pub struct ServerSession {
+    pub(super) connection: ServerConnection,
+    pub(super) enrolment: Option<Enrolment>,
+}
+
+/// What a handshake needs to enter its client among those of the port.
+#[derive(Clone)]
+pub(super) struct Enrolment {
+    clients: Arc<CertifiedClients>,
+    verified_by: Authorities,
+}
+
+impl Enrolment {
+    /// Does that, if the handshake is complete and the client has shown a certificate. It locks, so it must not run on a shard.
+    pub(super) fn enrol(&self, session: &rustls::Connection) -> Option<Arc<CertifiedClient>> {
+        let chain = session.peer_certificates().filter(|_| !session.is_handshaking())?;
+        Some(self.clients.add(chain, &self.verified_by))
     }
 }
 
 /// A certificate and the key that belongs to it.
 struct LoadedCertificate {
-    config: ServerConfig,
+    config: Arc<ServerConfig>,
+    authorities: Authorities,
+    /// When it expires, in seconds since 1970.
     expires_s: i64,
 }
 
@@ -210,7 +240,7 @@ fn read(port: &TlsPort, TlsFiles { certificate, key, client_ca }: &TlsFiles) -> 
         path: key.clone(),
         reason,
     })?;
-    let clients = match client_ca {
+    let authorities = match client_ca {
         None => WebPkiClientVerifier::no_client_auth(),
         Some(path) => client_verifier(path).map_err(|reason| TlsError::ClientCa {
             setting: port.setting("client_ca"),
@@ -218,13 +248,13 @@ fn read(port: &TlsPort, TlsFiles { certificate, key, client_ca }: &TlsFiles) -> 
             reason,
         })?,
     };
-    let config = config(port, chain, private, clients).map_err(|reason| TlsError::Pair {
+    let config = config(port, chain, private, Arc::clone(&authorities)).map_err(|reason| TlsError::Pair {
         settings: format!("{}, {}", port.setting("cert"), port.setting("key")),
         certificate: certificate.clone(),
         key: key.clone(),
         reason: reason.into(),
     })?;
-    Ok(LoadedCertificate { config, expires_s })
+    Ok(LoadedCertificate { config: config.into(), authorities, expires_s })
 }
 
 /// A client without a certificate may connect, and show another credential. One with a bad certificate may not.
