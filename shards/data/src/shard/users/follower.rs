@@ -17,7 +17,7 @@ use queen_contracts::{
 };
 use queen_ids::TenantId;
 
-use super::{UsersError, worker::Worker};
+use super::{UsersError, replica::LostEdits, worker::Worker};
 use crate::shard::{Shard, protocol::Ask};
 
 /// The pause between two looks at the store. A change has to reach every broker within two seconds.
@@ -109,7 +109,15 @@ impl Follower {
             }
             let rows = move || pages.into_iter().flatten().collect();
             match self.worker.run(move |replica| replica.take(tenant, after == 0, head, rows())).await {
-                Ok(()) => {
+                Ok(lost) => {
+                    if let Some(LostEdits { users }) = lost {
+                        tracing::warn!(
+                            %tenant,
+                            ?users,
+                            "the store has lost changes of users, rules or quotas, as after a failover or a restore: \
+                             what was removed may be back; repeat the latest revocations"
+                        );
+                    }
                     // These rows may be newer than the sums, and a failover may take the store back to those.
                     self.sums = None;
                     return Ok(head);

@@ -1,21 +1,29 @@
-//! The task that makes all edits of a broker, one after the other, and [follows](super::follower) the store between them.
+//! The task that makes all edits of a broker, and [follows](super::follower) the store between them. The edits of a tenant are
+//! made one after the other, and tenants take turns, a step at a time.
 //!
 //! An edit is planned on the latest rows, and stored only if the tenant's head is still the same. Otherwise another broker was
 //! faster, and it is planned again. A large one is written in steps, and other brokers hold their edits of that tenant back
 //! meanwhile. It comes into force here as it does there: by being read.
 
 use std::{
+    collections::VecDeque,
     rc::Rc,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
+use futures_channel::oneshot;
 use queen_auth::Users;
-use queen_contracts::{Feature, queries::writes::StoreUserRows, users::Step};
-use queen_ids::TenantId;
+use queen_contracts::{
+    Feature,
+    queries::writes::StoreUserRows,
+    users::{Head, Step},
+};
 use queen_runtime as rt;
 
-use super::{EditAsk, EditResult, UsersError, follower::Follower, queue::Waiting, worker::Worker};
+use super::{
+    EditAsk, EditResult, UsersError, follower::Follower, queue::Waiting, replica::PlannedEdit, worker::Worker,
+};
 use crate::shard::{
     Shard,
     error::{ApiError, Code},
@@ -27,6 +35,29 @@ const WAIT_MAX: Duration = Duration::from_secs(20);
 /// A large edit of another broker counts as given up once it has made no step for so long.
 const ABANDONED_AFTER: Duration = Duration::from_secs(5);
 const STEP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The most tenants that take turns. Each has a plan in memory.
+const UNDER_WAY_MAX: usize = 32;
+
+/// An edit that is under way.
+struct Job {
+    ask: Arc<EditAsk>,
+    reply: oneshot::Sender<EditResult>,
+    /// When it is refused, unless it has begun to write.
+    deadline: Instant,
+    /// It has no turn before this.
+    due: Instant,
+    /// The tenant's head at its last turn, and since when that is known.
+    seen: Option<(Head, Instant)>,
+    /// What is left, once its first step is stored.
+    rest: Option<PlannedEdit>,
+}
+
+impl Job {
+    fn finish(self, result: EditResult) {
+        let _unless_it_has_gone = self.reply.send(result);
+    }
+}
 
 /// The keeper of the table.
 pub(super) struct Keeper {
@@ -65,13 +96,41 @@ impl Keeper {
                 "users and rules are not read yet: until they are, only operators with a key or token are served"
             );
         }
+        let mut jobs = VecDeque::new();
         loop {
-            if let Some(Waiting { ask, since, reply }) = self.shard.user_edits.pop(self.follower.due()).await {
-                let ask = Arc::new(ask);
-                let _unless_it_has_gone = reply.send(self.edit(&ask, since + WAIT_MAX).await);
-                self.worker.run(move |_| drop(ask)).await;
+            self.admit(&mut jobs);
+            let now = Instant::now();
+            if let Some(mut job) = jobs.iter().position(|job| job.due <= now).and_then(|at| jobs.remove(at)) {
+                match self.take_turn(&mut job).await {
+                    None => jobs.push_back(job),
+                    // Freeing it may take long, and so may freeing a result that nobody waits for.
+                    Some(result) => self.worker.run(move |_| job.finish(result)).await,
+                }
+            } else {
+                self.shard
+                    .user_edits
+                    .wait(jobs.iter().map(|job| job.due).fold(self.follower.due(), Instant::min))
+                    .await;
             }
             self.follow_if_due().await;
+        }
+    }
+
+    /// Begins the next edit of each tenant that has none under way.
+    fn admit(&self, jobs: &mut VecDeque<Job>) {
+        let mut busy = Vec::from_iter(jobs.iter().map(|job| job.ask.tenant));
+        while busy.len() < UNDER_WAY_MAX
+            && let Some(Waiting { ask, since, reply }) = self.shard.user_edits.pop_except(&busy)
+        {
+            busy.push(ask.tenant);
+            jobs.push_back(Job {
+                ask: Arc::new(ask),
+                reply,
+                deadline: since + WAIT_MAX,
+                due: since,
+                seen: None,
+                rest: None,
+            });
         }
     }
 
@@ -90,52 +149,57 @@ impl Keeper {
         self.shard.node.has_damaged_users.store(is_damaged, Ordering::Relaxed);
     }
 
-    async fn edit(&mut self, ask: &Arc<EditAsk>, deadline: Instant) -> EditResult {
-        loop {
-            self.wait_for_turn(ask.tenant, deadline).await?;
-            self.check_feature().await?;
-            let planned = Arc::clone(ask);
-            let (mut steps, outcomes) = self.worker.run(move |replica| replica.plan(&planned)).await;
-            let Some(first) = steps.pop_front() else { return Ok(outcomes) };
-            let mut stored = self.store(first).await;
-            if stored == Ok(false) {
-                self.worker.run(move |_| drop((steps, outcomes))).await;
-                continue;
+    /// Stores one step at most. Returns the result if the edit has ended.
+    async fn take_turn(&mut self, job: &mut Job) -> Option<EditResult> {
+        let (ask, rest) = (Arc::clone(&job.ask), job.rest.take());
+        let is_first = rest.is_none();
+        if is_first {
+            match self.may_begin(job).await {
+                Ok(true) => {}
+                Ok(false) => return None,
+                Err(error) => return Some(Err(error)),
             }
-            while stored == Ok(true)
-                && let Some(step) = steps.pop_front()
-            {
-                self.follow_if_due().await;
-                stored = self.store(step).await;
-            }
-            let why = match stored {
-                Ok(true) => match self.follower.follow_tenant(ask.tenant).await {
-                    Ok(_) => return Ok(outcomes),
-                    Err(error) => error.for_clients(),
-                },
-                Ok(false) => "another broker has interrupted it".to_owned(),
-                Err(error) => error.for_clients(),
-            };
-            self.worker.run(move |_| drop((steps, outcomes))).await;
-            let message = format!("The edit may have been made, in whole or in part; check, and send it again: {why}");
-            return Err(ApiError::new(Code::StoreUnavailable, message));
         }
+        let next = self.worker.run(move |replica| {
+            let mut rest = rest.unwrap_or_else(|| replica.plan(&ask));
+            (replica.next_step(&mut rest), rest)
+        });
+        let (step, rest) = next.await;
+        let Some(step) = step else { return Some(Ok(rest.outcomes)) };
+        let (after, rest) = (step.after, job.rest.insert(rest));
+        let why = match self.store(step).await {
+            Ok(true) if after.is_open => return None,
+            Ok(true) => match self.follower.follow_tenant(job.ask.tenant).await {
+                Ok(head) if head.version < after.version => "the store has lost its latest commits".to_owned(),
+                Ok(_) => return Some(Ok(std::mem::take(&mut rest.outcomes))),
+                Err(error) => error.for_clients(),
+            },
+            Ok(false) if is_first => {
+                let outdated = job.rest.take();
+                self.worker.run(move |_| drop(outdated)).await;
+                return None;
+            }
+            Ok(false) => "another broker has interrupted it".to_owned(),
+            Err(error) => error.for_clients(),
+        };
+        let message = format!("The edit may have been made, in whole or in part; check, and send it again: {why}");
+        Some(Err(ApiError::new(Code::StoreUnavailable, message)))
     }
 
-    /// Returns once the tenant's latest rows are in force, and no other broker is in the middle of an edit.
-    async fn wait_for_turn(&mut self, tenant: TenantId, deadline: Instant) -> Result<(), ApiError> {
-        let mut last_step = None;
-        while Instant::now() < deadline {
-            let head = self.follower.follow_tenant(tenant).await.map_err(|error| unchanged(&error.for_clients()))?;
-            last_step.take_if(|(seen, _)| *seen != head);
-            let (_, since) = last_step.get_or_insert((head, Instant::now()));
-            if !head.is_open || since.elapsed() >= ABANDONED_AFTER {
-                return Ok(());
-            }
-            rt::sleep(STEP_CHECK_INTERVAL).await;
-            self.follow_if_due().await;
+    /// Puts the tenant's latest rows in force. While another broker is in the middle of an edit, the job is put off.
+    async fn may_begin(&mut self, job: &mut Job) -> Result<bool, ApiError> {
+        if Instant::now() >= job.deadline {
+            return Err(unchanged("earlier edits are taking too long; try again"));
         }
-        Err(unchanged("earlier edits are taking too long; try again"))
+        let head =
+            self.follower.follow_tenant(job.ask.tenant).await.map_err(|error| unchanged(&error.for_clients()))?;
+        job.seen.take_if(|(seen, _)| *seen != head);
+        let (_, since) = job.seen.get_or_insert((head, Instant::now()));
+        if head.is_open && since.elapsed() < ABANDONED_AFTER {
+            job.due = Instant::now() + STEP_CHECK_INTERVAL;
+            return Ok(false);
+        }
+        self.check_feature().await.map(|()| true)
     }
 
     async fn check_feature(&self) -> Result<(), ApiError> {

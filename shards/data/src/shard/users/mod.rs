@@ -2,7 +2,7 @@
 //!
 //! | part | does |
 //! |---|---|
-//! | [`keeper`], [`queue`] | make the edits of all shards, one after the other |
+//! | [`keeper`], [`queue`] | make the edits of all shards, with tenants taking turns |
 //! | [`follower`] | reads what has changed, and puts it in force |
 //! | [`replica`], [`worker`] | turn rows into tables and edits into rows, off the shard |
 //! | [`refusal`] | takes the place of all that without `QUEEN_USERS` |

@@ -3,6 +3,7 @@
 use std::{cell::RefCell, collections::VecDeque, time::Instant};
 
 use futures_channel::oneshot;
+use queen_ids::TenantId;
 use queen_runtime::{self as rt, Notify};
 
 use super::{EditAsk, EditResult};
@@ -44,19 +45,22 @@ impl EditQueue {
         Ok(result)
     }
 
-    /// The oldest request. Waits for one until `until` at most.
-    pub(super) async fn pop(&self, until: Instant) -> Option<Waiting> {
-        if self.waiting.borrow().is_empty() {
-            rt::timeout(until.saturating_duration_since(Instant::now()), self.arrival.wait()).await;
-        }
-        self.waiting.borrow_mut().pop_front()
+    /// The oldest request of any tenant but these.
+    pub(super) fn pop_except(&self, busy: &[TenantId]) -> Option<Waiting> {
+        let mut waiting = self.waiting.borrow_mut();
+        let at = waiting.iter().position(|next| !busy.contains(&next.ask.tenant))?;
+        waiting.remove(at)
+    }
+
+    /// Waits for a new request, until `until` at most.
+    pub(super) async fn wait(&self, until: Instant) {
+        rt::timeout(until.saturating_duration_since(Instant::now()), self.arrival.wait()).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
     use queen_auth::Edit;
-    use queen_ids::TenantId;
 
     use super::*;
 

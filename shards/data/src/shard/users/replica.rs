@@ -2,7 +2,7 @@
 //!
 //! Nothing here waits, but much of it takes long for a large tenant. So it lives on a [thread](super::worker) of its own.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::sync::Arc;
 
 use hashbrown::HashMap;
 use queen_auth::{Change, EditError, Edited, Permission, Table};
@@ -19,6 +19,9 @@ const STEP_BYTES: usize = 128 * 1024;
 
 /// What encoding or decoding a row costs of the budget, besides its bytes.
 const ROW_UNITS: usize = 2;
+
+/// The most users that a warning about lost edits names.
+const NAMED_USERS_MAX: usize = 20;
 
 /// Why a tenant's rows cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -64,12 +67,30 @@ impl Replica {
     }
 
     /// Takes the rows that lead to `head`: all of them if `is_whole`, and otherwise those after the known version. If they do
-    /// not fit, nothing is changed.
-    pub(super) fn take(&mut self, tenant: TenantId, is_whole: bool, head: Head, rows: Vec<Row>) -> Result<(), Damage> {
-        let mut tally = Tally::of(self.tenants.get(&tenant).filter(|_| !is_whole));
+    /// not fit, nothing is changed. Returns whether they undo what was known.
+    pub(super) fn take(
+        &mut self,
+        tenant: TenantId,
+        is_whole: bool,
+        head: Head,
+        rows: Vec<Row>,
+    ) -> Result<Option<LostEdits>, Damage> {
+        let known = self.tenants.get(&tenant);
+        let mut tally = Tally::of(known.filter(|_| !is_whole));
+        let mut lost = (head.version < self.head(tenant).version).then(LostEdits::default);
         let decode = |row: Row| {
             let change = Change::from_json(&row.change).map_err(|_| Damage::Row(row.version))?;
-            tally.count(&Row { is_removal: change.is_removal(), ..row });
+            let row = Row { is_removal: change.is_removal(), ..row };
+            let hash = tally.count(&row);
+            // Later edits may have taken the lost versions. A row that should be known still tells.
+            if known.is_some_and(|it| row.version <= it.head.version && it.hashes.get(&row.entry) != hash.as_ref()) {
+                let users = &mut lost.get_or_insert_default().users;
+                if let Change::User(user) = &change
+                    && users.len() < NAMED_USERS_MAX
+                {
+                    users.push(user.name.clone());
+                }
+            }
             Ok(change)
         };
         let changes = rows.into_iter().map(decode).collect::<Result<Vec<_>, _>>()?;
@@ -94,34 +115,62 @@ impl Replica {
             }
             self.tenants.insert(tenant, Known { head, hashes, checksum });
         }
-        Ok(())
+        Ok(lost)
     }
 
-    /// What has to be written for some edits, and their outcomes once it is.
-    pub(super) fn plan(&self, ask: &EditAsk) -> (VecDeque<Step>, Vec<Result<Edited, EditError>>) {
+    /// What has to be written for some edits.
+    pub(super) fn plan(&self, ask: &EditAsk) -> PlannedEdit {
         let plan = self.table.plan(ask.tenant, ask.by_operator, &ask.edits);
         let mut plan = if ask.is_all_or_nothing { plan.all_or_nothing() } else { plan };
         plan.changes.sort_by_key(rank);
-        let (mut tally, mut head) = (Tally::of(self.tenants.get(&ask.tenant)), self.head(ask.tenant));
-        let (mut changes, mut steps) = (plan.changes.into_iter(), VecDeque::new());
-        while changes.len() > 0 {
-            let (before, mut rows, mut bytes) = (head, Vec::new(), 0);
-            while rows.len() < STEP_ROWS
-                && bytes < STEP_BYTES
-                && let Some(change) = changes.next()
-            {
-                head.version += 1;
-                let (entry, is_removal) = (change.entry(), change.is_removal());
-                let row = Row { entry, version: head.version, is_removal, change: change.to_json() };
-                tally.count(&row);
-                bytes += row.change.len();
-                rows.push(row);
-            }
-            head = Head { checksum: Some(tally.checksum), is_open: changes.len() > 0, ..head };
-            steps.push_back(Step { tenant: ask.tenant, before, after: head, rows });
+        let (tenant, checksum) = (ask.tenant, Tally::of(self.tenants.get(&ask.tenant)).checksum);
+        PlannedEdit {
+            tenant,
+            head: self.head(tenant),
+            checksum,
+            changes: plan.changes.into_iter(),
+            outcomes: plan.outcomes,
         }
-        (steps, plan.outcomes)
     }
+
+    /// The next rows of an edit. It changes each entry once, so it does not matter whether its earlier steps have been read.
+    pub(super) fn next_step(&self, edit: &mut PlannedEdit) -> Option<Step> {
+        let PlannedEdit { tenant, head, checksum, changes, .. } = edit;
+        let mut tally = Tally { checksum: *checksum, ..Tally::of(self.tenants.get(&*tenant)) };
+        let (before, mut rows, mut bytes) = (*head, Vec::new(), 0);
+        while rows.len() < STEP_ROWS
+            && bytes < STEP_BYTES
+            && let Some(change) = changes.next()
+        {
+            head.version += 1;
+            let (entry, is_removal) = (change.entry(), change.is_removal());
+            let row = Row { entry, version: head.version, is_removal, change: change.to_json() };
+            tally.count(&row);
+            bytes += row.change.len();
+            rows.push(row);
+        }
+        *checksum = tally.checksum;
+        *head = Head { checksum: Some(*checksum), is_open: changes.len() > 0, ..*head };
+        (!rows.is_empty()).then_some(Step { tenant: *tenant, before, after: *head, rows })
+    }
+}
+
+/// The changes of an edit that are still to be written.
+pub(super) struct PlannedEdit {
+    tenant: TenantId,
+    /// What the steps so far lead to.
+    head: Head,
+    checksum: i64,
+    changes: std::vec::IntoIter<Change>,
+    /// They hold once all is written.
+    pub(super) outcomes: Vec<Result<Edited, EditError>>,
+}
+
+/// The store has gone back behind what was in force here.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct LostEdits {
+    /// Some of the users that are back, or that are not as they were.
+    pub(super) users: Vec<String>,
 }
 
 /// What takes rights away comes first, and what gives them last. So part of an edit allows nothing that neither the table
@@ -148,12 +197,14 @@ impl<'k> Tally<'k> {
         Self { known, changed: HashMap::new(), checksum: known.map_or(0, |known| known.checksum) }
     }
 
-    fn count(&mut self, row: &Row) {
+    /// Returns the row's hash, unless it is a removal.
+    fn count(&mut self, row: &Row) -> Option<i64> {
         coop::spend(ROW_UNITS);
         let hash = (!row.is_removal).then(|| hash_of(row));
         let before = self.changed.insert(row.entry, hash);
         let before = before.unwrap_or_else(|| self.known?.hashes.get(&row.entry).copied());
         self.checksum = self.checksum.wrapping_sub(before.unwrap_or(0)).wrapping_add(hash.unwrap_or(0));
+        hash
     }
 }
 
@@ -168,6 +219,8 @@ fn hash_of(row: &Row) -> i64 {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+
     use queen_auth::{Edit, Operation, Pattern, ResourceType, Rule, RuleFilter};
 
     use super::*;
@@ -187,7 +240,8 @@ mod tests {
     }
 
     fn steps(replica: &Replica, edits: Vec<Edit>) -> VecDeque<Step> {
-        replica.plan(&EditAsk { tenant: TENANT, by_operator: true, is_all_or_nothing: true, edits }).0
+        let mut edit = replica.plan(&EditAsk { tenant: TENANT, by_operator: true, is_all_or_nothing: true, edits });
+        std::iter::from_fn(|| replica.next_step(&mut edit)).collect()
     }
 
     fn rule_count(replica: &Replica) -> usize {
@@ -204,7 +258,7 @@ mod tests {
         assert_eq!(denies.count(), 100);
         for Step { before, after, rows, .. } in steps {
             assert_eq!(replica.head(TENANT), before);
-            assert_eq!(replica.take(TENANT, false, after, rows), Ok(()));
+            assert_eq!(replica.take(TENANT, false, after, rows), Ok(None));
         }
         assert_eq!(rule_count(&replica), 300);
     }
@@ -218,7 +272,7 @@ mod tests {
         assert_eq!(removal.after.checksum, Some(0));
         assert_eq!(replica.take(TENANT, false, removal.after, Vec::new()), Err(Damage::Checksum));
         assert_eq!((rule_count(&replica), replica.head(TENANT)), (1, after));
-        assert_eq!(replica.take(TENANT, true, removal.after, Vec::new()), Ok(()));
+        assert_eq!(replica.take(TENANT, true, removal.after, Vec::new()), Ok(None));
         assert_eq!(rule_count(&replica), 0);
     }
 
