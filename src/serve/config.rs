@@ -38,6 +38,7 @@ pub(super) fn data_config(
         allowed_origins: http.allowed_origins.clone(),
         allowed_hosts: http.allowed_hosts.clone(),
         has_encryption_key: settings.encryption.has_key(),
+        requires_encryption: settings.encryption.is_required,
         ephemeral_require_grant: settings.requires_grant(),
         ephemeral_max_bytes: ephemeral.max_bytes,
         ephemeral_max_queues: ephemeral.max_queues,

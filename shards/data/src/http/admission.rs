@@ -82,17 +82,22 @@ impl Edge {
             return Err(ApiError::ignores_users().into());
         }
         let Some(auth) = &self.node.auth else { return Ok(Caller { identity: None }) };
-        if matches!(route, Route::Livez | Route::Ready | Route::PageFile)
-            || auth.skip_paths.iter().any(|path| path == request.path)
-        {
-            return Ok(Caller { identity: None });
-        }
-        let users = self.users.as_ref().filter(|_| request.authorization.is_none());
-        let identity = match users.and_then(|users| client.certified(stream, users)) {
-            Some(certified) => certified?,
-            None => self.authenticate(request.authorization)?,
+        let identify = || {
+            let users = self.users.as_ref().filter(|_| request.authorization.is_none());
+            let identity = match users.and_then(|users| client.certified(stream, users)) {
+                Some(certified) => certified?,
+                None => self.authenticate(request.authorization)?,
+            };
+            Ok(Caller { identity: Some(identity) })
         };
-        Ok(Caller { identity: Some(identity) })
+        if !matches!(route, Route::Livez | Route::Ready | Route::PageFile)
+            && !auth.skip_paths.iter().any(|path| path == request.path)
+        {
+            return identify();
+        }
+        // These reports name queues to a caller who could read them if their path were not open. Other credentials are ignored.
+        let known = matches!(route, Route::Prometheus | Route::Live | Route::Slow).then(identify).and_then(Result::ok);
+        Ok(known.filter(|caller| self.check_access(caller, route).is_ok()).unwrap_or(Caller { identity: None }))
     }
 
     /// Verifies the token in the value of an `Authorization` header.

@@ -35,8 +35,10 @@ impl Route {
             }
             ConsumerGroups | LaggingGroups => "none, but it leaves out the groups and queues without Describe",
             ConsumerGroup => "Describe on the group; it leaves out the queues without Describe",
-            Configure => "AlterConfigs on the queue",
-            DurableConfigure => "Create on a new queue; otherwise AlterConfigs, or Alter for its width",
+            Configure => "AlterConfigs on the queue, or Create if it is declared with these options already",
+            DurableConfigure => {
+                "Create on a new queue, or if nothing changes; otherwise AlterConfigs, or Alter for its width"
+            }
             Reset | Delete | DurableDelete | LogStart | DeleteLetters | DeleteLetter => "Delete on the queue",
             DeleteConsumerGroup => "Delete on the group",
             DeleteGroup | DeleteQueueGroup => "Delete on the group, and Read on the queue",

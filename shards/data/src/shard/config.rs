@@ -47,6 +47,8 @@ pub struct DataConfig {
     pub allowed_hosts: Option<Hosts>,
     /// Whether the store has a key to encrypt payloads with (`QUEEN_ENCRYPTION_KEY`).
     pub has_encryption_key: bool,
+    /// `QUEEN_ENCRYPTION_REQUIRED`: whether every queue is encrypted.
+    pub requires_encryption: bool,
     /// Whether a tenant needs a grant to use ephemeral queues (`QUEEN_EPHEMERAL_REQUIRE_GRANT`).
     pub ephemeral_require_grant: bool,
     /// Memory that ephemeral queues may use on the node (`QUEEN_EPHEMERAL_MAX_BYTES`).

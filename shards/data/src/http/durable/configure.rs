@@ -3,9 +3,10 @@
 //! Most calls are one write. One that has conditions, or topic configs from which the retention follows, reads the queue
 //! first. Its write only counts if the queue is still as it was read.
 //!
-//! Create suffices for a new queue, whatever its options. To change one takes Alter for its width, and AlterConfigs for the rest.
+//! Create suffices for a new queue, whatever its options, and for a call that changes nothing. To change a queue takes Alter for
+//! its width, and AlterConfigs for the rest.
 
-use std::{convert::Infallible, rc::Rc, sync::Arc};
+use std::{convert::Infallible, rc::Rc, sync::Arc, time::Duration};
 
 use queen_auth::{Operation, Resource};
 use queen_contracts::Feature;
@@ -44,6 +45,9 @@ use crate::{
 
 /// How often a call reads the queue, if others change it between the read and the write.
 const ATTEMPTS_MAX: usize = 16;
+
+/// The pause before a queue is read again that another call may be creating.
+const CREATION_PAUSE: Duration = Duration::from_millis(100);
 
 /// What the response to a configuration needs from the request.
 pub(super) struct ConfigurePlan {
@@ -90,13 +94,40 @@ impl Edge {
                         .await?
                 }
                 Ok(()) => edge.change_queue(tenant, queue, id, &patch, may_create).await?,
-                Err(refusal) => {
-                    let created = edge.create_queue(tenant, queue, &patch, (QueueOptions::default(), "", "")).await;
-                    created.map_err(|error| if error.code == Code::QueueExists { refusal } else { error })?
-                }
+                Err(refusal) => edge.ensure_queue(tenant, queue, &patch).await?.ok_or(refusal)?,
             };
             Ok(plan.reply(&row))
         }))
+    }
+
+    /// Creates a queue, or finds that the patch would not change it. `None` if it would.
+    async fn ensure_queue(
+        &self,
+        tenant: TenantId,
+        name: Arc<str>,
+        patch: &OptionsPatch,
+    ) -> Result<Option<QueueRow>, ApiError> {
+        for _ in 0..ATTEMPTS_MAX {
+            let Some(row) = self.queue_row(tenant, &name, None).await? else {
+                match self.create_queue(tenant, Arc::clone(&name), patch, (QueueOptions::default(), "", "")).await {
+                    Err(error) if error.code == Code::QueueExists => continue,
+                    created => return created.map(Some),
+                }
+            };
+            let labels = (&*row.namespace, &*row.task);
+            let (mut options, namespace, task) =
+                with_retention(patch, &row.options).apply(&row.options, labels.0, labels.1);
+            options.encryption_enabled |= self.node.config.requires_encryption && row.options.encryption_enabled;
+            if options == row.options && (&*namespace, &*task) == labels {
+                return Ok(Some(*row));
+            }
+            if options != row.options || labels != namespace_and_task(&name) {
+                break;
+            }
+            // A new queue gets its labels by a second write.
+            queen_runtime::sleep(CREATION_PAUSE).await;
+        }
+        Ok(None)
     }
 
     /// Creates a queue, unless there is one with this name. The patch applies to these options, namespace and task.

@@ -3,9 +3,10 @@
 use std::rc::Rc;
 
 use queen_auth::{Operation, Resource::Topic};
-use queen_contracts::Feature;
+use queen_contracts::{Feature, queries::reads::GetDeclaration};
 use queen_ids::QueueKey;
 use queen_wire::{body::parse_configure, json::write::member};
+use serde_json::Value;
 
 use super::{Call, HandlerOutcome, reads::append_failed};
 use crate::{
@@ -21,7 +22,10 @@ impl Edge {
     pub(crate) fn configure(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let body = parse_configure(call.request.body, call)?;
         check_not_inbox(&body.queue)?;
-        call.guard.check(Operation::AlterConfigs, Topic(&body.queue))?;
+        let change = call.guard.check(Operation::AlterConfigs, Topic(&body.queue));
+        if call.guard.check_create(&body.queue).is_err() {
+            change.clone()?;
+        }
         let key = QueueKey { tenant: call.tenant, queue: body.queue };
         let ask = Box::new(ConfigureAsk {
             key,
@@ -31,6 +35,9 @@ impl Edge {
         });
         let edge = Rc::clone(self);
         Ok(call.respond_with(async move {
+            if let Err(refusal) = change {
+                return Ok(configured_reply(&edge.declared_already(ask).await?.ok_or(refusal)?));
+            }
             if ask.options.names_sla {
                 edge.check_feature("sla", Feature::EphemeralSla).await?;
             }
@@ -46,6 +53,17 @@ impl Edge {
         }))
     }
 
+    /// The stored declaration, if this one would not change it.
+    async fn declared_already(&self, ask: Box<ConfigureAsk>) -> Result<Option<Configured>, ApiError> {
+        let stored = self.store.try_query(GetDeclaration { key: ask.key.clone() })?.await;
+        let Some((text, updated_at_ms)) = stored.map_err(|_| store_unavailable())? else { return Ok(None) };
+        let [Ok(asked), Ok(stored)] = [&ask.options_text, &text].map(|text| serde_json::from_str(text)) else {
+            return Ok(None);
+        };
+        let is_same = includes(&stored, &asked) && (ask.is_amendment || includes(&asked, &stored));
+        Ok(is_same.then(|| Configured { ask, updated_at_ms, failed: Vec::new() }))
+    }
+
     async fn check_feature(&self, option: &str, feature: Feature) -> Result<(), ApiError> {
         match self.confirm_feature(feature).await {
             Some(true) => Ok(()),
@@ -53,7 +71,7 @@ impl Edge {
                 let message = format!("`{option}` needs the store feature {}: {}", feature.name(), feature.remedy());
                 Err(ApiError::new(Code::EphemeralBadRequest, message))
             }
-            None => Err(ApiError::new(Code::EphemeralUnavailable, "The store is unavailable; try again")),
+            None => Err(store_unavailable()),
         }
     }
 
@@ -68,6 +86,18 @@ impl Edge {
                 other => unreachable!("asked to delete a queue, got {other:?}"),
             }
         }))
+    }
+}
+
+fn store_unavailable() -> ApiError {
+    ApiError::new(Code::EphemeralUnavailable, "The store is unavailable; try again")
+}
+
+/// Whether options have every value of `part`. An absent one is null.
+fn includes(options: &Value, part: &Value) -> bool {
+    match part {
+        Value::Object(members) => members.iter().all(|(name, value)| includes(&options[name], value)),
+        value => options == value,
     }
 }
 

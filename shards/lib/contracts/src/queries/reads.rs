@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use queen_ids::TenantId;
+use queen_ids::{QueueKey, TenantId};
 use queen_model::{
     browse::{MessageAddress, MessageDetail, MessageList, MessagePage},
     clearance::Clearance,
@@ -148,6 +148,8 @@ crate::queries! {
 
     /// All declarations of ephemeral queues.
     LoadDeclarations -> Vec<Declaration> as Size::List;
+    /// The options of one as JSON, and its time in milliseconds since 1970.
+    GetDeclaration { key: QueueKey } -> Option<(String, u64)> as Size::Small;
     /// All switches, grants and features.
     LoadControl -> Control as Size::List;
     /// The features that are on.

@@ -3,7 +3,7 @@
 use queen_contracts::{
     queries::{
         Run,
-        reads::LoadDeclarations,
+        reads::{GetDeclaration, LoadDeclarations},
         writes::{Declare, Undeclare},
     },
     store::Declaration,
@@ -20,6 +20,10 @@ use crate::connection::session::{QueryError, Session, Sql};
 const LOG_TARGET: &str = "queen_store::postgres::declarations";
 
 const LOAD: Sql = Sql { text: "SELECT tenant, queue, options, updated_at_ms FROM queen.ephemeral_queue", types: &[] };
+const GET: Sql = Sql {
+    text: "SELECT options, updated_at_ms FROM queen.ephemeral_queue WHERE tenant = $1 AND queue = $2",
+    types: &[Type::UUID, Type::TEXT],
+};
 const DECLARE: Sql = Sql {
     text: "INSERT INTO queen.ephemeral_queue (tenant, queue, options, updated_at_ms)
            VALUES ($1, $2, $3, (extract(epoch FROM clock_timestamp()) * 1000)::int8)
@@ -73,6 +77,13 @@ pub(crate) async fn load(session: &Session) -> Result<Vec<Declaration>, QueryErr
 impl Run<LoadDeclarations> for Db<'_> {
     async fn run(&self, _: &LoadDeclarations) -> Result<Vec<Declaration>, QueryError> {
         load(self.session).await
+    }
+}
+
+impl Run<GetDeclaration> for Db<'_> {
+    async fn run(&self, GetDeclaration { key }: &GetDeclaration) -> Result<Option<(String, u64)>, QueryError> {
+        let rows = self.session.query(&GET, &[&Id::from(key.tenant), &key.queue]).await?;
+        rows.first().map(|row| Ok((get(row, 0)?, count(row, 1)?))).transpose()
     }
 }
 

@@ -3,7 +3,7 @@
 use queen_contracts::{
     queries::{
         Run,
-        reads::LoadDeclarations,
+        reads::{GetDeclaration, LoadDeclarations},
         writes::{Declare, Undeclare},
     },
     store::Declaration,
@@ -33,6 +33,16 @@ pub(crate) fn load(connection: &Connection) -> Result<Vec<Declaration>> {
 impl Run<LoadDeclarations> for FileReader<'_> {
     async fn run(&self, _: &LoadDeclarations) -> Result<Vec<Declaration>> {
         load(self.connection)
+    }
+}
+
+impl Run<GetDeclaration> for FileReader<'_> {
+    async fn run(&self, GetDeclaration { key }: &GetDeclaration) -> Result<Option<(String, u64)>> {
+        let sql =
+            "SELECT options, updated_at_ms FROM ephemeral_queue WHERE tenant = ?1 AND queue = ?2 AND NOT is_deleted";
+        self.connection.first(sql, params![key.tenant.0, key.queue], |row| {
+            Ok((row.get(0)?, row.get::<_, i64>(1)?.cast_unsigned()))
+        })
     }
 }
 
