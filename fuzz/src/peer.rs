@@ -46,7 +46,7 @@ fn secret() -> Secret {
 }
 
 fn me() -> Identity {
-    Identity { server_id: "me".to_owned(), http_addr: String::new(), epoch: 1 }
+    Identity { server_id: "me".to_owned(), http_addr: String::new(), epoch: 1, lacks_users: false }
 }
 
 fn dialing() -> (Dialing<u32>, Vec<u8>) {

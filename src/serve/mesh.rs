@@ -42,7 +42,12 @@ pub(super) fn config(
     MeshConfig {
         alone,
         node: Config {
-            me: Identity { server_id, http_addr: http_addr(settings, http), epoch },
+            me: Identity {
+                server_id,
+                http_addr: http_addr(settings, http),
+                epoch,
+                lacks_users: !settings.users.enabled,
+            },
             peers,
             secret: secret(mesh),
             legacy: mesh.is_legacy(),

@@ -5,6 +5,9 @@
 //! and its dialer has authenticated with the same id and sent the address of its HTTP port. So both directions work,
 //! and neither the address nor the id can be forged. Without a secret there is no authentication, and a node is its
 //! only member.
+//!
+//! Once any node has users, those that would not enforce rules count as leaving. They come to the same result themselves, and
+//! hand their partitions over.
 
 use std::{
     collections::BTreeMap,
@@ -51,6 +54,10 @@ struct KnownPeer {
     losses: u64,
     /// Until when it is left out because it leaves.
     leaving_until_ms: Option<u64>,
+    /// It runs without `QUEEN_USERS`.
+    lacks_users: bool,
+    /// What it has said last. That holds while it is away, since its users' messages are still here.
+    has_users: bool,
 }
 
 /// The members as this node sees them.
@@ -64,6 +71,7 @@ pub(crate) struct Membership {
     hosts: Vec<Arc<str>>,
     known: BTreeMap<Arc<str>, KnownPeer>,
     is_leaving: bool,
+    has_users: bool,
     /// Once this is false, it stays false.
     is_starting: bool,
     snapshot: Members,
@@ -80,6 +88,7 @@ impl Membership {
             me: me.server_id.as_str().into(),
             is_starting: peers > 0,
             leaving: Vec::new(),
+            requires_users: false,
         };
         Self {
             me,
@@ -89,6 +98,7 @@ impl Membership {
             hosts,
             known: BTreeMap::new(),
             is_leaving: false,
+            has_users: false,
             is_starting: peers > 0,
             snapshot,
         }
@@ -111,7 +121,12 @@ impl Membership {
         let before = self.known.get(&id).filter(|known| known.epoch == epoch);
         let leaving_until_ms = before.and_then(|known| known.leaving_until_ms);
         let losses = before.map_or(0, |known| known.losses);
-        self.known.insert(id, KnownPeer { http_addr, epoch, heard_ms: now_ms, losses, leaving_until_ms });
+        let lacks_users = peer.lacks_users;
+        let has_users = !lacks_users && self.known.get(&id).is_some_and(|known| known.has_users);
+        self.known.insert(
+            id,
+            KnownPeer { http_addr, epoch, heard_ms: now_ms, losses, leaving_until_ms, lacks_users, has_users },
+        );
     }
 
     /// A frame came from an id on an authenticated connection.
@@ -125,6 +140,15 @@ impl Membership {
     pub(crate) fn leaves(&mut self, id: &str, now_ms: u64) {
         if let Some(known) = self.known.get_mut(id) {
             known.leaving_until_ms = Some(now_ms + LEAVING_MS);
+        }
+    }
+
+    /// Notes whether a peer, or this node, has a user, a rule or a client quota.
+    pub(crate) fn set_has_users(&mut self, id: &str, has_users: bool) {
+        if id == self.me.server_id {
+            self.has_users = has_users;
+        } else if let Some(known) = self.known.get_mut(id) {
+            known.has_users = has_users;
         }
     }
 
@@ -173,21 +197,24 @@ impl Membership {
         if self.is_starting && (self.all_answered() || now_ms >= self.started_ms + STARTING_MS) {
             self.is_starting = false;
         }
+        let requires_users = self.has_users || self.known.values().any(|known| known.has_users);
         let there = self.known.iter().filter(|(id, known)| self.is_present(id, known, now_ms));
-        let (leaving, staying): (Vec<_>, Vec<_>) =
-            there.partition(|(_, known)| known.leaving_until_ms.is_some_and(|until_ms| known.heard_ms < until_ms));
+        let (leaving, staying): (Vec<_>, Vec<_>) = there.partition(|(_, known)| {
+            (requires_users && known.lacks_users)
+                || known.leaving_until_ms.is_some_and(|until_ms| known.heard_ms < until_ms)
+        });
         let member = |(id, known): (&Arc<str>, &KnownPeer)| {
             let peer = self.proved.iter().position(|proved| proved.as_ref() == Some(id));
             let host = peer.map(|peer| Arc::clone(&self.hosts[peer]));
             Member::new(id, &known.http_addr, known.epoch).after_losses(known.losses).configured_as(host)
         };
         let mut members: Vec<_> = staying.into_iter().map(member).collect();
-        if !self.is_leaving {
+        if !(self.is_leaving || (requires_users && self.me.lacks_users)) {
             members.push(Member::new(&self.me.server_id, &self.me.http_addr, self.me.epoch));
         }
         members.sort_by(|one, other| one.id.cmp(&other.id));
         let last = &mut self.snapshot;
-        if last.members == members && last.is_starting == self.is_starting {
+        if last.members == members && last.is_starting == self.is_starting && last.requires_users == requires_users {
             return None;
         }
         *last = Members {
@@ -196,6 +223,7 @@ impl Membership {
             me: Arc::clone(&last.me),
             is_starting: self.is_starting,
             leaving: leaving.into_iter().map(member).collect(),
+            requires_users,
         };
         Some(last.clone())
     }
@@ -216,7 +244,7 @@ mod tests {
     const REMOTE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
     fn me() -> Identity {
-        Identity { server_id: "a".to_owned(), http_addr: "http://a".to_owned(), epoch: 1 }
+        Identity { server_id: "a".to_owned(), http_addr: "http://a".to_owned(), epoch: 1, lacks_users: false }
     }
 
     fn hosts(count: usize) -> Vec<Arc<str>> {
@@ -225,7 +253,7 @@ mod tests {
 
     fn peer(id: &str, epoch: u64) -> PeerIdentity {
         let http_addr = Some(format!("http://{id}"));
-        PeerIdentity { server_id: id.to_owned(), http_addr, epoch: Some(epoch), places: true }
+        PeerIdentity { server_id: id.to_owned(), http_addr, epoch: Some(epoch), places: true, lacks_users: false }
     }
 
     fn ids(members: &Members) -> Vec<&str> {
@@ -312,6 +340,19 @@ mod tests {
         membership.leaves("b", 200);
         membership.advance(200);
         assert_eq!(membership.advance(200 + 2 * LEAVING_MS), None);
+    }
+
+    #[test]
+    fn only_a_peer_that_declares_that_it_lacks_users_is_left_out_while_any_node_has_some() {
+        let mut membership = three();
+        membership.dialer_proved(&PeerIdentity { lacks_users: true, ..peer("c", 7) }, REMOTE, 100);
+        assert_eq!(membership.advance(100), None);
+        for id in ["a", "b"] {
+            membership.set_has_users(id, true);
+            assert_eq!(ids(&membership.advance(100).expect("c is out")), ["a", "b"]);
+            membership.set_has_users(id, false);
+            assert_eq!(ids(&membership.advance(100).expect("c is back")), ["a", "b", "c"]);
+        }
     }
 
     #[test]

@@ -107,6 +107,8 @@ pub struct Node {
     /// The maintenance switches for pushes and pops. A peer gets them before anything else, so that it need not wait
     /// for a change. `None` while they are unknown or do not concern the peers.
     switches: Option<(bool, bool)>,
+    /// Whether this node has users, which peers get in the same way. `None` until they are read, and without `QUEEN_USERS`.
+    has_users: Option<bool>,
     is_leaving: bool,
 }
 
@@ -129,6 +131,7 @@ impl Node {
             stats: Stats::default(),
             actions,
             switches: None,
+            has_users: None,
             is_leaving: false,
         };
         node.advance(now_ms);
@@ -284,6 +287,9 @@ impl Node {
             outbound.send_urgent(Message::Maintenance(push));
             outbound.send_urgent(Message::PopMaintenance(pop));
         }
+        if let Some(has_users) = self.has_users {
+            outbound.send_urgent(Message::HasUsers(has_users));
+        }
         if self.is_leaving {
             outbound.send_urgent(Message::Leaving);
         }
@@ -371,6 +377,11 @@ impl Node {
             PeerEvent::Message(Message::Leaving) => {
                 if is_proven {
                     self.membership.leaves(&id, now_ms);
+                }
+            }
+            PeerEvent::Message(Message::HasUsers(has_users)) => {
+                if is_proven {
+                    self.membership.set_has_users(&id, has_users);
                 }
             }
             PeerEvent::Message(message) => self.actions.push_back(Action::Deliver(PeerMessage { from: id, message })),
@@ -485,6 +496,16 @@ impl Node {
                 outbound.send_urgent(Message::PopMaintenance(pop));
             }
         }
+    }
+
+    /// Sets whether this node has a user, a rule or a client quota, and announces that.
+    pub fn set_has_users(&mut self, has_users: bool, now_ms: u64) {
+        self.has_users = Some(has_users);
+        self.membership.set_has_users(&self.config.me.server_id, has_users);
+        for outbound in &mut self.outbound {
+            outbound.send_urgent(Message::HasUsers(has_users));
+        }
+        self.update_members(now_ms);
     }
 
     /// This node owns nothing from now on, and announces that.

@@ -16,7 +16,7 @@ pub enum FrameKind {
     Dirty,
     /// The sender leaves.
     Leaving,
-    /// A queue's options changed, or it is gone.
+    /// A queue's options changed, or it is gone. Also whether the sender has users.
     Config,
     /// Administration of ephemeral queues.
     EphemeralAdmin,
@@ -35,7 +35,7 @@ impl FrameKind {
             Message::Heartbeat => Self::Heartbeat,
             Message::Dirty(_) => Self::Dirty,
             Message::Leaving => Self::Leaving,
-            Message::ConfigSet(_) | Message::ConfigDelete(_) => Self::Config,
+            Message::ConfigSet(_) | Message::ConfigDelete(_) | Message::HasUsers(_) => Self::Config,
             Message::EphemeralAdmin(..) => Self::EphemeralAdmin,
             Message::Maintenance(_) | Message::PopMaintenance(_) => Self::Maintenance,
         }

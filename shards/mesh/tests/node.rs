@@ -16,7 +16,7 @@ const LABEL: &str = "queen-mesh/1";
 const REMOTE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 fn identity(id: &str, epoch: u64) -> Identity {
-    Identity { server_id: id.to_owned(), http_addr: format!("http://{id}:6632"), epoch }
+    Identity { server_id: id.to_owned(), http_addr: format!("http://{id}:6632"), epoch, lacks_users: false }
 }
 
 /// A node `a` that dials `b`.

@@ -31,7 +31,12 @@ impl Broker {
     fn start(ports: &[u16], index: usize) -> Self {
         let others = ports.iter().filter(|&&port| port != ports[index]);
         let node = Config {
-            me: Identity { server_id: index.to_string(), http_addr: "http://unused".to_owned(), epoch: 1 },
+            me: Identity {
+                server_id: index.to_string(),
+                http_addr: "http://unused".to_owned(),
+                epoch: 1,
+                lacks_users: false,
+            },
             peers: others.map(|&port| Peer { host: Ipv4Addr::LOCALHOST.to_string(), port }).collect(),
             secret: Secret::new("s3cret"),
             legacy: false,

@@ -91,7 +91,7 @@ impl Peer {
 /// The dialer's side of a handshake, with its first frame.
 pub fn dialer(secret: &str, id: &str, epoch: u64) -> (Dialer, (u8, Vec<u8>)) {
     let secret = Secret::new(secret).expect("a secret");
-    let me = Identity { server_id: id.to_owned(), http_addr: "http://0.0.0.0:1".to_owned(), epoch };
+    let me = Identity { server_id: id.to_owned(), http_addr: "http://0.0.0.0:1".to_owned(), epoch, lacks_users: false };
     Dialer::new(secret, LABEL, &me, "127.0.0.1:1", &[epoch as u8; 16])
 }
 

@@ -235,6 +235,7 @@ impl Edge {
                 return Ok(HandlerOutcome::Done);
             }
             if route.surface() == Surface::Ephemeral {
+                self.check_cluster_users()?;
                 self.check_ephemeral(tenant, caller.is_operator())?;
             }
             preconditions::check_supported(route, request)?;

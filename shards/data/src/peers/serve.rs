@@ -6,7 +6,7 @@
 //! here. Operations on a whole queue are in [`administer`].
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::HashMap,
     future::poll_fn,
     io,
@@ -58,6 +58,8 @@ struct AcceptedLink {
     pieces: RefCell<Pieces>,
     /// Notified when there is something to send.
     wake: Notify,
+    /// Whether the other node has declared that it runs without `QUEEN_USERS`.
+    lacks_users: Cell<bool>,
 }
 
 /// Serves a connection that was upgraded to the protocol of peer links, until either end closes it. `early` has the
@@ -78,6 +80,7 @@ async fn serve_link(peers: &Rc<Peers>, stream: &mut Stream, early: Vec<u8>) {
         tasks: RefCell::default(),
         pieces: RefCell::default(),
         wake: Notify::new(),
+        lacks_users: Cell::new(false),
     });
     let mut pipe = match Pipe::new(peers, stream, early, SILENCE_TIMEOUT) {
         Ok(pipe) => pipe,
@@ -166,7 +169,10 @@ impl AcceptedLink {
                     coop::spend(FRAME_UNITS);
                     match event {
                         None => {}
-                        Some(AcceptedEvent::Proved(_)) => is_authenticated = true,
+                        Some(AcceptedEvent::Proved(peer)) => {
+                            self.lacks_users.set(peer.lacks_users);
+                            is_authenticated = true;
+                        }
                         Some(AcceptedEvent::Request { id, request }) => self.serve(id, request),
                         Some(AcceptedEvent::Cancel { id }) => {
                             // Dropping the task cancels the request at the shard.
@@ -257,6 +263,13 @@ impl AcceptedLink {
         let peers = &self.peers;
         let tenant = request.tenant;
         convert::check_access(&request)?;
+        // Such a node may still hand over what it holds.
+        if self.lacks_users.get()
+            && peers.mesh.requires_users()
+            && !matches!(request.ask, Ask::Chunk(_) | Ask::Inquire { .. })
+        {
+            return Err(ApiError::ignores_cluster_users());
+        }
         if administer::is_broadcast(&request.ask) {
             return administer::dispatch(peers, tenant, request.ask);
         }

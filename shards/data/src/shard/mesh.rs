@@ -33,6 +33,17 @@ impl MeshLane {
         self.members.borrow().as_ref().map_or(0, |members| members.version)
     }
 
+    /// Whether some node has users, so that those without `QUEEN_USERS` are no members.
+    pub(crate) fn requires_users(&self) -> bool {
+        self.members.borrow().as_ref().is_some_and(|members| members.requires_users)
+    }
+
+    /// Reports whether this node has a user, a rule or a client quota. Resolves once the members reflect that.
+    pub(crate) fn set_has_users(&self, has_users: bool) -> impl Future<Output = ()> + use<> {
+        let asked = self.port.ask_parked(mesh_role_id(self.port.shards()), MeshAsk::HasUsers(has_users));
+        async { drop(asked.await) }
+    }
+
     /// Asks for the state of the mesh.
     pub(crate) async fn report(&self) -> Result<Report, ApiError> {
         let asked = self.port.ask(mesh_role_id(self.port.shards()), MeshAsk::Report);

@@ -55,6 +55,8 @@ pub enum MeshAsk {
         /// The same for pop maintenance.
         tell_pop: bool,
     },
+    /// To the mesh: whether this node has a user, a rule or a client quota.
+    HasUsers(bool),
     /// To the mesh: send the members as soon as their version is not `seen`. That may be never; cancelling the request
     /// gets an answer at once. Answered by [`MeshAnswer::Members`].
     WatchMembers {

@@ -76,6 +76,9 @@ pub struct Members {
     pub is_starting: bool,
     /// The nodes that were leaving at that moment. They own nothing, but may still hold partitions.
     pub leaving: Vec<Member>,
+    /// Some node has users, rules or client quotas. Those without `QUEEN_USERS` then count as leaving, and their clients are
+    /// not served.
+    pub requires_users: bool,
 }
 
 impl Members {
@@ -143,6 +146,7 @@ mod tests {
             members: ids.iter().map(|id| Member::new(id, "http://127.0.0.1:1", 1)).collect(),
             me: "queen-1".into(),
             is_starting: false,
+            requires_users: false,
             leaving: Vec::new(),
         }
     }

@@ -30,7 +30,12 @@ fn handshake(
     listener: &Secret,
     label: &'static str,
 ) -> Result<(Proven, Proven), HandshakeError> {
-    let me = Identity { server_id: "a".to_owned(), http_addr: "http://10.0.0.1:6632".to_owned(), epoch: 1 };
+    let me = Identity {
+        server_id: "a".to_owned(),
+        http_addr: "http://10.0.0.1:6632".to_owned(),
+        epoch: 1,
+        lacks_users: false,
+    };
     let (dialer, hello) = Dialer::new(dialer.clone(), label, &me, "b:6633", &[1; 16]);
     let mut listener = Listener::new(Some(listener.clone()), label, "b", false, [2; 16]);
     let Ok(ListenerStep::Send((tag, mut challenge))) = listener.step(hello.0, &hello.1) else { panic!("no challenge") };
@@ -102,7 +107,7 @@ fn an_older_dialer_connects_at_its_second_attempt_at_the_latest() {
 
 #[test]
 fn a_proof_cannot_be_reflected_with_either_secret() {
-    let me = Identity { server_id: "a".to_owned(), http_addr: String::new(), epoch: 1 };
+    let me = Identity { server_id: "a".to_owned(), http_addr: String::new(), epoch: 1, lacks_users: false };
     let (_, hello) = Dialer::new(secret("guessed"), LABELS[0], &me, "b:6633", &[1; 16]);
     for field in ["mac", "other_mac"] {
         let mut listener = Listener::new(Some(both()), LABELS[0], "b", false, [2; 16]);

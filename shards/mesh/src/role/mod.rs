@@ -270,6 +270,12 @@ impl Role {
     fn publish_members(&self, members: Members) {
         let ids: Vec<_> = members.members.iter().map(|member| &*member.id).collect();
         tracing::info!(starting = members.is_starting, "members: {}", ids.join(", "));
+        if self.config.node.me.lacks_users && members.requires_users && !self.members.borrow().requires_users {
+            tracing::error!(
+                "refusing requests for ephemeral queues, because another broker has users or rules: \
+                 restart this one with QUEEN_USERS=true"
+            );
+        }
         let members = Arc::new(members);
         self.members.replace(Arc::clone(&members));
         for watcher in self.watchers.take() {
@@ -436,6 +442,11 @@ impl Role {
             }
             MeshAsk::Switches { push, pop, tell_push, tell_pop } => {
                 self.node.borrow_mut().set_switches((push, tell_push), (pop, tell_pop));
+                self.act();
+                MeshAnswer::Done
+            }
+            MeshAsk::HasUsers(has_users) => {
+                self.node.borrow_mut().set_has_users(has_users, self.now_ms());
                 self.act();
                 MeshAnswer::Done
             }

@@ -181,6 +181,7 @@ impl Network {
             server_id: format!("node-{node}"),
             http_addr: format!("http://10.0.{node}.{}:6632", self.incarnations[node]),
             epoch: self.incarnations[node] << 8 | node as u64,
+            lacks_users: false,
         };
         let others = (0..self.nodes.len()).filter(|&other| other != node);
         let peers = others.map(|other| Peer { host: format!("node-{other}"), port: 6633 }).collect();

@@ -308,6 +308,7 @@ impl Rembus {
     }
 
     async fn try_push(&self, tenant: TenantId, queue: &str, bytes: Vec<u8>) -> Result<(), ApiError> {
+        self.shard.check_cluster_users()?;
         self.shard.check_ephemeral(tenant, false)?;
         let key = QueueKey { tenant, queue: queue.to_owned() };
         let owner = self.shard.owner_of(tenant, &key.queue, DEFAULT_PARTITION);

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_auth::Users;
+use queen_auth::{Table, Users};
 use queen_contracts::{
     queries::reads::{ListUserHeads, ReadUserRows, SumUserHeads},
     users::{Head, HeadSums, PAGE_ROWS, Row},
@@ -148,9 +148,22 @@ impl Follower {
     async fn publish(&self) {
         let (table, before) = (self.worker.run(|replica| replica.table()).await, self.users.table());
         if !Arc::ptr_eq(&table, &before) {
+            self.tell_mesh(&before, &table).await;
             self.shard.tell_all(|| Ask::Users(Arc::clone(&table))).await;
             // What only the old one has may take long to free.
             self.worker.run(move |_| drop(before)).await;
+        }
+    }
+
+    async fn tell_mesh(&self, before: &Table, table: &Table) {
+        if self.shard.node.cluster.is_none() {
+            return;
+        }
+        if !self.users.are_known() {
+            // The mesh starts only once the shards listen, and finds this before it meets a peer.
+            queen_runtime::spawn_local(self.shard.mesh.set_has_users(!table.is_empty())).detach();
+        } else if table.is_empty() != before.is_empty() {
+            self.shard.mesh.set_has_users(!table.is_empty()).await;
         }
     }
 }

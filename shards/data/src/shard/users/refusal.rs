@@ -1,4 +1,5 @@
 //! What a broker without `QUEEN_USERS` does about users: it serves nobody while its store has any, since it would ignore them.
+//! While another broker of its cluster has any, it serves no ephemeral queues.
 
 use std::{rc::Rc, sync::atomic::Ordering, time::Duration};
 
@@ -23,7 +24,23 @@ impl Node {
     }
 }
 
+impl Shard {
+    /// Refuses the use of ephemeral queues if this broker would ignore the rules of another.
+    #[inline]
+    pub(crate) fn check_cluster_users(&self) -> Result<(), ApiError> {
+        let is_left_out = self.node.cluster.is_some() && self.users.is_none() && self.mesh.requires_users();
+        if is_left_out { Err(ApiError::ignores_cluster_users()) } else { Ok(()) }
+    }
+}
+
 impl ApiError {
+    /// See [`Shard::check_cluster_users`].
+    pub(crate) fn ignores_cluster_users() -> Self {
+        let message =
+            "The cluster has users or rules, but this broker runs without QUEEN_USERS=true: restart it with that";
+        Self::new(Code::AuthUnavailable, message)
+    }
+
     /// See [`Node::refuses_clients`].
     pub(crate) fn ignores_users() -> Self {
         let message =

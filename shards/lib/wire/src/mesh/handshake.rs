@@ -63,6 +63,8 @@ pub struct Identity {
     pub http_addr: String,
     /// The node's incarnation.
     pub epoch: u64,
+    /// Whether it runs without `QUEEN_USERS`, and so enforces no rules.
+    pub lacks_users: bool,
 }
 
 /// The identity that a peer has sent.
@@ -76,6 +78,8 @@ pub struct PeerIdentity {
     pub epoch: Option<u64>,
     /// Whether it assigns owners to partitions in the same way as this broker.
     pub places: bool,
+    /// Whether it has declared that it runs without `QUEEN_USERS`. Older releases never do.
+    pub lacks_users: bool,
 }
 
 /// The result of a successful handshake.
@@ -149,6 +153,8 @@ struct Hello {
     http_addr: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     eph_epoch: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    lacks_users: bool,
 }
 
 impl Hello {
@@ -164,6 +170,7 @@ impl Hello {
             http_addr: self.http_addr,
             epoch: self.eph_epoch.and_then(|epoch| u64::from_str_radix(&epoch, 16).ok()),
             places: self.placement.as_deref() == Some(PLACEMENT),
+            lacks_users: self.lacks_users,
         }
     }
 }
@@ -309,6 +316,7 @@ impl Dialer {
             dialled: Some(dialled.to_owned()),
             http_addr: Some(me.http_addr.clone()),
             eph_epoch: Some(format!("{:x}", me.epoch)),
+            lacks_users: me.lacks_users,
         };
         let hello = serde_json::to_vec(&hello).expect("texts");
         let dialer = Self { secret, label, own_id: me.server_id.clone(), hello: hello.clone() };
@@ -330,6 +338,7 @@ impl Dialer {
             dialled: None,
             http_addr: None,
             eph_epoch: None,
+            lacks_users: false,
         };
         (HELLO, serde_json::to_vec(&hello).expect("texts"))
     }
@@ -357,7 +366,13 @@ impl Dialer {
             return Err(HandshakeError::Malformed);
         }
         let proof = Proof { mac: hex_mac(transcript.mac(key, "dialer")) };
-        let peer = PeerIdentity { server_id: challenge.server_id, http_addr: None, epoch: None, places: false };
+        let peer = PeerIdentity {
+            server_id: challenge.server_id,
+            http_addr: None,
+            epoch: None,
+            places: false,
+            lacks_users: false,
+        };
         Ok(DialerStep {
             send: (PROOF, serde_json::to_vec(&proof).expect("a text")),
             proven: Proven { peer, seals: Some(transcript.seals(key)), with_previous_secret: key.is_previous },
@@ -490,7 +505,12 @@ mod tests {
     }
 
     fn me(server_id: &str) -> Identity {
-        Identity { server_id: server_id.to_owned(), http_addr: "http://10.0.0.1:6632".to_owned(), epoch: 0xabc }
+        Identity {
+            server_id: server_id.to_owned(),
+            http_addr: "http://10.0.0.1:6632".to_owned(),
+            epoch: 0xabc,
+            lacks_users: false,
+        }
     }
 
     fn dialer(text: &str) -> (Dialer, (u8, Vec<u8>)) {
@@ -528,6 +548,7 @@ mod tests {
             http_addr: Some("http://10.0.0.1:6632".to_owned()),
             epoch: Some(0xabc),
             places: true,
+            lacks_users: false,
         };
         assert_eq!(here.peer, peer);
         let (there, here) = (there.seals.expect("keys"), here.seals.expect("keys"));

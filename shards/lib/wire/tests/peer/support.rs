@@ -10,7 +10,12 @@ pub fn secret(text: &str) -> Secret {
 }
 
 pub fn me(server_id: &str) -> Identity {
-    Identity { server_id: server_id.to_owned(), http_addr: "http://10.0.0.1:6632".to_owned(), epoch: 0xabc }
+    Identity {
+        server_id: server_id.to_owned(),
+        http_addr: "http://10.0.0.1:6632".to_owned(),
+        epoch: 0xabc,
+        lacks_users: false,
+    }
 }
 
 pub fn dialing(limits: Limits) -> Dialing<u32> {

@@ -89,6 +89,8 @@ pub enum Message {
     Dirty(Vec<Candidate>),
     /// The sender owns nothing from now on.
     Leaving,
+    /// Whether the sender has a user, a rule or a client quota.
+    HasUsers(bool),
     /// A queue's options have changed.
     ConfigSet(QueueName),
     /// A queue is gone.
@@ -119,6 +121,7 @@ const CONFIG_DELETE: u8 = 11;
 const EPHEMERAL_ADMIN: u8 = 20;
 const MAINTENANCE: u8 = 40;
 const POP_MAINTENANCE: u8 = 41;
+const HAS_USERS: u8 = 50;
 
 #[derive(Serialize)]
 struct Items<T> {
@@ -151,7 +154,7 @@ impl Message {
                 .map(|candidate| of(&candidate.place) + candidate.group.as_ref().map_or(0, String::len))
                 .sum(),
             Self::ConfigSet(queue) | Self::ConfigDelete(queue) | Self::EphemeralAdmin(_, queue) => queue.queue.len(),
-            Self::Heartbeat | Self::Leaving | Self::Maintenance(_) | Self::PopMaintenance(_) => 0,
+            Self::Heartbeat | Self::Leaving | Self::Maintenance(_) | Self::PopMaintenance(_) | Self::HasUsers(_) => 0,
         };
         size_of::<Self>() + held
     }
@@ -178,6 +181,7 @@ impl Message {
             HEARTBEAT => Self::Heartbeat,
             DIRTY_BATCH => Self::Dirty(read_batch(tag, payload)?),
             LEAVING => Self::Leaving,
+            HAS_USERS => Self::HasUsers(json::<Flag>(tag, payload)?.enabled),
             CONFIG_SET => Self::ConfigSet(json(tag, payload)?),
             CONFIG_DELETE => Self::ConfigDelete(json(tag, payload)?),
             EPHEMERAL_ADMIN => {
@@ -191,7 +195,12 @@ impl Message {
         let name = match &message {
             Self::Available(places) => places.first().map(|place| &place.queue),
             Self::ConfigSet(queue) | Self::ConfigDelete(queue) | Self::EphemeralAdmin(_, queue) => Some(&queue.queue),
-            Self::Heartbeat | Self::Dirty(_) | Self::Leaving | Self::Maintenance(_) | Self::PopMaintenance(_) => None,
+            Self::Heartbeat
+            | Self::Dirty(_)
+            | Self::Leaving
+            | Self::Maintenance(_)
+            | Self::PopMaintenance(_)
+            | Self::HasUsers(_) => None,
         };
         if name.is_some_and(|name| name.len() > NAME_BYTES_MAX) {
             return Err(MessageError { tag });
@@ -213,6 +222,7 @@ impl Message {
             Self::Heartbeat => (HEARTBEAT, Vec::new()),
             Self::Dirty(candidates) => (DIRTY_BATCH, json(&Items { items: candidates.clone() })),
             Self::Leaving => (LEAVING, b"{}".to_vec()),
+            Self::HasUsers(enabled) => (HAS_USERS, json(&Flag { enabled: *enabled })),
             Self::ConfigSet(queue) => (CONFIG_SET, json(queue)),
             Self::ConfigDelete(queue) => (CONFIG_DELETE, json(queue)),
             Self::EphemeralAdmin(op, queue) => (EPHEMERAL_ADMIN, json(&Admin { op: op.clone(), queue: queue.clone() })),
@@ -268,6 +278,7 @@ mod tests {
             Message::Heartbeat,
             Message::Dirty(vec![candidate.clone(), Candidate { place: place("r", None), group: None }]),
             Message::Leaving,
+            Message::HasUsers(true),
             Message::ConfigSet(queue.clone()),
             Message::ConfigDelete(queue.clone()),
             Message::EphemeralAdmin(Administration::Reset, queue.clone()),
