@@ -88,10 +88,18 @@ impl Edge {
                 self.change_part(*ask);
                 Answer::Taken
             }
-            Ask::Push(push) if push.ends.len() == 1 && push.bytes.len() > coop::STEP_BYTES => {
-                return self.answer_push(ticket, self.push_large_here(*push));
+            Ask::Push(question) if question.ends.is_empty() && question.reply_to.is_some() => {
+                return self.answer_later(ticket, "find_request", async move |edge| {
+                    Answer::Pushed(edge.has_undelivered_request(&question).await.into())
+                });
             }
-            Ask::Push(push) => return self.answer_push(ticket, self.serve_push(&push)),
+            Ask::Push(reply) if self.is_guarded_inbox(reply.key.tenant, &reply.key.queue) => {
+                let (edge, screened) = (Rc::clone(self), self.screen_reply(*reply));
+                let serve =
+                    async move { edge.answer_push(ticket, screened.await.and_then(|reply| edge.serve_push(reply))) };
+                return rt::spawn_local(serve).detach();
+            }
+            Ask::Push(push) => return self.answer_push(ticket, self.serve_push(*push)),
             Ask::Pop(pop)
                 if pop.unless_empty && !self.engine.borrow().has_partitions(pop.key.tenant, &pop.key.queue) =>
             {
@@ -207,7 +215,10 @@ impl Edge {
         pop.wait_ms > 0 && !pop.unless_empty && self.is_remote(&pop.key, DEFAULT_PARTITION)
     }
 
-    fn serve_push(&self, push: &PushAsk) -> Result<Pushed, ApiError> {
+    fn serve_push(&self, push: PushAsk) -> Result<Pushed, ApiError> {
+        if push.ends.len() == 1 && push.bytes.len() > coop::STEP_BYTES {
+            return self.push_large_here(push);
+        }
         let (key, partition) = (&push.key, &push.partition);
         match push.reply_to.as_deref() {
             Some(inbox) => {
@@ -280,6 +291,7 @@ impl Edge {
             payload: &ask.payload,
             reply_to: Some(&ask.reply_to),
             wait_ms: ask.wait_ms,
+            requester: ask.requester,
         };
         let waiter = self.outlet.waiters().borrow_mut().add_for_shard(ticket);
         self.request_here(self.engine_now_ms(), &request, waiter)

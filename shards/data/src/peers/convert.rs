@@ -86,6 +86,7 @@ pub(super) fn local_ask(tenant: TenantId, ask: peer::Ask) -> Option<Ask> {
             payload: request.payload,
             reply_to: request.reply_to,
             wait_ms: request.wait_ms,
+            requester: request.requester,
         })),
         peer::Ask::Ack(ack) => Ask::Ack(Box::new(AckAsk {
             key: key(ack.queue),
@@ -144,6 +145,7 @@ pub(super) fn peer_request_reply(request: RequestAsk) -> peer::Ask {
         payload: request.payload,
         reply_to: request.reply_to,
         wait_ms: request.wait_ms,
+        requester: request.requester,
     })
 }
 

@@ -27,6 +27,8 @@ pub(crate) struct InboxRequest<'r> {
     pub(crate) reply_to: Option<&'r str>,
     /// How long to wait for the reply.
     pub(crate) wait_ms: u64,
+    /// A hash of the user's name, if it has chosen the inbox. Otherwise 0.
+    pub(crate) requester: u64,
 }
 
 impl Peers {
@@ -37,7 +39,7 @@ impl Peers {
         request: &InboxRequest<'_>,
         waiter: WaiterId,
     ) -> Result<(), ApiError> {
-        let &InboxRequest { tenant, queue, partition, payload, reply_to, wait_ms } = request;
+        let &InboxRequest { tenant, queue, partition, payload, reply_to, wait_ms, requester } = request;
         // The shard that sent this may not know yet that ephemeral queues are disabled.
         if !self.grants.is_ephemeral_enabled() {
             self.outlet.waiters().borrow_mut().remove(waiter);
@@ -50,6 +52,9 @@ impl Peers {
         })?;
         if self.users.is_some() {
             self.engine.borrow_mut().set_queue_of_inbox(inbox, queue);
+            if reply_to.is_some_and(|name| self.inbox_holders.hold((tenant, name), requester, now_ms, wait_ms)) {
+                self.engine.borrow_mut().guard_inbox(inbox, partition);
+            }
         }
         self.outlet.waiters().borrow_mut().set_position(waiter, WaiterPosition::Inbox(inbox));
         self.timers.rearm(self);

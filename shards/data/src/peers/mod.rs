@@ -28,6 +28,7 @@ mod members;
 mod pipe;
 mod placement;
 mod request;
+mod reused_inbox;
 mod serve;
 mod shares;
 mod wait_lists;
@@ -41,7 +42,9 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 #[cfg(test)]
 pub(crate) use self::convert::access_to;
 pub(crate) use self::{acks::AckOwner, inbox::InboxRequest, serve::serve, shares::ClusterTotal};
-use self::{declarations::Declarations, deferrals::Deferrals, handover::Handover, links::Links};
+use self::{
+    declarations::Declarations, deferrals::Deferrals, handover::Handover, links::Links, reused_inbox::InboxHolders,
+};
 use crate::shard::Shard;
 
 /// A shard's view of the cluster: its links to other nodes, and the partitions and declarations that move between them.
@@ -54,6 +57,7 @@ pub(crate) struct Peers {
     handover: Handover,
     deferrals: Deferrals,
     declarations: Declarations,
+    inbox_holders: InboxHolders,
     /// The number of connections that are links of other nodes. They stay open until the process ends.
     accepted_links: Cell<u64>,
     /// The number of deliveries to other nodes' clients that are not confirmed yet.
@@ -72,6 +76,7 @@ impl Peers {
             handover: Handover::default(),
             deferrals: Deferrals::default(),
             declarations: Declarations::default(),
+            inbox_holders: InboxHolders::default(),
             accepted_links: Cell::new(0),
             unconfirmed: Cell::new(0),
         }

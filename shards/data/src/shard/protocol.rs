@@ -272,7 +272,8 @@ pub struct PushAsk {
     /// Where each payload ends in `bytes`.
     pub ends: Vec<usize>,
     /// The inbox for the reply, if the push is a request. It has a single message then. In a push to an inbox:
-    /// the queue whose requests the sender may answer, unless it may answer all.
+    /// the queue whose requests the sender may answer, unless it may answer all. A push to a queue with this and without a
+    /// message asks whether such a request is undelivered, and is answered with 1 or 0.
     pub reply_to: Option<String>,
 }
 
@@ -317,6 +318,8 @@ pub struct RequestAsk {
     pub reply_to: String,
     /// How long to wait for the reply.
     pub wait_ms: u64,
+    /// A hash of the requester's user name, or 0.
+    pub requester: u64,
 }
 
 /// One pop.

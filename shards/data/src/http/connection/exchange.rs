@@ -13,12 +13,14 @@ use crate::{
     shard::{
         error::ApiError,
         pending::{Operation, Outcome},
-        protocol::AckResults,
+        protocol::{AckResults, PopAsk},
     },
 };
 
 /// One part of an exchange.
 pub(crate) enum Part {
+    /// A pop that starts once the other parts are done.
+    Deferred(Box<PopAsk>),
     /// It is still running.
     Waiting(Operation),
     /// It has this result.
@@ -26,7 +28,7 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    /// Polls the operation. Returns whether the part is done.
+    /// Polls the operation. Returns false while it runs.
     fn poll(&mut self, cx: &mut Context<'_>) -> bool {
         if let Self::Waiting(operation) = self {
             let Poll::Ready(outcome) = operation.poll(cx) else { return false };
@@ -38,7 +40,7 @@ impl Part {
     fn outcome(self) -> Outcome {
         match self {
             Self::Done(outcome) => outcome,
-            Self::Waiting(_) => unreachable!("every part is done"),
+            Self::Deferred(_) | Self::Waiting(_) => unreachable!("every part is done"),
         }
     }
 }
@@ -76,6 +78,11 @@ impl Exchange {
         if waiting > 0 {
             return Poll::Pending;
         }
+        if let Some(Part::Deferred(pop)) = self.pop.take_if(|pop| matches!(pop, Part::Deferred(_))) {
+            self.pop =
+                Some(self.edge.route_pop(*pop).map_or_else(|error| Part::Done(Outcome::Refused(error)), Part::Waiting));
+            return self.poll(cx);
+        }
         Poll::Ready(ExchangeResult {
             acks: self.acks.take().map(Part::outcome),
             pushes: self.pushes.take().map(|pushes| pushes.into_iter().map(Part::outcome).collect()),
@@ -85,7 +92,7 @@ impl Exchange {
 
     /// Ends the pop's wait. If it has no result yet, it gets `nothing`.
     pub(super) fn end_pop(&mut self, nothing: Outcome) {
-        if let Some(pop @ Part::Waiting(_)) = &mut self.pop {
+        if let Some(pop @ (Part::Deferred(_) | Part::Waiting(_))) = &mut self.pop {
             *pop = Part::Done(nothing);
         }
     }

@@ -6,11 +6,13 @@
 use std::rc::Rc;
 
 use queen_coop as coop;
+use queen_ephemeral::inbox::{self, GeneratedName};
 use queen_wire::body::{ExchangeBody, Span, parse_exchange};
 
 use super::{
     Call, HandlerOutcome,
     ack::{AckRoute, ack_ask},
+    pop::pop_ask,
     push::PushProgress,
 };
 use crate::{
@@ -40,12 +42,20 @@ impl Edge {
             Ok(AckRoute::Forwarded(operation)) => Part::Waiting(operation),
             Err(error) => part(Err(error)),
         });
+        // A late reply has to be screened before the pop delivers the next request with that inbox.
+        let mut is_reply_under_way = false;
         let pushes = body.pushes.map(|pushes| {
             let push = |push: queen_wire::body::ExchangePush<'_>| {
                 coop::pausable(|| coop::spend(1));
+                let name = &push.push.queue;
+                let may_be_guarded =
+                    self.users.is_some() && inbox::is_inbox(name) && GeneratedName::parse(name).is_none();
                 match self.start_push(call, push.push, &spans[push.spans]) {
                     Ok(PushProgress::Done(messages)) => Part::Done(Outcome::Pushed(messages)),
-                    Ok(PushProgress::Forwarded(operation)) => Part::Waiting(operation),
+                    Ok(PushProgress::Forwarded(operation)) => {
+                        is_reply_under_way |= may_be_guarded;
+                        Part::Waiting(operation)
+                    }
                     Err(error) => Part::Done(Outcome::Refused(error)),
                 }
             };
@@ -58,7 +68,7 @@ impl Edge {
                 Err(error) => return part(Err(error)),
             };
             queue = pop.queue.into();
-            if pop.wait_ms == 0 && self.is_local(&pop) {
+            if pop.wait_ms == 0 && !is_reply_under_way && self.is_local(&pop) {
                 return match self.pop_now(call, pop) {
                     Ok(popped) => Part::Done(popped),
                     Err(error) => part(Err(error)),
@@ -67,7 +77,7 @@ impl Edge {
             if pop.wait_ms > 0 {
                 (route, waits) = (Route::WaitingExchange, WaitKind::ForMessages);
             }
-            part(self.pending_pop(call, pop))
+            if is_reply_under_way { Part::Deferred(Box::new(pop_ask(&pop))) } else { part(self.pending_pop(call, pop)) }
         });
         let work = Work::Exchange(Box::new(Exchange::new(self, acks, pushes, pop)));
         HandlerOutcome::Pending(PendingResponse { work, frame: Frame { route, ..call.frame.clone() }, waits, queue })

@@ -141,7 +141,7 @@ impl Edge {
 }
 
 /// The pop as it is sent to an owner.
-fn pop_ask(pop: &Pop<'_>) -> PopAsk {
+pub(super) fn pop_ask(pop: &Pop<'_>) -> PopAsk {
     PopAsk {
         key: QueueKey { tenant: pop.tenant, queue: pop.queue.to_owned() },
         partition: pop.partition.map(str::to_owned),

@@ -104,7 +104,9 @@ impl Edge {
         }
         // Rembus must not get it, since anybody may send one to an inbox that is not open.
         let is_checked_reply = is_reply && call.guard.has_limits();
-        if shard == self.id() && owner == Owner::Local && (!is_large || spans.len() > 1) {
+        // The pump screens such a reply.
+        let is_guarded = |name: &str| is_reply && self.is_guarded_inbox(call.tenant, name);
+        if shard == self.id() && owner == Owner::Local && (!is_large || spans.len() > 1) && !is_guarded(&push.queue) {
             if is_checked_reply {
                 call.guard.check_reply(self.queue_of_inbox(call.tenant, &push.queue).as_deref())?;
             }
@@ -133,6 +135,7 @@ impl Edge {
         if self.owner(call.tenant, &ask.key.queue, &ask.partition) == self.id()
             && owner == Owner::Local
             && self.owner_of(call.tenant, &ask.key.queue, &ask.partition) == Owner::Local
+            && !is_guarded(&ask.key.queue)
         {
             // On the lane, the next push of an exchange would overtake it.
             return self.push_large_here(ask).map(|pushed| self.progress_of(pushed));

@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use queen_auth::{Operation::Write, Resource::Topic};
 use queen_ephemeral::inbox::{self, GeneratedName};
+use queen_fabric::slice::slice;
 use queen_ids::QueueKey;
 use queen_wire::body::parse_request;
 
@@ -29,6 +30,7 @@ use crate::{
 impl Edge {
     pub(crate) fn request(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let body = parse_request(call.request.body, call)?;
+        let user = call.guard.principal().filter(|_| body.reply_to.is_some());
         let request = InboxRequest {
             tenant: call.tenant,
             queue: &body.queue,
@@ -36,6 +38,8 @@ impl Edge {
             payload: &call.request.body[std::ops::Range::from(body.payload)],
             reply_to: body.reply_to.as_deref(),
             wait_ms: body.timeout_ms,
+            requester: user
+                .map_or(0, |user| slice(call.tenant, user.identity().subject.as_deref().unwrap_or_default())),
         };
         check_names(&request)?;
         call.guard.check(Write, Topic(request.queue))?;
@@ -57,6 +61,7 @@ impl Edge {
             payload: request.payload.to_owned(),
             reply_to: name.to_owned(),
             wait_ms: request.wait_ms,
+            requester: request.requester,
         };
         let operation = match request.reply_to {
             Some(name) if inbox_owner != Owner::Local || self.home(request.tenant, name) != self.id() => {

@@ -4,6 +4,7 @@
 //! answered, closed or has timed out, is counted as late and discarded.
 
 use hashbrown::HashTable;
+use queen_coop as coop;
 use queen_ids::TenantId;
 
 use super::{Engine, INBOX_BYTES, WaitTimer};
@@ -29,11 +30,14 @@ struct Inbox {
     name: Option<Box<str>>,
     /// The queue of its request, if that decides who may reply.
     queue: Option<Box<str>>,
+    /// The partition of its request, if that has to be delivered before a reply counts.
+    partition: Option<Box<str>>,
 }
 
 impl Inbox {
     fn memory_bytes(&self) -> u64 {
-        INBOX_BYTES + self.name.iter().chain(&self.queue).map(|name| name.len() as u64).sum::<u64>()
+        INBOX_BYTES
+            + self.name.iter().chain(&self.queue).chain(&self.partition).map(|name| name.len() as u64).sum::<u64>()
     }
 }
 
@@ -73,7 +77,8 @@ impl Engine {
         }
         let serial = self.inboxes.serials;
         self.inboxes.serials += 1;
-        let inbox = Inbox { serial, tenant, waiter, timer: NONE, name: name.map(Into::into), queue: None };
+        let inbox =
+            Inbox { serial, tenant, waiter, timer: NONE, name: name.map(Into::into), queue: None, partition: None };
         self.memory += inbox.memory_bytes();
         let index = self.inboxes.slab.insert(inbox);
         let timer = self.wait_timers.insert(now_ms.saturating_add(wait_ms), WaitTimer::Inbox(index));
@@ -96,6 +101,45 @@ impl Engine {
     /// That queue, if the inbox is open and remembers one.
     pub fn queue_of_inbox(&self, tenant: TenantId, address: InboxAddress<'_>) -> Option<&str> {
         self.inboxes.slab[self.inbox_at(tenant, address)?].queue.as_deref()
+    }
+
+    /// Has such an inbox remember the partition too, because replies to earlier requests may still come to its name.
+    pub fn guard_inbox(&mut self, inbox: InboxId, partition: &str) {
+        self.inboxes.slab[inbox.index].partition = Some(partition.into());
+        self.memory += partition.len() as u64;
+    }
+
+    /// The open inbox of this name with the queue and partition of its request, if it is [guarded](Self::guard_inbox).
+    pub fn guarded_inbox(&self, tenant: TenantId, name: &str) -> Option<(InboxId, &str, &str)> {
+        let index = self.find_inbox(tenant, name)?;
+        let inbox = &self.inboxes.slab[index];
+        Some((InboxId { index, serial: inbox.serial }, inbox.queue.as_deref()?, inbox.partition.as_deref()?))
+    }
+
+    /// Whether a partition has a request with this inbox that no group has got yet. `None` if the budget is spent first: call it
+    /// again with the same `from`, which begins at 0.
+    pub fn has_undelivered_request(
+        &self,
+        (tenant, queue, partition): (TenantId, &str, &str),
+        inbox: &str,
+        from: &mut u64,
+    ) -> Option<bool> {
+        let Some(queue) = self.find(tenant, queue) else { return Some(false) };
+        let Some(place) = self.find_partition(queue, partition) else { return Some(false) };
+        let contents = self.queues[queue].contents();
+        let partition = contents.partition(place);
+        let fresh = partition.cursors.iter().map(|cursor| cursor.next).fold(partition.floor, u64::max);
+        for slot in (partition.lower_bound(fresh.max(*from))..partition.ring.len()).map(|at| &partition.ring[at]) {
+            if !slot.is_dead() && contents.chunks.reply_to(slot.span) == Some(inbox) {
+                return Some(true);
+            }
+            *from = slot.sequence + 1;
+            coop::spend_bytes(coop::UNIT_BYTES / 32);
+            if coop::is_spent() {
+                return None;
+            }
+        }
+        Some(false)
     }
 
     /// Closes an inbox, in O(1), because its requester has gone or the request could not be pushed. Returns its waiter,

@@ -145,7 +145,8 @@ impl Refusal {
     }
 
     /// A kind of request that this node does not know.
-    pub(super) fn unsupported() -> Self {
+    #[must_use]
+    pub fn unsupported() -> Self {
         let message = "The node that owns this runs an older version, which does not know this request";
         Self { code: UNSUPPORTED.to_owned(), message: message.to_owned(), retry_after_s: None }
     }

@@ -97,7 +97,8 @@ pub struct Push {
     pub bytes: Vec<u8>,
     /// Where each payload ends in `bytes`: in order, and the last at its end.
     pub ends: Vec<u32>,
-    /// The inbox for the reply, if the push is a request with one message.
+    /// The inbox for the reply, if the push is a request with one message. Without a message, the push asks whether the
+    /// partition has an undelivered request with this inbox, and is answered with 1 or 0.
     pub reply_to: Option<String>,
 }
 
@@ -131,6 +132,8 @@ pub struct RequestReply {
     pub reply_to: String,
     /// How long to wait for the reply.
     pub wait_ms: u64,
+    /// A hash of the requester's user name. 0 without users, and from older nodes. It is left out then.
+    pub requester: u64,
 }
 
 /// The acks of one call.
@@ -170,6 +173,8 @@ const DROP_GROUP: u8 = 12;
 /// Acks of which some are [`AckStatus::Unread`]. It is a kind of its own, so that an older node refuses it.
 const ACK_WITH_UNREAD: u8 = 13;
 const KNOWS: u8 = 14;
+/// A push that only asks about a request. An older node would store an empty message, so it is a kind of its own.
+const FIND_REQUEST: u8 = 15;
 
 fn name(reader: &mut Reader<'_>) -> Result<String, FieldError> {
     reader.text(NAME_BYTES_MAX)
@@ -201,7 +206,7 @@ impl Ask {
     /// Reads a request; `None` if its kind is unknown.
     pub(super) fn read(reader: &mut Reader<'_>) -> Result<Option<Self>, FieldError> {
         Ok(Some(match reader.u8()? {
-            PUSH => Self::Push(Push::read(reader)?),
+            PUSH | FIND_REQUEST => Self::Push(Push::read(reader)?),
             POP => Self::Pop(Pop {
                 queue: name(reader)?,
                 partition: optional_name(reader)?,
@@ -216,6 +221,7 @@ impl Ask {
                 payload: reader.bytes(usize::MAX)?.to_vec(),
                 reply_to: name(reader)?,
                 wait_ms: reader.u64()?,
+                requester: reader.u64().unwrap_or(0),
             }),
             kind @ (ACK | ACK_WITH_UNREAD) => Self::Ack(Ack::read(reader, kind == ACK_WITH_UNREAD)?),
             RESET => Self::Reset { queue: name(reader)? },
@@ -249,6 +255,9 @@ impl Ask {
                 writer.bytes(&request.payload, usize::MAX);
                 put_names(writer, &[&request.reply_to]);
                 writer.u64(request.wait_ms);
+                if request.requester != 0 {
+                    writer.u64(request.requester);
+                }
             }
             Self::Ack(ack) => ack.write(writer),
             Self::Reset { queue } => {
@@ -324,7 +333,8 @@ impl Push {
         if !self.ends_fit() {
             writer.fail(FieldError::Value);
         }
-        writer.u8(PUSH);
+        let only_asks = self.ends.is_empty() && self.reply_to.as_ref().is_some_and(|inbox| !inbox.is_empty());
+        writer.u8(if only_asks { FIND_REQUEST } else { PUSH });
         put_names(writer, &[&self.queue, &self.partition]);
         put_optional_name(writer, self.reply_to.as_deref());
         writer.list(&self.ends, ITEMS_MAX, |writer, &end| writer.u32(end));

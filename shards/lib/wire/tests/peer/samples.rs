@@ -60,6 +60,7 @@ pub fn asks() -> Vec<Ask> {
             payload: b"{\"n\":1}".to_vec(),
             reply_to: text("_inbox.1.2.3.4"),
             wait_ms: 5_000,
+            requester: 0,
         }),
         Ask::Ack(Ack {
             queue: text("q"),
