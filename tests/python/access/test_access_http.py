@@ -1,7 +1,6 @@
 """Users and rules over HTTP: their routes, ephemeral queues, waiting requests and reports."""
 
 import json
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -115,10 +114,44 @@ def test_only_who_may_read_a_queue_answers_its_requests(operator, pool):
     check_replies(operator, [operator.url], pool)
 
 
+def check_reused_inboxes(operator, urls, pool):
+    keys = [operator.add_user(name, roles=["read-write"]).key for name in ("early", "next", "replier")]
+    eventually("the users everywhere", lambda: all(Caller(url, keys[2]).call("GET", "/auth/me")[0] == 200 for url in urls))
+    for number in range(12):
+        early, later, worker = (Caller(urls[(number + at) % len(urls)], key) for at, key in enumerate(keys))
+        queue, inbox, worker = f"rpc{number}", f"_inbox.reused{number}", worker if number % 2 else operator
+        body, pop = {"queue": queue, "replyTo": inbox}, {"queue": queue, "autoAck": True, "batch": 1}
+        assert early.call("POST", f"{EPHEMERAL}/request", body | {"payload": "first", "timeout": 1})[0] == 504
+        until_pending(operator, queue, 1)
+        reply = pool.submit(later.ok, "POST", f"{EPHEMERAL}/request", body | {"payload": "second"})
+        until_pending(operator, queue, 2)
+        assert worker.ok("POST", f"{EPHEMERAL}/exchange", {"pop": pop})["messages"][0]["payload"] == "first"
+        assert worker.ok(*push(inbox, "x" * (200_000 if number % 4 > 1 else 1))) == {"pushed": 1}
+        answer = worker.ok("POST", f"{EPHEMERAL}/exchange", {"pushes": [push(inbox, "late")[2]], "pop": pop})
+        worker.ok(*push(answer["messages"][0]["replyTo"], "own"))
+        assert reply.result() == {"reply": "own"}
+
+
+def until_pending(operator, queue, count):
+    target = f"{EPHEMERAL}/queues/{queue}/depth?cluster=true"
+    eventually("the request", lambda: operator.call("GET", target)[1].get("pending") == count)
+
+
+def test_a_late_reply_reaches_a_retry_but_not_the_next_user_of_the_name(operator, pool):
+    body = {"queue": "q", "replyTo": "_inbox.retried", "payload": 1}
+    operator.call("POST", f"{EPHEMERAL}/request", body | {"timeout": 1})
+    reply = pool.submit(operator.ok, "POST", f"{EPHEMERAL}/request", body)
+    until_pending(operator, "q", 2)
+    operator.ok(*push("_inbox.retried", "late"))
+    assert reply.result() == {"reply": "late"}
+    check_reused_inboxes(operator, [operator.url], pool)
+
+
 def test_a_cluster_obeys_the_rules_for_replies_and_lists(pool):
     with three_brokers(**USERS, QUEEN_KAFKA_SASL="plain") as nodes:
         operator = Operator(nodes[0].url)
         check_replies(operator, [node.url for node in nodes], pool)
+        check_reused_inboxes(operator, [node.url for node in nodes], pool)
         ann = operator.add_user("ann")
         operator.allow("ann", "describe", "own", pattern="prefixed")
         for number in range(9):
@@ -156,10 +189,11 @@ def test_reports_name_queues_only_to_who_may_see_them_all(tmp_path):
             reader, denied = (operator.add_user(name, roles=["read-only"]) for name in ("reader", "denied"))
             operator.deny("denied", "describe", "hid", pattern="prefixed")
             for path in paths:
-                if settings:
-                    eventually(path, lambda reader=reader, path=path: "hidden" in str(reader.ok("GET", path)))
-                else:
-                    time.sleep(0.5)
+                for caller in operator, reader:
+                    eventually(path, lambda caller=caller, path=path: "hidden" in str(caller.ok("GET", path)))
+                if not settings:
+                    for ignored in Caller(node.url, "wrong"), operator.add_user("without-role"):
+                        assert "hidden" not in ignored.ok("GET", path)
                 assert "hidden" not in str(denied.ok("GET", path))
                 assert "hidden" not in str(Caller(node.url, None).call("GET", path))
         finally:
@@ -204,6 +238,14 @@ def test_a_key_that_expires_ends_its_wait(operator):
     for _ in range(2):
         status, answer = Caller(operator.url, key).call("GET", f"{EPHEMERAL}/pop?queue=q&wait=true&timeout=60000")
         assert (status, answer["code"]) == (401, "token_expired")
+
+
+def test_expired_keys_make_room_for_new_ones(operator):
+    ann, target = operator.add_user("ann"), "/api/v1/access/users/ann/keys"
+    keys = [operator.ok("POST", target, {"ttlSeconds": 1})["apiKey"] for _ in range(15)]
+    eventually("the expiry", lambda: Caller(ann.url, keys[-1]).call("GET", "/auth/me")[0] == 401)
+    assert [operator.call("POST", target, {})[0] == 201 for _ in range(16)] == [True] * 15 + [False]
+    ann.ok("GET", "/auth/me")
 
 
 def test_a_rule_for_a_host_compares_the_address_of_the_socket(operator):

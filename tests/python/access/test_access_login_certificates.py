@@ -9,15 +9,17 @@ import urllib.parse
 from datetime import UTC, datetime, timedelta
 
 import pytest
+import websockets
 from confluent_kafka import Producer
 from conftest import TIMEOUT_S, Broker, eventually
 from credentials import certify
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from kafka_batches import batch
-from kafka_wire import TOPIC, Code, Wire, ok, request
+from kafka_wire import TOPIC, Code, Wire, fetch_request, ok, request
 from logins import ALL_MECHANISMS, PASSWORD, Scram, certify_client, is_served, kafka_tls
 from rembus_link import OK, REFUSED, Link
+from store_features import logged
 from users import OPERATOR_KEY, USERS, Operator
 
 # As OpenSSL takes a subject, and as Kafka writes it.
@@ -188,6 +190,79 @@ async def test_a_rembus_link_has_the_rights_of_its_certificate(broker, ann):
     link = await Link.open(broker, ssl=ann)
     assert [(await link.command("subscribe", topic))[2] for topic in (TOPIC, "other")] == [OK, REFUSED]
     await link.socket.close()
+
+
+async def test_a_removed_authority_ends_its_connections_in_every_protocol(start, ca, ann, stranger, monkeypatch):
+    monkeypatch.setenv("SSL_CERT_FILE", str(ca))
+    authorities = ca.with_name("authorities.pem")
+    authorities.write_text(ca.read_text() + stranger[1].read_text())
+    node = start(QUEEN_KAFKA_TLS_CLIENT_CA=authorities)
+    tls = {"QUEEN_TLS_CERT": ca.with_name("broker.pem"), "QUEEN_TLS_KEY": ca.with_name("key.pem")}
+    broker = Broker(ca.parent / "https", scheme="https", settings={**USERS, **tls, "QUEEN_TLS_CLIENT_CA": authorities})
+    try:
+        for server in node, broker:
+            Operator(server.url).add_user("ann", subjects=["CN=ann,O=shop"], roles=["admin"])
+        contexts, address = (ann, stranger[0], stranger[0]), urllib.parse.urlsplit(broker.url).netloc
+        wires = [Wire(node.port, context) for context in contexts]
+        assert all(map(is_served, wires))
+        ok(wires[0].create())
+        wires[2].send(fetch_request({0: 0}, max_wait_ms=3_600_000))
+        connections = [http.client.HTTPSConnection(address, timeout=20, context=context) for context in contexts]
+        for connection in connections:
+            # Enough for it to move to the shard of the queue.
+            for _ in range(100):
+                connection.request("GET", "/api/v1/ephemeral/pop?queue=q")
+                connection.getresponse().read()
+        for connection in connections[2], connections[0]:
+            connection.request("GET", "/api/v1/ephemeral/pop?queue=q&wait=true&autoAck=true&timeout=80000")
+        eventually("both pops", lambda: Operator(broker.url).ok("GET", "/status")["parked"] == 2)
+        links = [await Link.open(broker, ssl=context) for context in contexts[:2]]
+
+        authorities.write_text(ca.read_text())
+        for server in node, broker:
+            server._process.send_signal(signal.SIGHUP)
+            logged(server, "SIGHUP: reloaded")
+        Operator(broker.url).ok("POST", "/api/v1/ephemeral/push", {"queue": "q", "messages": [{"payload": 1}]})
+        assert [connection.sock.recv(1) for connection in connections[:0:-1]] == [b"", b""]
+        assert json.load(connections[0].getresponse())["messages"]
+        assert is_served(wires[0]) and wires[1].gets_closed() and wires[2].gets_closed()
+        with pytest.raises(websockets.ConnectionClosed):
+            await links[1].receive()
+        assert (await links[0].command("subscribe", TOPIC))[2] == OK
+        await links[0].socket.close()
+    finally:
+        broker.kill()
+
+
+def test_a_subject_matches_as_tools_print_it_and_the_exact_one_wins(broker, ca):
+    context = certify_client(ca.parent, "client", "/O=Sales, Inc./CN=ann/emailAddress=a@b.c")
+    keytool, exact = 'EMAILADDRESS=a@b.c, CN=ann, O="Sales, Inc."', r"1.2.840.113549.1.9.1=#16056140622e63,CN=ann,O=Sales\, Inc."
+    openssl = r"subject=emailAddress = a@b.c, CN = ann, O = Sales\, Inc."
+    connection = http.client.HTTPSConnection(urllib.parse.urlsplit(broker.url).netloc, timeout=TIMEOUT_S, context=context)
+
+    def push():
+        connection.request("POST", "/api/v1/ephemeral/push", json.dumps({"queue": "q", "messages": [{"payload": "x" * 999}]}))
+        return connection.getresponse().read().decode()
+
+    operator = Operator(broker.url)
+    operator.add_user("reversed", subjects=['O="Sales, Inc.", CN=ann, EMAILADDRESS=a@b.c'])
+    operator.allow(keytool, "write", "q")
+    operator.set_quota(keytool, producerByteRate=1)
+    assert "pushed" in push() and "client quota" in push()
+    operator.deny(openssl, "write", "q")
+    assert "a rule denies it" in push() and operator.ok("GET", "/api/v1/access/rules")["total"] == 2
+    assert [len(operator.remove_rules(name)) for name in (exact, keytool, openssl)] == [0, 1, 1]
+    assert "no rule or role" in push()
+
+    ann = operator.add_user("ann", subjects=[keytool])
+    assert "User:ann needs Write" in push()
+    operator.allow("ann", "alter", resource_type="cluster")
+    for caller, subject in (ann, exact), (operator, openssl):
+        assert caller.call("POST", "/api/v1/access/users", {"name": "bob", "subjects": [subject]})[0] == 409
+    operator.add_user("bob", subjects=[exact])
+    assert "User:bob" in push()
+    operator.remove_user("bob")
+    assert "User:ann" in push() and "revoked" not in push()
 
 
 @pytest.mark.parametrize("prefix", ["QUEEN_TLS", "QUEEN_KAFKA_TLS"])

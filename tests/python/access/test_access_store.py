@@ -1,5 +1,6 @@
 """Users, rules and client quotas are kept in the store, reach every broker, and are never ignored."""
 
+import asyncio
 import contextlib
 import os
 import sqlite3
@@ -15,7 +16,9 @@ from conftest import TIMEOUT_S, eventually, eventually_async, free_ports
 from credentials import SECRET
 from kafka_node import HttpNode
 from kafka_wire import ok
+from mesh_nodes import PATIENT
 from outages import outage
+from queen import Queen
 from rembus_link import Link
 from store_features import logged, pooled  # noqa: F401
 from users import OPERATOR_KEY, USERS, Caller, Operator
@@ -198,6 +201,44 @@ def test_a_broker_notices_a_restore_wherever_the_version_is_by_then(cluster, lat
         eventually("the restored users", lambda node=node: user_names(node) == ["ann", *later])
 
 
+@pytest.mark.parametrize("later", [[], ["bob", "cy"]], ids=["behind", "ahead"])
+def test_a_broker_warns_of_a_user_whose_removal_the_store_has_lost(cluster, later):
+    writer, reader = cluster.start(), cluster.start()
+    ann = writer.admin.add_user("ann")
+    eventually("ann", lambda: status_at(reader, ann) == 200)
+    cluster.sql("CREATE TABLE head AS TABLE @access_head; CREATE TABLE entry AS TABLE @access_entry")
+    writer.admin.remove_user("ann")
+    eventually("the removal", lambda: status_at(reader, ann) == 401)
+    with reader.frozen():
+        cluster.sql("""DELETE FROM @access_head; DELETE FROM @access_entry;
+            INSERT INTO @access_head TABLE head; INSERT INTO @access_entry TABLE entry""")
+        for name in later:
+            writer.admin.add_user(name)
+    for node in reader, writer:
+        [warning] = logged(node, "has lost changes")
+        assert "WARN" in warning and '"ann"' in warning
+
+
+def test_a_user_is_removed_between_the_steps_of_another_tenants_edit(cluster):
+    node = cluster.start(QUEEN_TENANCY_HEADER="true")
+    other, is_open = Operator(node.url, TENANT), "SELECT count(*) FROM @access_head WHERE is_open"
+    node.admin.add_user("ann")
+    other.ok("POST", f"{ACCESS}/rules", rules(range(5000)))
+    # Each step takes half a second while ann exists, and the log says what was open when she went.
+    cluster.sql(f"""CREATE TABLE @log (open int8);
+        CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+            IF NEW.tenant <> '{TENANT}' THEN INSERT INTO @log {is_open}; END IF;
+            PERFORM pg_sleep(0.5) WHERE NOT EXISTS (TABLE @log);
+            RETURN NEW; END $$;
+        CREATE TRIGGER slow BEFORE UPDATE ON @access_head FOR EACH ROW EXECUTE FUNCTION slow()""")
+    with ThreadPoolExecutor() as pool:
+        removed = pool.submit(other.remove_rules, "many")
+        eventually("the first step", lambda: cluster.sql(is_open) == "1")
+        node.admin.remove_user("ann")
+        assert (cluster.sql("TABLE @log"), len(removed.result())) == ("1", 5000)
+    assert other.ok("GET", f"{ACCESS}/rules")["total"] == 0
+
+
 def test_the_empty_tables_of_a_dump_that_is_being_restored_do_not_count(cluster):
     node = cluster.start()
     ann = node.admin.add_user("ann")
@@ -227,6 +268,7 @@ def test_old_removals_are_dropped_and_a_broker_that_has_missed_one_catches_up(si
         assert site.sql("SELECT count(*) FROM @access_entry") == "5"
     eventually("the removal", lambda: status_at(reader or writer, ann) == 401)
     eventually("the others", lambda: user_names(reader or writer) == ["bob", "cy"])
+    assert "has lost changes" not in "".join((reader or writer).log)
 
 
 @pytest.mark.parametrize(("damage", "cause"), [
@@ -277,6 +319,27 @@ def test_a_large_edit_that_was_given_up_holds_others_back_only_for_a_while(site)
     since = time.monotonic()
     node.admin.add_user("bob")
     assert time.monotonic() - since >= 5 and site.sql("SELECT count(*) FROM @access_head WHERE is_open") == "0"
+
+
+@pytest.mark.parametrize("settings", [
+    {}, {"QUEEN_ENCRYPTION_KEY": "ab" * 32, "QUEEN_ENCRYPTION_REQUIRED": "true"},
+], ids=["plain", "encrypted"])
+async def test_a_producer_may_repeat_the_options_that_a_queue_has(site, settings):
+    node = site.start(**settings)
+    ann, bob = node.admin.add_user("ann"), node.admin.add_user("bob")
+    node.admin.allow("ann", "create", "*")
+    async with Queen({"url": node.url, "bearer_token": ann.key}) as client:
+        answers = await asyncio.gather(*(client.queue("a.b").create() for _ in range(4)))
+        assert all(answer.get("configured") for answer in answers), answers
+    same = {"queue": "a.b", "options": {"retryLimit": 3}}
+    calls = (ann, {}), (bob, {}), (ann, {"options": {"retryLimit": 4}}), (ann, {"task": "t"})
+    assert [user.call("POST", "/api/v1/configure", same | more)[0] for user, more in calls] == [200, 403, 403, 403]
+
+    target, same = "/api/v1/ephemeral/configure", {"queue": "e", "options": {"maxLength": 5, "ttlSeconds": 9}}
+    assert ann.call("POST", target, same)[0] == 403
+    assert node.admin.call("POST", target, same) == ann.call("POST", target, same)
+    for user, options in (bob, same["options"]), (ann, {"maxLength": 5}), (ann, {"maxLength": 5, "ttlSeconds": 1}):
+        assert user.call("POST", target, same | {"options": options})[0] == 403
 
 
 def test_an_edit_needs_the_store_feature_and_names_the_remedy(site):
@@ -405,6 +468,42 @@ def test_a_mesh_without_postgres_says_that_its_brokers_share_no_users(tmp_path):
         node = site.start(QUEEN_TENANCY_HEADER="true")
         logged(node, "each broker has its own users and rules")
         assert not [line for line in node.log if "anyone who reaches the port can act for any tenant" in line]
+
+
+def test_a_member_without_users_holds_and_gets_no_message_while_another_has_a_user(tmp_path):
+    ports = free_ports(3)
+    mesh = {"QUEEN_MESH_PEERS": ",".join(f"127.0.0.1:{port}" for port in ports), "QUEEN_MESH_BIND_ADDR": "127.0.0.1"}
+    with contextlib.closing(Site(tmp_path, mesh | PATIENT | {"QUEEN_SYNC_SECRET": SECRET})) as site:
+        for name, port in zip("abc", ports, strict=True):
+            site.data_dir = tmp_path / name
+            site.start({} if name == "c" else USERS, QUEEN_SERVER_ID=name, QUEEN_MESH_PORT=str(port))
+        first, _, lacking = site.nodes
+
+        def until_members(count):
+            eventually("the members", lambda: all(
+                len(node.admin.ok("GET", "/status")["mesh"]["members"]) == count for node in site.nodes
+            ))
+
+        def pop(node, number):
+            return node.admin.call("GET", f"/api/v1/ephemeral/pop?queue=q{number}&autoAck=true")
+
+        until_members(3)
+        for number in range(24):
+            body = MESSAGE | {"queue": f"q{number}"}
+            eventually("a push", lambda body=body: first.admin.call("POST", "/api/v1/ephemeral/push", body)[0] == 201)
+        first.admin.add_user("ann")
+        until_members(2)
+        logged(lacking, "restart this one with QUEEN_USERS=true")
+        assert {pop(lacking, number)[0] for number in range(24)} == {503}
+        for number in range(24):
+            eventually("the message", lambda number=number: pop(first, number)[1].get("messages"))
+        for node in first, lacking:
+            node.restart()
+        until_members(2)
+        eventually("the refusal", lambda: "QUEEN_USERS" in str(pop(lacking, 0)))
+        first.admin.remove_user("ann")
+        until_members(3)
+        eventually("service", lambda: pop(lacking, 0)[0] == 200)
 
 
 @FULL
