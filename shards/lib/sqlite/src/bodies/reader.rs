@@ -39,6 +39,13 @@ const TRUSTED_BYTES_MAX: u64 = 4 << 20;
 /// The page cache may hold a file in pieces of this size, and drops only whole ones.
 const FOLIO_BYTES_MAX: u64 = 2 << 20;
 
+/// Bodies of up to this size are asked for together. A larger one is worth a read of its own, and saves the copy.
+const SMALL_BYTES_MAX: u64 = 64 << 10;
+
+/// Other data of up to this size between two bodies is read along. A read takes the bodies that begin within one window.
+const GAP_BYTES_MAX: u64 = 16 << 10;
+const WINDOW_BYTES: u64 = 128 << 10;
+
 /// Consumers ask for a damaged body again and again. A thread logs one in this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -81,6 +88,16 @@ impl Location {
     pub(super) fn of(holder: u64, bytes: u64, data: &[u8]) -> Option<Self> {
         Some(Self { holder, bytes, reference: Reference::decode(data)? })
     }
+
+    fn end(self) -> u64 {
+        self.reference.at + self.bytes
+    }
+
+    /// Whether one read takes this body and a later one.
+    fn is_read_with(self, next: Self) -> bool {
+        (self.holder, self.reference.at / WINDOW_BYTES) == (next.holder, next.reference.at / WINDOW_BYTES)
+            && next.reference.at.checked_sub(self.end()).is_some_and(|gap_bytes| gap_bytes <= GAP_BYTES_MAX)
+    }
 }
 
 /// Why a body was not read.
@@ -120,8 +137,10 @@ impl BodyReader {
         Self { files, cold, logged_at: None }
     }
 
-    /// Reads those bodies of these rows that are in the bucket, all at once.
+    /// Reads the bodies of these rows that are small or in the bucket, all at once.
     pub(crate) fn fetch<'a>(&self, rows: impl IntoIterator<Item = &'a mut StoredRow>) -> Result<()> {
+        let mut rows = Vec::from_iter(rows);
+        self.read_small(&mut rows);
         let unread =
             |stored: &'a mut StoredRow| stored.place.filter(|_| stored.damage.is_none()).map(|place| (stored, place));
         let (cold, places): (Vec<_>, Vec<_>) = rows.into_iter().filter_map(unread).unzip();
@@ -135,6 +154,44 @@ impl BodyReader {
             }
         }
         Ok(())
+    }
+
+    /// Tells the kernel of all small bodies before it waits for the first, and reads neighbours in one piece. Any that fails is
+    /// left to [`resolve`](Self::resolve).
+    fn read_small(&self, rows: &mut [&mut StoredRow]) {
+        let is_small = |it: &Location| it.bytes <= SMALL_BYTES_MAX && i64::try_from(it.reference.at).is_ok();
+        let mut small: Vec<_> = rows
+            .iter()
+            .enumerate()
+            .filter_map(|(row, stored)| Some((stored.location.filter(is_small)?, row)))
+            .collect();
+        if small.len() < 2 {
+            return;
+        }
+        small.sort_unstable_by_key(|(it, _)| (it.holder, it.reference.at));
+        let runs: Vec<_> = small.chunk_by(|(one, _), (next, _)| one.is_read_with(*next)).collect();
+        let extent = |run: &[(Location, usize)]| {
+            let (first, last) = (run[0].0, run[run.len() - 1].0);
+            Some((
+                self.files.get(first.holder).ok()?,
+                first.reference.at,
+                NonZeroU64::new(last.end() - first.reference.at)?,
+            ))
+        };
+        for (file, at, bytes) in runs.iter().copied().filter_map(extent) {
+            let _only_advice = fadvise(&file, at, Some(bytes), Advice::WillNeed);
+            coop::spend(1);
+        }
+        for run in runs.into_iter().filter(|run| run.len() > 1) {
+            let Some((file, at, bytes)) = extent(run) else { continue };
+            let Ok(read) = read_exact_at(&file, bytes.get() as usize, at) else { continue };
+            for &(location, row) in run {
+                let body = &read[(location.reference.at - at) as usize..][..location.bytes as usize];
+                if location.reference.matches(body) {
+                    (rows[row].row.data, rows[row].location) = (body.to_vec(), None);
+                }
+            }
+        }
     }
 
     /// The row with its body as its `data`. If the body is damaged, the row keeps its reference, which the log reports.
