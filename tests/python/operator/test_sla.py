@@ -142,13 +142,13 @@ def test_reading_what_was_popped_before_there_was_a_target_is_no_delivery(node):
     assert samples(node, "sla_messages_total") == {("durable", TOPIC): 0}
 
 
-def test_messages_that_retention_has_removed_are_no_longer_overdue(start_node):
+def test_messages_that_retention_has_removed_are_missed_and_no_longer_overdue(start_node):
     node = start_node(RETENTION_INTERVAL_MS="200")
     node.configure(sla=TIGHT)
     node.push(1, 2, 3)
     wait_for(node, "missed", 0, 0, 3)
     node.configure(sla=TIGHT, retentionEnabled=True, retentionSeconds=1)
-    wait_for(node, "idle", 0, 0, 0)
+    wait_for(node, "missed", 3, 3, 0)
 
 
 @pytest.mark.parametrize("mode", ["shards", "facade"])

@@ -97,6 +97,8 @@ pub struct GroupDrain {
     /// The sequences that are left in that partition, of those that it had when it was reached.
     pub(crate) sequences: Option<RangeInclusive<u64>>,
     pub(crate) freed: u64,
+    /// Those of them that the group has never had, until they are metered.
+    pub(crate) undelivered: u64,
 }
 
 impl GroupDrain {

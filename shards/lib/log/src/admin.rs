@@ -135,7 +135,10 @@ impl<T: Copy> Log<T> {
                     self.finish(key, Answer::Traced(id));
                 }
             }
-            AdminOutcome::RecordsDeleted(queue, starts) => self.records_deleted(key, &queue, starts),
+            AdminOutcome::RecordsDeleted(queue, starts, jumps) => {
+                self.measure_jumps(jumps, None);
+                self.records_deleted(key, &queue, starts);
+            }
             AdminOutcome::Retained { .. }
             | AdminOutcome::Trimmed(_)
             | AdminOutcome::Reclaimed { .. }

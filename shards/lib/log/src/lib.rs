@@ -39,6 +39,7 @@ mod peers;
 mod pops;
 pub mod queue_meters;
 mod reads;
+pub mod replays;
 mod reports;
 mod retention;
 mod rights;

@@ -35,6 +35,7 @@ struct Entry {
     /// The messages that were stored since the last delivery, and when the first was.
     unread: Option<(u64, u64)>,
     delivered_us: u64,
+    is_read_by_offset: bool,
     /// Whether the store had no group at the last look, and none has popped since.
     lacks_groups: bool,
     /// When the group that unread messages were waiting for was created, and the time of the last delivery before it.
@@ -92,6 +93,38 @@ impl QueueMeters {
                 entry.meter.delivered(messages, waited_us.saturating_sub(row.options.delay_us()), mono_us);
             }
         });
+    }
+
+    /// Counts messages that a group will never get.
+    pub(crate) fn dropped(&mut self, row: &QueueRow, messages: u64, mono_us: u64) {
+        self.update(row, mono_us, |entry| entry.meter.dropped(messages, mono_us));
+    }
+
+    /// Counts what a new group skips, if it is the first and nobody has read that.
+    pub(crate) fn skipped(&mut self, row: &QueueRow, messages: u64, mono_us: u64) {
+        self.update(row, mono_us, |entry| {
+            if let Some((unread, _)) = entry.unread.as_mut().filter(|_| entry.lacks_groups) {
+                entry.meter.dropped(messages.min(*unread), mono_us);
+                *unread = unread.saturating_sub(messages);
+            }
+        });
+    }
+
+    pub(crate) fn note_read_by_offset(&mut self, row: &QueueRow, mono_us: u64) {
+        self.update(row, mono_us, |entry| entry.is_read_by_offset = true);
+    }
+
+    pub(crate) fn is_read_by_offset(&self, row: &QueueRow) -> bool {
+        self.entry(row).is_some_and(|entry| entry.is_read_by_offset)
+    }
+
+    /// Whether this broker has stored messages in a queue, and never delivered one.
+    pub(crate) fn is_never_read(&self, row: &QueueRow) -> bool {
+        self.entry(row).is_some_and(|entry| entry.unread.is_some() && entry.delivered_us == 0)
+    }
+
+    fn entry(&self, row: &QueueRow) -> Option<&Entry> {
+        self.entries.get(&(row.tenant, Arc::clone(&row.name))).map(Box::as_ref)
     }
 
     /// Notes a pop of the group that was created at `created_us`. If that is the queue's first, returns since when messages have

@@ -17,6 +17,7 @@ use crate::{
     peers::hints::News,
     queue_meters::QueueMeters,
     reads::damage::{DamageReports, DamagedSegment},
+    replays::Replays,
     rows::table::{GroupSlot, PartitionSlot},
 };
 
@@ -34,6 +35,7 @@ pub(crate) struct Reports {
     delivery_times: TimeHistogram,
     delivery_latencies: Latencies,
     meters: QueueMeters,
+    replays: Replays,
     /// The cursors of [`Log::split_retries`], and when an operator had last changed their groups.
     split_retries: HashMap<(GroupSlot, PartitionSlot), i64>,
 }
@@ -53,6 +55,10 @@ impl Reports {
 
     pub(crate) fn meters(&mut self) -> &mut QueueMeters {
         &mut self.meters
+    }
+
+    pub(crate) fn replays(&self) -> &Replays {
+        &self.replays
     }
 
     pub(crate) fn split_retries(&mut self) -> &mut HashMap<(GroupSlot, PartitionSlot), i64> {
@@ -126,6 +132,11 @@ impl<T: Copy> Log<T> {
     /// What is measured of each queue.
     pub fn queue_meters(&mut self) -> &mut QueueMeters {
         &mut self.reports.meters
+    }
+
+    /// What groups replay.
+    pub fn replays(&mut self) -> &mut Replays {
+        &mut self.reports.replays
     }
 
     /// Returns how long messages had waited when they were first delivered to each group. Messages that are older than the

@@ -5,6 +5,38 @@
 
 use std::{fmt, sync::Arc};
 
+/// The partitions of a queue with consecutive numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Span {
+    /// The number before the first.
+    pub after: u64,
+    /// The last number.
+    pub last: u64,
+}
+
+impl Span {
+    /// All partitions.
+    pub const ALL: Self = Self { after: 0, last: u64::MAX };
+
+    /// One partition. Numbers begin at 1.
+    #[must_use]
+    pub fn of(number: u64) -> Self {
+        Self { after: number.saturating_sub(1), last: number }
+    }
+
+    /// Both, with all between them.
+    #[must_use]
+    pub fn join(self, other: Self) -> Self {
+        Self { after: self.after.min(other.after), last: self.last.max(other.last) }
+    }
+
+    /// Those after a number, if there are any.
+    #[must_use]
+    pub fn rest(self, after: u64) -> Option<Self> {
+        (after < self.last).then_some(Self { after, ..self })
+    }
+}
+
 /// The pending messages in a page of a queue's partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PendingPage {
@@ -14,8 +46,14 @@ pub struct PendingPage {
     pub unstable: u64,
     /// What each named group has not completed.
     pub groups: Vec<(Arc<str>, u64)>,
-    /// The number of its last partition, if there may be more.
-    pub last: Option<u64>,
+    /// It covers the partitions that have some.
+    pub busy: Option<Span>,
+    /// The groups that are registered on the queue, if the page has a partition that they read.
+    pub registered: Vec<Arc<str>>,
+    /// Whether facades keep offsets of the queue. Nothing reports when those move back.
+    pub has_keys: bool,
+    /// The partitions that were asked for, and did not fit.
+    pub rest: Option<Span>,
 }
 
 /// Records of a Kafka producer that need room.

@@ -10,6 +10,7 @@ use queen_ids::TenantId;
 use crate::{
     clearance::{Clearance, Operation, Resource},
     id::{LeaseId, PartitionId, QueueId},
+    jumps::Jumps,
     kafka::groups::Presence,
     row::GroupRow,
 };
@@ -107,6 +108,8 @@ pub struct GroupPosition {
     pub row: Option<GroupRow>,
     /// Whether it has a cursor here. If not, what follows is about where it would start.
     pub has_cursor: bool,
+    /// The first offset that it has yet to consume.
+    pub next: u64,
     /// Number of messages that it has yet to consume.
     pub pending: u64,
     /// The timestamp of the oldest of them.
@@ -231,6 +234,8 @@ pub struct GroupChanged {
     pub registrations: u64,
     /// The groups whose rows have changed, one per queue.
     pub groups: Vec<ChangedGroup>,
+    /// How a step that seeks has moved the group.
+    pub jumps: Option<Box<Jumps>>,
     /// The last queue of the step, if there may be more.
     pub next: Option<Arc<str>>,
 }

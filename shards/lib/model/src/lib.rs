@@ -19,6 +19,7 @@ pub mod groups;
 pub mod health;
 pub mod histogram;
 pub mod id;
+pub mod jumps;
 pub mod kafka;
 pub mod key;
 pub mod latencies;

@@ -254,6 +254,12 @@ impl QueueOptions {
         Target::parse(self.topic.configs.get(SLA)?)
     }
 
+    /// Whether Kafka's clients know the queue.
+    #[must_use]
+    pub fn is_topic(&self) -> bool {
+        self.topic.partitions.is_some() || self.topic.indexing.is_some()
+    }
+
     /// For how long it holds messages back on purpose. That does not count towards its target.
     #[must_use]
     pub fn delay_us(&self) -> u64 {

@@ -13,6 +13,7 @@ use queen_ids::TenantId;
 
 use crate::{
     id::{PartitionId, QueueId},
+    jumps::Jumps,
     row::QueueRow,
 };
 
@@ -59,6 +60,8 @@ pub struct Trimmed {
     pub starts: Vec<StartChange>,
     /// The partitions that need another step.
     pub unfinished: Vec<PartitionId>,
+    /// What groups have missed.
+    pub jumps: Option<Box<Jumps>>,
 }
 
 /// A request to delete the messages below some offsets of a queue.

@@ -17,10 +17,11 @@ use std::{ops::RangeInclusive, sync::Arc};
 use queen_ids::TenantId;
 
 use crate::{
-    bound::{PendingPage, PlannedAcks},
+    bound::{PendingPage, PlannedAcks, Span},
     bundle::{Bundle, Bundled},
     groups::{ChangedGroup, GroupChanged, GroupStep},
     id::{LeaseId, PartitionId, QueueId},
+    jumps::Jumps,
     kafka::{
         convert::Conversion,
         epochs::SuspectedLoss,
@@ -111,8 +112,8 @@ pub enum Load {
     Pending {
         /// The queue.
         queue: QueueId,
-        /// The last number of the previous page, 0 for the first page.
-        after: u64,
+        /// The page has the first of these partitions.
+        span: Span,
         /// Maximum number of partitions.
         limit: u32,
     },
@@ -609,11 +610,13 @@ pub enum AdminOutcome {
         starts: Vec<StartChange>,
         /// [`Retain::after`] of the next step, if the limit was reached.
         resume_after: Option<u64>,
+        /// What groups have missed.
+        jumps: Option<Box<Jumps>>,
     },
     /// What a step of retention by size has done. `None` if the queue is gone or has no limit.
     Trimmed(Option<Trimmed>),
-    /// The queue, and the starts of those of the named partitions that exist, in order.
-    RecordsDeleted(QueueName, Vec<StartChange>),
+    /// The queue, the starts of those of the named partitions that exist, in order, and what groups have missed.
+    RecordsDeleted(QueueName, Vec<StartChange>, Option<Box<Jumps>>),
     /// Space was freed.
     Reclaimed {
         /// Whether the limit was reached, so that there may be more to free.

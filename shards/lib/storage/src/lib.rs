@@ -16,6 +16,7 @@ pub mod disk;
 pub mod encryption;
 pub mod facade;
 pub mod job;
+pub mod jumps;
 pub mod key_range;
 pub mod limit;
 pub mod migration;

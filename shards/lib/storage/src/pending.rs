@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use queen_model::{
-    bound::{PendingPage, PlannedAcks},
+    bound::{PendingPage, PlannedAcks, Span},
     groups::{GroupPosition, Place, PositionsPage},
     id::QueueId,
     row::{QUEUE_MODE, QueueRow},
@@ -13,22 +13,33 @@ use queen_model::{
 use crate::facade::{CountUnstable, FacadeQueries, PartitionsAfter, QueueById, positions};
 
 /// Runs a [`Load::Pending`](queen_model::store::Load::Pending).
-pub async fn page<D: FacadeQueries>(db: &D, queue: QueueId, after: u64, limit: u32) -> Result<PendingPage, D::Error> {
+pub async fn page<D: FacadeQueries>(db: &D, queue: QueueId, span: Span, limit: u32) -> Result<PendingPage, D::Error> {
     let Some(queue) = db.run(&QueueById { id: queue }).await? else { return Ok(PendingPage::default()) };
     // A page of positions would go on into the next queues.
-    let partitions = db.run(&PartitionsAfter { queue: queue.id, after, limit }).await?;
+    let (after, limit) =
+        (span.after, u32::try_from(span.last - span.after).map_or(limit, |numbers| numbers.min(limit)));
+    let mut partitions = db.run(&PartitionsAfter { queue: queue.id, after, limit }).await?;
+    partitions.retain(|partition| partition.number <= span.last);
+    let Some(last) = partitions.last().map(|last| last.number) else { return Ok(PendingPage::default()) };
+    let count = partitions.len() as u32;
     // Before the positions, so that a commit between the two hides no message.
-    let unstable = db.run(&CountUnstable { queue: queue.id, after, limit }).await?;
-    let rows = positions_of(db, &queue, after, partitions.len() as u32).await?;
+    let unstable = db.run(&CountUnstable { queue: queue.id, after, limit: count }).await?;
+    let rows = positions_of(db, &queue, after, count).await?;
     let mut groups = HashMap::new();
     for row in rows.iter().filter(|row| row.pending > 0 && is_named(row)) {
         *groups.entry(Arc::clone(&row.group)).or_default() += row.pending;
     }
+    let counts = rows.chunk_by(|one, next| one.id == next.id).map(|rows| (rows[0].place.partition, pending(rows, &[])));
+    let counts: Vec<_> = counts.filter(|&(_, messages)| messages > 0 || unstable > 0).collect();
+    let registered: HashSet<_> = rows.iter().filter(|row| row.row.is_some()).map(|row| &row.group).collect();
     Ok(PendingPage {
-        messages: unstable + rows.chunk_by(|one, next| one.id == next.id).map(|rows| pending(rows, &[])).sum::<u64>(),
+        messages: unstable + counts.iter().map(|(_, messages)| messages).sum::<u64>(),
         unstable,
         groups: groups.into_iter().collect(),
-        last: partitions.last().filter(|_| partitions.len() == limit as usize).map(|last| last.number),
+        busy: counts.iter().map(|&(number, _)| Span::of(number.min(last))).reduce(Span::join),
+        registered: registered.into_iter().cloned().collect(),
+        has_keys: positions::has_keys(db, &queue).await?,
+        rest: span.rest(last).filter(|_| count == limit),
     })
 }
 

@@ -184,6 +184,7 @@ mod tests {
             consumed: 1,
             lease: None,
             is_leased: false,
+            next: 0,
             run_end: None,
             delayed_until_us: None,
         }

@@ -257,6 +257,7 @@ mod tests {
             consumed: 4,
             lease: Some(Uuid([0x22; 16])),
             is_leased: true,
+            next: 0,
             run_end: None,
             delayed_until_us: None,
         };

@@ -64,6 +64,7 @@ impl Engine {
             if !is_last_reader {
                 cursor.returned.extend(lease.map(|attempts| (sequence, attempts)));
             } else if at >= fresh_from || lease.is_some() || cursor.returned.remove(&sequence).is_some() {
+                drain.undelivered += u64::from(at >= fresh_from);
                 cursor.next = cursor.next.max(sequence + 1);
                 self.consume(queue, place, at);
             }

@@ -218,7 +218,11 @@ impl Engine {
             removal.has_leases |= cursor().is_some_and(|cursor| cursor.leased > 0);
             removal.place += 1;
         }
-        removal.has_leases || self.drain(queue, group, &mut removal.drain)
+        let is_done = removal.has_leases || self.drain(queue, group, &mut removal.drain);
+        if let Some(meter) = &mut self.queues[queue].meter {
+            meter.dropped(std::mem::take(&mut removal.drain.undelivered), self.now_us);
+        }
+        is_done
     }
 
     /// Whether a queue's groups stay however long they are idle.

@@ -1,12 +1,19 @@
 //! What is known of the pending messages of queues with a bound, and when the store counts them again.
 //!
-//! The store counts a queue page by page. What this broker has appended or admitted since a count began is added to it.
-//! Acks are not taken off, so the sum errs on the high side, except for what other brokers have done meanwhile.
+//! The store counts the [busy partitions](super::pages) of a queue. What this broker has appended or admitted since a count
+//! began is added to it. Acks are not taken off, so the sum errs on the high side, except for what other brokers have done
+//! meanwhile.
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
-use queen_model::{bound::PendingPage, id::QueueId, store::JobId};
+use queen_model::{
+    bound::{PendingPage, Span},
+    groups::ChangedGroup,
+    id::QueueId,
+    store::JobId,
+};
 
+use super::{PAGE_PARTITIONS, pages::Pages};
 use crate::{meter::HashMap, ops::operations::OpKey};
 
 /// After a count, the store rests for this many times as long as that took, within these limits.
@@ -21,12 +28,26 @@ const EXPIRY_US: u64 = 1_500_000;
 /// How often the queues are forgotten that no push has asked for lately.
 const SWEEP_US: u64 = 10_000_000;
 
+/// How long one of several pages is kept, whose first count is costly.
+const WIDE_KEPT_US: u64 = 7 * 86_400_000_000;
+
+/// Once consumers have written many cursors and paused this long, a count finds out which partitions have become idle. So the
+/// next push does not wait for that.
+const QUIET_US: u64 = 500_000;
+
+/// The most groups of a queue whose last change is remembered.
+const CHANGES_MAX: usize = 256;
+
 /// The queues with a bound that have had pushes lately.
 #[derive(Debug, Default)]
 pub(crate) struct Bounds {
     queues: HashMap<QueueId, Tally>,
     /// The counts that are to begin, by time.
     due: BTreeSet<(u64, QueueId)>,
+    /// Those that wait to learn what other brokers have written, from a refresh that starts as this job or later.
+    unrefreshed: Vec<(JobId, QueueId)>,
+    /// When to look whether the consumers of a queue have paused.
+    consuming: BTreeSet<(u64, QueueId)>,
     /// The messages of the operations that were admitted, and have not ended.
     admitted: HashMap<OpKey, Vec<(QueueId, u64)>>,
     next_sweep_us: u64,
@@ -41,6 +62,12 @@ struct Tally {
     admitted: u64,
     /// A count that began by this job may be too low.
     outdated_by: JobId,
+    pages: Pages,
+    /// The times of the groups' last changes, which a refresh reports again.
+    changes: HashMap<Arc<str>, i64>,
+    /// The writes of cursors since consumers last paused, and the time of the last.
+    cursor_writes: u32,
+    cursor_written_us: u64,
 }
 
 #[derive(Debug, Default)]
@@ -48,6 +75,7 @@ enum Next {
     #[default]
     Unwanted,
     Due,
+    Refreshed,
     Running(Count),
 }
 
@@ -57,9 +85,16 @@ struct Count {
     began_us: u64,
     ended_us: u64,
     appended_before: u64,
+    unread: Vec<Span>,
     messages: u64,
     unstable: u64,
     groups: HashMap<Arc<str>, u64>,
+}
+
+/// The first step of a count.
+pub(super) enum Begun {
+    NeedsRefresh,
+    Reads(QueueId, Span),
 }
 
 /// How many messages of a queue are pending.
@@ -112,28 +147,64 @@ impl Bounds {
     }
 
     pub(crate) fn due_us(&self) -> Option<u64> {
-        self.due.first().map(|&(due_us, _)| due_us)
+        self.due.first().into_iter().chain(self.consuming.first()).map(|&(due_us, _)| due_us).min()
     }
 
-    /// Begins a count that is due, whose first page `job` will read.
-    pub(super) fn begin_count(&mut self, job: JobId, mono_us: u64) -> Option<QueueId> {
-        self.due_us().filter(|&due_us| due_us <= mono_us)?;
-        let (_, queue) = self.due.pop_first()?;
+    /// Has the queues counted whose consumers have paused.
+    pub(super) fn count_consumed(&mut self, mono_us: u64) {
+        while let Some(queue) = pop_due(&mut self.consuming, mono_us) {
+            let Some(tally) = self.queues.get_mut(&queue) else { continue };
+            if mono_us < tally.cursor_written_us + QUIET_US {
+                self.consuming.insert((tally.cursor_written_us + QUIET_US, queue));
+            } else {
+                tally.cursor_writes = 0;
+                self.want_count(queue, mono_us);
+            }
+        }
+    }
+
+    /// Begins a count that is due. `job` is the next one, and will read its first page.
+    pub(super) fn begin_count(&mut self, job: JobId, has_other_brokers: bool, mono_us: u64) -> Option<Begun> {
+        let queue = pop_due(&mut self.due, mono_us)?;
         let tally = self.queues.get_mut(&queue).expect("a queue is kept while its count is due");
-        let count = Count { first_job: job, began_us: mono_us, appended_before: tally.appended, ..Count::default() };
-        tally.next = Next::Running(count);
-        Some(queue)
+        if has_other_brokers && tally.pages.are_several() && matches!(tally.next, Next::Due) {
+            self.unrefreshed.push((job, queue));
+            return Some(Begun::NeedsRefresh);
+        }
+        let (appended_before, mut unread) = (tally.appended, tally.pages.begin_count());
+        let first = unread.pop().expect("a count reads something");
+        tally.next =
+            Next::Running(Count { first_job: job, began_us: mono_us, appended_before, unread, ..Count::default() });
+        Some(Begun::Reads(queue, first))
     }
 
-    pub(super) fn add_page(&mut self, queue: QueueId, page: PendingPage) {
-        let Some(Tally { next: Next::Running(count), .. }) = self.queues.get_mut(&queue) else {
+    /// Lets the counts begin that have waited for this refresh. Unless it has found all changes, any partition may be busy.
+    pub(crate) fn refresh_ended(&mut self, job: JobId, has_found_all: bool, mono_us: u64) {
+        if !has_found_all {
+            self.queues.values_mut().for_each(|tally| tally.pages.mark_all());
+        }
+        for (_, queue) in self.unrefreshed.extract_if(.., |(first_job, _)| *first_job <= job) {
+            self.queues.get_mut(&queue).expect("a queue is kept while its count is due").next = Next::Refreshed;
+            self.due.insert((mono_us, queue));
+        }
+    }
+
+    /// Adds a page to a count, and returns what that has to read next.
+    pub(super) fn add_page(&mut self, queue: QueueId, page: PendingPage) -> Option<Span> {
+        let Some(Tally { next: Next::Running(count), pages, .. }) = self.queues.get_mut(&queue) else {
             unreachable!("a queue is kept while it is counted")
         };
+        if !pages.note_read(&page) {
+            (count.messages, count.unstable, count.groups) = Default::default();
+            count.unread = pages.begin_count();
+            return count.unread.pop();
+        }
         count.messages += page.messages;
         count.unstable += page.unstable;
         for (group, messages) in page.groups {
             *count.groups.entry(group).or_default() += messages;
         }
+        page.rest.or_else(|| count.unread.pop())
     }
 
     /// Ends a count. It replaces the last one if it has all pages.
@@ -141,11 +212,15 @@ impl Bounds {
         let tally = self.queues.get_mut(&queue).expect("a queue is kept while it is counted");
         if let (Next::Running(count), true) = (std::mem::take(&mut tally.next), is_complete) {
             tally.last = Some(Count { ended_us: mono_us, ..count });
+        } else {
+            tally.pages.mark_all();
         }
         if self.next_sweep_us <= mono_us {
             self.next_sweep_us = mono_us + SWEEP_US;
             self.queues.retain(|_, tally| {
-                let is_recent = tally.last.as_ref().is_some_and(|last| mono_us - last.ended_us < EXPIRY_US);
+                let may_be_wide = tally.pages.are_several() || tally.cursor_writes >= PAGE_PARTITIONS;
+                let kept_us = if may_be_wide { WIDE_KEPT_US } else { EXPIRY_US };
+                let is_recent = tally.last.as_ref().is_some_and(|last| mono_us - last.ended_us < kept_us);
                 is_recent || tally.admitted > 0 || !matches!(tally.next, Next::Unwanted)
             });
         }
@@ -174,18 +249,53 @@ impl Bounds {
     }
 
     /// Notes messages that were appended, whether or not the bound applies to them.
-    pub(crate) fn note_appended(&mut self, queue: QueueId, messages: u64) {
+    pub(crate) fn note_appended(&mut self, queue: QueueId, partition: u64, messages: u64) {
         if let Some(tally) = self.queues.get_mut(&queue) {
             tally.appended += messages;
+            tally.pages.mark(Span::of(partition));
         }
     }
 
-    /// Notes that more may be pending than was counted: a group has come or was moved, or an append is in doubt.
-    pub(crate) fn outdate(&mut self, queue: QueueId, last_job: JobId) {
-        if let Some(tally) = self.queues.get_mut(&queue) {
-            tally.outdated_by = last_job;
+    /// Notes that some broker has appended to a partition.
+    pub(crate) fn append_reported(&mut self, queue: QueueId, partition: u64) {
+        self.note_appended(queue, partition, 0);
+    }
+
+    /// Notes the write of a cursor, which may also have moved it back.
+    pub(crate) fn note_cursor_write(&mut self, queue: QueueId, partition: u64, mono_us: u64) {
+        let Some(tally) = self.queues.get_mut(&queue) else { return };
+        tally.pages.mark(Span::of(partition));
+        (tally.cursor_writes, tally.cursor_written_us) = (tally.cursor_writes.saturating_add(1), mono_us);
+        if tally.cursor_writes == PAGE_PARTITIONS {
+            self.consuming.insert((mono_us + QUIET_US, queue));
         }
     }
+
+    /// Notes the change of a group in these partitions or in any, unless it is known.
+    pub(crate) fn note_group_change(&mut self, changed: &ChangedGroup, partitions: Option<&[u64]>, last_job: JobId) {
+        let Some(Tally { changes, .. }) = self.queues.get_mut(&changed.queue) else { return };
+        if changes.len() >= CHANGES_MAX {
+            changes.clear();
+        }
+        let is_known = changes.insert(Arc::clone(&changed.group), changed.changed_us) == Some(changed.changed_us);
+        self.outdate(changed.queue, partitions.or(is_known.then_some(&[])), last_job);
+    }
+
+    /// Notes that more may be pending than was counted, in these partitions or in any: a group has come or was moved, or an
+    /// append is in doubt.
+    pub(crate) fn outdate(&mut self, queue: QueueId, partitions: Option<&[u64]>, last_job: JobId) {
+        let Some(tally) = self.queues.get_mut(&queue) else { return };
+        tally.outdated_by = last_job;
+        match partitions {
+            Some(numbers) => numbers.iter().for_each(|&number| tally.pages.mark(Span::of(number))),
+            None => tally.pages.mark_all(),
+        }
+    }
+}
+
+fn pop_due(times: &mut BTreeSet<(u64, QueueId)>, mono_us: u64) -> Option<QueueId> {
+    times.first().filter(|&&(due_us, _)| due_us <= mono_us)?;
+    times.pop_first().map(|(_, queue)| queue)
 }
 
 #[cfg(feature = "invariants")]

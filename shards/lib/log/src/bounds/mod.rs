@@ -4,26 +4,34 @@
 //! no push is refused for messages that were completed before. Later pushes wait behind it, and keep their order.
 
 pub(crate) mod counts;
+mod pages;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use queen_ids::TenantId;
 use queen_model::{
-    bound::{Arrival, FullQueue, PendingPage},
+    bound::{Arrival, FullQueue, PendingPage, Span},
+    groups::ChangedGroup,
     id::QueueId,
+    kafka::groups::GroupJob,
     request::{Answer, Failure, PushPart, PushRequest},
-    store::{Load, StoreFailure, Work},
+    store::{Admin, Load, StoreFailure, Work},
 };
 
+use self::counts::Begun;
 use crate::{
     Log, StepResult,
     appends::push::PartCheck,
     meter::{HashSet, tick},
     ops::{
         jobs::Job,
+        kind::Kind,
         operations::{OpKey, Wait},
     },
-    rows::{resolve::Resolution, table::QueueSlot},
+    rows::{
+        resolve::Resolution,
+        table::{PartitionSlot, QueueSlot},
+    },
 };
 
 /// The partitions in a page of a count. Other reads wait for it.
@@ -168,22 +176,44 @@ impl<T: Copy> Log<T> {
         StepResult::Pending
     }
 
-    /// Begins the counts that are due.
-    pub(crate) fn emit_counts(&mut self) {
-        while let Some(queue) = self.bounds.begin_count(self.jobs.last() + 1, self.mono_us) {
-            self.read_pending(queue, 0);
+    /// Notes that more may be pending in a partition than was counted.
+    pub(crate) fn outdate_count(&mut self, partition: PartitionSlot) {
+        let (queue, number) = (self.cache.queue_of(partition).row.id, self.cache[partition].number);
+        self.bounds.outdate(queue, Some(&[number]), self.jobs.last());
+    }
+
+    /// Notes in which partitions an operation has changed a group, if it is a commit of Kafka's offsets.
+    pub(crate) fn note_committed_offsets(&mut self, key: OpKey, changed: &ChangedGroup) {
+        if let Some(Kind::Admin(Admin::KafkaGroups(job))) = self.ops.get(key).map(|op| &op.kind)
+            && let GroupJob::Write(write) = &**job
+            && self.cache.queue_by_id(changed.queue).and_then(|queue| self.bound_of(queue)).is_some()
+        {
+            let ids = write.offsets.iter().filter(|it| it.queue == changed.queue).filter_map(|it| it.partition);
+            let numbers: Option<Vec<_>> =
+                ids.map(|id| Some(self.cache[self.cache.partition_by_id(id)?].number)).collect();
+            self.bounds.note_group_change(changed, numbers.as_deref(), self.jobs.last());
         }
     }
 
-    fn read_pending(&mut self, queue: QueueId, after: u64) {
-        self.start(Job::Count(queue), Work::Load(Load::Pending { queue, after, limit: PAGE_PARTITIONS }));
+    /// Begins the counts that are due.
+    pub(crate) fn emit_counts(&mut self) {
+        let intervals_us = self.config.refresh_intervals_us;
+        self.bounds.count_consumed(self.mono_us);
+        while let Some(begun) = self.bounds.begin_count(self.jobs.last() + 1, intervals_us.is_some(), self.mono_us) {
+            match begun {
+                Begun::NeedsRefresh => self.refresh.request(intervals_us),
+                Begun::Reads(queue, span) => self.read_pending(queue, span),
+            }
+        }
+    }
+
+    fn read_pending(&mut self, queue: QueueId, span: Span) {
+        self.start(Job::Count(queue), Work::Load(Load::Pending { queue, span, limit: PAGE_PARTITIONS }));
     }
 
     pub(crate) fn pending_read(&mut self, queue: QueueId, page: PendingPage) {
-        let last = page.last;
-        self.bounds.add_page(queue, page);
-        if let Some(after) = last {
-            return self.read_pending(queue, after);
+        if let Some(span) = self.bounds.add_page(queue, page) {
+            return self.read_pending(queue, span);
         }
         self.bounds.end_count(queue, true, self.mono_us);
         self.ops.wake(&Wait::Count(queue));

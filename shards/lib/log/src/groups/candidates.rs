@@ -32,10 +32,13 @@ impl<T: Copy> Log<T> {
         self.update_groups(partition, false);
     }
 
-    /// Updates the candidates of a queue's groups after its delay or its window buffer has changed.
+    /// Updates the candidates of a queue's groups after its delay or its window buffer has changed. That only concerns those
+    /// that are held back, since a pop checks the ready ones again.
     pub(crate) fn evaluate_queue(&mut self, queue: QueueSlot) {
-        for partition in self.cache.partitions_of(queue) {
-            self.evaluate_groups(partition);
+        for group in self.cache.groups_of(queue) {
+            for partition in self.groups[group].timed.partitions() {
+                self.evaluate(group, partition);
+            }
         }
         self.reread_timed(queue);
     }

@@ -16,6 +16,7 @@ use queen_model::{
 use super::group::CursorState;
 use crate::{
     Log, News, StepResult,
+    meter::tick,
     ops::{
         kind::Kind,
         operations::{OpKey, Wait},
@@ -62,6 +63,7 @@ impl<T: Copy> Log<T> {
 
     /// Processes the outcome of a step. The cache is updated even if the operation has timed out.
     pub(crate) fn group_step_done(&mut self, key: OpKey, step: GroupChanged) {
+        self.measure_jumps(step.jumps, step.groups.first());
         for changed in &step.groups {
             self.group_changed(changed);
             let tenant = match self.ops.get(key).map(|op| &op.kind) {
@@ -85,8 +87,11 @@ impl<T: Copy> Log<T> {
     /// Drops what is cached about a group that an operator has changed. Returns whether the change is news.
     pub(crate) fn group_changed(&mut self, changed: &ChangedGroup) -> bool {
         self.reports.add_changed(changed.queue);
-        self.bounds.outdate(changed.queue, self.jobs.last());
-        let Some(queue) = self.cache.queue_by_id(changed.queue) else { return false };
+        self.bounds.note_group_change(changed, None, self.jobs.last());
+        let queue = self.cache.queue_by_id(changed.queue);
+        let has_target = queue.is_some_and(|queue| self.cache[queue].row.options.sla().is_some());
+        self.replays().note_change(changed, has_target);
+        let Some(queue) = queue else { return false };
         let Some(&key) = self.cache[queue].groups.get(&changed.group) else {
             // A read in flight may bring its registration from before.
             self.cache[queue].groups_changed_by = self.jobs.last();
@@ -105,8 +110,10 @@ impl<T: Copy> Log<T> {
     /// Drops the cached cursors of a group, and wakes the pops that wait for it: they read the cursors again. A cursor
     /// that is being written is read again after that.
     pub(crate) fn forget_cursors(&mut self, key: GroupSlot) {
-        let partitions = self.cache.partitions_of(self.groups[key].queue);
         let group = &mut self.groups[key];
+        let mut partitions: Vec<_> =
+            group.cursors.keys().chain(group.pinned.keys()).inspect(|_| tick()).copied().collect();
+        queen_coop::sort(&mut partitions, Ord::cmp);
         group.changed_by = self.jobs.last();
         group.scan = None;
         group.is_noted = false;

@@ -104,6 +104,7 @@ impl<T: Copy> Log<T> {
     pub(crate) fn group_job_done(&mut self, key: OpKey, outcome: GroupOutcome) {
         if let GroupOutcome::Written { changed, .. } | GroupOutcome::Adopted { changed, .. } = &outcome {
             for changed in changed {
+                self.note_committed_offsets(key, changed);
                 self.group_changed(changed);
             }
         }

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, ops::Bound};
 
-use crate::rows::table::PartitionSlot;
+use crate::{meter::tick, rows::table::PartitionSlot};
 
 /// One refresh reads this many of a group's delayed cursors again.
 const DELAYED_PER_REFRESH: usize = 8;
@@ -35,6 +35,10 @@ impl Timed {
 
     pub(crate) fn first(&self) -> Option<Entry> {
         self.delayed.first().into_iter().chain(self.others.first()).min().copied()
+    }
+
+    pub(crate) fn partitions(&self) -> Vec<PartitionSlot> {
+        self.others.iter().chain(&self.delayed).inspect(|_| tick()).map(|&(_, partition)| partition).collect()
     }
 
     /// How many wait for a retry.

@@ -147,13 +147,17 @@ impl<T: Copy> Log<T> {
         let most = [partitions.len(), starts.len(), queues.len(), dropped.len(), groups.len()].into_iter().max();
         self.refresh.missed_changes |= most >= Some(self.room.changes_max());
         self.refresh.missed_groups |= groups.len() >= self.room.changes_max();
+        let has_all_groups = before_us.is_none_or(|before_us| safe_us - before_us <= GROUP_CHANGES_KEPT_US);
+        self.bounds.refresh_ended(
+            self.jobs.current(),
+            has_all_groups && most < Some(self.room.changes_max()),
+            self.mono_us,
+        );
         let rereads = self.refresh.missed_changes && self.refresh.reread_due_us <= self.mono_us;
         if rereads {
             self.reread_all();
         }
-        if rereads && std::mem::take(&mut self.refresh.missed_groups)
-            || before_us.is_some_and(|before_us| safe_us - before_us > GROUP_CHANGES_KEPT_US)
-        {
+        if rereads && std::mem::take(&mut self.refresh.missed_groups) || !has_all_groups {
             for group in self.groups.iter().map(|(group, _)| group).collect::<Vec<_>>() {
                 self.forget_cursors(group);
             }
@@ -174,6 +178,7 @@ impl<T: Copy> Log<T> {
             }
         }
         for changed in partitions {
+            self.bounds.append_reported(changed.queue, changed.number);
             self.retention.append_reported(changed.queue, changed.partition, self.mono_us);
             let Some(queue) = self.cache.queue_by_id(changed.queue) else { continue };
             let cached = self.cache.partition_by_id(changed.partition);
@@ -224,6 +229,7 @@ impl<T: Copy> Log<T> {
     }
 
     pub(crate) fn refresh_failed(&mut self) {
+        self.bounds.refresh_ended(self.jobs.current(), false, self.mono_us);
         self.next_refresh(false);
     }
 

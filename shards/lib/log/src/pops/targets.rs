@@ -215,6 +215,7 @@ impl<T: Copy> Log<T> {
         if messages > 0 {
             let group = &self.groups[group];
             let queue = &self.cache[group.queue].row;
+            self.reports.meters().skipped(queue, messages, self.mono_us);
             let (queue, tenant) = (Arc::clone(&queue.name), queue.tenant);
             self.reports.add_skipped(Skipped { tenant, queue, group: Arc::clone(&group.name), messages });
         }

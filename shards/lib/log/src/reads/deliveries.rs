@@ -54,7 +54,14 @@ impl<T: Copy> Log<T> {
                 since_us = since_us.min(self.now_us().saturating_sub_unsigned(self.mono_us.saturating_sub(awaited_us)));
             }
         }
-        since_us.max(group.changed_us)
+        since_us.max(self.replay_end(key, partition).1)
+    }
+
+    /// The offset and the timestamp below which a group replays messages, because an operator has changed it.
+    pub(crate) fn replay_end(&self, group: GroupSlot, partition: PartitionSlot) -> (u64, i64) {
+        let Some(group) = self.groups.get(group) else { return (0, 0) };
+        let (queue, partition) = (self.cache.queue_of(partition).row.id, self.cache[partition].id);
+        self.reports.replays().end(queue, &group.name, partition).unwrap_or((0, group.changed_us))
     }
 
     /// The retries in smaller batches that are under way in queues with a target. Forgets those that have ended.
@@ -78,6 +85,7 @@ impl<T: Copy> Log<T> {
     /// from another, so a message counts for its first, unless a pop has had it.
     pub(crate) fn measure_read(&mut self, partition: PartitionSlot, slices: &[Slice]) {
         if self.has_target(partition) {
+            self.reports.meters().note_read_by_offset(&self.cache.queue_of(partition).row, self.mono_us);
             let fetched_until = self.cache[partition].fetched_until.max(self.cache[partition].popped_until);
             for Slice { segment, from, to } in slices.iter().filter(|slice| slice.to > fetched_until) {
                 self.measure_delivery(partition, segment.stamp_at(*from), *from..*to, |_| fetched_until);

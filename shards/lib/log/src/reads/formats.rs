@@ -105,6 +105,7 @@ impl<T: Copy> Log<T> {
         let tag = self.pass_offsets(key, group, partition, before, next, next - base);
         self.commits.add_letter(tag, Some(letter));
         self.counters.dead += 1;
+        self.reports.meters().dropped(&self.cache.queue_of(partition).row, next - base, self.mono_us);
     }
 
     /// Moves a group's cursor to `next` without a delivery, past this many messages. The pop waits for that. Returns the

@@ -8,6 +8,7 @@ mod deliveries;
 mod fetch;
 pub(crate) mod first_read;
 mod formats;
+mod misses;
 pub(crate) mod paced_loads;
 pub(crate) mod read_ahead;
 pub(crate) mod slices;

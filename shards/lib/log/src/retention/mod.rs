@@ -116,6 +116,7 @@ impl<T: Copy> Log<T> {
             }
             (RetentionJob::Trim(queue, _), Ok(Done::Admin(AdminOutcome::Trimmed(Some(trimmed))))) => {
                 retention.sizes.trimmed(queue.id, &trimmed.unfinished, mono_us);
+                self.measure_jumps(trimmed.jumps, None);
                 self.starts_moved(&queue, &trimmed.starts);
             }
             (RetentionJob::Trim(queue, step), Err(_)) => retention.sizes.failed(queue.id, &step.partitions),

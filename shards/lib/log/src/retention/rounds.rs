@@ -76,7 +76,10 @@ impl<T: Copy> Log<T> {
             Done::Admin(AdminOutcome::Pruned { .. }) => {}
             Done::Loaded(Loaded::Queues(page)) => self.retention_queues_loaded(&page),
             Done::Loaded(Loaded::Queue(found)) => self.retention_queue_reloaded(found.map(|(row, _)| row)),
-            Done::Admin(AdminOutcome::Retained { starts, resume_after }) => self.retained(&starts, resume_after),
+            Done::Admin(AdminOutcome::Retained { starts, resume_after, jumps }) => {
+                self.measure_jumps(jumps, None);
+                self.retained(&starts, resume_after);
+            }
             done => panic!("a round of retention was answered with {done:?}"),
         }
         let limit = self.step_rows();

@@ -318,7 +318,7 @@ impl<T: Copy> Log<T> {
             }
             (Wait::CreateGroup(queue, name), Created::Group { row, is_new }) => {
                 self.reports.add_changed(*queue);
-                self.bounds.outdate(*queue, self.jobs.last());
+                self.bounds.outdate(*queue, None, self.jobs.last());
                 if let Some(queue) = self.cache.queue_by_id(*queue) {
                     self.put_registration(queue, name, Some(row));
                 }

@@ -70,7 +70,7 @@ impl<T: Copy> Log<T> {
         let (number, log_start) = (partition.number, partition.log_start);
         self.retention.appended(&self.cache.queue_of(key).row, append.id, append.bytes.len(), self.mono_us);
         self.reports.add_changed(self.cache.queue_of(key).row.id);
-        self.bounds.note_appended(self.cache.queue_of(key).row.id, append.len());
+        self.bounds.note_appended(self.cache.queue_of(key).row.id, number, append.len());
         self.counters.appends += 1;
         self.counters.messages_in += append.messages();
         let size = queen_sla::Size { bytes: append.bytes.len() as u64, messages: append.messages() };
@@ -189,7 +189,7 @@ impl<T: Copy> Log<T> {
         let ops: Vec<_> = plan.appends.iter().flat_map(|append| &append.parts).map(|part| part.op).collect();
         let has_messages = plan.appends.iter().any(|append| append.messages() > 0);
         for append in plan.appends {
-            self.bounds.outdate(self.cache.queue_of(append.partition).row.id, self.jobs.last());
+            self.outdate_count(append.partition);
             // Writes of other brokers were ignored during the append, so the partition's row may be out of date.
             self.append_failed(append);
         }
@@ -274,7 +274,7 @@ impl<T: Copy> Log<T> {
         match plan.purpose {
             WritePurpose::Ack { op, group, results } => self.acks_written(op, group, results, now_us.is_some()),
             WritePurpose::Start { op, skipped } if now_us.is_some() => {
-                self.bounds.outdate(self.cache.queue_of(plan.partition).row.id, self.jobs.last());
+                self.outdate_count(plan.partition);
                 self.report_skipped(plan.group, skipped);
                 if let Some(Kind::Pop(pop)) = self.ops.get_mut(op).map(|op| &mut op.kind) {
                     pop.skipped += skipped;
@@ -309,6 +309,11 @@ impl<T: Copy> Log<T> {
     pub(crate) fn cursor_freed(&mut self, group: GroupSlot, partition: PartitionSlot) {
         self.groups[group].cursor(partition).busy = false;
         self.moving.end((group, partition));
+        self.bounds.note_cursor_write(
+            self.cache.queue_of(partition).row.id,
+            self.cache[partition].number,
+            self.mono_us,
+        );
         self.note_cursor_write(group, partition);
         self.ops.wake(&Wait::Cursor(group, partition));
         self.evaluate(group, partition);
@@ -344,10 +349,10 @@ impl<T: Copy> Log<T> {
     }
 
     /// The messages of a claim that was written. Those that the group gets for the first time are measured, unless they
-    /// are older than the group or than an operator's last change of it.
+    /// are older than the group.
     fn delivered_run(&mut self, plan: RunPlan) -> Run {
         let RunPlan { group, partition, to, group_since_us, run, .. } = plan;
-        let mut new_from = run.redelivered_below;
+        let mut new_from = run.redelivered_below.max(self.replay_end(group, partition).0);
         if let Some(cursor) = self.groups.get_mut(group).and_then(|group| group.cursors.get_mut(&partition)) {
             new_from = new_from.max(cursor.delivered_until);
             cursor.delivered_until = new_from.max(to);

@@ -121,7 +121,9 @@ pub(crate) async fn admin(session: &Session, upkeep: &Upkeep, admin: &Admin) -> 
         Admin::Retain(step) => retain::retain(session, step).await,
         Admin::Trim(step) => Ok(AdminOutcome::Trimmed(retain::trim(session, step).await?)),
         Admin::DeleteRecords(deletion) => {
-            Ok(AdminOutcome::RecordsDeleted(deletion.queue.clone(), retain::advance(session, &deletion.starts).await?))
+            let starts = retain::advance(session, &deletion.starts).await?;
+            let jumps = queen_storage::jumps::of_removal(session, deletion.queue.id, &starts).await?;
+            Ok(AdminOutcome::RecordsDeleted(deletion.queue.clone(), starts, jumps))
         }
         Admin::Reclaim { limit } => {
             Ok(AdminOutcome::Reclaimed { more: reclaim::reclaim(session, upkeep, *limit).await? })

@@ -319,6 +319,7 @@ fn position(row: &Row, place: Place) -> Result<GroupPosition, QueryError> {
         group: text(row, 4)?,
         row: registration(row, 16)?,
         has_cursor: get(row, 5)?,
+        next: count(row, 15)?,
         pending: count(row, 6)?,
         oldest_us,
         age_us: oldest_us.map(|oldest_us| (now_us - oldest_us).max(0)),

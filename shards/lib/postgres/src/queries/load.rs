@@ -277,7 +277,7 @@ pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             let row = |row: &Row| Ok((count(row, 14)?, values::cursor(row, 0)?));
             Loaded::Cursors(super::decode(rows, row).await?)
         }
-        Load::Pending { queue, after, limit } => Loaded::Pending(pending::page(session, *queue, *after, *limit).await?),
+        Load::Pending { queue, span, limit } => Loaded::Pending(pending::page(session, *queue, *span, *limit).await?),
         Load::Freed(queue, acks) => Loaded::Freed(pending::freed(session, *queue, acks).await?),
         Load::FacadeUse(group) => Loaded::FacadeUse(facade_use(session, group).await?),
         Load::KafkaMembers(group) => Loaded::KafkaMembers(kafka_groups::has_members(session, group).await?),

@@ -14,6 +14,7 @@ mod facade;
 pub(crate) mod features;
 mod groups;
 pub(crate) mod housekeeping;
+mod jumps;
 mod kafka_groups;
 pub(crate) mod kafka_transactions;
 pub(crate) mod keys;

@@ -7,7 +7,7 @@ use queen_model::{
     retention::{Retain, StartChange, Trim, Trimmed},
     store::AdminOutcome,
 };
-use queen_storage::{facade::positions, options_text, retention::SUBTRACTED_SEGMENTS_MAX};
+use queen_storage::{facade::positions, jumps, options_text, retention::SUBTRACTED_SEGMENTS_MAX};
 use tokio_postgres::{Row, types::Type};
 
 use super::{
@@ -146,7 +146,9 @@ pub(crate) async fn retain(session: &Session, step: &Retain) -> Result<AdminOutc
             resume_after = Some(count(row, 3)? - 1);
         }
     }
-    Ok(AdminOutcome::Retained { starts: advance_to_found(session, &rows).await?, resume_after })
+    let starts = advance_to_found(session, &rows).await?;
+    let jumps = jumps::of_removal(session, step.queue, &starts).await?;
+    Ok(AdminOutcome::Retained { starts, resume_after, jumps })
 }
 
 pub(crate) async fn trim(session: &Session, step: &Trim) -> Result<Option<Trimmed>, QueryError> {
@@ -160,7 +162,9 @@ pub(crate) async fn trim(session: &Session, step: &Trim) -> Result<Option<Trimme
             unfinished.push(id(row, 0)?);
         }
     }
-    Ok(Some(Trimmed { starts: advance_to_found(session, &rows).await?, unfinished }))
+    let starts = advance_to_found(session, &rows).await?;
+    let jumps = jumps::of_removal(session, step.queue, &starts).await?;
+    Ok(Some(Trimmed { starts, unfinished, jumps }))
 }
 
 /// Moves the starts of partitions to these offsets, and returns the changes of all that exist.

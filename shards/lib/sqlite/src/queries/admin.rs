@@ -42,11 +42,14 @@ pub(crate) fn admin(connection: &Connection, admin: &Admin, appended_bytes: u64,
         Admin::Retain(step) => {
             let mut starts = Vec::new();
             let resume_after = retain::retain(connection, step, &mut starts, now_us)?;
-            Ok(AdminOutcome::Retained { starts, resume_after })
+            let jumps = retain::find_jumps(connection, step.queue, &starts, now_us)?;
+            Ok(AdminOutcome::Retained { starts, resume_after, jumps })
         }
-        Admin::Trim(step) => Ok(AdminOutcome::Trimmed(retain::trim(connection, step)?)),
+        Admin::Trim(step) => Ok(AdminOutcome::Trimmed(retain::trim(connection, step, now_us)?)),
         Admin::DeleteRecords(deletion) => {
-            Ok(AdminOutcome::RecordsDeleted(deletion.queue.clone(), retain::advance(connection, &deletion.starts)?))
+            let starts = retain::advance(connection, &deletion.starts)?;
+            let jumps = retain::find_jumps(connection, deletion.queue.id, &starts, now_us)?;
+            Ok(AdminOutcome::RecordsDeleted(deletion.queue.clone(), starts, jumps))
         }
         Admin::Reclaim { limit } => {
             Ok(AdminOutcome::Reclaimed { more: reclaim::reclaim(connection, *limit, appended_bytes)? })

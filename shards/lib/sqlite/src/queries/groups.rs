@@ -169,6 +169,7 @@ fn position(row: &Row<'_>, place: Place, now_us: i64) -> Result<GroupPosition> {
         group: columns::text(row, 9)?,
         row: if is_registered { Some(columns::group(row)?) } else { None },
         has_cursor: row.get(10)?,
+        next: columns::count(row, 19)?,
         pending: columns::count(row, 11)?,
         oldest_us,
         age_us: oldest_us.map(|oldest_us| (now_us - oldest_us).max(0)),

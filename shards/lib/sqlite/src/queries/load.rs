@@ -60,8 +60,8 @@ pub(crate) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
             )?)
         }
         Load::Candidates { queue, group, numbers, limit } => candidates(connection, *queue, group, numbers, *limit)?,
-        Load::Pending { queue, after, limit } => {
-            Loaded::Pending(at_once(pending::page(&File { connection, now_us }, *queue, *after, *limit))?)
+        Load::Pending { queue, span, limit } => {
+            Loaded::Pending(at_once(pending::page(&File { connection, now_us }, *queue, *span, *limit))?)
         }
         Load::Freed(queue, acks) => Loaded::Freed(at_once(pending::freed(&File { connection, now_us }, *queue, acks))?),
         Load::Cursor { partition, group } => Loaded::Cursor(cursor(connection, *partition, group)?),

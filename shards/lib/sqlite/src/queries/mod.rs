@@ -17,6 +17,7 @@ mod filter;
 mod groups;
 #[cfg(test)]
 mod growth;
+mod jumps;
 mod kafka_groups;
 mod kafka_transactions;
 mod keys;

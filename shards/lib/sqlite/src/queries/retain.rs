@@ -4,12 +4,13 @@
 
 use queen_model::{
     id::{PartitionId, QueueId},
+    jumps::Jumps,
     kafka::transactions::Visibility,
     retention::{Retain, StartChange, Trim, Trimmed},
 };
 use queen_storage::{
     facade::{positions, positions::Hold},
-    options_text,
+    jumps, options_text,
     retention::SUBTRACTED_SEGMENTS_MAX,
 };
 use rusqlite::{Connection, Result, Row, params};
@@ -103,7 +104,7 @@ pub(crate) fn retain(
     Ok(page.get(step.limit as usize - 1).map(|last| last.number))
 }
 
-pub(crate) fn trim(connection: &Connection, step: &Trim) -> Result<Option<Trimmed>> {
+pub(crate) fn trim(connection: &Connection, step: &Trim, now_us: i64) -> Result<Option<Trimmed>> {
     let sql = "SELECT options FROM queue WHERE id = ?1";
     let options: Option<String> = connection.first(sql, [step.queue.0], |row| row.get(0))?;
     let Some(limit_bytes) = options.and_then(|text| options_text::read(&text).size_limit_bytes()) else {
@@ -127,7 +128,18 @@ pub(crate) fn trim(connection: &Connection, step: &Trim) -> Result<Option<Trimme
             trimmed.unfinished.push(id);
         }
     }
+    trimmed.jumps = find_jumps(connection, step.queue, &trimmed.starts, now_us)?;
     Ok(Some(trimmed))
+}
+
+/// What groups have missed, now that these starts have moved.
+pub(crate) fn find_jumps(
+    connection: &Connection,
+    queue: QueueId,
+    starts: &[StartChange],
+    now_us: i64,
+) -> Result<Option<Box<Jumps>>> {
+    at_once(jumps::of_removal(&File { connection, now_us }, queue, starts))
 }
 
 /// Moves the starts of partitions to these offsets, and returns the changes of all that exist.

@@ -81,7 +81,8 @@ impl Steps {
             after = next.unwrap_or(after);
             Ok(next.is_some())
         })?;
-        Ok(AdminOutcome::Retained { starts, resume_after: more.then_some(after) })
+        let jumps = retain::find_jumps(connection, first.queue, &starts, now_us)?;
+        Ok(AdminOutcome::Retained { starts, resume_after: more.then_some(after), jumps })
     }
 }
 

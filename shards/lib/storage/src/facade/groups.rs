@@ -24,6 +24,7 @@ use crate::facade::{
     ChangeCursors, CursorGroups, CursorMoves, CursorOffsets, FacadeQueries, FindUnstable, IdleCursorGroups,
     NewestKeyTime, QueueById, QueueByName, ReadClock, SampleKeys, StageOffsets, WriteCursors,
 };
+use crate::jumps::BeforeSeek;
 
 type Groups = Vec<(Arc<str>, Option<Presence>)>;
 
@@ -165,7 +166,7 @@ pub async fn list<D: FacadeQueries>(db: &D, ListGroups { tenant, name }: &ListGr
     Ok(groups.into_iter().collect())
 }
 
-fn has_members(presence: Option<&Presence>) -> bool {
+pub(crate) fn has_members(presence: Option<&Presence>) -> bool {
     presence.is_some_and(|presence| presence.members > 0)
 }
 
@@ -187,9 +188,13 @@ pub async fn idle<D: FacadeQueries>(db: &D, list: &ListIdle) -> Result<Vec<Group
 
 /// Does one step of an operator's change.
 pub async fn change<D: FacadeQueries>(db: &D, step: &GroupStep) -> Result<GroupChanged, D::Error> {
-    let changed = change_offsets(db, step).await?;
+    let before = BeforeSeek::read(db, &step.change).await?;
+    let mut changed = change_offsets(db, step).await?;
     if step.after.is_none() {
         drop_staged(db, &step.change).await?;
+    }
+    if let Some(before) = before {
+        changed.jumps = Some(before.jumps(db).await?);
     }
     Ok(changed)
 }

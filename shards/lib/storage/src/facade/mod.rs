@@ -32,6 +32,8 @@ use queen_model::{
     row::QueueRow,
 };
 
+use crate::jumps::Delivered;
+
 queen_contracts::queries! {
     /// A database that has all of these queries. Keys are those of the facades' namespace, and groups are as their cursors say.
     trait FacadeQueries;
@@ -58,6 +60,10 @@ queen_contracts::queries! {
     PartitionsAfter { queue: QueueId, after: u64, limit: u32 } -> Vec<Partition>;
     /// The offsets of those partitions that open transactions hold back.
     CountUnstable { queue: QueueId, after: u64, limit: u32 } -> u64;
+    /// Some partitions of a queue, or the one with this name.
+    PartitionIds<'a> { queue: QueueId, name: Option<&'a str>, limit: u32 } -> Vec<PartitionId>;
+    /// How far partitions have been delivered to one group, or to all. Those that are gone are left out.
+    ReadDelivered<'a> { partitions: &'a [PartitionId], group: Option<&'a str> } -> Vec<Delivered>;
     /// How many of a queue's partitions come before a number.
     PartitionRank { queue: QueueId, number: u64 } -> u64;
     /// What a reader has yet to consume from each of these offsets on. Partitions that are gone are left out.

@@ -27,6 +27,7 @@ use crate::facade::{
     CursorMoves, CursorPage, FacadeQueries, LagsFrom, PartitionRank, PartitionsAfter, QueueById, QueueByName,
     ReadClock, SampleKeys,
 };
+use crate::jumps::Delivered;
 
 /// The most messages that a cursor counts as consumed.
 const CONSUMED_MAX: u64 = 1 << 40;
@@ -187,6 +188,7 @@ async fn lay_over<D: FacadeQueries>(
                 group: Arc::clone(&group),
                 row: Some(registration.clone()),
                 has_cursor: matches!(keyed, Keyed::At(_)),
+                next: keyed.offset()?,
                 pending: lag.pending,
                 oldest_us: lag.oldest_us,
                 age_us: lag.age_us,
@@ -342,6 +344,40 @@ pub async fn survey<D: FacadeQueries>(db: &D, page: &SurveyPage, found: &mut Sur
         }));
     }
     found.groups.sort_by_key(|of| of.queue);
+    Ok(())
+}
+
+/// Whether any group has keys in a queue.
+pub(crate) async fn has_keys<D: FacadeQueries>(db: &D, queue: &QueueRow) -> Result<bool, D::Error> {
+    Ok(!Prefixes::read(db, &[queue.tenant], None).await?.of(queue.tenant, &queue.name).is_empty())
+}
+
+/// Corrects how far partitions have been delivered to the groups that have keys.
+pub(crate) async fn correct_delivered<D: FacadeQueries>(
+    db: &D,
+    queue: &QueueRow,
+    rows: &mut [Delivered],
+) -> Result<(), D::Error> {
+    let prefixes = Prefixes::read(db, &[queue.tenant], None).await?;
+    let prefixes = prefixes.of(queue.tenant, &queue.name);
+    if prefixes.is_empty() {
+        return Ok(());
+    }
+    let (mut partitions, wanted) = (offsets::indexable(db, queue).await?, rows.iter().map(|row| row.partition));
+    // Ranks need consecutive partitions.
+    if offsets::indexing(queue, &partitions) == Indexing::Numbered {
+        let wanted: HashSet<_> = wanted.collect();
+        partitions.retain(|partition| wanted.contains(&partition.id));
+    }
+    for Overlay { group, partitions } in overlays(db, queue, &prefixes, &partitions).await? {
+        for row in &mut *rows {
+            let Some(&keyed) = partitions.get(&row.partition) else { continue };
+            if keyed != Keyed::Unread || row.groups.iter().all(|(name, _)| *name != group) {
+                row.groups.retain(|(name, _)| *name != group);
+                row.groups.extend(keyed.offset().filter(|_| keyed != Keyed::Hidden).map(|at| (Arc::clone(&group), at)));
+            }
+        }
+    }
     Ok(())
 }
 

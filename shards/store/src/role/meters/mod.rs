@@ -113,6 +113,7 @@ impl Role {
                 self.database.is_shared(),
             );
         }
+        self.log.replays().set_overdue(watches.values_mut().flat_map(Watch::take_partitions));
         self.meters.watches = Rc::new(watches);
     }
 }
@@ -138,7 +139,7 @@ async fn look_at(
     before: Option<&Watch>,
     retries: &Arc<SplitRetries>,
 ) -> Result<Watch, StoreFailure> {
-    let (mut watch, mut next) = (Watch::new(target, &queue.options), Some(0));
+    let (mut watch, mut next) = (Watch::new(queue.id, target, &queue.options), Some(0));
     while let Some(after) = next {
         let (queue, retries) = (Box::new(queue.clone()), Arc::clone(retries));
         let (now_us, page) = database.query(ListUndelivered { queue, retries, after, limit: PAGE_ROWS }).await?;

@@ -3,10 +3,11 @@
 //! If a group's next message in a partition is too old, all that it has left there count. But a group that reads what is older
 //! than itself, or than where it has been before, is replaying. That counts only once it stops moving.
 
-use std::sync::Arc;
+use std::{mem, sync::Arc};
 
 use hashbrown::HashMap;
-use queen_model::{groups::GroupPosition, options::QueueOptions};
+use queen_log::replays::Overdue;
+use queen_model::{groups::GroupPosition, id::QueueId, options::QueueOptions};
 use queen_sla::Target;
 
 /// A message is overdue this long after the target. Otherwise a look would often catch one on its way, and a broker that
@@ -19,8 +20,12 @@ const COMMIT_GRACE_US: u64 = 60_000_000;
 /// For how long a replay may stand still.
 const REPLAY_PAUSE_US: u64 = 10_000_000;
 
+/// In how many partitions of a group the overdue messages are remembered, in case of a seek at another broker.
+const PARTITIONS_MAX: usize = 1000;
+
 /// One look at a queue.
 pub(super) struct Watch {
+    queue: QueueId,
     target: Target,
     overdue_after_us: u64,
     commit_grace_us: u64,
@@ -40,6 +45,7 @@ struct Group {
     /// The messages that are overdue by its position, and those among them that no pending commit explains.
     late: u64,
     surely_late: u64,
+    partitions: Vec<Overdue>,
     replay: Replay,
 }
 
@@ -53,12 +59,12 @@ struct Replay {
 }
 
 impl Watch {
-    pub(super) fn new(target: Target, options: &QueueOptions) -> Self {
-        let is_topic = options.topic.partitions.is_some() || options.topic.indexing.is_some();
+    pub(super) fn new(queue: QueueId, target: Target, options: &QueueOptions) -> Self {
         Self {
+            queue,
             target,
             overdue_after_us: target.within_us() + options.delay_us() + GRACE_US,
-            commit_grace_us: if is_topic { COMMIT_GRACE_US } else { 0 },
+            commit_grace_us: if options.is_topic() { COMMIT_GRACE_US } else { 0 },
             at_us: i64::MAX,
             groups: HashMap::new(),
             overdue: 0,
@@ -82,6 +88,13 @@ impl Watch {
         self.overdue
     }
 
+    /// Takes where the overdue messages of each group begin.
+    pub(super) fn take_partitions(&mut self) -> impl Iterator<Item = ((QueueId, Arc<str>), Vec<Overdue>)> {
+        let late = self.groups.iter_mut().filter(|(_, group)| group.exists && !group.partitions.is_empty());
+        let queue = self.queue;
+        late.map(move |(name, group)| ((queue, Arc::clone(name)), mem::take(&mut group.partitions)))
+    }
+
     /// Adds a page of positions. `before` is the last look at the queue.
     pub(super) fn add(&mut self, rows: &[GroupPosition], now_us: i64, before: Option<&Self>) {
         self.at_us = self.at_us.min(now_us);
@@ -103,6 +116,10 @@ impl Watch {
                 replay.is_leased |= row.is_leased;
             } else {
                 group.late += row.pending;
+                if group.partitions.len() < PARTITIONS_MAX {
+                    let from = row.next.max(row.run_end.unwrap_or(0));
+                    group.partitions.push(Overdue { partition: row.id, from, read_us: now_us });
+                }
                 // Only pops leave a run.
                 let is_sure = overdue_us >= self.commit_grace_us || row.run_end.is_some();
                 group.surely_late += if is_sure { row.pending } else { 0 };
@@ -164,6 +181,7 @@ mod tests {
                 group,
                 row,
                 has_cursor,
+                next: 0,
                 pending,
                 oldest_us,
                 age_us,
@@ -173,7 +191,7 @@ mod tests {
                 run_end,
                 delayed_until_us: None,
             };
-            let mut watch = Watch::new(Target::parse("99% within 2s").expect("a target"), options);
+            let mut watch = Watch::new(QueueId::default(), Target::parse("99% within 2s").expect("a target"), options);
             watch.add(&[row], now_s * SECOND_US, before.as_ref());
             watch.compare(before.as_ref());
             watch.settle(unread, false);

@@ -29,7 +29,7 @@ use queen_model::{
     },
     key::{KeyName, KeyRange},
     letter::{LetterList, LetterPlace, LetterSelection},
-    options::{Change, OptionsPatch},
+    options::{Change, OptionsPatch, SLA},
     read::ChangedEntry,
     retention::{QueueName, RecordDeletion, Retain, Trim},
     row::{DeadLetter, PartitionRow},
@@ -258,7 +258,7 @@ impl Subject<'_> {
             Load::PartitionById(partition),
             Load::Partitions { queue, after: 0, limit: 5 },
             Load::Candidates { queue, group: "g".into(), numbers: vec![0..=0, 1..=i64::MAX.cast_unsigned()], limit: 5 },
-            Load::Pending { queue, after: 0, limit: 5 },
+            Load::Pending { queue, span: queen_model::bound::Span::ALL, limit: 5 },
             Load::Group { queue, group: "g".into() },
             Load::Cursor { partition, group: "g".into() },
             Load::Segments { partition, from: 0, max_bytes: 10_000, limit: 3 },
@@ -531,7 +531,9 @@ impl Subject<'_> {
     }
 
     async fn limit_size(&self, name: &str, bytes: i64) {
-        let patch = Box::new(OptionsPatch { retention_bytes: Change::Set(bytes), ..OptionsPatch::default() });
+        let mut patch = Box::new(OptionsPatch { retention_bytes: Change::Set(bytes), ..OptionsPatch::default() });
+        // With a target, the jobs also read what the groups miss.
+        patch.topic.configs.push((SLA.into(), Some("99% within 1s".into())));
         self.meter
             .admin(1, Admin::Configure { id: id(), must_exist: false, tenant: TENANT, name: name.into(), patch })
             .await;

@@ -45,7 +45,11 @@ async fn step(rig: &Rig, partition: &PartitionRow, age_h: Option<i64>, consumed_
 }
 
 fn moved_start(partition: &PartitionRow, before: u64, after: u64) -> AdminOutcome {
-    AdminOutcome::Retained { starts: vec![StartChange { partition: partition.id, before, after }], resume_after: None }
+    AdminOutcome::Retained {
+        starts: vec![StartChange { partition: partition.id, before, after }],
+        resume_after: None,
+        jumps: None,
+    }
 }
 
 /// Runs a step that frees space. Returns whether there may be more.
@@ -79,7 +83,7 @@ pub async fn old_messages_are_hidden_at_once_and_removed_later(rig: &Rig) {
     let now = rig.partition_now(partition.id).await.expect("there");
     assert_eq!((now.log_start, now.next), (6, 12));
     assert_eq!(rig.load(Load::OffsetAt { partition: partition.id, stamp_us: 0 }).await, Loaded::Offset(6));
-    let nothing = AdminOutcome::Retained { starts: Vec::new(), resume_after: None };
+    let nothing = AdminOutcome::Retained { starts: Vec::new(), resume_after: None, jumps: None };
     assert_eq!(step(rig, &partition, Some(4), None).await, nothing);
     for _ in 0..2 {
         reclaim(rig, 100).await;
@@ -109,7 +113,7 @@ pub async fn the_newest_segment_is_emptied_and_still_guards_the_head(rig: &Rig) 
 
 pub async fn consumed_messages_are_removed_once_every_group_is_past_them(rig: &Rig) {
     let partition = aged(rig, "q", &[5, 4, 3]).await;
-    let nothing = AdminOutcome::Retained { starts: Vec::new(), resume_after: None };
+    let nothing = AdminOutcome::Retained { starts: Vec::new(), resume_after: None, jumps: None };
     assert_eq!(step(rig, &partition, None, Some(1)).await, nothing, "no group, nothing consumed");
     let cursors = vec![cursor(&partition, "fast", 9), cursor(&partition, "slow", 4)];
     rig.commit(Batch { cursors, ..Batch::default() }).await;
@@ -141,7 +145,7 @@ pub async fn limited_steps_go_on_until_every_partition_is_done(rig: &Rig) {
     let (mut removed, mut next) = (0, Some(0));
     while let Some(after) = next {
         let retain = Retain { queue, after, age_us: Some(0), consumed_age_us: None, limit: 2 };
-        let AdminOutcome::Retained { starts, resume_after } = rig.admin(Admin::Retain(retain)).await else {
+        let AdminOutcome::Retained { starts, resume_after, .. } = rig.admin(Admin::Retain(retain)).await else {
             panic!("retained")
         };
         assert!(starts.len() <= 2 && starts.iter().all(|start| start.after - start.before <= 6), "{starts:?}");

@@ -19,7 +19,7 @@ use crate::rig::{BODY_BYTES, Rig, STORED_BYTES, TENANT, append, body, id};
 pub async fn delete_below(rig: &Rig, partition: PartitionId, start: u64) -> Option<(u64, u64)> {
     let queue = QueueName { id: id(), tenant: TENANT, name: "q".into() };
     match rig.admin(Admin::DeleteRecords(Arc::new(RecordDeletion { queue, starts: vec![(partition, start)] }))).await {
-        AdminOutcome::RecordsDeleted(_, starts) => starts.first().map(|change| (change.before, change.after)),
+        AdminOutcome::RecordsDeleted(_, starts, _) => starts.first().map(|change| (change.before, change.after)),
         other => panic!("{other:?}"),
     }
 }
@@ -71,7 +71,10 @@ pub async fn a_segment_that_holds_the_start_stays_until_it_has_aged(rig: &Rig) {
     assert_eq!(rig.load(Load::OffsetAt { partition: partition.id, stamp_us: 0 }).await, Loaded::Offset(7));
     let step = Retain { queue: partition.queue, after: 0, age_us: Some(0), consumed_age_us: None, limit: 10 };
     let starts = vec![StartChange { partition: partition.id, before: 7, after: 10 }];
-    assert_eq!(rig.admin(Admin::Retain(step)).await, AdminOutcome::Retained { starts, resume_after: None });
+    assert_eq!(
+        rig.admin(Admin::Retain(step)).await,
+        AdminOutcome::Retained { starts, resume_after: None, jumps: None }
+    );
     reclaim(rig, 100).await;
     assert_eq!(rig.count(STORED_BYTES), 0);
 }
@@ -108,7 +111,7 @@ pub async fn a_trim_obeys_the_limit_that_is_stored_now(rig: &Rig) {
     assert_eq!(trim(rig, &partition, 10).await, Some(Trimmed::default()));
     configure(rig, size_limit(1)).await;
     let starts = vec![StartChange { partition: partition.id, before: 0, after: 2 }];
-    assert_eq!(trim(rig, &partition, 10).await, Some(Trimmed { starts, unfinished: Vec::new() }), "the newest stays");
+    assert_eq!(trim(rig, &partition, 10).await, Some(Trimmed { starts, ..Trimmed::default() }), "the newest stays");
     rig.admin(Admin::Delete { tenant: TENANT, name: "q".into() }).await;
     assert_eq!(trim(rig, &partition, 10).await, None);
 }

@@ -302,7 +302,7 @@ impl Store {
                 log_start: self.partitions.get(partition).map_or(0, |row| row.log_start),
             },
             Load::KafkaMembers(_) => Loaded::KafkaMembers(false),
-            Load::Pending { queue, after, .. } => Loaded::Pending(self.pending_page(*queue, *after)),
+            Load::Pending { queue, span, .. } => Loaded::Pending(self.pending_page(*queue, *span)),
             Load::Freed(queue, acks) => Loaded::Freed(self.pending(*queue, &[]) - self.pending(*queue, acks)),
             Load::FacadeUse(_) => Loaded::FacadeUse(queen_model::kafka::groups::FacadeUse::default()),
             Load::Clock => Loaded::Clock(now_us),
@@ -703,7 +703,7 @@ impl Store {
             Admin::Trim(step) => AdminOutcome::Trimmed(self.trim(step, now_us)),
             Admin::DeleteRecords(deletion) => {
                 let starts = deletion.starts.iter().filter_map(|&(id, start)| self.move_start(id, start, now_us));
-                AdminOutcome::RecordsDeleted(deletion.queue.clone(), starts.collect())
+                AdminOutcome::RecordsDeleted(deletion.queue.clone(), starts.collect(), None)
             }
             Admin::Reclaim { .. } => AdminOutcome::Reclaimed { more: false },
             Admin::Group(step) => AdminOutcome::Group(self.change_group(step, now_us)),
@@ -855,7 +855,7 @@ impl Store {
             }
             starts.extend(self.move_start(id, start, now_us).filter(|change| change.after > change.before));
         }
-        AdminOutcome::Retained { starts, resume_after: None }
+        AdminOutcome::Retained { starts, resume_after: None, jumps: None }
     }
 
     /// Removes one segment of each partition at most, so that the log has to ask again.

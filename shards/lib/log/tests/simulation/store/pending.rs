@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use queen_model::{
-    bound::{PendingPage, PlannedAcks},
+    bound::{PendingPage, PlannedAcks, Span},
     id::QueueId,
     row::{PartitionRow, QUEUE_MODE},
 };
@@ -17,9 +17,12 @@ impl Store {
     }
 
     /// Its pages have two partitions, so that most counts take several.
-    pub(super) fn pending_page(&self, queue: QueueId, after: u64) -> PendingPage {
-        let mut rows: Vec<_> =
-            self.partitions.values().filter(|row| row.queue == queue && row.number > after).collect();
+    pub(super) fn pending_page(&self, queue: QueueId, span: Span) -> PendingPage {
+        let mut rows: Vec<_> = self
+            .partitions
+            .values()
+            .filter(|row| row.queue == queue && row.number > span.after && row.number <= span.last)
+            .collect();
         rows.sort_by_key(|row| row.number);
         rows.truncate(2);
         let groups = rows.iter().flat_map(|row| self.backlogs(row)).filter(|(group, _)| &**group != QUEUE_MODE);
@@ -27,7 +30,14 @@ impl Store {
             messages: rows.iter().map(|row| self.pending_in(row, &[])).sum(),
             unstable: 0,
             groups: groups.collect(),
-            last: rows.get(1).map(|row| row.number),
+            busy: rows
+                .iter()
+                .filter(|row| self.pending_in(row, &[]) > 0)
+                .map(|row| Span::of(row.number))
+                .reduce(Span::join),
+            registered: self.groups_of(queue).into_iter().map(|row| row.group).collect(),
+            has_keys: false,
+            rest: rows.get(1).and_then(|row| span.rest(row.number)),
         }
     }
 
