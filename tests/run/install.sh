@@ -48,6 +48,7 @@ need_debian() {
     command -v node >/dev/null || missing+=(nodejs)
     compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || missing+=(faketime)
     PATH="$PATH:/usr/sbin" command -v pgbouncer >/dev/null || missing+=(pgbouncer)
+    PATH="$PATH:/usr/sbin" command -v haproxy >/dev/null || missing+=(haproxy)
     compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || command -v initdb >/dev/null || missing+=(postgresql)
     ((${#missing[@]} == 0)) || install_debian "${missing[@]}"
 }
