@@ -123,7 +123,7 @@ def test_many_rules_are_made_listed_and_removed_within_the_limits_of_a_request(s
         results = site.admin.ask(request("DeleteAcls", filters=[acl_filter()] * count)).filter_results
         assert {result.error_code for result in results} == {POLICY_VIOLATION}
     assert list_rules(site.admin) == remove_rules(site.admin) == sorted(rules[1:])
-    wait_for_audit(tmp_path, "DeleteAcls", "9900 more rules")
+    eventually("each rule twice in the audit log", lambda: (tmp_path / "audit").read_text().count("topic-") == 20_000)
 
 
 def upsertion(name, mechanism=SHA_256, iterations=4096, **fields):

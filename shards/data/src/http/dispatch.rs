@@ -225,7 +225,7 @@ impl Edge {
             admitted = Some(tenant);
             rt::set_tenant(tenant.turn_key());
             if let Some(audit) = audit(&frame) {
-                audit.set_tenant(tenant);
+                audit.admit(tenant, request);
             }
             if matches!(route.surface(), Surface::Ephemeral | Surface::Durable)
                 && !caller.is_operator()

@@ -12,7 +12,7 @@ use crate::{
     output::{
         Listing,
         cells::{self, plain},
-        confirm, counted,
+        confirm, counted, note,
     },
     user::user_name,
 };
@@ -137,8 +137,8 @@ pub(crate) struct Rules {
     #[arg(long)]
     prefix: bool,
     /// Only from this IP address
-    #[arg(long)]
-    host: Option<IpAddr>,
+    #[arg(long, value_parser = not_empty)]
+    host: Option<String>,
 }
 
 fn operation(text: &str) -> std::result::Result<&'static str, String> {
@@ -149,8 +149,9 @@ fn operation(text: &str) -> std::result::Result<&'static str, String> {
 impl Rules {
     /// The rules in the form of the API.
     fn list(&self, permission: &str) -> Result<Vec<Value>> {
-        self.check()?;
-        let host = self.host.map_or_else(|| "*".to_owned(), |host| host.to_string());
+        self.check_options()?;
+        let host = self.host.as_deref().unwrap_or("*");
+        let host = host.parse::<IpAddr>().map_or_else(|_| host.to_owned(), |address| address.to_string());
         let pattern = if self.prefix { "prefixed" } else { "literal" };
         let mut rules = Vec::new();
         let mut add = |operations: &[&str], resource_type, names: &[String], pattern| {
@@ -195,16 +196,23 @@ impl Rules {
         Ok(rules)
     }
 
-    fn check(&self) -> Result {
+    /// Only new rules are checked, so that one that came another way can be removed.
+    fn check_names(&self) -> Result {
+        if self.host.as_ref().is_some_and(|host| host.parse::<IpAddr>().is_err()) {
+            return Err(Error::Usage("--host takes one IP address: a range or a name would match nobody".into()));
+        }
         let named = [&self.producer, &self.consumer, &self.queue, &self.group, &self.transactional_id];
         let mut names = named
             .into_iter()
             .flatten()
             .filter(|name| self.prefix || *name != "*")
             .chain(self.keys.iter().filter(|keys| *keys != "*"));
-        let fault = if let Some(name) = names.find(|name| name.ends_with('*')) {
-            format!("{name:?} would match only that very name: leave out the *, and use --prefix")
-        } else if self.operation.is_empty() && !self.group.is_empty() && self.consumer.is_empty() {
+        let Some(name) = names.find(|name| name.ends_with('*')) else { return Ok(()) };
+        Err(Error::Usage(format!("{name:?} would match only that very name: leave out the *, and use --prefix")))
+    }
+
+    fn check_options(&self) -> Result {
+        let fault = if self.operation.is_empty() && !self.group.is_empty() && self.consumer.is_empty() {
             "--group needs --consumer or --operation".to_owned()
         } else if self.operation.is_empty() && !self.transactional_id.is_empty() && self.producer.is_empty() {
             "--transactional-id needs --producer or --operation".to_owned()
@@ -251,13 +259,19 @@ fn with_query(request: Request, members: &Value) -> Request {
 }
 
 fn add(context: &Context, wanted: &Rules, permission: &str) -> Result {
+    wanted.check_names()?;
     let (user, rules) = (&wanted.user, wanted.list(permission)?);
     if rules.is_empty() {
         return Err(Error::Usage(format!("say what to {permission}: --producer, --consumer or --operation")));
     }
     let added: Value = context.client.call(&Request::post(RULES, json!({ "rules": rules }).to_string()))?;
+    note_warnings(&added);
     crate::user::warn_unless_it_applies(context, user, permission == "deny");
     context.report(&added, || cells::table(cells::elements(&added["rules"]), &COLUMNS))
+}
+
+fn note_warnings(answer: &Value) {
+    cells::elements(&answer["warnings"]).iter().for_each(|warning| note(&format!("warning: {}", plain(warning))));
 }
 
 fn list(context: &Context, filter: &Value) -> Result {
@@ -265,6 +279,7 @@ fn list(context: &Context, filter: &Value) -> Result {
     loop {
         let request = with_query(Request::get(RULES), filter).with("limit", Some("10000"));
         let page: Value = context.client.call(&request.with("offset", Some(&offset.to_string())))?;
+        note_warnings(&page);
         let rules = cells::elements(&page["rules"]);
         rules.iter().try_for_each(|rule| listing.add(rule.clone()))?;
         offset += rules.len() as u64;

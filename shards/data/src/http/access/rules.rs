@@ -3,8 +3,8 @@
 use std::{net::IpAddr, rc::Rc};
 
 use queen_auth::{
-    Access, CLUSTER_NAME, Edit, NameMatch, Operation, Pattern, Permission, Reason, Resource, ResourceType, Rule,
-    RuleFilter,
+    Access, ApiKey, CLUSTER_NAME, Edit, NameMatch, Operation, Pattern, Permission, Reason, Resource, ResourceType,
+    Rule, RuleFilter,
 };
 use queen_runtime as rt;
 use serde::Deserialize;
@@ -19,6 +19,9 @@ use crate::{
     },
     shard::error::ApiError,
 };
+
+/// The most warnings in one answer.
+const WARNINGS_MAX: usize = 100;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -104,7 +107,7 @@ impl Edge {
         Ok(call.show_table(&by, move |_, table| {
             let mut rules: Vec<&Rule> = table.rules(&filter).map(|rule| &**rule).collect();
             queen_coop::sort(&mut rules, |a, b| (&a.principal, a).cmp(&(&b.principal, b)));
-            Ok(rules_json(rules.len(), rules.into_iter().skip(offset).take(limit)))
+            Ok(rules_json_with_warnings(rules.len(), rules.iter().copied().skip(offset).take(limit)))
         }))
     }
 
@@ -124,11 +127,17 @@ impl Edge {
                 return Err(ApiError::bad_request(format_args!("`rules` may have {PAGE_ITEMS_MAX} items")));
             }
             let rules: Vec<_> = rules.into_iter().map(RuleBody::into_rule).collect();
-            Ok((reply(200, &rules_json(rules.len(), rules.iter())), rules.into_iter().map(Edit::AddRule).collect()))
+            let added = rules_json_with_warnings(rules.len(), rules.iter());
+            let warning = added["warnings"][0].as_str().map(str::to_owned);
+            Ok((reply(200, &added), warning, rules.into_iter().map(Edit::AddRule).collect()))
         });
         Ok(call.respond_with(async move {
-            let (added, edits) = planned.await?;
-            edge.edit_all(&by, edits).await.map(|_| added)
+            let (added, warning, edits) = planned.await?;
+            edge.edit_all(&by, edits).await?;
+            if let Some(warning) = warning {
+                tracing::warn!(tenant = %by.tenant(), "{}", ApiKey::redact(&warning));
+            }
+            Ok(added)
         }))
     }
 
@@ -202,4 +211,14 @@ fn weakest_role(operation: Operation, resource: Resource<'_>) -> Access {
 fn rules_json<'r>(total: usize, rules: impl Iterator<Item = &'r Rule>) -> Value {
     let rules = rules.inspect(|_| queen_coop::spend(2)).map(|rule| json!(rule));
     Value::from_iter([("rules", Value::from_iter(rules)), ("total", total.into())])
+}
+
+/// The same for rules that are in force, with their warnings.
+fn rules_json_with_warnings<'r>(total: usize, rules: impl Iterator<Item = &'r Rule> + Clone) -> Value {
+    let mut answer = rules_json(total, rules.clone());
+    let warnings = Vec::from_iter(rules.inspect(|_| queen_coop::spend(1)).filter_map(Rule::warning).take(WARNINGS_MAX));
+    if !warnings.is_empty() {
+        answer["warnings"] = warnings.into();
+    }
+    answer
 }

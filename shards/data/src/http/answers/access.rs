@@ -87,7 +87,11 @@ const RULE: Kind = shape(
 pub(super) const RULES: Kind = shape(
     "Rules",
     "The rules that were asked for, added or removed.",
-    &[always("rules", List(&RULE), "At most 10,000 of them."), always("total", Count, "How many there are.")],
+    &[
+        always("rules", List(&RULE), "At most 10,000 of them."),
+        always("total", Count, "How many there are."),
+        maybe("warnings", List(&Text), "About added or listed rules that match less than they seem to. At most 100."),
+    ],
 );
 
 pub(super) const WHY: Kind = shape(

@@ -126,6 +126,30 @@ impl Rule {
         self.host.parse().ok().map(|address: IpAddr| address.to_canonical())
     }
 
+    /// A sentence for whoever stores or lists it, if it matches less than it seems to.
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        let is_padded = |text: &str| text.trim() != text;
+        let cause = match self.user() {
+            None => "matches nobody: a principal is User:NAME or User:*",
+            _ if self.host != WILDCARD && self.address().is_none_or(|address| address.is_unspecified()) => {
+                "matches nobody: a host is * or the IP address of one client, not a range or a name"
+            }
+            Some(user) if user != WILDCARD && user.contains(WILDCARD) => {
+                "takes the * in its principal literally: only User:* is a wildcard"
+            }
+            _ if self.name.contains(WILDCARD) && !self.is_for_all_names() => {
+                "takes the * in its name literally: use a prefixed rule without it, or the literal name * for all"
+            }
+            _ if self.is_for_keys() && self.pattern == Pattern::Literal && self.name.ends_with('/') => {
+                "does not match the keys below its name: use a prefixed rule"
+            }
+            Some(user) if is_padded(user) || is_padded(&self.name) => "takes the spaces around a name literally",
+            Some(_) => return None,
+        };
+        Some(format!("the rule `{self}` {cause}"))
+    }
+
     /// What is wrong with it, if it cannot be stored.
     pub(super) fn flaw(&self) -> Option<String> {
         if [&self.name, &self.principal, &self.host].iter().any(|text| text.len() > TEXT_BYTES_MAX) {

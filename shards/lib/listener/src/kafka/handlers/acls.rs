@@ -15,6 +15,9 @@ use super::{
     pacing,
     users::{invalid, too_large},
 };
+use crate::audit::TEXT_BYTES_MAX;
+
+const LOG_TARGET: &str = "queen_data::kafka::handlers::acls";
 
 const NO_AUTHORIZER: &str = "No Authorizer is configured.";
 
@@ -25,8 +28,9 @@ const MATCH: i8 = 2;
 /// The most filters of a DeleteAcls request. Each may have to read all rules.
 const FILTERS_MAX: usize = 1000;
 
-/// How many of the rules that a filter has removed get a line of their own in the audit log.
-const AUDITED_RULES_MAX: usize = 100;
+/// How many of the rules that a filter has removed get a line of their own in the audit log. The others share lines, or
+/// they would overflow its queue.
+const OWN_AUDIT_LINES_MAX: usize = 100;
 
 pub(super) async fn serve_describe(call: Call<'_, impl Host>, request: describe_acls::Request<'_>) -> Frame {
     describe(call, request).await.unwrap_or_else(|KafkaError { code, message }| {
@@ -127,11 +131,15 @@ async fn create(
     }
     let rules = pacing::collect(creations.iter().map(rule_of)).await;
     let edits = pacing::collect(rules.iter().map(|rule| rule.clone().map(Edit::AddRule))).await;
-    let mut errors = Vec::with_capacity(rules.len());
+    let (mut errors, mut warning) = (Vec::with_capacity(rules.len()), None);
     for (rule, outcome) in rules.into_iter().zip(call.edit(&principal, edits).await) {
+        warning = warning.or_else(|| rule.as_ref().ok().filter(|_| outcome.is_ok())?.warning());
         let error = outcome.err().unwrap_or_default();
         call.audit_paced(&rule.map(|rule| rule.to_string()).unwrap_or_default(), error.code).await;
         errors.push(error);
+    }
+    if let Some(warning) = warning {
+        tracing::warn!(target: LOG_TARGET, tenant = %call.tenant, "{warning}");
     }
     Ok(errors)
 }
@@ -196,11 +204,14 @@ async fn delete(call: Call<'_, impl Host>, filters: &[delete_acls::Filter<'_>]) 
 }
 
 async fn audit_removal(call: Call<'_, impl Host>, rules: &[Rule]) {
-    for rule in rules.iter().take(AUDITED_RULES_MAX) {
-        call.audit_paced(&rule.to_string(), ErrorCode::NONE).await;
-    }
-    if let Some(more @ 1..) = rules.len().checked_sub(AUDITED_RULES_MAX) {
-        call.audit(&format!("{more} more rules"), ErrorCode::NONE);
+    let mut texts = rules.iter().map(Rule::to_string).enumerate().peekable();
+    while let Some((at, mut line)) = texts.next() {
+        while at >= OWN_AUDIT_LINES_MAX
+            && let Some((_, next)) = texts.next_if(|(_, next)| line.len() + "; ".len() + next.len() <= TEXT_BYTES_MAX)
+        {
+            line.extend(["; ", &next]);
+        }
+        call.audit_paced(&line, ErrorCode::NONE).await;
     }
 }
 

@@ -69,7 +69,10 @@ use super::{
     throttle,
     topics::{Freshness, TopicCopy},
 };
-use crate::{audit::AUDIT_TARGET, net::budget::Charge};
+use crate::{
+    audit::{AUDIT_TARGET, TEXT_BYTES_MAX},
+    net::budget::Charge,
+};
 
 /// The maximum number of topics or groups that one request creates or deletes.
 const CHANGES_MAX: usize = 10_000;
@@ -521,6 +524,8 @@ impl<'c, H: Host> Call<'c, H> {
             Authority::Users(principal) => principal.identity().subject.as_deref(),
             _ => sasl.subject(),
         };
+        // A refused name may be anything.
+        let name_bytes_max = if outcome == ErrorCode::NONE { TEXT_BYTES_MAX } else { 255 };
         tracing::info!(
             target: AUDIT_TARGET,
             action = self.api.name(),
@@ -528,7 +533,7 @@ impl<'c, H: Host> Call<'c, H> {
             by,
             from = %self.client.address,
             tenant = %self.tenant,
-            name = &name[..name.floor_char_boundary(255)],
+            name = &name[..name.floor_char_boundary(name_bytes_max)],
             "administrative request"
         );
     }

@@ -16,7 +16,7 @@ pub(super) const NO_USERS: &str = "This needs a broker with QUEEN_USERS=true, an
 /// The memory that an entry of a list takes while the response is built, apart from its texts.
 const ENTRY_BYTES: usize = 250;
 
-/// What a line of the audit log costs of the budget.
+/// What a short line of the audit log costs of the budget.
 const AUDIT_UNITS: usize = 10;
 
 impl<H: Host> Call<'_, H> {
@@ -67,7 +67,7 @@ impl<H: Host> Call<'_, H> {
     /// Audits one of many changes.
     pub(super) async fn audit_paced(self, name: &str, outcome: ErrorCode) {
         self.audit(name, outcome);
-        queen_coop::spend(AUDIT_UNITS);
+        queen_coop::spend(AUDIT_UNITS * (1 + name.len() / 256));
         queen_runtime::yield_if_spent().await;
     }
 

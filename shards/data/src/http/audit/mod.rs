@@ -1,7 +1,10 @@
 //! The audit log: one line for each request that deletes, resets or reconfigures something. It says who sent the
 //! request, from where, what it asked for, and how it ended.
 
+mod rest;
+
 use std::{
+    borrow::Cow,
     cell::{Cell, OnceCell},
     net::SocketAddr,
     rc::Rc,
@@ -16,6 +19,7 @@ use queen_model::{
 };
 use queen_wire::http::Request;
 
+use self::rest::{Outcome, split_line};
 use super::{
     access::without_password,
     connection::{Extra, PendingResponse},
@@ -24,21 +28,43 @@ use super::{
 };
 use crate::shard::error::ApiError;
 
-/// The most bytes of a request's body that are logged.
-const BODY_BYTES_MAX: usize = 1024;
-
 /// A request whose outcome will be logged.
 #[derive(Debug)]
 pub(crate) struct AuditEntry {
     action: &'static str,
+    route: Route,
     path: Box<str>,
+    /// The beginning of the body.
     body: Box<str>,
+    /// The size of a body that takes more than one line.
+    body_bytes: Option<usize>,
+    /// Where the outcome goes, if the rest of the body waits for it.
+    rest: OnceCell<Rc<Outcome>>,
     client: Option<SocketAddr>,
     /// The caller, once the token is verified.
     caller: OnceCell<Rc<Identity>>,
     /// The tenant, once it is known.
     tenant: OnceCell<TenantId>,
     is_logged: Cell<bool>,
+}
+
+/// What may be shown of a request's body.
+fn shown_body<'r>(route: Route, request: &Request<'r>) -> Cow<'r, [u8]> {
+    match route {
+        Route::AddUser | Route::ChangeUser => without_password(request.body).into_bytes().into(),
+        _ => request.body.into(),
+    }
+}
+
+/// A part of a body without secrets, which may also be where they do not belong.
+fn redacted(part: &str, route: Route, outcome: &str) -> String {
+    let may_have_password = match route {
+        Route::AddUser | Route::ChangeUser => false,
+        // These refuse unknown members, and a queue may be named `password-resets`.
+        Route::AddRules | Route::PutClientQuota => outcome != "200",
+        route => route.surface() == Surface::Users,
+    };
+    if may_have_password && part.to_lowercase().contains("passw") { String::new() } else { ApiKey::redact(part) }
 }
 
 impl AuditEntry {
@@ -49,24 +75,23 @@ impl AuditEntry {
         client: impl FnOnce() -> Option<SocketAddr>,
     ) -> Option<Self> {
         route.is_audited().then(|| {
-            let mut entry = Self::of(route.name(), request, request.body, client());
+            let mut entry = Self::of(route.name(), route, request, &shown_body(route, request), client());
             if route.surface() == Surface::Users {
-                // A secret may also be where it does not belong.
-                if matches!(route, Route::AddUser | Route::ChangeUser) || entry.body.to_lowercase().contains("passw") {
-                    let shown = without_password(request.body);
-                    entry.body = shown[..shown.floor_char_boundary(BODY_BYTES_MAX)].into();
-                }
-                (entry.path, entry.body) = (ApiKey::redact(&entry.path).into(), ApiKey::redact(&entry.body).into());
+                entry.path = ApiKey::redact(&entry.path).into();
             }
             entry
         })
     }
 
-    fn of(action: &'static str, request: &Request<'_>, body: &[u8], client: Option<SocketAddr>) -> Self {
+    fn of(action: &'static str, route: Route, request: &Request<'_>, body: &[u8], client: Option<SocketAddr>) -> Self {
+        let (first, rest) = split_line(body);
         Self {
             action,
+            route,
             path: request.query.map_or_else(|| request.path.into(), |query| format!("{}?{query}", request.path).into()),
-            body: String::from_utf8_lossy(&body[..body.len().min(BODY_BYTES_MAX)]).into(),
+            body: String::from_utf8_lossy(first).into(),
+            body_bytes: (!rest.is_empty()).then_some(body.len()),
+            rest: OnceCell::new(),
             client,
             caller: OnceCell::new(),
             tenant: OnceCell::new(),
@@ -74,25 +99,38 @@ impl AuditEntry {
         }
     }
 
+    /// Notes that the caller has been let in. If the body lists what the request changes, all of it will be logged.
+    pub(crate) fn admit(&self, tenant: TenantId, request: &Request<'_>) {
+        self.set_tenant(tenant);
+        let has_list = matches!(
+            self.route,
+            Route::AddRules | Route::AddUser | Route::ChangeUser | Route::LogStart | Route::Redrive
+        );
+        if has_list && self.body_bytes.is_some() {
+            self.keep_rest(&shown_body(self.route, request));
+        }
+    }
+
     pub(crate) fn set_caller(&self, identity: Option<Rc<Identity>>) {
         let _already_known = identity.map(|identity| self.caller.set(identity));
     }
 
-    pub(crate) fn set_tenant(&self, tenant: TenantId) {
+    fn set_tenant(&self, tenant: TenantId) {
         let _already_known = self.tenant.set(tenant);
     }
 
     /// The request will be handled again, with an entry of its own.
     pub(crate) fn cancel(&self) {
         self.is_logged.set(true);
+        self.finish_rest(None);
     }
 
     /// Logs the outcome: the status of the response.
     pub(crate) fn log(&self, status: u16) {
-        self.log_outcome(&status.to_string());
+        self.log_outcome(&status.to_string(), (400..500).contains(&status));
     }
 
-    fn log_outcome(&self, outcome: &str) {
+    fn log_outcome(&self, outcome: &str, is_refused: bool) {
         if self.is_logged.replace(true) {
             return;
         }
@@ -104,9 +142,11 @@ impl AuditEntry {
             from = self.client.map(tracing::field::display),
             tenant = self.tenant.get().map(tracing::field::display),
             path = &*self.path,
-            body = &*self.body,
+            body = redacted(&self.body, self.route, outcome),
+            body_bytes = self.body_bytes,
             "administrative request"
         );
+        self.finish_rest(Some(outcome).filter(|_| !is_refused));
     }
 }
 
@@ -123,9 +163,11 @@ impl LockBreak {
         });
         let permits: Vec<_> = permits.collect();
         Self((!permits.is_empty()).then(|| {
-            let entry = AuditEntry::of("lock_break", call.request, permits.join(" ").as_bytes(), (call.client)());
+            let names = permits.join(" ");
+            let entry = AuditEntry::of("lock_break", call.frame.route, call.request, names.as_bytes(), (call.client)());
             entry.set_caller(call.identity.clone());
             entry.set_tenant(call.tenant);
+            entry.keep_rest(names.as_bytes());
             entry
         }))
     }
@@ -147,6 +189,6 @@ impl LockBreak {
 
 impl Drop for AuditEntry {
     fn drop(&mut self) {
-        self.log_outcome("unknown: the client disconnected");
+        self.log_outcome("unknown: the client disconnected", false);
     }
 }
