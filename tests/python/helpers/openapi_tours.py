@@ -253,7 +253,7 @@ def logs(api):
     api.post("fetch", {"entries": [first | {"offset": 0}, gone | {"offset": 0}], "positions": True})
     api.post("fetch", {"entries": [one | {"atTimestamp": 0} for one in (first, gone)]})
     partitions = api.post("fetch", {"watch": {"queue": "events"}})["partitions"]
-    for target in "?view=topic", "/events?view=topic", "/events?view=bytes":
+    for target in "?view=topic", "/events?view=topic", "/events?view=bytes", "/events?view=options":
         api.get(f"resources/queues{target}")
     api.post("partitions/changed", {"entries": [{"queue": "events", "limit": 1}, gone]})
     starts = [{"partition": "0"}, {"partitionId": partitions[1]["id"]}, {"partition": "gone"}]
@@ -370,6 +370,7 @@ def users_and_rules(api):
     api.get("access/users/ann")
     api.delete(f"access/users/bob/keys/{key['id']}")
     api.post("access/rules", {"rules": [{"principal": "User:ann", "operation": "read", "name": "orders"}]})
+    api.post("access/rules", {"rules": [{"principal": "User:ann", "operation": "read", "name": "pay*"}]})
     api.get("access/rules")
     api.get("access/why?user=ann&operation=read&name=orders")
     api.put("access/quotas", {"user": "ann", "producerByteRate": 1000})

@@ -264,7 +264,8 @@ def test_push_says_where_its_input_is_wrong_and_can_be_repeated(clis, queue):
 
 def test_push_fills_a_small_queue_and_says_how_far_it_came(clis, queue):
     clis[0].json("queue", "set", queue, "-e", "maxLength=5")
-    assert re.search("queue_full.*5 messages pushed", clis[1].error("push", queue, stdin=lines(range(8))))
+    error = clis[1].error("push", queue, "--timeout", "5s", stdin=lines(range(8)))
+    assert re.search("queue_full.*--timeout.*5 messages pushed", error)
 
 
 def test_a_push_whose_answer_is_lost_is_stored_once_or_reported(clis, queue):

@@ -99,6 +99,11 @@ def test_a_closed_pipe_uses_up_no_attempt_at_any_member(nodes):
         assert [(message["payload"], message["attempt"]) for message in cli.messages("pop", "once", "--all")] == [(2, 1)]
 
 
+def test_an_ephemeral_queue_with_the_longest_name_is_found_at_every_member(nodes):
+    Cli(nodes[0].url).json("push", "q" * 512, "-e", 1)
+    assert [Cli(node.url).json("queue", "show", "q" * 512, "-e")["messages"] for node in nodes] == [1] * 3
+
+
 def test_a_message_goes_back_also_if_its_owner_is_older(node):
     def older(request, body):
         refusal = 200, {}, b'{"results":[{"outcome":"unavailable"}]}'

@@ -572,8 +572,8 @@ const SINCE_TAG: Field =
 pub(crate) const DURABLE_QUEUE: &[Field] = &[
     field(
         "view",
-        Kind::Word(&["topic", "bytes"]),
-        "Shows it as a Kafka topic, or the sizes of its partitions, instead of counts.",
+        Kind::Word(&["topic", "bytes", "options"]),
+        "Shows it as a Kafka topic, the sizes of its partitions, or only its options, instead of counts.",
     ),
     SINCE_TAG,
     field(

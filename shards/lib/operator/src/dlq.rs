@@ -15,7 +15,7 @@ use serde_json::{json, value::RawValue};
 use crate::{
     Context,
     client::{Client, Request, Retry},
-    error::{Error, Result},
+    error::{Error, Result, unless},
     output::{self, Format, PART_ROWS, Progress, Table, confirm, counted, safe, safe_json, shortened},
     queue::Durable,
 };
@@ -47,7 +47,7 @@ pub(crate) enum Command {
         #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
         limit: Option<u64>,
     },
-    /// Show a dead letter with its whole payload
+    /// Show a dead letter with its headers and its whole payload
     Show {
         /// The queue
         #[arg(value_parser = crate::not_empty)]
@@ -79,10 +79,10 @@ pub(crate) enum Command {
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct Filter {
     /// Only those that this group has given up
-    #[arg(short, long)]
+    #[arg(short, long, value_parser = crate::not_empty)]
     group: Option<String>,
     /// Only those of this partition
-    #[arg(short, long)]
+    #[arg(short, long, value_parser = crate::not_empty)]
     partition: Option<String>,
 }
 
@@ -92,7 +92,7 @@ pub(crate) struct Selection {
     #[arg(value_parser = crate::not_empty)]
     queue: String,
     /// Only the letters with these ids, up to 500
-    #[arg(value_name = "ID", num_args = 0..=500)]
+    #[arg(value_name = "ID", num_args = 0..=500, value_parser = crate::not_empty)]
     ids: Vec<String>,
     #[command(flatten)]
     filter: Filter,
@@ -118,6 +118,8 @@ struct Letter {
     retries: i64,
     #[serde(rename(deserialize = "errorMessage"))]
     error: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    headers: Option<Box<RawValue>>,
     #[serde(rename(deserialize = "data"))]
     payload: Box<RawValue>,
 }
@@ -138,6 +140,8 @@ struct Pagination {
 struct Settled {
     #[serde(rename = "deleted", alias = "redriven")]
     count: u64,
+    #[serde(default)]
+    remaining: u64,
 }
 
 impl Command {
@@ -240,6 +244,9 @@ fn show(context: &Context, queue: &str, id: &str) -> Result {
     ] {
         table.row(row);
     }
+    if let Some(headers) = &letter.headers {
+        table.row(["Headers", headers.get()]);
+    }
     Ok(output::print(&format!("{table}\n{}\n", safe(letter.payload.get())))?)
 }
 
@@ -263,22 +270,54 @@ impl Selection {
     }
 
     fn delete(&self, context: &Context) -> Result {
-        let queue = &self.queue;
-        let ids = Vec::from(self.find(&context.client, |letter| letter.id.into_boxed_str())?);
-        let total = ids.len() as u64;
+        let (client, queue) = (&context.client, &self.queue);
+        let deleted = match unless("forbidden", self.find(client, |letter| letter.id.into_boxed_str()))? {
+            Some(ids) => self.delete_found(client, &Vec::from(ids))?,
+            None => self.delete_unseen(client)?,
+        };
+        let line = format!("Deleted {} of {queue:?}", counted(deleted, "dead letter"));
+        context.say(&json!({ "queue": queue, "deleted": deleted }), &line)
+    }
+
+    fn delete_found(&self, client: &Client, ids: &[Box<str>]) -> Result<u64> {
+        let (queue, total) = (&self.queue, ids.len() as u64);
         if total > 0 {
             confirm(&format!("delete {} of the queue {queue:?}", counted(total, "dead letter")), self.yes)?;
         }
         let (mut deleted, progress) = (0, Progress::items("deleting", Some(total)));
         for ids in ids.chunks(DELETE_STEP) {
             let request = Request::delete(DLQ).with("queue", Some(queue)).with("ids", Some(&ids.join(",")));
-            let settled = context.client.call::<Settled>(&request);
+            let settled = client.call::<Settled>(&request);
             deleted += settled.map_err(|error| error.and(&format!("{deleted} of {total} were deleted before")))?.count;
             progress.set(deleted);
         }
-        drop(progress);
-        let line = format!("Deleted {} of {queue:?}", counted(deleted, "dead letter"));
-        context.say(&json!({ "queue": queue, "deleted": deleted }), &line)
+        Ok(deleted)
+    }
+
+    /// Lets the broker select the letters, for a caller who may delete them but not read them.
+    fn delete_unseen(&self, client: &Client) -> Result<u64> {
+        let Self { queue, filter, .. } = self;
+        if self.limit.is_some() {
+            return Err(Error::Failed("--limit needs the right to read the queue, to find its oldest letters".into()));
+        }
+        confirm(
+            &format!("delete the selected dead letters of the queue {queue:?}, which you may not count"),
+            self.yes,
+        )?;
+        let delete = |ids: Option<&str>| -> Result<u64> {
+            let request = Request::delete(DLQ).with("queue", Some(queue)).with("ids", ids);
+            let request = request.with("group", filter.group.as_deref()).with("partition", filter.partition.as_deref());
+            let Settled { count, remaining } = client.call(&request.waiting(REDRIVE_TIME))?;
+            if remaining > 0 {
+                output::note(&format!("at least {} left: repeat it for the rest", counted(remaining, "dead letter")));
+            }
+            Ok(count)
+        };
+        if self.ids.is_empty() {
+            delete(None)
+        } else {
+            self.ids.chunks(DELETE_STEP).map(|ids| delete(Some(&ids.join(",")))).sum()
+        }
     }
 
     fn redrive(&self, context: &Context, to: Option<&str>, group_only: bool) -> Result {

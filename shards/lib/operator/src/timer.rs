@@ -33,7 +33,7 @@ pub(crate) enum Command {
         #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
         limit: Option<u64>,
     },
-    /// Show a timer with its payload
+    /// Show a timer with its headers and its payload
     Show {
         /// The queue
         #[arg(value_parser = crate::not_empty)]
@@ -134,6 +134,7 @@ fn show(context: &Context, queue: &str, key: &str) -> Result {
                 ("Scheduled by", "/producerSub", plain),
                 ("Attempts", "/attempts", plain),
                 ("Last error", "/lastError", plain),
+                ("Headers", "/headers", plain),
             ],
         );
         format!("{fields}\n{}\n", safe_json(&payload))

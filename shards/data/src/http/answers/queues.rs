@@ -182,7 +182,18 @@ const DETAILS: Kind = shape(
     ],
 );
 
-pub(super) const QUEUE: Kind = Either(&[DETAILS, topics::TOPIC, topics::PARTITION_SIZES]);
+const WITHOUT_COUNTS: Kind = shape(
+    "QueueWithoutCounts",
+    "A queue with `view=options`.",
+    &[
+        always("view", Word(&["options"]), "The view."),
+        AllOf(IDENTITY),
+        AllOf(TOPIC_OPTIONS),
+        maybe("options", OPTIONS, "All its options, if the caller may see them."),
+    ],
+);
+
+pub(super) const QUEUE: Kind = Either(&[DETAILS, topics::TOPIC, topics::PARTITION_SIZES, WITHOUT_COUNTS]);
 
 const LISTED_QUEUE: Kind = shape(
     "Queue",

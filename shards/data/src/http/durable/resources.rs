@@ -24,7 +24,7 @@ use crate::{
     http::{
         Edge,
         dispatch::{Call, HandlerOutcome},
-        reply::append_array,
+        reply::{Reply, append_array},
         routes::Route,
     },
     shard::error::{ApiError, Code},
@@ -97,6 +97,23 @@ impl Edge {
                 })
             }
         }
+    }
+
+    /// Serves `view=options`: a queue without counts, whose cost does not grow with its partitions.
+    pub(super) fn serve_options(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+        let (edge, tenant, name) = (Rc::clone(self), call.tenant, call.durable_queue(Operation::Describe)?);
+        let shows_options = call.guard.allows(Operation::DescribeConfigs, Resource::Topic(&name));
+        Ok(call.respond_with(async move {
+            let row = edge.queue_row(tenant, &name, None).await?.ok_or_else(queue_not_found)?;
+            Ok(Reply::object(200, |body| {
+                member(body, "view").plain("options");
+                append_identity(body, &row);
+                append_topic_options(body, &row.options.topic, shows_options);
+                if shows_options {
+                    member(body, "options").object(|body| append_options(body, &row));
+                }
+            }))
+        }))
     }
 
     /// Serves a call with what `append` makes of the queue in its path, and of that queue's partitions. It is told whether

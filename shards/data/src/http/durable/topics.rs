@@ -72,6 +72,7 @@ impl Edge {
                 self.serve_topic(call, request, Route::WaitingQueue)
             }
             (Route::DurableQueue, "bytes") => self.partition_sizes(call),
+            (Route::DurableQueue, "options") => self.serve_options(call),
             _ => return Ok(None),
         };
         outcome.map(Some)

@@ -14,7 +14,7 @@ use crate::{
     error::Result,
     group::{self, Group},
     output::{cells::elements, counted, duration, note},
-    queue::Durable,
+    queue::Contents,
 };
 
 /// The lag from which a group is late, if no threshold is given.
@@ -98,7 +98,7 @@ impl Backlog {
 
     /// The same with the age of the queue's oldest message, by this machine's clock.
     fn aged(self, client: &Client) -> Result<Self> {
-        let partitions = Durable::find(client, &self.queue)?.map(|queue| queue.partitions).unwrap_or_default();
+        let partitions = Contents::find(client, &self.queue)?.map(|queue| queue.partitions).unwrap_or_default();
         let times = partitions.iter().filter_map(|row| humantime::parse_rfc3339(row.oldest_message.as_deref()?).ok());
         let age = times.min().and_then(|oldest| SystemTime::now().duration_since(oldest).ok());
         Ok(Self { age_s: age.unwrap_or_default().as_secs(), ..self })

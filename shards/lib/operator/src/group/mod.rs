@@ -13,14 +13,14 @@ use serde_json::{Value, json};
 
 use crate::{
     Context,
-    client::{Client, Request, escaped},
+    client::{Client, Request, Retry, escaped},
     error::{Error, Result},
     output::{
         self, Format, Listing,
         cells::{self, elements, plain, seconds},
         confirm, counted, note,
     },
-    queue::Durable,
+    queue::{Durable, offsets},
     typed::told,
 };
 
@@ -287,9 +287,9 @@ fn show_lag(context: &Context, group: &str, queue: Option<&str>) -> Result {
 impl Seek {
     fn run(self, context: &Context) -> Result {
         let (client, group, queue) = (&context.client, &self.group, &self.queue);
-        let found = Durable::require(client, queue)?;
-        if let Some(name) = self.partition.as_ref().filter(|name| found.lacks_partition(name)) {
-            return Err(Error::Failed(format!("the queue {queue:?} has no partition {name:?}")));
+        Durable::require(client, queue)?;
+        if self.partition.is_some() {
+            offsets::current(client, queue, self.partition.as_deref(), Retry::Never)?;
         }
         let before = self.lag(client)?;
         if before.is_none() && !self.create && list(client, Some(group), Some(queue))?.is_empty() {

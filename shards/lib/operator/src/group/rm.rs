@@ -47,11 +47,13 @@ impl Rm {
             None => self.find_durable(client)?,
         };
         let scope = match &queues[..] {
+            [] => "all its queues".to_owned(),
             [queue] => format!("the queue {queue:?}"),
             queues => counted(queues.len() as u64, "queue"),
         };
         let what = format!("the group {group:?} on {scope}");
-        let mut state = format!("It has {} to consume", counted(lag, "message"));
+        let backlog = if queues.is_empty() { "an unknown number of messages".into() } else { counted(lag, "message") };
+        let mut state = format!("It has {backlog} to consume");
         if kafka_members > 0 {
             state += &format!(", and {} at work", counted(kafka_members, "Kafka member"));
         }
@@ -64,7 +66,7 @@ impl Rm {
     fn find_durable(&self, client: &Client) -> Result<Target> {
         let (group, queue) = (&self.group, self.queue.as_deref());
         let rows = list(client, Some(group), queue)?;
-        if rows.is_empty() {
+        if rows.is_empty() && (queue.is_some() || !self.exists_on_any_queue(client)?) {
             return Err(missing(group, queue).and("that of an ephemeral queue needs --queue and --ephemeral"));
         }
         Ok(Target {
@@ -73,6 +75,12 @@ impl Rm {
             kafka_members: rows.iter().find_map(Group::kafka_members).unwrap_or(0),
             queues: rows.into_iter().map(|row| row.queue).collect(),
         })
+    }
+
+    /// This also finds a group whose queues the caller may not see. Deleting it needs no right on them.
+    fn exists_on_any_queue(&self, client: &Client) -> Result<bool> {
+        let request = Request::get("/api/v1/resources/queues?view=groups").with("group", Some(&self.group));
+        Ok(!elements(&client.call::<Value>(&request)?["groups"]).is_empty())
     }
 
     fn find_ephemeral(&self, client: &Client, queue: &str) -> Result<Target> {

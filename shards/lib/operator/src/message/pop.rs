@@ -25,7 +25,7 @@ use crate::{
     client::{Client, Request, Retry, escaped},
     error::{Error, Result},
     output::{Progress, cells::elements, counted, note},
-    queue::{Durable, Ephemeral, Kind, KindArgs, Queue, members_text, missing},
+    queue::{Contents, Ephemeral, Kind, KindArgs, Queue, members_text, missing},
     status::LIVE,
 };
 
@@ -195,7 +195,7 @@ impl Consumer<'_> {
             Obstacle::Members(members) => return format!("there may be more messages at {members}"),
         };
         let (id, offset) = header.trim_start_matches("partitionId=").split_once("; offset=").unwrap_or((header, "?"));
-        let partitions = Durable::find(self.client, &self.pop.queue).ok().flatten().map(|queue| queue.partitions);
+        let partitions = Contents::find(self.client, &self.pop.queue).ok().flatten().map(|queue| queue.partitions);
         let row = partitions.iter().flatten().find(|row| row.id == id);
         let name = row.map_or(id, |row| &row.name);
         format!("the group stops at a damaged message, at offset {offset} of partition {name:?}: {DAMAGE_ADVICE}")

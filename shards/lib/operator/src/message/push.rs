@@ -6,8 +6,8 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, BufRead as _, BufReader, IsTerminal as _, Read as _},
-    mem,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    mem, thread,
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
 use queen_input::{MESSAGE_BYTES_MAX, MessageError, Splitter, argument_payload, file_payload};
@@ -19,13 +19,17 @@ use crate::{
     Context,
     client::{Client, Request, Retry},
     error::{Error, Result},
-    output::{Progress, counted, note},
+    output::{Progress, counted, duration, note},
     queue::{Kind, KindArgs, Queue},
 };
 
 /// A batch is sent when it has this many messages or bytes, or when stdin has nothing more for now.
 const BATCH_MESSAGES_MAX: usize = 1000;
 const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// The shortest and the longest pause before a full queue is tried again.
+const FULL_PAUSE_MIN: Duration = Duration::from_millis(10);
+const FULL_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// How the names begin that replies to requests are pushed to.
 const INBOX_PREFIX: &str = "_inbox.";
@@ -36,7 +40,8 @@ const INBOX_PREFIX: &str = "_inbox.";
 /// JSON, which is stored byte for byte, or with --text any text. A queue that does not exist is created: durable, unless
 /// --ephemeral is given. A push to the replyTo of a request is its reply.
 ///
-/// A durable push that gets no answer is repeated, and stores nothing twice.
+/// A durable push that gets no answer is repeated, and stores nothing twice. At a full queue it waits for room, and fails
+/// if the queue takes no message for as long as --timeout.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Push {
     /// The queue
@@ -180,6 +185,8 @@ struct Producer<'a> {
     progress: Option<Progress>,
     /// What the broker has said of the last message.
     last: Stored,
+    /// Whether the user has been told that it waits for room.
+    has_waited: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -236,6 +243,7 @@ impl<'a> Producer<'a> {
             buffered: 0,
             progress: None,
             last: Stored::default(),
+            has_waited: false,
         })
     }
 
@@ -253,7 +261,7 @@ impl<'a> Producer<'a> {
 
     /// Sends payloads, in halves if they are too many for the broker or for the queue.
     fn send(&mut self, payloads: &[String]) -> Result {
-        let sent = if self.kind == Kind::Durable { self.send_durable(payloads) } else { self.send_ephemeral(payloads) };
+        let sent = self.send_whole(payloads);
         let is_too_much =
             |error: &Error| matches!(error, Error::Refused { status: 413, .. }) || error.code() == "queue_full";
         match sent {
@@ -271,6 +279,26 @@ impl<'a> Producer<'a> {
                     .and(&format!("the last {} may have arrived or not", counted(payloads.len() as u64, "message"))))
             }
             Err(error) => Err(error),
+        }
+    }
+
+    /// Sends payloads in one request. Only a single one waits for room: several may never fit together.
+    fn send_whole(&mut self, payloads: &[String]) -> Result {
+        let (started, timeout) = (Instant::now(), self.client.timeout());
+        loop {
+            let sent =
+                if self.kind == Kind::Durable { self.send_durable(payloads) } else { self.send_ephemeral(payloads) };
+            let error = match sent {
+                Err(error) if error.code() == "queue_full" && payloads.len() == 1 => error,
+                sent => return sent,
+            };
+            let Some(left) = timeout.checked_sub(started.elapsed()) else {
+                return Err(error.and(&format!("there was no room for {}: --timeout allows more", duration(timeout))));
+            };
+            if !mem::replace(&mut self.has_waited, true) {
+                note(&format!("the queue is full; waiting for room, up to {} at a time", duration(timeout)));
+            }
+            thread::sleep(started.elapsed().clamp(FULL_PAUSE_MIN, FULL_PAUSE_MAX).min(left));
         }
     }
 

@@ -13,6 +13,9 @@ use crate::{
 /// How many ephemeral queues are asked for at a time.
 const PAGE_ROWS: usize = 1000;
 
+/// The longest name of an ephemeral queue. A broker cannot pass a longer `after` on to other members.
+const NAME_BYTES_MAX: usize = 512;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Kind {
@@ -52,17 +55,24 @@ pub(crate) struct Durable {
     pub(crate) namespace: String,
     pub(crate) task: String,
     pub(crate) created_at: String,
+    /// Empty without DescribeConfigs, and at an older broker.
+    #[serde(default)]
+    pub(crate) options: Map<String, Value>,
+    pub(crate) kafka_width: Option<u64>,
+    /// It is set once Kafka's clients have used the queue.
+    kafka_partitions: Option<String>,
+}
+
+/// What a durable queue holds. The broker has to count all its partitions for this.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Contents {
     pub(crate) retained_bytes: u64,
     pub(crate) totals: Totals,
     pub(crate) partitions: Vec<Partition>,
     /// Whether it has more partitions than the broker lists in one answer.
     #[serde(default)]
     pub(crate) more: bool,
-    /// An older broker shows none.
-    #[serde(default)]
-    pub(crate) options: Map<String, Value>,
-    /// It is set once Kafka's clients have used the queue.
-    kafka_partitions: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -93,6 +103,8 @@ pub(crate) struct Ephemeral {
     pub(crate) bytes: u64,
     pub(crate) partitions: u64,
     pub(crate) drops: Value,
+    /// Empty without DescribeConfigs.
+    #[serde(default)]
     pub(crate) options: Map<String, Value>,
 }
 
@@ -115,20 +127,36 @@ impl Durable {
     }
 
     pub(crate) fn find(client: &Client, name: &str) -> Result<Option<Self>> {
-        unless("queue_not_found", client.get(&Self::path(name)))
+        // An older broker ignores the view, and adds the counts.
+        unless("queue_not_found", client.call(&Request::get(&Self::path(name)).with("view", Some("options"))))
     }
 
     pub(crate) fn require(client: &Client, name: &str) -> Result<Self> {
         Self::find(client, name)?.ok_or_else(|| missing(Some(Kind::Durable), name))
     }
 
-    pub(crate) fn lacks_partition(&self, name: &str) -> bool {
-        !self.more && !self.partitions.iter().any(|partition| partition.name == name)
-    }
-
     pub(crate) fn is_topic(&self) -> bool {
         self.kafka_partitions.is_some()
     }
+}
+
+impl Contents {
+    pub(crate) fn find(client: &Client, name: &str) -> Result<Option<Self>> {
+        unless("queue_not_found", client.get(&Durable::path(name)))
+    }
+
+    pub(crate) fn require(client: &Client, name: &str) -> Result<Self> {
+        Self::find(client, name)?.ok_or_else(|| missing(Some(Kind::Durable), name))
+    }
+}
+
+/// A text that sorts before a name, and after nearly all smaller ones.
+fn just_before(name: &str) -> Option<String> {
+    let mut text = name.to_owned();
+    let smaller = ('\0'..text.pop()?).next_back()?;
+    text.extend([smaller, char::MAX]);
+    text.truncate(text.floor_char_boundary(NAME_BYTES_MAX));
+    Some(text)
 }
 
 impl Ephemeral {
@@ -140,8 +168,7 @@ impl Ephemeral {
         mut visit: impl FnMut(Self),
     ) -> Result {
         // No route shows one queue with its options. The list can begin just before it.
-        let before = wanted.and_then(|name| Some(&name[..name.char_indices().last()?.0]));
-        let mut after = before.filter(|before| !before.is_empty()).map(str::to_owned);
+        let mut after = wanted.and_then(just_before);
         loop {
             let request = Request::get(&format!("/api/v1/ephemeral/queues?cluster=true&limit={PAGE_ROWS}"));
             let page: Page = client.call(&request.with("after", after.as_deref()))?;

@@ -9,7 +9,7 @@ mod values;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-pub(crate) use self::lookup::{Durable, Ephemeral, Kind, KindArgs, Queue, missing};
+pub(crate) use self::lookup::{Contents, Durable, Ephemeral, Kind, KindArgs, Queue, missing};
 use crate::{
     Context,
     client::{Client, Request, escaped},
@@ -141,7 +141,12 @@ fn list(context: &Context, kinds: KindArgs) -> Result {
 }
 
 fn show(context: &Context, name: &str, kinds: KindArgs) -> Result {
-    let (queue, partitions) = match kinds.require(&context.client, name)? {
+    let queue = kinds.require(&context.client, name)?;
+    let (Queue::Durable(Durable { options, .. }) | Queue::Ephemeral(Ephemeral { options, .. })) = &queue;
+    if options.is_empty() {
+        note("the broker does not show the queue's options: they need the right DescribeConfigs");
+    }
+    let (queue, partitions) = match queue {
         Queue::Durable(queue) => describe_durable(&context.client, name, queue)?,
         Queue::Ephemeral(queue) => describe_ephemeral(&context.client, &queue)?,
     };
@@ -184,14 +189,15 @@ type Description = (Value, Vec<(String, u64, u64)>);
 
 fn describe_durable(client: &Client, name: &str, mut queue: Durable) -> Result<Description> {
     queue.options.extend([("namespace".to_owned(), queue.namespace.into()), ("task".to_owned(), queue.task.into())]);
-    if queue.more {
-        note(&format!("the broker lists only the first {} partitions; the sums are of all", queue.partitions.len()));
+    let Contents { retained_bytes, totals, partitions, more } = Contents::require(client, name)?;
+    if more {
+        note(&format!("the broker lists only the first {} partitions; the sums are of all", partitions.len()));
     }
-    let partitions = queue.partitions.into_iter().map(|row| (row.name, row.stats.total, row.stats.pending));
+    let partitions = partitions.into_iter().map(|row| (row.name, row.stats.total, row.stats.pending));
     let queue = json!({
-        "name": name, "kind": Kind::Durable, "createdAt": queue.created_at, "messages": queue.totals.total,
-        "pending": queue.totals.pending, "leased": queue.totals.processing, "deadLetters": queue.totals.dead_letter,
-        "bytes": queue.retained_bytes, "options": queue.options, "groups": group::list(client, None, Some(name))?,
+        "name": name, "kind": Kind::Durable, "createdAt": queue.created_at, "messages": totals.total,
+        "pending": totals.pending, "leased": totals.processing, "deadLetters": totals.dead_letter,
+        "bytes": retained_bytes, "options": queue.options, "groups": group::list(client, None, Some(name))?,
     });
     Ok((queue, partitions.collect()))
 }
@@ -228,7 +234,8 @@ fn options_table(options: &Value) -> String {
 fn delete(context: &Context, name: &str, kinds: KindArgs, yes: bool) -> Result {
     let Some(queue) = kinds.find(&context.client, name)? else { return delete_timers(context, name, kinds, yes) };
     let (path, messages, more) = match &queue {
-        Queue::Durable(Durable { totals, .. }) => {
+        Queue::Durable(_) => {
+            let Contents { totals, .. } = Contents::require(&context.client, name)?;
             let timers =
                 timer::pending_in_words(context, name)?.map(|timers| format!(", {timers}")).unwrap_or_default();
             let more =

@@ -1,11 +1,11 @@
 //! Reads where the partitions of a durable queue start and end, however many there are.
 
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{
     client::{Client, Request, Retry},
-    error::{Error, Result},
+    error::{Error, Result, unless},
 };
 
 #[derive(Debug, Deserialize)]
@@ -22,7 +22,7 @@ struct ChangedPage {
     next: Option<String>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Partition {
     pub(crate) name: String,
@@ -36,6 +36,29 @@ pub(crate) struct Partition {
 impl Partition {
     pub(crate) fn end(&self) -> u64 {
         self.last_offset.saturating_add(1).unsigned_abs()
+    }
+}
+
+/// All partitions, or `only` one, which has to exist. That one may lack its id and the time of its last write.
+pub(crate) fn current(client: &Client, queue: &str, only: Option<&str>, retry: Retry) -> Result<Vec<Partition>> {
+    let listed = || changed(client, queue, only, None, retry).map(|(partitions, _)| partitions);
+    let Some(name) = only else { return listed() };
+    // A fetch beyond the end reads no message, and no other partition.
+    let body = json!({ "entries": [{ "queue": queue, "partition": name, "offset": i64::MAX }] });
+    let fetched = client.call::<Value>(&Request::post("/api/v1/fetch", body.to_string()).retrying(retry));
+    let entry = &unless("forbidden", fetched)?.unwrap_or_default()["entries"][0];
+    let found = match entry["logStartOffset"].as_u64().zip(entry["highWatermark"].as_i64()) {
+        _ if entry["error"] == "UNKNOWN_TOPIC_OR_PARTITION" => Vec::new(),
+        Some((log_start, end)) => {
+            vec![Partition { name: name.to_owned(), log_start, last_offset: end - 1, ..Partition::default() }]
+        }
+        // The list needs no right to read.
+        None => listed()?,
+    };
+    if found.is_empty() {
+        Err(Error::Failed(format!("the queue {queue:?} has no partition {name:?}")))
+    } else {
+        Ok(found)
     }
 }
 

@@ -74,10 +74,7 @@ impl Purge {
     }
 
     fn purge_durable(&self, client: &Client, queue: &Durable, scope: &str) -> Result<u64> {
-        let (mut partitions, _) = offsets::changed(client, &self.queue, self.partition.as_deref(), None, Retry::Never)?;
-        if let Some(name) = self.partition.as_ref().filter(|_| partitions.is_empty()) {
-            return Err(Error::Failed(format!("the queue {:?} has no partition {name:?}", self.queue)));
-        }
+        let mut partitions = offsets::current(client, &self.queue, self.partition.as_deref(), Retry::Never)?;
         partitions.retain(|partition| partition.log_start < partition.end());
         let messages = partitions.iter().map(|partition| partition.end() - partition.log_start).sum();
         self.confirm(client, messages, scope)?;

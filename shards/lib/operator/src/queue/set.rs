@@ -11,7 +11,7 @@ use super::{
 use crate::{
     Context,
     client::{Client, Request},
-    error::{Error, Result, suggestion},
+    error::{Error, Result, suggestion, unless},
     output::{cells::plain, note, safe},
 };
 
@@ -87,22 +87,41 @@ pub(crate) struct Set {
 impl Set {
     pub(super) fn run(mut self, context: &Context) -> Result {
         let client = &context.client;
-        let found = self.kind.find(client, &self.queue)?;
+        // Neither Create nor AlterConfigs includes the right to see a queue.
+        let found = unless("forbidden", self.find(client))?;
+        let (created, found) = (found.as_ref().map(Option::is_none), found.flatten());
         let kind = found.as_ref().map(Queue::kind).or(self.kind.named()).unwrap_or(Kind::Durable);
         self.check_names(kind)?;
         self.resolve_partitions(found.as_ref())?;
-        let created = found.is_none();
         let options = match found {
             Some(Queue::Ephemeral(queue)) => self.declare(client, queue.options)?,
             _ if kind == Kind::Ephemeral => self.declare(client, Map::new())?,
+            _ if created.is_none() && self.kind.named().is_none() => self.configure(client).map_err(|error| {
+                error.and("the caller may not see the queue, so it counts as durable without --ephemeral")
+            })?,
             _ => self.configure(client)?,
         };
         warn_of_readings(&self.options, &options);
         self.warn_of_surprises(&options);
         context.report(&json!({ "name": self.queue, "kind": kind, "created": created, "options": options }), || {
-            let line = format!("{} the {kind} queue {:?}", if created { "Created" } else { "Changed" }, self.queue);
+            let verb = created.map_or("Configured", |created| if created { "Created" } else { "Changed" });
+            let line = format!("{verb} the {kind} queue {:?}", self.queue);
             format!("{}\n{}", safe(&line), super::options_table(&options))
         })
+    }
+
+    /// The queue, if it exists. Fails with `forbidden` if the caller may not know.
+    fn find(&self, client: &Client) -> Result<Option<Queue>> {
+        let found = self.kind.find(client, &self.queue)?;
+        // The list of ephemeral queues leaves such a queue out without saying so.
+        if found.is_none()
+            && self.kind.named() == Some(Kind::Ephemeral)
+            && let Err(error) = Ephemeral::depth(client, &self.queue, None)
+            && error.code() == "forbidden"
+        {
+            return Err(error);
+        }
+        Ok(found)
     }
 
     fn check_names(&self, kind: Kind) -> Result {
@@ -120,7 +139,7 @@ impl Set {
     /// Gives `partitions` the broker's name. The broker would ignore a lower number, and apply the other options.
     fn resolve_partitions(&mut self, queue: Option<&Queue>) -> Result {
         let before = match queue {
-            Some(Queue::Durable(queue)) => queue.options.get("kafkaWidth").and_then(Value::as_u64).unwrap_or(0),
+            Some(Queue::Durable(queue)) => queue.kafka_width.unwrap_or(0),
             _ => 0,
         };
         for (name, value) in self.options.iter_mut().filter(|(name, _)| name == "partitions") {
@@ -178,7 +197,8 @@ impl Set {
         let body = json!({ "queue": self.queue, "changes": self.over(Map::new()), "options": self.over(before) });
         let declared: Value = client.call(&Request::post("/api/v1/ephemeral/configure", body.to_string()))?;
         super::check_members(&declared)?;
-        Ok(Ephemeral::find(client, &self.queue)?.map(|queue| queue.options).unwrap_or_default().into())
+        Ok(Ephemeral::find(client, &self.queue)?
+            .map_or_else(|| declared["options"].clone(), |queue| queue.options.into()))
     }
 
     /// Says where the outcome is not what the user will think.

@@ -217,6 +217,7 @@ export interface Message {
   consumerGroup?: string;
   errorMessage?: string;
   retryCount?: number;
+  headers?: Record<string, string>;
 }
 
 /** A Kafka record as a payload. Keys and values are base64. */

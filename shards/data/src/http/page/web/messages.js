@@ -101,8 +101,9 @@ function entry(message) {
 }
 
 /** @param {Message} message @param {string[][]} more */
-function facts({ partition, transactionId, consumerGroup, errorMessage, retryCount }, more) {
+function facts({ partition, transactionId, consumerGroup, errorMessage, retryCount, headers = {} }, more) {
   const all = [["Partition", partition], ["Transaction id", transactionId], ...more];
+  for (const [name, value] of Object.entries(headers)) all.push([`Header ${name.slice(0, PREVIEW_CHARS_MAX)}`, value]);
   if (consumerGroup !== undefined) {
     all.push(["Group", format.group(consumerGroup)], ["Retries", String(retryCount)], ["Error", errorMessage ?? ""]);
   }

@@ -1,7 +1,8 @@
 //! `queen tail`: reads a durable queue by offsets, so that no consumer notices.
 //!
-//! The broker says which partitions were written to since a time. Asking that again and again also finds new partitions,
-//! and costs little however many there are.
+//! The broker says which partitions were written to since a time. Asking that again and again also finds new partitions.
+
+mod rewind;
 
 use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
@@ -41,7 +42,7 @@ pub(crate) struct Tail {
     /// Print all messages
     #[arg(short, long, conflicts_with = "count")]
     all: bool,
-    /// Go on with new messages and new partitions, also through a restart of the broker
+    /// Go on with new messages and new partitions, also through a restart or a restore of the broker
     #[arg(short, long)]
     follow: bool,
     /// Only this partition
@@ -76,11 +77,22 @@ struct Cursor {
     id: String,
     next: u64,
     end: u64,
+    /// All messages below `end` were stored by this time.
+    last_write_at: String,
+    /// The offset of the last message that was read. Not every offset has one.
+    last_read: Option<u64>,
 }
 
 impl Cursor {
     fn at(partition: &Partition, next: u64) -> Self {
-        Self { partition: partition.name.clone(), id: partition.id.clone(), next, end: partition.end() }
+        Self {
+            partition: partition.name.clone(),
+            id: partition.id.clone(),
+            next,
+            end: partition.end(),
+            last_write_at: partition.last_write_at.clone(),
+            last_read: None,
+        }
     }
 }
 
@@ -135,10 +147,11 @@ impl Stop {
 impl Reader<'_> {
     fn run(&self) -> Result {
         let tail = self.tail;
-        let (mut partitions, mut since) = self.changed(None)?;
-        if let Some(name) = tail.partition.as_ref().filter(|_| partitions.is_empty() && !tail.follow) {
-            return Err(Error::Failed(format!("the queue {:?} has no partition {name:?}", tail.queue)));
-        }
+        let (mut partitions, mut since) = if tail.follow {
+            self.changed(None)?
+        } else {
+            (offsets::current(self.client, &tail.queue, tail.partition.as_deref(), Retry::Briefly)?, String::new())
+        };
         partitions.sort_by(|one, other| other.last_write_at.cmp(&one.last_write_at));
         let mut cursors: Vec<_> =
             partitions.iter().map(|partition| Cursor::at(partition, partition.log_start)).collect();
@@ -156,19 +169,11 @@ impl Reader<'_> {
             && self.sink.stays_open_for(POLL_INTERVAL)?
         {
             (partitions, since) = self.changed(Some(&since))?;
+            self.rewind_truncated(&mut cursors, &partitions)?;
             for partition in &partitions {
                 match cursors.get_mut(&partition.name) {
                     Some(cursor) if cursor.id == partition.id => {
-                        cursor.end = partition.end();
-                        // That follows a restore, or a crash of the store if the queue has write caching.
-                        if cursor.next > cursor.end {
-                            note(&format!(
-                                "partition {:?} has gone back from offset {} to {}: messages that were pushed again \
-                                 below that are not shown",
-                                cursor.partition, cursor.next, cursor.end
-                            ));
-                            cursor.next = cursor.end;
-                        }
+                        *cursor = Cursor { last_read: cursor.last_read, ..Cursor::at(partition, cursor.next) };
                     }
                     _ => drop(cursors.insert(partition.name.clone(), Cursor::at(partition, partition.log_start))),
                 }
@@ -190,6 +195,10 @@ impl Reader<'_> {
     fn fetch<'c>(&self, from: impl Iterator<Item = (&'c str, u64)>) -> Result<Vec<Entry>> {
         let entries = from
             .map(|(partition, offset)| json!({ "queue": self.tail.queue, "partition": partition, "offset": offset }));
+        self.fetch_entries(entries)
+    }
+
+    fn fetch_entries(&self, entries: impl Iterator<Item = Value>) -> Result<Vec<Entry>> {
         let body = json!({ "entries": entries.collect::<Value>(), "positions": true, "peek": true });
         Ok(self.client.call::<Fetched>(&self.post("/api/v1/fetch", &body).with("kafka", self.kafka))?.entries)
     }
@@ -228,6 +237,7 @@ impl Reader<'_> {
             }
             has_moved |= cursor.next > before;
             for message in entry.records.into_iter().filter(|message| message.offset < Some(cursor.end)) {
+                cursor.last_read = message.offset;
                 messages.push(Message {
                     queue: self.tail.queue.clone(),
                     partition: cursor.partition.clone(),
