@@ -291,7 +291,7 @@ impl Node {
                     .look(self.steps, &Pop { wait_ms: u64::from(waits) * u64::MAX, ..request }, waiter, &mut self.calls)
                     .unwrap()
                 {
-                    Looked::Available { pushed_us } => self.calls.wake(waiter, pushed_us),
+                    Looked::Available { pushed_us } => self.calls.wake(waiter, pushed_us, None),
                     Looked::Woken => {}
                     Looked::Empty => self.calls.answer(waiter, Answer::default()),
                     Looked::Parked(park) => call.park.set(Some(park)),
