@@ -9,6 +9,7 @@ mod lookup;
 mod mailbox;
 pub(crate) mod messages;
 mod preload;
+mod stacks;
 mod usage;
 
 use std::{
@@ -29,6 +30,7 @@ pub(super) use self::usage::GroupUsage;
 use self::{
     mailbox::Mailbox,
     messages::{GroupAsk, GroupResult, Returned},
+    stacks::Stacks,
     usage::Usage,
 };
 use super::{
@@ -53,6 +55,7 @@ const MEMORY_BYTES_MAX: usize = 512 * 1024 * 1024;
 pub(super) struct Groups {
     mailboxes: RefCell<HashMap<GroupId, Rc<Mailbox>>>,
     last_fence: Cell<i64>,
+    stacks: Stacks,
 }
 
 impl<H: Host> Kafka<H> {
@@ -102,7 +105,8 @@ impl<H: Host> Kafka<H> {
     }
 
     fn start_coordinator(self: &Rc<Self>, credential: Credential, group: GroupId) -> Result<Rc<Mailbox>, ErrorCode> {
-        let Some(usage) = self.shared().groups.add_group(group.tenant, self.host.is_one_of_many(group.tenant)) else {
+        let (is_one_of_many, limit_bytes) = (self.host.is_one_of_many(group.tenant), self.config.memory_limit_bytes);
+        let Some(usage) = self.shared().groups.add_group(group.tenant, is_one_of_many, limit_bytes) else {
             self.warn(None, "refused a Kafka group", "too many groups are in use on this broker");
             return Err(UNAVAILABLE);
         };

@@ -11,6 +11,9 @@ use queen_ids::TenantId;
 /// The maximum number of groups that a node coordinates at a time.
 const GROUPS_MAX: u64 = 10_000;
 
+/// Under a memory limit it has one group for so many bytes. A coordinator takes about a quarter of that, besides its members.
+const LIMIT_BYTES_PER_GROUP: u64 = 64 * 1024;
+
 /// Where there are tenants, each may use this part of the limits.
 const TENANT_SHARE: u64 = 10;
 
@@ -44,12 +47,18 @@ fn share(limit: u64, is_one_of_many: bool) -> u64 {
 
 impl GroupUsage {
     /// Counts a new group, unless there are too many. Returns the usage of its tenant, for the other calls.
-    pub(super) fn add_group(&self, tenant: TenantId, is_one_of_many: bool) -> Option<Arc<Usage>> {
-        if !self.all.add_group(GROUPS_MAX) {
+    pub(super) fn add_group(
+        &self,
+        tenant: TenantId,
+        is_one_of_many: bool,
+        limit_bytes: Option<u64>,
+    ) -> Option<Arc<Usage>> {
+        let groups_max = limit_bytes.map_or(GROUPS_MAX, |bytes| GROUPS_MAX.min(bytes / LIMIT_BYTES_PER_GROUP));
+        if !self.all.add_group(groups_max) {
             return None;
         }
         let usage = Arc::clone(self.tenants.get_or_insert_with(tenant, Arc::default).value());
-        let is_added = usage.add_group(share(GROUPS_MAX, is_one_of_many));
+        let is_added = usage.add_group(share(groups_max, is_one_of_many));
         self.all.groups.fetch_sub(u64::from(!is_added), Relaxed);
         is_added.then_some(usage)
     }
@@ -82,12 +91,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_memory_limit_lowers_the_number_of_groups() {
+        let node = GroupUsage::default();
+        assert_eq!(std::iter::from_fn(|| node.add_group(TenantId::DEFAULT, false, Some(256 << 20))).count(), 4096);
+    }
+
+    #[test]
     fn a_tenant_has_a_tenth_of_the_node_and_is_forgotten_with_its_last_group() {
         let (node, [one, other]) = (GroupUsage::default(), [1, 2].map(|byte| TenantId([byte; 16])));
-        let groups: Vec<_> = std::iter::from_fn(|| node.add_group(one, true)).collect();
+        let groups: Vec<_> = std::iter::from_fn(|| node.add_group(one, true, None)).collect();
         assert_eq!(groups.len(), 1000);
         node.count_memory(&groups[0], 0, 100);
-        let of_other = node.add_group(other, true).unwrap();
+        let of_other = node.add_group(other, true, None).unwrap();
         assert_eq!([&groups[1], &of_other].map(|usage| node.has_memory(usage, 1000, true)), [false, true]);
         assert!(!node.has_memory(&of_other, 100, true));
         node.count_memory(&groups[0], 100, 99);

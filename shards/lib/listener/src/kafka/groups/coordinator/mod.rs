@@ -101,8 +101,7 @@ struct Coordinator<'k, H> {
     /// What the shard's totals have of this group.
     counted_bytes: u64,
     counted_members: u64,
-    /// Present once the group has been large.
-    stack: Option<rt::Stack>,
+    has_been_large: bool,
 }
 
 /// Why a coordinator ends, unless it is for an error.
@@ -146,6 +145,10 @@ pub(super) async fn run(
     mailbox.refuse(code, |_| true);
 }
 
+fn partitions_of(found: &Found) -> u64 {
+    found.values().flatten().map(|topic| u64::from(topic.width)).sum()
+}
+
 impl<'k, H: Host> Coordinator<'k, H> {
     fn new(kafka: &'k Kafka<H>, mailbox: &'k Mailbox, usage: &'k Usage, credential: Credential, id: GroupId) -> Self {
         Self {
@@ -171,7 +174,7 @@ impl<'k, H: Host> Coordinator<'k, H> {
             asked_ms: 0,
             counted_bytes: 0,
             counted_members: 0,
-            stack: None,
+            has_been_large: false,
         }
     }
 
@@ -195,6 +198,7 @@ impl<'k, H: Host> Coordinator<'k, H> {
                 target: LOG_TARGET,
                 group = &*name, %tenant, generation, members = group.members(), "Kafka group loaded"
             );
+            self.count(group.memory_bytes(), group.members());
             self.group = group;
         } else if !snapshot.is_empty() {
             tracing::warn!(
@@ -233,7 +237,7 @@ impl<'k, H: Host> Coordinator<'k, H> {
                 }
                 self.receive_sliced(request, found, sender, now_ms).await;
                 // Each join may compute a new assignment, and those that are applied wait for the write.
-                is_over = self.stack.is_some() && self.group.generation() != generation;
+                is_over = self.has_been_large && self.group.generation() != generation;
             }
             self.answer_heartbeats().await;
             self.cancel_abandoned(now_ms);
@@ -241,7 +245,6 @@ impl<'k, H: Host> Coordinator<'k, H> {
                 self.probe_before_expiry(now_ms).await?;
             }
             self.sliced(false, |this| this.group.tick(now_ms)).await;
-            self.count(self.group.memory_bytes(), self.group.members());
             self.settle(now_ms).await?;
             if self.group.is_vacant() && now_ms >= self.asked_ms + VACANT_MS {
                 return Ok(End::Done);
@@ -252,12 +255,11 @@ impl<'k, H: Host> Coordinator<'k, H> {
 
     /// Works on the group, with pauses if it is large or about to be. No other task touches it.
     async fn sliced<T>(&mut self, grows_large: bool, work: impl FnOnce(&mut Self) -> T) -> T {
-        let is_large = grows_large || self.group.memory_bytes() > USUAL_BYTES;
-        let Some(mut stack) = self.stack.take().or_else(|| is_large.then(rt::Stack::new)?.ok()) else {
-            return work(self);
-        };
-        let output = stack.run(|| work(self)).await;
-        self.stack = Some(stack);
+        self.has_been_large |= grows_large || self.group.memory_bytes() > USUAL_BYTES;
+        let kafka = self.kafka;
+        let output = if self.has_been_large { kafka.groups.stacks.run(|| work(self)).await } else { work(self) };
+        // At once, or all groups that grow at the same time would find the same memory free.
+        self.count(self.group.memory_bytes(), self.group.members());
         output
     }
 
@@ -268,7 +270,7 @@ impl<'k, H: Host> Coordinator<'k, H> {
         sender: Sender<GroupResult>,
         now_ms: Millis,
     ) {
-        let partitions: u64 = found.iter().flat_map(Found::values).flatten().map(|topic| u64::from(topic.width)).sum();
+        let partitions = found.as_ref().map_or(0, partitions_of);
         self.sliced(partitions > QUICK_PARTITIONS, |this| this.receive(request, found, sender, now_ms)).await;
         coop::spend(REQUEST_UNITS);
         rt::yield_if_spent().await;

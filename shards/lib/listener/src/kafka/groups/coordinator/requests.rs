@@ -1,15 +1,18 @@
 //! Applies requests to a coordinator's group. Each is answered at once, after the next write, or when the group has a reply.
 
 use futures_channel::oneshot::Sender;
-use queen_kafka::group::consumer::{Found, Heartbeat};
+use queen_kafka::group::consumer::{Found, Heartbeat, PARTITIONS_MAX};
 use queen_wire::kafka::{ErrorCode, consumer_protocol::PROTOCOL_TYPE};
 
-use super::{Coordinator, USUAL_BYTES};
+use super::{Coordinator, USUAL_BYTES, partitions_of};
 use crate::kafka::{
     Host,
     groups::{GroupAnswer, GroupRequest, GroupResult, UNAVAILABLE, mailbox::answer, messages::Returned},
     host::Millis,
 };
+
+/// About the memory of a partition once it is assigned.
+const PARTITION_BYTES: usize = 64;
 
 impl<H: Host> Coordinator<'_, H> {
     /// Applies a request, unless it has to be returned for a lookup of topics. That happens to it at most once.
@@ -20,27 +23,38 @@ impl<H: Host> Coordinator<'_, H> {
         sender: Sender<GroupResult>,
         now_ms: Millis,
     ) {
+        let has_memory = self.kafka.has_group_memory(self.id.tenant, self.usage);
         if let Some(mut found) = found {
             // New topics and subscriptions take memory too. Members keep those that they have.
-            if !self.kafka.has_group_memory(self.id.tenant, self.usage) {
+            if !has_memory {
                 found.clear();
             }
+            // In advance, because other groups grow during the pauses of an assignment.
+            let expected_bytes = PARTITIONS_MAX.min(partitions_of(&found) as usize) * PARTITION_BYTES;
+            self.count(self.group.memory_bytes().max(expected_bytes), self.group.members());
             if let Err(error) = self.group.learn(&found) {
                 let reason = format_args!("{:?}: {}", self.id.name, error.message.as_deref().unwrap_or_default());
                 self.kafka.warn(None, "a Kafka group does not get its new partitions", reason);
             }
-            return self.apply(request, &found, sender, now_ms);
+            return self.apply(request, &found, has_memory, sender, now_ms);
         }
         match request.sender().map(|from| self.group.lookups(from, now_ms)).filter(|lookups| !lookups.is_empty()) {
             Some(lookups) => answer(sender, Ok(GroupAnswer::Returned(Box::new(Returned { request, lookups })))),
-            None => self.apply(request, &Found::new(), sender, now_ms),
+            None => self.apply(request, &Found::new(), has_memory, sender, now_ms),
         }
     }
 
-    fn apply(&mut self, request: GroupRequest, found: &Found, sender: Sender<GroupResult>, now_ms: Millis) {
+    fn apply(
+        &mut self,
+        request: GroupRequest,
+        found: &Found,
+        has_memory: bool,
+        sender: Sender<GroupResult>,
+        now_ms: Millis,
+    ) {
         let group = &mut self.group;
         match request {
-            _ if needs_memory(&request) && !self.kafka.has_group_memory(self.id.tenant, self.usage) => {
+            _ if needs_memory(&request) && !has_memory => {
                 self.kafka.warn(
                     None,
                     "refused a member of a Kafka group",
