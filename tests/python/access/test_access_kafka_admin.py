@@ -202,6 +202,13 @@ def test_quotas_are_set_selected_and_removed(site, tmp_path):
     wait_for_audit(tmp_path, "AlterClientQuotas", "done", 'consumer_byte_rate=3 user="ann" client-id="app"')
 
 
+def test_a_quota_that_cannot_be_set_can_be_removed(site):
+    others = dict.fromkeys(["request_percentage", "controller_mutation_rate"])
+    entries = entry({"user": "bob"}, **others), entry({"user": "ann"}, **others, **{PRODUCER: None, CONSUMER: 7})
+    assert alter_quotas(site.admin, *entries, entry({"user": "typo"}, percentage=None)) == [0, 0, INVALID]
+    assert (alter_quotas(site.admin, entries[0]), quotas(site.admin)) == ([0], [7])
+
+
 def test_a_producer_over_its_quota_is_answered_and_then_paused_and_its_connections_share_the_debt(site):
     ok(site.admin.create())
     site.set_rules(Rule(WRITE, TOPIC, "orders"))

@@ -24,6 +24,9 @@ const IP: &str = "ip";
 const PRODUCER_RATE: &str = "producer_byte_rate";
 const CONSUMER_RATE: &str = "consumer_byte_rate";
 
+/// Apache Kafka's other quotas. None can be set, but tools such as Strimzi remove each one that they do not set.
+const UNSUPPORTED: [&str; 2] = ["request_percentage", "controller_mutation_rate"];
+
 /// How a filter matches a part: by its name, as the default, or as any that is there.
 const EXACT: i8 = 0;
 const DEFAULT: i8 = 1;
@@ -169,8 +172,9 @@ fn entity_of(parts: &[EntityPart<'_>]) -> Result<QuotaEntity, KafkaError> {
 fn edits_of(entity: &QuotaEntity, ops: &[Op<'_>]) -> Result<Vec<Edit>, KafkaError> {
     let edit = |(place, &Op { key, value: Float(rate), remove }): (usize, &Op<'_>)| {
         let flow = match key {
-            PRODUCER_RATE => Flow::Produce,
-            CONSUMER_RATE => Flow::Consume,
+            PRODUCER_RATE => Some(Flow::Produce),
+            CONSUMER_RATE => Some(Flow::Consume),
+            _ if remove && UNSUPPORTED.contains(&key) => None,
             _ => return Err(invalid(format_args!("A quota has {PRODUCER_RATE} and {CONSUMER_RATE}, but no {key:?}"))),
         };
         if ops[..place].iter().any(|other| other.key == key) {
@@ -180,14 +184,14 @@ fn edits_of(entity: &QuotaEntity, ops: &[Op<'_>]) -> Result<Vec<Edit>, KafkaErro
         if !remove && !is_valid {
             return Err(invalid(format_args!("{key} has to be a whole number from 1 to 2^53, not {rate:?}")));
         }
-        Ok(Edit::SetRate(entity.clone(), flow, (!remove).then_some(rate as u64)))
+        Ok(flow.map(|flow| Edit::SetRate(entity.clone(), flow, (!remove).then_some(rate as u64))))
     };
-    ops.iter().enumerate().map(edit).collect()
+    ops.iter().enumerate().map(edit).filter_map(Result::transpose).collect()
 }
 
-/// What the audit log says of an entry, as in `producer_byte_rate=1000 user="ann"`. A valid one has at most two of each.
+/// What the audit log says of an entry, as in `producer_byte_rate=1000 user="ann"`. Only an invalid one is cut short.
 fn summary(entry: &alter::RequestEntry<'_>) -> String {
-    let ops = entry.ops.iter().take(2).map(|op| match op.remove {
+    let ops = entry.ops.iter().take(2 + UNSUPPORTED.len()).map(|op| match op.remove {
         true => format!("{}=none", op.key),
         false => format!("{}={}", op.key, op.value.0),
     });
