@@ -16,7 +16,7 @@ use queen_model::{
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::{QUEUES, Right, declared, topic};
+use super::{QUEUES, declared, topic};
 use crate::{
     Backend,
     queen::{Call, escaped},
@@ -155,12 +155,14 @@ pub(super) async fn store_first_contact(
     queue: &QueueRow,
     patch: &OptionsPatch,
 ) -> Result<bool, Refusal> {
-    if !backend.may_settle(credential) {
+    // A list sets no indexing. It stops at its first refusal, or it would cause one for each queue.
+    let scope = patch.topic.indexing.map(|_| queue.id);
+    if !backend.may_settle(credential, scope) {
         return Ok(false);
     }
     match configure(backend, credential, &queue.name, patch, json!({"ifQueueId": queue.id.to_string()})).await {
         Err(Refusal { cause: Cause::Forbidden, .. }) => {
-            backend.note_lack(credential, Right::Configure);
+            backend.note_lack(credential, backend.right_to_configure(scope));
             Ok(false)
         }
         configured => Ok(configured?.is_some()),

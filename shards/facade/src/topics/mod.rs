@@ -72,7 +72,8 @@ pub(crate) struct Topics {
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Right {
     UseKeys,
-    Configure,
+    /// For one queue, or for all.
+    Configure(Option<QueueId>),
 }
 
 impl Backend {
@@ -85,10 +86,15 @@ impl Backend {
         remember(&self.topics.lacks, (credential.clone(), right), self.shards.now_ms() + LACK_MS);
     }
 
+    /// The right to store the first width of a queue, or without one those of a list. Only users have rights by queue.
+    fn right_to_configure(&self, queue: Option<QueueId>) -> Right {
+        Right::Configure(queue.filter(|_| self.has_users()))
+    }
+
     /// Whether a credential may store what a queue gets at its first contact with Kafka. One that cannot read keys
     /// would put the default in the place of a width that was declared.
-    fn may_settle(&self, credential: &Credential) -> bool {
-        ![Right::UseKeys, Right::Configure].into_iter().any(|right| self.lacks_right(credential, right))
+    fn may_settle(&self, credential: &Credential, queue: Option<QueueId>) -> bool {
+        ![Right::UseKeys, self.right_to_configure(queue)].into_iter().any(|right| self.lacks_right(credential, right))
     }
 
     fn look_at_view<T>(&self, key: &Key, look: impl FnOnce(&mut View) -> T) -> Option<T> {
@@ -160,7 +166,7 @@ pub(crate) async fn partition_name(
     }
     if matches!(known(), Some(None)) {
         // The executor of the connection has had the first contact, and could not store it.
-        backend.note_lack(credential, Right::Configure);
+        backend.note_lack(credential, backend.right_to_configure(Some(of.key.topic)));
         topic(backend, credential, Arc::clone(&of.name), 0).await?;
     }
     Ok(known().flatten())

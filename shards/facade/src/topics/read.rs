@@ -171,7 +171,7 @@ async fn settle(backend: &Backend, key: &Key, mut reading: Reading, known: Optio
                 return Ok(Found::Changed);
             }
             apply(row, patch);
-        } else if backend.may_settle(credential) {
+        } else if backend.may_settle(credential, Some(row.id)) {
             return Ok(Found::Topic(Box::new(reading)));
         }
         if row.options.topic.indexing.is_none() {

@@ -201,7 +201,10 @@ impl Edge {
 fn check_change(guard: &Guard, queue: &str, patch: &OptionsPatch) -> Result<(), ApiError> {
     let TopicPatch { partitions, first_partitions, indexing, ref based_on, .. } = patch.topic;
     if partitions.is_some() || first_partitions.is_some() || indexing.is_some() {
-        guard.check(Operation::Alter, Resource::Topic(queue))?;
+        // A facade stores the first width for its producer, who could also add partitions by pushing to them.
+        if partitions.is_some() || !guard.allows(Operation::Write, Resource::Topic(queue)) {
+            guard.check(Operation::Alter, Resource::Topic(queue))?;
+        }
         let width =
             TopicPatch { partitions, first_partitions, indexing, based_on: based_on.clone(), ..TopicPatch::default() };
         if *patch == width.into() {
