@@ -1,7 +1,6 @@
 """Logging in at the Kafka port as a stored user: SCRAM, API keys, and what ends a connection."""
 
 import hashlib
-import time
 
 import pytest
 from conftest import eventually, free_ports
@@ -211,9 +210,8 @@ def test_a_password_that_is_replaced_between_the_two_messages_fails(node):
     assert authenticate(wire, final).error_code == FAILED
 
 
-def test_an_expired_key_or_token_closes_an_idle_connection(node):
-    wires = [node.connect(add_user(node, "brief", ttlSeconds=4).key), node.connect(token(exp=int(time.time()) + 2))]
-    assert all(wire.gets_closed() for wire in wires)
+def test_an_expired_key_closes_an_idle_connection(node):
+    assert node.connect(add_user(node, "brief", ttlSeconds=4).key).gets_closed()
 
 
 def test_failed_logins_on_all_shards_leave_one_warning(start_node):

@@ -160,7 +160,14 @@ impl Queen {
         let ErrorBody { code, sentence } = ErrorBody::read_without(status, &answer.body, caller.token);
         let (cause, message) = match status {
             401 | 403 => return Some(Refusal::new(Cause::Forbidden, sentence)),
-            429 => return Some(Refusal::new(Cause::Throttled { pause_ms: answer.pause_ms }, sentence)),
+            429 => {
+                let subject = match code.as_deref() {
+                    Some("queue_full") => "a Kafka producer is throttled by the maxSize of its topic",
+                    _ => "a Kafka client is throttled by a quota",
+                };
+                self.warn(subject, &sentence);
+                return Some(Refusal::new(Cause::Throttled { pause_ms: answer.pause_ms }, sentence));
+            }
             503 if code.as_deref() == Some("maintenance") => return Some(Refusal::new(Cause::Maintenance, sentence)),
             300..=399 => {
                 (Cause::Unavailable, format!("QUEEN_URL leads to a redirect ({status}), which is not followed"))

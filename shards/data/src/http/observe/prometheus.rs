@@ -423,6 +423,16 @@ fn kafka_families(page: &mut Page, shards: &[Observation]) {
         "Time spent decompressing and checking the records of produced batches.",
         shards.iter().map(|shard| shard.kafka.check_time.as_secs_f64()).sum::<f64>(),
     );
+    let name = "queen_kafka_throttled_seconds_total";
+    page.family(
+        name,
+        "counter",
+        "Time for which Kafka connections were delayed, by limit: max_size, tenant_rate, producer_quota or consumer_quota.",
+    );
+    for limit in queen_listener::kafka::Limit::ALL {
+        let delay_ms: u64 = shards.iter().map(|shard| shard.kafka.throttled_ms[limit as usize]).sum();
+        page.sample(name, &[("limit", &limit.label())], delay_ms as f64 / 1000.0);
+    }
 }
 
 fn kafka_request_durations(page: &mut Page, shards: &[Observation]) {

@@ -13,6 +13,7 @@ mod authority;
 mod client;
 mod config;
 mod connection;
+mod delays;
 mod deliveries;
 mod departure;
 mod first_contact;
@@ -47,6 +48,7 @@ use queen_runtime::{self as rt, Notify, Task, TcpListener, TcpStream};
 pub use self::{
     authority::{Authority, Verdicts},
     config::{KafkaConfig, Listener},
+    delays::Limit,
     groups::messages::{GroupAsk, GroupResult},
     host::Host,
     observation::KafkaObservation,

@@ -11,6 +11,8 @@ use queen_contracts::{
 };
 use queen_wire::kafka::Api;
 
+use super::Limit;
+
 /// A shard's share in what Kafka's clients do.
 #[derive(Clone, Debug, Default)]
 pub struct KafkaObservation {
@@ -28,6 +30,8 @@ pub struct KafkaObservation {
     pub request_times: RequestTimes,
     /// Partitions that were not written or read, by the name of the error.
     pub errors: BTreeMap<&'static str, u64>,
+    /// How long clients were delayed, in the order of [`Limit::ALL`].
+    pub throttled_ms: [u64; Limit::ALL.len()],
     /// What producers have stored.
     pub produced: DurableUsage,
     /// The time that it took to decompress and check the records of batches, on the shard and on its helper thread.

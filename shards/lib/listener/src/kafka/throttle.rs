@@ -21,6 +21,7 @@ use super::{
     Host, Storage,
     client::{Client, Wait},
     connection::RESERVED_BYTES,
+    delays::{self, Limit},
     handlers::Hangup,
     host::Millis,
 };
@@ -46,6 +47,8 @@ pub(super) struct Throttle {
     /// Whether it has produced, and its last pause covers all that its tenant owed then.
     is_in_step: Cell<bool>,
     has_delayed_unacked: Cell<bool>,
+    /// Until when its [long wait](has_long_wait) is reported.
+    reported_until_ms: Cell<Millis>,
     /// The longest pause that storage has asked for during the current request.
     pub(super) asked_ms: Cell<u32>,
 }
@@ -75,10 +78,16 @@ impl Throttle {
     }
 }
 
-/// Whether a client's next produce request would wait for longer than any pause. It had better not be read yet.
-pub(super) fn has_long_wait(client: &Client<'_, impl Host>) -> bool {
-    !client.throttle.is_in_step.get()
-        && client.principal.get().is_some_and(|principal| owed_ms(client, principal.tenant) > PAUSE_MAX_MS)
+/// Whether a client's next produce request would wait for longer than any pause. It had better not be read yet, and is
+/// reported as delayed until the next check.
+pub(super) fn has_long_wait(client: &Client<'_, impl Host>, now_ms: Millis) -> bool {
+    let is_long = !client.throttle.is_in_step.get()
+        && client.principal.get().is_some_and(|principal| owed_ms(client, principal.tenant) > PAUSE_MAX_MS);
+    if is_long && client.throttle.reported_until_ms.get() <= now_ms {
+        client.throttle.reported_until_ms.set(now_ms + CHECK_MS);
+        delays::report(client, Limit::TenantRate, None, CHECK_MS);
+    }
+    is_long
 }
 
 fn owed_ms(client: &Client<'_, impl Host>, tenant: TenantId) -> u64 {
@@ -86,10 +95,17 @@ fn owed_ms(client: &Client<'_, impl Host>, tenant: TenantId) -> u64 {
 }
 
 /// Charges bytes to a client quota, and pauses the connection while that is in debt. Returns the length of the pause.
-pub(super) fn pay(client: &Client<'_, impl Host>, quota: &Quota, bytes: usize, expects_answer: bool) -> u32 {
+pub(super) fn pay(
+    client: &Client<'_, impl Host>,
+    quota: &Quota,
+    limit: Limit,
+    bytes: usize,
+    expects_answer: bool,
+) -> u32 {
     let (throttle, now_ms) = (&client.throttle, client.kafka.host.now_ms());
     let pause_ms = quota.charge(bytes as u64, now_ms).min(PAUSE_MAX_MS);
     if pause_ms > 0 {
+        delays::report(client, limit, None, pause_ms);
         throttle.paused_until_ms.update(|until_ms| until_ms.max(now_ms + pause_ms));
         throttle.has_delayed_unacked.update(|has_delayed| has_delayed || !expects_answer);
     }
@@ -115,6 +131,7 @@ pub(super) async fn wait_for_quota(
         if expects_answer && client.is_leaving.get() {
             return Err(Hangup::Routine("it has left while it was throttled"));
         }
+        delays::report(client, Limit::ProducerQuota, None, CHECK_MS);
         client.pause(Duration::from_millis(CHECK_MS)).await;
     }
     Ok(())
@@ -141,6 +158,7 @@ pub(super) async fn wait_for_room(
             break;
         }
         client.throttle.has_delayed_unacked.update(|has_delayed| has_delayed || !expects_answer);
+        delays::report(client, Limit::MaxSize, Some(&arrival.queue), pause_ms);
         client.pause(Duration::from_millis(pause_ms)).await;
         pause_ms = CHECK_MS.min(2 * pause_ms);
     }
@@ -181,7 +199,12 @@ impl<'c, H: Host> RateCharge<'c, H> {
                 break;
             }
             client.throttle.paused_until_ms.set(self.turn_ms);
-            let pause = rt::sleep_until(kafka.host.instant(client.throttle.wake_ms(self.now_ms)));
+            let wake_ms = client.throttle.wake_ms(self.now_ms);
+            // Otherwise this is the rest of a pause, which was reported when it began.
+            if !client.throttle.is_in_step.get() {
+                delays::report(client, Limit::TenantRate, None, wake_ms - self.now_ms);
+            }
+            let pause = rt::sleep_until(kafka.host.instant(wake_ms));
             Box::pin(client.waiting(Wait::For(Cause::Turn), pause)).await;
             if expects_answer && client.is_leaving.get() && !kafka.host.is_stopping() {
                 return Err(Hangup::Routine("it has left while it was throttled"));
@@ -201,6 +224,9 @@ impl<'c, H: Host> RateCharge<'c, H> {
         // The connection has read the clock earlier, and would take the present for a pause.
         throttle.paused_until_ms.set(if pause_ms == 0 { 0 } else { self.now_ms + pause_ms });
         throttle.is_in_step.set(pause_ms == owed_ms);
+        if pause_ms > 0 {
+            delays::report(self.client, Limit::TenantRate, None, pause_ms);
+        }
         self.usage = None;
         pause_ms
     }

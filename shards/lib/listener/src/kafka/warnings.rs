@@ -20,7 +20,7 @@ pub(super) static LOGGED: Warnings = Warnings::new();
 pub(super) struct Warnings([AtomicU64; WARNINGS_MAX]);
 
 impl Warnings {
-    const fn new() -> Self {
+    pub(super) const fn new() -> Self {
         Self([const { AtomicU64::new(0) }; WARNINGS_MAX])
     }
 

@@ -165,9 +165,12 @@ impl<'c, H: Host> Connection<'c, H> {
                 self.client.is_leaving.set(true);
             }
         }
+        if !self.client.is_leaving.get() && self.client.sasl.borrow().closes_ms().is_some_and(|at_ms| at_ms <= now_ms) {
+            self.hang_up(Hangup::Routine("its credential has expired"));
+        }
         loop {
-            if self.is_shut_out(cx, now_ms) {
-                self.report(Hangup::Routine("its credential is removed or has expired"));
+            if self.is_shut_out(cx) {
+                self.report(Hangup::Routine("its credential is removed"));
                 return Poll::Ready(Ok(()));
             }
             self.pause.set(None);
@@ -187,8 +190,8 @@ impl<'c, H: Host> Connection<'c, H> {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
             let last_read_ms = self.last_read_ms.filter(|&last_ms| now_ms < last_ms);
-            let lapses_ms = self.client.sasl.borrow().lapses_ms();
-            self.timeout.arm(last_read_ms.into_iter().chain(lapses_ms).fold(due_ms, Millis::min), cx);
+            let closes_ms = self.client.sasl.borrow().closes_ms().filter(|&at_ms| now_ms < at_ms);
+            self.timeout.arm(last_read_ms.into_iter().chain(closes_ms).fold(due_ms, Millis::min), cx);
             if self.pause.poll(cx).is_pending() {
                 return Poll::Pending;
             }
@@ -200,11 +203,11 @@ impl<'c, H: Host> Connection<'c, H> {
 
     /// Whether the client has lost its credential. It gets no more responses then, except to the request that may have
     /// removed it.
-    fn is_shut_out(&mut self, cx: &Context<'_>, now_ms: Millis) -> bool {
+    fn is_shut_out(&mut self, cx: &Context<'_>) -> bool {
         let Some(users_changed) = &self.users_changed else { return false };
         users_changed.arm(Millis::MAX, cx);
         self.is_altering_credentials &= self.current.is_some() || !self.output.is_empty();
-        !self.is_altering_credentials && self.client.sasl.borrow().has_lapsed(now_ms)
+        !self.is_altering_credentials && self.client.sasl.borrow().is_revoked()
     }
 
     fn has_requests(&self) -> bool {
@@ -230,7 +233,7 @@ impl<'c, H: Host> Connection<'c, H> {
 
     fn is_throttled(&self, now_ms: Millis) -> bool {
         let has_to_wait = self.client.throttle.is_paused(now_ms)
-            || self.input.is_receiving(Api::Produce) && throttle::has_long_wait(self.client);
+            || self.input.is_receiving(Api::Produce) && throttle::has_long_wait(self.client, now_ms);
         has_to_wait && self.last_read_ms.is_none()
     }
 

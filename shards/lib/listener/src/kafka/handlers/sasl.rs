@@ -1,7 +1,8 @@
 //! SaslHandshake and SaslAuthenticate. A client shows a token, for which storage gives it a tenant and roles, or proves the
 //! password of a stored user. One that does neither may have shown a certificate.
 //!
-//! It may log in again on the same connection, with another token, before the first expires (KIP-368).
+//! It may log in again on the same connection, with another token (KIP-368). Requests that have started before a credential
+//! expires are answered, or their records would be sent and stored again.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -60,6 +61,8 @@ struct Session {
     checked_ms: Millis,
     recheck_ms: u64,
     ends_ms: Option<Millis>,
+    /// Whether the connection ends with it, as for an API key or a certificate. After a JWT, the client may still log in again.
+    ends_connection: bool,
     /// Who it is among the users, if there are any, and the last generation of those that had its credential.
     among_users: Option<(queen_auth::Principal, Cell<u64>)>,
 }
@@ -81,18 +84,18 @@ impl SaslState {
     }
 
     /// The subject of the client's credential.
-    pub(super) fn subject(&self) -> Option<&str> {
+    pub(in crate::kafka) fn subject(&self) -> Option<&str> {
         self.session.as_ref()?.subject.as_deref()
     }
 
-    /// When its credential expires. Without users, that only counts for its next request.
-    pub(in crate::kafka) fn lapses_ms(&self) -> Option<Millis> {
-        self.session.as_ref().filter(|session| session.among_users.is_some())?.ends_ms
+    /// When the connection starts to close, because its credential expires.
+    pub(in crate::kafka) fn closes_ms(&self) -> Option<Millis> {
+        self.session.as_ref().filter(|session| session.ends_connection)?.ends_ms
     }
 
-    /// Whether there are users, and its credential is removed or has expired.
-    pub(in crate::kafka) fn has_lapsed(&self, now_ms: Millis) -> bool {
-        let Some(Session { among_users: Some((principal, checked)), ends_ms, .. }) = &self.session else {
+    /// Whether there are users, and its credential is removed.
+    pub(in crate::kafka) fn is_revoked(&self) -> bool {
+        let Some(Session { among_users: Some((principal, checked)), .. }) = &self.session else {
             return false;
         };
         let generation = principal.users().generation();
@@ -100,7 +103,7 @@ impl SaslState {
             return true;
         }
         checked.set(generation);
-        ends_ms.is_some_and(|ends_ms| ends_ms <= now_ms)
+        false
     }
 }
 
@@ -150,8 +153,8 @@ pub(super) fn admit(client: &Client<'_, impl Host>, api: Api) -> Result<Principa
 /// Checks that a client still has its credential. One that has not begun to log in acts as the holder of its certificate.
 fn admit_user(client: &Client<'_, impl Host>, users: &Rc<Users>) -> Result<(), Hangup> {
     let sasl = client.sasl.borrow();
-    if sasl.has_lapsed(client.kafka.host.now_ms()) {
-        return Err(Hangup::Routine("its credential is removed or has expired"));
+    if sasl.is_revoked() {
+        return Err(Hangup::Routine("its credential is removed"));
     }
     let SaslState { exchange: None, session: None, certificate: Some(certificate) } = &*sasl else { return Ok(()) };
     let identity = users.of_certificate(&certificate.name).map_err(|_| USERS_UNKNOWN)?;
@@ -328,12 +331,22 @@ fn start_session(client: &Client<'_, impl Host>, user: &str, bearer: Bearer) -> 
     }
     let among_users =
         if let Authority::Users(principal) = &authority { Some((principal.clone(), Cell::new(0))) } else { None };
+    let ends_connection = credential.token.is_none()
+        || among_users.as_ref().is_some_and(|(principal, _)| principal.identity().proof.is_some());
     client.act_as(credential, roles, authority);
     let now_ms = client.kafka.host.now_ms();
     // Clients convert the length to nanoseconds, so it must not be huge.
     let left_ms = |expires_s: u64| expires_s.saturating_mul(1000).saturating_sub(unix_ms().cast_unsigned());
     let length_ms = expires_s.map(|expires_s| left_ms(expires_s).clamp(SESSION_MIN_MS, i32::MAX as u64));
     let ends_ms = length_ms.map(|length_ms| now_ms + length_ms);
-    *session = Some(Session { user: user.into(), subject, checked_ms: now_ms, recheck_ms, ends_ms, among_users });
+    *session = Some(Session {
+        user: user.into(),
+        subject,
+        checked_ms: now_ms,
+        recheck_ms,
+        ends_ms,
+        ends_connection,
+        among_users,
+    });
     Ok(length_ms.unwrap_or(0))
 }

@@ -34,7 +34,7 @@ pub(in crate::kafka) use self::idle::IdleFetch;
 use super::{BUDGET_PAUSE, Call, Frame, Host, UNCHARGED_BYTES, pacing, produce::code_of, reads_committed};
 use crate::{
     kafka::{
-        Authority,
+        Authority, Limit,
         client::Wait,
         storage::{Cause, Refusal},
         throttle,
@@ -86,7 +86,7 @@ struct Read {
 
 /// Batches are paid for after they are sent: the next fetch is empty, and has the throttle time.
 pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>, quota: Option<Quota>) -> Frame {
-    let pause_ms = quota.as_ref().map_or(0, |quota| throttle::pay(call.client, quota, 0, true));
+    let pause_ms = quota.as_ref().map_or(0, |quota| throttle::pay(call.client, quota, Limit::ConsumerQuota, 0, true));
     if pause_ms > 0 {
         return serve_throttled(call, request, pause_ms).await;
     }

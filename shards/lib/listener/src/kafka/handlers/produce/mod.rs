@@ -41,6 +41,7 @@ use self::{check::Checker, transactional::Transaction};
 use super::{Call, Frame, Hangup, Host, Reply, pacing};
 use crate::{
     kafka::{
+        Limit,
         storage::{Appended, Cause, Refusal, Storage},
         throttle::{self, RateCharge},
         topics::{Freshness, TopicCopy},
@@ -169,7 +170,7 @@ pub(super) async fn serve<'c>(
         submitted = draft.submit(call, rate_charge);
     }
     if let Some(quota) = quota {
-        draft.note_pause(throttle::pay(call.client, &quota, frame_bytes, acks != 0));
+        draft.note_pause(throttle::pay(call.client, &quota, Limit::ProducerQuota, frame_bytes, acks != 0));
     }
     Ok(Reply::AfterCommit(Box::pin(async move {
         if let Some(submitted) = submitted {
