@@ -77,19 +77,23 @@ impl Edge {
             (Some(_), Some(principal)) => Some(Caller::of(principal, call.request.authorization.unwrap_or_default())),
         };
         let body = queen_coop::copy(call.request.body);
+        let items = RESOURCES_MAX.min(body.len() / r#"{"resourceType":"cluster"}"#.len());
         // A caller may have many thousands of rules.
-        Ok(call.respond_with(rt::offload(move || {
-            let question: Question = access::parse(&body)?;
-            if question.resources.len() > RESOURCES_MAX {
-                return Err(ApiError::bad_request(format_args!("`resources` may have {RESOURCES_MAX} elements")));
-            }
-            let resources: Vec<_> = question.resources.iter().map(Named::resource).collect::<Result<_, _>>()?;
-            let answer = caller.map_or_else(
-                || json!({"users": false}),
-                |caller| caller.answer(&resources, question.token_sha256.as_deref()),
-            );
-            Ok(Reply::json(200, answer.to_string().into_bytes()))
-        })))
+        Ok(call.respond_with_items(
+            items,
+            rt::offload(move || {
+                let question: Question = access::parse(&body)?;
+                if question.resources.len() > RESOURCES_MAX {
+                    return Err(ApiError::bad_request(format_args!("`resources` may have {RESOURCES_MAX} elements")));
+                }
+                let resources: Vec<_> = question.resources.iter().map(Named::resource).collect::<Result<_, _>>()?;
+                let answer = caller.map_or_else(
+                    || json!({"users": false}),
+                    |caller| caller.answer(&resources, question.token_sha256.as_deref()),
+                );
+                Ok(Reply::json(200, answer.to_string().into_bytes()))
+            }),
+        ))
     }
 }
 

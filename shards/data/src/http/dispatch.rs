@@ -122,9 +122,18 @@ impl Call<'_> {
 
     /// A response that a new task of this shard produces. The task is completed even if the client disconnects.
     pub(crate) fn respond_with(&self, task: impl Future<Output = Result<Reply, ApiError>> + 'static) -> HandlerOutcome {
+        self.respond_with_items(0, task)
+    }
+
+    /// The same for a request that lists items. They count towards the budget for requests until it is answered.
+    pub(crate) fn respond_with_items(
+        &self,
+        items: usize,
+        task: impl Future<Output = Result<Reply, ApiError>> + 'static,
+    ) -> HandlerOutcome {
         let (sender, receiver) = reply_channel();
         self.spawn(task, sender);
-        self.pending(Work::Task(receiver))
+        self.pending(Work::Task(receiver, items))
     }
 
     /// The same for a task that may take long. It has to respond soon once its [`StopSignal`] is set.
@@ -135,7 +144,7 @@ impl Call<'_> {
         let (sender, receiver) = reply_channel();
         let task = task(sender.stop_signal());
         self.spawn(task, sender);
-        self.waiting(Work::Task(receiver), self.frame.route)
+        self.waiting(Work::Task(receiver, 0), self.frame.route)
     }
 
     fn spawn(&self, task: impl Future<Output = Result<Reply, ApiError>> + 'static, sender: ReplySender) {

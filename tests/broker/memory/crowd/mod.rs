@@ -4,6 +4,7 @@
 //! `QUEEN_TEST_ROUTES` selects routes by their operation ids, with commas. `QUEEN_TEST_ROWS` is the number of partitions of
 //! the widest queue, which the other long lists follow, and `QUEEN_TEST_CLIENTS` that of the clients.
 
+mod binary;
 mod site;
 mod table;
 
@@ -35,7 +36,9 @@ fn insist(site: &Site, request: &Request) -> Response {
         if answer.status != 503 {
             return answer;
         }
-        let is_named = names_limit(&answer) && started.elapsed() < 3 * ANSWER_TIMEOUT;
+        // The edits of users wait in a line whose length is no setting.
+        let is_named =
+            (names_limit(&answer) || answer.text().contains("edits")) && started.elapsed() < 3 * ANSWER_TIMEOUT;
         assert!(is_named, "{}: {}", request.target, answer.text());
         thread::sleep(pause);
         pause = (2 * pause).min(Duration::from_secs(1));

@@ -168,12 +168,22 @@ impl Site {
 
     /// A stream with 8 MB of state in one partition. Returns their ids, as the members of a request.
     pub fn stream(&self) -> Value {
-        self.once("stream", || {
-            let query = json!({ "name": "stream", "source_queue": "source", "config_hash": "h" });
+        self.stream_with("stream", 8)
+    }
+
+    /// The same with more state than a read may return under this limit.
+    pub fn oversized_stream(&self) -> Value {
+        self.stream_with("oversized", 31)
+    }
+
+    fn stream_with(&self, name: &'static str, state_mb: usize) -> Value {
+        self.once(name, || {
+            let query = json!({ "name": name, "source_queue": name, "config_hash": "h" });
             let query_id = self.call("POST", "/streams/v1/queries", &query)["query_id"].take();
-            self.push(1, [json!({ "queue": "source", "payload": 1 })].into_iter());
-            let partition_id = self.call("GET", "/api/v1/pop/queue/source", &Value::Null)["partitionId"].take();
-            for n in 0..8 {
+            self.push(1, [json!({ "queue": name, "payload": 1 })].into_iter());
+            let partition_id =
+                self.call("GET", &format!("/api/v1/pop/queue/{name}"), &Value::Null)["partitionId"].take();
+            for n in 0..state_mb {
                 let ops = json!([{ "type": "upsert", "key": format!("k{n}"), "value": noise(1_000_000) }]);
                 let cycle = json!({ "query_id": query_id, "partition_id": partition_id, "state_ops": ops });
                 self.call("POST", "/streams/v1/cycle", &cycle);

@@ -4,7 +4,10 @@
 
 use serde_json::{Value, json};
 
-use super::site::{NAME_BYTES, OPERATOR_KEY, Site, VALUE_BYTES, rules, schedule, tenant};
+use super::{
+    binary,
+    site::{NAME_BYTES, OPERATOR_KEY, Site, VALUE_BYTES, rules, schedule, tenant},
+};
 use crate::{common::request, memory::noise};
 
 const MB: usize = 1_000_000;
@@ -37,9 +40,13 @@ pub struct Request {
 impl Request {
     pub fn new(method: &str, target: &str, body: &Value) -> Self {
         let body = if body.is_null() { String::new() } else { body.to_string() };
+        Self::of_bytes(method, target, body.as_bytes())
+    }
+
+    fn of_bytes(method: &str, target: &str, body: &[u8]) -> Self {
         Self {
             target: format!("{method} {target:.100}"),
-            bytes: request(method, target, &[("authorization", OPERATOR_KEY)], body.as_bytes()),
+            bytes: request(method, target, &[("authorization", OPERATOR_KEY)], body),
         }
     }
 }
@@ -75,6 +82,14 @@ fn get(path: &str) -> Case {
 
 fn post(path: &str, body: Value) -> Case {
     all("POST", path, body)
+}
+
+fn post_binary(target: &'static str, body: impl Fn(usize) -> Vec<u8> + Sync + 'static) -> Case {
+    Case {
+        request: Box::new(move |client| Request::of_bytes("POST", target, &body(client))),
+        bytes_min: 0,
+        other_status: None,
+    }
 }
 
 fn delete(path: &str) -> Case {
@@ -172,10 +187,11 @@ pub const ROUTES: &[Route] = routes! {
     };
     "key_get" site => { site.keys(); [get("kv/n/k#").at_least(VALUE_BYTES)] };
     "transaction" site => {
-        let [gets, _] = key_reads(site);
+        let ([gets, _], count) = (key_reads(site), site.up_to(20_000));
         [
             post("transaction", json!({ "kv": gets })).at_least(4 * MB),
             each("POST", |client| ("transaction".to_owned(), json!({ "timers": packed_timers(client) }))),
+            post_binary("/api/v1/transaction", move |client| binary::transaction(&noise(160), client, count)),
         ]
     };
     "key_put" => [all("PUT", "kv/n/k#", json!({ "value": noise(VALUE_BYTES), "forever": true })).at_least(VALUE_BYTES)];
@@ -187,12 +203,24 @@ pub const ROUTES: &[Route] = routes! {
     "lock_list" site => { site.locks(); [get("locks?limit=1000").at_least(400_000)] };
 
     "stream_register" => [post("/streams/v1/queries", json!({ "name": "other", "source_queue": "q", "config_hash": "h" }))];
-    "stream_state" site => [post("/streams/v1/state/get", site.stream()).at_least(8 * MB)];
+    "stream_state" site => {
+        let mut by_keys = site.stream();
+        by_keys["keys"] = (0..site.up_to(10_000)).map(|n| n.to_string()).collect();
+        let read = |body| post("/streams/v1/state/get", body);
+        [read(site.stream()).at_least(8 * MB), read(by_keys), read(site.oversized_stream()).or(413)]
+    };
     "stream_cycle" site => {
         let mut cycle = site.stream();
         cycle["state_ops"] = json!([{ "type": "upsert", "key": "k0", "value": noise(MB) }]);
         cycle["push_items"] = vec![json!({ "queue": "sink" }); site.up_to(20_000)].into();
-        [post("/streams/v1/cycle", cycle)]
+        let (ids, count) = (site.stream(), site.up_to(10_000));
+        // Each is different, or it would be taken for a repetition.
+        let of_small_items = each("POST", move |client| {
+            let mut cycle = ids.clone();
+            cycle["push_items"] = vec![json!({ "queue": format!("s{client}") }); count].into();
+            ("/streams/v1/cycle".to_owned(), cycle)
+        });
+        [post("/streams/v1/cycle", cycle), of_small_items]
     };
     "stream_partitions" site => [post("/streams/v1/state/partitions", json!({ "query_id": site.stream()["query_id"] }))];
     "stream_claim" site => {
@@ -203,7 +231,16 @@ pub const ROUTES: &[Route] = routes! {
 
     "durable_push" site => {
         let items = vec![json!({ "queue": "pushed", "payload": 1 }); site.up_to(20_000)];
-        [post("push", json!({ "items": items }))]
+        let packed = |queue: &str, count, payload| {
+            let body = binary::push(queue, count, &payload);
+            post_binary("/api/v1/push", move |_| body.clone())
+        };
+        [
+            post("push", json!({ "items": items })),
+            packed("pushed", items.len(), json!(1)),
+            packed(&noise(255), items.len(), json!(1)).at_least(items.len() * 255),
+            packed("pushed", 1, json!("a".repeat(site.payload_bytes))),
+        ]
     };
     "durable_pop" site => pops(site, |_| "pop/queue/large?".to_owned(), "a");
     "durable_pop_2" site => pops(site, |partition| format!("pop/queue/large/partition/p{partition}?"), "b");

@@ -131,7 +131,9 @@ impl Edge {
             let warning = added["warnings"][0].as_str().map(str::to_owned);
             Ok((reply(200, &added), warning, rules.into_iter().map(Edit::AddRule).collect()))
         });
-        Ok(call.respond_with(async move {
+        // The body is not parsed yet. Each rule becomes an edit, and a part of the response.
+        let rules_max = PAGE_ITEMS_MAX.min(call.request.body.len() / r#"{"principal":"","operation":"all"}"#.len());
+        Ok(call.respond_with_items(2 * rules_max, async move {
             let (added, warning, edits) = planned.await?;
             edge.edit_all(&by, edits).await?;
             if let Some(warning) = warning {

@@ -14,7 +14,7 @@ use queen_listener::net::requests::Reservation;
 use queen_runtime as rt;
 use queen_wire::http::{Method, Request, browser::Provenance};
 
-use super::{Abort, Connection, Frame, Next, ResponseBuffer, large::Weight, timing::Handled};
+use super::{Abort, Connection, Frame, Next, ResponseBuffer, lack_of_room, large::Weight, timing::Handled};
 use crate::{
     http::{Edge, dispatch::HandlerOutcome},
     shard::error::{ApiError, Code},
@@ -138,6 +138,7 @@ impl Connection {
             match handled {
                 HandlerOutcome::Done => return Ok(()),
                 HandlerOutcome::Pending(pending) => {
+                    self.copies.set_ephemeral(unverified.weight.is_ephemeral);
                     self.copies.resize(pending.memory_bytes(unverified.weight.bytes));
                     self.next = Next::AwaitResponse(Box::new(pending));
                     return Ok(());
@@ -152,6 +153,12 @@ impl Connection {
     fn handle_again(&mut self, unverified: &UnverifiedRequest, out: &mut ResponseBuffer) -> HandlerOutcome {
         let edge = Rc::clone(&self.edge);
         let (request, now) = (unverified.request(), Instant::now());
+        // The copies that were admitted together with this one have since been charged for their items.
+        if let Some(refusal) = lack_of_room(&edge, unverified.weight) {
+            out.reply(&Frame::last(now), &refusal.into());
+            self.next = Next::Close;
+            return HandlerOutcome::Done;
+        }
         let (route, mut handled) = edge.handle(&request, now, &self.stream, (&self.tenant, &self.client), out);
         if let HandlerOutcome::Pending(pending) = &handled {
             let times = Handled { request: &request, route, started: now, ended: Instant::now() };

@@ -93,7 +93,7 @@ impl PendingResponse {
             _ if route.surface() != Surface::Ephemeral || matches!(route, Route::Configure | Route::Delete) => {
                 Cause::Store
             }
-            Work::Task(_) if edge.mesh.members().as_ref().is_some_and(|all| all.members.len() > 1) => Cause::Peer,
+            Work::Task(..) if edge.mesh.members().as_ref().is_some_and(|all| all.members.len() > 1) => Cause::Peer,
             _ => Cause::Lane,
         }
     }
@@ -104,8 +104,9 @@ impl PendingResponse {
         let items = match &self.work {
             // The payload is in its queue by now, and counts there.
             Work::Operation(Operation::Waiting(_)) => return 0,
-            Work::Operation(_) | Work::Task(_) => 0,
-            Work::Stored(stored) => stored.items(),
+            Work::Operation(_) => 0,
+            Work::Task(_, items) => *items,
+            Work::Stored(stored) => stored.items() + stored.growth_bytes() / ITEM_BYTES,
             Work::Exchange(exchange) => exchange.items(),
         };
         let bytes = body_bytes + items * ITEM_BYTES;
@@ -125,7 +126,7 @@ impl PendingResponse {
                         Some(work) => self.work = work,
                         None => self.waits = WaitKind::Ended,
                     },
-                    Work::Task(receiver) => {
+                    Work::Task(receiver, _) => {
                         receiver.ask_to_stop();
                         self.waits = WaitKind::Ended;
                     }
@@ -147,8 +148,8 @@ pub(crate) enum Work {
     Operation(Operation),
     /// A request to the store.
     Stored(Box<Stored>),
-    /// A task of this shard.
-    Task(ReplyReceiver),
+    /// A task of this shard, and the number of items that it holds.
+    Task(ReplyReceiver, usize),
     /// Several operations with one response.
     Exchange(Box<Exchange>),
 }
@@ -165,7 +166,7 @@ impl Work {
         match self {
             Self::Operation(operation) => operation.is_elsewhere(),
             Self::Exchange(_) => true,
-            Self::Stored(_) | Self::Task(_) => false,
+            Self::Stored(_) | Self::Task(..) => false,
         }
     }
 
@@ -173,7 +174,7 @@ impl Work {
         match self {
             Self::Operation(operation) => operation.poll(cx).map(Completion::Outcome),
             Self::Stored(stored) => stored.poll(cx).map(|answered| Completion::Stored(Box::new(answered))),
-            Self::Task(receiver) => receiver.poll(cx).map(Completion::Reply),
+            Self::Task(receiver, _) => receiver.poll(cx).map(Completion::Reply),
             Self::Exchange(exchange) => exchange.poll(cx).map(|result| Completion::Exchange(Box::new(result))),
         }
     }

@@ -43,6 +43,25 @@ impl<'r> BinaryBody<'r> {
         }
         Ok(Some(Self { unpacked: coop::pausable(|| packed.unpack())?, bytes, _memory: memory }))
     }
+
+    /// By how many bytes the results outgrow a body whose messages are for these queues. Unlike JSON, it names a queue once
+    /// for many messages. It may pause.
+    pub(super) fn check_growth<'m>(
+        &self,
+        queues: impl Iterator<Item = &'m str> + Send,
+        edge: &Edge,
+    ) -> Result<usize, ApiError> {
+        let bytes = if self.unpacked.wants_counts() { 0 } else { coop::pausable(|| queues.map(str::len).sum()) };
+        let bytes_max = edge.node.config.rendered_bytes_max();
+        if bytes > bytes_max {
+            let message = format!(
+                "The results would take {bytes} bytes for queue names, and QUEEN_HTTP_MAX_UNSENT_BYTES \
+                 allows {bytes_max}; send fewer messages at a time"
+            );
+            return Err(ApiError::new(Code::PayloadTooLarge, message));
+        }
+        Ok(bytes)
+    }
 }
 
 impl From<Malformed> for ApiError {

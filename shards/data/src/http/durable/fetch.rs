@@ -90,7 +90,7 @@ impl Edge {
         call.guard.check_queues(operation, plan.positions.iter().map(|position| &*position.queue))?;
         if is_search {
             let edge = Rc::clone(self);
-            return Ok(call.respond_with(async move { edge.search_by_time(&plan).await }));
+            return Ok(call.respond_with_items(plan.positions.len(), async move { edge.search_by_time(&plan).await }));
         }
         if fetch.max_wait_ms == 0 || fetch.min_bytes == 0 || self.node.is_stopping() {
             return Ok(call.pending(self.fetch_now(plan)?));

@@ -62,7 +62,7 @@ impl Edge {
         let wanted: Vec<_> =
             body.starts.iter().map(Wanted::new).collect::<Result<_, _>>().map_err(ApiError::bad_request)?;
         let (edge, tenant, name) = (Rc::clone(self), call.tenant, call.durable_queue(Operation::Delete)?);
-        Ok(call.respond_with(async move { edge.delete_below(tenant, &name, id, &wanted).await }))
+        Ok(call.respond_with_items(wanted.len(), async move { edge.delete_below(tenant, &name, id, &wanted).await }))
     }
 
     async fn delete_below(

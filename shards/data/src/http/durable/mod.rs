@@ -60,7 +60,7 @@ use queen_model::{
     browse::MessageAddress,
     id::Uuid,
     request::{Answer, Failure, PushPart, Request},
-    transaction::TransactionOutcome,
+    transaction::{TransactionOutcome, TransactionRequest},
 };
 use queen_wire::{body::BodyError, name, target};
 
@@ -159,6 +159,15 @@ impl Stored {
     /// How many items the request lists.
     pub(crate) fn items(&self) -> usize {
         self.items
+    }
+
+    /// By how much its results outgrow a binary body.
+    pub(crate) fn growth_bytes(&self) -> usize {
+        match &self.plan {
+            Some(Plan::Push(plan)) => plan.growth_bytes,
+            Some(Plan::Transaction { plan, .. }) => plan.pushes.growth_bytes,
+            _ => 0,
+        }
     }
 
     /// How long the client has asked to wait.
@@ -406,15 +415,17 @@ fn items_of_parts(parts: &[PushPart]) -> usize {
     parts.iter().map(|part| PART_ITEMS + part.records.len()).sum()
 }
 
+fn items_of_transaction(transaction: &TransactionRequest) -> usize {
+    let acks: usize = transaction.acks.iter().map(|acks| acks.acks.len()).sum();
+    items_of_parts(&transaction.pushes) + acks + transaction.timers.ops.len()
+}
+
 /// How many items a request lists.
 fn items_of(request: &Request) -> usize {
     match request {
         Request::Push(push) => items_of_parts(&push.parts),
         Request::Ack(ack) => ack.acks.len(),
-        Request::Transaction(transaction) => {
-            let acks: usize = transaction.acks.iter().map(|acks| acks.acks.len()).sum();
-            items_of_parts(&transaction.pushes) + acks + transaction.timers.ops.len()
-        }
+        Request::Transaction(transaction) => items_of_transaction(transaction),
         Request::Fetch(fetch) => fetch.entries.len(),
         _ => 0,
     }

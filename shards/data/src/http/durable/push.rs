@@ -72,6 +72,8 @@ pub(super) struct PushPlan {
     queues: Vec<Vec<u8>>,
     /// Whether the client wants counts instead of results, as a binary body can say.
     pub(super) is_counted: bool,
+    /// By how much the results [outgrow](BinaryBody::check_growth) a binary body.
+    pub(super) growth_bytes: usize,
 }
 
 struct PlannedItem {
@@ -101,9 +103,11 @@ impl Edge {
             out.with_body(&call.frame, 201, |body| if is_counted { none.render(body) } else { body.extend(b"[]") });
             return Ok(HandlerOutcome::Done);
         }
+        let names = items.iter().map(|item| &*item.queue);
+        let growth_bytes = binary.as_ref().map_or(Ok(0), |binary| binary.check_growth(names, self))?;
         let producer = call.producer();
         let (mut parts, mut plan) = coop::pausable(|| plan(messages(body, &items), producer, &queue_ids));
-        plan.is_counted = is_counted;
+        (plan.is_counted, plan.growth_bytes) = (is_counted, growth_bytes);
         call.guard.check_pushes(&mut parts)?;
         // Only the database can tell whether a queue has an id, and whether a batch is its producer's next.
         let may_spool = !forbids_spool && queue_ids.is_empty() && kafka_batches.is_empty();
@@ -197,7 +201,7 @@ pub(super) fn plan<'m>(
         part.records.push(&record);
     }
     let queues = push_parts.iter().inspect(|_| coop::spend_bytes(PLAN_BYTES)).map(|part| quoted(&part.queue)).collect();
-    (push_parts, PushPlan { items: planned, ids, queues, is_counted: false })
+    (push_parts, PushPlan { items: planned, ids, queues, is_counted: false, growth_bytes: 0 })
 }
 
 pub(super) fn quoted(text: &str) -> Vec<u8> {

@@ -64,7 +64,7 @@ impl Edge {
             return self.serve_from_store(call, Request::Push(request), Plan::Batches(plan));
         }
         let edge = Rc::clone(self);
-        Ok(call.respond_with(async move {
+        Ok(call.respond_with_items(super::items_of_parts(&request.parts), async move {
             // Another broker may check this producer already. A batch that went by unchecked would be a gap to the log.
             let unknown = || ApiError::new(Code::StoreUnavailable, "the store cannot tell whether it checks batches");
             if !edge.confirm_feature(Feature::FacadeIdempotence).await.ok_or_else(unknown)? {

@@ -52,7 +52,7 @@ use crate::{
 pub(super) struct TransactionPlan {
     id: Uuid,
     steps: Vec<PlannedStep>,
-    pushes: PushPlan,
+    pub(super) pushes: PushPlan,
     /// The transaction ids of the acks, as concatenated JSON strings.
     ack_ids: Vec<u8>,
     keys: PlannedOps,
@@ -89,6 +89,11 @@ impl Edge {
         if let Err(TransactionFault::Body(fault @ BodyError::Json(_))) = &parsed {
             return Err(ApiError::bad_request(fault));
         }
+        let names = parsed.iter().flat_map(|parsed| scan(&parsed.steps)).filter_map(|step| match step {
+            Step::Push(push) => Some(&*push.queue),
+            Step::Ack(..) => None,
+        });
+        let growth_bytes = binary.as_ref().map_or(Ok(0), |binary| binary.check_growth(names, self))?;
         let timers = parsed.as_ref().ok().map(|parsed| &parsed.timers);
         let memory =
             timers.map(|timers| PlannedTimers::reserve(timers, call.request.body, &self.requests)).transpose()?;
@@ -115,6 +120,7 @@ impl Edge {
                 return Ok(HandlerOutcome::Done);
             }
         };
+        plan.pushes.growth_bytes = growth_bytes;
         plan.pushes.is_counted = binary.as_ref().is_some_and(|binary| binary.unpacked.wants_counts());
         call.guard.check_transaction(&mut request)?;
         call.name_unused_delay(request.acks.iter().flat_map(|acks| &acks.acks));
@@ -138,7 +144,7 @@ impl Edge {
         let lock_break = LockBreak::of(call, &request.keys);
         if self.must_confirm(&plan.timers) {
             let edge = Rc::clone(self);
-            return lock_break.attach(Ok(call.respond_with(async move {
+            return lock_break.attach(Ok(call.respond_with_items(super::items_of_transaction(&request), async move {
                 let _memory = memory;
                 let outcome = edge.confirm_and_commit(request, &plan.timers).await;
                 Ok(outcome.map_or_else(|refusal| of_timers(plan.id, &refusal), |outcome| plan.reply(&outcome, &edge)))

@@ -70,7 +70,8 @@ impl RequestBudget {
 
     /// Whether any room is left for small requests.
     pub fn has_room_for_small(&self) -> bool {
-        self.has_room() || self.pool.overdrawn() < (self.pool.total() / OVERDRAFT_PARTS).max(OVERDRAFT_MIN_BYTES)
+        // The units that this shard keeps spare do not count: it has some after each release, whatever the node owes.
+        self.pool.overdrawn() < (self.pool.total() / OVERDRAFT_PARTS).max(OVERDRAFT_MIN_BYTES)
     }
 
     /// Whether requests to ephemeral queues may hold this much more, however full the budget is.
@@ -231,6 +232,15 @@ mod tests {
         assert!(first.try_resize(MIB) && !second.try_resize(1));
         drop(first);
         assert!(second.try_resize(MIB));
+    }
+
+    #[test]
+    fn a_release_makes_no_room_while_the_overdraft_is_used_up() {
+        let [a, _] = shards();
+        let mut large = [(); 3].map(|()| a.reservation());
+        large.iter_mut().for_each(|large| large.resize(8 * MIB));
+        large[0].resize(7 * MIB);
+        assert!(!a.has_room_for_small());
     }
 
     #[test]

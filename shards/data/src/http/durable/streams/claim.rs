@@ -22,6 +22,9 @@ use crate::{
     shard::error::ApiError,
 };
 
+/// A partition weighs as much as this many items, because the response has its name, which may be long.
+const PARTITION_ITEMS: usize = 8;
+
 impl Edge {
     pub(crate) fn claim_stream_partitions(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let body = parse_claim(call.request.body, call).map_err(ApiError::bad_request)?;
@@ -32,7 +35,7 @@ impl Edge {
         let (group, lease_s): (Option<Arc<str>>, _) = (body.group.map(Arc::from), body.lease_s);
         group.iter().try_for_each(|group| call.guard.check(Operation::Read, Resource::Group(group)))?;
         let (edge, caller) = (Rc::clone(self), Caller::of(call));
-        Ok(call.respond_with(async move {
+        Ok(call.respond_with_items(partitions.len() * PARTITION_ITEMS, async move {
             let Some(query) = edge.stream_query(&caller, id).await? else { return Ok(unknown_query()) };
             let (group, lease, for_us) =
                 (group.unwrap_or_else(|| query.group()), new_id(), i64::from(lease_s) * 1_000_000);

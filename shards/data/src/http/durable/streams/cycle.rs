@@ -26,6 +26,7 @@ use crate::{
         Edge,
         dispatch::{Call, HandlerOutcome},
         durable::{
+            items_of_parts,
             push::{self, Message, PushPlan},
             transaction::receipt,
         },
@@ -87,7 +88,8 @@ impl Edge {
         usage.bytes += plan.state_bytes().cast_unsigned();
         self.check_durable_usage(tenant, usage, &request.pushes, call.now)?;
         let (edge, caller) = (Rc::clone(self), Caller::of(call));
-        Ok(call.respond_with(async move { edge.commit_cycle(&caller, request, plan).await }))
+        let items = items_of_parts(&request.pushes) + plan.changes.len();
+        Ok(call.respond_with_items(items, async move { edge.commit_cycle(&caller, request, plan).await }))
     }
 
     async fn commit_cycle(

@@ -27,6 +27,12 @@ use crate::{
 /// The most bytes of state in one response. Clients know no pages, and would take a part for the whole.
 const READ_BYTES_MAX: i64 = 2 * STATE_VALUE_BYTES_MAX as i64;
 
+/// A read may have this many bytes however small the budget for unsent responses is.
+const READ_BYTES_MIN: usize = 8 << 20;
+
+/// The memory of a listed partition with the longest names, as a row and in the response.
+const PARTITION_BYTES: usize = 8 << 10;
+
 /// Size in bytes of a rendered row without its key and value.
 const ROW_BYTES: usize = 72;
 
@@ -37,7 +43,7 @@ impl Edge {
         let ranges = coop::pausable(|| ranges(&body)).into();
         let selection = StateSelection { owner: StateOwner { query, partition }, ranges, ripe_at: body.ripe_at };
         let (edge, caller) = (Rc::clone(self), Caller::of(call));
-        Ok(call.respond_with(async move {
+        Ok(call.respond_with_items(selection.ranges.len(), async move {
             if edge.stream_query(&caller, query).await?.is_none() {
                 return Ok(unknown_query());
             }
@@ -48,20 +54,28 @@ impl Edge {
 
     /// Every cycle reads its state, which is mostly small. Only a large one waits for its turn among the large reads.
     async fn state_reply(&self, selection: StateSelection) -> Result<Reply, ApiError> {
-        for max_bytes in [STATE_PAGE_BYTES, READ_BYTES_MAX] {
+        let room_bytes = self.node.config.list_bytes_max().max(READ_BYTES_MIN);
+        let read_bytes_max = READ_BYTES_MAX.min(room_bytes as i64);
+        for max_bytes in [STATE_PAGE_BYTES, read_bytes_max] {
             let read = self.store.query_with_room(ReadState { selection: selection.clone(), max_bytes });
             let (found, _room) = read.await.map_err(|failure| ApiError::failed(&failure))?;
             match found {
-                Ok(rows) => return Ok(rows_reply(rows).await),
+                Ok(rows) => {
+                    if let Some(reply) = rows_reply(rows, 2 * room_bytes).await {
+                        return Ok(reply);
+                    }
+                }
                 Err(Unreadable::TooLarge) => {}
                 Err(Unreadable::Sealed(error)) => {
                     return Err(ApiError::failed(&Failure::Unavailable(error.to_string().into())));
                 }
             }
         }
+        let cause =
+            if read_bytes_max < READ_BYTES_MAX { ", which is all that QUEEN_HTTP_MAX_UNSENT_BYTES allows" } else { "" };
         let message = format!(
-            "The rows have more than {READ_BYTES_MAX} bytes together; narrow the read with `keys` or `key_prefix`, or spread the \
-             stream over more partitions"
+            "The rows have more than {read_bytes_max} bytes together{cause}; narrow the read with `keys` or `key_prefix`, or \
+             spread the stream over more partitions"
         );
         Err(ApiError::new(Code::StateTooLarge, message))
     }
@@ -70,7 +84,8 @@ impl Edge {
         let body = parse_partition_page(call.request.body, call).map_err(ApiError::bad_request)?;
         let query = parse_id("query_id", &body.query_id)?;
         let after = body.after.map(|after| parse_id("after", &after)).transpose()?.unwrap_or_default();
-        let (limit, untouched_ms) = (body.limit, body.untouched_for_ms);
+        let fitting = u32::try_from(self.node.config.list_bytes_max() / PARTITION_BYTES).unwrap_or(u32::MAX);
+        let (limit, untouched_ms) = (body.limit.min(fitting), body.untouched_for_ms);
         let (edge, caller) = (Rc::clone(self), Caller::of(call));
         Ok(call.respond_with(async move {
             if edge.stream_query(&caller, query).await?.is_none() {
@@ -120,8 +135,20 @@ fn ranges(StateRead { keys, key_prefix, .. }: &StateRead<'_>) -> Vec<(Vec<u8>, V
     sorted.into_iter().map(|key| (coop::copy(key), key.to_vec())).collect()
 }
 
-async fn rows_reply(rows: Vec<StateRow>) -> Reply {
+/// At most how many bytes JSON's escapes add to a text. It may pause.
+fn escape_bytes(text: &[u8]) -> usize {
+    coop::spend_bytes(text.len());
+    text.iter().map(|&byte| if byte < b' ' { 5 } else { usize::from(matches!(byte, b'"' | b'\\')) }).sum()
+}
+
+/// `None` if the response would exceed `bytes_max`.
+async fn rows_reply(rows: Vec<StateRow>, bytes_max: usize) -> Option<Reply> {
     let bytes: usize = rows.iter().map(|row| ROW_BYTES + row.key.len() + row.value.len()).sum();
+    let escapes = || rows.iter().map(|row| escape_bytes(&row.key)).sum::<usize>();
+    let bytes = bytes + queen_runtime::sliced(rows.len(), escapes).await;
+    if bytes > bytes_max {
+        return None;
+    }
     let reply = Reply::list(rows.len() + bytes / coop::UNIT_BYTES, |body| {
         body.reserve(bytes + coop::UNIT_BYTES);
         member(body, "success").boolean(true);
@@ -131,5 +158,5 @@ async fn rows_reply(rows: Vec<StateRow>) -> Reply {
             member(body, "updated_at").time_with_us(row.updated_us);
         });
     });
-    reply.await
+    Some(reply.await)
 }

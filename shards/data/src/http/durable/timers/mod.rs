@@ -113,7 +113,7 @@ impl Edge {
                     return self.serve_from_store(call, Request::Transaction(Box::new(request)), Plan::Timers(plan));
                 }
                 let edge = Rc::clone(self);
-                return Ok(call.respond_with(async move {
+                return Ok(call.respond_with_items(request.timers.ops.len(), async move {
                     let outcome = edge.confirm_and_commit(request, &plan.ops).await;
                     Ok(outcome.map_or_else(|refusal| refusal.reply(), |outcome| plan.reply(&outcome)))
                 }));
