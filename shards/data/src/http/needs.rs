@@ -37,7 +37,7 @@ impl Route {
             ConsumerGroup => "Describe on the group; it leaves out the queues without Describe",
             Configure => "AlterConfigs on the queue, or Create if it is declared with these options already",
             DurableConfigure => {
-                "Create on a new queue, or if nothing changes; otherwise AlterConfigs, or Alter for its width"
+                "Create on a new queue, or if nothing changes; otherwise AlterConfigs, Alter for its width, or Write for its first width"
             }
             Reset | Delete | DurableDelete | LogStart | DeleteLetters | DeleteLetter => "Delete on the queue",
             DeleteConsumerGroup => "Delete on the group",
