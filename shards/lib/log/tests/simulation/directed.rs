@@ -71,7 +71,8 @@ impl Node {
             transactions_open_max: 100,
             seed,
         };
-        let brokers = (0..brokers).map(|at| Log::new(config(at as u64 + 1))).collect();
+        // A log ignores the lowest bit of its seed.
+        let brokers = (0..brokers).map(|at| Log::new(config(2 * at as u64 + 1))).collect();
         Self {
             store: Store::default(),
             brokers,
