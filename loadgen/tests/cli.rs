@@ -190,6 +190,8 @@ fn only_reports_are_plotted() {
     loadgen.assert_refused("plot absent.json", &["absent.json", "No such file"]);
     loadgen.file("other.json", "{\"rate\": 5}");
     loadgen.assert_refused("plot other.json", &["other.json", "not a report", "scenario"]);
+    loadgen.file("marked.json", "\u{feff}{\"rate\": 5}");
+    loadgen.assert_refused("plot marked.json", &["missing field", "scenario"]);
 }
 
 #[test]

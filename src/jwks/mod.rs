@@ -167,7 +167,7 @@ struct Source {
 impl Source {
     /// Makes a source. Over https, the system's roots have to vouch for the issuer.
     fn new(url: Uri, timing: Timing) -> Self {
-        let roots = if is_encrypted(&url) { system_roots() } else { Vec::new() };
+        let roots = if is_encrypted(&url) { queen_trust::system_authorities() } else { Vec::new() };
         Self::trusting(roots, url, timing)
     }
 
@@ -213,15 +213,6 @@ impl Source {
 
 fn is_encrypted(url: &Uri) -> bool {
     url.scheme_str() == Some("https")
-}
-
-/// The roots that the system trusts, or those of `SSL_CERT_FILE` and `SSL_CERT_DIR`.
-fn system_roots() -> Vec<CertificateDer<'static>> {
-    let found = rustls_native_certs::load_native_certs();
-    for error in &found.errors {
-        tracing::warn!("cannot read some of the system's certificates: {error}");
-    }
-    found.certs
 }
 
 #[cfg(test)]

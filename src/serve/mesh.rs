@@ -108,7 +108,7 @@ pub(super) fn tls_to_peers(settings: &Settings) -> Result<Arc<ClientConfig>, Clu
 fn authorities(file: Option<&str>) -> Result<RootCertStore, ClusterError> {
     let mut roots = RootCertStore::empty();
     let Some(path) = file else {
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        roots.add_parsable_certificates(queen_trust::system_authorities());
         return Ok(roots);
     };
     let wrong = |reason: String| ClusterError::Authorities { path: pem::shown_path(path), reason };

@@ -33,7 +33,7 @@ pub fn tls(name: ServerName<'static>, ca_file: Option<&Path>) -> Result<Tls, Cli
             invalid("has no valid certificate")
         }
         None => {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            roots.add_parsable_certificates(queen_trust::system_authorities());
             "this system trusts no certificate authority: name the broker's with --ca-file".to_owned()
         }
     };

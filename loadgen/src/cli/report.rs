@@ -231,7 +231,7 @@ impl Report {
     /// [`CliError::File`] or [`CliError::Content`].
     pub fn read(path: &Path) -> Result<Self, CliError> {
         let text = fs::read_to_string(path).map_err(CliError::file(path))?;
-        serde_json::from_str(&text).map_err(|error| CliError::Content {
+        serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| CliError::Content {
             path: path.to_owned(),
             why: format!("not a report of loadgen --json: {error}"),
         })

@@ -564,7 +564,8 @@ def test_https_with_a_prefix_works_only_with_a_trusted_certificate(queen, start_
         facade = start_facade(f"{proxy.url}/", **settings)
         assert facade.connect().describe().error_code == Code.LEADER_NOT_AVAILABLE
         assert "certificate" in facade.wait_for_log("TLS failed") and not proxy.calls
-        facade.restart(SSL_CERT_FILE=certificates / "ca.pem")
+        (tmp_path / "marked.pem").write_text((certificates / "ca.pem").read_text(), encoding="utf-8-sig")
+        facade.restart(SSL_CERT_FILE=tmp_path / "marked.pem")
         wire, large = facade.connect(), bytes(range(256)) * 2000
         ok(wire.create())
         wire.append(batch(large))

@@ -43,7 +43,7 @@ def test_tokens_tls_and_tenants(secured, tmp_path):
 
     assert re.search("unknown authority.*--ca-file", Cli(secured.url).error("status"))
     assert "use https://" in Cli(secured.url.replace("https", "http")).error("status")
-    assert "no certificates" in Cli(secured.url).error("status", "--ca-file", tmp_path / "key.pem", code=2)
+    assert "no PEM certificate" in Cli(secured.url).error("status", "--ca-file", tmp_path / "key.pem", code=2)
     anonymous = Cli(secured.url, SSL_CERT_FILE=ca)
     assert "QUEEN_TOKEN" in anonymous.error("queue", "ls")
     assert "maintenance was not checked" in anonymous.run("check", "health")[0]
@@ -59,6 +59,14 @@ def test_tokens_tls_and_tenants(secured, tmp_path):
     (tmp_path / "token").write_text(ADMIN + "\n")
     assert anonymous.payloads("tail", "q", "--token-file", tmp_path / "token", "--tenant", TENANTS[0]) == [1]
     assert anonymous.json("queue", "ls", "--token", ADMIN)["queues"] == []
+
+
+@pytest.mark.parametrize("variable", ["QUEEN_CA_FILE", "SSL_CERT_FILE", "SSL_CERT_DIR"])
+def test_authorities_are_read_as_windows_saves_them(secured, tmp_path, variable):
+    file = tmp_path / "saved/ca.pem"
+    file.parent.mkdir()
+    file.write_text((tmp_path / "ca.pem").read_text(), encoding="utf-8-sig", newline="\r\n")
+    Cli(secured.url, QUEEN_TOKEN=ADMIN, **{variable: file.parent if "DIR" in variable else file}).run("queue", "ls")
 
 
 def test_a_tenant_that_the_broker_would_ignore_is_refused(broker, tmp_path):

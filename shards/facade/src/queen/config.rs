@@ -149,7 +149,7 @@ impl QueenConfig {
 
 fn system_verifier() -> Result<Arc<dyn ServerCertVerifier>, QueenConfigError> {
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots.add_parsable_certificates(queen_trust::system_authorities());
     let verifier =
         WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::new(ring::default_provider())).build();
     Ok(verifier.map_err(|_| QueenConfigError::NoRoots)?)

@@ -71,7 +71,7 @@ impl S3 {
         let is_plain = endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http://"));
         let mut roots = RootCertStore::empty();
         if !is_plain || matches!(credentials, Credentials::Cloud) {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            roots.add_parsable_certificates(queen_trust::system_authorities());
         }
         if roots.is_empty() && !is_plain {
             return Err(OpenError::NoCertificates);

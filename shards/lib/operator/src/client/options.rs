@@ -8,7 +8,7 @@ use std::{
 };
 
 use clap::ValueHint;
-use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use rustls::pki_types::CertificateDer;
 use ureq::http::Uri;
 
 use crate::error::{Error, Result};
@@ -40,7 +40,7 @@ pub(crate) struct Options {
     /// The tenant to act for [default: QUEEN_TENANT, or that of the token]
     #[arg(long, global = true, value_name = "UUID")]
     tenant: Option<String>,
-    /// How long to wait for an answer, and to repeat a request that is safe to repeat
+    /// How long to wait for an answer or for room in a queue, and to repeat a request that is safe to repeat
     #[arg(long, global = true, value_name = "TIME", default_value = "15s", value_parser = timeout)]
     pub(super) timeout: Duration,
 }
@@ -128,9 +128,8 @@ fn read_token(file: &Path) -> Result<String> {
 
 /// The certificates in a file, or else the system's.
 pub(super) fn authorities(file: Option<&Path>) -> Result<Vec<CertificateDer<'static>>> {
-    let Some(file) = file else { return Ok(rustls_native_certs::load_native_certs().certs) };
+    let Some(file) = file else { return Ok(queen_trust::system_authorities()) };
     let wrong = |fault| Error::Usage(format!("the file of --ca-file, QUEEN_CA_FILE or SSL_CERT_FILE {fault}"));
-    let found = CertificateDer::pem_file_iter(file).map_err(|error| wrong(format!("cannot be read: {error}")))?;
-    let found = found.collect::<std::result::Result<Vec<_>, _>>().ok().filter(|found| !found.is_empty());
-    found.ok_or_else(|| wrong("has no certificates in PEM".to_owned()))
+    let content = fs::read(file).map_err(|error| wrong(format!("cannot be read: {error}")))?;
+    queen_wire::pem::certificates(&content).map_err(|error| wrong(error.to_string()))
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use queen_wire::name::NAME_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -12,9 +13,6 @@ use crate::{
 
 /// How many ephemeral queues are asked for at a time.
 const PAGE_ROWS: usize = 1000;
-
-/// The longest name of an ephemeral queue. A broker cannot pass a longer `after` on to other members.
-const NAME_BYTES_MAX: usize = 512;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -155,6 +153,7 @@ fn just_before(name: &str) -> Option<String> {
     let mut text = name.to_owned();
     let smaller = ('\0'..text.pop()?).next_back()?;
     text.extend([smaller, char::MAX]);
+    // A broker cannot pass a longer one on to other members.
     text.truncate(text.floor_char_boundary(NAME_BYTES_MAX));
     Some(text)
 }

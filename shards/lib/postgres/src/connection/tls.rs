@@ -80,7 +80,7 @@ fn trust(file: Option<&Path>, checks_name: bool) -> Result<Trust, TlsError> {
     match file {
         Some(path) => Trust::new(certificates(SETTING, path)?, checks_name)
             .ok_or_else(|| unusable(SETTING, path, "contains no certificate that can be read")),
-        None => Trust::new(rustls_native_certs::load_native_certs().certs, checks_name).ok_or(TlsError::NoRoots),
+        None => Trust::new(queen_trust::system_authorities(), checks_name).ok_or(TlsError::NoRoots),
     }
 }
 
