@@ -18,7 +18,6 @@ from rembus_link import ACK, ACKED, OK, PUBLICATION, Link, new_id, url
 from perf.lib.beside import link as tcp
 from perf.lib.beside.rows import rembus as wire
 
-BEFORE_QUERY_TIMEOUT_S = 20
 PONG = b"\x8a\x80" + bytes(4)
 BUDGETS = ("HTTP_MAX_BUFFERED", "MAX_BODY", "HTTP_MAX_UNSENT", "HTTP_MAX_ANSWER")
 SMALL_BUDGETS = {f"QUEEN_{name}_BYTES": str(4 << 20) for name in BUDGETS}
@@ -86,7 +85,7 @@ def test_a_fast_publisher_waits_for_its_queue(start, queue):  # noqa: F811
         post(broker, "configure", {"queue": "news"})
     else:
         post(broker, "ephemeral/configure", {"queue": "news", "options": {"policy": "dropOldest"}})
-    flood(component(broker), [component(broker, "news")], 600, 10_000)
+    flood(component(broker), [component(broker, "news")], 1400, 10_000)
     assert metric(broker, "dropped_total") == 0
 
 
@@ -143,11 +142,13 @@ async def test_topics_and_calls_go_on_while_postgresql_stalls(start, database): 
     await publish_acked(publisher, "stored", "before")
     with stalled(database):
         await publisher.send(PUBLICATION, "stored", ["meanwhile"])
+        deadline = time.monotonic() + TIMEOUT_S
         # For longer than the broker trusts what it knows of a topic.
         for number in range(6):
             for topic in ("news", "signals", f"house/{number}"):
                 await publisher.send(PUBLICATION, topic, [number])
-                assert (await subscriber.receive_kind(PUBLICATION, BEFORE_QUERY_TIMEOUT_S))[-1][-1] == number
+                assert (await subscriber.receive_kind(PUBLICATION))[-1][-1] == number
+                assert time.monotonic() < deadline, "each publication waits for a query to time out"
             assert (await publisher.call("rid"))[2] == OK
             await asyncio.sleep(0.4)
         late = await Link.open(broker, "late")
