@@ -77,7 +77,7 @@ kafka       all tests of the Kafka port, with 14 published clients against the l
             brokers that are stopped, killed and paused under load;
             needs Go 1.21 or newer (within an hour, and some more to install the clients and build the releases once)
 kernels     the broker in qemu on Debian 12's Linux 6.1 and 6.12, with eight cores: where its threads run, freezes under load,
-            and power cuts on ext4 and XFS. QUEEN_KERNELS adds packages or .deb files (five minutes for each kernel)
+            and power cuts on ext4 and XFS. QUEEN_KERNELS adds packages or .deb files. Also a start under valgrind
 LIST
 }
 
@@ -160,8 +160,9 @@ full_crowd() {
 
 # Emulation is slow enough with the fastest build.
 full_kernels() {
-    need_packages binutils cpio e2fsprogs qemu-system-x86 xfsprogs
+    need_packages binutils cpio e2fsprogs qemu-system-x86 valgrind xfsprogs
     cargo build -p queen --release
+    QUEEN_BIN="$TARGET/release/queen" python_tests -m full tests/python/operator/test_system_calls.py
     "$PYTHON" -m tests.kernels --broker "$TARGET/release/queen" --keep "$TARGET/kernels"
 }
 

@@ -44,6 +44,7 @@ need_debian() {
     command -v openssl >/dev/null || missing+=(openssl)
     command -v pgrep >/dev/null || missing+=(procps)
     command -v curl >/dev/null || missing+=(curl)
+    command -v strace >/dev/null || missing+=(strace)
     command -v kcat >/dev/null || missing+=(kcat)
     command -v node >/dev/null || missing+=(nodejs)
     compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || missing+=(faketime)
