@@ -3,7 +3,6 @@
 use std::{
     future::Future,
     io,
-    mem::MaybeUninit,
     pin::Pin,
     sync::mpsc,
     task::{Context, Poll, Waker},
@@ -182,12 +181,5 @@ pub fn spin_time() -> Duration {
 /// The time for which this thread has had a core.
 #[must_use]
 pub fn cpu_time() -> Duration {
-    // rustix would look for the vDSO first, which crashes under valgrind.
-    let mut time = MaybeUninit::<libc::timespec>::zeroed();
-    // SAFETY: the call writes only to `time`, which is valid with zeros if it fails.
-    let time = unsafe {
-        libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, time.as_mut_ptr());
-        time.assume_init()
-    };
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+    rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
