@@ -506,7 +506,7 @@ routes! {
     Ready "readyz" Read ["/readyz"] Open Node query READY => 200 r#"{"status":"ready"}"#;
     /// Says whether the broker is well, or what is degraded.
     Health "health" Read ["/health"] Open Node =>
-        200 r#"{"status":"healthy","database":"connected","engine":"thread-per-core","version":"0.3.0"}"#;
+        200 r#"{"status":"healthy","database":"connected","engine":"thread-per-core","version":"0.4.0"}"#;
     /// Shows connections, memory, queues and the cluster at a glance.
     Status "status" Read ["/status"] Read Node => 200 "";
     /// Shows the counters of each shard.
