@@ -468,7 +468,7 @@ fn rembus_families(page: &mut Page, shards: &[Observation]) {
         page.single(name, "gauge", meaning, count);
     }
     let name = "queen_rembus_dropped_total";
-    page.family(name, "counter", "Rembus messages that were dropped, by reason: the subscriber or another shard was too slow, a queue did not take them, a value cannot be converted between JSON and CBOR, or there was no memory.");
+    page.family(name, "counter", "Rembus messages that were dropped, by reason: the subscriber was too slow, a queue did not take them, a value cannot be converted between JSON and CBOR, or there was no memory.");
     for (reason, word) in DropReason::ALL {
         let count: u64 = shards.iter().map(|shard| shard.rembus.dropped[reason as usize]).sum();
         page.sample(name, &[("reason", &word)], count);
