@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from conftest import TIMEOUT_S, eventually_async
+from conftest import TIMEOUT_S, eventually, eventually_async
 from kafka_cluster import query
 from kafka_node import HttpNode
 from lock_clients import Api, Unavailable
@@ -21,6 +21,7 @@ from store_features import catch_up
 
 CPU = str(min(os.sched_getaffinity(0)))
 ROLES = pytest.mark.parametrize("roles", [{}, {"QUEEN_STORE_CPU": CPU, "QUEEN_MESH_CPU": CPU}], ids=["tasks", "threads"])
+AS_ROOT = pytest.mark.skipif(os.geteuid() != 0, reason="mounting an image needs root")
 # The short one outlasts the time for which Rembus trusts what it knows of a topic.
 SHORT_S, LONG_S = 2, 30
 # Enough to count in the budget for HTTP requests.
@@ -200,7 +201,7 @@ async def test_postgresql_that_is_paused_stops_only_durable_requests(tmp_path, o
 
 
 @pytest.mark.full
-@pytest.mark.skipif(os.geteuid() != 0, reason="mounting an image needs root")
+@AS_ROOT
 @ROLES
 @pytest.mark.parametrize(("kind", "halts", "is_cached"), [
     ("ext4", "device", False), ("ext4", "device", True), ("ext4", "disk", True), ("xfs", "device", False), ("xfs", "disk", False),
@@ -215,6 +216,25 @@ async def test_a_disk_that_stands_still_stops_only_durable_requests(tmp_path, ro
     ):
         stall = stalled(device, disk) if halts == "device" else frozen(disk)
         assert await check_stall(node, stall, LONG_S, is_cached, begins_idle=halts == "device") < 1 * time_factor
+
+
+@pytest.mark.full
+@AS_ROOT
+def test_sqlite_waits_for_a_thaw_outside_of_a_page_fault(tmp_path):
+    """In one, it would hold the lock of the address space on Linux 6.1. The first reader after a commit writes to the index."""
+    disk = tmp_path / "disk"
+    with mounted("ext4", tmp_path / "image", "1G", disk), serving(disk / "data") as node, ThreadPoolExecutor() as pool:
+        def waiting_stacks():
+            stacks = (path.read_text() for path in Path(f"/proc/{node._process.pid}/task").glob("*/stack"))
+            return "".join(stack for stack in stacks if "percpu_rwsem_wait" in stack)
+
+        for number in range(20):
+            node.call("PUT", "kv/n/k", {"value": number, "forever": True})
+            with frozen(disk):
+                read = pool.submit(node.call, "GET", "kv/n/k")
+                eventually("the read to end or wait", lambda read=read: read.done() or waiting_stacks())
+                assert "page_mkwrite" not in waiting_stacks()
+            assert read.result()["value"] == number
 
 
 async def test_pushes_that_wait_for_the_disk_leave_memory_to_the_others(tmp_path, faults):

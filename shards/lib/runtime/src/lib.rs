@@ -18,7 +18,7 @@
 //! offload        long computations, on a helper thread for each executor
 //! random         random numbers from the operating system
 //! file           small files that settings name
-//! mapped_writes  what happens when a mapped file has no space
+//! mapped_writes  what happens when a mapped file has no space; sqlite_freeze, when its file system is frozen
 //!
 //! backend::Executor, Task, spawn, yield_now, defer_to_turn_end
 //! backend::Timeline when the executor was busy, asleep, or off its core
@@ -51,6 +51,8 @@ mod resolve;
 mod ring_write;
 mod sliced;
 mod sole_descriptor;
+#[cfg(feature = "sqlite")]
+mod sqlite_freeze;
 #[cfg(feature = "sqlite")]
 mod sqlite_io;
 

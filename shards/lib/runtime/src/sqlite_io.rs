@@ -4,7 +4,9 @@
 use std::{
     cell::Cell,
     ffi::{c_int, c_void},
-    mem, ptr,
+    mem,
+    os::fd::BorrowedFd,
+    ptr,
     sync::Once,
 };
 
@@ -22,10 +24,15 @@ pub fn take_sqlite_written_bytes() -> usize {
     WRITTEN_BYTES.take()
 }
 
-/// Call it before the process opens its first database. Only [helpers](crate::become_helper) notice.
+/// Call it before the process opens its first database. Only [helpers](crate::become_helper) spend. It also prepares SQLite for
+/// freezes of the file system.
 pub fn spend_on_sqlite_io() {
     static DONE: Once = Once::new();
     DONE.call_once(|| {
+        // SAFETY: the default VFS lives for ever, and no connection uses it yet.
+        if let Some(vfs) = unsafe { libsqlite3_sys::sqlite3_vfs_find(ptr::null()).as_mut() } {
+            crate::sqlite_freeze::install(vfs);
+        }
         for (name, call) in [(c"pread64", read as Transfer), (c"pwrite64", write), (c"pread", read), (c"pwrite", write)]
         {
             // SAFETY: the default VFS lives for ever, and no connection uses its table of system calls yet. SQLite casts each
@@ -47,6 +54,12 @@ unsafe extern "C" fn read(fd: c_int, buffer: *mut c_void, bytes: usize, offset: 
 }
 
 unsafe extern "C" fn write(fd: c_int, buffer: *mut c_void, bytes: usize, offset: i64) -> isize {
+    if bytes == 0 {
+        // It only waits for a thaw. That is no work, and the thread must not lose its core here.
+        // SAFETY: SQLite keeps the descriptor open during the call.
+        let _or_read_only = rustix::io::pwrite(unsafe { BorrowedFd::borrow_raw(fd) }, &[], 0);
+        return 0;
+    }
     spend();
     WRITTEN_BYTES.set(WRITTEN_BYTES.get().saturating_add(bytes));
     // SAFETY: the caller's promises are passed on.
