@@ -104,6 +104,29 @@ def test_a_subscriber_that_reads_nothing_stops_no_other(start):  # noqa: F811
     assert metric(broker, "dropped_total") > 0
 
 
+def test_a_subscriber_that_pushes_keep_behind_pauses_no_publisher_for_good(start):  # noqa: F811
+    broker = start(**dict.fromkeys(SMALL_BUDGETS, str(16 << 20)))
+    post(broker, "ephemeral/configure", {"queue": "bulk", "options": {"policy": "dropOldest", "maxLength": 10}})
+    behind, is_over = component(broker, "bulk", "news"), threading.Event()
+    push = {"queue": "bulk", "messages": [{"payload": "x" * 100_000}] * 6}
+
+    def read_less_than_is_pushed():
+        while not is_over.is_set():
+            post(broker, "ephemeral/push", push)
+            for _ in range(5):
+                wire.receive(behind)
+            behind.socket.sendall(PONG)
+
+    with ThreadPoolExecutor() as pool:
+        reading = pool.submit(read_less_than_is_pushed)
+        try:
+            eventually("a full outbox", lambda: time.sleep(0.3) or metric(broker, "dropped_total"))
+            flood(component(broker), [component(broker, "news")], 100, 10_000)
+        finally:
+            is_over.set()
+        reading.result()
+
+
 def test_a_large_push_reaches_many_subscribers_on_other_shards(broker):
     subscribers = [component(broker, "news") for _ in range(60)]
     post(broker, "ephemeral/push", {"queue": "news", "messages": [{"payload": text} for text in payloads(250, 4000)]})
@@ -140,23 +163,38 @@ async def test_topics_and_calls_go_on_while_postgresql_stalls(start, database): 
     publisher, subscriber = await Link.open(broker), await Link.open(broker)
     await subscribe(subscriber, "news", "signals", "house/*")
     await publish_acked(publisher, "stored", "before")
+    await publisher.send(PUBLICATION, "house/1", [0])
+    assert await subscriber.receive_kind(PUBLICATION)
     with stalled(database):
         await publisher.send(PUBLICATION, "stored", ["meanwhile"])
         deadline = time.monotonic() + TIMEOUT_S
         # For longer than the broker trusts what it knows of a topic.
         for number in range(6):
-            for topic in ("news", "signals", f"house/{number}"):
+            for topic in ("news", "signals", "house/1"):
                 await publisher.send(PUBLICATION, topic, [number])
                 assert (await subscriber.receive_kind(PUBLICATION))[-1][-1] == number
                 assert time.monotonic() < deadline, "each publication waits for a query to time out"
             assert (await publisher.call("rid"))[2] == OK
             await asyncio.sleep(0.4)
         late = await Link.open(broker, "late")
-        await subscribe(late, "new")
-        await publisher.send(PUBLICATION, "new", ["first"])
+        await subscribe(late, "new", "news")
+        await publisher.send(PUBLICATION, "news", ["first"])
         assert (await late.receive_kind(PUBLICATION))[-1] == ["first"]
         await publish_acked(publisher, "news", "acked")
         assert broker.row("signals")["depth"] == 6
+
+
+async def test_a_queue_that_is_first_used_during_a_stall_gets_its_publication(start, database):  # noqa: F811
+    broker = start(DATABASE_URL=database)
+    post(broker, "configure", {"queue": "house/1"})
+    broker = start(DATABASE_URL=database)
+    publisher, subscriber = await Link.open(broker), await Link.open(broker)
+    await subscribe(subscriber, "house/*")
+    with stalled(database):
+        await publisher.send(PUBLICATION, "house/1", ["meanwhile"])
+        await asyncio.sleep(1)
+    await publish_acked(publisher, "house/1", "after")
+    assert [it["data"] for it in broker.get("/api/v1/pop/queue/house%2F1?batch=9")["messages"]] == ["meanwhile", "after"]
 
 
 async def test_a_new_queue_joins_its_topic_and_replays_nothing_to_a_later_subscriber(broker):

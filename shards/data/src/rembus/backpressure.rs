@@ -1,6 +1,11 @@
 //! Pauses publishers before their publications would be dropped, but only while what they wait for makes progress.
 
-use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    rc::Rc,
+    time::{Duration, Instant},
+};
 
 use queen_rembus::{
     frame::Payload,
@@ -79,13 +84,19 @@ impl Rembus {
     /// Makes a link of this shard a bottleneck until it has room again, or turns out to be slow.
     pub(super) async fn let_catch_up(self: Rc<Self>, link: LinkId, outbox: Rc<Outbox>) {
         self.report(LinkEvent::Behind(link, true));
-        let mut keeps_up = true;
+        let (mut keeps_up, mut earlier) = (true, None::<(Instant, usize)>);
         while keeps_up && outbox.is_near_limit(&self.shard.node) {
             let goal_bytes = outbox.taken_bytes() + PROGRESS_BYTES;
             let has_read = || outbox.taken_bytes() >= goal_bytes || outbox.is_empty();
             let is_open = || self.links.borrow().contains_key(&link);
             let _in_time = rt::timeout(STALL_TIMEOUT, until(|| has_read() || !is_open())).await;
             keeps_up = has_read();
+            // Pushes over HTTP cannot be paused. If they fill it as fast as it reads, the others would wait for ever.
+            if let Some((_, bytes)) = earlier.take_if(|(at, _)| *at + STALL_TIMEOUT <= rt::poll_started()) {
+                keeps_up &=
+                    outbox.bytes() + PROGRESS_BYTES as usize / 2 <= bytes || !outbox.is_near_limit(&self.shard.node);
+            }
+            earlier.get_or_insert((rt::poll_started(), outbox.bytes()));
         }
         outbox.end_catching_up(keeps_up);
         self.report(LinkEvent::Behind(link, false));

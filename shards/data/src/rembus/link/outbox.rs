@@ -179,6 +179,10 @@ impl Outbox {
         Some(entry)
     }
 
+    pub(in crate::rembus) fn bytes(&self) -> usize {
+        self.bytes.get()
+    }
+
     pub(in crate::rembus) fn taken_bytes(&self) -> u64 {
         self.taken_bytes.get()
     }

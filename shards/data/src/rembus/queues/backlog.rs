@@ -241,11 +241,11 @@ impl Rembus {
     fn kind_for(&self, name: &QueueName, Waiting { submission, arrived_ms, .. }: &Waiting) -> Option<Kind> {
         let catalog = &self.hub().queues.catalog;
         catalog.kind_at(name, *arrived_ms).or_else(|| {
-            // An ack might promise that it is stored, and without subscribers nobody gains from a guess.
+            // An ack might promise that it is stored, and without subscribers nobody gains from an old answer.
             let is_urgent = catalog.has_stalled()
                 && !message::is_acked(submission)
                 && self.hub().router.borrow().has_live_subscribers(&submission.tenant, &name.1);
-            is_urgent.then(|| catalog.kind(name).unwrap_or(Kind::Topic))
+            is_urgent.then(|| catalog.kind(name)).flatten()
         })
     }
 }

@@ -274,7 +274,8 @@ impl Catalog {
         } else {
             self.failed_ms.set(Some(self.shard.now_ms()));
             // Entries age again only once a query has succeeded.
-            self.want((tenant, Arc::clone(&topics[0])));
+            let is_known = |topic: &&Arc<str>| self.kind(&(tenant, Arc::clone(topic))).is_some();
+            topics.iter().filter(is_known).chain(&topics[..1]).for_each(|topic| self.want((tenant, Arc::clone(topic))));
         }
         found
     }
