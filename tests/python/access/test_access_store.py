@@ -342,6 +342,17 @@ async def test_a_producer_may_repeat_the_options_that_a_queue_has(site, settings
         assert user.call("POST", target, same | {"options": options})[0] == 403
 
 
+def test_configure_shows_no_details_to_a_creator_and_lets_no_writer_hide_partitions(site):
+    node = site.start()
+    creator, writer = node.admin.add_user("creator"), node.admin.add_user("writer")
+    node.admin.allow("creator", "create", "q")
+    node.admin.allow("writer", "write", "q")
+    node.admin.ok("POST", "/api/v1/push", {"items": [{"queue": "q", "partition": "eu", "payload": 1}]})
+    stored = writer.ok("POST", "/api/v1/configure", {"queue": "q", "options": {"kafkaPartitions": "numbered"}})
+    repeated = creator.ok("POST", "/api/v1/configure", {"queue": "q"})
+    assert (stored["options"]["kafkaPartitions"], repeated["options"]) == ("ranked", {})
+
+
 def test_an_edit_needs_the_store_feature_and_names_the_remedy(site):
     node = site.start(QUEEN_STORE_FEATURES="none")
     status, refusal = node.admin.call("POST", f"{ACCESS}/users", {"name": "ann"})
@@ -495,6 +506,7 @@ def test_a_member_without_users_holds_and_gets_no_message_while_another_has_a_us
         until_members(2)
         logged(lacking, "restart this one with QUEEN_USERS=true")
         assert {pop(lacking, number)[0] for number in range(24)} == {503}
+        assert lacking.admin.call("GET", "/readyz")[0] == 503
         for number in range(24):
             eventually("the message", lambda number=number: pop(first, number)[1].get("messages"))
         for node in first, lacking:

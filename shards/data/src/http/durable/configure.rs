@@ -9,7 +9,7 @@
 use std::{convert::Infallible, rc::Rc, sync::Arc, time::Duration};
 
 use queen_auth::{Operation, Resource};
-use queen_contracts::Feature;
+use queen_contracts::{Feature, queries::reads::ListTopics};
 use queen_ids::TenantId;
 use queen_kafka::config::{self, Configs};
 use queen_model::{
@@ -61,12 +61,18 @@ pub(super) struct ConfigurePlan {
     shows_options: bool,
 }
 
+/// A queue that has the options which were asked for.
+enum Ensured {
+    Created(QueueRow),
+    Found(QueueRow),
+}
+
 impl Edge {
     pub(crate) fn durable_configure(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let configure = parse_configure(call.request.body, call).map_err(ApiError::bad_request)?;
         let (tenant, queue, if_absent) = (call.tenant, Arc::from(&*configure.queue), configure.conditions.if_absent);
         let id = parse_optional_id("ifQueueId", configure.conditions.queue_id.as_deref())?;
-        let patch = Box::new(patch(configure)?);
+        let mut patch = Box::new(patch(configure)?);
         let plan = ConfigurePlan {
             asked: patch.clone(),
             has_job_options: self.node.config.has_job_options,
@@ -82,7 +88,12 @@ impl Edge {
         } else if is_conditional || !may_create {
             change.clone()?;
         }
-        if !if_absent && !is_conditional && patch.topic.configs.is_empty() && may_create && change.is_ok() {
+        let may = |operation| call.guard.allows(operation, Resource::Topic(&queue));
+        // Another indexing than that of the partitions' names would hide or renumber them for good.
+        let follows_names = patch.topic.indexing.is_some() && !may(Operation::Alter);
+        let may_describe = plan.shows_options || may(Operation::Describe);
+        let needs_row = is_conditional || follows_names || !patch.topic.configs.is_empty();
+        if !if_absent && !needs_row && may_create && change.is_ok() {
             return self.serve_from_store(call, Request::Configure { tenant, queue, patch }, Plan::Configure(plan));
         }
         let edge = Rc::clone(self);
@@ -93,8 +104,17 @@ impl Edge {
                     edge.create_queue(tenant, Arc::clone(&queue), &patch, (QueueOptions::implicit(), namespace, task))
                         .await?
                 }
-                Ok(()) => edge.change_queue(tenant, queue, id, &patch, may_create).await?,
-                Err(refusal) => edge.ensure_queue(tenant, queue, &patch).await?.ok_or(refusal)?,
+                Ok(()) => {
+                    if follows_names && let Some(row) = edge.queue_row(tenant, &queue, id).await? {
+                        let topics = edge.query(ListTopics { tenant, id: Some(row.id) }).await?;
+                        patch.topic.indexing = topics.first().map(|topic| topic.indexing());
+                    }
+                    edge.change_queue(tenant, queue, id, &patch, may_create).await?
+                }
+                Err(refusal) => match edge.ensure_queue(tenant, queue, &patch).await?.ok_or(refusal)? {
+                    Ensured::Found(row) if !may_describe => return Ok(bare_reply(&row)),
+                    Ensured::Found(row) | Ensured::Created(row) => row,
+                },
             };
             Ok(plan.reply(&row))
         }))
@@ -106,12 +126,12 @@ impl Edge {
         tenant: TenantId,
         name: Arc<str>,
         patch: &OptionsPatch,
-    ) -> Result<Option<QueueRow>, ApiError> {
+    ) -> Result<Option<Ensured>, ApiError> {
         for _ in 0..ATTEMPTS_MAX {
             let Some(row) = self.queue_row(tenant, &name, None).await? else {
                 match self.create_queue(tenant, Arc::clone(&name), patch, (QueueOptions::default(), "", "")).await {
                     Err(error) if error.code == Code::QueueExists => continue,
-                    created => return created.map(Some),
+                    created => return created.map(|row| Some(Ensured::Created(row))),
                 }
             };
             let labels = (&*row.namespace, &*row.task);
@@ -119,7 +139,7 @@ impl Edge {
                 with_retention(patch, &row.options).apply(&row.options, labels.0, labels.1);
             options.encryption_enabled |= self.node.config.requires_encryption && row.options.encryption_enabled;
             if options == row.options && (&*namespace, &*task) == labels {
-                return Ok(Some(*row));
+                return Ok(Some(Ensured::Found(*row)));
             }
             if options != row.options || labels != namespace_and_task(&name) {
                 break;
@@ -195,6 +215,25 @@ impl Edge {
         }
         Err(ApiError::overloaded("Other requests keep changing this queue"))
     }
+}
+
+/// The response for a caller who may not describe the queue.
+fn bare_reply(row: &QueueRow) -> Reply {
+    Reply::object(200, |body| {
+        append_identity(body, row, ("", ""));
+        member(body, "options").json(b"{}");
+    })
+}
+
+/// The members of a response before `options`.
+fn append_identity(body: &mut Vec<u8>, row: &QueueRow, (namespace, task): (&str, &str)) {
+    member(body, "configured").boolean(true);
+    member(body, "queueId").plain(row.id.text());
+    member(body, "queue").text(&row.name);
+    member(body, "namespace").text(namespace);
+    member(body, "task").text(task);
+    member(body, "partitionId").null();
+    member(body, "storage").plain("segments");
 }
 
 /// Checks that the caller may apply a patch to a queue that exists.
@@ -371,13 +410,7 @@ impl ConfigurePlan {
             let queue = &*row.name;
             tracing::warn!(queue, "retention is stored and shown, but removes nothing: cleanup.policy lacks delete");
         }
-        member(body, "configured").boolean(true);
-        member(body, "queueId").plain(row.id.text());
-        member(body, "queue").text(&row.name);
-        member(body, "namespace").text(&row.namespace);
-        member(body, "task").text(&row.task);
-        member(body, "partitionId").null();
-        member(body, "storage").plain("segments");
+        append_identity(body, row, (&row.namespace, &row.task));
         if !self.shows_options {
             let options = serde_json::to_vec(&KafkaOptions::from(&row.options)).expect("its keys are strings");
             return member(body, "options").json(&options);

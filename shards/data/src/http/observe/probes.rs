@@ -101,6 +101,10 @@ impl Edge {
             Some(&["all clients are refused: the store has users or rules, and this broker lacks QUEEN_USERS=true"])
         } else if self.users.as_ref().is_some_and(|users| !users.are_known()) {
             Some(&["only operators are served: the users and rules have not been read from the store yet"])
+        } else if self.check_cluster_users().is_err() {
+            Some(&[
+                "ephemeral queues are refused: another broker has users or rules, and this one lacks QUEEN_USERS=true",
+            ])
         } else {
             None
         }
