@@ -255,29 +255,24 @@ async fn a_waiting_pop_gets_a_message_whose_lease_expires() -> Result<()> {
     let fixture = Fixture::new();
     let ephemeral = fixture.ephemeral();
     let lease_of = |seconds| EphemeralOptions { lease_seconds: Some(seconds), ..Default::default() };
-    ephemeral.configure("q", lease_of(3_600)).await?;
+    ephemeral.configure("q", lease_of(1)).await?;
     ephemeral.push("q", "slow work").send().await?;
     let started = Instant::now();
     let first = ephemeral.pop("q").send().await?;
     assert_eq!(first.len(), 1);
+    // This applies only to the next lease.
+    ephemeral.configure("q", lease_of(3_600)).await?;
     let waiting = {
         let ephemeral = fixture.ephemeral();
         tokio::spawn(async move { ephemeral.pop("q").wait(true).poll_timeout(LONGEST_WAIT).send().await })
     };
-    until("a waiting pop", async || Ok(fixture.broker.parked() == 1)).await?;
-
-    // The option applies to the existing lease too.
-    ephemeral.configure("q", lease_of(1)).await?;
     let second = woken(waiting).await.expect("the waiting task")?;
     assert_eq!(payloads(&second), [json!("slow work")]);
     assert_eq!(second.messages[0].attempts, 2);
     assert_waited(started, Duration::from_secs(1));
 
     assert_eq!(outcomes(&ephemeral.ack(&first).await?), [EphemeralOutcome::Unknown], "the first delivery has expired");
-    if outcomes(&ephemeral.ack(&second).await?) != [EphemeralOutcome::Acked] {
-        // Only a machine so slow that the second lease has expired too explains that.
-        assert_waited(started, Duration::from_secs(2));
-    }
+    assert_eq!(outcomes(&ephemeral.ack(&second).await?), [EphemeralOutcome::Acked]);
     Ok(())
 }
 
