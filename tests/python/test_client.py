@@ -148,14 +148,13 @@ async def test_a_waiting_pop_gets_a_message_whose_lease_expires(broker):
         await ephemeral.configure("q", lease_seconds=1)
         await ephemeral.push("q", ["slow work"])
         first = await ephemeral.pop("q")
+        # This applies only to the next lease.
+        await ephemeral.configure("q", lease_seconds=3_600)
         second = await asyncio.wait_for(ephemeral.pop("q", wait=True, timeout=3_600_000), TIMEOUT_S)
         assert payloads(second) == ["slow work"]
         assert second["messages"][0]["attempts"] == 2
         assert outcomes(await ephemeral.ack("q", first["messages"])) == ["unknown"]
-        # This lengthens the second lease. If that has expired already, there is a third.
-        await ephemeral.configure("q", lease_seconds=3_600)
-        leased = (await ephemeral.pop("q"))["messages"] or second["messages"]
-        assert outcomes(await ephemeral.ack("q", leased)) == ["acked"]
+        assert outcomes(await ephemeral.ack("q", second["messages"])) == ["acked"]
 
 
 async def test_a_message_past_its_ttl_is_dropped(broker):
