@@ -142,8 +142,8 @@ def test_damage_in_the_store_is_reported_and_never_replaces_a_sound_copy(source,
     backup = tmp_path / "backup"
     backed_up(data, backup)
     wire.append(batch(value(3)))
-    catch_up(node)
-    node.kill()
+    # A stop seals the file. With an open one that is truncated, the backup would refuse as a start does.
+    assert node.stop() == 0
     os.truncate(data / "bodies" / files(backup)[0], 3 * VALUE_BYTES // 2)
     done = back_up(data, backup)
     assert done.returncode == 1 and "damaged in the store, and so in the backup: 1" in done.stderr
