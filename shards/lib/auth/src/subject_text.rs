@@ -12,7 +12,7 @@ const ENCODED: [(&str, &str, Tag); 3] = [
     ("dnQualifier", "2.5.4.46", Tag::PrintableString),
 ];
 
-/// A subject as Kafka writes it, with its attributes in the given order. `None` if the text is no subject.
+/// A subject as Kafka writes it, with its attributes in the given order. `None` if the text is not a subject.
 #[must_use]
 pub fn normalized_subject(text: &str) -> Option<String> {
     let labelled = text.split_once('=').filter(|(label, _)| label.trim().eq_ignore_ascii_case("subject"));

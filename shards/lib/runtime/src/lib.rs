@@ -80,4 +80,4 @@ pub use ring_write::RingWrite;
 pub use sliced::{Stack, sliced, sliced_in_parts};
 pub use sole_descriptor::is_sole_descriptor;
 #[cfg(feature = "sqlite")]
-pub use sqlite_io::{spend_on_sqlite_io, take_sqlite_written_bytes};
+pub use sqlite_io::{install_sqlite_hooks, take_sqlite_written_bytes};

@@ -24,9 +24,9 @@ pub fn take_sqlite_written_bytes() -> usize {
     WRITTEN_BYTES.take()
 }
 
-/// Call it before the process opens its first database. Only [helpers](crate::become_helper) spend. It also prepares SQLite for
-/// freezes of the file system.
-pub fn spend_on_sqlite_io() {
+/// Makes SQLite charge the I/O of [helpers](crate::become_helper), and wait out freezes of the file system in a system call.
+/// Call it before the process opens its first database.
+pub fn install_sqlite_hooks() {
     static DONE: Once = Once::new();
     DONE.call_once(|| {
         // SAFETY: the default VFS lives for ever, and no connection uses it yet.
@@ -55,7 +55,7 @@ unsafe extern "C" fn read(fd: c_int, buffer: *mut c_void, bytes: usize, offset: 
 
 unsafe extern "C" fn write(fd: c_int, buffer: *mut c_void, bytes: usize, offset: i64) -> isize {
     if bytes == 0 {
-        // It only waits for a thaw. That is no work, and the thread must not lose its core here.
+        // An empty write only waits for a thaw. It is not charged, since the thread must not lose its core here.
         // SAFETY: SQLite keeps the descriptor open during the call.
         let _or_read_only = rustix::io::pwrite(unsafe { BorrowedFd::borrow_raw(fd) }, &[], 0);
         return 0;

@@ -51,7 +51,7 @@ impl Sqlite {
         let path = dir.join(DATABASE_FILE);
         let failed = |source| SqliteError::of(&path, source);
         disk_space::release_reserve_to_open(dir);
-        queen_runtime::spend_on_sqlite_io();
+        queen_runtime::install_sqlite_hooks();
         let mut connection = Connection::open(&path).map_err(failed)?;
         connection.busy_timeout(BUSY_TIMEOUT).map_err(failed)?;
         let (application_id, version, tables) = identity(&connection).map_err(failed)?;

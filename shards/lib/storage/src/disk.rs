@@ -4,7 +4,7 @@ use std::{error::Error, io, panic, path::Path};
 
 use rustix::fs::statvfs;
 
-/// The payload of a panic that is no bug: the disk has failed, and only a new start can find out what it has stored.
+/// The payload of a deliberate panic: the disk has failed, and only a new start can find out what it has stored.
 #[derive(Debug)]
 pub struct DiskFailure(pub String);
 

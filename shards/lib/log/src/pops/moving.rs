@@ -1,6 +1,6 @@
 //! Cursors that are being moved without a lease, as by a pop with autoAck.
 //!
-//! A cursor that is being written is no candidate. But nobody holds the messages behind these, so a pop waits for the
+//! A pop skips a cursor that is being written. But nobody holds the messages behind these, so a pop waits for the
 //! commit instead of reporting that there are none.
 
 use std::collections::{BTreeMap, BTreeSet};

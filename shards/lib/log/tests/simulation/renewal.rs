@@ -8,7 +8,7 @@ use crate::directed::{Node, TENANT, pop};
 const SECOND_US: u64 = 1_000_000;
 const IDS: [&str; 3] = ["a", "b", "c"];
 
-/// Three brokers, the first of which has leased three partitions for a minute.
+/// Three brokers. The first has leased three partitions for a minute.
 fn leased(acks_renew: bool) -> (Node, Popped) {
     let mut node = Node::new(3);
     for partition in ["p", "q", "r"] {

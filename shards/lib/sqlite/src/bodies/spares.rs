@@ -106,7 +106,7 @@ impl SpareThread {
             self.trim(holder.number, holder.bytes);
         }
         for Holder { number, bytes, .. } in replayed {
-            self.seal_with_length(number, bytes, journal::length::trimmed_bytes(bytes));
+            self.seal_journal(number, bytes);
         }
         loop {
             let job = match jobs.try_recv() {
@@ -128,13 +128,14 @@ impl SpareThread {
     }
 
     fn seal(&mut self, number: u64, bytes: u64) {
-        self.seal_with_length(number, bytes, bytes);
+        self.trim(number, bytes);
+        self.changes.push(Holder { number, state: State::Sealed, bytes });
     }
 
-    /// Seals a file with this much content, and trims it to `length_bytes`.
-    pub(crate) fn seal_with_length(&mut self, number: u64, bytes: u64, length_bytes: u64) {
-        self.trim(number, length_bytes);
-        self.changes.push(Holder { number, state: State::Sealed, bytes });
+    /// Seals a journal file whose frames reach to `end`.
+    pub(crate) fn seal_journal(&mut self, number: u64, end: u64) {
+        self.trim(number, journal::length::trimmed_bytes(end));
+        self.changes.push(Holder { number, state: State::Sealed, bytes: end });
     }
 
     /// Gives back the unused space of a file that is sealed.

@@ -8,7 +8,7 @@ use std::{
 
 use queen_storage::random;
 
-use super::{Event, file::JournalFile, length::trimmed_bytes, rows, unapplied::Unapplied};
+use super::{Event, file::JournalFile, rows, unapplied::Unapplied};
 use crate::bodies::{
     spares::{SpareThread, Spares},
     status::{Status, Use},
@@ -138,7 +138,7 @@ impl Files {
 
     /// The other thread closes it too, because that may wait for the disk.
     fn seal(&self, file: Arc<JournalFile>, end: u64) {
-        self.spares.run(move |thread| thread.seal_with_length(file.number, end, trimmed_bytes(end)));
+        self.spares.run(move |thread| thread.seal_journal(file.number, end));
     }
 
     fn seal_open(&mut self) {
@@ -177,5 +177,5 @@ fn make(thread: &mut SpareThread) -> io::Result<JournalFile> {
         }
     };
     // A restart might find its row, though that commit has failed.
-    begin(file).inspect_err(|_| thread.seal_with_length(number, 0, trimmed_bytes(0)))
+    begin(file).inspect_err(|_| thread.seal_journal(number, 0))
 }
