@@ -54,6 +54,7 @@ class Node(Broker):
     @contextlib.contextmanager
     def frozen(self):
         self._process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, self._process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
         yield
         self._process.send_signal(signal.SIGCONT)
 

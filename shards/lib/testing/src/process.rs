@@ -35,12 +35,18 @@ impl Process {
         Pid::from_child(&self.child)
     }
 
-    /// Sends a signal.
+    /// Sends a signal. After `STOP` it waits until the process stands still: its other threads serve on until one has taken
+    /// the signal.
     ///
     /// # Panics
     /// If the process has ended and [`exited`](Self::exited) or [`wait`](Self::wait) has returned its status.
     pub fn signal(&self, signal: Signal) {
         kill_process(self.pid(), signal).expect("the process takes signals");
+        if signal == Signal::STOP {
+            let options =
+                WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+            eventually("the stop of a process", || waitid(WaitId::Pid(self.pid()), options).expect("it is a child"));
+        }
     }
 
     /// Whether the process has ended.
