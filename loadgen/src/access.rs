@@ -1,4 +1,4 @@
-//! What it takes to be let in at a broker: TLS, a token and a tenant.
+//! What it takes to be let in at a broker: TLS, a token or a password, and a tenant.
 
 use std::{fmt, io, sync::Arc};
 
@@ -26,22 +26,34 @@ impl Tls {
         Self { config: Arc::new(config), name }
     }
 
+    /// The same for another server.
+    pub(crate) fn with_name(&self, name: ServerName<'static>) -> Self {
+        Self { config: Arc::clone(&self.config), name }
+    }
+
     /// The session of a new connection.
     pub(crate) fn session(&self) -> io::Result<ClientConnection> {
         ClientConnection::new(Arc::clone(&self.config), self.name.clone()).map_err(io::Error::other)
     }
 }
 
-/// A token. It has no `Display`, and its `Debug` hides it, so that it cannot reach a report or an error.
+/// A token or a password. It has no `Display`, and its `Debug` hides it, so that it cannot reach a report or an error.
 #[derive(Clone)]
-pub struct Token(Arc<str>);
+pub struct Secret(Arc<str>);
 
-impl Token {
+impl Secret {
     /// `None` unless the text can be sent in a header. White space around it does not count.
     #[must_use]
-    pub fn new(text: &str) -> Option<Self> {
+    pub fn token(text: &str) -> Option<Self> {
         let text = text.trim_start_matches('\u{feff}').trim();
         is_header_word(text).then(|| Self(text.into()))
+    }
+
+    /// `None` unless the text is one line. Its spaces count, but not the end of that line.
+    #[must_use]
+    pub fn password(text: &str) -> Option<Self> {
+        let text = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+        is_one_line(text).then(|| Self(text.into()))
     }
 
     /// Its text, for the wire.
@@ -50,9 +62,9 @@ impl Token {
     }
 }
 
-impl fmt::Debug for Token {
+impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Token(not shown)")
+        f.write_str("Secret(not shown)")
     }
 }
 
@@ -61,23 +73,35 @@ pub(crate) fn is_header_word(text: &str) -> bool {
     (1..=TOKEN_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
+/// Whether a text can be a user's name or a password.
+pub(crate) fn is_one_line(text: &str) -> bool {
+    (1..=TOKEN_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control)
+}
+
 /// Who the load generator is to the broker.
 #[derive(Clone, Debug, Default)]
 pub struct Credentials {
     /// Sent with each request over HTTP, with the upgrade to a WebSocket, or by SASL.
-    pub token: Option<Token>,
+    pub token: Option<Secret>,
     /// The value of the header `x-queen-tenant`.
     pub tenant: Option<String>,
-    /// How Kafka's driver sends the token.
-    pub mechanism: Mechanism,
+    /// The user's name, for Kafka, NATS and Redis.
+    pub user: Option<String>,
+    /// Its password. There is no token beside it.
+    pub password: Option<Secret>,
+    /// How Kafka's driver may log in. It uses the first, and the preparation of a run removes those that fail.
+    pub mechanisms: Vec<Mechanism>,
 }
 
 /// A mechanism of SASL.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mechanism {
-    /// The token is the password.
-    #[default]
+    /// The password or the token is sent as it is.
     Plain,
+    /// RFC 7677.
+    ScramSha256,
+    /// The same with SHA-512.
+    ScramSha512,
     /// RFC 7628.
     OauthBearer,
 }

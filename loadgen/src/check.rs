@@ -7,6 +7,7 @@
 
 use std::{
     collections::{HashMap, VecDeque},
+    ops::Range,
     sync::{
         Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
@@ -149,6 +150,27 @@ pub struct Ledger {
     duplicated: AtomicU64,
     reordered: AtomicU64,
     corrupted: AtomicU64,
+    retries: Mutex<Retries>,
+}
+
+/// The messages that were sent again after a failure. Later ones may have overtaken them.
+#[derive(Debug, Default)]
+struct Retries {
+    /// By sequence and number: whether the broker cannot tell the attempts apart, and may store each.
+    may_repeat: HashMap<(usize, u64), bool>,
+    /// The duplicates and late arrivals that they explain.
+    explained: Findings,
+}
+
+impl Retries {
+    fn explain(&mut self, message: (usize, u64), arrival: Arrival) -> bool {
+        match (self.may_repeat.get(&message), arrival) {
+            (Some(true), Arrival::Duplicate) => self.explained.duplicated += 1,
+            (Some(_), Arrival::Late) => self.explained.reordered += 1,
+            _ => return false,
+        }
+        true
+    }
 }
 
 impl Ledger {
@@ -166,7 +188,13 @@ impl Ledger {
             duplicated: AtomicU64::new(0),
             reordered: AtomicU64::new(0),
             corrupted: AtomicU64::new(0),
+            retries: Mutex::default(),
         }
+    }
+
+    /// How many sequences each producer has.
+    pub fn keys(&self) -> usize {
+        self.keys
     }
 
     /// Records that a producer has sent the numbers of a sequence below `sent`. Call it before the messages leave, so
@@ -200,8 +228,10 @@ impl Ledger {
         let arrival = self.window(group * self.sequences + sequence).arrive(number);
         match arrival {
             Arrival::InOrder => {}
+            Arrival::Late if !self.ordered => {}
+            _ if self.retries().explain((sequence, number), arrival) => {}
             Arrival::Late => {
-                self.reordered.fetch_add(u64::from(self.ordered), Ordering::Relaxed);
+                self.reordered.fetch_add(1, Ordering::Relaxed);
             }
             Arrival::Duplicate => {
                 self.duplicated.fetch_add(1, Ordering::Relaxed);
@@ -230,6 +260,29 @@ impl Ledger {
         }
     }
 
+    /// Records that messages are sent again. With `may_repeat`, they may arrive more than once.
+    pub fn record_retry(&self, producer: usize, key: usize, numbers: Range<u64>, may_repeat: bool) {
+        self.retries().may_repeat.extend(numbers.map(|number| ((producer * self.keys + key, number), may_repeat)));
+    }
+
+    /// The duplicates and late arrivals that are left out of the [findings](Self::findings), since retries explain them.
+    pub fn repeated_by_retries(&self) -> Findings {
+        self.retries().explained
+    }
+
+    /// How many groups are known to miss a message. From now on they do not.
+    pub fn take_missing(&self, producer: usize, key: usize, number: u64) -> u64 {
+        let take = |at| {
+            let mut window = self.window(at);
+            let before = window.resolved;
+            if number >= window.base {
+                window.mark_unconfirmed(number);
+            }
+            window.resolved - before
+        };
+        (producer * self.keys + key..self.windows.len()).step_by(self.sequences).map(take).sum()
+    }
+
     /// How many messages were sent and neither arrived nor are unconfirmed, counted once for each group.
     #[must_use]
     pub fn missing(&self) -> u64 {
@@ -251,6 +304,10 @@ impl Ledger {
             reordered: self.reordered.load(Ordering::Relaxed),
             corrupted,
         }
+    }
+
+    fn retries(&self) -> MutexGuard<'_, Retries> {
+        self.retries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn window(&self, at: usize) -> MutexGuard<'_, Window> {

@@ -8,6 +8,8 @@ pub mod access;
 mod check;
 pub mod cli;
 mod driver;
+mod gaps;
+pub mod leaders;
 pub mod outcome;
 mod payload;
 pub mod plan;

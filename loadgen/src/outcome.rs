@@ -1,6 +1,6 @@
 //! The outcome of a run.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, ops::AddAssign, time::Duration};
 
 use hdrhistogram::Histogram;
 
@@ -15,6 +15,18 @@ pub struct Outcome {
     /// Messages received that were due in the measured part, no matter when they arrived. For `request-reply`: replies.
     /// For `push`, which has no consumers: messages that the broker accepted.
     pub received: u64,
+    /// Messages received during the measured part, no matter when they were due.
+    pub done: u64,
+    /// Messages that were due in the measured part and never sent.
+    pub unsent: u64,
+    /// Requests that failed at a broker of a cluster and were sent again, by cause as in `errors`.
+    pub retries: BTreeMap<String, u64>,
+    /// What the protocol allows after those failures. It is not in `findings`.
+    pub tolerated: Findings,
+    /// The longest time without service.
+    pub gap: Option<Gap>,
+    /// How the load generator itself has kept up.
+    pub strain: Strain,
     /// Requests that failed in the measured part or after it, by cause: an error code of the broker, or one of these
     /// words.
     ///
@@ -27,7 +39,7 @@ pub struct Outcome {
     /// | `unanswered` | sent, but not answered before the run gave up |
     /// | `empty` | a pop of the `pop` scenario timed out without a message: the queue was not filled fast enough |
     /// | `short_push` | the broker accepted a different number of messages than a push had |
-    /// | `wrong_reply`, `no_reply_to`, `unexpected_message` | an answer of the wrong kind |
+    /// | `wrong_reply`, `no_reply_to`, `no_lease`, `unexpected_message` | an answer of the wrong kind |
     pub errors: BTreeMap<String, u64>,
     /// The result of the checks over the whole run, including the warm-up and the wait for the last messages.
     pub findings: Findings,
@@ -41,6 +53,41 @@ pub struct Outcome {
     pub left_behind: Option<String>,
 }
 
+/// A time in which a partition had something due and got no service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Gap {
+    /// When it began, within the measured part.
+    pub from: Duration,
+    /// How long it lasted.
+    pub length: Duration,
+    /// The name of the queue.
+    pub queue: String,
+    /// The number of the partition.
+    pub partition: usize,
+}
+
+/// How the load generator has kept up in the measured part.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Strain {
+    /// How many requests it has sent.
+    pub requests: u64,
+    /// How long they were overdue in all, because every connection was busy.
+    pub connection_wait: Duration,
+    /// How long they were overdue in all, although a connection was free.
+    pub timer_wait: Duration,
+    /// The share of the time in which the busiest executor ran or waited for a core.
+    pub busy_share: f64,
+}
+
+impl AddAssign for Strain {
+    fn add_assign(&mut self, other: Self) {
+        self.requests += other.requests;
+        self.connection_wait += other.connection_wait;
+        self.timer_wait += other.timer_wait;
+        self.busy_share = self.busy_share.max(other.busy_share);
+    }
+}
+
 /// Messages that did not arrive as they were sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Findings {
@@ -52,6 +99,15 @@ pub struct Findings {
     pub reordered: u64,
     /// Received with different bytes than were sent.
     pub corrupted: u64,
+}
+
+impl AddAssign for Findings {
+    fn add_assign(&mut self, other: Self) {
+        self.lost += other.lost;
+        self.duplicated += other.duplicated;
+        self.reordered += other.reordered;
+        self.corrupted += other.corrupted;
+    }
 }
 
 /// One second of a run.

@@ -132,6 +132,12 @@ impl PayloadWriter {
     }
 }
 
+/// The run, producer, key and sequence number of a rendered payload, by which a broker can recognise a retry.
+#[must_use]
+pub fn id(payload: &[u8]) -> &[u8] {
+    &payload[1..][..HEADER_BYTES - DUE_DIGITS]
+}
+
 /// The bytes of a received message differ from those that were sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CorruptPayload;

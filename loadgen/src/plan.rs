@@ -1,8 +1,20 @@
 //! The plan of a run: everything that the command line, a scenario file or an SLA file can set, validated.
 
-use std::{net::SocketAddr, path::PathBuf, time::Duration};
+use std::{
+    io,
+    net::{SocketAddr, ToSocketAddrs},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
-use crate::access::{Credentials, Tls};
+use crate::{
+    access::{Credentials, Tls},
+    leaders::Leaders,
+};
+
+/// A lease lasts this long, plus twice the work of its jobs.
+const LEASE_MARGIN: Duration = Duration::from_secs(5);
 
 /// The plan of a run.
 #[derive(Clone, Debug)]
@@ -11,8 +23,16 @@ pub struct Plan {
     pub scenario: Scenario,
     /// The protocol and the kind of queue.
     pub driver: DriverKind,
-    /// The address of the broker.
-    pub target: Target,
+    /// The brokers, at least one.
+    pub targets: Vec<Target>,
+    /// What is shown to them.
+    pub credentials: Credentials,
+    /// Set when the run is prepared, if the targets belong to a Kafka cluster of several brokers.
+    pub leaders: Option<Arc<Leaders>>,
+    /// How many copies a Kafka topic or a JetStream stream has, if the user has said so.
+    pub replicas: Option<usize>,
+    /// How long a worker of `jobs` takes for each.
+    pub work: Duration,
     /// When requests are sent.
     pub pacing: Pacing,
     /// The length of the measured part, which follows the warm-up.
@@ -58,6 +78,43 @@ pub struct Plan {
     pub cpus: Vec<usize>,
 }
 
+impl Plan {
+    /// The brokers that get load.
+    #[must_use]
+    pub fn brokers(&self) -> &[Target] {
+        self.leaders.as_ref().map_or(&self.targets, |leaders| leaders.brokers())
+    }
+
+    /// Whether there are several brokers, so that what fails at one is retried.
+    #[must_use]
+    pub fn is_cluster(&self) -> bool {
+        self.brokers().len() > 1
+    }
+
+    /// The targets as the user wrote them.
+    #[must_use]
+    pub fn urls(&self) -> String {
+        self.targets.iter().map(|target| target.url.as_str()).collect::<Vec<_>>().join(",")
+    }
+
+    /// How many copies a Kafka topic or a JetStream stream gets.
+    pub(crate) fn replicas(&self) -> usize {
+        self.replicas.unwrap_or(self.brokers().len().min(3))
+    }
+
+    /// How long a pop holds its messages. `None` if it acknowledges them at once.
+    pub(crate) fn lease(&self) -> Option<Duration> {
+        let work = self.work.saturating_mul(u32::try_from(self.batch).unwrap_or(u32::MAX));
+        (self.scenario == Scenario::Jobs).then(|| work.saturating_mul(2).saturating_add(LEASE_MARGIN))
+    }
+
+    /// How long an answer may take, besides the time that a pop waits. JetStream does not answer at all if a leader dies,
+    /// and its clients retry after five seconds.
+    pub(crate) fn answer_timeout(&self) -> Duration {
+        Duration::from_secs(if self.driver == DriverKind::JetStream && self.is_cluster() { 5 } else { 30 })
+    }
+}
+
 /// The load pattern of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scenario {
@@ -87,13 +144,16 @@ pub enum Scenario {
     /// Of each pair, one connection pushes a message while a pop of the other waits for it. One message is in flight at
     /// a time.
     DurablePipe,
+    /// Workers pop durable messages with a lease, take `work` for each, and acknowledge them. Latency counts from the due
+    /// time of the push to the answer to the ack.
+    Jobs,
 }
 
 impl Scenario {
     /// Whether the scenario requires durable queues.
     #[must_use]
     pub fn is_durable(self) -> bool {
-        matches!(self, Self::DurablePush | Self::DurablePop | Self::DurablePipe)
+        matches!(self, Self::DurablePush | Self::DurablePop | Self::DurablePipe | Self::Jobs)
     }
 }
 
@@ -104,17 +164,32 @@ pub enum DriverKind {
     Queen,
     /// HTTP, the durable queues of any Queen broker.
     Durable,
-    /// Kafka topics on a single broker, without consumer groups.
+    /// Kafka topics, without consumer groups.
     Kafka,
     /// Core NATS.
     Nats,
+    /// Streams of NATS's JetStream.
+    JetStream,
     /// Redis lists: LPUSH and BRPOP.
     Redis,
     /// Rembus: calls and publications.
     Rembus,
 }
 
-/// The address of the broker, and how to get in.
+impl DriverKind {
+    /// Whether the broker writes the messages to disk.
+    #[must_use]
+    pub fn is_on_disk(self) -> bool {
+        matches!(self, Self::Durable | Self::Kafka | Self::JetStream)
+    }
+
+    /// Whether the server sends a line in plain text before the handshake of TLS.
+    pub(crate) fn greets_before_tls(self) -> bool {
+        matches!(self, Self::Nats | Self::JetStream)
+    }
+}
+
+/// The address of a broker.
 #[derive(Clone, Debug)]
 pub struct Target {
     /// The URL as the user wrote it, for reports.
@@ -125,8 +200,6 @@ pub struct Target {
     pub host: String,
     /// Its TLS, if it speaks that.
     pub tls: Option<Tls>,
-    /// What is shown to it.
-    pub credentials: Credentials,
 }
 
 /// Where connections go.
@@ -138,10 +211,19 @@ pub enum Address {
     Unix(std::path::PathBuf),
 }
 
+impl Address {
+    /// Resolves `HOST:PORT`. It prefers IPv4: a broker that binds 0.0.0.0 is not reachable at ::1, to which `localhost` may
+    /// resolve.
+    pub(crate) fn resolve(host: &str) -> io::Result<Self> {
+        let address = host.to_socket_addrs()?.min_by_key(|address| !address.is_ipv4());
+        address.map(Self::Tcp).ok_or_else(|| io::Error::other("the host name has no address"))
+    }
+}
+
 impl Target {
     /// What follows `Host: ` in a request: its value, and the lines of the credentials. The last line is not ended.
-    pub(crate) fn headers(&self) -> String {
-        let Credentials { token, tenant, .. } = &self.credentials;
+    pub(crate) fn headers(&self, credentials: &Credentials) -> String {
+        let Credentials { token, tenant, .. } = credentials;
         let token = token.iter().map(|token| format!("\r\nAuthorization: Bearer {}", token.reveal()));
         let tenant = tenant.iter().map(|tenant| format!("\r\nx-queen-tenant: {tenant}"));
         std::iter::once(self.host.clone()).chain(token).chain(tenant).collect()

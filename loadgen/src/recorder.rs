@@ -4,11 +4,11 @@
 //! past the end are not left out. The seconds show when things happened instead. What happens after the end counts in
 //! the last second.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use hdrhistogram::Histogram;
 
-use crate::outcome::Second;
+use crate::outcome::{Second, Strain};
 
 /// The range of latencies that are recorded: 1 µs to 10 minutes. Others count as the nearest end.
 const LATENCY_NS: Range<u64> = 1_000..600_000_000_000;
@@ -82,6 +82,14 @@ pub struct Totals {
     pub sent: u64,
     /// Messages received.
     pub received: u64,
+    /// See [`Outcome::done`](crate::Outcome::done).
+    pub done: u64,
+    /// Messages that were never sent.
+    pub unsent: u64,
+    /// How the executors have kept up.
+    pub strain: Strain,
+    /// Retries by error code.
+    pub retries: BTreeMap<String, u64>,
     /// Failures by error code.
     pub errors: BTreeMap<String, u64>,
     /// Latencies in nanoseconds.
@@ -90,7 +98,16 @@ pub struct Totals {
 
 impl Default for Totals {
     fn default() -> Self {
-        Self { sent: 0, received: 0, errors: BTreeMap::new(), latency_ns: histogram() }
+        Self {
+            sent: 0,
+            received: 0,
+            done: 0,
+            unsent: 0,
+            strain: Strain::default(),
+            retries: BTreeMap::new(),
+            errors: BTreeMap::new(),
+            latency_ns: histogram(),
+        }
     }
 }
 
@@ -99,17 +116,28 @@ impl Totals {
     pub fn merge(&mut self, other: &Self) {
         self.sent += other.sent;
         self.received += other.received;
-        for (code, count) in &other.errors {
-            *self.errors.entry(code.clone()).or_default() += count;
-        }
+        self.done += other.done;
+        self.unsent += other.unsent;
+        self.strain += other.strain;
+        other.retries.iter().for_each(|(code, count)| add(&mut self.retries, code, *count));
+        other.errors.iter().for_each(|(code, count)| add(&mut self.errors, code, *count));
         self.latency_ns.add(&other.latency_ns).expect("both have the same bounds");
     }
 
     /// Copies the other totals, and reuses its own memory for that.
     pub fn set_to(&mut self, other: &Self) {
         (self.sent, self.received) = (other.sent, other.received);
+        (self.done, self.unsent, self.strain) = (other.done, other.unsent, other.strain);
+        self.retries.clone_from(&other.retries);
         self.errors.clone_from(&other.errors);
         self.latency_ns.set_to(&other.latency_ns).expect("both have the same bounds");
+    }
+}
+
+fn add(counts: &mut BTreeMap<String, u64>, code: &str, count: u64) {
+    match counts.get_mut(code) {
+        Some(known) => *known += count,
+        None => drop(counts.insert(code.to_owned(), count)),
     }
 }
 
@@ -175,6 +203,9 @@ impl Recorder {
             self.totals.received += count;
             self.slice.received += count;
         }
+        if (self.measured_ns.start..=self.measured_ns.end).contains(&now_ns) {
+            self.totals.done += count;
+        }
         self.waited(due_ns, now_ns, count);
     }
 
@@ -193,12 +224,36 @@ impl Recorder {
             return;
         }
         self.slice.errors += count;
-        match self.totals.errors.get_mut(code) {
-            Some(known) => *known += count,
-            None => {
-                self.totals.errors.insert(code.to_owned(), count);
-            }
+        add(&mut self.totals.errors, code, count);
+    }
+
+    /// Records that `count` requests failed at `now_ns`, and are sent again.
+    pub fn retried(&mut self, code: &str, now_ns: u64, count: u64) {
+        if now_ns >= self.measured_ns.start && count > 0 {
+            add(&mut self.totals.retries, code, count);
         }
+    }
+
+    /// Records that `count` messages that were due at `due_ns` will not be sent.
+    pub fn unsent(&mut self, due_ns: u64, count: u64) {
+        if self.measured_ns.contains(&due_ns) {
+            self.totals.unsent += count;
+        }
+    }
+
+    /// Records how late a request leaves, and whether its connection was free when it fell due.
+    pub fn taken(&mut self, due_ns: u64, now_ns: u64, was_free: bool) {
+        if self.measured_ns.contains(&due_ns) {
+            let strain = &mut self.totals.strain;
+            strain.requests += 1;
+            let wait = if was_free { &mut strain.timer_wait } else { &mut strain.connection_wait };
+            *wait += Duration::from_nanos(now_ns.saturating_sub(due_ns));
+        }
+    }
+
+    /// See [`Strain::busy_share`].
+    pub fn was_busy(&mut self, share: f64) {
+        self.totals.strain.busy_share = share;
     }
 
     /// The totals so far.

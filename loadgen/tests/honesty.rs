@@ -33,13 +33,16 @@ fn plan(scenario: Scenario, address: SocketAddr) -> Plan {
     Plan {
         scenario,
         driver: DriverKind::Queen,
-        target: Target {
+        targets: vec![Target {
             url: format!("http://{address}"),
             address: loadgen::plan::Address::Tcp(address),
             host: address.to_string(),
             tls: None,
-            credentials: Default::default(),
-        },
+        }],
+        credentials: Default::default(),
+        leaders: None,
+        replicas: None,
+        work: Duration::ZERO,
         pacing: OPEN,
         duration: Duration::from_secs(messages()) / RATE_PER_S as u32,
         warmup: Duration::ZERO,

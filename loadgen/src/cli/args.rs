@@ -20,9 +20,13 @@ Scenarios:
   durable-push   pushes to durable queues, whose messages are then read back and checked
   durable-pop    pops from a backlog of durable messages
   durable-pipe   durable pushes to waiting pops, one message in flight for each of --pairs
+  jobs           --connections workers pop with a lease, take --work for each message, and acknowledge
 
 A scenario can also be a .toml file. Its keys have the names of the flags (scenario = \"push-pop\", rate = 1000), and
 its limits go under [limits]. Flags override the file.
+
+With several brokers, connections are spread over them and move on when one fails. What has failed is retried, and judged
+by what its protocol promises.
 
 A run uses only queues of its own, named lg-..., and removes them afterwards. A token needs the role read-write. Only an
 admin may delete durable queues: without that role they are emptied and named.
@@ -32,7 +36,7 @@ QUEEN_IO chooses what it waits for sockets with: io_uring, epoll, or auto (the d
 Exit codes:
   0    the run passed
   1    a check failed or a limit was exceeded
-  2    the run was not possible: invalid input, an unreachable target, or a token that is refused
+  2    the run was not possible: invalid input, an unreachable target, or a login or right that is refused
   130  the run was interrupted, and what it had measured passed (143 after SIGTERM)";
 
 /// Generates load on a message broker, measures its latency, and checks that every message arrives once, in order and
@@ -52,7 +56,7 @@ pub struct Cli {
 /// The subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Plots several --json reports in one chart
+    /// Plots several --json reports in one chart, and latency over rate for those of --ramp
     Plot(PlotArgs),
     /// Runs SLA files, and reports which limits were exceeded and by how much
     Sla(Box<SlaArgs>),

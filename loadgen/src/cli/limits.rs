@@ -31,6 +31,16 @@ pub struct Limits {
     #[arg(long, value_name = "TIME")]
     #[serde(deserialize_with = "as_flag")]
     pub max: Option<Time>,
+    /// Fails the run if any queue or partition is without service for longer
+    #[arg(long, value_name = "TIME")]
+    #[serde(deserialize_with = "as_flag")]
+    pub gap: Option<Time>,
+    /// The maximum number of requests that fail at a broker of a cluster and are sent again.
+    #[arg(skip)]
+    pub retries: Option<u64>,
+    /// The maximum number of messages that are lost in a failover, although the protocol allows it.
+    #[arg(skip)]
+    pub tolerated_lost: Option<u64>,
     /// The maximum number of errors; 0 if not set.
     #[arg(skip)]
     pub errors: Option<u64>,
@@ -54,6 +64,9 @@ impl Limits {
             p99: self.p99.or(base.p99),
             p999: self.p999.or(base.p999),
             max: self.max.or(base.max),
+            gap: self.gap.or(base.gap),
+            retries: self.retries.or(base.retries),
+            tolerated_lost: self.tolerated_lost.or(base.tolerated_lost),
             errors: self.errors.or(base.errors),
             rate: self.rate.or(base.rate),
             server_cpu_us_per_message: self.server_cpu_us_per_message.or(base.server_cpu_us_per_message),
@@ -63,9 +76,12 @@ impl Limits {
 
     /// Whether no limit is set.
     pub fn is_empty(&self) -> bool {
-        let times = [self.p50, self.p99, self.p999, self.max].iter().all(Option::is_none);
+        let times = [self.p50, self.p99, self.p999, self.max, self.gap].iter().all(Option::is_none);
         let server = self.server_cpu_us_per_message.is_none() && self.server_rss_bytes.is_none();
-        times && server && self.errors.is_none() && self.rate.is_none()
+        times
+            && server
+            && [self.errors, self.retries, self.tolerated_lost].iter().all(Option::is_none)
+            && self.rate.is_none()
     }
 
     /// The same limits for a machine that is `factor` times as slow. Limits on speed are relaxed by that factor; those
@@ -77,6 +93,7 @@ impl Limits {
             p99: relax(self.p99),
             p999: relax(self.p999),
             max: relax(self.max),
+            gap: relax(self.gap),
             rate: self.rate.map(|rate| rate / factor),
             server_cpu_us_per_message: self.server_cpu_us_per_message.map(|us| us * factor),
             ..self
@@ -95,9 +112,13 @@ impl Limits {
         let checks = checks
             .into_iter()
             .filter(|(check, count, most)| count > most && !allowed_failures.contains(*check))
-            .map(|(check, count, most)| Failure::Check { check, count, most });
+            .map(|(check, count, most)| Failure::Count { name: check.keyword(), count, most });
         // A run that was interrupted in its warm-up has measured nothing, which is no failure of the server.
-        let no_messages = (report.samples() == 0 && !report.interrupted).then_some(Failure::NoMessages);
+        let no_messages = (report.samples() == 0 && !report.interrupted).then_some(if report.rate_per_s > 0.0 {
+            Failure::Backlogged
+        } else {
+            Failure::NoMessages
+        });
         Verdict(checks.chain(no_messages).chain(self.violations(report)).collect())
     }
 
@@ -105,6 +126,9 @@ impl Limits {
         let latency = &report.latency_us;
         let time = |name, measured, limit: Option<Time>| {
             Metric { name, unit: units::micros, measured: Some(measured), side: Side::Ceiling }.violation(limit.map(us))
+        };
+        let count = |name, count, most: Option<u64>| {
+            most.filter(|most| count > *most).map(|most| Failure::Count { name, count, most })
         };
         let server = report.server.as_ref();
         let cpu_us_per_message = server.and_then(|server| server.cpu_us_per_message);
@@ -125,10 +149,12 @@ impl Limits {
             time("p99", latency.p99, self.p99),
             time("p999", latency.p999, self.p999),
             time("max", latency.max, self.max),
+            time("gap", report.gap.as_ref().map_or(0.0, |gap| gap.length_us), self.gap),
+            count("retries", report.retries, self.retries),
+            count("lost in a failover", report.tolerated.lost, self.tolerated_lost),
             Failure::rate_under("rate", report.rate_per_s, self.rate),
-            // If the server is known, its CPU time per message is missing only if no message arrived, which is a
-            // failure of its own.
-            cpu.violation(self.server_cpu_us_per_message.filter(|_| server.is_none() || cpu_us_per_message.is_some())),
+            // A run without messages is a failure of its own.
+            cpu.violation(self.server_cpu_us_per_message.filter(|_| server.is_none() || report.samples() > 0)),
             rss.violation(self.server_rss_bytes.map(|Bytes(bytes)| bytes as f64)),
         ]
         .into_iter()
@@ -186,9 +212,9 @@ impl Verdict {
 #[derive(Clone, Debug)]
 pub enum Failure {
     /// A check found more than is allowed.
-    Check {
-        /// The check.
-        check: Check,
+    Count {
+        /// What it counts.
+        name: &'static str,
         /// How many it found.
         count: u64,
         /// How many are allowed.
@@ -214,6 +240,8 @@ pub enum Failure {
     },
     /// No messages arrived in the measured part.
     NoMessages,
+    /// All that arrived was due in the warm-up.
+    Backlogged,
 }
 
 impl Failure {
@@ -226,9 +254,9 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Check { check, count, most: 0 } => write!(f, "{} {}", units::count(*count), check.keyword()),
-            Self::Check { check, count, most } => {
-                write!(f, "{} {}, the limit is {}", units::count(*count), check.keyword(), units::count(*most))
+            Self::Count { name, count, most: 0 } => write!(f, "{} {name}", units::count(*count)),
+            Self::Count { name, count, most } => {
+                write!(f, "{} {name}, the limit is {}", units::count(*count), units::count(*most))
             }
             Self::Limit { name, measured, limit, percent, side } => {
                 write!(f, "{name} is {measured}, the limit is {limit}: {percent:.0} % {side}")
@@ -238,6 +266,7 @@ impl fmt::Display for Failure {
                 "{name} has a limit but could not be measured: pass --server-pid, or run on the machine of the server"
             ),
             Self::NoMessages => f.write_str("no messages arrived in the measured part"),
+            Self::Backlogged => f.write_str("only the backlog of the warm-up was served, so no latency was measured"),
         }
     }
 }
@@ -307,7 +336,7 @@ mod tests {
 
     #[test]
     fn a_run_without_messages_fails_unless_it_was_interrupted() {
-        let empty = Report { percentiles: Vec::new(), ..example() };
+        let empty = Report { percentiles: Vec::new(), rate_per_s: 0.0, ..example() };
         assert_eq!(failures("", &empty), ["no messages arrived in the measured part"]);
         assert!(failures("", &Report { interrupted: true, ..empty }).is_empty());
     }

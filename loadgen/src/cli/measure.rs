@@ -19,7 +19,7 @@ use signal_hook::{
 use super::{
     error::CliError,
     progress::{BAR_INTERVAL, Progress},
-    report::{Report, messages},
+    report::Report,
     server::{RunUsage, Server, ServerUse, Usage},
 };
 use crate::{Plan, run};
@@ -78,10 +78,7 @@ pub struct Watch {
 /// [`CliError::Run`], or [`CliError::Conflict`] if a process does not exist.
 pub fn measure(plan: &Plan, watch: &Watch) -> Result<(Report, Histogram<u64>), CliError> {
     let server = match watch.server_pids.as_slice() {
-        [] => match &plan.target.address {
-            crate::plan::Address::Tcp(address) => Server::listening_at(*address),
-            crate::plan::Address::Unix(path) => Server::behind(path),
-        },
+        [] => None,
         pids => Some(
             Server::named(pids)
                 .map_err(|pid| CliError::Conflict(format!("--server-pid {pid}: no such process on this machine")))?,
@@ -93,6 +90,9 @@ pub fn measure(plan: &Plan, watch: &Watch) -> Result<(Report, Histogram<u64>), C
         .transpose()
         .map_err(|pid| CliError::Conflict(format!("--postgres-pid {pid}: no such process on this machine")))?;
     let running = run::start(plan.clone())?;
+    // It has the brokers of a Kafka cluster.
+    let plan = &running.plan().clone();
+    let server = server.or_else(|| Server::of_brokers(plan.brokers()));
     let mut progress = Progress::new(plan, watch.quiet);
     let mut sampler = Sampler { server: ServerSampler::new(server), postgres: ServerSampler::new(postgres) };
     let mut stopped = false;
@@ -113,7 +113,7 @@ pub fn measure(plan: &Plan, watch: &Watch) -> Result<(Report, Histogram<u64>), C
     if let Some(left_behind) = &outcome.left_behind {
         eprintln!("loadgen: {left_behind}");
     }
-    let used = sampler.used(messages(plan, &outcome));
+    let used = sampler.used(outcome.done);
     Ok((Report::new(plan, &outcome, used), outcome.latency_ns))
 }
 

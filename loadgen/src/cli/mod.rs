@@ -6,10 +6,11 @@
 //! | `args`, `settings`, `words`, `target`, `access` | the input, and the plan that it results in |
 //! | `measure`, `progress`, `server` | a run from its start to its report |
 //! | `report`, `table`, `plot`, `hgrm`, `machine`, `units`, `manual` | the output |
-//! | `limits`, `sla`, `ramp` | checks and limits |
+//! | `limits`, `sla`, `ramp`, `bottleneck` | checks and limits |
 
 mod access;
 mod args;
+mod bottleneck;
 mod error;
 mod hgrm;
 mod limits;
@@ -157,10 +158,11 @@ impl Files {
     /// Writes the files, and prints the table and the verdict.
     fn write(&self, report: &Report, latency_ns: &Histogram<u64>, verdict: &Verdict) -> Result<(), CliError> {
         let mut summary = table::table(report);
-        if report.samples() > 0 {
+        if plot::has_latencies(report) {
             write(&self.plot, &plot::svg(&[(report.scenario.clone(), report.clone())])?)?;
             summary += &format!("plot: {}\n", self.plot.display());
         }
+        summary += &ramp::conclusion(&report.ramp);
         summary += &format!("{verdict}\n");
         if let Some(path) = &self.hdr {
             write(path, &hgrm::hgrm(latency_ns))?;

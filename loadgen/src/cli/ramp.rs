@@ -4,10 +4,11 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    bottleneck::Bottleneck,
     error::CliError,
     limits::{Failure, Limits, Verdict},
     measure::{Watch, measure},
-    report::Report,
+    report::{Latency, Report},
     units,
     words::AllowedFailures,
 };
@@ -17,7 +18,9 @@ use crate::{Plan, plan::Pacing};
 const PRECISION: f64 = 1.05;
 /// The search ends below this rate: one message in ten seconds.
 const RATE_MIN_PER_S: f64 = 0.1;
-/// A rate fails if less than this share of it was sent, no matter how low the latencies were.
+/// A lower rate is not tried after a step with fewer requests than this, since it would measure next to nothing.
+const REQUESTS_MIN: u64 = 40;
+/// A rate fails if less than this share of what was due was done in time, no matter how low the latencies were.
 const REACHED_SHARE: f64 = 0.95;
 
 /// A rate that was tried, as in reports.
@@ -29,6 +32,14 @@ pub struct RampStep {
     pub held: bool,
     /// The failures.
     pub failures: Vec<String>,
+    /// Messages done each second.
+    #[serde(default)]
+    pub reached_per_s: f64,
+    /// Its latencies.
+    #[serde(default)]
+    pub latency_us: Latency,
+    /// Set if the load generator itself was the limit.
+    pub limited_by: Option<Bottleneck>,
 }
 
 /// Determines the next rate to try from the highest one that passed and the lowest one that failed.
@@ -77,24 +88,34 @@ pub fn ramp(
     let mut search = Search { rate: first_per_s, passed: None, failed: None };
     let mut steps = Vec::new();
     let mut best = None;
+    // A lower bound on the rate is for the result. At a step it would send the search the wrong way.
+    let step_limits = Limits { rate: None, ..limits.clone() };
     loop {
         let rate_per_s = search.rate;
         let (report, latency_ns) = measure(&at_rate(plan, rate_per_s), watch)?;
         let stopped = report.interrupted;
-        let mut verdict = limits.verdict(allowed_failures, &report);
-        verdict.0.extend(not_reached(rate_per_s, &report));
+        let mut verdict = step_limits.verdict(allowed_failures, &report);
+        verdict.0.extend(not_reached(&report));
         let held = verdict.passed() && !stopped;
         let failures: Vec<_> = verdict.0.iter().map(ToString::to_string).collect();
         eprintln!("{}", step_text(rate_per_s, held, &failures, &report));
-        steps.push(RampStep { rate_per_s, held, failures });
+        let Report { rate_per_s: reached_per_s, latency_us, limited_by, .. } = report;
+        steps.push(RampStep { rate_per_s, held, failures, reached_per_s, latency_us, limited_by });
+        // If it has kept up with so little, load is not the cause.
+        let is_hopeless = !held
+            && search.passed.is_none()
+            && steps.len() > 1
+            && report.due < REQUESTS_MIN * plan.batch as u64
+            && not_reached(&report).is_none();
         if held || best.as_ref().is_none_or(|(_, _, verdict): &(_, _, Verdict)| !verdict.passed()) {
             best = Some((report, latency_ns, verdict));
         }
-        if stopped || !search.advance(held) {
+        if stopped || is_hopeless || !search.advance(held) {
             break;
         }
     }
-    let (mut report, latency_ns, verdict) = best.expect("the first rate was tried");
+    let (mut report, latency_ns, mut verdict) = best.expect("the first rate was tried");
+    verdict.0.extend(Failure::rate_under("rate", report.rate_per_s, limits.rate));
     report.ramp = steps;
     Ok((report, latency_ns, verdict))
 }
@@ -108,10 +129,31 @@ fn at_rate(plan: &Plan, per_s: f64) -> Plan {
     plan
 }
 
-/// The failure of a rate that was not reached, because fewer messages were sent than were due.
-fn not_reached(rate_per_s: f64, report: &Report) -> Option<Failure> {
-    let sent_per_s = report.sent as f64 / report.duration_s.max(f64::MIN_POSITIVE);
-    Failure::rate_under("send rate", sent_per_s, Some(rate_per_s * REACHED_SHARE))
+/// The failure of a step that has fallen behind what was due. Random arrivals make that differ from the nominal rate.
+fn not_reached(report: &Report) -> Option<Failure> {
+    // With consumer groups, more is received than sent.
+    let due = report.due.max(report.received) as f64;
+    // The last requests are still under way at the end, however fast the broker is.
+    let under_way = (2 * report.plan.batch) as f64;
+    let least_per_s = (due * REACHED_SHARE - under_way) / report.duration_s.max(f64::MIN_POSITIVE);
+    Failure::rate_under("reached rate", report.rate_per_s, Some(least_per_s))
+}
+
+/// The result of a search in a few lines: the highest rate that passed, and why the next one did not.
+pub fn conclusion(steps: &[RampStep]) -> String {
+    let by_rate = |a: &&RampStep, b: &&RampStep| a.rate_per_s.total_cmp(&b.rate_per_s);
+    let passed = steps.iter().filter(|step| step.held).max_by(by_rate);
+    let mut text = match passed {
+        _ if steps.is_empty() => String::new(),
+        Some(step) => format!("highest rate within the limits: {}\n", units::rate(step.rate_per_s)),
+        None => "no rate passed\n".to_owned(),
+    };
+    if let Some(step) = steps.iter().filter(|step| !step.failures.is_empty()).min_by(by_rate) {
+        let at = if passed.is_some() { "at" } else { "even at" };
+        text += &format!("  {at} {}: {}\n", units::rate(step.rate_per_s), step.failures.join("; "));
+        text.extend(step.limited_by.map(|bottleneck| format!("  there {}\n", bottleneck.advice())));
+    }
+    text
 }
 
 fn step_text(rate_per_s: f64, held: bool, failures: &[String], report: &Report) -> String {
@@ -148,6 +190,13 @@ mod tests {
         let (rates, passed) = tried(1000.0, 100.0);
         assert_eq!(rates[..5], [1000.0, 500.0, 250.0, 125.0, 62.5]);
         assert!(passed.unwrap() > 100.0 / PRECISION);
+    }
+
+    #[test]
+    fn a_step_is_held_against_what_was_due_and_not_against_its_nominal_rate() {
+        let step = |due, rate_per_s| Report { due, received: due, rate_per_s, ..crate::cli::report::example() };
+        assert!(not_reached(&step(80, 40.0)).is_none());
+        assert!(not_reached(&step(120, 50.0)).is_some());
     }
 
     #[test]

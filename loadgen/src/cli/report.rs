@@ -6,6 +6,7 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    bottleneck::Bottleneck,
     error::CliError,
     machine::Machine,
     ramp::RampStep,
@@ -15,7 +16,7 @@ use super::{
 use crate::{
     Outcome, Plan,
     outcome::Second as MeasuredSecond,
-    plan::{Arrivals, Pacing, Scenario, Size, Spread},
+    plan::{Arrivals, DriverKind, Pacing, Scenario, Size, Spread},
 };
 
 /// A report, as in its JSON file. Counts cover the measured part, except `lost`, `duplicated`, `reordered` and
@@ -28,6 +29,11 @@ pub struct Report {
     pub driver: String,
     /// The target, as the user wrote it.
     pub target: String,
+    /// Where the broker keeps the messages: `memory` or `disk`.
+    #[serde(default)]
+    pub storage: String,
+    /// Set if the load generator itself was the limit.
+    pub limited_by: Option<Bottleneck>,
     /// `open-constant`, `open-poisson` or `closed`.
     pub pacing: String,
     /// A caveat for the reader, such as that a closed loop is blind to stalls.
@@ -39,6 +45,9 @@ pub struct Report {
     pub duration_s: f64,
     /// Whether the run was interrupted.
     pub interrupted: bool,
+    /// Messages that were due, whether or not they could be sent.
+    #[serde(default)]
+    pub due: u64,
     /// Messages sent. For request-reply and churn: requests.
     pub sent: u64,
     /// Messages received. For request-reply and churn: replies. For fan-out: by all consumer groups together.
@@ -47,6 +56,15 @@ pub struct Report {
     pub errors: u64,
     /// The same, by cause.
     pub errors_by_kind: BTreeMap<String, u64>,
+    /// Requests that failed at a broker of a cluster, and were sent again.
+    #[serde(default)]
+    pub retries: u64,
+    /// The same, by cause.
+    #[serde(default)]
+    pub retries_by_kind: BTreeMap<String, u64>,
+    /// What the protocol allows after such failures. The following counts leave it out.
+    #[serde(default)]
+    pub tolerated: Tolerated,
     /// Messages sent and confirmed, but never received.
     pub lost: u64,
     /// Messages received more than once.
@@ -55,7 +73,9 @@ pub struct Report {
     pub reordered: u64,
     /// Messages received with different bytes than were sent.
     pub corrupted: u64,
-    /// Messages received per second or, for `push`, where nothing is received, sent per second.
+    /// The longest time without service of any queue or partition.
+    pub gap: Option<Gap>,
+    /// Messages received during the measured part, per second. Without consumers: messages that the broker accepted.
     pub rate_per_s: f64,
     /// For `durable-push`: requests per second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -80,6 +100,30 @@ pub struct Report {
     /// For `--ramp`: every rate that was tried, in order. The rest of the report is about the highest that passed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ramp: Vec<RampStep>,
+}
+
+/// Findings that a failure explains.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+pub struct Tolerated {
+    /// Messages in the memory of a broker that failed, or in the lost answer to a pop without a lease.
+    pub lost: u64,
+    /// Messages that a retry has stored or delivered again.
+    pub duplicated: u64,
+    /// Retried messages that later ones have overtaken.
+    pub reordered: u64,
+}
+
+/// A time in which a partition had something due and got no service.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Gap {
+    /// How long it lasted.
+    pub length_us: f64,
+    /// When it began, within the measured part.
+    pub from_s: f64,
+    /// The name of the queue.
+    pub queue: String,
+    /// The number of the partition.
+    pub partition: usize,
 }
 
 /// Latencies in microseconds.
@@ -137,6 +181,10 @@ pub struct Parameters {
     /// `--incompressible`.
     #[serde(default)]
     pub incompressible: f64,
+    /// `--replicas`, for Kafka and JetStream.
+    pub replicas: Option<usize>,
+    /// `--work`, for `jobs`.
+    pub work_s: Option<f64>,
     /// `--seed`.
     pub seed: u64,
     /// `--cpus`.
@@ -181,11 +229,15 @@ impl Report {
     pub fn new(plan: &Plan, outcome: &Outcome, usage: RunUsage) -> Self {
         let latency = &outcome.latency_ns;
         let at = |quantile| us(latency.value_at_quantile(quantile));
-        let findings = &outcome.findings;
+        let (findings, tolerated) = (&outcome.findings, &outcome.tolerated);
+        let rate_per_s =
+            if outcome.measured.is_zero() { 0.0 } else { outcome.done as f64 / outcome.measured.as_secs_f64() };
         Self {
             scenario: plan.scenario.keyword().into(),
             driver: plan.driver.keyword().into(),
-            target: plan.target.url.clone(),
+            target: plan.urls(),
+            storage: if plan.driver.is_on_disk() { "disk" } else { "memory" }.into(),
+            limited_by: Bottleneck::of(outcome),
             pacing: match plan.pacing {
                 Pacing::Open { arrivals, .. } => format!("open-{}", arrivals.keyword()),
                 Pacing::Closed => "closed".into(),
@@ -194,17 +246,30 @@ impl Report {
             style: plan.style.keyword().into(),
             duration_s: outcome.measured.as_secs_f64(),
             interrupted: outcome.interrupted,
+            due: outcome.sent + outcome.unsent,
             sent: outcome.sent,
             received: outcome.received,
             errors: outcome.errors.values().sum(),
             errors_by_kind: outcome.errors.clone(),
+            retries: outcome.retries.values().sum(),
+            retries_by_kind: outcome.retries.clone(),
+            tolerated: Tolerated {
+                lost: tolerated.lost,
+                duplicated: tolerated.duplicated,
+                reordered: tolerated.reordered,
+            },
             lost: findings.lost,
             duplicated: findings.duplicated,
             reordered: findings.reordered,
             corrupted: findings.corrupted,
-            rate_per_s: per_second(messages(plan, outcome), outcome),
-            requests_per_s: (plan.scenario == Scenario::DurablePush)
-                .then(|| per_second(messages(plan, outcome), outcome) / plan.batch as f64),
+            gap: outcome.gap.clone().map(|gap| Gap {
+                length_us: gap.length.as_nanos() as f64 / 1e3,
+                from_s: gap.from.as_secs_f64(),
+                queue: gap.queue,
+                partition: gap.partition,
+            }),
+            rate_per_s,
+            requests_per_s: (plan.scenario == Scenario::DurablePush).then(|| rate_per_s / plan.batch as f64),
             latency_us: Latency {
                 p50: at(0.5),
                 p90: at(0.9),
@@ -256,15 +321,6 @@ impl Report {
     }
 }
 
-/// The number of messages on which the rate and the CPU time per message are based.
-pub fn messages(plan: &Plan, outcome: &Outcome) -> u64 {
-    if plan.scenario == Scenario::Push { outcome.sent } else { outcome.received }
-}
-
-fn per_second(messages: u64, outcome: &Outcome) -> f64 {
-    if outcome.measured.is_zero() { 0.0 } else { messages as f64 / outcome.measured.as_secs_f64() }
-}
-
 fn us(ns: u64) -> f64 {
     ns as f64 / 1e3
 }
@@ -300,6 +356,8 @@ impl Parameters {
                 Size::Uniform { min, max } => format!("{min}-{max}"),
                 Size::File(path) => format!("@{}", path.display()),
             },
+            replicas: matches!(plan.driver, DriverKind::Kafka | DriverKind::JetStream).then(|| plan.replicas()),
+            work_s: (plan.scenario == Scenario::Jobs).then_some(plan.work.as_secs_f64()),
             seed: plan.seed,
             cpus: plan.cpus.clone(),
         }
@@ -334,12 +392,24 @@ fn percentiles(latency_ns: &Histogram<u64>) -> Vec<Percentile> {
 /// A report for tests: 100 round trips between 100 and 10,000 µs.
 #[cfg(test)]
 pub fn example() -> Report {
+    let settings: super::settings::Settings = toml::from_str("scenario = 'request-reply'\nrate = 50").unwrap();
+    Report::new(&settings.plan().unwrap(), &example_outcome(), RunUsage::default())
+}
+
+/// What [`example`] reports.
+#[cfg(test)]
+pub fn example_outcome() -> Outcome {
     let mut latency_ns = Histogram::new(3).expect("three digits are within the bounds");
     for n in 1..=100u64 {
         latency_ns.record(n * 100_000).expect("the histogram resizes itself");
     }
-    let settings: super::settings::Settings = toml::from_str("scenario = 'request-reply'\nrate = 50").unwrap();
-    let outcome = Outcome {
+    Outcome {
+        done: 100,
+        unsent: 0,
+        retries: BTreeMap::new(),
+        tolerated: crate::outcome::Findings::default(),
+        gap: None,
+        strain: crate::outcome::Strain::default(),
         measured: std::time::Duration::from_secs(2),
         sent: 100,
         received: 100,
@@ -358,8 +428,7 @@ pub fn example() -> Report {
         ],
         interrupted: false,
         left_behind: None,
-    };
-    Report::new(&settings.plan().unwrap(), &outcome, RunUsage::default())
+    }
 }
 
 #[cfg(test)]
@@ -393,14 +462,8 @@ mod tests {
         let plan = settings.plan().unwrap();
         let outcome = Outcome {
             measured: std::time::Duration::ZERO,
-            sent: 3,
-            received: 0,
-            errors: BTreeMap::new(),
-            findings: crate::outcome::Findings::default(),
             latency_ns: Histogram::new(3).unwrap(),
-            seconds: Vec::new(),
-            interrupted: true,
-            left_behind: None,
+            ..example_outcome()
         };
         let report = Report::new(&plan, &outcome, RunUsage::default());
         assert_eq!((report.pacing.as_str(), report.rate_per_s, report.samples()), ("closed", 0.0, 0));

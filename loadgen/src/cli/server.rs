@@ -11,11 +11,13 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::machine::{field, kib_in_bytes};
+use crate::plan::{Address, Target};
 
 /// The resource usage of a server during a run, as in reports.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub struct ServerUse {
-    /// User and system time per message, or per round trip for request-reply; `None` if no message arrived.
+    /// User and system time per message, or per round trip for request-reply; `None` if no message arrived, or a
+    /// process has ended.
     pub cpu_us_per_message: Option<f64>,
     /// Resident memory at the end of the measured part.
     pub rss_bytes: u64,
@@ -48,6 +50,8 @@ pub struct Usage {
     cpu: Duration,
     rss_bytes: u64,
     peak_rss_bytes: u64,
+    /// Whether a process has ended, and its CPU time is missing.
+    is_partial: bool,
 }
 
 impl Server {
@@ -70,6 +74,22 @@ impl Server {
     /// The id, if the process does not exist.
     pub fn family_of(pid: u32) -> Result<Self, u32> {
         Usage::of_process(pid).map(|_| Self::Family(pid)).ok_or(pid)
+    }
+
+    /// The processes of all these brokers. `None` unless each is found.
+    pub fn of_brokers(brokers: &[Target]) -> Option<Self> {
+        let mut all = Vec::new();
+        for broker in brokers {
+            let server = match &broker.address {
+                Address::Tcp(address) => Self::listening_at(*address),
+                Address::Unix(path) => Self::behind(path),
+            };
+            let Self::Processes(pids) = server? else { return None };
+            all.extend(pids);
+        }
+        all.sort_unstable();
+        all.dedup();
+        Some(Self::Processes(all))
     }
 
     /// The server that listens at `address`. `None` if that is on another machine, or if this process lacks the
@@ -99,7 +119,10 @@ impl Server {
     /// Its usage so far. Processes that have ended do not count.
     pub fn usage(&self) -> Usage {
         match self {
-            Self::Processes(pids) => sum(pids.iter().filter_map(|pid| Usage::of_process(*pid))),
+            Self::Processes(pids) => {
+                let ended = Usage { is_partial: true, ..Usage::default() };
+                sum(pids.iter().map(|pid| Usage::of_process(*pid).unwrap_or(ended)))
+            }
             Self::Family(parent) => {
                 let is_member =
                     |pid: &u32| *pid == *parent || Stat::of(*pid).is_some_and(|stat| stat.parent == *parent);
@@ -115,6 +138,7 @@ fn sum(usages: impl Iterator<Item = Usage>) -> Usage {
         cpu: sum.cpu + one.cpu,
         rss_bytes: sum.rss_bytes + one.rss_bytes,
         peak_rss_bytes: sum.peak_rss_bytes + one.peak_rss_bytes,
+        is_partial: sum.is_partial || one.is_partial,
     })
 }
 
@@ -123,7 +147,7 @@ impl Usage {
     pub fn since(&self, start: &Self, messages: u64) -> ServerUse {
         let cpu_us = self.cpu.saturating_sub(start.cpu).as_secs_f64() * 1e6;
         ServerUse {
-            cpu_us_per_message: (messages > 0).then(|| cpu_us / messages as f64),
+            cpu_us_per_message: (messages > 0 && self.is_partial == start.is_partial).then(|| cpu_us / messages as f64),
             rss_bytes: self.rss_bytes,
             peak_rss_bytes: self.peak_rss_bytes,
         }
@@ -133,7 +157,12 @@ impl Usage {
         let directory = Path::new("/proc").join(pid.to_string());
         let status = fs::read_to_string(directory.join("status")).ok()?;
         let bytes = |name| field(&status, name).and_then(kib_in_bytes).unwrap_or(0);
-        Some(Self { cpu: Stat::of(pid)?.cpu, rss_bytes: bytes("VmRSS"), peak_rss_bytes: bytes("VmHWM") })
+        Some(Self {
+            cpu: Stat::of(pid)?.cpu,
+            rss_bytes: bytes("VmRSS"),
+            peak_rss_bytes: bytes("VmHWM"),
+            is_partial: false,
+        })
     }
 
     /// The usage of a process, including the CPU time of children that it has waited for.

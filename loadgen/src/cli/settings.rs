@@ -19,7 +19,10 @@ use super::{
     target,
     words::{AllowedFailures, Keyword, Rate, Share, Time, as_flag},
 };
-use crate::plan::{Arrivals, DriverKind, Pacing, Plan, Scenario, Size, Spread, Style, TopicConfigs};
+use crate::{
+    access::Mechanism,
+    plan::{Arrivals, DriverKind, Pacing, Plan, Scenario, Size, Spread, Style, TopicConfigs},
+};
 
 /// Everything that a flag or a key of a TOML file can set. What is not set has a default.
 #[derive(Args, Clone, Debug, Default, Deserialize)]
@@ -29,8 +32,8 @@ pub struct Settings {
     #[arg(skip)]
     #[serde(deserialize_with = "as_flag")]
     pub scenario: Option<Scenario>,
-    /// The broker: http://, https://, kafka://, kafka+tls://, ws://, wss://, nats:// or redis://, with a host and a port, or unix:// with a path
-    /// [default: http://127.0.0.1:6632]
+    /// The broker, or those of a cluster with commas: http://, https://, kafka://, kafka+tls://, ws://, wss://, nats://,
+    /// nats+tls://, redis:// or rediss://, with a host and a port, or unix:// with a path [default: http://127.0.0.1:6632]
     #[arg(long, value_name = "URL")]
     pub target: Option<String>,
     /// PEM file with the authorities to trust, instead of the system's [default: QUEEN_CA_FILE]
@@ -39,10 +42,21 @@ pub struct Settings {
     /// File with the token [default: QUEEN_TOKEN_FILE, or the token in QUEEN_TOKEN]
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
+    /// The user to log in as at Kafka, NATS or Redis
+    #[arg(long, value_name = "NAME")]
+    pub user: Option<String>,
+    /// File with its password. Without --user: NATS's token, or Redis's password [default: the one in LOADGEN_PASSWORD]
+    #[arg(long, value_name = "FILE")]
+    pub password_file: Option<PathBuf>,
+    /// Kafka's mechanism: plain, scram-sha-256, scram-sha-512 or oauthbearer [default: SCRAM for a password, the others
+    /// for a token]
+    #[arg(long, value_name = "WORD")]
+    #[serde(deserialize_with = "as_flag")]
+    pub sasl: Option<Mechanism>,
     /// The tenant to act for, if the token names none [default: QUEEN_TENANT]
     #[arg(long, value_name = "ID")]
     pub tenant: Option<String>,
-    /// Protocol: queen, durable, kafka, nats, redis or rembus [default: by the URL; for durable scenarios: durable]
+    /// Protocol: queen, durable, kafka, nats, jetstream, redis or rembus [default: by the URL and the scenario]
     #[arg(long, value_name = "WORD")]
     #[serde(deserialize_with = "as_flag")]
     pub driver: Option<DriverKind>,
@@ -85,7 +99,7 @@ pub struct Settings {
     #[arg(long, value_name = "N")]
     #[serde(deserialize_with = "as_flag")]
     pub queues: Option<NonZeroUsize>,
-    /// Partitions of each queue [default: 1]
+    /// Partitions of each queue [default: 1; for jobs: 4 for each worker]
     #[arg(long, value_name = "N")]
     #[serde(deserialize_with = "as_flag")]
     pub partitions: Option<NonZeroUsize>,
@@ -123,6 +137,14 @@ pub struct Settings {
     #[arg(long, value_name = "LIST")]
     #[serde(deserialize_with = "as_flag")]
     pub topic_configs: Option<TopicConfigs>,
+    /// Replication factor of Kafka's topics and JetStream's streams [default: the number of brokers, at most 3]
+    #[arg(long, value_name = "N", alias = "replication-factor")]
+    #[serde(deserialize_with = "as_flag")]
+    pub replicas: Option<NonZeroUsize>,
+    /// How long a worker takes for each message, for jobs [default: 10ms]
+    #[arg(long, value_name = "TIME")]
+    #[serde(deserialize_with = "as_flag")]
+    pub work: Option<Time>,
     /// Declares ephemeral queues as sharded, which spreads their partitions over the broker's cores
     #[arg(long)]
     pub sharded: bool,
@@ -176,6 +198,9 @@ impl Settings {
             target: self.target.or(base.target),
             ca_file: self.ca_file.or(base.ca_file),
             token_file: self.token_file.or(base.token_file),
+            user: self.user.or(base.user),
+            password_file: self.password_file.or(base.password_file),
+            sasl: self.sasl.or(base.sasl),
             tenant: self.tenant.or(base.tenant),
             driver: self.driver.or(base.driver),
             rate: if closed { None } else { self.rate.or(base.rate) },
@@ -197,6 +222,8 @@ impl Settings {
             size: self.size.or(base.size),
             incompressible: self.incompressible.or(base.incompressible),
             topic_configs: self.topic_configs.or(base.topic_configs),
+            replicas: self.replicas.or(base.replicas),
+            work: self.work.or(base.work),
             sharded: self.sharded || base.sharded,
             style: self.style.or(base.style),
             seed: self.seed.or(base.seed),
@@ -219,10 +246,18 @@ impl Settings {
             ))
         })?;
         let url = self.target.as_deref().unwrap_or(target::DEFAULT_URL);
-        let (mut target, driver) = target::resolve(url, self.driver, self.ca_file.as_deref())?;
-        target.credentials = access::credentials(driver, self.token_file.as_deref(), self.tenant.as_deref())?;
+        let (targets, driver) = target::resolve_all(url, self.driver, self.ca_file.as_deref())?;
         let is_durable = scenario.is_durable();
-        let driver = if is_durable && driver == DriverKind::Queen { DriverKind::Durable } else { driver };
+        let driver = match driver {
+            DriverKind::Queen if is_durable => DriverKind::Durable,
+            DriverKind::Nats if is_durable => DriverKind::JetStream,
+            driver => driver,
+        };
+        if self.work.is_some() && scenario != Scenario::Jobs {
+            return Err(CliError::Conflict(
+                "only the scenario jobs has workers that take time: leave out --work".into(),
+            ));
+        }
         let default_spread = if is_durable { Spread::Turns } else { Spread::Uniform };
         let pacing = if self.closed {
             Pacing::Closed
@@ -235,19 +270,26 @@ impl Settings {
             return Err(CliError::Conflict("--duration is zero, so there is nothing to measure".into()));
         }
         let number = |setting: Option<NonZeroUsize>, default| setting.map_or(default, NonZeroUsize::get);
+        let connections = number(self.connections, 16);
+        // A partition has one lease at a time.
+        let default_partitions = if scenario == Scenario::Jobs { connections.saturating_mul(4) } else { 1 };
         Ok(Plan {
             scenario,
             driver,
-            target,
+            targets,
+            credentials: access::credentials(driver, self)?,
+            leaders: None,
+            replicas: self.replicas.map(NonZeroUsize::get),
+            work: self.work.map_or(Duration::from_millis(10), |time| *time),
             pacing,
             duration,
             warmup: self.warmup.map_or(Duration::from_secs(2), |time| *time),
-            connections: number(self.connections, 16),
+            connections,
             pairs: number(self.pairs, 8),
             depth: number(self.depth, 1),
             batch: number(self.batch, 1),
             queues: number(self.queues, 1),
-            partitions: number(self.partitions, 1),
+            partitions: number(self.partitions, default_partitions),
             spread: self.spread.unwrap_or(default_spread),
             groups: number(self.groups, 4),
             parked: number(self.parked, 1000),

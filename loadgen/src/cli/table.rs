@@ -2,15 +2,21 @@
 
 use std::fmt::Write as _;
 
-use super::{report::Report, server::ServerUse, units};
+use super::{
+    bottleneck::Bottleneck,
+    report::{Report, Tolerated},
+    server::ServerUse,
+    units,
+};
 
 /// Renders a report as a table.
 pub fn table(report: &Report) -> String {
     let mut text = format!("{}\n", headline(report));
     let measured = format!("measured {:.1} s after {} s of warm-up", report.duration_s, report.plan.warmup_s);
+    let storage = if report.storage == "disk" { "on disk" } else { "in memory" };
     let interrupted = if report.interrupted { ", interrupted" } else { "" };
-    let _ = writeln!(text, "{measured}{interrupted}");
-    if let Some(note) = &report.note {
+    let _ = writeln!(text, "{measured}, with the messages {storage}{interrupted}");
+    for note in report.note.as_deref().into_iter().chain(report.limited_by.map(Bottleneck::advice)) {
         let _ = writeln!(text, "NOTE: {note}");
     }
     text.push('\n');
@@ -69,17 +75,35 @@ pub fn table(report: &Report) -> String {
     for (kind, count) in &report.errors_by_kind {
         let _ = writeln!(text, "{} errors: {kind}", units::count(*count));
     }
+    for (kind, count) in &report.retries_by_kind {
+        let _ = writeln!(text, "{} retries: {kind}", units::count(*count));
+    }
+    let Tolerated { lost, duplicated, reordered } = report.tolerated;
+    for (count, what) in [(lost, "lost"), (duplicated, "duplicated"), (reordered, "reordered")] {
+        if count > 0 {
+            let _ = writeln!(text, "{} {what} in a failover, which the protocol allows", units::count(count));
+        }
+    }
+    if let Some(gap) = &report.gap {
+        let (length, place) = (units::micros(gap.length_us), format!("partition {} of {}", gap.partition, gap.queue));
+        let _ = writeln!(text, "longest gap in service: {length}, from second {:.1}, at {place}", gap.from_s);
+    }
     text
 }
 
 /// A summary of the run in one line: scenario, driver, target and the main parameters.
 pub fn headline(report: &Report) -> String {
     let Report { scenario, driver, target, plan, .. } = report;
+    let target = match target.split_once(',') {
+        Some((first, others)) => format!("{first} and {} more", others.split(',').count()),
+        None => target.clone(),
+    };
     let style = if report.style == "verbs" { " by verbs" } else { "" };
     let mut shape = match scenario.as_str() {
         "request-reply" | "churn" | "durable-pipe" => format!("{} pairs", plan.pairs),
         "fan-out" => format!("{} groups", plan.groups),
         "parked" => format!("{} long polls", plan.parked),
+        "jobs" => format!("{} workers, {} a job", plan.connections, units::micros(plan.work_s.unwrap_or(0.0) * 1e6)),
         _ => format!("{} connections", plan.connections),
     };
     for (name, number) in [
@@ -88,6 +112,7 @@ pub fn headline(report: &Report) -> String {
         ("queues", plan.queues),
         ("partitions", plan.partitions),
         ("across", plan.across),
+        ("replicas", plan.replicas.unwrap_or(1)),
     ] {
         if number > 1 {
             let _ = write!(shape, ", {name} {number}");
@@ -120,7 +145,7 @@ mod tests {
         let text = table(&example());
         let expected = "\
 request-reply · queen at http://127.0.0.1:6632 · open loop, 50.0/s (poisson) · 8 pairs · 256 bytes
-measured 2.0 s after 2 s of warm-up
+measured 2.0 s after 2 s of warm-up, with the messages in memory
 
          rate         sent     received       errors
        50.0/s          100          100            0

@@ -1,52 +1,79 @@
-//! Resolves the URL of the broker to a [`Target`].
+//! Resolves the URLs of the brokers to [`Target`]s.
 
-use std::{
-    net::{SocketAddr, ToSocketAddrs},
-    path::Path,
-};
+use std::path::Path;
 
 use queen_wire::pem::HIDDEN;
 use rustls::pki_types::ServerName;
 
 use super::{access, error::CliError};
-use crate::{
-    access::Credentials,
-    plan::{Address, DriverKind, Target},
-};
+use crate::plan::{Address, DriverKind, Target};
 
 /// The URL scheme of each driver, and the default port of its broker.
-const SCHEMES: [(&str, DriverKind, u16); 6] = [
+const SCHEMES: [(&str, DriverKind, u16); 7] = [
     ("http", DriverKind::Queen, 6632),
     // Durable queues have the same URLs. The scenario or --driver selects them.
     ("http", DriverKind::Durable, 6632),
     ("kafka", DriverKind::Kafka, 9092),
     ("nats", DriverKind::Nats, 4222),
+    ("nats", DriverKind::JetStream, 4222),
     ("redis", DriverKind::Redis, 6379),
     ("ws", DriverKind::Rembus, 8338),
 ];
 
 /// The same with TLS.
-const TLS_SCHEMES: [(&str, DriverKind, u16); 3] =
-    [("https", DriverKind::Queen, 443), ("kafka+tls", DriverKind::Kafka, 9092), ("wss", DriverKind::Rembus, 443)];
+const TLS_SCHEMES: [(&str, DriverKind, u16); 6] = [
+    ("https", DriverKind::Queen, 443),
+    ("kafka+tls", DriverKind::Kafka, 9092),
+    ("wss", DriverKind::Rembus, 443),
+    ("nats+tls", DriverKind::Nats, 4222),
+    ("tls", DriverKind::Nats, 4222),
+    ("rediss", DriverKind::Redis, 6379),
+];
+
+const FORM: &str = "a target consists of a scheme, a host and a port, such as http://127.0.0.1:6632";
 
 /// A broker on this machine, on its default port.
 pub const DEFAULT_URL: &str = "http://127.0.0.1:6632";
 
-/// Resolves `url`, to a target without credentials. Its scheme determines the driver, unless `driver` is set. The default
-/// scheme is http.
+/// Resolves a list with commas. The first scheme determines the driver, unless `driver` is set, and is the default for the
+/// others. Its own default is http.
 ///
 /// # Errors
 ///
 /// [`CliError::Target`], which says what a target looks like, or an error about the certificates to trust.
-pub fn resolve(
+pub fn resolve_all(
+    list: &str,
+    driver: Option<DriverKind>,
+    ca_file: Option<&Path>,
+) -> Result<(Vec<Target>, DriverKind), CliError> {
+    // A user or a query may have a token.
+    let has_secret = list.contains(['@', '?', '#']);
+    let invalid =
+        |why: &str| CliError::Target { url: if has_secret { HIDDEN } else { list }.to_owned(), why: why.to_owned() };
+    let scheme =
+        list.split(',').next().and_then(|first| first.trim().split_once("://")).map_or("http", |(scheme, _)| scheme);
+    let urls: Vec<_> = match scheme {
+        // A path may have a comma.
+        "unix" if list.matches("://").count() == 1 => vec![list],
+        _ if has_secret => return Err(invalid(&format!("{FORM}; credentials have flags of their own"))),
+        _ => list.split(',').map(str::trim).collect(),
+    };
+    if urls.iter().filter_map(|url| url.split_once("://")).any(|(other, _)| other != scheme) {
+        return Err(invalid("all targets must have the same scheme"));
+    }
+    let resolved = urls.iter().map(|url| resolve(url, scheme, driver, ca_file));
+    let (targets, drivers): (_, Vec<_>) = resolved.collect::<Result<_, _>>()?;
+    Ok((targets, drivers[0]))
+}
+
+fn resolve(
     url: &str,
+    scheme: &str,
     driver: Option<DriverKind>,
     ca_file: Option<&Path>,
 ) -> Result<(Target, DriverKind), CliError> {
-    // A user or a query may have a token.
-    let shown = if url.contains(['@', '?', '#']) { HIDDEN } else { url };
-    let invalid = |why: &str| CliError::Target { url: shown.to_owned(), why: why.to_owned() };
-    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+    let invalid = |why: &str| CliError::Target { url: url.to_owned(), why: why.to_owned() };
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     if scheme == "unix" {
         let driver = driver.unwrap_or(DriverKind::Queen);
         if rest.is_empty()
@@ -58,19 +85,16 @@ pub fn resolve(
             ));
         }
         let (address, host) = (Address::Unix(rest.into()), "localhost".to_owned());
-        return Ok((
-            Target { url: url.to_owned(), address, host, tls: None, credentials: Credentials::default() },
-            driver,
-        ));
+        return Ok((Target { url: url.to_owned(), address, host, tls: None }, driver));
     }
     let is_tls = TLS_SCHEMES.iter().any(|(known, ..)| *known == scheme);
     let &(_, of_scheme, port) = SCHEMES.iter().chain(&TLS_SCHEMES).find(|(known, ..)| *known == scheme).ok_or_else(|| {
-        invalid("a target must begin with http://, https://, kafka://, kafka+tls://, ws://, wss://, unix://, nats:// or redis://")
+        invalid("a target must begin with http://, https://, kafka://, kafka+tls://, ws://, wss://, unix://, nats://, nats+tls://, redis:// or rediss://")
     })?;
     let driver = driver.unwrap_or(of_scheme);
     let authority = rest.strip_suffix('/').unwrap_or(rest);
-    if authority.is_empty() || authority.contains(['/', '@', '?', '#']) {
-        return Err(invalid("a target consists of a scheme, a host and a port, such as http://127.0.0.1:6632"));
+    if authority.is_empty() || authority.contains('/') {
+        return Err(invalid(FORM));
     }
     let plain_port = SCHEMES.iter().find(|(_, kind, _)| *kind == driver).expect("every driver has a scheme").2;
     // A colon within brackets belongs to an IPv6 address.
@@ -78,25 +102,39 @@ pub fn resolve(
         Some((name, _)) => (name, authority.to_owned()),
         None => (authority, format!("{authority}:{}", if is_tls { port } else { plain_port })),
     };
-    let addresses = host.to_socket_addrs().map_err(|error| invalid(&error.to_string()))?;
-    let address = preferred(addresses).map(Address::Tcp).ok_or_else(|| invalid("the host name has no address"))?;
+    let address = Address::resolve(&host).map_err(|error| invalid(&error.to_string()))?;
     let tls = match ServerName::try_from(name.trim_matches(['[', ']']).to_owned()) {
-        _ if !is_tls && ca_file.is_some() => return Err(invalid("--ca-file needs https://, wss:// or kafka+tls://")),
+        _ if !is_tls && ca_file.is_some() => {
+            return Err(invalid("--ca-file needs a scheme with TLS, such as https://"));
+        }
         _ if !is_tls => None,
         Ok(name) => Some(access::tls(name, ca_file)?),
         Err(_) => return Err(invalid("no certificate can have this host name")),
     };
-    Ok((Target { url: url.to_owned(), address, host, tls, credentials: Credentials::default() }, driver))
-}
-
-/// Prefers IPv4 to IPv6: a broker that binds 0.0.0.0 is not reachable at ::1, to which `localhost` may resolve.
-fn preferred(addresses: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {
-    addresses.min_by_key(|address| !address.is_ipv4())
+    Ok((Target { url: url.to_owned(), address, host, tls }, driver))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn resolve(
+        url: &str,
+        driver: Option<DriverKind>,
+        ca_file: Option<&Path>,
+    ) -> Result<(Target, DriverKind), CliError> {
+        resolve_all(url, driver, ca_file).map(|(mut targets, driver)| (targets.remove(0), driver))
+    }
+
+    #[test]
+    fn the_targets_of_a_list_share_the_first_scheme() {
+        let (targets, driver) = resolve_all("kafka://127.0.0.1, 127.0.0.2,kafka://127.0.0.3:1", None, None).unwrap();
+        let hosts: Vec<_> = targets.iter().map(|target| target.host.as_str()).collect();
+        assert_eq!((driver, hosts), (DriverKind::Kafka, vec!["127.0.0.1:9092", "127.0.0.2:9092", "127.0.0.3:1"]));
+        for list in ["127.0.0.1,", "127.0.0.1,nats://127.0.0.1", "nats://me:secret,word@127.0.0.1"] {
+            assert!(!resolve_all(list, None, None).unwrap_err().to_string().contains("secret"), "{list}");
+        }
+    }
 
     #[test]
     fn the_scheme_determines_the_driver_and_the_port() {

@@ -7,7 +7,10 @@ use std::{
 use queen_input::{QuantityError, Reading, Unit};
 use serde::{Deserialize, Deserializer, de::Error as _};
 
-use crate::plan::{Arrivals, DriverKind, Scenario, Size, Spread, Style, TopicConfigs};
+use crate::{
+    access::Mechanism,
+    plan::{Arrivals, DriverKind, Scenario, Size, Spread, Style, TopicConfigs},
+};
 
 /// The text of a value is invalid. The message completes a sentence that has named the flag.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,6 +58,7 @@ impl Keyword for Scenario {
         ("durable-push", Self::DurablePush),
         ("durable-pop", Self::DurablePop),
         ("durable-pipe", Self::DurablePipe),
+        ("jobs", Self::Jobs),
     ];
 }
 
@@ -65,9 +69,29 @@ impl Keyword for DriverKind {
         ("durable", Self::Durable),
         ("kafka", Self::Kafka),
         ("nats", Self::Nats),
+        ("jetstream", Self::JetStream),
         ("redis", Self::Redis),
         ("rembus", Self::Rembus),
     ];
+}
+
+impl Keyword for Mechanism {
+    const KIND: &'static str = "mechanism";
+    const KEYWORDS: &'static [(&'static str, Self)] = &[
+        ("plain", Self::Plain),
+        ("scram-sha-256", Self::ScramSha256),
+        ("scram-sha-512", Self::ScramSha512),
+        ("oauthbearer", Self::OauthBearer),
+    ];
+}
+
+impl FromStr for Mechanism {
+    type Err = ParseError;
+
+    /// Kafka writes them in capitals.
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        Self::from_keyword(&text.to_ascii_lowercase())
+    }
 }
 
 impl Keyword for Arrivals {
@@ -294,7 +318,10 @@ mod tests {
     #[test]
     fn an_unknown_keyword_lists_the_known_ones() {
         let error = "redys".parse::<DriverKind>().unwrap_err().to_string();
-        assert_eq!(error, "unknown driver `redys`; expected one of queen, durable, kafka, nats, redis, rembus");
+        assert_eq!(
+            error,
+            "unknown driver `redys`; expected one of queen, durable, kafka, nats, jetstream, redis, rembus"
+        );
     }
 
     #[test]

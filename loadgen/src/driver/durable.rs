@@ -1,15 +1,18 @@
 //! Queen's durable queues over HTTP, for any broker that has them.
 //!
-//! Pops use autoAck, so that each message is delivered once and the latency of a pop is that of one request. Answers
-//! are searched, not parsed (`driver::scan`).
+//! Pops use autoAck, so that the latency of a pop is that of one request. Only those for jobs take a lease. Answers are
+//! searched, not parsed (`driver::scan`).
 
-use memchr::memmem;
+use std::time::Duration;
+
+use memchr::{memchr, memmem, memrchr};
 
 use super::{
-    AnswerCount, Batch, Destination, Driver, Event, OverflowPolicy, ProtocolError, Replies, Source, append_number,
+    AnswerCount, Batch, Destination, Driver, Event, OverflowPolicy, ProtocolError, Source, append_number,
     exchange::{END_OF_HEAD, Exchange, post_head},
-    scan::value,
+    scan::{string_after, value},
 };
+use crate::{Plan, payload};
 
 /// The kind of a request. It determines how the answer is parsed.
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +21,7 @@ enum RequestKind {
     Plain,
     Push,
     Pop,
+    Ack,
 }
 
 /// The client side of one connection.
@@ -31,6 +35,9 @@ pub(super) struct Durable {
     queued: memmem::Finder<'static>,
     /// The body that is being rendered. It has its own buffer because its length precedes it in the output.
     body: Vec<u8>,
+    /// Whether messages have ids, so that a retry stores none twice.
+    has_ids: bool,
+    lease: Option<Duration>,
 }
 
 impl Durable {
@@ -42,7 +49,13 @@ impl Durable {
             data: memmem::Finder::new(b"\"data\":"),
             queued: memmem::Finder::new(b"\"status\":\"queued\""),
             body: Vec::new(),
+            has_ids: false,
+            lease: None,
         }
+    }
+
+    pub(super) fn with_options_of(self, plan: &Plan) -> Self {
+        Self { has_ids: plan.is_cluster(), lease: plan.lease(), ..self }
     }
 
     fn send_without_body(&mut self, method_and_path: &str, out: &mut Vec<u8>) -> AnswerCount {
@@ -52,9 +65,15 @@ impl Durable {
 
     fn configure(&mut self, queue: &str, options: &str, out: &mut Vec<u8>) -> AnswerCount {
         let body = format!("{{\"queue\":\"{queue}\",\"options\":{options}}}");
-        out.extend_from_slice(&post_head("/api/v1/configure", &self.headers));
-        out.extend_from_slice(format!("{}\r\n\r\n{body}", body.len()).as_bytes());
-        self.exchange.sent(RequestKind::Plain)
+        self.post(RequestKind::Plain, "/api/v1/configure", body.as_bytes(), out)
+    }
+
+    fn post(&mut self, kind: RequestKind, path: &str, body: &[u8], out: &mut Vec<u8>) -> AnswerCount {
+        out.extend_from_slice(&post_head(path, &self.headers));
+        append_number(body.len() as u64, out);
+        out.extend_from_slice(END_OF_HEAD);
+        out.extend_from_slice(body);
+        self.exchange.sent(kind)
     }
 
     /// Appends a push of all messages, each to the next partition of `partitions`.
@@ -78,6 +97,10 @@ impl Durable {
                 body.extend_from_slice(b"\",\"partition\":\"p");
                 append_number(partition as u64, body);
             }
+            if self.has_ids {
+                body.extend_from_slice(b"\",\"transactionId\":\"");
+                body.extend_from_slice(payload::id(payload));
+            }
             body.extend_from_slice(b"\",\"payload\":");
             body.extend_from_slice(payload);
             body.push(b'}');
@@ -92,11 +115,6 @@ impl Durable {
 }
 
 impl Driver for Durable {
-    fn handshake(&mut self, _out: &mut Vec<u8>) -> AnswerCount {
-        self.exchange.clear();
-        AnswerCount::None
-    }
-
     fn probe(&mut self, out: &mut Vec<u8>) -> AnswerCount {
         self.send_without_body("GET /health", out)
     }
@@ -108,7 +126,8 @@ impl Driver for Durable {
         _overflow: OverflowPolicy,
         out: &mut Vec<u8>,
     ) -> AnswerCount {
-        self.configure(queue, "{}", out)
+        let options = self.lease.map(|lease| format!(r#"{{"leaseTime":{}}}"#, lease.as_secs()));
+        self.configure(queue, options.as_deref().unwrap_or("{}"), out)
     }
 
     fn expire(&mut self, queue: &str, out: &mut Vec<u8>) -> AnswerCount {
@@ -130,7 +149,7 @@ impl Driver for Durable {
     fn pop(&mut self, from: Source<'_>, max: usize, wait_ms: u64, out: &mut Vec<u8>) -> AnswerCount {
         out.extend_from_slice(b"GET /api/v1/pop/queue/");
         out.extend_from_slice(from.queue.as_bytes());
-        out.extend_from_slice(b"?autoAck=true&batch=");
+        out.extend_from_slice(if self.lease.is_some() { b"?batch=" } else { b"?autoAck=true&batch=" });
         append_number(max as u64, out);
         out.extend_from_slice(b"&partitions=");
         append_number(from.partitions_max as u64, out);
@@ -148,25 +167,28 @@ impl Driver for Durable {
         self.exchange.sent(RequestKind::Pop)
     }
 
-    fn request(&mut self, _queue: &str, _payload: &[u8], _timeout_ms: u64, _out: &mut Vec<u8>) -> AnswerCount {
-        unreachable!("round trips over durable queues take two steps")
-    }
-
-    fn exchange(&mut self, _: &Replies, _: Source<'_>, _max: usize, _wait_ms: u64, _out: &mut Vec<u8>) -> AnswerCount {
-        unreachable!("round trips over durable queues take two steps")
+    fn ack(&mut self, receipts: &Batch, out: &mut Vec<u8>) -> AnswerCount {
+        let acks = receipts.iter().collect::<Vec<_>>().join(&b',');
+        self.post(RequestKind::Ack, "/api/v1/ack/batch", &[b"{\"acknowledgments\":[", &acks[..], b"]}"].concat(), out)
     }
 
     fn decode(&mut self, input: &[u8], on: &mut dyn FnMut(Event<'_>)) -> Result<usize, ProtocolError> {
-        let (queued, data) = (&self.queued, &self.data);
         self.exchange.decode(input, on, |kind, body, on| {
             let pushed = match kind {
-                RequestKind::Plain => 0,
-                // Messages that are `buffered` or `duplicate` do not count as pushed.
-                RequestKind::Push => queued.find_iter(body).count() as u64,
+                RequestKind::Ack if memmem::find(body, b"\"success\":false").is_some() => {
+                    return on(Event::Refused { code: "ack_refused" });
+                }
+                RequestKind::Plain | RequestKind::Ack => 0,
+                // A message that is `buffered` does not count as pushed. A `duplicate` was stored by an earlier attempt.
+                RequestKind::Push => {
+                    let repeated = self.has_ids.then(|| memmem::find_iter(body, b"\"status\":\"duplicate\"").count());
+                    (self.queued.find_iter(body).count() + repeated.unwrap_or(0)) as u64
+                }
                 RequestKind::Pop => {
-                    for at in data.find_iter(body) {
-                        let (payload, _) = value(&body[at + data.needle().len()..]);
-                        on(Event::Message { payload, reply_to: None });
+                    for at in self.data.find_iter(body) {
+                        let (payload, _) = value(&body[at + self.data.needle().len()..]);
+                        let receipt = self.lease.and_then(|_| receipt(body, at));
+                        on(Event::Message { payload, reply_to: receipt.as_deref() });
                     }
                     0
                 }
@@ -174,6 +196,18 @@ impl Driver for Durable {
             on(Event::Answered { pushed });
         })
     }
+}
+
+/// The ack for the message that `at` lies in. The load generator's messages are flat objects.
+fn receipt(body: &[u8], at: usize) -> Option<Vec<u8>> {
+    let message = &body[memrchr(b'{', &body[..at])?..at + memchr(b'}', &body[at..])?];
+    let mut ack = b"{\"status\":\"completed\"".to_vec();
+    for key in ["\"transactionId\":", "\"partitionId\":", "\"leaseId\":"] {
+        let text = string_after(&memmem::Finder::new(key), message)?;
+        ack.extend([b",", key.as_bytes(), b"\"", text, b"\""].concat());
+    }
+    ack.push(b'}');
+    Some(ack)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use memchr::memmem;
 
-use super::{AnswerCount, Event, ProtocolError, http::Responses, scan::code_of};
+use super::{AnswerCount, Event, ProtocolError, http::Responses, missing_right, scan::code_of};
 
 /// The end of a head, which separates it from the body.
 pub(super) const END_OF_HEAD: &[u8] = b"\r\n\r\n";
@@ -33,11 +33,6 @@ impl<K> Exchange<K> {
         AnswerCount::One
     }
 
-    /// Forgets all requests, because the connection is a new one.
-    pub(super) fn clear(&mut self) {
-        self.pending.clear();
-    }
-
     /// Decodes the answers in `input` and returns how many bytes it consumed. `on_success` turns the body of a
     /// successful answer into events; failures are reported here.
     ///
@@ -60,10 +55,22 @@ impl<K> Exchange<K> {
             let kind = self.pending.pop_front().ok_or(ProtocolError)?;
             if (200..300).contains(&response.status) {
                 on_success(kind, response.body, on);
-            } else {
-                on(Event::Refused { code: code_of(response.status, response.body, &self.code) });
+                continue;
+            }
+            let code = code_of(response.status, response.body, &self.code);
+            match response.status {
+                502..=504 => on(Event::Unavailable { code }),
+                403 => on(Event::Refused { code: right_in(response.body).as_deref().unwrap_or(code) }),
+                _ => on(Event::Refused { code }),
             }
         }
         Ok(taken)
     }
+}
+
+/// The code for a refusal by a broker with users, which says what is missing.
+fn right_in(body: &[u8]) -> Option<String> {
+    let body: serde_json::Value = serde_json::from_slice(body).ok()?;
+    let text = body["error"].as_str()?;
+    Some(missing_right(&text[text.find("User:")?..]))
 }

@@ -1,29 +1,51 @@
-//! The Kafka protocol, for a single broker that leads every partition.
+//! The Kafka protocol at one broker.
 //!
 //! A queue is a topic. A push is an uncompressed Produce with `acks=all` and without idempotence. A pop is a Fetch of
-//! all partitions, without a session. There are no consumer groups: the driver keeps its own offsets, starting at 0.
+//! all partitions that the broker leads, without a session. There are no consumer groups: the client keeps its own
+//! offsets, starting at 0.
 
 use std::{
+    cell::RefCell,
     collections::VecDeque,
+    rc::Rc,
+    sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
 };
 
 use queen_model::kafka::batch::{BatchRecord, BatchWriter, RecordBatch};
 use queen_wire::kafka::{
     self, Api, ErrorCode, Records, RequestBody, ResponseBody, api_versions, create_topics, delete_topics, fetch,
-    incremental_alter_configs, list_offsets, produce, sasl_authenticate, sasl_handshake,
+    incremental_alter_configs, list_offsets, metadata, produce, sasl_authenticate, sasl_handshake,
 };
 
 use super::{
-    AnswerCount, Batch, Destination, Driver, Event, OverflowPolicy, ProtocolError, Replies, Source, sasl::Login,
+    AnswerCount, Batch, Client, Destination, Driver, Event, OverflowPolicy, ProtocolError, Source, missing_right,
+    sasl::{Login, Step},
 };
-use crate::{access::Credentials, plan::TopicConfigs};
+use crate::{
+    leaders::{Leaders, Metadata},
+    plan::{Plan, TopicConfigs},
+};
 
 /// Timeouts and sizes are the defaults of Apache Kafka and its Java client.
 const TIMEOUT_MS: i32 = 30_000;
 const FRAME_BYTES_MAX: usize = 100 << 20;
 const FETCH_BYTES_MAX: i32 = 50 << 20;
 const PARTITION_FETCH_BYTES_MAX: i32 = 1 << 20;
+/// It applies in a cluster, where a fetch has to pick up the partitions that move to its broker.
+const FETCH_WAIT_MAX_MS: u64 = 500;
+
+/// The errors after which Kafka's clients look for the leader and try again.
+const RETRIABLE: [ErrorCode; 8] = [
+    ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+    ErrorCode::LEADER_NOT_AVAILABLE,
+    ErrorCode::NOT_LEADER_OR_FOLLOWER,
+    ErrorCode::REQUEST_TIMED_OUT,
+    ErrorCode::NOT_ENOUGH_REPLICAS,
+    ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND,
+    ErrorCode::KAFKA_STORAGE_ERROR,
+    ErrorCode::FENCED_LEADER_EPOCH,
+];
 
 const ACKS_ALL: i16 = -1;
 const LATEST_TIMESTAMP: i64 = -1;
@@ -33,7 +55,7 @@ const SET_CONFIG: i8 = 0;
 /// The version in which an API is used. All of them identify topics by name, and Kafka has them since 2.8.
 fn version(api: Api) -> i16 {
     match api {
-        Api::Produce => 9,
+        Api::Produce | Api::Metadata => 9,
         Api::Fetch => 12,
         Api::SaslHandshake | Api::SaslAuthenticate => 1,
         _ => *api.served_versions().start(),
@@ -54,16 +76,37 @@ pub(super) struct Kafka {
     pending: VecDeque<PendingRequest>,
     correlation_id: i32,
     /// The next offset to fetch from each partition.
-    offsets: Vec<i64>,
+    offsets: Rc<RefCell<Vec<i64>>>,
+    /// In a cluster: the leaders, and the index of this broker.
+    cluster: Option<(Arc<Leaders>, usize)>,
+    metadata: Metadata,
     /// The record batches of the push that is being encoded.
     batches: Batch,
     topic_configs: TopicConfigs,
+    replicas: i16,
     login: Option<Login>,
+    /// The next message of the login.
+    login_message: Option<String>,
 }
 
 impl Kafka {
-    pub(super) fn new(credentials: &Credentials) -> Self {
-        Self { login: Login::with(credentials), ..Self::default() }
+    pub(super) fn new(plan: &Plan, broker: usize, client: &Client) -> Self {
+        Self {
+            offsets: Rc::clone(&client.offsets),
+            cluster: plan.leaders.clone().map(|leaders| (leaders, broker)),
+            topic_configs: plan.topic_configs.clone(),
+            replicas: i16::try_from(plan.replicas()).unwrap_or(i16::MAX),
+            login: Login::with(&plan.credentials),
+            ..Self::default()
+        }
+    }
+
+    /// The partitions of a topic that this broker leads.
+    fn led(&self, topic: &str, partitions: usize) -> Vec<usize> {
+        match &self.cluster {
+            Some((leaders, broker)) => leaders.led_by(topic, *broker).collect(),
+            None => (0..partitions).collect(),
+        }
     }
 
     fn send<'a, R: RequestBody<'a>>(&mut self, request: &R, records: usize, out: &mut Vec<u8>) -> AnswerCount {
@@ -84,7 +127,10 @@ impl Kafka {
         Ok(match request.api {
             Api::ApiVersions => request.decode::<api_versions::Response>(frame)?.error_code,
             Api::SaslHandshake => request.decode::<sasl_handshake::Response>(frame)?.error_code,
-            Api::SaslAuthenticate => request.decode::<sasl_authenticate::Response>(frame)?.error_code,
+            Api::Metadata => {
+                self.metadata = metadata_of(request.decode(frame)?);
+                ErrorCode::NONE
+            }
             Api::IncrementalAlterConfigs => {
                 let response: incremental_alter_configs::Response = request.decode(frame)?;
                 first_error(response.responses.iter().map(|resource| resource.error_code))
@@ -123,7 +169,8 @@ impl Kafka {
         partition: &fetch::ResponsePartition<'_>,
         on: &mut dyn FnMut(Event<'_>),
     ) -> Result<(), ProtocolError> {
-        let next_offset = self.offsets.get_mut(partition.partition_index as usize).ok_or(ProtocolError)?;
+        let mut offsets = self.offsets.borrow_mut();
+        let next_offset = offsets.get_mut(partition.partition_index as usize).ok_or(ProtocolError)?;
         let Records::Inline(batches) = partition.records else { unreachable!("decoded records are inline") };
         for_each_record(batches, |offset, payload| {
             // The first batch may begin before the requested offset.
@@ -145,12 +192,17 @@ impl PendingRequest {
 }
 
 impl Driver for Kafka {
-    /// The two requests of SASL leave together, and count as one operation.
+    /// The requests of SASL count as one operation.
     fn handshake(&mut self, out: &mut Vec<u8>) -> AnswerCount {
-        self.pending.clear();
         let Some((mechanism, message)) = self.login.as_mut().map(Login::begin) else { return AnswerCount::None };
         self.send(&sasl_handshake::Request { mechanism }, 0, out);
         self.send(&sasl_authenticate::Request { auth_bytes: message.as_bytes() }, 0, out)
+    }
+
+    fn respond(&mut self, out: &mut Vec<u8>) {
+        if let Some(message) = self.login_message.take() {
+            self.send(&sasl_authenticate::Request { auth_bytes: message.as_bytes() }, 0, out);
+        }
     }
 
     fn has_session_expired(&self) -> bool {
@@ -161,23 +213,29 @@ impl Driver for Kafka {
         self.send(&api_versions::Request::default(), 0, out)
     }
 
-    fn set_queue_options(&mut self, plan: &crate::plan::Plan) {
-        self.topic_configs.clone_from(&plan.topic_configs);
+    fn describe(&mut self, queues: &[&str], out: &mut Vec<u8>) -> AnswerCount {
+        let topics = queues.iter().map(|&name| metadata::RequestTopic { name: Some(name), ..Default::default() });
+        let topics = Some(topics.collect());
+        self.send(&metadata::Request { topics, allow_auto_topic_creation: false, ..Default::default() }, 0, out)
+    }
+
+    fn take_metadata(&mut self) -> Metadata {
+        std::mem::take(&mut self.metadata)
     }
 
     fn declare(&mut self, name: &str, partitions: usize, _overflow: OverflowPolicy, out: &mut Vec<u8>) -> AnswerCount {
-        let num_partitions = partitions as i32;
+        let (num_partitions, replication_factor) = (partitions as i32, self.replicas);
         let TopicConfigs(configs) = self.topic_configs.clone();
         let configs =
             configs.iter().map(|(name, value)| create_topics::RequestConfig { name, value: Some(value) }).collect();
         let topic =
-            create_topics::RequestTopic { name, num_partitions, replication_factor: 1, configs, ..Default::default() };
+            create_topics::RequestTopic { name, num_partitions, replication_factor, configs, ..Default::default() };
         self.send(&create_topics::Request { topics: vec![topic], ..Default::default() }, 0, out)
     }
 
     fn check_ready(&mut self, name: &str, partitions: usize, out: &mut Vec<u8>) -> AnswerCount {
-        let partitions = (0..partitions as i32).map(|partition_index| list_offsets::RequestPartition {
-            partition_index,
+        let partitions = self.led(name, partitions).into_iter().map(|partition| list_offsets::RequestPartition {
+            partition_index: partition as i32,
             timestamp: LATEST_TIMESTAMP,
             ..Default::default()
         });
@@ -223,10 +281,11 @@ impl Driver for Kafka {
 
     /// A Fetch is limited in bytes, not in records.
     fn pop(&mut self, from: Source<'_>, _max: usize, wait_ms: u64, out: &mut Vec<u8>) -> AnswerCount {
-        self.offsets.resize(from.partitions, 0);
-        let partitions = (0..).zip(&self.offsets).map(|(partition, &fetch_offset)| fetch::RequestPartition {
-            partition,
-            fetch_offset,
+        self.offsets.borrow_mut().resize(from.partitions, 0);
+        let wait_ms = if self.cluster.is_some() { wait_ms.min(FETCH_WAIT_MAX_MS) } else { wait_ms };
+        let partitions = self.led(from.queue, from.partitions).into_iter().map(|partition| fetch::RequestPartition {
+            partition: partition as i32,
+            fetch_offset: self.offsets.borrow()[partition],
             partition_max_bytes: PARTITION_FETCH_BYTES_MAX,
             ..Default::default()
         });
@@ -241,33 +300,53 @@ impl Driver for Kafka {
         self.send(&request, 0, out)
     }
 
-    fn request(&mut self, _queue: &str, _payload: &[u8], _timeout_ms: u64, _out: &mut Vec<u8>) -> AnswerCount {
-        unreachable!("plans with round trips are rejected for this driver")
-    }
-
-    fn exchange(&mut self, _: &Replies, _: Source<'_>, _max: usize, _wait_ms: u64, _out: &mut Vec<u8>) -> AnswerCount {
-        unreachable!("plans with round trips are rejected for this driver")
-    }
-
     fn decode(&mut self, input: &[u8], on: &mut dyn FnMut(Event<'_>)) -> Result<usize, ProtocolError> {
         let mut consumed = 0;
         while let Some(frame) = kafka::next_frame(&input[consumed..], FRAME_BYTES_MAX).map_err(|_| ProtocolError)? {
             consumed += kafka::LENGTH_BYTES + frame.len();
             let request = self.pending.pop_front().ok_or(ProtocolError)?;
-            if let (Api::SaslAuthenticate, Some(login)) = (request.api, &mut self.login)
-                && let Some(code) = login.conclude(&request.decode(frame)?)
-            {
-                on(Event::Refused { code });
+            if let (Api::SaslAuthenticate, Some(login)) = (request.api, &mut self.login) {
+                match login.advance(&request.decode(frame)?)? {
+                    Step::Send(message) => self.login_message = Some(message),
+                    Step::Accepted => on(Event::Answered { pushed: 0 }),
+                    Step::Refused(code) => on(Event::Refused { code }),
+                }
                 continue;
             }
             match self.decode_response(&request, frame, on)? {
                 ErrorCode::NONE if request.api == Api::SaslHandshake => {}
                 ErrorCode::NONE => on(Event::Answered { pushed: request.records }),
+                ErrorCode::TOPIC_AUTHORIZATION_FAILED | ErrorCode::CLUSTER_AUTHORIZATION_FAILED => {
+                    on(Event::Refused { code: &right_for(request.api) });
+                }
+                error if RETRIABLE.contains(&error) => on(Event::Unavailable { code: &error.to_string() }),
                 error => on(Event::Refused { code: &error.to_string() }),
             }
         }
         Ok(consumed)
     }
+}
+
+/// Kafka's errors do not say which right is missing, but each request needs only one.
+fn right_for(api: Api) -> String {
+    let operation = match api {
+        Api::CreateTopics => "Create",
+        Api::Produce => "Write",
+        Api::Fetch => "Read",
+        Api::DeleteTopics => "Delete",
+        Api::IncrementalAlterConfigs => "AlterConfigs",
+        _ => "Describe",
+    };
+    missing_right(&format!("the user needs {operation} on Topic \"lg-…\""))
+}
+
+fn metadata_of(response: metadata::Response<'_>) -> Metadata {
+    let topics = response.topics.into_iter().map(|topic| {
+        let leaders = topic.partitions.iter().map(|partition| (partition.partition_index, partition.leader_id));
+        (topic.name.unwrap_or_default().into_owned(), leaders.collect())
+    });
+    let brokers = response.brokers.into_iter().map(|broker| (broker.node_id, broker.host.into_owned(), broker.port));
+    Metadata { brokers: brokers.collect(), topics: topics.collect() }
 }
 
 fn first_error(mut codes: impl Iterator<Item = ErrorCode>) -> ErrorCode {
@@ -322,7 +401,7 @@ mod tests {
     #[test]
     fn a_fetch_skips_older_records_and_a_truncated_last_batch() {
         let requested = || {
-            let mut driver = Kafka { offsets: vec![1], ..Kafka::default() };
+            let mut driver = Kafka { offsets: Rc::new(vec![1].into()), ..Kafka::default() };
             driver.pop(SOURCE, 1, 0, &mut Vec::new());
             driver
         };

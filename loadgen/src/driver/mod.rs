@@ -8,21 +8,42 @@
 mod durable;
 mod exchange;
 mod http;
+mod jetstream;
 mod kafka;
 mod nats;
+mod nats_session;
 mod queen;
 mod redis;
 mod rembus;
 mod sasl;
 mod scan;
+mod scram;
 
-use crate::plan::{DriverKind, Plan, Style, Target};
+use std::{cell::RefCell, rc::Rc};
+
+use ring::rand::{self, SystemRandom};
+
+pub use self::jetstream::PREFETCH;
+use crate::{
+    leaders::Metadata,
+    plan::{DriverKind, Plan, Style},
+};
+
+/// The code for a password that is wrong or missing.
+pub const LOGIN_REFUSED: &str = "login_refused";
+
+/// How the code of a refusal begins that goes on to name a missing right.
+pub const MISSING_RIGHT: &str = "forbidden: ";
 
 /// The client side of a protocol on one connection.
 pub trait Driver {
-    /// Appends the protocol's handshake, if it has one. Forgets the requests of an earlier connection that are still
-    /// unanswered.
-    fn handshake(&mut self, out: &mut Vec<u8>) -> AnswerCount;
+    /// Appends the protocol's handshake, if it has one.
+    fn handshake(&mut self, _out: &mut Vec<u8>) -> AnswerCount {
+        AnswerCount::None
+    }
+
+    /// Appends what the decoded input asks for, such as a pong or the next message of a login.
+    fn respond(&mut self, _out: &mut Vec<u8>) {}
 
     /// Appends a request that any broker of this protocol answers. It shows whether the target speaks the protocol.
     fn probe(&mut self, out: &mut Vec<u8>) -> AnswerCount;
@@ -35,11 +56,25 @@ pub trait Driver {
     /// Has its pops name this partition from now on. Only for drivers that [need that](Self::needs_named_partitions).
     fn name_partition(&mut self, _partition: usize) {}
 
-    /// Gives a plan's options to the queues that it declares from now on, if the protocol has any.
-    fn set_queue_options(&mut self, _plan: &Plan) {}
+    /// Appends a request for the brokers of the cluster and the leaders of these queues, if the protocol has leaders.
+    fn describe(&mut self, _queues: &[&str], _out: &mut Vec<u8>) -> AnswerCount {
+        AnswerCount::None
+    }
+
+    /// The answer to [`describe`](Self::describe).
+    fn take_metadata(&mut self) -> Metadata {
+        Metadata::default()
+    }
 
     /// Appends the request that creates a queue, if the protocol has one.
-    fn declare(&mut self, queue: &str, partitions: usize, overflow: OverflowPolicy, out: &mut Vec<u8>) -> AnswerCount;
+    fn declare(&mut self, _queue: &str, _partitions: usize, _: OverflowPolicy, _out: &mut Vec<u8>) -> AnswerCount {
+        AnswerCount::None
+    }
+
+    /// Appends the request that creates a consumer group, if it has to exist beforehand.
+    fn create_group(&mut self, _source: Source<'_>, _out: &mut Vec<u8>) -> AnswerCount {
+        AnswerCount::None
+    }
 
     /// Appends a request that is refused until a declared queue can be used, if that takes time in the protocol.
     fn check_ready(&mut self, _queue: &str, _partitions: usize, _out: &mut Vec<u8>) -> AnswerCount {
@@ -47,7 +82,9 @@ pub trait Driver {
     }
 
     /// Appends the request that deletes a queue of `partitions` partitions, if the protocol has one.
-    fn remove(&mut self, queue: &str, partitions: usize, out: &mut Vec<u8>) -> AnswerCount;
+    fn remove(&mut self, _queue: &str, _partitions: usize, _out: &mut Vec<u8>) -> AnswerCount {
+        AnswerCount::None
+    }
 
     /// Appends the request that has retention remove all messages of a queue, for a client that may not delete it.
     fn expire(&mut self, _queue: &str, _out: &mut Vec<u8>) -> AnswerCount {
@@ -63,7 +100,7 @@ pub trait Driver {
     fn push(&mut self, to: Destination<'_>, messages: &Batch, out: &mut Vec<u8>) -> AnswerCount;
 
     /// Appends a push that spreads its messages over these partitions of a queue, round-robin. Only for
-    /// [`DriverKind::Durable`] and [`DriverKind::Kafka`].
+    /// [queues on disk](DriverKind::is_on_disk).
     fn push_across(
         &mut self,
         _queue: &str,
@@ -77,19 +114,21 @@ pub trait Driver {
     /// Appends a pop of up to `max` messages. It waits up to `wait_ms` for the first one.
     fn pop(&mut self, from: Source<'_>, max: usize, wait_ms: u64, out: &mut Vec<u8>) -> AnswerCount;
 
+    /// Appends an ack of leased messages, each by the `reply_to` that it came with.
+    fn ack(&mut self, _receipts: &Batch, _out: &mut Vec<u8>) -> AnswerCount {
+        unreachable!("plans with jobs are rejected for this driver")
+    }
+
     /// Appends a request that is answered with its reply. Only for drivers whose [`round_trip`] takes one step.
-    fn request(&mut self, queue: &str, payload: &[u8], timeout_ms: u64, out: &mut Vec<u8>) -> AnswerCount;
+    fn request(&mut self, _queue: &str, _payload: &[u8], _timeout_ms: u64, _out: &mut Vec<u8>) -> AnswerCount {
+        unreachable!("round trips take two steps with this driver")
+    }
 
     /// Appends replies, each to the name that came with its request, and a wait for up to `max` more requests. Only for
     /// drivers whose [`round_trip`] takes one step.
-    fn exchange(
-        &mut self,
-        replies: &Replies,
-        from: Source<'_>,
-        max: usize,
-        wait_ms: u64,
-        out: &mut Vec<u8>,
-    ) -> AnswerCount;
+    fn exchange(&mut self, _: &Replies, _: Source<'_>, _max: usize, _wait_ms: u64, _out: &mut Vec<u8>) -> AnswerCount {
+        unreachable!("round trips take two steps with this driver")
+    }
 
     /// Decodes everything complete in `input`, passes each event to `on`, and returns how many bytes it consumed. The
     /// caller passes the rest again, followed by more bytes.
@@ -103,7 +142,7 @@ pub trait Driver {
 /// How many answers an operation gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AnswerCount {
-    /// One [`Event::Answered`] or [`Event::Refused`], in the order of the operations.
+    /// One [`Event::Answered`], [`Event::Refused`] or [`Event::Unavailable`], in the order of the operations.
     One,
     /// None. Either nothing arrives, or messages arrive on their own.
     None,
@@ -116,7 +155,7 @@ pub enum Event<'a> {
     Message {
         /// Its payload, as it was pushed.
         payload: &'a [u8],
-        /// Where to send the reply, if the protocol has such a field.
+        /// Where to send the reply or the ack, if the protocol has such a field.
         reply_to: Option<&'a [u8]>,
     },
     /// A part of the oldest operation failed. Its answer is still to come.
@@ -128,6 +167,11 @@ pub enum Event<'a> {
     Answered {
         /// For a push: how many messages the broker accepted.
         pushed: u64,
+    },
+    /// The oldest operation failed, but may succeed later or at another broker. It may have had its effect.
+    Unavailable {
+        /// The broker's error code.
+        code: &'a str,
     },
     /// The oldest operation failed.
     Refused {
@@ -163,18 +207,20 @@ pub struct Source<'a> {
 }
 
 /// What a full queue does with a push.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OverflowPolicy {
     /// It drops its oldest messages. For queues without consumers.
     DropOldest,
     /// It refuses the push. Its limits are as high as the broker allows.
+    #[default]
     Reject,
 }
 
 /// What a connection subscribes to, for protocols that need a subscription before any message arrives.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub enum Subscription {
     /// Nothing.
+    #[default]
     None,
     /// A queue, alone or together with the other consumers of its group.
     Queue {
@@ -203,21 +249,47 @@ pub enum RoundTrip {
 pub fn round_trip(kind: DriverKind, style: Style) -> RoundTrip {
     match (kind, style) {
         (DriverKind::Nats | DriverKind::Rembus, _) | (DriverKind::Queen, Style::Verbs) => RoundTrip::OneStep,
-        (DriverKind::Queen | DriverKind::Durable | DriverKind::Kafka | DriverKind::Redis, _) => RoundTrip::PushPop,
+        _ => RoundTrip::PushPop,
     }
 }
 
-/// Creates the driver of one connection. `overflow` is the policy of the queues that it pushes to.
+/// What a client keeps from one socket to the next, and shares among its sockets.
+#[derive(Debug, Default)]
+pub struct Client {
+    /// What it subscribes to.
+    pub subscription: Subscription,
+    /// The policy of the queues that it pushes to.
+    pub overflow: OverflowPolicy,
+    /// For Kafka: the next offset to fetch from each partition.
+    pub offsets: Rc<RefCell<Vec<i64>>>,
+}
+
+/// Creates the driver for a new socket to one of the [plan's brokers](Plan::brokers).
 #[must_use]
-pub fn new(kind: DriverKind, target: &Target, subscription: Subscription, overflow: OverflowPolicy) -> Box<dyn Driver> {
-    match kind {
-        DriverKind::Queen => Box::new(queen::Queen::new(&target.headers())),
-        DriverKind::Durable => Box::new(durable::Durable::new(&target.headers())),
-        DriverKind::Kafka => Box::new(kafka::Kafka::new(&target.credentials)),
-        DriverKind::Nats => Box::new(nats::Nats::new(subscription)),
-        DriverKind::Redis => Box::new(redis::Redis::new(overflow)),
-        DriverKind::Rembus => Box::new(rembus::Rembus::new(&target.headers(), subscription)),
+pub fn new(plan: &Plan, broker: usize, client: &Client) -> Box<dyn Driver> {
+    let target = &plan.brokers()[broker];
+    let headers = || target.headers(&plan.credentials);
+    let session = || nats_session::Session::new(&plan.credentials, target.tls.is_some());
+    match plan.driver {
+        DriverKind::Queen => Box::new(queen::Queen::new(&headers()).sharded(plan.is_sharded)),
+        DriverKind::Durable => Box::new(durable::Durable::new(&headers()).with_options_of(plan)),
+        DriverKind::Kafka => Box::new(kafka::Kafka::new(plan, broker, client)),
+        DriverKind::Nats => Box::new(nats::Nats::new(session(), client.subscription.clone())),
+        DriverKind::JetStream => Box::new(jetstream::JetStream::new(session(), plan)),
+        DriverKind::Redis => Box::new(redis::Redis::new(client.overflow).with_login(&plan.credentials)),
+        DriverKind::Rembus => Box::new(rembus::Rembus::new(&headers(), client.subscription.clone())),
     }
+}
+
+/// The code of a refusal, from the broker's words for what is missing.
+fn missing_right(text: &str) -> String {
+    MISSING_RIGHT.chars().chain(text.chars().filter(|letter| !letter.is_control()).take(300)).collect()
+}
+
+/// Random digits that no other connection has.
+fn nonce() -> String {
+    let bytes = rand::generate(&SystemRandom::new()).expect("the kernel has random numbers").expose();
+    format!("{:016x}", u64::from_le_bytes(bytes))
 }
 
 /// A list of byte strings in one reusable buffer.
@@ -350,6 +422,7 @@ mod testing {
         PartRefused(String),
         Answered(u64),
         Refused(String),
+        Unavailable(String),
     }
 
     fn owned(event: Event<'_>) -> OwnedEvent {
@@ -358,6 +431,7 @@ mod testing {
             Event::Message { payload, reply_to } => OwnedEvent::Message(text(payload), reply_to.map(text)),
             Event::PartRefused { code } => OwnedEvent::PartRefused(code.into()),
             Event::Answered { pushed } => OwnedEvent::Answered(pushed),
+            Event::Unavailable { code } => OwnedEvent::Unavailable(code.into()),
             Event::Refused { code } => OwnedEvent::Refused(code.into()),
         }
     }

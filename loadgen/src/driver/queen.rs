@@ -84,6 +84,10 @@ impl Queen {
         }
     }
 
+    pub(super) fn sharded(self, is_sharded: bool) -> Self {
+        Self { is_sharded, ..self }
+    }
+
     fn send_without_body(&mut self, kind: RequestKind, method_and_path: &str, out: &mut Vec<u8>) -> AnswerCount {
         out.extend_from_slice(format!("{method_and_path} HTTP/1.1\r\nHost: {}\r\n\r\n", self.headers).as_bytes());
         self.exchange.sent(kind)
@@ -96,11 +100,6 @@ const PARTITION_BEGIN: &[u8] = b"\",\"partition\":\"p";
 const MESSAGES_BEGIN: &[u8] = b"\",\"messages\":[";
 
 impl Driver for Queen {
-    fn handshake(&mut self, _out: &mut Vec<u8>) -> AnswerCount {
-        self.exchange.clear();
-        AnswerCount::None
-    }
-
     fn probe(&mut self, out: &mut Vec<u8>) -> AnswerCount {
         self.send_without_body(RequestKind::Probe, "GET /api/v1/ephemeral/queues?limit=1", out)
     }
@@ -113,8 +112,9 @@ impl Driver for Queen {
         self.partition = Some(partition);
     }
 
-    fn set_queue_options(&mut self, plan: &crate::plan::Plan) {
-        self.is_sharded = plan.is_sharded;
+    /// A queue keeps a message only for the groups that it knows, and the first push may overtake a consumer's first pop.
+    fn create_group(&mut self, source: Source<'_>, out: &mut Vec<u8>) -> AnswerCount {
+        if source.group.is_some() { self.pop(source, 1, 1, out) } else { AnswerCount::None }
     }
 
     fn declare(&mut self, queue: &str, _partitions: usize, overflow: OverflowPolicy, out: &mut Vec<u8>) -> AnswerCount {

@@ -9,9 +9,10 @@ use std::collections::VecDeque;
 use memchr::memchr;
 
 use super::{
-    AnswerCount, Batch, Destination, Driver, Event, OverflowPolicy, ProtocolError, Replies, Source, append_number,
-    parse_number,
+    AnswerCount, Batch, Destination, Driver, Event, LOGIN_REFUSED, OverflowPolicy, ProtocolError, Source,
+    append_number, missing_right, parse_number,
 };
+use crate::access::Credentials;
 
 /// How many messages a list without consumers keeps.
 const KEPT_LENGTH: u64 = 10_000;
@@ -40,11 +41,16 @@ pub(super) struct Redis {
     pushed_since_trim: u64,
     /// The name of the last list that was used. This buffer is reused.
     key: Vec<u8>,
+    credentials: Credentials,
 }
 
 impl Redis {
     pub(super) fn new(overflow: OverflowPolicy) -> Self {
         Self { trims: overflow == OverflowPolicy::DropOldest, ..Self::default() }
+    }
+
+    pub(super) fn with_login(self, credentials: &Credentials) -> Self {
+        Self { credentials: credentials.clone(), ..self }
     }
 
     fn render_key(&mut self, queue: &str, partition: Option<usize>) {
@@ -90,25 +96,20 @@ fn append_timeout(wait_ms: u64, out: &mut Vec<u8>) {
 }
 
 impl Driver for Redis {
-    fn handshake(&mut self, _out: &mut Vec<u8>) -> AnswerCount {
-        self.pending.clear();
-        AnswerCount::None
+    fn handshake(&mut self, out: &mut Vec<u8>) -> AnswerCount {
+        let Credentials { user, password: Some(password), .. } = &self.credentials else { return AnswerCount::None };
+        append_head(3, out);
+        for word in ["AUTH", user.as_deref().unwrap_or("default"), password.reveal()] {
+            append_bulk(word.as_bytes(), out);
+        }
+        self.pending.push_back(RequestKind::Plain);
+        AnswerCount::One
     }
 
     fn probe(&mut self, out: &mut Vec<u8>) -> AnswerCount {
         out.extend_from_slice(b"*1\r\n$4\r\nPING\r\n");
         self.pending.push_back(RequestKind::Plain);
         AnswerCount::One
-    }
-
-    fn declare(
-        &mut self,
-        _queue: &str,
-        _partitions: usize,
-        _overflow: OverflowPolicy,
-        _out: &mut Vec<u8>,
-    ) -> AnswerCount {
-        AnswerCount::None
     }
 
     fn remove(&mut self, queue: &str, partitions: usize, out: &mut Vec<u8>) -> AnswerCount {
@@ -159,14 +160,6 @@ impl Driver for Redis {
         AnswerCount::One
     }
 
-    fn request(&mut self, _queue: &str, _payload: &[u8], _timeout_ms: u64, _out: &mut Vec<u8>) -> AnswerCount {
-        unreachable!("round trips over Redis take two steps")
-    }
-
-    fn exchange(&mut self, _: &Replies, _: Source<'_>, _max: usize, _wait_ms: u64, _out: &mut Vec<u8>) -> AnswerCount {
-        unreachable!("round trips over Redis take two steps")
-    }
-
     fn decode(&mut self, input: &[u8], on: &mut dyn FnMut(Event<'_>)) -> Result<usize, ProtocolError> {
         let mut taken = 0;
         while taken < input.len() {
@@ -177,10 +170,12 @@ impl Driver for Redis {
             if let Some(text) = answer.strip_prefix(b"-") {
                 let word = text.split(|&byte| byte == b' ' || byte == b'\r').next().unwrap_or(text);
                 let code = std::str::from_utf8(word).map_err(|_| ProtocolError)?;
-                on(match kind {
-                    RequestKind::Trim => Event::PartRefused { code },
-                    _ => Event::Refused { code },
-                });
+                match (code, kind) {
+                    ("NOAUTH" | "WRONGPASS", _) => on(Event::Refused { code: LOGIN_REFUSED }),
+                    ("NOPERM", _) => on(Event::Refused { code: &missing_right(&String::from_utf8_lossy(text)) }),
+                    (_, RequestKind::Trim) => on(Event::PartRefused { code }),
+                    _ => on(Event::Refused { code }),
+                }
                 continue;
             }
             match kind {

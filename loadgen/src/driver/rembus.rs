@@ -14,8 +14,8 @@ use queen_rembus::{
 };
 
 use super::{
-    AnswerCount, Batch, Destination, Driver, Event, OverflowPolicy, ProtocolError, Replies, Source, Subscription,
-    http::Responses, scan::code_of,
+    AnswerCount, Batch, Destination, Driver, Event, ProtocolError, Replies, Source, Subscription, http::Responses,
+    missing_right, scan::code_of,
 };
 
 /// The client side of one connection.
@@ -27,7 +27,7 @@ pub(super) struct Rembus {
     /// For each unanswered ping, how many messages were pushed before it.
     pings: VecDeque<u64>,
     last_id: u64,
-    /// Answers to the broker's own commands and pings. The next output begins with them.
+    /// Answers to the broker's own commands and pings.
     due: Vec<u8>,
 }
 
@@ -73,8 +73,6 @@ fn payload(args: &[u8]) -> Result<&[u8], ProtocolError> {
 
 impl Driver for Rembus {
     fn handshake(&mut self, out: &mut Vec<u8>) -> AnswerCount {
-        self.pings.clear();
-        self.due.clear();
         self.session.open(&self.headers, out);
         if let Subscription::Queue { queue, .. } = self.subscription.clone() {
             self.command(&queue, "expose", None, out);
@@ -84,26 +82,15 @@ impl Driver for Rembus {
         self.ping(0, out)
     }
 
+    fn respond(&mut self, out: &mut Vec<u8>) {
+        out.append(&mut self.due);
+    }
+
     fn probe(&mut self, out: &mut Vec<u8>) -> AnswerCount {
         self.ping(0, out)
     }
 
-    fn declare(
-        &mut self,
-        _queue: &str,
-        _partitions: usize,
-        _overflow: OverflowPolicy,
-        _out: &mut Vec<u8>,
-    ) -> AnswerCount {
-        AnswerCount::None
-    }
-
-    fn remove(&mut self, _queue: &str, _partitions: usize, _out: &mut Vec<u8>) -> AnswerCount {
-        AnswerCount::None
-    }
-
     fn push(&mut self, to: Destination<'_>, messages: &Batch, out: &mut Vec<u8>) -> AnswerCount {
-        out.append(&mut self.due);
         for message in messages.iter() {
             let (flags, args) = (Flags::default(), args(message));
             let publication = Publication { id: None, flags, topic: to.queue, args: &args };
@@ -112,13 +99,11 @@ impl Driver for Rembus {
         self.ping(messages.len() as u64, out)
     }
 
-    fn pop(&mut self, _from: Source<'_>, _max: usize, _wait_ms: u64, out: &mut Vec<u8>) -> AnswerCount {
-        out.append(&mut self.due);
+    fn pop(&mut self, _from: Source<'_>, _max: usize, _wait_ms: u64, _out: &mut Vec<u8>) -> AnswerCount {
         AnswerCount::None
     }
 
     fn request(&mut self, queue: &str, payload: &[u8], _timeout_ms: u64, out: &mut Vec<u8>) -> AnswerCount {
-        out.append(&mut self.due);
         let id = self.new_id();
         self.session.send(&frame::call(id, queue, &args(payload)), out);
         AnswerCount::None
@@ -132,7 +117,6 @@ impl Driver for Rembus {
         _wait_ms: u64,
         out: &mut Vec<u8>,
     ) -> AnswerCount {
-        out.append(&mut self.due);
         for (id, payload) in replies.iter() {
             let id = FrameId(id.try_into().expect("the id of a call"));
             let mut data = Vec::with_capacity(payload.len() + 9);
@@ -189,8 +173,11 @@ fn take(message: &[u8], on: &mut dyn FnMut(Event<'_>)) -> Result<(), ProtocolErr
         Frame::Response { status: Status::OK, .. } => {}
         // The broker wants a key, since there was no token.
         Frame::Response { status: Status::CHALLENGE, .. } => on(Event::Refused { code: "auth_required" }),
-        Frame::Response { status: Status::REFUSED, data: Some(why), .. } if why.ends_with(b"unauthorized") => {
-            on(Event::Refused { code: "forbidden" });
+        Frame::Response { status: Status::REFUSED, data: Some(why), .. }
+            if why.ends_with(b"unauthorized") || memmem::find(why, b" needs ").is_some() =>
+        {
+            let right = memmem::find(why, b"User:").map(|at| missing_right(&String::from_utf8_lossy(&why[at..])));
+            on(Event::Refused { code: right.as_deref().unwrap_or("forbidden") });
         }
         Frame::Response { status, .. } => on(Event::PartRefused { code: &format!("status {}", status.0) }),
         // What others have. Nobody waits for the answers.

@@ -1,225 +1,236 @@
-//! One connection. It passes decoded events to its role, and writes all requests that the role starts at once.
+//! One client of the broker. It passes decoded events to its role, and writes all requests that the role starts at once.
 //!
-//! When the connection is lost, its requests in flight count as failed. It is reopened with growing pauses for as long
-//! as the run goes on. If the broker refuses the token, the run ends.
+//! It has one [`Link`], or one to each broker of a Kafka cluster. A link that is lost is reopened with growing pauses, at the
+//! next broker unless it is Kafka's. In a cluster, a broker that says that it is unavailable loses its link too. If a
+//! broker refuses the login or a right, the run ends.
 
 use std::{
-    future::poll_fn,
-    io,
+    future::{poll_fn, ready},
+    pin::Pin,
     rc::Rc,
     sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
-use queen_runtime::{Notify, monotonic_ns, sleep};
+use queen_runtime::{Notify, monotonic_ns, sleep, timeout};
 
 use super::{
-    core::{Core, Local},
+    core::{Core, Local, socket_number},
     denial,
+    link::Link,
     role::{Loss, Role},
+    shared::nanos,
     socket::{Received, Socket},
 };
-use crate::driver::{AnswerCount, Driver, Event};
+use crate::driver::{self, Client, Event};
 
 /// How many reads a connection may do in a row before others get their turn.
 const READS_PER_TURN: usize = 8;
 
-/// The shortest and the longest pause before a lost connection is reopened.
+/// The shortest and the longest pause before a lost link is reopened. A measured gap may be too long by that much.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// How long it may take to reopen a link.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One connection of a run.
 pub(super) struct Connection {
     local: Rc<Local>,
     slot: usize,
     notify: Rc<Notify>,
-    driver: Box<dyn Driver>,
+    client: Client,
     role: Box<dyn Role>,
-    /// The bytes of an incomplete answer.
-    input: Vec<u8>,
-    out: Vec<u8>,
-    /// How many bytes of `out` are written.
-    written: usize,
-    /// The driver's handshake is not answered yet.
-    is_in_handshake: bool,
-    /// The role has not sent anything on this connection yet.
-    is_fresh: bool,
+    routes: Vec<Route>,
+}
+
+/// A link, or the attempt to open it.
+struct Route {
+    /// An index into the brokers of the plan.
+    broker: usize,
+    pause: Duration,
+    state: State,
+}
+
+enum State {
+    Opening(Pin<Box<dyn Future<Output = Option<Socket>>>>),
+    Open(Link),
 }
 
 impl Drop for Connection {
+    /// Counts the requests that are unanswered at the end of the run. Their messages are not lost: they may have arrived.
     fn drop(&mut self) {
-        self.on_end();
+        let core = &mut *self.local.core.borrow_mut();
+        for link in 0..self.routes.len() {
+            self.role.select_link(link);
+            let requests = self.role.on_loss(&Loss::End, core);
+            if core.slots[self.slot].paced {
+                core.recorder.failed(Loss::End.code(), core.now_ns, requests);
+            }
+        }
     }
 }
 
 impl Connection {
-    pub(super) fn new(local: &Rc<Local>, slot: usize, driver: Box<dyn Driver>, role: Box<dyn Role>) -> Self {
-        let notify = Rc::clone(&local.core.borrow().slots[slot].notify);
-        Self {
-            local: Rc::clone(local),
-            slot,
-            notify,
-            driver,
-            role,
-            input: Vec::new(),
-            out: Vec::new(),
-            written: 0,
-            is_in_handshake: false,
-            is_fresh: false,
-        }
+    /// `sockets` has the broker and the socket of each link.
+    pub(super) fn new(
+        local: &Rc<Local>,
+        slot: usize,
+        client: Client,
+        role: Box<dyn Role>,
+        sockets: Vec<(usize, Socket)>,
+    ) -> Self {
+        let own = &mut local.core.borrow_mut().slots[slot];
+        own.readable = vec![false; sockets.len()];
+        let route =
+            |(broker, socket)| Route { broker, pause: PAUSE_MIN, state: State::Opening(Box::pin(ready(Some(socket)))) };
+        let routes = sockets.into_iter().map(route).collect();
+        Self { local: Rc::clone(local), slot, notify: Rc::clone(&own.notify), client, role, routes }
     }
 
-    /// Works on `socket`, and on a new connection to the target whenever that is lost, until it is cancelled.
-    pub(super) async fn work(mut self, mut socket: Socket) {
-        let plan = Arc::clone(&self.local.core.borrow().plan);
-        let mut pause = PAUSE_MIN;
-        loop {
-            self.open();
-            let opened_ns = monotonic_ns();
-            let loss = match self.local.sockets.add(&socket, self.slot as u64) {
-                Ok(()) => poll_fn(|cx| self.poll(cx, &mut socket)).await,
-                Err(_) => Loss::Disconnected,
-            };
-            drop(socket);
-            self.on_loss(loss);
-            if Duration::from_nanos(monotonic_ns() - opened_ns) > PAUSE_MAX {
-                pause = PAUSE_MIN;
+    /// Works until it is cancelled.
+    pub(super) async fn work(mut self) {
+        let local = Rc::clone(&self.local);
+        poll_fn(|cx| {
+            let core = &mut *local.core.borrow_mut();
+            if (0..READS_PER_TURN).all(|_| self.turn(cx, core)) {
+                cx.waker().wake_by_ref();
             }
-            socket = loop {
-                sleep(pause).await;
-                pause = (pause * 2).min(PAUSE_MAX);
-                match Socket::connect(&plan.target).await {
-                    Ok(socket) => break socket,
-                    Err(_) => self.fail("not_connected"),
-                }
-            };
+            self.report(core);
+            local.notify_timer(core);
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Reads from each link once, lets the role act, and writes. False if there was nothing to do.
+    fn turn(&mut self, cx: &mut Context<'_>, core: &mut Core) -> bool {
+        let is_woken = self.notify.poll_wait(cx).is_ready();
+        let mut has_news = false;
+        for link in 0..self.routes.len() {
+            self.role.select_link(link);
+            has_news |= self.receive(link, cx, core).unwrap_or_else(|loss| {
+                self.on_loss(link, &loss, core);
+                true
+            });
         }
-    }
-
-    fn open(&mut self) {
-        self.input.clear();
-        self.out.clear();
-        self.written = 0;
-        self.is_in_handshake = self.driver.handshake(&mut self.out) == AnswerCount::One;
-        self.is_fresh = true;
-    }
-
-    fn on_loss(&mut self, loss: Loss) {
-        let local = Rc::clone(&self.local);
-        let core = &mut *local.core.borrow_mut();
-        core.set_now(monotonic_ns());
-        if self.driver.has_session_expired() {
-            core.shared.deny("token_expired");
+        if !has_news && !is_woken {
+            return false;
         }
-        let requests = self.role.on_loss(loss, core);
-        core.recorder.failed(loss.code(), core.now_ns, requests.max(1));
-        core.stop_waiting(self.slot);
-        self.report(core);
-        local.notify_timer(core);
-    }
-
-    /// Counts the requests that are unanswered at the end of the run. Their messages are not lost: they may have
-    /// arrived.
-    fn on_end(&mut self) {
-        let local = Rc::clone(&self.local);
-        let core = &mut *local.core.borrow_mut();
-        let requests = self.role.on_loss(Loss::Timeout, core);
-        if core.slots[self.slot].paced {
-            core.recorder.failed("unanswered", core.now_ns, requests);
+        if !has_news {
+            core.set_now(monotonic_ns());
         }
-    }
-
-    fn fail(&self, code: &str) {
-        let core = &mut *self.local.core.borrow_mut();
-        core.set_now(monotonic_ns());
-        core.recorder.failed(code, core.now_ns, 1);
-    }
-
-    /// Reads, lets the role act and writes, until everything else would block. Ready when the connection is lost.
-    fn poll(&mut self, cx: &mut Context<'_>, socket: &mut Socket) -> Poll<Loss> {
-        let local = Rc::clone(&self.local);
-        for _ in 0..READS_PER_TURN {
-            let has_read = match self.read(socket, &local) {
-                Ok(has_read) => has_read,
-                Err(loss) => return Poll::Ready(loss),
-            };
-            let is_woken = self.notify.poll_wait(cx).is_ready();
-            {
-                let core = &mut *local.core.borrow_mut();
-                if std::mem::take(&mut core.slots[self.slot].timed_out) {
-                    return Poll::Ready(Loss::Timeout);
-                }
-                if !self.is_in_handshake && (has_read || is_woken || self.is_fresh) {
-                    if !has_read {
-                        core.set_now(monotonic_ns());
-                    }
-                    self.is_fresh = false;
-                    self.role.send(&mut *self.driver, &mut self.out, core);
-                }
-                local.notify_timer(core);
+        let has_timed_out = std::mem::take(&mut core.slots[self.slot].timed_out);
+        for link in 0..self.routes.len() {
+            self.role.select_link(link);
+            if has_timed_out && self.deadline_ns(link, core).is_some_and(|deadline_ns| deadline_ns <= core.now_ns) {
+                self.on_loss(link, &Loss::Timeout, core);
             }
-            let Ok(is_written) = self.write(socket) else { return Poll::Ready(Loss::Disconnected) };
-            if !has_read && !is_woken {
-                let core = &mut *local.core.borrow_mut();
-                core.slots[self.slot].started |= is_written && !self.is_fresh;
-                self.report(core);
-                return Poll::Pending;
+            let State::Open(open) = &mut self.routes[link].state else { continue };
+            if !open.is_in_handshake {
+                self.role.send(&mut *open.driver, &mut open.out, core);
+            }
+            if open.write().is_err() {
+                self.on_loss(link, &Loss::Disconnected, core);
             }
         }
-        self.report(&mut local.core.borrow_mut());
-        cx.waker().wake_by_ref();
-        Poll::Pending
+        true
     }
 
-    /// Updates what the executor needs to know to end the run, and to detect a timeout.
-    fn report(&self, core: &mut Core) {
-        let slot = &mut core.slots[self.slot];
-        slot.deadline_ns = self.role.deadline_ns();
-        slot.busy = self.role.is_busy();
-        slot.exhausted = self.role.is_exhausted();
-    }
-
-    /// Reads once, if the socket may have bytes, and passes the decoded events to the role. False if there was nothing
-    /// to read.
-    fn read(&mut self, socket: &mut Socket, local: &Local) -> Result<bool, Loss> {
-        let core = &mut *local.core.borrow_mut();
-        if !core.slots[self.slot].readable {
-            return Ok(false);
-        }
-        let scratch = &mut **local.scratch.borrow_mut();
-        let Received { bytes, has_more } = socket.read(scratch).map_err(|_| Loss::Disconnected)?;
-        core.slots[self.slot].readable = has_more;
+    /// Reads once, and passes the events to the role. False unless there were bytes, or the link has just opened.
+    fn receive(&mut self, link: usize, cx: &mut Context<'_>, core: &mut Core) -> Result<bool, Loss> {
+        let route = &mut self.routes[link];
+        let open = match &mut route.state {
+            State::Open(open) if core.slots[self.slot].readable[link] => open,
+            State::Open(_) => return Ok(false),
+            State::Opening(socket) => {
+                let Poll::Ready(socket) = socket.as_mut().poll(cx) else { return Ok(false) };
+                let socket = socket.ok_or(Loss::NotConnected)?;
+                self.local.sockets.add(&socket, socket_number(self.slot, link)).map_err(|_| Loss::NotConnected)?;
+                core.set_now(monotonic_ns());
+                let driver = driver::new(&core.plan, route.broker, &self.client);
+                route.state = State::Open(Link::new(socket, driver, core.now_ns));
+                return Ok(true);
+            }
+        };
+        let scratch = &mut **self.local.scratch.borrow_mut();
+        let Received { bytes, has_more } = open.read(scratch)?;
+        core.slots[self.slot].readable[link] = has_more;
         if bytes == 0 {
             return Ok(false);
         }
         core.set_now(monotonic_ns());
-        let (driver, role, is_in_handshake) = (&mut *self.driver, &mut *self.role, &mut self.is_in_handshake);
-        let mut on_event = |event: Event<'_>| match event {
-            Event::Answered { .. } if *is_in_handshake => *is_in_handshake = false,
-            Event::Refused { code } if denial::is_final(code) => {
-                core.shared.deny(code);
-                role.on_event(event, core);
-            }
-            event => role.on_event(event, core),
-        };
-        let read = &scratch[..bytes];
-        let decoded = if self.input.is_empty() {
-            driver.decode(read, &mut on_event).map(|taken| self.input.extend_from_slice(&read[taken..]))
-        } else {
-            self.input.extend_from_slice(read);
-            driver.decode(&self.input, &mut on_event).map(|taken| drop(self.input.drain(..taken)))
-        };
-        decoded.map(|()| true).map_err(|_| Loss::Garbled)
+        let mut loss = None;
+        open.decode(&scratch[..bytes], |event| match event {
+            Event::Message { .. } => self.role.on_event(event, core),
+            // The role would take it for the answer to the request that it is going to retry.
+            _ if loss.is_some() => {}
+            Event::Unavailable { code } if core.plan.is_cluster() => loss = Some(Loss::Unavailable(code.to_owned())),
+            Event::Refused { code } if denial::is_final(code) => core.shared.deny(code),
+            event => self.role.on_event(event, core),
+        })?;
+        loss.map_or(Ok(true), Err)
     }
 
-    /// Writes the requests of the role. False if the socket accepts no more bytes now.
-    fn write(&mut self, socket: &mut Socket) -> io::Result<bool> {
-        if !socket.write(&self.out, &mut self.written)? {
-            return Ok(false);
+    /// Counts what the selected link had in flight, and begins to reopen it.
+    fn on_loss(&mut self, link: usize, loss: &Loss, core: &mut Core) {
+        core.set_now(monotonic_ns());
+        let (plan, route) = (Arc::clone(&core.plan), &mut self.routes[link]);
+        let mut requests = 0;
+        if let State::Open(open) = &route.state {
+            if open.driver.has_session_expired() {
+                core.shared.deny("token_expired");
+            }
+            if core.now_ns - open.opened_ns > nanos(CONNECT_TIMEOUT) {
+                route.pause = PAUSE_MIN;
+            }
+            requests = self.role.on_loss(loss, core);
+            core.stop_waiting(self.slot);
         }
-        self.out.clear();
-        self.written = 0;
-        Ok(true)
+        if !plan.is_cluster() || *loss == Loss::Garbled {
+            core.recorder.failed(loss.code(), core.now_ns, requests.max(1));
+        } else if self.role.retries() {
+            core.recorder.retried(loss.code(), core.now_ns, requests);
+        } else {
+            core.recorder.failed(loss.code(), core.now_ns, requests);
+        }
+        if plan.is_cluster() {
+            core.shared.note_failover(core.now_ns);
+        }
+        if plan.leaders.is_none() {
+            route.broker = (route.broker + 1) % plan.brokers().len();
+        }
+        let (broker, pause) = (route.broker, route.pause);
+        route.pause = (pause * 2).min(PAUSE_MAX);
+        route.state = State::Opening(Box::pin(async move {
+            sleep(pause).await;
+            timeout(CONNECT_TIMEOUT, Socket::connect(&plan, broker)).await?.ok()
+        }));
+    }
+
+    /// When the selected link times out.
+    fn deadline_ns(&self, link: usize, core: &Core) -> Option<u64> {
+        let timeout_ns = nanos(core.plan.answer_timeout());
+        match &self.routes[link].state {
+            State::Opening(_) => None,
+            State::Open(open) if open.is_in_handshake => Some(open.opened_ns + timeout_ns),
+            State::Open(_) => self.role.deadline_ns(timeout_ns),
+        }
+    }
+
+    /// Updates what the executor needs to know to begin and end the run, and to detect a timeout.
+    fn report(&mut self, core: &mut Core) {
+        let (mut deadline_ns, mut is_busy) = (None, false);
+        for link in 0..self.routes.len() {
+            self.role.select_link(link);
+            deadline_ns = deadline_ns.into_iter().chain(self.deadline_ns(link, core)).min();
+            is_busy |= self.role.is_busy();
+        }
+        let is_ready =
+            |route: &Route| matches!(&route.state, State::Open(open) if !open.is_in_handshake && open.out.is_empty());
+        let slot = &mut core.slots[self.slot];
+        (slot.deadline_ns, slot.busy, slot.exhausted) = (deadline_ns, is_busy, self.role.is_exhausted());
+        slot.started = slot.started || self.routes.iter().all(is_ready);
     }
 }

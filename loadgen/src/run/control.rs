@@ -9,10 +9,11 @@ use std::{
 
 use rustls::StreamOwned;
 
-use super::{RunError, denial};
+use super::{RunError, denial, socket};
 use crate::{
-    driver::{self, AnswerCount, Driver, Event, OverflowPolicy, Subscription},
-    plan::{Address, DriverKind, Plan, Target},
+    driver::{self, AnswerCount, Client, Driver, Event},
+    leaders::Metadata,
+    plan::{Address, DriverKind, Plan},
 };
 
 /// How long the target may take to answer one of these requests.
@@ -41,11 +42,27 @@ pub(super) enum Failure {
 }
 
 impl Control {
-    /// Connects, and does the handshakes of TLS and of the protocol.
-    pub(super) fn open(plan: &Plan) -> Result<Self, Failure> {
-        let mut driver = driver::new(plan.driver, &plan.target, Subscription::None, OverflowPolicy::Reject);
-        driver.set_queue_options(plan);
-        let mut control = Self { driver, stream: connect(&plan.target)?, input: Vec::new() };
+    /// Connects to one of the plan's brokers, and does the handshakes of TLS and of the protocol.
+    pub(super) fn open(plan: &Plan, broker: usize) -> Result<Self, Failure> {
+        Self::open_within(plan, broker, ANSWER_TIMEOUT)
+    }
+
+    /// Also checks that the broker answers.
+    pub(super) fn open_and_probe(plan: &Plan, broker: usize) -> Result<Self, Failure> {
+        let mut control = Self::open(plan, broker)?;
+        control.ask(|driver, out| driver.probe(out)).map(|()| control)
+    }
+
+    /// Connects to the first broker that answers, or else to the last one.
+    pub(super) fn open_any(plan: &Plan) -> Result<Self, Failure> {
+        let last = plan.brokers().len() - 1;
+        (0..last).find_map(|broker| Self::open_and_probe(plan, broker).ok()).map_or_else(|| Self::open(plan, last), Ok)
+    }
+
+    /// As [`open`](Self::open), with another timeout for this and each later step.
+    pub(super) fn open_within(plan: &Plan, broker: usize, timeout: Duration) -> Result<Self, Failure> {
+        let driver = driver::new(plan, broker, &Client::default());
+        let mut control = Self { driver, stream: connect(plan, broker, timeout)?, input: Vec::new() };
         control.ask(|driver, out| driver.handshake(out))?;
         Ok(control)
     }
@@ -55,19 +72,34 @@ impl Control {
         self.driver.needs_named_partitions()
     }
 
+    /// See [`Driver::describe`].
+    pub(super) fn describe(&mut self, queues: &[&str]) -> Result<Metadata, Failure> {
+        self.ask(|driver, out| driver.describe(queues, out)).map(|()| self.driver.take_metadata())
+    }
+
     /// Sends what `operation` appends, and waits for its answer if there will be one.
     pub(super) fn ask(
         &mut self,
         operation: impl FnOnce(&mut dyn Driver, &mut Vec<u8>) -> AnswerCount,
     ) -> Result<(), Failure> {
+        self.ask_for_messages(operation, |_| {})
+    }
+
+    /// The same for an operation whose answer has messages.
+    pub(super) fn ask_for_messages(
+        &mut self,
+        operation: impl FnOnce(&mut dyn Driver, &mut Vec<u8>) -> AnswerCount,
+        mut on_message: impl FnMut(&[u8]),
+    ) -> Result<(), Failure> {
         let mut out = Vec::new();
         let mut answer = (operation(&mut *self.driver, &mut out) == AnswerCount::None).then_some(Ok(()));
-        self.stream.write_all(&out).and_then(|()| self.stream.flush()).map_err(Failure::Io)?;
-        let mut chunk = [0; 4096];
+        let mut chunk = [0; 16 << 10];
         loop {
             if let Some(answer) = answer {
                 return answer;
             }
+            self.driver.respond(&mut out);
+            self.stream.write_all(&std::mem::take(&mut out)).and_then(|()| self.stream.flush()).map_err(Failure::Io)?;
             let bytes = match self.stream.read(&mut chunk).map_err(Failure::Io)? {
                 0 => return Err(Failure::Io(ErrorKind::UnexpectedEof.into())),
                 bytes => bytes,
@@ -76,10 +108,10 @@ impl Control {
             let on_event = &mut |event: Event<'_>| match event {
                 _ if matches!(answer, Some(Err(_))) => {}
                 Event::Answered { .. } => answer = Some(Ok(())),
-                Event::Refused { code } | Event::PartRefused { code } => {
+                Event::Refused { code } | Event::Unavailable { code } | Event::PartRefused { code } => {
                     answer = Some(Err(Failure::Refused(code.to_owned())));
                 }
-                Event::Message { .. } => {}
+                Event::Message { payload, .. } => on_message(payload),
             };
             match self.driver.decode(&self.input, on_event) {
                 Ok(taken) => drop(self.input.drain(..taken)),
@@ -90,38 +122,41 @@ impl Control {
     }
 }
 
-fn connect(target: &Target) -> Result<Box<dyn Stream>, Failure> {
+fn connect(plan: &Plan, broker: usize, timeout: Duration) -> Result<Box<dyn Stream>, Failure> {
+    let target = &plan.brokers()[broker];
     let open = || {
         let stream = match &target.address {
             Address::Tcp(address) => {
-                let stream = TcpStream::connect_timeout(address, ANSWER_TIMEOUT)?;
+                let stream = TcpStream::connect_timeout(address, timeout)?;
                 stream.set_nodelay(true)?;
                 stream
             }
             // Reading, writing and their timeouts are the same for both.
             Address::Unix(path) => OwnedFd::from(UnixStream::connect(path)?).into(),
         };
-        stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
-        stream.set_write_timeout(Some(ANSWER_TIMEOUT))?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
         Ok(stream)
     };
     let mut stream = open().map_err(Failure::Connect)?;
     let Some(tls) = &target.tls else { return Ok(Box::new(stream)) };
     let mut session = tls.session().map_err(Failure::Handshake)?;
-    while session.is_handshaking() {
-        session.complete_io(&mut stream).map_err(Failure::Handshake)?;
+    if plan.driver.greets_before_tls() {
+        socket::skip_greeting(&mut stream).map_err(Failure::Io)?;
     }
+    socket::shake_hands(&mut session, &mut stream).map_err(Failure::Handshake)?;
     Ok(Box::new(StreamOwned::new(session, stream)))
 }
 
 impl Failure {
-    /// What has happened, and what to do.
-    pub(super) fn explain(&self, plan: &Plan) -> RunError {
-        let (target, url) = (&plan.target, &plan.target.url);
+    /// What has happened at a broker, and what to do.
+    pub(super) fn explain(&self, plan: &Plan, broker: usize) -> RunError {
+        let target = &plan.brokers()[broker];
+        let url = &target.url;
         let protocol = match plan.driver {
             DriverKind::Queen | DriverKind::Durable => "HTTP",
             DriverKind::Kafka => "Kafka",
-            DriverKind::Nats => "NATS",
+            DriverKind::Nats | DriverKind::JetStream => "NATS",
             DriverKind::Redis => "Redis",
             DriverKind::Rembus => "Rembus",
         };
@@ -136,15 +171,15 @@ impl Failure {
                 };
                 format!("cannot connect to {url} ({port}{error}): start the broker, or pass its address with --target")
             }
-            Self::Handshake(error) => denial::of_handshake(target, error),
-            Self::Io(error) if plan.driver == DriverKind::Kafka && has_hung_up(error) => {
-                denial::of_kafka_hangup(target)
+            Self::Handshake(error) => denial::of_handshake(plan, url, error),
+            Self::Io(error) if matches!(plan.driver, DriverKind::Kafka | DriverKind::Redis) && has_hung_up(error) => {
+                denial::of_hangup(plan, target)
             }
             Self::Io(error) => {
                 format!("{url} accepted the connection but did not answer ({error}): check the state of the broker")
             }
             Self::Garbled => format!("the server at {url} does not speak {protocol}: check --target and --driver"),
-            Self::Refused(code) => match denial::of_code(target, code) {
+            Self::Refused(code) => match denial::of_code(plan, url, code) {
                 Some(text) => return RunError::Denied(text),
                 None => format!(
                     "{url} refused to prepare the run with {code:?}: check --driver, and see the log of the broker"

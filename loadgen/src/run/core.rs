@@ -2,7 +2,7 @@
 //!
 //! Only one thread accesses it, and never across an await.
 
-use std::{cell::RefCell, rc::Rc, sync::Arc};
+use std::{cell::RefCell, collections::BTreeSet, rc::Rc, sync::Arc};
 
 use queen_runtime::{Notify, PollSet};
 
@@ -23,8 +23,13 @@ use crate::{
 /// itself.
 const SCRATCH_BYTES: usize = 256 * 1024;
 
-/// The delay before connections that asked for a retry are woken.
+/// Connections that ask for a retry are woken together, at the next multiple of this.
 const RETRY_DELAY_NS: u64 = 1_000_000;
+
+/// The number under which the socket of a connection's link is polled.
+pub(super) fn socket_number(slot: usize, link: usize) -> u64 {
+    (slot as u64) << u32::BITS | link as u64
+}
 
 /// The state that all tasks of an executor share.
 pub(super) struct Local {
@@ -32,7 +37,7 @@ pub(super) struct Local {
     pub(super) scratch: RefCell<Box<[u8]>>,
     /// Notified when the timer may have to fire earlier.
     pub(super) timer: Notify,
-    /// The connections' sockets, each registered under its slot.
+    /// The connections' sockets, each registered under its [`socket_number`].
     pub(super) sockets: PollSet,
 }
 
@@ -51,9 +56,8 @@ pub(super) struct Core {
     /// One pacer per flow, once the run has begun; `None` if this executor has no share in the flow.
     pacers: Vec<Option<Pacer>>,
     pub(super) slots: Vec<Slot>,
-    /// The connections to wake for a retry, and when to wake them.
-    retries: Vec<usize>,
-    retry_at_ns: u64,
+    /// When to wake which connection.
+    alarms: BTreeSet<(u64, usize)>,
     /// Whether a connection has begun to wait since the timer was set.
     timer_is_stale: bool,
     /// All messages are pushed, so the readers may start.
@@ -79,8 +83,8 @@ pub(super) struct Slot {
     pub(super) deadline_ns: Option<u64>,
     /// It has timed out.
     pub(super) timed_out: bool,
-    /// Its socket has bytes to read, or is closed.
-    pub(super) readable: bool,
+    /// For each of its links: the socket has bytes to read, or is closed.
+    pub(super) readable: Vec<bool>,
 }
 
 impl Slot {
@@ -122,8 +126,7 @@ impl Core {
             recorder: Recorder::new(u64::MAX..u64::MAX),
             payloads,
             slots: Vec::new(),
-            retries: Vec::new(),
-            retry_at_ns: 0,
+            alarms: BTreeSet::new(),
             timer_is_stale: false,
             reads_back: false,
         }
@@ -133,6 +136,7 @@ impl Core {
     pub(super) fn begin(&mut self, timeline: Timeline, shares: &[RateShare]) {
         self.end_ns = self.shared.end_ns();
         self.recorder = Recorder::new(timeline.measured_from_ns..self.end_ns.max(timeline.measured_from_ns));
+        self.flows.iter().for_each(|flow| flow.gaps.begin(timeline.measured_from_ns));
         for (number, (pacer, share)) in self.pacers.iter_mut().zip(shares).enumerate() {
             if share.fraction == 0.0 {
                 continue;
@@ -178,11 +182,14 @@ impl Core {
     pub(super) fn take(&mut self, flow: usize, slot: usize) -> Option<u64> {
         let own = &mut self.slots[slot];
         if let Some(due_ns) = own.assigned_ns.take() {
+            self.recorder.taken(due_ns, self.now_ns, true);
             return Some(due_ns);
         }
         let pacer = self.pacers[flow].as_mut()?;
         let taken = pacer.take(self.now_ns, self.end_ns);
-        if taken.is_none() && !own.is_waiting {
+        if let Some(due_ns) = taken {
+            self.recorder.taken(due_ns, self.now_ns, pacer.has_waiting());
+        } else if !own.is_waiting {
             own.is_waiting = true;
             pacer.wait(slot);
             self.timer_is_stale = true;
@@ -199,28 +206,34 @@ impl Core {
 
     /// Wakes a connection after a short delay, because no event will.
     pub(super) fn retry_soon(&mut self, slot: usize) {
-        if self.retries.is_empty() {
-            self.retry_at_ns = self.now_ns + RETRY_DELAY_NS;
-            self.timer_is_stale = true;
-        }
-        if !self.retries.contains(&slot) {
-            self.retries.push(slot);
-        }
+        self.wake_at(slot, (self.now_ns + 1).next_multiple_of(RETRY_DELAY_NS));
+    }
+
+    /// Wakes a connection at this time.
+    pub(super) fn wake_at(&mut self, slot: usize, at_ns: u64) {
+        self.timer_is_stale |= self.alarms.insert((at_ns, slot));
+    }
+
+    /// Wakes the connection that has the socket with this [`socket_number`].
+    pub(super) fn on_ready(&mut self, number: u64) {
+        let slot = &mut self.slots[(number >> u32::BITS) as usize];
+        slot.readable[number as u32 as usize] = true;
+        slot.notify.notify();
     }
 
     /// When the next waiting connection has something to do.
     pub(super) fn timer_at_ns(&self) -> Option<u64> {
         let due = self.pacers.iter().flatten().filter_map(|pacer| pacer.next_wake_ns(self.now_ns, self.end_ns)).min();
-        let retries = (!self.retries.is_empty()).then_some(self.retry_at_ns);
-        due.into_iter().chain(retries).min()
+        due.into_iter().chain(self.alarms.first().map(|(at_ns, _)| *at_ns)).min()
     }
 
-    /// Assigns due requests to waiting connections, and wakes connections that asked for a retry.
+    /// Assigns due requests to waiting connections, and wakes those whose alarm is due.
     pub(super) fn dispatch(&mut self) {
-        if self.now_ns >= self.retry_at_ns {
-            for slot in self.retries.drain(..) {
-                self.slots[slot].notify.notify();
-            }
+        while let Some(&(at_ns, slot)) = self.alarms.first()
+            && at_ns <= self.now_ns
+        {
+            self.alarms.pop_first();
+            self.slots[slot].notify.notify();
         }
         for pacer in self.pacers.iter_mut().flatten() {
             while let Some((slot, due_ns)) = pacer.dispatch(self.now_ns, self.end_ns) {
@@ -250,8 +263,17 @@ impl Core {
         if self.is_exhausted() {
             return;
         }
-        let end_ns = self.end_ns;
-        let left: u64 = self.pacers.iter_mut().flatten().map(|pacer| pacer.give_up(end_ns)).sum();
+        let mut left = 0;
+        for (pacer, flow) in self.pacers.iter_mut().zip(self.flows.iter()) {
+            let mut due_times = pacer.iter_mut().flat_map(|pacer| pacer.give_up(self.end_ns)).peekable();
+            if let Some(&first_ns) = due_times.peek() {
+                flow.gaps.want_any(first_ns);
+            }
+            for due_ns in due_times {
+                left += 1;
+                self.recorder.unsent(due_ns, flow.messages_per_request(&self.plan) as u64);
+            }
+        }
         let assigned = self.slots.iter_mut().filter_map(|slot| slot.assigned_ns.take()).count();
         self.recorder.failed("not_sent", self.now_ns, left + assigned as u64);
     }

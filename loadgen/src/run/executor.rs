@@ -15,7 +15,7 @@ use super::{
     sizes::Sizes,
     socket::Socket,
 };
-use crate::{driver, plan::Plan};
+use crate::{driver::Client, plan::Plan};
 
 /// How often an executor checks the state of the run, and after how many checks it publishes its progress.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -95,22 +95,25 @@ async fn open(
 ) -> Result<Vec<Task<()>>, RunError> {
     let mut connections = Vec::with_capacity(specs.len());
     for (slot, spec) in specs.iter().enumerate() {
-        let socket = Socket::connect(&plan.target).await.map_err(|error| {
-            let (opened, all) = (slot, specs.len());
-            RunError::Unreachable(format!(
-                "opened only {opened} of {all} connections to {} ({error}): check that the broker still runs, and how \
-                 many connections it and this shell (ulimit -n) allow",
-                plan.target.url
-            ))
-        })?;
-        let (driver, role) = {
+        let brokers = if plan.leaders.is_some() { 0..plan.brokers().len() } else { spec.broker..spec.broker + 1 };
+        let mut sockets = Vec::new();
+        for broker in brokers {
+            let socket = Socket::connect(plan, broker).await.map_err(|error| {
+                let (all, url) = (specs.len(), &plan.brokers()[broker].url);
+                RunError::Unreachable(format!(
+                    "opened only {slot} of {all} connections to {url} ({error}): check that the broker still runs, and how \
+                     many connections it and this shell (ulimit -n) allow"
+                ))
+            })?;
+            sockets.push((broker, socket));
+        }
+        let (client, role) = {
             let core = local.core.borrow();
             let flow = &core.flows[spec.flow];
-            let driver = driver::new(plan.driver, &plan.target, flow.subscription(&spec.job), flow.overflow_policy());
-            (driver, role::new(spec, slot, sizes.clone(), &core))
+            let (subscription, overflow) = (flow.subscription(&spec.job), flow.overflow_policy());
+            (Client { subscription, overflow, ..Client::default() }, role::new(spec, slot, sizes.clone(), &core))
         };
-        let connection = Connection::new(local, slot, driver, role);
-        connections.push(spawn_local(connection.work(socket)));
+        connections.push(spawn_local(Connection::new(local, slot, client, role, sockets).work()));
     }
     Ok(connections)
 }
@@ -199,13 +202,7 @@ async fn run_timer(local: Rc<Local>, mut timer: PreciseTimer, failed: Rc<Cell<Op
 
 /// Wakes connections whose sockets have become readable or writable.
 async fn watch_sockets(local: Rc<Local>, failed: Rc<Cell<Option<String>>>) {
-    let wake = |number: u64| {
-        let core = &mut *local.core.borrow_mut();
-        if let Some(slot) = usize::try_from(number).ok().and_then(|slot| core.slots.get_mut(slot)) {
-            slot.readable = true;
-            slot.notify.notify();
-        }
-    };
+    let wake = |number| local.core.borrow_mut().on_ready(number);
     let error = loop {
         if let Err(error) = local.sockets.wait(wake).await {
             break error;
@@ -219,7 +216,7 @@ async fn watch_sockets(local: Rc<Local>, failed: Rc<Cell<Option<String>>>) {
 async fn supervise(local: &Rc<Local>, shared: &Shared, flows: &[Arc<Flow>], timeline: Timeline) {
     let mut drain = Drain::default();
     let is_parked = flows.iter().any(|flow| flow.kind == FlowKind::Parked);
-    let mut is_exhausted = false;
+    let (mut is_exhausted, mut leader_changes, mut busy) = (false, 0, BusyMeter::Waiting);
     for check in 0_u32.. {
         sleep(CHECK_INTERVAL).await;
         {
@@ -227,6 +224,11 @@ async fn supervise(local: &Rc<Local>, shared: &Shared, flows: &[Arc<Flow>], time
             core.set_now(monotonic_ns());
             core.update_end();
             time_out_connections(core);
+            busy.update(core, timeline);
+            let changes = core.plan.leaders.as_ref().map_or(0, |leaders| leaders.changes());
+            if std::mem::replace(&mut leader_changes, changes) != changes {
+                core.slots.iter().for_each(|slot| slot.notify.notify());
+            }
             if check.is_multiple_of(CHECKS_PER_REPORT) {
                 shared.publish(core.executor, core.recorder.totals());
             }
@@ -259,6 +261,35 @@ fn time_out_connections(core: &mut Core) {
     }
 }
 
+/// Measures [`Strain::busy_share`](crate::outcome::Strain::busy_share).
+enum BusyMeter {
+    Waiting,
+    Measuring { from_ns: u64, busy_before_ns: u64 },
+    Done,
+}
+
+impl BusyMeter {
+    fn update(&mut self, core: &mut Core, timeline: Timeline) {
+        match *self {
+            Self::Waiting if core.now_ns >= timeline.measured_from_ns => {
+                *self = Self::Measuring { from_ns: core.now_ns, busy_before_ns: Self::busy_ns() };
+            }
+            Self::Measuring { from_ns, busy_before_ns } if core.now_ns >= core.end_ns => {
+                let busy_ns = Self::busy_ns().saturating_sub(busy_before_ns);
+                core.recorder.was_busy(busy_ns as f64 / (core.now_ns - from_ns) as f64);
+                *self = Self::Done;
+            }
+            _ => {}
+        }
+    }
+
+    /// How long this thread has run or waited for a core. 0 if the kernel does not tell.
+    fn busy_ns() -> u64 {
+        let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+        text.split(' ').take(2).filter_map(|field| field.parse::<u64>().ok()).sum()
+    }
+}
+
 /// The wait for the last messages.
 #[derive(Default)]
 struct Drain {
@@ -285,17 +316,21 @@ impl Drain {
             core.slots.iter().filter(|slot| !slot.paced).for_each(|slot| slot.notify.notify());
         }
         let is_over = core.now_ns >= core.end_ns + nanos(SEND_TIMEOUT + DRAIN_TIMEOUT);
-        let missing = flows.iter().filter(|flow| flow.has_lost_the_rest()).map(|flow| flow.ledger.missing()).sum();
+        let missing =
+            flows.iter().filter(|flow| flow.has_lost_the_rest(&core.plan)).map(|flow| flow.ledger.missing()).sum();
         if self.since_ns == 0 || missing != self.missing {
             (self.missing, self.since_ns) = (missing, core.now_ns);
         }
         self.is_all_answered |= shared.all_have_sent() && !gives_up;
         let has_no_more = |flow: &Arc<Flow>| match flow.kind {
+            // An empty answer says nothing about a partition that has no leader.
+            _ if shared.failover_ns().is_some() && core.plan.leaders.is_some() => false,
             // Their messages come only in answers to what was due.
             FlowKind::Backlog | FlowKind::RequestReply => self.is_all_answered,
             _ => !flow.must_deliver_all() || flow.was_empty_since(self.since_ns) || flow.ledger.missing() == 0,
         };
-        let has_been_quiet = |time| core.now_ns >= self.since_ns + nanos(time);
+        let lease_ns = core.plan.lease().map_or(0, nanos);
+        let has_been_quiet = |time| core.now_ns >= self.since_ns + lease_ns + nanos(time);
         let is_quiet = has_been_quiet(if reads_back { READ_QUIET_TIMEOUT } else { QUIET_TIMEOUT })
             && (has_been_quiet(SILENCE_TIMEOUT) || shared.denial().is_some() || flows.iter().all(has_no_more));
         if is_over || (shared.all_have_sent() && (missing == 0 || is_quiet)) {

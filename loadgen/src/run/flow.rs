@@ -5,21 +5,15 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use super::RunError;
 use crate::{
     check::Ledger,
     driver::{OverflowPolicy, RoundTrip, Subscription, round_trip},
-    payload,
-    plan::{DriverKind, Plan, Scenario, Size, Style},
+    gaps::Gaps,
+    plan::{DriverKind, Plan, Scenario},
 };
 
 /// How many messages the `pop` scenario keeps in each queue. Brokers allow more by default.
 const FILL_LENGTH: u64 = 5_000;
-
-/// How many connections push a backlog, and how many push the messages that are in a log beforehand. A log may have
-/// very many partitions, and each producer keeps a sequence for each of them.
-const BACKLOG_FILLERS: usize = 16;
-const LOG_FILLERS: usize = 2;
 
 /// One kind of message that goes through one set of queues.
 pub(super) struct Flow {
@@ -32,6 +26,10 @@ pub(super) struct Flow {
     /// The number of the run, as in its payloads.
     pub(super) run: u32,
     pub(super) ledger: Ledger,
+    /// Its partitions are numbered through all queues.
+    pub(super) gaps: Gaps,
+    /// The most messages that pops may have taken whose answers never came.
+    unanswered_pops: AtomicU64,
     /// How many messages were put into its queues to be popped, and how many were popped.
     filled: AtomicU64,
     popped: AtomicU64,
@@ -67,6 +65,8 @@ pub(super) enum FlowKind {
     Backlog,
     /// Each is pushed to a waiting pop, once the one before it has arrived.
     Pipe,
+    /// They are pushed, popped with a lease, worked on and acknowledged.
+    Jobs,
 }
 
 /// The job of one connection.
@@ -92,16 +92,41 @@ pub(super) struct ConnectionSpec {
     /// The index of its flow.
     pub(super) flow: usize,
     pub(super) executor: usize,
+    /// The broker that it begins at.
+    pub(super) broker: usize,
     pub(super) job: Job,
 }
 
-/// The flows and connections of a plan.
-pub(super) struct Layout {
-    pub(super) flows: Vec<Flow>,
-    pub(super) specs: Vec<ConnectionSpec>,
-}
-
 impl Flow {
+    /// The flow with this number within a run.
+    pub(super) fn new(
+        plan: &Plan,
+        kind: FlowKind,
+        run: u32,
+        number: usize,
+        queues: usize,
+        partitions: usize,
+        ledger: Ledger,
+    ) -> Self {
+        Self {
+            kind,
+            queues: (0..queues).map(|queue| format!("lg-{run:06x}-{number}-{queue}")).collect(),
+            inbox_prefix: format!("lg-{run:06x}-{number}-in-"),
+            partitions,
+            run,
+            ledger,
+            gaps: Gaps::new(queues * partitions, if kind == FlowKind::FanOut { plan.groups } else { 1 }),
+            unanswered_pops: AtomicU64::new(0),
+            filled: AtomicU64::new(0),
+            popped: AtomicU64::new(0),
+            found_empty_ns: AtomicU64::new(0),
+            found_messages_ns: AtomicU64::new(0),
+            reserved: AtomicU64::new(0),
+            prefill: plan.prefill as u64,
+            arrived: if kind == FlowKind::Pipe { (0..queues).map(|_| AtomicU64::new(0)).collect() } else { Vec::new() },
+        }
+    }
+
     /// How many messages one due request carries.
     pub(super) fn messages_per_request(&self, plan: &Plan) -> usize {
         match self.kind {
@@ -111,6 +136,7 @@ impl Flow {
             | FlowKind::PushPop
             | FlowKind::FanOut
             | FlowKind::Log
+            | FlowKind::Jobs
             | FlowKind::Backlog => plan.batch,
         }
     }
@@ -127,8 +153,10 @@ impl Flow {
     }
 
     /// Whether the messages that are missing at the end are lost. A backlog may outlast the run.
-    pub(super) fn has_lost_the_rest(&self) -> bool {
-        let was_emptied = || self.was_empty_since(self.found_messages_ns.load(Ordering::Relaxed).max(1));
+    pub(super) fn has_lost_the_rest(&self, plan: &Plan) -> bool {
+        // One leader may have no more while another still delivers.
+        let margin_ns = if plan.leaders.is_some() { 1_000_000_000 } else { 0 };
+        let was_emptied = || self.was_empty_since(self.found_messages_ns.load(Ordering::Relaxed).max(1) + margin_ns);
         self.must_deliver_all() && (self.kind != FlowKind::Backlog || was_emptied())
     }
 
@@ -184,6 +212,15 @@ impl Flow {
     /// Whether its queues are declared before the run. `Parked` has many queues with one message each, so they are not.
     pub(super) fn is_declared(&self) -> bool {
         self.kind != FlowKind::Parked
+    }
+
+    /// Notes that pops for this many messages were not answered, although they may have taken them.
+    pub(super) fn note_unanswered_pops(&self, messages: u64) {
+        self.unanswered_pops.fetch_add(messages, Ordering::Relaxed);
+    }
+
+    pub(super) fn unanswered_pops(&self) -> u64 {
+        self.unanswered_pops.load(Ordering::Relaxed)
     }
 
     pub(super) fn note_filled(&self, messages: u64) {
@@ -278,249 +315,6 @@ impl Job {
     }
 }
 
-/// Checks that the plan is possible.
-pub(super) fn check(plan: &Plan) -> Result<(), RunError> {
-    let refuse = |text: String| Err(RunError::Unsupported(text));
-    let counts = [
-        ("connections", plan.connections),
-        ("pairs", plan.pairs),
-        ("depth", plan.depth),
-        ("batch", plan.batch),
-        ("queues", plan.queues),
-        ("partitions", plan.partitions),
-        ("groups", plan.groups),
-        ("parked", plan.parked),
-        ("across", plan.across),
-    ];
-    if let Some((name, _)) = counts.into_iter().find(|(_, count)| *count == 0) {
-        return refuse(format!("{name} is 0, but must be at least 1"));
-    }
-    if plan.queues.saturating_mul(plan.partitions) > payload::IDS_MAX {
-        return refuse(format!(
-            "{} queues of {} partitions are too many: use at most {} partitions in all",
-            plan.queues,
-            plan.partitions,
-            payload::IDS_MAX
-        ));
-    }
-    let smallest = match &plan.size {
-        Size::Fixed(bytes) => *bytes,
-        Size::Uniform { min, .. } => *min,
-        // The file is read and checked when the run starts.
-        Size::File(_) => payload::BYTES_MIN,
-    };
-    if smallest < payload::BYTES_MIN {
-        let least = payload::BYTES_MIN;
-        return refuse(format!("a payload of {smallest} bytes has no room for its checksum: use {least} or more"));
-    }
-    if plan.across > plan.partitions {
-        return refuse(format!(
-            "--across {} is more than the {} partitions: raise --partitions",
-            plan.across, plan.partitions
-        ));
-    }
-    if plan.across > 1 && !matches!(plan.driver, DriverKind::Durable | DriverKind::Kafka) {
-        return refuse(
-            "only durable queues support a push to several partitions: use durable-push, or --across 1".into(),
-        );
-    }
-    if !plan.topic_configs.0.is_empty() && plan.driver != DriverKind::Kafka {
-        return refuse("only Kafka has topic configs: use a kafka:// target, or leave out --topic-configs".into());
-    }
-    if plan.is_sharded && plan.driver != DriverKind::Queen {
-        return refuse("only Queen's ephemeral queues can be sharded: leave out --sharded".into());
-    }
-    if !(0.0..=1.0).contains(&plan.incompressible) {
-        return refuse(format!("the incompressible share is {}, but must be from 0 to 1", plan.incompressible));
-    }
-    match (plan.driver, plan.scenario, plan.style) {
-        (DriverKind::Queen | DriverKind::Nats | DriverKind::Redis | DriverKind::Rembus, scenario, _)
-            if scenario.is_durable() =>
-        {
-            refuse(
-                "durable scenarios need durable queues: use --driver durable, the default for http:// targets".into(),
-            )
-        }
-        (DriverKind::Durable, Scenario::RequestReply | Scenario::Churn, Style::Verbs) => {
-            refuse("durable queues have no request and exchange: use --style push-pop".into())
-        }
-        (DriverKind::Kafka, Scenario::Push | Scenario::DurablePush, _) => Ok(()),
-        (
-            DriverKind::Kafka,
-            Scenario::Pop | Scenario::RequestReply | Scenario::Churn | Scenario::Parked | Scenario::Mixed,
-            _,
-        ) => refuse("the Kafka driver runs only push, push-pop, fan-out and the durable scenarios".into()),
-        (DriverKind::Kafka, ..) if plan.depth > 1 => {
-            refuse("a Kafka fetch needs the offsets from the previous one: use --depth 1".into())
-        }
-        (DriverKind::Nats, Scenario::Pop, _) => {
-            refuse("core NATS stores no messages to pop: use push-pop, or another driver".into())
-        }
-        (DriverKind::Rembus, scenario, _)
-            if plan.partitions > 1
-                || !matches!(scenario, Scenario::RequestReply | Scenario::Churn | Scenario::FanOut) =>
-        {
-            refuse("Rembus has methods and topics, not queues: use request-reply or fan-out, without partitions".into())
-        }
-        (DriverKind::Redis, Scenario::FanOut | Scenario::Mixed, _) => {
-            refuse("Redis lists have no consumer groups: use push-pop or request-reply, or another driver".into())
-        }
-        (DriverKind::Redis, Scenario::RequestReply | Scenario::Churn, Style::Verbs) => {
-            refuse("Redis has no request and exchange: use --style push-pop".into())
-        }
-        _ => Ok(()),
-    }
-}
-
-/// The layout of a valid plan over this many executors, for the run of this number.
-pub(super) fn lay_out(plan: &Plan, executors: usize, run: u32) -> Layout {
-    let kinds: &[FlowKind] = match plan.scenario {
-        Scenario::Push => &[FlowKind::Push],
-        Scenario::Pop => &[FlowKind::Pop],
-        Scenario::PushPop => &[FlowKind::PushPop],
-        Scenario::RequestReply | Scenario::Churn => &[FlowKind::RequestReply],
-        Scenario::FanOut => &[FlowKind::FanOut],
-        Scenario::Parked => &[FlowKind::Parked],
-        Scenario::DurablePush => &[FlowKind::Log],
-        Scenario::DurablePop => &[FlowKind::Backlog],
-        Scenario::DurablePipe => &[FlowKind::Pipe],
-        Scenario::Mixed => &[FlowKind::PushPop, FlowKind::RequestReply, FlowKind::FanOut],
-    };
-    let mut layout = Layout { flows: Vec::new(), specs: Vec::new() };
-    for &kind in kinds {
-        let connections = plan.connections.div_ceil(kinds.len());
-        let pairs = plan.pairs.div_ceil(kinds.len());
-        add_flow(&mut layout, plan, kind, connections, pairs, executors, run);
-    }
-    layout
-}
-
-fn add_flow(
-    layout: &mut Layout,
-    plan: &Plan,
-    kind: FlowKind,
-    connections: usize,
-    pairs: usize,
-    executors: usize,
-    run: u32,
-) {
-    let queues = match kind {
-        FlowKind::Parked => plan.parked,
-        FlowKind::Pipe => pairs,
-        _ => plan.queues,
-    };
-    let partitions = match kind {
-        FlowKind::RequestReply | FlowKind::Parked | FlowKind::Pipe => 1,
-        _ => plan.partitions,
-    };
-    let mut jobs = Vec::new();
-    let mut add = |executor: usize, job: Job| jobs.push((executor % executors, job));
-    // Consumers first, so that they wait before anything is sent.
-    let mut consumers = 0;
-    match kind {
-        FlowKind::Push => {}
-        FlowKind::Log => (0..queues).for_each(|queue| add(queue, Job::Read { queue })),
-        FlowKind::Pop | FlowKind::PushPop | FlowKind::Backlog => {
-            // Without a consumer group, Kafka consumers cannot share a topic.
-            consumers = if plan.driver == DriverKind::Kafka { queues } else { connections.max(queues) };
-            (0..consumers).for_each(|consumer| {
-                add(consumer, Job::Pop { queue: consumer % queues, group: None, partition: None })
-            });
-        }
-        FlowKind::FanOut => {
-            for queue in 0..queues {
-                let groups = (0..plan.groups).map(Some);
-                groups.for_each(|group| add(queue + group.unwrap_or(0), Job::Pop { queue, group, partition: None }));
-            }
-        }
-        FlowKind::Parked | FlowKind::Pipe => {
-            (0..queues).for_each(|queue| add(queue, Job::Pop { queue, group: None, partition: None }));
-        }
-        FlowKind::RequestReply => {
-            let workers = pairs.max(queues);
-            (0..workers).for_each(|worker| add(worker, Job::Work { queue: worker % queues }));
-        }
-    }
-    let producers = match kind {
-        FlowKind::Log => {
-            (0..connections).for_each(|producer| add(producer, Job::Push { producer }));
-            let fillers = if plan.prefill > 0 { LOG_FILLERS } else { 0 };
-            (connections..connections + fillers).for_each(|producer| {
-                add(producer, Job::Fill { producer, queues: (0..queues).collect() });
-            });
-            connections + fillers
-        }
-        FlowKind::Push | FlowKind::PushPop => {
-            (0..connections).for_each(|producer| add(producer, Job::Push { producer }));
-            connections
-        }
-        FlowKind::FanOut => {
-            add(0, Job::Push { producer: 0 });
-            1
-        }
-        FlowKind::Parked => {
-            let pushers = connections.min(queues);
-            (0..pushers).for_each(|producer| add(producer, Job::Push { producer }));
-            pushers
-        }
-        FlowKind::Backlog if plan.prefill == 0 => 0,
-        FlowKind::Backlog => {
-            (0..BACKLOG_FILLERS).for_each(|producer| {
-                add(producer, Job::Fill { producer, queues: (0..queues).collect() });
-            });
-            BACKLOG_FILLERS
-        }
-        FlowKind::Pipe => {
-            (0..pairs).for_each(|producer| add(producer, Job::Push { producer }));
-            pairs
-        }
-        FlowKind::Pop => {
-            let fillers = executors.min(queues);
-            (0..fillers).for_each(|producer| {
-                let queues = (producer..queues).step_by(fillers).collect();
-                add(producer, Job::Fill { producer, queues });
-            });
-            fillers
-        }
-        FlowKind::RequestReply => {
-            let requesters = pairs * plan.depth;
-            (0..requesters).for_each(|producer| add(producer % pairs, Job::Request { producer }));
-            requesters
-        }
-    };
-    let flow = layout.flows.len();
-    layout.specs.extend(jobs.into_iter().map(|(executor, job)| ConnectionSpec { flow, executor, job }));
-    // With one consumer per queue, the messages of each partition arrive in order. A requester has one round trip at a
-    // time, and a late reply belongs to an earlier request that it gave up.
-    let is_ordered = match kind {
-        FlowKind::Pop | FlowKind::PushPop => consumers == queues,
-        FlowKind::FanOut | FlowKind::Log | FlowKind::Pipe => true,
-        // Here each consumer checks the order that it sees.
-        FlowKind::Backlog => false,
-        FlowKind::Push | FlowKind::Parked | FlowKind::RequestReply => false,
-    };
-    let keys = match kind {
-        FlowKind::RequestReply | FlowKind::Parked => 1,
-        _ => queues * partitions,
-    };
-    let groups = if kind == FlowKind::FanOut { plan.groups } else { 1 };
-    layout.flows.push(Flow {
-        kind,
-        queues: (0..queues).map(|queue| format!("lg-{run:06x}-{flow}-{queue}")).collect(),
-        inbox_prefix: format!("lg-{run:06x}-{flow}-in-"),
-        partitions,
-        run,
-        ledger: Ledger::new(producers, keys, groups, is_ordered),
-        filled: AtomicU64::new(0),
-        popped: AtomicU64::new(0),
-        found_empty_ns: AtomicU64::new(0),
-        found_messages_ns: AtomicU64::new(0),
-        reserved: AtomicU64::new(0),
-        prefill: plan.prefill as u64,
-        arrived: if kind == FlowKind::Pipe { (0..producers).map(|_| AtomicU64::new(0)).collect() } else { Vec::new() },
-    });
-}
-
 /// How many steps the round trips of this plan take.
 pub(super) fn steps(plan: &Plan) -> RoundTrip {
     round_trip(plan.driver, plan.style)
@@ -529,4 +323,9 @@ pub(super) fn steps(plan: &Plan) -> RoundTrip {
 /// Whether each request of this plan uses a new inbox.
 pub(super) fn has_new_inboxes(plan: &Plan) -> bool {
     plan.scenario == Scenario::Churn
+}
+
+/// How many requests a requester has in flight. Other drivers open a connection for each.
+pub(super) fn calls_per_connection(plan: &Plan) -> usize {
+    if plan.driver == DriverKind::Nats { plan.depth } else { 1 }
 }

@@ -5,8 +5,7 @@
 //! (`run::pace`). The executors share little more than a clock and the ledger of messages (`run::shared`).
 //!
 //! The measured part ends on time. After that, requests that were due before the end are still sent and answered, for
-//! ten seconds at most. Then the run waits for messages that are still missing: as long as one arrived within the last
-//! two seconds, and for ten seconds at most.
+//! ten seconds at most. Then the run waits for messages that are still missing, until none arrives any more.
 
 mod connection;
 mod control;
@@ -14,6 +13,10 @@ mod core;
 mod denial;
 mod executor;
 mod flow;
+mod judge;
+mod layout;
+mod link;
+mod metadata;
 mod pace;
 mod partitions;
 mod role;
@@ -21,6 +24,7 @@ mod setup;
 mod shared;
 mod sizes;
 mod socket;
+mod supported;
 
 use std::{
     sync::Arc,
@@ -31,7 +35,7 @@ use queen_runtime::{Executor, ExecutorError, ExecutorOptions, JoinHandle};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use self::{core::RateShare, executor::Setup, flow::Flow, shared::Shared, sizes::Sizes};
-use crate::{Outcome, Plan, outcome::Findings, payload, plan::Scenario, random::Random};
+use crate::{Outcome, Plan, outcome::Gap, payload, plan::Scenario, random::Random};
 
 /// A run in progress, on executors of its own.
 #[must_use = "join it to get its outcome"]
@@ -96,11 +100,11 @@ pub struct Snapshot {
 ///
 /// [`RunError`].
 pub fn start(mut plan: Plan) -> Result<Running, RunError> {
-    flow::check(&plan)?;
+    supported::check(&plan)?;
     let sizes = Sizes::new(&plan.size)?;
     raise_open_files();
     let executors = plan.cpus.len().max(1);
-    let layout = flow::lay_out(&plan, executors, new_run());
+    let layout = layout::lay_out(&plan, executors, new_run());
     let flows: Arc<[Arc<Flow>]> = layout.flows.into_iter().map(Arc::new).collect();
     let mut specs = layout.specs;
     if setup::prepare(&mut plan, &flows)? {
@@ -110,6 +114,8 @@ pub fn start(mut plan: Plan) -> Result<Running, RunError> {
     // Each parked pop is woken only once, so there is nothing to warm up with.
     let warmup = if plan.scenario == Scenario::Parked { Duration::ZERO } else { plan.warmup };
     let shared = Arc::new(Shared::new(executors, warmup, plan.duration));
+    metadata::follow(Arc::clone(&plan), Arc::clone(&shared));
+    layout::spread(&mut specs, plan.brokers().len());
     let mut running = Running { plan, flows, shared, executors: Vec::with_capacity(executors) };
     for executor in 0..executors {
         let own = |spec: &&flow::ConnectionSpec| spec.executor == executor;
@@ -141,6 +147,12 @@ pub fn start(mut plan: Plan) -> Result<Running, RunError> {
 }
 
 impl Running {
+    /// Its plan, with what the preparation has found out.
+    #[must_use]
+    pub fn plan(&self) -> &Plan {
+        &self.plan
+    }
+
     /// Its progress so far. Cheap enough to call ten times a second.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
@@ -166,8 +178,9 @@ impl Running {
     /// [`RunError`].
     pub fn join(self) -> Result<Outcome, RunError> {
         let ends: Vec<_> = self.executors.into_iter().map(JoinHandle::join).collect();
+        let (findings, tolerated) = judge::findings(&self.plan, &self.flows, self.shared.failover_ns().is_some());
         let left_behind = setup::clean_up(&self.plan, &self.flows);
-        let denied = self.shared.denial().and_then(|code| denial::of_code(&self.plan.target, code));
+        let denied = self.shared.denial().and_then(|code| denial::of_code(&self.plan, &self.plan.urls(), code));
         let denied = denied.map(|text| RunError::Denied(format!("the run was ended early: {text}")));
         if let Some(error) =
             denied.or_else(|| ends.into_iter().find_map(|end| end.unwrap_or_else(|error| Err(failed(&error))).err()))
@@ -180,7 +193,14 @@ impl Running {
             sent: totals.sent,
             received: totals.received,
             errors: totals.errors,
-            findings: findings(&self.flows),
+            findings,
+            tolerated,
+            // This scenario ends with its last push, and all of its messages count.
+            done: if self.plan.scenario == Scenario::Parked { totals.received } else { totals.done },
+            unsent: totals.unsent,
+            retries: totals.retries,
+            gap: longest_gap(&self.flows, &self.shared),
+            strain: totals.strain,
             latency_ns: totals.latency_ns,
             seconds: self.shared.seconds(),
             interrupted: self.shared.is_interrupted(),
@@ -216,16 +236,17 @@ fn shares(flows: &[Arc<Flow>], specs: &[flow::ConnectionSpec], executor: usize, 
     flows.iter().enumerate().map(share).collect()
 }
 
-fn findings(flows: &[Arc<Flow>]) -> Findings {
-    flows.iter().fold(Findings::default(), |sum, flow| {
-        let found = flow.ledger.findings();
-        Findings {
-            lost: sum.lost + if flow.has_lost_the_rest() { found.lost } else { 0 },
-            duplicated: sum.duplicated + found.duplicated,
-            reordered: sum.reordered + found.reordered,
-            corrupted: sum.corrupted + found.corrupted,
-        }
-    })
+fn longest_gap(flows: &[Arc<Flow>], shared: &Shared) -> Option<Gap> {
+    let from_ns = shared.timeline()?.measured_from_ns;
+    let of_flow = |flow: &Arc<Flow>| {
+        flow.gaps.longest(shared.end_ns()).map(|(partition, gap_ns)| Gap {
+            from: Duration::from_nanos(gap_ns.start - from_ns),
+            length: Duration::from_nanos(gap_ns.end - gap_ns.start),
+            queue: flow.queues[partition / flow.partitions].clone(),
+            partition: partition % flow.partitions,
+        })
+    };
+    flows.iter().filter_map(of_flow).max_by_key(|gap| gap.length)
 }
 
 /// A number that tells this run apart from all others at the same broker.

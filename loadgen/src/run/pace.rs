@@ -57,6 +57,11 @@ impl Pacer {
         self.waiting.push_back(slot);
     }
 
+    /// Whether a connection is free.
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     /// Removes a connection from the queue.
     pub(super) fn leave(&mut self, slot: usize) {
         self.waiting.retain(|&other| other != slot);
@@ -84,16 +89,9 @@ impl Pacer {
         }
     }
 
-    /// Skips all requests that were due before the end, and returns how many there were.
-    pub(super) fn give_up(&mut self, end_ns: u64) -> u64 {
-        let mut count = 0;
-        while let DueTimes::Open(schedule) = &mut self.due_times
-            && schedule.due_ns() < end_ns
-        {
-            schedule.advance();
-            count += 1;
-        }
-        count
+    /// Skips all requests that were due before the end, and yields their due times.
+    pub(super) fn give_up(&mut self, end_ns: u64) -> impl Iterator<Item = u64> {
+        std::iter::from_fn(move || self.take(end_ns, end_ns))
     }
 }
 
@@ -138,7 +136,7 @@ mod tests {
         assert_eq!(pacer.dispatch(9_000, END_NS), Some((2, 2_000)));
         assert_eq!(pacer.dispatch(9_000, END_NS), None);
         assert!(pacer.is_behind(9_000, END_NS));
-        assert_eq!(pacer.give_up(END_NS), 7);
+        assert_eq!(pacer.give_up(END_NS).count(), 7);
         assert!(!pacer.is_behind(9_000, END_NS));
     }
 

@@ -21,6 +21,7 @@ pub(super) fn named(specs: Vec<ConnectionSpec>, flows: &[Arc<Flow>], executors: 
         let count = if given[0].job.is_paced(flows[flow].kind) { given.len() } else { given.len().max(partitions) };
         named.extend((0..count).map(|number| ConnectionSpec {
             flow,
+            broker: 0,
             executor: given.get(number).map_or(number % executors, |spec| spec.executor),
             job: Job::Pop { queue, group, partition: Some(number % partitions) },
         }));

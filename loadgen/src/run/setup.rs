@@ -1,6 +1,7 @@
 //! The steps before and after a run: checking that the target answers, declaring the queues, and removing them again.
 
 use std::{
+    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
@@ -12,10 +13,10 @@ use super::{
     control::{Control, Failure},
     denial,
     flow::{Flow, FlowKind},
+    metadata,
 };
 use crate::{
-    access::Mechanism,
-    driver::Source,
+    driver::{LOGIN_REFUSED, Source},
     plan::{DriverKind, Plan},
 };
 
@@ -29,67 +30,89 @@ const NAMED_MAX: usize = 3;
 /// A queue's name, and its number of partitions.
 type Queue = (String, usize);
 
-/// Checks that the target speaks the protocol, and declares the queues. If that fails, it removes those that it has made.
+/// Checks that the brokers speak the protocol, and declares the queues. If that fails, it removes those that it has made.
 /// Returns whether pops have to name their partitions.
-pub(super) fn prepare(plan: &mut Plan, flows: &[impl AsRef<Flow>]) -> Result<bool, RunError> {
-    let mut control = log_in(plan).map_err(|failure| failure.explain(plan))?;
+pub(super) fn prepare(plan: &mut Plan, flows: &[Arc<Flow>]) -> Result<bool, RunError> {
+    if plan.driver == DriverKind::Kafka {
+        let cluster =
+            log_in(plan).and_then(|mut control| control.describe(&[])).map_err(|failure| failure.explain(plan, 0))?;
+        plan.leaders = metadata::cluster(&plan.targets[0], &cluster, &queues(flows))?.map(Arc::new);
+    }
+    let controls = (0..plan.brokers().len())
+        .map(|broker| Control::open_and_probe(plan, broker).map_err(|failure| failure.explain(plan, broker)));
+    let mut controls: Vec<_> = controls.collect::<Result<_, _>>()?;
     let mut declared = Vec::new();
     let mut declare = || {
-        control.ask(|driver, out| driver.probe(out))?;
-        for flow in flows.iter().map(AsRef::as_ref).filter(|flow| flow.is_declared()) {
+        for flow in flows.iter().filter(|flow| flow.is_declared()) {
             for queue in &flow.queues {
-                control.ask(|driver, out| driver.declare(queue, flow.partitions, flow.overflow_policy(), out))?;
+                controls[0].ask(|driver, out| driver.declare(queue, flow.partitions, flow.overflow_policy(), out))?;
                 declared.push((queue.clone(), flow.partitions));
-                wait_until_ready(&mut control, queue, flow.partitions)?;
-                if flow.kind == FlowKind::FanOut && plan.driver == DriverKind::Queen {
-                    create_groups(&mut control, queue, flow.partitions, plan.groups)?;
-                }
+                wait_until_ready(plan, &mut controls, queue, flow.partitions)?;
+                create_groups(plan, &mut controls[0], flow, queue)?;
             }
         }
-        Ok(control.needs_named_partitions())
+        Ok(controls[0].needs_named_partitions())
     };
-    declare().map_err(|failure: Failure| failure.explain(plan).and(remove(plan, &declared)))
+    declare().map_err(|failure: Failure| failure.explain(plan, 0).and(remove(plan, &declared)))
+}
+
+fn queues(flows: &[Arc<Flow>]) -> Vec<Queue> {
+    flows.iter().flat_map(|flow| flow.queues.iter().map(|queue| (queue.clone(), flow.partitions))).collect()
 }
 
 /// Opens a connection. If a Kafka listener wants another mechanism or no token at all, the plan is changed to that.
 fn log_in(plan: &mut Plan) -> Result<Control, Failure> {
-    match Control::open(plan) {
-        Err(Failure::Refused(code)) if code == ErrorCode::UNSUPPORTED_SASL_MECHANISM.to_string() => {
-            plan.target.credentials.mechanism = Mechanism::OauthBearer;
-        }
-        Err(Failure::Refused(code)) if code == ErrorCode::ILLEGAL_SASL_STATE.to_string() => {
-            plan.target.credentials.token = None;
-        }
+    let code = match Control::open(plan, 0) {
+        Err(Failure::Refused(code)) => code,
         opened => return opened,
+    };
+    let (credentials, unsupported) = (&mut plan.credentials, ErrorCode::UNSUPPORTED_SASL_MECHANISM.to_string());
+    // A user may have a password for only one kind of SCRAM.
+    if (code == unsupported || code == LOGIN_REFUSED) && credentials.mechanisms.len() > 1 {
+        credentials.mechanisms.remove(0);
+    } else if code != ErrorCode::ILLEGAL_SASL_STATE.to_string() || credentials.token.take().is_none() {
+        return Err(Failure::Refused(code));
     }
-    Control::open(plan)
+    match log_in(plan) {
+        Err(Failure::Refused(next)) if next == unsupported => Err(Failure::Refused(code)),
+        opened => opened,
+    }
 }
 
-fn wait_until_ready(control: &mut Control, queue: &str, partitions: usize) -> Result<(), Failure> {
+fn wait_until_ready(plan: &Plan, controls: &mut [Control], queue: &str, partitions: usize) -> Result<(), Failure> {
     let deadline = Instant::now() + READY_TIMEOUT;
+    let mut check = || {
+        plan.leaders.iter().try_for_each(|leaders| metadata::refresh(&mut controls[0], leaders))?;
+        controls
+            .iter_mut()
+            .try_for_each(|control| control.ask(|driver, out| driver.check_ready(queue, partitions, out)))
+    };
     loop {
-        match control.ask(|driver, out| driver.check_ready(queue, partitions, out)) {
-            Err(Failure::Refused(_)) if Instant::now() < deadline => thread::sleep(READY_INTERVAL),
+        match check() {
+            Err(Failure::Refused(code)) if !denial::is_final(&code) && Instant::now() < deadline => {
+                thread::sleep(READY_INTERVAL)
+            }
             result => return result,
         }
     }
 }
 
-/// An ephemeral queue keeps a message only for the groups that it knows, and the first push may overtake a consumer's first pop.
-fn create_groups(control: &mut Control, queue: &str, partitions: usize, groups: usize) -> Result<(), Failure> {
-    (0..groups).try_for_each(|group| {
-        let source = Source { queue, partitions, partitions_max: 1, group: Some(group) };
-        control.ask(|driver, out| driver.pop(source, 1, 1, out))
-    })
+fn create_groups(plan: &Plan, control: &mut Control, flow: &Flow, queue: &str) -> Result<(), Failure> {
+    let mut create = |group| {
+        let source = Source { queue, partitions: flow.partitions, partitions_max: 1, group };
+        control.ask(|driver, out| driver.create_group(source, out))
+    };
+    match flow.kind {
+        FlowKind::Push => Ok(()),
+        FlowKind::FanOut => (0..plan.groups).map(Some).try_for_each(create),
+        _ => create(None),
+    }
 }
 
 /// Removes the run's queues. Returns a sentence about those that are left, if any.
-pub(super) fn clean_up(plan: &Plan, flows: &[impl AsRef<Flow>]) -> Option<String> {
-    let mut queues = Vec::new();
-    for flow in flows.iter().map(AsRef::as_ref) {
-        queues.extend(flow.queues.iter().map(|queue| (queue.clone(), flow.partitions)));
-        queues.extend(flow.inboxes_to_remove(plan).into_iter().map(|inbox| (inbox, 1)));
-    }
+pub(super) fn clean_up(plan: &Plan, flows: &[Arc<Flow>]) -> Option<String> {
+    let mut queues = queues(flows);
+    queues.extend(flows.iter().flat_map(|flow| flow.inboxes_to_remove(plan)).map(|inbox| (inbox, 1)));
     remove(plan, &queues)
 }
 
@@ -99,11 +122,14 @@ fn remove(plan: &Plan, queues: &[Queue]) -> Option<String> {
     }
     let (mut rest, mut emptied) = (queues, Vec::new());
     let mut remove_all = || {
-        let mut control = Control::open(plan)?;
+        let mut control = Control::open_any(plan)?;
         while let [queue @ (name, partitions), others @ ..] = rest {
             match control.ask(|driver, out| driver.remove(name, *partitions, out)) {
-                Err(Failure::Refused(code)) if denial::is_forbidden(&code) && plan.driver != DriverKind::Queen => {
-                    control.ask(|driver, out| driver.expire(name, out))?;
+                Err(Failure::Refused(code))
+                    if denial::is_forbidden(&code)
+                        && matches!(plan.driver, DriverKind::Durable | DriverKind::Kafka) =>
+                {
+                    control.ask(|driver, out| driver.expire(name, out)).map_err(|_| Failure::Refused(code))?;
                     emptied.push(queue.clone());
                 }
                 removed => removed?,
@@ -114,7 +140,9 @@ fn remove(plan: &Plan, queues: &[Queue]) -> Option<String> {
     };
     let why = match remove_all() {
         Ok(()) if emptied.is_empty() => return None,
-        Ok(()) => "only an admin may delete durable queues. Retention removes their messages".to_owned(),
+        Ok(()) => {
+            "only an admin or a user with Delete may delete durable queues. Retention removes their messages".to_owned()
+        }
         Err(Failure::Refused(code)) => format!("the broker refused to remove them with {code:?}"),
         Err(_) => "the broker did not answer".to_owned(),
     };

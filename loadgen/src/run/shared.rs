@@ -49,6 +49,8 @@ pub(super) struct Shared {
     finished: AtomicBool,
     /// The code with which the broker has refused the token, if it has.
     denial: OnceLock<String>,
+    /// When a link to a broker of a cluster was last lost or refused; 0 if never.
+    failover_ns: AtomicU64,
     /// The totals of each executor.
     progress: Vec<Mutex<Totals>>,
     seconds: Mutex<Seconds>,
@@ -76,6 +78,7 @@ impl Shared {
             interrupted: AtomicBool::new(false),
             finished: AtomicBool::new(false),
             denial: OnceLock::new(),
+            failover_ns: AtomicU64::new(0),
             progress: (0..executors).map(|_| Mutex::default()).collect(),
             seconds: Mutex::default(),
         }
@@ -148,6 +151,15 @@ impl Shared {
 
     pub(super) fn denial(&self) -> Option<&str> {
         self.denial.get().map(String::as_str)
+    }
+
+    pub(super) fn note_failover(&self, now_ns: u64) {
+        self.failover_ns.fetch_max(now_ns, Ordering::Relaxed);
+    }
+
+    /// When a broker of a cluster has last failed a connection.
+    pub(super) fn failover_ns(&self) -> Option<u64> {
+        Some(self.failover_ns.load(Ordering::Relaxed)).filter(|&at_ns| at_ns > 0)
     }
 
     pub(super) fn is_finished(&self) -> bool {

@@ -15,7 +15,7 @@ use queen_runtime::{TcpStream, timeout};
 use rustix::net::{RecvFlags, SendFlags};
 use rustls::ClientConnection;
 
-use crate::plan::{Address, Target};
+use crate::plan::{Address, Plan};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -34,15 +34,21 @@ pub(super) struct Received {
 }
 
 impl Socket {
-    /// Connects, and does the handshake of TLS if the target has that.
-    pub(super) async fn connect(target: &Target) -> io::Result<Self> {
+    /// Connects to one of the plan's brokers, and does the handshake of TLS if it has that.
+    pub(super) async fn connect(plan: &Plan, broker: usize) -> io::Result<Self> {
+        let target = &plan.brokers()[broker];
         let mut stream = match &target.address {
             Address::Tcp(address) => TcpStream::connect(*address).await?,
             Address::Unix(path) => return Ok(Self { fd: UnixStream::connect(path)?.into(), tls: None }),
         };
         let Some(tls) = &target.tls else { return Ok(Self { fd: stream.into_fd(), tls: None }) };
         let mut session = Box::new(tls.session()?);
-        let handshake = poll_fn(|cx| poll_handshake(&mut session, Polled { stream: &mut stream, cx }));
+        let handshake = async {
+            if plan.driver.greets_before_tls() {
+                poll_fn(|cx| pending_if_blocked(skip_greeting(&mut Polled { stream: &mut stream, cx }))).await?;
+            }
+            poll_fn(|cx| pending_if_blocked(shake_hands(&mut session, &mut Polled { stream: &mut stream, cx }))).await
+        };
         timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|| Err(ErrorKind::TimedOut.into()))?;
         Ok(Self { fd: stream.into_fd(), tls: Some(session) })
     }
@@ -96,13 +102,30 @@ impl AsFd for Socket {
     }
 }
 
-fn poll_handshake(session: &mut ClientConnection, mut stream: Polled<'_, '_>) -> Poll<io::Result<()>> {
-    while session.is_handshaking() || session.wants_write() {
-        if unless_blocked(session.complete_io(&mut stream))?.is_none() {
-            return Poll::Pending;
+/// Reads the line that a NATS server sends first. Nothing follows it until the client has spoken.
+pub(super) fn skip_greeting(stream: &mut impl Read) -> io::Result<()> {
+    const READS_MAX: usize = 1024;
+    let mut chunk = [0; 4096];
+    for _ in 0..READS_MAX {
+        match stream.read(&mut chunk)? {
+            0 => return Err(ErrorKind::UnexpectedEof.into()),
+            bytes if chunk[..bytes].contains(&b'\n') => return Ok(()),
+            _ => {}
         }
     }
-    Poll::Ready(Ok(()))
+    Err(ErrorKind::InvalidData.into())
+}
+
+/// Does the handshake of TLS, or goes on with it after `WouldBlock`.
+pub(super) fn shake_hands(session: &mut ClientConnection, stream: &mut (impl Read + Write)) -> io::Result<()> {
+    while session.is_handshaking() || session.wants_write() {
+        session.complete_io(stream)?;
+    }
+    Ok(())
+}
+
+fn pending_if_blocked(result: io::Result<()>) -> Poll<io::Result<()>> {
+    unless_blocked(result).transpose().map_or(Poll::Pending, Poll::Ready)
 }
 
 fn unless_blocked<T>(result: io::Result<T>) -> io::Result<Option<T>> {

@@ -42,7 +42,7 @@ impl ValueFormatter<f64> for Nines {
     }
 }
 
-/// Seconds since the measured part began, starting at 1.
+/// Seconds since the measured part began.
 pub struct Seconds {
     last: f64,
 }
@@ -59,7 +59,7 @@ impl Ranged for Seconds {
     type ValueType = f64;
 
     fn map(&self, second: &f64, limit: (i32, i32)) -> i32 {
-        linear((second - 1.0) / (self.last - 1.0), limit)
+        linear(second / self.last, limit)
     }
 
     fn key_points<Hint: KeyPointHint>(&self, _hint: Hint) -> Vec<f64> {
@@ -71,7 +71,7 @@ impl Ranged for Seconds {
     }
 
     fn range(&self) -> Range<f64> {
-        1.0..self.last
+        0.0..self.last
     }
 }
 
@@ -130,6 +130,32 @@ impl ValueFormatter<f64> for Decades {
             ..999e3 => format!("{} ms", rounded(us / 1e3)),
             _ => format!("{} s", rounded(us / 1e6)),
         }
+    }
+}
+
+/// Messages per second, on the same scale.
+pub struct Rates(pub Decades);
+
+impl Ranged for Rates {
+    type FormatOption = NoDefaultFormatting;
+    type ValueType = f64;
+
+    fn map(&self, per_s: &f64, limit: (i32, i32)) -> i32 {
+        self.0.map(per_s, limit)
+    }
+
+    fn key_points<Hint: KeyPointHint>(&self, hint: Hint) -> Vec<f64> {
+        self.0.key_points(hint)
+    }
+
+    fn range(&self) -> Range<f64> {
+        self.0.range()
+    }
+}
+
+impl ValueFormatter<f64> for Rates {
+    fn format_ext(&self, per_s: &f64) -> String {
+        if *per_s < 999.0 { rounded(*per_s).to_string() } else { crate::cli::units::count(per_s.round() as u64) }
     }
 }
 

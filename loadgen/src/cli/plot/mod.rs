@@ -1,17 +1,25 @@
-//! Plots reports as SVG: the percentile curve, and latency over time.
+//! Plots reports as SVG: latency over rate for ramps, the percentile curve, and latency over time with the longest gap.
 
 mod axis;
+
+use std::ops::Range;
 
 use plotters::{
     coord::{Shift, ranged1d::ValueFormatter},
     prelude::*,
 };
 
-use self::axis::{Decades, Nines, Seconds};
-use super::{error::CliError, report::Report, table, units};
+use self::axis::{Decades, Nines, Rates, Seconds};
+use super::{
+    error::CliError,
+    report::{Latency, Report},
+    table, units,
+};
 
 /// Size of the plot in pixels.
 const SIZE: (u32, u32) = (960, 900);
+/// What the chart of a ramp adds to the height.
+const RAMP_HEIGHT: u32 = 446;
 /// The colours of Okabe and Ito, which are distinguishable with any colour vision, the darkest first.
 const COLOURS: [RGBColor; 7] = [
     RGBColor(0, 114, 178),
@@ -34,6 +42,32 @@ struct Curve {
     label: String,
     colour: RGBColor,
     points: Vec<(f64, f64)>,
+    /// A point that stands out: the highest rate that passed.
+    mark: Option<(f64, f64)>,
+    /// A part of the x axis that is shaded: the longest gap.
+    band: Option<Range<f64>>,
+}
+
+impl Curve {
+    fn new(label: String, colour: RGBColor, points: Vec<(f64, f64)>) -> Self {
+        Self { label, colour, points, mark: None, band: None }
+    }
+
+    /// Adds a report's longest gap.
+    fn with_gap(self, separator: &str, report: &Report) -> Self {
+        let Some(gap) = &report.gap else { return self };
+        let label = format!("{}{separator}longest gap {}", self.label, units::micros(gap.length_us));
+        Self { label, band: Some(gap.from_s..gap.from_s + gap.length_us / 1e6), ..self }
+    }
+}
+
+/// Whether a report has anything to plot.
+pub fn has_latencies(report: &Report) -> bool {
+    report.samples() > 0 || has_ramp(report)
+}
+
+fn has_ramp(report: &Report) -> bool {
+    report.ramp.iter().any(|step| step.latency_us.p99 > 0.0)
 }
 
 /// Plots one report, or several in one chart, and returns the text of an SVG file. Each report comes with its name for
@@ -43,7 +77,7 @@ struct Curve {
 ///
 /// [`CliError::Plot`], or [`CliError::Conflict`] if none of them has a latency.
 pub fn svg(reports: &[(String, Report)]) -> Result<String, CliError> {
-    if reports.iter().all(|(_, report)| report.samples() == 0) {
+    if !reports.iter().any(|(_, report)| has_latencies(report)) {
         return Err(CliError::Conflict("there is nothing to plot: the reports have no latencies".into()));
     }
     let mut text = String::new();
@@ -55,12 +89,15 @@ type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 type DrawResult = Result<(), DrawingAreaErrorKind<std::io::Error>>;
 
 fn draw(text: &mut String, reports: &[(String, Report)]) -> DrawResult {
-    let root = SVGBackend::with_string(text, SIZE).into_drawing_area();
+    let ramp_height = if reports.iter().any(|(_, report)| has_ramp(report)) { RAMP_HEIGHT } else { 0 };
+    let root = SVGBackend::with_string(text, (SIZE.0, SIZE.1 + ramp_height)).into_drawing_area();
     root.fill(&WHITE)?;
     let root = root.margin(12, 12, 12, 12);
     let (heading, charts) = root.split_vertically(44);
     heading.draw_text(&title(reports), &(FONT, 17).into_text_style(&heading).color(&INK), (8, 6))?;
     heading.draw_text(&subtitle(reports), &(FONT, 13).into_text_style(&heading).color(&INK.mix(0.7)), (8, 27))?;
+    let (top, charts) = charts.split_vertically(ramp_height);
+    rate_chart(&top, reports)?;
     let (upper, lower) = charts.split_vertically(446);
     let lower = lower.margin(14, 0, 0, 0);
     percentile_chart(&upper, reports)?;
@@ -87,6 +124,32 @@ fn subtitle(reports: &[(String, Report)]) -> String {
     closed.map_or(machine.clone(), |note| format!("{machine}; closed loop, {note}"))
 }
 
+fn rate_chart(area: &Area, reports: &[(String, Report)]) -> DrawResult {
+    let curve = |name: &str, colour, report: &Report, of: fn(&Latency) -> f64| {
+        let mut steps: Vec<_> = report.ramp.iter().filter(|step| of(&step.latency_us) > 0.0).collect();
+        steps.sort_by(|a, b| a.rate_per_s.total_cmp(&b.rate_per_s));
+        let points: Vec<_> = steps.iter().map(|step| (step.rate_per_s, of(&step.latency_us))).collect();
+        let mark = steps.iter().rposition(|step| step.held).map(|at| points[at]);
+        let result = mark.map_or("no rate passed".into(), |(per_s, _)| format!("passes up to {}", units::rate(per_s)));
+        Curve { mark, ..Curve::new(format!("{name} ({result})"), colour, points) }
+    };
+    let (caption, curves): (_, Vec<_>) = match reports {
+        [(_, report)] => {
+            let median = Curve { label: "p50".into(), ..curve("", COLOURS[0], report, |latency| latency.p50) };
+            ("Latency over rate", vec![median, curve("p99", COLOURS[1], report, |latency| latency.p99)])
+        }
+        _ => {
+            let ramps = reports.iter().zip(COLOURS.into_iter().cycle()).filter(|((_, report), _)| has_ramp(report));
+            (
+                "p99 over rate",
+                ramps.map(|((name, report), colour)| curve(name, colour, report, |latency| latency.p99)).collect(),
+            )
+        }
+    };
+    let x = Rates(Decades::around(curves.iter().flat_map(|curve| &curve.points).map(|point| point.0)));
+    chart(area, caption, "messages due per second", x, &curves)
+}
+
 fn percentile_chart(area: &Area, reports: &[(String, Report)]) -> DrawResult {
     let curves: Vec<_> = reports
         .iter()
@@ -97,7 +160,7 @@ fn percentile_chart(area: &Area, reports: &[(String, Report)]) -> DrawResult {
             let nines = |quantile: f64| -((1.0 - quantile).max(1.0 / samples)).log10();
             let points = report.percentiles.iter().map(|point| (nines(point.quantile), point.us)).collect();
             let rate = units::rate(report.rate_per_s);
-            Curve { label: format!("{name} ({}, {rate})", report.driver), colour: *colour, points }
+            Curve::new(format!("{name} ({}, {rate})", report.driver), *colour, points)
         })
         .collect();
     let x = Nines::up_to(curves.iter().flat_map(|curve| &curve.points).map(|point| point.0));
@@ -113,23 +176,23 @@ fn time_chart(area: &Area, reports: &[(String, Report)]) -> DrawResult {
     };
     let (caption, curves): (_, Vec<_>) = match reports {
         [(_, report)] => {
-            let curves = OF_ONE.iter().zip(COLOURS).map(|((label, of), colour)| Curve {
-                label: (*label).into(),
-                colour,
-                points: series(report, *of),
-            });
-            ("Latency over time, each second", curves.collect())
+            let curves = OF_ONE
+                .iter()
+                .zip(COLOURS)
+                .map(|((label, of), colour)| Curve::new((*label).into(), colour, series(report, *of)));
+            let gap =
+                report.gap.is_some().then(|| Curve::new(String::new(), COLOURS[3], Vec::new()).with_gap("", report));
+            ("Latency over time, each second", curves.chain(gap).collect())
         }
         _ => {
-            let curves = reports.iter().zip(COLOURS.iter().cycle()).map(|((name, report), colour)| Curve {
-                label: name.clone(),
-                colour: *colour,
-                points: series(report, |second| second.p99_us),
+            let curves = reports.iter().zip(COLOURS.iter().cycle()).map(|((name, report), colour)| {
+                Curve::new(name.clone(), *colour, series(report, |second| second.p99_us)).with_gap(", ", report)
             });
             ("p99 over time, each second", curves.collect())
         }
     };
-    let x = Seconds::up_to(curves.iter().flat_map(|curve| &curve.points).map(|point| point.0));
+    let band_ends = curves.iter().filter_map(|curve| Some(curve.band.as_ref()?.end));
+    let x = Seconds::up_to(curves.iter().flat_map(|curve| &curve.points).map(|point| point.0).chain(band_ends));
     chart(area, caption, "second", x, &curves)
 }
 
@@ -138,8 +201,12 @@ fn chart<X>(area: &Area, caption: &str, x_label: &str, x: X, curves: &[Curve]) -
 where
     X: Ranged<ValueType = f64> + ValueFormatter<f64>,
 {
+    if curves.iter().all(|curve| curve.points.is_empty()) {
+        return Ok(());
+    }
     let (_, area) = area.split_vertically(draw_heading(area, caption, curves)?);
     let y = Decades::around(curves.iter().flat_map(|curve| &curve.points).map(|point| point.1));
+    let height = y.range();
     let mut chart = ChartBuilder::on(&area)
         .margin_right(MARGIN_RIGHT)
         .x_label_area_size(50)
@@ -155,7 +222,10 @@ where
         .bold_line_style(GRID)
         .light_line_style(TRANSPARENT)
         .draw()?;
-    for Curve { colour, points, .. } in curves {
+    for Curve { colour, points, mark, band, .. } in curves {
+        let corners = band.iter().map(|band| [(band.start, height.start), (band.end, height.end)]);
+        chart.draw_series(corners.map(|corners| Rectangle::new(corners, colour.mix(0.25).filled())))?;
+        chart.draw_series(mark.map(|point| Circle::new(point, 5, colour.filled())))?;
         chart.draw_series(LineSeries::new(points.iter().copied(), colour.stroke_width(2)))?;
         // A run of one second is a point, not a line.
         if let [point] = points.as_slice() {

@@ -7,14 +7,14 @@
 //! If a fixed number of messages is needed before the run begins, it pushes its share of them and stops. For a log,
 //! each push goes to as many partitions as it has messages, so that all partitions exist soon.
 
-use std::{ops::Range, sync::Arc};
+use std::sync::Arc;
 
 use super::{
     Loss, Role,
-    push::{Producer, PushRequest},
+    producer::{Producer, PushRequest},
 };
 use crate::{
-    driver::{Destination, Driver, Event},
+    driver::{Driver, Event},
     run::{
         core::Core,
         flow::{Flow, FlowKind},
@@ -47,55 +47,52 @@ impl Filler {
         core: &Core,
     ) -> Self {
         let flow = Arc::clone(&core.flows[flow]);
-        let keys = flow.queues.len() * flow.partitions;
-        let producer = Producer::new(producer, keys, sizes, core);
+        let producer = Producer::new(producer, &flow, sizes, core);
         Self { flow, slot, producer, queues, turns: 0, is_paused: false }
     }
 
-    /// Pushes reserved messages, up to `most` at once. Their positions determine the queue and partition, so that all
-    /// are filled evenly, no matter which filler reserves which messages.
-    fn push_reserved(
-        &mut self,
-        reserved: Range<u64>,
-        most: usize,
-        driver: &mut dyn Driver,
-        out: &mut Vec<u8>,
-        core: &mut Core,
-    ) {
-        let flow = &*self.flow;
-        let count = (reserved.end - reserved.start) as usize;
+    /// Adds the next push. The positions of reserved messages determine their queue and partition, so that all are filled
+    /// evenly, no matter which filler reserves which.
+    fn add_push(&mut self, core: &Core) {
+        let (flow, most) = (&*self.flow, core.plan.batch.max(BATCH_MIN));
+        let (turn, count) = if flow.is_prefilled() {
+            let reserved = flow.reserve(most as u64);
+            (reserved.start as usize / most, reserved.count())
+        } else {
+            self.turns += 1;
+            (self.turns - 1, most)
+        };
         let across = if flow.kind == FlowKind::Log { count.min(flow.partitions) } else { 1 };
-        let turn = reserved.start as usize / most;
         let queue = self.queues[turn % self.queues.len()];
         let partition = turn / self.queues.len() * across % flow.partitions;
-        let to = Destination { queue: &flow.queues[queue], partition: flow.partition(partition) };
-        let request = PushRequest { to, key: queue * flow.partitions + partition, count, due_ns: core.now_ns };
-        if across > 1 {
-            self.producer.push_across(flow, request, across, driver, out, core);
-        } else {
-            self.producer.push(flow, request, driver, out, core);
-        }
-    }
-
-    /// Releases messages that were reserved for a failed push, so that another filler can push them.
-    fn release(&self, count: u64) {
-        if self.flow.is_prefilled() {
-            self.flow.release(count);
+        if count > 0 {
+            self.producer.add(flow, &PushRequest { queue, partition, across, count, due_ns: core.now_ns });
         }
     }
 }
 
+/// Releases messages that were reserved for a failed push, so that another filler can push them.
+fn release(flow: &Flow, count: u64) {
+    if flow.is_prefilled() {
+        flow.release(count);
+    }
+}
+
 impl Role for Filler {
+    fn select_link(&mut self, link: usize) {
+        self.producer.link = link;
+    }
+
     fn on_event(&mut self, event: Event<'_>, core: &mut Core) {
         match event {
             Event::Answered { pushed } => {
                 let _ = self.producer.on_answer();
                 self.flow.note_filled(pushed);
             }
-            Event::Refused { code } => {
+            Event::Refused { code } | Event::Unavailable { code } => {
                 if let Some(push) = self.producer.on_answer() {
                     self.producer.mark_unconfirmed(&push, &self.flow);
-                    self.release(push.count);
+                    release(&self.flow, push.count());
                 }
                 // A full queue needs no more messages. Any other error is a failure of the run.
                 if code != "queue_full" {
@@ -112,34 +109,17 @@ impl Role for Filler {
         let flow = &*self.flow;
         if std::mem::take(&mut self.is_paused) || (flow.is_full() && !flow.is_prefilled()) {
             core.retry_soon(self.slot);
-            return;
+        } else if self.producer.pending() == 0 {
+            self.add_push(core);
         }
-        if self.producer.in_flight() > 0 {
-            return;
-        }
-        let most = core.plan.batch.max(BATCH_MIN);
-        if flow.is_prefilled() {
-            let reserved = flow.reserve(most as u64);
-            if !reserved.is_empty() {
-                self.push_reserved(reserved, most, driver, out, core);
-            }
-            return;
-        }
-        let queue = self.queues[self.turns % self.queues.len()];
-        let partition = self.turns / self.queues.len() % flow.partitions;
-        self.turns += 1;
-        let to = Destination { queue: &flow.queues[queue], partition: flow.partition(partition) };
-        let key = queue * flow.partitions + partition;
-        let request = PushRequest { to, key, count: most, due_ns: core.now_ns };
-        self.producer.push(flow, request, driver, out, core);
+        self.producer.send(&self.flow, driver, out, core);
     }
 
-    fn on_loss(&mut self, _loss: Loss, _core: &mut Core) -> u64 {
-        self.release(self.producer.messages_in_flight());
-        self.producer.on_loss(&self.flow)
+    fn on_loss(&mut self, loss: &Loss, core: &mut Core) -> u64 {
+        self.producer.on_loss(loss, &self.flow, core, |push| release(&self.flow, push.count()))
     }
 
-    fn deadline_ns(&self) -> Option<u64> {
-        self.producer.deadline_ns()
+    fn deadline_ns(&self, timeout_ns: u64) -> Option<u64> {
+        self.producer.deadline_ns(timeout_ns)
     }
 }

@@ -2,11 +2,12 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use super::{ANSWER_TIMEOUT_NS, Loss, POP_WAIT_MS, Role};
+use super::{Loss, POP_WAIT_MS, Role};
 use crate::{
     check::{Arrival, ReaderOrder},
-    driver::{AnswerCount, Driver, Event, Source},
+    driver::{AnswerCount, Driver, Event, PREFETCH, Source},
     payload,
+    plan::DriverKind,
     run::{
         core::Core,
         flow::{Flow, FlowKind},
@@ -94,6 +95,8 @@ impl Popper {
         // A paced pop takes messages that were pushed beforehand, so the pop itself is measured instead.
         if !self.is_paced && matches!(arrival, Ok(Arrival::InOrder | Arrival::Late)) {
             core.recorder.received(header.due_ns, core.now_ns, 1);
+            let partition = if self.flow.kind == FlowKind::Parked { self.queue } else { key };
+            self.flow.gaps.serve(self.group.unwrap_or(0), partition, header.due_ns, core.now_ns);
         }
     }
 
@@ -135,6 +138,9 @@ impl Role for Popper {
                 if let Some(pop) = pop.as_ref().filter(|_| is_empty) {
                     self.flow.note_empty(pop.sent_ns);
                 }
+                if let Some(pop) = pop.as_ref().filter(|_| self.is_paced) {
+                    self.flow.gaps.serve(0, self.queue * self.flow.partitions, pop.due_ns, core.now_ns);
+                }
                 let is_pop = pop.is_some();
                 if is_pop && is_empty && self.flow.kind == FlowKind::Backlog {
                     // Other consumers have the remaining messages, or the broker has not made them available yet.
@@ -143,7 +149,7 @@ impl Role for Popper {
                     core.recorder.failed("empty", core.now_ns, 1);
                 }
             }
-            Event::Refused { code } => {
+            Event::Refused { code } | Event::Unavailable { code } => {
                 core.recorder.failed(code, core.now_ns, 1);
                 self.on_answer(core);
                 self.is_paused = !self.is_paced;
@@ -167,8 +173,10 @@ impl Role for Popper {
             partitions_max: flow.partitions_per_pop(),
             group: self.group,
         };
-        // A second parked pop on this connection would only wait behind the first one.
-        let depth = if flow.kind == FlowKind::Parked { 1 } else { core.plan.depth };
+        // A second parked pop on this connection would only wait behind the first one. A fetch needs the offsets from
+        // the last one, and the messages of two pulls cannot be told apart.
+        let is_serial = matches!(core.plan.driver, DriverKind::Kafka | DriverKind::JetStream);
+        let depth = if flow.kind == FlowKind::Parked || is_serial { 1 } else { core.plan.depth };
         while self.in_flight.len() < depth {
             let due_ns = match self.is_paced {
                 true => match core.take(self.pacer, self.slot) {
@@ -177,6 +185,9 @@ impl Role for Popper {
                 },
                 false => core.now_ns,
             };
+            if self.is_paced {
+                flow.gaps.want(self.queue * flow.partitions, due_ns);
+            }
             if let Some(partition) = &mut self.partition {
                 driver.name_partition(*partition);
                 *partition = (*partition + usize::from(self.is_paced)) % flow.partitions;
@@ -191,18 +202,22 @@ impl Role for Popper {
         }
     }
 
-    fn on_loss(&mut self, _loss: Loss, _core: &mut Core) -> u64 {
+    fn on_loss(&mut self, loss: &Loss, core: &mut Core) -> u64 {
         self.popped = 0;
         let lost = self.in_flight.len() as u64;
         self.in_flight.clear();
+        if *loss != Loss::End {
+            let least = if core.plan.driver == DriverKind::JetStream { PREFETCH } else { 1 };
+            self.flow.note_unanswered_pops(lost * core.plan.batch.max(least) as u64);
+        }
         lost
     }
 
-    fn deadline_ns(&self) -> Option<u64> {
+    fn deadline_ns(&self, timeout_ns: u64) -> Option<u64> {
         let oldest = self.in_flight.front()?;
         let extra_wait_ms = self.wait_ms.saturating_sub(POP_WAIT_MS);
         // Pops on one connection wait one after the other, each for its own time.
         let waits = self.in_flight.len() as u64;
-        Some(oldest.sent_ns + waits * ANSWER_TIMEOUT_NS + extra_wait_ms * NS_PER_MS)
+        Some(oldest.sent_ns + waits * timeout_ns + extra_wait_ms * NS_PER_MS)
     }
 }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::{ANSWER_TIMEOUT_NS, Loss, Role, pop::verified_header};
+use super::{Loss, Role, pop::verified_header};
 use crate::{
     driver::{Driver, Event, Source},
     run::{core::Core, flow::Flow},
@@ -49,7 +49,7 @@ impl Role for Reader {
                     self.flow.note_empty(sent_ns);
                 }
             }
-            Event::Refused { code } => {
+            Event::Refused { code } | Event::Unavailable { code } => {
                 core.recorder.failed(code, core.now_ns, 1);
                 self.sent_ns = None;
                 self.is_paused = true;
@@ -74,12 +74,15 @@ impl Role for Reader {
         self.sent_ns = Some(core.now_ns);
     }
 
-    fn on_loss(&mut self, _loss: Loss, _core: &mut Core) -> u64 {
+    fn on_loss(&mut self, loss: &Loss, _core: &mut Core) -> u64 {
         self.popped = 0;
+        if self.sent_ns.is_some() && *loss != Loss::End {
+            self.flow.note_unanswered_pops(BATCH as u64);
+        }
         u64::from(self.sent_ns.take().is_some())
     }
 
-    fn deadline_ns(&self) -> Option<u64> {
-        self.sent_ns.map(|sent_ns| sent_ns + ANSWER_TIMEOUT_NS)
+    fn deadline_ns(&self, timeout_ns: u64) -> Option<u64> {
+        self.sent_ns.map(|sent_ns| sent_ns + timeout_ns)
     }
 }

@@ -1,18 +1,12 @@
 //! Sends requests and waits for their replies, one at a time.
 
-use std::sync::Arc;
-
-use super::{ANSWER_TIMEOUT_NS, Loss, POP_WAIT_MS, Role, pop::verified_header};
+use super::{
+    Loss, POP_WAIT_MS, Role,
+    requests::{Reply, Request, Requests},
+};
 use crate::{
-    check::Arrival,
-    driver::{AnswerCount, Batch, Destination, Driver, Event, RoundTrip, Source},
-    payload::Header,
-    random::{Chooser, Random},
-    run::{
-        core::Core,
-        flow::{self, Flow},
-        sizes::Sizes,
-    },
+    driver::{Destination, Driver, Event, RoundTrip, Source},
+    run::{core::Core, flow, sizes::Sizes},
 };
 
 /// How long the broker waits for a reply, in milliseconds, if its protocol has requests. It is shorter than the answer
@@ -21,24 +15,13 @@ const REPLY_TIMEOUT_MS: u64 = 25_000;
 
 /// One requester.
 pub(super) struct Requester {
-    flow: Arc<Flow>,
-    pacer: usize,
-    slot: usize,
-    producer: usize,
-    sizes: Sizes,
-    random: Random,
-    queues: Chooser,
+    requests: Requests,
     steps: RoundTrip,
     /// Each request has a new inbox.
     has_new_inboxes: bool,
-    /// The number of the next request.
-    next: u64,
-    /// When the current request was due and sent.
-    due_ns: u64,
-    sent_ns: u64,
+    current: Request,
     state: RequestState,
     inbox: Vec<u8>,
-    batch: Batch,
 }
 
 /// The state of the current request.
@@ -58,61 +41,32 @@ enum RequestState {
     Requesting,
     /// The reply has arrived. The end of the answer is still to come.
     ReplyReceived,
-    /// The request is sent, and the reply will arrive by subscription.
-    AwaitingReply,
 }
 
 impl Requester {
     pub(super) fn new(pacer: usize, slot: usize, producer: usize, sizes: Sizes, core: &Core) -> Self {
-        let flow = Arc::clone(&core.flows[pacer]);
-        let queues = Chooser::new(core.plan.spread, flow.queues.len(), producer);
         Self {
-            flow,
-            pacer,
-            slot,
-            producer,
-            sizes,
-            random: Random::new(core.plan.seed, producer as u64),
-            queues,
+            requests: Requests::new(pacer, slot, producer, sizes, core),
             steps: flow::steps(&core.plan),
             has_new_inboxes: flow::has_new_inboxes(&core.plan),
-            next: 0,
-            due_ns: 0,
-            sent_ns: 0,
+            current: Request::default(),
             state: RequestState::Idle,
             inbox: Vec::new(),
-            batch: Batch::default(),
         }
-    }
-
-    fn number(&self) -> u64 {
-        self.next - 1
     }
 
     fn on_message(&mut self, message: &[u8], core: &mut Core) {
-        let is_current = match verified_header(message, &self.flow) {
-            // A corrupt reply does not show which request it answers. It is most likely this one, and no other reply
-            // would follow.
-            None => self.state != RequestState::Idle,
-            Some(header) => {
-                let producer = header.producer as usize;
-                let arrival = self.flow.ledger.record_arrival(0, producer, header.key as usize, header.sequence);
-                let is_first = matches!(arrival, Ok(Arrival::InOrder | Arrival::Late));
-                let is_reply = producer == self.producer && self.next > 0 && header.sequence == self.number();
-                if is_first && is_reply && self.state != RequestState::Idle {
-                    core.recorder.received(self.due_ns, core.now_ns, 1);
-                }
-                is_first && is_reply
-            }
-        };
-        if is_current {
-            self.state = match self.state {
-                RequestState::Popping => RequestState::ReplyPopped,
-                RequestState::Requesting => RequestState::ReplyReceived,
-                RequestState::AwaitingReply => RequestState::Idle,
-                other => other,
-            };
+        match self.requests.on_message(message) {
+            _ if self.state == RequestState::Idle => return,
+            Reply::To(number) if number == self.current.number => self.requests.record_reply(&self.current, core),
+            Reply::Corrupt => {}
+            Reply::To(_) | Reply::Stray => return,
         }
+        self.state = match self.state {
+            RequestState::Popping => RequestState::ReplyPopped,
+            RequestState::Requesting => RequestState::ReplyReceived,
+            other => other,
+        };
     }
 
     fn on_answer(&mut self, core: &mut Core) {
@@ -124,47 +78,31 @@ impl Requester {
                 core.recorder.failed("wrong_reply", core.now_ns, 1);
                 RequestState::Idle
             }
-            other @ (RequestState::Idle | RequestState::Pushed | RequestState::AwaitingReply) => other,
+            other @ (RequestState::Idle | RequestState::Pushed) => other,
         };
-    }
-
-    fn mark_unconfirmed(&self) {
-        self.flow.ledger.mark_unconfirmed(self.producer, 0, self.number(), 1);
     }
 
     /// Sends the next request, if one is due.
     fn send_request(&mut self, driver: &mut dyn Driver, out: &mut Vec<u8>, core: &mut Core) {
-        let Some(due_ns) = core.take(self.pacer, self.slot) else { return };
-        let flow = &*self.flow;
-        (self.due_ns, self.sent_ns) = (due_ns, core.now_ns);
-        let sequence = self.next;
-        self.next += 1;
-        let header = Header { run: flow.run, producer: self.producer as u32, key: 0, sequence, due_ns };
-        let bytes = self.sizes.next(&mut self.random);
-        self.batch.clear();
-        self.batch.add(|batch| core.payloads.append(&header, bytes, batch));
-        flow.ledger.record_sent(self.producer, 0, self.next);
-        core.recorder.sent(due_ns, 1);
-        let queue = flow.queues[self.queues.choose(&mut self.random)].as_str();
+        let Some(request) = self.requests.take(core) else { return };
+        self.current = request;
+        let queue = self.requests.flow.queues[request.queue].as_str();
         self.state = match self.steps {
             RoundTrip::PushPop => {
-                driver.push(Destination { queue, partition: None }, &self.batch, out);
+                driver.push(Destination { queue, partition: None }, &self.requests.batch, out);
                 RequestState::Pushing
             }
             RoundTrip::OneStep => {
-                let payload = self.batch.iter().next().unwrap_or_default();
-                match driver.request(queue, payload, REPLY_TIMEOUT_MS, out) {
-                    AnswerCount::One => RequestState::Requesting,
-                    AnswerCount::None => RequestState::AwaitingReply,
-                }
+                driver.request(queue, self.requests.payload(), REPLY_TIMEOUT_MS, out);
+                RequestState::Requesting
             }
         };
     }
 
     fn pop_reply(&mut self, driver: &mut dyn Driver, out: &mut Vec<u8>) {
         self.inbox.clear();
-        let number = self.has_new_inboxes.then(|| self.number());
-        self.flow.append_inbox(self.producer as u64, number, &mut self.inbox);
+        let number = self.has_new_inboxes.then_some(self.current.number);
+        self.requests.flow.append_inbox(self.requests.producer as u64, number, &mut self.inbox);
         let queue = std::str::from_utf8(&self.inbox).expect("names are ASCII");
         driver.pop(Source { queue, partitions: 1, partitions_max: 1, group: None }, 1, POP_WAIT_MS, out);
         self.state = RequestState::Popping;
@@ -176,10 +114,10 @@ impl Role for Requester {
         match event {
             Event::Message { payload, .. } => self.on_message(payload, core),
             Event::Answered { .. } => self.on_answer(core),
-            Event::Refused { code } => {
+            Event::Refused { code } | Event::Unavailable { code } => {
                 core.recorder.failed(code, core.now_ns, 1);
                 if self.state != RequestState::Idle {
-                    self.mark_unconfirmed();
+                    self.requests.mark_unconfirmed(&self.current);
                     self.state = RequestState::Idle;
                 }
             }
@@ -195,25 +133,28 @@ impl Role for Requester {
             | RequestState::Popping
             | RequestState::ReplyPopped
             | RequestState::Requesting
-            | RequestState::ReplyReceived
-            | RequestState::AwaitingReply => {}
+            | RequestState::ReplyReceived => {}
         }
     }
 
-    fn on_loss(&mut self, loss: Loss, _core: &mut Core) -> u64 {
+    fn on_loss(&mut self, loss: &Loss, _core: &mut Core) -> u64 {
         let state = std::mem::replace(&mut self.state, RequestState::Idle);
         match (state, loss) {
             (RequestState::Idle, _) => return 0,
             // The broker accepted the request and answered everything else. So the reply is missing, and counts as lost
             // unless it arrives later.
-            (RequestState::Pushed | RequestState::Popping | RequestState::AwaitingReply, Loss::Timeout) => {}
+            (RequestState::Pushed | RequestState::Popping, Loss::Timeout | Loss::End) => {}
             // The reply may have been sent to the lost connection, or the request may never have arrived.
-            _ => self.mark_unconfirmed(),
+            _ => self.requests.mark_unconfirmed(&self.current),
         }
         1
     }
 
-    fn deadline_ns(&self) -> Option<u64> {
-        (self.state != RequestState::Idle).then_some(self.sent_ns + ANSWER_TIMEOUT_NS)
+    fn retries(&self) -> bool {
+        false
+    }
+
+    fn deadline_ns(&self, timeout_ns: u64) -> Option<u64> {
+        (self.state != RequestState::Idle).then_some(self.current.sent_ns + timeout_ns)
     }
 }

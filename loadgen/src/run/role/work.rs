@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{ANSWER_TIMEOUT_NS, Loss, POP_WAIT_MS, Role, pop::verified_header};
+use super::{Loss, POP_WAIT_MS, Role, pop::verified_header};
 use crate::{
     driver::{AnswerCount, Batch, Destination, Driver, Event, Replies, RoundTrip, Source},
     run::{
@@ -87,7 +87,7 @@ impl Role for Worker {
         match event {
             Event::Message { payload, reply_to } => self.on_message(payload, reply_to, core),
             Event::Answered { .. } => self.on_answer(),
-            Event::Refused { code } => {
+            Event::Refused { code } | Event::Unavailable { code } => {
                 core.recorder.failed(code, core.now_ns, 1);
                 self.on_answer();
                 self.is_paused = true;
@@ -135,14 +135,14 @@ impl Role for Worker {
         self.replies.clear();
     }
 
-    fn on_loss(&mut self, _loss: Loss, _core: &mut Core) -> u64 {
+    fn on_loss(&mut self, _loss: &Loss, _core: &mut Core) -> u64 {
         self.replies.clear();
         u64::from(std::mem::replace(&mut self.state, WorkerState::Idle) != WorkerState::Idle)
     }
 
-    fn deadline_ns(&self) -> Option<u64> {
+    fn deadline_ns(&self, timeout_ns: u64) -> Option<u64> {
         match self.state {
-            WorkerState::Popping | WorkerState::Replying(_) => Some(self.sent_ns + ANSWER_TIMEOUT_NS),
+            WorkerState::Popping | WorkerState::Replying(_) => Some(self.sent_ns + timeout_ns),
             WorkerState::Idle | WorkerState::Streaming => None,
         }
     }

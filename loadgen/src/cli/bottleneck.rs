@@ -1,0 +1,68 @@
+//! Whether the load generator itself has limited a run.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Outcome;
+
+/// An executor that is busier than this is saturated.
+const BUSY_SHARE_MAX: f64 = 0.9;
+
+/// Any timer is late by a part of this.
+const TIMER_WAIT_MAX: Duration = Duration::from_millis(1);
+
+/// What has held requests back before they reached the broker.
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Bottleneck {
+    /// It lacked CPU time.
+    Generator,
+    /// All of its connections were waiting for answers.
+    Connections,
+}
+
+impl Bottleneck {
+    /// A wait counts if it is half of the mean latency or more.
+    pub fn of(outcome: &Outcome) -> Option<Self> {
+        let strain = &outcome.strain;
+        let mean = |wait: Duration| wait.div_f64(strain.requests.max(1) as f64);
+        let half = Duration::from_nanos(outcome.latency_ns.mean() as u64 / 2);
+        // More connections do not help against a broker that is away.
+        let has_failures = !outcome.retries.is_empty() || outcome.errors.contains_key("not_connected");
+        if strain.busy_share > BUSY_SHARE_MAX || mean(strain.timer_wait) > half.max(TIMER_WAIT_MAX) {
+            Some(Self::Generator)
+        } else {
+            (!has_failures && (outcome.unsent > 0 || mean(strain.connection_wait) > half)).then_some(Self::Connections)
+        }
+    }
+
+    /// What has happened, and what to do.
+    pub fn advice(self) -> &'static str {
+        match self {
+            Self::Generator => "the generator was the limit: it lacked CPU time. Give it cores of its own with --cpus",
+            Self::Connections => {
+                "the connections were the limit: requests waited for a free one. Raise --connections, --pairs or --depth; \
+                 if that does not help, the broker is saturated or has stalled"
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{cli::report::example_outcome, outcome::Strain};
+
+    #[test]
+    fn a_saturated_executor_or_a_long_wait_before_sending_is_named() {
+        let of = |busy_share, timer_wait_ms, connection_wait_ms| {
+            let [timer_wait, connection_wait] = [timer_wait_ms, connection_wait_ms].map(Duration::from_millis);
+            let strain = Strain { requests: 1, connection_wait, timer_wait, busy_share };
+            Bottleneck::of(&Outcome { strain, ..example_outcome() })
+        };
+        assert_eq!(of(0.5, 2, 2), None);
+        assert_eq!(of(0.5, 0, 3), Some(Bottleneck::Connections));
+        assert_eq!([of(0.95, 0, 3), of(0.5, 3, 0)], [Some(Bottleneck::Generator); 2]);
+    }
+}

@@ -1,0 +1,115 @@
+//! Pops jobs with a lease, takes the plan's time for each, and acknowledges them. A job counts when its ack is answered.
+
+use std::sync::Arc;
+
+use super::{Loss, POP_WAIT_MS, Role, pop::verified_header};
+use crate::{
+    check::Arrival,
+    driver::{Batch, Driver, Event, Source},
+    payload::Header,
+    run::{core::Core, flow::Flow, shared::nanos},
+};
+
+/// One worker.
+pub(super) struct JobWorker {
+    flow: Arc<Flow>,
+    slot: usize,
+    queue: usize,
+    /// The jobs that it holds, and what their acks need.
+    jobs: Vec<Header>,
+    receipts: Batch,
+    /// When it has worked on all of them, or has paused long enough after a refusal.
+    free_at_ns: u64,
+    /// The request in flight, and when it was sent.
+    request: Option<(Request, u64)>,
+}
+
+#[derive(Clone, Copy)]
+enum Request {
+    Pop,
+    Ack,
+}
+
+const REFUSAL_PAUSE_NS: u64 = 1_000_000;
+
+impl JobWorker {
+    pub(super) fn new(flow: usize, slot: usize, queue: usize, core: &Core) -> Self {
+        let flow = Arc::clone(&core.flows[flow]);
+        Self { flow, slot, queue, jobs: Vec::new(), receipts: Batch::default(), free_at_ns: 0, request: None }
+    }
+
+    fn on_acked(&mut self, core: &mut Core) {
+        self.receipts.clear();
+        for job in self.jobs.drain(..) {
+            let arrival = self.flow.ledger.record_arrival(0, job.producer as usize, job.key as usize, job.sequence);
+            if matches!(arrival, Ok(Arrival::InOrder | Arrival::Late)) {
+                core.recorder.received(job.due_ns, core.now_ns, 1);
+                self.flow.gaps.serve(0, job.key as usize, job.due_ns, core.now_ns);
+            }
+        }
+    }
+
+    /// The jobs come again, unless an earlier attempt to acknowledge them has succeeded.
+    fn give_up(&mut self) {
+        self.receipts.clear();
+        for job in self.jobs.drain(..) {
+            self.flow.ledger.mark_unconfirmed(job.producer as usize, job.key as usize, job.sequence, 1);
+        }
+    }
+}
+
+impl Role for JobWorker {
+    fn on_event(&mut self, event: Event<'_>, core: &mut Core) {
+        match event {
+            Event::Message { payload, reply_to: Some(receipt) } => {
+                self.jobs.extend(verified_header(payload, &self.flow));
+                self.receipts.add(|out| out.extend_from_slice(receipt));
+                self.free_at_ns = self.free_at_ns.max(core.now_ns).saturating_add(nanos(core.plan.work));
+            }
+            Event::Message { reply_to: None, .. } => core.recorder.failed("no_lease", core.now_ns, 1),
+            Event::Answered { .. } => match self.request.take() {
+                Some((Request::Pop, sent_ns)) if self.receipts.is_empty() => self.flow.note_empty(sent_ns),
+                Some((Request::Ack, _)) => self.on_acked(core),
+                _ => {}
+            },
+            Event::Refused { code } | Event::Unavailable { code } => {
+                let was_ack = matches!(self.request.take(), Some((Request::Ack, _)));
+                if was_ack {
+                    self.give_up();
+                }
+                if was_ack && core.shared.failover_ns().is_some() {
+                    core.recorder.retried(code, core.now_ns, 1);
+                } else {
+                    core.recorder.failed(code, core.now_ns, 1);
+                }
+                self.free_at_ns = self.free_at_ns.max(core.now_ns + REFUSAL_PAUSE_NS);
+            }
+            Event::PartRefused { code } => core.recorder.failed(code, core.now_ns, 1),
+        }
+    }
+
+    fn send(&mut self, driver: &mut dyn Driver, out: &mut Vec<u8>, core: &mut Core) {
+        if self.request.is_some() {
+            return;
+        }
+        if core.now_ns < self.free_at_ns {
+            core.wake_at(self.slot, self.free_at_ns);
+        } else if self.receipts.is_empty() {
+            let (queue, partitions) = (&self.flow.queues[self.queue], self.flow.partitions);
+            driver.pop(Source { queue, partitions, partitions_max: 1, group: None }, core.plan.batch, POP_WAIT_MS, out);
+            self.request = Some((Request::Pop, core.now_ns));
+        } else {
+            driver.ack(&self.receipts, out);
+            self.request = Some((Request::Ack, core.now_ns));
+        }
+    }
+
+    /// It keeps its jobs, and acknowledges them on the next link.
+    fn on_loss(&mut self, _loss: &Loss, _core: &mut Core) -> u64 {
+        u64::from(self.request.take().is_some())
+    }
+
+    fn deadline_ns(&self, timeout_ns: u64) -> Option<u64> {
+        self.request.map(|(_, sent_ns)| sent_ns + timeout_ns)
+    }
+}
