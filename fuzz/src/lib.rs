@@ -3,6 +3,7 @@
 //! The binaries in `fuzz_targets/` call them from libFuzzer. `tests/bounded.rs` calls them with seeded mutations, so
 //! that every `cargo test` runs them for a few seconds.
 
+mod answers;
 mod binary;
 mod compacted;
 mod connection_string;
@@ -33,6 +34,7 @@ mod streams;
 mod token;
 mod transaction;
 
+pub use answers::broker_answers;
 pub use binary::binary_body;
 pub use compacted::compacted;
 pub use connection_string::connection_string;

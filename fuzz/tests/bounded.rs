@@ -821,3 +821,20 @@ fn a_recorded_host_is_written_as_it_is_read_and_none_of_its_text_gets_into_a_com
         ],
     );
 }
+
+#[test]
+fn broker_answers() {
+    run(
+        queen_fuzz::broker_answers,
+        &[
+            b"INFO {}\r\nPONG\r\nHMSG q.0 1 ack 12 14\r\nNATS/1.0\r\n\r\nhi\r\nPING\r\n-ERR 'Slow Consumer'\r\n",
+            b"HMSG _INBOX.NNNNNNNNNNNNNNNN.0 1 16 16\r\nNATS/1.0 503\r\n\r\n\r\n",
+            b"MSG _INBOX.NNNNNNNNNNNNNNNN.0 1 22\r\n{\"error\":{\"code\":503}}\r\n",
+            b"+OK\r\n*2\r\n$1\r\nq\r\n*2\r\n$1\r\na\r\n$2\r\nbc\r\n",
+            b"HTTP/1.1 200 OK\r\nContent-Length: 64\r\n\r\n{\"transactionId\":\"t\",\"data\":\"x\",\"partitionId\":\"p\",\"leaseId\":\"l\"}",
+            b"HTTP/1.1 403 No\r\nTransfer-Encoding: chunked\r\n\r\n12\r\n{\"error\":\"User:a\"}\r\n0\r\n\r\n",
+            b"\0\0\0\x0a\0\0\0\x01\0\0\0\0\0\0\0\0\0\x31\0\0\0\x02\0\0\xff\xff\0\0\0\x1dr=NNNNNNNNNNNNNNNN,s=AAAA,i=1\0\0\0\0\0\0\0\0",
+        ],
+        &[b"\r\n", b" ", b"0", b"-1", b"18446744073709551615", b"{", b"}", b"\"", b"\"payload\":", b","],
+    );
+}

@@ -10,7 +10,7 @@ use crate::plan::Target;
 
 /// What a Kafka broker says about its cluster.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Metadata {
+pub struct Metadata {
     /// The id, host and port of each live broker.
     pub(crate) brokers: Vec<(i32, String, i32)>,
     /// The name of each topic, with the number and the leader's id of each partition.

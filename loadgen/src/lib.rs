@@ -7,7 +7,7 @@
 pub mod access;
 mod check;
 pub mod cli;
-mod driver;
+pub mod driver;
 mod gaps;
 pub mod leaders;
 pub mod outcome;

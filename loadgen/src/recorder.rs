@@ -271,6 +271,15 @@ mod tests {
     const MEASURED: Range<u64> = 1_000 * MS..4_000 * MS;
 
     #[test]
+    fn a_message_is_done_when_it_arrives_and_received_when_it_was_due() {
+        let mut recorder = Recorder::new(100..200);
+        for (due_ns, now_ns, count) in [(50, 90, 1), (50, 150, 10), (150, 160, 100), (150, 250, 1000)] {
+            recorder.received(due_ns, now_ns, count);
+        }
+        assert_eq!((recorder.totals().done, recorder.totals().received), (110, 1100));
+    }
+
+    #[test]
     fn messages_count_if_they_were_due_in_the_measured_part_even_if_they_are_late() {
         let mut recorder = Recorder::new(MEASURED);
         recorder.received(999 * MS, 1_500 * MS, 1);

@@ -5,7 +5,9 @@ use std::{
     io::{BufRead, BufReader},
     path::{Path, PathBuf},
     process::{Command, Output, Stdio},
+    sync::Mutex,
     thread,
+    time::Duration,
 };
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -139,6 +141,15 @@ fn an_error_names_the_invalid_flag() {
         ("push --target smtp://127.0.0.1", ["--target", "http://"]),
         ("push --target http://127.0.0.1:1/queue", ["--target", "http://127.0.0.1:6632"]),
         ("push --server-pid 4294967295", ["--server-pid 4294967295", "no such process"]),
+        ("push --target 127.0.0.1:1,nats://127.0.0.1:1", ["--target", "same scheme"]),
+        ("push --work 1ms", ["--work", "jobs"]),
+        ("push --replicas 3", ["--replicas", "Kafka"]),
+        ("push --user a", ["--user", "API key"]),
+        ("push --sasl plain", ["--sasl", "Kafka"]),
+        ("push --target nats://127.0.0.1:1 --user a", ["--user", "--password-file"]),
+        ("push --target nats://127.0.0.1:1 --token-file t", ["--token-file", "not for NATS"]),
+        ("push --target kafka://127.0.0.1:1 --sasl scram-sha-256", ["--sasl", "--user"]),
+        ("jobs --target kafka://127.0.0.1:1", ["no leases", "http://"]),
         ("push --ramp", ["--ramp", "--p99"]),
         ("push --ramp --closed --p99 5ms", ["--ramp", "--closed"]),
         ("push --json nowhere/report.json", ["nowhere/report.json", "No such file"]),
@@ -227,14 +238,15 @@ fn a_run_writes_a_report_a_distribution_and_a_plot() {
     for none in ["errors", "lost", "duplicated", "reordered", "corrupted"] {
         assert_eq!(report[none], 0, "{none}");
     }
-    for number in ["sent", "rate_per_s", "duration_s"] {
+    for number in ["sent", "due", "duration_s"] {
         assert!(report[number].as_f64().unwrap() > 0.0, "{number}");
     }
     for latency in ["p50", "p90", "p99", "p999", "max", "mean"] {
         assert!(report["latency_us"][latency].as_f64().unwrap() > 0.0, "{latency}");
     }
     // The stub listens in this process, so its resource usage is known.
-    for used in ["cpu_us_per_message", "rss_bytes", "peak_rss_bytes"] {
+    assert_eq!(report["server"]["cpu_us_per_message"].is_number(), report["rate_per_s"].as_f64().unwrap() > 0.0);
+    for used in ["rss_bytes", "peak_rss_bytes"] {
         assert!(report["server"][used].is_number(), "{used} in {}", report["server"]);
     }
     assert!(report["machine"]["kernel"].is_string() && report["commit"].is_string());
@@ -335,11 +347,40 @@ fn a_ramp_reports_every_rate_that_it_tried() {
     let ran = loadgen.run(&format!("push --target {} {arguments}", stub()));
     // No rate is low enough for a latency of a nanosecond.
     assert_eq!(ran.code, Some(1), "{ran:?}");
-    assert!(ran.stderr.contains("failed: "), "{ran:?}");
+    assert!(ran.stderr.contains("failed: ") && ran.stdout.contains("no rate passed\n  even at 0.1/s: "), "{ran:?}");
     let report: Value = serde_json::from_str(&loadgen.read("r.json")).unwrap();
     let steps = report["ramp"].as_array().unwrap();
     assert_eq!(steps.len(), 2, "{steps:?}");
     assert_eq!((&steps[1]["rate_per_s"], &steps[1]["held"]), (&0.1.into(), &false.into()));
+}
+
+#[test]
+fn ramps_are_plotted_over_the_rate_even_if_none_passes() {
+    let loadgen = Loadgen::new();
+    let ran = loadgen.run(&format!("push --target {} {SHORT} --ramp --gap 1ns --quiet --json a.json", stub()));
+    assert!(ran.stdout.contains("no rate passed") && ran.stderr.contains("failed: gap is "), "{ran:?}");
+    assert!(loadgen.read("loadgen-push.svg").contains("Latency over rate"));
+    loadgen.file("b.json", &loadgen.read("a.json"));
+    assert_eq!(loadgen.run("plot a.json b.json").code, Some(0));
+    let svg = loadgen.read("loadgen.svg");
+    assert!(svg.contains("p99 over rate") && svg.contains("b (no rate passed)"), "{svg}");
+}
+
+#[test]
+fn an_overloaded_broker_is_credited_only_with_what_it_has_served() {
+    let (loadgen, turn) = (Loadgen::new(), Mutex::new(()));
+    let target = queen_testing::serve(move |_| {
+        let _turn = turn.lock();
+        thread::sleep(Duration::from_secs(1) / 300);
+        Some((201, r#"{"pushed":1}"#.to_owned()))
+    });
+    loadgen.file("s.toml", "scenario = 'push'\nrate = 2000\narrivals = 'constant'\n[limits]\nrate = 1900");
+    let ran = loadgen.run(&format!("s.toml --target {target} --duration 200ms --warmup 0s --json -"));
+    assert!(ran.code == Some(1) && ran.stderr.contains("the limit is 1,900/s"), "{ran:?}");
+    let report: Value = serde_json::from_str(&ran.stdout).unwrap();
+    assert!(report["rate_per_s"].as_f64().unwrap() <= 300.0 && report["limited_by"].is_string(), "{ran:?}");
+    assert_eq!(report["due"], 400);
+    assert!(loadgen.read("loadgen-push.svg").contains("longest gap"));
 }
 
 #[test]

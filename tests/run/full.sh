@@ -3,7 +3,7 @@
 
 readonly FULL_PARTS=(
     long pauses shards simulation fuzz client kill cuts standby upgrade storage tier spool encryption timers jobs engine cluster faults
-    crowd access api answers operator page boards package rembus glommio kafka kernels
+    crowd access api answers operator page boards package rembus glommio kafka kernels loadgen
 )
 
 # The releases that a cluster can be upgraded from, and be taken back to. The first has no Kafka port.
@@ -78,6 +78,8 @@ kafka       all tests of the Kafka port, with 14 published clients against the l
             needs Go 1.21 or newer (within an hour, and some more to install the clients and build the releases once)
 kernels     the broker in qemu on Debian 12's Linux 6.1 and 6.12, with eight cores: where its threads run, freezes under load,
             and power cuts on ext4 and XFS. QUEEN_KERNELS adds packages or .deb files. Also a start under valgrind
+loadgen     loadgen on three secured brokers, on Apache Kafka and on JetStream: through a kill, and a ramp on each with their plot;
+            needs Go (a quarter of an hour)
 LIST
 }
 
@@ -291,8 +293,15 @@ full_operator() {
     need_packages man-db zsh fish
     build_older "${RELEASES[0]}"
     build_all
-    QUEEN_OLDER_BIN="$TARGET/older/${RELEASES[0]}/queen" python_tests -n 2 tests/python/operator/test_{command*,loadgen,slow}.py \
+    QUEEN_OLDER_BIN="$TARGET/older/${RELEASES[0]}/queen" python_tests -n 2 tests/python/operator/test_{command*,slow}.py \
         tests/python/storage/test_restore.py
+}
+
+full_loadgen() {
+    need_packages redis-server
+    cargo build -p queen -p loadgen --release
+    QUEEN_BIN="$TARGET/release/queen" python_tests tests/python/operator/test_loadgen*.py
+    perf/capacity --broker "$TARGET/release/queen" --loadgen "$TARGET/release/loadgen" --p99 250ms --duration 3s
 }
 
 full_page() {

@@ -40,13 +40,13 @@ use clap::Parser;
 use hdrhistogram::Histogram;
 use queen_runtime::DriverChoice;
 
+pub use self::settings::Settings;
 use self::{
     args::{Cli, Command, PlotArgs, RunArgs, SlaArgs, WatchArgs},
     error::CliError,
     limits::Verdict,
     measure::{Interrupt, Watch, measure},
     report::Report,
-    settings::Settings,
     words::Keyword,
 };
 use crate::plan::{Pacing, Scenario};

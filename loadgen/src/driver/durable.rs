@@ -272,7 +272,7 @@ mod tests {
             message("\"ab\""),
             message("\"cd\""),
             OwnedEvent::Answered(0),
-            OwnedEvent::Refused("store_unavailable".into()),
+            OwnedEvent::Unavailable("store_unavailable".into()),
             OwnedEvent::Refused("http_5xx".into()),
         ];
         assert_decodes(asked, input.as_bytes(), &expected);

@@ -94,7 +94,9 @@ fn join_chunks(input: &[u8], body: &mut Vec<u8>) -> Result<Option<usize>, Protoc
             return skip_trailer(input, at);
         }
         let size = usize::try_from(size).map_err(|_| ProtocolError)?;
-        let Some(end) = at.checked_add(size).filter(|end| end + 2 <= input.len()) else { return Ok(None) };
+        let Some(end) = at.checked_add(size).filter(|end| end.saturating_add(2) <= input.len()) else {
+            return Ok(None);
+        };
         if &input[end..end + 2] != b"\r\n" {
             return Err(ProtocolError);
         }

@@ -400,7 +400,7 @@ mod tests {
         let input = response(503, "<html>");
         queen
             .decode(input.as_bytes(), &mut |event| match event {
-                Event::Refused { code } => codes.push(code.to_owned()),
+                Event::Unavailable { code } => codes.push(code.to_owned()),
                 other => panic!("{other:?}"),
             })
             .unwrap();

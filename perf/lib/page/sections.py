@@ -319,7 +319,7 @@ def the_rest(_: Results) -> Blocks:
     | many partitions, timers or delayed retries, the start of a large store | `perf/partitions`, `perf/timers`, `perf/retries`, `perf/start` |
     | more neighbours, also on PostgreSQL and beside Apache Kafka | `perf/neighbours` |
     | the dashboard's cost | `perf/pages` |
-    | your own broker and load | [`loadgen`](internals/measuring.md) |
+    | your own broker and load | [`loadgen`](operate/loadgen.md) |
     """
 
 

@@ -83,7 +83,7 @@ def page(results: Results) -> Iterator[str]:
     - A busy shard also serves connections, which more shards would share. So its cores are rather too few.
     - The mesh has no peers here. It carries hints and no messages.
 
-    To keep a latency SLA, stay below half of such a rate, and measure your own load with [`loadgen`](../internals/measuring.md).
+    To keep a latency SLA, stay below half of such a rate, and measure your own load with [`loadgen`](loadgen.md).
     The [live page](page.md) shows the load of each shard and role.
 
     ## Beyond that
