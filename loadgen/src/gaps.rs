@@ -66,6 +66,11 @@ impl Gaps {
         self.note(partition, served_ns.max(wanted_ns)..now_ns);
     }
 
+    /// Notes that a worker is busy with a partition's jobs until then.
+    pub fn extend_service(&self, partition: usize, until_ns: u64) {
+        self.states[partition].served_ns.fetch_max(until_ns, Relaxed);
+    }
+
     fn note(&self, partition: usize, gap_ns: Range<u64>) {
         let gap_ns = gap_ns.start.max(self.measured_from_ns.load(Relaxed))..gap_ns.end;
         let length_ns = gap_ns.end.saturating_sub(gap_ns.start);
@@ -115,6 +120,15 @@ mod tests {
         }
         gaps.serve(0, 1, 400, 401);
         assert_eq!(gaps.longest(900), Some((1, 200..401)));
+    }
+
+    #[test]
+    fn the_time_that_a_job_takes_is_not_a_gap() {
+        let gaps = begun(1);
+        gaps.serve(0, 0, 200, 201);
+        gaps.extend_service(0, 500);
+        gaps.serve(0, 0, 200, 502);
+        assert_eq!(gaps.longest(900), Some((0, 500..502)));
     }
 
     #[test]

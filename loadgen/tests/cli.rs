@@ -142,6 +142,8 @@ fn an_error_names_the_invalid_flag() {
         ("push --target http://127.0.0.1:1/queue", ["--target", "http://127.0.0.1:6632"]),
         ("push --server-pid 4294967295", ["--server-pid 4294967295", "no such process"]),
         ("push --target 127.0.0.1:1,nats://127.0.0.1:1", ["--target", "same scheme"]),
+        ("push --target redis://127.0.0.1:1 --driver durable", ["--target", "--driver"]),
+        ("push --target nats://127.0.0.1:1 --driver queen", ["--target", "--driver"]),
         ("push --work 1ms", ["--work", "jobs"]),
         ("push --replicas 3", ["--replicas", "Kafka"]),
         ("push --user a", ["--user", "API key"]),

@@ -27,6 +27,8 @@ enum Fault {
     Drop,
     /// A retry is stored again, although it has the same id.
     IgnoreIds,
+    /// The ack of the last job is refused, and the job does not come again.
+    ForgetJob,
 }
 
 #[derive(Default)]
@@ -59,7 +61,8 @@ impl Cluster {
             self.pop(target.contains("consumerGroup="))
         } else if target.contains("/ack") {
             self.acked.insert(body["acknowledgments"][0]["transactionId"].clone());
-            (json!([{"success": true}]), self.acked.len())
+            let is_refused = self.fault == Fault::ForgetJob && self.acked.len() as u64 == MESSAGES;
+            (json!([{"success": !is_refused}]), self.acked.len())
         } else {
             (json!({}), 0)
         };
@@ -155,6 +158,12 @@ fn such_a_message_is_also_missed_by_a_reader_and_by_workers() {
     for scenario in ["scenario = 'durable-push'", "scenario = 'jobs'"] {
         assert_eq!(faults_and_tolerated(scenario, "/push", Fault::Drop), (ONE_LOST, NONE), "{scenario}");
     }
+}
+
+#[test]
+#[ignore = "takes long: ./test --all"]
+fn a_job_whose_first_ack_is_refused_has_to_come_again() {
+    assert_eq!(faults_and_tolerated("scenario = 'jobs'", "/push", Fault::ForgetJob), (ONE_LOST, NONE));
 }
 
 #[test]

@@ -4,15 +4,21 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Outcome;
+use crate::{
+    Outcome, Plan,
+    plan::{DriverKind, Scenario},
+};
 
 /// An executor that is busier than this is saturated.
 const BUSY_SHARE_MAX: f64 = 0.9;
 
+/// Jobs queue up for workers that are busier than this.
+const WORK_SHARE_MAX: f64 = 0.7;
+
 /// Any timer is late by a part of this.
 const TIMER_WAIT_MAX: Duration = Duration::from_millis(1);
 
-/// What has held requests back before they reached the broker.
+/// What has held requests back on the side of the load generator.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Bottleneck {
@@ -20,17 +26,24 @@ pub enum Bottleneck {
     Generator,
     /// All of its connections were waiting for answers.
     Connections,
+    /// The workers of `jobs` were busy.
+    Workers,
 }
 
 impl Bottleneck {
     /// A wait counts if it is half of the mean latency or more.
-    pub fn of(outcome: &Outcome) -> Option<Self> {
+    pub fn of(plan: &Plan, outcome: &Outcome) -> Option<Self> {
         let strain = &outcome.strain;
         let mean = |wait: Duration| wait.div_f64(strain.requests.max(1) as f64);
         let half = Duration::from_nanos(outcome.latency_ns.mean() as u64 / 2);
         // More connections do not help against a broker that is away.
         let has_failures = !outcome.retries.is_empty() || outcome.errors.contains_key("not_connected");
-        if strain.busy_share > BUSY_SHARE_MAX || mean(strain.timer_wait) > half.max(TIMER_WAIT_MAX) {
+        let leases_max = if plan.driver == DriverKind::Durable { plan.queues * plan.partitions } else { usize::MAX };
+        let workers = plan.connections.max(plan.queues).min(leases_max);
+        let work_share = plan.work.div_duration_f64(outcome.measured) * outcome.done as f64 / workers as f64;
+        if plan.scenario == Scenario::Jobs && work_share > WORK_SHARE_MAX {
+            Some(Self::Workers)
+        } else if strain.busy_share > BUSY_SHARE_MAX || mean(strain.timer_wait) > half.max(TIMER_WAIT_MAX) {
             Some(Self::Generator)
         } else {
             (!has_failures && (outcome.unsent > 0 || mean(strain.connection_wait) > half)).then_some(Self::Connections)
@@ -41,6 +54,7 @@ impl Bottleneck {
     pub fn advice(self) -> &'static str {
         match self {
             Self::Generator => "the generator was the limit: it lacked CPU time. Give it cores of its own with --cpus",
+            Self::Workers => "the workers were the limit: they were mostly busy. Raise --connections and --partitions",
             Self::Connections => {
                 "the connections were the limit: requests waited for a free one. Raise --connections, --pairs or --depth; \
                  if that does not help, the broker is saturated or has stalled"
@@ -54,12 +68,25 @@ mod tests {
     use super::*;
     use crate::{cli::report::example_outcome, outcome::Strain};
 
+    fn plan(text: &str) -> Plan {
+        toml::from_str::<crate::cli::Settings>(text).unwrap().plan().unwrap()
+    }
+
+    #[test]
+    fn too_few_workers_or_partitions_are_named() {
+        let of = |more| Bottleneck::of(&plan(&format!("scenario = 'jobs'\nwork = '40ms'\n{more}")), &example_outcome());
+        assert_eq!(
+            [of(""), of("connections = 2"), of("partitions = 2")],
+            [None, Some(Bottleneck::Workers), Some(Bottleneck::Workers)]
+        );
+    }
+
     #[test]
     fn a_saturated_executor_or_a_long_wait_before_sending_is_named() {
         let of = |busy_share, timer_wait_ms, connection_wait_ms| {
             let [timer_wait, connection_wait] = [timer_wait_ms, connection_wait_ms].map(Duration::from_millis);
             let strain = Strain { requests: 1, connection_wait, timer_wait, busy_share };
-            Bottleneck::of(&Outcome { strain, ..example_outcome() })
+            Bottleneck::of(&plan("scenario = 'push'"), &Outcome { strain, ..example_outcome() })
         };
         assert_eq!(of(0.5, 2, 2), None);
         assert_eq!(of(0.5, 0, 3), Some(Bottleneck::Connections));

@@ -116,6 +116,8 @@ impl Limits {
         // A run that was interrupted in its warm-up has measured nothing, which is no failure of the server.
         let no_messages = (report.samples() == 0 && !report.interrupted).then_some(if report.rate_per_s > 0.0 {
             Failure::Backlogged
+        } else if report.plan.prefill > 0 && report.duration_s == 0.0 {
+            Failure::PrefillUsedUp
         } else {
             Failure::NoMessages
         });
@@ -242,6 +244,8 @@ pub enum Failure {
     NoMessages,
     /// All that arrived was due in the warm-up.
     Backlogged,
+    /// The warm-up has popped all messages.
+    PrefillUsedUp,
 }
 
 impl Failure {
@@ -266,6 +270,7 @@ impl fmt::Display for Failure {
                 "{name} has a limit but could not be measured: pass --server-pid, or run on the machine of the server"
             ),
             Self::NoMessages => f.write_str("no messages arrived in the measured part"),
+            Self::PrefillUsedUp => f.write_str("no messages arrived after the warm-up: raise --prefill"),
             Self::Backlogged => f.write_str("only the backlog of the warm-up was served, so no latency was measured"),
         }
     }

@@ -87,7 +87,7 @@ pub fn ramp(
 ) -> Result<(Report, Histogram<u64>, Verdict), CliError> {
     let mut search = Search { rate: first_per_s, passed: None, failed: None };
     let mut steps = Vec::new();
-    let mut best = None;
+    let (mut best, mut harm) = (None, Vec::new());
     // A lower bound on the rate is for the result. At a step it would send the search the wrong way.
     let step_limits = Limits { rate: None, ..limits.clone() };
     loop {
@@ -95,7 +95,10 @@ pub fn ramp(
         let (report, latency_ns) = measure(&at_rate(plan, rate_per_s), watch)?;
         let stopped = report.interrupted;
         let mut verdict = step_limits.verdict(allowed_failures, &report);
-        verdict.0.extend(not_reached(&report));
+        verdict.0.extend(not_reached(&report).filter(|_| !stopped));
+        // No load excuses that.
+        let is_harm = |failure: &&Failure| matches!(failure, Failure::Count { name: "lost" | "corrupted", .. });
+        harm.extend(verdict.0.iter().filter(is_harm).filter(|_| plan.driver.is_on_disk()).cloned());
         let held = verdict.passed() && !stopped;
         let failures: Vec<_> = verdict.0.iter().map(ToString::to_string).collect();
         eprintln!("{}", step_text(rate_per_s, held, &failures, &report));
@@ -115,6 +118,10 @@ pub fn ramp(
         }
     }
     let (mut report, latency_ns, mut verdict) = best.expect("the first rate was tried");
+    if verdict.passed() {
+        verdict.0 = harm;
+    }
+    report.interrupted |= watch.interrupt.signal().is_some();
     verdict.0.extend(Failure::rate_under("rate", report.rate_per_s, limits.rate));
     report.ramp = steps;
     Ok((report, latency_ns, verdict))
@@ -131,10 +138,18 @@ fn at_rate(plan: &Plan, per_s: f64) -> Plan {
 
 /// The failure of a step that has fallen behind what was due. Random arrivals make that differ from the nominal rate.
 fn not_reached(report: &Report) -> Option<Failure> {
-    // With consumer groups, more is received than sent.
-    let due = report.due.max(report.received) as f64;
-    // The last requests are still under way at the end, however fast the broker is.
-    let under_way = (2 * report.plan.batch) as f64;
+    let (nominal_per_s, batch) = (report.plan.rate_per_s.unwrap_or(0.0), report.plan.batch as f64);
+    let due = if report.scenario == "parked" {
+        // It ends when each queue has its message, and counts no more. Arrivals vary by the square root of their number.
+        let nominal = nominal_per_s * report.duration_s;
+        nominal - 3.0 * nominal.sqrt()
+    } else {
+        // With consumer groups, more is received than sent.
+        report.due.max(report.received) as f64
+    };
+    // The last requests are under way at the end, and a short warm-up does not make up for them.
+    let shortest_s = report.percentiles.first().map_or(0.0, |point| point.us / 1e6);
+    let under_way = 2.0 * batch + nominal_per_s * (shortest_s - report.plan.warmup_s).max(0.0);
     let least_per_s = (due * REACHED_SHARE - under_way) / report.duration_s.max(f64::MIN_POSITIVE);
     Failure::rate_under("reached rate", report.rate_per_s, Some(least_per_s))
 }
@@ -196,6 +211,7 @@ mod tests {
     fn a_step_is_held_against_what_was_due_and_not_against_its_nominal_rate() {
         let step = |due, rate_per_s| Report { due, received: due, rate_per_s, ..crate::cli::report::example() };
         assert!(not_reached(&step(80, 40.0)).is_none());
+        assert!(not_reached(&Report { scenario: "parked".into(), ..step(20, 10.0) }).is_some());
         assert!(not_reached(&step(120, 50.0)).is_some());
     }
 

@@ -237,7 +237,7 @@ impl Report {
             driver: plan.driver.keyword().into(),
             target: plan.urls(),
             storage: if plan.driver.is_on_disk() { "disk" } else { "memory" }.into(),
-            limited_by: Bottleneck::of(outcome),
+            limited_by: Bottleneck::of(plan, outcome),
             pacing: match plan.pacing {
                 Pacing::Open { arrivals, .. } => format!("open-{}", arrivals.keyword()),
                 Pacing::Closed => "closed".into(),

@@ -112,12 +112,12 @@ pub fn headline(report: &Report) -> String {
         ("queues", plan.queues),
         ("partitions", plan.partitions),
         ("across", plan.across),
-        ("replicas", plan.replicas.unwrap_or(1)),
     ] {
         if number > 1 {
             let _ = write!(shape, ", {name} {number}");
         }
     }
+    shape.extend(plan.replicas.map(|replicas| format!(", replicas {replicas}")));
     format!("{scenario}{style} · {driver} at {target} · {} · {shape} · {} bytes", report.pacing_text(), plan.size)
 }
 

@@ -91,7 +91,14 @@ fn resolve(
     let &(_, of_scheme, port) = SCHEMES.iter().chain(&TLS_SCHEMES).find(|(known, ..)| *known == scheme).ok_or_else(|| {
         invalid("a target must begin with http://, https://, kafka://, kafka+tls://, ws://, wss://, unix://, nats://, nats+tls://, redis:// or rediss://")
     })?;
-    let driver = driver.unwrap_or(of_scheme);
+    let driver = match (of_scheme, driver.unwrap_or(of_scheme)) {
+        (DriverKind::Nats, DriverKind::Durable | DriverKind::JetStream) => DriverKind::JetStream,
+        // Another driver would send Queen's token there.
+        (DriverKind::Nats | DriverKind::Redis, driver) if driver != of_scheme => {
+            return Err(invalid("this scheme does not fit --driver: leave that out"));
+        }
+        (_, driver) => driver,
+    };
     let authority = rest.strip_suffix('/').unwrap_or(rest);
     if authority.is_empty() || authority.contains('/') {
         return Err(invalid(FORM));

@@ -35,6 +35,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How long it may take to reopen a link.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a call may take in a cluster. One that has died with its worker holds up its requester until then.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// One connection of a run.
 pub(super) struct Connection {
     local: Rc<Local>,
@@ -215,6 +218,9 @@ impl Connection {
         match &self.routes[link].state {
             State::Opening(_) => None,
             State::Open(open) if open.is_in_handshake => Some(open.opened_ns + timeout_ns),
+            State::Open(_) if core.plan.is_cluster() && !self.role.retries() => {
+                self.role.deadline_ns(nanos(CALL_TIMEOUT))
+            }
             State::Open(_) => self.role.deadline_ns(timeout_ns),
         }
     }

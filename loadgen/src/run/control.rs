@@ -181,6 +181,9 @@ impl Failure {
             Self::Garbled => format!("the server at {url} does not speak {protocol}: check --target and --driver"),
             Self::Refused(code) => match denial::of_code(plan, url, code) {
                 Some(text) => return RunError::Denied(text),
+                None if ["replica", "REPLICATION", "peers"].iter().any(|word| code.contains(word)) => {
+                    format!("{url} refused {} replicas with {code:?}: lower --replicas", plan.replicas())
+                }
                 None => format!(
                     "{url} refused to prepare the run with {code:?}: check --driver, and see the log of the broker"
                 ),

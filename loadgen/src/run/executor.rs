@@ -45,6 +45,9 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The limit of that wait, while messages keep arriving.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// A failover explains the messages that go missing until this long after its last failure.
+const FAILOVER_MARGIN: Duration = Duration::from_secs(1);
+
 /// Everything that an executor needs to start.
 pub(super) struct Setup {
     pub(super) executor: usize,
@@ -217,6 +220,7 @@ async fn supervise(local: &Rc<Local>, shared: &Shared, flows: &[Arc<Flow>], time
     let mut drain = Drain::default();
     let is_parked = flows.iter().any(|flow| flow.kind == FlowKind::Parked);
     let (mut is_exhausted, mut leader_changes, mut busy) = (false, 0, BusyMeter::Waiting);
+    let mut failover_noted_ns = 0;
     for check in 0_u32.. {
         sleep(CHECK_INTERVAL).await;
         {
@@ -231,6 +235,10 @@ async fn supervise(local: &Rc<Local>, shared: &Shared, flows: &[Arc<Flow>], time
             }
             if check.is_multiple_of(CHECKS_PER_REPORT) {
                 shared.publish(core.executor, core.recorder.totals());
+                if shared.failover_ns().is_some_and(|at_ns| failover_noted_ns < at_ns + nanos(FAILOVER_MARGIN)) {
+                    flows.iter().for_each(|flow| flow.note_failover());
+                    failover_noted_ns = core.now_ns;
+                }
             }
             if is_parked && !is_exhausted && core.now_ns >= timeline.begin_ns {
                 is_exhausted = core.is_exhausted() && core.has_sent_all();

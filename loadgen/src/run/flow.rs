@@ -30,6 +30,8 @@ pub(super) struct Flow {
     pub(super) gaps: Gaps,
     /// The most messages that pops may have taken whose answers never came.
     unanswered_pops: AtomicU64,
+    /// How many messages were missing soon after the last failover.
+    missing_after_failover: AtomicU64,
     /// How many messages were put into its queues to be popped, and how many were popped.
     filled: AtomicU64,
     popped: AtomicU64,
@@ -117,6 +119,7 @@ impl Flow {
             ledger,
             gaps: Gaps::new(queues * partitions, if kind == FlowKind::FanOut { plan.groups } else { 1 }),
             unanswered_pops: AtomicU64::new(0),
+            missing_after_failover: AtomicU64::new(0),
             filled: AtomicU64::new(0),
             popped: AtomicU64::new(0),
             found_empty_ns: AtomicU64::new(0),
@@ -221,6 +224,14 @@ impl Flow {
 
     pub(super) fn unanswered_pops(&self) -> u64 {
         self.unanswered_pops.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn note_failover(&self) {
+        self.missing_after_failover.store(self.ledger.missing(), Ordering::Relaxed);
+    }
+
+    pub(super) fn missing_after_failover(&self) -> u64 {
+        self.missing_after_failover.load(Ordering::Relaxed)
     }
 
     pub(super) fn note_filled(&self, messages: u64) {

@@ -1,6 +1,6 @@
 //! Decides which findings of a run are faults, and which ones its protocol allows after a failure.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc, thread, time::Duration};
 
 use super::{
     control::{Control, Failure},
@@ -11,8 +11,18 @@ use crate::{Plan, driver::Source, outcome::Findings, payload, plan::DriverKind};
 /// The maximum number of messages in a pop that searches a queue, and of partitions that they come from.
 const SEARCH_BATCH: usize = 1_000;
 
-/// Returns the faults, and what is tolerated. The queues must still exist.
-pub(super) fn findings(plan: &Plan, flows: &[Arc<Flow>], has_failed_over: bool) -> (Findings, Findings) {
+/// How often such a search is tried, and the pause before each further attempt.
+const SEARCH_ATTEMPTS: usize = 5;
+const SEARCH_PAUSE: Duration = Duration::from_secs(1);
+
+/// Returns the faults, and what is tolerated. The queues must still exist. A search in them that fails is added to
+/// `errors`.
+pub(super) fn findings(
+    plan: &Plan,
+    flows: &[Arc<Flow>],
+    has_failed_over: bool,
+    errors: &mut BTreeMap<String, u64>,
+) -> (Findings, Findings) {
     let (mut faults, mut tolerated) = (Findings::default(), Findings::default());
     for flow in flows {
         let (mut found, mut allowed) = (flow.ledger.findings(), flow.ledger.repeated_by_retries());
@@ -25,10 +35,10 @@ pub(super) fn findings(plan: &Plan, flows: &[Arc<Flow>], has_failed_over: bool) 
             DriverKind::Kafka => 0,
             // A pop without a lease delivers at most once. But the broker must still have the message.
             DriverKind::Durable | DriverKind::JetStream if flow.unanswered_pops() > 0 => {
-                missing_but_stored(plan, flow).unwrap_or(0).min(flow.unanswered_pops()).min(found.lost)
+                missing_but_stored(plan, flow, errors).min(flow.unanswered_pops()).min(found.lost)
             }
             // Messages in memory end with their broker.
-            driver if has_failed_over && !driver.is_on_disk() => found.lost,
+            driver if !driver.is_on_disk() => found.lost.min(flow.missing_after_failover()),
             _ => 0,
         };
         found.lost -= allowed.lost;
@@ -42,9 +52,24 @@ pub(super) fn findings(plan: &Plan, flows: &[Arc<Flow>], has_failed_over: bool) 
     (faults, tolerated)
 }
 
+fn missing_but_stored(plan: &Plan, flow: &Flow, errors: &mut BTreeMap<String, u64>) -> u64 {
+    let mut count = 0;
+    for attempt in 1..=SEARCH_ATTEMPTS {
+        match search(plan, flow, &mut count) {
+            Ok(()) => break,
+            Err(_) if attempt < SEARCH_ATTEMPTS => thread::sleep(SEARCH_PAUSE),
+            Err(failure) => {
+                let code = if let Failure::Refused(code) = &failure { code } else { "no answer" };
+                errors.insert(format!("cannot check whether the lost messages are still stored ({code})"), 1);
+            }
+        }
+    }
+    count
+}
+
 /// Reads a flow's queues with a new consumer group, and counts the messages there that are missing in the ledger.
-fn missing_but_stored(plan: &Plan, flow: &Flow) -> Result<u64, Failure> {
-    let (mut control, mut count) = (Control::open_any(plan)?, 0);
+fn search(plan: &Plan, flow: &Flow, count: &mut u64) -> Result<(), Failure> {
+    let mut control = Control::open_any(plan)?;
     for queue in &flow.queues {
         let partitions_max = flow.partitions.min(SEARCH_BATCH);
         let source = Source { queue, partitions: flow.partitions, partitions_max, group: Some(plan.groups) };
@@ -54,11 +79,11 @@ fn missing_but_stored(plan: &Plan, flow: &Flow) -> Result<u64, Failure> {
             let on_message = |message: &[u8]| {
                 has_more = true;
                 if let Some(header) = payload::parse(message).ok().filter(|header| header.run == flow.run) {
-                    count += flow.ledger.take_missing(header.producer as usize, header.key as usize, header.sequence);
+                    *count += flow.ledger.take_missing(header.producer as usize, header.key as usize, header.sequence);
                 }
             };
             control.ask_for_messages(|driver, out| driver.pop(source, SEARCH_BATCH, 0, out), on_message)?;
         }
     }
-    Ok(count)
+    Ok(())
 }

@@ -178,7 +178,9 @@ impl Running {
     /// [`RunError`].
     pub fn join(self) -> Result<Outcome, RunError> {
         let ends: Vec<_> = self.executors.into_iter().map(JoinHandle::join).collect();
-        let (findings, tolerated) = judge::findings(&self.plan, &self.flows, self.shared.failover_ns().is_some());
+        let mut totals = self.shared.totals();
+        let (findings, tolerated) =
+            judge::findings(&self.plan, &self.flows, self.shared.failover_ns().is_some(), &mut totals.errors);
         let left_behind = setup::clean_up(&self.plan, &self.flows);
         let denied = self.shared.denial().and_then(|code| denial::of_code(&self.plan, &self.plan.urls(), code));
         let denied = denied.map(|text| RunError::Denied(format!("the run was ended early: {text}")));
@@ -187,7 +189,6 @@ impl Running {
         {
             return Err(error.and(left_behind));
         }
-        let totals = self.shared.totals();
         Ok(Outcome {
             measured: self.shared.measured().unwrap_or_default(),
             sent: totals.sent,

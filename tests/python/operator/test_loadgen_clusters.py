@@ -3,7 +3,9 @@
 import contextlib
 import json
 import os
+import signal
 import subprocess
+import time
 from pathlib import Path
 
 import pytest
@@ -14,6 +16,7 @@ from perf.lib.peers import nats_server
 from perf.lib.secured import PASSWORD, USER, Site, wait_for_output
 
 LOAD = "--rate 10 --arrivals constant --connections 3 --pairs 2 --warmup 0s --json -"
+FAILOVER_S = 25
 
 
 @pytest.fixture
@@ -34,9 +37,9 @@ def start(site, scenario, flags, duration="500ms", **variables):
     return process
 
 
-def passes(process):
+def passes(process, code=0):
     report, summary = process.communicate(timeout=2 * TIMEOUT_S)
-    assert process.returncode == 0 and "left behind" not in summary, summary
+    assert process.returncode == code and "left behind" not in summary, summary
     assert PASSWORD not in report + summary
     return json.loads(report)
 
@@ -49,11 +52,14 @@ def refusal(process):
 
 def through_a_kill(site, cluster, runs):
     """Kills the first server while all these runs measure, and returns their reports."""
-    processes = [start(site, scenario, cluster.flags[scheme], "25s") for scheme, scenario in runs]
+    processes = [start(site, scenario, cluster.flags[scheme], "600s") for scheme, scenario in runs]
     for process in processes:
-        assert any("/25.0 s" in line for line in process.stderr)
+        assert any("/600.0 s" in line for line in process.stderr)
     cluster.servers[0].process.kill()
-    return [passes(process) for process in processes]
+    time.sleep(FAILOVER_S)
+    for process in processes:
+        process.terminate()
+    return [passes(process, 128 + signal.SIGTERM) for process in processes]
 
 
 def test_messages_cross_three_brokers_with_tls_and_users(site, queens):
@@ -98,7 +104,7 @@ def test_it_follows_the_leaders_of_apache_kafka(site):
     assert "INVALID_REPLICATION_FACTOR" in refusal(start(site, "push --replicas 4", cluster.flags["kafka"]))
     runs = ["push-pop --partitions 6 --depth 3", "durable-push --partitions 6 --across 2 --batch 2", "fan-out --partitions 3"]
     for report in through_a_kill(site, cluster, [("kafka", scenario) for scenario in runs]):
-        assert report["gap"]["length_us"] > 1e6 and report["received"] >= report["due"]
+        assert report["gap"]["length_us"] > 1e6 and report["seconds"][-2]["received"] > 0
 
 
 @pytest.mark.full

@@ -20,6 +20,8 @@ pub(super) struct JobWorker {
     receipts: Batch,
     /// When it has worked on all of them, or has paused long enough after a refusal.
     free_at_ns: u64,
+    /// Whether an ack for them may have succeeded without an answer.
+    is_ack_in_doubt: bool,
     /// The request in flight, and when it was sent.
     request: Option<(Request, u64)>,
 }
@@ -35,7 +37,16 @@ const REFUSAL_PAUSE_NS: u64 = 1_000_000;
 impl JobWorker {
     pub(super) fn new(flow: usize, slot: usize, queue: usize, core: &Core) -> Self {
         let flow = Arc::clone(&core.flows[flow]);
-        Self { flow, slot, queue, jobs: Vec::new(), receipts: Batch::default(), free_at_ns: 0, request: None }
+        Self {
+            flow,
+            slot,
+            queue,
+            jobs: Vec::new(),
+            receipts: Batch::default(),
+            free_at_ns: 0,
+            is_ack_in_doubt: false,
+            request: None,
+        }
     }
 
     fn on_acked(&mut self, core: &mut Core) {
@@ -49,10 +60,10 @@ impl JobWorker {
         }
     }
 
-    /// The jobs come again, unless an earlier attempt to acknowledge them has succeeded.
+    /// The jobs have to come again, unless an earlier attempt to acknowledge them has succeeded.
     fn give_up(&mut self) {
         self.receipts.clear();
-        for job in self.jobs.drain(..) {
+        for job in self.jobs.drain(..).filter(|_| self.is_ack_in_doubt) {
             self.flow.ledger.mark_unconfirmed(job.producer as usize, job.key as usize, job.sequence, 1);
         }
     }
@@ -62,9 +73,12 @@ impl Role for JobWorker {
     fn on_event(&mut self, event: Event<'_>, core: &mut Core) {
         match event {
             Event::Message { payload, reply_to: Some(receipt) } => {
-                self.jobs.extend(verified_header(payload, &self.flow));
                 self.receipts.add(|out| out.extend_from_slice(receipt));
                 self.free_at_ns = self.free_at_ns.max(core.now_ns).saturating_add(nanos(core.plan.work));
+                let Some(job) = verified_header(payload, &self.flow) else { return };
+                self.flow.gaps.serve(0, job.key as usize, job.due_ns, core.now_ns);
+                self.flow.gaps.extend_service(job.key as usize, self.free_at_ns);
+                self.jobs.push(job);
             }
             Event::Message { reply_to: None, .. } => core.recorder.failed("no_lease", core.now_ns, 1),
             Event::Answered { .. } => match self.request.take() {
@@ -75,6 +89,7 @@ impl Role for JobWorker {
             Event::Refused { code } | Event::Unavailable { code } => {
                 let was_ack = matches!(self.request.take(), Some((Request::Ack, _)));
                 if was_ack {
+                    self.is_ack_in_doubt |= matches!(event, Event::Unavailable { .. });
                     self.give_up();
                 }
                 if was_ack && core.shared.failover_ns().is_some() {
@@ -97,6 +112,7 @@ impl Role for JobWorker {
         } else if self.receipts.is_empty() {
             let (queue, partitions) = (&self.flow.queues[self.queue], self.flow.partitions);
             driver.pop(Source { queue, partitions, partitions_max: 1, group: None }, core.plan.batch, POP_WAIT_MS, out);
+            self.is_ack_in_doubt = false;
             self.request = Some((Request::Pop, core.now_ns));
         } else {
             driver.ack(&self.receipts, out);
@@ -106,6 +122,7 @@ impl Role for JobWorker {
 
     /// It keeps its jobs, and acknowledges them on the next link.
     fn on_loss(&mut self, _loss: &Loss, _core: &mut Core) -> u64 {
+        self.is_ack_in_doubt |= matches!(self.request, Some((Request::Ack, _)));
         u64::from(self.request.take().is_some())
     }
 

@@ -138,7 +138,7 @@ impl Role for Popper {
                 if let Some(pop) = pop.as_ref().filter(|_| is_empty) {
                     self.flow.note_empty(pop.sent_ns);
                 }
-                if let Some(pop) = pop.as_ref().filter(|_| self.is_paced) {
+                if let Some(pop) = pop.as_ref().filter(|_| self.is_paced && !is_empty) {
                     self.flow.gaps.serve(0, self.queue * self.flow.partitions, pop.due_ns, core.now_ns);
                 }
                 let is_pop = pop.is_some();

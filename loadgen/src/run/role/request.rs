@@ -137,13 +137,13 @@ impl Role for Requester {
         }
     }
 
-    fn on_loss(&mut self, loss: &Loss, _core: &mut Core) -> u64 {
+    fn on_loss(&mut self, loss: &Loss, core: &mut Core) -> u64 {
         let state = std::mem::replace(&mut self.state, RequestState::Idle);
         match (state, loss) {
             (RequestState::Idle, _) => return 0,
             // The broker accepted the request and answered everything else. So the reply is missing, and counts as lost
             // unless it arrives later.
-            (RequestState::Pushed | RequestState::Popping, Loss::Timeout | Loss::End) => {}
+            (RequestState::Pushed | RequestState::Popping, Loss::Timeout | Loss::End) if !core.plan.is_cluster() => {}
             // The reply may have been sent to the lost connection, or the request may never have arrived.
             _ => self.requests.mark_unconfirmed(&self.current),
         }
