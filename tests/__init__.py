@@ -1,0 +1,1 @@
+"""Makes this folder win over the package `tests` that a published client installs."""
