@@ -293,11 +293,15 @@ fn unmask(payload: &mut [u8], mask: [u8; 4]) {
     if mask == [0; 4] {
         return;
     }
-    let mut chunks = payload.chunks_exact_mut(4);
-    for chunk in &mut chunks {
-        chunk.iter_mut().zip(mask).for_each(|(byte, mask)| *byte ^= mask);
+    // A loop over bytes would take a fifth of a small publication's time.
+    let word_mask = u64::from(u32::from_ne_bytes(mask)) * 0x1_0000_0001;
+    let (words, rest) = payload.as_chunks_mut();
+    for word in words {
+        *word = (u64::from_ne_bytes(*word) ^ word_mask).to_ne_bytes();
     }
-    chunks.into_remainder().iter_mut().zip(mask).for_each(|(byte, mask)| *byte ^= mask);
+    for (at, byte) in rest.iter_mut().enumerate() {
+        *byte ^= mask[at % 4];
+    }
 }
 
 /// Appends a frame with a whole message, or a control frame. A client has to choose a random mask for each; a server has
@@ -360,6 +364,15 @@ mod tests {
             assert!(rest.len() < 140, "only a head or a control frame is kept outside");
         }
         Ok(events)
+    }
+
+    #[test]
+    fn a_mask_repeats_over_a_payload_of_any_length() {
+        for length in 0..40 {
+            let mut payload = vec![0xf0; length];
+            unmask(&mut payload, [1, 2, 3, 4]);
+            assert_eq!(payload, [0xf1, 0xf2, 0xf3, 0xf4].repeat(10)[..length]);
+        }
     }
 
     #[test]

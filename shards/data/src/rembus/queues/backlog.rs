@@ -76,7 +76,7 @@ impl Backlogs {
 
     /// Whether a publication to this topic waits.
     pub(in crate::rembus) fn have(&self, tenant: TenantId, topic: &str) -> bool {
-        self.0.iter().any(|backlog| backlog.has(tenant, topic))
+        self.0.iter().any(|backlog| !backlog.counts.borrow().is_empty() && backlog.has(tenant, topic))
     }
 }
 
