@@ -57,6 +57,7 @@ blocked_threads() {
 
 exec </dev/ttyS1 >/dev/ttyS1 2>&1
 stty raw -echo
-while printf '\n@status %d\n' $? && read -r line; do
+# The shell's own `read` fails if a child stops or ends meanwhile.
+while printf '\n@status %d\n' $? && line=$(head -n 1); do
     eval "$line" </dev/null
 done
