@@ -50,7 +50,8 @@ class Data:
         site.wait_until_moved()
         wire, api = replace(node, older, QUEEN_TIER_AFTER_S=NEVER_S)
         node.fill(APART, "apart")
-        assert site.number("SELECT count(*) FROM @segment WHERE holder > 0") == len(APART)
+        # With the journal, rows follow the answer.
+        eventually("the rows", lambda: site.number("SELECT count(*) FROM @segment WHERE holder > 0") == len(APART))
         node.fill([Record(b"%d" % number, b"key %d" % (number % 2)) for number in range(6)], "compacted", EAGER)
         eventually("compaction", lambda: list(read(wire, "compacted")) == [4, 5])
         for queue in "secret", "later":
