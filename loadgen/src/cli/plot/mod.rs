@@ -94,7 +94,10 @@ fn draw(text: &mut String, reports: &[(String, Report)]) -> DrawResult {
     root.fill(&WHITE)?;
     let root = root.margin(12, 12, 12, 12);
     let (heading, charts) = root.split_vertically(44);
-    heading.draw_text(&title(reports), &(FONT, 17).into_text_style(&heading).color(&INK), (8, 6))?;
+    let title = title(reports);
+    // A letter is about half as wide as the font is high.
+    let title_size = (2 * SIZE.0 / title.chars().count().max(1) as u32).min(17);
+    heading.draw_text(&title, &(FONT, title_size).into_text_style(&heading).color(&INK), (8, 6))?;
     heading.draw_text(&subtitle(reports), &(FONT, 13).into_text_style(&heading).color(&INK.mix(0.7)), (8, 27))?;
     let (top, charts) = charts.split_vertically(ramp_height);
     rate_chart(&top, reports)?;
