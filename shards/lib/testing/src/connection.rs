@@ -101,7 +101,7 @@ impl Connection {
         while self.unread.len() < length {
             self.read_more()?;
         }
-        response.body = self.unread.drain(..length).collect();
+        response.body = self.unread.drain(..length).as_slice().to_vec();
         Ok(response)
     }
 
