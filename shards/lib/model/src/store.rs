@@ -140,7 +140,7 @@ pub enum Load {
         limit: u32,
     },
     /// The indexes of the segments that begin below `below`, newest first, down to and including the first one with a
-    /// timestamp before `since_us`; at most 10,000. If there are fewer and none is that old, there is no older segment:
+    /// timestamp before `since_us`. A store bounds its memory by ending sooner, but not before the second row:
     /// [`Loaded::Indexes`].
     Indexes {
         /// The partition.

@@ -29,3 +29,6 @@ pub mod retention;
 pub mod tier;
 pub mod traces;
 pub mod transaction_row;
+
+/// A [load of indexes](queen_model::store::Load::Indexes) ends with the row at which its hashes reach this size.
+pub const INDEX_PAGE_BYTES: usize = 2 << 20;

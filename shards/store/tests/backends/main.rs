@@ -88,6 +88,7 @@ on_both! {
         load::{
             segments_start_at_the_offset_and_end_at_the_byte_limit,
             indexes_go_from_the_newest_down_to_the_first_that_is_too_old,
+            a_page_of_indexes_is_bounded_in_bytes_but_has_two_rows,
             an_offset_is_found_by_time,
             partitions_and_cursors_come_in_pages,
             queues_are_discovered_by_namespace_and_task,

@@ -141,7 +141,7 @@ impl<T: Copy> Log<T> {
                 return;
             }
             // The index in memory has dropped the segments in between.
-            (probe.below, probe.from) = (from, from);
+            (probe.below, probe.from, probe.before_us) = (from, from, i64::MAX);
             probe.hits.clear();
             return;
         }
@@ -159,7 +159,9 @@ impl<T: Copy> Log<T> {
         }
         let unpacked: Vec<Vec<u64>> =
             rows.iter().map(|row| super::dedup::unpack(layout::hashes_in(&row.hashes))).collect();
-        let complete = rows.last().is_none_or(|oldest| oldest.stamp_us >= since_us && rows.len() < INDEX_ROWS_MAX);
+        // A page may end after any row but its first.
+        let is_first_of_log = |oldest: &IndexRow| rows.len() == 1 || oldest.base <= self.cache[key].log_start;
+        let complete = rows.last().is_none_or(|oldest| oldest.stamp_us >= since_us && is_first_of_log(oldest));
         // The oldest row only tells how old the segments before the others are, unless it is the first of the log.
         let searched = if complete { rows.len() } else { rows.len().saturating_sub(1) };
         let (from, before_us) = match (complete, searched) {
@@ -199,9 +201,6 @@ impl<T: Copy> Log<T> {
         }
     }
 }
-
-/// Maximum number of rows that a store returns for [`Load::Indexes`].
-const INDEX_ROWS_MAX: usize = 10_000;
 
 fn at_if_within(segment: &Segment, offset: u64, since_us: i64, counts: impl Fn(i64) -> bool) -> Option<Lookup> {
     let stamp_us = segment.stamp_at(offset);

@@ -186,12 +186,17 @@ const TAILS: Sql = Sql {
     types: &[Type::UUID, Type::INT8],
 };
 const INDEXES: Sql = Sql {
-    text: "SELECT base, next, stamp_us, hashes FROM queen.segment
-        WHERE partition_id = $1 AND base < $3 AND base >= coalesce((
-            SELECT s.base FROM queen.segment s WHERE s.partition_id = $1 AND s.base < $3 AND s.stamp_us < $2
-            ORDER BY s.base DESC LIMIT 1), 0)
-        ORDER BY base DESC LIMIT 10000",
-    types: &[Type::UUID, Type::INT8, Type::INT8],
+    text: "SELECT base, next, stamp_us, hashes FROM (
+        SELECT s.*, row_number() OVER newest AS place, sum(octet_length(s.hashes)) OVER newest AS up_to
+        FROM (
+            SELECT base, next, stamp_us, hashes FROM queen.segment
+            WHERE partition_id = $1 AND base < $3 AND base >= coalesce((
+                SELECT s.base FROM queen.segment s WHERE s.partition_id = $1 AND s.base < $3 AND s.stamp_us < $2
+                ORDER BY s.base DESC LIMIT 1), 0)
+            ORDER BY base DESC LIMIT 10000) s
+        WINDOW newest AS (ORDER BY s.base DESC)) s
+        WHERE place <= 2 OR up_to - octet_length(hashes) < $4 ORDER BY base DESC",
+    types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8],
 };
 
 /// Runs any load but that of [`segments`].
@@ -256,9 +261,10 @@ pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             Loaded::Cursor(session.first(&CURSOR, &[&Id(*partition), &&**group], |row| values::cursor(row, 0)).await?)
         }
         Load::Segments { .. } => unreachable!("they may need the bucket"),
-        Load::Indexes { partition, since_us, below } => Loaded::Indexes(
-            session.rows(&INDEXES, &[&Id(*partition), since_us, &below.cast_signed()], values::index).await?,
-        ),
+        Load::Indexes { partition, since_us, below } => {
+            let (below, bytes) = (below.cast_signed(), queen_storage::INDEX_PAGE_BYTES as i64);
+            Loaded::Indexes(session.rows(&INDEXES, &[&Id(*partition), since_us, &below, &bytes], values::index).await?)
+        }
         Load::Tails { partition, below } => {
             Loaded::Tails(session.rows(&TAILS, &[&Id(*partition), &below.cast_signed()], |row| get(row, 0)).await?)
         }

@@ -156,12 +156,13 @@ fn indexes(connection: &Connection, partition: Uuid, since_us: i64, below: u64) 
         "SELECT base, next, stamp_us, hashes FROM segment WHERE partition_id = ?1 AND base < ?2 ORDER BY base DESC",
     )?;
     let mut rows = statement.query(params![partition.0, below.cast_signed()])?;
-    let mut indexes = Vec::new();
+    let (mut indexes, mut bytes) = (Vec::new(), 0);
     while indexes.len() < INDEXES_MAX
         && let Some(row) = rows.next()?
     {
         let index = columns::index(row)?;
-        let last = index.stamp_us < since_us;
+        bytes += index.hashes.len();
+        let last = index.stamp_us < since_us || bytes >= queen_storage::INDEX_PAGE_BYTES && !indexes.is_empty();
         indexes.push(index);
         if last {
             break;

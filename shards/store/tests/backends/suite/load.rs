@@ -64,6 +64,19 @@ pub async fn indexes_go_from_the_newest_down_to_the_first_that_is_too_old(rig: &
     assert_eq!(bases(0, 0).await, [0; 0]);
 }
 
+pub async fn a_page_of_indexes_is_bounded_in_bytes_but_has_two_rows(rig: &Rig) {
+    let partition = rig.partition("q").await;
+    for (at, bytes) in (0..).zip([8, 8, 2 << 20, 8, 8]) {
+        let append = Append { hashes: vec![1; bytes], ..append(&partition, at, at + 1) };
+        rig.commit(Batch { appends: vec![append], ..Batch::default() }).await;
+    }
+    for (below, bases) in [(5, &[4, 3, 2][..]), (3, &[2, 1])] {
+        let loaded = rig.load(Load::Indexes { partition: partition.id, since_us: 0, below }).await;
+        let Loaded::Indexes(rows) = loaded else { panic!("{loaded:?}") };
+        assert_eq!(rows.iter().map(|row| row.base).collect::<Vec<_>>(), bases);
+    }
+}
+
 pub async fn an_offset_is_found_by_time(rig: &Rig) {
     let (partition, stamps) = ten_segments(rig).await;
     let offset = async |stamp_us| match rig.load(Load::OffsetAt { partition: partition.id, stamp_us }).await {

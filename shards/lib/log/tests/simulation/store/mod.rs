@@ -285,7 +285,8 @@ impl Store {
                         stamp_us: row.stamp_us,
                         hashes: row.hashes.clone(),
                     });
-                    if row.stamp_us < *since_us {
+                    // Short pages, so that searches take several.
+                    if row.stamp_us < *since_us || rows.len() == 4 {
                         break;
                     }
                 }
