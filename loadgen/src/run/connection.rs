@@ -46,6 +46,8 @@ pub(super) struct Connection {
     client: Client,
     role: Box<dyn Role>,
     routes: Vec<Route>,
+    /// The link after the one that has sent last. It goes first, so that all get due requests.
+    next_link: usize,
 }
 
 /// A link, or the attempt to open it.
@@ -89,7 +91,7 @@ impl Connection {
         let route =
             |(broker, socket)| Route { broker, pause: PAUSE_MIN, state: State::Opening(Box::pin(ready(Some(socket)))) };
         let routes = sockets.into_iter().map(route).collect();
-        Self { local: Rc::clone(local), slot, notify: Rc::clone(&own.notify), client, role, routes }
+        Self { local: Rc::clone(local), slot, notify: Rc::clone(&own.notify), client, role, routes, next_link: 0 }
     }
 
     /// Works until it is cancelled.
@@ -125,7 +127,7 @@ impl Connection {
             core.set_now(monotonic_ns());
         }
         let has_timed_out = std::mem::take(&mut core.slots[self.slot].timed_out);
-        for link in 0..self.routes.len() {
+        for link in (self.next_link..self.routes.len()).chain(0..self.next_link) {
             self.role.select_link(link);
             if has_timed_out && self.deadline_ns(link, core).is_some_and(|deadline_ns| deadline_ns <= core.now_ns) {
                 self.on_loss(link, &Loss::Timeout, core);
@@ -133,6 +135,9 @@ impl Connection {
             let State::Open(open) = &mut self.routes[link].state else { continue };
             if !open.is_in_handshake {
                 self.role.send(&mut *open.driver, &mut open.out, core);
+            }
+            if !open.out.is_empty() {
+                self.next_link = link + 1;
             }
             if open.write().is_err() {
                 self.on_loss(link, &Loss::Disconnected, core);

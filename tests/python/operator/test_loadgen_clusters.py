@@ -41,6 +41,7 @@ def passes(process, code=0):
     report, summary = process.communicate(timeout=2 * TIMEOUT_S)
     assert process.returncode == code and "left behind" not in summary, summary
     assert PASSWORD not in report + summary
+    print(summary)
     return json.loads(report)
 
 
@@ -90,7 +91,8 @@ def test_a_refusal_names_the_right_that_is_missing(site, start_node, scheme):
 
 @pytest.mark.full
 def test_runs_go_on_when_a_broker_is_killed(site, queens):
-    eventually("three nodes", lambda: passes(start(site, "push", queens.flags["kafka"]))["plan"]["replicas"] == 3)
+    only_first = [flag.split(",")[0] for flag in queens.flags["kafka"]]
+    eventually("the first node to list all three", lambda: passes(start(site, "push", only_first))["plan"]["replicas"] == 3)
     runs = [("https", "push-pop --partitions 24"), ("kafka", "push-pop --partitions 24")]
     runs += [("https", scenario) for scenario in ("push-pop --driver durable", "durable-push", "jobs")]
     for report in through_a_kill(site, queens, runs)[:2]:
