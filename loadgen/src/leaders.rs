@@ -55,6 +55,11 @@ impl Leaders {
         leaders.filter(move |(_, leader)| leader.load(Ordering::Relaxed) == broker).map(|(partition, _)| partition)
     }
 
+    /// Whether a broker leads any partition.
+    pub(crate) fn includes(&self, broker: usize) -> bool {
+        self.topics.keys().any(|topic| self.led_by(topic, broker).next().is_some())
+    }
+
     /// How often a leader has changed.
     pub(crate) fn changes(&self) -> u64 {
         self.changes.load(Ordering::Acquire)

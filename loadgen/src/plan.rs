@@ -91,6 +91,11 @@ impl Plan {
         self.brokers().len() > 1
     }
 
+    /// Whether messages have ids, by which the broker knows a retry.
+    pub(crate) fn has_ids(&self) -> bool {
+        self.is_cluster() && matches!(self.driver, DriverKind::Durable | DriverKind::JetStream)
+    }
+
     /// The targets as the user wrote them.
     #[must_use]
     pub fn urls(&self) -> String {
@@ -181,6 +186,18 @@ impl DriverKind {
     #[must_use]
     pub fn is_on_disk(self) -> bool {
         matches!(self, Self::Durable | Self::Kafka | Self::JetStream)
+    }
+
+    /// Whether a queue has a number of replicas.
+    #[must_use]
+    pub fn has_replicas(self) -> bool {
+        matches!(self, Self::Kafka | Self::JetStream)
+    }
+
+    /// Whether a consumer has one request at a time. A fetch needs the offsets from the last one, and the messages of two
+    /// pulls cannot be told apart.
+    pub(crate) fn pops_serially(self) -> bool {
+        matches!(self, Self::Kafka | Self::JetStream)
     }
 
     /// Whether the server sends a line in plain text before the handshake of TLS.

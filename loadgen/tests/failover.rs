@@ -1,4 +1,4 @@
-//! Runs the load generator against three mock brokers over one log, of which one dies in mid-run.
+//! Runs the load generator against three mock brokers that share a log. One of them dies during the run.
 
 use std::{
     collections::{HashMap, HashSet},

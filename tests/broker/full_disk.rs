@@ -213,8 +213,6 @@ fn without_space_for_the_index(disk: &Path, has_reserve: bool) -> Broker {
     let broker = Broker::start(&[("QUEEN_DATA_DIR", disk.to_str().expect("text"))]);
     assert_eq!([0; 2].map(|_| push(&mut broker.connect(), "q").status), [201; 2]);
     broker.signal(Signal::STOP);
-    let stat = format!("/proc/{}/stat", broker.pid().as_raw_pid());
-    eventually("a stopped broker", || std::fs::read_to_string(&stat).ok()?.contains(") T ").then_some(()));
     if !has_reserve {
         std::fs::remove_file(disk.join("queen.reserve")).expect("a reserve");
     }

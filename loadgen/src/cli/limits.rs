@@ -249,6 +249,11 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// Whether it is this check that has failed.
+    pub fn is_of(&self, check: Check) -> bool {
+        matches!(self, Self::Count { name, .. } if *name == check.keyword())
+    }
+
     /// The failure of a rate, if it is below its limit.
     pub fn rate_under(name: &'static str, per_s: f64, limit: Option<f64>) -> Option<Self> {
         Metric { name, unit: units::rate, measured: Some(per_s), side: Side::Floor }.violation(limit)

@@ -10,7 +10,7 @@ use super::{
     measure::{Watch, measure},
     report::{Latency, Report},
     units,
-    words::AllowedFailures,
+    words::{AllowedFailures, Check},
 };
 use crate::{Plan, plan::Pacing};
 
@@ -97,7 +97,7 @@ pub fn ramp(
         let mut verdict = step_limits.verdict(allowed_failures, &report);
         verdict.0.extend(not_reached(&report).filter(|_| !stopped));
         // No load excuses that.
-        let is_harm = |failure: &&Failure| matches!(failure, Failure::Count { name: "lost" | "corrupted", .. });
+        let is_harm = |failure: &&Failure| failure.is_of(Check::Lost) || failure.is_of(Check::Corrupted);
         harm.extend(verdict.0.iter().filter(is_harm).filter(|_| plan.driver.is_on_disk()).cloned());
         let held = verdict.passed() && !stopped;
         let failures: Vec<_> = verdict.0.iter().map(ToString::to_string).collect();

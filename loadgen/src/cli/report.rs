@@ -16,7 +16,7 @@ use super::{
 use crate::{
     Outcome, Plan,
     outcome::Second as MeasuredSecond,
-    plan::{Arrivals, DriverKind, Pacing, Scenario, Size, Spread},
+    plan::{Arrivals, Pacing, Scenario, Size, Spread},
 };
 
 /// A report, as in its JSON file. Counts cover the measured part, except `lost`, `duplicated`, `reordered` and
@@ -356,7 +356,7 @@ impl Parameters {
                 Size::Uniform { min, max } => format!("{min}-{max}"),
                 Size::File(path) => format!("@{}", path.display()),
             },
-            replicas: matches!(plan.driver, DriverKind::Kafka | DriverKind::JetStream).then(|| plan.replicas()),
+            replicas: plan.driver.has_replicas().then(|| plan.replicas()),
             work_s: (plan.scenario == Scenario::Jobs).then_some(plan.work.as_secs_f64()),
             seed: plan.seed,
             cpus: plan.cpus.clone(),

@@ -55,7 +55,7 @@ impl Durable {
     }
 
     pub(super) fn with_options_of(self, plan: &Plan) -> Self {
-        Self { has_ids: plan.is_cluster(), lease: plan.lease(), ..self }
+        Self { has_ids: plan.has_ids(), lease: plan.lease(), ..self }
     }
 
     fn send_without_body(&mut self, method_and_path: &str, out: &mut Vec<u8>) -> AnswerCount {

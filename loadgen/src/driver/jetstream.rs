@@ -53,7 +53,7 @@ struct Operation {
 impl JetStream {
     pub(super) fn new(session: Session, plan: &Plan) -> Self {
         let operations = Operations { inbox: format!("_INBOX.{}.", nonce()), pending: VecDeque::new(), first: 0 };
-        Self { session, operations, replicas: plan.replicas(), has_ids: plan.is_cluster(), lease: plan.lease() }
+        Self { session, operations, replicas: plan.replicas(), has_ids: plan.has_ids(), lease: plan.lease() }
     }
 
     fn append_request(&self, subject: &[u8], body: &[u8], out: &mut Vec<u8>) {

@@ -203,7 +203,9 @@ impl Connection {
         } else {
             core.recorder.failed(loss.code(), core.now_ns, requests);
         }
-        if plan.is_cluster() {
+        // A failover is over once the dead broker leads nothing, although the attempts to reach it go on.
+        let is_over = *loss == Loss::NotConnected && plan.leaders.as_ref().is_some_and(|it| !it.includes(route.broker));
+        if plan.is_cluster() && !is_over {
             core.shared.note_failover(core.now_ns);
         }
         if plan.leaders.is_none() {

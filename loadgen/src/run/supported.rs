@@ -55,7 +55,7 @@ pub(super) fn check(plan: &Plan) -> Result<(), RunError> {
     if !plan.topic_configs.0.is_empty() && plan.driver != DriverKind::Kafka {
         return refuse("only Kafka has topic configs: use a kafka:// target, or leave out --topic-configs".into());
     }
-    if plan.replicas.is_some() && !matches!(plan.driver, DriverKind::Kafka | DriverKind::JetStream) {
+    if plan.replicas.is_some() && !plan.driver.has_replicas() {
         return refuse("only Kafka's topics and JetStream's streams have replicas: leave out --replicas".into());
     }
     if plan.prefill > 0 && plan.scenario == Scenario::Jobs {
@@ -84,7 +84,7 @@ pub(super) fn check(plan: &Plan) -> Result<(), RunError> {
             Scenario::Pop | Scenario::RequestReply | Scenario::Churn | Scenario::Parked | Scenario::Mixed,
             _,
         ) => refuse("Kafka and JetStream run only push, push-pop, fan-out and the durable scenarios".into()),
-        (DriverKind::Kafka | DriverKind::JetStream, Scenario::DurablePop, _) if plan.depth > 1 => {
+        (driver, Scenario::DurablePop, _) if driver.pops_serially() && plan.depth > 1 => {
             refuse("a consumer of Kafka or JetStream has one request at a time: use --depth 1".into())
         }
         (DriverKind::Nats, Scenario::Pop, _) => {

@@ -173,10 +173,8 @@ impl Role for Popper {
             partitions_max: flow.partitions_per_pop(),
             group: self.group,
         };
-        // A second parked pop on this connection would only wait behind the first one. A fetch needs the offsets from
-        // the last one, and the messages of two pulls cannot be told apart.
-        let is_serial = matches!(core.plan.driver, DriverKind::Kafka | DriverKind::JetStream);
-        let depth = if flow.kind == FlowKind::Parked || is_serial { 1 } else { core.plan.depth };
+        // A second parked pop on this connection would only wait behind the first one.
+        let depth = if flow.kind == FlowKind::Parked || core.plan.driver.pops_serially() { 1 } else { core.plan.depth };
         while self.in_flight.len() < depth {
             let due_ns = match self.is_paced {
                 true => match core.take(self.pacer, self.slot) {

@@ -6,7 +6,6 @@ use super::Loss;
 use crate::{
     driver::{Batch, Destination, Driver},
     payload::Header,
-    plan::DriverKind,
     random::Random,
     run::{
         core::Core,
@@ -166,11 +165,10 @@ impl Producer {
             pushes.append(&mut self.unsent);
         }
         let count = pushes.len() as u64;
-        let has_ids = matches!(core.plan.driver, DriverKind::Durable | DriverKind::JetStream);
         for push in pushes.into_iter().rev() {
             if core.plan.is_cluster() && *loss != Loss::End {
                 for part in &push.parts {
-                    flow.ledger.record_retry(self.id, part.key, part.numbers.clone(), !has_ids);
+                    flow.ledger.record_retry(self.id, part.key, part.numbers.clone(), !core.plan.has_ids());
                 }
                 self.unsent.push_front(push);
             } else {
