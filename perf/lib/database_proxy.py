@@ -29,7 +29,7 @@ class DatabaseProxy:
         self._thread = threading.Thread(target=self._run, args=[listener], daemon=True)
         self._thread.start()
 
-    def __enter__(self) -> DatabaseProxy:
+    def __enter__(self) -> DatabaseProxy:  # noqa: PYI034 - Scripts import this on Python 3.9, which has no Self.
         return self
 
     def __exit__(self, *_: object) -> None:

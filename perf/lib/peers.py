@@ -172,13 +172,17 @@ def postgres_programs():
     raise Failed("cannot find PostgreSQL's initdb; run: apt-get install postgresql")
 
 
+def postgres_user():
+    """PostgreSQL refuses to run as root, so root starts it as the user that the Debian package creates."""
+    return "postgres" if os.geteuid() == 0 else None
+
+
 class Postgres:
     """A private PostgreSQL cluster. It listens only on a socket in its own directory, syncs each commit, and is deleted
     at the end."""
 
     def __init__(self):
-        # PostgreSQL refuses to run as root, so root starts it as the user that the Debian package creates.
-        self.user = "postgres" if os.geteuid() == 0 else None
+        self.user = postgres_user()
         self.databases = 0
         programs = postgres_programs()
         with contextlib.ExitStack() as undo:

@@ -57,12 +57,8 @@ class Site:
         return server
 
     def ports(self) -> list[int]:
-        """One for each server. A socket that does not listen keeps other programs from getting it first."""
-        holders = [self.running.enter_context(socket.socket()) for _ in range(SIZE)]
-        for holder in holders:
-            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            holder.bind((HOST, 0))
-        return [holder.getsockname()[1] for holder in holders]
+        """One for each server."""
+        return [reserved_port(self.running) for _ in range(SIZE)]
 
     def targets(self, scheme: str, ports: list[int]) -> list[str]:
         return ["--target", ",".join(f"{scheme}://{HOST}:{port}" for port in ports), "--ca-file", str(self.ca)]
@@ -162,6 +158,14 @@ class Site:
         health = ["curl", "-sf", "--fail-early", *(f"http://{HOST}:{port}/healthz" for port in monitors)]
         wait_for(servers, lambda _: subprocess.run(health, capture_output=True, check=False).returncode == 0)
         return Cluster(servers, {"nats": self.targets("nats+tls", clients) + self.login})
+
+
+def reserved_port(running: contextlib.ExitStack) -> int:
+    """A port for a server. A socket that does not listen keeps other programs from getting it first."""
+    holder = running.enter_context(socket.socket())
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    holder.bind((HOST, 0))
+    return int(holder.getsockname()[1])
 
 
 def wait_for(servers: list[Child], is_ready: Callable[[Child], bool]) -> None:

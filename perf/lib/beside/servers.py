@@ -21,7 +21,7 @@ from typing import Any
 
 from .. import apache_kafka, broker, children, kafka_servers, peers
 from ..children import HOST, Failed
-from ..cluster import SECRET
+from ..cluster.brokers import SECRET
 from ..disk import DISK
 from . import http
 from .link import TIMEOUT_S, Link

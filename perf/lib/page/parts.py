@@ -15,8 +15,7 @@ PARTS = {
     "sizing": "sizing --broker {broker} --loadgen {loadgen} --rounds {rounds} --seconds {seconds}",
     "rembus": PINNED + " --seconds {seconds} --peers rembus --only rembus-calls-16,rembus-publications-10",
     "edge": "edge --broker {broker} --rounds {rounds} --seconds {whole_seconds}",
-    "cluster": "cluster --broker {broker} --loadgen {loadgen} --rounds {rounds} --seconds {whole_seconds}",
-    "mesh": "mesh --broker {broker} --rounds 7 --limit-ms inf",
+    "cluster": "cluster --broker {broker} --loadgen {loadgen} --rounds {rounds} --seconds {seconds} --only mesh --allow-misses",
     # These come last, because the disk may stay busy after them.
     "durable": FREE + " --seconds {seconds} --only durable-push,durable-batches,durable-pop,durable-pipe,"
     "durable-keys,durable-transactions,durable-many-across",

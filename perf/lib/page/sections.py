@@ -5,6 +5,8 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from ..cluster import record
+from ..cluster.tables.mesh import MESSAGE_BYTES, MOVED_MESSAGES
 from .chart import Panel
 from .figures import Figure, Unit, factor, megabytes, micros, millis, number, seconds, size, table
 from .results import Results
@@ -273,30 +275,29 @@ def tls_and_tokens(results: Results) -> Blocks:
 
 
 def several_brokers(results: Results) -> Blocks:
-    cluster, delays_ms = results.parts["cluster"], results.parts["mesh"]["delays_ms"]
-    right, wrong = (Figure([pair[at] for pair in cluster["round_trip_us"]["pairs"]]) for at in ("right", "wrong"))
-    moved, failover = cluster["hand_over"], Figure(cluster["served_after_a_death_s"])
+    found = record.parse(results.parts["cluster"])
+    right, wrong, _ = (Figure(figure.rounds) for figure in found["mesh/forwarding/queen"].figures)
+    took, longest = found["mesh/hand-over/queen"].figures
+    wakes = found["mesh/wakes/queen"].figures
     yield """
     ## Several brokers
 
-    Two brokers on one machine. A network adds its round trips.
+    Two brokers on one machine. A network adds its round trips. See also [failures in a cluster](operate/cluster-failures.md).
     """
     rows = (
         ("median of request and reply, 1 pair, at the broker that owns the queue", right.text(micros)),
         ("the same at the other broker", wrong.text(micros)),
-        (f"a stopping broker hands over {size(moved['bytes'])}", seconds(moved["took_s"])),
-        ("longest push and pop of a moving partition meanwhile", millis(moved["probes"]["moving"]["longest_ms"])),
-        ("failover after a kill, which waits for `QUEEN_EPHEMERAL_MEMBER_TTL_MS`", failover.text(seconds)),
+        (f"a stopping broker hands over {size(MOVED_MESSAGES * MESSAGE_BYTES)}", seconds(took.value)),
+        ("longest push and pop of a moving partition meanwhile", millis(longest.value)),
     )
     yield table(["ephemeral queues", "time"], rows)
     yield """
     For durable queues, the time counts from the response to a push until a waiting pop has the message. It is negative if the
     pop's response comes first. The other broker reads the message from PostgreSQL, after a hint from the mesh or else at its next poll.
     """
-    places = {"at the same broker": "one broker", "at the other broker": "mesh", "there, without the mesh": "no mesh"}
     yield table(
-        ["the pop waits", "median", f"longest of {len(delays_ms['mesh'])}"],
-        ([label, millis(Figure(delays_ms[at]).median), millis(max(delays_ms[at]))] for label, at in places.items()),
+        ["the pop waits", "median", f"longest of {len(wakes[0].rounds)}"],
+        ([wake.name, millis(wake.value), millis(max(wake.rounds))] for wake in wakes),
     )
 
 

@@ -59,7 +59,6 @@ def sample():
         **{part: compared(part) for part, command in PARTS.items() if command.startswith("compare ")},
         "kafka": {"kafka": "4.0.0", "machine": {"cores": 2}, "rows": rows},
         "edge": {"rounds": [dict.fromkeys(("push", "push-batch", "connect"), edges)]},
-        "mesh": {"delays_ms": {"mesh": [3, 4, 9], "no mesh": [300, 400, 500], "one broker": [-0.1, 0, 1]}},
         "sizing": {"threads_us": {load: [{"queen-data-0": 2, "queen-data-1": 5, "queen-store": 3}] for load in LOADS}},
         "neighbours": {
             "has_real_time": True,
@@ -69,9 +68,8 @@ def sample():
             ],
         },
         "cluster": {
-            "round_trip_us": {"pairs": [{"right": 100, "wrong": 200}]},
-            "hand_over": {"bytes": 2e8, "took_s": 0.5, "probes": {"moving": {"longest_ms": 50}}},
-            "served_after_a_death_s": [4],
+            f"mesh/{row}/queen": {"version": "", "machine": "", "figures": [{"name": "a", "value": 4, "rounds": [3, 4, 9]}] * count}
+            for row, count in (("forwarding", 3), ("hand-over", 2), ("wakes", 3))
         },
     }
     return Results(SETUP, parts)
@@ -197,13 +195,13 @@ class Runs(unittest.TestCase):
         self.assertEqual(results.load(self.directory).setup.commit, "fedc")
 
     def test_mixed_results_are_not_rendered(self):
-        results.keep(self.directory, "mesh", dataclasses.replace(SETUP, commit="fedc"), "old")
-        with self.assertRaisesRegex(Failed, "mesh has commit fedc"):
+        results.keep(self.directory, "edge", dataclasses.replace(SETUP, commit="fedc"), "old")
+        with self.assertRaisesRegex(Failed, "edge has commit fedc"):
             results.load(self.directory)
 
     def test_a_damaged_result_is_named(self):
-        results.path(self.directory, "mesh").write_text("{")
-        with self.assertRaisesRegex(Failed, "mesh.json is damaged"):
+        results.path(self.directory, "edge").write_text("{")
+        with self.assertRaisesRegex(Failed, "edge.json is damaged"):
             results.load(self.directory)
 
     def test_a_broker_with_uncommitted_changes_is_refused(self):

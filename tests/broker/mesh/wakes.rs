@@ -1,7 +1,7 @@
 //! A push at one broker wakes pops that wait at another.
 //!
 //! A waiting pop also polls the store, which cannot be switched off. So these tests count the frames. The simulation of
-//! `queen-log` shows that a frame ends a wait before the next poll, and perf/mesh measures the delay.
+//! `queen-log` shows that a frame ends a wait before the next poll, and perf/cluster measures the delay.
 
 use queen_wire::mesh::{Candidate, Message, Place};
 use serde_json::json;

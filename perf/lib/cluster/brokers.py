@@ -1,0 +1,105 @@
+"""Brokers of a cluster with default timings, and requests to them."""
+
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import json
+import re
+import signal
+from collections.abc import Sequence
+from typing import Any
+
+from ..broker import environment
+from ..children import HOST, Child, Failed
+from ..secured import reserved_port
+from .row import Bench
+
+SECRET = "known to all of them"
+
+
+class Broker:
+    """It keeps its ports when it starts again. `settings` may be changed before a start."""
+
+    def __init__(self, bench: Bench, number: int, settings: dict[str, str]) -> None:
+        self._bench, self.name = bench, f"queen-{number}"
+        self.port, self.mesh_port, self.kafka_port = (reserved_port(bench.running) for _ in range(3))
+        self.settings = {
+            "PORT": str(self.port),
+            "QUEEN_BIND_ADDR": HOST,
+            "QUEEN_DATA_DIR": str(bench.directory / str(self.port)),
+            "QUEEN_SERVER_ID": self.name,
+            "QUEEN_MESH_PORT": str(self.mesh_port),
+            "QUEEN_MESH_BIND_ADDR": HOST,
+            "QUEEN_SYNC_SECRET": SECRET,
+            # The brokers share their cores.
+            "QUEEN_SPIN_US": "0",
+            "LOG_LEVEL": "info",
+            **({"QUEEN_KAFKA_NODE_ID": str(number)} if "DATABASE_URL" in settings else {}),
+            **settings,
+        }
+
+    def list_peers(self, ports: Sequence[int]) -> None:
+        self.settings["QUEEN_MESH_PEERS"] = ",".join(f"{HOST}:{port}" for port in ports)
+
+    def start(self) -> None:
+        self.child = Child(self.name, [self._bench.broker, "--kafka", f"{HOST}:{self.kafka_port}"], environment(**self.settings))
+        self._bench.running.callback(self.child.stop, signal.SIGKILL)
+
+    def is_ready(self) -> bool:
+        return self.ask("/readyz")[0] == 200
+
+    def ask(self, path: str, body: object = None, timeout_s: float = 60) -> tuple[int, bytes]:
+        """A GET, or with a body a POST. A relative path is below /api/v1. The status is 0 if no response has come."""
+        target = path if path.startswith("/") else f"/api/v1/{path}"
+        with contextlib.closing(http.client.HTTPConnection(HOST, self.port, timeout=timeout_s)) as connection:
+            try:
+                connection.request("POST" if body else "GET", target, json.dumps(body) if body else None)
+                response = connection.getresponse()
+                return response.status, response.read()
+            except (OSError, http.client.HTTPException) as error:
+                return 0, repr(error).encode()
+
+    def call(self, path: str, body: object = None) -> Any:
+        """The JSON of a response that has to be a success."""
+        status, answer = self.ask(path, body)
+        if status // 100 != 2 or b'"success":false' in answer:
+            raise Failed(f"{path} at {self.name}: status {status}, {answer[:300]!r}")
+        return json.loads(answer or "{}")
+
+    def push(self, queue: str, partition: str = "Default") -> None:
+        self.call("push", {"items": [{"queue": queue, "partition": partition, "payload": 1}]})
+
+    def pop(self, queue: str, query: str = "") -> dict[str, str]:
+        """Pops a durable message, and returns the body of its ack."""
+        if not (messages := self.call(f"pop/queue/{queue}?batch=1&{query}").get("messages")):
+            raise Failed(f"a pop of {queue} at {self.name} has got no message")
+        return {name: messages[0][name] for name in ("transactionId", "partitionId", "leaseId")} | {"status": "completed"}
+
+    def metric(self, name: str) -> float:
+        """The sum over its labels."""
+        text = self.ask("/metrics/prometheus")[1].decode()
+        return sum(map(float, re.findall(rf"(?m)^{name}(?:{{.*}})? (\S+)$", text)))
+
+
+def planned(bench: Bench, count: int, **settings: str) -> list[Broker]:
+    """Brokers that have not started yet. As in the manual, all have the same list of peers."""
+    brokers = [Broker(bench, number + 1, settings) for number in range(count)]
+    if count > 1:
+        for broker in brokers:
+            broker.list_peers([peer.mesh_port for peer in brokers])
+    return brokers
+
+
+def started(brokers: list[Broker]) -> list[Broker]:
+    """Returns once all are ready, and those with a mesh know each other."""
+    for broker in brokers:
+        broker.start()
+    members = "members: " + ", ".join(broker.name for broker in brokers)
+    for broker in brokers:
+        broker.child.wait_until(broker.is_ready)
+        if len(brokers) > 1 and "QUEEN_SYNC_ENABLED" not in broker.settings:
+            broker.child.wait_until(lambda broker=broker: members in broker.child.output_text())
+    return brokers

@@ -1,0 +1,42 @@
+"""The file with the latest result of each row."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import pathlib
+from typing import Any
+
+from ..children import Failed
+from .row import Measured
+
+FILE_NAME = "cluster.json"
+
+
+@dataclasses.dataclass(frozen=True)
+class Result:
+    # Of the system that was measured.
+    version: str
+    machine: str
+    figures: list[Measured]
+    # Why the row did not get to its end.
+    error: str = ""
+
+
+def parse(rows: dict[str, Any]) -> dict[str, Result]:
+    return {key: Result(**row | {"figures": [Measured(**figure) for figure in row["figures"]]}) for key, row in rows.items()}
+
+
+def load(file: pathlib.Path) -> dict[str, Result]:
+    """The results by the keys of their rows."""
+    try:
+        return parse(json.loads(file.read_text())) if file.exists() else {}
+    except (ValueError, KeyError, TypeError, AttributeError) as error:
+        raise Failed(f"{file} is damaged ({error}); remove it") from error
+
+
+def keep(file: pathlib.Path, key: str, result: Result) -> None:
+    """Replaces the result of one row."""
+    rows = {name: dataclasses.asdict(row) for name, row in (load(file) | {key: result}).items()}
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_text(json.dumps(rows, indent=1) + "\n")

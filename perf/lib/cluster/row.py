@@ -1,0 +1,67 @@
+"""A row of a table: what it runs with, and the figures that it yields."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import pathlib
+from collections.abc import Callable, Iterator, Sequence
+
+from ..page.figures import number
+
+
+@dataclasses.dataclass(frozen=True)
+class Bench:
+    """What a row starts ends with `running`, and has its files in `directory`."""
+
+    running: contextlib.ExitStack
+    directory: pathlib.Path
+    broker: str
+    loadgen: str
+    rounds: int
+    seconds: float
+    patience_s: float
+
+
+@dataclasses.dataclass(frozen=True)
+class Measured:
+    """A figure, with the range in which it is wanted."""
+
+    name: str
+    value: float
+    unit: str = ""
+    at_most: float | None = None
+    at_least: float | None = None
+    # The wait was given up, so the real value is higher.
+    is_lower_bound: bool = False
+    # What the value is the median of.
+    rounds: Sequence[float] = ()
+    note: str = ""
+
+    @property
+    def is_missed(self) -> bool:
+        is_high = self.at_most is not None and (self.value > self.at_most or self.is_lower_bound)
+        return is_high or (self.at_least is not None and self.value < self.at_least)
+
+    def __str__(self) -> str:
+        limits = {"at most": self.at_most, "at least": self.at_least}
+        wanted = ", ".join(f"{word} {number(limit)}" for word, limit in limits.items() if limit is not None)
+        value = f"{'over ' if self.is_lower_bound else ''}{number(self.value)} {self.unit}"
+        return f"  {self.name:54} {value:14} {wanted:14} {'MISSED ' if self.is_missed else ''}{self.note}".rstrip()
+
+
+@dataclasses.dataclass(frozen=True)
+class Row:
+    table: str
+    name: str
+    title: str
+    measure: Callable[[Bench], Iterator[Measured]]
+    system: str = "queen"
+
+    @property
+    def key(self) -> str:
+        return f"{self.table}/{self.name}/{self.system}"
+
+    def matches(self, pattern: str) -> bool:
+        """A pattern has a table, a row or a system, or several of them with slashes."""
+        return set(pattern.split("/")) <= {self.table, self.name, self.system}
