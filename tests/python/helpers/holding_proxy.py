@@ -3,10 +3,13 @@
 import contextlib
 import socket
 import threading
+import time
 import urllib.parse
 
 # The message that ends a statement, and commits it outside of a transaction.
 SYNC = b"S\0\0\0\4"
+COMMIT = b"Q\0\0\0\x0bCOMMIT\0"
+PIECE_BYTES = 16_384
 
 
 class HoldingProxy:
@@ -16,10 +19,12 @@ class HoldingProxy:
         self.url = url.replace(f":{server.port}/", f":{self._listener.getsockname()[1]}/") + "?sslmode=disable"
         self.has_held, self._plan, self._sockets = threading.Event(), [], [self._listener]
         self._watched = {}
+        # The speed of each connection, if it is limited.
+        self.bytes_per_s = None
         threading.Thread(target=self._accept, daemon=True).start()
 
     def hold(self, marker, part):
-        """Holds the next connection that sends `marker`, from its `request`, its last `sync`, or its `answer` on."""
+        """Holds the next connection that sends `marker`, from its `request`, its last `sync`, its `commit`, or its `answer` on."""
         self._plan.append((marker, part))
 
     def watch(self, marker):
@@ -53,7 +58,11 @@ class HoldingProxy:
                     part = self._plan.pop()[1]
                     is_held.set()
                     self.has_held.set()
-                    data = {"request": b"", "sync": data.removesuffix(SYNC), "answer": data}[part]
+                    data = {"request": b"", "sync": data.removesuffix(SYNC), "commit": data.removesuffix(COMMIT), "answer": data}[part]
+                while self.bytes_per_s and len(data) > PIECE_BYTES:
+                    sink.sendall(data[:PIECE_BYTES])
+                    data = data[PIECE_BYTES:]
+                    time.sleep(PIECE_BYTES / self.bytes_per_s)
                 sink.sendall(data)
             if not is_held.is_set():
                 sink.shutdown(socket.SHUT_RDWR)

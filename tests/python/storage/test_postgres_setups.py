@@ -74,8 +74,48 @@ def test_a_partition_goes_on_when_a_proxy_holds_its_commit(tmp_path, request, ti
         started = time.monotonic()
         eventually("the held push", lambda: node.offer(item("held-for-good", transactionId="t")) in ("queued", "duplicate"))
         assert proxy.has_held.is_set() and node.offer(item("last")) == "queued"
-        assert time.monotonic() - started < 15 * time_factor
+        assert time.monotonic() - started < 2 * time_factor
         assert node.payloads() == ["first", "held-for-good", "last"]
+
+
+def put(node, key, value):
+    return node.send("PUT", f"kv/space/{key}", {"value": value, "forever": True})[0] == 200
+
+
+@pytest.mark.early
+def test_keys_go_on_when_another_broker_hangs_before_its_commit(tmp_path, database, time_factor):
+    with (
+        concurrent.futures.ThreadPoolExecutor() as pool,
+        contextlib.closing(HoldingProxy(database)) as proxy,
+        serving(tmp_path / "hung", proxy.url) as hung,
+        serving(tmp_path / "other", database) as other,
+    ):
+        assert put(hung, "key", 0) and put(other, "key", 1)
+        proxy.hold(b"held-for-good", "commit")
+        pool.submit(put, hung, "key", "held-for-good")
+        assert proxy.has_held.wait(TIMEOUT_S)
+        with hung.frozen():
+            started = time.monotonic()
+            eventually("the put", lambda: put(other, "key", 2))
+            assert time.monotonic() - started < 2 * time_factor
+
+
+@pytest.mark.early
+def test_a_large_commit_on_a_slow_link_is_ended_neither_by_its_broker_nor_by_one_that_waits(tmp_path, database, time_factor):
+    with (
+        concurrent.futures.ThreadPoolExecutor() as pool,
+        contextlib.closing(HoldingProxy(database)) as proxy,
+        serving(tmp_path / "far", proxy.url) as far,
+        serving(tmp_path / "other", database) as other,
+    ):
+        assert put(far, "key", 0) and put(other, "key", 1)
+        proxy.bytes_per_s = 28_000
+        large = pool.submit(put, far, "key", "x" * 60_000)
+        while not large.done():
+            put(other, "key", 2)
+        # On a machine that stalls, it may exceed the time that its size gives it.
+        assert sum("silent" in line for line in far.log + other.log) < time_factor
+        assert large.result()
 
 
 @pytest.mark.early

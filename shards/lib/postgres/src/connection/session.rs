@@ -26,7 +26,7 @@ use super::{
     encoding::UNENCODABLE_NAME,
     faults::{Faults, is_about_rows},
     settings::{BEGIN, SERVER_CHANGED},
-    silence::Progress,
+    silence::{BYTES_PER_CHECK, MARK_LARGE, Progress},
 };
 
 /// A statement, with the types of its parameters.
@@ -271,12 +271,26 @@ impl Session {
         &self,
         steps: &[(&Sql, &[&(dyn ToSql + Sync)])],
     ) -> Result<Vec<Vec<Row>>, QueryError> {
+        self.transaction_of(0, steps).await
+    }
+
+    /// The same for about this many bytes of parameters. If they are many, those who wait for its locks give them more time to
+    /// arrive before they [end it](super::silence).
+    ///
+    /// # Errors
+    /// As for [`transaction`](Self::transaction).
+    pub(crate) async fn transaction_of(
+        &self,
+        bytes: usize,
+        steps: &[(&Sql, &[&(dyn ToSql + Sync)])],
+    ) -> Result<Vec<Vec<Row>>, QueryError> {
         let _waiting = self.progress.wait();
         for (sql, _) in steps {
             self.prepared(sql).await.map_err(|error| self.query_error(&error))?;
         }
         let begin = self.begin.as_deref().unwrap_or(BEGIN);
-        let mut begin = pin!(self.batch(begin));
+        let marked = (bytes as u64 >= 2 * BYTES_PER_CHECK).then(|| format!("{begin}; {MARK_LARGE}"));
+        let mut begin = pin!(self.batch(marked.as_deref().unwrap_or(begin)));
         let mut queries: Vec<_> =
             steps.iter().map(|(sql, parameters)| (Box::pin(self.query(sql, parameters)), None)).collect();
         let mut commit = pin!(self.batch("COMMIT"));

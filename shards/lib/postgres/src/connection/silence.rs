@@ -6,6 +6,7 @@
 
 use std::{cell::Cell, rc::Rc};
 
+use futures_util::future::{try_join, try_join_all};
 use tokio_postgres::types::Type;
 
 use super::{
@@ -16,15 +17,25 @@ use crate::queries::values::get;
 
 const LOG_TARGET: &str = "queen_store::postgres::silence";
 
-/// For how many checks of the [watch](super::watch) a connection may be silent: five seconds. Checks are counted rather than
-/// time, so that a pause of this process or of the whole server does not count.
-const SILENT_CHECKS_MAX: u32 = 10;
+/// For how many checks of the [watch](super::watch) a connection may be silent: from 1.5 to 5 seconds. Checks are counted rather
+/// than time, so that a pause of this process or of the whole server does not count.
+const SILENT_CHECKS_MIN: u64 = 3;
+const SILENT_CHECKS_MAX: u64 = 10;
+
+/// It gets one more check for each this many bytes of its statements, which may still be in the buffers of a slow link.
+pub(super) const BYTES_PER_CHECK: u64 = 16 * 1024;
+
+/// The server is asked at this many checks in a row, so that an answer that has just left it has time to arrive.
+const ASKED_CHECKS: u64 = 2;
+
+/// Tells [`END_BLOCKERS`] that a transaction's statements may take long to arrive.
+pub(super) const MARK_LARGE: &str = "SELECT pg_advisory_xact_lock_shared(1366648190, 0)";
 
 /// Whether the server is working for this process. Behind a pooler the process is unknown, so any slow statement counts.
 const IS_WORKING: Sql = Sql {
     text: "SELECT EXISTS (SELECT FROM pg_stat_activity
         WHERE datname = current_database() AND usename = session_user AND wait_event_type IS DISTINCT FROM 'Client'
-        AND coalesce(pid = $1, query_start < clock_timestamp() - interval '4 s'))",
+        AND coalesce(pid = $1, query_start < clock_timestamp() - interval '400 ms'))",
     types: &[Type::INT4],
 };
 const END_PROCESS: Sql = Sql {
@@ -37,7 +48,9 @@ const END_PROCESS: Sql = Sql {
 const END_BLOCKERS: Sql = Sql {
     text: "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
         WHERE usename = session_user AND application_name ~ '^queen (commit|change)' AND wait_event_type = 'Client'
-        AND state_change < clock_timestamp() - interval '4 s'
+        AND state_change < clock_timestamp() - CASE
+            WHEN pid IN (SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND classid = 1366648190) THEN interval '4 s'
+            ELSE interval '1 s' END
         AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_stat_activity
             WHERE datname = current_database() AND wait_event_type = 'Lock')",
     types: &[],
@@ -48,36 +61,58 @@ const END_BLOCKERS: Sql = Sql {
 pub(crate) struct Progress {
     /// The number of statements that wait for their answer.
     waiting: Cell<u32>,
-    silent_checks: Cell<u32>,
+    silent_checks: Cell<u64>,
+    /// At how many of the last checks in a row the server was not working for it.
+    idle_checks: Cell<u64>,
+    /// All that was written, and how much of that is known to have reached the server.
+    sent_bytes: Cell<u64>,
+    arrived_bytes: Cell<u64>,
     pub(crate) sizes: MessageSizes,
 }
 
 /// Counts as a statement that waits, until it is dropped.
-pub(crate) struct Waiting<'a>(&'a Progress);
+pub(crate) struct Waiting<'a> {
+    progress: &'a Progress,
+    sent_before_bytes: u64,
+}
 
 impl Progress {
     pub(crate) fn wait(&self) -> Waiting<'_> {
         self.waiting.set(self.waiting.get() + 1);
-        Waiting(self)
+        Waiting { progress: self, sent_before_bytes: self.sent_bytes.get() }
+    }
+
+    pub(crate) fn note_sent(&self, bytes: usize) {
+        self.sent_bytes.update(|sent| sent + bytes as u64);
     }
 
     /// Notes that the other side has sent or taken bytes.
     pub(crate) fn note_traffic(&self) {
         self.silent_checks.set(0);
+        self.idle_checks.set(0);
     }
 
     fn count_check(&self) {
         self.silent_checks.set(if self.waiting.get() > 0 { self.silent_checks.get() + 1 } else { 0 });
     }
 
+    /// Whether it is time to ask the server.
     fn is_silent(&self) -> bool {
-        self.silent_checks.get() >= SILENT_CHECKS_MAX
+        self.silent_checks.get() + ASKED_CHECKS > SILENT_CHECKS_MIN
+    }
+
+    fn is_stalled(&self) -> bool {
+        let checks = SILENT_CHECKS_MIN + (self.sent_bytes.get() - self.arrived_bytes.get()) / BYTES_PER_CHECK;
+        self.idle_checks.get() >= ASKED_CHECKS && self.silent_checks.get() >= checks.min(SILENT_CHECKS_MAX)
     }
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.0.waiting.set(self.0.waiting.get() - 1);
+        let Progress { waiting, sent_bytes, arrived_bytes, .. } = self.progress;
+        waiting.update(|waiting| waiting - 1);
+        let bytes = if waiting.get() == 0 { sent_bytes.get() } else { self.sent_before_bytes };
+        arrived_bytes.update(|arrived| arrived.max(bytes));
     }
 }
 
@@ -88,25 +123,26 @@ pub(crate) async fn end_silent(watch: &Session, sessions: &[Rc<Session>]) -> Res
     if !sessions.iter().any(|session| is_silent(&session)) {
         return Ok(());
     }
-    if !watch.query(&END_BLOCKERS, &[]).await?.is_empty() {
+    let silent = Vec::from_iter(sessions.iter().filter(is_silent));
+    // One round trip for all, or the watch would take itself for silent on a slow link.
+    let asked = try_join_all(silent.iter().map(async |session| watch.query(&IS_WORKING, &[&session.process()]).await));
+    let (answers, ended) = try_join(asked, watch.query(&END_BLOCKERS, &[])).await?;
+    if !ended.is_empty() {
         tracing::warn!(
             target: LOG_TARGET,
             "ended a transaction in PostgreSQL that held up others while its broker was silent"
         );
     }
-    for session in sessions.iter().filter(is_silent) {
-        let process = session.process();
-        let rows = watch.query(&IS_WORKING, &[&process]).await?;
-        if rows.first().map_or(Ok(true), |row| get(row, 0))? {
-            // An answer that is about to come gets a second to arrive.
-            session.progress().silent_checks.update(|checks| checks.min(SILENT_CHECKS_MAX - 2));
-        } else if is_silent(&session) {
+    for (session, rows) in silent.into_iter().zip(answers) {
+        let is_idle = is_silent(&session) && !rows.first().map_or(Ok(true), |row| get(row, 0))?;
+        session.progress().idle_checks.update(|checks| if is_idle { checks + 1 } else { 0 });
+        if session.progress().is_stalled() {
             tracing::warn!(
                 target: LOG_TARGET,
                 "closed a connection to PostgreSQL that was silent while the server answered on others"
             );
             session.cut();
-            watch.query(&END_PROCESS, &[&process]).await?;
+            watch.query(&END_PROCESS, &[&session.process()]).await?;
         }
     }
     Ok(())

@@ -66,6 +66,7 @@ impl AsyncWrite for WatchedSocket {
         };
         if let Poll::Ready(Ok(bytes)) = written {
             self.progress.sizes.note(false, bytes);
+            self.progress.note_sent(bytes);
         }
         if mem::replace(&mut self.was_full, written.is_pending()) && written.is_ready() {
             self.progress.note_traffic();

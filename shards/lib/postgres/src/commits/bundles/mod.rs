@@ -25,7 +25,7 @@ use queen_model::{
     row::DeadLetter,
     store::{Append, CursorWrite},
     stream::StateWrite,
-    timer::TimerWrite,
+    timer::{TimerChange, TimerWrite},
 };
 use tokio_postgres::types::ToSql;
 
@@ -136,8 +136,25 @@ impl<'a> Parts<'a> {
         if let Some(states) = &states {
             steps.push((&streams::WRITE, states));
         }
-        let rows = session.transaction(&steps).await?;
+        let rows = session.transaction_of(self.sent_bytes(), &steps).await?;
         rows[write].first().map(Outcome::of).transpose()
+    }
+
+    /// About the size of all parameters.
+    fn sent_bytes(&self) -> usize {
+        const ROW_BYTES: usize = 100;
+        let keys = self.keys.iter().map(|(_, key)| match &key.change {
+            KeyChange::Put { value, .. } => value.len(),
+            _ => 0,
+        });
+        let timers = self.timers.iter().map(|(_, timer)| match &timer.change {
+            TimerChange::Schedule { message, .. } => message.payload.len(),
+            _ => 0,
+        });
+        let dead = self.dead.iter().map(|(_, letter)| letter.record.len());
+        let states = self.states.iter().map(|(_, state)| state.bytes() as usize);
+        let others: usize = keys.chain(timers).chain(dead).chain(states).map(|bytes| ROW_BYTES + bytes).sum();
+        self.size().bytes() + ROW_BYTES * (self.appends.len() + self.cursors.len()) + others
     }
 
     fn write_statement(&self) -> &'static Sql {
