@@ -1,11 +1,21 @@
 """Three nodes that form a mesh without a database."""
 
+import json
+import urllib.request
+
 import pytest
-from conftest import Broker, eventually, free_ports
+from conftest import TIMEOUT_S, Broker, eventually, free_ports
 
 IDS = ["queen-1", "queen-2", "queen-3"]
 # No member counts as dead because the machine has stalled.
 PATIENT = {"QUEEN_EPHEMERAL_MEMBER_TTL_MS": "600000", "QUEEN_SYNC_DEAD_THRESHOLD_MS": "600000"}
+
+
+def call(node, route, body=None):
+    """The JSON of the response of an ephemeral route."""
+    data = body and json.dumps(body).encode()
+    with urllib.request.urlopen(f"{node.url}/api/v1/ephemeral/{route}", data, TIMEOUT_S) as response:
+        return json.load(response)
 
 
 def is_connected(node):

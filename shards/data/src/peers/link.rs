@@ -51,6 +51,9 @@ pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(7);
 /// The timeout of the probe that is sent after the mesh has lost a connection to the same member.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The same after the mesh has heard nothing of the member for its whole TTL.
+const EXPIRED_PROBE_TIMEOUT: Duration = Duration::from_millis(200);
+
 /// How long requests are retried while the first connection to a new member is being made.
 const FIRST_CONNECT_MAX: Duration = Duration::from_secs(1);
 
@@ -61,7 +64,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_NAME: &str = "_quiet";
 
 /// The error of a connection that was closed because [`Link::check_alive`] got no answer.
-const PROBE_FAILED: &str = "no answer to a probe after the mesh lost a connection";
+const PROBE_FAILED: &str = "no answer to a probe after the mesh lost contact";
 
 /// The link to one member.
 pub(crate) struct Link {
@@ -168,16 +171,25 @@ impl Link {
     pub(super) fn note_losses(self: &Rc<Self>, losses: u64) {
         if losses > self.losses.get() {
             self.losses.set(losses);
-            rt::spawn_local(Rc::clone(self).check_alive()).detach();
+            rt::spawn_local(Rc::clone(self).check_alive(PROBE_TIMEOUT)).detach();
         }
     }
 
-    /// Sends a probe, and disconnects if nothing arrives within [`PROBE_TIMEOUT`].
-    async fn check_alive(self: Rc<Self>) {
+    /// Checks the connection to a node whose membership has expired. If it hangs, the requests that wait for it go on.
+    pub(super) fn note_expired(self: Rc<Self>) {
+        rt::spawn_local(self.check_alive(EXPIRED_PROBE_TIMEOUT)).detach();
+    }
+
+    /// Sends a probe, and disconnects if nothing arrives within `time`.
+    async fn check_alive(self: Rc<Self>, time: Duration) {
         let generation = self.generation.get();
-        let Some(_probe) = self.probe() else { return };
+        let probe = self.probe();
+        // A full link takes no probe, but its other answers are due.
+        if probe.is_none() && !self.is_silent_for(time) {
+            return;
+        }
         let probed_at = Instant::now();
-        rt::sleep(PROBE_TIMEOUT).await;
+        rt::sleep(time).await;
         if self.generation.get() == generation && self.silent_since.get() <= probed_at {
             self.disconnect();
             self.wake.notify();
@@ -231,6 +243,10 @@ impl OutstandingRequest {
                 Poll::Pending
             }
         }
+    }
+
+    pub(super) fn link(&self) -> Rc<Link> {
+        Rc::clone(&self.link)
     }
 
     /// The claim on the messages in the answer. Call this once, after taking an answer that has a claim.

@@ -231,6 +231,7 @@ impl Rembus {
                 router.borrow_mut().receive(link, &message, now_ms);
             }
             LinkEvent::Answered(link) => router.borrow_mut().answered(link, now_ms),
+            LinkEvent::Silent(link, is_silent) => router.borrow_mut().set_silent(link, is_silent, now_ms),
             LinkEvent::TokenEnded(link) => router.borrow_mut().token_ended(link, now_ms),
             LinkEvent::Closed(link) => router.borrow_mut().closed(link, now_ms),
             LinkEvent::Behind(link, true) => hub.backpressure.begin(Bottleneck::Subscriber(link)),
@@ -350,6 +351,7 @@ impl Rembus {
         | Output::Principal { link, .. }
         | Output::Pause { link, .. }
         | Output::Ping(link)
+        | Output::Watch(link)
         | Output::Proved(link)) = output
         else {
             unreachable!("the router's shard does the others")

@@ -324,6 +324,11 @@ impl Rembus {
                 outbox(link).into_iter().for_each(|outbox| outbox.close(Close::new(code, reason)))
             }
             Output::Proved(link) => outbox(link).into_iter().for_each(|outbox| outbox.needs_proof.set(false)),
+            Output::Watch(link) => {
+                if let Some(outbox) = outbox(link) {
+                    rt::spawn_local(Rc::clone(self).watch_broker(link, Rc::clone(outbox))).detach();
+                }
+            }
             Output::Ping(link) => outbox(link).into_iter().for_each(|outbox| outbox.ping()),
             _ => unreachable!("the router's shard does these"),
         }

@@ -1,6 +1,7 @@
 //! Links to upstream brokers. A link that ends is dialled again for as long as the shard runs.
 
 use std::{
+    cell::Cell,
     io,
     rc::Rc,
     sync::Arc,
@@ -37,17 +38,17 @@ pub(super) struct Upstream {
 impl Upstream {
     /// Dials the addresses in turn, and serves the link while there is one.
     pub(super) async fn run(self, rembus: Rc<Rembus>) {
-        let mut is_reported = false;
+        let (mut is_reported, first) = (false, Rc::new(Cell::new(0)));
         while !rembus.shard.node.is_stopping() {
             if rembus.shard.node.refuses_clients() {
                 rt::sleep(RETRY_INTERVAL).await;
                 continue;
             }
             let since = Instant::now();
-            match self.dial(rembus.shard.node.config.rembus.tls.as_ref()).await {
+            match self.dial(first.take(), rembus.shard.node.config.rembus.tls.as_ref()).await {
                 Ok((at, mut stream, early)) => {
                     is_reported = false;
-                    self.serve(&rembus, at, &mut stream, early).await;
+                    self.serve(&rembus, at, &first, &mut stream, early).await;
                     rembus.log_link_lost(self.number);
                 }
                 Err(error) if !std::mem::replace(&mut is_reported, true) => {
@@ -61,10 +62,10 @@ impl Upstream {
         }
     }
 
-    /// Connects to the first address that can be reached.
-    async fn dial(&self, tls: Option<&Arc<ClientConfig>>) -> io::Result<(usize, Stream, Vec<u8>)> {
+    /// Connects to the first address that can be reached, from the index `first` on.
+    async fn dial(&self, first: usize, tls: Option<&Arc<ClientConfig>>) -> io::Result<(usize, Stream, Vec<u8>)> {
         let mut last = io::Error::from(io::ErrorKind::NotFound);
-        for at in 0..self.urls.len() {
+        for at in (first..self.urls.len()).chain(0..first) {
             match rt::timeout(DIAL_TIMEOUT, handshake::dial(&self.address(at), tls)).await {
                 Some(Ok((stream, early))) => return Ok((at, stream, early)),
                 Some(Err(error)) => last = error,
@@ -78,11 +79,16 @@ impl Upstream {
         Address::parse(&self.urls[at], LINK_SCHEMES).expect("the URLs were checked at the start")
     }
 
-    async fn serve(&self, rembus: &Rc<Rembus>, at: usize, stream: &mut Stream, early: Vec<u8>) {
+    /// Serves a link to the address `at`. If that falls silent and another answers, it ends, and `next` has that one.
+    async fn serve(&self, rembus: &Rc<Rembus>, at: usize, next: &Rc<Cell<usize>>, stream: &mut Stream, early: Vec<u8>) {
         let side = Side::Upstream(self.number);
         let (id, outbox) = rembus.add_link();
         rembus.dialled(id, self.number);
-        let watch = (at > 0).then(|| rt::spawn_local(fail_back(self.address(0), Rc::clone(&outbox))));
+        let others =
+            Vec::from_iter((0..self.urls.len()).filter(|&other| other != at).map(|other| (other, self.address(other))));
+        let _failover = rt::spawn_local(fail_over(Rc::clone(rembus), others, Rc::clone(&outbox), Rc::clone(next)));
+        let watch =
+            (at > 0).then(|| rt::spawn_local(fail_back(Rc::clone(rembus), self.address(0), Rc::clone(&outbox))));
         super::link::run(rembus, id, outbox, side, stream, early).await;
         if let Some(watch) = watch {
             watch.cancel().await;
@@ -114,11 +120,31 @@ impl Rembus {
     }
 }
 
+/// Whether a broker accepts links. The kernel of one that hangs still accepts connections.
+async fn answers(rembus: &Rembus, address: &Address) -> bool {
+    let tls = rembus.shard.node.config.rembus.tls.as_ref();
+    matches!(rt::timeout(DIAL_TIMEOUT, handshake::dial(address, tls)).await, Some(Ok(_)))
+}
+
+/// Ends a link that has fallen silent, if one of the `others` answers. Its index goes to `next`.
+async fn fail_over(rembus: Rc<Rembus>, others: Vec<(usize, Address)>, outbox: Rc<Outbox>, next: Rc<Cell<usize>>) {
+    loop {
+        outbox.liveness.until_silent().await;
+        for (at, address) in &others {
+            if answers(&rembus, address).await {
+                next.set(*at);
+                outbox.give_up();
+                break;
+            }
+        }
+    }
+}
+
 /// Closes a link as soon as the first address can be reached again.
-async fn fail_back(first: Address, outbox: Rc<Outbox>) {
+async fn fail_back(rembus: Rc<Rembus>, first: Address, outbox: Rc<Outbox>) {
     loop {
         rt::sleep(FAILBACK_INTERVAL).await;
-        if let Some(Ok(_)) = rt::timeout(DIAL_TIMEOUT, first.connect()).await {
+        if answers(&rembus, &first).await {
             return outbox.close(Close::GOING_AWAY);
         }
     }

@@ -62,7 +62,7 @@ pub enum Ask {
     PushShared(Box<SharedPush>),
     /// Take messages, or wait for them.
     Pop(Box<PopAsk>),
-    /// Tell whether this shard's part of a sharded queue has messages for a pop. Answered by [`Answer::Looked`], or as a pop
+    /// Tell whether this shard's part of a queue has messages for a pop. Answered by [`Answer::Looked`], or as a pop
     /// if the wait ends otherwise. It gives back what the last answer has brought.
     Look(Box<PopAsk>, Option<WokenPops>),
     /// Take messages from any partition of that part.
@@ -126,6 +126,8 @@ pub enum LinkEvent {
     Behind(LinkId, bool),
     /// It has answered a ping.
     Answered(LinkId),
+    /// The broker at its other end has fallen silent, or is no longer so.
+    Silent(LinkId, bool),
     /// The token with which it was opened is no longer valid.
     TokenEnded(LinkId),
     /// It has ended.
@@ -337,7 +339,7 @@ pub struct PopAsk {
     pub auto_ack: bool,
     /// How long to wait for the first message. 0 does not wait.
     pub wait_ms: u64,
-    /// Whether to answer with [`Answer::Elsewhere`], without waiting, if the queue holds nothing on this node.
+    /// Whether to answer with [`Answer::Elsewhere`], if the queue holds nothing on this node, or if the pop would have to wait.
     pub unless_empty: bool,
 }
 

@@ -3,6 +3,7 @@
 mod input;
 mod outbox;
 mod output;
+mod silence;
 mod throttle;
 
 use std::{
@@ -235,6 +236,7 @@ impl Link<'_> {
     /// Passes on the complete messages as far as the budget lasts, and keeps the rest.
     fn read(&mut self, bytes: &mut [u8]) {
         self.outbox.has_received.set(true);
+        self.outbox.liveness.note_progress();
         if let Err(close) = self.read_parts(bytes) {
             self.outbox.close(close);
         }

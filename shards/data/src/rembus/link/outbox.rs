@@ -15,6 +15,7 @@ use queen_wire::websocket;
 
 use super::{
     super::memory::{self, Reservation},
+    silence::Liveness,
     throttle::Throttle,
 };
 use crate::shard::node::Node;
@@ -107,6 +108,7 @@ pub(in crate::rembus) struct Outbox {
     pub(super) is_woken: Cell<bool>,
     pub(in crate::rembus) is_in_fan_out: Cell<bool>,
     pub(in crate::rembus) throttle: Throttle,
+    pub(in crate::rembus) liveness: Liveness,
 }
 
 impl Outbox {
@@ -233,6 +235,12 @@ impl Outbox {
     /// Whether the peer has given no sign of life for too long.
     pub(super) fn is_dead(&self) -> bool {
         self.silent_checks.get() >= END_AFTER_CHECKS
+    }
+
+    /// Ends the link without waiting for its peer.
+    pub(in crate::rembus) fn give_up(&self) {
+        self.silent_checks.set(END_AFTER_CHECKS);
+        self.changed.notify();
     }
 
     /// Keeps a link that is not being read from counting as dead. It is still pinged.

@@ -110,7 +110,9 @@ impl Output {
                 outbox.stall.set(outbox.stall.get().or(Some((0, rest_bytes))));
                 return Poll::Pending;
             };
-            outbox.stall.set(None);
+            if outbox.stall.take().is_some() {
+                outbox.liveness.note_progress();
+            }
             self.written += bytes;
             self.total_bytes += bytes as u64;
         }

@@ -9,7 +9,7 @@ use std::{ops::Bound, sync::Arc};
 use bytes::Bytes;
 
 use super::{
-    Host, LinkId, NO_MEMORY, PeerKey, Policy, Router,
+    Host, LinkId, NO_MEMORY, Output, PeerKey, Policy, Router,
     memory::Reservation,
     rights::Verb,
     tables::{Role, Topic},
@@ -102,22 +102,57 @@ impl<H: Host> Router<H> {
         }
     }
 
-    /// Forwards a call to one of the exposers of its topic.
+    /// Forwards a call to one of the exposers of its topic. A silent one is the last resort.
     fn route(&mut self, call: Call) {
         let Some(caller) = self.links.get(&call.caller).map(|link| link.peer) else { return };
+        let picked = self.exposer_for(&call, caller, false).or_else(|| self.exposer_for(&call, caller, true));
+        let Some((peer, turn)) = picked else { return self.fail(&call, self.why_unanswered(&call, caller)) };
+        self.topics.get_mut(&call.topic).expect("it has an implementor").turn = turn;
+        self.forward(peer, call);
+    }
+
+    /// [Picks](Self::pick) among the exposers that are silent, or among the others.
+    fn exposer_for(&self, call: &Call, caller: PeerKey, is_silent: bool) -> Option<(PeerKey, usize)> {
         let may_answer = |peer: PeerKey| {
             peer != caller
                 && !call.tried.contains(&peer)
                 && self.peers[peer].tenant == self.peers[caller].tenant
                 && self.may_receive(peer)
+                && self.is_silent(peer) == is_silent
                 && self.config.relays
                 && self.is_allowed(peer, &call.topic)
                 && self.may(peer, Verb::Receive, &call.topic)
         };
-        let picked = self.topics.get(&call.topic).and_then(|row| self.pick(row, may_answer));
-        let Some((peer, turn)) = picked else { return self.fail(&call, self.why_unanswered(&call, caller)) };
-        self.topics.get_mut(&call.topic).expect("it has an implementor").turn = turn;
-        self.forward(peer, call);
+        self.pick(self.topics.get(&call.topic)?, may_answer)
+    }
+
+    fn is_silent(&self, peer: PeerKey) -> bool {
+        let peer = &self.peers[peer];
+        peer.is_broker && peer.link.and_then(|link| self.links.get(&link)).is_some_and(|link| link.is_silent)
+    }
+
+    /// Reports whether a [watched](Output::Watch) link is silent. If so, its unanswered calls fail where a retry would take
+    /// another route. The others keep waiting.
+    pub fn set_silent(&mut self, link: LinkId, is_silent: bool, now_ms: u64) {
+        self.now_ms = now_ms;
+        let Some(link) = self.links.get_mut(&link) else { return };
+        link.is_silent = is_silent;
+        let peer = link.peer;
+        if !self.is_silent(peer) {
+            return;
+        }
+        let warning = format!("the broker {} is silent, so calls prefer other routes", self.label(peer));
+        self.output.push(Output::Warning(warning.into()));
+        let has_other_route = |call: &Call| {
+            let caller = self.links.get(&call.caller).filter(|_| !call.is_direct);
+            caller.is_some_and(|caller| self.exposer_for(call, caller.peer, false).is_some())
+        };
+        // A late response must not be taken for that of a call that has waited with the same id.
+        let lost = self.peers[peer].calls.iter().filter(|(_, calls)| calls.iter().all(has_other_route));
+        for id in Vec::from_iter(lost.map(|(id, _)| *id)) {
+            let calls = self.peers[peer].calls.remove(&id).expect("just seen");
+            self.abandon(calls);
+        }
     }
 
     /// The status of a call that no exposer can get. Those of other tenants make no difference to it.
@@ -256,7 +291,7 @@ impl<H: Host> Router<H> {
         self.peers[peer].calls.remove(&id);
     }
 
-    /// Fails or reroutes the calls with one id that a peer had not answered when its link ended.
+    /// Fails or reroutes the calls with one id that a peer had not answered when its link ended or fell silent.
     pub(super) fn abandon(&mut self, calls: Vec<Call>) {
         let mut calls = calls.into_iter();
         if let Some(call) = calls.next() {

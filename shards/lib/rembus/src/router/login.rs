@@ -118,6 +118,7 @@ impl<H: Host> Router<H> {
         self.peers[peer].upstream = Some(upstream);
         self.peers[peer].is_broker = true;
         self.brokers.insert(peer);
+        self.output.push(Output::Watch(link));
         self.peers[peer].tenant = tenant_of(&self.config.name);
         self.peers[peer].link = Some(link);
         self.links.insert(link, Link::new(peer, true));
@@ -304,6 +305,7 @@ impl<H: Host> Router<H> {
         row.is_reactive = claim.is_broker && may_use;
         if claim.is_broker {
             self.brokers.insert(peer);
+            self.output.push(Output::Watch(link));
             self.present.remove(&(Arc::clone(&row.tenant), peer));
         } else {
             self.brokers.remove(&peer);

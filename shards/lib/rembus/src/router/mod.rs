@@ -179,6 +179,8 @@ pub enum Output {
     Warning(Box<str>),
     /// Ping a link, and report the answer with [`Router::answered`].
     Ping(LinkId),
+    /// The peer is a broker. Report with [`Router::set_silent`] when it stops answering, and when it answers again.
+    Watch(LinkId),
     /// Store parts of the router's state durably, then send the response.
     Persist {
         /// What to store.
@@ -352,6 +354,8 @@ struct Link {
     rival: Option<LinkId>,
     /// How many of its subscriptions are being prepared.
     preparing: usize,
+    /// Whether calls avoid it, because its broker does not answer.
+    is_silent: bool,
 }
 
 impl Link {
@@ -366,6 +370,7 @@ impl Link {
             login_due_ms: 0,
             rival: None,
             preparing: 0,
+            is_silent: false,
         }
     }
 }

@@ -352,7 +352,7 @@ impl World {
                     self.close(link, Some(End::Broker(at)));
                 }
                 // The old link of a component that has returned does not answer.
-                Output::Ping(_) | Output::Joined { .. } => {}
+                Output::Ping(_) | Output::Watch(_) | Output::Joined { .. } => {}
                 Output::Principal { .. } | Output::Warning(_) if self.users.is_some() => {}
                 other => panic!("{other:?}"),
             }

@@ -1,0 +1,102 @@
+"""The other brokers go on beside one that hangs."""
+
+import concurrent.futures
+import contextlib
+import signal
+import time
+
+import pytest
+from conftest import eventually, eventually_async, eventually_awaited, free_ports
+from mesh_nodes import call
+from rembus_fixtures import start  # noqa: F401
+from rembus_link import CALL, OK, RESPONSE, UNAVAILABLE, Link, new_id, url
+
+pytestmark = pytest.mark.early
+
+
+def count_logged(broker, text):
+    return sum(text in line for line in broker.log)
+
+
+def test_a_waiting_pop_moves_when_the_membership_of_its_owner_expires(start, time_factor):  # noqa: F811
+    ports = free_ports(2)
+    node, hung = (
+        start(
+            QUEEN_SERVER_ID=name, QUEEN_MESH_PORT=str(port), QUEEN_MESH_BIND_ADDR="127.0.0.1",
+            QUEEN_MESH_PEERS=f"127.0.0.1:{peer}", QUEEN_SYNC_SECRET="what both of them know", QUEEN_SYNC_HEARTBEAT_MS="100",
+        )
+        for name, port, peer in (("queen-1", *ports), ("queen-2", *ports[::-1]))
+    )
+
+    def members():
+        return len(node.get("/status")["mesh"]["members"])
+
+    eventually("both members", lambda: members() == 2)
+    with concurrent.futures.ThreadPoolExecutor(8) as pool:
+        waiting = [pool.submit(call, node, f"pop?queue=q{number}&wait=true&timeout=50000") for number in range(8)]
+        eventually("waiting pops", lambda: hung.parked() and node.parked() + hung.parked() == 8)
+        hung._process.send_signal(signal.SIGSTOP)
+        started = time.monotonic()
+        eventually("their move", lambda: members() == 1 and node.parked() == 8)
+        for number, popped in enumerate(waiting):
+            call(node, "push", {"queue": f"q{number}", "messages": [{"payload": number}]})
+            assert popped.result()["messages"][0]["payload"] == number
+        assert time.monotonic() - started < 4.5 * time_factor
+
+
+async def has_route(broker):
+    link = await Link.open(broker)
+    with contextlib.closing(link.socket.transport):
+        return "work" in (await link.identify(new_id().hex()))[3][0]
+
+
+async def test_rembus_calls_avoid_it_until_it_answers_again(start, time_factor):  # noqa: F811
+    near = start(QUEEN_REMBUS_NAME="near")
+    hung, other = (start(QUEEN_REMBUS_NAME=name, QUEEN_REMBUS_LINKS=url(near)) for name in ("hung", "other"))
+    caller, first, second = await Link.open(near), await Link.open(hung), await Link.open(other)
+    await first.command("expose", "work")
+    await eventually_awaited("the first route", lambda: has_route(other))
+    await second.command("expose", "work")
+
+    async def is_served_by(exposer):
+        await caller.send(CALL, new_id(), "work", None, [])
+        return await exposer.receive_kind(CALL, 0.2)
+
+    hung._process.send_signal(signal.SIGSTOP)
+    started, lost = time.monotonic(), new_id()
+    await caller.send(CALL, lost, "work", None, [])
+    served = await eventually_awaited("a call on the other route", lambda: is_served_by(second))
+    assert time.monotonic() - started < 5 * time_factor
+    await eventually_async("the warning", lambda: count_logged(near, "is silent"))
+    await second.send(RESPONSE, served[1], OK, None)
+    while (response := await caller.receive_kind(RESPONSE))[1] != lost:
+        pass
+    assert response[2] == (OK if served[1] == lost else UNAVAILABLE)
+
+    hung._process.send_signal(signal.SIGCONT)
+
+    async def is_back():
+        await caller.send(CALL, new_id(), "work", None, ["again"])
+        while frame := await first.receive_kind(CALL, 0.2):
+            if frame[-1] == ["again"]:
+                return True
+        return False
+
+    await eventually_awaited("a call on the first route", is_back)
+    assert not count_logged(hung, "lost the link")
+
+
+async def test_a_rembus_link_moves_to_its_next_address_and_stays_there(start, time_factor):  # noqa: F811
+    hung, spare = start(QUEEN_REMBUS_NAME="hung"), start(QUEEN_REMBUS_NAME="spare")
+    below = start(QUEEN_REMBUS_NAME="below", QUEEN_REMBUS_LINKS=f"{url(hung)},{url(spare)}")
+    exposer = await Link.open(below)
+    await exposer.command("expose", "work")
+    await eventually_awaited("the route", lambda: has_route(hung))
+    hung._process.send_signal(signal.SIGSTOP)
+    started = time.monotonic()
+    await eventually_awaited("the new route", lambda: has_route(spare))
+    assert time.monotonic() - started < 5 * time_factor
+    losses = await eventually_async("the log", lambda: count_logged(below, "lost the link"))
+    # The first address is tried every 3 s.
+    assert await exposer.receive_kind(CALL, 3.5) is None
+    assert count_logged(below, "lost the link") == losses
