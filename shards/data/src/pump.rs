@@ -100,11 +100,10 @@ impl Edge {
                 return rt::spawn_local(serve).detach();
             }
             Ask::Push(push) => return self.answer_push(ticket, self.serve_push(*push)),
-            Ask::Pop(pop)
-                if pop.unless_empty && !self.engine.borrow().has_partitions(pop.key.tenant, &pop.key.queue) =>
-            {
-                Answer::Elsewhere
-            }
+            Ask::Pop(pop) if pop.unless_empty => match self.serve_pop_first(ticket, *pop) {
+                Some(answer) => answer,
+                None => return,
+            },
             Ask::Pop(pop) | Ask::Take(pop) => match self.serve_pop(ticket, &pop) {
                 Some(answer) => answer,
                 None => return,
@@ -201,16 +200,19 @@ impl Edge {
         match &pop.partition {
             Some(partition) => self.has_moved(key, partition),
             None if self.is_sharded(key.tenant, &key.queue) => true,
-            None => self.waits_at_wrong_node(pop) && !self.engine.borrow().has_partitions(key.tenant, &key.queue),
+            None => self.waits_at_wrong_node(pop),
         }
     }
 
-    /// The same for a pop that goes through the parts of a sharded queue.
+    /// The same for a pop that goes through the parts of a sharded queue, or watches this node while it waits at another.
     fn part_has_moved(&self, pop: &PopAsk) -> bool {
-        !self.is_sharded(pop.key.tenant, &pop.key.queue) || self.waits_at_wrong_node(pop)
+        match self.sole_owner(pop.key.tenant, &pop.key.queue) {
+            Some(owner) => !pop.unless_empty || owner != self.id(),
+            None => self.waits_at_wrong_node(pop),
+        }
     }
 
-    /// A pop without a partition may wait on the owner of the default partition, or on a node where it has found others.
+    /// A pop without a partition waits on the owner of the default partition. It only watches the node of its client.
     fn waits_at_wrong_node(&self, pop: &PopAsk) -> bool {
         pop.wait_ms > 0 && !pop.unless_empty && self.is_remote(&pop.key, DEFAULT_PARTITION)
     }
@@ -255,6 +257,19 @@ impl Edge {
                 waiters.remove(waiter);
                 Some(refused(error))
             }
+        }
+    }
+
+    /// The same for a pop that may go on to another node. It is never parked here, so it leaves windows to its watch.
+    fn serve_pop_first(&self, ticket: Ticket, ask: PopAsk) -> Option<Answer> {
+        let (QueueKey { tenant, queue }, waits) = (&ask.key, ask.wait_ms > 0);
+        let has_window = || self.engine.borrow().declared(*tenant, queue).is_some_and(|limits| limits.window.is_some());
+        if !self.engine.borrow().has_partitions(*tenant, queue) || waits && has_window() {
+            return Some(Answer::Elsewhere);
+        }
+        match self.serve_pop(ticket, &PopAsk { wait_ms: 0, ..ask }) {
+            Some(Answer::Popped(_)) if waits => Some(Answer::Elsewhere),
+            answer => answer,
         }
     }
 

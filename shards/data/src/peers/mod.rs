@@ -24,6 +24,7 @@ mod inbox;
 mod intake;
 mod link;
 mod links;
+mod local_watch;
 mod members;
 mod pipe;
 mod placement;
@@ -36,6 +37,7 @@ mod wait_lists;
 use std::{cell::Cell, ops::Deref, rc::Rc};
 
 pub(crate) use queen_cluster::{DEFAULT_PARTITION, Owner};
+use queen_ids::GroupKey;
 use queen_wire::mesh::Nonce;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
@@ -44,6 +46,7 @@ pub(crate) use self::convert::access_to;
 pub(crate) use self::{acks::AckOwner, inbox::InboxRequest, serve::serve, shares::ClusterTotal};
 use self::{
     declarations::Declarations, deferrals::Deferrals, handover::Handover, links::Links, reused_inbox::InboxHolders,
+    wait_lists::WaitLists,
 };
 use crate::shard::Shard;
 
@@ -58,6 +61,8 @@ pub(crate) struct Peers {
     deferrals: Deferrals,
     declarations: Declarations,
     inbox_holders: InboxHolders,
+    /// The pops that wait at another node, and take turns at a [`local_watch`].
+    local_watches: WaitLists<GroupKey>,
     /// The number of connections that are links of other nodes. They stay open until the process ends.
     accepted_links: Cell<u64>,
     /// The number of deliveries to other nodes' clients that are not confirmed yet.
@@ -77,6 +82,7 @@ impl Peers {
             deferrals: Deferrals::default(),
             declarations: Declarations::default(),
             inbox_holders: InboxHolders::default(),
+            local_watches: WaitLists::default(),
             accepted_links: Cell::new(0),
             unconfirmed: Cell::new(0),
         }

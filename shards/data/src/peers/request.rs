@@ -21,6 +21,7 @@ use super::{
     AckOwner, DEFAULT_PARTITION, Owner, convert,
     deferrals::Barrier,
     link::{ConnectionLost, Link, OutstandingRequest},
+    local_watch::{HeldMessages, LocalWatch},
 };
 use crate::{
     peers::Peers,
@@ -43,6 +44,8 @@ pub(super) struct RoutedRequest {
     /// Counts the request as parked for as long as it may wait.
     _permit: Option<ParkedPermit>,
     stage: Stage,
+    /// Present while a pop without a partition waits for another node.
+    watch: Option<LocalWatch>,
 }
 
 enum Stage {
@@ -100,6 +103,7 @@ impl RoutedRequest {
             wait_ends_ms,
             _permit: permit,
             stage: Stage::Paused(Deadline::new()),
+            watch: None,
         };
         routed.route()?;
         Ok(Operation::Remote(Box::new(routed)))
@@ -195,6 +199,9 @@ impl RoutedRequest {
                 }
             }
         };
+        if matches!(self.stage, Stage::Local(_) | Stage::Deferred(_)) {
+            self.watch = None;
+        }
         Ok(())
     }
 
@@ -228,14 +235,13 @@ impl RoutedRequest {
             _ => {}
         }
     }
-}
 
-impl Pending for RoutedRequest {
-    fn is_local(&self) -> bool {
-        matches!(self.stage, Stage::LocalFirst(..))
+    fn local_pop(&self) -> protocol::PopAsk {
+        let protocol::Ask::Pop(pop) = self.local_ask() else { unreachable!("only pops lack a partition") };
+        *pop
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Outcome> {
+    fn poll_stages(&mut self, cx: &mut Context<'_>) -> Poll<Outcome> {
         loop {
             let proceeds = match &mut self.stage {
                 Stage::Deferred(barrier) => match ready!(barrier.poll(cx)) {
@@ -251,6 +257,9 @@ impl Pending for RoutedRequest {
                     match reply.answer {
                         protocol::Answer::Elsewhere => {
                             let member = member.clone();
+                            if self.watch.is_none() && self.request.ask.waits() {
+                                self.watch = Some(LocalWatch::new(&self.peers, self.local_pop(), self.wait_ends_ms));
+                            }
                             let sent = self.send(&member);
                             self.proceed(sent)
                         }
@@ -291,6 +300,36 @@ impl Pending for RoutedRequest {
             };
             if let Err(error) = proceeds {
                 return Poll::Ready(Outcome::Refused(error));
+            }
+        }
+    }
+}
+
+impl Pending for RoutedRequest {
+    fn is_local(&self) -> bool {
+        matches!(self.stage, Stage::LocalFirst(..))
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Outcome> {
+        loop {
+            let was_taking = self.watch.as_ref().is_some_and(LocalWatch::is_taking);
+            if !was_taking && let Poll::Ready(outcome) = self.poll_stages(cx) {
+                self.watch = None;
+                return Poll::Ready(outcome);
+            }
+            let (Some(watch), Stage::Remote(_) | Stage::Paused(_)) = (&mut self.watch, &self.stage) else {
+                return Poll::Pending;
+            };
+            match watch.poll(cx) {
+                Poll::Pending if was_taking && !watch.is_taking() => {}
+                Poll::Pending => return Poll::Pending,
+                Poll::Ready(outcome) => {
+                    self.watch = None;
+                    let Stage::Remote(sent) = &self.stage else { return Poll::Ready(outcome) };
+                    let held = HeldMessages::new(&self.peers, outcome, sent.link(), self.local_pop().key);
+                    // This cancels the pop at the other node.
+                    self.stage = Stage::Local(Operation::Remote(Box::new(held)));
+                }
             }
         }
     }

@@ -1,11 +1,12 @@
 //! Wait lists for deferred requests, one per partition.
 //!
 //! Only the first request of a partition finds out when the partition may be served ([`deferrals`](super::deferrals)). The others
-//! follow in the order in which they arrived.
+//! follow in the order in which they arrived. The pops of a group take turns at a [`local_watch`](super::local_watch) in the same way.
 
 use std::{
     cell::RefCell,
     collections::{HashMap, VecDeque},
+    hash::Hash,
     rc::Rc,
     task::{Context, Poll, ready},
 };
@@ -13,23 +14,28 @@ use std::{
 use queen_ids::PartitionKey;
 use queen_runtime::Notify;
 
-/// The wait lists of all partitions that have deferred requests.
-#[derive(Default)]
-pub(super) struct WaitLists(RefCell<HashMap<PartitionKey, VecDeque<Rc<Notify>>>>);
+/// The wait lists of all partitions or groups that have waiting requests.
+pub(super) struct WaitLists<K = PartitionKey>(RefCell<HashMap<K, VecDeque<Rc<Notify>>>>);
+
+impl<K> Default for WaitLists<K> {
+    fn default() -> Self {
+        Self(RefCell::default())
+    }
+}
 
 /// The entry of a request in a wait list. It is notified when it becomes the first.
 pub(super) struct Turn(Rc<Notify>);
 
-impl WaitLists {
-    /// Adds an entry at the end of a partition's list.
-    pub(super) fn join(&self, key: &PartitionKey) -> Turn {
+impl<K: Clone + Eq + Hash> WaitLists<K> {
+    /// Adds an entry at the end of a list.
+    pub(super) fn join(&self, key: &K) -> Turn {
         let turn = Rc::<Notify>::default();
         self.0.borrow_mut().entry(key.clone()).or_default().push_back(Rc::clone(&turn));
         Turn(turn)
     }
 
     /// Ready while the entry is the first.
-    pub(super) fn poll_turn(&self, key: &PartitionKey, turn: &Turn, cx: &mut Context<'_>) -> Poll<()> {
+    pub(super) fn poll_turn(&self, key: &K, turn: &Turn, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             let first = self.0.borrow().get(key).and_then(|list| list.front().cloned());
             if first.is_some_and(|first| Rc::ptr_eq(&first, &turn.0)) {
@@ -40,10 +46,12 @@ impl WaitLists {
     }
 
     /// Removes an entry, wherever it is in the list, and notifies the one that is the first then.
-    pub(super) fn leave(&self, key: &PartitionKey, turn: &Turn) {
+    pub(super) fn leave(&self, key: &K, turn: &Turn) {
         let mut lists = self.0.borrow_mut();
         let Some(list) = lists.get_mut(key) else { return };
-        list.retain(|other| !Rc::ptr_eq(other, &turn.0));
+        if let Some(at) = list.iter().position(|other| Rc::ptr_eq(other, &turn.0)) {
+            list.remove(at);
+        }
         match list.front() {
             Some(first) => first.notify(),
             None => drop(lists.remove(key)),

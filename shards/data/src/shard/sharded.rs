@@ -212,14 +212,17 @@ impl Shard {
             .borrow()
             .part(ask.key.tenant, &ask.key.queue)
             .map_or((0, false), |(part, limits)| (part.messages(), limits.window.is_some()));
-        if ask.unless_empty && messages == 0 {
+        let waits_elsewhere = ask.unless_empty && ask.wait_ms > 0;
+        if ask.unless_empty && messages == 0 || waits_elsewhere && has_window {
             return self.lanes.own_reply(Answer::Elsewhere);
         }
         let until = Instant::now() + Duration::from_millis(ask.wait_ms);
         let search = Search { shard: &self, ask: &ask, until, has_window, woken: None };
-        let taken = if ask.wait_ms == 0 { take_oldest(&search).await } else { search.wait_in_line().await };
+        let taken =
+            if ask.wait_ms == 0 || waits_elsewhere { take_oldest(&search).await } else { search.wait_in_line().await };
         match taken {
             Ok(Some(reply)) => reply,
+            Ok(None) if waits_elsewhere => self.lanes.own_reply(Answer::Elsewhere),
             Ok(None) | Err(None) => self.lanes.own_reply(Answer::Popped(Box::new(PopResult::nothing()))),
             Err(Some(error)) => self.lanes.own_reply(Answer::Refused(Box::new(error))),
         }

@@ -23,6 +23,8 @@ pub(crate) struct Waiter {
     pub(crate) auto_ack: bool,
     /// Whether it only [looks](crate::Engine::look).
     pub(crate) is_look: bool,
+    /// Whether that is for a pop that is parked at another node.
+    is_parked_elsewhere: bool,
     prev: u32,
     next: u32,
 }
@@ -31,6 +33,7 @@ pub(crate) struct Waiters {
     slab: Slab<Waiter>,
     tickets: u64,
     generations: u32,
+    parked_elsewhere: u32,
 }
 
 /// A pop that is about to be parked.
@@ -46,11 +49,23 @@ pub(crate) struct NewWaiter {
 
 impl Waiters {
     pub(crate) const fn new() -> Self {
-        Self { slab: Slab::new(), tickets: 0, generations: 0 }
+        Self { slab: Slab::new(), tickets: 0, generations: 0, parked_elsewhere: 0 }
     }
 
     pub(crate) const fn len(&self) -> u32 {
         self.slab.len()
+    }
+
+    /// The number of waiters, without those that another node counts.
+    pub(crate) const fn parked_here(&self) -> u32 {
+        self.len() - self.parked_elsewhere
+    }
+
+    /// Makes a new waiter one that only looks.
+    pub(crate) fn set_look(&mut self, index: u32, is_parked_elsewhere: bool) {
+        let waiter = &mut self.slab[index];
+        (waiter.is_look, waiter.is_parked_elsewhere) = (true, is_parked_elsewhere);
+        self.parked_elsewhere += u32::from(is_parked_elsewhere);
     }
 
     pub(crate) fn get(&self, index: u32) -> &Waiter {
@@ -84,6 +99,7 @@ impl Waiters {
             group: new.group,
             auto_ack: new.auto_ack,
             is_look: false,
+            is_parked_elsewhere: false,
             prev: list.tail,
             next: NONE,
         });
@@ -99,6 +115,7 @@ impl Waiters {
     /// Removes a waiter from its list and returns it.
     pub(crate) fn remove(&mut self, list: &mut List, index: u32) -> Waiter {
         let waiter = self.slab.remove(index);
+        self.parked_elsewhere -= u32::from(waiter.is_parked_elsewhere);
         if waiter.prev == NONE {
             list.head = waiter.next;
         } else {

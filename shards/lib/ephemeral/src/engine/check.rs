@@ -120,7 +120,7 @@ impl Engine {
         let stats = self.stats();
         assert_eq!((stats.messages, stats.payload_bytes, stats.memory_bytes), (messages, bytes, memory));
         assert_eq!((stats.partitions, stats.groups, stats.declared), (partitions, groups, declared));
-        assert_eq!((stats.parked, stats.leases), (parked, leased));
+        assert_eq!((u64::from(self.waiters.len()), stats.leases), (parked, leased));
         assert_eq!(u64::from(self.wait_timers.len()), parked + stats.inboxes, "every waiter has a timer");
         assert_eq!(self.check_idle(self.idle, |queue| queue.idle), idle);
         self.check_tenants();

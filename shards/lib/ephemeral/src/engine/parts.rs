@@ -125,6 +125,7 @@ impl Engine {
     }
 
     /// Does what a pop of any partition does, but takes nothing. If it parks, [`Sink::wake`] tells when that pop would be answered.
+    /// A look at a queue that is not sharded is for a pop that waits at another node, so it does not count as parked.
     ///
     /// # Errors
     /// See [`PopError`].
@@ -137,6 +138,7 @@ impl Engine {
     ) -> Result<Looked, PopError> {
         debug_assert!(request.partition.is_none());
         let (queue, group) = self.admit_pop(now_ms, request)?;
+        self.mark_used(queue);
         let gathers = request.wait_ms > 0 && self.limits(queue).window.is_some();
         match self.first_push_us(queue, group).filter(|_| !gathers) {
             Some(pushed_us) => return Ok(Looked::Available { pushed_us }),
@@ -144,7 +146,8 @@ impl Engine {
             None => {}
         }
         let park = self.park(queue, group, request, waiter);
-        self.waiters.get_mut(park.index).is_look = true;
+        self.waiters.set_look(park.index, self.queues[queue].part().is_none());
+        self.update_idle(queue);
         if gathers {
             self.serve_group(queue, group, sink);
         }

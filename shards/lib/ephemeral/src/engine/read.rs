@@ -151,7 +151,7 @@ impl Engine {
             declared: self.totals.declared - self.totals.further_parts,
             partitions: self.totals.partitions,
             groups: self.totals.groups,
-            parked: u64::from(self.waiters.len()),
+            parked: u64::from(self.waiters.parked_here()),
             inboxes: u64::from(self.inboxes.len()),
             leases: u64::from(self.leases.len()),
         }
