@@ -163,7 +163,7 @@ def postgres_programs():
     """The directory of the newest PostgreSQL server programs. Installs them if there are none."""
     for attempt in range(2):
         on_path = shutil.which("initdb")
-        found = [pathlib.Path(on_path)] if on_path else []
+        found = [pathlib.Path(on_path).resolve()] if on_path else []
         found += map(pathlib.Path, glob.glob("/usr/lib/postgresql/*/bin/initdb"))
         if found:
             return max(found, key=lambda path: path.parent.parent.name.zfill(4)).parent

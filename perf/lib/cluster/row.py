@@ -15,11 +15,14 @@ class Bench:
     """What a row starts ends with `running`, and has its files in `directory`."""
 
     running: contextlib.ExitStack
+    # Ends after the last row.
+    lasting: contextlib.ExitStack
     directory: pathlib.Path
     broker: str
     loadgen: str
     rounds: int
     seconds: float
+    watch_s: float
     patience_s: float
 
 

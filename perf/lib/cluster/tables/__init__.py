@@ -1,5 +1,5 @@
 """All rows, in the order in which they run."""
 
-from . import contention, mesh, trips
+from . import cases, contention, events, mesh, trips
 
-ROWS = [*contention.ROWS, *trips.ROWS, *mesh.ROWS]
+ROWS = [*contention.ROWS, *trips.ROWS, *mesh.ROWS, *cases.ROWS, *events.ROWS]

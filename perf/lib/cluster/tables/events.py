@@ -1,0 +1,103 @@
+"""The longest time without service of each protocol while something happens to a cluster, mostly to its third server."""
+
+from __future__ import annotations
+
+import dataclasses
+import time
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
+from functools import partial
+from typing import Any
+
+from .. import faults
+from ..probes import Outage
+from ..row import Bench, Measured, Row
+from ..systems import DURABLE, EPHEMERAL, KAFKA, REMBUS, Peer, Queen, System
+
+ABSENCE = "the database's absence"
+FAULTY = "faulty messages"
+# What counts as no interruption.
+BRIEF_S = 1.0
+GRACEFUL = {DURABLE: BRIEF_S, EPHEMERAL: BRIEF_S}
+UNHARMED = dict.fromkeys((DURABLE, EPHEMERAL, REMBUS, KAFKA), BRIEF_S)
+HUNG = {DURABLE: BRIEF_S, EPHEMERAL: 4.5, REMBUS: 5}
+RECONNECTED = UNHARMED | {DURABLE: 3, KAFKA: 3}
+ALL = (0, 1, 2)
+# JetStream is watched for longer: its elections take seconds, and loadgen retries only every 5 s.
+NATS_EXTRA_S = 9
+
+
+@dataclasses.dataclass(frozen=True)
+class Event:
+    name: str
+    title: str
+    fault: Callable[[Any], AbstractContextManager[float]]
+    # For Queen. The database's absence is added for the protocols that need it.
+    wanted_s: dict[str, float]
+    queen: Callable[[Bench], Queen] = Queen
+    has_peers: bool = False
+    # It is watched for this long, and then until Kafka's clients have service.
+    watch_s: float = 7.5
+    waits_for_kafka: bool = True
+    has_tuned_client: bool = False
+    may_fail_requests: bool = True
+
+    def measure(self, name: str, bench: Bench) -> Iterator[Measured]:
+        is_queen = name == "queen"
+        watch_s = max(bench.watch_s, self.watch_s + (NATS_EXTRA_S if name == "nats" else 0))
+        absence_s, outages = self._watch(self.queen(bench) if is_queen else Peer(bench, name), watch_s, bench.patience_s)
+        if absence_s:
+            yield Measured(ABSENCE, absence_s, "s")
+        for protocol, outage in outages.items():
+            wanted_s = self.wanted_s.get(protocol) if is_queen else None
+            if wanted_s and protocol in (DURABLE, KAFKA):
+                wanted_s += absence_s
+            yield Measured(protocol, outage.longest_s, "s", wanted_s, is_lower_bound=not outage.is_over, note=listed(outage.failed_requests))
+        if is_queen and not self.may_fail_requests:
+            failed = sum(sum(outages[protocol].failed_requests.values()) for protocol in (DURABLE, EPHEMERAL, REMBUS))
+            yield Measured("failed requests", failed, at_most=0)
+        found = {f"{fault} ({protocol})": count for protocol, outage in outages.items() for fault, count in outage.faults.items()}
+        yield Measured(FAULTY, sum(found.values()), at_most=0 if is_queen else None, note=listed(found))
+
+    def _watch(self, system: System, watch_s: float, patience_s: float) -> tuple[float, dict[str, Outage]]:
+        probes = system.probes(self.has_tuned_client)
+        for probe in probes.values():
+            probe.begin()
+        with self.fault(system) as absence_s:
+            deadline = time.monotonic() + patience_s
+            time.sleep(watch_s)
+            while self.waits_for_kafka and time.monotonic() < deadline and any(probe.is_waiting() for probe in probes.values()):
+                time.sleep(0.1)
+            for probe in probes.values():
+                probe.stop()
+            # loadgen notices its signal within 0.1 s.
+            time.sleep(0.3)
+        return absence_s, {name: probe.outage() for name, probe in probes.items() if self.waits_for_kafka or name != KAFKA}
+
+
+def listed(counts: dict[str, int]) -> str:
+    return ", ".join(f"{count} {name}" for name, count in counts.items())
+
+
+EVENTS = [
+    Event("restart", "A broker restarts", faults.restart, GRACEFUL, has_peers=True, watch_s=3, may_fail_requests=False),
+    Event("rolling", "All restart in turn", partial(faults.restart, servers=ALL), GRACEFUL, partial(Queen, first_stays_up=False), has_peers=True, watch_s=4),
+    Event("kill", "A broker is killed", faults.kill, HUNG | {KAFKA: 5.5}, has_peers=True),
+    Event("hang", "A broker hangs", faults.hang, HUNG, has_peers=True, has_tuned_client=True),
+    Event("bulk", "It hangs with megabytes on their way to it", faults.hang_under_bulk, HUNG, waits_for_kafka=False),
+    Event("stutter", "It stands still for 200 ms of each second", faults.stutter, UNHARMED, has_peers=True, watch_s=5),
+    Event("mesh-cut", "The mesh is cut between two brokers", faults.cut_mesh, UNHARMED | {EPHEMERAL: 6}, partial(Queen, has_mesh_relays=True), watch_s=12),
+    Event("database-cut", "A broker loses its database", faults.cut_database, UNHARMED | {KAFKA: 15}, partial(Queen, relayed=(2,))),
+    Event("stall", "A connection to PostgreSQL stalls", faults.stall_connection, UNHARMED | {DURABLE: 2, KAFKA: 2}, partial(Queen, relayed=(0,))),
+    Event("switchover", "PostgreSQL is switched over", faults.switch_over, RECONNECTED | {DURABLE: 1.5}, partial(Queen, relayed=ALL)),
+    Event("database-restart", "PostgreSQL restarts", faults.restart_database, RECONNECTED),
+    Event("pooler", "It restarts behind PgBouncer", faults.restart_database, RECONNECTED, partial(Queen, has_pooler=True)),
+    Event("failover", "It crashes, and its standby takes over", faults.fail_over, RECONNECTED, partial(Queen, relayed=ALL, has_standby=True)),
+]
+
+ROWS = [
+    Row("events", event.name, event.title, partial(event.measure, system), system)
+    for system in ("queen", "nats", "kafka")
+    for event in EVENTS
+    if system == "queen" or event.has_peers
+]

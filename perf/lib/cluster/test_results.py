@@ -1,0 +1,63 @@
+"""Tests how perf/cluster judges and keeps figures, and the table that is made of them. They need no server."""
+
+import pathlib
+import tempfile
+import unittest
+
+from lib.children import Failed
+from lib.cluster import record
+from lib.cluster.record import Result
+from lib.cluster.row import Measured
+from lib.cluster.systems import TUNED
+from lib.cluster.tables import ROWS
+from lib.cluster.tables.events import FAULTY
+from lib.page import events
+
+PAGE = "# Failures\n\nText.\n\n## Limits\n\nMore.\n"
+
+
+def result(*figures, error=""):
+    return Result("1.0", "Z80", list(figures), error)
+
+
+def sample():
+    return {row.key: result() for row in ROWS}
+
+
+class Figures(unittest.TestCase):
+    def test_a_limit_itself_is_no_miss(self):
+        self.assertEqual([Measured("", value, at_most=0, at_least=0).is_missed for value in (-1, 0, 1)], [True, False, True])
+
+    def test_an_outage_that_has_not_ended_misses_any_limit(self):
+        self.assertTrue(Measured("", 1, at_most=5, is_lower_bound=True).is_missed)
+
+    def test_a_pattern_selects_rows_that_have_all_its_parts(self):
+        self.assertEqual([row.key for row in ROWS if row.matches("kill/nats")], ["events/kill/nats"])
+
+    def test_a_row_replaces_only_its_own_result(self):
+        with tempfile.TemporaryDirectory() as directory:
+            file = pathlib.Path(directory, record.FILE_NAME)
+            for key, value in ("a", 1), ("b", 2), ("a", 3):
+                record.keep(file, key, result(Measured("", value)))
+            self.assertEqual({key: kept.figures[0].value for key, kept in record.load(file).items()}, {"a": 3, "b": 2})
+
+
+class Table(unittest.TestCase):
+    def test_each_figure_stands_under_its_system_and_faults_are_named(self):
+        found = sample()
+        found["events/hang/queen"] = result(Measured("ephemeral", 4.04), Measured("Kafka", 150, is_lower_bound=True), Measured(TUNED, 11))
+        found["events/hang/kafka"] = result(Measured("Kafka", 60), Measured(FAULTY, 3, note="3 missing"))
+        page = events.page(found, PAGE)
+        self.assertIn("| A broker hangs |  | 4.0 |  | over 150 (11) |  |  | 60 |", page)
+        self.assertIn("3 missing", page)
+
+    def test_only_its_own_section_changes(self):
+        page = events.page(sample(), PAGE)
+        self.assertEqual(page.replace(events.section(sample()), ""), PAGE)
+        self.assertEqual(events.page(sample(), page), page)
+
+    def test_missing_and_failed_rows_are_named(self):
+        found = sample() | {"events/kill/nats": result(error="no start")}
+        del found["events/hang/kafka"]
+        with self.assertRaisesRegex(Failed, "--only events/kill/nats,events/hang/kafka$"):
+            events.page(found, PAGE)
