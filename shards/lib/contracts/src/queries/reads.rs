@@ -73,8 +73,8 @@ crate::queries! {
 
     /// Dead letters, the newest failure first.
     ListLetters { list: LetterList } -> LetterPage as Size::List;
-    /// Dead letters by partition and offset, with up to `max_bytes` of records but at least one. `None` leaves those out.
-    /// With `is_step`, the store role lowers `limit` to what other clients can wait for.
+    /// Dead letters by partition and offset, with up to `max_bytes` of records but at least one. `None` leaves those out,
+    /// and perhaps the times. With `is_step`, the store role lowers `limit` to what other clients can wait for.
     SelectLetters { selection: LetterSelection, limit: u32, max_bytes: Option<u32>, is_step: bool } -> LetterPage as Size::List;
     /// The number of dead letters, counted up to a limit.
     CountLetters { selection: LetterSelection, limit: u32 } -> u64 as Size::Small;

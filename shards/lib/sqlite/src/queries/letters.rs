@@ -193,12 +193,14 @@ fn find(connection: &Connection, selection: &LetterSelection, limit: u32) -> Res
         found.dedup();
         return Ok(found.into_iter().take(limit as usize).map(|(_, _, _, row)| row).collect());
     }
+    // `failed_us` lies behind the record, so SQLite reads all of that to get at it.
     let sql = format!(
         "SELECT d.rowid FROM queue q CROSS JOIN partition p ON p.queue_id = q.id
          CROSS JOIN dead_letter d ON d.partition_id = p.id
          WHERE q.tenant = :tenant AND q.name = :queue AND p.number >= :number
          AND {} AND (:group IS NULL OR d.group_name = :group)
-         AND d.failed_us <= :until_us
+         AND CASE WHEN EXISTS (SELECT 1 FROM dead_letter l WHERE l.partition_id = p.id AND l.failed_us > :until_us)
+             THEN d.failed_us <= :until_us ELSE 1 END
          AND (d.at_offset, d.id) > (CASE WHEN p.number = :number THEN :offset ELSE -2 END, :id)
          ORDER BY p.number, d.at_offset, d.id LIMIT :limit",
         equals_if("p.name", ":partition", partition.is_some())
@@ -211,11 +213,11 @@ fn find(connection: &Connection, selection: &LetterSelection, limit: u32) -> Res
 }
 
 /// Reads the letters in these rows: at most `limit`, and as many as `max_bytes` allows for their records and
-/// for what their errors have beyond 1,024 bytes.
+/// for what their errors have beyond 1,024 bytes. Without `max_bytes`, it reads neither records nor times.
 fn page(connection: &Connection, rows: &[i64], limit: u32, max_bytes: Option<u32>, now_us: i64) -> Result<LetterPage> {
     let mut statement = connection.prepare_cached(
-        "SELECT d.id, d.partition_id, d.at_offset, d.group_name, d.transaction_id, d.error, d.retries, d.failed_us,
-             q.name, p.name, p.number, length(d.record) + max(octet_length(d.error) - 1024, 0), d.record
+        "SELECT d.id, d.partition_id, d.at_offset, d.group_name, d.transaction_id, d.error, d.retries, iif(?2, d.failed_us, 0),
+             q.name, p.name, p.number, length(d.record) + max(octet_length(d.error) - 1024, 0), iif(?2, d.record, x'')
          FROM dead_letter d CROSS JOIN partition p ON p.id = d.partition_id CROSS JOIN queue q ON q.id = p.queue_id
          WHERE d.rowid = ?1",
     )?;
@@ -225,7 +227,7 @@ fn page(connection: &Connection, rows: &[i64], limit: u32, max_bytes: Option<u32
             page.more = true;
             break;
         }
-        let mut found = statement.query([row])?;
+        let mut found = statement.query(params![row, max_bytes.is_some()])?;
         // It may have been deleted since.
         let Some(found) = found.next()? else { continue };
         bytes += columns::count(found, 11)?;
@@ -233,12 +235,12 @@ fn page(connection: &Connection, rows: &[i64], limit: u32, max_bytes: Option<u32
             page.more = true;
             break;
         }
-        page.rows.push(letter(found, max_bytes.is_some())?);
+        page.rows.push(letter(found)?);
     }
     Ok(page)
 }
 
-fn letter(row: &Row<'_>, with_record: bool) -> Result<LetterRow> {
+fn letter(row: &Row<'_>) -> Result<LetterRow> {
     Ok(LetterRow {
         letter: DeadLetter {
             id: columns::id(row, 0)?,
@@ -248,7 +250,7 @@ fn letter(row: &Row<'_>, with_record: bool) -> Result<LetterRow> {
             transaction_id: row.get(4)?,
             error: row.get(5)?,
             retries: row.get(6)?,
-            record: if with_record { row.get(12)? } else { Vec::new() },
+            record: row.get(12)?,
             encrypted_in: None,
         },
         failed_us: row.get(7)?,
