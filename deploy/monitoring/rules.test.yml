@@ -678,3 +678,18 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="QueenTierReadsFail", alertstate="firing", severity="warning", job="queen", instance="a", reason="unavailable"}'
             value: 1
+
+  - name: QueenStoreConflicts fires only after the change
+    interval: 1m
+    input_series:
+      - series: 'queen_store_conflicts_total{job="queen", instance="a"}'
+        values: 0+600x19 18000+6000x30
+    promql_expr_test:
+      - expr: ALERTS{alertname="QueenStoreConflicts", alertstate="firing"}
+        eval_time: 19m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenStoreConflicts", alertstate="firing"}
+        eval_time: 40m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenStoreConflicts", alertstate="firing", severity="warning", job="queen", instance="a"}'
+            value: 1

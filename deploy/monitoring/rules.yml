@@ -121,6 +121,15 @@ groups:
         annotations:
           summary: "The database of {{ $labels.instance }} gives errors of the kind {{ $labels.kind }}"
           description: Read the broker's log, which names each error with its SQLSTATE.
+      - alert: QueenStoreConflicts
+        expr: rate(queen_store_conflicts_total[5m]) > 50
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} retries {{ $value | humanize }} writes a second that other brokers have preceded"
+          description: >-
+            Several brokers write the same partitions, consumer offsets or keys, and each retry takes two more round trips.
+            Balance requests by partition, or use more partitions.
       - alert: QueenDiskLow
         # Less than 1 GiB, or less than a tenth of what the store could have.
         expr: queen_store_free_bytes < 2 ^ 30 or queen_store_free_bytes < (queen_store_free_bytes + queen_store_size_bytes) / 10

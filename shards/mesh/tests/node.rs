@@ -211,7 +211,8 @@ fn a_second_node_with_the_same_id_is_refused_while_the_first_is_active() {
 
 /// The hint for a push to many partitions.
 fn push_hint(partitions: usize) -> Message {
-    let place = |n: usize| Place { queue: "q".to_owned(), partition: Some(format!("partition-{n}")), tenant: None };
+    let place =
+        |n: usize| Place { queue: "q".to_owned(), partition: Some(format!("partition-{n}")), ..Place::default() };
     Message::Available((0..partitions).map(place).collect())
 }
 

@@ -115,7 +115,7 @@ fn with_two_of_three(test: impl AsyncFnOnce(Broker, Broker, [u16; 3]) + Send + '
 fn a_broker_that_is_behind_with_hints_sees_others_join_and_leave() {
     with_two_of_three(async |busy, other, ports| {
         // Together they are more than may wait.
-        let place = Place { queue: "q".repeat(200), partition: Some("p".repeat(2_000)), tenant: None };
+        let place = Place { queue: "q".repeat(200), partition: Some("p".repeat(2_000)), ..Place::default() };
         for _ in 0..500 {
             other.say(Message::Available(vec![place.clone(); 10])).await;
         }

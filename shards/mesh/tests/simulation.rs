@@ -87,7 +87,7 @@ impl World {
                 }
             }
             _ => {
-                let place = Place { queue: "q".into(), partition: None, tenant: None };
+                let place = Place { queue: "q".into(), ..Place::default() };
                 network.with(one, |node, _| node.send(Message::Available(vec![place])));
             }
         }

@@ -14,6 +14,7 @@ from kafka_node import HttpNode, Node
 from kafka_transactions import Brokers, Producer
 from kafka_wire import ok
 from lock_clients import Api
+from shared_partitions import compete_with_pushes, start_mesh
 from storage_site import Store, values
 from store_features import catch_up
 from stream_queries import Query, upsert
@@ -268,3 +269,9 @@ def test_frames_that_are_not_applied_are_replayed_by_the_other_version(tmp_path,
         jobs.ack(leased)
     finally:
         embedded.kill()
+
+
+def test_the_last_release_writes_the_same_partition(start_node, database):
+    nodes = start_mesh(start_node, database, [os.environ["QUEEN_LAST_RELEASE_BIN"], None, None])
+    assert all(compete_with_pushes(nodes, 6000))
+    assert nodes[1].metric("queen_store_moved_appends_total")

@@ -105,6 +105,10 @@ pub struct StoreFigures {
     pub compaction: queen_model::compaction::Figures,
     /// The segments that readers have lately found damaged.
     pub damaged_segments: u64,
+    /// The writes that had to be planned again, because another broker had written first.
+    pub conflicts: u64,
+    /// The appends that went behind those of other brokers instead.
+    pub moved_appends: u64,
     /// The keys of encryption.
     pub encryption: queen_model::encryption::EncryptionStatus,
     /// Object storage, if this broker has a bucket.

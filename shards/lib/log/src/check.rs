@@ -162,6 +162,7 @@ impl<T: Copy> Log<T> {
             Wait::Scan(group) => self.groups.get(*group).and_then(|group| group.scan.as_ref()?.unread.job()).is_some(),
             Wait::Append(partition) => self.cache.get(*partition).is_some_and(|row| row.inflight.any()),
             Wait::Cursor(group, partition) => self.groups.get(*group).is_some_and(|group| group.is_busy(*partition)),
+            Wait::Turn(row) => self.turns.is_paused(*row),
             Wait::Lock(lock) => self.locks.is_held(lock),
             Wait::TransactionalId(id) => self.kafka_transactions.will_wake(id),
             Wait::Own(key) => {

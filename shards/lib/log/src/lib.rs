@@ -80,8 +80,8 @@ use self::{
         operations::Operations,
         waitlists::Waitlists,
     },
-    peers::{log_ends::DeferredEnds, refresh::Refresh},
-    pops::{herd::Herd, leases::Leases, moving::MovingCursors, renewal::Renewals},
+    peers::{log_ends::DeferredEnds, refresh::Refresh, turns::Turns},
+    pops::{ack_retries::LateAcks, herd::Herd, leases::Leases, moving::MovingCursors, renewal::Renewals},
     reads::{answer_room::AnswerRoom, read_ahead::ReadAhead},
     reports::Reports,
     retention::Retention,
@@ -101,7 +101,7 @@ use self::{
 };
 pub use self::{
     ops::operations::OpKey,
-    peers::hints::{News, PeerHint},
+    peers::hints::{News, PartitionName, PeerHint},
     reads::damage::DamagedSegment,
 };
 
@@ -167,6 +167,8 @@ pub struct Log<T> {
     herd: Herd,
     moving: MovingCursors,
     renewals: Renewals,
+    late_acks: LateAcks,
+    turns: Turns,
     produce_queues: ProduceQueues,
     push_order: PushOrder,
     locks: Locks,
@@ -206,6 +208,8 @@ pub struct Counters {
     pub claims_on_append: u64,
     /// Appends and cursor writes that were skipped because another broker had written first.
     pub conflicts: u64,
+    /// Appends that the store has put behind those of other brokers.
+    pub moved_appends: u64,
     /// Segments that were read from the store.
     pub segments_loaded: u64,
     /// Loads of segments that were started before anybody asked for them.
@@ -277,6 +281,8 @@ impl<T: Copy> Log<T> {
             herd: Herd::default(),
             moving: MovingCursors::default(),
             renewals: Renewals::default(),
+            late_acks: LateAcks::default(),
+            turns: Turns::default(),
             produce_queues: ProduceQueues::default(),
             push_order: PushOrder::default(),
             locks: Locks::default(),
@@ -434,6 +440,7 @@ impl<T: Copy> Log<T> {
         if self.can_plan_writes() {
             self.ops.resume_stalled();
         }
+        self.end_due_pauses();
         self.release_herd();
         while let Some(key) = self.ops.pop_ready() {
             let op = &mut self.ops[key];
@@ -500,6 +507,7 @@ impl<T: Copy> Log<T> {
             self.bounds.due_us(),
             self.doomed.due_us(self.mono_us),
             self.herd_due_us(),
+            self.turns.due_us(),
             self.timers.due_us(),
             self.kafka_transactions.due_us(),
             self.commits.next_due_us(self.mono_us),
@@ -598,7 +606,10 @@ impl<T: Copy> Log<T> {
                 (0..push.parts.len()).for_each(|part| self.push_order.remove(key, &push.request, part, &mut self.ops));
                 coop::drop_all(push.request.parts);
             }
-            Kind::Ack(ack) => ack.request.acks.into_iter().for_each(|_| meter::tick()),
+            Kind::Ack(ack) => {
+                self.late_acks.ended(&ack);
+                ack.request.acks.into_iter().for_each(|_| meter::tick());
+            }
             Kind::Pop(pop) => self.wake_next(&pop.groups),
             Kind::Renew(renew) => self.renewals.ended(&renew),
             Kind::Produce(produce) => self.produce_ended(key, &produce),
@@ -620,7 +631,7 @@ impl<T: Copy> Log<T> {
     fn finish_early(&mut self, key: OpKey) {
         let Some(op) = self.ops.get_mut(key).filter(|op| !op.committing) else { return };
         let answer = match &mut op.kind {
-            Kind::Ack(ack) => Answer::Acked(ack.unavailable()),
+            Kind::Ack(_) => return self.ack_timed_out(key),
             Kind::Produce(produce) => produce.answer(),
             Kind::Pop(pop) if pop.request.wait_ms > 0 => Answer::Popped(pop.empty()),
             Kind::Fetch(fetch) if fetch.request.max_wait_ms > 0 && !fetch.last.is_empty() => {

@@ -35,6 +35,7 @@ pub mod request;
 pub mod retention;
 pub mod row;
 pub mod segment;
+pub mod sharing;
 pub mod store;
 pub mod stored;
 pub mod stream;

@@ -33,6 +33,7 @@ use crate::{
     retention::{QueueName, RecordDeletion, Retain, StartChange, Trim, Trimmed},
     row::{CursorRow, DeadLetter, Failures, GroupRow, IndexRow, PartitionRow, QueueRow, SegmentRow},
     segment::Segment,
+    sharing::{CatchUp, CaughtUp, Moved},
     stored::StoredBody,
     timer::{TimerLoad, TimersFound},
     trace::NewTrace,
@@ -87,6 +88,8 @@ pub enum Load {
     },
     /// A partition by id, and the queue it belongs to: [`Loaded::PartitionById`].
     PartitionById(PartitionId),
+    /// The same, with what is new in it: [`Loaded::CaughtUp`].
+    CatchUp(Box<CatchUp>),
     /// A page of a queue's partitions: at most `limit` with a number above `after`, ordered by number:
     /// [`Loaded::Partitions`].
     Partitions {
@@ -251,6 +254,8 @@ pub enum Loaded {
     Partition(Option<PartitionRow>),
     /// A partition, its queue, and the queue's groups.
     PartitionById(Option<(PartitionRow, QueueRow, Vec<GroupRow>)>),
+    /// The same, with what is new in the partition.
+    CaughtUp(Box<CaughtUp>),
     /// Partitions.
     Partitions(Vec<PartitionRow>),
     /// Partitions, each with its cursor if it has one.
@@ -355,6 +360,10 @@ pub struct Batch {
     pub behind: Option<JobId>,
     /// Segments, sorted by partition.
     pub appends: Vec<Append>,
+    /// The indexes of those that the store may put behind other brokers' segments instead of skipping them, in order. It
+    /// only does so if the segment in `follows` ends at `base`, and none behind that has a tail, a visibility or one of the
+    /// append's hashes. They are plain records without a tail or a visibility themselves, and no cursor needs them.
+    pub movable: Vec<usize>,
     /// Cursors, sorted by partition and group.
     pub cursors: Vec<CursorWrite>,
     /// Dead letters, each with the index in `cursors` of the write that it belongs to.
@@ -451,6 +460,8 @@ pub struct Committed {
     pub now_us: i64,
     /// The timestamp of each append, `None` if it was skipped.
     pub stamps: Vec<Option<i64>>,
+    /// The appends that lie elsewhere than planned.
+    pub moved: Vec<Moved>,
     /// Whether each cursor was written. A dead letter is written if its cursor is.
     pub cursors: Vec<bool>,
 }

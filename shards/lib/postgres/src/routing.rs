@@ -22,7 +22,7 @@ use crate::{
         session::{QueryError, Session},
         standby,
     },
-    queries::{Db, MaintenanceDb, admin, create, encryption, housekeeping, kafka_transactions, load},
+    queries::{Db, MaintenanceDb, admin, catch_up, create, encryption, housekeeping, kafka_transactions, load},
     server::{LOADERS, Server, SharedConnection},
 };
 
@@ -124,6 +124,9 @@ async fn execute(session: &Session, server: &Server, job: &Job) -> Result<Output
         &Job::Log(Work::Load(Load::Segments { partition, from, max_bytes, limit })) => {
             let rows = load::segments(session, tier, partition, from, max_bytes, limit).await?;
             Done::Loaded(Loaded::Segments(bodies::read::unpack(keys, rows).await?))
+        }
+        Job::Log(Work::Load(Load::CatchUp(asked))) => {
+            Done::Loaded(Loaded::CaughtUp(Box::new(catch_up::run(session, keys, asked).await?)))
         }
         Job::Log(Work::Load(load)) => Done::Loaded(opened(keys, load::load(session, load).await?).await?),
         Job::Log(Work::Create(creates)) => Done::Created(create::create(session, creates).await?),

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     fn hint(name_bytes: usize) -> Message {
-        Message::Available(vec![Place { queue: "q".repeat(name_bytes), partition: None, tenant: None }])
+        Message::Available(vec![Place { queue: "q".repeat(name_bytes), ..Place::default() }])
     }
 
     fn change(name_bytes: usize) -> Message {

@@ -152,7 +152,11 @@ impl Admission {
 
     /// Keeps a load of segments until it may start, and returns all other work.
     pub(super) fn keep_load(&mut self, job: JobId, work: Work) -> Option<Work> {
-        if !matches!(work, Work::Load(Load::Segments { .. })) {
+        let has_segments = match &work {
+            Work::Load(Load::CatchUp(asked)) => asked.segments_from.is_some(),
+            work => matches!(work, Work::Load(Load::Segments { .. })),
+        };
+        if !has_segments {
             return Some(work);
         }
         self.loads.waiting.push_back((job, work, Instant::now()));

@@ -62,7 +62,7 @@ use queen_model::{
 };
 use queen_runtime::{self as rt, Deadline};
 use queen_storage::job::Job;
-use queen_wire::mesh::{Message, Place, QueueName};
+use queen_wire::mesh::{Candidate, Message, QueueName};
 
 use self::{
     admission::Admission,
@@ -415,9 +415,24 @@ impl Role {
         coop::spend(ENVELOPE_UNITS);
         match message {
             Message::Available(places) => {
-                self.on_remote_change(PeerHint::Available, places.into_iter().map(Place::queue_name));
+                let (mut ends, mut queues) = (Vec::new(), Vec::new());
+                for place in places {
+                    match peers::partition_of(&place).zip(place.end) {
+                        Some(end) => ends.push(end),
+                        None => queues.push(place.queue_name()),
+                    }
+                }
+                self.log.on_available(ends, self.now_us());
+                if !queues.is_empty() {
+                    self.on_remote_change(PeerHint::Available, queues);
+                }
             }
-            Message::Dirty(candidates) => {
+            Message::Dirty(mut candidates) => {
+                for Candidate { place, group } in candidates.extract_if(.., |candidate| candidate.place.wants_turn) {
+                    if let Some(partition) = peers::partition_of(&place) {
+                        self.log.on_turn_wanted(&partition, group.as_deref(), self.now_us());
+                    }
+                }
                 let queues = candidates.into_iter().map(|candidate| candidate.place.queue_name());
                 self.on_remote_change(PeerHint::Dirty, queues);
             }
@@ -514,6 +529,8 @@ impl Role {
                         timers: self.log.timer_figures(),
                         compaction: self.database.compaction(),
                         damaged_segments: self.log.damaged_segments(),
+                        conflicts: self.log.counters().conflicts,
+                        moved_appends: self.log.counters().moved_appends,
                         encryption: self.encryption.status(self.spool.seals()),
                         tier: self.database.tier(),
                     };

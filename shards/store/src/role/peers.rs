@@ -5,7 +5,7 @@
 //! them.
 
 use std::{
-    collections::{HashSet, VecDeque},
+    collections::{HashMap, VecDeque},
     mem,
     pin::Pin,
     task::{Context, Poll},
@@ -14,7 +14,7 @@ use std::{
 
 use queen_contracts::mesh::{MeshAnswer, MeshAsk, MeshProtocol, mesh_role_id};
 use queen_fabric::port::{Asked, Incoming, Port};
-use queen_log::News;
+use queen_log::{News, PartitionName};
 use queen_wire::mesh::{Candidate, Message, PLACES_PER_FRAME, Place, QueueName};
 
 /// The maximum number of partitions in the gathered news. Any beyond that are dropped and counted, and other brokers
@@ -27,6 +27,9 @@ const CHANGES_MAX: usize = 1_000;
 /// How long to gather partitions before other brokers get the hint that later pops may find messages there.
 const HINT_WINDOW: Duration = Duration::from_millis(100);
 
+/// Partitions, each with the offset after its last message.
+type Ends = HashMap<PartitionName, u64>;
+
 /// The lane to the mesh, with the news to send.
 pub(super) struct Peers {
     port: Port<MeshProtocol>,
@@ -36,9 +39,9 @@ pub(super) struct Peers {
     switches: Option<MeshAsk>,
     changes: VecDeque<Message>,
     /// Partitions with new messages, for pops that wait at other brokers.
-    available: HashSet<News>,
+    available: Ends,
     /// Partitions with new messages, for later pops at other brokers.
-    hints: HashSet<News>,
+    hints: Ends,
     hints_due: Option<Instant>,
     /// How much news was dropped since the last message to the mesh.
     dropped: u64,
@@ -51,8 +54,8 @@ impl Peers {
             in_flight: None,
             switches: None,
             changes: VecDeque::new(),
-            available: HashSet::new(),
-            hints: HashSet::new(),
+            available: Ends::new(),
+            hints: Ends::new(),
             hints_due: None,
             dropped: 0,
         }
@@ -61,13 +64,20 @@ impl Peers {
     /// Queues news for other brokers.
     pub(super) fn tell(&mut self, news: News) {
         match news {
-            News::Available { .. } => {
-                self.dropped += u64::from(!insert(&mut self.available, news.clone()));
-                if insert(&mut self.hints, news) {
+            News::Available { partition, end } => {
+                self.dropped += u64::from(!insert(&mut self.available, partition.clone(), end));
+                if insert(&mut self.hints, partition, end) {
                     self.hints_due.get_or_insert_with(|| Instant::now() + HINT_WINDOW);
                 }
             }
             _ if self.changes.len() >= CHANGES_MAX => self.dropped += 1,
+            // It would come too late, and must not crowd out the changes.
+            News::TurnWanted { .. } if self.changes.len() >= CHANGES_MAX / 10 => self.dropped += 1,
+            News::TurnWanted { partition, group } => {
+                let place = Place { wants_turn: true, ..place_of(&partition) };
+                self.changes
+                    .push_back(Message::Dirty(vec![Candidate { place, group: group.as_deref().map(String::from) }]));
+            }
             News::Configured { tenant, queue } => {
                 self.changes.push_back(Message::ConfigSet(QueueName::of(tenant, &queue)));
             }
@@ -137,36 +147,42 @@ impl Peers {
             return Some(Message::Available(take(&mut self.available)));
         }
         if self.hints_due.is_some_and(|due| due <= Instant::now()) {
-            let places = take(&mut self.hints);
+            let places = take(&mut self.hints).into_iter().map(|place| Place { end: None, ..place });
             if self.hints.is_empty() {
                 self.hints_due = None;
             }
-            return Some(Message::Dirty(places.into_iter().map(|place| Candidate { place, group: None }).collect()));
+            return Some(Message::Dirty(places.map(|place| Candidate { place, group: None }).collect()));
         }
         None
     }
 }
 
-/// Adds news to a set. False if the set is full.
-fn insert(set: &mut HashSet<News>, news: News) -> bool {
-    if set.len() >= PARTITIONS_MAX && !set.contains(&news) {
+/// Notes the end of a partition. False if there are too many.
+fn insert(ends: &mut Ends, partition: PartitionName, end: u64) -> bool {
+    if ends.len() >= PARTITIONS_MAX && !ends.contains_key(&partition) {
         return false;
     }
-    set.insert(news);
+    ends.insert(partition, end);
     true
 }
 
-/// Takes as many partitions out of a set as fit in one frame.
-fn take(set: &mut HashSet<News>) -> Vec<Place> {
-    set.extract_if(|news| matches!(news, News::Available { .. }))
-        .take(PLACES_PER_FRAME)
-        .filter_map(|news| match news {
-            News::Available { tenant, queue, partition } => {
-                Some(Place { queue: queue.to_string(), partition: Some(partition.to_string()), tenant: Some(tenant) })
-            }
-            News::Configured { .. } | News::Deleted { .. } => None,
-        })
-        .collect()
+/// Takes as many partitions as fit in one frame.
+fn take(ends: &mut Ends) -> Vec<Place> {
+    let taken = ends.extract_if(|_, _| true).take(PLACES_PER_FRAME);
+    taken.map(|(partition, end)| Place { end: Some(end), ..place_of(&partition) }).collect()
+}
+
+fn place_of(PartitionName { tenant, queue, name }: &PartitionName) -> Place {
+    Place { queue: queue.to_string(), partition: Some(name.to_string()), tenant: Some(*tenant), ..Place::default() }
+}
+
+/// The partition of a place, unless that stands for several.
+pub(super) fn partition_of(place: &Place) -> Option<PartitionName> {
+    Some(PartitionName {
+        tenant: place.tenant?,
+        name: place.partition.as_deref()?.into(),
+        queue: place.queue.as_str().into(),
+    })
 }
 
 #[cfg(test)]
@@ -177,8 +193,12 @@ mod tests {
 
     use super::*;
 
+    fn name(partition: usize) -> PartitionName {
+        PartitionName { tenant: TenantId::DEFAULT, queue: "q".into(), name: partition.to_string().into() }
+    }
+
     fn available(partition: usize) -> News {
-        News::Available { tenant: TenantId::DEFAULT, queue: "q".into(), partition: partition.to_string().into() }
+        News::Available { partition: name(partition), end: 1 }
     }
 
     #[test]
@@ -188,6 +208,8 @@ mod tests {
             queue: "\u{1d11e}".repeat(255),
             partition: Some("\"".repeat(2_048)),
             tenant: Some(TenantId([0xff; 16])),
+            end: Some(u64::MAX),
+            wants_turn: true,
         };
         let candidate = Candidate { place: place.clone(), group: None };
         // The short form has a part of the places, and the same part of the limit.
@@ -201,7 +223,7 @@ mod tests {
 
     #[test]
     fn take_returns_one_frame_and_keeps_the_rest() {
-        let mut set = (0..PLACES_PER_FRAME + 5).map(available).collect::<HashSet<_>>();
+        let mut set = (0..PLACES_PER_FRAME + 5).map(|partition| (name(partition), 1)).collect::<Ends>();
         assert_eq!(take(&mut set).len(), PLACES_PER_FRAME);
         assert_eq!(take(&mut set).len(), 5);
         assert!(set.is_empty());

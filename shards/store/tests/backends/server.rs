@@ -318,6 +318,39 @@ fn an_open_transaction_holds_back_the_safe_time() {
 
 #[test]
 #[ignore = "needs PostgreSQL: ./test --all"]
+fn a_snapshot_holds_back_the_safe_time_only_if_it_may_be_a_brokers() {
+    let database = TestDatabase::new();
+    let OpenDatabase { init, .. } = open(config_for(&database));
+    let handle = database.clone();
+    rig::run(async move || {
+        let (rig, mut client) = (rig_on(init.start(), &handle), psql(&handle));
+        let mut send = |sql: &str| {
+            std::io::Write::write_all(client.stdin.as_mut().expect("stdin is piped"), sql.as_bytes())
+                .expect("psql reads")
+        };
+        let times = async || match rig.load(Load::Changed { since_us: i64::MAX, limit: 0 }).await {
+            Loaded::Changed { now_us, safe_us, .. } => (now_us, safe_us),
+            other => panic!("{other:?}"),
+        };
+        send("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1; SET application_name = 'queen commit (held)';\n");
+        while rig.count("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'queen commit (held)'") == 0 {
+            rt::sleep(Duration::from_millis(20)).await;
+        }
+        let (held_us, _) = times().await;
+        assert!(times().await.1 < held_us);
+        send("SET application_name = 'pg_dump';\n");
+        while let (now_us, safe_us) = times().await
+            && safe_us < held_us
+        {
+            assert!(now_us < held_us + 60_000_000, "a dump holds it back");
+            rt::sleep(Duration::from_millis(20)).await;
+        }
+        client.wait().expect("psql ends with its input");
+    });
+}
+
+#[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
 fn each_kind_of_change_is_found_alone_and_an_old_horizon_moves_without_any() {
     let database = TestDatabase::new();
     let OpenDatabase { init, .. } = open(config_for(&database));

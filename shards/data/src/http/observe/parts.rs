@@ -146,6 +146,10 @@ impl PartsReport {
     }
 
     pub(super) fn write_families(&self, page: &mut Page) {
+        let help = "Writes that were retried because another broker had written the same row first.";
+        page.single("queen_store_conflicts_total", "counter", help, self.store.conflicts);
+        let help = "Appends that the database put behind those of other brokers, without a retry.";
+        page.single("queen_store_moved_appends_total", "counter", help, self.store.moved_appends);
         self.write_spool(page);
         self.write_timers(page);
         self.write_locks(page);

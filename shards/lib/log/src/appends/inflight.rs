@@ -72,7 +72,8 @@ impl InflightAppends {
 }
 
 impl<T: Copy> Log<T> {
-    /// Whether a new segment of a partition can follow the one in commit. At most two segments are chained.
+    /// Whether a new segment of a partition can follow the one in commit. At most two segments are chained, and none
+    /// follows one that may move.
     pub(crate) fn can_follow(&self, key: PartitionSlot) -> bool {
         let partition = &self.cache[key];
         let Some(sent) = partition.inflight.last else { return false };

@@ -5,6 +5,7 @@ pub(crate) mod dedup;
 mod encryption;
 pub(crate) mod ids;
 pub(crate) mod inflight;
+mod movable;
 pub(crate) mod produce;
 pub(crate) mod producer_state;
 pub(crate) mod push;

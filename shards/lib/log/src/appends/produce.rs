@@ -26,6 +26,7 @@ use crate::{
     Log, StepResult,
     kafka::kafka_transactions::{Admissions, Markers},
     ops::operations::{OpKey, Wait},
+    peers::catch_up::ReadFor,
     rows::{resolve::Resolution, table::PartitionSlot},
     writes::batch::{MessagePlan, PartPlan},
 };
@@ -315,7 +316,7 @@ impl<T: Copy> Log<T> {
     /// Reads what an append has to know: where the log ends, and the producers there. Returns whether the operation has
     /// to wait.
     pub(crate) fn read_log_end(&mut self, key: OpKey, partition: PartitionSlot) -> bool {
-        let waits = self.reread_partition(key, partition);
+        let waits = self.reread_partition(key, partition, ReadFor::Append);
         let row = &self.cache[partition];
         let is_unread = matches!(row.producers, ProducerState::Unread);
         if is_unread && !row.stale {

@@ -146,7 +146,8 @@ impl<T: Copy> Log<T> {
                 true
             }
             Some(append) => append.is_full(),
-            None => self.cache[partition].inflight.any() && !self.can_follow(partition),
+            None if self.cache[partition].inflight.any() && !self.can_follow(partition) => true,
+            None => return self.yield_to_other_brokers(key, partition, format == Format::Records),
         };
         if must_wait {
             self.ops.wait(key, Wait::Append(partition));
@@ -390,7 +391,7 @@ impl AppendPlan {
         MessagePlan::New { offset }
     }
 
-    fn id_at(&self, at: u32) -> Option<&[u8]> {
+    pub(super) fn id_at(&self, at: u32) -> Option<&[u8]> {
         let at = at as usize;
         let start = if at == 0 { 0 } else { self.ends[at - 1] as usize };
         decode(&self.bytes.records()[start..self.ends[at] as usize])?.0.id

@@ -82,6 +82,8 @@ pub(crate) struct Cursor {
     enqueued: bool,
     /// Whether a page has brought it, and it has not had its turn since.
     pub(crate) awaits_turn: bool,
+    /// How many claims in a row other brokers have preceded, while there were messages left.
+    pub(crate) lost_claims: u8,
     /// The end of what this broker has delivered. The position forgets that when a retry takes a smaller batch.
     pub(crate) delivered_until: u64,
     /// When a pop looks next whether compaction has removed its delayed message.

@@ -28,10 +28,7 @@ impl<T: Copy> Log<T> {
             self.topics.load_ended(load);
         }
         match (job, outcome) {
-            (Job::Load(load), Ok(Done::Loaded(loaded))) => {
-                self.note_encrypted(&loaded);
-                self.loaded(&load, loaded);
-            }
+            (Job::Load(load), Ok(Done::Loaded(loaded))) => self.loaded(&load, loaded),
             (Job::Load(load), Err(failure)) => {
                 self.note_load_end(&load, None);
                 match failure {
@@ -65,7 +62,7 @@ impl<T: Copy> Log<T> {
                     self.fail_all(wait, &failure);
                 }
             }
-            (Job::Commit(plan), Ok(Done::Committed(committed))) => self.committed(number, *plan, &committed),
+            (Job::Commit(plan), Ok(Done::Committed(committed))) => self.committed(number, *plan, committed),
             (Job::Commit(plan), Err(failure)) => self.not_committed(number, *plan, &failure),
             (Job::Bundles(plans), Ok(Done::Bundled(bundled))) => self.bundles_done(number, plans, Ok(bundled)),
             (Job::Bundles(plans), Err(failure)) => self.bundles_done(number, plans, Err(failure)),
@@ -156,7 +153,7 @@ impl<T: Copy> Log<T> {
                 Answer::Popped(pop.empty())
             }
             (Kind::Transaction(tx), StoreFailure::Refused(reason)) => tx.refused(reason),
-            (Kind::Ack(ack), _) => Answer::Acked(ack.unavailable()),
+            (Kind::Ack(_), _) => return self.ack_failed(key, failure),
             (Kind::Produce(produce), StoreFailure::InDoubt(_)) => produce.answer_in_doubt(),
             (Kind::Produce(produce), _) => produce.answer(),
             _ => Answer::Failed(Failure::Unavailable(failure.clone().into_reason())),

@@ -91,6 +91,7 @@ fn brings_rows(work: &Work) -> bool {
                 | Load::Group { .. }
                 | Load::Partition { .. }
                 | Load::PartitionById(_)
+                | Load::CatchUp(_)
                 | Load::Partitions { .. }
                 | Load::Candidates { .. }
                 | Load::Cursor { .. }
@@ -112,6 +113,7 @@ fn lane_of(work: &Work) -> Option<(usize, u32)> {
         | Load::Group { .. }
         | Load::Partition { .. }
         | Load::PartitionById(_)
+        | Load::CatchUp(_)
         | Load::Cursor { .. }
         | Load::Indexes { .. }
         | Load::Tails { .. }
@@ -185,6 +187,7 @@ impl Jobs {
                 | Load::OffsetAt { partition, .. }
                 | Load::Cursor { partition, .. },
             ) => Some(partition),
+            Job::Load(Load::CatchUp(ref asked)) => Some(asked.partition),
             _ => None,
         });
         (oldest.unwrap_or(JobId::MAX), partitions.collect())
@@ -198,6 +201,10 @@ impl Jobs {
         }
         (self.current, self.current_started_us) = (id, started_us);
         job
+    }
+
+    pub(crate) fn is_running(&self, id: JobId) -> bool {
+        self.running.contains_key(&id)
     }
 
     /// The job that started last.

@@ -21,7 +21,7 @@ use crate::{
         kafka_transactions::Task,
         topics::{CreateTopicOp, TopicOp},
     },
-    pops::{ack_search::AckSearch, discovery::Discovery, renewal::RenewOp},
+    pops::{ack_retries::Retries, ack_search::AckSearch, discovery::Discovery, renewal::RenewOp},
     reads::first_read::FirstRead,
     rows::table::GroupSlot,
     transactions::transaction::TransactionOp,
@@ -90,6 +90,8 @@ pub(crate) struct PopOp {
     pub(crate) discovery: Discovery,
     /// How often it has waited for pages of candidates.
     pub(crate) page_rounds: u32,
+    /// Whether it has just lost the last known messages of a partition to another broker.
+    pub(crate) expects_nothing: bool,
     /// The store's time when the pop came. A group that it creates starts here.
     pub(crate) arrived_us: Option<i64>,
     pub(crate) first_read: FirstRead,
@@ -124,6 +126,7 @@ pub(crate) struct AckOp {
     pub(crate) results: Vec<Option<Acked>>,
     /// For how many of the first groups the client's rights have yet to be checked.
     pub(crate) unchecked: usize,
+    pub(crate) retries: Retries,
 }
 
 /// The acks of one request for the same partition and lease. They succeed or fail together.

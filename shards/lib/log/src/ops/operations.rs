@@ -18,6 +18,7 @@ use crate::{
     appends::ids::{Originals, Probe},
     kafka::kafka_transactions::Task,
     meter::{HashMap, HashSet},
+    peers::turns::Row,
     reads::paced_loads::PacedLoads,
     rows::table::{GroupSlot, PartitionSlot, Table},
     transactions::locks::Lock,
@@ -53,6 +54,8 @@ pub(crate) struct Op<T> {
     pub(crate) is_cancelled: bool,
     /// Whether it pushes to a partition whose routing the result has to name.
     pub(crate) is_routed: bool,
+    /// Whether it has waited for another broker's turn.
+    pub(crate) has_paused: bool,
     /// The last job that started before the operation came.
     pub(crate) last_job_before: JobId,
     /// When it has to be answered at the latest: the end of its wait for messages, or its timeout.
@@ -86,6 +89,8 @@ pub(crate) enum Wait {
     Adoption(GroupId),
     Scan(GroupSlot),
     Append(PartitionSlot),
+    /// The end of a pause.
+    Turn(Row),
     Lock(Lock),
     /// Something that only this operation reads.
     Own(OpKey),
@@ -152,6 +157,7 @@ impl<T> Operations<T> {
             committing: false,
             is_cancelled: false,
             is_routed: false,
+            has_paused: false,
             last_job_before,
             due_us,
             absent: HashSet::default(),
@@ -173,6 +179,14 @@ impl<T> Operations<T> {
             None => self.own -= 1,
         }
         Some((op.kind, op.due_us))
+    }
+
+    /// Answers an operation, which goes on as one of the log's own.
+    pub(crate) fn answer_and_keep(&mut self, key: OpKey, answer: Answer) {
+        if let Some(token) = self[key].token.take() {
+            self.answers.push((token, answer));
+            self.own += 1;
+        }
     }
 
     pub(crate) fn take_answers(&mut self) -> Vec<(T, Answer)> {

@@ -10,20 +10,43 @@ use queen_model::request::{Answer, Popped};
 use crate::{
     Log,
     ops::{kind::Kind, waitlists::Awaited},
+    peers::catch_up::ReadFor,
     rows::table::{PartitionSlot, QueueSlot},
 };
+
+/// One hint has the cursors of at most this many groups read. For more, it starts a refresh.
+const GROUPS_MAX: usize = 8;
+
+/// The same if a frame names more partitions than this.
+const PARTITIONS_MAX: usize = 16;
+
+/// A partition, as all brokers name it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct PartitionName {
+    /// The tenant.
+    pub tenant: TenantId,
+    /// The queue.
+    pub queue: Arc<str>,
+    /// Its name there.
+    pub name: Arc<str>,
+}
 
 /// Something that the other brokers on the store may need to know.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum News {
     /// A partition has messages that can be popped: it was appended to, or its lease has ended.
     Available {
-        /// The tenant.
-        tenant: TenantId,
-        /// The queue.
-        queue: Arc<str>,
         /// The partition.
-        partition: Arc<str>,
+        partition: PartitionName,
+        /// The offset after its last message.
+        end: u64,
+    },
+    /// This broker's writes to a partition keep losing to those of others.
+    TurnWanted {
+        /// The partition.
+        partition: PartitionName,
+        /// The group that it claims for; `None` if it appends.
+        group: Option<Arc<str>>,
     },
     /// A queue's options have changed, an operator has changed a group on it, or messages were removed.
     Configured {
@@ -85,6 +108,85 @@ impl<T: Copy> Log<T> {
         }
     }
 
+    /// Processes other brokers' [`News::Available`]. A partition that operations wait for is read at once.
+    pub fn on_available(&mut self, ends: Vec<(PartitionName, u64)>, mono_us: u64) {
+        self.mono_us = mono_us;
+        let (are_few, mut unread) = (ends.len() <= PARTITIONS_MAX, Vec::new());
+        for (name, end) in ends {
+            let slot = self.partition_named(&name);
+            if let Some(slot) = slot {
+                self.reports.add_changed(self.cache.queue_of(slot).row.id);
+                let row = &mut self.cache[slot];
+                row.sharing.note_hint(end, self.jobs.last());
+                if end > row.next {
+                    row.sharing.note_foreign_append();
+                }
+            }
+            if !slot.is_some_and(|slot| are_few && self.follow_hint(slot)) {
+                unread.push((Some(name.tenant), name.queue));
+            }
+        }
+        if !unread.is_empty() {
+            self.on_peer_hint(PeerHint::Available, unread, mono_us);
+        }
+    }
+
+    /// Processes another broker's [`News::TurnWanted`].
+    pub fn on_turn_wanted(&mut self, name: &PartitionName, group: Option<&str>, mono_us: u64) {
+        let Some(slot) = self.partition_named(name) else { return };
+        match group.map(|group| self.cache.queue_of(slot).groups.get(group)) {
+            None => self.turns.give((slot, None), mono_us),
+            Some(Some(&group)) => self.turns.give((slot, Some(group)), mono_us),
+            Some(None) => {}
+        }
+    }
+
+    fn partition_named(&self, name: &PartitionName) -> Option<PartitionSlot> {
+        self.cache.partition(self.cache.queue(name.tenant, &name.queue)?, &name.name).filter(|_| self.is_store_shared())
+    }
+
+    /// Reads a partition for the pops and fetches that wait at its end. Returns `false` if there are none, or too many.
+    fn follow_hint(&mut self, slot: PartitionSlot) -> bool {
+        let row = &self.cache[slot];
+        let groups = self.cache.groups_of(row.queue).into_iter().map(|group| &self.groups[group]);
+        let waiting = groups.filter(|group| {
+            let mut pops = group.parked.iter().rev().chain(group.pinned.get(&slot).into_iter().flatten());
+            pops.any(|&pop| self.ops.get(pop).is_some())
+        });
+        let mut readers: Vec<_> = waiting.map(|group| ReadFor::Group(&group.name)).collect();
+        // A watch is for a whole topic, of which the consumers may fetch most at other brokers.
+        let is_consumed = self.topics.is_watched(row.queue) && row.fetched_until >= row.stable();
+        if is_consumed || self.waitlists.is_awaited(Awaited::Messages(slot)) {
+            readers.push(ReadFor::Fetch(row.next));
+        }
+        if !(1..=GROUPS_MAX).contains(&readers.len()) {
+            return false;
+        }
+        // The end of the append, or of the read in flight, comes back here.
+        let awaits_append = row.inflight.any() && row.is_behind_hint();
+        if !awaits_append && !self.jobs.is_running(row.sharing.followed_by()) {
+            let last_job = self.jobs.last();
+            self.read(self.catch_up(row.id, &readers));
+            if self.jobs.last() > last_job {
+                self.cache[slot].sharing.note_followed(self.jobs.last());
+            }
+        }
+        true
+    }
+
+    /// Follows a hint that has come while the partition was being read or written.
+    pub(crate) fn follow_hint_again(&mut self, slot: PartitionSlot) {
+        let row = &self.cache[slot];
+        let queue = row.queue;
+        if row.sharing.has_unfollowed_hint()
+            && !self.follow_hint(slot)
+            && self.cache[slot].is_behind_hint()
+            && self.is_relevant(PeerHint::Available, &HashSet::from([queue]))
+        {
+            self.look_again(self.mono_us);
+        }
+    }
+
     /// Asks the store for other brokers' changes as soon as possible.
     pub fn look_again(&mut self, mono_us: u64) {
         self.mono_us = mono_us;
@@ -127,16 +229,14 @@ impl<T: Copy> Log<T> {
 
     /// Announces to other brokers that a partition has messages to pop.
     pub(crate) fn tell_available(&mut self, partition: PartitionSlot) {
-        if !self.config.tells {
-            return;
+        if self.config.tells {
+            self.tell(News::Available { partition: self.partition_name(partition), end: self.cache[partition].next });
         }
-        let partition = &self.cache[partition];
-        let queue = &self.cache[partition.queue].row;
-        self.reports.add_news(News::Available {
-            tenant: queue.tenant,
-            queue: Arc::clone(&queue.name),
-            partition: Arc::clone(&partition.name),
-        });
+    }
+
+    pub(crate) fn partition_name(&self, slot: PartitionSlot) -> PartitionName {
+        let queue = &self.cache.queue_of(slot).row;
+        PartitionName { tenant: queue.tenant, queue: Arc::clone(&queue.name), name: Arc::clone(&self.cache[slot].name) }
     }
 
     pub(crate) fn tell(&mut self, news: News) {

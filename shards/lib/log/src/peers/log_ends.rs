@@ -80,6 +80,9 @@ impl<T: Copy> Log<T> {
         {
             self.observe_log_end(key, &end);
         }
+        if self.cache[key].is_behind_hint() {
+            self.follow_hint_again(key);
+        }
     }
 
     /// Makes an operation wait for a partition's append, if the deferred end may be of messages that are older than the

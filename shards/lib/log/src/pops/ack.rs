@@ -19,6 +19,7 @@ use queen_model::{
 };
 
 use super::{
+    ack_retries::Retries,
     ack_search::{AckSearch, AckTarget},
     settle::{CursorUpdate, apply_acks},
 };
@@ -30,6 +31,7 @@ use crate::{
         kind::{AckGroup, AckOp, AckState, RequeueOp},
         operations::{OpKey, Wait},
     },
+    peers::catch_up::ReadFor,
     reads::read_ahead::segment_at,
     rows::table::{GroupSlot, PartitionSlot},
     writes::batch::WritePurpose,
@@ -85,13 +87,12 @@ impl AckOp {
             groups[place].items.push(item);
         }
         let unchecked = if request.clearance.is_limited() { groups.len() } else { 0 };
-        Self { request, groups, results, unchecked }
+        Self { request, groups, results, unchecked, retries: Retries::default() }
     }
 
     /// The answer if the store is unavailable. Acks that have no result yet are refused.
-    pub(crate) fn unavailable(&mut self) -> Vec<Acked> {
-        let results = std::mem::take(&mut self.results).into_iter();
-        results.map(|result| result.unwrap_or_else(|| refused(AckRefusal::Unavailable))).collect()
+    pub(crate) fn unavailable(&self) -> Vec<Acked> {
+        self.results.iter().cloned().map(|result| result.unwrap_or_else(|| refused(AckRefusal::Unavailable))).collect()
     }
 }
 
@@ -101,6 +102,9 @@ fn refused(refusal: AckRefusal) -> Acked {
 
 impl<T: Copy> Log<T> {
     pub(crate) fn step_ack(&mut self, key: OpKey, ack: &mut AckOp) -> StepResult {
+        if !ack.retries.is_due(self.mono_us) {
+            return StepResult::Pending;
+        }
         if let Some(step) = self.check_acked_queues(key, ack) {
             return step;
         }
@@ -157,13 +161,16 @@ impl<T: Copy> Log<T> {
             Err(refusal) => return AckDecision::Refused(refusal),
         };
         let CursorRef { group, partition, position } = cursor;
-        let live = position.live_lease(self.now_us());
-        if let Some(named) = lease
-            && (named.is_none() || live.map(|lease| lease.id) != named)
-        {
-            // Another broker may have granted the lease since the cursor was read.
-            let is_confirmed = self.is_cursor_confirmed(key, group, partition);
-            return if is_confirmed { AckDecision::Refused(AckRefusal::Lease) } else { AckDecision::Pending };
+        let live = if ack.retries.is_late() { position.lease } else { position.live_lease(self.now_us()) };
+        let lacks_lease = lease.is_some_and(|named| named.is_none() || live.map(|lease| lease.id) != named);
+        let lacks_run = live.is_none() && position.next >= position.run_end;
+        if (lacks_lease || lacks_run) && self.may_cursor_be_old(key, group, partition) {
+            // Another broker may have delivered the messages since the cursor was read.
+            self.need(key, self.row_load(id, ReadFor::Group(&ack.request.group)));
+            return AckDecision::Pending;
+        }
+        if lacks_lease {
+            return AckDecision::Refused(AckRefusal::Lease);
         }
         let Some(found) = self.find_targets(key, ack, index, cursor) else { return AckDecision::Pending };
         let acks: Vec<(u64, AckStatus)> = found
@@ -223,15 +230,15 @@ impl<T: Copy> Log<T> {
         group: &Arc<str>,
         id: PartitionId,
     ) -> Result<Option<CursorRef>, AckRefusal> {
-        let load = Load::PartitionById(id);
-        if self.is_absent(key, &load) {
+        let purpose = ReadFor::Group(group);
+        if self.is_absent(key, &Load::PartitionById(id)) {
             return Err(AckRefusal::NoConsumer);
         }
         let Some(partition) = self.cache.partition_by_id(id) else {
-            self.need(key, load);
+            self.need(key, self.row_load(id, purpose));
             return Ok(None);
         };
-        if self.reread_partition(key, partition) {
+        if self.reread_partition(key, partition, purpose) {
             return Ok(None);
         }
         let queue = self.cache[partition].queue;
@@ -248,10 +255,11 @@ impl<T: Copy> Log<T> {
         match self.groups[group].cursor_state(partition) {
             CursorState::Row(position) => Ok(Some(CursorRef { group, partition, position })),
             // Another broker may have created it since.
-            CursorState::Absent { .. } if self.is_cursor_confirmed(key, group, partition) => {
-                Err(AckRefusal::NoConsumer)
+            _ if self.may_cursor_be_old(key, group, partition) => {
+                self.need(key, self.row_load(id, purpose));
+                Ok(None)
             }
-            CursorState::Absent { .. } => Ok(None),
+            CursorState::Absent { .. } => Err(AckRefusal::NoConsumer),
             CursorState::Unread => {
                 let group = Arc::clone(&self.groups[group].name);
                 self.need(key, Load::Cursor { partition: id, group });

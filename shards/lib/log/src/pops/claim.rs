@@ -111,7 +111,9 @@ impl<T: Copy> Log<T> {
             if options.delayed_s > 0 || options.window_buffer_s > 0 || options.min_pop_wait_ms > 0 {
                 continue;
             }
-            if self.cache[partition].stable() < self.cache[partition].next {
+            let row = &self.cache[partition];
+            // A claim ties the append to its offsets, which another broker may well have taken.
+            if row.stable() < row.next || row.is_behind_hint() || row.sharing.lost_appends > 0 {
                 continue;
             }
             let mut claims = 0;

@@ -1,6 +1,7 @@
 //! Pops and acks: they lease a group's messages, and move its cursors.
 
 pub(crate) mod ack;
+pub(crate) mod ack_retries;
 pub(crate) mod ack_search;
 mod attempts;
 mod claim;

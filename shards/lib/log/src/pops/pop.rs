@@ -25,6 +25,7 @@ use crate::{
     Log, StepResult,
     groups::group::{Availability, CursorState},
     ops::{kind::PopOp, operations::OpKey},
+    peers::catch_up::ReadFor,
     reads::{
         first_read::FirstRead,
         slices::{Obstacle, ReadRange, Taken},
@@ -78,6 +79,7 @@ impl PopOp {
             groups: Vec::new(),
             discovery: Discovery::default(),
             page_rounds: 0,
+            expects_nothing: false,
             arrived_us: None,
             first_read: FirstRead::Pending,
             linger_until_us: None,
@@ -176,6 +178,10 @@ impl<T: Copy> Log<T> {
             self.check_groups_of(key, pop, &mut claims, &mut budget);
         }
         if self.ops[key].waits() > 0 {
+            if std::mem::take(&mut pop.expects_nothing) {
+                // It would need that next.
+                self.refresh_once(key, &mut pop.refreshed, &pop.groups);
+            }
             return StepResult::Pending;
         }
         if claims.is_empty() {
@@ -194,6 +200,9 @@ impl<T: Copy> Log<T> {
             && self.should_linger(key, pop, claims[0].group)
         {
             return self.park(key, pop, one);
+        }
+        if claims.iter().any(|claim| self.await_turn(key, (claim.partition, Some(claim.group)))) {
+            return StepResult::Pending;
         }
         if !self.can_plan_writes() {
             return StepResult::Stalled;
@@ -281,7 +290,8 @@ impl<T: Copy> Log<T> {
             self.set_group_timer(group);
             return CandidateCheck::Nothing;
         }
-        if self.reread_partition(key, partition) {
+        let name = Arc::clone(&self.groups[group].name);
+        if self.reread_partition(key, partition, ReadFor::Group(&name)) {
             return CandidateCheck::Pending;
         }
         match self.check_delay(key, group, partition, budget.wait_for_more) {
@@ -293,7 +303,6 @@ impl<T: Copy> Log<T> {
         let (id, log_start, end) = (row.id, row.log_start, row.readable_end());
         let (position, next) = match self.groups[group].cursor_state(partition) {
             CursorState::Unread => {
-                let name = Arc::clone(&self.groups[group].name);
                 self.need(key, Load::Cursor { partition: id, group: name });
                 return CandidateCheck::Pending;
             }
@@ -312,6 +321,15 @@ impl<T: Copy> Log<T> {
         if next >= end {
             self.evaluate_or_drop(group, partition);
             return CandidateCheck::Nothing;
+        }
+        if row.sharing.is_contended()
+            && budget.wait_for_more
+            && row.stored_segment(next).is_none()
+            && self.may_cursor_be_old(key, group, partition)
+        {
+            // Another broker may have delivered them.
+            self.need(key, self.row_load(id, ReadFor::Group(&name)));
+            return CandidateCheck::Pending;
         }
         let conflates = self.groups[group].row.as_ref().is_some_and(|row| row.conflation);
         if conflates && self.await_deferred_end(key, partition) {

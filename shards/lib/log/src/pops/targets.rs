@@ -18,6 +18,7 @@ use crate::{
         kind::PopOp,
         operations::{OpKey, Wait},
     },
+    peers::catch_up::ReadFor,
     rows::{
         resolve::Resolution,
         table::{GroupSlot, PartitionSlot, QueueSlot},
@@ -57,7 +58,7 @@ impl<T: Copy> Log<T> {
                     Resolution::Pending => return Targets::Pending,
                     Resolution::Absent => return Targets::Absent,
                 };
-                if self.reread_partition(key, partition) {
+                if self.reread_partition(key, partition, ReadFor::Group(&pop.request.group)) {
                     return Targets::Pending;
                 }
                 let Some(group) = self.resolve_group(key, queue, &pop.request.group) else { return Targets::Pending };

@@ -26,6 +26,7 @@ use super::{read_ahead::segments_from, slices::LOAD_BYTES};
 use crate::{
     Log, StepResult,
     ops::operations::OpKey,
+    peers::catch_up::ReadFor,
     rows::{resolve::Resolution, table::PartitionSlot},
 };
 
@@ -128,7 +129,7 @@ impl<T: Copy> Log<T> {
         }
         // While other brokers keep writing, some row is always stale.
         let must_reread = budget.wait_for_more || self.restart_without_epoch(partition).is_some();
-        if !(must_reread && self.reread_partition(key, partition)) {
+        if !(must_reread && self.reread_partition(key, partition, ReadFor::Fetch(entry.offset))) {
             self.take_batches(key, partition, entry, budget, &mut found)?;
         }
         Ok(found)

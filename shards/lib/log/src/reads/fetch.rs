@@ -8,6 +8,7 @@ use super::slices::{Obstacle, ReadRange, Taken};
 use crate::{
     Log, StepResult,
     ops::{kind::FetchOp, operations::OpKey, waitlists::Awaited},
+    peers::catch_up::ReadFor,
     rows::{cache::Partition, resolve::Resolution},
 };
 
@@ -116,7 +117,7 @@ impl<T: Copy> Log<T> {
         };
         // Another broker may have written up to there.
         let is_ahead = entry.offset > self.cache[partition].next;
-        if self.reread_partition(key, partition)
+        if self.reread_partition(key, partition, ReadFor::Fetch(entry.offset))
             || is_ahead && !self.is_confirmed(key, partition)
             || fetch.request.max_wait_ms == 0 && self.await_deferred_end(key, partition)
         {

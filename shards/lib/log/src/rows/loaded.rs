@@ -33,6 +33,12 @@ type HashedSegment = (Segment, Arc<[u64]>);
 impl<T: Copy> Log<T> {
     pub(crate) fn loaded(&mut self, load: &Load, loaded: Loaded) {
         let waiters = self.ops.waiters(&Wait::Load(load.clone())).to_vec();
+        self.take_loaded(load, loaded, &waiters);
+        self.ops.wake(&Wait::Load(load.clone()));
+    }
+
+    pub(crate) fn take_loaded(&mut self, load: &Load, loaded: Loaded, waiters: &[OpKey]) {
+        self.note_encrypted(&loaded);
         let (mut absent, mut confirmed) = (false, None);
         match (load, loaded) {
             (Load::Queue { .. }, Loaded::Queue(found)) => match found {
@@ -43,21 +49,21 @@ impl<T: Copy> Log<T> {
                 }
                 None => absent = true,
             },
-            (Load::Discover { .. }, Loaded::Queues(found)) => self.discovered(load, found, &waiters),
+            (Load::Discover { .. }, Loaded::Queues(found)) => self.discovered(load, found, waiters),
             (Load::Group { queue, group }, Loaded::Group(found)) => {
                 if let Some(queue) = self.cache.queue_by_id(*queue) {
                     self.put_registration(queue, group, found);
                 }
             }
             (Load::Partition { queue, .. }, Loaded::Partition(found)) => match found {
-                Some(row) => self.put_partition_of(*queue, &row, &waiters),
+                Some(row) => self.put_partition_of(*queue, &row, waiters),
                 None => absent = true,
             },
             (Load::PartitionById(id), Loaded::PartitionById(found)) => match found {
                 Some((row, queue, groups)) => {
                     confirmed = Some(queue.id);
                     self.put_queue(&queue, groups);
-                    self.put_partition_of(queue.id, &row, &waiters);
+                    self.put_partition_of(queue.id, &row, waiters);
                 }
                 None => {
                     absent = true;
@@ -65,6 +71,7 @@ impl<T: Copy> Log<T> {
                     self.partition_is_gone(*id);
                 }
             },
+            (Load::CatchUp(asked), Loaded::CaughtUp(found)) => self.caught_up(asked, *found, waiters),
             (Load::Partitions { .. }, Loaded::Partitions(rows)) => self.view_page_read(load, &rows),
             (Load::Cursor { partition, group }, Loaded::Cursor(found)) => {
                 self.cursor_read(*partition, group, found.as_ref());
@@ -75,9 +82,9 @@ impl<T: Copy> Log<T> {
             (&Load::Indexes { partition, since_us: i64::MAX, below }, Loaded::Indexes(rows)) => {
                 self.confirm_messages(partition, below, rows.first());
             }
-            (Load::Indexes { .. }, Loaded::Indexes(rows)) => self.take_indexes(load, &rows, &waiters),
+            (Load::Indexes { .. }, Loaded::Indexes(rows)) => self.take_indexes(load, &rows, waiters),
             (Load::OffsetAt { partition, .. }, Loaded::Offset(offset)) => {
-                for key in &waiters {
+                for key in waiters {
                     self.start_found(*key, *partition, offset);
                 }
             }
@@ -93,7 +100,7 @@ impl<T: Copy> Log<T> {
             (load, loaded) => panic!("{load:?} was answered with {loaded:?}"),
         }
         if absent || confirmed.is_some() {
-            for key in &waiters {
+            for key in waiters {
                 // A read that was in flight when the operation came may be older than the row.
                 let job = self.jobs.current();
                 if let Some(op) = self.ops.get_mut(*key).filter(|op| op.last_job_before < job) {
@@ -104,7 +111,6 @@ impl<T: Copy> Log<T> {
                 }
             }
         }
-        self.ops.wake(&Wait::Load(load.clone()));
     }
 
     /// Caches segments. Returns `false` if the one that holds `from` cannot be decoded.
@@ -293,6 +299,9 @@ impl<T: Copy> Log<T> {
         if cursor.busy || cursor.confirmed_by > job || is_outdated {
             // The read may have missed a write that is in flight or done.
             return;
+        }
+        if found.is_some_and(|row| row.run_end >= self.cache[partition].next) {
+            cursor.lost_claims = 0;
         }
         match found {
             Some(row) => cursor.read(row, latest_us, job),

@@ -19,6 +19,7 @@ use crate::{
         jobs::Job,
         operations::{OpKey, Wait},
     },
+    peers::catch_up::ReadFor,
 };
 
 /// Rounds of reading before a pop or fetch settles for what is cached.
@@ -49,7 +50,7 @@ impl<T: Copy> Log<T> {
     /// Reads a partition's row again for an operation, if the cached one is stale. If the store may have another
     /// segment where the cached messages end, reads that segment's index too. During an append it does neither, because
     /// the results could not be used. Returns whether the operation has to wait, for that or for the epoch after a loss.
-    pub(crate) fn reread_partition(&mut self, key: OpKey, partition: PartitionSlot) -> bool {
+    pub(crate) fn reread_partition(&mut self, key: OpKey, partition: PartitionSlot, purpose: ReadFor<'_>) -> bool {
         self.hold_partition(key, partition);
         if self.await_epoch_of(key, partition) {
             return true;
@@ -58,13 +59,13 @@ impl<T: Copy> Log<T> {
         if row.inflight.any() {
             return false;
         }
-        let too_old = row.stale.then_some(Load::PartitionById(row.id));
-        let unconfirmed = row.unconfirmed.map(|(end, _)| newest_below(row.id, end));
-        let waits = too_old.is_some() || unconfirmed.is_some();
-        for load in too_old.into_iter().chain(unconfirmed) {
-            self.need(key, load);
-        }
-        waits
+        let load = match row.unconfirmed {
+            _ if row.stale => self.row_load(row.id, purpose),
+            Some((end, _)) => newest_below(row.id, end),
+            None => return false,
+        };
+        self.need(key, load);
+        true
     }
 
     /// Whether the store has confirmed everything known about a partition since the operation came. If it has not, the
@@ -77,7 +78,7 @@ impl<T: Copy> Log<T> {
         if row.inflight.any() {
             self.ops.wait(key, Wait::Append(partition));
         } else {
-            let load = Load::PartitionById(row.id);
+            let load = self.row_load(row.id, ReadFor::Append);
             self.need(key, load);
         }
         false
@@ -85,9 +86,7 @@ impl<T: Copy> Log<T> {
 
     /// The same for a group's cursor in a partition.
     pub(crate) fn is_cursor_confirmed(&mut self, key: OpKey, group: GroupSlot, partition: PartitionSlot) -> bool {
-        let cursor = self.groups[group].cursors.get(&partition);
-        let confirmed_by = cursor.map_or(0, |cursor| cursor.confirmed_by);
-        if !self.is_store_shared() || confirmed_by > self.ops[key].last_job_before {
+        if !self.may_cursor_be_old(key, group, partition) {
             return true;
         }
         let (partition, group) = (self.cache[partition].id, Arc::clone(&self.groups[group].name));
@@ -95,7 +94,13 @@ impl<T: Copy> Log<T> {
         false
     }
 
-    /// The same for the options of a partition's queue. Nothing is dropped by options that another broker has changed.
+    /// Whether another broker may have written a cursor before the operation came, without this one's notice.
+    pub(crate) fn may_cursor_be_old(&self, key: OpKey, group: GroupSlot, partition: PartitionSlot) -> bool {
+        let cursor = || self.groups[group].cursors.get(&partition);
+        self.is_store_shared() && cursor().is_none_or(|cursor| cursor.confirmed_by <= self.ops[key].last_job_before)
+    }
+
+    /// [The same](Self::is_confirmed) for the options of a partition's queue. Nothing is dropped by options that another broker has changed.
     pub(crate) fn are_options_confirmed(&mut self, key: OpKey, partition: PartitionSlot) -> bool {
         let row = &self.cache.queue_of(partition).row;
         if !self.is_store_shared() || self.ops[key].confirmed.contains(&row.id) {

@@ -332,11 +332,15 @@ impl<T: Copy> Log<T> {
             dead.extend(cursor.dead.take().map(|letter| (at, letter)));
             cursor.write(cursor.needs_append.then(|| place(cursor.id).expect("the append is in the same batch")))
         });
-        let cursors = cursors.collect();
-        let batch = Batch { behind, appends, cursors, dead, may_be_cached };
+        let cursors: Vec<_> = cursors.collect();
+        let claimed: Vec<_> = cursors.iter().filter_map(|cursor| cursor.needs_append).collect();
+        let is_movable = |at: &usize| self.is_movable(&appended[*at]) && claimed.binary_search(at).is_err();
+        let movable: Vec<_> = (0..appended.len()).filter(is_movable).collect();
+        let batch = Batch { behind, appends, movable: movable.clone(), cursors, dead, may_be_cached };
         let job = self.start(Job::Commit(Box::new(plan)), Work::Commit(batch));
         self.commits.started(job, behind, self.mono_us);
-        for append in &self.jobs.plan_of(job).appends {
+        let sent = self.jobs.plan_of(job).appends.iter().enumerate();
+        for (_, append) in sent.filter(|(at, _)| movable.binary_search(at).is_err()) {
             let (next, visibility) = (append.next(), append.transactions.visibility);
             let &AppendPlan { mark, ahead_us, floor_us, .. } = append;
             let sent = InflightAppend { job, mark, next, ahead_us, floor_us, visibility };

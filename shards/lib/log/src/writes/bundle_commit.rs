@@ -51,6 +51,7 @@ impl<T: Copy> Log<T> {
             Ok(Bundled { now_us, outcomes }) => {
                 self.read_clock(now_us);
                 self.counters.batches += 1;
+                self.turns.note_commit(self.mono_us - self.jobs.current_started_us());
                 for (plan, outcome) in plans.into_iter().zip(outcomes) {
                     match outcome {
                         Ok(written) => self.bundle_written(job, plan, now_us, &written),
@@ -120,6 +121,9 @@ impl<T: Copy> Log<T> {
     pub(crate) fn bundle_rejected(&mut self, plan: BundlePlan, part: Option<BundlePart>) {
         let culprit = part.and_then(|part| plan.owner(part));
         for append in plan.appends {
+            if let Some(BundlePart::Append(_)) = part {
+                self.write_lost((append.partition, None));
+            }
             self.append_failed(append);
         }
         for (index, member) in plan.members.into_iter().enumerate() {

@@ -6,7 +6,7 @@ use queen_model::{
     kafka::request::BatchOffsets,
     request::{Acked, Answer, Popped, PushPartResult, Pushed, Run, Slice},
     row::Lease,
-    store::{Committed, JobId, Load, StoreFailure},
+    store::{Committed, JobId, StoreFailure},
 };
 
 use super::batch::{AppendPlan, CursorPlan, MessagePlan, PartPlan, Plan, PopPlan, RunPlan, WritePurpose};
@@ -19,6 +19,7 @@ use crate::{
         kind::{AckState, Kind, PartState},
         operations::{OpKey, Wait},
     },
+    peers::catch_up::ReadFor,
     rows::{
         cache::Arrival,
         table::{GroupSlot, PartitionSlot},
@@ -26,12 +27,16 @@ use crate::{
 };
 
 impl<T: Copy> Log<T> {
-    pub(crate) fn committed(&mut self, job: JobId, plan: Plan, committed: &Committed) {
+    pub(crate) fn committed(&mut self, job: JobId, mut plan: Plan, committed: Committed) {
         self.read_clock(committed.now_us);
         self.commits.ended(job);
         self.pacing.note_commit(self.jobs.current_started_us(), self.mono_us);
         self.advance_pipeline(job);
         self.counters.batches += 1;
+        self.turns.note_commit(self.mono_us - self.jobs.current_started_us());
+        for moved in committed.moved {
+            self.append_moved(&mut plan.appends[moved.append], moved);
+        }
         let mut written = vec![false; plan.cursors.len()];
         for (append, &stamp_us) in plan.appends.into_iter().zip(&committed.stamps) {
             match stamp_us {
@@ -53,6 +58,7 @@ impl<T: Copy> Log<T> {
         let next = append.next();
         let partition = &mut self.cache[key];
         partition.inflight.written(job);
+        partition.sharing.note_own_append();
         partition.confirmed_by = job;
         // Another broker may have written after it since, which is known already then.
         if partition.next == append.base {
@@ -97,6 +103,7 @@ impl<T: Copy> Log<T> {
             self.part_done(op, part, PushPartResult { number, messages, ..Default::default() }, log_start);
         }
         self.ops.wake(&Wait::Append(key));
+        self.write_won((key, None));
         self.tell_available(key);
         self.recount_partition(key);
         self.update_groups(key, true);
@@ -142,9 +149,10 @@ impl<T: Copy> Log<T> {
     fn append_skipped(&mut self, append: AppendPlan) {
         self.counters.conflicts += 1;
         let id = append.id;
+        self.write_lost((append.partition, None));
         self.append_failed(append);
         // Pops need the row too, because they deliver the other broker's messages.
-        self.read(Load::PartitionById(id));
+        self.read(self.row_load(id, ReadFor::Append));
     }
 
     /// Gives records back to their pushes, because their segment was not written.
@@ -207,8 +215,10 @@ impl<T: Copy> Log<T> {
         }
         for cursor in plan.cursors {
             match (cursor.purpose, failure) {
-                (WritePurpose::Ack { op, .. }, Some(failure)) => self.fail(op, failure),
-                (WritePurpose::Ack { op, group, results }, None) => self.acks_written(op, group, results, false),
+                (WritePurpose::Ack { op, group, results }, _) => {
+                    self.acks_written(op, group, results, false);
+                    self.fail_or_retry(op, failure);
+                }
                 // If the operations that need this cursor were woken, they would plan the same write again at once.
                 (WritePurpose::Start { .. } | WritePurpose::Internal { .. }, Some(failure)) => {
                     self.fail_all(&Wait::Cursor(cursor.group, cursor.partition), failure);
@@ -320,6 +330,7 @@ impl<T: Copy> Log<T> {
     }
 
     fn claimed(&mut self, pop: PopPlan, written: &[bool]) {
+        self.note_race(&pop, written);
         let mut runs = pop.runs;
         runs.retain(|plan| written[plan.tag] != pop.is_undone);
         for RunPlan { partition, from, to, run, .. } in runs.iter_mut().filter(|plan| plan.run.slices.is_empty()) {
@@ -346,6 +357,18 @@ impl<T: Copy> Log<T> {
         let slices = popped.runs.iter().flat_map(|run| &run.slices);
         self.counters.messages_out += slices.map(|slice| slice.to - slice.from).sum::<u64>();
         self.finish(pop.op, Answer::Popped(popped));
+    }
+
+    /// Notes which claims of a pop have come before those of other brokers.
+    fn note_race(&mut self, plan: &PopPlan, written: &[bool]) {
+        for run in &plan.runs {
+            let row = (run.partition, Some(run.group));
+            if written[run.tag] { self.write_won(row) } else { self.write_lost(row) }
+        }
+        if let Some(Kind::Pop(pop)) = self.ops.get_mut(plan.op).map(|op| &mut op.kind) {
+            pop.expects_nothing =
+                plan.runs.iter().all(|run| !written[run.tag] && run.to >= self.cache[run.partition].next);
+        }
     }
 
     /// The messages of a claim that was written. Those that the group gets for the first time are measured, unless they

@@ -24,6 +24,7 @@ use queen_model::{
 use queen_testing::Random;
 
 use crate::{
+    mesh::Mesh,
     store::Store,
     transactions::{self, Ledger, SentTransaction},
 };
@@ -115,6 +116,7 @@ pub struct Totals {
     pub transactions: usize,
     /// Dead letters that were put back.
     pub redriven: usize,
+    pub moved_appends: usize,
 }
 
 impl Sum for Totals {
@@ -123,6 +125,7 @@ impl Sum for Totals {
             claims_on_append: sum.claims_on_append + of.claims_on_append,
             transactions: sum.transactions + of.transactions,
             redriven: sum.redriven + of.redriven,
+            moved_appends: sum.moved_appends + of.moved_appends,
         })
     }
 }
@@ -132,6 +135,7 @@ pub struct World {
     pub now_us: u64,
     pub store: Store,
     store_down: bool,
+    mesh: Mesh,
     /// Whether the store loses messages now and then. Then clients only push, because what consumers did with lost
     /// messages cannot be checked.
     loses: bool,
@@ -169,6 +173,7 @@ impl World {
             now_us: 1_700_000_000_000_000,
             store: Store::varied(seed),
             store_down: false,
+            mesh: Mesh::new(seed),
             loses: false,
             room,
             brokers: Vec::new(),
@@ -200,7 +205,7 @@ impl World {
             ops_max: 10_000,
             timeout_us: 10_000_000,
             refresh_intervals_us: shared.then_some((50_000, 1_000_000)),
-            tells: false,
+            tells: shared,
             answer_bytes_max: 300,
             default_start: Start::New,
             placement: placement_of,
@@ -212,6 +217,9 @@ impl World {
             log.set_room_for_partitions(partitions);
         }
         log.set_large_commit_bytes((config.seed.is_multiple_of(2)).then_some(100));
+        if config.seed.is_multiple_of(7) {
+            log.require_encryption();
+        }
         log.set_retention_interval(5_000_000, 0);
         // Two partitions make a request wide.
         log.set_small_step_rows(1);
@@ -246,6 +254,7 @@ impl World {
             claims_on_append: self.claims_on_append,
             transactions: self.transactions_committed(),
             redriven: self.redriven.len(),
+            moved_appends: self.store.moved_appends,
         }
     }
 
@@ -324,9 +333,11 @@ impl World {
     }
 
     fn turn_all(&mut self) {
-        for at in 0..self.brokers.len() {
+        let brokers = self.brokers.len();
+        for at in 0..brokers {
             let broker = &mut self.brokers[at];
             let mono_us = self.now_us - broker.started_us;
+            broker.has_input |= self.mesh.exchange(at, brokers, &mut broker.log, mono_us);
             let is_due = broker.log.next_time_us().is_some_and(|due_us| due_us <= mono_us);
             broker.log.turn(mono_us);
             let work = broker.log.take_work();

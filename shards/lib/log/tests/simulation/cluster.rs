@@ -16,7 +16,7 @@ use queen_model::{
 };
 use queen_testing::Random;
 
-use crate::{clients::TENANT, store::Store};
+use crate::{clients::TENANT, mesh::Mesh, store::Store};
 
 pub const SECOND_US: u64 = 1_000_000;
 
@@ -82,7 +82,7 @@ pub struct Cluster {
     pub refuses: fn(&Store, &Work) -> bool,
     pub brokers: Vec<Broker>,
     setup: Setup,
-
+    mesh: Mesh,
     is_cramped: bool,
     tokens: Token,
     /// Work of crashed brokers that is still on its way to the store.
@@ -108,6 +108,7 @@ impl Cluster {
             refuses: |_, _| false,
             brokers: Vec::new(),
             setup,
+            mesh: Mesh::new(seed),
             is_cramped: setup.may_be_cramped && seed % 2 == 1,
             tokens: 0,
             orphans: Vec::new(),
@@ -131,7 +132,7 @@ impl Cluster {
             ops_max: 10_000,
             timeout_us: 10 * SECOND_US,
             refresh_intervals_us: self.is_shared().then_some((50_000, SECOND_US)),
-            tells: false,
+            tells: self.is_shared(),
             answer_bytes_max: 300,
             default_start: Start::All,
             placement: placement_of,
@@ -217,7 +218,9 @@ impl Cluster {
 
     /// Gives a broker a turn if it has anything to do, and returns its answers.
     pub fn turn(&mut self, at: usize) -> Vec<(Token, Answer)> {
+        let brokers = self.brokers.len();
         let Broker { log, jobs, has_input } = &mut self.brokers[at];
+        *has_input |= self.mesh.exchange(at, brokers, log, self.now_us);
         if !std::mem::take(has_input) && log.next_time_us().is_none_or(|due_us| due_us > self.now_us) {
             return Vec::new();
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use queen_ids::TenantId;
-use queen_log::{Log, LogConfig, News, PeerHint};
+use queen_log::{Log, LogConfig, News, PartitionName, PeerHint};
 use queen_model::{
     id::{PartitionId, Uuid},
     placement::placement_of,
@@ -16,7 +16,7 @@ use queen_model::{
     store::{Create, Done, JobId, Load, StoreFailure, Work},
 };
 
-use crate::store::Store;
+use crate::{mesh, store::Store};
 
 pub const TENANT: TenantId = TenantId([1; 16]);
 const SECOND_US: i64 = 1_000_000;
@@ -40,7 +40,7 @@ pub struct Node {
     /// The name of a partition that the store refuses to create or to write to.
     refused: Option<&'static str>,
     /// The failure of every batch that writes a cursor, if set.
-    cursors_fail: Option<StoreFailure>,
+    pub cursors_fail: Option<StoreFailure>,
 }
 
 impl Node {
@@ -202,7 +202,14 @@ impl Node {
     }
 
     /// Submits an ack without running the broker.
-    fn submit_ack(&mut self, broker: usize, group: &str, partition: PartitionId, id: &str, lease: Option<Uuid>) -> u64 {
+    pub fn submit_ack(
+        &mut self,
+        broker: usize,
+        group: &str,
+        partition: PartitionId,
+        id: &str,
+        lease: Option<Uuid>,
+    ) -> u64 {
         let ack = Ack {
             partition: Some(partition),
             transaction_id: Some(id.into()),
@@ -218,7 +225,7 @@ impl Node {
         self.tokens
     }
 
-    fn acked(&mut self, token: u64) -> Acked {
+    pub fn acked(&mut self, token: u64) -> Acked {
         match self.answer(token) {
             Some(Answer::Acked(mut acked)) => acked.remove(0),
             other => panic!("{other:?}"),
@@ -775,11 +782,7 @@ fn a_pop_that_was_cancelled_before_it_was_parked_takes_nothing() {
 pub fn tell(node: &mut Node, from: usize, to: usize) -> Vec<News> {
     let news = node.brokers[from].take_news();
     for news in &news {
-        let (what, tenant, queue) = match news {
-            News::Available { tenant, queue, .. } => (PeerHint::Available, tenant, queue),
-            News::Configured { tenant, queue } | News::Deleted { tenant, queue } => (PeerHint::Changed, tenant, queue),
-        };
-        node.brokers[to].on_peer_hint(what, [(Some(*tenant), queue.clone())], node.now_us);
+        mesh::deliver(news.clone(), &mut node.brokers[to], node.now_us);
     }
     node.run_until_idle();
     news
@@ -810,7 +813,8 @@ fn a_pop_on_another_broker_is_served_as_soon_as_news_arrives() {
 #[test]
 fn other_brokers_learn_of_new_messages_released_leases_and_changed_queues() {
     let mut node = Node::new(2);
-    let available = News::Available { tenant: TENANT, queue: "q".into(), partition: "p".into() };
+    let available =
+        News::Available { partition: PartitionName { tenant: TENANT, queue: "q".into(), name: "p".into() }, end: 2 };
     node.push(0, &["a", "b"]);
     assert_eq!(tell(&mut node, 0, 1), std::slice::from_ref(&available));
     let popped = node.pop(0);

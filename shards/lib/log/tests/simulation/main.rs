@@ -23,7 +23,9 @@ mod expiries;
 mod finisher;
 mod jobs;
 mod kafka;
+mod late_acks;
 mod letters;
+mod mesh;
 mod one_group;
 mod pipeline;
 mod read_ahead;
@@ -31,6 +33,7 @@ mod renewal;
 mod retention;
 mod retries;
 mod searches;
+mod shares;
 mod short_waits;
 mod stale_options;
 mod starts;
@@ -62,7 +65,7 @@ fn run(brokers: usize, steps: u64, seeds: Range<u64>) {
     }
     // The store is so slow here that a run may commit no transaction at all.
     for seed in seeds.end..seeds.end + 10 {
-        if totals.transactions == 0 || totals.redriven == 0 {
+        if totals.transactions == 0 || totals.redriven == 0 || totals.moved_appends == 0 && brokers > 1 {
             totals = [totals, run(seed..seed + 1)].into_iter().sum();
         }
     }
@@ -71,6 +74,7 @@ fn run(brokers: usize, steps: u64, seeds: Range<u64>) {
         totals.claims_on_append > 0 || brokers > short_or_long(1, 2),
         "no waiting pop claimed messages in the commit that appended them"
     );
+    assert_eq!(totals.moved_appends > 0, brokers > 1, "appends move behind those of other brokers");
     assert!(totals.transactions > 0, "no transaction was committed");
     assert!(totals.redriven > 0, "no dead letter was put back");
 }

@@ -122,6 +122,14 @@ impl Segment {
         Self::new(base..next, stamp_us, Body::Records { buffer: Buffer::of(buffer, start), ends }).with_groups_found()
     }
 
+    /// Gives newly pushed records the offsets from `base` on.
+    pub fn move_to(&mut self, base: u64) {
+        debug_assert!(
+            matches!(self.body, Body::Records { .. }) && self.layout.is_none() && self.for_one_group.is_none()
+        );
+        (self.base, self.next) = (base, base + (self.next - self.base));
+    }
+
     /// A segment of batches, which get the offsets from `base` on.
     pub(crate) fn of_batches(base: u64, stamp_us: i64, bytes: Vec<u8>) -> Self {
         Self::of_batches_at(0, base, stamp_us, bytes, 0)

@@ -37,16 +37,39 @@ macro_rules! insert_bodies {
 }
 pub(crate) use insert_bodies;
 
+/// The rows `b` for the segments in `appended`. A join takes quadratic time here, so it is only for bases that may have changed.
+macro_rules! bodies_appended {
+    (fixed $keys:literal, $places:literal) => {
+        concat!(
+            "unnest(",
+            $keys,
+            ", ",
+            $places,
+            ") AS b(partition_id, base, mark, start, length)
+    WHERE ((b.partition_id, b.mark) IN (SELECT partition_id, mark FROM appended WHERE holder IS NOT NULL)) IS TRUE"
+        )
+    };
+    (movable $keys:literal, $places:literal) => {
+        concat!(
+            "(SELECT b.partition_id, (SELECT s.base FROM appended s WHERE s.partition_id = b.partition_id LIMIT 1),
+        b.start, b.length FROM ",
+            $crate::bodies::write::bodies_appended!(fixed $keys, $places),
+            ") b"
+        )
+    };
+}
+pub(crate) use bodies_appended;
+
 /// Inserts segments as `insert_segments!` does, in `appended`, and the bodies of those that were not left out. `keys` are
 /// their partitions, bases and marks; `places` and `bodies` are the [parameters](add_bodies) of the bodies.
 macro_rules! append_apart {
-    ($columns:literal, keys $keys:literal, visibility $visibility:literal, places $places:literal, bodies $bodies:literal) => {
+    ($mode:ident $columns:literal, keys $keys:literal, visibility $visibility:literal, places $places:literal, bodies $bodies:literal) => {
         concat!(
             $crate::bodies::write::open_table!(),
             ", appended AS (
     ",
             $crate::commits::commit::insert_segments!(
-                from concat!($columns, ", ", $visibility, ", ", $places),
+                $mode from concat!($columns, ", ", $visibility, ", ", $places),
                 named ", stable, data_end, aborted_end, start, length",
                 into "data, bytes, stable, data_end, aborted_end, holder",
                 values concat!(
@@ -57,20 +80,10 @@ macro_rules! append_apart {
         CASE WHEN a.length > 0 THEN (SELECT holder FROM open) END"
                 )
             ),
-            "partition_id, stamp_us, mark, holder
+            "partition_id, base, stamp_us, mark, holder
 ), stored AS (
     ",
-            $crate::bodies::write::insert_bodies!(
-                $bodies,
-                concat!(
-                    "unnest(",
-                    $keys,
-                    ", ",
-                    $places,
-                    ") AS b(partition_id, base, mark, start, length)
-    WHERE ((b.partition_id, b.mark) IN (SELECT partition_id, mark FROM appended WHERE holder IS NOT NULL)) IS TRUE"
-                )
-            ),
+            $crate::bodies::write::insert_bodies!($bodies, $crate::bodies::write::bodies_appended!($mode $keys, $places)),
             "
 )"
         )

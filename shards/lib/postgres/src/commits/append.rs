@@ -9,13 +9,12 @@ use queen_model::store::{Batch, Committed};
 
 use super::{
     columns::{Columns, types},
-    commit::{Forms, insert_segments},
+    commit::{self, Forms, insert_segments},
 };
 use crate::{
     bodies::write::{Apart, append_apart},
     connection::session::{QueryError, Session, Sql},
     queries::{
-        aborted,
         lookup::segment_at,
         values::{Id, get},
     },
@@ -31,7 +30,7 @@ macro_rules! append_segments {
         concat!(
             clock!(),
             " ",
-            insert_segments!("$1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11" $(, $visibility)?),
+            insert_segments!(fixed "$1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11" $(, $visibility)?),
             "partition_id, stamp_us, (SELECT now_us FROM clock)"
         )
     };
@@ -45,7 +44,7 @@ const APPEND: Forms = Forms {
             clock!(),
             ", ",
             append_apart!(
-                "$1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11",
+                fixed "$1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11",
                 keys "$1, $2, $6", visibility "$12, $13, $14", places "$15, $16", bodies "$17"
             ),
             " SELECT partition_id, stamp_us, (SELECT now_us FROM clock) FROM appended"
@@ -75,11 +74,11 @@ pub(crate) async fn append(
     apart: &Apart,
     is_retry: bool,
 ) -> Result<Committed, QueryError> {
-    let mut committed = Committed { now_us: 0, stamps: vec![None; batch.appends.len()], cursors: Vec::new() };
+    let mut committed = skipped(batch, 0);
     let mut columns = Columns::default();
     columns.add_appends(batch.appends.iter());
     let sql = APPEND.choose(&mut columns, batch.appends.iter(), apart);
-    apply_rows(&mut committed, batch, &aborted::commit_with(session, sql, &columns.after(&[]), batch).await?)?;
+    apply_rows(&mut committed, batch, &commit::send(session, sql, &columns.after(&[]), batch).await?.0)?;
     let left_out = committed.stamps.iter().filter(|stamp| stamp.is_none()).count();
     // If nothing was written, there is no row, and so no time.
     if left_out == batch.appends.len() || left_out > 0 && is_retry {
@@ -90,9 +89,19 @@ pub(crate) async fn append(
 
 /// Finds out what was committed of a batch, without writing it again.
 pub(crate) async fn find_committed(session: &Session, batch: &Batch) -> Result<Committed, QueryError> {
-    let mut committed = Committed { now_us: 0, stamps: vec![None; batch.appends.len()], cursors: Vec::new() };
+    let mut committed = skipped(batch, 0);
     read_marked(session, batch, &mut committed).await?;
     Ok(committed)
+}
+
+/// The outcome of a batch of which nothing was written.
+pub(crate) fn skipped(batch: &Batch, now_us: i64) -> Committed {
+    Committed {
+        now_us,
+        stamps: vec![None; batch.appends.len()],
+        moved: Vec::new(),
+        cursors: vec![false; batch.cursors.len()],
+    }
 }
 
 async fn read_marked(session: &Session, batch: &Batch, committed: &mut Committed) -> Result<(), QueryError> {

@@ -53,9 +53,15 @@ pub(crate) struct Columns<'a>(Vec<Box<dyn ToSql + Sync + 'a>>);
 impl<'a> Columns<'a> {
     /// Eleven columns.
     pub(crate) fn add_appends(&mut self, appends: impl Iterator<Item = &'a Append> + Clone) {
+        self.add_movable_appends(appends, &[]);
+    }
+
+    /// The same, where `next` is negative for those with these indexes.
+    pub(crate) fn add_movable_appends(&mut self, appends: impl Iterator<Item = &'a Append> + Clone, movable: &[usize]) {
+        let sign = |at| if movable.binary_search(&at).is_ok() { -1 } else { 1 };
         self.add(appends.clone(), |append| Id(append.partition));
         self.add(appends.clone(), |append| append.base.cast_signed());
-        self.add(appends.clone(), |append| append.next.cast_signed());
+        self.add(appends.clone().enumerate(), |(at, append)| sign(at) * append.next.cast_signed());
         self.add(appends.clone(), |append| append.floor_us);
         self.add(appends.clone(), |append| append.ahead_us);
         self.add(appends.clone(), |append| append.mark);

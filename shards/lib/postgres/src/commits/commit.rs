@@ -26,11 +26,18 @@ use queen_model::{
 };
 use tokio_postgres::Row;
 
-use super::columns::{Columns, types};
+use super::{
+    caching,
+    columns::{Columns, types},
+    movable,
+};
 use crate::{
     bodies::write::{Apart, append_apart},
     connection::session::{QueryError, Session, Sql},
-    queries::values::{Id, get, newest_cursor},
+    queries::{
+        Parameters, aborted,
+        values::{Id, get, newest_cursor},
+    },
 };
 
 /// Locks the lane's row and reads the time.
@@ -45,28 +52,41 @@ macro_rules! lane_and_clock {
 }
 /// Inserts segments from eleven columns, and three more if they have a visibility, with the time in `clock`. A segment is
 /// left out if its partition is gone, or if the newest segment there does not end where this one begins or is not the one
-/// that it follows.
+/// that it follows. In the mode `movable`, it may [go behind that one](super::movable) instead.
 macro_rules! insert_segments {
-    ($columns:literal) => {
+    ($mode:ident $columns:literal) => {
         $crate::commits::commit::insert_segments!(
-            from $columns, named "", into "data, bytes", values "a.data, octet_length(a.data)"
+            $mode from $columns, named "", into "data, bytes", values "a.data, octet_length(a.data)"
         )
     };
-    ($columns:literal, $visibility:literal) => {
+    ($mode:ident $columns:literal, $visibility:literal) => {
         $crate::commits::commit::insert_segments!(
-            from concat!($columns, ", ", $visibility),
+            $mode from concat!($columns, ", ", $visibility),
             named ", stable, data_end, aborted_end",
             into "data, bytes, stable, data_end, aborted_end",
             values "a.data, octet_length(a.data), a.stable, a.data_end, a.aborted_end"
         )
     };
-    (from $columns:expr, named $more_names:literal, into $targets:literal, values $values:expr) => {
+    (fixed from $($rest:tt)*) => {
+        $crate::commits::commit::insert_segments!(@ at "a.base, a.next, a.ahead_us", or "false", from $($rest)*)
+    };
+    (movable from $($rest:tt)*) => {
+        $crate::commits::commit::insert_segments!(
+            @ at "coalesce(newest.next, 0), coalesce(newest.next, 0) + abs(a.next) - a.base,
+        greatest(a.ahead_us, newest.ahead_us)",
+            or $crate::commits::movable::may_move!(),
+            from $($rest)*
+        )
+    };
+    (@ at $at:literal, or $or:expr, from $columns:expr, named $more_names:literal, into $targets:literal, values $values:expr) => {
         concat!(
-            "INSERT INTO queen.segment (partition_id, base, next, stamp_us, ahead_us, mark, hashes, tail, time_max_ms,
+            "INSERT INTO queen.segment (partition_id, base, next, ahead_us, stamp_us, mark, hashes, tail, time_max_ms,
         ",
             $targets,
             ")
-    SELECT a.partition_id, a.base, a.next, greatest(a.floor_us, clock.now_us, newest.stamp_us), a.ahead_us, a.mark,
+    SELECT a.partition_id, ",
+            $at,
+            ", greatest(a.floor_us, clock.now_us, newest.stamp_us), a.mark,
         a.hashes, a.tail, a.time_max_ms, ",
             $values,
             "
@@ -76,9 +96,11 @@ macro_rules! insert_segments {
             $more_names,
             ")
     LEFT JOIN LATERAL (
-        SELECT s.next, s.stamp_us, s.mark FROM queen.segment s
+        SELECT s.next, s.stamp_us, s.mark, s.ahead_us FROM queen.segment s
         WHERE s.partition_id = a.partition_id ORDER BY s.base DESC LIMIT 1) newest ON true
-    WHERE a.base = coalesce(newest.next, 0) AND (a.follows IS NULL OR a.follows = newest.mark)
+    WHERE (a.base = coalesce(newest.next, 0) AND (a.follows IS NULL OR a.follows = newest.mark) OR ",
+            $or,
+            ")
     AND EXISTS (SELECT FROM queen.partition p WHERE p.id = a.partition_id OFFSET 0)
     ORDER BY a.partition_id, a.base
     ON CONFLICT DO NOTHING
@@ -242,6 +264,14 @@ RETURNING l.batch, l.now_us, l.left_appends, l.left_cursors"
     };
 }
 
+/// The places of the appends that are not in `appended`.
+macro_rules! left_appends {
+    () => {
+        "(SELECT array_agg(a.place) FROM unnest($3::uuid[]) WITH ORDINALITY AS a(partition_id, place)
+        WHERE a.partition_id NOT IN (SELECT partition_id FROM appended))"
+    };
+}
+
 /// Parameters: 1 lane, 2 batch; 3-13 appends; 14-30 cursors; 31-39 dead letters; 40-42 the visibility behind the
 /// appends, and 43-45 their bodies, if the form has them. Returns no row if the lane's row is not as expected.
 macro_rules! commit_batch {
@@ -253,9 +283,9 @@ macro_rules! commit_batch {
                 ", ",
                 $appended,
                 ", done AS MATERIALIZED (
-    SELECT clock.now_us, (SELECT array_agg(a.place)
-        FROM unnest($3::uuid[]) WITH ORDINALITY AS a(partition_id, place)
-        WHERE a.partition_id NOT IN (SELECT partition_id FROM appended)) AS left_out
+    SELECT clock.now_us, ",
+                left_appends!(),
+                " AS left_out
     FROM clock
 ), wanted AS MATERIALIZED (
     SELECT w.*, done.now_us, ",
@@ -293,27 +323,47 @@ macro_rules! commit_batch {
     };
 }
 macro_rules! appended {
-    ($($visibility:literal)?) => {
+    ($mode:ident $($visibility:literal)?) => {
         concat!(
             "appended AS (
     ",
-            insert_segments!("$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13" $(, $visibility)?),
+            insert_segments!($mode "$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13" $(, $visibility)?),
             "partition_id
 )"
         )
     };
 }
-const COMMIT: Forms = Forms {
-    plain: commit_batch!(appended!()),
-    with_visibility: commit_batch!(appended!("$40, $41, $42"), visibility),
-    with_bodies: commit_batch!(
-        append_apart!(
-            "$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13",
-            keys "$3, $4, $8", visibility "$40, $41, $42", places "$43, $44", bodies "$45"
-        ),
-        visibility,
-        bodies
+macro_rules! commit_forms {
+    ($mode:ident) => {
+        Forms {
+            plain: commit_batch!(appended!($mode)),
+            with_visibility: commit_batch!(appended!($mode "$40, $41, $42"), visibility),
+            with_bodies: commit_batch!(
+                append_apart!(
+                    $mode "$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13",
+                    keys "$3, $4, $8", visibility "$40, $41, $42", places "$43, $44", bodies "$45"
+                ),
+                visibility,
+                bodies
+            ),
+        }
+    };
+}
+const COMMIT: Forms = commit_forms!(fixed);
+const COMMIT_MOVABLE: Forms = commit_forms!(movable);
+
+/// The same for plain appends alone, some of which are movable.
+const APPEND_MOVABLE: Sql = Sql {
+    text: concat!(
+        "WITH ",
+        lane_and_clock!(),
+        ", ",
+        appended!(movable),
+        " UPDATE queen.lane l SET batch = $2, now_us = clock.now_us, left_cursors = NULL, left_appends = ",
+        left_appends!(),
+        " FROM clock WHERE l.id = $1 RETURNING l.batch, l.now_us, l.left_appends, l.left_cursors"
     ),
+    types: types![lane, appends],
 };
 
 /// The same for a batch of cursors alone. Parameters: 1 lane, 2 batch; 3-18 cursors, which need no appends.
@@ -351,10 +401,41 @@ pub(crate) fn statement<'a>(batch: &'a Batch, apart: &'a Apart) -> (&'static Sql
         columns.add_cursors(batch.cursors.iter());
         return (&COMMIT_CURSORS, columns);
     }
-    columns.add_appends(batch.appends.iter());
+    columns.add_movable_appends(batch.appends.iter(), &batch.movable);
+    if batch.cursors.is_empty() && apart.is_empty() && batch.appends.iter().all(|append| append.visibility.is_none()) {
+        return (&APPEND_MOVABLE, columns);
+    }
     columns.add_cursors_with_needs(batch);
     columns.add_dead(&batch.dead);
-    (COMMIT.choose(&mut columns, batch.appends.iter(), apart), columns)
+    let forms = if batch.movable.is_empty() { &COMMIT } else { &COMMIT_MOVABLE };
+    (forms.choose(&mut columns, batch.appends.iter(), apart), columns)
+}
+
+/// Runs the statement of a batch in one transaction with those that it needs beside it. Returns its rows, and those of
+/// [`movable::PASSED`].
+pub(crate) async fn send(
+    session: &Session,
+    sql: &Sql,
+    parameters: Parameters<'_>,
+    batch: &Batch,
+) -> Result<(Vec<Row>, Vec<Row>), QueryError> {
+    let (ranges, has_movable) = (aborted::columns(batch.appends.iter()), !batch.movable.is_empty());
+    if ranges.is_none() && !has_movable && !batch.may_be_cached {
+        return Ok((session.query(sql, parameters).await?, Vec::new()));
+    }
+    let (locks, marks, partitions) = (movable::locks(batch), movable::marks(batch), caching::partitions(batch));
+    let (marks, ranges) = (marks.after(&[]), ranges.as_ref().map(|ranges| ranges.after(&[])));
+    let (locks, partitions): (Parameters<'_>, Parameters<'_>) = (&[&locks], &[&partitions]);
+    let steps = [
+        has_movable.then_some((&movable::LOCK, locks)),
+        Some((sql, parameters)),
+        has_movable.then_some((&movable::PASSED, &marks[..])),
+        ranges.as_deref().map(|ranges| (&aborted::STORE, ranges)),
+        batch.may_be_cached.then_some((&caching::DO_NOT_WAIT, partitions)),
+    ];
+    let rows = session.transaction(&steps.into_iter().flatten().collect::<Vec<_>>()).await?;
+    let mut rows = rows.into_iter().skip(has_movable.into());
+    Ok((rows.next().unwrap_or_default(), rows.next().filter(|_| has_movable).unwrap_or_default()))
 }
 
 /// The outcome of a lane's last batch, from the lane's row.
@@ -399,6 +480,7 @@ impl Outcome {
         let stamp = |at: usize, floor_us: i64| (!is_left(&self.left_appends, at)).then(|| floor_us.max(self.now_us));
         Committed {
             now_us: self.now_us,
+            moved: Vec::new(),
             stamps: batch.appends.iter().enumerate().map(|(at, append)| stamp(at, append.floor_us)).collect(),
             cursors: (0..batch.cursors.len()).map(|at| !is_left(&self.left_cursors, at)).collect(),
         }

@@ -12,23 +12,24 @@
 //! waiting.
 
 use std::{
+    cell::Cell,
     collections::{HashMap, VecDeque},
     rc::Rc,
     time::{Duration, Instant},
 };
 
-use queen_contracts::queries::Output;
+use queen_contracts::queries::{Output, Run};
 use queen_model::{
-    bundle::Bundle,
+    bundle::{Bundle, BundlePart, Bundled},
     id::Uuid,
     store::{Batch, Committed, Done, JobId, StoreFailure, Work},
 };
 use queen_runtime as rt;
 use queen_runtime::Task;
-use queen_storage::{job::FAILED_OVER, random, retention::REMOVAL_DELAY_US};
-use tokio_postgres::types::Type;
+use queen_storage::{facade::ReadClock, random, retention::REMOVAL_DELAY_US};
+use tokio_postgres::{Row, types::Type};
 
-use super::{append, bundles::Parts, commit, commit::Outcome, write_check::CommitSize};
+use super::{append, bundles::Parts, commit, commit::Outcome, movable, write_check::CommitSize};
 use crate::{
     bodies::write::Apart,
     connection::{
@@ -38,7 +39,7 @@ use crate::{
         session::{QueryError, Session, Sql},
         standby,
     },
-    queries::{aborted, values::Id},
+    queries::values::Id,
     server::Server,
 };
 
@@ -121,6 +122,20 @@ struct Lane {
     largest_bytes: usize,
 }
 
+/// What became of a commit that uses the lane's row.
+enum Fate {
+    Committed(Outcome),
+    /// It was planned before a failover, so nothing was written, and the log has to plan it again.
+    Outdated {
+        now_us: i64,
+    },
+}
+
+/// Whether a batch would not be harmless if it arrived twice.
+fn needs_row(batch: &Batch) -> bool {
+    !batch.cursors.is_empty() || !batch.movable.is_empty()
+}
+
 /// Commits a batch on an idle lane, or queues it. A batch that must follow another one goes to the lane of that one.
 pub(crate) fn start(server: &Rc<Server>, job: JobId, work: LaneWork, apart: Apart, failovers: u64) {
     let pending = PendingBatch { job, work, apart: Rc::new(apart), failovers, pipelined: None };
@@ -174,7 +189,7 @@ impl Lanes {
         // The batch before may not be sent yet while its statement is being prepared.
         if let Some(session) = &before.session
             && !session.is_preparing()
-            && batch.cursors.is_empty()
+            && !needs_row(batch)
         {
             let (here, batch, apart) = (Rc::clone(session), Rc::clone(batch), Rc::clone(&pending.apart));
             let outcome = rt::spawn_local(async move { append::append(&here, &batch, &apart, false).await });
@@ -196,7 +211,7 @@ impl Lane {
     async fn commit(&mut self, server: &Rc<Server>, pending: &mut PendingBatch) -> Result<Done, StoreFailure> {
         let (job, failovers, apart) = (pending.job, pending.failovers, &*pending.apart);
         match &pending.work {
-            LaneWork::Batch(batch) if batch.cursors.is_empty() => {
+            LaneWork::Batch(batch) if !needs_row(batch) => {
                 let (batch, pipelined) = (Rc::clone(batch), pending.pipelined.take());
                 self.largest_bytes = self.largest_bytes.max(CommitSize::of(batch.appends.iter(), apart).bytes());
                 self.append(server, job, failovers, &batch, apart, pipelined).await.map(Done::Committed)
@@ -204,21 +219,52 @@ impl Lane {
             LaneWork::Batch(batch) => {
                 let (statement, columns) = commit::statement(batch, apart);
                 let size = CommitSize::of(batch.appends.iter(), apart);
+                let passed = Cell::new(None);
                 let send = async |session: &Session, id: Id, number: i64| {
-                    let parameters = columns.after(&[&id, &number]);
-                    let rows = aborted::commit_with(session, statement, &parameters, batch).await?;
+                    let (rows, found) =
+                        commit::send(session, statement, &columns.after(&[&id, &number]), batch).await?;
+                    passed.set(rows.first().map(|_| found));
                     rows.first().map(Outcome::of).transpose()
                 };
-                let outcome = self.commit_with_row(server, job, failovers, size, send).await?;
-                Ok(Done::Committed(outcome.committed(batch)))
+                Ok(Done::Committed(match self.commit_with_row(server, job, failovers, size, send).await? {
+                    Fate::Committed(outcome) => {
+                        self.locate(server, batch, outcome.committed(batch), passed.take()).await?
+                    }
+                    Fate::Outdated { now_us } => append::skipped(batch, now_us),
+                }))
             }
             LaneWork::Bundles(bundles) => {
                 let parts = Parts::of(bundles, apart);
                 let send = async |session: &Session, id: Id, number: i64| parts.commit(session, id, number).await;
-                let outcome = self.commit_with_row(server, job, failovers, parts.size(), send).await?;
-                Ok(Done::Bundled(parts.bundled(&outcome)))
+                Ok(Done::Bundled(match self.commit_with_row(server, job, failovers, parts.size(), send).await? {
+                    Fate::Committed(outcome) => parts.bundled(&outcome),
+                    // No transaction is blamed for a segment.
+                    Fate::Outdated { now_us } => {
+                        Bundled { now_us, outcomes: vec![Err(BundlePart::Append(0)); bundles.len()] }
+                    }
+                }))
             }
         }
+    }
+
+    /// Finds the offsets of a batch's movable appends. `passed` is `None` if the commit's response was lost.
+    async fn locate(
+        &mut self,
+        server: &Rc<Server>,
+        batch: &Batch,
+        committed: Committed,
+        mut passed: Option<Vec<Row>>,
+    ) -> Result<Committed, StoreFailure> {
+        while passed.is_none() && !batch.movable.is_empty() {
+            if let Ok(session) = self.connect(server).await {
+                passed = session.query(&movable::PASSED, &movable::marks(batch).after(&[])).await.ok();
+            }
+            if passed.is_none() {
+                server.until_reachable().await;
+            }
+        }
+        let located = movable::locate(committed, batch, &passed.unwrap_or_default());
+        located.map_err(|error| StoreFailure::InDoubt(error.to_string().into()))
     }
 
     /// Commits a batch of segments alone.
@@ -306,7 +352,7 @@ impl Lane {
         failovers: u64,
         size: CommitSize,
         send: impl AsyncFn(&Session, Id, i64) -> Result<Option<Outcome>, QueryError>,
-    ) -> Result<Outcome, StoreFailure> {
+    ) -> Result<Fate, StoreFailure> {
         self.largest_bytes = self.largest_bytes.max(size.bytes());
         let deadline = Instant::now() + UNREACHABLE_TIMEOUT;
         let mut tries = 0;
@@ -321,14 +367,15 @@ impl Lane {
             if server.access.primary.failovers() != failovers {
                 // It may move a cursor past messages that only the former primary had. Unlike a segment, a cursor does
                 // not name what it follows.
-                return Err(StoreFailure::Unavailable(FAILED_OVER.into()));
+                let now_us = session.run(&ReadClock).await.map_err(|error| server.final_failure(&error))?;
+                return Ok(Fate::Outdated { now_us });
             }
             let number = last + 1;
             server.lanes.borrow_mut().note_session(job, &session);
             let error = match send(&session, Id(id), number).await {
                 Ok(Some(outcome)) => {
                     self.row = Some((id, number));
-                    return Ok(outcome);
+                    return Ok(Fate::Committed(outcome));
                 }
                 Ok(None) => {
                     // No broker closes the row of a live lane, but housekeeping removes it after a day without batches.
@@ -340,8 +387,10 @@ impl Lane {
                     self.session = None;
                     self.row = None;
                     match resolve(server, id).await {
-                        Some(outcome) if outcome.batch == number => return Ok(outcome),
+                        Some(outcome) if outcome.batch == number => return Ok(Fate::Committed(outcome)),
                         Some(_) => QueryError::ConnectionLost(reason),
+                        // The new primary lacks the row, and so all that was written with it.
+                        None if server.access.primary.failovers() != failovers => QueryError::ConnectionLost(reason),
                         None => {
                             return Err(StoreFailure::Unavailable(
                                 "it is unknown whether the batch was committed".into(),

@@ -7,5 +7,6 @@ pub(crate) mod columns;
 pub(crate) mod commit;
 pub(crate) mod lane;
 pub(crate) mod locks;
+pub(crate) mod movable;
 mod timer_writes;
 pub(crate) mod write_check;

@@ -263,6 +263,25 @@ impl Session {
         Ok(rows.try_into().expect("each statement has its rows"))
     }
 
+    /// The same, where each statement has to begin after those before it.
+    ///
+    /// # Errors
+    /// See [`QueryError`].
+    pub(crate) async fn queries_in_order<const N: usize>(
+        &self,
+        asked: [(&Sql, &[&(dyn ToSql + Sync)]); N],
+    ) -> Result<[Vec<Row>; N], QueryError> {
+        let _waiting = self.progress.wait();
+        self.prepare_all(&asked).await?;
+        self.queries(asked).await
+    }
+
+    /// A statement that is prepared already would overtake one that is not.
+    async fn prepare_all(&self, steps: &[(&Sql, &[&(dyn ToSql + Sync)])]) -> Result<(), QueryError> {
+        let prepared = try_join_all(steps.iter().map(|(sql, _)| self.prepared(sql))).await;
+        prepared.map(drop).map_err(|error| self.query_error(&error))
+    }
+
     /// Runs statements in one transaction, which takes one round trip, and returns the rows of each.
     ///
     /// # Errors
@@ -285,9 +304,7 @@ impl Session {
         steps: &[(&Sql, &[&(dyn ToSql + Sync)])],
     ) -> Result<Vec<Vec<Row>>, QueryError> {
         let _waiting = self.progress.wait();
-        for (sql, _) in steps {
-            self.prepared(sql).await.map_err(|error| self.query_error(&error))?;
-        }
+        self.prepare_all(steps).await?;
         let begin = self.begin.as_deref().unwrap_or(BEGIN);
         let marked = (bytes as u64 >= 2 * BYTES_PER_CHECK).then(|| format!("{begin}; {MARK_LARGE}"));
         let mut begin = pin!(self.batch(marked.as_deref().unwrap_or(begin)));

@@ -6,22 +6,16 @@
 use queen_model::{
     id::PartitionId,
     kafka::transactions::AbortedRange,
-    store::{ABORTED_PER_PAGE, Append, Batch},
+    store::{ABORTED_PER_PAGE, Append},
 };
-use tokio_postgres::{
-    Row,
-    types::{ToSql, Type},
-};
+use tokio_postgres::types::Type;
 
 use super::{
     lookup::segment_at,
     values::{Id, count, get},
 };
 use crate::{
-    commits::{
-        caching,
-        columns::{Columns, types},
-    },
+    commits::columns::{Columns, types},
     connection::session::{QueryError, Session, Sql},
 };
 
@@ -59,19 +53,6 @@ pub(crate) fn columns<'a>(appends: impl Iterator<Item = &'a Append> + Clone) -> 
     columns.add(ranges.clone(), |(_, range)| range.producer_id.cast_signed());
     columns.add(ranges, |(_, range)| range.stable.cast_signed());
     Some(columns)
-}
-
-/// Runs a statement that writes a batch, and stores their ranges in the same commit. Returns the statement's rows.
-pub(crate) async fn commit_with(
-    session: &Session,
-    sql: &Sql,
-    parameters: &[&(dyn ToSql + Sync)],
-    batch: &Batch,
-) -> Result<Vec<Row>, QueryError> {
-    let Some(ranges) = columns(batch.appends.iter()) else {
-        return caching::commit(session, sql, parameters, batch).await;
-    };
-    Ok(session.transaction(&[(sql, parameters), (&STORE, &ranges.after(&[]))]).await?.swap_remove(0))
 }
 
 /// Loads a page of the ranges whose markers are at `from` or later.

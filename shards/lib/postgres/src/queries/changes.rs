@@ -1,7 +1,7 @@
 //! Finds what other brokers have written.
 //!
-//! A broker asks periodically while a consumer waits, and for every pop that finds nothing. Mostly nothing has changed,
-//! and one statement tells that.
+//! A broker asks periodically while a consumer waits, and for every pop that finds nothing. That takes one round trip,
+//! unless more has changed than the ends of logs.
 
 use queen_model::{
     kafka::epochs::LeaderEpochs,
@@ -13,7 +13,7 @@ use tokio_postgres::types::{ToSql, Type};
 use super::{
     groups,
     lookup::partition_by_id,
-    values::{self, count, get, id, queue_columns},
+    values::{self, Id, count, get, id, queue_columns},
 };
 use crate::connection::session::{QueryError, Session, Sql};
 
@@ -22,26 +22,36 @@ use crate::connection::session::{QueryError, Session, Sql};
 /// A statement reads the time for its timestamps after its transaction began. So the limit is the start of the oldest
 /// open transaction, or now if there is none. Connections that only read do not count. If the server does not tell when
 /// a transaction began, it is no older than the statement timeout.
+///
+/// Other programs with the brokers' role, such as `pg_dump`, only count once they write. They are known by their names, unless
+/// a pooler replaces those.
 macro_rules! safe_time {
     () => {
         "SELECT (extract(epoch FROM least(now(), min(coalesce(a.xact_start, now() - interval '31 s')))) * 1000000)::int8
         FROM pg_stat_activity a
         WHERE a.datname = current_database() AND a.usename IN (session_user, current_user) AND a.pid <> pg_backend_pid()
-        AND (a.backend_xid IS NOT NULL OR a.backend_xmin IS NOT NULL)
+        AND (a.backend_xid IS NOT NULL OR a.backend_xmin IS NOT NULL AND (
+            left(a.application_name, 6) IN ('queen ', '') OR left(current_setting('application_name'), 6) <> 'queen '))
         AND left(a.application_name, 10) NOT IN ('queen load', 'queen read')"
     };
 }
 const SAFE: Sql = Sql { text: safe_time!(), types: &[] };
+/// Whether anything but segments has changed.
+macro_rules! has_rare_changes {
+    () => {
+        "(SELECT changed_us FROM queen.partition WHERE changed_us >= $1 ORDER BY changed_us DESC LIMIT 1) IS NOT NULL
+            OR EXISTS (SELECT FROM queen.queue WHERE changed_us >= $1)
+            OR EXISTS (SELECT FROM queen.dropped_partition WHERE dropped_us >= $1)
+            OR EXISTS (SELECT FROM queen.group_change WHERE changed_us >= $1)"
+    };
+}
 /// Returns the present time and the safe time. The latter is null if nothing has changed since a recent horizon.
 const PROBE: Sql = Sql {
     text: concat!(
         "SELECT now_us, CASE WHEN $1 NOT BETWEEN now_us - $2 AND now_us
-            OR (SELECT stamp_us FROM queen.segment WHERE stamp_us >= $1 ORDER BY stamp_us DESC LIMIT 1) IS NOT NULL
-            OR (SELECT changed_us FROM queen.partition WHERE changed_us >= $1 ORDER BY changed_us DESC LIMIT 1) IS NOT NULL
-            OR EXISTS (SELECT FROM queen.queue WHERE changed_us >= $1)
-            OR EXISTS (SELECT FROM queen.dropped_partition WHERE dropped_us >= $1)
-            OR EXISTS (SELECT FROM queen.group_change WHERE changed_us >= $1)
-        THEN (",
+            OR (SELECT stamp_us FROM queen.segment WHERE stamp_us >= $1 ORDER BY stamp_us DESC LIMIT 1) IS NOT NULL OR ",
+        has_rare_changes!(),
+        " THEN (",
         safe_time!(),
         ") END
         FROM (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS now_us) clock"
@@ -49,7 +59,8 @@ const PROBE: Sql = Sql {
     types: &[Type::INT8, Type::INT8],
 };
 /// `v` has the end and the visibility of the newest segment that has one. If there are too many partitions, the latest
-/// matter most: while a transaction stays open, the others are reported again and again.
+/// matter most: while a transaction stays open, the others are reported again and again. A row of nulls stands
+/// for other changes.
 const CHANGED_PARTITIONS: Sql = Sql {
     text: concat!(
         "SELECT p.queue_id, p.id, s.next, s.stamp_us, CASE WHEN s.v[1] = s.next THEN s.v[2] END, s.v[3], s.v[4],
@@ -61,7 +72,8 @@ const CHANGED_PARTITIONS: Sql = Sql {
             GROUP BY partition_id ORDER BY 3 DESC LIMIT $2) s
         CROSS JOIN LATERAL ",
         partition_by_id!("s.partition_id"),
-        " p"
+        " p UNION ALL SELECT NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL WHERE ",
+        has_rare_changes!()
     ),
     types: &[Type::INT8, Type::INT8],
 };
@@ -85,28 +97,31 @@ pub(crate) async fn safe_us(session: &Session) -> Result<i64, QueryError> {
 
 /// Loads what has changed at or after this time.
 pub(crate) async fn since(session: &Session, since_us: i64, limit: u32) -> Result<Loaded, QueryError> {
-    let row = session.row(&PROBE, &[&since_us, &HORIZON_LAG_MAX_US]).await?;
-    let (now_us, safe_us): (i64, Option<i64>) = (get(&row, 0)?, get(&row, 1)?);
-    let (mut partitions, mut queues, mut dropped, mut groups) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    let mut starts = Vec::new();
-    if safe_us.is_some() && since_us < i64::MAX {
-        let since: [&(dyn ToSql + Sync); 2] = [&since_us, &i64::from(limit)];
-        let asked = [&CHANGED_PARTITIONS, &CHANGED_STARTS, &CHANGED_QUEUES, &DROPPED_PARTITIONS, &groups::CHANGED];
-        let asked = asked.map(|sql| (sql, &since[..]));
-        let [of_partitions, of_starts, of_queues, of_dropped, of_groups] = session.queries(asked).await?;
-        partitions.reserve(of_partitions.len());
+    let since: [&(dyn ToSql + Sync); 2] = [&since_us, &i64::from(limit)];
+    let [probed, of_partitions] =
+        session.queries_in_order([(&PROBE, &[&since_us, &HORIZON_LAG_MAX_US]), (&CHANGED_PARTITIONS, &since)]).await?;
+    let (now_us, safe_us): (i64, Option<i64>) = (get(&probed[0], 0)?, get(&probed[0], 1)?);
+    let (mut partitions, mut has_others) = (Vec::with_capacity(of_partitions.len()), false);
+    for row in of_partitions {
+        rt::yield_if_spent().await;
+        let Some(Id(queue)) = get(&row, 0)? else {
+            has_others = true;
+            continue;
+        };
+        partitions.push(ChangedPartition {
+            queue,
+            partition: id(&row, 1)?,
+            number: count(&row, 7)?,
+            next: count(&row, 2)?,
+            stamp_us: get(&row, 3)?,
+            visibility: values::visibility(&row, 4)?,
+        });
+    }
+    let (mut starts, mut queues, mut dropped, mut groups) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    if has_others {
+        let asked = [&CHANGED_STARTS, &CHANGED_QUEUES, &DROPPED_PARTITIONS, &groups::CHANGED];
+        let [of_starts, of_queues, of_dropped, of_groups] = session.queries(asked.map(|sql| (sql, &since[..]))).await?;
         starts.reserve(of_starts.len());
-        for row in of_partitions {
-            rt::yield_if_spent().await;
-            partitions.push(ChangedPartition {
-                queue: id(&row, 0)?,
-                partition: id(&row, 1)?,
-                number: count(&row, 7)?,
-                next: count(&row, 2)?,
-                stamp_us: get(&row, 3)?,
-                visibility: values::visibility(&row, 4)?,
-            });
-        }
         for row in of_starts {
             rt::yield_if_spent().await;
             let epoch = LeaderEpochs::from_text(get(&row, 3)?).current();

@@ -7,7 +7,7 @@ use queen_ids::TenantId;
 use queen_model::{
     id::{PartitionId, QueueId},
     retention::QUEUES_PER_PAGE,
-    row::{GroupRow, QueueRow, SegmentRow},
+    row::{CursorRow, GroupRow, PartitionRow, QueueRow, SegmentRow},
     store::{GROUPS_PER_QUEUE, Load, Loaded},
 };
 use queen_storage::pending;
@@ -48,7 +48,15 @@ const GROUPS: Sql = Sql {
     ),
     types: &[Type::UUID_ARRAY, Type::INT8],
 };
-
+const GROUPS_BY_PARTITION: Sql = Sql {
+    text: concat!(
+        "SELECT ",
+        group_columns!(),
+        " FROM queen.queue_group g WHERE g.queue_id = (SELECT queue_id FROM queen.partition WHERE id = $1)
+        ORDER BY g.group_name LIMIT $2"
+    ),
+    types: &[Type::UUID, Type::INT8],
+};
 const REGISTRATIONS: Sql = Sql {
     text: concat!(
         "SELECT g.queue_id, ",
@@ -174,9 +182,9 @@ const SEGMENTS: Sql = Sql {
         WHERE place = 1 OR up_to <= $3 ORDER BY base",
     types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8],
 };
-const TAILS: Sql = Sql {
+pub(super) const TAILS: Sql = Sql {
     text: concat!(
-        "SELECT tail FROM queen.segment WHERE partition_id = $1 AND base < $2 AND base >= coalesce((
+        "SELECT tail, next FROM queen.segment WHERE partition_id = $1 AND base < $2 AND base >= coalesce((
             SELECT s.base FROM queen.segment s WHERE s.partition_id = $1 AND s.base < $2 AND ",
         is_snapshot!(),
         "
@@ -199,7 +207,7 @@ const INDEXES: Sql = Sql {
     types: &[Type::UUID, Type::INT8, Type::INT8, Type::INT8],
 };
 
-/// Runs any load but that of [`segments`].
+/// Runs any load that has no segments.
 pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, QueryError> {
     Ok(match load {
         Load::Queue { tenant, name } => {
@@ -230,18 +238,7 @@ pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
         Load::Partition { queue, name } => Loaded::Partition(
             session.first(&PARTITION, &[&Id(*queue), &&**name], |row| values::partition(row, 0)).await?,
         ),
-        Load::PartitionById(partition) => {
-            let rows = session.query(&PARTITION_BY_ID, &[&Id(*partition)]).await?;
-            Loaded::PartitionById(match rows.first() {
-                Some(row) => {
-                    let (partition, queue) =
-                        (values::partition(row, 0)?, values::queue(row, values::PARTITION_COLUMNS)?);
-                    let with_groups = with_groups(session, vec![queue]).await?.pop();
-                    with_groups.map(|(queue, groups)| (partition, queue, groups))
-                }
-                None => None,
-            })
-        }
+        Load::PartitionById(partition) => Loaded::PartitionById(partition_with_queue(session, *partition).await?),
         Load::Partitions { queue, after, limit } => {
             let rows = session.query(&PARTITIONS, &[&Id(*queue), &after.cast_signed(), &i64::from(*limit)]).await?;
             Loaded::Partitions(super::decode(rows, |row| values::partition(row, 0)).await?)
@@ -257,10 +254,8 @@ pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
             };
             Loaded::Candidates(super::decode(rows, candidate).await?)
         }
-        Load::Cursor { partition, group } => {
-            Loaded::Cursor(session.first(&CURSOR, &[&Id(*partition), &&**group], |row| values::cursor(row, 0)).await?)
-        }
-        Load::Segments { .. } => unreachable!("they may need the bucket"),
+        Load::Cursor { partition, group } => Loaded::Cursor(cursor(session, *partition, group).await?),
+        Load::Segments { .. } | Load::CatchUp(_) => unreachable!("they need the keys or the bucket"),
         Load::Indexes { partition, since_us, below } => {
             let (below, bytes) = (below.cast_signed(), queen_storage::INDEX_PAGE_BYTES as i64);
             Loaded::Indexes(session.rows(&INDEXES, &[&Id(*partition), since_us, &below, &bytes], values::index).await?)
@@ -297,6 +292,25 @@ pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
         Load::Clock => Loaded::Clock(session.run(&ReadClock).await?),
         Load::Changed { since_us, limit } => changes::since(session, *since_us, *limit).await?,
     })
+}
+
+pub(super) async fn partition_with_queue(
+    session: &Session,
+    partition: PartitionId,
+) -> Result<Option<(PartitionRow, QueueRow, Vec<GroupRow>)>, QueryError> {
+    let (id, limit) = (Id(partition), GROUPS_PER_QUEUE as i64);
+    let [rows, groups] = session.queries([(&PARTITION_BY_ID, &[&id]), (&GROUPS_BY_PARTITION, &[&id, &limit])]).await?;
+    let Some(row) = rows.first() else { return Ok(None) };
+    let groups = super::decode(groups, |row| values::group(row, 0)).await?;
+    Ok(Some((values::partition(row, 0)?, values::queue(row, values::PARTITION_COLUMNS)?, groups)))
+}
+
+pub(super) async fn cursor(
+    session: &Session,
+    partition: PartitionId,
+    group: &str,
+) -> Result<Option<CursorRow>, QueryError> {
+    session.first(&CURSOR, &[&Id(partition), &group], |row| values::cursor(row, 0)).await
 }
 
 /// Runs a [`Load::Segments`].

@@ -4,6 +4,7 @@
 pub(crate) mod aborted;
 pub(crate) mod admin;
 mod allowed;
+pub(crate) mod catch_up;
 mod changes;
 pub(crate) mod control;
 pub(crate) mod create;

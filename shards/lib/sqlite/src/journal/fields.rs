@@ -47,7 +47,7 @@ macro_rules! fields {
 }
 
 fields! {
-    Batch { appends, cursors, dead } without { behind, may_be_cached };
+    Batch { appends, cursors, dead } without { behind, movable, may_be_cached };
     Append {
         partition, queue, base, next, floor_us, ahead_us, mark, follows, hashes, data, tail, time_max_ms, visibility, aborted
     } without { has_only_markers };

@@ -339,7 +339,7 @@ impl Journal {
         let (number, now_us) = (unapplied.answered() + self.writing.tickets().len() as u64 + 1, hold.now_us());
         let stamps = self.guards.advance(batch, number, now_us);
         assert!(stamps.iter().all(Option::is_some), "each append of a frame has its guard");
-        let committed = Committed { now_us, stamps, cursors: vec![true; batch.cursors.len()] };
+        let committed = Committed { now_us, stamps, moved: Vec::new(), cursors: vec![true; batch.cursors.len()] };
         self.guards.evict(unapplied.applied());
         if packed.load().bytes <= SMALL_BYTES_MAX {
             self.small_at = Some(Instant::now());

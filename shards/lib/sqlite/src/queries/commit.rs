@@ -38,7 +38,7 @@ pub(crate) fn commit(
         debug_assert_eq!(letter.partition, batch.cursors[*cursor].partition);
         bury(connection, letter, now_us)?;
     }
-    Ok(Committed { now_us, stamps, cursors })
+    Ok(Committed { now_us, stamps, moved: Vec::new(), cursors })
 }
 
 /// Adds a dead letter.

@@ -33,7 +33,8 @@ use queen_model::{
     read::ChangedEntry,
     retention::{QueueName, RecordDeletion, Retain, Trim},
     row::{DeadLetter, PartitionRow},
-    store::{Admin, Batch, Create, Created, CursorWrite, Done, LeaseWrite, Load, Loaded, Work},
+    sharing::CatchUp,
+    store::{Admin, Append, Batch, Create, Created, CursorWrite, Done, LeaseWrite, Load, Loaded, Work},
     summary::SummaryPage,
     trace::{NewTrace, Page, Trace, TraceFilter},
 };
@@ -183,6 +184,11 @@ impl Subject<'_> {
             ..Batch::default()
         })
         .await;
+        // These would pass their own ids.
+        for cursors in [Vec::new(), self.each(|row| CursorWrite { expect: Some(-1), ..cursor(row, "g", 0) })] {
+            let appends = self.each(|row| Append { base: 0, next: 1, ..append(row, 1, 2) });
+            commit(Batch { movable: (0..appends.len()).collect(), appends, cursors, ..Batch::default() }).await;
+        }
         letters
     }
 
@@ -266,6 +272,14 @@ impl Subject<'_> {
             Load::OffsetAt { partition, stamp_us: i64::MAX },
             Load::Aborted { partition, from: 0 },
             Load::Tails { partition, below: 3 },
+            Load::CatchUp(Box::new(CatchUp {
+                partition,
+                end: 1,
+                with_ids: true,
+                with_tails: true,
+                groups: vec!["g".into()],
+                segments_from: Some(0),
+            })),
             Load::KafkaMembers(GroupId { tenant: TENANT, name: "g".into() }),
         ] {
             self.meter.load(1, load).await;

@@ -45,6 +45,7 @@ use crate::{
     },
     kafka::isolation::{AbortedCache, Isolation},
     meter::{HashMap, tick},
+    peers::sharing::Sharing,
 };
 
 /// A cached queue.
@@ -127,6 +128,7 @@ pub(crate) struct Partition {
     /// again once the store is seen to have the same segment there.
     pub(crate) unconfirmed: Option<(u64, i64)>,
     pub(crate) inflight: InflightAppends,
+    pub(crate) sharing: Sharing,
     /// Reads that started after this job show everything known about the log's end.
     pub(crate) known_by: JobId,
     /// The last job that showed that the store has everything known about the partition.
@@ -206,6 +208,7 @@ impl Partition {
             stale: false,
             unconfirmed: None,
             inflight: InflightAppends::default(),
+            sharing: Sharing::default(),
             known_by: 0,
             confirmed_by: 0,
             forgotten_by: 0,
@@ -221,6 +224,11 @@ impl Partition {
             hidden: None,
             segments: BTreeMap::new(),
         }
+    }
+
+    /// Whether another broker has reported messages that the store has not been asked about since.
+    pub(crate) fn is_behind_hint(&self) -> bool {
+        self.sharing.is_beyond(self.next, self.confirmed_by)
     }
 
     pub(crate) fn watermarks(&self) -> Watermarks {
@@ -421,6 +429,7 @@ impl Cache {
     pub(crate) fn advance(&mut self, key: PartitionSlot, next: u64, stamp_us: i64, visibility: Option<Visibility>) {
         let partition = &mut self.partitions[key];
         partition.isolation.set(visibility);
+        partition.sharing.note_foreign_append();
         // Even if none are cached, some may be on their way from the store.
         partition.unconfirmed.get_or_insert((partition.next, partition.stamp_us));
         let end = (partition.next, partition.stamp_us);

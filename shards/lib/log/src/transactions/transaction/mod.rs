@@ -507,6 +507,9 @@ impl<T: Copy> Log<T> {
             self.ops.wait(key, Wait::Append(partition));
             return PartCheck::Pending;
         }
+        if !can_join && self.yield_to_other_brokers(key, partition, false) {
+            return PartCheck::Pending;
+        }
         self.check_ids(key, partition, &part.records)
     }
 

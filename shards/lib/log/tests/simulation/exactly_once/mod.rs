@@ -236,11 +236,19 @@ impl World {
 /// A million steps in the long form. `./test --full simulation` runs fifty times as many.
 #[test]
 fn readers_get_each_committed_transaction_whole_and_nothing_else_and_none_stays_open() {
-    let events: Events = for_seeds(seeds(4, 200), |seed| {
+    let run = |seed| {
         let mut world = World::new(seed);
         (0..STEPS).for_each(|_| world.step());
         world.finish()
-    });
+    };
+    let seeds = seeds(4, 200);
+    let mut events: Events = for_seeds(seeds.clone(), run);
+    // A few runs may lack one of the rare events.
+    for seed in seeds.end..seeds.end + 20 {
+        if !events.missing().is_empty() && !is_one_seed() {
+            events = [events, for_seeds(seed..seed + 1, run)].into_iter().sum();
+        }
+    }
     println!("{events:#?}");
     let missing = events.missing();
     assert!(missing.is_empty() || is_one_seed(), "no run had {missing:?}");

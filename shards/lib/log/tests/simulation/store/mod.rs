@@ -4,6 +4,7 @@ mod bodies;
 mod caching;
 pub mod compaction;
 mod pending;
+mod sharing;
 mod timers;
 mod transactions;
 
@@ -75,6 +76,7 @@ pub struct Store {
     has_lost: bool,
     /// Number of batches in which a write was skipped.
     pub conflicts: u64,
+    pub moved_appends: usize,
     /// Number of rows in the pages that groups have read.
     pub candidates_read: Cell<usize>,
     /// How far its clock is ahead of the true time, and when it was set.
@@ -214,6 +216,7 @@ impl Store {
                 let (queue, groups) = self.with_groups(&self.queues[&row.queue]);
                 (row.clone(), queue, groups)
             })),
+            Load::CatchUp(asked) => Loaded::CaughtUp(Box::new(self.catch_up(asked))),
             Load::Partitions { queue, after, limit } => {
                 let mut rows: Vec<_> = self
                     .partitions
@@ -361,8 +364,11 @@ impl Store {
     fn commit(&mut self, batch: &Batch, now_us: i64) -> Committed {
         assert!(batch.appends.is_sorted_by(|a, b| a.partition < b.partition), "appends are sorted, one per partition");
         assert!(batch.cursors.is_sorted_by(|a, b| (a.partition, &a.group) < (b.partition, &b.group)));
-        let mut stamps = Vec::new();
-        for append in &batch.appends {
+        let (mut stamps, mut moved) = (Vec::new(), Vec::new());
+        for (at, append) in batch.appends.iter().enumerate() {
+            let (at_end, passed) = self.moved(batch, at).unzip();
+            moved.extend(passed);
+            let append = at_end.as_ref().unwrap_or(append);
             let Some(partition) = self.partitions.get_mut(&append.partition) else {
                 stamps.push(None);
                 continue;
@@ -465,7 +471,8 @@ impl Store {
             }
         }
         self.conflicts += u64::from(stamps.iter().any(Option::is_none) || cursors.iter().any(|done| !done));
-        Committed { now_us, stamps, cursors }
+        self.moved_appends += moved.len();
+        Committed { now_us, stamps, moved, cursors }
     }
 
     fn key(&self, tenant: TenantId, name: &KeyName, now_us: i64) -> Option<&KeyRow> {

@@ -94,7 +94,7 @@ macro_rules! append_segments {
             "WITH ",
             clock!(),
             " ",
-            insert_segments!("$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13" $(, $visibility)?),
+            insert_segments!(fixed "$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13" $(, $visibility)?),
             "1"
         )
     };
@@ -109,7 +109,7 @@ pub(super) const APPEND: Forms = Forms {
             clock!(),
             ", ",
             append_apart!(
-                "$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13",
+                fixed "$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13",
                 keys "$3, $4, $8", visibility "$14, $15, $16", places "$17, $18", bodies "$19"
             ),
             " SELECT 1"

@@ -20,6 +20,9 @@ use super::{Candidate, MessageError, NAME_BYTES_MAX, PLACES_PER_FRAME, Place};
 /// The maximum number of items that are read from one batch: ten times as many as a broker of this version sends.
 const ITEMS_PER_FRAME_MAX: usize = 10 * PLACES_PER_FRAME;
 
+/// So many places that say more than a partition's name are not merged.
+const UNMERGED_MAX: usize = 256;
+
 /// A string that is borrowed from the frame unless it has escapes.
 #[derive(Deserialize)]
 pub(super) struct Text<'a>(#[serde(borrow)] pub(super) Cow<'a, str>);
@@ -35,6 +38,10 @@ struct Item<'a> {
     tenant: Option<TenantId>,
     #[serde(default, borrow)]
     group: Option<Text<'a>>,
+    #[serde(default)]
+    end: Option<u64>,
+    #[serde(default)]
+    wants_turn: bool,
 }
 
 /// Reads the places of a batch: each queue once, in the order of their first places.
@@ -122,11 +129,15 @@ impl<'de> Visitor<'de> for Items<'_, 'de> {
 }
 
 impl<'de> MergedPlaces<'de> {
-    fn take(&mut self, Item { queue: Text(queue), partition, tenant, group }: Item<'de>) {
+    fn take(&mut self, Item { queue: Text(queue), partition, tenant, group, end, wants_turn }: Item<'de>) {
         self.items += 1;
         self.is_full = self.items >= ITEMS_PER_FRAME_MAX;
         if queue.len() > NAME_BYTES_MAX {
             return;
+        }
+        if (end.is_some() || wants_turn) && self.found.len() < UNMERGED_MAX {
+            let place = Place { queue: queue.into_owned(), partition: short(partition), tenant, end, wants_turn };
+            return self.found.push(Candidate { place, group: short(group) });
         }
         // A push to many partitions names its queue many times in a row.
         let same = |&at: &usize| self.found[at].place.queue == queue && self.found[at].place.tenant == tenant;
@@ -136,12 +147,7 @@ impl<'de> MergedPlaces<'de> {
                 Entry::Occupied(entry) => *entry.get(),
                 Entry::Vacant(entry) => {
                     let queue = entry.key().0.clone().into_owned();
-                    // No partition or group has a longer name. The place then stands for the whole queue, which is
-                    // harmless.
-                    let short = |text: Option<Text<'_>>| {
-                        text.filter(|Text(text)| text.len() <= TEXT_BYTES_MAX).map(|Text(text)| text.into_owned())
-                    };
-                    let place = Place { queue, partition: short(partition), tenant };
+                    let place = Place { queue, partition: short(partition), tenant, ..Place::default() };
                     self.last = Some(*entry.insert(self.found.len()));
                     self.found.push(Candidate { place, group: short(group) });
                     self.is_full |= self.found.len() >= PLACES_PER_FRAME;
@@ -159,6 +165,11 @@ impl<'de> MergedPlaces<'de> {
 /// The longest name of a partition or group that is kept, in bytes.
 const TEXT_BYTES_MAX: usize = 4 << 10;
 
+/// No partition or group has a longer name. The place then stands for the whole queue, which is harmless.
+fn short(text: Option<Text<'_>>) -> Option<String> {
+    text.filter(|Text(text)| text.len() <= TEXT_BYTES_MAX).map(|Text(text)| text.into_owned())
+}
+
 /// Widens a partition or a group to all of them, unless the other place has the same one.
 fn widen(known: &mut Option<String>, other: Option<Text<'_>>) {
     if known.as_deref() != other.as_ref().map(|Text(text)| &**text) {
@@ -175,7 +186,7 @@ mod tests {
     }
 
     fn candidate(queue: &str, partition: Option<&str>, group: Option<&str>) -> Candidate {
-        let place = Place { queue: queue.to_owned(), partition: partition.map(str::to_owned), tenant: None };
+        let place = Place { queue: queue.to_owned(), partition: partition.map(str::to_owned), ..Place::default() };
         Candidate { place, group: group.map(str::to_owned) }
     }
 
@@ -186,6 +197,14 @@ mod tests {
         let items = format!(r#"{same},{{"queue":"r"}},{{"queue":"q","partition":"o","group":"g"}},{same}"#);
         assert_eq!(read(&items), [candidate("q", None, Some("g")), candidate("r", None, None)]);
         assert_eq!(read(&format!(r#"{same},{{"queue":"q","partition":"p"}}"#)), [candidate("q", Some("p"), None)]);
+    }
+
+    #[test]
+    fn only_the_first_places_with_an_end_stay_apart() {
+        let items = (0..UNMERGED_MAX + 2).map(|n| format!(r#"{{"queue":"q","partition":"{n}","end":{n}}}"#));
+        let found = read(&items.collect::<Vec<_>>().join(","));
+        assert_eq!((found[7].place.partition.as_deref(), found[7].place.end), (Some("7"), Some(7)));
+        assert_eq!(found[UNMERGED_MAX..], [candidate("q", None, None)]);
     }
 
     #[test]

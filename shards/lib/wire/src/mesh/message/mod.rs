@@ -17,7 +17,7 @@ pub const PLACES_PER_FRAME: usize = 2_000;
 pub const NAME_BYTES_MAX: usize = 1_020;
 
 /// A partition with new messages.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
     /// The queue.
     pub queue: String,
@@ -27,6 +27,12 @@ pub struct Place {
     /// The tenant; `None` is every tenant with such a queue.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "uuid")]
     pub tenant: Option<TenantId>,
+    /// The offset after the partition's last message. Older brokers do not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub end: Option<u64>,
+    /// In a [`Message::Dirty`]: the sender's appends to the partition, or its claims for the group, keep losing to others.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub wants_turn: bool,
 }
 
 impl Place {
@@ -161,7 +167,8 @@ impl Message {
 
     /// Parses a frame; `None` if its type is unknown or belongs to the handshake.
     ///
-    /// The places of one queue in a batch are merged into one. It names their partition and their group if all of them
+    /// The first few hundred places with an end or a request for a turn are kept as they are.
+    /// The other places of one queue in a batch are merged into one. It names their partition and their group if all of them
     /// have the same, and otherwise stands for every partition or every group. A frame may have a million places, but
     /// receivers work on whole queues. Queues beyond [`PLACES_PER_FRAME`] are ignored, and so are items beyond ten
     /// times as many, and queues with names longer than [`NAME_BYTES_MAX`].
@@ -264,7 +271,7 @@ mod tests {
     }
 
     fn place(queue: &str, tenant: Option<TenantId>) -> Place {
-        Place { queue: queue.to_owned(), partition: Some("p".to_owned()), tenant }
+        Place { queue: queue.to_owned(), partition: Some("p".to_owned()), tenant, ..Place::default() }
     }
 
     #[test]
@@ -300,7 +307,7 @@ mod tests {
         );
         assert_eq!(text(&Message::Maintenance(true)), r#"{"enabled":true}"#);
         let parsed = Message::parse(2, br#"{"items":[{"queue":"q","partition":"p","more":1},{"queue":"r"}],"more":2}"#);
-        let second = Place { queue: "r".to_owned(), partition: None, tenant: None };
+        let second = Place { queue: "r".to_owned(), ..Place::default() };
         assert_eq!(parsed, Ok(Some(Message::Available(vec![place("q", None), second]))));
         let upper = format!(r#"{{"queue":"q","tenant":"{}"}}"#, TENANT.to_uppercase());
         let queue = QueueName { queue: "q".to_owned(), tenant: tenant() };

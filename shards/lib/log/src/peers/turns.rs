@@ -1,0 +1,169 @@
+//! Lets brokers take turns at a partition's end or at a cursor.
+//!
+//! The loser of a race has to read before it writes again, and by then a busy winner has moved on. So a broker that has lost
+//! twice in a row asks the others to pause. They do so for a few commits' time, and no request waits for more than one pause.
+//!
+//! That is only a hint: there may be no mesh, and older brokers never ask. So a busy row also pauses now and then unasked.
+//! Those pauses go by the store's clock, so that all brokers make them together.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    sync::Arc,
+};
+
+use crate::{
+    Log, News,
+    ops::operations::{OpKey, Wait},
+    rows::table::{GroupSlot, PartitionSlot},
+};
+
+/// A first loss may only mean that the cached row was old.
+const LOSSES_TO_ASK: u8 = 2;
+
+/// A pause has room for two attempts of a read and a commit each. Where no other broker is known, it has a lower limit.
+const PAUSE_COMMITS: u64 = 4;
+const PAUSE_MAX_US: u64 = 250_000;
+const UNCONTENDED_PAUSE_MAX_US: u64 = 50_000;
+
+/// The time between two unasked pauses after a conflict, and without any. As powers of two, all periods have common ends.
+const CONTENDED_PERIOD_US: u64 = 1 << 20;
+const UNCONTENDED_PERIOD_US: u64 = 1 << 22;
+
+/// Without a mesh, the former is only this many pauses long.
+const PERIOD_PAUSES: u64 = 8;
+
+/// The longest wait for the pushes of the next segment.
+const GATHER_MAX_US: u64 = 1_000;
+
+/// The end of a partition, or a group's cursor there.
+pub(crate) type Row = (PartitionSlot, Option<GroupSlot>);
+
+/// The rows that this broker does not write just now.
+#[derive(Debug, Default)]
+pub(crate) struct Turns {
+    pauses: BTreeMap<Row, Pause>,
+    ends: BTreeSet<(u64, Row)>,
+    /// The moving average of a commit's duration.
+    commit_us: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Pause {
+    until_us: u64,
+    /// It ends early once this many operations wait.
+    enough: Option<usize>,
+}
+
+impl Turns {
+    pub(crate) fn note_commit(&mut self, took_us: u64) {
+        self.commit_us = if self.commit_us == 0 { took_us } else { (3 * self.commit_us + took_us) / 4 };
+    }
+
+    pub(crate) fn due_us(&self) -> Option<u64> {
+        self.ends.first().map(|(until_us, _)| *until_us)
+    }
+
+    pub(crate) fn is_paused(&self, row: Row) -> bool {
+        self.pauses.contains_key(&row)
+    }
+
+    /// Leaves a row to another broker.
+    pub(crate) fn give(&mut self, row: Row, mono_us: u64) {
+        self.begin(row, Pause { until_us: mono_us + self.pause_us(), enough: None });
+    }
+
+    /// Holds back a partition's next segment until this many pushes wait for it. The commits of all brokers to a partition
+    /// run one after the other, so a client that misses its broker's has to wait for all of them.
+    pub(crate) fn gather(&mut self, partition: PartitionSlot, pushes: usize, mono_us: u64) {
+        let until_us = mono_us + (self.commit_us / 2).min(GATHER_MAX_US);
+        if pushes > 1 {
+            self.begin((partition, None), Pause { until_us, enough: Some(pushes) });
+        }
+    }
+
+    fn pause_us(&self) -> u64 {
+        (PAUSE_COMMITS * self.commit_us).min(PAUSE_MAX_US)
+    }
+
+    /// A pause for another broker is neither prolonged nor cut short.
+    fn begin(&mut self, row: Row, pause: Pause) {
+        if self.pauses.get(&row).is_none_or(|running| running.enough.is_some()) {
+            self.end(row);
+            self.pauses.insert(row, pause);
+            self.ends.insert((pause.until_us, row));
+        }
+    }
+
+    fn end(&mut self, row: Row) {
+        if let Some(pause) = self.pauses.remove(&row) {
+            self.ends.remove(&(pause.until_us, row));
+        }
+    }
+}
+
+impl<T: Copy> Log<T> {
+    /// Makes an operation wait while a row is paused, unless the write has lost so often that the turn is its own. Returns
+    /// whether it has to.
+    pub(crate) fn await_turn(&mut self, key: OpKey, row: Row) -> bool {
+        let Some(&Pause { enough, .. }) = self.turns.pauses.get(&row) else { return false };
+        if *self.losses_at(row) >= LOSSES_TO_ASK || mem::replace(&mut self.ops[key].has_paused, true) {
+            return false;
+        }
+        self.ops.wait(key, Wait::Turn(row));
+        if enough.is_some_and(|enough| self.ops.waiters(&Wait::Turn(row)).len() >= enough) {
+            self.end_pause(row);
+        }
+        true
+    }
+
+    pub(crate) fn end_due_pauses(&mut self) {
+        while let Some(&(_, row)) = self.turns.ends.first().filter(|(until_us, _)| *until_us <= self.mono_us) {
+            self.end_pause(row);
+        }
+    }
+
+    fn end_pause(&mut self, row: Row) {
+        self.turns.end(row);
+        self.ops.wake(&Wait::Turn(row));
+    }
+
+    /// How many writes of a row have lost since the last one that was stored.
+    fn losses_at(&mut self, (partition, group): Row) -> &mut u8 {
+        match group {
+            None => &mut self.cache[partition].sharing.lost_appends,
+            Some(group) => &mut self.groups[group].cursor(partition).lost_claims,
+        }
+    }
+
+    /// Notes that another broker has written a row first.
+    pub(crate) fn write_lost(&mut self, row @ (partition, group): Row) {
+        self.cache[partition].sharing.note_conflict(self.mono_us);
+        let losses = self.losses_at(row);
+        *losses = losses.saturating_add(1);
+        if *losses >= LOSSES_TO_ASK {
+            let group = group.map(|group| Arc::clone(&self.groups[group].name));
+            self.tell(News::TurnWanted { partition: self.partition_name(partition), group });
+        }
+    }
+
+    /// Notes that a row is written. It pauses unasked if a period has ended during its commit or just before.
+    pub(crate) fn write_won(&mut self, row: Row) {
+        *self.losses_at(row) = 0;
+        if !self.is_store_shared() {
+            return;
+        }
+        let pause_us = self.turns.pause_us();
+        let (period_us, pause_us) = if !self.cache[row.0].sharing.had_conflict(self.mono_us) {
+            (UNCONTENDED_PERIOD_US, pause_us.min(UNCONTENDED_PAUSE_MAX_US))
+        } else if self.config.tells || row.1.is_none() && self.appends_may_move(row.0) {
+            (CONTENDED_PERIOD_US, pause_us)
+        } else {
+            ((PERIOD_PAUSES * pause_us).next_power_of_two(), pause_us)
+        };
+        let took_us = self.mono_us - self.jobs.current_started_us();
+        if self.now_us().unsigned_abs() % period_us < took_us + pause_us / 2 {
+            self.turns.begin(row, Pause { until_us: self.mono_us + pause_us, enough: None });
+        }
+    }
+}
