@@ -30,6 +30,7 @@ use crate::{
     identity::{self, IdentityError},
     log,
     memory::{check_shards, fit_to_process},
+    mesh_files::{self, MeshFiles, MeshUpdates},
     restore, serve,
     settings::{self, KafkaFlag, Program, Settings},
     signals::{self, Stop},
@@ -72,6 +73,8 @@ pub struct Ready {
     pub kafka_tls: Vec<Option<Arc<Tls>>>,
     /// This broker's id in its cluster.
     pub server_id: String,
+    /// The mesh's peers and secrets, as SIGHUP reads them again.
+    pub mesh_updates: MeshUpdates,
     /// Set by the first SIGTERM or SIGINT.
     pub stop: Stop,
 }
@@ -310,13 +313,14 @@ fn prepare(mut settings: Settings) -> Result<Ready, BootError> {
     kafka_tls.retain(|_| settings.kafka.enabled);
     let certificates: Vec<_> = tls.iter().chain(kafka_tls.iter().flatten()).cloned().collect();
     certificates.iter().for_each(|tls| tls.log_expiry());
+    let (mesh_files, mesh_updates) = mesh_files::open(&settings.mesh);
     let hang_up = move || {
         audit::reopen();
-        reload_on_thread(certificates.clone());
+        reload_on_thread(certificates.clone(), mesh_files.clone());
     };
     cores::move_to_helpers(&settings);
     let stop = signals::install(hang_up).map_err(BootError::Signals)?;
-    Ok(Ready { settings, open_files, data_dir, tls, kafka_tls, server_id, stop })
+    Ok(Ready { settings, open_files, data_dir, tls, kafka_tls, server_id, mesh_updates, stop })
 }
 
 /// Checks the files and cores that the settings name, as far as that is possible without serving.
@@ -337,18 +341,19 @@ fn placement(settings: &Settings) -> Result<(), PlacementError> {
     cores::roles(settings, &available).map(drop)
 }
 
-/// Reloads the certificate at SIGHUP. Settings are only read at boot.
+/// Reloads the certificates and the mesh's files at SIGHUP. Other settings are only read at boot.
 ///
 /// It runs on a thread of its own, because reading a file may take for ever, and the next signal may be one to stop.
-pub fn reload_on_thread(certificates: Vec<Arc<Tls>>) {
-    let started = thread::Builder::new().name("queen-reload".into()).spawn(move || reload(&certificates));
+pub fn reload_on_thread(certificates: Vec<Arc<Tls>>, mesh: Option<Arc<MeshFiles>>) {
+    let started =
+        thread::Builder::new().name("queen-reload".into()).spawn(move || reload(&certificates, mesh.as_deref()));
     if let Err(error) = started {
         tracing::error!("SIGHUP: reload failed: cannot start a thread: {error}");
     }
 }
 
-fn reload(certificates: &[Arc<Tls>]) {
-    if certificates.is_empty() {
+fn reload(certificates: &[Arc<Tls>], mesh: Option<&MeshFiles>) {
+    if certificates.is_empty() && mesh.is_none() {
         tracing::info!("SIGHUP: nothing to reload; settings are only read at boot");
     }
     for tls in certificates {
@@ -358,6 +363,9 @@ fn reload(certificates: &[Arc<Tls>]) {
                 tracing::error!("SIGHUP: kept the old certificate, because the new one cannot be used: {error}")
             }
         }
+    }
+    if let Some(mesh) = mesh {
+        mesh.reload();
     }
 }
 

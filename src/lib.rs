@@ -3,7 +3,7 @@
 //! `boot` reads the settings and checks the machine, as `facade` does for its program, and `memory` fits the budgets to
 //! it. `log` and `audit` write what happens. `serve` puts the roles on their cores, and `child` supervises the facade.
 //! `auth` sets up the verification of tokens, and `jwks` fetches keys for it. `cli` reads the command line;
-//! `backup`, `restore`, `tier` and `doctor` are the commands of these names.
+//! `mesh_files` reloads peers and secrets; `backup`, `restore`, `tier` and `doctor` are the commands of these names.
 //!
 //! This is a library so that both programs are compiled once.
 
@@ -22,6 +22,7 @@ mod identity;
 mod jwks;
 mod log;
 mod memory;
+mod mesh_files;
 mod restore;
 mod serve;
 mod settings;

@@ -1,6 +1,7 @@
 //! The bytes of a mesh connection. No input may cause a panic or authenticate a peer, and it must not matter how the
-//! bytes are split into reads.
+//! bytes are split into reads. The same bytes are also read as a file of peers.
 
+use queen_mesh::{parse_peers, parse_peers_file};
 use queen_wire::mesh::{FrameError, Framing, Listener, ListenerStep, Message, Next, Secret, append_frame};
 
 const LABEL: &str = "queen-mesh/1";
@@ -8,6 +9,7 @@ const LABEL: &str = "queen-mesh/1";
 /// Checks three rules. The bytes hold the same frames however they are split. A message that parses is unchanged after
 /// it is rendered and parsed again. Bytes alone do not authenticate a peer to a listener that has a secret.
 pub fn mesh(data: &[u8]) {
+    peers_file(data);
     let whole = frames(data, data.len());
     assert_eq!(whole, frames(data, 1));
     for (tag, payload) in &whole.0 {
@@ -35,6 +37,14 @@ pub fn mesh(data: &[u8]) {
         let ListenerStep::Proven(proven) = step else { panic!("a listener without a secret sent a challenge") };
         assert!(proven.seals.is_none() && proven.peer.server_id != "me");
         assert!(queen_wire::mesh::is_server_id(&proven.peer.server_id));
+    }
+}
+
+/// A file that is accepted gives a list with peers, which is a file with the same meaning.
+fn peers_file(data: &[u8]) {
+    if let Ok(list) = parse_peers_file(&String::from_utf8_lossy(data)) {
+        assert!(parse_peers(&list, 1).is_ok_and(|peers| !peers.is_empty()));
+        assert_eq!(parse_peers_file(&list), Ok(list));
     }
 }
 

@@ -85,7 +85,8 @@ fn prepare(mut settings: Settings) -> Result<Ready, BootError> {
     let tls = settings.kafka.load_tls()?;
     let certificates = Vec::from_iter(tls.iter().flatten().cloned());
     certificates.iter().for_each(|tls| tls.log_expiry());
-    let stop = signals::install(move || boot::reload_on_thread(certificates.clone())).map_err(BootError::Signals)?;
+    let stop =
+        signals::install(move || boot::reload_on_thread(certificates.clone(), None)).map_err(BootError::Signals)?;
     Ok(Ready { settings, open_files, queen, tls, stop })
 }
 

@@ -15,10 +15,11 @@ use std::{
     time::Duration,
 };
 
+use futures_channel::mpsc::UnboundedReceiver;
 use queen_contracts::{mesh::MeshProtocol, store::StoreProtocol};
 use queen_data::{Node, ShardInit};
 use queen_fabric::port::PortInit;
-use queen_mesh::MeshConfig;
+use queen_mesh::{MeshConfig, Reloaded};
 use queen_runtime::{self as rt, Executor, ExecutorOptions, JoinHandle};
 use queen_store::Store;
 
@@ -55,6 +56,7 @@ impl StoreRole {
 /// The mesh and its port, on their way to an executor.
 pub(super) struct MeshRole {
     pub(super) config: MeshConfig,
+    pub(super) reloads: UnboundedReceiver<Reloaded>,
     pub(super) port: PortInit<MeshProtocol>,
     pub(super) stop: Stop,
     pub(super) leave_notice: LeaveNotice,
@@ -90,7 +92,8 @@ impl MeshRole {
             }
         };
         let left = || leave_notice.set();
-        let outcome = queen_mesh::run(self.config, self.port.open(), self.stop.wait(), listening, left).await;
+        let outcome =
+            queen_mesh::run(self.config, self.port.open(), self.reloads, self.stop.wait(), listening, left).await;
         // Without a mesh, there are no peers to tell.
         leave_notice.set();
         outcome.map_err(ServeError::MeshListen)

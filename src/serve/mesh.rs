@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use arc_swap::ArcSwap;
 use queen_contracts::mesh::Alone;
 use queen_data::Cluster;
 use queen_mesh::{Config, MeshConfig};
@@ -16,7 +17,7 @@ use queen_wire::{
 };
 use rustls::{ClientConfig, RootCertStore, crypto::ring};
 
-use crate::settings::{Mesh, Settings};
+use crate::settings::Settings;
 
 /// Why this broker has no mesh, if it has none.
 pub(super) fn alone(settings: &Settings) -> Option<Alone> {
@@ -49,7 +50,7 @@ pub(super) fn config(
                 lacks_users: !settings.users.enabled,
             },
             peers,
-            secret: secret(mesh),
+            secret: mesh.secrets(),
             legacy: mesh.is_legacy(),
             heartbeat_ms: mesh.heartbeat_ms,
             dead_ms: mesh.dead_threshold_ms,
@@ -57,15 +58,6 @@ pub(super) fn config(
         },
         listen,
     }
-}
-
-/// The secret that peers share, with the previous one while it is being replaced.
-fn secret(mesh: &Mesh) -> Option<Secret> {
-    let secret = Secret::new(mesh.secret.as_ref()?.reveal())?;
-    Some(match &mesh.previous_secret {
-        Some(previous) => secret.replacing(previous.reveal()),
-        None => secret,
-    })
 }
 
 /// Why this broker cannot be part of a cluster.
@@ -85,11 +77,15 @@ pub(super) enum ClusterError {
 }
 
 /// What this broker needs to be part of a cluster. Returns `None` if there are no peers that authenticate.
-pub(super) fn cluster(settings: &Settings, config: &MeshConfig) -> Result<Option<Cluster>, ClusterError> {
-    let (None, Some(secret)) = (config.alone, &config.node.secret) else { return Ok(None) };
+pub(super) fn cluster(
+    settings: &Settings,
+    config: &MeshConfig,
+    secret: Option<Arc<ArcSwap<Secret>>>,
+) -> Result<Option<Cluster>, ClusterError> {
+    let (None, Some(secret)) = (config.alone, secret) else { return Ok(None) };
     Ok(Some(Cluster {
         me: config.node.me.clone(),
-        secret: secret.clone(),
+        secret,
         is_store_shared: matches!(settings.storage.config(), DatabaseConfig::Postgres(_)),
         tls: tls_to_peers(settings)?,
     }))

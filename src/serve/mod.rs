@@ -82,7 +82,7 @@ fn finish(program: Program, outcome: Result<(), ServeError>) -> Exit {
 }
 
 fn serve(ready: Ready) -> Result<(), ServeError> {
-    let Ready { settings, open_files, data_dir, tls, kafka_tls, server_id, stop: signalled } = ready;
+    let Ready { settings, open_files, data_dir, tls, kafka_tls, server_id, mesh_updates, stop: signalled } = ready;
     let child_binary = Binary::find(&settings)?;
     let available = cores::available().map_err(ServeError::Available)?;
     let roles = cores::roles(&settings, &available)?;
@@ -128,7 +128,7 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     let (auth, _fetcher) = shard_auth(auth::authentication(&settings)?, &settings);
     let mesh_listen = mesh_reserved.as_ref().map_or(mesh_address, ReservedPort::address);
     let mesh_config = mesh::config(&settings, server_id, boot_epoch, mesh_listen, reserved.address());
-    let cluster = mesh::cluster(&settings, &mesh_config)?;
+    let cluster = mesh::cluster(&settings, &mesh_config, mesh_updates.secret)?;
     let is_store_shared = matches!(settings.storage.config(), DatabaseConfig::Postgres(_));
     mesh::log(&settings, &mesh_config, is_store_shared);
     let needs_stored_operator = settings.users.operator_key.is_none() && !settings.jwt.enabled;
@@ -168,6 +168,7 @@ fn serve(ready: Ready) -> Result<(), ServeError> {
     let mut mesh_lanes = lanes::<MeshProtocol>(shards + ROLE_COUNT, MeshOptions::default());
     let mut mesh_role = Some(MeshRole {
         config: mesh_config,
+        reloads: mesh_updates.reloads,
         port: mesh_lanes.pop().expect("a port for every shard and the roles"),
         stop: stop.clone(),
         leave_notice: leave_notice.clone(),

@@ -3,9 +3,15 @@
 use std::net::IpAddr;
 
 use queen_mesh::{Peer, PeersError, parse_peers};
-use queen_wire::mesh::{SERVER_ID_BYTES_MAX, is_server_id};
+use queen_wire::mesh::{self as wire, SERVER_ID_BYTES_MAX, is_server_id};
 
-use super::storage::Secret;
+use super::{SettingError, Settings, secret_file, storage::Secret, table::TABLE};
+
+pub(super) const PEERS: &str = "QUEEN_MESH_PEERS";
+pub(super) const PREVIOUS_SECRET: &str = "QUEEN_SYNC_SECRET_PREVIOUS";
+
+/// The settings whose files are read again at SIGHUP.
+const RELOADED: [&str; 3] = [PEERS, "QUEEN_SYNC_SECRET", PREVIOUS_SECRET];
 
 /// The settings of the mesh.
 #[derive(Clone, Debug)]
@@ -63,6 +69,31 @@ impl Mesh {
     /// See [`PeersError`].
     pub fn peers(&self) -> Result<Vec<Peer>, PeersError> {
         self.peers.as_deref().map_or_else(|| Ok(Vec::new()), |peers| parse_peers(peers, self.port))
+    }
+
+    /// The secret that peers share, with the previous one while it is being replaced.
+    #[must_use]
+    pub fn secrets(&self) -> Option<wire::Secret> {
+        let secret = wire::Secret::new(self.secret.as_ref()?.reveal())?;
+        Some(secret.replacing(self.previous_secret.as_ref().map_or("", Secret::reveal)))
+    }
+
+    /// Whether the peers or a secret come from a file.
+    pub fn has_files(lookup: impl Fn(&str) -> Option<String>) -> bool {
+        RELOADED.into_iter().filter_map(secret_file::variable_of).filter_map(lookup).any(|path| !path.is_empty())
+    }
+
+    /// These settings with the peers and secrets that their files have now.
+    ///
+    /// # Errors
+    /// The first file that cannot be used.
+    pub fn reread(&self, lookup: impl Fn(&str) -> Option<String>) -> Result<Self, SettingError> {
+        let mut read = Settings::default();
+        for row in TABLE.iter().filter(|row| RELOADED.contains(&row.name)) {
+            secret_file::read(row, &lookup, &mut read)?;
+        }
+        let Self { peers, secret, previous_secret, .. } = read.mesh;
+        Ok(Self { peers, secret, previous_secret, ..self.clone() })
     }
 
     /// Whether the old handshake is used and accepted.

@@ -1,9 +1,13 @@
 //! Secrets from files. `NAME_FILE` has the path of a file with the value of `NAME`, as containers and systemd provide them.
+//! The mesh's peers can come from a file in the same way.
 
 use std::{fs::File, io::Read as _, sync::LazyLock};
 
+use queen_mesh::parse_peers_file;
+
 use super::{
     SettingError, Settings,
+    mesh::{PEERS, PREVIOUS_SECRET},
     storage::Secret,
     table::{Setting, secret_names},
 };
@@ -14,14 +18,14 @@ const SUFFIX: &str = "_FILE";
 const FILE_BYTES_MAX: usize = 64 << 10;
 
 static VARIABLES: LazyLock<Vec<String>> =
-    LazyLock::new(|| secret_names().map(|name| [name, SUFFIX].concat()).collect());
+    LazyLock::new(|| secret_names().chain([PEERS]).map(|name| [name, SUFFIX].concat()).collect());
 
-/// The variables that name the file of a secret.
+/// The variables that name the file of a secret, or of the peers.
 pub fn secret_file_names() -> impl Iterator<Item = &'static str> {
     VARIABLES.iter().map(String::as_str)
 }
 
-/// The variable that names the file of this setting, if it is a secret.
+/// The variable that names the file of this setting, if it can have one.
 pub(super) fn variable_of(setting: &str) -> Option<&'static str> {
     secret_file_names().find(|name| name.strip_suffix(SUFFIX) == Some(setting))
 }
@@ -38,16 +42,26 @@ pub(super) fn read(
     lookup: impl Fn(&str) -> Option<String>,
     settings: &mut Settings,
 ) -> Result<(), SettingError> {
-    let set = |name| lookup(name).filter(|value| !value.is_empty());
+    let set = |name: &str| lookup(name).filter(|value| !value.is_empty());
     let Some((name, path)) = variable_of(row.name).and_then(|name| Some((name, set(name)?))) else {
         return row.read(lookup, settings);
     };
-    // The path is not shown: it may be the secret itself.
-    let wrong = |expected| SettingError { name, value: Secret::HIDDEN.to_owned(), expected };
-    if set(row.name).is_some() {
-        return Err(wrong(format!("unset where {} is set", row.name)));
+    // The path of a secret is not shown: it may be the secret itself.
+    let (shown, what) = if row.name == PEERS { (&*path, "peers") } else { (Secret::HIDDEN, "secret") };
+    let wrong = |expected| SettingError { name, value: shown.to_owned(), expected };
+    if let Some(other) = std::iter::once(&row.name).chain(row.aliases).find(|other| set(other).is_some()) {
+        return Err(wrong(format!("unset where {other} is set")));
     }
-    let value = content(&path).map_err(|fault| wrong(format!("the path of a file with the secret; it {fault}")))?;
+    let bad_file = |fault: String| wrong(format!("the path of a file with the {what}; {fault}"));
+    let text = content(&path).map_err(|fault| bad_file(format!("it {fault}")))?;
+    let value = match row.name {
+        PEERS => parse_peers_file(&text).map_err(|error| bad_file(error.to_string()))?,
+        _ if !text.trim().is_empty() => text,
+        // This is how a running broker is told that there is none.
+        PREVIOUS_SECRET => return Ok(()),
+        // As an unset variable, it would turn off what the secret protects.
+        _ => return Err(bad_file("it is empty".to_owned())),
+    };
     let read = row.read(|_| Some(value.clone()), settings);
     read.map_err(|error| wrong(format!("the path of a file with {}", error.expected)))
 }
@@ -62,7 +76,5 @@ fn content(path: &str) -> Result<String, String> {
         return Err(format!("has more than {FILE_BYTES_MAX} bytes"));
     }
     let text = std::str::from_utf8(&bytes).map_err(|_| "is not text in UTF-8")?;
-    let text = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
-    // As an unset variable, it would turn off what the secret protects.
-    if text.trim().is_empty() { Err("is empty".to_owned()) } else { Ok(text.to_owned()) }
+    Ok(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
 }

@@ -858,7 +858,7 @@ pub(super) const TABLE: &[Setting] = &[
         aliases: &["QUEEN_UDP_PEERS"],
         unset: Unset::Derived("none"),
         unit: "",
-        meaning: "The other brokers of the cluster, separated by commas: hosts, or host:port if their mesh port differs. Without any, the broker neither listens for peers nor dials them.",
+        meaning: "The other brokers of the cluster, separated by commas: hosts, or host:port if their mesh port differs. Without any, the broker neither listens for peers nor dials them. The file may have one on each line, and SIGHUP reads it again.",
         kind: Kind::Peers(field!(mesh.peers)),
     },
     Setting {
@@ -898,7 +898,7 @@ pub(super) const TABLE: &[Setting] = &[
         aliases: &[],
         unset: Unset::Derived("none"),
         unit: "",
-        meaning: "The secret that peers authenticate with, the same on all brokers. Without it there is no authentication, and no broker is a member of another's cluster. It is never shown.",
+        meaning: "The secret that peers authenticate with, the same on all brokers. Without it there is no authentication, and no broker is a member of another's cluster. SIGHUP reads its file again. It is never shown.",
         kind: Kind::Secret(field!(mesh.secret)),
     },
     Setting {
@@ -906,7 +906,7 @@ pub(super) const TABLE: &[Setting] = &[
         aliases: &[],
         unset: Unset::Derived("none"),
         unit: "",
-        meaning: "The secret before QUEEN_SYNC_SECRET, which is accepted too while the brokers get the new one, one after the other. It is never shown.",
+        meaning: "The secret before QUEEN_SYNC_SECRET, which is accepted too while the brokers get the new one, one after the other. SIGHUP reads its file again, which may be empty. It is never shown.",
         kind: Kind::PreviousSecret(field!(mesh.previous_secret)),
     },
     Setting {

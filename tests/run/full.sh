@@ -52,7 +52,8 @@ encryption  all tests of encryption at rest, and a change of the key on three br
 timers      timers and locks at two brokers, through kills, pauses, outages and wrong clocks (six minutes)
 jobs        all tests of the subject jobs, with their long forms and with 0.2.0 as older broker
 engine      a published queen-engine as a peer of the mesh, installed from crates.io below target/ once
-cluster     owners of ephemeral queues stopped under load, and whole clusters restarted, 50 times in each way
+cluster     owners of ephemeral queues stopped under load, and whole clusters restarted, 50 times in each way; ten
+            rolling restarts without a failed request
 faults      faults that take a while to show: standbys of PostgreSQL, consuming beside an old snapshot, the largest input of
             every kind and a million partitions under a memory limit, and 1,000 times a limit that is put in force while it
             is drawn on
@@ -170,6 +171,8 @@ full_kernels() {
 
 full_cluster() {
     QUEEN_STOPS_ROUNDS=50 cargo test --profile quick --test broker -- --include-ignored mesh::stops::
+    build_all
+    python_tests tests/python/mesh/test_changes.py
 }
 
 full_client() {

@@ -6,10 +6,11 @@
 //! clock and no random numbers of its own, so a simulation runs the same code as a broker.
 //!
 //! ```text
-//! peers       the peers to dial, parsed tolerantly from the setting
+//! peers       the peers to dial, parsed from the setting or its file
 //! outbound    the connection that this node has dialled to a peer, and the frames that wait for it
 //! inbound     a connection that was accepted, and the frames that arrive on it
 //! membership  which nodes are alive, leaving, or members that own partitions
+//! startup     when this node begins to serve its partitions
 //! node        all of these together
 //! stats       counters
 //! role        sockets, a clock and lanes around the node; only this module uses the runtime
@@ -24,11 +25,13 @@ mod node;
 mod outbound;
 mod peers;
 mod role;
+mod startup;
 mod stats;
 
-pub use membership::{LEAVING_MS, STARTING_MS};
+pub use membership::LEAVING_MS;
 pub use node::{Action, Config, Connection, HANDSHAKE_MS, IDS_MAX, INPUT_BYTES_MAX, Node, PeerMessage, UNPROVEN_MAX};
 pub use outbound::{BACKOFF_MAX_MS, BACKOFF_MIN_MS, QUEUE_BYTES_MAX, QUEUE_FRAMES_MAX};
-pub use peers::{PEERS_MAX, Peer, PeersError, parse_peers};
-pub use role::{MeshConfig, run};
+pub use peers::{PEERS_MAX, Peer, PeersError, parse_peers, parse_peers_file};
+pub use role::{MeshConfig, Reloaded, run};
+pub use startup::STARTING_MS;
 pub use stats::{FrameKind, PeerStats, Stats};

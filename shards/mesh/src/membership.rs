@@ -6,6 +6,10 @@
 //! and neither the address nor the id can be forged. Without a secret there is no authentication, and a node is its
 //! only member.
 //!
+//! Each node sends its peers a [`View`] of the nodes that it hears in this way, and they count those as well. So all agree on
+//! the members although two of them are cut off from each other, or only some list a new one. A view has nothing from other
+//! views, so a dead node is dropped as soon as the last peer has missed it.
+//!
 //! Once any node has users, those that would not enforce rules count as leaving. They come to the same result themselves, and
 //! hand their partitions over.
 
@@ -16,10 +20,12 @@ use std::{
 };
 
 use queen_fabric::members::{Member, Members};
-use queen_wire::mesh::{Identity, PeerIdentity};
+use queen_wire::mesh::{HeardPeer, Identity, PeerIdentity, View, is_server_id};
 
-/// How long a node waits for its peers after its start before it serves its own partitions.
-pub const STARTING_MS: u64 = 2_000;
+use crate::startup::{Contacts, Startup};
+
+/// How long a node still counts as configured after it was taken off the list. It may be there under another name.
+const RENAMING_MS: u64 = 2_000;
 
 /// How long a node is left out after it has announced that it leaves, unless it comes back as another incarnation.
 /// Then it has to be heard again.
@@ -58,22 +64,52 @@ struct KnownPeer {
     lacks_users: bool,
     /// What it has said last. That holds while it is away, since its users' messages are still here.
     has_users: bool,
+    /// Whether its connection to this node is open.
+    is_connected: bool,
+    /// Until when it counts as configured although it was taken off the list.
+    configured_until_ms: u64,
+    /// The last one that it has sent. Older releases send none.
+    view: View,
+}
+
+impl KnownPeer {
+    fn is_leaving(&self, requires_users: bool) -> bool {
+        (requires_users && self.lacks_users) || self.leaving_until_ms.is_some_and(|until_ms| self.heard_ms < until_ms)
+    }
+
+    fn hears(&self, me: &Identity) -> bool {
+        self.view.peers.iter().any(|peer| peer.server_id == me.server_id && peer.epoch == me.epoch)
+    }
+}
+
+/// An entry of the list of peers.
+#[derive(Clone, Default)]
+struct ConfiguredPeer {
+    host: Arc<str>,
+    /// The id that it has authenticated with.
+    id: Option<Arc<str>>,
+    /// Whether this node's connection to it is up.
+    is_up: bool,
+    /// Whether an attempt to connect has failed.
+    has_failed: bool,
+}
+
+/// Another node that is a member or leaving.
+struct Present {
+    member: Member,
+    is_leaving: bool,
 }
 
 /// The members as this node sees them.
 pub(crate) struct Membership {
     me: Identity,
     ttl_ms: u64,
-    started_ms: u64,
-    /// The id that each configured peer has authenticated with.
-    proved: Vec<Option<Arc<str>>>,
-    /// The host of each configured peer.
-    hosts: Vec<Arc<str>>,
+    configured: Vec<ConfiguredPeer>,
     known: BTreeMap<Arc<str>, KnownPeer>,
     is_leaving: bool,
     has_users: bool,
-    /// Once this is false, it stays false.
-    is_starting: bool,
+    startup: Startup,
+    view: View,
     snapshot: Members,
 }
 
@@ -93,13 +129,12 @@ impl Membership {
         Self {
             me,
             ttl_ms,
-            started_ms: now_ms,
-            proved: vec![None; peers],
-            hosts,
+            configured: hosts.into_iter().map(|host| ConfiguredPeer { host, ..ConfiguredPeer::default() }).collect(),
             known: BTreeMap::new(),
             is_leaving: false,
             has_users: false,
-            is_starting: peers > 0,
+            startup: Startup::new(peers > 0, now_ms),
+            view: View::default(),
             snapshot,
         }
     }
@@ -108,9 +143,38 @@ impl Membership {
         &self.snapshot
     }
 
+    /// What this node tells its peers.
+    pub(crate) fn view(&self) -> &View {
+        &self.view
+    }
+
+    /// Replaces the configured peers. Each has its host, and its index in the old list if it was there.
+    pub(crate) fn set_configured(&mut self, peers: Vec<(Arc<str>, Option<usize>)>, now_ms: u64) {
+        for id in self.configured.iter().filter_map(|peer| peer.id.as_ref()) {
+            if let Some(known) = self.known.get_mut(id) {
+                known.configured_until_ms = now_ms + RENAMING_MS;
+            }
+        }
+        let kept = |before: Option<usize>| before.map(|at| self.configured[at].clone()).unwrap_or_default();
+        self.configured = peers.into_iter().map(|(host, before)| ConfiguredPeer { host, ..kept(before) }).collect();
+    }
+
+    /// Notes which connections to the configured peers are up, and which ids have one to this node.
+    pub(crate) fn set_connections(&mut self, is_up: impl Fn(usize) -> bool, is_connected: impl Fn(&Arc<str>) -> bool) {
+        self.configured.iter_mut().enumerate().for_each(|(index, peer)| peer.is_up = is_up(index));
+        self.known.iter_mut().for_each(|(id, known)| known.is_connected = is_connected(id));
+    }
+
+    /// A configured peer could not be connected to.
+    pub(crate) fn dial_failed(&mut self, peer: usize) {
+        if let Some(peer) = self.configured.get_mut(peer) {
+            peer.has_failed = true;
+        }
+    }
+
     /// The listener of a configured peer has authenticated with this id.
     pub(crate) fn listener_proved(&mut self, peer: usize, id: &Arc<str>) {
-        self.proved[peer] = Some(Arc::clone(id));
+        self.configured[peer].id = Some(Arc::clone(id));
     }
 
     /// A dialer has authenticated as this peer, from the address `remote`.
@@ -123,10 +187,32 @@ impl Membership {
         let losses = before.map_or(0, |known| known.losses);
         let lacks_users = peer.lacks_users;
         let has_users = !lacks_users && self.known.get(&id).is_some_and(|known| known.has_users);
-        self.known.insert(
-            id,
-            KnownPeer { http_addr, epoch, heard_ms: now_ms, losses, leaving_until_ms, lacks_users, has_users },
-        );
+        let configured_until_ms = before.map_or(0, |known| known.configured_until_ms);
+        let recent = before.filter(|known| now_ms < known.heard_ms + self.ttl_ms);
+        let view = recent.map(|known| known.view.clone()).unwrap_or_default();
+        let known = KnownPeer {
+            http_addr,
+            epoch,
+            heard_ms: now_ms,
+            losses,
+            leaving_until_ms,
+            lacks_users,
+            has_users,
+            is_connected: true,
+            configured_until_ms,
+            view,
+        };
+        self.known.insert(id, known);
+    }
+
+    /// A peer has sent its view, from the address `remote`.
+    pub(crate) fn set_view(&mut self, id: &str, mut view: View, remote: IpAddr) {
+        let Some(known) = self.known.get_mut(id) else { return };
+        view.peers.retain(|peer| is_server_id(&peer.server_id) && reachable(&peer.http_addr, remote).is_some());
+        let has_heard = known.hears(&self.me);
+        known.view = view;
+        // What this node sends no longer arrives there.
+        known.losses += u64::from(has_heard && !known.hears(&self.me));
     }
 
     /// A frame came from an id on an authenticated connection.
@@ -171,58 +257,110 @@ impl Membership {
 
     /// Ids that certainly belong to no configured peer, because each of those has authenticated with another id.
     pub(crate) fn unconfigured(&self) -> impl Iterator<Item = Arc<str>> {
-        let are_all_known = self.proved.iter().all(Option::is_some);
+        let are_all_known = self.configured.iter().all(|peer| peer.id.is_some());
         let others = self.known.keys().filter(move |id| are_all_known && !self.is_configured(id));
         others.cloned()
     }
 
     fn is_configured(&self, id: &str) -> bool {
-        self.proved.iter().flatten().any(|proved| **proved == *id)
+        self.host_of(id).is_some()
     }
 
-    /// Whether a node is a member or leaving.
-    fn is_present(&self, id: &str, known: &KnownPeer, now_ms: u64) -> bool {
-        self.is_configured(id) && now_ms < known.heard_ms + self.ttl_ms
+    fn host_of(&self, id: &str) -> Option<Arc<str>> {
+        self.configured.iter().find(|peer| peer.id.as_deref() == Some(id)).map(|peer| Arc::clone(&peer.host))
     }
 
-    /// Whether all configured peers have authenticated in both directions.
-    fn all_answered(&self) -> bool {
-        self.proved
-            .iter()
-            .all(|id| id.as_ref().is_some_and(|id| self.known.contains_key(id) || **id == *self.me.server_id))
+    /// The configured peers that are alive.
+    fn heard_peers(&self, now_ms: u64) -> impl Iterator<Item = (&Arc<str>, &KnownPeer)> {
+        self.known.iter().filter(move |(id, known)| {
+            (self.is_configured(id) || now_ms < known.configured_until_ms) && now_ms < known.heard_ms + self.ttl_ms
+        })
     }
 
-    /// Updates the members, and returns them if they have changed.
-    pub(crate) fn advance(&mut self, now_ms: u64) -> Option<Members> {
-        if self.is_starting && (self.all_answered() || now_ms >= self.started_ms + STARTING_MS) {
-            self.is_starting = false;
-        }
-        let requires_users = self.has_users || self.known.values().any(|known| known.has_users);
-        let there = self.known.iter().filter(|(id, known)| self.is_present(id, known, now_ms));
-        let (leaving, staying): (Vec<_>, Vec<_>) = there.partition(|(_, known)| {
-            (requires_users && known.lacks_users)
-                || known.leaving_until_ms.is_some_and(|until_ms| known.heard_ms < until_ms)
+    fn present_peers(&self, requires_users: bool, now_ms: u64) -> Vec<Present> {
+        let present = self.heard_peers(now_ms).map(|(id, known)| Present {
+            member: Member::new(id, &known.http_addr, known.epoch)
+                .after_losses(known.losses)
+                .configured_as(self.host_of(id)),
+            is_leaving: known.is_leaving(requires_users) || known.view.is_unlisted,
         });
-        let member = |(id, known): (&Arc<str>, &KnownPeer)| {
-            let peer = self.proved.iter().position(|proved| proved.as_ref() == Some(id));
-            let host = peer.map(|peer| Arc::clone(&self.hosts[peer]));
-            Member::new(id, &known.http_addr, known.epoch).after_losses(known.losses).configured_as(host)
-        };
-        let mut members: Vec<_> = staying.into_iter().map(member).collect();
+        present.collect()
+    }
+
+    /// Adds the nodes that only other members hear.
+    fn add_reported(&self, present: &mut Vec<Present>, requires_users: bool, now_ms: u64) {
+        let staying = self.heard_peers(now_ms).filter(|(_, known)| !known.is_leaving(requires_users));
+        for peer in staying.flat_map(|(_, known)| &known.view.peers) {
+            let id = &*peer.server_id;
+            if id == self.me.server_id || present.iter().any(|other| *other.member.id == *id) {
+                continue;
+            }
+            let known = self.known.get(id).filter(|known| known.epoch == peer.epoch);
+            let member = Member::new(id, known.map_or(&peer.http_addr, |known| &known.http_addr), peer.epoch)
+                .after_losses(known.map_or(0, |known| known.losses))
+                .configured_as(self.host_of(id).or_else(|| peer.host.as_deref().map(Arc::from)));
+            let is_leaving = peer.is_leaving || known.is_some_and(|known| known.is_leaving(requires_users));
+            present.push(Present { member, is_leaving });
+        }
+    }
+
+    /// This node's own peers in its view. One that has left and closed its connection holds nothing any more.
+    fn listing(&self, present: &[Present]) -> Vec<HeardPeer> {
+        let there = present.iter().filter(|one| !one.is_leaving || self.known[&one.member.id].is_connected);
+        let heard = there.map(|Present { member, is_leaving }| HeardPeer {
+            server_id: member.id.to_string(),
+            epoch: member.epoch,
+            http_addr: member.http_addr.to_string(),
+            host: member.configured_host.as_deref().map(str::to_owned),
+            is_leaving: *is_leaving,
+        });
+        heard.collect()
+    }
+
+    fn contacts(&self, present: &[Present], requires_users: bool, now_ms: u64) -> Contacts {
+        let is_present = |id: &str| id == self.me.server_id || present.iter().any(|one| *one.member.id == *id);
+        // A failed dial proves little if no peer answers at all, or if an unknown one has called.
+        let trusts_failures = !present.is_empty() && self.known.keys().all(|id| is_present(id));
+        let has_answered =
+            |peer: &ConfiguredPeer| peer.id.as_deref().map_or(peer.has_failed && trusts_failures, is_present);
+        // Of two nodes that start together, such a peer names the earlier one to the later one.
+        let names_all =
+            |known: &KnownPeer| known.view.is_complete && known.hears(&self.me) && !known.is_leaving(requires_users);
+        let accepting = self.configured.iter().filter(|peer| peer.is_up).filter_map(|peer| peer.id.as_deref());
+        Contacts {
+            knows_all: self.configured.iter().all(has_answered)
+                || self.heard_peers(now_ms).any(|(_, known)| names_all(known)),
+            present: present.len(),
+            ignoring: accepting.filter(|id| !is_present(id)).count(),
+        }
+    }
+
+    /// Updates the members and the view, and returns the members if they have changed.
+    pub(crate) fn advance(&mut self, now_ms: u64) -> Option<Members> {
+        let requires_users = self.has_users || self.known.values().any(|known| known.has_users);
+        let mut present = self.present_peers(requires_users, now_ms);
+        let (peers, heard) = (self.listing(&present), present.len());
+        self.add_reported(&mut present, requires_users, now_ms);
+        self.startup.advance(self.contacts(&present, requires_users, now_ms), now_ms);
+        let is_starting = !self.startup.is_serving();
+        let is_complete = !is_starting && present.len() == heard;
+        self.view = View { peers, is_complete, is_unlisted: self.startup == Startup::Unlisted };
+        let (leaving, staying): (Vec<_>, Vec<_>) = present.into_iter().partition(|one| one.is_leaving);
+        let mut members: Vec<_> = staying.into_iter().map(|one| one.member).collect();
         if !(self.is_leaving || (requires_users && self.me.lacks_users)) {
             members.push(Member::new(&self.me.server_id, &self.me.http_addr, self.me.epoch));
         }
         members.sort_by(|one, other| one.id.cmp(&other.id));
         let last = &mut self.snapshot;
-        if last.members == members && last.is_starting == self.is_starting && last.requires_users == requires_users {
+        if last.members == members && last.is_starting == is_starting && last.requires_users == requires_users {
             return None;
         }
         *last = Members {
             version: last.version + 1,
             members,
             me: Arc::clone(&last.me),
-            is_starting: self.is_starting,
-            leaving: leaving.into_iter().map(member).collect(),
+            is_starting,
+            leaving: leaving.into_iter().map(|one| one.member).collect(),
             requires_users,
         };
         Some(last.clone())
@@ -230,15 +368,15 @@ impl Membership {
 
     /// When the members may change without any event.
     pub(crate) fn next_ms(&self, now_ms: u64) -> Option<u64> {
-        let starting = self.is_starting.then_some(self.started_ms + STARTING_MS);
-        let silent = self.known.values().map(|known| known.heard_ms + self.ttl_ms);
-        starting.into_iter().chain(silent).filter(|&at_ms| at_ms > now_ms).min()
+        let ends = self.known.values().flat_map(|known| [known.heard_ms + self.ttl_ms, known.configured_until_ms]);
+        ends.chain(self.startup.next_ms()).filter(|&at_ms| at_ms > now_ms).min()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::STARTING_MS;
 
     const TTL_MS: u64 = 4_000;
     const REMOTE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
@@ -253,7 +391,14 @@ mod tests {
 
     fn peer(id: &str, epoch: u64) -> PeerIdentity {
         let http_addr = Some(format!("http://{id}"));
-        PeerIdentity { server_id: id.to_owned(), http_addr, epoch: Some(epoch), places: true, lacks_users: false }
+        PeerIdentity {
+            server_id: id.to_owned(),
+            http_addr,
+            epoch: Some(epoch),
+            places: true,
+            lacks_users: false,
+            dialled: None,
+        }
     }
 
     fn ids(members: &Members) -> Vec<&str> {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use queen_fabric::members::Members;
-use queen_wire::mesh::{HandshakeError, Identity, Listener, Message, Nonce, Secret};
+use queen_wire::mesh::{HandshakeError, Identity, Listener, Message, Nonce, Secret, View};
 
 use crate::inbound::{ACTIVE_HEARTBEATS, CloseReason, Inbound, PeerEvent};
 use crate::membership::Membership;
@@ -88,8 +88,8 @@ pub enum Action {
     DuplicateServerId(Arc<str>),
     /// The other end of a connection, which is closed next, has another secret or none.
     WrongSecret(Connection),
-    /// A node with this id has authenticated, but is not among the configured peers. It is no member here, though it
-    /// may count this node as one.
+    /// A node with this id has authenticated, but is not among the configured peers. It is only a member here
+    /// while another member lists it.
     UnconfiguredPeer(Arc<str>),
 }
 
@@ -110,6 +110,8 @@ pub struct Node {
     /// Whether this node has users, which peers get in the same way. `None` until they are read, and without `QUEEN_USERS`.
     has_users: Option<bool>,
     is_leaving: bool,
+    /// The view that the peers were sent last.
+    view: View,
 }
 
 impl Node {
@@ -133,9 +135,58 @@ impl Node {
             switches: None,
             has_users: None,
             is_leaving: false,
+            view: View::default(),
         };
         node.advance(now_ms);
         node
+    }
+
+    /// The configured peers.
+    #[must_use]
+    pub fn peers(&self) -> &[Peer] {
+        &self.config.peers
+    }
+
+    /// Replaces the configured peers. Those that stay keep their connections, but not their indexes: see
+    /// [`dialling`](Self::dialling).
+    pub fn set_peers(&mut self, peers: Vec<Peer>, now_ms: u64) {
+        let index_of = |peer: &Peer| self.config.peers.iter().position(|other| other == peer);
+        let mut before: Vec<_> = self.outbound.drain(..).map(Some).collect();
+        for peer in &peers {
+            let kept = index_of(peer).and_then(|at| before[at].take());
+            self.outbound.push(kept.unwrap_or_else(|| Outbound::new(peer.clone(), now_ms)));
+        }
+        self.actions.extend(before.iter().flatten().filter_map(Outbound::connection).map(Action::Close));
+        let provable = peers.iter().filter(|_| self.config.secret.is_some());
+        self.membership
+            .set_configured(provable.map(|peer| (peer.host.as_str().into(), index_of(peer))).collect(), now_ms);
+        self.config.peers = peers;
+        self.advance(now_ms);
+    }
+
+    /// The index of a peer for which the outcome of a dial is awaited. `None` if it was taken off the list meanwhile.
+    #[must_use]
+    pub fn dialling(&self, peer: &Peer) -> Option<usize> {
+        self.outbound.iter().position(|outbound| outbound.peer == *peer && outbound.is_dialling())
+    }
+
+    /// Replaces the secret of a node that has one. All connections are made anew, so none outlives the secret that it was
+    /// authenticated with. That takes much less time than a member may be silent.
+    pub fn set_secret(&mut self, secret: Secret, now_ms: u64) {
+        let Some(own) = &mut self.config.secret else { return };
+        *own = secret;
+        self.actions.extend(std::mem::take(&mut self.inbound).into_keys().map(Action::Close));
+        for outbound in &mut self.outbound {
+            self.actions.extend(outbound.connection().map(Action::Close));
+            outbound.dial_anew(now_ms);
+        }
+        self.advance(now_ms);
+    }
+
+    /// Whether this node serves no partitions because most of the peers that accept its connections do not dial it.
+    #[must_use]
+    pub fn is_unlisted(&self) -> bool {
+        self.view.is_unlisted
     }
 
     /// Returns the next action for the caller.
@@ -229,6 +280,8 @@ impl Node {
     pub fn dial_failed(&mut self, peer: usize, now_ms: u64) {
         let jitter = self.jitter();
         self.outbound[peer].ended(false, self.config.legacy, jitter, now_ms);
+        self.membership.dial_failed(peer);
+        self.update_members(now_ms);
     }
 
     /// The caller has accepted a connection from `remote`.
@@ -266,10 +319,12 @@ impl Node {
                 self.membership.listener_proved(peer, &listener.server_id.as_str().into());
                 self.actions.extend(self.membership.unconfigured().map(Action::UnconfiguredPeer));
                 self.greet(peer);
+                self.outbound[peer].send_urgent(Message::View(self.view.clone()));
             }
             Err(fault) => {
                 let is_own = self.count(&fault, self.outbound[peer].connection());
                 if is_own {
+                    self.membership.listener_proved(peer, &self.config.me.server_id.as_str().into());
                     let has_nonce = |inbound: &Inbound| inbound.has_nonce(self.outbound[peer].nonce());
                     let is_self = self.inbound.values().any(has_nonce);
                     let own = |connection| Action::SelfConnection { peer: Some(peer), connection, is_self };
@@ -351,7 +406,7 @@ impl Node {
         let heartbeat_ms = self.config.heartbeat_ms;
         let Some(inbound) = self.inbound.get_mut(&connection) else { return false };
         let Some(id) = inbound.id().cloned() else { return true };
-        let is_proven = inbound.is_proven();
+        let (is_proven, remote) = (inbound.is_proven(), inbound.remote());
         if inbound.resolve_contest(heartbeat_ms, now_ms) {
             self.refuse_newer(connection, &id);
         }
@@ -382,6 +437,11 @@ impl Node {
             PeerEvent::Message(Message::HasUsers(has_users)) => {
                 if is_proven {
                     self.membership.set_has_users(&id, has_users);
+                }
+            }
+            PeerEvent::Message(Message::View(view)) => {
+                if is_proven {
+                    self.membership.set_view(&id, view, remote);
                 }
             }
             PeerEvent::Message(message) => self.actions.push_back(Action::Deliver(PeerMessage { from: id, message })),
@@ -586,7 +646,15 @@ impl Node {
     }
 
     fn update_members(&mut self, now_ms: u64) {
+        let is_connected = |id: &Arc<str>| self.inbound.values().any(|inbound| inbound.id() == Some(id));
+        self.membership.set_connections(|peer| self.outbound[peer].is_up(), is_connected);
         self.actions.extend(self.membership.advance(now_ms).map(Action::Members));
+        if self.view != *self.membership.view() {
+            self.view = self.membership.view().clone();
+            for outbound in self.outbound.iter_mut().filter(|outbound| outbound.up_since().is_some()) {
+                outbound.send_urgent(Message::View(self.view.clone()));
+            }
+        }
     }
 
     fn jitter(&mut self) -> u64 {

@@ -57,8 +57,7 @@ pub(crate) struct Outbound {
     nonce: Nonce,
     /// Encoded frames of the handshake.
     handshake: Vec<u8>,
-    /// Messages that are sent before all others and never dropped: at most two switches, and the announcement that this
-    /// node leaves.
+    /// Messages that are sent before all others and never dropped: at most one of each kind.
     urgent: Vec<Message>,
     queue: VecDeque<QueuedFrame>,
     queued_bytes: usize,
@@ -236,6 +235,20 @@ impl Outbound {
         {
             *at_ms = now_ms.min(*at_ms);
         }
+    }
+
+    /// Gives up the connection, if there is one, and has the peer dialled without a pause.
+    pub(crate) fn dial_anew(&mut self, now_ms: u64) {
+        if !self.is_dialling() {
+            self.backoff_ms = BACKOFF_MIN_MS;
+            self.ended(false, false, 0, now_ms);
+            self.link = Link::Down { at_ms: now_ms };
+        }
+    }
+
+    /// Whether the caller is dialling the peer.
+    pub(crate) fn is_dialling(&self) -> bool {
+        matches!(self.link, Link::Dialling)
     }
 
     /// The id that its listener has authenticated with, and since when frames can be sent to it.

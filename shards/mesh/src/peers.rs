@@ -1,6 +1,6 @@
-//! Parses `QUEEN_MESH_PEERS`, the peers to dial, as tolerantly as ever.
+//! Parses `QUEEN_MESH_PEERS`, the peers to dial, tolerantly, and its file strictly.
 
-use std::fmt;
+use std::{fmt, net::IpAddr};
 
 /// The maximum number of peers that a node may have. A mesh has three to five nodes, and every node dials every other.
 pub const PEERS_MAX: usize = 64;
@@ -30,6 +30,12 @@ pub enum PeersError {
     /// It has too many peers.
     #[error("{0} peers are too many: {PEERS_MAX} are allowed")]
     TooMany(usize),
+    /// This line of a file, counted from 1, has something else than peers. It is not shown: the file may be that of a secret.
+    #[error("line {0} is not host or host:port, or several of them with commas")]
+    Line(usize),
+    /// A file has no peers.
+    #[error("there is no peer in it")]
+    Empty,
 }
 
 /// Parses a list of `host` and `host:port`, separated by commas. A host without a port, or with a port that is not a
@@ -41,10 +47,8 @@ pub enum PeersError {
 pub fn parse_peers(text: &str, default_port: u16) -> Result<Vec<Peer>, PeersError> {
     let mut peers = Vec::new();
     for entry in text.split(',') {
-        let entry = entry.trim();
-        let entry = entry.strip_prefix("http://").or_else(|| entry.strip_prefix("https://")).unwrap_or(entry);
-        let entry = entry.split('/').next().unwrap_or_default().trim();
-        let (host, port) = split(entry, default_port);
+        let (host, port) = split(authority(entry));
+        let port = port.and_then(port_number).unwrap_or(default_port);
         if host.is_empty() {
             continue;
         }
@@ -56,16 +60,58 @@ pub fn parse_peers(text: &str, default_port: u16) -> Result<Vec<Peer>, PeersErro
     if peers.len() > PEERS_MAX { Err(PeersError::TooMany(peers.len())) } else { Ok(peers) }
 }
 
-fn split(entry: &str, default_port: u16) -> (&str, u16) {
-    let number = |text: &str| text.trim().parse().ok().filter(|&port| port != 0).unwrap_or(default_port);
+/// Checks a file of peers, and returns them as a list for [`parse_peers`]. Line ends, commas and semicolons separate them,
+/// quotes are ignored, and `#` begins a comment. Any other text is refused, so that a wrong file cannot replace the peers of
+/// a running broker.
+///
+/// # Errors
+/// See [`PeersError`].
+pub fn parse_peers_file(text: &str) -> Result<String, PeersError> {
+    let is_padding = |sign: char| sign.is_whitespace() || matches!(sign, '"' | '\'' | '\u{feff}');
+    let mut entries = Vec::new();
+    for (line, number) in text.lines().flat_map(|line| line.split('\r')).zip(1..) {
+        let listed = line.split('#').next().unwrap_or_default().split([',', ';']);
+        for entry in listed.map(|entry| entry.trim_matches(is_padding)).filter(|entry| !entry.is_empty()) {
+            let (host, port) = split(authority(entry));
+            if !is_host(host) || port.is_some_and(|port| port_number(port).is_none()) {
+                return Err(PeersError::Line(number));
+            }
+            entries.push(entry);
+        }
+    }
+    let list = entries.join(",");
+    if parse_peers(&list, 1)?.is_empty() { Err(PeersError::Empty) } else { Ok(list) }
+}
+
+fn is_host(text: &str) -> bool {
+    let fits = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    let is_label = |label: &str| (1..=63).contains(&label.len()) && label.bytes().all(fits);
+    let is_name = text.len() <= 253 && text.strip_suffix('.').unwrap_or(text).split('.').all(is_label);
+    // Digits alone are a port, or a part of an address.
+    text.parse::<IpAddr>().is_ok() || (is_name && text.bytes().any(|byte| byte.is_ascii_alphabetic()))
+}
+
+/// An entry without its scheme and its path.
+fn authority(entry: &str) -> &str {
+    let entry = entry.trim();
+    let entry = entry.strip_prefix("http://").or_else(|| entry.strip_prefix("https://")).unwrap_or(entry);
+    entry.split('/').next().unwrap_or_default().trim()
+}
+
+fn port_number(text: &str) -> Option<u16> {
+    text.trim().parse().ok().filter(|&port| port != 0)
+}
+
+/// The host, and what stands for the port if anything follows the host.
+fn split(entry: &str) -> (&str, Option<&str>) {
     if let Some((host, rest)) = entry.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-        return (host.trim(), rest.strip_prefix(':').map_or(default_port, number));
+        return (host.trim(), (!rest.is_empty()).then(|| rest.strip_prefix(':').unwrap_or_default()));
     }
     match entry.split_once(':') {
-        None => (entry, default_port),
+        None => (entry, None),
         // An IPv6 address without brackets: the whole entry is the host.
-        Some((_, rest)) if rest.contains(':') => (entry, default_port),
-        Some((host, port)) => (host.trim(), number(port)),
+        Some((_, rest)) if rest.contains(':') => (entry, None),
+        Some((host, port)) => (host.trim(), Some(port)),
     }
 }
 
@@ -101,6 +147,27 @@ mod tests {
     #[test]
     fn duplicates_are_ignored() {
         assert_eq!(read("a,a:6633,http://a,b"), ["a:6633", "b:6633"]);
+    }
+
+    #[test]
+    fn a_file_is_read_as_people_save_it() {
+        for text in [
+            "a\n[::1]:7\n",
+            "\u{feff}a \r\n\r\n\t[::1]:7",
+            "a\r[::1]:7",
+            "# brokers, all\na, # one\n[::1]:7,",
+            "\"a\";\"[::1]:7\"",
+        ] {
+            assert_eq!(parse_peers_file(text).as_deref(), Ok("a,[::1]:7"), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_file_with_anything_else_is_refused_by_its_line() {
+        for line in ["b c", "b:x", "b:", "b:70000", "b,6633", "10.0.0", "PEERS=b", "- b", "[::1]7", &"ab".repeat(32)] {
+            assert_eq!(parse_peers_file(&format!("a\r\n\r\n{line}")), Err(PeersError::Line(3)), "{line}");
+        }
+        assert_eq!(parse_peers_file("# nobody\n"), Err(PeersError::Empty));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use queen_wire::mesh::{HandshakeError, Message};
 pub enum FrameKind {
     /// Wakes waiting pops.
     Available,
-    /// Heartbeats.
+    /// Heartbeats, and views of the peers.
     Heartbeat,
     /// Hints for later pops.
     Dirty,
@@ -32,7 +32,7 @@ impl FrameKind {
     pub fn of(message: &Message) -> Self {
         match message {
             Message::Available(_) => Self::Available,
-            Message::Heartbeat => Self::Heartbeat,
+            Message::Heartbeat | Message::View(_) => Self::Heartbeat,
             Message::Dirty(_) => Self::Dirty,
             Message::Leaving => Self::Leaving,
             Message::ConfigSet(_) | Message::ConfigDelete(_) | Message::HasUsers(_) => Self::Config,

@@ -417,6 +417,7 @@ fn a_node_that_dials_itself_recognises_itself_in_either_form() {
             _ => None,
         });
         assert_eq!(own, Some(true));
+        assert!(!node.members().is_starting, "it does not wait for itself");
         // Another node has the same id.
         node.accepted(5, REMOTE, 0);
         let secret = secret.and_then(Secret::new);

@@ -49,8 +49,11 @@ impl Broker {
         let (role, store) = (lanes.remove(1).open(), lanes.remove(0).open());
         let stop = Rc::new(Notify::new());
         let stopped = Rc::clone(&stop);
-        let run =
-            async move { queen_mesh::run(config, role, stopped.wait(), || (), || ()).await.expect("a free port") };
+        let run = async move {
+            queen_mesh::run(config, role, futures_util::stream::empty(), stopped.wait(), || (), || ())
+                .await
+                .expect("a free port")
+        };
         rt::spawn_local(run).detach();
         let broker = Self { store: store.clone(), stop, unanswered: Rc::default(), arrived: Rc::new(Notify::new()) };
         let (unanswered, arrived) = (Rc::clone(&broker.unanswered), Rc::clone(&broker.arrived));

@@ -35,6 +35,29 @@ impl World {
         Self { seed, network: Network::new(seed, count, FAULTY_DELAYS_MS, random), has_left: BTreeSet::new() }
     }
 
+    /// Nodes that have found each other on a fast network.
+    fn settled(seed: u64) -> Self {
+        let mut world = Self::new(seed);
+        world.network.set_delays(NORMAL_DELAYS_MS);
+        let time_ms = 2 * RESTART_MS + world.network.random.below(1_000);
+        world.run_for(time_ms);
+        world.check();
+        world
+    }
+
+    fn run_for(&mut self, time_ms: u64) {
+        self.network.run_until(self.network.now_ms + time_ms);
+    }
+
+    /// Checks after each event of this time that all nodes agree.
+    fn check_for(&mut self, time_ms: u64) {
+        let end_ms = self.network.now_ms + time_ms;
+        while let Some(at_ms) = self.network.next_ms().filter(|&at_ms| at_ms <= end_ms) {
+            self.network.run_until(at_ms);
+            self.check();
+        }
+    }
+
     /// Injects random faults, some of which end others.
     fn inject_faults(&mut self) {
         let mut at_ms = 100;
@@ -227,6 +250,89 @@ fn two_nodes_that_were_cut_off_reconnect_soon_after_packets_pass_again() {
         network.run_until(network.now_ms + 10_000 + seed * short_or_long(3_701, 197));
         network.heal();
     });
+}
+
+/// A few round trips.
+const AT_ONCE_MS: u64 = 50;
+
+#[test]
+fn a_cut_between_two_nodes_changes_no_owner_and_hides_neither_a_restart_nor_a_crash() {
+    for seed in seeds(4, 100) {
+        let mut world = World::settled(seed);
+        world.network.part(0, 2);
+        if seed % 2 == 0 {
+            world.network.part(2, 0);
+        }
+        world.check_for(8_000);
+        world.network.with(2, |node, now_ms| node.leave(now_ms));
+        world.run_for(AT_ONCE_MS);
+        world.network.crash(2);
+        world.check();
+        world.run_for(4_000);
+        world.start(2);
+        world.run_for(AT_ONCE_MS);
+        world.check();
+        world.network.crash(2);
+        world.run_for(4_000 + AT_ONCE_MS);
+        world.check();
+    }
+}
+
+#[test]
+fn a_node_serves_at_once_although_a_peer_refuses_or_ignores_its_dials() {
+    for seed in seeds(4, 100) {
+        let mut world = World::settled(seed);
+        world.network.crash(0);
+        world.network.crash(1);
+        if seed % 2 == 0 {
+            world.network.part(1, 0);
+        }
+        world.run_for(5_000);
+        world.start(1);
+        world.run_for(AT_ONCE_MS);
+        world.check();
+    }
+}
+
+#[test]
+fn a_node_serves_only_while_some_member_lists_it() {
+    for seed in seeds(4, 100) {
+        let mut world = World::settled(seed);
+        let count = world.network.count();
+        for node in 1..count {
+            world.check_for(3_000);
+            world.network.set_peers(node, (1..count).filter(|&other| other != node).collect());
+        }
+        if seed % 2 == 0 {
+            world.network.crash(0);
+            world.start(0);
+        }
+        world.run_for(RECOVERY_MS);
+        let members = |node| world.network.node(node).expect("it runs").members();
+        assert!(members(0).is_starting && !members(1).is_there("node-0"), "seed {seed}");
+        world.network.set_peers(1, (0..count).filter(|&other| other != 1).collect());
+        world.run_for(AT_ONCE_MS);
+        world.check();
+    }
+}
+
+#[test]
+fn the_members_stay_while_running_nodes_get_a_new_secret() {
+    let new = Secret::new("known to all from now on").expect("a secret");
+    for seed in seeds(2, 40) {
+        let mut world = World::settled(seed);
+        let nodes = 0..world.network.count();
+        for secret in [new.clone().replacing(SECRET), new.clone()] {
+            for node in nodes.clone() {
+                world.network.with(node, |node, now_ms| node.set_secret(secret.clone(), now_ms));
+                let pause_ms = world.network.random.below(2) * world.network.random.below(2_000);
+                world.check_for(pause_ms);
+            }
+            world.check_for(5_000);
+            let mut running = nodes.clone().filter_map(|node| world.network.node(node));
+            assert!(running.all(|node| node.stats().by_previous_secret == 0), "seed {seed}");
+        }
+    }
 }
 
 #[test]

@@ -17,25 +17,28 @@ use queen_coop as coop;
 use queen_fabric::members::Member;
 use queen_ids::TenantId;
 use queen_runtime::{self as rt, Notify, timeout};
-use queen_wire::peer::{Answer, Ask, Dialing, DialingEvent, Limits, Read, Request, SendError};
+use queen_wire::{
+    mesh::Secret,
+    peer::{Answer, Ask, Dialing, DialingEvent, Limits, Read, Request, SendError},
+};
 
 use super::{
     convert,
     declarations::Missed,
     dial::dial,
     pipe::{FRAME_UNITS, Pipe},
+    relay,
 };
 use crate::{
     peers::Peers,
     shard::{
-        broken_links::Outage,
         claim::RemoteClaim,
         error::{ApiError, Code},
     },
 };
 
 /// The timeout of dialling, and that of the handshake.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The backoff before a member is dialled again. It starts at the minimum and doubles up to the maximum.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -66,6 +69,16 @@ const PROBE_NAME: &str = "_quiet";
 /// The error of a connection that was closed because [`Link::check_alive`] got no answer.
 const PROBE_FAILED: &str = "no answer to a probe after the mesh lost contact";
 
+/// How a link is connected.
+pub(super) enum Path {
+    /// Directly, with either secret.
+    Direct,
+    /// Directly, and not with the previous secret.
+    WithNewSecret,
+    /// Through this member.
+    Through(Member),
+}
+
 /// The link to one member.
 pub(crate) struct Link {
     member: Member,
@@ -82,6 +95,12 @@ pub(crate) struct Link {
     is_outage_logged: Cell<bool>,
     /// Until when requests are retried because the first connection is being made. `None` once there was one.
     connecting_until: Cell<Option<Instant>>,
+    /// The secret that the connection was authenticated with. `None` while the link is not up.
+    secret: RefCell<Option<Secret>>,
+    /// Whether the [`spare`](super::spare) takes new requests, so that this connection can be closed.
+    is_replaced: Cell<bool>,
+    /// Notified when a connection that was up has ended.
+    lost: Notify,
     /// The declarations that were not announced over it.
     pub(super) missed: Missed,
 }
@@ -117,6 +136,9 @@ impl Link {
             wake: Notify::new(),
             is_outage_logged: Cell::new(false),
             connecting_until: Cell::new(Some(Instant::now() + FIRST_CONNECT_MAX)),
+            secret: RefCell::default(),
+            is_replaced: Cell::new(false),
+            lost: Notify::new(),
             missed: Missed::default(),
         }
     }
@@ -124,6 +146,42 @@ impl Link {
     /// The member at the other end.
     pub(super) fn member(&self) -> &Member {
         &self.member
+    }
+
+    /// Whether the member accepts requests over it.
+    pub(super) fn is_up(&self) -> bool {
+        self.secret.borrow().is_some()
+    }
+
+    /// Whether it is up, and not about to be closed.
+    pub(super) fn is_preferred(&self) -> bool {
+        self.is_up() && !self.is_replaced.get()
+    }
+
+    pub(super) fn set_replaced(&self, is_replaced: bool) {
+        self.is_replaced.set(is_replaced);
+    }
+
+    /// Whether it is up with another secret than the current one.
+    pub(super) fn has_old_secret(&self, peers: &Peers) -> bool {
+        let (used, cluster) = (self.secret.borrow(), peers.node.cluster.as_ref());
+        used.as_ref().zip(cluster).is_some_and(|(used, cluster)| !used.accepts(&cluster.secret.load()))
+    }
+
+    /// Whether closing it would affect no request.
+    pub(super) fn is_idle(&self) -> bool {
+        self.connection.borrow().as_ref().is_none_or(|open| open.outstanding() == 0 && open.waiting_bytes() == 0)
+    }
+
+    /// Resolves when a connection that was up has ended.
+    pub(super) async fn lost(&self) {
+        self.lost.wait().await;
+    }
+
+    /// Closes the connection, so that another one is made.
+    pub(super) fn reconnect(&self) {
+        self.disconnect();
+        self.wake.notify();
     }
 
     /// Whether the first connection is still being made and may be up in a moment.
@@ -191,8 +249,7 @@ impl Link {
         let probed_at = Instant::now();
         rt::sleep(time).await;
         if self.generation.get() == generation && self.silent_since.get() <= probed_at {
-            self.disconnect();
-            self.wake.notify();
+            self.reconnect();
         }
     }
 
@@ -213,6 +270,9 @@ impl Link {
     /// Drops the connection. All outstanding requests end with [`ConnectionLost`].
     fn disconnect(&self) {
         let ended = self.connection.borrow_mut().take();
+        if self.secret.take().is_some() {
+            self.lost.notify();
+        }
         self.generation.set(self.generation.get() + 1);
         for slot in ended.into_iter().flat_map(Dialing::end) {
             slot.put(Err(ConnectionLost));
@@ -298,8 +358,15 @@ impl Drop for DisconnectGuard {
 pub(super) async fn maintain(peers: Rc<Peers>, link: Rc<Link>) {
     let mut backoff = BACKOFF_MIN;
     let outage = peers.node.broken_links.of(&link.member.id, peers.id().into());
+    let on_up = || {
+        outage.end();
+        if link.is_outage_logged.replace(false) {
+            tracing::info!(shard = peers.id(), "peer link to {} is up", link.member.id);
+        }
+    };
     loop {
-        let error = match run(&peers, &link, &outage).await {
+        let error = match run(&peers, &link, &Path::Direct, on_up).await {
+            _ if link.is_replaced.take() => continue,
             Ok(()) => "the peer closed the connection".to_owned(),
             Err(error) => error.to_string(),
         };
@@ -316,33 +383,37 @@ pub(super) async fn maintain(peers: Rc<Peers>, link: Rc<Link>) {
 }
 
 /// Dials the member, and serves the connection until it ends.
-async fn run(peers: &Rc<Peers>, link: &Rc<Link>, outage: &Outage<'_>) -> io::Result<()> {
+pub(super) async fn run(peers: &Rc<Peers>, link: &Rc<Link>, path: &Path, on_up: impl FnOnce()) -> io::Result<()> {
     let Some(cluster) = &peers.node.cluster else { return Ok(()) };
     let member = link.member();
-    let timed_out =
-        || io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {} s", CONNECT_TIMEOUT.as_secs()));
-    let (mut stream, early) = timeout(CONNECT_TIMEOUT, dial(cluster, member)).await.ok_or_else(timed_out)??;
-    let dialled = member.http_addr.split_once("://").map_or(&*member.http_addr, |(_, authority)| authority);
-    let (me, secret) = (&cluster.me, cluster.secret.clone());
-    let connection = Dialing::new(secret, me, &member.id, dialled, &super::nonce(), Limits::default());
-    link.generation.set(link.generation.get() + 1);
-    link.connection.replace(Some(connection));
+    let next_hop = if let Path::Through(relay) = path { relay } else { member };
+    let (mut stream, early) = timeout(CONNECT_TIMEOUT, dial(cluster, next_hop)).await.ok_or_else(timed_out)??;
+    let secret = if matches!(path, Path::WithNewSecret) { cluster.secret().only(false) } else { cluster.secret() };
+    let begin = |id: &str, dialled: &str| {
+        Dialing::new(secret.clone(), &cluster.me, id, dialled, &super::nonce(), Limits::default())
+    };
     let _guard = DisconnectGuard(Rc::clone(link));
     let mut driver = LinkDriver { peers, link, pipe: Pipe::new(peers, &mut stream, early, SILENCE_TIMEOUT)? };
-    let handshake = timeout(CONNECT_TIMEOUT, poll_fn(|cx| driver.poll(cx, true))).await;
-    handshake.ok_or_else(timed_out)??;
-    link.connecting_until.set(None);
-    outage.end();
-    let _announcing = peers.link_is_up(link);
-    if link.is_outage_logged.replace(false) {
-        tracing::info!(shard = peers.id(), "peer link to {} is up", member.id);
+    if let Path::Through(relay) = path {
+        driver.shake_hands(begin(&relay.id, &[relay::PREFIX, &member.id].concat())).await?;
     }
+    let dialled = member.http_addr.split_once("://").map_or(&*member.http_addr, |(_, authority)| authority);
+    driver.shake_hands(begin(&member.id, dialled)).await?;
+    let is_by_previous = link.connection.borrow().as_ref().is_some_and(Dialing::is_by_previous);
+    link.secret.replace(Some(secret.only(is_by_previous)));
+    link.connecting_until.set(None);
+    let _announcing = peers.link_is_up(link);
+    on_up();
     let mut silence = pin!(detect_silence(link));
     poll_fn(|cx| match driver.poll(cx, false) {
         Poll::Pending => silence.as_mut().poll(cx).map(Err),
         ended => ended,
     })
     .await
+}
+
+fn timed_out() -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {} s", CONNECT_TIMEOUT.as_secs()))
 }
 
 /// Ready when the peer has been silent for too long while answers are due. The peer may still be a member, because the
@@ -371,6 +442,13 @@ struct LinkDriver<'s> {
 }
 
 impl LinkDriver<'_> {
+    /// Makes this the link's connection, and waits until its listener accepts requests.
+    async fn shake_hands(&mut self, connection: Dialing<Rc<Slot>>) -> io::Result<()> {
+        self.link.disconnect();
+        self.link.connection.replace(Some(connection));
+        timeout(CONNECT_TIMEOUT, poll_fn(|cx| self.poll(cx, true))).await.ok_or_else(timed_out)?
+    }
+
     /// Ready at the end of the connection. With `until_credited`, ready as soon as the peer accepts requests.
     fn poll(&mut self, cx: &mut Context<'_>, until_credited: bool) -> Poll<io::Result<()>> {
         while self.link.wake.poll_wait(cx).is_ready() {}

@@ -5,18 +5,44 @@ use std::{cell::RefCell, collections::HashMap, rc::Rc, sync::Arc};
 use queen_fabric::members::{Member, Members};
 use queen_runtime::{self as rt, Task};
 
-use super::link::{self, Link};
+use super::{
+    link::{self, Link},
+    spare,
+};
 use crate::{peers::Peers, shard::error::ApiError};
 
 /// The links by member id.
 #[derive(Default)]
 pub(crate) struct Links(RefCell<HashMap<Arc<str>, LinkEntry>>);
 
-/// A link and the task that maintains it. Dropping the entry closes the link, and its outstanding requests end with an
-/// error.
+/// A link, its [`spare`], and the tasks that maintain them. Dropping the entry closes both, and their outstanding requests
+/// end with an error.
 struct LinkEntry {
     link: Rc<Link>,
-    _task: Task<()>,
+    spare: Rc<Link>,
+    _tasks: [Task<()>; 2],
+}
+
+impl LinkEntry {
+    fn open(peers: &Rc<Peers>, member: &Member) -> Self {
+        let [link, spare] = [(); 2].map(|()| Rc::new(Link::new(member.clone())));
+        let tasks = [
+            rt::spawn_local(link::maintain(Rc::clone(peers), Rc::clone(&link))),
+            rt::spawn_local(spare::maintain(Rc::clone(peers), Rc::clone(&link), Rc::clone(&spare))),
+        ];
+        Self { link, spare, _tasks: tasks }
+    }
+
+    /// The one that takes new requests.
+    fn active(&self) -> Rc<Link> {
+        Rc::clone(if self.spare.is_up() && !self.link.is_preferred() { &self.spare } else { &self.link })
+    }
+
+    /// Whether it leads to this member. A link that is down may need the member's new name for its certificate.
+    fn is_for(&self, member: &Member) -> bool {
+        let own = self.link.member();
+        member.is_same(own) && (self.link.is_up() || member.configured_host == own.configured_host)
+    }
 }
 
 impl Links {
@@ -28,12 +54,17 @@ impl Links {
 
     /// The link to the member with an id, if there is one.
     pub(super) fn get(&self, id: &str) -> Option<Rc<Link>> {
-        self.0.borrow().get(id).map(|entry| Rc::clone(&entry.link))
+        self.0.borrow().get(id).map(LinkEntry::active)
+    }
+
+    /// The member with an id, if the link to it is up without a relay.
+    pub(super) fn reached_directly(&self, id: &str) -> Option<Member> {
+        self.0.borrow().get(id).filter(|entry| entry.link.is_up()).map(|entry| entry.link.member().clone())
     }
 
     /// All links, also those to former members.
     pub(super) fn all(&self) -> Vec<Rc<Link>> {
-        self.0.borrow().values().map(|entry| Rc::clone(&entry.link)).collect()
+        self.0.borrow().values().map(LinkEntry::active).collect()
     }
 
     /// Opens links to new members, and closes those to nodes that are no longer needed.
@@ -45,17 +76,17 @@ impl Links {
                 others.push(former);
             }
         }
-        let is_needed = |entry: &LinkEntry| others.iter().any(|member| member.is_same(entry.link.member()));
+        let is_needed = |entry: &LinkEntry| others.iter().any(|member| entry.is_for(member));
         let closed: Vec<_> = self.0.borrow_mut().extract_if(|_, entry| !is_needed(entry)).collect();
         // This wakes the requests that were outstanding on these links. They may be sent over another link.
         drop(closed);
         for member in &others {
-            if let Some(link) = self.get(&member.id) {
+            let link = self.0.borrow().get(&member.id).map(|entry| Rc::clone(&entry.link));
+            if let Some(link) = link {
                 link.note_losses(member.losses);
             } else {
-                let link = Rc::new(Link::new(member.clone()));
-                let task = rt::spawn_local(link::maintain(Rc::clone(peers), Rc::clone(&link)));
-                self.0.borrow_mut().insert(Arc::clone(&member.id), LinkEntry { link, _task: task });
+                let entry = LinkEntry::open(peers, member);
+                self.0.borrow_mut().insert(Arc::clone(&member.id), entry);
             }
         }
     }

@@ -4,6 +4,7 @@
 //! - A data shard has a [`link`] to each other member, at the member's HTTP port ([`dial`]). It sends the requests that
 //!   the member owns over this link ([`request`]). At the other end, the shard that accepted the connection passes them
 //!   to the shard that owns the queue ([`serve`](mod@serve)).
+//! - While a link is down, a [`spare`] one goes through a third member ([`relay`]).
 //! - When the members change, partitions move to their new owners ([`handover`]). A new owner defers requests until the
 //!   partition has arrived ([`deferrals`]).
 //! - Operations on a whole queue go to all members ([`broadcast`]): resets, [`declarations`], and listings
@@ -28,10 +29,12 @@ mod local_watch;
 mod members;
 mod pipe;
 mod placement;
+mod relay;
 mod request;
 mod reused_inbox;
 mod serve;
 mod shares;
+mod spare;
 mod wait_lists;
 
 use std::{cell::Cell, ops::Deref, rc::Rc};

@@ -10,12 +10,13 @@ use std::{
     collections::HashMap,
     future::poll_fn,
     io,
-    pin::Pin,
+    pin::{Pin, pin},
     rc::Rc,
     task::{Context, Poll, ready},
     time::Duration,
 };
 
+use futures_util::future::select;
 use queen_cluster::{Arrived, Pieces};
 use queen_coop as coop;
 use queen_fabric::port::Reply as ShardReply;
@@ -24,6 +25,7 @@ use queen_listener::net::stream::Stream;
 use queen_runtime::{self as rt, Notify, Task, timeout};
 use queen_wire::{
     http::Request as HttpRequest,
+    mesh::Secret,
     peer::{Accepted, AcceptedEvent, Answer, Ask, Chunk, LABEL, Limits, Read, Request},
 };
 
@@ -32,12 +34,14 @@ use super::{
     deferrals::Barrier,
     link::SILENCE_TIMEOUT,
     pipe::{FRAME_UNITS, Pipe},
+    relay,
 };
 use crate::{
     peers::Peers,
     shard::{
         claim::DeliveryClaim,
         error::{ApiError, Code},
+        node::Cluster,
         owners::OwnerReply,
         pending::ParkedPermit,
         protocol::{self, AdoptAsk, DataProtocol, Tell},
@@ -47,6 +51,9 @@ use crate::{
 
 /// The timeout of the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often to check whether a link's secret is still accepted. If not, the dialer has as long again to replace the link.
+const SECRET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A link that another node has opened, with its outstanding requests.
 struct AcceptedLink {
@@ -60,6 +67,8 @@ struct AcceptedLink {
     wake: Notify,
     /// Whether the other node has declared that it runs without `QUEEN_USERS`.
     lacks_users: Cell<bool>,
+    /// The address that the other node has dialled.
+    dialled: Cell<Option<String>>,
 }
 
 /// Serves a connection that was upgraded to the protocol of peer links, until either end closes it. `early` has the
@@ -73,14 +82,15 @@ pub(crate) async fn serve(peers: &Rc<Peers>, stream: &mut Stream, early: Vec<u8>
 
 async fn serve_link(peers: &Rc<Peers>, stream: &mut Stream, early: Vec<u8>) {
     let Some(cluster) = &peers.node.cluster else { return };
-    let (secret, id) = (cluster.secret.clone(), &*cluster.me.server_id);
+    let (secret, id) = (cluster.secret(), &*cluster.me.server_id);
     let link = Rc::new(AcceptedLink {
         peers: Rc::clone(peers),
-        connection: RefCell::new(Accepted::new(secret, id, super::nonce(), Limits::default())),
+        connection: RefCell::new(Accepted::new(secret.clone(), id, super::nonce(), Limits::default())),
         tasks: RefCell::default(),
         pieces: RefCell::default(),
         wake: Notify::new(),
         lacks_users: Cell::new(false),
+        dialled: Cell::new(None),
     });
     let mut pipe = match Pipe::new(peers, stream, early, SILENCE_TIMEOUT) {
         Ok(pipe) => pipe,
@@ -91,14 +101,31 @@ async fn serve_link(peers: &Rc<Peers>, stream: &mut Stream, early: Vec<u8>) {
         None => Err(io::ErrorKind::TimedOut.into()),
         Some(Err(error)) => Err(error),
         Some(Ok(())) => {
-            peers.link_is_accepted();
-            poll_fn(|cx| link.poll(cx, &mut pipe, false)).await
+            let used = secret.only(link.connection.borrow().is_by_previous());
+            let dialled = link.dialled.take().unwrap_or_default();
+            let served = async {
+                if let Some(to) = dialled.strip_prefix(relay::PREFIX) {
+                    return Box::pin(relay::carry(peers, cluster, &mut pipe, to)).await;
+                }
+                peers.link_is_accepted();
+                poll_fn(|cx| link.poll(cx, &mut pipe, false)).await
+            };
+            select(pin!(served), pin!(until_withdrawn(cluster, &used))).await.factor_first().0
         }
     };
     if let Err(error) = outcome {
         tracing::debug!(shard = peers.id(), "peer link failed: {error}");
     }
     link.end();
+}
+
+/// Fails some time after the secret that a link was authenticated with is no longer accepted.
+async fn until_withdrawn(cluster: &Cluster, used: &Secret) -> io::Result<()> {
+    while cluster.secret().accepts(used) {
+        rt::sleep(SECRET_CHECK_INTERVAL).await;
+    }
+    rt::sleep(SECRET_CHECK_INTERVAL).await;
+    Err(io::Error::other("its secret is no longer accepted"))
 }
 
 impl Peers {
@@ -171,6 +198,7 @@ impl AcceptedLink {
                         None => {}
                         Some(AcceptedEvent::Proved(peer)) => {
                             self.lacks_users.set(peer.lacks_users);
+                            self.dialled.set(peer.dialled);
                             is_authenticated = true;
                         }
                         Some(AcceptedEvent::Request { id, request }) => self.serve(id, request),
@@ -395,7 +423,7 @@ impl AcceptedLink {
     fn end(&self) {
         drop(self.tasks.take());
         let ended = self.connection.replace(Accepted::new(
-            self.peers.node.cluster.as_ref().expect("links exist only in a cluster").secret.clone(),
+            self.peers.node.cluster.as_ref().expect("links exist only in a cluster").secret(),
             "",
             [0; 16],
             Limits::default(),

@@ -63,12 +63,19 @@ pub struct Auth {
 pub struct Cluster {
     /// This node's identity.
     pub me: Identity,
-    /// The secret that all nodes of the cluster share.
-    pub secret: Secret,
+    /// The secret that all nodes of the cluster share. It is replaced when its files are read again.
+    pub secret: Arc<ArcSwap<Secret>>,
     /// Whether all nodes keep declarations, grants and switches in one database.
     pub is_store_shared: bool,
     /// How to verify peers whose HTTP port speaks TLS.
     pub tls: Arc<ClientConfig>,
+}
+
+impl Cluster {
+    /// The secret as it is now.
+    pub(crate) fn secret(&self) -> Secret {
+        Secret::clone(&self.secret.load())
+    }
 }
 
 impl std::fmt::Debug for Cluster {

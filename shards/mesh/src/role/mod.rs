@@ -19,6 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::{Stream, StreamExt as _};
 use queen_contracts::mesh::{Alone, MeshAnswer, MeshAsk, MeshProtocol, ROLE_COUNT, store_role_id};
 use queen_fabric::{
     members::Members,
@@ -26,11 +27,11 @@ use queen_fabric::{
     slice,
 };
 use queen_runtime::{self as rt, Deadline, Notify, TcpListener, TcpStream, timeout};
-use queen_wire::mesh::{Message, Nonce, QueueName};
+use queen_wire::mesh::{Message, Nonce, QueueName, Secret};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use self::{backlog::Backlog, socket::Socket};
-use crate::{Action, Config, Connection, Node};
+use crate::{Action, Config, Connection, Node, Peer};
 
 /// How long it may take to resolve a peer's name and connect.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,10 +59,19 @@ const WARN_INTERVAL: Duration = Duration::from_secs(60);
 pub struct MeshConfig {
     /// Why there is no mesh, if there is none. Then nothing listens for peers, and none is dialled.
     pub alone: Option<Alone>,
-    /// The node's configuration. It has no peers if there is no mesh.
+    /// The node's configuration at the start. It has no peers if there is no mesh.
     pub node: Config,
     /// The address that peers connect to.
     pub listen: SocketAddr,
+}
+
+/// What was read again while the mesh runs.
+#[derive(Debug)]
+pub struct Reloaded {
+    /// The peers.
+    pub peers: Vec<Peer>,
+    /// The secret, if it has changed.
+    pub secret: Option<Secret>,
 }
 
 /// Runs the mesh until the future is dropped. `listening` is called once its port is open. When `stop` resolves, peers
@@ -73,6 +83,7 @@ pub struct MeshConfig {
 pub async fn run(
     config: MeshConfig,
     port: Port<MeshProtocol>,
+    reloads: impl Stream<Item = Reloaded> + Unpin + 'static,
     stop: impl Future<Output = ()>,
     listening: impl FnOnce(),
     left: impl FnOnce(),
@@ -85,6 +96,7 @@ pub async fn run(
         rt::spawn_local(Rc::clone(&role).watch_clock()),
         rt::spawn_local(Rc::clone(&role).deliver_messages()),
         rt::spawn_local(Rc::clone(&role).accept(listener)),
+        rt::spawn_local(Rc::clone(&role).follow_reloads(reloads)),
     ];
     role.act();
     listening();
@@ -116,7 +128,7 @@ struct Role {
     /// Messages that other roles have dropped for lack of room.
     dropped_locally: Cell<u64>,
     /// The state of each peer that was logged last.
-    logged: Box<[Cell<PeerState>]>,
+    logged: RefCell<HashMap<Peer, PeerState>>,
     /// When each problem was logged last.
     warned: [Cell<Option<Instant>>; PROBLEMS],
 }
@@ -128,6 +140,7 @@ enum Problem {
     SelfConnection,
     WrongSecret,
     UnconfiguredPeer,
+    Unlisted,
     HintsDropped,
     Accepting,
     Serving,
@@ -139,7 +152,6 @@ const PROBLEMS: usize = Problem::Serving as usize + 1;
 /// The state of a peer, as the log shows it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PeerState {
-    Unknown,
     Connected,
     Unreachable,
 }
@@ -150,7 +162,7 @@ impl Role {
         let node = Node::new(config.node.clone(), Box::new(nonce), 0);
         let members = RefCell::new(Arc::new(node.members().clone()));
         Rc::new(Self {
-            logged: config.node.peers.iter().map(|_| Cell::new(PeerState::Unknown)).collect(),
+            logged: RefCell::default(),
             config,
             port,
             node: RefCell::new(node),
@@ -166,6 +178,18 @@ impl Role {
             dropped_locally: Cell::new(0),
             warned: Default::default(),
         })
+    }
+
+    async fn follow_reloads(self: Rc<Self>, mut reloads: impl Stream<Item = Reloaded> + Unpin) {
+        while let Some(Reloaded { peers, secret }) = reloads.next().await {
+            // Connections that are made anew for a secret are not lost.
+            self.logged.borrow_mut().retain(|peer, _| secret.is_none() && peers.contains(peer));
+            self.node.borrow_mut().set_peers(peers, self.now_ms());
+            if let Some(secret) = secret {
+                self.node.borrow_mut().set_secret(secret, self.now_ms());
+            }
+            self.act();
+        }
     }
 
     /// Waits until the sockets have taken the urgent messages.
@@ -185,7 +209,10 @@ impl Role {
             let action = self.node.borrow_mut().take_action();
             let Some(action) = action else { break };
             match action {
-                Action::Dial(peer) => rt::spawn_local(Rc::clone(self).dial(peer)).detach(),
+                Action::Dial(peer) => {
+                    let peer = self.node.borrow().peers()[peer].clone();
+                    rt::spawn_local(Rc::clone(self).dial(peer)).detach();
+                }
                 Action::Close(connection) => {
                     if let Some(socket) = self.sockets.borrow_mut().remove(&connection) {
                         socket.close();
@@ -199,8 +226,7 @@ impl Role {
                 Action::WrongSecret(connection) => self.warn_wrong_secret(connection),
                 Action::UnconfiguredPeer(id) => self.warn(Problem::UnconfiguredPeer, || {
                     tracing::warn!(
-                        "broker {id} has connected, but is not in QUEEN_MESH_PEERS: add it, because brokers \
-                         that do not all know each other disagree on who owns which partition"
+                        "broker {id} has connected, but is not in QUEEN_MESH_PEERS: add it, or stop that broker"
                     );
                 }),
                 Action::DuplicateServerId(id) => self.warn(Problem::DuplicateServerId, || {
@@ -213,6 +239,14 @@ impl Role {
             }
         }
         self.log_connections();
+        if self.node.borrow().is_unlisted() {
+            self.warn(Problem::Unlisted, || {
+                tracing::error!(
+                    "not ready, because the other brokers do not connect to this one: \
+                     add it to their QUEEN_MESH_PEERS, and let them reach its mesh port"
+                );
+            });
+        }
         self.rearm.notify();
         for socket in self.sockets.borrow().values() {
             socket.wake_up();
@@ -288,7 +322,7 @@ impl Role {
         let Some(socket) = sockets.get(&connection) else { return };
         // A connection of this node to itself may have lost its other end by the time that the answer arrives.
         let is_here =
-            |peer: usize| socket.is_to_own_host() && self.config.node.peers[peer].port == self.config.listen.port();
+            |peer: usize| socket.is_to_own_host() && self.node.borrow().peers()[peer].port == self.config.listen.port();
         let is_self = is_self || peer.is_some_and(is_here);
         let id = &*self.config.node.me.server_id;
         if is_self {
@@ -327,14 +361,15 @@ impl Role {
     /// Logs which peers are connected, if that has changed.
     fn log_connections(&self) {
         let node = self.node.borrow();
-        for (index, (peer, logged)) in self.config.node.peers.iter().zip(&self.logged).enumerate() {
-            match (node.is_connected(index), logged.get()) {
-                (true, PeerState::Unknown | PeerState::Unreachable) => {
-                    logged.set(PeerState::Connected);
+        let mut logged = self.logged.borrow_mut();
+        for (index, peer) in node.peers().iter().enumerate() {
+            match (node.is_connected(index), logged.get(peer)) {
+                (true, None | Some(PeerState::Unreachable)) => {
+                    logged.insert(peer.clone(), PeerState::Connected);
                     tracing::info!("connected to peer {peer}");
                 }
-                (false, PeerState::Connected) => {
-                    logged.set(PeerState::Unreachable);
+                (false, Some(PeerState::Connected)) => {
+                    logged.insert(peer.clone(), PeerState::Unreachable);
                     tracing::warn!("lost connection to peer {peer}; dialling it again until it is back");
                 }
                 _ => {}
@@ -342,16 +377,17 @@ impl Role {
         }
     }
 
-    async fn dial(self: Rc<Self>, peer: usize) {
-        let to = &self.config.node.peers[peer];
-        let outcome = match timeout(DIAL_TIMEOUT, TcpStream::connect_to(&to.host, to.port)).await {
+    async fn dial(self: Rc<Self>, to: Peer) {
+        let connected = timeout(DIAL_TIMEOUT, TcpStream::connect_to(&to.host, to.port)).await;
+        let Some(peer) = self.node.borrow().dialling(&to) else { return };
+        let outcome = match connected {
             Some(outcome) => outcome.and_then(|stream| self.adopt(stream)).map_err(|error| error.to_string()),
             None => Err(format!("no answer within {} s", DIAL_TIMEOUT.as_secs())),
         };
         match outcome {
             Ok(connection) => self.node.borrow_mut().dialled(peer, connection, self.now_ms()),
             Err(error) => {
-                if self.logged[peer].replace(PeerState::Unreachable) == PeerState::Unknown {
+                if self.logged.borrow_mut().insert(to.clone(), PeerState::Unreachable).is_none() {
                     tracing::warn!("cannot connect to peer {to}: {error}; dialling it again until it answers");
                 }
                 self.node.borrow_mut().dial_failed(peer, self.now_ms());

@@ -11,7 +11,7 @@ impl Role {
     pub(super) fn report(&self) -> Report {
         let node = self.node.borrow();
         let stats = node.stats();
-        let configured = self.config.node.peers.iter().zip(stats.peers).enumerate();
+        let configured = node.peers().iter().zip(stats.peers).enumerate();
         let peers = configured.map(|(index, (peer, stats))| PeerReport {
             host: peer.host.clone(),
             port: peer.port,

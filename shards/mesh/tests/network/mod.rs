@@ -29,7 +29,7 @@ const REMOTE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
     /// A dial succeeds, fails, or is retried.
-    Dialled { from: usize, incarnation: u64, peer: usize, began_ms: u64 },
+    Dialled { from: usize, incarnation: u64, to: usize, began_ms: u64 },
     /// The next bytes in flight to this end of a connection have arrived.
     Arrived { connection: Connection, to_listener: bool },
     /// This end of a connection learns that it was closed.
@@ -73,6 +73,8 @@ pub struct Network {
     incarnations: Vec<u64>,
     /// The secret that each node gets at its next start.
     secrets: Vec<Secret>,
+    /// The nodes that each one lists as its peers.
+    lists: Vec<Vec<usize>>,
     /// Nodes of an older version, which read only the first of a listener's proofs.
     older: BTreeSet<usize>,
     wires: BTreeMap<Connection, Wire>,
@@ -100,6 +102,7 @@ impl Network {
             nodes: (0..count).map(|_| None).collect(),
             incarnations: vec![0; count],
             secrets: vec![Secret::new(SECRET).expect("a secret"); count],
+            lists: (0..count).map(|node| (0..count).filter(|&other| other != node).collect()).collect(),
             older: BTreeSet::new(),
             wires: BTreeMap::new(),
             next_connection: 1,
@@ -183,8 +186,7 @@ impl Network {
             epoch: self.incarnations[node] << 8 | node as u64,
             lacks_users: false,
         };
-        let others = (0..self.nodes.len()).filter(|&other| other != node);
-        let peers = others.map(|other| Peer { host: format!("node-{other}"), port: 6633 }).collect();
+        let peers = self.lists[node].iter().copied().map(Self::peer).collect();
         let config = Config {
             me,
             peers,
@@ -209,6 +211,12 @@ impl Network {
     /// Sets the secret that a node gets from its next start on.
     pub fn set_secret(&mut self, node: usize, secret: Secret) {
         self.secrets[node] = secret;
+    }
+
+    /// Changes the peers of a node, also while it runs.
+    pub fn set_peers(&mut self, node: usize, peers: Vec<usize>) {
+        self.lists[node].clone_from(&peers);
+        self.with(node, |state, now_ms| state.set_peers(peers.into_iter().map(Self::peer).collect(), now_ms));
     }
 
     /// Makes a node behave like an older version, which supports only one secret.
@@ -237,9 +245,8 @@ impl Network {
         }
     }
 
-    /// The node at this index in the peers that `node` is configured with.
-    fn node_of_peer(node: usize, peer: usize) -> usize {
-        if peer < node { peer } else { peer + 1 }
+    fn peer(node: usize) -> Peer {
+        Peer { host: format!("node-{node}"), port: 6633 }
     }
 
     /// Carries out a node's actions and sends its output.
@@ -254,8 +261,8 @@ impl Network {
             match action {
                 Action::Close(connection) => self.close(connection, node),
                 Action::Dial(peer) => {
-                    let (delay_ms, began_ms) = (self.delay(), self.now_ms);
-                    self.plan(delay_ms, Event::Dialled { from: node, incarnation, peer, began_ms });
+                    let (delay_ms, began_ms, to) = (self.delay(), self.now_ms, self.lists[node][peer]);
+                    self.plan(delay_ms, Event::Dialled { from: node, incarnation, to, began_ms });
                 }
                 Action::Deliver(delivered) => {
                     *self.heard.entry((node, delivered.from.to_string())).or_default() += 1;
@@ -263,6 +270,7 @@ impl Network {
                 Action::Members(_) | Action::DuplicateServerId(_) => {}
                 // An older node may have another secret than its peer.
                 Action::WrongSecret(_) if self.older.contains(&node) => {}
+                Action::UnconfiguredPeer(_) if self.lists[node].len() + 1 < self.count() => {}
                 Action::WrongSecret(_) | Action::UnconfiguredPeer(_) => {
                     panic!("seed {}: a node was rejected although it is configured and has the secret", self.seed)
                 }
@@ -342,7 +350,7 @@ impl Network {
                     self.carry_out_actions(node);
                 }
             }
-            Event::Dialled { from, incarnation, peer, began_ms } => self.dialled(from, incarnation, peer, began_ms),
+            Event::Dialled { from, incarnation, to, began_ms } => self.dialled(from, incarnation, to, began_ms),
             Event::Arrived { connection, to_listener } => {
                 let Some(wire) = self.wires.get_mut(&connection) else { return };
                 let Some((_, bytes)) = wire.in_flight[usize::from(to_listener)].pop_front() else { return };
@@ -369,16 +377,16 @@ impl Network {
         }
     }
 
-    fn dialled(&mut self, from: usize, incarnation: u64, peer: usize, began_ms: u64) {
+    fn dialled(&mut self, from: usize, incarnation: u64, to: usize, began_ms: u64) {
         if !self.is_running((from, incarnation)) {
             return;
         }
-        let to = Self::node_of_peer(from, peer);
+        let Some(peer) = self.node(from).and_then(|state| state.dialling(&Self::peer(to))) else { return };
         let now_ms = self.now_ms;
         if self.is_blocked(from, to) || self.is_blocked(to, from) {
             let next_ms = DIAL_RETRIES_MS.into_iter().map(|after_ms| began_ms + after_ms).find(|&at_ms| at_ms > now_ms);
             if let Some(next_ms) = next_ms {
-                return self.plan(next_ms - now_ms, Event::Dialled { from, incarnation, peer, began_ms });
+                return self.plan(next_ms - now_ms, Event::Dialled { from, incarnation, to, began_ms });
             }
         }
         let is_late = now_ms >= began_ms + DIAL_RETRIES_MS[2];

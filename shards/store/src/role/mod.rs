@@ -441,7 +441,11 @@ impl Role {
             }
             Message::Maintenance(on) => self.on_remote_switch(Switch::PushMaintenance, on),
             Message::PopMaintenance(on) => self.on_remote_switch(Switch::PopMaintenance, on),
-            Message::Heartbeat | Message::Leaving | Message::HasUsers(_) | Message::EphemeralAdmin(..) => {}
+            Message::Heartbeat
+            | Message::Leaving
+            | Message::HasUsers(_)
+            | Message::View(_)
+            | Message::EphemeralAdmin(..) => {}
         }
     }
 

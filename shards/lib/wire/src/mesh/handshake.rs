@@ -80,6 +80,8 @@ pub struct PeerIdentity {
     pub places: bool,
     /// Whether it has declared that it runs without `QUEEN_USERS`. Older releases never do.
     pub lacks_users: bool,
+    /// The address that it has dialled, if it is the dialer and has sent that.
+    pub dialled: Option<String>,
 }
 
 /// The result of a successful handshake.
@@ -171,6 +173,7 @@ impl Hello {
             epoch: self.eph_epoch.and_then(|epoch| u64::from_str_radix(&epoch, 16).ok()),
             places: self.placement.as_deref() == Some(PLACEMENT),
             lacks_users: self.lacks_users,
+            dialled: self.dialled,
         }
     }
 }
@@ -372,6 +375,7 @@ impl Dialer {
             epoch: None,
             places: false,
             lacks_users: false,
+            dialled: None,
         };
         Ok(DialerStep {
             send: (PROOF, serde_json::to_vec(&proof).expect("a text")),
@@ -549,6 +553,7 @@ mod tests {
             epoch: Some(0xabc),
             places: true,
             lacks_users: false,
+            dialled: Some("b:6633".to_owned()),
         };
         assert_eq!(here.peer, peer);
         let (there, here) = (there.seals.expect("keys"), here.seals.expect("keys"));

@@ -43,6 +43,19 @@ impl Secret {
         Self { current: self.current, previous: previous.map(Arc::from), current_first: Arc::default() }
     }
 
+    /// The secret with only one of its keys: the previous one if that is asked for and exists, or else the current one.
+    #[must_use]
+    pub fn only(&self, previous: bool) -> Self {
+        let key = self.previous.as_ref().filter(|_| previous).unwrap_or(&self.current);
+        Self { current: Arc::clone(key), previous: None, current_first: Arc::default() }
+    }
+
+    /// Whether the current key of `other` is one of this secret's keys.
+    #[must_use]
+    pub fn accepts(&self, other: &Self) -> bool {
+        self.keys().any(|key| *key.bytes == *other.current)
+    }
+
     pub(super) fn current(&self) -> Key<'_> {
         Key { bytes: &self.current, is_previous: false }
     }
@@ -86,6 +99,13 @@ fn bit_of(dialer_id: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     dialer_id.hash(&mut hasher);
     1 << (hasher.finish() % u64::from(u64::BITS))
+}
+
+/// It does not take constant time, so it is only for a broker's own secrets.
+impl PartialEq for Secret {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.current, &self.previous) == (&other.current, &other.previous)
+    }
 }
 
 impl std::fmt::Debug for Secret {

@@ -25,6 +25,7 @@ pub struct Accepted<C> {
     granted: u32,
     /// Credits that the dialer gets back and that are not sent yet.
     owed: u32,
+    is_by_previous: bool,
 }
 
 /// The state of a request.
@@ -99,7 +100,14 @@ impl<C> Accepted<C> {
             requests: BTreeMap::new(),
             granted: 0,
             owed: limits.credit,
+            is_by_previous: false,
         }
+    }
+
+    /// Whether the handshake has used the previous secret.
+    #[must_use]
+    pub fn is_by_previous(&self) -> bool {
+        self.is_by_previous
     }
 
     /// Reads the first frame of `input`. There is no event if the frame is a part of a message, or was handled here.
@@ -140,6 +148,7 @@ impl<C> Accepted<C> {
             ListenerStep::Proven(proven) => proven,
         };
         let seals = proven.seals.ok_or(HandshakeError::Unexpected)?;
+        self.is_by_previous = proven.with_previous_secret;
         self.link.trust(seals.forward, seals.back);
         self.grant();
         Ok(Some(AcceptedEvent::Proved(proven.peer)))

@@ -24,6 +24,7 @@ pub struct Dialing<T> {
     credit: u32,
     /// Whether the peer has sent a credit. Until then, the connection is not up for requests that need one.
     has_received_credit: bool,
+    is_by_previous: bool,
 }
 
 /// The state of a request.
@@ -100,7 +101,14 @@ impl<T> Dialing<T> {
             requests: BTreeMap::new(),
             credit: 0,
             has_received_credit: false,
+            is_by_previous: false,
         }
+    }
+
+    /// Whether the handshake has used the previous secret.
+    #[must_use]
+    pub fn is_by_previous(&self) -> bool {
+        self.is_by_previous
     }
 
     /// Reads the first frame of `input`. There is no event if the frame is a part of a message, or about a request that
@@ -131,6 +139,7 @@ impl<T> Dialing<T> {
         }
         let seals = proven.seals.ok_or(HandshakeError::Unexpected)?;
         self.link.put_handshake(&send);
+        self.is_by_previous = proven.with_previous_secret;
         self.link.trust(seals.back, seals.forward);
         Ok(DialingEvent::Proved(proven.peer))
     }

@@ -4,11 +4,13 @@
 //! version without tenants, and that the message applies to every tenant with a queue of this name.
 
 mod gather;
+mod view;
 
 use queen_ids::TenantId;
 use serde::{Deserialize, Serialize};
 
-use self::gather::read_batch;
+pub use self::view::{HeardPeer, View};
+use self::{gather::read_batch, view::VIEW_BYTES_MAX};
 
 /// The maximum number of places in one frame. With the longest possible names, they take some 10 MiB.
 pub const PLACES_PER_FRAME: usize = 2_000;
@@ -97,6 +99,8 @@ pub enum Message {
     Leaving,
     /// Whether the sender has a user, a rule or a client quota.
     HasUsers(bool),
+    /// The peers that the sender hears.
+    View(View),
     /// A queue's options have changed.
     ConfigSet(QueueName),
     /// A queue is gone.
@@ -128,6 +132,7 @@ const EPHEMERAL_ADMIN: u8 = 20;
 const MAINTENANCE: u8 = 40;
 const POP_MAINTENANCE: u8 = 41;
 const HAS_USERS: u8 = 50;
+const VIEW: u8 = 51;
 
 #[derive(Serialize)]
 struct Items<T> {
@@ -160,6 +165,7 @@ impl Message {
                 .map(|candidate| of(&candidate.place) + candidate.group.as_ref().map_or(0, String::len))
                 .sum(),
             Self::ConfigSet(queue) | Self::ConfigDelete(queue) | Self::EphemeralAdmin(_, queue) => queue.queue.len(),
+            Self::View(view) => size_of_val(&*view.peers),
             Self::Heartbeat | Self::Leaving | Self::Maintenance(_) | Self::PopMaintenance(_) | Self::HasUsers(_) => 0,
         };
         size_of::<Self>() + held
@@ -189,6 +195,8 @@ impl Message {
             DIRTY_BATCH => Self::Dirty(read_batch(tag, payload)?),
             LEAVING => Self::Leaving,
             HAS_USERS => Self::HasUsers(json::<Flag>(tag, payload)?.enabled),
+            VIEW if payload.len() > VIEW_BYTES_MAX => return Err(MessageError { tag }),
+            VIEW => Self::View(json(tag, payload)?),
             CONFIG_SET => Self::ConfigSet(json(tag, payload)?),
             CONFIG_DELETE => Self::ConfigDelete(json(tag, payload)?),
             EPHEMERAL_ADMIN => {
@@ -207,6 +215,7 @@ impl Message {
             | Self::Leaving
             | Self::Maintenance(_)
             | Self::PopMaintenance(_)
+            | Self::View(_)
             | Self::HasUsers(_) => None,
         };
         if name.is_some_and(|name| name.len() > NAME_BYTES_MAX) {
@@ -230,6 +239,7 @@ impl Message {
             Self::Dirty(candidates) => (DIRTY_BATCH, json(&Items { items: candidates.clone() })),
             Self::Leaving => (LEAVING, b"{}".to_vec()),
             Self::HasUsers(enabled) => (HAS_USERS, json(&Flag { enabled: *enabled })),
+            Self::View(view) => (VIEW, json(view)),
             Self::ConfigSet(queue) => (CONFIG_SET, json(queue)),
             Self::ConfigDelete(queue) => (CONFIG_DELETE, json(queue)),
             Self::EphemeralAdmin(op, queue) => (EPHEMERAL_ADMIN, json(&Admin { op: op.clone(), queue: queue.clone() })),
@@ -286,6 +296,7 @@ mod tests {
             Message::Dirty(vec![candidate.clone(), Candidate { place: place("r", None), group: None }]),
             Message::Leaving,
             Message::HasUsers(true),
+            Message::View(View::default()),
             Message::ConfigSet(queue.clone()),
             Message::ConfigDelete(queue.clone()),
             Message::EphemeralAdmin(Administration::Reset, queue.clone()),
