@@ -131,12 +131,13 @@ async fn fail_over(rembus: Rc<Rembus>, others: Vec<(usize, Address)>, outbox: Rc
     loop {
         outbox.liveness.until_silent().await;
         for (at, address) in &others {
-            if answers(&rembus, address).await {
+            if answers(&rembus, address).await && outbox.liveness.is_silent() {
                 next.set(*at);
                 outbox.give_up();
                 break;
             }
         }
+        rt::sleep(RETRY_INTERVAL).await;
     }
 }
 

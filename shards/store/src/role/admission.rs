@@ -306,6 +306,15 @@ impl Role {
             loads.last_start = now;
             self.encryption.start(job, work, self.failovers, &self.database);
         }
+        // An ack must not wait for room. It may need no segments at all.
+        for (job, mut work, since) in std::mem::take(&mut loads.waiting) {
+            if let Work::Load(Load::CatchUp(asked)) = &mut work {
+                asked.segments_from = None;
+                self.encryption.start(job, work, self.failovers, &self.database);
+            } else {
+                loads.waiting.push_back((job, work, since));
+            }
+        }
         has_news
     }
 }

@@ -20,6 +20,7 @@ const SILENT_AFTER_CHECKS: u32 = 6;
 pub(in crate::rembus) struct Liveness {
     is_watched: Cell<bool>,
     has_progress: Cell<bool>,
+    is_silent: Cell<bool>,
     fell_silent: Notify,
 }
 
@@ -29,8 +30,14 @@ impl Liveness {
         self.has_progress.set(true);
     }
 
+    pub(in crate::rembus) fn is_silent(&self) -> bool {
+        self.is_silent.get()
+    }
+
     pub(in crate::rembus) async fn until_silent(&self) {
-        self.fell_silent.wait().await;
+        while !self.is_silent() {
+            self.fell_silent.wait().await;
+        }
     }
 }
 
@@ -42,9 +49,9 @@ impl Rembus {
         }
         let mut checks = 0;
         while self.links.borrow().contains_key(&link) {
-            let was_silent = checks >= SILENT_AFTER_CHECKS;
             let is_unread = outbox.is_paused() || outbox.throttle.is_holding();
             checks = if outbox.liveness.has_progress.take() || is_unread { 0 } else { checks + 1 };
+            let was_silent = outbox.liveness.is_silent.replace(checks >= SILENT_AFTER_CHECKS);
             match checks {
                 0 if was_silent => self.report(LinkEvent::Silent(link, false)),
                 PING_AFTER_CHECKS => outbox.ping(),

@@ -102,10 +102,11 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    /// Tells the log that the store is available again. It then retries the pops that wait for that, and timers.
+    /// Tells the log that the store is available again. It then retries the pops that wait for that, acks and timers.
     pub fn store_is_back(&mut self, mono_us: u64) {
         self.mono_us = mono_us;
         self.timers.look_by(mono_us);
+        self.retry_late_acks();
         for key in self.waitlists.take_awaiting_store() {
             self.ops.make_ready(key);
         }

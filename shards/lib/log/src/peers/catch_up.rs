@@ -102,7 +102,6 @@ impl<T: Copy> Log<T> {
         for (group, cursor) in asked.groups.iter().zip(&cursors) {
             self.cursor_read(id, group, cursor.as_ref());
         }
-        self.follow_hint_again(slot);
     }
 
     /// Fills the gap that other brokers' segments have left in the index of ids. The first row is the one before them.

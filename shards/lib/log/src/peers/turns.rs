@@ -24,7 +24,7 @@ const LOSSES_TO_ASK: u8 = 2;
 /// A pause has room for two attempts of a read and a commit each. Where no other broker is known, it has a lower limit.
 const PAUSE_COMMITS: u64 = 4;
 const PAUSE_MAX_US: u64 = 250_000;
-const UNCONTENDED_PAUSE_MAX_US: u64 = 50_000;
+const UNCONTENDED_PAUSE_MAX_US: u64 = 20_000;
 
 /// The time between two unasked pauses after a conflict, and without any. As powers of two, all periods have common ends.
 const CONTENDED_PERIOD_US: u64 = 1 << 20;
@@ -138,10 +138,10 @@ impl<T: Copy> Log<T> {
 
     /// Notes that another broker has written a row first.
     pub(crate) fn write_lost(&mut self, row @ (partition, group): Row) {
-        self.cache[partition].sharing.note_conflict(self.mono_us);
         let losses = self.losses_at(row);
         *losses = losses.saturating_add(1);
         if *losses >= LOSSES_TO_ASK {
+            self.cache[partition].sharing.note_conflict(self.mono_us);
             let group = group.map(|group| Arc::clone(&self.groups[group].name));
             self.tell(News::TurnWanted { partition: self.partition_name(partition), group });
         }

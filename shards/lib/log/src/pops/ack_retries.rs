@@ -5,7 +5,7 @@
 //! counts while the cursor still has its lease, even an expired one: nobody else has got the messages.
 
 use queen_model::{
-    request::{Ack, AckStatus, Answer},
+    request::{Ack, Answer},
     store::StoreFailure,
 };
 
@@ -21,9 +21,9 @@ use crate::{
 const CLIENT_WAIT_US: u64 = 4_000_000;
 const RETRY_US: u64 = 100_000;
 
-/// The same for a late ack.
+/// The same for a late ack, which is also retried as soon as the store is back. It may be the reason why its batch fails.
 const LATE_WAIT_US: u64 = 3_600_000_000;
-const LATE_RETRY_US: u64 = 500_000;
+const LATE_RETRY_US: u64 = 10_000_000;
 
 /// The size of all late acks, and what a request and each of its acks count besides their texts.
 const LATE_BYTES_MAX: usize = 4 << 20;
@@ -59,12 +59,12 @@ impl LateAcks {
         self.bytes -= ack.retries.late_bytes.unwrap_or(0);
     }
 
-    /// Returns whether it takes the request. Without its lease, a late failure could count against a later delivery.
+    /// Returns whether it takes the request. Without its lease, a late ack could apply to a later delivery.
     fn add(&mut self, op: &mut AckOp) -> bool {
         let acks = &op.request.acks;
         let text_bytes = |ack: &Ack| ack.transaction_id.iter().chain(&ack.error).map(|text| text.len()).sum::<usize>();
         let bytes = REQUEST_BYTES + acks.iter().map(|ack| ACK_BYTES + text_bytes(ack)).sum::<usize>();
-        let is_safe = acks.iter().all(|ack| ack.lease.is_some() || ack.status == AckStatus::Completed);
+        let is_safe = acks.iter().all(|ack| ack.lease.is_some());
         let is_taken = is_safe && !op.retries.is_late() && self.bytes + bytes <= LATE_BYTES_MAX;
         if is_taken {
             (self.bytes, op.retries.late_bytes) = (self.bytes + bytes, Some(bytes));
@@ -90,6 +90,20 @@ impl<T: Copy> Log<T> {
         // If the write is there after all, a retry would tell the client that its lease is invalid.
         if !ack.retries.is_late() && (has_waited || matches!(failure, StoreFailure::InDoubt(_))) {
             self.ack_timed_out(key);
+        }
+    }
+
+    pub(crate) fn retry_late_acks(&mut self) {
+        if self.late_acks.bytes == 0 {
+            return;
+        }
+        for key in self.ops.iter().map(|(key, _)| key).collect::<Vec<_>>() {
+            if let Kind::Ack(ack) = &mut self.ops[key].kind
+                && ack.retries.is_late()
+            {
+                self.deadlines.clear_wakeup(std::mem::take(&mut ack.retries.next_us), key);
+                self.ops.make_ready(key);
+            }
         }
     }
 

@@ -26,7 +26,7 @@ pub(super) struct RecentStarts {
 fn reads_partitions(job: &Job) -> bool {
     matches!(
         job,
-        Job::Load(Load::Partition { .. } | Load::PartitionById(_) | Load::Partitions { .. })
+        Job::Load(Load::Partition { .. } | Load::PartitionById(_) | Load::CatchUp(_) | Load::Partitions { .. })
             | Job::Candidates(..)
             | Job::Create(_)
     )

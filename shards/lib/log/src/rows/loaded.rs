@@ -33,8 +33,15 @@ type HashedSegment = (Segment, Arc<[u64]>);
 impl<T: Copy> Log<T> {
     pub(crate) fn loaded(&mut self, load: &Load, loaded: Loaded) {
         let waiters = self.ops.waiters(&Wait::Load(load.clone())).to_vec();
+        let has_caught_up = matches!(&loaded, Loaded::CaughtUp(found) if found.rows.is_some());
         self.take_loaded(load, loaded, &waiters);
         self.ops.wake(&Wait::Load(load.clone()));
+        // Only now can the same load start again.
+        if let Load::CatchUp(asked) = load
+            && let Some(partition) = self.cache.partition_by_id(asked.partition).filter(|_| has_caught_up)
+        {
+            self.follow_hint_again(partition);
+        }
     }
 
     pub(crate) fn take_loaded(&mut self, load: &Load, loaded: Loaded, waiters: &[OpKey]) {

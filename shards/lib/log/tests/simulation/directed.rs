@@ -850,6 +850,23 @@ fn news_during_a_refresh_starts_another_one() {
 }
 
 #[test]
+fn news_during_a_read_that_finds_nothing_starts_the_same_read_again() {
+    let mut node = Node::new(2);
+    node.push(0, &["first"]);
+    node.ask(1, pop(0, true));
+    let waiting = node.start(1, pop(60_000, true));
+    node.holds = Some((1, |work| matches!(work, Work::Load(Load::CatchUp(_)))));
+    tell(&mut node, 0, 1);
+    let (job, work) = node.held.pop().expect("a read of the partition");
+    let answer = node.work(&work);
+    node.push(0, &["second"]);
+    tell(&mut node, 0, 1);
+    node.brokers[1].done(job, answer, node.now_us);
+    node.release();
+    assert_eq!(messages(&mut node, waiting), Some(1));
+}
+
+#[test]
 fn irrelevant_news_starts_no_refresh() {
     let mut node = Node::new(2);
     node.push(0, &["first"]);

@@ -78,7 +78,7 @@ pub(crate) async fn append(
     let mut columns = Columns::default();
     columns.add_appends(batch.appends.iter());
     let sql = APPEND.choose(&mut columns, batch.appends.iter(), apart);
-    apply_rows(&mut committed, batch, &commit::send(session, sql, &columns.after(&[]), batch).await?.0)?;
+    apply_rows(&mut committed, batch, &commit::send(session, sql, &columns.after(&[]), batch, apart).await?.0)?;
     let left_out = committed.stamps.iter().filter(|stamp| stamp.is_none()).count();
     // If nothing was written, there is no row, and so no time.
     if left_out == batch.appends.len() || left_out > 0 && is_retry {

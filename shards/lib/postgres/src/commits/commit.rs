@@ -30,6 +30,7 @@ use super::{
     caching,
     columns::{Columns, types},
     movable,
+    write_check::CommitSize,
 };
 use crate::{
     bodies::write::{Apart, append_apart},
@@ -418,13 +419,17 @@ pub(crate) async fn send(
     sql: &Sql,
     parameters: Parameters<'_>,
     batch: &Batch,
+    apart: &Apart,
 ) -> Result<(Vec<Row>, Vec<Row>), QueryError> {
     let (ranges, has_movable) = (aborted::columns(batch.appends.iter()), !batch.movable.is_empty());
     if ranges.is_none() && !has_movable && !batch.may_be_cached {
         return Ok((session.query(sql, parameters).await?, Vec::new()));
     }
-    let (locks, marks, partitions) = (movable::locks(batch), movable::marks(batch), caching::partitions(batch));
+    let letters = batch.dead.iter().map(|(_, letter)| letter.record.len());
+    let bytes = CommitSize::of(batch.appends.iter(), apart).bytes() + letters.sum::<usize>();
+    let (locks, marks, partitions) = (movable::locks(batch, bytes), movable::marks(batch), caching::partitions(batch));
     let (marks, ranges) = (marks.after(&[]), ranges.as_ref().map(|ranges| ranges.after(&[])));
+    let locked_bytes = if locks.is_empty() { 0 } else { bytes };
     let (locks, partitions): (Parameters<'_>, Parameters<'_>) = (&[&locks], &[&partitions]);
     let steps = [
         has_movable.then_some((&movable::LOCK, locks)),
@@ -433,7 +438,7 @@ pub(crate) async fn send(
         ranges.as_deref().map(|ranges| (&aborted::STORE, ranges)),
         batch.may_be_cached.then_some((&caching::DO_NOT_WAIT, partitions)),
     ];
-    let rows = session.transaction(&steps.into_iter().flatten().collect::<Vec<_>>()).await?;
+    let rows = session.transaction_of(locked_bytes, &steps.into_iter().flatten().collect::<Vec<_>>()).await?;
     let mut rows = rows.into_iter().skip(has_movable.into());
     Ok((rows.next().unwrap_or_default(), rows.next().filter(|_| has_movable).unwrap_or_default()))
 }

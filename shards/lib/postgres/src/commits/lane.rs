@@ -222,7 +222,7 @@ impl Lane {
                 let passed = Cell::new(None);
                 let send = async |session: &Session, id: Id, number: i64| {
                     let (rows, found) =
-                        commit::send(session, statement, &columns.after(&[&id, &number]), batch).await?;
+                        commit::send(session, statement, &columns.after(&[&id, &number]), batch, apart).await?;
                     passed.set(rows.first().map(|_| found));
                     rows.first().map(Outcome::of).transpose()
                 };
@@ -260,6 +260,7 @@ impl Lane {
                 passed = session.query(&movable::PASSED, &movable::marks(batch).after(&[])).await.ok();
             }
             if passed.is_none() {
+                tracing::warn!(target: LOG_TARGET, "batch in doubt was committed, asking again for its offsets");
                 server.until_reachable().await;
             }
         }

@@ -21,6 +21,9 @@ use crate::{
 /// A commit takes no more locks than this, as [for keys](super::locks).
 const LOCKS_MAX: usize = 40;
 
+/// A larger batch takes none, because other brokers would wait while it is being sent.
+const LOCKING_BYTES_MAX: usize = 128 * 1024;
+
 pub(crate) const LOCK: Sql =
     Sql { text: "SELECT pg_advisory_xact_lock(1366648168, k) FROM unnest($1) AS k", types: &[Type::INT4_ARRAY] };
 
@@ -64,11 +67,11 @@ pub(crate) const PASSED: Sql = Sql {
 };
 
 /// The parameter of [`LOCK`]. Partitions may share a number, so they are sorted by that.
-pub(crate) fn locks(batch: &Batch) -> Vec<i32> {
+pub(crate) fn locks(batch: &Batch, bytes: usize) -> Vec<i32> {
     let mut numbers: Vec<_> =
         batch.movable.iter().map(|&at| hash_of_id(&batch.appends[at].partition.0) as i32).collect();
     numbers.sort_unstable();
-    numbers.truncate(LOCKS_MAX);
+    numbers.truncate(if bytes <= LOCKING_BYTES_MAX { LOCKS_MAX } else { 0 });
     numbers
 }
 
