@@ -71,7 +71,7 @@ pub(crate) async fn transact(
 ) -> Result<TransactionAnswer, Refusal> {
     match request {
         // No row is ever left between its decision and its end.
-        TransactionRequest::Read(id) | TransactionRequest::Finish(id) => {
+        TransactionRequest::Read(id) | TransactionRequest::Peek(id) | TransactionRequest::Finish(id) => {
             ask(backend, credential, id.name, Job::Read).await
         }
         TransactionRequest::Write(write) => {

@@ -328,6 +328,28 @@ fn an_end_that_waits_while_its_client_goes_on_leaves_the_next_transaction_open()
 }
 
 #[test]
+fn a_cached_row_neither_accepts_nor_refuses_a_call() {
+    let (mut f, producer) = Fixture::open(0);
+    f.call(&end(producer, Commit, V1)).unwrap();
+    for decision in [Commit, Abort] {
+        let next = exchange(end(producer, decision, V1)).advance(TransactionAnswer::Cached(f.row().clone()));
+        assert!(matches!(next, Next::Ask(TransactionRequest::Read(_))));
+    }
+}
+
+#[test]
+fn an_end_that_was_planned_on_a_stale_row_leaves_the_next_transaction_to_a_retry() {
+    let (mut f, producer) = Fixture::open(0);
+    let mut slow = exchange(end(producer, Commit, V1));
+    let next = slow.advance(TransactionAnswer::Cached(f.row().clone()));
+    assert!(matches!(next, Next::Ask(TransactionRequest::Write(_))));
+    f.call(&end(producer, Commit, V1)).unwrap();
+    f.call(&add(producer, [0])).unwrap();
+    assert!(matches!(slow.advance(TransactionAnswer::Conflict), Next::Ask(TransactionRequest::Read(_))));
+    assert!(matches!(slow.advance(TransactionAnswer::Row(f.row)), Next::Done(Err(Busy))));
+}
+
+#[test]
 fn an_abort_of_the_second_protocol_ends_a_transaction_that_a_batch_begins_meanwhile() {
     let mut f = Fixture::default();
     let producer = f.call(&init(None)).unwrap();

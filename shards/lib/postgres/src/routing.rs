@@ -59,7 +59,7 @@ impl Server {
         use AnyWrite as W;
         let next_loader = || &self.loaders[self.next_loader.replace((self.next_loader.get() + 1) % LOADERS)];
         match job {
-            Job::Log(Work::Load(_)) => next_loader(),
+            Job::Log(Work::Load(_)) | Job::Read(R::GetQueueRow(_)) => next_loader(),
             // Every cycle of a stream waits for these.
             Job::Read(R::GetStream(_) | R::FindStream(_) | R::ReadStateStamps(_)) => next_loader(),
             Job::Read(read @ R::ReadState(_)) if read.size() == Size::Page => next_loader(),

@@ -11,7 +11,10 @@ use queen_contracts::{
     DurableUsage, Feature,
     queries::{
         Output, Query,
-        reads::{FindSegmentAt, HasSnapshot, ListGroups, ListIdle, ListPartitionBytes, ListTopics, ListUnattended},
+        reads::{
+            FindSegmentAt, GetQueueRow, HasSnapshot, ListGroups, ListIdle, ListPartitionBytes, ListTopics,
+            ListUnattended,
+        },
         writes::{RemoveNode, RenewNode, TakeGroup},
     },
     store::StoreAsk,
@@ -132,6 +135,12 @@ impl Storage for StoreRole {
         seen: u64,
     ) -> Result<Option<TopicUpdate>, Refusal> {
         self.ask_for_topic(TopicRequest { tenant: credential.tenant, name, seen, wait: TopicWait::Watermarks }).await
+    }
+
+    async fn confirms_row(&self, queue: &QueueRow) -> Result<bool, Refusal> {
+        // The log of an embedded database answers for a topic from memory.
+        let is_embedded = self.shard.node.store_health.disk_usage().is_some();
+        Ok(!is_embedded && self.query(GetQueueRow { id: queue.id }).await?.as_ref() == Some(queue))
     }
 
     async fn topic_by_id(&self, credential: &Credential, id: QueueId) -> Result<Option<TopicRow>, Refusal> {

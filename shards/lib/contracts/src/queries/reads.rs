@@ -88,6 +88,8 @@ crate::queries! {
     /// Queues as Kafka's topics, by name and up to a [limit](queen_model::read::TOPICS_LISTED_MAX), or the one with this id.
     ListTopics { tenant: TenantId, id: Option<QueueId> }
         -> Vec<TopicRow> as if id.is_some() { Size::Small } else { Size::List };
+    /// The row of a queue, whatever its tenant.
+    GetQueueRow { id: QueueId } -> Option<QueueRow> as Size::Small;
     /// The segment that a target chooses, if any. If the log starts inside it, its time may be that of a deleted record: then
     /// the one follows that the target chooses among the later ones.
     FindSegmentAt { partition: PartitionId, target: TimeTarget } -> Vec<TimedSegment> as Size::List;

@@ -9,7 +9,7 @@ use super::{Accepted, Refusal, Step, TransactionCall, step};
 /// How often a call looks at the row before the client is told to try again.
 const READS_MAX: u32 = 32;
 
-/// One call on its way. Send the log the [first request](Self::read), and [`advance`](Self::advance) with each answer.
+/// One call on its way. Send the log the [first request](Self::first_request), and [`advance`](Self::advance) with each answer.
 ///
 /// It may be dropped at any time, as it is when the log fails: the client repeats the call.
 #[derive(Debug)]
@@ -20,6 +20,8 @@ pub struct Exchange {
     reads: u32,
     /// The transaction that the call belongs to, once that is known.
     serial: Option<Serial>,
+    /// Whether that is from a cached row.
+    is_serial_cached: bool,
     /// The answer, if the write in progress succeeds.
     once_written: Option<Accepted>,
 }
@@ -37,13 +39,17 @@ impl Exchange {
     /// Begins a call. `entropy` is a random number, from which a new producer id is made if one is needed.
     #[must_use]
     pub fn new(id: TransactionalId, call: TransactionCall, entropy: u64) -> Self {
-        Self { id, call, unused_id: entropy >> 2, reads: 0, serial: None, once_written: None }
+        Self { id, call, unused_id: entropy >> 2, reads: 0, serial: None, is_serial_cached: false, once_written: None }
     }
 
     /// The request for the row.
     #[must_use]
-    pub fn read(&self) -> TransactionRequest {
-        TransactionRequest::Read(self.id.clone())
+    pub fn first_request(&self) -> TransactionRequest {
+        TransactionRequest::Peek(self.id.clone())
+    }
+
+    fn read(&self) -> Next {
+        Next::Ask(TransactionRequest::Read(self.id.clone()))
     }
 
     /// Takes the log's answer to the last request.
@@ -61,10 +67,25 @@ impl Exchange {
                 }
                 self.advance(TransactionAnswer::Row(Some(row)))
             }
-            (TransactionAnswer::Conflict, _) => Next::Ask(self.read()),
+            (TransactionAnswer::Cached(row), _) => self.decide_by_cache(&row),
+            (TransactionAnswer::Conflict, _) => self.read(),
+            (TransactionAnswer::TooManyOpen, _) if self.reads == 0 => self.read(),
             (TransactionAnswer::TooManyOpen, _) => Next::Done(Err(Refusal::TooManyOpen)),
             (TransactionAnswer::Page(_) | TransactionAnswer::Producers(_), _) => unreachable!("it asks for neither"),
         }
+    }
+
+    /// A row that may be stale is only good for a write, because the store checks its version.
+    fn decide_by_cache(&mut self, cached: &TransactionRow) -> Next {
+        let Ok(Step::Write(row)) = step(Some(cached), &self.call, self.unused_id) else { return self.read() };
+        self.serial = self.transaction_in(cached);
+        self.is_serial_cached = self.serial.is_some();
+        Next::Ask(self.write(Some(cached), row))
+    }
+
+    fn write(&mut self, stored: Option<&TransactionRow>, row: TransactionRow) -> TransactionRequest {
+        self.once_written = Some(Accepted::of(&row));
+        TransactionRequest::Write(RowWrite { id: self.id.clone(), expect: stored.map(|stored| stored.version), row })
     }
 
     fn decide(&mut self, stored: Option<&TransactionRow>) -> Result<Next, Refusal> {
@@ -74,15 +95,12 @@ impl Exchange {
             Step::Answer(Accepted { serial, .. }) | Step::Write(TransactionRow { serial, .. })
                 if self.serial.is_some_and(|own| own != serial) =>
             {
-                return Err(Refusal::NotOpen);
+                // Either the call is late or the cache was stale. In the second case, its client still waits and retries.
+                return Err(if self.is_serial_cached { Refusal::Busy } else { Refusal::NotOpen });
             }
             Step::Answer(accepted) => return Ok(Next::Done(Ok(accepted))),
             _ if self.reads >= READS_MAX => return Err(Refusal::Busy),
-            Step::Write(row) => {
-                self.once_written = Some(Accepted::of(&row));
-                let expect = stored.map(|stored| stored.version);
-                TransactionRequest::Write(RowWrite { id: self.id.clone(), expect, row })
-            }
+            Step::Write(row) => self.write(stored, row),
             Step::Finish => TransactionRequest::Finish(self.id.clone()),
         };
         Ok(Next::Ask(request))

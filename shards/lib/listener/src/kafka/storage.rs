@@ -299,6 +299,11 @@ pub trait Storage: 'static {
         seen: u64,
     ) -> Result<Option<TopicUpdate>, Refusal>;
 
+    /// Whether a queue still has this row. Storage says no if that is no cheaper to find out than the [topic](Self::topic).
+    async fn confirms_row(&self, _queue: &QueueRow) -> Result<bool, Refusal> {
+        Ok(false)
+    }
+
     /// The queue with this id.
     async fn topic_by_id(&self, credential: &Credential, id: QueueId) -> Result<Option<TopicRow>, Refusal>;
 

@@ -53,6 +53,8 @@ pub(super) enum Freshness {
     Cached,
     /// Its watch keeps the watermarks up to date too, from now on.
     Followed,
+    /// The topic still had its id and its options when the request came. It may lack the rows of new partitions.
+    Identity,
     /// It shows everything that any broker had done when the request came, except perhaps to the watermarks.
     Confirmed,
     /// That includes the watermarks.
@@ -210,7 +212,8 @@ impl<H: Host> Topics<H> {
         if H::Storage::SHARES_TOPICS { Credential::on_behalf_of(credential.tenant) } else { credential.clone() }
     }
 
-    fn cached(&self, credential: &Credential, topic: &TopicRef) -> Option<Rc<TopicCopy>> {
+    /// The copy of a topic, however old it is.
+    pub(super) fn cached(&self, credential: &Credential, topic: &TopicRef) -> Option<Rc<TopicCopy>> {
         self.copies.borrow().get(&(Self::scope(credential), topic.clone())).cloned()
     }
 
@@ -233,7 +236,10 @@ impl<H: Host> Topics<H> {
         let storage = self.host.storage();
         let needs_watermarks = matches!(freshness, Freshness::Followed | Freshness::Watermarks);
         if let Some(copy) = copy {
-            if self.refresh(credential, &copy, needs_watermarks).await? && !copy.is_dropped.get() {
+            let row = copy.get().row.queue.clone();
+            let exists = freshness == Freshness::Identity && storage.confirms_row(&row).await?
+                || self.refresh(credential, &copy, needs_watermarks).await?;
+            if exists && !copy.is_dropped.get() {
                 return Ok(Some(copy));
             }
             self.remove(&copy);

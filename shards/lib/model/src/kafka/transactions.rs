@@ -165,12 +165,15 @@ pub struct ProduceTransaction {
     pub adds_partitions: bool,
 }
 
-/// A request to the log. Each answer shows everything that any broker had done at the time of the request.
+/// A request to the log. Each answer shows everything that any broker had done at the time of the request, unless it is
+/// [`Cached`](TransactionAnswer::Cached).
 #[derive(Clone, Debug)]
 pub enum TransactionRequest {
     /// Reads a row: [`TransactionAnswer::Row`].
     Read(TransactionalId),
-    /// The same, after finishing its transaction if that is decided.
+    /// The same before a write, for which [`TransactionAnswer::Cached`] will do.
+    Peek(TransactionalId),
+    /// Reads a row after finishing its transaction if that is decided.
     Finish(TransactionalId),
     /// Writes a row: [`TransactionAnswer::Row`], [`Conflict`](TransactionAnswer::Conflict) or
     /// [`TooManyOpen`](TransactionAnswer::TooManyOpen). If it is a decision, the answer waits for the finisher.
@@ -186,6 +189,8 @@ pub enum TransactionRequest {
 pub enum TransactionAnswer {
     /// The row, if there is one.
     Row(Option<TransactionRow>),
+    /// The row as this broker has last seen it. Only a write that replaces it proves that it was current.
+    Cached(TransactionRow),
     /// Nothing is written, because the row has another version.
     Conflict,
     /// Nothing is written, because that would begin a transaction beyond the limit.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::try_join3;
 use queen_contracts::queries::{
     Run,
     reads::{GetCommitted, HasSnapshot, ListGroups, ListIdle, ListUnattended},
@@ -32,7 +33,7 @@ use tokio_postgres::{
 use super::{
     Db,
     groups::{changed_group, locked_cursor, noted_us},
-    lookup::{group_by_name, groups_of, offset_at_time, optional_name, queue_by_id},
+    lookup::{group_by_name, groups_of, offset_at_time, optional_name, partition_by_id, queue_by_id},
     staged_offsets,
     values::{Id, count, get, group_columns, id, newest_cursor, now_us, text},
 };
@@ -40,6 +41,9 @@ use crate::{
     commits::columns::{Columns, types},
     connection::session::{QueryError, Session, Sql},
 };
+
+/// Beyond this many offsets, looking each cursor up twice costs more than the round trip that it saves.
+const UNREAD_OFFSETS_MAX: usize = 128;
 
 /// The condition that a group has staged offsets.
 macro_rules! has_staged {
@@ -211,11 +215,14 @@ const POSITIONS: Sql = Sql {
 /// Writes offsets of the group `$2` if `owned` has a row, in the order of [`super::groups`]: existing cursors, new ones,
 /// registrations, and the notes for other brokers. Returns the rows for [`changed_groups`].
 ///
-/// Parameters: 8 version, 9-11 cursors, 12 cursors to delete, 13-14 queues.
+/// Parameters: 8 version, 9-11 cursors, 12 cursors to delete, 13-14 queues. The arguments replace those arrays.
 macro_rules! write_offsets {
     () => {
+        write_offsets!("unnest($9 || $12)", "unnest($9, $10, $11)", "unnest($13, $14)")
+    };
+    ($locked:literal, $cursors:literal, $queues:literal) => {
         concat!("wanted AS MATERIALIZED (
-            SELECT w.id FROM owned, unnest($9 || $12) AS w(id) ORDER BY w.id
+            SELECT w.id FROM owned, ", $locked, " AS w(id) ORDER BY w.id
         ), held AS MATERIALIZED (
             SELECT count(*) AS locks FROM wanted w CROSS JOIN LATERAL ", locked_cursor!("w.id"), " c
         ), gone AS (
@@ -225,7 +232,7 @@ macro_rules! write_offsets {
             INSERT INTO queen.cursor AS c (partition_id, group_name, version, next, run_end, retries, consumed, failed_at,
                 failures, as_of_version, note, moved_us)
             SELECT w.id, $2, $8, w.next, w.next, 0, least(w.next, 1::int8 << 40), 0, 0, $8, w.note, owned.written_us
-            FROM owned, held, unnest($9, $10, $11) AS w(id, next, note)
+            FROM owned, held, ", $cursors, " AS w(id, next, note)
             WHERE held.locks >= 0 AND EXISTS (SELECT FROM queen.partition p WHERE p.id = w.id OFFSET 0) ORDER BY w.id
             ON CONFLICT (partition_id, group_name) DO UPDATE SET version = $8, next = excluded.next,
                 run_end = excluded.next, lease_id = NULL, lease_until_us = NULL, lease_length_us = NULL, retries = 0,
@@ -236,7 +243,7 @@ macro_rules! write_offsets {
             INSERT INTO queen.queue_group AS g
                 (queue_id, group_name, mode, from_us, created_us, conflation, kafka_ranges, by_kafka)
             SELECT w.id, $2, 'all', 0, owned.written_us, false, w.ranges, true
-            FROM owned, (SELECT count(*) AS cursors FROM moved) m, unnest($13, $14) AS w(id, ranges)
+            FROM owned, (SELECT count(*) AS cursors FROM moved) m, ", $queues, " AS w(id, ranges)
             WHERE m.cursors >= 0 ORDER BY w.id
             ON CONFLICT (queue_id, group_name) DO UPDATE SET kafka_ranges = excluded.kafka_ranges
             RETURNING g.*
@@ -252,19 +259,20 @@ macro_rules! write_offsets {
 }
 pub(crate) use write_offsets;
 
-/// Writes the group's row if the fence allows it, and then its offsets. Returns no row if the fence is too low.
-///
-/// Parameters: 1 tenant, 2 group, 3 fence, 4-7 presence, 8-14 offsets, 15 snapshot, 16 the group's type.
-pub(crate) const WRITE: Sql = Sql {
-    text: concat!(
-        "WITH owned AS (
+/// Writes the group's row if a condition holds and the fence allows it. Then `owned` has a row.
+macro_rules! write_presence {
+    ($condition:expr) => {
+        concat!(
+            "owned AS (
             INSERT INTO queen.kafka_group AS k
                 (tenant, name, fence, state, members, generation, protocol_type, written_us, snapshot_us, snapshot,
                 consumer_generation)
             SELECT $1, $2, coalesce($3, 0), $4, $5, $6, $7, now.us, now.us, nullif($15, ''), $16
             FROM (SELECT ",
-        now_us!(),
-        " AS us OFFSET 0) now
+            now_us!(),
+            " AS us OFFSET 0) now WHERE ",
+            $condition,
+            "
             ON CONFLICT (tenant, name) DO UPDATE SET fence = coalesce($3, k.fence), state = $4, members = $5,
                 generation = greatest(k.generation, $6), protocol_type = coalesce(nullif($7, ''), k.protocol_type),
                 consumer_generation = CASE WHEN $7 = '' THEN k.consumer_generation ELSE $16 END,
@@ -272,10 +280,41 @@ pub(crate) const WRITE: Sql = Sql {
                 snapshot = CASE WHEN $15 IS NULL THEN k.snapshot ELSE excluded.snapshot END
             WHERE $3 IS NULL OR k.fence <= $3
             RETURNING k.written_us
-        ), ",
-        write_offsets!()
-    ),
+        ), "
+        )
+    };
+}
+
+/// Writes the group's row if the fence allows it, and then its offsets. Returns no row if the fence is too low.
+///
+/// Parameters: 1 tenant, 2 group, 3 fence, 4-7 presence, 8-14 offsets, 15 snapshot, 16 the group's type.
+pub(crate) const WRITE: Sql = Sql {
+    text: concat!("WITH ", write_presence!("true"), write_offsets!()),
     types: types![group, TEXT, INT4, INT4, TEXT, offset_changes, BYTEA, INT4],
+};
+
+/// The same for a write that only moves cursors. It finds out itself which of them differ, and keeps the ranges. It also
+/// writes nothing and returns no row if none differs, or if the group has staged offsets.
+const MOVE_CURSORS: Sql = Sql {
+    text: concat!(
+        "WITH differing AS MATERIALIZED (
+            SELECT w.*, p.queue_id FROM unnest($9, $10, $11) AS w(id, next, note) CROSS JOIN LATERAL ",
+        partition_by_id!("w.id"),
+        " p CROSS JOIN LATERAL ",
+        queue_by_id!("p.queue_id"),
+        " q WHERE (SELECT c.next = w.next AND c.note = w.note FROM queen.cursor c WHERE ",
+        newest_cursor!("w.id", "$2"),
+        ") IS NOT TRUE
+        ), kept AS MATERIALIZED (
+            SELECT d.queue_id, coalesce(g.kafka_ranges, '') FROM (SELECT DISTINCT queue_id FROM differing) d
+            LEFT JOIN LATERAL ",
+        group_by_name!("d.queue_id", "$2"),
+        " g ON true
+        ), ",
+        write_presence!(concat!("EXISTS (SELECT FROM differing) AND NOT ", has_staged!("$1", "$2"))),
+        write_offsets!("differing", "differing", "kept")
+    ),
+    types: WRITE.types,
 };
 
 /// What is stored of a group in some queues.
@@ -428,21 +467,36 @@ impl Run<WriteCursors<'_>> for Session {
     /// Without staged offsets, reading and writing need not be atomic: only a group's coordinator writes its ranges,
     /// one write at a time.
     async fn run(&self, &WriteCursors { write }: &WriteCursors<'_>) -> Result<GroupOutcome, QueryError> {
-        let stored = stored_offsets(self, write).await?;
+        // The reads are only needed if nothing moves. Sent along, they cost no round trip.
+        let read_fence = async { if write.renews_presence { Ok(0) } else { stored_fence(self, &write.group).await } };
+        let (stored, fence, moved) =
+            try_join3(stored_offsets(self, write), read_fence, move_cursors(self, write)).await?;
+        if let Some(changed) = moved {
+            return Ok(GroupOutcome::Written { lacks_snapshot: false, changed });
+        }
         let changes = write.changes(stored.queues);
         let changed = if stored.has_staged {
             staged_offsets::overtake(self, write).await?
         } else if write.renews_presence || !changes.queues.is_empty() {
             changed_groups(&self.query(&WRITE, &write_columns(write, &changes).after(&[])).await?)?
         } else {
-            let stored = stored_fence(self, &write.group).await?;
-            write.fence.is_none_or(|fence| fence >= stored).then(Vec::new)
+            write.fence.is_none_or(|own| own >= fence).then(Vec::new)
         };
         Ok(match changed {
             Some(changed) => GroupOutcome::Written { lacks_snapshot: false, changed },
             None => GroupOutcome::Fenced(stored_fence(self, &write.group).await?),
         })
     }
+}
+
+/// Stores a usual commit without reading first. `None` if nothing was written.
+async fn move_cursors(session: &Session, write: &GroupWrite) -> Result<Option<Vec<ChangedGroup>>, QueryError> {
+    let only_moves = write.offsets.iter().all(|offset| offset.partition.is_some() && offset.offset.is_some());
+    if !only_moves || !(1..=UNREAD_OFFSETS_MAX).contains(&write.offsets.len()) || write.snapshot.is_some() {
+        return Ok(None);
+    }
+    let changes = write.changes(write.scope().0.into_iter().map(QueueOffsets::none).collect());
+    changed_groups(&session.query(&MOVE_CURSORS, &write_columns(write, &changes).after(&[])).await?)
 }
 
 /// The parameters of [`WRITE`].

@@ -9,7 +9,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::future::try_join_all;
 use queen_contracts::queries::Run;
 use queen_ids::TenantId;
 use queen_model::{
@@ -17,7 +16,8 @@ use queen_model::{
     id::QueueId,
     kafka::{
         groups::{
-            CommittedOffset, GroupId, GroupOutcome, GroupWrite, OffsetChanges, OffsetWrite, PRESENCE_US, Presence,
+            CommittedOffset, GroupId, GroupOutcome, GroupWrite, OffsetChanges, OffsetRow, OffsetWrite, PRESENCE_US,
+            Presence, QueueOffsets, Ranges,
         },
         transactions::{Decision, Serial, TransactionalId, UnstableOffsets},
     },
@@ -36,7 +36,7 @@ use super::{
     kafka_groups,
     kafka_groups::write_offsets,
     lookup::{group_by_name, partitions_of, queue_by_id},
-    values::{Id, count, get, group_columns, id, now_us, text},
+    values::{Id, count, get, group_columns, id, newest_cursor, now_us, text},
 };
 use crate::{
     commits::columns::{Columns, types},
@@ -120,16 +120,26 @@ const OF_GROUP: Sql = Sql {
     types: &[Type::UUID, Type::TEXT],
 };
 
-/// The offsets of transactions, each with the numbers of those that were staged before it in its partition.
+/// The offsets of transactions, each with the numbers of those that were staged before it in its partition, and with
+/// the group's cursor there. The first one of a group in a queue also has the group's ranges, unless the queue is gone.
 const OF_TRANSACTIONS: Sql = Sql {
     text: concat!(
         "SELECT s.queue_id, s.partition_index, s.number, s.partition_id, s.next, s.leader_epoch, s.metadata, s.group_name,
             w.place - 1, ARRAY(SELECT o.number FROM ",
         staged_in_partition!("s.tenant", "s.group_name", "s"),
-        " o WHERE o.number < s.number)
+        " o WHERE o.number < s.number), c.next, coalesce(c.note, ''),
+            CASE WHEN s.number = min(s.number) OVER (PARTITION BY s.queue_id, s.group_name)
+            THEN (SELECT coalesce(g.kafka_ranges, '') FROM ",
+        queue_by_id!("s.queue_id"),
+        " q LEFT JOIN LATERAL ",
+        group_by_name!("q.id", "s.group_name"),
+        " g ON true) END
         FROM unnest($1, $2, $3) WITH ORDINALITY AS w(tenant, name, serial, place) CROSS JOIN LATERAL (
             SELECT * FROM queen.kafka_staged_offset WHERE tenant = w.tenant AND transactional_id BETWEEN w.name AND w.name
             ORDER BY transactional_id) s
+        LEFT JOIN LATERAL (SELECT c.* FROM queen.cursor c WHERE ",
+        newest_cursor!("s.partition_id", "s.group_name"),
+        ") c ON true
         WHERE s.serial = w.serial ORDER BY s.number"
     ),
     types: &[Type::UUID_ARRAY, Type::BYTEA_ARRAY, Type::INT8_ARRAY],
@@ -207,12 +217,11 @@ struct Settlement {
 }
 
 impl Settlement {
-    /// Reads the stored offsets. The staged ones must have been read before: if they are all still there in the end, nobody
-    /// has committed in their partitions meanwhile.
-    async fn plan(session: &Session, write: GroupWrite, staged: BTreeSet<StagedKey>) -> Result<Self, QueryError> {
-        let stored = kafka_groups::stored_offsets(session, &write).await?.queues;
+    /// The staged offsets must not have been read after the stored ones: if they are all still there in the end, nobody has
+    /// committed in their partitions meanwhile.
+    fn plan(write: GroupWrite, staged: BTreeSet<StagedKey>, stored: Vec<QueueOffsets>) -> Self {
         let ranges = stored.iter().map(|offsets| (offsets.queue, offsets.ranges.to_string())).collect();
-        Ok(Self { changes: write.changes(stored), write, staged, ranges })
+        Self { changes: write.changes(stored), write, staged, ranges }
     }
 
     /// The parameters of [`SETTLE`].
@@ -284,7 +293,8 @@ pub(crate) async fn overtake(session: &Session, write: &GroupWrite) -> Result<Op
     let partitions: BTreeSet<_> = write.offsets.iter().map(|offset| (offset.queue, offset.index)).collect();
     let mut staged = of_group(session, &write.group).await?;
     staged.retain(|&(queue, index, _)| partitions.contains(&(queue, index)));
-    let (settlement, nothing) = (Settlement::plan(session, write.clone(), staged).await?, OffsetChanges::default());
+    let stored = kafka_groups::stored_offsets(session, write).await?.queues;
+    let (settlement, nothing) = (Settlement::plan(write.clone(), staged, stored), OffsetChanges::default());
     // Writing the presence locks the group.
     let (presence, offsets) = (kafka_groups::write_columns(write, &nothing), settlement.columns());
     let rows =
@@ -335,24 +345,31 @@ async fn plan_ends(
     let mut columns = Columns::default();
     columns.add_transactional_ids(ends.iter().map(|(id, ..)| id));
     columns.add(ends, |(_, serial, _)| serial.cast_signed());
-    let mut groups: BTreeMap<_, (Vec<_>, BTreeSet<_>)> = BTreeMap::new();
+    let mut groups: BTreeMap<_, (Vec<_>, BTreeSet<_>, BTreeMap<_, _>)> = BTreeMap::new();
     for row in &session.query(&OF_TRANSACTIONS, &columns.after(&[])).await? {
         let ((id, _, decision), (queue, index, number)) = (&ends[count(row, 8)? as usize], staged_key(row)?);
-        let (offsets, staged) = groups.entry((id.tenant, text(row, 7)?)).or_default();
+        let (offsets, staged, stored) = groups.entry((id.tenant, text(row, 7)?)).or_default();
         staged.insert((queue, index, number));
+        if let Some(ranges) = get(row, 12)? {
+            stored.insert(queue, QueueOffsets { queue, ranges: Ranges::parse(ranges), cursors: Vec::new() });
+        }
+        let partition = get::<Option<Id>>(row, 3)?.map(|id| id.0);
+        if let (Some(stored), Some(partition), Some(next)) = (stored.get_mut(&queue), partition, get(row, 10)?) {
+            stored.cursors.push(OffsetRow { partition, next: i64::cast_unsigned(next), note: get(row, 11)? });
+        }
         if *decision == Decision::Commit {
             staged.extend(get::<Vec<i64>>(row, 9)?.into_iter().map(|earlier| (queue, index, earlier)));
             let metadata = String::from_utf8_lossy(get(row, 6)?).into_owned();
             let offset = Some(CommittedOffset { next: get(row, 4)?, leader_epoch: get(row, 5)?, metadata });
-            offsets.push(OffsetWrite { queue, index, partition: get::<Option<Id>>(row, 3)?.map(|id| id.0), offset });
+            offsets.push(OffsetWrite { queue, index, partition, offset });
         }
     }
-    let plans = groups.into_iter().map(|((tenant, name), (offsets, staged))| {
+    let plans = groups.into_iter().map(|((tenant, name), (offsets, staged, stored))| {
         let (group, presence) = (GroupId { tenant, name }, Presence::default());
         let write = GroupWrite { group, fence: None, presence, renews_presence: false, snapshot: None, offsets };
-        Settlement::plan(session, write, staged)
+        Settlement::plan(write, staged, stored.into_values().collect())
     });
-    try_join_all(plans).await
+    Ok(plans.collect())
 }
 
 /// The parameters of [`LOCK_CURSORS`].

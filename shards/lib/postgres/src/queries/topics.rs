@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use queen_contracts::queries::{
     Run,
-    reads::{FindSegmentAt, ListPartitionBytes, ListTopics},
+    reads::{FindSegmentAt, GetQueueRow, ListPartitionBytes, ListTopics},
 };
 use queen_model::{
     encryption::KeyRing,
@@ -13,9 +13,10 @@ use queen_model::{
         request::TopicRow,
         time::{TimeTarget, TimedSegment},
     },
+    row::QueueRow,
     stored::is_encrypted,
 };
-use queen_storage::tier::reader::Reader;
+use queen_storage::{facade::QueueById, tier::reader::Reader};
 use tokio_postgres::types::Type;
 
 use super::{
@@ -103,6 +104,12 @@ impl Run<ListTopics> for Db<'_> {
         }
         epochs::add_to(self.session, with_epochs).await?;
         Ok(topics)
+    }
+}
+
+impl Run<GetQueueRow> for Db<'_> {
+    async fn run(&self, &GetQueueRow { id }: &GetQueueRow) -> Result<Option<QueueRow>, QueryError> {
+        self.session.run(&QueueById { id }).await
     }
 }
 

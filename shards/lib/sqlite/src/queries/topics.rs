@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use queen_contracts::queries::{
     Run,
-    reads::{FindSegmentAt, ListPartitionBytes, ListTopics},
+    reads::{FindSegmentAt, GetQueueRow, ListPartitionBytes, ListTopics},
 };
 use queen_model::{
     id::PartitionId,
@@ -12,6 +12,7 @@ use queen_model::{
         request::TopicRow,
         time::{TimeTarget, TimedSegment},
     },
+    row::QueueRow,
     stored::Packer,
 };
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
@@ -44,6 +45,12 @@ impl Run<ListTopics> for FileReader<'_> {
             }
             Ok(topic)
         })
+    }
+}
+
+impl Run<GetQueueRow> for FileReader<'_> {
+    async fn run(&self, &GetQueueRow { id }: &GetQueueRow) -> Result<Option<QueueRow>> {
+        columns::queue_by_id(self.connection, id)
     }
 }
 

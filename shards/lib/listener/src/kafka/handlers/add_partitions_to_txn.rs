@@ -16,7 +16,7 @@ use queen_wire::kafka::{
     add_partitions_to_txn::{Request, RequestTopic, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, Host, pacing};
+use super::{Call, Host, for_each, pacing};
 
 /// The partitions of a request that exist, each with the name of its topic.
 #[derive(Default)]
@@ -37,12 +37,13 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
     let id = call.own_transactional_id(request.v3_and_below_transactional_id).await;
     call.prepare(request.v3_and_below_topics.iter().map(|topic| Resource::Topic(topic.name))).await;
     let (mut partitions, mut topics) = (Partitions::default(), Vec::new());
-    for RequestTopic { name, partitions: indexes } in request.v3_and_below_topics {
+    let copies = for_each(&request.v3_and_below_topics, async |topic| match &id {
+        Ok(_) => call.confirmed_topic(topic.name, topic.partitions.iter().copied()).await,
+        Err(code) => Err(*code),
+    })
+    .await;
+    for (RequestTopic { name, partitions: indexes }, copy) in request.v3_and_below_topics.into_iter().zip(copies) {
         pacing::next_part().await;
-        let copy = match &id {
-            Ok(_) => call.topic_in_transaction(name).await,
-            Err(code) => Err(*code),
-        };
         let results = indexes.into_iter().map(|partition_index| {
             let added = copy.clone().and_then(|copy| partitions.add(&copy.get(), partition_index));
             ResponsePartition { partition_index, partition_error_code: added.err().unwrap_or_default() }

@@ -409,6 +409,19 @@ impl<'c, H: Host> Call<'c, H> {
         if has_all { Ok(copy) } else { self.topic(topic, Freshness::Confirmed).await }
     }
 
+    /// A topic in whose partitions a transaction or a tool commits. A cached copy may be of one that another broker has
+    /// deleted and made anew, and the offsets would be lost. The row of a partition only goes with its topic.
+    async fn confirmed_topic(self, name: &str, indexes: impl Iterator<Item = i32>) -> Result<Rc<TopicCopy>, ErrorCode> {
+        let topic = TopicRef::Name(name.into());
+        let mut complete = self.kafka.topics.cached(&self.credential(), &topic);
+        for index in indexes {
+            complete = complete.filter(|copy| copy.get().head(index.cast_unsigned()).is_some());
+            pacing::next_part().await;
+        }
+        let freshness = if complete.is_some() { Freshness::Identity } else { Freshness::Confirmed };
+        self.topic(&topic, freshness).await.map_err(|error| error.code)
+    }
+
     /// Changes the options of a topic by the patch that `plan` makes for it. If another request changes them first, it
     /// plans again. The client's next request sees the change.
     async fn configure(

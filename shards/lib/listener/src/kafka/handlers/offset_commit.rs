@@ -13,7 +13,7 @@ use queen_wire::kafka::{
     offset_commit::{Request, RequestPartition, RequestTopic, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, Host, membership::member, pacing};
+use super::{Call, Host, for_each, membership::member, pacing};
 use crate::kafka::{
     groups::{GroupRequest, UNAVAILABLE, refusal_code},
     storage::Storage,
@@ -39,13 +39,13 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
     call.prepare(request.topics.iter().map(|topic| Resource::Topic(topic.name))).await;
     let generation = request.generation_id_or_member_epoch;
     let (mut commit, mut topics) = (Commit::default(), Vec::new());
-    for RequestTopic { name, partitions } in &request.topics {
+    let copies = for_each(&request.topics, async |topic| match allowed {
+        Ok(()) => find_topic(call, topic, generation).await,
+        Err(code) => Err(code),
+    })
+    .await;
+    for (RequestTopic { name, partitions }, copy) in request.topics.iter().zip(copies) {
         pacing::next_part().await;
-        let index_max = partitions.iter().map(|partition| partition.partition_index).max();
-        let copy = match allowed {
-            Ok(()) => find_topic(call, name, index_max, generation).await,
-            Err(code) => Err(code),
-        };
         let partitions = partitions.iter().map(|partition| {
             let added = copy.clone().and_then(|copy| commit.add(&copy.get(), partition));
             ResponsePartition {
@@ -69,16 +69,20 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
     Response { throttle_time_ms: 0, topics }
 }
 
-/// The topic of offsets up to this partition, which a client commits in this generation.
+/// The topic of offsets that a client commits in this generation.
 async fn find_topic(
     call: Call<'_, impl Host>,
-    name: &str,
-    index_max: Option<i32>,
+    topic: &RequestTopic<'_>,
     generation: i32,
 ) -> Result<Rc<TopicCopy>, ErrorCode> {
+    let indexes = topic.partitions.iter().map(|partition| partition.partition_index);
     // A member has read what it commits. A tool may have seen the topic only through another broker.
-    let freshness = if generation < 0 { Freshness::Confirmed } else { Freshness::Cached };
-    call.topic_with(&TopicRef::Name(name.into()), index_max, freshness).await.map_err(|error| error.code)
+    if generation < 0 {
+        return call.confirmed_topic(topic.name, indexes).await;
+    }
+    call.topic_with(&TopicRef::Name(topic.name.into()), indexes.max(), Freshness::Cached)
+        .await
+        .map_err(|error| error.code)
 }
 
 impl Commit {

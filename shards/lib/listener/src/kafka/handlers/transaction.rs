@@ -2,14 +2,13 @@
 //!
 //! The coordinator of an id holds no state, so it is no task either. Each request works on the id's row by itself.
 
-use std::{rc::Rc, time::Duration};
+use std::time::Duration;
 
 use queen_auth::Resource;
 use queen_contracts::Feature;
 use queen_kafka::{
     KafkaError,
     cluster::KafkaNode,
-    topic::TopicRef,
     transaction::{self, Accepted, Exchange, Next, TransactionCall, check_id},
 };
 use queen_model::kafka::transactions::TransactionalId;
@@ -20,7 +19,6 @@ use super::{Call, Host};
 use crate::kafka::{
     groups::UNAVAILABLE,
     storage::{Cause, Storage},
-    topics::{Freshness, TopicCopy},
 };
 
 /// How long a request may take before its client is told to try again. A transaction that is decided ends all the same.
@@ -78,17 +76,11 @@ impl<H: Host> Call<'_, H> {
         self.check_transaction_coordinator(name).map(|()| id)
     }
 
-    /// A topic that a transaction is to use. A cached copy may be of one that another broker has deleted and made anew, and
-    /// the transaction would then commit without its offsets.
-    pub(super) async fn topic_in_transaction(self, name: &str) -> Result<Rc<TopicCopy>, ErrorCode> {
-        self.topic(&TopicRef::Name(name.into()), Freshness::Confirmed).await.map_err(|error| error.code)
-    }
-
     /// Applies a producer's call to the row of its id.
     pub(super) async fn transact(self, id: TransactionalId, call: TransactionCall) -> Result<Accepted, ErrorCode> {
         let (credential, mut exchange) = (self.credential(), Exchange::new(id, call, rt::random::number()));
         let exchanged = rt::timeout(EXCHANGE_TIMEOUT, async {
-            let mut request = exchange.read();
+            let mut request = exchange.first_request();
             loop {
                 let answer = self.storage().transact(&credential, request).await;
                 match exchange.advance(answer.map_err(|refusal| self.refused(refusal).code)?) {

@@ -3,6 +3,7 @@
 //! Clients send it to the coordinator of the group, which checks the member and writes. The producer is checked here,
 //! because any broker can read the row of its id.
 
+use futures_util::future::join;
 use queen_auth::Resource;
 use queen_kafka::transaction::{Refusal, TransactionCall, producer_of};
 use queen_model::kafka::transactions::{Serial, TransactionalId};
@@ -11,20 +12,25 @@ use queen_wire::kafka::{
     txn_offset_commit::{Request, RequestTopic, Response, ResponsePartition, ResponseTopic},
 };
 
-use super::{Call, Host, membership::member, offset_commit::Commit, pacing, transaction::FORBIDDEN};
+use super::{Call, Host, for_each, membership::member, offset_commit::Commit, pacing, transaction::FORBIDDEN};
 use crate::kafka::groups::{GroupRequest, NOT_STAGED, Stage};
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
-    let transaction = find_transaction(call, &request).await;
+    let id = authorize(call, &request).await;
     call.prepare(request.topics.iter().map(|topic| Resource::Topic(topic.name))).await;
+    let copies = for_each(&request.topics, async |RequestTopic { name, partitions }| match &id {
+        Ok(_) => call.confirmed_topic(name, partitions.iter().map(|partition| partition.partition_index)).await,
+        &Err(code @ (FORBIDDEN | ErrorCode::GROUP_AUTHORIZATION_FAILED)) => Err(code),
+        Err(code) => Err(call.authorize(Resource::Topic(name)).await.map_or_else(|error| error.code, |()| *code)),
+    });
+    let (transaction, copies) = join(async { find_transaction(call, &request, id.clone()?).await }, copies).await;
     let (mut commit, mut topics) = (Commit::default(), Vec::new());
-    for RequestTopic { name, partitions } in &request.topics {
+    for (RequestTopic { name, partitions }, copy) in request.topics.iter().zip(copies) {
         pacing::next_part().await;
-        let copy = match &transaction {
-            Ok(_) => call.topic_in_transaction(name).await,
-            &Err(code @ (FORBIDDEN | ErrorCode::GROUP_AUTHORIZATION_FAILED)) => Err(code),
+        let copy = match (&transaction, copy) {
             // As in Kafka, a missing right is reported before the state of the transaction.
-            Err(code) => Err(call.authorize(Resource::Topic(name)).await.map_or_else(|error| error.code, |()| *code)),
+            (Ok(_), copy) | (_, copy @ Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED)) => copy,
+            (Err(code), _) => Err(*code),
         };
         let partitions = partitions.iter().map(|partition| {
             let offset = offset_commit::RequestPartition {
@@ -49,16 +55,20 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
     Response { throttle_time_ms: 0, topics }
 }
 
+/// The transactional id, if the client may use it and the group, and this broker coordinates the group.
+async fn authorize(call: Call<'_, impl Host>, request: &Request<'_>) -> Result<TransactionalId, ErrorCode> {
+    let id = call.transactional_id(request.transactional_id).await?;
+    call.own_group(request.group_id).await.map(|_| id)
+}
+
 /// The producer's open transaction, which has the group. In the newer protocol, this adds it.
 async fn find_transaction(
     call: Call<'_, impl Host>,
     request: &Request<'_>,
+    id: TransactionalId,
 ) -> Result<(TransactionalId, Serial), ErrorCode> {
-    let id = call.transactional_id(request.transactional_id).await?;
-    let (producer, group) =
-        (producer_of(request.producer_id, request.producer_epoch), call.own_group(request.group_id).await?);
-    let accepted =
-        call.transact(id.clone(), TransactionCall::commit_offsets(producer, group.name, call.version)).await?;
+    let (producer, group) = (producer_of(request.producer_id, request.producer_epoch), request.group_id.into());
+    let accepted = call.transact(id.clone(), TransactionCall::commit_offsets(producer, group, call.version)).await?;
     Ok((id, accepted.serial))
 }
 

@@ -570,7 +570,9 @@ impl Storage for Memory {
     ) -> Result<TransactionAnswer, Refusal> {
         let mut state = self.begin("transact", credential)?;
         Ok(match request {
-            TransactionRequest::Read(id) => TransactionAnswer::Row(state.transactions.get(&id).cloned()),
+            TransactionRequest::Read(id) | TransactionRequest::Peek(id) => {
+                TransactionAnswer::Row(state.transactions.get(&id).cloned())
+            }
             TransactionRequest::Write(write) => state.write_transaction(write),
             other => unreachable!("every decision is finished at once, so no exchange asks for {other:?}"),
         })

@@ -124,8 +124,12 @@ impl<T: Copy> Log<T> {
             }
         }
         if left.is_empty() {
+            if !is_fresh && states.contains(&BatchState::Queued) {
+                self.prefetch_row(&admissions.id, &request.parts);
+            }
             return;
         }
+        self.prefetch_for_first_batches(left.iter().map(|(index, _)| &request.parts[*index]));
         let id = &admissions.id.clone();
         let to_add = left
             .iter()

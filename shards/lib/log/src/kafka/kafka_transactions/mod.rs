@@ -4,6 +4,7 @@
 //! - [`rows`] caches the rows of transactional ids, and gathers their reads and writes into few jobs.
 //! - [`admission`] finds the transaction that a batch belongs to.
 //! - [`finisher`] stores the markers and offsets of decided transactions.
+//! - [`prefetch`] reads what other brokers have written while an earlier step is still in flight.
 //! - [`expiry_scan`] knows which transactions are unfinished, and finds those that need a broker's help.
 //!
 //! Whatever an operation needs of an id, it waits for [`Wait::TransactionalId`], and looks at the row again afterwards.
@@ -12,6 +13,7 @@
 mod admission;
 mod expiry_scan;
 mod finisher;
+mod prefetch;
 mod rows;
 
 use std::sync::Arc;
@@ -156,6 +158,7 @@ impl<T: Copy> Log<T> {
     pub(crate) fn step_kafka_transaction(&mut self, key: OpKey, task: &Task) -> StepResult {
         let answered = match task {
             Task::Request(TransactionRequest::Read(id)) => self.read_row(key, id),
+            Task::Request(TransactionRequest::Peek(id)) => self.peek_row(key, id),
             Task::Request(TransactionRequest::Finish(id)) => self.read_finished_row(key, id),
             Task::Request(TransactionRequest::Write(write)) => self.write_for_client(key, write),
             Task::Request(TransactionRequest::List(tenant, after)) => {
@@ -174,6 +177,13 @@ impl<T: Copy> Log<T> {
     fn read_row(&mut self, key: OpKey, id: &TransactionalId) -> Option<TransactionAnswer> {
         let is_known = !self.await_row(key, id, Access::Read);
         is_known.then(|| TransactionAnswer::Row(self.kafka_transactions.rows.get(id).cloned()))
+    }
+
+    fn peek_row(&mut self, key: OpKey, id: &TransactionalId) -> Option<TransactionAnswer> {
+        match self.kafka_transactions.rows.probably_current(id) {
+            Some(row) if !self.is_row_fresh(key, id) => Some(TransactionAnswer::Cached(row.clone())),
+            _ => self.read_row(key, id),
+        }
     }
 
     fn read_finished_row(&mut self, key: OpKey, id: &TransactionalId) -> Option<TransactionAnswer> {
@@ -195,6 +205,7 @@ impl<T: Copy> Log<T> {
             return Some(TransactionAnswer::TooManyOpen);
         }
         self.write_row(id, row.clone(), Some(key));
+        self.prefetch_for_markers(row);
         self.ops.wait(key, Wait::TransactionalId(id.clone()));
         None
     }

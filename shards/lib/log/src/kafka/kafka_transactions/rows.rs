@@ -50,6 +50,8 @@ struct Entry {
     job: Option<RowJob>,
     /// The last transaction in which another broker may have written the row.
     shared_serial: Serial,
+    /// The last one in which the cached row has proved to be stale.
+    stale_serial: Option<Serial>,
 }
 
 /// What the store has said of a row.
@@ -92,6 +94,27 @@ impl Rows {
     /// A row, if it is cached and exists.
     pub(super) fn get(&self, id: &TransactionalId) -> Option<&TransactionRow> {
         self.entries.get(id)?.row()
+    }
+
+    /// A [free](Self::is_free) row, unless another broker has written it in this transaction or the one before. A read
+    /// then costs less than a write that is skipped.
+    pub(super) fn probably_current(&self, id: &TransactionalId) -> Option<&TransactionRow> {
+        let entry = self.entries.get(id).filter(|entry| entry.job.is_none())?;
+        entry.row().filter(|row| entry.stale_serial.is_none_or(|serial| serial + 1 < row.serial))
+    }
+
+    /// Whether another broker may have written the cached transaction.
+    pub(super) fn is_shared(&self, id: &TransactionalId) -> bool {
+        self.entries.get(id).is_some_and(|entry| entry.row().is_some_and(|row| row.serial == entry.shared_serial))
+    }
+
+    /// Has a row read, unless it is being read or written.
+    pub(super) fn start_read(&mut self, id: &TransactionalId) {
+        let entry = self.entries.entry(id.clone()).or_default();
+        if entry.job.is_none() {
+            entry.job = Some(RowJob::Read);
+            self.reads.waiting.push(id.clone());
+        }
     }
 
     /// Whether the cached row has a finished transaction.
@@ -156,15 +179,10 @@ impl<T: Copy> Log<T> {
     pub(super) fn await_row(&mut self, key: OpKey, id: &TransactionalId, access: Access) -> bool {
         let is_fresh = self.is_row_fresh(key, id);
         let rows = &mut self.kafka_transactions.rows;
-        let entry = rows.entries.entry(id.clone()).or_default();
-        match entry.job {
+        match rows.entries.get(id).and_then(|entry| entry.job) {
             None if is_fresh => return false,
             Some(RowJob::Read) if is_fresh && access == Access::Read => return false,
-            Some(_) => {}
-            None => {
-                entry.job = Some(RowJob::Read);
-                rows.reads.waiting.push(id.clone());
-            }
+            _ => rows.start_read(id),
         }
         self.ops.wait(key, Wait::TransactionalId(id.clone()));
         true
@@ -196,7 +214,8 @@ impl<T: Copy> Log<T> {
             Some(known) if version(known.row.as_ref()) == version(row.as_ref()) => {
                 self.put_row(id, known.row, known.is_unsaved);
             }
-            _ => {
+            known => {
+                entry.stale_serial = known.and(row.as_ref()).map(|row| row.serial).or(entry.stale_serial);
                 entry.shared_serial = row.as_ref().filter(|_| is_shared).map_or(0, |row| row.serial);
                 self.put_row(id, row, false);
             }
@@ -208,6 +227,9 @@ impl<T: Copy> Log<T> {
         let RowWrite { id, row, .. } = write;
         let (entry, writer) = self.kafka_transactions.rows.end_job(&id);
         entry.known = None;
+        if !is_stored {
+            entry.stale_serial = Some(row.serial);
+        }
         let decision = if let TransactionState::Ending(decision) = row.state { Some(decision) } else { None };
         if let Some(writer) = writer {
             match self.ops.task(writer) {

@@ -10,7 +10,7 @@ use queen_model::{
     kafka::{
         groups::{GroupId, GroupJob, GroupOutcome, OffsetWrite},
         request::{BatchOffsets, PartitionError, ProducePart, ProduceRequest},
-        transactions::{ProduceTransaction, StagedOffsets, TransactionAnswer, TransactionalId},
+        transactions::{ProduceTransaction, StagedOffsets, TransactionAnswer, TransactionRequest, TransactionalId},
     },
     request::{Answer, Request},
 };
@@ -61,6 +61,8 @@ struct Handler {
     id: TransactionalId,
     broker: usize,
     task: Task,
+    /// Whether it has acted on an answer of the log.
+    has_begun: bool,
 }
 
 enum Task {
@@ -82,7 +84,7 @@ impl Listener {
             let mut calls = self.0.values().filter(|other| matches!(other.task, Task::Coordinate(..)));
             scene.events.note_if(calls.any(is_rival), Event::TwoCoordinators);
             let exchange = Box::new(Exchange::new(id.clone(), call, entropy));
-            (Request::KafkaTransaction(Box::new(exchange.read())), Task::Coordinate(exchange, offset))
+            (Request::KafkaTransaction(Box::new(exchange.first_request())), Task::Coordinate(exchange, offset))
         };
         let (request, task) = match message {
             Message::Call(call) => coordinate(call, None),
@@ -99,13 +101,13 @@ impl Listener {
             }
         };
         let first = scene.cluster.submit(broker, request);
-        self.0.insert(first, Handler { first, id: id.clone(), broker, task });
+        self.0.insert(first, Handler { first, id: id.clone(), broker, task, has_begun: false });
         first
     }
 
     /// Drops a call that has not read its row yet.
     pub fn drop_if_unread(&mut self, first: Token) {
-        self.0.remove(&first);
+        self.0.retain(|_, handler| handler.first != first || handler.has_begun);
     }
 
     pub fn crash(&mut self, broker: usize) {
@@ -119,7 +121,9 @@ impl Listener {
         let request = match (&mut handler.task, answer) {
             (Task::Coordinate(exchange, offset), Answer::KafkaTransaction(answer)) => {
                 scene.events.note_if(*answer == TransactionAnswer::Conflict, Event::RowConflict);
-                match exchange.advance(*answer) {
+                let next = exchange.advance(*answer);
+                handler.has_begun |= !matches!(next, Next::Ask(TransactionRequest::Read(_)));
+                match next {
                     Next::Ask(request) => Request::KafkaTransaction(Box::new(request)),
                     Next::Done(Err(refusal)) => return done(Reply::Refused(refusal)),
                     Next::Done(Ok(accepted)) => {
