@@ -205,12 +205,15 @@ class Producer:
         ok(retried(lambda: self.stage(group, offset, **options)))
 
     def finish(self, commits: bool = True) -> None:
-        answer = ok(retried(lambda: self.end(commits)))
-        if self.versions["EndTxn"] >= V2["EndTxn"]:
-            self.id, self.epoch = answer.producer_id, answer.producer_epoch
-        self._added.clear()
+        self.go_on(ok(retried(lambda: self.end(commits))))
         # Apache Kafka answers before it writes the markers.
         self.wait_for("CompleteCommit" if commits else "CompleteAbort")
+
+    def go_on(self, ended: Any) -> None:
+        """Takes the answer to EndTxn."""
+        if self.versions["EndTxn"] >= V2["EndTxn"]:
+            self.id, self.epoch = ended.producer_id, ended.producer_epoch
+        self._added.clear()
 
     def wait_for(self, state: str) -> None:
         eventually(f"the state {state}", lambda: self.describe().transaction_state == state)

@@ -9,6 +9,8 @@ use queen_runtime::Notify;
 #[derive(Default)]
 pub(crate) struct Changes {
     changed: Notify,
+    /// For the task that keeps the node in the registry of Kafka's brokers.
+    new_members: Notify,
     /// How many events called for a check of all partitions.
     count: Cell<u64>,
     have_members_changed: Cell<bool>,
@@ -19,7 +21,13 @@ impl Changes {
     /// The members of the cluster have changed.
     pub(crate) fn members_changed(&self) {
         self.have_members_changed.set(true);
+        self.new_members.notify();
         self.check_again();
+    }
+
+    /// Waits for that.
+    pub(crate) async fn until_members_change(&self) {
+        self.new_members.wait().await;
     }
 
     /// Messages are available again. Their partition may have moved to another node in the meantime.

@@ -100,6 +100,12 @@ impl Cluster {
         self
     }
 
+    /// The same without these brokers, which must not be all.
+    pub(crate) fn without(mut self, ids: &[i32]) -> Self {
+        self.nodes.retain(|node| !ids.contains(&node.id));
+        self
+    }
+
     /// The brokers.
     #[must_use]
     pub fn nodes(&self) -> &[KafkaNode] {

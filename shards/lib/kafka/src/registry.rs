@@ -3,8 +3,11 @@
 //! A broker coordinates groups only while it holds a lease. It counts the lease from the moment at which it sent the
 //! heartbeat, and the others from the later one at which the row was written. So it gives its groups up before anybody
 //! takes them over. A write that is on its way by then is stopped by the fence.
+//!
+//! Leaders need no lease. They leave a broker as soon as the mesh has lost it and its heartbeat is overdue. Either alone
+//! may be a fault of the network.
 
-use std::{fmt, ops::Range};
+use std::{borrow::Cow, fmt, ops::Range};
 
 use queen_model::kafka::groups::NodeRow;
 use queen_wire::kafka::ErrorCode;
@@ -15,6 +18,11 @@ use crate::cluster::{Address, Cluster, KafkaNode};
 /// these rewrite all of a row that they take over, so no other column could tell.
 const EVEN_LEADERS_MARK: i64 = 0x51_4b_45;
 const RANDOM_BITS: u32 = 40;
+
+/// The incarnation in the registry of a process with this epoch.
+fn incarnation_of(epoch: u64) -> i64 {
+    (EVEN_LEADERS_MARK << RANDOM_BITS) | (epoch.cast_signed() & ((1 << RANDOM_BITS) - 1))
+}
 
 /// The intervals of a cluster.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +44,8 @@ pub struct View {
     pub fence: Option<i64>,
     /// The brokers that have left, each with the time at which this one noticed.
     departed: Vec<(KafkaNode, u64)>,
+    /// The ids of the brokers that still have their leases, but seem to be dead.
+    pub suspects: Vec<i32>,
 }
 
 impl View {
@@ -47,6 +57,16 @@ impl View {
             lease_ms: 0..if is_clustered { 0 } else { u64::MAX },
             fence: None,
             departed: Vec::new(),
+            suspects: Vec::new(),
+        }
+    }
+
+    /// The brokers that clients are told of, and that lead partitions.
+    #[must_use]
+    pub fn advertised(&self) -> Cow<'_, Cluster> {
+        match &self.suspects[..] {
+            [] => Cow::Borrowed(&self.cluster),
+            suspects => Cow::Owned(self.cluster.clone().without(suspects)),
         }
     }
 
@@ -109,19 +129,37 @@ pub struct Membership {
     view: Option<View>,
     /// The fences that the other row with its id has shown, each with the time at which it first did.
     duplicate_fences: Vec<(i64, u64)>,
+    /// The incarnations that the mesh hears, and those with a row that it no longer does.
+    heard: Vec<i64>,
+    lost: Vec<i64>,
 }
 
 impl Membership {
     /// One heartbeat of a crashed broker may still arrive. With more, it is alive.
     const DUPLICATE_FENCES_MAX: usize = 2;
 
-    /// A broker that has not sent a heartbeat yet. `entropy` is a random number.
+    /// A broker that has not sent a heartbeat yet. `epoch` is that of its process in the mesh, or a random number.
     #[must_use]
-    pub fn new(own: KafkaNode, entropy: i64, timing: Timing) -> Self {
-        let incarnation = (EVEN_LEADERS_MARK << RANDOM_BITS) | (entropy & ((1 << RANDOM_BITS) - 1));
+    pub fn new(own: KafkaNode, epoch: u64, timing: Timing) -> Self {
+        let incarnation = incarnation_of(epoch);
         let KafkaNode { id, address: Address { host, port }, .. } = own;
         let row = NodeRow { id, host, port, incarnation, fence: 0, lease_us: timing.ttl_ms.cast_signed() * 1000 };
-        Self { row, timing, view: None, duplicate_fences: Vec::new() }
+        Self { row, timing, view: None, duplicate_fences: Vec::new(), heard: Vec::new(), lost: Vec::new() }
+    }
+
+    /// Takes the epochs of the other brokers that the mesh hears now.
+    pub fn note_peers(&mut self, epochs: &[u64]) {
+        self.lost.append(&mut self.heard);
+        self.heard.extend(epochs.iter().copied().map(incarnation_of));
+        self.lost.retain(|incarnation| !self.heard.contains(incarnation));
+    }
+
+    /// In how long the heartbeat of a broker that the mesh has lost is overdue. A fence is the time of its heartbeat in
+    /// microseconds, or rises more slowly after the clock was set back.
+    fn overdue_in_ms(&self, row: &NodeRow) -> Option<u64> {
+        let age_ms = self.row.fence.saturating_sub(row.fence).max(0).cast_unsigned() / 1000;
+        let is_lost = row.id != self.row.id && self.lost.contains(&row.incarnation);
+        is_lost.then(|| (self.timing.heartbeat_ms * 3 / 2).saturating_sub(age_ms))
     }
 
     /// Takes the live rows, with which a heartbeat that was sent at `sent_ms` is answered.
@@ -158,13 +196,20 @@ impl Membership {
             departed.extend(before.cluster.nodes().iter().map(|node| (node.clone(), now_ms)).chain(before.departed));
         }
         departed.retain(|(node, _)| rows.iter().all(|row| row.id != node.id));
-        RegistryStatus::Member(self.view.insert(View { cluster, lease_ms, fence: Some(own.fence), departed }).clone())
+        self.lost.retain(|incarnation| rows.iter().any(|row| row.incarnation == *incarnation));
+        let suspects = rows.iter().filter(|row| self.overdue_in_ms(row) == Some(0)).map(|row| row.id).collect();
+        let view = View { cluster, lease_ms, fence: Some(own.fence), departed, suspects };
+        RegistryStatus::Member(self.view.insert(view).clone())
     }
 
-    /// How long to wait after this answer. The next heartbeat comes early if a row is about to expire.
+    /// How long to wait after this answer. The next heartbeat comes early if a row is about to expire or be overdue.
     #[must_use]
     pub fn pause_ms(&self, rows: &[NodeRow]) -> u64 {
-        rows.iter().map(|row| row.lease_us.unsigned_abs() / 1000 + 1).fold(self.timing.heartbeat_ms, u64::min)
+        let overdue_ms = rows.iter().filter_map(|row| self.overdue_in_ms(row)).filter(|&in_ms| in_ms > 0);
+        rows.iter()
+            .map(|row| row.lease_us.unsigned_abs() / 1000 + 1)
+            .chain(overdue_ms)
+            .fold(self.timing.heartbeat_ms, u64::min)
     }
 }
 
@@ -201,6 +246,24 @@ mod tests {
             !view.has_kept_coordinator("orders-consumer", 500) && view.has_kept_coordinator("orders-consumer", 2000)
         );
         assert!((0..20).any(|group| view.has_kept_coordinator(&group.to_string(), 500)), "other groups have stayed");
+    }
+
+    #[test]
+    fn leaders_leave_a_broker_only_if_the_mesh_has_lost_it_and_its_heartbeat_is_overdue() {
+        let mut membership = membership();
+        let mut advertised = |peers: &[u64], age_ms: i64| {
+            let own = NodeRow { fence: age_ms * 1000, ..membership.row.clone() };
+            let rows = [NodeRow { id: 2, incarnation: incarnation_of(8), fence: 0, ..own.clone() }, own];
+            membership.note_peers(peers);
+            let RegistryStatus::Member(view) = membership.answered(&rows, 0, 0) else { panic!("not a member") };
+            assert_eq!(view.coordinator("orders-consumer", 0).unwrap().id, 2);
+            (view.advertised().nodes().len(), membership.pause_ms(&rows))
+        };
+        assert_eq!(advertised(&[], 2000), (2, 1000), "there is no mesh");
+        assert_eq!(advertised(&[8], 2000), (2, 1000), "the mesh hears it");
+        assert_eq!(advertised(&[], 900), (2, 600), "only the mesh is cut");
+        assert_eq!(advertised(&[], 1500), (1, 1000));
+        assert_eq!(advertised(&[8], 2000), (2, 1000), "it is back");
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Runs the Kafka listener on a data shard: lends it the shard's clock, budgets and lanes, and in [`storage`] the store
 //! role.
 
+mod others;
 mod storage;
 mod tokens;
 
@@ -116,6 +117,22 @@ impl Host for ShardHost {
 
     fn refuses_clients(&self) -> bool {
         self.shard.node.refuses_clients()
+    }
+
+    fn epoch(&self) -> Option<u64> {
+        Some(self.shard.node.boot_epoch)
+    }
+
+    fn peer_epochs(&self) -> Vec<u64> {
+        others::heard(&self.shard).iter().map(|member| member.epoch).collect()
+    }
+
+    async fn until_peers_change(&self) {
+        self.shard.changes.until_members_change().await;
+    }
+
+    async fn is_cut_off(&self) -> bool {
+        !self.shard.node.is_store_connected() && others::any_has_store(&self.shard).await
     }
 
     fn is_one_of_many(&self, _: TenantId) -> bool {

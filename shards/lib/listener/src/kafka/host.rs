@@ -54,6 +54,26 @@ pub trait Host: 'static {
         false
     }
 
+    /// The number by which the mesh knows this start of the node, if there can be a mesh.
+    fn epoch(&self) -> Option<u64> {
+        None
+    }
+
+    /// Those of the other nodes that the mesh hears.
+    fn peer_epochs(&self) -> Vec<u64> {
+        Vec::new()
+    }
+
+    /// Returns when those may have changed. Only one task of a shard waits for that.
+    async fn until_peers_change(&self) {
+        std::future::pending().await
+    }
+
+    /// Whether this node has lost its storage, and another node still has it.
+    async fn is_cut_off(&self) -> bool {
+        false
+    }
+
     /// Whether a tenant shares the node with others, and so only gets a part of its limits.
     fn is_one_of_many(&self, tenant: TenantId) -> bool;
 

@@ -13,6 +13,7 @@ mod authority;
 mod client;
 mod config;
 mod connection;
+mod cut_off;
 mod delays;
 mod deliveries;
 mod departure;
@@ -81,6 +82,7 @@ pub struct KafkaPort<H> {
     kafka: Rc<Kafka<H>>,
     ports: Vec<OpenPort>,
     registration: Option<Task<()>>,
+    _cut_off: Option<Task<()>>,
     _expiry: Option<Task<()>>,
     _preload: Option<Task<()>>,
 }
@@ -131,6 +133,7 @@ impl<H: Host> Kafka<H> {
             kafka: Rc::clone(self),
             ports,
             registration: timing.map(|timing| rt::spawn_local(Rc::clone(self).stay_registered(timing))),
+            _cut_off: timing.map(|_| rt::spawn_local(Rc::clone(self).watch_for_cut_off())),
             _expiry: is_first.then(|| rt::spawn_local(Rc::clone(self).expire_groups())),
             _preload: is_first.then(|| rt::spawn_local(Rc::clone(self).preload_groups())),
         })

@@ -35,7 +35,8 @@ struct Contact {
 impl<H: Host> Kafka<H> {
     /// Keeps this broker in the registry until the port is closed, and then removes it.
     pub(super) async fn stay_registered(self: Rc<Self>, timing: Timing) {
-        let mut membership = Membership::new(self.config.node.clone(), rt::random::number().cast_signed(), timing);
+        let epoch = self.host.epoch().unwrap_or_else(rt::random::number);
+        let mut membership = Membership::new(self.config.node.clone(), epoch, timing);
         let row = membership.row.clone();
         let contact = RefCell::new(Contact { excused_until_ms: self.excuse_ends_ms(timing), refusal: None });
         let mut extra = ExtraAddresses::new(&self.config, &row);
@@ -108,6 +109,7 @@ impl<H: Host> Kafka<H> {
             let renewed = self.storage().renew_node(&self.config.cluster_id, membership.row.clone()).await;
             contact.borrow_mut().refusal = renewed.as_ref().err().cloned();
             let rows = renewed.unwrap_or_default();
+            membership.note_peers(&self.host.peer_epochs());
             match membership.answered(&rows, sent_ms, self.host.now_ms()) {
                 RegistryStatus::Member(mut view) => {
                     view.cluster = extra.add_to(view.cluster);
@@ -130,7 +132,7 @@ impl<H: Host> Kafka<H> {
                     return;
                 }
             }
-            rt::sleep(Duration::from_millis(membership.pause_ms(&rows))).await;
+            rt::timeout(Duration::from_millis(membership.pause_ms(&rows)), self.host.until_peers_change()).await;
         }
     }
 
@@ -146,6 +148,9 @@ impl<H: Host> Kafka<H> {
                 );
             }
             self.warn_of_missing_listeners(&view);
+        }
+        for id in view.suspects.iter().filter(|id| !self.view().suspects.contains(id)) {
+            tracing::warn!(target: LOG_TARGET, "Kafka node {id} is silent; its partitions get other leaders");
         }
         self.shared().view.store(Arc::new(view));
     }

@@ -29,6 +29,8 @@ pub struct KafkaShared {
     pub(super) view: ArcSwap<View>,
     /// The highest fence that has stopped a write. The next heartbeat gets a higher one, whatever the clock says.
     pub(super) fence_seen: AtomicI64,
+    /// Whether connections are closed, so that their clients go to brokers that have the database.
+    pub(super) sends_clients_away: AtomicBool,
     /// Whether the log has the hint about the default number of partitions.
     pub(super) has_hinted_at_width: AtomicBool,
     /// Another live broker with this one's node id. The node stops if there is one.
@@ -50,6 +52,7 @@ impl KafkaShared {
             serving_turns: Turns::default(),
             view: ArcSwap::from_pointee(View::new(config.node.clone(), config.cluster.is_some())),
             fence_seen: AtomicI64::new(0),
+            sends_clients_away: AtomicBool::new(false),
             has_hinted_at_width: AtomicBool::new(false),
             duplicate: OnceLock::new(),
             departure: Departure::default(),

@@ -1,4 +1,4 @@
-//! Dials an HTTP port and upgrades the connection to another protocol.
+//! Dials an HTTP port and upgrades the connection to another protocol, or probes a route.
 
 use std::{future::poll_fn, io, sync::Arc};
 
@@ -57,6 +57,26 @@ impl Address {
         lines: &str,
         check: impl FnOnce(&[u8]) -> io::Result<()>,
     ) -> io::Result<(Stream, Vec<u8>)> {
+        let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
+        let lines = format!("Host: {host}:{}\r\nConnection: Upgrade\r\n{lines}", self.port);
+        let mut stream = self.get(tls, path, &lines).await?;
+        let (head, early) = read_head(&mut stream).await?;
+        if !head.starts_with(b"HTTP/1.1 101 ") {
+            let line = String::from_utf8_lossy(head.split(|&byte| byte == b'\r').next().unwrap_or_default());
+            return Err(io::Error::other(format!("the peer rejected the upgrade with {line:?}")));
+        }
+        check(&head)?;
+        Ok((stream, early))
+    }
+
+    /// Whether a broker responds to `path` with 200. Its `QUEEN_ALLOWED_HOSTS` need not have the name that peers use.
+    pub async fn probe(&self, tls: Option<&Arc<ClientConfig>>, path: &str) -> io::Result<bool> {
+        let mut stream = self.get(tls, path, "Host: localhost\r\nConnection: close\r\n").await?;
+        Ok(read_head(&mut stream).await?.0.starts_with(b"HTTP/1.1 200 "))
+    }
+
+    /// Connects, and sends a request with these lines in its head.
+    async fn get(&self, tls: Option<&Arc<ClientConfig>>, path: &str, lines: &str) -> io::Result<Stream> {
         let tcp = self.connect().await?;
         let mut stream = match (self.is_tls, tls) {
             (false, _) => Stream::Plain(tcp),
@@ -68,13 +88,9 @@ impl Address {
                 Stream::tls_client(tcp, session)
             }
         };
-        let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
-        let request =
-            format!("GET {path} HTTP/1.1\r\nHost: {host}:{}\r\nConnection: Upgrade\r\n{lines}\r\n", self.port);
+        let request = format!("GET {path} HTTP/1.1\r\n{lines}\r\n");
         write_all(&mut stream, request.as_bytes()).await?;
-        let (head, early) = read_head(&mut stream).await?;
-        check(&head)?;
-        Ok((stream, early))
+        Ok(stream)
     }
 
     /// Connects without sending anything.
@@ -91,19 +107,14 @@ async fn write_all(stream: &mut Stream, bytes: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads the response head, whose status has to be 101. Returns it, and the bytes after it.
+/// Reads the response head. Returns it, and the bytes after it.
 async fn read_head(stream: &mut Stream) -> io::Result<(Vec<u8>, Vec<u8>)> {
     const END: &[u8] = b"\r\n\r\n";
     let mut head = Vec::new();
     loop {
         if let Some(at) = head.windows(END.len()).position(|window| window == END) {
-            if head.starts_with(b"HTTP/1.1 101 ") {
-                let early = head.split_off(at + END.len());
-                return Ok((head, early));
-            }
-            let line = head.split(|&byte| byte == b'\r').next().unwrap_or_default();
-            let line = String::from_utf8_lossy(line);
-            return Err(io::Error::other(format!("the peer rejected the upgrade with {line:?}")));
+            let early = head.split_off(at + END.len());
+            return Ok((head, early));
         }
         if head.len() > HEAD_BYTES_MAX {
             return Err(io::Error::other(format!("the response head is larger than {HEAD_BYTES_MAX} bytes")));

@@ -421,7 +421,10 @@ impl Subject<'_> {
             let (group, presence) = (group.clone(), Presence::default());
             let write =
                 GroupWrite { group, fence: Some(1), presence, renews_presence: true, snapshot: Some(vec![1]), offsets };
-            run(self.width, GroupJob::Write(write)).await;
+            run(self.width, GroupJob::Write(write.clone())).await;
+            // A few cursors alone have a statement of their own.
+            let offsets = vec![OffsetWrite { offset: Some(CommittedOffset::bare(2)), ..write.offsets[0].clone() }];
+            run(1, GroupJob::Write(GroupWrite { snapshot: None, offsets, ..write })).await;
         }
         run(self.width, GroupJob::Offsets(group.clone(), Some(vec![self.queue()]))).await;
         let after = Some(GroupId { tenant: TENANT, name: "other-99".into() });

@@ -159,6 +159,9 @@ impl<'c, H: Host> Connection<'c, H> {
         if host.refuses_clients() {
             return Poll::Ready(Err(io::Error::other("the store has users, and this broker lacks QUEEN_USERS")));
         }
+        if self.client.kafka.sends_clients_away() {
+            return Poll::Ready(Err(io::Error::other("only other brokers have the database")));
+        }
         if host.is_stopping() {
             let backlog_ms = if self.client.throttle.has_delayed_unacked() { BACKLOG_MS } else { 0 };
             if *self.last_read_ms.get_or_insert(now_ms + backlog_ms) <= now_ms {

@@ -22,7 +22,8 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request) -> Respon
         return Response { error_code, error_message, ..Response::default() };
     }
     let cluster_authorized_operations = call.cluster_operations(request.include_cluster_authorized_operations).await;
-    let cluster = &call.kafka.view().cluster;
+    let view = call.kafka.view();
+    let cluster = &*view.advertised();
     let brokers = cluster.nodes().iter().filter_map(|node| {
         let address = call.client.address_of(node)?;
         Some(Broker {

@@ -48,7 +48,8 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
     // One topic at a time is built before it is encoded.
     let _memory = call.reserve_bytes(bytes + widest * PARTITION_BYTES).await?;
     let cluster_authorized_operations = call.cluster_operations(request.include_cluster_authorized_operations).await;
-    let cluster = &call.kafka.view().cluster;
+    let view = call.kafka.view();
+    let cluster = &*view.advertised();
     let mut topics = MetadataTopics::with_capacity(call.version, bytes);
     for topic in found.iter() {
         match topic.map(|row| (row, width_of(row))) {
