@@ -54,6 +54,9 @@ impl UnconfirmedAnswers {
             port.answer(ticket, StoreAnswer::Log(Box::new(answer), room));
         } else if is_overtaken {
             fail(ticket, FAILED_OVER, port);
+        } else if let Answer::KafkaTransaction(_) = answer {
+            // The store has confirmed the row. If a failover loses markers, that row has them written again.
+            port.answer(ticket, StoreAnswer::Log(Box::new(answer), room));
         } else {
             self.held.push_back((ticket, answer, room, Instant::now()));
         }

@@ -202,6 +202,20 @@ fn transactions_that_begin_at_once_stay_within_the_limit_and_an_end_makes_room_a
 }
 
 #[test]
+fn a_write_does_not_replace_a_decision_that_was_finished_before_a_failover() {
+    let mut rig = Rig::new(Setup { brokers: 1, ..Setup::default() }, 1);
+    assert_eq!(rig.begin(0, 0), Ok(()));
+    rig.end(0, 0);
+    let mut row = rig.row(0).clone();
+    row.finish();
+    row.begin();
+    rig.cluster.brokers[0].log.store_was_replaced();
+    let write = RowWrite { id: id(0), expect: Some(row.version), row };
+    let token = rig.cluster.submit(0, Request::KafkaTransaction(Box::new(TransactionRequest::Write(write))));
+    assert!(matches!(rig.answer(token), Answer::KafkaTransaction(answer) if *answer == TransactionAnswer::Conflict));
+}
+
+#[test]
 fn records_whose_row_is_lost_are_aborted() {
     let mut rig = Rig::new(Setup::default(), 2);
     let before = rig.row(0).clone();

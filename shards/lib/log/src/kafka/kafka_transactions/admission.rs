@@ -129,7 +129,7 @@ impl<T: Copy> Log<T> {
             }
             return;
         }
-        self.prefetch_for_first_batches(left.iter().map(|(index, _)| &request.parts[*index]));
+        self.prefetch_for_first_batches(key, left.iter().map(|(index, _)| &request.parts[*index]));
         let id = &admissions.id.clone();
         let to_add = left
             .iter()

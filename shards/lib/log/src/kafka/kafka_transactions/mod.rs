@@ -198,14 +198,17 @@ impl<T: Copy> Log<T> {
         if !(rows.is_free(id) && is_expected(rows)) && self.await_row(key, id, Access::Write) {
             return None;
         }
-        if !is_expected(&self.kafka_transactions.rows) {
+        // If the client has seen this version as ended, the store may have lost markers since.
+        let rows = &self.kafka_transactions.rows;
+        let is_ending = rows.get(id).is_some_and(|stored| matches!(stored.state, TransactionState::Ending(_)));
+        if is_ending || !is_expected(rows) {
             return Some(TransactionAnswer::Conflict);
         }
         if self.exceeds_open_max(id, row) {
             return Some(TransactionAnswer::TooManyOpen);
         }
         self.write_row(id, row.clone(), Some(key));
-        self.prefetch_for_markers(row);
+        self.prefetch_for_markers(key, row);
         self.ops.wait(key, Wait::TransactionalId(id.clone()));
         None
     }
@@ -344,6 +347,10 @@ impl<T: Copy> Log<T> {
     /// Drops what is known of transactions, because the store may have lost writes.
     pub(crate) fn forget_transactions(&mut self) {
         self.kafka_transactions.rows.forget_all(self.jobs.last());
+        // Each may replace a decision whose markers are lost.
+        for write in std::mem::take(&mut self.kafka_transactions.rows.writes.waiting) {
+            self.row_failed(&write.id, &StoreFailure::Unavailable("the store may have lost writes".into()));
+        }
         self.kafka_transactions.expiry_scan.hurry();
     }
 }
