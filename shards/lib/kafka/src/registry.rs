@@ -61,9 +61,9 @@ impl View {
         }
     }
 
-    /// The brokers that clients are told of, and that lead partitions.
+    /// The brokers that lead partitions.
     #[must_use]
-    pub fn advertised(&self) -> Cow<'_, Cluster> {
+    pub fn leading(&self) -> Cow<'_, Cluster> {
         match &self.suspects[..] {
             [] => Cow::Borrowed(&self.cluster),
             suspects => Cow::Owned(self.cluster.clone().without(suspects)),
@@ -251,19 +251,19 @@ mod tests {
     #[test]
     fn leaders_leave_a_broker_only_if_the_mesh_has_lost_it_and_its_heartbeat_is_overdue() {
         let mut membership = membership();
-        let mut advertised = |peers: &[u64], age_ms: i64| {
+        let mut leading = |peers: &[u64], age_ms: i64| {
             let own = NodeRow { fence: age_ms * 1000, ..membership.row.clone() };
             let rows = [NodeRow { id: 2, incarnation: incarnation_of(8), fence: 0, ..own.clone() }, own];
             membership.note_peers(peers);
             let RegistryStatus::Member(view) = membership.answered(&rows, 0, 0) else { panic!("not a member") };
             assert_eq!(view.coordinator("orders-consumer", 0).unwrap().id, 2);
-            (view.advertised().nodes().len(), membership.pause_ms(&rows))
+            (view.leading().nodes().len(), membership.pause_ms(&rows))
         };
-        assert_eq!(advertised(&[], 2000), (2, 1000), "there is no mesh");
-        assert_eq!(advertised(&[8], 2000), (2, 1000), "the mesh hears it");
-        assert_eq!(advertised(&[], 900), (2, 600), "only the mesh is cut");
-        assert_eq!(advertised(&[], 1500), (1, 1000));
-        assert_eq!(advertised(&[8], 2000), (2, 1000), "it is back");
+        assert_eq!(leading(&[], 2000), (2, 1000), "there is no mesh");
+        assert_eq!(leading(&[8], 2000), (2, 1000), "the mesh hears it");
+        assert_eq!(leading(&[], 900), (2, 600), "only the mesh is cut");
+        assert_eq!(leading(&[], 1500), (1, 1000));
+        assert_eq!(leading(&[8], 2000), (2, 1000), "it is back");
     }
 
     #[test]

@@ -23,8 +23,7 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request) -> Respon
     }
     let cluster_authorized_operations = call.cluster_operations(request.include_cluster_authorized_operations).await;
     let view = call.kafka.view();
-    let cluster = &*view.advertised();
-    let brokers = cluster.nodes().iter().filter_map(|node| {
+    let brokers = view.cluster.nodes().iter().filter_map(|node| {
         let address = call.client.address_of(node)?;
         Some(Broker {
             broker_id: node.id,
@@ -35,7 +34,7 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request) -> Respon
     });
     Response {
         cluster_id: call.kafka.config.cluster_id.as_str().into(),
-        controller_id: cluster.controller(),
+        controller_id: view.leading().controller(),
         brokers: brokers.collect(),
         cluster_authorized_operations,
         ..Response::default()

@@ -96,7 +96,7 @@ async fn describe(
 /// The partitions of a topic that are asked for, and that this broker leads.
 async fn own_partitions(call: Call<'_, impl Host>, row: &TopicRow, named: &Named<'_>) -> Vec<u32> {
     let (name, view, config) = (&*row.queue.name, call.kafka.view(), &call.kafka.config);
-    let cluster = view.advertised();
+    let cluster = view.leading();
     let leaders = (0..).zip(cluster.leaders(name, width(row, config.default_partitions)));
     let is_named = |index: &u32| named.as_ref().is_none_or(|named| named[name].contains(index));
     let own = leaders.map(|(index, leader)| (leader == config.node.id).then_some(index).filter(is_named));

@@ -37,7 +37,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
         let width = width(row, call.kafka.config.default_partitions).cast_signed();
         let first = if name == start.topic_name { start.partition_index.clamp(0, width) } else { 0 };
         let end = width.min(first + room);
-        let cluster = view.advertised();
+        let cluster = view.leading();
         let leaders = cluster.leaders(name, width.cast_unsigned()).skip(first as usize);
         let partitions = (first..end).zip(leaders).map(|(partition_index, leader_id)| {
             let (replica_nodes, isr_nodes) = (vec![leader_id], vec![leader_id]);
