@@ -76,5 +76,8 @@ fn frames_for_a_peer_that_does_not_read_are_dropped_and_its_connection_is_reopen
     assert!(broker.resident_bytes() < before + (96 << 20), "{} more", broker.resident_bytes() - before);
     // The broker has reconnected, as after any lost connection.
     assert!(kept.recv().is_ok() && kept.recv().is_ok());
+    // Beside a peer that never dials back, it serves no partitions. This ends the peer.
+    drop(kept);
+    super::eventually("a ready broker", || (broker.connect().get("/readyz").status == 200).then_some(()));
     assert_unaffected(&mut broker);
 }

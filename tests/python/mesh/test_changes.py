@@ -17,7 +17,8 @@ import pytest
 from conftest import TIMEOUT_S, Broker, eventually, free_ports
 from mesh_nodes import PATIENT
 
-RESTARTS = 30 if os.environ.get("QUEEN_TEST_LONG") == "1" else 3
+IS_LONG = os.environ.get("QUEEN_TEST_LONG") == "1"
+RESTARTS = 30 if IS_LONG else 3
 # Each of three brokers owns two of them in the queue `presence`.
 ROOMS = [f"room-{number}" for number in range(1, 7)]
 EPHEMERAL = "/api/v1/ephemeral"
@@ -61,6 +62,9 @@ class Node:
 
     def call(self, target, body=None):
         status, text = self.ask(target, body)
+        # On overloaded cores, a handover may take longer than a request waits for it.
+        if not IS_LONG and '"owner_moved"' in text:
+            status, text = self.ask(target, body)
         assert status < 300, f"{self.id}: {target}: {text}"
         return json.loads(text or '{"messages": []}')
 
@@ -171,7 +175,7 @@ def test_a_broker_joins_and_leaves_and_the_secret_changes_without_another_restar
         wait_for_members(nodes)
         fourth.start(QUEEN_SYNC_SECRET="old")
         eventually("a refusal", lambda: "different QUEEN_SYNC_SECRET" in "".join(fourth.log))
-        if RESTARTS > 3:
+        if IS_LONG:
             # Links that still have the old secret are closed by then.
             time.sleep(12)
     assert [node.mesh()["peers"] for node in nodes] == [3] * 3

@@ -118,6 +118,9 @@ impl Barrier {
                     self.asked = asked.ok();
                     let (members, mut previous) =
                         (self.peers.mesh.members(), self.peers.deferrals.previous_owners.borrow_mut());
+                    if reached == Reached::No && self.peers.has_exited(&member) {
+                        previous.pass_over(&member);
+                    }
                     self.gate.reached(now_ms, reached, members.as_deref(), &mut previous);
                 }
             }
@@ -189,6 +192,11 @@ impl Peers {
         if let Some(members) = members {
             self.links.update(self, &members);
         }
+    }
+
+    /// Whether a node has left the members and closed its link. It keeps that open until it has handed everything over.
+    fn has_exited(&self, id: &str) -> bool {
+        self.links.get(id).is_some_and(|link| !self.is_member(link.member()) && !link.is_up() && !link.is_connecting())
     }
 
     fn is_member(&self, member: &Member) -> bool {
