@@ -141,6 +141,7 @@ fn outcomes_of_batches_are_right_when_connections_are_cut() {
                         large.data = rig::body(head, 100_000);
                         let batch = Batch {
                             behind: None,
+                            movable: Vec::new(),
                             may_be_cached: false,
                             appends: vec![large],
                             cursors: vec![write],
@@ -228,6 +229,7 @@ fn two_brokers_on_one_partition_never_both_write_and_never_deadlock() {
                 turned.rotate_left((round as usize + turn * 3) % partitions.len());
                 Batch {
                     behind: None,
+                    movable: Vec::new(),
                     may_be_cached: false,
                     appends: turned.iter().map(|partition| append(partition, round, round + 1)).collect(),
                     cursors: turned

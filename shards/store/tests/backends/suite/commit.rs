@@ -51,6 +51,7 @@ pub async fn an_append_to_a_missing_partition_is_left_out(rig: &Rig) {
     gone.id = id();
     let batch = Batch {
         behind: None,
+        movable: Vec::new(),
         may_be_cached: false,
         appends: vec![append(&gone, 0, 1)],
         cursors: vec![cursor(&gone, "g", 0)],
@@ -120,6 +121,7 @@ pub async fn a_cursor_is_written_only_with_the_append_that_it_needs(rig: &Rig) {
     rig.append(&one, 0, 1).await.expect("stored");
     let batch = Batch {
         behind: None,
+        movable: Vec::new(),
         may_be_cached: false,
         appends: vec![append(&one, 0, 2), append(&other, 0, 2)],
         cursors: vec![
@@ -195,6 +197,7 @@ pub async fn dead_letters_are_written_only_with_their_cursors(rig: &Rig) {
     };
     let batch = Batch {
         behind: None,
+        movable: Vec::new(),
         may_be_cached: false,
         appends: Vec::new(),
         cursors: vec![
@@ -246,6 +249,7 @@ pub async fn a_thousand_partitions_in_one_batch(rig: &Rig) {
     for base in 0..3 {
         let batch = Batch {
             behind: None,
+            movable: Vec::new(),
             may_be_cached: false,
             appends: partitions.iter().map(|partition| append(partition, base, base + 1)).collect(),
             cursors: partitions
