@@ -82,6 +82,11 @@ impl Handover {
         !self.transfers.borrow().is_empty()
     }
 
+    /// Whether no partition is on its way or awaited.
+    fn is_idle(&self) -> bool {
+        !self.is_under_way() && self.awaited.borrow().is_empty()
+    }
+
     /// Whether a partition was taken out of the engine and may soon be put back.
     pub(super) fn may_come_back(&self, key: &PartitionKey) -> bool {
         self.transfers.borrow().may_come_back(key)
@@ -128,7 +133,7 @@ impl Peers {
                 self.release_parked_pops();
                 let (members, previous) = (self.mesh.members().clone(), self.deferrals.previous_owners.borrow());
                 self.handover.transfers.borrow_mut().members_changed(self.now_ms(), members.as_deref(), &previous);
-            } else if are_messages_back && self.handover.transfers.borrow().is_empty() && !self.node.is_stopping() {
+            } else if are_messages_back && self.handover.is_idle() && !self.node.is_stopping() {
                 // Clients disconnect all the time, and each search goes through all partitions.
                 let _notified = timeout(RECHECK_DELAY, self.changes.changed().wait()).await;
             }

@@ -6,8 +6,8 @@
 use queen_ephemeral::Millis;
 
 /// How long a request is retried after its first rejection. A pop that waits for messages is retried until its wait
-/// ends.
-const RETRY_MAX_MS: u64 = 1_000;
+/// ends. It is longer than a [`Gate`](crate::Gate) holds a request, so that one refused there gets another try.
+const RETRY_MAX_MS: u64 = 2_000;
 
 /// The pause before a retry. A waiting pop doubles it each time, up to the maximum.
 const PAUSE_MIN_MS: u64 = 5;
@@ -124,12 +124,12 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_retried_for_a_second_while_its_partition_moves() {
+    fn a_request_is_retried_for_two_seconds_while_its_partition_moves() {
         for rejection in [MOVED, CONNECTING] {
             let mut redirects = Redirects::new(0, None);
             assert_eq!(redirects.reject(100, rejection), Redirect::Retry { at_ms: 105 });
-            assert_eq!(redirects.reject(1_099, rejection), Redirect::Retry { at_ms: 1_104 });
-            assert_eq!(redirects.reject(1_100, rejection), Redirect::Fail);
+            assert_eq!(redirects.reject(2_099, rejection), Redirect::Retry { at_ms: 2_104 });
+            assert_eq!(redirects.reject(2_100, rejection), Redirect::Fail);
         }
     }
 
