@@ -20,6 +20,7 @@
 //! The lane's row notes what was left out. If the connection dies before the answer arrives, it is read from there. A
 //! batch of segments alone needs no lane, see [`super::append`].
 
+use futures_util::future::join;
 use queen_model::{
     id::Uuid,
     store::{Append, Batch, Committed},
@@ -413,17 +414,17 @@ pub(crate) fn statement<'a>(batch: &'a Batch, apart: &'a Apart) -> (&'static Sql
 }
 
 /// Runs the statement of a batch in one transaction with those that it needs beside it. Returns its rows, and those of
-/// [`movable::PASSED`].
+/// [`movable::PASSED`] if that has run.
 pub(crate) async fn send(
     session: &Session,
     sql: &Sql,
     parameters: Parameters<'_>,
     batch: &Batch,
     apart: &Apart,
-) -> Result<(Vec<Row>, Vec<Row>), QueryError> {
+) -> Result<(Vec<Row>, Option<Vec<Row>>), QueryError> {
     let (ranges, has_movable) = (aborted::columns(batch.appends.iter()), !batch.movable.is_empty());
     if ranges.is_none() && !has_movable && !batch.may_be_cached {
-        return Ok((session.query(sql, parameters).await?, Vec::new()));
+        return Ok((session.query(sql, parameters).await?, None));
     }
     let letters = batch.dead.iter().map(|(_, letter)| letter.record.len());
     let bytes = CommitSize::of(batch.appends.iter(), apart).bytes() + letters.sum::<usize>();
@@ -434,13 +435,17 @@ pub(crate) async fn send(
     let steps = [
         has_movable.then_some((&movable::LOCK, locks)),
         Some((sql, parameters)),
-        has_movable.then_some((&movable::PASSED, &marks[..])),
         ranges.as_deref().map(|ranges| (&aborted::STORE, ranges)),
         batch.may_be_cached.then_some((&caching::DO_NOT_WAIT, partitions)),
     ];
-    let rows = session.transaction_of(locked_bytes, &steps.into_iter().flatten().collect::<Vec<_>>()).await?;
-    let mut rows = rows.into_iter().skip(has_movable.into());
-    Ok((rows.next().unwrap_or_default(), rows.next().filter(|_| has_movable).unwrap_or_default()))
+    let steps: Vec<_> = steps.into_iter().flatten().collect();
+    if !has_movable {
+        return Ok((session.transaction(&steps).await?.swap_remove(0), None));
+    }
+    session.prepare_all(&steps).await?;
+    let (rows, passed) =
+        join(session.transaction_of(locked_bytes, &steps), session.query(&movable::PASSED, &marks)).await;
+    Ok((rows?.swap_remove(1), passed.ok()))
 }
 
 /// The outcome of a lane's last batch, from the lane's row.

@@ -223,7 +223,7 @@ impl Lane {
                 let send = async |session: &Session, id: Id, number: i64| {
                     let (rows, found) =
                         commit::send(session, statement, &columns.after(&[&id, &number]), batch, apart).await?;
-                    passed.set(rows.first().map(|_| found));
+                    passed.set(rows.first().and(found));
                     rows.first().map(Outcome::of).transpose()
                 };
                 Ok(Done::Committed(match self.commit_with_row(server, job, failovers, size, send).await? {

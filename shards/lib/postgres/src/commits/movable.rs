@@ -1,9 +1,9 @@
-//! Commits a batch with [movable](Batch::movable) appends. That is one transaction of three statements, in one round trip:
+//! Commits a batch with [movable](Batch::movable) appends. That is three statements, in one round trip:
 //!
 //! 1. It locks their partitions. A statement that has waited for a lock still sees the rows from before, so this is one of
 //!    its own. The locks only make brokers queue up: the primary key keeps out those that take none.
 //! 2. It writes the batch. That always uses the lane's row, because an attempt that arrives late would move too.
-//! 3. It reads where the appends are, and what they have passed.
+//! 3. After the commit, which frees the locks, it reads where the appends are, and what they have passed.
 
 use queen_model::{
     id::hash_of_id,

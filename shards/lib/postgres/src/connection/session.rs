@@ -277,7 +277,7 @@ impl Session {
     }
 
     /// A statement that is prepared already would overtake one that is not.
-    async fn prepare_all(&self, steps: &[(&Sql, &[&(dyn ToSql + Sync)])]) -> Result<(), QueryError> {
+    pub(crate) async fn prepare_all(&self, steps: &[(&Sql, &[&(dyn ToSql + Sync)])]) -> Result<(), QueryError> {
         let prepared = try_join_all(steps.iter().map(|(sql, _)| self.prepared(sql))).await;
         prepared.map(drop).map_err(|error| self.query_error(&error))
     }
