@@ -30,7 +30,8 @@ class Steps:
         self._first.configure(encryptionEnabled="encrypted" in queue)
 
     def _push(self, jobs):
-        assert jobs.push(name := next(self._names)) == ["queued"]
+        name = next(self._names)
+        assert jobs.push(name) == ["queued"]
         return name
 
     def _leased(self):
