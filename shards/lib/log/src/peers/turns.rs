@@ -34,7 +34,7 @@ const UNCONTENDED_PERIOD_US: u64 = 1 << 22;
 const PERIOD_PAUSES: u64 = 8;
 
 /// The longest wait for the pushes of the next segment.
-const GATHER_MAX_US: u64 = 1_000;
+const GATHER_MAX_US: u64 = 3_000;
 
 /// The end of a partition, or a group's cursor there.
 pub(crate) type Row = (PartitionSlot, Option<GroupSlot>);
@@ -64,6 +64,7 @@ impl Turns {
         self.ends.first().map(|(until_us, _)| *until_us)
     }
 
+    #[cfg(feature = "invariants")]
     pub(crate) fn is_paused(&self, row: Row) -> bool {
         self.pauses.contains_key(&row)
     }
@@ -76,7 +77,7 @@ impl Turns {
     /// Holds back a partition's next segment until this many pushes wait for it. The commits of all brokers to a partition
     /// run one after the other, so a client that misses its broker's has to wait for all of them.
     pub(crate) fn gather(&mut self, partition: PartitionSlot, pushes: usize, mono_us: u64) {
-        let until_us = mono_us + (self.commit_us / 2).min(GATHER_MAX_US);
+        let until_us = mono_us + self.commit_us.min(GATHER_MAX_US);
         if pushes > 1 {
             self.begin((partition, None), Pause { until_us, enough: Some(pushes) });
         }
