@@ -21,8 +21,8 @@ const RUN_US: u64 = 600_000;
 
 enum Event {
     Request(u64),
-    Work(JobId, Work),
-    Outcome(JobId, Done),
+    Work(JobId, Box<Work>),
+    Outcome(JobId, Box<Done>),
 }
 
 fn parts(ids: impl Iterator<Item = u64>) -> Vec<PushPart> {
@@ -53,15 +53,15 @@ fn served(mut node: Node, request: impl Fn(usize, u64) -> Request) -> Vec<u64> {
                     node.brokers[at].submit(client, request(at, requests), now_us);
                 }
                 Event::Work(job, work) => {
-                    later.push((10, at, Event::Outcome(job, node.store.work(&work, now_us as i64))))
+                    later.push((10, at, Event::Outcome(job, node.store.work(&work, now_us as i64).into())))
                 }
-                Event::Outcome(job, done) => node.brokers[at].done(job, Ok(done), now_us),
+                Event::Outcome(job, done) => node.brokers[at].done(job, Ok(*done), now_us),
             }
         }
         for (at, served) in served.iter_mut().enumerate() {
             let log = &mut node.brokers[at];
             log.turn(now_us);
-            later.extend(log.take_work().into_iter().map(|(job, work)| (10, at, Event::Work(job, work))));
+            later.extend(log.take_work().into_iter().map(|(job, work)| (10, at, Event::Work(job, work.into()))));
             for (client, answer) in log.take_answers() {
                 assert!(!matches!(answer, Answer::Failed(_)), "{answer:?}");
                 *served += u64::from(!matches!(answer, Answer::Popped(popped) if popped.runs.is_empty()));
