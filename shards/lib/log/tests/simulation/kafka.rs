@@ -302,6 +302,8 @@ impl World {
             {
                 return;
             }
+            // Enough for brokers' turns to end, and too little for a request to time out.
+            self.cluster.now_us += 10;
             self.step();
         }
         panic!("requests are stuck");
