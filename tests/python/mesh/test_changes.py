@@ -62,8 +62,9 @@ class Node:
 
     def call(self, target, body=None):
         status, text = self.ask(target, body)
-        # On overloaded cores, a handover may take longer than a request waits for it.
-        if not IS_LONG and '"owner_moved"' in text:
+        # On overloaded cores, a handover may take longer than a request waits for it. Only the long form forbids that.
+        deadline = time.monotonic() + TIMEOUT_S
+        while not IS_LONG and '"owner_moved"' in text and time.monotonic() < deadline:
             status, text = self.ask(target, body)
         assert status < 300, f"{self.id}: {target}: {text}"
         return json.loads(text or '{"messages": []}')
