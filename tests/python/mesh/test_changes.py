@@ -62,7 +62,7 @@ class Node:
 
     def call(self, target, body=None):
         status, text = self.ask(target, body)
-        # On overloaded cores, a handover may take longer than a request waits for it. Only the long form forbids that.
+        # A push may be refused at the moment when a broker joins. Only the long form forbids that.
         deadline = time.monotonic() + TIMEOUT_S
         while not IS_LONG and '"owner_moved"' in text and time.monotonic() < deadline:
             status, text = self.ask(target, body)
