@@ -154,7 +154,7 @@ impl<T: Copy> Log<T> {
             pops.any(|&pop| self.ops.get(pop).is_some())
         });
         let mut readers: Vec<_> = waiting.map(|group| ReadFor::Group(&group.name)).collect();
-        // A watch is for a whole topic, of which the consumers may fetch most at other brokers.
+        // A watch covers the whole topic, but consumers may fetch this partition at another broker.
         let is_consumed = self.topics.is_watched(row.queue) && row.fetched_until >= row.stable();
         if is_consumed || self.waitlists.is_awaited(Awaited::Messages(slot)) {
             readers.push(ReadFor::Fetch(row.next));

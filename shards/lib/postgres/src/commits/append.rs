@@ -94,7 +94,7 @@ pub(crate) async fn find_committed(session: &Session, batch: &Batch) -> Result<C
     Ok(committed)
 }
 
-/// The outcome of a batch of which nothing was written.
+/// The outcome when every write of a batch is skipped.
 pub(crate) fn skipped(batch: &Batch, now_us: i64) -> Committed {
     Committed {
         now_us,

@@ -354,7 +354,7 @@ macro_rules! commit_forms {
 const COMMIT: Forms = commit_forms!(fixed);
 const COMMIT_MOVABLE: Forms = commit_forms!(movable);
 
-/// The same for plain appends alone, some of which are movable.
+/// Commits a batch with movable appends that has no cursors, visibility or separate bodies.
 const APPEND_MOVABLE: Sql = Sql {
     text: concat!(
         "WITH ",

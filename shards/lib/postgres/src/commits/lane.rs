@@ -131,7 +131,7 @@ enum Fate {
     },
 }
 
-/// Whether a batch would not be harmless if it arrived twice.
+/// Whether a batch is unsafe to send twice, and so needs the lane's row.
 fn needs_row(batch: &Batch) -> bool {
     !batch.cursors.is_empty() || !batch.movable.is_empty()
 }
