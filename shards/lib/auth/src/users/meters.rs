@@ -44,16 +44,35 @@ impl QuotaMeters {
     }
 
     /// Returns the pause in milliseconds.
-    pub(super) fn charge(&self, meter: u64, bytes: u64, bytes_per_s: u64, now_ms: u64) -> u64 {
+    pub(super) fn charge(&self, meter: u64, cost_ns: u64, now_ms: u64) -> u64 {
         let idle_ns = now_ms * NS_PER_MS;
-        let cost_ns = (u128::from(bytes) * 1_000_000_000 / u128::from(bytes_per_s)).try_into().unwrap_or(u64::MAX);
         let after = |before_ns: u64| before_ns.max(idle_ns).saturating_add(cost_ns);
         let paid = self.slot(meter, idle_ns).paid_until_ns.fetch_update(Relaxed, Relaxed, |ns| Some(after(ns)));
         after(paid.unwrap_or_default()).saturating_sub(idle_ns + BURST_MS * NS_PER_MS).div_ceil(NS_PER_MS)
     }
 
+    /// Takes a charge back. A meter that has lost its slot owes nothing.
+    pub(super) fn refund(&self, meter: u64, cost_ns: u64) {
+        if let Some(slot) = self.slots_for(meter).iter().find(|slot| slot.meter.load(Relaxed) == meter) {
+            slot.paid_until_ns.update(Relaxed, Relaxed, |ns| ns.saturating_sub(cost_ns));
+        }
+    }
+
+    /// Sets `meter` to where `other` stands, unless it has to share its slot.
+    pub(super) fn align(&self, meter: u64, other: u64, now_ms: u64) {
+        let other_ns = self.slot(other, now_ms * NS_PER_MS).paid_until_ns.load(Relaxed);
+        let slot = self.slot(meter, now_ms * NS_PER_MS);
+        if slot.meter.load(Relaxed) == meter {
+            slot.paid_until_ns.store(other_ns, Relaxed);
+        }
+    }
+
+    fn slots_for(&self, meter: u64) -> &[Slot] {
+        &self.slots[meter as usize % SLOTS..][..PROBES]
+    }
+
     fn slot(&self, meter: u64, idle_ns: u64) -> &Slot {
-        let slots = &self.slots[meter as usize % SLOTS..][..PROBES];
+        let slots = self.slots_for(meter);
         let take_idle = || {
             let idle = slots.iter().find(|slot| slot.paid_until_ns.load(Relaxed) <= idle_ns);
             idle.inspect(|slot| slot.meter.store(meter, Relaxed))

@@ -23,7 +23,7 @@ pub use api_key::{ApiKey, KeyId};
 pub use edit::{Edit, EditError, Edited, Plan, QUOTAS_MAX, RULES_MAX, USERS_MAX};
 pub use meters::QuotaMeters;
 pub use principal::{Forbidden, Principal};
-pub use quota::{Flow, Quota, QuotaEntity, QuotaName, Rates};
+pub use quota::{Flow, Protocol, Quota, QuotaEntity, QuotaName, Rates};
 pub use rights::{Reason, Rights};
 pub use rule::{CLUSTER_NAME, KEY_PREFIX, NameMatch, Resource, Rule, RuleFilter};
 pub use shard::{Users, UsersConfig};

@@ -129,7 +129,7 @@ impl Principal {
         let meters = self.users.meters();
         // With the rate in its name, a debt from a rate that was set too low ends when that is corrected.
         let name = (self.tenant, flow, part(&entity.user, user), part(&entity.client_id, client_id), bytes_per_s);
-        Some(Quota { meters: Arc::clone(meters), meter: meters.meter_of(name), bytes_per_s })
+        Some(Quota { meters: Arc::clone(meters), meter: meters.meter_of(name), share: None, bytes_per_s })
     }
 
     /// Its stored user, if that still has the credential.

@@ -81,19 +81,77 @@ pub(super) fn find<'q>(
     None
 }
 
+/// The protocols, each of which has a [share](Quota::with_share) of a quota.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Protocol {
+    /// HTTP.
+    Http,
+    /// Kafka.
+    Kafka,
+    /// Rembus.
+    Rembus,
+}
+
+/// A share is the rate divided by this. All shares together leave some of the rate to pay off a debt.
+const SHARES: u64 = 4;
+
+/// A response has at most what the quota allows in this time, or one message.
+const RESPONSE_S: u64 = 10;
+
 /// The quota that applies to a client. All clients under it share its meter, on every shard.
 #[derive(Clone, Debug)]
 pub struct Quota {
     pub(super) meters: Arc<QuotaMeters>,
     pub(super) meter: u64,
+    /// The meter of the protocol's share.
+    pub(super) share: Option<u64>,
     /// The rate.
     pub bytes_per_s: u64,
 }
 
 impl Quota {
+    /// For a client that is only served while it need not pause. Other protocols could keep the quota in debt for ever, so
+    /// it also need not pause while its own is within a quarter of the rate. Its bytes add to that debt all the same.
+    #[must_use]
+    pub fn with_share(self, protocol: Protocol) -> Self {
+        Self { share: Some(self.meters.meter_of((self.meter, protocol))), ..self }
+    }
+
     /// Counts bytes, and returns how long the client has to pause, in milliseconds. With 0 bytes it only asks. `now_ms` is
     /// on the clock that all shards share.
     pub fn charge(&self, bytes: u64, now_ms: u64) -> u64 {
-        self.meters.charge(self.meter, bytes, self.bytes_per_s, now_ms)
+        let (meters, cost_ns) = (&self.meters, self.cost_ns(bytes));
+        let Some(share) = self.share else { return meters.charge(self.meter, cost_ns, now_ms) };
+        // What a protocol has used while there was enough for all does not count against its share.
+        if bytes > 0 && meters.charge(self.meter, 0, now_ms) == 0 {
+            meters.align(share, self.meter, now_ms);
+        }
+        meters.charge(self.meter, cost_ns, now_ms).min(meters.charge(share, cost_ns.saturating_mul(SHARES), now_ms))
+    }
+
+    /// Takes back the charge for bytes that were refused.
+    pub fn refund(&self, bytes: u64) {
+        self.meters.refund(self.meter, self.cost_ns(bytes));
+        if let Some(share) = self.share {
+            self.meters.refund(share, self.cost_ns(bytes).saturating_mul(SHARES));
+        }
+    }
+
+    /// The most bytes of a response with several messages.
+    #[must_use]
+    pub fn response_bytes_max(&self) -> u64 {
+        self.bytes_per_s.saturating_mul(RESPONSE_S)
+    }
+
+    fn cost_ns(&self, bytes: u64) -> u64 {
+        (u128::from(bytes) * 1_000_000_000 / u128::from(self.bytes_per_s)).try_into().unwrap_or(u64::MAX)
     }
 }
+
+impl PartialEq for Quota {
+    fn eq(&self, other: &Self) -> bool {
+        (self.meter, self.share) == (other.meter, other.share)
+    }
+}
+
+impl Eq for Quota {}
