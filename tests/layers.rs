@@ -24,6 +24,20 @@ const CRATES: &[(&str, &[&[&str]])] = &[
     ("shards/lib/fabric/src", &[&["slice", "sync"], &["budget", "lane", "members", "memory"], &["placement", "port"]]),
 ];
 
+/// The same for the modules of `http` in `shards/data`.
+const HTTP: &[&[&str]] = &[
+    &["fields", "reply", "serial", "strict_body"],
+    &["answers", "needs", "routes"],
+    &["audit", "browsers", "guard", "ignored", "preconditions", "reference"],
+    &["client"],
+    &["admission"],
+    &["call"],
+    // The handlers.
+    &["access", "auth_check", "durable", "ephemeral", "features", "observe", "page", "switches", "system"],
+    &["dispatch", "links", "overflow"],
+    &["connection", "listener"],
+];
+
 /// What Kafka's code must not name, because it would lead around its traits `Storage` and `Host`. That the shard is in a
 /// crate above it is not enough: the store's requests and lanes are in crates below.
 const AROUND_KAFKAS_INTERFACE: &[&str] = &[
@@ -249,6 +263,25 @@ fn imports_within_a_crate_point_down() {
             }
         });
     }
+    assert!(found.is_empty(), "imports that point up:\n{}", found.join("\n"));
+}
+
+/// So no handler imports `dispatch` or the connection's loop, and what they share imports neither side.
+#[test]
+fn imports_within_http_point_down() {
+    let (ranks, mut found) = (Layers::new(HTTP, "").ranks, Vec::new());
+    for_each_module("shards/data/src", |file, module, source| {
+        let ["http", own, ..] = module else { return };
+        let rank = ranks.get(*own).unwrap_or_else(|| panic!("module http::{own} has no layer in this test"));
+        for (line, path) in Imports::of(module, source).paths {
+            if let [root, http, used, ..] = &path[..]
+                && [root, http] == ["crate", "http"]
+                && ranks.get(used).is_some_and(|other| other > rank)
+            {
+                found.push(format!("{file}:{line}: uses `{used}`, a layer above"));
+            }
+        }
+    });
     assert!(found.is_empty(), "imports that point up:\n{}", found.join("\n"));
 }
 

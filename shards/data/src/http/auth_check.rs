@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 
 use crate::{
     http::{
-        Edge, access,
-        dispatch::{Call, HandlerOutcome},
-        fields::{Field, Kind, RESOURCE_TYPES, field, required},
+        Edge,
+        call::{Call, HandlerOutcome},
         reply::Reply,
+        strict_body,
     },
     shard::error::{ApiError, Code},
 };
@@ -27,22 +27,6 @@ const ROLES: [(Access, &str); 4] = [
     (Access::ReadWrite, "read-write"),
     (Access::Push, "write-only"),
     (Access::Read, "read-only"),
-];
-
-pub(crate) const AUTH_CHECK: &[Field] = &[
-    field(
-        "resources",
-        Kind::Objects(&[
-            required("resourceType", Kind::Word(RESOURCE_TYPES), "Its type."),
-            field("name", Kind::Text, "Its name. Only the cluster needs none."),
-        ]),
-        "What the caller asks about; 1,000 at most.",
-    ),
-    field(
-        "tokenSha256",
-        Kind::Text,
-        "The SHA-256 of the caller's token, in lower-case hexadecimal digits, for `isToken`.",
-    ),
 ];
 
 #[derive(Default, Deserialize)]
@@ -82,7 +66,7 @@ impl Edge {
         Ok(call.respond_with_items(
             items,
             rt::offload(move || {
-                let question: Question = access::parse(&body)?;
+                let question: Question = strict_body::parse(&body)?;
                 if question.resources.len() > RESOURCES_MAX {
                     return Err(ApiError::bad_request(format_args!("`resources` may have {RESOURCES_MAX} elements")));
                 }

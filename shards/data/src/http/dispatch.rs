@@ -1,18 +1,12 @@
 //! Dispatching requests. The connection passes every complete request to [`Edge::handle`], which finds the route,
 //! checks the caller, determines the tenant, and calls the handler.
 
-use std::{borrow::Cow, cell::Cell, net::SocketAddr, rc::Rc, time::Instant};
+use std::{cell::Cell, net::SocketAddr, rc::Rc, time::Instant};
 
-use queen_auth::{Flow, Identity};
-use queen_ephemeral::Millis;
-use queen_ids::TenantId;
+use queen_auth::Flow;
 use queen_listener::net::{stream::Stream, tenant::ConnectionTenant};
 use queen_runtime as rt;
-use queen_wire::{
-    body::Context,
-    http::{Method, Request},
-    target::Query,
-};
+use queen_wire::http::{Method, Request};
 
 use crate::{
     http::{
@@ -20,143 +14,17 @@ use crate::{
         admission::{AdmissionError, Caller},
         audit::AuditEntry,
         browsers::PREFLIGHT_LINES,
+        call::{Call, Extra, Frame, HandlerOutcome, ResponseBuffer},
         client::Client,
-        connection::{Extra, Frame, Mark, PendingResponse, ResponseBuffer, WaitKind, Work},
         guard::Guard,
-        ignored::{ignored_members, ignored_parameters, ignored_value},
+        ignored::ignored_parameters,
         preconditions,
         reference::OPENAPI,
-        reply::{Reply, ReplySender, StopSignal, reply_channel},
+        reply::Reply,
         routes::{Route, RouteMatch, Surface, resolve},
     },
     shard::error::ApiError,
 };
-
-/// The state of a request when its handler returns.
-pub(crate) enum HandlerOutcome {
-    /// The response is in [`ResponseBuffer`].
-    Done,
-    /// The response is still being made.
-    Pending(PendingResponse),
-    /// The signing key of the token is still being fetched. The request has to be handled again once `until` key
-    /// fetches have ended.
-    KeyPending { until: u64 },
-}
-
-impl HandlerOutcome {
-    /// Adds header lines to the response, each beginning with CRLF. If it is complete already, it begins at `mark`.
-    fn add_header_lines(&mut self, lines: &str, mark: Mark, out: &mut ResponseBuffer) {
-        match self {
-            Self::Done => out.add_header_lines(mark, lines),
-            Self::Pending(pending) => pending.frame = pending.frame.with_header_lines(lines),
-            Self::KeyPending { .. } => {}
-        }
-    }
-}
-
-/// A request for a handler, with what was found out about it.
-pub(crate) struct Call<'r> {
-    pub(crate) request: &'r Request<'r>,
-    pub(crate) tenant: TenantId,
-    /// The identity in the token. `None` if the request needs no token.
-    pub(crate) identity: Option<Rc<Identity>>,
-    pub(crate) guard: Guard,
-    pub(crate) frame: Frame,
-    pub(crate) now: Instant,
-    /// The same time on the engine's clock.
-    pub(crate) now_ms: Millis,
-    /// The variable segments of the path, not decoded.
-    pub(crate) segments: [Option<&'r str>; 3],
-    /// Whether the client has closed its side of the connection. Asking costs a system call.
-    pub(crate) has_client_ended: &'r dyn Fn() -> bool,
-    /// The deepest nesting of JSON that the node accepts.
-    json_depth_max: u32,
-    /// Header lines that the handler adds to the response.
-    header_lines: &'r Cell<String>,
-    /// Finds the address of the client.
-    pub(crate) client: &'r dyn Fn() -> Option<SocketAddr>,
-}
-
-/// The parsers of bodies report the members that they ignore, and the response names them.
-impl Context for &Call<'_> {
-    fn depth_max(&self) -> u32 {
-        self.json_depth_max
-    }
-
-    fn members_ignored(&self, names: &[&str]) {
-        self.add_header_lines(&ignored_members(names, self.frame.route.row().body));
-    }
-}
-
-impl Call<'_> {
-    /// The value of a query parameter that may be given only once. Ephemeral routes have another error code.
-    pub(crate) fn parameter(&self, name: &'static str) -> Result<Option<Cow<'_, str>>, ApiError> {
-        Query::new(self.request.query).once(name).map_err(ApiError::bad_request)
-    }
-
-    /// Adds header lines to the response, each beginning with CRLF.
-    pub(crate) fn add_header_lines(&self, lines: &str) {
-        self.header_lines.set(self.header_lines.take() + lines);
-    }
-
-    /// Says in the response that a member or parameter has an unknown value, and what is done instead.
-    pub(crate) fn value_ignored(&self, name: &str, value: &str, instead: &str) {
-        self.add_header_lines(&ignored_value(name, value, instead));
-    }
-
-    /// A response that `work` produces. The work is completed even if the client disconnects.
-    pub(crate) fn pending(&self, work: impl Into<Work>) -> HandlerOutcome {
-        HandlerOutcome::Pending(PendingResponse {
-            work: work.into(),
-            frame: self.frame.clone(),
-            waits: WaitKind::No,
-            queue: Box::default(),
-        })
-    }
-
-    /// A response for which the store may wait long. The request counts for the route `waiting`.
-    pub(crate) fn waiting(&self, work: Work, waiting: Route) -> HandlerOutcome {
-        let frame = Frame { route: waiting, ..self.frame.clone() };
-        HandlerOutcome::Pending(PendingResponse { work, frame, waits: WaitKind::ForStore, queue: Box::default() })
-    }
-
-    /// A response that a new task of this shard produces. The task is completed even if the client disconnects.
-    pub(crate) fn respond_with(&self, task: impl Future<Output = Result<Reply, ApiError>> + 'static) -> HandlerOutcome {
-        self.respond_with_items(0, task)
-    }
-
-    /// The same for a request that lists items. They count towards the budget for requests until it is answered.
-    pub(crate) fn respond_with_items(
-        &self,
-        items: usize,
-        task: impl Future<Output = Result<Reply, ApiError>> + 'static,
-    ) -> HandlerOutcome {
-        let (sender, receiver) = reply_channel();
-        self.spawn(task, sender);
-        self.pending(Work::Task(receiver, items))
-    }
-
-    /// The same for a task that may take long. It has to respond soon once its [`StopSignal`] is set.
-    pub(crate) fn respond_until_stopped<F>(&self, task: impl FnOnce(StopSignal) -> F) -> HandlerOutcome
-    where
-        F: Future<Output = Result<Reply, ApiError>> + 'static,
-    {
-        let (sender, receiver) = reply_channel();
-        let task = task(sender.stop_signal());
-        self.spawn(task, sender);
-        self.waiting(Work::Task(receiver, 0), self.frame.route)
-    }
-
-    fn spawn(&self, task: impl Future<Output = Result<Reply, ApiError>> + 'static, sender: ReplySender) {
-        let (route, tenant) = (self.frame.route, self.tenant);
-        let named = async move {
-            rt::name_task(route.name());
-            rt::set_tenant(tenant.turn_key());
-            sender.send(task.await.unwrap_or_else(Reply::from));
-        };
-        rt::spawn_local(named).detach();
-    }
-}
 
 /// What the response needs that only few responses have.
 fn extra(

@@ -11,7 +11,7 @@ use queen_wire::{
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
         reply::{Reply, append_array},
         routes::Route,
     },

@@ -2,7 +2,7 @@
 //!
 //! [`listener`] accepts connections, and [`connection`] reads their requests. [`dispatch`] finds the route of each
 //! request ([`routes`]), has the caller checked ([`admission`]), and calls the handler: in [`ephemeral`], [`durable`],
-//! [`access`], [`system`], [`switches`], [`features`], [`observe`] or [`page`].
+//! [`access`], [`system`], [`switches`], [`features`], [`observe`] or [`page`]. Handlers and connections meet in [`call`].
 
 mod access;
 pub(crate) mod admission;
@@ -10,6 +10,7 @@ pub(crate) mod answers;
 pub(crate) mod audit;
 mod auth_check;
 pub(crate) mod browsers;
+pub(crate) mod call;
 mod client;
 pub(crate) mod connection;
 pub(crate) mod dispatch;
@@ -30,6 +31,7 @@ pub(crate) mod reference;
 pub(crate) mod reply;
 pub(crate) mod routes;
 mod serial;
+mod strict_body;
 pub(crate) mod switches;
 pub(crate) mod system;
 
@@ -45,7 +47,7 @@ use queen_ids::TenantId;
 use queen_wire::{body::Span, http::Limits};
 
 use self::{
-    connection::{Buffers, ResponseBuffer},
+    call::{Buffers, ResponseBuffer},
     durable::SharedSums,
     serial::SerialWork,
 };

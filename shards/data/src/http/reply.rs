@@ -6,15 +6,16 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+use queen_ephemeral::AckOutcome;
 use queen_runtime::Notify;
 use queen_wire::{
     json::write::{Value, member},
     response::{self, ContentType},
 };
 
-use crate::{
-    http::connection::{Frame, ResponseBuffer},
-    shard::error::{ApiError, Code},
+use crate::shard::{
+    error::{ApiError, Code},
+    protocol::AckResults,
 };
 
 /// The `hint` in the error for a pop whose path has no queue where it belongs.
@@ -99,13 +100,6 @@ impl From<ApiError> for Reply {
     }
 }
 
-impl ResponseBuffer {
-    /// Writes a response with a JSON object. `append` writes its members.
-    pub(crate) fn object(&mut self, frame: &Frame, status: u16, append: impl FnOnce(&mut Vec<u8>) + Send) {
-        self.with_body(frame, status, |body| Value::new(body).object(append));
-    }
-}
-
 /// Appends an array member with an object for each item. `append` writes its members.
 pub(crate) fn append_array<T>(
     body: &mut Vec<u8>,
@@ -114,6 +108,16 @@ pub(crate) fn append_array<T>(
     mut append: impl FnMut(&mut Vec<u8>, T),
 ) {
     member(body, name).array(items, |item, value| value.object(|body| append(body, item)));
+}
+
+/// Appends the outcomes of acks. Besides the engine's outcomes there is `unavailable`: the owner could not be reached.
+pub(crate) fn append_results(body: &mut Vec<u8>, results: &AckResults) {
+    member(body, "results").array(results, |(id, outcome), value| {
+        value.object(|body| {
+            member(body, "id").text(id);
+            member(body, "outcome").plain(outcome.map_or("unavailable", AckOutcome::as_str));
+        });
+    });
 }
 
 /// The task's end of a reply channel.

@@ -7,12 +7,7 @@ use hashbrown::HashMap;
 use queen_auth::Access;
 use queen_wire::http::Method;
 
-use super::fields::Field;
-
-/// All lists of fields that rows name.
-mod fields {
-    pub(super) use crate::http::{durable::streams::fields::*, fields::*};
-}
+use super::fields::{self, Field};
 
 /// The methods that a route allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

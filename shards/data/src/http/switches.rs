@@ -11,7 +11,7 @@ use queen_wire::{durable::parse_key_timer_switches, json::write::member};
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
         reply::Reply,
         routes::Route,
         system::control_of,

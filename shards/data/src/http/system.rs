@@ -18,8 +18,7 @@ use queen_wire::{
 use crate::{
     http::{
         Edge,
-        connection::ResponseBuffer,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome, ResponseBuffer},
         features::older_brokers,
         reply::{Reply, append_array},
         routes::Route,

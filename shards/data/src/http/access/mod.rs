@@ -3,7 +3,6 @@
 //! Bodies are parsed strictly: a misspelled member of a rule would grant something else than was meant. Lists are made on
 //! the helper thread, since a tenant may have hundreds of thousands of rules.
 
-pub(crate) mod fields;
 mod quotas;
 mod rules;
 mod users;
@@ -15,12 +14,12 @@ use queen_runtime as rt;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-pub(super) use self::users::without_password;
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
         reply::Reply,
+        strict_body::parse,
     },
     shard::{
         error::{ApiError, Code},
@@ -95,13 +94,6 @@ impl Edge {
         let outcomes = self.shard().edit_users(ask).await?.into_iter();
         Ok(outcomes.filter(|outcome| *outcome != Err(EditError::NotAttempted)).collect::<Result<_, _>>()?)
     }
-}
-
-/// Parses a body. The error may quote some of it.
-pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
-    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii();
-    let parsed = serde_json::from_slice(if body.is_empty() { b"{}" } else { body });
-    parsed.map_err(|error| ApiError::bad_request(format_args!("The body is not valid: {:.400}", error.to_string())))
 }
 
 fn reply(status: u16, body: &Value) -> Reply {

@@ -10,7 +10,7 @@ use super::reply;
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
     },
     shard::error::ApiError,
 };

@@ -10,11 +10,12 @@ use queen_runtime as rt;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{PAGE_ITEMS_MAX, fields, reply};
+use super::{PAGE_ITEMS_MAX, reply};
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
+        fields,
         routes::Route,
     },
     shard::error::ApiError,

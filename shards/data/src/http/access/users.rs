@@ -10,70 +10,28 @@ use queen_auth::{
 };
 use queen_runtime as rt;
 use queen_wire::{target::decode_segment, time};
-use serde::{Deserialize, Deserializer, de::Error};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{parse, reply};
+use super::reply;
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
         reply::Reply,
         routes::Route,
+        strict_body::UserBody,
     },
     shard::error::{ApiError, Code},
 };
 
-/// The longest password, and the largest body that the audit log looks into.
-const PASSWORD_BYTES_MAX: usize = 1024;
-const AUDITED_BYTES_MAX: usize = 32 * 1024;
-
 /// The longest life of an API key that expires: a hundred years.
 const TTL_S_MAX: u64 = 100 * 365 * 86_400;
-
-/// The body that adds or changes a user.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct UserBody {
-    name: Option<String>,
-    roles: Option<Vec<String>>,
-    /// `Some(None)` removes it.
-    #[serde(default, deserialize_with = "password")]
-    password: Option<Option<String>>,
-    subjects: Option<Vec<String>>,
-    api_key: Option<bool>,
-    ttl_seconds: Option<u64>,
-}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct KeyBody {
     ttl_seconds: Option<u64>,
-}
-
-/// Serde's own error would quote a password that is a number.
-fn password<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<String>>, D::Error> {
-    match Value::deserialize(deserializer)? {
-        Value::Null => Ok(Some(None)),
-        Value::String(text) if (1..=PASSWORD_BYTES_MAX).contains(&text.len()) => Ok(Some(Some(text))),
-        _ => Err(D::Error::custom(format_args!(
-            "`password` must be null, or a string of 1 to {PASSWORD_BYTES_MAX} bytes"
-        ))),
-    }
-}
-
-/// What the audit log shows of a body that may have a password. Of one that is not valid, it shows nothing.
-pub(in crate::http) fn without_password(body: &[u8]) -> String {
-    let Some(Ok(user)) = (body.len() <= AUDITED_BYTES_MAX).then(|| parse::<UserBody>(body)) else {
-        return String::new();
-    };
-    let password = user.password.map(|password| if password.is_some() { "(set)" } else { "(removed)" });
-    let UserBody { name, roles, subjects, api_key, ttl_seconds, .. } = user;
-    let mut shown = json!({
-        "name": name, "roles": roles, "password": password, "subjects": subjects, "apiKey": api_key, "ttlSeconds": ttl_seconds,
-    });
-    shown.as_object_mut().into_iter().for_each(|members| members.retain(|_, value| !value.is_null()));
-    shown.to_string()
 }
 
 impl Call<'_> {

@@ -5,7 +5,7 @@ use super::shape::{
     Kind::{self, Boolean, Count, Is, List, OrNull, Text, Time, Uuid, Word},
     always, maybe, shape,
 };
-use crate::http::access::fields::{OPERATIONS, PATTERNS, PERMISSIONS, RESOURCE_TYPES};
+use crate::http::fields::{OPERATIONS, PATTERNS, PERMISSIONS, RESOURCE_TYPES};
 
 const KEY_ID: Entry = always("id", Text, "The 16 digits after `queen_` in the key.");
 const KEY_MEMBERS: &[Entry] = &[

@@ -13,20 +13,13 @@ use std::{
 use queen_auth::{ApiKey, Identity};
 use queen_ids::TenantId;
 use queen_listener::audit::AUDIT_TARGET;
-use queen_model::{
-    key::{Change, KeyOp},
-    permit,
-};
 use queen_wire::http::Request;
 
 use self::rest::{Outcome, split_line};
 use super::{
-    access::without_password,
-    connection::{Extra, PendingResponse},
-    dispatch::{Call, HandlerOutcome},
     routes::{Route, Surface},
+    strict_body::without_password,
 };
-use crate::shard::error::ApiError;
 
 /// A request whose outcome will be logged.
 #[derive(Debug)]
@@ -83,7 +76,13 @@ impl AuditEntry {
         })
     }
 
-    fn of(action: &'static str, route: Route, request: &Request<'_>, body: &[u8], client: Option<SocketAddr>) -> Self {
+    pub(super) fn of(
+        action: &'static str,
+        route: Route,
+        request: &Request<'_>,
+        body: &[u8],
+        client: Option<SocketAddr>,
+    ) -> Self {
         let (first, rest) = split_line(body);
         Self {
             action,
@@ -115,7 +114,7 @@ impl AuditEntry {
         let _already_known = identity.map(|identity| self.caller.set(identity));
     }
 
-    fn set_tenant(&self, tenant: TenantId) {
+    pub(super) fn set_tenant(&self, tenant: TenantId) {
         let _already_known = self.tenant.set(tenant);
     }
 
@@ -147,43 +146,6 @@ impl AuditEntry {
             "administrative request"
         );
         self.finish_rest(Some(outcome).filter(|_| !is_refused));
-    }
-}
-
-/// The entry of a request that changes the keys of permits as plain keys, and so takes them from their holders.
-pub(crate) struct LockBreak(Option<AuditEntry>);
-
-impl LockBreak {
-    /// It names those keys in place of the body, which may have payloads.
-    pub(crate) fn of(call: &Call<'_>, ops: &[KeyOp]) -> Self {
-        let permits = ops.iter().filter_map(|op| match op {
-            KeyOp::Write { change: Change::Check { .. }, .. } => None,
-            KeyOp::Write { name, .. } if *name.namespace == *permit::NAMESPACE => Some(&*name.key),
-            _ => None,
-        });
-        let permits: Vec<_> = permits.collect();
-        Self((!permits.is_empty()).then(|| {
-            let names = permits.join(" ");
-            let entry = AuditEntry::of("lock_break", call.frame.route, call.request, names.as_bytes(), (call.client)());
-            entry.set_caller(call.identity.clone());
-            entry.set_tenant(call.tenant);
-            entry.keep_rest(names.as_bytes());
-            entry
-        }))
-    }
-
-    /// Has the request's response complete the entry.
-    pub(crate) fn attach(self, mut handled: Result<HandlerOutcome, ApiError>) -> Result<HandlerOutcome, ApiError> {
-        match (self.0, &mut handled) {
-            (Some(entry), Ok(HandlerOutcome::Pending(PendingResponse { frame, .. }))) => {
-                let header_lines = frame.extra.as_ref().map(|extra| extra.header_lines.clone()).unwrap_or_default();
-                frame.extra = Some(Rc::new(Extra { header_lines, audit: Some(Rc::new(entry)) }));
-            }
-            // The store was not asked.
-            (Some(entry), _) => entry.cancel(),
-            (None, _) => {}
-        }
-        handled
     }
 }
 

@@ -42,7 +42,7 @@ pub(super) fn split_line(body: &[u8]) -> (&[u8], &[u8]) {
 
 impl AuditEntry {
     /// Keeps what the first line lacks of `body`, until the outcome is known.
-    pub(super) fn keep_rest(&self, body: &[u8]) {
+    pub(crate) fn keep_rest(&self, body: &[u8]) {
         let (_, rest) = split_line(body);
         if rest.is_empty() || KEPT_BYTES.get() + rest.len() > KEPT_BYTES_MAX {
             return;

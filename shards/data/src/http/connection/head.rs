@@ -9,12 +9,12 @@ use queen_wire::http::Method;
 use super::{
     Connection, Next,
     key_wait::{KEY_POLL_INTERVAL, KEY_TIMEOUT, is_fetch_done, key_is_missing},
-    out::{Frame, ResponseBuffer},
     timeout::Activity,
 };
 use crate::{
     http::{
         admission::AdmissionError,
+        call::{Frame, ResponseBuffer},
         routes::{Route, RouteMatch, resolve},
     },
     shard::error::{ApiError, Code},

@@ -16,7 +16,7 @@ use queen_wire::http::{Method, Request, browser::Provenance};
 
 use super::{Abort, Connection, Frame, Next, ResponseBuffer, lack_of_room, large::Weight, timing::Handled};
 use crate::{
-    http::{Edge, dispatch::HandlerOutcome},
+    http::{Edge, call::HandlerOutcome},
     shard::error::{ApiError, Code},
 };
 

@@ -8,12 +8,10 @@
 mod affinity;
 mod end;
 mod excerpt;
-mod exchange;
 mod head;
 mod input;
 mod key_wait;
 mod large;
-mod out;
 mod pending;
 mod read_ahead;
 mod timeout;
@@ -44,17 +42,16 @@ use self::{
     large::Weight,
     timeout::{Activity, Timer},
     timing::{Handled, Timing},
-    unsent::Unsent,
-};
-pub(crate) use self::{
-    exchange::{Exchange, Part},
-    out::{Buffers, Extra, Frame, Mark, ResponseBuffer, empty},
-    pending::{PendingResponse, WaitKind, Work},
 };
 use crate::{
     http::{
-        Edge, client::Client, dispatch::HandlerOutcome, links::AdmittedLink, listener::LateConnection,
-        observe::is_probe, routes::Route,
+        Edge,
+        call::{Frame, HandlerOutcome, PendingResponse, ResponseBuffer, out::Unsent},
+        client::Client,
+        links::AdmittedLink,
+        listener::LateConnection,
+        observe::is_probe,
+        routes::Route,
     },
     peers,
     rembus::handshake,

@@ -1,225 +1,22 @@
-//! Responses that are still being made: by an operation on ephemeral queues, by the store, by a task of this shard, or
-//! by an exchange. The connection waits for them, and then writes them.
+//! Waiting for a response that is still being made, and writing it.
 
 use std::{
     future::poll_fn,
     rc::Rc,
     task::{Context, Poll, ready},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
-use queen_listener::slow::Cause;
 use queen_runtime as rt;
 
-use super::{
-    Abort, Connection,
-    exchange::{Exchange, ExchangeResult},
-    out::{Frame, ResponseBuffer},
-    timeout::Activity,
-};
+use super::{Abort, Connection, timeout::Activity};
 use crate::{
     http::{
-        Edge,
-        durable::{Answered, Stored},
-        reply::{Reply, ReplyReceiver},
-        routes::{Route, Surface},
+        call::{Completion, PendingResponse, ResponseBuffer, WaitKind},
+        routes::Route,
     },
-    shard::{
-        claim::DeliveryClaim,
-        error::ApiError,
-        pending::{Operation, Outcome},
-        reply::Messages,
-    },
+    shard::reply::Messages,
 };
-
-/// What an item of a request takes besides its bytes: its place in the work, its result, and that as JSON.
-const ITEM_BYTES: usize = 256;
-
-/// Work of at most this size is not charged to the node's budget.
-const UNCHARGED_BYTES: usize = 4 * 1024;
-
-/// A response that the connection waits for.
-pub(crate) struct PendingResponse {
-    pub(crate) work: Work,
-    pub(crate) frame: Frame,
-    pub(crate) waits: WaitKind,
-    /// The queue of the pop, for the response. Empty if there is no pop.
-    pub(crate) queue: Box<str>,
-}
-
-/// What the client waits for. If it closes its side of the connection, that ends the wait.
-pub(crate) enum WaitKind {
-    /// For nothing but the work itself. A push or an ack is completed even if the client disconnects.
-    No,
-    /// For messages.
-    ForMessages,
-    /// For the reply to a request.
-    ForReply,
-    /// For the messages of a durable pop or fetch, or for a long task. The connection also ends this wait on shutdown;
-    /// the waits for ephemeral messages are ended by their engine.
-    ForStore,
-    /// For the messages of a durable pop with autoAck that does not wait. They must not be used up for a client that is gone.
-    ForAutoAck,
-    /// The wait has ended, but the store may still answer with messages, and the task with what it has done.
-    Ended,
-}
-
-/// For how long a client has asked to wait.
-#[derive(Clone, Copy)]
-pub(super) enum Wish {
-    None,
-    AtMost(Duration),
-    /// The owner of an ephemeral queue ends the wait, and all of it counts as asked for.
-    Unlimited,
-}
-
-impl PendingResponse {
-    /// Call it before the wait has ended.
-    pub(super) fn wish(&self) -> Wish {
-        match (&self.waits, &self.work) {
-            (WaitKind::ForMessages | WaitKind::ForReply, _) => Wish::Unlimited,
-            (WaitKind::ForStore, Work::Stored(stored)) => Wish::AtMost(Duration::from_millis(stored.wait_ms())),
-            (WaitKind::ForStore, _) if self.frame.route == Route::WaitingLock => Wish::Unlimited,
-            _ => Wish::None,
-        }
-    }
-
-    /// Whom the work has had to wait for.
-    pub(super) fn cause(&self, edge: &Edge) -> Cause {
-        let route = self.frame.route;
-        match &self.work {
-            Work::Operation(operation) if operation.needs_peer() => Cause::Peer,
-            Work::Exchange(exchange) if exchange.has_needed_peer() => Cause::Peer,
-            _ if route.surface() != Surface::Ephemeral || matches!(route, Route::Configure | Route::Delete) => {
-                Cause::Store
-            }
-            Work::Task(..) if edge.mesh.members().as_ref().is_some_and(|all| all.members.len() > 1) => Cause::Peer,
-            _ => Cause::Lane,
-        }
-    }
-
-    /// What the work holds until the response is written, if it was made from a body of this size. Little counts as
-    /// nothing.
-    pub(super) fn memory_bytes(&self, body_bytes: usize) -> usize {
-        let items = match &self.work {
-            // The payload is in its queue by now, and counts there.
-            Work::Operation(Operation::Waiting(_)) => return 0,
-            Work::Operation(_) => 0,
-            Work::Task(_, items) => *items,
-            Work::Stored(stored) => stored.items() + stored.growth_bytes() / ITEM_BYTES,
-            Work::Exchange(exchange) => exchange.items(),
-        };
-        let bytes = body_bytes + items * ITEM_BYTES;
-        if bytes > UNCHARGED_BYTES { bytes } else { 0 }
-    }
-
-    /// Ends the wait, because the client has sent its last byte or the node is stopping. A pop gets nothing, and a
-    /// request gets no reply. An exchange goes on with its other parts. A fetch returns what is there without waiting.
-    fn end_wait(&mut self) {
-        let nothing = match std::mem::replace(&mut self.waits, WaitKind::No) {
-            WaitKind::No | WaitKind::Ended => return,
-            WaitKind::ForMessages => Outcome::nothing(),
-            WaitKind::ForReply => Outcome::Refused(ApiError::no_reply()),
-            WaitKind::ForStore | WaitKind::ForAutoAck => {
-                match &mut self.work {
-                    Work::Stored(stored) => match stored.end_wait() {
-                        Some(work) => self.work = work,
-                        None => self.waits = WaitKind::Ended,
-                    },
-                    Work::Task(receiver, _) => {
-                        receiver.ask_to_stop();
-                        self.waits = WaitKind::Ended;
-                    }
-                    Work::Operation(_) | Work::Exchange(_) => {}
-                }
-                return;
-            }
-        };
-        match &mut self.work {
-            Work::Exchange(exchange) => exchange.end_pop(nothing),
-            work => *work = Operation::Ended(Some(nothing)).into(),
-        }
-    }
-}
-
-/// The work that produces a response.
-pub(crate) enum Work {
-    /// An operation on ephemeral queues.
-    Operation(Operation),
-    /// A request to the store.
-    Stored(Box<Stored>),
-    /// A task of this shard, and the number of items that it holds.
-    Task(ReplyReceiver, usize),
-    /// Several operations with one response.
-    Exchange(Box<Exchange>),
-}
-
-impl From<Operation> for Work {
-    fn from(operation: Operation) -> Self {
-        Self::Operation(operation)
-    }
-}
-
-impl Work {
-    /// Whether the work may wait outside this node's engines. On shutdown the engines end only their own waits.
-    fn is_elsewhere(&self) -> bool {
-        match self {
-            Self::Operation(operation) => operation.is_elsewhere(),
-            Self::Exchange(_) => true,
-            Self::Stored(_) | Self::Task(..) => false,
-        }
-    }
-
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Completion> {
-        match self {
-            Self::Operation(operation) => operation.poll(cx).map(Completion::Outcome),
-            Self::Stored(stored) => stored.poll(cx).map(|answered| Completion::Stored(Box::new(answered))),
-            Self::Task(receiver, _) => receiver.poll(cx).map(Completion::Reply),
-            Self::Exchange(exchange) => exchange.poll(cx).map(|result| Completion::Exchange(Box::new(result))),
-        }
-    }
-}
-
-/// The result of the work. The connection writes it as a response.
-enum Completion {
-    Outcome(Outcome),
-    Stored(Box<Answered>),
-    Reply(Reply),
-    Exchange(Box<ExchangeResult>),
-}
-
-impl Completion {
-    /// About the [work](queen_coop) of writing it.
-    fn units(&self) -> usize {
-        1 + match self {
-            Self::Outcome(outcome) => outcome.units(),
-            Self::Stored(answered) => answered.units(),
-            Self::Reply(reply) => reply.body.len() / queen_coop::UNIT_BYTES,
-            Self::Exchange(result) => result.units(),
-        }
-    }
-
-    /// Puts an error in place of what was read, once its messages are requeued. Those of a durable pop with autoAck cannot be,
-    /// so they stay.
-    fn refuse(&mut self, refusal: ApiError, route: Route) {
-        match self {
-            Self::Stored(answered) if answered.has_popped_messages() => {}
-            Self::Exchange(result) => result.pop = result.pop.take().map(|_| Outcome::Refused(refusal)),
-            Self::Outcome(reply @ Outcome::Replied(_)) => *reply = Outcome::Refused(refusal),
-            _ if route.allows_late_error() => *self = Self::Outcome(Outcome::Refused(refusal)),
-            _ => {}
-        }
-    }
-
-    /// The messages for the pop, and the claim on them.
-    fn popped_mut(&mut self) -> Option<(&mut Messages, &mut Option<DeliveryClaim>)> {
-        match self {
-            Self::Outcome(outcome) => outcome.popped_mut(),
-            Self::Exchange(result) => result.pop.as_mut()?.popped_mut(),
-            Self::Stored(_) | Self::Reply(_) => None,
-        }
-    }
-}
 
 impl Connection {
     /// Waits for a response and writes it. Reads ahead in the meantime, to notice if the client disconnects.
@@ -300,18 +97,7 @@ impl Connection {
             completion.refuse(refusal, frame.route);
         }
         let mark = out.mark();
-        match completion {
-            Completion::Stored(answered) => answered.write(&edge, &frame, out),
-            Completion::Outcome(Outcome::Popped(messages, claimed)) => {
-                out.popped_later(&frame, &pending.queue, messages, claimed)
-            }
-            Completion::Outcome(Outcome::Pushed(messages)) => out.pushed(&frame, messages),
-            Completion::Outcome(Outcome::Replied(payload)) => out.replied(&frame, &payload),
-            Completion::Outcome(Outcome::Acked(results)) => out.acked(&frame, &results),
-            Completion::Outcome(Outcome::Refused(error)) => out.reply(&frame, &error.into()),
-            Completion::Reply(reply) => out.reply(&frame, &reply),
-            Completion::Exchange(result) => out.exchanged(&frame, &pending.queue, *result),
-        }
+        completion.write(&edge, &frame, &pending.queue, out);
         out.charge_since(mark, &edge, &frame);
         if let Some(guard) = guard.filter(|_| frame.route != Route::Exchange || !pending.queue.is_empty()) {
             guard.count_response(frame.route, out.bytes_since(mark), &edge);

@@ -12,12 +12,10 @@ use queen_listener::{
 };
 use queen_wire::http::Request;
 
-use super::{
-    excerpt::Excerpt,
-    pending::{PendingResponse, Wish},
-};
+use super::excerpt::Excerpt;
 use crate::http::{
     Edge,
+    call::{PendingResponse, Wish},
     routes::{Route, Surface},
 };
 

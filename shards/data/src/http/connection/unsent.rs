@@ -1,40 +1,13 @@
 //! Responses that the socket does not accept at once. The connection buffers them, within the node's budget, for as
 //! long as the client reads fast enough.
 
-use std::{
-    rc::Rc,
-    task::{Context, Poll},
-};
+use std::task::{Context, Poll};
 
 use queen_listener::{net::budget::Charge, slow::Cause};
 use queen_runtime as rt;
 
-use super::{
-    Abort, Connection,
-    out::{self, Buffers, PendingDelivery, ResponseBuffer},
-};
-use crate::http::Edge;
-
-/// Responses that wait for the socket, or for the end of the turn.
-#[derive(Default)]
-pub(super) struct Unsent {
-    pub(super) bytes: Vec<u8>,
-    /// How many of the bytes are written.
-    written: usize,
-    /// The messages in the responses.
-    pub(super) deliveries: Vec<PendingDelivery>,
-    /// What the responses have taken from the node's budget.
-    pub(super) charges: Vec<Charge>,
-    /// Whether they wait for the end of this turn.
-    pub(super) is_deferred: bool,
-}
-
-impl Unsent {
-    /// Confirms the messages that are written completely, and requeues the others.
-    pub(super) fn finish_deliveries(&mut self, edge: &Rc<Edge>) {
-        out::finish_deliveries(edge, self.deliveries.drain(..), self.written);
-    }
-}
+use super::{Abort, Connection};
+use crate::http::call::{Buffers, ResponseBuffer, out};
 
 impl Connection {
     /// Sends the responses in the shard's buffer, and buffers what the socket does not accept.

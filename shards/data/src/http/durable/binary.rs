@@ -6,7 +6,7 @@ use queen_listener::net::requests::Reservation;
 use queen_wire::binary::{Form, Malformed, Packed, Unpacked};
 
 use crate::{
-    http::{Edge, dispatch::Call},
+    http::{Edge, call::Call},
     shard::error::{ApiError, Code},
 };
 

@@ -12,8 +12,7 @@ use queen_wire::{durable::parse_changed, json::write::member};
 use crate::{
     http::{
         Edge,
-        connection::{Frame, ResponseBuffer},
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, Frame, HandlerOutcome, ResponseBuffer},
         reply::append_array,
     },
     shard::error::ApiError,

@@ -35,7 +35,7 @@ use super::{
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
         guard::Guard,
         ignored::ignored_line,
         reply::Reply,

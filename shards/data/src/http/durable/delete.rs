@@ -10,8 +10,7 @@ use super::Plan;
 use crate::{
     http::{
         Edge,
-        connection::{Frame, ResponseBuffer},
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, Frame, HandlerOutcome, ResponseBuffer},
     },
     shard::error::ApiError,
 };

@@ -25,8 +25,7 @@ use super::{
 use crate::{
     http::{
         Edge,
-        connection::{Frame, ResponseBuffer, Work},
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, Frame, HandlerOutcome, ResponseBuffer, Work},
         reply::{Reply, append_array},
         routes::Route,
     },
@@ -101,7 +100,7 @@ impl Edge {
 
     /// Sends a fetch that does not wait.
     pub(super) fn fetch_now(self: &Rc<Self>, plan: FetchPlan) -> Result<Work, ApiError> {
-        self.ask_store(Request::Fetch(plan.request(0, 0)), Plan::Fetch(plan))
+        Ok(Work::Stored(self.ask_store(Request::Fetch(plan.request(0, 0)), Plan::Fetch(plan))?))
     }
 
     /// The ids and the offsets of a fetch's partitions, without their messages.

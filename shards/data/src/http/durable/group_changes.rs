@@ -17,8 +17,7 @@ use super::Plan;
 use crate::{
     http::{
         Edge,
-        connection::{Frame, ResponseBuffer},
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, Frame, HandlerOutcome, ResponseBuffer},
         reply::Reply,
     },
     shard::error::{ApiError, Code},

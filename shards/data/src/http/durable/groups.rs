@@ -18,8 +18,7 @@ use super::{paging, render::append_time_with_zone};
 use crate::{
     http::{
         Edge,
-        connection::{Frame, ResponseBuffer},
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, Frame, HandlerOutcome, ResponseBuffer},
         routes::Route,
     },
     shard::error::ApiError,

@@ -15,7 +15,7 @@ use super::{queue_ids::parse_optional_id, rights::spend_verdict, topics::write_j
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
     },
     shard::error::ApiError,
 };

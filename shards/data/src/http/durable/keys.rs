@@ -17,13 +17,11 @@ use queen_wire::{
     json::write::{element, member},
 };
 
-use super::{Plan, render::append_time_with_zone};
+use super::{Plan, lock_break::LockBreak, render::append_time_with_zone};
 use crate::{
     http::{
         Edge,
-        audit::LockBreak,
-        connection::{Frame, ResponseBuffer},
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, Frame, HandlerOutcome, ResponseBuffer},
         preconditions,
         reply::{Reply, append_array},
         routes::Route,

@@ -15,8 +15,7 @@ use super::Plan;
 use crate::{
     http::{
         Edge,
-        connection::{Frame, ResponseBuffer},
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, Frame, HandlerOutcome, ResponseBuffer},
         ignored::ignored_body,
     },
     shard::error::ApiError,

@@ -18,7 +18,7 @@ use super::render::{append_headers, append_payload};
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
         reply::append_array,
     },
     shard::error::ApiError,

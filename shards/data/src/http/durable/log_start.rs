@@ -28,7 +28,7 @@ use super::{
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
         reply::{Reply, append_array},
     },
     shard::{

@@ -22,8 +22,7 @@ use super::render::{Payloads, append_transaction_id};
 use crate::{
     http::{
         Edge,
-        connection::ResponseBuffer,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome, ResponseBuffer},
         reply::append_array,
     },
     shard::error::{ApiError, Code},

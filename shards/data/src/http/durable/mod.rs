@@ -17,6 +17,7 @@ mod kafka_groups;
 mod keys;
 mod lease;
 mod letters;
+mod lock_break;
 mod locks;
 mod log_start;
 mod messages;
@@ -32,7 +33,7 @@ mod render;
 mod resources;
 mod rights;
 mod status;
-pub(super) mod streams;
+mod streams;
 mod timers;
 mod topics;
 mod traces;
@@ -83,8 +84,7 @@ use self::{
 use crate::{
     http::{
         Edge,
-        connection::{Frame, ResponseBuffer, Work},
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, Frame, HandlerOutcome, ResponseBuffer, StoreResult, StoreWork, Work},
     },
     shard::{
         error::ApiError,
@@ -134,7 +134,7 @@ type Render = Box<dyn FnOnce(Rc<Output>, &Frame, &mut ResponseBuffer)>;
 
 /// A request that the store role has not answered yet. Dropping it cancels the request, and messages that were popped
 /// for it are requeued.
-pub(crate) struct Stored {
+struct Stored {
     edge: Rc<Edge>,
     source: Source,
     /// `None` after the answer.
@@ -155,14 +155,12 @@ enum Source {
     Shared(Receiver<SharedList>),
 }
 
-impl Stored {
-    /// How many items the request lists.
-    pub(crate) fn items(&self) -> usize {
+impl StoreWork for Stored {
+    fn items(&self) -> usize {
         self.items
     }
 
-    /// By how much its results outgrow a binary body.
-    pub(crate) fn growth_bytes(&self) -> usize {
+    fn growth_bytes(&self) -> usize {
         match &self.plan {
             Some(Plan::Push(plan)) => plan.growth_bytes,
             Some(Plan::Transaction { plan, .. }) => plan.pushes.growth_bytes,
@@ -170,29 +168,28 @@ impl Stored {
         }
     }
 
-    /// How long the client has asked to wait.
-    pub(crate) fn wait_ms(&self) -> u64 {
+    fn wait_ms(&self) -> u64 {
         self.wait_ms
     }
 
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Answered> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Box<dyn StoreResult>> {
         let list = match &mut self.source {
             Source::Own(asked) => match ready!(Pin::new(asked).poll(cx)).answer {
-                StoreAnswer::Log(answer, room) => return Poll::Ready(self.answered(*answer, room)),
+                StoreAnswer::Log(answer, room) => return Poll::Ready(Box::new(self.answered(*answer, room))),
                 StoreAnswer::Unavailable(why) => Err(Failure::Unavailable(why)),
                 StoreAnswer::Spooled(outcome) => {
                     let Some(Plan::Push(plan)) = self.plan.take() else { unreachable!("only pushes are spooled") };
-                    return Poll::Ready(Answered {
+                    return Poll::Ready(Box::new(Answered {
                         served: Served::Spool(plan, outcome),
                         units: self.items,
                         _room: Room::default(),
-                    });
+                    }));
                 }
                 queried => shared(queried),
             },
             Source::Shared(list) => ready!(Pin::new(list).poll(cx)).expect("its task runs as long as the shard"),
         };
-        Poll::Ready(match list {
+        Poll::Ready(Box::new(match list {
             Ok((output, room)) => {
                 let Some(Plan::Read(render, units)) = self.plan.take() else { unreachable!("only reads have outputs") };
                 Answered {
@@ -202,9 +199,28 @@ impl Stored {
                 }
             }
             Err(failure) => self.answered(Answer::Failed(failure), Room::default()),
-        })
+        }))
     }
 
+    fn end_wait(&mut self) -> Option<Work> {
+        let or_refusal = |work: Result<Work, ApiError>| {
+            work.unwrap_or_else(|error| Operation::Ended(Some(Outcome::Refused(error))).into())
+        };
+        match self.plan.take().expect("not answered yet") {
+            Plan::Fetch(plan) => Some(or_refusal(self.edge.fetch_now(plan))),
+            Plan::Topic(plan) => Some(or_refusal(self.edge.topic_now(plan))),
+            plan => {
+                self.plan = Some(plan);
+                if let Source::Own(asked) = &mut self.source {
+                    asked.cancel();
+                }
+                None
+            }
+        }
+    }
+}
+
+impl Stored {
     fn answered(&mut self, mut answer: Answer, room: Room) -> Answered {
         if let Answer::Failed(failure) = &mut answer {
             hide_groups(failure, self.viewer.as_ref());
@@ -228,26 +244,6 @@ impl Stored {
             _room: room,
         }
     }
-
-    /// Ends the wait. A fetch or a watch is replaced by one that does not wait, which is returned. A pop is cancelled. The
-    /// store role then answers it without messages, unless it is claiming some for the pop: those arrive once the claim is
-    /// committed.
-    pub(crate) fn end_wait(&mut self) -> Option<Work> {
-        let or_refusal = |work: Result<Work, ApiError>| {
-            work.unwrap_or_else(|error| Operation::Ended(Some(Outcome::Refused(error))).into())
-        };
-        match self.plan.take().expect("not answered yet") {
-            Plan::Fetch(plan) => Some(or_refusal(self.edge.fetch_now(plan))),
-            Plan::Topic(plan) => Some(or_refusal(self.edge.topic_now(plan))),
-            plan => {
-                self.plan = Some(plan);
-                if let Source::Own(asked) = &mut self.source {
-                    asked.cancel();
-                }
-                None
-            }
-        }
-    }
 }
 
 impl Drop for Stored {
@@ -259,7 +255,7 @@ impl Drop for Stored {
 }
 
 /// The store role's answer, and what is needed to turn it into a response.
-pub(crate) struct Answered {
+struct Answered {
     served: Served,
     units: usize,
     /// Kept until the response is made.
@@ -274,24 +270,20 @@ enum Served {
     Spool(PushPlan, SpoolOutcome),
 }
 
-impl Answered {
-    /// About the [work](queen_coop) of its response.
-    pub(crate) fn units(&self) -> usize {
+impl StoreResult for Answered {
+    fn units(&self) -> usize {
         self.units
     }
 
-    /// Whether it has popped messages, leased or not.
-    pub(crate) fn has_popped_messages(&self) -> bool {
+    fn has_popped_messages(&self) -> bool {
         matches!(&self.served, Served::Log(_, Answer::Popped(popped)) if !popped.runs.is_empty())
     }
 
-    /// Whether it has leased messages, which can be requeued.
-    pub(crate) fn has_leased_messages(&self) -> bool {
+    fn has_leased_messages(&self) -> bool {
         matches!(&self.served, Served::Log(_, Answer::Popped(popped)) if popped.lease.is_some() && !popped.runs.is_empty())
     }
 
-    /// Requeues the messages of a client that is gone, and leaves an answer without messages.
-    pub(crate) fn requeue(&mut self, edge: &Edge) {
+    fn requeue(&mut self, edge: &Edge) {
         if let Served::Log(_, Answer::Popped(popped)) = &mut self.served
             && let Some(leased) = LeasedMessages::of(&std::mem::take(popped))
         {
@@ -299,8 +291,7 @@ impl Answered {
         }
     }
 
-    /// Renders the response.
-    pub(crate) fn write(self, edge: &Edge, frame: &Frame, out: &mut ResponseBuffer) {
+    fn write(self: Box<Self>, edge: &Edge, frame: &Frame, out: &mut ResponseBuffer) {
         let (plan, answer) = match self.served {
             Served::Spool(plan, outcome) => return plan.write_spooled(&outcome, frame, out),
             Served::Read(render, output) => return render(output, frame, out),
@@ -438,7 +429,7 @@ fn new_id() -> Uuid {
 
 impl Edge {
     /// Sends a request to the store role. The connection waits for the answer even if the client disconnects.
-    fn ask_store(self: &Rc<Self>, request: Request, plan: Plan) -> Result<Work, ApiError> {
+    fn ask_store(self: &Rc<Self>, request: Request, plan: Plan) -> Result<Box<Stored>, ApiError> {
         let items = items_of(&request);
         let asked = self.store.ask(StoreAsk::Log(Box::new(request)))?;
         Ok(self.store_work(Source::Own(asked), items, plan, None))
@@ -456,7 +447,7 @@ impl Edge {
             _ => 0,
         };
         let asked = self.store.ask_parked(request);
-        Ok(self.store_work(Source::Own(asked), items, plan, Some((permit, wait_ms))))
+        Ok(Work::Stored(self.store_work(Source::Own(asked), items, plan, Some((permit, wait_ms)))))
     }
 
     fn store_work(
@@ -465,17 +456,9 @@ impl Edge {
         items: usize,
         plan: Plan,
         parked: Option<(ParkedPermit, u64)>,
-    ) -> Work {
+    ) -> Box<Stored> {
         let (parked, wait_ms) = parked.map_or((None, 0), |(permit, wait_ms)| (Some(permit), wait_ms));
-        Work::Stored(Box::new(Stored {
-            edge: Rc::clone(self),
-            source,
-            plan: Some(plan),
-            parked,
-            items,
-            wait_ms,
-            viewer: None,
-        }))
+        Box::new(Stored { edge: Rc::clone(self), source, plan: Some(plan), parked, items, wait_ms, viewer: None })
     }
 
     /// Sends a request for a task of this shard, and waits for the answer.
@@ -497,11 +480,9 @@ impl Edge {
     }
 
     /// The outcome of a call that the store role may refuse because a queue is full.
-    fn pending_for(&self, call: &Call<'_>, mut work: Work) -> HandlerOutcome {
-        if let Work::Stored(stored) = &mut work {
-            stored.viewer = self.node.config.has_job_options.then(|| Viewer::of(call));
-        }
-        call.pending(work)
+    fn pending_for(&self, call: &Call<'_>, mut stored: Box<Stored>) -> HandlerOutcome {
+        stored.viewer = self.node.config.has_job_options.then(|| Viewer::of(call));
+        call.pending(Work::Stored(stored))
     }
 
     /// Serves a call with what `render` makes of the output of a read. Calls that ask for the same list of queues or
@@ -548,7 +529,7 @@ impl Edge {
                 queen_coop::pausable(|| free(output));
             }
         });
-        Ok(call.pending(self.store_work(source, 0, Plan::Read(render, units), None)))
+        Ok(call.pending(Work::Stored(self.store_work(source, 0, Plan::Read(render, units), None))))
     }
 
     /// The same for a response that is always a JSON object. `append` writes its members.

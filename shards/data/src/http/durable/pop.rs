@@ -22,8 +22,7 @@ use super::{
 use crate::{
     http::{
         Edge,
-        connection::{Frame, PendingResponse, ResponseBuffer, WaitKind},
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, Frame, HandlerOutcome, PendingResponse, ResponseBuffer, WaitKind, Work},
         reply::{POP_HINT, Reply},
         routes::Route,
     },
@@ -86,7 +85,7 @@ impl Edge {
             pop.wait_ms = 0;
         }
         if pop.wait_ms == 0 && pop.auto_ack {
-            let (work, frame) = (self.ask_store(Request::Pop(pop), Plan::Pop(plan))?, call.frame.clone());
+            let (work, frame) = (Work::Stored(self.ask_store(Request::Pop(pop), Plan::Pop(plan))?), call.frame.clone());
             let waits = WaitKind::ForAutoAck;
             return Ok(HandlerOutcome::Pending(PendingResponse { work, frame, waits, queue: Box::default() }));
         }

@@ -28,8 +28,7 @@ use super::{Plan, Source, binary::BinaryBody, items_of_parts, queue_ids::parse_q
 use crate::{
     http::{
         Edge,
-        connection::{Frame, ResponseBuffer},
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, Frame, HandlerOutcome, ResponseBuffer},
     },
     shard::error::{ApiError, Code},
 };

@@ -23,7 +23,7 @@ use super::{
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
         reply::Reply,
     },
     shard::{

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
         reply::{Reply, append_array},
         routes::Route,
     },

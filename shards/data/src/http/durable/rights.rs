@@ -22,7 +22,7 @@ use queen_runtime as rt;
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
         guard::Guard,
         reply::Reply,
     },

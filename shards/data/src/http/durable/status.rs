@@ -22,8 +22,7 @@ use crate::{
     http::{
         Edge,
         admission::Caller,
-        connection::ResponseBuffer,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome, ResponseBuffer},
         reply::{Reply, append_array},
         routes::Route,
     },

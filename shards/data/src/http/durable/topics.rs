@@ -24,8 +24,7 @@ use super::{Plan, queue_ids::parse_optional_id, resources::queue_not_found, righ
 use crate::{
     http::{
         Edge,
-        connection::{Frame, ResponseBuffer, Work},
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, Frame, HandlerOutcome, ResponseBuffer, Work},
         reply::Reply,
         routes::Route,
     },
@@ -109,7 +108,7 @@ impl Edge {
     /// Sends a request that does not wait.
     pub(super) fn topic_now(self: &Rc<Self>, plan: TopicPlan) -> Result<Work, ApiError> {
         let request = TaggedTopicRequest { max_wait_ms: 0, ..plan.0.clone() };
-        self.ask_store(Request::TaggedTopic(request), Plan::Topic(plan))
+        Ok(Work::Stored(self.ask_store(Request::TaggedTopic(request), Plan::Topic(plan))?))
     }
 
     fn partition_sizes(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {

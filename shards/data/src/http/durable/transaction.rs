@@ -28,6 +28,7 @@ use super::{
     ack::to_log_ack,
     binary::BinaryBody,
     keys::{KEYS_DISABLED, PlannedOps, append_lost},
+    lock_break::LockBreak,
     new_id,
     push::{self, Message, PushPlan},
     queue_ids::parse_queue_ids,
@@ -36,9 +37,7 @@ use super::{
 use crate::{
     http::{
         Edge,
-        audit::LockBreak,
-        connection::{Frame, ResponseBuffer},
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, Frame, HandlerOutcome, ResponseBuffer},
         reply::Reply,
     },
     shard::{

@@ -8,7 +8,7 @@ use queen_wire::body::{AckBody, parse_ack};
 
 use super::{Call, HandlerOutcome};
 use crate::{
-    http::{Edge, connection::ResponseBuffer},
+    http::{Edge, call::ResponseBuffer},
     peers::AckOwner,
     shard::{error::ApiError, pending::Operation, protocol::AckAsk},
 };

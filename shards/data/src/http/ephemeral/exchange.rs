@@ -18,7 +18,7 @@ use super::{
 use crate::{
     http::{
         Edge,
-        connection::{Exchange, Frame, Part, PendingResponse, WaitKind, Work},
+        call::{Exchange, Frame, Part, PendingResponse, WaitKind, Work},
         routes::Route,
     },
     shard::{

@@ -21,7 +21,7 @@ use queen_wire::{body::BodyError, name, target};
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
     },
     shard::{engine::check_not_inbox, error::ApiError},
 };

@@ -11,7 +11,7 @@ use super::{Call, HandlerOutcome};
 use crate::{
     http::{
         Edge,
-        connection::{Frame, PendingResponse, ResponseBuffer, WaitKind, empty},
+        call::{Frame, PendingResponse, ResponseBuffer, WaitKind, empty},
         routes::Route,
     },
     peers::{DEFAULT_PARTITION, Owner},

@@ -6,14 +6,11 @@ use queen_auth::{Flow, Operation::Write, Resource::Topic};
 use queen_coop as coop;
 use queen_ephemeral::{SharedPayloads, inbox};
 use queen_ids::QueueKey;
-use queen_wire::{
-    body::{ITEMS_MAX, PushBody, Span, parse_push},
-    json::write::member,
-};
+use queen_wire::body::{ITEMS_MAX, PushBody, Span, parse_push};
 
 use super::{Call, HandlerOutcome};
 use crate::{
-    http::{Edge, connection::ResponseBuffer},
+    http::{Edge, call::ResponseBuffer},
     peers::Owner,
     shard::{
         error::{ApiError, Code},
@@ -171,11 +168,4 @@ pub(super) enum PushProgress {
     Done(u32),
     /// The partition's owner has been asked.
     Forwarded(Operation),
-}
-
-impl ResponseBuffer {
-    /// `201 {"pushed":N}`.
-    pub(crate) fn pushed(&mut self, frame: &crate::http::connection::Frame, messages: u32) {
-        self.object(frame, 201, |body| member(body, "pushed").number(messages.into()));
-    }
 }

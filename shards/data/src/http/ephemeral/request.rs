@@ -16,7 +16,7 @@ use super::{Call, HandlerOutcome};
 use crate::{
     http::{
         Edge,
-        connection::{PendingResponse, WaitKind},
+        call::{PendingResponse, WaitKind},
     },
     peers::{DEFAULT_PARTITION, InboxRequest, Owner},
     shard::{

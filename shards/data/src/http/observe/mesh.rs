@@ -12,7 +12,7 @@ use queen_wire::json::write::{Value, member};
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
         reply::{Reply, append_array},
         system::append_switches,
     },

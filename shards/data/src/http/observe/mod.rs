@@ -29,7 +29,7 @@ use queen_wire::response::ContentType;
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
         reply::Reply,
         routes::Route,
     },

@@ -8,8 +8,7 @@ use super::ENGINE;
 use crate::{
     http::{
         Edge,
-        connection::ResponseBuffer,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome, ResponseBuffer},
         reply::Reply,
     },
     shard::{

@@ -15,7 +15,7 @@ use queen_wire::{
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
         reply::Reply,
     },
     shard::{

@@ -12,8 +12,7 @@ use queen_wire::{durable::Preconditions, response::ContentType};
 
 use crate::http::{
     Edge,
-    connection::ResponseBuffer,
-    dispatch::{Call, HandlerOutcome},
+    call::{Call, HandlerOutcome, ResponseBuffer},
     reply::Reply,
 };
 

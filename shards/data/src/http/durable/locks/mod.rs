@@ -29,8 +29,7 @@ use super::{
 use crate::{
     http::{
         Edge,
-        connection::{Frame, ResponseBuffer},
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, Frame, HandlerOutcome, ResponseBuffer},
         reply::{Reply, append_array},
         routes::Route,
     },

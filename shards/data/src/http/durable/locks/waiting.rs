@@ -30,7 +30,7 @@ use super::{PlannedOp, append_results, failed, keys_disabled, rolled_back};
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
         guard::Guard,
         reply::{Reply, StopSignal},
         routes::Route,

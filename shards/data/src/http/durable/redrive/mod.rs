@@ -39,7 +39,7 @@ use queen_wire::{durable, json::write::member};
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
         reply::{Reply, StopSignal},
     },
     shard::error::{ApiError, Code},

@@ -15,7 +15,7 @@ use super::{Caller, parse_id, unknown_query};
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
         durable::new_id,
         reply::{Reply, append_array},
     },

@@ -24,7 +24,7 @@ use super::{Caller, parse_id, unknown_query, unsuccessful};
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
         durable::{
             items_of_parts,
             push::{self, Message, PushPlan},

@@ -7,7 +7,6 @@
 
 mod claim;
 mod cycle;
-pub(in crate::http) mod fields;
 mod queries;
 mod state;
 
@@ -23,7 +22,7 @@ use queen_model::{
 use queen_wire::json::write::member;
 
 use crate::{
-    http::{Edge, dispatch::Call, reply::Reply},
+    http::{Edge, call::Call, reply::Reply},
     shard::error::{ApiError, Code},
 };
 

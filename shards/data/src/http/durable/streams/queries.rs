@@ -14,7 +14,7 @@ use super::Caller;
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
         durable::new_id,
         reply::Reply,
     },

@@ -18,7 +18,7 @@ use super::{Caller, parse_id, unknown_query};
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
         reply::{Reply, append_array},
     },
     shard::error::{ApiError, Code},

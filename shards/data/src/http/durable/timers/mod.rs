@@ -28,8 +28,7 @@ use super::{Plan, keys::error_reply};
 use crate::{
     http::{
         Edge,
-        connection::ResponseBuffer,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome, ResponseBuffer},
         ignored::ignored_line,
         reply::{Reply, append_array},
         routes::Route,

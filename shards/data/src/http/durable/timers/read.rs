@@ -19,8 +19,7 @@ use super::{super::render::append_headers, TimerRefusal};
 use crate::{
     http::{
         Edge,
-        connection::{Frame, ResponseBuffer},
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, Frame, HandlerOutcome, ResponseBuffer},
         durable::{Plan, keys::error_reply, paging::rows_wanted},
         reply::append_array,
         routes::Route,

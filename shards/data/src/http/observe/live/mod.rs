@@ -16,7 +16,7 @@ use queen_wire::target::Query;
 use crate::{
     http::{
         Edge,
-        dispatch::{Call, HandlerOutcome},
+        call::{Call, HandlerOutcome},
     },
     shard::{
         error::{ApiError, Code},

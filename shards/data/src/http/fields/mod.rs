@@ -1,7 +1,10 @@
 //! The query parameters and body members of the API: their names, types and meanings. The table of routes refers to
 //! them, and the reference is made from both.
 
-pub(crate) use super::{access::fields::*, auth_check::AUTH_CHECK};
+mod access;
+mod streams;
+
+pub(crate) use self::{access::*, streams::*};
 
 /// A query parameter, or a member of a JSON object in a body.
 #[derive(Debug, Clone, Copy)]

@@ -7,9 +7,8 @@ use std::{
 
 use queen_wire::json::write::{Value, member};
 
-use super::out::append_results;
 use crate::{
-    http::Edge,
+    http::{Edge, reply::append_results},
     shard::{
         error::ApiError,
         pending::{Operation, Outcome},

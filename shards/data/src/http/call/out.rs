@@ -4,7 +4,6 @@
 use std::{cell::RefCell, rc::Rc, time::Instant};
 
 use queen_coop as coop;
-use queen_ephemeral::AckOutcome;
 use queen_listener::net::budget::Charge;
 use queen_wire::{
     http::HttpError,
@@ -12,9 +11,14 @@ use queen_wire::{
     response::{self, ContentType, Head},
 };
 
-use super::{exchange::ExchangeResult, unsent::Unsent};
+use super::exchange::ExchangeResult;
 use crate::{
-    http::{Edge, audit::AuditEntry, reply::Reply, routes::Route},
+    http::{
+        Edge,
+        audit::AuditEntry,
+        reply::{Reply, append_results},
+        routes::Route,
+    },
     shard::{
         claim::DeliveryClaim,
         error::{ApiError, Code},
@@ -98,22 +102,43 @@ pub(crate) struct Buffers(RefCell<Vec<Vec<u8>>>);
 
 impl Buffers {
     /// The largest response that is deferred, and the largest buffer that is kept.
-    pub(super) const BYTES_MAX: usize = 4096;
+    pub(crate) const BYTES_MAX: usize = 4096;
 
     /// The maximum number of buffers that are kept: as many as one turn may need, at most half a megabyte.
     const KEPT_MAX: usize = 128;
 
-    pub(super) fn take(&self) -> Vec<u8> {
+    pub(crate) fn take(&self) -> Vec<u8> {
         self.0.borrow_mut().pop().unwrap_or_default()
     }
 
     /// Takes a buffer back, and keeps it if it is small.
-    pub(super) fn give(&self, mut buffer: Vec<u8>) {
+    pub(crate) fn give(&self, mut buffer: Vec<u8>) {
         let mut kept = self.0.borrow_mut();
         if buffer.capacity() <= Self::BYTES_MAX && kept.len() < Self::KEPT_MAX {
             buffer.clear();
             kept.push(buffer);
         }
+    }
+}
+
+/// Responses that wait for the socket, or for the end of the turn.
+#[derive(Default)]
+pub(crate) struct Unsent {
+    pub(crate) bytes: Vec<u8>,
+    /// How many of the bytes are written.
+    pub(crate) written: usize,
+    /// The messages in the responses.
+    deliveries: Vec<PendingDelivery>,
+    /// What the responses have taken from the node's budget.
+    pub(crate) charges: Vec<Charge>,
+    /// Whether they wait for the end of this turn.
+    pub(crate) is_deferred: bool,
+}
+
+impl Unsent {
+    /// Confirms the messages that are written completely, and requeues the others.
+    pub(crate) fn finish_deliveries(&mut self, edge: &Rc<Edge>) {
+        finish_deliveries(edge, self.deliveries.drain(..), self.written);
     }
 }
 
@@ -127,7 +152,7 @@ pub(crate) struct Mark {
 
 /// The responses that one connection writes in one turn. Each shard has one; it is empty between turns.
 ///
-/// [Large work](super::large) has its own, and may pause while it writes a body. So hold no borrow across those calls.
+/// Large work has its own, and may pause while it writes a body. So hold no borrow across those calls.
 #[derive(Default)]
 pub(crate) struct ResponseBuffer {
     bytes: Vec<u8>,
@@ -149,19 +174,19 @@ impl Default for Refusals {
 }
 
 impl ResponseBuffer {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    pub(super) fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    pub(super) fn take_deliveries(&mut self) -> impl Iterator<Item = PendingDelivery> + '_ {
+    pub(crate) fn take_deliveries(&mut self) -> impl Iterator<Item = PendingDelivery> + '_ {
         self.deliveries.drain(..)
     }
 
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         debug_assert!(self.deliveries.is_empty(), "every claim is confirmed or requeued before the buffer is cleared");
         empty(&mut self.bytes);
         self.charges.clear();
@@ -219,7 +244,7 @@ impl ResponseBuffer {
     }
 
     /// Moves all responses to the end of a connection's own buffer.
-    pub(super) fn append_to(&mut self, unsent: &mut Unsent) {
+    pub(crate) fn append_to(&mut self, unsent: &mut Unsent) {
         let before = unsent.bytes.len();
         if before == 0 && self.bytes.len() > Buffers::BYTES_MAX {
             unsent.bytes = std::mem::take(&mut self.bytes);
@@ -232,12 +257,12 @@ impl ResponseBuffer {
         unsent.charges.append(&mut self.charges);
     }
 
-    pub(super) fn append_raw(&mut self, bytes: &[u8]) {
+    pub(crate) fn append_raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
     /// Writes the error for input that is not a valid request. The connection closes after it.
-    pub(super) fn fail(&mut self, error: &HttpError) {
+    pub(crate) fn fail(&mut self, error: &HttpError) {
         let mut body = Vec::with_capacity(128);
         response::append_error(&mut body, &error.to_string(), error.code());
         let reply = Reply::json(error.status(), body);
@@ -250,7 +275,7 @@ impl ResponseBuffer {
     }
 
     /// Adds the refusals in another buffer to its own.
-    pub(super) fn count_refusals_of(&mut self, other: &Self) {
+    pub(crate) fn count_refusals_of(&mut self, other: &Self) {
         self.refused.0.iter_mut().zip(other.refused.0).for_each(|(count, more)| *count += more);
     }
 
@@ -286,6 +311,16 @@ impl ResponseBuffer {
         empty(body);
     }
 
+    /// Writes a response with a JSON object. `append` writes its members.
+    pub(crate) fn object(&mut self, frame: &Frame, status: u16, append: impl FnOnce(&mut Vec<u8>) + Send) {
+        self.with_body(frame, status, |body| Value::new(body).object(append));
+    }
+
+    /// Writes `201 {"pushed":N}`.
+    pub(crate) fn pushed(&mut self, frame: &Frame, messages: u32) {
+        self.object(frame, 201, |body| member(body, "pushed").number(messages.into()));
+    }
+
     /// Writes a 204.
     pub(crate) fn no_content(&mut self, frame: &Frame) {
         response::write(&mut self.bytes, &head(frame, 204, ContentType::Json), &[]);
@@ -303,7 +338,7 @@ impl ResponseBuffer {
     }
 
     /// Writes `200 {"reply":…}`.
-    pub(super) fn replied(&mut self, frame: &Frame, payload: &[u8]) {
+    pub(crate) fn replied(&mut self, frame: &Frame, payload: &[u8]) {
         self.with_body(frame, 200, |body| Value::new(body).object(|body| member(body, "reply").json(payload)));
     }
 
@@ -313,7 +348,7 @@ impl ResponseBuffer {
     }
 
     /// Writes the response to an exchange, and keeps the claim on the messages in it.
-    pub(super) fn exchanged(&mut self, frame: &Frame, queue: &str, mut result: ExchangeResult) {
+    pub(crate) fn exchanged(&mut self, frame: &Frame, queue: &str, mut result: ExchangeResult) {
         let body = result.body(queue);
         self.with_body(frame, 200, |out| body.render(out));
         if let Some(Outcome::Popped(messages, claimed)) = result.pop.take() {
@@ -323,7 +358,7 @@ impl ResponseBuffer {
     }
 
     /// Writes the response to a pop that had to wait, and keeps the claim on the messages in it.
-    pub(super) fn popped_later(
+    pub(crate) fn popped_later(
         &mut self,
         frame: &Frame,
         queue: &str,
@@ -386,16 +421,6 @@ fn begin_popped(frame: &Frame, queue: &str, messages_bytes: usize, around: &mut 
     }
 }
 
-/// Appends the outcomes of acks. Besides the engine's outcomes there is `unavailable`: the owner could not be reached.
-pub(super) fn append_results(body: &mut Vec<u8>, results: &AckResults) {
-    member(body, "results").array(results, |(id, outcome), value| {
-        value.object(|body| {
-            member(body, "id").text(id);
-            member(body, "outcome").plain(outcome.map_or("unavailable", AckOutcome::as_str));
-        });
-    });
-}
-
 fn head(frame: &Frame, status: u16, content_type: ContentType) -> Head<'_> {
     let extra = frame.extra.as_deref();
     if let Some(audit) = extra.and_then(|extra| extra.audit.as_ref()) {
@@ -413,7 +438,7 @@ fn head(frame: &Frame, status: u16, content_type: ContentType) -> Head<'_> {
 
 /// Ends deliveries after `written_bytes` bytes of their responses were written. Claims on messages that were written
 /// completely are confirmed; all other messages are requeued.
-pub(super) fn finish_deliveries(
+pub(crate) fn finish_deliveries(
     edge: &Rc<Edge>,
     deliveries: impl Iterator<Item = PendingDelivery>,
     written_bytes: usize,

@@ -1,6 +1,6 @@
 //! The members of the bodies of streams, for the table of routes.
 
-use crate::http::fields::{
+use super::{
     Field, HEADERS,
     Kind::{Any, Boolean, Integer, Number, Object, Objects, Text, Texts, Word},
     field, required,

@@ -1,6 +1,6 @@
 //! The parameters and members that the routes for users, rules and client quotas take.
 
-use crate::http::fields::{Field, Kind, field, required};
+use super::{Field, Kind, field, required};
 
 pub(crate) const RESOURCE_TYPES: &[&str] = &["topic", "group", "cluster", "transactionalId"];
 pub(crate) const PATTERNS: &[&str] = &["literal", "prefixed"];
@@ -84,4 +84,20 @@ pub(crate) const CLIENT_QUOTA: &[Field] = &[
     field("clientId", Kind::Text, "Kafka's `client.id`, or `*` for each without a quota of its own."),
     field("producerByteRate", Kind::Integer(1), "Bytes per second to each broker."),
     field("consumerByteRate", Kind::Integer(1), "Bytes per second from each broker."),
+];
+
+pub(crate) const AUTH_CHECK: &[Field] = &[
+    field(
+        "resources",
+        Kind::Objects(&[
+            required("resourceType", Kind::Word(RESOURCE_TYPES), "Its type."),
+            field("name", Kind::Text, "Its name. Only the cluster needs none."),
+        ]),
+        "What the caller asks about; 1,000 at most.",
+    ),
+    field(
+        "tokenSha256",
+        Kind::Text,
+        "The SHA-256 of the caller's token, in lower-case hexadecimal digits, for `isToken`.",
+    ),
 ];

@@ -1,0 +1,155 @@
+//! What handlers and connections share, below both: a handler gets a [`Call`], and either writes its response into the
+//! [`ResponseBuffer`] or returns a [`PendingResponse`], which the connection waits for.
+
+mod exchange;
+pub(super) mod out;
+mod pending;
+
+use std::{borrow::Cow, cell::Cell, net::SocketAddr, rc::Rc, time::Instant};
+
+use queen_auth::Identity;
+use queen_ephemeral::Millis;
+use queen_ids::TenantId;
+use queen_runtime as rt;
+use queen_wire::{body::Context, http::Request, target::Query};
+
+pub(crate) use self::{
+    exchange::{Exchange, Part},
+    out::{Buffers, Extra, Frame, Mark, ResponseBuffer, empty},
+    pending::{Completion, PendingResponse, StoreResult, StoreWork, WaitKind, Wish, Work},
+};
+use crate::{
+    http::{
+        guard::Guard,
+        ignored::{ignored_members, ignored_value},
+        reply::{Reply, ReplySender, StopSignal, reply_channel},
+        routes::Route,
+    },
+    shard::error::ApiError,
+};
+
+/// The state of a request when its handler returns.
+pub(crate) enum HandlerOutcome {
+    /// The response is in [`ResponseBuffer`].
+    Done,
+    /// The response is still being made.
+    Pending(PendingResponse),
+    /// The signing key of the token is still being fetched. The request has to be handled again once `until` key
+    /// fetches have ended.
+    KeyPending { until: u64 },
+}
+
+impl HandlerOutcome {
+    /// Adds header lines to the response, each beginning with CRLF. If it is complete already, it begins at `mark`.
+    pub(super) fn add_header_lines(&mut self, lines: &str, mark: Mark, out: &mut ResponseBuffer) {
+        match self {
+            Self::Done => out.add_header_lines(mark, lines),
+            Self::Pending(pending) => pending.frame = pending.frame.with_header_lines(lines),
+            Self::KeyPending { .. } => {}
+        }
+    }
+}
+
+/// A request for a handler, with what was found out about it.
+pub(crate) struct Call<'r> {
+    pub(crate) request: &'r Request<'r>,
+    pub(crate) tenant: TenantId,
+    /// The identity in the token. `None` if the request needs no token.
+    pub(crate) identity: Option<Rc<Identity>>,
+    pub(crate) guard: Guard,
+    pub(crate) frame: Frame,
+    pub(crate) now: Instant,
+    /// The same time on the engine's clock.
+    pub(crate) now_ms: Millis,
+    /// The variable segments of the path, not decoded.
+    pub(crate) segments: [Option<&'r str>; 3],
+    /// Whether the client has closed its side of the connection. Asking costs a system call.
+    pub(crate) has_client_ended: &'r dyn Fn() -> bool,
+    /// The deepest nesting of JSON that the node accepts.
+    pub(super) json_depth_max: u32,
+    /// Header lines that the handler adds to the response.
+    pub(super) header_lines: &'r Cell<String>,
+    /// Finds the address of the client.
+    pub(crate) client: &'r dyn Fn() -> Option<SocketAddr>,
+}
+
+/// The parsers of bodies report the members that they ignore, and the response names them.
+impl Context for &Call<'_> {
+    fn depth_max(&self) -> u32 {
+        self.json_depth_max
+    }
+
+    fn members_ignored(&self, names: &[&str]) {
+        self.add_header_lines(&ignored_members(names, self.frame.route.row().body));
+    }
+}
+
+impl Call<'_> {
+    /// The value of a query parameter that may be given only once. Ephemeral routes have another error code.
+    pub(crate) fn parameter(&self, name: &'static str) -> Result<Option<Cow<'_, str>>, ApiError> {
+        Query::new(self.request.query).once(name).map_err(ApiError::bad_request)
+    }
+
+    /// Adds header lines to the response, each beginning with CRLF.
+    pub(crate) fn add_header_lines(&self, lines: &str) {
+        self.header_lines.set(self.header_lines.take() + lines);
+    }
+
+    /// Says in the response that a member or parameter has an unknown value, and what is done instead.
+    pub(crate) fn value_ignored(&self, name: &str, value: &str, instead: &str) {
+        self.add_header_lines(&ignored_value(name, value, instead));
+    }
+
+    /// A response that `work` produces. The work is completed even if the client disconnects.
+    pub(crate) fn pending(&self, work: impl Into<Work>) -> HandlerOutcome {
+        HandlerOutcome::Pending(PendingResponse {
+            work: work.into(),
+            frame: self.frame.clone(),
+            waits: WaitKind::No,
+            queue: Box::default(),
+        })
+    }
+
+    /// A response for which the store may wait long. The request counts for the route `waiting`.
+    pub(crate) fn waiting(&self, work: Work, waiting: Route) -> HandlerOutcome {
+        let frame = Frame { route: waiting, ..self.frame.clone() };
+        HandlerOutcome::Pending(PendingResponse { work, frame, waits: WaitKind::ForStore, queue: Box::default() })
+    }
+
+    /// A response that a new task of this shard produces. The task is completed even if the client disconnects.
+    pub(crate) fn respond_with(&self, task: impl Future<Output = Result<Reply, ApiError>> + 'static) -> HandlerOutcome {
+        self.respond_with_items(0, task)
+    }
+
+    /// The same for a request that lists items. They count towards the budget for requests until it is answered.
+    pub(crate) fn respond_with_items(
+        &self,
+        items: usize,
+        task: impl Future<Output = Result<Reply, ApiError>> + 'static,
+    ) -> HandlerOutcome {
+        let (sender, receiver) = reply_channel();
+        self.spawn(task, sender);
+        self.pending(Work::Task(receiver, items))
+    }
+
+    /// The same for a task that may take long. It has to respond soon once its [`StopSignal`] is set.
+    pub(crate) fn respond_until_stopped<F>(&self, task: impl FnOnce(StopSignal) -> F) -> HandlerOutcome
+    where
+        F: Future<Output = Result<Reply, ApiError>> + 'static,
+    {
+        let (sender, receiver) = reply_channel();
+        let task = task(sender.stop_signal());
+        self.spawn(task, sender);
+        self.waiting(Work::Task(receiver, 0), self.frame.route)
+    }
+
+    fn spawn(&self, task: impl Future<Output = Result<Reply, ApiError>> + 'static, sender: ReplySender) {
+        let (route, tenant) = (self.frame.route, self.tenant);
+        let named = async move {
+            rt::name_task(route.name());
+            rt::set_tenant(tenant.turn_key());
+            sender.send(task.await.unwrap_or_else(Reply::from));
+        };
+        rt::spawn_local(named).detach();
+    }
+}
