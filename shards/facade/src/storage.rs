@@ -8,8 +8,8 @@ use queen_kafka::topic::StoredOffsets;
 use queen_listener::kafka::{
     Authority,
     storage::{
-        Appended, Bearer, Credential, Debt, Fenced, GroupList, GroupWritten, Login, PerPartition, Refusal, Staging,
-        Storage, TimedOffset, TopicList,
+        Appended, Bearer, Credential, Debt, Fenced, GroupList, GroupWritten, Login, PerPartition, Refusal, Scope,
+        Staging, Storage, TimedOffset, TopicList, TopicResult,
     },
 };
 use queen_model::{
@@ -52,9 +52,8 @@ impl Storage for HttpStorage {
     const TOPICS_HAVE_WATERMARKS: bool = false;
 
     forward! {
-        topics::topic(credential: &Credential, name: Arc<str>, seen: u64) -> Result<Option<TopicUpdate>, Refusal>;
-        topics::wait_for_metadata(credential: &Credential, name: Arc<str>, seen: u64)
-            -> Result<Option<TopicUpdate>, Refusal>;
+        topics::topic(credential: &Credential, name: Arc<str>, scope: Scope, seen: u64) -> TopicResult;
+        topics::watch_topic(credential: &Credential, name: Arc<str>, scope: Scope, seen: u64) -> TopicResult;
         topics::topic_by_id(credential: &Credential, id: QueueId) -> Result<Option<TopicRow>, Refusal>;
         topics::list_topics(credential: &Credential) -> Result<TopicList, Refusal>;
         topics::create_topic(credential: &Credential, name: &str, options: QueueOptions)
@@ -66,9 +65,6 @@ impl Storage for HttpStorage {
             -> Result<Vec<Option<PartitionId>>, Refusal>;
         topics::partition_bytes(credential: &Credential, topic: &TopicRow) -> Result<HashMap<u32, u64>, Refusal>;
 
-        fetch::watermarks(credential: &Credential, name: Arc<str>, seen: u64) -> Result<Option<TopicUpdate>, Refusal>;
-        fetch::wait_for_records(credential: &Credential, name: Arc<str>, seen: u64)
-            -> Result<Option<TopicUpdate>, Refusal>;
         fetch::read(credential: &Credential, entries: Vec<ConsumeEntry>, max_bytes: usize)
             -> Result<PerPartition<PartitionBatches>, Refusal>;
         fetch::find_by_time(credential: &Credential, partition: TopicPartition, id: PartitionId, target: TimeTarget)
@@ -141,7 +137,7 @@ impl Storage for HttpStorage {
         parts: Vec<ProducePart>,
         timeout: Duration,
     ) -> Result<impl Future<Output = Result<Appended, Refusal>> + use<>, Refusal> {
-        produce::append(&self.0, credential, transaction, parts, timeout)
+        Ok(produce::append(&self.0, credential, transaction, parts, timeout))
     }
 
     fn release_group(&self, group: &GroupId) {

@@ -18,9 +18,7 @@ use queen_model::{
     kafka::{
         batch::RecordBatch,
         envelope::EnvelopeReader,
-        request::{
-            ConsumeEntry, ConsumerState, PartitionBatches, PartitionError, TopicPartition, TopicUpdate, Watermarks,
-        },
+        request::{ConsumeEntry, ConsumerState, PartitionBatches, PartitionError, TopicPartition, Watermarks},
         time::TimeTarget,
     },
 };
@@ -32,11 +30,10 @@ use queen_wire::{
 use serde_json::json;
 
 use self::render::{Fetched, Room, Wanted, render};
-pub(crate) use crate::topics::wait_for_watermarks as wait_for_records;
 use crate::{
     Backend,
     queen::{Answer, AnswerRoom, Call},
-    topics::{self, Scope, View},
+    topics::{self, View},
 };
 
 pub(crate) const FETCH: &str = "/api/v1/fetch";
@@ -55,15 +52,6 @@ const ANSWER_BYTES_MAX: usize = 128 << 20;
 
 /// In an answer, a tiny message takes about this many times its size.
 const TINY_FACTOR: usize = 128;
-
-pub(crate) async fn watermarks(
-    backend: &Rc<Backend>,
-    credential: &Credential,
-    name: Arc<str>,
-    seen: u64,
-) -> Result<Option<TopicUpdate>, Refusal> {
-    topics::refresh(backend, credential, name, Scope::Watermarks, seen).await
-}
 
 /// The entries of an answer, which has to have `count` of them.
 fn entries_of(answer: &Answer, count: usize) -> Result<Vec<render::Entry<'_>>, Refusal> {

@@ -38,6 +38,10 @@ pub(super) struct NamedBatch {
 }
 
 impl NamedBatch {
+    pub(super) fn new(queue: Arc<str>, partition: Arc<str>, bytes: Bytes, gives_ids: bool) -> Self {
+        Self { queue, partition, bytes, gives_ids, needs_predecessor: false }
+    }
+
     pub(super) fn batch(&self) -> RecordBatch<'_> {
         RecordBatch::first(&self.bytes).expect("the handler has checked it")
     }

@@ -81,14 +81,13 @@ impl Share {
     }
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "it is a method of `Storage`")]
 pub(crate) fn append(
     backend: &Rc<Backend>,
     credential: &Credential,
     transaction: Option<ProduceTransaction>,
     parts: Vec<ProducePart>,
     timeout: Duration,
-) -> Result<impl Future<Output = Result<Appended, Refusal>> + use<>, Refusal> {
+) -> impl Future<Output = Result<Appended, Refusal>> + use<> {
     let mut appended = Appended::from(vec![Err(PartitionError::UnknownTopic); parts.len()]);
     let (mut shares, mut staged_places, mut staged_parts) = (BTreeMap::<_, Share>::new(), Vec::new(), Vec::new());
     let arrived_ms = backend.shards.now_ms();
@@ -104,16 +103,8 @@ pub(crate) fn append(
             Some((view.partition_name(key.index)?, view.head(key.index).map_or(0, |head| head.watermarks.log_start)))
         });
         let Some((partition, log_start)) = found.flatten() else { continue };
-        let (named, (reply, outcome)) = (
-            NamedBatch {
-                queue: to.name,
-                partition,
-                bytes: bytes.into(),
-                gives_ids: backend.config.deduplicates,
-                needs_predecessor: false,
-            },
-            oneshot::channel(),
-        );
+        let named = NamedBatch::new(to.name, partition, bytes.into(), backend.config.deduplicates);
+        let (reply, outcome) = oneshot::channel();
         let share = shares.entry(owner_of(backend, key.topic)).or_default();
         let (pause_ms, goes_alone) = (0, false);
         share.batches.push(Batch {
@@ -133,7 +124,7 @@ pub(crate) fn append(
     let staged = transaction.filter(|_| !staged_parts.is_empty());
     let staged = staged.map(|transaction| transactions::stage(backend, credential, transaction, staged_parts));
     let submitted: Vec<_> = shares.into_iter().map(|(owner, share)| share.submit(backend, owner)).collect();
-    Ok(async move {
+    async move {
         if let Some(staged) = staged {
             match staged.await {
                 Ok(results) => {
@@ -155,7 +146,7 @@ pub(crate) fn append(
             }
         }
         Ok(appended)
-    })
+    }
 }
 
 /// The producers that have written to a partition through this process, outside of transactions.
@@ -187,13 +178,7 @@ pub(crate) async fn items_of(
     let Some(partition) = topics::partition_name(backend, credential, &part.to).await? else {
         return Ok(Err(PartitionError::UnknownTopic));
     };
-    let named = NamedBatch {
-        queue: Arc::clone(&part.to.name),
-        partition,
-        bytes: part.bytes.to_vec().into(),
-        gives_ids: false,
-        needs_predecessor: false,
-    };
+    let named = NamedBatch::new(Arc::clone(&part.to.name), partition, part.bytes.to_vec().into(), false);
     let bytes_max = backend.config.kafka.within_limit(bytes_max);
     let items = convert(vec![named], move |batches| {
         let mut json = Vec::with_capacity(batches[0].estimated_bytes().min(bytes_max));

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, rc::Rc, sync::Arc};
 
-use queen_listener::kafka::storage::{Cause, Credential, Refusal};
+use queen_listener::kafka::storage::{Cause, Credential, Refusal, Scope};
 use queen_model::{
     id::{PartitionId, QueueId},
     kafka::{
@@ -216,7 +216,7 @@ pub(crate) async fn delete_records(
     }
     let Moved { partitions } = answer.success()?.json()?;
     // The answers to producers have the starts of the view.
-    let _refreshed = topic(backend, credential, queue.name, 0).await;
+    let _refreshed = topic(backend, credential, queue.name, Scope::Metadata, 0).await;
     let changes = starts.into_iter().zip(partitions).filter_map(|((partition, _), start)| {
         Some(StartChange { partition, before: start.previous_log_start_offset?, after: start.log_start_offset? })
     });

@@ -21,7 +21,7 @@ use std::{cell::RefCell, collections::HashMap, ops::Deref, rc::Rc, sync::Arc, ti
 use queen_coop as coop;
 use queen_ids::TenantId;
 use queen_listener::{
-    kafka::storage::{Credential, Refusal, TopicList},
+    kafka::storage::{Credential, Refusal, Scope, TopicList, TopicResult},
     net::shared_reads::SharedReads,
 };
 use queen_model::{
@@ -35,9 +35,8 @@ use queen_runtime as rt;
 
 pub(crate) use self::{
     admin::{configure_topic, create_partitions, create_topic, delete_records, delete_topic, partition_bytes},
-    read::Scope,
     views::View,
-    watch::{wait_for_metadata, wait_for_watermarks},
+    watch::watch_topic,
 };
 use self::{
     views::{Key, Views},
@@ -110,23 +109,14 @@ fn remember<K: Eq + std::hash::Hash, V>(map: &RefCell<HashMap<K, V>>, key: K, va
     map.insert(key, value);
 }
 
-pub(crate) async fn topic(
-    backend: &Rc<Backend>,
-    credential: &Credential,
-    name: Arc<str>,
-    seen: u64,
-) -> Result<Option<TopicUpdate>, Refusal> {
-    refresh(backend, credential, name, Scope::Metadata, seen).await
-}
-
 /// Brings a view up to date, and returns what has changed after the version `seen`.
-pub(crate) async fn refresh(
+pub(crate) async fn topic(
     backend: &Rc<Backend>,
     credential: &Credential,
     name: Arc<str>,
     scope: Scope,
     seen: u64,
-) -> Result<Option<TopicUpdate>, Refusal> {
+) -> TopicResult {
     let (shared, owner) = (((credential.clone(), name), scope), Rc::clone(backend));
     let read = move |(key, scope): (Key, Scope)| {
         let backend = Rc::clone(&owner);
@@ -162,12 +152,12 @@ pub(crate) async fn partition_name(
         look_at(backend, credential, of, name)
     };
     if known().flatten().is_none() {
-        topic(backend, credential, Arc::clone(&of.name), 0).await?;
+        topic(backend, credential, Arc::clone(&of.name), Scope::Metadata, 0).await?;
     }
     if matches!(known(), Some(None)) {
         // The executor of the connection has had the first contact, and could not store it.
         backend.note_lack(credential, backend.right_to_configure(Some(of.key.topic)));
-        topic(backend, credential, Arc::clone(&of.name), 0).await?;
+        topic(backend, credential, Arc::clone(&of.name), Scope::Metadata, 0).await?;
     }
     Ok(known().flatten())
 }

@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use queen_listener::kafka::storage::{Cause, Refusal};
+use queen_listener::kafka::storage::{Cause, Refusal, Scope};
 use queen_model::{
     kafka::topic_json::TopicChanges,
     options::{Indexing, OptionsPatch, TopicOptions},
@@ -26,15 +26,6 @@ use crate::{
 
 /// How often a topic is read, if its options keep changing meanwhile.
 const ATTEMPTS_MAX: usize = 16;
-
-/// What a reader cares about.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Scope {
-    /// Options and partitions. Every credential that may see the topic can read them.
-    Metadata,
-    /// The watermarks too, which takes the right to consume.
-    Watermarks,
-}
 
 /// The outcome of one attempt.
 enum Found {

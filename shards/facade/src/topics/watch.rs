@@ -5,20 +5,14 @@
 
 use std::{
     cell::Cell,
-    rc::Rc,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use queen_listener::kafka::storage::{Cause, Credential, Refusal};
-use queen_model::kafka::request::TopicUpdate;
+use queen_listener::kafka::storage::{Cause, Credential, Refusal, Scope, TopicResult};
 use queen_runtime as rt;
 
-use super::{
-    older,
-    read::{Scope, read},
-    views::Key,
-};
+use super::{older, read::read, views::Key};
 use crate::{Backend, queen::WAIT_MAX};
 
 /// The long polls of an executor for topics that are being consumed, and for the others.
@@ -62,40 +56,23 @@ impl LongPolls {
     }
 }
 
-pub(crate) async fn wait_for_metadata(
-    backend: &Rc<Backend>,
-    credential: &Credential,
-    name: Arc<str>,
-    seen: u64,
-) -> Result<Option<TopicUpdate>, Refusal> {
-    let key = (credential.clone(), name);
-    let waited = async {
-        if !long_poll(backend, &key, Scope::Metadata, seen).await? {
-            rt::sleep(METADATA_INTERVAL).await;
-            if backend.look_at_view(&key, |view| std::mem::take(&mut view.has_traffic)) != Some(true) {
-                // The listener drops its copy, and the next client that needs one asks.
-                return Err(Refusal::new(Cause::Unreached, "The topic is not in use"));
-            }
-            read(backend, &key, Scope::Metadata, Duration::ZERO).await?;
-        }
-        Ok(())
-    };
-    if let Err(refusal) = waited.await {
-        // A producer that is throttled keeps its copy, so that its batches can be held.
-        rt::sleep(Duration::from_millis(refusal.throttle_ms().ok_or(refusal)?.into())).await;
-    }
-    Ok(backend.look_at_view(&key, |view| view.update(seen)))
-}
-
-pub(crate) async fn wait_for_watermarks(
+pub(crate) async fn watch_topic(
     backend: &Backend,
     credential: &Credential,
     name: Arc<str>,
+    scope: Scope,
     seen: u64,
-) -> Result<Option<TopicUpdate>, Refusal> {
+) -> TopicResult {
     let key = (credential.clone(), name);
-    if !long_poll(backend, &key, Scope::Watermarks, seen).await? {
-        poll_watermarks(backend, &key).await?;
+    let waited = match (long_poll(backend, &key, scope, seen).await, scope) {
+        (Ok(false), Scope::Metadata) => poll_metadata(backend, &key).await,
+        (Ok(false), Scope::Watermarks) => poll_watermarks(backend, &key).await,
+        (polled, _) => polled.map(drop),
+    };
+    if let Err(refusal) = waited {
+        // A producer that is throttled keeps its copy, so that its batches can be held.
+        let pause_ms = refusal.throttle_ms().filter(|_| scope == Scope::Metadata).ok_or(refusal)?;
+        rt::sleep(Duration::from_millis(pause_ms.into())).await;
     }
     Ok(backend.look_at_view(&key, |view| view.update(seen)))
 }
@@ -117,6 +94,15 @@ async fn long_poll(backend: &Backend, key: &Key, scope: Scope, seen: u64) -> Res
         rt::sleep_until(earliest_next).await;
     }
     Ok(true)
+}
+
+async fn poll_metadata(backend: &Backend, key: &Key) -> Result<(), Refusal> {
+    rt::sleep(METADATA_INTERVAL).await;
+    if backend.look_at_view(key, |view| std::mem::take(&mut view.has_traffic)) != Some(true) {
+        // The listener drops its copy, and the next client that needs one asks.
+        return Err(Refusal::new(Cause::Unreached, "The topic is not in use"));
+    }
+    read(backend, key, Scope::Metadata, Duration::ZERO).await
 }
 
 async fn poll_watermarks(backend: &Backend, key: &Key) -> Result<(), Refusal> {

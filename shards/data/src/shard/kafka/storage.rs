@@ -24,7 +24,7 @@ use queen_kafka::topic::StoredOffsets;
 use queen_listener::{
     kafka::storage::{
         Appended, Bearer, Cause, Credential, Debt, Fenced, GroupList, GroupWritten, Login, PerPartition, Refusal,
-        Staging, Storage, TimedOffset, TopicList,
+        Scope, Staging, Storage, TimedOffset, TopicList, TopicResult,
     },
     net::shared_reads::SharedReads,
 };
@@ -115,26 +115,13 @@ impl Storage for StoreRole {
         self.tokens.is_still_valid(credential)
     }
 
-    async fn topic(&self, credential: &Credential, name: Arc<str>, seen: u64) -> Result<Option<TopicUpdate>, Refusal> {
+    async fn topic(&self, credential: &Credential, name: Arc<str>, _: Scope, seen: u64) -> TopicResult {
         self.ask_for_topic(TopicRequest { tenant: credential.tenant, name, seen, wait: TopicWait::Refresh }).await
     }
 
-    async fn wait_for_metadata(
-        &self,
-        credential: &Credential,
-        name: Arc<str>,
-        seen: u64,
-    ) -> Result<Option<TopicUpdate>, Refusal> {
-        self.ask_for_topic(TopicRequest { tenant: credential.tenant, name, seen, wait: TopicWait::Metadata }).await
-    }
-
-    async fn wait_for_records(
-        &self,
-        credential: &Credential,
-        name: Arc<str>,
-        seen: u64,
-    ) -> Result<Option<TopicUpdate>, Refusal> {
-        self.ask_for_topic(TopicRequest { tenant: credential.tenant, name, seen, wait: TopicWait::Watermarks }).await
+    async fn watch_topic(&self, credential: &Credential, name: Arc<str>, scope: Scope, seen: u64) -> TopicResult {
+        let wait = if scope == Scope::Watermarks { TopicWait::Watermarks } else { TopicWait::Metadata };
+        self.ask_for_topic(TopicRequest { tenant: credential.tenant, name, seen, wait }).await
     }
 
     async fn confirms_row(&self, queue: &QueueRow) -> Result<bool, Refusal> {

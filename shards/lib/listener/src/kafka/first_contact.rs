@@ -24,7 +24,7 @@ use queen_runtime as rt;
 
 use super::{
     Host, pacing,
-    storage::{Credential, Refusal, Storage, TopicList},
+    storage::{Credential, Refusal, Scope, Storage, TopicList},
 };
 
 const LOG_TARGET: &str = "queen_data::kafka::first_contact";
@@ -64,7 +64,7 @@ impl<H: Host> FirstContact<H> {
     /// Reads a topic. It is [settled](is_settled), unless its partitions are numbered and storage takes no writes.
     pub(super) async fn topic(&self, credential: &Credential, name: Arc<str>) -> Result<Option<TopicUpdate>, Refusal> {
         let storage = self.host.storage();
-        let read = || storage.topic(credential, Arc::clone(&name), 0);
+        let read = || storage.topic(credential, Arc::clone(&name), Scope::Metadata, 0);
         let mut update = read().await?;
         while let Some(unsettled) = update.as_ref().filter(|update| !is_settled(&update.row.options.topic))
             && let Some(row) = storage.topic_by_id(credential, unsettled.row.id).await?

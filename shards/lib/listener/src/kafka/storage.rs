@@ -144,6 +144,18 @@ pub struct Debt {
     pub after_ms: u64,
 }
 
+/// What the reader of a topic cares about.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// Options and partitions. Every credential that may see the topic can read them.
+    Metadata,
+    /// The watermarks too, which takes the right to consume.
+    Watermarks,
+}
+
+/// A topic, as far as it differs from the version that was seen. `None` if there is no such topic.
+pub type TopicResult = Result<Option<TopicUpdate>, Refusal>;
+
 /// A result for each partition of a call, in their order.
 pub type PerPartition<T> = Vec<Result<T, PartitionError>>;
 
@@ -226,7 +238,7 @@ pub trait Storage: 'static {
     /// because storage may refuse one what it allows another.
     const SHARES_TOPICS: bool = true;
 
-    /// Whether [`topic`](Self::topic) is as good as [`watermarks`](Self::watermarks).
+    /// Whether [`topic`](Self::topic) has recent watermarks in any scope.
     const TOPICS_HAVE_WATERMARKS: bool = true;
 
     /// The maximum number of topics that one Metadata request creates.
@@ -267,37 +279,13 @@ pub trait Storage: 'static {
     /// Learns that a client joins a group.
     fn note_group(&self, _credential: &Credential, _name: &str) {}
 
-    /// A topic, as far as it differs from the version `seen`, or all of it if that is 0. It shows everything that any
-    /// broker had done at the time of the call. `None` if there is no such topic.
-    async fn topic(&self, credential: &Credential, name: Arc<str>, seen: u64) -> Result<Option<TopicUpdate>, Refusal>;
+    /// A topic, as far as it differs from the version `seen`, or all of it if that is 0. Within `scope`, it shows
+    /// everything that any broker had done at the time of the call.
+    async fn topic(&self, credential: &Credential, name: Arc<str>, scope: Scope, seen: u64) -> TopicResult;
 
-    /// The same for a consumer, with watermarks that are sure to be as recent.
-    async fn watermarks(
-        &self,
-        credential: &Credential,
-        name: Arc<str>,
-        seen: u64,
-    ) -> Result<Option<TopicUpdate>, Refusal> {
-        self.topic(credential, name, seen).await
-    }
-
-    /// The same, once the topic's options or its number of partitions differ from the version `seen`. It may also
-    /// return without a change, and does so within a minute.
-    async fn wait_for_metadata(
-        &self,
-        credential: &Credential,
-        name: Arc<str>,
-        seen: u64,
-    ) -> Result<Option<TopicUpdate>, Refusal>;
-
-    /// As [`wait_for_metadata`](Self::wait_for_metadata), but a change of any watermark ends the wait too. All fetches
-    /// of a shard that wait for a topic share one such call.
-    async fn wait_for_records(
-        &self,
-        credential: &Credential,
-        name: Arc<str>,
-        seen: u64,
-    ) -> Result<Option<TopicUpdate>, Refusal>;
+    /// The same, once something in `scope` differs from the version `seen`. It may also return without a change, and does
+    /// so within a minute. All fetches of a shard that wait for a topic share one such call.
+    async fn watch_topic(&self, credential: &Credential, name: Arc<str>, scope: Scope, seen: u64) -> TopicResult;
 
     /// Whether a queue still has this row. Storage says no if that is no cheaper to find out than the [topic](Self::topic).
     async fn confirms_row(&self, _queue: &QueueRow) -> Result<bool, Refusal> {

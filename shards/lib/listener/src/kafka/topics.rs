@@ -30,7 +30,7 @@ use super::{
     first_contact::{FirstContact, is_settled},
     host::Millis,
     pacing,
-    storage::{Credential, Refusal, Storage, TopicList},
+    storage::{Credential, Refusal, Scope, Storage, TopicList},
 };
 
 /// The maximum number of copies. Beyond it, the one that has been unused for longest is dropped.
@@ -174,7 +174,9 @@ impl<H: Host> Topics<H> {
         let storage = self.host.storage();
         let row = match topic {
             TopicRef::Name(name) if check_name(name).is_err() => None,
-            TopicRef::Name(name) => storage.topic(credential, Arc::clone(name), 0).await?.map(|update| update.row),
+            TopicRef::Name(name) => {
+                storage.topic(credential, Arc::clone(name), Scope::Metadata, 0).await?.map(|update| update.row)
+            }
             TopicRef::Id(id) => storage.topic_by_id(credential, *id).await?.map(|row| row.queue),
         };
         Ok(row.filter(|row| check_name(&row.name).is_ok()))
@@ -265,12 +267,8 @@ impl<H: Host> Topics<H> {
     /// Asks storage what has changed. Returns `false` if the topic was deleted.
     async fn refresh(&self, credential: &Credential, copy: &TopicCopy, with_watermarks: bool) -> Result<bool, Refusal> {
         let (storage, (name, seen)) = (self.host.storage(), copy.name_and_version());
-        let update = if with_watermarks {
-            storage.watermarks(credential, name, seen).await?
-        } else {
-            storage.topic(credential, name, seen).await?
-        };
-        Ok(copy.apply(update).await)
+        let scope = if with_watermarks { Scope::Watermarks } else { Scope::Metadata };
+        Ok(copy.apply(storage.topic(credential, name, scope, seen).await?).await)
     }
 
     async fn insert(self: &Rc<Self>, credential: &Credential, update: TopicUpdate) -> Rc<TopicCopy> {
@@ -351,11 +349,8 @@ impl<H: Host> Topics<H> {
     async fn next_update(&self, copy: &TopicCopy, now_ms: Millis) -> Result<Option<TopicUpdate>, Refusal> {
         let (storage, credential) = (self.host.storage(), copy.watcher.borrow().clone());
         let (name, seen) = copy.name_and_version();
-        if now_ms < copy.followed_until_ms.get() {
-            storage.wait_for_records(&credential, name, seen).await
-        } else {
-            storage.wait_for_metadata(&credential, name, seen).await
-        }
+        let scope = if now_ms < copy.followed_until_ms.get() { Scope::Watermarks } else { Scope::Metadata };
+        storage.watch_topic(&credential, name, scope, seen).await
     }
 
     /// Notes that a topic has been created with the default width.

@@ -209,9 +209,14 @@ async fn dispatch<'c>(
         Box::pin(call.ask_for_consent()).await;
     }
     // Boxed, so that the future of a produce request is not as large as that of the largest handler.
+    macro_rules! run {
+        ($handler:path $(, $more:expr)?) => {
+            Box::pin($handler(call, call.decode(body, memory).await? $(, $more)?)).await
+        };
+    }
     macro_rules! serve {
         ($handler:path) => {
-            call.respond(&Box::pin($handler(call, call.decode(body, memory).await?)).await).await
+            call.respond(&run!($handler)).await
         };
     }
     let response = match api {
@@ -229,36 +234,19 @@ async fn dispatch<'c>(
             throttle_time_ms: call.throttle_time_ms(),
             ..Default::default()
         }),
-        Api::Fetch => {
-            let request = call.decode(body, memory).await?;
-            Box::pin(fetch::serve(call, request, call.quota(Flow::Consume, client_id))).await
-        }
+        Api::Fetch => run!(fetch::serve, call.quota(Flow::Consume, client_id)),
         Api::JoinGroup => {
             return Ok(Box::pin(membership::serve_join(call, &call.decode(body, memory).await?, client_id)).await);
         }
         Api::SyncGroup => return Ok(membership::serve_sync(call, &call.decode(body, memory).await?)),
         Api::SaslHandshake => return Ok(sasl::serve_handshake(call, &call.decode(body, memory).await?).await),
         Api::SaslAuthenticate => return sasl::serve_authenticate(call, call.decode(body, memory).await?).await,
-        Api::Metadata => Box::pin(metadata::serve(call, call.decode(body, memory).await?)).await?,
-        Api::DescribeLogDirs => {
-            call.respond(&Box::pin(describe_log_dirs::serve(call, call.decode(body, memory).await?)).await?).await
-        }
-        Api::DescribeProducers => {
-            call.respond(&Box::pin(describe_producers::serve(call, call.decode(body, memory).await?)).await?).await
-        }
-        Api::DescribeTopicPartitions => {
-            call.respond(&Box::pin(describe_topic_partitions::serve(call, call.decode(body, memory).await?)).await?)
-                .await
-        }
-        Api::OffsetFetch => {
-            call.respond(&Box::pin(offset_fetch::serve(call, call.decode(body, memory).await?)).await?).await
-        }
-        Api::ConsumerGroupHeartbeat => {
-            call.respond(
-                &Box::pin(consumer_group_heartbeat::serve(call, call.decode(body, memory).await?, client_id)).await,
-            )
-            .await
-        }
+        Api::Metadata => run!(metadata::serve)?,
+        Api::DescribeLogDirs => call.respond(&run!(describe_log_dirs::serve)?).await,
+        Api::DescribeProducers => call.respond(&run!(describe_producers::serve)?).await,
+        Api::DescribeTopicPartitions => call.respond(&run!(describe_topic_partitions::serve)?).await,
+        Api::OffsetFetch => call.respond(&run!(offset_fetch::serve)?).await,
+        Api::ConsumerGroupHeartbeat => call.respond(&run!(consumer_group_heartbeat::serve, client_id)).await,
         Api::AddOffsetsToTxn => serve!(add_offsets_to_txn::serve),
         Api::AddPartitionsToTxn => serve!(add_partitions_to_txn::serve),
         Api::AlterClientQuotas => serve!(client_quotas::serve_alter),
@@ -269,20 +257,20 @@ async fn dispatch<'c>(
         Api::CreateAcls => serve!(acls::serve_create),
         Api::CreatePartitions => serve!(create_partitions::serve),
         Api::CreateTopics => serve!(create_topics::serve),
-        Api::DeleteAcls => Box::pin(acls::serve_delete(call, call.decode(body, memory).await?)).await,
+        Api::DeleteAcls => run!(acls::serve_delete),
         Api::DeleteGroups => serve!(delete_groups::serve),
         Api::DeleteRecords => serve!(delete_records::serve),
         Api::DeleteTopics => serve!(delete_topics::serve),
-        Api::DescribeAcls => Box::pin(acls::serve_describe(call, call.decode(body, memory).await?)).await,
+        Api::DescribeAcls => run!(acls::serve_describe),
         Api::DescribeClientQuotas => {
-            Box::pin(client_quotas::serve_describe(call, call.decode(body, memory).await?)).await
+            run!(client_quotas::serve_describe)
         }
         Api::DescribeCluster => serve!(describe_cluster::serve),
-        Api::DescribeConfigs => Box::pin(describe_configs::serve(call, call.decode(body, memory).await?)).await,
+        Api::DescribeConfigs => run!(describe_configs::serve),
         Api::DescribeGroups => serve!(describe_groups::serve),
         Api::DescribeTransactions => serve!(describe_transactions::serve),
         Api::DescribeUserScramCredentials => {
-            Box::pin(scram_credentials::serve_describe(call, call.decode(body, memory).await?)).await
+            run!(scram_credentials::serve_describe)
         }
         Api::ElectLeaders => serve!(leadership::serve_election),
         Api::EndTxn => serve!(end_txn::serve),

@@ -37,8 +37,8 @@ use queen_model::{
 };
 
 use crate::kafka::storage::{
-    Appended, Bearer, Credential, Debt, Fenced, GroupList, GroupWritten, Login, PerPartition, Refusal, Staging,
-    Storage, TimedOffset, TopicList,
+    Appended, Bearer, Credential, Debt, Fenced, GroupList, GroupWritten, Login, PerPartition, Refusal, Scope, Staging,
+    Storage, TimedOffset, TopicList, TopicResult,
 };
 
 /// Clones share their content, also across threads.
@@ -270,28 +270,15 @@ impl Storage for Memory {
         true
     }
 
-    async fn topic(&self, credential: &Credential, name: Arc<str>, _: u64) -> Result<Option<TopicUpdate>, Refusal> {
+    async fn topic(&self, credential: &Credential, name: Arc<str>, _: Scope, _: u64) -> TopicResult {
         Ok(self.begin("topic", credential)?.topics.get(&(credential.tenant, name)).map(Topic::update))
     }
 
-    async fn wait_for_metadata(
-        &self,
-        credential: &Credential,
-        name: Arc<str>,
-        seen: u64,
-    ) -> Result<Option<TopicUpdate>, Refusal> {
-        drop(self.begin("wait_for_metadata", credential)?);
-        Ok(self.wait((credential.tenant, name), |topic| topic.metadata_version > seen).await)
-    }
-
-    async fn wait_for_records(
-        &self,
-        credential: &Credential,
-        name: Arc<str>,
-        seen: u64,
-    ) -> Result<Option<TopicUpdate>, Refusal> {
-        drop(self.begin("wait_for_records", credential)?);
-        Ok(self.wait((credential.tenant, name), |topic| topic.version > seen).await)
+    async fn watch_topic(&self, credential: &Credential, name: Arc<str>, scope: Scope, seen: u64) -> TopicResult {
+        let follows = scope == Scope::Watermarks;
+        drop(self.begin(if follows { "wait_for_records" } else { "wait_for_metadata" }, credential)?);
+        let has_changed = |topic: &Topic| seen < if follows { topic.version } else { topic.metadata_version };
+        Ok(self.wait((credential.tenant, name), has_changed).await)
     }
 
     async fn topic_by_id(&self, credential: &Credential, id: QueueId) -> Result<Option<TopicRow>, Refusal> {
