@@ -216,11 +216,12 @@ def test_a_producer_over_its_quota_is_answered_and_then_paused_and_its_connectio
     started_s = time.monotonic()
     answer = site.user.ask(produce_request({0: batch(bytes(20_000))}))
     assert produced(answer)[0].error_code == 0 and 1000 <= answer.throttle_time_ms < 1100
-    ok(site.user.describe())
+    site.user.fetch()
     assert time.monotonic() - started_s >= 0.99
     assert site.admin.ask(produce_request({0: batch(bytes(20_000))})).throttle_time_ms == 0
 
-    # More than a pause pays off, so the next request is not stored until the quota is lifted.
+    # More than five minutes of debt, so the next request is not stored until the quota is lifted.
+    alter_quotas(site.admin, entry({"user": "test", "client-id": "test"}, **{PRODUCER: 100}))
     assert site.user.ask(produce_request({0: batch(bytes(900_000))})).throttle_time_ms == 30_000
     other = site.node.connect(site.key)
     other.send(produce_request({0: batch(b"held")}))
@@ -243,7 +244,7 @@ def test_a_fetch_has_ten_seconds_of_its_quota_or_one_batch_and_the_next_is_empty
         assert (second.responses, second.session_id) == ([], first.session_id) and second.throttle_time_ms > 0
         third = ok(site.node.connect(site.key).ask(fetch_request({0: 0}, session_epoch=0)))
         assert (third.responses, third.session_id) == ([], 0) and third.throttle_time_ms > 0
-        wire.send(request("ApiVersions"))
+        wire.send(fetch_request({0: 0}))
         assert wire.stays_silent()
 
 

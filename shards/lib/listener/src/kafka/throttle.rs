@@ -1,10 +1,10 @@
 //! Holds producers to the rates of their tenant and the `maxSize` of their topics, and all clients to their client quotas, by
 //! delay alone (KIP-219).
 //!
-//! A request is stored and answered whatever its tenant owes. Then its connection pauses until the debt is paid. A client
-//! could escape that by connecting anew, so the first request of a connection waits for the debt that it finds. So does
-//! the one after a pause that was cut short. Requests are charged before they wait, which lines them up in the order
-//! of their arrival, over all shards.
+//! A request is stored and answered on credit. Then its connection pauses until the debt is paid. A client could escape that
+//! by connecting anew, so a client quota gives only five minutes of credit, and the first request of a connection waits for
+//! the debt of its tenant. So does the one after a pause that was cut short. A tenant is charged before that wait, which
+//! lines requests up in the order of their arrival, over all shards. Batches that are refused cost nothing.
 //!
 //! Refusing instead would lose records that were sent with `acks=0`, use up the retries of other producers, and reorder
 //! what they have in flight.
@@ -15,20 +15,22 @@ use queen_auth::Quota;
 use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
 use queen_model::bound::Arrival;
-use queen_runtime as rt;
+use queen_wire::kafka::Api;
 
 use super::{
     Host, Storage,
-    client::{Client, Wait},
+    client::Client,
     connection::RESERVED_BYTES,
     delays::{self, Limit},
     handlers::Hangup,
     host::Millis,
 };
-use crate::slow::Cause;
 
 /// The longest pause that a client is told to make.
 const PAUSE_MAX_MS: u64 = 30_000;
+
+/// A produce request waits while its client quota owes more than this.
+const CREDIT_MAX_MS: u64 = 300_000;
 
 /// How often a wait looks whether it is still needed. An operator may have lifted the limit.
 const CHECK_MS: u64 = 250;
@@ -38,7 +40,7 @@ const ROOM_CHECK_MIN_MS: u64 = 4;
 
 /// The longest pause of a connection whose reads storage has throttled. Storage keeps the rate itself: this only keeps a
 /// client that ignores `throttle_time_ms` from spinning.
-const BRAKE_MS: u64 = 250;
+pub(super) const BRAKE_MS: u32 = 250;
 
 /// What a connection has to pay.
 #[derive(Default)]
@@ -59,16 +61,19 @@ impl Throttle {
         self.has_delayed_unacked.get()
     }
 
-    /// Whether no request of the connection may start now.
+    /// Notes that a produce request, or those behind it, have to wait.
+    pub(super) fn note_delay(&self, expects_answer: bool) {
+        self.has_delayed_unacked.update(|has_delayed| has_delayed || !expects_answer);
+    }
+
+    /// Whether requests that [carry messages](carries_messages) have to wait now.
     pub(super) fn is_paused(&self, now_ms: Millis) -> bool {
         now_ms < self.paused_until_ms.get()
     }
 
-    /// Starts a short pause if storage has throttled the current request.
-    pub(super) fn brake(&self, host: &impl Host) {
-        if let asked_ms @ 1.. = u64::from(self.asked_ms.get()) {
-            self.paused_until_ms.update(|until_ms| until_ms.max(host.now_ms() + asked_ms.min(BRAKE_MS)));
-        }
+    /// Starts a pause, or makes it longer.
+    pub(super) fn pause_until(&self, end_ms: Millis) {
+        self.paused_until_ms.update(|until_ms| until_ms.max(end_ms));
     }
 
     /// When a throttled connection has to look again: at the end of its pause, or at the next check if that comes first.
@@ -76,6 +81,11 @@ impl Throttle {
         let check_ms = now_ms + CHECK_MS;
         if self.is_paused(now_ms) { self.paused_until_ms.get().min(check_ms) } else { check_ms }
     }
+}
+
+/// Whether a frame is a Produce or a Fetch. A pause holds back no other request, unless that is behind one of these.
+pub(super) fn carries_messages(frame: &[u8]) -> bool {
+    [Api::Produce, Api::Fetch].iter().any(|api| frame.starts_with(&api.key().to_be_bytes()))
 }
 
 /// Whether a client's next produce request would wait for longer than any pause. It had better not be read yet, and is
@@ -94,81 +104,34 @@ fn owed_ms(client: &Client<'_, impl Host>, tenant: TenantId) -> u64 {
     client.kafka.storage().charge(tenant, DurableUsage::default()).after_ms
 }
 
-/// Charges bytes to a client quota, and pauses the connection while that is in debt. Returns the length of the pause.
-pub(super) fn pay(
-    client: &Client<'_, impl Host>,
-    quota: &Quota,
-    limit: Limit,
-    bytes: usize,
-    expects_answer: bool,
-) -> u32 {
-    let (throttle, now_ms) = (&client.throttle, client.kafka.host.now_ms());
-    let pause_ms = quota.charge(bytes as u64, now_ms).min(PAUSE_MAX_MS);
+/// Pauses the connection for what it owes to a limit. Returns the length of the pause.
+pub(super) fn pause(client: &Client<'_, impl Host>, limit: Limit, owed_ms: u64) -> u32 {
+    let pause_ms = owed_ms.min(PAUSE_MAX_MS);
     if pause_ms > 0 {
         delays::report(client, limit, None, pause_ms);
-        throttle.paused_until_ms.update(|until_ms| until_ms.max(now_ms + pause_ms));
-        throttle.has_delayed_unacked.update(|has_delayed| has_delayed || !expects_answer);
+        client.throttle.pause_until(client.kafka.host.now_ms() + pause_ms);
     }
     pause_ms as u32
 }
 
-/// Holds a produce request back while its client quota owes more than a pause pays off. Otherwise large batches or new
-/// connections would get around the quota. It ends early, or fails, as [`RateCharge::wait_for_turn`] does.
-pub(super) async fn wait_for_quota(
-    client: &Client<'_, impl Host>,
-    quota: &Quota,
-    frame_bytes: usize,
-    expects_answer: bool,
-) -> Result<(), Hangup> {
-    let (kafka, users) = (client.kafka, client.kafka.storage().users());
-    // An operator may have lifted the quota.
-    let generation = || users.map(|users| users.generation());
-    let seen = generation();
-    while quota.charge(0, kafka.host.now_ms()) > PAUSE_MAX_MS && generation() == seen {
-        if kafka.host.is_stopping() || frame_bytes > RESERVED_BYTES && kafka.memory.is_short() {
-            break;
-        }
-        if expects_answer && client.is_leaving.get() {
-            return Err(Hangup::Routine("it has left while it was throttled"));
-        }
-        delays::report(client, Limit::ProducerQuota, None, CHECK_MS);
-        client.pause(Duration::from_millis(CHECK_MS)).await;
-    }
-    Ok(())
+/// Takes back the charges for batches that storage has refused. Returns what is left of the connection's pause.
+pub(super) fn refund(client: &Client<'_, impl Host>, usage: DurableUsage, quota: Option<&Quota>, bytes: u64) -> u32 {
+    let (tenant, now_ms) = (client.credential().tenant, client.kafka.host.now_ms());
+    client.kafka.storage().refund(tenant, usage);
+    let quota_ms = quota.inspect(|quota| quota.refund(bytes)).map_or(0, |quota| quota.charge(0, now_ms));
+    let pause_ms = owed_ms(client, tenant).max(quota_ms).min(PAUSE_MAX_MS);
+    client.throttle.paused_until_ms.update(|until_ms| until_ms.min(now_ms + pause_ms));
+    pause_ms as u32
 }
 
-/// Holds a produce request back while a topic's `maxSize` has no room for its records.
-///
-/// # Errors
-/// The client expects an answer, and has left or holds memory that others need. It will send the batches again.
-pub(super) async fn wait_for_room(
-    client: &Client<'_, impl Host>,
-    tenant: TenantId,
-    arrival: &Arrival,
-    frame_bytes: usize,
-    expects_answer: bool,
-) -> Result<(), Hangup> {
-    let (kafka, mut pause_ms) = (client.kafka, ROOM_CHECK_MIN_MS);
-    while kafka.storage().is_full(tenant, arrival).await {
-        let must_end = kafka.host.is_stopping() || frame_bytes > RESERVED_BYTES && kafka.memory.is_short();
-        if expects_answer && (must_end || client.is_leaving.get()) {
-            return Err(Hangup::Routine("its topic is full"));
-        }
-        if must_end {
-            break;
-        }
-        client.throttle.has_delayed_unacked.update(|has_delayed| has_delayed || !expects_answer);
-        delays::report(client, Limit::MaxSize, Some(&arrival.queue), pause_ms);
-        client.pause(Duration::from_millis(pause_ms)).await;
-        pause_ms = CHECK_MS.min(2 * pause_ms);
-    }
-    Ok(())
-}
-
-/// The charge for the batches of a request. It is taken back if this is dropped before it is confirmed.
-pub(super) struct RateCharge<'c, H: Host> {
+/// The way of a produce request through the limits. Dropping it before it is confirmed takes its charge back.
+pub(super) struct Admission<'c, H: Host> {
     client: &'c Client<'c, H>,
     tenant: TenantId,
+    frame_bytes: usize,
+    expects_answer: bool,
+    room_check_ms: u64,
+    /// What the tenant has been charged.
     usage: Option<DurableUsage>,
     /// When it last read the clock, when the batches may be stored, and when they are paid for.
     now_ms: Millis,
@@ -176,63 +139,106 @@ pub(super) struct RateCharge<'c, H: Host> {
     paid_ms: Millis,
 }
 
-impl<'c, H: Host> RateCharge<'c, H> {
-    pub(super) fn new(client: &'c Client<'c, H>, tenant: TenantId, usage: DurableUsage) -> Self {
-        let (debt, now_ms) = (client.kafka.storage().charge(tenant, usage), client.kafka.host.now_ms());
-        let wait_ms = if client.throttle.is_in_step.get() { 0 } else { debt.before_ms };
-        // The requests of a client that has closed its connection start at once, so its pause may not be over.
-        let turn_ms = client.throttle.paused_until_ms.get().max(now_ms + wait_ms);
-        Self { client, tenant, usage: Some(usage), now_ms, turn_ms, paid_ms: now_ms + debt.after_ms }
+impl<'c, H: Host> Admission<'c, H> {
+    pub(super) fn new(client: &'c Client<'c, H>, tenant: TenantId, frame_bytes: usize, expects_answer: bool) -> Self {
+        let (room_check_ms, [now_ms, turn_ms, paid_ms]) = (ROOM_CHECK_MIN_MS, [0; 3]);
+        Self { client, tenant, frame_bytes, expects_answer, room_check_ms, usage: None, now_ms, turn_ms, paid_ms }
     }
 
-    /// Waits until the batches may be stored. The wait ends early if the node stops, or needs the request's memory.
+    /// Whether the batches may be stored now. If not, it has waited for a moment: for the client quota, for room in the
+    /// `bounded` topics, or for the tenant's turn. All waits end if the node stops, or needs the request's memory.
     ///
     /// # Errors
-    /// The client expects an answer, and has left. It will send the batches again, so they must not be stored.
-    pub(super) async fn wait_for_turn(&mut self, frame_bytes: usize, expects_answer: bool) -> Result<(), Hangup> {
-        let (client, kafka) = (self.client, self.client.kafka);
-        if !expects_answer && self.now_ms < self.paid_ms {
-            client.throttle.has_delayed_unacked.set(true);
+    /// The client expects an answer, and has left, or its topic is still full when the wait has to end. It will send the
+    /// batches again, so they must not be stored.
+    pub(super) async fn step(
+        &mut self,
+        quota: Option<&Quota>,
+        bounded: &mut Vec<Arrival>,
+        usage: DurableUsage,
+    ) -> Result<bool, Hangup> {
+        let (kafka, throttle) = (self.client.kafka, &self.client.throttle);
+        if self.usage.is_none() {
+            if self.waits_for_quota(quota).await? || self.waits_for_room(bounded).await? {
+                return Ok(false);
+            }
+            let (debt, now_ms) = (kafka.storage().charge(self.tenant, usage), kafka.host.now_ms());
+            let wait_ms = if throttle.is_in_step.get() { 0 } else { debt.before_ms };
+            // The requests of a client that has closed its connection start at once, so its pause may not be over.
+            self.turn_ms = throttle.paused_until_ms.get().max(now_ms + wait_ms);
+            (self.usage, self.now_ms, self.paid_ms) = (Some(usage), now_ms, now_ms + debt.after_ms);
         }
-        while self.now_ms < self.turn_ms {
-            if kafka.host.is_stopping() || frame_bytes > RESERVED_BYTES && kafka.memory.is_short() {
-                break;
-            }
-            client.throttle.paused_until_ms.set(self.turn_ms);
-            let wake_ms = client.throttle.wake_ms(self.now_ms);
-            // Otherwise this is the rest of a pause, which was reported when it began.
-            if !client.throttle.is_in_step.get() {
-                delays::report(client, Limit::TenantRate, None, wake_ms - self.now_ms);
-            }
-            let pause = rt::sleep_until(kafka.host.instant(wake_ms));
-            Box::pin(client.waiting(Wait::For(Cause::Turn), pause)).await;
-            if expects_answer && client.is_leaving.get() && !kafka.host.is_stopping() {
-                return Err(Hangup::Routine("it has left while it was throttled"));
-            }
-            self.now_ms = kafka.host.now_ms();
-            self.paid_ms = self.paid_ms.min(self.now_ms + owed_ms(client, self.tenant));
-            self.turn_ms = self.turn_ms.min(self.paid_ms);
-            client.throttle.paused_until_ms.set(self.now_ms);
+        if self.turn_ms <= self.now_ms || self.must_end() {
+            return Ok(true);
         }
-        Ok(())
+        throttle.paused_until_ms.set(self.turn_ms);
+        let limit = (!throttle.is_in_step.get()).then_some(Limit::TenantRate);
+        self.sleep(limit, None, throttle.wake_ms(self.now_ms) - self.now_ms).await?;
+        self.now_ms = kafka.host.now_ms();
+        self.paid_ms = self.paid_ms.min(self.now_ms + owed_ms(self.client, self.tenant));
+        self.turn_ms = self.turn_ms.min(self.paid_ms);
+        throttle.paused_until_ms.set(self.now_ms);
+        Ok(false)
     }
 
-    /// Keeps the charge, because storage has the batches. Starts the connection's pause, and returns its length.
-    pub(super) fn confirm(mut self) -> u64 {
-        let (throttle, owed_ms) = (&self.client.throttle, self.paid_ms.saturating_sub(self.now_ms));
-        let pause_ms = owed_ms.min(PAUSE_MAX_MS);
-        // The connection has read the clock earlier, and would take the present for a pause.
-        throttle.paused_until_ms.set(if pause_ms == 0 { 0 } else { self.now_ms + pause_ms });
-        throttle.is_in_step.set(pause_ms == owed_ms);
-        if pause_ms > 0 {
-            delays::report(self.client, Limit::TenantRate, None, pause_ms);
+    async fn waits_for_quota(&self, quota: Option<&Quota>) -> Result<bool, Hangup> {
+        let Some(quota) = quota else { return Ok(false) };
+        let (throttle, now_ms) = (&self.client.throttle, self.client.kafka.host.now_ms());
+        let owed_ms = quota.charge(0, now_ms);
+        let limit = (owed_ms > CREDIT_MAX_MS).then_some(Limit::ProducerQuota);
+        let waits = (limit.is_some() || owed_ms > 0 && throttle.is_paused(now_ms)) && !self.must_end();
+        if waits {
+            self.sleep(limit, None, throttle.wake_ms(now_ms) - now_ms).await?;
         }
+        Ok(waits)
+    }
+
+    /// Removes the topics that have room.
+    async fn waits_for_room(&mut self, bounded: &mut Vec<Arrival>) -> Result<bool, Hangup> {
+        while let Some(arrival) = bounded.last() {
+            let is_full = Box::pin(self.client.kafka.storage().is_full(self.tenant, arrival)).await;
+            if is_full && !self.must_end() {
+                self.sleep(Some(Limit::MaxSize), Some(&arrival.queue), self.room_check_ms).await?;
+                self.room_check_ms = CHECK_MS.min(2 * self.room_check_ms);
+                return Ok(true);
+            }
+            if is_full && self.expects_answer {
+                return Err(Hangup::Routine("its topic is full"));
+            }
+            bounded.pop();
+        }
+        Ok(false)
+    }
+
+    fn must_end(&self) -> bool {
+        self.client.kafka.host.is_stopping() || self.frame_bytes > RESERVED_BYTES && self.client.kafka.memory.is_short()
+    }
+
+    /// Without a limit, this is the rest of a pause, which was reported when it began.
+    async fn sleep(&self, limit: Option<Limit>, topic: Option<&str>, time_ms: u64) -> Result<(), Hangup> {
+        if let Some(limit) = limit {
+            delays::report(self.client, limit, topic, time_ms);
+        }
+        self.client.throttle.note_delay(self.expects_answer);
+        self.client.pause(Duration::from_millis(time_ms)).await;
+        let has_left = self.expects_answer && self.client.is_leaving.get() && !self.client.kafka.host.is_stopping();
+        if has_left { Err(Hangup::Routine("it has left while it was throttled")) } else { Ok(()) }
+    }
+
+    /// Keeps the tenant's charge and adds that of the client quota, because storage has the batches. Starts the
+    /// connection's pause, and returns its length.
+    pub(super) fn confirm(mut self, quota: Option<&Quota>, bytes: u64) -> u32 {
+        let (client, tenant_ms) = (self.client, self.paid_ms.saturating_sub(self.now_ms));
+        let quota_ms = quota.map_or(0, |quota| quota.charge(bytes, self.now_ms));
         self.usage = None;
-        pause_ms
+        client.throttle.is_in_step.set(tenant_ms <= PAUSE_MAX_MS);
+        // The connection has read the clock earlier, and would take the present for a pause.
+        client.throttle.paused_until_ms.set(0);
+        pause(client, Limit::TenantRate, tenant_ms).max(pause(client, Limit::ProducerQuota, quota_ms))
     }
 }
 
-impl<H: Host> Drop for RateCharge<'_, H> {
+impl<H: Host> Drop for Admission<'_, H> {
     fn drop(&mut self) {
         if let Some(usage) = self.usage {
             self.client.kafka.storage().refund(self.tenant, usage);

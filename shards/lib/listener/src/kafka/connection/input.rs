@@ -14,6 +14,7 @@ use bytes::Bytes;
 use queen_fabric::budget::Pool;
 use queen_wire::kafka::{Api, DecodeError, LENGTH_BYTES, next_frame};
 
+use crate::kafka::throttle;
 use crate::net::{
     budget::ResourceCounter,
     requests::{RequestBudget, Reservation, Turn, Turns},
@@ -134,10 +135,12 @@ impl Input {
         self.partial.get(LENGTH_BYTES..).is_some_and(|frame| frame.starts_with(&api.key().to_be_bytes()))
     }
 
-    /// Whether the requests that have not started fill what a connection may always hold, and nobody waits for it to
-    /// complete a frame.
+    /// Whether a pause holds back one of the requests that have not started, these fill what a connection may always hold,
+    /// and nobody waits for it to complete a frame.
     pub(super) fn can_rest(&self) -> bool {
-        self.turn.is_none() && self.partial.len() + self.frames.iter().map(Bytes::len).sum::<usize>() >= RESERVED_BYTES
+        let mut frames = self.frames.iter().map(|frame| &frame[..]).chain(self.partial.get(LENGTH_BYTES..));
+        let bytes = self.partial.len() + self.frames.iter().map(Bytes::len).sum::<usize>();
+        self.turn.is_none() && bytes >= RESERVED_BYTES && frames.any(throttle::carries_messages)
     }
 
     /// Whether more may be read.

@@ -341,7 +341,8 @@ impl<'c, H: Host> Connection<'c, H> {
     fn start_request(&mut self, now_ms: Millis) {
         let Some(frame) = self.input.frames.front() else { return };
         let is_produce = frame.starts_with(&Api::Produce.key().to_be_bytes());
-        if self.client.throttle.is_paused(now_ms) && !self.client.is_leaving.get() && self.last_read_ms.is_none() {
+        let is_paused = self.client.throttle.is_paused(now_ms) && throttle::carries_messages(frame);
+        if is_paused && !self.client.is_leaving.get() && self.last_read_ms.is_none() {
             self.pause_until(self.client.throttle.wake_ms(now_ms));
         } else if !self.output.is_full() && self.committing.len() < if is_produce { REQUESTS_MAX } else { 1 } {
             let (frame_bytes, frame) = (LENGTH_BYTES + frame.len(), self.input.frames.pop_front().expect("just seen"));

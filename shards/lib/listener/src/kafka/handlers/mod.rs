@@ -221,14 +221,9 @@ async fn dispatch<'c>(
     }
     let response = match api {
         Api::Produce => {
-            let request: queen_wire::kafka::produce::Request<'_> = call.decode(body, memory).await?;
-            let quota = call.quota(Flow::Produce, client_id);
-            // Before the checks, because a right may be revoked during the wait.
-            if let Some(quota) = &quota {
-                Box::pin(throttle::wait_for_quota(client, quota, frame.len(), request.acks != 0)).await?;
-            }
-            let draft = produce::check(call, request, &frame).await;
-            return produce::serve(call, draft, frame, quota).await;
+            let mut draft = produce::check(call, call.decode(body, memory).await?, &frame).await;
+            let admission = draft.admit(call, client_id, frame.len()).await?;
+            return Ok(produce::serve(call, draft, admission, frame).await);
         }
         Api::Fetch if call.throttle_time_ms() > 0 => call.frame(&queen_wire::kafka::fetch::Response {
             throttle_time_ms: call.throttle_time_ms(),
@@ -288,8 +283,11 @@ async fn dispatch<'c>(
         Api::OffsetForLeaderEpoch => serve!(leadership::serve_epochs),
         Api::TxnOffsetCommit => serve!(txn_offset_commit::serve),
     };
-    if matches!(api, Api::Fetch | Api::Metadata) {
-        client.throttle.brake(call.kafka.host());
+    match (api, client.throttle.asked_ms.get().min(throttle::BRAKE_MS)) {
+        (Api::Fetch, brake_ms @ 1..) => client.throttle.pause_until(call.kafka.host.now_ms() + u64::from(brake_ms)),
+        // A pause would not hold the next one back.
+        (Api::Metadata, brake_ms @ 1..) => client.pause(Duration::from_millis(brake_ms.into())).await,
+        _ => {}
     }
     Ok(Reply::Now(response))
 }

@@ -122,10 +122,14 @@ fn a_throttled_producer_is_served_and_then_has_to_wait() {
 }
 
 #[test]
-fn records_that_storage_refuses_at_once_are_not_charged() {
+fn refused_records_are_only_charged_if_they_may_be_stored() {
     let (listener, mut client) = start();
-    for (call, charged_records) in [("append", 0), (Memory::COMMIT, 1)] {
-        listener.storage.refuse_next(call, refusal(Cause::Unavailable));
+    for (call, cause, charged_records) in [
+        ("append", Cause::Unavailable, 0),
+        (Memory::COMMIT, Cause::Unreached, 0),
+        (Memory::COMMIT, Cause::Unavailable, 1),
+    ] {
+        listener.storage.refuse_next(call, refusal(cause));
         assert_eq!(client.produce(1, "refused").0.error_code, ErrorCode::NOT_ENOUGH_REPLICAS);
         assert_eq!(listener.storage.charged_records(), charged_records);
     }

@@ -14,7 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use queen_auth::{Quota, ResourceType};
+use queen_auth::{Protocol, Quota, ResourceType};
 use queen_coop as coop;
 use queen_kafka::{
     session::{FetchPartition, FetchSet, FetchTopic, positions_hash},
@@ -51,9 +51,6 @@ const RESPONSE_BYTES_MAX: i32 = 32 * 1024 * 1024;
 /// The maximum number of partitions that one fetch reads, because storage holds them in memory meanwhile.
 const READS_MAX: usize = 4096;
 
-/// A response has at most what its client quota allows in this time. The first batch is sent whatever its size.
-const QUOTA_S: u64 = 10;
-
 /// How often a fetch that waits checks that its client may still read its topics.
 const RIGHTS_CHECK: Duration = Duration::from_secs(1);
 
@@ -86,11 +83,12 @@ struct Read {
 
 /// Batches are paid for after they are sent: the next fetch is empty, and has the throttle time.
 pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>, quota: Option<Quota>) -> Frame {
-    let pause_ms = quota.as_ref().map_or(0, |quota| throttle::pay(call.client, quota, Limit::ConsumerQuota, 0, true));
-    if pause_ms > 0 {
+    let quota = quota.map(|quota| quota.with_share(Protocol::Kafka));
+    let owed_ms = quota.as_ref().map_or(0, |quota| quota.charge(0, call.kafka.host.now_ms()));
+    if let pause_ms @ 1.. = throttle::pause(call.client, Limit::ConsumerQuota, owed_ms) {
         return serve_throttled(call, request, pause_ms).await;
     }
-    let allowed_bytes = quota.as_ref().map_or(u64::MAX, |quota| quota.bytes_per_s.saturating_mul(QUOTA_S));
+    let allowed_bytes = quota.as_ref().map_or(u64::MAX, Quota::response_bytes_max);
     let [min_bytes, max_bytes] = [request.min_bytes, request.max_bytes]
         .map(|bytes| allowed_bytes.min(bytes.clamp(0, RESPONSE_BYTES_MAX) as u64) as usize);
     let wait = Duration::from_millis(if min_bytes == 0 { 0 } else { request.max_wait_ms.clamp(0, WAIT_MAX_MS) as u64 });

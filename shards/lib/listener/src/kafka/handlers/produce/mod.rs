@@ -1,5 +1,6 @@
 //! Produce: checks the batches, hands them to storage without a copy, and answers when they are durable.
 
+mod admission;
 pub(crate) mod check;
 mod transactional;
 
@@ -7,6 +8,7 @@ use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
     hash::{BuildHasher, RandomState},
+    mem,
     rc::Rc,
     sync::Arc,
     time::Duration,
@@ -41,9 +43,8 @@ use self::{check::Checker, transactional::Transaction};
 use super::{Call, Frame, Hangup, Host, Reply, pacing};
 use crate::{
     kafka::{
-        Limit,
         storage::{Appended, Cause, Refusal, Storage},
-        throttle::{self, RateCharge},
+        throttle::{self, Admission},
         topics::{Freshness, TopicCopy},
     },
     net::{budget::Charge, requests::Reservation},
@@ -114,6 +115,11 @@ pub(super) struct Draft {
     /// One for each topic that has a `maxSize`.
     bounded: Vec<Arrival>,
     transaction: Transaction,
+    /// The version of the rules that have allowed the parts.
+    rights_version: Option<u64>,
+    /// The client quota, and what counts for it: the frame without the batches that are refused before they are submitted.
+    quota: Option<Quota>,
+    quota_bytes: u64,
     /// For how much longer the batches may be held while storage is throttled.
     timeout: Duration,
     /// The number of bad records that the response names, and what they hold of the budget for responses.
@@ -130,6 +136,7 @@ struct Origin {
     partition: usize,
     sequence: Sequence,
     usage: DurableUsage,
+    sent_bytes: u64,
     is_transactional: bool,
 }
 
@@ -138,6 +145,7 @@ pub(super) async fn check(call: Call<'_, impl Host>, request: Request<'_>, frame
     // The answer has to reach the client before its own timer ends.
     let (acks, timeout) = (request.acks, Duration::from_millis(request.timeout_ms.max(0) as u64 * 9 / 10));
     let mut draft = Draft { acks, timeout: if acks == 0 { UNACKED_TIMEOUT } else { timeout }, ..Draft::default() };
+    (draft.rights_version, draft.quota_bytes) = (admission::rights_version(call), frame.len() as u64);
     // Some clients send an empty id for none.
     let transactional_id = request.transactional_id.filter(|name| !name.is_empty());
     if let Some(name) = transactional_id {
@@ -151,32 +159,31 @@ pub(super) async fn check(call: Call<'_, impl Host>, request: Request<'_>, frame
 }
 
 /// Submits the batches that have passed. They get the frame's memory, so nothing else should refer to that any more.
-pub(super) async fn serve<'c>(
-    call: Call<'c, impl Host>,
+pub(super) async fn serve<'c, H: Host>(
+    call: Call<'c, H>,
     mut draft: Draft,
+    admission: Option<Admission<'c, H>>,
     frame: Bytes,
-    quota: Option<Quota>,
-) -> Result<Reply<'c>, Hangup> {
-    let (acks, frame_bytes, mut submitted) = (draft.acks, frame.len(), None);
-    if !draft.parts.is_empty() {
-        for arrival in &draft.bounded {
-            Box::pin(throttle::wait_for_room(call.client, call.tenant, arrival, frame.len(), acks != 0)).await?;
-        }
-        let mut rate_charge = RateCharge::new(call.client, call.tenant, DurableUsage::of_batches(&draft.parts));
-        rate_charge.wait_for_turn(frame.len(), acks != 0).await?;
+) -> Reply<'c> {
+    let mut submitted = None;
+    if let Some(admission) = admission {
         // Only a batch that shares its request may be copied.
         let units = if draft.parts.len() > 1 { frame.len() / (4 * coop::UNIT_BYTES) } else { 0 };
         rt::sliced(units, || hand_over(frame, &mut draft.parts)).await;
-        submitted = draft.submit(call, rate_charge);
+        let (transaction, parts) = (draft.transaction.take(), mem::take(&mut draft.parts));
+        match call.storage().append(&call.credential(), transaction, parts, draft.timeout) {
+            Ok(appended) => {
+                submitted = Some(appended);
+                draft.note_pause(call, admission.confirm(draft.quota.as_ref(), draft.quota_bytes));
+            }
+            Err(refusal) => draft.refuse_all(call, refusal),
+        }
     }
-    if let Some(quota) = quota {
-        draft.note_pause(throttle::pay(call.client, &quota, Limit::ProducerQuota, frame_bytes, acks != 0));
-    }
-    Ok(Reply::AfterCommit(Box::pin(async move {
+    Reply::AfterCommit(Box::pin(async move {
         if let Some(submitted) = submitted {
             draft.complete(call, submitted.await).await;
         }
-        if acks != 0 {
+        if draft.acks != 0 {
             return Ok(Reply::Now(call.respond(&draft.response).await));
         }
         // The client expects no response. Only the end of its connection can tell it of an error.
@@ -188,7 +195,7 @@ pub(super) async fn serve<'c>(
             )),
             None => Ok(Reply::Now(Frame::default())),
         }
-    })))
+    }))
 }
 
 impl Draft {
@@ -218,12 +225,12 @@ impl Draft {
             let has_predecessor =
                 sequence.is_some_and(|(key, producer)| state.pipeline.borrow_mut().arrived(key, producer));
             let mut response = ResponsePartition { index: partition.index, ..ResponsePartition::default() };
+            let sent_bytes = bytes.len() as u64;
             let checked = async {
                 let copy = copy.as_ref().map_err(KafkaError::clone)?;
                 let (to, rules) = (copy.get().partition(copy.get().index(partition.index)?), copy.get().rules);
-                let sent_bytes = bytes.len();
                 let bytes = state.checker.check(call, bytes, transactional_id.is_some(), rules).await?;
-                if bytes.len() > sent_bytes {
+                if bytes.len() as u64 > sent_bytes {
                     self.reserve(call, bytes.len())?;
                 }
                 let part = ProducePart { to, bytes: bytes.into(), has_predecessor };
@@ -245,12 +252,14 @@ impl Draft {
                         partition: responses.len(),
                         sequence,
                         usage,
+                        sent_bytes,
                         is_transactional: transactional_id.is_some() && part.batch().is_transactional(),
                     });
                     self.parts.push(part);
                 }
                 Err(BatchError { error, records }) => {
                     refuse(call, &mut response, sequence, error);
+                    self.quota_bytes -= sent_bytes;
                     response.record_errors = self.name_records(call, &records);
                 }
             }
@@ -284,7 +293,7 @@ impl Draft {
             else {
                 return found;
             };
-            self.note_pause(pause_ms);
+            self.note_pause(call, pause_ms);
             let pause = Duration::from_millis(pause_ms.into());
             if pause > self.timeout || call.kafka.host.is_stopping() {
                 return Err(KafkaError { code: ErrorCode::REQUEST_TIMED_OUT, ..error.clone() });
@@ -305,8 +314,11 @@ impl Draft {
         Ok(())
     }
 
-    fn note_pause(&mut self, pause_ms: u32) {
-        self.response.throttle_time_ms = self.response.throttle_time_ms.max(pause_ms.cast_signed());
+    fn note_pause(&mut self, call: Call<'_, impl Host>, pause_ms: u32) {
+        if pause_ms > 0 {
+            call.client.throttle.note_delay(self.acks != 0);
+            self.response.throttle_time_ms = self.response.throttle_time_ms.max(pause_ms.cast_signed());
+        }
     }
 
     /// The entries for the bad records of a batch. A few compressed bytes may have thousands, so beyond the first they
@@ -327,24 +339,27 @@ impl Draft {
         records[..count].iter().map(entry).collect()
     }
 
-    /// Hands the batches to storage, unless it refuses them at once.
-    fn submit<H: Host>(
-        &mut self,
-        call: Call<'_, H>,
-        rate_charge: RateCharge<'_, H>,
-    ) -> Option<impl Future<Output = Result<Appended, Refusal>> + use<H>> {
-        let (transaction, parts) = (self.transaction.take(), std::mem::take(&mut self.parts));
-        let appended = call.storage().append(&call.credential(), transaction, parts, self.timeout);
-        let appended = appended.map_err(|refusal| self.refuse_all(call, refusal)).ok()?;
-        self.note_pause(rate_charge.confirm() as u32);
-        Some(appended)
+    fn refuse(&mut self, call: Call<'_, impl Host>, origin: &Origin, error: KafkaError) {
+        let response = &mut self.response.responses[origin.topic].partition_responses[origin.partition];
+        refuse(call, response, origin.sequence, error);
     }
 
     fn refuse_all(&mut self, call: Call<'_, impl Host>, refusal: Refusal) {
         let error = call.refused(refusal);
-        for origin in &self.origins {
-            let response = &mut self.response.responses[origin.topic].partition_responses[origin.partition];
-            refuse(call, response, origin.sequence, error.clone());
+        mem::take(&mut self.origins).iter().for_each(|origin| self.refuse(call, origin, error.clone()));
+    }
+
+    /// Takes back the charges for the batches that are sure not to be stored.
+    fn refund(&mut self, call: Call<'_, impl Host>, is_refused: impl Fn(usize) -> bool) {
+        let (mut count, mut usage, mut bytes) = (0, DurableUsage::default(), 0);
+        for (_, origin) in self.origins.iter().enumerate().filter(|&(place, _)| is_refused(place)) {
+            (count, bytes) = (count + 1, bytes + origin.sent_bytes);
+            usage += origin.usage;
+        }
+        if count > 0 {
+            let bytes = if count == self.origins.len() { self.quota_bytes } else { bytes };
+            let pause_ms = throttle::refund(call.client, usage, self.quota.as_ref(), bytes);
+            self.response.throttle_time_ms = pause_ms.cast_signed();
         }
     }
 
@@ -352,35 +367,31 @@ impl Draft {
     async fn complete(&mut self, call: Call<'_, impl Host>, appended: Result<Appended, Refusal>) {
         let Appended { results, refusals, pause_ms } = match appended {
             Ok(appended) => appended,
-            Err(refusal) => return self.refuse_all(call, refusal),
+            Err(refusal) => {
+                self.refund(call, |_| !refusal.may_have_written());
+                return self.refuse_all(call, refusal);
+            }
         };
-        self.note_pause(pause_ms);
+        self.refund(call, |place| results[place].is_err_and(|error| error != PartitionError::InDoubt));
+        self.note_pause(call, pause_ms);
         let mut refusals: BTreeMap<_, _> = refusals.into_iter().collect();
         for (place, (origin, result)) in self.origins.iter().zip(results).enumerate() {
             pacing::next_part().await;
             let response = &mut self.response.responses[origin.topic].partition_responses[origin.partition];
-            match result {
-                Ok(BatchOffsets { base, log_start, .. }) => {
+            let error = match (result, refusals.remove(&place)) {
+                (Ok(BatchOffsets { base, log_start, .. }), _) => {
                     (response.base_offset, response.log_start_offset) = (base.cast_signed(), log_start.cast_signed());
                     call.kafka.counters.borrow_mut().produced += origin.usage;
                     call.client.producer.settle(origin.sequence, ErrorCode::NONE);
+                    continue;
                 }
-                Err(error) => {
-                    let error = match refusals.remove(&place) {
-                        Some(refusal) => error_of(refusal, error),
-                        None if error == PartitionError::OutOfOrder
-                            && call.client.producer.hides_gap(origin.sequence) =>
-                        {
-                            KafkaError::new(
-                                ErrorCode::NOT_ENOUGH_REPLICAS,
-                                "An earlier batch has to be sent again first",
-                            )
-                        }
-                        None => transactional::explain(call, error, origin.is_transactional),
-                    };
-                    refuse(call, response, origin.sequence, error);
+                (Err(error), Some(refusal)) => error_of(refusal, error),
+                (Err(PartitionError::OutOfOrder), None) if call.client.producer.hides_gap(origin.sequence) => {
+                    KafkaError::new(ErrorCode::NOT_ENOUGH_REPLICAS, "An earlier batch has to be sent again first")
                 }
-            }
+                (Err(error), None) => transactional::explain(call, error, origin.is_transactional),
+            };
+            refuse(call, response, origin.sequence, error);
         }
     }
 }

@@ -50,6 +50,12 @@ impl Transaction {
         found.as_ref().as_ref().map(drop).map_err(KafkaError::clone)
     }
 
+    /// Checks that the client may still write with its id, if a batch was admitted.
+    pub(super) async fn authorize_again(&self, call: Call<'_, impl Host>) -> Result<(), KafkaError> {
+        let Some(Ok(transaction)) = self.found.as_deref() else { return Ok(()) };
+        call.authorize(Resource::TransactionalId(&transaction.id)).await
+    }
+
     /// The transaction, if a batch was admitted to it.
     pub(super) fn take(&mut self) -> Option<ProduceTransaction> {
         self.found.take()?.ok()
