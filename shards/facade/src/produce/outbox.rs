@@ -3,9 +3,12 @@
 //! Two pushes in flight have no order. So the batches of a partition stand in line, and those that come while it has a
 //! push in flight share its next one. A batch is compared with its producer's window when it leaves the line. All before
 //! it are settled then, or in the same push.
+//!
+//! The batches of a throttled credential leave the lines for its pause, so that a user's quota holds up nobody else.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{HashMap, HashSet, VecDeque},
+    mem,
     time::{Duration, Instant},
 };
 
@@ -24,6 +27,7 @@ use super::{
     items::NamedBatch,
     windows::{Gap, Windows},
 };
+use crate::queen::PAUSE_MAX_MS;
 
 /// The most pushes in flight for one topic.
 const PUSHES_MAX: usize = 6;
@@ -84,14 +88,41 @@ impl Batch {
         drop(self.reply.send(Outcome { result, pause_ms: self.pause_ms }));
     }
 
-    /// Who has sent it, as far as storage can tell.
-    pub(super) fn origin(&self) -> Origin {
-        (self.credential.clone(), self.producer().map(|producer| producer.id), self.timeout)
+    pub(super) fn expects_answer(&self) -> bool {
+        self.timeout != Duration::MAX
+    }
+
+    /// Its partition, and who has sent it as far as storage can tell. Batches of one origin must not overtake each other.
+    fn origin(&self) -> (u32, Credential, Option<u64>, Duration) {
+        (self.key.index, self.credential.clone(), self.producer().map(|producer| producer.id), self.timeout)
     }
 }
 
-/// The credential, the producer id and the timeout of a batch.
-pub(super) type Origin = (Credential, Option<u64>, Duration);
+/// Takes the chosen batches out, and the later ones of the same origins.
+fn extract(batches: &mut VecDeque<Batch>, is_chosen: impl Fn(&Batch) -> bool) -> VecDeque<Batch> {
+    let mut origins = HashSet::new();
+    let taken;
+    (taken, *batches) = mem::take(batches)
+        .into_iter()
+        .partition(|batch| origins.contains(&batch.origin()) || is_chosen(batch) && origins.insert(batch.origin()));
+    taken
+}
+
+/// The pause of a credential that Queen has throttled.
+pub(super) struct Pause {
+    pub(super) until_ms: u64,
+    pub(super) length_ms: u32,
+    pub(super) refusal: Refusal,
+    /// The task that ends it.
+    pub(super) timer: queen_runtime::Task<()>,
+}
+
+impl Pause {
+    /// Whether a batch's client has to be answered at once. The longest pause may stand for a debt of any length.
+    fn is_too_long_for(&self, batch: &Batch) -> bool {
+        batch.is_due_before(self.until_ms) || batch.expects_answer() && self.length_ms == PAUSE_MAX_MS
+    }
+}
 
 /// The batches of a partition.
 #[derive(Default)]
@@ -184,12 +215,26 @@ pub(super) struct Outbox {
     pushes: usize,
     /// Whether its topic is among those that wait for their turn to push.
     pub(super) has_turn: bool,
-    /// Batches that were refused here. The caller records them as failures in the [`Windows`].
-    pub(super) refused: Vec<(PartitionKey, Producer)>,
+    /// The batches that wait for the end of their credential's pause, oldest first.
+    held: HashMap<Credential, (Pause, VecDeque<Batch>)>,
 }
 
 impl Outbox {
-    pub(super) fn add(&mut self, batch: Batch) {
+    /// Returns the batch if it cannot wait for the pause of its credential.
+    pub(super) fn add(&mut self, mut batch: Batch) -> Option<(Batch, Refusal)> {
+        if let Some((pause, held)) = self.held.get_mut(&batch.credential) {
+            batch.pause_ms = pause.length_ms;
+            if pause.is_too_long_for(&batch) {
+                return Some((batch, pause.refusal.clone()));
+            }
+            held.push_back(batch);
+        } else {
+            self.line_up(batch);
+        }
+        None
+    }
+
+    fn line_up(&mut self, batch: Batch) {
         let line = self.lines.entry(batch.key.index).or_default();
         if !line.is_busy && line.waiting.is_empty() {
             self.ready.push_back(batch.key.index);
@@ -202,7 +247,7 @@ impl Outbox {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.lines.is_empty() && self.pushes == 0
+        self.lines.is_empty() && self.held.is_empty() && self.pushes == 0
     }
 
     /// Takes the batches for a push, and answers those that need none. Their partitions are busy until they are
@@ -248,40 +293,54 @@ impl Outbox {
         }
     }
 
-    /// Refuses the batches of a partition that are late, and those that would overtake them or the ones that have
-    /// `failed`: the later ones of the same origin. If none has failed, all learn of the refusal's pause.
-    pub(super) fn refuse(
+    /// Takes batches out of the lines of partitions that are busy or ready, with those that would overtake them.
+    fn extract(&mut self, indexes: &[u32], is_chosen: impl Fn(&Batch) -> bool) -> Vec<Batch> {
+        let of_line = |index| extract(&mut self.lines.get_mut(index).expect("it has a line").waiting, &is_chosen);
+        indexes.iter().flat_map(of_line).collect()
+    }
+
+    /// Takes out the batches that would overtake those of a push that has failed.
+    pub(super) fn take_followers(&mut self, failed: &[Batch], indexes: &[u32]) -> Vec<Batch> {
+        let origins: HashSet<_> = failed.iter().map(Batch::origin).collect();
+        let follows = |batch: &Batch| origins.contains(&batch.origin());
+        let held = self.held.get_mut(&failed[0].credential).map(|(_, held)| extract(held, follows));
+        self.extract(indexes, follows).into_iter().chain(held.unwrap_or_default()).collect()
+    }
+
+    /// Holds the batches of a throttled push, and the later ones of their credential, until [`resume`](Self::resume).
+    /// Returns those that cannot wait for so long, or `must_end`.
+    pub(super) fn hold(
         &mut self,
-        index: u32,
-        mut failed: Vec<Origin>,
-        is_late: impl Fn(&Batch) -> bool,
-        refusal: &Refusal,
-    ) {
-        let waiting = &mut self.lines.get_mut(&index).expect("it is busy or ready").waiting;
-        let is_for_all = failed.is_empty();
-        for mut batch in std::mem::take(waiting) {
-            let origin = batch.origin();
-            if is_for_all || failed.contains(&origin) {
-                batch.pause_ms = batch.pause_ms.max(refusal.throttle_ms().unwrap_or(0));
-            }
-            if !failed.contains(&origin) {
-                if !is_late(&batch) {
-                    waiting.push_back(batch);
-                    continue;
-                }
-                failed.push(origin);
-            }
-            self.refused.extend(batch.producer().map(|producer| (batch.key, producer)));
-            batch.answer(Err(Failure::Refused(refusal.clone())));
+        mut batches: Vec<Batch>,
+        indexes: &[u32],
+        pause: Pause,
+        must_end: impl Fn(&Batch) -> bool,
+    ) -> Vec<Batch> {
+        let credential = batches[0].credential.clone();
+        batches.extend(self.extract(indexes, |batch| batch.credential == credential));
+        batches.extend(self.held.remove(&credential).into_iter().flat_map(|(_, held)| held));
+        batches.sort_by_key(|batch| batch.arrived_ms);
+        // Once its connection has broken, the memory of a batch is no longer charged to anybody.
+        batches.retain(|batch| !batch.reply.is_canceled());
+        batches.iter_mut().for_each(|batch| batch.pause_ms = batch.pause_ms.max(pause.length_ms));
+        let mut held = VecDeque::from(batches);
+        let late = extract(&mut held, |batch| pause.is_too_long_for(batch) || must_end(batch));
+        if !held.is_empty() {
+            self.held.insert(credential, (pause, held));
         }
+        late.into()
     }
 
-    /// Notes that a push is no longer in flight. Its partitions may stay busy for a pause.
-    pub(super) fn end_push(&mut self) {
-        self.pushes -= 1;
+    /// Is called by the timer of a credential's pause.
+    pub(super) fn resume(&mut self, credential: &Credential) {
+        let Some((pause, held)) = self.held.remove(credential) else { return };
+        pause.timer.detach();
+        held.into_iter().for_each(|batch| self.line_up(batch));
     }
 
+    /// Ends a push, and frees its partitions for the next one.
     pub(super) fn release(&mut self, indexes: &[u32]) {
+        self.pushes -= 1;
         for &index in indexes {
             self.lines.get_mut(&index).expect("it is busy").is_busy = false;
             self.review(index);
@@ -297,11 +356,11 @@ impl Outbox {
         }
     }
 
-    /// Refuses the batches that are late and have no push ahead of them.
-    pub(super) fn expire(&mut self, is_late: impl Fn(&Batch) -> bool, refusal: &Refusal) {
-        for index in std::mem::take(&mut self.ready) {
-            self.refuse(index, Vec::new(), &is_late, refusal);
-            self.review(index);
-        }
+    /// Takes out the batches that are late and have no push ahead of them.
+    pub(super) fn expire(&mut self, is_late: impl Fn(&Batch) -> bool) -> Vec<Batch> {
+        let ready = Vec::from(mem::take(&mut self.ready));
+        let late = self.extract(&ready, is_late);
+        ready.into_iter().for_each(|index| self.review(index));
+        late
     }
 }

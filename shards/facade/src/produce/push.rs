@@ -7,11 +7,11 @@ use std::{
     cell::{Cell, RefCell},
     collections::{HashMap, VecDeque},
     rc::Rc,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Instant, SystemTime, UNIX_EPOCH},
 };
 
 use queen_contracts::Feature;
-use queen_listener::kafka::storage::{Cause, Refusal};
+use queen_listener::kafka::storage::{Cause, Credential, Refusal};
 use queen_model::{
     id::QueueId,
     kafka::{
@@ -26,7 +26,7 @@ use queen_wire::json::write::member;
 use super::{
     answer::{Pushed, Verdict, read_answer},
     items::{NamedBatch, convert},
-    outbox::{Batch, Failure, Load, Outbox, Rules, Stored},
+    outbox::{Batch, Failure, Load, Outbox, Pause, Rules, Stored},
     windows::{WINDOW_BYTES, WINDOWS_MAX, Windows},
 };
 use crate::{Backend, FacadeConfig, queen::Call};
@@ -47,6 +47,9 @@ const DESCRIPTION_BYTES: usize = 112;
 
 /// A batch waits for room for this long even if its request's timeout is shorter.
 const WAIT_MIN_MS: u64 = 10_000;
+
+/// A batch with `acks=0` that has been held for this long is dropped if other requests need its memory.
+const UNACKED_HOLD_MIN_MS: u64 = 300_000;
 
 /// What the log says about a Queen that does not check sequence numbers.
 const UNCHECKED: &str = "a batch that an idempotent producer repeats may be stored twice; once every broker and facade is \
@@ -98,7 +101,6 @@ impl Producers {
         let mut outboxes = self.outboxes.borrow_mut();
         let outbox = outboxes.entry(topic).or_default();
         let result = change(outbox);
-        self.note_refused(outbox);
         if outbox.is_ready() && !std::mem::replace(&mut outbox.has_turn, true) {
             self.turns.borrow_mut().push_back(topic);
         }
@@ -106,12 +108,6 @@ impl Producers {
             outboxes.remove(&topic);
         }
         result
-    }
-
-    fn note_refused(&self, outbox: &mut Outbox) {
-        for (partition, batch) in outbox.refused.drain(..) {
-            self.windows.borrow_mut().fail(partition, batch, Instant::now());
-        }
     }
 
     /// Answers batches that are not stored, or may not be.
@@ -134,7 +130,9 @@ impl Producers {
 /// Puts batches in line, at once.
 pub(super) fn submit(backend: &Rc<Backend>, batches: Vec<Batch>) {
     for batch in batches {
-        backend.producers.change(batch.key.topic, |outbox| outbox.add(batch));
+        if let Some((late, refusal)) = backend.producers.change(batch.key.topic, |outbox| outbox.add(batch)) {
+            backend.producers.fail(vec![late], &Failure::Refused(refusal));
+        }
     }
     resume(backend);
 }
@@ -180,10 +178,7 @@ async fn send_all(backend: Rc<Backend>) {
             }
             Err(error) => {
                 producers.fail(batches, &Failure::Partition(error));
-                producers.change(topic, |outbox| {
-                    outbox.end_push();
-                    outbox.release(&indexes);
-                });
+                producers.change(topic, |outbox| outbox.release(&indexes));
             }
         }
     }
@@ -222,8 +217,6 @@ async fn push(backend: Rc<Backend>, topic: QueueId, body: Vec<u8>, mut batches: 
     let pushed = async { read_answer(&answer?, &batches).await }.await;
     producers.pushes.update(|pushes| pushes - 1);
     producers.in_flight_bytes.update(|bytes| bytes - body_bytes);
-    producers.change(topic, Outbox::end_push);
-    let mut pause = None;
     match pushed {
         Ok(Pushed::Each(verdicts)) => note_verdicts(&backend, batches, verdicts),
         Ok(Pushed::QueueIsGone) => producers.fail(batches, &Failure::Partition(PartitionError::UnknownTopic)),
@@ -237,18 +230,9 @@ async fn push(backend: Rc<Backend>, topic: QueueId, body: Vec<u8>, mut batches: 
             producers.change(topic, |outbox| outbox.put_back(batches));
         }
         Err(refusal) => match refusal.throttle_ms() {
-            // A user's quota must not hold up the batches of others in the same partitions.
-            Some(pause_ms) if backend.has_users() => {
-                batches.iter_mut().for_each(|batch| batch.pause_ms = batch.pause_ms.max(pause_ms));
-                refuse(&backend, topic, batches, &indexes, refusal);
-            }
-            Some(pause_ms) => pause = hold(&backend, topic, batches, &indexes, &refusal, pause_ms),
+            Some(pause_ms) => hold(&backend, topic, batches, &indexes, refusal, pause_ms),
             None => refuse(&backend, topic, batches, &indexes, refusal),
         },
-    }
-    if let Some(pause) = pause {
-        resume(&backend);
-        rt::sleep(pause).await;
     }
     producers.change(topic, |outbox| outbox.release(&indexes));
     resume(&backend);
@@ -271,52 +255,40 @@ fn note_verdicts(backend: &Backend, batches: Vec<Batch>, verdicts: Vec<Verdict>)
     }
 }
 
-/// Keeps the batches of a throttled push for another try, unless their clients expect the answer before that. Returns
-/// the pause of their partitions, if any is kept.
-fn hold(
-    backend: &Backend,
-    topic: QueueId,
-    mut batches: Vec<Batch>,
-    indexes: &[u32],
-    refusal: &Refusal,
-    pause_ms: u32,
-) -> Option<Duration> {
-    let (retry_ms, is_stopping) = (backend.shards.now_ms() + u64::from(pause_ms), backend.shards.is_stopping());
-    // Once its connection has broken, the memory of a batch is no longer charged to anybody.
-    batches.retain(|batch| !batch.reply.is_canceled());
-    let is_late = |batch: &Batch| is_stopping || batch.is_due_before(retry_ms);
-    let is_any_kept = !batches.iter().all(is_late);
-    backend.producers.change(topic, |outbox| {
-        outbox.put_back(batches);
-        for &index in indexes {
-            outbox.refuse(index, Vec::new(), is_late, refusal);
-        }
-    });
-    is_any_kept.then(|| Duration::from_millis(pause_ms.into()))
+/// Keeps the batches of a throttled push for another try, unless their clients need the answer before that.
+fn hold(backend: &Rc<Backend>, topic: QueueId, batches: Vec<Batch>, indexes: &[u32], refusal: Refusal, pause_ms: u32) {
+    let (now_ms, is_short) = (backend.shards.now_ms(), backend.shards.facade().kafka.is_short_of_memory());
+    let must_end = |batch: &Batch| match batch.expects_answer() {
+        true => is_short || backend.shards.is_stopping(),
+        false => is_short && batch.arrived_ms + UNACKED_HOLD_MIN_MS <= now_ms,
+    };
+    let until_ms = now_ms + u64::from(pause_ms);
+    let timer = rt::spawn_local(end_pause(Rc::clone(backend), topic, batches[0].credential.clone(), until_ms));
+    let pause = Pause { until_ms, length_ms: pause_ms, refusal: refusal.clone(), timer };
+    let late = backend.producers.change(topic, |outbox| outbox.hold(batches, indexes, pause, must_end));
+    backend.producers.fail(late, &Failure::Refused(refusal));
+}
+
+async fn end_pause(backend: Rc<Backend>, topic: QueueId, credential: Credential, at_ms: u64) {
+    rt::sleep_until(backend.shards.instant(at_ms)).await;
+    backend.producers.change(topic, |outbox| outbox.resume(&credential));
+    resume(&backend);
 }
 
 /// Answers the batches of a push that has failed, and those that would overtake them.
 fn refuse(backend: &Backend, topic: QueueId, batches: Vec<Batch>, indexes: &[u32], refusal: Refusal) {
     let cause = if refusal.may_have_written() { Cause::Unreached } else { refusal.cause };
-    let unsent = Refusal { cause, message: refusal.message.clone() };
-    let mut failed = HashMap::<_, Vec<_>>::new();
-    for batch in &batches {
-        failed.entry(batch.key.index).or_default().push(batch.origin());
-    }
+    let unsent = Failure::Refused(Refusal { cause, message: refusal.message.clone() });
+    let followers = backend.producers.change(topic, |outbox| outbox.take_followers(&batches, indexes));
     backend.producers.fail(batches, &Failure::Refused(refusal));
-    backend.producers.change(topic, |outbox| {
-        for &index in indexes {
-            outbox.refuse(index, failed.remove(&index).unwrap_or_default(), |_| false, &unsent);
-        }
-    });
+    backend.producers.fail(followers, &unsent);
     if cause == Cause::Unreached {
         // While Queen does not answer, each push takes its whole time. Others must not wait for several rounds of that.
         let now_ms = backend.shards.now_ms();
         let is_late =
             |batch: &Batch| batch.arrived_ms + WAIT_MIN_MS <= now_ms && batch.is_due_before(now_ms + WAIT_MIN_MS);
         for outbox in backend.producers.outboxes.borrow_mut().values_mut() {
-            outbox.expire(is_late, &unsent);
-            backend.producers.note_refused(outbox);
+            backend.producers.fail(outbox.expire(is_late), &unsent);
         }
     }
 }

@@ -37,6 +37,7 @@ pub use self::config::{QueenConfig, QueenConfigError};
 pub(crate) use self::{
     call::{Answer, AnswerRoom, Call, WAIT_MAX, escaped},
     request::{Caller, is_token},
+    response::PAUSE_MAX_MS,
 };
 use self::{
     dial::Dialer,

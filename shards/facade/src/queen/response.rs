@@ -26,7 +26,7 @@ const BUDGET_CHECK: Duration = Duration::from_millis(5);
 /// The pause after a 429 that names none, the shortest one, and the longest.
 const PAUSE_DEFAULT_MS: u32 = 1_000;
 const PAUSE_MIN_MS: u32 = 100;
-const PAUSE_MAX_MS: u32 = 30_000;
+pub(crate) const PAUSE_MAX_MS: u32 = 30_000;
 
 pub(super) async fn read(
     response: Response<Incoming>,

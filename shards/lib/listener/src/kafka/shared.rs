@@ -58,4 +58,9 @@ impl KafkaShared {
             departure: Departure::default(),
         }
     }
+
+    /// Whether requests have used up the memory that Kafka's may take.
+    pub fn is_short_of_memory(&self) -> bool {
+        self.buffered.free() == 0
+    }
 }

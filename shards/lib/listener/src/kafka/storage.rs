@@ -365,7 +365,8 @@ pub trait Storage: 'static {
     /// are polled. The future is ready when they are durable. Those that are transactional belong to `transaction`.
     ///
     /// A refusal that is known at once is returned at once. Rates are no reason for one: the caller has charged them.
-    /// Storage that is throttled itself holds the batches and tries again, within `timeout`.
+    /// Storage that is throttled itself holds the batches and tries again, within `timeout`. That is
+    /// [`Duration::MAX`] for `acks=0`, because nobody would send those again.
     fn append(
         &self,
         credential: &Credential,

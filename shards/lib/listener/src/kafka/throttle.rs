@@ -51,6 +51,8 @@ pub(super) struct Throttle {
     has_delayed_unacked: Cell<bool>,
     /// Until when its [long wait](has_long_wait) is reported.
     reported_until_ms: Cell<Millis>,
+    /// Whether storage has throttled the last produce request that it has answered.
+    pub(super) was_held: Cell<bool>,
     /// The longest pause that storage has asked for during the current request.
     pub(super) asked_ms: Cell<u32>,
 }

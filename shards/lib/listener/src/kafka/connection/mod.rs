@@ -236,6 +236,7 @@ impl<'c, H: Host> Connection<'c, H> {
 
     fn is_throttled(&self, now_ms: Millis) -> bool {
         let has_to_wait = self.client.throttle.is_paused(now_ms)
+            || self.client.throttle.was_held.get() && !self.committing.is_empty()
             || self.input.is_receiving(Api::Produce) && throttle::has_long_wait(self.client, now_ms);
         has_to_wait && self.last_read_ms.is_none()
     }

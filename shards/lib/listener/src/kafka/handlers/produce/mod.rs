@@ -53,7 +53,7 @@ use crate::{
 /// The memory that it takes to name a bad record in a response.
 const RECORD_ERROR_BYTES: usize = 100;
 
-/// How long batches with `acks=0` are held while storage is throttled. Nobody would send them again.
+/// How long batches with `acks=0` wait for their topics while storage is throttled. Nobody would send them again.
 const UNACKED_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// What a connection remembers of its producer.
@@ -171,7 +171,8 @@ pub(super) async fn serve<'c, H: Host>(
         let units = if draft.parts.len() > 1 { frame.len() / (4 * coop::UNIT_BYTES) } else { 0 };
         rt::sliced(units, || hand_over(frame, &mut draft.parts)).await;
         let (transaction, parts) = (draft.transaction.take(), mem::take(&mut draft.parts));
-        match call.storage().append(&call.credential(), transaction, parts, draft.timeout) {
+        let timeout = if draft.acks == 0 { Duration::MAX } else { draft.timeout };
+        match call.storage().append(&call.credential(), transaction, parts, timeout) {
             Ok(appended) => {
                 submitted = Some(appended);
                 draft.note_pause(call, admission.confirm(draft.quota.as_ref(), draft.quota_bytes));
@@ -374,6 +375,7 @@ impl Draft {
         };
         self.refund(call, |place| results[place].is_err_and(|error| error != PartitionError::InDoubt));
         self.note_pause(call, pause_ms);
+        call.client.throttle.was_held.set(pause_ms > 0);
         let mut refusals: BTreeMap<_, _> = refusals.into_iter().collect();
         for (place, (origin, result)) in self.origins.iter().zip(results).enumerate() {
             pacing::next_part().await;
