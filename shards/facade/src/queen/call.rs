@@ -8,6 +8,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use queen_coop as coop;
 use queen_listener::kafka::storage::{Cause, Refusal};
 use queen_runtime as rt;
+use queen_wire::json::simd;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::error_body::ErrorBody;
@@ -142,12 +143,13 @@ impl Answer {
 
     /// The same for a body that may be long, which is read on the executor's helper thread.
     pub(crate) async fn long_json<T: DeserializeOwned + Send + 'static>(&self) -> Result<T, Refusal> {
+        let read = |answer: &Self| simd::read(&answer.body).map_or_else(|| answer.json(), Ok);
         if self.body.len() <= coop::BUDGET_UNITS * coop::UNIT_BYTES {
             coop::spend_bytes(self.body.len());
-            return self.json();
+            return read(self);
         }
         let answer = self.clone();
-        rt::offload(move || answer.json()).await
+        rt::offload(move || read(&answer)).await
     }
 
     /// The `code` of an error.

@@ -7,6 +7,7 @@
 mod blocks;
 mod nesting;
 mod scanner;
+pub mod simd;
 pub mod write;
 
 pub(crate) use scanner::{RawString, Scanner};

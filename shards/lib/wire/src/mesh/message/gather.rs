@@ -48,6 +48,9 @@ struct Item<'a> {
 ///
 /// Reading stops after [`ITEMS_PER_FRAME_MAX`] items or [`PLACES_PER_FRAME`] queues. The rest is not checked either.
 pub(super) fn read_batch(tag: u8, payload: &[u8]) -> Result<Vec<Candidate>, MessageError> {
+    if let Some(WholeBatch(found)) = crate::json::simd::read(payload) {
+        return Ok(found);
+    }
     let mut merged = MergedPlaces::default();
     let mut json = serde_json::Deserializer::from_slice(payload);
     let outcome = json.deserialize_map(Batch(&mut merged)).and_then(|()| json.end());
@@ -73,6 +76,16 @@ struct MergedPlaces<'de> {
     items: usize,
     /// A limit was reached, and reading stopped.
     is_full: bool,
+}
+
+/// A batch that is within the limits.
+struct WholeBatch(Vec<Candidate>);
+
+impl<'de> Deserialize<'de> for WholeBatch {
+    fn deserialize<D: Deserializer<'de>>(json: D) -> Result<Self, D::Error> {
+        let mut merged = MergedPlaces::default();
+        json.deserialize_map(Batch(&mut merged)).map(|()| Self(merged.found))
+    }
 }
 
 /// The object around the items.
