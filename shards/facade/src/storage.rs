@@ -2,14 +2,13 @@
 
 use std::{collections::HashMap, rc::Rc, sync::Arc, time::Duration};
 
-use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
 use queen_kafka::topic::StoredOffsets;
 use queen_listener::kafka::{
     Authority,
     storage::{
-        Appended, Bearer, Credential, Debt, Fenced, GroupList, GroupWritten, Login, PerPartition, Refusal, Scope,
-        Staging, Storage, TimedOffset, TopicList, TopicResult,
+        Appended, Bearer, Credential, Fenced, GroupList, GroupWritten, Login, PerPartition, Refusal, Scope, Staging,
+        Storage, TimedOffset, TopicList, TopicResult,
     },
 };
 use queen_model::{
@@ -61,8 +60,6 @@ impl Storage for HttpStorage {
         topics::configure_topic(credential: &Credential, queue: QueueRow, patch: OptionsPatch) -> Result<bool, Refusal>;
         topics::delete_topic(credential: &Credential, name: Arc<str>) -> Result<bool, Refusal>;
         topics::delete_records(credential: &Credential, deletion: RecordDeletion) -> Result<Vec<StartChange>, Refusal>;
-        topics::create_partitions(credential: &Credential, partitions: Vec<TopicPartition>)
-            -> Result<Vec<Option<PartitionId>>, Refusal>;
         topics::partition_bytes(credential: &Credential, topic: &TopicRow) -> Result<HashMap<u32, u64>, Refusal>;
 
         fetch::read(credential: &Credential, entries: Vec<ConsumeEntry>, max_bytes: usize)
@@ -122,13 +119,6 @@ impl Storage for HttpStorage {
     fn note_group(&self, credential: &Credential, name: &str) {
         access::note_group(&self.0, credential, name);
     }
-
-    /// The facade keeps no rates. Queen answers 429 to a tenant that is over them.
-    fn charge(&self, _: TenantId, _: DurableUsage) -> Debt {
-        Debt::default()
-    }
-
-    fn refund(&self, _: TenantId, _: DurableUsage) {}
 
     fn append(
         &self,

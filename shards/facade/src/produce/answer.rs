@@ -5,7 +5,7 @@ use queen_model::kafka::request::{BatchOffsets, PartitionError};
 use queen_wire::durable::ITEMS_MAX;
 use serde::Deserialize;
 
-use super::outbox::{Batch, Stored};
+use super::outbox::Batch;
 use crate::queen::Answer;
 
 /// What Queen has done with a push.
@@ -17,7 +17,7 @@ pub(super) enum Pushed {
 
 /// What it has done with a batch.
 pub(super) struct Verdict {
-    pub(super) result: Result<Stored, PartitionError>,
+    pub(super) result: Result<BatchOffsets, PartitionError>,
     /// Whether it has checked the sequence number.
     pub(super) is_checked: bool,
 }
@@ -62,22 +62,21 @@ pub(super) async fn read_answer(answer: &Answer, batches: &[Batch]) -> Result<Pu
     }
     let items: Vec<Item> = answer.long_json().await?;
     let mut rest = &items[..];
-    let verdicts = batches.iter().map(|batch| verdict_of(rest.split_off(..batch.count() as usize)?));
+    let verdicts = batches.iter().map(|batch| verdict_of(rest.split_off(..batch.count() as usize)?, batch.log_start));
     let verdicts = verdicts.collect::<Option<_>>().filter(|_| items.len() == count);
     verdicts.map(Pushed::Each).ok_or(Refusal::new(Cause::Unavailable, "Queen has not confirmed all records of a push"))
 }
 
 /// `None` if the items of a batch are neither stored nor refused for their producer's sake.
-fn verdict_of(items: &[Item]) -> Option<Verdict> {
+fn verdict_of(items: &[Item], log_start: u64) -> Option<Verdict> {
     let Item { status, offset, code, checked } = *items.first()?;
+    let base = offset.unwrap_or(BatchOffsets::UNKNOWN_BASE);
     let result = match code {
         Some(Code::OutOfOrder) => Err(PartitionError::OutOfOrder),
         Some(Code::OldEpoch) => Err(PartitionError::OldEpoch),
         Some(Code::OpenTransaction) => Err(PartitionError::NotInTransaction),
         _ if items.iter().any(|item| item.status == Status::NotStored) => return None,
-        _ => {
-            Ok(Stored { base: offset.unwrap_or(BatchOffsets::UNKNOWN_BASE), is_duplicate: status == Status::Duplicate })
-        }
+        _ => Ok(BatchOffsets { base, log_start, is_duplicate: status == Status::Duplicate }),
     };
     Some(Verdict { result, is_checked: checked })
 }

@@ -24,13 +24,13 @@ mod windows;
 use std::{collections::BTreeMap, future::ready, rc::Rc, sync::Arc, time::Duration};
 
 use futures_channel::oneshot::{self, Receiver};
-use futures_util::{FutureExt, future::join_all};
+use futures_util::future::join_all;
 use queen_fabric::ShardId;
 use queen_listener::kafka::storage::{Appended, Credential, Refusal};
 use queen_model::{
     id::QueueId,
     kafka::{
-        request::{BatchOffsets, PartitionError, ProducePart, TopicPartition},
+        request::{PartitionError, ProducePart, TopicPartition},
         transactions::{ActiveProducer, ProduceTransaction},
     },
 };
@@ -38,7 +38,7 @@ use queen_model::{
 pub(crate) use self::push::Producers;
 use self::{
     items::{NamedBatch, convert},
-    outbox::{Batch, Failure, Outcome, Stored},
+    outbox::{Batch, Failure, Outcome},
 };
 use crate::{Backend, topics, transactions};
 
@@ -53,32 +53,8 @@ fn owner_of(backend: &Backend, topic: QueueId) -> ShardId {
 struct Share {
     batches: Vec<Batch>,
     outcomes: Vec<Receiver<Outcome>>,
-    /// The place of each among the parts, and the start of its partition.
-    origins: Vec<(usize, u64)>,
-}
-
-impl Share {
-    /// Hands the batches over, at once. The future has the origin and the outcome of each.
-    fn submit(
-        self,
-        backend: &Rc<Backend>,
-        owner: ShardId,
-    ) -> impl Future<Output = Vec<((usize, u64), Outcome)>> + use<> {
-        let Self { batches, outcomes, origins } = self;
-        let outcomes = backend.on_shard(owner, move |backend| {
-            push::submit(&backend, batches);
-            join_all(
-                outcomes.into_iter().map(|outcome| outcome.map(|outcome| outcome.expect("every batch is answered"))),
-            )
-        });
-        outcomes.map(|outcomes| match outcomes {
-            Ok(outcomes) => origins.into_iter().zip(outcomes).collect(),
-            Err(refusal) => {
-                let refused = || Outcome { result: Err(Failure::Refused(refusal.clone())), pause_ms: 0 };
-                origins.into_iter().map(|origin| (origin, refused())).collect()
-            }
-        })
-    }
+    /// The place of each among the parts.
+    places: Vec<usize>,
 }
 
 pub(crate) fn append(
@@ -112,6 +88,7 @@ pub(crate) fn append(
             key,
             credential,
             has_predecessor,
+            log_start,
             arrived_ms,
             timeout,
             pause_ms,
@@ -119,11 +96,17 @@ pub(crate) fn append(
             reply,
         });
         share.outcomes.push(outcome);
-        share.origins.push((place, log_start));
+        share.places.push(place);
     }
     let staged = transaction.filter(|_| !staged_parts.is_empty());
     let staged = staged.map(|transaction| transactions::stage(backend, credential, transaction, staged_parts));
-    let submitted: Vec<_> = shares.into_iter().map(|(owner, share)| share.submit(backend, owner)).collect();
+    let submitted = Vec::from_iter(shares.into_iter().map(|(owner, Share { batches, outcomes, places })| {
+        let outcomes = backend.on_shard(owner, move |backend| {
+            push::submit(&backend, batches);
+            join_all(outcomes)
+        });
+        (places, outcomes)
+    }));
     async move {
         if let Some(staged) = staged {
             match staged.await {
@@ -133,13 +116,15 @@ pub(crate) fn append(
                 Err(refusal) => staged_places.into_iter().for_each(|place| appended.refuse(place, refusal.clone())),
             }
         }
-        for outcomes in submitted {
-            for ((place, log_start), Outcome { result, pause_ms }) in outcomes.await {
+        for (places, outcomes) in submitted {
+            let refuse_all =
+                |refusal: Refusal| places.iter().for_each(|&place| appended.refuse(place, refusal.clone()));
+            let Ok(outcomes) = outcomes.await.map_err(refuse_all) else { continue };
+            for (place, outcome) in places.into_iter().zip(outcomes) {
+                let Outcome { result, pause_ms } = outcome.expect("every batch is answered");
                 appended.pause_ms = appended.pause_ms.max(pause_ms);
                 match result {
-                    Ok(Stored { base, is_duplicate }) => {
-                        appended.results[place] = Ok(BatchOffsets { base, log_start, is_duplicate })
-                    }
+                    Ok(offsets) => appended.results[place] = Ok(offsets),
                     Err(Failure::Partition(error)) => appended.results[place] = Err(error),
                     Err(Failure::Refused(refusal)) => appended.refuse(place, refusal),
                 }

@@ -17,7 +17,7 @@ use queen_listener::kafka::storage::{Credential, Refusal};
 use queen_model::{
     kafka::{
         producers::{SEQUENCE_MAX, Verdict},
-        request::{PartitionError, PartitionKey},
+        request::{BatchOffsets, PartitionError, PartitionKey},
     },
     record::Producer,
 };
@@ -42,6 +42,8 @@ pub(super) struct Batch {
     pub(super) key: PartitionKey,
     pub(super) credential: Credential,
     pub(super) has_predecessor: bool,
+    /// The start of its partition, for its answer.
+    pub(super) log_start: u64,
     pub(super) arrived_ms: u64,
     /// For how long after that it may be held.
     pub(super) timeout: Duration,
@@ -54,13 +56,8 @@ pub(super) struct Batch {
 
 /// What has become of a batch.
 pub(super) struct Outcome {
-    pub(super) result: Result<Stored, Failure>,
+    pub(super) result: Result<BatchOffsets, Failure>,
     pub(super) pause_ms: u32,
-}
-
-pub(super) struct Stored {
-    pub(super) base: u64,
-    pub(super) is_duplicate: bool,
 }
 
 #[derive(Clone)]
@@ -83,7 +80,7 @@ impl Batch {
         Duration::from_millis(at_ms.saturating_sub(self.arrived_ms)) > self.timeout
     }
 
-    pub(super) fn answer(self, result: Result<Stored, Failure>) {
+    pub(super) fn answer(self, result: Result<BatchOffsets, Failure>) {
         // The client may have left.
         drop(self.reply.send(Outcome { result, pause_ms: self.pause_ms }));
     }
@@ -172,13 +169,13 @@ enum BatchDecision {
     Push(bool),
     /// It can only be judged once the push of those before it has ended.
     Wait,
-    Answer(Result<Stored, PartitionError>),
+    Answer(Result<BatchOffsets, PartitionError>),
 }
 
 impl Rules<'_> {
     /// Judges a batch. `ahead` are those of its partition that are in the same push.
     fn judge(self, batch: &Batch, ahead: &[Batch]) -> BatchDecision {
-        let refuse = |error| BatchDecision::Answer(Err(error));
+        let (log_start, refuse) = (batch.log_start, |error| BatchDecision::Answer(Err(error)));
         let Some(producer) = batch.producer() else { return BatchDecision::Push(false) };
         let is_own = |other: &Producer| other.id == producer.id;
         if let Some((last, count)) =
@@ -191,7 +188,7 @@ impl Rules<'_> {
         match self.windows.check(batch.key, producer, batch.count()) {
             // The log may not know its predecessor, which was stored before sequence numbers were checked.
             Verdict::Next => BatchDecision::Push(false),
-            Verdict::Duplicate(base) => BatchDecision::Answer(Ok(Stored { base, is_duplicate: true })),
+            Verdict::Duplicate(base) => BatchDecision::Answer(Ok(BatchOffsets { base, log_start, is_duplicate: true })),
             Verdict::OldEpoch => refuse(PartitionError::OldEpoch),
             _ if self.is_checked => BatchDecision::Push(batch.has_predecessor || gap() == Some(Gap::Certain)),
             Verdict::OutOfOrder if !self.is_clustered => refuse(PartitionError::OutOfOrder),

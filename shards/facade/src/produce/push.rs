@@ -16,7 +16,7 @@ use queen_model::{
     id::QueueId,
     kafka::{
         producers::{Entry, Verdict as Place},
-        request::PartitionError,
+        request::{BatchOffsets, PartitionError},
     },
     record::Producer,
 };
@@ -26,7 +26,7 @@ use queen_wire::json::write::member;
 use super::{
     answer::{Pushed, Verdict, read_answer},
     items::{NamedBatch, convert},
-    outbox::{Batch, Failure, Load, Outbox, Pause, Rules, Stored},
+    outbox::{Batch, Failure, Load, Outbox, Pause, Rules},
     windows::{WINDOW_BYTES, WINDOWS_MAX, Windows},
 };
 use crate::{Backend, FacadeConfig, queen::Call};
@@ -246,7 +246,7 @@ fn note_verdicts(backend: &Backend, batches: Vec<Batch>, verdicts: Vec<Verdict>)
             if !is_checked {
                 backend.queen.lacks(Feature::FacadeIdempotence.name(), UNCHECKED);
             }
-            if let Ok(Stored { base, is_duplicate }) = result {
+            if let Ok(BatchOffsets { base, is_duplicate, .. }) = result {
                 let entry = Entry { producer, count: batch.count(), base, time_s };
                 backend.producers.windows.borrow_mut().insert(batch.key, entry, is_duplicate);
             }

@@ -4,9 +4,9 @@ use std::{collections::HashMap, rc::Rc, sync::Arc};
 
 use queen_listener::kafka::storage::{Cause, Credential, Refusal, Scope};
 use queen_model::{
-    id::{PartitionId, QueueId},
+    id::QueueId,
     kafka::{
-        request::{TopicPartition, TopicRow, index_of},
+        request::{TopicRow, index_of},
         topic_json::{KafkaOptions, PartitionSizes, id_text},
     },
     options::{Change, Indexing, OptionsPatch, QueueOptions, TopicPatch},
@@ -221,15 +221,6 @@ pub(crate) async fn delete_records(
         Some(StartChange { partition, before: start.previous_log_start_offset?, after: start.log_start_offset? })
     });
     Ok(changes.collect())
-}
-
-/// Only a push gives a partition its row. Offsets are keys here, and need none.
-pub(crate) fn create_partitions(
-    _: &Rc<Backend>,
-    _: &Credential,
-    _: Vec<TopicPartition>,
-) -> impl Future<Output = Result<Vec<Option<PartitionId>>, Refusal>> {
-    std::future::ready(Err(Refusal::new(Cause::Unreached, "Queen has no route that creates an empty partition")))
 }
 
 pub(crate) async fn partition_bytes(

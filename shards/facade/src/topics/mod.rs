@@ -34,7 +34,7 @@ use queen_model::{
 use queen_runtime as rt;
 
 pub(crate) use self::{
-    admin::{configure_topic, create_partitions, create_topic, delete_records, delete_topic, partition_bytes},
+    admin::{configure_topic, create_topic, delete_records, delete_topic, partition_bytes},
     views::View,
     watch::watch_topic,
 };

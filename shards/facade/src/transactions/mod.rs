@@ -132,36 +132,24 @@ pub(crate) fn stage(
     };
     let is_queen_older = parts.iter().any(is_of_older_queen);
     let batches = Batches { parts, adds_partitions: transaction.adds_partitions, is_queen_older };
-    backend.ask_owner(credential.clone(), transaction.id, Box::new(|reply| Job::Batches(batches, reply)))
+    ask(backend, credential, transaction.id, |reply| Job::Batches(batches, reply))
 }
 
-async fn ask<T: Send + 'static>(
+/// Hands a job to the owner of a transactional id, at once. A job that has begun goes on if the future is dropped.
+fn ask<T: Send + 'static, J: FnOnce(Reply<T>) -> Job + Send + 'static>(
     backend: &Rc<Backend>,
     credential: &Credential,
     name: Arc<str>,
-    job: impl FnOnce(Reply<T>) -> Job + Send + 'static,
-) -> Result<T, Refusal> {
-    backend.ask_owner(credential.clone(), name, Box::new(job)).await
-}
-
-impl Backend {
-    /// Hands a job to the owner of a transactional id, at once. A job that has begun goes on if the future is dropped.
-    fn ask_owner<T: Send + 'static>(
-        self: &Rc<Self>,
-        credential: Credential,
-        name: Arc<str>,
-        job: Box<dyn FnOnce(Reply<T>) -> Job + Send>,
-    ) -> impl Future<Output = Result<T, Refusal>> + use<T> {
-        let owner = slice::owner(slice::slice(credential.tenant, &name), self.shards.count());
-        let answer = self.on_shard(owner, move |backend| {
-            let (reply, answer) = oneshot::channel();
-            owner::submit(&backend, credential, name, job(reply));
-            answer
-        });
-        async {
-            answer.await?.map_err(|_| Refusal::new(Cause::Unreached, "the transactional id has too many requests"))?
-        }
-    }
+    job: J,
+) -> impl Future<Output = Result<T, Refusal>> + use<T, J> {
+    let credential = credential.clone();
+    let owner = slice::owner(slice::slice(credential.tenant, &name), backend.shards.count());
+    let answer = backend.on_shard(owner, move |backend| {
+        let (reply, answer) = oneshot::channel();
+        owner::submit(&backend, credential, name, job(reply));
+        answer
+    });
+    async { answer.await?.map_err(|_| Refusal::new(Cause::Unreached, "the transactional id has too many requests"))? }
 }
 
 /// Rows outlive the process, so their times are those of the calendar.

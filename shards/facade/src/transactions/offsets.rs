@@ -104,7 +104,7 @@ async fn with_order<T: Send + 'static>(
 
 fn ask_without_waiting(backend: &Rc<Backend>, credential: &Credential, id: Arc<str>, resolution: Resolution) {
     let job = move |reply| Job::Resolve(resolution, reply);
-    rt::spawn_local(backend.ask_owner(credential.clone(), id, Box::new(job))).detach();
+    rt::spawn_local(ask(backend, credential, id, job)).detach();
 }
 
 /// What is known of the commit of a transaction's offsets.

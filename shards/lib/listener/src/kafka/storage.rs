@@ -341,20 +341,25 @@ pub trait Storage: 'static {
     ) -> Result<Vec<StartChange>, Refusal>;
 
     /// Gives partitions their rows, unless they have them. Returns the id of each, or `None` if its topic is gone.
+    /// It is only called if [offsets need rows](Self::OFFSETS_NEED_ROWS).
     async fn create_partitions(
         &self,
-        credential: &Credential,
-        partitions: Vec<TopicPartition>,
-    ) -> Result<Vec<Option<PartitionId>>, Refusal>;
+        _: &Credential,
+        _: Vec<TopicPartition>,
+    ) -> Result<Vec<Option<PartitionId>>, Refusal> {
+        Err(Refusal::new(Cause::Unreached, "Only a push gives a partition its row"))
+    }
 
     /// The stored bytes of a topic's partitions, by index. Empty ones may be missing.
     async fn partition_bytes(&self, credential: &Credential, topic: &TopicRow) -> Result<HashMap<u32, u64>, Refusal>;
 
-    /// Charges records to a tenant's rates, however much it owes already.
-    fn charge(&self, tenant: TenantId, usage: DurableUsage) -> Debt;
+    /// Charges records to a tenant's rates, however much it owes already. A facade keeps none: it gets 429.
+    fn charge(&self, _: TenantId, _: DurableUsage) -> Debt {
+        Debt::default()
+    }
 
     /// Takes a charge back, because its records are not appended.
-    fn refund(&self, tenant: TenantId, usage: DurableUsage);
+    fn refund(&self, _: TenantId, _: DurableUsage) {}
 
     /// Whether a topic's `maxSize` lacks room for some records. Storage that holds batches back by itself says no.
     async fn is_full(&self, _: TenantId, _: &Arrival) -> bool {

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+pub use super::describe_acls::Request as Filter;
 use super::{ErrorCode, schema::messages};
 
 messages! {
@@ -10,17 +11,6 @@ messages! {
     /// The filters that select the entries.
     struct Request<'a> {
         filters: Vec<Filter<'a>>,
-    }
-
-    /// A filter, in which null matches everything.
-    struct Filter<'a> {
-        resource_type_filter: i8,
-        resource_name_filter: Option<&'a str>,
-        pattern_type_filter: i8 = 3,
-        principal_filter: Option<&'a str>,
-        host_filter: Option<&'a str>,
-        operation: i8,
-        permission_type: i8,
     }
 
     /// The results, in the order of the request.

@@ -1,8 +1,6 @@
 //! OffsetDelete: deletes committed offsets of a consumer group.
 
-use std::borrow::Cow;
-
-use super::{ErrorCode, schema::messages};
+use super::{ErrorCode, offset_commit::ResponseTopic, schema::messages};
 
 messages! {
     OffsetDelete: Request<'a> => Response<'a>;
@@ -29,17 +27,5 @@ messages! {
         error_code: ErrorCode,
         throttle_time_ms: i32,
         topics: Vec<ResponseTopic<'a>>,
-    }
-
-    /// The results for one topic.
-    struct ResponseTopic<'a> {
-        name: Cow<'a, str>,
-        partitions: Vec<ResponsePartition>,
-    }
-
-    /// The result for one partition.
-    struct ResponsePartition {
-        partition_index: i32,
-        error_code: ErrorCode,
     }
 }

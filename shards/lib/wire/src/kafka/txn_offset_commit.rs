@@ -1,8 +1,6 @@
 //! TxnOffsetCommit: stores offsets of a consumer group that count once a transaction commits.
 
-use std::borrow::Cow;
-
-use super::{ErrorCode, schema::messages};
+use super::{offset_commit::ResponseTopic, schema::messages};
 
 messages! {
     TxnOffsetCommit: Request<'a> => Response<'a>;
@@ -37,17 +35,5 @@ messages! {
     struct Response<'a> {
         throttle_time_ms: i32,
         topics: Vec<ResponseTopic<'a>>,
-    }
-
-    /// The results for one topic.
-    struct ResponseTopic<'a> {
-        name: Cow<'a, str>,
-        partitions: Vec<ResponsePartition>,
-    }
-
-    /// The result for one partition.
-    struct ResponsePartition {
-        partition_index: i32,
-        error_code: ErrorCode,
     }
 }

@@ -40,15 +40,7 @@ pub(super) async fn serve_describe(call: Call<'_, impl Host>, request: describe_
 
 async fn describe(call: Call<'_, impl Host>, request: describe_acls::Request<'_>) -> Result<Frame, KafkaError> {
     let principal = call.administrator("No Authorizer is configured on the broker").await?;
-    let filter = filter_of(&delete_acls::Filter {
-        resource_type_filter: request.resource_type_filter,
-        resource_name_filter: request.resource_name_filter,
-        pattern_type_filter: request.pattern_type_filter,
-        principal_filter: request.principal_filter,
-        host_filter: request.host_filter,
-        operation: request.operation,
-        permission_type: request.permission_type,
-    })?;
+    let filter = filter_of(&request)?;
     let table = principal.users().table();
     let (Some(table), Some(filter)) = (table.tenant(call.tenant), filter) else {
         return Ok(call.frame(&describe_acls::Response::default()));

@@ -4,12 +4,13 @@ use queen_kafka::{
     KafkaError,
     config::{self, Configs},
 };
-use queen_wire::kafka::{ErrorCode, alter_configs as whole, incremental_alter_configs as incremental};
+use queen_wire::kafka::{alter_configs as whole, incremental_alter_configs as incremental};
 
 use super::{
     Call, Host,
     describe_configs::{TOPIC, resource_of},
     for_each, remove_repeats,
+    users::invalid,
 };
 
 /// The operation that puts a config back to its default.
@@ -64,16 +65,10 @@ async fn alter(
 ) -> Result<(), KafkaError> {
     call.authorize(resource_of(resource_type, name)).await?;
     if has_repeats {
-        return Err(KafkaError::new(
-            ErrorCode::INVALID_REQUEST,
-            "A request can name each resource and each config once",
-        ));
+        return Err(invalid("A request can name each resource and each config once"));
     }
     if resource_type != TOPIC {
-        return Err(KafkaError::new(
-            ErrorCode::INVALID_REQUEST,
-            "Only topics can be altered; the broker's settings are environment variables",
-        ));
+        return Err(invalid("Only topics can be altered; the broker's settings are environment variables"));
     }
     let default_ms = call.kafka.config.default_retention_ms;
     let change = |configs: &mut Configs| {

@@ -61,12 +61,15 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
         offsets,
     });
     if let Err(code) = sent.await {
-        let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
-        partitions
-            .filter(|partition| partition.error_code == ErrorCode::NONE)
-            .for_each(|partition| partition.error_code = code);
+        topics.iter_mut().for_each(|topic| refuse_accepted(topic, code));
     }
     Response { throttle_time_ms: 0, topics }
+}
+
+/// Gives this code to the partitions that have no error yet.
+pub(super) fn refuse_accepted(topic: &mut ResponseTopic<'_>, code: ErrorCode) {
+    let accepted = topic.partitions.iter_mut().filter(|partition| partition.error_code == ErrorCode::NONE);
+    accepted.for_each(|partition| partition.error_code = code);
 }
 
 /// The topic of offsets that a client commits in this generation.

@@ -4,10 +4,11 @@ use queen_auth::Resource;
 use queen_kafka::topic::TopicRef;
 use queen_wire::kafka::{
     ErrorCode,
-    offset_delete::{Request, Response, ResponsePartition, ResponseTopic},
+    offset_commit::{ResponsePartition, ResponseTopic},
+    offset_delete::{Request, Response},
 };
 
-use super::{Call, Host, pacing};
+use super::{Call, Host, offset_commit::refuse_accepted, pacing};
 use crate::kafka::{
     groups::{GroupAnswer, GroupRequest},
     topics::Freshness,
@@ -45,12 +46,6 @@ async fn delete<'a>(call: Call<'_, impl Host>, request: &Request<'a>) -> Result<
     else {
         unreachable!("the answer matches the request")
     };
-    for (topic, code) in topics.iter_mut().zip(codes) {
-        topic
-            .partitions
-            .iter_mut()
-            .filter(|partition| partition.error_code == ErrorCode::NONE)
-            .for_each(|partition| partition.error_code = code);
-    }
+    topics.iter_mut().zip(codes).for_each(|(topic, code)| refuse_accepted(topic, code));
     Ok(topics)
 }

@@ -8,11 +8,18 @@ use queen_auth::Resource;
 use queen_kafka::transaction::{Refusal, TransactionCall, producer_of};
 use queen_model::kafka::transactions::{Serial, TransactionalId};
 use queen_wire::kafka::{
-    ErrorCode, offset_commit,
-    txn_offset_commit::{Request, RequestTopic, Response, ResponsePartition, ResponseTopic},
+    ErrorCode,
+    offset_commit::{self, ResponsePartition, ResponseTopic},
+    txn_offset_commit::{Request, RequestTopic, Response},
 };
 
-use super::{Call, Host, for_each, membership::member, offset_commit::Commit, pacing, transaction::FORBIDDEN};
+use super::{
+    Call, Host, for_each,
+    membership::member,
+    offset_commit::{Commit, refuse_accepted},
+    pacing,
+    transaction::FORBIDDEN,
+};
 use crate::kafka::groups::{GroupRequest, NOT_STAGED, Stage};
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -> Response<'a> {
@@ -47,10 +54,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, request: Request<'a>) -
     if let Ok((id, serial)) = transaction
         && let Err(code) = stage(call, &request, id, serial, commit).await
     {
-        let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
-        partitions
-            .filter(|partition| partition.error_code == ErrorCode::NONE)
-            .for_each(|partition| partition.error_code = code);
+        topics.iter_mut().for_each(|topic| refuse_accepted(topic, code));
     }
     Response { throttle_time_ms: 0, topics }
 }
