@@ -69,16 +69,22 @@ impl Edge {
     }
 
     fn serve_ask(self: &Rc<Self>, ticket: Ticket, mut ask: Ask) {
+        let has_moved = match &ask {
+            Ask::Push(push) => self.has_moved(&push.key, &push.partition),
+            Ask::PushShared(push) => self.has_moved(&push.key, &push.partition),
+            Ask::Pop(pop) => self.pop_has_moved(pop),
+            _ => false,
+        };
+        if has_moved {
+            return self.lanes.answer(ticket, Answer::Moved(Box::new(ask)));
+        }
         if let Ask::Push(push) = &mut ask
             && let Err(error) = self.admit_reply(push)
         {
             return self.lanes.answer(ticket, refused(error));
         }
         let answer = match ask {
-            Ask::Push(push) if self.has_moved(&push.key, &push.partition) => refused(ApiError::owner_moved()),
-            Ask::PushShared(push) if self.has_moved(&push.key, &push.partition) => refused(ApiError::owner_moved()),
             Ask::PushShared(push) => return self.answer_push(ticket, self.push_shared_here(*push)),
-            Ask::Pop(pop) if self.pop_has_moved(&pop) => refused(ApiError::owner_moved()),
             Ask::Look(pop, _) | Ask::Take(pop) if self.part_has_moved(&pop) => refused(ApiError::owner_moved()),
             Ask::Look(pop, _woken) => match self.serve_look(ticket, &pop) {
                 Some(answer) => answer,

@@ -62,10 +62,6 @@ class Node:
 
     def call(self, target, body=None):
         status, text = self.ask(target, body)
-        # A push may be refused at the moment when a broker joins. Only the long form forbids that.
-        deadline = time.monotonic() + TIMEOUT_S
-        while not IS_LONG and '"owner_moved"' in text and time.monotonic() < deadline:
-            status, text = self.ask(target, body)
         assert status < 300, f"{self.id}: {target}: {text}"
         return json.loads(text or '{"messages": []}')
 

@@ -1,7 +1,7 @@
 //! Requests that wait for a reply. The shard that owns the inbox opens it, and then pushes the message to its queue,
 //! which any shard or node may own.
 
-use std::{future::poll_fn, rc::Rc};
+use std::rc::Rc;
 
 use queen_coop as coop;
 use queen_ephemeral::{Millis, WaiterId, inbox::GeneratedName, reply_to_bytes};
@@ -68,13 +68,13 @@ impl Peers {
         };
         let owner = self.owner_of(tenant, queue, partition);
         let push = || {
-            let mut push = if payload.len() <= coop::STEP_BYTES
+            let push = if payload.len() <= coop::STEP_BYTES
                 && owner == Owner::Local
                 && self.owner(tenant, queue, partition) == self.id()
             {
                 match self.push_request_here(now_ms, tenant, queue, partition, payload, reply_to)? {
                     Pushed::Now(_) => return Ok(()),
-                    Pushed::Held(answer) => answer.into_operation(self),
+                    Pushed::Held(answer) => self.follow_moves(answer.into_reply(self)),
                 }
             } else {
                 let key = QueueKey { tenant, queue: queue.to_owned() };
@@ -88,7 +88,7 @@ impl Peers {
             };
             let peers = Rc::clone(self);
             rt::spawn_local(async move {
-                let Outcome::Refused(refusal) = poll_fn(|cx| push.poll(cx)).await else { return };
+                let Outcome::Refused(refusal) = push.outcome().await else { return };
                 let waiter = peers.engine.borrow_mut().close_inbox(inbox);
                 if let Some(waiter) = waiter {
                     peers.outlet.give(waiter, WaitResult::Refused(refusal));

@@ -6,6 +6,7 @@
 use std::rc::Rc;
 
 use queen_cluster::{Owner, owner_of};
+use queen_fabric::port::Reply;
 use queen_ids::{PartitionKey, TenantId};
 
 use super::{AckOwner, DEFAULT_PARTITION, convert, request::RoutedRequest};
@@ -13,8 +14,9 @@ use crate::{
     peers::Peers,
     shard::{
         error::ApiError,
-        pending::{Operation, ParkedPermit},
-        protocol::{AckAsk, Ask, PopAsk, PushAsk, RequestAsk},
+        owners::OwnerReply,
+        pending::{Operation, Outcome, ParkedPermit},
+        protocol::{AckAsk, Answer, Ask, PopAsk, PushAsk, RequestAsk},
     },
 };
 
@@ -40,7 +42,7 @@ impl Peers {
     /// Sends a push to the owner of its partition.
     pub(crate) fn route_push(self: &Rc<Self>, owner: Owner, push: Box<PushAsk>) -> Result<Operation, ApiError> {
         match owner {
-            Owner::Local => self.ask_owner(Ask::Push(push)).map(Operation::Asked),
+            Owner::Local => Ok(self.follow_moves(self.ask_owner(Ask::Push(push))?)),
             Owner::Remote(_) | Owner::Pending => {
                 RoutedRequest::start(self, push.key.tenant, convert::peer_push(*push)?, None)
             }
@@ -60,8 +62,38 @@ impl Peers {
         let asked = self.ask_owner(Ask::Pop(Box::new(pop)))?;
         Ok(match permit {
             Some(permit) => Operation::AskedParked { asked, _permit: permit },
-            None => Operation::Asked(asked),
+            None => self.follow_moves(asked),
         })
+    }
+
+    /// Awaits a shard's reply to a push, or to a pop that does not wait. That shard may have learnt of a new member before
+    /// this one. It returns the request then, which goes on to the new owner.
+    pub(crate) fn follow_moves(self: &Rc<Self>, asked: OwnerReply) -> Operation {
+        if self.node.cluster.is_none() {
+            return Operation::Asked(asked);
+        }
+        let peers = Rc::clone(self);
+        let outcome = async move {
+            let routed = match asked.await {
+                Reply { answer: Answer::Moved(ask), .. } => peers.route_again(*ask),
+                reply => return reply.into(),
+            };
+            match routed {
+                Ok(operation) => operation.outcome().await,
+                Err(error) => Outcome::Refused(error),
+            }
+        };
+        Operation::Steps { outcome: Box::pin(outcome), needs_peer: false }
+    }
+
+    fn route_again(self: &Rc<Self>, ask: Ask) -> Result<Operation, ApiError> {
+        let (tenant, ask) = match ask {
+            Ask::Push(push) => (push.key.tenant, convert::peer_push(*push)?),
+            Ask::PushShared(push) => (push.key.tenant, convert::peer_push((*push).into())?),
+            Ask::Pop(pop) => (pop.key.tenant, convert::peer_pop(*pop)),
+            other => unreachable!("no shard returns {other:?}"),
+        };
+        RoutedRequest::start(self, tenant, ask, None)
     }
 
     /// Sends acks to the owners of their partitions.

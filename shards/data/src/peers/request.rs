@@ -270,6 +270,7 @@ impl RoutedRequest {
                         protocol::Answer::Refused(error) if error.code == Code::OwnerMoved => {
                             self.proceed(Err((*error).into()))
                         }
+                        protocol::Answer::Moved(_) => self.proceed(Err(ApiError::owner_moved().into())),
                         _ => return Poll::Ready(reply.into()),
                     }
                 }

@@ -389,6 +389,7 @@ impl AcceptedLink {
             protocol::Answer::Replied(payload) => Answer::Replied(payload),
             protocol::Answer::Acked(results) => Answer::Acked(convert::peer_results(results)),
             protocol::Answer::Refused(error) => refusal(&error),
+            protocol::Answer::Moved(_) => refusal(&ApiError::owner_moved()),
             protocol::Answer::Coming => Answer::Coming,
             protocol::Answer::Empty => Answer::Empty,
             protocol::Answer::Adopted => Answer::Adopted,

@@ -20,8 +20,7 @@ use crate::shard::{
     engine::PUSH_RECORDS_BYTES,
     error::ApiError,
     owners::OwnerReply,
-    pending::Operation,
-    protocol::{Answer, SharedPush},
+    protocol::{Answer, Ask, SharedPush},
 };
 
 /// After this time, or while a shard holds more than this, the queue's policy decides at once.
@@ -47,9 +46,9 @@ impl HeldAnswer {
         self.0.await.unwrap_or_else(|_| Answer::Refused(Box::new(ApiError::owner_moved())))
     }
 
-    pub(crate) fn into_operation(self, shard: &Shard) -> Operation {
+    pub(crate) fn into_reply(self, shard: &Shard) -> OwnerReply {
         let lanes = shard.lanes.clone();
-        Operation::Asked(OwnerReply::Several(Box::pin(async move { lanes.own_reply(self.get().await) })))
+        OwnerReply::Several(Box::pin(async move { lanes.own_reply(self.get().await) }))
     }
 }
 
@@ -133,14 +132,17 @@ impl Shard {
         let messages = push.payloads.payloads().len();
         coop::spend(1 + messages / 64);
         let is_overdue = *due_ms <= self.now_ms() || self.held_pushes.bytes.get() > HELD_BYTES_MAX;
-        let answer = match (!has_moved(push)).then(|| self.append_shared(push, is_overdue)) {
-            Some(Err(PushError::PopsUnderWay)) => return false,
+        let appended = (!has_moved(push)).then(|| self.append_shared(push, is_overdue));
+        if matches!(appended, Some(Err(PushError::PopsUnderWay))) {
+            return false;
+        }
+        let held = list.pop_front().expect("no list is empty");
+        let answer = match appended {
             Some(Err(error)) => Answer::Refused(Box::new(self.push_refusal(error, key.tenant, &key.queue))),
             Some(Ok(())) => Answer::Pushed(messages as u32),
-            None => Answer::Refused(Box::new(ApiError::owner_moved())),
+            None => Answer::Moved(Box::new(Ask::PushShared(Box::new(held.push)))),
         };
         self.timers.rearm(self);
-        let held = list.pop_front().expect("no list is empty");
         if list.is_empty() {
             by_queue.remove(key);
         }

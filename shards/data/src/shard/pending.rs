@@ -2,11 +2,13 @@
 //! another node.
 
 use std::{
+    future::poll_fn,
     pin::Pin,
     rc::Rc,
     task::{Context, Poll, ready},
 };
 
+use futures_util::future::LocalBoxFuture;
 use queen_coop::UNIT_BYTES;
 use queen_ephemeral::WaiterId;
 use queen_fabric::port::Reply as AnswerOf;
@@ -34,6 +36,8 @@ pub(crate) enum Operation {
     AskedParked { asked: OwnerReply, _permit: ParkedPermit },
     /// The partition belongs to another node, or may move to one before the operation ends.
     Remote(Box<dyn Pending>),
+    /// Several steps, none of which waits for messages.
+    Steps { outcome: LocalBoxFuture<'static, Outcome>, needs_peer: bool },
     /// The operation has ended with this result.
     Ended(Option<Outcome>),
 }
@@ -116,6 +120,11 @@ impl Operation {
     /// Whether it waits for another node, or has done so last.
     pub(crate) fn needs_peer(&self) -> bool {
         matches!(self, Self::Remote(pending) if !pending.is_local())
+            || matches!(self, Self::Steps { needs_peer: true, .. })
+    }
+
+    pub(crate) async fn outcome(mut self) -> Outcome {
+        poll_fn(|cx| self.poll(cx)).await
     }
 
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Outcome> {
@@ -127,6 +136,7 @@ impl Operation {
             }),
             Self::Ended(outcome) => Poll::Ready(outcome.take().expect("an operation is not polled after its result")),
             Self::Remote(pending) => pending.poll(cx),
+            Self::Steps { outcome, .. } => outcome.as_mut().poll(cx),
             Self::Asked(asked) | Self::AskedParked { asked, .. } => {
                 let reply = ready!(Pin::new(asked).poll(cx));
                 Poll::Ready(reply.into())
@@ -153,6 +163,7 @@ impl From<AnswerOf<DataProtocol>> for Outcome {
             Answer::Replied(payload) => Self::Replied(payload),
             Answer::Acked(results) => Self::Acked(results),
             Answer::Refused(error) => Self::Refused(*error),
+            Answer::Moved(_) => Self::Refused(ApiError::owner_moved()),
             Answer::Adopted
             | Answer::Looked { .. }
             | Answer::Elsewhere

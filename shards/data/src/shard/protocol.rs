@@ -205,6 +205,8 @@ pub enum Answer {
     Coming,
     /// No messages of the partition are here.
     Empty,
+    /// The partition has another owner by now. This is the push or pop, to be sent there.
+    Moved(Box<Ask>),
     /// The request was refused.
     Refused(Box<ApiError>),
     /// A piece of the listing of queues.
@@ -287,7 +289,25 @@ pub struct SharedPush {
     pub(crate) payloads: queen_ephemeral::SharedPayloads,
 }
 
+impl From<SharedPush> for PushAsk {
+    fn from(SharedPush { key, partition, payloads }: SharedPush) -> Self {
+        let reply_to = payloads.inboxes().next().flatten().map(str::to_owned);
+        Self { reply_to, ..Self::copy(key, partition, payloads.payloads()) }
+    }
+}
+
 impl PushAsk {
+    /// Copies payloads, and spends as it does.
+    pub(crate) fn copy<'p>(key: QueueKey, partition: String, payloads: impl Iterator<Item = &'p [u8]> + Clone) -> Self {
+        let mut bytes = Vec::with_capacity(payloads.clone().map(<[u8]>::len).sum());
+        let append = |payload| {
+            queen_coop::append(&mut bytes, payload);
+            bytes.len()
+        };
+        let ends = payloads.map(append).collect();
+        Self { key, partition, bytes, ends, reply_to: None }
+    }
+
     /// The payloads in order.
     pub fn payloads(&self) -> impl ExactSizeIterator<Item = &[u8]> + Clone {
         (0..self.ends.len()).map(|index| {

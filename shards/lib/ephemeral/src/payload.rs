@@ -179,7 +179,7 @@ impl SharedPayloads {
     }
 
     /// The inbox of each payload's reply.
-    pub(crate) fn inboxes(&self) -> impl Iterator<Item = Option<&str>> {
+    pub fn inboxes(&self) -> impl Iterator<Item = Option<&str>> {
         self.spans.iter().map(|span| self.chunks.reply_to(*span))
     }
 }

@@ -94,7 +94,7 @@ impl Edge {
             let progress = if shard == self.id() {
                 self.progress_of(self.push_shared_here(ask)?)
             } else {
-                PushProgress::Forwarded(Operation::Asked(self.ask_owner(Ask::PushShared(Box::new(ask)))?))
+                PushProgress::Forwarded(self.follow_moves(self.ask_owner(Ask::PushShared(Box::new(ask)))?))
             };
             self.rembus.pushed(call.tenant, &push.queue, payloads);
             return Ok(progress);
@@ -143,7 +143,7 @@ impl Edge {
     fn progress_of(&self, pushed: Pushed) -> PushProgress {
         match pushed {
             Pushed::Now(messages) => PushProgress::Done(messages),
-            Pushed::Held(answer) => PushProgress::Forwarded(answer.into_operation(self)),
+            Pushed::Held(answer) => PushProgress::Forwarded(self.follow_moves(answer.into_reply(self))),
         }
     }
 
