@@ -7,6 +7,7 @@ import re
 import subprocess
 import threading
 import time
+import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
@@ -125,6 +126,24 @@ def test_a_subscriber_that_pushes_keep_behind_pauses_no_publisher_for_good(start
         finally:
             is_over.set()
         reading.result()
+
+
+@pytest.mark.parametrize("size", [20, 200_000], ids=["small", "large"])
+def test_a_push_that_its_queue_refuses_is_not_published(start, size):  # noqa: F811
+    broker = start(QUEEN_DATA_SHARDS="2")
+    post(broker, "ephemeral/configure", {"queue": "news", "options": {"maxLength": 1}})
+    subscriber = component(broker, "news")
+    first, second, refused = ({"queue": "news", "messages": [{"payload": text}]} for text in payloads(3, size))
+    post(broker, "ephemeral/push", first)
+    # The kernel chooses the shard of each connection.
+    for _ in range(8):
+        with pytest.raises(urllib.error.HTTPError, match="429"):
+            post(broker, "ephemeral/push", refused)
+        assert post(broker, "ephemeral/exchange", {"pushes": [refused]})["pushes"][0]["status"] == 429
+    assert wire.receive(subscriber).endswith(b"0" * size)
+    post(broker, "ephemeral/reset", {"queue": "news"})
+    post(broker, "ephemeral/push", second)
+    assert wire.receive(subscriber).endswith(b"01")
 
 
 def test_a_large_push_reaches_many_subscribers_on_other_shards(broker):

@@ -228,7 +228,7 @@ impl Rembus {
         !wanted.is_empty() && wanted.contains_key(&QueueKey { tenant, queue: queue.to_owned() })
     }
 
-    /// Refuses a push to an ephemeral queue that could not be [passed on](Self::pushed).
+    /// Refuses a push to an ephemeral queue that could not be [published](Self::prepare_publication).
     pub(crate) fn check_room(&self, tenant: TenantId, queue: &str) -> Result<(), ApiError> {
         if self.events.is_full() && self.is_subscribed(tenant, queue) {
             return Err(ApiError::overloaded("The lane to the queue's Rembus subscribers is full"));
@@ -236,10 +236,15 @@ impl Rembus {
         Ok(())
     }
 
-    /// Passes a push to an ephemeral queue on to the router, if a topic of that name has subscribers. In sliced work,
-    /// this may [pause](coop::pausable).
-    pub(crate) fn pushed<'p>(&self, tenant: TenantId, queue: &str, payloads: impl Iterator<Item = &'p [u8]>) {
-        if self.is_subscribed(tenant, queue) {
+    /// Translates a push to an ephemeral queue, if a topic of that name has subscribers. Returns the call that passes it to the
+    /// router. In sliced work, this may [pause](coop::pausable).
+    pub(crate) fn prepare_publication<'p>(
+        &self,
+        tenant: TenantId,
+        queue: &str,
+        payloads: impl Iterator<Item = &'p [u8]>,
+    ) -> Option<Box<dyn FnOnce()>> {
+        self.is_subscribed(tenant, queue).then(|| -> Box<dyn FnOnce()> {
             let node = &self.shard.node;
             let convert = |payload| {
                 coop::pausable(|| {
@@ -249,8 +254,9 @@ impl Rembus {
                 .ok()
             };
             let args = payloads.filter_map(convert).collect();
-            self.events.add(LinkEvent::Pushed { tenant, topic: queue.into(), args });
-        }
+            let (events, event) = (Rc::clone(&self.events), LinkEvent::Pushed { tenant, topic: queue.into(), args });
+            Box::new(move || events.add(event))
+        })
     }
 
     /// Logs a warning that a peer can cause at will, within a rate limit.

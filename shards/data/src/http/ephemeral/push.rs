@@ -2,10 +2,12 @@
 
 use std::rc::Rc;
 
+use futures_channel::oneshot;
 use queen_auth::{Flow, Operation::Write, Resource::Topic};
 use queen_coop as coop;
 use queen_ephemeral::{SharedPayloads, inbox};
 use queen_ids::QueueKey;
+use queen_runtime as rt;
 use queen_wire::body::{ITEMS_MAX, PushBody, Span, parse_push};
 
 use super::{Call, HandlerOutcome};
@@ -15,7 +17,7 @@ use crate::{
     shard::{
         error::{ApiError, Code},
         held_pushes::Pushed,
-        pending::Operation,
+        pending::{Operation, Outcome},
         protocol::{Ask, PushAsk, SharedPush},
     },
 };
@@ -53,8 +55,7 @@ impl Edge {
         }
     }
 
-    /// Stores messages if this shard owns the partition, or else sends them to the owner. `spans` are their payloads in
-    /// the call's body.
+    /// Admits a push, stores it, and then publishes it to Rembus subscribers. `spans` are its payloads in the call's body.
     pub(super) fn start_push(
         self: &Rc<Self>,
         call: &Call<'_>,
@@ -65,77 +66,78 @@ impl Edge {
         if !is_reply {
             call.guard.check(Write, Topic(&push.queue))?;
         }
-        if spans.is_empty() {
-            return Ok(PushProgress::Done(0));
-        }
-        let body = call.request.body;
-        let payloads = spans.iter().map(|span| &body[span.start as usize..span.end as usize]);
-        let is_large = spans
-            .first()
-            .zip(spans.last())
-            .is_some_and(|(first, last)| (last.end - first.start) as usize > coop::STEP_BYTES);
-        let is_shared =
-            is_large && !is_reply && self.owner_of(call.tenant, &push.queue, &push.partition) == Owner::Local;
-        let shared = if is_shared { coop::pausable(|| SharedPayloads::copy(payloads.clone())) } else { None };
-        if body.len() > coop::STEP_BYTES {
-            // The request may have paused since it was admitted.
-            self.check_ephemeral(call.tenant, call.identity.as_ref().is_some_and(|it| it.is_operator()))?;
-        }
+        let Some((first, last)) = spans.first().zip(spans.last()) else { return Ok(PushProgress::Done(0)) };
+        let bytes = last.end - first.start;
         self.rembus.check_room(call.tenant, &push.queue)?;
-        self.take_rate(call, spans.len() as u64, spans[spans.len() - 1].end - spans[0].start)?;
-        let owner = self.owner_of(call.tenant, &push.queue, &push.partition);
-        let shard = self.owner(call.tenant, &push.queue, &push.partition);
+        self.take_rate(call, spans.len() as u64, bytes)?;
+
+        let payloads = spans.iter().map(|span| &call.request.body[span.start as usize..span.end as usize]);
+        let progress = self.store_push(call, &push, payloads.clone(), bytes as usize > coop::STEP_BYTES)?;
+
+        // Anybody may reply to an inbox that is not open, so Rembus must not get that.
+        let is_private = is_reply && call.guard.has_limits();
+        let publish =
+            if is_private { None } else { self.rembus.prepare_publication(call.tenant, &push.queue, payloads) };
+        Ok(match publish {
+            Some(publish) => progress.then(|result| {
+                if result.is_ok() {
+                    publish();
+                }
+            }),
+            None => progress,
+        })
+    }
+
+    /// Stores messages if this shard owns the partition, or else sends them to the owner.
+    fn store_push<'p>(
+        self: &Rc<Self>,
+        call: &Call<'_>,
+        PushBody { queue, partition, .. }: &PushBody<'_>,
+        payloads: impl ExactSizeIterator<Item = &'p [u8]> + Clone + Send + Sync,
+        is_large: bool,
+    ) -> Result<PushProgress, ApiError> {
+        let (tenant, is_reply) = (call.tenant, inbox::is_inbox(queue));
+        let key = || QueueKey { tenant, queue: queue.to_string() };
+        let is_shared = is_large && !is_reply && self.owner_of(tenant, queue, partition) == Owner::Local;
+        let shared = if is_shared { coop::pausable(|| SharedPayloads::copy(payloads.clone())) } else { None };
+        if call.request.body.len() > coop::STEP_BYTES {
+            // The request may have paused since it was admitted.
+            self.check_ephemeral(tenant, call.identity.as_ref().is_some_and(|it| it.is_operator()))?;
+        }
+        let (owner, shard) = (self.owner_of(tenant, queue, partition), self.owner(tenant, queue, partition));
         if !is_reply {
             self.note_owner(Some(shard));
         }
-        if let (Some(shared), Owner::Local) = (shared, &owner) {
-            let key = QueueKey { tenant: call.tenant, queue: push.queue.to_string() };
-            let ask = SharedPush { key, partition: push.partition.into_owned(), payloads: shared };
-            let progress = if shard == self.id() {
+        if let (Some(payloads), Owner::Local) = (shared, &owner) {
+            let ask = SharedPush { key: key(), partition: partition.to_string(), payloads };
+            return Ok(if shard == self.id() {
                 self.progress_of(self.push_shared_here(ask)?)
             } else {
                 PushProgress::Forwarded(self.follow_moves(self.ask_owner(Ask::PushShared(Box::new(ask)))?))
-            };
-            self.rembus.pushed(call.tenant, &push.queue, payloads);
-            return Ok(progress);
+            });
         }
-        // Rembus must not get it, since anybody may send one to an inbox that is not open.
         let is_checked_reply = is_reply && call.guard.has_limits();
-        // The pump screens such a reply.
-        let is_guarded = |name: &str| is_reply && self.is_guarded_inbox(call.tenant, name);
-        if shard == self.id() && owner == Owner::Local && (!is_large || spans.len() > 1) && !is_guarded(&push.queue) {
+        // The pump screens the replies to a guarded inbox.
+        let is_here = |owner: &Owner, shard| {
+            shard == self.id() && *owner == Owner::Local && !(is_reply && self.is_guarded_inbox(tenant, queue))
+        };
+        if (!is_large || payloads.len() > 1) && is_here(&owner, shard) {
             if is_checked_reply {
-                call.guard.check_reply(self.queue_of_inbox(call.tenant, &push.queue).as_deref())?;
+                call.guard.check_reply(self.queue_of_inbox(tenant, queue).as_deref())?;
             }
-            let pushed = self.push_here(call.now_ms, call.tenant, &push.queue, &push.partition, payloads.clone())?;
-            if !is_checked_reply {
-                self.rembus.pushed(call.tenant, &push.queue, payloads);
-            }
-            return Ok(self.progress_of(pushed));
-        }
-        if !is_checked_reply {
-            self.rembus.pushed(call.tenant, &push.queue, payloads.clone());
+            return Ok(self.progress_of(self.push_here(call.now_ms, tenant, queue, partition, payloads)?));
         }
         // The request is in a buffer that connections share, so its payloads are copied for the owner.
-        let mut bytes = Vec::with_capacity(payloads.clone().map(<[u8]>::len).sum());
-        let copy = |payload| {
-            coop::append(&mut bytes, payload);
-            bytes.len()
-        };
-        // If the partition moves during a pause, its old owner refuses the push.
-        let ends = coop::pausable(|| payloads.map(copy).collect());
-        let key = QueueKey { tenant: call.tenant, queue: push.queue.into_owned() };
-        let ask = PushAsk { key, partition: push.partition.into_owned(), bytes, ends, reply_to: None };
+        let ask = coop::pausable(|| PushAsk::copy(key(), partition.to_string(), payloads));
         if is_checked_reply {
             return Ok(PushProgress::Forwarded(self.forward_reply(call.guard.clone(), ask)));
         }
-        if self.owner(call.tenant, &ask.key.queue, &ask.partition) == self.id()
-            && owner == Owner::Local
-            && self.owner_of(call.tenant, &ask.key.queue, &ask.partition) == Owner::Local
-            && !is_guarded(&ask.key.queue)
+        if is_large
+            && ask.ends.len() == 1
+            && is_here(&self.owner_of(tenant, queue, partition), self.owner(tenant, queue, partition))
         {
             // On the lane, the next push of an exchange would overtake it.
-            return self.push_large_here(ask).map(|pushed| self.progress_of(pushed));
+            return Ok(self.progress_of(self.push_large_here(ask)?));
         }
         self.route_push(owner, Box::new(ask)).map(PushProgress::Forwarded)
     }
@@ -168,4 +170,23 @@ pub(super) enum PushProgress {
     Done(u32),
     /// The partition's owner has been asked.
     Forwarded(Operation),
+}
+
+impl PushProgress {
+    /// Calls `settle` once the push is stored or refused, even if its client has gone by then.
+    fn then(self, settle: impl FnOnce(Result<(), &ApiError>) + 'static) -> Self {
+        let Self::Forwarded(operation) = self else {
+            settle(Ok(()));
+            return self;
+        };
+        let (needs_peer, (sender, receiver)) = (operation.needs_peer(), oneshot::channel());
+        rt::spawn_local(async move {
+            let outcome = operation.outcome().await;
+            settle(if let Outcome::Refused(error) = &outcome { Err(error) } else { Ok(()) });
+            let _client_has_gone = sender.send(outcome);
+        })
+        .detach();
+        let outcome = Box::pin(async { receiver.await.expect("the task runs to its end") });
+        Self::Forwarded(Operation::Steps { outcome, needs_peer })
+    }
 }

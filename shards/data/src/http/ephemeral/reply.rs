@@ -7,12 +7,7 @@
 //! 1. An empty push, with an empty `reply_to`. The owner refuses it, and the error's message is the name of the queue.
 //! 2. The reply, with the queue that was checked in `reply_to`. The owner refuses it if the inbox has another queue by then.
 
-use std::{
-    future::poll_fn,
-    pin::Pin,
-    rc::Rc,
-    task::{Context, Poll},
-};
+use std::rc::Rc;
 
 use queen_auth::{Operation::Read, Resource::Topic};
 use queen_ephemeral::inbox;
@@ -21,7 +16,7 @@ use crate::{
     http::{Edge, guard::Guard},
     shard::{
         error::{ApiError, Code},
-        pending::{Operation, Outcome, Pending},
+        pending::{Operation, Outcome},
         protocol::PushAsk,
     },
 };
@@ -51,11 +46,11 @@ impl Edge {
         let send = async move |push: PushAsk| {
             let owner = edge.owner_of(push.key.tenant, &push.key.queue, &push.partition);
             match edge.route_push(owner, Box::new(push)) {
-                Ok(mut operation) => poll_fn(|cx| operation.poll(cx)).await,
+                Ok(operation) => operation.outcome().await,
                 Err(error) => Outcome::Refused(error),
             }
         };
-        Operation::Remote(Box::new(ForwardedReply(Box::pin(async move {
+        let outcome = Box::pin(async move {
             let (key, partition) = (reply.key.clone(), reply.partition.clone());
             let question =
                 PushAsk { key, partition, bytes: Vec::new(), ends: Vec::new(), reply_to: Some(String::new()) };
@@ -71,14 +66,7 @@ impl Edge {
                 Outcome::Refused(error) if error.code == Code::Forbidden => Outcome::Refused(not_a_reader()),
                 outcome => outcome,
             }
-        }))))
-    }
-}
-
-struct ForwardedReply(Pin<Box<dyn Future<Output = Outcome>>>);
-
-impl Pending for ForwardedReply {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Outcome> {
-        self.0.as_mut().poll(cx)
+        });
+        Operation::Steps { outcome, needs_peer: true }
     }
 }
