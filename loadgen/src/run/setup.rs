@@ -98,9 +98,19 @@ fn wait_until_ready(plan: &Plan, controls: &mut [Control], queue: &str, partitio
 }
 
 fn create_groups(plan: &Plan, control: &mut Control, flow: &Flow, queue: &str) -> Result<(), Failure> {
+    let is_named = control.needs_named_partitions() && flow.partitions > 1;
     let mut create = |group| {
         let source = Source { queue, partitions: flow.partitions, partitions_max: 1, group };
-        control.ask(|driver, out| driver.create_group(source, out))
+        // Each owner of a partition has to know the group.
+        let pops = if is_named { flow.partitions } else { 1 };
+        (0..pops).try_for_each(|partition| {
+            control.ask(|driver, out| {
+                if is_named {
+                    driver.name_partition(partition);
+                }
+                driver.create_group(source, out)
+            })
+        })
     };
     match flow.kind {
         FlowKind::Push => Ok(()),
