@@ -4,7 +4,10 @@
 //! the broker has read everything before. Each push is a publication and followed by a ping; that is the most that a
 //! publisher can learn without acks.
 
-use std::collections::VecDeque;
+use std::{
+    collections::VecDeque,
+    hash::{BuildHasher, RandomState},
+};
 
 use memchr::memmem;
 use queen_component::{Event as Incoming, Session};
@@ -34,7 +37,9 @@ pub(super) struct Rembus {
 impl Rembus {
     pub(super) fn new(headers: &str, subscription: Subscription) -> Self {
         let (session, headers) = (Session::default(), headers.to_owned());
-        Self { headers, subscription, session, pings: VecDeque::new(), last_id: 0, due: Vec::new() }
+        // Brokers take a command with an id that they have seen, from any component, for a loop.
+        let last_id = RandomState::new().hash_one(()) >> 1;
+        Self { headers, subscription, session, pings: VecDeque::new(), last_id, due: Vec::new() }
     }
 
     fn new_id(&mut self) -> FrameId {
