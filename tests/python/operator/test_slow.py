@@ -7,6 +7,7 @@ import contextlib
 import http.client
 import json
 import os
+import select
 import socket
 import subprocess
 import sys
@@ -258,6 +259,9 @@ def test_a_request_for_a_shard_that_is_busy_shows_as_lane(start):
                     lambda victim=victim: [call(victim, "POST", PUSH, message(f"jobs-{number}")) for number in range(8)]
                 ))
             sender.request("POST", PUSH, body)
+            # Small requests go first, so on overloaded cores the large one ends only after them.
+            select.select([sender.sock], [], [], 10 * HOLD_S)
+            victims.close()
             sender.getresponse().read()
 
     listed(node, pushes, 10_000, cause="lane", route="push")

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import json
 import re
+import socket
 import subprocess
 import threading
 import time
@@ -109,19 +110,21 @@ def test_a_subscriber_that_pushes_keep_behind_pauses_no_publisher_for_good(start
     broker = start(**dict.fromkeys(SMALL_BUDGETS, str(16 << 20)))
     post(broker, "ephemeral/configure", {"queue": "bulk", "options": {"policy": "dropOldest", "maxLength": 10}})
     behind, is_over = component(broker, "bulk", "news"), threading.Event()
-    push = {"queue": "bulk", "messages": [{"payload": "x" * 100_000}] * 6}
+    push = {"queue": "bulk", "messages": [{"payload": "x" * 100_000}] * 8}
+    # The kernel would grow this buffer to tens of megabytes, which all have to be filled before the outbox.
+    behind.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 18)
 
     def read_less_than_is_pushed():
         while not is_over.is_set():
             post(broker, "ephemeral/push", push)
-            for _ in range(5):
+            for _ in range(4):
                 wire.receive(behind)
             behind.socket.sendall(PONG)
 
     with ThreadPoolExecutor() as pool:
         reading = pool.submit(read_less_than_is_pushed)
         try:
-            eventually("a full outbox", lambda: time.sleep(0.3) or metric(broker, "dropped_total"))
+            eventually("a full outbox", lambda: time.sleep(0.3) or reading.done() or metric(broker, "dropped_total"))
             flood(component(broker), [component(broker, "news")], 100, 10_000)
         finally:
             is_over.set()
