@@ -20,7 +20,6 @@
 //! The lane's row notes what was left out. If the connection dies before the answer arrives, it is read from there. A
 //! batch of segments alone needs no lane, see [`super::append`].
 
-use futures_util::future::join;
 use queen_model::{
     id::Uuid,
     store::{Append, Batch, Committed},
@@ -426,26 +425,18 @@ pub(crate) async fn send(
     if ranges.is_none() && !has_movable && !batch.may_be_cached {
         return Ok((session.query(sql, parameters).await?, None));
     }
-    let letters = batch.dead.iter().map(|(_, letter)| letter.record.len());
-    let bytes = CommitSize::of(batch.appends.iter(), apart).bytes() + letters.sum::<usize>();
-    let (locks, marks, partitions) = (movable::locks(batch, bytes), movable::marks(batch), caching::partitions(batch));
-    let (marks, ranges) = (marks.after(&[]), ranges.as_ref().map(|ranges| ranges.after(&[])));
-    let locked_bytes = if locks.is_empty() { 0 } else { bytes };
-    let (locks, partitions): (Parameters<'_>, Parameters<'_>) = (&[&locks], &[&partitions]);
-    let steps = [
-        has_movable.then_some((&movable::LOCK, locks)),
-        Some((sql, parameters)),
-        ranges.as_deref().map(|ranges| (&aborted::STORE, ranges)),
-        batch.may_be_cached.then_some((&caching::DO_NOT_WAIT, partitions)),
-    ];
-    let steps: Vec<_> = steps.into_iter().flatten().collect();
+    let ranges = ranges.as_ref().map(|ranges| ranges.after(&[]));
+    let cached = batch.may_be_cached.then(|| caching::partitions(batch));
+    let cached: Parameters<'_> = &[&cached];
+    let mut steps = vec![(sql, parameters)];
+    steps.extend(ranges.as_deref().map(|ranges| (&aborted::STORE, ranges)));
+    steps.extend(batch.may_be_cached.then_some((&caching::DO_NOT_WAIT, cached)));
     if !has_movable {
         return Ok((session.transaction(&steps).await?.swap_remove(0), None));
     }
-    session.prepare_all(&steps).await?;
-    let (rows, passed) =
-        join(session.transaction_of(locked_bytes, &steps), session.query(&movable::PASSED, &marks)).await;
-    Ok((rows?.swap_remove(1), passed.ok()))
+    let letters = batch.dead.iter().map(|(_, letter)| letter.record.len());
+    let bytes = CommitSize::of(batch.appends.iter(), apart).bytes() + letters.sum::<usize>();
+    movable::send(session, &steps, batch, bytes).await
 }
 
 /// The outcome of a lane's last batch, from the lane's row.

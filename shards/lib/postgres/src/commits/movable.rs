@@ -5,6 +5,7 @@
 //! 2. It writes the batch. That always uses the lane's row, because an attempt that arrives late would move too.
 //! 3. After the commit, which frees the locks, it reads where the appends are, and what they have passed.
 
+use futures_util::future::join;
 use queen_model::{
     id::hash_of_id,
     sharing::{Moved, SEGMENTS_MAX},
@@ -14,8 +15,11 @@ use tokio_postgres::{Row, types::Type};
 
 use super::columns::{Columns, types};
 use crate::{
-    connection::session::{QueryError, Sql},
-    queries::values::{self, count, get},
+    connection::session::{QueryError, Session, Sql},
+    queries::{
+        Parameters,
+        values::{self, count, get},
+    },
 };
 
 /// A commit takes no more locks than this, as [for keys](super::locks).
@@ -24,7 +28,7 @@ const LOCKS_MAX: usize = 40;
 /// A larger batch takes none, because other brokers would wait while it is being sent.
 const LOCKING_BYTES_MAX: usize = 128 * 1024;
 
-pub(crate) const LOCK: Sql =
+const LOCK: Sql =
     Sql { text: "SELECT pg_advisory_xact_lock(1366648168, k) FROM unnest($1) AS k", types: &[Type::INT4_ARRAY] };
 
 const _: () = assert!(SEGMENTS_MAX == 64, "the statements have this number");
@@ -66,8 +70,25 @@ pub(crate) const PASSED: Sql = Sql {
     types: types![marks],
 };
 
+/// Commits `writes`, which have about this size. Returns the rows of the first, and those of [`PASSED`] unless that fails.
+pub(crate) async fn send(
+    session: &Session,
+    writes: &[(&Sql, Parameters<'_>)],
+    batch: &Batch,
+    bytes: usize,
+) -> Result<(Vec<Row>, Option<Vec<Row>>), QueryError> {
+    let (locks, marks) = (locks(batch, bytes), marks(batch));
+    let locked_bytes = if locks.is_empty() { 0 } else { bytes };
+    let locks: Parameters<'_> = &[&locks];
+    let steps = [&[(&LOCK, locks)], writes].concat();
+    session.prepare_all(&steps).await?;
+    let (rows, passed) =
+        join(session.transaction_of(locked_bytes, &steps), session.query(&PASSED, &marks.after(&[]))).await;
+    Ok((rows?.swap_remove(1), passed.ok()))
+}
+
 /// The parameter of [`LOCK`]. Partitions may share a number, so they are sorted by that.
-pub(crate) fn locks(batch: &Batch, bytes: usize) -> Vec<i32> {
+fn locks(batch: &Batch, bytes: usize) -> Vec<i32> {
     let mut numbers: Vec<_> =
         batch.movable.iter().map(|&at| hash_of_id(&batch.appends[at].partition.0) as i32).collect();
     numbers.sort_unstable();
