@@ -94,7 +94,14 @@ fn a_hundred_clients_that_list_at_once_cause_few_reads() {
         |client| client.send(request("GET", "/api/v1/resources/queues", &[], b"")),
         |client| assert!(client.response().text().contains("first-topic")),
     );
-    assert!([topics, groups, queues].iter().all(|reads| *reads <= CLIENTS / 4), "{topics}, {groups}, {queues}");
+    let lags = reads(
+        &broker,
+        &mut clients,
+        |client| client.send(request("GET", "/api/v1/consumer-groups", &[], b"")),
+        |client| assert_eq!(client.response().status, 200),
+    );
+    let counts = [topics, groups, queues, lags];
+    assert!(counts.iter().all(|reads| *reads <= CLIENTS / 4), "{counts:?}");
 }
 
 #[test]

@@ -50,7 +50,7 @@ use futures_channel::oneshot::Receiver;
 use queen_auth::Resource;
 use queen_contracts::{
     queries,
-    queries::{AnyRead, Output, Size},
+    queries::{Output, Size},
     room::Room,
     spool::SpoolOutcome,
     store::{StoreAnswer, StoreAsk, StoreProtocol},
@@ -504,24 +504,15 @@ impl Edge {
         free: fn(Q::Output),
         render: impl FnOnce(&Q::Output, &Frame, &mut ResponseBuffer) + 'static,
     ) -> Result<HandlerOutcome, ApiError> {
-        use AnyRead::{GetDepth, GetQueue, ListLags, ListQueues, ListSummaries, ListTopics};
         let ask = Q::Class::from(read).into();
         let is_small = match &ask {
             StoreAsk::Read(read) => read.size() == Size::Small,
             ask => !matches!(ask, StoreAsk::Groups(_)),
         };
         let units = if is_small { 1 } else { queen_coop::BUDGET_UNITS };
-        let source = if let StoreAsk::Read(read) = &ask
-            && matches!(
-                **read,
-                GetDepth(_) | GetQueue(_) | ListLags(_) | ListQueues(_) | ListSummaries(_) | ListTopics(_)
-            )
-            && read.size() == Size::List
-            && let Some(list) = self.join_read(read)
-        {
-            Source::Shared(list)
-        } else {
-            Source::Own(self.store.ask(ask)?)
+        let source = match self.join_read(&ask) {
+            Some(list) => Source::Shared(list),
+            None => Source::Own(self.store.ask(ask)?),
         };
         let render: Render = Box::new(move |output, frame, out| {
             render(output.get::<Q>(), frame, out);

@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use queen_contracts::{
     control::Control,
     observation::{StoreObservation, TransactionCounts},
-    queries::{AnyRead, Output, Query},
+    queries::{AnyRead, Output, Query, Size},
     room::Room,
     store::{Declaration, StoreAnswer, StoreAsk, StoreProtocol},
 };
@@ -18,6 +18,7 @@ use queen_fabric::{
 use queen_ids::TenantId;
 use queen_listener::net::shared_reads::SharedReads;
 use queen_model::{
+    groups::GroupsRequest,
     id::{LeaseId, PartitionId},
     request::{Answer, Failure, Popped, Request},
 };
@@ -34,25 +35,44 @@ pub(crate) struct StoreLane {
     /// Whether the shard's own request about switches and grants is unanswered, which it nearly always is.
     is_watching_control: Cell<bool>,
     lists: SharedReads<AnyRead, SharedList>,
+    group_lists: SharedReads<GroupsRequest, SharedList>,
 }
 
 impl Shard {
-    /// Has a long list read together with others who ask for it. `None` if too many lists are being read.
-    pub(crate) fn join_read(self: &Rc<Self>, read: &AnyRead) -> Option<Receiver<SharedList>> {
+    /// Has a long list read together with others who ask for it. `None` for other reads, or if too many lists are being read.
+    pub(crate) fn join_read(self: &Rc<Self>, ask: &StoreAsk) -> Option<Receiver<SharedList>> {
+        use AnyRead::{GetDepth, GetQueue, ListLags, ListQueues, ListSummaries, ListTopics};
         let shard = Rc::clone(self);
-        self.store.lists.join(read, move |read| shard.store.read(read))
+        match ask {
+            StoreAsk::Read(read) if read.size() == Size::List => match **read {
+                GetDepth(_) | GetQueue(_) | ListLags(_) | ListQueues(_) | ListSummaries(_) | ListTopics(_) => {
+                    self.store.lists.join(read, move |read| shard.store.read(read.into()))
+                }
+                _ => None,
+            },
+            StoreAsk::Groups(request) => self
+                .store
+                .group_lists
+                .join(request, move |request| shard.store.read(StoreAsk::Groups(Box::new(request)))),
+            _ => None,
+        }
     }
 
     /// Reads a long list, together with others if that is possible.
     pub(crate) async fn read_list(self: &Rc<Self>, read: AnyRead) -> Result<Rc<Output>, Failure> {
         let shard = Rc::clone(self);
-        self.store.lists.read(read, move |read| shard.store.read(read)).await.map(|(list, _room)| list)
+        self.store.lists.read(read, move |read| shard.store.read(read.into())).await.map(|(list, _room)| list)
     }
 }
 
 impl StoreLane {
     pub(crate) fn new(port: Port<StoreProtocol>) -> Self {
-        Self { port, is_watching_control: Cell::new(false), lists: SharedReads::default() }
+        Self {
+            port,
+            is_watching_control: Cell::new(false),
+            lists: SharedReads::default(),
+            group_lists: SharedReads::default(),
+        }
     }
 
     /// The store role's id on its lanes: the last one, after the data shards.
@@ -105,8 +125,8 @@ impl StoreLane {
         Ok(asked.map(|answered| queried(answered.answer).map(|(output, _room)| output.take::<Q>())))
     }
 
-    fn read(&self, read: AnyRead) -> impl Future<Output = SharedList> + use<> {
-        self.port.ask_parked(self.role(), read.into()).map(|answered| shared(answered.answer))
+    fn read(&self, read: StoreAsk) -> impl Future<Output = SharedList> + use<> {
+        self.port.ask_parked(self.role(), read).map(|answered| shared(answered.answer))
     }
 
     /// Reads the declarations of this shard's queues. Waits for as long as the database cannot be reached.
