@@ -54,6 +54,7 @@ impl Edge {
             let reader = Rc::clone(&edge);
             let sums = edge.queue_sums.read(of, move |of| Rc::clone(&reader).read_sums(of)).await;
             let shared = sums.map_err(|failure| ApiError::failed(&failure))?;
+            let _turn = edge.serial.queue_reports.turn().await;
             let (sums, rows) = (&*shared, shared.by_namespace.len() + shared.by_task.len());
             let reply = Reply::list(rows, |body| match route {
                 Route::Namespaces => append_grouped(body, &sums.by_namespace, ["namespaces", "namespace"]),
