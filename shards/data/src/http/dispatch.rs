@@ -3,7 +3,6 @@
 
 use std::{cell::Cell, net::SocketAddr, rc::Rc, time::Instant};
 
-use queen_auth::Flow;
 use queen_listener::net::{stream::Stream, tenant::ConnectionTenant};
 use queen_runtime as rt;
 use queen_wire::http::{Method, Request};
@@ -113,7 +112,10 @@ impl Edge {
             }
             if route.surface() == Surface::Ephemeral {
                 self.check_cluster_users()?;
-                self.check_ephemeral(tenant, caller.is_operator())?;
+                // For writes, the gate checks this in its turn.
+                if !matches!(route, Route::Push | Route::Request) {
+                    self.check_ephemeral(tenant, caller.is_operator())?;
+                }
             }
             preconditions::check_supported(route, request)?;
             let Caller { identity } = caller;
@@ -136,7 +138,7 @@ impl Edge {
                 client: &|| stream.tcp().peer_addr().ok(),
             };
             let Some(generation) = generation else { return Ok(self.dispatch(&call, out)?) };
-            let handled = self.take_durable_quota(&call).and_then(|()| self.dispatch(&call, out))?;
+            let handled = self.dispatch(&call, out)?;
             match handled {
                 // Nothing takes a push back, and it counts for no quota afterwards.
                 HandlerOutcome::Pending(_) if matches!(route, Route::Push | Route::DurablePush) => {}
@@ -165,15 +167,6 @@ impl Edge {
         // Only now, because other requests may have been handled in a pause.
         self.last_tenant.set(admitted);
         (route, handled)
-    }
-
-    /// Applies the caller's client quota to a durable route. Those of ephemeral queues do that for each of their parts.
-    fn take_durable_quota(&self, call: &Call<'_>) -> Result<(), ApiError> {
-        match call.frame.route {
-            Route::DurablePush | Route::Timers => call.guard.take_quota(Flow::Produce, call.request.body.len(), self),
-            Route::DurablePop | Route::Fetch => call.guard.take_quota(Flow::Consume, 0, self),
-            _ => Ok(()),
-        }
     }
 
     fn dispatch(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> Result<HandlerOutcome, ApiError> {

@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use queen_auth::{Access, Flow, Forbidden, Operation, Principal, Resource, ResourceType, Rights};
+use queen_auth::{Access, Flow, Forbidden, Operation, Principal, Protocol, Quota, Resource, ResourceType, Rights};
 use queen_model::permit;
 
 use super::routes::Route;
@@ -140,26 +140,16 @@ impl Guard {
         Ok(granted.filter.as_ref().is_none_or(|filter| *filter == principal.rights()))
     }
 
-    /// Refuses a caller that is over its client quota, and otherwise counts these bytes.
-    pub(crate) fn take_quota(&self, flow: Flow, bytes: usize, shard: &Shard) -> Result<(), ApiError> {
-        let Some(quota) = self.principal.as_ref().and_then(|principal| principal.quota(flow, "")) else {
-            return Ok(());
-        };
-        let now_ms = shard.now_ms();
-        let pause_ms = quota.charge(0, now_ms);
-        if pause_ms > 0 {
-            let rate = quota.bytes_per_s;
-            let message = format!("The client quota of {rate} bytes a second is used up; try again in {pause_ms} ms");
-            return Err(ApiError::new(Code::RateLimited, message).with_retry_after_s(pause_ms.div_ceil(1000)));
-        }
-        quota.charge(bytes as u64, now_ms);
-        Ok(())
+    /// The caller's client quota, if it has one.
+    #[inline]
+    pub(crate) fn quota(&self, flow: Flow) -> Option<Quota> {
+        Some(self.principal.as_ref()?.quota(flow, "")?.with_share(Protocol::Http))
     }
 
     /// Counts the response to a pop or a fetch towards the caller's client quota.
     pub(super) fn count_response(&self, route: Route, bytes: usize, shard: &Shard) {
-        if let Some(principal) = self.principal.as_ref().filter(|_| route.returns_messages())
-            && let Some(quota) = principal.quota(Flow::Consume, "")
+        if route.returns_messages()
+            && let Some(quota) = self.quota(Flow::Consume)
         {
             quota.charge(bytes as u64, shard.now_ms());
         }

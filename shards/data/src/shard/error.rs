@@ -257,6 +257,12 @@ impl ApiError {
         Self::new(Code::Maintenance, message)
     }
 
+    /// The client is over a limit of `rate` units a second.
+    pub(crate) fn rate_limited(limit: &str, rate: u64, units: &str, wait_ms: u64) -> Self {
+        let message = format!("The {limit} of {rate} {units} a second is used up; try again in {wait_ms} ms");
+        Self::new(Code::RateLimited, message).with_retry_after_s(wait_ms.div_ceil(1000))
+    }
+
     pub(crate) fn no_reply() -> Self {
         let message = "No reply arrived in time; the request may still be served, but its reply will be dropped";
         Self::new(Code::NoReply, message)

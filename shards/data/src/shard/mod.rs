@@ -14,6 +14,7 @@ pub(crate) mod config;
 pub(crate) mod engine;
 pub(crate) mod error;
 pub(crate) mod features;
+pub(crate) mod gate;
 pub(crate) mod grants;
 pub(crate) mod health;
 pub(crate) mod held_pushes;

@@ -19,6 +19,7 @@ use crate::shard::{
     Shard,
     claim::DeliveryClaim,
     error::{ApiError, Code},
+    gate::Charge,
     owners::OwnerReply,
     protocol::{AckResults, Answer, DataProtocol, Tell},
     reply::{Messages, PopResult},
@@ -40,6 +41,8 @@ pub(crate) enum Operation {
     Steps { outcome: LocalBoxFuture<'static, Outcome>, needs_peer: bool },
     /// The operation has ended with this result.
     Ended(Option<Outcome>),
+    /// A write that is refunded if it is refused.
+    Charged(Box<Operation>, Charge),
 }
 
 /// A result that is still to come.
@@ -91,6 +94,13 @@ impl Outcome {
         Self::Refused(ApiError::unsent())
     }
 
+    /// Whether it is certain that a write has stored nothing. A request may be refused while it waits for its reply.
+    fn is_refusal(&self) -> bool {
+        use Code::{EphemeralDisabled, EphemeralForwardFailed, FeatureGated, NoReply};
+        let Self::Refused(error) = self else { return false };
+        !matches!(error.code, EphemeralForwardFailed | NoReply | EphemeralDisabled | FeatureGated)
+    }
+
     /// About the [work](queen_coop) of rendering it.
     pub(crate) fn units(&self) -> usize {
         match self {
@@ -111,16 +121,21 @@ impl Outcome {
 }
 
 impl Operation {
+    /// The operation without its charge.
+    pub(crate) fn uncharged(&self) -> &Self {
+        if let Self::Charged(operation, _) = self { operation } else { self }
+    }
+
     /// Whether the operation may wait at another node. When this node stops, its engines end their own waits, but not
     /// that one.
     pub(crate) fn is_elsewhere(&self) -> bool {
-        matches!(self, Self::Remote(_))
+        matches!(self.uncharged(), Self::Remote(_))
     }
 
     /// Whether it waits for another node, or has done so last.
     pub(crate) fn needs_peer(&self) -> bool {
-        matches!(self, Self::Remote(pending) if !pending.is_local())
-            || matches!(self, Self::Steps { needs_peer: true, .. })
+        matches!(self.uncharged(), Self::Remote(pending) if !pending.is_local())
+            || matches!(self.uncharged(), Self::Steps { needs_peer: true, .. })
     }
 
     pub(crate) async fn outcome(mut self) -> Outcome {
@@ -134,6 +149,11 @@ impl Operation {
                 WaitResult::Replied(payload) => Outcome::Replied(payload),
                 WaitResult::Refused(error) => Outcome::Refused(error),
             }),
+            Self::Charged(operation, charge) => {
+                let outcome = ready!(operation.poll(cx));
+                charge.settle(|| outcome.is_refusal());
+                Poll::Ready(outcome)
+            }
             Self::Ended(outcome) => Poll::Ready(outcome.take().expect("an operation is not polled after its result")),
             Self::Remote(pending) => pending.poll(cx),
             Self::Steps { outcome, .. } => outcome.as_mut().poll(cx),

@@ -15,7 +15,7 @@ use queen_contracts::{
 };
 use queen_ids::TenantId;
 use queen_listener::kafka::storage::Debt;
-use queen_model::{quota::RESERVED_BYTES_MIN, request::PushPart};
+use queen_model::quota::RESERVED_BYTES_MIN;
 
 use crate::shard::{
     Shard,
@@ -32,45 +32,37 @@ pub(crate) struct DurableQuotas {
     stored: SkipMap<TenantId, AtomicU64>,
 }
 
-/// A limit that a push would exceed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Excess {
-    Messages { wait_ms: u64 },
-    Bytes { wait_ms: u64 },
-    Stored { bytes: u64 },
-}
-
 impl DurableQuotas {
-    /// Charges a push to a tenant's limits, or returns the one that it would exceed. Then nothing is charged.
-    fn take(&self, tenant: TenantId, limits: DurableLimits, push: DurableUsage, now_ns: u64) -> Result<(), Excess> {
-        self.check_stored(tenant, limits, push.bytes)?;
-        self.take_rates(tenant, limits, push, now_ns)
-    }
-
-    fn take_rates(
+    /// Charges a push to a tenant's rates, or to none if it would exceed one.
+    pub(super) fn take(
         &self,
         tenant: TenantId,
         limits: DurableLimits,
         push: DurableUsage,
         now_ns: u64,
-    ) -> Result<(), Excess> {
-        let messages = RateLimit::granted(limits.max_msgs_per_sec);
+    ) -> Result<(), ApiError> {
+        let refusal =
+            |rate: Option<u64>, units, ms| ApiError::rate_limited("tenant's rate", rate.unwrap_or(0), units, ms);
+        let [messages, bytes] = [limits.max_msgs_per_sec, limits.max_bytes_per_sec].map(RateLimit::granted);
         let taken = self.messages.take(tenant, messages, push.messages, now_ns);
-        taken.map_err(|wait_ms| Excess::Messages { wait_ms })?;
-        let taken = self.bytes.take(tenant, RateLimit::granted(limits.max_bytes_per_sec), push.bytes, now_ns);
-        taken.map_err(|wait_ms| {
+        taken.map_err(|wait_ms| refusal(limits.max_msgs_per_sec, "messages", wait_ms))?;
+        self.bytes.take(tenant, bytes, push.bytes, now_ns).map_err(|wait_ms| {
             self.messages.give_back(tenant, messages, push.messages);
-            Excess::Bytes { wait_ms }
+            refusal(limits.max_bytes_per_sec, "bytes", wait_ms)
         })
     }
 
-    fn check_stored(&self, tenant: TenantId, limits: DurableLimits, added_bytes: u64) -> Result<(), Excess> {
+    fn check_stored(&self, tenant: TenantId, limits: DurableLimits, added_bytes: u64) -> Result<(), ApiError> {
         if let Some(most) = limits.max_stored_bytes
             && let Some(stored) = self.stored.get(&tenant)
             && let bytes = stored.value().load(Ordering::Relaxed)
             && bytes.saturating_add(added_bytes) > most
         {
-            return Err(Excess::Stored { bytes });
+            let message = format!(
+                "The tenant stores about {bytes} of the {most} bytes that it may store in durable queues (maxStoredBytes); \
+                 delete queues, dead letters, keys or timers, or configure retention"
+            );
+            return Err(ApiError::new(Code::StorageQuotaExceeded, message));
         }
         Ok(())
     }
@@ -82,7 +74,7 @@ impl DurableQuotas {
         Debt { before_ms: messages.before_ms.max(bytes.before_ms), after_ms: messages.after_ms.max(bytes.after_ms) }
     }
 
-    fn give_back(&self, tenant: TenantId, limits: DurableLimits, push: DurableUsage) {
+    pub(super) fn give_back(&self, tenant: TenantId, limits: DurableLimits, push: DurableUsage) {
         self.messages.give_back(tenant, RateLimit::granted(limits.max_msgs_per_sec), push.messages);
         self.bytes.give_back(tenant, RateLimit::granted(limits.max_bytes_per_sec), push.bytes);
     }
@@ -121,36 +113,6 @@ impl DurableQuotas {
 }
 
 impl Shard {
-    /// Checks whether a tenant may push these messages to durable queues now, and charges them to its limits. Every
-    /// handler that can refuse calls this before it sends new messages to the store.
-    pub(crate) fn check_durable_push(
-        &self,
-        tenant: TenantId,
-        parts: &[PushPart],
-        now: Instant,
-    ) -> Result<(), ApiError> {
-        let Some(limits) = self.grants.durable_limits_of(tenant).filter(|_| !parts.is_empty()) else { return Ok(()) };
-        let taken = self.node.quotas.take(tenant, limits, DurableUsage::of_messages(parts), self.since_boot_ns(now));
-        taken.map_err(|excess| refusal(&excess, limits))
-    }
-
-    /// The same for a request that schedules timers beside these pushes. Their messages are charged to the rates now. What
-    /// they add to the stored bytes is judged by the store role, which knows the timers that they replace.
-    pub(crate) fn check_durable_usage(
-        &self,
-        tenant: TenantId,
-        usage: DurableUsage,
-        pushes: &[PushPart],
-        now: Instant,
-    ) -> Result<(), ApiError> {
-        let Some(limits) = self.grants.durable_limits_of(tenant) else { return Ok(()) };
-        if !pushes.is_empty() {
-            self.check_durable_storage(tenant, DurableUsage::of_messages(pushes).bytes)?;
-        }
-        let taken = self.node.quotas.take_rates(tenant, limits, usage, self.since_boot_ns(now));
-        taken.map_err(|excess| refusal(&excess, limits))
-    }
-
     /// Charges messages to a tenant's rates even if they exceed them. The caller has to make their sender pause.
     pub(crate) fn borrow_durable(&self, tenant: TenantId, usage: DurableUsage) -> Debt {
         let Some(limits) = self.grants.durable_limits_of(tenant) else { return Debt::default() };
@@ -167,10 +129,10 @@ impl Shard {
     /// Checks that a tenant may store this many more bytes in durable queues.
     pub(crate) fn check_durable_storage(&self, tenant: TenantId, added_bytes: u64) -> Result<(), ApiError> {
         let Some(limits) = self.grants.durable_limits_of(tenant) else { return Ok(()) };
-        self.node.quotas.check_stored(tenant, limits, added_bytes).map_err(|excess| refusal(&excess, limits))
+        self.node.quotas.check_stored(tenant, limits, added_bytes)
     }
 
-    fn since_boot_ns(&self, now: Instant) -> u64 {
+    pub(super) fn since_boot_ns(&self, now: Instant) -> u64 {
         now.saturating_duration_since(self.node.boot).as_nanos() as u64
     }
 
@@ -196,24 +158,6 @@ pub(crate) fn storage_exceeded(is_reserved: bool) -> ApiError {
     ApiError::new(Code::StorageQuotaExceeded, message)
 }
 
-fn refusal(excess: &Excess, limits: DurableLimits) -> ApiError {
-    let (rate, unit, wait_ms) = match *excess {
-        Excess::Messages { wait_ms } => (limits.max_msgs_per_sec, "messages", wait_ms),
-        Excess::Bytes { wait_ms } => (limits.max_bytes_per_sec, "bytes", wait_ms),
-        Excess::Stored { bytes } => {
-            let most = limits.max_stored_bytes.unwrap_or_default();
-            let message = format!(
-                "The tenant stores about {bytes} of the {most} bytes that it may store in durable queues (maxStoredBytes); \
-                 delete queues, dead letters, keys or timers, or configure retention"
-            );
-            return ApiError::new(Code::StorageQuotaExceeded, message);
-        }
-    };
-    let rate = rate.unwrap_or_default();
-    let message = format!("The tenant's rate of {rate} {unit} a second is used up; try again in {wait_ms} ms");
-    ApiError::new(Code::RateLimited, message).with_retry_after_s(wait_ms.div_ceil(1000))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -233,20 +177,26 @@ mod tests {
             DurableLimits { max_msgs_per_sec: Some(10), max_bytes_per_sec: Some(100), ..DurableLimits::default() };
         assert_eq!(quotas.take(TENANT, limits, push(1, 200), START), Ok(()));
         for _ in 0..100 {
-            assert_eq!(quotas.take(TENANT, limits, push(19, 1), START), Err(Excess::Bytes { wait_ms: 10 }));
+            assert_eq!(
+                quotas.take(TENANT, limits, push(19, 1), START),
+                Err(ApiError::rate_limited("tenant's rate", 100, "bytes", 10))
+            );
         }
         assert_eq!(quotas.take(TENANT, limits, push(19, 0), START), Ok(()));
-        assert_eq!(quotas.take(TENANT, limits, push(1, 0), START), Err(Excess::Messages { wait_ms: 100 }));
+        assert_eq!(
+            quotas.take(TENANT, limits, push(1, 0), START),
+            Err(ApiError::rate_limited("tenant's rate", 10, "messages", 100))
+        );
     }
 
     #[test]
     fn bytes_are_refused_once_it_is_known_that_too_many_are_stored() {
         let quotas = DurableQuotas::default();
         let limits = DurableLimits { max_stored_bytes: Some(100), ..DurableLimits::default() };
-        assert_eq!(quotas.take(TENANT, limits, push(1, 1_000), START), Ok(()));
+        assert_eq!(quotas.check_stored(TENANT, limits, 1_000), Ok(()));
         quotas.set_stored(TENANT, 90);
-        assert_eq!(quotas.take(TENANT, limits, push(1, 11), START), Err(Excess::Stored { bytes: 90 }));
-        assert_eq!(quotas.take(TENANT, limits, push(1, 10), START), Ok(()));
+        assert_eq!(quotas.check_stored(TENANT, limits, 11).unwrap_err().code, Code::StorageQuotaExceeded);
+        assert_eq!(quotas.check_stored(TENANT, limits, 10), Ok(()));
     }
 
     /// Three brokers let a tenant push as much as they can. On average it gets what it may.

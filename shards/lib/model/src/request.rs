@@ -500,7 +500,7 @@ pub struct ExtendRequest {
     pub tenant: TenantId,
     /// The lease. `None` for text that is not a UUID.
     pub lease: Option<LeaseId>,
-    /// The new duration in seconds from now, at least 1.
+    /// The new duration in seconds from now. A lease is never shortened, so 0 only asks for its end.
     pub seconds: u64,
     /// The lease's group and its queues need Read.
     pub clearance: Clearance,
@@ -671,6 +671,20 @@ pub enum Answer {
     Traced(Uuid),
     /// The request failed. Nothing, or not everything, was done.
     Failed(Failure),
+}
+
+impl Answer {
+    /// Whether it is certain that a write was refused, and that nothing of it was stored.
+    #[must_use]
+    pub fn is_refusal(&self) -> bool {
+        match self {
+            Self::Failed(failure) => !matches!(failure, Failure::Unavailable(_) | Failure::UnencodableName(_)),
+            Self::Transaction(outcome) => matches!(outcome, TransactionOutcome::RolledBack(_)),
+            Self::Pushed(parts) => parts.iter().all(|part| part.messages.is_empty()),
+            Self::Produced(batches) => batches.iter().all(|it| it.is_err() && *it != Err(PartitionError::InDoubt)),
+            _ => false,
+        }
+    }
 }
 
 /// Why a request failed.

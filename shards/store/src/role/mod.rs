@@ -578,7 +578,7 @@ impl Role {
         self.lock_lines.start_request(ticket, &mut request);
         if self.counts_usage() {
             self.limit_growth(ticket, &mut request);
-            self.usage.count(&request);
+            self.count_usage(ticket, &request);
         }
         let key = self.log.submit(Caller::Shard(ticket), request, self.now_us());
         self.operations.insert(ticket, key);

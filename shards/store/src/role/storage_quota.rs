@@ -22,6 +22,8 @@ pub(super) struct StorageQuota {
     by_request: HashMap<Ticket, (TenantId, StoredBytes)>,
     /// Their sums, unless those are 0.
     by_tenant: HashMap<TenantId, StoredBytes>,
+    /// What each write of any tenant has been [counted](super::usage::UsageState::count) with.
+    counted: HashMap<Ticket, (TenantId, DurableUsage, u64)>,
 }
 
 impl Role {
@@ -65,9 +67,22 @@ impl Role {
         }
     }
 
+    /// Counts a request towards its tenant's usage, until it turns out to be refused.
+    pub(super) fn count_usage(&mut self, ticket: Ticket, request: &Request) {
+        self.storage_quota.counted.extend(self.usage.count(request).map(|counted| (ticket, counted)));
+    }
+
     /// Counts what a request has added or freed.
     pub(super) fn count_growth(&mut self, ticket: Ticket, answer: &Answer) {
-        let StorageQuota { by_request, by_tenant } = &mut self.storage_quota;
+        if let Some((tenant, messages, bytes)) = self.storage_quota.counted.remove(&ticket)
+            && answer.is_refusal()
+        {
+            self.usage.refund(tenant, messages);
+            if self.max_stored_bytes(tenant).is_some() {
+                self.add_stored(tenant, StoredBytes { counted: -bytes.cast_signed(), reserved: 0 });
+            }
+        }
+        let StorageQuota { by_request, by_tenant, .. } = &mut self.storage_quota;
         if by_request.is_empty() {
             return;
         }

@@ -96,15 +96,21 @@ impl Stored {
 }
 
 impl UsageState {
-    /// Counts a request.
-    pub(super) fn count(&mut self, request: &Request) {
-        let Some((tenant, messages)) = counted(request) else { return };
+    /// Counts a request. If it has messages, returns its tenant, what it uses, and the bytes that count as stored.
+    pub(super) fn count(&mut self, request: &Request) -> Option<(TenantId, DurableUsage, u64)> {
+        let (tenant, messages) = counted(request)?;
         // Timers count as stored once it is known what they replace.
         let bytes = match request {
             Request::Transaction(transaction) => DurableUsage::of_messages(&transaction.pushes).bytes,
             _ => messages.bytes,
         };
         self.add(tenant, messages).push(bytes);
+        (messages.bytes > 0).then_some((tenant, messages, bytes))
+    }
+
+    /// Takes back the messages of a request that was refused, unless their count has been written meanwhile.
+    pub(super) fn refund(&mut self, tenant: TenantId, messages: DurableUsage) {
+        self.tenants.entry(tenant).and_modify(|state| state.unwritten = state.unwritten - messages);
     }
 
     /// What a tenant with a limit is known to store.

@@ -7,7 +7,7 @@ mod pending;
 
 use std::{borrow::Cow, cell::Cell, net::SocketAddr, rc::Rc, time::Instant};
 
-use queen_auth::Identity;
+use queen_auth::{Flow, Identity};
 use queen_ephemeral::Millis;
 use queen_ids::TenantId;
 use queen_runtime as rt;
@@ -25,7 +25,7 @@ use crate::{
         reply::{Reply, ReplySender, StopSignal, reply_channel},
         routes::Route,
     },
-    shard::error::ApiError,
+    shard::{error::ApiError, gate::Writer},
 };
 
 /// The state of a request when its handler returns.
@@ -93,6 +93,12 @@ impl Call<'_> {
     /// Adds header lines to the response, each beginning with CRLF.
     pub(crate) fn add_header_lines(&self, lines: &str) {
         self.header_lines.set(self.header_lines.take() + lines);
+    }
+
+    /// The caller as the gate sees it. These bytes count for its client quota.
+    #[inline]
+    pub(crate) fn writer(&self, bytes: usize) -> Writer {
+        Writer { tenant: self.tenant, quota: self.guard.quota(Flow::Produce).zip(Some(bytes as u64)), now: self.now }
     }
 
     /// Says in the response that a member or parameter has an unknown value, and what is done instead.

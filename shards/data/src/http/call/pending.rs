@@ -97,7 +97,7 @@ impl PendingResponse {
     pub(crate) fn memory_bytes(&self, body_bytes: usize) -> usize {
         let items = match &self.work {
             // The payload is in its queue by now, and counts there.
-            Work::Operation(Operation::Waiting(_)) => return 0,
+            Work::Operation(operation) if matches!(operation.uncharged(), Operation::Waiting(_)) => return 0,
             Work::Operation(_) => 0,
             Work::Task(_, items) => *items,
             Work::Stored(stored) => stored.items() + stored.growth_bytes() / ITEM_BYTES,

@@ -1,6 +1,5 @@
 //! Unpacks the binary body of a push or a transaction, within the limit for bodies and the node's budget for requests.
 
-use queen_auth::Flow;
 use queen_coop as coop;
 use queen_listener::net::requests::Reservation;
 use queen_wire::binary::{Form, Malformed, Packed, Unpacked};
@@ -34,12 +33,6 @@ impl<'r> BinaryBody<'r> {
         let (bytes, mut memory) = (body.len().max(bytes as usize), edge.requests.reservation());
         if bytes > body.len() && !memory.try_resize(bytes.min(edge.requests.bytes_max_beside(body.len()))) {
             return Err(ApiError::buffered());
-        }
-        // A push has been admitted to its client quota with the bytes that were sent. A transaction is admitted later.
-        if form == Form::Push
-            && let Some(quota) = call.guard.principal().and_then(|principal| principal.quota(Flow::Produce, ""))
-        {
-            quota.charge((bytes - body.len()) as u64, edge.now_ms());
         }
         Ok(Some(Self { unpacked: coop::pausable(|| packed.unpack())?, bytes, _memory: memory }))
     }

@@ -2,7 +2,7 @@
 
 use std::{rc::Rc, sync::Arc};
 
-use queen_auth::Operation;
+use queen_auth::{Flow, Operation};
 use queen_contracts::queries::reads::FindSegmentAt;
 use queen_ids::TenantId;
 use queen_model::{
@@ -85,6 +85,7 @@ impl Edge {
         };
         // A search by time returns offsets, and no messages.
         let is_search = plan.positions[0].time_target().is_some();
+        self.check_quota(call.guard.quota(Flow::Consume).filter(|_| !is_search && plan.max_bytes > 0).as_ref())?;
         let operation = if is_search { Operation::Describe } else { Operation::Read };
         call.guard.check_queues(operation, plan.positions.iter().map(|position| &*position.queue))?;
         if is_search {

@@ -28,6 +28,7 @@ use crate::{
     },
     shard::{
         error::{ApiError, Code},
+        gate::KEYS_DISABLED,
         key_counters::{KeyCounters, KeyOpKind, KeyOutcome},
         quotas::storage_exceeded,
     },
@@ -135,9 +136,6 @@ pub(super) fn over_quota(is_reserved: bool) -> Reply {
     let error = storage_exceeded(is_reserved);
     error_reply(error.code, error.code.word(), &error.message)
 }
-
-/// Why a call is refused while keys are switched off.
-pub(super) const KEYS_DISABLED: &str = "an operator has switched keys and locks off (POST /api/v1/system/kv-timers)";
 
 pub(super) fn keys_disabled() -> Reply {
     error_reply(Code::KvDisabled, "switched_off", KEYS_DISABLED)

@@ -88,8 +88,9 @@ use crate::{
     },
     shard::{
         error::ApiError,
+        gate::{Admission, Charge},
         pending::{Operation, Outcome, ParkedPermit},
-        store::{LeasedMessages, SharedList, logged, shared},
+        store::{LeasedMessages, SharedList, is_refusal, logged, settled, shared},
     },
 };
 
@@ -146,6 +147,7 @@ struct Stored {
     wait_ms: u64,
     /// Who has asked, if the answer may name a group that the request does not.
     viewer: Option<Viewer>,
+    charge: Charge,
 }
 
 /// Where an answer comes from.
@@ -174,19 +176,23 @@ impl StoreWork for Stored {
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Box<dyn StoreResult>> {
         let list = match &mut self.source {
-            Source::Own(asked) => match ready!(Pin::new(asked).poll(cx)).answer {
-                StoreAnswer::Log(answer, room) => return Poll::Ready(Box::new(self.answered(*answer, room))),
-                StoreAnswer::Unavailable(why) => Err(Failure::Unavailable(why)),
-                StoreAnswer::Spooled(outcome) => {
-                    let Some(Plan::Push(plan)) = self.plan.take() else { unreachable!("only pushes are spooled") };
-                    return Poll::Ready(Box::new(Answered {
-                        served: Served::Spool(plan, outcome),
-                        units: self.items,
-                        _room: Room::default(),
-                    }));
+            Source::Own(asked) => {
+                let answer = ready!(Pin::new(asked).poll(cx)).answer;
+                self.charge.settle(|| is_refusal(&answer));
+                match answer {
+                    StoreAnswer::Log(answer, room) => return Poll::Ready(Box::new(self.answered(*answer, room))),
+                    StoreAnswer::Unavailable(why) => Err(Failure::Unavailable(why)),
+                    StoreAnswer::Spooled(outcome) => {
+                        let Some(Plan::Push(plan)) = self.plan.take() else { unreachable!("only pushes are spooled") };
+                        return Poll::Ready(Box::new(Answered {
+                            served: Served::Spool(plan, outcome),
+                            units: self.items,
+                            _room: Room::default(),
+                        }));
+                    }
+                    queried => shared(queried),
                 }
-                queried => shared(queried),
-            },
+            }
             Source::Shared(list) => ready!(Pin::new(list).poll(cx)).expect("its task runs as long as the shard"),
         };
         Poll::Ready(Box::new(match list {
@@ -422,6 +428,12 @@ fn items_of(request: &Request) -> usize {
     }
 }
 
+/// The error for a task, which does not know what groups its caller may see.
+fn failed(mut failure: Failure) -> ApiError {
+    hide_groups(&mut failure, None);
+    ApiError::failed(&failure)
+}
+
 /// An id for a response that must have one, although nothing is stored under it.
 fn new_id() -> Uuid {
     Uuid::v7(unix_ms().unsigned_abs(), u128::from_ne_bytes(queen_runtime::random::bytes()))
@@ -458,15 +470,27 @@ impl Edge {
         parked: Option<(ParkedPermit, u64)>,
     ) -> Box<Stored> {
         let (parked, wait_ms) = parked.map_or((None, 0), |(permit, wait_ms)| (Some(permit), wait_ms));
-        Box::new(Stored { edge: Rc::clone(self), source, plan: Some(plan), parked, items, wait_ms, viewer: None })
+        Box::new(Stored {
+            edge: Rc::clone(self),
+            source,
+            plan: Some(plan),
+            parked,
+            items,
+            wait_ms,
+            viewer: None,
+            charge: Charge::default(),
+        })
     }
 
     /// Sends a request for a task of this shard, and waits for the answer.
     async fn ask_log(&self, request: Request) -> Result<Answer, ApiError> {
-        logged(self.store.ask(StoreAsk::Log(Box::new(request)))?.await.answer).map_err(|mut failure| {
-            hide_groups(&mut failure, None);
-            ApiError::failed(&failure)
-        })
+        logged(self.store.ask(StoreAsk::Log(Box::new(request)))?.await.answer).map_err(failed)
+    }
+
+    /// The same for a write.
+    async fn write_log(&self, admission: Admission, request: Request) -> Result<Answer, ApiError> {
+        let (asked, charge) = self.store.write(admission, StoreAsk::Log(Box::new(request)))?;
+        settled(asked.await.answer, charge).map_err(failed)
     }
 
     /// Serves a call with the log's answer to `request`.
@@ -476,13 +500,26 @@ impl Edge {
         request: Request,
         plan: Plan,
     ) -> Result<HandlerOutcome, ApiError> {
-        Ok(self.pending_for(call, self.ask_store(request, plan)?))
+        Ok(call.pending(Work::Stored(self.ask_store(request, plan)?)))
     }
 
-    /// The outcome of a call that the store role may refuse because a queue is full.
-    fn pending_for(&self, call: &Call<'_>, mut stored: Box<Stored>) -> HandlerOutcome {
-        stored.viewer = self.node.config.has_job_options.then(|| Viewer::of(call));
-        call.pending(Work::Stored(stored))
+    /// The same for a write.
+    fn serve_write(
+        self: &Rc<Self>,
+        call: &Call<'_>,
+        admission: Admission,
+        request: Request,
+        plan: Plan,
+    ) -> Result<HandlerOutcome, ApiError> {
+        let items = items_of(&request);
+        let ask = match (request, &plan) {
+            (Request::Push(push), Plan::Push(plan)) if plan.may_spool => StoreAsk::Push(Box::new(push)),
+            (request, _) => StoreAsk::Log(Box::new(request)),
+        };
+        let (asked, charge) = self.store.write(admission, ask)?;
+        let mut stored = self.store_work(Source::Own(asked), items, plan, None);
+        (stored.viewer, stored.charge) = (self.node.config.has_job_options.then(|| Viewer::of(call)), charge);
+        Ok(call.pending(Work::Stored(stored)))
     }
 
     /// Serves a call with what `render` makes of the output of a read. Calls that ask for the same list of queues or

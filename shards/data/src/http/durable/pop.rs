@@ -2,7 +2,7 @@
 
 use std::{rc::Rc, sync::Arc};
 
-use queen_auth::{Operation, Resource};
+use queen_auth::{Flow, Operation, Resource};
 use queen_model::{
     id::Uuid,
     request::{Conflation, FacadeRule, PopRequest, Popped, Request, Scope, Start},
@@ -53,6 +53,7 @@ impl Edge {
         call: &Call<'_>,
         out: &mut ResponseBuffer,
     ) -> Result<HandlerOutcome, ApiError> {
+        self.check_quota(call.guard.quota(Flow::Consume).as_ref())?;
         match parse_pop(call) {
             Ok((pop, _)) if pop.auto_ack && (call.has_client_ended)() => {
                 out.no_content(&call.frame);

@@ -2,10 +2,8 @@
 
 use std::{collections::HashMap, ops::Range, rc::Rc};
 
-use queen_contracts::{
-    spool::{BufferedIds, SpoolOutcome},
-    store::StoreAsk,
-};
+use queen_auth::Flow;
+use queen_contracts::spool::{BufferedIds, SpoolOutcome};
 use queen_coop as coop;
 use queen_model::{
     id::Uuid,
@@ -24,13 +22,16 @@ use queen_wire::{
     json::write::{Value, append_string, member},
 };
 
-use super::{Plan, Source, binary::BinaryBody, items_of_parts, queue_ids::parse_queue_ids, render::FRAME_BYTES};
+use super::{Plan, binary::BinaryBody, queue_ids::parse_queue_ids, render::FRAME_BYTES};
 use crate::{
     http::{
         Edge,
         call::{Call, Frame, HandlerOutcome, ResponseBuffer},
     },
-    shard::error::{ApiError, Code},
+    shard::{
+        error::{ApiError, Code},
+        gate::{DurableWrite, Write},
+    },
 };
 
 /// Maximum number of partitions in one push that are found by comparing their names. With more, a hash map is used.
@@ -47,6 +48,9 @@ const RESULT_BYTES: usize = 184;
 
 /// A pass over a message costs as much as this many bytes.
 const PLAN_BYTES: usize = 128;
+
+/// No client sends a longer body without messages.
+const EMPTY_BODY_BYTES_MAX: usize = 4096;
 
 /// A message to push.
 pub(super) struct Message<'a> {
@@ -73,6 +77,7 @@ pub(super) struct PushPlan {
     pub(super) is_counted: bool,
     /// By how much the results [outgrow](BinaryBody::check_growth) a binary body.
     pub(super) growth_bytes: usize,
+    pub(super) may_spool: bool,
 }
 
 struct PlannedItem {
@@ -90,6 +95,15 @@ impl Edge {
         call: &Call<'_>,
         out: &mut ResponseBuffer,
     ) -> Result<HandlerOutcome, ApiError> {
+        // The quota goes before a fault of the body, but an empty push is not throttled.
+        let within_quota = self.check_quota(call.guard.quota(Flow::Produce).as_ref());
+        if call.request.body.len() > EMPTY_BODY_BYTES_MAX {
+            within_quota.clone()?;
+        }
+        self.push_items(call, out).map_err(|error| within_quota.err().unwrap_or(error))
+    }
+
+    fn push_items(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> Result<HandlerOutcome, ApiError> {
         let binary = BinaryBody::of(call, Form::Push, self)?;
         let (body, Push { items, queue_ids, forbids_spool, kafka_batches }) = match &binary {
             Some(binary) => (binary.unpacked.payloads(), binary.unpacked.push(self.node.config.json_depth_max)?),
@@ -107,23 +121,16 @@ impl Edge {
         let producer = call.producer();
         let (mut parts, mut plan) = coop::pausable(|| plan(messages(body, &items), producer, &queue_ids));
         (plan.is_counted, plan.growth_bytes) = (is_counted, growth_bytes);
-        call.guard.check_pushes(&mut parts)?;
         // Only the database can tell whether a queue has an id, and whether a batch is its producer's next.
-        let may_spool = !forbids_spool && queue_ids.is_empty() && kafka_batches.is_empty();
-        if self.grants.is_push_maintenance() && !(may_spool && self.node.config.spools_on_maintenance) {
-            return Err(ApiError::maintenance());
-        }
-        self.check_durable_push(call.tenant, &parts, call.now)?;
+        plan.may_spool = !forbids_spool && queue_ids.is_empty() && kafka_batches.is_empty();
+        let write = Write::Durable(DurableWrite { may_spool: plan.may_spool, ..DurableWrite::of_pushes(&parts) });
+        let writer = call.writer(binary.as_ref().map_or(body.len(), |binary| binary.bytes));
+        let admission = self.admit(writer, write, || call.guard.check_pushes(&mut parts))?;
         let request = PushRequest { tenant: call.tenant, parts };
         if !kafka_batches.is_empty() {
-            return self.push_batches(call, request, &plan, &items, &kafka_batches);
+            return self.push_batches(call, admission, request, &plan, &items, &kafka_batches);
         }
-        if !may_spool {
-            return self.serve_from_store(call, Request::Push(request), Plan::Push(plan));
-        }
-        let items = items_of_parts(&request.parts);
-        let asked = self.store.ask(StoreAsk::Push(Box::new(request)))?;
-        Ok(self.pending_for(call, self.store_work(Source::Own(asked), items, Plan::Push(plan), None)))
+        self.serve_write(call, admission, Request::Push(request), Plan::Push(plan))
     }
 }
 
@@ -200,7 +207,7 @@ pub(super) fn plan<'m>(
         part.records.push(&record);
     }
     let queues = push_parts.iter().inspect(|_| coop::spend_bytes(PLAN_BYTES)).map(|part| quoted(&part.queue)).collect();
-    (push_parts, PushPlan { items: planned, ids, queues, is_counted: false, growth_bytes: 0 })
+    (push_parts, PushPlan { items: planned, ids, queues, is_counted: false, growth_bytes: 0, may_spool: false })
 }
 
 pub(super) fn quoted(text: &str) -> Vec<u8> {

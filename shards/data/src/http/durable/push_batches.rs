@@ -28,6 +28,7 @@ use crate::{
     },
     shard::{
         error::{ApiError, Code},
+        gate::Admission,
         protocol::payload_of,
     },
 };
@@ -54,6 +55,7 @@ impl Edge {
     pub(super) fn push_batches(
         self: &Rc<Self>,
         call: &Call<'_>,
+        admission: Admission,
         mut request: PushRequest,
         pushed: &PushPlan,
         items: &[Item<'_>],
@@ -61,7 +63,7 @@ impl Edge {
     ) -> Result<HandlerOutcome, ApiError> {
         let mut plan = BatchesPlan::new(&mut request, pushed, items, batches);
         if self.has_feature(Feature::FacadeIdempotence) || !plan.batches.iter().any(|batch| batch.is_checked) {
-            return self.serve_from_store(call, Request::Push(request), Plan::Batches(plan));
+            return self.serve_write(call, admission, Request::Push(request), Plan::Batches(plan));
         }
         let edge = Rc::clone(self);
         Ok(call.respond_with_items(super::items_of_parts(&request.parts), async move {
@@ -71,7 +73,7 @@ impl Edge {
                 request.parts.iter_mut().flat_map(|part| &mut part.batches).for_each(|batch| batch.producer = None);
                 plan.batches.iter_mut().for_each(|batch| batch.is_checked = false);
             }
-            let results = payload_of!(Answer::Produced, edge.ask_log(Request::Push(request)).await?);
+            let results = payload_of!(Answer::Produced, edge.write_log(admission, Request::Push(request)).await?);
             Ok(plan.reply(&results, &edge))
         }))
     }

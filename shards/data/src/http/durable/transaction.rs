@@ -13,6 +13,7 @@ use queen_model::{
     id::Uuid,
     request::{AckRefusal, AckRequest, AckStatus, Failure, Pushed, Request},
     row::QUEUE_MODE,
+    timer::PendingTimers,
     transaction::{Committed, Receipt, Rollback, TransactionOutcome, TransactionRequest},
 };
 use queen_wire::{
@@ -27,7 +28,7 @@ use super::{
     Plan,
     ack::to_log_ack,
     binary::BinaryBody,
-    keys::{KEYS_DISABLED, PlannedOps, append_lost},
+    keys::{PlannedOps, append_lost},
     lock_break::LockBreak,
     new_id,
     push::{self, Message, PushPlan},
@@ -42,6 +43,7 @@ use crate::{
     },
     shard::{
         error::{ApiError, Code, QUEUE_FULL_RETRY_S},
+        gate::{Admission, DurableWrite, Write},
         key_counters::KeyOutcome,
         quotas::storage_exceeded,
     },
@@ -111,29 +113,23 @@ impl Edge {
                 plan(tenant, producer, transaction, receipt, depth_max)
             })
         });
-        let planned = planned.map_err(|fault| refusal(new_id(), &fault));
-        let (mut request, mut plan) = match planned.and_then(|planned| self.check_switches(planned)) {
+        let (mut request, mut plan) = match planned {
             Ok(planned) => planned,
-            Err(refusal) => {
-                out.reply(&call.frame, &refusal);
+            Err(fault) => {
+                out.reply(&call.frame, &refusal(new_id(), &fault));
                 return Ok(HandlerOutcome::Done);
             }
         };
         plan.pushes.growth_bytes = growth_bytes;
         plan.pushes.is_counted = binary.as_ref().is_some_and(|binary| binary.unpacked.wants_counts());
-        call.guard.check_transaction(&mut request)?;
+        let admission = match self.admit_transaction(call, &mut request, body_bytes) {
+            Err(ApiError { code: code @ (Code::KvDisabled | Code::TimersDisabled), message, .. }) => {
+                out.reply(&call.frame, &failure(plan.id, Some(code), code.word(), &message, |_| {}));
+                return Ok(HandlerOutcome::Done);
+            }
+            admitted => admitted?,
+        };
         call.name_unused_delay(request.acks.iter().flat_map(|acks| &acks.acks));
-        if !request.pushes.is_empty() && self.grants.is_push_maintenance() {
-            return Err(ApiError::maintenance());
-        }
-        if !request.pushes.is_empty() || plan.timers.has_schedules() {
-            call.guard.take_quota(queen_auth::Flow::Produce, body_bytes, self)?;
-        }
-        if plan.timers.has_schedules() {
-            self.charge_schedules(&mut request, call)?;
-        } else {
-            self.check_durable_push(call.tenant, &request.pushes, call.now)?;
-        }
         let has_riders = !request.keys.is_empty() || !request.timers.ops.is_empty();
         if plan.steps.is_empty() && !has_riders && request.leases.is_empty() {
             plan.write(&TransactionOutcome::Committed(Committed::default()), self, &call.frame, out);
@@ -145,21 +141,27 @@ impl Edge {
             let edge = Rc::clone(self);
             return lock_break.attach(Ok(call.respond_with_items(super::items_of_transaction(&request), async move {
                 let _memory = memory;
-                let outcome = edge.confirm_and_commit(request, &plan.timers).await;
+                let outcome = edge.confirm_and_commit(admission, request, &plan.timers).await;
                 Ok(outcome.map_or_else(|refusal| of_timers(plan.id, &refusal), |outcome| plan.reply(&outcome, &edge)))
             })));
         }
         let plan = Plan::Transaction { plan: Box::new(plan), _timers_memory: memory };
-        lock_break.attach(self.serve_from_store(call, Request::Transaction(Box::new(request)), plan))
+        lock_break.attach(self.serve_write(call, admission, Request::Transaction(Box::new(request)), plan))
     }
 
-    /// Refuses a transaction with keys or schedules that an operator has switched off.
-    fn check_switches(&self, (request, plan): Planned) -> Result<Planned, Reply> {
-        if !request.keys.is_empty() && !self.grants.are_keys_enabled() {
-            return Err(failure(plan.id, Some(Code::KvDisabled), Code::KvDisabled.word(), KEYS_DISABLED, |_| {}));
-        }
-        self.check_timers_switch(&plan.timers).map_err(|refusal| of_timers(plan.id, &refusal))?;
-        Ok((request, plan))
+    /// Takes a transaction through the gate, and gives it the limit for pending timers.
+    pub(super) fn admit_transaction(
+        &self,
+        call: &Call<'_>,
+        request: &mut TransactionRequest,
+        body_bytes: usize,
+    ) -> Result<Admission, ApiError> {
+        let write = DurableWrite::of_transaction(request);
+        request.timers.limit = write.has_schedules.then(|| {
+            let bytes = self.grants.durable_limits_of(call.tenant).and_then(|limits| limits.max_stored_bytes);
+            PendingTimers { count: self.node.config.timers_max, bytes: bytes.unwrap_or(u64::MAX) }
+        });
+        self.admit(call.writer(body_bytes), Write::Durable(write), || call.guard.check_transaction(request))
     }
 }
 

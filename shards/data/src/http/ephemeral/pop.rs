@@ -49,7 +49,7 @@ impl Edge {
     pub(super) fn pop_request<'q>(&self, call: &Call<'_>, query: &'q PopQuery<'_>) -> Result<Pop<'q>, ApiError> {
         check_not_inbox(&query.queue)?;
         call.check_consumer(&query.queue, query.group.as_deref())?;
-        call.guard.take_quota(Flow::Consume, 0, self)?;
+        self.check_quota(call.guard.quota(Flow::Consume).as_ref())?;
         Ok(Pop {
             tenant: call.tenant,
             queue: &query.queue,

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use futures_channel::oneshot;
-use queen_auth::{Flow, Operation::Write, Resource::Topic};
+use queen_auth::{Operation::Write, Resource::Topic};
 use queen_coop as coop;
 use queen_ephemeral::{SharedPayloads, inbox};
 use queen_ids::QueueKey;
@@ -15,7 +15,8 @@ use crate::{
     http::{Edge, call::ResponseBuffer},
     peers::Owner,
     shard::{
-        error::{ApiError, Code},
+        error::ApiError,
+        gate::{self, Admission},
         held_pushes::Pushed,
         pending::{Operation, Outcome},
         protocol::{Ask, PushAsk, SharedPush},
@@ -63,16 +64,22 @@ impl Edge {
         spans: &[Span],
     ) -> Result<PushProgress, ApiError> {
         let is_reply = inbox::is_inbox(&push.queue);
-        if !is_reply {
-            call.guard.check(Write, Topic(&push.queue))?;
+        let bytes = spans.first().zip(spans.last()).map_or(0, |(first, last)| (last.end - first.start) as usize);
+        let check = || if is_reply { Ok(()) } else { call.guard.check(Write, Topic(&push.queue)) };
+        let admission = self.admit_ephemeral(call, spans.len() as u64, bytes, check)?;
+        if spans.is_empty() {
+            return Ok(PushProgress::Done(0));
         }
-        let Some((first, last)) = spans.first().zip(spans.last()) else { return Ok(PushProgress::Done(0)) };
-        let bytes = last.end - first.start;
         self.rembus.check_room(call.tenant, &push.queue)?;
-        self.take_rate(call, spans.len() as u64, bytes)?;
 
         let payloads = spans.iter().map(|span| &call.request.body[span.start as usize..span.end as usize]);
-        let progress = self.store_push(call, &push, payloads.clone(), bytes as usize > coop::STEP_BYTES)?;
+        let progress = match self.store_push(&admission, call, &push, payloads.clone(), bytes > coop::STEP_BYTES)? {
+            PushProgress::Forwarded(operation) => PushProgress::Forwarded(admission.sent_as(operation)),
+            done @ PushProgress::Done(_) => {
+                admission.sent();
+                done
+            }
+        };
 
         // Anybody may reply to an inbox that is not open, so Rembus must not get that.
         let is_private = is_reply && call.guard.has_limits();
@@ -91,6 +98,7 @@ impl Edge {
     /// Stores messages if this shard owns the partition, or else sends them to the owner.
     fn store_push<'p>(
         self: &Rc<Self>,
+        _: &Admission,
         call: &Call<'_>,
         PushBody { queue, partition, .. }: &PushBody<'_>,
         payloads: impl ExactSizeIterator<Item = &'p [u8]> + Clone + Send + Sync,
@@ -149,18 +157,17 @@ impl Edge {
         }
     }
 
-    /// Counts a push towards the client's quota and the tenant's rate.
-    pub(super) fn take_rate(&self, call: &Call<'_>, messages: u64, bytes: u32) -> Result<(), ApiError> {
-        call.guard.take_quota(Flow::Produce, bytes as usize, self)?;
-        let now_ns = call.now.saturating_duration_since(self.node.boot).as_nanos() as u64;
-        let (rate, limit) = self.rate_of(call.tenant);
-        self.node.rates.take(call.tenant, limit, messages, now_ns).map_err(|wait_ms| {
-            ApiError::new(
-                Code::RateLimited,
-                format!("The tenant's rate of {rate} messages a second is used up; try again in {wait_ms} ms"),
-            )
-            .with_retry_after_s(wait_ms.div_ceil(1000))
-        })
+    /// Takes messages of this size in all through the gate.
+    #[inline]
+    pub(super) fn admit_ephemeral(
+        &self,
+        call: &Call<'_>,
+        messages: u64,
+        bytes: usize,
+        check_rights: impl FnOnce() -> Result<(), ApiError>,
+    ) -> Result<Admission, ApiError> {
+        let by_operator = call.identity.as_ref().is_some_and(|identity| identity.is_operator());
+        self.admit(call.writer(bytes), gate::Write::Ephemeral { messages, by_operator }, check_rights)
     }
 }
 

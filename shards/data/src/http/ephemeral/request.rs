@@ -42,12 +42,12 @@ impl Edge {
                 .map_or(0, |user| slice(call.tenant, user.identity().subject.as_deref().unwrap_or_default())),
         };
         check_names(&request)?;
-        call.guard.check(Write, Topic(request.queue))?;
+        let check = || call.guard.check(Write, Topic(request.queue));
+        let admission = self.admit_ephemeral(call, 1, request.payload.len(), check)?;
         if self.node.is_stopping() {
             return Err(ApiError::new(Code::EphemeralUnavailable, "The node is stopping; nothing was pushed"));
         }
         let permit = self.park_permit(call.tenant)?;
-        self.take_rate(call, 1, request.payload.len() as u32)?;
         if request.reply_to.is_none() {
             self.note_owner(Some(self.owner(request.tenant, request.queue, request.partition)));
         }
@@ -73,7 +73,7 @@ impl Edge {
                 Operation::Waiting(EngineWait::new(waiter, permit))
             }
         };
-        let (frame, queue) = (call.frame.clone(), Box::default());
+        let (operation, frame, queue) = (admission.sent_as(operation), call.frame.clone(), Box::default());
         Ok(HandlerOutcome::Pending(PendingResponse { work: operation.into(), frame, waits: WaitKind::ForReply, queue }))
     }
 }

@@ -6,7 +6,7 @@
 use std::cell::{Cell, OnceCell, RefCell};
 
 use bytes::Bytes;
-use queen_auth::{Flow, Principal, Quota};
+use queen_auth::{Flow, Principal, Protocol, Quota};
 use queen_rembus::frame::Payload;
 
 /// After this time a paused link looks again, because its quota may have changed.
@@ -32,7 +32,8 @@ struct Client {
 
 impl Client {
     fn new(principal: Principal) -> Self {
-        let [produce, consume] = [Flow::Produce, Flow::Consume].map(|flow| principal.quota(flow, ""));
+        let [produce, consume] =
+            [Flow::Produce, Flow::Consume].map(|flow| Some(principal.quota(flow, "")?.with_share(Protocol::Rembus)));
         Self { generation: principal.users().generation(), principal, produce, consume }
     }
 }

@@ -182,6 +182,7 @@ impl Rembus {
         let is_long = backlog.bytes.get() > pause_bytes;
         let is_full = || all_bytes > BYTES_MAX || is_long && memory::is_short(&self.shard.node);
         if backlog.has_stalled() && is_full() || is_long && all_bytes > 2 * BYTES_MAX {
+            waiting.submission.refund();
             return self.count_drops(DropReason::Store, 1);
         }
         let (link, bytes) = (waiting.submission.link, waiting.bytes());

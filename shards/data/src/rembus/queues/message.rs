@@ -248,6 +248,7 @@ mod tests {
                 topic: "t".into(),
                 publisher: publisher.map(Into::into),
                 may_create: true,
+                quota: None,
                 link: LinkId(1),
                 received: 0,
                 id,

@@ -20,7 +20,7 @@ use std::{
     rc::Rc,
     sync::Arc,
     task::Poll,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
@@ -57,7 +57,14 @@ use super::{
 };
 use crate::{
     peers::DEFAULT_PARTITION,
-    shard::{Shard, error::ApiError, metrics::DropReason, pending::Outcome, protocol::PushAsk},
+    shard::{
+        Shard,
+        error::{ApiError, Code},
+        gate::{Admission, DurableWrite, Write, Writer},
+        metrics::DropReason,
+        pending::Outcome,
+        protocol::PushAsk,
+    },
 };
 
 /// The state of queues on the router's shard.
@@ -83,6 +90,8 @@ const SUBMISSIONS_AT_ONCE: usize = 1000;
 
 /// With this many bytes of payloads, no more are converted until they are stored. JSON may be much longer than its CBOR.
 const CONVERTED_BYTES_MAX: usize = 16 << 20;
+
+const NOT_PUSHED: &str = "a publication was not pushed to the ephemeral queue";
 
 /// How much of a transaction id is logged.
 const LOGGED_ID_BYTES_MAX: usize = 255;
@@ -209,10 +218,22 @@ impl Rembus {
         }
     }
 
+    /// The router has checked the rights of publications, and their links have paid the client quota by pausing.
+    fn admit(&self, tenant: TenantId, write: Write) -> Result<Admission, ApiError> {
+        self.shard.admit(Writer::without_quota(tenant), write, || Ok(()))
+    }
+
     /// Delivers a publication whose topic is no durable queue.
     async fn publish(self: &Rc<Self>, kind: Kind, tenant: TenantId, submission: &Submission) {
         if kind == Kind::EphemeralQueue {
-            self.push(tenant, submission).await;
+            match self.admit(tenant, Write::Ephemeral { messages: 1, by_operator: false }) {
+                Ok(admission) => self.push(admission, tenant, submission).await,
+                Err(error) if error.code == Code::RateLimited => {
+                    submission.refund();
+                    return self.lost(DropReason::Store, "a publication was refused", &submission.topic, error);
+                }
+                Err(error) => self.lost(DropReason::Store, NOT_PUSHED, &submission.topic, error),
+            }
         }
         self.hub().router.borrow_mut().publish(submission, self.shard.now_ms());
         self.apply_outputs_of(Some(submission.link));
@@ -269,6 +290,7 @@ impl Rembus {
                 bytes
             }
             Err(error) => {
+                submission.refund();
                 self.value_lost("a publication was not stored", &name.1, error);
                 self.hub().queues.unstored().done(name);
                 0
@@ -292,14 +314,14 @@ impl Rembus {
     }
 
     /// Pushes a publication to the ephemeral queue of its name. Subscribers get it even if the push fails.
-    async fn push(&self, tenant: TenantId, submission: &Submission) {
-        let (queue, what) = (&submission.topic, "a publication was not pushed to the ephemeral queue");
+    async fn push(&self, admission: Admission, tenant: TenantId, submission: &Submission) {
+        let (queue, what) = (&submission.topic, NOT_PUSHED);
         let (node, mut reservations) = (&self.shard.node, Vec::new());
         let translate =
             || message::payload(submission, &mut |bytes| memory::reserve_into(node, bytes, &mut reservations));
         match rt::sliced(message::translation_units(submission.message.len()), translate).await {
             Ok(payload) => {
-                if let Err(error) = self.try_push(tenant, queue, payload).await {
+                if let Err(error) = self.try_push(admission, tenant, queue, payload).await {
                     self.lost(DropReason::Store, what, queue, error);
                 }
             }
@@ -307,14 +329,19 @@ impl Rembus {
         }
     }
 
-    async fn try_push(&self, tenant: TenantId, queue: &str, bytes: Vec<u8>) -> Result<(), ApiError> {
+    async fn try_push(
+        &self,
+        admission: Admission,
+        tenant: TenantId,
+        queue: &str,
+        bytes: Vec<u8>,
+    ) -> Result<(), ApiError> {
         self.shard.check_cluster_users()?;
-        self.shard.check_ephemeral(tenant, false)?;
         let key = QueueKey { tenant, queue: queue.to_owned() };
         let owner = self.shard.owner_of(tenant, &key.queue, DEFAULT_PARTITION);
         let ends = vec![bytes.len()];
         let ask = PushAsk { key, partition: DEFAULT_PARTITION.to_owned(), bytes, ends, reply_to: None };
-        let mut operation = self.shard.route_push(owner, Box::new(ask))?;
+        let mut operation = admission.sent_as(self.shard.route_push(owner, Box::new(ask))?);
         match poll_fn(|cx| operation.poll(cx)).await {
             Outcome::Refused(error) => Err(error),
             _ => Ok(()),
@@ -333,16 +360,11 @@ impl Rembus {
             parts.push(PushPart { must_exist, ..PushPart::new(Arc::clone(&topic), DEFAULT_PARTITION.into(), records) });
             topics.insert(topic, submissions);
         }
-        let allowed = if self.shard.grants.is_push_maintenance() {
-            Err(ApiError::maintenance())
-        } else {
-            self.shard.check_durable_push(tenant, &parts, Instant::now())
-        };
         let mut names = parts.iter().map(|part| (tenant, Arc::clone(&part.queue))).collect::<Vec<_>>();
-        let outcome = match allowed {
-            Ok(()) => {
+        let outcome = match self.admit(tenant, Write::Durable(DurableWrite::of_pushes(&parts))) {
+            Ok(admission) => {
                 let request = Request::Push(PushRequest { tenant, parts });
-                match self.shard.store.request(request).await {
+                match self.shard.store.request_write(admission, request).await {
                     // One of the queues was deleted, so its name is a plain topic again.
                     Err(Failure::Forbidden(_)) => {
                         names.iter().for_each(|name| self.hub().queues.catalog.doubt(name));
@@ -375,6 +397,9 @@ impl Rembus {
             }
             // Without an ack, publishers that want one send the publication again.
             Err(error) => {
+                if error.code != Code::StoreUnavailable {
+                    topics.values().flatten().for_each(Submission::refund);
+                }
                 let lost = topics.values().flatten().filter(|submission| !message::is_acked(submission)).count();
                 self.count_drops(DropReason::Store, lost as u64);
                 tracing::warn!("rembus: publications were not stored, of which {lost} are lost: {error}");

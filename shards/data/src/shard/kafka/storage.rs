@@ -56,7 +56,12 @@ use queen_runtime as rt;
 
 use super::tokens::Tokens;
 use crate::shard::users::EditAsk;
-use crate::shard::{Shard, error::Code, protocol::payload_of};
+use crate::shard::{
+    Shard,
+    error::{ApiError, Code},
+    gate::{DurableWrite, Write, Writer},
+    protocol::payload_of,
+};
 
 const MAINTENANCE: Refusal =
     Refusal { cause: Cause::Maintenance, message: Cow::Borrowed("The broker is in maintenance; try again") };
@@ -82,11 +87,6 @@ impl StoreRole {
 
     async fn query<Q: Query<Class: Into<StoreAsk>>>(&self, query: Q) -> Result<Q::Output, Refusal> {
         self.shard.store.query(query).await.map_err(refusal)
-    }
-
-    fn check_room(&self, tenant: TenantId, bytes: u64) -> Result<(), Refusal> {
-        let room = self.shard.check_durable_storage(tenant, bytes);
-        room.map_err(|error| Refusal { cause: Cause::Forbidden, message: error.message.into() })
     }
 
     async fn ask_for_topic(&self, request: TopicRequest) -> Result<Option<TopicUpdate>, Refusal> {
@@ -146,7 +146,7 @@ impl Storage for StoreRole {
         options: QueueOptions,
     ) -> Result<Option<QueueId>, Refusal> {
         let tenant = credential.tenant;
-        self.check_room(tenant, 0)?;
+        self.shard.check_durable_storage(tenant, 0).map_err(not_admitted)?;
         let request = Request::CreateTopic { tenant, name: name.into(), options: options.into() };
         Ok(payload_of!(Answer::TopicCreated, self.ask(request).await?))
     }
@@ -217,12 +217,16 @@ impl Storage for StoreRole {
         _: Duration,
     ) -> Result<impl Future<Output = Result<Appended, Refusal>> + use<>, Refusal> {
         let (shard, tenant) = (&self.shard, credential.tenant);
-        if shard.grants.is_push_maintenance() {
-            return Err(MAINTENANCE);
-        }
-        self.check_room(tenant, parts.iter().map(|part| part.bytes.len() as u64).sum())?;
-        let answer = shard.store.request(Request::Produce(ProduceRequest { tenant, transaction, parts }));
-        Ok(answer.map(|answer| Ok(payload_of!(Answer::Produced, answer.map_err(refusal)?).into())))
+        // The listener has checked the rights, and has paid the rates by pausing.
+        let write = DurableWrite { pushed_bytes: Some(DurableUsage::of_batches(&parts).bytes), ..Default::default() };
+        let admitted = shard.admit(Writer::without_quota(tenant), Write::Durable(write), || Ok(()));
+        let admission = admitted.map_err(not_admitted)?;
+        let answer =
+            shard.store.request_write(admission, Request::Produce(ProduceRequest { tenant, transaction, parts }));
+        Ok(answer.map(|answer| match answer {
+            Err(failure @ Failure::Overloaded) => Err(Refusal { cause: Cause::Unreached, ..refusal(failure) }),
+            answer => Ok(payload_of!(Answer::Produced, answer.map_err(refusal)?).into()),
+        }))
     }
 
     async fn read(
@@ -414,6 +418,10 @@ async fn run_job(shard: &Shard, job: GroupJob) -> Result<GroupOutcome, Refusal> 
 async fn read_groups(shard: &Shard, tenant: TenantId, name: Option<&str>) -> Result<Vec<(String, Presence)>, Refusal> {
     let groups = shard.store.query(ListGroups { tenant, name: name.map(Into::into) }).await.map_err(refusal)?;
     Ok(groups.into_iter().map(|(name, presence)| (name.to_string(), presence.unwrap_or_default())).collect())
+}
+
+fn not_admitted(error: ApiError) -> Refusal {
+    if error.code == Code::Maintenance { MAINTENANCE } else { Refusal::new(Cause::Forbidden, error.message) }
 }
 
 /// The client is not told the details, which may name the database.

@@ -5,10 +5,12 @@ use std::{cell::Cell, future::poll_fn, rc::Rc, sync::Arc};
 use futures_channel::oneshot::Receiver;
 use futures_util::FutureExt;
 use queen_contracts::{
+    DurableUsage,
     control::Control,
     observation::{StoreObservation, TransactionCounts},
     queries::{AnyRead, Output, Query, Size},
     room::Room,
+    spool::SpoolOutcome,
     store::{Declaration, StoreAnswer, StoreAsk, StoreProtocol},
 };
 use queen_fabric::{
@@ -24,7 +26,12 @@ use queen_model::{
 };
 use queen_runtime as rt;
 
-use crate::shard::{Shard, error::ApiError, protocol::payload_of};
+use crate::shard::{
+    Shard,
+    error::ApiError,
+    gate::{Admission, Charge},
+    protocol::payload_of,
+};
 
 /// The output of a read, which several clients may have, with its room. Other reads may wait for that.
 pub(crate) type SharedList = Result<(Rc<Output>, Rc<Room>), Failure>;
@@ -82,18 +89,43 @@ impl StoreLane {
 
     /// Sends a request that is answered soon. An error means that the lane is full.
     pub(crate) fn ask(&self, ask: StoreAsk) -> Result<Asked<StoreProtocol>, ApiError> {
+        assert!(!needs_admission(&ask), "messages have to pass the gate");
+        self.send(ask)
+    }
+
+    /// The same for a client's write. The caller settles the charge by [`is_refusal`].
+    pub(crate) fn write(
+        &self,
+        admission: Admission,
+        ask: StoreAsk,
+    ) -> Result<(Asked<StoreProtocol>, Charge), ApiError> {
+        Ok((self.send(ask)?, admission.sent()))
+    }
+
+    /// Sends a client's write like a [`request`](Self::request), and settles its charge.
+    pub(crate) fn request_write(
+        &self,
+        admission: Admission,
+        request: Request,
+    ) -> impl Future<Output = Result<Answer, Failure>> + use<> {
+        let (asked, charge) = (self.port.ask_parked(self.role(), StoreAsk::Log(Box::new(request))), admission.sent());
+        asked.map(|answered| settled(answered.answer, charge))
+    }
+
+    fn send(&self, ask: StoreAsk) -> Result<Asked<StoreProtocol>, ApiError> {
         self.port.ask(self.role(), ask).map_err(|_| ApiError::overloaded("The lane to the store is full"))
     }
 
     /// Sends a request that may stay unanswered for long. If it is a client's, the caller holds a
     /// [`ParkedPermit`](crate::shard::pending::ParkedPermit).
     pub(crate) fn ask_parked(&self, request: Request) -> Asked<StoreProtocol> {
-        self.port.ask_parked(self.role(), StoreAsk::Log(Box::new(request)))
+        self.ask_for_report(StoreAsk::Log(Box::new(request)))
     }
 
     /// Sends a request without a credit, so that it gets through while the store has too much to do. The caller limits
     /// their number.
     pub(crate) fn ask_for_report(&self, ask: StoreAsk) -> Asked<StoreProtocol> {
+        assert!(!needs_admission(&ask), "messages have to pass the gate");
         self.port.ask_parked(self.role(), ask)
     }
 
@@ -188,6 +220,28 @@ impl StoreLane {
         // The answer does not matter: if this fails, the messages are available again once the lease expires.
         rt::spawn_local(async move { drop(asked.await) }).detach();
     }
+}
+
+fn needs_admission(ask: &StoreAsk) -> bool {
+    let StoreAsk::Log(request) = ask else { return matches!(ask, StoreAsk::Push(_)) };
+    match &**request {
+        Request::Transaction(transaction) => DurableUsage::of_transaction(transaction) != DurableUsage::default(),
+        request => matches!(request, Request::Push(_) | Request::Produce(_)),
+    }
+}
+
+/// Whether it is certain that nothing of a write was stored.
+pub(crate) fn is_refusal(answer: &StoreAnswer) -> bool {
+    match answer {
+        StoreAnswer::Log(answer, _) => answer.is_refusal(),
+        answer => !matches!(answer, StoreAnswer::Spooled(SpoolOutcome::Buffered(_))),
+    }
+}
+
+/// The log's answer to a write, which settles its charge.
+pub(crate) fn settled(answer: StoreAnswer, mut charge: Charge) -> Result<Answer, Failure> {
+    charge.settle(|| is_refusal(&answer));
+    logged(answer)
 }
 
 /// The log's answer, without its room.

@@ -51,9 +51,11 @@ impl<H: Host> Router<H> {
         if own_result.is_none()
             && let Err(forbidden) = self.check(caller, Verb::Call, topic)
         {
+            self.refund(caller, message);
             return self.answer_with_text(link, id, Status::REFUSED, &forbidden.0);
         }
         if !self.may_use(link) || !self.is_allowed(caller, topic) {
+            self.refund(caller, message);
             return self.answer_with_text(link, id, Status::REFUSED, "unauthorized");
         }
         let is_direct = target.is_some();

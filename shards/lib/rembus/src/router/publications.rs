@@ -69,12 +69,13 @@ impl<H: Host> Router<H> {
     pub(super) fn take_publication(&mut self, link: LinkId, publication: &Publication<'_>, message: &Bytes) {
         let publisher = self.links[&link].peer;
         if let Err(forbidden) = self.check(publisher, Verb::Publish, self.ruling_topic(publication)) {
+            self.refund(publisher, message);
             // The protocol has no refusal of a publication, only the lack of an ack.
             self.traffic.answered(Status::REFUSED);
             return self.output.push(Output::Warning(format!("a publication was dropped: {forbidden}").into()));
         }
         if !self.is_allowed(publisher, publication.topic) {
-            return;
+            return self.refund(publisher, message);
         }
         let tenant = Arc::clone(&self.peers[publisher].tenant);
         if pattern::is_pattern(publication.topic) || !self.host.is_queue(&tenant, publication.topic) {
@@ -87,6 +88,7 @@ impl<H: Host> Router<H> {
             topic: publication.topic.into(),
             publisher: self.peers[publisher].name.clone(),
             may_create: self.may(publisher, Verb::Create, publication.topic),
+            quota: self.quota(publisher),
             link,
             received: self.received,
             id,

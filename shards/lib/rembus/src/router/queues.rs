@@ -34,6 +34,8 @@ pub struct Submission {
     pub publisher: Option<Arc<str>>,
     /// Whether the publisher may create the queue, if that has just been deleted.
     pub may_create: bool,
+    /// The client quota that its link has paid for it.
+    pub quota: Option<queen_auth::Quota>,
     /// The link that it came by.
     pub link: LinkId,
     /// How many messages the router had received when it arrived.
@@ -42,6 +44,13 @@ pub struct Submission {
     pub id: FrameId,
     /// The frame.
     pub message: Bytes,
+}
+
+impl Submission {
+    /// Takes back what its link has paid, because it is neither stored nor delivered.
+    pub fn refund(&self) {
+        self.quota.iter().for_each(|quota| quota.refund(self.message.len() as u64));
+    }
 }
 
 /// A publication that was stored, or any other message of a queue.

@@ -6,8 +6,8 @@
 use std::{cell::Cell, net::IpAddr, rc::Rc, sync::Arc};
 
 use queen_auth::{
-    Access, Forbidden, Identity, Operation, Principal, Reason, Resource, ResourceType, Rights, Roles, RuleFilter,
-    TenantClaim, Users,
+    Access, Flow, Forbidden, Identity, Operation, Principal, Protocol, Quota, Reason, Resource, ResourceType, Rights,
+    Roles, RuleFilter, TenantClaim, Users,
 };
 use queen_ids::TenantId;
 
@@ -182,6 +182,16 @@ impl<H: Host> Router<H> {
     /// The principal of a peer's present link.
     pub(super) fn principal(&self, peer: PeerKey) -> Option<&Principal> {
         self.actor(peer).map(|actor| &actor.principal)
+    }
+
+    /// The client quota that a peer's link pays for what it sends.
+    pub(super) fn quota(&self, peer: PeerKey) -> Option<Quota> {
+        Some(self.principal(peer)?.quota(Flow::Produce, "")?.with_share(Protocol::Rembus))
+    }
+
+    /// Takes back what it has paid for a frame that is refused.
+    pub(super) fn refund(&self, peer: PeerKey, frame: &[u8]) {
+        self.quota(peer).iter().for_each(|quota| quota.refund(frame.len() as u64));
     }
 
     /// Whether a peer's present link may do something with the topic or the name `name`.

@@ -42,7 +42,10 @@ use crate::{
         call::{Call, HandlerOutcome},
         reply::{Reply, StopSignal},
     },
-    shard::error::{ApiError, Code},
+    shard::{
+        error::{ApiError, Code},
+        gate::{DurableWrite, Write, Writer},
+    },
 };
 
 /// Maximum number of letters in one transaction, and maximum size of their records in bytes.
@@ -87,9 +90,7 @@ impl Edge {
         let to_queue = body.to_queue.as_ref().unwrap_or(&body.queue);
         call.guard.check(Operation::Read, Resource::Topic(&body.queue))?;
         call.guard.check_queues(Operation::Write, [&*body.queue, &**to_queue])?;
-        if self.grants.is_push_maintenance() {
-            return Err(ApiError::maintenance());
-        }
+        self.check_putting_back()?;
         let placement = |queue: &str| placement_of(call.tenant, &Subject::Queue(queue));
         if placement(to_queue) != placement(&body.queue) {
             return Err(ApiError::bad_request("`toQueue` is stored in another database than `queue`"));
@@ -97,6 +98,11 @@ impl Edge {
         let only_for = body.group.as_deref().filter(|_| body.group_only).map(Arc::from);
         let action = Action::PutBack { queue: Arc::from(&**to_queue), clearance: call.guard.clearance(), only_for };
         self.settle_selected(call, &body, action)
+    }
+
+    /// Refuses during maintenance, even if there turn out to be no letters.
+    fn check_putting_back(&self) -> Result<(), ApiError> {
+        self.check_switches(&DurableWrite { pushed_bytes: Some(0), ..DurableWrite::default() })
     }
 
     /// DELETE dlq.
@@ -141,13 +147,11 @@ impl Edge {
 
     /// POST messages/:partition/:transaction/retry.
     pub(crate) fn retry_letter(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        if self.grants.is_push_maintenance() {
-            return Err(ApiError::maintenance());
-        }
         let (edge, address, clearance) = (Rc::clone(self), call.message_address()?, call.guard.clearance());
         Ok(call.respond_with(async move {
             edge.check_partition(&clearance, address.tenant, address.partition, &[Operation::Read, Operation::Write])
                 .await?;
+            edge.check_putting_back()?;
             loop {
                 let (letters, _memory) = edge.letters_of(&address).await?;
                 let Some(letter) = letters.first() else { return Ok(not_found(&address)) };
@@ -242,10 +246,12 @@ impl Edge {
             }
             Action::Delete => (Vec::new(), letters.iter().map(|row| row.letter.id).collect()),
         };
-        self.check_durable_push(tenant, &pushes, Instant::now())?;
+        // The client has sent none of these bytes, and its rights were checked before the letters were read.
+        let write = Write::Durable(DurableWrite::of_pushes(&pushes));
+        let admission = self.admit(Writer::without_quota(tenant), write, || Ok(()))?;
         let count = letters.len() as u64;
         let request = TransactionRequest { tenant, pushes, letters, ..TransactionRequest::default() };
-        match self.ask_log(Request::Transaction(Box::new(request))).await? {
+        match self.write_log(admission, Request::Transaction(Box::new(request))).await? {
             Answer::Transaction(TransactionOutcome::Committed(Committed { pushes, .. })) => {
                 self.metrics.durable_pushed(pushes.iter().map(|part| part.messages.len() as u64).sum());
                 Ok(Some(Settled { letters: count, pushes }))

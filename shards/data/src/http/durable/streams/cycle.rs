@@ -4,17 +4,24 @@
 //! only deletes state, and pushes what that held. Two runners may send one for the same window, and two windows may have equal
 //! ones. So it needs all its rows to be there, and its receipt is a digest of the first of them.
 
-use std::{collections::BTreeMap, rc::Rc, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    rc::Rc,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use queen_auth::{Flow, Operation, Resource};
-use queen_contracts::{DurableUsage, queries::reads::ReadStateStamps};
+use queen_contracts::queries::reads::ReadStateStamps;
 use queen_coop as coop;
+use queen_listener::kafka::unix_ms;
 use queen_model::{
     id::Uuid,
-    request::{AckRefusal, AckStatus, Answer, Failure, Pushed, QueueIds, Request},
+    request::{AckRefusal, AckStatus, Answer, ExtendRequest, Failure, Pushed, QueueIds, Request},
     stream::{Cycle, CycleAck, Progress, StateChange, StateOwner, StreamQuery, StreamStep},
     transaction::{Committed, Rollback, TransactionOutcome, TransactionRequest},
 };
+use queen_runtime as rt;
 use queen_wire::{
     durable::streams::{CycleBody, STATE_VALUE_BYTES_MAX, StateOp, parse_cycle},
     json::write::member,
@@ -34,10 +41,20 @@ use crate::{
     },
     shard::{
         error::{ApiError, Code},
+        gate::{Admission, DurableWrite, Write, Writer},
         protocol::payload_of,
         quotas::storage_exceeded,
     },
 };
+
+/// How long a cycle without a lease may wait for a rate.
+const UNLEASED_WAIT: Duration = Duration::from_secs(10);
+
+/// The part of its lease that a waiting cycle leaves for its commit.
+const COMMIT_MS: i64 = 500;
+
+/// How often a waiting cycle tries again. An operator may have lifted the limit.
+const RETRY_MS: u64 = 250;
 
 /// What a cycle needs beside its transaction.
 struct CyclePlan {
@@ -76,24 +93,62 @@ impl Edge {
             request.receipt = (plan.ack.is_some() || plan.items > 0).then(|| receipt(tenant, sent));
             Ok::<_, ApiError>((TransactionRequest { tenant, ..request }, plan))
         })?;
-        call.guard.check_transaction(&mut request)?;
-        plan.group.iter().try_for_each(|group| call.guard.check(Operation::Read, Resource::Group(group)))?;
-        if !request.pushes.is_empty() && self.grants.is_push_maintenance() {
-            return Err(ApiError::maintenance());
-        }
-        if plan.items > 0 || plan.state_bytes() > 0 {
-            call.guard.take_quota(Flow::Produce, sent.len(), self)?;
-        }
-        let mut usage = DurableUsage::of_messages(&request.pushes);
-        usage.bytes += plan.state_bytes().cast_unsigned();
-        self.check_durable_usage(tenant, usage, &request.pushes, call.now)?;
-        let (edge, caller) = (Rc::clone(self), Caller::of(call));
-        let items = items_of_parts(&request.pushes) + plan.changes.len();
-        Ok(call.respond_with_items(items, async move { edge.commit_cycle(&caller, request, plan).await }))
+        let mut write = DurableWrite::of_pushes(&request.pushes);
+        write.usage.bytes += plan.state_bytes().cast_unsigned();
+        let (edge, guard, group, bytes) = (Rc::clone(self), call.guard.clone(), plan.group.clone(), sent.len() as u64);
+        let admit = move |request: &mut TransactionRequest| {
+            let writer = Writer { tenant, quota: guard.quota(Flow::Produce).zip(Some(bytes)), now: Instant::now() };
+            edge.admit(writer, Write::Durable(write), || {
+                guard.check_transaction(request)?;
+                group.iter().try_for_each(|group| guard.check(Operation::Read, Resource::Group(group)))
+            })
+        };
+        let (edge, mut caller) = (Rc::clone(self), Caller::of(call));
+        let mut refusal = match admit(&mut request) {
+            Err(refusal) if refusal.code == Code::RateLimited => refusal,
+            admitted => {
+                let (admission, items) = (admitted?, items_of_parts(&request.pushes) + plan.changes.len());
+                let commit = async move { edge.commit_cycle(admission, &caller, request, plan).await };
+                return Ok(call.respond_with_items(items, commit));
+            }
+        };
+        // A runner soon gives a refused cycle up, and its partition then stands still until the lease ends.
+        let (Ok(permit), guard) = (self.park_permit(tenant), call.guard.clone()) else { return Err(refusal) };
+        Ok(call.respond_until_stopped(|stop| async move {
+            let (_permit, patience, since) = (permit, edge.patience(&caller, &plan).await?, Instant::now());
+            loop {
+                // `Retry-After` is rounded up.
+                let least = Duration::from_secs(refusal.retry_after_s().map_or(0, |seconds| seconds - 1).into());
+                if refusal.code != Code::RateLimited || since.elapsed() + least >= patience || !edge.requests.has_room()
+                {
+                    return Err(refusal);
+                }
+                let owed_ms = guard.quota(Flow::Produce).map(|quota| quota.charge(0, edge.now_ms()));
+                let pause_ms = owed_ms.filter(|ms| (1..RETRY_MS).contains(ms)).unwrap_or(RETRY_MS);
+                if rt::timeout(Duration::from_millis(pause_ms), stop.wait()).await.is_some() {
+                    return Err(refusal);
+                }
+                caller.clearance = guard.clearance();
+                // The gate would check the rights for all its queues each time.
+                match edge.check_quota(guard.quota(Flow::Produce).as_ref()).and_then(|()| admit(&mut request)) {
+                    Ok(admission) => return edge.commit_cycle(admission, &caller, request, plan).await,
+                    Err(again) => refusal = again,
+                }
+            }
+        }))
+    }
+
+    /// How long a cycle may wait for a rate.
+    async fn patience(&self, caller: &Caller, plan: &CyclePlan) -> Result<Duration, ApiError> {
+        let Some(PlannedAck { lease, .. }) = plan.ack else { return Ok(UNLEASED_WAIT) };
+        let request = ExtendRequest { tenant: caller.tenant, lease, seconds: 0, clearance: caller.clearance.clone() };
+        let until_us = payload_of!(Answer::Extended, self.ask_log(Request::Extend(request)).await?).until_us;
+        Ok(Duration::from_millis((until_us.unwrap_or(0) / 1000 - unix_ms() - COMMIT_MS).max(0).unsigned_abs()))
     }
 
     async fn commit_cycle(
         &self,
+        admission: Admission,
         caller: &Caller,
         mut request: TransactionRequest,
         plan: CyclePlan,
@@ -121,7 +176,8 @@ impl Edge {
         });
         let cycle = Cycle { owner, changes: Arc::clone(&plan.changes), growth_bytes, ack };
         request.stream = Some(Box::new(StreamStep::Cycle(cycle)));
-        let outcome = payload_of!(Answer::Transaction, self.ask_log(Request::Transaction(Box::new(request))).await?);
+        let outcome =
+            payload_of!(Answer::Transaction, self.write_log(admission, Request::Transaction(Box::new(request))).await?);
         self.metrics.transaction(matches!(outcome, TransactionOutcome::Committed(_)));
         match outcome {
             TransactionOutcome::RolledBack(rollback) => rolled_back(&rollback),

@@ -8,7 +8,7 @@ mod read;
 
 use std::{rc::Rc, sync::Arc};
 
-use queen_contracts::{DurableUsage, Feature};
+use queen_contracts::Feature;
 use queen_ids::TenantId;
 use queen_listener::net::requests::Reservation;
 use queen_model::{
@@ -35,6 +35,7 @@ use crate::{
     },
     shard::{
         error::{ApiError, Code},
+        gate::Admission,
         protocol::payload_of,
         quotas::storage_exceeded,
     },
@@ -106,14 +107,24 @@ impl Edge {
         let reply = match self.plan_timers(call) {
             Ok((request, plan)) if request.timers.ops.is_empty() => plan.results(&[]),
             Ok((mut request, plan)) => {
-                call.guard.check_transaction(&mut request)?;
-                self.charge_schedules(&mut request, call)?;
+                let admission = match self.admit_transaction(call, &mut request, call.request.body.len()) {
+                    Err(error) if error.code == Code::TimersDisabled => {
+                        out.reply(&call.frame, &error_reply(error.code, "switched_off", &error.message));
+                        return Ok(HandlerOutcome::Done);
+                    }
+                    admitted => admitted?,
+                };
                 if !self.must_confirm(&plan.ops) {
-                    return self.serve_from_store(call, Request::Transaction(Box::new(request)), Plan::Timers(plan));
+                    return self.serve_write(
+                        call,
+                        admission,
+                        Request::Transaction(Box::new(request)),
+                        Plan::Timers(plan),
+                    );
                 }
                 let edge = Rc::clone(self);
                 return Ok(call.respond_with_items(request.timers.ops.len(), async move {
-                    let outcome = edge.confirm_and_commit(request, &plan.ops).await;
+                    let outcome = edge.confirm_and_commit(admission, request, &plan.ops).await;
                     Ok(outcome.map_or_else(|refusal| refusal.reply(), |outcome| plan.reply(&outcome)))
                 }));
             }
@@ -135,7 +146,6 @@ impl Edge {
         let planned = queen_coop::pausable(|| PlannedTimers::new(parsed, producer, depth_max));
         let (ops, planned) = planned.map_err(|fault| TimerRefusal::from(&fault))?;
         request.timers.ops = ops;
-        self.check_timers_switch(&planned)?;
         Ok((request, TimersPlan { ops: planned, is_single, _memory: memory }))
     }
 
@@ -159,29 +169,6 @@ impl Edge {
         }
     }
 
-    /// Refuses schedules while an operator has switched them off. A cancel is never refused.
-    pub(super) fn check_timers_switch(&self, timers: &PlannedTimers) -> Result<(), TimerRefusal> {
-        if !timers.has_schedules() || self.grants.may_schedule_timers() {
-            return Ok(());
-        }
-        let detail = "an operator has switched the scheduling of timers off (POST /api/v1/system/kv-timers)";
-        Err(TimerRefusal { code: Code::TimersDisabled, reason: "switched_off", detail: detail.to_owned() })
-    }
-
-    /// Charges the messages that a request pushes and schedules to its tenant, and gives it the limit for pending timers.
-    ///
-    /// A timer is charged when it is scheduled: when it fires, no client is there to get a 429.
-    pub(super) fn charge_schedules(&self, request: &mut TransactionRequest, call: &Call<'_>) -> Result<(), ApiError> {
-        let usage = DurableUsage::of_transaction(request);
-        if usage.messages == 0 {
-            return Ok(());
-        }
-        let bytes = self.grants.durable_limits_of(call.tenant).and_then(|limits| limits.max_stored_bytes);
-        request.timers.limit =
-            Some(PendingTimers { count: self.node.config.timers_max, bytes: bytes.unwrap_or(u64::MAX) });
-        self.check_durable_usage(call.tenant, usage, &request.pushes, call.now)
-    }
-
     /// Whether the store has to be asked before these timers may be scheduled.
     pub(super) fn must_confirm(&self, timers: &PlannedTimers) -> bool {
         timers.has_schedules() && (!self.has_feature(Feature::Timers) || !timers.encrypted_for().is_empty())
@@ -190,6 +177,7 @@ impl Edge {
     /// Commits a request with timers, once the store has confirmed that they may be scheduled.
     pub(super) async fn confirm_and_commit(
         &self,
+        admission: Admission,
         request: TransactionRequest,
         timers: &PlannedTimers,
     ) -> Result<TransactionOutcome, TimerRefusal> {
@@ -204,7 +192,8 @@ impl Edge {
                 return Err(TimerRefusal::from(&TimerFault::new(TimerReason::Field, detail)));
             }
         }
-        let answer = self.ask_log(Request::Transaction(Box::new(request))).await.map_err(TimerRefusal::failed)?;
+        let answer =
+            self.write_log(admission, Request::Transaction(Box::new(request))).await.map_err(TimerRefusal::failed)?;
         Ok(payload_of!(Answer::Transaction, answer))
     }
 
