@@ -71,6 +71,7 @@ fn drain(engine: &mut Engine, batch: u32, sink: &mut Response) -> u64 {
         partition: None,
         group: None,
         batch,
+        bytes_max: None,
         auto_ack: true,
         wait_ms: 0,
     };
@@ -130,6 +131,7 @@ fn parked_pops(criterion: &mut Criterion) {
             partition: None,
             group: None,
             batch: 1,
+            bytes_max: None,
             auto_ack: true,
             wait_ms: 30_000,
         };
@@ -157,6 +159,7 @@ fn requests(criterion: &mut Criterion) {
             partition: None,
             group: None,
             batch: 1,
+            bytes_max: None,
             auto_ack: true,
             wait_ms: 30_000,
         };

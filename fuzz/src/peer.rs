@@ -175,7 +175,7 @@ fn send_to_dialer(data: &[u8]) {
 
     let pop = |wait_ms| {
         let (queue, partition, group) = ("q".to_owned(), None, None);
-        let ask = Ask::Pop(Pop { queue, partition, group, batch: 1, auto_ack: false, wait_ms });
+        let ask = Ask::Pop(Pop { queue, partition, group, batch: 1, bytes_max: None, auto_ack: false, wait_ms });
         Request { tenant: TenantId::DEFAULT, access: 0, ask }
     };
     let mut tokens = BTreeSet::new();

@@ -602,7 +602,7 @@ fn peer_link_bytes_authenticate_nobody_and_every_request_ends_once() {
     let answer = |id, answer| Frame::Answer { id, answer };
     let pop = |wait_ms| {
         let (queue, partition, group) = (text("q"), Some(text("p")), None);
-        Ask::Pop(Pop { queue, partition, group, batch: 9, auto_ack: false, wait_ms })
+        Ask::Pop(Pop { queue, partition, group, batch: 9, bytes_max: None, auto_ack: false, wait_ms })
     };
     let (bytes, ends) = (b"{}[1]".to_vec(), vec![2, 5]);
     let push = Ask::Push(Push { queue: text("q"), partition: text("p"), bytes, ends, reply_to: None });

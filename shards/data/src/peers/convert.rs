@@ -76,6 +76,7 @@ pub(super) fn local_ask(tenant: TenantId, ask: peer::Ask) -> Option<Ask> {
             partition: pop.partition,
             group: pop.group,
             batch: pop.batch,
+            bytes_max: pop.bytes_max,
             auto_ack: pop.auto_ack,
             wait_ms: pop.wait_ms,
             unless_empty: false,
@@ -133,6 +134,7 @@ pub(super) fn peer_pop(pop: PopAsk) -> peer::Ask {
         partition: pop.partition,
         group: pop.group,
         batch: pop.batch,
+        bytes_max: pop.bytes_max,
         auto_ack: pop.auto_ack,
         wait_ms: pop.wait_ms,
     })

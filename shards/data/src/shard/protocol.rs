@@ -4,7 +4,7 @@
 //! its memory in any case. Everything else crosses as types. Larger ones are boxed, so that an envelope stays within
 //! the lane's 64 bytes.
 
-use std::sync::Arc;
+use std::{num::NonZeroU32, sync::Arc};
 
 use bytes::Bytes;
 use queen_ephemeral::{AckOutcome, AckStatus, Claim, Part, PartitionSnapshot, Pop, QueueOptions, WokenPops};
@@ -355,6 +355,8 @@ pub struct PopAsk {
     pub group: Option<String>,
     /// The maximum number of messages to return.
     pub batch: u32,
+    /// The most bytes of their payloads, if the client has a quota. One message may have more.
+    pub bytes_max: Option<NonZeroU32>,
     /// Whether delivery acknowledges the messages.
     pub auto_ack: bool,
     /// How long to wait for the first message. 0 does not wait.
@@ -372,6 +374,7 @@ impl PopAsk {
             partition: self.partition.as_deref(),
             group: self.group.as_deref(),
             batch: self.batch,
+            bytes_max: self.bytes_max,
             auto_ack: self.auto_ack,
             wait_ms: self.wait_ms,
         }

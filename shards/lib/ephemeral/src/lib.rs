@@ -30,7 +30,7 @@
 //! let tenant = TenantId::DEFAULT;
 //! engine.push(0, tenant, "jobs", "Default", [&b"42"[..]].into_iter(), &mut Print)?;
 //! let pop = Pop {
-//!     tenant, queue: "jobs", partition: None, group: None, batch: 1, auto_ack: true, wait_ms: 0,
+//!     tenant, queue: "jobs", partition: None, group: None, batch: 1, bytes_max: None, auto_ack: true, wait_ms: 0,
 //! };
 //! assert_eq!(engine.pop(0, &pop, WaiterId(7), &mut Print)?, Popped::Delivered);
 //! # Ok::<(), Box<dyn std::error::Error>>(())

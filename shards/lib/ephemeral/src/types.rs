@@ -1,5 +1,7 @@
 //! The types of the engine's interface: what callers pass in and get back.
 
+use std::num::NonZeroU32;
+
 use queen_ids::TenantId;
 use queen_sla::Target;
 
@@ -180,6 +182,8 @@ pub struct Pop<'a> {
     pub group: Option<&'a str>,
     /// The maximum number of messages to take, at least 1.
     pub batch: u32,
+    /// The most bytes of their payloads, if the client has a quota. One message may have more.
+    pub bytes_max: Option<NonZeroU32>,
     /// Consumes the messages at delivery instead of leasing them.
     pub auto_ack: bool,
     /// How long to wait when no message is available. 0 does not wait.

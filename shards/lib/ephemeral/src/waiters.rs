@@ -1,6 +1,8 @@
 //! Parked pops, in a slab. They are served first come, first served, from two kinds of lists: one per group for pops of
 //! any partition, and one per cursor for pops of that partition alone.
 
+use std::num::NonZeroU32;
+
 use crate::Millis;
 use crate::partition::List;
 use crate::slab::{NONE, Slab};
@@ -17,6 +19,7 @@ pub(crate) struct Waiter {
     /// The partition to take from; [`NONE`] is any.
     pub(crate) partition: u32,
     pub(crate) batch: u32,
+    pub(crate) bytes_max: Option<NonZeroU32>,
     pub(crate) generation: u32,
     pub(crate) timer: u32,
     pub(crate) group: u16,
@@ -44,6 +47,7 @@ pub(crate) struct NewWaiter {
     pub(crate) group: u16,
     pub(crate) partition: u32,
     pub(crate) batch: u32,
+    pub(crate) bytes_max: Option<NonZeroU32>,
     pub(crate) auto_ack: bool,
 }
 
@@ -94,6 +98,7 @@ impl Waiters {
             queue: new.queue,
             partition: new.partition,
             batch: new.batch,
+            bytes_max: new.bytes_max,
             generation,
             timer: NONE,
             group: new.group,

@@ -38,7 +38,16 @@ fn engine() -> Engine {
 }
 
 fn pop<'a>(queue: &'a str, batch: u32) -> Pop<'a> {
-    Pop { tenant: TenantId::DEFAULT, queue, partition: None, group: None, batch, auto_ack: true, wait_ms: 0 }
+    Pop {
+        tenant: TenantId::DEFAULT,
+        queue,
+        partition: None,
+        group: None,
+        batch,
+        bytes_max: None,
+        auto_ack: true,
+        wait_ms: 0,
+    }
 }
 
 /// One test, because the allocator counts for the whole process.

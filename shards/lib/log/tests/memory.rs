@@ -105,6 +105,7 @@ impl Node {
                 batch: 10_000,
                 partitions: 100,
                 wait_ms: 0,
+                bytes_max: None,
                 auto_ack: true,
                 lease_s: None,
                 start: Some(Start::All),

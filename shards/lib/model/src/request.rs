@@ -1,6 +1,6 @@
 //! The durable requests and their answers. Requests are parsed already and own their data.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, num::NonZeroU32, sync::Arc};
 
 use queen_ids::TenantId;
 
@@ -199,6 +199,8 @@ pub struct PopRequest {
     pub group: Arc<str>,
     /// Maximum number of messages, at least 1.
     pub batch: u32,
+    /// The most bytes of their payloads, if the client has a quota. One message may have more.
+    pub bytes_max: Option<NonZeroU32>,
     /// Maximum number of partitions, at least 1.
     pub partitions: u32,
     /// How long to wait for the first message, in milliseconds. 0 does not wait.
@@ -220,6 +222,14 @@ pub struct PopRequest {
     pub facades: FacadeRule,
     /// A missing queue needs Create. A pop by namespace or task skips the queues without Read.
     pub clearance: Clearance,
+}
+
+impl PopRequest {
+    /// The most bytes of its payloads, where any answer may have `bytes_max`.
+    #[must_use]
+    pub fn bytes_within(&self, bytes_max: usize) -> usize {
+        self.bytes_max.map_or(bytes_max, |own| bytes_max.min(own.get() as usize))
+    }
 }
 
 /// What a pop makes of a group that Kafka's clients use through a facade.

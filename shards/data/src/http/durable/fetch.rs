@@ -2,7 +2,7 @@
 
 use std::{rc::Rc, sync::Arc};
 
-use queen_auth::{Flow, Operation};
+use queen_auth::{Flow, Operation, Quota};
 use queen_contracts::queries::reads::FindSegmentAt;
 use queen_ids::TenantId;
 use queen_model::{
@@ -41,6 +41,8 @@ pub(super) struct FetchPlan {
     max_bytes: u64,
     /// The response takes no more messages once it has this size.
     rendered_bytes_max: usize,
+    /// The most that the client's quota allows, unless that is one message.
+    quota_bytes: u64,
     missing_is_empty: bool,
     is_peek: bool,
     queue_ids: QueueIds,
@@ -72,11 +74,14 @@ impl Edge {
             max_bytes: entry.max_bytes,
         });
         let rendered_bytes_max = self.node.config.rendered_bytes_max();
+        let quota = call.guard.quota(Flow::Consume);
+        let quota_bytes = quota.as_ref().map_or(u64::MAX, Quota::response_bytes_max);
         let plan = FetchPlan {
             tenant: call.tenant,
             positions: positions.collect(),
             plain_payloads: call.plain_payloads()?,
-            max_bytes: fetch.max_bytes.min(rendered_bytes_max as u64),
+            max_bytes: fetch.max_bytes.min(rendered_bytes_max as u64).min(quota_bytes),
+            quota_bytes,
             rendered_bytes_max,
             missing_is_empty: fetch.missing_is_empty,
             is_peek: fetch.peek,
@@ -85,7 +90,7 @@ impl Edge {
         };
         // A search by time returns offsets, and no messages.
         let is_search = plan.positions[0].time_target().is_some();
-        self.check_quota(call.guard.quota(Flow::Consume).filter(|_| !is_search && plan.max_bytes > 0).as_ref())?;
+        self.check_quota(quota.filter(|_| !is_search && plan.max_bytes > 0).as_ref())?;
         let operation = if is_search { Operation::Describe } else { Operation::Read };
         call.guard.check_queues(operation, plan.positions.iter().map(|position| &*position.queue))?;
         if is_search {
@@ -95,7 +100,7 @@ impl Edge {
         if fetch.max_wait_ms == 0 || fetch.min_bytes == 0 || self.node.is_stopping() {
             return Ok(call.pending(self.fetch_now(plan)?));
         }
-        let request = Request::Fetch(plan.request(fetch.max_wait_ms, fetch.min_bytes));
+        let request = Request::Fetch(plan.request(fetch.max_wait_ms, fetch.min_bytes.min(quota_bytes / 2)));
         Ok(call.waiting(self.ask_store_parked(call, request, Plan::Fetch(plan))?, Route::WaitingFetch))
     }
 
@@ -159,18 +164,29 @@ impl FetchPlan {
     /// `200 {"entries":[{"queue","partition","records","highWatermark","logStartOffset","error"?}, …]}`, in the order
     /// of the request.
     pub(super) fn write(&self, entries: &[Fetched], frame: &Frame, out: &mut ResponseBuffer) {
+        let mut first_at = None;
+        let mut fits = |at: usize, bytes: usize| {
+            let before = at - *first_at.get_or_insert(at);
+            at < self.rendered_bytes_max && (before == 0 || (before + bytes) as u64 <= self.quota_bytes)
+        };
         out.object(frame, 200, |body| {
             append_array(body, "entries", self.positions.iter().zip(entries), |body, (position, fetched)| {
-                self.append_entry(body, position, fetched)
+                self.append_entry(body, position, fetched, &mut fits)
             });
         });
     }
 
-    fn append_entry(&self, body: &mut Vec<u8>, position: &Position, fetched: &Fetched) {
+    fn append_entry(
+        &self,
+        body: &mut Vec<u8>,
+        position: &Position,
+        fetched: &Fetched,
+        fits: impl FnMut(usize, usize) -> bool,
+    ) {
         let payloads = Payloads::new(self.plain_payloads.unwrap_or(fetched.plain_payloads));
         let mut left_out = None;
         position.append(body, fetched, |body| {
-            left_out = append_records(body, fetched.number, &fetched.slices, payloads, self.rendered_bytes_max);
+            left_out = append_records(body, fetched.number, &fetched.slices, payloads, fits);
         });
         if self.shows_positions {
             member(body, "nextOffset").number(left_out.unwrap_or(fetched.next));

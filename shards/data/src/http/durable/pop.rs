@@ -2,7 +2,7 @@
 
 use std::{rc::Rc, sync::Arc};
 
-use queen_auth::{Flow, Operation, Resource};
+use queen_auth::{Flow, Operation, Quota, Resource};
 use queen_model::{
     id::Uuid,
     request::{Conflation, FacadeRule, PopRequest, Popped, Request, Scope, Start},
@@ -35,6 +35,9 @@ use crate::{
 /// `waitMs` in the response to an autopilot pop. It is the reference broker's value; clients only log it.
 const AUTOPILOT_WAIT_MS: u64 = 100;
 
+/// About what a response has for a message beside its payload and its group.
+const METADATA_BYTES: usize = 512;
+
 /// What the response to a pop needs from the request.
 pub(super) struct PopPlan {
     /// The queue in the path. `None` for a pop by namespace or task.
@@ -53,8 +56,9 @@ impl Edge {
         call: &Call<'_>,
         out: &mut ResponseBuffer,
     ) -> Result<HandlerOutcome, ApiError> {
-        self.check_quota(call.guard.quota(Flow::Consume).as_ref())?;
-        match parse_pop(call) {
+        let quota = call.guard.quota(Flow::Consume);
+        self.check_quota(quota.as_ref())?;
+        match parse_pop(call, quota) {
             Ok((pop, _)) if pop.auto_ack && (call.has_client_ended)() => {
                 out.no_content(&call.frame);
                 Ok(HandlerOutcome::Done)
@@ -99,7 +103,7 @@ impl Edge {
 }
 
 /// Parses a pop. The error is the message for the client.
-fn parse_pop(call: &Call<'_>) -> Result<(PopRequest, PopPlan), String> {
+fn parse_pop(call: &Call<'_>, quota: Option<Quota>) -> Result<(PopRequest, PopPlan), String> {
     let queue = call.path_segment(0, "queue", name::check_queue).map_err(|fault| fault.to_string())?;
     let partition = call.path_segment(1, "partition", name::check_partition).map_err(|fault| fault.to_string())?;
     let query = PopQuery::parse(call.request.query, partition.is_some()).map_err(|fault| fault.to_string())?;
@@ -125,11 +129,14 @@ fn parse_pop(call: &Call<'_>) -> Result<(PopRequest, PopPlan), String> {
         autopilot: query.autopilot.then_some((query.partitions, query.batch)),
         plain_payloads: call.plain_payloads().map_err(|error| error.message)?,
     };
+    let (batch, bytes_max) =
+        quota.map_or((query.batch, None), |it| it.pop_limits(query.batch, METADATA_BYTES + group.len()));
     let pop = PopRequest {
         tenant: call.tenant,
         scope,
         group,
-        batch: query.batch,
+        batch,
+        bytes_max,
         partitions: query.partitions,
         wait_ms: if query.wait { query.timeout_ms } else { 0 },
         auto_ack: query.auto_ack,

@@ -199,19 +199,19 @@ pub(super) fn append_run(out: &mut Vec<u8>, run: &Run, lease: &[u8], group: &[u8
 }
 
 /// Appends the records of a fetched entry to an array.
-/// Those that would begin beyond `bytes_max` of `out` are left out. Returns the offset of the first of them.
+/// `fits` gets the place of each in `out` and about its size. Returns the offset of the first that is left out.
 pub(super) fn append_records(
     out: &mut Vec<u8>,
     number: u64,
     slices: &[Slice],
     mut payloads: Payloads,
-    bytes_max: usize,
+    mut fits: impl FnMut(usize, usize) -> bool,
 ) -> Option<u64> {
     let length: u64 = slices.iter().map(|slice| slice.to - slice.from).sum();
     coop::reserve(out, encoded_bytes(slices) + length as usize * RECORD_BYTES + FRAME_BYTES);
     let mut left_out = None;
     for_each_message(slices, |offset, stamp_us, timestamp, record| {
-        if out.len() >= bytes_max {
+        if left_out.is_some() || !fits(out.len(), RECORD_BYTES + record.payload.len()) {
             left_out.get_or_insert(offset);
             return;
         }
@@ -288,7 +288,7 @@ pub(super) mod tests {
         let tombstone = Record { content: Content::Null, key: Some(b"k"), ..Record::default() };
         let control = Record { control: true, payload: b"x", ..Record::default() };
         let mut out = b"[".to_vec();
-        append_records(&mut out, 3, &[slice(0, 0, &[bytes, control, tombstone])], Payloads::new(false), usize::MAX);
+        append_records(&mut out, 3, &[slice(0, 0, &[bytes, control, tombstone])], Payloads::new(false), |_, _| true);
         let ids = [message_id(3, 0, 0), message_id(3, 2, 0)];
         assert_eq!(
             String::from_utf8(out).expect("text"),

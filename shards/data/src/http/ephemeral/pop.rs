@@ -26,6 +26,9 @@ use crate::{
     },
 };
 
+/// About what a response has for a message beside its payload.
+const METADATA_BYTES: usize = 160;
+
 impl Edge {
     pub(crate) fn pop(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> Result<HandlerOutcome, ApiError> {
         let query = PopQuery::parse(call.request.query)?;
@@ -49,13 +52,16 @@ impl Edge {
     pub(super) fn pop_request<'q>(&self, call: &Call<'_>, query: &'q PopQuery<'_>) -> Result<Pop<'q>, ApiError> {
         check_not_inbox(&query.queue)?;
         call.check_consumer(&query.queue, query.group.as_deref())?;
-        self.check_quota(call.guard.quota(Flow::Consume).as_ref())?;
+        let quota = call.guard.quota(Flow::Consume);
+        self.check_quota(quota.as_ref())?;
+        let (batch, bytes_max) = quota.map_or((query.batch, None), |it| it.pop_limits(query.batch, METADATA_BYTES));
         Ok(Pop {
             tenant: call.tenant,
             queue: &query.queue,
             partition: query.partition.as_deref(),
             group: query.group.as_deref(),
-            batch: query.batch,
+            batch,
+            bytes_max,
             auto_ack: query.auto_ack,
             wait_ms: if query.wait && !self.node.is_stopping() { query.timeout_ms } else { 0 },
         })
@@ -147,6 +153,7 @@ pub(super) fn pop_ask(pop: &Pop<'_>) -> PopAsk {
         partition: pop.partition.map(str::to_owned),
         group: pop.group.map(str::to_owned),
         batch: pop.batch,
+        bytes_max: pop.bytes_max,
         auto_ack: pop.auto_ack,
         wait_ms: pop.wait_ms,
         unless_empty: false,

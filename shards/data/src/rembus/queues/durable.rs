@@ -91,6 +91,7 @@ impl DurableSubscription {
             batch: BATCH,
             partitions: 1,
             wait_ms: WAIT_MS,
+            bytes_max: None,
             auto_ack: false,
             lease_s: Some(LEASE_S as i64),
             start: Some(self.start),

@@ -1,6 +1,6 @@
 //! Client quotas: byte rates for users and client ids, as Kafka has them.
 
-use std::sync::Arc;
+use std::{num::NonZeroU32, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -141,6 +141,16 @@ impl Quota {
     #[must_use]
     pub fn response_bytes_max(&self) -> u64 {
         self.bytes_per_s.saturating_mul(RESPONSE_S)
+    }
+
+    /// Divides that for a pop of up to `batch` messages, each of which adds `metadata_bytes` to its payload. Returns the most
+    /// messages, whose metadata takes at most half, and the most bytes of payloads.
+    #[must_use]
+    pub fn pop_limits(&self, batch: u32, metadata_bytes: usize) -> (u32, Option<NonZeroU32>) {
+        let (bytes, metadata_bytes) = (self.response_bytes_max(), metadata_bytes as u64);
+        let batch = (bytes / 2 / metadata_bytes).min(batch.into()).max(1);
+        let payload_bytes = bytes.saturating_sub(batch * metadata_bytes).clamp(1, u32::MAX.into());
+        (batch as u32, NonZeroU32::new(payload_bytes as u32))
     }
 
     fn cost_ns(&self, bytes: u64) -> u64 {

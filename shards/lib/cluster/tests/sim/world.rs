@@ -610,7 +610,7 @@ impl World {
                 let waiter = broker.add_waiter(requester);
                 let partition = Some(&*key.partition);
                 let (tenant, queue) = (key.tenant, &*key.queue);
-                let pop = Pop { tenant, queue, partition, group: None, batch: 3, auto_ack, wait_ms };
+                let pop = Pop { tenant, queue, partition, group: None, batch: 3, bytes_max: None, auto_ack, wait_ms };
                 match broker.engine.pop(now_ms, &pop, waiter, &mut broker.out).expect("there is no limit") {
                     Popped::Delivered => self.flush(node),
                     Popped::Parked(park) => {

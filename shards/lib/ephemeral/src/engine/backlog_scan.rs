@@ -238,7 +238,7 @@ mod tests {
 
     fn lease(engine: &mut Engine, now_ms: Millis, queue: &str, group: &str) {
         let (tenant, group) = (TenantId::DEFAULT, Some(group));
-        let pop = Pop { tenant, queue, partition: None, group, batch: 1, auto_ack: false, wait_ms: 0 };
+        let pop = Pop { tenant, queue, partition: None, group, batch: 1, bytes_max: None, auto_ack: false, wait_ms: 0 };
         engine.pop(now_ms, &pop, WaiterId(1), &mut Discard).unwrap();
     }
 

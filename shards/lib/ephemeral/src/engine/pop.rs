@@ -1,5 +1,7 @@
 //! Pop: takes the messages that are available to a group, or parks.
 
+use std::num::NonZeroU32;
+
 use super::{Engine, LEASE_BYTES, SPARE_CLAIMS, StateTimer};
 use crate::Millis;
 use crate::delivery::{Claim, ClaimData, Delivery, DeliveryEntry, Run, Sink};
@@ -47,8 +49,9 @@ impl Engine {
                 Some(None) => None,
             };
             let batch = request.batch.max(1);
-            let claim =
-                scope.filter(|_| !is_behind).and_then(|scope| self.take(queue, group, scope, batch, request.auto_ack));
+            let claim = scope
+                .filter(|_| !is_behind)
+                .and_then(|scope| self.take(queue, group, scope, batch, request.bytes_max, request.auto_ack));
             match claim {
                 Some(claim) => {
                     self.deliver(queue, waiter, Some(claim), sink);
@@ -108,7 +111,15 @@ impl Engine {
 
     /// Takes up to `batch` messages, oldest first, into `entries`, and returns the claim on them. `None` if there are
     /// none.
-    pub(super) fn take(&mut self, queue: u32, group: u16, scope: Scope, batch: u32, auto_ack: bool) -> Option<Claim> {
+    pub(super) fn take(
+        &mut self,
+        queue: u32,
+        group: u16,
+        scope: Scope,
+        batch: u32,
+        bytes_max: Option<NonZeroU32>,
+        auto_ack: bool,
+    ) -> Option<Claim> {
         self.entries.clear();
         let contents = self.queues[queue].contents.as_mut()?;
         let scope = match (scope, contents.only()) {
@@ -116,7 +127,7 @@ impl Engine {
             (scope, _) => scope,
         };
         // Most queues hold fewer bytes than an answer may have. Then there is no need to add up the messages.
-        let answer_max_bytes = self.config.answer_max_bytes;
+        let answer_max_bytes = self.config.answer_max_bytes.min(bytes_max.map_or(u64::MAX, |bytes| bytes.get().into()));
         let mut room_bytes = (contents.bytes > answer_max_bytes).then_some(answer_max_bytes);
         let mut claim = self.spare_claims.pop().unwrap_or_default();
         claim.queue = queue;

@@ -26,7 +26,7 @@ impl Engine {
             Some(name) => self.find_partition(queue, name).unwrap_or_else(|| self.create_partition(queue, name)),
         };
         let deadline_ms = self.now_ms.saturating_add(request.wait_ms);
-        let (batch, auto_ack) = (request.batch.max(1), request.auto_ack);
+        let (batch, bytes_max, auto_ack) = (request.batch.max(1), request.bytes_max, request.auto_ack);
         let record = &mut self.queues[queue];
         record.parked += 1;
         record.group_mut(group).parked += 1;
@@ -37,7 +37,7 @@ impl Engine {
             partition.waiting += 1;
             &mut partition.cursor_or_new(group).waiters
         };
-        let waiter = NewWaiter { id, deadline_ms, queue, group, partition, batch, auto_ack };
+        let waiter = NewWaiter { id, deadline_ms, queue, group, partition, batch, bytes_max, auto_ack };
         let park = self.waiters.push(list, waiter);
         self.waiters.get_mut(park.index).timer = self.wait_timers.insert(deadline_ms, WaitTimer::Pop(park.index));
         self.memory += PARKED_BYTES;
@@ -283,14 +283,14 @@ impl Engine {
         let waiter = self.waiters.get(index);
         let (queue, group, id) = (waiter.queue, waiter.group, waiter.id);
         let scope = if waiter.partition == NONE { Scope::Any } else { Scope::One(waiter.partition) };
-        let (batch, auto_ack) = (waiter.batch, waiter.auto_ack);
+        let (batch, bytes_max, auto_ack) = (waiter.batch, waiter.bytes_max, waiter.auto_ack);
         if waiter.is_look {
             let Some(pushed_us) = self.first_push_us(queue, group) else { return false };
             self.unpark(index);
             sink.wake(id, pushed_us, self.woken_pops(queue));
             return true;
         }
-        let Some(claim) = self.take(queue, group, scope, batch, auto_ack) else { return false };
+        let Some(claim) = self.take(queue, group, scope, batch, bytes_max, auto_ack) else { return false };
         self.unpark(index);
         self.deliver(queue, id, Some(claim), sink);
         self.update_idle(queue);

@@ -377,5 +377,14 @@ impl Node {
 }
 
 fn pop(group: usize, batch: u32) -> Pop<'static> {
-    Pop { tenant: TENANT, queue: "q", partition: None, group: Some(GROUPS[group]), batch, auto_ack: true, wait_ms: 0 }
+    Pop {
+        tenant: TENANT,
+        queue: "q",
+        partition: None,
+        group: Some(GROUPS[group]),
+        batch,
+        bytes_max: None,
+        auto_ack: true,
+        wait_ms: 0,
+    }
 }

@@ -364,6 +364,7 @@ impl World {
                     partition: partition.map(|partition| NAMES[partition]),
                     group: GROUPS[group],
                     batch,
+                    bytes_max: None,
                     auto_ack,
                     wait_ms,
                 };

@@ -159,7 +159,8 @@ impl<T: Copy> Log<T> {
         let options = ClaimOptions::of(&pop.request);
         let append = self.commits.open_append(partition).expect("the next batch appends to it");
         debug_assert!(!any_for_one_group(append.bytes.records(), &append.ends), "a redrive is a transaction");
-        let messages = append.fitting(messages_max.min(pop.request.batch.into()), self.config.answer_bytes_max);
+        let bytes_max = pop.request.bytes_within(self.config.answer_bytes_max);
+        let messages = append.fitting(messages_max.min(pop.request.batch.into()), bytes_max);
         let payload_bytes = append.ends[..messages as usize].last().map_or(0, |&end| end as usize);
         let base = append.base;
         if !self.take_answer_room(key, payload_bytes + messages as usize * metadata_bytes) {

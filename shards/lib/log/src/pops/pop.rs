@@ -49,6 +49,8 @@ struct PopBudget {
     partitions: usize,
     messages: u64,
     bytes: usize,
+    /// Whether only its very first message may exceed `bytes`, and not the first of each partition.
+    is_strict: bool,
     /// Room for what the answer says about each message besides its payload.
     metadata_bytes: usize,
     wait_for_more: bool,
@@ -162,7 +164,8 @@ impl<T: Copy> Log<T> {
         let mut budget = PopBudget {
             partitions: if wait_for_more { pop.partitions_max() } else { 1 },
             messages: u64::from(pop.request.batch),
-            bytes: self.config.answer_bytes_max,
+            bytes: pop.request.bytes_within(self.config.answer_bytes_max),
+            is_strict: pop.request.bytes_max.is_some(),
             metadata_bytes: self.metadata_bytes_max(),
             wait_for_more,
             lacks_bucket: false,
@@ -256,6 +259,11 @@ impl<T: Copy> Log<T> {
                 continue;
             }
             match self.check_candidate(key, group, partition, budget) {
+                CandidateCheck::Claim(claim)
+                    if budget.is_strict && claim.bytes > budget.bytes && !claims.is_empty() =>
+                {
+                    budget.bytes = 0
+                }
                 CandidateCheck::Claim(claim) => {
                     budget.partitions -= 1;
                     budget.messages -= claim.messages.min(budget.messages);

@@ -285,6 +285,7 @@ pub fn pop(wait_ms: u64, auto_ack: bool) -> Request {
         batch: 1,
         partitions: 1,
         wait_ms,
+        bytes_max: None,
         auto_ack,
         lease_s: None,
         start: Some(Start::All),

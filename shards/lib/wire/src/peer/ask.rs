@@ -1,6 +1,8 @@
 //! The requests that a data shard sends to another node. Some are those that it also sends to the shards of its own
 //! node, here with owned values. The others are requests of the nodes themselves.
 
+use std::num::NonZeroU32;
+
 use queen_ids::TenantId;
 
 use super::{
@@ -113,6 +115,8 @@ pub struct Pop {
     pub group: Option<String>,
     /// The maximum number of messages.
     pub batch: u32,
+    /// The most bytes of their payloads, if the client has a quota. One message may have more.
+    pub bytes_max: Option<NonZeroU32>,
     /// Whether delivery counts as the ack.
     pub auto_ack: bool,
     /// How long to wait for the first message; 0 does not wait.
@@ -214,6 +218,7 @@ impl Ask {
                 batch: reader.u32()?,
                 auto_ack: reader.bool()?,
                 wait_ms: reader.u64()?,
+                bytes_max: reader.u32().ok().and_then(NonZeroU32::new),
             }),
             REQUEST => Self::Request(RequestReply {
                 queue: name(reader)?,
@@ -248,6 +253,7 @@ impl Ask {
                 writer.u32(pop.batch);
                 writer.bool(pop.auto_ack);
                 writer.u64(pop.wait_ms);
+                pop.bytes_max.iter().for_each(|bytes| writer.u32(bytes.get()));
             }
             Self::Request(request) => {
                 writer.u8(REQUEST);

@@ -26,7 +26,7 @@ pub fn push(payload: &[u8]) -> Request {
 
 pub fn pop(wait_ms: u64) -> Request {
     let (queue, partition, group) = (text("q"), None, Some(text("g")));
-    request(Ask::Pop(Pop { queue, partition, group, batch: 10, auto_ack: false, wait_ms }))
+    request(Ask::Pop(Pop { queue, partition, group, batch: 10, bytes_max: None, auto_ack: false, wait_ms }))
 }
 
 pub fn declaration(queue: &str, state: DeclarationState) -> Declaration {
@@ -51,6 +51,7 @@ pub fn asks() -> Vec<Ask> {
             partition: Some(text("p")),
             group: None,
             batch: u32::MAX,
+            bytes_max: None,
             auto_ack: true,
             wait_ms: 0,
         }),

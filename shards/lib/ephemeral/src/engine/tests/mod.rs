@@ -86,8 +86,16 @@ fn bench() -> Bench {
     Bench { engine: Engine::new(config()), sink: RecordingSink::default(), now_ms: 1000 }
 }
 
-const POP: Pop<'static> =
-    Pop { tenant: TENANT, queue: "q", partition: None, group: None, batch: 100, auto_ack: false, wait_ms: 0 };
+const POP: Pop<'static> = Pop {
+    tenant: TENANT,
+    queue: "q",
+    partition: None,
+    group: None,
+    batch: 100,
+    bytes_max: None,
+    auto_ack: false,
+    wait_ms: 0,
+};
 
 impl Bench {
     fn try_push(&mut self, queue: &str, partition: &str, payloads: &[&str]) -> Result<(), PushError> {

@@ -32,8 +32,16 @@ fn a_part_that_drops_its_oldest_keeps_its_share_or_its_last_push_beside_a_full_o
 #[test]
 fn a_deleted_part_ends_its_waits_and_leaves_nothing() {
     let ([mut home, mut other], mut sink) = (two_parts(QueueOptions::default()), RecordingSink::default());
-    let pop =
-        Pop { tenant: TENANT, queue: "q", partition: None, group: None, batch: 1, auto_ack: true, wait_ms: u64::MAX };
+    let pop = Pop {
+        tenant: TENANT,
+        queue: "q",
+        partition: None,
+        group: None,
+        batch: 1,
+        bytes_max: None,
+        auto_ack: true,
+        wait_ms: u64::MAX,
+    };
     assert!(matches!(other.look(0, &pop, WaiterId(7), &mut sink), Ok(Looked::Parked(_))));
     push(&mut home, 2);
     for engine in [&mut home, &mut other] {

@@ -16,7 +16,16 @@ fn push(bench: &mut Bench, partition: u64, count: u64) {
 }
 
 fn pop(bench: &mut Bench, waiter: u64, partition: Option<&str>) {
-    let pop = Pop { tenant: TENANT, queue: "q", partition, group: None, batch: 1, auto_ack: false, wait_ms: 1000 };
+    let pop = Pop {
+        tenant: TENANT,
+        queue: "q",
+        partition,
+        group: None,
+        batch: 1,
+        bytes_max: None,
+        auto_ack: false,
+        wait_ms: 1000,
+    };
     bench.engine.pop(0, &pop, WaiterId(waiter), &mut bench.sink).unwrap();
 }
 
@@ -62,7 +71,16 @@ fn a_push_serves_many_parked_pops_in_steps_and_in_order() {
 #[test]
 fn messages_that_parked_pops_have_yet_to_get_leave_room_for_the_next_push() {
     let mut bench = large();
-    let pop = Pop { tenant: TENANT, queue: "q", partition: None, group: None, batch: 1, auto_ack: true, wait_ms: 1000 };
+    let pop = Pop {
+        tenant: TENANT,
+        queue: "q",
+        partition: None,
+        group: None,
+        batch: 1,
+        bytes_max: None,
+        auto_ack: true,
+        wait_ms: 1000,
+    };
     for waiter in 0..COUNT {
         bench.engine.pop(0, &pop, WaiterId(waiter), &mut bench.sink).unwrap();
     }

@@ -125,6 +125,7 @@ impl Readers {
             batch: random.pick(&[1, 4, 20]),
             partitions: random.pick(&[1, 3]),
             wait_ms,
+            bytes_max: None,
             auto_ack: group == TAPS,
             lease_s: Some(1),
             start: Some(Start::All),
