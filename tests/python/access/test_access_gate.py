@@ -20,6 +20,8 @@ API = "/api/v1"
 LIMITS, GRANT = (f"{API}/system/{kind}/quota/{TENANT}" for kind in ("durable", "ephemeral"))
 # It takes minutes to pay for one such payload.
 LARGE, RATE = "x" * 200_000, 1000
+# The stored bytes are only measured while they have a limit.
+ROOMY = {"maxStoredBytes": 1 << 40}
 
 
 class Case:
@@ -33,7 +35,7 @@ class Case:
         self.user = self.operator.add_user(self.name, roles=["read-write"])
         self.root = f"{API}/ephemeral" if way in EPHEMERAL else API
         self.item = {"queue": self.queue, "partition": "0", "payload": LARGE}
-        self.operator.ok("PUT", LIMITS, {})
+        self.operator.ok("PUT", LIMITS, ROOMY)
         self.operator.ok("PUT", GRANT, {"enabled": True})
         self.configure()
         if way == "cycle":
@@ -97,7 +99,7 @@ class Case:
         return self.post("exchange", {"pushes": [{"queue": self.queue, "messages": [{"payload": LARGE}]}]})
 
     def request(self):
-        return self.post("request", {"queue": self.queue, "payload": LARGE, "timeoutMs": 1})
+        return self.post("request", {"queue": self.queue, "payload": LARGE, "timeout": 1})
 
     def produce(self):
         answer = self.node.connect(self.user.key).ask(produce_request({0: batch(LARGE.encode())}, self.queue))
@@ -167,13 +169,13 @@ def storage(case):
     else:
         case.operator.ok("PUT", LIMITS, {"maxStoredBytes": 1})
         eventually("a survey", lambda: case.push_as(case.operator, "debt", 1) == 403)
-        yield "storage_quota_exceeded"
-        case.operator.ok("PUT", LIMITS, {})
+        yield "timer_limit_exceeded" if case.way in TIMERS else "storage_quota_exceeded"
+        case.operator.ok("PUT", LIMITS, ROOMY)
 
 
 @contextlib.contextmanager
 def rate(case):
-    target, body = (GRANT, {"enabled": True}) if case.way in EPHEMERAL else (LIMITS, {})
+    target, body = (GRANT, {"enabled": True}) if case.way in EPHEMERAL else (LIMITS, ROOMY)
     case.operator.ok("PUT", target, body | {"maxMsgsPerSec": 1})
     assert case.push_as(case.operator, "debt", *range(300)) == 201
     yield "rate_limited"
@@ -224,7 +226,7 @@ async def test_a_refused_write_is_not_stored_published_or_charged(node, refusal)
         subscriber, before = await subscriber_of(case), case.stored()
         with refusal(case) as code:
             told = await case.write()
-        assert told == code if way in HTTP else told or way == "publish", way
+        assert told == code if way in HTTP else told or way == "publish", (way, told)
         assert case.stored() == before + (refusal is full_queue), way
         assert not case.is_charged(), way
         await subscriber.call("rid")

@@ -27,7 +27,7 @@ def operator(node):
 
 @pytest.fixture
 def ann(operator):
-    return operator.add_user("ann", roles=["admin"])
+    return operator.add_user("ann", roles=["read-write"])
 
 
 def push(caller, *payloads, queue="q", partition="0"):
@@ -37,7 +37,7 @@ def push(caller, *payloads, queue="q", partition="0"):
 
 async def test_http_and_rembus_get_a_share_while_kafka_keeps_the_quota_in_debt(node, operator, ann):
     wire = node.connect(ann.key)
-    ok(wire.create())
+    ok(node.connect(operator.key).create())
     operator.set_quota("ann", producerByteRate=1000)
     wire.append(batch(bytes(900_000)))
     assert [push(ann, payload) for payload in (1, "x" * 100_000, 1)] == [201, 201, 429]
@@ -56,7 +56,7 @@ def test_a_request_without_messages_is_not_throttled(operator, ann):
     assert push(ann) == 201
     ann.ok("POST", f"{API}/timers", {"operations": [{"op": "cancel", "queue": "q", "timerKey": "k"}]})
     ann.ok("POST", f"{API}/ephemeral/push", {"queue": "q", "messages": []})
-    ann.ok("POST", f"{API}/fetch", {"entries": [entry | {"timestamp": 0}]})
+    ann.ok("POST", f"{API}/fetch", {"entries": [entry | {"atTimestamp": 0}]})
 
 
 def test_a_cycle_waits_for_its_quota_unless_its_lease_would_end_first(operator, ann):
