@@ -133,7 +133,11 @@ pub(crate) struct Session {
     is_stale: Cell<bool>,
     /// What the server has said about that, once it was asked.
     pub(crate) system_identifier: OnceCell<Option<String>>,
+    /// Limits the optimistic updates that run at once. Of those for one row, all but one have to start again.
+    pub(crate) updates: tokio::sync::Semaphore,
 }
+
+const UPDATES_MAX: usize = 4;
 
 impl Session {
     /// A new connection. Behind a pooler, `begin` is what begins a transaction with the connection's settings.
@@ -155,6 +159,7 @@ impl Session {
             faults,
             statements,
             preparing: Cell::new(0),
+            updates: tokio::sync::Semaphore::new(UPDATES_MAX),
             begin,
             in_transaction: Cell::new(false),
             is_stale: Cell::new(false),

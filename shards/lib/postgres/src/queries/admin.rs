@@ -160,6 +160,7 @@ async fn configure(
     name: &str,
     patch: &OptionsPatch,
 ) -> Result<AdminOutcome, QueryError> {
+    let _permit = session.updates.acquire().await;
     loop {
         let rows = session.query(&REVISION, &[&Id::from(tenant), &name]).await?;
         if must_exist && rows.first().map(|row| values::id(row, 0)).transpose()? != Some(id) {
