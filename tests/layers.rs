@@ -27,7 +27,8 @@ const CRATES: &[(&str, &[&[&str]])] = &[
 /// The same for the modules of `http` in `shards/data`.
 const HTTP: &[&[&str]] = &[
     &["fields", "reply", "serial", "strict_body"],
-    &["answers", "needs", "routes"],
+    &["answers"],
+    &["routes"],
     &["audit", "browsers", "guard", "ignored", "preconditions", "reference"],
     &["client"],
     &["admission"],

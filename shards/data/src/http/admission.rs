@@ -17,7 +17,7 @@ use crate::{
     http::{
         Edge,
         client::Client,
-        routes::{Route, Surface},
+        routes::{Route, Surface, Tag},
     },
     shard::error::{ApiError, Code},
 };
@@ -90,13 +90,11 @@ impl Edge {
             };
             Ok(Caller { identity: Some(identity) })
         };
-        if !matches!(route, Route::Livez | Route::Ready | Route::PageFile)
-            && !auth.skip_paths.iter().any(|path| path == request.path)
-        {
+        if !route.has(Tag::NoToken) && !auth.skip_paths.iter().any(|path| path == request.path) {
             return identify();
         }
         // These reports name queues to a caller who could read them if their path were not open. Other credentials are ignored.
-        let known = matches!(route, Route::Prometheus | Route::Live | Route::Slow).then(identify).and_then(Result::ok);
+        let known = route.has(Tag::NamesQueues).then(identify).and_then(Result::ok);
         Ok(known.filter(|caller| self.check_access(caller, route).is_ok()).unwrap_or(Caller { identity: None }))
     }
 

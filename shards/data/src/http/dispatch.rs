@@ -18,9 +18,8 @@ use crate::{
         guard::Guard,
         ignored::ignored_parameters,
         preconditions,
-        reference::OPENAPI,
         reply::Reply,
-        routes::{Route, RouteMatch, Surface, resolve},
+        routes::{Quota, Route, RouteMatch, Surface, Tag, call_handler, resolve},
     },
     shard::error::ApiError,
 };
@@ -56,10 +55,7 @@ impl Edge {
         out: &mut ResponseBuffer,
     ) -> (Route, HandlerOutcome) {
         let route_match = resolve(request.method, request.path);
-        let route = match route_match {
-            RouteMatch::Route { route, .. } => route,
-            RouteMatch::WrongMethod { .. } | RouteMatch::Unknown => Route::None,
-        };
+        let route = route_match.route();
         let frame = Frame {
             route,
             started: now,
@@ -113,7 +109,7 @@ impl Edge {
             if route.surface() == Surface::Ephemeral {
                 self.check_cluster_users()?;
                 // For writes, the gate checks this in its turn.
-                if !matches!(route, Route::Push | Route::Request) {
+                if route.row().quota != Quota::Produce {
                     self.check_ephemeral(tenant, caller.is_operator())?;
                 }
             }
@@ -141,7 +137,7 @@ impl Edge {
             let handled = self.dispatch(&call, out)?;
             match handled {
                 // Nothing takes a push back, and it counts for no quota afterwards.
-                HandlerOutcome::Pending(_) if matches!(route, Route::Push | Route::DurablePush) => {}
+                HandlerOutcome::Pending(_) if route.has(Tag::OnlyPushes) => {}
                 HandlerOutcome::Pending(_) => client.await_response(call.guard, generation, self),
                 _ => call.guard.count_response(route, out.bytes_since(mark), self),
             }
@@ -170,102 +166,6 @@ impl Edge {
     }
 
     fn dispatch(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> Result<HandlerOutcome, ApiError> {
-        match call.frame.route {
-            Route::Push => self.push(call, out),
-            Route::Pop | Route::WaitingPop => self.pop(call, out),
-            Route::Ack => self.ack(call, out),
-            Route::Request => self.request(call),
-            Route::Exchange | Route::WaitingExchange => self.exchange(call),
-            Route::Configure => self.configure(call),
-            Route::Reset => self.reset(call),
-            Route::Delete => self.delete(call),
-            Route::DeleteGroup => self.delete_group(call),
-            Route::Queues => self.queues(call),
-            Route::Depth => self.depth(call),
-            Route::DurablePush => self.durable_push(call, out),
-            Route::DurablePop | Route::DurableWaitingPop => self.durable_pop(call, out),
-            Route::DurableAck => self.durable_ack(call),
-            Route::DurableAckBatch => self.durable_ack_batch(call, out),
-            Route::Transaction => self.transaction(call, out),
-            Route::Keys | Route::GetKey | Route::PutKey | Route::DeleteKey => self.keys(call, out),
-            Route::Locks | Route::WaitingLock | Route::ListLocks => self.locks(call, out),
-            Route::Timers | Route::CancelTimer => self.timers(call, out),
-            Route::ListTimers | Route::PeekTimer => self.read_timers(call, out),
-            Route::ExtendLease => self.extend_lease(call),
-            Route::DurableConfigure => self.durable_configure(call),
-            Route::DurableDelete => self.durable_delete(call),
-            Route::LogStart => self.move_log_starts(call),
-            Route::Fetch | Route::WaitingFetch => self.fetch(call),
-            Route::ChangedPartitions => self.changed_partitions(call),
-            Route::DurableQueues
-            | Route::DurableQueue
-            | Route::WaitingQueue
-            | Route::DurableDepth
-            | Route::Namespaces
-            | Route::Tasks
-            | Route::Overview
-            | Route::Partitions => self.read_resource(call),
-            Route::ConsumerGroups | Route::ConsumerGroup | Route::LaggingGroups => self.consumer_groups(call),
-            Route::DeleteConsumerGroup | Route::DeleteQueueGroup => self.delete_consumer_group(call),
-            Route::SeekGroup => self.seek_consumer_group(call),
-            Route::SubscribeGroup => self.subscribe_consumer_group(call),
-            Route::RecordTrace => self.record_trace(call),
-            Route::TraceNames | Route::TracesByName | Route::MessageTraces => self.traces(call),
-            Route::DurableStatus | Route::QueueStatuses | Route::QueueStatus => self.durable_status(call),
-            Route::BufferStatus => Ok(self.buffer_status(call, out)),
-            Route::RefreshStats => Ok(self.refresh_stats(call, out)),
-            Route::Letters => self.letters(call),
-            Route::DeleteLetters => self.delete_letters(call),
-            Route::Redrive => self.redrive(call),
-            Route::Messages => self.messages(call, out),
-            Route::Message => self.message(call),
-            Route::DeleteLetter => self.delete_letter(call),
-            Route::RetryLetter => self.retry_letter(call),
-            Route::RegisterStream => self.register_stream(call),
-            Route::DeleteStream => self.delete_stream(call),
-            Route::StreamState => self.read_stream_state(call),
-            Route::StreamCycle => self.commit_stream_cycle(call),
-            Route::StreamPartitions => self.list_stream_partitions(call),
-            Route::StreamClaim => self.claim_stream_partitions(call),
-            Route::WhoAmI => Ok(self.who_am_i(call, out)),
-            Route::AuthCheck => self.auth_check(call),
-            Route::Users | Route::User => self.list_users(call),
-            Route::AddUser | Route::ChangeUser | Route::DeleteUser => self.change_user(call),
-            Route::AddApiKey | Route::DeleteApiKey => self.change_api_keys(call),
-            Route::Rules => self.list_rules(call),
-            Route::AddRules | Route::DeleteRules => self.change_rules(call),
-            Route::Why => self.why(call),
-            Route::ClientQuotas => self.list_client_quotas(call),
-            Route::PutClientQuota => self.put_client_quota(call),
-            Route::EphemeralState | Route::SwitchEphemeral => self.switch_ephemeral(call),
-            Route::Quotas => self.quotas(call),
-            Route::Quota | Route::PutQuota | Route::DeleteQuota => self.quota(call),
-            Route::DurableQuotas => self.durable_quotas(call),
-            Route::DurableQuota | Route::PutDurableQuota | Route::DeleteDurableQuota => self.durable_quota(call),
-            Route::DurableUsage => self.durable_usage(call),
-            Route::Maintenance | Route::SwitchMaintenance => self.maintenance(call),
-            Route::PopMaintenance | Route::SwitchPopMaintenance => self.pop_maintenance(call),
-            Route::KeysTimersState | Route::SwitchKeysTimers => self.switch_keys_and_timers(call),
-            Route::Features | Route::ChangeFeatures => self.features(call),
-            Route::SharedState => self.shared_state(call),
-            Route::MeshStats => Ok(self.mesh_stats(call)),
-            Route::Page => Ok(self.page(call, out)),
-            Route::PageFile => Ok(self.page_file(call, out)),
-            Route::OpenApi => {
-                Ok(call.respond_with(async { Ok(Reply::json(200, queen_runtime::offload(|| OPENAPI.clone()).await)) }))
-            }
-            Route::Live => self.live(call),
-            Route::Slow => Ok(self.slow_requests(call)),
-            Route::Livez => Ok(self.livez(call, out)),
-            Route::Ready => self.readyz(call, out),
-            Route::Health => Ok(self.health(call, out)),
-            Route::Status
-            | Route::Metrics
-            | Route::Prometheus
-            | Route::Analytics
-            | Route::SystemMetrics
-            | Route::WorkerMetrics => Ok(self.report(call)),
-            Route::None => unreachable!("requests without a route are refused before"),
-        }
+        call_handler!(self, call, out)
     }
 }

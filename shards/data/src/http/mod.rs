@@ -22,7 +22,6 @@ pub(crate) mod guard;
 pub(crate) mod ignored;
 pub(crate) mod links;
 pub(crate) mod listener;
-mod needs;
 pub(crate) mod observe;
 mod overflow;
 pub(crate) mod page;

@@ -8,7 +8,7 @@ use queen_wire::{
 };
 
 use crate::{
-    http::routes::Route,
+    http::routes::{Route, Tag},
     shard::error::{ApiError, Code},
 };
 
@@ -18,7 +18,7 @@ pub(crate) fn check_supported(route: Route, request: &Request<'_>) -> Result<(),
         return Ok(());
     };
     let read = Preconditions::parse(lines);
-    let (code, message) = if !matches!(route, Route::PutKey | Route::DeleteKey) {
+    let (code, message) = if !route.has(Tag::Conditional) {
         (Code::PreconditionFailed, "Only the path of one key takes If-Match, If-None-Match or If-Unmodified-Since")
     } else if read.has_date {
         (

@@ -11,9 +11,9 @@ use queen_auth::Access;
 use queen_wire::json::write::{Value, element, member};
 
 use super::{
-    answers::{self, Body, render, shape},
+    answers::{Body, errors::ERROR, render, shape},
     fields::{Field, Kind},
-    routes::{self, Route, Row, Surface},
+    routes::{self, Route, Row, Surface, Tag},
 };
 use crate::shard::error::Code;
 
@@ -47,6 +47,13 @@ fn routes_by_path() -> BTreeMap<&'static str, Vec<Route>> {
     paths
 }
 
+/// The bodies of all answers and errors.
+fn json_bodies() -> impl Iterator<Item = &'static shape::Kind> {
+    let rows = Route::ALL.iter().map(|route| route.row());
+    let answers = rows.clone().filter_map(|row| if let Body::Json(kind) = row.answer { Some(kind) } else { None });
+    answers.chain(rows.filter_map(|row| Some(row.own_errors?.1))).chain([&ERROR])
+}
+
 fn openapi() -> Vec<u8> {
     let mut out = Vec::with_capacity(384 * 1024);
     Value::new(&mut out).object(|out| {
@@ -78,7 +85,7 @@ fn openapi() -> Vec<u8> {
         });
         member(out, "components").object(|out| {
             member(out, "securitySchemes").json(br#"{"token":{"type":"http","scheme":"bearer","bearerFormat":"JWT"}}"#);
-            member(out, "schemas").object(render::append_components);
+            member(out, "schemas").object(|out| render::append_components(out, json_bodies()));
         });
     });
     out
@@ -95,8 +102,8 @@ fn append_operation(out: &mut Vec<u8>, route: Route, path: &str) {
     let suffix = if index == 0 { String::new() } else { format!("_{}", index + 1) };
     member(out, "operationId").plain(format!("{}{suffix}", row.name));
     member(out, "summary").text(&summary(row));
-    if let Some(needs) = route.needs() {
-        member(out, "x-queen-rights").text(needs);
+    if let Some(needs) = row.rights_in_words() {
+        member(out, "x-queen-rights").text(&needs);
     }
     member(out, "parameters").elements(|out| {
         for name in path.split('/').filter_map(variable) {
@@ -132,11 +139,11 @@ fn append_operation(out: &mut Vec<u8>, route: Route, path: &str) {
 
 fn append_responses(out: &mut Vec<u8>, route: Route) {
     let row = route.row();
-    for &(status, example) in row.answers {
-        member(out, &status.to_string()).object(|out| match answers::success(route).filter(|_| status != 204) {
-            None => member(out, "description").plain("Nothing to return."),
-            Some(Body::Json(kind)) => append_json(out, "Success.", kind, example),
-            Some(Body::Text(types)) => {
+    for &(status, example) in row.examples {
+        member(out, &status.to_string()).object(|out| match row.answer {
+            _ if status == 204 => member(out, "description").plain("Nothing to return."),
+            Body::Json(kind) => append_json(out, "Success.", kind, example),
+            Body::Text(types) => {
                 member(out, "description").plain("Success.");
                 member(out, "content").object(|out| {
                     types.iter().for_each(|name| member(out, name).json(br#"{"schema":{"type":"string"}}"#));
@@ -144,16 +151,16 @@ fn append_responses(out: &mut Vec<u8>, route: Route) {
             }
         });
     }
-    if answers::has_etag(route) {
+    if route.has(Tag::Etag) {
         member(out, "304").json(br#"{"description":"`If-None-Match` has its `etag`."}"#);
     }
-    let own_statuses = answers::own_errors(route).into_iter().flat_map(|(statuses, _)| statuses);
+    let own_statuses = row.own_errors.into_iter().flat_map(|(statuses, _)| statuses);
     for status in error_statuses(row.surface).iter().chain(own_statuses).collect::<BTreeSet<_>>() {
-        let own = answers::own_errors(route).filter(|(statuses, _)| statuses.contains(status));
-        let kind = own.map_or(&answers::ERROR, |(_, kind)| kind);
+        let own = row.own_errors.filter(|(statuses, _)| statuses.contains(status));
+        let kind = own.map_or(&ERROR, |(_, kind)| kind);
         member(out, &status.to_string()).object(|out| append_json(out, "An error.", kind, ""));
     }
-    member(out, "default").object(|out| append_json(out, "An error.", &answers::ERROR, ""));
+    member(out, "default").object(|out| append_json(out, "An error.", &ERROR, ""));
 }
 
 /// Appends the members of a response with a JSON body. `example` may be empty.
@@ -373,9 +380,7 @@ impl RouteWriter<'_> {
             let _ = write!(self.text, "Also `{path}`. ");
         }
         let role = match row.access {
-            Access::Open if matches!(row.paths[0], "/livez" | "/readyz" | "/page/:file") => {
-                "none, and no token is needed"
-            }
+            Access::Open if self.route.has(Tag::NoToken) => "none, and no token is needed",
             Access::Open => "any token, if tokens are required",
             Access::Read if self.route.access(true) == Access::Admin => {
                 "`read-only`, `read-write` or `admin`; with tenants only `admin`"
@@ -385,7 +390,7 @@ impl RouteWriter<'_> {
             Access::ReadWrite => "`read-write` or `admin`",
             Access::Admin => "`admin`",
         };
-        let rights = self.route.needs().map(|needs| format!(" Rights: {needs}.")).unwrap_or_default();
+        let rights = row.rights_in_words().map(|needs| format!(" Rights: {needs}.")).unwrap_or_default();
         let _ = writeln!(self.text, "Role: {role}.{rights}");
         for (title, fields) in [("Query parameter", row.query), ("Body", row.body)] {
             if !fields.is_empty() {
@@ -393,10 +398,10 @@ impl RouteWriter<'_> {
                 self.append_fields("", fields);
             }
         }
-        for &(status, example) in row.answers {
+        for &(status, example) in row.examples {
             let _ = write!(self.text, "\nResponse: {status}");
-            let _ = match answers::success(self.route) {
-                Some(Body::Text(types)) => writeln!(self.text, ", `{}`.", types.join("` or `")),
+            let _ = match row.answer {
+                Body::Text(types) => writeln!(self.text, ", `{}`.", types.join("` or `")),
                 _ if example.is_empty() || example.len() > EXAMPLE_BYTES_MAX => writeln!(self.text, "."),
                 _ => writeln!(self.text, ", such as\n\n```json\n{example}\n```"),
             };

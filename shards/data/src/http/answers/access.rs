@@ -34,9 +34,9 @@ const USER_MEMBERS: &[Entry] = &[
     always("subjects", List(&Text), "The subjects of its client certificates."),
 ];
 
-pub(super) const USER: Kind = shape("User", "A stored user.", USER_MEMBERS);
+pub(crate) const USER: Kind = shape("User", "A stored user.", USER_MEMBERS);
 
-pub(super) const USERS: Kind = shape(
+pub(crate) const USERS: Kind = shape(
     "UserPage",
     "Stored users.",
     &[
@@ -45,13 +45,13 @@ pub(super) const USERS: Kind = shape(
     ],
 );
 
-pub(super) const NEW_USER: Kind = shape(
+pub(crate) const NEW_USER: Kind = shape(
     "NewUser",
     "A user that was added.",
     &[AllOf(USER_MEMBERS), always("apiKey", OrNull(&Text), "Its API key, if it got one. It is never shown again.")],
 );
 
-pub(super) const USER_DELETED: Kind = shape(
+pub(crate) const USER_DELETED: Kind = shape(
     "UserDeleted",
     "A user that was removed.",
     &[
@@ -61,13 +61,13 @@ pub(super) const USER_DELETED: Kind = shape(
     ],
 );
 
-pub(super) const NEW_KEY: Kind = shape(
+pub(crate) const NEW_KEY: Kind = shape(
     "NewApiKey",
     "An API key that was added.",
     &[AllOf(KEY_MEMBERS), always("apiKey", Text, "The key. It is never shown again.")],
 );
 
-pub(super) const KEY_DELETED: Kind =
+pub(crate) const KEY_DELETED: Kind =
     shape("ApiKeyDeleted", "An API key that was removed.", &[KEY_ID, always("deleted", Is(true), "Always true.")]);
 
 const RULE: Kind = shape(
@@ -84,7 +84,7 @@ const RULE: Kind = shape(
     ],
 );
 
-pub(super) const RULES: Kind = shape(
+pub(crate) const RULES: Kind = shape(
     "Rules",
     "The rules that were asked for, added or removed.",
     &[
@@ -94,7 +94,7 @@ pub(super) const RULES: Kind = shape(
     ],
 );
 
-pub(super) const WHY: Kind = shape(
+pub(crate) const WHY: Kind = shape(
     "Verdict",
     "Whether a user may do something, and why.",
     &[
@@ -107,7 +107,7 @@ pub(super) const WHY: Kind = shape(
     ],
 );
 
-pub(super) const QUOTA: Kind = shape(
+pub(crate) const QUOTA: Kind = shape(
     "ClientQuota",
     "Byte rates for a user, a client id, or both.",
     &[
@@ -118,7 +118,7 @@ pub(super) const QUOTA: Kind = shape(
     ],
 );
 
-pub(super) const QUOTAS: Kind = shape(
+pub(crate) const QUOTAS: Kind = shape(
     "ClientQuotas",
     "A tenant's client quotas.",
     &[always("quotas", List(&QUOTA), "By user, then by client id.")],
@@ -133,7 +133,7 @@ const ON_RESOURCE: Kind = shape(
     ],
 );
 
-pub(super) const CHECKED: Kind = shape(
+pub(crate) const CHECKED: Kind = shape(
     "CallerRights",
     "What the caller may do.",
     &[

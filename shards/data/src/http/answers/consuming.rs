@@ -43,7 +43,7 @@ pub(super) const PUSH_RESULT: Kind = shape(
     ],
 );
 
-pub(super) const PUSHED: Kind = List(&PUSH_RESULT);
+pub(crate) const PUSHED: Kind = List(&PUSH_RESULT);
 
 const BASE64: Kind = shape("Base64", "Bytes that are not UTF-8.", &[always("$base64", Text, "The bytes in base64.")]);
 
@@ -127,7 +127,7 @@ const PAUSED: Kind = shape(
     &[empty("messages"), always("paused", Is(true), "Always true."), always("conflation", Is(true), "Always true.")],
 );
 
-pub(super) const POPPED: Kind = Either(&[DELIVERY, PAUSED]);
+pub(crate) const POPPED: Kind = Either(&[DELIVERY, PAUSED]);
 
 const ACK_RESULT: Kind = shape(
     "AckResult",
@@ -144,9 +144,9 @@ const ACK_RESULT: Kind = shape(
     ],
 );
 
-pub(super) const ACKED: Kind = List(&ACK_RESULT);
+pub(crate) const ACKED: Kind = List(&ACK_RESULT);
 
-pub(super) const EXTENDED: Kind = shape(
+pub(crate) const EXTENDED: Kind = shape(
     "LeaseExtended",
     "The result of extending a lease.",
     &[
@@ -213,7 +213,7 @@ const TIMER_STEP: Kind = shape(
 const ROLLBACK_REASON: Kind =
     Word(&["duplicate", "queue_not_found", "ack_rejected", "kv_precondition", "placement", "bad_request", "db_error"]);
 
-pub(super) const TRANSACTION: Kind = shape(
+pub(crate) const TRANSACTION: Kind = shape(
     "TransactionResult",
     "The result of a transaction. The status is also 200 if it was rolled back.",
     &[

@@ -30,7 +30,7 @@ const SOURCES: &[Entry] = &[
     maybe("failed", List(&NODE_FAILURE), "With `cluster=true`: the brokers that the sums lack."),
 ];
 
-pub(super) const PUSHED: Kind = shape(
+pub(crate) const PUSHED: Kind = shape(
     "EphemeralPushed",
     "The result of an ephemeral push.",
     &[always("pushed", Count, "The number of messages that were added.")],
@@ -48,7 +48,7 @@ const MESSAGE: Kind = shape(
     ],
 );
 
-pub(super) const POPPED: Kind = shape(
+pub(crate) const POPPED: Kind = shape(
     "EphemeralPopped",
     "The result of an ephemeral pop.",
     &[QUEUE, always("messages", List(&MESSAGE), "The messages. Empty if there are none.")],
@@ -67,13 +67,13 @@ const ACK_RESULT: Kind = shape(
     ],
 );
 
-pub(super) const ACKED: Kind = shape(
+pub(crate) const ACKED: Kind = shape(
     "EphemeralAcked",
     "The results of ephemeral acks.",
     &[always("results", List(&ACK_RESULT), "One for each ack, in order.")],
 );
 
-pub(super) const REPLY: Kind =
+pub(crate) const REPLY: Kind =
     shape("EphemeralReply", "The reply to a request.", &[always("reply", Any, "The payload of the reply.")]);
 
 const PART_PUSHED: Kind = shape(
@@ -92,7 +92,7 @@ const PART_FAILED: Kind = shape(
     ],
 );
 
-pub(super) const EXCHANGED: Kind = shape(
+pub(crate) const EXCHANGED: Kind = shape(
     "EphemeralExchanged",
     "The results of an exchange. It has only the parts that the request had.",
     &[
@@ -130,7 +130,7 @@ const DECLARED_OPTIONS: Kind = shape(
 
 const POLICY: Kind = Word(&["reject", "dropOldest"]);
 
-pub(super) const DECLARED: Kind = shape(
+pub(crate) const DECLARED: Kind = shape(
     "EphemeralDeclared",
     "The result of a declaration.",
     &[
@@ -141,13 +141,13 @@ pub(super) const DECLARED: Kind = shape(
     ],
 );
 
-pub(super) const RESET: Kind = shape(
+pub(crate) const RESET: Kind = shape(
     "EphemeralReset",
     "The result of a reset.",
     &[QUEUE, always("dropped", Count, "The number of messages that were dropped.")],
 );
 
-pub(super) const DELETED: Kind = shape(
+pub(crate) const DELETED: Kind = shape(
     "EphemeralDeleted",
     "The result of deleting an ephemeral queue.",
     &[
@@ -158,7 +158,7 @@ pub(super) const DELETED: Kind = shape(
     ],
 );
 
-pub(super) const GROUP_DELETED: Kind = shape(
+pub(crate) const GROUP_DELETED: Kind = shape(
     "EphemeralGroupDeleted",
     "The result of deleting a group of an ephemeral queue.",
     &[
@@ -219,7 +219,7 @@ const LISTED_QUEUE: Kind = shape(
     ],
 );
 
-pub(super) const QUEUES: Kind = shape(
+pub(crate) const QUEUES: Kind = shape(
     "EphemeralQueueList",
     "A page of ephemeral queues.",
     &[
@@ -255,7 +255,7 @@ const GROUP_DEPTH: Kind = shape(
     ],
 );
 
-pub(super) const DEPTH: Kind = shape(
+pub(crate) const DEPTH: Kind = shape(
     "EphemeralDepth",
     "What an ephemeral queue holds.",
     &[

@@ -16,15 +16,15 @@ const HINT: Entry = maybe("hint", Text, "What was probably meant.");
 
 const FAILED: Entry = maybe("success", Is(false), "Always false.");
 
-pub(super) const ERROR: Kind = shape("Error", "An error.", &[AllOf(MEMBERS), HINT]);
+pub(crate) const ERROR: Kind = shape("Error", "An error.", &[AllOf(MEMBERS), HINT]);
 
-pub(super) const POP: Kind = shape(
+pub(crate) const POP: Kind = shape(
     "PopError",
     "A durable pop that is not valid.",
     &[AllOf(MEMBERS), HINT, FAILED, maybe("messages", List(&Any), "Always empty.")],
 );
 
-pub(super) const TRANSACTION: Kind = shape(
+pub(crate) const TRANSACTION: Kind = shape(
     "TransactionError",
     "A transaction that is not valid, or that the store has not answered.",
     &[
@@ -51,10 +51,10 @@ pub(super) const TRANSACTION: Kind = shape(
     ],
 );
 
-pub(super) const STREAM: Kind =
+pub(crate) const STREAM: Kind =
     shape("StreamError", "A query that is registered with another hash.", &[AllOf(MEMBERS), FAILED]);
 
-pub(super) const KEYS: Kind = shape(
+pub(crate) const KEYS: Kind = shape(
     "KeyError",
     "An error of a call on keys, locks or timers. If it has a `detail`, `error` is the same as `code`.",
     &[
@@ -64,7 +64,7 @@ pub(super) const KEYS: Kind = shape(
     ],
 );
 
-pub(super) const SEEK: Kind = shape(
+pub(crate) const SEEK: Kind = shape(
     "SeekError",
     "A seek that has found no partition.",
     &[
@@ -80,7 +80,7 @@ pub(super) const SEEK: Kind = shape(
     ],
 );
 
-pub(super) const LETTER: Kind = shape(
+pub(crate) const LETTER: Kind = shape(
     "DeadLetterError",
     "The message has no dead letter.",
     &[
@@ -92,8 +92,8 @@ pub(super) const LETTER: Kind = shape(
     ],
 );
 
-pub(super) const NOT_ALIVE: Kind = Either(&[LIVENESS, ERROR]);
+pub(crate) const NOT_ALIVE: Kind = Either(&[LIVENESS, ERROR]);
 
-pub(super) const NOT_READY: Kind = Either(&[READINESS, ERROR]);
+pub(crate) const NOT_READY: Kind = Either(&[READINESS, ERROR]);
 
-pub(super) const NOT_HEALTHY: Kind = Either(&[HEALTH, ERROR]);
+pub(crate) const NOT_HEALTHY: Kind = Either(&[HEALTH, ERROR]);

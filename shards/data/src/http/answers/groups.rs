@@ -42,7 +42,7 @@ const LISTED_GROUP: Kind = shape(
     ],
 );
 
-pub(super) const GROUPS: Kind = List(&LISTED_GROUP);
+pub(crate) const GROUPS: Kind = List(&LISTED_GROUP);
 
 const LAGGING_PARTITION: Kind = shape(
     "LaggingPartition",
@@ -62,7 +62,7 @@ const LAGGING_PARTITION: Kind = shape(
     ],
 );
 
-pub(super) const LAGGING: Kind = List(&LAGGING_PARTITION);
+pub(crate) const LAGGING: Kind = List(&LAGGING_PARTITION);
 
 const POSITION: Kind = shape(
     "GroupPartition",
@@ -91,9 +91,9 @@ const IN_QUEUE: Kind = shape(
     ],
 );
 
-pub(super) const GROUP: Kind = Map(&IN_QUEUE);
+pub(crate) const GROUP: Kind = Map(&IN_QUEUE);
 
-pub(super) const DELETED: Kind = shape(
+pub(crate) const DELETED: Kind = shape(
     "GroupDeleted",
     "The result of deleting a consumer group.",
     &[
@@ -105,7 +105,7 @@ pub(super) const DELETED: Kind = shape(
     ],
 );
 
-pub(super) const MOVED: Kind = shape(
+pub(crate) const MOVED: Kind = shape(
     "GroupMoved",
     "The result of a seek.",
     &[
@@ -120,7 +120,7 @@ pub(super) const MOVED: Kind = shape(
     ],
 );
 
-pub(super) const SUBSCRIBED: Kind = shape(
+pub(crate) const SUBSCRIBED: Kind = shape(
     "GroupSubscribed",
     "The result of setting where a group starts.",
     &[

@@ -43,7 +43,7 @@ pub(super) const RESULT_MEMBERS: &[Entry] = &[
     maybe("truncated", Boolean, "Of `getMany` and `getPrefix`: whether keys were left out."),
 ];
 
-pub(super) const RESULT: Kind = shape(
+pub(crate) const RESULT: Kind = shape(
     "KeyResult",
     "The result of one operation on keys.",
     &[
@@ -71,6 +71,6 @@ const ROLLED_BACK: Kind = shape(
     ],
 );
 
-pub(super) const RESULTS: Kind = Either(&[ALL_RESULTS, ROLLED_BACK]);
+pub(crate) const RESULTS: Kind = Either(&[ALL_RESULTS, ROLLED_BACK]);
 
-pub(super) const WRITTEN: Kind = Either(&[RESULT, ROLLED_BACK]);
+pub(crate) const WRITTEN: Kind = Either(&[RESULT, ROLLED_BACK]);

@@ -171,7 +171,7 @@ const REFUSAL: Kind = shape(
     ],
 );
 
-pub(super) const LIVE: Kind = shape(
+pub(crate) const LIVE: Kind = shape(
     "LiveView",
     "This broker now and in the last minutes. Durable queues and groups are those of its database.",
     &[
@@ -275,7 +275,7 @@ const SLOW_REQUEST: Kind = shape(
     ],
 );
 
-pub(super) const SLOW: Kind = shape(
+pub(crate) const SLOW: Kind = shape(
     "SlowRequestList",
     "This broker's slowest requests.",
     &[

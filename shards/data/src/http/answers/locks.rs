@@ -57,7 +57,7 @@ const RESULT: Kind = shape(
     ],
 );
 
-pub(super) const RESULTS: Kind = shape(
+pub(crate) const RESULTS: Kind = shape(
     "LockResults",
     "The results of a call on locks.",
     &[always("results", List(&RESULT), "One for each operation, in order.")],
@@ -81,7 +81,7 @@ pub(super) const NEXT_PAGE: &[Entry] = &[
     always("nextAfter", OrNull(&Text), "The `after` of the next page, if there is one."),
 ];
 
-pub(super) const PAGE: Kind = shape(
+pub(crate) const PAGE: Kind = shape(
     "LockPage",
     "Permits that are held.",
     &[always("rows", List(&PERMIT), "In byte order of the name, `#` and the slot."), AllOf(NEXT_PAGE)],

@@ -77,7 +77,7 @@ const LISTED_MESSAGE: Kind = shape(
     ],
 );
 
-pub(super) const MESSAGES: Kind = shape(
+pub(crate) const MESSAGES: Kind = shape(
     "MessageList",
     "A page of messages.",
     &[
@@ -99,7 +99,7 @@ const GROUP_PROGRESS: Kind = shape(
     ],
 );
 
-pub(super) const MESSAGE: Kind = shape(
+pub(crate) const MESSAGE: Kind = shape(
     "MessageDetails",
     "A message, and what became of it.",
     &[
@@ -136,7 +136,7 @@ const LETTER: Kind = shape(
     ],
 );
 
-pub(super) const LETTERS: Kind = shape(
+pub(crate) const LETTERS: Kind = shape(
     "DeadLetterList",
     "A page of dead letters.",
     &[
@@ -155,7 +155,7 @@ pub(super) const LETTERS: Kind = shape(
 
 const REMAINING: Entry = always("remaining", Count, "The number of those that match and are left, up to 10,000.");
 
-pub(super) const LETTERS_DELETED: Kind = shape(
+pub(crate) const LETTERS_DELETED: Kind = shape(
     "DeadLettersDeleted",
     "The result of deleting dead letters.",
     &[
@@ -165,7 +165,7 @@ pub(super) const LETTERS_DELETED: Kind = shape(
     ],
 );
 
-pub(super) const REDRIVEN: Kind = shape(
+pub(crate) const REDRIVEN: Kind = shape(
     "DeadLettersRedriven",
     "The result of putting dead letters back.",
     &[
@@ -175,13 +175,13 @@ pub(super) const REDRIVEN: Kind = shape(
     ],
 );
 
-pub(super) const LETTER_DELETED: Kind = shape(
+pub(crate) const LETTER_DELETED: Kind = shape(
     "DeadLetterDeleted",
     "The result of deleting the dead letter of a message.",
     &[SUCCESS, AllOf(ADDRESS), always("message", Text, "What was done, for people.")],
 );
 
-pub(super) const LETTER_RETRIED: Kind = shape(
+pub(crate) const LETTER_RETRIED: Kind = shape(
     "DeadLetterRetried",
     "The result of putting the dead letter of a message back.",
     &[
@@ -193,7 +193,7 @@ pub(super) const LETTER_RETRIED: Kind = shape(
     ],
 );
 
-pub(super) const TRACE_RECORDED: Kind =
+pub(crate) const TRACE_RECORDED: Kind =
     shape("TraceRecorded", "The result of storing a trace.", &[SUCCESS, always("traceId", Uuid, "The trace's id.")]);
 
 const TRACE_MEMBERS: &[Entry] = &[
@@ -210,7 +210,7 @@ const TRACE: Kind = shape("Trace", "What a consumer has reported about a message
 
 const MORE: Entry = maybe("more", Is(true), "There if the page has ended early because of its size.");
 
-pub(super) const TRACES: Kind = shape(
+pub(crate) const TRACES: Kind = shape(
     "TraceList",
     "A page of the traces of a message.",
     &[always("traces", List(&TRACE), "The oldest first."), MORE],
@@ -229,7 +229,7 @@ const NAMED_TRACE: Kind = shape(
     ],
 );
 
-pub(super) const NAMED_TRACES: Kind = shape(
+pub(crate) const NAMED_TRACES: Kind = shape(
     "NamedTraceList",
     "A page of the traces with a name.",
     &[
@@ -251,7 +251,7 @@ const TRACE_NAME: Kind = shape(
     ],
 );
 
-pub(super) const TRACE_NAMES: Kind = shape(
+pub(crate) const TRACE_NAMES: Kind = shape(
     "TraceNameList",
     "A page of the names of traces.",
     &[

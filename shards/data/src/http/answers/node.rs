@@ -6,7 +6,7 @@ use super::shape::{
     always, maybe, shape, zero,
 };
 
-pub(super) const OPENAPI: Kind = shape(
+pub(crate) const OPENAPI: Kind = shape(
     "OpenApiDocument",
     "This reference, as the OpenAPI Specification 3.1 defines it.",
     &[
@@ -18,7 +18,7 @@ pub(super) const OPENAPI: Kind = shape(
     ],
 );
 
-pub(super) const LIVENESS: Kind = shape(
+pub(crate) const LIVENESS: Kind = shape(
     "Liveness",
     "Whether every part of the broker makes progress.",
     &[
@@ -29,7 +29,7 @@ pub(super) const LIVENESS: Kind = shape(
 
 const DEGRADED: Entry = maybe("degraded", List(&Text), "What does not work and why, for people, if there is anything.");
 
-pub(super) const READINESS: Kind = shape(
+pub(crate) const READINESS: Kind = shape(
     "Readiness",
     "Whether the broker takes clients.",
     &[
@@ -48,7 +48,7 @@ const ENGINE: Entry = always("engine", Word(&["thread-per-core"]), "Which kind o
 
 pub(super) const DATABASE_STATE: Kind = Word(&["connected", "disconnected", "full"]);
 
-pub(super) const HEALTH: Kind = shape(
+pub(crate) const HEALTH: Kind = shape(
     "Health",
     "Whether the broker is well.",
     &[
@@ -171,7 +171,7 @@ const SHARD: Kind = shape(
     ],
 );
 
-pub(super) const STATUS: Kind = shape(
+pub(crate) const STATUS: Kind = shape(
     "BrokerStatus",
     "The broker at a glance.",
     &[
@@ -205,7 +205,7 @@ const TOTAL: Kind = shape(
     &[always("total", Count, "The count."), always("rate", Number, "Its average per second.")],
 );
 
-pub(super) const METRICS: Kind = shape(
+pub(crate) const METRICS: Kind = shape(
     "Metrics",
     "The short report that the published clients read.",
     &[

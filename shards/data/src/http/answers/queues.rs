@@ -87,7 +87,7 @@ const OPTIONS: Kind = shape(
     ],
 );
 
-pub(super) const CONFIGURED: Kind = shape(
+pub(crate) const CONFIGURED: Kind = shape(
     "QueueConfigured",
     "The result of creating or changing a durable queue.",
     &[
@@ -107,7 +107,7 @@ pub(super) const CONFIGURED: Kind = shape(
     ],
 );
 
-pub(super) const DELETED: Kind = shape(
+pub(crate) const DELETED: Kind = shape(
     "QueueDeleted",
     "The result of deleting a durable queue.",
     &[
@@ -193,7 +193,7 @@ const WITHOUT_COUNTS: Kind = shape(
     ],
 );
 
-pub(super) const QUEUE: Kind = Either(&[DETAILS, topics::TOPIC, topics::PARTITION_SIZES, WITHOUT_COUNTS]);
+pub(crate) const QUEUE: Kind = Either(&[DETAILS, topics::TOPIC, topics::PARTITION_SIZES, WITHOUT_COUNTS]);
 
 const LISTED_QUEUE: Kind = shape(
     "Queue",
@@ -220,7 +220,7 @@ const LIST: Kind = shape(
     ],
 );
 
-pub(super) const QUEUES: Kind = Either(&[LIST, topics::TOPICS, topics::GROUP_OFFSETS, topics::GROUPS]);
+pub(crate) const QUEUES: Kind = Either(&[LIST, topics::TOPICS, topics::GROUP_OFFSETS, topics::GROUPS]);
 
 const PARTITION_DEPTH: Kind = shape(
     "PartitionDepth",
@@ -228,7 +228,7 @@ const PARTITION_DEPTH: Kind = shape(
     &[always("partition", Text, "The partition's name."), always("pending", Count, "The number of messages.")],
 );
 
-pub(super) const DEPTH: Kind = shape(
+pub(crate) const DEPTH: Kind = shape(
     "QueueDepth",
     "What a group has yet to consume in a durable queue.",
     &[
@@ -255,13 +255,13 @@ const NAMESPACE: Kind = shape(
     &[always("namespace", Text, "Its name. Empty for the queues without one."), AllOf(SUMS)],
 );
 
-pub(super) const NAMESPACES: Kind =
+pub(crate) const NAMESPACES: Kind =
     shape("NamespaceList", "All namespaces.", &[always("namespaces", List(&NAMESPACE), "Sorted by name.")]);
 
 const TASK: Kind =
     shape("Task", "The sums of the queues of a task.", &[always("task", Text, "Its name."), AllOf(SUMS)]);
 
-pub(super) const TASKS: Kind = shape("TaskList", "All tasks.", &[always("tasks", List(&TASK), "Sorted by name.")]);
+pub(crate) const TASKS: Kind = shape("TaskList", "All tasks.", &[always("tasks", List(&TASK), "Sorted by name.")]);
 
 const PARTITION_LAG: Kind = shape(
     "PartitionLag",
@@ -276,7 +276,7 @@ const PARTITION_LAG: Kind = shape(
     ],
 );
 
-pub(super) const PARTITIONS: Kind = shape(
+pub(crate) const PARTITIONS: Kind = shape(
     "PartitionList",
     "Partitions with their lag.",
     &[always("partitions", List(&PARTITION_LAG), "At most `limit` of them.")],

@@ -9,9 +9,9 @@ use super::{
     shapes,
 };
 
-/// Appends a member for each named object, with its schema.
-pub(crate) fn append_components(out: &mut Vec<u8>) {
-    for (name, shape) in shapes() {
+/// Appends a member for each named object in these answers, with its schema.
+pub(crate) fn append_components(out: &mut Vec<u8>, answers: impl Iterator<Item = &'static Kind>) {
+    for (name, shape) in shapes(answers) {
         member(out, name).object(|out| {
             member(out, "description").text(shape.meaning);
             append_schema(out, &Kind::Object(shape.entries));

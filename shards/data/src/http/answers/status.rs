@@ -22,7 +22,7 @@ const SPREAD: Kind = shape(
 const CONSUMED: Entry =
     always("totalConsumed", Count, "The stored messages that are neither pending nor dead letters.");
 
-pub(super) const OVERVIEW: Kind = shape(
+pub(crate) const OVERVIEW: Kind = shape(
     "Overview",
     "The sums of all durable queues.",
     &[
@@ -45,7 +45,7 @@ pub(super) const OVERVIEW: Kind = shape(
 const SUMMED_QUEUE: Kind =
     shape("StatusQueue", "A queue in the status.", &[AllOf(ID_AND_NAMES), PARTITION_COUNT, CONSUMED]);
 
-pub(super) const SUMS: Kind = shape(
+pub(crate) const SUMS: Kind = shape(
     "DurableStatus",
     "The sums of the 1,000 newest durable queues.",
     &[
@@ -85,7 +85,7 @@ const SUMMARY: Kind = shape(
     &[AllOf(IDENTITY), PARTITION_COUNT, always("messages", COUNTS, "Its messages.")],
 );
 
-pub(super) const QUEUES: Kind = shape(
+pub(crate) const QUEUES: Kind = shape(
     "QueueSummaryList",
     "A page of durable queues with their counts.",
     &[always("queues", List(&SUMMARY), "The newest first."), PAGINATION],
@@ -112,7 +112,7 @@ const CONFIG: Kind = shape(
     ],
 );
 
-pub(super) const QUEUE: Kind = shape(
+pub(crate) const QUEUE: Kind = shape(
     "QueueStatus",
     "A durable queue with its options and partitions.",
     &[
@@ -129,7 +129,7 @@ pub(super) const QUEUE: Kind = shape(
 
 pub(super) const DB_HEALTHY: Entry = always("dbHealthy", Boolean, "Whether the store can be used.");
 
-pub(super) const BUFFERS: Kind = shape(
+pub(crate) const BUFFERS: Kind = shape(
     "BufferStatus",
     "Whether pushes can be stored, and what this broker's spool holds. With tenants, the counts are 0 for all but operators.",
     &[
@@ -140,7 +140,7 @@ pub(super) const BUFFERS: Kind = shape(
     ],
 );
 
-pub(super) const REFRESHED: Kind = shape(
+pub(crate) const REFRESHED: Kind = shape(
     "StatsRefreshed",
     "The result of a refresh, which has nothing to do.",
     &[
@@ -162,7 +162,7 @@ const STORED_IN_HOUR: Kind = shape(
     &[HOUR, always("messages", Count, "The number of durable messages.")],
 );
 
-pub(super) const STORED_BY_HOUR: Kind = shape(
+pub(crate) const STORED_BY_HOUR: Kind = shape(
     "Analytics",
     "The durable messages that this broker has stored, by hour.",
     &[
@@ -210,7 +210,7 @@ const REPLICA: Kind = shape(
     ],
 );
 
-pub(super) const SYSTEM_METRICS: Kind = shape(
+pub(crate) const SYSTEM_METRICS: Kind = shape(
     "SystemMetrics",
     "The memory, processor time and connections of this broker.",
     &[
@@ -238,7 +238,7 @@ const PUSHED_IN_HOUR: Kind = shape(
     &[HOUR, always("pushMessages", Count, "The number of durable messages.")],
 );
 
-pub(super) const WORKER_METRICS: Kind = shape(
+pub(crate) const WORKER_METRICS: Kind = shape(
     "WorkerMetrics",
     "The durable requests and messages of this broker.",
     &[

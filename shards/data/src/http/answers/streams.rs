@@ -30,7 +30,7 @@ const UNSUCCESSFUL: Kind = shape(
     ],
 );
 
-pub(super) const REGISTERED: Kind = shape(
+pub(crate) const REGISTERED: Kind = shape(
     "StreamRegistered",
     "A query that is registered.",
     &[
@@ -43,7 +43,7 @@ pub(super) const REGISTERED: Kind = shape(
     ],
 );
 
-pub(super) const DELETED: Kind = shape(
+pub(crate) const DELETED: Kind = shape(
     "StreamDeleted",
     "A query that is gone, with its state.",
     &[SUCCESS, always("name", Text, "Its name."), always("deleted", Boolean, "Whether it existed.")],
@@ -59,7 +59,7 @@ const ROW: Kind = shape(
     ],
 );
 
-pub(super) const STATE: Kind = Either(&[
+pub(crate) const STATE: Kind = Either(&[
     shape(
         "StreamState",
         "The state of a query in a partition.",
@@ -86,7 +86,7 @@ const ACK_RESULT: Kind = Object(&[
     always("dlq", Is(false), "Always false."),
 ]);
 
-pub(super) const CYCLE: Kind = Either(&[
+pub(crate) const CYCLE: Kind = Either(&[
     shape(
         "StreamCycle",
         "A cycle that is committed.",
@@ -114,7 +114,7 @@ const PARTITION: Kind = shape(
     ],
 );
 
-pub(super) const PARTITIONS: Kind = Either(&[
+pub(crate) const PARTITIONS: Kind = Either(&[
     shape(
         "StreamPartitions",
         "A page of the partitions in which a query has state.",
@@ -142,7 +142,7 @@ const CLAIM_RESULT: Kind = shape(
     ],
 );
 
-pub(super) const CLAIM: Kind = Either(&[
+pub(crate) const CLAIM: Kind = Either(&[
     shape(
         "StreamClaim",
         "The results of a claim.",

@@ -54,9 +54,9 @@ const STANDALONE_CALLER: Kind = shape(
     ],
 );
 
-pub(super) const CALLER: Kind = Either(&[TOKEN_CALLER, STANDALONE_CALLER]);
+pub(crate) const CALLER: Kind = Either(&[TOKEN_CALLER, STANDALONE_CALLER]);
 
-pub(super) const EPHEMERAL_SWITCH: Kind = shape(
+pub(crate) const EPHEMERAL_SWITCH: Kind = shape(
     "EphemeralSwitch",
     "The switch of the ephemeral queues.",
     &[always("enabled", Boolean, "Whether they are on.")],
@@ -67,7 +67,7 @@ const TENANT: Entry = always("tenant", Uuid, "The tenant.");
 const RATE: Entry =
     always("maxMsgsPerSec", OrNull(&Count), "The most messages pushed per second. Null if it is not set.");
 
-pub(super) const GRANT: Kind = shape(
+pub(crate) const GRANT: Kind = shape(
     "Grant",
     "A tenant's grant for ephemeral queues.",
     &[
@@ -79,19 +79,19 @@ pub(super) const GRANT: Kind = shape(
     ],
 );
 
-pub(super) const GRANTS: Kind = shape(
+pub(crate) const GRANTS: Kind = shape(
     "GrantList",
     "All grants for ephemeral queues.",
     &[always("grants", List(&GRANT), "Sorted by tenant."), always("count", Count, "Their number.")],
 );
 
-pub(super) const QUOTA_DELETED: Kind = shape(
+pub(crate) const QUOTA_DELETED: Kind = shape(
     "QuotaDeleted",
     "The result of removing a tenant's grant or limits.",
     &[TENANT, always("deleted", Boolean, "Whether there was something to remove.")],
 );
 
-pub(super) const LIMITS: Kind = shape(
+pub(crate) const LIMITS: Kind = shape(
     "DurableLimits",
     "A tenant's limits for durable queues.",
     &[
@@ -109,7 +109,7 @@ pub(super) const LIMITS: Kind = shape(
     ],
 );
 
-pub(super) const ALL_LIMITS: Kind = shape(
+pub(crate) const ALL_LIMITS: Kind = shape(
     "DurableLimitsList",
     "All limits for durable queues.",
     &[always("limits", List(&LIMITS), "Sorted by tenant."), always("count", Count, "Their number.")],
@@ -126,7 +126,7 @@ const TENANT_USAGE: Kind = shape(
     ],
 );
 
-pub(super) const USAGE: Kind = shape(
+pub(crate) const USAGE: Kind = shape(
     "UsageList",
     "A page of what tenants have asked of durable queues.",
     &[
@@ -145,7 +145,7 @@ const POPS_PAUSED: Entry = always("popMaintenanceMode", Boolean, "Whether durabl
 
 const MESSAGE: Entry = always("message", Text, "The same for people.");
 
-pub(super) const MAINTENANCE: Kind = shape(
+pub(crate) const MAINTENANCE: Kind = shape(
     "Maintenance",
     "Both maintenance switches.",
     &[
@@ -174,13 +174,13 @@ pub(super) const MAINTENANCE: Kind = shape(
     ],
 );
 
-pub(super) const PUSH_MAINTENANCE: Kind = shape(
+pub(crate) const PUSH_MAINTENANCE: Kind = shape(
     "PushMaintenance",
     "The switch for durable pushes.",
     &[AllOf(PUSHES_REFUSED), always("message", Text, "The state, for people.")],
 );
 
-pub(super) const POP_MAINTENANCE: Kind =
+pub(crate) const POP_MAINTENANCE: Kind =
     shape("PopMaintenance", "The switch for durable pops.", &[POPS_PAUSED, MESSAGE]);
 
 const FEATURE: Kind = shape(
@@ -194,7 +194,7 @@ const FEATURE: Kind = shape(
     ],
 );
 
-pub(super) const FEATURES: Kind = shape(
+pub(crate) const FEATURES: Kind = shape(
     "FeatureList",
     "The features of the store that this broker knows.",
     &[always("features", List(&FEATURE), "The oldest first.")],
@@ -205,7 +205,7 @@ const SWITCHES: &[Entry] = &[
     always("pop_maintenance_mode", Boolean, "Whether durable pops are paused."),
 ];
 
-pub(super) const SHARED_STATE: Kind = shape(
+pub(crate) const SHARED_STATE: Kind = shape(
     "SharedState",
     "The maintenance switches, in the form of queen-engine's report.",
     &[
@@ -277,4 +277,4 @@ const MESH_REPORT: Kind = shape(
     ],
 );
 
-pub(super) const MESH: Kind = Either(&[MESH_REPORT, NO_MESH]);
+pub(crate) const MESH: Kind = Either(&[MESH_REPORT, NO_MESH]);

@@ -29,9 +29,9 @@ pub(super) const RESULT_MEMBERS: &[Entry] = &[
     maybe("deliverAt", Time, "Of a schedule: it does not fire before this time of the store."),
 ];
 
-pub(super) const RESULT: Kind = shape("TimerResult", "The result of one operation on a timer.", RESULT_MEMBERS);
+pub(crate) const RESULT: Kind = shape("TimerResult", "The result of one operation on a timer.", RESULT_MEMBERS);
 
-pub(super) const RESULTS: Kind = shape(
+pub(crate) const RESULTS: Kind = shape(
     "TimerResults",
     "The results of a call on timers.",
     &[always("results", List(&RESULT), "One for each operation, in order.")],
@@ -55,7 +55,7 @@ const ROW_MEMBERS: &[Entry] = &[
 
 const ROW: Kind = shape("Timer", "A pending timer.", ROW_MEMBERS);
 
-pub(super) const PAGE: Kind = shape(
+pub(crate) const PAGE: Kind = shape(
     "TimerPage",
     "Pending timers of a queue.",
     &[always("rows", List(&ROW), "In byte order of their keys."), AllOf(NEXT_PAGE)],
@@ -75,9 +75,9 @@ const FOUND: Kind = shape(
 const ABSENT: Kind =
     shape("TimerAbsent", "No such timer is pending.", &[always("found", Is(false), "Always false."), AllOf(NAME)]);
 
-pub(super) const PEEKED: Kind = Either(&[FOUND, ABSENT]);
+pub(crate) const PEEKED: Kind = Either(&[FOUND, ABSENT]);
 
-pub(super) const SWITCHES: Kind = shape(
+pub(crate) const SWITCHES: Kind = shape(
     "KeysTimersSwitches",
     "The switches of keys, locks and timers.",
     &[

@@ -203,7 +203,7 @@ const ENTRIES: Kind = shape(
     &[always("entries", List(&ENTRY), "One for each of the request, in order.")],
 );
 
-pub(super) const FETCHED: Kind = Either(&[ENTRIES, TOPIC]);
+pub(crate) const FETCHED: Kind = Either(&[ENTRIES, TOPIC]);
 
 const LOG_START_RESULT: Kind = shape(
     "LogStart",
@@ -221,7 +221,7 @@ const LOG_START_RESULT: Kind = shape(
     ],
 );
 
-pub(super) const LOG_STARTS: Kind = shape(
+pub(crate) const LOG_STARTS: Kind = shape(
     "LogStarts",
     "The result of moving the starts of partitions.",
     &[
@@ -257,7 +257,7 @@ const CHANGED_QUEUE: Kind = shape(
     ],
 );
 
-pub(super) const CHANGED: Kind = shape(
+pub(crate) const CHANGED: Kind = shape(
     "ChangedPartitions",
     "The partitions that were written to since a time.",
     &[

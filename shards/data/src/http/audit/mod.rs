@@ -17,7 +17,7 @@ use queen_wire::http::Request;
 
 use self::rest::{Outcome, split_line};
 use super::{
-    routes::{Route, Surface},
+    routes::{Audit, Route, Surface, Tag},
     strict_body::without_password,
 };
 
@@ -43,19 +43,19 @@ pub(crate) struct AuditEntry {
 
 /// What may be shown of a request's body.
 fn shown_body<'r>(route: Route, request: &Request<'r>) -> Cow<'r, [u8]> {
-    match route {
-        Route::AddUser | Route::ChangeUser => without_password(request.body).into_bytes().into(),
+    match route.row().audit {
+        Audit::User => without_password(request.body).into_bytes().into(),
         _ => request.body.into(),
     }
 }
 
 /// A part of a body without secrets, which may also be where they do not belong.
 fn redacted(part: &str, route: Route, outcome: &str) -> String {
-    let may_have_password = match route {
-        Route::AddUser | Route::ChangeUser => false,
-        // These refuse unknown members, and a queue may be named `password-resets`.
-        Route::AddRules | Route::PutClientQuota => outcome != "200",
-        route => route.surface() == Surface::Users,
+    let may_have_password = match route.row().audit {
+        Audit::User => false,
+        // A queue may be named `password-resets`.
+        _ if route.has(Tag::StrictBody) => outcome != "200",
+        _ => route.surface() == Surface::Users,
     };
     if may_have_password && part.to_lowercase().contains("passw") { String::new() } else { ApiKey::redact(part) }
 }
@@ -67,7 +67,7 @@ impl AuditEntry {
         request: &Request<'_>,
         client: impl FnOnce() -> Option<SocketAddr>,
     ) -> Option<Self> {
-        route.is_audited().then(|| {
+        matches!(route.row().audit, Audit::Line | Audit::WholeBody | Audit::User).then(|| {
             let mut entry = Self::of(route.name(), route, request, &shown_body(route, request), client());
             if route.surface() == Surface::Users {
                 entry.path = ApiKey::redact(&entry.path).into();
@@ -101,11 +101,7 @@ impl AuditEntry {
     /// Notes that the caller has been let in. If the body lists what the request changes, all of it will be logged.
     pub(crate) fn admit(&self, tenant: TenantId, request: &Request<'_>) {
         self.set_tenant(tenant);
-        let has_list = matches!(
-            self.route,
-            Route::AddRules | Route::AddUser | Route::ChangeUser | Route::LogStart | Route::Redrive
-        );
-        if has_list && self.body_bytes.is_some() {
+        if self.route.row().audit != Audit::Line && self.body_bytes.is_some() {
             self.keep_rest(&shown_body(self.route, request));
         }
     }

@@ -50,6 +50,13 @@ impl HandlerOutcome {
     }
 }
 
+/// A handler that cannot fail needs no `Result`.
+impl From<HandlerOutcome> for Result<HandlerOutcome, ApiError> {
+    fn from(outcome: HandlerOutcome) -> Self {
+        Ok(outcome)
+    }
+}
+
 /// A request for a handler, with what was found out about it.
 pub(crate) struct Call<'r> {
     pub(crate) request: &'r Request<'r>,

@@ -16,7 +16,7 @@ use crate::{
     http::{
         Edge,
         reply::{Reply, ReplyReceiver},
-        routes::{Route, Surface},
+        routes::{Route, Surface, Tag},
     },
     shard::{
         claim::DeliveryClaim,
@@ -84,9 +84,7 @@ impl PendingResponse {
         match &self.work {
             Work::Operation(operation) if operation.needs_peer() => Cause::Peer,
             Work::Exchange(exchange) if exchange.has_needed_peer() => Cause::Peer,
-            _ if route.surface() != Surface::Ephemeral || matches!(route, Route::Configure | Route::Delete) => {
-                Cause::Store
-            }
+            _ if route.surface() != Surface::Ephemeral || route.has(Tag::Declares) => Cause::Store,
             Work::Task(..) if edge.mesh.members().as_ref().is_some_and(|all| all.members.len() > 1) => Cause::Peer,
             _ => Cause::Lane,
         }

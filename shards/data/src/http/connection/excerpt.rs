@@ -8,7 +8,7 @@ use queen_wire::{
 };
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-use crate::http::routes::Route;
+use crate::http::routes::{Route, Tag};
 
 /// How much of a body is searched. Clients name the queue before they send payloads.
 const BODY_BYTES_MAX: usize = 384;
@@ -30,7 +30,7 @@ impl Excerpt {
     /// Copies from another request, into the same memory.
     pub(super) fn set(&mut self, route: Route, request: &Request<'_>) {
         self.bytes.clear();
-        self.is_body = !request.body.is_empty() && !matches!(route, Route::SeekGroup | Route::LogStart);
+        self.is_body = !request.body.is_empty() && !route.has(Tag::QueueInPath);
         let query = request.query.unwrap_or_default();
         if self.is_body {
             self.bytes.extend_from_slice(&request.body[..request.body.len().min(BODY_BYTES_MAX)]);

@@ -15,7 +15,7 @@ use crate::{
     http::{
         admission::AdmissionError,
         call::{Frame, ResponseBuffer},
-        routes::{Route, RouteMatch, resolve},
+        routes::resolve,
     },
     shard::error::{ApiError, Code},
 };
@@ -44,10 +44,7 @@ impl Connection {
             return Next::Read;
         }
         let Some(request) = input.decoder.head(bytes) else { return Next::Read };
-        let route = match resolve(request.method, request.path) {
-            RouteMatch::Route { route, .. } => route,
-            RouteMatch::WrongMethod { .. } | RouteMatch::Unknown => Route::None,
-        };
+        let route = resolve(request.method, request.path).route();
         let now = Instant::now();
         let error = match edge.caller_of(&request, route, &self.stream, &self.client) {
             // An operator may have opened a route that takes a body (`JWT_SKIP_PATHS`).

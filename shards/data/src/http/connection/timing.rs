@@ -16,7 +16,7 @@ use super::excerpt::Excerpt;
 use crate::http::{
     Edge,
     call::{PendingResponse, Wish},
-    routes::{Route, Surface},
+    routes::{Route, Surface, Tag},
 };
 
 /// A wait that ends this much later than the client has asked for is still on time. Timers count in milliseconds, and a
@@ -185,7 +185,7 @@ impl Timing {
         let Some(watch) = self.watch.take().filter(|watch| is_large || edge.slow.would_keep(watch)) else { return };
         let Handled { request, route, .. } = *handled;
         // Whoever opens the page to look at the list would find the page in it.
-        if matches!(route, Route::Page | Route::PageFile | Route::Live | Route::Slow | Route::ListLocks) {
+        if route.has(Tag::OfPage) {
             return;
         }
         let mut excerpt = Excerpt::default();

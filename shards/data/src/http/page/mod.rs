@@ -13,6 +13,7 @@ use queen_wire::{durable::Preconditions, response::ContentType};
 use crate::http::{
     Edge,
     call::{Call, HandlerOutcome, ResponseBuffer},
+    reference::OPENAPI,
     reply::Reply,
 };
 
@@ -61,6 +62,11 @@ static TAG: LazyLock<u64> = LazyLock::new(|| {
 });
 
 impl Edge {
+    /// `/openapi.json`, which is made at its first request.
+    pub(crate) fn openapi(&self, call: &Call<'_>) -> HandlerOutcome {
+        call.respond_with(async { Ok(Reply::json(200, queen_runtime::offload(|| OPENAPI.clone()).await)) })
+    }
+
     /// `/`. Without scripts it says what runs here, and how to begin.
     pub(crate) fn page(&self, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerOutcome {
         let body = include_str!("web/index.html").replace("{version}", self.node.version).into_bytes();

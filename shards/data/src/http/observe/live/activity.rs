@@ -24,15 +24,6 @@ use crate::{
     },
 };
 
-/// Whether the time of a route's requests is mostly a wait that their clients have asked for.
-fn waits_by_wish(route: Route) -> bool {
-    use Route::{DurableWaitingPop, Request, WaitingExchange, WaitingFetch, WaitingLock, WaitingPop, WaitingQueue};
-    matches!(
-        route,
-        WaitingPop | WaitingExchange | Request | DurableWaitingPop | WaitingQueue | WaitingFetch | WaitingLock
-    )
-}
-
 impl Edge {
     /// Samples this shard's activity, for as long as it runs. The sweep wakes the shard at each whole second anyway, and a
     /// shard that has done nothing wakes no other.
@@ -87,7 +78,7 @@ impl Edge {
             // Those who watch the broker are not its load.
             if route.surface() != Surface::Node && route != Route::ListLocks {
                 activity.by_protocol[Protocol::Http as usize] += latencies.count();
-                if !waits_by_wish(route) {
+                if !route.waits_by_wish() {
                     activity.requests.add(latencies);
                 }
             }
