@@ -36,7 +36,8 @@ const HTTP: &[&[&str]] = &[
     // The handlers.
     &["access", "auth_check", "durable", "ephemeral", "features", "observe", "page", "switches", "system"],
     &["dispatch", "links", "overflow"],
-    &["connection", "listener"],
+    &["connection"],
+    &["listener"],
 ];
 
 /// What Kafka's code must not name, because it would lead around its traits `Storage` and `Host`. That the shard is in a

@@ -10,7 +10,10 @@ use queen_runtime::{self as rt, TcpListener, TcpStream};
 use queen_wire::response::{self, Head};
 
 use crate::{
-    http::{Edge, connection},
+    http::{
+        Edge,
+        connection::{self, LateConnection},
+    },
     shard::{
         error::Code,
         protocol::{Ask, MovedConnection},
@@ -121,25 +124,6 @@ fn spawn(permit: ConnectionPermit, stream: Stream, moved: Option<(ConnectionTena
         drop(permit);
     })
     .detach();
-}
-
-/// Counts a connection that was accepted during shutdown, or left idle in it, until it becomes a peer link or closes.
-/// While the port is open, the shutdown does not wait for such connections, because there could always be another one.
-pub(crate) struct LateConnection {
-    edge: Rc<Edge>,
-}
-
-impl LateConnection {
-    pub(super) fn new(edge: &Rc<Edge>) -> Self {
-        edge.late_connections.set(edge.late_connections.get() + 1);
-        Self { edge: Rc::clone(edge) }
-    }
-}
-
-impl Drop for LateConnection {
-    fn drop(&mut self) {
-        self.edge.late_connections.set(self.edge.late_connections.get() - 1);
-    }
 }
 
 /// The right to one connection, out of the node's maximum.

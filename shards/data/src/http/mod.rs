@@ -83,7 +83,7 @@ pub(crate) struct Edge {
     last_tenant: Cell<Option<TenantId>>,
     /// The shard that has served it, if it was for an ephemeral queue. Its connection takes this.
     last_owner: Cell<Option<ShardId>>,
-    /// The number of [late connections](listener::LateConnection).
+    /// The number of [late connections](connection::LateConnection).
     late_connections: Cell<u64>,
     /// No more connections are accepted.
     is_port_closed: Cell<bool>,

@@ -12,6 +12,7 @@ mod head;
 mod input;
 mod key_wait;
 mod large;
+mod late;
 mod pending;
 mod read_ahead;
 mod timeout;
@@ -34,6 +35,7 @@ use queen_listener::{
 use queen_runtime as rt;
 use queen_wire::http::{CONTINUE, Decoded, Method, Phase};
 
+pub(super) use self::late::LateConnection;
 use self::{
     affinity::Affinity,
     head::HeadCheck,
@@ -49,7 +51,6 @@ use crate::{
         call::{Frame, HandlerOutcome, PendingResponse, ResponseBuffer, out::Unsent},
         client::Client,
         links::AdmittedLink,
-        listener::LateConnection,
         observe::is_probe,
         routes::Route,
     },

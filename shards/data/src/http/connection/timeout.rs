@@ -10,8 +10,8 @@ use queen_listener::net::timeouts::Slot;
 use queen_runtime as rt;
 use queen_wire::http::{HttpError, Phase};
 
-use super::{Abort, Connection, Next};
-use crate::http::{Edge, listener::LateConnection};
+use super::{Abort, Connection, Next, late::LateConnection};
+use crate::http::Edge;
 
 /// The lowest rate at which a request body may arrive, in bytes per millisecond: 1 KB/s. The header timeout is added to
 /// the time that this allows.
