@@ -1,9 +1,9 @@
-"""Walks every route of the reference as a user without rights."""
+"""Walks every route of the reference as a user without rights, and as one with all."""
 
 import json
 import re
 
-from conftest import Broker
+from conftest import Broker, eventually
 from users import USERS, Operator
 
 HIDDEN = "hidden"
@@ -12,6 +12,12 @@ STREAM = {"name": HIDDEN, "source_queue": HIDDEN, "config_hash": HIDDEN}
 OPEN = {"auth_me", "auth_check", "page", "page_file", "openapi", "livez", "readyz", "health"}
 # The default of JWT_SKIP_PATHS has them.
 SKIPPED = {"metrics", "prometheus"}
+# The traffic of applications, and what changes nothing. Every other route that is not a GET is audited.
+UNAUDITED = {
+    "push", "ack", "request", "exchange", "durable_push", "durable_ack", "durable_ack_batch", "transaction", "lease_extend",
+    "keys", "key_put", "key_delete", "locks", "timers", "timer_cancel", "trace", "stream_cycle", "stream_claim",
+    "fetch", "partitions_changed", "stream_state", "stream_partitions", "stats_refresh", "auth_check",
+}
 
 
 def requests(message):
@@ -26,7 +32,7 @@ def requests(message):
         "push": one,
         "pop": f"queue={HIDDEN}",
         "ack": queue | {"acks": [{"id": "x"}]},
-        "request": queue | {"payload": 1},
+        "request": queue | {"payload": 1, "timeout": 1},
         "exchange": {"pushes": [one], "pop": queue},
         "configure": queue | {"options": {}},
         "reset": queue,
@@ -82,30 +88,57 @@ def fill(operator):
     return dead | stream | {"leaseId": operator.ok("GET", pop)["leaseId"]}
 
 
+def routes(operator, message):
+    """The name and the description of each route, and a request for it."""
+    sent = requests(message)
+    for template, operations in operator.ok("GET", "/openapi.json")["paths"].items():
+        by_id = template.startswith(("/api/v1/messages", "/api/v1/traces"))
+        values = {"partition": message["partitionId"] if by_id else "Default", "transaction": message["transactionId"],
+                  "lease": message["leaseId"], "file": "page.css"}
+        path = re.sub(r"{(\w+)}", lambda found, values=values: values.get(found[1], HIDDEN), template)
+        for method, operation in operations.items():
+            name = operation["operationId"]
+            extra = sent.get(name, {} if "requestBody" in operation else None)
+            target, body = (f"{path}?{extra}", None) if isinstance(extra, str) else (path, extra)
+            yield name, operation, (method.upper(), target, body)
+
+
+def test_every_administrative_route_has_one_audit_line(tmp_path):
+    audit = tmp_path / "audit"
+    node = Broker(tmp_path, settings=USERS | {"QUEEN_AUDIT_LOG": str(audit)})
+    try:
+        operator = Operator(node.url)
+        message, ann, expected = fill(operator), operator.add_user("ann", roles=["admin"]), []
+        for name, _, request in routes(operator, message):
+            if request[0] != "GET":
+                ann.call(*request)
+                expected += [] if name in UNAUDITED else [name.removesuffix("_2")]
+
+        def actions():
+            return re.findall(r'"action":"(\w+)".*"by":"ann"', audit.read_text())
+
+        eventually("the last line", lambda: expected[-1] in actions())
+        assert sorted(actions()) == sorted(expected)
+    finally:
+        node.kill()
+
+
 def test_a_user_without_rights_is_refused_or_shown_nothing_on_every_route(tmp_path):
     node = Broker(tmp_path, settings=USERS)
     try:
         operator = Operator(node.url)
         message, nobody = fill(operator), operator.add_user("nobody")
         sent, walked, wrong = requests(message), set(), {}
-        for template, operations in operator.ok("GET", "/openapi.json")["paths"].items():
-            by_id = template.startswith(("/api/v1/messages", "/api/v1/traces"))
-            values = {"partition": message["partitionId"] if by_id else "Default", "transaction": message["transactionId"],
-                      "lease": message["leaseId"], "file": "page.css"}
-            path = re.sub(r"{(\w+)}", lambda found, values=values: values.get(found[1], HIDDEN), template)
-            for method, operation in operations.items():
-                name = operation["operationId"]
-                walked.add(name)
-                extra = sent.get(name, {} if "requestBody" in operation else None)
-                target, body = (f"{path}?{extra}", None) if isinstance(extra, str) else (path, extra)
-                status, answer = nobody.call(method.upper(), target, body)
-                text, is_named = json.dumps(answer), HIDDEN in target + json.dumps(body)
-                filters = name in OPEN | SKIPPED or (status < 300 and is_filtered(name, operation, answer))
-                leaks = name not in ("page", "page_file", "openapi") and (
-                    "classified" in text or (HIDDEN in text and not is_named)
-                )
-                if leaks or (status != 403 and not filters):
-                    wrong[name] = status, text[:300]
+        for name, operation, (method, target, body) in routes(operator, message):
+            walked.add(name)
+            status, answer = nobody.call(method, target, body)
+            text, is_named = json.dumps(answer), HIDDEN in target + json.dumps(body)
+            filters = name in OPEN | SKIPPED or (status < 300 and is_filtered(name, operation, answer))
+            leaks = name not in ("page", "page_file", "openapi") and (
+                "classified" in text or (HIDDEN in text and not is_named)
+            )
+            if leaks or (status != 403 and not filters):
+                wrong[name] = status, text[:300]
         assert wrong == {}
         assert walked > set(sent) | OPEN | SKIPPED
     finally:

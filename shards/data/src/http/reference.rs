@@ -13,7 +13,7 @@ use queen_wire::json::write::{Value, element, member};
 use super::{
     answers::{Body, errors::ERROR, render, shape},
     fields::{Field, Kind},
-    routes::{self, Route, Row, Surface, Tag},
+    routes::{self, Audit, Quota, Route, Row, Surface, Tag},
 };
 use crate::shard::error::Code;
 
@@ -391,7 +391,18 @@ impl RouteWriter<'_> {
             Access::Admin => "`admin`",
         };
         let rights = row.rights_in_words().map(|needs| format!(" Rights: {needs}.")).unwrap_or_default();
-        let _ = writeln!(self.text, "Role: {role}.{rights}");
+        let quota = match row.quota {
+            Quota::No => "",
+            Quota::Produce => " Client quota: producer.",
+            Quota::Consume => " Client quota: consumer.",
+            Quota::Both => " Client quotas: producer and consumer.",
+        };
+        let audit = match row.audit {
+            Audit::No => "",
+            Audit::LockBreaks => " Audited if it breaks a lock.",
+            Audit::Line | Audit::WholeBody | Audit::User => " Audited.",
+        };
+        let _ = writeln!(self.text, "Role: {role}.{rights}{quota}{audit}");
         for (title, fields) in [("Query parameter", row.query), ("Body", row.body)] {
             if !fields.is_empty() {
                 let _ = write!(self.text, "\n| {title} | type | meaning |\n|---|---|---|\n");

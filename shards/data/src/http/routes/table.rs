@@ -379,7 +379,7 @@ routes! {
         answer Json(&messages::LETTER_DELETED), 200 r#"{"success":true,"partitionId":"01a22c71-876f-7782-b533-e4d9568608bb","transactionId":"order-8","message":"Dead letter deleted"}"#;
     /// Puts the dead letter of a message back into its queue, as a new message for all groups.
     RetryLetter "message_retry" Durable Post ["/api/v1/messages/:partition/:transaction/retry"],
-        => retry_letter(call), role ReadWrite, audit No, quota No, rights [Partition(Read), Partition(Write)]
+        => retry_letter(call), role ReadWrite, audit Line, quota No, rights [Partition(Read), Partition(Write)]
         as "Read and Write on the queue", errors [404] LETTER,
         answer Json(&messages::LETTER_RETRIED), 200 r#"{"success":true,"queue":"orders","partition":"eu","replayedAs":{"index":0,"message_id":"01a22c75-2a11-7000-8000-010000000001","transaction_id":"01a22c75-2a11-7000-8000-010000000001","queueName":"orders","status":"queued","offset":1},"dlqRowRemoved":true}"#;
     /// Registers the query of a stream, or finds it again. 409 if it has another `config_hash`.
