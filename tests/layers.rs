@@ -29,7 +29,7 @@ const HTTP: &[&[&str]] = &[
     &["fields", "reply", "serial", "strict_body"],
     &["answers"],
     &["routes"],
-    &["audit", "browsers", "guard", "ignored", "preconditions", "reference"],
+    &["audit", "browsers", "checklist", "guard", "ignored", "preconditions", "reference"],
     &["client"],
     &["admission"],
     &["call"],

@@ -3,6 +3,7 @@
 import json
 import re
 
+import pytest
 from conftest import Broker, eventually
 from users import USERS, Operator
 
@@ -101,6 +102,27 @@ def routes(operator, message):
             extra = sent.get(name, {} if "requestBody" in operation else None)
             target, body = (f"{path}?{extra}", None) if isinstance(extra, str) else (path, extra)
             yield name, operation, (method.upper(), target, body)
+
+
+@pytest.mark.parametrize("roles", [None, ["admin"], ["read-write"]], ids=["operator", "admin", "read-write"])
+def test_every_handler_checks_the_rights_in_its_row(tmp_path, roles):
+    """One that does not answers 500. Requests that name nothing, and other views of a route, take other ways through it."""
+    node = Broker(tmp_path, settings=USERS)
+    try:
+        operator = Operator(node.url)
+        message, caller = fill(operator), operator.add_user("ann", roles=roles) if roles else operator
+        every = sorted((request for _, _, request in routes(operator, message)), key=lambda it: it[0] == "DELETE")
+        empty = {"items": [], "acknowledgments": [], "operations": [], "entries": [], "messages": [], "acks": []}
+        others = [("POST", target, body) for method, target, _ in every if method == "POST"
+                  for body in ([], {}, empty, empty | {"queue": HIDDEN}, empty | {"queue": "_inbox.x"})]
+        others += [("GET", f"/api/v1/resources/queues{queue}?view={view}{group}", None) for queue in ("", f"/{HIDDEN}")
+                   for view in ("topic", "offsets", "groups", "bytes", "options") for group in ("", "&group=g")]
+        # The second time, all that they name is deleted.
+        answers = [(request, caller.call(*request)) for request in others + every + every]
+        assert [(request, answer) for request, answer in answers if "internal_error" in json.dumps(answer)
+                and request[1] != "/metrics/prometheus"] == []
+    finally:
+        node.kill()
 
 
 def test_every_administrative_route_has_one_audit_line(tmp_path):

@@ -135,11 +135,16 @@ impl Edge {
             };
             let Some(generation) = generation else { return Ok(self.dispatch(&call, out)?) };
             let handled = self.dispatch(&call, out)?;
+            if !matches!(handled, HandlerOutcome::Done) {
+                call.guard.checklist.require_named()?;
+            } else if out.is_success(mark) {
+                call.guard.checklist.require_for_immediate().inspect_err(|_| out.take_back(mark, self))?;
+            }
             match handled {
                 // Nothing takes a push back, and it counts for no quota afterwards.
                 HandlerOutcome::Pending(_) if route.has(Tag::OnlyPushes) => {}
                 HandlerOutcome::Pending(_) => client.await_response(call.guard, generation, self),
-                _ => call.guard.count_response(route, out.bytes_since(mark), self),
+                _ => call.guard.count_response(out.bytes_since(mark), self),
             }
             Ok(handled)
         });

@@ -10,7 +10,10 @@ use std::{
 use queen_auth::{Access, Flow, Forbidden, Operation, Principal, Protocol, Quota, Resource, ResourceType, Rights};
 use queen_model::permit;
 
-use super::routes::Route;
+use super::{
+    checklist::Checklist,
+    routes::{self, Right, Route, Row},
+};
 use crate::shard::{
     Shard,
     error::{ApiError, Code},
@@ -21,8 +24,8 @@ use crate::shard::{
 pub(crate) struct Guard {
     /// `None` without users, and on a path that needs no credential.
     principal: Option<Principal>,
-    /// The role that allows the route without any rule.
-    access: Access,
+    row: &'static Row,
+    pub(crate) checklist: Checklist,
     /// What a request that may wait for messages relies on.
     granted: Option<Rc<RefCell<Granted>>>,
     /// What an acquire that waits relies on.
@@ -47,7 +50,8 @@ impl Guard {
     pub(crate) fn new(principal: Option<Principal>, route: Route) -> Self {
         let granted = (principal.is_some() && route.may_wait_for_messages()).then(Rc::default);
         let permits = (principal.is_some() && route == Route::Locks).then(Rc::default);
-        Self { principal, access: route.row().access, granted, permits }
+        let checklist = principal.as_ref().map(|_| Checklist::new(route.row().rights)).unwrap_or_default();
+        Self { principal, row: route.row(), checklist, granted, permits }
     }
 
     /// The caller, if rules decide about it.
@@ -57,7 +61,7 @@ impl Guard {
 
     /// The role that allows the route without any rule.
     pub(crate) fn access(&self) -> Access {
-        self.access
+        self.row.access
     }
 
     /// Whether there can be something that the caller may not do.
@@ -68,7 +72,7 @@ impl Guard {
     /// Whether the caller may do this.
     pub(crate) fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
         let Some(principal) = &self.principal else { return true };
-        let is_allowed = principal.allows(self.access, operation, resource);
+        let is_allowed = principal.allows(self.row.access, operation, resource);
         if let Some(granted) = self.granted.as_ref().filter(|_| is_allowed && operation != Operation::Write) {
             let (uses, name) = (&mut granted.borrow_mut().uses, resource.name());
             // A fetch names a queue once for each partition.
@@ -77,6 +81,12 @@ impl Guard {
                 uses.push((operation, resource.resource_type(), name.into()));
             }
         }
+        match resource {
+            Resource::Topic(_) if is_allowed => self.checklist.tick(Right::Queue(operation)),
+            Resource::Group(_) if is_allowed => self.checklist.tick(Right::Group(operation)),
+            Resource::Cluster if is_allowed => self.checklist.tick(Right::Cluster(operation)),
+            _ => {}
+        }
         is_allowed
     }
 
@@ -84,10 +94,17 @@ impl Guard {
     pub(crate) fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ApiError> {
         match &self.principal {
             Some(principal) if !self.allows(operation, resource) => {
-                Ok(principal.check(self.access, operation, resource)?)
+                Ok(principal.check(self.row.access, operation, resource)?)
             }
             _ => Ok(()),
         }
+    }
+
+    /// Checks an operation on a group, if the request names one.
+    pub(crate) fn check_group(&self, operation: Operation, group: Option<&str>) -> Result<(), ApiError> {
+        group.map_or(Ok(()), |group| self.check(operation, Resource::Group(group)))?;
+        self.checklist.tick(Right::Group(operation));
+        Ok(())
     }
 
     /// Checks that the caller may consume a queue in a group.
@@ -98,12 +115,15 @@ impl Guard {
 
     /// Checks that the caller may create a durable queue.
     pub(crate) fn check_create(&self, queue: &str) -> Result<(), ApiError> {
-        Ok(self.principal.as_ref().map_or(Ok(()), |principal| principal.check_create(self.access, queue))?)
+        self.principal.as_ref().map_or(Ok(()), |principal| principal.check_create(self.row.access, queue))?;
+        self.checklist.tick(Right::Queue(Operation::Create));
+        Ok(())
     }
 
     /// What the caller may do now, for a filter on another thread. `None` if it may do everything.
     pub(crate) fn rights(&self) -> Option<Rights> {
         let rights = self.principal.as_ref()?.rights();
+        self.checklist.tick(Right::Clearance);
         if let Some(granted) = &self.granted {
             granted.borrow_mut().filter = Some(rights.clone());
         }
@@ -127,15 +147,15 @@ impl Guard {
         if let Some(Permits { lock, limit }) = self.permits.as_ref().and_then(|permits| permits.get()) {
             for name in (0..*limit).map(|slot| permit::slot_key(lock, slot)) {
                 let resource = Resource::Key(&name.namespace, &name.key);
-                principal.check(self.access, Operation::Write, resource)?;
-                principal.check(self.access, Operation::Read, resource)?;
+                principal.check(self.row.access, Operation::Write, resource)?;
+                principal.check(self.row.access, Operation::Read, resource)?;
             }
         }
         let Some(granted) = self.granted.as_ref().map(|granted| granted.borrow()) else { return Ok(true) };
         for (operation, resource_type, name) in &granted.uses {
             let resource =
                 if *resource_type == ResourceType::Group { Resource::Group(name) } else { Resource::Topic(name) };
-            principal.check(self.access, *operation, resource)?;
+            principal.check(self.row.access, *operation, resource)?;
         }
         Ok(granted.filter.as_ref().is_none_or(|filter| *filter == principal.rights()))
     }
@@ -143,14 +163,17 @@ impl Guard {
     /// The caller's client quota, if it has one.
     #[inline]
     pub(crate) fn quota(&self, flow: Flow) -> Option<Quota> {
-        Some(self.principal.as_ref()?.quota(flow, "")?.with_share(Protocol::Http))
+        let principal = self.principal.as_ref()?;
+        let own = if flow == Flow::Produce { routes::Quota::Produce } else { routes::Quota::Consume };
+        if self.row.quota != own && self.row.quota != routes::Quota::Both {
+            return None;
+        }
+        Some(principal.quota(flow, "")?.with_share(Protocol::Http))
     }
 
     /// Counts the response to a pop or a fetch towards the caller's client quota.
-    pub(super) fn count_response(&self, route: Route, bytes: usize, shard: &Shard) {
-        if route.returns_messages()
-            && let Some(quota) = self.quota(Flow::Consume)
-        {
+    pub(super) fn count_response(&self, bytes: usize, shard: &Shard) {
+        if let Some(quota) = self.quota(Flow::Consume) {
             quota.charge(bytes as u64, shard.now_ms());
         }
     }
@@ -159,5 +182,51 @@ impl Guard {
 impl From<Forbidden> for ApiError {
     fn from(Forbidden(message): Forbidden) -> Self {
         Self::new(Code::Forbidden, format!("Insufficient permissions: {message}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use queen_auth::{Identity, Roles, Users, UsersConfig};
+    use queen_ids::TenantId;
+
+    use super::*;
+
+    /// The status of a request whose handler makes only these checks, and ignores their verdicts.
+    fn status(route: Route, role: &str, checks: &[Right]) -> u16 {
+        let users = Users::new(UsersConfig::default());
+        users.set(Arc::default());
+        let identity = Rc::new(Identity::unlisted(None, Roles::from_names([role])));
+        let guard = Guard::new(Some(users.principal(identity, TenantId::DEFAULT, None)), route);
+        for right in checks {
+            match *right {
+                Right::Queue(operation) | Right::AnyOf(&[Right::Queue(operation), ..]) => {
+                    drop(guard.check(operation, Resource::Topic("q")));
+                }
+                Right::Group(operation) => drop(guard.check(operation, Resource::Group("g"))),
+                Right::Cluster(operation) => drop(guard.check(operation, Resource::Cluster)),
+                Right::Clearance => drop(guard.rights()),
+                other => guard.checklist.tick(other),
+            }
+        }
+        guard.checklist.require_all().map_or_else(|error| error.code.status(), |()| 200)
+    }
+
+    #[test]
+    fn a_handler_without_any_one_of_its_checks_gets_500() {
+        for &route in Route::ALL {
+            let rights = route.row().rights;
+            assert_eq!(status(route, "admin", rights), 200, "{route:?}");
+            for missing in rights {
+                let others: Vec<_> = rights.iter().copied().filter(|right| right != missing).collect();
+                assert_eq!(status(route, "admin", &others), 500, "{route:?} without {missing:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn neither_an_ignored_refusal_nor_the_check_of_another_operation_counts() {
+        assert_eq!(status(Route::Reset, "none", &[Right::Queue(Operation::Delete)]), 500);
+        assert_eq!(status(Route::Reset, "admin", &[Right::Queue(Operation::Read)]), 500);
     }
 }

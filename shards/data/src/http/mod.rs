@@ -11,6 +11,7 @@ pub(crate) mod audit;
 mod auth_check;
 pub(crate) mod browsers;
 pub(crate) mod call;
+mod checklist;
 mod client;
 pub(crate) mod connection;
 pub(crate) mod dispatch;

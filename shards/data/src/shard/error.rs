@@ -132,6 +132,8 @@ codes! {
     ParkedLimit 429 "parked_limit" None;
     /// The tenant has reached its limit of connections, so this one is closed.
     TenantConnectionLimit 429 "tenant_connection_limit" Some(1);
+    /// A bug in the broker: it has not checked a right that the route needs, so it does not serve the request.
+    Internal 500 "internal_error" None;
     /// No reply arrived in time.
     NoReply 504 "no_reply" None;
     /// The node's memory for ephemeral messages is used up, or the store cannot be reached.

@@ -102,6 +102,12 @@ impl Call<'_> {
         self.header_lines.set(self.header_lines.take() + lines);
     }
 
+    /// The tenant, for a request that goes to an engine now. It fails if the handler has left out a check.
+    #[inline]
+    pub(crate) fn checked_tenant(&self) -> Result<TenantId, ApiError> {
+        self.guard.checklist.require_all().map(|()| self.tenant)
+    }
+
     /// The caller as the gate sees it. These bytes count for its client quota.
     #[inline]
     pub(crate) fn writer(&self, bytes: usize) -> Writer {
@@ -157,11 +163,15 @@ impl Call<'_> {
     }
 
     fn spawn(&self, task: impl Future<Output = Result<Reply, ApiError>> + 'static, sender: ReplySender) {
-        let (route, tenant) = (self.frame.route, self.tenant);
+        let (route, tenant, checklist) = (self.frame.route, self.tenant, self.guard.checklist.clone());
+        if let Err(error) = checklist.require_named() {
+            return sender.send(error.into());
+        }
         let named = async move {
             rt::name_task(route.name());
             rt::set_tenant(tenant.turn_key());
-            sender.send(task.await.unwrap_or_else(Reply::from));
+            let reply = task.await.and_then(|reply| checklist.require_all().map(|()| reply));
+            sender.send(reply.unwrap_or_else(Reply::from));
         };
         rt::spawn_local(named).detach();
     }

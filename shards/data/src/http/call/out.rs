@@ -229,9 +229,19 @@ impl ResponseBuffer {
         if let Some(charge) = edge.node.unsent.charge(bytes) {
             return self.charges.push(charge);
         }
+        self.take_back(mark, edge);
+        self.reply(frame, &ApiError::unsent().into());
+    }
+
+    /// Whether the response that begins at `mark` has a status of 2xx.
+    pub(crate) fn is_success(&self, mark: Mark) -> bool {
+        self.bytes.get(mark.bytes + "HTTP/1.1 ".len()) == Some(&b'2')
+    }
+
+    /// Removes the response that begins at `mark`, and requeues its messages.
+    pub(crate) fn take_back(&mut self, mark: Mark, edge: &Rc<Edge>) {
         self.bytes.truncate(mark.bytes);
         finish_deliveries(edge, self.deliveries.split_off(mark.deliveries).into_iter(), 0);
-        self.reply(frame, &ApiError::unsent().into());
     }
 
     /// Charges the response that begins at `mark` to the node's budget, if it is large. The response stays even if the

@@ -100,7 +100,7 @@ impl Connection {
         completion.write(&edge, &frame, &pending.queue, out);
         out.charge_since(mark, &edge, &frame);
         if let Some(guard) = guard.filter(|_| frame.route != Route::Exchange || !pending.queue.is_empty()) {
-            guard.count_response(frame.route, out.bytes_since(mark), &edge);
+            guard.count_response(out.bytes_since(mark), &edge);
         }
         self.timing.responded(&edge, pending, completed, out.bytes().len());
         self.next = self.next_after_wait(frame.keep_alive);

@@ -52,6 +52,7 @@ impl Edge {
     ) -> Result<HandlerOutcome, ApiError> {
         let acks = parse_ack_batch(call.request.body, call).map_err(ApiError::bad_request)?;
         if acks.acks.is_empty() {
+            call.guard.checklist.waive();
             out.with_body(&call.frame, 200, |body| body.extend_from_slice(b"[]"));
             return Ok(HandlerOutcome::Done);
         }

@@ -16,6 +16,7 @@ use crate::{
     http::{
         Edge,
         call::{Call, HandlerOutcome},
+        routes::Right,
     },
     shard::error::ApiError,
 };
@@ -23,12 +24,13 @@ use crate::{
 impl Edge {
     /// GET resources/queues, with one of these views.
     pub(super) fn read_kafka_groups(self: &Rc<Self>, call: &Call<'_>, view: View) -> Result<HandlerOutcome, ApiError> {
+        call.guard.checklist.restart(&[Right::Group(Operation::Describe), Right::Clearance]);
         let tenant = call.tenant;
         let group = call.parameter("group")?.map(|group| Arc::<str>::from(&*group));
         if let Some(group) = &group {
             name::check_partition("group", group).map_err(ApiError::bad_request)?;
-            call.guard.check(Operation::Describe, Resource::Group(group))?;
         }
+        call.guard.check_group(Operation::Describe, group.as_deref())?;
         let clearance = call.guard.clearance();
         match view {
             View::Groups => self.serve_read(call, ListGroups { tenant, name: group }, move |groups, frame, out| {

@@ -449,7 +449,7 @@ impl Edge {
 
     /// Sends a request that may wait at the store role for a long time, which takes a permit.
     fn ask_store_parked(self: &Rc<Self>, call: &Call<'_>, request: Request, plan: Plan) -> Result<Work, ApiError> {
-        let permit = self.park_permit(call.tenant)?;
+        let permit = self.park_permit(call.checked_tenant()?)?;
         self.metrics.durable_parks();
         let items = items_of(&request);
         let wait_ms = match &request {
@@ -500,6 +500,7 @@ impl Edge {
         request: Request,
         plan: Plan,
     ) -> Result<HandlerOutcome, ApiError> {
+        call.guard.checklist.require_all()?;
         Ok(call.pending(Work::Stored(self.ask_store(request, plan)?)))
     }
 
@@ -516,6 +517,7 @@ impl Edge {
             (Request::Push(push), Plan::Push(plan)) if plan.may_spool => StoreAsk::Push(Box::new(push)),
             (request, _) => StoreAsk::Log(Box::new(request)),
         };
+        call.guard.checklist.require_all()?;
         let (asked, charge) = self.store.write(admission, ask)?;
         let mut stored = self.store_work(Source::Own(asked), items, plan, None);
         (stored.viewer, stored.charge) = (self.node.config.has_job_options.then(|| Viewer::of(call)), charge);
@@ -541,6 +543,7 @@ impl Edge {
         free: fn(Q::Output),
         render: impl FnOnce(&Q::Output, &Frame, &mut ResponseBuffer) + 'static,
     ) -> Result<HandlerOutcome, ApiError> {
+        call.guard.checklist.require_all()?;
         let ask = Q::Class::from(read).into();
         let is_small = match &ask {
             StoreAsk::Read(read) => read.size() == Size::Small,

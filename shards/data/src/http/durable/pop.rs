@@ -60,6 +60,7 @@ impl Edge {
         self.check_quota(quota.as_ref())?;
         match parse_pop(call, quota) {
             Ok((pop, _)) if pop.auto_ack && (call.has_client_ended)() => {
+                call.guard.checklist.waive();
                 out.no_content(&call.frame);
                 Ok(HandlerOutcome::Done)
             }
@@ -78,10 +79,8 @@ impl Edge {
         mut pop: PopRequest,
         plan: PopPlan,
     ) -> Result<HandlerOutcome, ApiError> {
-        match &plan.queue {
-            Some(queue) => call.guard.check_consume(queue, &pop.group)?,
-            None => call.guard.check(Operation::Read, Resource::Group(&pop.group))?,
-        }
+        call.guard.check_queues(Operation::Read, plan.queue.as_deref())?;
+        call.guard.check(Operation::Read, Resource::Group(&pop.group))?;
         if pop.auto_ack && !self.node.unsent.has_room() {
             return Err(ApiError::unsent());
         }
@@ -90,6 +89,7 @@ impl Edge {
             pop.wait_ms = 0;
         }
         if pop.wait_ms == 0 && pop.auto_ack {
+            call.guard.checklist.require_all()?;
             let (work, frame) = (Work::Stored(self.ask_store(Request::Pop(pop), Plan::Pop(plan))?), call.frame.clone());
             let waits = WaitKind::ForAutoAck;
             return Ok(HandlerOutcome::Pending(PendingResponse { work, frame, waits, queue: Box::default() }));

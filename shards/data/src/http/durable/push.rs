@@ -112,6 +112,7 @@ impl Edge {
         let is_counted = binary.as_ref().is_some_and(|binary| binary.unpacked.wants_counts());
         let queue_ids = parse_queue_ids(&queue_ids).map_err(ApiError::bad_request)?;
         if items.is_empty() {
+            call.guard.checklist.waive();
             let none = Counts::default();
             out.with_body(&call.frame, 201, |body| if is_counted { none.render(body) } else { body.extend(b"[]") });
             return Ok(HandlerOutcome::Done);

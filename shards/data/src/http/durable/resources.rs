@@ -75,9 +75,7 @@ impl Edge {
             Route::DurableDepth => {
                 let queue = call.durable_queue(Operation::Describe)?;
                 let group = name("group", Query::new(call.request.query).group().map_err(ApiError::bad_request)?)?;
-                if let Some(group) = &group {
-                    call.guard.check(Operation::Describe, Resource::Group(group))?;
-                }
+                call.guard.check_group(Operation::Describe, group.as_deref())?;
                 let read = GetDepth { tenant, queue: Arc::clone(&queue), group: group.clone(), max_bytes };
                 let free = |depth: Option<Depth>| coop::drop_all(depth.into_iter().flat_map(|depth| depth.pending));
                 self.serve_list(call, read, free, move |depth, frame, out| match depth {

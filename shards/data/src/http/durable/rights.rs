@@ -25,6 +25,7 @@ use crate::{
         call::{Call, HandlerOutcome},
         guard::Guard,
         reply::Reply,
+        routes::Right,
     },
     shard::{error::ApiError, protocol::payload_of},
 };
@@ -71,6 +72,7 @@ impl Guard {
     /// The filter for a list that needs `operation` on each queue. A request for one queue is refused rather than filtered.
     /// Callers from whom nothing is hidden need no filter, and so share their reads.
     pub(super) fn list_filter(&self, operation: Operation, queue: Option<&str>) -> Result<Clearance, ApiError> {
+        self.checklist.tick(Right::Filter(operation));
         if let Some(queue) = queue {
             return self.check(operation, Resource::Topic(queue)).map(|()| Clearance::default());
         }
@@ -92,10 +94,12 @@ impl Guard {
         if self.principal().is_none() {
             return Ok(());
         }
-        queues
-            .into_iter()
-            .inspect(|_| spend_verdict())
-            .try_for_each(|queue| self.check(operation, Resource::Topic(queue)))
+        for queue in queues {
+            spend_verdict();
+            self.check(operation, Resource::Topic(queue))?;
+        }
+        self.checklist.tick(Right::Queue(operation));
+        Ok(())
     }
 
     /// Checks that the caller may write the queues of these parts, and marks those that it may not create.
@@ -119,15 +123,17 @@ impl Guard {
 
     /// Checks all that a transaction names, and leaves the rest to the log.
     pub(super) fn check_transaction(&self, request: &mut TransactionRequest) -> Result<(), ApiError> {
-        let Some(rights) = self.rights() else { return Ok(()) };
-        self.check_pushes(&mut request.pushes)?;
-        request.acks.iter_mut().inspect(|_| spend_verdict()).try_for_each(|acks| self.check_acks(acks))?;
-        request.keys.iter().try_for_each(|op| self.check_key_op(&rights, op))?;
-        let timers = || request.timers.ops.iter();
-        self.check_queues(Operation::Write, timers().map(|op| &*op.name().queue))?;
-        let cancels = timers().filter(|op| matches!(op, TimerOp::Cancel(_)));
-        self.check_queues(Operation::Read, cancels.map(|op| &*op.name().queue))?;
-        request.clearance = Clearance::new(rights, self.access());
+        if let Some(rights) = self.rights() {
+            self.check_pushes(&mut request.pushes)?;
+            request.acks.iter_mut().inspect(|_| spend_verdict()).try_for_each(|acks| self.check_acks(acks))?;
+            request.keys.iter().try_for_each(|op| self.check_key_op(&rights, op))?;
+            let timers = || request.timers.ops.iter();
+            self.check_queues(Operation::Write, timers().map(|op| &*op.name().queue))?;
+            let cancels = timers().filter(|op| matches!(op, TimerOp::Cancel(_)));
+            self.check_queues(Operation::Read, cancels.map(|op| &*op.name().queue))?;
+            request.clearance = Clearance::new(rights, self.access());
+        }
+        self.checklist.tick(Right::Items);
         Ok(())
     }
 
@@ -171,15 +177,16 @@ impl Edge {
     /// gone needs them on all queues.
     pub(super) async fn check_partition(
         &self,
-        clearance: &Clearance,
+        guard: &Guard,
         tenant: TenantId,
         partition: PartitionId,
         operations: &[Operation],
     ) -> Result<(), ApiError> {
-        if !clearance.is_limited() {
-            return Ok(());
-        }
-        let row = payload_of!(Answer::Queue, self.ask_log(Request::QueueOfPartition(tenant, partition)).await?);
+        let clearance = guard.clearance();
+        let row = match clearance.is_limited() {
+            true => payload_of!(Answer::Queue, self.ask_log(Request::QueueOfPartition(tenant, partition)).await?),
+            false => None,
+        };
         for &operation in operations {
             let is_allowed = match &row {
                 Some(row) => clearance.allows(operation, Resource::Topic(&row.name)),
@@ -189,6 +196,7 @@ impl Edge {
                 let what = format_args!("the Topic of partition {partition}");
                 return Err(ApiError::failed(&Failure::needs(operation, what)));
             }
+            guard.checklist.tick(Right::Partition(operation));
         }
         Ok(())
     }
@@ -203,16 +211,16 @@ impl Edge {
         check: fn(&Q::Output) -> Result<(), ApiError>,
         append: impl FnOnce(&mut Vec<u8>, &Q::Output) + Send + 'static,
     ) -> Result<HandlerOutcome, ApiError> {
-        let clearance = call.guard.list_filter(Operation::Read, None)?;
-        if !clearance.is_limited() {
+        if call.guard.allows_on_all_queues(Operation::Read) {
+            call.guard.checklist.tick(Right::Partition(Operation::Read));
             return self.serve_read(call, read, move |output, frame, out| match check(output) {
                 Ok(()) => out.object(frame, 200, |body| append(body, output)),
                 Err(error) => out.reply(frame, &error.into()),
             });
         }
-        let (edge, tenant) = (Rc::clone(self), call.tenant);
+        let (edge, tenant, guard) = (Rc::clone(self), call.tenant, call.guard.clone());
         Ok(call.respond_with(async move {
-            edge.check_partition(&clearance, tenant, partition, &[Operation::Read]).await?;
+            edge.check_partition(&guard, tenant, partition, &[Operation::Read]).await?;
             let (output, _room) =
                 edge.store.query_with_room(read).await.map_err(|failure| ApiError::failed(&failure))?;
             check(&output)?;

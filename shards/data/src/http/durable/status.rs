@@ -76,7 +76,7 @@ impl Edge {
     /// counts, and otherwise only who sees all queues.
     pub(crate) fn buffer_status(&self, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerOutcome {
         let may_see = !self.node.config.tenancy_header || Caller { identity: call.identity.clone() }.is_operator();
-        let may_see = may_see && call.guard.allows_on_all_queues(Operation::Describe);
+        let may_see = call.guard.allows_on_all_queues(Operation::Describe) && may_see;
         let spool = if may_see { self.node.spool_status() } else { SpoolStatus::default() };
         let reply = Reply::object(200, |body| {
             member(body, "pending").number(spool.pending_messages);
@@ -89,11 +89,8 @@ impl Edge {
     }
 
     /// POST stats/refresh. Every answer counts anew, so there is nothing to refresh.
-    pub(crate) fn refresh_stats(&self, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerOutcome {
-        if let Err(refusal) = call.guard.check(Operation::Alter, Resource::Cluster) {
-            out.reply(&call.frame, &refusal.into());
-            return HandlerOutcome::Done;
-        }
+    pub(crate) fn refresh_stats(&self, call: &Call<'_>, out: &mut ResponseBuffer) -> Result<HandlerOutcome, ApiError> {
+        call.guard.check(Operation::Alter, Resource::Cluster)?;
         let reply = Reply::object(200, |body| {
             member(body, "engine").plain("segments");
             member(body, "queuesUpdated").number(0);
@@ -106,7 +103,7 @@ impl Edge {
             member(body, "refreshedAt").time_with_ms(now_us());
         });
         out.reply(&call.frame, &reply);
-        HandlerOutcome::Done
+        Ok(HandlerOutcome::Done)
     }
 }
 

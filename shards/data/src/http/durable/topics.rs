@@ -26,7 +26,7 @@ use crate::{
         Edge,
         call::{Call, Frame, HandlerOutcome, ResponseBuffer, Work},
         reply::Reply,
-        routes::Route,
+        routes::{Right, Route},
     },
     shard::error::ApiError,
 };
@@ -58,7 +58,9 @@ impl Edge {
                     max_wait_ms.map_err(|_| ApiError::bad_request("`maxWaitMs` must be a whole number from 0 on"))?;
                 let name = call.segment(0, "queue", name::check_queue)?;
                 // A facade reads this for DescribeConfigs too, which does not imply Describe.
-                if !call.guard.clearance().allows_by_rule(Operation::DescribeConfigs, Resource::Topic(&name)) {
+                if call.guard.clearance().allows_by_rule(Operation::DescribeConfigs, Resource::Topic(&name)) {
+                    call.guard.checklist.tick(Right::Queue(Operation::Describe));
+                } else {
                     call.guard.check(Operation::Describe, Resource::Topic(&name))?;
                 }
                 let request = TaggedTopicRequest {

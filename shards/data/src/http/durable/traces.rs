@@ -60,14 +60,15 @@ impl Edge {
             data: body[Range::from(data)].into(),
         };
         self.check_durable_storage(call.tenant, StoredBytes::of_trace(&trace).counted.unsigned_abs())?;
-        let (tenant, partition, clearance) = (call.tenant, trace.partition, call.guard.clearance());
+        let (tenant, partition, guard) = (call.tenant, trace.partition, call.guard.clone());
         let request = Request::Trace { tenant, trace: Box::new(trace) };
-        if !clearance.is_limited() {
+        if guard.principal().is_none() {
             return self.serve_from_store(call, request, Plan::Trace);
         }
         let edge = Rc::clone(self);
         Ok(call.respond_with(async move {
-            edge.check_partition(&clearance, tenant, partition, &[Operation::Write]).await?;
+            edge.check_partition(&guard, tenant, partition, &[Operation::Write]).await?;
+            guard.checklist.require_all()?;
             let id = payload_of!(Answer::Traced, edge.ask_log(request).await?);
             Ok(Reply::object(201, |body| append_stored(body, id)))
         }))

@@ -49,6 +49,6 @@ pub(super) fn ack_ask(call: &Call<'_>, body: AckBody) -> Result<AckAsk, ApiError
     let statuses = body.acks.iter().filter_map(|ack| ack.status.as_deref());
     call.name_unknown_status(statuses.filter(|status| AckStatus::from_word(Some(status)) != AckStatus::Unread));
     let acks = body.acks.into_iter().map(|ack| (ack.id, AckStatus::from_word(ack.status.as_deref())));
-    let key = QueueKey { tenant: call.tenant, queue: body.queue };
+    let key = QueueKey { tenant: call.checked_tenant()?, queue: body.queue };
     Ok(AckAsk { key, group: body.group, acks: acks.collect() })
 }

@@ -37,6 +37,7 @@ impl Edge {
     }
 
     fn start_exchange(self: &Rc<Self>, call: &Call<'_>, body: ExchangeBody<'_>, spans: &[Span]) -> HandlerOutcome {
+        call.guard.checklist.restart(Route::Ack.row().rights);
         let acks = body.acks.map(|acks| match ack_ask(call, acks).and_then(|ask| self.forward_acks(ask)) {
             Ok(AckRoute::Local(ask)) => Part::Done(Outcome::Acked(self.ack_owned(call.now_ms, ask))),
             Ok(AckRoute::Forwarded(operation)) => Part::Waiting(operation),
@@ -50,6 +51,7 @@ impl Edge {
                 let name = &push.push.queue;
                 let may_be_guarded =
                     self.users.is_some() && inbox::is_inbox(name) && GeneratedName::parse(name).is_none();
+                call.guard.checklist.restart(Route::Push.row().rights);
                 match self.start_push(call, push.push, &spans[push.spans]) {
                     Ok(PushProgress::Done(messages)) => Part::Done(Outcome::Pushed(messages)),
                     Ok(PushProgress::Forwarded(operation)) => {
@@ -62,6 +64,7 @@ impl Edge {
             pushes.into_iter().map(push).collect()
         });
         let (mut route, mut waits, mut queue) = (Route::Exchange, WaitKind::No, Box::default());
+        call.guard.checklist.restart(Route::Pop.row().rights);
         let pop = body.pop.map(|query| {
             let pop = match self.pop_request(call, &query) {
                 Ok(pop) => pop,
@@ -79,6 +82,8 @@ impl Edge {
             }
             if is_reply_under_way { Part::Deferred(Box::new(pop_ask(&pop))) } else { part(self.pending_pop(call, pop)) }
         });
+        // Each part has answered for itself.
+        call.guard.checklist.waive();
         let work = Work::Exchange(Box::new(Exchange::new(self, acks, pushes, pop)));
         HandlerOutcome::Pending(PendingResponse { work, frame: Frame { route, ..call.frame.clone() }, waits, queue })
     }

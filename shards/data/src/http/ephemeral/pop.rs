@@ -56,7 +56,7 @@ impl Edge {
         self.check_quota(quota.as_ref())?;
         let (batch, bytes_max) = quota.map_or((query.batch, None), |it| it.pop_limits(query.batch, METADATA_BYTES));
         Ok(Pop {
-            tenant: call.tenant,
+            tenant: call.checked_tenant()?,
             queue: &query.queue,
             partition: query.partition.as_deref(),
             group: query.group.as_deref(),

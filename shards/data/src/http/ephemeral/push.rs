@@ -12,7 +12,7 @@ use queen_wire::body::{ITEMS_MAX, PushBody, Span, parse_push};
 
 use super::{Call, HandlerOutcome};
 use crate::{
-    http::{Edge, call::ResponseBuffer},
+    http::{Edge, call::ResponseBuffer, routes::Right},
     peers::Owner,
     shard::{
         error::ApiError,
@@ -65,6 +65,14 @@ impl Edge {
     ) -> Result<PushProgress, ApiError> {
         let is_reply = inbox::is_inbox(&push.queue);
         let bytes = spans.first().zip(spans.last()).map_or(0, |(first, last)| (last.end - first.start) as usize);
+        if is_reply {
+            // Only its inbox knows what a reply needs.
+            call.guard.checklist.restart(if call.guard.has_limits() && !spans.is_empty() {
+                &[Right::Inbox]
+            } else {
+                &[]
+            });
+        }
         let check = || if is_reply { Ok(()) } else { call.guard.check(Write, Topic(&push.queue)) };
         let admission = self.admit_ephemeral(call, spans.len() as u64, bytes, check)?;
         if spans.is_empty() {
@@ -131,15 +139,22 @@ impl Edge {
         };
         if (!is_large || payloads.len() > 1) && is_here(&owner, shard) {
             if is_checked_reply {
-                call.guard.check_reply(self.queue_of_inbox(tenant, queue).as_deref())?;
+                call.guard.check_reply(self.queue_of_inbox(tenant, queue))?;
             }
-            return Ok(self.progress_of(self.push_here(call.now_ms, tenant, queue, partition, payloads)?));
+            return Ok(self.progress_of(self.push_here(
+                call.now_ms,
+                call.checked_tenant()?,
+                queue,
+                partition,
+                payloads,
+            )?));
         }
         // The request is in a buffer that connections share, so its payloads are copied for the owner.
         let ask = coop::pausable(|| PushAsk::copy(key(), partition.to_string(), payloads));
         if is_checked_reply {
             return Ok(PushProgress::Forwarded(self.forward_reply(call.guard.clone(), ask)));
         }
+        call.guard.checklist.require_all()?;
         if is_large
             && ask.ends.len() == 1
             && is_here(&self.owner_of(tenant, queue, partition), self.owner(tenant, queue, partition))
@@ -167,7 +182,10 @@ impl Edge {
         check_rights: impl FnOnce() -> Result<(), ApiError>,
     ) -> Result<Admission, ApiError> {
         let by_operator = call.identity.as_ref().is_some_and(|identity| identity.is_operator());
-        self.admit(call.writer(bytes), gate::Write::Ephemeral { messages, by_operator }, check_rights)
+        self.admit(call.writer(bytes), gate::Write::Ephemeral { messages, by_operator }, || {
+            check_rights()?;
+            call.guard.checklist.require_named()
+        })
     }
 }
 

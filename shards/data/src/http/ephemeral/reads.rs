@@ -66,9 +66,7 @@ impl Edge {
         let key = QueueKey { tenant: call.tenant, queue: call.queue()? };
         let group = Query::new(call.request.query).group()?.map(Cow::into_owned);
         call.guard.check(Operation::Describe, Resource::Topic(&key.queue))?;
-        if let Some(group) = &group {
-            call.guard.check(Operation::Describe, Resource::Group(group))?;
-        }
+        call.guard.check_group(Operation::Describe, group.as_deref())?;
         let (ask, rights) = (DepthAsk { key, group }, call.guard.rights());
         let is_cluster_wide = is_cluster_wide(call.request.query)?;
         let edge = Rc::clone(self);

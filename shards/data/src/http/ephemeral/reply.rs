@@ -13,7 +13,7 @@ use queen_auth::{Operation::Read, Resource::Topic};
 use queen_ephemeral::inbox;
 
 use crate::{
-    http::{Edge, guard::Guard},
+    http::{Edge, guard::Guard, routes::Right},
     shard::{
         error::{ApiError, Code},
         pending::{Operation, Outcome},
@@ -22,9 +22,14 @@ use crate::{
 };
 
 impl Guard {
-    /// Checks a reply to an inbox that remembers this queue, or none. The error does not name it.
-    pub(super) fn check_reply(&self, queue: Option<&str>) -> Result<(), ApiError> {
-        if queue.is_none_or(|queue| self.allows(Read, Topic(queue))) { Ok(()) } else { Err(not_a_reader()) }
+    /// Checks a reply to an inbox that remembers this queue, or none. The error does not name it. Returns what the sender is
+    /// cleared for.
+    pub(super) fn check_reply(&self, queue: Option<String>) -> Result<String, ApiError> {
+        if queue.as_ref().is_some_and(|queue| !self.allows(Read, Topic(queue))) {
+            return Err(not_a_reader());
+        }
+        self.checklist.tick(Right::Inbox);
+        Ok(queue.unwrap_or_default())
     }
 }
 
@@ -59,10 +64,8 @@ impl Edge {
                 Outcome::Refused(error) => return Outcome::Refused(error),
                 _ => None,
             };
-            if let Err(error) = guard.check_reply(queue.as_deref()) {
-                return Outcome::Refused(error);
-            }
-            match send(PushAsk { reply_to: Some(queue.unwrap_or_default()), ..reply }).await {
+            let Ok(cleared) = guard.check_reply(queue) else { return Outcome::Refused(not_a_reader()) };
+            match send(PushAsk { reply_to: Some(cleared), ..reply }).await {
                 Outcome::Refused(error) if error.code == Code::Forbidden => Outcome::Refused(not_a_reader()),
                 outcome => outcome,
             }

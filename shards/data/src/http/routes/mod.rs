@@ -11,11 +11,12 @@ use hashbrown::HashMap;
 use queen_auth::Access;
 use queen_wire::http::Method;
 
-use self::{row::Methods, table::TABLE};
 pub(crate) use self::{
+    rights::Right,
     row::{Audit, Quota, Row, Surface, Tag},
     table::{Route, call_handler},
 };
+use self::{row::Methods, table::TABLE};
 
 /// For each route, the methods that its path allows, as in the header `Allow`. Several routes may share a path.
 static ALLOW: LazyLock<Vec<String>> = LazyLock::new(|| {
@@ -50,11 +51,6 @@ impl Route {
     /// trouble.
     pub(crate) fn allows_late_error(self) -> bool {
         self.has(Tag::Undoable) || self.surface().has_resources() && self.row().access == Access::Read
-    }
-
-    /// Whether it is a pop or a fetch, or has a pop in it.
-    pub(crate) fn returns_messages(self) -> bool {
-        matches!(self.row().quota, Quota::Consume | Quota::Both)
     }
 
     /// Whether its request may wait until a queue has something new.

@@ -15,6 +15,8 @@ pub(crate) enum Right {
     Partition(Operation),
     /// An operation on the group of a stream's stored query, and Read on its source.
     Stream(Operation),
+    /// For a reply: Read on the queue that its inbox remembers.
+    Inbox,
     /// A list leaves out the queues without this operation.
     Filter(Operation),
     /// The caller's rights go along to the engine or the store, which apply them to what they find.

@@ -86,7 +86,7 @@ impl Edge {
         let keys = vec![acquire.op(0)];
         guard.check_transaction(&mut TransactionRequest { tenant, keys, ..TransactionRequest::default() })?;
         guard.rely_on_permits(&acquire.lock, acquire.limit);
-        let parked = self.park_permit(tenant)?;
+        let parked = self.park_permit(call.checked_tenant()?)?;
         let (edge, lock, owner) = (Rc::clone(self), Arc::clone(&acquire.lock), acquire.owner.clone());
         // Sent here, because tasks need not start in the order of their requests.
         let joined = self.ask_line(LineAsk::Join { tenant, lock, owner });

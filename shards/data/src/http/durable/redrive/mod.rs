@@ -40,6 +40,7 @@ use crate::{
     http::{
         Edge,
         call::{Call, HandlerOutcome},
+        guard::Guard,
         reply::{Reply, StopSignal},
     },
     shard::{
@@ -147,16 +148,16 @@ impl Edge {
 
     /// POST messages/:partition/:transaction/retry.
     pub(crate) fn retry_letter(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        let (edge, address, clearance) = (Rc::clone(self), call.message_address()?, call.guard.clearance());
+        let (edge, address, guard) = (Rc::clone(self), call.message_address()?, call.guard.clone());
         Ok(call.respond_with(async move {
-            edge.check_partition(&clearance, address.tenant, address.partition, &[Operation::Read, Operation::Write])
+            edge.check_partition(&guard, address.tenant, address.partition, &[Operation::Read, Operation::Write])
                 .await?;
             edge.check_putting_back()?;
             loop {
-                let (letters, _memory) = edge.letters_of(&address).await?;
+                let (letters, _memory) = edge.letters_of(&guard, &address).await?;
                 let Some(letter) = letters.first() else { return Ok(not_found(&address)) };
                 let action =
-                    Action::PutBack { queue: Arc::clone(&letter.queue), clearance: clearance.clone(), only_for: None };
+                    Action::PutBack { queue: Arc::clone(&letter.queue), clearance: guard.clearance(), only_for: None };
                 if let Some(settled) = edge.settle(address.tenant, &letters, &action).await? {
                     let unreadable =
                         || ApiError::new(Code::MessageNotFound, "the dead letter has no message to put back");
@@ -168,11 +169,11 @@ impl Edge {
 
     /// DELETE messages/:partition/:transaction.
     pub(crate) fn delete_letter(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        let (edge, address, clearance) = (Rc::clone(self), call.message_address()?, call.guard.clearance());
+        let (edge, address, guard) = (Rc::clone(self), call.message_address()?, call.guard.clone());
         Ok(call.respond_with(async move {
-            edge.check_partition(&clearance, address.tenant, address.partition, &[Operation::Delete]).await?;
+            edge.check_partition(&guard, address.tenant, address.partition, &[Operation::Delete]).await?;
             loop {
-                let (letters, _memory) = edge.letters_of(&address).await?;
+                let (letters, _memory) = edge.letters_of(&guard, &address).await?;
                 if letters.is_empty() {
                     return Ok(not_found(&address));
                 }
@@ -188,7 +189,12 @@ impl Edge {
     }
 
     /// The dead letters of one message: one for each group that gave it up.
-    async fn letters_of(&self, address: &MessageAddress) -> Result<(Vec<LetterRow>, Reservation), ApiError> {
+    async fn letters_of(
+        &self,
+        guard: &Guard,
+        address: &MessageAddress,
+    ) -> Result<(Vec<LetterRow>, Reservation), ApiError> {
+        guard.checklist.require_all()?;
         let (LetterPage { rows: mut letters, .. }, memory) =
             self.read_letters(GetLetters { message: address.clone() }).await?;
         // A later message may have the same transaction id, if it was pushed after the deduplication window.

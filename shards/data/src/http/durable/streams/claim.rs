@@ -2,7 +2,7 @@
 
 use std::{collections::HashSet, rc::Rc, sync::Arc};
 
-use queen_auth::{Operation, Resource};
+use queen_auth::Operation;
 use queen_model::{
     id::{LeaseId, PartitionId},
     request::{Answer, Request},
@@ -33,7 +33,7 @@ impl Edge {
         let (mut partitions, mut seen) = (ids.collect::<Result<Vec<_>, _>>()?, HashSet::new());
         partitions.retain(|id| seen.insert(*id));
         let (group, lease_s): (Option<Arc<str>>, _) = (body.group.map(Arc::from), body.lease_s);
-        group.iter().try_for_each(|group| call.guard.check(Operation::Read, Resource::Group(group)))?;
+        call.guard.check_group(Operation::Read, group.as_deref())?;
         let (edge, caller) = (Rc::clone(self), Caller::of(call));
         Ok(call.respond_with_items(partitions.len() * PARTITION_ITEMS, async move {
             let Some(query) = edge.stream_query(&caller, id).await? else { return Ok(unknown_query()) };
@@ -41,6 +41,7 @@ impl Edge {
                 (group.unwrap_or_else(|| query.group()), new_id(), i64::from(lease_s) * 1_000_000);
             let claim = IdleClaim { queue: query.source_queue, group, partitions: partitions.clone(), lease, for_us };
             let stream = Some(Box::new(StreamStep::Claim(claim)));
+            caller.guard.checklist.require_all()?;
             let request = TransactionRequest { tenant: caller.tenant, stream, ..TransactionRequest::default() };
             let Answer::Transaction(TransactionOutcome::Committed(Committed { claimed: Some(claimed), .. })) =
                 edge.ask_log(Request::Transaction(Box::new(request))).await?

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use queen_auth::{Flow, Operation, Resource};
+use queen_auth::{Flow, Operation};
 use queen_contracts::queries::reads::ReadStateStamps;
 use queen_coop as coop;
 use queen_listener::kafka::unix_ms;
@@ -100,12 +100,15 @@ impl Edge {
             let writer = Writer { tenant, quota: guard.quota(Flow::Produce).zip(Some(bytes)), now: Instant::now() };
             edge.admit(writer, Write::Durable(write), || {
                 guard.check_transaction(request)?;
-                group.iter().try_for_each(|group| guard.check(Operation::Read, Resource::Group(group)))
+                guard.check_group(Operation::Read, group.as_deref())
             })
         };
-        let (edge, mut caller) = (Rc::clone(self), Caller::of(call));
+        let (edge, caller) = (Rc::clone(self), Caller::of(call));
         let mut refusal = match admit(&mut request) {
-            Err(refusal) if refusal.code == Code::RateLimited => refusal,
+            // A caller without the rights has nothing to wait for.
+            Err(refusal) if refusal.code == Code::RateLimited && call.guard.checklist.require_named().is_ok() => {
+                refusal
+            }
             admitted => {
                 let (admission, items) = (admitted?, items_of_parts(&request.pushes) + plan.changes.len());
                 let commit = async move { edge.commit_cycle(admission, &caller, request, plan).await };
@@ -128,7 +131,6 @@ impl Edge {
                 if rt::timeout(Duration::from_millis(pause_ms), stop.wait()).await.is_some() {
                     return Err(refusal);
                 }
-                caller.clearance = guard.clearance();
                 // The gate would check the rights for all its queues each time.
                 match edge.check_quota(guard.quota(Flow::Produce).as_ref()).and_then(|()| admit(&mut request)) {
                     Ok(admission) => return edge.commit_cycle(admission, &caller, request, plan).await,
@@ -141,7 +143,7 @@ impl Edge {
     /// How long a cycle may wait for a rate.
     async fn patience(&self, caller: &Caller, plan: &CyclePlan) -> Result<Duration, ApiError> {
         let Some(PlannedAck { lease, .. }) = plan.ack else { return Ok(UNLEASED_WAIT) };
-        let request = ExtendRequest { tenant: caller.tenant, lease, seconds: 0, clearance: caller.clearance.clone() };
+        let request = ExtendRequest { tenant: caller.tenant, lease, seconds: 0, clearance: caller.guard.clearance() };
         let until_us = payload_of!(Answer::Extended, self.ask_log(Request::Extend(request)).await?).until_us;
         Ok(Duration::from_millis((until_us.unwrap_or(0) / 1000 - unix_ms() - COMMIT_MS).max(0).unsigned_abs()))
     }
@@ -155,7 +157,7 @@ impl Edge {
     ) -> Result<Reply, ApiError> {
         let (tenant, owner) = (caller.tenant, plan.owner);
         let Some(query) = self.stream_query(caller, owner.query).await? else { return Ok(unknown_query()) };
-        self.check_partition(&caller.clearance, tenant, owner.partition, &[Operation::Read]).await?;
+        self.check_partition(&caller.guard, tenant, owner.partition, &[Operation::Read]).await?;
         let has_limit = self.grants.durable_limits_of(tenant).is_some_and(|limits| limits.max_stored_bytes.is_some());
         let (mut growth_bytes, is_flush) = (plan.state_bytes(), plan.is_flush());
         if is_flush || has_limit && !plan.changes.is_empty() {
@@ -175,6 +177,7 @@ impl Edge {
             progress: ack.progress,
         });
         let cycle = Cycle { owner, changes: Arc::clone(&plan.changes), growth_bytes, ack };
+        caller.guard.checklist.require_all()?;
         request.stream = Some(Box::new(StreamStep::Cycle(cycle)));
         let outcome =
             payload_of!(Answer::Transaction, self.write_log(admission, Request::Transaction(Box::new(request))).await?);

@@ -14,7 +14,6 @@ use queen_auth::{Operation, Resource};
 use queen_contracts::{Feature, queries::reads::GetStream};
 use queen_ids::TenantId;
 use queen_model::{
-    clearance::Clearance,
     id::Uuid,
     request::Failure,
     stream::{StreamId, StreamQuery},
@@ -22,31 +21,31 @@ use queen_model::{
 use queen_wire::json::write::member;
 
 use crate::{
-    http::{Edge, call::Call, reply::Reply},
+    http::{Edge, call::Call, guard::Guard, reply::Reply, routes::Right},
     shard::error::{ApiError, Code},
 };
 
 /// Who has sent a request, for its task.
 struct Caller {
     tenant: TenantId,
-    clearance: Clearance,
+    guard: Guard,
 }
 
 impl Caller {
     fn of(call: &Call<'_>) -> Self {
-        Self { tenant: call.tenant, clearance: call.guard.clearance() }
+        Self { tenant: call.tenant, guard: call.guard.clone() }
     }
 
     /// Checks that it may read the source of a query, and do `operation` with its group. The error has none of their names.
-    fn check(&self, query: &StreamQuery, operation: Operation) -> Result<(), ApiError> {
+    fn check(&self, query: Option<&StreamQuery>, operation: Operation) -> Result<(), ApiError> {
         let needs = |operation, what| Err(ApiError::failed(&Failure::needs(operation, what)));
-        if !self.clearance.is_limited() {
-            Ok(())
-        } else if !self.clearance.allows(Operation::Read, Resource::Topic(&query.source_queue)) {
+        let (query, clearance) = (query.filter(|_| self.guard.has_limits()), self.guard.clearance());
+        if query.is_some_and(|query| !clearance.allows(Operation::Read, Resource::Topic(&query.source_queue))) {
             needs(Operation::Read, "the Topic that the query consumes")
-        } else if !self.clearance.allows(operation, Resource::Group(&query.group())) {
+        } else if query.is_some_and(|query| !clearance.allows(operation, Resource::Group(&query.group()))) {
             needs(operation, "the Group that is named `streams.` and the query's name")
         } else {
+            self.guard.checklist.tick(Right::Stream(operation));
             Ok(())
         }
     }
@@ -87,7 +86,10 @@ impl Edge {
     async fn stream_query(&self, caller: &Caller, id: StreamId) -> Result<Option<StreamQuery>, ApiError> {
         self.check_streams_feature().await?;
         let query = self.query(GetStream { id }).await?.filter(|query| query.tenant == caller.tenant);
-        query.iter().try_for_each(|query| caller.check(query, Operation::Read))?;
+        caller.check(query.as_ref(), Operation::Read)?;
+        if query.is_none() {
+            caller.guard.checklist.waive();
+        }
         Ok(query)
     }
 }

@@ -48,10 +48,11 @@ impl Edge {
             let old = self.query(FindStream { tenant: new.tenant, name: Arc::clone(&new.name) }).await?;
             let query = StreamQuery { id: old.as_ref().map_or(new.id, |old| old.id), ..new.clone() };
             is_known = old.is_some();
+            caller.check(old.as_ref(), Operation::Read)?;
+            caller.guard.checklist.require_all()?;
             match &old {
                 None => self.check_durable_storage(new.tenant, new.bytes().cast_unsigned())?,
                 Some(old) => {
-                    caller.check(old, Operation::Read)?;
                     if reset {
                         // The old hash stays until the state is gone, so an interrupted reset has to be asked for again.
                         self.clear_state(old.id).await?;
@@ -81,8 +82,9 @@ impl Edge {
         let (edge, caller) = (Rc::clone(self), Caller::of(call));
         Ok(call.respond_with(async move {
             let query = edge.query(FindStream { tenant: caller.tenant, name: Arc::clone(&name) }).await?;
+            caller.check(query.as_ref(), Operation::Delete)?;
             if let Some(query) = &query {
-                caller.check(query, Operation::Delete)?;
+                caller.guard.checklist.require_all()?;
                 // Nothing finds the state without the query. The second round takes what cycles have written meanwhile.
                 edge.clear_state(query.id).await?;
                 edge.query(RemoveStream { id: query.id }).await?;

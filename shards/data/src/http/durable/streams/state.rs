@@ -47,7 +47,7 @@ impl Edge {
             if edge.stream_query(&caller, query).await?.is_none() {
                 return Ok(unknown_query());
             }
-            edge.check_partition(&caller.clearance, caller.tenant, partition, &[Operation::Read]).await?;
+            edge.check_partition(&caller.guard, caller.tenant, partition, &[Operation::Read]).await?;
             edge.state_reply(selection).await
         }))
     }
@@ -97,11 +97,12 @@ impl Edge {
             let has_more = page.len() > limit as usize;
             page.truncate(limit as usize);
             let next = page.last().map(|last| last.id).filter(|_| has_more);
+            let clearance = caller.guard.clearance();
             let shown = page.iter().inspect(|_| coop::spend(1)).filter_map(
                 |StatePartition { id, names, updated_us, age_us }| {
                     let (partition, queue) = names.as_ref()?;
                     let is_shown = (age_us / 1000).max(0).cast_unsigned() >= untouched_ms
-                        && caller.clearance.allows(Operation::Read, Resource::Topic(queue));
+                        && clearance.allows(Operation::Read, Resource::Topic(queue));
                     is_shown.then_some((id, partition, queue, *updated_us))
                 },
             );
