@@ -110,6 +110,11 @@ pub(crate) fn append_array<T>(
     member(body, name).array(items, |item, value| value.object(|body| append(body, item)));
 }
 
+/// Appends a member for each count.
+pub(super) fn append_counts(body: &mut Vec<u8>, counts: &[(&str, u64)]) {
+    counts.iter().for_each(|(name, count)| member(body, name).number(*count));
+}
+
 /// Appends the outcomes of acks. Besides the engine's outcomes there is `unavailable`: the owner could not be reached.
 pub(crate) fn append_results(body: &mut Vec<u8>, results: &AckResults) {
     member(body, "results").array(results, |(id, outcome), value| {

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use queen_runtime::{self as rt, LongPolls};
 
-use super::prometheus::Page;
+use super::exposition::Page;
 
 pub(super) fn write_families(page: &mut Page) {
     let mut family = |name: &str, kind: &str, help: &str, of: fn(&LongPolls) -> f64| {

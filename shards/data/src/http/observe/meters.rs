@@ -10,7 +10,7 @@ use queen_coop as coop;
 use queen_ids::TenantId;
 use queen_sla::{BOUNDS_US, Compliance, Reading, Size, Tally};
 
-use super::{prometheus::Page, queues::Label};
+use super::{exposition::Page, queues::Label};
 use crate::shard::{
     live::meters::{NodeMeters, QueueReading},
     metrics::Observation,

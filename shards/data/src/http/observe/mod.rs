@@ -5,6 +5,7 @@
 //! combines the answers.
 
 mod analytics;
+mod exposition;
 mod json;
 mod live;
 mod long_polls;

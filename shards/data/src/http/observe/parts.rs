@@ -8,9 +8,12 @@ use queen_contracts::{
 };
 use queen_wire::json::write::member;
 
-use super::{prometheus::Page, tier};
+use super::{
+    exposition::{Page, write_singles},
+    tier,
+};
 use crate::{
-    http::Edge,
+    http::{Edge, reply::append_counts},
     shard::{
         key_counters::{KeyOutcome, LockCounts, LockOpKind},
         protocol::payload_of,
@@ -45,10 +48,6 @@ impl Edge {
             is_firing: self.grants.do_timers_fire() && !self.grants.is_push_maintenance(),
         }
     }
-}
-
-pub(super) fn append_counts(body: &mut Vec<u8>, counts: &[(&str, u64)]) {
-    counts.iter().for_each(|(name, count)| member(body, name).number(*count));
 }
 
 impl PartsReport {
@@ -265,14 +264,5 @@ impl PartsReport {
             ("queen_compaction_written_bytes_total", "Bytes that compaction has written.", compaction.written_bytes),
         ];
         write_singles(page, &gauges, &counters);
-    }
-}
-
-/// A family without labels: its name, its help and its value.
-type Single = (&'static str, &'static str, u64);
-
-pub(super) fn write_singles(page: &mut Page, gauges: &[Single], counters: &[Single]) {
-    for (kind, families) in [("gauge", gauges), ("counter", counters)] {
-        families.iter().for_each(|(name, help, value)| page.single(name, kind, help, value));
     }
 }

@@ -1,20 +1,19 @@
-//! `/metrics/prometheus`: the text exposition format, version 0.0.4.
+//! `/metrics/prometheus`: the families of metrics.
 
-use std::{
-    collections::BTreeMap,
-    fmt::{Display, Write},
-    sync::atomic::Ordering,
-};
+use std::{collections::BTreeMap, fmt::Display, sync::atomic::Ordering};
 
 use queen_contracts::{
     mesh::{Counts, Report},
-    observation::{StoreObservation, TIME_BOUNDS_US, TimeHistogram},
+    observation::{StoreObservation, TimeHistogram},
 };
 use queen_listener::kafka::KafkaObservation;
 use queen_rembus::router::Load;
 use queen_wire::kafka::Api;
 
-use super::{long_polls, meters::MetersReport, parts::PartsReport, process, queues, transactions::TransactionReport};
+use super::{
+    exposition::Page, long_polls, meters::MetersReport, parts::PartsReport, process, queues,
+    transactions::TransactionReport,
+};
 use crate::{
     http::routes::Route,
     shard::{
@@ -24,62 +23,6 @@ use crate::{
         node::Node,
     },
 };
-
-/// The page under construction.
-pub(super) struct Page {
-    text: String,
-}
-
-impl Page {
-    pub(super) fn family(&mut self, name: &str, kind: &str, help: &str) {
-        let _ = writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}");
-    }
-
-    pub(super) fn sample(&mut self, name: &str, labels: &[(&str, &dyn Display)], value: impl Display) {
-        queen_coop::spend(1);
-        self.text.push_str(name);
-        for (index, (label, text)) in labels.iter().enumerate() {
-            self.text.push(if index == 0 { '{' } else { ',' });
-            let _ = write!(self.text, "{label}=\"{text}\"");
-        }
-        if !labels.is_empty() {
-            self.text.push('}');
-        }
-        let _ = writeln!(self.text, " {value}");
-    }
-
-    /// The samples of one histogram in a family.
-    pub(super) fn histogram(&mut self, name: &str, label: (&str, &dyn Display), times: &TimeHistogram) {
-        let bucket = format!("{name}_bucket");
-        for (bound_us, count) in TIME_BOUNDS_US.into_iter().zip(times.at_most()) {
-            self.sample(&bucket, &[label, ("le", &(bound_us as f64 / 1e6))], count);
-        }
-        self.sample(&bucket, &[label, ("le", &"+Inf")], times.count());
-        self.sample(&format!("{name}_sum"), &[label], times.sum_us() as f64 / 1e6);
-        self.sample(&format!("{name}_count"), &[label], times.count());
-    }
-
-    /// A family with one sample and no labels.
-    pub(super) fn single(&mut self, name: &str, kind: &str, help: &str, value: impl Display) {
-        self.family(name, kind, help);
-        self.sample(name, &[], value);
-    }
-
-    /// A family with a sample per shard.
-    fn per_shard<V: Display>(
-        &mut self,
-        name: &str,
-        kind: &str,
-        help: &str,
-        shards: &[Observation],
-        of: impl Fn(&Observation) -> V,
-    ) {
-        self.family(name, kind, help);
-        for (id, shard) in shards.iter().enumerate() {
-            self.sample(name, &[("shard", &id)], of(shard));
-        }
-    }
-}
 
 /// The whole page.
 pub(super) fn render(

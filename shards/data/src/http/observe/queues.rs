@@ -4,7 +4,7 @@ use std::fmt::{Display, Formatter, Result, Write};
 
 use queen_contracts::observation::{Backlog, Backlogs, StoreObservation, TimeHistogram};
 
-use super::prometheus::Page;
+use super::exposition::Page;
 use crate::shard::{metrics::Observation, node::Node};
 
 /// The value of a label, escaped.

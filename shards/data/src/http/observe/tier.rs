@@ -3,10 +3,8 @@
 use queen_contracts::tier::{TierFigures, TierPhase};
 use queen_wire::json::write::member;
 
-use super::{
-    parts::{append_counts, write_singles},
-    prometheus::Page,
-};
+use super::exposition::{Page, write_singles};
+use crate::http::reply::append_counts;
 
 /// Appends the members of `tier`.
 pub(super) fn append(tier: &TierFigures, body: &mut Vec<u8>) {

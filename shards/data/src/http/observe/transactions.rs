@@ -3,7 +3,7 @@
 use queen_contracts::{Feature, Features, observation::TransactionCounts};
 use queen_wire::json::write::{Value, member};
 
-use super::prometheus::Page;
+use super::exposition::Page;
 use crate::http::Edge;
 
 /// What the reports show.
