@@ -41,8 +41,8 @@ impl Page {
     }
 
     /// A family with one sample and no labels.
-    pub(super) fn single(&mut self, name: &str, kind: &str, help: &str, value: impl Display) {
-        self.family(name, kind, help);
+    pub(super) fn single(&mut self, name: &str, help: &str, value: impl Display) {
+        self.family(name, kind_of(name), help);
         self.sample(name, &[], value);
     }
 
@@ -50,23 +50,25 @@ impl Page {
     pub(super) fn per_shard<V: Display>(
         &mut self,
         name: &str,
-        kind: &str,
         help: &str,
         shards: &[Observation],
         of: impl Fn(&Observation) -> V,
     ) {
-        self.family(name, kind, help);
+        self.family(name, kind_of(name), help);
         for (id, shard) in shards.iter().enumerate() {
             self.sample(name, &[("shard", &id)], of(shard));
         }
     }
 }
 
+/// By Prometheus' convention, exactly the names of counters end with `_total`.
+fn kind_of(name: &str) -> &'static str {
+    if name.ends_with("_total") { "counter" } else { "gauge" }
+}
+
 /// A family without labels: its name, its help and its value.
 type Single = (&'static str, &'static str, u64);
 
 pub(super) fn write_singles(page: &mut Page, gauges: &[Single], counters: &[Single]) {
-    for (kind, families) in [("gauge", gauges), ("counter", counters)] {
-        families.iter().for_each(|(name, help, value)| page.single(name, kind, help, value));
-    }
+    gauges.iter().chain(counters).for_each(|(name, help, value)| page.single(name, help, value));
 }

@@ -146,9 +146,9 @@ impl PartsReport {
 
     pub(super) fn write_families(&self, page: &mut Page) {
         let help = "Writes that were retried because another broker had written the same row first.";
-        page.single("queen_store_conflicts_total", "counter", help, self.store.conflicts);
+        page.single("queen_store_conflicts_total", help, self.store.conflicts);
         let help = "Appends that the database put behind those of other brokers, without a retry.";
-        page.single("queen_store_moved_appends_total", "counter", help, self.store.moved_appends);
+        page.single("queen_store_moved_appends_total", help, self.store.moved_appends);
         self.write_spool(page);
         self.write_timers(page);
         self.write_locks(page);
@@ -215,7 +215,7 @@ impl PartsReport {
         ];
         write_singles(page, &gauges, &counters);
         let help = "For how long the first timer has been due; 0 if none is.";
-        page.single("queen_timers_overdue_seconds", "gauge", help, timers.overdue_us as f64 / 1e6);
+        page.single("queen_timers_overdue_seconds", help, timers.overdue_us as f64 / 1e6);
     }
 
     fn write_locks(&self, page: &mut Page) {
@@ -225,9 +225,9 @@ impl PartsReport {
             page.sample(name, &[("op", &kind.as_str()), ("result", &outcome.as_str())], self.locks.ops(kind, outcome));
         }
         let help = "Transactions that were rolled back because the token in their guard was no longer valid.";
-        page.single("queen_lock_guards_lost_total", "counter", help, self.locks.lost_guards);
+        page.single("queen_lock_guards_lost_total", help, self.locks.lost_guards);
         let help = "Whether calls on keys and locks are served.";
-        page.single("queen_kv_enabled", "gauge", help, u8::from(self.are_keys_enabled));
+        page.single("queen_kv_enabled", help, u8::from(self.are_keys_enabled));
     }
 
     fn write_encryption(&self, page: &mut Page) {

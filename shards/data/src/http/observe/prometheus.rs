@@ -62,10 +62,9 @@ fn process_families(page: &mut Page, node: &Node, shards: &[Observation]) {
         let routes = shards.iter().flat_map(|shard| &shard.routes);
         routes.filter(|times| names.contains(&Route::ALL[times.route].name())).map(|times| times.count).sum()
     };
-    page.single("queen_uptime_seconds", "gauge", "Seconds since the broker started.", node.boot.elapsed().as_secs());
+    page.single("queen_uptime_seconds", "Seconds since the broker started.", node.boot.elapsed().as_secs());
     page.single(
         "queen_process_resident_memory_bytes",
-        "gauge",
         "Resident memory of the process in bytes.",
         process::resident_bytes(),
     );
@@ -85,20 +84,18 @@ fn process_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     ];
     for (verb, names, messages) in &verbs {
         let name = format!("queen_process_{verb}_requests_total");
-        page.single(&name, "counter", "Requests answered, ephemeral and durable.", requests(names));
+        page.single(&name, "Requests answered, ephemeral and durable.", requests(names));
         let name = format!("queen_process_{verb}_messages_total");
-        page.single(&name, "counter", "Messages in answered requests, ephemeral and durable.", messages);
+        page.single(&name, "Messages in answered requests, ephemeral and durable.", messages);
     }
     page.single(
         "queen_parked_long_polls",
-        "gauge",
         "Pops and fetches that are waiting.",
         sum(|shard| shard.engine.parked + shard.counters.durable_parked),
     );
     let samples = sum(|shard| shard.counters.lag_samples).max(1);
     page.single(
         "queen_event_loop_lag_avg_milliseconds",
-        "gauge",
         "Average delay of timers since the start.",
         format_args!("{:.3}", sum(|shard| shard.counters.lag_us) as f64 / samples as f64 / 1000.0),
     );
@@ -117,32 +114,27 @@ fn edge_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     }
     page.single(
         "queen_http_unsent_bytes",
-        "gauge",
         "Bytes of responses that clients have not read yet. Small responses are not counted.",
         node.unsent.used(),
     );
     page.single(
         "queen_http_unsent_refused_total",
-        "counter",
         "Responses that were refused or cut off because QUEEN_HTTP_MAX_UNSENT_BYTES was reached.",
         node.unsent.refused(),
     );
     page.single(
         "queen_http_slow_readers_total",
-        "counter",
         "Connections closed because their clients read more slowly than QUEEN_HTTP_MIN_READ_RATE.",
         shards.iter().map(|shard| shard.counters.slow_readers).sum::<u64>(),
     );
     if let Some(tls) = &node.tls {
         page.single(
             "queen_tls_certificate_end_timestamp_seconds",
-            "gauge",
             "When the certificate of the HTTP port expires, in seconds since 1970.",
             tls.expires_s(),
         );
         page.single(
             "queen_tls_handshakes_failed_total",
-            "counter",
             "TLS connections that ended before the handshake was complete.",
             shards.iter().map(|shard| shard.counters.failed_handshakes).sum::<u64>(),
         );
@@ -150,38 +142,37 @@ fn edge_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     if node.auth.is_some() {
         page.single(
             "queen_previous_secret_requests_total",
-            "counter",
             "Requests whose tokens were signed with JWT_SECRET_PREVIOUS.",
             shards.iter().map(|shard| shard.by_previous_secret).sum::<u64>(),
         );
     }
     if let Some(keys) = node.auth.as_ref().and_then(|auth| auth.keys.as_ref()) {
         let count = keys.current().map_or(0, |keys| keys.len());
-        page.single("queen_signing_keys", "gauge", "Fetched keys that tokens are verified with.", count);
+        page.single("queen_signing_keys", "Fetched keys that tokens are verified with.", count);
         let name = "queen_signing_key_fetches_total";
-        page.single(name, "counter", "Finished fetches of signing keys, failed ones included.", keys.fetches_done());
+        page.single(name, "Finished fetches of signing keys, failed ones included.", keys.fetches_done());
     }
 }
 
 fn disk_families(page: &mut Page, node: &Node) {
     let Some(usage) = node.store_health.disk_usage() else { return };
     let help = "Whether the disk is too full for durable pushes. With SQLite only.";
-    page.single("queen_store_full", "gauge", help, u8::from(node.store_health.state().is_full()));
+    page.single("queen_store_full", help, u8::from(node.store_health.state().is_full()));
     let help = "Free space on the disk of the data directory. With SQLite only.";
     if usage.free_bytes != queen_contracts::store::DiskUsage::UNKNOWN_BYTES {
-        page.single("queen_store_free_bytes", "gauge", help, usage.free_bytes);
+        page.single("queen_store_free_bytes", help, usage.free_bytes);
     }
     let help = "Size of the database, its write-ahead log and the files of bodies. With SQLite only.";
-    page.single("queen_store_size_bytes", "gauge", help, usage.store_bytes);
+    page.single("queen_store_size_bytes", help, usage.store_bytes);
     let files = usage.body_files;
     let help = "Sealed files of message bodies. With SQLite only.";
-    page.single("queen_store_sealed_files", "gauge", help, files.sealed);
+    page.single("queen_store_sealed_files", help, files.sealed);
     let help = "Size of the sealed files of message bodies. With SQLite only.";
-    page.single("queen_store_sealed_bytes", "gauge", help, files.sealed_bytes);
+    page.single("queen_store_sealed_bytes", help, files.sealed_bytes);
     let help = "The part of the sealed files that stored messages take. With SQLite only.";
-    page.single("queen_store_sealed_live_bytes", "gauge", help, files.live_bytes);
+    page.single("queen_store_sealed_live_bytes", help, files.live_bytes);
     let help = "Message bodies that were moved so that their files could be removed. With SQLite only.";
-    page.single("queen_store_rewritten_bytes_total", "counter", help, files.rewritten_bytes);
+    page.single("queen_store_rewritten_bytes_total", help, files.rewritten_bytes);
 }
 
 fn durable_families(page: &mut Page, node: &Node, shards: &[Observation]) {
@@ -198,7 +189,6 @@ fn durable_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     key_families(page, shards);
     page.single(
         "queen_store_connected",
-        "gauge",
         "Whether the store of the durable queues is reachable.",
         u8::from(node.is_store_connected()),
     );
@@ -215,17 +205,15 @@ fn durable_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     .into_iter()
     .enumerate()
     {
-        page.single(name, "gauge", help, u8::from(shards.iter().any(|shard| shard.maintenance[index])));
+        page.single(name, help, u8::from(shards.iter().any(|shard| shard.maintenance[index])));
     }
     page.single(
         "queen_store_requests_in_flight",
-        "gauge",
         "Requests that the store role has not answered yet, including those that wait for messages.",
         sum(|shard| shard.store.unanswered as u64),
     );
     page.single(
         "queen_store_credits_refused_total",
-        "counter",
         "Requests refused because the lane to the store had no credits left.",
         sum(|shard| shard.store.peers.iter().map(|peer| peer.credits_refused).sum()),
     );
@@ -264,85 +252,64 @@ fn ephemeral_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     page.sample(name, &[("cause", &"retry")], sum(|shard| shard.engine.dropped.retry));
     page.single(
         "queen_ephemeral_late_replies_total",
-        "counter",
         "Replies that came when their request had already ended.",
         sum(|shard| shard.engine.late_replies),
     );
     page.single(
         "queen_ephemeral_open_requests",
-        "gauge",
         "Requests that are waiting for a reply.",
         sum(|shard| shard.engine.inboxes),
     );
     page.single(
         "queen_ephemeral_forwarded_total",
-        "counter",
         "Requests forwarded to another node.",
         sum(|shard| shard.counters.forwarded),
     );
     page.single(
         "queen_ephemeral_wipes_total",
-        "counter",
         "Partitions whose messages were dropped because their handover failed.",
         node.handed.wiped.load(Ordering::Relaxed),
     );
     page.single(
         "queen_ephemeral_bytes",
-        "gauge",
         "Memory used for ephemeral queues in bytes: payloads, and the records of messages, queues, groups and leases.",
         sum(|shard| shard.engine.memory_bytes),
     );
     page.single(
         "queen_ephemeral_enabled",
-        "gauge",
         "Whether ephemeral queues are enabled: the state of the kill switch.",
         u8::from(shards.iter().all(|shard| shard.ephemeral_enabled)),
     );
     page.single(
         "queen_ephemeral_max_bytes",
-        "gauge",
         "Bytes that the node may use for ephemeral queues.",
         node.config.ephemeral_max_bytes,
     );
-    page.single("queen_ephemeral_queues", "gauge", "Ephemeral queues.", sum(|shard| shard.engine.queues));
+    page.single("queen_ephemeral_queues", "Ephemeral queues.", sum(|shard| shard.engine.queues));
 }
 
 /// What Kafka's clients do.
 fn kafka_families(page: &mut Page, shards: &[Observation]) {
-    let mut single = |name, kind, meaning, of: fn(&KafkaObservation) -> u64| {
-        page.single(name, kind, meaning, shards.iter().map(|shard| of(&shard.kafka)).sum::<u64>());
+    let mut single = |name, meaning, of: fn(&KafkaObservation) -> u64| {
+        page.single(name, meaning, shards.iter().map(|shard| of(&shard.kafka)).sum::<u64>());
     };
-    single("queen_kafka_connections", "gauge", "Open Kafka connections.", |kafka| kafka.connections);
-    single(
-        "queen_kafka_connections_refused_total",
-        "counter",
-        "Kafka connections beyond QUEEN_KAFKA_MAX_CONNECTIONS.",
-        |kafka| kafka.connections_refused,
-    );
+    single("queen_kafka_connections", "Open Kafka connections.", |kafka| kafka.connections);
+    single("queen_kafka_connections_refused_total", "Kafka connections beyond QUEEN_KAFKA_MAX_CONNECTIONS.", |kafka| {
+        kafka.connections_refused
+    });
     single(
         "queen_kafka_connections_failed_total",
-        "counter",
         "Kafka connections that were closed for a bad request or failed authentication.",
         |kafka| kafka.connections_failed,
     );
-    single("queen_kafka_buffered_bytes", "gauge", "Memory of unanswered Kafka requests.", |kafka| kafka.buffered_bytes);
-    single("queen_kafka_produced_records_total", "counter", "Acknowledged Kafka records.", |kafka| {
-        kafka.produced.messages
-    });
-    single("queen_kafka_produced_bytes_total", "counter", "Bytes of acknowledged Kafka batches.", |kafka| {
-        kafka.produced.bytes
-    });
-    single("queen_kafka_fetched_bytes_total", "counter", "Bytes of fetched Kafka batches.", |kafka| {
-        kafka.fetched_bytes
-    });
-    single("queen_kafka_groups", "gauge", "Kafka groups with members on this broker.", |kafka| kafka.groups);
-    single("queen_kafka_group_members", "gauge", "The members of those groups.", |kafka| kafka.members);
-    single("queen_kafka_rebalances_total", "counter", "Completed rebalances of Kafka groups.", |kafka| {
-        kafka.rebalances
-    });
-    single("queen_kafka_nodes", "gauge", "Live Kafka brokers; 0 while the registry cannot be reached.", |kafka| {
-        kafka.nodes
-    });
+    single("queen_kafka_buffered_bytes", "Memory of unanswered Kafka requests.", |kafka| kafka.buffered_bytes);
+    single("queen_kafka_produced_records_total", "Acknowledged Kafka records.", |kafka| kafka.produced.messages);
+    single("queen_kafka_produced_bytes_total", "Bytes of acknowledged Kafka batches.", |kafka| kafka.produced.bytes);
+    single("queen_kafka_fetched_bytes_total", "Bytes of fetched Kafka batches.", |kafka| kafka.fetched_bytes);
+    single("queen_kafka_groups", "Kafka groups with members on this broker.", |kafka| kafka.groups);
+    single("queen_kafka_group_members", "The members of those groups.", |kafka| kafka.members);
+    single("queen_kafka_rebalances_total", "Completed rebalances of Kafka groups.", |kafka| kafka.rebalances);
+    single("queen_kafka_nodes", "Live Kafka brokers; 0 while the registry cannot be reached.", |kafka| kafka.nodes);
     let mut labelled = |name, label, meaning, of: fn(&KafkaObservation) -> &BTreeMap<&'static str, u64>| {
         page.family(name, "counter", meaning);
         let mut sums = BTreeMap::<_, u64>::new();
@@ -362,7 +329,6 @@ fn kafka_families(page: &mut Page, shards: &[Observation]) {
     );
     page.single(
         "queen_kafka_check_seconds_total",
-        "counter",
         "Time spent decompressing and checking the records of produced batches.",
         shards.iter().map(|shard| shard.kafka.check_time.as_secs_f64()).sum::<f64>(),
     );
@@ -408,7 +374,7 @@ fn rembus_families(page: &mut Page, shards: &[Observation]) {
         ("queen_rembus_topics", "Topics that Rembus components implement or want.", sum(|load| load.topics)),
         ("queen_rembus_calls", "Calls of Rembus components that were not answered yet.", sum(|load| load.calls)),
     ] {
-        page.single(name, "gauge", meaning, count);
+        page.single(name, meaning, count);
     }
     let name = "queen_rembus_dropped_total";
     page.family(name, "counter", "Rembus messages that were dropped, by reason: the subscriber was too slow, a queue did not take them, a value cannot be converted between JSON and CBOR, or there was no memory.");
@@ -420,7 +386,7 @@ fn rembus_families(page: &mut Page, shards: &[Observation]) {
 
 /// Counters of the mesh. Without a mesh there is only the number of members.
 fn mesh_families(page: &mut Page, mesh: &Report) {
-    page.single("queen_mesh_members", "gauge", "Brokers that own partitions.", mesh.members.members.len());
+    page.single("queen_mesh_members", "Brokers that own partitions.", mesh.members.members.len());
     if mesh.alone.is_some() {
         return;
     }
@@ -444,13 +410,11 @@ fn mesh_families(page: &mut Page, mesh: &Report) {
     }
     page.single(
         "queen_mesh_unsaid_total",
-        "counter",
         "Announcements to peers that were dropped because too many were queued.",
         mesh.dropped_locally,
     );
     page.single(
         "queen_mesh_previous_secret_connections",
-        "gauge",
         "Connections with brokers that only know QUEEN_SYNC_SECRET_PREVIOUS.",
         mesh.by_previous_secret,
     );
@@ -490,54 +454,45 @@ fn label(text: &str) -> String {
 }
 
 fn shard_families(page: &mut Page, shards: &[Observation]) {
-    page.per_shard("queen_shard_requests_total", "counter", "Requests answered.", shards, |s| s.counters.requests);
-    page.per_shard("queen_shard_connections", "gauge", "Open connections.", shards, |s| s.connections);
-    page.per_shard("queen_shard_accepted_total", "counter", "Connections accepted.", shards, |s| s.counters.accepted);
+    page.per_shard("queen_shard_requests_total", "Requests answered.", shards, |s| s.counters.requests);
+    page.per_shard("queen_shard_connections", "Open connections.", shards, |s| s.connections);
+    page.per_shard("queen_shard_accepted_total", "Connections accepted.", shards, |s| s.counters.accepted);
     page.per_shard(
         "queen_shard_refused_connections_total",
-        "counter",
         "Connections refused because the node had reached its maximum.",
         shards,
         |s| s.counters.refused,
     );
     page.per_shard(
         "queen_shard_accept_errors_total",
-        "counter",
         "Failed accepts: the process had no file descriptors or memory left.",
         shards,
         |s| s.counters.accept_errors,
     );
     page.per_shard(
         "queen_shard_malformed_requests_total",
-        "counter",
         "Connections closed because of an invalid HTTP request.",
         shards,
         |s| s.counters.malformed,
     );
-    page.per_shard("queen_shard_parked_pops", "gauge", "Pops waiting in the engine.", shards, |s| s.engine.parked);
+    page.per_shard("queen_shard_parked_pops", "Pops waiting in the engine.", shards, |s| s.engine.parked);
     page.per_shard(
         "queen_shard_waiting_connections",
-        "gauge",
         "Connections whose pop or request is waiting, on this shard or another.",
         shards,
         |s| s.waiting,
     );
-    page.per_shard("queen_shard_queues", "gauge", "Ephemeral queues of the shard.", shards, |s| s.engine.queues);
-    page.per_shard("queen_shard_messages", "gauge", "Ephemeral messages of the shard.", shards, |s| s.engine.messages);
+    page.per_shard("queen_shard_queues", "Ephemeral queues of the shard.", shards, |s| s.engine.queues);
+    page.per_shard("queen_shard_messages", "Ephemeral messages of the shard.", shards, |s| s.engine.messages);
     page.per_shard(
         "queen_shard_executor_stalls_total",
-        "counter",
         "Times that a task took 5 ms of the shard's CPU without yielding.",
         shards,
         |s| s.counters.stalls,
     );
-    page.per_shard(
-        "queen_shard_executor_longest_stall_seconds",
-        "gauge",
-        "The longest of the shard's stalls.",
-        shards,
-        |s| s.counters.longest_turn_us as f64 / 1e6,
-    );
+    page.per_shard("queen_shard_executor_longest_stall_seconds", "The longest of the shard's stalls.", shards, |s| {
+        s.counters.longest_turn_us as f64 / 1e6
+    });
 }
 
 fn busy_times(page: &mut Page, node: &Node) {
@@ -558,12 +513,9 @@ fn busy_times(page: &mut Page, node: &Node) {
 const ALL_LANES_SHARDS_MAX: usize = 16;
 
 fn lane_families(page: &mut Page, shards: &[Observation], are_summed: bool) {
-    page.per_shard("queen_shard_sleeps_total", "counter", "Times that the shard went to sleep.", shards, |s| {
-        s.lanes.sleeps
-    });
+    page.per_shard("queen_shard_sleeps_total", "Times that the shard went to sleep.", shards, |s| s.lanes.sleeps);
     page.per_shard(
         "queen_shard_foreign_wakes_total",
-        "counter",
         "Wake-ups sent to other shards. Each is a system call.",
         shards,
         |s| s.lanes.wakes_sent,

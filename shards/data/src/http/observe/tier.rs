@@ -63,7 +63,7 @@ fn write_state(tier: &TierFigures, page: &mut Page) {
     ];
     write_singles(page, &gauges, &[]);
     if let Some(bytes) = tier.local_bytes_max {
-        page.single("queen_tier_local_bytes_max", "gauge", "QUEEN_TIER_LOCAL_BYTES, if it is set.", bytes);
+        page.single("queen_tier_local_bytes_max", "QUEEN_TIER_LOCAL_BYTES, if it is set.", bytes);
     }
 }
 
