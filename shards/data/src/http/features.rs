@@ -58,12 +58,3 @@ fn known(field: &str, names: Vec<Cow<'_, str>>) -> Result<Features, ApiError> {
         ApiError::new(Code::BadRequest, message)
     })
 }
-
-/// The error for features that stay off because of these brokers.
-pub(super) fn older_brokers(brokers: &[String]) -> ApiError {
-    let message = format!(
-        "Nothing was turned on, because an older broker uses the database: {}. Upgrade or stop it first",
-        brokers.join("; ")
-    );
-    ApiError::new(Code::OlderBroker, message)
-}

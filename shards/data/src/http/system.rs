@@ -5,9 +5,8 @@ use std::{rc::Rc, sync::Arc};
 use queen_contracts::{
     control::{Control, ControlAsk, Grant, Switch},
     spool::SpoolStatus,
-    store::{StoreAnswer, StoreAsk, StoreProtocol},
+    store::{StoreAnswer, StoreAsk},
 };
-use queen_fabric::port::Asked;
 use queen_ids::TenantId;
 use queen_wire::{
     body::{parse_grant, parse_switch},
@@ -19,7 +18,6 @@ use crate::{
     http::{
         Edge,
         call::{Call, HandlerOutcome, ResponseBuffer},
-        features::older_brokers,
         reply::{Reply, append_array},
         routes::Route,
     },
@@ -93,14 +91,24 @@ impl Edge {
                     grant_reply(control, tenant)
                 })
             }
-            Route::DeleteQuota => self.ask_control(call, ControlAsk::RemoveGrant(tenant), move |_, existed| {
-                Reply::object(200, |body| {
-                    member(body, "tenant").plain(tenant.to_string());
-                    member(body, "deleted").boolean(existed);
-                })
-            }),
+            Route::DeleteQuota => self.remove_of_tenant(call, ControlAsk::RemoveGrant(tenant), tenant),
             _ => self.ask_control(call, ControlAsk::Load, move |control, _| grant_reply(control, tenant)),
         }
+    }
+
+    /// Removes a tenant's grant or limits.
+    pub(super) fn remove_of_tenant(
+        self: &Rc<Self>,
+        call: &Call<'_>,
+        ask: ControlAsk,
+        tenant: TenantId,
+    ) -> Result<HandlerOutcome, ApiError> {
+        self.ask_control(call, ask, move |_, existed| {
+            Reply::object(200, |body| {
+                member(body, "tenant").plain(tenant.to_string());
+                member(body, "deleted").boolean(existed);
+            })
+        })
     }
 
     /// Asks the store to read or change the switches and grants. `render` makes the response from their new state and
@@ -122,25 +130,24 @@ impl Edge {
         }))
     }
 
-    /// Waits for the store's answer to `asked`, and responds with what `render` makes of it.
+    /// The same for the switches that the store role has now, without asking the database.
     fn respond_with_control(
         self: &Rc<Self>,
         call: &Call<'_>,
-        asked: Asked<StoreProtocol>,
         render: impl FnOnce(&Control, bool) -> Reply + 'static,
-    ) -> HandlerOutcome {
-        call.respond_with(async move {
+    ) -> Result<HandlerOutcome, ApiError> {
+        let asked = self.store.control_now()?;
+        Ok(call.respond_with(async move {
             let (control, _, changed) = control_of(asked.await.answer)?;
             Ok(render(&control, changed))
-        })
+        }))
     }
 
     /// Reads or sets push maintenance, which keeps durable pushes from the database.
     pub(crate) fn maintenance(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
         let node = Arc::clone(&self.node);
         if call.frame.route == Route::Maintenance {
-            let asked = self.store.control_now()?;
-            return Ok(self.respond_with_control(call, asked, move |control, _| {
+            return self.respond_with_control(call, move |control, _| {
                 let spool = node.spool_status();
                 Reply::object(200, |body| {
                     member(body, "maintenanceMode").boolean(control.push_maintenance);
@@ -149,7 +156,7 @@ impl Edge {
                     member(body, "bufferStats")
                         .object(|body| append_spool_stats(body, &spool, node.is_store_connected()));
                 })
-            }));
+            });
         }
         let ask = self.put_switch(call, Switch::PushMaintenance)?;
         self.ask_control(call, ask, move |control, _| {
@@ -184,8 +191,7 @@ impl Edge {
             })
         };
         if call.frame.route == Route::PopMaintenance {
-            let asked = self.store.control_now()?;
-            return Ok(self.respond_with_control(call, asked, render));
+            return self.respond_with_control(call, render);
         }
         let ask = self.put_switch(call, Switch::PopMaintenance)?;
         self.ask_control(call, ask, render)
@@ -193,14 +199,13 @@ impl Edge {
 
     /// The report about shared state, in the form of queen-engine. The mesh has a report of its own.
     pub(crate) fn shared_state(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
-        let asked = self.store.control_now()?;
-        Ok(self.respond_with_control(call, asked, |control, _| {
+        self.respond_with_control(call, |control, _| {
             Reply::object(200, |body| {
                 member(body, "enabled").boolean(false);
                 member(body, "reason").plain("single_node_segments_broker");
                 append_switches(body, control);
             })
-        }))
+        })
     }
 
     /// Reads the new value of a switch from the body, and makes the request to the store that sets it.
@@ -279,4 +284,13 @@ fn append_grant(body: &mut Vec<u8>, tenant: TenantId, grant: &Grant) {
     member(body, "maxBytes").or_null(grant.max_bytes, Value::number);
     member(body, "maxQueues").or_null(grant.max_queues, Value::number);
     member(body, "maxMsgsPerSec").or_null(grant.max_msgs_per_sec, Value::number);
+}
+
+/// The error for features that stay off because of these brokers.
+fn older_brokers(brokers: &[String]) -> ApiError {
+    let message = format!(
+        "Nothing was turned on, because an older broker uses the database: {}. Upgrade or stop it first",
+        brokers.join("; ")
+    );
+    ApiError::new(Code::OlderBroker, message)
 }

@@ -119,20 +119,33 @@ impl Call<'_> {
         self.add_header_lines(&ignored_value(name, value, instead));
     }
 
+    /// A response that is complete already.
+    pub(crate) fn reply(&self, out: &mut ResponseBuffer, reply: &Reply) -> HandlerOutcome {
+        out.reply(&self.frame, reply);
+        HandlerOutcome::Done
+    }
+
     /// A response that `work` produces. The work is completed even if the client disconnects.
     pub(crate) fn pending(&self, work: impl Into<Work>) -> HandlerOutcome {
-        HandlerOutcome::Pending(PendingResponse {
-            work: work.into(),
-            frame: self.frame.clone(),
-            waits: WaitKind::No,
-            queue: Box::default(),
-        })
+        self.pending_as(self.frame.route, work, WaitKind::No, "")
+    }
+
+    /// A response whose client may wait for more than the work. The request counts for `route`. `queue` is that of an ephemeral pop.
+    #[inline]
+    pub(crate) fn pending_as(
+        &self,
+        route: Route,
+        work: impl Into<Work>,
+        waits: WaitKind,
+        queue: &str,
+    ) -> HandlerOutcome {
+        let frame = Frame { route, ..self.frame.clone() };
+        HandlerOutcome::Pending(PendingResponse { work: work.into(), frame, waits, queue: queue.into() })
     }
 
     /// A response for which the store may wait long. The request counts for the route `waiting`.
     pub(crate) fn waiting(&self, work: Work, waiting: Route) -> HandlerOutcome {
-        let frame = Frame { route: waiting, ..self.frame.clone() };
-        HandlerOutcome::Pending(PendingResponse { work, frame, waits: WaitKind::ForStore, queue: Box::default() })
+        self.pending_as(waiting, work, WaitKind::ForStore, "")
     }
 
     /// A response that a new task of this shard produces. The task is completed even if the client disconnects.

@@ -22,7 +22,7 @@ use super::{
 use crate::{
     http::{
         Edge,
-        call::{Call, Frame, HandlerOutcome, PendingResponse, ResponseBuffer, WaitKind, Work},
+        call::{Call, Frame, HandlerOutcome, ResponseBuffer, WaitKind, Work},
         reply::{POP_HINT, Reply},
         routes::Route,
     },
@@ -67,8 +67,7 @@ impl Edge {
             Ok((pop, plan)) => self.start_pop(call, pop, plan),
             Err(message) => {
                 let names_no_queue = call.segments[0].is_none();
-                out.reply(&call.frame, &bad_request(&message, names_no_queue.then_some(POP_HINT)));
-                Ok(HandlerOutcome::Done)
+                Ok(call.reply(out, &bad_request(&message, names_no_queue.then_some(POP_HINT))))
             }
         }
     }
@@ -90,9 +89,8 @@ impl Edge {
         }
         if pop.wait_ms == 0 && pop.auto_ack {
             call.guard.checklist.require_all()?;
-            let (work, frame) = (Work::Stored(self.ask_store(Request::Pop(pop), Plan::Pop(plan))?), call.frame.clone());
-            let waits = WaitKind::ForAutoAck;
-            return Ok(HandlerOutcome::Pending(PendingResponse { work, frame, waits, queue: Box::default() }));
+            let work = Work::Stored(self.ask_store(Request::Pop(pop), Plan::Pop(plan))?);
+            return Ok(call.pending_as(Route::DurablePop, work, WaitKind::ForAutoAck, ""));
         }
         if pop.wait_ms == 0 {
             return self.serve_from_store(call, Request::Pop(pop), Plan::Pop(plan));

@@ -58,13 +58,7 @@ impl Edge {
                 ControlAsk::PutDurableLimits(tenant, limits)
             }
             Route::DeleteDurableQuota => {
-                let ask = ControlAsk::RemoveDurableLimits(tenant);
-                return self.ask_control(call, ask, move |_, existed| {
-                    Reply::object(200, |body| {
-                        member(body, "tenant").plain(tenant.to_string());
-                        member(body, "deleted").boolean(existed);
-                    })
-                });
+                return self.remove_of_tenant(call, ControlAsk::RemoveDurableLimits(tenant), tenant);
             }
             _ => ControlAsk::Load,
         };

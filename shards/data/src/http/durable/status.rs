@@ -84,8 +84,7 @@ impl Edge {
             member(body, "dbHealthy").boolean(self.node.is_store_connected());
             member(body, "worker").number(0);
         });
-        out.reply(&call.frame, &reply);
-        HandlerOutcome::Done
+        call.reply(out, &reply)
     }
 
     /// POST stats/refresh. Every answer counts anew, so there is nothing to refresh.
@@ -102,8 +101,7 @@ impl Edge {
             }
             member(body, "refreshedAt").time_with_ms(now_us());
         });
-        out.reply(&call.frame, &reply);
-        Ok(HandlerOutcome::Done)
+        Ok(call.reply(out, &reply))
     }
 }
 

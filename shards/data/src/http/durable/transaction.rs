@@ -116,16 +116,14 @@ impl Edge {
         let (mut request, mut plan) = match planned {
             Ok(planned) => planned,
             Err(fault) => {
-                out.reply(&call.frame, &refusal(new_id(), &fault));
-                return Ok(HandlerOutcome::Done);
+                return Ok(call.reply(out, &refusal(new_id(), &fault)));
             }
         };
         plan.pushes.growth_bytes = growth_bytes;
         plan.pushes.is_counted = binary.as_ref().is_some_and(|binary| binary.unpacked.wants_counts());
         let admission = match self.admit_transaction(call, &mut request, body_bytes) {
             Err(ApiError { code: code @ (Code::KvDisabled | Code::TimersDisabled), message, .. }) => {
-                out.reply(&call.frame, &failure(plan.id, Some(code), code.word(), &message, |_| {}));
-                return Ok(HandlerOutcome::Done);
+                return Ok(call.reply(out, &failure(plan.id, Some(code), code.word(), &message, |_| {})));
             }
             admitted => admitted?,
         };

@@ -11,7 +11,7 @@ use super::{Call, HandlerOutcome};
 use crate::{
     http::{
         Edge,
-        call::{Frame, PendingResponse, ResponseBuffer, WaitKind, empty},
+        call::{ResponseBuffer, WaitKind, empty},
         routes::Route,
     },
     peers::{DEFAULT_PARTITION, Owner},
@@ -38,14 +38,9 @@ impl Edge {
             return self.pop_immediately(call, pop, out);
         }
         let operation = self.pending_pop(call, pop)?;
-        let route = if waits { Route::WaitingPop } else { Route::Pop };
-        let waits = if waits { WaitKind::ForMessages } else { WaitKind::No };
-        Ok(HandlerOutcome::Pending(PendingResponse {
-            work: operation.into(),
-            frame: Frame { route, ..call.frame.clone() },
-            waits,
-            queue: pop.queue.into(),
-        }))
+        let (route, waits) =
+            if waits { (Route::WaitingPop, WaitKind::ForMessages) } else { (Route::Pop, WaitKind::No) };
+        Ok(call.pending_as(route, operation, waits, pop.queue))
     }
 
     /// The pop that a query asks for, if the caller may make it. On a stopping node it does not wait.
@@ -90,13 +85,8 @@ impl Edge {
     ) -> Result<HandlerOutcome, ApiError> {
         match self.pop_here(call.now_ms, pop, IMMEDIATE)? {
             Popped::Delivered if self.outlet.immediate().borrow().large.is_some() => {
-                let (work, frame) = (Operation::Ended(Some(self.take_immediate())).into(), call.frame.clone());
-                return Ok(HandlerOutcome::Pending(PendingResponse {
-                    work,
-                    frame,
-                    waits: WaitKind::No,
-                    queue: pop.queue.into(),
-                }));
+                let popped = Operation::Ended(Some(self.take_immediate()));
+                return Ok(call.pending_as(Route::Pop, popped, WaitKind::No, pop.queue));
             }
             Popped::Delivered => {
                 let mut immediate = self.outlet.immediate().borrow_mut();

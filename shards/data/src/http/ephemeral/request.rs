@@ -14,10 +14,7 @@ use queen_wire::body::parse_request;
 
 use super::{Call, HandlerOutcome};
 use crate::{
-    http::{
-        Edge,
-        call::{PendingResponse, WaitKind},
-    },
+    http::{Edge, call::WaitKind},
     peers::{DEFAULT_PARTITION, InboxRequest, Owner},
     shard::{
         engine::check_not_inbox,
@@ -73,8 +70,7 @@ impl Edge {
                 Operation::Waiting(EngineWait::new(waiter, permit))
             }
         };
-        let (operation, frame, queue) = (admission.sent_as(operation), call.frame.clone(), Box::default());
-        Ok(HandlerOutcome::Pending(PendingResponse { work: operation.into(), frame, waits: WaitKind::ForReply, queue }))
+        Ok(call.pending_as(call.frame.route, admission.sent_as(operation), WaitKind::ForReply, ""))
     }
 }
 

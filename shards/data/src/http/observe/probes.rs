@@ -139,8 +139,7 @@ fn answer(
         member(body, "status").plain(state);
         append(body);
     });
-    out.reply(&call.frame, &reply);
-    HandlerOutcome::Done
+    call.reply(out, &reply)
 }
 
 /// Appends a list, unless it is empty.

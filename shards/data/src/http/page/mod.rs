@@ -78,8 +78,7 @@ impl Edge {
     /// `/page/:file`. 304 if the browser has the file already.
     pub(crate) fn page_file(&self, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerOutcome {
         let Some(&(_, content_type, content)) = FILES.iter().find(|(name, ..)| call.segments[0] == Some(*name)) else {
-            out.reply(&call.frame, &Reply::no_such_route(call.request.path));
-            return HandlerOutcome::Done;
+            return call.reply(out, &Reply::no_such_route(call.request.path));
         };
         let cached = call.request.conditions.and_then(|lines| Preconditions::parse(lines).if_none_match);
         let (status, body) = if cached.is_some_and(|tags| tags.matches(*TAG)) { (304, "") } else { (200, content) };

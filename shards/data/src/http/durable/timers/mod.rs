@@ -109,8 +109,7 @@ impl Edge {
             Ok((mut request, plan)) => {
                 let admission = match self.admit_transaction(call, &mut request, call.request.body.len()) {
                     Err(error) if error.code == Code::TimersDisabled => {
-                        out.reply(&call.frame, &error_reply(error.code, "switched_off", &error.message));
-                        return Ok(HandlerOutcome::Done);
+                        return Ok(call.reply(out, &error_reply(error.code, "switched_off", &error.message)));
                     }
                     admitted => admitted?,
                 };
@@ -130,8 +129,7 @@ impl Edge {
             }
             Err(refusal) => refusal.reply(),
         };
-        out.reply(&call.frame, &reply);
-        Ok(HandlerOutcome::Done)
+        Ok(call.reply(out, &reply))
     }
 
     fn plan_timers(&self, call: &Call<'_>) -> Result<(TransactionRequest, TimersPlan), TimerRefusal> {

@@ -52,10 +52,7 @@ impl Edge {
                 call.durable_queue(Operation::Read)?;
                 self.serve_from_store(call, Request::Timers(load), Plan::TimerRead(plan))
             }
-            Err(fault) => {
-                out.reply(&call.frame, &TimerRefusal::from(&TimerFault::from(fault)).reply());
-                Ok(HandlerOutcome::Done)
-            }
+            Err(fault) => Ok(call.reply(out, &TimerRefusal::from(&TimerFault::from(fault)).reply())),
         }
     }
 }
