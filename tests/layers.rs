@@ -32,7 +32,7 @@ const HTTP: &[&[&str]] = &[
     &["audit", "browsers", "checklist", "guard", "ignored", "preconditions", "reference"],
     &["client"],
     &["admission"],
-    &["call"],
+    &["call", "handler"],
     // The handlers.
     &["access", "auth_check", "durable", "ephemeral", "features", "observe", "page", "switches", "system"],
     &["dispatch", "links", "overflow"],

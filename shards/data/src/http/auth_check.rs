@@ -9,14 +9,9 @@ use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        reply::Reply,
-        strict_body,
-    },
-    shard::error::{ApiError, Code},
+use crate::http::{
+    handler::{ApiError, Call, Code, Edge, HandlerResult, Reply},
+    strict_body,
 };
 
 const RESOURCES_MAX: usize = 1_000;
@@ -45,7 +40,7 @@ struct Named {
 
 impl Edge {
     /// Says what the caller may do with the resources in the body.
-    pub(crate) fn auth_check(&self, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn auth_check(&self, call: &Call<'_>) -> HandlerResult {
         if call.request.body.len() > BODY_BYTES_MAX {
             return Err(ApiError::new(Code::PayloadTooLarge, format!("The body may have {BODY_BYTES_MAX} bytes")));
         }

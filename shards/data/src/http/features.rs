@@ -8,19 +8,11 @@ use queen_wire::{
     json::write::member,
 };
 
-use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        reply::{Reply, append_array},
-        routes::Route,
-    },
-    shard::error::{ApiError, Code},
-};
+use crate::http::handler::{ApiError, Call, Code, Edge, HandlerResult, Reply, Route, append_array};
 
 impl Edge {
     /// Lists the features that this broker knows, after the change in the body of a PUT.
-    pub(crate) fn features(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn features(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let ask = match call.frame.route {
             Route::ChangeFeatures => change_in_body(call)?,
             _ => ControlAsk::Load,

@@ -20,6 +20,7 @@ pub(crate) mod ephemeral;
 pub(crate) mod features;
 pub(crate) mod fields;
 pub(crate) mod guard;
+mod handler;
 pub(crate) mod ignored;
 pub(crate) mod links;
 pub(crate) mod listener;

@@ -8,20 +8,14 @@ use queen_contracts::{
 };
 use queen_wire::{durable::parse_key_timer_switches, json::write::member};
 
-use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        reply::Reply,
-        routes::Route,
-        system::control_of,
-    },
-    shard::error::ApiError,
+use crate::http::{
+    handler::{ApiError, Call, Edge, HandlerResult, Reply, Route},
+    system::control_of,
 };
 
 impl Edge {
     /// Reads or sets the switches. A change is answered once it is in force on every shard.
-    pub(crate) fn switch_keys_and_timers(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn switch_keys_and_timers(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         if call.frame.route == Route::KeysTimersState {
             return self.ask_control(call, ControlAsk::Load, |control, _| reply(control));
         }

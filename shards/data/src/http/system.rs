@@ -14,14 +14,8 @@ use queen_wire::{
     target,
 };
 
-use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome, ResponseBuffer},
-        reply::{Reply, append_array},
-        routes::Route,
-    },
-    shard::error::{ApiError, Code},
+use crate::http::handler::{
+    ApiError, Call, Code, Edge, HandlerOutcome, HandlerResult, Reply, ResponseBuffer, Route, append_array,
 };
 
 /// The identity that a broker without authentication returns. Clients that manage several clusters ask for it; here
@@ -47,7 +41,7 @@ impl Edge {
     }
 
     /// Reads or sets the switch that enables ephemeral queues. It applies to all brokers with the same store.
-    pub(crate) fn switch_ephemeral(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn switch_ephemeral(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let ask = match call.frame.route {
             Route::SwitchEphemeral => self.put_switch(call, Switch::Ephemeral)?,
             _ => ControlAsk::Load,
@@ -58,7 +52,7 @@ impl Edge {
     }
 
     /// Lists all grants, sorted by tenant.
-    pub(crate) fn quotas(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn quotas(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         self.ask_control(call, ControlAsk::Load, |control, _| {
             let mut tenants: Vec<_> = control.grants.keys().copied().collect();
             tenants.sort_unstable();
@@ -72,7 +66,7 @@ impl Edge {
     }
 
     /// Reads, sets or removes the grant of the tenant in the path.
-    pub(crate) fn quota(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn quota(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let tenant = call.tenant_in_path()?;
         match call.frame.route {
             Route::PutQuota => {
@@ -102,7 +96,7 @@ impl Edge {
         call: &Call<'_>,
         ask: ControlAsk,
         tenant: TenantId,
-    ) -> Result<HandlerOutcome, ApiError> {
+    ) -> HandlerResult {
         self.ask_control(call, ask, move |_, existed| {
             Reply::object(200, |body| {
                 member(body, "tenant").plain(tenant.to_string());
@@ -118,7 +112,7 @@ impl Edge {
         call: &Call<'_>,
         ask: ControlAsk,
         render: impl FnOnce(&Control, bool) -> Reply + 'static,
-    ) -> Result<HandlerOutcome, ApiError> {
+    ) -> HandlerResult {
         let (edge, is_change) = (Rc::clone(self), ask != ControlAsk::Load);
         let asked = self.store.ask(StoreAsk::Control(Box::new(ask)))?;
         Ok(call.respond_with(async move {
@@ -135,7 +129,7 @@ impl Edge {
         self: &Rc<Self>,
         call: &Call<'_>,
         render: impl FnOnce(&Control, bool) -> Reply + 'static,
-    ) -> Result<HandlerOutcome, ApiError> {
+    ) -> HandlerResult {
         let asked = self.store.control_now()?;
         Ok(call.respond_with(async move {
             let (control, _, changed) = control_of(asked.await.answer)?;
@@ -144,7 +138,7 @@ impl Edge {
     }
 
     /// Reads or sets push maintenance, which keeps durable pushes from the database.
-    pub(crate) fn maintenance(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn maintenance(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let node = Arc::clone(&self.node);
         if call.frame.route == Route::Maintenance {
             return self.respond_with_control(call, move |control, _| {
@@ -177,7 +171,7 @@ impl Edge {
     }
 
     /// Reads or sets pop maintenance, during which durable pops get no messages.
-    pub(crate) fn pop_maintenance(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn pop_maintenance(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let render = |control: &Control, _| {
             let on = control.pop_maintenance;
             let message = if on {
@@ -198,7 +192,7 @@ impl Edge {
     }
 
     /// The report about shared state, in the form of queen-engine. The mesh has a report of its own.
-    pub(crate) fn shared_state(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn shared_state(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         self.respond_with_control(call, |control, _| {
             Reply::object(200, |body| {
                 member(body, "enabled").boolean(false);

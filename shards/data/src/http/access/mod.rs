@@ -16,15 +16,10 @@ use serde_json::Value;
 
 use crate::{
     http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        reply::Reply,
+        handler::{ApiError, Call, Code, Edge, HandlerOutcome, Reply},
         strict_body::parse,
     },
-    shard::{
-        error::{ApiError, Code},
-        users::EditAsk,
-    },
+    shard::users::EditAsk,
 };
 
 /// The default and the largest size of a page.

@@ -7,13 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::reply;
-use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-    },
-    shard::error::ApiError,
-};
+use crate::http::handler::{Call, Edge, HandlerResult};
 
 /// The name of the default user or client id.
 const EACH: &str = "*";
@@ -51,7 +45,7 @@ impl QuotaBody {
 
 impl Edge {
     /// Lists the client quotas.
-    pub(crate) fn list_client_quotas(&self, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn list_client_quotas(&self, call: &Call<'_>) -> HandlerResult {
         Ok(call.show_table(&call.administrator(self, Operation::DescribeConfigs)?, |_, table| {
             let quotas = table.quotas().inspect(|_| queen_coop::spend(1));
             let quotas = quotas.map(|(entity, rates)| json!(QuotaBody::of(entity, *rates)));
@@ -60,7 +54,7 @@ impl Edge {
     }
 
     /// Sets or removes a client quota.
-    pub(crate) fn put_client_quota(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn put_client_quota(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let (edge, by) = (Rc::clone(self), call.administrator(self, Operation::AlterConfigs)?);
         let body = call.body::<QuotaBody>();
         Ok(call.respond_with(async move {

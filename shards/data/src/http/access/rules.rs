@@ -11,14 +11,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{PAGE_ITEMS_MAX, reply};
-use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        fields,
-        routes::Route,
-    },
-    shard::error::ApiError,
+use crate::http::{
+    fields,
+    handler::{ApiError, Call, Edge, HandlerResult, Route},
 };
 
 /// The most warnings in one answer.
@@ -102,7 +97,7 @@ impl Call<'_> {
 
 impl Edge {
     /// Lists the rules that match the query.
-    pub(crate) fn list_rules(&self, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn list_rules(&self, call: &Call<'_>) -> HandlerResult {
         let by = call.administrator(self, Operation::Describe)?;
         let (filter, offset, limit) = (call.rule_filter()?, call.count("offset")?.unwrap_or(0), call.page_items()?);
         Ok(call.show_table(&by, move |_, table| {
@@ -113,7 +108,7 @@ impl Edge {
     }
 
     /// Adds the rules in the body, or removes those that match the query.
-    pub(crate) fn change_rules(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn change_rules(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let (edge, by) = (Rc::clone(self), call.administrator(self, Operation::Alter)?);
         if call.frame.route == Route::DeleteRules {
             let edits = vec![Edit::RemoveRules(call.strict_rule_filter()?)];
@@ -145,7 +140,7 @@ impl Edge {
     }
 
     /// Says what decides whether a user may do something.
-    pub(crate) fn why(&self, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn why(&self, call: &Call<'_>) -> HandlerResult {
         let by = call.administrator(self, Operation::Describe)?;
         let missing = |name| ApiError::bad_request(format_args!("`{name}` is missing"));
         let user = call.text("user")?.ok_or_else(|| missing("user"))?;

@@ -14,15 +14,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::reply;
-use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        reply::Reply,
-        routes::Route,
-        strict_body::UserBody,
-    },
-    shard::error::{ApiError, Code},
+use crate::http::{
+    handler::{ApiError, Call, Code, Edge, HandlerResult, Reply, Route},
+    strict_body::UserBody,
 };
 
 /// The longest life of an API key that expires: a hundred years.
@@ -43,7 +37,7 @@ impl Call<'_> {
 
 impl Edge {
     /// Lists the users, or shows the one in the path.
-    pub(crate) fn list_users(&self, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn list_users(&self, call: &Call<'_>) -> HandlerResult {
         let by = call.administrator(self, Operation::Describe)?;
         if call.frame.route == Route::User {
             let (name, tenant) = (call.name_in_path(0)?, call.tenant);
@@ -60,7 +54,7 @@ impl Edge {
     }
 
     /// Adds, changes or removes a user.
-    pub(crate) fn change_user(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn change_user(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let (edge, by, name) = (Rc::clone(self), call.administrator(self, Operation::Alter)?, call.name_in_path(0)?);
         let body = call.body::<UserBody>();
         Ok(match call.frame.route {
@@ -105,7 +99,7 @@ impl Edge {
     }
 
     /// Adds or removes an API key.
-    pub(crate) fn change_api_keys(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn change_api_keys(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let (edge, by, name) = (Rc::clone(self), call.administrator(self, Operation::Alter)?, call.name_in_path(0)?);
         if call.frame.route == Route::DeleteApiKey {
             let id = KeyId::parse(&call.name_in_path(1)?);

@@ -50,8 +50,11 @@ impl HandlerOutcome {
     }
 }
 
+/// What a handler returns. An error becomes the response.
+pub(crate) type HandlerResult = Result<HandlerOutcome, ApiError>;
+
 /// A handler that cannot fail needs no `Result`.
-impl From<HandlerOutcome> for Result<HandlerOutcome, ApiError> {
+impl From<HandlerOutcome> for HandlerResult {
     fn from(outcome: HandlerOutcome) -> Self {
         Ok(outcome)
     }

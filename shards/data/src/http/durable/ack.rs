@@ -15,13 +15,7 @@ use queen_wire::{
 };
 
 use super::Plan;
-use crate::{
-    http::{
-        Edge,
-        call::{Call, Frame, HandlerOutcome, ResponseBuffer},
-    },
-    shard::error::ApiError,
-};
+use crate::http::handler::{ApiError, Call, Edge, Frame, HandlerOutcome, HandlerResult, ResponseBuffer};
 
 /// What the response to acks needs from the request.
 pub(super) struct AckPlan {
@@ -40,16 +34,12 @@ enum Form {
 }
 
 impl Edge {
-    pub(crate) fn durable_ack(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn durable_ack(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let acks = parse_ack(call.request.body, call).map_err(ApiError::bad_request)?;
         self.send_acks(call, acks, Form::Single)
     }
 
-    pub(crate) fn durable_ack_batch(
-        self: &Rc<Self>,
-        call: &Call<'_>,
-        out: &mut ResponseBuffer,
-    ) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn durable_ack_batch(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerResult {
         let acks = parse_ack_batch(call.request.body, call).map_err(ApiError::bad_request)?;
         if acks.acks.is_empty() {
             call.guard.checklist.waive();
@@ -59,7 +49,7 @@ impl Edge {
         self.send_acks(call, acks, Form::Batch)
     }
 
-    fn send_acks(self: &Rc<Self>, call: &Call<'_>, acks: Acks<'_>, form: Form) -> Result<HandlerOutcome, ApiError> {
+    fn send_acks(self: &Rc<Self>, call: &Call<'_>, acks: Acks<'_>, form: Form) -> HandlerResult {
         call.name_unknown_status(acks.acks.iter().filter_map(|ack| ack.status.as_deref()));
         let mut plan = AckPlan { form, ids: Vec::new(), ends: Vec::with_capacity(acks.acks.len()) };
         let group = acks.group.as_deref().map_or_else(|| Arc::from(QUEUE_MODE), Arc::from);

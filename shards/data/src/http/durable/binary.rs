@@ -4,10 +4,7 @@ use queen_coop as coop;
 use queen_listener::net::requests::Reservation;
 use queen_wire::binary::{Form, Malformed, Packed, Unpacked};
 
-use crate::{
-    http::{Edge, call::Call},
-    shard::error::{ApiError, Code},
-};
+use crate::http::handler::{ApiError, Call, Code, Edge};
 
 /// An unpacked body with its memory.
 pub(super) struct BinaryBody<'r> {

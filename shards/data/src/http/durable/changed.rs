@@ -9,14 +9,7 @@ use queen_ids::TenantId;
 use queen_model::read::{ChangedEntry, ChangedPartitions, ChangedRow};
 use queen_wire::{durable::parse_changed, json::write::member};
 
-use crate::{
-    http::{
-        Edge,
-        call::{Call, Frame, HandlerOutcome, ResponseBuffer},
-        reply::append_array,
-    },
-    shard::error::ApiError,
-};
+use crate::http::handler::{ApiError, Call, Edge, Frame, HandlerResult, ResponseBuffer, append_array};
 
 /// The size of a row in the response, with the longest name.
 const ROW_BYTES_MAX: usize = 160 + queen_wire::name::PARTITION_BYTES_MAX;
@@ -36,7 +29,7 @@ struct Entry {
 }
 
 impl Edge {
-    pub(crate) fn changed_partitions(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn changed_partitions(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let entries = parse_changed(call.request.body, call).map_err(ApiError::bad_request)?;
         call.guard.check_queues(Operation::Describe, entries.iter().map(|entry| &*entry.queue))?;
         let tenant = call.tenant;

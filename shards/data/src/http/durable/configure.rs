@@ -32,15 +32,9 @@ use super::{
     ineffective::{Broker, ineffective_options},
     queue_ids::parse_optional_id,
 };
-use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        guard::Guard,
-        ignored::ignored_line,
-        reply::Reply,
-    },
-    shard::error::{ApiError, Code},
+use crate::http::{
+    handler::{ApiError, Call, Code, Edge, Guard, HandlerResult, Reply},
+    ignored::ignored_line,
 };
 
 /// How often a call reads the queue, if others change it between the read and the write.
@@ -68,7 +62,7 @@ enum Ensured {
 }
 
 impl Edge {
-    pub(crate) fn durable_configure(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn durable_configure(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let configure = parse_configure(call.request.body, call).map_err(ApiError::bad_request)?;
         let (tenant, queue, if_absent) = (call.tenant, Arc::from(&*configure.queue), configure.conditions.if_absent);
         let id = parse_optional_id("ifQueueId", configure.conditions.queue_id.as_deref())?;

@@ -7,16 +7,10 @@ use queen_model::request::Request;
 use queen_wire::json::write::member;
 
 use super::Plan;
-use crate::{
-    http::{
-        Edge,
-        call::{Call, Frame, HandlerOutcome, ResponseBuffer},
-    },
-    shard::error::ApiError,
-};
+use crate::http::handler::{Call, Edge, Frame, HandlerResult, ResponseBuffer};
 
 impl Edge {
-    pub(crate) fn durable_delete(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn durable_delete(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let queue = call.durable_queue(Operation::Delete)?;
         let request = Request::Delete { tenant: call.tenant, queue: Arc::clone(&queue) };
         self.serve_from_store(call, request, Plan::Delete(queue))

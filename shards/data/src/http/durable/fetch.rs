@@ -23,13 +23,8 @@ use super::{
     render::{Payloads, append_records},
 };
 use crate::{
-    http::{
-        Edge,
-        call::{Call, Frame, HandlerOutcome, ResponseBuffer, Work},
-        reply::{Reply, append_array},
-        routes::Route,
-    },
-    shard::{error::ApiError, protocol::payload_of},
+    http::handler::{ApiError, Call, Edge, Frame, HandlerResult, Reply, ResponseBuffer, Route, Work, append_array},
+    shard::protocol::payload_of,
 };
 
 /// The parsed fetch. The response repeats its queues and partitions. If its wait ends early, the fetch is sent again
@@ -62,7 +57,7 @@ struct Position {
 type Found = Result<Option<(u64, i64)>, SegmentError>;
 
 impl Edge {
-    pub(crate) fn fetch(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn fetch(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let fetch = parse_fetch(call.request.body, call).map_err(ApiError::bad_request)?;
         if let Some(watch) = &fetch.watch {
             return self.watch_watermarks(call, watch, fetch.max_wait_ms);

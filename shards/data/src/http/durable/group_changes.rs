@@ -14,14 +14,7 @@ use queen_wire::{
 };
 
 use super::Plan;
-use crate::{
-    http::{
-        Edge,
-        call::{Call, Frame, HandlerOutcome, ResponseBuffer},
-        reply::Reply,
-    },
-    shard::error::{ApiError, Code},
-};
+use crate::http::handler::{ApiError, Call, Code, Edge, Frame, HandlerResult, Reply, ResponseBuffer};
 
 /// What was changed.
 pub(super) struct GroupChangePlan {
@@ -45,7 +38,7 @@ enum Action {
 
 impl Edge {
     /// DELETE of a group on all queues, or on the one in the path.
-    pub(crate) fn delete_consumer_group(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn delete_consumer_group(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let registration = match call.parameter("deleteMetadata")? {
             None => true,
             Some(text) => {
@@ -57,7 +50,7 @@ impl Edge {
     }
 
     /// POST of a seek in a queue or in one partition.
-    pub(crate) fn seek_consumer_group(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn seek_consumer_group(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let queue = call.segment(1, "queue", name::check_queue)?;
         let partition = call.path_segment(2, "partition", name::check_partition).map_err(ApiError::bad_request)?;
         let seek = parse_seek(call.request.body, call, partition.is_some()).map_err(ApiError::bad_request)?;
@@ -71,7 +64,7 @@ impl Edge {
     }
 
     /// POST of the time from which a group starts in partitions that are new to it.
-    pub(crate) fn subscribe_consumer_group(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn subscribe_consumer_group(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let timestamp = parse_subscription(call.request.body, call).map_err(ApiError::bad_request)?;
         let action = Action::StartFrom { timestamp: timestamp.text.into() };
         self.change_group(call, None, GroupAction::StartFrom(timestamp.us, call.guard.clearance()), action)
@@ -83,7 +76,7 @@ impl Edge {
         queue: Option<Arc<str>>,
         change: GroupAction,
         action: Action,
-    ) -> Result<HandlerOutcome, ApiError> {
+    ) -> HandlerResult {
         let group = call.segment(0, "group", name::check_partition)?;
         let operation = if matches!(action, Action::Delete) { Operation::Delete } else { Operation::Read };
         call.guard.check(operation, Resource::Group(&group))?;

@@ -15,14 +15,7 @@ use queen_wire::{
 };
 
 use super::{paging, render::append_time_with_zone};
-use crate::{
-    http::{
-        Edge,
-        call::{Call, Frame, HandlerOutcome, ResponseBuffer},
-        routes::Route,
-    },
-    shard::error::ApiError,
-};
+use crate::http::handler::{Call, Edge, Frame, HandlerResult, ResponseBuffer, Route};
 
 /// The most rows of an answer, and how many it has without a `limit`.
 const ROWS_MAX: u32 = 10_000;
@@ -48,7 +41,7 @@ enum List {
 }
 
 impl Edge {
-    pub(crate) fn consumer_groups(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn consumer_groups(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let query = Query::new(call.request.query);
         let limit = paging::limit(&query, ROWS_MAX, ROWS_MAX)?;
         let after = paging::place(&query)?;

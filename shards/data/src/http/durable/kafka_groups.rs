@@ -12,18 +12,11 @@ use queen_model::kafka::{
 use queen_wire::name;
 
 use super::{queue_ids::parse_optional_id, rights::spend_verdict, topics::write_json};
-use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        routes::Right,
-    },
-    shard::error::ApiError,
-};
+use crate::http::handler::{ApiError, Call, Edge, HandlerResult, Right};
 
 impl Edge {
     /// GET resources/queues, with one of these views.
-    pub(super) fn read_kafka_groups(self: &Rc<Self>, call: &Call<'_>, view: View) -> Result<HandlerOutcome, ApiError> {
+    pub(super) fn read_kafka_groups(self: &Rc<Self>, call: &Call<'_>, view: View) -> HandlerResult {
         call.guard.checklist.restart(&[Right::Group(Operation::Describe), Right::Clearance]);
         let tenant = call.tenant;
         let group = call.parameter("group")?.map(|group| Arc::<str>::from(&*group));

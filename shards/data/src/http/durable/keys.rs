@@ -20,14 +20,13 @@ use queen_wire::{
 use super::{Plan, lock_break::LockBreak, render::append_time_with_zone};
 use crate::{
     http::{
-        Edge,
-        call::{Call, Frame, HandlerOutcome, ResponseBuffer},
+        handler::{
+            ApiError, Call, Code, Edge, Frame, HandlerOutcome, HandlerResult, Reply, ResponseBuffer, Route,
+            append_array,
+        },
         preconditions,
-        reply::{Reply, append_array},
-        routes::Route,
     },
     shard::{
-        error::{ApiError, Code},
         gate::KEYS_DISABLED,
         key_counters::{KeyCounters, KeyOpKind, KeyOutcome},
         quotas::storage_exceeded,
@@ -71,7 +70,7 @@ struct PlannedOp {
 
 impl Edge {
     /// POST kv, and GET, PUT and DELETE of one key.
-    pub(crate) fn keys(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn keys(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerResult {
         match Self::plan_keys(call) {
             _ if !self.grants.are_keys_enabled() => out.reply(&call.frame, &keys_disabled()),
             Ok((keys, plan)) if keys.is_empty() => plan.write_results(&[], &call.frame, out),

@@ -12,17 +12,13 @@ use queen_wire::{
 };
 
 use super::Plan;
-use crate::{
-    http::{
-        Edge,
-        call::{Call, Frame, HandlerOutcome, ResponseBuffer},
-        ignored::ignored_body,
-    },
-    shard::error::ApiError,
+use crate::http::{
+    handler::{Call, Edge, Frame, HandlerResult, ResponseBuffer},
+    ignored::ignored_body,
 };
 
 impl Edge {
-    pub(crate) fn extend_lease(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn extend_lease(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         // Any text is accepted. One that is not a lease id is treated like an expired lease.
         let lease = call.segment(0, "leaseId", |_, _| Ok(()))?;
         // A refusal would let the lease end, and its messages would be processed twice.

@@ -15,20 +15,13 @@ use queen_wire::{
 };
 
 use super::render::{append_headers, append_payload};
-use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        reply::append_array,
-    },
-    shard::error::ApiError,
-};
+use crate::http::handler::{ApiError, Call, Edge, HandlerResult, append_array};
 
 /// Maximum size of the records in a response, in bytes. A response has one letter at least.
 const RECORD_BYTES_MAX: u32 = 8 * 1024 * 1024;
 
 impl Edge {
-    pub(crate) fn letters(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn letters(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let query = LetterQuery::parse(call.request.query).map_err(ApiError::bad_request)?;
         let not_a_cursor = || ApiError::bad_request("`after` must be the `pagination.next` of another page");
         let after = query.after.map(|text| parse_cursor(&text).ok_or_else(not_a_cursor)).transpose()?;

@@ -7,12 +7,10 @@ use queen_model::{
     permit,
 };
 
-use crate::{
-    http::{
-        audit::AuditEntry,
-        call::{Call, Extra, HandlerOutcome, PendingResponse},
-    },
-    shard::error::ApiError,
+use crate::http::{
+    audit::AuditEntry,
+    call::Extra,
+    handler::{Call, HandlerOutcome, HandlerResult, PendingResponse},
 };
 
 /// The entry of a request that changes the keys of permits as plain keys, and so takes them from their holders.
@@ -38,7 +36,7 @@ impl LockBreak {
     }
 
     /// Has the request's response complete the entry.
-    pub(super) fn attach(self, mut handled: Result<HandlerOutcome, ApiError>) -> Result<HandlerOutcome, ApiError> {
+    pub(super) fn attach(self, mut handled: HandlerResult) -> HandlerResult {
         match (self.0, &mut handled) {
             (Some(entry), Ok(HandlerOutcome::Pending(PendingResponse { frame, .. }))) => {
                 let header_lines = frame.extra.as_ref().map(|extra| extra.header_lines.clone()).unwrap_or_default();

@@ -26,15 +26,8 @@ use super::{
     queue_ids::{parse_id, parse_optional_id},
 };
 use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        reply::{Reply, append_array},
-    },
-    shard::{
-        error::{ApiError, Code},
-        protocol::payload_of,
-    },
+    http::handler::{ApiError, Call, Code, Edge, HandlerResult, Reply, append_array},
+    shard::protocol::payload_of,
 };
 
 /// Where a partition is to start.
@@ -56,7 +49,7 @@ enum Partition {
 type Known = HashMap<Partition, (PartitionId, Watermarks)>;
 
 impl Edge {
-    pub(crate) fn move_log_starts(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn move_log_starts(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let body = parse_log_starts(call.request.body, call).map_err(ApiError::bad_request)?;
         let id = parse_optional_id("ifQueueId", body.queue_id.as_deref())?;
         let wanted: Vec<_> =

@@ -19,24 +19,13 @@ use queen_wire::{
 };
 
 use super::render::{Payloads, append_transaction_id};
-use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome, ResponseBuffer},
-        reply::append_array,
-    },
-    shard::error::{ApiError, Code},
-};
+use crate::http::handler::{ApiError, Call, Code, Edge, HandlerOutcome, HandlerResult, ResponseBuffer, append_array};
 
 /// About the size of a message in a list, without its payload.
 const ROW_BYTES: usize = 1024;
 
 impl Edge {
-    pub(crate) fn messages(
-        self: &Rc<Self>,
-        call: &Call<'_>,
-        out: &mut ResponseBuffer,
-    ) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn messages(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerResult {
         let query = MessageQuery::parse(call.request.query).map_err(ApiError::bad_request)?;
         let filter = call.guard.list_filter(Operation::Read, query.queue.as_deref())?;
         let clearance = call.guard.clearance();
@@ -67,7 +56,7 @@ impl Edge {
         })
     }
 
-    pub(crate) fn message(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn message(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let (address, plain) = (call.message_address()?, call.plain_payloads()?);
         let check = |detail: &Option<MessageDetail>| {
             detail.as_ref().map(drop).ok_or_else(|| ApiError::new(Code::MessageNotFound, "Message not found"))

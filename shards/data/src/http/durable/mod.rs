@@ -83,11 +83,10 @@ use self::{
 };
 use crate::{
     http::{
-        Edge,
-        call::{Call, Frame, HandlerOutcome, ResponseBuffer, StoreResult, StoreWork, Work},
+        call::{StoreResult, StoreWork},
+        handler::{ApiError, Call, Edge, Frame, HandlerResult, ResponseBuffer, Work},
     },
     shard::{
-        error::ApiError,
         gate::{Admission, Charge},
         pending::{Operation, Outcome, ParkedPermit},
         store::{LeasedMessages, SharedList, is_refusal, logged, settled, shared},
@@ -494,12 +493,7 @@ impl Edge {
     }
 
     /// Serves a call with the log's answer to `request`.
-    fn serve_from_store(
-        self: &Rc<Self>,
-        call: &Call<'_>,
-        request: Request,
-        plan: Plan,
-    ) -> Result<HandlerOutcome, ApiError> {
+    fn serve_from_store(self: &Rc<Self>, call: &Call<'_>, request: Request, plan: Plan) -> HandlerResult {
         call.guard.checklist.require_all()?;
         Ok(call.pending(Work::Stored(self.ask_store(request, plan)?)))
     }
@@ -511,7 +505,7 @@ impl Edge {
         admission: Admission,
         request: Request,
         plan: Plan,
-    ) -> Result<HandlerOutcome, ApiError> {
+    ) -> HandlerResult {
         let items = items_of(&request);
         let ask = match (request, &plan) {
             (Request::Push(push), Plan::Push(plan)) if plan.may_spool => StoreAsk::Push(Box::new(push)),
@@ -531,7 +525,7 @@ impl Edge {
         call: &Call<'_>,
         read: Q,
         render: impl FnOnce(&Q::Output, &Frame, &mut ResponseBuffer) + 'static,
-    ) -> Result<HandlerOutcome, ApiError> {
+    ) -> HandlerResult {
         self.serve_list(call, read, drop, render)
     }
 
@@ -542,7 +536,7 @@ impl Edge {
         read: Q,
         free: fn(Q::Output),
         render: impl FnOnce(&Q::Output, &Frame, &mut ResponseBuffer) + 'static,
-    ) -> Result<HandlerOutcome, ApiError> {
+    ) -> HandlerResult {
         call.guard.checklist.require_all()?;
         let ask = Q::Class::from(read).into();
         let is_small = match &ask {
@@ -569,7 +563,7 @@ impl Edge {
         call: &Call<'_>,
         read: Q,
         append: impl FnOnce(&mut Vec<u8>, &Q::Output) + Send + 'static,
-    ) -> Result<HandlerOutcome, ApiError> {
+    ) -> HandlerResult {
         self.serve_read(call, read, |output, frame, out| out.object(frame, 200, |body| append(body, output)))
     }
 

@@ -21,15 +21,13 @@ use super::{
 };
 use crate::{
     http::{
-        Edge,
-        call::{Call, Frame, HandlerOutcome, ResponseBuffer, WaitKind, Work},
-        reply::{POP_HINT, Reply},
-        routes::Route,
+        handler::{
+            ApiError, Call, Code, Edge, Frame, HandlerOutcome, HandlerResult, Reply, ResponseBuffer, Route, WaitKind,
+            Work,
+        },
+        reply::POP_HINT,
     },
-    shard::{
-        error::{ApiError, Code},
-        store::LeasedMessages,
-    },
+    shard::store::LeasedMessages,
 };
 
 /// `waitMs` in the response to an autopilot pop. It is the reference broker's value; clients only log it.
@@ -51,11 +49,7 @@ pub(super) struct PopPlan {
 }
 
 impl Edge {
-    pub(crate) fn durable_pop(
-        self: &Rc<Self>,
-        call: &Call<'_>,
-        out: &mut ResponseBuffer,
-    ) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn durable_pop(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerResult {
         let quota = call.guard.quota(Flow::Consume);
         self.check_quota(quota.as_ref())?;
         match parse_pop(call, quota) {
@@ -72,12 +66,7 @@ impl Edge {
         }
     }
 
-    fn start_pop(
-        self: &Rc<Self>,
-        call: &Call<'_>,
-        mut pop: PopRequest,
-        plan: PopPlan,
-    ) -> Result<HandlerOutcome, ApiError> {
+    fn start_pop(self: &Rc<Self>, call: &Call<'_>, mut pop: PopRequest, plan: PopPlan) -> HandlerResult {
         call.guard.check_queues(Operation::Read, plan.queue.as_deref())?;
         call.guard.check(Operation::Read, Resource::Group(&pop.group))?;
         if pop.auto_ack && !self.node.unsent.has_room() {

@@ -24,14 +24,8 @@ use queen_wire::{
 
 use super::{Plan, binary::BinaryBody, queue_ids::parse_queue_ids, render::FRAME_BYTES};
 use crate::{
-    http::{
-        Edge,
-        call::{Call, Frame, HandlerOutcome, ResponseBuffer},
-    },
-    shard::{
-        error::{ApiError, Code},
-        gate::{DurableWrite, Write},
-    },
+    http::handler::{ApiError, Call, Code, Edge, Frame, HandlerOutcome, HandlerResult, ResponseBuffer},
+    shard::gate::{DurableWrite, Write},
 };
 
 /// Maximum number of partitions in one push that are found by comparing their names. With more, a hash map is used.
@@ -90,11 +84,7 @@ struct PlannedItem {
 }
 
 impl Edge {
-    pub(crate) fn durable_push(
-        self: &Rc<Self>,
-        call: &Call<'_>,
-        out: &mut ResponseBuffer,
-    ) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn durable_push(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerResult {
         // The quota goes before a fault of the body, but an empty push is not throttled.
         let within_quota = self.check_quota(call.guard.quota(Flow::Produce).as_ref());
         if call.request.body.len() > EMPTY_BODY_BYTES_MAX {
@@ -103,7 +93,7 @@ impl Edge {
         self.push_items(call, out).map_err(|error| within_quota.err().unwrap_or(error))
     }
 
-    fn push_items(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> Result<HandlerOutcome, ApiError> {
+    fn push_items(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerResult {
         let binary = BinaryBody::of(call, Form::Push, self)?;
         let (body, Push { items, queue_ids, forbids_spool, kafka_batches }) = match &binary {
             Some(binary) => (binary.unpacked.payloads(), binary.unpacked.push(self.node.config.json_depth_max)?),

@@ -21,16 +21,8 @@ use super::{
     push::{PushPlan, queue_is_gone, quoted},
 };
 use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        reply::Reply,
-    },
-    shard::{
-        error::{ApiError, Code},
-        gate::Admission,
-        protocol::payload_of,
-    },
+    http::handler::{ApiError, Call, Code, Edge, HandlerResult, Reply},
+    shard::{gate::Admission, protocol::payload_of},
 };
 
 /// Size in bytes of a rendered result without the queue's name.
@@ -60,7 +52,7 @@ impl Edge {
         pushed: &PushPlan,
         items: &[Item<'_>],
         batches: &[KafkaBatch],
-    ) -> Result<HandlerOutcome, ApiError> {
+    ) -> HandlerResult {
         let mut plan = BatchesPlan::new(&mut request, pushed, items, batches);
         if self.has_feature(Feature::FacadeIdempotence) || !plan.batches.iter().any(|batch| batch.is_checked) {
             return self.serve_write(call, admission, Request::Push(request), Plan::Batches(plan));

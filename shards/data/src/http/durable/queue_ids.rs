@@ -11,8 +11,8 @@ use queen_model::{
 use queen_wire::{body::BodyError, durable};
 
 use crate::{
-    http::Edge,
-    shard::{error::ApiError, protocol::payload_of},
+    http::handler::{ApiError, Edge},
+    shard::protocol::payload_of,
 };
 
 /// Reads an id in the member or parameter `field`.

@@ -17,15 +17,7 @@ use super::{
     resources::{append_counts, next_page},
     status::now_us,
 };
-use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        reply::{Reply, append_array},
-        routes::Route,
-    },
-    shard::error::ApiError,
-};
+use crate::http::handler::{ApiError, Call, Edge, HandlerResult, Reply, Route, append_array};
 
 /// Clients that ask at the same time, and see the same queues, share the sums.
 pub(crate) type SharedSums = SharedReads<(TenantId, Clearance), Result<Rc<Sums>, Failure>>;
@@ -47,7 +39,7 @@ struct Sum {
 }
 
 impl Edge {
-    pub(crate) fn sum_queues(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn sum_queues(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let (edge, route) = (Rc::clone(self), call.frame.route);
         let of = (call.tenant, call.guard.list_filter(Operation::Describe, None)?);
         Ok(call.respond_with(async move {

@@ -13,22 +13,14 @@ use queen_wire::{
     json::write::{Value, member},
 };
 
-use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        reply::{Reply, append_array},
-        routes::Route,
-    },
-    shard::error::{ApiError, Code},
-};
+use crate::http::handler::{ApiError, Call, Code, Edge, HandlerResult, Reply, Route, append_array};
 
 /// Tenants in one answer without a `limit`, and the maximum of that parameter.
 const USAGE_ROWS: u32 = 1_000;
 
 impl Edge {
     /// Lists all limits, sorted by tenant.
-    pub(crate) fn durable_quotas(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn durable_quotas(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         self.ask_control(call, ControlAsk::Load, |control, _| {
             let mut tenants: Vec<_> = control.durable_limits.keys().copied().collect();
             tenants.sort_unstable();
@@ -42,7 +34,7 @@ impl Edge {
     }
 
     /// Reads, sets or removes the limits of the tenant in the path.
-    pub(crate) fn durable_quota(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn durable_quota(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let tenant = call.tenant_in_path()?;
         let ask = match call.frame.route {
             Route::PutDurableQuota => {
@@ -66,7 +58,7 @@ impl Edge {
     }
 
     /// Lists what tenants have used, sorted by tenant.
-    pub(crate) fn durable_usage(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn durable_usage(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let after = call.parameter("after")?.map(|text| TenantId::parse(text.as_bytes()).ok_or(text));
         let after =
             after.transpose().map_err(|_| ApiError::bad_request("`after` must be a tenant, which is a UUID"))?;

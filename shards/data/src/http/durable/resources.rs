@@ -20,15 +20,7 @@ use super::{
     configure::{append_options, append_topic_options},
     letters::parse_cursor,
 };
-use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        reply::{Reply, append_array},
-        routes::Route,
-    },
-    shard::error::{ApiError, Code},
-};
+use crate::http::handler::{ApiError, Call, Code, Edge, HandlerResult, Reply, Route, append_array};
 
 /// Rows of `resources/partitions` without a `limit`, and the maximum of that parameter.
 const LAG_ROWS: u32 = 610;
@@ -37,7 +29,7 @@ const LAG_ROWS_MAX: u32 = 10_000;
 const US_PER_S: i64 = 1_000_000;
 
 impl Edge {
-    pub(crate) fn read_resource(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn read_resource(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let (tenant, max_bytes) = (call.tenant, self.node.config.list_bytes_max());
         // Names are checked here, so that clients get the usual error message and not the store's.
         let name = |parameter: &'static str, name: Option<Cow<'_, str>>| {
@@ -98,7 +90,7 @@ impl Edge {
     }
 
     /// Serves `view=options`: a queue without counts, whose cost does not grow with its partitions.
-    pub(super) fn serve_options(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(super) fn serve_options(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let (edge, tenant, name) = (Rc::clone(self), call.tenant, call.durable_queue(Operation::Describe)?);
         let shows_options = call.guard.allows(Operation::DescribeConfigs, Resource::Topic(&name));
         Ok(call.respond_with(async move {
@@ -120,7 +112,7 @@ impl Edge {
         self: &Rc<Self>,
         call: &Call<'_>,
         append: fn(&mut Vec<u8>, &QueueStats, &[PartitionStats], bool),
-    ) -> Result<HandlerOutcome, ApiError> {
+    ) -> HandlerResult {
         let max_bytes = self.node.config.list_bytes_max();
         let read = GetQueue { tenant: call.tenant, queue: call.durable_queue(Operation::Describe)?, max_bytes };
         let shows_options = call.guard.allows(Operation::DescribeConfigs, Resource::Topic(&read.queue));

@@ -20,14 +20,8 @@ use queen_model::{
 use queen_runtime as rt;
 
 use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        guard::Guard,
-        reply::Reply,
-        routes::Right,
-    },
-    shard::{error::ApiError, protocol::payload_of},
+    http::handler::{ApiError, Call, Edge, Guard, HandlerResult, Reply, Right},
+    shard::protocol::payload_of,
 };
 
 /// Spends for one verdict, and may pause.
@@ -210,7 +204,7 @@ impl Edge {
         read: Q,
         check: fn(&Q::Output) -> Result<(), ApiError>,
         append: impl FnOnce(&mut Vec<u8>, &Q::Output) + Send + 'static,
-    ) -> Result<HandlerOutcome, ApiError> {
+    ) -> HandlerResult {
         if call.guard.allows_on_all_queues(Operation::Read) {
             call.guard.checklist.tick(Right::Partition(Operation::Read));
             return self.serve_read(call, read, move |output, frame, out| match check(output) {

@@ -18,15 +18,9 @@ use super::{
     paging,
     resources::{append_counts, append_identity, append_more, append_partition, completed},
 };
-use crate::{
-    http::{
-        Edge,
-        admission::Caller,
-        call::{Call, HandlerOutcome, ResponseBuffer},
-        reply::{Reply, append_array},
-        routes::Route,
-    },
-    shard::error::ApiError,
+use crate::http::{
+    admission::Caller,
+    handler::{ApiError, Call, Edge, HandlerOutcome, HandlerResult, Reply, ResponseBuffer, Route, append_array},
 };
 
 /// The status sums up this many of the newest queues.
@@ -42,7 +36,7 @@ pub(super) fn now_us() -> i64 {
 }
 
 impl Edge {
-    pub(crate) fn durable_status(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn durable_status(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let (tenant, query) = (call.tenant, Query::new(call.request.query));
         let text =
             |parameter| Ok::<_, ApiError>(call.parameter(parameter)?.filter(|text| !text.is_empty()).map(Into::into));
@@ -88,7 +82,7 @@ impl Edge {
     }
 
     /// POST stats/refresh. Every answer counts anew, so there is nothing to refresh.
-    pub(crate) fn refresh_stats(&self, call: &Call<'_>, out: &mut ResponseBuffer) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn refresh_stats(&self, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerResult {
         call.guard.check(Operation::Alter, Resource::Cluster)?;
         let reply = Reply::object(200, |body| {
             member(body, "engine").plain("segments");

@@ -21,14 +21,8 @@ use queen_wire::{
 use serde::Serialize;
 
 use super::{Plan, queue_ids::parse_optional_id, resources::queue_not_found, rights::spend_verdict};
-use crate::{
-    http::{
-        Edge,
-        call::{Call, Frame, HandlerOutcome, ResponseBuffer, Work},
-        reply::Reply,
-        routes::{Right, Route},
-    },
-    shard::error::ApiError,
+use crate::http::handler::{
+    ApiError, Call, Edge, Frame, HandlerOutcome, HandlerResult, Reply, ResponseBuffer, Right, Route, Work,
 };
 
 /// A request for one topic. If its wait ends early, it is sent again without a wait.
@@ -85,7 +79,7 @@ impl Edge {
         call: &Call<'_>,
         watch: &FetchWatch<'_>,
         max_wait_ms: u64,
-    ) -> Result<HandlerOutcome, ApiError> {
+    ) -> HandlerResult {
         call.guard.check(Operation::Describe, Resource::Topic(&watch.queue))?;
         let (name, since) = (Arc::from(&*watch.queue), watch.since.as_deref().and_then(TopicTag::parse));
         let request = TaggedTopicRequest { tenant: call.tenant, name, since, wait: TopicWait::Watermarks, max_wait_ms };
@@ -93,12 +87,7 @@ impl Edge {
     }
 
     /// `waiting` is the route that a request counts for if it may wait.
-    fn serve_topic(
-        self: &Rc<Self>,
-        call: &Call<'_>,
-        request: TaggedTopicRequest,
-        waiting: Route,
-    ) -> Result<HandlerOutcome, ApiError> {
+    fn serve_topic(self: &Rc<Self>, call: &Call<'_>, request: TaggedTopicRequest, waiting: Route) -> HandlerResult {
         if request.max_wait_ms == 0 || request.since.is_none() || self.node.is_stopping() {
             return Ok(call.pending(self.topic_now(TopicPlan(request))?));
         }
@@ -113,7 +102,7 @@ impl Edge {
         Ok(Work::Stored(self.ask_store(Request::TaggedTopic(request), Plan::Topic(plan))?))
     }
 
-    fn partition_sizes(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    fn partition_sizes(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let (edge, tenant, name) = (Rc::clone(self), call.tenant, call.durable_queue(Operation::Describe)?);
         Ok(call.respond_with(async move {
             let row = edge.queue_row(tenant, &name, None).await?.ok_or_else(queue_not_found)?;

@@ -21,13 +21,8 @@ use queen_wire::{
 
 use super::{Plan, paging};
 use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        reply::{Reply, append_array},
-        routes::Route,
-    },
-    shard::{error::ApiError, protocol::payload_of},
+    http::handler::{ApiError, Call, Edge, HandlerResult, Reply, Route, append_array},
+    shard::protocol::payload_of,
 };
 
 /// Rows of each listing without a `limit`.
@@ -47,7 +42,7 @@ fn partition_id(text: &str) -> Result<PartitionId, ApiError> {
 }
 
 impl Edge {
-    pub(crate) fn record_trace(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn record_trace(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let body = call.request.body;
         let TraceBody { partition_id: partition, transaction_id, group, event, names, data } =
             parse_trace(body, call).map_err(ApiError::bad_request)?;
@@ -74,7 +69,7 @@ impl Edge {
         }))
     }
 
-    pub(crate) fn traces(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn traces(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let (tenant, query) = (call.tenant, Query::new(call.request.query));
         let max_bytes = usize::try_from(self.node.config.max_unsent_bytes / UNSENT_PARTS).unwrap_or(usize::MAX);
         match call.frame.route {

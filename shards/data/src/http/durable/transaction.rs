@@ -36,13 +36,9 @@ use super::{
     timers::{PlannedTimers, TimerRefusal},
 };
 use crate::{
-    http::{
-        Edge,
-        call::{Call, Frame, HandlerOutcome, ResponseBuffer},
-        reply::Reply,
-    },
+    http::handler::{ApiError, Call, Code, Edge, Frame, HandlerOutcome, HandlerResult, Reply, ResponseBuffer},
     shard::{
-        error::{ApiError, Code, QUEUE_FULL_RETRY_S},
+        error::QUEUE_FULL_RETRY_S,
         gate::{Admission, DurableWrite, Write},
         key_counters::KeyOutcome,
         quotas::storage_exceeded,
@@ -77,11 +73,7 @@ enum PlannedStep {
 }
 
 impl Edge {
-    pub(crate) fn transaction(
-        self: &Rc<Self>,
-        call: &Call<'_>,
-        out: &mut ResponseBuffer,
-    ) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn transaction(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerResult {
         let binary = BinaryBody::of(call, Form::Transaction, self)?;
         let (parsed, body_bytes) = match &binary {
             Some(binary) => (binary.unpacked.transaction(call)?, binary.bytes),

@@ -6,15 +6,14 @@ use queen_ephemeral::AckStatus;
 use queen_ids::QueueKey;
 use queen_wire::body::{AckBody, parse_ack};
 
-use super::{Call, HandlerOutcome};
 use crate::{
-    http::{Edge, call::ResponseBuffer},
+    http::handler::{ApiError, Call, Edge, HandlerOutcome, HandlerResult, ResponseBuffer},
     peers::AckOwner,
-    shard::{error::ApiError, pending::Operation, protocol::AckAsk},
+    shard::{pending::Operation, protocol::AckAsk},
 };
 
 impl Edge {
-    pub(crate) fn ack(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn ack(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerResult {
         let body = parse_ack(call.request.body, call)?;
         match self.forward_acks(ack_ask(call, body)?)? {
             AckRoute::Local(ask) => {

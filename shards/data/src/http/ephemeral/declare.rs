@@ -8,18 +8,17 @@ use queen_ids::QueueKey;
 use queen_wire::{body::parse_configure, json::write::member};
 use serde_json::Value;
 
-use super::{Call, HandlerOutcome, reads::append_failed};
+use super::reads::append_failed;
 use crate::{
-    http::{Edge, reply::Reply},
+    http::handler::{ApiError, Call, Code, Edge, HandlerResult, Reply},
     shard::{
         engine::check_not_inbox,
-        error::{ApiError, Code},
         protocol::{Answer, Ask, ConfigureAsk, Configured, Deleted},
     },
 };
 
 impl Edge {
-    pub(crate) fn configure(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn configure(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let body = parse_configure(call.request.body, call)?;
         check_not_inbox(&body.queue)?;
         let change = call.guard.check(Operation::AlterConfigs, Topic(&body.queue));
@@ -75,7 +74,7 @@ impl Edge {
         }
     }
 
-    pub(crate) fn delete(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn delete(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let key = Box::new(QueueKey { tenant: call.tenant, queue: call.queue()? });
         call.guard.check(Operation::Delete, Topic(&key.queue))?;
         let edge = Rc::clone(self);

@@ -10,25 +10,20 @@ use queen_ephemeral::inbox::{self, GeneratedName};
 use queen_wire::body::{ExchangeBody, Span, parse_exchange};
 
 use super::{
-    Call, HandlerOutcome,
     ack::{AckRoute, ack_ask},
     pop::pop_ask,
     push::PushProgress,
 };
 use crate::{
     http::{
-        Edge,
-        call::{Exchange, Frame, Part, PendingResponse, WaitKind, Work},
-        routes::Route,
+        call::{Exchange, Part},
+        handler::{ApiError, Call, Edge, Frame, HandlerOutcome, HandlerResult, PendingResponse, Route, WaitKind, Work},
     },
-    shard::{
-        error::ApiError,
-        pending::{Operation, Outcome},
-    },
+    shard::pending::{Operation, Outcome},
 };
 
 impl Edge {
-    pub(crate) fn exchange(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn exchange(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let mut spans = self.spans.take();
         let body = parse_exchange(call.request.body, call, &mut spans);
         let handled = body.map(|body| self.start_exchange(call, body, &spans));

@@ -6,14 +6,10 @@ use queen_auth::{Operation, Resource};
 use queen_ids::GroupKey;
 use queen_wire::json::write::member;
 
-use super::{Call, HandlerOutcome};
-use crate::{
-    http::{Edge, reply::Reply},
-    shard::error::ApiError,
-};
+use crate::http::handler::{Call, Edge, HandlerResult, Reply};
 
 impl Edge {
-    pub(crate) fn delete_group(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn delete_group(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let key = GroupKey { tenant: call.tenant, queue: call.queue()?, group: call.name(1, "group")? };
         call.guard.check(Operation::Delete, Resource::Group(&key.group))?;
         call.guard.check(Operation::Read, Resource::Topic(&key.queue))?;

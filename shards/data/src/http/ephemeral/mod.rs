@@ -19,11 +19,8 @@ use queen_fabric::ShardId;
 use queen_wire::{body::BodyError, name, target};
 
 use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-    },
-    shard::{engine::check_not_inbox, error::ApiError},
+    http::handler::{ApiError, Call, Edge},
+    shard::engine::check_not_inbox,
 };
 
 impl Edge {

@@ -7,18 +7,15 @@ use queen_ephemeral::{Pop, Popped};
 use queen_ids::QueueKey;
 use queen_wire::target::PopQuery;
 
-use super::{Call, HandlerOutcome};
 use crate::{
     http::{
-        Edge,
-        call::{ResponseBuffer, WaitKind, empty},
-        routes::Route,
+        call::empty,
+        handler::{ApiError, Call, Edge, HandlerOutcome, HandlerResult, ResponseBuffer, Route, WaitKind},
     },
     peers::{DEFAULT_PARTITION, Owner},
     shard::{
         claim::DeliveryClaim,
         engine::check_not_inbox,
-        error::ApiError,
         outlet::ImmediateDelivery,
         pending::{EngineWait, Operation, Outcome},
         protocol::PopAsk,
@@ -30,7 +27,7 @@ use crate::{
 const METADATA_BYTES: usize = 160;
 
 impl Edge {
-    pub(crate) fn pop(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn pop(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerResult {
         let query = PopQuery::parse(call.request.query)?;
         let pop = self.pop_request(call, &query)?;
         let waits = pop.wait_ms > 0;
@@ -77,12 +74,7 @@ impl Edge {
         if self.is_local(&pop) && !may_move { self.pop_or_park(call, pop) } else { self.route_pop(pop_ask(&pop)) }
     }
 
-    fn pop_immediately(
-        self: &Rc<Self>,
-        call: &Call<'_>,
-        pop: Pop<'_>,
-        out: &mut ResponseBuffer,
-    ) -> Result<HandlerOutcome, ApiError> {
+    fn pop_immediately(self: &Rc<Self>, call: &Call<'_>, pop: Pop<'_>, out: &mut ResponseBuffer) -> HandlerResult {
         match self.pop_here(call.now_ms, pop, IMMEDIATE)? {
             Popped::Delivered if self.outlet.immediate().borrow().large.is_some() => {
                 let popped = Operation::Ended(Some(self.take_immediate()));

@@ -10,12 +10,10 @@ use queen_ids::QueueKey;
 use queen_runtime as rt;
 use queen_wire::body::{ITEMS_MAX, PushBody, Span, parse_push};
 
-use super::{Call, HandlerOutcome};
 use crate::{
-    http::{Edge, call::ResponseBuffer, routes::Right},
+    http::handler::{ApiError, Call, Edge, HandlerOutcome, HandlerResult, ResponseBuffer, Right},
     peers::Owner,
     shard::{
-        error::ApiError,
         gate::{self, Admission},
         held_pushes::Pushed,
         pending::{Operation, Outcome},
@@ -24,7 +22,7 @@ use crate::{
 };
 
 impl Edge {
-    pub(crate) fn push(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn push(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerResult {
         let mut spans = self.spans.take();
         let handled = self.push_spans(call, &mut spans, out);
         self.keep_spans(spans);
@@ -39,12 +37,7 @@ impl Edge {
         }
     }
 
-    fn push_spans(
-        self: &Rc<Self>,
-        call: &Call<'_>,
-        spans: &mut Vec<Span>,
-        out: &mut ResponseBuffer,
-    ) -> Result<HandlerOutcome, ApiError> {
+    fn push_spans(self: &Rc<Self>, call: &Call<'_>, spans: &mut Vec<Span>, out: &mut ResponseBuffer) -> HandlerResult {
         let body = call.request.body;
         let push = parse_push(body, call, spans)?;
         match self.start_push(call, push, spans)? {

@@ -11,15 +11,10 @@ use queen_wire::{
     target::Query,
 };
 
-use super::{Call, HandlerOutcome};
 use crate::{
-    http::{
-        Edge,
-        reply::{Reply, append_array},
-    },
+    http::handler::{ApiError, Call, Code, Edge, HandlerResult, Reply, append_array},
     peers::ClusterTotal,
     shard::{
-        error::{ApiError, Code},
         listing::{Listing, Selection},
         protocol::{DepthAsk, Failed},
     },
@@ -29,7 +24,7 @@ use crate::{
 const ROW_BYTES: usize = 1024;
 
 impl Edge {
-    pub(crate) fn queues(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn queues(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let mut selection = selection(call.request.query, call.guard.rights())?;
         let rows_max = self.node.config.list_bytes_max() / ROW_BYTES;
         let is_cluster_wide = is_cluster_wide(call.request.query)?;
@@ -62,7 +57,7 @@ impl Edge {
         }))
     }
 
-    pub(crate) fn depth(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn depth(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let key = QueueKey { tenant: call.tenant, queue: call.queue()? };
         let group = Query::new(call.request.query).group()?.map(Cow::into_owned);
         call.guard.check(Operation::Describe, Resource::Topic(&key.queue))?;

@@ -13,9 +13,8 @@ use queen_auth::{Operation::Read, Resource::Topic};
 use queen_ephemeral::inbox;
 
 use crate::{
-    http::{Edge, guard::Guard, routes::Right},
+    http::handler::{ApiError, Code, Edge, Guard, Right},
     shard::{
-        error::{ApiError, Code},
         pending::{Operation, Outcome},
         protocol::PushAsk,
     },

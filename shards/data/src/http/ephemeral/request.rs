@@ -12,20 +12,18 @@ use queen_fabric::slice::slice;
 use queen_ids::QueueKey;
 use queen_wire::body::parse_request;
 
-use super::{Call, HandlerOutcome};
 use crate::{
-    http::{Edge, call::WaitKind},
+    http::handler::{ApiError, Call, Code, Edge, HandlerResult, WaitKind},
     peers::{DEFAULT_PARTITION, InboxRequest, Owner},
     shard::{
         engine::check_not_inbox,
-        error::{ApiError, Code},
         pending::{EngineWait, Operation},
         protocol::RequestAsk,
     },
 };
 
 impl Edge {
-    pub(crate) fn request(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn request(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let body = parse_request(call.request.body, call)?;
         let user = call.guard.principal().filter(|_| body.reply_to.is_some());
         let request = InboxRequest {

@@ -6,14 +6,13 @@ use queen_auth::{Operation, Resource::Topic};
 use queen_ids::QueueKey;
 use queen_wire::{body::parse_reset, json::write::member};
 
-use super::{Call, HandlerOutcome};
 use crate::{
-    http::{Edge, reply::Reply},
-    shard::{engine::check_not_inbox, error::ApiError},
+    http::handler::{Call, Edge, HandlerResult, Reply},
+    shard::engine::check_not_inbox,
 };
 
 impl Edge {
-    pub(crate) fn reset(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn reset(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let queue = parse_reset(call.request.body, call)?;
         check_not_inbox(&queue)?;
         call.guard.check(Operation::Delete, Topic(&queue))?;

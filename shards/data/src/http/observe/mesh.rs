@@ -9,14 +9,9 @@ use queen_contracts::{
 };
 use queen_wire::json::write::{Value, member};
 
-use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        reply::{Reply, append_array},
-        system::append_switches,
-    },
-    shard::error::ApiError,
+use crate::http::{
+    handler::{ApiError, Call, Edge, HandlerOutcome, Reply, append_array},
+    system::append_switches,
 };
 
 /// The name that queen-engine has for this transport.

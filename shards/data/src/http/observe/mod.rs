@@ -28,14 +28,8 @@ use queen_fabric::ShardId;
 use queen_wire::response::ContentType;
 
 use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        reply::Reply,
-        routes::Route,
-    },
+    http::handler::{ApiError, Call, Edge, HandlerOutcome, Reply, Route},
     shard::{
-        error::ApiError,
         metrics::Observation,
         protocol::{Answer, Ask, payload_of},
     },

@@ -13,7 +13,7 @@ use super::{
     tier,
 };
 use crate::{
-    http::{Edge, reply::append_counts},
+    http::{handler::Edge, reply::append_counts},
     shard::{
         key_counters::{KeyOutcome, LockCounts, LockOpKind},
         protocol::payload_of,

@@ -6,16 +6,8 @@ use queen_wire::{json::write::member, target::Query};
 
 use super::ENGINE;
 use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome, ResponseBuffer},
-        reply::Reply,
-    },
-    shard::{
-        error::{ApiError, Code},
-        health::Phase,
-        store_health::StoreState,
-    },
+    http::handler::{ApiError, Call, Code, Edge, HandlerOutcome, HandlerResult, Reply, ResponseBuffer},
+    shard::{health::Phase, store_health::StoreState},
 };
 
 /// Whether a path is a probe's, or the live report's. A stopping node answers these even on new connections.
@@ -42,7 +34,7 @@ impl Edge {
     }
 
     /// `/readyz`: whether the node takes new clients. A load balancer sends them elsewhere if not.
-    pub(crate) fn readyz(&self, call: &Call<'_>, out: &mut ResponseBuffer) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn readyz(&self, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerResult {
         let needs_store = match Query::new(call.request.query).once("for")?.as_deref() {
             None => false,
             Some("durable") => true,

@@ -13,15 +13,8 @@ use queen_wire::{
 };
 
 use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        reply::Reply,
-    },
-    shard::{
-        error::ApiError,
-        protocol::{Answer, Ask, payload_of},
-    },
+    http::handler::{ApiError, Call, Edge, HandlerOutcome, Reply},
+    shard::protocol::{Answer, Ask, payload_of},
 };
 
 const DEFAULT_LIMIT: usize = 100;

@@ -4,7 +4,7 @@ use queen_contracts::{Feature, Features, observation::TransactionCounts};
 use queen_wire::json::write::{Value, member};
 
 use super::exposition::Page;
-use crate::http::Edge;
+use crate::http::handler::Edge;
 
 /// What the reports show.
 pub(super) struct TransactionReport {

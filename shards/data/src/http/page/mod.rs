@@ -11,10 +11,8 @@ use std::{
 use queen_wire::{durable::Preconditions, response::ContentType};
 
 use crate::http::{
-    Edge,
-    call::{Call, HandlerOutcome, ResponseBuffer},
+    handler::{Call, Edge, HandlerOutcome, Reply, ResponseBuffer},
     reference::OPENAPI,
-    reply::Reply,
 };
 
 /// The browser runs only the broker's own files, talks to nobody else, and turns no string into markup. It asks before

@@ -27,16 +27,10 @@ use super::{
     paging::rows_wanted,
 };
 use crate::{
-    http::{
-        Edge,
-        call::{Call, Frame, HandlerOutcome, ResponseBuffer},
-        reply::{Reply, append_array},
-        routes::Route,
+    http::handler::{
+        ApiError, Call, Code, Edge, Frame, HandlerOutcome, HandlerResult, Reply, ResponseBuffer, Route, append_array,
     },
-    shard::{
-        error::{ApiError, Code},
-        key_counters::{KeyOutcome, LockOpKind},
-    },
+    shard::key_counters::{KeyOutcome, LockOpKind},
 };
 
 /// What the response needs from the request.
@@ -56,11 +50,7 @@ pub(super) struct PlannedOp {
 
 impl Edge {
     /// POST and GET locks.
-    pub(crate) fn locks(
-        self: &Rc<Self>,
-        call: &Call<'_>,
-        out: &mut ResponseBuffer,
-    ) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn locks(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerResult {
         let planned = match call.frame.route {
             _ if !self.grants.are_keys_enabled() => Err(keys_disabled()),
             Route::ListLocks => Ok((vec![plan_list(call)?], LocksPlan::List)),

@@ -29,14 +29,10 @@ use queen_wire::durable::{LockAction, LockOp};
 use super::{PlannedOp, append_results, failed, keys_disabled, rolled_back};
 use crate::{
     http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        guard::Guard,
-        reply::{Reply, StopSignal},
-        routes::Route,
+        handler::{Call, Edge, Guard, HandlerOutcome, HandlerResult, Reply, Route},
+        reply::StopSignal,
     },
     shard::{
-        error::ApiError,
         key_counters::{KeyOutcome, LockOpKind},
         protocol::payload_of,
     },
@@ -77,11 +73,7 @@ impl Acquire {
 }
 
 impl Edge {
-    pub(super) fn wait_for_permit(
-        self: &Rc<Self>,
-        call: &Call<'_>,
-        acquire: Acquire,
-    ) -> Result<HandlerOutcome, ApiError> {
+    pub(super) fn wait_for_permit(self: &Rc<Self>, call: &Call<'_>, acquire: Acquire) -> HandlerResult {
         let (tenant, guard, until) = (call.tenant, call.guard.clone(), call.now + acquire.max_wait);
         let keys = vec![acquire.op(0)];
         guard.check_transaction(&mut TransactionRequest { tenant, keys, ..TransactionRequest::default() })?;

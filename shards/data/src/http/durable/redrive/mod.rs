@@ -38,15 +38,10 @@ use queen_wire::{durable, json::write::member};
 
 use crate::{
     http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        guard::Guard,
-        reply::{Reply, StopSignal},
+        handler::{ApiError, Call, Code, Edge, Guard, HandlerResult, Reply},
+        reply::StopSignal,
     },
-    shard::{
-        error::{ApiError, Code},
-        gate::{DurableWrite, Write, Writer},
-    },
+    shard::gate::{DurableWrite, Write, Writer},
 };
 
 /// Maximum number of letters in one transaction, and maximum size of their records in bytes.
@@ -85,7 +80,7 @@ impl Action {
 
 impl Edge {
     /// POST dlq/redrive.
-    pub(crate) fn redrive(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn redrive(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let body = durable::LetterSelection::parse_body(call.request.body, self.node.config.json_depth_max);
         let body = body.map_err(ApiError::bad_request)?;
         let to_queue = body.to_queue.as_ref().unwrap_or(&body.queue);
@@ -107,7 +102,7 @@ impl Edge {
     }
 
     /// DELETE dlq.
-    pub(crate) fn delete_letters(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn delete_letters(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let query = durable::LetterSelection::parse_query(call.request.query).map_err(ApiError::bad_request)?;
         call.guard.check(Operation::Delete, Resource::Topic(&query.queue))?;
         self.settle_selected(call, &query, Action::Delete)
@@ -118,7 +113,7 @@ impl Edge {
         call: &Call<'_>,
         request: &durable::LetterSelection<'_>,
         action: Action,
-    ) -> Result<HandlerOutcome, ApiError> {
+    ) -> HandlerResult {
         let not_a_uuid = || ApiError::bad_request("`ids` must be ids of dead letters, which are UUIDs");
         let ids = request.ids.as_ref().map(|ids| ids.iter().map(|id| Uuid::parse(id)).collect::<Option<Vec<_>>>());
         let mut settling = Settling {
@@ -147,7 +142,7 @@ impl Edge {
     }
 
     /// POST messages/:partition/:transaction/retry.
-    pub(crate) fn retry_letter(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn retry_letter(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let (edge, address, guard) = (Rc::clone(self), call.message_address()?, call.guard.clone());
         Ok(call.respond_with(async move {
             edge.check_partition(&guard, address.tenant, address.partition, &[Operation::Read, Operation::Write])
@@ -168,7 +163,7 @@ impl Edge {
     }
 
     /// DELETE messages/:partition/:transaction.
-    pub(crate) fn delete_letter(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn delete_letter(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let (edge, address, guard) = (Rc::clone(self), call.message_address()?, call.guard.clone());
         Ok(call.respond_with(async move {
             edge.check_partition(&guard, address.tenant, address.partition, &[Operation::Delete]).await?;

@@ -13,10 +13,7 @@ use queen_model::{
     timer::DEAD_GROUP,
 };
 
-use crate::{
-    http::Edge,
-    shard::error::{ApiError, Code},
-};
+use crate::http::handler::{ApiError, Code, Edge};
 
 const INSTEAD: &str = "without `groupOnly`, all groups get the dead letters";
 

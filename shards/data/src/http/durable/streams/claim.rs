@@ -12,21 +12,16 @@ use queen_model::{
 use queen_wire::{durable::streams::parse_claim, json::write::member};
 
 use super::{Caller, parse_id, unknown_query};
-use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        durable::new_id,
-        reply::{Reply, append_array},
-    },
-    shard::error::ApiError,
+use crate::http::{
+    durable::new_id,
+    handler::{ApiError, Call, Edge, HandlerResult, Reply, append_array},
 };
 
 /// A partition weighs as much as this many items, because the response has its name, which may be long.
 const PARTITION_ITEMS: usize = 8;
 
 impl Edge {
-    pub(crate) fn claim_stream_partitions(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn claim_stream_partitions(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let body = parse_claim(call.request.body, call).map_err(ApiError::bad_request)?;
         let id = parse_id("query_id", &body.query_id)?;
         let ids = body.partition_ids.iter().map(|id| parse_id("partition_ids", id));

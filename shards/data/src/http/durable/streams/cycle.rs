@@ -30,17 +30,14 @@ use queen_wire::{
 use super::{Caller, parse_id, unknown_query, unsuccessful};
 use crate::{
     http::{
-        Edge,
-        call::{Call, HandlerOutcome},
         durable::{
             items_of_parts,
             push::{self, Message, PushPlan},
             transaction::receipt,
         },
-        reply::{Reply, append_array},
+        handler::{ApiError, Call, Code, Edge, HandlerResult, Reply, append_array},
     },
     shard::{
-        error::{ApiError, Code},
         gate::{Admission, DurableWrite, Write, Writer},
         protocol::payload_of,
         quotas::storage_exceeded,
@@ -77,7 +74,7 @@ struct PlannedAck {
 }
 
 impl Edge {
-    pub(crate) fn commit_stream_cycle(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn commit_stream_cycle(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let (tenant, producer, sent) = (call.tenant, call.producer(), call.request.body);
         let body = parse_cycle(sent, call).map_err(ApiError::bad_request)?;
         if body.has_skipped_items {

@@ -20,10 +20,7 @@ use queen_model::{
 };
 use queen_wire::json::write::member;
 
-use crate::{
-    http::{Edge, call::Call, guard::Guard, reply::Reply, routes::Right},
-    shard::error::{ApiError, Code},
-};
+use crate::http::handler::{ApiError, Call, Code, Edge, Guard, Reply, Right};
 
 /// Who has sent a request, for its task.
 struct Caller {

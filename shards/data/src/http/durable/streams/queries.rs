@@ -11,21 +11,16 @@ use queen_model::stream::{QUERIES_MAX, StreamId, StreamQuery};
 use queen_wire::{durable::streams::parse_query, json::write::member, name};
 
 use super::Caller;
-use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        durable::new_id,
-        reply::Reply,
-    },
-    shard::error::{ApiError, Code},
+use crate::http::{
+    durable::new_id,
+    handler::{ApiError, Call, Code, Edge, HandlerResult, Reply},
 };
 
 /// How often a registration is tried while others change the same query.
 const TRIES_MAX: usize = 4;
 
 impl Edge {
-    pub(crate) fn register_stream(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn register_stream(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let body = parse_query(call.request.body, call).map_err(ApiError::bad_request)?;
         let query = StreamQuery {
             id: new_id(),
@@ -76,7 +71,7 @@ impl Edge {
         })
     }
 
-    pub(crate) fn delete_stream(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn delete_stream(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let name = call.segment(0, "name", name::check)?;
         call.guard.check(Operation::Delete, Resource::Group(&StreamQuery::group_of(&name)))?;
         let (edge, caller) = (Rc::clone(self), Caller::of(call));

@@ -15,14 +15,7 @@ use queen_wire::{
 };
 
 use super::{Caller, parse_id, unknown_query};
-use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-        reply::{Reply, append_array},
-    },
-    shard::error::{ApiError, Code},
-};
+use crate::http::handler::{ApiError, Call, Code, Edge, HandlerResult, Reply, append_array};
 
 /// The most bytes of state in one response. Clients know no pages, and would take a part for the whole.
 const READ_BYTES_MAX: i64 = 2 * STATE_VALUE_BYTES_MAX as i64;
@@ -37,7 +30,7 @@ const PARTITION_BYTES: usize = 8 << 10;
 const ROW_BYTES: usize = 72;
 
 impl Edge {
-    pub(crate) fn read_stream_state(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn read_stream_state(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let body = parse_state_read(call.request.body, call).map_err(ApiError::bad_request)?;
         let (query, partition) = (parse_id("query_id", &body.query_id)?, parse_id("partition_id", &body.partition_id)?);
         let ranges = coop::pausable(|| ranges(&body)).into();
@@ -80,7 +73,7 @@ impl Edge {
         Err(ApiError::new(Code::StateTooLarge, message))
     }
 
-    pub(crate) fn list_stream_partitions(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn list_stream_partitions(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let body = parse_partition_page(call.request.body, call).map_err(ApiError::bad_request)?;
         let query = parse_id("query_id", &body.query_id)?;
         let after = body.after.map(|after| parse_id("after", &after)).transpose()?.unwrap_or_default();

@@ -27,18 +27,10 @@ pub(super) use self::{ops::PlannedTimers, read::TimerReadPlan};
 use super::{Plan, keys::error_reply};
 use crate::{
     http::{
-        Edge,
-        call::{Call, HandlerOutcome, ResponseBuffer},
+        handler::{ApiError, Call, Code, Edge, HandlerResult, Reply, ResponseBuffer, Route, append_array},
         ignored::ignored_line,
-        reply::{Reply, append_array},
-        routes::Route,
     },
-    shard::{
-        error::{ApiError, Code},
-        gate::Admission,
-        protocol::payload_of,
-        quotas::storage_exceeded,
-    },
+    shard::{gate::Admission, protocol::payload_of, quotas::storage_exceeded},
 };
 
 /// What the response needs from the request.
@@ -99,11 +91,7 @@ impl From<&TimerFault> for TimerRefusal {
 
 impl Edge {
     /// POST timers, and DELETE of one timer.
-    pub(crate) fn timers(
-        self: &Rc<Self>,
-        call: &Call<'_>,
-        out: &mut ResponseBuffer,
-    ) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn timers(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerResult {
         let reply = match self.plan_timers(call) {
             Ok((request, plan)) if request.timers.ops.is_empty() => plan.results(&[]),
             Ok((mut request, plan)) => {

@@ -16,15 +16,9 @@ use queen_wire::{
 };
 
 use super::{super::render::append_headers, TimerRefusal};
-use crate::{
-    http::{
-        Edge,
-        call::{Call, Frame, HandlerOutcome, ResponseBuffer},
-        durable::{Plan, keys::error_reply, paging::rows_wanted},
-        reply::append_array,
-        routes::Route,
-    },
-    shard::error::{ApiError, Code},
+use crate::http::{
+    durable::{Plan, keys::error_reply, paging::rows_wanted},
+    handler::{Call, Code, Edge, Frame, HandlerResult, ResponseBuffer, Route, append_array},
 };
 
 /// What the response needs from the request.
@@ -42,11 +36,7 @@ impl Call<'_> {
 }
 
 impl Edge {
-    pub(crate) fn read_timers(
-        self: &Rc<Self>,
-        call: &Call<'_>,
-        out: &mut ResponseBuffer,
-    ) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn read_timers(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerResult {
         match plan(call) {
             Ok((load, plan)) => {
                 call.durable_queue(Operation::Read)?;

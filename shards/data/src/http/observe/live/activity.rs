@@ -11,11 +11,10 @@ use queen_runtime as rt;
 use super::COLLECTOR;
 use crate::{
     http::{
-        Edge,
-        routes::{Route, Surface},
+        handler::{Code, Edge, Route},
+        routes::Surface,
     },
     shard::{
-        error::Code,
         live::{
             LiveAsk, Sample,
             history::{Activity, Protocol},

@@ -19,7 +19,7 @@ use queen_sla::Selection;
 
 use super::render;
 use crate::{
-    http::Edge,
+    http::handler::Edge,
     shard::{
         live::{LiveAsk, ShardGauges, ShardReport, Snapshot, Source},
         protocol::{Answer, payload_of},

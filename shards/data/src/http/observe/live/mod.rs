@@ -14,12 +14,8 @@ use queen_runtime as rt;
 use queen_wire::target::Query;
 
 use crate::{
-    http::{
-        Edge,
-        call::{Call, HandlerOutcome},
-    },
+    http::handler::{ApiError, Call, Code, Edge, HandlerResult},
     shard::{
-        error::{ApiError, Code},
         live::{LiveAsk, Snapshot},
         protocol::{Answer, Ask},
     },
@@ -36,7 +32,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 impl Edge {
     /// Answers with the latest snapshot, after renewing it if it is old.
-    pub(crate) fn live(self: &Rc<Self>, call: &Call<'_>) -> Result<HandlerOutcome, ApiError> {
+    pub(crate) fn live(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let since_ms = Query::new(call.request.query).once("sinceMs")?.map(|text| text.parse::<u64>()).transpose();
         let since_ms = since_ms.map_err(|_| {
             ApiError::new(Code::BadRequest, "sinceMs must be a whole number of milliseconds since 1970")
