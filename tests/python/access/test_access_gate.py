@@ -19,7 +19,7 @@ TENANT = "11111111-1111-4111-8111-111111111111"
 API = "/api/v1"
 LIMITS, GRANT = (f"{API}/system/{kind}/quota/{TENANT}" for kind in ("durable", "ephemeral"))
 # It takes minutes to pay for one such payload.
-LARGE, RATE = "x" * 200_000, 1000
+LARGE, RATE = "x" * 80_000, 400
 # The stored bytes are only measured while they have a limit.
 ROOMY = {"maxStoredBytes": 1 << 40}
 
@@ -28,6 +28,7 @@ class Case:
     """A new user with a client quota, and a new queue. Each way to write returns its refusal, if the client is told one."""
 
     numbers = itertools.count()
+    reply_wait_ms = TIMEOUT_S * 1000
 
     def __init__(self, node, way):
         self.node, self.way, self.operator = node, way, Operator(node.url, TENANT)
@@ -99,7 +100,7 @@ class Case:
         return self.post("exchange", {"pushes": [{"queue": self.queue, "messages": [{"payload": LARGE}]}]})
 
     def request(self):
-        return self.post("request", {"queue": self.queue, "payload": LARGE, "timeout": 1})
+        return self.post("request", {"queue": self.queue, "payload": LARGE, "timeout": self.reply_wait_ms})
 
     def produce(self):
         answer = self.node.connect(self.user.key).ask(produce_request({0: batch(LARGE.encode())}, self.queue))
@@ -237,11 +238,12 @@ async def test_a_refused_write_is_not_stored_published_or_charged(node, refusal)
 async def test_a_write_that_is_stored_is_charged(node):
     for way in [*HTTP, "produce"]:
         case = Case(node, way)
-        before = case.stored()
+        before, case.reply_wait_ms = case.stored(), 1
         if way in LETTERS:
             case.operator.ok("PUT", LIMITS, {"maxBytesPerSec": RATE})
         assert await case.write() == ("no_reply" if way == "request" else None), way
-        assert (case.stored(), case.is_charged()) == (before + 1, True), way
+        eventually(f"the {way}", lambda case=case, before=before: case.stored() == before + 1)
+        assert case.is_charged(), way
 
 
 def test_a_write_that_the_log_rolls_back_is_not_charged(node):
