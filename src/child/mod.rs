@@ -5,7 +5,6 @@
 
 mod audit;
 mod backoff;
-mod budget;
 mod launch;
 mod output;
 mod supervisor;

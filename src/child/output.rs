@@ -1,6 +1,6 @@
 //! Forwards the facade's stdout and stderr into the broker's log, on a thread of its own.
 //!
-//! All runs of the facade write to one pipe, so their lines keep their order and share one budget.
+//! All runs of the facade write to one pipe, so their lines keep their order and share one limit.
 
 use std::{
     io::{self, PipeReader, PipeWriter, Read as _, Write as _},
@@ -10,14 +10,19 @@ use std::{
     time::{Duration, Instant},
 };
 
+use queen_runtime::LogLimit;
 use queen_wire::terminal::Lines;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tracing::Level;
 
-use super::{audit, budget::Budget};
+use super::audit;
 
 /// The target of the facade's lines.
 const TARGET: &str = "queen-kafka";
+
+/// At most so many lines are logged in a window of time, which begins with its first line.
+const WINDOW_LINES_MAX: usize = 200;
+const WINDOW: Duration = Duration::from_secs(10);
 
 /// How long the last lines are awaited. A process that has left the facade's group may keep the pipe open for ever.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -60,23 +65,27 @@ impl Output {
 }
 
 fn forward(mut pipe: PipeReader) {
-    let (mut lines, mut budget, mut buffer) = (Lines::default(), Budget::default(), [0; 16 * 1024]);
+    let (mut lines, mut buffer) = (Lines::default(), [0; 16 * 1024]);
+    let (limit, mut window_end) = (LogLimit::per(WINDOW), None);
     loop {
-        let is_readable = wait_for_bytes(&pipe, budget.window_end());
+        let is_readable = wait_for_bytes(&pipe, window_end);
         let now = Instant::now();
-        if budget.window_end().is_some_and(|end| end <= now) {
-            close_window(&mut budget);
+        if window_end.take_if(|end| *end <= now).is_some() {
+            close_window(&limit);
         }
         if !is_readable {
             continue;
         }
         let read = match pipe.read(&mut buffer) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Ok(0) | Err(_) => return close_window(&mut budget),
+            Ok(0) | Err(_) => return close_window(&limit),
             Ok(read) => read,
         };
         let complete = buffer[..read].iter().filter_map(|&byte| lines.push(byte));
-        complete.filter(|line| !audit::relay(line) && budget.admits(now)).for_each(|line| log(&line));
+        for line in complete.filter(|line| !audit::relay(line) && limit.admits()) {
+            window_end.get_or_insert(now + WINDOW);
+            log(&line);
+        }
     }
 }
 
@@ -87,8 +96,8 @@ fn wait_for_bytes(pipe: &PipeReader, deadline: Option<Instant>) -> bool {
     poll(&mut [PollFd::new(pipe, PollFlags::IN)], left.as_ref()).is_ok_and(|ready| ready > 0)
 }
 
-fn close_window(budget: &mut Budget) {
-    let suppressed = budget.close();
+fn close_window(limit: &LogLimit<WINDOW_LINES_MAX>) {
+    let suppressed = limit.reset();
     if suppressed > 0 {
         tracing::warn!(suppressed, "the facade has written more lines than the log takes in ten seconds");
     }

@@ -1,12 +1,7 @@
 //! Runs the Kafka listener on an executor of the facade: lends it the executor's clock, budgets and lanes, and Queen as
 //! its storage.
 
-use std::{
-    cell::{Cell, RefCell},
-    io,
-    rc::Rc,
-    time::Instant,
-};
+use std::{cell::RefCell, io, rc::Rc, time::Instant};
 
 use queen_fabric::ShardId;
 use queen_ids::TenantId;
@@ -14,6 +9,7 @@ use queen_listener::{
     kafka::{GroupAsk, GroupResult, Host, Kafka, KafkaShared},
     net::{budget::UnsentBudget, requests::RequestBudget, timeouts::Timeouts},
 };
+use queen_runtime::LogLimit;
 use queen_wire::kafka::ErrorCode;
 
 use crate::{Backend, access::may_be_of_tenant, storage::HttpStorage};
@@ -23,9 +19,6 @@ const LOG_TARGET: &str = "queen_data::facade::host";
 /// The size of the buffer into which all connections of an executor read.
 const SCRATCH_BYTES: usize = 64 * 1024;
 
-/// An executor logs at most one failure to accept a connection within this time.
-const ACCEPT_WARNING_INTERVAL_MS: u64 = 60_000;
-
 /// The Kafka listener of an executor.
 pub(crate) type FacadeKafka = Kafka<FacadeHost>;
 
@@ -34,7 +27,7 @@ pub(crate) struct FacadeHost {
     storage: HttpStorage,
     timeouts: Timeouts,
     scratch: RefCell<Box<[u8]>>,
-    next_accept_warning_ms: Cell<u64>,
+    accept_warnings: LogLimit,
 }
 
 impl FacadeHost {
@@ -43,7 +36,7 @@ impl FacadeHost {
             storage: HttpStorage(backend),
             timeouts: Timeouts::default(),
             scratch: RefCell::new(vec![0; SCRATCH_BYTES].into_boxed_slice()),
-            next_accept_warning_ms: Cell::new(0),
+            accept_warnings: LogLimit::default(),
         }
     }
 
@@ -113,8 +106,7 @@ impl Host for FacadeHost {
     }
 
     fn accept_failed(&self, error: &io::Error) {
-        if self.now_ms() >= self.next_accept_warning_ms.get() {
-            self.next_accept_warning_ms.set(self.now_ms() + ACCEPT_WARNING_INTERVAL_MS);
+        if self.accept_warnings.admits() {
             tracing::warn!(target: LOG_TARGET, shard = self.id(), %error, "cannot accept connections; trying again");
         }
     }

@@ -67,6 +67,8 @@ use crate::{
 /// How often every link is checked for a sign of life.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
+const LIMITED_LOG_TARGET: &str = "queen_data::rembus::log_limit";
+
 /// The low bits of a link's id, which count the links of a shard. The high bits are the shard's number.
 const LINK_BITS: u32 = 48;
 
@@ -133,8 +135,8 @@ impl Rembus {
             loop {
                 rt::sleep(CHECK_INTERVAL).await;
                 rembus.links.borrow().values().for_each(|outbox| outbox.check(&rembus.shard.node));
-                if rembus.hub.is_some() {
-                    rembus.shard.node.rembus_log.renew();
+                if rembus.hub.is_some() && let left_out @ 1.. = rembus.shard.node.rembus_log.reset() {
+tracing::warn!(target: LIMITED_LOG_TARGET, "rembus: {left_out} more warnings about links were not logged");
                 }
             }
         })
@@ -261,7 +263,9 @@ impl Rembus {
 
     /// Logs a warning that a peer can cause at will, within a rate limit.
     fn warn(&self, what: fmt::Arguments<'_>) {
-        self.shard.node.rembus_log.warn(what);
+        if self.shard.node.rembus_log.admits() {
+            tracing::warn!(target: LIMITED_LOG_TARGET, "rembus: {what}");
+        }
     }
 
     pub(crate) fn observe(&self) -> RembusObservation {

@@ -23,7 +23,6 @@ pub(crate) mod kafka;
 pub(crate) mod key_counters;
 pub(crate) mod listing;
 pub(crate) mod live;
-pub(crate) mod log_limit;
 pub(crate) mod mesh;
 pub(crate) mod metrics;
 pub(crate) mod node;

@@ -28,7 +28,7 @@ use queen_listener::{
     net::{budget::UnsentBudget, requests::Turns, tls::Tls},
 };
 use queen_rembus::json;
-use queen_runtime as rt;
+use queen_runtime::{self as rt, LogLimit};
 use queen_wire::mesh::{Identity, Secret};
 use rustls::ClientConfig;
 
@@ -170,7 +170,8 @@ pub struct Node {
     pub(super) tenant_counts: super::tenant_counts::TenantCounts,
     /// The topics that Rembus components subscribe to, with the tenant whose queues have these names.
     pub(crate) rembus_topics: SkipMap<QueueKey, ()>,
-    pub(crate) rembus_log: super::log_limit::LogLimit,
+    /// Limits the warnings of all shards about their Rembus links. The first shard resets it at intervals.
+    pub(crate) rembus_log: LogLimit<20>,
     /// The texts of large Rembus frames that any shard holds or makes, by the frame's address and length.
     pub(crate) rembus_texts: SkipMap<(usize, usize), WeakShared<Translating>>,
     /// Counts the partitions that were handed over to other nodes.
@@ -235,7 +236,7 @@ impl Node {
             tenant_counts: Default::default(),
             rembus_topics: SkipMap::new(),
             broken_links: super::broken_links::BrokenLinks::default(),
-            rembus_log: super::log_limit::LogLimit::default(),
+            rembus_log: LogLimit::default(),
             rembus_texts: SkipMap::new(),
             handed: HandoverCounts::default(),
             live_snapshot: ArcSwapOption::empty(),

@@ -1,20 +1,14 @@
 //! What the executors tell the log and each other about Queen. Clients retry without end, so repetitions are left out.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-    time::{Duration, Instant},
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use crossbeam_skiplist::{SkipMap, SkipSet};
+use queen_runtime::LogLimit;
 
 const LOG_TARGET: &str = "queen_data::facade::queen::notices";
-
-/// A warning is logged once within this time, and at most [`WARNINGS_MAX`] different ones are.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-const WARNINGS_MAX: usize = 100;
 
 /// The maximum number of tokens that are in doubt.
 const DOUBTS_MAX: usize = 1000;
@@ -22,8 +16,8 @@ const DOUBTS_MAX: usize = 1000;
 /// It belongs to the process. A call that succeeds only reads one flag.
 #[derive(Default)]
 pub(super) struct Notices {
-    /// The warnings of the last interval and the features that Queen lacks, each with the ticket of who logs it.
-    warnings: SkipMap<String, (u64, Instant)>,
+    warnings: LogLimit<100>,
+    /// The features that Queen lacks, each with the ticket of who logs it.
     missing: SkipMap<&'static str, u64>,
     tickets: AtomicU64,
     /// Whether the last line about Queen says that it is away.
@@ -34,18 +28,9 @@ pub(super) struct Notices {
 }
 
 impl Notices {
-    fn ticket(&self) -> u64 {
-        self.tickets.fetch_add(1, Ordering::Relaxed)
-    }
-
     /// Logs a warning, unless there has been one with this subject lately. Returns whether it has.
     pub(super) fn warn(&self, subject: &str, detail: &str) -> bool {
-        for old in self.warnings.iter().filter(|entry| entry.value().1.elapsed() >= WARNING_INTERVAL) {
-            old.remove();
-        }
-        let ticket = self.ticket();
-        let is_new = self.warnings.len() < WARNINGS_MAX
-            && self.warnings.get_or_insert(subject.to_owned(), (ticket, Instant::now())).value().0 == ticket;
+        let is_new = self.warnings.admits_about(subject);
         if is_new {
             tracing::warn!(target: LOG_TARGET, "{subject}: {detail}");
         }
@@ -53,7 +38,7 @@ impl Notices {
     }
 
     pub(super) fn lacks(&self, feature: &'static str, consequence: &str) {
-        let ticket = self.ticket();
+        let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
         if *self.missing.get_or_insert(feature, ticket).value() == ticket {
             tracing::warn!(target: LOG_TARGET, "this Queen lacks {feature}: {consequence}");
         }

@@ -17,6 +17,7 @@
 //! notify         a wake-up between two tasks of an executor
 //! offload        long computations, on a helper thread for each executor
 //! random         random numbers from the operating system
+//! log_limit      how often a line that repeats is logged
 //! file           small files that settings name
 //! mapped_writes  what happens when a mapped file has no space; sqlite_freeze, when its file system is frozen
 //!
@@ -37,6 +38,7 @@ mod executor;
 mod file;
 mod helper;
 mod huge_page;
+mod log_limit;
 mod long_polls;
 pub mod mapped_writes;
 mod net;
@@ -67,6 +69,7 @@ pub use executor::{
 pub use file::parse_file;
 pub use helper::{become_helper, confine_helpers, with_process_cpus};
 pub use huge_page::{HUGE_PAGE_BYTES, move_to_huge_page};
+pub use log_limit::LogLimit;
 pub use long_polls::{LongPolls, long_polls, poll_started, stalls_here};
 pub use net::{TcpListener, TcpStream, UnixStream};
 pub use notify::Notify;

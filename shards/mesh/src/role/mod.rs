@@ -26,7 +26,7 @@ use queen_fabric::{
     port::{Incoming, Port, Ticket},
     slice,
 };
-use queen_runtime::{self as rt, Deadline, Notify, TcpListener, TcpStream, timeout};
+use queen_runtime::{self as rt, Deadline, LogLimit, Notify, TcpListener, TcpStream, timeout};
 use queen_wire::mesh::{Message, Nonce, QueueName, Secret};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
@@ -50,9 +50,6 @@ const FAREWELL_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The pause after a connection could not be accepted, for example because no descriptor is left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
-/// The same problem is logged at most this often.
-const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The configuration of the mesh role.
 #[derive(Clone, Debug)]
@@ -129,12 +126,11 @@ struct Role {
     dropped_locally: Cell<u64>,
     /// The state of each peer that was logged last.
     logged: RefCell<HashMap<Peer, PeerState>>,
-    /// When each problem was logged last.
-    warned: [Cell<Option<Instant>>; PROBLEMS],
+    warned: LogLimit<PROBLEMS>,
 }
 
 /// Problems that may repeat.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Hash)]
 enum Problem {
     DuplicateServerId,
     SelfConnection,
@@ -176,7 +172,7 @@ impl Role {
             backlog: RefCell::default(),
             message_arrived: Notify::new(),
             dropped_locally: Cell::new(0),
-            warned: Default::default(),
+            warned: LogLimit::default(),
         })
     }
 
@@ -351,9 +347,7 @@ impl Role {
 
     /// Logs a problem, unless it was logged a short time ago.
     fn warn(&self, problem: Problem, log: impl FnOnce()) {
-        let warned = &self.warned[problem as usize];
-        if warned.get().is_none_or(|at| at.elapsed() >= WARN_INTERVAL) {
-            warned.set(Some(Instant::now()));
+        if self.warned.admits_about(problem) {
             log();
         }
     }

@@ -17,6 +17,7 @@ use queen_model::{
     encryption::{OpenError, Purpose},
     request::{PushPart, PushRequest},
 };
+use queen_runtime::LogLimit;
 
 use super::{
     ROUND_BYTES, Shared,
@@ -48,9 +49,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// After this many failures in a row, the drain counts as stalled. Their pauses take some five seconds.
 const STALLED_AFTER_FAILURES: u32 = 12;
 
-/// How often a stalled drain says so.
-const COMPLAINT_INTERVAL: Duration = Duration::from_secs(60);
-
 pub(super) struct Drain {
     shared: Arc<Shared>,
     positions: Positions,
@@ -64,7 +62,7 @@ pub(super) struct Drain {
     /// Failures in a row, and refusals in a row of a single push.
     failures: u32,
     refusals: u32,
-    complained_at: Option<Instant>,
+    complaints: LogLimit,
 }
 
 /// A record that was read.
@@ -105,7 +103,7 @@ impl Drain {
             active_until: Instant::now(),
             failures: 0,
             refusals: 0,
-            complained_at: None,
+            complaints: LogLimit::default(),
         }
     }
 
@@ -152,8 +150,8 @@ impl Drain {
     }
 
     fn succeeded(&mut self) {
-        self.failures = 0;
-        if self.complained_at.take().is_some() {
+        if std::mem::take(&mut self.failures) >= STALLED_AFTER_FAILURES {
+            self.complaints.reset();
             tracing::info!("spool: draining again");
             self.shared.backlog.note(|status| status.is_stalled = false);
         }
@@ -161,10 +159,7 @@ impl Drain {
 
     fn failed(&mut self, why: &str) {
         self.failures = self.failures.saturating_add(1);
-        if self.failures >= STALLED_AFTER_FAILURES
-            && self.complained_at.is_none_or(|at| at.elapsed() >= COMPLAINT_INTERVAL)
-        {
-            self.complained_at = Some(Instant::now());
+        if self.failures >= STALLED_AFTER_FAILURES && self.complaints.admits() {
             tracing::error!("spool: cannot drain, and keeps trying: {why}");
             self.shared.backlog.note(|status| status.is_stalled = true);
         }

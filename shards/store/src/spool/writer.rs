@@ -5,7 +5,7 @@ use std::{
     io, iter,
     os::unix::fs::FileExt as _,
     sync::{Arc, mpsc::Receiver},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use queen_contracts::{
@@ -14,6 +14,7 @@ use queen_contracts::{
 };
 use queen_coop as coop;
 use queen_model::encryption::Purpose;
+use queen_runtime::LogLimit;
 use queen_storage::random;
 
 use super::{
@@ -40,7 +41,7 @@ pub(super) struct Writer {
     /// The file that it wrote to last. Files of earlier runs are never appended to, since a copy of one may exist. It is
     /// not kept open, or it would keep its space after the drain has removed it.
     appends_to: Option<FileName>,
-    complained_at: Option<Instant>,
+    complaints: LogLimit,
 }
 
 /// Records that are synced together.
@@ -55,7 +56,7 @@ struct Group {
 impl Writer {
     pub(super) fn new(shared: Arc<Shared>, reserve_bytes: u64) -> Self {
         let last_number = shared.backlog.last_number();
-        Self { shared, reserve_bytes, last_number, appends_to: None, complained_at: None }
+        Self { shared, reserve_bytes, last_number, appends_to: None, complaints: LogLimit::per(COMPLAINT_INTERVAL) }
     }
 
     /// Writes until the sender is gone.
@@ -160,9 +161,8 @@ impl Writer {
 
     fn complain(&mut self, outcomes: &[SpoolOutcome]) {
         if let Some(SpoolOutcome::Full(why)) = outcomes.last()
-            && self.complained_at.is_none_or(|at| at.elapsed() >= COMPLAINT_INTERVAL)
+            && self.complaints.admits()
         {
-            self.complained_at = Some(Instant::now());
             tracing::error!(directory = ?self.shared.directory.path(), "spool: pushes get 503, because {why}");
         }
     }

@@ -1,11 +1,15 @@
 //! Shows the operator which limit [throttles](super::throttle) a client. The client itself gets no error.
 
-use super::{Host, client::Client, warnings::Warnings};
+use std::time::Duration;
+
+use queen_runtime::LogLimit;
+
+use super::{Host, client::Client};
 
 const LOG_TARGET: &str = "queen_data::kafka::throttle";
 
 /// Apart from the other warnings, so that many throttled clients do not hide a failed login.
-static LOGGED: Warnings = Warnings::new();
+static LOGGED: LogLimit<100> = LogLimit::per(Duration::from_mins(1));
 
 /// A limit that delays clients.
 #[derive(Clone, Copy, Debug, Hash)]
@@ -49,7 +53,7 @@ pub(super) fn report(client: &Client<'_, impl Host>, limit: Limit, topic: Option
     client.kafka.counters.borrow_mut().throttled_ms[limit as usize] += delay_ms;
     let sasl = client.sasl.borrow();
     let (tenant, user) = (client.credential().tenant, sasl.subject());
-    if LOGGED.admit((limit, tenant, user, topic), client.kafka.host.now_ms()) {
+    if LOGGED.admits_about((limit, tenant, user, topic)) {
         tracing::warn!(target: LOG_TARGET, from = %client.address.ip(), %tenant, user, topic, "{}", limit.warning());
     }
 }

@@ -32,7 +32,6 @@ mod tests;
 mod throttle;
 mod topics;
 mod unknown_topics;
-mod warnings;
 
 use std::{
     cell::RefCell,
@@ -40,11 +39,11 @@ use std::{
     net::IpAddr,
     rc::Rc,
     sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use queen_kafka::registry::View;
-use queen_runtime::{self as rt, Notify, Task, TcpListener, TcpStream};
+use queen_runtime::{self as rt, LogLimit, Notify, Task, TcpListener, TcpStream};
 
 pub use self::{
     authority::{Authority, Verdicts},
@@ -214,8 +213,10 @@ impl<H: Host> Kafka<H> {
     /// Logs what a client does wrong, because many clients only show a timeout. They also retry without end, so
     /// repetitions are left out.
     fn warn(&self, from: impl Into<Option<IpAddr>>, event: &'static str, reason: impl fmt::Display) {
+        // One for the process, because a client's connections land on all shards.
+        static LOGGED: LogLimit<100> = LogLimit::per(Duration::from_mins(1));
         let from = from.into();
-        if warnings::LOGGED.admit((from, event), self.host.now_ms()) {
+        if LOGGED.admits_about((from, event)) {
             tracing::warn!(target: LOG_TARGET, from = from.map(tracing::field::display), "{event}: {reason}");
         }
     }

@@ -4,16 +4,11 @@
 //! removed the segment, or `Rewrite` has moved the body, and the file is gone. So a body counts as damaged only if its
 //! row is still the same after a failed read, and a second read past the page cache fails too.
 
-use std::{
-    fs::File,
-    io,
-    num::NonZeroU64,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{fs::File, io, num::NonZeroU64, sync::Arc};
 
 use queen_coop as coop;
 use queen_model::row::SegmentRow;
+use queen_runtime::LogLimit;
 use queen_storage::{
     bodies::Reference,
     tier::{names::Place, reader::Damage},
@@ -45,9 +40,6 @@ const SMALL_BYTES_MAX: u64 = 64 << 10;
 /// Other data of up to this size between two bodies is read along. A read takes the bodies that begin within one window.
 const GAP_BYTES_MAX: u64 = 16 << 10;
 const WINDOW_BYTES: u64 = 128 << 10;
-
-/// Consumers ask for a damaged body again and again. A thread logs one in this time.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A segment's row as the table has it, perhaps with a reference as its `data`.
 #[derive(Debug)]
@@ -125,7 +117,8 @@ impl ReadError {
 pub(crate) struct BodyReader {
     files: Arc<OpenFiles>,
     cold: ColdReader,
-    logged_at: Option<Instant>,
+    /// Consumers ask for a damaged body again and again.
+    damage_log: LogLimit,
 }
 
 impl BodyReader {
@@ -134,7 +127,7 @@ impl BodyReader {
     }
 
     pub(crate) fn with_bucket(files: Arc<OpenFiles>, cold: ColdReader) -> Self {
-        Self { files, cold, logged_at: None }
+        Self { files, cold, damage_log: LogLimit::default() }
     }
 
     /// Reads the bodies of these rows that are small or in the bucket, all at once.
@@ -270,8 +263,7 @@ impl BodyReader {
         if !error.is_damage() {
             return Err(Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_IOERR_READ), Some(failure)));
         }
-        if self.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-            self.logged_at = Some(Instant::now());
+        if self.damage_log.admits() {
             tracing::error!(target: LOG_TARGET, "{failure}; restore it from a backup");
         }
         Ok(())

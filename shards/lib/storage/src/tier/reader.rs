@@ -4,16 +4,16 @@
 //! away from an object or a bucket that has just failed.
 
 use std::{
-    collections::VecDeque,
     ops::Range,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use queen_bucket::{Bucket, BucketError};
 use queen_contracts::tier::TierFigures;
+use queen_runtime::LogLimit;
 use tokio::sync::Semaphore;
 
 use super::{
@@ -31,10 +31,6 @@ const GAP_BYTES_MAX: u64 = 64 << 10;
 
 /// A request takes at least this much of the memory for reads, which limits their number.
 const REQUEST_BYTES_MIN: u64 = 512 << 10;
-
-/// Consumers ask for a damaged body again and again. The log names so many objects in this time, each once.
-const LOGGED_MAX: usize = 16;
-const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Why nothing can be read now. It says nothing about the bodies.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -59,6 +55,8 @@ pub struct Reader {
     memory: Semaphore,
     memory_bytes: u32,
     state: Mutex<State>,
+    /// Consumers ask for a damaged object again and again.
+    logged: LogLimit<16>,
     report: Report,
 }
 
@@ -66,7 +64,6 @@ pub struct Reader {
 struct State {
     ahead: ReadAhead,
     outages: Outages,
-    logged: VecDeque<(ObjectId, Instant)>,
 }
 
 impl Reader {
@@ -78,10 +75,16 @@ impl Reader {
             (figures.location, figures.local_bytes_max) = (config.bucket.location().into(), config.local_bytes_max);
         }
         let memory_bytes = u32::try_from(all_bytes / 4).unwrap_or(u32::MAX).max(1);
-        let state =
-            State { ahead: ReadAhead::new(all_bytes as u64 / 2), outages: Outages::default(), logged: VecDeque::new() };
+        let state = State { ahead: ReadAhead::new(all_bytes as u64 / 2), outages: Outages::default() };
         let bucket = config.map(|config| Arc::clone(&config.bucket));
-        Self { bucket, memory: Semaphore::new(memory_bytes as usize), memory_bytes, state: Mutex::new(state), report }
+        Self {
+            bucket,
+            memory: Semaphore::new(memory_bytes as usize),
+            memory_bytes,
+            state: Mutex::new(state),
+            logged: LogLimit::default(),
+            report,
+        }
     }
 
     /// Whether this broker was given a bucket.
@@ -115,7 +118,7 @@ impl Reader {
     pub async fn read(&self, places: &[Place]) -> Result<Vec<Result<Vec<u8>, Damage>>, Unreadable> {
         let Some(last) = places.last() else { return Ok(Vec::new()) };
         let Some(bucket) = &self.bucket else {
-            if self.is_news(last.object) {
+            if self.logged.admits_about(last.object) {
                 tracing::error!(
                     target: LOG_TARGET,
                     "messages were asked for that are in object storage, but QUEEN_TIER_URL is not set"
@@ -163,7 +166,7 @@ impl Reader {
             *counter += 1;
             what
         };
-        if self.is_news(object) {
+        if self.logged.admits_about(object) {
             let bucket = self.bucket.as_ref().map(|bucket| bucket.location());
             tracing::error!(
                 target: LOG_TARGET,
@@ -197,7 +200,7 @@ impl Reader {
             }
             Err(BucketError::Unavailable(reason)) => {
                 self.state().outages.object_failed(bucket, object, Instant::now());
-                if self.is_news(object) {
+                if self.logged.admits_about(object) {
                     tracing::error!(
                         target: LOG_TARGET,
                         bucket = bucket.location(), "the object {object} cannot be read: {reason}"
@@ -253,14 +256,6 @@ impl Reader {
         Unreadable("these messages are in object storage, which is unavailable".into())
     }
 
-    fn is_news(&self, object: ObjectId) -> bool {
-        let logged = &mut self.state().logged;
-        logged.retain(|(_, at)| at.elapsed() < LOG_INTERVAL);
-        let is_news = logged.len() < LOGGED_MAX && logged.iter().all(|(known, _)| *known != object);
-        logged.extend(is_news.then(|| (object, Instant::now())));
-        is_news
-    }
-
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -281,7 +276,7 @@ fn body(place: &Place, pieces: &[(u64, Bytes)]) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use std::future::ready;
+    use std::{future::ready, time::Duration};
 
     use queen_bucket::{Kept, Listed, Reply, wait};
     use queen_testing::Random;

@@ -9,6 +9,7 @@ use std::{
 
 use futures_util::future::select;
 use queen_contracts::tier::TierPhase;
+use queen_runtime::LogLimit;
 use queen_storage::{
     queries::{CountObjects, GetTierStatus, MeasureLocal, SetInlineTime, TakeLease},
     tier::{
@@ -43,9 +44,6 @@ const COUNT_SHARE: u32 = 100;
 /// After an upload, the reaper may take this part of the time that it took.
 const REAP_PARTS: u32 = 10;
 
-/// A problem that lasts is logged again after this long.
-const LOG_INTERVAL: Duration = Duration::from_mins(1);
-
 /// What a step has come to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
@@ -76,7 +74,7 @@ pub(crate) struct Mover {
     leased_us: Option<i64>,
     renewed_us: Option<i64>,
     count_at: Instant,
-    logged_at: Instant,
+    phase_log: LogLimit,
     has_told_of_wait: bool,
 }
 
@@ -96,7 +94,7 @@ impl Mover {
             leased_us: None,
             renewed_us: None,
             count_at: now,
-            logged_at: now,
+            phase_log: LogLimit::default(),
             has_told_of_wait: false,
         }
     }
@@ -134,8 +132,8 @@ impl Mover {
         match &outcome {
             Ok((_, Progress::Looked)) if self.reader.report().lock().phase == TierPhase::Failing => {}
             Ok((phase, _)) => match self.reaper.failure().cloned() {
-                Some(why) => self.enter(cx, TierPhase::Failing, Some(why)),
-                None => self.enter(cx, *phase, self.problem_in(*phase)),
+                Some(why) => self.enter(TierPhase::Failing, Some(why)),
+                None => self.enter(*phase, self.problem_in(*phase)),
             },
             Err(error) => {
                 self.give_up_moving();
@@ -145,12 +143,12 @@ impl Mover {
                         if !std::mem::replace(&mut self.has_told_of_wait, true) {
                             tracing::info!(target: LOG_TARGET, "{error}; `queen tier adopt` ends the wait");
                         }
-                        self.enter(cx, TierPhase::Starting, None);
+                        self.enter(TierPhase::Starting, None);
                     }
-                    TierError::Refused(_) => self.enter(cx, TierPhase::Refused, Some(error.to_string())),
+                    TierError::Refused(_) => self.enter(TierPhase::Refused, Some(error.to_string())),
                     TierError::Database(_) | TierError::Bucket(_) => {
                         self.reader.report().lock().failed_steps += 1;
-                        self.enter(cx, TierPhase::Failing, Some(error.to_string()));
+                        self.enter(TierPhase::Failing, Some(error.to_string()));
                     }
                 }
             }
@@ -267,17 +265,19 @@ impl Mover {
     }
 
     /// Notes the phase, and logs what has changed.
-    fn enter(&mut self, cx: &Context, phase: TierPhase, problem: Option<String>) {
+    fn enter(&mut self, phase: TierPhase, problem: Option<String>) {
         let (bucket, problem) = (self.config.bucket.location(), problem.map(Box::from));
         let before = {
             let mut figures = self.reader.report().lock();
             (std::mem::replace(&mut figures.phase, phase), std::mem::replace(&mut figures.problem, problem.clone()))
         };
         let is_new = before.0 != phase || before.1.is_some() != problem.is_some();
-        if !is_new && (problem.is_none() || cx.since(self.logged_at) < LOG_INTERVAL) {
+        if is_new {
+            self.phase_log.reset();
+        }
+        if (!is_new && problem.is_none()) || !self.phase_log.admits() {
             return;
         }
-        self.logged_at = cx.now();
         match (phase, problem) {
             (TierPhase::Refused, Some(problem)) => tracing::error!(target: LOG_TARGET, "tiering is refused: {problem}"),
             (_, Some(problem)) if self.reaper.failure().is_some_and(|why| **why == *problem) => {

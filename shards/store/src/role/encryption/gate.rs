@@ -27,6 +27,7 @@ use queen_model::{
     request::{PushPart, PushRequest, Request, Scope},
     store::{Admin, Create, JobId, StoreFailure, Work},
 };
+use queen_runtime::LogLimit;
 use queen_storage::{
     encryption::{
         INTERVAL,
@@ -82,7 +83,7 @@ pub(in crate::role) struct Gate {
     switching: Option<JobId>,
     /// Whether the list has changed since it was last asked for.
     is_outdated: bool,
-    warned_at: Option<Instant>,
+    keyless_log: LogLimit,
 }
 
 #[derive(Debug)]
@@ -127,7 +128,7 @@ impl Gate {
             relist_at: Instant::now(),
             switching: None,
             is_outdated: false,
-            warned_at: None,
+            keyless_log: LogLimit::default(),
         }
     }
 
@@ -231,8 +232,7 @@ impl Gate {
 
     /// Says now and then that an encrypted queue has got plaintext, if that is for want of a key.
     fn warn_without_key(&mut self) {
-        if self.keys.present().is_none() && self.warned_at.is_none_or(|at| at.elapsed() >= IDLE_INTERVAL) {
-            self.warned_at = Some(Instant::now());
+        if self.keys.present().is_none() && self.keyless_log.admits() {
             tracing::warn!(
                 target: LOG_TARGET,
                 "a queue with encryptionEnabled has got payloads in plain, because QUEEN_ENCRYPTION_KEY has no key here; they are \
