@@ -11,6 +11,7 @@ use std::thread::{self, Thread};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use queen_auth::{KeySet, KeySetError, SharedKeys};
+use queen_runtime::LogLimit;
 use rustls::crypto::ring;
 use rustls::pki_types::CertificateDer;
 use ureq::http::Uri;
@@ -89,8 +90,7 @@ impl Drop for Fetcher {
 fn run(source: &Source, shared: &SharedKeys, timing: Timing, stop: &AtomicBool) {
     let mut due = Instant::now();
     let mut backoff = None;
-    // The last failure that was logged, and when.
-    let mut logged: Option<(String, Instant)> = None;
+    let logged = LogLimit::<8>::per(WARN_AGAIN_AFTER);
     while !stop.load(Ordering::Acquire) {
         let left = due.saturating_duration_since(Instant::now());
         if !left.is_zero() && !shared.is_fetch_wanted() {
@@ -101,7 +101,7 @@ fn run(source: &Source, shared: &SharedKeys, timing: Timing, stop: &AtomicBool) 
             Ok(keys) => {
                 let count = keys.len();
                 let changed = shared.replace(keys, now_s());
-                logged = None;
+                logged.reset();
                 if backoff.take().is_some() || changed {
                     tracing::info!("fetched {count} signing keys from {}", source.name);
                 }
@@ -112,9 +112,8 @@ fn run(source: &Source, shared: &SharedKeys, timing: Timing, stop: &AtomicBool) 
                 let pause = backoff.map_or(timing.backoff_min, |pause: Duration| (pause * 2).min(timing.backoff_max));
                 backoff = Some(pause);
                 let reason = error.to_string();
-                if logged.as_ref().is_none_or(|(last, at)| *last != reason || at.elapsed() >= WARN_AGAIN_AFTER) {
+                if logged.admits_about(&reason) {
                     tracing::warn!("cannot fetch signing keys from {}: {reason}", source.name);
-                    logged = Some((reason, Instant::now()));
                 }
                 pause
             }

@@ -11,6 +11,7 @@ use queen_ephemeral::Stats;
 use queen_fabric::port::PortCounters;
 use queen_listener::kafka::KafkaObservation;
 use queen_rembus::router::Load;
+use queen_runtime::LogLimit;
 
 use crate::shard::{
     error::Code,
@@ -23,9 +24,6 @@ pub(crate) const BUCKETS_US: [u64; 16] = [
     50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 5_000_000,
     30_000_000,
 ];
-
-/// Of errors that repeat, one in this many is logged.
-const LOG_EVERY: u64 = 100;
 
 /// Counts since boot.
 #[derive(Debug, Clone, Copy, Default)]
@@ -136,6 +134,7 @@ pub(crate) struct Metrics {
     accepted: Cell<u64>,
     refused: Cell<u64>,
     accept_errors: Cell<u64>,
+    accept_log: LogLimit,
     failed_handshakes: Cell<u64>,
     slow_readers: Cell<u64>,
     lag_us: Cell<u64>,
@@ -250,7 +249,7 @@ impl Metrics {
     /// Counts a failed accept. Returns whether to log it.
     pub(crate) fn accept_failed(&self) -> bool {
         add(&self.accept_errors, 1);
-        self.accept_errors.get() % LOG_EVERY == 1
+        self.accept_log.admits()
     }
 
     pub(crate) fn counters(&self) -> Counters {

@@ -1,38 +1,31 @@
-//! Counts and logs errors of the server. Each is counted, but each kind is logged only once until it has stopped for a
-//! minute. The client gets a 503, since the statements are the broker's own.
+//! Counts and logs errors of the server. Each is counted, but each kind is logged only once a minute.
+//! The client gets a 503, since the statements are the broker's own.
 
-use std::{
-    cell::RefCell,
-    collections::HashMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::sync::Arc;
 
 use queen_contracts::store::StoreFault;
+use queen_runtime::LogLimit;
 use queen_storage::outcomes::Outcomes;
 use tokio_postgres::error::{DbError, SqlState};
 
 const LOG_TARGET: &str = "queen_store::postgres::faults";
 
-/// An error that has not occurred for this long is logged again.
-const LOG_AGAIN_AFTER: Duration = Duration::from_secs(60);
-
 /// Recent errors of the server.
 pub(crate) struct Faults {
     outcomes: Arc<Outcomes>,
-    /// When each kind last occurred, by SQLSTATE or another name.
-    last_seen: RefCell<HashMap<Box<str>, Instant>>,
+    /// Its subjects are SQLSTATEs, or other names.
+    logged: LogLimit<32>,
 }
 
 impl Faults {
     pub(crate) fn new(outcomes: Arc<Outcomes>) -> Self {
-        Self { outcomes, last_seen: RefCell::default() }
+        Self { outcomes, logged: LogLimit::default() }
     }
 
     /// Records that a statement failed.
     pub(crate) fn statement(&self, error: &DbError) {
         self.outcomes.count(kind(error.code()));
-        if self.should_log(error.code().code()) {
+        if self.logged.admits_about(error.code().code()) {
             tracing::error!(
                 target: LOG_TARGET,
                 "PostgreSQL rejected a statement: {} ({})", error.message(), error.code().code()
@@ -43,15 +36,9 @@ impl Faults {
     /// Records that a statement ended in a conflict at each attempt.
     pub(crate) fn conflicts(&self, reason: &str) {
         self.outcomes.count(StoreFault::Timeout);
-        if self.should_log("conflicts") {
+        if self.logged.admits_about("conflicts") {
             tracing::error!(target: LOG_TARGET, "PostgreSQL statement failed after all retries: {reason}");
         }
-    }
-
-    fn should_log(&self, kind: &str) -> bool {
-        let now = Instant::now();
-        let before = self.last_seen.borrow_mut().insert(kind.into(), now);
-        before.is_none_or(|before| now.duration_since(before) > LOG_AGAIN_AFTER)
     }
 
     /// Records that a connection was lost or could not be opened, with the server's code if it sent one. The caller
@@ -62,7 +49,7 @@ impl Faults {
 
     /// Forgets all errors once the server works again, so that the next one is logged.
     pub(crate) fn forget(&self) {
-        self.last_seen.borrow_mut().clear();
+        self.logged.reset();
     }
 }
 

@@ -11,6 +11,7 @@ use std::{
 };
 
 use queen_model::stored::StoredBody;
+use queen_runtime::LogLimit;
 use queen_storage::disk::is_out_of_space;
 
 use super::{
@@ -37,6 +38,7 @@ pub(super) struct Supply {
     /// Whether a file has been half full. A broker that writes less does not need a spare beside it.
     keeps_spare: bool,
     paused_until: Option<Instant>,
+    pause_log: LogLimit,
     /// When a small commit was last noticed.
     shared_at: Option<Instant>,
 }
@@ -45,7 +47,17 @@ impl Supply {
     /// `has_spare` tells whether the last run has left one.
     pub(super) fn new(status: Arc<Status>, spares: Arc<Spares>, has_spare: bool) -> Self {
         let spare = has_spare.then(|| spares.order(Allocation::Optional));
-        Self { status, spares, open: None, spare, keeps_spare: has_spare, paused_until: None, shared_at: None }
+        let pause_log = LogLimit::default();
+        Self {
+            status,
+            spares,
+            open: None,
+            spare,
+            keeps_spare: has_spare,
+            paused_until: None,
+            pause_log,
+            shared_at: None,
+        }
     }
 
     /// Writes and syncs the bodies of commits. `None` if they have to go into rows.
@@ -160,9 +172,8 @@ impl Supply {
     }
 
     fn pause(&mut self, error: &io::Error) {
-        let now = Instant::now();
-        let before = self.paused_until.replace(now + PAUSE);
-        if before.is_none_or(|until| now > until + 60 * PAUSE) && self.status.are_wanted() {
+        self.paused_until = Some(Instant::now() + PAUSE);
+        if self.status.are_wanted() && self.pause_log.admits() {
             let directory = self.status.directory.path();
             tracing::warn!(
                 target: LOG_TARGET,
