@@ -5,70 +5,34 @@
 //! while that one is full. A [large](LARGE_BYTES) message owns its charge, so it counts once, wherever it waits.
 
 use bytes::Bytes;
-use queen_fabric::budget::Pool;
-use queen_listener::net::budget::Charge;
+use queen_fabric::budget::PoolPermit;
 use queen_rembus::frame::{self, Publication};
 use queen_rembus::router::LARGE_BYTES;
 
 use crate::shard::node::Node;
 
-/// Memory that is charged to one of the budgets until this is dropped.
-pub(super) enum Reservation {
-    Unsent { _charge: Charge },
-    Buffered { _charge: Buffered },
+/// Reserves memory for an outgoing message, from whichever budget has it.
+pub(super) fn reserve(node: &Node, bytes: usize) -> Option<PoolPermit> {
+    reserve_unsent(node, bytes).or_else(|| {
+        let mut buffered = PoolPermit::empty(&node.buffered);
+        buffered.try_grow_to(bytes as u64).then_some(buffered)
+    })
 }
 
-/// Bytes of the budget for unfinished requests.
-pub(super) struct Buffered {
-    pool: Pool,
-    bytes: u64,
+/// The same from the budget for unsent responses alone.
+pub(super) fn reserve_unsent(node: &Node, bytes: usize) -> Option<PoolPermit> {
+    let fits = node.unsent.used() + bytes as u64 <= node.config.max_unsent_bytes;
+    fits.then(|| node.unsent.charge(bytes)).flatten().map(|charge| charge.permit)
 }
 
-impl Buffered {
-    pub(super) fn new(node: &Node) -> Self {
-        Self { pool: node.buffered.clone(), bytes: 0 }
-    }
-
-    /// Charges this many bytes in all. Returns false if the budget does not have them.
-    pub(super) fn grow_to(&mut self, bytes: usize) -> bool {
-        let missing = (bytes as u64).saturating_sub(self.bytes);
-        // Check first: taking a part and giving it back could get other connections refused meanwhile.
-        let taken = if missing <= self.pool.free() { self.pool.take(missing) } else { 0 };
-        self.bytes += taken;
-        taken == missing
-    }
-}
-
-impl Drop for Buffered {
-    fn drop(&mut self) {
-        self.pool.give(self.bytes);
-    }
-}
-
-impl Reservation {
-    /// Reserves memory for an outgoing message, from whichever budget has it.
-    pub(super) fn take(node: &Node, bytes: usize) -> Option<Self> {
-        Self::unsent(node, bytes).or_else(|| {
-            let mut buffered = Buffered::new(node);
-            buffered.grow_to(bytes).then_some(Self::Buffered { _charge: buffered })
-        })
-    }
-
-    /// The same from the budget for unsent responses alone.
-    pub(super) fn unsent(node: &Node, bytes: usize) -> Option<Self> {
-        let fits = node.unsent.used() + bytes as u64 <= node.config.max_unsent_bytes;
-        fits.then(|| node.unsent.charge(bytes)).flatten().map(|charge| Self::Unsent { _charge: charge })
-    }
-
-    /// Attaches the reservation to a message, until the message is dropped.
-    pub(super) fn holding(self, bytes: Vec<u8>) -> Bytes {
-        Bytes::from_owner(Charged { bytes, _reservation: self })
-    }
+/// Attaches a reservation to a message, until the message is dropped.
+pub(super) fn attach(reservation: PoolPermit, bytes: Vec<u8>) -> Bytes {
+    Bytes::from_owner(Charged { bytes, _reservation: reservation })
 }
 
 struct Charged {
     bytes: Vec<u8>,
-    _reservation: Reservation,
+    _reservation: PoolPermit,
 }
 
 impl AsRef<[u8]> for Charged {
@@ -82,7 +46,7 @@ pub(super) fn charged(node: &Node, bytes: usize, make: impl FnOnce() -> Vec<u8>)
     if bytes < LARGE_BYTES {
         Some(make().into())
     } else {
-        Reservation::take(node, bytes).map(|reservation| reservation.holding(make()))
+        reserve(node, bytes).map(|reservation| attach(reservation, make()))
     }
 }
 
@@ -98,12 +62,12 @@ pub(super) fn charged_anyway(node: &Node, frame: Vec<u8>) -> Bytes {
     if frame.len() < LARGE_BYTES {
         return frame.into();
     }
-    Reservation::Unsent { _charge: node.unsent.charge_anyway(2 * frame.len()) }.holding(frame)
+    attach(node.unsent.charge_anyway(2 * frame.len()).permit, frame)
 }
 
 /// Reserves memory for a large result, and adds it to `reservations`. Returns false if there is none.
-pub(super) fn reserve_into(node: &Node, bytes: usize, reservations: &mut Vec<Reservation>) -> bool {
-    bytes < LARGE_BYTES || Reservation::take(node, bytes).map(|reservation| reservations.push(reservation)).is_some()
+pub(super) fn reserve_into(node: &Node, bytes: usize, reservations: &mut Vec<PoolPermit>) -> bool {
+    bytes < LARGE_BYTES || reserve(node, bytes).map(|reservation| reservations.push(reservation)).is_some()
 }
 
 /// Translates a message, and charges the result if it is large. `translate` gets a callback that reserves a size, and
@@ -116,12 +80,12 @@ pub(super) fn translated<E>(
     let bytes = translate(&mut |bytes| {
         reservation = None;
         if bytes >= LARGE_BYTES {
-            reservation = Reservation::take(node, bytes);
+            reservation = reserve(node, bytes);
         }
         bytes < LARGE_BYTES || reservation.is_some()
     })?;
     Ok(match reservation {
-        Some(reservation) => reservation.holding(bytes),
+        Some(reservation) => attach(reservation, bytes),
         None => bytes.into(),
     })
 }

@@ -11,7 +11,7 @@ mod render;
 
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
-use queen_fabric::budget::Pool;
+use queen_fabric::budget::{Pool, PoolPermit};
 use queen_listener::kafka::storage::{Cause, Credential, PerPartition, Refusal, TimedOffset};
 use queen_model::{
     id::{PartitionId, QueueId},
@@ -119,7 +119,7 @@ pub(crate) async fn read(
     let mut rest = &positions[..];
     while !rest.is_empty() && !room.is_spent() {
         // What is rendered waits for the next answer, and must not be in its way.
-        let Some(_held) = Held::new(backend.queen.answers(), max_bytes - room.bytes) else { break };
+        let Some(_held) = hold(backend.queen.answers(), max_bytes - room.bytes) else { break };
         let some = read_some(backend, credential, &rest[..rest.len().min(FETCH_ENTRIES_MAX)], &mut room).await?;
         let Some(read) = rest.split_off(..some.len()).filter(|read| !read.is_empty()) else { break };
         for (position, result) in read.iter().zip(some) {
@@ -129,21 +129,10 @@ pub(crate) async fn read(
     Ok(results)
 }
 
-/// Rendered bytes, which count against the budget for answers.
-struct Held<'p>(&'p Pool, u64);
-
-impl<'p> Held<'p> {
-    /// `None` if less than half of the budget would be left.
-    fn new(budget: &'p Pool, bytes: usize) -> Option<Self> {
-        let held = Self(budget, budget.take(bytes as u64));
-        (bytes == 0 || budget.free() >= budget.total() / 2).then_some(held)
-    }
-}
-
-impl Drop for Held<'_> {
-    fn drop(&mut self) {
-        self.0.give(self.1);
-    }
+/// Counts rendered bytes against the budget for answers. `None` if less than half of it would be left.
+fn hold(budget: &Pool, bytes: usize) -> Option<PoolPermit> {
+    let held = PoolPermit::up_to(budget, bytes as u64);
+    (bytes == 0 || budget.free() >= budget.total() / 2).then_some(held)
 }
 
 /// Reads as many of the first partitions as one answer has room for. That may be none.

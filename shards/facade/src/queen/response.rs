@@ -9,7 +9,7 @@ use hyper::{
     body::{Body, Incoming},
     header::RETRY_AFTER,
 };
-use queen_fabric::budget::Pool;
+use queen_fabric::budget::{Pool, PoolPermit};
 use queen_runtime as rt;
 
 use super::{Answer, AnswerRoom, QueenConfig, link::reason};
@@ -67,7 +67,7 @@ fn pause_ms(retry_after: Option<&str>) -> u32 {
 struct ChargedBody {
     bytes: Vec<u8>,
     budget: Pool,
-    charged_bytes: usize,
+    permit: PoolPermit,
 }
 
 impl ChargedBody {
@@ -77,7 +77,7 @@ impl ChargedBody {
         if length > bytes_max {
             return Ok(None);
         }
-        let mut body = Self { bytes: Vec::new(), budget, charged_bytes: 0 };
+        let mut body = Self { bytes: Vec::new(), budget, permit: PoolPermit::default() };
         body.make_room(length, length).await?;
         while let Some(frame) = incoming.frame().await {
             if let Ok(data) = frame.map_err(|error| reason(&error))?.into_data() {
@@ -85,53 +85,44 @@ impl ChargedBody {
                 if needed > bytes_max {
                     return Ok(None);
                 }
-                body.make_room(needed, bytes_max.min(body.charged_bytes + GUESSED_BYTES)).await?;
+                body.make_room(needed, bytes_max.min(body.charged_bytes() + GUESSED_BYTES)).await?;
                 body.bytes.extend_from_slice(&data);
             }
         }
         body.bytes.shrink_to_fit();
-        body.charge(body.bytes.len().min(body.charged_bytes));
+        body.permit.resize(body.permit.units().min(body.bytes.len() as u64));
         Ok(Some(body))
     }
 
     /// Makes room for `needed` bytes in all, and for `expected` if it has to grow. A body waits only once, and may then
     /// overdraw the budget: bodies that are half read must not wait for each other. They fail if that has gone too far.
     async fn make_room(&mut self, needed: usize, expected: usize) -> Result<(), String> {
-        if needed > self.charged_bytes.max(UNCHARGED_BYTES) {
+        if needed > self.charged_bytes().max(UNCHARGED_BYTES) {
             let wanted = needed.max(expected);
-            if self.charged_bytes > 0 && self.budget.overdrawn() > self.budget.total() {
+            if self.charged_bytes() > 0 && self.budget.overdrawn() > self.budget.total() {
                 return Err("the facade has no memory for its answer now".to_owned());
             }
             // Taking is atomic, so only one body gets the last of the budget.
-            while self.charged_bytes == 0 {
-                self.charged_bytes = self.budget.take(wanted as u64) as usize;
-                if self.charged_bytes == 0 {
+            while self.charged_bytes() == 0 {
+                self.permit = PoolPermit::up_to(&self.budget, wanted as u64);
+                if self.charged_bytes() == 0 {
                     rt::sleep(BUDGET_CHECK).await;
                 }
             }
-            self.charge(wanted);
+            self.permit.resize(wanted as u64);
         }
-        self.bytes.reserve_exact(needed.max(self.charged_bytes) - self.bytes.len());
+        self.bytes.reserve_exact(needed.max(self.charged_bytes()) - self.bytes.len());
         Ok(())
     }
 
-    fn charge(&mut self, bytes: usize) {
-        if bytes != self.charged_bytes {
-            self.budget.charge(bytes as u64);
-            self.budget.give(std::mem::replace(&mut self.charged_bytes, bytes) as u64);
-        }
+    fn charged_bytes(&self) -> usize {
+        self.permit.units() as usize
     }
 }
 
 impl AsRef<[u8]> for ChargedBody {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
-    }
-}
-
-impl Drop for ChargedBody {
-    fn drop(&mut self) {
-        self.charge(0);
     }
 }
 

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use queen_fabric::budget::Pool;
+use queen_fabric::budget::{Pool, PoolPermit};
 use queen_listener::kafka::storage::Credential;
 use queen_model::{
     id::QueueId,
@@ -82,13 +82,15 @@ pub(super) struct Stage {
     record_bytes: u64,
     json_bytes: u64,
     budget: StagingBudget,
-    charged_bytes: u64,
+    memory: PoolPermit,
+    _open: PoolPermit,
 }
 
 impl Stage {
     /// `None` if too many transactions are open.
     pub(super) fn open(budget: &StagingBudget, serial: Serial, due_us: i64, credential: Credential) -> Option<Self> {
-        (budget.open.take(1) == 1).then(|| Self {
+        let mut open = PoolPermit::empty(&budget.open);
+        open.try_grow_to(1).then(|| Self {
             serial,
             due_us,
             credential,
@@ -101,7 +103,8 @@ impl Stage {
             record_bytes: 0,
             json_bytes: 0,
             budget: budget.clone(),
-            charged_bytes: 0,
+            memory: PoolPermit::empty(&budget.bytes),
+            _open: open,
         })
     }
 
@@ -161,9 +164,7 @@ impl Stage {
     }
 
     fn charge(&mut self, bytes: u64) -> Result<(), Excess> {
-        let taken = self.budget.bytes.take(bytes);
-        self.charged_bytes += taken;
-        if taken == bytes { Ok(()) } else { Err(NO_ROOM) }
+        if self.memory.try_grow_to(self.memory.units() + bytes) { Ok(()) } else { Err(NO_ROOM) }
     }
 
     /// Its offsets, by their keys.
@@ -193,12 +194,5 @@ impl Stage {
     fn queue_ids(&self) -> Vec<u8> {
         let ids: BTreeMap<&str, String> = self.topics.iter().map(|(name, id)| (&**name, id.to_string())).collect();
         serde_json::to_vec(&ids).expect("the keys are text")
-    }
-}
-
-impl Drop for Stage {
-    fn drop(&mut self) {
-        self.budget.open.give(1);
-        self.budget.bytes.give(self.charged_bytes);
     }
 }

@@ -9,7 +9,6 @@ pub mod observation;
 pub mod pace;
 pub mod queries;
 pub mod ranking;
-pub mod room;
 pub mod spool;
 pub mod store;
 pub mod survey;

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use queen_fabric::port::Protocol;
+use queen_fabric::{budget::PoolPermit, port::Protocol};
 use queen_ids::{QueueKey, TenantId};
 use queen_model::{
     groups::GroupsRequest,
@@ -15,7 +15,6 @@ use crate::{
     control::{Control, ControlAsk, DurableLimits},
     observation::{Latencies, StoreObservation, StoreOverview, TransactionCounts},
     queries::{AnyRead, AnyWrite, Output},
-    room::Room,
     spool::{SpoolOutcome, SpoolStatus},
     usage::DurableUsage,
 };
@@ -226,11 +225,11 @@ impl From<GroupsRequest> for StoreAsk {
 #[derive(Debug)]
 pub enum StoreAnswer {
     /// The output of a query. The receiver keeps the room as for [`Log`](Self::Log).
-    Queried(Box<Result<Output, Failure>>, Room),
+    Queried(Box<Result<Output, Failure>>, PoolPermit),
     /// Declarations.
     Declarations(Vec<Declaration>),
     /// The answer to a durable request. The receiver keeps the room for as long as nothing else counts the answer's memory.
-    Log(Box<Answer>, Room),
+    Log(Box<Answer>, PoolPermit),
     /// A push went to the spool.
     Spooled(SpoolOutcome),
     /// The switches and grants.

@@ -96,9 +96,101 @@ impl Pool {
     }
 }
 
+/// Units of a [`Pool`], mostly bytes of memory, which are returned when it is dropped. It may move to another shard with what
+/// it stands for. The default has no pool, and never holds any.
+#[derive(Debug, Default)]
+#[must_use = "dropping it returns the units"]
+pub struct PoolPermit {
+    pool: Option<Pool>,
+    units: u64,
+}
+
+impl PoolPermit {
+    /// A permit that holds nothing yet.
+    pub fn empty(pool: &Pool) -> Self {
+        Self { pool: Some(pool.clone()), units: 0 }
+    }
+
+    /// Takes `wanted` units, or as many as are free.
+    pub fn up_to(pool: &Pool, wanted: u64) -> Self {
+        Self { pool: Some(pool.clone()), units: pool.take(wanted) }
+    }
+
+    /// Takes units, unless the pool lacks some of them. More than the pool has in all are granted while nothing else is.
+    pub fn take(pool: &Pool, units: u64) -> Option<Self> {
+        let mut permit = Self::empty(pool);
+        permit.try_grow_to(units.min(pool.total())).then_some(permit)
+    }
+
+    /// Takes units, even if that overdraws the pool, but no more than it has in all.
+    pub fn charge(pool: &Pool, units: u64) -> Self {
+        let mut permit = Self::empty(pool);
+        permit.resize(units.min(pool.total()));
+        permit
+    }
+
+    /// How many units it holds.
+    #[must_use]
+    pub fn units(&self) -> u64 {
+        self.units
+    }
+
+    /// Makes it hold at least this many units. If the pool lacks some of them, it stays as it is, and returns false.
+    #[must_use]
+    pub fn try_grow_to(&mut self, units: u64) -> bool {
+        if let (Some(pool), missing @ 1..) = (&self.pool, units.saturating_sub(self.units)) {
+            // All or nothing: taking a part and giving it back could get others refused meanwhile.
+            let grown = |taken: u64| taken.checked_add(missing).filter(|grown| *grown <= pool.total());
+            if pool.shared.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown).is_ok() {
+                self.units = units;
+            }
+        }
+        self.units >= units
+    }
+
+    /// Makes it hold exactly this many units, even if that overdraws the pool.
+    #[inline]
+    pub fn resize(&mut self, units: u64) {
+        match &self.pool {
+            Some(pool) if units > self.units => pool.charge(units - self.units),
+            Some(pool) if units < self.units => pool.give(self.units - units),
+            _ => return,
+        }
+        self.units = units;
+    }
+}
+
+impl Drop for PoolPermit {
+    #[inline]
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_permit_grows_by_all_or_nothing_and_returns_what_it_holds() {
+        let pool = Pool::new(10);
+        let mut permit = PoolPermit::take(&pool, 4).unwrap();
+        assert_eq!([11, u64::MAX, 7, 2].map(|units| permit.try_grow_to(units)), [false, false, true, true]);
+        assert_eq!((permit.units(), PoolPermit::up_to(&pool, 5).units()), (7, 3));
+        permit.resize(12);
+        assert_eq!(pool.overdrawn(), 2);
+        drop(permit);
+        assert_eq!(pool.free(), 10);
+    }
+
+    #[test]
+    fn a_permit_for_more_than_the_pool_is_granted_only_when_it_is_alone() {
+        let pool = Pool::new(10);
+        let other = PoolPermit::charge(&pool, 1);
+        assert!(PoolPermit::take(&pool, 99).is_none());
+        drop(other);
+        assert_eq!(PoolPermit::take(&pool, 99).unwrap().units(), 10);
+    }
 
     #[test]
     fn a_pool_hands_out_no_more_than_its_total() {

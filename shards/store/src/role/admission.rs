@@ -19,10 +19,12 @@ use std::{
 use hashbrown::HashMap;
 use queen_contracts::{
     queries::{AnyRead, Size},
-    room::Room,
     store::StoreAnswer,
 };
-use queen_fabric::{budget::Pool, port::Ticket};
+use queen_fabric::{
+    budget::{Pool, PoolPermit},
+    port::Ticket,
+};
 use queen_model::{
     groups::GroupsRequest,
     key::{Change, KeyOp},
@@ -68,7 +70,7 @@ pub(super) struct Admission {
     lists: Line,
     values: Line,
     /// The room of the requests that the log has.
-    rooms: HashMap<Ticket, Room>,
+    rooms: HashMap<Ticket, PoolPermit>,
     loads: Loads,
 }
 
@@ -84,7 +86,7 @@ struct Waiting {
     units: u64,
     since: Instant,
     /// That of a large read.
-    turn: Room,
+    turn: PoolPermit,
 }
 
 /// What a shard has asked for.
@@ -136,7 +138,7 @@ impl Admission {
     }
 
     /// The room that goes with an answer.
-    pub(super) fn room_of(&mut self, ticket: Ticket, answer: &Answer) -> Room {
+    pub(super) fn room_of(&mut self, ticket: Ticket, answer: &Answer) -> PoolPermit {
         let (pool, bytes) = match answer {
             Answer::Popped(popped) => (&self.unsent, popped.response_bytes()),
             Answer::Fetched(entries) => (&self.unsent, entries.iter().map(Fetched::response_bytes).sum()),
@@ -144,10 +146,10 @@ impl Admission {
                 let slices = entries.iter().flatten().flat_map(|entry| &entry.slices);
                 (&self.loads.outside_cache, slices.map(|slice| slice.len()).sum())
             }
-            _ if self.rooms.is_empty() => return Room::default(),
+            _ if self.rooms.is_empty() => return PoolPermit::default(),
             _ => return self.rooms.remove(&ticket).unwrap_or_default(),
         };
-        if bytes > SMALL_ANSWER_BYTES { Room::charge(pool, bytes as u64) } else { Room::default() }
+        if bytes > SMALL_ANSWER_BYTES { PoolPermit::charge(pool, bytes as u64) } else { PoolPermit::default() }
     }
 
     /// Keeps a load of segments until it may start, and returns all other work.
@@ -184,9 +186,9 @@ impl Admission {
 
 impl Line {
     /// The first request, with its room, or without if it has waited too long.
-    fn next(&mut self, timeout: Duration) -> Option<(Waiting, Option<Room>)> {
+    fn next(&mut self, timeout: Duration) -> Option<(Waiting, Option<PoolPermit>)> {
         let first = self.waiting.front()?;
-        let room = Room::take(&self.pool, first.units);
+        let room = PoolPermit::take(&self.pool, first.units);
         self.waiting.pop_front_if(|first| room.is_some() || first.since.elapsed() >= timeout).map(|first| (first, room))
     }
 }
@@ -229,7 +231,7 @@ impl Role {
             Need::List => (&mut self.admission.lists, 1),
             Need::Bytes(bytes) => (&mut self.admission.values, bytes),
         };
-        line.waiting.push_back(Waiting { ticket, asked, units, since: Instant::now(), turn: Room::default() });
+        line.waiting.push_back(Waiting { ticket, asked, units, since: Instant::now(), turn: PoolPermit::default() });
         self.admit_waiting();
     }
 
@@ -249,15 +251,17 @@ impl Role {
             match (room, asked) {
                 (Some(room), asked) => self.start(ticket, asked, (room, turn)),
                 (None, Asked::Log(_)) => {
-                    self.port
-                        .answer(ticket, StoreAnswer::Log(Box::new(Answer::Failed(Failure::NoRoom)), Room::default()));
+                    self.port.answer(
+                        ticket,
+                        StoreAnswer::Log(Box::new(Answer::Failed(Failure::NoRoom)), PoolPermit::default()),
+                    );
                 }
                 (None, _) => refuse(ticket, Failure::NoRoom, &self.port),
             }
         }
     }
 
-    fn start(&mut self, ticket: Ticket, asked: Asked, rooms: (Room, Room)) {
+    fn start(&mut self, ticket: Ticket, asked: Asked, rooms: (PoolPermit, PoolPermit)) {
         match asked {
             Asked::Log(request) => {
                 self.admission.rooms.insert(ticket, rooms.0);

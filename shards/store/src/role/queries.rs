@@ -11,11 +11,10 @@ use std::{
 use futures_util::{FutureExt, StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
 use queen_contracts::{
     queries::{Output, Query},
-    room::Room,
     store::{StoreAnswer, StoreProtocol},
 };
 use queen_fabric::{
-    budget::Pool,
+    budget::{Pool, PoolPermit},
     port::{Port, Ticket},
 };
 use queen_model::{request::Failure, store::StoreFailure};
@@ -90,11 +89,15 @@ impl Queries {
 impl Role {
     /// Answers a shard with the output of some work, or with a failure at its timeout. `room` goes with the answer, and `turn`
     /// is kept until the database is done.
-    pub(super) fn serve<F>(&self, ticket: Ticket, (room, turn): (Room, Room), start: impl FnOnce(&Database) -> F)
-    where
+    pub(super) fn serve<F>(
+        &self,
+        ticket: Ticket,
+        (room, turn): (PoolPermit, PoolPermit),
+        start: impl FnOnce(&Database) -> F,
+    ) where
         F: Future<Output = Result<Output, StoreFailure>> + 'static,
     {
-        let Some(unit) = Room::take(&self.database.served, 1) else {
+        let Some(unit) = PoolPermit::take(&self.database.served, 1) else {
             return refuse(ticket, Failure::Overloaded, &self.port);
         };
         let (work, timeout, port) = (start(&self.database), self.timeout, self.port.clone());
@@ -114,5 +117,5 @@ impl Role {
 
 /// Answers a shard's query with a failure.
 pub(super) fn refuse(ticket: Ticket, failure: Failure, port: &Port<StoreProtocol>) {
-    port.answer(ticket, StoreAnswer::Queried(Box::new(Err(failure)), Room::default()));
+    port.answer(ticket, StoreAnswer::Queried(Box::new(Err(failure)), PoolPermit::default()));
 }

@@ -11,10 +11,12 @@ use std::{
 use hashbrown::HashSet;
 use queen_contracts::{
     queries::reads::AwaitStandby,
-    room::Room,
     store::{StoreAnswer, StoreProtocol},
 };
-use queen_fabric::port::{Port, Ticket};
+use queen_fabric::{
+    budget::PoolPermit,
+    port::{Port, Ticket},
+};
 use queen_model::{
     kafka::transactions::TransactionAnswer,
     request::{AckRefusal, Acked, Answer, Failure, Pushed},
@@ -30,7 +32,7 @@ use super::queries::Queries;
 #[derive(Default)]
 pub(super) struct UnconfirmedAnswers {
     /// The oldest first, each with the time since when it waits.
-    held: VecDeque<(Ticket, Answer, Room, Instant)>,
+    held: VecDeque<(Ticket, Answer, PoolPermit, Instant)>,
     /// How many of them the running job covers; `None` if there is no job.
     covered: Option<usize>,
     /// Requests that were in progress at a failover. They may have read from the former primary.
@@ -43,7 +45,7 @@ impl UnconfirmedAnswers {
         &mut self,
         ticket: Ticket,
         answer: Answer,
-        room: Room,
+        room: PoolPermit,
         database: &Queries,
         port: &Port<StoreProtocol>,
     ) {
@@ -104,7 +106,7 @@ fn fail(ticket: Ticket, reason: &str, port: &Port<StoreProtocol>) {
     let reason = format!("{reason}; the request may have been served");
     port.answer(
         ticket,
-        StoreAnswer::Log(Box::new(Answer::Failed(Failure::Unavailable(reason.into()))), Room::default()),
+        StoreAnswer::Log(Box::new(Answer::Failed(Failure::Unavailable(reason.into()))), PoolPermit::default()),
     );
 }
 

@@ -51,11 +51,10 @@ use queen_auth::Resource;
 use queen_contracts::{
     queries,
     queries::{Output, Size},
-    room::Room,
     spool::SpoolOutcome,
     store::{StoreAnswer, StoreAsk, StoreProtocol},
 };
-use queen_fabric::port::Asked;
+use queen_fabric::{budget::PoolPermit, port::Asked};
 use queen_listener::{kafka::unix_ms, net::requests::Reservation};
 use queen_model::{
     browse::MessageAddress,
@@ -186,7 +185,7 @@ impl StoreWork for Stored {
                         return Poll::Ready(Box::new(Answered {
                             served: Served::Spool(plan, outcome),
                             units: self.items,
-                            _room: Room::default(),
+                            _room: PoolPermit::default(),
                         }));
                     }
                     queried => shared(queried),
@@ -203,7 +202,7 @@ impl StoreWork for Stored {
                     _room: Rc::into_inner(room).unwrap_or_default(),
                 }
             }
-            Err(failure) => self.answered(Answer::Failed(failure), Room::default()),
+            Err(failure) => self.answered(Answer::Failed(failure), PoolPermit::default()),
         }))
     }
 
@@ -226,7 +225,7 @@ impl StoreWork for Stored {
 }
 
 impl Stored {
-    fn answered(&mut self, mut answer: Answer, room: Room) -> Answered {
+    fn answered(&mut self, mut answer: Answer, room: PoolPermit) -> Answered {
         if let Answer::Failed(failure) = &mut answer {
             hide_groups(failure, self.viewer.as_ref());
         }
@@ -264,7 +263,7 @@ struct Answered {
     served: Served,
     units: usize,
     /// Kept until the response is made.
-    _room: Room,
+    _room: PoolPermit,
 }
 
 /// Who has served a request.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use queen_coop as coop;
+use queen_fabric::budget::PoolPermit;
 use queen_rembus::{
     json,
     router::{LARGE_BYTES, close_code},
@@ -12,10 +13,7 @@ use queen_runtime as rt;
 use queen_wire::websocket::{self, Fault};
 
 use super::{
-    super::{
-        QUICK_TRANSLATION_BYTES, Rembus,
-        memory::{self, Buffered, Reservation},
-    },
+    super::{QUICK_TRANSLATION_BYTES, Rembus, memory},
     Close,
 };
 use crate::shard::{metrics::DropReason, node::Node};
@@ -33,7 +31,7 @@ pub(super) const UNCHARGED_BYTES: usize = 64 << 10;
 #[derive(Default)]
 pub(super) struct Input {
     bytes: Vec<u8>,
-    charge: Option<Buffered>,
+    charge: Option<PoolPermit>,
 }
 
 impl Input {
@@ -95,12 +93,10 @@ impl Input {
             return Ok(Some(Bytes::copy_from_slice(&bytes)));
         }
         let reservation = match charge {
-            Some(charge) => {
-                Reservation::unsent(node, bytes.capacity()).unwrap_or(Reservation::Buffered { _charge: charge })
-            }
-            None => Reservation::take(node, bytes.capacity()).ok_or_else(Close::no_memory)?,
+            Some(charge) => memory::reserve_unsent(node, bytes.capacity()).unwrap_or(charge),
+            None => memory::reserve(node, bytes.capacity()).ok_or_else(Close::no_memory)?,
         };
-        Ok(Some(reservation.holding(bytes)))
+        Ok(Some(memory::attach(reservation, bytes)))
     }
 
     /// The buffer grows by what has arrived. The length that the peer has declared is only an upper bound.
@@ -113,8 +109,8 @@ impl Input {
                 let reason = "the message is larger than QUEEN_HTTP_MAX_BUFFERED_BYTES";
                 return Err(Close::new(Fault::TooLarge.close_code(), reason));
             }
-            let is_charged =
-                capacity <= UNCHARGED_BYTES || self.charge.get_or_insert_with(|| Buffered::new(node)).grow_to(capacity);
+            let is_charged = capacity <= UNCHARGED_BYTES
+                || self.charge.get_or_insert_with(|| PoolPermit::empty(&node.buffered)).try_grow_to(capacity as u64);
             let mut grown = Vec::new();
             if !is_charged || grown.try_reserve_exact(capacity).is_err() {
                 // Waiting for room would let partial messages fill the budget for good, and a WebSocket cannot refuse

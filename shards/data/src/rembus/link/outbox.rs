@@ -9,15 +9,12 @@ use std::{
 use bytes::Bytes;
 use queen_auth::Flow;
 use queen_coop as coop;
+use queen_fabric::budget::PoolPermit;
 use queen_rembus::router::NO_MEMORY;
 use queen_runtime::Notify;
 use queen_wire::websocket;
 
-use super::{
-    super::memory::{self, Reservation},
-    silence::Liveness,
-    throttle::Throttle,
-};
+use super::{super::memory, silence::Liveness, throttle::Throttle};
 use crate::shard::node::Node;
 
 /// Beyond this many unsent bytes, publications that need no ack are dropped. Beyond twice as many, the link is closed.
@@ -85,7 +82,7 @@ pub(in crate::rembus) struct Outbox {
     /// Their size, and the part of their memory that `steps` has to cover.
     bytes: Cell<usize>,
     uncharged_bytes: Cell<usize>,
-    steps: RefCell<Vec<Reservation>>,
+    steps: RefCell<Vec<PoolPermit>>,
     /// The size of all messages that have left.
     taken_bytes: Cell<u64>,
     pace: Cell<Pace>,
@@ -131,7 +128,7 @@ impl Outbox {
         let uncharged_bytes = self.uncharged_bytes.get() + memory::uncharged_bytes::<Entry>(&message);
         if uncharged_bytes / STEP_BYTES > self.steps.borrow().len() {
             let step =
-                if is_droppable { Reservation::unsent(node, STEP_BYTES) } else { Reservation::take(node, STEP_BYTES) };
+                if is_droppable { memory::reserve_unsent(node, STEP_BYTES) } else { memory::reserve(node, STEP_BYTES) };
             let Some(step) = step else {
                 if !is_droppable {
                     self.abort(Close::no_memory());

@@ -25,6 +25,7 @@ use std::{
 
 use bytes::Bytes;
 use queen_coop as coop;
+use queen_fabric::budget::PoolPermit;
 use queen_ids::{QueueKey, TenantId};
 use queen_model::{
     groups::{GroupAction, GroupChange},
@@ -50,11 +51,7 @@ pub(super) use self::{
     backlog::{Backlogs, Stage},
     catalog::Catalog,
 };
-use super::{
-    Rembus,
-    memory::{self, Reservation},
-    persistence, tenant_name,
-};
+use super::{Rembus, memory, persistence, tenant_name};
 use crate::{
     peers::DEFAULT_PARTITION,
     shard::{
@@ -276,7 +273,7 @@ impl Rembus {
         name: &QueueName,
         submission: Submission,
         batch: &mut Batch,
-        reservations: &mut Vec<Reservation>,
+        reservations: &mut Vec<PoolPermit>,
     ) -> usize {
         let (submissions, records) = batch.entry(Arc::clone(&name.1)).or_default();
         let node = &self.shard.node;

@@ -9,12 +9,12 @@ use queen_contracts::{
     control::Control,
     observation::{StoreObservation, TransactionCounts},
     queries::{AnyRead, Output, Query, Size},
-    room::Room,
     spool::SpoolOutcome,
     store::{Declaration, StoreAnswer, StoreAsk, StoreProtocol},
 };
 use queen_fabric::{
     ShardId,
+    budget::PoolPermit,
     port::{Asked, Incoming, Port, PortCounters},
 };
 use queen_ids::TenantId;
@@ -34,7 +34,7 @@ use crate::shard::{
 };
 
 /// The output of a read, which several clients may have, with its room. Other reads may wait for that.
-pub(crate) type SharedList = Result<(Rc<Output>, Rc<Room>), Failure>;
+pub(crate) type SharedList = Result<(Rc<Output>, Rc<PoolPermit>), Failure>;
 
 /// The lane to the store role.
 pub(crate) struct StoreLane {
@@ -138,7 +138,7 @@ impl StoreLane {
     pub(crate) fn query_with_room<Q: Query<Class: Into<StoreAsk>>>(
         &self,
         query: Q,
-    ) -> impl Future<Output = Result<(Q::Output, Room), Failure>> + use<Q> {
+    ) -> impl Future<Output = Result<(Q::Output, PoolPermit), Failure>> + use<Q> {
         let asked = self.port.ask_parked(self.role(), Q::Class::from(query).into());
         asked.map(|answered| queried(answered.answer).map(|(output, room)| (output.take::<Q>(), room)))
     }
@@ -256,7 +256,7 @@ pub(crate) fn logged(answer: StoreAnswer) -> Result<Answer, Failure> {
     }
 }
 
-fn queried(answer: StoreAnswer) -> Result<(Output, Room), Failure> {
+fn queried(answer: StoreAnswer) -> Result<(Output, PoolPermit), Failure> {
     match answer {
         StoreAnswer::Queried(result, room) => result.map(|output| (output, room)),
         other => unreachable!("sent a query, got {other:?}"),

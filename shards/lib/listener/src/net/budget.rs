@@ -8,7 +8,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use queen_fabric::budget::Pool;
+use queen_fabric::budget::{Pool, PoolPermit};
 
 /// The budget for unsent responses may be overdrawn by half its size, or by this much if that is more.
 const OVERDRAFT_MIN_BYTES: u64 = 4 * 1024 * 1024;
@@ -135,8 +135,8 @@ pub struct UnsentBudget {
 /// The bytes of the unsent budget that one response holds. It may move to another shard. Dropping it frees them.
 #[derive(Debug)]
 pub struct Charge {
-    pool: Pool,
-    taken: u64,
+    /// At most the whole budget, also for a larger response.
+    pub permit: PoolPermit,
     answer_bytes: usize,
 }
 
@@ -154,12 +154,11 @@ impl UnsentBudget {
     /// Charges a response to the budget, or returns `None` if there is no room for it. A response that is larger than
     /// the whole budget fits when no other is charged.
     pub fn charge(&self, answer_bytes: usize) -> Option<Charge> {
-        let charge = Charge { pool: self.pool.clone(), taken: self.pool.take(answer_bytes as u64), answer_bytes };
-        if charge.taken < (answer_bytes as u64).min(self.pool.total()) {
+        let Some(permit) = PoolPermit::take(&self.pool, answer_bytes as u64) else {
             self.refused.fetch_add(1, Ordering::Relaxed);
             return None;
-        }
-        Some(charge)
+        };
+        Some(Charge { permit, answer_bytes })
     }
 
     /// Charges bytes that can do without, if half of the budget stays free.
@@ -169,9 +168,7 @@ impl UnsentBudget {
 
     /// Charges a response that has to be sent in any case, even if that overdraws the budget.
     pub fn charge_anyway(&self, answer_bytes: usize) -> Charge {
-        let taken = (answer_bytes as u64).min(self.pool.total());
-        self.pool.charge(taken);
-        Charge { pool: self.pool.clone(), taken, answer_bytes }
+        Charge { permit: PoolPermit::charge(&self.pool, answer_bytes as u64), answer_bytes }
     }
 
     /// Whether so many responses had to be charged anyway that requests which may cause more of them should not start.
@@ -206,12 +203,6 @@ impl Charge {
     /// The size of the response.
     pub fn answer_bytes(&self) -> usize {
         self.answer_bytes
-    }
-}
-
-impl Drop for Charge {
-    fn drop(&mut self) {
-        self.pool.give(self.taken);
     }
 }
 
