@@ -36,6 +36,7 @@ pub mod retention;
 pub mod row;
 pub mod segment;
 pub mod sharing;
+pub mod small_write;
 pub mod store;
 pub mod stored;
 pub mod stream;

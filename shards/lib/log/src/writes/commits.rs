@@ -14,7 +14,7 @@
 
 use std::mem;
 
-use queen_model::{row::DeadLetter, store::JobId};
+use queen_model::{row::DeadLetter, small_write, store::JobId};
 
 use super::{
     batch::{AppendPlan, CursorPlan, Plan, PopPlan},
@@ -44,7 +44,7 @@ const EXTRA_COMMIT_ROWS: usize = 256;
 
 /// A batch without cursors overtakes large commits only below this size in bytes. A larger one is likely to be the start
 /// of the next large batch, and its partitions could not join that while it is in commit.
-const OVERTAKING_BYTES: usize = 4096;
+const OVERTAKING_BYTES: usize = small_write::BYTES_MAX;
 
 /// The batches that are being built, and the commits in flight.
 #[derive(Debug, Default)]

@@ -3,6 +3,8 @@
 //! Each step pays for a commit, so steps are only small while somebody would wait. They grow with the time that any commit
 //! takes, and with what the work has to keep up with.
 
+use queen_model::small_write;
+
 use crate::{Log, ops::kind::Kind};
 
 /// The bounds of a step in rows.
@@ -23,10 +25,6 @@ const WINDOW_US: u64 = 64_000;
 
 /// The steps of a wide request grow by their first size in this time, so that it ends long before its timeout.
 const GROWTH_US: u64 = 250_000;
-
-/// The most that a small request pushes.
-const SMALL_PARTS_MAX: usize = 4;
-const SMALL_BYTES_MAX: usize = 4096;
 
 /// How the writes of an operation are batched.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -135,10 +133,10 @@ impl<T: Copy> Log<T> {
         };
         let class = self.class_by_width(width);
         // Acks do not count: the consumers of a wide load would slow it down.
-        if bytes == 0 || width > SMALL_PARTS_MAX || class != Class::Ordinary {
+        if bytes == 0 || width > small_write::PARTITIONS_MAX || class != Class::Ordinary {
             return class;
         }
         self.pacing.narrow_until_us = self.mono_us + ACTIVE_US;
-        if bytes <= SMALL_BYTES_MAX { Class::Small } else { Class::Ordinary }
+        if bytes <= small_write::BYTES_MAX { Class::Small } else { Class::Ordinary }
     }
 }

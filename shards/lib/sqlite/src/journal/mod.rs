@@ -51,6 +51,7 @@ use futures_util::StreamExt;
 use queen_contracts::queries::Output;
 use queen_model::{
     encryption::KeyRing,
+    small_write,
     store::{Committed, Done, Work},
 };
 use queen_storage::{job::Job, outcomes::Outcomes};
@@ -80,9 +81,6 @@ use crate::{
 
 /// A larger batch goes through SQL. The rest of the largest frame is for padding.
 const BATCH_BYTES_MAX: u64 = FRAME_BYTES_MAX - (1 << 20);
-
-/// Up to this size, a frame is a small commit, for which bulk work makes way.
-const SMALL_BYTES_MAX: u64 = 8 << 10;
 
 /// What other threads tell the journal. Most of it is about the job with this number.
 #[derive(Debug)]
@@ -296,7 +294,7 @@ impl Journal {
     fn place(&mut self, mut candidate: Candidate) -> Result<(Candidate, Spot), Stage> {
         let (unapplied, number, own) = (&self.fence.unapplied, candidate.write.number, candidate.packed.load());
         let batch = batch_of(&mut candidate.write);
-        let is_bulk = own.bytes > SMALL_BYTES_MAX;
+        let is_bulk = own.bytes > small_write::FRAME_BYTES_MAX;
         let load_max = if is_bulk { UNAPPLIED_MAX - LEFT_TO_SMALL } else { UNAPPLIED_MAX };
         let makes_way = is_bulk && self.small_at.is_some_and(|at| at.elapsed() < SHARING_TIME);
         // Beside small commits, the files' thread syncs a large batch in steps, and they pass it.
@@ -341,7 +339,7 @@ impl Journal {
         assert!(stamps.iter().all(Option::is_some), "each append of a frame has its guard");
         let committed = Committed { now_us, stamps, moved: Vec::new(), cursors: vec![true; batch.cursors.len()] };
         self.guards.evict(unapplied.applied());
-        if packed.load().bytes <= SMALL_BYTES_MAX {
+        if packed.load().bytes <= small_write::FRAME_BYTES_MAX {
             self.small_at = Some(Instant::now());
             self.appender.status().note_small_commit();
         }

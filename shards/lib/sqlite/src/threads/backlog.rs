@@ -6,7 +6,10 @@
 use std::{collections::VecDeque, sync::mpsc::SyncSender};
 
 use queen_contracts::queries::AnyWrite;
-use queen_model::store::{Admin, Batch, ROW_BYTES, Work};
+use queen_model::{
+    small_write,
+    store::{Admin, Batch, ROW_BYTES, Work},
+};
 use queen_storage::job::Job;
 
 use super::{
@@ -17,9 +20,7 @@ use super::{
 /// Jobs join a transaction until it has this many: enough to share the cost of a commit, few enough to keep it short.
 const JOBS_MAX: usize = 256;
 
-/// A commit is small up to the first number of rows, and bulk work from the second on. Between commits of about the same
-/// size, overtaking is not worth another sync.
-const SMALL_ROWS_MAX: usize = 8;
+/// A commit is bulk work from this many rows on. Between commits of about the same size, overtaking is not worth another sync.
 const BULK_ROWS_MIN: usize = 32;
 
 /// The second time is for the pushes that the log has held back during the first.
@@ -45,7 +46,7 @@ fn class_of(write: &Write, last_small: Option<u64>) -> Class {
                 || matches!(work, Work::Commit(Batch { behind: Some(job), .. }) if Some(*job) != last_small);
             match work.rows() + write.inline_bytes() as usize / ROW_BYTES {
                 BULK_ROWS_MIN.. => Class::Bulk,
-                ..=SMALL_ROWS_MAX if !is_bound => Class::Small,
+                ..=small_write::COMMIT_ROWS_MAX if !is_bound => Class::Small,
                 _ => Class::Ordinary,
             }
         }
