@@ -38,22 +38,16 @@ pub fn parse_ack(body: &[u8], context: impl Context) -> Result<AckBody, BodyErro
 pub(super) fn read_ack(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Result<AckBody, BodyError>, JsonError> {
     let (mut queue, mut group, mut consumer_group, mut listed) = (Ok(None), Ok(None), Ok(None), Ok(None));
     let mut acks = Vec::new();
-    fields::members(scanner, depth_max, |scanner, key| {
-        if key.is("queue") {
-            queue = fields::name(scanner, "queue", depth_max)?;
-        } else if key.is("group") {
-            group = fields::name(scanner, "group", depth_max)?;
-        } else if key.is("consumerGroup") {
-            consumer_group = fields::name(scanner, "consumerGroup", depth_max)?;
-        } else if key.is("acks") {
+    fields::match_members!(scanner, depth_max, |field| {
+        "queue" => queue = fields::name(scanner, field, depth_max)?,
+        "group" => group = fields::name(scanner, field, depth_max)?,
+        "consumerGroup" => consumer_group = fields::name(scanner, field, depth_max)?,
+        "acks" => {
             acks.clear();
-            listed = fields::list(scanner, "acks", depth_max, |scanner, index| {
+            listed = fields::list(scanner, field, depth_max, |scanner, index| {
                 Ok(ack(scanner, index, depth_max)?.map(|ack| queen_coop::push(&mut acks, ack)))
             })?;
-        } else {
-            return Ok(false);
-        }
-        Ok(true)
+        },
     })?;
     Ok((|| {
         let queue = required(queue, "queue", "a string")?.into_owned();
@@ -67,17 +61,10 @@ fn ack(scanner: &mut Scanner<'_>, index: usize, depth_max: u32) -> Result<Result
     let path = |member: &str| Cow::Owned(format!("acks[{index}].{member}"));
     queen_coop::spend_bytes(queen_coop::UNIT_BYTES / 4);
     let (mut id, mut status) = (Ok(None), Ok(None));
-    fields::members(scanner, depth_max, |scanner, key| {
-        if key.is("id") {
-            id = fields::string(scanner, || path("id"), depth_max)?;
-        } else if key.is("status") {
-            status = fields::string(scanner, || path("status"), depth_max)?;
-        } else if key.is("error") {
-            scanner.value(depth_max)?;
-        } else {
-            return Ok(false);
-        }
-        Ok(true)
+    fields::match_members!(scanner, depth_max, |field| {
+        "id" => id = fields::string(scanner, || path(field), depth_max)?,
+        "status" => status = fields::string(scanner, || path(field), depth_max)?,
+        "error" => scanner.value(depth_max)?,
     })?;
     let text = |member, raw: RawString<'_>| {
         let lone = |_| BodyError::Wrong { field: path(member), expected: "text in UTF-8" };

@@ -85,21 +85,18 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<ConfigureBo
     let (mut queue, mut options, mut options_text) = (Ok(None), Ok(None), None);
     let (mut changes, mut changes_text) = (Ok(None), None);
     fields::body(body, context, |scanner, depth_max| {
-        fields::members(scanner, depth_max, |scanner, key| {
-            if key.is("queue") {
-                queue = fields::name(scanner, "queue", depth_max)?;
-            } else if key.is("options") {
+        fields::match_members!(scanner, depth_max, |field| {
+            "queue" => queue = fields::name(scanner, field, depth_max)?,
+            "options" => {
                 let start = scanner.offset();
                 options = read_options(scanner, depth_max)?;
                 options_text = Some(start..scanner.offset());
-            } else if key.is("changes") {
+            },
+            "changes" => {
                 let start = scanner.offset();
                 changes = read_options(scanner, depth_max)?;
                 changes_text = Some(start..scanner.offset());
-            } else {
-                return Ok(false);
-            }
-            Ok(true)
+            },
         })
         .map(Ok)
     })?;

@@ -47,12 +47,8 @@ pub struct DurableLimitsBody {
 pub fn parse_switch(body: &[u8], context: impl Context) -> Result<bool, BodyError> {
     fields::body(body, context, |scanner, depth_max| {
         let mut enabled = Ok(None);
-        fields::members(scanner, depth_max, |scanner, key| {
-            if key.is("enabled") {
-                enabled = fields::boolean(scanner, "enabled", depth_max)?;
-                return Ok(true);
-            }
-            Ok(false)
+        fields::match_members!(scanner, depth_max, |field| {
+            "enabled" => enabled = fields::boolean(scanner, field, depth_max)?,
         })?;
         Ok(required(enabled, "enabled", "true or false"))
     })

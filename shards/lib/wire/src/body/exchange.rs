@@ -45,25 +45,20 @@ pub fn parse_exchange<'a>(
     fields::body(body, context, |scanner, depth_max| {
         let (mut acks, mut listed, mut pop) = (Ok(None), Ok(None), Ok(None));
         let mut pushes = Vec::new();
-        fields::members(scanner, depth_max, |scanner, key| {
-            if key.is("acks") {
-                acks = fields::part(scanner, "acks", depth_max, |scanner| read_ack(scanner, depth_max))?;
-            } else if key.is("pushes") {
+        fields::match_members!(scanner, depth_max, |field| {
+            "acks" => acks = fields::part(scanner, field, depth_max, |scanner| read_ack(scanner, depth_max))?,
+            "pushes" => {
                 pushes.clear();
                 spans.clear();
-                listed = fields::list(scanner, "pushes", depth_max, |scanner, index| {
+                listed = fields::list(scanner, field, depth_max, |scanner, index| {
                     let before = spans.len();
                     let read = read_push(scanner, depth_max, spans)?;
                     Ok(read
                         .map(|push| pushes.push(ExchangePush { push, spans: before..spans.len() }))
-                        .map_err(|fault| fault.of_part(format!("pushes[{index}]").into())))
+                        .map_err(|fault| fault.of_part(format!("{field}[{index}]").into())))
                 })?;
-            } else if key.is("pop") {
-                pop = fields::part(scanner, "pop", depth_max, |scanner| read_pop(scanner, depth_max))?;
-            } else {
-                return Ok(false);
-            }
-            Ok(true)
+            },
+            "pop" => pop = fields::part(scanner, field, depth_max, |scanner| read_pop(scanner, depth_max))?,
         })?;
         Ok((|| Ok(ExchangeBody { acks: acks?, pushes: listed?.map(|_| pushes), pop: pop? }))())
     })
@@ -72,27 +67,15 @@ pub fn parse_exchange<'a>(
 fn read_pop<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<PopQuery<'a>, BodyError>, JsonError> {
     let (mut queue, mut partition, mut group, mut consumer_group) = (Ok(None), Ok(None), Ok(None), Ok(None));
     let (mut batch, mut wait, mut timeout_ms, mut auto_ack) = (Ok(None), Ok(None), Ok(None), Ok(None));
-    fields::members(scanner, depth_max, |scanner, key| {
-        if key.is("queue") {
-            queue = fields::name(scanner, "queue", depth_max)?;
-        } else if key.is("partition") {
-            partition = fields::name(scanner, "partition", depth_max)?;
-        } else if key.is("group") {
-            group = fields::name(scanner, "group", depth_max)?;
-        } else if key.is("consumerGroup") {
-            consumer_group = fields::name(scanner, "consumerGroup", depth_max)?;
-        } else if key.is("batch") {
-            batch = fields::integer(scanner, "batch", depth_max, Minimum::One)?;
-        } else if key.is("wait") {
-            wait = fields::boolean(scanner, "wait", depth_max)?;
-        } else if key.is("timeout") {
-            timeout_ms = fields::integer(scanner, "timeout", depth_max, Minimum::Zero)?;
-        } else if key.is("autoAck") {
-            auto_ack = fields::boolean(scanner, "autoAck", depth_max)?;
-        } else {
-            return Ok(false);
-        }
-        Ok(true)
+    fields::match_members!(scanner, depth_max, |field| {
+        "queue" => queue = fields::name(scanner, field, depth_max)?,
+        "partition" => partition = fields::name(scanner, field, depth_max)?,
+        "group" => group = fields::name(scanner, field, depth_max)?,
+        "consumerGroup" => consumer_group = fields::name(scanner, field, depth_max)?,
+        "batch" => batch = fields::integer(scanner, field, depth_max, Minimum::One)?,
+        "wait" => wait = fields::boolean(scanner, field, depth_max)?,
+        "timeout" => timeout_ms = fields::integer(scanner, field, depth_max, Minimum::Zero)?,
+        "autoAck" => auto_ack = fields::boolean(scanner, field, depth_max)?,
     })?;
     Ok((|| {
         let queue: Cow<'_, str> = required(queue, "queue", "a string")?;

@@ -61,6 +61,23 @@ pub(crate) fn members<'a>(
     scanner.members(|scanner, key| if member(scanner, key)? { Ok(()) } else { scanner.ignore(key, depth_max) })
 }
 
+/// [`members`] with an arm for each known key, as in a `match`. In an arm, `$field` is the member's name, for its errors.
+macro_rules! match_members {
+    ($scanner:ident, $depth_max:ident, |$field:ident| { $($name:expr => $read:expr,)+ }) => {
+        $crate::body::fields::members($scanner, $depth_max, |$scanner, key| {
+            $(
+                let $field: &'static str = $name;
+                if key.is($field) {
+                    $read;
+                    return Ok(true);
+                }
+            )+
+            Ok(false)
+        })
+    };
+}
+pub(crate) use match_members;
+
 /// Reads a member that is an object itself. An error in it names the member.
 pub(crate) fn part<'a, T>(
     scanner: &mut Scanner<'a>,

@@ -59,13 +59,8 @@ impl Context for u32 {
 pub fn parse_reset(body: &[u8], context: impl Context) -> Result<String, BodyError> {
     fields::body(body, context, |scanner, depth_max| {
         let mut queue = Ok(None);
-        fields::members(scanner, depth_max, |scanner, key| {
-            if key.is("queue") {
-                queue = fields::name(scanner, "queue", depth_max)?;
-                Ok(true)
-            } else {
-                Ok(false)
-            }
+        fields::match_members!(scanner, depth_max, |field| {
+            "queue" => queue = fields::name(scanner, field, depth_max)?,
         })?;
         Ok(required(queue, "queue", "a string").map(Cow::into_owned))
     })

@@ -61,20 +61,15 @@ pub(super) fn read_push<'a>(
 ) -> Result<Result<PushBody<'a>, BodyError>, JsonError> {
     let (mut queue, mut partition, mut messages) = (Ok(None), Ok(None), Ok(None));
     let before = spans.len();
-    fields::members(scanner, depth_max, |scanner, key| {
-        if key.is("queue") {
-            queue = fields::name(scanner, "queue", depth_max)?;
-        } else if key.is("partition") {
-            partition = fields::name(scanner, "partition", depth_max)?;
-        } else if key.is("messages") {
+    fields::match_members!(scanner, depth_max, |field| {
+        "queue" => queue = fields::name(scanner, field, depth_max)?,
+        "partition" => partition = fields::name(scanner, field, depth_max)?,
+        "messages" => {
             spans.truncate(before);
-            messages = fields::list(scanner, "messages", depth_max, |scanner, index| {
+            messages = fields::list(scanner, field, depth_max, |scanner, index| {
                 message(scanner, index, depth_max, spans)
             })?;
-        } else {
-            return Ok(false);
-        }
-        Ok(true)
+        },
     })?;
     Ok((|| {
         let queue = required(queue, "queue", "a string")?;

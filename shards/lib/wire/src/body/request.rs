@@ -30,21 +30,12 @@ pub fn parse_request(body: &[u8], context: impl Context) -> Result<RequestBody<'
     fields::body(body, context, |scanner, depth_max| {
         let (mut queue, mut partition, mut payload) = (Ok(None), Ok(None), None);
         let (mut timeout_ms, mut reply_to) = (Ok(None), Ok(None));
-        fields::members(scanner, depth_max, |scanner, key| {
-            if key.is("queue") {
-                queue = fields::name(scanner, "queue", depth_max)?;
-            } else if key.is("partition") {
-                partition = fields::name(scanner, "partition", depth_max)?;
-            } else if key.is("payload") {
-                payload = Some(scanner.value(depth_max)?);
-            } else if key.is("timeout") {
-                timeout_ms = fields::integer(scanner, "timeout", depth_max, Minimum::One)?;
-            } else if key.is("replyTo") {
-                reply_to = fields::name(scanner, "replyTo", depth_max)?;
-            } else {
-                return Ok(false);
-            }
-            Ok(true)
+        fields::match_members!(scanner, depth_max, |field| {
+            "queue" => queue = fields::name(scanner, field, depth_max)?,
+            "partition" => partition = fields::name(scanner, field, depth_max)?,
+            "payload" => payload = Some(scanner.value(depth_max)?),
+            "timeout" => timeout_ms = fields::integer(scanner, field, depth_max, Minimum::One)?,
+            "replyTo" => reply_to = fields::name(scanner, field, depth_max)?,
         })?;
         Ok((|| {
             let queue = required(queue, "queue", "a string")?;

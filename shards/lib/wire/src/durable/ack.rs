@@ -66,23 +66,18 @@ pub fn parse_ack(body: &[u8], context: impl Context) -> Result<Acks<'_>, BodyErr
 pub fn parse_ack_batch(body: &[u8], context: impl Context) -> Result<Acks<'_>, BodyError> {
     fields::body(body, context, |scanner, depth_max| {
         let (mut group, mut consumer_group, mut listed, mut acks) = (Ok(None), Ok(None), Ok(None), Vec::new());
-        fields::members(scanner, depth_max, |scanner, key| {
-            if key.is("consumerGroup") {
-                consumer_group = read_group(scanner, "consumerGroup", depth_max)?;
-            } else if key.is("group") {
-                group = read_group(scanner, "group", depth_max)?;
-            } else if key.is("acknowledgments") {
+        fields::match_members!(scanner, depth_max, |field| {
+            "consumerGroup" => consumer_group = read_group(scanner, field, depth_max)?,
+            "group" => group = read_group(scanner, field, depth_max)?,
+            "acknowledgments" => {
                 acks.clear();
-                listed = fields::list_of(scanner, "acknowledgments", depth_max, ITEMS_MAX, |scanner, index| {
+                listed = fields::list_of(scanner, field, depth_max, ITEMS_MAX, |scanner, index| {
                     let mut members = Members::default();
                     fields::members(scanner, depth_max, |scanner, key| members.read(scanner, key, depth_max))?;
-                    let ack = members.ack().map_err(|fault| fault.of_part(format!("acknowledgments[{index}]").into()));
+                    let ack = members.ack().map_err(|fault| fault.of_part(format!("{field}[{index}]").into()));
                     Ok(ack.map(|ack| queen_coop::push(&mut acks, ack)))
                 })?;
-            } else {
-                return Ok(false);
-            }
-            Ok(true)
+            },
         })?;
         Ok((|| {
             listed?;

@@ -34,18 +34,16 @@ pub struct ChangedEntry<'a> {
 pub fn parse_changed(body: &[u8], context: impl Context) -> Result<Vec<ChangedEntry<'_>>, BodyError> {
     fields::body(body, context, |scanner, depth_max| {
         let (mut listed, mut entries) = (Ok(None), Vec::new());
-        fields::members(scanner, depth_max, |scanner, key| {
-            if !key.is("entries") {
-                return Ok(false);
-            }
-            entries.clear();
-            listed = fields::list_of(scanner, "entries", depth_max, CHANGED_ENTRIES_MAX, |scanner, index| {
-                let entry = entry(scanner, depth_max)?;
-                Ok(entry
-                    .map(|entry| entries.push(entry))
-                    .map_err(|fault| fault.of_part(format!("entries[{index}]").into())))
-            })?;
-            Ok(true)
+        fields::match_members!(scanner, depth_max, |field| {
+            "entries" => {
+                entries.clear();
+                listed = fields::list_of(scanner, field, depth_max, CHANGED_ENTRIES_MAX, |scanner, index| {
+                    let entry = entry(scanner, depth_max)?;
+                    Ok(entry
+                        .map(|entry| entries.push(entry))
+                        .map_err(|fault| fault.of_part(format!("{field}[{index}]").into())))
+                })?;
+            },
         })?;
         Ok(required(listed, "entries", "an array of objects").map(|_| entries))
     })
@@ -53,26 +51,20 @@ pub fn parse_changed(body: &[u8], context: impl Context) -> Result<Vec<ChangedEn
 
 fn entry<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<ChangedEntry<'a>, BodyError>, JsonError> {
     let (mut queue_name, mut since, mut after, mut limit) = (Ok(None), Ok(None), Ok(None), Ok(None));
-    fields::members(scanner, depth_max, |scanner, key| {
-        if key.is("queue") {
-            queue_name = queue(scanner, depth_max)?;
-        } else if key.is("since") {
-            since = free_text(scanner, "since", depth_max)?;
-        } else if key.is("after") {
-            after = free_text(scanner, "after", depth_max)?;
-        } else if key.is("limit") {
+    fields::match_members!(scanner, depth_max, |field| {
+        "queue" => queue_name = queue(scanner, depth_max)?,
+        "since" => since = free_text(scanner, field, depth_max)?,
+        "after" => after = free_text(scanner, field, depth_max)?,
+        "limit" => {
             let span = scanner.value(depth_max)?;
             limit = match scanner.text(span) {
                 "null" => Ok(None),
                 digits => digits
                     .parse::<i64>()
                     .map(Some)
-                    .map_err(|_| BodyError::Wrong { field: "limit".into(), expected: "a whole number" }),
+                    .map_err(|_| BodyError::Wrong { field: field.into(), expected: "a whole number" }),
             };
-        } else {
-            return Ok(false);
-        }
-        Ok(true)
+        },
     })?;
     Ok((|| {
         let since_us = match since? {

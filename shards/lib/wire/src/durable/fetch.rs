@@ -95,35 +95,24 @@ pub fn parse_fetch(body: &[u8], context: impl Context) -> Result<Fetch<'_>, Body
         let (mut listed, mut entries, mut peek) = (Ok(None), Vec::new(), Ok(None));
         let (mut max_bytes, mut max_wait_ms, mut min_bytes) = (Ok(None), Ok(None), Ok(None));
         let (mut watch, mut missing, mut positions, mut ids) = (Ok(None), Ok(None), Ok(None), Ok(None));
-        fields::members(scanner, depth_max, |scanner, key| {
-            if key.is("entries") {
+        fields::match_members!(scanner, depth_max, |field| {
+            "entries" => {
                 entries.clear();
-                listed = fields::list_of(scanner, "entries", depth_max, FETCH_ENTRIES_MAX, |scanner, index| {
+                listed = fields::list_of(scanner, field, depth_max, FETCH_ENTRIES_MAX, |scanner, index| {
                     let entry = entry(scanner, depth_max)?;
                     Ok(entry
                         .map(|entry| entries.push(entry))
-                        .map_err(|fault| fault.of_part(format!("entries[{index}]").into())))
+                        .map_err(|fault| fault.of_part(format!("{field}[{index}]").into())))
                 })?;
-            } else if key.is("maxBytes") {
-                max_bytes = fields::integer(scanner, "maxBytes", depth_max, Minimum::Zero)?;
-            } else if key.is("maxWaitMs") {
-                max_wait_ms = fields::integer(scanner, "maxWaitMs", depth_max, Minimum::Zero)?;
-            } else if key.is("minBytes") {
-                min_bytes = fields::integer(scanner, "minBytes", depth_max, Minimum::Zero)?;
-            } else if key.is("watch") {
-                watch = fields::part(scanner, "watch", depth_max, |scanner| read_watch(scanner, depth_max))?;
-            } else if key.is(MISSING.field) {
-                missing = MISSING.read(scanner, depth_max)?;
-            } else if key.is("positions") {
-                positions = fields::boolean(scanner, "positions", depth_max)?;
-            } else if key.is("peek") {
-                peek = fields::boolean(scanner, "peek", depth_max)?;
-            } else if key.is(IF_QUEUE_IDS) {
-                ids = queue_ids(scanner, depth_max)?;
-            } else {
-                return Ok(false);
-            }
-            Ok(true)
+            },
+            "maxBytes" => max_bytes = fields::integer(scanner, field, depth_max, Minimum::Zero)?,
+            "maxWaitMs" => max_wait_ms = fields::integer(scanner, field, depth_max, Minimum::Zero)?,
+            "minBytes" => min_bytes = fields::integer(scanner, field, depth_max, Minimum::Zero)?,
+            "watch" => watch = fields::part(scanner, field, depth_max, |scanner| read_watch(scanner, depth_max))?,
+            MISSING.field => missing = MISSING.read(scanner, depth_max)?,
+            "positions" => positions = fields::boolean(scanner, field, depth_max)?,
+            "peek" => peek = fields::boolean(scanner, field, depth_max)?,
+            IF_QUEUE_IDS => ids = queue_ids(scanner, depth_max)?,
         })?;
         Ok((|| {
             let watch = watch?;
@@ -162,15 +151,9 @@ fn check_entries(entries: &[FetchEntry<'_>]) -> Result<(), BodyError> {
 
 fn read_watch<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<FetchWatch<'a>, BodyError>, JsonError> {
     let (mut queue_name, mut since) = (Ok(None), Ok(None));
-    fields::members(scanner, depth_max, |scanner, key| {
-        if key.is("queue") {
-            queue_name = queue(scanner, depth_max)?;
-        } else if key.is("since") {
-            since = free_text(scanner, "since", depth_max)?;
-        } else {
-            return Ok(false);
-        }
-        Ok(true)
+    fields::match_members!(scanner, depth_max, |field| {
+        "queue" => queue_name = queue(scanner, depth_max)?,
+        "since" => since = free_text(scanner, field, depth_max)?,
     })?;
     Ok(required(queue_name, "queue", "a string").and_then(|queue| Ok(FetchWatch { queue, since: since? })))
 }
@@ -178,21 +161,14 @@ fn read_watch<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<Fe
 fn entry<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<FetchEntry<'a>, BodyError>, JsonError> {
     let (mut queue_name, mut partition, mut offset, mut max_bytes) = (Ok(None), Ok(None), Ok(None), Ok(None));
     let mut time_ms = Ok(None);
-    fields::members(scanner, depth_max, |scanner, key| {
-        if key.is("queue") {
-            queue_name = queue(scanner, depth_max)?;
-        } else if key.is("atTimestamp") {
-            time_ms = number_or_word(scanner, "atTimestamp", depth_max, "max", r#"milliseconds since 1970, or "max""#)?;
-        } else if key.is("partition") {
-            partition = partition_name(scanner, depth_max)?;
-        } else if key.is("offset") {
-            offset = fields::integer(scanner, "offset", depth_max, Minimum::Zero)?;
-        } else if key.is("maxBytes") {
-            max_bytes = fields::integer(scanner, "maxBytes", depth_max, Minimum::Zero)?;
-        } else {
-            return Ok(false);
-        }
-        Ok(true)
+    fields::match_members!(scanner, depth_max, |field| {
+        "queue" => queue_name = queue(scanner, depth_max)?,
+        "atTimestamp" => {
+            time_ms = number_or_word(scanner, field, depth_max, "max", r#"milliseconds since 1970, or "max""#)?;
+        },
+        "partition" => partition = partition_name(scanner, depth_max)?,
+        "offset" => offset = fields::integer(scanner, field, depth_max, Minimum::Zero)?,
+        "maxBytes" => max_bytes = fields::integer(scanner, field, depth_max, Minimum::Zero)?,
     })?;
     Ok((|| {
         Ok(FetchEntry {

@@ -77,12 +77,8 @@ pub fn parse_subscription(body: &[u8], context: impl Context) -> Result<Timestam
     const FIELD: &str = "subscriptionTimestamp";
     fields::body(body, context, |scanner, depth_max| {
         let mut timestamp = Ok(None);
-        fields::members(scanner, depth_max, |scanner, key| {
-            if !key.is(FIELD) {
-                return Ok(false);
-            }
-            timestamp = free_text(scanner, FIELD, depth_max)?;
-            Ok(true)
+        fields::match_members!(scanner, depth_max, |field| {
+            FIELD => timestamp = free_text(scanner, field, depth_max)?,
         })?;
         Ok(required(timestamp, FIELD, TIME).and_then(|text| parse_timestamp(FIELD, text)))
     })

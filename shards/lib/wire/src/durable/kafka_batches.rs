@@ -52,21 +52,12 @@ pub(super) fn kafka_batches(scanner: &mut Scanner<'_>, depth_max: u32) -> Result
 fn batch(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Result<KafkaBatch, BodyError>, JsonError> {
     let (mut count, mut id, mut epoch, mut sequence) = (Ok(None), Ok(None), Ok(None), Ok(None));
     let mut has_predecessor = Ok(None);
-    fields::members(scanner, depth_max, |scanner, key| {
-        if key.is("count") {
-            count = fields::integer(scanner, "count", depth_max, Minimum::One)?;
-        } else if key.is("producerId") {
-            id = fields::integer(scanner, "producerId", depth_max, Minimum::Zero)?;
-        } else if key.is("epoch") {
-            epoch = fields::integer(scanner, "epoch", depth_max, Minimum::Zero)?;
-        } else if key.is("sequence") {
-            sequence = fields::integer(scanner, "sequence", depth_max, Minimum::Zero)?;
-        } else if key.is("hasPredecessor") {
-            has_predecessor = fields::boolean(scanner, "hasPredecessor", depth_max)?;
-        } else {
-            return Ok(false);
-        }
-        Ok(true)
+    fields::match_members!(scanner, depth_max, |field| {
+        "count" => count = fields::integer(scanner, field, depth_max, Minimum::One)?,
+        "producerId" => id = fields::integer(scanner, field, depth_max, Minimum::Zero)?,
+        "epoch" => epoch = fields::integer(scanner, field, depth_max, Minimum::Zero)?,
+        "sequence" => sequence = fields::integer(scanner, field, depth_max, Minimum::Zero)?,
+        "hasPredecessor" => has_predecessor = fields::boolean(scanner, field, depth_max)?,
     })?;
     Ok((|| {
         let producer = match (&id, &epoch, &sequence) {

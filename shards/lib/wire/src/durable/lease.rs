@@ -18,13 +18,11 @@ pub fn parse_extend(body: &[u8], context: impl Context) -> Result<u64, BodyError
     }
     fields::body(body, context, |scanner, depth_max| {
         let mut seconds = "null";
-        fields::members(scanner, depth_max, |scanner, key| {
-            if !key.is("seconds") {
-                return Ok(false);
-            }
-            let span = scanner.value(depth_max)?;
-            seconds = scanner.text(span);
-            Ok(true)
+        fields::match_members!(scanner, depth_max, |field| {
+            "seconds" => {
+                let span = scanner.value(depth_max)?;
+                seconds = scanner.text(span);
+            },
         })?;
         Ok(match seconds.trim_matches('"').parse::<f64>() {
             Ok(seconds) if !seconds.is_nan() => Ok((seconds.ceil() as i64).clamp(1, SECONDS_MAX).unsigned_abs()),

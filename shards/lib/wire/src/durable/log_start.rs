@@ -46,19 +46,15 @@ pub enum PartitionRef<'a> {
 pub fn parse_log_starts(body: &[u8], context: impl Context) -> Result<LogStarts<'_>, BodyError> {
     fields::body(body, context, |scanner, depth_max| {
         let (mut listed, mut starts, mut queue_id) = (Ok(None), Vec::new(), Ok(None));
-        fields::members(scanner, depth_max, |scanner, key| {
-            if key.is("partitions") {
+        fields::match_members!(scanner, depth_max, |field| {
+            "partitions" => {
                 starts.clear();
-                listed = fields::list_of(scanner, "partitions", depth_max, LOG_STARTS_MAX, |scanner, index| {
+                listed = fields::list_of(scanner, field, depth_max, LOG_STARTS_MAX, |scanner, index| {
                     let read = start(scanner, depth_max)?.map(|start| starts.push(start));
-                    Ok(read.map_err(|fault| fault.of_part(format!("partitions[{index}]").into())))
+                    Ok(read.map_err(|fault| fault.of_part(format!("{field}[{index}]").into())))
                 })?;
-            } else if key.is("ifQueueId") {
-                queue_id = free_text(scanner, "ifQueueId", depth_max)?;
-            } else {
-                return Ok(false);
-            }
-            Ok(true)
+            },
+            "ifQueueId" => queue_id = free_text(scanner, field, depth_max)?,
         })?;
         Ok((|| {
             let expected = "an array of 1 to 1024 objects";
@@ -72,17 +68,10 @@ pub fn parse_log_starts(body: &[u8], context: impl Context) -> Result<LogStarts<
 
 fn start<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<LogStart<'a>, BodyError>, JsonError> {
     let (mut name, mut id, mut offset) = (Ok(None), Ok(None), Ok(None));
-    fields::members(scanner, depth_max, |scanner, key| {
-        if key.is("partition") {
-            name = partition_name(scanner, depth_max)?;
-        } else if key.is("partitionId") {
-            id = free_text(scanner, "partitionId", depth_max)?;
-        } else if key.is("offset") {
-            offset = number_or_word(scanner, "offset", depth_max, "end", OFFSET)?;
-        } else {
-            return Ok(false);
-        }
-        Ok(true)
+    fields::match_members!(scanner, depth_max, |field| {
+        "partition" => name = partition_name(scanner, depth_max)?,
+        "partitionId" => id = free_text(scanner, field, depth_max)?,
+        "offset" => offset = number_or_word(scanner, field, depth_max, "end", OFFSET)?,
     })?;
     Ok((|| {
         let partition = match (name?, id?) {

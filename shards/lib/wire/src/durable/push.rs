@@ -68,30 +68,19 @@ fn parse_within(
     fields::body(body, context, |scanner, depth_max| {
         let (mut listed, mut items, mut ids) = (Ok(None), Vec::new(), Ok(None));
         let (mut spool, mut batches) = (Ok(None), Ok(None));
-        fields::members(scanner, depth_max, |scanner, key| {
-            if key.is(IF_QUEUE_IDS) {
-                ids = queue_ids(scanner, depth_max)?;
-                return Ok(true);
-            }
-            if key.is("spool") {
-                spool = fields::boolean(scanner, "spool", depth_max)?;
-                return Ok(true);
-            }
-            if key.is(KAFKA_BATCHES) {
-                batches = kafka_batches(scanner, depth_max)?;
-                return Ok(true);
-            }
-            if !key.is("items") {
-                return Ok(false);
-            }
-            items.clear();
-            listed = fields::list_of(scanner, "items", depth_max, items_max, |scanner, index| {
-                let item = item(scanner, depth_max)?;
-                Ok(item
-                    .map(|item| queen_coop::push(&mut items, item))
-                    .map_err(|fault| fault.of_part(format!("items[{index}]").into())))
-            })?;
-            Ok(true)
+        fields::match_members!(scanner, depth_max, |field| {
+            IF_QUEUE_IDS => ids = queue_ids(scanner, depth_max)?,
+            "spool" => spool = fields::boolean(scanner, field, depth_max)?,
+            KAFKA_BATCHES => batches = kafka_batches(scanner, depth_max)?,
+            "items" => {
+                items.clear();
+                listed = fields::list_of(scanner, field, depth_max, items_max, |scanner, index| {
+                    let item = item(scanner, depth_max)?;
+                    Ok(item
+                        .map(|item| queen_coop::push(&mut items, item))
+                        .map_err(|fault| fault.of_part(format!("{field}[{index}]").into())))
+                })?;
+            },
         })?;
         if let (Err(excess @ BodyError::TooMany { .. }), Ok(Some(_))) = (&listed, &batches) {
             return Ok(Ok(Err(excess.clone())));

@@ -39,23 +39,13 @@ pub fn parse_trace(body: &[u8], context: impl Context) -> Result<TraceBody<'_>, 
     fields::body(body, context, |scanner, depth_max| {
         let (mut partition_id, mut transaction_id, mut group, mut event) = (Ok(None), Ok(None), Ok(None), Ok(None));
         let (mut trace_names, mut data) = (Ok(None), None);
-        fields::members(scanner, depth_max, |scanner, key| {
-            if key.is("partitionId") {
-                partition_id = text(scanner, "partitionId", depth_max, name::check_partition)?;
-            } else if key.is("transactionId") {
-                transaction_id = text(scanner, "transactionId", depth_max, name::check_transaction_id)?;
-            } else if key.is("consumerGroup") {
-                group = text(scanner, "consumerGroup", depth_max, name::check_partition)?;
-            } else if key.is("eventType") {
-                event = text(scanner, "eventType", depth_max, name::check_partition)?;
-            } else if key.is("traceNames") {
-                trace_names = names(scanner, depth_max)?;
-            } else if key.is("data") {
-                data = Some(scanner.value(depth_max)?);
-            } else {
-                return Ok(false);
-            }
-            Ok(true)
+        fields::match_members!(scanner, depth_max, |field| {
+            "partitionId" => partition_id = text(scanner, field, depth_max, name::check_partition)?,
+            "transactionId" => transaction_id = text(scanner, field, depth_max, name::check_transaction_id)?,
+            "consumerGroup" => group = text(scanner, field, depth_max, name::check_partition)?,
+            "eventType" => event = text(scanner, field, depth_max, name::check_partition)?,
+            "traceNames" => trace_names = names(scanner, depth_max)?,
+            "data" => data = Some(scanner.value(depth_max)?),
         })?;
         Ok((|| {
             let data: Span = required(Ok(data), "data", "any JSON value")?.into();

@@ -85,34 +85,27 @@ pub fn parse_cycle(body: &[u8], context: impl Context) -> Result<CycleBody<'_>, 
         let (mut query, mut partition, mut group) = (Ok(None), Ok(None), Ok(None));
         let (mut listed_ops, mut state_ops, mut listed_items, mut items) = (Ok(None), Vec::new(), Ok(None), Vec::new());
         let (mut own_ack, mut release) = (Ok(None), Ok(None));
-        fields::members(scanner, depth_max, |scanner, key| {
-            if key.is("query_id") {
-                query = free_text(scanner, "query_id", depth_max)?;
-            } else if key.is("partition_id") {
-                partition = free_text(scanner, "partition_id", depth_max)?;
-            } else if key.is("consumer_group") {
-                group = read_group(scanner, "consumer_group", depth_max)?;
-            } else if key.is("state_ops") {
+        fields::match_members!(scanner, depth_max, |field| {
+            "query_id" => query = free_text(scanner, field, depth_max)?,
+            "partition_id" => partition = free_text(scanner, field, depth_max)?,
+            "consumer_group" => group = read_group(scanner, field, depth_max)?,
+            "state_ops" => {
                 state_ops.clear();
-                listed_ops = fields::list_of(scanner, "state_ops", depth_max, STEPS_MAX, |scanner, index| {
+                listed_ops = fields::list_of(scanner, field, depth_max, STEPS_MAX, |scanner, index| {
                     let read = state_op(scanner, depth_max)?.map(|op| queen_coop::push(&mut state_ops, op));
-                    Ok(read.map_err(|fault| fault.of_part(format!("state_ops[{index}]").into())))
+                    Ok(read.map_err(|fault| fault.of_part(format!("{field}[{index}]").into())))
                 })?;
-            } else if key.is("push_items") {
+            },
+            "push_items" => {
                 items.clear();
-                listed_items = fields::list_of(scanner, "push_items", depth_max, STEPS_MAX, |scanner, index| {
+                listed_items = fields::list_of(scanner, field, depth_max, STEPS_MAX, |scanner, index| {
                     let keep = |item: Option<_>| item.into_iter().for_each(|item| queen_coop::push(&mut items, item));
                     let read = item(scanner, depth_max)?.map(keep);
-                    Ok(read.map_err(|fault| fault.of_part(format!("push_items[{index}]").into())))
+                    Ok(read.map_err(|fault| fault.of_part(format!("{field}[{index}]").into())))
                 })?;
-            } else if key.is("ack") {
-                own_ack = fields::part(scanner, "ack", depth_max, |scanner| ack(scanner, depth_max))?;
-            } else if key.is("release_lease") {
-                release = fields::boolean(scanner, "release_lease", depth_max)?;
-            } else {
-                return Ok(false);
-            }
-            Ok(true)
+            },
+            "ack" => own_ack = fields::part(scanner, field, depth_max, |scanner| ack(scanner, depth_max))?,
+            "release_lease" => release = fields::boolean(scanner, field, depth_max)?,
         })?;
         Ok((|| {
             let (query_id, partition_id) = (query_id(query)?, partition_id(partition)?);
@@ -139,17 +132,10 @@ pub fn parse_cycle(body: &[u8], context: impl Context) -> Result<CycleBody<'_>, 
 
 fn state_op<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<StateOp<'a>, BodyError>, JsonError> {
     let (mut is_delete, mut own_key, mut given) = (Ok(None), Ok(None), None);
-    fields::members(scanner, depth_max, |scanner, key| {
-        if key.is("type") {
-            is_delete = TYPE.read(scanner, depth_max)?;
-        } else if key.is("key") {
-            own_key = text(scanner, "key", depth_max, check_key)?;
-        } else if key.is("value") {
-            given = Some(value(scanner, depth_max)?);
-        } else {
-            return Ok(false);
-        }
-        Ok(true)
+    fields::match_members!(scanner, depth_max, |field| {
+        "type" => is_delete = TYPE.read(scanner, depth_max)?,
+        "key" => own_key = text(scanner, field, depth_max, check_key)?,
+        "value" => given = Some(value(scanner, depth_max)?),
     })?;
     Ok((|| {
         let (is_delete, key) = (required(is_delete, "type", TYPE.expected)?, required(own_key, "key", "a string")?);
@@ -212,19 +198,11 @@ fn item<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Member<SinkItem
 
 fn ack<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<CycleAck<'a>, BodyError>, JsonError> {
     let (mut transaction_id, mut lease_id, mut status, mut count) = (Ok(None), Ok(None), Ok(None), Ok(None));
-    fields::members(scanner, depth_max, |scanner, key| {
-        if key.is("transactionId") {
-            transaction_id = free_text(scanner, "transactionId", depth_max)?;
-        } else if key.is("leaseId") {
-            lease_id = free_text(scanner, "leaseId", depth_max)?;
-        } else if key.is("status") {
-            status = free_text(scanner, "status", depth_max)?;
-        } else if key.is("count") {
-            count = fields::integer(scanner, "count", depth_max, Minimum::Zero)?;
-        } else {
-            return Ok(false);
-        }
-        Ok(true)
+    fields::match_members!(scanner, depth_max, |field| {
+        "transactionId" => transaction_id = free_text(scanner, field, depth_max)?,
+        "leaseId" => lease_id = free_text(scanner, field, depth_max)?,
+        "status" => status = free_text(scanner, field, depth_max)?,
+        "count" => count = fields::integer(scanner, field, depth_max, Minimum::Zero)?,
     })?;
     Ok((|| {
         let (transaction_id, lease_id) = (not_empty(transaction_id?), lease_id?.unwrap_or_default());

@@ -97,21 +97,12 @@ pub fn parse_query(body: &[u8], context: impl Context) -> Result<QueryBody<'_>, 
     fields::body(body, context, |scanner, depth_max| {
         let (mut own_name, mut source, mut sink, mut hash, mut reset) =
             (Ok(None), Ok(None), Ok(None), Ok(None), Ok(None));
-        fields::members(scanner, depth_max, |scanner, key| {
-            if key.is("name") {
-                own_name = fields::name(scanner, "name", depth_max)?;
-            } else if key.is("source_queue") {
-                source = text(scanner, "source_queue", depth_max, name::check_queue)?;
-            } else if key.is("sink_queue") {
-                sink = text(scanner, "sink_queue", depth_max, name::check_queue)?;
-            } else if key.is("config_hash") {
-                hash = fields::name(scanner, "config_hash", depth_max)?;
-            } else if key.is("reset") {
-                reset = fields::boolean(scanner, "reset", depth_max)?;
-            } else {
-                return Ok(false);
-            }
-            Ok(true)
+        fields::match_members!(scanner, depth_max, |field| {
+            "name" => own_name = fields::name(scanner, field, depth_max)?,
+            "source_queue" => source = text(scanner, field, depth_max, name::check_queue)?,
+            "sink_queue" => sink = text(scanner, field, depth_max, name::check_queue)?,
+            "config_hash" => hash = fields::name(scanner, field, depth_max)?,
+            "reset" => reset = fields::boolean(scanner, field, depth_max)?,
         })?;
         Ok((|| {
             Ok(QueryBody {
@@ -133,24 +124,17 @@ pub fn parse_state_read(body: &[u8], context: impl Context) -> Result<StateRead<
     fields::body(body, context, |scanner, depth_max| {
         let (mut query, mut partition, mut keys, mut prefix, mut ripe) =
             (Ok(None), Ok(None), Ok(None), Ok(None), Ok(None));
-        fields::members(scanner, depth_max, |scanner, key| {
-            if key.is("query_id") {
-                query = free_text(scanner, "query_id", depth_max)?;
-            } else if key.is("partition_id") {
-                partition = free_text(scanner, "partition_id", depth_max)?;
-            } else if key.is("keys") {
-                keys = strings(scanner, "keys", depth_max, KEYS_MAX)?;
-            } else if key.is("key_prefix") {
-                prefix = text(scanner, "key_prefix", depth_max, check_key)?;
-            } else if key.is("ripe_at_or_before") {
+        fields::match_members!(scanner, depth_max, |field| {
+            "query_id" => query = free_text(scanner, field, depth_max)?,
+            "partition_id" => partition = free_text(scanner, field, depth_max)?,
+            "keys" => keys = strings(scanner, field, depth_max, KEYS_MAX)?,
+            "key_prefix" => prefix = text(scanner, field, depth_max, check_key)?,
+            "ripe_at_or_before" => {
                 let span = scanner.value(depth_max)?;
-                let wrong = || BodyError::Wrong { field: "ripe_at_or_before".into(), expected: "a number" };
+                let wrong = || BodyError::Wrong { field: field.into(), expected: "a number" };
                 let given = Some(scanner.text(span)).filter(|text| *text != "null");
                 ripe = given.map(|text| rounded(text, f64::floor).ok_or_else(wrong)).transpose();
-            } else {
-                return Ok(false);
-            }
-            Ok(true)
+            },
         })?;
         Ok((|| {
             Ok(StateRead {
@@ -171,19 +155,11 @@ pub fn parse_state_read(body: &[u8], context: impl Context) -> Result<StateRead<
 pub fn parse_partition_page(body: &[u8], context: impl Context) -> Result<PartitionPage<'_>, BodyError> {
     fields::body(body, context, |scanner, depth_max| {
         let (mut query, mut untouched, mut after, mut limit) = (Ok(None), Ok(None), Ok(None), Ok(None));
-        fields::members(scanner, depth_max, |scanner, key| {
-            if key.is("query_id") {
-                query = free_text(scanner, "query_id", depth_max)?;
-            } else if key.is("untouched_for_ms") {
-                untouched = fields::integer(scanner, "untouched_for_ms", depth_max, Minimum::Zero)?;
-            } else if key.is("after") {
-                after = free_text(scanner, "after", depth_max)?;
-            } else if key.is("limit") {
-                limit = fields::integer(scanner, "limit", depth_max, Minimum::One)?;
-            } else {
-                return Ok(false);
-            }
-            Ok(true)
+        fields::match_members!(scanner, depth_max, |field| {
+            "query_id" => query = free_text(scanner, field, depth_max)?,
+            "untouched_for_ms" => untouched = fields::integer(scanner, field, depth_max, Minimum::Zero)?,
+            "after" => after = free_text(scanner, field, depth_max)?,
+            "limit" => limit = fields::integer(scanner, field, depth_max, Minimum::One)?,
         })?;
         Ok((|| {
             Ok(PartitionPage {
@@ -203,19 +179,11 @@ pub fn parse_partition_page(body: &[u8], context: impl Context) -> Result<Partit
 pub fn parse_claim(body: &[u8], context: impl Context) -> Result<ClaimBody<'_>, BodyError> {
     fields::body(body, context, |scanner, depth_max| {
         let (mut query, mut partitions, mut group, mut lease_s) = (Ok(None), Ok(None), Ok(None), Ok(None));
-        fields::members(scanner, depth_max, |scanner, key| {
-            if key.is("query_id") {
-                query = free_text(scanner, "query_id", depth_max)?;
-            } else if key.is("partition_ids") {
-                partitions = strings(scanner, "partition_ids", depth_max, CLAIMS_MAX)?;
-            } else if key.is("consumer_group") {
-                group = read_group(scanner, "consumer_group", depth_max)?;
-            } else if key.is("lease_seconds") {
-                lease_s = fields::integer(scanner, "lease_seconds", depth_max, Minimum::One)?;
-            } else {
-                return Ok(false);
-            }
-            Ok(true)
+        fields::match_members!(scanner, depth_max, |field| {
+            "query_id" => query = free_text(scanner, field, depth_max)?,
+            "partition_ids" => partitions = strings(scanner, field, depth_max, CLAIMS_MAX)?,
+            "consumer_group" => group = read_group(scanner, field, depth_max)?,
+            "lease_seconds" => lease_s = fields::integer(scanner, field, depth_max, Minimum::One)?,
         })?;
         Ok((|| {
             Ok(ClaimBody {
