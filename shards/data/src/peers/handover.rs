@@ -120,7 +120,7 @@ impl Peers {
 
     /// Hands partitions over to their new owners, for as long as the shard runs.
     pub(crate) async fn hand_over(self: Rc<Self>) {
-        let nonce = super::nonce();
+        let nonce = rt::random::salt();
         let seed = u64::from_le_bytes(*nonce.first_chunk().expect("a nonce has more than 8 bytes"));
         self.handover.transfers.replace(OutgoingTransfers::new(seed, PIECE_BYTES));
         let (mut search, mut in_flight) = (Search::default(), InFlightPieces::new());

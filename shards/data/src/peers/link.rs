@@ -390,7 +390,7 @@ pub(super) async fn run(peers: &Rc<Peers>, link: &Rc<Link>, path: &Path, on_up: 
     let (mut stream, early) = timeout(CONNECT_TIMEOUT, dial(cluster, next_hop)).await.ok_or_else(timed_out)??;
     let secret = if matches!(path, Path::WithNewSecret) { cluster.secret().only(false) } else { cluster.secret() };
     let begin = |id: &str, dialled: &str| {
-        Dialing::new(secret.clone(), &cluster.me, id, dialled, &super::nonce(), Limits::default())
+        Dialing::new(secret.clone(), &cluster.me, id, dialled, &rt::random::salt(), Limits::default())
     };
     let _guard = DisconnectGuard(Rc::clone(link));
     let mut driver = LinkDriver { peers, link, pipe: Pipe::new(peers, &mut stream, early, SILENCE_TIMEOUT)? };

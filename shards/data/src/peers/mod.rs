@@ -41,8 +41,6 @@ use std::{cell::Cell, ops::Deref, rc::Rc};
 
 pub(crate) use queen_cluster::{DEFAULT_PARTITION, Owner};
 use queen_ids::GroupKey;
-use queen_wire::mesh::Nonce;
-use ring::rand::{SecureRandom as _, SystemRandom};
 
 #[cfg(test)]
 pub(crate) use self::convert::access_to;
@@ -107,10 +105,3 @@ impl Deref for Peers {
 
 /// The path at which a node accepts peer links, on its HTTP port.
 pub(crate) const PATH: &str = "/internal/peer";
-
-/// Random bytes that cannot be guessed.
-fn nonce() -> Nonce {
-    let mut nonce = Nonce::default();
-    SystemRandom::new().fill(&mut nonce).expect("the system has random numbers");
-    nonce
-}

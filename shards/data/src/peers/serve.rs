@@ -85,7 +85,7 @@ async fn serve_link(peers: &Rc<Peers>, stream: &mut Stream, early: Vec<u8>) {
     let (secret, id) = (cluster.secret(), &*cluster.me.server_id);
     let link = Rc::new(AcceptedLink {
         peers: Rc::clone(peers),
-        connection: RefCell::new(Accepted::new(secret.clone(), id, super::nonce(), Limits::default())),
+        connection: RefCell::new(Accepted::new(secret.clone(), id, rt::random::salt(), Limits::default())),
         tasks: RefCell::default(),
         pieces: RefCell::default(),
         wake: Notify::new(),

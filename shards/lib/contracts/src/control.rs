@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use queen_ids::TenantId;
+pub use queen_wire::body::{DurableLimits, Grant};
 
 use crate::features::Features;
 
@@ -115,38 +116,6 @@ impl Switch {
     pub fn default_on(self) -> bool {
         !matches!(self, Self::PushMaintenance | Self::PopMaintenance)
     }
-}
-
-/// What a tenant may use of ephemeral queues. `None` is no limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Grant {
-    /// Whether it may use them at all.
-    pub enabled: bool,
-    /// Payload bytes that its queues may hold on a node. The store keeps up to `i64::MAX`, here and for the other
-    /// limits.
-    pub max_bytes: Option<u64>,
-    /// Queues that it may have on a node.
-    pub max_queues: Option<u64>,
-    /// Messages that it may push to a node in a second.
-    pub max_msgs_per_sec: Option<u64>,
-}
-
-/// A tenant's limits for durable queues. The first three count for all brokers on the store together. `None` means no
-/// limit, and the store keeps a limit above `i64::MAX` as `i64::MAX`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DurableLimits {
-    /// Messages that it may push in a second.
-    pub max_msgs_per_sec: Option<u64>,
-    /// Bytes of messages that it may push in a second.
-    pub max_bytes_per_sec: Option<u64>,
-    /// Bytes of messages that it may store.
-    pub max_stored_bytes: Option<u64>,
-    /// The most connections to each broker, of all protocols.
-    pub max_connections: Option<u64>,
-    /// The most pops, fetches and requests that wait at each broker, on queues of either kind.
-    pub max_waiting_pops: Option<u64>,
-    /// The most bytes in each broker's spool.
-    pub max_spool_bytes: Option<u64>,
 }
 
 /// A request to the store about switches and grants.

@@ -27,8 +27,7 @@ use queen_fabric::{
     slice,
 };
 use queen_runtime::{self as rt, Deadline, LogLimit, Notify, TcpListener, TcpStream, timeout};
-use queen_wire::mesh::{Message, Nonce, QueueName, Secret};
-use ring::rand::{SecureRandom as _, SystemRandom};
+use queen_wire::mesh::{Message, QueueName, Secret};
 
 use self::{backlog::Backlog, socket::Socket};
 use crate::{Action, Config, Connection, Node, Peer};
@@ -155,7 +154,7 @@ enum PeerState {
 impl Role {
     fn new(config: MeshConfig, port: Port<MeshProtocol>) -> Rc<Self> {
         let started = Instant::now();
-        let node = Node::new(config.node.clone(), Box::new(nonce), 0);
+        let node = Node::new(config.node.clone(), Box::new(rt::random::salt), 0);
         let members = RefCell::new(Arc::new(node.members().clone()));
         Rc::new(Self {
             logged: RefCell::default(),
@@ -504,11 +503,4 @@ impl Role {
             .find(|&(&connection, _)| node.peer_of(connection) == Some(peer))
             .map(|(_, socket)| socket.remote())
     }
-}
-
-/// Random bytes that nobody can guess.
-fn nonce() -> Nonce {
-    let mut nonce = Nonce::default();
-    SystemRandom::new().fill(&mut nonce).expect("the system has random numbers");
-    nonce
 }

@@ -10,33 +10,35 @@ const GRANT_MEMBERS: &str = "enabled, maxBytes, maxQueues, maxMsgsPerSec";
 const DURABLE_LIMITS_MEMBERS: &str =
     "maxMsgsPerSec, maxBytesPerSec, maxStoredBytes, maxConnections, maxWaitingPops, maxSpoolBytes";
 
-/// The limits that a tenant is granted. `None` means absent or null.
+/// What a tenant may use of ephemeral queues. `None` is no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct GrantBody {
-    /// `enabled`: whether the tenant may use ephemeral queues; true when it is not given.
+pub struct Grant {
+    /// Whether it may use them at all.
     pub enabled: bool,
-    /// `maxBytes`: payload bytes at a time.
+    /// Payload bytes that its queues may hold on a node. The store keeps up to `i64::MAX`, here and for the other
+    /// limits.
     pub max_bytes: Option<u64>,
-    /// `maxQueues`: queues at a time.
+    /// Queues that it may have on a node.
     pub max_queues: Option<u64>,
-    /// `maxMsgsPerSec`: messages pushed per second.
+    /// Messages that it may push to a node in a second.
     pub max_msgs_per_sec: Option<u64>,
 }
 
-/// A tenant's limits for durable queues. `None` means absent or null.
+/// A tenant's limits for durable queues. The first three count for all brokers on the store together. `None` means no
+/// limit, and the store keeps a limit above `i64::MAX` as `i64::MAX`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DurableLimitsBody {
-    /// `maxMsgsPerSec`: messages pushed per second.
+pub struct DurableLimits {
+    /// Messages that it may push in a second.
     pub max_msgs_per_sec: Option<u64>,
-    /// `maxBytesPerSec`: bytes pushed per second.
+    /// Bytes of messages that it may push in a second.
     pub max_bytes_per_sec: Option<u64>,
-    /// `maxStoredBytes`: bytes at a time.
+    /// Bytes of messages that it may store.
     pub max_stored_bytes: Option<u64>,
-    /// `maxConnections`
+    /// The most connections to each broker, of all protocols.
     pub max_connections: Option<u64>,
-    /// `maxWaitingPops`
+    /// The most pops, fetches and requests that wait at each broker, on queues of either kind.
     pub max_waiting_pops: Option<u64>,
-    /// `maxSpoolBytes`
+    /// The most bytes in each broker's spool.
     pub max_spool_bytes: Option<u64>,
 }
 
@@ -59,7 +61,7 @@ pub fn parse_switch(body: &[u8], context: impl Context) -> Result<bool, BodyErro
 ///
 /// # Errors
 /// [`BodyError`]. `depth_max` bounds the nesting of ignored members.
-pub fn parse_grant(body: &[u8], context: impl Context) -> Result<GrantBody, BodyError> {
+pub fn parse_grant(body: &[u8], context: impl Context) -> Result<Grant, BodyError> {
     fields::body(body, context, |scanner, depth_max| {
         let (mut enabled, mut max_bytes, mut max_queues, mut max_msgs_per_sec) =
             (Ok(None), Ok(None), Ok(None), Ok(None));
@@ -82,7 +84,7 @@ pub fn parse_grant(body: &[u8], context: impl Context) -> Result<GrantBody, Body
             Ok(())
         })?;
         Ok(unknown.and_then(|()| {
-            Ok(GrantBody {
+            Ok(Grant {
                 enabled: enabled?.unwrap_or(true),
                 max_bytes: max_bytes?,
                 max_queues: max_queues?,
@@ -96,7 +98,7 @@ pub fn parse_grant(body: &[u8], context: impl Context) -> Result<GrantBody, Body
 ///
 /// # Errors
 /// [`BodyError`]. `depth_max` bounds the nesting of ignored members.
-pub fn parse_durable_limits(body: &[u8], context: impl Context) -> Result<DurableLimitsBody, BodyError> {
+pub fn parse_durable_limits(body: &[u8], context: impl Context) -> Result<DurableLimits, BodyError> {
     fields::body(body, context, |scanner, depth_max| {
         let (mut max_msgs_per_sec, mut max_bytes_per_sec, mut max_stored_bytes) = (Ok(None), Ok(None), Ok(None));
         let (mut max_connections, mut max_waiting_pops, mut max_spool_bytes) = (Ok(None), Ok(None), Ok(None));
@@ -123,7 +125,7 @@ pub fn parse_durable_limits(body: &[u8], context: impl Context) -> Result<Durabl
             Ok(())
         })?;
         Ok(unknown.and_then(|()| {
-            Ok(DurableLimitsBody {
+            Ok(DurableLimits {
                 max_msgs_per_sec: max_msgs_per_sec?,
                 max_bytes_per_sec: max_bytes_per_sec?,
                 max_stored_bytes: max_stored_bytes?,
@@ -154,14 +156,14 @@ mod tests {
 
     #[test]
     fn a_grant_without_members_is_without_limits() {
-        let free = GrantBody { enabled: true, max_bytes: None, max_queues: None, max_msgs_per_sec: None };
+        let free = Grant { enabled: true, max_bytes: None, max_queues: None, max_msgs_per_sec: None };
         assert_eq!(parse_grant(b"{}", 8), Ok(free));
-        assert_eq!(parse_grant(br#"{"enabled":false,"maxBytes":null}"#, 8), Ok(GrantBody { enabled: false, ..free }));
+        assert_eq!(parse_grant(br#"{"enabled":false,"maxBytes":null}"#, 8), Ok(Grant { enabled: false, ..free }));
     }
 
     #[test]
     fn limits_are_read_under_either_name() {
-        let expected = GrantBody { enabled: true, max_bytes: Some(1), max_queues: Some(2), max_msgs_per_sec: Some(3) };
+        let expected = Grant { enabled: true, max_bytes: Some(1), max_queues: Some(2), max_msgs_per_sec: Some(3) };
         assert_eq!(parse_grant(br#"{"maxBytes":1,"maxQueues":2,"maxMsgsPerSec":3}"#, 8), Ok(expected));
         assert_eq!(parse_grant(br#"{"max_bytes":1,"max_queues":2,"max_msgs_per_sec":3}"#, 8), Ok(expected));
     }
@@ -169,12 +171,12 @@ mod tests {
     #[test]
     fn limits_for_durable_queues_are_read_like_a_grant() {
         let parse = |body: &str| parse_durable_limits(body.as_bytes(), 8).map_err(|error| error.to_string());
-        assert_eq!(parse(r#"{"maxBytesPerSec":null}"#), Ok(DurableLimitsBody::default()));
-        let all = DurableLimitsBody {
+        assert_eq!(parse(r#"{"maxBytesPerSec":null}"#), Ok(DurableLimits::default()));
+        let all = DurableLimits {
             max_msgs_per_sec: Some(1),
             max_bytes_per_sec: Some(2),
             max_stored_bytes: Some(3),
-            ..DurableLimitsBody::default()
+            ..DurableLimits::default()
         };
         assert_eq!(parse(r#"{"maxMsgsPerSec":1,"maxBytesPerSec":2,"max_stored_bytes":3}"#), Ok(all));
         assert!(parse(r#"{"maxStoredBytes":0}"#).is_err_and(|error| error.contains("`maxStoredBytes`")));

@@ -24,7 +24,7 @@ use std::borrow::Cow;
 
 pub use ack::{Ack, AckBody, parse_ack};
 pub use configure::{ConfigureBody, Options, Policy, WindowBuffer, parse_configure, parse_options};
-pub use control::{DurableLimitsBody, GrantBody, parse_durable_limits, parse_grant, parse_switch};
+pub use control::{DurableLimits, Grant, parse_durable_limits, parse_grant, parse_switch};
 pub use error::BodyError;
 pub use exchange::{ExchangeBody, ExchangePush, parse_exchange};
 pub use features::{FeatureChange, parse_features};

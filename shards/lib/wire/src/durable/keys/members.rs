@@ -8,6 +8,7 @@ use super::{
 use crate::body::{BodyError, fields};
 use crate::durable::SECONDS_MAX;
 use crate::durable::conditions::{self, Comparisons, Misnamed};
+use crate::durable::operations::text;
 use crate::json::{JsonError, RawString, Scanner};
 
 /// The longest namespace, in characters.
@@ -276,11 +277,6 @@ pub(super) fn wrong(what: &str, expected: &str) -> KeyFault {
 /// A member that is optional: null is none.
 fn given(json: Option<&str>) -> Option<&str> {
     json.filter(|json| *json != "null")
-}
-
-/// A string, if the value is one and consists of characters.
-fn text(json: &str) -> Option<Cow<'_, str>> {
-    RawString::of(json)?.decode().ok()
 }
 
 fn boolean(name: &str, json: Option<&str>) -> Result<bool, KeyFault> {

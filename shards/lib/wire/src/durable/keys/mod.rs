@@ -15,6 +15,7 @@ pub use self::{
     preconditions::{Preconditions, Tags},
 };
 use super::conditions::{self, Comparisons, Misnamed};
+use super::operations::repeated;
 use crate::body::{Context, fields};
 use crate::json::{self, JsonError, Scanner};
 use crate::target;
@@ -180,10 +181,8 @@ impl<'a> KeyList<'a> {
             let detail = format!("the call names more than {keys_max} keys; a read by prefix counts its `limit`");
             return Err(KeyFault::new(KeyReason::TooManyKeys, detail));
         }
-        let mut written: Vec<_> = ops.iter().filter_map(KeyOp::written).collect();
-        written.sort_unstable();
-        if let Some(twice) = written.array_windows().find(|[one, next]| one == next) {
-            let detail = format!("more than one operation writes the key {:?}", twice[0].1);
+        if let Some((_, key)) = repeated(ops.iter().filter_map(KeyOp::written).collect()) {
+            let detail = format!("more than one operation writes the key {key:?}");
             return Err(KeyFault::new(KeyReason::DuplicateKey, detail));
         }
         Ok(ops)
