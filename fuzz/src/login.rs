@@ -26,7 +26,7 @@ pub fn scram(data: &[u8]) {
     let own_nonce = bare.split(',').nth(1).expect("it has a nonce");
     assert!(nonce.len() > own_nonce.len() && nonce.starts_with(own_nonce));
     let unsigned = String::from_utf8_lossy(second).replace('@', &nonce[2..]);
-    let sign = |key: &[u8], text: &str| hmac::sign(&hmac::Key::new(MECHANISM.hmac(), key), text.as_bytes());
+    let sign = |key: &[u8], text: &str| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text.as_bytes());
     let (client_key, signature) =
         (sign(&SALTED_PASSWORD, "Client Key"), sign(&credential.stored_key, &format!("{bare},{answer},{unsigned}")));
     let proof = Vec::from_iter(client_key.as_ref().iter().zip(signature.as_ref()).map(|(one, other)| one ^ other));

@@ -5,7 +5,6 @@
 
 use queen_auth::{Access, CLUSTER_NAME, Operation, Principal, Reason, Resource, ResourceType, Rights, Roles};
 use queen_runtime as rt;
-use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -111,11 +110,7 @@ impl Caller {
 
     fn answer(&self, resources: &[Resource<'_>], token_sha256: Option<&str>) -> Value {
         let (rights, has_cluster) = (&self.rights, resources.contains(&Resource::Cluster));
-        let is_token = |given: &str| {
-            let digits =
-                digest(&SHA256, &self.token).as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>();
-            digits.concat() == given
-        };
+        let is_token = |given: &str| queen_auth::sha256_hex(&self.token) == given;
         let describes_all = || rights.allows_all(Access::Read, Operation::Describe, ResourceType::Topic);
         json!({
             "users": true,

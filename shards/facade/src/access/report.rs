@@ -2,7 +2,6 @@
 
 use queen_auth::{Operation, ResourceType, Roles};
 use queen_listener::kafka::storage::{Cause, Credential, Refusal};
-use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::users;
@@ -124,7 +123,7 @@ fn usable(backend: &Backend, report: Report, resources: usize) -> Result<Report,
 }
 
 fn sha256(token: &str) -> String {
-    Vec::from_iter(digest(&SHA256, token.trim().as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}"))).concat()
+    queen_auth::sha256_hex(token.trim().as_bytes())
 }
 
 #[cfg(test)]

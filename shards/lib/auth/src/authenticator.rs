@@ -185,7 +185,8 @@ fn token_of(value: &[u8]) -> &[u8] {
     }
 }
 
-pub(crate) fn digest_of(token: &[u8]) -> TokenDigest {
+/// Every request pays for this, and on a CPU without SHA instructions `sha2` takes up to twice as long as ring.
+fn digest_of(token: &[u8]) -> TokenDigest {
     digest(&SHA256, token).as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 

@@ -4,9 +4,10 @@
 //! Nothing tells a client whether a user exists. An unknown one gets a made-up salt, and fails like a wrong password.
 
 use base64::{Engine, prelude::BASE64_STANDARD};
+use hmac::Mac;
 use queen_ids::TenantId;
-use ring::{digest, hmac};
 
+use crate::hash::{HmacSha256, is_same, keyed};
 use crate::{Identity, SCRAM_ITERATIONS, ScramCredential, ScramMechanism, Secret, Table, Users, split_login};
 
 /// The longest message of a client.
@@ -48,7 +49,7 @@ pub enum ScramError {
 /// restart, so these should be too.
 #[derive(Clone, Debug)]
 pub struct SaltSeed {
-    key: hmac::Key,
+    key: HmacSha256,
     /// Whether it only lasts as long as this process.
     is_random: bool,
 }
@@ -58,7 +59,7 @@ impl SaltSeed {
     #[must_use]
     pub fn new(operator_key: Option<&Secret>, random: [u8; 32]) -> Self {
         let secret = operator_key.map_or(&random[..], |key| key.reveal().trim_ascii());
-        Self { key: hmac::Key::new(hmac::HMAC_SHA256, secret), is_random: operator_key.is_none() }
+        Self { key: keyed(secret), is_random: operator_key.is_none() }
     }
 
     /// Replaces a random one with the id of the oldest API key of an operator, if there is one. That is random too, and only
@@ -70,17 +71,17 @@ impl SaltSeed {
         let operators = users.filter(|user| user.is_operator(TenantId::DEFAULT));
         let oldest =
             operators.flat_map(|user| user.keys.iter().map(|key| (key.created_s, user.id, key.id.to_string()))).min();
-        oldest.map_or_else(
-            || self.clone(),
-            |(.., id)| Self { key: hmac::Key::new(hmac::HMAC_SHA256, id.as_bytes()), is_random: false },
-        )
+        oldest.map_or_else(|| self.clone(), |(.., id)| Self { key: keyed(id.as_bytes()), is_random: false })
     }
 
     /// A credential that no password matches.
     fn made_up(&self, mechanism: ScramMechanism, tenant: TenantId, name: &str) -> ScramCredential {
-        let salt = hmac::sign(&self.key, &[mechanism.name().as_bytes(), &tenant.0, name.as_bytes()].concat());
-        let (salt, no_key) =
-            (salt.as_ref()[..SALT_BYTES].into(), vec![0; mechanism.hmac().digest_algorithm().output_len()]);
+        let salt = self
+            .key
+            .clone()
+            .chain_update([mechanism.name().as_bytes(), &tenant.0, name.as_bytes()].concat())
+            .finalize();
+        let (salt, no_key) = (salt.into_bytes()[..SALT_BYTES].into(), vec![0; mechanism.digest_bytes()]);
         ScramCredential {
             mechanism,
             iterations: *SCRAM_ITERATIONS.start(),
@@ -164,11 +165,9 @@ impl ScramExchange {
         let ScramCredential { mechanism, stored_key, server_key, .. } = &self.credential;
         let signed = format!("{},{unsigned}", self.transcript);
         queen_coop::spend_hashed(2 * signed.len());
-        let sign = |key: &[u8]| hmac::sign(&hmac::Key::new(mechanism.hmac(), key), signed.as_bytes());
-        let client_key = Vec::from_iter(proof.iter().zip(sign(stored_key).as_ref()).map(|(one, other)| one ^ other));
-        let shown_key = digest::digest(mechanism.hmac().digest_algorithm(), &client_key);
-        // The time that this comparison takes tells something about a digest, whose input the client cannot choose.
-        if proof.len() != stored_key.len() || shown_key.as_ref() != stored_key {
+        let sign = |key: &[u8]| mechanism.hmac(key, signed.as_bytes());
+        let client_key = Vec::from_iter(proof.iter().zip(sign(stored_key)).map(|(one, other)| one ^ other));
+        if proof.len() != stored_key.len() || !is_same(&mechanism.digest(&client_key), stored_key) {
             return Err(ScramError::Credentials);
         }
         let user = table.user(self.tenant, &self.name).filter(|user| user.scram(*mechanism) == Some(&self.credential));

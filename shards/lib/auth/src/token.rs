@@ -7,10 +7,11 @@
 use std::borrow::Cow;
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use ring::hmac;
+use hmac::Mac;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;
 
+use crate::hash::{HmacSha256, keyed};
 use crate::{
     Identity, KeySet, Refusal, Roles, Secret, TenantClaim,
     claims::Claims,
@@ -62,8 +63,8 @@ pub enum VerifierError {
 /// Verifies tokens. It never changes, and all shards use the same one.
 #[derive(Debug)]
 pub struct Verifier {
-    secret: Option<hmac::Key>,
-    previous_secret: Option<hmac::Key>,
+    secret: Option<HmacSha256>,
+    previous_secret: Option<HmacSha256>,
     public_key: Option<PublicKey>,
     has_jwks: bool,
     issuer: Option<String>,
@@ -104,7 +105,7 @@ impl Verifier {
         }
         let hmac_key = |secret: Option<Secret>| match secret {
             Some(secret) if secret.reveal().is_empty() => Err(VerifierError::EmptySecret),
-            secret => Ok(secret.map(|secret| hmac::Key::new(hmac::HMAC_SHA256, secret.reveal()))),
+            secret => Ok(secret.map(|secret| keyed(secret.reveal()))),
         };
         let (secret, previous_secret) = (hmac_key(secret)?, hmac_key(previous_secret)?);
         let public_key = public_key_pem.map(|pem| PublicKey::from_pem(&pem).ok_or(VerifierError::PublicKey));
@@ -152,14 +153,16 @@ impl Verifier {
         let [header, claims] =
             [r#"{"alg":"HS256","typ":"JWT"}"#, &claims.to_string()].map(|part| URL_SAFE_NO_PAD.encode(part));
         let signed = format!("{header}.{claims}");
-        Some(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(hmac::sign(self.secret.as_ref()?, signed.as_bytes()))))
+        let signature = self.secret.clone()?.chain_update(&signed).finalize().into_bytes();
+        Some(format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature)))
     }
 
     /// Checks the signature. Returns whether it was made with the previous secret.
     fn check_secret(&self, parts: &Parts<'_>) -> Result<bool, Refusal> {
         let secret = self.secret.as_ref().ok_or(Refusal::Algorithm)?;
         let signature = parts.signature()?;
-        let is_made_with = |secret: &hmac::Key| hmac::verify(secret, parts.signed, &signature).is_ok();
+        let is_made_with =
+            |secret: &HmacSha256| secret.clone().chain_update(parts.signed).verify_slice(&signature).is_ok();
         if is_made_with(secret) {
             Ok(false)
         } else if self.previous_secret.as_ref().is_some_and(is_made_with) {

@@ -10,7 +10,7 @@ use queen_ids::TenantId;
 use serde::{Deserialize, Serialize};
 
 use super::user::base64_bytes;
-use crate::authenticator::digest_of;
+use crate::hash::{is_same, sha256};
 
 const PREFIX: &str = "queen_";
 const ID_DIGITS: usize = 16;
@@ -57,7 +57,7 @@ impl ApiKey {
         let id = KeyId(u64::from_be_bytes(*id));
         let tenant: &[u8] = if tenant == TenantId::DEFAULT { &[] } else { &tenant.0 };
         let text = format!("{PREFIX}{id}_{}", BASE64_URL_SAFE_NO_PAD.encode([tenant, secret].concat()));
-        (Self { id, sha256: digest_of(text.as_bytes()).into(), created_s, expires_s }, text)
+        (Self { id, sha256: sha256(text.as_bytes()).into(), created_s, expires_s }, text)
     }
 
     /// A text without the secrets of the keys in it. Their ids stay.
@@ -90,8 +90,7 @@ impl ApiKey {
         Some((tenant, KeyId::parse(id)?))
     }
 
-    /// The time that this takes tells something about a digest at most, and so nothing about the key.
     pub(super) fn has_digest(&self, digest: &[u8]) -> bool {
-        self.sha256 == digest
+        is_same(&self.sha256, digest)
     }
 }

@@ -12,8 +12,9 @@ use queen_ids::TenantId;
 
 use super::{ANONYMOUS, ApiKey, Principal, QuotaMeters, ScramMechanism, Table, User, verdicts::Verdicts};
 use crate::{
-    Credential, Denial, Identity, Proof, Refusal, Roles, Secret, TenantClaim, authenticator::digest_of,
+    Credential, Denial, Identity, Proof, Refusal, Roles, Secret, TenantClaim,
     cache::TokenDigest,
+    hash::{is_same, sha256},
 };
 
 /// What the shards of a node with `QUEEN_USERS` share.
@@ -27,7 +28,7 @@ impl UsersConfig {
     /// Keeps only the digest of the operator's key.
     #[must_use]
     pub fn new(operator_key: Option<&Secret>) -> Self {
-        Self { operator_key: operator_key.map(|key| digest_of(key.reveal().trim_ascii())), meters: Arc::default() }
+        Self { operator_key: operator_key.map(|key| sha256(key.reveal().trim_ascii())), meters: Arc::default() }
     }
 }
 
@@ -138,7 +139,7 @@ impl Users {
 
     /// The identity of the operator's key or an API key. `None` if the token is like neither.
     pub(crate) fn of_key(&self, token: &[u8], digest: &TokenDigest, now_s: u64) -> Option<Result<Identity, Denial>> {
-        if self.config.operator_key == Some(*digest) {
+        if self.config.operator_key.is_some_and(|key| is_same(&key, digest)) {
             return Some(Ok(Identity::unlisted(Some(super::user::OPERATOR), Roles::from_names(["admin"]))));
         }
         ApiKey::is_like(token).then(|| {

@@ -19,7 +19,7 @@ use super::{
     rule::WILDCARD,
     rule_set::RuleSet,
 };
-use crate::{Roles, authenticator::digest_of, subject_text::respelled};
+use crate::{Roles, hash::sha256, subject_text::respelled};
 
 /// A step from one version of a tenant's table to the next. The store keeps the latest change of each
 /// [entry](Self::entry), as [JSON](Self::to_json).
@@ -47,7 +47,7 @@ impl Change {
             Self::Rule(rule) | Self::NoRule(rule) => Self::NoRule(rule.clone()),
             Self::Quota(entity, _) => Self::Quota(entity.clone(), Rates::default()),
         };
-        digest_of(removal.to_json().as_bytes())
+        sha256(removal.to_json().as_bytes())
     }
 
     /// Whether its entry is gone afterwards. Only brokers that knew the entry need it.

@@ -2,12 +2,13 @@
 
 use std::{fmt, ops::RangeInclusive};
 
+use hmac::{Hmac, Mac};
 use queen_ids::TenantId;
-use ring::{digest, hmac};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256, Sha512};
 
 use super::ApiKey;
-use crate::{Access, Roles};
+use crate::{Access, Roles, hash::keyed};
 
 /// The user of a client that has shown no credential.
 pub const ANONYMOUS: &str = "ANONYMOUS";
@@ -80,12 +81,26 @@ impl ScramMechanism {
         }
     }
 
-    /// Its HMAC.
+    /// The size of its digests, and so of a salted password.
     #[must_use]
-    pub fn hmac(self) -> hmac::Algorithm {
+    pub fn digest_bytes(self) -> usize {
         match self {
-            Self::Sha256 => hmac::HMAC_SHA256,
-            Self::Sha512 => hmac::HMAC_SHA512,
+            Self::Sha256 => Sha256::output_size(),
+            Self::Sha512 => Sha512::output_size(),
+        }
+    }
+
+    pub(crate) fn digest(self, bytes: &[u8]) -> Vec<u8> {
+        match self {
+            Self::Sha256 => Sha256::digest(bytes).to_vec(),
+            Self::Sha512 => Sha512::digest(bytes).to_vec(),
+        }
+    }
+
+    pub(crate) fn hmac(self, key: &[u8], bytes: &[u8]) -> Vec<u8> {
+        match self {
+            Self::Sha256 => keyed::<Hmac<Sha256>>(key).chain_update(bytes).finalize().into_bytes().to_vec(),
+            Self::Sha512 => keyed::<Hmac<Sha512>>(key).chain_update(bytes).finalize().into_bytes().to_vec(),
         }
     }
 }
@@ -113,9 +128,8 @@ impl ScramCredential {
     /// Derives both keys from the result of PBKDF2, which is not kept.
     #[must_use]
     pub fn of_salted_password(mechanism: ScramMechanism, iterations: u32, salt: &[u8], salted_password: &[u8]) -> Self {
-        let key = hmac::Key::new(mechanism.hmac(), salted_password);
-        let stored_key = digest::digest(mechanism.hmac().digest_algorithm(), hmac::sign(&key, b"Client Key").as_ref());
-        let (stored_key, server_key) = (stored_key.as_ref().into(), hmac::sign(&key, b"Server Key").as_ref().into());
+        let stored_key = mechanism.digest(&mechanism.hmac(salted_password, b"Client Key"));
+        let server_key = mechanism.hmac(salted_password, b"Server Key");
         Self { mechanism, iterations, salt: salt.into(), stored_key, server_key }
     }
 
@@ -127,7 +141,7 @@ impl ScramCredential {
             ScramMechanism::Sha512 => ring::pbkdf2::PBKDF2_HMAC_SHA512,
         };
         let iterations = *SCRAM_ITERATIONS.start();
-        let mut salted = vec![0; mechanism.hmac().digest_algorithm().output_len()];
+        let mut salted = vec![0; mechanism.digest_bytes()];
         ring::pbkdf2::derive(algorithm, iterations.try_into().expect("not 0"), salt, password.as_bytes(), &mut salted);
         Self::of_salted_password(mechanism, iterations, salt, &salted)
     }

@@ -84,7 +84,7 @@ impl Change<'_, '_> {
         let Some(&Upsertion { iterations, salt, salted_password, .. }) = self.upsertion else {
             return Ok(Edit::RemoveScram(self.name.to_owned(), mechanism));
         };
-        if salted_password.len() != mechanism.hmac().digest_algorithm().output_len() {
+        if salted_password.len() != mechanism.digest_bytes() {
             return unacceptable("The salted password has to be as long as the hash of its mechanism");
         }
         coop::spend(DERIVATION_UNITS);
