@@ -13,14 +13,12 @@ use std::{
     io,
     net::{SocketAddr, TcpStream},
     path::PathBuf,
-    sync::{
-        Arc,
-        mpsc::{self, Sender},
-    },
+    sync::Arc,
     thread::{self, JoinHandle},
     time::Duration,
 };
 
+use crossbeam_channel::{Sender, unbounded};
 use queen_data::Node;
 
 pub use self::{audit::AUDIT_MARK, launch::Binary};
@@ -71,7 +69,7 @@ impl Child {
                 "{setting} is true, but neither QUEEN_TOKEN nor QUEEN_KAFKA_SASL=plain is set: every produce and fetch of the facade will be answered 401"
             );
         }
-        let (events, inbox) = mpsc::channel();
+        let (events, inbox) = unbounded();
         let supervisor = Supervisor {
             launch: Launch::new(binary, settings, address),
             grace: Duration::from_millis(settings.facade.shutdown_grace_ms),

@@ -5,11 +5,11 @@
 use std::{
     io::{self, PipeReader, PipeWriter, Read as _, Write as _},
     process::Command,
-    sync::mpsc::{self, Receiver},
     thread,
     time::{Duration, Instant},
 };
 
+use crossbeam_channel::{Receiver, unbounded};
 use queen_runtime::LogLimit;
 use queen_wire::terminal::Lines;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -36,7 +36,7 @@ pub(super) struct Output {
 
 impl Output {
     pub(super) fn start() -> io::Result<Self> {
-        let ((reader, pipe), (is_reading, reading)) = (io::pipe()?, mpsc::channel());
+        let ((reader, pipe), (is_reading, reading)) = (io::pipe()?, unbounded());
         thread::Builder::new().name("queen-child-log".into()).spawn(move || {
             queen_runtime::become_helper();
             forward(reader);

@@ -1,7 +1,8 @@
 //! The thread that has the keeper's [`Replica`]. The shard's own helper will not do: commits wait for what that one encodes.
 
-use std::{io, sync::mpsc, thread};
+use std::{io, thread};
 
+use crossbeam_channel::{Sender, unbounded};
 use futures_channel::oneshot;
 use queen_runtime as rt;
 
@@ -10,11 +11,11 @@ use super::replica::Replica;
 type Job = Box<dyn FnOnce(&mut Replica) + Send>;
 
 /// The handle of the thread, which ends with it.
-pub(super) struct Worker(mpsc::Sender<Job>);
+pub(super) struct Worker(Sender<Job>);
 
 impl Worker {
     pub(super) fn start() -> io::Result<Self> {
-        let (sender, jobs) = mpsc::channel::<Job>();
+        let (sender, jobs) = unbounded::<Job>();
         thread::Builder::new().name("queen-users".into()).spawn(move || {
             rt::become_helper();
             let mut replica = Replica::default();

@@ -13,15 +13,11 @@
 
 mod allocator;
 
-use std::{
-    convert::Infallible,
-    io,
-    sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel},
-    thread,
-    time::Duration,
-};
+use std::{convert::Infallible, io, thread, time::Duration};
 
 pub use self::allocator::Allocator;
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 
 /// How often the thread purges.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -60,7 +56,7 @@ impl MemoryReleaser {
     /// # Errors
     /// When the thread cannot be started.
     pub fn start() -> io::Result<Self> {
-        let (alive, dropped) = channel();
+        let (alive, dropped) = unbounded();
         thread::Builder::new().name("queen-memory".into()).spawn(move || purge_until(&dropped))?;
         Ok(Self { _alive: alive })
     }
