@@ -8,7 +8,8 @@ use queen_mesh::{
 };
 use queen_testing::short_or_long;
 use queen_wire::mesh::{
-    Dialer, Framing, Identity, Listener, ListenerStep, Message, Next, Place, QueueName, Seal, Secret, append_frame,
+    Dialer, Framing, Identity, Listener, ListenerStep, Message, Next, PartitionHint, QueueName, Seal, Secret,
+    append_frame,
 };
 
 const LABEL: &str = "queen-mesh/1";
@@ -211,8 +212,11 @@ fn a_second_node_with_the_same_id_is_refused_while_the_first_is_active() {
 
 /// The hint for a push to many partitions.
 fn push_hint(partitions: usize) -> Message {
-    let place =
-        |n: usize| Place { queue: "q".to_owned(), partition: Some(format!("partition-{n}")), ..Place::default() };
+    let place = |n: usize| PartitionHint {
+        queue: "q".to_owned(),
+        partition: Some(format!("partition-{n}")),
+        ..PartitionHint::default()
+    };
     Message::Available((0..partitions).map(place).collect())
 }
 

@@ -12,7 +12,7 @@ use queen_fabric::port::{Incoming, MeshOptions, Port, Ticket, mesh};
 use queen_mesh::{Config, MeshConfig, Peer};
 use queen_runtime::{self as rt, Executor, Notify};
 use queen_testing::{TIMEOUT, free_port};
-use queen_wire::mesh::{Identity, Message, Place, QueueName, Secret};
+use queen_wire::mesh::{Identity, Message, PartitionHint, QueueName, Secret};
 
 /// So long that no test sees a peer go for its silence.
 const SILENCE_MS: u64 = 600_000;
@@ -118,7 +118,8 @@ fn with_two_of_three(test: impl AsyncFnOnce(Broker, Broker, [u16; 3]) + Send + '
 fn a_broker_that_is_behind_with_hints_sees_others_join_and_leave() {
     with_two_of_three(async |busy, other, ports| {
         // Together they are more than may wait.
-        let place = Place { queue: "q".repeat(200), partition: Some("p".repeat(2_000)), ..Place::default() };
+        let place =
+            PartitionHint { queue: "q".repeat(200), partition: Some("p".repeat(2_000)), ..PartitionHint::default() };
         for _ in 0..500 {
             other.say(Message::Available(vec![place.clone(); 10])).await;
         }

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use network::{FAULTY_DELAYS_MS, Network, SECRET};
 use queen_ids::TenantId;
 use queen_testing::{Random, seeds, short_or_long};
-use queen_wire::mesh::{Message, Place, Secret};
+use queen_wire::mesh::{Message, PartitionHint, Secret};
 
 /// How long faults are injected.
 const FAULTS_MS: u64 = 60_000;
@@ -110,7 +110,7 @@ impl World {
                 }
             }
             _ => {
-                let place = Place { queue: "q".into(), ..Place::default() };
+                let place = PartitionHint { queue: "q".into(), ..PartitionHint::default() };
                 network.with(one, |node, _| node.send(Message::Available(vec![place])));
             }
         }

@@ -23,7 +23,7 @@ pub struct Route {
 }
 
 /// A value in a body.
-struct Place {
+struct BodySlot {
     name: String,
     /// A valid body in which [`HOLE`] stands for the value.
     body: String,
@@ -82,9 +82,9 @@ fn smallest(schema: &Value, replaced: Option<(&str, &str)>) -> String {
 }
 
 /// A value and all values in it.
-fn places(place: Place) -> Vec<Place> {
+fn places(place: BodySlot) -> Vec<BodySlot> {
     let inner = |name: &str, text: String, schema: &Value| {
-        places(Place {
+        places(BodySlot {
             name: format!("{}{name}", place.name),
             body: place.body.replace(HOLE, &text),
             schema: schema.clone(),
@@ -156,8 +156,8 @@ impl Route {
             return tried;
         }
         attempt("chunked", &|| chunked(&self.method, &target, padded(body_bytes).as_bytes()));
-        for Place { name, body, schema } in
-            places(Place { name: "body".into(), body: HOLE.into(), schema: schema.clone() })
+        for BodySlot { name, body, schema } in
+            places(BodySlot { name: "body".into(), body: HOLE.into(), schema: schema.clone() })
         {
             // Some bytes are left for what stands around the large part.
             let room = body_bytes - body.len() - 200;
@@ -183,8 +183,8 @@ impl Route {
                     let Some(count) = answers.iter().find_map(elements_max) else { continue };
                     let list = |element: &str| format!("[{}]", vec![element; count].join(","));
                     attempt("many, as allowed", &|| list(&element));
-                    let item = Place { name: String::new(), body: HOLE.into(), schema: items.clone() };
-                    for Place { name, body, schema } in places(item) {
+                    let item = BodySlot { name: String::new(), body: HOLE.into(), schema: items.clone() };
+                    for BodySlot { name, body, schema } in places(item) {
                         let room = (room / count).saturating_sub(body.len() + 3);
                         if schema["type"] == "string" || schema.get("type").or(schema.get("enum")).is_none() {
                             let element = body.replace(HOLE, &format!("\"{}\"", noise(room)));

@@ -3,7 +3,7 @@
 //! A waiting pop also polls the store, which cannot be switched off. So these tests count the frames. The simulation of
 //! `queen-log` shows that a frame ends a wait before the next poll, and perf/cluster measures the delay.
 
-use queen_wire::mesh::{Candidate, Message, Place};
+use queen_wire::mesh::{Candidate, Message, PartitionHint};
 use serde_json::json;
 
 use super::{
@@ -118,7 +118,8 @@ fn a_wake_without_a_tenant_applies_to_every_tenant_with_that_queue() {
     }
     eventually("two waiting pops", || (notified.parked() == 2).then_some(()));
     tenants.iter().for_each(|tenant| push(tenant, "second"));
-    let place = Place { queue: queue.clone(), partition: Some("Default".to_owned()), ..Place::default() };
+    let place =
+        PartitionHint { queue: queue.clone(), partition: Some("Default".to_owned()), ..PartitionHint::default() };
     // A single frame wakes both.
     peer.send(&Message::Available(vec![place]));
     for client in &mut waiting {
@@ -141,7 +142,7 @@ fn batches_and_hints_with_a_group_are_accepted_and_unknown_frames_are_ignored() 
     assert_eq!(silent.connect().durable_push(&queue, json!("second")).status, 201);
     peer.send_frame(&(99, b"of a newer broker".to_vec()));
     peer.send_frame(&(1, b"no JSON at all".to_vec()));
-    let place = |queue: &str| Place { queue: queue.to_owned(), ..Place::default() };
+    let place = |queue: &str| PartitionHint { queue: queue.to_owned(), ..PartitionHint::default() };
     peer.send(&Message::Dirty(vec![Candidate { place: place("another"), group: Some("g".to_owned()) }]));
     peer.send(&Message::Available(vec![place("another"), place(&queue)]));
     assert_eq!(client.durable_popped(), [json!("second")]);
@@ -156,7 +157,7 @@ fn a_broker_with_its_own_store_ignores_the_switches_of_peers() {
     let port = free_port();
     let mut broker = start(&MeshNode { id: "alone", port, peers: &[free_port()] }, &[("QUEEN_SYNC_SECRET", SECRET)]);
     let mut peer = Peer::authenticated(port, SECRET, "by-hand", 1);
-    let place = Place { queue: "q".to_owned(), ..Place::default() };
+    let place = PartitionHint { queue: "q".to_owned(), ..PartitionHint::default() };
     peer.send(&Message::Available(vec![place.clone(); 3]));
     peer.send(&Message::Maintenance(true));
     wait_for_stats(&broker, "the frames", |stats| stats["messages_received"] == 2);

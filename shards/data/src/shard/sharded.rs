@@ -241,7 +241,7 @@ struct Search<'a> {
 
 impl Search<'_> {
     async fn wait_in_line(&self) -> Result<Option<Reply<DataProtocol>>, End> {
-        let place = Place::join(&self.shard.sharded, self.ask);
+        let place = WaitingPop::join(&self.shard.sharded, self.ask);
         // The line serves one pop for each trip through a lane, which is too few for a backlog. So a newcomer tries one part first.
         let number = place.line.joined.replace(place.line.joined.get() + 1);
         if place.line.pops.get() > 1
@@ -329,13 +329,13 @@ impl Drop for HeldWatch<'_> {
 }
 
 /// A pop's place in its line. The line ends with its last pop.
-struct Place<'a> {
+struct WaitingPop<'a> {
     sharded: &'a Sharded,
     key: GroupKey,
     line: Rc<Line>,
 }
 
-impl<'a> Place<'a> {
+impl<'a> WaitingPop<'a> {
     fn join(sharded: &'a Sharded, PopAsk { key, group, .. }: &PopAsk) -> Self {
         let group = group.as_deref().unwrap_or(QUEUE_MODE).to_owned();
         let key = GroupKey { tenant: key.tenant, queue: key.queue.clone(), group };
@@ -360,7 +360,7 @@ impl<'a> Place<'a> {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for WaitingPop<'_> {
     fn drop(&mut self) {
         self.line.pops.update(|pops| pops - 1);
         if self.line.pops.get() == 0 {

@@ -18,7 +18,7 @@ use queen_runtime as rt;
 
 use super::{
     Position, ask, entries_of,
-    render::{Room, Wanted},
+    render::{ReadBudget, Wanted},
     render_answer, wanted_at,
 };
 use crate::{
@@ -41,7 +41,7 @@ pub(super) async fn read(
     backend: &Rc<Backend>,
     credential: &Credential,
     position: &Position<'_>,
-    room: &mut Room,
+    room: &mut ReadBudget,
 ) -> Result<Option<Result<PartitionBatches, PartitionError>>, Refusal> {
     // Only the first record of a response may exceed the consumer's limits.
     if !room.is_untouched {
@@ -62,7 +62,7 @@ pub(super) async fn read(
         rt::offload(move || render_in_place(answer, &wanted, &consumer, turn)).await?
     };
     match result {
-        Ok(_) => *room = Room { bytes: 0, is_untouched: false },
+        Ok(_) => *room = ReadBudget { bytes: 0, is_untouched: false },
         Err(PartitionError::TooLarge) => {
             let (from, offset) = (&position.entry.from, position.entry.offset);
             let detail = format!(

@@ -29,7 +29,7 @@ use queen_wire::{
 };
 use serde_json::json;
 
-use self::render::{Fetched, Room, Wanted, render};
+use self::render::{Fetched, ReadBudget, Wanted, render};
 use crate::{
     Backend,
     queen::{Answer, AnswerRoom, Call},
@@ -115,7 +115,7 @@ pub(crate) async fn read(
         let unread = known.flatten().map(|watermarks| PartitionBatches { watermarks, ..PartitionBatches::default() });
         results.push(unread.ok_or(PartitionError::UnknownTopic));
     }
-    let mut room = Room { bytes: max_bytes, is_untouched: true };
+    let mut room = ReadBudget { bytes: max_bytes, is_untouched: true };
     let mut rest = &positions[..];
     while !rest.is_empty() && !room.is_spent() {
         // What is rendered waits for the next answer, and must not be in its way.
@@ -140,7 +140,7 @@ async fn read_some(
     backend: &Rc<Backend>,
     credential: &Credential,
     positions: &[Position<'_>],
-    room: &mut Room,
+    room: &mut ReadBudget,
 ) -> Result<PerPartition<PartitionBatches>, Refusal> {
     let answer_bytes_max = backend.config.kafka.within_limit(ANSWER_BYTES_MAX);
     let max_bytes = room.bytes.min(answer_bytes_max / 2);
@@ -190,7 +190,7 @@ async fn render_answer(
     credential: &Credential,
     positions: &[Position<'_>],
     answer: Answer,
-    room: &mut Room,
+    room: &mut ReadBudget,
 ) -> Result<PerPartition<PartitionBatches>, Refusal> {
     let wanted: Vec<_> = positions.iter().map(|position| wanted_at(backend, credential, position)).collect();
     let (is_quick, mut room_left) = (answer.body.len() <= QUICK_BYTES, *room);
@@ -246,7 +246,7 @@ fn batches_of(
     entry: &render::Entry<'_>,
     wanted: &Wanted,
     consumer: &ConsumerState,
-    room: &mut Room,
+    room: &mut ReadBudget,
     envelopes: &mut EnvelopeReader,
 ) -> Result<PartitionBatches, PartitionError> {
     let (error, watermarks) = (entry.error(), entry.watermarks());

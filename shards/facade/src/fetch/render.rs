@@ -106,13 +106,13 @@ pub(super) struct Wanted {
 
 /// What is left of the limit of a whole read.
 #[derive(Clone, Copy)]
-pub(super) struct Room {
+pub(super) struct ReadBudget {
     pub(super) bytes: usize,
     /// Whether nothing has been read yet. The first record is returned whatever its size.
     pub(super) is_untouched: bool,
 }
 
-impl Room {
+impl ReadBudget {
     pub(super) fn is_spent(self) -> bool {
         self.bytes == 0 && !self.is_untouched
     }
@@ -122,7 +122,7 @@ impl Room {
 pub(super) fn render(
     entry: &Entry<'_>,
     wanted: &Wanted,
-    room: &mut Room,
+    room: &mut ReadBudget,
     envelopes: &mut EnvelopeReader,
 ) -> PartitionBatches {
     let (watermarks, bytes_max) = (entry.watermarks(), wanted.max_bytes.min(room.bytes));
@@ -191,7 +191,7 @@ mod tests {
             records.join(",")
         );
         let wanted = Wanted { offset: 0, max_bytes, epochs: LeaderEpochs::default() };
-        let room = &mut Room { bytes: usize::MAX, is_untouched: true };
+        let room = &mut ReadBudget { bytes: usize::MAX, is_untouched: true };
         let rendered =
             render(&serde_json::from_str(&json).expect(&json), &wanted, room, &mut EnvelopeReader::default());
         let batches = rendered.slices.iter().flat_map(|slice| RecordBatch::all(slice));

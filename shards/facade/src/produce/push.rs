@@ -15,7 +15,7 @@ use queen_listener::kafka::storage::{Cause, Credential, Refusal};
 use queen_model::{
     id::QueueId,
     kafka::{
-        producers::{Entry, Verdict as Place},
+        producers::{Entry, Verdict as SequenceVerdict},
         request::{BatchOffsets, PartitionError},
     },
     record::Producer,
@@ -117,7 +117,7 @@ impl Producers {
             // A producer may skip its first batches if they are refused for good.
             let leaves_gap = |producer: &Producer| {
                 matches!(failure, Failure::Refused(_))
-                    || windows.check(batch.key, *producer, batch.count()) != Place::UnknownProducer
+                    || windows.check(batch.key, *producer, batch.count()) != SequenceVerdict::UnknownProducer
             };
             if let Some(producer) = batch.producer().filter(leaves_gap) {
                 windows.fail(batch.key, producer, Instant::now());

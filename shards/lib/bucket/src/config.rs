@@ -30,11 +30,11 @@ pub struct BucketConfig {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Location {
     url: String,
-    pub(crate) place: Place,
+    pub(crate) place: BucketKind,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum BucketKind {
     /// The prefix is empty, or ends with a slash.
     S3 {
         bucket: String,
@@ -54,12 +54,13 @@ impl Location {
                 let is_bucket = is_word(bucket, "-_.") && bucket.starts_with(char::is_alphanumeric);
                 let is_prefix = prefix.is_empty() || (is_path(prefix) && prefix.len() <= PREFIX_BYTES_MAX);
                 let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
-                (is_bucket && bucket.len() <= 255 && is_prefix).then(|| Place::S3 { bucket: bucket.into(), prefix })?
+                (is_bucket && bucket.len() <= 255 && is_prefix)
+                    .then(|| BucketKind::S3 { bucket: bucket.into(), prefix })?
             }
             ("file", path) if path.starts_with('/') && !path.contains(['?', '#']) && path.trim() == path => {
                 let path = percent_decode_str(path).decode_utf8().ok()?;
                 let is_text = !path.contains(|c: char| c.is_control() || c == char::REPLACEMENT_CHARACTER);
-                is_text.then(|| Place::Directory(path.into_owned().into()))?
+                is_text.then(|| BucketKind::Directory(path.into_owned().into()))?
             }
             _ => return None,
         };
@@ -69,14 +70,14 @@ impl Location {
     /// Whether it is a `file://` URL.
     #[must_use]
     pub fn is_directory(&self) -> bool {
-        matches!(self.place, Place::Directory(_))
+        matches!(self.place, BucketKind::Directory(_))
     }
 
     /// Whether it is this directory, by whatever path.
     #[must_use]
     pub fn is_at(&self, dir: &std::path::Path) -> bool {
         let resolved = |path: &std::path::Path| path.canonicalize().or_else(|_| std::path::absolute(path)).ok();
-        matches!(&self.place, Place::Directory(own) if resolved(own) == resolved(dir))
+        matches!(&self.place, BucketKind::Directory(own) if resolved(own) == resolved(dir))
     }
 }
 
@@ -108,7 +109,7 @@ impl Endpoint {
     /// The virtual-hosted URL of a bucket at this server. `None` if the two make no name of a host, as with an IP address.
     #[must_use]
     pub fn of_bucket(&self, location: &Location) -> Option<Self> {
-        let (Place::S3 { bucket, .. }, Some((scheme, rest))) = (&location.place, self.0.split_once("://")) else {
+        let (BucketKind::S3 { bucket, .. }, Some((scheme, rest))) = (&location.place, self.0.split_once("://")) else {
             return None;
         };
         Self::parse(&format!("{scheme}://{bucket}.{rest}"))
@@ -198,12 +199,12 @@ mod tests {
 
     #[test]
     fn a_location_is_a_bucket_with_a_prefix_or_a_directory() {
-        let s3 = |bucket: &str, prefix: &str| Place::S3 { bucket: bucket.into(), prefix: prefix.into() };
+        let s3 = |bucket: &str, prefix: &str| BucketKind::S3 { bucket: bucket.into(), prefix: prefix.into() };
         for (text, place) in [
             ("s3://b", s3("b", "")),
             ("s3://b/", s3("b", "")),
             ("s3://my.b-1/env=a/q_1/", s3("my.b-1", "env=a/q_1/")),
-            ("file:///mnt/a b/c%20d/", Place::Directory("/mnt/a b/c d".into())),
+            ("file:///mnt/a b/c%20d/", BucketKind::Directory("/mnt/a b/c d".into())),
         ] {
             assert_eq!(Location::parse(text).map(|location| location.place), Some(place), "{text}");
         }

@@ -14,7 +14,7 @@ pub type WaiterId = u64;
 /// Why an attempt has got no permit: these hold the slots, or the store has failed.
 pub type Refusal = Result<Arc<[Holder]>, Failure>;
 
-/// A waiter's request. Each is answered with its [`Place`].
+/// A waiter's request. Each is answered with its [`LinePosition`].
 #[derive(Debug)]
 pub enum LineAsk {
     /// Join the end of a line. Answered at once.
@@ -39,7 +39,7 @@ pub enum LineAsk {
 
 /// Where a waiter stands.
 #[derive(Debug)]
-pub struct Place {
+pub struct LinePosition {
     /// The waiter.
     pub waiter: WaiterId,
     /// At most this many are before it.

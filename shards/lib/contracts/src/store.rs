@@ -261,7 +261,7 @@ pub enum StoreAnswer {
     /// A page of the queues' meters.
     Meters(Box<crate::meters::MeterPage>),
     /// A waiter's place in the line for a lock.
-    LockLine(Box<crate::lock_lines::Place>),
+    LockLine(Box<crate::lock_lines::LinePosition>),
     /// The store cannot do it now. Nothing was changed. If the store failed while committing, the outcome is unknown.
     Unavailable(Box<str>),
 }

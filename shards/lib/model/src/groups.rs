@@ -18,14 +18,14 @@ use crate::{
 /// A place in the list of a tenant's partitions, which is sorted by the names of the queues and by the numbers of their
 /// partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct PartitionPageKey {
     /// The queue.
     pub queue: Arc<str>,
     /// The partition's number. `i64::MAX` stands for the end of the queue.
     pub partition: u64,
 }
 
-impl Place {
+impl PartitionPageKey {
     /// The place behind all partitions of a queue.
     #[must_use]
     pub fn end_of(queue: Arc<str>) -> Self {
@@ -41,7 +41,7 @@ pub struct GroupsRequest {
     /// What to return.
     pub view: GroupsView,
     /// Only partitions behind this place.
-    pub after: Place,
+    pub after: PartitionPageKey,
     /// The answer ends with the queue or the partition that brings it to this number of rows.
     pub limit: usize,
     /// Only queues and groups with Describe.
@@ -69,7 +69,7 @@ pub struct GroupsFound {
     /// The groups that Kafka's clients have used, by name.
     pub kafka: BTreeMap<Arc<str>, Presence>,
     /// Where the next request continues, if there may be more.
-    pub next: Option<Place>,
+    pub next: Option<PartitionPageKey>,
 }
 
 /// A group on a queue.
@@ -97,7 +97,7 @@ pub struct GroupSum {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupPosition {
     /// The partition's place.
-    pub place: Place,
+    pub place: PartitionPageKey,
     /// The partition's name.
     pub partition: Arc<str>,
     /// The partition's id.
@@ -139,7 +139,7 @@ pub struct PositionsPage {
     /// Only this group, if given.
     pub group: Option<Arc<str>>,
     /// Only partitions behind this place.
-    pub after: Place,
+    pub after: PartitionPageKey,
     /// Number of partitions.
     pub limit: u32,
 }
@@ -151,7 +151,7 @@ pub struct Positions {
     /// ever popped that way.
     pub rows: Vec<GroupPosition>,
     /// The last partition of the page, if the page is full.
-    pub end: Option<Place>,
+    pub end: Option<PartitionPageKey>,
 }
 
 /// A change of a consumer group.

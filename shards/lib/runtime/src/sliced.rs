@@ -43,7 +43,7 @@ pub async fn sliced_in_parts<T>(units: usize, work: impl FnOnce() -> T) -> T {
     if units <= budget::budget_units() {
         return work();
     }
-    let place = Place::take();
+    let place = TicketGuard::take();
     poll_fn(|cx| place.0.admitted.poll_wait(cx)).await;
     // Without memory for a stack, the work is done in one piece.
     let Some(mut stack) = LINE.with_borrow_mut(|line| line.spare.take()).or_else(|| Stack::new().ok()) else {
@@ -151,9 +151,9 @@ impl Line {
 }
 
 /// A place in the [`Line`], which is given up on drop.
-struct Place(Rc<Ticket>);
+struct TicketGuard(Rc<Ticket>);
 
-impl Place {
+impl TicketGuard {
     fn take() -> Self {
         let ticket = Rc::new(Ticket { tenant: budget::tenant(), admitted: Notify::new() });
         Line::change(|line| line.waiting.push_back(Rc::clone(&ticket)));
@@ -161,7 +161,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for TicketGuard {
     fn drop(&mut self) {
         Line::change(|line| {
             line.running.retain(|ticket| !Rc::ptr_eq(ticket, &self.0));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use hashbrown::{HashMap, HashSet};
 use queen_model::{
     bound::{PendingPage, PlannedAcks, Span},
-    groups::{GroupPosition, Place, PositionsPage},
+    groups::{GroupPosition, PartitionPageKey, PositionsPage},
     id::QueueId,
     row::{QUEUE_MODE, QueueRow},
 };
@@ -61,7 +61,7 @@ async fn positions_of<D: FacadeQueries>(
     after: u64,
     limit: u32,
 ) -> Result<Vec<GroupPosition>, D::Error> {
-    let after = Place { queue: Arc::clone(&queue.name), partition: after };
+    let after = PartitionPageKey { queue: Arc::clone(&queue.name), partition: after };
     let mut rows = positions::read(db, &PositionsPage { tenant: queue.tenant, group: None, after, limit }).await?.rows;
     rows.retain(|row| row.place.queue == queue.name);
     Ok(rows)

@@ -8,7 +8,7 @@ const BEL: u8 = 0x07;
 
 /// Where in a line the next byte is.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Place {
+enum EscapeState {
     #[default]
     Text,
     /// Behind an `ESC`.
@@ -25,30 +25,32 @@ enum Place {
 #[derive(Default)]
 pub struct Lines {
     line: Vec<u8>,
-    place: Place,
+    place: EscapeState,
 }
 
 impl Lines {
     /// Takes a byte, and returns the line that it completes, unless that is blank. A long line is complete when it is cut.
     pub fn push(&mut self, byte: u8) -> Option<String> {
         self.place = match (self.place, byte) {
-            (_, b'\n') => return self.end(Place::Text),
-            (Place::Excess, _) => Place::Excess,
-            (_, ESC) | (Place::Escape, b' '..=b'/') => Place::Escape,
-            (Place::Escape, b'[') => Place::Sequence,
-            (Place::Escape, b']' | b'P' | b'X' | b'^' | b'_') => Place::Command,
-            (Place::Escape, _) | (Place::Sequence, b'@'..=b'~') | (Place::Command, BEL) => Place::Text,
-            (Place::Text, b'\t') => return self.push(b' '),
-            (Place::Text, _) if !byte.is_ascii_control() => {
+            (_, b'\n') => return self.end(EscapeState::Text),
+            (EscapeState::Excess, _) => EscapeState::Excess,
+            (_, ESC) | (EscapeState::Escape, b' '..=b'/') => EscapeState::Escape,
+            (EscapeState::Escape, b'[') => EscapeState::Sequence,
+            (EscapeState::Escape, b']' | b'P' | b'X' | b'^' | b'_') => EscapeState::Command,
+            (EscapeState::Escape, _) | (EscapeState::Sequence, b'@'..=b'~') | (EscapeState::Command, BEL) => {
+                EscapeState::Text
+            }
+            (EscapeState::Text, b'\t') => return self.push(b' '),
+            (EscapeState::Text, _) if !byte.is_ascii_control() => {
                 self.line.push(byte);
-                return if self.line.len() < LINE_BYTES_MAX { None } else { self.end(Place::Excess) };
+                return if self.line.len() < LINE_BYTES_MAX { None } else { self.end(EscapeState::Excess) };
             }
             (place, _) => place,
         };
         None
     }
 
-    fn end(&mut self, next: Place) -> Option<String> {
+    fn end(&mut self, next: EscapeState) -> Option<String> {
         self.place = next;
         let mut line = String::from_utf8_lossy(&self.line).replace(char::is_control, "");
         self.line.clear();

@@ -64,12 +64,12 @@ impl Backlog {
 mod tests {
     use std::iter;
 
-    use queen_wire::mesh::{Place, QueueName};
+    use queen_wire::mesh::{PartitionHint, QueueName};
 
     use super::*;
 
     fn hint(name_bytes: usize) -> Message {
-        Message::Available(vec![Place { queue: "q".repeat(name_bytes), ..Place::default() }])
+        Message::Available(vec![PartitionHint { queue: "q".repeat(name_bytes), ..PartitionHint::default() }])
     }
 
     fn change(name_bytes: usize) -> Message {

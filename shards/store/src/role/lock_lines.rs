@@ -12,7 +12,7 @@ use std::{
 
 use hashbrown::HashMap;
 use queen_contracts::{
-    lock_lines::{LineAsk, Place, Refusal, WaiterId},
+    lock_lines::{LineAsk, LinePosition, Refusal, WaiterId},
     store::{StoreAnswer, StoreProtocol},
 };
 use queen_coop as coop;
@@ -219,7 +219,7 @@ impl LockLines {
     fn answer(&self, ticket: Ticket, id: WaiterId, port: &Port<StoreProtocol>) {
         let line = &self.lines[&self.waiters[&id].line];
         let ahead = if line.order.first() == Some(&id) { 0 } else { line.order.len() as u32 - 1 };
-        let place = Place { waiter: id, ahead, refusal: line.refusal.clone() };
+        let place = LinePosition { waiter: id, ahead, refusal: line.refusal.clone() };
         port.answer(ticket, StoreAnswer::LockLine(Box::new(place)));
     }
 }

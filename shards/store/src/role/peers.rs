@@ -15,7 +15,7 @@ use std::{
 use queen_contracts::mesh::{MeshAnswer, MeshAsk, MeshProtocol, mesh_role_id};
 use queen_fabric::port::{Asked, Incoming, Port};
 use queen_log::{News, PartitionName};
-use queen_wire::mesh::{Candidate, Message, PLACES_PER_FRAME, Place, QueueName};
+use queen_wire::mesh::{Candidate, Message, PLACES_PER_FRAME, PartitionHint, QueueName};
 
 /// The maximum number of partitions in the gathered news. Any beyond that are dropped and counted, and other brokers
 /// find them at their next check.
@@ -74,7 +74,7 @@ impl Peers {
             // It would come too late, and must not crowd out the changes.
             News::TurnWanted { .. } if self.changes.len() >= CHANGES_MAX / 10 => self.dropped += 1,
             News::TurnWanted { partition, group } => {
-                let place = Place { wants_turn: true, ..place_of(&partition) };
+                let place = PartitionHint { wants_turn: true, ..place_of(&partition) };
                 self.changes
                     .push_back(Message::Dirty(vec![Candidate { place, group: group.as_deref().map(String::from) }]));
             }
@@ -147,7 +147,7 @@ impl Peers {
             return Some(Message::Available(take(&mut self.available)));
         }
         if self.hints_due.is_some_and(|due| due <= Instant::now()) {
-            let places = take(&mut self.hints).into_iter().map(|place| Place { end: None, ..place });
+            let places = take(&mut self.hints).into_iter().map(|place| PartitionHint { end: None, ..place });
             if self.hints.is_empty() {
                 self.hints_due = None;
             }
@@ -167,17 +167,22 @@ fn insert(ends: &mut Ends, partition: PartitionName, end: u64) -> bool {
 }
 
 /// Takes as many partitions as fit in one frame.
-fn take(ends: &mut Ends) -> Vec<Place> {
+fn take(ends: &mut Ends) -> Vec<PartitionHint> {
     let taken = ends.extract_if(|_, _| true).take(PLACES_PER_FRAME);
-    taken.map(|(partition, end)| Place { end: Some(end), ..place_of(&partition) }).collect()
+    taken.map(|(partition, end)| PartitionHint { end: Some(end), ..place_of(&partition) }).collect()
 }
 
-fn place_of(PartitionName { tenant, queue, name }: &PartitionName) -> Place {
-    Place { queue: queue.to_string(), partition: Some(name.to_string()), tenant: Some(*tenant), ..Place::default() }
+fn place_of(PartitionName { tenant, queue, name }: &PartitionName) -> PartitionHint {
+    PartitionHint {
+        queue: queue.to_string(),
+        partition: Some(name.to_string()),
+        tenant: Some(*tenant),
+        ..PartitionHint::default()
+    }
 }
 
 /// The partition of a place, unless that stands for several.
-pub(super) fn partition_of(place: &Place) -> Option<PartitionName> {
+pub(super) fn partition_of(place: &PartitionHint) -> Option<PartitionName> {
     Some(PartitionName {
         tenant: place.tenant?,
         name: place.partition.as_deref()?.into(),
@@ -204,7 +209,7 @@ mod tests {
     #[test]
     fn a_frame_of_the_longest_names_is_not_too_long_for_peers() {
         // Escaping makes a string at most twice as long.
-        let place = Place {
+        let place = PartitionHint {
             queue: "\u{1d11e}".repeat(255),
             partition: Some("\"".repeat(2_048)),
             tenant: Some(TenantId([0xff; 16])),

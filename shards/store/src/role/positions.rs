@@ -9,7 +9,9 @@ use queen_contracts::queries::{
 use queen_coop as coop;
 use queen_model::{
     clearance::{Operation, Resource},
-    groups::{GroupPosition, GroupSum, GroupsFound, GroupsRequest, GroupsView, Place, Positions, PositionsPage},
+    groups::{
+        GroupPosition, GroupSum, GroupsFound, GroupsRequest, GroupsView, PartitionPageKey, Positions, PositionsPage,
+    },
     store::StoreFailure,
 };
 
@@ -79,7 +81,7 @@ impl GroupsOp {
         match page.end {
             // An answer never ends there, because the place has the queue's name.
             Some(end) if !self.shows(Resource::Topic(&end.queue)) => {
-                self.request.after = Place::end_of(end.queue);
+                self.request.after = PartitionPageKey::end_of(end.queue);
                 None
             }
             Some(end) if sums || self.partitions < PARTITIONS_MAX => {
@@ -94,12 +96,12 @@ impl GroupsOp {
     }
 
     /// Adds a row to the sums. Returns where the next request continues, if the answer is complete without the row.
-    fn add_to_sums(&mut self, row: GroupPosition) -> Option<Place> {
+    fn add_to_sums(&mut self, row: GroupPosition) -> Option<PartitionPageKey> {
         let before = self.queue.values().next().map(|sum| Arc::clone(&sum.queue));
         if let Some(before) = before.filter(|before| *before != row.place.queue) {
             self.end_queue();
             if self.found.sums.len() >= self.request.limit || self.partitions >= PARTITIONS_MAX {
-                return Some(Place::end_of(before));
+                return Some(PartitionPageKey::end_of(before));
             }
         }
         let sum = self.queue.entry(Arc::clone(&row.group)).or_insert_with(|| GroupSum {
@@ -128,7 +130,7 @@ impl GroupsOp {
 
     /// Adds a row to the answer, if the request is for it. Returns where the next request continues, if the answer is
     /// complete without the row.
-    fn add_position(&mut self, row: GroupPosition) -> Option<Place> {
+    fn add_position(&mut self, row: GroupPosition) -> Option<PartitionPageKey> {
         let is_meant = match self.request.view {
             GroupsView::Older(age_us) => row.age_us.is_some_and(|own_us| own_us > age_us),
             GroupsView::One(_) | GroupsView::Sums => true,
@@ -159,14 +161,14 @@ mod tests {
         GroupsOp::new(GroupsRequest {
             tenant: TenantId::DEFAULT,
             view,
-            after: Place::default(),
+            after: PartitionPageKey::default(),
             limit,
             clearance: Default::default(),
         })
     }
 
-    fn place(queue: &str, partition: u64) -> Place {
-        Place { queue: queue.into(), partition }
+    fn place(queue: &str, partition: u64) -> PartitionPageKey {
+        PartitionPageKey { queue: queue.into(), partition }
     }
 
     /// A group with a cursor and as many pending messages, whose age in seconds is the same number.
@@ -219,7 +221,7 @@ mod tests {
     fn an_answer_with_sums_ends_with_a_whole_queue() {
         let rows = vec![row("a", 1, "g", 0), row("a", 1, "h", 0), row("b", 1, "g", 0)];
         let found = op(GroupsView::Sums, 1).add(Positions { rows, end: None }).expect("enough rows");
-        assert_eq!((found.sums.len(), found.next), (2, Some(Place::end_of("a".into()))));
+        assert_eq!((found.sums.len(), found.next), (2, Some(PartitionPageKey::end_of("a".into()))));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use futures_channel::oneshot;
 use queen_bucket::{Bucket, BucketError, Kept, Listed, Reply};
-use queen_storage::tier::{names::Place, owner_file};
+use queen_storage::tier::{names::ObjectExtent, owner_file};
 
 use crate::broker::Call;
 
@@ -83,7 +83,7 @@ impl Objects {
     }
 
     /// The body at a place that a row names.
-    pub fn body(&self, place: &Place) -> Vec<u8> {
+    pub fn body(&self, place: &ObjectExtent) -> Vec<u8> {
         let name = place.object.to_string();
         let content = self.contents.get(&name).unwrap_or_else(|| panic!("a row names {name}, which the bucket lacks"));
         place.body_in(0, content).unwrap_or_else(|| panic!("{name} has other bytes than a row says")).to_vec()

@@ -196,7 +196,7 @@ fn append_position(value: Value<'_>, row: &GroupPosition) {
 
 #[cfg(test)]
 mod tests {
-    use queen_model::{groups::Place, id::Uuid, row::GroupRow};
+    use queen_model::{groups::PartitionPageKey, id::Uuid, row::GroupRow};
 
     use super::*;
 
@@ -237,7 +237,7 @@ mod tests {
     #[test]
     fn partitions_are_grouped_by_queue() {
         let row = |queue: &str, partition: &str| GroupPosition {
-            place: Place { queue: queue.into(), partition: 1 },
+            place: PartitionPageKey { queue: queue.into(), partition: 1 },
             partition: partition.into(),
             id: Uuid([0x11; 16]),
             group: "g".into(),

@@ -6,7 +6,7 @@
 use std::str::FromStr;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use queen_model::{groups::Place, trace::Page};
+use queen_model::{groups::PartitionPageKey, trace::Page};
 use queen_wire::{body::BodyError, json::write::member, target::Query};
 
 use crate::shard::error::ApiError;
@@ -52,17 +52,21 @@ pub(super) fn append_pagination(body: &mut Vec<u8>, page: Page) {
 }
 
 /// The place after which a page of partitions begins: `after` in the query, or the beginning.
-pub(super) fn place(query: &Query<'_>) -> Result<Place, ApiError> {
-    let Some(after) = query.once("after").map_err(ApiError::bad_request)? else { return Ok(Place::default()) };
+pub(super) fn place(query: &Query<'_>) -> Result<PartitionPageKey, ApiError> {
+    let Some(after) = query.once("after").map_err(ApiError::bad_request)? else {
+        return Ok(PartitionPageKey::default());
+    };
     let parts = after.split_once(':').and_then(|(number, queue)| Some((number.parse::<i64>().ok()?, queue)));
     match parts {
-        Some((number, queue)) if number >= 0 => Ok(Place { queue: queue.into(), partition: number.unsigned_abs() }),
+        Some((number, queue)) if number >= 0 => {
+            Ok(PartitionPageKey { queue: queue.into(), partition: number.unsigned_abs() })
+        }
         _ => Err(ApiError::bad_request("`after` must come from the `Link` header of the previous page")),
     }
 }
 
 /// The header line with the next page. `query` is the query of this page without `after`.
-pub(super) fn link_to_next(query: &str, next: &Place) -> String {
+pub(super) fn link_to_next(query: &str, next: &PartitionPageKey) -> String {
     let queue = utf8_percent_encode(&next.queue, ESCAPED);
     format!("\r\nlink: <?{query}&after={}:{queue}>; rel=\"next\"", next.partition)
 }
@@ -74,15 +78,15 @@ mod tests {
     #[test]
     fn the_link_to_the_next_page_names_its_place() {
         for queue in ["jobs", "a b/c:é&x=\"%>"] {
-            let next = Place { queue: queue.into(), partition: 7 };
+            let next = PartitionPageKey { queue: queue.into(), partition: 7 };
             let line = link_to_next("limit=2", &next);
             let query = line.strip_prefix("\r\nlink: <?").and_then(|line| line.strip_suffix(">; rel=\"next\""));
             let query = Query::new(query);
             assert_eq!((limit(&query, 5, 9), place(&query)), (Ok(2), Ok(next)), "{line}");
         }
-        let line = link_to_next("limit=2", &Place { queue: "a-._~+é".into(), partition: 7 });
+        let line = link_to_next("limit=2", &PartitionPageKey { queue: "a-._~+é".into(), partition: 7 });
         assert_eq!(line, "\r\nlink: <?limit=2&after=7:a-._~%2B%C3%A9>; rel=\"next\"");
-        assert_eq!(place(&Query::new(Some("limit=2"))), Ok(Place::default()));
+        assert_eq!(place(&Query::new(Some("limit=2"))), Ok(PartitionPageKey::default()));
         for after in ["", "jobs", "-1:jobs", "9223372036854775808:jobs"] {
             assert!(place(&Query::new(Some(&format!("after={after}")))).is_err(), "{after}");
         }

@@ -13,7 +13,7 @@ mod worker;
 use std::{sync::Arc, time::Duration};
 
 use self::{directory::Directory, s3::S3};
-use crate::{Bucket, BucketConfig, OpenError, config::Place};
+use crate::{Bucket, BucketConfig, OpenError, config::BucketKind};
 
 /// A transfer that is slower than this on average fails, though it never stalls.
 const BYTES_PER_S_MIN: u64 = 32 << 10;
@@ -55,9 +55,9 @@ impl Limits {
 
 pub(crate) fn open(config: &BucketConfig, reads: Limits, writes: Limits) -> Result<Arc<dyn Bucket>, OpenError> {
     Ok(match &config.location.place {
-        Place::S3 { bucket, prefix } => {
+        BucketKind::S3 { bucket, prefix } => {
             Arc::new(S3::open(config, bucket, prefix, reads, writes, &|name| std::env::var(name).ok())?)
         }
-        Place::Directory(root) => Arc::new(Directory::open(config.location.to_string(), root, reads, writes)?),
+        BucketKind::Directory(root) => Arc::new(Directory::open(config.location.to_string(), root, reads, writes)?),
     })
 }

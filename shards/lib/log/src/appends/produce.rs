@@ -92,7 +92,7 @@ impl ProduceOp {
     }
 
     /// The place of a batch in its produce queue.
-    fn place(&self, op: OpKey, part: usize) -> Place {
+    fn place(&self, op: OpKey, part: usize) -> BatchKey {
         (self.request.parts[part].to.key, !self.has_markers(), op.serial(), part)
     }
 
@@ -117,11 +117,11 @@ impl ProduceOp {
 }
 
 /// A batch's partition, whether it is a client's, the serial number of its operation, and its place in the request.
-type Place = (PartitionKey, bool, u64, usize);
+type BatchKey = (PartitionKey, bool, u64, usize);
 
 /// The batches that wait to be planned, in a queue for each partition.
 #[derive(Debug, Default)]
-pub(crate) struct ProduceQueues(BTreeMap<Place, OpKey>);
+pub(crate) struct ProduceQueues(BTreeMap<BatchKey, OpKey>);
 
 impl ProduceQueues {
     pub(crate) fn enqueue(&mut self, op: OpKey, produce: &mut ProduceOp, part: usize) {
@@ -291,7 +291,7 @@ impl<T: Copy> Log<T> {
         });
     }
 
-    fn dequeue(&mut self, place: Place) {
+    fn dequeue(&mut self, place: BatchKey) {
         if self.produce_queues.0.remove(&place).is_some()
             && let Some((next, _)) = self.produce_queues.first(place.0)
         {

@@ -24,18 +24,18 @@ const INTERVAL_US: u64 = 3600 * 1_000_000;
 const QUEUES_MAX: usize = 1000;
 
 /// A tenant, a queue and a partition.
-type Place = (TenantId, Arc<str>, Arc<str>);
+type HiddenPush = (TenantId, Arc<str>, Arc<str>);
 
 /// The pushes to hidden partitions that were reported lately.
 #[derive(Debug, Default)]
 pub(crate) struct HiddenPushes {
     queues: HashSet<QueueId>,
     until_us: u64,
-    untaken: Vec<Place>,
+    untaken: Vec<HiddenPush>,
 }
 
 impl HiddenPushes {
-    fn add(&mut self, queue: QueueId, mono_us: u64, place: impl FnOnce() -> Place) {
+    fn add(&mut self, queue: QueueId, mono_us: u64, place: impl FnOnce() -> HiddenPush) {
         if mono_us >= self.until_us {
             self.queues.clear();
             self.until_us = mono_us + INTERVAL_US;
@@ -84,7 +84,7 @@ impl<T: Copy> Log<T> {
     }
 
     /// Takes the tenants, queues and partitions of pushes that Kafka's consumers do not get: one an hour for each queue.
-    pub fn take_hidden_pushes(&mut self) -> Vec<Place> {
+    pub fn take_hidden_pushes(&mut self) -> Vec<HiddenPush> {
         mem::take(&mut self.reports.hidden_pushes().untaken)
     }
 }

@@ -37,13 +37,13 @@ const IDLE_US: u64 = 10_000_000;
 const LIMIT_MIN: u32 = 8;
 
 /// A partition, and the offset at which the next load of a stream begins.
-type Place = (PartitionId, u64);
+type NextLoad = (PartitionId, u64);
 
 /// The readers of old messages.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAhead {
-    streams: BTreeMap<Place, Stream>,
-    loading: Vec<Place>,
+    streams: BTreeMap<NextLoad, Stream>,
+    loading: Vec<NextLoad>,
     /// Whether a load may be due that was not at the last look.
     has_changed: bool,
 }
@@ -98,14 +98,14 @@ impl ReadAhead {
     }
 
     /// Notes the end of a load. Its stream ends too, unless it is [extended](Self::extend).
-    fn end_load(&mut self, place: Place) -> Option<Stream> {
+    fn end_load(&mut self, place: NextLoad) -> Option<Stream> {
         self.loading.retain(|loading| *loading != place);
         self.has_changed = true;
         self.streams.remove(&place)
     }
 
     /// Adds a load to its stream, or begins one.
-    fn extend(&mut self, (id, from): Place, stream: Option<Stream>, chunk: Chunk, mono_us: u64) {
+    fn extend(&mut self, (id, from): NextLoad, stream: Option<Stream>, chunk: Chunk, mono_us: u64) {
         let mut stream = stream.unwrap_or_else(|| {
             // If a stream had these messages, they were evicted before its reader came.
             if let Some((&place, _)) =
@@ -138,7 +138,12 @@ impl ReadAhead {
     }
 
     /// Begins the load of the stream whose reader has the least left, among those that `is_missing` the next messages.
-    fn begin_load(&mut self, cache_bytes: usize, mono_us: u64, is_missing: impl Fn(Place) -> bool) -> Option<Place> {
+    fn begin_load(
+        &mut self,
+        cache_bytes: usize,
+        mono_us: u64,
+        is_missing: impl Fn(NextLoad) -> bool,
+    ) -> Option<NextLoad> {
         if !self.has_changed || self.loading.len() >= LOADS_MAX {
             return None;
         }
@@ -215,7 +220,7 @@ impl<T: Copy> Log<T> {
     /// Starts the loads that are due.
     pub(crate) fn emit_read_ahead(&mut self) {
         loop {
-            let is_missing = |(id, from): Place| {
+            let is_missing = |(id, from): NextLoad| {
                 self.cache.partition_by_id(id).map(|key| &self.cache[key]).is_some_and(|row| {
                     let is_certain = !row.stale && row.unconfirmed.is_none();
                     is_certain && (row.log_start..row.next).contains(&from) && row.stored_segment(from).is_none()

@@ -68,7 +68,7 @@ pub(crate) struct Seek {
     queue: String,
     /// start (or earliest), end (or latest), a time such as 2026-11-30T14:00:00Z, or how long ago, such as 2h
     #[arg(long, value_name = "PLACE", value_parser = place)]
-    to: Option<Place>,
+    to: Option<SeekTarget>,
     /// The offset of the next message, in one partition
     #[arg(long, value_name = "N", requires = "partition")]
     offset: Option<u64>,
@@ -84,26 +84,26 @@ pub(crate) struct Seek {
 }
 
 #[derive(Clone, Debug)]
-enum Place {
+enum SeekTarget {
     Start,
     End,
     /// In ISO 8601, which the broker reads.
     Time(String),
 }
 
-fn place(text: &str) -> std::result::Result<Place, &'static str> {
+fn place(text: &str) -> std::result::Result<SeekTarget, &'static str> {
     let word = text.trim().to_ascii_lowercase();
     let ago = text.strip_suffix(" ago").unwrap_or(text);
     match (word.as_str(), queen_input::duration(ago)) {
-        ("start" | "earliest" | "beginning" | "oldest", _) => Ok(Place::Start),
-        ("end" | "latest" | "newest" | "now", _) => Ok(Place::End),
+        ("start" | "earliest" | "beginning" | "oldest", _) => Ok(SeekTarget::Start),
+        ("end" | "latest" | "newest" | "now", _) => Ok(SeekTarget::End),
         // It needs a unit: 0 is more likely meant as an offset than as now.
         (_, Ok(reading)) if ago != "0" => {
             let time = SystemTime::now().checked_sub(told(ago, reading)).unwrap_or(UNIX_EPOCH).max(UNIX_EPOCH);
-            Ok(Place::Time(humantime::format_rfc3339_millis(time).to_string()))
+            Ok(SeekTarget::Time(humantime::format_rfc3339_millis(time).to_string()))
         }
         _ if text.starts_with(|first: char| first.is_ascii_digit()) && text.contains('-') => {
-            Ok(Place::Time(time(text)))
+            Ok(SeekTarget::Time(time(text)))
         }
         _ => Err("it takes start, end, a time such as 2026-11-30T14:00:00Z, or how long ago, such as 2h"),
     }
@@ -297,9 +297,9 @@ impl Seek {
         }
         let before = before.unwrap_or(0);
         let (body, place) = match &self.to {
-            Some(Place::Start) => (json!({ "timestamp": "1970-01-01T00:00:00Z" }), "the start".to_owned()),
-            Some(Place::End) => (json!({ "toEnd": true }), "the end".to_owned()),
-            Some(Place::Time(time)) => (json!({ "timestamp": time }), time.clone()),
+            Some(SeekTarget::Start) => (json!({ "timestamp": "1970-01-01T00:00:00Z" }), "the start".to_owned()),
+            Some(SeekTarget::End) => (json!({ "toEnd": true }), "the end".to_owned()),
+            Some(SeekTarget::Time(time)) => (json!({ "timestamp": time }), time.clone()),
             None => (json!({ "offset": self.offset }), format!("offset {}", self.reachable_offset(client))),
         };
         let (mut path, mut scope) =
@@ -309,7 +309,7 @@ impl Seek {
             scope = format!("partition {partition:?} of {scope}");
         }
         let effect = match self.to {
-            Some(Place::End) => format!("It skips {}", counted(before, "message")),
+            Some(SeekTarget::End) => format!("It skips {}", counted(before, "message")),
             _ => format!("It has {} to consume now, and may skip or repeat messages", counted(before, "message")),
         };
         confirm(&format!("move the group {group:?} to {place} in {scope}. {effect}"), self.yes)?;

@@ -18,7 +18,7 @@ use queen_storage::{
     bodies::Reference,
     encryption::payloads::open_rows,
     tier::{
-        names::{ObjectId, Place},
+        names::{ObjectExtent, ObjectId},
         reader::{Damage, Reader, Unreadable},
     },
 };
@@ -105,7 +105,7 @@ async fn resolve_cold(
     for (segment, row) in segments.iter_mut().zip(rows) {
         if let Some(holder @ ..0) = get::<Option<i32>>(row, values::SEGMENT_HOLDER)?
             && let Some(bytes) = get(row, row.len() - 1)?
-            && let Some(place) = Place::of(holder.into(), bytes, &segment.data)
+            && let Some(place) = ObjectExtent::of(holder.into(), bytes, &segment.data)
         {
             cold.push(segment);
             places.push(place);

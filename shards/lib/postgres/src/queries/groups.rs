@@ -10,8 +10,8 @@ use queen_ids::TenantId;
 use queen_model::{
     delay::Delay,
     groups::{
-        ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupPosition, Place, Positions, PositionsPage,
-        SeekTarget,
+        ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupPosition, PartitionPageKey, Positions,
+        PositionsPage, SeekTarget,
     },
     id::PartitionId,
     row::{GroupRow, QUEUE_MODE},
@@ -296,7 +296,7 @@ impl Run<CursorPage<'_>> for Session {
         let (mut positions, mut partitions) = (Positions::default(), Vec::new());
         for row in &self.query(&POSITIONS, &parameters).await? {
             rt::yield_if_spent().await;
-            let place = Place { queue: text(row, 0)?, partition: count(row, 1)? };
+            let place = PartitionPageKey { queue: text(row, 0)?, partition: count(row, 1)? };
             if get::<Option<&str>>(row, 4)?.is_some() {
                 positions.rows.push(position(row, place)?);
             } else {
@@ -309,7 +309,7 @@ impl Run<CursorPage<'_>> for Session {
     }
 }
 
-fn position(row: &Row, place: Place) -> Result<GroupPosition, QueryError> {
+fn position(row: &Row, place: PartitionPageKey) -> Result<GroupPosition, QueryError> {
     let (oldest_us, now_us): (Option<i64>, i64) = (get(row, 7)?, get(row, 11)?);
     let delay = Delay::decode(get::<Option<&[u8]>>(row, 13)?.unwrap_or_default(), get(row, 14)?);
     Ok(GroupPosition {

@@ -14,7 +14,7 @@ use queen_storage::{
             Apart, Body, BucketOwner, Holder, HolderPage, LEASE_US, Local, Object, ObjectState, PAGE_ROWS, RECENT_ROWS,
             Recent, Status,
         },
-        names::{ObjectId, Place},
+        names::{ObjectExtent, ObjectId},
     },
 };
 use tokio_postgres::Row;
@@ -63,7 +63,7 @@ fn body(row: &Row) -> Result<Body, QueryError> {
         offsets: count(row, 2)?..count(row, 3)?,
         stamp_us: get(row, 4)?,
         bytes: bytes.cast_unsigned(),
-        place: holder.zip(reference).and_then(|(holder, reference)| Place::of(holder.into(), bytes, reference)),
+        place: holder.zip(reference).and_then(|(holder, reference)| ObjectExtent::of(holder.into(), bytes, reference)),
     })
 }
 

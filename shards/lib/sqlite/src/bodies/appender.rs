@@ -22,7 +22,7 @@ use queen_model::{
 };
 use queen_storage::{bodies::BODY_APART_FROM_BYTES, job::Job};
 
-use super::{file::Place, options::FileOptions, spares::Spares, start::Leftovers, status::Status, supply::Supply};
+use super::{file::FileExtent, options::FileOptions, spares::Spares, start::Leftovers, status::Status, supply::Supply};
 use crate::threads::{worker::Worker, write::Write, writer::Order};
 
 const LOG_TARGET: &str = "queen_store::sqlite::bodies::appender";
@@ -31,7 +31,7 @@ const LOG_TARGET: &str = "queen_store::sqlite::bodies::appender";
 const GROUP_BYTES_MAX: u64 = 8 << 20;
 
 /// Makes the writer's order for bodies that were written again, or reports that they were not.
-pub(super) type Rewritten = Box<dyn FnOnce(io::Result<Vec<Place>>) -> Option<Order> + Send>;
+pub(super) type Rewritten = Box<dyn FnOnce(io::Result<Vec<FileExtent>>) -> Option<Order> + Send>;
 
 /// What the thread is asked to do.
 pub(super) enum Request {

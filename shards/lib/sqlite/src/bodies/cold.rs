@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use queen_model::store::StoreFailure;
 use queen_storage::tier::{
-    names::Place,
+    names::ObjectExtent,
     reader::{Damage, Reader, Unreadable},
 };
 use rusqlite::{Error, Result};
@@ -39,7 +39,7 @@ impl ColdReader {
     }
 
     /// Reads bodies. If one is damaged, it reads them once more.
-    pub(super) fn read(&self, places: &[Place]) -> Result<Vec<Result<Vec<u8>, Damage>>> {
+    pub(super) fn read(&self, places: &[ObjectExtent]) -> Result<Vec<Result<Vec<u8>, Damage>>> {
         if !self.may_wait {
             return Err(Error::ToSqlConversionFailure(Box::new(NeedsBucket)));
         }
@@ -49,7 +49,7 @@ impl ColdReader {
         if bodies.iter().any(Result::is_err) { read() } else { Ok(bodies) }
     }
 
-    pub(super) fn note_damage(&self, place: Place, damage: Damage) {
+    pub(super) fn note_damage(&self, place: ObjectExtent, damage: Damage) {
         self.reader.note_damage(place.object, damage);
     }
 }

@@ -25,7 +25,7 @@ static PADDING: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
 /// Where a body lies: the columns of its segment's row.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct FileExtent {
     /// The number of the file.
     pub(crate) holder: u64,
     /// The size of the body in its stored form.
@@ -69,14 +69,14 @@ impl BodyFile {
 
     /// Writes a group of bodies and syncs it, about `sync_bytes` at a time. After an error the file has to be
     /// sealed: Linux reports a lost page only once, so a later sync would prove nothing.
-    pub(super) fn append(&mut self, bodies: &[&StoredBody], sync_bytes: u64) -> io::Result<Vec<Place>> {
+    pub(super) fn append(&mut self, bodies: &[&StoredBody], sync_bytes: u64) -> io::Result<Vec<FileExtent>> {
         let (mut places, mut end) = (Vec::with_capacity(bodies.len()), self.bytes);
         for body in bodies {
             let format = body.format().ok_or_else(|| io::Error::other("a body has no valid header"))?;
             let reference =
                 Reference { format, raw_bytes: body.raw_bytes() as u64, at: end, sum: checksum(body.parts()) };
             let bytes = body.len() as u64;
-            places.push(Place { holder: self.number, bytes, reference: reference.encode() });
+            places.push(FileExtent { holder: self.number, bytes, reference: reference.encode() });
             end += bytes;
         }
         let padded_end = padded(end);

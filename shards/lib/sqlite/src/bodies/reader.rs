@@ -11,7 +11,7 @@ use queen_model::row::SegmentRow;
 use queen_runtime::LogLimit;
 use queen_storage::{
     bodies::Reference,
-    tier::{names::Place, reader::Damage},
+    tier::{names::ObjectExtent, reader::Damage},
 };
 use rusqlite::{Connection, Error, Result, Row, ffi, params};
 use rustix::{
@@ -47,7 +47,7 @@ pub(crate) struct StoredRow {
     row: SegmentRow,
     location: Option<Location>,
     /// Its place in the bucket, until it is read from there.
-    place: Option<Place>,
+    place: Option<ObjectExtent>,
     /// Why that has failed.
     damage: Option<Damage>,
 }
@@ -57,7 +57,7 @@ impl StoredRow {
     pub(crate) fn of(row: &Row<'_>) -> Result<Self> {
         let segment = columns::segment(row)?;
         let (location, place) = match (row.get::<_, Option<i64>>(6)?, row.get::<_, Option<i64>>(7)?) {
-            (Some(holder @ ..0), Some(bytes)) => (None, Place::of(holder, bytes, &segment.data)),
+            (Some(holder @ ..0), Some(bytes)) => (None, ObjectExtent::of(holder, bytes, &segment.data)),
             (Some(holder), Some(bytes)) => {
                 (Location::of(holder.cast_unsigned(), bytes.cast_unsigned(), &segment.data), None)
             }

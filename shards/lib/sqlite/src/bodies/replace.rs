@@ -13,7 +13,7 @@ use rusqlite::{Connection, Error, OptionalExtension, Result, params};
 
 use super::{
     appender::may_lie_apart,
-    file::Place,
+    file::FileExtent,
     reader::{SEGMENT, StoredRow},
     writers::Growth,
 };
@@ -74,7 +74,7 @@ impl Run<ReplaceSegments> for FileReader<'_> {
         let (ReplaceSegments { partition, claim, rows, .. }, writers) = (query.clone(), self.writers()?);
         let large: Vec<_> = rows.iter().map(|row| &row.data).filter(|body| may_lie_apart(body)).cloned().collect();
         let bytes: usize = rows.iter().map(|row| row.data.len()).sum();
-        let write = move |connection: &Connection, places: &[Place]| {
+        let write = move |connection: &Connection, places: &[FileExtent]| {
             change_rows(connection, partition, claim.as_ref().map(|claim| &*claim.options), &rows, places)
         };
         let is_written = if writers.takes_apart(large.iter().map(|body| body.len() as u64).sum()) {
@@ -94,7 +94,7 @@ fn change_rows(
     partition: PartitionId,
     options: Option<&str>,
     rows: &[Replacement],
-    places: &[Place],
+    places: &[FileExtent],
 ) -> Result<bool> {
     let Some(old_bytes) = size_if_unchanged(connection, partition, options, rows)? else { return Ok(false) };
     let mut places = places.iter();

@@ -15,7 +15,7 @@ use queen_runtime::LogLimit;
 use queen_storage::disk::is_out_of_space;
 
 use super::{
-    file::{BodyFile, Place, padded},
+    file::{BodyFile, FileExtent, padded},
     spares::{Allocation, Ordered, Spares},
     status::{Status, Use},
 };
@@ -64,7 +64,7 @@ impl Supply {
     ///
     /// # Errors
     /// If the disk has failed. No row may name the bodies then.
-    pub(super) fn write_for_commits(&mut self, bodies: &[&StoredBody]) -> io::Result<Option<Vec<Place>>> {
+    pub(super) fn write_for_commits(&mut self, bodies: &[&StoredBody]) -> io::Result<Option<Vec<FileExtent>>> {
         let bytes = group_bytes(bodies);
         if !self.may_commits_take(bytes) {
             return Ok(None);
@@ -83,7 +83,7 @@ impl Supply {
     }
 
     /// Writes and syncs bodies that move out of another file. They may take the last spare, and the last of the disk.
-    pub(super) fn write_for_rewrite(&mut self, bodies: &[&StoredBody]) -> io::Result<Vec<Place>> {
+    pub(super) fn write_for_rewrite(&mut self, bodies: &[&StoredBody]) -> io::Result<Vec<FileExtent>> {
         self.make_room(group_bytes(bodies), Allocation::Optional)?;
         self.append(bodies)
     }
@@ -144,7 +144,7 @@ impl Supply {
         Ok(())
     }
 
-    fn append(&mut self, bodies: &[&StoredBody]) -> io::Result<Vec<Place>> {
+    fn append(&mut self, bodies: &[&StoredBody]) -> io::Result<Vec<FileExtent>> {
         let open = self.open.as_mut().expect("room was made");
         let number = open.number();
         self.shared_at = self.status.take_small_commit().then(Instant::now).or(self.shared_at);

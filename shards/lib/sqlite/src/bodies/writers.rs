@@ -11,7 +11,7 @@ use std::{
 use queen_model::stored::StoredBody;
 use rusqlite::{Connection, Result};
 
-pub(crate) use super::file::Place;
+pub(crate) use super::file::FileExtent;
 use super::{
     appender::{Appender, Request},
     status::Status,
@@ -65,10 +65,10 @@ impl Writers {
     pub(super) fn store<T: Send + 'static>(
         &self,
         bodies: Vec<StoredBody>,
-        mut run: impl FnMut(&Connection, &[Place]) -> Result<T> + Send + 'static,
+        mut run: impl FnMut(&Connection, &[FileExtent]) -> Result<T> + Send + 'static,
     ) -> Result<T, NotStored> {
         let (answer, answered) = sync_channel(1);
-        let then = move |places: io::Result<Vec<Place>>| match places {
+        let then = move |places: io::Result<Vec<FileExtent>>| match places {
             Ok(places) => Some(Order::Task(Box::new(move |writer| {
                 let output = writer.transact(Growth::Freeing, |connection| run(connection, &places));
                 let _received = answer.send(output.map_err(NotStored::Rows));

@@ -20,7 +20,7 @@ const LOG_TARGET: &str = "queen_store::sqlite::journal";
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Whether a frame can be written.
-pub(super) enum Room {
+pub(super) enum FrameSpace {
     /// At this position.
     At(Arc<JournalFile>, u64),
     /// Once a file is made, or the frames under way have ended.
@@ -57,14 +57,14 @@ impl Files {
     }
 
     /// Finds a place for a frame of this size. It goes on in the next file only if `is_idle`, with no frame under way.
-    pub(super) fn room_for(&mut self, bytes: u64, is_idle: bool) -> Room {
+    pub(super) fn room_for(&mut self, bytes: u64, is_idle: bool) -> FrameSpace {
         let file_bytes = self.status.options.file_bytes;
         if !self.unapplied.is_open() {
-            return Room::None;
+            return FrameSpace::None;
         }
         if self.open.as_ref().is_some_and(|(_, end)| *end > 0 && end + bytes > file_bytes) {
             if !is_idle {
-                return Room::Soon;
+                return FrameSpace::Soon;
             }
             self.seal_open();
         }
@@ -74,10 +74,10 @@ impl Files {
             self.order();
             // The other half stays unused. If the disk fills up, it makes room to apply the last frames.
             if self.retry_at.is_some() {
-                return Room::None;
+                return FrameSpace::None;
             }
         }
-        self.open.as_ref().map_or(Room::Soon, |(file, end)| Room::At(Arc::clone(file), *end))
+        self.open.as_ref().map_or(FrameSpace::Soon, |(file, end)| FrameSpace::At(Arc::clone(file), *end))
     }
 
     /// Whether a frame of one block, which is mostly padding, is worth its space. A backup keeps all files until it ends.

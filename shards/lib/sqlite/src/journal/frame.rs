@@ -21,7 +21,7 @@ use queen_storage::bodies::{Reference, checksum};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{buffer::Buffer, fields::Field, unapplied::Load};
-use crate::bodies::{appender::may_lie_apart, file::Place};
+use crate::bodies::{appender::may_lie_apart, file::FileExtent};
 
 const WORD_BYTES: usize = 8;
 
@@ -128,10 +128,10 @@ impl Rows {
     }
 
     /// Where their bodies lie, if the first is at this position of this file.
-    pub(super) fn places(&self, holder: u64, bodies_at: u64) -> Vec<Option<Place>> {
+    pub(super) fn places(&self, holder: u64, bodies_at: u64) -> Vec<Option<FileExtent>> {
         let place = |(bytes, reference): (u64, Reference)| {
             let reference = Reference { at: bodies_at + reference.at, ..reference }.encode();
-            Place { holder, bytes, reference }
+            FileExtent { holder, bytes, reference }
         };
         self.apart.iter().map(|apart| apart.map(place)).collect()
     }
@@ -288,7 +288,7 @@ mod tests {
         let places = rows.places(1, (HEADER_BYTES + rows.encode().len()) as u64);
         assert_eq!(Vec::from_iter(places.iter().map(Option::is_some)), [true, false, true]);
         for (append, place) in rows.batch.appends.iter_mut().zip(places) {
-            let Some(Place { bytes, reference, .. }) = place else { continue };
+            let Some(FileExtent { bytes, reference, .. }) = place else { continue };
             append.data = frame[Reference::decode(&reference).unwrap().at as usize..][..bytes as usize].to_vec().into();
         }
         Packed::of(&mut packed_batch, 4096, Buffer::new);

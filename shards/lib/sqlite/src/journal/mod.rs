@@ -60,7 +60,7 @@ use rusqlite::Connection;
 use self::{
     buffer::{Buffer, HugeBuffers},
     file::JournalFile,
-    files::{Files, Room},
+    files::{Files, FrameSpace},
     frame::{FRAME_BYTES_MAX, Header},
     guards::{Guards, Loaded, Scope, Verdict},
     helpers::{Helpers, Packing, batch_of, is_light},
@@ -279,9 +279,9 @@ impl Journal {
     /// Packs a batch, or has it packed. That takes the block size of a file.
     fn pack(&mut self, mut write: Box<Write>) -> Stage {
         let block_bytes = match self.files.room_for(0, self.writing.is_idle()) {
-            Room::At(file, _) => file.block_bytes,
-            Room::Soon => return Stage::New(write),
-            Room::None => return Stage::ForSql(write),
+            FrameSpace::At(file, _) => file.block_bytes,
+            FrameSpace::Soon => return Stage::New(write),
+            FrameSpace::None => return Stage::ForSql(write),
         };
         if is_light(&mut write) {
             return Stage::Packed(self.packing.pack(write, block_bytes, Buffer::new));
@@ -319,9 +319,9 @@ impl Journal {
             return Err(Stage::Packed(candidate));
         }
         let spot = match self.files.room_for(own.bytes, self.writing.is_idle()) {
-            Room::At(file, at) => self.writing.spot(file, at, own.bytes, batch.may_be_cached, unapplied.synced()),
-            Room::Soon => None,
-            Room::None => return Err(Stage::ForSql(candidate.write)),
+            FrameSpace::At(file, at) => self.writing.spot(file, at, own.bytes, batch.may_be_cached, unapplied.synced()),
+            FrameSpace::Soon => None,
+            FrameSpace::None => return Err(Stage::ForSql(candidate.write)),
         };
         match spot {
             Some(spot) => Ok((candidate, spot)),

@@ -9,7 +9,7 @@ use queen_model::{
 use rusqlite::{Connection, Result, Transaction, params};
 
 use super::{commit, streams, timers};
-use crate::{bodies::file::Place, sql::Sql};
+use crate::{bodies::file::FileExtent, sql::Sql};
 
 /// How long the version of a deleted key is kept, in microseconds.
 pub(crate) const DELETED_US: i64 = 24 * 60 * 60 * 1_000_000;
@@ -18,7 +18,7 @@ pub(crate) const DELETED_US: i64 = 24 * 60 * 60 * 1_000_000;
 pub(crate) fn commit(
     transaction: &mut Transaction<'_>,
     bundles: &[Bundle],
-    mut places: &[Option<Place>],
+    mut places: &[Option<FileExtent>],
     now_us: i64,
 ) -> Result<Bundled> {
     let mut outcomes = Vec::with_capacity(bundles.len());
@@ -38,7 +38,7 @@ pub(crate) fn commit(
 fn write(
     connection: &Connection,
     bundle: &Bundle,
-    places: &[Option<Place>],
+    places: &[Option<FileExtent>],
     now_us: i64,
 ) -> Result<Result<BundleWritten, BundlePart>> {
     let mut written = BundleWritten::default();

@@ -13,14 +13,14 @@ use queen_model::{
 use rusqlite::{Connection, Result, params};
 
 use super::{aborted, columns};
-use crate::{bodies::file::Place, sql::Sql};
+use crate::{bodies::file::FileExtent, sql::Sql};
 
 /// Writes those parts of a batch that find the rows they expect. `places` tells which bodies lie in files, in the order
 /// of the appends. It may end early.
 pub(crate) fn commit(
     connection: &Connection,
     batch: &Batch,
-    places: &[Option<Place>],
+    places: &[Option<FileExtent>],
     now_us: i64,
 ) -> Result<Committed> {
     let stamps: Vec<_> = (batch.appends.iter().enumerate())
@@ -94,7 +94,7 @@ impl End {
 pub(crate) fn append(
     connection: &Connection,
     append: &Append,
-    place: Option<&Place>,
+    place: Option<&FileExtent>,
     now_us: i64,
 ) -> Result<Option<i64>> {
     let end = End::of(connection, append.partition)?;

@@ -6,8 +6,8 @@ use queen_contracts::queries::Run;
 use queen_model::{
     delay::Delay,
     groups::{
-        ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupPosition, Place, Positions, PositionsPage,
-        SeekTarget,
+        ChangedGroup, GroupAction, GroupChange, GroupChanged, GroupPosition, PartitionPageKey, Positions,
+        PositionsPage, SeekTarget,
     },
     id::{PartitionId, QueueId, Uuid},
     row::{GroupRow, QUEUE_MODE},
@@ -144,7 +144,7 @@ impl Run<CursorPage<'_>> for File<'_> {
         })?;
         let (mut positions, mut partitions) = (Positions::default(), Vec::new());
         while let Some(row) = found.next()? {
-            let place = Place { queue: columns::text(row, 5)?, partition: columns::count(row, 6)? };
+            let place = PartitionPageKey { queue: columns::text(row, 5)?, partition: columns::count(row, 6)? };
             if row.get_ref(9)?.as_str_or_null()?.is_some() {
                 positions.rows.push(position(row, place, now_us)?);
             } else {
@@ -158,7 +158,7 @@ impl Run<CursorPage<'_>> for File<'_> {
     }
 }
 
-fn position(row: &Row<'_>, place: Place, now_us: i64) -> Result<GroupPosition> {
+fn position(row: &Row<'_>, place: PartitionPageKey, now_us: i64) -> Result<GroupPosition> {
     let is_registered = row.get_ref(0)?.as_str_or_null()?.is_some();
     let oldest_us: Option<i64> = row.get(12)?;
     let delay = Delay::decode(row.get_ref(17)?.as_blob_or_null()?.unwrap_or_default(), row.get(18)?);

@@ -11,7 +11,7 @@ use rusqlite::{Result, Transaction};
 
 use super::steps::{Steps, Urgency};
 use crate::{
-    bodies::file::Place,
+    bodies::file::FileExtent,
     journal::Receipt,
     queries::{File, admin, at_once, bundles, commit, create, reclaim},
 };
@@ -22,7 +22,7 @@ pub(crate) struct Write {
     pub(crate) number: u64,
     pub(crate) job: Job,
     /// For each of its [appends](Self::appends), where the body lies if that is in a file. Empty if none is.
-    pub(crate) places: Vec<Option<Place>>,
+    pub(crate) places: Vec<Option<FileExtent>>,
     /// Whether the bodies that go into rows are compressed already, as far as that pays.
     is_compressed: bool,
     pub(crate) urgency: Option<Urgency>,

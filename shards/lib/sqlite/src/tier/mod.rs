@@ -11,7 +11,7 @@ use queen_storage::{
     tier::{
         TierError,
         index::{Body, BucketOwner, Object, ObjectState},
-        names::{ObjectId, Place},
+        names::{ObjectExtent, ObjectId},
     },
 };
 use rusqlite::{Connection, Params, Result, Row, params};
@@ -72,7 +72,7 @@ impl FileReader<'_> {
                 offsets: columns::count(row, 2)?..columns::count(row, 3)?,
                 stamp_us: row.get(4)?,
                 bytes: bytes.cast_unsigned(),
-                place: holder.zip(reference).and_then(|(holder, reference)| Place::of(holder, bytes, reference)),
+                place: holder.zip(reference).and_then(|(holder, reference)| ObjectExtent::of(holder, bytes, reference)),
             })
         })
     }

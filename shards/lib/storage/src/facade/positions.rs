@@ -13,7 +13,7 @@ use queen_contracts::{
 };
 use queen_ids::TenantId;
 use queen_model::{
-    groups::{GroupPosition, Place, Positions, PositionsPage},
+    groups::{GroupPosition, PartitionPageKey, Positions, PositionsPage},
     id::PartitionId,
     kafka::{facade_keys, facade_keys::OFFSETS_PREFIX, groups::GroupId},
     options::Indexing,
@@ -182,7 +182,7 @@ async fn lay_over<D: FacadeQueries>(
         rows.extend(partitions.iter().filter_map(|partition| {
             let (keyed, lag) = (keyed.get(&partition.id)?, lags.get(&partition.id)?);
             Some(GroupPosition {
-                place: Place { queue: Arc::clone(&queue.name), partition: partition.number },
+                place: PartitionPageKey { queue: Arc::clone(&queue.name), partition: partition.number },
                 partition: Arc::clone(&partition.name),
                 id: partition.id,
                 group: Arc::clone(&group),
@@ -230,7 +230,7 @@ pub async fn undelivered<D: FacadeQueries>(db: &D, list: &ListUndelivered) -> Re
     let now_us = db.run(&ReadClock).await?;
     // A page of positions would go on into the next queues.
     let partitions = db.run(&PartitionsAfter { queue: queue.id, after, limit }).await?.len() as u32;
-    let after = Place { queue: Arc::clone(&queue.name), partition: after };
+    let after = PartitionPageKey { queue: Arc::clone(&queue.name), partition: after };
     let mut found = read(db, &PositionsPage { tenant: queue.tenant, group: None, after, limit: partitions }).await?;
     found.rows.retain(|row| row.place.queue == queue.name);
     found.end.take_if(|end| partitions < limit || end.queue != queue.name);
@@ -276,7 +276,8 @@ pub async fn depth<D: FacadeQueries>(
         let partitions = db.run(&PartitionsAfter { queue: queue.id, after, limit: offsets::PAGE_PARTITIONS }).await?;
         let Some(last) = partitions.last() else { break };
         let Some(overlay) = overlays(db, &queue, &[&prefix], &partitions).await?.pop() else { return Ok(()) };
-        let (place, limit) = (Place { queue: Arc::clone(&queue.name), partition: after }, partitions.len() as u32);
+        let (place, limit) =
+            (PartitionPageKey { queue: Arc::clone(&queue.name), partition: after }, partitions.len() as u32);
         after = last.number;
         let page = PositionsPage { tenant: queue.tenant, group: Some(group.into()), after: place, limit };
         let rows = db.run(&CursorPage { page: &page }).await?.positions.rows;
@@ -326,7 +327,7 @@ pub async fn survey<D: FacadeQueries>(db: &D, page: &SurveyPage, found: &mut Sur
         let after = if page.after.0 == id { page.after.1 } else { 0 };
         let mut partitions = db.run(&PartitionsAfter { queue: id, after, limit: page.limit }).await?;
         partitions.retain(|partition| found.end.is_none_or(|end| (id, partition.number) <= end));
-        let (after, limit) = (Place { queue: Arc::clone(&name), partition: after }, partitions.len() as u32);
+        let (after, limit) = (PartitionPageKey { queue: Arc::clone(&name), partition: after }, partitions.len() as u32);
         let mut rows =
             db.run(&CursorPage { page: &PositionsPage { tenant, group: None, after, limit } }).await?.positions.rows;
         let groups = lay_over(db, &queue, &prefixes, &partitions, &mut rows).await?;

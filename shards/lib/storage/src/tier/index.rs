@@ -7,7 +7,7 @@ use queen_model::id::{PartitionId, QueueId};
 
 use super::{
     TierError,
-    names::{ObjectId, Place},
+    names::{ObjectExtent, ObjectId},
 };
 use crate::bodies::replace::RowVersion;
 
@@ -103,7 +103,7 @@ pub struct Body {
     /// The size of the stored body.
     pub bytes: u64,
     /// `None` for a local one.
-    pub place: Option<Place>,
+    pub place: Option<ObjectExtent>,
 }
 
 /// The state of the store feature `bodiesApart`. It counts as off until its index is built.

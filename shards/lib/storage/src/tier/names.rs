@@ -50,7 +50,7 @@ impl fmt::Display for ObjectId {
 
 /// Where a body lies in the bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct ObjectExtent {
     /// The object that has it.
     pub object: ObjectId,
     bytes: u32,
@@ -58,7 +58,7 @@ pub struct Place {
     pub reference: Reference,
 }
 
-impl Place {
+impl ObjectExtent {
     /// From the columns of a row. `None` unless they name a body in an object.
     pub fn of(holder: i64, bytes: i64, data: &[u8]) -> Option<Self> {
         let number = i32::try_from(holder.checked_neg()?).ok().filter(|number| *number > 0)?;
@@ -91,7 +91,7 @@ mod tests {
         let object = ObjectId { number: 12, tag: 0xf00d_0001_u32.cast_signed() };
         let reference = Reference::to(BODY, object.at(300)).unwrap();
         assert_eq!((reference.at, object.holder()), (0xf00d_0001_0000_012c, -12));
-        let place = Place::of(-12, 8, &reference.encode()).unwrap();
+        let place = ObjectExtent::of(-12, 8, &reference.encode()).unwrap();
         assert_eq!((place.object.to_string(), place.range()), ("bodies/f00d0001-12".into(), 300..308));
         assert_eq!(place.body_in(299, &[b"x", BODY].concat()), Some(BODY));
         assert_eq!(place.body_in(300, &[b"x", BODY].concat()), None);
@@ -109,8 +109,8 @@ mod tests {
     fn a_local_or_nonsensical_row_names_no_place() {
         let data = Reference::to(BODY, 0).unwrap().encode();
         for (holder, bytes) in [(1, 8), (0, 8), (i64::MIN, 8), (-1 << 40, 8), (-1, 0), (-1, -8), (-1, 1 << 40)] {
-            assert_eq!(Place::of(holder, bytes, &data), None, "{holder} {bytes}");
+            assert_eq!(ObjectExtent::of(holder, bytes, &data), None, "{holder} {bytes}");
         }
-        assert_eq!(Place::of(-1, 8, BODY), None);
+        assert_eq!(ObjectExtent::of(-1, 8, BODY), None);
     }
 }

@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 
 use super::{
     Report, TierConfig,
-    names::{ObjectId, Place},
+    names::{ObjectExtent, ObjectId},
     outages::Outages,
     owner_file,
     read_ahead::{ReadAhead, STREAM_BYTES_MIN},
@@ -115,7 +115,7 @@ impl Reader {
     }
 
     /// The bodies at these places, in their order. The reader is expected to go on behind the last.
-    pub async fn read(&self, places: &[Place]) -> Result<Vec<Result<Vec<u8>, Damage>>, Unreadable> {
+    pub async fn read(&self, places: &[ObjectExtent]) -> Result<Vec<Result<Vec<u8>, Damage>>, Unreadable> {
         let Some(last) = places.last() else { return Ok(Vec::new()) };
         let Some(bucket) = &self.bucket else {
             if self.logged.admits_about(last.object) {
@@ -134,7 +134,7 @@ impl Reader {
         let mut objects: Vec<_> = sorted.iter().map(|(_, place)| place.object).collect();
         objects.dedup();
         self.admit(&**bucket, &objects, true)?;
-        let follows = |(_, one): &(usize, Place), (_, next): &(usize, Place)| {
+        let follows = |(_, one): &(usize, ObjectExtent), (_, next): &(usize, ObjectExtent)| {
             let gap_bytes = next.range().start.checked_sub(one.range().end);
             one.object == next.object && gap_bytes.is_some_and(|bytes| bytes <= GAP_BYTES_MAX)
         };
@@ -142,7 +142,7 @@ impl Reader {
         // The runs that the reader has not left yet when the last one begins are likely to go on.
         let last_run = runs.iter().find(|run| run.iter().any(|(at, _)| *at == places.len() - 1));
         let last_begins = last_run.map_or(0, |run| run[0].0);
-        let goes_on = |run: &[(usize, Place)]| run[run.len() - 1].0 >= last_begins;
+        let goes_on = |run: &[(usize, ObjectExtent)]| run[run.len() - 1].0 >= last_begins;
         let going_on = runs.iter().filter(|run| goes_on(run)).flat_map(|run| run.iter());
         let is_stream =
             going_on.map(|(_, place)| place.range().end - place.range().start).sum::<u64>() >= STREAM_BYTES_MIN;
@@ -181,7 +181,7 @@ impl Reader {
     async fn read_run(
         &self,
         bucket: &dyn Bucket,
-        run: &[(usize, Place)],
+        run: &[(usize, ObjectExtent)],
         ahead: Option<bool>,
     ) -> Result<Vec<Result<Vec<u8>, Damage>>, Unreadable> {
         let (object, range) = (run[0].1.object, run[0].1.range().start..run[run.len() - 1].1.range().end);
@@ -262,7 +262,7 @@ impl Reader {
 }
 
 /// Copies a body out of consecutive pieces. `None` unless it is whole and has its sum.
-fn body(place: &Place, pieces: &[(u64, Bytes)]) -> Option<Vec<u8>> {
+fn body(place: &ObjectExtent, pieces: &[(u64, Bytes)]) -> Option<Vec<u8>> {
     let range = place.range();
     // The size in a row may be damaged too.
     let read_bytes: usize = pieces.iter().map(|(_, piece)| piece.len()).sum();
@@ -326,7 +326,7 @@ mod tests {
     struct Rig {
         bucket: Arc<OneObject>,
         reader: Reader,
-        places: Vec<Place>,
+        places: Vec<ObjectExtent>,
         bodies: Vec<Vec<u8>>,
     }
 
@@ -337,7 +337,7 @@ mod tests {
                 let mut body = vec![fill; bytes];
                 body[..3].copy_from_slice(&[1, 0, 0]);
                 let reference = Reference::to(&body, OBJECT.at(content.len() as u32)).unwrap();
-                places.push(Place::of(OBJECT.holder().into(), bytes as i64, &reference.encode()).unwrap());
+                places.push(ObjectExtent::of(OBJECT.holder().into(), bytes as i64, &reference.encode()).unwrap());
                 content.extend(&body);
                 bodies.push(body);
             }

@@ -21,7 +21,7 @@ pub use handshake::{
     SERVER_ID_BYTES_MAX, Seal, Seals, is_server_id,
 };
 pub use message::{
-    Administration, Candidate, HeardPeer, Message, MessageError, NAME_BYTES_MAX, PLACES_PER_FRAME, Place, QueueName,
-    View,
+    Administration, Candidate, HeardPeer, Message, MessageError, NAME_BYTES_MAX, PLACES_PER_FRAME, PartitionHint,
+    QueueName, View,
 };
 pub use secret::Secret;

@@ -16,7 +16,7 @@ use queen_storage::{
     tier::{
         TierConfig, TierError,
         index::{Object, ObjectState},
-        names::{FOLDER, Place, is_of_object},
+        names::{FOLDER, ObjectExtent, is_of_object},
         owner_file,
     },
 };
@@ -178,7 +178,7 @@ async fn all_objects(database: Database<'_>) -> Result<Vec<Object>, TierError> {
 }
 
 async fn has_sound_bodies(database: Database<'_>, bucket: &dyn Bucket, object: &Object) -> Result<bool, TierError> {
-    let mut places: Vec<Place> =
+    let mut places: Vec<ObjectExtent> =
         ask(database, ListBodiesIn { object: object.id }).await?.iter().filter_map(|body| body.place).collect();
     places.sort_by_key(|place| place.range().start);
     for together in places.chunk_by(|one, next| one.range().start / READ_BYTES == next.range().start / READ_BYTES) {

@@ -19,7 +19,7 @@ use queen_ids::TenantId;
 use queen_model::{
     browse::{MessageAddress, MessageList},
     bundle::{Bundle, KeyChange, KeyExpectation, KeyExpiry, KeyWrite},
-    groups::{GroupAction, GroupChange, GroupStep, Place, PositionsPage, SeekTarget},
+    groups::{GroupAction, GroupChange, GroupStep, PartitionPageKey, PositionsPage, SeekTarget},
     id::Uuid,
     kafka::{
         epochs::{LeaderEpochs, LogEnd, SuspectedLoss},
@@ -289,7 +289,7 @@ impl Subject<'_> {
     async fn reads(&self) {
         let (tenant, queue, partition) = (TENANT, || Arc::clone(&self.name), self.partitions[0].id);
         let entries = vec![ChangedEntry { queue: queue(), since_us: Some(0), after: 0, limit: 1000 }];
-        let after = Place { queue: queue(), partition: 0 };
+        let after = PartitionPageKey { queue: queue(), partition: 0 };
         self.meter.query(self.width, GetQueue { tenant, queue: queue(), max_bytes: usize::MAX }).await;
         self.meter.query(self.width, GetDepth { tenant, queue: queue(), group: None, max_bytes: usize::MAX }).await;
         self.meter
@@ -383,7 +383,7 @@ impl Subject<'_> {
             }
         });
         self.meter.work(self.width, Work::Bundles(vec![Bundle { keys, ..Bundle::default() }])).await;
-        let (after, limit) = (Place { queue: Arc::clone(&self.name), partition: 0 }, self.width as u32);
+        let (after, limit) = (PartitionPageKey { queue: Arc::clone(&self.name), partition: 0 }, self.width as u32);
         self.meter
             .query(self.width, ListPositions { page: PositionsPage { tenant: TENANT, group: None, after, limit } })
             .await;

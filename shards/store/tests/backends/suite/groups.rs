@@ -8,7 +8,8 @@ use queen_model::{
     delay::Delay,
     expiries::Expiries,
     groups::{
-        GroupAction, GroupChange, GroupChanged, GroupPosition, GroupStep, Place, Positions, PositionsPage, SeekTarget,
+        GroupAction, GroupChange, GroupChanged, GroupPosition, GroupStep, PartitionPageKey, Positions, PositionsPage,
+        SeekTarget,
     },
     id::{PartitionId, QueueId},
     row::{Failures, QUEUE_MODE},
@@ -17,7 +18,7 @@ use queen_model::{
 
 use crate::rig::{self, Rig, TENANT, cursor, id};
 
-async fn positions(rig: &Rig, tenant: TenantId, group: Option<&str>, after: Place, limit: u32) -> Positions {
+async fn positions(rig: &Rig, tenant: TenantId, group: Option<&str>, after: PartitionPageKey, limit: u32) -> Positions {
     let page = PositionsPage { tenant, group: group.map(Into::into), after, limit };
     rig.query(ListPositions { page }).await
 }
@@ -71,7 +72,7 @@ pub async fn positions_show_every_group_in_every_partition_of_a_page(rig: &Rig) 
     };
     rig.commit(Batch { cursors: vec![leased], ..Batch::default() }).await;
 
-    let all = positions(rig, TENANT, None, Place::default(), 10).await;
+    let all = positions(rig, TENANT, None, PartitionPageKey::default(), 10).await;
     let expected =
         [("one", QUEUE_MODE, false, 6), ("one", "g", true, 5), ("two", QUEUE_MODE, false, 3), ("two", "g", false, 3)];
     assert_eq!(brief(&all), expected);
@@ -82,15 +83,15 @@ pub async fn positions_show_every_group_in_every_partition_of_a_page(rig: &Rig) 
     assert_eq!((*id, *consumed, *held, *is_leased, &**partition), (one.id, 1, Some(lease), true, "Default"));
     assert_eq!((row, all.rows[3].row.as_ref().map(|row| &*row.mode)), (&None, Some("all")));
 
-    let first = positions(rig, TENANT, Some("g"), Place::default(), 1).await;
+    let first = positions(rig, TENANT, Some("g"), PartitionPageKey::default(), 1).await;
     assert_eq!(brief(&first), [("one", "g", true, 5)]);
     let end = first.end.expect("the page is full");
     assert_eq!(end, all.rows[0].place);
     let second = positions(rig, TENANT, Some("g"), end.clone(), 1).await;
     assert_eq!(brief(&second), [("two", "g", false, 3)]);
-    assert_eq!(brief(&positions(rig, TENANT, None, Place::end_of("one".into()), 5).await), expected[2..]);
+    assert_eq!(brief(&positions(rig, TENANT, None, PartitionPageKey::end_of("one".into()), 5).await), expected[2..]);
     assert_eq!(positions(rig, TENANT, None, second.end.expect("full"), 1).await, Positions::default());
-    assert_eq!(positions(rig, TenantId([9; 16]), None, Place::default(), 10).await, Positions::default());
+    assert_eq!(positions(rig, TenantId([9; 16]), None, PartitionPageKey::default(), 10).await, Positions::default());
 }
 
 pub async fn a_seek_moves_cursors_creates_missing_ones_and_ends_leases(rig: &Rig) {

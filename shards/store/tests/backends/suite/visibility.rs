@@ -6,7 +6,7 @@ use queen_contracts::{
 };
 use queen_model::{
     bundle::Bundle,
-    groups::{GroupAction, GroupChange, GroupStep, Place, PositionsPage, SeekTarget},
+    groups::{GroupAction, GroupChange, GroupStep, PartitionPageKey, PositionsPage, SeekTarget},
     kafka::transactions::{AbortedRange, Visibility},
     read::ChangedEntry,
     retention::Retain,
@@ -163,7 +163,7 @@ async fn assert_counts(rig: &Rig, total: u64, pending: u64) {
             rig.query(GetDepth { tenant, queue: queue(), group, max_bytes: usize::MAX }).await.expect("it exists");
         assert_eq!(depth.pending, Vec::from_iter(is_behind.then(|| ("Default".into(), pending))));
     }
-    let page = PositionsPage { tenant, group: Some("g".into()), after: Place::default(), limit: 9 };
+    let page = PositionsPage { tenant, group: Some("g".into()), after: PartitionPageKey::default(), limit: 9 };
     let positions = rig.query(ListPositions { page }).await;
     assert_eq!((positions.rows[0].pending, positions.rows[0].age_us.is_some()), (pending, is_behind));
     let page = SurveyPage { after: Default::default(), limit: 9, measured: Vec::new(), only: None };

@@ -17,7 +17,7 @@ use queen_storage::{
     queries::{AnyMaintenance, ReadSegments},
     tier::{
         index::{Holder, Local},
-        names::Place,
+        names::ObjectExtent,
     },
 };
 
@@ -28,7 +28,7 @@ use crate::{bucket::Objects, coverage::Seen};
 pub enum Data {
     Inline(Vec<u8>),
     Held { holder: i64, body: Vec<u8> },
-    Cold(Place),
+    Cold(ObjectExtent),
 }
 
 pub struct Row {
@@ -51,7 +51,7 @@ impl Row {
         }
     }
 
-    pub fn place(&self) -> Option<Place> {
+    pub fn place(&self) -> Option<ObjectExtent> {
         if let Data::Cold(place) = self.data { Some(place) } else { None }
     }
 

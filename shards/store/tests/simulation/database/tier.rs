@@ -7,7 +7,7 @@ use queen_storage::{
     bodies::BODY_APART_FROM_BYTES,
     tier::{
         index::{Apart, Body, BucketOwner, HolderPage, Key, LEASE_US, Object, ObjectState, Packed, Recent, Status},
-        names::{ObjectId, Place},
+        names::{ObjectExtent, ObjectId},
     },
 };
 
@@ -167,7 +167,7 @@ impl Database {
                 continue;
             };
             let seen = if matches!(row.data, Data::Inline(_)) { Seen::InlineBodyMoved } else { Seen::HeldBodyMoved };
-            let place = Place::of(id.holder().into(), (*bytes).into(), reference).expect("it is a reference");
+            let place = ObjectExtent::of(id.holder().into(), (*bytes).into(), reference).expect("it is a reference");
             (row.data, row.serial) = (Data::Cold(place), serial);
             self.coverage.note(seen);
         }

@@ -12,7 +12,7 @@ use std::{
 
 use futures_util::future::{Either, select};
 use queen_contracts::{
-    lock_lines::{LineAsk, Place, Refusal, WaiterId},
+    lock_lines::{LineAsk, LinePosition, Refusal, WaiterId},
     store::{StoreAnswer, StoreAsk, StoreProtocol},
 };
 use queen_fabric::port::Asked;
@@ -101,7 +101,7 @@ impl Edge {
     }
 }
 
-async fn place_in(asked: Asked<StoreProtocol>) -> Place {
+async fn place_in(asked: Asked<StoreProtocol>) -> LinePosition {
     *payload_of!(StoreAnswer::LockLine, asked.await.answer)
 }
 
@@ -122,7 +122,7 @@ enum Attempt {
 
 impl Waiter<'_> {
     /// Waits, leaves the line, and returns the response.
-    async fn run(&self, place: Place) -> Reply {
+    async fn run(&self, place: LinePosition) -> Reply {
         let waiter = place.waiter;
         let result = self.acquire(place).await;
         let outcome = match result {
@@ -141,7 +141,7 @@ impl Waiter<'_> {
         }
     }
 
-    async fn acquire(&self, mut place: Place) -> Result<PermitResult, Reply> {
+    async fn acquire(&self, mut place: LinePosition) -> Result<PermitResult, Reply> {
         let tries_at_once = place.ahead < self.acquire.limit || self.acquire.max_wait < LONG_WAIT;
         let mut attempt = if tries_at_once { Some(self.attempt(place.ahead).await?) } else { None };
         // Only those who wait already keep their places through an outage.
@@ -170,7 +170,7 @@ impl Waiter<'_> {
     }
 
     /// Returns when it is time to try again, or the wait has to end.
-    async fn wait(&self, waiter: WaiterId, refusal: Option<Refusal>) -> Place {
+    async fn wait(&self, waiter: WaiterId, refusal: Option<Refusal>) -> LinePosition {
         let mut asked = self.edge.ask_line(LineAsk::Wait(waiter, refusal));
         let (stop, timeout) = (pin!(self.stop.wait()), pin!(rt::sleep_until(self.until)));
         if let Either::Left((reply, _)) = select(&mut asked, select(stop, timeout)).await {

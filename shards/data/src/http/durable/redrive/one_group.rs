@@ -8,7 +8,7 @@ use queen_contracts::{
 };
 use queen_ids::TenantId;
 use queen_model::{
-    groups::{Place, PositionsPage},
+    groups::{PartitionPageKey, PositionsPage},
     letter::LetterRow,
     timer::DEAD_GROUP,
 };
@@ -49,7 +49,7 @@ impl Edge {
         }
         for of_partition in letters.chunk_by(|one, other| one.number == other.number) {
             let LetterRow { queue, partition, number, .. } = &of_partition[0];
-            let after = Place { queue: Arc::clone(queue), partition: number.saturating_sub(1) };
+            let after = PartitionPageKey { queue: Arc::clone(queue), partition: number.saturating_sub(1) };
             let page = PositionsPage { tenant, group: Some(Arc::clone(group)), after, limit: 1 };
             let positions = self.query(ListPositions { page }).await?.rows;
             match positions.iter().find(|found| found.place.partition == *number && found.group == *group) {

@@ -12,7 +12,7 @@ use queen_wire::kafka::{
 
 use super::{
     Call, Hangup, Host,
-    metadata::{Listed, Room, all_topics},
+    metadata::{Listed, TopicsBudget, all_topics},
     pacing,
 };
 use crate::kafka::storage::{Refusal, Storage};
@@ -52,7 +52,7 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
 /// Keeps the topics that are asked for and fit into the response. Returns the memory that they take.
 async fn keep_what_fits(call: Call<'_, impl Host>, listed: &mut Listed, named: &Named<'_>) -> usize {
     let size = |name_bytes: usize, partitions: usize| 2 * name_bytes + (1 + partitions) * PARTITION_BYTES;
-    let (mut room, mut total_bytes) = (Room::new(call, size(NAME_BYTES_MAX, PARTITIONS_MAX as usize)), 0);
+    let (mut room, mut total_bytes) = (TopicsBudget::new(call, size(NAME_BYTES_MAX, PARTITIONS_MAX as usize)), 0);
     listed
         .retain(|row| {
             let partitions = match named {

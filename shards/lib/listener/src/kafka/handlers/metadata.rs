@@ -36,7 +36,7 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
     let width_of = |row: &TopicRow| width(row, call.kafka.config.default_partitions) as usize;
     let sizer = MetadataTopics::sizer(call.version);
     let bytes_of = |row: &TopicRow| sizer(row.queue.name.len(), width_of(row));
-    let mut room = Room::new(call, sizer(NAME_BYTES_MAX, PARTITIONS_MAX as usize));
+    let mut room = TopicsBudget::new(call, sizer(NAME_BYTES_MAX, PARTITIONS_MAX as usize));
     found.retain(|row| room.take(call, bytes_of(row))).await;
     let refused_bytes = |topic: &ResponseTopic<'_>| sizer(topic.name.as_deref().map_or(0, str::len), 0);
     let (mut bytes, mut widest) = (0, 0);
@@ -105,9 +105,9 @@ fn describe(cluster: &Cluster, row: &TopicRow, width: u32) -> ResponseTopic<'sta
 }
 
 /// The bytes that a response has left for topics.
-pub(super) struct Room(usize);
+pub(super) struct TopicsBudget(usize);
 
-impl Room {
+impl TopicsBudget {
     /// A frame, or less under a memory limit. The widest topic, which takes `widest_bytes`, always fits.
     pub(super) fn new(call: Call<'_, impl Host>, widest_bytes: usize) -> Self {
         Self(call.kafka.config.within_limit(TOPICS_BYTES_MAX).max(widest_bytes))

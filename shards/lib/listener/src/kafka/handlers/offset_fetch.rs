@@ -63,19 +63,19 @@ struct Stored {
 /// A response in the making.
 struct Draft {
     requires_stable: bool,
-    room: Room,
+    room: ResponseBudget,
     /// That of the groups that are asked for all their offsets. It is only known once they are read.
     unnamed: ResponseMemory,
 }
 
 /// What is left of the limits of a response. The client asks again for the groups that do not fit.
 #[derive(Clone, Copy, Default, PartialEq)]
-struct Room {
+struct ResponseBudget {
     frame_bytes: usize,
     memory_bytes: usize,
 }
 
-impl Room {
+impl ResponseBudget {
     fn whole(call: Call<'_, impl Host>) -> Self {
         Self { frame_bytes: RESPONSE_BYTES_MAX, memory_bytes: call.kafka.config.within_limit(usize::MAX) }
     }
@@ -98,7 +98,7 @@ impl Room {
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a>) -> Result<Response<'a>, Hangup> {
     remove_repeats(&mut request.groups, |group| group.group_id).await;
-    let room = Room::whole(call);
+    let room = ResponseBudget::whole(call);
     let mut draft = Draft { requires_stable: request.require_stable, room, unnamed: ResponseMemory::default() };
     let wanted = request.groups.iter().map(|group| &group.topics).chain([&request.topics]);
     let named: usize = wanted.map(|topics| count_partitions(topics.as_deref())).sum();
@@ -168,24 +168,27 @@ async fn answer<'a>(
         };
         if let Some((topics, left)) = pacing::sliced(parts, fit_all).await {
             if wanted.is_none() && !unnamed.try_add(call.kafka.host.unsent(), room.memory_bytes - left.memory_bytes) {
-                *room = Room::default();
+                *room = ResponseBudget::default();
                 return Err(UNAVAILABLE);
             }
             *room = left;
             return Ok(topics);
         }
     }
-    if *room == Room::whole(call) {
+    if *room == ResponseBudget::whole(call) {
         call.warn(TOO_LARGE, LIMITS);
     } else {
         // The client has to ask again in any case, so the remaining groups are not read now.
-        *room = Room::default();
+        *room = ResponseBudget::default();
     }
     Err(UNAVAILABLE)
 }
 
 /// The topics and the room that they leave, if they all fit.
-fn fit<'a>(topics: impl Iterator<Item = ResponseTopic<'a>>, mut room: Room) -> Option<(Vec<ResponseTopic<'a>>, Room)> {
+fn fit<'a>(
+    topics: impl Iterator<Item = ResponseTopic<'a>>,
+    mut room: ResponseBudget,
+) -> Option<(Vec<ResponseTopic<'a>>, ResponseBudget)> {
     let mut fitted = Vec::new();
     for topic in topics {
         pacing::count_part();

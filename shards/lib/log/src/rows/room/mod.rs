@@ -102,7 +102,7 @@ impl Total {
 
 /// The memory for rows, and how much of it is used.
 #[derive(Debug)]
-pub(crate) struct Room {
+pub(crate) struct RowMemory {
     bytes_max: usize,
     /// What they may take beside the cache of segments. The rest is taken from it, up to half of it.
     spare_bytes: usize,
@@ -116,7 +116,7 @@ pub(crate) struct Room {
     admission: Admission,
 }
 
-impl Room {
+impl RowMemory {
     /// Whether queues and groups take no more than their part.
     pub(crate) fn has_room_for_groups(&self) -> bool {
         self.owners.bytes <= self.bytes_max / 2

@@ -15,7 +15,7 @@ use serde::{
     de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor},
 };
 
-use super::{Candidate, MessageError, NAME_BYTES_MAX, PLACES_PER_FRAME, Place};
+use super::{Candidate, MessageError, NAME_BYTES_MAX, PLACES_PER_FRAME, PartitionHint};
 
 /// The maximum number of items that are read from one batch: ten times as many as a broker of this version sends.
 const ITEMS_PER_FRAME_MAX: usize = 10 * PLACES_PER_FRAME;
@@ -149,7 +149,8 @@ impl<'de> MergedPlaces<'de> {
             return;
         }
         if (end.is_some() || wants_turn) && self.found.len() < UNMERGED_MAX {
-            let place = Place { queue: queue.into_owned(), partition: short(partition), tenant, end, wants_turn };
+            let place =
+                PartitionHint { queue: queue.into_owned(), partition: short(partition), tenant, end, wants_turn };
             return self.found.push(Candidate { place, group: short(group) });
         }
         // A push to many partitions names its queue many times in a row.
@@ -160,7 +161,8 @@ impl<'de> MergedPlaces<'de> {
                 Entry::Occupied(entry) => *entry.get(),
                 Entry::Vacant(entry) => {
                     let queue = entry.key().0.clone().into_owned();
-                    let place = Place { queue, partition: short(partition), tenant, ..Place::default() };
+                    let place =
+                        PartitionHint { queue, partition: short(partition), tenant, ..PartitionHint::default() };
                     self.last = Some(*entry.insert(self.found.len()));
                     self.found.push(Candidate { place, group: short(group) });
                     self.is_full |= self.found.len() >= PLACES_PER_FRAME;
@@ -199,7 +201,11 @@ mod tests {
     }
 
     fn candidate(queue: &str, partition: Option<&str>, group: Option<&str>) -> Candidate {
-        let place = Place { queue: queue.to_owned(), partition: partition.map(str::to_owned), ..Place::default() };
+        let place = PartitionHint {
+            queue: queue.to_owned(),
+            partition: partition.map(str::to_owned),
+            ..PartitionHint::default()
+        };
         Candidate { place, group: group.map(str::to_owned) }
     }
 

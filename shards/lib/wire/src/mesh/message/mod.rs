@@ -20,7 +20,7 @@ pub const NAME_BYTES_MAX: usize = 1_020;
 
 /// A partition with new messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct PartitionHint {
     /// The queue.
     pub queue: String,
     /// The partition.
@@ -37,7 +37,7 @@ pub struct Place {
     pub wants_turn: bool,
 }
 
-impl Place {
+impl PartitionHint {
     /// The queue of the partition.
     #[must_use]
     pub fn queue_name(self) -> QueueName {
@@ -50,7 +50,7 @@ impl Place {
 pub struct Candidate {
     /// The partition.
     #[serde(flatten)]
-    pub place: Place,
+    pub place: PartitionHint,
     /// The group; `None` is every group of the queue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
@@ -90,7 +90,7 @@ pub enum Administration {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
     /// These partitions have new messages: wake the pops that wait for them. One frame is sent for a whole push.
-    Available(Vec<Place>),
+    Available(Vec<PartitionHint>),
     /// The sender is alive.
     Heartbeat,
     /// These partitions may have messages for future pops.
@@ -155,7 +155,7 @@ impl Message {
     /// The memory that the message takes, in bytes.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
-        fn of(place: &Place) -> usize {
+        fn of(place: &PartitionHint) -> usize {
             size_of::<Candidate>() + place.queue.len() + place.partition.as_ref().map_or(0, String::len)
         }
         let held = match self {
@@ -280,8 +280,8 @@ mod tests {
         Some(TenantId(0x6f2c1f0a_3a5e_4a8c_9d2e_0123456789ab_u128.to_be_bytes()))
     }
 
-    fn place(queue: &str, tenant: Option<TenantId>) -> Place {
-        Place { queue: queue.to_owned(), partition: Some("p".to_owned()), tenant, ..Place::default() }
+    fn place(queue: &str, tenant: Option<TenantId>) -> PartitionHint {
+        PartitionHint { queue: queue.to_owned(), partition: Some("p".to_owned()), tenant, ..PartitionHint::default() }
     }
 
     #[test]
@@ -318,7 +318,7 @@ mod tests {
         );
         assert_eq!(text(&Message::Maintenance(true)), r#"{"enabled":true}"#);
         let parsed = Message::parse(2, br#"{"items":[{"queue":"q","partition":"p","more":1},{"queue":"r"}],"more":2}"#);
-        let second = Place { queue: "r".to_owned(), ..Place::default() };
+        let second = PartitionHint { queue: "r".to_owned(), ..PartitionHint::default() };
         assert_eq!(parsed, Ok(Some(Message::Available(vec![place("q", None), second]))));
         let upper = format!(r#"{{"queue":"q","tenant":"{}"}}"#, TENANT.to_uppercase());
         let queue = QueueName { queue: "q".to_owned(), tenant: tenant() };
