@@ -61,10 +61,15 @@ pub(crate) fn members<'a>(
     scanner.members(|scanner, key| if member(scanner, key)? { Ok(()) } else { scanner.ignore(key, depth_max) })
 }
 
-/// [`members`] with an arm for each known key, as in a `match`. In an arm, `$field` is the member's name, for its errors.
+/// [`members`] with an arm for each known key, as in a `match`. In an arm, `$field` is the member's name, for its errors,
+/// and `$key` the key as it was sent. The arm `else` gets all other keys, and says whether it has read the value.
 macro_rules! match_members {
-    ($scanner:ident, $depth_max:ident, |$field:ident| { $($name:expr => $read:expr,)+ }) => {
+    (
+        $scanner:ident, $depth_max:ident,
+        |$field:ident $(, $key:ident)?| { $($name:expr => $read:expr,)+ $(else => $other:expr,)? }
+    ) => {
         $crate::body::fields::members($scanner, $depth_max, |$scanner, key| {
+            $(let $key = key;)?
             $(
                 let $field: &'static str = $name;
                 if key.is($field) {
@@ -72,7 +77,7 @@ macro_rules! match_members {
                     return Ok(true);
                 }
             )+
-            Ok(false)
+            Ok(false $(|| $other)?)
         })
     };
 }
@@ -222,6 +227,22 @@ pub(crate) fn list_of<'a>(
         Ok(())
     })?;
     Ok(faults.map(|()| Some(count)))
+}
+
+/// [`list_of`] that replaces the contents of `list` with what `object` reads. An error names its element.
+pub(crate) fn collect<'a, T>(
+    scanner: &mut Scanner<'a>,
+    field: &'static str,
+    depth_max: u32,
+    max: usize,
+    list: &mut Vec<T>,
+    object: impl Fn(&mut Scanner<'a>, u32) -> Result<Result<T, BodyError>, JsonError>,
+) -> Result<Member<usize>, JsonError> {
+    list.clear();
+    list_of(scanner, field, depth_max, max, |scanner, index| {
+        let read = object(scanner, depth_max)?.map(|object| queen_coop::push(list, object));
+        Ok(read.map_err(|fault| fault.of_part(format!("{field}[{index}]").into())))
+    })
 }
 
 /// Skips a value that is not of the member's type. `None` for null; the error of `otherwise` for anything else.

@@ -86,12 +86,8 @@ fn message(
     spans: &mut Vec<Span>,
 ) -> Result<Result<(), BodyError>, JsonError> {
     let mut payload = None;
-    fields::members(scanner, depth_max, |scanner, key| {
-        let is_payload = key.is("payload");
-        if is_payload {
-            payload = Some(scanner.value(depth_max)?);
-        }
-        Ok(is_payload)
+    fields::match_members!(scanner, depth_max, |field| {
+        "payload" => payload = Some(scanner.value(depth_max)?),
     })?;
     Ok(match payload {
         Some(span) => {

@@ -45,15 +45,10 @@ pub struct Ack<'a> {
 pub fn parse_ack(body: &[u8], context: impl Context) -> Result<Acks<'_>, BodyError> {
     fields::body(body, context, |scanner, depth_max| {
         let (mut group, mut consumer_group, mut members) = (Ok(None), Ok(None), Members::default());
-        fields::members(scanner, depth_max, |scanner, key| {
-            if key.is("consumerGroup") {
-                consumer_group = read_group(scanner, "consumerGroup", depth_max)?;
-            } else if key.is("group") {
-                group = read_group(scanner, "group", depth_max)?;
-            } else {
-                return members.read(scanner, key, depth_max);
-            }
-            Ok(true)
+        fields::match_members!(scanner, depth_max, |field, key| {
+            "consumerGroup" => consumer_group = read_group(scanner, field, depth_max)?,
+            "group" => group = read_group(scanner, field, depth_max)?,
+            else => members.read(scanner, key, depth_max)?,
         })?;
         Ok((|| Ok(Acks { group: fields::group(group, consumer_group)?, acks: vec![members.ack()?] }))())
     })

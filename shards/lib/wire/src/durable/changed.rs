@@ -35,15 +35,7 @@ pub fn parse_changed(body: &[u8], context: impl Context) -> Result<Vec<ChangedEn
     fields::body(body, context, |scanner, depth_max| {
         let (mut listed, mut entries) = (Ok(None), Vec::new());
         fields::match_members!(scanner, depth_max, |field| {
-            "entries" => {
-                entries.clear();
-                listed = fields::list_of(scanner, field, depth_max, CHANGED_ENTRIES_MAX, |scanner, index| {
-                    let entry = entry(scanner, depth_max)?;
-                    Ok(entry
-                        .map(|entry| entries.push(entry))
-                        .map_err(|fault| fault.of_part(format!("{field}[{index}]").into())))
-                })?;
-            },
+            "entries" => listed = fields::collect(scanner, field, depth_max, CHANGED_ENTRIES_MAX, &mut entries, entry)?,
         })?;
         Ok(required(listed, "entries", "an array of objects").map(|_| entries))
     })

@@ -202,33 +202,30 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<Configure<'
         let (mut queue_name, mut replace, mut nested) = (Ok(None), Ok(false), Ok(None));
         let (mut top, mut top_names) = (Options::default(), Vec::<RawString<'_>>::new());
         let (mut if_absent, mut queue_id, mut if_options) = (Ok(None), Ok(None), Ok(None));
-        fields::members(scanner, depth_max, |scanner, key| {
-            if key.is("queue") {
-                queue_name = queue(scanner, depth_max)?;
-            } else if key.is("mode") {
-                replace = MODE.read(scanner, depth_max)?.map(Option::unwrap_or_default);
-            } else if key.is("ifAbsent") {
-                if_absent = fields::boolean(scanner, "ifAbsent", depth_max)?;
-            } else if key.is("ifQueueId") {
-                queue_id = free_text(scanner, "ifQueueId", depth_max)?;
-            } else if key.is("ifOptions") {
-                if_options = fields::part(scanner, "ifOptions", depth_max, |scanner| {
+        fields::match_members!(scanner, depth_max, |field, key| {
+            "queue" => queue_name = queue(scanner, depth_max)?,
+            "mode" => replace = MODE.read(scanner, depth_max)?.map(Option::unwrap_or_default),
+            "ifAbsent" => if_absent = fields::boolean(scanner, field, depth_max)?,
+            "ifQueueId" => queue_id = free_text(scanner, field, depth_max)?,
+            "ifOptions" => {
+                if_options = fields::part(scanner, field, depth_max, |scanner| {
                     scanner.value(depth_max).map(|span| Ok(scanner.text(span)))
                 })?;
-            } else if key.is("options") {
-                nested = fields::part(scanner, "options", depth_max, |scanner| {
+            },
+            "options" => {
+                nested = fields::part(scanner, field, depth_max, |scanner| {
                     let mut options = Options::default();
                     fields::members(scanner, depth_max, |scanner, key| options.read(scanner, key, depth_max))?;
                     Ok(Ok(options))
                 })?;
-            } else {
+            },
+            else => {
                 let is_option = top.read(scanner, key, depth_max)?;
                 if is_option && !key.is("namespace") && !key.is("task") && top_names.len() < TOP_NAMES_MAX {
                     top_names.push(key);
                 }
-                return Ok(is_option);
-            }
-            Ok(true)
+                is_option
+            },
         })?;
         if matches!(nested, Ok(Some(_))) {
             top_names.into_iter().for_each(|name| scanner.note_ignored(name));

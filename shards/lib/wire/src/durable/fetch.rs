@@ -96,15 +96,7 @@ pub fn parse_fetch(body: &[u8], context: impl Context) -> Result<Fetch<'_>, Body
         let (mut max_bytes, mut max_wait_ms, mut min_bytes) = (Ok(None), Ok(None), Ok(None));
         let (mut watch, mut missing, mut positions, mut ids) = (Ok(None), Ok(None), Ok(None), Ok(None));
         fields::match_members!(scanner, depth_max, |field| {
-            "entries" => {
-                entries.clear();
-                listed = fields::list_of(scanner, field, depth_max, FETCH_ENTRIES_MAX, |scanner, index| {
-                    let entry = entry(scanner, depth_max)?;
-                    Ok(entry
-                        .map(|entry| entries.push(entry))
-                        .map_err(|fault| fault.of_part(format!("{field}[{index}]").into())))
-                })?;
-            },
+            "entries" => listed = fields::collect(scanner, field, depth_max, FETCH_ENTRIES_MAX, &mut entries, entry)?,
             "maxBytes" => max_bytes = fields::integer(scanner, field, depth_max, Minimum::Zero)?,
             "maxWaitMs" => max_wait_ms = fields::integer(scanner, field, depth_max, Minimum::Zero)?,
             "minBytes" => min_bytes = fields::integer(scanner, field, depth_max, Minimum::Zero)?,

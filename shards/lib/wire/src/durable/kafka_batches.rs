@@ -41,11 +41,7 @@ pub(super) fn items_max(body_bytes: usize) -> usize {
 
 pub(super) fn kafka_batches(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Member<Vec<KafkaBatch>>, JsonError> {
     let mut batches = Vec::new();
-    let listed = fields::list_of(scanner, KAFKA_BATCHES, depth_max, ITEMS_MAX, |scanner, index| {
-        let batch =
-            batch(scanner, depth_max)?.map_err(|fault| fault.of_part(format!("{KAFKA_BATCHES}[{index}]").into()));
-        Ok(batch.map(|batch| batches.push(batch)))
-    })?;
+    let listed = fields::collect(scanner, KAFKA_BATCHES, depth_max, ITEMS_MAX, &mut batches, batch)?;
     Ok(listed.map(|count| count.map(|_| batches)))
 }
 

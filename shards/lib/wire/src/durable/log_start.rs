@@ -47,13 +47,7 @@ pub fn parse_log_starts(body: &[u8], context: impl Context) -> Result<LogStarts<
     fields::body(body, context, |scanner, depth_max| {
         let (mut listed, mut starts, mut queue_id) = (Ok(None), Vec::new(), Ok(None));
         fields::match_members!(scanner, depth_max, |field| {
-            "partitions" => {
-                starts.clear();
-                listed = fields::list_of(scanner, field, depth_max, LOG_STARTS_MAX, |scanner, index| {
-                    let read = start(scanner, depth_max)?.map(|start| starts.push(start));
-                    Ok(read.map_err(|fault| fault.of_part(format!("{field}[{index}]").into())))
-                })?;
-            },
+            "partitions" => listed = fields::collect(scanner, field, depth_max, LOG_STARTS_MAX, &mut starts, start)?,
             "ifQueueId" => queue_id = free_text(scanner, field, depth_max)?,
         })?;
         Ok((|| {

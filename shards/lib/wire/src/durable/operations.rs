@@ -31,12 +31,8 @@ impl<'a, M: Members<'a>> Operations<M> {
         let read = fields::scan(body, context, |scanner, depth_max| {
             let mut list = None;
             if scanner.peek() == Some(b'{') {
-                fields::members(scanner, depth_max, |scanner, key| {
-                    let is_list = key.is("operations");
-                    if is_list {
-                        list = Self::read(scanner, depth_max)?;
-                    }
-                    Ok(is_list)
+                fields::match_members!(scanner, depth_max, |field| {
+                    "operations" => list = Self::read(scanner, depth_max)?,
                 })?;
             } else {
                 list = Self::read(scanner, depth_max)?;

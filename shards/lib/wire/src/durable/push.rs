@@ -72,15 +72,7 @@ fn parse_within(
             IF_QUEUE_IDS => ids = queue_ids(scanner, depth_max)?,
             "spool" => spool = fields::boolean(scanner, field, depth_max)?,
             KAFKA_BATCHES => batches = kafka_batches(scanner, depth_max)?,
-            "items" => {
-                items.clear();
-                listed = fields::list_of(scanner, field, depth_max, items_max, |scanner, index| {
-                    let item = item(scanner, depth_max)?;
-                    Ok(item
-                        .map(|item| queen_coop::push(&mut items, item))
-                        .map_err(|fault| fault.of_part(format!("{field}[{index}]").into())))
-                })?;
-            },
+            "items" => listed = fields::collect(scanner, field, depth_max, items_max, &mut items, item)?,
         })?;
         if let (Err(excess @ BodyError::TooMany { .. }), Ok(Some(_))) = (&listed, &batches) {
             return Ok(Ok(Err(excess.clone())));
@@ -97,23 +89,13 @@ fn parse_within(
 fn item<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<Item<'a>, BodyError>, JsonError> {
     let (mut queue_name, mut partition, mut transaction_id, mut payload) = (Ok(None), Ok(None), Ok(None), None);
     let (mut headers, mut kafka_time_ms) = (Headers::default(), Ok(None));
-    fields::members(scanner, depth_max, |scanner, key| {
-        if key.is("queue") {
-            queue_name = queue(scanner, depth_max)?;
-        } else if key.is("payload") {
-            payload = Some(scanner.value(depth_max)?);
-        } else if key.is("transactionId") {
-            transaction_id = text(scanner, "transactionId", depth_max, name::check_transaction_id)?;
-        } else if key.is("partition") {
-            partition = text(scanner, "partition", depth_max, name::check_partition)?;
-        } else if key.is("headers") {
-            headers = Headers::read(scanner, key, depth_max)?;
-        } else if key.is("kafkaTimestamp") {
-            kafka_time_ms = kafka_timestamp(scanner, depth_max)?;
-        } else {
-            return Ok(false);
-        }
-        Ok(true)
+    fields::match_members!(scanner, depth_max, |field, key| {
+        "queue" => queue_name = queue(scanner, depth_max)?,
+        "payload" => payload = Some(scanner.value(depth_max)?),
+        "transactionId" => transaction_id = text(scanner, field, depth_max, name::check_transaction_id)?,
+        "partition" => partition = text(scanner, field, depth_max, name::check_partition)?,
+        "headers" => headers = Headers::read(scanner, key, depth_max)?,
+        "kafkaTimestamp" => kafka_time_ms = kafka_timestamp(scanner, depth_max)?,
     })?;
     Ok((|| {
         Ok(Item {

@@ -102,28 +102,24 @@ fn parse(body: &[u8], context: impl Context, is_whole: bool) -> Result<Transacti
         let (mut listed, mut steps, mut required_leases) = (Ok(None), Vec::new(), Ok(None));
         let (mut keys, mut timers, mut ids) = (Ok(None), Ok(None), Ok(None));
         let (mut misnamed, mut comparisons) = (None, Comparisons::default());
-        fields::members(scanner, depth_max, |scanner, key| {
-            if key.is("operations") {
+        fields::match_members!(scanner, depth_max, |field, key| {
+            "operations" => {
                 steps.clear();
-                listed = fields::list_of(scanner, "operations", depth_max, STEPS_MAX, |scanner, index| {
+                listed = fields::list_of(scanner, field, depth_max, STEPS_MAX, |scanner, index| {
                     let read = operation(scanner, depth_max, &mut steps)?;
-                    Ok(read.map_err(|fault| fault.of_part(format!("operations[{index}]").into())))
+                    Ok(read.map_err(|fault| fault.of_part(format!("{field}[{index}]").into())))
                 })?;
-            } else if key.is("requiredLeases") {
-                required_leases = leases(scanner, depth_max)?;
-            } else if key.is("kv") {
-                keys = key_list(scanner, depth_max)?;
-            } else if key.is(IF_QUEUE_IDS) {
-                ids = queue_ids(scanner, depth_max)?;
-            } else if key.is("timers") {
-                timers = timer_list(scanner, depth_max)?;
-            } else {
+            },
+            "requiredLeases" => required_leases = leases(scanner, depth_max)?,
+            "kv" => keys = key_list(scanner, depth_max)?,
+            IF_QUEUE_IDS => ids = queue_ids(scanner, depth_max)?,
+            "timers" => timers = timer_list(scanner, depth_max)?,
+            else => {
                 if misnamed.is_none() && comparisons.take() {
                     misnamed = Misnamed::find(key, conditions::OF_TRANSACTION);
                 }
-                return Ok(false);
-            }
-            Ok(true)
+                false
+            },
         })?;
         Ok((|| {
             let (listed, keys) = (listed?, keys?.unwrap_or_default());
@@ -157,32 +153,29 @@ fn operation<'a>(
     let (mut message, mut ack) = (Message::default(), ack::Members::default());
     let (mut group, mut consumer_group) = (Ok(None), Ok(None));
     let (before, mut misplaced) = (steps.len(), None);
-    fields::members(scanner, depth_max, |scanner, key| {
-        if key.is("type") {
-            kind = free_text(scanner, "type", depth_max)?;
-        } else if key.is("items") {
+    fields::match_members!(scanner, depth_max, |field, key| {
+        "type" => kind = free_text(scanner, field, depth_max)?,
+        "items" => {
             items.clear();
-            listed = fields::list_of(scanner, "items", depth_max, STEPS_MAX, |scanner, index| {
+            listed = fields::list_of(scanner, field, depth_max, STEPS_MAX, |scanner, index| {
                 let mut item = Message::default();
                 fields::members(scanner, depth_max, |scanner, key| item.read(scanner, key, depth_max))?;
-                let item = item.push().map_err(|fault| fault.of_part(format!("items[{index}]").into()));
+                let item = item.push().map_err(|fault| fault.of_part(format!("{field}[{index}]").into()));
                 Ok(item.map(|item| {
                     if before + items.len() <= STEPS_MAX {
                         queen_coop::push(&mut items, Step::Push(item));
                     }
                 }))
             })?;
-        } else if key.is("consumerGroup") {
-            consumer_group = read_group(scanner, "consumerGroup", depth_max)?;
-        } else if key.is("group") {
-            group = read_group(scanner, "group", depth_max)?;
-        } else {
+        },
+        "consumerGroup" => consumer_group = read_group(scanner, field, depth_max)?,
+        "group" => group = read_group(scanner, field, depth_max)?,
+        else => {
             misplaced = misplaced
                 .or_else(|| ["kv", "timers", "requiredLeases", IF_QUEUE_IDS].into_iter().find(|name| key.is(name)));
             // A push and an ack both have a transaction id, with different rules.
-            return Ok(message.read(scanner, key, depth_max)? || ack.read(scanner, key, depth_max)?);
-        }
-        Ok(true)
+            message.read(scanner, key, depth_max)? || ack.read(scanner, key, depth_max)?
+        },
     })?;
     let is_message = matches!((&kind, &listed), (Ok(Some(kind)), Ok(None)) if kind == "push");
     if let Some((key, _)) = message.headers.filter(|_| !is_message) {

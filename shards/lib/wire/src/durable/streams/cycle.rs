@@ -90,11 +90,7 @@ pub fn parse_cycle(body: &[u8], context: impl Context) -> Result<CycleBody<'_>, 
             "partition_id" => partition = free_text(scanner, field, depth_max)?,
             "consumer_group" => group = read_group(scanner, field, depth_max)?,
             "state_ops" => {
-                state_ops.clear();
-                listed_ops = fields::list_of(scanner, field, depth_max, STEPS_MAX, |scanner, index| {
-                    let read = state_op(scanner, depth_max)?.map(|op| queen_coop::push(&mut state_ops, op));
-                    Ok(read.map_err(|fault| fault.of_part(format!("{field}[{index}]").into())))
-                })?;
+                listed_ops = fields::collect(scanner, field, depth_max, STEPS_MAX, &mut state_ops, state_op)?;
             },
             "push_items" => {
                 items.clear();
@@ -167,26 +163,15 @@ fn value<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<(&'a str, Opti
 fn item<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Member<SinkItem<'a>>, JsonError> {
     let (mut queue_name, mut partition, mut transaction_id, mut message_id) = (Ok(None), Ok(None), Ok(None), Ok(None));
     let (mut payload, mut data, mut headers) = (None, None, Headers::default());
-    fields::members(scanner, depth_max, |scanner, key| {
-        let json = |scanner: &mut Scanner<'a>| scanner.value(depth_max).map(|span| Some(scanner.text(span)));
-        if key.is("queue") {
-            queue_name = queue(scanner, depth_max)?;
-        } else if key.is("partition") {
-            partition = text(scanner, "partition", depth_max, name::check_partition)?;
-        } else if key.is("payload") {
-            payload = json(scanner)?;
-        } else if key.is("data") {
-            data = json(scanner)?;
-        } else if key.is("transactionId") {
-            transaction_id = text(scanner, "transactionId", depth_max, name::check_transaction_id)?;
-        } else if key.is("headers") {
-            headers = Headers::read(scanner, key, depth_max)?;
-        } else if key.is("messageId") {
-            message_id = text(scanner, "messageId", depth_max, name::check_transaction_id)?;
-        } else {
-            return Ok(false);
-        }
-        Ok(true)
+    let json = |scanner: &mut Scanner<'a>| scanner.value(depth_max).map(|span| Some(scanner.text(span)));
+    fields::match_members!(scanner, depth_max, |field, key| {
+        "queue" => queue_name = queue(scanner, depth_max)?,
+        "partition" => partition = text(scanner, field, depth_max, name::check_partition)?,
+        "payload" => payload = json(scanner)?,
+        "data" => data = json(scanner)?,
+        "transactionId" => transaction_id = text(scanner, field, depth_max, name::check_transaction_id)?,
+        "headers" => headers = Headers::read(scanner, key, depth_max)?,
+        "messageId" => message_id = text(scanner, field, depth_max, name::check_transaction_id)?,
     })?;
     Ok((|| {
         let partition = not_empty(partition?).unwrap_or(Cow::Borrowed(DEFAULT_PARTITION));
