@@ -2,7 +2,6 @@
 //! the links to other nodes.
 
 use queen_auth::Access;
-use queen_ephemeral::{AckOutcome, AckStatus};
 use queen_ids::{QueueKey, TenantId};
 use queen_wire::peer::{self, Refusal};
 
@@ -89,29 +88,9 @@ pub(super) fn local_ask(tenant: TenantId, ask: peer::Ask) -> Option<Ask> {
             wait_ms: request.wait_ms,
             requester: request.requester,
         })),
-        peer::Ask::Ack(ack) => Ask::Ack(Box::new(AckAsk {
-            key: key(ack.queue),
-            group: ack.group,
-            acks: ack.acks.into_iter().map(|(id, status)| (id, local_status(status))).collect(),
-        })),
+        peer::Ask::Ack(ack) => Ask::Ack(Box::new(AckAsk { key: key(ack.queue), group: ack.group, acks: ack.acks })),
         _ => return None,
     })
-}
-
-fn local_status(status: peer::AckStatus) -> AckStatus {
-    match status {
-        peer::AckStatus::Completed => AckStatus::Completed,
-        peer::AckStatus::Retry => AckStatus::Retry,
-        peer::AckStatus::Unread => AckStatus::Unread,
-    }
-}
-
-fn peer_status(status: AckStatus) -> peer::AckStatus {
-    match status {
-        AckStatus::Completed => peer::AckStatus::Completed,
-        AckStatus::Retry => peer::AckStatus::Retry,
-        AckStatus::Unread => peer::AckStatus::Unread,
-    }
 }
 
 pub(super) fn peer_push(push: PushAsk) -> Result<peer::Ask, ApiError> {
@@ -152,30 +131,17 @@ pub(super) fn peer_request_reply(request: RequestAsk) -> peer::Ask {
 }
 
 pub(super) fn peer_ack(ack: AckAsk) -> peer::Ask {
-    let acks = ack.acks.into_iter().map(|(id, status)| (id, peer_status(status))).collect();
-    peer::Ask::Ack(peer::Ack { queue: ack.key.queue, group: ack.group, acks })
+    peer::Ask::Ack(peer::Ack { queue: ack.key.queue, group: ack.group, acks: ack.acks })
 }
 
 /// The results of acks from another node.
 pub(super) fn local_results(acked: Vec<(String, peer::AckOutcome)>) -> AckResults {
-    let outcome = |outcome| match outcome {
-        peer::AckOutcome::Acked => AckOutcome::Acked,
-        peer::AckOutcome::Redelivered => AckOutcome::Redelivered,
-        peer::AckOutcome::Stale => AckOutcome::Stale,
-        peer::AckOutcome::Unknown => AckOutcome::Unknown,
-    };
-    acked.into_iter().map(|(id, result)| (id, Some(outcome(result)))).collect()
+    acked.into_iter().map(|(id, result)| (id, Some(result))).collect()
 }
 
 /// The results of acks for another node.
 pub(super) fn peer_results(results: AckResults) -> Vec<(String, peer::AckOutcome)> {
-    let outcome = |outcome: Option<AckOutcome>| match outcome.expect("the owner has an outcome for every ack") {
-        AckOutcome::Acked => peer::AckOutcome::Acked,
-        AckOutcome::Redelivered => peer::AckOutcome::Redelivered,
-        AckOutcome::Stale => peer::AckOutcome::Stale,
-        AckOutcome::Unknown => peer::AckOutcome::Unknown,
-    };
-    results.into_iter().map(|(id, result)| (id, outcome(result))).collect()
+    results.into_iter().map(|(id, result)| (id, result.expect("the owner has an outcome for every ack"))).collect()
 }
 
 /// An error of this node as a refusal for another one.

@@ -2,9 +2,13 @@
 //!
 //! These types do not check the names of queues, partitions and groups. Each protocol does that before it makes a key.
 
+mod ack;
+
 use std::fmt;
 
 use uuid::{Uuid, fmt::Hyphenated};
+
+pub use self::ack::{AckOutcome, AckStatus};
 
 /// A tenant: the first part of every queue's key.
 #[derive(Copy, Clone, Eq, PartialEq, Hash, Ord, PartialOrd, Debug)]

@@ -1,5 +1,7 @@
 //! The answers to requests. Each request gets exactly one.
 
+use queen_ids::AckOutcome;
+
 use super::{
     ask::MESSAGE_ID_BYTES_MAX,
     codec::{FieldError, Reader, Writer},
@@ -70,19 +72,6 @@ pub enum Answer {
     },
 }
 
-/// The outcome of an ack.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AckOutcome {
-    /// The message is acknowledged.
-    Acked,
-    /// The message will be delivered again.
-    Redelivered,
-    /// The id was made by another incarnation of its node.
-    Stale,
-    /// No such lease.
-    Unknown,
-}
-
 /// Why a request was not served.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
@@ -110,32 +99,13 @@ const POPPED: u8 = 14;
 const REPLIED: u8 = 15;
 const ACKED: u8 = 16;
 
-impl AckOutcome {
-    /// Each outcome, with its number on the wire and its name.
-    const ALL: [(Self, u8, &str); 4] = [
-        (Self::Acked, 1, "acked"),
-        (Self::Redelivered, 2, "redelivered"),
-        (Self::Stale, 3, "stale"),
-        (Self::Unknown, 4, "unknown"),
-    ];
+/// Each outcome in the order of its declaration, with its number on the wire.
+pub(super) const ACK_OUTCOMES: [(AckOutcome, u8); 4] =
+    [(AckOutcome::Acked, 1), (AckOutcome::Redelivered, 2), (AckOutcome::Stale, 3), (AckOutcome::Unknown, 4)];
 
-    /// Its name in responses.
-    pub(super) fn name(self) -> &'static str {
-        Self::ALL[self as usize].2
-    }
-
-    pub(super) fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|row| row.2 == name).map(|row| row.0)
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, FieldError> {
-        let number = reader.u8()?;
-        Self::ALL.into_iter().find(|row| row.1 == number).map(|row| row.0).ok_or(FieldError::Value)
-    }
-
-    fn write(self, writer: &mut Writer) {
-        writer.u8(Self::ALL[self as usize].1);
-    }
+fn read_outcome(reader: &mut Reader<'_>) -> Result<AckOutcome, FieldError> {
+    let number = reader.u8()?;
+    ACK_OUTCOMES.into_iter().find(|row| row.1 == number).map(|row| row.0).ok_or(FieldError::Value)
 }
 
 impl Refusal {
@@ -162,9 +132,10 @@ impl Answer {
             PUSHED => Self::Pushed(reader.u32()?),
             POPPED => Self::Popped { has_claim: reader.bool()?, messages: reader.bytes(usize::MAX)?.to_vec() },
             REPLIED => Self::Replied(reader.bytes(usize::MAX)?.to_vec()),
-            ACKED => Self::Acked(reader.list(ITEMS_MAX, 4 + 1, |reader| {
-                Ok((reader.text(MESSAGE_ID_BYTES_MAX)?, AckOutcome::read(reader)?))
-            })?),
+            ACKED => Self::Acked(
+                reader
+                    .list(ITEMS_MAX, 4 + 1, |reader| Ok((reader.text(MESSAGE_ID_BYTES_MAX)?, read_outcome(reader)?)))?,
+            ),
             REFUSED => Self::Refused(Refusal {
                 code: reader.text(CODE_BYTES_MAX)?,
                 message: reader.text(REFUSAL_BYTES_MAX)?,
@@ -204,7 +175,7 @@ impl Answer {
                 writer.u8(ACKED);
                 writer.list(results, ITEMS_MAX, |writer, (id, outcome)| {
                     writer.text(id, MESSAGE_ID_BYTES_MAX);
-                    outcome.write(writer);
+                    writer.u8(ACK_OUTCOMES[*outcome as usize].1);
                 });
             }
             Self::Refused(refusal) => {

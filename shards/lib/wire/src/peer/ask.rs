@@ -3,7 +3,7 @@
 
 use std::num::NonZeroU32;
 
-use queen_ids::TenantId;
+use queen_ids::{AckStatus, TenantId};
 
 use super::{
     codec::{FieldError, Reader, Writer},
@@ -149,17 +149,6 @@ pub struct Ack {
     pub group: Option<String>,
     /// The id and the status of each message.
     pub acks: Vec<(String, AckStatus)>,
-}
-
-/// The status that a client gives a delivered message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AckStatus {
-    /// It is processed.
-    Completed,
-    /// It is to be delivered again.
-    Retry,
-    /// The same, without using up an attempt.
-    Unread,
 }
 
 const PUSH: u8 = 1;

@@ -7,7 +7,8 @@
 use std::borrow::Cow;
 
 use super::{
-    answer::{AckOutcome, Answer},
+    AckOutcome,
+    answer::{ACK_OUTCOMES, Answer},
     ask::Ask,
     codec::{FieldError, Reader, Writer},
 };
@@ -44,7 +45,7 @@ pub(super) fn write(answer: &Answer, queue: &str, writer: &mut Writer) {
             member(body, "results").array(results, |(id, outcome), value| {
                 value.object(|body| {
                     member(body, "id").text(id);
-                    member(body, "outcome").plain(outcome.name());
+                    member(body, "outcome").plain(outcome.as_str());
                 });
             });
         }),
@@ -100,7 +101,8 @@ fn result(body: &[u8]) -> Option<Answer> {
 }
 
 fn acked(result: &[u8]) -> Option<(String, AckOutcome)> {
-    Some((text_of(result, "id")?.into_owned(), AckOutcome::from_name(&text_of(result, "outcome")?)?))
+    let name = text_of(result, "outcome")?;
+    Some((text_of(result, "id")?.into_owned(), ACK_OUTCOMES.iter().find(|row| row.0.as_str() == name)?.0))
 }
 
 fn text_of<'b>(object: &'b [u8], name: &str) -> Option<Cow<'b, str>> {

@@ -39,12 +39,13 @@ mod link;
 mod share;
 
 pub use accepted::{Accepted, AcceptedEvent, AnswerError, PendingWork};
-pub use answer::{AckOutcome, Answer, CODE_BYTES_MAX, REFUSAL_BYTES_MAX, Refusal, UNSUPPORTED};
-pub use ask::{Ack, AckStatus, Ask, MESSAGE_ID_BYTES_MAX, Pop, Push, Request, RequestReply};
+pub use answer::{Answer, CODE_BYTES_MAX, REFUSAL_BYTES_MAX, Refusal, UNSUPPORTED};
+pub use ask::{Ack, Ask, MESSAGE_ID_BYTES_MAX, Pop, Push, Request, RequestReply};
 pub use codec::FieldError;
 pub use declaration::{Declaration, DeclarationState, OPTIONS_BYTES_MAX};
 pub use dialing::{Dialing, DialingEvent, SendError, SendFailure};
 pub use frame::Frame;
 pub use handover::{CHUNK_BYTES_MAX, Chunk};
 pub use link::{LABEL, Limits, PART_BYTES, PeerError, Read};
+pub use queen_ids::{AckOutcome, AckStatus};
 pub use share::{DEPTH_ROWS_MAX, DepthShare, QUEUES_MAX, QueueLimits, QueueShare};
