@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use crate::{id::PartitionId, row::QueueRow};
+use crate::{
+    id::PartitionId,
+    kafka::transactions::Visibility,
+    row::{PartitionRow, QueueRow},
+};
 
 /// The most topics of a list.
 pub const TOPICS_LISTED_MAX: usize = 200_000;
@@ -112,6 +116,13 @@ pub struct ChangedRow {
     pub log_start: u64,
     /// Timestamp of its newest message.
     pub stamp_us: i64,
+}
+
+impl From<PartitionRow> for ChangedRow {
+    fn from(PartitionRow { name, id, number, next, log_start, stamp_us, visibility, .. }: PartitionRow) -> Self {
+        let next = visibility.map_or(next, Visibility::readable_end).max(log_start);
+        Self { name, id, number, next, log_start, stamp_us }
+    }
 }
 
 /// A group's backlog in a queue.

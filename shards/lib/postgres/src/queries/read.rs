@@ -3,7 +3,7 @@
 //! The position of a group in a partition is its cursor. Without a cursor, it is the first message that the group will
 //! get: the first one after its registered start, or the oldest one if it is not registered. Pending messages are those
 //! from the position of the slowest named group on, or from that of queue mode if there is no named group. Cursors may
-//! lie below the log's start. Messages are counted up to the [readable end](Visibility::readable_end).
+//! lie below the log's start. Messages are counted up to the readable end.
 
 use queen_contracts::queries::{
     Run,
@@ -14,7 +14,6 @@ use queen_model::{
     clearance::Operation,
     groups::Positions,
     id::{QueueId, Uuid},
-    kafka::transactions::Visibility,
     read::{
         ChangedEntry, ChangedPartitions, ChangedRow, Counts, DEPTH_ROW_BYTES, Depth, PARTITION_ROW_BYTES, PartitionLag,
         PartitionStats, QUEUE_ROW_BYTES, QueueStats,
@@ -380,17 +379,6 @@ async fn changed(
     let Some(queue) = load::queue_named(session, tenant, &entry.queue).await? else { return Ok(None) };
     let (after, limit) = (entry.after.cast_signed(), i64::from(entry.limit));
     let rows = session.query(&CHANGED, &[&Id(queue.id), &after, &entry.since_us, &limit]).await?;
-    let row = |row: &Row| {
-        let partition = values::partition(row, 0)?;
-        let next = partition.visibility.map_or(partition.next, Visibility::readable_end).max(partition.log_start);
-        Ok(ChangedRow {
-            name: partition.name,
-            id: partition.id,
-            number: partition.number,
-            next,
-            log_start: partition.log_start,
-            stamp_us: partition.stamp_us,
-        })
-    };
+    let row = |row: &Row| values::partition(row, 0).map(ChangedRow::from);
     Ok(Some(super::decode(&rows, row).await?))
 }

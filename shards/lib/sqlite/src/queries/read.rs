@@ -3,7 +3,7 @@
 //! The position of a group in a partition is its cursor. Without a cursor, it is the first message that the group will
 //! get: the first one after its registered start, or the oldest one if it is not registered. Pending messages are those
 //! from the position of the slowest named group on, or from that of queue mode if there is no named group. Cursors may
-//! lie below the log's start. Messages are counted up to the [readable end](Visibility::readable_end). A start by time
+//! lie below the log's start. Messages are counted up to the readable end. A start by time
 //! is never inside a transaction that was open then.
 
 use std::sync::Arc;
@@ -16,7 +16,6 @@ use queen_ids::TenantId;
 use queen_model::{
     clearance::Operation,
     groups::Positions,
-    kafka::transactions::Visibility,
     read::{
         ChangedEntry, ChangedPartitions, ChangedRow, Counts, DEPTH_ROW_BYTES, Depth, PARTITION_ROW_BYTES, PartitionLag,
         PartitionStats, QUEUE_ROW_BYTES, QueueStats,
@@ -281,17 +280,6 @@ fn changed(connection: &Connection, tenant: TenantId, entry: &ChangedEntry) -> R
         ":queue": queue.id.0, ":after": entry.after.cast_signed(), ":since_us": entry.since_us,
         ":limit": entry.limit
     };
-    let rows = connection.all(&sql, parameters, |row| {
-        let partition = columns::partition(row)?;
-        let next = partition.visibility.map_or(partition.next, Visibility::readable_end).max(partition.log_start);
-        Ok(ChangedRow {
-            name: partition.name,
-            id: partition.id,
-            number: partition.number,
-            next,
-            log_start: partition.log_start,
-            stamp_us: partition.stamp_us,
-        })
-    })?;
+    let rows = connection.all(&sql, parameters, |row| columns::partition(row).map(ChangedRow::from))?;
     Ok(Some(rows))
 }
