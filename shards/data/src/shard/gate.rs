@@ -151,7 +151,7 @@ impl Shard {
     }
 
     fn take_ephemeral_rate(&self, tenant: TenantId, messages: u64, now: Instant) -> Result<Option<PaidRate>, ApiError> {
-        let (rate @ 1.., limit) = self.rate_of(tenant) else { return Ok(None) };
+        let (1.., (rate @ 1.., limit)) = (messages, self.rate_of(tenant)) else { return Ok(None) };
         let taken = self.node.rates.take(tenant, limit, messages, self.since_boot_ns(now));
         taken.map_err(|wait_ms| ApiError::rate_limited("tenant's rate", rate, "messages", wait_ms))?;
         Ok(Some(PaidRate::Ephemeral(limit, messages)))

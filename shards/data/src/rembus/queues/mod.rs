@@ -223,12 +223,9 @@ impl Rembus {
     /// Delivers a publication whose topic is no durable queue.
     async fn publish(self: &Rc<Self>, kind: Kind, tenant: TenantId, submission: &Submission) {
         if kind == Kind::EphemeralQueue {
-            match self.admit(tenant, Write::Ephemeral { messages: 1, by_operator: false }) {
+            // It does not count for the tenant's rate: a publisher that wants no ack could not learn of that refusal.
+            match self.admit(tenant, Write::Ephemeral { messages: 0, by_operator: false }) {
                 Ok(admission) => self.push(admission, tenant, submission).await,
-                Err(error) if error.code == Code::RateLimited => {
-                    submission.refund();
-                    return self.lost(DropReason::Store, "a publication was refused", &submission.topic, error);
-                }
                 Err(error) => self.lost(DropReason::Store, NOT_PUSHED, &submission.topic, error),
             }
         }
