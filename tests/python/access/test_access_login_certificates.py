@@ -249,6 +249,7 @@ def test_a_subject_matches_as_tools_print_it_and_the_exact_one_wins(broker, ca):
     operator.allow(keytool, "write", "q")
     operator.set_quota(keytool, producerByteRate=1)
     assert "pushed" in push() and "client quota" in push()
+    operator.set_quota(keytool)
     operator.deny(openssl, "write", "q")
     assert "a rule denies it" in push() and operator.ok("GET", "/api/v1/access/rules")["total"] == 2
     assert [len(operator.remove_rules(name)) for name in (exact, keytool, openssl)] == [0, 1, 1]

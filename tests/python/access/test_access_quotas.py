@@ -59,6 +59,16 @@ def test_a_request_without_messages_is_not_throttled(operator, ann):
     ann.ok("POST", f"{API}/fetch", {"entries": [entry | {"atTimestamp": 0}]})
 
 
+def test_a_fetch_without_messages_is_not_charged(operator, ann):
+    assert push(ann, 1) == 201
+    operator.set_quota("ann", consumerByteRate=1)
+    entry = {"queue": "q", "partition": "0"}
+    ann.ok("POST", f"{API}/fetch", {"watch": {"queue": "q"}})
+    ann.ok("POST", f"{API}/fetch", {"entries": [entry | {"atTimestamp": 0}]})
+    ann.ok("POST", f"{API}/fetch", {"entries": [entry | {"offset": 0}], "maxBytes": 0})
+    assert ann.ok("GET", f"{API}/pop/queue/q")["messages"]
+
+
 def test_a_cycle_waits_for_its_quota_unless_its_lease_would_end_first(operator, ann):
     query = Query(ann, "source")
 

@@ -2,7 +2,7 @@
 //! checked for the whole route.
 
 use std::{
-    cell::{OnceCell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     rc::Rc,
     sync::Arc,
 };
@@ -25,6 +25,7 @@ pub(crate) struct Guard {
     /// `None` without users, and on a path that needs no credential.
     principal: Option<Principal>,
     row: &'static Row,
+    quota: Cell<routes::Quota>,
     pub(crate) checklist: Checklist,
     /// What a request that may wait for messages relies on.
     granted: Option<Rc<RefCell<Granted>>>,
@@ -51,7 +52,7 @@ impl Guard {
         let granted = (principal.is_some() && route.may_wait_for_messages()).then(Rc::default);
         let permits = (principal.is_some() && route == Route::Locks).then(Rc::default);
         let checklist = principal.as_ref().map(|_| Checklist::new(route.row().rights)).unwrap_or_default();
-        Self { principal, row: route.row(), checklist, granted, permits }
+        Self { principal, row: route.row(), quota: Cell::new(route.row().quota), checklist, granted, permits }
     }
 
     /// The caller, if rules decide about it.
@@ -165,10 +166,15 @@ impl Guard {
     pub(crate) fn quota(&self, flow: Flow) -> Option<Quota> {
         let principal = self.principal.as_ref()?;
         let own = if flow == Flow::Produce { routes::Quota::Produce } else { routes::Quota::Consume };
-        if self.row.quota != own && self.row.quota != routes::Quota::Both {
+        if ![own, routes::Quota::Both].contains(&self.quota.get()) {
             return None;
         }
         Some(principal.quota(flow, "")?.with_share(Protocol::Http))
+    }
+
+    /// Notes that this form of the request carries no messages, so it is neither throttled nor charged.
+    pub(crate) fn waive_quota(&self) {
+        self.quota.set(routes::Quota::No);
     }
 
     /// Counts the response to a pop or a fetch towards the caller's client quota.

@@ -60,6 +60,7 @@ impl Edge {
     pub(crate) fn fetch(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let fetch = parse_fetch(call.request.body, call).map_err(ApiError::bad_request)?;
         if let Some(watch) = &fetch.watch {
+            call.guard.waive_quota();
             return self.watch_watermarks(call, watch, fetch.max_wait_ms);
         }
         let positions = fetch.entries.iter().map(|entry| Position {
@@ -85,7 +86,11 @@ impl Edge {
         };
         // A search by time returns offsets, and no messages.
         let is_search = plan.positions[0].time_target().is_some();
-        self.check_quota(quota.filter(|_| !is_search && plan.max_bytes > 0).as_ref())?;
+        if is_search || plan.max_bytes == 0 {
+            call.guard.waive_quota();
+        } else {
+            self.check_quota(quota.as_ref())?;
+        }
         let operation = if is_search { Operation::Describe } else { Operation::Read };
         call.guard.check_queues(operation, plan.positions.iter().map(|position| &*position.queue))?;
         if is_search {
