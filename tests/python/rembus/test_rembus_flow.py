@@ -149,6 +149,14 @@ def test_a_push_that_its_queue_refuses_is_not_published(start, size):  # noqa: F
     assert wire.receive(subscriber).endswith(b"01")
 
 
+def test_the_pushes_of_an_exchange_are_published_in_order_whichever_shards_store_them(start):  # noqa: F811
+    broker, queues = start(QUEEN_DATA_SHARDS="2"), [f"n{number}" for number in range(8)]
+    subscriber = component(broker, *queues)
+    pushes = [{"queue": queue, "messages": [{"payload": text}]} for queue, text in zip(queues, payloads(8, 50), strict=True)]
+    post(broker, "ephemeral/exchange", {"pushes": pushes})
+    expect_all(subscriber, 8, 50)
+
+
 def test_a_large_push_reaches_many_subscribers_on_other_shards(broker):
     subscribers = [component(broker, "news") for _ in range(60)]
     post(broker, "ephemeral/push", {"queue": "news", "messages": [{"payload": text} for text in payloads(250, 4000)]})

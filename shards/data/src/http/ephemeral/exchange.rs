@@ -12,7 +12,7 @@ use queen_wire::body::{ExchangeBody, Span, parse_exchange};
 use super::{
     ack::{AckRoute, ack_ask},
     pop::pop_ask,
-    push::PushProgress,
+    push::{Publications, PushProgress},
 };
 use crate::{
     http::{
@@ -41,13 +41,14 @@ impl Edge {
         // A late reply has to be screened before the pop delivers the next request with that inbox.
         let mut is_reply_under_way = false;
         let pushes = body.pushes.map(|pushes| {
+            let mut publications = Publications::default();
             let push = |push: queen_wire::body::ExchangePush<'_>| {
                 coop::pausable(|| coop::spend(1));
                 let name = &push.push.queue;
                 let may_be_guarded =
                     self.users.is_some() && inbox::is_inbox(name) && GeneratedName::parse(name).is_none();
                 call.guard.checklist.restart(Route::Push.row().rights);
-                match self.start_push(call, push.push, &spans[push.spans]) {
+                match self.start_push(call, push.push, &spans[push.spans], &mut publications) {
                     Ok(PushProgress::Done(messages)) => Part::Done(Outcome::Pushed(messages)),
                     Ok(PushProgress::Forwarded(operation)) => {
                         is_reply_under_way |= may_be_guarded;

@@ -40,7 +40,7 @@ impl Edge {
     fn push_spans(self: &Rc<Self>, call: &Call<'_>, spans: &mut Vec<Span>, out: &mut ResponseBuffer) -> HandlerResult {
         let body = call.request.body;
         let push = parse_push(body, call, spans)?;
-        match self.start_push(call, push, spans)? {
+        match self.start_push(call, push, spans, &mut Publications::default())? {
             PushProgress::Done(messages) => {
                 out.pushed(&call.frame, messages);
                 Ok(HandlerOutcome::Done)
@@ -55,6 +55,7 @@ impl Edge {
         call: &Call<'_>,
         push: PushBody<'_>,
         spans: &[Span],
+        publications: &mut Publications,
     ) -> Result<PushProgress, ApiError> {
         let is_reply = inbox::is_inbox(&push.queue);
         let bytes = spans.first().zip(spans.last()).map_or(0, |(first, last)| (last.end - first.start) as usize);
@@ -87,11 +88,7 @@ impl Edge {
         let publish =
             if is_private { None } else { self.rembus.prepare_publication(call.tenant, &push.queue, payloads) };
         Ok(match publish {
-            Some(publish) => progress.then(|result| {
-                if result.is_ok() {
-                    publish();
-                }
-            }),
+            Some(publish) => publications.add(progress, publish),
             None => progress,
         })
     }
@@ -190,21 +187,39 @@ pub(super) enum PushProgress {
     Forwarded(Operation),
 }
 
-impl PushProgress {
-    /// Calls `settle` once the push is stored or refused, even if its client has gone by then.
-    fn then(self, settle: impl FnOnce(Result<(), &ApiError>) + 'static) -> Self {
-        let Self::Forwarded(operation) = self else {
-            settle(Ok(()));
-            return self;
+/// Publishes the pushes of one request in their order, whichever owner answers first.
+#[derive(Default)]
+pub(super) struct Publications {
+    /// Ends when the last push that had to wait is published or refused.
+    last: Option<oneshot::Receiver<()>>,
+}
+
+impl Publications {
+    /// Calls `publish` once a push is stored, even if its client has gone by then.
+    fn add(&mut self, progress: PushProgress, publish: Box<dyn FnOnce()>) -> PushProgress {
+        let operation = match progress {
+            PushProgress::Done(_) if self.last.is_none() => {
+                publish();
+                return progress;
+            }
+            PushProgress::Done(messages) => Operation::Ended(Some(Outcome::Pushed(messages))),
+            PushProgress::Forwarded(operation) => operation,
         };
-        let (needs_peer, (sender, receiver)) = (operation.needs_peer(), oneshot::channel());
+        let ((respond, response), (end, ended)) = (oneshot::channel(), oneshot::channel());
+        let (needs_peer, before) = (operation.needs_peer(), self.last.replace(ended));
         rt::spawn_local(async move {
             let outcome = operation.outcome().await;
-            settle(if let Outcome::Refused(error) = &outcome { Err(error) } else { Ok(()) });
-            let _client_has_gone = sender.send(outcome);
+            if let Some(before) = before {
+                let _ended = before.await;
+            }
+            if matches!(outcome, Outcome::Pushed(_)) {
+                publish();
+            }
+            drop(end);
+            let _client_has_gone = respond.send(outcome);
         })
         .detach();
-        let outcome = Box::pin(async { receiver.await.expect("the task runs to its end") });
-        Self::Forwarded(Operation::Steps { outcome, needs_peer })
+        let outcome = Box::pin(async { response.await.expect("the task runs to its end") });
+        PushProgress::Forwarded(Operation::Steps { outcome, needs_peer })
     }
 }
