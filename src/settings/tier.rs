@@ -20,7 +20,7 @@ pub(super) const MODES: [(&str, TierMode); 3] =
     [("move", TierMode::Move), ("hold", TierMode::Hold), ("recall", TierMode::Recall)];
 
 /// Where old bodies of messages go, and when.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Tier {
     /// `QUEEN_TIER_URL`: turns tiering on.
     pub url: Option<Location>,
@@ -52,29 +52,6 @@ pub struct Tier {
     pub delete_after_s: u64,
     /// `QUEEN_TIER_ORPHAN_AFTER_S`: how long an upload may stay unfinished.
     pub orphan_after_s: u64,
-}
-
-impl Default for Tier {
-    /// What the table's defaults are written over.
-    fn default() -> Self {
-        Self {
-            url: None,
-            endpoint: None,
-            is_virtual_hosted: false,
-            region: Region::default(),
-            access_key_id: None,
-            secret_access_key: None,
-            session_token: None,
-            has_cloud_credentials: false,
-            mode: TierMode::Move,
-            after_s: 0,
-            local_bytes: None,
-            min_bytes_per_s: 0,
-            memory_bytes: 0,
-            delete_after_s: 0,
-            orphan_after_s: 0,
-        }
-    }
 }
 
 impl Tier {

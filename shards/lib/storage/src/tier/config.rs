@@ -56,9 +56,10 @@ impl TierConfig {
 }
 
 /// Which way bodies move. A broker reads from the bucket in every mode.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TierMode {
     /// To the bucket.
+    #[default]
     Move,
     /// Neither way. The broker writes and deletes nothing there.
     Hold,
