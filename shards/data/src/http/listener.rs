@@ -100,7 +100,7 @@ fn start_connection(edge: &Rc<Edge>, stream: Stream) {
     let Some(permit) = ConnectionPermit::take(edge).filter(|_| can_spare) else {
         return edge.overflow.answer(edge, stream);
     };
-    edge.metrics.connection_accepted();
+    edge.metrics.counters_mut().accepted += 1;
     spawn(permit, stream, None);
 }
 

@@ -70,7 +70,7 @@ fn response_to(edge: &Edge, request: &[u8]) -> Vec<u8> {
         Value::new(&mut body).object(append);
         Head::json(status)
     } else {
-        edge.metrics.connection_refused();
+        edge.metrics.counters_mut().refused += 1;
         let message = "The node has as many connections as QUEEN_HTTP_MAX_CONNECTIONS or `ulimit -n` allows; try again";
         response::append_error(&mut body, message, Code::Overloaded.word());
         Head { retry_after_s: Code::Overloaded.retry_after_s(), ..Head::json(Code::Overloaded.status()) }

@@ -174,7 +174,7 @@ impl RoutedRequest {
     fn send_over(&self, link: &Rc<Link>) -> Result<Stage, Failure> {
         match link.ask(&self.request) {
             Ok(sent) => {
-                self.peers.metrics.forwarded();
+                self.peers.metrics.counters_mut().forwarded += 1;
                 Ok(Stage::Remote(sent))
             }
             Err(error) => {

@@ -2,7 +2,7 @@
 //! metrics read them.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, RefCell, RefMut},
     time::Duration,
 };
 
@@ -44,7 +44,9 @@ pub(crate) struct Counters {
     /// Requests that were forwarded to another node.
     pub(crate) forwarded: u64,
     pub(crate) durable_pushed: u64,
+    /// Messages that pops received from the log.
     pub(crate) durable_popped: u64,
+    /// Acks that were accepted.
     pub(crate) durable_acked: u64,
     /// Transactions that were committed, and those that were rolled back.
     pub(crate) transactions: [u64; 2],
@@ -130,22 +132,10 @@ pub(crate) struct RouteTimes {
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
     requests: Cell<u64>,
-    malformed: Cell<u64>,
-    accepted: Cell<u64>,
-    refused: Cell<u64>,
-    accept_errors: Cell<u64>,
+    /// Without the requests, the stalls and the keys, which [`Self::counters`] adds.
+    counters: RefCell<Counters>,
     accept_log: LogLimit,
-    failed_handshakes: Cell<u64>,
-    slow_readers: Cell<u64>,
-    lag_us: Cell<u64>,
-    lag_samples: Cell<u64>,
-    forwarded: Cell<u64>,
-    durable_pushed: Cell<u64>,
-    durable_popped: Cell<u64>,
-    durable_acked: Cell<u64>,
-    transactions: [Cell<u64>; 2],
     pub(crate) keys: KeyCounters,
-    durable_parked: Cell<u64>,
     stored_by_hour: RefCell<Hours>,
     times: RefCell<Vec<Times>>,
 }
@@ -157,10 +147,6 @@ struct Times {
     buckets: [u64; BUCKETS_US.len() + 1],
     latencies: Latencies,
     sum_us: u64,
-}
-
-fn add(counter: &Cell<u64>, n: u64) {
-    counter.set(counter.get() + n);
 }
 
 impl Metrics {
@@ -176,23 +162,18 @@ impl Metrics {
         times.buckets[BUCKETS_US.iter().take_while(|&&bound_us| bound_us < took_us).count()] += 1;
         times.latencies.record(took_us, 1);
         times.sum_us += took_us;
-        add(&self.requests, 1);
+        self.requests.update(|requests| requests + 1);
     }
 
     /// Records how much later than planned a task was woken.
     pub(crate) fn observe_lag(&self, lag: Duration) {
-        add(&self.lag_us, lag.as_micros() as u64);
-        add(&self.lag_samples, 1);
-    }
-
-    /// Counts a request that is forwarded to another node.
-    pub(crate) fn forwarded(&self) {
-        add(&self.forwarded, 1);
+        self.counters_mut().lag_us += lag.as_micros() as u64;
+        self.counters_mut().lag_samples += 1;
     }
 
     /// Counts messages that were stored.
     pub(crate) fn durable_pushed(&self, messages: u64) {
-        add(&self.durable_pushed, messages);
+        self.counters_mut().durable_pushed += messages;
         self.stored_by_hour.borrow_mut().add(current_hour(), messages);
     }
 
@@ -201,79 +182,26 @@ impl Metrics {
         *self.stored_by_hour.borrow()
     }
 
-    /// Counts messages that pops received from the log.
-    pub(crate) fn durable_popped(&self, messages: u64) {
-        add(&self.durable_popped, messages);
-    }
-
-    /// Counts acks that were accepted.
-    pub(crate) fn durable_acked(&self, messages: u64) {
-        add(&self.durable_acked, messages);
-    }
-
     /// Counts a transaction.
     pub(crate) fn transaction(&self, is_committed: bool) {
-        add(&self.transactions[usize::from(!is_committed)], 1);
-    }
-
-    /// Counts a pop or fetch that begins to wait in the store role.
-    pub(crate) fn durable_parks(&self) {
-        add(&self.durable_parked, 1);
-    }
-
-    /// Counts the end of such a wait.
-    pub(crate) fn durable_unparks(&self) {
-        self.durable_parked.set(self.durable_parked.get() - 1);
-    }
-
-    pub(crate) fn malformed(&self) {
-        add(&self.malformed, 1);
-    }
-
-    pub(crate) fn connection_accepted(&self) {
-        add(&self.accepted, 1);
-    }
-
-    pub(crate) fn connection_refused(&self) {
-        add(&self.refused, 1);
-    }
-
-    pub(crate) fn handshake_failed(&self) {
-        add(&self.failed_handshakes, 1);
-    }
-
-    pub(crate) fn slow_reader(&self) {
-        add(&self.slow_readers, 1);
+        self.counters_mut().transactions[usize::from(!is_committed)] += 1;
     }
 
     /// Counts a failed accept. Returns whether to log it.
     pub(crate) fn accept_failed(&self) -> bool {
-        add(&self.accept_errors, 1);
+        self.counters_mut().accept_errors += 1;
         self.accept_log.admits()
     }
 
     pub(crate) fn counters(&self) -> Counters {
         let (stalls, longest_turn_us) = queen_runtime::stalls_here();
-        Counters {
-            requests: self.requests.get(),
-            malformed: self.malformed.get(),
-            accepted: self.accepted.get(),
-            refused: self.refused.get(),
-            accept_errors: self.accept_errors.get(),
-            failed_handshakes: self.failed_handshakes.get(),
-            slow_readers: self.slow_readers.get(),
-            stalls,
-            longest_turn_us,
-            lag_us: self.lag_us.get(),
-            lag_samples: self.lag_samples.get(),
-            forwarded: self.forwarded.get(),
-            durable_pushed: self.durable_pushed.get(),
-            durable_popped: self.durable_popped.get(),
-            durable_acked: self.durable_acked.get(),
-            transactions: self.transactions.each_ref().map(Cell::get),
-            keys: self.keys.counts(),
-            durable_parked: self.durable_parked.get(),
-        }
+        let keys = self.keys.counts();
+        Counters { requests: self.requests.get(), stalls, longest_turn_us, keys, ..*self.counters.borrow() }
+    }
+
+    /// The counters, to change one of them.
+    pub(crate) fn counters_mut(&self) -> RefMut<'_, Counters> {
+        self.counters.borrow_mut()
     }
 
     /// Calls `each` with the index and the response times of every route that has served a request.

@@ -372,7 +372,7 @@ impl Connection {
                     break next;
                 }
                 Decoded::Failed(error) => {
-                    edge.metrics.malformed();
+                    edge.metrics.counters_mut().malformed += 1;
                     out.fail(&error);
                     break Next::Close;
                 }
@@ -502,7 +502,7 @@ impl Drop for Connection {
         self.timing.written(&self.edge.slow, Cause::Socket);
         self.timer.remove(&self.edge);
         if self.stream.is_handshaking() {
-            self.edge.metrics.handshake_failed();
+            self.edge.metrics.counters_mut().failed_handshakes += 1;
         }
     }
 }

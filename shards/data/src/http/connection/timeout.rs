@@ -154,7 +154,7 @@ impl Connection {
         let config = &self.edge.node.config;
         let min_bytes = (config.min_read_rate * config.idle_timeout_ms / 1000).max(1);
         if self.timer.written_bytes < min_bytes {
-            self.edge.metrics.slow_reader();
+            self.edge.metrics.counters_mut().slow_readers += 1;
             self.stream.abandon();
             return Poll::Ready(Err(Abort));
         }

@@ -117,7 +117,7 @@ impl AckPlan {
             self.render(body, |index, body| append_result(body, &acked[index]));
         });
         let accepted = acked.iter().filter(|acked| acked.result.is_ok()).count();
-        edge.metrics.durable_acked(accepted as u64);
+        edge.metrics.counters_mut().durable_acked += accepted as u64;
     }
 
     /// Reports every ack as failed, because the store is unavailable or overloaded.

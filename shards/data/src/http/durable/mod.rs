@@ -253,7 +253,7 @@ impl Stored {
 impl Drop for Stored {
     fn drop(&mut self) {
         if self.parked.is_some() {
-            self.edge.metrics.durable_unparks();
+            self.edge.metrics.counters_mut().durable_parked -= 1;
         }
     }
 }
@@ -448,7 +448,7 @@ impl Edge {
     /// Sends a request that may wait at the store role for a long time, which takes a permit.
     fn ask_store_parked(self: &Rc<Self>, call: &Call<'_>, request: Request, plan: Plan) -> Result<Work, ApiError> {
         let permit = self.park_permit(call.checked_tenant()?)?;
-        self.metrics.durable_parks();
+        self.metrics.counters_mut().durable_parked += 1;
         let items = items_of(&request);
         let wait_ms = match &request {
             Request::Pop(pop) => pop.wait_ms,

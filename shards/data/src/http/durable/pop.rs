@@ -180,7 +180,7 @@ impl PopPlan {
         let mut count = 0;
         let mark = out.mark();
         out.with_body(frame, 200, |body| count = self.render(popped, conflates, body));
-        edge.metrics.durable_popped(count);
+        edge.metrics.counters_mut().durable_popped += count;
         match LeasedMessages::of(popped) {
             Some(leased) => out.add_leased_delivery(leased),
             // With autoAck the messages are consumed already, so the response must be sent.

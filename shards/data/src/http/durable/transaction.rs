@@ -321,7 +321,8 @@ impl TransactionPlan {
                 let pushed = committed.pushes.iter().flat_map(|part| &part.messages);
                 let queued = pushed.filter(|message| matches!(message, Pushed::Queued { .. })).count();
                 edge.metrics.durable_pushed(queued as u64);
-                edge.metrics.durable_acked(committed.acks.iter().map(|acks| acks.len() as u64).sum());
+                edge.metrics.counters_mut().durable_acked +=
+                    committed.acks.iter().map(|acks| acks.len() as u64).sum::<u64>();
                 self.keys.count(&committed.keys, &edge.metrics.keys);
             }
             TransactionOutcome::RolledBack(rollback) => self.keys.count_rollback(rollback, &edge.metrics.keys),

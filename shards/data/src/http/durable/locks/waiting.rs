@@ -83,10 +83,10 @@ impl Edge {
         // Sent here, because tasks need not start in the order of their requests.
         let joined = self.ask_line(LineAsk::Join { tenant, lock, owner });
         let mut handled = call.respond_until_stopped(|stop| async move {
-            edge.metrics.durable_parks();
+            edge.metrics.counters_mut().durable_parked += 1;
             let waiter = Waiter { edge: &edge, tenant, acquire, guard, stop, until };
             let reply = waiter.run(place_in(joined).await).await;
-            edge.metrics.durable_unparks();
+            edge.metrics.counters_mut().durable_parked -= 1;
             drop(parked);
             Ok(reply)
         });

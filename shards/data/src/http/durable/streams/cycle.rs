@@ -185,8 +185,8 @@ impl Edge {
             TransactionOutcome::Committed(committed) => {
                 let pushed = committed.pushes.iter().flat_map(|part| &part.messages);
                 self.metrics.durable_pushed(pushed.filter(|it| matches!(it, Pushed::Queued { .. })).count() as u64);
-                self.metrics
-                    .durable_acked(plan.ack.as_ref().filter(|_| !committed.wrote_nothing).map_or(0, |ack| ack.count));
+                self.metrics.counters_mut().durable_acked +=
+                    plan.ack.as_ref().filter(|_| !committed.wrote_nothing).map_or(0, |ack| ack.count);
                 Ok(Reply::list(plan.items + plan.state_ops, move |body| plan.append(body, &query, &committed)).await)
             }
         }
