@@ -46,6 +46,11 @@ impl Page {
         self.sample(name, &[], value);
     }
 
+    /// Several such families, each as its name, its help and its value.
+    pub(super) fn singles(&mut self, families: &[(&str, &str, u64)]) {
+        families.iter().for_each(|(name, help, value)| self.single(name, help, value));
+    }
+
     /// A family with a sample per shard.
     pub(super) fn per_shard<V: Display>(
         &mut self,
@@ -62,13 +67,6 @@ impl Page {
 }
 
 /// By Prometheus' convention, exactly the names of counters end with `_total`.
-fn kind_of(name: &str) -> &'static str {
+pub(super) fn kind_of(name: &str) -> &'static str {
     if name.ends_with("_total") { "counter" } else { "gauge" }
-}
-
-/// A family without labels: its name, its help and its value.
-type Single = (&'static str, &'static str, u64);
-
-pub(super) fn write_singles(page: &mut Page, gauges: &[Single], counters: &[Single]) {
-    gauges.iter().chain(counters).for_each(|(name, help, value)| page.single(name, help, value));
 }

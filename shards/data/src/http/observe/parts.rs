@@ -8,10 +8,7 @@ use queen_contracts::{
 };
 use queen_wire::json::write::member;
 
-use super::{
-    exposition::{Page, write_singles},
-    tier,
-};
+use super::{exposition::Page, tier};
 use crate::{
     http::{handler::Edge, reply::append_counts},
     shard::{
@@ -155,7 +152,7 @@ impl PartsReport {
         self.write_encryption(page);
         self.write_compaction(page);
         let help = "Stored segments that readers have found damaged in the last hour.";
-        write_singles(page, &[("queen_damaged_segments", help, self.store.damaged_segments)], &[]);
+        page.single("queen_damaged_segments", help, self.store.damaged_segments);
         if let Some(figures) = &self.store.tier {
             tier::write_families(figures, page);
         }
@@ -163,7 +160,7 @@ impl PartsReport {
 
     fn write_spool(&self, page: &mut Page) {
         let spool = &self.spool;
-        let gauges = [
+        page.singles(&[
             (
                 "queen_spool_healthy",
                 "Whether the spool takes pushes, and drains when it may.",
@@ -177,13 +174,10 @@ impl PartsReport {
             ("queen_spool_bytes", "Size of the spool's files, including those that are set aside.", spool.bytes),
             ("queen_spool_limit_bytes", "The size at which the spool refuses pushes.", spool.bytes_max),
             ("queen_spool_failed_files", "Files that the spool has set aside for an operator.", spool.failed_files),
-        ];
-        let counters = [
             ("queen_spool_buffered_messages_total", "Messages that the spool has taken.", spool.buffered_total),
             ("queen_spool_drained_messages_total", "Messages that it has handed to the database.", spool.drained_total),
             ("queen_spool_rejected_pushes_total", "Pushes that it could not write.", spool.rejected_total),
-        ];
-        write_singles(page, &gauges, &counters);
+        ]);
         let name = "queen_spool_set_aside_records_total";
         page.family(name, "counter", "Spooled pushes that were set aside: damaged, or refused by the database.");
         page.sample(name, &[("reason", &"damaged")], spool.damaged_total);
@@ -192,7 +186,7 @@ impl PartsReport {
 
     fn write_timers(&self, page: &mut Page) {
         let timers = &self.store.timers;
-        let gauges = [
+        page.singles(&[
             ("queen_timers_pending", "Timers that have not fired, over all brokers.", timers.pending.count),
             ("queen_timers_bytes", "Size of the messages of pending timers.", timers.pending.bytes),
             (
@@ -200,8 +194,6 @@ impl PartsReport {
                 "Whether timers fire: 0 if switched off, or in push maintenance.",
                 self.is_firing.into(),
             ),
-        ];
-        let counters = [
             ("queen_timers_scheduled_total", "Timers that were scheduled, also in place of others.", timers.scheduled),
             ("queen_timers_cancelled_total", "Timers that were cancelled.", timers.cancelled),
             ("queen_timers_fired_total", "Timers whose message this broker has stored.", timers.fired),
@@ -212,8 +204,7 @@ impl PartsReport {
             ),
             ("queen_timers_postponed_total", "Attempts to fire that have failed and are repeated.", timers.postponed),
             ("queen_timers_dead_total", "Timers that have become dead letters.", timers.dead),
-        ];
-        write_singles(page, &gauges, &counters);
+        ]);
         let help = "For how long the first timer has been due; 0 if none is.";
         page.single("queen_timers_overdue_seconds", help, timers.overdue_us as f64 / 1e6);
     }
@@ -233,7 +224,7 @@ impl PartsReport {
     fn write_encryption(&self, page: &mut Page) {
         let keys = &self.store.encryption;
         let missing = keys.in_use.iter().filter(|key| key.is_missing).count() as u64;
-        let gauges = [
+        page.singles(&[
             (
                 "queen_encryption_keys_in_use",
                 "Keys that the store needs. More than 1 during a rotation.",
@@ -245,15 +236,14 @@ impl PartsReport {
                 "Queues with encryptionEnabled that may have payloads which are not encrypted.",
                 keys.queues_with_plaintext,
             ),
-        ];
-        write_singles(page, &gauges, &[]);
+        ]);
     }
 
     fn write_compaction(&self, page: &mut Page) {
         let compaction = &self.store.compaction;
         let help = "Partitions that this broker has failed to compact.";
-        let gauges = [("queen_compaction_failing_partitions", help, compaction.failing_partitions)];
-        let counters = [
+        page.single("queen_compaction_failing_partitions", help, compaction.failing_partitions);
+        page.singles(&[
             ("queen_compaction_runs_total", "Compactions of a partition.", compaction.runs),
             (
                 "queen_compaction_removed_messages_total",
@@ -262,7 +252,6 @@ impl PartsReport {
             ),
             ("queen_compaction_read_bytes_total", "Bytes that compaction has read.", compaction.read_bytes),
             ("queen_compaction_written_bytes_total", "Bytes that compaction has written.", compaction.written_bytes),
-        ];
-        write_singles(page, &gauges, &counters);
+        ]);
     }
 }

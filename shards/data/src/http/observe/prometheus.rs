@@ -56,8 +56,12 @@ pub(super) fn render(
     page.text
 }
 
+fn total(shards: &[Observation], of: impl Fn(&Observation) -> u64) -> u64 {
+    shards.iter().map(of).sum()
+}
+
 fn process_families(page: &mut Page, node: &Node, shards: &[Observation]) {
-    let sum = |of: fn(&Observation) -> u64| shards.iter().map(of).sum::<u64>();
+    let sum = |of: fn(&Observation) -> u64| total(shards, of);
     let requests = |names: &[&str]| -> u64 {
         let routes = shards.iter().flat_map(|shard| &shard.routes);
         routes.filter(|times| names.contains(&Route::ALL[times.route].name())).map(|times| times.count).sum()
@@ -106,11 +110,7 @@ fn edge_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     let name = "queen_refused_requests_total";
     page.family(name, "counter", "Requests answered with an error, by error code.");
     for code in Code::all() {
-        page.sample(
-            name,
-            &[("code", &code.word())],
-            shards.iter().map(|shard| shard.refused[code as usize]).sum::<u64>(),
-        );
+        page.sample(name, &[("code", &code.word())], total(shards, |shard| shard.refused[code as usize]));
     }
     page.single(
         "queen_http_unsent_bytes",
@@ -125,7 +125,7 @@ fn edge_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     page.single(
         "queen_http_slow_readers_total",
         "Connections closed because their clients read more slowly than QUEEN_HTTP_MIN_READ_RATE.",
-        shards.iter().map(|shard| shard.counters.slow_readers).sum::<u64>(),
+        total(shards, |shard| shard.counters.slow_readers),
     );
     if let Some(tls) = &node.tls {
         page.single(
@@ -136,14 +136,14 @@ fn edge_families(page: &mut Page, node: &Node, shards: &[Observation]) {
         page.single(
             "queen_tls_handshakes_failed_total",
             "TLS connections that ended before the handshake was complete.",
-            shards.iter().map(|shard| shard.counters.failed_handshakes).sum::<u64>(),
+            total(shards, |shard| shard.counters.failed_handshakes),
         );
     }
     if node.auth.is_some() {
         page.single(
             "queen_previous_secret_requests_total",
             "Requests whose tokens were signed with JWT_SECRET_PREVIOUS.",
-            shards.iter().map(|shard| shard.by_previous_secret).sum::<u64>(),
+            total(shards, |shard| shard.by_previous_secret),
         );
     }
     if let Some(keys) = node.auth.as_ref().and_then(|auth| auth.keys.as_ref()) {
@@ -176,7 +176,7 @@ fn disk_families(page: &mut Page, node: &Node) {
 }
 
 fn durable_families(page: &mut Page, node: &Node, shards: &[Observation]) {
-    let sum = |of: fn(&Observation) -> u64| shards.iter().map(of).sum::<u64>();
+    let sum = |of: fn(&Observation) -> u64| total(shards, of);
     let name = "queen_durable_messages_total";
     page.family(name, "counter", "Durable messages pushed, popped and acknowledged over HTTP.");
     page.sample(name, &[("verb", &"pushed")], sum(|shard| shard.counters.durable_pushed));
@@ -198,15 +198,9 @@ fn durable_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     for (kind, count) in node.store_faults() {
         page.sample(name, &[("kind", &kind)], count);
     }
-    for (index, (name, help)) in [
-        ("queen_maintenance_mode_enabled", "Whether durable pushes are spooled or refused."),
-        ("queen_pop_maintenance_mode_enabled", "Whether durable pops get no messages."),
-    ]
-    .into_iter()
-    .enumerate()
-    {
-        page.single(name, help, u8::from(shards.iter().any(|shard| shard.maintenance[index])));
-    }
+    let is_on = |index: usize| u8::from(shards.iter().any(|shard| shard.maintenance[index]));
+    page.single("queen_maintenance_mode_enabled", "Whether durable pushes are spooled or refused.", is_on(0));
+    page.single("queen_pop_maintenance_mode_enabled", "Whether durable pops get no messages.", is_on(1));
     page.single(
         "queen_store_requests_in_flight",
         "Requests that the store role has not answered yet, including those that wait for messages.",
@@ -230,16 +224,12 @@ fn key_families(page: &mut Page, shards: &[Observation]) {
     let name = "queen_kv_bytes_total";
     page.family(name, "counter", "Bytes of the values of keys, in requests and in responses.");
     for (index, direction) in ["in", "out"].into_iter().enumerate() {
-        page.sample(
-            name,
-            &[("dir", &direction)],
-            shards.iter().map(|shard| shard.counters.keys.bytes[index]).sum::<u64>(),
-        );
+        page.sample(name, &[("dir", &direction)], total(shards, |shard| shard.counters.keys.bytes[index]));
     }
 }
 
 fn ephemeral_families(page: &mut Page, node: &Node, shards: &[Observation]) {
-    let sum = |of: fn(&Observation) -> u64| shards.iter().map(of).sum::<u64>();
+    let sum = |of: fn(&Observation) -> u64| total(shards, of);
     let name = "queen_ephemeral_messages_total";
     page.family(name, "counter", "Ephemeral messages pushed, popped and acknowledged.");
     page.sample(name, &[("verb", &"pushed")], sum(|shard| shard.engine.pushed));
@@ -364,7 +354,7 @@ fn kafka_request_durations(page: &mut Page, shards: &[Observation]) {
 /// The metrics of Rembus.
 fn rembus_families(page: &mut Page, shards: &[Observation]) {
     let sum = |of: fn(&Load) -> u64| shards.iter().map(|shard| of(&shard.rembus.load)).sum::<u64>();
-    for (name, meaning, count) in [
+    page.singles(&[
         ("queen_rembus_links", "Open links of Rembus components and brokers.", sum(|load| load.links)),
         (
             "queen_rembus_names",
@@ -373,9 +363,7 @@ fn rembus_families(page: &mut Page, shards: &[Observation]) {
         ),
         ("queen_rembus_topics", "Topics that Rembus components implement or want.", sum(|load| load.topics)),
         ("queen_rembus_calls", "Calls of Rembus components that were not answered yet.", sum(|load| load.calls)),
-    ] {
-        page.single(name, meaning, count);
-    }
+    ]);
     let name = "queen_rembus_dropped_total";
     page.family(name, "counter", "Rembus messages that were dropped, by reason: the subscriber was too slow, a queue did not take them, a value cannot be converted between JSON and CBOR, or there was no memory.");
     for (reason, word) in DropReason::ALL {
@@ -454,40 +442,34 @@ fn label(text: &str) -> String {
 }
 
 fn shard_families(page: &mut Page, shards: &[Observation]) {
-    page.per_shard("queen_shard_requests_total", "Requests answered.", shards, |s| s.counters.requests);
-    page.per_shard("queen_shard_connections", "Open connections.", shards, |s| s.connections);
-    page.per_shard("queen_shard_accepted_total", "Connections accepted.", shards, |s| s.counters.accepted);
-    page.per_shard(
+    let mut count = |name, help, of: fn(&Observation) -> u64| page.per_shard(name, help, shards, of);
+    count("queen_shard_requests_total", "Requests answered.", |s| s.counters.requests);
+    count("queen_shard_connections", "Open connections.", |s| s.connections);
+    count("queen_shard_accepted_total", "Connections accepted.", |s| s.counters.accepted);
+    count(
         "queen_shard_refused_connections_total",
         "Connections refused because the node had reached its maximum.",
-        shards,
         |s| s.counters.refused,
     );
-    page.per_shard(
+    count(
         "queen_shard_accept_errors_total",
         "Failed accepts: the process had no file descriptors or memory left.",
-        shards,
         |s| s.counters.accept_errors,
     );
-    page.per_shard(
-        "queen_shard_malformed_requests_total",
-        "Connections closed because of an invalid HTTP request.",
-        shards,
-        |s| s.counters.malformed,
-    );
-    page.per_shard("queen_shard_parked_pops", "Pops waiting in the engine.", shards, |s| s.engine.parked);
-    page.per_shard(
+    count("queen_shard_malformed_requests_total", "Connections closed because of an invalid HTTP request.", |s| {
+        s.counters.malformed
+    });
+    count("queen_shard_parked_pops", "Pops waiting in the engine.", |s| s.engine.parked);
+    count(
         "queen_shard_waiting_connections",
         "Connections whose pop or request is waiting, on this shard or another.",
-        shards,
         |s| s.waiting,
     );
-    page.per_shard("queen_shard_queues", "Ephemeral queues of the shard.", shards, |s| s.engine.queues);
-    page.per_shard("queen_shard_messages", "Ephemeral messages of the shard.", shards, |s| s.engine.messages);
-    page.per_shard(
+    count("queen_shard_queues", "Ephemeral queues of the shard.", |s| s.engine.queues);
+    count("queen_shard_messages", "Ephemeral messages of the shard.", |s| s.engine.messages);
+    count(
         "queen_shard_executor_stalls_total",
         "Times that a task took 5 ms of the shard's CPU without yielding.",
-        shards,
         |s| s.counters.stalls,
     );
     page.per_shard("queen_shard_executor_longest_stall_seconds", "The longest of the shard's stalls.", shards, |s| {

@@ -3,7 +3,7 @@
 use queen_contracts::tier::{TierFigures, TierPhase};
 use queen_wire::json::write::member;
 
-use super::exposition::{Page, write_singles};
+use super::exposition::Page;
 use crate::http::reply::append_counts;
 
 /// Appends the members of `tier`.
@@ -52,7 +52,7 @@ fn write_state(tier: &TierFigures, page: &mut Page) {
     for (state, bytes) in [("sealed", counts.bytes), ("condemned", counts.condemned_bytes)] {
         page.sample(name, &[("state", &state)], bytes);
     }
-    let gauges = [
+    page.singles(&[
         (
             "queen_tier_live_bytes",
             "Bytes in sealed objects that were still needed at the last look.",
@@ -60,15 +60,14 @@ fn write_state(tier: &TierFigures, page: &mut Page) {
         ),
         ("queen_tier_local_bytes", "The local size that is compared with its limit.", tier.local_bytes),
         ("queen_tier_read_memory_bytes", "Memory that reads from the bucket take.", tier.read_memory_bytes),
-    ];
-    write_singles(page, &gauges, &[]);
+    ]);
     if let Some(bytes) = tier.local_bytes_max {
         page.single("queen_tier_local_bytes_max", "QUEEN_TIER_LOCAL_BYTES, if it is set.", bytes);
     }
 }
 
 fn write_work(tier: &TierFigures, page: &mut Page) {
-    let counters = [
+    page.singles(&[
         ("queen_tier_uploaded_objects_total", "Objects that this broker has uploaded.", tier.uploaded_objects),
         ("queen_tier_uploaded_bytes_total", "Bytes that this broker has uploaded.", tier.uploaded_bytes),
         ("queen_tier_deleted_objects_total", "Objects that this broker has deleted.", tier.deleted_objects),
@@ -76,8 +75,7 @@ fn write_work(tier: &TierFigures, page: &mut Page) {
         ("queen_tier_failed_steps_total", "Steps of tiering that have failed and are repeated.", tier.failed_steps),
         ("queen_tier_reads_total", "Ranges that this broker has asked the bucket for.", tier.reads),
         ("queen_tier_read_bytes_total", "Bytes that readers have taken of those ranges.", tier.read_bytes),
-    ];
-    write_singles(page, &[], &counters);
+    ]);
     let name = "queen_tier_read_errors_total";
     page.family(name, "counter", "Failed reads: the bucket was unavailable, or an object is missing or damaged.");
     let errors = [("unavailable", tier.failed_reads), ("missing", tier.missing_reads), ("damaged", tier.damaged_reads)];
