@@ -35,8 +35,7 @@ impl Peers {
                 }) {
                     self.reread_declarations();
                 }
-                let peers = Rc::clone(&self);
-                rt::spawn_local(async move { peers.forget_previous_owners().await }).detach();
+                rt::spawn_local(Rc::clone(&self).forget_previous_owners()).detach();
             }
             self.changes.members_changed();
             // Before that, requests for ephemeral queues wait until their owners are known.

@@ -30,15 +30,13 @@ pub(super) async fn carry(peers: &Peers, cluster: &Cluster, near: &mut Pipe<'_>,
     let (mut stream, early) =
         timeout(CONNECT_TIMEOUT, dial(cluster, &member)).await.ok_or(io::ErrorKind::TimedOut)??;
     let mut far = Pipe::new(peers, &mut stream, early, SILENCE_TIMEOUT)?;
-    let mut ends = (Direction::Forth, Direction::Back);
+    let mut is_near_first = true;
     poll_fn(|cx| {
         // Neither direction may use up the budget of every turn.
-        ends = (ends.1, ends.0);
-        for direction in [ends.0, ends.1] {
-            let copied = match direction {
-                Direction::Forth => poll_copy(peers, cx, near, &mut far),
-                Direction::Back => poll_copy(peers, cx, &mut far, near),
-            };
+        is_near_first = !is_near_first;
+        for is_from_near in [is_near_first, !is_near_first] {
+            let copied =
+                if is_from_near { poll_copy(peers, cx, near, &mut far) } else { poll_copy(peers, cx, &mut far, near) };
             if copied.is_ready() {
                 return copied;
             }
@@ -46,12 +44,6 @@ pub(super) async fn carry(peers: &Peers, cluster: &Cluster, near: &mut Pipe<'_>,
         Poll::Pending
     })
     .await
-}
-
-#[derive(Clone, Copy)]
-enum Direction {
-    Forth,
-    Back,
 }
 
 /// Reads only when the last bytes are written, so a slow end slows the other one down. Ready at the end of `from`.

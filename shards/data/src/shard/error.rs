@@ -212,7 +212,8 @@ impl Code {
 }
 
 /// An error for a client: its code, and a message that says what is wrong and what would be right.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
 pub struct ApiError {
     /// The code, which programs read.
     pub code: Code,
@@ -291,14 +292,6 @@ impl ApiError {
         Self::new(Code::Overloaded, format!("{what}; nothing was done, try again"))
     }
 }
-
-impl fmt::Display for ApiError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for ApiError {}
 
 /// The body or query of an ephemeral request is invalid. For all others there is [`ApiError::bad_request`].
 impl From<BodyError> for ApiError {

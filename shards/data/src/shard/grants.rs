@@ -238,14 +238,10 @@ impl Shard {
             return Ok(());
         }
         self.catch_up_with_grants();
-        self.check_grant(tenant)
-    }
-
-    /// Checks whether a tenant may use ephemeral queues. The settings decide about a tenant without a grant.
-    fn check_grant(&self, tenant: TenantId) -> Result<(), ApiError> {
         self.check_grant_of(self.grants.in_force.borrow().as_deref(), tenant)
     }
 
+    /// Checks whether a tenant may use ephemeral queues. The settings decide about a tenant without a grant.
     fn check_grant_of(&self, control: Option<&Control>, tenant: TenantId) -> Result<(), ApiError> {
         let refusal = match control.map(|control| control.grants.get(&tenant)) {
             _ if tenant == TenantId::DEFAULT => return Ok(()),

@@ -105,17 +105,9 @@ impl Rates {
         let clock = entry.value();
         let cost_ns = limit.cost_ns(units);
         let allowed_ns = now_ns.saturating_add(limit.tolerance_ns.saturating_sub(cost_ns));
-        let mut seen = clock.load(Ordering::Relaxed);
-        loop {
-            if seen > allowed_ns {
-                return Err((seen - allowed_ns).div_ceil(1_000_000));
-            }
-            let next = seen.max(now_ns).saturating_add(cost_ns);
-            match clock.compare_exchange_weak(seen, next, Ordering::Relaxed, Ordering::Relaxed) {
-                Ok(_) => return Ok(()),
-                Err(other) => seen = other,
-            }
-        }
+        let charged = |seen: u64| (seen <= allowed_ns).then(|| seen.max(now_ns).saturating_add(cost_ns));
+        let taken = clock.fetch_update(Ordering::Relaxed, Ordering::Relaxed, charged);
+        taken.map(drop).map_err(|seen| (seen - allowed_ns).div_ceil(1_000_000))
     }
 }
 
