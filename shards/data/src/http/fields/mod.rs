@@ -4,6 +4,7 @@
 mod access;
 mod streams;
 
+use self::Kind::{Any, Boolean, Integer, Number, Object, Objects, Text, Texts, Word};
 pub(crate) use self::{access::*, streams::*};
 
 /// A query parameter, or a member of a JSON object in a body.
@@ -44,22 +45,22 @@ pub(super) const fn required(name: &'static str, kind: Kind, meaning: &'static s
     Field { is_required: true, ..field(name, kind, meaning) }
 }
 
-const QUEUE: Field = required("queue", Kind::Text, "The queue's name.");
-const PARTITION: Field = field("partition", Kind::Text, "The partition's name; `Default` if there is none.");
-const ANY_PARTITION: Field = field("partition", Kind::Text, "Only messages of this partition.");
-const PAYLOAD: Field = required("payload", Kind::Any, "Any JSON value. It arrives exactly as it was sent.");
+const QUEUE: Field = required("queue", Text, "The queue's name.");
+const PARTITION: Field = field("partition", Text, "The partition's name; `Default` if there is none.");
+const ANY_PARTITION: Field = field("partition", Text, "Only messages of this partition.");
+const PAYLOAD: Field = required("payload", Any, "Any JSON value. It arrives exactly as it was sent.");
 const GROUP: Field =
-    field("group", Kind::Text, "The consumer group. Consumers without one share the messages among all of them.");
-const CONSUMER_GROUP: Field = field("consumerGroup", Kind::Text, "The same as `group`.");
-const WAIT: Field = field("wait", Kind::Boolean, "Whether to wait for a message if there is none.");
-const TIMEOUT: Field = field("timeout", Kind::Integer(0), "The longest wait in milliseconds; 30,000 by default.");
+    field("group", Text, "The consumer group. Consumers without one share the messages among all of them.");
+const CONSUMER_GROUP: Field = field("consumerGroup", Text, "The same as `group`.");
+const WAIT: Field = field("wait", Boolean, "Whether to wait for a message if there is none.");
+const TIMEOUT: Field = field("timeout", Integer(0), "The longest wait in milliseconds; 30,000 by default.");
 const AUTO_ACK: Field = field(
     "autoAck",
-    Kind::Boolean,
+    Boolean,
     "Whether delivery counts as the ack. Otherwise messages come back when their lease ends without one.",
 );
-const BATCH: Field = field("batch", Kind::Integer(1), "The most messages to return; 1 by default.");
-const CLUSTER: Field = field("cluster", Kind::Boolean, "Whether to sum over all brokers of the cluster.");
+const BATCH: Field = field("batch", Integer(1), "The most messages to return; 1 by default.");
+const CLUSTER: Field = field("cluster", Boolean, "Whether to sum over all brokers of the cluster.");
 
 const POP_MEMBERS: [Field; 8] = [QUEUE, ANY_PARTITION, GROUP, CONSUMER_GROUP, BATCH, WAIT, TIMEOUT, AUTO_ACK];
 
@@ -67,7 +68,7 @@ const POP_MEMBERS: [Field; 8] = [QUEUE, ANY_PARTITION, GROUP, CONSUMER_GROUP, BA
 pub(crate) const POP: &[Field] = &POP_MEMBERS;
 
 const KAFKA: Field =
-    field("kafka", Kind::Word(&["plain", "envelope"]), "Whether Kafka's records come as their values or in envelopes.");
+    field("kafka", Word(&["plain", "envelope"]), "Whether Kafka's records come as their values or in envelopes.");
 
 pub(crate) const PAYLOADS: &[Field] = &[KAFKA];
 
@@ -76,14 +77,14 @@ pub(crate) const DEPTH: &[Field] = &[GROUP, CONSUMER_GROUP, CLUSTER];
 
 /// The query of the ephemeral listing.
 pub(crate) const QUEUES: &[Field] = &[
-    field("limit", Kind::Integer(1), "The most queues to return; all by default."),
-    field("after", Kind::Text, "Only queues whose names come after this one."),
+    field("limit", Integer(1), "The most queues to return; all by default."),
+    field("after", Text, "Only queues whose names come after this one."),
     CLUSTER,
 ];
 
 /// The body of an ephemeral push.
 pub(crate) const PUSH: &[Field] =
-    &[QUEUE, PARTITION, required("messages", Kind::Objects(&[PAYLOAD]), "The messages, in order.")];
+    &[QUEUE, PARTITION, required("messages", Objects(&[PAYLOAD]), "The messages, in order.")];
 
 /// The body of an ephemeral ack.
 pub(crate) const ACK: &[Field] = &[
@@ -92,11 +93,11 @@ pub(crate) const ACK: &[Field] = &[
     CONSUMER_GROUP,
     required(
         "acks",
-        Kind::Objects(&[
-            required("id", Kind::Text, "The message's id, as the pop returned it."),
+        Objects(&[
+            required("id", Text, "The message's id, as the pop returned it."),
             field(
                 "status",
-                Kind::Text,
+                Text,
                 "`completed` by default. `failed` and `retry` return the message. So does `unread`, which uses up no attempt.",
             ),
         ]),
@@ -109,43 +110,39 @@ pub(crate) const REQUEST: &[Field] = &[
     QUEUE,
     PARTITION,
     PAYLOAD,
-    field("timeout", Kind::Integer(1), "The longest wait for the reply in milliseconds; 30,000 by default."),
-    field("replyTo", Kind::Text, "An inbox that the requester chooses, a name under `_inbox.`."),
+    field("timeout", Integer(1), "The longest wait for the reply in milliseconds; 30,000 by default."),
+    field("replyTo", Text, "An inbox that the requester chooses, a name under `_inbox.`."),
 ];
 
 /// The body of an exchange.
 pub(crate) const EXCHANGE: &[Field] = &[
-    field("acks", Kind::Object(ACK), "Messages to acknowledge, as in an ack."),
-    field("pushes", Kind::Objects(PUSH), "Messages to push, as in a push."),
-    field("pop", Kind::Object(POP), "Messages to pop, as in the query of a pop."),
+    field("acks", Object(ACK), "Messages to acknowledge, as in an ack."),
+    field("pushes", Objects(PUSH), "Messages to push, as in a push."),
+    field("pop", Object(POP), "Messages to pop, as in the query of a pop."),
 ];
 
 const SLA: Field = field(
     "sla",
-    Kind::Text,
+    Text,
     "A target for the time from push to delivery, such as `99.9% within 5ms`. The broker counts what misses it.",
 );
 
-const EPHEMERAL_OPTIONS: Kind = Kind::Object(&[
-    field("maxBytes", Kind::Integer(0), "The most payload bytes in the queue."),
-    field("maxLength", Kind::Integer(0), "The most messages in the queue."),
-    field("policy", Kind::Word(&["reject", "dropOldest"]), "What happens to a push that exceeds either."),
-    field("ttlSeconds", Kind::Integer(0), "The age at which a message is dropped; 0 keeps it."),
-    field("leaseSeconds", Kind::Integer(0), "How long a message waits for its ack before it comes back."),
-    field("retryLimit", Kind::Integer(0), "How often a message is delivered before it is dropped."),
+const EPHEMERAL_OPTIONS: Kind = Object(&[
+    field("maxBytes", Integer(0), "The most payload bytes in the queue."),
+    field("maxLength", Integer(0), "The most messages in the queue."),
+    field("policy", Word(&["reject", "dropOldest"]), "What happens to a push that exceeds either."),
+    field("ttlSeconds", Integer(0), "The age at which a message is dropped; 0 keeps it."),
+    field("leaseSeconds", Integer(0), "How long a message waits for its ack before it comes back."),
+    field("retryLimit", Integer(0), "How often a message is delivered before it is dropped."),
     SLA,
-    field(
-        "sharded",
-        Kind::Boolean,
-        "Whether its partitions are spread over all shards. This is fixed once it is declared.",
-    ),
+    field("sharded", Boolean, "Whether its partitions are spread over all shards. This is fixed once it is declared."),
     field(
         "windowBuffer",
-        Kind::Object(&[
-            field("ms", Kind::Integer(0), "The longest wait after the first message, in milliseconds."),
+        Object(&[
+            field("ms", Integer(0), "The longest wait after the first message, in milliseconds."),
             field(
                 "count",
-                Kind::Integer(0),
+                Integer(0),
                 "The number of messages that ends the wait. Without both this and `ms`, nothing is gathered.",
             ),
         ]),
@@ -163,50 +160,49 @@ pub(crate) const CONFIGURE: &[Field] = &[
 /// A body that only names a queue.
 pub(crate) const RESET: &[Field] = &[QUEUE];
 
-const DURABLE_GROUP: Field = field("consumerGroup", Kind::Text, GROUP.meaning);
-const DURABLE_GROUP_ALIAS: Field = field("group", Kind::Text, "The same as `consumerGroup`.");
+const DURABLE_GROUP: Field = field("consumerGroup", Text, GROUP.meaning);
+const DURABLE_GROUP_ALIAS: Field = field("group", Text, "The same as `consumerGroup`.");
 
 /// The query of a durable pop.
 pub(crate) const DURABLE_POP: &[Field] = &[
     DURABLE_GROUP,
     DURABLE_GROUP_ALIAS,
-    field("batch", Kind::Integer(0), "The most messages to return; 200 by default. Without it, acks renew the lease."),
-    field("partitions", Kind::Integer(0), "The most partitions to take messages from; 1 by default, 0 is no limit."),
+    field("batch", Integer(0), "The most messages to return; 200 by default. Without it, acks renew the lease."),
+    field("partitions", Integer(0), "The most partitions to take messages from; 1 by default, 0 is no limit."),
     WAIT,
     TIMEOUT,
     AUTO_ACK,
-    field("leaseSeconds", Kind::Integer(0), "How long to lease the messages; the queue's `leaseTime` by default."),
+    field("leaseSeconds", Integer(0), "How long to lease the messages; the queue's `leaseTime` by default."),
     field(
         "subscriptionMode",
-        Kind::Text,
+        Text,
         "Where a new group begins: `all` is the oldest message, `new` is what is pushed from then on. In a pop of one \
          partition it holds for that partition only.",
     ),
-    field("subscriptionFrom", Kind::Text, "Where a new group begins: `now`, or a time such as `2026-11-30T02:47:04Z`."),
-    field("conflation", Kind::Boolean, "Whether to return only the newest message of each partition."),
-    field("takeover", Kind::Boolean, "Whether to pop although the group has live Kafka members."),
+    field("subscriptionFrom", Text, "Where a new group begins: `now`, or a time such as `2026-11-30T02:47:04Z`."),
+    field("conflation", Boolean, "Whether to return only the newest message of each partition."),
+    field("takeover", Boolean, "Whether to pop although the group has live Kafka members."),
     KAFKA,
-    field("autopilot", Kind::Boolean, "Whether the broker chooses `batch` and `partitions`."),
-    field("namespace", Kind::Text, "Without a queue in the path: messages of all queues of this namespace."),
-    field("task", Kind::Text, "Without a queue in the path: messages of all queues of this task."),
+    field("autopilot", Boolean, "Whether the broker chooses `batch` and `partitions`."),
+    field("namespace", Text, "Without a queue in the path: messages of all queues of this namespace."),
+    field("task", Text, "Without a queue in the path: messages of all queues of this task."),
 ];
 
-const IF_QUEUE_ID: Field =
-    field("ifQueueId", Kind::Text, "The id that the queue must have. Otherwise the answer is 404.");
+const IF_QUEUE_ID: Field = field("ifQueueId", Text, "The id that the queue must have. Otherwise the answer is 404.");
 const IF_QUEUE_IDS: Field = field(
     "ifQueueIds",
-    Kind::Object(&[]),
+    Object(&[]),
     "Up to 1,024 names of queues, each with the id that it must have. With another id, a queue counts as missing. It is never created.",
 );
 const KAFKA_TIMESTAMP: Field = field(
     "kafkaTimestamp",
-    Kind::Integer(-1),
+    Integer(-1),
     "The `t` of the payload, if that is the envelope of a Kafka record. Searches by time then find the messages of this partition by their `t`.",
 );
 
 pub(super) const HEADERS: Field = field(
     "headers",
-    Kind::Object(&[]),
+    Object(&[]),
     "The message's headers, an object of strings. Kafka's consumers get them as the record's headers.",
 );
 
@@ -214,13 +210,13 @@ pub(super) const HEADERS: Field = field(
 pub(crate) const DURABLE_PUSH: &[Field] = &[
     required(
         "items",
-        Kind::Objects(&[
+        Objects(&[
             QUEUE,
             PARTITION,
             PAYLOAD,
             field(
                 "transactionId",
-                Kind::Text,
+                Text,
                 "Makes it safe to push again: within `dedupWindowSeconds`, the partition takes only one message with this id.",
             ),
             HEADERS,
@@ -230,19 +226,19 @@ pub(crate) const DURABLE_PUSH: &[Field] = &[
     ),
     field(
         "spool",
-        Kind::Boolean,
+        Boolean,
         "Whether the messages may be `buffered`; true by default, but for a push with `ifQueueIds` or `kafkaBatches`.",
     ),
     field(
         "kafkaBatches",
-        Kind::Objects(&[
-            required("count", Kind::Integer(1), "How many of the next items it has. They are for one partition."),
-            field("producerId", Kind::Integer(0), "The id of its idempotent producer. It needs the next two members."),
-            field("epoch", Kind::Integer(0), "That producer's epoch."),
-            field("sequence", Kind::Integer(0), "The sequence number of its first record."),
+        Objects(&[
+            required("count", Integer(1), "How many of the next items it has. They are for one partition."),
+            field("producerId", Integer(0), "The id of its idempotent producer. It needs the next two members."),
+            field("epoch", Integer(0), "That producer's epoch."),
+            field("sequence", Integer(0), "The sequence number of its first record."),
             field(
                 "hasPredecessor",
-                Kind::Boolean,
+                Boolean,
                 "Whether it is out of order in a partition that does not know its producer; false by default.",
             ),
         ]),
@@ -254,20 +250,20 @@ pub(crate) const DURABLE_PUSH: &[Field] = &[
 const ACK_MEMBERS: [Field; 6] = [
     field(
         "transactionId",
-        Kind::Text,
+        Text,
         "The message's transaction id. Completing a message also completes those before it in its partition.",
     ),
-    field("partitionId", Kind::Text, "The id of its partition."),
+    field("partitionId", Text, "The id of its partition."),
     field(
         "status",
-        Kind::Text,
+        Text,
         "`completed`, `failed`, `dlq` or `retry`, which does not count as an attempt. Letter case does not matter.",
     ),
-    field("leaseId", Kind::Text, "The lease that the pop returned."),
-    field("error", Kind::Text, "Why it failed. A dead letter keeps it."),
+    field("leaseId", Text, "The lease that the pop returned."),
+    field("error", Text, "Why it failed. A dead letter keeps it."),
     field(
         "retryAfterMs",
-        Kind::Integer(0),
+        Integer(0),
         "With `failed` or `retry`: the milliseconds until the next attempt, whatever the queue's options are.",
     ),
 ];
@@ -286,37 +282,36 @@ pub(crate) const DURABLE_ACK: &[Field] = &[
 
 /// The body of several durable acks.
 pub(crate) const DURABLE_ACKS: &[Field] =
-    &[DURABLE_GROUP, DURABLE_GROUP_ALIAS, field("acknowledgments", Kind::Objects(&ACK_MEMBERS), "The acks, in order.")];
+    &[DURABLE_GROUP, DURABLE_GROUP_ALIAS, field("acknowledgments", Objects(&ACK_MEMBERS), "The acks, in order.")];
 
 const NAMESPACE: Field =
-    required("ns", Kind::Text, "The key's namespace: 1 to 64 characters of `a-z`, `0-9`, `.`, `_` and `-`.");
-const VALUE: Field =
-    field("value", Kind::Any, "Any JSON value of up to 65,536 bytes. It is kept exactly as it was sent.");
+    required("ns", Text, "The key's namespace: 1 to 64 characters of `a-z`, `0-9`, `.`, `_` and `-`.");
+const VALUE: Field = field("value", Any, "Any JSON value of up to 65,536 bytes. It is kept exactly as it was sent.");
 const KEY_TTL: Field =
-    field("ttlSeconds", Kind::Integer(1), "Seconds until the key expires. A write needs either this or `forever`.");
-const FOREVER: Field = field("forever", Kind::Boolean, "Whether the key never expires.");
+    field("ttlSeconds", Integer(1), "Seconds until the key expires. A write needs either this or `forever`.");
+const FOREVER: Field = field("forever", Boolean, "Whether the key never expires.");
 const EXPECT: Field =
-    field("expect", Kind::Integer(0), "The version that the key must have. 0 means that it must not exist.");
+    field("expect", Integer(0), "The version that the key must have. 0 means that it must not exist.");
 const REQUIRED: Field =
-    field("required", Kind::Boolean, "Whether nothing at all is written if this operation has no effect.");
+    field("required", Boolean, "Whether nothing at all is written if this operation has no effect.");
 
 const KEY_OP: &[Field] = &[
     required(
         "op",
-        Kind::Word(&["get", "getMany", "getPrefix", "put", "putIfAbsent", "delete", "incr", "check"]),
+        Word(&["get", "getMany", "getPrefix", "put", "putIfAbsent", "delete", "incr", "check"]),
         "What to do. `incr` adds to a number, and `check` only compares the version.",
     ),
     NAMESPACE,
-    field("key", Kind::Text, "The key, of up to 512 bytes."),
-    field("keys", Kind::Texts, "The keys of `getMany`."),
-    field("prefix", Kind::Text, "How the keys of `getPrefix` begin. A transaction cannot use it."),
-    field("after", Kind::Text, "Only keys after this one: the `nextAfter` of the page before."),
-    field("limit", Kind::Integer(1), "The most keys of `getPrefix`; 100 by default, and at most 1,000."),
-    field("keysOnly", Kind::Boolean, "Whether `getPrefix` leaves out the values."),
+    field("key", Text, "The key, of up to 512 bytes."),
+    field("keys", Texts, "The keys of `getMany`."),
+    field("prefix", Text, "How the keys of `getPrefix` begin. A transaction cannot use it."),
+    field("after", Text, "Only keys after this one: the `nextAfter` of the page before."),
+    field("limit", Integer(1), "The most keys of `getPrefix`; 100 by default, and at most 1,000."),
+    field("keysOnly", Boolean, "Whether `getPrefix` leaves out the values."),
     VALUE,
-    field("delta", Kind::Any, "The number that `incr` adds. A key that does not exist counts as 0."),
-    field("min", Kind::Any, "The lowest result of `incr`. Otherwise it has no effect."),
-    field("max", Kind::Any, "The highest result of `incr`. Otherwise it has no effect."),
+    field("delta", Any, "The number that `incr` adds. A key that does not exist counts as 0."),
+    field("min", Any, "The lowest result of `incr`. Otherwise it has no effect."),
+    field("max", Any, "The highest result of `incr`. Otherwise it has no effect."),
     KEY_TTL,
     FOREVER,
     EXPECT,
@@ -326,7 +321,7 @@ const KEY_OP: &[Field] = &[
 /// The body of a call on keys.
 pub(crate) const KEYS: &[Field] = &[required(
     "operations",
-    Kind::Objects(KEY_OP),
+    Objects(KEY_OP),
     "Up to 256 operations on 1,024 keys. Reads of several keys come last and see what the others wrote.",
 )];
 
@@ -339,86 +334,73 @@ pub(crate) const DELETE_KEY: &[Field] = &[EXPECT, REQUIRED];
 /// The body of a call on locks.
 pub(crate) const LOCKS: &[Field] = &[required(
     "operations",
-    Kind::Objects(&[
-        required("op", Kind::Word(&["acquire", "renew", "release", "get"]), "What to do."),
-        required("name", Kind::Text, "The lock: 1 to 256 bytes, without `#` and control characters."),
-        field("ttlSeconds", Kind::Integer(1), "The permit's lifetime from now on. `acquire` and `renew` need it."),
-        field(
-            "owner",
-            Kind::Text,
-            "Who asks, in up to 256 bytes. With it, an `acquire` or `renew` is safe to send again.",
-        ),
-        field("limit", Kind::Integer(1), "Of `acquire`: the number of permits, up to 1,024; 1 by default."),
+    Objects(&[
+        required("op", Word(&["acquire", "renew", "release", "get"]), "What to do."),
+        required("name", Text, "The lock: 1 to 256 bytes, without `#` and control characters."),
+        field("ttlSeconds", Integer(1), "The permit's lifetime from now on. `acquire` and `renew` need it."),
+        field("owner", Text, "Who asks, in up to 256 bytes. With it, an `acquire` or `renew` is safe to send again."),
+        field("limit", Integer(1), "Of `acquire`: the number of permits, up to 1,024; 1 by default."),
         field(
             "maxWaitMs",
-            Kind::Integer(0),
+            Integer(0),
             "Of an `acquire` that is the call's only operation: the longest wait for a permit, in milliseconds; 0 by default, and at most 300,000.",
         ),
-        field("token", Kind::Integer(1), "The permit's latest token. `renew` and `release` need it."),
-        field("slot", Kind::Integer(0), "Of `renew` and `release`: the permit's slot; 0 by default."),
+        field("token", Integer(1), "The permit's latest token. `renew` and `release` need it."),
+        field("slot", Integer(0), "Of `renew` and `release`: the permit's slot; 0 by default."),
     ]),
     "Up to 64 operations, each on another lock, with 4,096 slots together.",
 )];
 
-const ROWS: Field = field("limit", Kind::Integer(1), "The most rows to return; 100 by default, and 1,000 at most.");
-const NEXT_AFTER: Field = field("after", Kind::Text, "The `nextAfter` of the page before.");
+const ROWS: Field = field("limit", Integer(1), "The most rows to return; 100 by default, and 1,000 at most.");
+const NEXT_AFTER: Field = field("after", Text, "The `nextAfter` of the page before.");
 
 /// The query of the list of locks.
-pub(crate) const LOCK_LIST: &[Field] =
-    &[field("prefix", Kind::Text, "Only locks whose names begin so."), NEXT_AFTER, ROWS];
+pub(crate) const LOCK_LIST: &[Field] = &[field("prefix", Text, "Only locks whose names begin so."), NEXT_AFTER, ROWS];
 
 const TIMER_OP: &[Field] = &[
-    required("op", Kind::Word(&["schedule", "reschedule", "cancel"]), "What to do. The first two do the same."),
-    required("queue", Kind::Text, "The queue, which need not exist."),
-    required("timerKey", Kind::Text, "The timer's name within the queue, in up to 1,024 bytes."),
+    required("op", Word(&["schedule", "reschedule", "cancel"]), "What to do. The first two do the same."),
+    required("queue", Text, "The queue, which need not exist."),
+    required("timerKey", Text, "The timer's name within the queue, in up to 1,024 bytes."),
     PARTITION,
-    field("delayMs", Kind::Number, "The time until it fires, up to 90 days. A schedule needs it."),
-    field("txn", Kind::Text, "The message's `transactionId`. A schedule needs it."),
-    field("payload", Kind::Text, "The message: up to 1 MiB of JSON, in base64. A schedule needs it."),
+    field("delayMs", Number, "The time until it fires, up to 90 days. A schedule needs it."),
+    field("txn", Text, "The message's `transactionId`. A schedule needs it."),
+    field("payload", Text, "The message: up to 1 MiB of JSON, in base64. A schedule needs it."),
     HEADERS,
-    field("payloadZstd", Kind::Boolean, "Whether the JSON is compressed with zstd."),
-    field(
-        "encrypted",
-        Kind::Boolean,
-        "Whether the client has encrypted it. Refused for a queue that the broker encrypts.",
-    ),
+    field("payloadZstd", Boolean, "Whether the JSON is compressed with zstd."),
+    field("encrypted", Boolean, "Whether the client has encrypted it. Refused for a queue that the broker encrypts."),
 ];
 
 /// The body of a call on timers.
 pub(crate) const TIMERS: &[Field] =
-    &[required("operations", Kind::Objects(TIMER_OP), "Up to 256 operations, each on another timer.")];
+    &[required("operations", Objects(TIMER_OP), "Up to 256 operations, each on another timer.")];
 
 /// The query of the list of timers.
 pub(crate) const TIMER_LIST: &[Field] = &[NEXT_AFTER, ROWS];
 
 /// The query of a cancel.
-pub(crate) const CANCEL_TIMER: &[Field] = &[field("txn", Kind::Text, "Comes back if the timer is `absent`.")];
+pub(crate) const CANCEL_TIMER: &[Field] = &[field("txn", Text, "Comes back if the timer is `absent`.")];
 
 /// The body that switches keys and timers. It needs one of its members.
 pub(crate) const KEYS_TIMERS: &[Field] = &[
-    field("kv", Kind::Boolean, "Whether calls on keys and locks are served from now on."),
-    field("timersSchedule", Kind::Boolean, "Whether timers may be scheduled."),
-    field("timersFire", Kind::Boolean, "Whether timers fire. Those that become due meanwhile wait."),
+    field("kv", Boolean, "Whether calls on keys and locks are served from now on."),
+    field("timersSchedule", Boolean, "Whether timers may be scheduled."),
+    field("timersFire", Boolean, "Whether timers fire. Those that become due meanwhile wait."),
 ];
 
 /// The body of a transaction.
 pub(crate) const TRANSACTION: &[Field] = &[
     field(
         "operations",
-        Kind::Objects(&[
-            required("type", Kind::Word(&["push", "ack"]), "What to do."),
+        Objects(&[
+            required("type", Word(&["push", "ack"]), "What to do."),
             field(
                 "items",
-                Kind::Objects(&[
+                Objects(&[
                     QUEUE,
                     PARTITION,
-                    field("payload", Kind::Any, "Any JSON value; `{}` by default."),
-                    field(
-                        "transactionId",
-                        Kind::Text,
-                        "If a message with this id is stored already, nothing is committed.",
-                    ),
-                    field("traceId", Kind::Text, "A UUID that comes back with the message."),
+                    field("payload", Any, "Any JSON value; `{}` by default."),
+                    field("transactionId", Text, "If a message with this id is stored already, nothing is committed."),
+                    field("traceId", Text, "A UUID that comes back with the message."),
                     HEADERS,
                     KAFKA_TIMESTAMP,
                 ]),
@@ -434,133 +416,130 @@ pub(crate) const TRANSACTION: &[Field] = &[
         ]),
         "The pushes and acks, in the order of the results; at most 50,000 messages and acks.",
     ),
-    field("requiredLeases", Kind::Texts, "Leases that have to be valid, or nothing is committed."),
-    field("kv", Kind::Objects(KEY_OP), "Up to 64 operations on 256 keys. The `guard` of a lock is one of them."),
-    field("timers", Kind::Objects(TIMER_OP), "Up to 256 operations, each on another timer."),
+    field("requiredLeases", Texts, "Leases that have to be valid, or nothing is committed."),
+    field("kv", Objects(KEY_OP), "Up to 64 operations on 256 keys. The `guard` of a lock is one of them."),
+    field("timers", Objects(TIMER_OP), "Up to 256 operations, each on another timer."),
     IF_QUEUE_IDS,
 ];
 
 /// The body of a lease extension.
-pub(crate) const EXTEND: &[Field] = &[field(
-    "seconds",
-    Kind::Integer(1),
-    "Seconds from now until the lease ends; 60 by default. It never shortens a lease.",
-)];
+pub(crate) const EXTEND: &[Field] =
+    &[field("seconds", Integer(1), "Seconds from now until the lease ends; 60 by default. It never shortens a lease.")];
 
 /// The body of a durable configuration.
 pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
     QUEUE,
-    field("namespace", Kind::Text, "A name that several queues share, for pops across them."),
-    field("task", Kind::Text, "Another such name."),
-    field("mode", Kind::Text, "`replace` sets options that are not named back to their defaults."),
+    field("namespace", Text, "A name that several queues share, for pops across them."),
+    field("task", Text, "Another such name."),
+    field("mode", Text, "`replace` sets options that are not named back to their defaults."),
     field(
         "ifAbsent",
-        Kind::Boolean,
+        Boolean,
         "Only creates the queue, with the defaults of one that a push makes. If it exists, the answer is 409.",
     ),
     IF_QUEUE_ID,
     field(
         "ifOptions",
-        Kind::Object(&[]),
+        Object(&[]),
         "The `options` that `view=topic` has shown. If the queue's width, topic configs or retention differ by now, the answer is 409.",
     ),
     field(
         "options",
-        Kind::Object(&[
+        Object(&[
             field(
                 "leaseTime",
-                Kind::Integer(1),
+                Integer(1),
                 "Seconds that a message waits for its ack; 300 by default, and 60 in a queue that a push or a pop has made.",
             ),
             field(
                 "retryLimit",
-                Kind::Integer(0),
+                Integer(0),
                 "How often a message is tried again before it is a dead letter; 3 by default.",
             ),
             field(
                 "deliveryLimit",
-                Kind::Integer(0),
+                Integer(0),
                 "After this many failures and expired leases together, a message is a dead letter. 0, the default, is no limit.",
             ),
             field(
                 "backoffMs",
-                Kind::Integer(0),
+                Integer(0),
                 "Milliseconds that a message waits after its first failure, with its partition. 0, the default, is off.",
             ),
             field(
                 "backoffFactor",
-                Kind::Integer(1),
+                Integer(1),
                 "Each further failure multiplies the delay by this, up to 100; 2 by default.",
             ),
             field(
                 "backoffMaxMs",
-                Kind::Integer(0),
+                Integer(0),
                 "The longest delay. By default it is an hour, or `backoffMs` if that is more.",
             ),
             field(
                 "backoffJitterPercent",
-                Kind::Integer(0),
+                Integer(0),
                 "A random share of each delay is taken off, up to this; 0 by default.",
             ),
             field(
                 "retryDelay",
-                Kind::Integer(0),
+                Integer(0),
                 "With `QUEEN_JOB_OPTIONS`: a delay in milliseconds that does not grow. `backoffMs` wins over it.",
             ),
             field(
                 "maxSize",
-                Kind::Integer(0),
+                Integer(0),
                 "With `QUEEN_JOB_OPTIONS`: a push beyond this many pending messages gets 429. 0, the default, is no limit.",
             ),
             field(
                 "priority",
-                Kind::Integer(-2_147_483_647),
+                Integer(-2_147_483_647),
                 "With `QUEEN_JOB_OPTIONS`: a pop over several queues takes the higher priority first; 0 by default.",
             ),
-            field("delayedProcessing", Kind::Integer(0), "Seconds until a pushed message can be popped."),
-            field("windowBuffer", Kind::Integer(0), "Seconds that messages are gathered before they can be popped."),
-            field("minPopWaitTime", Kind::Integer(0), "Milliseconds that a waiting pop gathers messages."),
-            field("dedupWindowSeconds", Kind::Integer(0), "How long a `transactionId` is remembered, in seconds."),
-            field("retentionEnabled", Kind::Boolean, "Whether messages are removed by age."),
-            field("retentionSeconds", Kind::Integer(0), "The age at which a message is removed."),
-            field("completedRetentionSeconds", Kind::Integer(0), "The age at which a consumed message is removed."),
+            field("delayedProcessing", Integer(0), "Seconds until a pushed message can be popped."),
+            field("windowBuffer", Integer(0), "Seconds that messages are gathered before they can be popped."),
+            field("minPopWaitTime", Integer(0), "Milliseconds that a waiting pop gathers messages."),
+            field("dedupWindowSeconds", Integer(0), "How long a `transactionId` is remembered, in seconds."),
+            field("retentionEnabled", Boolean, "Whether messages are removed by age."),
+            field("retentionSeconds", Integer(0), "The age at which a message is removed."),
+            field("completedRetentionSeconds", Integer(0), "The age at which a consumed message is removed."),
             field(
                 "retentionBytes",
-                Kind::Integer(0),
+                Integer(0),
                 "A size limit in bytes for each partition. Above it the oldest messages are deleted, even unread ones. The default is 0, for no limit.",
             ),
             SLA,
             field(
                 "writeCaching",
-                Kind::Boolean,
+                Boolean,
                 "Whether pushes, pops and acks are answered before the disk has them. A power failure or a crash of PostgreSQL then loses the newest. It is the topic config `write.caching`, and false by default.",
             ),
             field(
                 "deadLetterQueue",
-                Kind::Boolean,
+                Boolean,
                 "Whether dead letters are kept. They are unless this and `dlqAfterMaxRetries` are both false.",
             ),
-            field("dlqAfterMaxRetries", Kind::Boolean, "The same as `deadLetterQueue`: either keeps them."),
+            field("dlqAfterMaxRetries", Boolean, "The same as `deadLetterQueue`: either keeps them."),
             field(
                 "kafkaPartitions",
-                Kind::Word(&["numbered", "ranked"]),
+                Word(&["numbered", "ranked"]),
                 "Whether Kafka's partition n has the name n or is the n-th. It can be set once.",
             ),
             field(
                 "kafkaPartitioner",
-                Kind::Word(&["none", "hash"]),
+                Word(&["none", "hash"]),
                 "With `hash`, a push without a numbered partition goes to one, by the hash of its partition's name.",
             ),
-            field("kafkaPayload", Kind::Word(&["envelope", "plain"]), "How Kafka's records come over HTTP."),
+            field("kafkaPayload", Word(&["envelope", "plain"]), "How Kafka's records come over HTTP."),
             field(
                 "kafkaWidth",
-                Kind::Integer(1),
+                Integer(1),
                 "The number of partitions for Kafka's clients, at most 100,000. A lower one than before has no effect.",
             ),
-            field("kafkaFirstWidth", Kind::Integer(1), "The same, but only if the queue has no width yet."),
+            field("kafkaFirstWidth", Integer(1), "The same, but only if the queue has no width yet."),
             field(
                 "kafkaConfigs",
-                Kind::Object(&[]),
+                Object(&[]),
                 "Kafka's topic configs to set, or with `null` to remove. Retention follows them, unless the call names it too.",
             ),
         ]),
@@ -569,19 +548,19 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
 ];
 
 const SINCE_TAG: Field =
-    field("since", Kind::Text, "The `tag` of the last answer. Partitions that have not changed since may be left out.");
+    field("since", Text, "The `tag` of the last answer. Partitions that have not changed since may be left out.");
 
 /// The query of a durable queue.
 pub(crate) const DURABLE_QUEUE: &[Field] = &[
     field(
         "view",
-        Kind::Word(&["topic", "bytes", "options"]),
+        Word(&["topic", "bytes", "options"]),
         "Shows it as a Kafka topic, the sizes of its partitions, or only its options, instead of counts.",
     ),
     SINCE_TAG,
     field(
         "maxWaitMs",
-        Kind::Integer(0),
+        Integer(0),
         "With `since`: the longest wait for new options or partitions, in milliseconds; at most 30,000.",
     ),
 ];
@@ -590,10 +569,10 @@ pub(crate) const DURABLE_QUEUE: &[Field] = &[
 pub(crate) const LOG_START: &[Field] = &[
     required(
         "partitions",
-        Kind::Objects(&[
-            field("partition", Kind::Text, "The partition's name."),
-            field("partitionId", Kind::Text, "In place of the name: an id that `view=topic` shows."),
-            required("offset", Kind::Any, "The oldest offset to keep, or `\"end\"` to keep nothing."),
+        Objects(&[
+            field("partition", Text, "The partition's name."),
+            field("partitionId", Text, "In place of the name: an id that `view=topic` shows."),
+            required("offset", Any, "The oldest offset to keep, or `\"end\"` to keep nothing."),
         ]),
         "The partitions, 1 to 1,024.",
     ),
@@ -604,68 +583,56 @@ pub(crate) const LOG_START: &[Field] = &[
 pub(crate) const FETCH: &[Field] = &[
     field(
         "entries",
-        Kind::Objects(&[
+        Objects(&[
             QUEUE,
             PARTITION,
-            field("offset", Kind::Integer(0), "The first message to return."),
+            field("offset", Integer(0), "The first message to return."),
             field(
                 "atTimestamp",
-                Kind::Any,
+                Any,
                 "In place of `offset`, in all entries: finds the first message from this time on, in milliseconds since 1970, or with `\"max\"` the latest.",
             ),
-            field("maxBytes", Kind::Integer(0), "The most payload bytes of this partition."),
+            field("maxBytes", Integer(0), "The most payload bytes of this partition."),
         ]),
         "The partitions to read, 1 to 1,024.",
     ),
     field(
         "watch",
-        Kind::Object(&[QUEUE, SINCE_TAG]),
+        Object(&[QUEUE, SINCE_TAG]),
         "In place of `entries`: answers as `view=topic` does, and any new message ends the wait too.",
     ),
-    field(
-        "missing",
-        Kind::Word(&["error", "empty"]),
-        "What a partition is that no push has made yet; an error by default.",
-    ),
-    field(
-        "positions",
-        Kind::Boolean,
-        "Whether each entry also has `nextOffset`, `lastStableOffset` and `logEndOffset`.",
-    ),
-    field("peek", Kind::Boolean, "Whether to leave this read out of the queue's SLA and delivery times."),
+    field("missing", Word(&["error", "empty"]), "What a partition is that no push has made yet; an error by default."),
+    field("positions", Boolean, "Whether each entry also has `nextOffset`, `lastStableOffset` and `logEndOffset`."),
+    field("peek", Boolean, "Whether to leave this read out of the queue's SLA and delivery times."),
     IF_QUEUE_IDS,
-    field("maxWaitMs", Kind::Integer(0), "The longest wait for `minBytes`, in milliseconds; 0 by default."),
-    field("minBytes", Kind::Integer(0), "The fewest bytes that end the wait; 1 by default."),
-    field("maxBytes", Kind::Integer(0), "The most payload bytes of the whole answer."),
+    field("maxWaitMs", Integer(0), "The longest wait for `minBytes`, in milliseconds; 0 by default."),
+    field("minBytes", Integer(0), "The fewest bytes that end the wait; 1 by default."),
+    field("maxBytes", Integer(0), "The most payload bytes of the whole answer."),
 ];
 
 /// The body of a call for changed partitions.
 pub(crate) const CHANGED: &[Field] = &[required(
     "entries",
-    Kind::Objects(&[
+    Objects(&[
         QUEUE,
-        field("since", Kind::Text, "Only partitions that were written to from this time on."),
-        field("after", Kind::Text, "The `next` of the page before."),
-        field("limit", Kind::Integer(1), "The most partitions; 1,000 by default."),
+        field("since", Text, "Only partitions that were written to from this time on."),
+        field("after", Text, "The `next` of the page before."),
+        field("limit", Integer(1), "The most partitions; 1,000 by default."),
     ]),
     "The queues, at most 1,024.",
 )];
 
 /// The query of the durable listing.
 pub(crate) const DURABLE_QUEUES: &[Field] = &[
-    field("stats", Kind::Text, "`cached` leaves out what would have to be counted."),
-    field(
-        "after",
-        Kind::Text,
-        "Where the page begins. A list that is too long for one answer has it in the header `Link`.",
-    ),
+    field("stats", Text, "`cached` leaves out what would have to be counted."),
+    field("after", Text, "Where the page begins. A list that is too long for one answer has it in the header `Link`."),
     field(
         "view",
-        Kind::Word(&["topic", "offsets", "groups"]),
+        Word(&["topic", "offsets", "groups"]),
         "Shows what Kafka's clients see, and counts no messages: the topics, a group's offsets in them, or the groups.",
     ),
-    field("id", Kind::Text, "With `view=topic` or `view=offsets`: only the queue with this id."),
-    field("group", Kind::Text, "With `view=offsets`: whose offsets. With `view=groups`: only this group."),
+    field("id", Text, "With `view=topic` or `view=offsets`: only the queue with this id."),
+    field("group", Text, "With `view=offsets`: whose offsets. With `view=groups`: only this group."),
 ];
 
 /// The query of a durable depth.
@@ -673,14 +640,14 @@ pub(crate) const DURABLE_DEPTH: &[Field] = &[GROUP, CONSUMER_GROUP];
 
 /// The query of the list of partitions.
 pub(crate) const PARTITIONS: &[Field] = &[
-    field("queue", Kind::Text, "Only partitions of this queue."),
-    field("limit", Kind::Integer(0), "The most partitions; 610 by default."),
+    field("queue", Text, "Only partitions of this queue."),
+    field("limit", Integer(0), "The most partitions; 610 by default."),
 ];
 
-const LIMIT: Field = field("limit", Kind::Integer(1), "The most rows to return.");
+const LIMIT: Field = field("limit", Integer(1), "The most rows to return.");
 const AFTER: Field =
-    field("after", Kind::Text, "Where the page begins. The `Link` header of the previous page has the value.");
-const OFFSET: Field = field("offset", Kind::Integer(0), "How many rows to skip, up to 10,000.");
+    field("after", Text, "Where the page begins. The `Link` header of the previous page has the value.");
+const OFFSET: Field = field("offset", Integer(0), "How many rows to skip, up to 10,000.");
 
 /// The query of the consumer groups.
 pub(crate) const GROUPS: &[Field] = &[LIMIT, AFTER];
@@ -689,7 +656,7 @@ pub(crate) const GROUPS: &[Field] = &[LIMIT, AFTER];
 pub(crate) const LAGGING_GROUPS: &[Field] = &[
     field(
         "minLagSeconds",
-        Kind::Integer(0),
+        Integer(0),
         "Only partitions whose oldest message to consume is older than this; 3,600 by default.",
     ),
     LIMIT,
@@ -699,33 +666,30 @@ pub(crate) const LAGGING_GROUPS: &[Field] = &[
 /// The query of the deletion of a consumer group.
 pub(crate) const DELETE_GROUP: &[Field] = &[field(
     "deleteMetadata",
-    Kind::Boolean,
+    Boolean,
     "Whether the next pop counts as the group's first. Otherwise it starts again where it first started. True by \
      default.",
 )];
 
 /// The body of a seek.
 pub(crate) const SEEK: &[Field] = &[
-    field("toEnd", Kind::Boolean, "True moves the group behind the newest message."),
-    field("timestamp", Kind::Text, "Moves the group to the first message from this time on, in ISO 8601."),
-    field("offset", Kind::Integer(0), "Moves the group to this offset. Only in one partition."),
+    field("toEnd", Boolean, "True moves the group behind the newest message."),
+    field("timestamp", Text, "Moves the group to the first message from this time on, in ISO 8601."),
+    field("offset", Integer(0), "Moves the group to this offset. Only in one partition."),
 ];
 
 /// The body of a change of a subscription.
-pub(crate) const SUBSCRIPTION: &[Field] = &[required(
-    "subscriptionTimestamp",
-    Kind::Text,
-    "The group starts at the first message from this time on, in ISO 8601.",
-)];
+pub(crate) const SUBSCRIPTION: &[Field] =
+    &[required("subscriptionTimestamp", Text, "The group starts at the first message from this time on, in ISO 8601.")];
 
 /// The body of a trace.
 pub(crate) const TRACE: &[Field] = &[
-    required("partitionId", Kind::Text, "The message's partition."),
-    required("transactionId", Kind::Text, "The message's transaction id."),
-    required("data", Kind::Any, "Any JSON value of up to 64 KiB."),
-    field("consumerGroup", Kind::Text, "The consumer group."),
-    field("traceNames", Kind::Any, "Up to 10 names under which the trace can be found, or one name."),
-    field("eventType", Kind::Text, "The type of the event; `info` by default."),
+    required("partitionId", Text, "The message's partition."),
+    required("transactionId", Text, "The message's transaction id."),
+    required("data", Any, "Any JSON value of up to 64 KiB."),
+    field("consumerGroup", Text, "The consumer group."),
+    field("traceNames", Any, "Up to 10 names under which the trace can be found, or one name."),
+    field("eventType", Text, "The type of the event; `info` by default."),
 ];
 
 /// The query of listings with an offset.
@@ -733,29 +697,29 @@ pub(crate) const PAGE: &[Field] = &[LIMIT, OFFSET];
 
 /// The query of the status.
 pub(crate) const STATUS: &[Field] = &[
-    field("from", Kind::Text, "The `from` of `timeRange` in the answer; an hour ago by default."),
-    field("to", Kind::Text, "The `to` of `timeRange` in the answer; now by default."),
+    field("from", Text, "The `from` of `timeRange` in the answer; an hour ago by default."),
+    field("to", Text, "The `to` of `timeRange` in the answer; now by default."),
 ];
 
 /// The query of the queues' counts.
 pub(crate) const QUEUE_STATUSES: &[Field] = &[
     LIMIT,
     OFFSET,
-    field("namespace", Kind::Text, "Only queues of this namespace."),
-    field("task", Kind::Text, "Only queues with this task."),
+    field("namespace", Text, "Only queues of this namespace."),
+    field("task", Text, "Only queues with this task."),
 ];
 
-const LETTER_GROUP: Field = field("consumerGroup", Kind::Text, "Only dead letters of this consumer group.");
-const LETTER_LIMIT: Field = field("limit", Kind::Integer(1), "The most dead letters; all that match by default.");
+const LETTER_GROUP: Field = field("consumerGroup", Text, "Only dead letters of this consumer group.");
+const LETTER_LIMIT: Field = field("limit", Integer(1), "The most dead letters; all that match by default.");
 
 /// The query of the list of dead letters.
 pub(crate) const LETTERS: &[Field] = &[
-    field("queue", Kind::Text, "Only dead letters of this queue."),
+    field("queue", Text, "Only dead letters of this queue."),
     LETTER_GROUP,
     DURABLE_GROUP_ALIAS,
-    field("limit", Kind::Integer(0), "The most dead letters; 100 by default, at most 1,000."),
+    field("limit", Integer(0), "The most dead letters; 100 by default, at most 1,000."),
     OFFSET,
-    field("after", Kind::Text, "The `pagination.next` of the page before, for as many pages as there are."),
+    field("after", Text, "The `pagination.next` of the page before, for as many pages as there are."),
 ];
 
 /// The body of a request that puts dead letters back.
@@ -763,10 +727,10 @@ pub(crate) const REDRIVE: &[Field] = &[
     QUEUE,
     LETTER_GROUP,
     DURABLE_GROUP_ALIAS,
-    field("partition", Kind::Text, "Only dead letters of this partition."),
-    field("ids", Kind::Texts, "Only dead letters with these ids, at most 500."),
-    field("toQueue", Kind::Text, "The queue to put them into; the one that they are from by default."),
-    field("groupOnly", Kind::Boolean, "Whether only `consumerGroup` gets them again. By default every group does."),
+    field("partition", Text, "Only dead letters of this partition."),
+    field("ids", Texts, "Only dead letters with these ids, at most 500."),
+    field("toQueue", Text, "The queue to put them into; the one that they are from by default."),
+    field("groupOnly", Boolean, "Whether only `consumerGroup` gets them again. By default every group does."),
     LETTER_LIMIT,
 ];
 
@@ -775,76 +739,76 @@ pub(crate) const DELETE_LETTERS: &[Field] = &[
     QUEUE,
     LETTER_GROUP,
     DURABLE_GROUP_ALIAS,
-    field("partition", Kind::Text, "Only dead letters of this partition."),
-    field("ids", Kind::Text, "Only dead letters with these ids, separated by commas, at most 500."),
+    field("partition", Text, "Only dead letters of this partition."),
+    field("ids", Text, "Only dead letters with these ids, separated by commas, at most 500."),
     LETTER_LIMIT,
 ];
 
 /// The query of the list of messages.
 pub(crate) const MESSAGES: &[Field] = &[
-    field("queue", Kind::Text, "Only messages of this queue."),
+    field("queue", Text, "Only messages of this queue."),
     KAFKA,
     ANY_PARTITION,
-    field("namespace", Kind::Text, "Only messages of queues with this namespace."),
-    field("ns", Kind::Text, "The same as `namespace`."),
-    field("task", Kind::Text, "Only messages of queues with this task."),
-    field("status", Kind::Text, "`pending`, `processing`, `completed` or `dead_letter`."),
-    field("from", Kind::Text, "The earliest time, such as `2026-11-30T02:47:04Z`; an hour ago by default."),
-    field("to", Kind::Text, "The latest time."),
-    field("limit", Kind::Integer(0), "The most messages; 200 by default, at most 1,000."),
+    field("namespace", Text, "Only messages of queues with this namespace."),
+    field("ns", Text, "The same as `namespace`."),
+    field("task", Text, "Only messages of queues with this task."),
+    field("status", Text, "`pending`, `processing`, `completed` or `dead_letter`."),
+    field("from", Text, "The earliest time, such as `2026-11-30T02:47:04Z`; an hour ago by default."),
+    field("to", Text, "The latest time."),
+    field("limit", Integer(0), "The most messages; 200 by default, at most 1,000."),
     OFFSET,
 ];
 
 /// The query of the readiness probe.
 pub(crate) const READY: &[Field] =
-    &[field("for", Kind::Word(&["durable"]), "Whether the store of the durable queues has to be reachable as well.")];
+    &[field("for", Word(&["durable"]), "Whether the store of the durable queues has to be reachable as well.")];
 
 /// The query of the live view.
 pub(crate) const LIVE: &[Field] = &[
-    field("sinceMs", Kind::Integer(0), "Only the points of `history` after this time, in milliseconds since 1970."),
-    field("slaQueue", Kind::Text, "Only the queues with this name in `slas`."),
+    field("sinceMs", Integer(0), "Only the points of `history` after this time, in milliseconds since 1970."),
+    field("slaQueue", Text, "Only the queues with this name in `slas`."),
 ];
 
 /// The query of the slowest requests.
 pub(crate) const SLOW: &[Field] = &[field(
     "limit",
-    Kind::Integer(1),
+    Integer(1),
     "The most requests to return; 100 by default. If there are more, each cause gets its share.",
 )];
 
 /// The body of a switch.
-pub(crate) const SWITCH: &[Field] = &[required("enabled", Kind::Boolean, "Whether it is on from now on.")];
+pub(crate) const SWITCH: &[Field] = &[required("enabled", Boolean, "Whether it is on from now on.")];
 
 /// The body that turns features on.
 pub(crate) const FEATURES: &[Field] = &[
-    field("enable", Kind::Texts, "The names of the features to turn on. All others stay as they are."),
-    field("disable", Kind::Texts, "The names of the features to turn off. A request has either this or `enable`."),
+    field("enable", Texts, "The names of the features to turn on. All others stay as they are."),
+    field("disable", Texts, "The names of the features to turn off. A request has either this or `enable`."),
 ];
 
 /// The body of a tenant's grant.
 pub(crate) const GRANT: &[Field] = &[
-    field("enabled", Kind::Boolean, "Whether the tenant may use ephemeral queues; true by default."),
-    field("maxBytes", Kind::Integer(1), "The most payload bytes at a time."),
-    field("maxQueues", Kind::Integer(1), "The most queues at a time."),
-    field("maxMsgsPerSec", Kind::Integer(1), "The most messages pushed per second."),
+    field("enabled", Boolean, "Whether the tenant may use ephemeral queues; true by default."),
+    field("maxBytes", Integer(1), "The most payload bytes at a time."),
+    field("maxQueues", Integer(1), "The most queues at a time."),
+    field("maxMsgsPerSec", Integer(1), "The most messages pushed per second."),
 ];
 
 /// The body of a tenant's limits for durable queues.
 pub(crate) const DURABLE_LIMITS: &[Field] = &[
-    field("maxMsgsPerSec", Kind::Integer(1), "The most messages pushed per second."),
-    field("maxBytesPerSec", Kind::Integer(1), "The most bytes of messages pushed per second."),
-    field("maxStoredBytes", Kind::Integer(1), "The most bytes of messages stored at a time."),
-    field("maxConnections", Kind::Integer(1), "The most connections to each broker, of all protocols."),
+    field("maxMsgsPerSec", Integer(1), "The most messages pushed per second."),
+    field("maxBytesPerSec", Integer(1), "The most bytes of messages pushed per second."),
+    field("maxStoredBytes", Integer(1), "The most bytes of messages stored at a time."),
+    field("maxConnections", Integer(1), "The most connections to each broker, of all protocols."),
     field(
         "maxWaitingPops",
-        Kind::Integer(1),
+        Integer(1),
         "The most pops, fetches and requests that wait at each broker, on queues of either kind.",
     ),
-    field("maxSpoolBytes", Kind::Integer(1), "The most bytes in each broker's spool."),
+    field("maxSpoolBytes", Integer(1), "The most bytes in each broker's spool."),
 ];
 
 /// The query of what tenants have used of durable queues.
 pub(crate) const DURABLE_USAGE: &[Field] = &[
-    field("limit", Kind::Integer(1), "The most tenants to return; 1,000 by default and at most."),
-    field("after", Kind::Text, "Only tenants after this one."),
+    field("limit", Integer(1), "The most tenants to return; 1,000 by default and at most."),
+    field("after", Text, "Only tenants after this one."),
 ];
