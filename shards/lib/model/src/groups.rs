@@ -73,7 +73,7 @@ pub struct GroupsFound {
 }
 
 /// A group on a queue.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupSum {
     /// The queue.
     pub queue: Arc<str>,

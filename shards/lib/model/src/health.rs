@@ -1,9 +1,10 @@
 //! Whether a database works.
 
 /// The state of the database, by the last attempt to use it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Health {
     /// It works.
+    #[default]
     Connected,
     /// Its disk is full, so pushes fail. Reads and deletions work.
     Full {

@@ -75,7 +75,7 @@ pub struct RecordDeletion {
 }
 
 /// A queue, with the names by which other brokers know it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QueueName {
     /// Its id.
     pub id: QueueId,

@@ -53,7 +53,7 @@ pub fn reply() -> (Reply, impl Future<Output = Result<Output, StoreFailure>>) {
 /// The jobs of the log have lower numbers.
 const FIRST_QUERY: u64 = 1 << 63;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct State {
     done: Vec<Outcome>,
     replies: HashMap<u64, Reply>,
@@ -74,18 +74,7 @@ struct State {
 impl Outcomes {
     /// An empty queue, for a database with this health.
     pub fn new(health: Health) -> Self {
-        let state = State {
-            done: Vec::new(),
-            replies: HashMap::new(),
-            queries: 0,
-            health,
-            faults: Vec::new(),
-            disk_usage: None,
-            is_disk_usage_new: false,
-            body_files: BodyFiles::default(),
-            compaction: queen_model::compaction::Figures::default(),
-            waker: None,
-        };
+        let state = State { health, ..State::default() };
         Self { state: Mutex::new(state), step_rows: AtomicU32::new(1000), wakeups: Wakeups::default() }
     }
 

@@ -25,6 +25,7 @@ use queen_model::store::StoreFailure;
 use super::{Role, TIMED_OUT, queries::Queries};
 
 /// The switches and grants, and the requests about them.
+#[derive(Default)]
 pub(super) struct ControlState {
     control: Arc<Control>,
     /// Rises with every change; 0 until `control` was read from the database.
@@ -68,13 +69,9 @@ impl ControlState {
             control: Arc::new(loaded.unwrap_or_default()),
             version,
             confirmed,
-            known_to_peers: None,
-            has_other_news: false,
-            watchers: Vec::new(),
-            applied: Vec::new(),
-            jobs: VecDeque::new(),
             interval,
             due: interval.map(|interval| Instant::now() + interval),
+            ..Self::default()
         }
     }
 

@@ -108,11 +108,7 @@ impl GroupsOp {
             queue: row.place.queue,
             group: row.group,
             row: row.row,
-            cursors: 0,
-            behind: 0,
-            pending: 0,
-            age_us: None,
-            consumed: 0,
+            ..GroupSum::default()
         });
         sum.cursors += u64::from(row.has_cursor);
         sum.behind += u64::from(row.pending > 0);

@@ -1,7 +1,5 @@
 //! From a row and a call to the next step.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use queen_model::kafka::transactions::{
     Decision, FENCING_EPOCH, ProducerEpoch, TRANSACTION_GROUPS_MAX, TRANSACTION_PARTITIONS_MAX, TransactionRow,
     TransactionState::{Empty, Ended, Ending, Open},
@@ -83,20 +81,7 @@ fn require(holds: bool, refusal: Refusal) -> Result<(), Refusal> {
 
 /// The row of an id that is new or has expired. Flink takes the epoch 0 to mean that it has never been used.
 fn first_row(producer: ProducerEpoch, given: Option<ProducerEpoch>, timeout_ms: u32) -> TransactionRow {
-    TransactionRow {
-        version: 0,
-        producer,
-        previous: given,
-        has_timed_out: false,
-        marker: producer,
-        serial: 0,
-        state: Empty,
-        timeout_ms,
-        started_us: 0,
-        written_us: 0,
-        partitions: BTreeMap::new(),
-        groups: BTreeSet::new(),
-    }
+    TransactionRow { producer, previous: given, marker: producer, timeout_ms, ..TransactionRow::default() }
 }
 
 /// Who makes a call that may go on.

@@ -90,7 +90,7 @@ pub struct SpanRead {
 }
 
 /// Finds the messages of a page.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Browser {
     from_us: i64,
     to_us: i64,
@@ -190,12 +190,9 @@ impl Browser {
             indexes: rows().map(|(index, partition)| (partition.id, index)).collect(),
             newest: rows().map(|(index, partition)| (partition.stamp_us, partition.number, index)).collect(),
             sources,
-            chosen: Vec::new(),
             more: is_cut,
             spans_left: SPANS_MAX,
-            reads: 0,
-            opened: 0,
-            opened_bytes: 0,
+            ..Self::default()
         }
     }
 

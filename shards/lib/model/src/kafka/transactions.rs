@@ -67,9 +67,10 @@ pub enum Decision {
 }
 
 /// The state of the last transaction of an id.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TransactionState {
     /// The producer has begun none since it got its epoch.
+    #[default]
     Empty,
     /// It takes partitions, records and offsets.
     Open,
@@ -80,7 +81,7 @@ pub enum TransactionState {
 }
 
 /// The row of a transactional id. Times are microseconds since 1970 by the store's clock.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TransactionRow {
     /// A random number, which the log draws for every write.
     pub version: i64,

@@ -19,9 +19,10 @@ use crate::{
 };
 
 /// The state of a link's login.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) enum Login {
     /// The peer is known, or anonymous and served as such.
+    #[default]
     Done,
     /// The peer has to prove its name before it is served.
     Required { challenge: Vec<u8> },

@@ -337,6 +337,7 @@ pub struct Router<H> {
 type PeerKey = usize;
 
 /// An open connection.
+#[derive(Default)]
 struct Link {
     peer: PeerKey,
     /// What the peer may do.
@@ -360,22 +361,12 @@ struct Link {
 
 impl Link {
     fn new(peer: PeerKey, is_exempt: bool) -> Self {
-        Self {
-            peer,
-            grant: Grant::default(),
-            actor: None,
-            address: None,
-            is_exempt,
-            login: Login::Done,
-            login_due_ms: 0,
-            rival: None,
-            preparing: 0,
-            is_silent: false,
-        }
+        Self { peer, is_exempt, ..Self::default() }
     }
 }
 
 /// A component or another broker.
+#[derive(Default)]
 struct Peer {
     /// Components without a name are forgotten with their link.
     name: Option<Arc<str>>,
@@ -412,7 +403,7 @@ struct Peer {
     /// When its last link has ended.
     left_ms: u64,
     /// The ids of its exactly-once publications for which it has not sent `ack2` yet.
-    exactly_once_ids: Recent<FrameId, ()>,
+    exactly_once_ids: publications::ExactlyOnceIds,
 }
 
 /// A timeout.
@@ -623,7 +614,7 @@ impl<H: Host> Router<H> {
         peer.is_reactive = false;
         peer.unacked.clear();
         peer.waiting.clear();
-        peer.exactly_once_ids = publications::exactly_once_ids();
+        peer.exactly_once_ids = publications::ExactlyOnceIds::default();
         self.report_presence(key);
         let peer = &mut self.peers[key];
         let calls: Vec<_> = peer.calls.drain().map(|(_, calls)| calls).collect();
@@ -673,29 +664,7 @@ impl<H: Host> Router<H> {
     }
 
     fn add_peer(&mut self) -> PeerKey {
-        self.peers.insert(Peer {
-            name: None,
-            tenant: NO_TENANT.into(),
-            link: None,
-            is_broker: false,
-            upstream: None,
-            is_reactive: false,
-            reactive_since: 0,
-            is_proved: false,
-            exposed: BTreeSet::new(),
-            subscribed: BTreeSet::new(),
-            durable: BTreeSet::new(),
-            unprepared: BTreeSet::new(),
-            store: None,
-            calls: HashMap::new(),
-            sweep_due_ms: 0,
-            reserved: ByteCounter::default(),
-            unacked: HashMap::new(),
-            waiting: BTreeMap::new(),
-            last_ack_ms: 0,
-            left_ms: 0,
-            exactly_once_ids: publications::exactly_once_ids(),
-        })
+        self.peers.insert(Peer { tenant: NO_TENANT.into(), ..Peer::default() })
     }
 
     /// Draws a random number (xorshift64*).

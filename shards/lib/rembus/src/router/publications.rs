@@ -46,9 +46,13 @@ const SENDS_MAX: u32 = 11;
 /// How many exactly-once publications per peer are remembered to detect duplicates.
 const EXACTLY_ONCE_IDS_MAX: usize = 10_000;
 
-/// An empty set for the ids of a peer's exactly-once publications. They do not expire: the peer's `ack2` removes each.
-pub(super) fn exactly_once_ids() -> Recent<FrameId, ()> {
-    Recent::new(u64::MAX / 2, EXACTLY_ONCE_IDS_MAX)
+/// The ids of a peer's exactly-once publications. They do not expire: the peer's `ack2` removes each.
+pub(super) type ExactlyOnceIds = Recent<FrameId, ()>;
+
+impl Default for ExactlyOnceIds {
+    fn default() -> Self {
+        Self::new(u64::MAX / 2, EXACTLY_ONCE_IDS_MAX)
+    }
 }
 
 /// Where a publication comes from.

@@ -68,7 +68,7 @@ pub struct Identity {
 }
 
 /// The identity that a peer has sent.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerIdentity {
     /// Its id.
     pub server_id: String,
@@ -139,7 +139,7 @@ impl HandshakeError {
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 struct Hello {
     server_id: String,
     nonce: String,
@@ -332,17 +332,7 @@ impl Dialer {
     pub fn legacy_handshake(secret: Option<&Secret>, server_id: &str, nonce: &Nonce) -> (u8, Vec<u8>) {
         let nonce = hex(nonce);
         let mac = keyed(secret.map_or(&[], |secret| secret.current().bytes), &[nonce.as_bytes()]);
-        let hello = Hello {
-            server_id: server_id.to_owned(),
-            mac: Some(hex_mac(mac)),
-            nonce,
-            challenge: false,
-            placement: None,
-            dialled: None,
-            http_addr: None,
-            eph_epoch: None,
-            lacks_users: false,
-        };
+        let hello = Hello { server_id: server_id.to_owned(), mac: Some(hex_mac(mac)), nonce, ..Hello::default() };
         (HELLO, serde_json::to_vec(&hello).expect("texts"))
     }
 
@@ -369,14 +359,7 @@ impl Dialer {
             return Err(HandshakeError::Malformed);
         }
         let proof = Proof { mac: hex_mac(transcript.mac(key, "dialer")) };
-        let peer = PeerIdentity {
-            server_id: challenge.server_id,
-            http_addr: None,
-            epoch: None,
-            places: false,
-            lacks_users: false,
-            dialled: None,
-        };
+        let peer = PeerIdentity { server_id: challenge.server_id, ..PeerIdentity::default() };
         Ok(DialerStep {
             send: (PROOF, serde_json::to_vec(&proof).expect("a text")),
             proven: Proven { peer, seals: Some(transcript.seals(key)), with_previous_secret: key.is_previous },
