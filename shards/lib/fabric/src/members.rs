@@ -105,12 +105,6 @@ impl Members {
         wanted.max_by_key(|member| (xxh3_64_with_seed(&key, member.seed), &member.id))
     }
 
-    /// Whether this node is the only member, as far as it knows. Then it owns everything, and no hash is needed.
-    #[must_use]
-    pub fn is_alone(&self) -> bool {
-        !self.is_starting && matches!(&self.members[..], [only] if self.is_me(only))
-    }
-
     /// Whether a node is a member or is leaving.
     #[must_use]
     pub fn is_there(&self, id: &str) -> bool {

@@ -679,12 +679,3 @@ impl<T: Copy> Log<T> {
         (self.draw() >> 1) as i64
     }
 }
-
-impl<T> std::fmt::Debug for Log<T> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Log")
-            .field("ops", &self.ops.len())
-            .field("commits", &self.commits.in_flight())
-            .finish_non_exhaustive()
-    }
-}

@@ -31,7 +31,6 @@ mod unconfirmed;
 mod usage;
 
 use std::{
-    fmt,
     path::Path,
     sync::Arc,
     task::{Context, Poll},
@@ -148,12 +147,6 @@ impl Store {
     #[must_use]
     pub fn with_unsent_budget(self, unsent: Pool) -> Self {
         Self { unsent, ..self }
-    }
-}
-
-impl fmt::Debug for Store {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Store").finish_non_exhaustive()
     }
 }
 

@@ -680,15 +680,6 @@ impl<H: Host> Router<H> {
     }
 }
 
-impl<H> std::fmt::Debug for Router<H> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Router")
-            .field("name", &self.config.name)
-            .field("links", &self.links.len())
-            .finish_non_exhaustive()
-    }
-}
-
 /// The tenant of a name: what comes after its first dot.
 fn tenant_of(name: &str) -> Arc<str> {
     name.split_once('.').map_or(NO_TENANT, |(_, tenant)| tenant).into()
