@@ -1,12 +1,7 @@
 //! The statements with which compaction finds its partitions, and keeps other brokers away from them.
 
 use queen_contracts::queries::Run;
-use queen_model::{
-    compaction::{Head, Outline},
-    kafka::transactions::{AbortedRange, Visibility},
-    retention::QUEUES_PER_PAGE,
-    row::QueueRow,
-};
+use queen_model::{compaction::Outline, kafka::transactions::AbortedRange, retention::QUEUES_PER_PAGE, row::QueueRow};
 use queen_storage::{
     bodies::claim::{CLAIM_US, Claim, PAGE_ROWS, PartitionState},
     queries::{
@@ -176,17 +171,9 @@ impl Run<ForgetAborted> for MaintenanceDb<'_> {
 /// From a partition's columns, its progress, the time, and the base of its newest snapshot.
 fn state(row: &Row) -> Result<PartitionState, QueryError> {
     let partition = values::partition(row, 0)?;
-    let head = Head {
-        log_start: partition.log_start,
-        next: partition.next,
-        visibility: partition.visibility.unwrap_or(Visibility::of_plain(partition.next)),
-        stamp_us: partition.stamp_us,
-        snapshot_base: count(row, PARTITION_COLUMNS + 2)?,
-        epochs: partition.epochs,
-        now_us: get(row, PARTITION_COLUMNS + 1)?,
-    };
-    let progress = get(row, PARTITION_COLUMNS)?;
-    Ok(PartitionState { id: partition.id, number: partition.number, name: partition.name, head, progress })
+    let snapshot_base = count(row, PARTITION_COLUMNS + 2)?;
+    let now_us = get(row, PARTITION_COLUMNS + 1)?;
+    Ok(PartitionState::new(partition, snapshot_base, now_us, get(row, PARTITION_COLUMNS)?))
 }
 
 impl Run<ListGroupStarts> for MaintenanceDb<'_> {

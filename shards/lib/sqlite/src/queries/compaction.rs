@@ -1,12 +1,7 @@
 //! The queries of compaction. No other broker has the store, so a claim always holds.
 
 use queen_contracts::queries::Run;
-use queen_model::{
-    compaction::{Head, Outline},
-    kafka::transactions::{AbortedRange, Visibility},
-    retention::QUEUES_PER_PAGE,
-    row::QueueRow,
-};
+use queen_model::{compaction::Outline, kafka::transactions::AbortedRange, retention::QUEUES_PER_PAGE, row::QueueRow};
 use queen_storage::{
     bodies::claim::{Claim, PAGE_ROWS, PartitionState},
     queries::{
@@ -43,17 +38,8 @@ impl FileReader<'_> {
     /// From a row of [`PARTITION`] that also has `compaction` and `snapshot_base`.
     fn state(&self, row: &Row<'_>) -> rusqlite::Result<PartitionState> {
         let partition = columns::partition(row)?;
-        let head = Head {
-            log_start: partition.log_start,
-            next: partition.next,
-            visibility: partition.visibility.unwrap_or(Visibility::of_plain(partition.next)),
-            stamp_us: partition.stamp_us,
-            snapshot_base: row.get::<_, i64>("snapshot_base")?.cast_unsigned(),
-            epochs: partition.epochs,
-            now_us: self.now_us,
-        };
-        let progress = row.get("compaction")?;
-        Ok(PartitionState { id: partition.id, number: partition.number, name: partition.name, head, progress })
+        let snapshot_base = row.get::<_, i64>("snapshot_base")?.cast_unsigned();
+        Ok(PartitionState::new(partition, snapshot_base, self.now_us, row.get("compaction")?))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{fmt::Debug, sync::Arc};
 
-use queen_model::{compaction::Head, id::PartitionId};
+use queen_model::{compaction::Head, id::PartitionId, kafka::transactions::Visibility, row::PartitionRow};
 
 /// The maximum number of partitions, of outlines, and of aborted ranges to remove, in one query.
 pub const PAGE_ROWS: u32 = 1000;
@@ -23,6 +23,17 @@ pub struct PartitionState {
     pub head: Head,
     /// The stored [`Progress`](queen_model::compaction::Progress).
     pub progress: Option<String>,
+}
+
+impl PartitionState {
+    /// From the row of a partition, and what was read with it at `now_us`.
+    #[must_use]
+    pub fn new(row: PartitionRow, snapshot_base: u64, now_us: i64, progress: Option<String>) -> Self {
+        let PartitionRow { id, number, name, log_start, next, visibility, stamp_us, epochs, .. } = row;
+        let visibility = visibility.unwrap_or(Visibility::of_plain(next));
+        let head = Head { log_start, next, visibility, stamp_us, snapshot_base, epochs, now_us };
+        Self { id, number, name, head, progress }
+    }
 }
 
 /// The right of one run to compact a partition.
