@@ -105,10 +105,8 @@ impl Engine {
         let record = &mut self.queues[queue];
         let groups = record.group_count;
         let partition = record.contents_mut().partition_mut(place);
-        let mut cursor = match partition.cursors.binary_search_by_key(&group, |cursor| cursor.group) {
-            Ok(at) => Some(partition.cursors.remove(at)),
-            Err(_) => None,
-        };
+        let found = partition.cursors.binary_search_by_key(&group, |cursor| cursor.group);
+        let mut cursor = found.ok().map(|at| partition.cursors.remove(at));
         // No group has consumed what lies behind all cursors. A last group has only consumed what is spent.
         let next = partition.cursors.iter().chain(&cursor).map(|cursor| cursor.next).max().unwrap_or(0);
         for at in 0..if groups == 0 && partition.spent == 0 { 0 } else { partition.lower_bound(next) } {

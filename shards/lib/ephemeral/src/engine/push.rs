@@ -79,15 +79,8 @@ impl Engine {
         reply_to: &str,
         sink: &mut S,
     ) -> Result<(), PushError> {
-        self.append_and_serve(
-            now_ms,
-            tenant,
-            queue,
-            partition,
-            [payload].into_iter(),
-            Source::Request { reply_to },
-            sink,
-        )
+        let source = Source::Request { reply_to };
+        self.append_and_serve(now_ms, tenant, queue, partition, [payload].into_iter(), source, sink)
     }
 
     #[expect(clippy::too_many_arguments, reason = "the common part of all pushes")]

@@ -84,9 +84,7 @@ impl Engine {
 
     /// Answers every parked pop with an empty delivery and every inbox without a reply, because the node stops.
     pub fn release_waiters<S: Sink>(&mut self, sink: &mut S) {
-        for index in self.waiters.indexes() {
-            self.answer_empty(index, sink);
-        }
+        self.release_pops(sink);
         self.release_inboxes(sink);
     }
 

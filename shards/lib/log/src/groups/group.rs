@@ -127,14 +127,8 @@ impl Position {
 
 impl From<&CursorRow> for Position {
     fn from(row: &CursorRow) -> Self {
-        Self {
-            version: row.version,
-            next: row.next,
-            run_end: row.run_end,
-            lease: row.lease,
-            failures: row.failures,
-            consumed: row.consumed,
-        }
+        let CursorRow { version, next, run_end, lease, failures, consumed, .. } = *row;
+        Self { version, next, run_end, lease, failures, consumed }
     }
 }
 

@@ -127,10 +127,7 @@ impl<C> Accepted<C> {
             Some(listener) => self.prove(listener, tag, &payload),
             None => self.take(tag, &payload),
         };
-        match event {
-            Ok(event) => Ok(Read::Frame { consumed, event }),
-            Err(error) => Err(self.link.fail(error)),
-        }
+        event.map(|event| Read::Frame { consumed, event }).map_err(|error| self.link.fail(error))
     }
 
     fn prove(

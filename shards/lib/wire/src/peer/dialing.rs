@@ -126,10 +126,7 @@ impl<T> Dialing<T> {
             Some(dialer) => self.prove(dialer, tag, &payload).map(Some),
             None => self.take(tag, &payload),
         };
-        match event {
-            Ok(event) => Ok(Read::Frame { consumed, event }),
-            Err(error) => Err(self.link.fail(error)),
-        }
+        event.map(|event| Read::Frame { consumed, event }).map_err(|error| self.link.fail(error))
     }
 
     fn prove(&mut self, dialer: Dialer, tag: u8, payload: &[u8]) -> Result<DialingEvent<T>, PeerError> {

@@ -172,10 +172,7 @@ impl Link {
         if let Some(error) = self.ended {
             return Err(error);
         }
-        match self.cut(input) {
-            Ok(incoming) => Ok(incoming),
-            Err(error) => Err(self.fail(error)),
-        }
+        self.cut(input).map_err(|error| self.fail(error))
     }
 
     fn cut<'a>(&mut self, input: &'a [u8]) -> Result<Incoming<'a>, PeerError> {

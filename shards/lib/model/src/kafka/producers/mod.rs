@@ -390,11 +390,8 @@ impl Pipeline {
 
     /// Notes that a batch is stored. So are those before it, which may have gone over another connection.
     pub fn stored(&mut self, partition: u64, producer: Producer) {
-        if self
-            .0
-            .get(&partition)
-            .is_some_and(|oldest| oldest.producer == producer || is_behind(producer, oldest.producer))
-        {
+        let oldest = self.0.get(&partition);
+        if oldest.is_some_and(|oldest| oldest.producer == producer || is_behind(producer, oldest.producer)) {
             self.0.remove(&partition);
         }
     }
