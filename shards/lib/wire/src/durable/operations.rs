@@ -1,4 +1,4 @@
-//! The list of operations in a call on locks or timers: `{"operations": [operation, …]}`, or the array alone.
+//! The list of operations in a call on keys, locks or timers: `{"operations": [operation, …]}`, or the array alone.
 //!
 //! This finds the members of each operation, whatever their order. What they must be depends on the operation, and is
 //! checked afterwards.
@@ -15,6 +15,21 @@ pub(super) trait Members<'a>: Default {
 
     /// Where the member with this name belongs. `None` if it is ignored.
     fn member(&mut self, name: Cow<'a, str>) -> Option<&mut Option<&'a str>>;
+
+    /// Reads the next value. `None` if it is not an object.
+    fn read(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Option<Self>, JsonError> {
+        if scanner.peek() != Some(b'{') {
+            return scanner.value(depth_max).map(|_| None);
+        }
+        let mut members = Self::default();
+        fields::members(scanner, depth_max, |scanner, key| {
+            let Some(member) = members.member(key.decode_lossy()) else { return Ok(false) };
+            let span = scanner.value(depth_max)?;
+            *member = Some(scanner.text(span)).filter(|json| *json != "null");
+            Ok(true)
+        })?;
+        Ok(Some(members))
+    }
 }
 
 /// The operations of a call, whose members are found.
@@ -54,7 +69,7 @@ impl<'a, M: Members<'a>> Operations<M> {
             if list.count > M::OPS_MAX {
                 return scanner.value(depth_max).map(drop);
             }
-            list.ops.push(Self::members(scanner, depth_max)?);
+            list.ops.push(M::read(scanner, depth_max)?);
             Ok(())
         })?;
         Ok(Some(list))
@@ -64,20 +79,6 @@ impl<'a, M: Members<'a>> Operations<M> {
     pub(super) fn excess(&self) -> Option<String> {
         (self.count > M::OPS_MAX)
             .then(|| format!("the call has {} operations, and may have {}", self.count, M::OPS_MAX))
-    }
-
-    fn members(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Option<M>, JsonError> {
-        if scanner.peek() != Some(b'{') {
-            return scanner.value(depth_max).map(|_| None);
-        }
-        let mut members = M::default();
-        fields::members(scanner, depth_max, |scanner, key| {
-            let Some(member) = members.member(key.decode_lossy()) else { return Ok(false) };
-            let span = scanner.value(depth_max)?;
-            *member = Some(scanner.text(span)).filter(|json| *json != "null");
-            Ok(true)
-        })?;
-        Ok(Some(members))
     }
 }
 

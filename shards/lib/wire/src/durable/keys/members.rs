@@ -8,8 +8,8 @@ use super::{
 use crate::body::{BodyError, fields};
 use crate::durable::SECONDS_MAX;
 use crate::durable::conditions::{self, Comparisons, Misnamed};
-use crate::durable::operations::text;
-use crate::json::{JsonError, RawString, Scanner};
+use crate::durable::operations::{self, text};
+use crate::json::{JsonError, Scanner};
 
 /// The longest namespace, in characters.
 const NAMESPACE_CHARS_MAX: usize = 64;
@@ -44,7 +44,7 @@ const VERBS: [(&str, Verb); 8] = [
 
 /// The members of an operation, as JSON text.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Members<'a> {
+pub(in crate::durable) struct Members<'a> {
     pub(super) op: Option<&'a str>,
     pub(super) ns: Option<&'a str>,
     /// Only an error on the routes for one key.
@@ -69,15 +69,17 @@ pub(super) struct Members<'a> {
     misnamed_bound: Option<Misnamed<'a>>,
 }
 
-impl<'a> Members<'a> {
-    /// Reads the next value. `None` if it is not an object.
-    pub(super) fn read(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Option<Self>, JsonError> {
+impl<'a> operations::Members<'a> for Members<'a> {
+    const OPS_MAX: usize = super::OPS_MAX;
+
+    /// Keeps members that are null, and notes misnamed conditions.
+    fn read(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Option<Self>, JsonError> {
         if scanner.peek() != Some(b'{') {
             return scanner.value(depth_max).map(|_| None);
         }
         let (mut members, mut comparisons) = (Self::default(), Comparisons::default());
         fields::members(scanner, depth_max, |scanner, key| {
-            let Some(member) = members.member(key) else {
+            let Some(member) = key.decode().ok().and_then(|name| members.member(name)) else {
                 if comparisons.take() {
                     members.misnamed = members.misnamed.or_else(|| Misnamed::find(key, conditions::OF_WRITE));
                     members.misnamed_bound =
@@ -92,8 +94,8 @@ impl<'a> Members<'a> {
         Ok(Some(members))
     }
 
-    fn member(&mut self, key: RawString<'_>) -> Option<&mut Option<&'a str>> {
-        Some(match &*key.decode().ok()? {
+    fn member(&mut self, name: Cow<'a, str>) -> Option<&mut Option<&'a str>> {
+        Some(match &*name {
             "op" => &mut self.op,
             "ns" => &mut self.ns,
             "namespace" => &mut self.namespace,
@@ -115,7 +117,9 @@ impl<'a> Members<'a> {
             _ => return None,
         })
     }
+}
 
+impl<'a> Members<'a> {
     pub(super) fn op(&self, call: KeyCall) -> Result<KeyOp<'a>, KeyFault> {
         let word = self.op.and_then(text).unwrap_or_default();
         let Some((_, verb)) = VERBS.iter().find(|(name, _)| *name == word) else {

@@ -15,9 +15,9 @@ pub use self::{
     preconditions::{Preconditions, Tags},
 };
 use super::conditions::{self, Comparisons, Misnamed};
-use super::operations::repeated;
+use super::operations::{Members as _, Operations, repeated};
 use crate::body::{Context, fields};
-use crate::json::{self, JsonError, Scanner};
+use crate::json::{self, JsonError};
 use crate::target;
 
 /// The longest key or prefix, in bytes of UTF-8.
@@ -135,31 +135,9 @@ impl KeyCall {
 }
 
 /// The operations of a call, whose members are found.
-#[derive(Clone, Debug, Default)]
-pub(super) struct KeyList<'a> {
-    /// The first [`OPS_MAX`] of them. `None` for elements that are not objects.
-    ops: Vec<Option<Members<'a>>>,
-    count: usize,
-}
+pub(super) type KeyList<'a> = Operations<Members<'a>>;
 
 impl<'a> KeyList<'a> {
-    /// Reads the next value. `None` if it is not an array.
-    pub(super) fn read(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Option<Self>, JsonError> {
-        if scanner.peek() != Some(b'[') {
-            return scanner.value(depth_max).map(|_| None);
-        }
-        let mut list = Self::default();
-        scanner.elements(|scanner| {
-            list.count += 1;
-            if list.count > OPS_MAX {
-                return scanner.value(depth_max).map(drop);
-            }
-            list.ops.push(Members::read(scanner, depth_max)?);
-            Ok(())
-        })?;
-        Ok(Some(list))
-    }
-
     pub(super) fn is_empty(&self) -> bool {
         self.count == 0
     }
