@@ -130,7 +130,7 @@ impl<'a> Query<'a> {
     /// As [`once`](Self::once), and [`BodyError::Wrong`] if it is no time.
     pub fn time_us(&self, parameter: &'static str) -> Result<Option<i64>, BodyError> {
         let Some(text) = self.once(parameter)?.filter(|text| !text.is_empty()) else { return Ok(None) };
-        let wrong = || invalid(parameter, "a time such as 2026-11-30T02:47:04.278Z");
+        let wrong = || BodyError::wrong(parameter, "a time such as 2026-11-30T02:47:04.278Z");
         time::parse_query_us(&text).map(Some).ok_or_else(wrong)
     }
 
@@ -255,7 +255,7 @@ pub(crate) fn boolean(value: &str, parameter: &'static str) -> Result<bool, Body
     match value {
         "true" => Ok(true),
         "false" => Ok(false),
-        _ => Err(invalid(parameter, "true or false")),
+        _ => Err(BodyError::wrong(parameter, "true or false")),
     }
 }
 
@@ -264,18 +264,14 @@ pub(crate) fn integer(value: &str, parameter: &'static str) -> Result<u64, BodyE
     digits
         .then(|| value.parse().ok())
         .flatten()
-        .ok_or_else(|| invalid(parameter, "a non-negative integer of at most 64 bits"))
+        .ok_or_else(|| BodyError::wrong(parameter, "a non-negative integer of at most 64 bits"))
 }
 
 pub(crate) fn positive(value: &str, parameter: &'static str) -> Result<u64, BodyError> {
     match integer(value, parameter) {
         Ok(value @ 1..) => Ok(value),
-        _ => Err(invalid(parameter, "an integer from 1 on, of at most 64 bits")),
+        _ => Err(BodyError::wrong(parameter, "an integer from 1 on, of at most 64 bits")),
     }
-}
-
-fn invalid(parameter: &'static str, expected: &'static str) -> BodyError {
-    BodyError::Wrong { field: parameter.into(), expected }
 }
 
 #[cfg(test)]

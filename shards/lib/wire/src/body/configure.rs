@@ -125,7 +125,7 @@ pub fn parse_options(text: &str) -> Result<Options, BodyError> {
 
 fn read_options(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Member<Options>, JsonError> {
     if scanner.peek() != Some(b'{') {
-        return fields::null_or(scanner, depth_max, || invalid("options", "an object"));
+        return fields::null_or(scanner, depth_max, || BodyError::wrong("options", "an object"));
     }
     // One variable per option: if an option is given twice, the last one counts.
     let (mut max_bytes, mut max_length, mut policy) = (Ok(None), Ok(None), Ok(None));
@@ -177,7 +177,7 @@ fn read_options(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Member<Opti
 
 fn read_window_buffer(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Member<WindowBuffer>, JsonError> {
     if scanner.peek() != Some(b'{') {
-        return fields::null_or(scanner, depth_max, || invalid("options.windowBuffer", "an object"));
+        return fields::null_or(scanner, depth_max, || BodyError::wrong("options.windowBuffer", "an object"));
     }
     let (mut ms, mut count, mut unknown) = (Ok(None), Ok(None), Ok(()));
     scanner.members(|scanner, key| {
@@ -203,12 +203,8 @@ fn read_policy(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Member<Polic
         Ok(None) => Ok(None),
         Ok(Some(word)) if word.is("reject") => Ok(Some(Policy::Reject)),
         Ok(Some(word)) if word.is("dropOldest") => Ok(Some(Policy::DropOldest)),
-        _ => Err(invalid("options.policy", "\"reject\" or \"dropOldest\"")),
+        _ => Err(BodyError::wrong("options.policy", "\"reject\" or \"dropOldest\"")),
     })
-}
-
-fn invalid(field: &'static str, expected: &'static str) -> BodyError {
-    BodyError::Wrong { field: field.into(), expected }
 }
 
 fn unknown_option(key: RawString<'_>, known: &'static str) -> BodyError {

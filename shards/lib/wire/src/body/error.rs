@@ -102,6 +102,10 @@ pub enum BodyError {
 }
 
 impl BodyError {
+    pub(crate) fn wrong(field: impl Into<Cow<'static, str>>, expected: &'static str) -> Self {
+        Self::Wrong { field: field.into(), expected }
+    }
+
     /// The same error, with the name of the part in which it was found.
     pub(crate) fn of_part(self, part: Cow<'static, str>) -> Self {
         Self::In { part, fault: Box::new(self) }

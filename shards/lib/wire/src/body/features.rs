@@ -43,7 +43,7 @@ pub fn parse_features(body: &[u8], context: impl Context) -> Result<FeatureChang
             Ok(())
         })?;
         Ok(unknown.and_then(|()| match (enable?, disable?) {
-            (Some(_), Some(_)) => Err(BodyError::Wrong { field: DISABLE.into(), expected: "sent without `enable`" }),
+            (Some(_), Some(_)) => Err(BodyError::wrong(DISABLE, "sent without `enable`")),
             (None, Some(names)) => Ok(FeatureChange::Disable(names)),
             (names, None) => required(Ok(names), ENABLE, EXPECTED).map(FeatureChange::Enable),
         }))
@@ -55,7 +55,7 @@ fn names<'a>(
     field: &'static str,
     depth_max: u32,
 ) -> Result<Member<Vec<Cow<'a, str>>>, JsonError> {
-    let wrong = || BodyError::Wrong { field: field.into(), expected: EXPECTED };
+    let wrong = || BodyError::wrong(field, EXPECTED);
     if scanner.peek() != Some(b'[') {
         return fields::null_or(scanner, depth_max, wrong);
     }

@@ -91,7 +91,7 @@ pub(crate) fn part<'a, T>(
     object: impl FnOnce(&mut Scanner<'a>) -> Result<Result<T, BodyError>, JsonError>,
 ) -> Result<Member<T>, JsonError> {
     if scanner.peek() != Some(b'{') {
-        return null_or(scanner, depth_max, || BodyError::Wrong { field: field.into(), expected: "an object" });
+        return null_or(scanner, depth_max, || BodyError::wrong(field, "an object"));
     }
     Ok(object(scanner)?.map(Some).map_err(|fault| fault.of_part(field.into())))
 }
@@ -107,7 +107,7 @@ pub(crate) fn boolean(
         "true" => Ok(Some(true)),
         "false" => Ok(Some(false)),
         "null" => Ok(None),
-        _ => Err(BodyError::Wrong { field: field.into(), expected: "true or false" }),
+        _ => Err(BodyError::wrong(field, "true or false")),
     })
 }
 
@@ -206,7 +206,7 @@ pub(crate) fn list_of<'a>(
     mut element: impl FnMut(&mut Scanner<'a>, usize) -> Result<Result<(), BodyError>, JsonError>,
 ) -> Result<Member<usize>, JsonError> {
     if scanner.peek() != Some(b'[') {
-        return null_or(scanner, depth_max, || BodyError::Wrong { field: field.into(), expected: "an array" });
+        return null_or(scanner, depth_max, || BodyError::wrong(field, "an array"));
     }
     let (mut count, mut faults) = (0, Ok(()));
     scanner.elements(|scanner| {
@@ -221,7 +221,7 @@ pub(crate) fn list_of<'a>(
             faults = std::mem::replace(&mut faults, Ok(())).and(result);
         } else {
             scanner.value(depth_max)?;
-            let result = Err(BodyError::Wrong { field: format!("{field}[{index}]").into(), expected: "an object" });
+            let result = Err(BodyError::wrong(format!("{field}[{index}]"), "an object"));
             faults = std::mem::replace(&mut faults, Ok(())).and(result);
         }
         Ok(())

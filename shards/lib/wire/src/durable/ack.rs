@@ -94,7 +94,7 @@ fn read_delay_ms(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Member<u32
     let read = fields::integer(scanner, "retryAfterMs", depth_max, fields::Minimum::Zero)?;
     Ok(match read.map(|read| read.map(i32::try_from).transpose()) {
         Ok(Ok(delay_ms)) => Ok(delay_ms.map(i32::cast_unsigned)),
-        _ => Err(BodyError::Wrong { field: "retryAfterMs".into(), expected: "a whole number from 0 to 2147483647" }),
+        _ => Err(BodyError::wrong("retryAfterMs", "a whole number from 0 to 2147483647")),
     })
 }
 

@@ -54,17 +54,16 @@ fn entry<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<Changed
                 digits => digits
                     .parse::<i64>()
                     .map(Some)
-                    .map_err(|_| BodyError::Wrong { field: field.into(), expected: "a whole number" }),
+                    .map_err(|_| BodyError::wrong(field, "a whole number")),
             };
         },
     })?;
     Ok((|| {
         let since_us = match since? {
             None => None,
-            Some(text) => Some(time::parse_us(&text).ok_or(BodyError::Wrong {
-                field: "since".into(),
-                expected: "a time such as 2026-11-30T02:47:04.278123Z",
-            })?),
+            Some(text) => Some(
+                time::parse_us(&text).ok_or(BodyError::wrong("since", "a time such as 2026-11-30T02:47:04.278123Z"))?,
+            ),
         };
         let limit = limit?.unwrap_or(CHANGED_ROWS_MAX.into()).clamp(1, CHANGED_ROWS_MAX.into());
         Ok(ChangedEntry {

@@ -239,7 +239,7 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<Configure<'
                 options: if_options?,
             };
             if conditions.if_absent && (conditions.queue_id.is_some() || conditions.options.is_some()) {
-                return Err(BodyError::Wrong { field: "ifAbsent".into(), expected: "the only condition" });
+                return Err(BodyError::wrong("ifAbsent", "the only condition"));
             }
             let (namespace, task) = (top.namespace.clone(), top.task.clone());
             let options = nested?.unwrap_or(top);
@@ -338,7 +338,7 @@ fn kafka_configs<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Member
             if configs.len() == KAFKA_CONFIGS_MAX {
                 fault = Some(BodyError::TooMany { field: "kafkaConfigs", max: KAFKA_CONFIGS_MAX });
             } else if text.starts_with(['[', '{']) {
-                fault = Some(BodyError::Wrong { field: "each value".into(), expected: "a string, or null" });
+                fault = Some(BodyError::wrong("each value", "a string, or null"));
             } else {
                 let value = RawString::of(text).map_or(Cow::Borrowed(text), RawString::decode_lossy);
                 configs.push((name.decode_lossy(), (text != "null").then_some(value)));
@@ -364,7 +364,7 @@ fn number(
     let digits = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text);
     // JSON numbers have no plus sign, so a string may not have one either.
     let value = if digits.starts_with('+') { None } else { digits.parse::<i64>().ok() };
-    let wrong = |expected| Err(BodyError::Wrong { field: name.into(), expected });
+    let wrong = |expected| Err(BodyError::wrong(name, expected));
     Ok(match (*range, value) {
         (Range::Clamped(least, most), Some(value)) => Ok(Given::Value(value.clamp(least, most))),
         (Range::Clamped(..), None) => wrong("a whole number"),
@@ -385,7 +385,7 @@ fn label<'a>(scanner: &mut Scanner<'a>, field: &'static str, depth_max: u32) -> 
         let Some(raw) = raw else { return Ok(None) };
         let text = raw.decode().map_err(|_| BodyError::Name { field, fault: NameError::LoneSurrogate })?;
         if text.len() > LABEL_BYTES_MAX {
-            return Err(BodyError::Wrong { field: field.into(), expected: "a string of at most 32 KiB" });
+            return Err(BodyError::wrong(field, "a string of at most 32 KiB"));
         }
         super::pop::check_label(field, &text)?;
         Ok(Some(text))

@@ -112,10 +112,7 @@ pub fn parse_fetch(body: &[u8], context: impl Context) -> Result<Fetch<'_>, Body
                 required(listed, "entries", "an array of objects")?;
                 check_entries(&entries)?;
             } else if listed?.is_some() {
-                return Err(BodyError::Wrong {
-                    field: "watch".into(),
-                    expected: "in place of `entries`, not beside them",
-                });
+                return Err(BodyError::wrong("watch", "in place of `entries`, not beside them"));
             }
             Ok(Fetch {
                 entries,
@@ -133,7 +130,7 @@ pub fn parse_fetch(body: &[u8], context: impl Context) -> Result<Fetch<'_>, Body
 }
 
 fn check_entries(entries: &[FetchEntry<'_>]) -> Result<(), BodyError> {
-    let wrong = |expected| Err(BodyError::Wrong { field: "entries".into(), expected });
+    let wrong = |expected| Err(BodyError::wrong("entries", expected));
     match entries.iter().filter(|entry| matches!(entry.from, FetchFrom::Offset(_))).count() {
         _ if entries.is_empty() => wrong("an array of 1 to 1024 objects"),
         offsets if offsets == 0 || offsets == entries.len() => Ok(()),
@@ -172,7 +169,7 @@ fn entry<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<FetchEn
                 }
                 (None, Some(time_ms)) => time_ms.map_or(FetchFrom::LatestTime, FetchFrom::Time),
                 (Some(_), Some(_)) => {
-                    return Err(BodyError::Wrong { field: "atTimestamp".into(), expected: "in place of `offset`" });
+                    return Err(BodyError::wrong("atTimestamp", "in place of `offset`"));
                 }
             },
             max_bytes: max_bytes?.unwrap_or(ENTRY_BYTES).min(ENTRY_BYTES_MAX),
@@ -187,7 +184,7 @@ pub(super) fn partition_name<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> R
         let digits = scanner.text(span);
         return Ok(match digits.parse::<i64>() {
             Ok(number) => Ok(Some(Cow::Owned(number.to_string()))),
-            Err(_) => Err(BodyError::Wrong { field: "partition".into(), expected: "a string or a whole number" }),
+            Err(_) => Err(BodyError::wrong("partition", "a string or a whole number")),
         });
     }
     text(scanner, "partition", depth_max, name::check_partition)

@@ -85,7 +85,7 @@ pub fn parse_subscription(body: &[u8], context: impl Context) -> Result<Timestam
 }
 
 fn parse_timestamp<'a>(field: &'static str, text: Cow<'a, str>) -> Result<Timestamp<'a>, BodyError> {
-    let us = time::parse_us(&text).ok_or(BodyError::Wrong { field: field.into(), expected: TIME })?;
+    let us = time::parse_us(&text).ok_or(BodyError::wrong(field, TIME))?;
     Ok(Timestamp { us, text })
 }
 

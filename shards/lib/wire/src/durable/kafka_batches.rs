@@ -71,13 +71,12 @@ fn batch(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Result<KafkaBatch,
 
 /// A number that has to be there, and to fit its type in Kafka's protocol.
 fn signed<T: TryFrom<u64>>(member: Member<u64>, field: &'static str, expected: &'static str) -> Result<T, BodyError> {
-    T::try_from(required(member, field, expected)?).map_err(|_| BodyError::Wrong { field: field.into(), expected })
+    T::try_from(required(member, field, expected)?).map_err(|_| BodyError::wrong(field, expected))
 }
 
 /// Checks that the batches cover the items, and that each is for one partition.
 pub(super) fn check(batches: &[KafkaBatch], mut items: &[Item<'_>]) -> Result<(), BodyError> {
-    let uncovered =
-        || BodyError::Wrong { field: KAFKA_BATCHES.into(), expected: "batches whose counts add up to `items`" };
+    let uncovered = || BodyError::wrong(KAFKA_BATCHES, "batches whose counts add up to `items`");
     for (index, batch) in batches.iter().enumerate() {
         let own = items.split_off(..batch.count as usize).ok_or_else(uncovered)?;
         if own.iter().any(|item| item.queue != own[0].queue || item.partition != own[0].partition) {

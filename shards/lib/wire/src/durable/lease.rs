@@ -27,7 +27,7 @@ pub fn parse_extend(body: &[u8], context: impl Context) -> Result<u64, BodyError
         Ok(match seconds.trim_matches('"').parse::<f64>() {
             Ok(seconds) if !seconds.is_nan() => Ok((seconds.ceil() as i64).clamp(1, SECONDS_MAX).unsigned_abs()),
             _ if seconds == "null" => Ok(EXTEND_DEFAULT_S),
-            _ => Err(BodyError::Wrong { field: "seconds".into(), expected: "a number" }),
+            _ => Err(BodyError::wrong("seconds", "a number")),
         })
     })
 }

@@ -166,17 +166,17 @@ impl<'a> LetterSelection<'a> {
                 field: "consumerGroup".into(),
                 expected: "the group that gets its dead letters back, since `groupOnly` is true",
             }),
-            _ if self.group_only && self.to_queue.is_some() => Err(BodyError::Wrong {
-                field: "toQueue".into(),
-                expected: "left out with `groupOnly`, which puts dead letters back into their own queue",
-            }),
+            _ if self.group_only && self.to_queue.is_some() => Err(BodyError::wrong(
+                "toQueue",
+                "left out with `groupOnly`, which puts dead letters back into their own queue",
+            )),
             _ => Ok(self),
         }
     }
 }
 
 fn read_ids<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Member<Vec<Cow<'a, str>>>, JsonError> {
-    let wrong = || BodyError::Wrong { field: "ids".into(), expected: "an array of strings" };
+    let wrong = || BodyError::wrong("ids", "an array of strings");
     if scanner.peek() != Some(b'[') {
         return fields::null_or(scanner, depth_max, wrong);
     }

@@ -28,13 +28,13 @@ pub struct Page {
 /// [`BodyError`] if one of them is negative, or `offset` too large: then it must be `beyond`.
 pub(super) fn page(query: &Query<'_>, limit_default: u32, beyond: &'static str) -> Result<Page, BodyError> {
     let number = |parameter: &'static str, default: u32| match query.once(parameter)?.map(|text| text.parse::<i64>()) {
-        Some(Ok(..0)) => Err(BodyError::Wrong { field: parameter.into(), expected: "a non-negative integer" }),
+        Some(Ok(..0)) => Err(BodyError::wrong(parameter, "a non-negative integer")),
         Some(Ok(number)) => Ok(u32::try_from(number).unwrap_or(u32::MAX)),
         Some(Err(_)) | None => Ok(default),
     };
     let page = Page { limit: number("limit", limit_default)?.min(PAGE_ROWS_MAX), offset: number("offset", 0)? };
     if page.offset > PAGE_OFFSET_MAX {
-        return Err(BodyError::Wrong { field: "offset".into(), expected: beyond });
+        return Err(BodyError::wrong("offset", beyond));
     }
     Ok(page)
 }

@@ -53,7 +53,7 @@ pub fn parse_log_starts(body: &[u8], context: impl Context) -> Result<LogStarts<
         Ok((|| {
             let expected = "an array of 1 to 1024 objects";
             if required(listed, "partitions", expected)? == 0 {
-                return Err(BodyError::Wrong { field: "partitions".into(), expected });
+                return Err(BodyError::wrong("partitions", expected));
             }
             Ok(LogStarts { queue_id: queue_id?, starts })
         })())
@@ -71,7 +71,7 @@ fn start<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Result<LogStar
         let partition = match (name?, id?) {
             (Some(name), None) => PartitionRef::Name(name),
             (None, Some(id)) => PartitionRef::Id(id),
-            _ => return Err(BodyError::Wrong { field: "partition".into(), expected: "given, or else `partitionId`" }),
+            _ => return Err(BodyError::wrong("partition", "given, or else `partitionId`")),
         };
         Ok(LogStart { partition, offset: required(offset, "offset", OFFSET)? })
     })())

@@ -105,17 +105,14 @@ fn number_or_word<N: FromStr>(
     Ok(match scanner.text(span) {
         "null" => Ok(None),
         text if RawString::of(text).is_some_and(|text| text.is(word)) => Ok(Some(None)),
-        text => text
-            .parse()
-            .map(|number| Some(Some(number)))
-            .map_err(|_| BodyError::Wrong { field: field.into(), expected }),
+        text => text.parse().map(|number| Some(Some(number))).map_err(|_| BodyError::wrong(field, expected)),
     })
 }
 
 /// Reads `kafkaTimestamp`: milliseconds since 1970, or -1 for a record without a timestamp.
 fn kafka_timestamp(scanner: &mut Scanner<'_>, depth_max: u32) -> Result<Member<i64>, JsonError> {
     let span = scanner.value(depth_max)?;
-    let wrong = |_| BodyError::Wrong { field: "kafkaTimestamp".into(), expected: "a whole number of milliseconds" };
+    let wrong = |_| BodyError::wrong("kafkaTimestamp", "a whole number of milliseconds");
     Ok(Some(scanner.text(span)).filter(|text| *text != "null").map(str::parse).transpose().map_err(wrong))
 }
 

@@ -110,7 +110,7 @@ impl<'a> PopQuery<'a> {
         let auto_ack = auto_ack.unwrap_or(false);
         if conflation == Some(true) && (group.is_none() || auto_ack) {
             let expected = "used with `consumerGroup` and without `autoAck`";
-            return Err(BodyError::Wrong { field: "conflation".into(), expected });
+            return Err(BodyError::wrong("conflation", expected));
         }
         let start = start(mode.as_deref(), from.as_deref())?;
         Ok(Self {
@@ -143,9 +143,9 @@ fn start(mode: Option<&str>, from: Option<&str>) -> Result<Option<Start>, BodyEr
     let expected = "`now` or a time such as 2026-11-30T02:47:04Z";
     Ok(Some(match (from, mode) {
         (Some(from), _) if from.eq_ignore_ascii_case("now") => Start::New,
-        (Some(from), _) => Start::From(
-            time::parse_query_us(from).ok_or(BodyError::Wrong { field: "subscriptionFrom".into(), expected })?,
-        ),
+        (Some(from), _) => {
+            Start::From(time::parse_query_us(from).ok_or(BodyError::wrong("subscriptionFrom", expected))?)
+        }
         (None, Some(mode)) if NEW_MODES.contains(&mode) => Start::New,
         (None, Some(_)) => Start::All,
         (None, None) => return Ok(None),
@@ -154,7 +154,7 @@ fn start(mode: Option<&str>, from: Option<&str>) -> Result<Option<Start>, BodyEr
 
 /// A number that may be negative.
 fn signed(value: &str, parameter: &'static str) -> Result<i64, BodyError> {
-    let wrong = BodyError::Wrong { field: parameter.into(), expected: "a whole number" };
+    let wrong = BodyError::wrong(parameter, "a whole number");
     if value.starts_with('+') { Err(wrong) } else { value.parse().map_err(|_| wrong) }
 }
 

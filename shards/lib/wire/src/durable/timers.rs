@@ -174,7 +174,7 @@ pub fn check_timer_key(field: &'static str, key: &str) -> Result<(), BodyError> 
     if (1..=TIMER_KEY_BYTES_MAX).contains(&key.len()) && !key.contains('\0') {
         return Ok(());
     }
-    Err(BodyError::Wrong { field: field.into(), expected: "a string of 1 to 1024 bytes without U+0000" })
+    Err(BodyError::wrong(field, "a string of 1 to 1024 bytes without U+0000"))
 }
 
 /// The operations of a call, whose members are found.
@@ -280,7 +280,7 @@ impl<'a> Members<'a> {
     }
 
     fn delay_us(&self) -> Result<i64, TimerFault> {
-        let wrong = || BodyError::Wrong { field: "delayMs".into(), expected: "a number of milliseconds" };
+        let wrong = || BodyError::wrong("delayMs", "a number of milliseconds");
         let delay_ms: f64 = self.delay.and_then(|json| json.parse().ok()).ok_or_else(wrong)?;
         let horizon_ms = TIMER_HORIZON_MS as f64;
         if delay_ms > horizon_ms {
@@ -307,20 +307,20 @@ type Check = fn(&'static str, &str) -> Result<(), BodyError>;
 
 fn string<'a>(field: &'static str, json: Option<&'a str>, check: Check) -> Result<Option<Cow<'a, str>>, BodyError> {
     let Some(json) = json else { return Ok(None) };
-    let text = text(json).ok_or(BodyError::Wrong { field: field.into(), expected: "a string" })?;
+    let text = text(json).ok_or(BodyError::wrong(field, "a string"))?;
     check(field, &text)?;
     Ok(Some(text))
 }
 
 fn required<'a>(field: &'static str, json: Option<&'a str>, check: Check) -> Result<Cow<'a, str>, BodyError> {
     let text = string(field, json, check)?.filter(|text| !text.is_empty());
-    text.ok_or(BodyError::Wrong { field: field.into(), expected: "a string that is not empty" })
+    text.ok_or(BodyError::wrong(field, "a string that is not empty"))
 }
 
 fn boolean(field: &'static str, json: Option<&str>) -> Result<bool, BodyError> {
     match json {
         None | Some("false") => Ok(false),
         Some("true") => Ok(true),
-        Some(_) => Err(BodyError::Wrong { field: field.into(), expected: "true or false" }),
+        Some(_) => Err(BodyError::wrong(field, "true or false")),
     }
 }

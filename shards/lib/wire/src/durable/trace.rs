@@ -50,7 +50,7 @@ pub fn parse_trace(body: &[u8], context: impl Context) -> Result<TraceBody<'_>, 
         Ok((|| {
             let data: Span = required(Ok(data), "data", "any JSON value")?.into();
             if std::ops::Range::from(data).len() > TRACE_BYTES_MAX {
-                return Err(BodyError::Wrong { field: "data".into(), expected: "at most 65536 bytes long" });
+                return Err(BodyError::wrong("data", "at most 65536 bytes long"));
             }
             Ok(TraceBody {
                 partition_id: required(partition_id, "partitionId", "a string")?,

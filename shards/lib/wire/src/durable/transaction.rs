@@ -185,7 +185,7 @@ fn operation<'a>(
         let expected = "\"push\" or \"ack\"; `kv` is an array beside `operations`";
         let kind = required(kind, "type", expected)?;
         if let Some(field) = misplaced {
-            return Err(BodyError::Wrong { field: field.into(), expected: "beside `operations`, not in one of them" });
+            return Err(BodyError::wrong(field, "beside `operations`, not in one of them"));
         }
         let step = match &*kind {
             "push" if matches!(listed, Ok(None)) => Step::Push(message.push()?),
@@ -205,7 +205,7 @@ fn operation<'a>(
                 ack.transaction_id = message.transaction_id.map(|id| id.map(RawString::decode_lossy));
                 Step::Ack(fields::group(group, consumer_group)?, ack.ack()?)
             }
-            _ => return Err(BodyError::Wrong { field: "type".into(), expected }),
+            _ => return Err(BodyError::wrong("type", expected)),
         };
         if before <= STEPS_MAX {
             queen_coop::push(steps, step);
@@ -285,7 +285,7 @@ impl<'a> Message<'a> {
 
 /// Reads the required leases. Empty ids are left out: they belong to messages that were delivered without a lease.
 fn leases<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Member<Vec<Cow<'a, str>>>, JsonError> {
-    let wrong = || BodyError::Wrong { field: "requiredLeases".into(), expected: "an array of strings" };
+    let wrong = || BodyError::wrong("requiredLeases", "an array of strings");
     if scanner.peek() != Some(b'[') {
         return fields::null_or(scanner, depth_max, wrong);
     }
@@ -314,14 +314,14 @@ fn key_list<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Member<KeyL
     if scanner.peek() == Some(b'[') {
         return KeyList::read(scanner, depth_max).map(Ok);
     }
-    fields::null_or(scanner, depth_max, || BodyError::Wrong { field: "kv".into(), expected: "an array of objects" })
+    fields::null_or(scanner, depth_max, || BodyError::wrong("kv", "an array of objects"))
 }
 
 fn timer_list<'a>(scanner: &mut Scanner<'a>, depth_max: u32) -> Result<Member<TimerList<'a>>, JsonError> {
     if scanner.peek() == Some(b'[') {
         return TimerList::read(scanner, depth_max).map(Ok);
     }
-    fields::null_or(scanner, depth_max, || BodyError::Wrong { field: "timers".into(), expected: "an array of objects" })
+    fields::null_or(scanner, depth_max, || BodyError::wrong("timers", "an array of objects"))
 }
 
 #[cfg(test)]

@@ -131,7 +131,7 @@ pub fn parse_state_read(body: &[u8], context: impl Context) -> Result<StateRead<
             "key_prefix" => prefix = text(scanner, field, depth_max, check_key)?,
             "ripe_at_or_before" => {
                 let span = scanner.value(depth_max)?;
-                let wrong = || BodyError::Wrong { field: field.into(), expected: "a number" };
+                let wrong = || BodyError::wrong(field, "a number");
                 let given = Some(scanner.text(span)).filter(|text| *text != "null");
                 ripe = given.map(|text| rounded(text, f64::floor).ok_or_else(wrong)).transpose();
             },
@@ -207,7 +207,7 @@ fn partition_id(member: Member<Cow<'_, str>>) -> Result<Cow<'_, str>, BodyError>
 /// A key may have any characters: clients join its parts with U+001F.
 fn check_key(field: &'static str, key: &str) -> Result<(), BodyError> {
     if key.len() > STATE_KEY_BYTES_MAX {
-        return Err(BodyError::Wrong { field: field.into(), expected: "at most 2048 bytes long" });
+        return Err(BodyError::wrong(field, "at most 2048 bytes long"));
     }
     Ok(())
 }
@@ -224,7 +224,7 @@ fn strings<'a>(
     depth_max: u32,
     max: usize,
 ) -> Result<Member<Vec<Cow<'a, str>>>, JsonError> {
-    let wrong = || BodyError::Wrong { field: field.into(), expected: "an array of strings" };
+    let wrong = || BodyError::wrong(field, "an array of strings");
     if scanner.peek() != Some(b'[') {
         return fields::null_or(scanner, depth_max, wrong);
     }
