@@ -163,7 +163,7 @@ fn fetch(url: &Uri) -> Result<(Arc<SharedKeys>, Fetcher), AuthError> {
     if url.scheme_str() == Some("http") && !is_loopback(url) {
         tracing::warn!("JWT_JWKS_URL is not https: anyone on the network path can sign tokens");
     }
-    let keys = Arc::new(SharedKeys::new());
+    let keys = Arc::new(SharedKeys::default());
     let fetcher = Fetcher::start(url.clone(), Arc::clone(&keys)).map_err(AuthError::Thread)?;
     Ok((keys, fetcher))
 }

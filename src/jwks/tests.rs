@@ -45,7 +45,7 @@ fn listen() -> (TcpListener, SocketAddr) {
 }
 
 fn start(address: SocketAddr, timing: Timing) -> (Fetcher, Arc<SharedKeys>) {
-    let shared = Arc::new(SharedKeys::new());
+    let shared = Arc::new(SharedKeys::default());
     let url = format!("http://{address}/keys?app=queen").parse().expect("a URL");
     let fetcher = Fetcher::start_with_timing(url, Arc::clone(&shared), timing).expect("a thread");
     (fetcher, shared)

@@ -99,7 +99,7 @@ impl Local {
             sockets,
             core: RefCell::new(core),
             scratch: RefCell::new(vec![0; SCRATCH_BYTES].into_boxed_slice()),
-            timer: Notify::new(),
+            timer: Notify::default(),
         })
     }
 

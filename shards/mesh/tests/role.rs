@@ -47,7 +47,7 @@ impl Broker {
         let config = MeshConfig { alone: None, node, listen: SocketAddr::from((Ipv4Addr::LOCALHOST, ports[index])) };
         let mut lanes = mesh::<MeshProtocol>(ROLE_COUNT, MeshOptions::default());
         let (role, store) = (lanes.remove(1).open(), lanes.remove(0).open());
-        let stop = Rc::new(Notify::new());
+        let stop = Rc::new(Notify::default());
         let stopped = Rc::clone(&stop);
         let run = async move {
             queen_mesh::run(config, role, futures_util::stream::empty(), stopped.wait(), || (), || ())
@@ -55,7 +55,8 @@ impl Broker {
                 .expect("a free port")
         };
         rt::spawn_local(run).detach();
-        let broker = Self { store: store.clone(), stop, unanswered: Rc::default(), arrived: Rc::new(Notify::new()) };
+        let broker =
+            Self { store: store.clone(), stop, unanswered: Rc::default(), arrived: Rc::new(Notify::default()) };
         let (unanswered, arrived) = (Rc::clone(&broker.unanswered), Rc::clone(&broker.arrived));
         rt::spawn_local(async move {
             while let Incoming::Ask { ticket, ask: MeshAsk::Received(message) } =

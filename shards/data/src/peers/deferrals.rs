@@ -68,7 +68,7 @@ impl Barrier {
         let key = PartitionKey { tenant, queue: queue.to_owned(), partition: partition.to_owned() };
         let turn = wait_lists.join(&key);
         let gate = Gate::new(peers.now_ms(), key);
-        Ok(Self { peers: Rc::clone(peers), gate, turn, asked: None, deadline: Deadline::new() })
+        Ok(Self { peers: Rc::clone(peers), gate, turn, asked: None, deadline: Deadline::default() })
     }
 
     /// For how long the request has been deferred.

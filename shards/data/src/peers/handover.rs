@@ -280,7 +280,7 @@ impl Peers {
 
     /// Waits for an answer, for a change, or until `end_ms`.
     async fn wait_for_answers(&self, in_flight: &mut InFlightPieces, end_ms: Option<u64>) {
-        let mut deadline = Deadline::new();
+        let mut deadline = Deadline::default();
         deadline.set(end_ms.map(|end_ms| self.clock.instant(end_ms)));
         poll_fn(|cx| {
             let is_answered = self.poll_answers(cx, in_flight);

@@ -30,7 +30,7 @@ pub(super) struct Intake {
 
 impl Intake {
     pub(super) fn new(reservation: Reservation, turns: Turns) -> Self {
-        Self { reservation, turns, turn: None, waits_until: None, check: Deadline::new() }
+        Self { reservation, turns, turn: None, waits_until: None, check: Deadline::default() }
     }
 
     /// Charges the parts of an unfinished message and the bytes behind them. Ready if the link may read on.

@@ -133,12 +133,12 @@ impl Link {
             connection: RefCell::default(),
             generation: Cell::new(0),
             silent_since: Cell::new(Instant::now()),
-            wake: Notify::new(),
+            wake: Notify::default(),
             is_outage_logged: Cell::new(false),
             connecting_until: Cell::new(Some(Instant::now() + FIRST_CONNECT_MAX)),
             secret: RefCell::default(),
             is_replaced: Cell::new(false),
-            lost: Notify::new(),
+            lost: Notify::default(),
             missed: Missed::default(),
         }
     }

@@ -102,7 +102,7 @@ impl RoutedRequest {
             redirects: Redirects::new(now_ms, waits_for_messages.then_some(wait_ends_ms)),
             wait_ends_ms,
             _permit: permit,
-            stage: Stage::Paused(Deadline::new()),
+            stage: Stage::Paused(Deadline::default()),
             watch: None,
         };
         routed.route()?;

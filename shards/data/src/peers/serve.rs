@@ -88,7 +88,7 @@ async fn serve_link(peers: &Rc<Peers>, stream: &mut Stream, early: Vec<u8>) {
         connection: RefCell::new(Accepted::new(secret.clone(), id, rt::random::salt(), Limits::default())),
         tasks: RefCell::default(),
         pieces: RefCell::default(),
-        wake: Notify::new(),
+        wake: Notify::default(),
         lacks_users: Cell::new(false),
         dialled: Cell::new(None),
     });

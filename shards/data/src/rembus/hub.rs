@@ -115,7 +115,7 @@ impl Hub {
             router: RefCell::new(router),
             queues,
             link_tenants: LinkTenants::default(),
-            has_timers: Notify::new(),
+            has_timers: Notify::default(),
             persister: Persister::default(),
             joined: RefCell::default(),
             is_debugging: Cell::new(false),

@@ -75,7 +75,7 @@ impl<T> Default for Relay<T> {
         Self {
             waiting: RefCell::default(),
             bytes: Cell::default(),
-            changed: Notify::new(),
+            changed: Notify::default(),
             blocked: RefCell::default(),
         }
     }

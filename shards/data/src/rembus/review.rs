@@ -12,7 +12,7 @@ impl Rembus {
     /// Goes through all links and keys now, and after every change. Runs on the router's shard.
     pub(super) async fn review_changes(self: Rc<Self>, users: Rc<Users>) {
         rt::name_task("rembus review");
-        let (hub, changed) = (self.hub(), Rc::new(Notify::new()));
+        let (hub, changed) = (self.hub(), Rc::new(Notify::default()));
         let watcher = Rc::clone(&changed);
         users.watch(move || watcher.notify());
         loop {

@@ -414,7 +414,7 @@ impl Shard {
     pub(crate) async fn until_applied_everywhere(&self, version: u64) -> Result<(), ApiError> {
         let applied = async {
             while self.node.tenants.applied_version.load(Ordering::Acquire) < version {
-                let notify = Rc::new(Notify::new());
+                let notify = Rc::new(Notify::default());
                 self.grants.notify_of_next_version(&notify);
                 notify.wait().await;
             }

@@ -30,7 +30,7 @@ pub(crate) struct Timers {
 
 impl Timers {
     pub(crate) fn new() -> Self {
-        Self { armed_ms: Cell::new(Millis::MAX), earlier: rt::Notify::new() }
+        Self { armed_ms: Cell::new(Millis::MAX), earlier: rt::Notify::default() }
     }
 
     /// Wakes the engine's task if the engine's deadline is earlier than before. Call it after every engine call.
@@ -49,7 +49,7 @@ impl Timers {
 
 /// Calls the engine whenever something in it is due.
 pub(crate) async fn run_engine(shard: Rc<Shard>) {
-    let mut sleep = rt::Deadline::new();
+    let mut sleep = rt::Deadline::default();
     loop {
         let now_ms = shard.engine_now_ms();
         let more = shard.engine.borrow_mut().advance(now_ms, rt::budget_units(), &mut &shard.outlet);

@@ -40,12 +40,6 @@ pub(crate) struct KeySnapshot {
 pub(crate) struct Cooldown;
 
 impl SharedKeys {
-    /// Starts without keys, and requests the first fetch.
-    #[must_use]
-    pub fn new() -> Self {
-        Self { latest: ArcSwap::default(), wanted: AtomicU64::new(1), fetcher: OnceLock::new() }
-    }
-
     /// The last key set; `None` until a fetch has brought one.
     #[must_use]
     pub fn current(&self) -> Option<Arc<KeySet>> {
@@ -117,7 +111,8 @@ impl SharedKeys {
 }
 
 impl Default for SharedKeys {
+    /// Starts without keys, and requests the first fetch.
     fn default() -> Self {
-        Self::new()
+        Self { latest: ArcSwap::default(), wanted: AtomicU64::new(1), fetcher: OnceLock::new() }
     }
 }

@@ -74,7 +74,7 @@ fn a_refused_token_stays_refused() {
 
 #[test]
 fn a_token_waits_for_the_first_keys_and_is_then_verified() {
-    let shared = Arc::new(SharedKeys::new());
+    let shared = Arc::new(SharedKeys::default());
     assert!(shared.is_fetch_wanted(), "the first fetch is wanted from the start");
     let (mut one, mut other) = (shard(&shared), shard(&shared));
     let token = rs256(RSA, Some("a"), &claims());
@@ -91,7 +91,7 @@ fn a_token_waits_for_the_first_keys_and_is_then_verified() {
 
 #[test]
 fn without_keys_authentication_is_unavailable_until_a_fetch_brings_some() {
-    let shared = Arc::new(SharedKeys::new());
+    let shared = Arc::new(SharedKeys::default());
     let mut shard = shard(&shared);
     let token = rs256(RSA, Some("a"), &claims());
     shared.note_failure(NOW_S);
@@ -103,7 +103,7 @@ fn without_keys_authentication_is_unavailable_until_a_fetch_brings_some() {
 
 #[test]
 fn a_token_that_needs_no_fetched_key_waits_for_none() {
-    let shared = Arc::new(SharedKeys::new());
+    let shared = Arc::new(SharedKeys::default());
     let config = VerifierConfig { public_key_pem: Some(P256_PUBLIC.into()), ..with_jwks() };
     let mut shard = Authenticator::new(verifier(config), Some(Arc::clone(&shared)));
     assert!(shard.authenticate(Some(es256(None, &claims()).as_bytes()), NOW_S).is_ok());
@@ -112,7 +112,7 @@ fn a_token_that_needs_no_fetched_key_waits_for_none() {
 
 #[test]
 fn an_unknown_key_requests_a_fetch_unless_one_has_just_ended() {
-    let shared = Arc::new(SharedKeys::new());
+    let shared = Arc::new(SharedKeys::default());
     let mut shard = shard(&shared);
     shared.replace(key_set(&[rsa_jwk(RSA, Some("a"))]), NOW_S);
     let rotated = rs256(RSA_OTHER, Some("b"), &claims());
@@ -127,7 +127,7 @@ fn an_unknown_key_requests_a_fetch_unless_one_has_just_ended() {
 
 #[test]
 fn a_failed_fetch_leaves_the_keys_in_use() {
-    let shared = Arc::new(SharedKeys::new());
+    let shared = Arc::new(SharedKeys::default());
     let mut shard = shard(&shared);
     shared.replace(key_set(&[rsa_jwk(RSA, Some("a"))]), NOW_S);
     shared.note_failure(COOLED_S);
@@ -139,7 +139,7 @@ fn a_failed_fetch_leaves_the_keys_in_use() {
 
 #[test]
 fn many_made_up_keys_lead_to_one_fetch_in_the_cooldown() {
-    let shared = Arc::new(SharedKeys::new());
+    let shared = Arc::new(SharedKeys::default());
     let mut shards = [shard(&shared), shard(&shared)];
     let mut fetches = 0;
     for second in 0..3 * UNKNOWN_KEY_COOLDOWN_S {
@@ -158,7 +158,7 @@ fn many_made_up_keys_lead_to_one_fetch_in_the_cooldown() {
 
 #[test]
 fn a_clock_that_was_set_back_does_not_keep_keys_from_being_fetched() {
-    let shared = Arc::new(SharedKeys::new());
+    let shared = Arc::new(SharedKeys::default());
     let mut shard = shard(&shared);
     shared.note_failure(NOW_S + 86_400);
     let token = rs256(RSA, Some("a"), &claims());
@@ -167,7 +167,7 @@ fn a_clock_that_was_set_back_does_not_keep_keys_from_being_fetched() {
 
 #[test]
 fn tokens_of_a_withdrawn_key_are_refused() {
-    let shared = Arc::new(SharedKeys::new());
+    let shared = Arc::new(SharedKeys::default());
     let mut shard = shard(&shared);
     shared.replace(key_set(&[rsa_jwk(RSA, Some("a")), p256_jwk(Some("e"))]), NOW_S);
     let (by_rsa, by_p256) = (rs256(RSA, Some("a"), &claims()), es256(Some("e"), &claims()));
@@ -181,7 +181,7 @@ fn tokens_of_a_withdrawn_key_are_refused() {
 
 #[test]
 fn the_same_keys_keep_the_cache_and_others_clear_it() {
-    let shared = Arc::new(SharedKeys::new());
+    let shared = Arc::new(SharedKeys::default());
     let mut shard = shard(&shared);
     let keys = || key_set(&[rsa_jwk(RSA, Some("a"))]);
     let token = rs256(RSA, Some("a"), &claims());
@@ -198,7 +198,7 @@ fn the_same_keys_keep_the_cache_and_others_clear_it() {
 
 #[test]
 fn requesting_a_fetch_wakes_the_fetcher() {
-    let shared = Arc::new(SharedKeys::new());
+    let shared = Arc::new(SharedKeys::default());
     shared.note_failure(NOW_S);
     let fetcher = thread::spawn({
         let shared = Arc::clone(&shared);

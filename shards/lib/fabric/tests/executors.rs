@@ -171,7 +171,7 @@ async fn run(init: PortInit<Work>, asks: u64) -> Tally {
         port,
         tally: Cell::default(),
         delayed: RefCell::default(),
-        changed: Notify::new(),
+        changed: Notify::default(),
         peers_done: Cell::new(0),
     });
     let pump = spawn_local(Rc::clone(&shard).pump());

@@ -12,6 +12,7 @@ use std::{
 use crate::backend::Timer;
 
 /// A point in time to wait for, alone or together with other things. It can be moved at any time.
+/// By default it never comes, until it is set.
 #[derive(Default)]
 pub struct Deadline {
     at: Option<Instant>,
@@ -36,12 +37,6 @@ impl ArmedTimer {
 }
 
 impl Deadline {
-    /// A deadline that never comes, until it is set.
-    #[must_use]
-    pub fn new() -> Self {
-        Self::default()
-    }
-
     /// A deadline at this time.
     #[must_use]
     pub fn until(at: Instant) -> Self {

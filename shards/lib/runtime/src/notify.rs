@@ -15,12 +15,6 @@ pub struct Notify {
 }
 
 impl Notify {
-    /// Makes one without a pending notification.
-    #[must_use]
-    pub fn new() -> Self {
-        Self::default()
-    }
-
     /// Wakes the task that waits, or lets the next wait return at once.
     pub fn notify(&self) {
         if self.notified.replace(true) {

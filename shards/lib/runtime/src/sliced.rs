@@ -155,7 +155,7 @@ struct TicketGuard(Rc<Ticket>);
 
 impl TicketGuard {
     fn take() -> Self {
-        let ticket = Rc::new(Ticket { tenant: budget::tenant(), admitted: Notify::new() });
+        let ticket = Rc::new(Ticket { tenant: budget::tenant(), admitted: Notify::default() });
         Line::change(|line| line.waiting.push_back(Rc::clone(&ticket)));
         Self(ticket)
     }

@@ -165,11 +165,11 @@ impl Role {
             sockets: RefCell::default(),
             last_connection: Cell::new(0),
             scratch: RefCell::new(vec![0; socket::SCRATCH_BYTES].into_boxed_slice()),
-            rearm: Notify::new(),
+            rearm: Notify::default(),
             members,
             watchers: RefCell::default(),
             backlog: RefCell::default(),
-            message_arrived: Notify::new(),
+            message_arrived: Notify::default(),
             dropped_locally: Cell::new(0),
             warned: LogLimit::default(),
         })
@@ -429,7 +429,7 @@ impl Role {
     }
 
     async fn watch_clock(self: Rc<Self>) {
-        let mut deadline = Deadline::new();
+        let mut deadline = Deadline::default();
         loop {
             let next_ms = self.node.borrow().next_ms(self.now_ms());
             deadline.set(next_ms.map(|at_ms| self.started + Duration::from_millis(at_ms)));

@@ -40,7 +40,7 @@ impl Socket {
             is_to_own_host: stream.local_addr()?.ip() == remote,
             is_closed: Cell::new(false),
             is_idle: Cell::new(true),
-            wake: Notify::new(),
+            wake: Notify::default(),
         })
     }
 
@@ -81,7 +81,7 @@ pub(super) async fn serve(role: Rc<Role>, connection: Connection, stream: TcpStr
         out: Vec::new(),
         written: 0,
         stall_timeout,
-        stall_deadline: Deadline::new(),
+        stall_deadline: Deadline::default(),
     };
     poll_fn(|cx| task.turn(cx, &socket)).await;
     drop(task);

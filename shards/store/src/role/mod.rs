@@ -254,7 +254,7 @@ impl Role {
             log,
             port,
             started: Instant::now(),
-            deadline: Deadline::new(),
+            deadline: Deadline::default(),
             operations: HashMap::new(),
             admission: Admission::new(unsent, config.tier.is_some()),
             unconfirmed: UnconfirmedAnswers::default(),

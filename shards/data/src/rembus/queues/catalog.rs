@@ -91,7 +91,7 @@ impl Catalog {
             shard,
             topics: RefCell::default(),
             wanted: RefCell::default(),
-            has_wanted: Notify::new(),
+            has_wanted: Notify::default(),
             queries: Cell::new(0),
             unanswered_since_ms: Cell::new(None),
             failed_ms: Cell::new(None),

@@ -411,7 +411,7 @@ impl Rembus {
                 tenant,
                 queue: queue.clone(),
                 has_offsets: Cell::new(false),
-                changed: Notify::new(),
+                changed: Notify::default(),
                 is_over: Cell::new(false),
             });
             self.hub().queues.tails.borrow_mut().insert(queue, Rc::clone(&tail));
@@ -530,7 +530,7 @@ impl Rembus {
                 queue: queue.clone(),
                 name: Arc::clone(name),
                 start,
-                changed: Notify::new(),
+                changed: Notify::default(),
                 delivered: RefCell::default(),
                 is_over: Cell::new(false),
             });

@@ -114,7 +114,7 @@ impl<H: Host> Kafka<H> {
                 host.shared().reading_turns.clone(),
             ),
             groups: Groups::default(),
-            closing: Notify::new(),
+            closing: Notify::default(),
             logins: host.storage().users().map(|users| Logins::new(users, config.salt_seed.clone())),
             counters: RefCell::default(),
             config,

@@ -296,7 +296,7 @@ impl<H: Host> Topics<H> {
             used_ms: Cell::new(self.host.now_ms()),
             followed_until_ms: Cell::new(0),
             watcher: RefCell::new(credential.clone()),
-            rewatch: Notify::new(),
+            rewatch: Notify::default(),
             fetches: RefCell::default(),
         });
         self.copies.borrow_mut().extend(copy.keys().map(|key| (key, Rc::clone(&copy))));

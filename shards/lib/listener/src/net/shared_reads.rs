@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn those_who_come_during_a_read_share_the_next_one() {
         let test = || async {
-            let (shared, reads, store) = (SharedReads::default(), Rc::new(Cell::new(0)), Rc::new(Notify::new()));
+            let (shared, reads, store) = (SharedReads::default(), Rc::new(Cell::new(0)), Rc::new(Notify::default()));
             // The result of a read is its number.
             let join = |list: usize| {
                 let (reads, store) = (Rc::clone(&reads), Rc::clone(&store));

@@ -190,7 +190,7 @@ impl Login<'_> {
                 false => error,
             }
         })?;
-        let cut = Rc::new(Notify::new());
+        let cut = Rc::new(Notify::default());
         Ok(Dialled { client, task: rt::spawn_local(drive(connection, Rc::clone(&cut))), cut, progress })
     }
 }

@@ -91,7 +91,7 @@ fn a_task_that_panics_ends_its_executor() {
 #[test]
 fn notifications_before_the_wait_are_kept_as_one() {
     run(|| async {
-        let notify = Notify::new();
+        let notify = Notify::default();
         notify.notify();
         notify.notify();
         notify.wait().await;
@@ -177,7 +177,7 @@ fn a_deadline_is_never_early() {
 #[test]
 fn a_deadline_waits_without_being_polled_again() {
     run(|| async {
-        let mut deadline = Deadline::new();
+        let mut deadline = Deadline::default();
         let mut polls = 0;
         for _ in 0..5 {
             deadline.set(Some(Instant::now() + Duration::from_micros(1_500)));
@@ -197,7 +197,7 @@ fn a_deadline_waits_without_being_polled_again() {
 fn a_deadline_moves_earlier_and_later() {
     run(|| async {
         let hour = Duration::from_secs(3_600);
-        let mut deadline = Deadline::new();
+        let mut deadline = Deadline::default();
         let mut polled = 0;
         let started = Instant::now();
         poll_fn(|cx| {
@@ -455,7 +455,7 @@ fn a_write_of_several_slices_waits_for_room() {
 fn a_task_that_is_woken_in_a_turn_joins_those_that_are_deferred_to_its_end() {
     run(|| async {
         let defer = || poll_fn(|cx| Poll::Ready(defer_to_turn_end(cx)));
-        let wake = Rc::new(Notify::new());
+        let wake = Rc::new(Notify::default());
         let woken = Rc::clone(&wake);
         let late = spawn_local(async move {
             woken.wait().await;

@@ -124,7 +124,7 @@ pub(super) async fn serve(kafka: &Rc<Kafka<impl Host>>, stream: Stream, address:
         partial_since_ms: 0,
         last_read_ms: None,
         timeout,
-        pause: Deadline::new(),
+        pause: Deadline::default(),
         users_changed,
         awaits_certificate: client.listener().has_client_ca(),
         is_altering_credentials: false,
