@@ -17,13 +17,11 @@ pub(crate) enum Paged<T, const PAGE: usize = 2048> {
     Many(Box<VecDeque<VecDeque<T>>>),
 }
 
-impl<T, const PAGE: usize> Default for Paged<T, PAGE> {
-    fn default() -> Self {
+impl<T, const PAGE: usize> Paged<T, PAGE> {
+    pub(crate) const fn new() -> Self {
         Self::One(VecDeque::new())
     }
-}
 
-impl<T, const PAGE: usize> Paged<T, PAGE> {
     #[inline]
     pub(crate) fn len(&self) -> usize {
         match self {
@@ -199,7 +197,7 @@ mod tests {
     fn any_eight_changes_do_what_they_do_to_a_deque() {
         assert_eq!(size_of::<Paged<u64>>(), size_of::<VecDeque<u64>>());
         for changes in 0..4_i32.pow(8) {
-            let (mut paged, mut plain) = (Paged::<_, 2>::default(), VecDeque::new());
+            let (mut paged, mut plain) = (Paged::<_, 2>::new(), VecDeque::new());
             for step in 0..8 {
                 paged.reserve(1);
                 match changes >> (2 * step) & 3 {

@@ -39,7 +39,7 @@ pub(crate) struct SnapshotMessages {
 
 impl SnapshotMessages {
     fn none() -> Self {
-        Self { slots: Paged::default(), chunks: SharedChunks::default(), now_ms: 0, sizes: Sizes::default() }
+        Self { slots: Paged::new(), chunks: SharedChunks::default(), now_ms: 0, sizes: Sizes::default() }
     }
 }
 

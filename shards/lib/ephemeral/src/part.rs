@@ -13,7 +13,7 @@ use std::sync::{
 use crate::types::{Limits, Policy};
 
 /// What all parts of a queue hold.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct SharedSize {
     messages: AtomicU64,
     bytes: AtomicU64,
@@ -40,7 +40,12 @@ pub struct Part {
 impl Part {
     /// The first of this many parts.
     pub fn first_of(parts: usize) -> Self {
-        let size = SharedSize { parts: parts as u64, ..SharedSize::default() };
+        let size = SharedSize {
+            messages: AtomicU64::new(0),
+            bytes: AtomicU64::new(0),
+            parts: parts as u64,
+            woken: WokenPops::default(),
+        };
         Self { size: Arc::new(size), is_first: true, others: (0, 0), woken: WokenPops::default() }
     }
 

@@ -151,7 +151,6 @@ impl Cursor {
     }
 }
 
-#[derive(Default)]
 pub(crate) struct Partition {
     /// Empty for `Default`, the name of most partitions, which saves an allocation.
     name: Box<str>,
@@ -182,8 +181,21 @@ const DEFAULT_NAME: &str = "Default";
 
 impl Partition {
     pub(crate) fn new(name: &str) -> Self {
-        let name = if name == DEFAULT_NAME { Box::default() } else { name.into() };
-        Self { name, ttl_timer: NONE, ..Self::default() }
+        Self {
+            name: if name == DEFAULT_NAME { Box::default() } else { name.into() },
+            ring: Paged::new(),
+            dead: 0,
+            spent: 0,
+            depth: 0,
+            bytes: 0,
+            floor: 0,
+            oldest_hint: 0,
+            cursors: Vec::new(),
+            ttl_timer: NONE,
+            age_key: None,
+            waiting: 0,
+            has_mixed_ages: false,
+        }
     }
 
     pub(crate) fn name(&self) -> &str {

@@ -212,13 +212,11 @@ pub(crate) struct Chunks {
     live_bytes: u64,
 }
 
-impl Default for Chunks {
-    fn default() -> Self {
+impl Chunks {
+    pub(crate) const fn new() -> Self {
         Self { chunks: Vec::new(), free: Vec::new(), current: NONE, next_bytes: 0, allocated_bytes: 0, live_bytes: 0 }
     }
-}
 
-impl Chunks {
     /// Makes the next chunk large enough for payloads of `bytes` that are about to be inserted, up to
     /// [`CHUNK_MAX_BYTES`], and pays for their copies.
     pub(crate) fn size_next_chunk(&mut self, bytes: u64) {
@@ -403,7 +401,7 @@ mod tests {
 
     #[test]
     fn one_payload_allocates_no_more_than_its_length() {
-        let mut chunks = Chunks::default();
+        let mut chunks = Chunks::new();
         let span = chunks.insert(b"hello", None);
         assert_eq!(chunks.get(span), b"hello");
         assert_eq!((chunks.live_bytes(), chunks.allocated_bytes()), (5, 5));
@@ -411,7 +409,7 @@ mod tests {
 
     #[test]
     fn the_name_of_an_inbox_is_stored_and_freed_with_its_payload() {
-        let mut chunks = Chunks::default();
+        let mut chunks = Chunks::new();
         let named = chunks.insert(b"ask", Some("_inbox.a"));
         let plain = chunks.insert(b"tell", None);
         let bare = chunks.insert(b"", Some("_inbox.b"));
@@ -425,7 +423,7 @@ mod tests {
 
     #[test]
     fn a_chunk_is_freed_with_its_last_payload() {
-        let mut chunks = Chunks::default();
+        let mut chunks = Chunks::new();
         let spans: Vec<Span> = (0..10_000).map(|_| chunks.insert(&[7; 100], None)).collect();
         for span in spans {
             chunks.free(span);
@@ -437,7 +435,7 @@ mod tests {
 
     #[test]
     fn a_payload_larger_than_a_chunk_gets_its_own() {
-        let mut chunks = Chunks::default();
+        let mut chunks = Chunks::new();
         let small = chunks.insert(b"a", None);
         let large = chunks.insert(&vec![1; 300_000], None);
         let other = chunks.insert(b"b", None);

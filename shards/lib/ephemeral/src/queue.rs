@@ -235,7 +235,6 @@ impl Queue {
     }
 }
 
-#[derive(Default)]
 pub(crate) struct Contents {
     /// A partition's index in here is its `place` throughout the engine.
     partitions: Paged<Option<Partition>>,
@@ -268,6 +267,25 @@ pub(crate) struct Compaction {
 }
 
 impl Contents {
+    pub(crate) fn new() -> Self {
+        Self {
+            partitions: Paged::new(),
+            free: Vec::new(),
+            count: 0,
+            index: Index::default(),
+            indexed: false,
+            recent: 0,
+            chunks: Chunks::new(),
+            depth: 0,
+            bytes: 0,
+            ready_groups: 0,
+            by_age: None,
+            has_gaps: Vec::new(),
+            compaction: None,
+            removal: None,
+        }
+    }
+
     pub(crate) fn partition(&self, place: u32) -> &Partition {
         self.partitions[place as usize].as_ref().expect("a live partition place")
     }

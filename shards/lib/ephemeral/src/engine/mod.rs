@@ -51,7 +51,7 @@ use crate::Millis;
 use crate::delivery::{ClaimData, DeliveryEntry};
 use crate::leases::Leases;
 use crate::partition::{List, Partition};
-use crate::queue::Queue;
+use crate::queue::{Contents, Queue};
 use crate::sequence::Sequences;
 use crate::slab::{NONE, Slab};
 use crate::tenants::Tenants;
@@ -308,7 +308,7 @@ impl Engine {
         let hash = self.partition_hash();
         self.totals.partitions += 1;
         self.memory += PARTITION_BYTES;
-        let contents = self.queues[queue].contents.get_or_insert_default();
+        let contents = self.queues[queue].contents.get_or_insert_with(|| Box::new(Contents::new()));
         let place = contents.insert(hash, Partition::new(name));
         if contents.count >= ORDERED_FROM_PARTITIONS {
             self.ensure_age_order(queue);

@@ -5,6 +5,7 @@ use queen_ids::TenantId;
 use super::Engine;
 use crate::Millis;
 use crate::delivery::Sink;
+use crate::paged::Paged;
 use crate::parcel::{GroupPosition, PartitionSnapshot, Redelivery, Sizes, SnapshotBuilder, SnapshotMessages};
 use crate::partition::{Partition, Slot};
 use crate::payload::{Sharing, reply_to_bytes};
@@ -230,7 +231,7 @@ impl Engine {
         let record = &mut self.queues[queue];
         let groups = record.group_count;
         let (partition, chunks) = record.contents_mut().split(place);
-        let mut slots = std::mem::take(&mut partition.ring);
+        let mut slots = std::mem::replace(&mut partition.ring, Paged::new());
         let (mut sharing, mut sizes) = (Sharing::default(), Sizes::default());
         let runs =
             slots.slices_mut().flat_map(|slots| slots.chunk_by_mut(|one, next| one.span.chunk == next.span.chunk));

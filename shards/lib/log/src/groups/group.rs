@@ -31,7 +31,7 @@ use crate::{
 const WINDOW_MESSAGES: u64 = 100;
 
 /// A consumer group of a queue.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Group {
     pub(crate) queue: QueueSlot,
     pub(crate) name: Arc<str>,
@@ -103,7 +103,7 @@ pub(crate) enum CursorState {
 }
 
 /// A cursor's row without its key.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Position {
     pub(crate) version: i64,
     pub(crate) next: u64,
@@ -195,7 +195,25 @@ impl Cursor {
 
 impl Group {
     pub(crate) fn new(queue: QueueSlot, name: Arc<str>, is_row_unread: bool) -> Self {
-        Self { queue, name, is_row_unread, ..Self::default() }
+        Self {
+            queue,
+            name,
+            row: None,
+            is_row_unread,
+            is_noted: false,
+            scan: None,
+            changed_by: 0,
+            changed_us: 0,
+            cursors: HashMap::default(),
+            ready: VecDeque::new(),
+            dropped: Vec::new(),
+            timed: Timed::default(),
+            timer_us: None,
+            parked: VecDeque::new(),
+            pinned: HashMap::default(),
+            eviction_state: EvictionState::default(),
+            cursor_bytes: 0,
+        }
     }
 
     /// The timestamp at which it starts where it has no cursor.

@@ -4,7 +4,7 @@ use std::{mem, sync::Arc};
 
 use queen_model::{
     request::{Conflation, Scope, Skipped, Start},
-    row::{GroupRow, QUEUE_MODE},
+    row::{Failures, GroupRow, QUEUE_MODE},
     store::{Create, Load},
 };
 
@@ -187,7 +187,14 @@ impl<T: Copy> Log<T> {
         }
         let older = next.min(row.readable_end()).saturating_sub(row.log_start);
         let skipped = if pop.request.start.is_none() { older } else { 0 };
-        let after = Position { version: self.new_version(), next, run_end: next, ..Position::default() };
+        let after = Position {
+            version: self.new_version(),
+            next,
+            run_end: next,
+            lease: None,
+            failures: Failures::default(),
+            consumed: 0,
+        };
         self.ops.wait(key, Wait::Cursor(group, partition));
         self.plan_cursor(group, partition, None, after, None, WritePurpose::Start { op: key, skipped });
         false

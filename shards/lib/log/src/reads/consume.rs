@@ -37,7 +37,6 @@ const LOADS_MAX: u32 = 16;
 const SKIPS_MAX: usize = 10_000;
 
 /// What a request may still take, and what it has taken.
-#[derive(Default)]
 struct Budget {
     bytes: usize,
     /// Number of batches that it may still leave out.
@@ -74,7 +73,15 @@ impl Budget {
 impl<T: Copy> Log<T> {
     pub(crate) fn step_consume(&mut self, key: OpKey, request: &ConsumeRequest) -> StepResult {
         let wait_for_more = self.may_wait_for_more(key);
-        let mut budget = Budget { bytes: request.max_bytes, skips: SKIPS_MAX, wait_for_more, ..Budget::default() };
+        let mut budget = Budget {
+            bytes: request.max_bytes,
+            skips: SKIPS_MAX,
+            has_first: false,
+            wait_for_more,
+            taken: Vec::new(),
+            holes: 0,
+            passed: Vec::new(),
+        };
         let results = request.entries.iter().map(|entry| self.consume_entry(key, request.tenant, entry, &mut budget));
         let results = results.collect();
         if self.ops[key].waits() > 0 {

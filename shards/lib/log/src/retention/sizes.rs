@@ -46,7 +46,7 @@ pub(super) struct SizeLimits {
     in_flight: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct LimitedQueue {
     name: QueueName,
     limit_bytes: u64,
@@ -114,8 +114,15 @@ impl SizeLimits {
         if self.queues.len() >= 2 * QUEUES_MAX && !self.queues.contains_key(&row.id) {
             return;
         }
-        let queue =
-            self.queues.entry(row.id).or_insert_with(|| LimitedQueue { name: row.into(), ..LimitedQueue::default() });
+        let queue = self.queues.entry(row.id).or_insert_with(|| LimitedQueue {
+            name: row.into(),
+            limit_bytes: 0,
+            due_us: None,
+            sweep_after: None,
+            needs_sweep: false,
+            grown: BTreeMap::new(),
+            due: VecDeque::new(),
+        });
         if queue.limit_bytes != limit_bytes {
             (queue.limit_bytes, queue.sweep_after) = (limit_bytes, Some(0));
             self.schedule_by(row.id, mono_us);

@@ -44,7 +44,7 @@ const LEAVING: i32 = -1;
 const AWAY: i32 = -2;
 
 /// The broker's settings for such groups.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConsumerConfig {
     /// How often members are told to send a heartbeat.
     pub heartbeat_interval_ms: u64,
@@ -74,7 +74,7 @@ impl ConsumerState {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct ConsumerGroup {
     config: ConsumerConfig,
     epoch: i32,
@@ -100,7 +100,16 @@ fn too_large(what: impl fmt::Display) -> KafkaError {
 
 impl ConsumerGroup {
     fn new(config: ConsumerConfig, epoch: i32) -> Self {
-        Self { config, epoch, assignment_epoch: epoch, ..Self::default() }
+        Self {
+            config,
+            epoch,
+            assignment_epoch: epoch,
+            assignor: Assignor::default(),
+            members: Members::default(),
+            subscriptions: Subscriptions::default(),
+            topic_names: BTreeMap::new(),
+            revision: 0,
+        }
     }
 
     /// The sender's subscription, if its topics are unknown or due to be looked up again.

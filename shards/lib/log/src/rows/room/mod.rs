@@ -101,7 +101,7 @@ impl Total {
 }
 
 /// The memory for rows, and how much of it is used.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct RowMemory {
     bytes_max: usize,
     /// What they may take beside the cache of segments. The rest is taken from it, up to half of it.
@@ -123,7 +123,15 @@ impl RowMemory {
     }
 
     pub(crate) fn new(cache_bytes: usize) -> Self {
-        Self { bytes_max: (cache_bytes / 2).max(ROOM_BYTES_MIN), spare_bytes: ROOM_BYTES_MIN, ..Self::default() }
+        Self {
+            bytes_max: (cache_bytes / 2).max(ROOM_BYTES_MIN),
+            spare_bytes: ROOM_BYTES_MIN,
+            partitions: Total::default(),
+            owners: Total::default(),
+            extended_by: 0,
+            clock: Clock::default(),
+            admission: Admission::default(),
+        }
     }
 
     pub(crate) fn bytes(&self) -> usize {

@@ -58,7 +58,7 @@ const LETTER_BYTES_MIN: usize = 1024 * 1024;
 const KEPT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The state of a transaction.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct TransactionOp {
     request: TransactionRequest,
     /// Its acks, one per consumer group.
@@ -96,10 +96,9 @@ pub(crate) struct TransactionOp {
 }
 
 /// How far a transaction is.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
     /// It reads rows, and decides what to write.
-    #[default]
     Preparing,
     /// Its bundle is being built or committed.
     Committing,
@@ -146,7 +145,27 @@ struct PartWrite {
 impl TransactionOp {
     pub(crate) fn new(mut request: TransactionRequest) -> Self {
         let acks = mem::take(&mut request.acks).into_iter().map(|acks| AckOp::new(with_one_lease(acks))).collect();
-        Self { request, acks, ..Self::default() }
+        Self {
+            request,
+            acks,
+            cycle_search: stream::CycleSearch::default(),
+            stage: Stage::Preparing,
+            locks: Vec::new(),
+            rows: None,
+            timers: None,
+            firing: None,
+            leases: HashMap::default(),
+            freed: HashMap::default(),
+            repeats: None,
+            missing_letter: None,
+            alone: false,
+            was_rejected: false,
+            has_dropped_pushes: false,
+            keys: KeyPlan::default(),
+            results: Committed::default(),
+            partial: Partial::default(),
+            read_bytes: 0,
+        }
     }
 
     /// A transaction that fires timers. Their messages begin a segment, so it joins no other bundle.
