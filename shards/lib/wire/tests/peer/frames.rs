@@ -35,7 +35,13 @@ fn an_incomplete_payload_is_an_error() {
 
 #[test]
 fn bytes_after_the_last_field_are_ignored() {
-    for frame in frames() {
+    for mut frame in frames() {
+        // A pop's last field is only sent under a quota.
+        if let Frame::Request { request, .. } = &mut frame
+            && let Ask::Pop(pop) = &mut request.ask
+        {
+            pop.bytes_max = std::num::NonZeroU32::new(1000);
+        }
         let (tag, mut payload) = frame.render().expect("a frame");
         payload.extend_from_slice(b"more");
         assert_eq!(Frame::parse(tag, &payload), Ok(Some(frame)));
