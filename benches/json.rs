@@ -2,7 +2,7 @@
 //!
 //! `cargo bench --bench json` prints the table of docs/internals/decisions.md. The times are the thread's CPU time, as the
 //! median of rounds in which the two take turns. simd-json runs behind the checks of `queen_wire::json::simd`.
-//! The types have the members of those in `shards/facade` and `queen_wire::mesh`, most of which are private.
+//! The real types in `shards/facade` and `queen_wire::mesh` are mostly private, so this file has copies.
 
 #![expect(dead_code, reason = "the members are only parsed")]
 

@@ -37,7 +37,7 @@ pub(crate) enum Operation {
     AskedParked { asked: OwnerReply, _permit: ParkedPermit },
     /// The partition belongs to another node, or may move to one before the operation ends.
     Remote(Box<dyn Pending>),
-    /// Several steps, none of which waits for messages.
+    /// A sequence of operations. It never waits for messages.
     Steps { outcome: LocalBoxFuture<'static, Outcome>, needs_peer: bool },
     /// The operation has ended with this result.
     Ended(Option<Outcome>),

@@ -37,7 +37,7 @@ pub(crate) struct PendingResponse {
     pub(crate) work: Work,
     pub(crate) frame: Frame,
     pub(crate) waits: WaitKind,
-    /// The queue of the pop, for the response. Empty if there is no pop.
+    /// The queue name that a pop's response shows. Empty for other requests.
     pub(crate) queue: Box<str>,
 }
 

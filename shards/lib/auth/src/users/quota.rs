@@ -81,7 +81,7 @@ pub(super) fn find<'q>(
     None
 }
 
-/// The protocols, each of which has a [share](Quota::with_share) of a quota.
+/// A protocol. Each gets its own [share](Quota::with_share) of a quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Protocol {
     /// HTTP.
@@ -143,8 +143,8 @@ impl Quota {
         self.bytes_per_s.saturating_mul(RESPONSE_S)
     }
 
-    /// Divides that for a pop of up to `batch` messages, each of which adds `metadata_bytes` to its payload. Returns the most
-    /// messages, whose metadata takes at most half, and the most bytes of payloads.
+    /// Splits the response limit into a pop's message count, up to `batch`, and its payload bytes. Each message costs
+    /// `metadata_bytes`, and metadata may use at most half of the limit.
     #[must_use]
     pub fn pop_limits(&self, batch: u32, metadata_bytes: usize) -> (u32, Option<NonZeroU32>) {
         let (bytes, metadata_bytes) = (self.response_bytes_max(), metadata_bytes as u64);
