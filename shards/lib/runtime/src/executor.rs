@@ -39,6 +39,8 @@ pub struct ExecutorOptions {
     pub cpu: Option<usize>,
     /// How long it looks for work before it sleeps.
     pub spin: Duration,
+    /// The same while work keeps arriving, if it is longer. glommio ignores this.
+    pub busy_spin: Duration,
     /// Its driver. `None` takes the one of the process, see [`choose_driver`](crate::choose_driver).
     pub driver: Option<Driver>,
     /// The form of its ring, if it has one. glommio ignores this and the next.

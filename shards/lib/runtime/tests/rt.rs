@@ -10,6 +10,7 @@ mod cases;
 const OPTIONS: ExecutorOptions = ExecutorOptions {
     cpu: None,
     spin: std::time::Duration::ZERO,
+    busy_spin: std::time::Duration::ZERO,
     driver: None,
     ring: RingForm::Newest,
     counts_iowait: false,

@@ -11,6 +11,7 @@ mod cases;
 const OPTIONS: ExecutorOptions = ExecutorOptions {
     cpu: None,
     spin: std::time::Duration::ZERO,
+    busy_spin: std::time::Duration::ZERO,
     driver: None,
     ring: RingForm::Interrupting,
     counts_iowait: true,

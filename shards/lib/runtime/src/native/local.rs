@@ -30,6 +30,7 @@ use super::{
     crowd::Crowd,
     poller::{Poller, Sleep},
     remote::RemoteQueue,
+    spin::Spin,
     timeline::Timeline,
     timers::Timers,
     watches::Watch,
@@ -46,6 +47,9 @@ const BULK_PART: u32 = 4;
 /// While writes are deferred, a turn runs at most this many more batches of tasks, and begins none after this time.
 const EXTRA_BATCHES_MAX: usize = 3;
 const EXTRA_TIME_MAX: Duration = Duration::from_micros(100);
+
+/// If one check of a spin takes longer, the thread was off its core. Counting that as spinning would hide as much work.
+const SPIN_STEP_MAX: Duration = Duration::from_micros(50);
 
 thread_local! {
     /// This thread's executor.
@@ -159,7 +163,7 @@ impl Local {
     pub(crate) fn run<T: 'static>(
         self: &Rc<Self>,
         future: impl Future<Output = T> + 'static,
-        spin: Duration,
+        mut spin: Spin,
     ) -> io::Result<T> {
         let ended = Rc::new(Cell::new(None));
         let end = Rc::clone(&ended);
@@ -170,7 +174,7 @@ impl Local {
                 return Ok(output);
             }
             let has_backlog = !self.bulk.borrow().is_empty() || self.crowd.borrow().waits();
-            if has_backlog { self.turn_with_backlog() } else { self.turn(spin) }?;
+            if has_backlog { self.turn_with_backlog() } else { self.turn(&mut spin) }?;
         }
     }
 
@@ -267,7 +271,7 @@ impl Local {
     }
 
     /// Checks the timers and the poller, and sleeps if no task is ready.
-    fn turn(&self, spin: Duration) -> io::Result<()> {
+    fn turn(&self, spin: &mut Spin) -> io::Result<()> {
         // Where a check costs a system call, an idle executor leaves it to the call in which it sleeps.
         if self.poller.borrow().is_free_to_check() || !self.ready.borrow().is_empty() {
             self.poll_events(None)?;
@@ -275,19 +279,29 @@ impl Local {
         if !self.ready.borrow().is_empty() {
             return Ok(());
         }
-        let mut now = Instant::now();
-        if !spin.is_zero() {
-            let (started, until) = (now, now + spin);
-            while now < until && self.ready.borrow().is_empty() {
-                std::hint::spin_loop();
-                self.poll_events(None)?;
-                now = self.timeline.polled_at();
-            }
-            self.spin_time.update(|time| time + (now - started));
-            if !self.ready.borrow().is_empty() {
-                return Ok(());
-            }
+        let started = Instant::now();
+        let now = self.spin(started, spin.limit())?;
+        if self.ready.borrow().is_empty() {
+            self.sleep(now)?;
         }
+        spin.waited(self.timeline.polled_at() - started);
+        Ok(())
+    }
+
+    /// Checks the timers and the poller until a task is ready, for at most `limit`. Returns the time at which it has ended.
+    fn spin(&self, mut now: Instant, limit: Duration) -> io::Result<Instant> {
+        let until = now + limit;
+        while now < until && self.ready.borrow().is_empty() {
+            std::hint::spin_loop();
+            self.poll_events(None)?;
+            let before = std::mem::replace(&mut now, self.timeline.polled_at());
+            self.spin_time.update(|time| time + (now - before).min(SPIN_STEP_MAX));
+        }
+        Ok(now)
+    }
+
+    /// Sleeps until an event, the next timer, or a wake from another thread.
+    fn sleep(&self, now: Instant) -> io::Result<()> {
         self.timeline.falls_asleep(now);
         let sleep = match self.timers.borrow().next_in(now) {
             Some(time) => Sleep::AtMost(time),

@@ -7,6 +7,7 @@
 //! remote     wakes from other threads
 //! poller     watches descriptors, and lets the thread sleep: by ring or by epoll, as the driver says
 //! watches    which descriptors are ready, and who waits for them
+//! spin       how long to look for work before sleeping
 //! timers     the armed timers, by time
 //! timeline   when the executor was busy, asleep, or off its core
 //! source     a polled descriptor
@@ -23,18 +24,20 @@ mod poller;
 mod remote;
 mod ring;
 mod source;
+mod spin;
 mod stream;
 mod timeline;
 mod timers;
 mod watches;
 
-use std::{io, rc::Rc, sync::Arc, time::Duration};
+use std::{io, rc::Rc, sync::Arc};
 
 pub(crate) use async_task::Task;
 use local::Local;
 pub(crate) use local::{defer_to_turn_end, has_crowd, spin_time, wake_in_crowd, yield_now};
 pub use ring::{RING_LOCKED_BYTES, ring_form};
 pub(crate) use source::Source;
+use spin::Spin;
 pub(crate) use stream::Stream;
 pub use timeline::Timeline;
 pub(crate) use timers::Timer;
@@ -47,12 +50,12 @@ pub const RUNTIME: Runtime = Runtime::Native;
 /// This thread's executor, before it runs.
 pub(crate) struct Executor {
     local: Rc<Local>,
-    spin: Duration,
+    spin: Spin,
 }
 
 impl Executor {
     pub(crate) fn new(options: &ExecutorOptions) -> io::Result<Self> {
-        Ok(Self { local: Local::install(options)?, spin: options.spin })
+        Ok(Self { local: Local::install(options)?, spin: Spin::new(options.spin, options.busy_spin) })
     }
 
     /// Runs `future` until it ends, and then cancels the tasks that are left.
