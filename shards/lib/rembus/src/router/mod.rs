@@ -4,6 +4,7 @@
 //! to its subscribers. A named peer outlives its link, so that it keeps its topics when it reconnects.
 
 mod access;
+mod bursts;
 mod calls;
 mod commands;
 mod floods;
@@ -31,6 +32,7 @@ use slab::Slab;
 
 use self::{
     access::Access,
+    bursts::Burst,
     calls::Call,
     floods::FloodedLinks,
     login::Login,
@@ -330,6 +332,7 @@ pub struct Router<H> {
     output: Vec<Output>,
     /// Empty between publications. Kept to reuse its memory.
     receivers: Vec<PeerKey>,
+    burst: Burst,
     timers: BTreeSet<(u64, Timer)>,
 }
 
@@ -456,6 +459,7 @@ impl<H: Host> Router<H> {
             tracked_count: 0,
             output: Vec::new(),
             receivers: Vec::new(),
+            burst: Burst::default(),
             timers: BTreeSet::new(),
             host,
             config,

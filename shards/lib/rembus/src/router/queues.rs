@@ -5,13 +5,13 @@
 //! A durable subscription is a consumer group with the subscriber's name, which advances with its acks
 //! ([`Router::send_durable`]).
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
 use bytes::Bytes;
 use queen_auth::{Principal, Rights};
 
 use super::{
-    Host, LinkId, Output, PeerKey, Router,
+    Grant, Host, LinkId, Output, PeerKey, Router,
     floods::{Change, FROM_THE_START},
     publications::Origin,
     rights::Verb,
@@ -263,6 +263,13 @@ impl<H: Host> Router<H> {
         }
         self.traffic.answered(Status::REFUSED);
         Some(frame::text_response(id, Status::REFUSED, why).into())
+    }
+
+    /// The grant of a durable subscriber's present link, and with users its address.
+    #[must_use]
+    pub fn link_of_subscriber(&self, name: &str) -> Option<(&Grant, Option<IpAddr>)> {
+        let link = self.links.get(&self.peers[self.peer_of_subscriber(name)?].link?)?;
+        Some((&link.grant, link.address))
     }
 
     /// With users, the rights of a durable subscriber's present link. Without a link it has none.

@@ -760,3 +760,31 @@ fn a_name_that_becomes_free_goes_to_one_link_only() {
     let id = broker.call(caller, "add", None);
     assert_eq!(broker.calls(third), [id]);
 }
+
+#[test]
+fn messages_in_a_burst_are_routed_like_single_ones() {
+    let outputs = |is_burst: bool| {
+        let mut broker = broker();
+        let [one, two, three, four] = [(); 4].map(|()| broker.link());
+        for (link, topic) in [(two, "a"), (three, "a"), (three, "b"), (three, "c/d"), (four, "c/*")] {
+            broker.subscribe(link, topic);
+        }
+        let runs = [(one, "a"), (two, "a"), (two, "b"), (two, "c/d"), (two, "nobody"), (one, "a")];
+        let mut messages = Vec::new();
+        for (link, topic) in runs {
+            for number in 0..3 {
+                let publication = Publication { id: None, flags: Flags::default(), topic, args: &args(number) };
+                messages.push((link, frame::publication(&publication)));
+            }
+        }
+        let (_, last) = messages.last().unwrap().clone();
+        let unsubscribe = frame::command(broker.id(), "a", &[("cmd", &text("unsubscribe")[..])]);
+        let cut = last[..last.len() - 1].to_vec();
+        messages.extend([(three, unsubscribe), (one, last.clone()), (one, cut), (one, last)]);
+        for (link, message) in messages {
+            if is_burst { broker.router.receive_next(link, message.into()) } else { broker.send(link, message) }
+        }
+        (broker.router.take_output(), broker.router.traffic().clone())
+    };
+    assert_eq!(outputs(true), outputs(false));
+}
