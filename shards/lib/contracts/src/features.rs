@@ -39,11 +39,13 @@ pub enum Feature {
     TimerHeaders,
     /// The queries and the state of streams. An older broker's change of key would leave the state under the old key.
     Streams,
+    /// Leases per message, and Kafka's share groups. An older broker would deliver their leased and completed messages again.
+    SharedLeases,
 }
 
 impl Feature {
     /// All features that this broker knows, oldest first.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::KafkaTransactions,
         Self::BodiesApart,
         Self::Timers,
@@ -57,6 +59,7 @@ impl Feature {
         Self::GroupRedrive,
         Self::TimerHeaders,
         Self::Streams,
+        Self::SharedLeases,
     ];
 
     /// Its name in the store, in settings and in the API.
@@ -76,6 +79,7 @@ impl Feature {
             Self::GroupRedrive => "group-redrive",
             Self::TimerHeaders => "timer-headers",
             Self::Streams => "streams",
+            Self::SharedLeases => "shared-leases",
         }
     }
 
@@ -96,6 +100,7 @@ impl Feature {
             Self::GroupRedrive => "A redrive takes groupOnly",
             Self::TimerHeaders => "Timers keep their headers",
             Self::Streams => "The streams of the published clients",
+            Self::SharedLeases => "Queues take the option leaseMode, and Kafka clients get share groups",
         }
     }
 
@@ -113,7 +118,8 @@ impl Feature {
             | Self::Access
             | Self::GroupRedrive
             | Self::TimerHeaders
-            | Self::Streams => false,
+            | Self::Streams
+            | Self::SharedLeases => false,
             Self::BodiesApart | Self::Journal => true,
         }
     }

@@ -3,11 +3,11 @@
 use std::{sync::Arc, time::Instant};
 
 use queen_ids::TenantId;
-use queen_model::kafka::transactions::OpenTransactions;
 pub use queen_model::{
     histogram::{TIME_BOUNDS_US, TimeHistogram},
     latencies::Latencies,
 };
+use queen_model::{kafka::transactions::OpenTransactions, read::Unfinished};
 
 use crate::ranking::Ranking;
 
@@ -20,6 +20,8 @@ pub struct Backlog {
     pub pending: u64,
     /// Its dead letters.
     pub dead: u64,
+    /// Those of its pending messages that are in spans.
+    pub unfinished: Unfinished,
 }
 
 impl Backlog {
@@ -28,6 +30,7 @@ impl Backlog {
         self.oldest_age_us = self.oldest_age_us.max(other.oldest_age_us);
         self.pending += other.pending;
         self.dead += other.dead;
+        self.unfinished += other.unfinished;
     }
 }
 
@@ -105,6 +108,8 @@ pub struct StoreFigures {
     pub compaction: queen_model::compaction::Figures,
     /// The segments that readers have lately found damaged.
     pub damaged_segments: u64,
+    /// The batches that the log has committed.
+    pub commits: u64,
     /// The writes that had to be planned again, because another broker had written first.
     pub conflicts: u64,
     /// The appends that went behind those of other brokers instead.

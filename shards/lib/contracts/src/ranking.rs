@@ -70,6 +70,13 @@ impl QueueLag {
     }
 }
 
+impl GroupLag {
+    fn add(&mut self, part: &Self) {
+        self.queue.add(&part.queue);
+        self.dead_letters += part.dead_letters;
+    }
+}
+
 /// Queues and groups, each with the one that is furthest behind first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ranking {
@@ -93,7 +100,7 @@ impl Ranking {
         }
     }
 
-    /// One ranking of several. It adds up the rows of a sharded queue.
+    /// One ranking of several. It adds up the rows of a queue that several shards or brokers have.
     pub fn merged<'a>(rankings: impl IntoIterator<Item = &'a Self>) -> Self {
         let (mut queues, mut groups) = (BTreeMap::<_, QueueLag>::new(), BTreeMap::<_, GroupLag>::new());
         for ranking in rankings {
@@ -102,7 +109,7 @@ impl Ranking {
             }
             for row in &ranking.groups {
                 let entry = groups.entry((row.queue.key(), &row.name));
-                entry.and_modify(|sum| sum.queue.add(&row.queue)).or_insert_with(|| row.clone());
+                entry.and_modify(|sum| sum.add(row)).or_insert_with(|| row.clone());
             }
         }
         Self::of(queues.values(), groups.values())

@@ -7,7 +7,9 @@ use queen_fabric::{budget::PoolPermit, port::Protocol};
 use queen_ids::{QueueKey, TenantId};
 use queen_model::{
     groups::GroupsRequest,
+    id::LeaseId,
     key::{Change, Expiry, KeyName, KeyOp},
+    leases::Holder,
     request::{Answer, Failure, PushRequest, Request},
 };
 
@@ -199,6 +201,10 @@ pub enum StoreAsk {
     Deliveries,
     /// Read a page of the queues' meters, from this queue on. Answered at once, by [`StoreAnswer::Meters`].
     Meters(crate::meters::Selection, Option<Box<(TenantId, Arc<str>)>>),
+    /// Say who has taken these leases at this broker. Answered at once, by [`StoreAnswer::Holders`].
+    Holders(Box<[LeaseId]>),
+    /// Read a queue's recent rates. Answered at once, by [`StoreAnswer::Rates`].
+    Rates(Box<(TenantId, Arc<str>)>),
     /// Join the line for a lock, wait in it, or leave it. Answered by [`StoreAnswer::LockLine`].
     LockLine(Box<crate::lock_lines::LineAsk>),
 }
@@ -260,6 +266,10 @@ pub enum StoreAnswer {
     Deliveries(Latencies),
     /// A page of the queues' meters.
     Meters(Box<crate::meters::MeterPage>),
+    /// The holder of each lease, if it is known.
+    Holders(Box<[Option<Arc<Holder>>]>),
+    /// A queue's recent rates, unless it is measured only from now on.
+    Rates(Option<Box<queen_sla::Rates>>),
     /// A waiter's place in the line for a lock.
     LockLine(Box<crate::lock_lines::LinePosition>),
     /// The store cannot do it now. Nothing was changed. If the store failed while committing, the outcome is unknown.

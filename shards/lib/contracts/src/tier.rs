@@ -105,4 +105,23 @@ pub struct TierFigures {
     pub damaged_reads: u64,
     /// The memory that reads take now.
     pub read_memory_bytes: u64,
+    /// The batches of queues with direct writes.
+    pub direct: DirectFigures,
+}
+
+/// What has become of the batches that were to go straight to the bucket.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DirectFigures {
+    /// Batches that were uploaded.
+    pub objects: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// Those of them whose commit has skipped an append, which then had to be written again.
+    pub skipped_objects: u64,
+    /// Batches that went to the database instead.
+    pub fallback_batches: u64,
+    /// Their size.
+    pub fallback_bytes: u64,
+    /// Why batches go to the database now, if they do.
+    pub problem: Option<Box<str>>,
 }

@@ -74,7 +74,7 @@ pub struct PlannedAcks {
     pub partition: u64,
     /// The group.
     pub group: Arc<str>,
-    /// How many offsets its cursor will pass.
+    /// How many offsets its cursor will pass, or how many will leave its spans.
     pub offsets: u64,
 }
 

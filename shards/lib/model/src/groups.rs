@@ -12,6 +12,7 @@ use crate::{
     id::{LeaseId, PartitionId, QueueId},
     jumps::Jumps,
     kafka::groups::Presence,
+    read::Unfinished,
     row::GroupRow,
 };
 
@@ -91,6 +92,8 @@ pub struct GroupSum {
     pub age_us: Option<i64>,
     /// Number of messages that its cursors have passed.
     pub consumed: u64,
+    /// Those of its pending messages that are in spans.
+    pub unfinished: Unfinished,
 }
 
 /// A group in a partition.
@@ -120,12 +123,14 @@ pub struct GroupPosition {
     pub consumed: u64,
     /// The lease of the last run, unless an ack has ended it.
     pub lease: Option<LeaseId>,
-    /// Whether that lease is live.
+    /// Whether that lease is live, or that of any span.
     pub is_leased: bool,
     /// The offset behind its last run, if some of the pending messages were delivered in that.
     pub run_end: Option<u64>,
     /// The end of the delay before a retry, while it holds the partition.
     pub delayed_until_us: Option<i64>,
+    /// Those of its pending messages that are in spans.
+    pub unfinished: Unfinished,
 }
 
 /// The end of what was delivered, by partition and group, where a cursor has forgotten it because a retry took a smaller batch.

@@ -54,6 +54,21 @@ impl Latencies {
         Self { counts: (0..buckets).map(added).collect() }
     }
 
+    /// The first bucket that is not empty, and the counts from there on. Brokers exchange these, so the buckets are frozen.
+    #[must_use]
+    pub fn buckets(&self) -> (usize, &[u64]) {
+        let first = self.counts.iter().position(|&count| count > 0).unwrap_or(0);
+        (first, &self.counts[first..])
+    }
+
+    /// Adds the [`buckets`](Self::buckets) of another histogram. Counts beyond the last bucket are ignored.
+    pub fn add_buckets(&mut self, first: usize, counts: &[u64]) {
+        // From the longest time down, so that the histogram grows only once.
+        for (bucket, &count) in (first..bucket_of(LONGEST_US) + 1).zip(counts).rev() {
+            self.record(end_of(bucket), count);
+        }
+    }
+
     /// Whether it has no times.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -129,6 +144,15 @@ mod tests {
         assert!(later.since(&earlier).is_empty());
         later.record(10, 2);
         assert_eq!(later.since(&earlier), of(&[(10, 2)]));
+    }
+
+    #[test]
+    fn a_histogram_is_rebuilt_from_its_buckets() {
+        let (sent, mut received) = (of(&[(10, 3), (5_000, 2), (u64::MAX, 1)]), Latencies::default());
+        let (first, counts) = sent.buckets();
+        received.add_buckets(first, counts);
+        received.add_buckets(usize::MAX, counts);
+        assert_eq!(received, sent);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use queen_ids::TenantId;
 
-use crate::{clearance::Clearance, id::Uuid, row::DeadLetter};
+use crate::{clearance::Clearance, id::Uuid, row::DeadLetter, timer::DEAD_OFFSET};
 
 /// A dead letter, and where its message was.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,6 +71,14 @@ pub struct LetterPlace {
     pub offset: u64,
     /// The letter's id.
     pub id: Uuid,
+}
+
+impl LetterPlace {
+    /// Whether two letters are of the same message, which two groups gave up. Those of timers all have the same offset.
+    #[must_use]
+    pub fn is_of_same_message(self, other: Self) -> bool {
+        (self.number, self.offset) == (other.number, other.offset) && self.offset != DEAD_OFFSET
+    }
 }
 
 impl LetterRow {

@@ -2,7 +2,7 @@
 //! no clock, no runtime.
 //!
 //! A queue has partitions. A partition is a log of messages with offsets from 0. In each partition, a consumer group
-//! has one cursor and at most one lease.
+//! has one cursor, with at most one lease or with [leases per message](spans).
 //!
 //! The log, which is the engine in `queen_log`, takes [requests](request), asks the [store] for the [rows](row) that it
 //! needs, and gives it the writes. Protocols and databases need only this crate.
@@ -23,7 +23,9 @@ pub mod jumps;
 pub mod kafka;
 pub mod key;
 pub mod latencies;
+pub mod leases;
 pub mod letter;
+pub mod letter_errors;
 mod number;
 pub mod options;
 pub mod permit;
@@ -37,6 +39,7 @@ pub mod row;
 pub mod segment;
 pub mod sharing;
 pub mod small_write;
+pub mod spans;
 pub mod store;
 pub mod stored;
 pub mod stream;

@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, sync::Arc};
 use queen_sla::Target;
 use serde::{Deserialize, Serialize};
 
-use crate::delay::{Backoff, BackoffPatch};
+use crate::{
+    compaction::Policy,
+    delay::{Backoff, BackoffPatch},
+};
 
 /// Default lease in seconds of a queue that `configure` creates.
 pub const LEASE_CONFIGURED_S: i64 = 300;
@@ -21,6 +24,8 @@ pub const CLEANUP_POLICY: &str = "cleanup.policy";
 pub const RETENTION_BYTES: &str = "retention.bytes";
 /// The topic config for [`QueueOptions::write_caching`]. It is the only place of that option, and older brokers keep it.
 pub const WRITE_CACHING: &str = "write.caching";
+/// The same for [`QueueOptions::direct_writes`].
+pub const DIRECT_WRITES: &str = "direct.writes";
 /// The same for [`QueueOptions::sla`]. An index of both databases finds it by this name.
 pub const SLA: &str = "sla";
 
@@ -29,6 +34,8 @@ pub const SLA: &str = "sla";
 pub struct QueueOptions {
     /// Duration of a lease, in seconds.
     pub lease_s: i64,
+    /// `leaseMode` is `message` rather than `partition`. It is only stored while the store has the feature for that.
+    pub has_message_leases: bool,
     /// How often a failed message is delivered again.
     pub retry_limit: i64,
     /// A message is given up when this many deliveries have ended with its failure or an expired lease. 0 is no limit.
@@ -165,6 +172,7 @@ impl Default for QueueOptions {
     fn default() -> Self {
         Self {
             lease_s: LEASE_CONFIGURED_S,
+            has_message_leases: false,
             retry_limit: 3,
             delivery_limit: 0,
             dead_letter_queue: true,
@@ -197,6 +205,12 @@ impl QueueOptions {
     #[must_use]
     pub fn implicit() -> Self {
         Self { lease_s: LEASE_IMPLICIT_S, ..Self::default() }
+    }
+
+    /// Whether pops lease single messages, so that several consumers of a group work on one partition.
+    #[must_use]
+    pub fn leases_messages(&self) -> bool {
+        self.has_message_leases
     }
 
     /// The `retryDelay` that somebody has asked for, or 0.
@@ -246,6 +260,27 @@ impl QueueOptions {
     #[must_use]
     pub fn write_caching(&self) -> bool {
         self.topic.configs.get(WRITE_CACHING).is_some_and(|value| value == "true")
+    }
+
+    /// Whether [`DIRECT_WRITES`] is on.
+    #[must_use]
+    pub fn asks_for_direct_writes(&self) -> bool {
+        self.topic.configs.get(DIRECT_WRITES).is_some_and(|value| value == "true")
+    }
+
+    /// Whether its large batches go straight to the bucket, at a broker that can do that.
+    #[must_use]
+    pub fn direct_writes(&self) -> bool {
+        self.asks_for_direct_writes() && Policy::of(self).is_none()
+    }
+
+    /// Why it asks for direct writes in vain, if it does. `obstacle` is why the broker makes none at all.
+    #[must_use]
+    pub fn why_not_direct(&self, obstacle: Option<&'static str>) -> Option<&'static str> {
+        if self.direct_writes() {
+            return obstacle;
+        }
+        self.asks_for_direct_writes().then_some("it has no effect on a compacted topic")
     }
 
     /// The target for its deliveries.
@@ -318,6 +353,8 @@ pub struct OptionsPatch {
     pub task: Change<String>,
     /// `leaseTime`
     pub lease_s: Change<i64>,
+    /// `leaseMode`
+    pub has_message_leases: Change<bool>,
     /// `retryLimit`
     pub retry_limit: Change<i64>,
     /// `deliveryLimit`
@@ -385,6 +422,7 @@ impl OptionsPatch {
             // Kafka's clients rely on the other options of a topic, which older clients of HTTP do not know.
             let mut topic = TopicOptions { plain_payloads: false, ..(*options.topic).clone() };
             topic.configs.remove(WRITE_CACHING);
+            topic.configs.remove(DIRECT_WRITES);
             topic.configs.remove(SLA);
             (QueueOptions { topic: Arc::new(topic), ..default.clone() }, String::new(), String::new())
         } else {
@@ -393,6 +431,7 @@ impl OptionsPatch {
         self.namespace.apply(&mut namespace, String::new());
         self.task.apply(&mut task, String::new());
         self.lease_s.apply(&mut options.lease_s, default.lease_s);
+        self.has_message_leases.apply(&mut options.has_message_leases, default.has_message_leases);
         self.retry_limit.apply(&mut options.retry_limit, default.retry_limit);
         self.delivery_limit.apply(&mut options.delivery_limit, default.delivery_limit);
         self.dead_letter_queue.apply(&mut options.dead_letter_queue, default.dead_letter_queue);

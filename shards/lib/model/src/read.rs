@@ -1,11 +1,12 @@
 //! The rows of lists and counts for the read-only routes.
 
-use std::sync::Arc;
+use std::{ops::AddAssign, sync::Arc};
 
 use crate::{
     id::PartitionId,
     kafka::transactions::Visibility,
     row::{PartitionRow, QueueRow},
+    spans::{SpanCounts, Spans, UNFINISHED_MAX},
 };
 
 /// The most topics of a list.
@@ -43,6 +44,65 @@ pub struct Counts {
     pub processing: u64,
     /// Dead-lettered.
     pub dead: u64,
+    /// In each partition, the highest counts among its groups.
+    pub unfinished: Unfinished,
+}
+
+/// With leases per message, the stored messages that were delivered and are not done. Partition leases do not count.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Unfinished {
+    /// Under a live lease.
+    pub leased: u64,
+    /// Waiting for the end of a delay.
+    pub delayed: u64,
+    /// Ready to be delivered again.
+    pub due: u64,
+    /// The number of cursors that have [`UNFINISHED_MAX`] of them, and so deliver only retries.
+    pub full_cursors: u64,
+}
+
+impl Unfinished {
+    /// No messages.
+    pub const NONE: Self = Self { leased: 0, delayed: 0, due: 0, full_cursors: 0 };
+
+    /// Messages whose spans have not been read.
+    #[must_use]
+    pub fn all_due(messages: u64) -> Self {
+        Self { due: messages, ..Self::NONE }
+    }
+
+    /// Those of one cursor.
+    #[must_use]
+    pub fn of(spans: &Spans, log_start: u64, now_us: i64) -> Self {
+        let SpanCounts { leased, delayed, due } = spans.counts(log_start, now_us);
+        Self { leased, delayed, due, full_cursors: u64::from(leased + delayed + due >= UNFINISHED_MAX) }
+    }
+
+    /// Their number.
+    #[must_use]
+    pub fn messages(self) -> u64 {
+        self.leased + self.delayed + self.due
+    }
+
+    /// The counts of two groups in one partition, which may be about the same messages.
+    #[must_use]
+    pub fn with_other_group(self, other: Self) -> Self {
+        Self {
+            leased: self.leased.max(other.leased),
+            delayed: self.delayed.max(other.delayed),
+            due: self.due.max(other.due),
+            full_cursors: self.full_cursors + other.full_cursors,
+        }
+    }
+}
+
+impl AddAssign for Unfinished {
+    fn add_assign(&mut self, other: Self) {
+        self.leased += other.leased;
+        self.delayed += other.delayed;
+        self.due += other.due;
+        self.full_cursors += other.full_cursors;
+    }
 }
 
 /// A queue with its counts.

@@ -15,16 +15,19 @@ use crate::{
             BatchOffsets, ConsumeRequest, PartitionBatches, PartitionError, ProduceRequest, PushedBatch,
             TopicPartition, TopicRequest, TopicUpdate, Watermarks,
         },
+        share::{ShareAnswer, ShareRequest},
         topic_json::TopicChanges,
         topic_tag::TaggedTopicRequest,
         transactions,
         transactions::TransactionAnswer,
     },
+    leases::{Holder, Revocation},
     options::{OptionsPatch, QueueOptions},
     record::Records,
     retention::{RecordDeletion, StartChange},
     row::{Failures, QueueRow},
     segment::Segment,
+    spans::Span,
     timer::{TimerLoad, TimersFound},
     trace::Trace,
     transaction::{TransactionOutcome, TransactionRequest},
@@ -53,6 +56,8 @@ pub enum Request {
     Room(TenantId, Arrival),
     /// Read batches for Kafka's consumers.
     Consume(ConsumeRequest),
+    /// Acknowledge and claim records for a member of a share group, or wait for them.
+    Share(Box<ShareRequest>),
     /// Describe a queue as a topic, or wait until it changes.
     Topic(TopicRequest),
     /// The same for HTTP's clients. If there is no such queue, the answer is [`Answer::Topic`] without one.
@@ -134,6 +139,8 @@ pub enum Request {
         /// The partitions that it covers.
         partitions: Vec<PartitionId>,
     },
+    /// The same for an operator, at any broker. The lease's later acks are refused.
+    Revoke(Revocation),
 }
 
 /// A push, with its messages grouped by partition.
@@ -211,6 +218,8 @@ pub struct PopRequest {
     pub lease_s: Option<i64>,
     /// Whether each ack that makes progress renews the lease. Only for batches of less than 1,000 messages.
     pub acks_renew: bool,
+    /// Whether its lease may be per message.
+    pub leasing: Leasing,
     /// Where the group starts if it is new. `None` if the client did not say: then it is the log's
     /// log's default, and the answer says what the group skips.
     pub start: Option<Start>,
@@ -220,6 +229,8 @@ pub struct PopRequest {
     pub yields_to_kafka: bool,
     /// What it makes of a facade's group of the same name.
     pub facades: FacadeRule,
+    /// Who pops.
+    pub holder: Option<Arc<Holder>>,
     /// A missing queue needs Create. A pop by namespace or task skips the queues without Read.
     pub clearance: Clearance,
 }
@@ -230,6 +241,17 @@ impl PopRequest {
     pub fn bytes_within(&self, bytes_max: usize) -> usize {
         self.bytes_max.map_or(bytes_max, |own| bytes_max.min(own.get() as usize))
     }
+}
+
+/// What a pop makes of a queue whose leases are per message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Leasing {
+    /// It leases whole runs all the same, because its consumer needs their order.
+    Partition,
+    /// It follows the queue.
+    ByQueue,
+    /// It takes only one message there, because its client has named no batch.
+    ByQueueSingly,
 }
 
 /// What a pop makes of a group that Kafka's clients use through a facade.
@@ -349,7 +371,8 @@ pub enum Conflation {
     Conflict,
 }
 
-/// Messages of one partition that a pop claimed. Only markers and aborted records lie between them.
+/// Messages of one partition that a pop claimed. Only markers and aborted records lie between them, unless leases are
+/// per message.
 #[derive(Clone, Debug)]
 pub struct Run {
     /// The queue's name.
@@ -364,6 +387,8 @@ pub struct Run {
     pub redelivered_below: u64,
     /// The failures of its messages.
     pub failures: Failures,
+    /// The sorted spans from which it has retries. `None` unless its leases are per message.
+    pub retried: Option<Vec<Span>>,
     /// The queue's [option](crate::options::TopicOptions::plain_payloads) for Kafka's records.
     pub plain_payloads: bool,
     /// The messages, as one slice per segment, or more where it was compacted.
@@ -375,7 +400,9 @@ impl Run {
     /// but at least 2.
     #[must_use]
     pub fn attempt(&self, offset: u64) -> u64 {
-        1 + self.failures.attempts(offset).max(i64::from(offset < self.redelivered_below)).unsigned_abs()
+        let span = self.retried.as_ref().and_then(|spans| Span::find(spans, offset));
+        let attempts = span.map_or_else(|| self.failures.attempts(offset), Span::attempts);
+        1 + attempts.max(i64::from(offset < self.redelivered_below)).unsigned_abs()
     }
 }
 
@@ -655,6 +682,8 @@ pub enum Answer {
     Room,
     /// To a consume request: the results for its entries, in order.
     Consumed(Vec<Result<PartitionBatches, PartitionError>>),
+    /// To a member of a share group.
+    Shared(ShareAnswer),
     /// To a request for a topic. `None` if there is no such queue.
     Topic(Option<Box<TopicUpdate>>),
     /// To a request for a topic with a tag.

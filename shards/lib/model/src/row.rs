@@ -12,6 +12,7 @@ use crate::{
     id::{LeaseId, PartitionId, QueueId, Uuid},
     kafka::{epochs::LeaderEpochs, transactions::Visibility},
     options::QueueOptions,
+    spans::Spans,
 };
 
 /// A queue.
@@ -100,6 +101,8 @@ pub struct CursorRow {
     pub failures: Failures,
     /// Number of messages that the cursor has ever passed, acked or not.
     pub consumed: u64,
+    /// Its unfinished messages, if leases are per message. It has no lease and no failures of its own then.
+    pub spans: Spans,
 }
 
 /// Failures of messages that the cursor has not passed.

@@ -35,7 +35,8 @@ pub struct CatchUp {
     pub with_tails: bool,
     /// The groups whose cursors to read.
     pub groups: Vec<Arc<str>>,
-    /// Read segments from this offset on, or from the lowest of those cursors if that is higher.
+    /// Read segments from this offset on, or from the lowest of those cursors if that is higher. One with spans counts by
+    /// its `run_end`.
     pub segments_from: Option<u64>,
 }
 

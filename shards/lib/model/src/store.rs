@@ -34,6 +34,7 @@ use crate::{
     row::{CursorRow, DeadLetter, Failures, GroupRow, IndexRow, PartitionRow, QueueRow, SegmentRow},
     segment::Segment,
     sharing::{CatchUp, CaughtUp, Moved},
+    spans::Spans,
     stored::StoredBody,
     timer::{TimerLoad, TimersFound},
     trace::NewTrace,
@@ -101,6 +102,7 @@ pub enum Load {
         limit: u32,
     },
     /// A page of a queue's partitions with a group's cursors: at most `limit`, ordered by number: [`Loaded::Candidates`].
+    /// Large spans are [omitted](Spans::is_omitted).
     Candidates {
         /// The queue.
         queue: QueueId,
@@ -189,7 +191,7 @@ pub enum Load {
         max_bytes: u32,
     },
     /// The cursors in a tenant's queues that have this lease, whether it has expired or not, at most 1,000:
-    /// [`Loaded::Cursors`].
+    /// [`Loaded::Cursors`]. It may be in their spans, which are [omitted](Spans::is_omitted) if they are large.
     Lease {
         /// The tenant.
         tenant: TenantId,
@@ -372,6 +374,9 @@ pub struct Batch {
     /// [write caching](QueueOptions::write_caching). The store may lose the newest of such batches in a
     /// [restart](crate::kafka::epochs::Restart), but none from before a write that it has made durable.
     pub may_be_cached: bool,
+    /// Whether the store should upload the bodies to its bucket, and commit only their rows. Such a batch is large, and has
+    /// nothing but segments of one queue with [direct writes](QueueOptions::direct_writes).
+    pub is_direct: bool,
 }
 
 /// A segment to append. The store skips it if the partition is gone, if the newest segment does not end at `base`, or
@@ -435,6 +440,8 @@ pub struct CursorWrite {
     pub failures: Failures,
     /// As in [`CursorRow`].
     pub consumed: u64,
+    /// As in [`CursorRow`].
+    pub spans: Spans,
 }
 
 /// A lease that expires at the later of `floor_us` and the batch's time + `for_us`.
@@ -608,7 +615,8 @@ pub enum AdminOutcome {
     Deleted(Option<QueueId>),
     /// The queue to delete is still there, and has lost [some](crate::timer::DELETION_STEP) of its timers.
     TimersRemoved,
-    /// The cursors with extended leases, as they are now.
+    /// The cursors with extended leases, as they are now. Those that have the lease in their spans are among them, unchanged
+    /// and as a [`Load::Lease`] returns them.
     Extended {
         /// The store's time.
         now_us: i64,
@@ -690,13 +698,16 @@ impl Work {
         }
     }
 
-    /// The same, with a row for each [`ROW_BYTES`] of its segments.
+    /// The same, with a row for each [`ROW_BYTES`] of its segments and spans.
     #[must_use]
     pub fn weight_rows(&self) -> usize {
-        let bytes_of = |appends: &[Append]| appends.iter().map(|append| append.data.len()).sum::<usize>();
+        let bytes_of = |appends: &[Append], cursors: &[CursorWrite]| {
+            let spans = cursors.iter().map(|cursor| cursor.spans.bytes());
+            appends.iter().map(|append| append.data.len()).chain(spans).sum::<usize>()
+        };
         let bytes = match self {
-            Self::Commit(batch) => bytes_of(&batch.appends),
-            Self::Bundles(bundles) => bundles.iter().map(|bundle| bytes_of(&bundle.appends)).sum(),
+            Self::Commit(batch) => bytes_of(&batch.appends, &batch.cursors),
+            Self::Bundles(bundles) => bundles.iter().map(|bundle| bytes_of(&bundle.appends, &bundle.cursors)).sum(),
             _ => 0,
         };
         self.rows() + bytes / ROW_BYTES

@@ -22,6 +22,8 @@ pub const QUERIES_MAX: i64 = 100_000;
 /// The number of rows that one step of clearing a query's state removes.
 pub const CLEAR_ROWS: i64 = 500;
 
+const GROUP_PREFIX: &str = "streams.";
+
 /// A registered query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamQuery {
@@ -47,7 +49,13 @@ impl StreamQuery {
     /// The same for the query with a name.
     #[must_use]
     pub fn group_of(name: &str) -> Arc<str> {
-        format!("streams.{name}").into()
+        format!("{GROUP_PREFIX}{name}").into()
+    }
+
+    /// Whether a group has such a name. Nothing else tells a runner's pops from a worker's.
+    #[must_use]
+    pub fn is_group(group: &str) -> bool {
+        group.starts_with(GROUP_PREFIX)
     }
 
     /// What it counts toward its tenant's stored bytes.

@@ -94,6 +94,10 @@ impl Connection {
     /// Reads the next response, or returns the error: `UnexpectedEof` if the broker closed the connection.
     pub fn try_response(&mut self) -> io::Result<Response> {
         let mut response = self.try_response_head()?;
+        if response.header("transfer-encoding") == Some("chunked") {
+            while self.read_chunk(&mut response.body)? > 0 {}
+            return Ok(response);
+        }
         let length = match response.header("content-length") {
             Some(length) => length.parse().map_err(io::Error::other)?,
             None => 0,
@@ -103,6 +107,21 @@ impl Connection {
         }
         response.body = self.unread.drain(..length).as_slice().to_vec();
         Ok(response)
+    }
+
+    /// Appends a chunk to `body`, and returns its length.
+    fn read_chunk(&mut self, body: &mut Vec<u8>) -> io::Result<usize> {
+        loop {
+            if let Some(end) = self.unread.iter().position(|byte| *byte == b'\r') {
+                let length = usize::from_str_radix(&String::from_utf8_lossy(&self.unread[..end]), 16)
+                    .map_err(io::Error::other)?;
+                if self.unread.len() >= end + length + 4 {
+                    body.extend_from_slice(&self.unread.drain(..end + length + 4).as_slice()[end + 2..][..length]);
+                    return Ok(length);
+                }
+            }
+            self.read_more()?;
+        }
     }
 
     /// Reads only the head of the next response, as for HEAD, which has no body.

@@ -8,7 +8,7 @@ use queen_model::{
     clearance::Clearance,
     encryption::{KeyId, KeyTable},
     groups::{Positions, PositionsPage, SplitRetries},
-    id::{PartitionId, QueueId},
+    id::{LeaseId, PartitionId, QueueId},
     kafka::{
         group_json::TopicOffsets,
         groups::{GroupId, Presence},
@@ -16,7 +16,9 @@ use queen_model::{
         time::{TimeTarget, TimedSegment},
     },
     key::KeyName,
+    leases::{LeaseFilter, LeasePage},
     letter::{LetterList, LetterPage, LetterSelection},
+    letter_errors::ErrorPage,
     quota::StoredPage,
     read::{ChangedEntry, ChangedPartitions, Depth, PartitionLag, PartitionStats, QueueStats},
     row::QueueRow,
@@ -64,6 +66,10 @@ crate::queries! {
     ListSummaries { page: SummaryPage } -> Vec<QueueSummary> as Size::List;
     /// Where groups are.
     ListPositions { page: PositionsPage } -> Positions as Size::List;
+    /// The oldest live leases in a queue's next partitions behind a number. `None` if there is no such queue.
+    ListLeases { filter: Arc<LeaseFilter>, after: u64, limit: u32 } -> Option<LeasePage> as Size::Page;
+    /// Those of these leases that no longer hold anything in their partition.
+    FindEndedLeases { leases: Vec<(LeaseId, PartitionId)> } -> Vec<(LeaseId, PartitionId)> as Size::Page;
 
     /// Traces, oldest first, and the number of all that match. The page ends once its data has more than `max_bytes`.
     FindTraces { tenant: TenantId, filter: TraceFilter, page: Page, max_bytes: usize, clearance: Clearance }
@@ -78,6 +84,9 @@ crate::queries! {
     SelectLetters { selection: LetterSelection, limit: u32, max_bytes: Option<u32>, is_step: bool } -> LetterPage as Size::List;
     /// The number of dead letters, counted up to a limit.
     CountLetters { selection: LetterSelection, limit: u32 } -> u64 as Size::Small;
+    /// The errors of the next dead letters, whatever their ids. Letters that are not selected count towards `limit`, as do
+    /// partitions without any, so it has to be at least 2.
+    ScanLetterErrors { selection: LetterSelection, limit: u32 } -> ErrorPage as Size::Page;
     /// The dead letters of one message, at most 1,000.
     GetLetters { message: MessageAddress } -> LetterPage as Size::List;
     /// Messages, the newest first.
@@ -98,6 +107,8 @@ crate::queries! {
 
     /// Whether a Kafka group has a snapshot.
     HasSnapshot { group: GroupId } -> bool as Size::Small;
+    /// That snapshot, or nothing.
+    GetSnapshot { group: GroupId } -> Vec<u8> as Size::Large;
     /// A tenant's groups by name, at most 100,000, or the one with this name. Those of HTTP's clients have no presence.
     ListGroups { tenant: TenantId, name: Option<Arc<str>> }
         -> Vec<(Arc<str>, Option<Presence>)> as if name.is_some() { Size::Small } else { Size::Page };

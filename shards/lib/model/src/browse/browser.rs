@@ -16,8 +16,9 @@ use super::{AbortedSearch, MessageList, MessagePage, MessageRow, MessageStatus, 
 use crate::{
     id::PartitionId,
     kafka::aborted::range_with,
-    row::SegmentRow,
+    row::{CursorRow, SegmentRow},
     segment::{Segment, compacted::is_compacted, layout::Layout},
+    store::CursorName,
     stored::{Packer, is_encrypted},
 };
 
@@ -32,6 +33,9 @@ const DECODED_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The same for the segments that are opened to find what they hide.
 const OPENED_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// The same for the cursors that are read with all their spans.
+const CURSOR_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Maximum number of segments that are opened at once.
 const OPENED_AT_ONCE_MAX: usize = 1000;
@@ -69,6 +73,8 @@ pub enum BrowseRead {
     Spans(SpanRead),
     /// What some of them hold, for [`Browser::add_contents`].
     Contents(ContentRead),
+    /// A cursor with all its spans, for [`Browser::add_cursor`].
+    Cursor(CursorName),
 }
 
 /// Segments of one partition to open.
@@ -110,6 +116,7 @@ pub struct Browser {
     /// Number of segments that were opened, and their size.
     opened: usize,
     opened_bytes: usize,
+    cursor_bytes: usize,
 }
 
 /// A partition.
@@ -220,7 +227,14 @@ impl Browser {
                     self.newest.push((stamp_us, number, index));
                 }
                 Some(_) if source.must_open(self.to_us) => return self.open_more(index).map(BrowseRead::Contents),
-                Some(_) => {
+                Some(span) => {
+                    let is_skipped = self.status.is_none() && self.skip as u64 >= span.next - span.base;
+                    let needs_status = span.stamp_us <= self.to_us && !is_skipped;
+                    if needs_status && let Some(name) = source.progress.missing_cursor(span.base..span.next) {
+                        let has_room = self.cursor_bytes < CURSOR_BYTES_MAX;
+                        self.more |= !has_room;
+                        return has_room.then_some(BrowseRead::Cursor(name));
+                    }
                     if let Some((span, from)) = source.take_newest() {
                         self.choose(index, &span, from);
                     }
@@ -306,6 +320,12 @@ impl Browser {
                 break;
             }
         }
+    }
+
+    /// Takes a cursor, if it still exists.
+    pub fn add_cursor(&mut self, (partition, group): &CursorName, cursor: Option<&CursorRow>, now_us: i64) {
+        let progress = Arc::make_mut(&mut self.sources[self.indexes[partition]].progress);
+        self.cursor_bytes += progress.add_cursor(group, cursor, 0..u64::MAX, now_us);
     }
 
     /// Takes the messages of a segment down to an offset, the newest first.
@@ -533,7 +553,8 @@ mod tests {
     #[test]
     fn a_page_of_one_status_goes_on_until_it_is_full() {
         let mut partitions = busy_and_quiet();
-        let group = |group: &str, next, leased| GroupProgress { group: group.into(), next, leased };
+        let group =
+            |group: &str, next, leased| GroupProgress { leased, ..GroupProgress::starting_at(group.into(), next) };
         partitions[0].0.groups = vec![group(QUEUE_MODE, 5, None), group("g", 3, Some((6, 99)))];
         partitions[0].1[1].dead = vec![2];
         let page = |status| browse(&MessageList { status: Some(status), ..list(0, 3) }, &partitions[..1], 0).0;

@@ -5,14 +5,16 @@
 
 mod browser;
 mod hidden;
+mod span_index;
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use queen_ids::TenantId;
 
 pub use self::{
     browser::{BrowseRead, Browser, ContentRead, Span, SpanRead},
     hidden::AbortedSearch,
+    span_index::SpanIndex,
 };
 use crate::{
     clearance::Clearance,
@@ -20,6 +22,7 @@ use crate::{
     kafka::{aborted::range_with, transactions::Visibility},
     letter::LetterRow,
     row::{CursorRow, PartitionRow, QUEUE_MODE, QueueRow, SegmentRow},
+    store::CursorName,
     stored::{Packer, is_encrypted},
 };
 
@@ -134,30 +137,44 @@ pub struct GroupProgress {
     pub next: u64,
     /// The live lease on the messages from `next` on: the offset after the last one, and when it expires.
     pub leased: Option<(u64, i64)>,
+    /// With leases per message, what has become of the messages from `next` on.
+    pub spans: SpanIndex,
 }
 
 impl GroupProgress {
+    /// A group without a cursor, which will start at this offset.
+    #[must_use]
+    pub fn starting_at(group: Arc<str>, next: u64) -> Self {
+        Self { group, next, leased: None, spans: SpanIndex::default() }
+    }
+
     /// From the group's cursor, at this time of the store.
     #[must_use]
     pub fn of(cursor: &CursorRow, now_us: i64) -> Self {
+        Self::within(cursor, 0..u64::MAX, now_us)
+    }
+
+    fn within(cursor: &CursorRow, wanted: Range<u64>, now_us: i64) -> Self {
         let lease = cursor.lease.map(|lease| lease.shortened(now_us)).filter(|lease| lease.until_us > now_us);
         Self {
             group: Arc::clone(&cursor.group),
             next: cursor.next,
             leased: lease.map(|lease| (cursor.run_end, lease.until_us)),
+            spans: SpanIndex::of(cursor, wanted, now_us),
         }
     }
 
     /// Whether the group has consumed a message.
     #[must_use]
     pub fn has_consumed(&self, offset: u64) -> bool {
-        offset < self.next
+        offset < self.next || self.spans.is_done(offset)
     }
 
     /// When the group's lease on a message expires, if the message is leased.
     #[must_use]
     pub fn leased_until_us(&self, offset: u64) -> Option<i64> {
-        self.leased.filter(|(end, _)| (self.next..*end).contains(&offset)).map(|(_, until_us)| until_us)
+        let run = self.leased.filter(|(end, _)| (self.next..*end).contains(&offset));
+        run.map(|(_, until_us)| until_us).or_else(|| self.spans.leased_until_us(offset))
     }
 
     /// The status of a message for this group alone.
@@ -177,6 +194,22 @@ impl PartitionProgress {
     /// The offset after the messages that can be read.
     fn readable_end(&self) -> u64 {
         self.partition.visibility.map_or(self.partition.next, Visibility::readable_end)
+    }
+
+    /// A cursor that was listed without its spans, and whose spans the status of these offsets depends on.
+    fn missing_cursor(&self, offsets: Range<u64>) -> Option<CursorName> {
+        let group = self.groups.iter().find(|group| group.spans.lacks(offsets.start) && group.next < offsets.end)?;
+        Some((self.partition.id, Arc::clone(&group.group)))
+    }
+
+    /// Takes such a cursor, which may be gone by now, and keeps its spans in `wanted`. Returns their size in memory.
+    fn add_cursor(&mut self, name: &str, cursor: Option<&CursorRow>, wanted: Range<u64>, now_us: i64) -> usize {
+        let Some(group) = self.groups.iter_mut().find(|group| &*group.group == name) else { return 0 };
+        match cursor.filter(|cursor| !cursor.spans.is_omitted()) {
+            Some(cursor) => *group = GroupProgress::within(cursor, wanted, now_us),
+            None => group.spans = SpanIndex::default(),
+        }
+        group.spans.bytes()
     }
 
     /// The progress of queue mode, if anybody has popped without a group.
@@ -315,5 +348,18 @@ impl MessageDetail {
         let letter = letter.map(|LetterRow { letter, .. }| (letter.error.clone(), letter.retries));
         let row = MessageRow { progress: Arc::new(progress), offset, base, stamp_us, status, record, is_encrypted };
         Some(Self { row, letter })
+    }
+
+    /// The next cursor that has to be [added](Self::add_cursor) with all its spans before the status is right.
+    #[must_use]
+    pub fn missing_cursor(&self) -> Option<CursorName> {
+        self.row.progress.missing_cursor(self.row.offset..self.row.offset + 1)
+    }
+
+    /// Takes that cursor, if it still exists.
+    pub fn add_cursor(&mut self, group: &str, cursor: Option<&CursorRow>, now_us: i64) {
+        let (progress, offset) = (Arc::make_mut(&mut self.row.progress), self.row.offset);
+        progress.add_cursor(group, cursor, offset..offset + 1, now_us);
+        self.row.status = progress.status(offset, self.letter.is_some());
     }
 }

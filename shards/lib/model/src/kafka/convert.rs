@@ -4,7 +4,7 @@ use std::{ops::Range, sync::Arc};
 
 use super::{
     aborted::range_with,
-    batch::{BatchRecord, BatchWriter, RecordBatch},
+    batch::{self, BatchRecord, BatchWriter, RecordBatch},
     compression::{Codec, DecodeError},
     envelope::{self, EnvelopeReader},
     headers,
@@ -25,7 +25,7 @@ fn envelopes_bytes_max() -> usize {
 }
 
 /// Up to this size, uncompressed input is converted in less than 200 µs.
-const QUICK_BYTES: usize = 16 * 1024;
+pub const QUICK_BYTES: usize = 16 * 1024;
 
 /// Segments of one partition to convert into the other format.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -154,6 +154,18 @@ fn render(segment: &Segment) -> Segment {
     }
     writer.finish(None);
     Segment::of_batches(segment.base, segment.stamp_us, bytes)
+}
+
+/// Consecutive messages of a segment as one uncompressed batch.
+pub(super) fn render_run(segment: &Segment, offsets: Range<u64>, leader_epoch: i32) -> Vec<u8> {
+    let (mut envelopes, mut bytes, base) = (EnvelopeReader::default(), Vec::new(), offsets.start);
+    let mut writer = BatchWriter::new(&mut bytes);
+    for (offset, stamp_us) in segment.messages_in(offsets) {
+        writer.push(&as_kafka(segment.record(offset), stamp_us, &mut envelopes));
+    }
+    writer.finish(None);
+    batch::set_base(&mut bytes, base, leader_epoch);
+    bytes
 }
 
 /// The Kafka record for a message. A payload that is not an envelope becomes its value.

@@ -83,7 +83,7 @@ pub struct GroupJson {
     pub generation: i32,
     /// As in [`Presence`].
     pub protocol_type: String,
-    /// As in [`Presence`]. An older broker leaves it out.
+    /// As in [`Presence`]. An older broker leaves it out. It is never `share`, which an older facade cannot read.
     #[serde(default)]
     pub group_type: GroupType,
 }
@@ -96,13 +96,14 @@ impl From<(String, Presence)> for GroupJson {
             members,
             generation,
             protocol_type: protocol_type.to_string(),
-            group_type,
+            group_type: if group_type == GroupType::Share { GroupType::Consumer } else { group_type },
         }
     }
 }
 
 impl From<GroupJson> for (String, Presence) {
     fn from(GroupJson { name, state, members, generation, protocol_type, group_type }: GroupJson) -> Self {
+        let group_type = group_type.refined_by(&protocol_type);
         (name, Presence { state: state.into(), members, generation, protocol_type: protocol_type.into(), group_type })
     }
 }

@@ -120,6 +120,8 @@ pub enum GroupType {
     Classic,
     /// The coordinator assigns them (KIP-848). Some members may still be classic.
     Consumer,
+    /// The members share the partitions, and lease single records (KIP-932). It keeps this type until it is deleted.
+    Share,
 }
 
 impl GroupType {
@@ -129,14 +131,20 @@ impl GroupType {
         match self {
             Self::Classic => "classic",
             Self::Consumer => "consumer",
+            Self::Share => "share",
         }
     }
 
-    /// The type of a stored group, from the generation at which it was last [`Consumer`](Self::Consumer). An older
-    /// broker leaves that as it is when it starts a classic generation.
+    /// The type of a stored group, from the generation at which it was last not classic. An older broker leaves that as it
+    /// is when it starts a classic generation.
     #[must_use]
-    pub fn stored(consumer_generation: Option<i32>, generation: i32) -> Self {
-        if consumer_generation == Some(generation) { Self::Consumer } else { Self::Classic }
+    pub fn stored(consumer_generation: Option<i32>, generation: i32, protocol_type: &str) -> Self {
+        if consumer_generation == Some(generation) { Self::Consumer.refined_by(protocol_type) } else { Self::Classic }
+    }
+
+    /// Rows and facades only know whether a group is classic. The protocol type tells the other two apart.
+    pub(super) fn refined_by(self, protocol_type: &str) -> Self {
+        if self == Self::Consumer && protocol_type == Self::Share.name() { Self::Share } else { self }
     }
 }
 
@@ -180,7 +188,7 @@ impl Presence {
     /// What a store keeps of its type: see [`GroupType::stored`].
     #[must_use]
     pub fn consumer_generation(&self) -> Option<i32> {
-        (self.group_type == GroupType::Consumer).then_some(self.generation)
+        (self.group_type != GroupType::Classic).then_some(self.generation)
     }
 }
 
@@ -203,6 +211,8 @@ pub struct TakenGroup {
     pub fence: Option<i64>,
     /// The highest generation that any coordinator has written.
     pub generation: i32,
+    /// Its type, as far as storage knows it.
+    pub group_type: GroupType,
     /// The snapshot of the members, or nothing.
     pub snapshot: Vec<u8>,
 }

@@ -19,6 +19,7 @@ pub mod producers;
 pub mod request;
 pub mod routing;
 pub mod scan;
+pub mod share;
 pub(crate) mod sparse;
 pub mod time;
 pub mod topic_json;
