@@ -1,4 +1,4 @@
-//! cargo-fuzz target: the bodies of request and exchange, compared with serde_json.
+//! cargo-fuzz target: the bodies of request, requests and exchange, compared with serde_json.
 
 #![no_main]
 

@@ -105,6 +105,9 @@ fn text<'v>(value: &'v Value, member: &str) -> Option<&'v str> {
 /// accept is what serde_json reads, with defaults and clamps applied. Both use the last of duplicate members.
 pub fn durable_bodies(data: &[u8]) {
     let value = serde_json::from_slice::<Value>(data).ok();
+    if let (Ok(letters), Some(value)) = (durable::LetterSelection::parse_body(data, DEPTH_MAX), &value) {
+        assert_eq!(letters.error.is_some(), value.get("error").or(value.get("errorId")).is_some());
+    }
     if let Ok(acks) = parse_ack(data, DEPTH_MAX) {
         let [ack] = &acks.acks[..] else { panic!("expected one ack") };
         if let Some(value) = &value {
@@ -198,6 +201,9 @@ pub fn durable_query(data: &[u8]) {
     if let Ok(pop) = PopQuery::parse(Some(query), false) {
         assert!(pop.batch > 0 && pop.partitions > 0 && pop.lease_s.is_none_or(|seconds| seconds > 0));
         assert!(pop.conflation != Some(true) || pop.group.is_some() && !pop.auto_ack);
+    }
+    if let Ok(durable::ErrorQuery { error: Some(id), .. }) = durable::ErrorQuery::parse(Some(query)) {
+        assert_eq!(id.to_string().parse(), Ok(id));
     }
     assert!(TopicTag::parse(query).is_none_or(|tag| TopicTag::parse(&tag.to_string()) == Some(tag)));
     assert!(time::parse_us(query).is_none_or(|us| time::parse_query_us(query) == Some(us)));

@@ -1,8 +1,8 @@
-//! The bodies of request and exchange. serde_json is the oracle for which bodies are accepted and for every span.
+//! The bodies of request, requests and exchange. serde_json is the oracle for which bodies are accepted and for every span.
 
 use std::ops::Range;
 
-use queen_wire::body::{Span, parse_exchange, parse_request};
+use queen_wire::body::{Span, parse_exchange, parse_request, parse_requests};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -24,6 +24,21 @@ struct Pop {
 
 #[derive(Deserialize)]
 struct Request<'a> {
+    queue: String,
+    #[serde(borrow)]
+    payload: &'a RawValue,
+}
+
+#[derive(Deserialize)]
+struct Requests<'a> {
+    #[serde(borrow)]
+    requests: Vec<Call<'a>>,
+    cancel: Option<Vec<u64>>,
+}
+
+#[derive(Deserialize)]
+struct Call<'a> {
+    id: u64,
     queue: String,
     #[serde(borrow)]
     payload: &'a RawValue,
@@ -60,6 +75,13 @@ pub fn exchange_body(data: &[u8]) {
                 assert_eq!(u64::from(ours.batch), theirs.batch.unwrap_or(1).min(10_000));
                 assert_eq!(ours.wait, theirs.wait.unwrap_or(false));
             }
+        }
+    }
+    if let Ok(ours) = parse_requests(data, DEPTH_MAX) {
+        let calls = Vec::from_iter(ours.requests.iter().map(|(id, it)| (*id, &*it.queue, payload(&it.payload))));
+        if let Ok(theirs) = serde_json::from_slice::<Requests<'_>>(data) {
+            assert!(theirs.requests.iter().map(|it| (it.id, &*it.queue, it.payload.get().as_bytes())).eq(calls));
+            assert_eq!(ours.cancel, theirs.cancel.unwrap_or_default());
         }
     }
     if let Ok(ours) = parse_request(data, DEPTH_MAX) {

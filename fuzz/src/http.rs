@@ -1,7 +1,7 @@
 //! The HTTP decoder. How the bytes of a connection are split into reads does not change what they mean.
 
 use queen_wire::http::{
-    Decoded, Decoder, HttpError, Limits, Request,
+    Decoded, Decoder, HttpError, Limits, Pipeline, Request,
     browser::{Hosts, Origins},
 };
 
@@ -13,7 +13,8 @@ const LIMITS: Limits = Limits { head_bytes_max: 256, headers_max: 8, body_bytes_
 pub fn http(data: &[u8]) {
     lists(data);
     // An unfinished head can be refused sooner or later, depending on the reads. So every head is finished.
-    let bytes = [data, b"\r\n\r\n"].concat();
+    // The input comes twice, so that heads repeat.
+    let bytes = [data, data, b"\r\n\r\n"].concat();
     let whole = read(&bytes, bytes.len());
     assert_eq!(read(&bytes, 1), whole, "byte by byte");
     assert_eq!(read(&bytes, bytes.len().div_ceil(2)), whole, "in two halves");
@@ -33,12 +34,12 @@ fn lists(data: &[u8]) {
 
 /// The requests of a connection as text, and the error that ended it, if any.
 fn read(bytes: &[u8], read_bytes: usize) -> (Vec<String>, Option<HttpError>) {
-    let mut decoder = Decoder::new();
+    let (mut decoder, mut pipeline) = (Decoder::new(), Pipeline::<()>::default());
     let mut requests = Vec::new();
     let mut start = 0;
     let mut end = read_bytes.min(bytes.len());
     loop {
-        match decoder.decode(&bytes[start..end], &LIMITS) {
+        match pipeline.decode(&mut decoder, &bytes[start..end], &LIMITS).0 {
             Decoded::NeedMore { consumed } => {
                 start += consumed;
                 if end == bytes.len() {

@@ -1,10 +1,12 @@
-//! What Kafka's groups read: their snapshots, the bytes that classic consumers embed, and patterns of topics. A snapshot
+//! What Kafka's groups read: their snapshots, the bytes that classic consumers embed, patterns and configs. A snapshot
 //! that can be read is written back alike, and gives a group that takes a member and whose members expire.
 
+use queen_kafka::config::group::StartAt;
 use queen_kafka::group::{
     AnyGroup, GroupConfig, Sender,
     consumer::{ConsumerConfig, Found, Heartbeat, Pattern},
 };
+use queen_model::{kafka::groups::GroupType, request::Start};
 use queen_wire::kafka::{
     consumer_group_heartbeat::Request,
     consumer_protocol::{Assignment, Subscription, subscribed_topics},
@@ -24,6 +26,9 @@ pub fn kafka_group(data: &[u8]) {
     if let Ok(Ok(pattern)) = str::from_utf8(data).map(Pattern::new) {
         let _either = pattern.matches("orders.eu-1");
     }
+    if let Ok(Some(start)) = str::from_utf8(data).map(StartAt::parse) {
+        assert!(!matches!(start.at(1), Start::From(..0 | 1001..)), "a group starts between 1970 and now");
+    }
     let Some(mut group) = AnyGroup::<()>::restore(CLASSIC, CONSUMER, data, 0) else { return };
     let snapshot = group.snapshot();
     let again = AnyGroup::<()>::restore(CLASSIC, CONSUMER, &snapshot, 0).expect("it was just written");
@@ -35,7 +40,7 @@ pub fn kafka_group(data: &[u8]) {
     assert!(group.is_vacant());
 }
 
-/// Has a member with `group.protocol=consumer` join, while no topic is found.
+/// Has a member with `group.protocol=consumer` or a share consumer join, while no topic is found.
 fn join(group: &mut AnyGroup<()>) {
     let request = Request {
         group_id: "g",
@@ -45,7 +50,10 @@ fn join(group: &mut AnyGroup<()>) {
         topic_partitions: Some(Vec::new()),
         ..Request::default()
     };
-    let heartbeat = Heartbeat::new(&request, 1, String::new(), String::new(), 0).expect("it is valid");
+    let mut heartbeat = Heartbeat::new(&request, 1, String::new(), String::new(), 0).expect("it is valid");
+    if group.group_type() == GroupType::Share {
+        heartbeat.group_type = GroupType::Share;
+    }
     let lookups = group.lookups(Sender::Consumer(&heartbeat), 0);
     let found = Found::from_iter(lookups.into_iter().map(|lookup| (lookup.subscription, Vec::new())));
     if group.consumer_heartbeat(&heartbeat, &found, 0).is_ok() {

@@ -5,6 +5,7 @@
 
 mod answers;
 mod binary;
+mod client;
 mod compacted;
 mod connection_string;
 mod durable;
@@ -28,7 +29,9 @@ mod recording;
 mod reference;
 mod rembus;
 mod sealed;
+mod share_fetch;
 mod sla;
+mod spans;
 mod spool;
 mod streams;
 mod token;
@@ -36,6 +39,7 @@ mod transaction;
 
 pub use answers::broker_answers;
 pub use binary::binary_body;
+pub use client::client_response;
 pub use compacted::compacted;
 pub use connection_string::connection_string;
 pub use durable::{durable_bodies, durable_push_body, durable_query};
@@ -59,7 +63,9 @@ pub use recording::recording;
 pub use reference::reference;
 pub use rembus::rembus;
 pub use sealed::sealed;
+pub use share_fetch::share_fetch;
 pub use sla::sla;
+pub use spans::spans;
 pub use spool::spool_file;
 pub use streams::stream_bodies;
 pub use token::token;

@@ -158,6 +158,7 @@ fn an_accepted_exchange_is_what_serde_json_reads() {
         &[
             br#"{"acks":{"queue":"q","acks":[{"id":"e:1"}]},"pushes":[{"queue":"a","messages":[{"payload":1}]},{"queue":"b","messages":[]}],"pop":{"queue":"q","wait":true}}"#,
             br#"{"queue":"rpc","payload":{"n":1e999},"timeout":5000,"replyTo":"_inbox.x"}"#,
+            br#"{"requests":[{"id":1,"queue":"a","payload":[1]},{"payload":2,"queue":"b","id":0}],"cancel":[7,8],"pipelined":true}"#,
             br#"{"pushes":null,"pop":{"queue":"q","batch":10001,"wait":false,"autoAck":true}}"#,
         ],
         &words,
@@ -229,9 +230,10 @@ fn the_rows_of_frames_keep_their_meaning_when_they_are_stored_again() {
         [&[rows.len() as u8, 9], rows, b"body"].concat()
     };
     let all = [&append[..], &cursor, &letter, b"\x01", reference].concat();
+    let with_spans = [&all[..], b"\0\x01\x06\x01\x01\x01\0\0\0"].concat();
     run(
         queen_fuzz::journal_frame,
-        &[&frame(b"\0\0\0\0"), &frame(&[&append[..], b"\0\0\x01\0"].concat()), &frame(&all)],
+        &[&frame(b"\0\0\0\0"), &frame(&[&append[..], b"\0\0\x01\0"].concat()), &frame(&all), &frame(&with_spans)],
         &[b"\0", b"\x01", b"\x80", b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01"],
     );
 }
@@ -278,8 +280,26 @@ fn a_name_in_a_certificate_cannot_pass_for_other_attributes() {
 }
 
 #[test]
+fn the_rust_client_reads_the_same_responses_however_they_arrive() {
+    let seeds: &[&[u8]] = &[
+        b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2;x\r\n{}\r\n0\r\na: b\r\n\r\nHTTP/1.1 204 \r\n\r\n",
+        b"HTTP/1.1 100 \r\n\r\nHTTP/1.1 503 \r\nretry-after: 1\r\ncontent-length: 2\r\n\r\n{}HTTP/1.0 200 \r\n\r\nrest",
+    ];
+    run(queen_fuzz::client_response, seeds, &[b"\r\n", b"0", b"fffffffffffffff", b"connection: close\r\n"]);
+}
+
+#[test]
 fn the_target_of_a_queue_means_the_same_when_it_is_written_again() {
     run(queen_fuzz::sla, &[b"99.9% within 5ms", b"5 % within 0.25 h"], &[b"9", b"0000000000", b".", b" ", b"min"]);
+}
+
+#[test]
+fn spans_keep_their_meaning_when_they_are_stored_again() {
+    run(
+        queen_fuzz::spans,
+        &[b"\x02\x05\x02\0\0\0\x01\x01\x03\0\x02\x80\x01", b"\x01\0\x09\0\x01\x030123456789abcdef\x7e\x3c"],
+        &[b"\0", b"\x01", b"\xff\xff\xff\xff"],
+    );
 }
 
 #[test]
@@ -755,6 +775,18 @@ fn kafka_messages_survive_a_round_trip() {
 }
 
 #[test]
+fn the_acks_of_a_share_fetch_ascend_and_its_session_is_a_set() {
+    let ack = |first: i64, last: i64, types: &[u8]| {
+        [&first.to_be_bytes()[..], &last.to_be_bytes(), &[types.len() as u8 + 1], types, &[0]].concat()
+    };
+    let (acks, id) = ([ack(0, 4, &[1]), ack(5, 7, &[2, 3, 4])].concat(), [7; 16]);
+    let topic = [&id[..], b"\x02\0\0\0\0\x03", &acks, b"\0\0"].concat();
+    let seed = [&[0; 27][..], b"\x01\x02", &topic, b"\x02", &id, b"\x02\0\0\0\x01\0\0"].concat();
+    assert!(queen_wire::kafka::decode_request::<queen_wire::kafka::share_fetch::Request>(&seed, 2).is_ok());
+    run(queen_fuzz::share_fetch, &[&seed], &[b"\0", b"\x01", b"\x03", &i64::MAX.to_be_bytes(), &acks, &topic]);
+}
+
+#[test]
 fn snapshots_of_kafka_groups_survive_a_round_trip() {
     let (one, text) = (&1_u32.to_be_bytes()[..], |letter| vec![0, 0, 0, 1, letter]);
     // After the id and the instance id: two strings, two timeouts, one protocol and an assignment.
@@ -774,7 +806,10 @@ fn snapshots_of_kafka_groups_survive_a_round_trip() {
     let times = queen_kafka::group::consumer::ConsumerConfig { heartbeat_interval_ms: 1, session_timeout_ms: 2 };
     assert!(queen_kafka::group::AnyGroup::<()>::restore(config, times, &consumer, 0).is_some());
     let embedded = b"\0\x01\0\0\0\x01\0\x01t\xff\xff\xff\xff\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\0";
-    let seeds: [&[u8]; 5] = [&seeds[0], &seeds[1], &consumer, embedded, br"(\Qa.\E|b{1,9})[a-z]*"];
+    let share = [&[3], &consumer[1..]].concat();
+    assert!(queen_kafka::group::AnyGroup::<()>::restore(config, times, &share, 0).is_some());
+    let seeds: [&[u8]; 7] =
+        [&seeds[0], &seeds[1], &consumer, &share, b"by_duration:P1DT2H3M4.5S", embedded, br"(\Qa.\E|b{1,9})[a-z]*"];
     run(queen_fuzz::kafka_group, &seeds, &[b"\0", b"\x01", b"a", one, b"\xff\xff\xff\xff", &rest, &member]);
 }
 

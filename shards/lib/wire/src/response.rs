@@ -1,5 +1,7 @@
 //! HTTP responses, appended to a connection's output. The heads of the common ones are constants.
 
+use std::io::Write;
+
 use crate::json::write::{Value, append_u64, member};
 
 /// The content type of a response.
@@ -7,6 +9,8 @@ use crate::json::write::{Value, append_u64, member};
 pub enum ContentType {
     /// `application/json`
     Json,
+    /// A JSON value on each line.
+    JsonLines,
     /// The text format of Prometheus, version 0.0.4.
     Prometheus,
     /// A page for a browser.
@@ -25,6 +29,7 @@ impl ContentType {
     fn as_str(self) -> &'static str {
         match self {
             Self::Json => "application/json",
+            Self::JsonLines => "application/x-ndjson",
             Self::Prometheus => "text/plain; version=0.0.4; charset=utf-8",
             Self::Html => "text/html; charset=utf-8",
             Self::Css => "text/css; charset=utf-8",
@@ -101,6 +106,10 @@ pub fn write_head(out: &mut Vec<u8>, head: &Head<'_>, body_bytes: usize) {
     match head.status {
         200 if *head == common => out.extend_from_slice(OK_JSON),
         201 if *head == common => out.extend_from_slice(CREATED_JSON),
+        status if has_body(status) => {
+            write_fields(out, head);
+            field(out, "content-length", "");
+        }
         _ => write_fields(out, head),
     }
     if has_body(head.status) {
@@ -111,7 +120,36 @@ pub fn write_head(out: &mut Vec<u8>, head: &Head<'_>, body_bytes: usize) {
     out.extend_from_slice(b"\r\n\r\n");
 }
 
-/// Everything up to the value of the content length, if it has one.
+/// Appends the head of a response whose body follows in [pieces](write_piece). HTTP/1.0 has no chunks, so there the caller
+/// ends the body by closing the connection.
+pub fn write_head_of_stream(out: &mut Vec<u8>, head: &Head<'_>) {
+    write_fields(out, head);
+    if !head.http10 {
+        field(out, "transfer-encoding", "chunked");
+    }
+    // Otherwise nginx holds the pieces back.
+    field(out, "x-accel-buffering", "no");
+    out.extend_from_slice(b"\r\n\r\n");
+}
+
+/// Appends a piece of that body, which may be empty.
+pub fn write_piece(out: &mut Vec<u8>, head: &Head<'_>, piece: &[u8], is_last: bool) {
+    const FRAMING_BYTES_MAX: usize = 32;
+    if head.http10 {
+        return queen_coop::append(out, piece);
+    }
+    if !piece.is_empty() {
+        queen_coop::reserve(out, piece.len() + FRAMING_BYTES_MAX);
+        write!(out, "{:x}\r\n", piece.len()).expect("a vector takes all bytes");
+        queen_coop::append(out, piece);
+        out.extend_from_slice(b"\r\n");
+    }
+    if is_last {
+        out.extend_from_slice(b"0\r\n\r\n");
+    }
+}
+
+/// The status line, and the headers that do not frame the body.
 fn write_fields(out: &mut Vec<u8>, head: &Head<'_>) {
     // Responses to HTTP/1.0 clients have version 1.1 too: it is the version that the broker speaks (RFC 9110, section
     // 2.5), and the framing is valid in both.
@@ -141,9 +179,6 @@ fn write_fields(out: &mut Vec<u8>, head: &Head<'_>) {
         field(out, "cache-control", "no-cache");
     }
     out.extend_from_slice(head.extra.as_bytes());
-    if has_body(head.status) {
-        field(out, "content-length", "");
-    }
 }
 
 /// Ends the previous line and begins that of a header.
@@ -161,6 +196,7 @@ fn reason(status: u16) -> &'static str {
         202 => "Accepted",
         204 => "No Content",
         304 => "Not Modified",
+        307 => "Temporary Redirect",
         400 => "Bad Request",
         401 => "Unauthorized",
         403 => "Forbidden",
@@ -216,7 +252,7 @@ mod tests {
             let constant = written(Head::json(status), "{}");
             let mut generated = Vec::new();
             super::write_fields(&mut generated, &Head::json(status));
-            assert_eq!(constant.as_bytes(), [&generated[..], b"2\r\n\r\n{}"].concat());
+            assert_eq!(constant.as_bytes(), [&generated[..], b"\r\ncontent-length: 2\r\n\r\n{}"].concat());
         }
     }
 

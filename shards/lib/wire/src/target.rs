@@ -226,6 +226,14 @@ impl<'a> PopQuery<'a> {
             auto_ack: auto_ack.unwrap_or(false),
         })
     }
+
+    /// The same with its own copies of the names.
+    pub fn into_owned(self) -> PopQuery<'static> {
+        let Self { queue, partition, group, batch, wait, timeout_ms, auto_ack } = self;
+        let own = |name: Cow<'_, str>| -> Cow<'static, str> { Cow::Owned(name.into_owned()) };
+        let (queue, partition, group) = (own(queue), partition.map(own), group.map(own));
+        PopQuery { queue, partition, group, batch, wait, timeout_ms, auto_ack }
+    }
 }
 
 /// The batch size of a pop: what the client asks for, at most [`BATCH_MAX`], or 1 by default.

@@ -312,6 +312,7 @@ pub fn append(out: &mut Vec<u8>, opcode: Opcode, payload: &[u8], mask: Option<[u
 }
 
 /// Appends the head of such a frame. Its payload follows with [`append_payload`].
+#[inline]
 pub fn append_head(out: &mut Vec<u8>, opcode: Opcode, payload_bytes: usize, mask: Option<[u8; 4]>) {
     let mask_bit = if mask.is_some() { 0x80 } else { 0 };
     out.push(0x80 | opcode as u8);
@@ -332,10 +333,13 @@ pub fn append_head(out: &mut Vec<u8>, opcode: Opcode, payload_bytes: usize, mask
 }
 
 /// Appends a payload or a piece of it. The length of each piece but the last has to be a multiple of four.
+#[inline]
 pub fn append_payload(out: &mut Vec<u8>, payload: &[u8], mask: Option<[u8; 4]>) {
     let start = out.len();
     out.extend_from_slice(payload);
-    unmask(&mut out[start..], mask.unwrap_or_default());
+    if let Some(mask) = mask {
+        unmask(&mut out[start..], mask);
+    }
 }
 
 /// Appends the frame that closes a connection, with as much of the reason as fits.

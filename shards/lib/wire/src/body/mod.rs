@@ -19,6 +19,7 @@ mod features;
 pub(crate) mod fields;
 mod push;
 mod request;
+mod requests;
 
 use std::borrow::Cow;
 
@@ -30,6 +31,7 @@ pub use exchange::{ExchangeBody, ExchangePush, parse_exchange};
 pub use features::{FeatureChange, parse_features};
 pub use push::{PushBody, Span, parse_push};
 pub use request::{RequestBody, parse_request};
+pub use requests::{RequestsBody, parse_requests};
 
 use fields::required;
 

@@ -2,9 +2,10 @@
 
 use std::borrow::Cow;
 
-use super::fields::{self, Minimum, required};
+use super::fields::{self, Member, Minimum, required};
 use super::push::{DEFAULT_PARTITION, Span};
 use super::{BodyError, Context};
+use crate::json::{JsonError, RawString, Scanner};
 use crate::target::effective_timeout_ms;
 
 /// A message, and how long to wait for its reply.
@@ -28,23 +29,58 @@ pub struct RequestBody<'a> {
 /// [`BodyError`]. `depth_max` bounds the nesting inside the payload.
 pub fn parse_request(body: &[u8], context: impl Context) -> Result<RequestBody<'_>, BodyError> {
     fields::body(body, context, |scanner, depth_max| {
-        let (mut queue, mut partition, mut payload) = (Ok(None), Ok(None), None);
-        let (mut timeout_ms, mut reply_to) = (Ok(None), Ok(None));
-        fields::match_members!(scanner, depth_max, |field| {
-            "queue" => queue = fields::name(scanner, field, depth_max)?,
-            "partition" => partition = fields::name(scanner, field, depth_max)?,
-            "payload" => payload = Some(scanner.value(depth_max)?),
-            "timeout" => timeout_ms = fields::integer(scanner, field, depth_max, Minimum::One)?,
+        let (mut members, mut reply_to) = (RequestMembers::new(), Ok(None));
+        fields::match_members!(scanner, depth_max, |field, key| {
             "replyTo" => reply_to = fields::name(scanner, field, depth_max)?,
+            else => members.read(scanner, key, depth_max)?,
         })?;
-        Ok((|| {
-            let queue = required(queue, "queue", "a string")?;
-            let partition = partition?.unwrap_or(Cow::Borrowed(DEFAULT_PARTITION));
-            let payload = required(Ok(payload), "payload", "any JSON value")?.into();
-            let (timeout_ms, reply_to) = (effective_timeout_ms(timeout_ms?), reply_to?);
-            Ok(RequestBody { queue, partition, payload, timeout_ms, reply_to })
-        })())
+        Ok(members.finish().and_then(|request| Ok(RequestBody { reply_to: reply_to?, ..request })))
     })
+}
+
+/// The members that a request has both alone and in a batch.
+pub(super) struct RequestMembers<'a> {
+    queue: Member<Cow<'a, str>>,
+    partition: Member<Cow<'a, str>>,
+    payload: Option<Span>,
+    timeout_ms: Member<u64>,
+}
+
+impl<'a> RequestMembers<'a> {
+    pub(super) fn new() -> Self {
+        Self { queue: Ok(None), partition: Ok(None), payload: None, timeout_ms: Ok(None) }
+    }
+
+    /// Reads the value of a member. Returns false if it is none of these.
+    pub(super) fn read(
+        &mut self,
+        scanner: &mut Scanner<'a>,
+        key: RawString<'a>,
+        depth_max: u32,
+    ) -> Result<bool, JsonError> {
+        if key.is("queue") {
+            self.queue = fields::name(scanner, "queue", depth_max)?;
+        } else if key.is("payload") {
+            self.payload = Some(scanner.value(depth_max)?.into());
+        } else if key.is("timeout") {
+            self.timeout_ms = fields::integer(scanner, "timeout", depth_max, Minimum::One)?;
+        } else if key.is("partition") {
+            self.partition = fields::name(scanner, "partition", depth_max)?;
+        } else {
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    pub(super) fn finish(self) -> Result<RequestBody<'a>, BodyError> {
+        Ok(RequestBody {
+            queue: required(self.queue, "queue", "a string")?,
+            partition: self.partition?.unwrap_or(Cow::Borrowed(DEFAULT_PARTITION)),
+            payload: required(Ok(self.payload), "payload", "any JSON value")?,
+            timeout_ms: effective_timeout_ms(self.timeout_ms?),
+            reply_to: None,
+        })
+    }
 }
 
 #[cfg(test)]

@@ -32,6 +32,8 @@ pub struct Configure<'a> {
     pub numbers: Vec<(Number, Given<i64>)>,
     /// The options that are true or false.
     pub switches: Vec<(Switch, Given<bool>)>,
+    /// Whether `leaseMode` is `message` rather than `partition`.
+    pub has_message_leases: Option<Given<bool>>,
     /// Whether `kafkaPartitions` is `ranked` rather than `numbered`.
     pub ranked: Option<Given<bool>>,
     /// Whether `kafkaPayload` is `plain` rather than `envelope`.
@@ -133,6 +135,8 @@ pub enum Switch {
     RetentionSinkHold,
     /// `writeCaching`
     WriteCaching,
+    /// `directWrites`
+    DirectWrites,
 }
 
 /// The valid values of a number.
@@ -178,13 +182,14 @@ const NUMBERS: [(&str, Number, Range); 22] = [
     ("kafkaFirstWidth", Number::KafkaFirstWidth, WIDTH),
 ];
 
-const SWITCHES: [(&str, Switch); 6] = [
+const SWITCHES: [(&str, Switch); 7] = [
     ("deadLetterQueue", Switch::DeadLetterQueue),
     ("dlqAfterMaxRetries", Switch::DlqAfterMaxRetries),
     ("encryptionEnabled", Switch::EncryptionEnabled),
     ("retentionEnabled", Switch::RetentionEnabled),
     ("retentionSinkHold", Switch::RetentionSinkHold),
     ("writeCaching", Switch::WriteCaching),
+    ("directWrites", Switch::DirectWrites),
 ];
 
 /// The most members of `kafkaConfigs`. Kafka has fewer topic configs.
@@ -248,6 +253,7 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<Configure<'
                 replace,
                 namespace: options.namespace.or(namespace).transpose()?,
                 task: options.task.or(task).transpose()?,
+                has_message_leases: options.has_message_leases.transpose()?,
                 ranked: options.ranked.transpose()?,
                 plain_payloads: options.plain_payloads.transpose()?,
                 hashes_names: options.hashes_names.transpose()?,
@@ -262,6 +268,8 @@ pub fn parse_configure(body: &[u8], context: impl Context) -> Result<Configure<'
 }
 
 const MODE: Choice = Choice { field: "mode", words: ["merge", "replace"], expected: r#""merge" or "replace""# };
+const LEASE_MODE: Choice =
+    Choice { field: "leaseMode", words: ["partition", "message"], expected: r#""partition" or "message""# };
 const KAFKA_PARTITIONS: Choice =
     Choice { field: "kafkaPartitions", words: ["numbered", "ranked"], expected: r#""numbered" or "ranked""# };
 const KAFKA_PARTITIONER: Choice =
@@ -279,6 +287,7 @@ struct Options<'a> {
     task: Option<Read<Cow<'a, str>>>,
     numbers: [Option<Read<i64>>; NUMBERS.len()],
     switches: [Option<Read<bool>>; SWITCHES.len()],
+    has_message_leases: Option<Read<bool>>,
     ranked: Option<Read<bool>>,
     plain_payloads: Option<Read<bool>>,
     hashes_names: Option<Read<bool>>,
@@ -303,6 +312,8 @@ impl<'a> Options<'a> {
             self.numbers[at] = Some(number(scanner, name, range, depth_max)?);
         } else if let Some(at) = SWITCHES.iter().position(|(name, _)| key.is(name)) {
             self.switches[at] = Some(given(fields::boolean(scanner, SWITCHES[at].0, depth_max)?));
+        } else if key.is(LEASE_MODE.field) {
+            self.has_message_leases = Some(given(LEASE_MODE.read(scanner, depth_max)?));
         } else if key.is(KAFKA_PARTITIONS.field) {
             self.ranked = Some(given(KAFKA_PARTITIONS.read(scanner, depth_max)?));
         } else if key.is(KAFKA_PARTITIONER.field) {

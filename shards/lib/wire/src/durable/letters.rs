@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use super::{
+    ErrorId, free_text,
     list::{Page, page},
     queue, text,
 };
@@ -23,7 +24,11 @@ const ROWS_DEFAULT: u32 = 100;
 pub const LETTER_IDS_MAX: usize = 500;
 
 /// What a request that changes dead letters can say.
-const KNOWN: &str = "queue, consumerGroup, partition, ids, limit, and when putting back toQueue or groupOnly";
+const KNOWN: &str =
+    "queue, consumerGroup, partition, ids, limit, and when putting back toQueue, groupOnly, error, errorId or after";
+
+/// The longest `error` of a request. Longer ones are named by their ids, because hashing them would hold up a shard.
+const ERROR_BYTES_MAX: usize = 64 * 1024;
 
 /// Which dead letters to list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,7 +66,7 @@ impl<'a> LetterQuery<'a> {
 }
 
 /// Which dead letters to put back or to delete.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LetterSelection<'a> {
     /// The queue that they are from.
     pub queue: Cow<'a, str>,
@@ -71,6 +76,10 @@ pub struct LetterSelection<'a> {
     pub group: Option<Cow<'a, str>>,
     /// Only those with these ids.
     pub ids: Option<Vec<Cow<'a, str>>>,
+    /// Only those with this error. Then there are no `ids`. Always `None` in a query.
+    pub error: Option<ErrorId>,
+    /// Where the search for that error begins: a cursor from another answer.
+    pub after: Option<Cow<'a, str>>,
     /// The queue to put them into. Always `None` in a query.
     pub to_queue: Option<Cow<'a, str>>,
     /// Whether only `group` is to get them back. Then there is a group, and no `to_queue`.
@@ -109,7 +118,7 @@ impl<'a> LetterSelection<'a> {
             }
         }
         let missing = BodyError::Missing { field: "queue".into(), expected: "a query parameter with the queue's name" };
-        Self { queue: queue.ok_or(missing)?, partition, group, ids, to_queue: None, group_only: false, limit }.checked()
+        Self { queue: queue.ok_or(missing)?, partition, group, ids, limit, ..Self::default() }.checked()
     }
 
     /// Parses the body of a request that puts letters back. An unknown member is refused, as in
@@ -121,6 +130,7 @@ impl<'a> LetterSelection<'a> {
         fields::body(body, depth_max, |scanner, depth_max| {
             let (mut from, mut partition, mut group, mut ids) = (Ok(None), Ok(None), Ok(None), Ok(None));
             let (mut to_queue, mut group_only, mut limit, mut unknown) = (Ok(None), Ok(None), Ok(None), Ok(()));
+            let (mut error, mut error_id, mut after) = (None, None, Ok(None));
             fields::members(scanner, depth_max, |scanner, key| {
                 if key.is("queue") {
                     from = queue(scanner, depth_max)?;
@@ -130,6 +140,12 @@ impl<'a> LetterSelection<'a> {
                     group = text(scanner, "consumerGroup", depth_max, name::check_partition)?;
                 } else if key.is("ids") {
                     ids = read_ids(scanner, depth_max)?;
+                } else if key.is("error") {
+                    error = Some(free_text(scanner, "error", depth_max)?);
+                } else if key.is("errorId") {
+                    error_id = Some(free_text(scanner, "errorId", depth_max)?);
+                } else if key.is("after") {
+                    after = free_text(scanner, "after", depth_max)?;
                 } else if key.is("toQueue") {
                     to_queue = text(scanner, "toQueue", depth_max, name::check_queue)?;
                 } else if key.is("groupOnly") {
@@ -150,6 +166,8 @@ impl<'a> LetterSelection<'a> {
                     partition: partition?,
                     group: group?,
                     ids: ids?,
+                    error: named_error(error, error_id)?,
+                    after: after?,
                     to_queue: to_queue?,
                     group_only: group_only? == Some(true),
                     limit: limit?,
@@ -162,6 +180,10 @@ impl<'a> LetterSelection<'a> {
     fn checked(self) -> Result<Self, BodyError> {
         match &self.ids {
             Some(ids) if ids.len() > LETTER_IDS_MAX => Err(BodyError::TooMany { field: "ids", max: LETTER_IDS_MAX }),
+            Some(_) if self.error.is_some() => Err(BodyError::wrong("ids", "left out with `error` or `errorId`")),
+            _ if self.after.is_some() && self.error.is_none() => {
+                Err(BodyError::wrong("after", "left out without `error` or `errorId`"))
+            }
             _ if self.group_only && self.group.is_none() => Err(BodyError::Missing {
                 field: "consumerGroup".into(),
                 expected: "the group that gets its dead letters back, since `groupOnly` is true",
@@ -172,6 +194,18 @@ impl<'a> LetterSelection<'a> {
             )),
             _ => Ok(self),
         }
+    }
+}
+
+/// The error that `error` or `errorId` names, if either is there. Null is refused: as no filter, it would select all letters.
+fn named_error(text: Option<Member<Cow<'_, str>>>, id: Option<Member<Cow<'_, str>>>) -> Member<ErrorId> {
+    match (text.transpose()?, id.transpose()?) {
+        (None, None) => Ok(None),
+        (None, Some(id)) => id.unwrap_or_default().parse().map(Some),
+        (Some(_), Some(_)) => Err(BodyError::wrong("error", "left out with `errorId`")),
+        (Some(None), None) => Err(BodyError::wrong("error", "a string")),
+        (Some(Some(text)), None) if text.len() <= ERROR_BYTES_MAX => Ok(Some(ErrorId::of(&text))),
+        (Some(Some(_)), None) => Err(BodyError::wrong("error", "at most 64 KiB; name a longer one by `errorId`")),
     }
 }
 
@@ -221,9 +255,8 @@ mod tests {
             partition: Some("".into()),
             group: Some("g".into()),
             ids: Some(vec!["a".into(), "b".into()]),
-            to_queue: None,
-            group_only: false,
             limit: Some(5),
+            ..LetterSelection::default()
         };
         assert_eq!(query, Ok(selection.clone()));
         assert_eq!(LetterSelection::parse_body(body, 8), Ok(selection));

@@ -13,6 +13,7 @@ mod groups;
 mod kafka_batches;
 mod keys;
 mod lease;
+mod letter_errors;
 mod letters;
 mod list;
 mod locks;
@@ -40,6 +41,7 @@ pub use keys::{
     parse_key, parse_keys,
 };
 pub use lease::{EXTEND_DEFAULT_S, parse_extend};
+pub use letter_errors::{ErrorId, ErrorQuery};
 pub use letters::{LETTER_IDS_MAX, LetterQuery, LetterSelection};
 pub use list::{MessageQuery, PAGE_OFFSET_MAX, PAGE_ROWS_MAX, Page};
 pub use locks::{LOCK_NAME_BYTES_MAX, LockAction, LockFault, LockOp, parse_locks};

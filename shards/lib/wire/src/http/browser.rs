@@ -16,10 +16,12 @@ pub struct Provenance<'a> {
     pub host: Option<&'a [u8]>,
     /// The value of `Origin`.
     pub origin: Option<&'a [u8]>,
-    /// Whether `Sec-Fetch-Site` says that a page of another origin has sent it, if there is one.
+    /// Whether a page of another origin has sent it, if `Sec-Fetch-Site` or the live page's `X-Queen-Page` tells.
     pub is_cross_origin: Option<bool>,
     /// Whether it has a header that proxies add.
     pub is_forwarded: bool,
+    /// Whether it has an `Origin` and the type `application/json`. Across origins, that takes a successful preflight.
+    pub is_json: bool,
 }
 
 impl Provenance<'_> {

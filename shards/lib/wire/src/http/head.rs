@@ -10,6 +10,7 @@
 //! on how its bytes were split into reads.
 
 use std::mem::MaybeUninit;
+use std::num::NonZeroU32;
 use std::ops::Range;
 
 use super::{HttpError, Limits, Method};
@@ -21,14 +22,16 @@ pub(super) const HEADER_SLOTS: usize = 128;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Piece {
     start: u32,
-    end: u32,
+    /// Never zero, so an `Option` of a piece takes no more room.
+    end: NonZeroU32,
 }
 
 impl Piece {
     /// The offsets of `part`, which is a slice of `whole`.
     fn of(part: &[u8], whole: &[u8]) -> Self {
         let start = part.as_ptr().addr() - whole.as_ptr().addr();
-        Self { start: offset(start), end: offset(start + part.len()) }
+        let end = NonZeroU32::new(offset(start + part.len())).expect("the method comes first");
+        Self { start: offset(start), end }
     }
 
     /// The bytes of this piece in `whole`.
@@ -44,11 +47,11 @@ impl Piece {
 
 impl From<Piece> for Range<usize> {
     fn from(piece: Piece) -> Self {
-        piece.start as usize..piece.end as usize
+        piece.start as usize..piece.end.get() as usize
     }
 }
 
-/// An offset inside a head. [`super::Decoder::decode`] asserts that the head limit fits.
+/// An offset inside a head. The decoder asserts that the head limit fits.
 fn offset(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("the head limit keeps offsets below 4 GiB")
 }
@@ -70,6 +73,8 @@ pub(super) struct Head {
     pub(super) keep_alive: bool,
     pub(super) expects_continue: bool,
     pub(super) framing: Framing,
+    /// The offset of the value of `Content-Length`.
+    pub(super) length_at: Option<NonZeroU32>,
     /// `None` for an absolute URL that has no path, which means `/`.
     pub(super) path: Option<Piece>,
     pub(super) query: Option<Piece>,
@@ -82,6 +87,7 @@ pub(super) struct Head {
     pub(super) origin: Option<Piece>,
     pub(super) is_cross_origin: Option<bool>,
     pub(super) is_forwarded: bool,
+    pub(super) is_json: bool,
     pub(super) conditions: Option<Piece>,
     /// The offset at which the head ends and the body begins.
     pub(super) end: u32,
@@ -210,7 +216,7 @@ fn every_line_ends_in_crlf(text: &[u8], bytes: usize, headers: &[httparse::Heade
     headers.iter().all(|header| {
         let name = header.name.as_ptr().addr() - text.as_ptr().addr();
         text[name - 2] == b'\r'
-    }) && text[..bytes].ends_with(b"\r\n\r\n")
+    }) && text[..bytes].last_chunk() == Some(b"\r\n\r\n")
 }
 
 impl Head {
@@ -227,8 +233,9 @@ impl Head {
             expects_continue: fields.expects_continue && !http10,
             framing: match fields.length {
                 _ if fields.chunked => Framing::Chunked,
-                length => Framing::Length(length.unwrap_or(0)),
+                length => Framing::Length(length.map_or(0, |(bytes, _)| bytes)),
             },
+            length_at: fields.length.and_then(|(_, digits)| NonZeroU32::new(Piece::of(digits, input).start)),
             path: path.map(|path| Piece::of(path.as_bytes(), input)),
             query: query.map(|query| Piece::of(query.as_bytes(), input)),
             tenant: fields.tenant.map(|tenant| Piece::of(tenant, input)),
@@ -240,6 +247,7 @@ impl Head {
             origin: fields.origin.map(|value| Piece::of(value, input)),
             is_cross_origin: fields.is_cross_origin,
             is_forwarded: fields.is_forwarded,
+            is_json: fields.is_json,
             conditions: fields
                 .conditions
                 .map(|(first, last)| Piece { start: Piece::of(first, input).start, end: Piece::of(last, input).end }),
@@ -250,7 +258,7 @@ impl Head {
 
 /// Path and query of a request target in origin, absolute or asterisk form. No path means `/`.
 fn split_target(target: &str) -> Result<(Option<&str>, Option<&str>), HttpError> {
-    if target.contains('#') {
+    if memchr::memchr(b'#', target.as_bytes()).is_some() {
         return Err(HttpError::Target);
     }
     let origin = if target.starts_with('/') || target == "*" {
@@ -264,7 +272,7 @@ fn split_target(target: &str) -> Result<(Option<&str>, Option<&str>), HttpError>
         }
         &rest[authority_bytes..]
     };
-    let (path, query) = match origin.bytes().position(|byte| byte == b'?') {
+    let (path, query) = match memchr::memchr(b'?', origin.as_bytes()) {
         Some(at) => (&origin[..at], Some(&origin[at + 1..])),
         None => (origin, None),
     };
@@ -282,7 +290,8 @@ const FORWARDING: [&str; 6] =
 #[derive(Default)]
 struct Fields<'a> {
     host: Option<&'a [u8]>,
-    length: Option<usize>,
+    /// As a number, and as it was sent.
+    length: Option<(usize, &'a [u8])>,
     chunked: bool,
     close: bool,
     keep_alive: bool,
@@ -297,6 +306,7 @@ struct Fields<'a> {
     origin: Option<&'a [u8]>,
     is_cross_origin: Option<bool>,
     is_forwarded: bool,
+    is_json: bool,
     /// The name of the first conditional header, and the value of the last.
     conditions: Option<(&'a [u8], &'a [u8])>,
 }
@@ -306,6 +316,9 @@ impl<'a> Fields<'a> {
         let mut fields = Self::default();
         for header in headers {
             fields.take(header.name, header.value)?;
+        }
+        if fields.origin.is_some() {
+            fields.take_from_browser(headers);
         }
         if fields.host.is_none() && !http10 {
             return Err(HttpError::HostMissing);
@@ -317,6 +330,20 @@ impl<'a> Fields<'a> {
             return Err(HttpError::TransferEncodingInHttp10);
         }
         Ok(fields)
+    }
+
+    /// Reads the headers that neither a form nor a fetch without CORS can send. Programs do not pay for this pass.
+    #[cold]
+    fn take_from_browser(&mut self, headers: &[httparse::Header<'a>]) {
+        for header in headers {
+            if header.name.eq_ignore_ascii_case("content-type") {
+                let media_type = header.value.split(|&byte| byte == b';').next().unwrap_or_default();
+                self.is_json = media_type.trim_ascii().eq_ignore_ascii_case(b"application/json");
+            } else if header.name.eq_ignore_ascii_case("x-queen-page") {
+                // Over plain HTTP, behind a proxy that rewrites `Host`, nothing else tells the live page from others.
+                self.is_cross_origin.get_or_insert(false);
+            }
+        }
     }
 
     fn take(&mut self, name: &'a str, value: &'a [u8]) -> Result<(), HttpError> {
@@ -356,7 +383,7 @@ impl<'a> Fields<'a> {
                 once(&mut self.authorization, value, HttpError::AuthorizationRepeated)
             }
             14 if name.eq_ignore_ascii_case("content-length") => {
-                once(&mut self.length, length(value)?, HttpError::ContentLengthRepeated)
+                once(&mut self.length, (length(value)?, value), HttpError::ContentLengthRepeated)
             }
             14 if name.eq_ignore_ascii_case("x-queen-tenant") => {
                 once(&mut self.tenant, value, HttpError::TenantRepeated)
@@ -401,7 +428,7 @@ fn once<T>(slot: &mut Option<T>, value: T, repeated: HttpError) -> Result<(), Ht
 }
 
 /// Parses a Content-Length, which must be only digits. A length that overflows is a body that is too large.
-fn length(value: &[u8]) -> Result<usize, HttpError> {
+pub(super) fn length(value: &[u8]) -> Result<usize, HttpError> {
     if value.is_empty() || !value.iter().all(u8::is_ascii_digit) {
         return Err(HttpError::ContentLength);
     }

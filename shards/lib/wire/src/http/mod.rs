@@ -12,11 +12,13 @@ pub mod browser;
 mod chunked;
 mod error;
 mod head;
+mod pipeline;
 
 use browser::Provenance;
 use chunked::ChunkDecoder;
 pub use error::HttpError;
 use head::{Framing, Head, Scan};
+pub use pipeline::Pipeline;
 
 /// What to write after [`Decoded::ExpectContinue`].
 pub const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
@@ -213,8 +215,13 @@ impl Decoder {
     ///
     /// Calling again with the same bytes is harmless: the result is [`Decoded::NeedMore`] again.
     pub fn decode<'a>(&'a mut self, input: &'a [u8], limits: &Limits) -> Decoded<'a> {
-        debug_assert!(limits.head_bytes_max < 1 << 30, "offsets inside a head are 32 bits");
-        match self.advance(input, limits) {
+        let progress = self.advance(input, limits);
+        self.finish(progress, input)
+    }
+
+    #[inline]
+    fn finish<'a>(&'a mut self, progress: Result<Progress, HttpError>, input: &'a [u8]) -> Decoded<'a> {
+        match progress {
             Ok(Progress::NeedMore { consumed }) => Decoded::NeedMore { consumed },
             Ok(Progress::ExpectContinue) => Decoded::ExpectContinue,
             Ok(Progress::InPlace { head, consumed }) => {
@@ -289,6 +296,7 @@ impl Decoder {
     }
 
     fn advance(&mut self, input: &[u8], limits: &Limits) -> Result<Progress, HttpError> {
+        debug_assert!(limits.head_bytes_max < 1 << 30, "offsets inside a head are 32 bits");
         if let State::Failed(error) = self.state {
             return Err(error);
         }
@@ -364,7 +372,7 @@ impl Decoder {
     /// The offset of the first byte that is not part of an empty line before the request.
     fn skip_blank_lines(&mut self, input: &[u8]) -> Result<usize, HttpError> {
         let mut start = 0;
-        while input[start..].starts_with(b"\r\n") {
+        while matches!(input[start..], [b'\r', b'\n', ..]) {
             start += 2;
             self.blank_lines += 1;
             if self.blank_lines > BLANK_LINES_MAX {
@@ -397,6 +405,7 @@ impl Head {
                 origin: self.origin.map(|value| value.bytes(whole)),
                 is_cross_origin: self.is_cross_origin,
                 is_forwarded: self.is_forwarded,
+                is_json: self.is_json,
             },
             conditions: self.conditions.map(|lines| lines.bytes(whole)),
             body,

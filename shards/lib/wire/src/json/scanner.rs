@@ -77,6 +77,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// The first byte of the next value; `None` at the end of the text. Skips white space.
+    #[inline]
     pub(crate) fn peek(&mut self) -> Option<u8> {
         self.skip_space();
         self.byte()
@@ -146,6 +147,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Reads a string. The caller has checked with `peek` that one comes next.
+    #[inline]
     pub(crate) fn string(&mut self) -> Result<RawString<'a>, JsonError> {
         let start = self.at + 1;
         let escaped = self.skip_string()?;
@@ -239,6 +241,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
+    #[inline]
     fn byte(&self) -> Option<u8> {
         self.bytes.get(self.at).copied()
     }

@@ -119,7 +119,15 @@ apis! {
     ListTransactions = 66, list_transactions, 0..=1, Some(0);
     ConsumerGroupHeartbeat = 68, consumer_group_heartbeat, 0..=1, Some(0);
     ConsumerGroupDescribe = 69, consumer_group_describe, 0..=1, Some(0);
+    ListConfigResources = 74, list_config_resources, 0..=1, Some(0);
     DescribeTopicPartitions = 75, describe_topic_partitions, 0..=0, Some(0);
+    ShareGroupHeartbeat = 76, share_group_heartbeat, 1..=1, Some(0);
+    ShareGroupDescribe = 77, share_group_describe, 1..=1, Some(0);
+    ShareFetch = 78, share_fetch, 1..=2, Some(0);
+    ShareAcknowledge = 79, share_acknowledge, 1..=2, Some(0);
+    DescribeShareGroupOffsets = 90, describe_share_group_offsets, 0..=1, Some(0);
+    AlterShareGroupOffsets = 91, alter_share_group_offsets, 0..=0, Some(0);
+    DeleteShareGroupOffsets = 92, delete_share_group_offsets, 0..=0, Some(0);
 }
 
 impl Api {

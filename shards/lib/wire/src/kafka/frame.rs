@@ -3,7 +3,6 @@
 use super::{
     Api, DecodeError, REQUEST_ELEMENTS_MAX, RequestBody, ResponseBody,
     api::Format,
-    fetch,
     field::Field,
     reader::Reader,
     text::{InvalidText, Replacements},
@@ -163,11 +162,11 @@ pub fn append_request<'a, R: RequestBody<'a>>(
 ///
 /// If the frame reaches 2 GiB, or has external records, which need [`append_fetch_response`].
 pub fn append_response<'a>(out: &mut Vec<u8>, version: i16, correlation_id: i32, response: &impl ResponseBody<'a>) {
-    let gaps = append_response_with_gaps(out, version, correlation_id, response);
+    let gaps = append_fetch_response(out, version, correlation_id, response);
     assert!(gaps.is_empty(), "external records need append_fetch_response");
 }
 
-/// Appends a Fetch response without copying its records.
+/// Appends a Fetch or ShareFetch response without copying its records.
 ///
 /// Returns one index into `out` for each [`Records::External`](super::Records::External), in order. The caller sends
 /// those records just before the byte at that index. The frame's length includes them.
@@ -176,16 +175,7 @@ pub fn append_response<'a>(out: &mut Vec<u8>, version: i16, correlation_id: i32,
 ///
 /// If the frame reaches 2 GiB.
 #[must_use]
-pub fn append_fetch_response(
-    out: &mut Vec<u8>,
-    version: i16,
-    correlation_id: i32,
-    response: &fetch::Response<'_>,
-) -> Vec<usize> {
-    append_response_with_gaps(out, version, correlation_id, response)
-}
-
-fn append_response_with_gaps<'a, R: ResponseBody<'a>>(
+pub fn append_fetch_response<'a, R: ResponseBody<'a>>(
     out: &mut Vec<u8>,
     version: i16,
     correlation_id: i32,

@@ -28,7 +28,7 @@ pub enum Answer {
         /// Whether the owner waits to learn if they reached the client. Never set without messages.
         has_claim: bool,
     },
-    /// The reply that a request waited for: its payload.
+    /// The payload of the reply that a request waited for, or a report.
     Replied(Vec<u8>),
     /// The outcome of each ack, with its message id, in the order of the call.
     Acked(Vec<(String, AckOutcome)>),

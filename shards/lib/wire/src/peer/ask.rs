@@ -15,6 +15,9 @@ use crate::{body::ITEMS_MAX, name::NAME_BYTES_MAX};
 /// The longest id of a message, in bytes: a partition's name, an epoch, two numbers, and the separators.
 pub const MESSAGE_ID_BYTES_MAX: usize = 1_024;
 
+/// The longest question of a [`ReportAsk`], in bytes.
+const QUESTION_BYTES_MAX: usize = 1 << 20;
+
 /// A request, with its tenant and access.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
@@ -86,6 +89,17 @@ pub enum Ask {
         /// The feature's name.
         feature: String,
     },
+    /// Ask for a report about the answering node. Answered by `Replied`.
+    Report(ReportAsk),
+}
+
+/// A request for a report. The data shards define the kinds and their formats.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReportAsk {
+    /// The kind of report. A node refuses an unknown one as unsupported.
+    pub kind: String,
+    /// Its parameters.
+    pub question: Vec<u8>,
 }
 
 /// Messages to append.
@@ -168,6 +182,7 @@ const ACK_WITH_UNREAD: u8 = 13;
 const KNOWS: u8 = 14;
 /// A push that only asks about a request. An older node would store an empty message, so it is a kind of its own.
 const FIND_REQUEST: u8 = 15;
+const REPORT: u8 = 16;
 
 fn name(reader: &mut Reader<'_>) -> Result<String, FieldError> {
     reader.text(NAME_BYTES_MAX)
@@ -227,6 +242,9 @@ impl Ask {
             INQUIRE => Self::Inquire { queue: name(reader)?, partition: name(reader)? },
             QUEUES => Self::Queues { after: optional_name(reader)?, limit: reader.u32()? },
             KNOWS => Self::Knows { feature: name(reader)? },
+            REPORT => {
+                Self::Report(ReportAsk { kind: name(reader)?, question: reader.bytes(QUESTION_BYTES_MAX)?.to_vec() })
+            }
             _ => return Ok(None),
         }))
     }
@@ -292,6 +310,11 @@ impl Ask {
             Self::Knows { feature } => {
                 writer.u8(KNOWS);
                 put_names(writer, &[feature]);
+            }
+            Self::Report(ReportAsk { kind, question }) => {
+                writer.u8(REPORT);
+                put_names(writer, &[kind]);
+                writer.bytes(question, QUESTION_BYTES_MAX);
             }
         }
     }

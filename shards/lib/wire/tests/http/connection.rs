@@ -1,6 +1,6 @@
 //! A connection in memory: feeds bytes to a decoder as reads would, and collects the results.
 
-use queen_wire::http::{Decoded, Decoder, HttpError, Limits, Method};
+use queen_wire::http::{Decoded, Decoder, HttpError, Limits, Method, Pipeline};
 
 /// A request, or the error that ended the connection.
 pub type Outcome = Result<OwnedRequest, HttpError>;
@@ -25,8 +25,9 @@ pub fn read_in_pieces(bytes: &[u8], cuts: &[usize], limits: &Limits) -> Vec<Outc
     let mut outcomes = Vec::new();
     let mut start = 0;
     for end in cuts.iter().copied().chain([bytes.len()]) {
+        let mut pipeline = Pipeline::<()>::default();
         loop {
-            match decoder.decode(&bytes[start..end], limits) {
+            match pipeline.decode(&mut decoder, &bytes[start..end], limits).0 {
                 Decoded::NeedMore { consumed } => {
                     start += consumed;
                     break;

@@ -85,6 +85,7 @@ pub fn asks() -> Vec<Ask> {
         }),
         Ask::Inquire { queue: text("q"), partition: text("p") },
         Ask::Knows { feature: text("timers") },
+        Ask::Report(queen_wire::peer::ReportAsk { kind: text("live"), question: b"{}".to_vec() }),
         Ask::Queues { after: None, limit: 1_000 },
         Ask::Queues { after: Some(text("q")), limit: 1 },
     ]
