@@ -226,10 +226,12 @@ impl Queue {
         self.groups.iter().enumerate().filter(|(_, group)| group.is_some()).map(|(slot, _)| slot as u16)
     }
 
+    #[inline]
     pub(crate) fn contents(&self) -> &Contents {
         self.contents.as_ref().expect("the queue has contents")
     }
 
+    #[inline]
     pub(crate) fn contents_mut(&mut self) -> &mut Contents {
         self.contents.as_mut().expect("the queue has contents")
     }
@@ -286,19 +288,23 @@ impl Contents {
         }
     }
 
+    #[inline]
     pub(crate) fn partition(&self, place: u32) -> &Partition {
         self.partitions[place as usize].as_ref().expect("a live partition place")
     }
 
+    #[inline]
     pub(crate) fn partition_mut(&mut self, place: u32) -> &mut Partition {
         self.partitions[place as usize].as_mut().expect("a live partition place")
     }
 
+    #[inline]
     pub(crate) fn get(&self, place: u32) -> Option<&Partition> {
         self.partitions.get(place as usize)?.as_ref()
     }
 
     /// A partition, and the chunks of the queue's payloads.
+    #[inline]
     pub(crate) fn split(&mut self, place: u32) -> (&mut Partition, &mut Chunks) {
         let partition = self.partitions[place as usize].as_mut().expect("a live partition place");
         (partition, &mut self.chunks)

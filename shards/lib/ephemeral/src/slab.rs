@@ -68,6 +68,7 @@ impl<T> Slab<T> {
         value
     }
 
+    #[inline]
     pub(crate) fn get(&self, index: u32) -> Option<&T> {
         let page = self.pages.get((index >> PAGE_BITS) as usize)?;
         match page.get(index as usize & (PAGE - 1)) {
@@ -76,6 +77,7 @@ impl<T> Slab<T> {
         }
     }
 
+    #[inline]
     pub(crate) fn get_mut(&mut self, index: u32) -> Option<&mut T> {
         let page = self.pages.get_mut((index >> PAGE_BITS) as usize)?;
         match page.get_mut(index as usize & (PAGE - 1)) {
@@ -92,12 +94,14 @@ impl<T> Slab<T> {
 impl<T> std::ops::Index<u32> for Slab<T> {
     type Output = T;
 
+    #[inline]
     fn index(&self, index: u32) -> &T {
         self.get(index).expect("a live slab index")
     }
 }
 
 impl<T> std::ops::IndexMut<u32> for Slab<T> {
+    #[inline]
     fn index_mut(&mut self, index: u32) -> &mut T {
         self.get_mut(index).expect("a live slab index")
     }

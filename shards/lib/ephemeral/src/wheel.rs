@@ -73,7 +73,11 @@ impl<T: Copy> Wheel<T> {
     }
 
     /// When [`Wheel::pop_due`] has work next: exact for timers within 64 ms, and never later than the first deadline.
+    #[inline]
     pub(crate) fn next_deadline_ms(&self) -> Option<Millis> {
+        if self.nodes.len() == 0 {
+            return None;
+        }
         if self.heads[usize::from(DUE)] != NONE {
             return Some(self.now_ms);
         }

@@ -145,8 +145,12 @@ impl Engine {
     /// Closes an inbox, in O(1), because its requester has gone or the request could not be pushed. Returns its waiter,
     /// for which the sink is not called, or `None` if the inbox was no longer open.
     pub fn close_inbox(&mut self, inbox: InboxId) -> Option<WaiterId> {
-        let open = self.inboxes.slab.get(inbox.index).is_some_and(|open| open.serial == inbox.serial);
-        open.then(|| self.remove_inbox(inbox.index))
+        self.is_inbox_open(inbox).then(|| self.remove_inbox(inbox.index))
+    }
+
+    /// Whether an inbox still waits for its reply.
+    pub fn is_inbox_open(&self, inbox: InboxId) -> bool {
+        self.inboxes.slab.get(inbox.index).is_some_and(|open| open.serial == inbox.serial)
     }
 
     /// Pushes to an inbox. The first payload is its reply. All others are late: they are counted and discarded. If the

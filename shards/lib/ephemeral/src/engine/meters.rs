@@ -1,10 +1,11 @@
 //! The [`Meter`]s of queues. A queue with a target always has one. Others get theirs at a push while there is room, because
 //! request and reply may create millions of queues.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use queen_coop as coop;
-use queen_sla::{Meter, Reading, Selection, Size, Target};
+use queen_ids::TenantId;
+use queen_sla::{Meter, Rates, Reading, Selection, Size, Target, VIEWED_MAX};
 
 use super::Engine;
 use crate::delivery::first_waits;
@@ -15,6 +16,8 @@ use crate::queue::{Partition, Queue};
 pub(super) struct MeteredQueues {
     slots: BTreeSet<u32>,
     limit: usize,
+    /// Those that got theirs beyond the limit, in the order in which their rates were first asked for.
+    viewed: VecDeque<u32>,
 }
 
 /// How far a reading of all meters has come.
@@ -34,7 +37,8 @@ impl Engine {
 
     pub(super) fn set_target(&mut self, queue: u32, target: Option<Target>) {
         if target.is_some() || self.queues[queue].meter.is_some() {
-            self.add_meter(queue).set_target(target);
+            let now_us = self.now_us;
+            self.add_meter(queue).set_target(target, now_us);
         }
     }
 
@@ -47,7 +51,28 @@ impl Engine {
     pub(super) fn remove_meter(&mut self, queue: u32) {
         if self.queues[queue].meter.take().is_some() {
             self.metered.slots.remove(&queue);
+            self.metered.viewed.retain(|&viewed| viewed != queue);
         }
+    }
+
+    /// A queue's recent rates. `None` if there was no room to measure it, which there is from now on.
+    pub fn rates(&mut self, tenant: TenantId, name: &str) -> Option<Rates> {
+        let Some(queue) = self.find(tenant, name) else { return Some(Rates::default()) };
+        if let Some(meter) = &self.queues[queue].meter {
+            return Some(meter.rates(self.now_us));
+        }
+        if self.metered.slots.len() < self.metered.limit {
+            return Some(Rates::default());
+        }
+        if self.metered.viewed.len() == VIEWED_MAX
+            && let Some(oldest) = self.metered.viewed.pop_front()
+            && self.queues[oldest].meter.as_deref().and_then(Meter::target).is_none()
+        {
+            self.remove_meter(oldest);
+        }
+        self.metered.viewed.push_back(queue);
+        self.add_meter(queue);
+        None
     }
 
     /// Counts a push, of whose messages `dropped` did not fit.
@@ -55,12 +80,13 @@ impl Engine {
     pub(super) fn meter_push(&mut self, queue: u32, messages: u64, bytes: u64, dropped: u64) {
         let (record, size) = (&mut self.queues[queue], Size { bytes, messages });
         if let Some(meter) = &mut record.meter {
-            meter.pushed(size);
+            meter.pushed(size, self.now_us);
             if dropped > 0 {
                 meter.dropped(dropped * u64::from(record.group_count.max(1)), self.now_us);
             }
         } else if self.metered.slots.len() < self.metered.limit {
-            self.add_meter(queue).pushed(size);
+            let now_us = self.now_us;
+            self.add_meter(queue).pushed(size, now_us);
         }
     }
 

@@ -230,12 +230,14 @@ impl Engine {
         }
     }
 
+    #[inline]
     fn set_time(&mut self, now_ms: Millis) {
         // A caller that has paused brings the time at which it began.
         self.now_ms = self.now_ms.max(now_ms);
         self.set_time_us(now_ms.saturating_mul(1000));
     }
 
+    #[inline]
     fn limits(&self, queue: u32) -> &Limits {
         self.queues[queue].declared.as_ref().map_or(&self.implicit, |declared| &declared.limits)
     }

@@ -2,6 +2,8 @@
 
 use std::num::NonZeroU32;
 
+use queen_ids::TenantId;
+
 use super::{Engine, LEASE_BYTES, SPARE_CLAIMS, StateTimer};
 use crate::Millis;
 use crate::delivery::{Claim, ClaimData, Delivery, DeliveryEntry, Run, Sink};
@@ -66,6 +68,12 @@ impl Engine {
         };
         self.mark_used(queue);
         Ok(popped)
+    }
+
+    /// Whether a pop that may wait would get the same messages now as one that may not: the queue exists and has no window
+    /// buffer, and no parked pop is about to be served.
+    pub fn serves_at_once(&self, tenant: TenantId, queue: &str) -> bool {
+        self.unserved.is_empty() && self.find(tenant, queue).is_some_and(|queue| self.limits(queue).window.is_none())
     }
 
     /// Finds or creates the queue and the group of a pop.

@@ -62,13 +62,14 @@ impl Engine {
     /// When [`Engine::advance`] has work next: never later than the first deadline, sometimes earlier. `None` if no
     /// timer is running.
     pub fn next_deadline_ms(&self) -> Option<Millis> {
-        let deadlines = [
-            self.state_timers.next_deadline_ms(),
-            self.wait_timers.next_deadline_ms(),
-            self.idle_deadline_ms(),
-            (!self.remains.is_empty() || !self.unserved.is_empty()).then_some(self.now_ms),
-        ];
-        deadlines.into_iter().flatten().min()
+        // It follows every push and pop, where an iterator over the four shows in profiles.
+        let earlier = |one: Option<Millis>, other: Option<Millis>| match (one, other) {
+            (Some(one), Some(other)) => Some(one.min(other)),
+            _ => one.or(other),
+        };
+        let timers = earlier(self.state_timers.next_deadline_ms(), self.wait_timers.next_deadline_ms());
+        let left_over = (!self.remains.is_empty() || !self.unserved.is_empty()).then_some(self.now_ms);
+        earlier(timers, earlier(self.idle_deadline_ms(), left_over))
     }
 
     fn idle_deadline_ms(&self) -> Option<Millis> {

@@ -190,7 +190,34 @@ impl World {
 
     pub fn step(&mut self) {
         self.step += 1;
+        if self.random.one_in(200) {
+            return self.batch_of_calls();
+        }
         let operation = self.draw();
+        self.run(operation);
+    }
+
+    /// Opens many inboxes at one instant. Then, in any order, each gets a reply, is cancelled, or is left to time out.
+    fn batch_of_calls(&mut self) {
+        let (key, open_before) = (self.key(), self.model.inboxes.len());
+        for _ in 0..self.random.below(20) {
+            let (partition, wait_ms) = (self.random.below(PARTITIONS as u64) as usize, 1 + self.random.below(60));
+            let payload = self.payload();
+            self.run(Operation::Request { key, partition, payload, name: None, wait_ms });
+        }
+        let mut calls = Vec::from_iter(self.model.inboxes.iter().skip(open_before).map(|open| open.id));
+        while !calls.is_empty() {
+            let id = calls.swap_remove(self.random.below(calls.len() as u64) as usize);
+            let payloads = vec![self.payload()];
+            match self.random.below(4) {
+                0 => {}
+                1 => self.run(Operation::Close(id)),
+                _ => self.run(Operation::Reply { tenant: key.0, to: ReplyTo::GeneratedName(id), payloads }),
+            }
+        }
+    }
+
+    fn run(&mut self, operation: Operation) {
         if self.trace.len() == TRACE {
             self.trace.pop_front();
         }
