@@ -1,6 +1,9 @@
 //! Rare operations: reading, configuring and deleting queues, deleting messages, and extending leases.
 
-use std::sync::Arc;
+use std::{
+    ops::ControlFlow::{self, Break, Continue},
+    sync::Arc,
+};
 
 use queen_model::{
     kafka::transactions::TransactionOutcome,
@@ -12,6 +15,7 @@ use crate::{
     Log, News, StepResult,
     groups::group::CursorState,
     ops::{jobs::Job, kind::Kind, operations::OpKey},
+    pops::shared::extend::SpanExtension,
     rows::{resolve::Resolution, table::QueueSlot},
 };
 
@@ -29,14 +33,16 @@ impl<T: Copy> Log<T> {
         }
     }
 
+    /// Has the store extend a lease, or continues without it if all of the lease is known to be in spans.
     pub(crate) fn step_extend(
         &mut self,
         key: OpKey,
         extend: &ExtendRequest,
         read: Option<&[CursorName]>,
-    ) -> StepResult {
+    ) -> ControlFlow<StepResult, SpanExtension> {
+        let nothing = Extended { renewed: 0, until_us: None };
         let Some(lease) = extend.lease.filter(|_| read.is_none_or(|cursors| !cursors.is_empty())) else {
-            return StepResult::Answer(Answer::Extended(Extended { renewed: 0, until_us: None }));
+            return Break(StepResult::Answer(Answer::Extended(nothing)));
         };
         let for_us = i64::try_from(extend.seconds).unwrap_or(i64::MAX).saturating_mul(1_000_000);
         let among = self.leases.cursors(lease);
@@ -44,14 +50,17 @@ impl<T: Copy> Log<T> {
             let known = read.unwrap_or(&among);
             if known.is_empty() {
                 self.read_own(key, Load::Lease { tenant: extend.tenant, lease, among });
-                return StepResult::Pending;
+                return Break(StepResult::Pending);
             }
             let cursors = known.iter().map(|(partition, group)| (*partition, &**group));
             if let Some(step) = self.check_leased(key, extend.tenant, cursors, &extend.clearance) {
-                return step;
+                return Break(step);
             }
         }
-        self.start_admin(key, Admin::Extend { tenant: extend.tenant, lease, among, for_us })
+        if !among.is_empty() && among.iter().all(|cursor| self.is_in_spans(lease, cursor)) {
+            return Continue(SpanExtension::new(extend.clone(), self.now_us(), among, nothing));
+        }
+        Break(self.start_admin(key, Admin::Extend { tenant: extend.tenant, lease, among, for_us }))
     }
 
     /// Has a deletion take its next step. Each step has a timeout of its own.
@@ -99,7 +108,12 @@ impl<T: Copy> Log<T> {
             }
             AdminOutcome::Extended { now_us, cursors } => {
                 self.read_clock(now_us);
-                self.leases.add_rows(&cursors);
+                if let Some(Kind::Extend(ExtendRequest { lease: Some(lease), .. }, _)) =
+                    self.ops.get(key).map(|op| &op.kind)
+                {
+                    self.leases.add(*lease, None, cursors.iter().map(|row| (row.partition, Arc::clone(&row.group))));
+                }
+                let (cursors, shared): (Vec<_>, Vec<_>) = cursors.into_iter().partition(|row| row.spans.is_none());
                 let (latest_us, job) = (self.clock.latest_us(self.mono_us), self.jobs.current());
                 for row in &cursors {
                     let Some(partition) = self.cache.partition_by_id(row.partition) else {
@@ -117,14 +131,23 @@ impl<T: Copy> Log<T> {
                         // It was written meanwhile, before or after the extension.
                         cursor.state = CursorState::Unread;
                     } else {
-                        cursor.read(row, latest_us, job);
+                        self.groups[group].read_cursor(partition, row, latest_us, job);
                     }
                     self.evaluate(group, partition);
                 }
                 let leases = cursors.iter().filter_map(|row| row.lease);
                 let until_us = leases.map(|lease| lease.shortened(latest_us).until_us).min();
                 let renewed = u32::try_from(cursors.len()).unwrap_or(u32::MAX);
-                self.finish(key, Answer::Extended(Extended { renewed, until_us }));
+                let (of_runs, now_us) = (Extended { renewed, until_us }, self.now_us());
+                match self.ops.get(key).map(|op| &op.kind) {
+                    Some(Kind::Extend(request, _)) if !shared.is_empty() => {
+                        let left = shared.into_iter().map(|row| (row.partition, row.group)).collect();
+                        self.ops[key].kind =
+                            Kind::ExtendSpans(SpanExtension::new(request.clone(), now_us, left, of_runs).into());
+                        self.ops.make_ready(key);
+                    }
+                    _ => self.finish(key, Answer::Extended(of_runs)),
+                }
             }
             AdminOutcome::Group(step) => self.group_step_done(key, step),
             AdminOutcome::KafkaGroups(outcome) => self.group_job_done(key, outcome),

@@ -212,6 +212,7 @@ impl<T: Copy> Log<T> {
         };
         is_listed
             || self.deadlines.has_wakeup(key)
+            || self.commits.direct().will_wake(key)
             || jobs.iter().any(|job| matches!(job, Job::Admin(op) | Job::ReadTimers(op) if *op == key))
     }
 }
@@ -233,7 +234,8 @@ fn check_writes_of<T>(key: OpKey, op: &Op<T>, writes: &Writes<'_>) -> bool {
         Kind::Ack(ack) => {
             let is_own = |plan: &&&CursorPlan| matches!(plan.purpose, WritePurpose::Ack { op, .. } if op == key);
             let committing = ack.groups.iter().filter(|group| group.state == AckState::Committing).count();
-            (committing, writes.cursors.iter().filter(is_own).count())
+            let joiners = writes.cursors.iter().flat_map(|plan| plan.joiners()).filter(|joiner| joiner.op() == key);
+            (committing, writes.cursors.iter().filter(is_own).count() + joiners.count())
         }
         Kind::Transaction(tx) => (
             usize::from(tx.stage == Stage::Committing),

@@ -48,11 +48,12 @@ mod timers;
 mod transactions;
 mod writes;
 
-use std::{mem, sync::Arc};
+use std::{mem, ops::ControlFlow, sync::Arc};
 
 use queen_coop as coop;
 use queen_model::{
     id::Uuid,
+    leases::Revocation,
     placement::PlacementRule,
     request::{Answer, Failure, Request, Start},
     row::QueueRow,
@@ -70,18 +71,21 @@ use self::{
     kafka::{
         kafka_transactions::{KafkaTransactions, Task},
         losses::Losses,
+        share::ShareOp,
         topics::{CreateTopicOp, TopicOp, Topics},
     },
     ops::{
         clock::StoreClock,
         deadlines::Deadlines,
         jobs::{Job, Jobs},
-        kind::{AckOp, FetchOp, Kind, PopOp, PushOp, RequeueOp},
+        kind::{AckOp, FetchOp, Kind, PopOp, PushOp, RequeueCause, RequeueOp},
         operations::Operations,
         waitlists::Waitlists,
     },
     peers::{log_ends::DeferredEnds, refresh::Refresh, turns::Turns},
-    pops::{ack_retries::LateAcks, herd::Herd, leases::Leases, moving::MovingCursors, renewal::Renewals},
+    pops::{
+        ack_retries::LateAcks, herd::Herd, moving::MovingCursors, renewal::Renewals, shared::decoded::DecodedSpans,
+    },
     reads::{answer_room::AnswerRoom, read_ahead::ReadAhead},
     reports::Reports,
     retention::Retention,
@@ -102,6 +106,7 @@ use self::{
 pub use self::{
     ops::operations::OpKey,
     peers::hints::{News, PartitionName, PeerHint},
+    pops::leases::Leases,
     reads::damage::DamagedSegment,
 };
 
@@ -152,6 +157,7 @@ pub struct Log<T> {
     cache: Cache,
     deferred_ends: DeferredEnds,
     groups: Table<GroupSlot, Group>,
+    decoded: DecodedSpans,
     leases: Leases,
     room: RowMemory,
     doomed: Doomed,
@@ -268,6 +274,7 @@ impl<T: Copy> Log<T> {
             ids_made: 0,
             cache: Cache::default(),
             groups: Table::default(),
+            decoded: DecodedSpans::default(),
             leases: Leases::default(),
             room: RowMemory::new(config.cache_bytes),
             doomed: Doomed::default(),
@@ -319,11 +326,16 @@ impl<T: Copy> Log<T> {
             }
             Request::Ack(request) => (Kind::Ack(AckOp::new(request)), due_us),
             Request::Transaction(request) => (Kind::Transaction(Box::new(TransactionOp::new(*request))), due_us),
-            Request::Requeue { tenant, group, lease, partitions } => {
-                (Kind::Requeue(RequeueOp { tenant, group, lease, partitions, was_delivered: false }), due_us)
-            }
+            Request::Requeue { tenant, group, lease, partitions } => (
+                Kind::Requeue(RequeueOp { tenant, group, lease, partitions, cause: RequeueCause::Undelivered }),
+                due_us,
+            ),
             Request::Abandon { tenant, group, lease, partitions } => {
-                (Kind::Requeue(RequeueOp { tenant, group, lease, partitions, was_delivered: true }), due_us)
+                (Kind::Requeue(RequeueOp { tenant, group, lease, partitions, cause: RequeueCause::Abandoned }), due_us)
+            }
+            Request::Revoke(Revocation { tenant, group, lease, partitions }) => {
+                let cause = RequeueCause::Revoked(lease);
+                (Kind::Requeue(RequeueOp { tenant, group, lease: lease.id, partitions, cause }), due_us)
             }
             Request::Fetch(request) => {
                 let due_us = if request.max_wait_ms > 0 { mono_us + request.max_wait_ms * 1000 } else { due_us };
@@ -333,6 +345,10 @@ impl<T: Copy> Log<T> {
             Request::Produce(request) => (Kind::Produce(ProduceOp::new(request)), due_us),
             Request::Room(tenant, arrival) => (Kind::Room(tenant, arrival), due_us),
             Request::Consume(request) => (Kind::Consume(request), due_us),
+            Request::Share(request) => {
+                let due_us = due_us + request.wait_ms * 1000;
+                (Kind::Share(Box::new(ShareOp::new(*request, mono_us))), due_us)
+            }
             Request::Topic(request) => watch(TopicOp::new(request, mono_us)),
             Request::TaggedTopic(request) => watch(self.tagged_topic_op(request)),
             Request::Queue { tenant, name } => (Kind::Queue(tenant, name), due_us),
@@ -411,6 +427,7 @@ impl<T: Copy> Log<T> {
             }
             Kind::Pop(pop) if pop.request.wait_ms > 0 => self.finish_early(key),
             Kind::Fetch(fetch) if fetch.request.max_wait_ms > 0 => self.finish_early(key),
+            Kind::Share(share) if !share.has_settles() => self.finish_early(key),
             Kind::Topic(_) | Kind::Consume(_) => self.finish_early(key),
             _ => {}
         }
@@ -442,7 +459,7 @@ impl<T: Copy> Log<T> {
         }
         self.end_due_pauses();
         self.release_herd();
-        while let Some(key) = self.ops.pop_ready() {
+        while let Some(key) = self.next_ready() {
             let op = &mut self.ops[key];
             let (class, is_woken) = (op.class, mem::take(&mut op.is_woken));
             if op.waits() > 0 || op.committing || is_woken && self.hold_in_herd(key) {
@@ -474,6 +491,14 @@ impl<T: Copy> Log<T> {
             self.cache.tidy();
         }
         self.cache.shrink(self.room.segment_bytes_max(self.config.cache_bytes));
+    }
+
+    /// The next operation that can run. When none is left, the direct batches that are due leave, which makes room for more.
+    fn next_ready(&mut self) -> Option<OpKey> {
+        self.ops.pop_ready().or_else(|| {
+            self.emit_direct();
+            self.ops.pop_ready()
+        })
     }
 
     /// Takes the new work for the store.
@@ -522,6 +547,11 @@ impl<T: Copy> Log<T> {
         due.into_iter().flatten().min()
     }
 
+    /// The leases that it knows, with their holders.
+    pub fn leases(&mut self) -> &mut Leases {
+        &mut self.leases
+    }
+
     /// Returns the counters.
     #[must_use]
     pub fn counters(&self) -> Counters {
@@ -568,6 +598,7 @@ impl<T: Copy> Log<T> {
             Kind::Produce(produce) => self.step_produce(key, produce),
             Kind::Room(tenant, arrival) => self.step_room(key, *tenant, arrival),
             Kind::Consume(request) => self.step_consume(key, request),
+            Kind::Share(share) => self.step_share(key, share),
             Kind::Queue(tenant, name) => {
                 let queue = self.confirm_queue(key, *tenant, name);
                 self.answer_with_row(queue)
@@ -581,7 +612,15 @@ impl<T: Copy> Log<T> {
             Kind::CreatePartitions(tenant, partitions) => self.step_create_partitions(key, *tenant, partitions),
             Kind::KafkaTransaction(task) => self.step_kafka_transaction(key, task),
             Kind::Admin(admin) => self.start_admin(key, admin.clone()),
-            Kind::Extend(extend, cursors) => self.step_extend(key, extend, cursors.as_deref()),
+            Kind::Extend(extend, cursors) => match self.step_extend(key, extend, cursors.as_deref()) {
+                ControlFlow::Break(step) => step,
+                ControlFlow::Continue(mut extension) => {
+                    let step = self.step_extend_spans(key, &mut extension);
+                    kind = Kind::ExtendSpans(extension.into());
+                    step
+                }
+            },
+            Kind::ExtendSpans(extension) => self.step_extend_spans(key, extension),
             Kind::DeleteRecords(left, _) => self.step_delete_records(key, left),
             Kind::Stepping => unreachable!("steps do not nest"),
             Kind::Timers(load) => {
@@ -600,6 +639,7 @@ impl<T: Copy> Log<T> {
         self.deadlines.clear(due_us, key);
         self.leave_room(key);
         self.bounds.release(key);
+        self.commits.direct_mut().cancel_wait(key);
         match kind {
             Kind::Push(push) => {
                 // Only a push that has failed still has its parts.
@@ -614,10 +654,12 @@ impl<T: Copy> Log<T> {
             Kind::Renew(renew) => self.renewals.ended(&renew),
             Kind::Produce(produce) => self.produce_ended(key, &produce),
             Kind::Fetch(fetch) => self.waitlists.remove_fetch(key, &fetch.awaited),
+            Kind::Share(mut share) => self.hand_on_waiting(key, &mut share),
             Kind::Topic(topic) => self.end_watch(key, &topic),
             Kind::Transaction(tx) => {
                 let TransactionOp { locks, firing, .. } = *tx;
                 self.unlock(locks);
+                self.end_reservations(key);
                 if let Some(firing) = firing {
                     self.firing_ended(*firing);
                 }
@@ -633,6 +675,7 @@ impl<T: Copy> Log<T> {
         let answer = match &mut op.kind {
             Kind::Ack(_) => return self.ack_timed_out(key),
             Kind::Produce(produce) => produce.answer(),
+            Kind::Share(share) => share.cut_short("no answer in time".into()),
             Kind::Pop(pop) if pop.request.wait_ms > 0 => Answer::Popped(pop.empty()),
             Kind::Fetch(fetch) if fetch.request.max_wait_ms > 0 && !fetch.last.is_empty() => {
                 Answer::Fetched(mem::take(&mut fetch.last))

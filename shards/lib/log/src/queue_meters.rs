@@ -2,11 +2,14 @@
 //!
 //! They go by name, as the metrics do, and outlast the cached rows of their queues.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
 
 use queen_ids::TenantId;
-use queen_model::{options::TopicOptions, row::QueueRow};
-use queen_sla::{Meter, Reading, Selection, Size, Target};
+use queen_model::{id::QueueId, options::TopicOptions, row::QueueRow};
+use queen_sla::{Meter, Rates, Reading, Selection, Size, Target, VIEWED_MAX};
 
 /// While there is no room, a queue without a target loses its meter after this time without use.
 const IDLE_US: u64 = 900_000_000;
@@ -22,12 +25,15 @@ pub type QueueName = (TenantId, Arc<str>);
 pub struct QueueMeters {
     entries: BTreeMap<QueueName, Box<Entry>>,
     limit: usize,
+    /// The queues that may have a meter beyond the limit, in the order in which their rates were first asked for.
+    viewed: VecDeque<QueueName>,
     has_new_target: bool,
 }
 
 #[derive(Debug, Default)]
 struct Entry {
     meter: Meter,
+    queue: QueueId,
     /// The cached options that the target was last taken from, and when. That saves parsing it for each message.
     options: Arc<TopicOptions>,
     options_us: u64,
@@ -38,8 +44,22 @@ struct Entry {
     is_read_by_offset: bool,
     /// Whether the store had no group at the last look, and none has popped since.
     lacks_groups: bool,
+    /// When a look at the store first found a group.
+    groups_seen_us: Option<u64>,
+    has_popped: bool,
     /// When the group that unread messages were waiting for was created, and the time of the last delivery before it.
     first_group: Option<(i64, u64)>,
+}
+
+impl Entry {
+    /// A queue that another broker has deleted and created again starts with a full budget.
+    fn set_target(&mut self, queue: QueueId, target: Option<Target>, mono_us: u64) {
+        if std::mem::replace(&mut self.queue, queue) != queue {
+            self.meter.set_target(None, mono_us);
+            (self.groups_seen_us, self.has_popped) = (None, false);
+        }
+        self.meter.set_target(target, mono_us);
+    }
 }
 
 impl QueueMeters {
@@ -53,12 +73,14 @@ impl QueueMeters {
         let (name, has_room) = ((row.tenant, Arc::clone(&row.name)), self.entries.len() < self.limit);
         let entry = match self.entries.get_mut(&name) {
             Some(entry) => entry,
-            None if has_room || row.options.sla().is_some() => self.entries.entry(name).or_default(),
+            None if has_room || row.options.sla().is_some() || self.viewed.contains(&name) => {
+                self.entries.entry(name).or_default()
+            }
             None => return,
         };
         if !Arc::ptr_eq(&entry.options, &row.options.topic) {
             (entry.options, entry.options_us) = (Arc::clone(&row.options.topic), mono_us);
-            entry.meter.set_target(row.options.sla());
+            entry.set_target(row.id, row.options.sla(), mono_us);
             self.has_new_target |= entry.meter.target().is_some();
         }
         entry.used_us = mono_us;
@@ -79,7 +101,7 @@ impl QueueMeters {
 
     pub(crate) fn pushed(&mut self, row: &QueueRow, size: Size, mono_us: u64) {
         self.update(row, mono_us, |entry| {
-            entry.meter.pushed(size);
+            entry.meter.pushed(size, mono_us);
             entry.unread.get_or_insert((0, mono_us)).0 += size.messages;
         });
     }
@@ -128,20 +150,52 @@ impl QueueMeters {
     }
 
     /// Notes a pop of the group that was created at `created_us`. If that is the queue's first, returns since when messages have
-    /// been waiting for it.
-    pub(crate) fn note_pop(&mut self, row: &QueueRow, created_us: i64) -> Option<u64> {
-        let entry = self.entries.get_mut(&(row.tenant, Arc::clone(&row.name)))?;
-        if std::mem::take(&mut entry.lacks_groups) && entry.unread.is_some() {
-            entry.first_group = Some((created_us, entry.delivered_us));
-        }
-        entry.first_group.and_then(|(first_us, since_us)| (first_us == created_us).then_some(since_us))
+    /// been waiting for it. `is_oldest` gets the time at which the store was first seen to have a group.
+    pub(crate) fn note_pop(
+        &mut self,
+        row: &QueueRow,
+        created_us: i64,
+        is_oldest: impl FnOnce(Option<u64>) -> bool,
+        mono_us: u64,
+    ) -> Option<u64> {
+        let mut first_group = None;
+        self.update(row, mono_us, |entry| {
+            let was_awaited = std::mem::take(&mut entry.lacks_groups) && entry.unread.is_some();
+            let is_first_pop = !std::mem::replace(&mut entry.has_popped, true);
+            // Kafka's consumers may have read a topic at another broker, without any group.
+            let may_be_unread = entry.unread.is_some() || !row.options.is_topic();
+            if was_awaited || (is_first_pop && may_be_unread && is_oldest(entry.groups_seen_us)) {
+                entry.first_group = Some((created_us, entry.delivered_us));
+            }
+            first_group = entry.first_group;
+        });
+        first_group.and_then(|(first_us, since_us)| (first_us == created_us).then_some(since_us))
     }
 
     /// Takes whether the store has any group of a queue.
-    pub fn set_has_groups(&mut self, name: &QueueName, has_groups: bool) {
+    pub fn set_has_groups(&mut self, name: &QueueName, has_groups: bool, mono_us: u64) {
         if let Some(entry) = self.entries.get_mut(name) {
             entry.lacks_groups = !has_groups;
+            entry.groups_seen_us = entry.groups_seen_us.or(has_groups.then_some(mono_us));
         }
+    }
+
+    /// A queue's recent rates. `None` if there was no room to measure it, which there is from now on.
+    pub fn rates(&mut self, name: QueueName, mono_us: u64) -> Option<Rates> {
+        if let Some(entry) = self.entries.get(&name) {
+            return Some(entry.meter.rates(mono_us));
+        }
+        if self.entries.len() < self.limit || self.viewed.contains(&name) {
+            return Some(Rates::default());
+        }
+        if self.viewed.len() == VIEWED_MAX
+            && let Some(oldest) = self.viewed.pop_front()
+            && self.entries.get(&oldest).is_some_and(|entry| entry.meter.target().is_none())
+        {
+            self.entries.remove(&oldest);
+        }
+        self.viewed.push_back(name);
+        None
     }
 
     /// Whether a queue may have got a target since the last call.
@@ -150,13 +204,14 @@ impl QueueMeters {
     }
 
     /// Takes a target that was read from the store after `read_us`, unless the log has seen the queue's options since.
-    pub fn set_stored_target(&mut self, name: &QueueName, target: Option<Target>, read_us: u64) {
+    pub fn set_stored_target(&mut self, name: &QueueName, target: Option<(QueueId, Target)>, read_us: u64) {
         let entry = match target {
             Some(_) => Some(self.entries.entry(name.clone()).or_default()),
             None => self.entries.get_mut(name),
         };
         if let Some(entry) = entry.filter(|entry| entry.options_us < read_us) {
-            entry.meter.set_target(target);
+            let (queue, target) = target.unzip();
+            entry.set_target(queue.unwrap_or_default(), target, read_us);
         }
     }
 
@@ -188,7 +243,8 @@ impl QueueMeters {
             if is_full && entry.meter.target().is_none() && entry.used_us + IDLE_US < mono_us {
                 idle.push(name.clone());
             } else if entry.meter.is_in(selection) {
-                readings.push(entry.meter.read(name.0, Arc::clone(&name.1), overdue(name), mono_us));
+                let reading = entry.meter.read(name.0, Arc::clone(&name.1), overdue(name), mono_us);
+                readings.push(Reading { lacks_groups: entry.lacks_groups, ..reading });
             }
         }
         let next = entries.next().map(|(name, _)| name.clone());

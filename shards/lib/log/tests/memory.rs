@@ -4,15 +4,19 @@
 #[path = "simulation/store/mod.rs"]
 mod store;
 
+use std::sync::{Mutex, PoisonError};
+
 use peak_alloc::PeakAlloc;
 use queen_ids::TenantId;
 use queen_log::{Log, LogConfig};
 use queen_model::{
+    id::Uuid,
     options::{Change, OptionsPatch},
     placement::placement_of,
     record::{Record, Records},
-    request::{Answer, FacadeRule, PopRequest, PushPart, PushRequest, Request, Scope, Start},
-    row::QUEUE_MODE,
+    request::{Answer, FacadeRule, Leasing, PopRequest, PushPart, PushRequest, Request, Scope, Start},
+    row::{Lease, QUEUE_MODE},
+    spans::{Hold, Span, Spans, UNFINISHED_MAX},
 };
 use queen_testing::short_or_long;
 
@@ -20,6 +24,9 @@ use self::store::Store;
 
 #[global_allocator]
 static ALLOCATOR: PeakAlloc = PeakAlloc;
+
+/// The allocator counts for the whole process, so the tests take turns.
+static TURN: Mutex<()> = Mutex::new(());
 
 const TENANT: TenantId = TenantId([1; 16]);
 /// Messages that are pushed to each partition, one at a time.
@@ -42,10 +49,10 @@ struct Node {
 }
 
 impl Node {
-    fn new() -> Self {
+    fn new(cache_bytes: usize) -> Self {
         let now_us = 1_700_000_000 * SECOND_US;
         let mut log = Log::new(LogConfig {
-            cache_bytes: 1 << 30,
+            cache_bytes,
             commits_max: 4,
             ops_max: 100,
             timeout_us: 10 * SECOND_US,
@@ -111,7 +118,9 @@ impl Node {
                 start: Some(Start::All),
                 conflation: None,
                 acks_renew: false,
+                leasing: Leasing::ByQueue,
                 yields_to_kafka: false,
+                holder: None,
                 facades: FacadeRule::Ignore,
                 clearance: Default::default(),
             }));
@@ -158,11 +167,11 @@ impl Node {
     }
 }
 
-/// There is only one test, because the allocator counts for the whole process.
 #[test]
 fn the_memory_of_removed_messages_is_freed() {
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let node = |prepare: fn(&mut Node)| {
-        let mut node = Node::new();
+        let mut node = Node::new(1 << 30);
         prepare(&mut node);
         node.held_bytes()
     };
@@ -175,4 +184,36 @@ fn the_memory_of_removed_messages_is_freed() {
     println!("{least} bytes with one message, {full} more when full, {left} more after retention");
     // One message in a thousand is left, and one partition in a hundred.
     assert!(left <= full / 100, "{left} of {full} bytes are still in use");
+}
+
+#[test]
+fn a_pop_that_looks_at_many_full_bounds_keeps_few_of_them() {
+    const CACHE_BYTES: usize = 8 << 20;
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut first = Node::new(CACHE_BYTES);
+    first.push(0..short_or_long(200, 1000), 0);
+    first.drain();
+    let mut node = Node { store: first.store, ..Node::new(CACHE_BYTES) };
+    let leased = |offset: u64| {
+        let (id, until_us) = (Uuid::v7(offset, 0), (node.now_us + SECOND_US).cast_signed());
+        Span {
+            hold: Hold::Leased(Lease { id, until_us, length_us: Some(60_000_000) }),
+            ..Span::new(offset..offset + 1)
+        }
+    };
+    let spans = Spans::new(&Vec::from_iter((0..UNFINISHED_MAX).map(leased)));
+    node.store.queues.values_mut().for_each(|row| row.options.has_message_leases = true);
+    node.store.partitions.values_mut().for_each(|row| row.next = UNFINISHED_MAX + 1);
+    for row in node.store.cursors.values_mut() {
+        (row.next, row.run_end, row.spans) = (0, UNFINISHED_MAX, spans.clone());
+    }
+    let before = ALLOCATOR.current_usage();
+    ALLOCATOR.reset_peak_usage();
+    node.drain();
+    let (peak, held) = (ALLOCATOR.peak_usage() - before, node.held_bytes());
+    println!("{} bytes in each row, {peak} at the peak, {held} afterwards", spans.bytes());
+    assert!(
+        peak < CACHE_BYTES && (CACHE_BYTES / 4..CACHE_BYTES * 2 / 3).contains(&held),
+        "rows have half of the cache"
+    );
 }

@@ -10,13 +10,15 @@ use crate::{
     Log,
     ops::operations::{OpKey, Wait},
     rows::table::PartitionSlot,
-    writes::batch::AppendPlan,
+    writes::{batch::AppendPlan, direct::Route},
 };
 
 /// The appends of a partition that are being built or in commit.
 #[derive(Debug, Default)]
 pub(crate) struct InflightAppends {
     count: u32,
+    /// The route that they all take.
+    route: Route,
     /// The last one that was sent, while it is in commit and may be followed. `None` once one before it was skipped.
     last: Option<InflightAppend>,
     /// An operation that waits for the partition. While it does, no append follows the one in commit.
@@ -41,8 +43,20 @@ impl InflightAppends {
         self.count > 0
     }
 
+    /// Their route, if there are any.
+    pub(crate) fn route(&self) -> Option<Route> {
+        self.any().then_some(self.route)
+    }
+
+    /// The commit that a new one would follow.
+    pub(crate) fn last_job(&self) -> Option<JobId> {
+        self.last.map(|sent| sent.job)
+    }
+
     /// Counts an append that is being built. Returns the one that it follows.
-    pub(crate) fn begin(&mut self) -> Option<InflightAppend> {
+    pub(crate) fn begin(&mut self, route: Route) -> Option<InflightAppend> {
+        debug_assert!(self.route().is_none_or(|taken| taken == route), "no append follows one on another route");
+        self.route = route;
         self.count += 1;
         self.last
     }
@@ -82,6 +96,15 @@ impl<T: Copy> Log<T> {
             && !partition.stale
             && self.commits.open_append(key).is_none()
             && self.commits.can_follow(sent.job, self.mono_us)
+    }
+
+    /// Makes an operation wait for a partition's appends in progress.
+    pub(crate) fn await_appends(&mut self, op: OpKey, key: PartitionSlot) {
+        if self.cache[key].inflight.route() == Some(Route::Direct) {
+            self.commits.direct_mut().wait(op);
+        } else {
+            self.ops.wait(op, Wait::Append(key));
+        }
     }
 
     /// Wakes the appends that can follow the next commit in the pipeline, now that the one before it is done.

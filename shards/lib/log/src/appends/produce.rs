@@ -25,10 +25,13 @@ use super::producer_state::ProducerState;
 use crate::{
     Log, StepResult,
     kafka::kafka_transactions::{Admissions, Markers},
-    ops::operations::{OpKey, Wait},
+    ops::operations::OpKey,
     peers::catch_up::ReadFor,
     rows::{resolve::Resolution, table::PartitionSlot},
-    writes::batch::{MessagePlan, PartPlan},
+    writes::{
+        batch::{MessagePlan, PartPlan},
+        direct::Route,
+    },
 };
 
 /// The state of a produce request.
@@ -215,7 +218,8 @@ impl<T: Copy> Log<T> {
             (_, Sender::Finisher(markers)) if !self.is_gone(key, markers, &part.to) => return BatchState::Queued,
             (Resolution::Absent, _) => return BatchState::Done(Err(PartitionError::UnknownTopic)),
         };
-        if self.wait_for_segment(key, partition, Format::Batches) || self.read_log_end(key, partition) {
+        let route = self.route_of_batch(partition, role);
+        if self.wait_for_segment(key, partition, Format::Batches, route) || self.read_log_end(key, partition) {
             return BatchState::Queued;
         }
         let row = &self.cache[partition];
@@ -248,7 +252,7 @@ impl<T: Copy> Log<T> {
         // No write will prove this verdict. It only counts if it rests on what is stored, by this broker or any other.
         if row.inflight.any() {
             self.cache[partition].inflight.reserve(key);
-            self.ops.wait(key, Wait::Append(partition));
+            self.await_appends(key, partition);
             return BatchState::Queued;
         }
         if !self.is_confirmed(key, partition) {
@@ -258,16 +262,20 @@ impl<T: Copy> Log<T> {
         BatchState::Done(result)
     }
 
+    fn route_of_batch(&self, partition: PartitionSlot, role: Role) -> Route {
+        if matches!(role, Role::End(_)) { Route::Plain } else { self.route_of(partition) }
+    }
+
     /// Adds a batch to the segment that is being built for its partition.
     fn plan_batch(&mut self, op: OpKey, index: usize, key: PartitionSlot, part: &mut ProducePart, role: Role) {
-        let (now_us, time_s) = (self.now_us(), self.now_s());
+        let (now_us, time_s, route) = (self.now_us(), self.now_s(), self.route_of_batch(key, role));
         if let Role::Inside(Transaction { serial, .. }) | Role::End(Marker { serial, .. }) = role
             && let Some(producer_id) = part.batch().producer_id()
         {
             // Its records must not share the fate of a later transaction.
-            self.abort_abandoned(key, producer_id, |open| open.serial < serial);
+            self.abort_abandoned(key, route, producer_id, |open| open.serial < serial);
         }
-        self.begin_append(key, Format::Batches);
+        self.begin_append(key, Format::Batches, route);
         self.commits.extend_append(key, |append| {
             let (base, producers) = (append.next(), &mut self.cache[key].producers);
             append.planned_us = now_us;

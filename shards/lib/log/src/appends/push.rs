@@ -27,7 +27,7 @@ use crate::{
     rights::required_queues,
     rows::{cache::Partition, resolve::Resolution, table::PartitionSlot},
     writes::batch::{AppendPlan, MessagePlan, PartPlan},
-    writes::pacing::Class,
+    writes::{direct::Route, pacing::Class},
 };
 
 /// The result of checking one part of a push.
@@ -126,7 +126,7 @@ impl<T: Copy> Log<T> {
             Resolution::Pending => return PartCheck::Pending,
             Resolution::Absent => return PartCheck::QueueGone,
         };
-        if self.wait_for_segment(key, partition, Format::Records) {
+        if self.wait_for_segment(key, partition, Format::Records, self.route_of(partition)) {
             return PartCheck::Pending;
         }
         if self.may_be_in_commit(partition, &part.records) {
@@ -138,21 +138,27 @@ impl<T: Copy> Log<T> {
 
     /// Makes an operation wait if it can neither join the segment that is being built for a partition nor start one.
     /// Returns whether it has to.
-    pub(crate) fn wait_for_segment(&mut self, key: OpKey, partition: PartitionSlot, format: Format) -> bool {
-        let must_wait = match self.commits.open_append(partition) {
-            Some(append) if append.format != format => {
-                // Otherwise a steady stream in one format would keep the other one out.
-                self.cache[partition].inflight.reserve(key);
-                true
-            }
-            Some(append) => append.is_full(),
-            None if self.cache[partition].inflight.any() && !self.can_follow(partition) => true,
-            None => return self.yield_to_other_brokers(key, partition, format == Format::Records),
-        };
-        if must_wait {
-            self.ops.wait(key, Wait::Append(partition));
+    pub(crate) fn wait_for_segment(
+        &mut self,
+        key: OpKey,
+        partition: PartitionSlot,
+        format: Format,
+        route: Route,
+    ) -> bool {
+        let (open, taken) = (self.commits.open_append(partition), self.cache[partition].inflight.route());
+        let is_new = open.is_none();
+        if open.is_some_and(|append| append.format != format) || taken.is_some_and(|taken| taken != route) {
+            // Otherwise a steady stream in one format, or on one route, would keep the other one out.
+            self.cache[partition].inflight.reserve(key);
+            self.await_appends(key, partition);
+        } else if open.map_or_else(|| taken.is_some() && !self.can_follow(partition), AppendPlan::is_full) {
+            self.await_appends(key, partition);
+        } else if route == Route::Direct && !self.commits.has_room_in(self.direct_batch_of(partition), self.mono_us) {
+            self.commits.direct_mut().wait(key);
+        } else {
+            return is_new && self.yield_to_other_brokers(key, partition, format == Format::Records);
         }
-        must_wait
+        true
     }
 
     /// The last check of a part: finds its duplicates once the end of the partition is known.
@@ -270,7 +276,7 @@ impl<T: Copy> Log<T> {
     ) {
         let now_us = self.now_us();
         let across_pushes = self.cache.queue_of(key).row.options.dedup_window_s > 0;
-        self.begin_append(key, Format::Records);
+        self.begin_append(key, Format::Records, self.route_of(key));
         self.commits.extend_append(key, |append| {
             append.add_time(*time_max_ms, now_us);
             let has_ids = records.hashes.iter().any(|&hash| hash != 0);
@@ -296,19 +302,25 @@ impl<T: Copy> Log<T> {
     }
 
     /// Starts a segment for a partition unless one is being built, behind the one in commit if there is one.
-    pub(crate) fn begin_append(&mut self, key: PartitionSlot, format: Format) {
+    pub(crate) fn begin_append(&mut self, key: PartitionSlot, format: Format, route: Route) {
         if self.commits.open_append(key).is_some() {
             return;
         }
         coop::spend(1);
         let mark = self.new_version();
         let partition = &mut self.cache[key];
-        let follows = partition.inflight.begin();
+        let follows = partition.inflight.begin(route);
         let mut append = AppendPlan { format, ..AppendPlan::new(key, partition, follows, mark) };
         if format == Format::Batches {
             append.bytes = AppendBody::Batches(BatchesBuilder::new(append.base, partition.epochs.at(append.base)));
         }
-        self.commits.begin_append(append, follows.map(|sent| sent.job));
+        match route {
+            Route::Plain => self.commits.begin_append(append, follows.map(|sent| sent.job)),
+            Route::Direct => {
+                let batch = self.direct_batch_of(key);
+                self.commits.direct_mut().begin_append(batch, append, self.mono_us);
+            }
+        }
     }
 }
 

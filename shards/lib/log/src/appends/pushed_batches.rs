@@ -140,7 +140,7 @@ impl<T: Copy> Log<T> {
     ) {
         let (now_us, time_s) = (self.now_us(), self.now_s());
         let across_pushes = self.cache.queue_of(key).row.options.dedup_window_s > 0;
-        self.begin_append(key, Format::Records);
+        self.begin_append(key, Format::Records, self.route_of(key));
         self.commits.extend_append(key, |append| {
             append.bytes.records_mut().reserve(part.records.bytes.len());
             let first = if across_pushes { 0 } else { append.ends.len() as u32 };

@@ -11,7 +11,11 @@ use queen_model::{
     segment::Format,
 };
 
-use crate::{Log, rows::table::PartitionSlot, writes::batch::AppendPlan};
+use crate::{
+    Log,
+    rows::table::PartitionSlot,
+    writes::{batch::AppendPlan, direct::Route},
+};
 
 /// The transactions in a segment.
 #[derive(Debug)]
@@ -85,6 +89,7 @@ impl<T: Copy> Log<T> {
     pub(crate) fn abort_abandoned(
         &mut self,
         key: PartitionSlot,
+        route: Route,
         producer_id: u64,
         is_abandoned: impl FnOnce(Transaction) -> bool,
     ) {
@@ -92,7 +97,7 @@ impl<T: Copy> Log<T> {
         let Some(marker) = producers.and_then(|known| known.abort_if(producer_id, is_abandoned)) else { return };
         let (now_us, time_s) = (self.now_us(), self.now_s());
         let bytes = batch::marker(marker.producer, marker.decision, now_us / 1000);
-        self.begin_append(key, Format::Batches);
+        self.begin_append(key, Format::Batches, route);
         self.commits.extend_append(key, |append| {
             append.planned_us = now_us;
             append.add_marker(&mut bytes.into(), marker, self.cache[key].producers.for_append(), time_s);

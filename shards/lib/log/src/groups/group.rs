@@ -12,6 +12,7 @@ use queen_coop as coop;
 use queen_model::{
     delay::Delay,
     row::{CursorRow, Failures, GroupRow, Lease},
+    spans::Spans,
     store::JobId,
 };
 
@@ -19,6 +20,7 @@ use super::{scan::Scan, timed::Timed};
 use crate::{
     meter::HashMap,
     ops::operations::OpKey,
+    pops::shared::cached::CachedSpans,
     rows::{
         cache::{Partition, Queue},
         room::EvictionState,
@@ -50,6 +52,7 @@ pub(crate) struct Group {
     pub(crate) changed_us: i64,
     /// Boxed, because the map moves all its entries when it grows.
     pub(crate) cursors: HashMap<PartitionSlot, Box<Cursor>>,
+    pub(crate) spans: CachedSpans,
     pub(crate) ready: VecDeque<PartitionSlot>,
     /// Removed partitions whose entries there wait for the [sweep](Self::sweep).
     dropped: Vec<usize>,
@@ -88,6 +91,8 @@ pub(crate) struct Cursor {
     pub(crate) delivered_until: u64,
     /// When a pop looks next whether compaction has removed its delayed message.
     pub(crate) recheck_delay_us: i64,
+    /// How far that look has come, if it has spans.
+    pub(crate) recheck_offset: u64,
 }
 
 /// The cached state of a cursor.
@@ -173,7 +178,7 @@ impl Cursor {
     }
 
     /// Updates the cursor from its row, which `job` has read when the store's time was `latest_us` at most.
-    pub(crate) fn read(&mut self, row: &CursorRow, latest_us: i64, job: JobId) {
+    fn read(&mut self, row: &CursorRow, latest_us: i64, job: JobId) {
         let is_replaced = |known: &Position| known.version != row.version && self.replaced == Some(row.version);
         if matches!(&self.state, CursorState::Row(known) if is_replaced(known)) {
             return;
@@ -205,6 +210,7 @@ impl Group {
             changed_by: 0,
             changed_us: 0,
             cursors: HashMap::default(),
+            spans: CachedSpans::default(),
             ready: VecDeque::new(),
             dropped: Vec::new(),
             timed: Timed::default(),
@@ -249,10 +255,30 @@ impl Group {
             }
             CandidateList::None if !partition.stale => {}
             CandidateList::None | CandidateList::Ready => unread.add(partition.number),
-            CandidateList::Timed(at_us) if cursor.is_some_and(|cursor| cursor.is_leased(now_us)) => {
+            CandidateList::Timed(at_us)
+                if self.spans.has(key) || cursor.is_some_and(|cursor| cursor.is_leased(now_us)) =>
+            {
                 unread.add_timed(partition.number, at_us.min(leased_check_us));
             }
             CandidateList::Timed(at_us) => unread.add_timed(partition.number, at_us),
+        }
+    }
+
+    /// Updates a cursor and its spans from its row, as [`Cursor::read`] does.
+    pub(crate) fn read_cursor(&mut self, key: PartitionSlot, row: &CursorRow, latest_us: i64, job: JobId) {
+        let cursor = self.cursors.entry(key).or_default();
+        let has_row =
+            |cursor: &Cursor| matches!(&cursor.state, CursorState::Row(known) if known.version == row.version);
+        if has_row(cursor) && !row.spans.is_none() {
+            cursor.confirmed_by = job;
+            return;
+        }
+        cursor.read(row, latest_us, job);
+        if has_row(cursor) && row.spans.is_omitted() {
+            cursor.state = CursorState::Unread;
+        } else if has_row(cursor) {
+            self.spans.set(key, row.spans.clone());
+            cursor.is_shortened |= self.spans.shorten(key, latest_us);
         }
     }
 
@@ -299,6 +325,9 @@ impl Group {
                 Some(start) => (start, None, None),
                 None => return Availability::Now,
             },
+            CursorState::Row(position) if self.is_shared(key, queue) => {
+                return self.shared_availability((key, &position), partition, queue, now_us);
+            }
             CursorState::Row(position) => {
                 (position.next, position.lease, position.live_delay(partition.log_start, now_us))
             }
@@ -314,20 +343,21 @@ impl Group {
                 if queue.may_be_compacted() { until_us.min(self.cursors[&key].recheck_delay_us) } else { until_us };
             return if at_us > now_us { Availability::Delayed(at_us) } else { Availability::Now };
         }
-        let mut from_us = lease.map_or(0, |lease| lease.until_us);
-        let options = &queue.row.options;
-        if options.delayed_s > 0 || options.window_buffer_s > 0 {
-            // A segment that is not cached has to be checked. Old messages are not delayed for long anyway.
-            let next = partition.past_gaps_for(next, Some(&self.name));
-            if let Some(cached) = partition.segment(next) {
-                let stamp_us = cached.segment.stamp_at(next);
-                from_us = from_us.max(stamp_us + options.delayed_s * 1_000_000);
-                if end.saturating_sub(next) < WINDOW_MESSAGES {
-                    from_us = from_us.max(stamp_us + options.window_buffer_s * 1_000_000);
-                }
-            }
-        }
+        let from_us = lease.map_or(0, |lease| lease.until_us).max(self.visible_us(next, partition, queue));
         if from_us > now_us { Availability::Later(from_us) } else { Availability::Now }
+    }
+
+    /// When the queue's delay and window buffer let the messages from `next` on go, or 0.
+    pub(crate) fn visible_us(&self, next: u64, partition: &Partition, queue: &Queue) -> i64 {
+        let options = &queue.row.options;
+        if options.delayed_s <= 0 && options.window_buffer_s <= 0 {
+            return 0;
+        }
+        let next = partition.past_gaps_for(next, Some(&self.name));
+        let is_collecting = partition.readable_end().saturating_sub(next) < WINDOW_MESSAGES;
+        let wait_s = options.delayed_s.max(if is_collecting { options.window_buffer_s } else { 0 });
+        // A segment that is not cached has to be checked. Old messages are not delayed for long anyway.
+        partition.segment(next).map_or(0, |cached| cached.segment.stamp_at(next) + wait_s * 1_000_000)
     }
 
     /// Moves a partition to the list that fits its availability. Returns whether it can be popped now.
@@ -402,6 +432,7 @@ impl Group {
         if self.cursors.remove(&key).is_some_and(|cursor| cursor.enqueued) {
             self.dropped.push(key.into());
         }
+        self.spans.set(key, Spans::NONE);
         shrink::map(&mut self.cursors);
         self.pinned.remove(&key).unwrap_or_default()
     }
@@ -455,7 +486,17 @@ mod tests {
 
     fn row(version: i64) -> CursorRow {
         let (partition, failures) = (Uuid([1; 16]), Failures::default());
-        CursorRow { partition, group: "g".into(), version, next: 0, run_end: 0, lease: None, failures, consumed: 0 }
+        CursorRow {
+            partition,
+            group: "g".into(),
+            version,
+            next: 0,
+            run_end: 0,
+            lease: None,
+            failures,
+            consumed: 0,
+            spans: Spans::NONE,
+        }
     }
 
     #[test]

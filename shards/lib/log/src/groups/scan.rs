@@ -171,12 +171,12 @@ impl<T: Copy> Log<T> {
         let (latest_us, cursor) = (self.clock.latest_us(self.mono_us), self.groups[group].cursor(partition));
         if !cursor.busy && !matches!(cursor.state, CursorState::Row(_)) && cursor.confirmed_by < job && !is_outdated {
             match (found, &cursor.state) {
-                (Some(found), _) => cursor.read(found, latest_us, job),
+                (Some(found), _) => self.groups[group].read_cursor(partition, found, latest_us, job),
                 (None, CursorState::Unread) => cursor.state = CursorState::Absent { start: None },
                 (None, _) => {}
             }
         }
-        cursor.awaits_turn = !is_idle;
+        self.groups[group].cursor(partition).awaits_turn = !is_idle;
         self.evaluate(group, partition);
         !is_idle
     }

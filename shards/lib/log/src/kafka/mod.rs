@@ -3,4 +3,5 @@
 pub(crate) mod isolation;
 pub(crate) mod kafka_transactions;
 pub(crate) mod losses;
+pub(crate) mod share;
 pub(crate) mod topics;

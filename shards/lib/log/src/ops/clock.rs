@@ -13,7 +13,7 @@ use queen_model::store::JobId;
 
 use crate::{
     Log,
-    groups::group::{CursorState, Position},
+    groups::group::{CursorState, Group, Position},
 };
 
 /// Without a reading for this long, the store is asked for its time explicitly: its clock may have been set.
@@ -140,15 +140,17 @@ impl<T: Copy> Log<T> {
     fn shorten_leases(&mut self) {
         let latest_us = self.clock.latest_us(self.mono_us);
         let mut shortened = Vec::new();
-        for (group, cursors) in self.groups.iter_mut().map(|(key, group)| (key, &mut group.cursors)) {
+        for (group, Group { cursors, spans, .. }) in self.groups.iter_mut() {
             for (&partition, cursor) in cursors {
                 if let CursorState::Row(Position { lease: Some(lease), .. }) = &mut cursor.state
                     && lease.shortened(latest_us) != *lease
                 {
                     *lease = lease.shortened(latest_us);
-                    cursor.is_shortened = true;
-                    shortened.push((group, partition));
+                } else if !spans.shorten(partition, latest_us) {
+                    continue;
                 }
+                cursor.is_shortened = true;
+                shortened.push((group, partition));
             }
         }
         // In an order that does not depend on hashing, so that simulations are reproducible.

@@ -154,6 +154,7 @@ impl<T: Copy> Log<T> {
                 Answer::Popped(pop.empty())
             }
             (Kind::Transaction(tx), StoreFailure::Refused(reason)) => tx.refused(reason),
+            (Kind::Share(share), _) => share.cut_short(failure.clone().into_reason()),
             (Kind::Ack(_), _) => return self.ack_failed(key, failure),
             (Kind::Produce(produce), StoreFailure::InDoubt(_)) => produce.answer_in_doubt(),
             (Kind::Produce(produce), _) => produce.answer(),

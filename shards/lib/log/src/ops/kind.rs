@@ -7,6 +7,7 @@ use queen_model::{
     bound::Arrival,
     id::{LeaseId, PartitionId, QueueId, Uuid},
     kafka::request::{ConsumeRequest, TopicPartition},
+    leases::LeaseKey,
     request::{AckRequest, Acked, Conflation, ExtendRequest, FetchRequest, Fetched, PopRequest, PushRequest, Pushed},
     retention::{RecordDeletion, StartChange},
     store::{Admin, CursorName},
@@ -19,9 +20,13 @@ use crate::{
     groups::changes::ChangeOp,
     kafka::{
         kafka_transactions::Task,
+        share::ShareOp,
         topics::{CreateTopicOp, TopicOp},
     },
-    pops::{ack_retries::Retries, ack_search::AckSearch, discovery::Discovery, renewal::RenewOp},
+    pops::{
+        ack_retries::Retries, ack_search::AckSearch, discovery::Discovery, renewal::RenewOp,
+        shared::extend::SpanExtension,
+    },
     reads::first_read::FirstRead,
     rows::table::GroupSlot,
     transactions::transaction::TransactionOp,
@@ -40,6 +45,7 @@ pub(crate) enum Kind {
     Produce(ProduceOp),
     Room(TenantId, Arrival),
     Consume(ConsumeRequest),
+    Share(Box<ShareOp>),
     Queue(TenantId, Arc<str>),
     QueueOfPartition(TenantId, PartitionId),
     Topic(TopicOp),
@@ -50,6 +56,7 @@ pub(crate) enum Kind {
     Admin(Admin),
     /// With the cursors that have the lease, if they had to be read for the client's rights.
     Extend(ExtendRequest, Option<Vec<CursorName>>),
+    ExtendSpans(Box<SpanExtension>),
     /// The partitions that no step has had yet, and the results of the others.
     DeleteRecords(RecordDeletion, Vec<StartChange>),
     Timers(Box<TimerLoad>),
@@ -156,8 +163,18 @@ pub(crate) struct RequeueOp {
     pub(crate) lease: LeaseId,
     /// The partitions that may still have the lease.
     pub(crate) partitions: Vec<PartitionId>,
-    /// Whether the messages have reached the consumer, so that the delivery counts.
-    pub(crate) was_delivered: bool,
+    pub(crate) cause: RequeueCause,
+}
+
+/// Why a lease ends without an ack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RequeueCause {
+    /// Its messages have not reached the consumer.
+    Undelivered,
+    /// They have, and it went away. Only this counts as a delivery.
+    Abandoned,
+    /// An operator ends it. Any broker may have granted it.
+    Revoked(LeaseKey),
 }
 
 /// The state of a fetch.

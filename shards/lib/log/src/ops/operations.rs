@@ -284,6 +284,13 @@ impl<T> Operations<T> {
         self.waits.get(wait).map_or(&[], Vec::as_slice)
     }
 
+    /// Sorts them by the rank of their kind.
+    pub(crate) fn sort_waiters(&mut self, wait: &Wait, rank: impl Fn(&Kind) -> u8) {
+        if let Some(waiters) = self.waits.get_mut(wait) {
+            waiters.sort_by_cached_key(|key| (self.ops.get(key.slot).map(|op| rank(&op.kind)), key.serial));
+        }
+    }
+
     /// Ends a wait, and queues the operations that now wait for nothing else.
     pub(crate) fn wake(&mut self, wait: &Wait) {
         for key in self.release(wait) {

@@ -12,6 +12,7 @@ use crate::{
     ops::{kind::Kind, waitlists::Awaited},
     peers::catch_up::ReadFor,
     rows::table::{PartitionSlot, QueueSlot},
+    writes::direct::Route,
 };
 
 /// One hint has the cursors of at most this many groups read. For more, it starts a refresh.
@@ -135,8 +136,8 @@ impl<T: Copy> Log<T> {
     pub fn on_turn_wanted(&mut self, name: &PartitionName, group: Option<&str>, mono_us: u64) {
         let Some(slot) = self.partition_named(name) else { return };
         match group.map(|group| self.cache.queue_of(slot).groups.get(group)) {
-            None => self.turns.give((slot, None), mono_us),
-            Some(Some(&group)) => self.turns.give((slot, Some(group)), mono_us),
+            None => self.turns.give((slot, None), self.route_of(slot), mono_us),
+            Some(Some(&group)) => self.turns.give((slot, Some(group)), Route::Plain, mono_us),
             Some(None) => {}
         }
     }

@@ -14,6 +14,7 @@ use queen_model::{
     record::{Record, encode},
     request::{Ack, AckRefusal, AckRequest, AckStatus, AckSuccess, Acked, Answer},
     row::{DeadLetter, Lease},
+    spans::Spans,
     store::{KEEP_LEASE, LeaseWrite, Load, Loaded},
     stored::is_encrypted,
 };
@@ -22,13 +23,14 @@ use super::{
     ack_retries::Retries,
     ack_search::{AckSearch, AckTarget},
     settle::{CursorUpdate, apply_acks},
+    shared::{ack::SharedAcks, write::Joiner},
 };
 use crate::{
     Log, StepResult,
     groups::group::{CursorState, Position},
     meter::{HashMap, tick},
     ops::{
-        kind::{AckGroup, AckOp, AckState, RequeueOp},
+        kind::{AckGroup, AckOp, AckState, RequeueCause, RequeueOp},
         operations::{OpKey, Wait},
     },
     peers::catch_up::ReadFor,
@@ -36,6 +38,17 @@ use crate::{
     rows::table::{GroupSlot, PartitionSlot},
     writes::batch::WritePurpose,
 };
+
+/// The error of a dead letter whose acks have none.
+pub(crate) const RETRIES_EXHAUSTED: &str = "Retries exhausted";
+
+/// Where acks come from.
+#[derive(Clone, Copy)]
+pub(crate) enum AckOrigin<'a> {
+    Request,
+    /// A transaction that requires these leases.
+    Transaction(&'a [Option<LeaseId>]),
+}
 
 /// The cursor that acks apply to.
 #[derive(Debug, Clone, Copy)]
@@ -55,6 +68,8 @@ pub(crate) enum AckDecision {
     Unchanged(Vec<(usize, Acked)>),
     /// They change the cursor.
     Write(Box<AckWrite>),
+    /// They change a cursor whose leases are per message, or their results depend on its open write.
+    Shared(Box<SharedAcks>),
 }
 
 /// The write of a cursor to which acks apply.
@@ -63,9 +78,16 @@ pub(crate) struct AckWrite {
     pub(crate) cursor: CursorRef,
     pub(crate) after: Position,
     pub(crate) lease: Option<LeaseWrite>,
-    pub(crate) dead: Option<DeadLetter>,
+    pub(crate) spans: Spans,
+    pub(crate) dead: Vec<DeadLetter>,
     /// The results of the acks if it is written, by place in the request.
     pub(crate) results: Vec<(usize, Acked)>,
+}
+
+impl AckWrite {
+    pub(crate) fn new(cursor: CursorRef, after: Position, lease: Option<LeaseWrite>) -> Self {
+        Self { cursor, after, lease, spans: Spans::NONE, dead: Vec::new(), results: Vec::new() }
+    }
 }
 
 impl AckOp {
@@ -128,7 +150,7 @@ impl<T: Copy> Log<T> {
 
     /// Processes one group of acks. Returns whether it only needs room in the next batch.
     fn step_ack_group(&mut self, key: OpKey, ack: &mut AckOp, index: usize, renewed: &mut Vec<LeaseId>) -> bool {
-        match self.decide_acks(key, ack, index) {
+        match self.decide_acks(key, ack, index, AckOrigin::Request) {
             AckDecision::Pending => {}
             AckDecision::Refused(refusal) => refuse_all(ack, index, refusal),
             AckDecision::Unchanged(results) => {
@@ -137,15 +159,23 @@ impl<T: Copy> Log<T> {
                 }
                 ack.groups[index].state = AckState::Done;
             }
-            AckDecision::Write(_) if !self.can_plan_writes() => return true,
+            AckDecision::Write(_) | AckDecision::Shared(_) if !self.can_plan_writes() => return true,
+            AckDecision::Shared(acks) if self.await_cursor_turn(key, acks.cursor.group, acks.cursor.partition) => {}
+            AckDecision::Shared(mut acks) => {
+                let joiner = Joiner::Acks { op: key, group: index, results: std::mem::take(&mut acks.results) };
+                let (cursor, letters) = ((acks.cursor.group, acks.cursor.partition), std::mem::take(&mut acks.letters));
+                let (.., write) = self.join_write(cursor, joiner, letters);
+                write.frees_messages |= acks.apply(&mut write.ledger);
+                ack.groups[index].state = AckState::Committing;
+            }
             AckDecision::Write(mut write) => {
                 renewed.extend(self.renew_with(&mut write));
                 let purpose = WritePurpose::Ack { op: key, group: index, results: write.results };
                 let AckWrite { cursor, after, lease, dead, .. } = *write;
-                self.counters.dead += u64::from(dead.is_some());
+                self.counters.dead += dead.len() as u64;
                 let expect = Some(cursor.position.version);
                 let tag = self.plan_cursor(cursor.group, cursor.partition, expect, after, lease, purpose);
-                self.commits.add_letter(tag, dead);
+                self.commits.add_letters(tag, dead);
                 ack.groups[index].state = AckState::Committing;
             }
         }
@@ -153,14 +183,30 @@ impl<T: Copy> Log<T> {
     }
 
     /// Decides what one group of acks does. Writes nothing.
-    pub(crate) fn decide_acks(&mut self, key: OpKey, ack: &mut AckOp, index: usize) -> AckDecision {
+    pub(crate) fn decide_acks(
+        &mut self,
+        key: OpKey,
+        ack: &mut AckOp,
+        index: usize,
+        origin: AckOrigin<'_>,
+    ) -> AckDecision {
         let (id, lease) = (ack.groups[index].partition, ack.groups[index].lease);
-        let cursor = match self.cursor_of(key, ack.request.tenant, &ack.request.group, id) {
+        let may_join = matches!(origin, AckOrigin::Request);
+        let cursor = match self.find_cursor(key, ack.request.tenant, &ack.request.group, id, may_join) {
             Ok(Some(cursor)) => cursor,
             Ok(None) => return AckDecision::Pending,
             Err(refusal) => return AckDecision::Refused(refusal),
         };
         let CursorRef { group, partition, position } = cursor;
+        if self.are_acks_shared(cursor) {
+            return match self.decide_shared_acks(key, (ack, index), cursor, origin) {
+                None => AckDecision::Pending,
+                Some(acks) if acks.changes_nothing() && !self.is_open(group, partition) => {
+                    AckDecision::Unchanged(acks.results)
+                }
+                Some(acks) => AckDecision::Shared(Box::new(acks)),
+            };
+        }
         let live = if ack.retries.is_late() { position.lease } else { position.live_lease(self.now_us()) };
         let lacks_lease = lease.is_some_and(|named| named.is_none() || live.map(|lease| lease.id) != named);
         let lacks_run = live.is_none() && position.next >= position.run_end;
@@ -199,7 +245,7 @@ impl<T: Copy> Log<T> {
         let passed = row.count_messages_for(position.next..update.next, reader);
         // The acks of removed messages may still come, and the last one has to find its place in the run.
         let next = if !update.released && row.has_hole_in(update.next..next) { update.next } else { next };
-        let kept_letter = ack.groups[index].search.as_mut().and_then(|search| search.letter.take());
+        let kept_letter = ack.groups[index].search.as_mut().and_then(|search| search.letters.pop());
         let dead =
             match update.dead.filter(|offset| (keeps_dead || is_asked_for(offset)) && row.hole(*offset).is_none()) {
                 None => None,
@@ -219,7 +265,11 @@ impl<T: Copy> Log<T> {
             consumed: position.consumed + passed,
         };
         let lease = position.lease.filter(|_| !update.released).map(kept);
-        AckDecision::Write(Box::new(AckWrite { cursor, after, lease, dead, results }))
+        AckDecision::Write(Box::new(AckWrite {
+            dead: Vec::from_iter(dead),
+            results,
+            ..AckWrite::new(cursor, after, lease)
+        }))
     }
 
     /// Finds a group's cursor in a partition of a tenant. Returns `None` while it is being read or written.
@@ -229,6 +279,18 @@ impl<T: Copy> Log<T> {
         tenant: TenantId,
         group: &Arc<str>,
         id: PartitionId,
+    ) -> Result<Option<CursorRef>, AckRefusal> {
+        self.find_cursor(key, tenant, group, id, false)
+    }
+
+    /// The same. With `may_join`, it is also returned while it has an [open](Self::is_open) write.
+    pub(crate) fn find_cursor(
+        &mut self,
+        key: OpKey,
+        tenant: TenantId,
+        group: &Arc<str>,
+        id: PartitionId,
+        may_join: bool,
     ) -> Result<Option<CursorRef>, AckRefusal> {
         let purpose = ReadFor::Group(group);
         if self.is_absent(key, &Load::PartitionById(id)) {
@@ -248,11 +310,13 @@ impl<T: Copy> Log<T> {
             return Err(AckRefusal::NoConsumer);
         }
         let Some(group) = self.resolve_group(key, queue, group) else { return Ok(None) };
-        if self.groups[group].is_busy(partition) {
+        let state = self.groups[group].cursor_state(partition);
+        let may_join = may_join && matches!(state, CursorState::Row(_));
+        if self.groups[group].is_busy(partition) && !(may_join && self.is_open(group, partition)) {
             self.ops.wait(key, Wait::Cursor(group, partition));
             return Ok(None);
         }
-        match self.groups[group].cursor_state(partition) {
+        match state {
             CursorState::Row(position) => Ok(Some(CursorRef { group, partition, position })),
             // Another broker may have created it since.
             _ if self.may_cursor_be_old(key, group, partition) => {
@@ -313,7 +377,8 @@ impl<T: Copy> Log<T> {
         let own = found.iter().filter(|(_, found)| *found == AckTarget::InRun(offset));
         let own = own.map(|(item, _)| &ack.request.acks[*item]).find_map(error);
         let error = own.or_else(|| found.iter().map(|(item, _)| &ack.request.acks[*item]).find_map(error));
-        Some(self.letter_of(cursor, offset, error.unwrap_or_else(|| "Retries exhausted".to_owned())))
+        let error = error.unwrap_or_else(|| RETRIES_EXHAUSTED.to_owned());
+        Some(self.letter_of((cursor.group, cursor.partition), offset, cursor.position.failures.of(offset), error))
     }
 
     /// Notes whether segments that were read are stored encrypted, because their dead letters have to be too.
@@ -326,9 +391,15 @@ impl<T: Copy> Log<T> {
     }
 
     /// The dead letter of a cached message.
-    pub(crate) fn letter_of(&mut self, cursor: CursorRef, offset: u64, error: String) -> DeadLetter {
+    pub(crate) fn letter_of(
+        &mut self,
+        (group, partition): (GroupSlot, PartitionSlot),
+        offset: u64,
+        retries: i64,
+        error: String,
+    ) -> DeadLetter {
         let id = self.new_id();
-        let row = &self.cache[cursor.partition];
+        let row = &self.cache[partition];
         let segment = &row.segment(offset).expect("the caller has checked").segment;
         let stored = segment.record(offset);
         let mut record = Vec::with_capacity(stored.payload.len() + 64);
@@ -338,8 +409,7 @@ impl<T: Copy> Log<T> {
             Some(own) => String::from_utf8_lossy(own).into_owned(),
             None => message_id(row.number, offset, segment.stamp_at(offset)).to_string(),
         };
-        let (group, retries) = (Arc::clone(&self.groups[cursor.group].name), cursor.position.failures.of(offset));
-        let queue = self.cache.queue_of(cursor.partition);
+        let (group, queue) = (Arc::clone(&self.groups[group].name), self.cache.queue_of(partition));
         let encrypted_in = (queue.may_be_encrypted || self.encrypts(&queue.row)).then_some(queue.row.id);
         DeadLetter { id, partition: row.id, offset, group, transaction_id, error, retries, record, encrypted_in }
     }
@@ -377,16 +447,22 @@ impl<T: Copy> Log<T> {
 
     /// Ends a lease without an ack, if it still exists.
     pub(crate) fn step_requeue(&mut self, key: OpKey, op: &mut RequeueOp) -> StepResult {
-        let &mut RequeueOp { tenant, ref group, lease, ref mut partitions, was_delivered } = op;
+        let &mut RequeueOp { tenant, ref group, lease, ref mut partitions, cause } = op;
         let mut remaining = Vec::new();
         for id in std::mem::take(partitions) {
-            match self.cursor_of(key, tenant, group, id) {
+            match self.find_cursor(key, tenant, group, id, true) {
                 Err(_) => {}
                 Ok(None) => remaining.push(id),
+                Ok(Some(cursor)) if matches!(cause, RequeueCause::Revoked(_)) && self.reread_if_old(key, cursor) => {
+                    remaining.push(id);
+                }
+                Ok(Some(cursor)) if self.are_acks_shared(cursor) => {
+                    remaining.extend((!self.requeue_spans(key, cursor, lease, cause)).then_some(id));
+                }
                 Ok(Some(cursor)) if cursor.position.lease.map(|lease| lease.id) != Some(lease) => {}
                 Ok(Some(_)) if !self.can_plan_writes() => remaining.push(id),
                 Ok(Some(CursorRef { group, partition, position })) => {
-                    let ended = if was_delivered { position.expired() } else { position };
+                    let ended = if cause == RequeueCause::Abandoned { position.expired() } else { position };
                     let after = Position { version: self.new_version(), lease: None, ..ended };
                     self.plan_cursor(
                         group,

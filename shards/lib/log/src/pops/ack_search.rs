@@ -8,14 +8,16 @@
 //!
 //! A message for another group is not found, even if it lies in the run.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use queen_model::{
     id::{hash_of_id, offset_of_message_id},
     row::DeadLetter,
+    spans::Span,
     store::Load,
 };
 
+use super::shared::ledger::Ledger;
 use crate::{
     Log,
     appends::ids::Lookup,
@@ -47,8 +49,7 @@ pub(crate) enum AckTarget {
 /// What is known of the messages of one group of acks.
 #[derive(Debug)]
 pub(crate) struct AckSearch {
-    /// The version of the cursor for which it holds.
-    version: i64,
+    scope: Scope,
     group: Arc<str>,
     /// One for each ack.
     targets: Vec<Option<AckTarget>>,
@@ -57,8 +58,19 @@ pub(crate) struct AckSearch {
     /// Whether that part has a hole, and the offset after its last message.
     has_hole: bool,
     messages_end: u64,
-    /// The dead letter that the acks make. A transaction keeps it while it reads those of its other acks.
-    pub(crate) letter: Option<DeadLetter>,
+    /// The offsets of the holes in its own spans, in order. Their segments may have left the cache by its end.
+    holes: Vec<u64>,
+    /// The dead letters that the acks make. They are kept while those of other acks are read.
+    pub(crate) letters: Vec<DeadLetter>,
+}
+
+/// What a search goes through. Spans change with every neighbour's ack, so what it finds there is judged anew each time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    /// The run of the cursor with this version.
+    Run(i64),
+    OwnSpans,
+    AllSpans,
 }
 
 /// The acks that have no target yet, each with its place among `ids`.
@@ -79,19 +91,43 @@ impl AckSearch {
         position: &Position,
         group: &Arc<str>,
     ) -> &'a mut Self {
-        search.take_if(|search| search.version != position.version);
-        search.get_or_insert_with(|| {
-            let (version, offset, targets) = (position.version, position.next, vec![None; acks]);
-            Self {
-                version,
-                group: Arc::clone(group),
-                targets,
-                offset,
-                has_hole: false,
-                messages_end: offset,
-                letter: None,
-            }
-        })
+        let scope = Scope::Run(position.version);
+        search.take_if(|search| search.scope != scope);
+        search.get_or_insert_with(|| Self::new(scope, acks, position.next, group))
+    }
+
+    /// The same for a cursor with spans.
+    pub(crate) fn resume_in_spans<'a>(search: &'a mut Option<Self>, acks: usize, group: &Arc<str>) -> &'a mut Self {
+        search.take_if(|search| matches!(search.scope, Scope::Run(_)));
+        search.get_or_insert_with(|| Self::new(Scope::OwnSpans, acks, 0, group))
+    }
+
+    fn new(scope: Scope, acks: usize, offset: u64, group: &Arc<str>) -> Self {
+        let (group, targets) = (Arc::clone(group), vec![None; acks]);
+        Self {
+            scope,
+            group,
+            targets,
+            offset,
+            has_hole: false,
+            messages_end: offset,
+            holes: Vec::new(),
+            letters: Vec::new(),
+        }
+    }
+
+    fn is_finished(&self) -> bool {
+        !self.targets.contains(&None)
+    }
+
+    pub(crate) fn has_seen_hole(&self, offset: u64) -> bool {
+        self.holes.binary_search(&offset).is_ok()
+    }
+
+    pub(crate) fn has_found_all_in(&self, spans: &[Span]) -> bool {
+        self.targets
+            .iter()
+            .all(|target| matches!(target, Some(AckTarget::InRun(at)) if Span::find(spans, *at).is_some()))
     }
 
     /// The targets of a finished search. Ids that were not found are taken for those of removed messages, if the run has
@@ -139,7 +175,10 @@ impl AckSearch {
         };
         while let Some((offset, at)) = wanted.by_offset.pop_if(|(offset, _)| *offset < end) {
             tick();
-            if self.targets[at].is_none() && (has_id(offset, at) || segment.hole_at(offset).is_some()) {
+            if self.targets[at].is_none()
+                && offset >= offsets.start
+                && (has_id(offset, at) || segment.hole_at(offset).is_some())
+            {
                 self.targets[at] = Some(AckTarget::InRun(offset));
                 wanted.left -= 1;
             }
@@ -149,6 +188,9 @@ impl AckSearch {
             return;
         }
         self.has_hole |= segment.count_in(offsets.clone()) < end - offsets.start;
+        if self.has_hole && self.scope == Scope::OwnSpans {
+            self.holes.extend(offsets.clone().inspect(|_| tick()).filter(|&at| segment.hole_at(at).is_some()));
+        }
         for run in segment.runs_for(offsets, reader) {
             self.messages_end = run.to;
             let hashes = hashes.get(segment.index_of(run.from)..).unwrap_or_default();
@@ -189,41 +231,79 @@ impl<T: Copy> Log<T> {
         partition: PartitionSlot,
         position: &Position,
     ) -> bool {
-        let is_finished = |search: &AckSearch| !search.targets.contains(&None);
-        if is_finished(search) {
-            return true;
-        }
-        if let Some(load) = self.search_run(key, search, ids, partition, position) {
-            self.need_in_turn(key, load);
+        if !self.search_ranges(key, search, ids, partition, std::iter::once(position.next..position.run_end)) {
             return false;
         }
-        if !is_finished(search) {
-            search.fill_repeats(ids);
-            self.search_log(key, search, ids, partition, position);
-        }
-        is_finished(search)
+        self.search_log(key, search, ids, partition, position.next..position.run_end);
+        search.is_finished()
     }
 
-    /// Searches the messages that are delivered and not done. Returns what has to be read to go on.
-    fn search_run(
-        &self,
+    /// Searches the spans that the acks may settle. Returns whether it is through them; otherwise the operation waits.
+    pub(crate) fn search_own_spans(
+        &mut self,
         key: OpKey,
         search: &mut AckSearch,
         ids: &[&str],
         partition: PartitionSlot,
-        position: &Position,
-    ) -> Option<Load> {
-        let row = &self.cache[partition];
-        let (to, mut wanted) = (position.run_end.min(row.stable()), None::<Wanted<'_>>);
-        search.offset = search.offset.max(row.log_start);
-        while search.offset < to && wanted.as_ref().is_none_or(|wanted| wanted.left > 0) {
-            let Some(cached) = row.segment(search.offset) else {
-                return Some(segments_from(row.id, search.offset)).filter(|load| !self.is_absent(key, load));
-            };
-            let wanted = wanted.get_or_insert_with(|| search.wanted(ids, row.number));
-            search.read(wanted, cached, cached.segment.next().min(to), row.number);
+        own: &[Span],
+    ) -> bool {
+        search.scope != Scope::OwnSpans
+            || self.search_ranges(key, search, ids, partition, own.iter().map(|span| span.from..span.to))
+    }
+
+    /// Looks for the remaining ids in all spans, and then in the index. Whatever is still there counts as in
+    /// the run. Returns `None` while the operation waits.
+    pub(crate) fn search_other_spans(
+        &mut self,
+        key: OpKey,
+        search: &mut AckSearch,
+        ids: &[&str],
+        partition: PartitionSlot,
+        ledger: &Ledger,
+    ) -> Option<Vec<AckTarget>> {
+        if search.scope == Scope::OwnSpans {
+            (search.scope, search.offset) = (Scope::AllSpans, 0);
         }
-        None
+        if self.search_ranges(key, search, ids, partition, ledger.spans().iter().map(|span| span.from..span.to)) {
+            self.search_log(key, search, ids, partition, self.cache[partition].log_start..u64::MAX);
+        }
+        search.targets.iter().copied().collect()
+    }
+
+    /// Searches messages that are delivered and not done. Returns `false` while a segment is being read.
+    fn search_ranges(
+        &mut self,
+        key: OpKey,
+        search: &mut AckSearch,
+        ids: &[&str],
+        partition: PartitionSlot,
+        ranges: impl Iterator<Item = Range<u64>>,
+    ) -> bool {
+        if search.is_finished() {
+            return true;
+        }
+        let (row, mut wanted) = (&self.cache[partition], None::<Wanted<'_>>);
+        for Range { start, end } in ranges {
+            let to = end.min(row.stable());
+            search.offset = search.offset.max(start).max(row.log_start);
+            while search.offset < to {
+                let Some(cached) = row.segment(search.offset) else {
+                    let load = segments_from(row.id, search.offset);
+                    if self.is_absent(key, &load) {
+                        break;
+                    }
+                    self.need_in_turn(key, load);
+                    return false;
+                };
+                let wanted = wanted.get_or_insert_with(|| search.wanted(ids, row.number));
+                search.read(wanted, cached, cached.segment.next().min(to), row.number);
+                if wanted.left == 0 {
+                    return true;
+                }
+            }
+        }
+        search.fill_repeats(ids);
+        true
     }
 
     /// Looks for the ids that the run does not have.
@@ -233,7 +313,7 @@ impl<T: Copy> Log<T> {
         search: &mut AckSearch,
         ids: &[&str],
         partition: PartitionSlot,
-        position: &Position,
+        run: Range<u64>,
     ) {
         let options = &self.cache.queue_of(partition).row.options;
         let reach_s = options.dedup_window_s.max(options.completed_retention_s).max(ACK_INDEX_S);
@@ -244,9 +324,9 @@ impl<T: Copy> Log<T> {
                 Lookup::At { offset, .. } if self.cache[partition].hidden_at(offset, reader).is_some() => {
                     Some(AckTarget::NotFound)
                 }
-                Lookup::At { offset, .. } if offset < position.next => Some(AckTarget::Passed),
-                Lookup::At { offset, .. } if offset < position.run_end => Some(AckTarget::InRun(offset)),
-                Lookup::NotFound if hole_of(&self.cache[partition], id).is_some_and(|at| at < position.next) => {
+                Lookup::At { offset, .. } if offset < run.start => Some(AckTarget::Passed),
+                Lookup::At { offset, .. } if offset < run.end => Some(AckTarget::InRun(offset)),
+                Lookup::NotFound if hole_of(&self.cache[partition], id).is_some_and(|at| at < run.start) => {
                     Some(AckTarget::Passed)
                 }
                 Lookup::At { .. } | Lookup::NotFound => Some(AckTarget::NotFound),

@@ -19,6 +19,7 @@ use crate::{
     Log,
     groups::group::Position,
     ops::operations::{OpKey, Wait},
+    rows::table::{GroupSlot, PartitionSlot},
     writes::batch::WritePurpose,
 };
 
@@ -69,18 +70,26 @@ impl Position {
 }
 
 impl<T: Copy> Log<T> {
+    /// The dead letter of a cached message that has used up the delivery limit, if its queue keeps any.
+    pub(crate) fn letter_of_used_up(
+        &mut self,
+        cursor: (GroupSlot, PartitionSlot),
+        offset: u64,
+        deliveries: i64,
+    ) -> Option<DeadLetter> {
+        self.cache.queue_of(cursor.1).row.options.keeps_dead_letters().then(|| {
+            let error = format!("Delivery limit reached: not completed in {deliveries} deliveries");
+            self.letter_of(cursor, offset, deliveries - 1, error)
+        })
+    }
+
     /// Moves a cursor past a cached message that has used up the delivery limit. The pop waits for that.
     pub(crate) fn give_up(&mut self, key: OpKey, cursor: CursorRef, offset: u64) {
         let CursorRef { group, partition, position } = cursor;
         if !self.are_options_confirmed(key, partition) {
             return;
         }
-        let deliveries = position.failures.attempts(offset);
-        let options = &self.cache.queue_of(partition).row.options;
-        let letter = options.keeps_dead_letters().then(|| {
-            let error = format!("Delivery limit reached: not completed in {deliveries} deliveries");
-            DeadLetter { retries: deliveries - 1, ..self.letter_of(cursor, offset, error) }
-        });
+        let letter = self.letter_of_used_up((group, partition), offset, position.failures.attempts(offset));
         let (row, reader) = (&self.cache[partition], Some(&*self.groups[group].name));
         let next = row.past_gaps_for(offset + 1, reader);
         let passed = row.count_messages_for(position.next..offset + 1, reader);
@@ -95,7 +104,7 @@ impl<T: Copy> Log<T> {
         let purpose = WritePurpose::Internal { op: key };
         let tag = self.plan_cursor(group, partition, Some(position.version), after, None, purpose);
         self.counters.dead += u64::from(letter.is_some());
-        self.commits.add_letter(tag, letter);
+        self.commits.add_letters(tag, letter);
         self.ops.wait(key, Wait::Cursor(group, partition));
     }
 }

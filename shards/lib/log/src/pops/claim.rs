@@ -6,12 +6,12 @@ use queen_model::{
     delay::Delay,
     record::any_for_one_group,
     request::{PopRequest, Run, Slice},
-    row::Failures,
+    row::{Failures, Lease},
     segment::Format,
     store::LeaseWrite,
 };
 
-use super::renewal;
+use super::{renewal, shared::pick::Picks};
 use crate::{
     Log,
     groups::group::{CursorState, Position},
@@ -34,6 +34,8 @@ pub(crate) struct Claim {
     pub(crate) slices: Vec<Slice>,
     pub(crate) messages: u64,
     pub(crate) bytes: usize,
+    /// What else it has found, if leases are per message.
+    pub(crate) picks: Option<Box<Picks>>,
 }
 
 /// How a pop claims messages.
@@ -61,18 +63,32 @@ impl<T: Copy> Log<T> {
             let for_us = lease_s.saturating_mul(1_000_000);
             let lease = lease_id.map(|id| LeaseWrite { id, floor_us: i64::MIN, for_us, length_us: Some(for_us) });
             let (before, reader) = (claim.position, Some(&*self.groups[claim.group].name));
-            let passed = if options.auto_ack { row.count_messages_for(claim.next..claim.end, reader) } else { 0 };
-            let next = if options.auto_ack { row.past_gaps_for(claim.end, reader) } else { claim.next };
-            let run = Run {
+            let mut run = Run {
                 queue: Arc::clone(&queue.name),
                 partition: Arc::clone(&row.name),
                 partition_id: row.id,
                 number: row.number,
                 redelivered_below: before.map_or(0, |position| position.run_end.max(position.failures.expiries.end())),
                 failures: before.map_or(Failures::default(), |position| position.failures),
+                retried: None,
                 plain_payloads: queue.options.topic.plain_payloads,
                 slices: claim.slices,
             };
+            let (group, partition, from, to) = (claim.group, claim.partition, claim.next, claim.end);
+            if let Some(picks) = claim.picks {
+                let lease = lease_id.map(|id| Lease {
+                    id,
+                    until_us: self.now_us().saturating_add(for_us),
+                    length_us: Some(for_us),
+                });
+                let (tag, version) = self.claim_picked(key, (group, partition), (&run.slices, &picks), lease);
+                (run.redelivered_below, run.retried) = (picks.run_end, Some(picks.retried));
+                let group_since_us = self.measure_claim(group, partition, false);
+                runs.push(RunPlan { tag, group, partition, before: None, version, from, to, group_since_us, run });
+                continue;
+            }
+            let passed = if options.auto_ack { row.count_messages_for(from..to, reader) } else { 0 };
+            let next = if options.auto_ack { row.past_gaps_for(to, reader) } else { from };
             let failures = before.map_or(Failures::default(), |position| position.failures_at(next));
             let after = Position {
                 version: self.new_version(),
@@ -88,10 +104,9 @@ impl<T: Copy> Log<T> {
                 self.commits.require_append(tag);
             }
             let group_since_us = self.measure_claim(claim.group, claim.partition, claim.end < run.redelivered_below);
-            let (partition, from, to) = (claim.partition, claim.next, claim.end);
             let (failures, consumed) = (Failures::default(), 0);
             let before = before.unwrap_or(Position { next: from, run_end: from, failures, consumed, ..after });
-            let (group, version, before) = (claim.group, after.version, Position { lease: None, ..before });
+            let (version, before) = (after.version, Some(Position { lease: None, ..before }));
             runs.push(RunPlan { tag, group, partition, before, version, from, to, group_since_us, run });
         }
         self.ops[key].committing = true;
@@ -137,7 +152,10 @@ impl<T: Copy> Log<T> {
     fn would_claim(&self, key: GroupSlot, partition: PartitionSlot) -> Option<Option<Position>> {
         let group = &self.groups[key];
         let row = &self.cache[partition];
-        if group.is_busy(partition) || group.row.as_ref().is_some_and(|row| row.conflation) {
+        if group.is_busy(partition)
+            || group.is_shared(partition, &self.cache[row.queue])
+            || group.row.as_ref().is_some_and(|row| row.conflation)
+        {
             return None;
         }
         match group.cursor_state(partition) {
@@ -154,8 +172,11 @@ impl<T: Copy> Log<T> {
         let metadata_bytes = self.metadata_bytes(group, partition);
         let messages_max = (self.metadata_bytes_max() / metadata_bytes) as u64;
         let op = &mut self.ops[key];
+        // A member of a share group keeps its place, and claims after the commit.
+        let Kind::Pop(pop) = &op.kind else {
+            return self.groups[group].pinned.entry(partition).or_default().push_front(key);
+        };
         op.parked = false;
-        let Kind::Pop(pop) = &op.kind else { unreachable!("only pops wait in a group") };
         let options = ClaimOptions::of(&pop.request);
         let append = self.commits.open_append(partition).expect("the next batch appends to it");
         debug_assert!(!any_for_one_group(append.bytes.records(), &append.ends), "a redrive is a transaction");
@@ -176,6 +197,7 @@ impl<T: Copy> Log<T> {
             slices: Vec::new(),
             messages,
             bytes: 0,
+            picks: None,
         };
         self.claim(key, options, vec![claim]);
     }

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// A group looks this often whether compaction has removed a delayed message, and at one partition per step at most.
-const RECHECK_US: i64 = 5_000_000;
+pub(crate) const RECHECK_US: i64 = 5_000_000;
 const RECHECK_STEP_US: i64 = 10_000;
 
 /// What a pop has found out about a partition's delay.
@@ -59,15 +59,19 @@ impl<T: Copy> Log<T> {
             (None, Some(nth)) => self.delay_by_options_ms(cursor.partition, nth),
             (None, None) => return failures,
         };
-        // By the latest possible time, so that no broker retries early.
-        let until_us = self.clock.latest_us(self.mono_us).saturating_add_unsigned(delay_ms * 1000);
+        let until_us = self.delay_end_us(delay_ms);
         let new = if delay_ms == 0 { Delay::NONE } else { Delay { offset: retried.offset, until_us } };
         // An ack that comes after the end of the run does not shorten the delay of another message.
         let keeps_old = failures.delay.offset != retried.offset && failures.delay.until_us > new.until_us;
         if keeps_old { failures } else { Failures { delay: new, ..failures } }
     }
 
-    fn delay_by_options_ms(&mut self, partition: PartitionSlot, nth_failure: i64) -> u64 {
+    /// When a delay ends that begins now, by the latest possible time, so that no broker retries early.
+    pub(crate) fn delay_end_us(&self, delay_ms: u64) -> i64 {
+        self.clock.latest_us(self.mono_us).saturating_add_unsigned(delay_ms * 1000)
+    }
+
+    pub(crate) fn delay_by_options_ms(&mut self, partition: PartitionSlot, nth_failure: i64) -> u64 {
         let options = &self.cache.queue_of(partition).row.options;
         let (backoff, fixed_ms) = (options.backoff, if self.has_job_options { options.fixed_delay_ms() } else { 0 });
         if backoff.is_on() { backoff.delay_ms(nth_failure, self.draw()) } else { fixed_ms }

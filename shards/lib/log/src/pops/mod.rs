@@ -3,7 +3,7 @@
 pub(crate) mod ack;
 pub(crate) mod ack_retries;
 pub(crate) mod ack_search;
-mod attempts;
+pub(crate) mod attempts;
 mod claim;
 pub(crate) mod delays;
 pub(crate) mod discovery;
@@ -14,5 +14,6 @@ mod park;
 mod pop;
 pub(crate) mod renewal;
 mod settle;
+pub(crate) mod shared;
 mod targets;
 mod unclaim;

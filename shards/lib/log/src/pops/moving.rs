@@ -1,4 +1,4 @@
-//! Cursors that are being moved without a lease, as by a pop with autoAck.
+//! Cursors that are being moved without a lease, as by a pop with autoAck, or whose leases are per message.
 //!
 //! A pop skips a cursor that is being written. But nobody holds the messages behind these, so a pop waits for the
 //! commit instead of reporting that there are none.
@@ -36,6 +36,10 @@ impl MovingCursors {
     pub(crate) fn end(&mut self, cursor: (GroupSlot, PartitionSlot)) {
         self.at_end.remove(&cursor);
         self.with_messages.remove(&cursor);
+    }
+
+    pub(crate) fn has_messages(&self, cursor: (GroupSlot, PartitionSlot)) -> bool {
+        self.with_messages.contains(&cursor)
     }
 
     /// A cursor of the first of these groups that has one with messages left.

@@ -53,7 +53,8 @@ impl<T: Copy> Log<T> {
         if let Some(step) = self.discover_more(key, pop) {
             return step;
         }
-        if self.refresh_once(key, &mut pop.refreshed, &pop.groups) {
+        let will_share = |(group, partition)| self.groups[group].is_shared(partition, self.cache.queue_of(partition));
+        if !moving.is_some_and(will_share) && self.refresh_once(key, &mut pop.refreshed, &pop.groups) {
             return StepResult::Pending;
         }
         pop.damage = match one {

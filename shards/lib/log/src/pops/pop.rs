@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use queen_model::{
-    request::{Answer, Conflation, FacadeRule, Failure, MESSAGE_METADATA_BYTES, PopRequest, Popped},
+    request::{Answer, Conflation, FacadeRule, Failure, Leasing, MESSAGE_METADATA_BYTES, PopRequest, Popped},
     store::Load,
 };
 
@@ -58,7 +58,15 @@ struct PopBudget {
     lacks_bucket: bool,
     /// In how many partitions it moves the cursor without a claim.
     passes: usize,
+    leasing: Leasing,
+    /// Room for the spans of its cursors, which a write has decoded.
+    ledger_bytes: usize,
 }
+
+const LEDGER_BYTES_MAX: usize = 512 * 1024;
+
+/// What a cursor counts for that while it is being read.
+const UNREAD_LEDGER_BYTES: usize = 16 * 1024;
 
 /// Up to this many passes in one step let a pop check further partitions. A redrive for another group may leave it nothing but
 /// passes in thousands of them, which would otherwise take a commit each.
@@ -69,8 +77,13 @@ const METADATA_FACTOR: usize = 4;
 const METADATA_BYTES_MIN: usize = 8 * 1024 * 1024;
 
 impl PopBudget {
+    /// Whether the pop takes nothing after a claim, however few messages it has.
+    fn ends_with(&self, claim: &Claim) -> bool {
+        claim.picks.as_ref().is_some_and(|picks| picks.is_alone || self.leasing == Leasing::ByQueueSingly)
+    }
+
     fn is_left(&self) -> bool {
-        self.partitions > 0 && self.messages > 0 && self.bytes > 0 && self.metadata_bytes > 0
+        self.partitions > 0 && self.messages > 0 && self.bytes > 0 && self.metadata_bytes > 0 && self.ledger_bytes > 0
     }
 }
 
@@ -170,6 +183,8 @@ impl<T: Copy> Log<T> {
             wait_for_more,
             lacks_bucket: false,
             passes: 0,
+            leasing: pop.request.leasing,
+            ledger_bytes: LEDGER_BYTES_MAX,
         };
         if let Some((group, partition)) = one {
             if let CandidateCheck::Claim(claim) = self.check_candidate(key, group, partition, &mut budget) {
@@ -200,11 +215,12 @@ impl<T: Copy> Log<T> {
         let messages: u64 = claims.iter().map(|claim| claim.messages).sum();
         if messages < u64::from(pop.request.batch)
             && pop.request.batch > 1
+            && claims.last().is_some_and(|last| !budget.ends_with(last))
             && self.should_linger(key, pop, claims[0].group)
         {
             return self.park(key, pop, one);
         }
-        if claims.iter().any(|claim| self.await_turn(key, (claim.partition, Some(claim.group)))) {
+        if claims.iter().any(|claim| self.await_cursor_turn(key, claim.group, claim.partition)) {
             return StepResult::Pending;
         }
         if !self.can_plan_writes() {
@@ -251,11 +267,13 @@ impl<T: Copy> Log<T> {
 
     fn check_group(&mut self, key: OpKey, group: GroupSlot, claims: &mut Vec<Claim>, budget: &mut PopBudget) {
         self.groups[group].tidy();
-        let mut at = 0;
-        while budget.is_left() && at < self.groups[group].ready.len() {
-            let partition = self.groups[group].ready[at];
+        // Cursors with an open write come last, since they are having their turn.
+        let (mut at, mut open) = (0, self.commits.shared_of(group).into_iter());
+        while budget.is_left() {
+            let ready = self.groups[group].ready.get(at).copied();
+            let Some(partition) = ready.or_else(|| open.next()) else { break };
             at += 1;
-            if !self.groups[group].is_ready(partition) {
+            if ready.is_some() && !self.groups[group].is_ready(partition) {
                 continue;
             }
             match self.check_candidate(key, group, partition, budget) {
@@ -264,7 +282,13 @@ impl<T: Copy> Log<T> {
                 {
                     budget.bytes = 0
                 }
+                CandidateCheck::Claim(claim) if budget.ends_with(&claim) => {
+                    budget.messages = 0;
+                    claims.extend(claims.is_empty().then_some(claim));
+                }
                 CandidateCheck::Claim(claim) => {
+                    let ledger_bytes = claim.picks.as_ref().map_or(0, |picks| picks.ledger_bytes);
+                    budget.ledger_bytes = budget.ledger_bytes.saturating_sub(ledger_bytes);
                     budget.partitions -= 1;
                     budget.messages -= claim.messages.min(budget.messages);
                     budget.bytes = budget.bytes.saturating_sub(claim.bytes);
@@ -292,6 +316,11 @@ impl<T: Copy> Log<T> {
         let now_us = self.now_us();
         let row = &self.cache[partition];
         let queue = &self.cache[row.queue];
+        self.groups[group].spans.keep_order(budget.leasing == Leasing::Partition);
+        if self.is_open(group, partition) {
+            return self.check_shared(key, group, partition, budget);
+        }
+        let is_shared = self.groups[group].is_shared(partition, queue);
         let availability = self.groups[group].availability(partition, row, queue, now_us);
         if availability != Availability::Now {
             self.groups[group].update_candidate(partition, availability);
@@ -302,7 +331,7 @@ impl<T: Copy> Log<T> {
         if self.reread_partition(key, partition, ReadFor::Group(&name)) {
             return CandidateCheck::Pending;
         }
-        match self.check_delay(key, group, partition, budget.wait_for_more) {
+        match if is_shared { DelayCheck::Over } else { self.check_delay(key, group, partition, budget.wait_for_more) } {
             DelayCheck::Over => {}
             DelayCheck::Holds => return CandidateCheck::Nothing,
             DelayCheck::Pending => return CandidateCheck::Pending,
@@ -311,6 +340,11 @@ impl<T: Copy> Log<T> {
         let (id, log_start, end) = (row.id, row.log_start, row.readable_end());
         let (position, next) = match self.groups[group].cursor_state(partition) {
             CursorState::Unread => {
+                if is_shared {
+                    budget.ledger_bytes = budget.ledger_bytes.saturating_sub(UNREAD_LEDGER_BYTES);
+                    // If it has nothing, the pop never comes back, and would keep its spans from being evicted.
+                    self.cache[partition].eviction_state.release(key);
+                }
                 self.need(key, Load::Cursor { partition: id, group: name });
                 return CandidateCheck::Pending;
             }
@@ -325,6 +359,9 @@ impl<T: Copy> Log<T> {
                 }
             },
         };
+        if is_shared {
+            return self.check_shared(key, group, partition, budget);
+        }
         let next = next.max(log_start);
         if next >= end {
             self.evaluate_or_drop(group, partition);
@@ -353,28 +390,20 @@ impl<T: Copy> Log<T> {
             return if self.cache[partition].may_hide() { CandidateCheck::Passing } else { CandidateCheck::Pending };
         }
         let (row, queue) = (&self.cache[partition], self.cache.queue_of(partition));
-        // Without a delay, every stored message is visible, even if its timestamp is ahead of the time as known here.
         let delayed_s = queue.row.options.delayed_s;
-        let stamped_until_us = if delayed_s == 0 { i64::MAX } else { now_us - delayed_s * 1_000_000 };
         if let Some(cached) = row.segment(from).filter(|cached| cached.segment.unreadable().is_some()) {
             self.pass_unreadable(key, group, partition, position, &Arc::clone(&cached.segment));
             return CandidateCheck::Pending;
         }
         let allowance = position.map(|position| position.allowance(&queue.row.options, from));
-        let messages =
-            budget.messages.min(budget.metadata_bytes.div_ceil(self.metadata_bytes(group, partition)) as u64);
         let range = ReadRange {
-            group: Some(group),
             from,
             until: match allowance {
                 None => u64::MAX,
                 Some(Allowance::Offsets(allowed)) => from.saturating_add(allowed),
                 Some(Allowance::UsedUp) => from + 1,
             },
-            messages,
-            bytes: budget.bytes,
-            stamped_until_us,
-            wait_for_more: budget.wait_for_more,
+            ..self.read_range(group, partition, budget)
         };
         let Some(Taken { slices, bytes, obstacle }) = self.slices(key, partition, &range) else {
             return CandidateCheck::Pending;
@@ -401,7 +430,75 @@ impl<T: Copy> Log<T> {
         }
         let end = last.to;
         let messages = slices.iter().map(|slice| slice.to - slice.from).sum();
-        CandidateCheck::Claim(Claim { group, partition, position, next: first, end, slices, messages, bytes })
+        CandidateCheck::Claim(Claim {
+            group,
+            partition,
+            position,
+            next: first,
+            end,
+            slices,
+            messages,
+            bytes,
+            picks: None,
+        })
+    }
+
+    /// Checks a candidate whose leases are per message, once its cursor is known.
+    fn check_shared(
+        &mut self,
+        key: OpKey,
+        group: GroupSlot,
+        partition: PartitionSlot,
+        budget: &mut PopBudget,
+    ) -> CandidateCheck {
+        let mut range = self.read_range(group, partition, budget);
+        if budget.leasing == Leasing::ByQueueSingly {
+            range.messages = 1;
+        }
+        let Some((Taken { slices, bytes, obstacle }, picks)) = self.pick(key, (group, partition), range) else {
+            // Otherwise it would go on reading or writing for partitions that it has no room for.
+            budget.ledger_bytes =
+                budget.ledger_bytes.saturating_sub(self.groups[group].spans.get(partition).bytes() * 8);
+            budget.messages -= if budget.leasing == Leasing::ByQueueSingly { budget.messages } else { 0 };
+            return CandidateCheck::Pending;
+        };
+        if let (Some(first), Some(last)) = (slices.first(), slices.last()) {
+            let (next, end, picks) = (first.from, last.to, Some(Box::new(picks)));
+            let messages = slices.iter().map(|slice| slice.to - slice.from).sum();
+            return CandidateCheck::Claim(Claim {
+                group,
+                partition,
+                position: None,
+                next,
+                end,
+                slices,
+                messages,
+                bytes,
+                picks,
+            });
+        }
+        match obstacle {
+            Some(Obstacle::BucketOutage) => budget.lacks_bucket = true,
+            _ if self.is_open(group, partition) => {}
+            Some(Obstacle::Damage) => self.put_off_damaged(group, partition),
+            None => self.evaluate_or_drop(group, partition),
+        }
+        CandidateCheck::Nothing
+    }
+
+    /// What a pop may take from anywhere in a partition.
+    fn read_range(&self, group: GroupSlot, partition: PartitionSlot, budget: &PopBudget) -> ReadRange {
+        let delayed_s = self.cache.queue_of(partition).row.options.delayed_s;
+        ReadRange {
+            group: Some(group),
+            from: 0,
+            until: u64::MAX,
+            messages: budget.messages.min(budget.metadata_bytes.div_ceil(self.metadata_bytes(group, partition)) as u64),
+            bytes: budget.bytes,
+            // Without a delay, every stored message is visible, even if its timestamp is ahead of the time as known here.
+            stamped_until_us: if delayed_s == 0 { i64::MAX } else { self.now_us() - delayed_s * 1_000_000 },
+            wait_for_more: budget.wait_for_more,
+        }
     }
 
     pub(crate) fn metadata_bytes_max(&self) -> usize {

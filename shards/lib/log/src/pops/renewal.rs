@@ -55,6 +55,13 @@ fn width_of(id: LeaseId) -> Option<usize> {
     (id.0[MARK_AT..WIDTH_AT] == MARK).then_some(width)
 }
 
+/// What an ack makes of a lease in spans, if that renews.
+pub(crate) fn after_ack(lease: Lease, now_us: i64) -> Option<Lease> {
+    width_of(lease.id)
+        .and(lease.length_us)
+        .map(|length_us| Lease { until_us: now_us.saturating_add(length_us), ..lease })
+}
+
 fn slack_us(length_us: i64) -> i64 {
     (length_us / 100).min(SLACK_MAX_US)
 }

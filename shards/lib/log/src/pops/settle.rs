@@ -49,16 +49,20 @@ pub(crate) struct Retried {
     pub(crate) nth_failure: Option<i64>,
 }
 
-/// Applies acks to a cursor. Their offsets have to be in the cursor's run: at or above `next` and below `run_end`.
-pub(crate) fn apply_acks(position: &Position, retry_limit: i64, acks: &[(u64, AckStatus)]) -> CursorUpdate {
-    let rank = |status| match status {
+/// Of several acks for one message, the one with the highest severity counts.
+pub(crate) fn severity(status: AckStatus) -> i8 {
+    match status {
         AckStatus::Completed => 0,
         AckStatus::Retry => 1,
         AckStatus::Failed => 2,
         AckStatus::Dead => 3,
-    };
+    }
+}
+
+/// Applies acks to a cursor. Their offsets have to be in the cursor's run: at or above `next` and below `run_end`.
+pub(crate) fn apply_acks(position: &Position, retry_limit: i64, acks: &[(u64, AckStatus)]) -> CursorUpdate {
     let open = acks.iter().filter(|(_, status)| *status != AckStatus::Completed);
-    let stop = open.min_by_key(|&&(offset, status)| (offset, -rank(status))).copied();
+    let stop = open.min_by_key(|&&(offset, status)| (offset, -severity(status))).copied();
     let below = |offset: u64| stop.is_none_or(|(stop, _)| offset < stop);
     let completed = acks.iter().filter(|&&(offset, status)| status == AckStatus::Completed && below(offset));
     let next = completed.map(|&(offset, _)| offset + 1).max().unwrap_or(position.next);

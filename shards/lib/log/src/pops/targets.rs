@@ -3,6 +3,7 @@
 use std::{mem, sync::Arc};
 
 use queen_model::{
+    id::QueueId,
     request::{Conflation, Scope, Skipped, Start},
     row::{Failures, GroupRow, QUEUE_MODE},
     store::{Create, Load},
@@ -102,21 +103,9 @@ impl<T: Copy> Log<T> {
         let Some(group) = self.resolve_group(key, queue, &pop.request.group) else { return false };
         self.register_queue_mode(group);
         if self.groups[group].row.is_none() {
-            let id = self.cache[queue].row.id;
-            let name = Arc::clone(&pop.request.group);
-            let wait = Wait::CreateGroup(id, Arc::clone(&name));
-            if self.ops.wait(key, wait.clone()) {
-                let (mode, from_us) = match pop.request.start.unwrap_or(self.config.default_start) {
-                    Start::All => ("all", Some(0)),
-                    // Pushes that were answered before the pop came have this timestamp at most. Messages that arrive
-                    // while the group is being registered count as new.
-                    Start::New => ("new", pop.arrived_us.map(|arrived_us| arrived_us + 1)),
-                    Start::From(from_us) => ("timestamp", Some(from_us)),
-                };
-                let conflation = pop.request.conflation.unwrap_or(false);
-                let create = Create::Group { queue: id, group: name, mode: mode.into(), from_us, conflation };
-                self.jobs.queue_create(self.ops[key].class, wait, create);
-            }
+            let group = (self.cache[queue].row.id, Arc::clone(&pop.request.group));
+            let start = pop.request.start.unwrap_or(self.config.default_start);
+            self.register_group(key, group, (start, pop.arrived_us), pop.request.conflation.unwrap_or(false));
             return false;
         }
         let skips = self.groups[group].start_us() > 0;
@@ -129,6 +118,28 @@ impl<T: Copy> Log<T> {
         self.set_conflation(pop, group);
         pop.groups.push(group);
         true
+    }
+
+    /// Registers a group on a queue for an operation that came at `arrived_us`, and makes it wait for that.
+    pub(crate) fn register_group(
+        &mut self,
+        key: OpKey,
+        (id, name): (QueueId, Arc<str>),
+        (start, arrived_us): (Start, Option<i64>),
+        conflation: bool,
+    ) {
+        let wait = Wait::CreateGroup(id, Arc::clone(&name));
+        if self.ops.wait(key, wait.clone()) {
+            let (mode, from_us) = match start {
+                Start::All => ("all", Some(0)),
+                // Pushes that were answered before the pop came have this timestamp at most. Messages that arrive
+                // while the group is being registered count as new.
+                Start::New => ("new", arrived_us.map(|arrived_us| arrived_us + 1)),
+                Start::From(from_us) => ("timestamp", Some(from_us)),
+            };
+            let create = Create::Group { queue: id, group: name, mode: mode.into(), from_us, conflation };
+            self.jobs.queue_create(self.ops[key].class, wait, create);
+        }
     }
 
     /// Queue mode needs no registration, because it always starts at the oldest message.
@@ -150,6 +161,9 @@ impl<T: Copy> Log<T> {
         group: GroupSlot,
         partition: PartitionSlot,
     ) -> bool {
+        if self.is_open(group, partition) {
+            return true;
+        }
         if self.groups[group].is_busy(partition) {
             self.ops.wait(key, Wait::Cursor(group, partition));
             return false;

@@ -5,7 +5,11 @@
 
 use queen_model::request::{Answer, Failure, SMALL_ANSWER_BYTES};
 
-use crate::{Log, StepResult, meter::HashMap, ops::operations::OpKey};
+use crate::{
+    Log, StepResult,
+    meter::HashMap,
+    ops::{kind::Kind, operations::OpKey},
+};
 
 /// The pause before an operation looks for room again, and for how long it does.
 const RETRY_US: u64 = 10_000;
@@ -33,11 +37,17 @@ impl<T: Copy> Log<T> {
     /// Tells the log how much of the budget is used. That has to include all pops and fetches that it has answered.
     pub fn set_answer_budget(&mut self, used_bytes: usize, total_bytes: usize) {
         let AnswerRoom { budget, promised, short } = &mut self.answer_room;
-        promised.retain(|(key, _)| self.ops.get(*key).is_some_and(|op| op.committing));
+        promised.retain(|(key, _)| {
+            self.ops.get(*key).is_some_and(|op| op.committing || matches!(op.kind, Kind::Share(_)) && !op.parked)
+        });
         if !short.is_empty() {
             short.retain(|key, _| self.ops.get(*key).is_some_and(|op| !op.parked));
         }
         *budget = Some((used_bytes + promised.iter().map(|(_, bytes)| bytes).sum::<usize>(), total_bytes));
+    }
+
+    pub(crate) fn has_answer_room(&self, bytes: usize) -> bool {
+        bytes <= SMALL_ANSWER_BYTES || self.answer_room.fits(bytes)
     }
 
     /// Takes room for an operation's answer. Without any, the operation runs again after a pause, and this is false.

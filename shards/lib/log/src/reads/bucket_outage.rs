@@ -60,7 +60,7 @@ impl<T: Copy> Log<T> {
         }
         for key in self.ops.waiters(&wait).to_vec() {
             let kind = self.ops.get(key).map(|op| &op.kind);
-            if !matches!(kind, Some(Kind::Pop(_) | Kind::Fetch(_) | Kind::Consume(_))) {
+            if !matches!(kind, Some(Kind::Pop(_) | Kind::Fetch(_) | Kind::Consume(_) | Kind::Share(_))) {
                 self.fail(key, &failure);
             }
         }

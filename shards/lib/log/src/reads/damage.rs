@@ -112,6 +112,7 @@ impl<T: Copy> Log<T> {
             let row = &self.cache[partition];
             let group = groups.iter().map(|&group| &self.groups[group]).find(|group| group.queue == row.queue)?;
             let next = match group.cursor_state(partition) {
+                CursorState::Row(position) if group.spans.has(partition) && position.next < base => position.run_end,
                 CursorState::Row(position) => position.next,
                 CursorState::Absent { start } => start.or_else(|| group.start(row))?,
                 CursorState::Unread => return None,

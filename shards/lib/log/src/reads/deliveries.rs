@@ -50,8 +50,14 @@ impl<T: Copy> Log<T> {
             if splits_retry {
                 self.reports.split_retries().insert((key, partition), group.changed_us);
             }
-            if let Some(awaited_us) = self.reports.meters().note_pop(&self.cache.queue_of(partition).row, since_us) {
-                since_us = since_us.min(self.now_us().saturating_sub_unsigned(self.mono_us.saturating_sub(awaited_us)));
+            let (queue, mono_us) = (self.cache.queue_of(partition), self.mono_us);
+            let is_oldest = |groups_seen_us: Option<u64>| {
+                let rows = queue.groups.values().filter_map(|&other| self.groups[other].row.as_ref());
+                let seen_us = groups_seen_us.map(|at_us| self.clock.latest_us(at_us));
+                !queue.lacks_groups && rows.map(|row| row.created_us).chain(seen_us).all(|at_us| at_us >= since_us)
+            };
+            if let Some(awaited_us) = self.reports.meters().note_pop(&queue.row, since_us, is_oldest, mono_us) {
+                since_us = since_us.min(self.clock.now_us(awaited_us));
             }
         }
         since_us.max(self.replay_end(key, partition).1)

@@ -88,10 +88,24 @@ impl<T: Copy> Log<T> {
         before: Option<Position>,
         batch: &Segment,
     ) {
+        let letter = self.letter_of_unreadable(group, partition, batch);
+        let tag = self.pass_offsets(key, group, partition, before, batch.next(), batch.next() - batch.base);
+        self.commits.add_letters(tag, [letter]);
+        self.counters.dead += 1;
+    }
+
+    /// That letter. The batch's messages are counted as dropped.
+    pub(crate) fn letter_of_unreadable(
+        &mut self,
+        group: GroupSlot,
+        partition: PartitionSlot,
+        batch: &Segment,
+    ) -> DeadLetter {
         let (base, next, reason) = (batch.base, batch.next(), batch.unreadable().expect("the caller has checked"));
         let id = self.new_id();
+        self.reports.meters().dropped(&self.cache.queue_of(partition).row, next - base, self.mono_us);
         let row = &self.cache[partition];
-        let letter = DeadLetter {
+        DeadLetter {
             id,
             partition: row.id,
             offset: base,
@@ -101,11 +115,7 @@ impl<T: Copy> Log<T> {
             retries: 0,
             record: Vec::new(),
             encrypted_in: None,
-        };
-        let tag = self.pass_offsets(key, group, partition, before, next, next - base);
-        self.commits.add_letter(tag, Some(letter));
-        self.counters.dead += 1;
-        self.reports.meters().dropped(&self.cache.queue_of(partition).row, next - base, self.mono_us);
+        }
     }
 
     /// Moves a group's cursor to `next` without a delivery, past this many messages. The pop waits for that. Returns the

@@ -16,6 +16,7 @@ use crate::{
 pub(crate) const LOAD_BYTES: u32 = 1024 * 1024;
 
 /// The messages to take from a partition, and the limits.
+#[derive(Clone, Copy)]
 pub(crate) struct ReadRange {
     /// The group that reads, if any.
     pub(crate) group: Option<GroupSlot>,
@@ -32,6 +33,7 @@ pub(crate) struct ReadRange {
 }
 
 /// The messages that were taken.
+#[derive(Default)]
 pub(crate) struct Taken {
     pub(crate) slices: Vec<Slice>,
     pub(crate) bytes: usize,

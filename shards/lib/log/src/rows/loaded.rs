@@ -7,6 +7,7 @@ use queen_model::{
     id::{PartitionId, QueueId},
     row::{CursorRow, GroupRow, PartitionRow, QueueRow, SegmentRow},
     segment::{Segment, SegmentError, layout},
+    spans::Spans,
     store::{ChangedPartition, Created, GROUPS_PER_QUEUE, Load, Loaded},
     stored::Packer,
 };
@@ -93,6 +94,7 @@ impl<T: Copy> Log<T> {
             (Load::OffsetAt { partition, .. }, Loaded::Offset(offset)) => {
                 for key in waiters {
                     self.start_found(*key, *partition, offset);
+                    self.share_start_found(*key, *partition, offset);
                 }
             }
             (&Load::Tails { partition, below }, Loaded::Tails(tails)) => self.tails_read(partition, below, &tails),
@@ -307,12 +309,15 @@ impl<T: Copy> Log<T> {
             // The read may have missed a write that is in flight or done.
             return;
         }
-        if found.is_some_and(|row| row.run_end >= self.cache[partition].next) {
+        if found.is_some_and(|row| row.run_end >= self.cache[partition].next && row.spans.is_none()) {
             cursor.lost_claims = 0;
         }
         match found {
-            Some(row) => cursor.read(row, latest_us, job),
-            None => (cursor.state, cursor.confirmed_by) = (CursorState::Absent { start: None }, job),
+            Some(row) => self.groups[group].read_cursor(partition, row, latest_us, job),
+            None => {
+                (cursor.state, cursor.confirmed_by) = (CursorState::Absent { start: None }, job);
+                self.groups[group].spans.set(partition, Spans::NONE);
+            }
         }
         self.evaluate(group, partition);
     }

@@ -9,6 +9,7 @@ use queen_model::{
     request::{Acked, Run},
     row::DeadLetter,
     segment::Format,
+    spans::Spans,
     store::{Append, Batch, CursorWrite, JobId, LeaseWrite, Work},
 };
 
@@ -18,6 +19,7 @@ use crate::{
     groups::group::Position,
     meter::HashMap,
     ops::{jobs::Job, operations::OpKey},
+    pops::shared::write::{Joiner, SharedWrite},
     rows::table::{GroupSlot, PartitionSlot},
 };
 
@@ -103,7 +105,8 @@ pub(crate) struct CursorPlan {
     pub(crate) lease: Option<LeaseWrite>,
     /// Whether the append to its partition in the same batch has to be written too.
     pub(crate) needs_append: bool,
-    pub(crate) dead: Option<DeadLetter>,
+    pub(crate) spans: Spans,
+    pub(crate) dead: Vec<DeadLetter>,
     pub(crate) purpose: WritePurpose,
 }
 
@@ -121,6 +124,8 @@ pub(crate) enum WritePurpose {
     Internal { op: OpKey },
     /// For a transaction. Its bundle has the result.
     Bundle,
+    /// For all that want to change a cursor whose leases are per message.
+    Shared(Box<SharedWrite>),
 }
 
 /// A pop whose claims are being written.
@@ -140,8 +145,8 @@ pub(crate) struct RunPlan {
     pub(crate) tag: usize,
     pub(crate) group: GroupSlot,
     pub(crate) partition: PartitionSlot,
-    /// The cursor without the claim, and its version with it.
-    pub(crate) before: Position,
+    /// The cursor without the claim, unless the write is shared, and its version with it.
+    pub(crate) before: Option<Position>,
     pub(crate) version: i64,
     pub(crate) from: u64,
     pub(crate) to: u64,
@@ -180,6 +185,11 @@ impl AppendPlan {
 }
 
 impl CursorPlan {
+    /// The operations that share it.
+    pub(crate) fn joiners(&self) -> &[Joiner] {
+        if let WritePurpose::Shared(write) = &self.purpose { &write.joiners } else { &[] }
+    }
+
     /// The write for the store. `needs_append` is the index of an append that has to be written too.
     pub(crate) fn write(&self, needs_append: Option<usize>) -> CursorWrite {
         CursorWrite {
@@ -193,6 +203,7 @@ impl CursorPlan {
             lease: self.lease,
             failures: self.after.failures,
             consumed: self.after.consumed,
+            spans: self.spans.clone(),
         }
     }
 }
@@ -204,9 +215,10 @@ impl Plan {
         let pops = self.pops.iter().map(|pop| pop.op);
         let acks = self.cursors.iter().filter_map(|cursor| match cursor.purpose {
             WritePurpose::Ack { op, .. } | WritePurpose::Start { op, .. } | WritePurpose::Internal { op } => Some(op),
-            WritePurpose::Claim | WritePurpose::Bundle => None,
+            WritePurpose::Claim | WritePurpose::Bundle | WritePurpose::Shared(_) => None,
         });
-        let mut ops = pushes.chain(pops).chain(acks);
+        let joiners = self.cursors.iter().flat_map(CursorPlan::joiners).map(Joiner::op);
+        let mut ops = pushes.chain(pops).chain(acks).chain(joiners);
         ops.next().is_none_or(|first| ops.all(|op| op == first))
     }
 }
@@ -233,6 +245,7 @@ impl<T: Copy> Log<T> {
         lease: Option<LeaseWrite>,
         purpose: WritePurpose,
     ) -> usize {
+        debug_assert!(expect.is_none() || !self.groups[group].spans.has(partition), "it would drop the spans");
         self.lock_cursor(group, partition);
         // Until an ack is answered, its partition counts as leased.
         if lease.is_none() && !matches!(purpose, WritePurpose::Ack { .. }) {
@@ -253,8 +266,8 @@ impl<T: Copy> Log<T> {
     ) -> CursorPlan {
         let id = self.cache[partition].id;
         let name = Arc::clone(&self.groups[group].name);
-        let (tag, needs_append, dead) = (0, false, None);
-        CursorPlan { tag, group, partition, id, name, expect, after, lease, needs_append, dead, purpose }
+        let (tag, needs_append, spans, dead) = (0, false, Spans::NONE, Vec::new());
+        CursorPlan { tag, group, partition, id, name, expect, after, lease, needs_append, spans, dead, purpose }
     }
 
     /// Locks a cursor until its write is done.
@@ -264,7 +277,7 @@ impl<T: Copy> Log<T> {
         group.cursor(partition).lock();
     }
 
-    /// Commits the batches that are due.
+    /// Commits the plain batches that are due.
     pub(crate) fn emit_commit(&mut self) {
         if let Some((behind, plan)) = self.commits.take_chained() {
             self.send(plan, Some(behind));
@@ -321,24 +334,30 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    /// Commits a batch, behind the commit that it follows, if any.
-    fn send(&mut self, mut plan: Plan, behind: Option<JobId>) {
+    /// Commits a plain batch, behind the commit that it follows, if any.
+    fn send(&mut self, plan: Plan, behind: Option<JobId>) {
+        let job = self.start_commit(plan, behind, false);
+        self.commits.started(job, behind, self.mono_us);
+    }
+
+    /// Hands a batch to the store.
+    pub(super) fn start_commit(&mut self, mut plan: Plan, behind: Option<JobId>, is_direct: bool) -> JobId {
+        plan.cursors.iter_mut().for_each(|cursor| self.close_write(cursor));
         let may_be_cached = self.may_be_cached(&plan);
         let appends = plan.appends.iter_mut().map(|append| self.segment_to_append(append)).collect();
         let appended = &plan.appends;
         let place = |id| appended.binary_search_by_key(&id, |append| append.id).ok();
         let mut dead = Vec::new();
         let cursors = plan.cursors.iter_mut().enumerate().map(|(at, cursor)| {
-            dead.extend(cursor.dead.take().map(|letter| (at, letter)));
+            dead.extend(cursor.dead.drain(..).map(|letter| (at, letter)));
             cursor.write(cursor.needs_append.then(|| place(cursor.id).expect("the append is in the same batch")))
         });
         let cursors: Vec<_> = cursors.collect();
         let claimed: Vec<_> = cursors.iter().filter_map(|cursor| cursor.needs_append).collect();
         let is_movable = |at: &usize| self.is_movable(&appended[*at]) && claimed.binary_search(at).is_err();
         let movable: Vec<_> = (0..appended.len()).filter(is_movable).collect();
-        let batch = Batch { behind, appends, movable: movable.clone(), cursors, dead, may_be_cached };
+        let batch = Batch { behind, appends, movable: movable.clone(), cursors, dead, may_be_cached, is_direct };
         let job = self.start(Job::Commit(Box::new(plan)), Work::Commit(batch));
-        self.commits.started(job, behind, self.mono_us);
         let sent = self.jobs.plan_of(job).appends.iter().enumerate();
         for (_, append) in sent.filter(|(at, _)| movable.binary_search(at).is_err()) {
             let (next, visibility) = (append.next(), append.transactions.visibility);
@@ -346,5 +365,6 @@ impl<T: Copy> Log<T> {
             let sent = InflightAppend { job, mark, next, ahead_us, floor_us, visibility };
             self.cache[append.partition].inflight.sent(sent);
         }
+        job
     }
 }

@@ -31,7 +31,7 @@ impl<T: Copy> Log<T> {
         bundle.appends.extend(plan.appends.iter_mut().map(|append| self.segment_to_append(append)));
         for member in &plan.members {
             for cursor in &member.cursors {
-                bundle.dead.extend(cursor.dead.clone().map(|letter| (bundle.cursors.len(), letter)));
+                bundle.dead.extend(cursor.dead.iter().map(|letter| (bundle.cursors.len(), letter.clone())));
                 bundle.cursors.push(cursor.write(None));
             }
             bundle.keys.extend_from_slice(&member.keys);
@@ -94,7 +94,7 @@ impl<T: Copy> Log<T> {
         }
         let (mut versions, mut numbers) = (&written.versions[..], &written.numbers[..]);
         for member in plan.members {
-            self.counters.dead += member.cursors.iter().filter(|cursor| cursor.dead.is_some()).count() as u64;
+            self.counters.dead += member.cursors.iter().map(|cursor| cursor.dead.len() as u64).sum::<u64>();
             for cursor in member.cursors {
                 self.cursor_written(cursor, Some(now_us));
             }

@@ -27,7 +27,7 @@ use crate::{meter::tick, ops::operations::OpKey, rows::table::PartitionSlot, tra
 /// Number of commits of bundles that run at the same time. Transactions that arrive meanwhile share the next one.
 const COMMITS_MAX: usize = 2;
 
-/// Maximum number of bundles in one commit, and of bytes in their segments, dead letters, timers and state.
+/// Maximum number of bundles in one commit, and of bytes in their segments, dead letters, spans, timers and state.
 const BUNDLES_MAX: usize = 256;
 const BYTES_MAX: usize = 8 * 1024 * 1024;
 
@@ -65,7 +65,9 @@ pub(crate) struct Member {
 
 impl BundlePlan {
     fn bytes(&self) -> usize {
-        let letters = self.members.iter().flat_map(|member| &member.cursors).filter_map(|cursor| cursor.dead.as_ref());
+        let cursors = || self.members.iter().flat_map(|member| &member.cursors);
+        let (letters, spans) =
+            (cursors().flat_map(|cursor| &cursor.dead), cursors().map(|cursor| cursor.spans.bytes()));
         let letters = letters.chain(self.members.iter().filter_map(|member| member.dead.as_deref()));
         let timers = self.members.iter().flat_map(|member| &member.timers).map(|write| match write.change {
             TimerChange::Schedule { bytes, .. } => bytes as usize,
@@ -73,7 +75,7 @@ impl BundlePlan {
         });
         let appends = self.appends.iter().map(|append| append.bytes.len());
         let states = self.members.iter().filter_map(|member| member.state.as_ref()).map(|state| state.bytes() as usize);
-        appends.chain(letters.map(|letter| letter.record.len())).chain(timers).chain(states).sum()
+        appends.chain(letters.map(|letter| letter.record.len())).chain(timers).chain(states).chain(spans).sum()
     }
 
     /// Which transaction a part belongs to, and the part's index there. `None` for segments, which they share.

@@ -33,7 +33,7 @@ impl<T: Copy> Log<T> {
     pub(crate) fn may_be_cached(&self, plan: &Plan) -> bool {
         let caches = |partition| self.cache.queue_of(partition).row.options.write_caching();
         plan.appends.iter().all(|append| caches(append.partition) && !append.transactions.any)
-            && plan.cursors.iter().all(|cursor| caches(cursor.partition) && cursor.dead.is_none())
+            && plan.cursors.iter().all(|cursor| caches(cursor.partition) && cursor.dead.is_empty())
     }
 
     /// Tells the log of the store's last restart, before it gets any outcome from after that. The store itself must not
@@ -49,6 +49,7 @@ impl<T: Copy> Log<T> {
         // These writes may follow lost messages, or take their offsets in the old epoch.
         let unsent = self.commits.take_unsent();
         self.give_back(unsent, None);
+        self.give_back_direct();
         for bundle in self.bundles.take_unsent() {
             self.bundle_rejected(bundle, None);
         }

@@ -9,18 +9,25 @@
 //!
 //! [Wide](Class::Wide) requests together have one step under way. The writes that have waited for it get a batch of their own.
 //!
-//! No batch waits for a timer. In `perf/compare --only durable-push`, holding one for 300 µs costs 10 %, and sending
+//! Queues with direct writes have [batches of their own](super::direct), which count towards none of the limits here.
+//!
+//! No other batch waits for a timer. In `perf/compare --only durable-push`, holding one for 300 µs costs 10 %, and sending
 //! the chained batch at three quarters of the recent size costs 10 to 20 %.
 
-use std::mem;
+use std::{collections::BTreeMap, mem};
 
 use queen_model::{row::DeadLetter, small_write, store::JobId};
 
 use super::{
-    batch::{AppendPlan, CursorPlan, Plan, PopPlan},
+    batch::{AppendPlan, CursorPlan, Plan, PopPlan, WritePurpose},
+    direct::{BatchKey, DirectBatches, Route},
     pacing::{Class, Pacing},
 };
-use crate::{meter::HashMap, rows::table::PartitionSlot};
+use crate::{
+    meter::HashMap,
+    pops::shared::write::SharedWrite,
+    rows::table::{GroupSlot, PartitionSlot},
+};
 
 /// Writes join a batch until it has this size in bytes, or this number of rows.
 const BATCH_BYTES: usize = 8 * 1024 * 1024;
@@ -66,6 +73,7 @@ pub(crate) struct Commits {
     was_step: bool,
     /// The class of the operation that is planning its writes.
     planning: Class,
+    direct: DirectBatches,
 }
 
 /// A batch that is being built.
@@ -73,6 +81,9 @@ pub(crate) struct Commits {
 pub(crate) struct BatchBuilder {
     appends: HashMap<PartitionSlot, AppendPlan>,
     cursors: Vec<CursorPlan>,
+    /// The tags of the shared writes among them, and the size that their ledgers began with.
+    shared: BTreeMap<(GroupSlot, PartitionSlot), usize>,
+    ledger_bytes: usize,
     pops: Vec<PopPlan>,
     bytes: usize,
     messages: usize,
@@ -107,7 +118,7 @@ impl BatchBuilder {
     }
 
     fn is_full(&self, rows_max: usize) -> bool {
-        self.bytes >= BATCH_BYTES || self.appends.len() + self.cursors.len() >= rows_max
+        self.bytes + self.ledger_bytes >= BATCH_BYTES || self.appends.len() + self.cursors.len() >= rows_max
     }
 
     fn is_worth_extra_commit(&self) -> bool {
@@ -137,6 +148,19 @@ impl Commits {
         !self.next.is_full(self.rows_max(mono_us))
     }
 
+    /// The same for a direct batch.
+    pub(crate) fn has_room_in(&self, batch: BatchKey, mono_us: u64) -> bool {
+        self.direct.has_room(batch, self.rows_max(mono_us))
+    }
+
+    pub(crate) fn direct(&self) -> &DirectBatches {
+        &self.direct
+    }
+
+    pub(crate) fn direct_mut(&mut self) -> &mut DirectBatches {
+        &mut self.direct
+    }
+
     /// Says whose writes are planned from now on.
     pub(crate) fn plan_for(&mut self, class: Class) {
         self.planning = class;
@@ -153,8 +177,11 @@ impl Commits {
             && rows < pacing.wide_rows(mono_us - since_us)
     }
 
-    /// Whether another append may be planned to follow a commit. Only one commit at a time is followed, by one batch.
+    /// Whether another append may be planned to follow a commit. Only one plain commit at a time is followed, by one batch.
     pub(crate) fn can_follow(&self, job: JobId, mono_us: u64) -> bool {
+        if self.direct.can_follow(job) {
+            return !self.is_bisecting(mono_us);
+        }
         let has_room = |chained: &BatchBuilder| !chained.is_full(self.rows_max(mono_us));
         // A small commit is done soon, and must not keep a large one from being followed.
         let has_large = self.in_flight.iter().any(|commit| self.is_large(commit.bytes));
@@ -177,7 +204,7 @@ impl Commits {
     /// The segment that is being built for a partition.
     pub(crate) fn open_append(&self, partition: PartitionSlot) -> Option<&AppendPlan> {
         let chained = || self.chained.as_ref().and_then(|(_, chained)| chained.appends.get(&partition));
-        self.next.appends.get(&partition).or_else(chained)
+        self.next.appends.get(&partition).or_else(chained).or_else(|| self.direct.open_append(partition))
     }
 
     /// Lets `add` add messages to that segment, and counts them towards its batch.
@@ -186,7 +213,7 @@ impl Commits {
             Some((_, chained)) if chained.appends.contains_key(&partition) => chained,
             _ => &mut self.next,
         };
-        let append = batch.appends.get_mut(&partition).expect("the segment has begun");
+        let Some(append) = batch.appends.get_mut(&partition) else { return self.direct.extend_append(partition, add) };
         let (bytes, messages) = (append.bytes.len(), append.len());
         add(append);
         append.is_small &= self.planning == Class::Small;
@@ -196,6 +223,9 @@ impl Commits {
 
     /// Removes the segment that was to follow a partition's segment in commit.
     pub(crate) fn remove_chained(&mut self, partition: PartitionSlot) -> Option<AppendPlan> {
+        if let Some(append) = self.direct.remove_append(partition) {
+            return Some(append);
+        }
         let (_, chained) = self.chained.as_mut()?;
         let append = chained.appends.remove(&partition)?;
         chained.bytes -= append.bytes.len();
@@ -212,15 +242,46 @@ impl Commits {
     pub(crate) fn add_cursor(&mut self, mut plan: CursorPlan) -> usize {
         let tag = self.next.cursors.len();
         plan.tag = tag;
+        if let WritePurpose::Shared(write) = &plan.purpose {
+            self.next.shared.insert((plan.group, plan.partition), tag);
+            self.next.ledger_bytes += write.ledger.memory_bytes();
+        }
         self.next.step_rows += usize::from(matches!(self.planning, Class::Wide { .. }));
         self.next.cursors.push(plan);
         tag
     }
 
-    /// Adds a dead letter to the write of a cursor. It is a copy of its message, so it fills the batch like one.
-    pub(crate) fn add_letter(&mut self, tag: usize, letter: Option<DeadLetter>) {
-        self.next.bytes += letter.as_ref().map_or(0, |letter| letter.record.len());
-        self.next.cursors[tag].dead = letter;
+    /// Adds dead letters to the write of a cursor. Each is a copy of its message, so it fills the batch like one.
+    pub(crate) fn add_letters(&mut self, tag: usize, letters: impl IntoIterator<Item = DeadLetter>) {
+        self.next.cursors[tag]
+            .dead
+            .extend(letters.into_iter().inspect(|letter| self.next.bytes += letter.record.len()));
+    }
+
+    /// The shared write of a cursor in the next batch.
+    pub(crate) fn shared(&self, cursor: (GroupSlot, PartitionSlot)) -> Option<&SharedWrite> {
+        let purpose = &self.next.cursors[*self.next.shared.get(&cursor)?].purpose;
+        if let WritePurpose::Shared(write) = purpose { Some(write) } else { None }
+    }
+
+    /// The partitions in which a group has one.
+    pub(crate) fn shared_of(&self, group: GroupSlot) -> Vec<PartitionSlot> {
+        let cursors = self.next.shared.range((group, 0.into())..).map(|(&cursor, _)| cursor);
+        cursors.take_while(|cursor| cursor.0 == group).map(|(_, partition)| partition).collect()
+    }
+
+    /// Adds dead letters to such a write. Returns its tag, the cursor's new version, and the write.
+    pub(crate) fn join_shared(
+        &mut self,
+        cursor: (GroupSlot, PartitionSlot),
+        letters: Vec<DeadLetter>,
+    ) -> (usize, i64, &mut SharedWrite) {
+        let tag = self.next.shared[&cursor];
+        self.add_letters(tag, letters);
+        let CursorPlan { after, purpose: WritePurpose::Shared(write), .. } = &mut self.next.cursors[tag] else {
+            unreachable!("only shared writes are listed")
+        };
+        (tag, after.version, write)
     }
 
     /// Makes the write of a cursor depend on the append to its partition in the same batch.
@@ -294,7 +355,8 @@ impl Commits {
     /// When the next batch can be committed at the latest, even if no commit ends before.
     pub(crate) fn next_due_us(&self, mono_us: u64) -> Option<u64> {
         let first = self.eager(mono_us).map(|commit| commit.started_us + SLOW_COMMIT_US).min();
-        first.filter(|_| self.has_lane_for_next())
+        let direct = self.direct.next_due().map(|(due_us, _)| due_us);
+        first.filter(|_| self.has_lane_for_next()).into_iter().chain(direct).min()
     }
 
     /// Takes the next batch, to commit it.
@@ -303,7 +365,7 @@ impl Commits {
         self.seal(batch)
     }
 
-    /// Takes all writes that are not in commit yet.
+    /// Takes all plain writes that are not in commit yet.
     pub(crate) fn take_unsent(&mut self) -> Plan {
         if let Some((_, chained)) = self.chained.take() {
             self.next.join(chained);
@@ -337,9 +399,10 @@ impl Commits {
         });
     }
 
-    /// Notes that a commit is done.
-    pub(crate) fn ended(&mut self, job: JobId) {
+    /// Notes that a commit is done. Returns which kind it was.
+    pub(crate) fn ended(&mut self, job: JobId) -> Route {
         self.in_flight.retain(|commit| commit.job != job);
+        if self.direct.ended(job) { Route::Direct } else { Route::Plain }
     }
 
     /// The large commit that was sent behind this one. It may have partitions that this one has not.
@@ -350,11 +413,11 @@ impl Commits {
 
     /// Number of commits in flight.
     pub(crate) fn in_flight(&self) -> usize {
-        self.in_flight.len()
+        self.in_flight.len() + self.direct.in_flight().len()
     }
 
     pub(crate) fn is_in_flight(&self, job: JobId) -> bool {
-        self.in_flight.iter().any(|commit| commit.job == job)
+        self.in_flight.iter().any(|commit| commit.job == job) || self.direct.in_flight().any(|other| other == job)
     }
 
     /// Commits that do not follow another one. Each has a database connection of its own.
@@ -430,11 +493,12 @@ impl Commits {
 impl Commits {
     /// Checks it against the number of commits in flight, and the totals of the batches that are being built.
     pub(crate) fn check(&self, jobs: usize) {
-        assert_eq!(self.in_flight.len(), jobs, "commits in flight");
+        assert_eq!(self.in_flight(), jobs, "commits in flight");
+        self.direct.check();
         let lanes_max = self.lanes_max + usize::from(self.large_bytes.is_some());
         assert!(self.lanes().count() <= lanes_max, "commits stay within their limit");
         for batch in self.batches() {
-            let letters = batch.cursors.iter().filter_map(|cursor| Some(cursor.dead.as_ref()?.record.len()));
+            let letters = batch.cursors.iter().flat_map(|cursor| &cursor.dead).map(|letter| letter.record.len());
             let bytes: usize = batch.appends.values().map(|append| append.bytes.len()).chain(letters).sum();
             let messages: u64 = batch.appends.values().map(AppendPlan::len).sum();
             assert_eq!(
@@ -448,7 +512,11 @@ impl Commits {
     /// The writes of the batches that are being built.
     pub(crate) fn writes(&self) -> crate::check::Writes<'_> {
         crate::check::Writes {
-            appends: self.batches().flat_map(|batch| batch.appends.values()).collect(),
+            appends: self
+                .batches()
+                .flat_map(|batch| batch.appends.values())
+                .chain(self.direct.open_appends())
+                .collect(),
             cursors: self.next.cursors.iter().collect(),
             pops: self.next.pops.iter().collect(),
             members: Vec::new(),

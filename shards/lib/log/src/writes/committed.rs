@@ -9,7 +9,10 @@ use queen_model::{
     store::{Committed, JobId, StoreFailure},
 };
 
-use super::batch::{AppendPlan, CursorPlan, MessagePlan, PartPlan, Plan, PopPlan, RunPlan, WritePurpose};
+use super::{
+    batch::{AppendPlan, CursorPlan, MessagePlan, PartPlan, Plan, PopPlan, RunPlan, WritePurpose},
+    direct::Route,
+};
 use crate::{
     Log,
     appends::produce::BatchState,
@@ -29,11 +32,16 @@ use crate::{
 impl<T: Copy> Log<T> {
     pub(crate) fn committed(&mut self, job: JobId, mut plan: Plan, committed: Committed) {
         self.read_clock(committed.now_us);
-        self.commits.ended(job);
-        self.pacing.note_commit(self.jobs.current_started_us(), self.mono_us);
+        let (route, started_us) = (self.commits.ended(job), self.jobs.current_started_us());
+        match route {
+            Route::Plain => {
+                self.pacing.note_commit(started_us, self.mono_us);
+                self.turns.note_commit(self.mono_us - started_us);
+            }
+            Route::Direct => self.turns.note_direct_commit(self.mono_us - started_us),
+        }
         self.advance_pipeline(job);
         self.counters.batches += 1;
-        self.turns.note_commit(self.mono_us - self.jobs.current_started_us());
         for moved in committed.moved {
             self.append_moved(&mut plan.appends[moved.append], moved);
         }
@@ -50,6 +58,9 @@ impl<T: Copy> Log<T> {
         }
         for pop in plan.pops {
             self.claimed(pop, &written);
+        }
+        if route == Route::Direct {
+            self.wake_direct_writers();
         }
     }
 
@@ -190,6 +201,7 @@ impl<T: Copy> Log<T> {
         self.commits.ended(job);
         let retry = matches!(failure, StoreFailure::Refused(_)) && self.commits.bisect(&plan, self.mono_us);
         self.give_back(plan, (!retry).then_some(failure));
+        self.wake_direct_writers();
     }
 
     /// Gives the writes of a batch back to their requests. Without a failure, they are planned again.
@@ -219,6 +231,7 @@ impl<T: Copy> Log<T> {
                     self.acks_written(op, group, results, false);
                     self.fail_or_retry(op, failure);
                 }
+                (WritePurpose::Shared(write), _) => self.shared_failed(*write, failure),
                 // If the operations that need this cursor were woken, they would plan the same write again at once.
                 (WritePurpose::Start { .. } | WritePurpose::Internal { .. }, Some(failure)) => {
                     self.fail_all(&Wait::Cursor(cursor.group, cursor.partition), failure);
@@ -235,7 +248,7 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    fn fail_or_retry(&mut self, key: OpKey, failure: Option<&StoreFailure>) {
+    pub(crate) fn fail_or_retry(&mut self, key: OpKey, failure: Option<&StoreFailure>) {
         match failure {
             Some(failure) => self.fail(key, failure),
             None => self.ops.make_ready(key),
@@ -251,6 +264,7 @@ impl<T: Copy> Log<T> {
             Some(now_us) => {
                 if let CursorState::Row(Position { lease: Some(ended), next, run_end, .. }) = cursor.state
                     && plan.lease.is_none_or(|lease| lease.id != ended.id)
+                    && plan.spans.is_none()
                 {
                     self.leases.remove(ended.id, plan.id);
                     let is_taken = matches!(plan.purpose, WritePurpose::Claim | WritePurpose::Internal { .. });
@@ -280,8 +294,15 @@ impl<T: Copy> Log<T> {
             // An operator has changed the cursor, before or after this write.
             cursor.state = CursorState::Unread;
         }
-        let claims = matches!(plan.purpose, WritePurpose::Claim);
+        if now_us.is_some() {
+            self.spans_written(&plan);
+        }
+        let claims = matches!(plan.purpose, WritePurpose::Claim | WritePurpose::Shared(_));
         match plan.purpose {
+            WritePurpose::Shared(write) => self.shared_written((plan.group, plan.partition), *write, now_us.is_some()),
+            WritePurpose::Bundle if !plan.spans.is_none() => {
+                self.bundled_spans_written((plan.group, plan.partition), now_us.is_some())
+            }
             WritePurpose::Ack { op, group, results } => self.acks_written(op, group, results, now_us.is_some()),
             WritePurpose::Start { op, skipped } if now_us.is_some() => {
                 self.outdate_count(plan.partition);
@@ -301,7 +322,7 @@ impl<T: Copy> Log<T> {
         }
     }
 
-    fn acks_written(&mut self, key: OpKey, group: usize, results: Vec<(usize, Acked)>, done: bool) {
+    pub(crate) fn acks_written(&mut self, key: OpKey, group: usize, results: Vec<(usize, Acked)>, done: bool) {
         let Some(op) = self.ops.get_mut(key) else { return };
         let Kind::Ack(ack) = &mut op.kind else { unreachable!("acks are acks") };
         ack.groups[group].state = if done { AckState::Done } else { AckState::Todo };
@@ -340,7 +361,11 @@ impl<T: Copy> Log<T> {
         let is_cancelled = self.ops.get(pop.op).is_some_and(|op| op.is_cancelled);
         if let Some(lease) = pop.lease {
             let name = |plan: &RunPlan| (plan.run.partition_id, Arc::clone(&self.groups[plan.group].name));
-            self.leases.add(lease, runs.iter().map(name));
+            let holder = match self.ops.get(pop.op).map(|op| &op.kind) {
+                Some(Kind::Pop(asked)) => asked.request.holder.as_ref(),
+                _ => None,
+            };
+            self.leases.add(lease, holder, runs.iter().map(name));
         } else if is_cancelled && !pop.is_undone && !runs.is_empty() && self.can_unclaim(&runs) {
             return self.unclaim(pop.op, runs);
         }
@@ -361,7 +386,7 @@ impl<T: Copy> Log<T> {
 
     /// Notes which claims of a pop have come before those of other brokers.
     fn note_race(&mut self, plan: &PopPlan, written: &[bool]) {
-        for run in &plan.runs {
+        for run in plan.runs.iter().filter(|run| run.before.is_some()) {
             let row = (run.partition, Some(run.group));
             if written[run.tag] { self.write_won(row) } else { self.write_lost(row) }
         }

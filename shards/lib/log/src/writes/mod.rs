@@ -7,4 +7,5 @@ pub(crate) mod caching;
 pub(crate) mod commits;
 mod committed;
 mod contention;
+pub(crate) mod direct;
 pub(crate) mod pacing;

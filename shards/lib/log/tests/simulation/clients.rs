@@ -15,7 +15,7 @@ use queen_model::{
     record::{Record, Records},
     request::{
         Ack, AckRefusal, AckRequest, AckStatus, Acked, Answer, ExtendRequest, FacadeRule, FetchEntry, FetchRequest,
-        PopRequest, Popped, PushPart, PushPartResult, PushRequest, Pushed, Request, Scope, Start,
+        Leasing, PopRequest, Popped, PushPart, PushPartResult, PushRequest, Pushed, Request, Scope, Start,
     },
     row::QUEUE_MODE,
     store::{Done, JobId, StoreFailure, Work},
@@ -24,6 +24,7 @@ use queen_model::{
 use queen_testing::Random;
 
 use crate::{
+    direct,
     mesh::Mesh,
     store::Store,
     transactions::{self, Ledger, SentTransaction},
@@ -117,6 +118,7 @@ pub struct Totals {
     /// Dead letters that were put back.
     pub redriven: usize,
     pub moved_appends: usize,
+    pub direct_batches: usize,
 }
 
 impl Sum for Totals {
@@ -126,6 +128,7 @@ impl Sum for Totals {
             transactions: sum.transactions + of.transactions,
             redriven: sum.redriven + of.redriven,
             moved_appends: sum.moved_appends + of.moved_appends,
+            direct_batches: sum.direct_batches + of.direct_batches,
         })
     }
 }
@@ -139,6 +142,7 @@ pub struct World {
     /// Whether the store loses messages now and then. Then clients only push, because what consumers did with lost
     /// messages cannot be checked.
     loses: bool,
+    has_direct_writes: bool,
     /// For how many partitions the brokers have room, if not for all.
     room: Option<usize>,
     brokers: Vec<Broker>,
@@ -175,6 +179,7 @@ impl World {
             store_down: false,
             mesh: Mesh::new(seed),
             loses: false,
+            has_direct_writes: false,
             room,
             brokers: Vec::new(),
             tokens: 0,
@@ -220,6 +225,9 @@ impl World {
         if config.seed.is_multiple_of(7) {
             log.require_encryption();
         }
+        if self.has_direct_writes {
+            direct::enable(&mut log);
+        }
         log.set_retention_interval(5_000_000, 0);
         // Two partitions make a request wide.
         log.set_small_step_rows(1);
@@ -255,12 +263,25 @@ impl World {
             transactions: self.transactions_committed(),
             redriven: self.redriven.len(),
             moved_appends: self.store.moved_appends,
+            direct_batches: self.store.direct_batches,
         }
     }
 
     /// The same, with a store that loses messages now and then.
     pub fn run_with_losses(mut self, steps: u64) -> Totals {
         self.loses = true;
+        self.run(steps)
+    }
+
+    /// The same, while direct writes are turned on and off.
+    pub fn run_with_direct_writes(mut self, steps: u64) -> Totals {
+        self.has_direct_writes = true;
+        self.brokers.iter_mut().for_each(|broker| direct::enable(&mut broker.log));
+        for queue in QUEUES {
+            // The default lease would outlast the drain.
+            let patch = Box::new(OptionsPatch { lease_s: Change::Set(60), ..direct::switch(true) });
+            self.submit(0, Request::Configure { tenant: TENANT, queue: queue.into(), patch }, PendingRequest::Other);
+        }
         self.run(steps)
     }
 
@@ -461,7 +482,7 @@ impl World {
                     min_pop_wait_ms: Change::Set(if self.chance(20) { 500 } else { 0 }),
                     retention_enabled: Change::Set(true),
                     completed_retention_s: Change::Set(if self.chance(30) { 4 } else { 0 }),
-                    ..OptionsPatch::default()
+                    ..direct::switch(self.has_direct_writes && self.chance(80))
                 };
                 let queue = self.name(QUEUES);
                 (Request::Configure { tenant: TENANT, queue, patch: Box::new(patch) }, PendingRequest::Other)
@@ -542,7 +563,9 @@ impl World {
             start: GROUPS[group].1,
             conflation: None,
             acks_renew: self.chance(50),
+            leasing: Leasing::ByQueue,
             yields_to_kafka: false,
+            holder: None,
             facades: FacadeRule::Ignore,
             clearance: Default::default(),
         };
@@ -782,7 +805,9 @@ impl World {
                         start,
                         conflation: None,
                         acks_renew: false,
+                        leasing: Leasing::ByQueue,
                         yields_to_kafka: false,
+                        holder: None,
                         facades: FacadeRule::Ignore,
                         clearance: Default::default(),
                     };

@@ -1,6 +1,6 @@
 //! Brokers on one store, whose work is done late, out of order or not at all. A simulation adds its clients.
 
-use queen_log::{Log, LogConfig, PeerHint};
+use queen_log::{Log, LogConfig, OpKey, PeerHint};
 use queen_model::{
     id::{QueueId, Uuid},
     kafka::{
@@ -16,7 +16,7 @@ use queen_model::{
 };
 use queen_testing::Random;
 
-use crate::{clients::TENANT, mesh::Mesh, store::Store};
+use crate::{clients::TENANT, direct, mesh::Mesh, store::Store};
 
 pub const SECOND_US: u64 = 1_000_000;
 
@@ -84,6 +84,7 @@ pub struct Cluster {
     setup: Setup,
     mesh: Mesh,
     is_cramped: bool,
+    has_direct_writes: bool,
     tokens: Token,
     /// Work of crashed brokers that is still on its way to the store.
     orphans: Vec<Work>,
@@ -110,6 +111,7 @@ impl Cluster {
             setup,
             mesh: Mesh::new(seed),
             is_cramped: setup.may_be_cramped && seed % 2 == 1,
+            has_direct_writes: false,
             tokens: 0,
             orphans: Vec::new(),
             chained: 0,
@@ -118,6 +120,20 @@ impl Cluster {
         };
         cluster.brokers = (0..setup.brokers).map(|_| cluster.new_broker()).collect();
         cluster
+    }
+
+    /// Gives the queue direct writes. From then on the option changes now and then, and some new brokers ignore it.
+    pub fn use_direct_writes(&mut self) {
+        self.has_direct_writes = true;
+        self.brokers.iter_mut().for_each(|broker| direct::enable(&mut broker.log));
+        self.switch_direct_writes(0, true);
+    }
+
+    fn switch_direct_writes(&mut self, at: usize, is_on: bool) {
+        self.submit(
+            at,
+            Request::Configure { tenant: TENANT, queue: QUEUE.into(), patch: direct::switch(is_on).into() },
+        );
     }
 
     fn is_shared(&self) -> bool {
@@ -147,6 +163,9 @@ impl Cluster {
         log.set_large_commit_bytes(self.random.chance(50).then_some(100));
         // Two partitions make a request wide.
         log.set_small_step_rows(1);
+        if self.has_direct_writes && self.random.chance(80) {
+            direct::enable(&mut log);
+        }
         if self.setup.has_retention {
             log.set_retention_interval(5 * SECOND_US, self.now_us);
         }
@@ -169,10 +188,19 @@ impl Cluster {
     }
 
     pub fn submit(&mut self, at: usize, request: Request) -> Token {
+        self.submit_with_key(at, request).0
+    }
+
+    pub fn submit_with_key(&mut self, at: usize, request: Request) -> (Token, OpKey) {
         self.tokens += 1;
-        self.brokers[at].log.submit(self.tokens, request, self.now_us);
+        let key = self.brokers[at].log.submit(self.tokens, request, self.now_us);
         self.brokers[at].has_input = true;
-        self.tokens
+        (self.tokens, key)
+    }
+
+    pub fn cancel(&mut self, at: usize, key: OpKey) {
+        self.brokers[at].log.cancel(key, self.now_us);
+        self.brokers[at].has_input = true;
     }
 
     /// Tells a broker that the queue may have changed, as the mesh would.
@@ -239,6 +267,14 @@ impl Cluster {
 
     /// Does one piece of a broker's work, or delivers its outcome.
     pub fn move_work(&mut self, at: usize) {
+        if self.has_direct_writes && self.has_faults {
+            // Batches become due while others are still in commit.
+            self.now_us += self.random.below(3000);
+            if self.random.below(200) == 0 {
+                let is_on = self.random.chance(80);
+                self.switch_direct_writes(at, is_on);
+            }
+        }
         if !self.orphans.is_empty() && self.random.chance(3) {
             let orphan = self.orphans.remove(0);
             if !(self.refuses)(&self.store, &orphan) {

@@ -10,7 +10,7 @@ use queen_model::{
     record::{Record, Records},
     request::{
         Ack, AckRefusal, AckRequest, AckStatus, Acked, Answer, FacadeRule, Failure, FetchEntry, FetchError,
-        FetchRequest, PopRequest, Popped, PushPart, PushRequest, Pushed, Request, Scope, Skipped, Start,
+        FetchRequest, Leasing, PopRequest, Popped, PushPart, PushRequest, Pushed, Request, Scope, Skipped, Start,
     },
     row::QUEUE_MODE,
     store::{Create, Done, JobId, Load, StoreFailure, Work},
@@ -45,34 +45,34 @@ pub struct Node {
 
 impl Node {
     pub fn new(brokers: usize) -> Self {
-        Self::with_memory(brokers, 1 << 20, 1 << 20)
+        Self::with_config(brokers, |usual| usual)
     }
 
     pub fn with_memory(brokers: usize, cache_bytes: usize, answer_bytes_max: usize) -> Self {
-        Self::with_limits(brokers, cache_bytes, answer_bytes_max, 4)
+        Self::with_config(brokers, |usual| LogConfig { cache_bytes, answer_bytes_max, ..usual })
     }
 
     /// A single broker.
     pub fn with_commits_max(commits_max: usize) -> Self {
-        Self::with_limits(1, 1 << 20, 1 << 20, commits_max)
+        Self::with_config(1, |usual| LogConfig { commits_max, ..usual })
     }
 
-    fn with_limits(brokers: usize, cache_bytes: usize, answer_bytes_max: usize, commits_max: usize) -> Self {
+    pub fn with_config(brokers: usize, change: impl Fn(LogConfig) -> LogConfig) -> Self {
         let config = |seed| LogConfig {
-            cache_bytes,
-            commits_max,
+            cache_bytes: 1 << 20,
+            commits_max: 4,
             ops_max: 100,
             timeout_us: 10_000_000,
             refresh_intervals_us: Some((50_000, 1_000_000)),
             tells: true,
-            answer_bytes_max,
+            answer_bytes_max: 1 << 20,
             default_start: Start::New,
             placement: placement_of,
             transactions_open_max: 100,
             seed,
         };
         // A log ignores the lowest bit of its seed.
-        let brokers = (0..brokers).map(|at| Log::new(config(2 * at as u64 + 1))).collect();
+        let brokers = (0..brokers).map(|at| Log::new(change(config(2 * at as u64 + 1)))).collect();
         Self {
             store: Store::default(),
             brokers,
@@ -291,7 +291,9 @@ pub fn pop(wait_ms: u64, auto_ack: bool) -> Request {
         start: Some(Start::All),
         conflation: None,
         acks_renew: false,
+        leasing: Leasing::ByQueue,
         yields_to_kafka: false,
+        holder: None,
         facades: FacadeRule::Ignore,
         clearance: Default::default(),
     })

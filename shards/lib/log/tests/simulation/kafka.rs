@@ -347,6 +347,19 @@ fn idempotent_producers_on_two_brokers_see_no_gap_no_repetition_and_no_false_err
 }
 
 #[test]
+fn direct_writes_store_each_batch_of_idempotent_producers_once_and_in_order() {
+    let direct_batches: usize = for_seeds(seeds(2, 100), |seed| {
+        let mut world = World::new(seed);
+        world.cluster.use_direct_writes();
+        (0..STEPS).for_each(|_| world.step());
+        world.finish();
+        (0..PARTITIONS).for_each(|index| world.check_log(index));
+        world.cluster.store.direct_batches
+    });
+    assert!(direct_batches > 0 || is_one_seed(), "no batch was direct");
+}
+
+#[test]
 fn a_producer_is_told_whether_a_failed_commit_may_be_stored() {
     for (failure, error) in [
         (StoreFailure::Unavailable("test".into()), PartitionError::Unavailable),

@@ -15,6 +15,7 @@ mod cluster;
 mod compaction;
 mod damage;
 mod deferred_ends;
+mod direct;
 mod directed;
 mod epochs;
 mod eviction;
@@ -26,6 +27,7 @@ mod kafka;
 mod late_acks;
 mod letters;
 mod mesh;
+mod message_leases;
 mod one_group;
 mod pipeline;
 mod read_ahead;
@@ -39,6 +41,7 @@ mod stale_options;
 mod starts;
 mod steps;
 mod store;
+mod timed;
 mod timers;
 mod transactions;
 
@@ -93,6 +96,15 @@ fn two_brokers_on_one_store_keep_their_guarantees() {
 #[test]
 fn four_brokers_on_one_store_keep_their_guarantees() {
     run(4, 3000, seeds(2, 20));
+}
+
+#[test]
+fn brokers_with_direct_writes_keep_their_guarantees() {
+    for (brokers, room) in [(1, None), (3, None), (2, Some(2))] {
+        let run = |seed| World::with_room(seed, brokers, room).run_with_direct_writes(3000);
+        let totals: Totals = for_seeds(seeds(1, 60), run);
+        assert!(totals.direct_batches > 0 || is_one_seed(), "no batch was direct");
+    }
 }
 
 /// With room for two partitions, all that is idle is evicted at once. With more, cached rows and evicted ones mix.

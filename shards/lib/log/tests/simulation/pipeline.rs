@@ -28,7 +28,7 @@ fn push_large(node: &mut Node, partition: &str, tag: char, count: usize) -> u64 
 }
 
 /// For each commit in flight, its number of appends, and the place of the one that it follows.
-fn in_flight(node: &Node) -> Vec<(usize, Option<usize>)> {
+pub fn in_flight(node: &Node) -> Vec<(usize, Option<usize>)> {
     let place = |job: JobId| node.held.iter().position(|(held, _)| *held == job);
     let shapes = node.held.iter().map(|(_, work)| match work {
         Work::Commit(batch) => (batch.appends.len(), batch.behind.and_then(place)),

@@ -1,29 +1,18 @@
 //! Three brokers whose clients write one partition without a pause, with the store about two milliseconds away.
 
-use std::collections::BTreeMap;
-
 use queen_model::{
     record::{Record, Records},
     request::{Answer, PushPart, PushRequest, Request},
-    store::{Done, JobId, Work},
     transaction::TransactionRequest,
 };
-use queen_testing::Random;
 
 use crate::{
     directed::{Node, TENANT, pop},
-    mesh,
+    timed,
 };
 
-const CLIENTS: u64 = 12;
-const STEP_US: u64 = 100;
+const CLIENTS: usize = 12;
 const RUN_US: u64 = 600_000;
-
-enum Event {
-    Request(u64),
-    Work(JobId, Box<Work>),
-    Outcome(JobId, Box<Done>),
-}
 
 fn parts(ids: impl Iterator<Item = u64>) -> Vec<PushPart> {
     let mut records = Records::default();
@@ -40,43 +29,15 @@ fn push(number: u64) -> Request {
 /// Runs clients that are spread over the brokers. `request` gets a broker and a unique number. Returns how many requests each
 /// broker has served.
 fn served(mut node: Node, request: impl Fn(usize, u64) -> Request) -> Vec<u64> {
-    let (brokers, mut random) = (node.brokers.len(), Random::new(1));
+    let brokers = node.brokers.len();
     let (mut served, mut requests) = (vec![0; brokers], 0);
-    let first = (0..CLIENTS).map(|client| (client as usize % brokers, Event::Request(client)));
-    let mut events = BTreeMap::from([(node.now_us, first.collect::<Vec<_>>())]);
-    for now_us in (node.now_us..node.now_us + RUN_US).step_by(STEP_US as usize) {
-        let mut later = Vec::new();
-        for (at, event) in events.remove(&now_us).unwrap_or_default() {
-            match event {
-                Event::Request(client) => {
-                    requests += 1;
-                    node.brokers[at].submit(client, request(at, requests), now_us);
-                }
-                Event::Work(job, work) => {
-                    later.push((10, at, Event::Outcome(job, node.store.work(&work, now_us as i64).into())))
-                }
-                Event::Outcome(job, done) => node.brokers[at].done(job, Ok(*done), now_us),
-            }
-        }
-        for (at, served) in served.iter_mut().enumerate() {
-            let log = &mut node.brokers[at];
-            log.turn(now_us);
-            later.extend(log.take_work().into_iter().map(|(job, work)| (10, at, Event::Work(job, work.into()))));
-            for (client, answer) in log.take_answers() {
-                assert!(!matches!(answer, Answer::Failed(_)), "{answer:?}");
-                *served += u64::from(!matches!(answer, Answer::Popped(popped) if popped.runs.is_empty()));
-                later.push((1 + random.below(4) as u64, at, Event::Request(client)));
-            }
-            for news in log.take_news() {
-                (0..brokers)
-                    .filter(|&to| to != at)
-                    .for_each(|to| mesh::deliver(news.clone(), &mut node.brokers[to], now_us));
-            }
-        }
-        for (steps, at, event) in later {
-            events.entry(now_us + steps * STEP_US).or_default().push((at, event));
-        }
-    }
+    timed::run(&mut node, CLIENTS, RUN_US, |client, answer| {
+        let at = client % brokers;
+        served[at] +=
+            u64::from(answer.is_some_and(|it| !matches!(it, Answer::Popped(popped) if popped.runs.is_empty())));
+        requests += 1;
+        (at, request(at, requests))
+    });
     served
 }
 

@@ -25,6 +25,7 @@ use crate::{
         operations::{OpKey, Wait},
     },
     rows::table::PartitionSlot,
+    writes::direct::Route,
 };
 
 /// The interval while a transaction may be unfinished, the shortest one when a timeout is near, and the one otherwise.
@@ -268,14 +269,14 @@ impl<T: Copy> Log<T> {
         if self.cache[slot].stable() != suspect.stable || suspect.stable == self.cache[slot].next {
             return done();
         }
-        if self.wait_for_segment(key, slot, Format::Batches) || self.read_log_end(key, slot) {
+        if self.wait_for_segment(key, slot, Format::Batches, Route::Plain) || self.read_log_end(key, slot) {
             return StepResult::Pending;
         }
         if !self.can_plan_writes() {
             return StepResult::Stalled;
         }
         if let Some(id) = self.cache[slot].producers.known().and_then(|known| known.opened_at(suspect.stable)) {
-            self.abort_abandoned(slot, id, |open| open.started_us < suspect.finished_before_us);
+            self.abort_abandoned(slot, Route::Plain, id, |open| open.started_us < suspect.finished_before_us);
         }
         done()
     }

@@ -255,7 +255,7 @@ impl<T: Copy> Log<T> {
     }
 
     /// Makes an operation wait for such reads of a queue. Returns whether there are any.
-    fn await_new_partitions(&mut self, key: OpKey, queue: QueueSlot) -> bool {
+    pub(crate) fn await_new_partitions(&mut self, key: OpKey, queue: QueueSlot) -> bool {
         let unread: Vec<_> = self.topics.unread.iter().filter(|(_, of)| **of == queue).map(|(load, _)| load).collect();
         for &load in &unread {
             self.ops.wait(key, Wait::Load(load.clone()));
@@ -403,6 +403,22 @@ impl<T: Copy> Log<T> {
             return Resolution::Absent;
         }
         self.resolve_partition(key, queue, name, false)
+    }
+
+    /// The same by index.
+    pub(crate) fn resolve_unwritten_index(
+        &mut self,
+        key: OpKey,
+        queue: QueueSlot,
+        index: u32,
+    ) -> Resolution<PartitionSlot> {
+        if self.read_view(key, queue) {
+            Resolution::Pending
+        } else if self.topics.views[&queue].versions.contains_key(&index) {
+            self.resolve_index(key, queue, index, false)
+        } else {
+            Resolution::Absent
+        }
     }
 
     /// Finds a Kafka partition, and gives it a row if it has none.

@@ -35,6 +35,7 @@ fn width(kind: &Kind) -> usize {
         Kind::Produce(produce) => produce.parts.len(),
         Kind::Fetch(fetch) => fetch.request.entries.len(),
         Kind::Consume(request) => request.entries.len(),
+        Kind::Share(share) => share.width(),
         Kind::CreatePartitions(_, partitions) => partitions.len(),
         _ => 0,
     }

@@ -138,7 +138,7 @@ impl<T: Copy> Log<T> {
             {
                 return Visit::InUse;
             }
-            bytes += cursor.map_or(0, |_| CURSOR_BYTES);
+            bytes += cursor.map_or(0, |_| CURSOR_BYTES + group.spans.get(slot).bytes());
             is_leased |= cursor.is_some_and(|cursor| cursor.is_leased(now_us));
         }
         if is_leased && row.eviction_state.idle_rounds <= 1 + LEASE_ROUNDS { Visit::Pass } else { Visit::Evict(bytes) }

@@ -248,7 +248,7 @@ impl<T: Copy> Log<T> {
         let group = &mut self.groups[slot];
         let bytes = GROUP_BYTES + group.name.len() + group.scan.as_ref().map_or(0, |scan| scan.unread.memory_bytes());
         self.room.owners.recount(&mut group.eviction_state.bytes, bytes);
-        self.room.partitions.recount(&mut group.cursor_bytes, group.cursors.len() * CURSOR_BYTES);
+        self.room.partitions.recount(&mut group.cursor_bytes, group.cursors.len() * CURSOR_BYTES + group.spans.bytes());
     }
 
     /// Removes a partition in which no group has a cached cursor.

@@ -60,7 +60,11 @@ impl<T: Copy> Log<T> {
     fn load_of_freed(&self, queue: QueueSlot, writes: &Writes) -> Option<Load> {
         let planned = writes.acks.iter().filter_map(|write| {
             let partition = &self.cache[write.cursor.partition];
-            let offsets = write.after.next.saturating_sub(write.cursor.position.next.max(partition.log_start));
+            let offsets = if self.groups[write.cursor.group].spans.has(write.cursor.partition) {
+                write.after.consumed - write.cursor.position.consumed
+            } else {
+                write.after.next.saturating_sub(write.cursor.position.next.max(partition.log_start))
+            };
             let group = Arc::clone(&self.groups[write.cursor.group].name);
             (partition.queue == queue && offsets > 0).then_some(PlannedAcks {
                 partition: partition.number,

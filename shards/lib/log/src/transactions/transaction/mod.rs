@@ -6,6 +6,7 @@
 //!
 //! Reads of several keys come last. They see what the transaction has written.
 
+mod acks;
 mod bounds;
 mod growth;
 mod results;
@@ -33,25 +34,21 @@ use super::{
 use crate::{
     Log, StepResult,
     appends::push::PartCheck,
-    groups::group::Position,
     meter::HashMap,
     ops::{
         jobs::Job,
         kind::{AckOp, Kind},
         operations::{OpKey, Wait},
     },
-    pops::ack::{AckDecision, AckWrite, CursorRef, kept},
+    pops::ack::{AckWrite, CursorRef},
     rows::{resolve::Resolution, table::PartitionSlot},
     timers::{Firing, TimerPlan},
     writes::{
-        batch::{AppendPlan, CursorPlan, PartPlan, WritePurpose},
+        batch::{AppendPlan, PartPlan, WritePurpose},
         bundles::Member,
+        direct::Route,
     },
 };
-
-/// The dead letters that a transaction makes are copies, and may have a quarter of the cache's size, or this much. A single
-/// one may have any size.
-const LETTER_BYTES_MIN: usize = 1024 * 1024;
 
 /// A transaction of the spool with more bytes of messages does not keep them beside its segments, because they may not fit
 /// into memory so often. It fails if it has to be planned again, and the spool reads them anew.
@@ -414,82 +411,6 @@ impl<T: Copy> Log<T> {
         Ok(())
     }
 
-    /// Decides the acks. Returns whether all are decided.
-    fn decide_all_acks(&mut self, key: OpKey, tx: &mut TransactionOp, writes: &mut Writes) -> Result<bool, Rollback> {
-        let mut is_ready = true;
-        let (mut letter_bytes, bytes_max) = (0, (self.config.cache_bytes / 4).max(LETTER_BYTES_MIN));
-        for (request, acks) in tx.acks.iter_mut().enumerate() {
-            let mut results = acks.results.clone();
-            for index in 0..acks.groups.len() {
-                match self.decide_acks(key, acks, index) {
-                    AckDecision::Pending => is_ready = false,
-                    AckDecision::Refused(refusal) => {
-                        return Err(Rollback::Ack { request, ack: acks.groups[index].items[0], refusal });
-                    }
-                    AckDecision::Unchanged(unchanged) => {
-                        unchanged.into_iter().for_each(|(item, result)| results[item] = Some(result));
-                    }
-                    AckDecision::Write(mut write) => {
-                        mem::take(&mut write.results).into_iter().for_each(|(item, result)| {
-                            results[item] = Some(result);
-                        });
-                        if let Some(letter) = &write.dead {
-                            let is_first = letter_bytes == 0;
-                            letter_bytes += letter.record.len();
-                            if !is_first && letter_bytes > bytes_max {
-                                return Err(Rollback::LetterBytes { bytes_max });
-                            }
-                            if let Some(search) = &mut acks.groups[index].search {
-                                search.letter = Some(letter.clone());
-                            }
-                        }
-                        writes.acks.push(*write);
-                    }
-                }
-            }
-            let refused =
-                results.iter().enumerate().find_map(|(ack, result)| Some((ack, result.as_ref()?.result.err()?)));
-            if let Some((ack, refusal)) = refused {
-                return Err(Rollback::Ack { request, ack, refusal });
-            }
-            writes.results.push(results.into_iter().flatten().collect());
-        }
-        Ok(is_ready)
-    }
-
-    /// Checks the required leases. Those that no ack needs are guarded by a cursor that must not change. Returns whether
-    /// all are checked.
-    fn check_leases(&mut self, key: OpKey, tx: &TransactionOp, writes: &mut Writes) -> Result<bool, Rollback> {
-        let now_us = self.now_us();
-        let has =
-            |position: &Position, lease: LeaseId| position.live_lease(now_us).is_some_and(|live| live.id == lease);
-        for (index, lease) in tx.request.leases.iter().enumerate() {
-            let lost = Rollback::Lease { lease: index };
-            let Some(lease) = *lease else { return Err(lost) };
-            let guarded = writes.acks.iter().map(|write| &write.cursor).chain(&writes.guards);
-            if guarded.into_iter().any(|cursor| has(&cursor.position, lease)) {
-                continue;
-            }
-            let Some(rows) = tx.leases.get(&lease) else {
-                self.read_own(key, Load::Lease { tenant: tx.tenant(), lease, among: self.leases.cursors(lease) });
-                return Ok(false);
-            };
-            let mut guard = None;
-            for row in rows {
-                match self.cursor_of(key, tx.tenant(), &row.group, row.partition) {
-                    Ok(Some(cursor)) if has(&cursor.position, lease) => guard = Some(cursor),
-                    Ok(Some(cursor)) if !self.is_cursor_confirmed(key, cursor.group, cursor.partition) => {
-                        return Ok(false);
-                    }
-                    Ok(Some(_)) | Err(_) => {}
-                    Ok(None) => return Ok(false),
-                }
-            }
-            writes.guards.push(guard.ok_or(lost)?);
-        }
-        Ok(true)
-    }
-
     /// Checks one part of a transaction's pushes. With `reserves`, ordinary pushes to the partition wait if this one has
     /// to: only the partition is missing.
     fn check_bundled_part(&mut self, key: OpKey, tx: &TransactionOp, part: &PushPart, reserves: bool) -> PartCheck {
@@ -563,15 +484,8 @@ impl<T: Copy> Log<T> {
         }
         let renewed = acks.iter_mut().filter_map(|write| self.renew_with(write)).collect();
         self.renew_other_partitions(tx.tenant(), renewed);
-        let mut cursors = Vec::with_capacity(acks.len() + guards.len());
-        for AckWrite { cursor, after, lease, dead, .. } in acks {
-            cursors.push(self.plan_bundled_cursor(cursor, after, lease));
-            cursors.last_mut().expect("just added").dead = dead;
-        }
-        for cursor in guards {
-            let after = Position { version: self.new_version(), ..cursor.position };
-            cursors.push(self.plan_bundled_cursor(cursor, after, cursor.position.lease.map(kept)));
-        }
+        acks.extend(guards.into_iter().map(|cursor| self.guard_write(cursor)));
+        let mut cursors: Vec<_> = acks.into_iter().map(|write| self.plan_bundled_cursor(write)).collect();
         for (CursorRef { group, partition, position }, lease) in new_cursors {
             self.lock_cursor(group, partition);
             cursors.push(self.cursor_plan(group, partition, None, position, Some(lease), WritePurpose::Bundle));
@@ -601,16 +515,9 @@ impl<T: Copy> Log<T> {
     fn begin_bundled_append(&mut self, key: PartitionSlot) -> AppendPlan {
         let mark = self.new_version();
         let partition = &mut self.cache[key];
-        let follows = partition.inflight.begin();
+        let follows = partition.inflight.begin(Route::Plain);
         debug_assert!(follows.is_none(), "the partition is free");
         AppendPlan::new(key, partition, None, mark)
-    }
-
-    /// Plans a cursor write and locks the cursor.
-    fn plan_bundled_cursor(&mut self, cursor: CursorRef, after: Position, lease: Option<LeaseWrite>) -> CursorPlan {
-        let CursorRef { group, partition, position } = cursor;
-        self.lock_cursor(group, partition);
-        self.cursor_plan(group, partition, Some(position.version), after, lease, WritePurpose::Bundle)
     }
 
     /// Reads something for one operation alone, which waits for it.
@@ -631,7 +538,7 @@ impl<T: Copy> Log<T> {
                     match (self.ops.get_mut(key).map(|op| &mut op.kind), load) {
                         (Some(Kind::Extend(_, read)), _) => *read = Some(names.collect()),
                         // A batch that the broker has chosen has fewer partitions than one load returns.
-                        (Some(Kind::Renew(_)), Load::Lease { lease, .. }) => self.leases.add(*lease, names),
+                        (Some(Kind::Renew(_)), Load::Lease { lease, .. }) => self.leases.add(*lease, None, names),
                         _ => {}
                     }
                 }

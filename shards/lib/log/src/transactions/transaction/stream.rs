@@ -109,7 +109,7 @@ impl<T: Copy> Log<T> {
         let mut after = Position { version: self.new_version(), lease: None, ..position };
         (after.next, after.run_end, after.failures, after.consumed) = (next, run_end, failures, consumed);
         let lease = matches!(ack.progress, Progress::Messages(_)).then(|| kept(lease));
-        writes.acks.push(AckWrite { cursor, after, lease, dead: None, results: Vec::new() });
+        writes.acks.push(AckWrite::new(cursor, after, lease));
         Ok(true)
     }
 
@@ -242,9 +242,7 @@ impl<T: Copy> Log<T> {
         let consumed = cursor.map_or(0, |cursor| cursor.position.consumed);
         let after = Position { version, next, run_end: next, lease: None, failures, consumed };
         match cursor {
-            Some(cursor) => {
-                writes.acks.push(AckWrite { cursor, after, lease: Some(lease), dead: None, results: Vec::new() })
-            }
+            Some(cursor) => writes.acks.push(AckWrite::new(cursor, after, Some(lease))),
             None => writes.new_cursors.push((CursorRef { group, partition, position: after }, lease)),
         }
         Some((ClaimStatus::Claimed, name))

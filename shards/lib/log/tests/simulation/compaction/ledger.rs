@@ -52,6 +52,8 @@ pub struct Entry {
 
 #[derive(Default)]
 pub struct Ledger {
+    /// The partition.
+    pub index: usize,
     /// By offset.
     pub entries: Vec<Entry>,
     /// The offset of each key's last record that counts.
@@ -62,13 +64,17 @@ pub struct Ledger {
 }
 
 impl Ledger {
+    pub fn of(index: usize) -> Self {
+        Self { index, ..Self::default() }
+    }
+
     pub fn next(&self) -> u64 {
         self.entries.len() as u64
     }
 
     /// Reads the rows that were appended since the last call.
     pub fn observe(&mut self, cluster: &Cluster) {
-        let Some(id) = cluster.row(0).map(|row| row.id) else { return };
+        let Some(id) = cluster.row(self.index).map(|row| row.id) else { return };
         while let Some(row) = cluster.store.segments.get(&(id, self.next())) {
             let segment = self.packer.unpack(row.clone()).expect("readable");
             if segment.format() == Format::Records {
@@ -137,8 +143,8 @@ impl Ledger {
 }
 
 /// Whether the store still has a message at an offset.
-pub fn is_stored(cluster: &Cluster, offset: u64) -> bool {
-    let id = cluster.row(0).expect("the partition").id;
+pub fn is_stored(cluster: &Cluster, index: usize, offset: u64) -> bool {
+    let id = cluster.row(index).expect("the partition").id;
     let (_, row) = cluster.store.segments.range(..=(id, offset)).next_back().expect("a row has every offset");
     let segment = Packer::default().unpack(row.clone()).expect("readable");
     segment.messages_in(offset..offset + 1).next().is_some()

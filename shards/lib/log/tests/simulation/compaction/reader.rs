@@ -103,7 +103,7 @@ impl Reader {
             Way::Pop => {
                 let count = if scene.cluster.random.chance(70) { self.acks.len() } else { 1 };
                 let acks = Vec::from_iter(self.acks.drain(..count));
-                let removed = acks.iter().filter(|(offset, _)| !is_stored(&scene.cluster, *offset));
+                let removed = acks.iter().filter(|(offset, _)| !is_stored(&scene.cluster, 0, *offset));
                 scene.totals.acks_of_removed += removed.count() as u64;
                 let acks = acks.into_iter().map(|(_, ack)| ack).collect();
                 Request::Ack(AckRequest {
@@ -215,7 +215,7 @@ impl Reader {
             let state = scene.ledger.entries[offset as usize].state;
             assert!(!matches!(state, State::Open(_)), "{:?} passes the open record at {offset}", self.way);
             if state == State::Counts {
-                assert!(!is_stored(&scene.cluster, offset), "{:?} passes the message at {offset}", self.way);
+                assert!(!is_stored(&scene.cluster, 0, offset), "{:?} passes the message at {offset}", self.way);
                 scene.totals.holes_passed += 1;
             }
         }

@@ -253,3 +253,16 @@ fn readers_get_each_committed_transaction_whole_and_nothing_else_and_none_stays_
     let missing = events.missing();
     assert!(missing.is_empty() || is_one_seed(), "no run had {missing:?}");
 }
+
+#[test]
+fn transactions_with_direct_writes_stay_whole_and_their_markers_in_the_database() {
+    let direct_batches: usize = for_seeds(seeds(3, 100), |seed| {
+        let mut world = World::new(seed);
+        world.scene.cluster.use_direct_writes();
+        (0..STEPS).for_each(|_| world.step());
+        let direct_batches = world.scene.cluster.store.direct_batches;
+        world.finish();
+        direct_batches
+    });
+    assert!(direct_batches > 0 || is_one_seed(), "no batch was direct");
+}

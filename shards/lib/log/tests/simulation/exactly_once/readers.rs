@@ -13,7 +13,7 @@ use queen_model::{
     },
     request::{
         Ack, AckRefusal, AckRequest, AckStatus, Acked, Answer, FacadeRule, FetchEntry, FetchError, FetchRequest,
-        Fetched, PopRequest, Popped, Request, Run, Scope, Slice, Start,
+        Fetched, Leasing, PopRequest, Popped, Request, Run, Scope, Slice, Start,
     },
 };
 
@@ -131,7 +131,9 @@ impl Readers {
             start: Some(Start::All),
             conflation: None,
             acks_renew: false,
+            leasing: Leasing::ByQueue,
             yields_to_kafka: false,
+            holder: None,
             facades: FacadeRule::Ignore,
             clearance: Default::default(),
         };

@@ -83,7 +83,9 @@ impl Rows for PartitionRows<'_> {
             let data = if data.contiguous()[1] == 0 { store.bodies.stored(&data) } else { data.contiguous().into() };
             store.segments.insert((partition, base), SegmentRow { partition, base, next, stamp_us, hashes, data });
         }
-        let end = store.segments_of(partition).try_fold(0, |end, row| (row.base == end).then_some(row.next));
+        let start =
+            store.segments_of(partition).next().map_or(0, |row| row.base.min(store.partitions[&partition].log_start));
+        let end = store.segments_of(partition).try_fold(start, |end, row| (row.base == end).then_some(row.next));
         assert_eq!(end, Some(store.partitions[&partition].next), "the rows have every offset once");
         Ok(true)
     }

@@ -5,6 +5,7 @@ mod caching;
 pub mod compaction;
 mod pending;
 mod sharing;
+mod spans;
 mod timers;
 mod transactions;
 
@@ -28,6 +29,7 @@ use queen_model::{
     options::QueueOptions,
     retention::{QUEUES_PER_PAGE, Retain, StartChange, Trim, Trimmed},
     row::{CursorRow, DeadLetter, Failures, GroupRow, IndexRow, Lease, PartitionRow, QueueRow, SegmentRow},
+    spans::Spans,
     store::{
         Admin, AdminOutcome, Batch, ChangedPartition, ChangedStart, Committed, Create, Created, Done, GROUPS_PER_QUEUE,
         HORIZON_LAG_MAX_US, Load, Loaded, Work,
@@ -77,6 +79,7 @@ pub struct Store {
     /// Number of batches in which a write was skipped.
     pub conflicts: u64,
     pub moved_appends: usize,
+    pub direct_batches: usize,
     /// Number of rows in the pages that groups have read.
     pub candidates_read: Cell<usize>,
     /// How far its clock is ahead of the true time, and when it was set.
@@ -234,15 +237,15 @@ impl Store {
                 let mut rows: Vec<_> = self.partitions.values().filter(is_meant).collect();
                 rows.sort_by_key(|row| row.number);
                 self.candidates_read.update(|read| read + rows.len().min(*limit as usize));
-                let cursor = |row: &PartitionRow| self.cursors.get(&(row.id, Arc::clone(group))).cloned();
+                let cursor = |row: &PartitionRow| self.cursors.get(&(row.id, Arc::clone(group))).map(spans::listed);
                 Loaded::Candidates(
                     rows.into_iter().take(*limit as usize).map(|row| (row.clone(), cursor(row))).collect(),
                 )
             }
             Load::Lease { lease, among, .. } => {
                 self.check_among(*lease, among);
-                let held = self.cursors.values().filter(|row| row.lease.is_some_and(|held| held.id == *lease));
-                Loaded::Cursors(held.map(|row| (self.partitions[&row.partition].number, row.clone())).collect())
+                let held = self.cursors.values().filter(|row| spans::has_lease(row, *lease));
+                Loaded::Cursors(held.map(|row| (self.partitions[&row.partition].number, spans::listed(row))).collect())
             }
             Load::Keys(names) => {
                 Loaded::Keys(names.iter().map(|(tenant, name)| self.key(*tenant, name, now_us).cloned()).collect())
@@ -263,7 +266,7 @@ impl Store {
                 Loaded::Receipt(self.receipts.get(&(*tenant, *receipt)).is_some_and(|&until_us| until_us > now_us))
             }
             Load::Cursor { partition, group } => {
-                Loaded::Cursor(self.cursors.get(&(*partition, Arc::clone(group))).cloned())
+                Loaded::Cursor(self.cursors.get(&(*partition, Arc::clone(group))).map(spans::loaded))
             }
             Load::Segments { partition, from, max_bytes, limit } => {
                 let log_start = self.partitions.get(partition).map_or(0, |row| row.log_start);
@@ -323,7 +326,7 @@ impl Store {
     }
 
     fn check_among(&self, lease: Uuid, among: &[Key]) {
-        let mut held = self.cursors.iter().filter(|(_, row)| row.lease.is_some_and(|held| held.id == lease));
+        let mut held = self.cursors.iter().filter(|(_, row)| spans::has_lease(row, lease));
         let is_complete = among.is_empty() || held.all(|(key, _)| among.contains(key));
         assert!(is_complete || self.has_lost, "the log names all cursors of a lease, or none");
     }
@@ -364,6 +367,10 @@ impl Store {
     fn commit(&mut self, batch: &Batch, now_us: i64) -> Committed {
         assert!(batch.appends.is_sorted_by(|a, b| a.partition < b.partition), "appends are sorted, one per partition");
         assert!(batch.cursors.is_sorted_by(|a, b| (a.partition, &a.group) < (b.partition, &b.group)));
+        if batch.is_direct {
+            check_direct(batch);
+            self.direct_batches += 1;
+        }
         let (mut stamps, mut moved) = (Vec::new(), Vec::new());
         for (at, append) in batch.appends.iter().enumerate() {
             let (at_end, passed) = self.moved(batch, at).unzip();
@@ -425,7 +432,9 @@ impl Store {
             let lease =
                 write.lease.map(|lease| Lease { id: lease.id, until_us: until_us(lease), length_us: lease.length_us });
             assert!(write.next <= write.run_end && write.run_end <= partition.next.max(write.next), "{write:?}");
-            if let Some(before) = before {
+            spans::check(write);
+            // The model in `message_leases` checks how spans change.
+            if let Some(before) = before.filter(|before| before.spans.is_none() && write.spans.is_none()) {
                 let is_taken_back = before.lease.is_none() && lease.is_none() && write.consumed < before.consumed;
                 assert!(before.next <= write.next || is_taken_back, "a cursor never goes back: {before:?} {write:?}");
                 let end_us = self.lease_ends_us.get(&key).copied().unwrap_or(0);
@@ -456,6 +465,7 @@ impl Store {
                 lease,
                 failures: write.failures,
                 consumed: write.consumed,
+                spans: write.spans.clone(),
             };
             if let Some(lease) = write.lease.filter(|lease| lease.for_us > 0) {
                 let end_us = self.true_us.saturating_add_signed(lease.for_us);
@@ -703,6 +713,8 @@ impl Store {
                         *end_us = self.true_us.saturating_add_signed(*for_us).max(*end_us);
                         row.version = row.version.wrapping_add(1);
                         cursors.push(row.clone());
+                    } else if !row.spans.is_none() && spans::has_lease(row, *lease) {
+                        cursors.push(spans::listed(row));
                     }
                 }
                 AdminOutcome::Extended { now_us, cursors }
@@ -840,6 +852,7 @@ impl Store {
             lease: None,
             failures: Failures::default(),
             consumed: self.cursors.get(&key).map_or(0, |before| before.consumed),
+            spans: Spans::NONE,
         };
         self.cursors.insert(key, cursor);
     }
@@ -914,4 +927,11 @@ fn assert_distinct<K: Ord>(what: &str, keys: impl Iterator<Item = K>) {
     for key in keys {
         assert!(seen.insert(key), "two bundles of one commit have a {what} in common");
     }
+}
+
+/// What a store may rely on in a direct batch.
+fn check_direct(batch: &Batch) {
+    assert!(batch.cursors.is_empty() && batch.dead.is_empty(), "a direct batch has only segments");
+    assert!(batch.appends.iter().all(|append| append.queue == batch.appends[0].queue), "they are of one queue");
+    assert!(batch.appends.iter().all(|append| !append.has_only_markers), "markers stay in the database");
 }

@@ -54,10 +54,10 @@ impl Store {
         let starts =
             self.groups_of(row.queue).into_iter().map(|group| (group.group, self.offset_at(row.id, group.from_us)));
         let cursors = self.cursors.values().filter(|cursor| cursor.partition == row.id);
-        let all = [(QUEUE_MODE.into(), 0)]
-            .into_iter()
-            .chain(starts)
-            .chain(cursors.map(|it| (Arc::clone(&it.group), it.next)));
+        let all = [(QUEUE_MODE.into(), 0)].into_iter().chain(starts).chain(
+            cursors
+                .map(|it| (Arc::clone(&it.group), it.spans.unfinished().map_or(it.next, |count| it.run_end - count))),
+        );
         all.map(|(group, next)| (group, row.next.saturating_sub(next.max(row.log_start)))).collect()
     }
 }

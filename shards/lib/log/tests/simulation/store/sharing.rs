@@ -10,7 +10,7 @@ use queen_model::{
     store::{Append, Batch, Load, Loaded},
 };
 
-use super::Store;
+use super::{Store, spans};
 
 /// Low, so that the limit is reached.
 const SEGMENTS_MAX: usize = 5;
@@ -56,8 +56,11 @@ impl Store {
         let ends = self.segments_of(partition).rev().map(|row| row.next).filter(|_| asked.with_tails);
         let behind = self.segments_of(partition).filter(|row| asked.with_ids && row.base >= asked.end);
         let indexes = self.segment_below(partition, asked.end).into_iter().chain(behind.take(SEGMENTS_MAX));
-        let cursors: Vec<_> =
-            asked.groups.iter().map(|group| self.cursors.get(&(partition, Arc::clone(group))).cloned()).collect();
+        let cursors: Vec<_> = asked
+            .groups
+            .iter()
+            .map(|group| self.cursors.get(&(partition, Arc::clone(group))).map(spans::loaded))
+            .collect();
         let lowest = cursors.iter().map(|cursor| cursor.as_ref().map_or(0, |row| row.next)).min().unwrap_or(0);
         let load = |from: u64| Load::Segments { partition, from: from.max(lowest), max_bytes: 200, limit: 5 };
         let segments = match asked.segments_from.map(|from| self.load(&load(from), 0)) {

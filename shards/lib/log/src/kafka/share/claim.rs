@@ -1,0 +1,255 @@
+//! Goes through the partitions of a member's claim in their order, and leases what it [picks](super::pick) there.
+//!
+//! It looks at all that it needs before it claims in any. So what is missing is read at once, and keeps its turn.
+
+use std::sync::Arc;
+
+use queen_model::{
+    kafka::{
+        request::{PartitionError, TopicPartition},
+        share::Acquired,
+    },
+    request::Slice,
+    store::Load,
+};
+
+use super::{
+    CursorKey, Gain, ShareOp, WAITS_MAX, lease_of, limits_of,
+    pick::{Budget, Picked},
+};
+use crate::{
+    Log,
+    groups::group::{Availability, CursorState},
+    meter::tick,
+    ops::operations::OpKey,
+    pops::shared::ledger::Settlement,
+    rows::{resolve::Resolution, table::GroupSlot},
+};
+
+/// One step has the segments of at most this many partitions read. After some such steps, a claim takes what is cached.
+const LOADS_MAX: u32 = 16;
+const LOAD_ROUNDS_MAX: u32 = 3;
+
+/// A claim takes no further partition once the stored spans of its cursors have this size. A write holds them decoded.
+const SPANS_BYTES_MAX: usize = 128 * 1024;
+
+/// What a member gets of one partition.
+#[derive(Debug)]
+pub(super) struct Claimed {
+    /// Its place among the request's claims.
+    pub(super) turn: usize,
+    pub(super) records: Result<Vec<Acquired>, PartitionError>,
+    pub(super) bytes: usize,
+}
+
+/// What one look at the partitions has found.
+#[derive(Default)]
+pub(super) struct Search {
+    pub(super) groups: Vec<GroupSlot>,
+    pub(super) cursors: Vec<CursorKey>,
+    /// Whether the next batch has no room for its claims.
+    pub(super) is_stalled: bool,
+    /// Whether there may be records that it cannot have now, and nothing will tell when it can.
+    pub(super) is_withheld: bool,
+    picks: Vec<(usize, CursorKey, Picked)>,
+    errors: Vec<(usize, PartitionError)>,
+    loads: u32,
+    spans_bytes: usize,
+}
+
+impl<T: Copy> Log<T> {
+    pub(super) fn plan_claims(&mut self, key: OpKey, op: &mut ShareOp) -> Search {
+        if self.waitlists.are_pops_paused() {
+            return Search { is_withheld: true, ..Search::default() };
+        }
+        let waits_before = self.ops[key].waits();
+        let mut search = self.search_partitions(key, op);
+        self.ops[key].rounds += u32::from(search.loads > 0);
+        if self.ops[key].waits() > waits_before
+            || search.picks.iter().any(|&(_, (group, partition), _)| self.await_cursor_turn(key, group, partition))
+        {
+            return search;
+        }
+        self.leave_room(key);
+        let bytes = search.picks.iter().map(|(.., picked)| picked.bytes).sum();
+        if search.picks.is_empty() {
+            op.claimed.extend(search.errors.drain(..).map(|(turn, error)| Claimed {
+                turn,
+                records: Err(error),
+                bytes,
+            }));
+        } else if !self.can_plan_writes() {
+            search.is_stalled = true;
+        } else if self.has_answer_room(bytes) && self.take_answer_room(key, bytes) {
+            search.picks.drain(..).for_each(|(turn, cursor, picked)| self.join_claim(key, op, turn, cursor, picked));
+            self.hand_on_waiting(key, op);
+        } else {
+            search.is_withheld = true;
+        }
+        search
+    }
+
+    fn search_partitions(&mut self, key: OpKey, op: &ShareOp) -> Search {
+        let (request, mut search, mut turns) = (&op.request, Search::default(), 0..);
+        let mut budget = Budget { records: request.records_max.into(), bytes: request.bytes_max, has_first: false };
+        for of_topic in request.claims.chunk_by(|one, next| one.key.topic == next.key.topic) {
+            let group = self.registered_group(key, op, &of_topic[0]);
+            if let Resolution::Found(group) = group {
+                search.groups.push(group);
+            }
+            for (claim, turn) in of_topic.iter().zip(&mut turns) {
+                tick();
+                let is_full = self.ops[key].waits() as usize + search.picks.len() >= WAITS_MAX as usize
+                    || search.spans_bytes >= SPANS_BYTES_MAX;
+                match group {
+                    _ if budget.records == 0 || search.loads >= LOADS_MAX || is_full => {}
+                    Resolution::Found(group) => {
+                        let queue = self.groups[group].queue;
+                        if let Resolution::Found(partition) = self.resolve_unwritten_index(key, queue, claim.key.index)
+                        {
+                            self.search_cursor(key, op, (turn, (group, partition)), &mut budget, &mut search);
+                        }
+                    }
+                    Resolution::Pending => {}
+                    Resolution::Absent => search.errors.push((turn, PartitionError::UnknownTopic)),
+                }
+            }
+        }
+        search
+    }
+
+    /// Finds the member's group in a topic, and registers it if it is new there.
+    fn registered_group(&mut self, key: OpKey, op: &ShareOp, of: &TopicPartition) -> Resolution<GroupSlot> {
+        let queue = match self.resolve_topic(key, op.request.tenant, of) {
+            Resolution::Found(queue) => queue,
+            Resolution::Pending => return Resolution::Pending,
+            Resolution::Absent => return Resolution::Absent,
+        };
+        let Some(group) = self.resolve_group(key, queue, &op.request.group) else { return Resolution::Pending };
+        if self.groups[group].row.is_none() {
+            let name = Arc::clone(&op.request.group);
+            self.register_group(key, (of.key.topic, name), (op.request.terms.start, op.arrived_us), false);
+            return Resolution::Pending;
+        }
+        self.groups[group].spans.serve_members();
+        Resolution::Found(group)
+    }
+
+    fn search_cursor(
+        &mut self,
+        key: OpKey,
+        op: &ShareOp,
+        (turn, cursor @ (group, partition)): (usize, CursorKey),
+        budget: &mut Budget,
+        search: &mut Search,
+    ) {
+        search.cursors.push(cursor);
+        let is_open = self.is_open(group, partition);
+        // Tools show a group's lag from its cursors, so it gets one even where it has nothing to claim yet.
+        let is_new = !is_open && !matches!(self.groups[group].cursor_state(partition), CursorState::Row(_));
+        if self.is_closed(group, partition)
+            || !is_open && !is_new && !self.is_available(cursor)
+            || self.read_share_cursor(key, cursor)
+            || is_new && self.read_start(key, cursor)
+        {
+            return;
+        }
+        let waits_before = self.ops[key].waits();
+        let mut picked = self.pick_stored(key, cursor, limits_of(&op.request), budget);
+        let has_progress = picked.has_progress() || !search.picks.is_empty();
+        match picked.missing.take() {
+            Some((_, load)) if self.obstacle(key, &load).is_some() => {
+                search.errors.push((turn, PartitionError::Unreadable));
+            }
+            // What it wants may not fit into the cache together.
+            Some((format, load)) if self.ops[key].rounds >= LOAD_ROUNDS_MAX => {
+                budget.records = 0;
+                if !has_progress {
+                    self.need_in(key, format, load);
+                }
+            }
+            Some((format, load)) => {
+                self.need_in(key, format, load);
+                let unread =
+                    self.cache[partition].readable_end().saturating_sub(self.ledger(group, partition).run_end());
+                (search.loads, budget.records) = (search.loads + 1, budget.records.saturating_sub(unread));
+            }
+            None if is_open || has_progress || self.ops[key].waits() > waits_before => {}
+            None => match picked.visible_us {
+                Some(at_us) => self.set_availability(cursor, Availability::Later(at_us)),
+                None => self.evaluate_or_drop(group, partition),
+            },
+        }
+        if !picked.given_up.is_empty() {
+            // Each partition's dead letters may be as large as an answer.
+            budget.records = 0;
+        }
+        if picked.has_progress() || is_new {
+            search.spans_bytes += self.groups[group].spans.get(partition).bytes();
+            search.picks.push((turn, cursor, picked));
+        }
+    }
+
+    /// Whether a cursor may have records now. If not, the group's timer is set for when it does.
+    fn is_available(&mut self, cursor @ (group, partition): CursorKey) -> bool {
+        let (row, queue) = (&self.cache[partition], self.cache.queue_of(partition));
+        let availability = self.groups[group].availability(partition, row, queue, self.now_us());
+        self.set_availability(cursor, availability);
+        availability == Availability::Now
+    }
+
+    fn set_availability(&mut self, (group, partition): CursorKey, availability: Availability) {
+        self.groups[group].update_candidate(partition, availability);
+        self.set_group_timer(group);
+    }
+
+    /// Finds where a group starts in a partition without a cursor. Returns whether the operation has to wait.
+    fn read_start(&mut self, key: OpKey, (group, partition): CursorKey) -> bool {
+        let stamp_us = self.groups[group].start_us();
+        if stamp_us > 0 && !self.is_confirmed(key, partition) {
+            return true;
+        }
+        let (group, row) = (&self.groups[group], &self.cache[partition]);
+        let is_unknown =
+            matches!(group.cursor_state(partition), CursorState::Absent { start: None }) && group.start(row).is_none();
+        if is_unknown {
+            self.need(key, Load::OffsetAt { partition: row.id, stamp_us });
+        }
+        is_unknown
+    }
+
+    fn join_claim(&mut self, key: OpKey, op: &ShareOp, turn: usize, cursor: CursorKey, picked: Picked) {
+        let Picked { acquired, bytes, empty, given_up, letters, .. } = picked;
+        let (now_us, end) = (self.now_us(), self.cache[cursor.1].readable_end());
+        let leased = Vec::from_iter(acquired.iter().map(|run| run.slice.from..run.slice.to));
+        let write = if acquired.is_empty() {
+            self.join_and_wait(key, cursor, letters.letters)
+        } else {
+            let run_end = self.ledger(cursor.0, cursor.1).run_end();
+            let gain = Gain::Claim(cursor, Claimed { turn, records: Ok(acquired), bytes }, run_end);
+            self.join_for(key, cursor, gain, letters.letters)
+        };
+        leased.into_iter().for_each(|offsets| write.ledger.claim(offsets, Some(lease_of(&op.request, now_us))));
+        given_up.into_iter().for_each(|offsets| write.ledger.settle(offsets, Settlement::Done));
+        empty.into_iter().for_each(|offsets| write.ledger.pass(offsets));
+        if write.ledger.first_claimable(now_us).is_some_and(|offset| offset < end) {
+            self.wake_parked(cursor.0, cursor.1);
+        }
+    }
+
+    /// Counts a claim that is stored. Its records from `run_end` on are measured, unless they are older than the group.
+    pub(super) fn measure_acquired(&mut self, (group, partition): CursorKey, acquired: &[Acquired], run_end: u64) {
+        let since_us = self.measure_claim(group, partition, false);
+        let (new_from, mut end) = (run_end.max(self.replay_end(group, partition).0), run_end);
+        for Acquired { slice: Slice { segment, from, to }, .. } in acquired {
+            self.counters.records_fetched += to - from;
+            if segment.stamp_at(*from) >= since_us {
+                self.measure_delivery(partition, segment.stamp_at(*from), new_from.max(*from)..*to, |_| 0);
+            }
+            end = end.max(*to);
+        }
+        self.cache[partition].popped_until = self.cache[partition].popped_until.max(end);
+        self.reader_advances(partition, &(run_end..end));
+        self.cache.pass(partition, &(run_end..end));
+    }
+}

@@ -1,0 +1,246 @@
+//! Picks the messages of a pop from a shared cursor: the due ones first, then new ones up to the bound.
+
+use std::{ops::Range, sync::Arc};
+
+use queen_model::{
+    request::Slice,
+    row::{DeadLetter, Lease},
+    spans::Span,
+};
+
+use super::{
+    ledger::{Ledger, Limits, Settlement},
+    write::Joiner,
+};
+use crate::{
+    Log,
+    groups::group::CursorState,
+    meter::tick,
+    ops::operations::OpKey,
+    pops::{attempts::Allowance, delays::RECHECK_US},
+    reads::{
+        read_ahead::segments_from,
+        slices::{Obstacle, ReadRange, Taken},
+    },
+    rows::table::{GroupSlot, PartitionSlot},
+};
+
+/// A pop gives up at most this many messages in one write.
+const GIVEN_UP_MAX: usize = 64;
+
+/// What a pop has found at a shared cursor, besides its messages.
+#[derive(Default)]
+pub(crate) struct Picks {
+    /// The spans from which it has retries.
+    pub(crate) retried: Vec<Span>,
+    /// The first offset that was never delivered.
+    pub(crate) run_end: u64,
+    /// Whether its one message has its last attempt, so that the pop may take nothing else.
+    pub(crate) is_alone: bool,
+    pub(crate) ledger_bytes: usize,
+    /// Offsets without a message for the group.
+    empty: Vec<Range<u64>>,
+    given_up: Vec<u64>,
+    letters: Vec<DeadLetter>,
+}
+
+/// A pop's way through the spans.
+struct Picker {
+    key: OpKey,
+    cursor: (GroupSlot, PartitionSlot),
+    /// What it may still take.
+    left: ReadRange,
+    taken: Taken,
+    picks: Picks,
+}
+
+impl Picker {
+    fn has_progress(&self) -> bool {
+        !(self.taken.slices.is_empty() && self.picks.empty.is_empty() && self.picks.given_up.is_empty())
+    }
+}
+
+impl<T: Copy> Log<T> {
+    /// Picks messages within the limits of `range`. Returns `None` while the pop waits for a read, or for a write that clears
+    /// the way.
+    pub(crate) fn pick(
+        &mut self,
+        key: OpKey,
+        cursor @ (group, partition): (GroupSlot, PartitionSlot),
+        range: ReadRange,
+    ) -> Option<(Taken, Picks)> {
+        self.cache.expire(partition, self.mono_us);
+        let (ledger, now_us) = (self.ledger(group, partition), self.now_us());
+        if ledger.run_end() > self.cache[partition].readable_end() && !self.is_confirmed(key, partition) {
+            return None;
+        }
+        let picks = Picks { run_end: ledger.run_end(), ledger_bytes: ledger.memory_bytes(), ..Picks::default() };
+        let (stamped_until_us, left) = (range.stamped_until_us, ReadRange { stamped_until_us: i64::MAX, ..range });
+        let mut picker = Picker { key, cursor, left, taken: Taken::default(), picks };
+        for span in ledger.due(now_us) {
+            if picker.left.messages == 0 {
+                break;
+            }
+            self.pick_from(&mut picker, span)?;
+            picker.picks.retried.push(span);
+        }
+        let (row, queue) = (&self.cache[partition], self.cache.queue_of(partition));
+        let new = ledger.run_end()..row.readable_end();
+        let room = if self.groups[group].leases_messages(queue) { ledger.room() } else { 0 };
+        picker.left = ReadRange { messages: picker.left.messages.min(room), stamped_until_us, ..picker.left };
+        if picker.left.messages > 0 && self.groups[group].visible_us(new.start, row, queue) <= now_us {
+            self.pick_from(&mut picker, Span::new(new))?;
+        } else if room == 0 && !new.is_empty() && !picker.has_progress() {
+            picker.picks.empty = self.removed_from(key, cursor, &ledger)?;
+        }
+        let delivers = !picker.taken.slices.is_empty();
+        if delivers || !picker.has_progress() && !self.is_trimmed(cursor, &ledger) {
+            return Some((picker.taken, picker.picks));
+        }
+        drop(ledger);
+        let Picks { empty, given_up, letters, .. } = picker.picks;
+        let write = self.join_and_wait(key, cursor, letters);
+        given_up.into_iter().for_each(|offset| write.ledger.settle(offset..offset + 1, Settlement::Done));
+        empty.into_iter().for_each(|offsets| write.ledger.pass(offsets));
+        None
+    }
+
+    /// Whether a cursor's row has messages that its ledger has dropped, and no write has yet.
+    pub(crate) fn is_trimmed(&self, (group, partition): (GroupSlot, PartitionSlot), ledger: &Ledger) -> bool {
+        let CursorState::Row(position) = self.groups[group].cursor_state(partition) else { return false };
+        position.next < self.cache[partition].log_start
+            && !self.is_open(group, partition)
+            && Ledger::of(&position, &self.groups[group].spans.get(partition), &self.decoded).spans() != ledger.spans()
+    }
+
+    /// Goes through a span. A pop either delivers messages or gives some up, so it ends at the first of the other kind.
+    fn pick_from(&mut self, picker: &mut Picker, span: Span) -> Option<()> {
+        let (key, cursor @ (group, partition)) = (picker.key, picker.cursor);
+        let Span { mut from, to, .. } = span;
+        let allowance = Limits::of(&self.cache.queue_of(partition).row.options).allowance(&span);
+        while from < to && picker.left.messages > 0 {
+            tick();
+            let row = &self.cache[partition];
+            let first = row.past_gaps_for(from, Some(&self.groups[group].name)).min(to);
+            if first > from {
+                picker.picks.empty.push(from..first);
+                from = first;
+                continue;
+            }
+            let segment = row.segment(from).map(|cached| Arc::clone(&cached.segment));
+            let unreadable = segment.as_ref().filter(|segment| segment.unreadable().is_some());
+            let has_given_up = !picker.picks.given_up.is_empty();
+            let is_ordinary = unreadable.is_none() && allowance == Allowance::Offsets(u64::MAX);
+            if segment.is_none() && (has_given_up || !picker.left.wait_for_more && picker.has_progress())
+                || !is_ordinary && !picker.taken.slices.is_empty()
+                || has_given_up && allowance != Allowance::UsedUp
+            {
+                picker.left.messages = 0;
+            } else if let Some(batch) = unreadable {
+                picker.picks.letters.push(self.letter_of_unreadable(group, partition, batch));
+                picker.picks.empty.push(from..batch.next().min(to));
+                picker.left.messages = 0;
+            } else if allowance == Allowance::UsedUp && segment.is_some() {
+                self.are_options_confirmed(key, partition).then_some(())?;
+                let Picks { letters, given_up, .. } = &mut picker.picks;
+                letters.extend(self.letter_of_used_up(cursor, from, span.attempts()));
+                given_up.push(from);
+                let bytes: usize = letters.iter().map(|letter| letter.record.len()).sum();
+                if given_up.len() >= GIVEN_UP_MAX || bytes >= picker.left.bytes {
+                    picker.left.messages = 0;
+                }
+                from += 1;
+            } else {
+                self.take_messages(picker, from..if is_ordinary { to } else { from + 1 })?;
+                if !is_ordinary && !picker.taken.slices.is_empty() {
+                    (picker.picks.is_alone, picker.left.messages) = (true, 0);
+                }
+                break;
+            }
+        }
+        Some(())
+    }
+
+    fn take_messages(&mut self, picker: &mut Picker, Range { mut start, end }: Range<u64>) -> Option<()> {
+        let (Picker { key, cursor: (group, partition), left, taken, picks }, from) = (picker, start);
+        let Taken { slices, bytes, obstacle } =
+            self.slices(*key, *partition, &ReadRange { from, until: end, ..*left })?;
+        if bytes > left.bytes && !taken.slices.is_empty() {
+            left.messages = 0;
+            return Some(());
+        }
+        (taken.bytes, left.bytes) = (taken.bytes + bytes, left.bytes.saturating_sub(bytes));
+        if taken.obstacle != Some(Obstacle::BucketOutage) {
+            taken.obstacle = obstacle.or(taken.obstacle);
+        }
+        for slice in slices {
+            picks.empty.extend((start < slice.from).then_some(start..slice.from));
+            (start, left.messages) = (slice.to, left.messages - (slice.to - slice.from));
+            taken.slices.push(slice);
+        }
+        // Markers behind the last message must not count as pending.
+        let next = self.cache[*partition].past_gaps_for(start, Some(&self.groups[*group].name)).min(end);
+        picks.empty.extend((start < next).then_some(start..next));
+        Some(())
+    }
+
+    /// Finds unfinished messages that have been removed, for a cursor that can take no new ones. Only their segments tell of
+    /// compaction, so those are read now and then. Returns `None` while one is.
+    pub(crate) fn removed_from(
+        &mut self,
+        key: OpKey,
+        (group, partition): (GroupSlot, PartitionSlot),
+        ledger: &Ledger,
+    ) -> Option<Vec<Range<u64>>> {
+        let (now_us, row, cursor) = (self.now_us(), &self.cache[partition], self.groups[group].cursor(partition));
+        let mut removed = Vec::new();
+        removed.extend(ledger.spans().first().map(|first| first.from..row.log_start).filter(|below| !below.is_empty()));
+        if !removed.is_empty() || !self.cache[row.queue].may_be_compacted() || cursor.recheck_delay_us > now_us {
+            return Some(removed);
+        }
+        let mut offset = cursor.recheck_offset;
+        for span in ledger.spans() {
+            offset = offset.max(span.from);
+            while offset < span.to.min(row.next) {
+                tick();
+                let (cached, load) =
+                    (row.stored_segment(offset).or_else(|| row.segment(offset)), segments_from(row.id, offset));
+                if cached.is_none() && self.obstacle(key, &load).is_none() {
+                    if !removed.is_empty() {
+                        return Some(removed);
+                    }
+                    self.groups[group].cursor(partition).recheck_offset = offset;
+                    self.need(key, load);
+                    return None;
+                }
+                let hole =
+                    cached.and_then(|cached| cached.segment.hole_at(offset)).map(|hole| offset..hole.end.min(span.to));
+                offset = hole.as_ref().map_or(offset + 1, |hole| hole.end);
+                removed.extend(hole);
+            }
+        }
+        if removed.is_empty() {
+            let cursor = self.groups[group].cursor(partition);
+            (cursor.recheck_offset, cursor.recheck_delay_us) = (0, now_us + RECHECK_US);
+        }
+        Some(removed)
+    }
+
+    /// Claims what a pop has picked in this step. Returns the tag of the write, and the cursor's new version.
+    pub(crate) fn claim_picked(
+        &mut self,
+        key: OpKey,
+        cursor @ (group, partition): (GroupSlot, PartitionSlot),
+        (slices, picks): (&[Slice], &Picks),
+        lease: Option<Lease>,
+    ) -> (usize, i64) {
+        let (now_us, end) = (self.now_us(), self.cache[partition].readable_end());
+        let (tag, version, write) = self.join_write(cursor, Joiner::Other(key), Vec::new());
+        slices.iter().for_each(|slice| write.ledger.claim(slice.from..slice.to, lease));
+        picks.empty.iter().for_each(|offsets| write.ledger.pass(offsets.clone()));
+        if write.ledger.first_claimable(now_us).is_some_and(|offset| offset < end) {
+            self.wake_parked(group, partition);
+        }
+        (tag, version)
+    }
+}
