@@ -12,7 +12,9 @@ use queen_storage::job::Job;
 
 use crate::{
     bodies::{
-        Upkeep, pack,
+        Upkeep,
+        direct::DirectWrites,
+        pack,
         pack::{Packing, Unpacked},
     },
     boot::PostgresInit,
@@ -45,6 +47,7 @@ impl Postgres {
             local_declarations,
             features,
             keys,
+            direct: DirectWrites::new(Arc::clone(&tier)),
             tier,
             upkeep: Upkeep::new(Arc::clone(&outcomes)),
             outcomes,

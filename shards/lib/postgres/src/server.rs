@@ -15,7 +15,7 @@ use queen_runtime as rt;
 use queen_storage::{outcomes::Outcomes, tier::reader::Reader};
 
 use crate::{
-    bodies::{Upkeep, pack::Packing},
+    bodies::{Upkeep, direct::DirectWrites, pack::Packing},
     commits::{lane::Lanes, write_check::CommitSize},
     connection::{
         access::{Access, Purpose},
@@ -47,6 +47,7 @@ pub(crate) struct Server {
     pub(crate) tier: Arc<Reader>,
     pub(crate) outcomes: Arc<Outcomes>,
     pub(crate) packing: Packing,
+    pub(crate) direct: DirectWrites,
     pub(crate) lanes: RefCell<Lanes>,
     pub(crate) upkeep: Upkeep,
     pub(crate) observer: observations::Observer,

@@ -5,7 +5,7 @@
 //! | [`job`], [`queries`], [`outcomes`] | what the store role asks of a database, and the way back for the results |
 //! | [`bodies`], [`encryption`], [`tier`] | the forms and places of stored bodies |
 //! | [`facade`] | the offsets that facades keep in keys |
-//! | [`migration`], [`retention`], [`traces`] | rules that are the same on both |
+//! | [`migration`], [`retention`], [`traces`], [`unfinished`] | rules that are the same on both |
 //! | [`key_range`], [`limit`], [`options_text`], [`transaction_row`] | the stored forms of some values |
 //! | [`disk`], [`random`] | free space, and random numbers |
 //!
@@ -18,6 +18,7 @@ pub mod facade;
 pub mod job;
 pub mod jumps;
 pub mod key_range;
+pub mod leases;
 pub mod limit;
 pub mod migration;
 pub mod options_text;
@@ -29,6 +30,7 @@ pub mod retention;
 pub mod tier;
 pub mod traces;
 pub mod transaction_row;
+pub mod unfinished;
 
 /// A [load of indexes](queen_model::store::Load::Indexes) ends with the row at which its hashes reach this size.
 pub const INDEX_PAGE_BYTES: usize = 2 << 20;

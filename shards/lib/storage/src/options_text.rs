@@ -50,6 +50,7 @@ macro_rules! options {
 
 options! {
     lease_s: as_i64,
+    has_message_leases: as_bool,
     retry_limit: as_i64,
     delivery_limit: as_i64,
     dead_letter_queue: as_bool,

@@ -2,7 +2,6 @@
 
 use std::{ops::Range, sync::Arc};
 
-use queen_contracts::tier::ObjectCounts;
 use queen_ids::TenantId;
 use queen_model::{
     compaction::Outline,
@@ -20,7 +19,7 @@ use crate::{
     },
     encryption::{LetterCopy, ListedKey, StateCopy, TimerCopy},
     tier::{
-        index::{Body, BucketOwner, HolderPage, Key, Local, Object, ObjectState, Packed, Recent, Status},
+        index::{Body, BucketOwner, HolderPage, Key, Local, Object, ObjectState, Packed, Recent, Status, Tally},
         names::ObjectId,
     },
 };
@@ -96,13 +95,18 @@ queen_contracts::queries! {
     SetInlineTime { inline_us: i64 } -> ();
 
     /// A page of objects, by number.
-    ListObjects { state: Option<ObjectState>, after: i32, limit: u32 } -> Vec<Object>;
+    ListObjects { after: i32, limit: u32 } -> Vec<Object>;
+    /// Those of these objects that have a row.
+    FindObjects { objects: Vec<ObjectId> } -> Vec<ObjectId>;
     /// The bodies in an object, in any order.
     ListBodiesIn { object: ObjectId } -> Vec<Body>;
-    /// The numbers and sizes of the objects, by their states.
-    CountObjects -> ObjectCounts;
-    /// Adds an open object. `None` unless the feature is on.
-    BeginObject { tag: i32, bytes: u64 } -> Option<ObjectId>;
+    /// Adds the next [page](crate::tier::index::COUNTED_ROWS) of objects to a count.
+    CountObjects { before: Tally } -> Tally;
+    /// Adds an open object for each tag, or none unless the feature is on. Skipping numbers in use takes further transactions.
+    BeginObjects { tags: Vec<i32>, bytes: u64 } -> Vec<ObjectId>;
+    /// Notes that uploads were given up, and may still arrive within `grace_us`. Their deletion waits for that, and those that
+    /// have lost their rows get condemned ones. Sealed objects are left alone.
+    AbandonObjects { objects: Vec<ObjectId>, grace_us: i64 } -> ();
     /// Seals an object, and points to it those of these segments that are local and still have their bodies. It does nothing if
     /// the object is condemned. Returns the state that it has then, or `None` if it has no row.
     PointToObject { object: ObjectId, bodies: Vec<Packed> } -> Option<ObjectState>;
@@ -114,6 +118,6 @@ queen_contracts::queries! {
     ListCondemned { since_us: i64, limit: u32 } -> Vec<ObjectId>;
     /// Has condemned objects count as condemned since this later time.
     PostponeDeletion { objects: Vec<ObjectId>, since_us: i64 } -> ();
-    /// Removes the rows of condemned objects.
-    ForgetObjects { objects: Vec<ObjectId> } -> ();
+    /// Removes the rows of deleted objects, if they still count as condemned since this time.
+    ForgetObjects { objects: Vec<ObjectId>, since_us: i64 } -> ();
 }

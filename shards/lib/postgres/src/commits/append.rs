@@ -12,7 +12,10 @@ use super::{
     commit::{self, Forms, insert_segments},
 };
 use crate::{
-    bodies::write::{Apart, append_apart},
+    bodies::{
+        direct::object::append_direct,
+        write::{Apart, append_apart},
+    },
     connection::session::{QueryError, Session, Sql},
     queries::{
         lookup::segment_at,
@@ -53,6 +56,19 @@ const APPEND: Forms = Forms {
     },
 };
 
+/// The same for a [direct](crate::bodies::direct) batch.
+const APPEND_DIRECT: Sql = Sql {
+    text: concat!(
+        clock!(),
+        ", ",
+        append_direct!(
+            fixed "$1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15", number "$16", tag "$17", bytes "$18"
+        ),
+        " SELECT partition_id, stamp_us, (SELECT now_us FROM clock) FROM appended"
+    ),
+    types: types![appends, object],
+};
+
 /// Returns those segments of a batch that are stored, and the time in any case.
 const MARKED: Sql = Sql {
     text: concat!(
@@ -77,7 +93,12 @@ pub(crate) async fn append(
     let mut committed = skipped(batch, 0);
     let mut columns = Columns::default();
     columns.add_appends(batch.appends.iter());
-    let sql = APPEND.choose(&mut columns, batch.appends.iter(), apart);
+    let sql = if let Some(object) = apart.object() {
+        object.add_to(&mut columns, batch);
+        &APPEND_DIRECT
+    } else {
+        APPEND.choose(&mut columns, batch.appends.iter(), apart)
+    };
     apply_rows(&mut committed, batch, &commit::send(session, sql, &columns.after(&[]), batch, apart).await?.0)?;
     let left_out = committed.stamps.iter().filter(|stamp| stamp.is_none()).count();
     // If nothing was written, there is no row, and so no time.

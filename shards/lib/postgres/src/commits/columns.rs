@@ -13,7 +13,7 @@ use tokio_postgres::types::ToSql;
 use crate::queries::values::{Id, Joined};
 
 /// The types of a statement's parameters. A name in lower case stands for all that the function `add_…` of that name
-/// adds, and `lane` for the id of a lane and the number of its batch.
+/// adds, `lane` for the id of a lane and the number of its batch, and `object` for the layout of a direct batch.
 macro_rules! types {
     ($($name:ident),*) => { types!(@ [] $($name)*) };
     (@ $done:tt lane $($rest:tt)*) => { types!(@ $done UUID INT8 $($rest)*) };
@@ -23,12 +23,13 @@ macro_rules! types {
     };
     (@ $done:tt visibility $($rest:tt)*) => { types!(@ $done INT8_ARRAY INT8_ARRAY INT8_ARRAY $($rest)*) };
     (@ $done:tt bodies $($rest:tt)*) => { types!(@ $done INT4_ARRAY INT4_ARRAY BYTEA $($rest)*) };
+    (@ $done:tt object $($rest:tt)*) => { types!(@ $done visibility INT4_ARRAY INT4 INT4 INT8 $($rest)*) };
     (@ $done:tt marks $($rest:tt)*) => { types!(@ $done UUID_ARRAY INT8_ARRAY INT8_ARRAY $($rest)*) };
     (@ $done:tt cursors $($rest:tt)*) => { types!(@ $done cursor_names cursor_places $($rest)*) };
     (@ $done:tt cursor_names $($rest:tt)*) => { types!(@ $done UUID_ARRAY TEXT_ARRAY INT8_ARRAY INT8_ARRAY $($rest)*) };
     (@ $done:tt cursor_places $($rest:tt)*) => {
         types!(@ $done INT8_ARRAY INT8_ARRAY UUID_ARRAY INT8_ARRAY INT8_ARRAY INT8_ARRAY INT8_ARRAY INT8_ARRAY
-            INT8_ARRAY INT8_ARRAY BYTEA_ARRAY BYTEA_ARRAY $($rest)*)
+            INT8_ARRAY INT8_ARRAY BYTEA_ARRAY BYTEA_ARRAY INT8_ARRAY BYTEA_ARRAY $($rest)*)
     };
     (@ $done:tt letter_contents $($rest:tt)*) => {
         types!(@ $done UUID_ARRAY INT8_ARRAY TEXT_ARRAY BYTEA_ARRAY BYTEA_ARRAY INT8_ARRAY BYTEA_ARRAY $($rest)*)
@@ -87,13 +88,13 @@ impl<'a> Columns<'a> {
         self.add(appends, |append| append.mark);
     }
 
-    /// Sixteen columns.
+    /// Eighteen columns.
     pub(crate) fn add_cursors(&mut self, cursors: impl Iterator<Item = &'a CursorWrite> + Clone) {
         self.add_cursor_names(cursors.clone());
         self.add_cursor_places(cursors);
     }
 
-    /// Seventeen columns: the fifth is the partition of the append that a cursor needs.
+    /// Nineteen columns: the fifth is the partition of the append that a cursor needs.
     pub(crate) fn add_cursors_with_needs(&mut self, batch: &'a Batch) {
         self.add_cursor_names(batch.cursors.iter());
         self.add(&batch.cursors, |cursor| cursor.needs_append.map(|needed| Id(batch.appends[needed].partition)));
@@ -120,7 +121,10 @@ impl<'a> Columns<'a> {
         self.add(cursors.clone(), |cursor| cursor.failures.since_move);
         self.add(cursors.clone(), |cursor| cursor.lease.and_then(|lease| lease.length_us));
         self.add(cursors.clone(), |cursor| cursor.failures.expiries.encode());
-        self.add(cursors, |cursor| cursor.failures.delay.encode(cursor.version));
+        self.add(cursors.clone(), |cursor| cursor.failures.delay.encode(cursor.version));
+        debug_assert!(cursors.clone().all(|cursor| !cursor.spans.is_omitted()), "only whole spans are written");
+        self.add(cursors.clone(), |cursor| cursor.spans.unfinished().map(u64::cast_signed));
+        self.add(cursors, |cursor| cursor.spans.stored());
     }
 
     /// Nine columns: the second is the place of the cursor in the batch, from 1.

@@ -33,7 +33,10 @@ use super::{
     write_check::CommitSize,
 };
 use crate::{
-    bodies::write::{Apart, append_apart},
+    bodies::{
+        direct::object::append_direct,
+        write::{Apart, append_apart},
+    },
     connection::session::{QueryError, Session, Sql},
     queries::{
         Parameters, aborted,
@@ -79,7 +82,8 @@ macro_rules! insert_segments {
             from $($rest)*
         )
     };
-    (@ at $at:literal, or $or:expr, from $columns:expr, named $more_names:literal, into $targets:literal, values $values:expr) => {
+    (@ at $at:literal, or $or:expr, from $columns:expr, named $more_names:literal, into $targets:literal, values $values:expr
+        $(, only_if $condition:literal)?) => {
         concat!(
             "INSERT INTO queen.segment (partition_id, base, next, ahead_us, stamp_us, mark, hashes, tail, time_max_ms,
         ",
@@ -101,7 +105,9 @@ macro_rules! insert_segments {
         WHERE s.partition_id = a.partition_id ORDER BY s.base DESC LIMIT 1) newest ON true
     WHERE (a.base = coalesce(newest.next, 0) AND (a.follows IS NULL OR a.follows = newest.mark) OR ",
             $or,
-            ")
+            ")",
+            $(" AND ", $condition,)?
+            "
     AND EXISTS (SELECT FROM queen.partition p WHERE p.id = a.partition_id OFFSET 0)
     ORDER BY a.partition_id, a.base
     ON CONFLICT DO NOTHING
@@ -150,7 +156,7 @@ macro_rules! cursor_place {
 }
 pub(crate) use cursor_place;
 
-/// The cursors to write, from the parameters 3 to 18.
+/// The cursors to write, from the parameters 3 to 20.
 macro_rules! wanted_cursors {
     () => {
         concat!(
@@ -160,10 +166,10 @@ macro_rules! wanted_cursors {
             "
     FROM clock CROSS JOIN unnest($3::uuid[], $4::text[], $5::int8[], $6::int8[], $7::int8[], $8::int8[], $9::uuid[],
         $10::int8[], $11::int8[], $12::int8[], $13::int8[], $14::int8[], $15::int8[], $16::int8[], $17::bytea[],
-        $18::bytea[])
+        $18::bytea[], $19::int8[], $20::bytea[])
         WITH ORDINALITY
         AS w(partition_id, group_name, expect, version, next, run_end, lease_id, floor_us, for_us, retries, consumed,
-            failed_at, failures, lease_length_us, expiries, delay, place)
+            failed_at, failures, lease_length_us, expiries, delay, unfinished, spans, place)
 )"
         )
     };
@@ -184,12 +190,15 @@ macro_rules! lock_cursors {
 pub(crate) use lock_cursors;
 
 /// Updates cursors `c` from rows `w`.
+///
+/// Spans end the note of Kafka's last commit. So the next commit differs from the row, and clears them even at the same offset.
 macro_rules! update_cursors {
     () => {
         "UPDATE queen.cursor c SET version = w.version, next = w.next, run_end = w.run_end, lease_id = w.lease_id,
         lease_until_us = greatest(w.floor_us, w.now_us + w.for_us), retries = w.retries, consumed = w.consumed,
         failed_at = w.failed_at, failures = w.failures, lease_length_us = w.lease_length_us, as_of_version = w.version,
-        expiries = w.expiries, delay = w.delay, moved_us = CASE WHEN c.next = w.next THEN c.moved_us ELSE w.now_us END"
+        expiries = w.expiries, delay = w.delay, moved_us = CASE WHEN c.next = w.next THEN c.moved_us ELSE w.now_us END,
+        unfinished = w.unfinished, spans = w.spans, note = CASE WHEN w.spans IS NULL THEN c.note END"
     };
 }
 pub(crate) use update_cursors;
@@ -198,10 +207,10 @@ pub(crate) use update_cursors;
 macro_rules! insert_cursors {
     () => {
         "INSERT INTO queen.cursor (partition_id, group_name, version, next, run_end, lease_id, lease_until_us, retries,
-        consumed, failed_at, failures, lease_length_us, as_of_version, expiries, delay, moved_us)
+        consumed, failed_at, failures, lease_length_us, as_of_version, expiries, delay, moved_us, unfinished, spans)
     SELECT w.partition_id, w.group_name, w.version, w.next, w.run_end, w.lease_id,
         greatest(w.floor_us, w.now_us + w.for_us), w.retries, w.consumed, w.failed_at, w.failures, w.lease_length_us,
-        w.version, w.expiries, w.delay, w.now_us
+        w.version, w.expiries, w.delay, w.now_us, w.unfinished, w.spans
     FROM wanted w
     WHERE (SELECT count(*) FROM held) >= 0 AND w.expect IS NULL
     AND EXISTS (SELECT FROM queen.partition p WHERE p.id = w.partition_id OFFSET 0)
@@ -273,8 +282,8 @@ macro_rules! left_appends {
     };
 }
 
-/// Parameters: 1 lane, 2 batch; 3-13 appends; 14-30 cursors; 31-39 dead letters; 40-42 the visibility behind the
-/// appends, and 43-45 their bodies, if the form has them. Returns no row if the lane's row is not as expected.
+/// Parameters: 1 lane, 2 batch; 3-13 appends; 14-32 cursors; 33-41 dead letters; 42-44 the visibility behind the
+/// appends, and 45-47 their bodies, if the form has them. Returns no row if the lane's row is not as expected.
 macro_rules! commit_batch {
     ($appended:expr $(, $last:ident)*) => {
         Sql {
@@ -294,9 +303,9 @@ macro_rules! commit_batch {
                 "
     FROM done CROSS JOIN unnest($14::uuid[], $15::text[], $16::int8[], $17::int8[], $18::uuid[], $19::int8[],
         $20::int8[], $21::uuid[], $22::int8[], $23::int8[], $24::int8[], $25::int8[], $26::int8[], $27::int8[],
-        $28::int8[], $29::bytea[], $30::bytea[]) WITH ORDINALITY
+        $28::int8[], $29::bytea[], $30::bytea[], $31::int8[], $32::bytea[]) WITH ORDINALITY
         AS w(partition_id, group_name, expect, version, needs, next, run_end, lease_id, floor_us, for_us, retries,
-            consumed, failed_at, failures, lease_length_us, expiries, delay, place)
+            consumed, failed_at, failures, lease_length_us, expiries, delay, unfinished, spans, place)
     WHERE w.needs IS NULL OR w.needs IN (SELECT partition_id FROM appended)
 ), ",
                 cursors_written!(),
@@ -304,8 +313,8 @@ macro_rules! commit_batch {
     ",
                 insert_letters!(),
                 "
-    FROM done t CROSS JOIN unnest($31::uuid[], $32::int8[], $33::uuid[], $34::int8[], $35::text[], $36::bytea[],
-        $37::bytea[], $38::int8[], $39::bytea[])
+    FROM done t CROSS JOIN unnest($33::uuid[], $34::int8[], $35::uuid[], $36::int8[], $37::text[], $38::bytea[],
+        $39::bytea[], $40::int8[], $41::bytea[])
         AS d(id, place, partition_id, at_offset, group_name, transaction_id, error, retries, record)
     WHERE d.place IN (SELECT place FROM changed)
         OR (d.partition_id, d.group_name) IN (SELECT partition_id, group_name FROM made)
@@ -338,11 +347,11 @@ macro_rules! commit_forms {
     ($mode:ident) => {
         Forms {
             plain: commit_batch!(appended!($mode)),
-            with_visibility: commit_batch!(appended!($mode "$40, $41, $42"), visibility),
+            with_visibility: commit_batch!(appended!($mode "$42, $43, $44"), visibility),
             with_bodies: commit_batch!(
                 append_apart!(
                     $mode "$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13",
-                    keys "$3, $4, $8", visibility "$40, $41, $42", places "$43, $44", bodies "$45"
+                    keys "$3, $4, $8", visibility "$42, $43, $44", places "$45, $46", bodies "$47"
                 ),
                 visibility,
                 bodies
@@ -352,6 +361,14 @@ macro_rules! commit_forms {
 }
 const COMMIT: Forms = commit_forms!(fixed);
 const COMMIT_MOVABLE: Forms = commit_forms!(movable);
+
+/// Commits a [direct](crate::bodies::direct) batch with movable appends. Parameters 42-48 are its layout.
+const COMMIT_DIRECT: Sql = commit_batch!(
+    append_direct!(
+        movable "$3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $42, $43, $44, $45", number "$46", tag "$47", bytes "$48"
+    ),
+    object
+);
 
 /// Commits a batch with movable appends that has no cursors, visibility or separate bodies.
 const APPEND_MOVABLE: Sql = Sql {
@@ -367,7 +384,7 @@ const APPEND_MOVABLE: Sql = Sql {
     types: types![lane, appends],
 };
 
-/// The same for a batch of cursors alone. Parameters: 1 lane, 2 batch; 3-18 cursors, which need no appends.
+/// The same for a batch of cursors alone. Parameters: 1 lane, 2 batch; 3-20 cursors, which need no appends.
 const COMMIT_CURSORS: Sql = Sql {
     text: concat!(
         "WITH ",
@@ -408,6 +425,10 @@ pub(crate) fn statement<'a>(batch: &'a Batch, apart: &'a Apart) -> (&'static Sql
     }
     columns.add_cursors_with_needs(batch);
     columns.add_dead(&batch.dead);
+    if let Some(object) = apart.object() {
+        object.add_to(&mut columns, batch);
+        return (&COMMIT_DIRECT, columns);
+    }
     let forms = if batch.movable.is_empty() { &COMMIT } else { &COMMIT_MOVABLE };
     (forms.choose(&mut columns, batch.appends.iter(), apart), columns)
 }
@@ -435,7 +456,8 @@ pub(crate) async fn send(
         return Ok((session.transaction(&steps).await?.swap_remove(0), None));
     }
     let letters = batch.dead.iter().map(|(_, letter)| letter.record.len());
-    let bytes = CommitSize::of(batch.appends.iter(), apart).bytes() + letters.sum::<usize>();
+    let spans = batch.cursors.iter().map(|cursor| cursor.spans.bytes());
+    let bytes = CommitSize::of(batch.appends.iter(), apart).bytes() + letters.chain(spans).sum::<usize>();
     movable::send(session, &steps, batch, bytes).await
 }
 

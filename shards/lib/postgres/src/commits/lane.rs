@@ -18,6 +18,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_channel::oneshot;
 use queen_contracts::queries::{Output, Run};
 use queen_model::{
     bundle::{Bundle, BundlePart, Bundled},
@@ -54,6 +55,9 @@ const TRIES_MAX: u32 = 20;
 /// How many batches update one row before the lane begins a new one. Each leaves a dead version of the row. While
 /// another client holds an old snapshot, these cannot be removed, and the next batch has to read past them all.
 const BATCHES_PER_ROW_MAX: i64 = 256;
+
+/// A number of failovers that is never current. Nothing is written of a batch that has it, so the log plans it again.
+pub(crate) const OUTDATED: u64 = u64::MAX;
 
 /// Replaces the lane's row by a new one. It commits asynchronously: the row reaches the disk before the first batch
 /// that uses it.
@@ -110,6 +114,8 @@ struct ActiveBatch {
     session: Option<Rc<Session>>,
     /// The batch that the lane commits after it.
     follower: Option<PendingBatch>,
+    /// See [`Lanes::watch`].
+    watcher: Option<oneshot::Sender<usize>>,
 }
 
 /// A lane. Its connection may be lost.
@@ -141,7 +147,7 @@ pub(crate) fn start(server: &Rc<Server>, job: JobId, work: LaneWork, apart: Apar
     let pending = PendingBatch { job, work, apart: Rc::new(apart), failovers, pipelined: None };
     let mut lanes = server.lanes.borrow_mut();
     lanes.active.insert(job, ActiveBatch::default());
-    let Some(pending) = lanes.queue_behind(pending) else { return };
+    let Some(pending) = lanes.queue_behind(pending, server.access.primary.failovers()) else { return };
     let lane = match lanes.idle.pop() {
         None if lanes.open < server.access.config.pool_size => {
             lanes.open += 1;
@@ -160,15 +166,24 @@ async fn drive(server: &Rc<Server>, mut lane: Lane, first: PendingBatch) {
     while let Some(mut pending) = next {
         let done = lane.commit(server, &mut pending).await;
         server.upkeep.note_written(pending.apart.bytes());
+        let active = server.lanes.borrow_mut().active.remove(&pending.job).unwrap_or_default();
+        if let (Some(watcher), Ok(Done::Committed(committed))) = (active.watcher, &done) {
+            let _may_be_gone = watcher.send(committed.stamps.iter().flatten().count());
+        }
         server.outcomes.deliver([(pending.job, done.map(Output::of::<Work>))]);
-        let mut lanes = server.lanes.borrow_mut();
-        let follower = lanes.active.remove(&pending.job).and_then(|active| active.follower);
-        next = follower.or_else(|| lanes.waiting.pop_front());
+        next = active.follower.or_else(|| server.lanes.borrow_mut().waiting.pop_front());
     }
     server.lanes.borrow_mut().set_idle(lane);
 }
 
 impl Lanes {
+    /// Tells how many appends were written of a batch that has just been started. It is cancelled if the commit fails.
+    pub(crate) fn watch(&mut self, job: JobId) -> oneshot::Receiver<usize> {
+        let (watcher, written) = oneshot::channel();
+        self.active.entry(job).and_modify(|active| active.watcher = Some(watcher));
+        written
+    }
+
     /// Keeps a lane for later batches. Its connection is closed if the buffers of idle lanes would take too much memory.
     fn set_idle(&mut self, mut lane: Lane) {
         let kept_bytes: usize = self.idle.iter().map(|idle| idle.largest_bytes).sum();
@@ -180,7 +195,7 @@ impl Lanes {
 
     /// Queues a batch behind the one that it must follow. If it has segments alone, it is sent at once on the same
     /// connection. Returns the batch if it need not follow any other.
-    fn queue_behind(&mut self, mut pending: PendingBatch) -> Option<PendingBatch> {
+    fn queue_behind(&mut self, mut pending: PendingBatch, failovers: u64) -> Option<PendingBatch> {
         let LaneWork::Batch(batch) = &pending.work else { return Some(pending) };
         let Some(before) = batch.behind.and_then(|behind| self.active.get_mut(&behind)) else {
             return Some(pending);
@@ -190,6 +205,7 @@ impl Lanes {
         if let Some(session) = &before.session
             && !session.is_preparing()
             && !needs_row(batch)
+            && pending.failovers == failovers
         {
             let (here, batch, apart) = (Rc::clone(session), Rc::clone(batch), Rc::clone(&pending.apart));
             let outcome = rt::spawn_local(async move { append::append(&here, &batch, &apart, false).await });

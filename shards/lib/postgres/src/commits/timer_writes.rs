@@ -8,15 +8,15 @@ use queen_model::timer::{TimerChange, TimerMessage, TimerWrite, counter_of, targ
 use super::columns::Columns;
 use crate::queries::values::Id;
 
-/// The writes, each with the row that it meets. Parameters: 47-65.
+/// The writes, each with the row that it meets. Parameters: 49-67.
 macro_rules! find_timers {
     () => {
         concat!(
             ", timers AS MATERIALIZED (
     SELECT w.*, clock.now_us, t.at, t.number AS held, t.target AS held_target, t.partition_name AS held_partition,
         t.due_us, t.created_us, t.bytes AS held_bytes
-    FROM clock CROSS JOIN unnest($47, $48, $49, $50, $51, $52, $53, $54, $55, $56, $57, $58, $59, $60, $61, $62, $63,
-            $64, $65)
+    FROM clock CROSS JOIN unnest($49, $50, $51, $52, $53, $54, $55, $56, $57, $58, $59, $60, $61, $62, $63, $64, $65,
+            $66, $67)
         WITH ORDINALITY AS w(bundle, tenant, queue, key, counter, expect, change, for_us, attempts, error, broker, bytes,
             target, partition_name, sub, transaction_id, payload, encrypted_in, follows_ack, place)
     LEFT JOIN LATERAL ",

@@ -66,6 +66,7 @@ pub(crate) struct Access {
     pub(crate) faults: Rc<Faults>,
     pub(crate) primary: Primary,
     tls: Arc<ClientConfig>,
+    tier: Arc<Reader>,
     /// Whether the last attempt failed for a reason that passes by itself.
     awaits_server: Cell<bool>,
 }
@@ -90,9 +91,9 @@ struct Greeting {
 impl Access {
     /// `location` is where the primary was found last.
     pub(crate) fn new(link: &Link, location: Option<Location>) -> Self {
-        let (config, tls) = (link.config.clone(), Arc::clone(&link.tls));
+        let (config, tls, tier) = (link.config.clone(), Arc::clone(&link.tls), Arc::clone(&link.tier));
         let faults = Rc::new(Faults::new(Arc::clone(&link.outcomes)));
-        Self { config, faults, primary: Primary::at(location), tls, awaits_server: Cell::new(false) }
+        Self { config, faults, primary: Primary::at(location), tls, tier, awaits_server: Cell::new(false) }
     }
 
     /// Connects to the primary, wherever it is now.
@@ -154,6 +155,7 @@ impl Access {
         let mut session = Session::new(client, cut, progress, process, Rc::clone(&self.faults), prepares, begin);
         let identity = self.primary.identify(&session, found.started_us).await?;
         let restart = restarts::check(&mut session).await?;
+        self.tier.supply().note_server(found.started_us);
         task.detach();
         Ok(Candidate { session: Rc::new(session), address, identity, restart })
     }

@@ -59,6 +59,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_3_28.sql")),
     Migration::Additive(include_str!("schema_3_29.sql")),
     Migration::Additive(include_str!("schema_3_30.sql")),
+    Migration::Additive(include_str!("schema_3_31.sql")),
 ];
 
 /// The version that this broker writes.

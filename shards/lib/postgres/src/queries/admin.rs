@@ -63,44 +63,33 @@ const DELETE: Sql = Sql {
     ),
     types: &[Type::UUID, Type::TEXT],
 };
-/// Extends a lease on the cursors that `$held` locks, in the same order as [`crate::commits::commit`]. Never shortens it.
-macro_rules! extend {
-    ($held:literal) => {
-        concat!(
-            "WITH now AS MATERIALIZED (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS us),
-        held AS MATERIALIZED (",
-            $held,
-            "),
+/// The cursors of any tenant that have a lease, on a run or in spans. It reads all cursors.
+const FIND_LEASE: Sql = Sql {
+    text: "SELECT partition_id, group_name FROM queen.cursor
+        WHERE lease_id = $1 OR position(uuid_send($1) IN spans) > 0",
+    types: &[Type::UUID],
+};
+/// Extends a lease on the runs of the cursors that `$5` and `$6` name, and never shortens it. They are sorted, so it locks them
+/// in the same order as [`crate::commits::commit`].
+const EXTEND: Sql = Sql {
+    text: concat!(
+        "WITH now AS MATERIALIZED (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS us),
+        held AS MATERIALIZED (SELECT c.* FROM unnest($5, $6) AS w(partition_id, group_name) CROSS JOIN LATERAL (
+            SELECT c.partition_id, c.group_name FROM queen.cursor c
+            WHERE c.partition_id = w.partition_id AND c.group_name = w.group_name
+            AND c.lease_id = $2 AND c.lease_until_us > (SELECT us FROM now) FOR UPDATE) c),
         own AS MATERIALIZED (SELECT h.*, (SELECT us FROM now) FROM held h",
-            with_owners!("h.partition_id"),
-            "WHERE q.tenant = $1),
+        with_owners!("h.partition_id"),
+        "WHERE q.tenant = $1),
         extended AS (
             UPDATE queen.cursor c SET lease_until_us = greatest(c.lease_until_us, h.us + $3), version = $4,
                 lease_length_us = CASE WHEN c.lease_length_us < $3 THEN $3 ELSE c.lease_length_us END,
                 as_of_version = CASE WHEN c.as_of_version = c.version THEN $4 END
             FROM own h WHERE c.partition_id BETWEEN h.partition_id AND h.partition_id AND c.group_name = h.group_name
             RETURNING ",
-            cursor_columns!(),
-            ")
+        cursor_columns!(),
+        ")
         SELECT c.*, now.us FROM now LEFT JOIN extended c ON true ORDER BY c.partition_id, c.group_name"
-        )
-    };
-}
-const EXTEND: Sql = Sql {
-    text: extend!(
-        "SELECT c.partition_id, c.group_name FROM queen.cursor c
-            WHERE c.lease_id = $2 AND c.lease_until_us > (SELECT us FROM now)
-            ORDER BY c.partition_id, c.group_name FOR UPDATE OF c"
-    ),
-    types: &[Type::UUID, Type::UUID, Type::INT8, Type::INT8],
-};
-/// The same among the cursors that `$5` and `$6` name, which are sorted.
-const EXTEND_AMONG: Sql = Sql {
-    text: extend!(
-        "SELECT c.* FROM unnest($5, $6) AS w(partition_id, group_name) CROSS JOIN LATERAL (
-            SELECT c.partition_id, c.group_name FROM queen.cursor c
-            WHERE c.partition_id = w.partition_id AND c.group_name = w.group_name
-            AND c.lease_id = $2 AND c.lease_until_us > (SELECT us FROM now) FOR UPDATE) c"
     ),
     types: &[Type::UUID, Type::UUID, Type::INT8, Type::INT8, Type::UUID_ARRAY, Type::TEXT_ARRAY],
 };
@@ -116,6 +105,9 @@ pub(crate) async fn admin(session: &Session, upkeep: &Upkeep, admin: &Admin) -> 
                 return Ok(AdminOutcome::TimersRemoved);
             }
             Ok(AdminOutcome::Deleted(delete(session, *tenant, name).await?))
+        }
+        Admin::Extend { tenant, lease, among, for_us } if among.is_empty() => {
+            extend(session, *tenant, *lease, &find_lease(session, *lease).await?, *for_us).await
         }
         Admin::Extend { tenant, lease, among, for_us } => extend(session, *tenant, *lease, among, *for_us).await,
         Admin::Retain(step) => retain::retain(session, step).await,
@@ -203,6 +195,13 @@ async fn delete(session: &Session, tenant: TenantId, name: &str) -> Result<Optio
     Ok(Some(queue))
 }
 
+async fn find_lease(session: &Session, lease: LeaseId) -> Result<Vec<CursorName>, QueryError> {
+    let mut cursors: Vec<_> =
+        session.rows(&FIND_LEASE, &[&Id(lease)], |row| Ok((id(row, 0)?, values::text(row, 1)?))).await?;
+    cursors.sort_unstable();
+    Ok(cursors)
+}
+
 async fn extend(
     session: &Session,
     tenant: TenantId,
@@ -213,15 +212,19 @@ async fn extend(
     let (partitions, groups): (Vec<_>, Vec<_>) = among.iter().map(|(id, group)| (Id(*id), &**group)).unzip();
     let parameters: [&(dyn tokio_postgres::types::ToSql + Sync); 6] =
         [&Id::from(tenant), &Id(lease), &for_us, &random::number(), &partitions, &groups];
-    let sql = if among.is_empty() { &EXTEND } else { &EXTEND_AMONG };
-    let rows = session.query(sql, &parameters[..sql.types.len()]).await?;
-    let now_us = rows.first().map_or(Ok(0), |row| get(row, 14))?;
+    let rows = session.query(&EXTEND, &parameters).await?;
+    let now_us = rows.first().map_or(Ok(0), |row| get(row, values::CURSOR_COLUMNS))?;
     let mut cursors = Vec::with_capacity(rows.len());
     for row in &rows {
         // If no lease was extended, there is one row without a cursor, for the time.
         if get::<Option<Id>>(row, 0)?.is_some() {
             cursors.push(values::cursor(row, 0)?);
         }
+    }
+    // The log extends spans itself. Looking afterwards also finds a run that has become a span meanwhile.
+    if cursors.len() < among.len() {
+        let held = load::with_lease(session, tenant, lease, among).await?.into_iter().map(|(_, cursor)| cursor);
+        cursors.extend(held.filter(|cursor| !cursor.spans.is_none()));
     }
     Ok(AdminOutcome::Extended { now_us, cursors })
 }

@@ -37,7 +37,8 @@ const SEGMENTS: Sql = Sql {
     text: concat!(
         "WITH start AS MATERIALIZED (
             SELECT greatest($2, (SELECT log_start FROM queen.partition WHERE id = $1), (
-                SELECT min(coalesce((SELECT c.next FROM queen.cursor c WHERE ",
+                SELECT min(coalesce((SELECT CASE WHEN c.spans IS NULL THEN c.next ELSE c.run_end END
+                    FROM queen.cursor c WHERE ",
         newest_cursor!("$1", "w.name"),
         "), 0)) FROM unnest($3) AS w(name))) AS at)
         SELECT partition_id, base, next, stamp_us, hashes, data FROM (

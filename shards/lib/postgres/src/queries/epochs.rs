@@ -44,6 +44,7 @@ const CUT: Sql = Sql {
 /// Moves the cursors of the partition `$1` in the queue `$3` back to `$2`, where its messages are lost, if they have been
 /// over such messages since: a broker has delivered them from its memory. Such a cursor reaches beyond the end, or is
 /// behind a message that was stored after it had last moved. Those of Kafka's consumers, who go by epochs, count no messages.
+/// One with spans may have completed any message below `run_end`.
 const MOVE_BACK: Sql = Sql {
     text: "WITH clock AS MATERIALIZED (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::int8 AS now_us),
         log_end AS MATERIALIZED (
@@ -51,9 +52,13 @@ const MOVE_BACK: Sql = Sql {
         moved AS (
             UPDATE queen.cursor c SET next = least(c.next, $2), run_end = least(c.next, $2), version = $4,
                 as_of_version = $4, lease_id = NULL, lease_until_us = NULL, lease_length_us = NULL, retries = 0,
-                failed_at = 0, failures = 0, expiries = NULL, moved_us = (SELECT now_us FROM clock)
-            WHERE c.partition_id = $1 AND (c.consumed > 0 OR c.lease_id IS NOT NULL) AND (c.run_end > (SELECT next FROM log_end) OR c.next > $2
-                AND c.moved_us + 1000 < (SELECT s.stamp_us FROM queen.segment s
+                failed_at = 0, failures = 0, expiries = NULL, unfinished = NULL, spans = NULL,
+                moved_us = (SELECT now_us FROM clock)
+            WHERE c.partition_id = $1 AND (c.consumed > 0 OR c.lease_id IS NOT NULL OR c.spans IS NOT NULL)
+                AND (c.run_end > (SELECT next FROM log_end) OR c.spans IS NOT NULL AND c.run_end > $2
+                    AND c.moved_us + 1000 < (SELECT s.stamp_us FROM queen.segment s
+                        WHERE s.partition_id = $1 AND s.base < c.run_end ORDER BY s.base DESC LIMIT 1)
+                OR c.next > $2 AND c.moved_us + 1000 < (SELECT s.stamp_us FROM queen.segment s
                     WHERE s.partition_id = $1 AND s.base < c.next ORDER BY s.base DESC LIMIT 1))
             RETURNING c.group_name)
         INSERT INTO queen.group_change AS k (queue_id, group_name, changed_us)

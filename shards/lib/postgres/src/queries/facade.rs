@@ -149,7 +149,7 @@ const ADOPT: Sql = Sql {
             ON CONFLICT (partition_id, group_name) DO UPDATE SET version = $3, next = excluded.next,
                 run_end = excluded.next, lease_id = NULL, lease_until_us = NULL, lease_length_us = NULL, retries = 0,
                 consumed = excluded.consumed, failed_at = 0, failures = 0, as_of_version = $3, note = excluded.note,
-                expiries = NULL, moved_us = excluded.moved_us
+                expiries = NULL, unfinished = NULL, spans = NULL, moved_us = excluded.moved_us
             WHERE coalesce(c.moved_us, 0) < excluded.moved_us
             RETURNING 1
         ), registered AS (

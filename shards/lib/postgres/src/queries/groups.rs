@@ -14,6 +14,7 @@ use queen_model::{
         PositionsPage, SeekTarget,
     },
     id::PartitionId,
+    read::Unfinished,
     row::{GroupRow, QUEUE_MODE},
     segment::compacted,
 };
@@ -53,7 +54,7 @@ const POSITIONS: Sql = Sql {
             ORDER BY q.name, p.number LIMIT $4
         ), placed AS (
             SELECT p.*, c.group_name, c.next AS at, c.consumed, c.lease_id, c.lease_until_us, true AS has_cursor,
-                c.run_end, c.delay, c.version
+                c.run_end, c.delay, c.version, c.unfinished
             FROM page p CROSS JOIN LATERAL ",
  cursors_of!("p.id"),
  " c
@@ -61,7 +62,7 @@ const POSITIONS: Sql = Sql {
             SELECT p.*, g.group_name, CASE WHEN g.from_us <= 0 THEN 0 ELSE coalesce(",
         offset_at_time!("p.id", "g.from_us"),
         ", 0) END,
-                0, NULL, NULL, false, 0, NULL, 0
+                0, NULL, NULL, false, 0, NULL, 0, NULL
             FROM page p CROSS JOIN LATERAL ",
  groups_of!("p.queue_id"),
  " g WHERE ",
@@ -70,11 +71,11 @@ const POSITIONS: Sql = Sql {
  is_hidden_from_group!("p.name"),
  "
             UNION ALL
-            SELECT p.*, $6, 0, 0, NULL, NULL, false, 0, NULL, 0 FROM page p WHERE ",
+            SELECT p.*, $6, 0, 0, NULL, NULL, false, 0, NULL, 0, NULL FROM page p WHERE ",
  has_no_cursor!("p.id", "$6"),
  "
             UNION ALL
-            SELECT p.*, NULL, 0, 0, NULL, NULL, false, 0, NULL, 0 FROM page p
+            SELECT p.*, NULL, 0, 0, NULL, NULL, false, 0, NULL, 0, NULL FROM page p
         )
         SELECT p.queue, p.number, p.name, p.id, p.group_name, p.has_cursor, p.pending,
             CASE WHEN p.group_name IS NOT NULL AND p.pending > 0 THEN (
@@ -82,11 +83,11 @@ const POSITIONS: Sql = Sql {
                 ORDER BY s.base DESC LIMIT 1) END,
             p.consumed, p.lease_id, coalesce(p.lease_until_us > (extract(epoch FROM now()) * 1000000)::int8, false),
             (extract(epoch FROM now()) * 1000000)::int8, CASE WHEN p.run_end > p.start THEN p.run_end END,
-            p.delay, p.version, p.start, ",
+            p.delay, p.version, p.start, coalesce(p.unfinished, 0), ",
         group_columns!(),
         " FROM (
             SELECT p.*, greatest(p.log_start, p.at) AS start,
-                greatest(p.readable_end - greatest(p.log_start, p.at), 0) AS pending
+                greatest(p.readable_end - greatest(p.log_start, p.at, p.run_end - p.unfinished), 0) AS pending
             FROM placed p WHERE p.group_name IS NULL OR $5 IS NULL OR p.group_name = $5
         ) p LEFT JOIN LATERAL ",
  group_by_name!("p.queue_id", "p.group_name"),
@@ -210,7 +211,7 @@ const SEEK: Sql = Sql {
             ON CONFLICT (partition_id, group_name) DO UPDATE SET version = excluded.version, next = excluded.next,
                 run_end = excluded.run_end, lease_id = NULL, lease_until_us = NULL, retries = 0, failed_at = 0,
                 failures = 0, expiries = NULL, lease_length_us = NULL, as_of_version = excluded.version, note = NULL,
-                moved_us = excluded.moved_us
+                unfinished = NULL, spans = NULL, moved_us = excluded.moved_us
             RETURNING 1
         ), changed AS MATERIALIZED (
             SELECT $1 AS queue_id, (SELECT count(*) FROM moved) AS cursors, 0::int8 AS registrations
@@ -317,7 +318,7 @@ fn position(row: &Row, place: PartitionPageKey) -> Result<GroupPosition, QueryEr
         partition: text(row, 2)?,
         id: id(row, 3)?,
         group: text(row, 4)?,
-        row: registration(row, 16)?,
+        row: registration(row, 17)?,
         has_cursor: get(row, 5)?,
         next: count(row, 15)?,
         pending: count(row, 6)?,
@@ -328,6 +329,7 @@ fn position(row: &Row, place: PartitionPageKey) -> Result<GroupPosition, QueryEr
         is_leased: get(row, 10)?,
         run_end: get::<Option<i64>>(row, 12)?.map(i64::cast_unsigned),
         delayed_until_us: delay.holds(count(row, 15)?, now_us).then_some(delay.until_us),
+        unfinished: Unfinished::all_due(count(row, 16)?),
     })
 }
 

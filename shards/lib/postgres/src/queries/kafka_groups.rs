@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::try_join3;
 use queen_contracts::queries::{
     Run,
-    reads::{GetCommitted, HasSnapshot, ListGroups, ListIdle, ListUnattended},
+    reads::{GetCommitted, GetSnapshot, HasSnapshot, ListGroups, ListIdle, ListUnattended},
     writes::TakeGroup,
 };
 use queen_ids::TenantId;
@@ -22,7 +22,7 @@ use queen_model::{
 };
 use queen_storage::{
     facade,
-    facade::{CursorGroups, CursorOffsets, IdleCursorGroups, WriteCursors},
+    facade::{CursorGroups, CursorOffsets, IdleCursorGroups, ReadPresence, WriteCursors},
     random,
 };
 use tokio_postgres::{
@@ -92,13 +92,18 @@ const TAKE_OVER: Sql = Sql {
         has_snapshot!(),
         " THEN k.snapshot END
         WHERE $3 IS NULL OR k.fence < $3
-        RETURNING k.fence, k.generation, coalesce(k.snapshot, '')"
+        RETURNING k.fence, k.generation, coalesce(k.snapshot, ''), k.consumer_generation, k.protocol_type"
     ),
     types: &[Type::UUID, Type::TEXT, Type::INT8, Type::TEXT],
 };
 
 const HAS_SNAPSHOT: Sql = Sql {
     text: concat!("SELECT 1 FROM queen.kafka_group k WHERE tenant = $1 AND name = $2 AND ", has_snapshot!()),
+    types: &[Type::UUID, Type::TEXT],
+};
+
+const SNAPSHOT: Sql = Sql {
+    text: concat!("SELECT k.snapshot FROM queen.kafka_group k WHERE tenant = $1 AND name = $2 AND ", has_snapshot!()),
     types: &[Type::UUID, Type::TEXT],
 };
 
@@ -237,7 +242,7 @@ macro_rules! write_offsets {
             ON CONFLICT (partition_id, group_name) DO UPDATE SET version = $8, next = excluded.next,
                 run_end = excluded.next, lease_id = NULL, lease_until_us = NULL, lease_length_us = NULL, retries = 0,
                 consumed = excluded.consumed, failed_at = 0, failures = 0, as_of_version = $8, note = excluded.note,
-                expiries = NULL, moved_us = excluded.moved_us
+                expiries = NULL, unfinished = NULL, spans = NULL, moved_us = excluded.moved_us
             RETURNING 1
         ), registered AS (
             INSERT INTO queen.queue_group AS g
@@ -348,9 +353,21 @@ impl Run<CursorGroups<'_>> for Session {
     }
 }
 
+impl Run<ReadPresence<'_>> for Session {
+    async fn run(&self, &ReadPresence { group }: &ReadPresence<'_>) -> Result<Option<Presence>, QueryError> {
+        query_group(self, &GROUP, group).await?.first().map_or(Ok(None), presence)
+    }
+}
+
 impl Run<IdleCursorGroups<'_>> for Session {
     async fn run(&self, &IdleCursorGroups { list }: &IdleCursorGroups<'_>) -> Result<Vec<GroupId>, QueryError> {
         page(self, &IDLE, list.after.as_ref(), [&list.with_offsets_us, &list.without_offsets_us]).await
+    }
+}
+
+impl Run<GetSnapshot> for Db<'_> {
+    async fn run(&self, GetSnapshot { group }: &GetSnapshot) -> Result<Vec<u8>, QueryError> {
+        query_group(self.session, &SNAPSHOT, group).await?.first().map_or(Ok(Vec::new()), |row| get(row, 0))
     }
 }
 
@@ -389,7 +406,9 @@ impl Run<TakeGroup> for Db<'_> {
         let (session, Takeover { group, fence, by }) = (self.session, takeover);
         let rows = session.query(&TAKE_OVER, &[&Id::from(group.tenant), &&*group.name, fence, &&**by]).await?;
         let Some(row) = rows.first() else { return stored_fence(session, group).await.map(Err) };
-        Ok(Ok(TakenGroup { fence: get(row, 0)?, generation: get(row, 1)?, snapshot: get(row, 2)? }))
+        let generation = get(row, 1)?;
+        let group_type = GroupType::stored(get(row, 3)?, generation, get(row, 4)?);
+        Ok(Ok(TakenGroup { fence: get(row, 0)?, generation, group_type, snapshot: get(row, 2)? }))
     }
 }
 
@@ -410,8 +429,7 @@ async fn page(
 }
 
 pub(crate) async fn has_members(session: &Session, group: &GroupId) -> Result<bool, QueryError> {
-    let presence = query_group(session, &GROUP, group).await?.first().map(presence).transpose()?;
-    Ok(presence.flatten().is_some_and(|presence| presence.members > 0))
+    Ok(session.run(&ReadPresence { group }).await?.is_some_and(|presence| presence.members > 0))
 }
 
 /// Removes the row of a group that was deleted, unless it has members.
@@ -426,7 +444,7 @@ async fn query_group(session: &Session, sql: &Sql, group: &GroupId) -> Result<Ve
 fn presence(row: &Row) -> Result<Option<Presence>, QueryError> {
     let Some(state) = get::<Option<&str>>(row, 0)?.map(Arc::from) else { return Ok(None) };
     let (members, generation) = (get::<i32>(row, 1)?.cast_unsigned(), get(row, 2)?);
-    let group_type = GroupType::stored(get(row, 5)?, generation);
+    let group_type = GroupType::stored(get(row, 5)?, generation, get(row, 3)?);
     Ok(Some(Presence { state, members, generation, protocol_type: text(row, 3)?, group_type }.after(get(row, 4)?)))
 }
 

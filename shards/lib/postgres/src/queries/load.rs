@@ -5,10 +5,10 @@ use std::collections::HashMap;
 use queen_contracts::queries::Run;
 use queen_ids::TenantId;
 use queen_model::{
-    id::{PartitionId, QueueId},
+    id::{LeaseId, PartitionId, QueueId},
     retention::QUEUES_PER_PAGE,
     row::{CursorRow, GroupRow, PartitionRow, QueueRow, SegmentRow},
-    store::{GROUPS_PER_QUEUE, Load, Loaded},
+    store::{CursorName, GROUPS_PER_QUEUE, Load, Loaded},
 };
 use queen_storage::pending;
 use queen_storage::{
@@ -141,7 +141,7 @@ const CANDIDATES: Sql = Sql {
 };
 
 const CURSOR: Sql = Sql {
-    text: concat!("SELECT ", cursor_columns!(), " FROM queen.cursor c WHERE ", newest_cursor!("$1", "$2")),
+    text: concat!("SELECT ", cursor_columns!(whole), " FROM queen.cursor c WHERE ", newest_cursor!("$1", "$2")),
     types: &[Type::UUID, Type::TEXT],
 };
 const LEASE: Sql = Sql {
@@ -150,7 +150,7 @@ const LEASE: Sql = Sql {
         cursor_columns!(),
         ", p.number FROM queen.cursor c",
         with_owners!("c.partition_id"),
-        "WHERE q.tenant = $1 AND c.lease_id = $2 LIMIT 1000"
+        "WHERE q.tenant = $1 AND (c.lease_id = $2 OR position(uuid_send($2) IN c.spans) > 0) LIMIT 1000"
     ),
     types: &[Type::UUID, Type::UUID],
 };
@@ -163,15 +163,15 @@ const LEASE_AMONG: Sql = Sql {
         newest_cursor!("w.partition_id", "w.group_name"),
         ") c",
         with_owners!("c.partition_id"),
-        "WHERE q.tenant = $1 AND c.lease_id = $2 LIMIT 1000"
+        "WHERE q.tenant = $1 AND (c.lease_id = $2 OR position(uuid_send($2) IN c.spans) > 0) LIMIT 1000"
     ),
     types: &[Type::UUID, Type::UUID, Type::UUID_ARRAY, Type::TEXT_ARRAY],
 };
 /// The server knows the length of a segment without reading its data. The first segment is returned whatever its
 /// length.
 const SEGMENTS: Sql = Sql {
-    text: "SELECT partition_id, base, next, stamp_us, hashes, data, holder, bytes::int8 FROM (
-        SELECT s.*, row_number() OVER (ORDER BY s.base) AS place,
+    text: "SELECT partition_id, base, next, stamp_us, hashes, data, holder, next_holder, bytes::int8 FROM (
+        SELECT s.*, row_number() OVER (ORDER BY s.base) AS place, lead(s.holder) OVER (ORDER BY s.base) AS next_holder,
             sum(coalesce(s.bytes, octet_length(s.data))) OVER (ORDER BY s.base) AS up_to
         FROM (
             SELECT s.* FROM queen.segment s
@@ -270,14 +270,7 @@ pub(crate) async fn load(session: &Session, load: &Load) -> Result<Loaded, Query
         Load::OffsetAt { partition, stamp_us } => {
             Loaded::Offset(super::groups::offset_at(session, *partition, *stamp_us).await?)
         }
-        Load::Lease { tenant, lease, among } => {
-            let (partitions, groups): (Vec<_>, Vec<_>) = among.iter().map(|(id, group)| (Id(*id), &**group)).unzip();
-            let parameters: [&(dyn ToSql + Sync); 4] = [&Id::from(*tenant), &Id(*lease), &partitions, &groups];
-            let sql = if among.is_empty() { &LEASE } else { &LEASE_AMONG };
-            let rows = session.query(sql, &parameters[..sql.types.len()]).await?;
-            let row = |row: &Row| Ok((count(row, 14)?, values::cursor(row, 0)?));
-            Loaded::Cursors(super::decode(rows, row).await?)
-        }
+        Load::Lease { tenant, lease, among } => Loaded::Cursors(with_lease(session, *tenant, *lease, among).await?),
         Load::Pending { queue, span, limit } => Loaded::Pending(pending::page(session, *queue, *span, *limit).await?),
         Load::Freed(queue, acks) => Loaded::Freed(pending::freed(session, *queue, acks).await?),
         Load::FacadeUse(group) => Loaded::FacadeUse(facade_use(session, group).await?),
@@ -305,6 +298,20 @@ pub(super) async fn partition_with_queue(
     Ok(Some((values::partition(row, 0)?, values::queue(row, values::PARTITION_COLUMNS)?, groups)))
 }
 
+/// Runs a [`Load::Lease`].
+pub(super) async fn with_lease(
+    session: &Session,
+    tenant: TenantId,
+    lease: LeaseId,
+    among: &[CursorName],
+) -> Result<Vec<(u64, CursorRow)>, QueryError> {
+    let (partitions, groups): (Vec<_>, Vec<_>) = among.iter().map(|(id, group)| (Id(*id), &**group)).unzip();
+    let parameters: [&(dyn ToSql + Sync); 4] = [&Id::from(tenant), &Id(lease), &partitions, &groups];
+    let sql = if among.is_empty() { &LEASE } else { &LEASE_AMONG };
+    let read = |row: &Row| Ok((count(row, values::CURSOR_COLUMNS)?, values::cursor(row, 0)?));
+    session.rows(sql, &parameters[..sql.types.len()], read).await
+}
+
 pub(super) async fn cursor(
     session: &Session,
     partition: PartitionId,
@@ -325,7 +332,7 @@ pub(crate) async fn segments(
     let read = async |max_bytes: u32| {
         let parameters: [&(dyn ToSql + Sync); 4] =
             [&Id(partition), &from.cast_signed(), &i64::from(max_bytes), &i64::from(limit)];
-        read::segments(session, tier, &SEGMENTS, &parameters).await
+        read::first_segments(session, tier, &SEGMENTS, &parameters).await
     };
     match read(max_bytes).await {
         // The first may lie before the object that cannot be read.

@@ -21,6 +21,7 @@ use queen_storage::{
     encryption::payloads::{has_sealed_letters, open_letters},
     facade::ReadClock,
     tier::reader::Reader,
+    unfinished,
 };
 use tokio_postgres::{
     Row,
@@ -137,6 +138,9 @@ impl Run<ListMessages> for Db<'_> {
         while let Some(read) = browser.next_read() {
             match read {
                 BrowseRead::Spans(read) => browser.add(&read, spans(session, &read).await?),
+                BrowseRead::Cursor(name) => {
+                    browser.add_cursor(&name, load::cursor(session, name.0, &name.1).await?.as_ref(), now_us);
+                }
                 BrowseRead::Contents(mut read) => {
                     let segments = first_segments(session, keys, tier, &read.segments).await?;
                     find_aborted(session, &mut read.aborted).await?;
@@ -197,7 +201,9 @@ impl Run<GetMessage> for Db<'_> {
         let letters = encryption::open(keys, has_sealed_letters(&letters), letters, open).await?;
         let now_us = session.run(&ReadClock).await?;
         let progress = with_groups(session, vec![(partition, queue)], now_us).await?.pop();
-        Ok(progress.and_then(|progress| MessageDetail::find(progress, transaction_id, &found, &aborted, &letters)))
+        let detail =
+            progress.and_then(|progress| MessageDetail::find(progress, transaction_id, &found, &aborted, &letters));
+        unfinished::with_status(session, detail, now_us).await
     }
 }
 
@@ -212,11 +218,12 @@ async fn with_groups(
     let [cursors, registered] = session.queries([&CURSORS, &REGISTERED].map(|sql| (sql, &parameters[..]))).await?;
     let mut groups: HashMap<PartitionId, Vec<GroupProgress>> = HashMap::new();
     for row in &cursors {
+        queen_runtime::yield_if_spent().await;
         let cursor = values::cursor(row, 0)?;
         groups.entry(cursor.partition).or_default().push(GroupProgress::of(&cursor, now_us));
     }
     for row in &registered {
-        let group = GroupProgress { group: text(row, 1)?, next: count(row, 2)?, leased: None };
+        let group = GroupProgress::starting_at(text(row, 1)?, count(row, 2)?);
         groups.entry(id(row, 0)?).or_default().push(group);
     }
     let progress = |(partition, queue): (PartitionRow, QueueRow)| {

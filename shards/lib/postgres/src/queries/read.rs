@@ -4,6 +4,8 @@
 //! get: the first one after its registered start, or the oldest one if it is not registered. Pending messages are those
 //! from the position of the slowest named group on, or from that of queue mode if there is no named group. Cursors may
 //! lie below the log's start. Messages are counted up to the readable end.
+//!
+//! A cursor with spans has completed messages behind its position. So its pending ones are counted from `run_end - unfinished`.
 
 use queen_contracts::queries::{
     Run,
@@ -16,11 +18,14 @@ use queen_model::{
     id::{QueueId, Uuid},
     read::{
         ChangedEntry, ChangedPartitions, ChangedRow, Counts, DEPTH_ROW_BYTES, Depth, PARTITION_ROW_BYTES, PartitionLag,
-        PartitionStats, QUEUE_ROW_BYTES, QueueStats,
+        PartitionStats, QUEUE_ROW_BYTES, QueueStats, Unfinished,
     },
     row::{QUEUE_MODE, QueueRow},
 };
-use queen_storage::facade::positions;
+use queen_storage::{
+    facade::positions,
+    unfinished::{count_in_partitions, count_in_queue},
+};
 use tokio_postgres::{Row, types::Type};
 
 use super::{
@@ -33,23 +38,35 @@ use super::{
 };
 use crate::connection::session::{QueryError, Session, Sql};
 
-/// The partitions `p` of a subquery, with their readable end, their newest timestamp and the position of the slowest
-/// group. `$1` is the name of queue mode.
+/// The lowest offset of the groups in a partition `p`, where that of a cursor `c` is `$at`.
+macro_rules! slowest {
+    ($at:literal) => {
+        concat!(
+            "greatest(p.log_start, coalesce((SELECT min(g.position) FROM (SELECT ",
+            $at,
+            " AS position FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name <> $1
+                UNION ALL
+                SELECT coalesce(",
+            offset_at_time!("p.id", "g.from_us"),
+            ", 0)
+                FROM queen.queue_group g WHERE g.queue_id = p.queue_id AND g.group_name <> $1 AND NOT EXISTS (
+                    SELECT FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name OFFSET 0)) g),
+            (SELECT ",
+            $at,
+            " FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = $1), 0))"
+        )
+    };
+}
+/// The partitions `p` of a subquery, with their readable end, their newest timestamp, and `position` and `counted_from` of
+/// the slowest group. `$1` is the name of queue mode.
 macro_rules! partitions {
     ($partitions:expr) => {
         concat!(
-            "(SELECT p.*, coalesce(n.readable_end, 0) AS readable_end, n.stamp_us, greatest(p.log_start, coalesce(
-                (SELECT min(g.position) FROM (
-                    SELECT c.next AS position FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name <> $1
-                    UNION ALL
-                    SELECT coalesce(",
-            offset_at_time!("p.id", "g.from_us"),
-            ", 0)
-                    FROM queen.queue_group g WHERE g.queue_id = p.queue_id AND g.group_name <> $1 AND NOT EXISTS (
-                        SELECT FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name
-                        OFFSET 0)) g),
-                (SELECT c.next FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = $1), 0)) AS position
-            FROM ",
+            "(SELECT p.*, coalesce(n.readable_end, 0) AS readable_end, n.stamp_us, ",
+            slowest!("c.next"),
+            " AS position, ",
+            slowest!("coalesce(c.run_end - c.unfinished, c.next)"),
+            " AS counted_from FROM ",
             partition_from!($partitions),
             ") p"
         )
@@ -58,10 +75,11 @@ macro_rules! partitions {
 /// The columns of [`counts`] for a `p` from `partitions!`.
 macro_rules! count_columns {
     () => {
-        "greatest(p.readable_end - p.log_start, 0) AS total, greatest(p.readable_end - p.position, 0) AS pending,
+        "greatest(p.readable_end - p.log_start, 0) AS total, greatest(p.readable_end - p.counted_from, 0) AS pending,
          greatest((SELECT max(least(c.run_end, p.readable_end) - c.next) FROM queen.cursor c WHERE c.partition_id = p.id
             AND c.lease_until_us > (extract(epoch FROM now()) * 1000000)::int8), 0) AS processing,
-         (SELECT count(*) FROM queen.dead_letter d WHERE d.partition_id = p.id) AS dead"
+         (SELECT count(*) FROM queen.dead_letter d WHERE d.partition_id = p.id) AS dead,
+         (SELECT coalesce(max(c.unfinished), 0) FROM queen.cursor c WHERE c.partition_id = p.id) AS unfinished"
     };
 }
 /// The timestamp of the first pending message of a `p` from `partitions!`.
@@ -73,6 +91,7 @@ macro_rules! oldest_column {
 }
 pub(crate) use count_columns;
 pub(crate) use partitions;
+pub(crate) use slowest;
 
 /// Parameters: 2 tenant, 3 name; 4 time and 5 id of the queue before; 6 size of a row without its names, 7 size of the page;
 /// 8 the allowed queues.
@@ -81,7 +100,7 @@ const QUEUES: Sql = Sql {
         "SELECT ",
         queue_columns!(),
         ", p.partitions, coalesce(p.bytes, 0), coalesce(p.segments, 0), coalesce(p.total, 0),
-            coalesce(p.pending, 0), coalesce(p.processing, 0), coalesce(p.dead, 0)
+            coalesce(p.pending, 0), coalesce(p.processing, 0), coalesce(p.dead, 0), coalesce(p.unfinished, 0)
          FROM (
             SELECT * FROM (
                 SELECT q.*, sum($6 + octet_length(q.name) + octet_length(q.namespace) + octet_length(q.task))
@@ -95,7 +114,7 @@ const QUEUES: Sql = Sql {
          ) q CROSS JOIN LATERAL (
             SELECT count(*) AS partitions, sum(p.bytes)::int8 AS bytes, sum(p.segments)::int8 AS segments,
                 sum(p.total)::int8 AS total, sum(p.pending)::int8 AS pending, sum(p.processing)::int8 AS processing,
-                sum(p.dead)::int8 AS dead
+                sum(p.dead)::int8 AS dead, sum(p.unfinished)::int8 AS unfinished
             FROM (SELECT ",
         count_columns!(),
         ", k.bytes, k.segments FROM ",
@@ -149,7 +168,7 @@ macro_rules! backlogs {
 const PENDING: Sql = Sql {
     text: backlogs!(
         concat!(
-            "SELECT p.number, p.name, p.readable_end - p.position AS pending FROM ",
+            "SELECT p.number, p.name, p.readable_end - p.counted_from AS pending FROM ",
             partitions!(partitions_of!("$2"))
         ),
         "$3",
@@ -165,7 +184,8 @@ const PENDING_OF: Sql = Sql {
     text: backlogs!(
         concat!(
             "SELECT p.number, p.name, coalesce(n.readable_end, 0) - greatest(p.log_start, coalesce(
-                (SELECT c.next FROM queen.cursor c WHERE c.partition_id = p.id AND c.group_name = $2),
+                (SELECT coalesce(c.run_end - c.unfinished, c.next) FROM queen.cursor c
+                    WHERE c.partition_id = p.id AND c.group_name = $2),
                 (SELECT 1::int8 << 62 FROM ",
             group_by_name!("$1", "$2"),
             " g WHERE ",
@@ -185,7 +205,7 @@ const PENDING_OF: Sql = Sql {
 const LAGS: Sql = Sql {
     text: concat!(
         "SELECT q.name, p.name, p.id, ((extract(epoch FROM now()) * 1000000)::int8 - p.oldest_us), p.total, p.pending,
-            p.processing, p.dead
+            p.processing, p.dead, p.unfinished
          FROM ",
         queues_of!("$2", "$3"),
         " q CROSS JOIN LATERAL (SELECT p.number, p.name, p.id, ",
@@ -229,7 +249,8 @@ impl Run<GetQueue> for Db<'_> {
         let Some(stats) = queues(self.session, *tenant, Some(queue), None, None, 1).await?.pop() else {
             return Ok(None);
         };
-        let partitions = partition_stats(self.session, &stats.row, *max_bytes).await?;
+        let mut partitions = partition_stats(self.session, &stats.row, *max_bytes).await?;
+        count_in_partitions(self.session, partitions.iter_mut().map(|row| (row.id, &mut row.counts))).await?;
         Ok(Some((stats, partitions)))
     }
 }
@@ -247,9 +268,12 @@ impl Run<ListLags> for Db<'_> {
         ListLags { tenant, queue, limit, clearance }: &ListLags,
     ) -> Result<Vec<PartitionLag>, QueryError> {
         let allowed = allowed_queues(self.session, *tenant, clearance, Operation::Describe).await?;
-        self.session
+        let mut lags: Vec<_> = self
+            .session
             .rows(&LAGS, &[&QUEUE_MODE, &Id::from(*tenant), &queue.as_deref(), &i64::from(*limit), &allowed], lag)
-            .await
+            .await?;
+        count_in_partitions(self.session, lags.iter_mut().map(|row| (row.id, &mut row.counts))).await?;
+        Ok(lags)
     }
 }
 
@@ -265,17 +289,18 @@ impl Run<ListChanged> for Db<'_> {
 
 impl Run<ListPositions> for Db<'_> {
     async fn run(&self, ListPositions { page }: &ListPositions) -> Result<Positions, QueryError> {
-        positions::read(self.session, page).await
+        positions::list(self.session, page).await
     }
 }
 
-/// From four columns, the first at index `at`.
+/// From five columns, the first at index `at`.
 pub(crate) fn counts(row: &Row, at: usize) -> Result<Counts, QueryError> {
     Ok(Counts {
         total: count(row, at)?,
         pending: count(row, at + 1)?,
         processing: count(row, at + 2)?,
         dead: count(row, at + 3)?,
+        unfinished: Unfinished::all_due(count(row, at + 4)?),
     })
 }
 
@@ -304,7 +329,11 @@ async fn queues(
             counts: counts(row, 10)?,
         })
     };
-    super::decode(rows, stats).await
+    let mut queues = super::decode(rows, stats).await?;
+    for QueueStats { row, counts, .. } in &mut queues {
+        count_in_queue(session, row.id, counts).await?;
+    }
+    Ok(queues)
 }
 
 async fn partition_stats(

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use queen_contracts::queries::{Run, reads::ListSummaries};
 use queen_model::{clearance::Operation, read::Counts, row::QUEUE_MODE, summary::QueueSummary};
+use queen_storage::unfinished::count_in_queue;
 use tokio_postgres::types::Type;
 
 use super::{
@@ -11,7 +12,7 @@ use super::{
     allowed::{allowed_queues, is_allowed},
     lookup::offset_at_time,
     read,
-    read::{count_columns, partitions},
+    read::{count_columns, partitions, slowest},
     values,
     values::{Id, count, id, partition_from, queue_columns},
 };
@@ -33,7 +34,7 @@ const QUEUES: Sql = Sql {
 const SUMS: Sql = Sql {
     text: concat!(
         "SELECT p.queue_id, sum(p.total)::int8, sum(p.pending)::int8, sum(p.processing)::int8, sum(p.dead)::int8,
-            count(*), count(*) FILTER (WHERE p.processing > 0), count(*) FILTER (WHERE p.dead > 0)
+            sum(p.unfinished)::int8, count(*), count(*) FILTER (WHERE p.processing > 0), count(*) FILTER (WHERE p.dead > 0)
         FROM (SELECT p.queue_id, ",
         count_columns!(),
         " FROM ",
@@ -68,12 +69,16 @@ impl Run<ListSummaries> for Db<'_> {
             };
             Ok(QueueSummary {
                 counts: read::counts(sum, 1)?,
-                partitions: count(sum, 5)?,
-                leased: count(sum, 6)?,
-                with_dead: count(sum, 7)?,
+                partitions: count(sum, 6)?,
+                leased: count(sum, 7)?,
+                with_dead: count(sum, 8)?,
                 row: queue,
             })
         });
-        summaries.collect()
+        let mut summaries = summaries.collect::<Result<Vec<_>, QueryError>>()?;
+        for QueueSummary { row, counts, leased, .. } in &mut summaries {
+            *leased = count_in_queue(self.session, row.id, counts).await?.unwrap_or(*leased);
+        }
+        Ok(summaries)
     }
 }

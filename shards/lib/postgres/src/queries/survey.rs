@@ -8,9 +8,9 @@ use queen_contracts::{
     },
     survey::{GroupFindings, QueueList, SurveyFindings, SurveyPage},
 };
-use queen_model::row::QUEUE_MODE;
+use queen_model::{read::Unfinished, row::QUEUE_MODE};
 use queen_runtime as rt;
-use queen_storage::facade::positions;
+use queen_storage::{facade::positions, unfinished::count_in_survey};
 use tokio_postgres::{Row, types::Type};
 
 use super::{
@@ -47,15 +47,16 @@ const QUEUES: Sql = Sql {
     text: "SELECT id, tenant, name, (SELECT count(*) FROM queen.queue) FROM queen.queue ORDER BY id DESC LIMIT $1",
     types: &[Type::INT8],
 };
-/// The groups of some partitions: pending messages, the age of the oldest, and dead letters. `$1` is the name of queue
-/// mode. A group without a cursor starts where [`read`](super::read) says. The segment that holds a position is the last
-/// one that begins at or before it.
+/// The groups of some partitions: pending messages, the age of the oldest, dead letters and unfinished messages. `$1` is the
+/// name of queue mode. A group without a cursor starts where [`read`](super::read) says. The segment that holds a position
+/// is the last one that begins at or before it.
 const GROUPS: Sql = Sql {
     text: concat!(
         "WITH page AS MATERIALIZED (
             SELECT * FROM unnest($2::uuid[], $3::uuid[], $4::int8[], $5::int8[]) AS p(id, queue_id, log_start, next)),
         positions AS (
-            SELECT p.id, p.queue_id, p.next, c.group_name, true AS is_known, greatest(c.next, p.log_start) AS position
+            SELECT p.id, p.queue_id, p.next, c.group_name, true AS is_known, greatest(c.next, p.log_start) AS position,
+                c.run_end, c.unfinished
             FROM page p CROSS JOIN LATERAL ",
         cursors_of!("p.id"),
         " c
@@ -63,7 +64,7 @@ const GROUPS: Sql = Sql {
             SELECT p.id, p.queue_id, p.next, g.group_name, true, greatest(p.log_start, CASE WHEN g.from_us > 0 THEN
                 ",
         offset_at_time!("p.id", "g.from_us"),
-        " END)
+        " END), NULL, NULL
             FROM page p CROSS JOIN LATERAL ",
         groups_of!("p.queue_id"),
         " g WHERE g.group_name <> $1 AND ",
@@ -72,22 +73,23 @@ const GROUPS: Sql = Sql {
         is_hidden_from_group!("(SELECT name FROM queen.partition WHERE id BETWEEN p.id AND p.id ORDER BY id LIMIT 1)"),
         "
             UNION ALL
-            SELECT p.id, p.queue_id, p.next, $1 COLLATE \"C\", false, p.log_start FROM page p WHERE ",
+            SELECT p.id, p.queue_id, p.next, $1 COLLATE \"C\", false, p.log_start, NULL, NULL FROM page p WHERE ",
         has_no_cursor!("p.id", "$1"),
         "),
         counts AS (
-            SELECT t.queue_id, t.group_name, t.is_known, greatest(t.next - t.position, 0) AS pending,
+            SELECT t.queue_id, t.group_name, t.is_known,
+                greatest(t.next - greatest(t.position, t.run_end - t.unfinished), 0) AS pending,
                 CASE WHEN t.next > t.position THEN (SELECT s.stamp_us FROM queen.segment s
                     WHERE s.partition_id = t.id AND s.base <= t.position ORDER BY s.base DESC LIMIT 1) END AS oldest_us,
-                0 AS dead
+                0 AS dead, t.unfinished
             FROM positions t
             UNION ALL
-            SELECT p.queue_id, d.group_name, false, 0, NULL, 1 FROM page p
+            SELECT p.queue_id, d.group_name, false, 0, NULL, 1, NULL FROM page p
             CROSS JOIN LATERAL (SELECT group_name FROM queen.dead_letter WHERE partition_id = p.id OFFSET 0) d)
         SELECT q.id, q.tenant, q.name, c.group_name, c.is_known OR c.group_name = $1 AND q.has_queue_mode, c.pending,
-            (extract(epoch FROM clock_timestamp()) * 1000000)::int8 - c.oldest_us, c.dead
+            (extract(epoch FROM clock_timestamp()) * 1000000)::int8 - c.oldest_us, c.dead, c.unfinished
         FROM (SELECT queue_id, group_name, bool_or(is_known) AS is_known, sum(pending)::int8 AS pending,
-                min(oldest_us) AS oldest_us, sum(dead)::int8 AS dead
+                min(oldest_us) AS oldest_us, sum(dead)::int8 AS dead, coalesce(sum(unfinished), 0)::int8 AS unfinished
             FROM counts GROUP BY queue_id, group_name) c
         CROSS JOIN LATERAL ",
         queue_by_id!("c.queue_id"),
@@ -135,6 +137,7 @@ impl Run<SurveyPartitions> for Db<'_> {
         let end = last.map(|row| Ok::<_, QueryError>((id(row, 1)?, count(row, 2)?))).transpose()?;
         let mut found = SurveyFindings { groups, bytes, end };
         positions::survey(session, page, &mut found).await?;
+        count_in_survey(session, ids.iter().zip(&queues).map(|(id, queue)| (id.0, queue.0)), &mut found.groups).await?;
         Ok(found)
     }
 }
@@ -170,6 +173,7 @@ fn group(row: &Row) -> Result<GroupFindings, QueryError> {
             oldest_age_us: oldest_age_us.map_or(0, |age_us| u64::try_from(age_us).unwrap_or(0)),
             pending: count(row, 5)?,
             dead: count(row, 7)?,
+            unfinished: Unfinished::all_due(count(row, 8)?),
         },
     })
 }

@@ -11,6 +11,7 @@ use queen_model::{
     id::Uuid,
     kafka::{epochs::LeaderEpochs, transactions::Visibility},
     row::{CursorRow, Failures, GroupRow, IndexRow, Lease, PartitionRow, QueueRow, SegmentRow},
+    spans::{LISTED_BYTES_MAX, Spans},
 };
 use queen_storage::options_text;
 use tokio_postgres::{
@@ -134,16 +135,28 @@ macro_rules! group_columns {
         "g.group_name, g.mode, g.from_us, g.created_us, g.conflation"
     };
 }
-/// The fourteen columns of [`cursor`], from the table `c`. If an older broker has written the row last, its failures
-/// count for the next message, and the length of the lease is unknown.
+/// The columns of [`cursor`], from the table `c`. If an older broker has written the row last, its failures
+/// count for the next message, and the length of the lease is unknown. Large spans are omitted, unless it is `whole`.
 macro_rules! cursor_columns {
     () => {
-        "c.partition_id, c.group_name, c.version, c.next, c.run_end, c.lease_id, c.lease_until_us, c.retries, c.consumed,
+        cursor_columns!(with "CASE WHEN octet_length(c.spans) > 1024 THEN ''::bytea ELSE c.spans END AS spans")
+    };
+    (whole) => {
+        cursor_columns!(with "c.spans")
+    };
+    (with $spans:literal) => {
+        concat!(
+            "c.partition_id, c.group_name, c.version, c.next, c.run_end, c.lease_id, c.lease_until_us, c.retries, c.consumed,
          CASE WHEN c.as_of_version = c.version THEN c.failed_at ELSE c.next END AS failed_at,
          CASE WHEN c.as_of_version = c.version THEN c.failures ELSE c.retries END AS failures,
-         CASE WHEN c.as_of_version = c.version THEN c.lease_length_us END AS lease_length_us, c.expiries, c.delay"
+         CASE WHEN c.as_of_version = c.version THEN c.lease_length_us END AS lease_length_us, c.expiries, c.delay, ",
+            $spans
+        )
     };
 }
+const _: () = assert!(LISTED_BYTES_MAX == 1024, "as in the columns");
+/// The number of those columns.
+pub(crate) const CURSOR_COLUMNS: usize = 15;
 
 /// The condition that finds a cursor `c` by its key, to follow `WHERE`. It stays fast however many old versions of the
 /// row there are.
@@ -265,6 +278,7 @@ pub(crate) fn cursor(row: &Row, at: usize) -> Result<CursorRow, QueryError> {
             delay: Delay::decode(get::<Option<&[u8]>>(row, at + 13)?.unwrap_or_default(), get(row, at + 2)?),
         },
         consumed: count(row, at + 8)?,
+        spans: Spans::from_stored(get(row, at + 14)?),
     })
 }
 

@@ -1,18 +1,19 @@
 //! Runs the [statements](super::statements), and reads their rows.
 
-use queen_contracts::{Feature, queries::Run, tier::ObjectCounts};
+use queen_contracts::{Feature, queries::Run};
 use queen_model::id::Uuid;
 use queen_storage::{
     bodies::BODY_APART_FROM_BYTES,
     queries::{
-        BeginObject, CondemnOpen, CountObjects, ForgetObjects, GetBucketOwner, GetTierStatus, ListBodiesIn,
-        ListBodiesOf, ListCondemned, ListInlineBodies, ListObjects, MeasureLocal, MeasureObjects, MeasureRecent,
-        PointToObject, PostponeDeletion, SealHolder, SetInlineTime, SetTokens, TakeLease,
+        AbandonObjects, BeginObjects, CondemnOpen, CountObjects, FindObjects, ForgetObjects, GetBucketOwner,
+        GetTierStatus, ListBodiesIn, ListBodiesOf, ListCondemned, ListInlineBodies, ListObjects, MeasureLocal,
+        MeasureObjects, MeasureRecent, PointToObject, PostponeDeletion, SealHolder, SetInlineTime, SetTokens,
+        TakeLease,
     },
     tier::{
         index::{
-            Apart, Body, BucketOwner, Holder, HolderPage, LEASE_US, Local, Object, ObjectState, PAGE_ROWS, RECENT_ROWS,
-            Recent, Status,
+            Apart, Body, BucketOwner, COUNTED_ROWS, Holder, HolderPage, LEASE_US, Local, Object, ObjectState,
+            PAGE_ROWS, RECENT_ROWS, Recent, Status, Tally,
         },
         names::{ObjectExtent, ObjectId},
     },
@@ -55,6 +56,10 @@ fn object_id(row: &Row) -> Result<ObjectId, QueryError> {
     Ok(ObjectId { number: get(row, 0)?, tag: get(row, 1)? })
 }
 
+fn numbers_and_tags(objects: &[ObjectId]) -> (Vec<i32>, Vec<i32>) {
+    objects.iter().map(|object| (object.number, object.tag)).unzip()
+}
+
 fn body(row: &Row) -> Result<Body, QueryError> {
     let (bytes, holder, reference): (i64, Option<i32>, Option<&[u8]>) = (get(row, 5)?, get(row, 6)?, get(row, 7)?);
     Ok(Body {
@@ -80,12 +85,19 @@ impl Run<GetBucketOwner> for MaintenanceDb<'_> {
 }
 
 impl Run<ListObjects> for MaintenanceDb<'_> {
-    async fn run(&self, &ListObjects { state, after, limit }: &ListObjects) -> Result<Vec<Object>, QueryError> {
+    async fn run(&self, &ListObjects { after, limit }: &ListObjects) -> Result<Vec<Object>, QueryError> {
         let object = |row: &Row| {
             let state = ObjectState::named(get(row, 2)?);
             Ok(Object { id: object_id(row)?, state, bytes: count(row, 3)?, live_bytes: count(row, 4)? })
         };
-        self.session.rows(&sql::OBJECTS, &[&state.map(ObjectState::name), &after, &i64::from(limit)], object).await
+        self.session.rows(&sql::OBJECTS, &[&after, &i64::from(limit)], object).await
+    }
+}
+
+impl Run<FindObjects> for MaintenanceDb<'_> {
+    async fn run(&self, FindObjects { objects }: &FindObjects) -> Result<Vec<ObjectId>, QueryError> {
+        let (numbers, tags) = numbers_and_tags(objects);
+        self.session.rows(&sql::FIND, &[&numbers, &tags], object_id).await
     }
 }
 
@@ -118,12 +130,12 @@ impl Run<SetTokens> for MaintenanceDb<'_> {
 }
 
 impl Run<CountObjects> for MaintenanceDb<'_> {
-    async fn run(&self, _: &CountObjects) -> Result<ObjectCounts, QueryError> {
-        let mut counts = ObjectCounts::default();
-        for row in &self.session.query(&sql::COUNTS, &[]).await? {
-            ObjectState::named(get(row, 0)?).count(&mut counts, count(row, 1)?, count(row, 2)?, count(row, 3)?);
+    async fn run(&self, &CountObjects { before }: &CountObjects) -> Result<Tally, QueryError> {
+        let mut tally = before;
+        for row in &self.session.query(&sql::COUNTS, &[&before.last, &i64::from(COUNTED_ROWS)]).await? {
+            tally.add(ObjectState::named(get(row, 0)?), count(row, 1)?, count(row, 2)?, count(row, 3)?, get(row, 4)?);
         }
-        Ok(counts)
+        Ok(tally)
     }
 }
 
@@ -192,10 +204,29 @@ impl Run<SetInlineTime> for MaintenanceDb<'_> {
     }
 }
 
-impl Run<BeginObject> for MaintenanceDb<'_> {
-    async fn run(&self, &BeginObject { tag, bytes }: &BeginObject) -> Result<Option<ObjectId>, QueryError> {
-        let object = |row: &Row| Ok(ObjectId { number: get(row, 0)?, tag });
-        self.session.first(&sql::BEGIN, &[&tag, &bytes.cast_signed(), &FEATURE], object).await
+impl Run<BeginObjects> for MaintenanceDb<'_> {
+    /// Once the numbers have wrapped round, millions in a row may be in use. So each attempt skips twice as many as the last.
+    async fn run(&self, BeginObjects { tags, bytes }: &BeginObjects) -> Result<Vec<ObjectId>, QueryError> {
+        let (mut tags, mut begun) = (tags.clone(), Vec::new());
+        for skipped in (0..i32::BITS).map(|attempt| (1_i64 << attempt) - 1) {
+            let tried = self.session.query(&sql::BEGIN, &[&tags, &bytes.cast_signed(), &FEATURE, &skipped]).await?;
+            tags.clear();
+            for row in &tried {
+                let (object, was_free) = (object_id(row)?, get(row, 2)?);
+                if was_free { begun.push(object) } else { tags.push(object.tag) }
+            }
+            if tags.is_empty() {
+                return Ok(begun);
+            }
+        }
+        Err(QueryError::Unavailable("nearly all object numbers are in use".into()))
+    }
+}
+
+impl Run<AbandonObjects> for MaintenanceDb<'_> {
+    async fn run(&self, AbandonObjects { objects, grace_us }: &AbandonObjects) -> Result<(), QueryError> {
+        let (numbers, tags) = numbers_and_tags(objects);
+        self.session.query(&sql::ABANDON, &[&numbers, &tags, grace_us]).await.map(drop)
     }
 }
 
@@ -252,8 +283,8 @@ impl Run<PostponeDeletion> for MaintenanceDb<'_> {
 }
 
 impl Run<ForgetObjects> for MaintenanceDb<'_> {
-    async fn run(&self, ForgetObjects { objects }: &ForgetObjects) -> Result<(), QueryError> {
+    async fn run(&self, &ForgetObjects { ref objects, since_us }: &ForgetObjects) -> Result<(), QueryError> {
         let numbers: Vec<_> = objects.iter().map(|object| object.number).collect();
-        self.session.query(&sql::FORGET, &[&numbers]).await.map(drop)
+        self.session.query(&sql::FORGET, &[&numbers, &since_us]).await.map(drop)
     }
 }

@@ -1,4 +1,7 @@
 //! The statements of the index.
+//!
+//! Those that find objects by number test the state with `NOT IN`. With `=`, outdated statistics could make the planner read
+//! millions of rows through the index on states.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -67,8 +70,9 @@ pub(super) const STATUS: Sql = Sql {
 };
 pub(super) const SET_INLINE: Sql = Sql { text: "UPDATE queen.tier SET inline_us = $1", types: &[Type::INT8] };
 pub(super) const COUNTS: Sql = Sql {
-    text: "SELECT state, count(*), sum(bytes)::int8, sum(live_bytes)::int8 FROM queen.object GROUP BY state",
-    types: &[],
+    text: "SELECT state, count(*), sum(bytes)::int8, sum(live_bytes)::int8, max(number) FROM (
+            SELECT * FROM queen.object WHERE number > $1 ORDER BY number LIMIT $2) o GROUP BY state",
+    types: &[Type::INT4, Type::INT8],
 };
 pub(super) const HOLDERS: Sql = Sql {
     text:
@@ -135,20 +139,45 @@ pub(super) const INLINE_BODIES: Sql = Sql {
 };
 
 pub(super) const OBJECTS: Sql = Sql {
-    text: "SELECT number, tag, state, bytes, live_bytes FROM queen.object
-        WHERE number > $2 AND state = coalesce($1, state) ORDER BY number LIMIT $3",
-    types: &[Type::TEXT, Type::INT4, Type::INT8],
+    text: "SELECT number, tag, state, bytes, live_bytes FROM queen.object WHERE number > $1 ORDER BY number LIMIT $2",
+    types: &[Type::INT4, Type::INT8],
 };
-/// The lock keeps the feature from ending before this commits.
+pub(super) const FIND: Sql = Sql {
+    text: "SELECT number, tag FROM unnest($1, $2) AS w(number, tag)
+        WHERE tag = (SELECT o.tag FROM queen.object o WHERE o.number = w.number)",
+    types: &[Type::INT4_ARRAY, Type::INT4_ARRAY],
+};
+/// Skips `$4` numbers, and tries the next one for each of the tags `$1`. After 2³¹ - 1 comes 1. It returns each number with its
+/// tag and whether it was free. The lock keeps the feature from ending before this commits.
 pub(super) const BEGIN: Sql = Sql {
     text: concat!(
-        "WITH wanted AS (SELECT FROM queen.feature WHERE name = $3 AND NOT leaving FOR SHARE),
-        numbered AS (UPDATE queen.tier SET last_object = last_object + 1 WHERE EXISTS (SELECT FROM wanted) RETURNING last_object)
-        INSERT INTO queen.object SELECT last_object, $1, 'open', $2, $2, ",
+        "WITH wanted AS (SELECT FROM queen.feature WHERE name = $3 AND NOT leaving AND ",
+        has_index!(),
+        " FOR SHARE),
+        advanced AS (
+            UPDATE queen.tier SET last_object = (last_object + $4 + cardinality($1)) % 2147483647
+            WHERE EXISTS (SELECT FROM wanted) RETURNING last_object::int8 - cardinality($1) + 2147483647 AS start),
+        tried AS (
+            SELECT ((start + place - 1) % 2147483647 + 1)::int4 AS number, tag
+            FROM advanced, unnest($1) WITH ORDINALITY AS w(tag, place)),
+        added AS (INSERT INTO queen.object SELECT number, tag, 'open', $2, $2, ",
         now_us!(),
-        " FROM numbered RETURNING number"
+        " FROM tried ON CONFLICT DO NOTHING RETURNING number)
+        SELECT number, tag, number IN (SELECT number FROM added) FROM tried"
     ),
-    types: &[Type::INT4, Type::INT8, Type::TEXT],
+    types: &[Type::INT4_ARRAY, Type::INT8, Type::TEXT, Type::INT8],
+};
+/// A lost row must not come back as `open`: a commit in doubt could still seal it, although its object was deleted. An open row
+/// starts its orphan time again. After a failover, two of the objects may have the same number.
+pub(super) const ABANDON: Sql = Sql {
+    text: concat!(
+        "INSERT INTO queen.object AS o SELECT number, min(tag), 'condemned', 0, 0, $3 + ",
+        now_us!(),
+        " FROM unnest($1, $2) AS w(number, tag) GROUP BY number
+        ON CONFLICT (number) DO UPDATE SET changed_us = excluded.changed_us - CASE o.state WHEN 'open' THEN $3 ELSE 0 END
+        WHERE o.tag = excluded.tag AND o.state <> 'sealed'"
+    ),
+    types: &[Type::INT4_ARRAY, Type::INT4_ARRAY, Type::INT8],
 };
 /// It locks the object, and waits for no segment, so it is in no deadlock with retention.
 pub(super) const POINT: Sql = Sql {
@@ -185,24 +214,26 @@ pub(super) const SUM: Sql = Sql {
 };
 /// It locks the objects. The next statement therefore sees every segment that was pointed to them.
 pub(super) const SET_LIVE: Sql = Sql {
-    text: "UPDATE queen.object o SET live_bytes = w.live_bytes FROM unnest($1, $2) AS w(number, live_bytes)
-        WHERE o.number = ANY($1) AND o.number = w.number AND o.state = 'sealed'",
+    text: "UPDATE queen.object SET live_bytes = $2[array_position($1, number)]
+        WHERE number = ANY($1) AND state NOT IN ('open', 'condemned')",
     types: &[Type::INT4_ARRAY, Type::INT8_ARRAY],
 };
 pub(super) const CONDEMN_DEAD: Sql = Sql {
     text: concat!(
         "UPDATE queen.object o SET state = 'condemned', changed_us = ",
         now_us!(),
-        " WHERE number = ANY($1) AND state = 'sealed' AND NOT ",
+        " WHERE number = ANY($1) AND state NOT IN ('open', 'condemned') AND NOT ",
         is_named!()
     ),
     types: &[Type::INT4_ARRAY],
 };
+/// It does not wait for a direct write that is sealing its row.
 pub(super) const CONDEMN_OPEN: Sql = Sql {
     text: concat!(
         "UPDATE queen.object SET state = 'condemned', live_bytes = 0, changed_us = ",
         now_us!(),
-        " WHERE state = 'open' AND changed_us <= $1 RETURNING 1"
+        " WHERE number = ANY(ARRAY(
+            SELECT number FROM queen.object WHERE state = 'open' AND changed_us <= $1 FOR UPDATE SKIP LOCKED))"
     ),
     types: &[Type::INT8],
 };
@@ -215,8 +246,12 @@ pub(super) const CONDEMNED: Sql = Sql {
     types: &[Type::INT8, Type::INT8],
 };
 pub(super) const POSTPONE: Sql = Sql {
-    text: "UPDATE queen.object SET changed_us = greatest(changed_us, $2) WHERE number = ANY($1) AND state = 'condemned'",
+    text: "UPDATE queen.object SET changed_us = greatest(changed_us, $2)
+        WHERE number = ANY($1) AND state NOT IN ('open', 'sealed')",
     types: &[Type::INT4_ARRAY, Type::INT8],
 };
-pub(super) const FORGET: Sql =
-    Sql { text: "DELETE FROM queen.object WHERE number = ANY($1) AND state = 'condemned'", types: &[Type::INT4_ARRAY] };
+/// The `+ 0` keeps the planner off the index on states.
+pub(super) const FORGET: Sql = Sql {
+    text: "DELETE FROM queen.object WHERE number = ANY($1) AND state NOT IN ('open', 'sealed') AND changed_us + 0 <= $2",
+    types: &[Type::INT4_ARRAY, Type::INT8],
+};

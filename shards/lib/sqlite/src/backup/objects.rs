@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use futures_util::TryStreamExt;
 use queen_bucket::{Bucket, BucketError};
 use queen_storage::tier::names::ObjectId;
 use rusqlite::Connection;
@@ -65,7 +66,7 @@ impl NeededObjects {
     pub fn missing_in(&self, bucket: &dyn Bucket) -> Result<Vec<String>, BucketError> {
         let first = self.objects[0].0.to_string();
         let (folder, _) = first.rsplit_once('/').expect("all objects are in one folder");
-        let listed = queen_bucket::wait(bucket.list(folder))?;
+        let listed = queen_bucket::wait(bucket.list(folder).try_concat())?;
         let sizes: HashMap<_, _> = listed.into_iter().map(|object| (object.name, object.bytes)).collect();
         let needed = self.objects.iter().map(|(id, bytes)| (id.to_string(), bytes));
         Ok(needed.filter(|(name, bytes)| sizes.get(name) != Some(bytes)).map(|(name, _)| name).collect())

@@ -19,6 +19,7 @@ use queen_model::{
     kafka::transactions::{AbortedRange, Visibility},
     record::{Reader, put_bytes, put_varint},
     row::{DeadLetter, Failures},
+    spans::Spans,
     store::{Append, Batch, CursorWrite, LeaseWrite},
     stored::StoredBody,
 };
@@ -47,13 +48,15 @@ macro_rules! fields {
 }
 
 fields! {
-    Batch { appends, cursors, dead } without { behind, movable, may_be_cached };
+    Batch { appends, cursors, dead } without { behind, movable, may_be_cached, is_direct };
     Append {
         partition, queue, base, next, floor_us, ahead_us, mark, follows, hashes, data, tail, time_max_ms, visibility, aborted
     } without { has_only_markers };
     Visibility { stable, data_end, aborted_end };
     AbortedRange { producer_id, first, last, stable };
-    CursorWrite { partition, group, expect, version, needs_append, next, run_end, lease, failures, consumed };
+    CursorWrite {
+        partition, group, expect, version, needs_append, next, run_end, lease, failures, consumed
+    } without { spans };
     LeaseWrite { id, floor_us, for_us, length_us };
     Failures { offset, count, since_move, expiries } without { delay };
     Delay { offset, until_us };
@@ -84,6 +87,7 @@ converted! {
     String: |it| put_bytes(it.as_bytes()), bytes(str::from_utf8(it).ok().map(Self::from));
     Arc<str>: |it| put_bytes(it.as_bytes()), bytes(str::from_utf8(it).ok().map(Self::from));
     Expiries: |it| put_bytes(&it.encode().unwrap_or_default()), bytes(Some(Self::decode(it)));
+    Spans: |it| put_bytes(it.stored().unwrap_or_default()), bytes(Some(Self::from_stored((!it.is_empty()).then_some(it))));
     StoredBody: |it| put_bytes(&it.contiguous()), bytes(Some(it.to_vec().into()));
     Reference: |it| put_bytes(&it.encode()), bytes(Self::decode(it));
 }

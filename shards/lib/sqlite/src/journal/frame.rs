@@ -3,8 +3,10 @@
 //! ```text
 //! frame  := header rows body* zero*
 //! header := salt number synced commit now_us rows_bytes bytes rows_sum sum      each u64le
-//! rows   := batch list(option(bytes:number reference:bytes)) [list(delay)]      a delay for each cursor, if any has one
+//! rows   := batch list(option(bytes:number reference:bytes)) [list(delay) [list(spans:bytes)]]
 //! ```
+//!
+//! Each of the last two lists has an entry for every cursor, or is empty if no cursor has any. Empty ones at the end are left out.
 //!
 //! A small body lies in its row. A large one lies behind the rows, where it stays, and the list has its size and its
 //! [`Reference`], counted from the first body. Each checksum covers the next: `sum` the header, `rows_sum` the rows, and the
@@ -16,7 +18,7 @@
 use std::mem;
 
 use queen_coop as coop;
-use queen_model::{delay::Delay, record::Reader, store::Batch, stored::StoredBody};
+use queen_model::{record::Reader, store::Batch, stored::StoredBody};
 use queen_storage::bodies::{Reference, checksum};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -101,9 +103,12 @@ impl Rows {
         let mut stored = Vec::with_capacity(256 * (self.batch.appends.len() + self.batch.cursors.len()));
         self.batch.put(&mut stored);
         self.apart.put(&mut stored);
-        let delays = || self.batch.cursors.iter().map(|cursor| cursor.failures.delay);
-        if delays().any(|delay| delay != Delay::NONE) {
-            Vec::from_iter(delays()).put(&mut stored);
+        let delays = trailing_list(self.batch.cursors.iter().map(|cursor| &cursor.failures.delay));
+        let spans = trailing_list(self.batch.cursors.iter().map(|cursor| &cursor.spans));
+        if !spans.is_empty() {
+            (delays, spans).put(&mut stored);
+        } else if !delays.is_empty() {
+            delays.put(&mut stored);
         }
         stored
     }
@@ -113,13 +118,8 @@ impl Rows {
     pub fn decode(stored: &[u8]) -> Option<Self> {
         let mut reader = Reader(stored);
         let (mut batch, apart): (Batch, Vec<_>) = Field::get(&mut reader)?;
-        if !reader.0.is_empty() {
-            let delays = Vec::<Delay>::get(&mut reader)?;
-            if delays.len() != batch.cursors.len() || delays.iter().all(|&delay| delay == Delay::NONE) {
-                return None;
-            }
-            batch.cursors.iter_mut().zip(delays).for_each(|(cursor, delay)| cursor.failures.delay = delay);
-        }
+        read_trailing_list(&mut reader, batch.cursors.iter_mut().map(|cursor| &mut cursor.failures.delay))?;
+        read_trailing_list(&mut reader, batch.cursors.iter_mut().map(|cursor| &mut cursor.spans))?;
         let is_sound = reader.0.is_empty()
             && apart.len() == batch.appends.len()
             && batch.cursors.iter().filter_map(|cursor| cursor.needs_append).all(|index| index < apart.len())
@@ -135,6 +135,25 @@ impl Rows {
         };
         self.apart.iter().map(|apart| apart.map(place)).collect()
     }
+}
+
+/// One field of all cursors, or nothing if all have the default.
+fn trailing_list<'a, T: Clone + Default + PartialEq + 'a>(fields: impl Iterator<Item = &'a T> + Clone) -> Vec<T> {
+    if fields.clone().all(|field| *field == T::default()) { Vec::new() } else { fields.cloned().collect() }
+}
+
+/// Reads such a list into the fields, unless the rows end before it. `None` if no writer would have stored it that way.
+fn read_trailing_list<'a, T: Field + Default + PartialEq + 'a>(
+    reader: &mut Reader<'_>,
+    fields: impl ExactSizeIterator<Item = &'a mut T>,
+) -> Option<()> {
+    if reader.0.is_empty() {
+        return Some(());
+    }
+    let list = Vec::<T>::get(reader)?;
+    let is_complete = list.len() == fields.len() && list.iter().any(|entry| *entry != T::default());
+    let precedes_another = list.is_empty() && !reader.0.is_empty();
+    (is_complete || precedes_another).then(|| fields.zip(list).for_each(|(field, entry)| *field = entry))
 }
 
 /// A frame in memory that does not have its place yet. Making it is all the work by the byte.
@@ -195,11 +214,13 @@ impl Packed {
 #[cfg(test)]
 mod tests {
     use queen_model::{
+        delay::Delay,
         expiries::Expiries,
         id::Uuid,
         kafka::transactions::{AbortedRange, Visibility},
         row::{DeadLetter, Failures},
         segment::Format,
+        spans::{Span, Spans},
         store::{Append, CursorWrite, KEEP_LEASE, LeaseWrite},
     };
 
@@ -245,6 +266,7 @@ mod tests {
                 delay: Delay::NONE,
             },
             consumed: 27,
+            spans: Spans::NONE,
         };
         let letter = DeadLetter {
             id: Uuid([4; 16]),
@@ -302,6 +324,19 @@ mod tests {
         rows.batch.cursors.push(rows.batch.cursors[0].clone());
         rows.batch.cursors[1].failures.delay = Delay { offset: 31, until_us: 32 };
         assert_eq!(Rows::decode(&rows.encode()), Some(rows));
+    }
+
+    #[test]
+    fn rows_keep_the_spans_of_their_cursors_behind_what_older_releases_wrote() {
+        for (delay, delays) in [(Delay::NONE, &[0][..]), (Delay { offset: 31, until_us: 32 }, &[2, 31, 32, 0, 0])] {
+            let mut rows = Rows { batch: batch(), apart: vec![None; 3] };
+            rows.batch.cursors.push(rows.batch.cursors[0].clone());
+            let before = rows.encode();
+            rows.batch.cursors[0].failures.delay = delay;
+            rows.batch.cursors[1].spans = Spans::new(&[Span::new(19..20)]);
+            assert_eq!(rows.encode(), [&before, delays, &[2, 0, 6, 1, 19, 1, 0, 0, 0]].concat());
+            assert_eq!(Rows::decode(&rows.encode()), Some(rows));
+        }
     }
 
     /// A broker replays what the release before has written.

@@ -40,7 +40,8 @@ pub(super) fn is_light(write: &mut Write) -> bool {
     const ROW_BYTES: usize = 512;
     let Batch { appends, cursors, dead, .. } = batch_of(write);
     let appended = appends.iter().map(|append| append.data.len() + append.hashes.len() + append.tail.len());
-    let bytes: usize = appended.chain(dead.iter().map(|(_, letter)| letter.record.len())).sum();
+    let spans = cursors.iter().map(|cursor| cursor.spans.bytes());
+    let bytes: usize = appended.chain(spans).chain(dead.iter().map(|(_, letter)| letter.record.len())).sum();
     bytes + ROW_BYTES * (appends.len() + cursors.len()) <= OWN_BYTES_MAX
 }
 

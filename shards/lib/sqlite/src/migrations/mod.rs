@@ -94,6 +94,8 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
     Migration::Additive(include_str!("schema_5_30.sql")),
     // 5.31: delays before retries.
     Migration::Additive(include_str!("schema_5_31.sql")),
+    // 5.32: leases per message.
+    Migration::Additive(include_str!("schema_5_32.sql")),
 ];
 
 /// The version that this broker writes.

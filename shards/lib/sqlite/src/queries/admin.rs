@@ -17,7 +17,7 @@ use super::{
     create::NewQueue,
     epochs,
     filter::{equals_if, names_or_any},
-    kafka_transactions, keys, queue_mode, reclaim, retain, staged_offsets, timers, traces,
+    kafka_transactions, keys, large_spans, load, queue_mode, reclaim, retain, staged_offsets, timers, traces,
 };
 use crate::sql::Sql;
 
@@ -56,6 +56,7 @@ pub(crate) fn admin(connection: &Connection, admin: &Admin, appended_bytes: u64,
         }
         Admin::Prune { limit } => {
             let more = keys::prune(connection, *limit, now_us)?
+                | large_spans::prune(connection, *limit)?
                 | traces::prune(connection, *limit, now_us)?
                 | kafka_transactions::prune(connection, *limit, now_us)?;
             Ok(AdminOutcome::Pruned { more })
@@ -135,7 +136,7 @@ fn delete(connection: &Connection, tenant: TenantId, name: &str) -> Result<Optio
     Ok(Some(id))
 }
 
-/// Never shortens a lease.
+/// Never shortens a lease. Cursors that have it in their spans are returned unchanged.
 fn extend(
     connection: &Connection,
     tenant: TenantId,
@@ -159,6 +160,10 @@ fn extend(
     for (partition, group) in names_or_any(among) {
         let parameters = params![lease.0, tenant.0, until_us, version, now_us, for_us, partition, group];
         cursors.extend(extend.query_map(parameters, columns::cursor)?.collect::<Result<Vec<_>>>()?);
+    }
+    if among.is_empty() || cursors.len() < among.len() {
+        let held = load::with_lease(connection, tenant, lease, among)?.into_iter().map(|(_, cursor)| cursor);
+        cursors.extend(held.filter(|cursor| !cursor.spans.is_none()));
     }
     Ok(AdminOutcome::Extended { now_us, cursors })
 }

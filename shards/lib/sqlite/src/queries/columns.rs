@@ -1,6 +1,6 @@
 //! Converts rows of the tables to rows of the log.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use queen_ids::TenantId;
 use queen_model::{
@@ -9,6 +9,7 @@ use queen_model::{
     id::Uuid,
     kafka::{epochs::LeaderEpochs, transactions::Visibility},
     row::{CursorRow, Failures, GroupRow, IndexRow, Lease, PartitionRow, QueueRow, SegmentRow},
+    spans::{LISTED_BYTES_MAX, Spans},
     store::GROUPS_PER_QUEUE,
 };
 use queen_storage::options_text;
@@ -33,7 +34,17 @@ pub(crate) const CURSOR: &str = "c.partition_id, c.group_name, c.version, c.next
     c.lease_until_us, c.retries, c.consumed, \
     CASE WHEN c.as_of_version = c.version THEN c.failed_at ELSE c.next END AS failed_at, \
     CASE WHEN c.as_of_version = c.version THEN c.failures ELSE c.retries END AS failures, \
-    CASE WHEN c.as_of_version = c.version THEN c.lease_length_us END AS lease_length_us, c.expiries, c.delay";
+    CASE WHEN c.as_of_version = c.version THEN c.lease_length_us END AS lease_length_us, c.expiries, c.delay, c.spans";
+/// The number of those columns.
+pub(crate) const CURSOR_COLUMNS: usize = 15;
+
+/// [`CURSOR`] for a list, which omits large spans.
+pub(crate) fn listed_cursor() -> &'static str {
+    static COLUMNS: LazyLock<String> = LazyLock::new(|| {
+        CURSOR.replace("c.spans", &format!("iif(length(c.spans) > {LISTED_BYTES_MAX}, x'', c.spans)"))
+    });
+    &COLUMNS
+}
 
 /// Reads an id.
 pub(crate) fn id(row: &Row<'_>, at: usize) -> Result<Uuid> {
@@ -119,6 +130,7 @@ pub(crate) fn cursor(row: &Row<'_>) -> Result<CursorRow> {
             delay: Delay::decode(row.get_ref(13)?.as_blob_or_null()?.unwrap_or_default(), row.get(2)?),
         },
         consumed: count(row, 8)?,
+        spans: Spans::from_stored(row.get_ref(14)?.as_blob_or_null()?),
     })
 }
 

@@ -12,7 +12,7 @@ use queen_model::{
 };
 use rusqlite::{Connection, Result, params};
 
-use super::{aborted, columns};
+use super::{aborted, columns, large_spans};
 use crate::{bodies::file::FileExtent, sql::Sql};
 
 /// Writes those parts of a batch that find the rows they expect. `places` tells which bodies lie in files, in the order
@@ -141,11 +141,15 @@ pub(crate) fn append(
 }
 
 /// Writes a cursor if it has the expected version. Returns whether it had.
+///
+/// Spans end the note of Kafka's last commit. So the next commit differs from the row, and clears them even at the same offset.
 pub(crate) fn cursor(connection: &Connection, write: &CursorWrite, now_us: i64) -> Result<bool> {
     let lease_id = write.lease.map(|lease| lease.id.0);
     let lease_until_us = write.lease.map(|lease| lease_end_us(lease, now_us));
     let expiries = write.failures.expiries.encode();
     let delay = write.failures.delay.encode(write.version);
+    debug_assert!(!write.spans.is_omitted(), "only whole spans are written");
+    coop::spend_bytes(write.spans.bytes());
     let row = params![
         write.partition.0,
         write.group,
@@ -162,22 +166,29 @@ pub(crate) fn cursor(connection: &Connection, write: &CursorWrite, now_us: i64) 
         write.lease.and_then(|lease| lease.length_us),
         expiries,
         now_us,
-        delay
+        delay,
+        write.spans.unfinished().map(u64::cast_signed),
+        large_spans::in_row(write)
     ];
     let sql = if write.expect.is_some() {
         "UPDATE cursor SET version = ?3, next = ?4, run_end = ?5, lease_id = ?6, lease_until_us = ?7, retries = ?8,
          consumed = ?9, failed_at = ?11, failures = ?12, lease_length_us = ?13, as_of_version = ?3, expiries = ?14,
-         moved_us = iif(next = ?4, moved_us, ?15), delay = ?16
+         moved_us = iif(next = ?4, moved_us, ?15), delay = ?16, unfinished = ?17, spans = ?18,
+         note = iif(?17 IS NULL, note, NULL)
          WHERE partition_id = ?1 AND group_name = ?2 AND version = ?10
              AND NOT EXISTS (SELECT 1 FROM dropped_queue d CROSS JOIN partition p ON p.id = ?1 AND p.queue_id = d.id)"
     } else {
         "INSERT OR IGNORE INTO cursor
          (partition_id, group_name, version, next, run_end, lease_id, lease_until_us, retries, consumed, failed_at,
-             failures, lease_length_us, as_of_version, expiries, moved_us, delay)
-         SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?11, ?12, ?13, ?3, ?14, ?15, ?16
+             failures, lease_length_us, as_of_version, expiries, moved_us, delay, unfinished, spans)
+         SELECT ?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?11, ?12, ?13, ?3, ?14, ?15, ?16, ?17, ?18
          WHERE ?10 IS NULL AND EXISTS (SELECT 1 FROM partition WHERE id = ?1 AND queue_id NOT IN dropped_queue)"
     };
-    Ok(connection.change(sql, row)? == 1)
+    let is_written = connection.change(sql, row)? == 1;
+    if is_written {
+        large_spans::store(connection, write)?;
+    }
+    Ok(is_written)
 }
 
 /// The end of a lease that is written at `now_us`.

@@ -10,6 +10,7 @@ use queen_model::{
         PositionsPage, SeekTarget,
     },
     id::{PartitionId, QueueId, Uuid},
+    read::Unfinished,
     row::{GroupRow, QUEUE_MODE},
     segment::compacted,
 };
@@ -39,29 +40,31 @@ const POSITIONS: &str = concat!(
         WHERE q.tenant = :tenant AND q.name >= :queue ORDER BY q.name, p.number LIMIT :limit
     ), placed AS (
         SELECT p.*, c.group_name, c.next AS at, c.consumed, c.lease_id, c.lease_until_us, 1 AS has_cursor, c.run_end,
-            c.delay, c.version
+            c.delay, c.version, c.unfinished
         FROM page p CROSS JOIN cursor c ON c.partition_id = p.id
         UNION ALL
         SELECT p.*, g.group_name, iif(g.from_us <= 0, 0, coalesce((SELECT s.stable FROM segment_end s
-            WHERE s.partition_id = p.id AND s.stamp_us < g.from_us ORDER BY s.base DESC LIMIT 1), 0)), 0, NULL, NULL, 0, 0, NULL, 0
+            WHERE s.partition_id = p.id AND s.stamp_us < g.from_us ORDER BY s.base DESC LIMIT 1), 0)), 0, NULL, NULL, 0, 0, NULL, 0,
+            NULL
         FROM page p CROSS JOIN queue_group g ON g.queue_id = p.queue_id
         WHERE NOT EXISTS (SELECT 1 FROM cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name)
             AND NOT ",
     is_hidden_from_group!("p.name"),
     "
         UNION ALL
-        SELECT p.*, :queue_mode, 0, 0, NULL, NULL, 0, 0, NULL, 0 FROM page p
+        SELECT p.*, :queue_mode, 0, 0, NULL, NULL, 0, 0, NULL, 0, NULL FROM page p
         WHERE NOT EXISTS (SELECT 1 FROM cursor c WHERE c.partition_id = p.id AND c.group_name = :queue_mode)
         UNION ALL
-        SELECT p.*, NULL, 0, 0, NULL, NULL, 0, 0, NULL, 0 FROM page p
+        SELECT p.*, NULL, 0, 0, NULL, NULL, 0, 0, NULL, 0, NULL FROM page p
     )
     SELECT g.group_name, g.mode, g.from_us, g.created_us, g.conflation, p.queue, p.number, p.name, p.id, p.group_name,
         p.has_cursor, p.pending, iif(p.group_name IS NOT NULL AND p.pending > 0, (SELECT s.stamp_us FROM segment s
             WHERE s.partition_id = p.id AND s.base <= p.start ORDER BY s.base DESC LIMIT 1), NULL),
         p.consumed, p.lease_id, coalesce(p.lease_until_us > :now_us, 0), iif(p.run_end > p.start, p.run_end, NULL),
-        p.delay, p.version, p.start
+        p.delay, p.version, p.start, coalesce(p.unfinished, 0)
     FROM (
-        SELECT p.*, max(p.log_start, p.at) AS start, max(p.readable_end - max(p.log_start, p.at), 0) AS pending
+        SELECT p.*, max(p.log_start, p.at) AS start,
+            max(p.readable_end - max(p.log_start, coalesce(p.run_end - p.unfinished, p.at)), 0) AS pending
         FROM placed p WHERE p.group_name IS NULL OR :group IS NULL OR p.group_name = :group
     ) p LEFT JOIN queue_group g ON g.queue_id = p.queue_id AND g.group_name = p.group_name
     ORDER BY p.queue, p.number, p.group_name"
@@ -90,7 +93,7 @@ fn seek(has_partition: bool) -> String {
     ON CONFLICT (partition_id, group_name) DO UPDATE SET version = excluded.version, next = excluded.next,
         run_end = excluded.run_end, lease_id = NULL, lease_until_us = NULL, retries = 0, failed_at = 0, failures = 0,
         expiries = NULL, lease_length_us = NULL, as_of_version = excluded.version, note = NULL,
-        moved_us = excluded.moved_us",
+        unfinished = NULL, spans = NULL, moved_us = excluded.moved_us",
  equals_if("p.name", ":partition", has_partition))
 }
 
@@ -178,6 +181,7 @@ fn position(row: &Row<'_>, place: PartitionPageKey, now_us: i64) -> Result<Group
         is_leased: row.get(15)?,
         run_end: row.get::<_, Option<i64>>(16)?.map(i64::cast_unsigned),
         delayed_until_us: delay.holds(columns::count(row, 19)?, now_us).then_some(delay.until_us),
+        unfinished: Unfinished::all_due(columns::count(row, 20)?),
     })
 }
 

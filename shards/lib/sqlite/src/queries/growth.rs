@@ -13,7 +13,7 @@ use queen_contracts::queries::{
     AnyRead, Query,
     reads::{
         CountLetters, GetDepth, GetQueue, ListGroups, ListIdle, ListLags, ListLetters, ListMessages, ListTopics,
-        ListUsage,
+        ListUsage, ScanLetterErrors,
     },
 };
 use queen_ids::TenantId;
@@ -131,6 +131,10 @@ fn a_read_of_one_queue_or_partition_reads_no_others() {
     meter.assert_cheap_read(ListLags { tenant, queue: Some("small".into()), limit: 10, clearance: Default::default() });
     meter.assert_cheap_read(ListTopics { tenant, id: Some(Uuid(*b"0000000000000001")) });
     meter.assert_cheap_read(ListMessages { list: messages });
+    for partition in [selection.partition.clone(), None] {
+        let selection = LetterSelection { partition, ..selection.clone() };
+        meter.assert_cheap_read(ScanLetterErrors { selection, limit: 10 });
+    }
     meter.assert_cheap_read(CountLetters { selection, limit: 10 });
 }
 

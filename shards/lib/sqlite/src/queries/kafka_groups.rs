@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use queen_contracts::queries::{
     Run,
-    reads::{GetCommitted, HasSnapshot, ListGroups, ListIdle, ListUnattended},
+    reads::{GetCommitted, GetSnapshot, HasSnapshot, ListGroups, ListIdle, ListUnattended},
     writes::{RemoveNode, RenewNode, TakeGroup},
 };
 use queen_ids::TenantId;
@@ -22,7 +22,7 @@ use queen_model::{
 };
 use queen_storage::{
     facade,
-    facade::{CursorGroups, CursorOffsets, IdleCursorGroups, StageOffsets, WriteCursors},
+    facade::{CursorGroups, CursorOffsets, IdleCursorGroups, ReadPresence, StageOffsets, WriteCursors},
     random,
 };
 use rusqlite::{Connection, OptionalExtension, Result, Row, params};
@@ -67,6 +67,16 @@ impl Run<WriteCursors<'_>> for File<'_> {
 impl Run<StageOffsets<'_>> for File<'_> {
     async fn run(&self, &StageOffsets { staged }: &StageOffsets<'_>) -> Result<GroupOutcome> {
         staged_offsets::stage(self.connection, staged, self.now_us).map(GroupOutcome::Staged)
+    }
+}
+
+impl Run<GetSnapshot> for FileReader<'_> {
+    async fn run(&self, GetSnapshot { group }: &GetSnapshot) -> Result<Vec<u8>> {
+        let sql = format!(
+            "SELECT s.data FROM kafka_group k JOIN kafka_snapshot s USING (tenant, name)
+             WHERE k.tenant = ?1 AND k.name = ?2 AND {HAS_SNAPSHOT}"
+        );
+        Ok(self.connection.first(&sql, params![group.tenant.0, group.name], |row| row.get(0))?.unwrap_or_default())
     }
 }
 
@@ -120,9 +130,8 @@ impl Run<TakeGroup> for File<'_> {
         let sql = "INSERT INTO kafka_group (tenant, name, state, members, generation, protocol_type, written_us)
             VALUES (?1, ?2, 'Empty', 0, 0, '', ?3) ON CONFLICT DO NOTHING";
         connection.change(sql, params![group.tenant.0, group.name, now_us])?;
-        let sql = "SELECT generation FROM kafka_group WHERE tenant = ?1 AND name = ?2";
-        let generation = connection.one(sql, key, |row| row.get(0))?;
-        Ok(Ok(TakenGroup { fence: None, generation, snapshot }))
+        let Presence { generation, group_type, .. } = presence_of(connection, group, now_us)?.unwrap_or_default();
+        Ok(Ok(TakenGroup { fence: None, generation, group_type, snapshot }))
     }
 }
 
@@ -188,6 +197,12 @@ impl Run<CursorGroups<'_>> for File<'_> {
     }
 }
 
+impl Run<ReadPresence<'_>> for File<'_> {
+    async fn run(&self, &ReadPresence { group }: &ReadPresence<'_>) -> Result<Option<Presence>> {
+        presence_of(self.connection, group, self.now_us)
+    }
+}
+
 impl Run<IdleCursorGroups<'_>> for File<'_> {
     async fn run(&self, &IdleCursorGroups { list }: &IdleCursorGroups<'_>) -> Result<Vec<GroupId>> {
         let ListIdle { after, with_offsets_us, without_offsets_us } = list;
@@ -202,9 +217,12 @@ impl Run<IdleCursorGroups<'_>> for File<'_> {
 }
 
 pub(crate) fn has_members(connection: &Connection, group: &GroupId, now_us: i64) -> Result<bool> {
+    Ok(presence_of(connection, group, now_us)?.is_some_and(|presence| presence.members > 0))
+}
+
+fn presence_of(connection: &Connection, group: &GroupId, now_us: i64) -> Result<Option<Presence>> {
     let sql = format!("SELECT {PRESENCE} FROM kafka_group k WHERE tenant = ?1 AND name = ?2");
-    let presence = connection.first(&sql, params![group.tenant.0, group.name], |row| presence(row, now_us))?;
-    Ok(presence.flatten().is_some_and(|presence| presence.members > 0))
+    Ok(connection.first(&sql, params![group.tenant.0, group.name], |row| presence(row, now_us))?.flatten())
 }
 
 /// Removes the row of a group that was deleted, unless it has members.
@@ -216,7 +234,7 @@ pub(crate) fn forget(connection: &Connection, tenant: TenantId, name: &str, now_
 fn presence(row: &Row<'_>, now_us: i64) -> Result<Option<Presence>> {
     let Some(state) = row.get::<_, Option<String>>(0)?.map(Arc::from) else { return Ok(None) };
     let (members, generation) = (row.get(1)?, row.get(2)?);
-    let group_type = GroupType::stored(row.get(5)?, generation);
+    let group_type = GroupType::stored(row.get(5)?, generation, row.get_ref(3)?.as_str()?);
     let presence = Presence { state, members, generation, protocol_type: columns::text(row, 3)?, group_type };
     Ok(Some(presence.after(now_us - row.get::<_, i64>(4)?)))
 }

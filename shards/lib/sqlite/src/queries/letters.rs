@@ -25,6 +25,12 @@ use crate::sql::Sql;
 const LETTERS_OF_MESSAGE_MAX: u32 = 1000;
 const LETTERS_OF_MESSAGE_MAX_BYTES: u32 = 8 * 1024 * 1024;
 
+/// The condition that the letter `d` of the partition `p` was dead at `:until_us`. It asks an index first: `failed_us` lies
+/// behind the record, so SQLite reads all of that to get at it.
+pub(super) const WAS_DEAD: &str =
+    "CASE WHEN EXISTS (SELECT 1 FROM dead_letter l WHERE l.partition_id = p.id AND l.failed_us > :until_us)
+    THEN d.failed_us <= :until_us ELSE 1 END";
+
 impl Run<ListLetters> for FileReader<'_> {
     /// It goes through all letters by time, until it has passed more letters of others than there are partitions with letters.
     /// Then it costs less to look into each of those. So all pages together read each letter about once.
@@ -193,14 +199,11 @@ fn find(connection: &Connection, selection: &LetterSelection, limit: u32) -> Res
         found.dedup();
         return Ok(found.into_iter().take(limit as usize).map(|(_, _, _, row)| row).collect());
     }
-    // `failed_us` lies behind the record, so SQLite reads all of that to get at it.
     let sql = format!(
         "SELECT d.rowid FROM queue q CROSS JOIN partition p ON p.queue_id = q.id
          CROSS JOIN dead_letter d ON d.partition_id = p.id
          WHERE q.tenant = :tenant AND q.name = :queue AND p.number >= :number
-         AND {} AND (:group IS NULL OR d.group_name = :group)
-         AND CASE WHEN EXISTS (SELECT 1 FROM dead_letter l WHERE l.partition_id = p.id AND l.failed_us > :until_us)
-             THEN d.failed_us <= :until_us ELSE 1 END
+         AND {} AND (:group IS NULL OR d.group_name = :group) AND {WAS_DEAD}
          AND (d.at_offset, d.id) > (CASE WHEN p.number = :number THEN :offset ELSE -2 END, :id)
          ORDER BY p.number, d.at_offset, d.id LIMIT :limit",
         equals_if("p.name", ":partition", partition.is_some())

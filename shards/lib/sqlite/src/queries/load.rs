@@ -2,12 +2,13 @@
 
 use std::{ops::RangeInclusive, sync::LazyLock};
 
+use queen_ids::TenantId;
 use queen_model::{
-    id::Uuid,
+    id::{LeaseId, Uuid},
     kafka::producers::is_snapshot,
     retention::QUEUES_PER_PAGE,
     row::{CursorRow, GroupRow, PartitionRow, QueueRow},
-    store::{ChangedPartition, Load, Loaded},
+    store::{ChangedPartition, CursorName, Load, Loaded},
 };
 use queen_storage::pending;
 use queen_storage::{facade::groups::facade_use, options_text::HAS_RETENTION_BYTES};
@@ -15,10 +16,11 @@ use rusqlite::{Connection, Result, params};
 
 use super::{
     File, aborted, at_once, columns,
-    columns::{CURSOR, PARTITION, PARTITION_FROM, QUEUE},
+    columns::{CURSOR, CURSOR_COLUMNS, PARTITION, PARTITION_FROM, QUEUE, listed_cursor},
     filter,
     groups::registration,
     kafka_groups, keys,
+    large_spans::WHOLE_SPANS,
 };
 use crate::sql::Sql;
 
@@ -74,21 +76,7 @@ pub(crate) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
             Loaded::Aborted { ranges, log_start }
         }
         Load::OffsetAt { partition, stamp_us } => Loaded::Offset(offset_at(connection, *partition, *stamp_us)?),
-        Load::Lease { tenant, lease, among } => {
-            let mut held = connection.prepare_cached(&format!(
-                "SELECT {CURSOR}, p.number FROM cursor c CROSS JOIN partition p ON p.id = c.partition_id
-                 CROSS JOIN queue q ON q.id = p.queue_id WHERE {} AND {} AND c.lease_id = ?1 AND q.tenant = ?2 LIMIT 1000",
-                filter::equals_if("c.partition_id", "?3", !among.is_empty()),
-                filter::equals_if("c.group_name", "?4", !among.is_empty()),
-            ))?;
-            let mut cursors = Vec::new();
-            for (partition, group) in filter::names_or_any(among) {
-                let row = |row: &rusqlite::Row<'_>| Ok((columns::count(row, 14)?, columns::cursor(row)?));
-                let rows = held.query_map(params![lease.0, tenant.0, partition, group], row)?;
-                cursors.extend(rows.collect::<Result<Vec<_>>>()?);
-            }
-            Loaded::Cursors(cursors)
-        }
+        Load::Lease { tenant, lease, among } => Loaded::Cursors(with_lease(connection, *tenant, *lease, among)?),
         Load::FacadeUse(group) => Loaded::FacadeUse(at_once(facade_use(&File { connection, now_us }, group))?),
         Load::KafkaMembers(group) => Loaded::KafkaMembers(kafka_groups::has_members(connection, group, now_us)?),
         Load::Keys(names) => Loaded::Keys(keys::load(connection, names, now_us)?),
@@ -103,9 +91,35 @@ pub(crate) fn load(connection: &Connection, load: &Load, now_us: i64, safe_us: i
     })
 }
 
-fn cursor(connection: &Connection, partition: Uuid, group: &str) -> Result<Option<CursorRow>> {
-    static TEXT: LazyLock<String> =
-        LazyLock::new(|| format!("SELECT {CURSOR} FROM cursor c WHERE c.partition_id = ?1 AND c.group_name = ?2"));
+/// Runs a [`Load::Lease`].
+pub(super) fn with_lease(
+    connection: &Connection,
+    tenant: TenantId,
+    lease: LeaseId,
+    among: &[CursorName],
+) -> Result<Vec<(u64, CursorRow)>> {
+    let mut held = connection.prepare_cached(&format!(
+        "SELECT {}, p.number FROM cursor c CROSS JOIN partition p ON p.id = c.partition_id
+         CROSS JOIN queue q ON q.id = p.queue_id
+         WHERE {} AND {} AND (c.lease_id = ?1 OR instr({WHOLE_SPANS}, ?1)) AND q.tenant = ?2 LIMIT 1000",
+        listed_cursor(),
+        filter::equals_if("c.partition_id", "?3", !among.is_empty()),
+        filter::equals_if("c.group_name", "?4", !among.is_empty()),
+    ))?;
+    let mut cursors = Vec::new();
+    for (partition, group) in filter::names_or_any(among) {
+        let row = |row: &rusqlite::Row<'_>| Ok((columns::count(row, CURSOR_COLUMNS)?, columns::cursor(row)?));
+        let rows = held.query_map(params![lease.0, tenant.0, partition, group], row)?;
+        cursors.extend(rows.collect::<Result<Vec<_>>>()?);
+    }
+    Ok(cursors)
+}
+
+pub(super) fn cursor(connection: &Connection, partition: Uuid, group: &str) -> Result<Option<CursorRow>> {
+    static TEXT: LazyLock<String> = LazyLock::new(|| {
+        let columns = CURSOR.replace("c.spans", WHOLE_SPANS);
+        format!("SELECT {columns} FROM cursor c WHERE c.partition_id = ?1 AND c.group_name = ?2")
+    });
     connection.first(&TEXT, params![partition.0, group], columns::cursor)
 }
 
@@ -120,12 +134,13 @@ fn candidates(
         "SELECT {PARTITION} FROM {PARTITION_FROM} WHERE p.queue_id = ?1 AND p.number BETWEEN ?2 AND ?3
          ORDER BY p.number LIMIT ?4"
     ))?;
+    let sql = format!("SELECT {} FROM cursor c WHERE c.partition_id = ?1 AND c.group_name = ?2", listed_cursor());
     let mut found = Vec::new();
     for range in numbers {
         let (first, last, left) = (range.start().cast_signed(), range.end().cast_signed(), limit - found.len() as u32);
         for row in partitions.query_map(params![queue.0, first, last, left], columns::partition)? {
             let row = row?;
-            let cursor = cursor(connection, row.id, group)?;
+            let cursor = connection.first(&sql, params![row.id.0, group], columns::cursor)?;
             found.push((row, cursor));
         }
     }

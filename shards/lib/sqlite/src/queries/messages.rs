@@ -16,12 +16,15 @@ use queen_model::{
     id::{PartitionId, hash_of_id, offset_of_message_id},
     row::{PartitionRow, QueueRow, SegmentRow},
 };
-use queen_storage::encryption::payloads::{open_letters, open_rows};
+use queen_storage::{
+    encryption::payloads::{open_letters, open_rows},
+    unfinished,
+};
 use rusqlite::{Connection, Result, named_params, params};
 
 use super::{
-    FileReader, columns,
-    columns::{CURSOR, PARTITION, PARTITION_FROM, QUEUE},
+    FileReader, at_once, columns,
+    columns::{PARTITION, PARTITION_FROM, QUEUE, listed_cursor},
     encryption::refusal,
     filter::{allowed_queues, equals_if, is_allowed},
     letters, load, segments,
@@ -35,6 +38,9 @@ impl Run<ListMessages> for FileReader<'_> {
         while let Some(read) = browser.next_read() {
             match read {
                 BrowseRead::Spans(read) => browser.add(&read, spans(connection, &read)?),
+                BrowseRead::Cursor(name) => {
+                    browser.add_cursor(&name, load::cursor(connection, name.0, &name.1)?.as_ref(), now_us);
+                }
                 BrowseRead::Contents(mut read) => {
                     let segments = contents(connection, bodies, keys, &read.segments)?;
                     find_aborted(connection, &mut read.aborted, now_us)?;
@@ -103,7 +109,8 @@ impl Run<GetMessage> for FileReader<'_> {
         let mut aborted = AbortedSearch::for_message(&partition, transaction_id);
         find_aborted(connection, &mut aborted, now_us)?;
         let progress = progress(connection, queue, partition, now_us)?;
-        Ok(MessageDetail::find(progress, transaction_id, &segments, &aborted, &letters))
+        let detail = MessageDetail::find(progress, transaction_id, &segments, &aborted, &letters);
+        at_once(unfinished::with_status(&self.file(), detail, now_us))
     }
 }
 
@@ -146,7 +153,7 @@ fn progress(
     partition: PartitionRow,
     now_us: i64,
 ) -> Result<PartitionProgress> {
-    let sql = format!("SELECT {CURSOR} FROM cursor c WHERE c.partition_id = ?1");
+    let sql = format!("SELECT {} FROM cursor c WHERE c.partition_id = ?1", listed_cursor());
     let mut groups =
         connection.all(&sql, [partition.id.0], |row| Ok(GroupProgress::of(&columns::cursor(row)?, now_us)))?;
     let sql = "SELECT g.group_name, coalesce((SELECT e.stable FROM segment_end e
@@ -154,7 +161,7 @@ fn progress(
         FROM queue_group g WHERE g.queue_id = ?2
         AND NOT EXISTS (SELECT 1 FROM cursor c WHERE c.partition_id = ?1 AND c.group_name = g.group_name)";
     groups.extend(connection.all(sql, params![partition.id.0, queue.id.0], |row| {
-        Ok(GroupProgress { group: columns::text(row, 0)?, next: columns::count(row, 1)?, leased: None })
+        Ok(GroupProgress::starting_at(columns::text(row, 0)?, columns::count(row, 1)?))
     })?);
     groups.sort_by(|one, other| one.group.cmp(&other.group));
     Ok(PartitionProgress { queue, partition, groups })

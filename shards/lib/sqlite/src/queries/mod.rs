@@ -21,6 +21,8 @@ mod jumps;
 mod kafka_groups;
 mod kafka_transactions;
 mod keys;
+mod large_spans;
+mod letter_errors;
 mod letters;
 pub(crate) mod load;
 mod messages;
@@ -38,6 +40,7 @@ mod survey;
 mod timers;
 mod topics;
 mod traces;
+mod unfinished;
 mod usage;
 mod users;
 

@@ -5,6 +5,8 @@
 //! from the position of the slowest named group on, or from that of queue mode if there is no named group. Cursors may
 //! lie below the log's start. Messages are counted up to the readable end. A start by time
 //! is never inside a transaction that was open then.
+//!
+//! A cursor with spans has completed messages behind its position. So its pending ones are counted from `run_end - unfinished`.
 
 use std::sync::Arc;
 
@@ -18,11 +20,14 @@ use queen_model::{
     groups::Positions,
     read::{
         ChangedEntry, ChangedPartitions, ChangedRow, Counts, DEPTH_ROW_BYTES, Depth, PARTITION_ROW_BYTES, PartitionLag,
-        PartitionStats, QUEUE_ROW_BYTES, QueueStats,
+        PartitionStats, QUEUE_ROW_BYTES, QueueStats, Unfinished,
     },
     row::{QUEUE_MODE, QueueRow},
 };
-use queen_storage::facade::positions;
+use queen_storage::{
+    facade::positions,
+    unfinished::{count_in_partitions, count_in_queue},
+};
 use rusqlite::{Connection, Result, Row, named_params};
 
 use super::{
@@ -32,28 +37,44 @@ use super::{
 };
 use crate::sql::Sql;
 
-/// All partitions: their columns, `readable_end`, `stamp_us`, and the `position` of the slowest group.
-pub(crate) const PARTITIONS: &str = "
-    SELECT p.*, coalesce(min(v.stable, v.data_end), n.next, 0) AS readable_end, n.stamp_us, max(p.log_start, coalesce(
-        (SELECT min(position) FROM (
-            SELECT c.next AS position FROM cursor c WHERE c.partition_id = p.id AND c.group_name <> :queue_mode
+/// The lowest offset of the groups in a partition `p`, where that of a cursor `c` is `$at`.
+macro_rules! slowest {
+    ($at:literal) => {
+        concat!(
+            "max(p.log_start, coalesce((SELECT min(position) FROM (SELECT ",
+            $at,
+            " AS position FROM cursor c WHERE c.partition_id = p.id AND c.group_name <> :queue_mode
             UNION ALL
             SELECT coalesce((SELECT e.stable FROM segment_end e WHERE e.partition_id = p.id AND e.stamp_us < g.from_us
                 ORDER BY e.base DESC LIMIT 1), 0)
             FROM queue_group g WHERE g.queue_id = p.queue_id AND g.group_name <> :queue_mode AND NOT EXISTS (
                 SELECT 1 FROM cursor c WHERE c.partition_id = p.id AND c.group_name = g.group_name)
-        )),
-        (SELECT c.next FROM cursor c WHERE c.partition_id = p.id AND c.group_name = :queue_mode), 0)) AS position
+            )), (SELECT ",
+            $at,
+            " FROM cursor c WHERE c.partition_id = p.id AND c.group_name = :queue_mode), 0))"
+        )
+    };
+}
+
+/// All partitions: their columns, `readable_end`, `stamp_us`, and `position` and `counted_from` of the slowest group.
+pub(crate) const PARTITIONS: &str = concat!(
+    "SELECT p.*, coalesce(min(v.stable, v.data_end), n.next, 0) AS readable_end, n.stamp_us, ",
+    slowest!("c.next"),
+    " AS position, ",
+    slowest!("coalesce(c.run_end - c.unfinished, c.next)"),
+    " AS counted_from
     FROM partition p LEFT JOIN segment n
         ON n.partition_id = p.id AND n.base = (SELECT max(m.base) FROM segment m WHERE m.partition_id = p.id)
-    LEFT JOIN segment_visibility v ON v.partition_id = p.id AND v.base = n.base";
+    LEFT JOIN segment_visibility v ON v.partition_id = p.id AND v.base = n.base"
+);
 
 /// The columns of [`counts`] for `PARTITIONS AS p`.
 pub(crate) const COUNTS: &str = "max(p.readable_end - p.log_start, 0) AS total,
-    max(p.readable_end - p.position, 0) AS pending,
+    max(p.readable_end - p.counted_from, 0) AS pending,
     coalesce((SELECT max(max(min(c.run_end, p.readable_end) - c.next, 0)) FROM cursor c
         WHERE c.partition_id = p.id AND c.lease_until_us > :now_us), 0) AS processing,
-    (SELECT count(*) FROM dead_letter d WHERE d.partition_id = p.id) AS dead";
+    (SELECT count(*) FROM dead_letter d WHERE d.partition_id = p.id) AS dead,
+    (SELECT coalesce(max(c.unfinished), 0) FROM cursor c WHERE c.partition_id = p.id) AS unfinished";
 
 /// The timestamp of the first pending message.
 const OLDEST: &str = "CASE WHEN p.readable_end > p.position THEN (
@@ -66,7 +87,8 @@ impl Run<GetQueue> for FileReader<'_> {
     ) -> Result<Option<(QueueStats, Vec<PartitionStats>)>> {
         let Self { connection, now_us, .. } = *self;
         let Some(row) = columns::queue_named(connection, *tenant, queue)? else { return Ok(None) };
-        let partitions = partitions(connection, &row, *max_bytes, now_us)?;
+        let mut partitions = partitions(connection, &row, *max_bytes, now_us)?;
+        count_in_partitions(&self.file(), partitions.iter_mut().map(|row| (row.id, &mut row.counts))).await?;
         Ok(Some((with_counts(connection, row, now_us)?, partitions)))
     }
 }
@@ -87,7 +109,7 @@ impl Run<ListChanged> for FileReader<'_> {
 
 impl Run<ListPositions> for FileReader<'_> {
     async fn run(&self, ListPositions { page }: &ListPositions) -> Result<Positions> {
-        positions::read(&self.file(), page).await
+        positions::list(&self.file(), page).await
     }
 }
 
@@ -97,13 +119,14 @@ impl Run<AwaitStandby> for FileReader<'_> {
     }
 }
 
-/// From the four columns of [`COUNTS`], the first at index `at`.
+/// From the five columns of [`COUNTS`], the first at index `at`.
 pub(crate) fn counts(row: &Row<'_>, at: usize) -> Result<Counts> {
     Ok(Counts {
         total: columns::count(row, at)?,
         pending: columns::count(row, at + 1)?,
         processing: columns::count(row, at + 2)?,
         dead: columns::count(row, at + 3)?,
+        unfinished: Unfinished::all_due(columns::count(row, at + 4)?),
     })
 }
 
@@ -135,7 +158,8 @@ fn with_counts(connection: &Connection, queue: QueueRow, now_us: i64) -> Result<
     let id = queue.id.0;
     let sql = format!(
         "SELECT count(*), coalesce(sum(p.bytes), 0), coalesce(sum(p.segments), 0), coalesce(sum(p.total), 0),
-             coalesce(sum(p.pending), 0), coalesce(sum(p.processing), 0), coalesce(sum(p.dead), 0)
+             coalesce(sum(p.pending), 0), coalesce(sum(p.processing), 0), coalesce(sum(p.dead), 0),
+             coalesce(sum(p.unfinished), 0)
          FROM (
              SELECT {COUNTS},
                  (SELECT sum(coalesce(s.bytes, length(s.data))) FROM segment s
@@ -144,15 +168,18 @@ fn with_counts(connection: &Connection, queue: QueueRow, now_us: i64) -> Result<
                   WHERE s.partition_id = p.id AND s.next > p.log_start) AS segments
              FROM ({PARTITIONS} WHERE p.queue_id = :queue) AS p) AS p"
     );
-    connection.one(&sql, named_params! {":queue": id, ":now_us": now_us, ":queue_mode": QUEUE_MODE}, |row| {
-        Ok(QueueStats {
-            row: queue,
-            partitions: columns::count(row, 0)?,
-            retained_bytes: columns::count(row, 1)?,
-            segments: columns::count(row, 2)?,
-            counts: counts(row, 3)?,
-        })
-    })
+    let mut stats =
+        connection.one(&sql, named_params! {":queue": id, ":now_us": now_us, ":queue_mode": QUEUE_MODE}, |row| {
+            Ok(QueueStats {
+                row: queue,
+                partitions: columns::count(row, 0)?,
+                retained_bytes: columns::count(row, 1)?,
+                segments: columns::count(row, 2)?,
+                counts: counts(row, 3)?,
+            })
+        })?;
+    at_once(count_in_queue(&File { connection, now_us }, stats.row.id, &mut stats.counts))?;
+    Ok(stats)
 }
 
 fn partitions(connection: &Connection, queue: &QueueRow, max_bytes: usize, now_us: i64) -> Result<Vec<PartitionStats>> {
@@ -187,8 +214,8 @@ fn depth(
     let row = |row: &Row<'_>| Ok((columns::text(row, 0)?, columns::count(row, 1)?));
     let Some(group) = group else {
         let mut statement = connection.prepare_cached(&format!(
-            "SELECT p.name, p.readable_end - p.position FROM ({PARTITIONS} WHERE p.queue_id = :queue) AS p
-                 WHERE p.readable_end > p.position ORDER BY p.number"
+            "SELECT p.name, p.readable_end - p.counted_from FROM ({PARTITIONS} WHERE p.queue_id = :queue) AS p
+                 WHERE p.readable_end > p.counted_from ORDER BY p.number"
         ))?;
         let rows = statement.query_map(named_params! {":queue": queue.id.0, ":queue_mode": QUEUE_MODE}, row)?;
         return depth_of(rows, max_bytes);
@@ -203,7 +230,8 @@ fn depth(
                      coalesce((SELECT s.readable_end FROM segment_end s WHERE s.partition_id = p.id
                          ORDER BY s.base DESC LIMIT 1), 0) AS readable_end,
                      max(p.log_start, coalesce(
-                         (SELECT c.next FROM cursor c WHERE c.partition_id = p.id AND c.group_name = :group),
+                         (SELECT coalesce(c.run_end - c.unfinished, c.next) FROM cursor c
+                          WHERE c.partition_id = p.id AND c.group_name = :group),
                          (SELECT 1 << 62 FROM queue_group g WHERE g.queue_id = :queue AND g.group_name = :group AND ",
         is_hidden_from_group!("p.name"),
         "),
@@ -257,7 +285,7 @@ impl Run<ListLags> for FileReader<'_> {
             ":tenant": tenant.0, ":queue": queue, ":limit": limit, ":now_us": now_us, ":queue_mode": QUEUE_MODE,
             ":allowed": allowed
         };
-        connection.all(&sql, parameters, |row| {
+        let mut lags = connection.all(&sql, parameters, |row| {
             let oldest_us: Option<i64> = row.get(3)?;
             Ok(PartitionLag {
                 queue: columns::text(row, 0)?,
@@ -266,7 +294,9 @@ impl Run<ListLags> for FileReader<'_> {
                 lag_us: oldest_us.map(|oldest_us| (now_us - oldest_us).max(0)),
                 counts: counts(row, 4)?,
             })
-        })
+        })?;
+        count_in_partitions(&self.file(), lags.iter_mut().map(|row| (row.id, &mut row.counts))).await?;
+        Ok(lags)
     }
 }
 

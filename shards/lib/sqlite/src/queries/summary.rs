@@ -6,6 +6,7 @@ use queen_model::{
     row::QUEUE_MODE,
     summary::{QueueSummary, SummaryPage},
 };
+use queen_storage::unfinished::count_in_queue;
 use rusqlite::{Result, named_params};
 
 use super::{
@@ -35,7 +36,8 @@ impl Run<ListSummaries> for FileReader<'_> {
         let queues = connection.all(&sql, parameters, columns::queue)?;
         let mut sums = connection.prepare_cached(&format!(
             "SELECT coalesce(sum(total), 0), coalesce(sum(pending), 0), coalesce(sum(processing), 0),
-             coalesce(sum(dead), 0), count(*), coalesce(sum(processing > 0), 0), coalesce(sum(dead > 0), 0)
+             coalesce(sum(dead), 0), coalesce(sum(unfinished), 0),
+             count(*), coalesce(sum(processing > 0), 0), coalesce(sum(dead > 0), 0)
          FROM (SELECT {COUNTS} FROM ({PARTITIONS} WHERE p.queue_id = :queue) AS p)"
         ))?;
         let summaries = queues.into_iter().map(|queue| {
@@ -44,13 +46,17 @@ impl Run<ListSummaries> for FileReader<'_> {
             sums.query_row(parameters, |row| {
                 Ok(QueueSummary {
                     counts: read::counts(row, 0)?,
-                    partitions: columns::count(row, 4)?,
-                    leased: columns::count(row, 5)?,
-                    with_dead: columns::count(row, 6)?,
+                    partitions: columns::count(row, 5)?,
+                    leased: columns::count(row, 6)?,
+                    with_dead: columns::count(row, 7)?,
                     row: queue,
                 })
             })
         });
-        summaries.collect()
+        let mut summaries = summaries.collect::<Result<Vec<_>>>()?;
+        for QueueSummary { row, counts, leased, .. } in &mut summaries {
+            *leased = count_in_queue(&self.file(), row.id, counts).await?.unwrap_or(*leased);
+        }
+        Ok(summaries)
     }
 }

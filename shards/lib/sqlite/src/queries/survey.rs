@@ -11,8 +11,12 @@ use queen_contracts::{
     survey::{GroupFindings, QueueList, SurveyFindings, SurveyPage},
 };
 use queen_ids::TenantId;
-use queen_model::{id::QueueId, row::QUEUE_MODE};
-use queen_storage::facade::positions;
+use queen_model::{
+    id::{QueueId, Uuid},
+    read::Unfinished,
+    row::QUEUE_MODE,
+};
+use queen_storage::{facade::positions, unfinished::count_in_survey};
 use rusqlite::{Connection, Result, Row, named_params, params};
 
 use super::{FileReader, columns, filter::is_hidden_from_group};
@@ -34,18 +38,18 @@ const PARTITIONS: &str = partitions_where!("(p.queue_id, p.number) > (?1, ?2)");
 const PARTITIONS_OF_QUEUE: &str = partitions_where!("p.queue_id = ?1 AND p.number > ?2");
 
 /// The groups of a partition: their names, whether they are known, their pending messages, the timestamp of the oldest,
-/// and their dead letters. A group without a cursor starts where [`read`](super::read) says. The segment that holds a
-/// position is the last one that begins at or before it.
+/// their dead letters and their unfinished messages. A group without a cursor starts where [`read`](super::read) says. The
+/// segment that holds a position is the last one that begins at or before it.
 const GROUPS: &str = concat!(
     "
-    SELECT group_name, is_known, max(:end - position, 0), CASE WHEN :end > position THEN
+    SELECT group_name, is_known, max(:end - max(position, coalesce(run_end - unfinished, 0)), 0), CASE WHEN :end > position THEN
         (SELECT s.stamp_us FROM segment s WHERE s.partition_id = :id AND s.base <= position ORDER BY s.base DESC LIMIT 1)
-        END, 0
+        END, 0, coalesce(unfinished, 0)
     FROM (
-        SELECT c.group_name, 1 AS is_known, max(c.next, :log_start) AS position FROM cursor c
+        SELECT c.group_name, 1 AS is_known, c.run_end, c.unfinished, max(c.next, :log_start) AS position FROM cursor c
         WHERE c.partition_id = :id
         UNION ALL
-        SELECT g.group_name, 1, max(:log_start, CASE WHEN g.from_us > 0 THEN coalesce(
+        SELECT g.group_name, 1, NULL, NULL, max(:log_start, CASE WHEN g.from_us > 0 THEN coalesce(
             (SELECT e.stable FROM segment_end e WHERE e.partition_id = :id AND e.stamp_us < g.from_us
              ORDER BY e.base DESC LIMIT 1), 0) ELSE 0 END)
         FROM queue_group g WHERE g.queue_id = :queue AND g.group_name <> :queue_mode AND NOT EXISTS (
@@ -53,10 +57,10 @@ const GROUPS: &str = concat!(
     is_hidden_from_group!("(SELECT name FROM partition WHERE id = :id)"),
     "
         UNION ALL
-        SELECT :queue_mode, :has_queue_mode, :log_start WHERE NOT EXISTS (
+        SELECT :queue_mode, :has_queue_mode, NULL, NULL, :log_start WHERE NOT EXISTS (
             SELECT 1 FROM cursor c WHERE c.partition_id = :id AND c.group_name = :queue_mode))
     UNION ALL
-    SELECT d.group_name, 0, 0, NULL, count(*) FROM dead_letter d WHERE d.partition_id = :id GROUP BY d.group_name"
+    SELECT d.group_name, 0, 0, NULL, count(*), 0 FROM dead_letter d WHERE d.partition_id = :id GROUP BY d.group_name"
 );
 
 const BYTES: &str = "SELECT coalesce(sum(coalesce(s.bytes, length(s.data))), 0)
@@ -112,6 +116,8 @@ impl Run<SurveyPartitions> for FileReader<'_> {
         let end = last.filter(|_| is_full);
         let mut found = SurveyFindings { groups, bytes, end };
         positions::survey(&self.file(), page, &mut found).await?;
+        let surveyed = partitions.iter().take_while(|of| Some((of.queue, of.number)) <= last);
+        count_in_survey(&self.file(), surveyed.map(|of| (Uuid(of.id), of.queue)), &mut found.groups).await?;
         Ok(found)
     }
 }
@@ -166,6 +172,11 @@ fn group(row: &Row<'_>, partition: &Partition, now_us: i64) -> Result<GroupFindi
         name: Arc::clone(&partition.name),
         group: columns::text(row, 0)?,
         is_known: row.get(1)?,
-        backlog: Backlog { oldest_age_us, pending: columns::count(row, 2)?, dead: columns::count(row, 4)? },
+        backlog: Backlog {
+            oldest_age_us,
+            pending: columns::count(row, 2)?,
+            dead: columns::count(row, 4)?,
+            unfinished: Unfinished::all_due(columns::count(row, 5)?),
+        },
     })
 }

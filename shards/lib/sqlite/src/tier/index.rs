@@ -1,15 +1,16 @@
 //! What the mover reads and changes. No other broker has the store, so it always has the lease.
 
-use queen_contracts::{Feature, queries::Run, tier::ObjectCounts};
+use queen_contracts::{Feature, queries::Run};
 use queen_storage::{
     queries::{
-        BeginObject, CondemnOpen, CountObjects, ForgetObjects, GetTierStatus, ListBodiesOf, ListCondemned,
-        ListInlineBodies, MeasureLocal, MeasureObjects, MeasureRecent, PointToObject, PostponeDeletion, SealHolder,
-        SetInlineTime, SetTokens, TakeLease,
+        AbandonObjects, BeginObjects, CondemnOpen, CountObjects, FindObjects, ForgetObjects, GetTierStatus,
+        ListBodiesOf, ListCondemned, ListInlineBodies, MeasureLocal, MeasureObjects, MeasureRecent, PointToObject,
+        PostponeDeletion, SealHolder, SetInlineTime, SetTokens, TakeLease,
     },
     tier::{
         index::{
-            Apart, Body, Holder, HolderPage, Local, Object, ObjectState, PAGE_ROWS, Packed, RECENT_ROWS, Recent, Status,
+            Apart, Body, COUNTED_ROWS, Holder, HolderPage, Local, Object, ObjectState, PAGE_ROWS, Packed, RECENT_ROWS,
+            Recent, Status, Tally,
         },
         names::ObjectId,
     },
@@ -73,16 +74,24 @@ impl Run<SetTokens> for FileReader<'_> {
 }
 
 impl Run<CountObjects> for FileReader<'_> {
-    async fn run(&self, _: &CountObjects) -> Result<ObjectCounts> {
-        let mut counts = ObjectCounts::default();
-        let sql = "SELECT state, count(*), sum(bytes), sum(live_bytes) FROM object GROUP BY state";
-        self.connection.all(sql, [], |row| {
+    async fn run(&self, &CountObjects { before }: &CountObjects) -> Result<Tally> {
+        let mut tally = before;
+        let sql = "SELECT state, count(*), sum(bytes), sum(live_bytes), max(number) FROM (
+            SELECT * FROM object WHERE number > ?1 ORDER BY number LIMIT ?2) GROUP BY state";
+        self.connection.all(sql, (before.last, COUNTED_ROWS), |row| {
             let (objects, bytes, live_bytes) =
                 (columns::count(row, 1)?, columns::count(row, 2)?, columns::count(row, 3)?);
-            ObjectState::named(row.get_ref(0)?.as_str()?).count(&mut counts, objects, bytes, live_bytes);
+            tally.add(ObjectState::named(row.get_ref(0)?.as_str()?), objects, bytes, live_bytes, row.get(4)?);
             Ok(())
         })?;
-        Ok(counts)
+        Ok(tally)
+    }
+}
+
+impl Run<FindObjects> for FileReader<'_> {
+    async fn run(&self, FindObjects { objects }: &FindObjects) -> Result<Vec<ObjectId>> {
+        let sql = "SELECT number, tag FROM object WHERE number = ?1 AND tag = ?2";
+        objects.iter().filter_map(|it| self.connection.first(sql, [it.number, it.tag], object_id).transpose()).collect()
     }
 }
 
@@ -152,14 +161,24 @@ impl Run<SetInlineTime> for FileReader<'_> {
     }
 }
 
-impl Run<BeginObject> for FileReader<'_> {
-    async fn run(&self, &BeginObject { tag, bytes }: &BeginObject) -> Result<Option<ObjectId>> {
-        let row = (tag, bytes.cast_signed(), self.now_us);
+impl Run<BeginObjects> for FileReader<'_> {
+    async fn run(&self, BeginObjects { tags, bytes }: &BeginObjects) -> Result<Vec<ObjectId>> {
+        let rows: Vec<_> = tags.iter().map(|&tag| (tag, bytes.cast_signed(), self.now_us)).collect();
         let sql = "INSERT INTO object (tag, state, bytes, live_bytes, changed_us) VALUES (?1, 'open', ?2, ?2, ?3)
             RETURNING number, tag";
         self.write(move |writer| {
-            holders::are_wanted(writer)?.then(|| writer.query_row(sql, row, object_id)).transpose()
+            if !holders::are_wanted(writer)? {
+                return Ok(Vec::new());
+            }
+            rows.iter().map(|&row| writer.query_row(sql, row, object_id)).collect()
         })
+    }
+}
+
+impl Run<AbandonObjects> for FileReader<'_> {
+    /// Only direct writes abandon objects, and they need PostgreSQL.
+    async fn run(&self, _: &AbandonObjects) -> Result<()> {
+        Ok(())
     }
 }
 
@@ -251,11 +270,12 @@ impl Run<PostponeDeletion> for FileReader<'_> {
 }
 
 impl Run<ForgetObjects> for FileReader<'_> {
-    async fn run(&self, ForgetObjects { objects }: &ForgetObjects) -> Result<()> {
+    async fn run(&self, &ForgetObjects { ref objects, since_us }: &ForgetObjects) -> Result<()> {
         let objects = objects.clone();
         self.write(move |writer| {
-            let mut forget = writer.prepare_cached("DELETE FROM object WHERE number = ?1 AND state = 'condemned'")?;
-            objects.iter().try_for_each(|object| forget.execute([object.number]).map(drop))
+            let sql = "DELETE FROM object WHERE number = ?1 AND state = 'condemned' AND changed_us <= ?2";
+            let mut forget = writer.prepare_cached(sql)?;
+            objects.iter().try_for_each(|object| forget.execute((object.number, since_us)).map(drop))
         })
     }
 }

@@ -89,10 +89,9 @@ impl Run<GetBucketOwner> for FileReader<'_> {
 }
 
 impl Run<ListObjects> for FileReader<'_> {
-    async fn run(&self, &ListObjects { state, after, limit }: &ListObjects) -> Result<Vec<Object>> {
-        let sql = "SELECT number, tag, state, bytes, live_bytes FROM object
-            WHERE number > ?2 AND state = coalesce(?1, state) ORDER BY number LIMIT ?3";
-        self.connection.all(sql, params![state.map(ObjectState::name), after, limit], |row| {
+    async fn run(&self, &ListObjects { after, limit }: &ListObjects) -> Result<Vec<Object>> {
+        let sql = "SELECT number, tag, state, bytes, live_bytes FROM object WHERE number > ?1 ORDER BY number LIMIT ?2";
+        self.connection.all(sql, params![after, limit], |row| {
             let state = ObjectState::named(row.get_ref(2)?.as_str()?);
             Ok(Object {
                 id: object_id(row)?,

@@ -29,7 +29,7 @@ use queen_model::{
         transactions::{StagedOffsets, UnstableOffsets},
     },
     key::{KeyName, KeyRange, KeyRow},
-    row::QueueRow,
+    row::{CursorRow, QueueRow},
 };
 
 use crate::jumps::Delivered;
@@ -69,6 +69,11 @@ queen_contracts::queries! {
     /// What a reader has yet to consume from each of these offsets on. Partitions that are gone are left out.
     LagsFrom<'a> { offsets: &'a [(PartitionId, u64)] } -> HashMap<PartitionId, Lag>;
 
+    /// The cursors with a lease or with spans in these partitions, of one group or of all, each with its log's start. Large
+    /// spans are omitted.
+    HeldCursors<'a> { partitions: &'a [PartitionId], group: Option<&'a str> } -> Vec<(u64, CursorRow)>;
+    /// A cursor with all its spans.
+    ReadCursor<'a> { partition: PartitionId, group: &'a str } -> Option<CursorRow>;
     /// When a group's cursors in these partitions last moved. It is 0 if an older broker has made the cursor.
     CursorMoves<'a> { group: &'a str, partitions: &'a [PartitionId] } -> HashMap<PartitionId, i64>;
     /// A group's offsets in these queues, or in all.
@@ -77,6 +82,8 @@ queen_contracts::queries! {
     CursorPage<'a> { page: &'a PositionsPage } -> CursorPositions;
     /// A tenant's groups, or the one with this name.
     CursorGroups<'a> { tenant: TenantId, name: Option<&'a str> } -> Vec<(Arc<str>, Option<Presence>)>;
+    /// What a group's coordinator has last stored of it.
+    ReadPresence<'a> { group: &'a GroupId } -> Option<Presence>;
     /// A page of idle groups.
     IdleCursorGroups<'a> { list: &'a ListIdle } -> Vec<GroupId>;
     /// Writes cursors, and registers their group on the queue unless it is. `None` if the queue is gone.

@@ -10,7 +10,7 @@ use queen_model::{
     kafka::{
         facade_keys::{group_key, group_offsets_prefix, topic_offsets_prefix},
         group_json::{PartitionOffset, TopicOffsets},
-        groups::{CommittedOffset, GroupId, QueueOffsets},
+        groups::{CommittedOffset, GroupId, GroupType, QueueOffsets},
         request::{PARTITIONS_MAX, index_of},
     },
     options::Indexing,
@@ -20,6 +20,7 @@ use queen_model::{
 use super::{Adoption, Partition, keys, keys::OffsetKey};
 use crate::facade::{
     AdoptKeys, ChangeCursors, CursorMoves, CursorOffsets, FacadeQueries, PartitionsAfter, QueueById, QueueByName,
+    ReadPresence,
 };
 
 /// The number of queues in a step that deletes a group.
@@ -163,6 +164,11 @@ async fn registrations<D: FacadeQueries>(db: &D, group: &GroupId) -> Result<Vec<
     Ok(offsets.iter().map(|offsets| offsets.queue).collect())
 }
 
+/// Whether it is a share group. A facade's consumers of that name are strangers to it, and must not move it past its jobs.
+pub(super) async fn ignores_keys<D: FacadeQueries>(db: &D, group: &GroupId) -> Result<bool, D::Error> {
+    Ok(db.run(&ReadPresence { group }).await?.is_some_and(|presence| presence.group_type == GroupType::Share))
+}
+
 /// The keys with the prefix of a group, by queue. Those of deleted queues are left out.
 pub(super) async fn by_queue<D: FacadeQueries>(
     db: &D,
@@ -226,6 +232,9 @@ pub async fn committed<D: FacadeQueries>(
 /// leaves a queue in which it has nothing else. Doing it again changes nothing.
 pub(super) async fn adopt<D: FacadeQueries>(db: &D, group: &GroupId) -> Result<Adopted, D::Error> {
     let queues = by_queue(db, group.tenant, &group_offsets_prefix(&group.name)).await?;
+    if queues.is_empty() || ignores_keys(db, group).await? {
+        return Ok(Adopted::default());
+    }
     let (mut adopted, mut has_left_queue) = (Adopted::default(), false);
     let registered = registrations(db, group).await?;
     for of in queues {

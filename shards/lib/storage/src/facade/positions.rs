@@ -17,7 +17,7 @@ use queen_model::{
     id::PartitionId,
     kafka::{facade_keys, facade_keys::OFFSETS_PREFIX, groups::GroupId},
     options::Indexing,
-    read::{DEPTH_ROW_BYTES, Depth},
+    read::{DEPTH_ROW_BYTES, Depth, Unfinished},
     retention::Retain,
     row::{GroupRow, QueueRow},
 };
@@ -27,7 +27,7 @@ use crate::facade::{
     CursorMoves, CursorPage, FacadeQueries, LagsFrom, PartitionRank, PartitionsAfter, QueueById, QueueByName,
     ReadClock, SampleKeys,
 };
-use crate::jumps::Delivered;
+use crate::{jumps::Delivered, unfinished::count_in_positions};
 
 /// The most messages that a cursor counts as consumed.
 const CONSUMED_MAX: u64 = 1 << 40;
@@ -115,6 +115,9 @@ async fn overlays<D: FacadeQueries>(
         };
         let has_offset = keys::visit(db, queue.tenant, prefix, until_an_offset).await?;
         let Some(group) = name.map(|name| GroupId { tenant: queue.tenant, name }) else { continue };
+        if offsets::ignores_keys(db, &group).await? {
+            continue;
+        }
         if !has_offset && offsets::in_queue(db, &group, queue.clone()).await?.is_empty() {
             overlays.push(Overlay { group: group.name, partitions: ids.iter().map(|&id| (id, Keyed::Gone)).collect() });
             continue;
@@ -197,6 +200,7 @@ async fn lay_over<D: FacadeQueries>(
                 is_leased: false,
                 run_end: None,
                 delayed_until_us: None,
+                unfinished: Unfinished::NONE,
             })
         }));
         groups.push(group);
@@ -204,7 +208,14 @@ async fn lay_over<D: FacadeQueries>(
     Ok(groups)
 }
 
-/// Reads a page of positions.
+/// Reads a page of positions, with what their spans hold.
+pub async fn list<D: FacadeQueries>(db: &D, page: &PositionsPage) -> Result<Positions, D::Error> {
+    let mut positions = read(db, page).await?;
+    count_in_positions(db, page.group.as_deref(), positions.rows.iter_mut()).await?;
+    Ok(positions)
+}
+
+/// Reads a page of positions, but no spans.
 pub async fn read<D: FacadeQueries>(db: &D, page: &PositionsPage) -> Result<Positions, D::Error> {
     let prefixes = Prefixes::read(db, &[page.tenant], page.group.as_deref()).await?;
     let CursorPositions { mut positions, partitions } = db.run(&CursorPage { page }).await?;
@@ -250,6 +261,8 @@ pub async fn undelivered<D: FacadeQueries>(db: &D, list: &ListUndelivered) -> Re
             }
         }
     }
+    // A replay with a live lease has not stalled.
+    count_in_positions(db, None, found.rows.iter_mut().filter(|row| row.pending > 0)).await?;
     Ok((now_us, found))
 }
 
@@ -339,8 +352,8 @@ pub async fn survey<D: FacadeQueries>(db: &D, page: &SurveyPage, found: &mut Sur
             of.backlog.dead > 0
         });
         let keyed = rows.into_iter().filter(|row| row.place.queue == name && groups.contains(&row.group));
-        found.groups.extend(keyed.map(|GroupPosition { group, pending, age_us, .. }| {
-            let backlog = Backlog { pending, oldest_age_us: age_us.map_or(0, i64::unsigned_abs), dead: 0 };
+        found.groups.extend(keyed.map(|GroupPosition { group, pending, age_us, unfinished, .. }| {
+            let backlog = Backlog { pending, oldest_age_us: age_us.map_or(0, i64::unsigned_abs), dead: 0, unfinished };
             GroupFindings { queue: id, tenant, name: Arc::clone(&name), group, is_known: true, backlog }
         }));
     }

@@ -30,7 +30,7 @@ pub struct TierConfig {
     /// Bodies that are due move at least this fast.
     pub bytes_per_s_min: u64,
     /// The memory for uploads and reads: a quarter for the objects that are being uploaded, a quarter for reads that clients
-    /// wait for, and half for reading ahead. A single larger body still passes.
+    /// wait for, and half for reading ahead, of which direct writes take half. A single larger body still passes.
     pub memory_bytes: usize,
     /// How long a dead object is kept, for the backups of the database that name it.
     pub delete_after: Duration,

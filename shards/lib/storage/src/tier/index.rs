@@ -20,6 +20,9 @@ pub const PAGE_ROWS: u32 = 8192;
 /// The most segments that are summed to tell the producers' rate.
 pub const RECENT_ROWS: u32 = 16_384;
 
+/// How many objects are counted with one query.
+pub const COUNTED_ROWS: u32 = 50_000;
+
 /// For how long a broker is the mover after it has last said so.
 pub const LEASE_US: i64 = 15_000_000;
 
@@ -43,7 +46,7 @@ pub struct BucketOwner {
 /// Where an object is between its upload and its deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ObjectState {
-    /// It is being uploaded. No segment names it.
+    /// It is being uploaded, or is reserved for that. No segment names it.
     Open,
     /// Segments may name it.
     Sealed,
@@ -65,14 +68,44 @@ impl ObjectState {
     pub fn named(name: &str) -> Self {
         [Self::Open, Self::Condemned].into_iter().find(|state| state.name() == name).unwrap_or(Self::Sealed)
     }
+}
 
-    /// Adds the number, the size and the live bytes of the objects in this state.
-    pub fn count(self, counts: &mut ObjectCounts, objects: u64, bytes: u64, live_bytes: u64) {
-        match self {
-            Self::Open => counts.open = objects,
-            Self::Sealed => (counts.objects, counts.bytes, counts.live_bytes) = (objects, bytes, live_bytes),
-            Self::Condemned => (counts.condemned, counts.condemned_bytes) = (objects, bytes),
+/// The counts of the objects up to a number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tally {
+    /// The sums so far.
+    pub counts: ObjectCounts,
+    /// The highest number among them, or 0.
+    pub last: i32,
+}
+
+impl Tally {
+    /// Adds objects in one state: their count, size and live bytes, and their highest number.
+    pub fn add(&mut self, state: ObjectState, objects: u64, bytes: u64, live_bytes: u64, last: i32) {
+        let counts = &mut self.counts;
+        match state {
+            ObjectState::Open => counts.open += objects,
+            ObjectState::Sealed => {
+                counts.objects += objects;
+                counts.bytes += bytes;
+                counts.live_bytes += live_bytes;
+            }
+            ObjectState::Condemned => {
+                counts.condemned += objects;
+                counts.condemned_bytes += bytes;
+            }
         }
+        self.last = self.last.max(last);
+    }
+
+    /// The objects in all states.
+    pub fn rows(&self) -> u64 {
+        self.counts.open + self.counts.objects + self.counts.condemned
+    }
+
+    /// Whether the page that was added to `before` was the last.
+    pub fn is_complete_after(&self, before: &Self) -> bool {
+        self.rows() - before.rows() < COUNTED_ROWS.into()
     }
 }
 

@@ -3,6 +3,7 @@
 //! ```text
 //! index   the rows of a database      names    of objects, and of places in them
 //! reader  reads bodies for loads      outages  which reads are left alone
+//! supply  rows for direct writes
 //! ```
 
 mod config;
@@ -12,6 +13,7 @@ mod outages;
 pub mod owner_file;
 mod read_ahead;
 pub mod reader;
+pub mod supply;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

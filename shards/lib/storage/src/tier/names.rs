@@ -13,7 +13,7 @@ pub const FOLDER: &str = "bodies";
 /// An object. It is displayed as its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ObjectId {
-    /// From 1 on. A restored database gives out numbers a second time.
+    /// From 1 on. Numbers are reused after a restore, and when they wrap round at 2³¹.
     pub number: i32,
     /// Random, so that names are not. It comes first in the name, because S3 divides its load by prefix.
     pub tag: i32,
@@ -29,17 +29,14 @@ impl ObjectId {
     pub fn at(self, position: u32) -> u64 {
         u64::from(self.tag.cast_unsigned()) << 32 | u64::from(position)
     }
-}
 
-/// Whether a broker may have written this: an object, or what a killed upload leaves of one in a directory.
-pub fn is_of_object(name: &str) -> bool {
-    let parse = || {
+    /// The object with this name, or of which a killed upload has left this in a directory. `None` if no broker gives the name.
+    pub fn named(name: &str) -> Option<Self> {
         let name = name.strip_suffix(".partial").unwrap_or(name);
         let (tag, number) = name.strip_prefix(FOLDER)?.strip_prefix('/')?.split_once('-')?;
-        let id = ObjectId { number: number.parse().ok()?, tag: u32::from_str_radix(tag, 16).ok()?.cast_signed() };
-        Some(id.number > 0 && id.to_string() == name)
-    };
-    parse().unwrap_or(false)
+        let id = Self { number: number.parse().ok()?, tag: u32::from_str_radix(tag, 16).ok()?.cast_signed() };
+        (id.number > 0 && id.to_string() == name).then_some(id)
+    }
 }
 
 impl fmt::Display for ObjectId {
@@ -99,6 +96,7 @@ mod tests {
 
     #[test]
     fn only_the_names_that_brokers_give_are_those_of_objects() {
+        let is_of_object = |name: &str| ObjectId::named(name).is_some();
         assert!(is_of_object("bodies/f00d0001-12") && is_of_object("bodies/0000000a-1.partial"));
         for name in ["000000000002", "f00d-12", "f00d0001-", "f00d0001--1", "f00d0001-12.bak", "a/f00d0001-12"] {
             assert!(!is_of_object(&format!("bodies/{name}")), "{name}");

@@ -46,6 +46,10 @@ impl ReadAhead {
         Self { entries: Vec::new(), bytes_max }
     }
 
+    pub(super) fn set_bytes_max(&mut self, bytes_max: u64) {
+        self.bytes_max = bytes_max;
+    }
+
     pub(super) fn bytes(&self) -> u64 {
         self.entries.iter().map(|entry| entry.range.end - entry.range.start).sum()
     }

@@ -22,6 +22,7 @@ use super::{
     outages::Outages,
     owner_file,
     read_ahead::{ReadAhead, STREAM_BYTES_MIN},
+    supply::Supply,
 };
 
 const LOG_TARGET: &str = "queen_store::tier::reader";
@@ -58,6 +59,7 @@ pub struct Reader {
     /// Consumers ask for a damaged object again and again.
     logged: LogLimit<16>,
     report: Report,
+    supply: Arc<Supply>,
 }
 
 #[derive(Debug)]
@@ -84,12 +86,29 @@ impl Reader {
             state: Mutex::new(state),
             logged: LogLimit::default(),
             report,
+            supply: Arc::default(),
         }
     }
 
     /// Whether this broker was given a bucket.
     pub fn has_bucket(&self) -> bool {
         self.bucket.is_some()
+    }
+
+    /// The rows that are reserved for direct writes.
+    pub fn supply(&self) -> &Arc<Supply> {
+        &self.supply
+    }
+
+    /// That bucket.
+    pub fn bucket(&self) -> Option<&dyn Bucket> {
+        self.bucket.as_deref()
+    }
+
+    /// Gives half of the memory for reading ahead to direct writes, and returns its size in bytes.
+    pub fn cede_memory(&self) -> u32 {
+        self.state().ahead.set_bytes_max(self.memory_bytes.into());
+        self.memory_bytes
     }
 
     /// Where the figures are written.
@@ -116,6 +135,19 @@ impl Reader {
 
     /// The bodies at these places, in their order. The reader is expected to go on behind the last.
     pub async fn read(&self, places: &[ObjectExtent]) -> Result<Vec<Result<Vec<u8>, Damage>>, Unreadable> {
+        self.read_places(places, true).await
+    }
+
+    /// The same for a reader that goes on in other objects, so that reading ahead does not begin.
+    pub async fn read_exactly(&self, places: &[ObjectExtent]) -> Result<Vec<Result<Vec<u8>, Damage>>, Unreadable> {
+        self.read_places(places, false).await
+    }
+
+    async fn read_places(
+        &self,
+        places: &[ObjectExtent],
+        may_be_stream: bool,
+    ) -> Result<Vec<Result<Vec<u8>, Damage>>, Unreadable> {
         let Some(last) = places.last() else { return Ok(Vec::new()) };
         let Some(bucket) = &self.bucket else {
             if self.logged.admits_about(last.object) {
@@ -144,8 +176,8 @@ impl Reader {
         let last_begins = last_run.map_or(0, |run| run[0].0);
         let goes_on = |run: &[(usize, ObjectExtent)]| run[run.len() - 1].0 >= last_begins;
         let going_on = runs.iter().filter(|run| goes_on(run)).flat_map(|run| run.iter());
-        let is_stream =
-            going_on.map(|(_, place)| place.range().end - place.range().start).sum::<u64>() >= STREAM_BYTES_MIN;
+        let is_stream = may_be_stream
+            && going_on.map(|(_, place)| place.range().end - place.range().start).sum::<u64>() >= STREAM_BYTES_MIN;
         let reads: Vec<_> =
             runs.iter().map(|run| self.read_run(&**bucket, run, goes_on(run).then_some(is_stream))).collect();
         // Each is waited for, since it may be the trial of its object.
@@ -278,7 +310,7 @@ fn body(place: &ObjectExtent, pieces: &[(u64, Bytes)]) -> Option<Vec<u8>> {
 mod tests {
     use std::{future::ready, time::Duration};
 
-    use queen_bucket::{Kept, Listed, Reply, wait};
+    use queen_bucket::{Kept, Listing, Reply, wait};
     use queen_testing::Random;
 
     use super::{super::TierMode, *};
@@ -318,7 +350,7 @@ mod tests {
             unreachable!("readers only read")
         }
 
-        fn list(&self, _: &str) -> Reply<Vec<Listed>> {
+        fn list(&self, _: &str) -> Listing<'_> {
             unreachable!("readers only read")
         }
     }

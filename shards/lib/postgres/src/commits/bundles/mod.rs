@@ -153,7 +153,9 @@ impl<'a> Parts<'a> {
         });
         let dead = self.dead.iter().map(|(_, letter)| letter.record.len());
         let states = self.states.iter().map(|(_, state)| state.bytes() as usize);
-        let others: usize = keys.chain(timers).chain(dead).chain(states).map(|bytes| ROW_BYTES + bytes).sum();
+        let spans = self.cursors.iter().map(|(_, cursor)| cursor.spans.bytes());
+        let others: usize =
+            keys.chain(timers).chain(dead).chain(states).chain(spans).map(|bytes| ROW_BYTES + bytes).sum();
         self.size().bytes() + ROW_BYTES * (self.appends.len() + self.cursors.len()) + others
     }
 

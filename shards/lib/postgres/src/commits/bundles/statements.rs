@@ -117,7 +117,7 @@ pub(super) const APPEND: Forms = Forms {
         types: types![lane, appends, visibility, bodies],
     },
 };
-/// Parameters: 1 lane, 2 batch; 3-18 cursors.
+/// Parameters: 1 lane, 2 batch; 3-20 cursors.
 pub(super) const CURSORS: Sql = Sql {
     text: concat!(
         "WITH ",
@@ -136,8 +136,8 @@ pub(super) const LETTERS: Sql = Sql {
     text: "SELECT 1 FROM queen.dead_letter WHERE id = ANY($1) ORDER BY id FOR UPDATE",
     types: &[Type::UUID_ARRAY],
 };
-/// Parameters: 1 lane, 2 batch; 3-6 appends; 7-23 cursors; 24-32 new dead letters; 33-41 keys; 42-43 dead letters to
-/// remove; 44-46 receipts. The first column of each kind is the place of its bundle, from 1.
+/// Parameters: 1 lane, 2 batch; 3-6 appends; 7-25 cursors; 26-34 new dead letters; 35-43 keys; 44-45 dead letters to
+/// remove; 46-48 receipts. The first column of each kind is the place of its bundle, from 1.
 ///
 /// The arguments are what another kind of rows adds to the statement.
 macro_rules! write_all {
@@ -148,15 +148,15 @@ macro_rules! write_all {
                 clock!(),
                 ", cursors AS MATERIALIZED (
     SELECT w.*, clock.now_us, c.ctid AS at, c.version AS held
-    FROM clock CROSS JOIN unnest($7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19, $20, $21, $22, $23)
-        WITH ORDINALITY
+    FROM clock CROSS JOIN unnest($7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19, $20, $21, $22, $23,
+        $24, $25) WITH ORDINALITY
         AS w(bundle, partition_id, group_name, expect, version, next, run_end, lease_id, floor_us, for_us, retries,
-            consumed, failed_at, failures, lease_length_us, expiries, delay, place)
+            consumed, failed_at, failures, lease_length_us, expiries, delay, unfinished, spans, place)
     LEFT JOIN LATERAL (SELECT c.ctid, c.version FROM queen.cursor c WHERE ",
                 newest_cursor!("w.partition_id", "w.group_name"),
                 ") c ON true
 ), ",
-                keys!("$33, $34, $35, $36, $37, $38, $39, $40, $41"),
+                keys!("$35, $36, $37, $38, $39, $40, $41, $42, $43"),
                 $find,
                 ", misfits AS MATERIALIZED (
     SELECT a.bundle, 0 AS part, a.place
@@ -170,12 +170,12 @@ macro_rules! write_all {
                 is_misfit!(),
                 "
     UNION ALL
-    SELECT l.bundle, 3, l.place FROM unnest($42, $43) WITH ORDINALITY AS l(bundle, id, place)
+    SELECT l.bundle, 3, l.place FROM unnest($44, $45) WITH ORDINALITY AS l(bundle, id, place)
     WHERE ",
                 letter_place!("l.id"),
                 " IS NULL
     UNION ALL
-    SELECT r.bundle, 4, r.place FROM clock, unnest($44, $45, $46) WITH ORDINALITY AS r(bundle, tenant, digest, place)
+    SELECT r.bundle, 4, r.place FROM clock, unnest($46, $47, $48) WITH ORDINALITY AS r(bundle, tenant, digest, place)
     WHERE (SELECT k.until_us FROM queen.receipt k WHERE k.tenant = r.tenant AND k.digest = r.digest) > clock.now_us",
                 $misfits,
                 "
@@ -191,7 +191,7 @@ macro_rules! write_all {
     ",
                 insert_letters!(),
                 "
-    FROM clock t CROSS JOIN unnest($24, $25, $26, $27, $28, $29, $30, $31, $32)
+    FROM clock t CROSS JOIN unnest($26, $27, $28, $29, $30, $31, $32, $33, $34)
         AS d(bundle, id, partition_id, at_offset, group_name, transaction_id, error, retries, record)
     WHERE d.bundle NOT IN (SELECT bundle FROM rejected)
     ON CONFLICT DO NOTHING
@@ -200,10 +200,10 @@ macro_rules! write_all {
                 ", unburied AS (
     DELETE FROM queen.dead_letter WHERE ctid = ANY(ARRAY(SELECT ",
                 letter_place!("l.id"),
-                " FROM unnest($42, $43) AS l(bundle, id) WHERE l.bundle NOT IN (SELECT bundle FROM rejected)))
+                " FROM unnest($44, $45) AS l(bundle, id) WHERE l.bundle NOT IN (SELECT bundle FROM rejected)))
 ), kept AS (
     INSERT INTO queen.receipt (tenant, digest, until_us)
-    SELECT r.tenant, r.digest, clock.now_us + 60000000 FROM clock, unnest($44, $45, $46) AS r(bundle, tenant, digest)
+    SELECT r.tenant, r.digest, clock.now_us + 60000000 FROM clock, unnest($46, $47, $48) AS r(bundle, tenant, digest)
     WHERE r.bundle NOT IN (SELECT bundle FROM rejected)
     ON CONFLICT (tenant, digest) DO UPDATE SET until_us = excluded.until_us
 )",
