@@ -17,6 +17,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::stream::BoxStream;
 
 pub use self::config::{BucketConfig, Credentials, Endpoint, Keys, Location, Region};
 
@@ -73,6 +74,9 @@ pub fn open(config: &BucketConfig) -> Result<Arc<dyn Bucket>, OpenError> {
 /// is dropped.
 pub type Reply<T> = Pin<Box<dyn Future<Output = Result<T, BucketError>> + Send>>;
 
+/// The pages of a listing. Each is requested when it is awaited, and has its own time limit. A page may be empty.
+pub type Listing<'a> = BoxStream<'a, Result<Vec<Listed>, BucketError>>;
+
 /// Why a request has failed, after its retries.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BucketError {
@@ -112,6 +116,11 @@ pub trait Bucket: fmt::Debug + Send + Sync {
     /// Writes an object that consists of these parts, durably and all at once. They are sent no faster than `bytes_per_s`.
     fn put(&self, name: &str, parts: Vec<Bytes>, bytes_per_s: Option<u64>) -> Reply<()>;
 
+    /// The same for an object that a producer waits for: at full speed, and never behind other requests. The content is not copied.
+    fn put_direct(&self, name: &str, content: Bytes) -> Reply<()> {
+        self.put(name, vec![content], None)
+    }
+
     /// Writes an object unless it exists, and returns whether it has.
     fn create(&self, name: &str, content: Bytes) -> Reply<bool>;
 
@@ -123,7 +132,7 @@ pub trait Bucket: fmt::Debug + Send + Sync {
     fn delete(&self, names: Vec<String>) -> Reply<Vec<Kept>>;
 
     /// Lists all objects in a folder, in any order.
-    fn list(&self, folder: &str) -> Reply<Vec<Listed>>;
+    fn list(&self, folder: &str) -> Listing<'_>;
 }
 
 /// Blocks this thread until a future is done that needs no executor, such as a [`Reply`].

@@ -7,6 +7,7 @@
 //! | compaction | removes records that later ones with the same key replace |
 //! | rotation | moves old payloads to the present encryption key |
 //! | tier | moves old bodies to the bucket, and deletes dead objects |
+//! | reserver | reserves object rows for direct writes |
 //!
 //! The jobs know the world only as a [`Host`], so a simulation can run them.
 
@@ -18,7 +19,7 @@ pub(crate) mod tier;
 
 use std::{fmt::Debug, rc::Rc, sync::Arc, time::Duration};
 
-use futures_util::future::join5;
+use futures_util::future::{join, join5};
 use queen_model::encryption::KeyRing;
 use queen_storage::{
     job::SpaceStep,
@@ -32,7 +33,7 @@ use self::{
     compaction::Compactor,
     rotation::Rotation,
     scheduler::{Context, Scheduler},
-    tier::mover::Mover,
+    tier::{mover::Mover, reserver::Reserver},
 };
 
 /// Compaction and the change of keys begin this long after the start, and a wake-up starts no round of compaction sooner
@@ -87,7 +88,9 @@ impl Maintenance {
         };
         let tier = async |cx: Context| {
             if let Some((config, reader)) = tier {
-                Mover::new(config, reader, &cx).run(&cx).await;
+                let mover = Mover::new(config.clone(), Arc::clone(&reader), &cx);
+                let reserver = Reserver::new(&config, reader.supply(), cx.now());
+                join(mover.run(&cx), reserver.run(&scheduler.context())).await;
             }
         };
         join5(

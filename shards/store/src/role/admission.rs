@@ -142,6 +142,7 @@ impl Admission {
         let (pool, bytes) = match answer {
             Answer::Popped(popped) => (&self.unsent, popped.response_bytes()),
             Answer::Fetched(entries) => (&self.unsent, entries.iter().map(Fetched::response_bytes).sum()),
+            Answer::Shared(shared) => (&self.unsent, shared.bytes),
             Answer::Consumed(entries) => {
                 let slices = entries.iter().flatten().flat_map(|entry| &entry.slices);
                 (&self.loads.outside_cache, slices.map(|slice| slice.len()).sum())

@@ -55,7 +55,7 @@ impl Leaders {
         let slowest = found.consumers().fold(Backlog::default(), |slowest, of| Backlog {
             oldest_age_us: slowest.oldest_age_us.max(of.backlog.oldest_age_us),
             pending: slowest.pending.max(of.backlog.pending),
-            dead: 0,
+            ..Backlog::default()
         });
         let mut groups: Vec<_> = found
             .groups()
@@ -153,7 +153,7 @@ mod tests {
             name: format!("q{queue}").into(),
             group: group.into(),
             is_known: group != QUEUE_MODE,
-            backlog: Backlog { oldest_age_us: pending * 1_000_000, pending, dead: 0 },
+            backlog: Backlog { oldest_age_us: pending * 1_000_000, pending, ..Backlog::default() },
         });
         leaders.put(&PageJoiner::default().join(rows.collect(), true)[0], now);
     }

@@ -42,7 +42,7 @@ use queen_contracts::{
     Control, Feature, Switch,
     mesh::MeshProtocol,
     observation::{StoreFigures, StoreObservation, TransactionCounts},
-    queries::Output,
+    queries::{Output, reads::FindEndedLeases},
     store::{Declaration, StoreAnswer, StoreAsk, StoreEvent, StoreProtocol},
 };
 use queen_coop as coop;
@@ -234,6 +234,9 @@ impl Role {
         log.queue_meters().set_limit(config.metrics_names_max);
         log.set_spare_bytes(config.spare_bytes);
         log.set_large_commit_bytes(database.large_commit_bytes());
+        if database.is_shared() && config.tier.as_ref().is_some_and(|tier| tier.mode == crate::TierMode::Move) {
+            log.enable_direct_writes();
+        }
         if config.requires_encryption {
             log.require_encryption();
         }
@@ -374,6 +377,7 @@ impl Role {
         let keys = self.encryption.turn(self.control.known(), self.spool.seals(), &self.database);
         let surveys = self.count_and_survey();
         self.watch_targets();
+        self.sweep_leases();
         let overview = self.answer_overviews();
         let timeout = self.expire_requests();
         let log_time = self.log.next_time_us().map(|at_us| self.started + Duration::from_micros(at_us));
@@ -526,6 +530,7 @@ impl Role {
                         timers: self.log.timer_figures(),
                         compaction: self.database.compaction(),
                         damaged_segments: self.log.damaged_segments(),
+                        commits: self.log.counters().batches,
                         conflicts: self.log.counters().conflicts,
                         moved_appends: self.log.counters().moved_appends,
                         encryption: self.encryption.status(self.spool.seals()),
@@ -533,9 +538,14 @@ impl Role {
                     };
                     self.port.answer(ticket, StoreAnswer::Figures(Box::new(figures)));
                 }
+                StoreAsk::Rates(queue) => self.read_rates(ticket, *queue),
                 StoreAsk::Meters(selection, from) => self.read_meters(ticket, selection, from.map(|from| *from)),
                 StoreAsk::LockLine(ask) => self.lock_lines.ask(ticket, *ask, &self.port),
                 StoreAsk::Overview => self.ask_overview(ticket),
+                StoreAsk::Holders(leases) => {
+                    let holders = leases.iter().map(|&lease| self.log.leases().holder(lease)).collect();
+                    self.port.answer(ticket, StoreAnswer::Holders(holders));
+                }
                 StoreAsk::Deliveries => {
                     self.port.answer(ticket, StoreAnswer::Deliveries(self.log.delivery_latencies().clone()));
                 }
@@ -575,6 +585,13 @@ impl Role {
         }
         let key = self.log.submit(Caller::Shard(ticket), request, self.now_us());
         self.operations.insert(ticket, key);
+    }
+
+    /// Has the log forget the leases that have ended without its notice.
+    fn sweep_leases(&mut self) {
+        let Some(leases) = self.log.leases().next_sweep_page() else { return };
+        self.database
+            .ask(FindEndedLeases { leases }, |role, ended| role.log.leases().swept(&ended.unwrap_or_default()));
     }
 
     fn counts_usage(&self) -> bool {

@@ -115,6 +115,7 @@ impl GroupsOp {
         sum.pending += row.pending;
         sum.age_us = sum.age_us.max(row.age_us);
         sum.consumed += row.consumed;
+        sum.unfinished += row.unfinished;
         None
     }
 
@@ -185,6 +186,7 @@ mod tests {
             next: 0,
             run_end: None,
             delayed_until_us: None,
+            unfinished: Default::default(),
         }
     }
 

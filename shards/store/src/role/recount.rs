@@ -21,10 +21,11 @@ use super::{
 /// of a few queues stale. The round is charged at least with an estimate of its work.
 const WAITING_MAX: Duration = Duration::from_millis(20);
 
-/// The estimates, from PostgreSQL's times: for the statements of a page, for a row, and for a dead letter.
+/// The estimates, from PostgreSQL's times: for the statements of a page, for a row, and for a dead letter or an
+/// unfinished message.
 const PAGE_WORK: Duration = Duration::from_millis(1);
 const ROW_WORK: Duration = Duration::from_micros(30);
-const DEAD_LETTER_WORK: Duration = Duration::from_nanos(200);
+const MESSAGE_WORK: Duration = Duration::from_nanos(200);
 
 /// Recounts of one kind, one at a time and within a budget.
 pub(super) struct Recount {
@@ -107,7 +108,9 @@ impl Recount {
 }
 
 fn estimate_work(page: &[GroupFindings]) -> Duration {
-    let of_row =
-        |row: &GroupFindings| ROW_WORK + DEAD_LETTER_WORK * u32::try_from(row.backlog.dead).unwrap_or(u32::MAX);
+    let of_row = |row: &GroupFindings| {
+        let messages = row.backlog.dead + row.backlog.unfinished.messages();
+        ROW_WORK + MESSAGE_WORK * u32::try_from(messages).unwrap_or(u32::MAX)
+    };
     PAGE_WORK + page.iter().map(of_row).sum::<Duration>()
 }

@@ -223,7 +223,7 @@ mod tests {
             name: format!("q{queue}").into(),
             group: group.into(),
             is_known: group != QUEUE_MODE,
-            backlog: Backlog { oldest_age_us: pending, pending, dead: 0 },
+            backlog: Backlog { oldest_age_us: pending, pending, ..Backlog::default() },
         }
     }
 
@@ -253,7 +253,7 @@ mod tests {
     fn the_groups_that_are_least_behind_are_summed_up() {
         let backlogs = ranked(vec![(1..=5).map(|queue| found(queue, "g", queue.into())).collect()], 2);
         assert_eq!(names(&backlogs), [("q4", "g", 4), ("q5", "g", 5)]);
-        assert_eq!(backlogs.rest, Some(Backlog { oldest_age_us: 3, pending: 6, dead: 0 }));
+        assert_eq!(backlogs.rest, Some(Backlog { oldest_age_us: 3, pending: 6, ..Backlog::default() }));
         assert_eq!(ranked(vec![vec![found(1, "g", 1)]], 0).rest.map(|rest| rest.pending), Some(1));
     }
 

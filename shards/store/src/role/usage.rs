@@ -265,6 +265,7 @@ fn counted(request: &Request) -> Option<(TenantId, DurableUsage)> {
         Request::Push(push) => (push.tenant, DurableUsage::of_messages(&push.parts)),
         Request::Produce(produce) => (produce.tenant, DurableUsage::of_batches(&produce.parts)),
         Request::Consume(consume) => (consume.tenant, DurableUsage::default()),
+        Request::Share(share) => (share.tenant, DurableUsage::default()),
         Request::Transaction(transaction) => (transaction.tenant, DurableUsage::of_transaction(transaction)),
         Request::Pop(pop) => (pop.tenant, DurableUsage::default()),
         Request::Fetch(fetch) => (fetch.tenant, DurableUsage::default()),

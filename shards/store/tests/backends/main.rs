@@ -54,6 +54,12 @@ fn on_postgres_the_feature_goes_off_and_on_under_load() {
     rig::Rig::on_postgres(suite::bodies::the_feature_goes_off_and_on_under_load);
 }
 
+#[test]
+#[ignore = "needs PostgreSQL: ./test --all"]
+fn on_postgres_a_cursor_whose_spans_have_passed_lost_messages_moves_back() {
+    rig::Rig::on_postgres(suite::spans::a_cursor_whose_spans_have_passed_lost_messages_moves_back);
+}
+
 on_both! {
     with_bodies {
         commit::{
@@ -164,6 +170,16 @@ on_both! {
         };
     }
     without_bodies {
+        spans::{
+            every_kind_of_commit_writes_spans_with_all_their_dead_letters,
+            a_lease_is_found_in_spans_which_lists_omit_if_they_are_large,
+            a_seek_and_an_offset_commit_clear_the_spans_even_at_the_same_offset,
+            lag_is_what_was_never_delivered_plus_what_is_unfinished,
+            removed_messages_are_not_unfinished,
+            retention_of_completed_messages_stops_at_the_first_unfinished_one,
+            full_cursors_are_counted_in_all_pages_of_a_queue,
+            the_status_of_a_message_comes_from_small_and_large_spans,
+        };
         timers::{
             a_timer_is_replaced_and_removed_only_at_its_number,
             timers_are_written_with_their_bundle_or_not_at_all,

@@ -21,6 +21,7 @@ use queen_model::{
     options::QueueOptions,
     row::{CursorRow, Failures, PartitionRow, QueueRow},
     segment::Format,
+    spans::Spans,
     store::{
         Admin, AdminOutcome, Append, Batch, Committed, Create, Created, CursorWrite, Done, Load, Loaded,
         SEGMENTS_PER_LOAD, StoreFailure, Work,
@@ -400,5 +401,6 @@ pub fn cursor(partition: &PartitionRow, group: &str, next: u64) -> CursorWrite {
         lease: None,
         failures: Failures::default(),
         consumed: next,
+        spans: Spans::NONE,
     }
 }

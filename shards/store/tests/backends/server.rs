@@ -143,6 +143,7 @@ fn outcomes_of_batches_are_right_when_connections_are_cut() {
                             behind: None,
                             movable: Vec::new(),
                             may_be_cached: false,
+                            is_direct: false,
                             appends: vec![large],
                             cursors: vec![write],
                             dead: Vec::new(),
@@ -231,6 +232,7 @@ fn two_brokers_on_one_partition_never_both_write_and_never_deadlock() {
                     behind: None,
                     movable: Vec::new(),
                     may_be_cached: false,
+                    is_direct: false,
                     appends: turned.iter().map(|partition| append(partition, round, round + 1)).collect(),
                     cursors: turned
                         .iter()

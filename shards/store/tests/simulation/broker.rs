@@ -25,15 +25,21 @@ use queen_model::{
 use queen_storage::{
     job::Job,
     outcomes::{self, Outcomes},
-    tier::{TierConfig, TierMode, reader::Reader},
+    tier::{TierConfig, TierMode, reader::Reader, supply::Supply},
 };
 use queen_store::maintenance::{Host, Maintenance};
 use queen_testing::Random;
 
-use crate::bucket::{self, Client};
+use crate::{
+    bucket::{self, Client},
+    direct::Append,
+};
 
 /// How long a dead object is kept.
 pub const DELETE_AFTER: Duration = Duration::from_secs(20);
+
+/// How long an object may stay open.
+pub const ORPHAN_AFTER: Duration = Duration::from_secs(10);
 
 /// What the operator sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +78,8 @@ pub enum Call {
     Sleep(Duration, oneshot::Sender<()>),
     Query(Job, outcomes::Reply),
     Bucket(bucket::Request, bucket::Responder),
+    /// The answer is whether the object is sealed. A commit in doubt gets none.
+    Commit(Append, oneshot::Sender<bool>),
 }
 
 /// A broker between its start and its crash.
@@ -80,7 +88,9 @@ pub struct Process {
     pub paused_until: Duration,
     /// The encrypted queues that it has written to.
     pub used_queues: BTreeSet<QueueId>,
+    pub host: Rc<VirtualHost>,
     jobs: LocalBoxFuture<'static, ()>,
+    writers: Vec<LocalBoxFuture<'static, ()>>,
     is_woken: Arc<Flag>,
     calls: Receiver<Call>,
     reader: Arc<Reader>,
@@ -98,7 +108,7 @@ impl Process {
             bytes_per_s_min: settings.bytes_per_s_min,
             memory_bytes: 16 << 20,
             delete_after: DELETE_AFTER,
-            orphan_after: Duration::from_secs(10),
+            orphan_after: ORPHAN_AFTER,
         };
         let reader = Arc::new(Reader::new(Some(&config)));
         let maintenance = Maintenance {
@@ -109,12 +119,14 @@ impl Process {
         };
         // Far from the real time, so that a job which mixes the two goes wrong.
         let origin = Instant::now() + Duration::from_hours(1000);
-        let host = VirtualHost { origin, clock, random: Random::new(seed).into(), calls: sender };
+        let host = Rc::new(VirtualHost { origin, clock, random: Random::new(seed).into(), calls: sender });
         Self {
             keys,
             paused_until: Duration::ZERO,
             used_queues: BTreeSet::new(),
-            jobs: Box::pin(maintenance.run(Rc::new(host))),
+            jobs: Box::pin(maintenance.run(host.clone())),
+            host,
+            writers: Vec::new(),
             is_woken: Arc::new(Flag(true.into())),
             calls,
             reader,
@@ -128,9 +140,20 @@ impl Process {
         }
         let waker = Waker::from(Arc::clone(&self.is_woken));
         assert!(self.jobs.as_mut().poll(&mut Context::from_waker(&waker)).is_pending(), "maintenance has ended");
+        self.writers.retain_mut(|writer| writer.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
         let mut calls: Vec<_> = self.calls.try_iter().collect();
         calls.extend(self.poll());
         calls
+    }
+
+    /// Runs a writer beside the jobs.
+    pub fn spawn(&mut self, writer: impl Future<Output = ()> + 'static) {
+        self.writers.push(Box::pin(writer));
+        self.is_woken.wake_by_ref();
+    }
+
+    pub fn supply(&self) -> &Arc<Supply> {
+        self.reader.supply()
     }
 
     /// What its mover reports.
@@ -148,11 +171,11 @@ impl Wake for Flag {
     }
 }
 
-struct VirtualHost {
+pub struct VirtualHost {
     origin: Instant,
     clock: Rc<Cell<Duration>>,
     random: RefCell<Random>,
-    calls: Sender<Call>,
+    pub calls: Sender<Call>,
 }
 
 impl Host for VirtualHost {

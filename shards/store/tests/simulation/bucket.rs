@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_channel::oneshot;
-use queen_bucket::{Bucket, BucketError, Kept, Listed, Reply};
+use queen_bucket::{Bucket, BucketError, Kept, Listing, Reply};
 use queen_storage::tier::{names::ObjectExtent, owner_file};
 
 use crate::broker::Call;
@@ -122,7 +122,7 @@ impl Bucket for Client {
         self.send(Request::Delete(names), |response| response.kept)
     }
 
-    fn list(&self, _: &str) -> Reply<Vec<Listed>> {
+    fn list(&self, _: &str) -> Listing<'_> {
         unreachable!("only the operator's commands list the bucket")
     }
 }

@@ -44,6 +44,10 @@ states! {
     UploadGivenUp,
     DeletionPostponed,
     ObjectDeleted,
+    // Direct writes.
+    DirectAppend,
+    DirectAppendSkipped,
+    SealRefused,
     // Any of them.
     RowChangedBeforeWrite,
     HoldersStep,

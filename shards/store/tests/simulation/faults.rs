@@ -46,6 +46,7 @@ enum Kind {
     Maintenance(Discriminant<AnyMaintenance>),
     OtherJob(Discriminant<Job>),
     Upload,
+    Commit,
     OtherRequest(Discriminant<Request>),
 }
 
@@ -64,6 +65,7 @@ impl Faults {
     pub fn draw(&mut self, call: &Call, now: Duration, random: &mut Random) -> Option<Fault> {
         let kind = match call {
             Call::Sleep(..) => return None,
+            Call::Commit(..) => Kind::Commit,
             Call::Query(Job::Maintenance(AnyMaintenance::ReplaceSegments(query)), _) => {
                 Kind::Replacement { is_claimed: query.claim.is_some() }
             }
@@ -73,7 +75,7 @@ impl Faults {
             Call::Bucket(request, _) => Kind::OtherRequest(discriminant(request)),
         };
         // These are the calls that can lose data.
-        let weight = if matches!(kind, Kind::Replacement { .. } | Kind::Upload) { 3 } else { 1 };
+        let weight = if matches!(kind, Kind::Replacement { .. } | Kind::Upload | Kind::Commit) { 3 } else { 1 };
         let (last, gap) = self.gaps.entry(kind).or_default();
         (*gap, *last) = ((*gap * 3 + GAP_MAX.min(now - *last)) / 4, now);
         if random.below(self.period.as_micros()) >= weight * gap.as_micros() {

@@ -5,7 +5,7 @@
 //! database  the model of PostgreSQL             bucket       the model of object storage
 //! workload  clients and the operator            faults       what goes wrong, and when
 //! oracle    what holds after every step         convergence  what holds once the faults have stopped
-//! coverage  the states that runs must reach
+//! coverage  the states that runs must reach     direct       writers that upload before they commit
 //! ```
 //!
 //! `scheduler` and `takeover` have directed tests.
@@ -17,6 +17,7 @@ mod bucket;
 mod convergence;
 mod coverage;
 mod database;
+mod direct;
 mod faults;
 mod oracle;
 mod rotation;
@@ -41,6 +42,7 @@ fn run(seed: u64, time: Duration) -> World {
     world.start(0);
     world.start(1);
     world.run_clients(time);
+    world.run_direct_writers(time);
     world.run_operator(time);
     world.run_for(time);
     world.stop_faults();

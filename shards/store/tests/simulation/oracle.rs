@@ -91,10 +91,10 @@ impl Oracle {
             let who = if until_us.is_some() { "a backup within the delay" } else { "a row" };
             assert!(bucket.contents.contains_key(name), "{who} names {name}, which the bucket lacks");
         }
-        // An upload that arrives after its own deletion is left to `queen tier check`.
-        let known: BTreeSet<_> = database.tier.objects.keys().map(ObjectId::to_string).collect();
+        // An upload that arrives after its own deletion is left to its writer, or to `queen tier check`.
         for name in bucket.contents.keys().filter(|name| *name != owner_file::NAME) {
-            assert!(known.contains(name) || bucket.late.contains(name), "the index does not know {name}");
+            let is_known = ObjectId::named(name).is_some_and(|id| database.tier.objects.contains_key(&id));
+            assert!(is_known || bucket.late.contains(name), "the index does not know {name}");
         }
     }
 

@@ -32,6 +32,9 @@ pub const PROFILES: QueueId = Uuid([3; 16]);
 /// One of [`ORDERS`], two of [`PRICES`], and one of [`PROFILES`].
 pub const PARTITIONS: [PartitionId; 4] = [Uuid([11; 16]), Uuid([12; 16]), Uuid([13; 16]), Uuid([14; 16])];
 
+/// The only partition of a queue with direct writes.
+pub const BULK_PARTITION: PartitionId = Uuid([15; 16]);
+
 const KEYS: u8 = 24;
 
 fn compacted(policy: &str) -> QueueOptions {
@@ -48,6 +51,7 @@ impl World {
         self.database.create_queue(ORDERS, "orders", QueueOptions::default(), &PARTITIONS[..1]);
         self.database.create_queue(PRICES, "prices", compacted("compact,delete"), &PARTITIONS[1..3]);
         self.database.create_queue(PROFILES, "profiles", compacted("compact"), &PARTITIONS[3..]);
+        self.database.create_queue(Uuid([4; 16]), "bulk", QueueOptions::default(), &[BULK_PARTITION]);
         self.database.enable_encryption(ORDERS);
         self.database.enable_encryption(PRICES);
         // Until then, large bodies stay in their rows.
@@ -129,7 +133,7 @@ impl World {
         self.oracle.logs.entry(partition).or_default().extend(messages);
     }
 
-    fn message(&mut self, has_key: bool) -> Message {
+    pub fn message(&mut self, has_key: bool) -> Message {
         // Low keys change often, and high ones stay for long.
         let bound = 1 + self.random.below(KEYS);
         let key = has_key.then(|| self.random.below(bound));
@@ -173,7 +177,7 @@ impl World {
     }
 
     /// Moves it to any offset, as Kafka's `DeleteRecords` may. The rows below it go later.
-    fn move_log_start(&mut self, id: PartitionId) {
+    pub fn move_log_start(&mut self, id: PartitionId) {
         let partition = self.database.partition_mut(id);
         if partition.queue == PROFILES {
             return;
@@ -245,7 +249,7 @@ fn batch_of(messages: &[Message]) -> StoredBody {
     StoredBody::plain(Format::Batches, vec![bytes.into()])
 }
 
-fn records_of(messages: &[Message]) -> StoredBody {
+pub fn records_of(messages: &[Message]) -> StoredBody {
     let mut bytes = Vec::new();
     for payload in messages.iter().filter_map(|message| message.value.as_deref()) {
         record::encode(&mut bytes, &Record { content: Content::Bytes, payload, ..Record::default() });

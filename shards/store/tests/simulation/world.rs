@@ -196,6 +196,7 @@ impl World {
                 self.after(if is_sent { Duration::ZERO } else { time }, move |world| match &call {
                     Call::Query(_, reply) if reply.is_canceled() => {}
                     Call::Bucket(_, responder) if responder.is_canceled() => {}
+                    Call::Commit(_, reply) if reply.is_canceled() => {}
                     _ => world.send(broker, call, None),
                 });
             }
@@ -212,6 +213,7 @@ impl World {
             Call::Sleep(time, alarm) => self.after(time, |_| _ = alarm.send(())),
             Call::Query(job, reply) => self.send_query(broker, job, reply, fate),
             Call::Bucket(request, responder) => self.send_request(broker, request, responder, fate),
+            Call::Commit(append, reply) => self.send_commit(append, reply, fate),
         }
     }
 

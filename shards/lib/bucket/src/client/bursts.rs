@@ -14,6 +14,9 @@ const BURST_BYTES: usize = 256 << 10;
 pub(super) struct Pause(pub(super) Duration);
 
 impl Pause {
+    /// For direct writes.
+    pub(super) const NONE: Self = Self(Duration::ZERO);
+
     /// Tokio rounds it up to a millisecond.
     pub(super) const SHORTEST: Self = Self(Duration::from_micros(500));
 

@@ -4,7 +4,7 @@
 //! is deleted with its object. That is why this does not use the directories of `object_store`: they hide such files.
 
 use std::{
-    fs::{self, File, TryLockError},
+    fs::{self, File, ReadDir, TryLockError},
     io::{self, ErrorKind, Read, Seek, SeekFrom, Write},
     ops::Range,
     os::unix::fs::MetadataExt,
@@ -15,15 +15,16 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::{StreamExt, stream};
 use tokio::sync::Semaphore;
 
 use super::{
-    Limits,
+    LISTED_MAX, Limits,
     bursts::{Bursts, Pause},
     fault::unavailable,
     worker::Worker,
 };
-use crate::{Bucket, BucketError, Kept, Listed, OpenError, Reply};
+use crate::{Bucket, BucketError, Kept, Listed, Listing, OpenError, Reply};
 
 const PARTIAL: &str = ".partial";
 
@@ -32,8 +33,7 @@ const READS_MAX: usize = 16;
 
 /// A call to the file system shows no progress, so its time limit grows with its work at these rates.
 const BYTES_PER_S_MIN: u64 = 4 << 20;
-const DELETIONS_PER_S_MIN: u64 = 50;
-const LIST_TIME_MAX: Duration = Duration::from_secs(600);
+const FILES_PER_S_MIN: u64 = 50;
 
 #[derive(Debug)]
 pub(super) struct Directory {
@@ -42,6 +42,7 @@ pub(super) struct Directory {
     worker: Worker,
     reads: Class,
     writes: Class,
+    direct_writes: Class,
 }
 
 /// Requests that share their limits.
@@ -57,7 +58,14 @@ impl Directory {
             stall: limits.stall,
             threads: Arc::new(Semaphore::new(limits.requests_max.min(READS_MAX))),
         };
-        Ok(Self { location, root: root.into(), worker: Worker::start()?, reads: class(reads), writes: class(writes) })
+        Ok(Self {
+            location,
+            root: root.into(),
+            worker: Worker::start()?,
+            reads: class(reads),
+            writes: class(writes),
+            direct_writes: class(reads),
+        })
     }
 
     /// Runs a job with the root on a thread that may block. It has `more_s` longer than a stall.
@@ -79,9 +87,9 @@ impl Directory {
         })
     }
 
-    fn write(&self, name: &str, parts: Vec<Bytes>, pause: Pause, replaces: bool) -> Reply<bool> {
+    fn write(&self, class: &Class, name: &str, parts: Vec<Bytes>, pause: Pause, replaces: bool) -> Reply<bool> {
         let (name, bursts) = (name.to_owned(), Bursts::new(parts));
-        self.run(&self.writes, bursts.left_bytes() / BYTES_PER_S_MIN, move |root| {
+        self.run(class, bursts.left_bytes() / BYTES_PER_S_MIN, move |root| {
             let path = below(root, &name)?;
             write(root, &path, bursts, pause, replaces).map_err(cannot("write", &path))
         })
@@ -94,12 +102,17 @@ impl Bucket for Directory {
     }
 
     fn put(&self, name: &str, parts: Vec<Bytes>, bytes_per_s: Option<u64>) -> Reply<()> {
-        let written = self.write(name, parts, Pause::for_rate(bytes_per_s), true);
+        let written = self.write(&self.writes, name, parts, Pause::for_rate(bytes_per_s), true);
+        Box::pin(async move { written.await.map(drop) })
+    }
+
+    fn put_direct(&self, name: &str, content: Bytes) -> Reply<()> {
+        let written = self.write(&self.direct_writes, name, vec![content], Pause::NONE, true);
         Box::pin(async move { written.await.map(drop) })
     }
 
     fn create(&self, name: &str, content: Bytes) -> Reply<bool> {
-        self.write(name, vec![content], Pause::SHORTEST, false)
+        self.write(&self.writes, name, vec![content], Pause::SHORTEST, false)
     }
 
     fn get(&self, name: &str, range: Range<u64>) -> Reply<Bytes> {
@@ -114,7 +127,7 @@ impl Bucket for Directory {
     }
 
     fn delete(&self, names: Vec<String>) -> Reply<Vec<Kept>> {
-        self.run(&self.writes, names.len() as u64 / DELETIONS_PER_S_MIN, move |root| {
+        self.run(&self.writes, names.len() as u64 / FILES_PER_S_MIN, move |root| {
             let (mut folders, mut kept) = (Vec::new(), Vec::new());
             for name in names {
                 let path = below(root, &name)?;
@@ -128,12 +141,17 @@ impl Bucket for Directory {
         })
     }
 
-    fn list(&self, folder: &str) -> Reply<Vec<Listed>> {
+    fn list(&self, folder: &str) -> Listing<'_> {
         let folder = folder.to_owned();
-        self.run(&self.writes, LIST_TIME_MAX.as_secs(), move |root| {
-            let path = below(root, &folder)?;
-            Ok(existing(list(&path, &folder)).map_err(cannot("list", &path))?.unwrap_or_default())
-        })
+        let next_page = move |entries| {
+            let folder = folder.clone();
+            self.run(&self.writes, LISTED_MAX as u64 / FILES_PER_S_MIN, move |root| {
+                let path = below(root, &folder)?;
+                let page = existing(list_page(&path, &folder, entries)).map_err(cannot("list", &path))?;
+                Ok(page.flatten().map(|(listed, rest)| (listed, Some(rest))))
+            })
+        };
+        stream::try_unfold(None, next_page).boxed()
     }
 }
 
@@ -251,10 +269,11 @@ fn is_abandoned(partial: &Path) -> io::Result<bool> {
     }
 }
 
-fn list(path: &Path, folder: &str) -> io::Result<Vec<Listed>> {
-    let mut listed = Vec::new();
-    for entry in fs::read_dir(path)? {
-        let entry = entry?;
+/// The next page and the entries after it, or `None` at the end. Without `entries` it starts from the beginning.
+fn list_page(path: &Path, folder: &str, entries: Option<ReadDir>) -> io::Result<Option<(Vec<Listed>, ReadDir)>> {
+    let (mut entries, mut listed) = (entries.map_or_else(|| fs::read_dir(path), Ok)?, Vec::new());
+    let page = entries.by_ref().take(LISTED_MAX).collect::<io::Result<Vec<_>>>()?;
+    for entry in &page {
         let Some(found) = existing(fs::metadata(entry.path()))?.filter(fs::Metadata::is_file) else { continue };
         let name = format!("{folder}/{}", entry.file_name().display());
         if !name.ends_with(PARTIAL) || is_abandoned(&entry.path())? {
@@ -262,5 +281,5 @@ fn list(path: &Path, folder: &str) -> io::Result<Vec<Listed>> {
             listed.push(Listed { name, bytes: found.len(), written_us });
         }
     }
-    Ok(listed)
+    Ok((!page.is_empty()).then_some((listed, entries)))
 }

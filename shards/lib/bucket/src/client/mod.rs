@@ -18,6 +18,9 @@ use crate::{Bucket, BucketConfig, OpenError, config::BucketKind};
 /// A transfer that is slower than this on average fails, though it never stalls.
 const BYTES_PER_S_MIN: u64 = 32 << 10;
 
+/// The most objects in a page of a listing.
+const LISTED_MAX: usize = 1000;
+
 /// The limits of one class of requests. The classes share nothing, so stuck writes leave reads alone.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
@@ -32,7 +35,7 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    /// A client waits for these.
+    /// A client waits for these. Direct writes are a class of their own with the same limits.
     pub(crate) const READS: Self = Self {
         stall: Duration::from_secs(4),
         retry: Duration::from_secs(1),

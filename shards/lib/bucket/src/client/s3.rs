@@ -4,11 +4,11 @@ use std::{fmt, ops::Range, sync::Arc, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use futures_util::TryStreamExt;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use hyper::{HeaderMap, StatusCode, header::HeaderValue};
 use md5::{Digest, Md5};
 use object_store::{
-    BackoffConfig, ClientOptions, GetOptions, ObjectStore, PutMode, PutOptions, PutPayload, RetryConfig,
+    BackoffConfig, ClientOptions, GetOptions, ObjectMeta, ObjectStore, PutMode, PutOptions, PutPayload, RetryConfig,
     StaticCredentialProvider,
     aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential, AwsCredentialProvider},
     path::Path,
@@ -16,18 +16,17 @@ use object_store::{
 use rustls::{ClientConfig, RootCertStore};
 
 use super::{
-    Limits,
+    LISTED_MAX, Limits,
     bursts::{Bursts, Pause},
     deletion::Deleter,
     fault::{Fault, Peer, cause, failed, is_no_such_key, refusal, unavailable},
     transport::Transport,
     worker::Worker,
 };
-use crate::{Bucket, BucketConfig, BucketError, Credentials, Kept, Keys, Listed, OpenError, Reply};
+use crate::{Bucket, BucketConfig, BucketError, Credentials, Kept, Keys, Listed, Listing, OpenError, Reply};
 
-/// With full objects these are 640 TiB.
-const LISTED_MAX: usize = 10_000_000;
-const LIST_TIME_MAX: Duration = Duration::from_secs(3600);
+/// A page may take many requests, as in a bucket that is full of delete markers.
+const LIST_PAGE_TIME_MAX: Duration = Duration::from_mins(10);
 
 /// The variables that say where keys come from. No other `AWS_*` has an effect.
 const CLOUD_VARIABLES: [(&str, Key); 11] = [
@@ -51,6 +50,7 @@ pub(super) struct S3 {
     reads: (AmazonS3, Limits),
     /// What makes the client of an upload. All share their connections.
     writes: (AmazonS3Builder, Limits),
+    direct_writes: (AmazonS3Builder, Limits),
     deleter: Deleter,
 }
 
@@ -109,7 +109,14 @@ impl S3 {
                 single: built(writer.clone().with_disable_bulk_delete(true)),
             },
             writes: (writer, writes),
+            direct_writes: (client(reads), reads),
         })
+    }
+
+    /// `None` for the empty object that consoles make to stand for a folder.
+    fn listed(&self, object: &ObjectMeta) -> Option<Listed> {
+        let name = object.location.as_ref().strip_prefix(&self.prefix).filter(|name| name.contains('/'))?;
+        Some(Listed { name: name.to_owned(), bytes: object.size, written_us: object.last_modified.timestamp_micros() })
     }
 
     fn path(&self, name: &str) -> Result<Path, BucketError> {
@@ -122,8 +129,7 @@ fn built(builder: AmazonS3Builder) -> AmazonS3 {
     builder.build().expect("it has a bucket, keys and a transport")
 }
 
-/// The payload of an upload, and a client that sends its `Content-MD5`. That is the one checksum which all stores verify, and
-/// Object Lock demands one. It has to be signed, and `object_store` signs only the headers of a client.
+/// The payload of an upload, and a client that sends its checksum.
 async fn with_checksum(builder: AmazonS3Builder, parts: Vec<Bytes>) -> (AmazonS3, PutPayload) {
     let (mut sum, mut bursts) = (Md5::new(), Vec::new());
     for burst in Bursts::new(parts) {
@@ -134,10 +140,22 @@ async fn with_checksum(builder: AmazonS3Builder, parts: Vec<Bytes>) -> (AmazonS3
         sum.update(&burst);
         bursts.push(burst);
     }
+    (sending_checksum(builder, sum), PutPayload::from_iter(bursts))
+}
+
+/// A client that sends `Content-MD5`. That is the one checksum which all stores verify, and Object Lock demands one. It has to
+/// be signed, and `object_store` signs only the headers of a client.
+fn sending_checksum(builder: AmazonS3Builder, sum: Md5) -> AmazonS3 {
     let mut headers = HeaderMap::new();
     headers.insert("content-md5", HeaderValue::try_from(BASE64_STANDARD.encode(sum.finalize())).expect("it is ASCII"));
-    let client = built(builder.with_client_options(ClientOptions::new().with_default_headers(headers)));
-    (client, PutPayload::from_iter(bursts))
+    built(builder.with_client_options(ClientOptions::new().with_default_headers(headers)))
+}
+
+/// The options of an upload. The transport finds the pause in the request.
+fn paced(pause: Pause) -> PutOptions {
+    let mut options = PutOptions::from(PutMode::Overwrite);
+    options.extensions.insert(pause);
+    options
 }
 
 fn tls(roots: RootCertStore) -> ClientConfig {
@@ -180,12 +198,21 @@ impl Bucket for S3 {
 
     fn put(&self, name: &str, parts: Vec<Bytes>, bytes_per_s: Option<u64>) -> Reply<()> {
         let ((builder, limits), path) = (self.writes.clone(), self.path(name));
-        let mut options = PutOptions::from(PutMode::Overwrite);
-        // The transport finds it in the request.
-        options.extensions.insert(Pause::for_rate(bytes_per_s));
+        let options = paced(Pause::for_rate(bytes_per_s));
         self.worker.run(limits.total(parts.iter().map(|part| part.len() as u64).sum()), async move {
             let (client, payload) = with_checksum(builder, parts).await;
             client.put_opts(&path?, payload, options).await.map(drop).map_err(failed)
+        })
+    }
+
+    fn put_direct(&self, name: &str, content: Bytes) -> Reply<()> {
+        let ((builder, limits), path) = (self.direct_writes.clone(), self.path(name));
+        self.worker.run(limits.total(content.len() as u64), async move {
+            // On this thread, MD5 would hold up reads, and limit all uploads to one core.
+            let summed = tokio::task::spawn_blocking(move || (Md5::new_with_prefix(&content), content)).await;
+            let (sum, content) = summed.map_err(|error| unavailable(error.to_string()))?;
+            let client = sending_checksum(builder, sum);
+            client.put_opts(&path?, content.into(), paced(Pause::NONE)).await.map(drop).map_err(failed)
         })
     }
 
@@ -242,26 +269,25 @@ impl Bucket for S3 {
         self.worker.run(time, async move { deleter.delete(objects?).await })
     }
 
-    fn list(&self, folder: &str) -> Reply<Vec<Listed>> {
-        let (client, path, prefix) = (built(self.writes.0.clone()), self.path(folder), self.prefix.clone());
-        self.worker.run(LIST_TIME_MAX, async move {
-            let (mut listed, mut objects) = (Vec::new(), client.list(Some(&path?)));
-            let folder_itself = |name: &str| !name.contains('/');
-            let no_listing = |error| match Fault::behind(&error) {
-                Some(_) => failed(error),
-                None => unavailable("the answer is no listing; QUEEN_TIER_ENDPOINT must not have the bucket's name"),
-            };
-            while let Some(object) = objects.try_next().await.map_err(no_listing)? {
-                if listed.len() == LISTED_MAX {
-                    return Err(unavailable(format!("the folder has more than {LISTED_MAX} objects")));
-                }
-                // Consoles make an empty object that stands for the folder.
-                let name = object.location.as_ref().strip_prefix(&prefix).filter(|name| !folder_itself(name));
-                let (bytes, written_us) = (object.size, object.last_modified.timestamp_micros());
-                listed.extend(name.map(|name| Listed { name: name.to_owned(), bytes, written_us }));
-            }
-            Ok(listed)
-        })
+    fn list(&self, folder: &str) -> Listing<'_> {
+        let objects = match self.path(folder) {
+            Ok(path) => built(self.writes.0.clone()).list(Some(&path)).fuse(),
+            Err(error) => return stream::iter([Err(error)]).boxed(),
+        };
+        let pages = stream::try_unfold(objects, |mut objects| {
+            self.worker.run(LIST_PAGE_TIME_MAX, async move {
+                let page: Vec<_> = objects.by_ref().take(LISTED_MAX).try_collect().await.map_err(no_listing)?;
+                Ok((!page.is_empty()).then_some((page, objects)))
+            })
+        });
+        pages.map_ok(|page| page.iter().filter_map(|object| self.listed(object)).collect()).boxed()
+    }
+}
+
+fn no_listing(error: object_store::Error) -> BucketError {
+    match Fault::behind(&error) {
+        Some(_) => failed(error),
+        None => unavailable("the answer is no listing; QUEEN_TIER_ENDPOINT must not have the bucket's name"),
     }
 }
 

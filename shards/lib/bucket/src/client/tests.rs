@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 use queen_testing::TIMEOUT;
 
 use super::*;
@@ -193,7 +194,7 @@ fn a_listing_has_all_pages_and_not_the_folder_itself() {
     let next = "<NextContinuationToken>next</NextContinuationToken>";
     let (bucket, seen) = scripted(&[(200, &page("", next)), (200, &page("a", next)), (503, ""), (200, &page("b", ""))]);
     let listed = ["f/a", "f/b"].map(|name| crate::Listed { name: name.into(), bytes: 7, written_us: 2_000_000 });
-    assert_eq!(wait(bucket.list("f")).unwrap(), listed);
+    assert_eq!(wait(bucket.list("f").try_concat()).unwrap(), listed);
     assert!(seen.lock().unwrap()[3].contains("continuation-token=next"));
 }
 
@@ -260,6 +261,21 @@ fn stuck_uploads_leave_reads_alone_and_dropping_one_closes_its_connection() {
 }
 
 #[test]
+fn a_direct_upload_passes_stuck_ones_and_has_its_checksum() {
+    let (sender, stuck) = std::sync::mpsc::channel();
+    let (url, seen) = server(move |_, text, to| match text.starts_with("PUT /b/p/stuck") {
+        true => sender.send(to.try_clone()?).map_err(io::Error::other),
+        false => send(to, 200, ""),
+    });
+    let bucket = with_keys(&url, PATIENT);
+    let _uploads: Vec<_> = (0..PATIENT.requests_max).map(|_| bucket.put("stuck", vec!["x".into()], None)).collect();
+    let _connections: Vec<_> = stuck.iter().take(PATIENT.requests_max).collect();
+    wait(bucket.put_direct("o", "abc".into())).unwrap();
+    let sent = seen.lock().unwrap().pop().unwrap();
+    assert!(sent.contains("content-md5: kAFQmDzST7DWlj99KOF/cg==") && sent.ends_with("abc"), "{sent}");
+}
+
+#[test]
 fn cloud_credentials_come_from_the_service_that_the_variables_name_and_its_errors_are_not_the_stores() {
     let keys = r#"{"AccessKeyId":"lent","SecretAccessKey":"k","Token":"t","Expiration":"2999-01-01T00:00:00Z"}"#;
     let (service, _) = server(move |number, _, to| match number {
@@ -290,7 +306,7 @@ fn directory() -> (tempfile::TempDir, Arc<dyn Bucket>) {
 #[test]
 fn a_directory_keeps_objects_and_is_unavailable_when_it_is_missing() {
     let (root, bucket) = directory();
-    assert_eq!(wait(bucket.list("f")).unwrap(), []);
+    assert_eq!(wait(bucket.list("f").try_concat()).unwrap(), []);
     wait(bucket.put("f/o", vec!["a longer one".into()], None)).unwrap();
     wait(bucket.put("f/o", vec!["ab".into(), "cd".into()], None)).unwrap();
     assert_eq!([1..3, 2..9, 4..9].map(|range| wait(bucket.get("f/o", range)).unwrap()), ["bc", "cd", ""]);
@@ -300,9 +316,11 @@ fn a_directory_keeps_objects_and_is_unavailable_when_it_is_missing() {
     assert_eq!(wait(bucket.get("f/o", 0..1)), Err(BucketError::NotFound));
     assert!(reason(bucket.get("../o", 0..1)).contains("no name of an object"));
     root.close().unwrap();
-    for reason in
-        [reason(bucket.get("f/o", 0..1)), reason(bucket.put("f/o", Vec::new(), None)), reason(bucket.list("f"))]
-    {
+    for reason in [
+        reason(bucket.get("f/o", 0..1)),
+        reason(bucket.put("f/o", Vec::new(), None)),
+        wait(bucket.list("f").try_concat()).unwrap_err().to_string(),
+    ] {
         assert!(reason.ends_with("does not exist; create or mount it"), "{reason}");
     }
 }
@@ -313,9 +331,9 @@ fn a_partial_file_is_listed_once_its_writer_is_gone_and_is_deleted_with_its_obje
     fs::create_dir(root.path().join("f")).unwrap();
     let writer = File::create(root.path().join("f/o.partial")).unwrap();
     writer.lock().unwrap();
-    assert_eq!(wait(bucket.list("f")).unwrap(), []);
+    assert_eq!(wait(bucket.list("f").try_concat()).unwrap(), []);
     drop(writer);
-    assert_eq!(wait(bucket.list("f")).unwrap()[0].name, "f/o.partial");
+    assert_eq!(wait(bucket.list("f").try_concat()).unwrap()[0].name, "f/o.partial");
     wait(bucket.delete(vec!["f/o".into()])).unwrap();
-    assert_eq!(wait(bucket.list("f")).unwrap(), []);
+    assert_eq!(wait(bucket.list("f").try_concat()).unwrap(), []);
 }

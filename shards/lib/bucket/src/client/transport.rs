@@ -169,7 +169,7 @@ impl Body for Upload {
             ready!(timer.as_mut().poll(cx));
         }
         let burst = self.bursts.next();
-        self.timer = (!self.is_end_stream()).then(|| Box::pin(sleep(self.pause)));
+        self.timer = (!self.is_end_stream() && !self.pause.is_zero()).then(|| Box::pin(sleep(self.pause)));
         *self.moved_at.lock().expect("nothing panics with it") = Instant::now();
         Poll::Ready(burst.map(|burst| Ok(Frame::data(burst))))
     }

@@ -13,8 +13,8 @@ use crate::{BucketError, OpenError, Reply};
 
 const NAME: &str = "queen-bucket";
 
-/// For files, and for looking up names. They are started when needed, and end when idle.
-const BLOCKING_THREADS_MAX: usize = 32;
+/// For files, checksums, and looking up names. They are started when needed, and end when idle.
+const BLOCKING_THREADS_MAX: usize = 48;
 
 /// A Tokio runtime on one thread. Dropping it ends the thread and all requests, without waiting.
 #[derive(Debug)]

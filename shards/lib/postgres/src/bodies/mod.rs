@@ -16,9 +16,11 @@
 //! upkeep    looks after the tables                 plan      what is to be done
 //! tables    the statements for that                index     the index on holders
 //! replace   gives rows other bodies                claims    which broker compacts a partition
+//! direct    uploads bodies to the bucket instead
 //! ```
 
 mod claims;
+pub(crate) mod direct;
 mod index;
 pub(crate) mod pack;
 mod plan;

@@ -1,9 +1,9 @@
 //! Gets the bodies of a commit ready for its lane: compresses and encrypts them, and makes references to the large ones.
 //!
 //! A small commit without encryption goes to its lane at once. Others are packed on the helper thread, one after the other. A batch that has
-//! to follow one of those queues behind it, however small it is.
+//! to follow one of those queues behind it, however small it is. A [direct] batch keeps its bodies, for the upload.
 
-use std::{cell::RefCell, collections::VecDeque, rc::Rc};
+use std::{cell::RefCell, collections::VecDeque, rc::Rc, time::Instant};
 
 use queen_model::{
     bundle::Bundle,
@@ -13,7 +13,7 @@ use queen_model::{
 use queen_runtime as rt;
 use queen_storage::encryption::payloads::Writes;
 
-use super::{PACKER, write::Apart};
+use super::{PACKER, direct, write::Apart};
 use crate::{
     commits::lane::{self, LaneWork},
     server::Server,
@@ -45,18 +45,21 @@ struct Waiting {
     commit: Unpacked,
     /// The number of failovers when it was planned.
     failovers: u64,
+    /// As in [`direct::Packed`].
+    key_used_since: Option<Instant>,
 }
 
 /// Packs a commit and hands it to a lane.
 pub(crate) fn start(server: &Rc<Server>, job: JobId, mut commit: Unpacked) {
     let (failovers, group_bytes) = (server.access.primary.failovers(), group_bytes(server));
+    let key_used_since = (commit.is_direct() && commit.writes().has_marks()).then(Instant::now);
     let mut queue = server.packing.0.borrow_mut();
     let is_queued = |job| queue.current == Some(job) || queue.waiting.iter().any(|waiting| waiting.job == job);
     if commit.is_light(group_bytes.is_some(), &server.keys) && !commit.behind().is_some_and(is_queued) {
         let apart = commit.pack(group_bytes, &server.keys);
-        return to_lane(server, Waiting { job, commit, failovers }, apart);
+        return to_lane(server, Waiting { job, commit, failovers, key_used_since }, apart);
     }
-    let waiting = Waiting { job, commit, failovers };
+    let waiting = Waiting { job, commit, failovers, key_used_since };
     if queue.current.is_some() {
         return queue.waiting.push_back(waiting);
     }
@@ -96,14 +99,22 @@ async fn pack_in_order(server: Rc<Server>, first: Waiting) {
 }
 
 fn to_lane(server: &Rc<Server>, packed: Waiting, apart: Apart) {
-    let work = match packed.commit {
+    let Waiting { job, commit, failovers, key_used_since } = packed;
+    let work = match commit {
+        Unpacked::Batch(batch) if server.direct.takes(&batch) => {
+            return direct::start(server, direct::Packed { job, batch, apart, failovers, key_used_since });
+        }
         Unpacked::Batch(batch) => LaneWork::Batch(Rc::new(batch)),
         Unpacked::Bundles(bundles) => LaneWork::Bundles(Rc::new(bundles)),
     };
-    lane::start(server, packed.job, work, apart, packed.failovers);
+    lane::start(server, job, work, apart, failovers);
 }
 
 impl Unpacked {
+    fn is_direct(&self) -> bool {
+        matches!(self, Self::Batch(batch) if batch.is_direct)
+    }
+
     fn behind(&self) -> Option<JobId> {
         match self {
             Self::Batch(batch) => batch.behind,
@@ -143,11 +154,23 @@ impl Unpacked {
     fn pack(&mut self, group_bytes: Option<usize>, keys: &KeyRing) -> Apart {
         PACKER.with_borrow_mut(|packer| self.appends().for_each(|append| packer.compress(&mut append.data)));
         self.writes().seal(keys);
-        let large = self.appends().filter(|append| Apart::takes(&append.data));
-        let large_bytes: usize = large.map(|append| append.data.len()).sum();
-        if group_bytes.is_some_and(|group_bytes| large_bytes >= group_bytes) {
+        if !self.is_direct() && is_for_table(self.appends(), group_bytes) {
             return Apart::take_from(self.appends());
         }
         Apart::default()
     }
+}
+
+/// Whether the large bodies of a commit go into a table.
+fn is_for_table<'a>(appends: impl Iterator<Item = &'a mut Append>, group_bytes: Option<usize>) -> bool {
+    let large = appends.filter(|append| Apart::takes(&append.data));
+    group_bytes.is_some_and(|group_bytes| large.map(|append| append.data.len()).sum::<usize>() >= group_bytes)
+}
+
+/// Finishes packing a direct batch that goes to the database after all.
+pub(super) async fn for_database(server: &Server, mut batch: Batch) -> (Apart, Batch) {
+    if !is_for_table(batch.appends.iter_mut(), group_bytes(server)) {
+        return (Apart::default(), batch);
+    }
+    rt::offload(move || (Apart::take_from(batch.appends.iter_mut()), batch)).await
 }

@@ -4,7 +4,10 @@
 //! Between the two, a body may be moved or removed and its table emptied. So if one is missing or wrong, everything is read
 //! again. Only a body that fails twice in the same place is damaged. Its row keeps the reference, which the log reports.
 
-use std::{collections::BTreeMap, sync::LazyLock};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::LazyLock,
+};
 
 use queen_coop as coop;
 use queen_model::{
@@ -38,6 +41,10 @@ use crate::{
 
 /// How often rows are read while their bodies keep moving.
 const TRIES_MAX: usize = 4;
+
+/// The most objects that one load reads from. With direct writes each small segment may have its own, and a fetch of many
+/// partitions would wait for tens of thousands of requests.
+const LOAD_OBJECTS_MAX: usize = 32;
 
 /// A body comes in rows of this size, because the client library moves a row in one piece whenever its buffer grows.
 const PIECE_BYTES: usize = 128 * 1024;
@@ -76,9 +83,38 @@ pub(crate) async fn segments_with_rows(
     sql: &Sql,
     parameters: &[&(dyn ToSql + Sync)],
 ) -> Result<(Vec<SegmentRow>, Vec<Row>), QueryError> {
+    read_resolved(session, tier, async || session.query(sql, parameters).await).await
+}
+
+/// Like [`segments`], for a caller that comes back for the rest. It stops before the segments lie in too many objects.
+pub(crate) async fn first_segments(
+    session: &Session,
+    tier: &Reader,
+    sql: &Sql,
+    parameters: &[&(dyn ToSql + Sync)],
+) -> Result<Vec<SegmentRow>, QueryError> {
+    let read_rows = async || {
+        let (mut rows, mut objects) = (session.query(sql, parameters).await?, BTreeSet::new());
+        let end = rows.iter().position(|row| {
+            if let Ok(Some(holder @ ..0)) = get::<Option<i32>>(row, values::SEGMENT_HOLDER) {
+                objects.insert(holder);
+            }
+            objects.len() > LOAD_OBJECTS_MAX
+        });
+        rows.truncate(end.unwrap_or(rows.len()));
+        Ok(rows)
+    };
+    Ok(read_resolved(session, tier, read_rows).await?.0)
+}
+
+async fn read_resolved(
+    session: &Session,
+    tier: &Reader,
+    read_rows: impl AsyncFn() -> Result<Vec<Row>, QueryError>,
+) -> Result<(Vec<SegmentRow>, Vec<Row>), QueryError> {
     let mut failed_before = Vec::new();
     for _ in 0..TRIES_MAX {
-        let rows = session.query(sql, parameters).await?;
+        let rows = read_rows().await?;
         let mut segments = crate::queries::decode(&rows, values::segment).await?;
         let mut failed = resolve(session, &mut segments, &rows).await?;
         let damaged = resolve_cold(tier, &mut segments, &rows, &mut failed).await?;
@@ -111,7 +147,8 @@ async fn resolve_cold(
             places.push(place);
         }
     }
-    let bodies = tier.read(&places).await.map_err(|Unreadable(reason)| QueryError::Bucket(reason))?;
+    let bodies = if is_scattered(&places, rows) { tier.read_exactly(&places).await } else { tier.read(&places).await };
+    let bodies = bodies.map_err(|Unreadable(reason)| QueryError::Bucket(reason))?;
     for ((segment, place), body) in cold.into_iter().zip(places).zip(bodies) {
         match body {
             Ok(body) => segment.data = body,
@@ -122,6 +159,16 @@ async fn resolve_cold(
         }
     }
     Ok(damaged)
+}
+
+/// Whether each body has an object of its own, as with direct writes. What follows it there is of other partitions, so reading
+/// ahead would be wasted. That includes the segment after the last row, if the statement has a column `next_holder`.
+fn is_scattered(places: &[ObjectExtent], rows: &[Row]) -> bool {
+    let next = places.last().and(rows.last()).and_then(|row| row.try_get::<_, Option<i32>>("next_holder").ok());
+    let mut seen = BTreeSet::new();
+    next.is_some_and(|next| {
+        places.iter().map(|place| place.object.holder()).chain(next).all(|holder| seen.insert(holder))
+    })
 }
 
 /// Replaces the references to tables by their bodies.

@@ -8,6 +8,7 @@ use std::mem;
 use queen_model::{store::Append, stored::StoredBody};
 use queen_storage::bodies::{BODY_APART_FROM_BYTES, Reference, checksum};
 
+use super::direct::object::Layout;
 use crate::{commits::columns::Columns, connection::splice::Spliced, queries::values::Joined};
 
 /// The library copies smaller bodies within a budget, and they need no writes of their own.
@@ -91,12 +92,24 @@ macro_rules! append_apart {
 }
 pub(crate) use append_apart;
 
-/// The bodies that were taken out of the appends of a commit: one for each append, which is empty if the append still has
-/// its own. None at all if no body was taken.
+/// The bodies that were taken out of the appends of a commit.
 #[derive(Default)]
-pub(crate) struct Apart(Vec<StoredBody>);
+pub(crate) struct Apart {
+    /// Those for a table: one for each append, which is empty if the append still has its own. None at all if none was taken.
+    bodies: Vec<StoredBody>,
+    /// Where they are instead, if they were uploaded.
+    object: Option<Layout>,
+}
 
 impl Apart {
+    pub(super) fn in_object(object: Layout) -> Self {
+        Self { bodies: Vec::new(), object: Some(object) }
+    }
+
+    pub(crate) fn object(&self) -> Option<&Layout> {
+        self.object.as_ref()
+    }
+
     /// Whether a body is one that goes apart.
     pub(super) fn takes(body: &StoredBody) -> bool {
         body.len() >= BODY_APART_FROM_BYTES && body.format().is_some()
@@ -110,20 +123,20 @@ impl Apart {
                 Reference { format, raw_bytes: data.raw_bytes() as u64, at: 0, sum: checksum(data.parts()) };
             Some(mem::replace(data, reference.encode().into()))
         };
-        Self(appends.map(|append| take(append).unwrap_or_default()).collect())
+        Self { bodies: appends.map(|append| take(append).unwrap_or_default()).collect(), object: None }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.bodies.is_empty() && self.object.is_none()
     }
 
-    /// The size of all bodies.
+    /// The size of the bodies for a table.
     pub(crate) fn bytes(&self) -> usize {
-        self.0.iter().map(StoredBody::len).sum()
+        self.bodies.iter().map(StoredBody::len).sum()
     }
 
     pub(crate) fn add_to<'a>(&'a self, columns: &mut Columns<'a>) {
-        add_last_bodies(columns, self.0.iter());
+        add_last_bodies(columns, self.bodies.iter());
     }
 }
 

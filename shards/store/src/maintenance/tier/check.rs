@@ -1,22 +1,22 @@
 //! What `queen tier` does: it compares the bucket with the index, and hands the bucket to a restored store. It only reads the
-//! database, whether or not brokers are serving.
+//! database, whether or not brokers are serving. It reads both in pages, and keeps only its findings in memory.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashSet,
     fmt::Debug,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use futures_util::future::{LocalBoxFuture, join_all};
+use futures_util::{StreamExt, TryStreamExt, future::LocalBoxFuture, stream};
 use queen_bucket::{Bucket, BucketError, Listed};
 use queen_contracts::queries::{Output, Query};
 use queen_model::store::StoreFailure;
 use queen_storage::{
-    queries::{AnyMaintenance, GetBucketOwner, ListBodiesIn, ListObjects},
+    queries::{AnyMaintenance, CountObjects, FindObjects, GetBucketOwner, ListBodiesIn, ListObjects},
     tier::{
         TierConfig, TierError,
-        index::{Object, ObjectState},
-        names::{FOLDER, ObjectExtent, is_of_object},
+        index::{Object, ObjectState, Tally},
+        names::{FOLDER, ObjectExtent, ObjectId},
         owner_file,
     },
 };
@@ -28,6 +28,12 @@ const READ_BYTES: u64 = 8 << 20;
 
 /// It asks for so many objects at once whether they can be read.
 const PROBES_MAX: usize = 16;
+
+/// It verifies the checksums of so many at once.
+const READS_MAX: usize = 4;
+
+/// The objects in a page of the index.
+const PAGE_ROWS: u32 = 10_000;
 
 /// What a check does besides comparing names and sizes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -47,7 +53,7 @@ pub struct CheckReport {
     pub objects: u64,
     /// Their size.
     pub bytes: u64,
-    /// The objects that are being uploaded, or wait for their deletion.
+    /// The objects that are reserved or being uploaded, or wait for their deletion.
     pub pending: u64,
     /// Objects that segments name, and the bucket lacks.
     pub missing: Vec<String>,
@@ -75,106 +81,156 @@ async fn ask<Q: Query + Into<AnyMaintenance>>(database: Database<'_>, query: Q) 
 /// Hands the bucket to this store, and returns whose it was.
 pub async fn adopt(database: Database<'_>, tier: &TierConfig) -> Result<Ownership, TierError> {
     let (bucket, store) = (&*tier.bucket, ask(database, GetBucketOwner).await?);
-    if store.has_objects && ownership::look(bucket, &store).await? == Ownership::Unclaimed {
-        let listed: HashSet<_> = bucket.list(FOLDER).await?.into_iter().map(|listed| listed.name).collect();
-        if !all_objects(database).await?.iter().any(|object| listed.contains(&object.id.to_string())) {
-            let why = "has none of this store's objects, so it is not its bucket: check QUEEN_TIER_URL";
-            return Err(TierError::Refused(format!("{} {why}", bucket.location()).into()));
-        }
+    let is_unclaimed = store.has_objects && ownership::look(bucket, &store).await? == Ownership::Unclaimed;
+    if is_unclaimed && !has_known_object(database, bucket).await? {
+        let why = "has none of this store's objects, so it is not its bucket: check QUEEN_TIER_URL";
+        return Err(TierError::Refused(format!("{} {why}", bucket.location()).into()));
     }
     ownership::adopt(tier, &store).await
 }
 
+async fn has_known_object(database: Database<'_>, bucket: &dyn Bucket) -> Result<bool, TierError> {
+    let mut pages = bucket.list(FOLDER);
+    while let Some(page) = pages.try_next().await? {
+        if !known_among(database, &page).await?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+async fn known_among(database: Database<'_>, page: &[Listed]) -> Result<HashSet<ObjectId>, TierError> {
+    let objects = page.iter().filter_map(|listed| ObjectId::named(&listed.name)).collect();
+    Ok(ask(database, FindObjects { objects }).await?.into_iter().collect())
+}
+
 /// Compares the bucket with the index. `on_object` is told how many objects are done, and how many there are.
-///
-/// An object has its row from before its upload until after its deletion. So the index is read before the listing to find
-/// what is missing, and after it to find orphans.
 pub async fn check(
     database: Database<'_>,
     tier: &TierConfig,
     options: CheckOptions,
-    mut on_object: impl FnMut(u64, u64),
+    on_object: impl FnMut(u64, u64),
 ) -> Result<CheckReport, TierError> {
     let bucket = &*tier.bucket;
     let ownership = ownership::look(bucket, &ask(database, GetBucketOwner).await?).await?;
     if options.removes_orphans && ownership != Ownership::Own {
         return Err(ownership.refusal(bucket));
     }
-    let before = all_objects(database).await?;
-    let mut listed: HashMap<_, _> = bucket.list(FOLDER).await?.into_iter().map(|it| (it.name.clone(), it)).collect();
-    let sealed: Vec<_> = before.iter().filter(|object| object.state == ObjectState::Sealed).collect();
-    let (mut missing, mut damaged, mut unreadable, mut why_unreadable) = (Vec::new(), Vec::new(), Vec::new(), None);
-    for (done, some) in (0..).step_by(PROBES_MAX).zip(sealed.chunks(PROBES_MAX)) {
-        // A listing does not tell that an object is archived, or under a key that is gone.
-        let first_bytes = join_all(some.iter().map(|object| bucket.get(&object.id.to_string(), 0..1))).await;
-        for ((done, object), first_byte) in (done..).zip(some).zip(first_bytes) {
-            on_object(done, sealed.len() as u64);
-            let name = object.id.to_string();
-            let is_sound = match (listed.get(&name), first_byte) {
-                (None, _) | (_, Err(BucketError::NotFound)) => Ok(None),
-                (Some(found), _) if found.bytes != object.bytes => Ok(Some(false)),
-                (_, Err(error)) => Err(error.into()),
-                _ if options.reads => has_sound_bodies(database, bucket, object).await.map(Some),
-                _ => continue,
-            };
-            if is_sound == Ok(Some(true)) || ask(database, ListBodiesIn { object: object.id }).await?.is_empty() {
-                continue;
-            }
-            match is_sound {
-                Ok(None) => missing.push(name),
-                Ok(Some(_)) => damaged.push(name),
-                Err(TierError::Bucket(reason)) => {
-                    owner_file::probe(bucket).await?;
-                    why_unreadable.get_or_insert(reason.into_string());
-                    unreadable.push(name);
-                }
-                Err(error) => return Err(error),
-            }
-        }
-    }
-    for object in before.iter().chain(&all_objects(database).await?) {
-        listed.remove(&object.id.to_string());
-    }
-    listed.retain(|name, _| is_of_object(name));
     let is_removed = |orphan: &Listed| options.removes_orphans && age(orphan) >= tier.orphan_after;
-    let (removed, kept): (Vec<_>, Vec<_>) = listed.into_values().partition(is_removed);
-    let refused = bucket.delete(removed.iter().map(|orphan| orphan.name.clone()).collect()).await?;
+    let (removed, kept): (Vec<_>, Vec<_>) = find_orphans(database, bucket).await?.into_iter().partition(is_removed);
+    let tally = count(database).await?;
+    let mut report = CheckReport {
+        ownership,
+        objects: tally.counts.objects,
+        bytes: tally.counts.bytes,
+        pending: tally.counts.open + tally.counts.condemned,
+        missing: Vec::new(),
+        damaged: Vec::new(),
+        unreadable: Vec::new(),
+        why_unreadable: None,
+        orphan_bytes: kept.iter().map(|orphan| orphan.bytes).sum(),
+        orphans: kept.into_iter().map(|orphan| orphan.name).collect(),
+        removed: removed.len() as u64,
+    };
+    report.orphans.sort();
+    find_faults(database, bucket, options.reads, tally.last, &mut report, on_object).await?;
+    let refused = bucket.delete(removed.into_iter().map(|orphan| orphan.name).collect()).await?;
     if let Some(first) = refused.first() {
         let (count, name, reason) = (refused.len(), &first.name, &first.reason);
-        return Err(TierError::Bucket(
-            format!("{count} of {} orphans stay, such as {name}: {reason}", removed.len()).into(),
-        ));
+        let why = format!("{count} of {} orphans stay, such as {name}: {reason}", report.removed);
+        return Err(TierError::Bucket(why.into()));
     }
-    let mut orphans: Vec<_> = kept.iter().map(|orphan| orphan.name.clone()).collect();
-    orphans.sort();
-    Ok(CheckReport {
-        ownership,
-        objects: sealed.len() as u64,
-        bytes: sealed.iter().map(|object| object.bytes).sum(),
-        pending: (before.len() - sealed.len()) as u64,
-        missing,
-        damaged,
-        unreadable,
-        why_unreadable,
-        orphans,
-        orphan_bytes: kept.iter().map(|orphan| orphan.bytes).sum(),
-        removed: removed.len() as u64,
-    })
+    Ok(report)
 }
 
-async fn all_objects(database: Database<'_>) -> Result<Vec<Object>, TierError> {
-    let mut all: Vec<Object> = Vec::new();
-    loop {
-        let page = ask(
-            database,
-            ListObjects { state: None, after: all.last().map_or(0, |last| last.id.number), limit: 10_000 },
-        )
-        .await?;
-        if page.is_empty() {
-            return Ok(all);
-        }
-        all.extend(page);
+/// An object has its row from before its upload until after its deletion. So an orphan is one that is there both before and
+/// after the index was found to lack it.
+async fn find_orphans(database: Database<'_>, bucket: &dyn Bucket) -> Result<Vec<Listed>, TierError> {
+    let (mut pages, mut orphans) = (bucket.list(FOLDER), Vec::new());
+    while let Some(mut page) = pages.try_next().await? {
+        let known = known_among(database, &page).await?;
+        page.retain(|listed| ObjectId::named(&listed.name).is_some_and(|id| !known.contains(&id)));
+        let if_still_there = async |listed: Listed| {
+            (bucket.get(&listed.name, 0..1).await != Err(BucketError::NotFound)).then_some(listed)
+        };
+        let probed: Vec<_> = stream::iter(page).map(if_still_there).buffered(PROBES_MAX).collect().await;
+        orphans.extend(probed.into_iter().flatten());
     }
+    Ok(orphans)
+}
+
+async fn count(database: Database<'_>) -> Result<Tally, TierError> {
+    let mut before = Tally::default();
+    loop {
+        let tally = ask(database, CountObjects { before }).await?;
+        if tally.is_complete_after(&before) {
+            return Ok(tally);
+        }
+        before = tally;
+    }
+}
+
+/// Examines the sealed objects up to the number `last`. Brokers may add later ones faster than they can be checked.
+async fn find_faults(
+    database: Database<'_>,
+    bucket: &dyn Bucket,
+    reads: bool,
+    last: i32,
+    report: &mut CheckReport,
+    mut on_object: impl FnMut(u64, u64),
+) -> Result<(), TierError> {
+    let (mut after, mut done) = (0, 0);
+    while after < last {
+        let mut page = ask(database, ListObjects { after, limit: PAGE_ROWS }).await?;
+        after = page.last().map_or(last, |object| object.id.number);
+        page.retain(|object| object.state == ObjectState::Sealed && object.id.number <= last);
+        let examined = async |object: Object| (object.id, examine(database, bucket, &object, reads).await);
+        let mut verdicts = stream::iter(page).map(examined).buffered(if reads { READS_MAX } else { PROBES_MAX });
+        while let Some((object, fault)) = verdicts.next().await {
+            done += 1;
+            on_object(done, report.objects.max(done));
+            match fault? {
+                None => {}
+                Some(Fault::Missing) => report.missing.push(object.to_string()),
+                Some(Fault::Damaged) => report.damaged.push(object.to_string()),
+                Some(Fault::Unreadable(reason)) => {
+                    owner_file::probe(bucket).await?;
+                    report.why_unreadable.get_or_insert(reason.into_string());
+                    report.unreadable.push(object.to_string());
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+enum Fault {
+    Missing,
+    Damaged,
+    Unreadable(Box<str>),
+}
+
+/// What is wrong with an object, if segments still name it.
+async fn examine(
+    database: Database<'_>,
+    bucket: &dyn Bucket,
+    object: &Object,
+    reads: bool,
+) -> Result<Option<Fault>, TierError> {
+    // An object of the right size has exactly one byte in this range. A listing would not tell that it is archived.
+    let fault = match bucket.get(&object.id.to_string(), object.bytes.saturating_sub(1)..object.bytes + 1).await {
+        Err(BucketError::NotFound) => Fault::Missing,
+        Err(BucketError::Unavailable(reason)) => Fault::Unreadable(reason),
+        Ok(end) if end.len() != 1 => Fault::Damaged,
+        Ok(_) if !reads => return Ok(None),
+        Ok(_) => match has_sound_bodies(database, bucket, object).await {
+            Ok(true) => return Ok(None),
+            Ok(false) => Fault::Damaged,
+            Err(TierError::Bucket(reason)) => Fault::Unreadable(reason),
+            Err(error) => return Err(error),
+        },
+    };
+    Ok((!ask(database, ListBodiesIn { object: object.id }).await?.is_empty()).then_some(fault))
 }
 
 async fn has_sound_bodies(database: Database<'_>, bucket: &dyn Bucket, object: &Object) -> Result<bool, TierError> {

@@ -11,7 +11,7 @@ use futures_util::future::select;
 use queen_contracts::tier::TierPhase;
 use queen_runtime::LogLimit;
 use queen_storage::{
-    queries::{CountObjects, GetTierStatus, MeasureLocal, SetInlineTime, TakeLease},
+    queries::{GetTierStatus, MeasureLocal, SetInlineTime, TakeLease},
     tier::{
         TierConfig, TierError, TierMode,
         index::{Apart, LEASE_US, Outcome, Status},
@@ -20,6 +20,7 @@ use queen_storage::{
 };
 
 use super::{
+    counter::Counter,
     ownership::Claim,
     pace::Pacer,
     reaper::Reaper,
@@ -38,10 +39,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(8);
 
 const LEASE_INTERVAL_US: i64 = LEASE_US / 3;
 
-/// Counting the objects takes at most one part in this many of the time.
-const COUNT_SHARE: u32 = 100;
-
-/// After an upload, the reaper may take this part of the time that it took.
+/// After an upload, the reaper may take this part of the time that it took. With a backlog it may take as long.
 const REAP_PARTS: u32 = 10;
 
 /// What a step has come to.
@@ -73,7 +71,7 @@ pub(crate) struct Mover {
     /// When it last took the lease, and when it last changed the token.
     leased_us: Option<i64>,
     renewed_us: Option<i64>,
-    count_at: Instant,
+    counter: Counter,
     phase_log: LogLimit,
     has_told_of_wait: bool,
 }
@@ -93,7 +91,7 @@ impl Mover {
             token: cx.random(),
             leased_us: None,
             renewed_us: None,
-            count_at: now,
+            counter: Counter::default(),
             phase_log: LogLimit::default(),
             has_told_of_wait: false,
         }
@@ -120,7 +118,9 @@ impl Mover {
             };
             if matches!(outcome, Err(_) | Ok(Progress::Idle)) {
                 cx.set_urgent(false);
-                cx.sleep(backoff).await;
+                if outcome.is_err() || !self.counter.is_running() {
+                    cx.sleep(backoff).await;
+                }
             }
         }
     }
@@ -161,7 +161,7 @@ impl Mover {
         let status = cx.run(GetTierStatus).await?;
         let local = cx.run(MeasureLocal).await?;
         self.reader.report().lock().local_bytes = local.bytes;
-        self.count(cx).await?;
+        self.counter.step(cx, self.reader.report()).await?;
         if self.config.mode == TierMode::Hold {
             return Ok((TierPhase::Holding, Progress::Idle));
         }
@@ -210,7 +210,7 @@ impl Mover {
                 Progress::Looked
             }
         };
-        self.reaps_until = cx.now() + cx.since(began) / REAP_PARTS;
+        self.reaps_until = cx.now() + cx.since(began) / if self.reaper.has_backlog() { 1 } else { REAP_PARTS };
         Ok((TierPhase::Moving, progress))
     }
 
@@ -236,18 +236,6 @@ impl Mover {
             self.renewed_us = Some(now_us);
         }
         Ok(true)
-    }
-
-    async fn count(&mut self, cx: &Context) -> Outcome<()> {
-        let began = cx.now();
-        if began >= self.count_at {
-            let counts = cx.run(CountObjects).await?;
-            self.reader.report().lock().counts = counts;
-            // A slow answer says little about the work, unless there are many objects.
-            let bound = Duration::from_millis((counts.objects + counts.condemned) / 10);
-            self.count_at = began + (cx.since(began) * COUNT_SHARE).min(bound);
-        }
-        Ok(())
     }
 
     fn problem_in(&self, phase: TierPhase) -> Option<String> {

@@ -29,8 +29,9 @@ use super::{
 };
 use crate::maintenance::scheduler::Context;
 
-/// So many objects are summed in one step.
-const MEASURED_MAX: u32 = 16;
+/// One step sums at most so many objects, and stops at so many live bytes, which bounds the segments that it reads.
+const MEASURED_MAX: u32 = 1000;
+const MEASURED_BYTES_MAX: u64 = 1 << 30;
 
 /// As many as S3 deletes with one request.
 const DELETED_MAX: u32 = 1000;
@@ -42,6 +43,10 @@ const ROUND_PAUSE_MAX: Duration = Duration::from_mins(10);
 
 /// Summing takes at most one part in this many of the time, and so do deletions that fail.
 const MEASURE_SHARE: u32 = 20;
+
+/// With millions of objects, that pause could be far longer than the deletion delay. It then shrinks, at most to this many times
+/// the time spent summing.
+const HURRIED_PAUSE_FACTOR: u32 = 2;
 
 /// Where the round is.
 #[derive(Debug, Default)]
@@ -63,6 +68,8 @@ pub(super) struct Reaper {
     deletion_failure: Option<(String, i64)>,
     /// No deletion begins before this.
     delete_at: Option<Instant>,
+    /// Whether the last step has found more due for deletion than it could take.
+    has_backlog: bool,
 }
 
 impl Reaper {
@@ -103,6 +110,10 @@ impl Reaper {
             .map(|()| if has_deleted { Progress::Worked } else { Progress::Looked })
     }
 
+    pub(super) fn has_backlog(&self) -> bool {
+        self.has_backlog
+    }
+
     /// An object that cannot be recalled.
     pub(super) fn damaged(&self) -> Option<ObjectId> {
         self.damaged[0].or(self.damaged[1])
@@ -122,11 +133,12 @@ impl Reaper {
             cx.run(CondemnOpen { since_us: now_us.saturating_sub(unfinished_us) }).await?;
         }
         let began = cx.now();
-        let objects =
-            cx.run(ListObjects { state: Some(ObjectState::Sealed), after: self.after, limit: MEASURED_MAX }).await?;
-        let Some(last) = objects.last() else {
+        let listed = cx.run(ListObjects { after: self.after, limit: MEASURED_MAX }).await?;
+        let Some((objects, after)) = next_to_measure(listed) else {
             let pause = if self.recalls_all { ROUND_PAUSE_MIN } else { round_pause(config) };
-            let pause = pause.max(self.measured_for * MEASURE_SHARE);
+            let rest =
+                config.delete_after.clamp(self.measured_for * HURRIED_PAUSE_FACTOR, self.measured_for * MEASURE_SHARE);
+            let pause = pause.max(rest);
             (self.after, self.measured_for, self.round_at_us) = (0, Duration::ZERO, now_us + micros(pause));
             self.damaged = [None, self.damaged[0]];
             self.recall_failures = [None, self.recall_failures[0].take()];
@@ -135,7 +147,7 @@ impl Reaper {
         let live_bytes = cx.run(MeasureObjects { objects: objects.clone() }).await?;
         // More than a second is a stall of this broker or of the server, and no reason to put the next round off.
         self.measured_for += cx.since(began).min(Duration::from_secs(1));
-        self.after = last.id.number;
+        self.after = after;
         let is_due = |(object, live_bytes): &(Object, u64)| {
             *live_bytes > 0 && (self.recalls_all || *live_bytes == object.live_bytes && 2 * live_bytes < object.bytes)
         };
@@ -157,6 +169,7 @@ impl Reaper {
             return Ok(false);
         }
         let mut due = cx.run(ListCondemned { since_us, limit: DELETED_MAX }).await?;
+        self.has_backlog = due.len() == DELETED_MAX as usize;
         if due.is_empty() {
             self.deletion_failure.take_if(|(_, retry_us)| *retry_us <= now_us);
             return Ok(false);
@@ -174,7 +187,7 @@ impl Reaper {
             Err(error) => (std::mem::take(&mut due), Some(format!("objects cannot be deleted: {error}"))),
         };
         let deleted = due.len() as u64;
-        cx.run(ForgetObjects { objects: due }).await?;
+        cx.run(ForgetObjects { objects: due, since_us }).await?;
         report.lock().deleted_objects += deleted;
         if let Some(why) = why {
             // They go behind the others, or a thousand of them would be all that is ever tried.
@@ -186,6 +199,24 @@ impl Reaper {
         }
         Ok(true)
     }
+}
+
+/// The sealed objects of a page that one step sums, and the number after which the round goes on. `None` for an empty page.
+fn next_to_measure(mut page: Vec<Object>) -> Option<(Vec<Object>, i32)> {
+    // A short page is the last. Otherwise a round could follow fast writers for ever.
+    let last = page.last()?.id.number;
+    let mut after = if page.len() < MEASURED_MAX as usize { i32::MAX } else { last };
+    page.retain(|object| object.state == ObjectState::Sealed);
+    let mut live_bytes = 0;
+    let fills_step = |object: &Object| {
+        live_bytes += object.live_bytes;
+        live_bytes >= MEASURED_BYTES_MAX
+    };
+    if let Some(at) = page.iter().position(fills_step) {
+        after = page[at].id.number;
+        page.truncate(at + 1);
+    }
+    Some((page, after))
 }
 
 fn round_pause(config: &TierConfig) -> Duration {

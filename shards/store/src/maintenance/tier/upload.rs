@@ -11,7 +11,7 @@ use queen_bucket::{Bucket, Reply};
 use queen_model::id::PartitionId;
 use queen_storage::{
     bodies::{Reference, replace::StoredSegment},
-    queries::{BeginObject, PointToObject, ReadSegments},
+    queries::{BeginObjects, PointToObject, ReadSegments},
     tier::{
         TierConfig,
         index::{Body, ObjectState, Outcome, Packed},
@@ -85,7 +85,8 @@ impl Uploads {
         if parts.is_empty() {
             return Ok(());
         }
-        let Some(object) = cx.run(BeginObject { tag: cx.random() as i32, bytes: bytes.into() }).await? else {
+        let Some(object) = cx.run(BeginObjects { tags: vec![cx.random() as i32], bytes: bytes.into() }).await?.pop()
+        else {
             return Ok(());
         };
         let reply = bucket.put(&object.to_string(), parts, pace.upload_bytes_per_s()).shared();

@@ -63,18 +63,28 @@ impl Role {
     /// Answers with a page of meters.
     pub(super) fn read_meters(&mut self, ticket: Ticket, selection: Selection, from: Option<QueueName>) {
         // Another broker may have set the first target.
-        self.meters.is_wanted = true;
+        self.meters.is_wanted |= selection != Selection::WithKnownTarget;
         if selection == Selection::All {
             self.meters.sizes.measure_if_due(&self.database);
         }
         let (now_us, is_known) =
             (self.now_us(), !self.meters.has_failed && !matches!(self.health, Health::Disconnected(_)));
         let overdue = |name: &QueueName| self.meters.watches.get(name).filter(|_| is_known).map(Watch::overdue);
-        let (readings, next) = self.log.queue_meters().read(selection, from, overdue, now_us);
+        let (mut readings, next) = self.log.queue_meters().read(selection, from, overdue, now_us);
+        for reading in &mut readings {
+            let watch = self.meters.watches.get(&(reading.tenant, Arc::clone(&reading.queue)));
+            reading.is_provisional = watch.is_some_and(Watch::is_provisional);
+        }
         self.port.answer(
             ticket,
             StoreAnswer::Meters(Box::new(MeterPage { readings, next, sizes: self.meters.sizes.latest() })),
         );
+    }
+
+    pub(super) fn read_rates(&mut self, ticket: Ticket, queue: QueueName) {
+        let now_us = self.now_us();
+        let rates = self.log.queue_meters().rates(queue, now_us);
+        self.port.answer(ticket, StoreAnswer::Rates(rates.map(Box::new)));
     }
 
     /// Begins a round if one is due.
@@ -101,13 +111,13 @@ impl Role {
     }
 
     fn take_watches(&mut self, mut watches: Watches, since_us: u64) {
-        let meters = self.log.queue_meters();
+        let (now_us, meters) = (self.now_us(), self.log.queue_meters());
         let gone: Vec<_> = meters.with_target().filter(|name| !watches.contains_key(*name)).cloned().collect();
         gone.iter().for_each(|name| meters.set_stored_target(name, None, since_us));
         for (name, watch) in &mut watches {
             queen_coop::spend(1);
-            meters.set_stored_target(name, Some(watch.target()), since_us);
-            meters.set_has_groups(name, watch.has_groups());
+            meters.set_stored_target(name, Some((watch.queue(), watch.target())), since_us);
+            meters.set_has_groups(name, watch.has_groups(), now_us);
             watch.settle(
                 meters.unread(name, since_us.saturating_sub(watch.overdue_after_us())),
                 self.database.is_shared(),

@@ -33,6 +33,7 @@ pub(super) struct Watch {
     at_us: i64,
     groups: HashMap<Arc<str>, Group>,
     overdue: u64,
+    is_provisional: bool,
 }
 
 #[derive(Default)]
@@ -56,6 +57,8 @@ struct Replay {
     positions_sum: u64,
     is_leased: bool,
     moved_us: i64,
+    /// Whether it has not moved since the first look, and so may have stood still for longer.
+    is_as_first_seen: bool,
 }
 
 impl Watch {
@@ -68,7 +71,12 @@ impl Watch {
             at_us: i64::MAX,
             groups: HashMap::new(),
             overdue: 0,
+            is_provisional: false,
         }
+    }
+
+    pub(super) fn queue(&self) -> QueueId {
+        self.queue
     }
 
     pub(super) fn target(&self) -> Target {
@@ -86,6 +94,11 @@ impl Watch {
     /// The result, once it is [settled](Self::settle).
     pub(super) fn overdue(&self) -> u64 {
         self.overdue
+    }
+
+    /// Whether the result leaves out a replay that may have stalled before the first look.
+    pub(super) fn is_provisional(&self) -> bool {
+        self.is_provisional
     }
 
     /// Takes where the overdue messages of each group begin.
@@ -136,15 +149,20 @@ impl Watch {
     pub(super) fn compare(&mut self, before: Option<&Self>) {
         for (name, Group { replay, .. }) in &mut self.groups {
             let earlier = before.and_then(|before| before.groups.get(name)).map(|group| &group.replay);
-            let unmoved = earlier.filter(|earlier| earlier.positions_sum == replay.positions_sum && !replay.is_leased);
+            let unmoved = earlier.filter(|earlier| earlier.positions_sum == replay.positions_sum);
             replay.moved_us = unmoved.map_or(self.at_us, |earlier| earlier.moved_us);
+            replay.is_as_first_seen = unmoved.map_or(before.is_none(), |earlier| earlier.is_as_first_seen);
         }
     }
 
     /// Counts the overdue messages. `unread` were stored at this broker too long ago, and it has delivered nothing since.
     pub(super) fn settle(&mut self, unread: u64, has_other_brokers: bool) {
         let of_group = |Group { late, surely_late, replay, .. }: &Group| {
-            let has_stalled = self.at_us.abs_diff(replay.moved_us) >= REPLAY_PAUSE_US.max(self.commit_grace_us);
+            // A worker may be slow or hung. Beyond the target, it would make new messages late either way.
+            let work_us = if replay.is_leased { self.overdue_after_us } else { 0 };
+            let pause_us = REPLAY_PAUSE_US.max(self.commit_grace_us).max(work_us);
+            let has_stalled = self.at_us.abs_diff(replay.moved_us) >= pause_us;
+            self.is_provisional |= replay.messages > 0 && replay.is_as_first_seen && !has_stalled;
             let live = if unread > 0 && !has_other_brokers { late } else { surely_late };
             live + if has_stalled { replay.messages } else { 0 }
         };
@@ -190,6 +208,7 @@ mod tests {
                 is_leased,
                 run_end,
                 delayed_until_us: None,
+                unfinished: Default::default(),
             };
             let mut watch = Watch::new(QueueId::default(), Target::parse("99% within 2s").expect("a target"), options);
             watch.add(&[row], now_s * SECOND_US, before.as_ref());

@@ -6,10 +6,11 @@ use queen_contracts::{
     DurableUsage,
     queries::{
         reads::{
-            CountLetters, FindSegmentAt, FindTraces, GetCommitted, GetDepth, GetLetters, GetMessage, GetQueue,
-            HasSnapshot, ListChanged, ListGroups, ListIdle, ListLags, ListLetters, ListMessages, ListPartitionBytes,
-            ListPositions, ListQueues, ListSlaQueues, ListSummaries, ListTopics, ListTraceNames, ListUnattended,
-            ListUsage, MeasureSegments, MeasureStored, SelectLetters, SurveyPartitions,
+            CountLetters, FindEndedLeases, FindSegmentAt, FindTraces, GetCommitted, GetDepth, GetLetters, GetMessage,
+            GetQueue, GetSnapshot, HasSnapshot, ListChanged, ListGroups, ListIdle, ListLags, ListLeases, ListLetters,
+            ListMessages, ListPartitionBytes, ListPositions, ListQueues, ListSlaQueues, ListSummaries, ListTopics,
+            ListTraceNames, ListUnattended, ListUsage, MeasureSegments, MeasureStored, ScanLetterErrors, SelectLetters,
+            SurveyPartitions,
         },
         writes::{AddUsage, TakeGroup},
     },
@@ -28,12 +29,14 @@ use queen_model::{
         transactions::{Decision, TransactionJob, TransactionState},
     },
     key::{KeyName, KeyRange},
+    leases::LeaseFilter,
     letter::{LetterList, LetterPlace, LetterSelection},
     options::{Change, OptionsPatch, SLA},
     read::ChangedEntry,
     retention::{QueueName, RecordDeletion, Retain, Trim},
     row::{DeadLetter, PartitionRow},
     sharing::CatchUp,
+    spans::{Span, Spans},
     store::{Admin, Append, Batch, Create, Created, CursorWrite, Done, LeaseWrite, Load, Loaded, Work},
     summary::SummaryPage,
     trace::{NewTrace, Page, Trace, TraceFilter},
@@ -193,6 +196,9 @@ impl Subject<'_> {
     }
 
     async fn letters(&self, letters: &[Uuid]) {
+        self.meter
+            .query(self.width, ScanLetterErrors { selection: selection(&self.name, None, None), limit: 500 })
+            .await;
         for ids in [None, Some(letters.to_vec())] {
             let selection = selection(&self.name, None, ids);
             let page = SelectLetters { selection: selection.clone(), limit: 1000, max_bytes: None, is_step: false };
@@ -219,7 +225,10 @@ impl Subject<'_> {
         for expect in [KeyExpectation::Version(1), KeyExpectation::Any] {
             let bundle = |(row, old): (&PartitionRow, &Uuid)| Bundle {
                 appends: vec![append(row, 2, 3)],
-                cursors: vec![CursorWrite { expect: Some(2), version: 3, ..cursor(row, "g", 2) }, cursor(row, "h", 2)],
+                cursors: vec![
+                    CursorWrite { expect: Some(2), version: 3, ..cursor(row, "g", 2) },
+                    CursorWrite { run_end: 3, spans: Spans::new(&[Span::new(2..3)]), ..cursor(row, "h", 2) },
+                ],
                 dead: vec![(0, letter(row))],
                 keys: vec![KeyWrite { expect, ..put(&format!("m-{}", row.name)) }],
                 timers: Vec::new(),
@@ -299,6 +308,8 @@ impl Subject<'_> {
             .query(self.width, ListLags { tenant, queue: Some(queue()), limit: 10, clearance: Default::default() })
             .await;
         self.meter.query(self.width, ListChanged { tenant, entries }).await;
+        let filter = LeaseFilter { tenant, queue: queue(), limit: 10, ..LeaseFilter::default() }.into();
+        self.meter.query(self.width, ListLeases { filter, after: 0, limit: 10 }).await;
         self.meter
             .query(self.width, ListPositions { page: PositionsPage { tenant, group: None, after, limit: 10 } })
             .await;
@@ -354,6 +365,7 @@ impl Subject<'_> {
         self.meter.query(1, messages("wide", Some(&self.name))).await;
         self.meter.query(1, CountLetters { selection: selection("wide", Some("999"), None), limit: 10 }).await;
         self.meter.query(10, CountLetters { selection: selection("wide", None, None), limit: 10 }).await;
+        self.meter.query(10, ScanLetterErrors { selection: selection("wide", None, None), limit: 10 }).await;
         let seek = GroupAction::Seek { partition: Some("999".into()), to: SeekTarget::End };
         self.meter.admin(1, change(Some("wide"), None, 1, seek)).await;
     }
@@ -428,6 +440,7 @@ impl Subject<'_> {
         }
         run(self.width, GroupJob::Offsets(group.clone(), Some(vec![self.queue()]))).await;
         let after = Some(GroupId { tenant: TENANT, name: "other-99".into() });
+        self.meter.query(1, GetSnapshot { group: group.clone() }).await;
         self.meter.query(1, HasSnapshot { group: group.clone() }).await;
         let _either = self
             .meter
@@ -537,6 +550,7 @@ impl Subject<'_> {
             self.meter.load(OTHERS, load).await;
         }
         self.meter.admin(OTHERS, Admin::Extend { tenant, lease, among: Vec::new(), for_us: 1 }).await;
+        self.meter.query(1, FindEndedLeases { leases: vec![(lease, row.id)] }).await;
         let among = vec![(row.id, "leased".into())];
         self.meter.load(1, Load::Lease { tenant, lease, among: among.clone() }).await;
         self.meter.admin(1, Admin::Extend { tenant, lease, among, for_us: 1 }).await;

@@ -6,11 +6,12 @@ use queen_model::{
 };
 use queen_storage::{
     queries::{
-        ClaimPartition, ForgetAborted, GetTierStatus, ListBodiesIn, ListBodiesOf, ListGroupStarts, ListInlineBodies,
-        ListPartitionStates, MeasureLocal, MeasureRecent, ReadAborted, ReadOutlines, ReadSegments, ReleaseClaim,
-        RenewClaim,
+        AbandonObjects, BeginObjects, ClaimPartition, CondemnOpen, CountObjects, FindObjects, ForgetAborted,
+        ForgetObjects, GetTierStatus, ListBodiesIn, ListBodiesOf, ListCondemned, ListGroupStarts, ListInlineBodies,
+        ListObjects, ListPartitionStates, MeasureLocal, MeasureObjects, MeasureRecent, PostponeDeletion, ReadAborted,
+        ReadOutlines, ReadSegments, ReleaseClaim, RenewClaim,
     },
-    tier::names::ObjectId,
+    tier::{index::Tally, names::ObjectId},
 };
 
 use super::{OTHERS, encryption::load, meter::Meter};
@@ -45,4 +46,21 @@ pub async fn run_all(meter: &Meter<'_>) {
     meter.query(1, ListInlineBodies { after_us: 0, until_us: 1 }).await;
     meter.query(1, ListBodiesOf { holder: 1, after: Some((Uuid([0xff; 16]), 0)) }).await;
     meter.query(1, ListBodiesIn { object: ObjectId { number: 1, tag: 0 } }).await;
+    run_on_objects(meter).await;
+}
+
+/// The other objects have the numbers from 1001 on.
+async fn run_on_objects(meter: &Meter<'_>) {
+    let listed = meter.query(4, ListObjects { after: 1000, limit: 4 }).await;
+    let objects: Vec<_> = listed.iter().map(|object| object.id).collect();
+    meter.query(5, CountObjects { before: Tally { last: 995 + OTHERS as i32, ..Tally::default() } }).await;
+    meter.query(2, BeginObjects { tags: vec![1, 2], bytes: 0 }).await;
+    meter.query(2, CondemnOpen { since_us: FAR }).await;
+    meter.query(4, MeasureObjects { objects: listed }).await;
+    meter.query(4, ListCondemned { since_us: FAR, limit: 4 }).await;
+    meter.query(4, PostponeDeletion { objects: objects.clone(), since_us: 0 }).await;
+    // A deletion that began before the uploads were abandoned must leave their rows.
+    meter.query(4, AbandonObjects { objects: objects.clone(), grace_us: FAR }).await;
+    meter.query(4, ForgetObjects { objects: objects.clone(), since_us: FAR }).await;
+    assert_eq!(meter.query(4, FindObjects { objects: objects.clone() }).await, objects);
 }

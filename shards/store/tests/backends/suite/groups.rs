@@ -41,7 +41,7 @@ async fn step(
     }
 }
 
-async fn change(rig: &Rig, queue: &str, action: GroupAction) -> GroupChanged {
+pub async fn change(rig: &Rig, queue: &str, action: GroupAction) -> GroupChanged {
     step(rig, Some(queue), action, None, 10).await
 }
 

@@ -93,7 +93,10 @@ fn a_deposed_coordinator_neither_writes_its_members_nor_takes_the_group_back() {
             assert_eq!(try_to_take(rig, "g", Some(fence)).await, Err(20));
         }
         // A broker outside a cluster fences its own earlier coordinator.
-        assert_eq!(take(rig, "g").await, TakenGroup { fence: Some(21), generation: 7, snapshot: b"new".into() });
+        assert_eq!(
+            take(rig, "g").await,
+            TakenGroup { fence: Some(21), generation: 7, snapshot: b"new".into(), ..TakenGroup::default() }
+        );
         assert_eq!(write(rig, "g", Some(20), Some(b"late")).await, GroupOutcome::Fenced(21));
         let of_another = ListUnattended { after: None, or_taken_by: Some("another".into()) };
         assert_eq!(rig.query(of_another).await, []);

@@ -20,7 +20,7 @@ fn payload(offset: u64) -> Vec<u8> {
 }
 
 /// Appends messages with these transaction ids. Returns their timestamp.
-async fn push(rig: &Rig, partition: &PartitionRow, base: u64, ids: &[Option<&str>]) -> i64 {
+pub async fn push(rig: &Rig, partition: &PartitionRow, base: u64, ids: &[Option<&str>]) -> i64 {
     let mut records = Records::default();
     for (offset, id) in (base..).zip(ids) {
         records.push(&Record { id: id.map(str::as_bytes), payload: &payload(offset), ..Record::default() });
@@ -38,7 +38,7 @@ async fn page(rig: &Rig, list: MessageList) -> MessagePage {
     rig.query(ListMessages { list }).await
 }
 
-fn list() -> MessageList {
+pub fn list() -> MessageList {
     MessageList {
         tenant: TENANT,
         queue: None,
@@ -59,7 +59,7 @@ fn places(page: &MessagePage) -> Vec<(&str, u64)> {
     page.rows.iter().map(|row| (&*row.progress.partition.name, row.offset)).collect()
 }
 
-fn letter(partition: &PartitionRow, offset: u64, transaction_id: &str) -> DeadLetter {
+pub fn letter(partition: &PartitionRow, offset: u64, transaction_id: &str) -> DeadLetter {
     let mut record = Vec::new();
     encode(&mut record, &Record { payload: b"\"dead\"", ..Record::default() });
     DeadLetter {

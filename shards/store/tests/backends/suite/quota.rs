@@ -32,7 +32,7 @@ async fn survey(rig: &Rig, page: SurveyPage) -> SurveyFindings {
     rig.query(SurveyPartitions { page }).await
 }
 
-fn first_page(limit: u32, measured: &[TenantId]) -> SurveyPage {
+pub fn first_page(limit: u32, measured: &[TenantId]) -> SurveyPage {
     SurveyPage { after: Default::default(), limit, measured: measured.to_vec(), only: None }
 }
 

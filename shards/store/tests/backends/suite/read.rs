@@ -25,7 +25,7 @@ pub async fn pending_counts_from_the_slowest_named_group_or_queue_mode(rig: &Rig
         rig.query(GetQueue { tenant: TENANT, queue: "q".into(), max_bytes: usize::MAX }).await.expect("it exists")
     };
     let (queue, partitions) = stats().await;
-    assert_eq!(queue.counts, Counts { total: 10, pending: 10, processing: 0, dead: 0 });
+    assert_eq!(queue.counts, Counts { total: 10, pending: 10, processing: 0, ..Counts::default() });
     assert_eq!((queue.partitions, queue.segments, queue.retained_bytes), (1, 2, 2 * SEGMENT_BYTES));
     assert_eq!((partitions[0].oldest_us, partitions[0].newest_us), (Some(stamp_us), Some(later_us)));
     assert_eq!(partitions[0].counts, queue.counts);
@@ -37,7 +37,7 @@ pub async fn pending_counts_from_the_slowest_named_group_or_queue_mode(rig: &Rig
     };
     rig.commit(Batch { cursors: vec![leased], ..Batch::default() }).await;
     let (queue, partitions) = stats().await;
-    assert_eq!(queue.counts, Counts { total: 10, pending: 5, processing: 2, dead: 0 });
+    assert_eq!(queue.counts, Counts { total: 10, pending: 5, processing: 2, ..Counts::default() });
     assert_eq!(partitions[0].oldest_us, Some(later_us));
 
     let cursors = vec![cursor(&partition, "fast", 10), cursor(&partition, "slow", 8)];

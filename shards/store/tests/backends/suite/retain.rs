@@ -18,7 +18,7 @@ use crate::{
 const HOUR_US: i64 = 3_600_000_000;
 
 /// Creates a partition with segments of three messages each, with these ages in hours.
-async fn aged(rig: &Rig, name: &str, ages_h: &[i64]) -> PartitionRow {
+pub async fn aged(rig: &Rig, name: &str, ages_h: &[i64]) -> PartitionRow {
     let partition = rig.partition(name).await;
     for (at, age_h) in (0..).zip(ages_h) {
         rig.append(&partition, at * 3, at * 3 + 3).await.expect("stored");
@@ -32,7 +32,7 @@ async fn aged(rig: &Rig, name: &str, ages_h: &[i64]) -> PartitionRow {
     partition
 }
 
-async fn step(rig: &Rig, partition: &PartitionRow, age_h: Option<i64>, consumed_h: Option<i64>) -> AdminOutcome {
+pub async fn step(rig: &Rig, partition: &PartitionRow, age_h: Option<i64>, consumed_h: Option<i64>) -> AdminOutcome {
     let hours = |age: Option<i64>| age.map(|hours| hours * HOUR_US);
     let retain = Retain {
         queue: partition.queue,
@@ -44,7 +44,7 @@ async fn step(rig: &Rig, partition: &PartitionRow, age_h: Option<i64>, consumed_
     rig.admin(Admin::Retain(retain)).await
 }
 
-fn moved_start(partition: &PartitionRow, before: u64, after: u64) -> AdminOutcome {
+pub fn moved_start(partition: &PartitionRow, before: u64, after: u64) -> AdminOutcome {
     AdminOutcome::Retained {
         starts: vec![StartChange { partition: partition.id, before, after }],
         resume_after: None,

@@ -183,16 +183,18 @@ impl Database {
             ListInlineBodies { after_us, until_us } => self.inline_bodies(after_us, until_us),
             SetInlineTime { inline_us } => self.set_inline_time(inline_us),
 
-            ListObjects { state, after, limit } => self.list_objects(state, after, limit),
+            ListObjects { after, limit } => self.list_objects(after, limit),
             ListBodiesIn { object } => self.bodies_in(object),
-            CountObjects {} => self.count_objects(),
-            BeginObject { tag, bytes } => self.begin_object(tag, bytes),
+            FindObjects { objects } => objects.into_iter().filter(|id| self.tier.objects.contains_key(id)).collect(),
+            CountObjects { before } => self.count_objects(before),
+            BeginObjects { tags, bytes } => tags.into_iter().filter_map(|tag| self.begin_object(tag, bytes)).collect(),
+            AbandonObjects { objects, grace_us } => self.abandon_objects(&objects, grace_us),
             PointToObject { object, bodies } => self.point_to_object(object, &bodies),
             MeasureObjects { objects } => objects.iter().map(|object| self.measure_object(object.id)).collect(),
             CondemnOpen { since_us } => self.condemn_open(since_us),
             ListCondemned { since_us, limit } => self.list_condemned(since_us, limit),
             PostponeDeletion { objects, since_us } => self.postpone_deletion(&objects, since_us),
-            ForgetObjects { objects } => self.forget_objects(&objects),
+            ForgetObjects { objects, since_us } => self.forget_objects(&objects, since_us),
         }
     }
 }

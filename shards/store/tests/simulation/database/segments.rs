@@ -83,7 +83,12 @@ pub(super) struct Holders {
 
 impl Database {
     pub fn append(&mut self, id: PartitionId, count: u64, body: Vec<u8>) {
-        let (data, mark, stamp_us) = (self.store(body), self.new_number(), self.now_us);
+        let data = self.store(body);
+        self.append_row(id, count, data);
+    }
+
+    pub fn append_row(&mut self, id: PartitionId, count: u64, data: Data) {
+        let (mark, stamp_us) = (self.new_number(), self.now_us);
         let partition = self.partition_mut(id);
         let (base, next) = (partition.next, partition.next + count);
         partition.rows.insert(base, Row { next, stamp_us, data, serial: mark, hashes: Vec::new(), mark, revision: 0 });

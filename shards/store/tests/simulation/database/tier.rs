@@ -1,12 +1,17 @@
 //! The index of tiering: the mover's lease, the lists of bodies, and the states of objects.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    ops::Bound::{Excluded, Unbounded},
+};
 
-use queen_contracts::tier::ObjectCounts;
 use queen_storage::{
     bodies::BODY_APART_FROM_BYTES,
     tier::{
-        index::{Apart, Body, BucketOwner, HolderPage, Key, LEASE_US, Object, ObjectState, Packed, Recent, Status},
+        index::{
+            Apart, Body, BucketOwner, COUNTED_ROWS, HolderPage, Key, LEASE_US, Object, ObjectState, Packed, Recent,
+            Status, Tally,
+        },
         names::{ObjectExtent, ObjectId},
     },
 };
@@ -20,6 +25,8 @@ pub struct Tier {
     pub objects: BTreeMap<ObjectId, (Object, i64)>,
     /// Whether the oracle has to look at them again.
     pub is_changed: bool,
+    /// Breaks the rule of direct writes, to test the oracle.
+    pub ignores_refused_seals: bool,
     last_object: i32,
     /// `None` until they are first set.
     tokens: Option<String>,
@@ -128,21 +135,16 @@ impl Database {
         self.bodies(|row| is_in(row, object))
     }
 
-    pub(super) fn list_objects(&self, state: Option<ObjectState>, after: i32, limit: u32) -> Vec<Object> {
-        let is_wanted = |object: &Object| object.id.number > after && state.is_none_or(|state| object.state == state);
-        self.tier.objects.values().map(|&(object, _)| object).filter(is_wanted).take(limit as usize).collect()
+    pub(super) fn list_objects(&self, after: i32, limit: u32) -> Vec<Object> {
+        let later = self.tier.objects.range((Excluded(ObjectId { number: after, tag: i32::MAX }), Unbounded));
+        later.map(|(_, &(object, _))| object).take(limit as usize).collect()
     }
 
-    pub(super) fn count_objects(&self) -> ObjectCounts {
-        let mut counts = ObjectCounts::default();
-        for state in [ObjectState::Open, ObjectState::Sealed, ObjectState::Condemned] {
-            let (objects, bytes, live_bytes) = self
-                .tier
-                .in_state(state)
-                .fold((0, 0, 0), |sums, (object, _)| (sums.0 + 1, sums.1 + object.bytes, sums.2 + object.live_bytes));
-            state.count(&mut counts, objects, bytes, live_bytes);
+    pub(super) fn count_objects(&self, mut tally: Tally) -> Tally {
+        for object in self.list_objects(tally.last, COUNTED_ROWS) {
+            tally.add(object.state, 1, object.bytes, object.live_bytes, object.id.number);
         }
-        counts
+        tally
     }
 
     pub(super) fn begin_object(&mut self, tag: i32, bytes: u64) -> Option<ObjectId> {
@@ -151,6 +153,26 @@ impl Database {
         let id = ObjectId { number: self.tier.last_object, tag };
         self.tier.objects.insert(id, (Object { id, state: ObjectState::Open, bytes, live_bytes: bytes }, self.now_us));
         Some(id)
+    }
+
+    /// The first part of a direct append. Returns whether the rest may follow.
+    pub fn seal_object(&mut self, id: ObjectId, bytes: u64) -> bool {
+        let row = self.tier.objects.get_mut(&id).filter(|(object, _)| object.state != ObjectState::Condemned);
+        let Some((object, _)) = row else { return self.tier.ignores_refused_seals };
+        *object = Object { id, state: ObjectState::Sealed, bytes, live_bytes: bytes };
+        true
+    }
+
+    pub(super) fn abandon_objects(&mut self, objects: &[ObjectId], grace_us: i64) {
+        for &id in objects {
+            let lost = Object { id, state: ObjectState::Condemned, bytes: 0, live_bytes: 0 };
+            let (object, changed_us) = self.tier.objects.entry(id).or_insert((lost, 0));
+            match object.state {
+                ObjectState::Open => *changed_us = self.now_us,
+                ObjectState::Sealed => {}
+                ObjectState::Condemned => *changed_us = self.now_us + grace_us,
+            }
+        }
     }
 
     pub(super) fn point_to_object(&mut self, id: ObjectId, bodies: &[Packed]) -> Option<ObjectState> {
@@ -190,7 +212,7 @@ impl Database {
         for (object, changed_us) in self.tier.objects.values_mut() {
             if object.state == ObjectState::Open && *changed_us <= since_us {
                 (object.state, object.live_bytes, *changed_us) = (ObjectState::Condemned, 0, self.now_us);
-                self.coverage.note(Seen::UploadGivenUp);
+                self.coverage.note_if(object.bytes > 0, Seen::UploadGivenUp);
             }
         }
     }
@@ -211,12 +233,12 @@ impl Database {
         }
     }
 
-    pub(super) fn forget_objects(&mut self, objects: &[ObjectId]) {
+    pub(super) fn forget_objects(&mut self, objects: &[ObjectId], since_us: i64) {
         for id in objects {
-            if self.tier.get_mut(*id, ObjectState::Condemned).is_some() {
-                self.tier.objects.remove(id);
+            if self.tier.get_mut(*id, ObjectState::Condemned).is_some_and(|(_, changed_us)| *changed_us <= since_us) {
+                let had_bodies = self.tier.objects.remove(id).is_some_and(|(object, _)| object.bytes > 0);
                 self.tier.is_changed = true;
-                self.coverage.note(Seen::ObjectDeleted);
+                self.coverage.note_if(had_bodies, Seen::ObjectDeleted);
             }
         }
     }
