@@ -115,7 +115,7 @@ pub(crate) async fn take_group(
         version: Cell::new(own.map_or(0, |row| row.version)),
     };
     backend.groups.held.borrow_mut().insert(group, Rc::new(held));
-    Ok(Ok(TakenGroup { fence, generation, snapshot: Vec::new() }))
+    Ok(Ok(TakenGroup { fence, generation, ..TakenGroup::default() }))
 }
 
 pub(crate) fn release_group(backend: &Backend, group: &GroupId) {

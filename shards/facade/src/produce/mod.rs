@@ -76,9 +76,10 @@ pub(crate) fn append(
         let ProducePart { to, bytes, has_predecessor } = part;
         let (key, credential) = (to.key, credential.clone());
         let found = topics::look_at(backend, &credential, &to, |view| {
-            Some((view.partition_name(key.index)?, view.head(key.index).map_or(0, |head| head.watermarks.log_start)))
+            let log_start = view.head(key.index).map_or(0, |head| head.watermarks.log_start);
+            Some((view.partition_name(key.index)?, log_start, view.row().options.direct_writes()))
         });
-        let Some((partition, log_start)) = found.flatten() else { continue };
+        let Some((partition, log_start, is_direct)) = found.flatten() else { continue };
         let named = NamedBatch::new(to.name, partition, bytes.into(), backend.config.deduplicates);
         let (reply, outcome) = oneshot::channel();
         let share = shares.entry(owner_of(backend, key.topic)).or_default();
@@ -93,6 +94,7 @@ pub(crate) fn append(
             timeout,
             pause_ms,
             goes_alone,
+            is_direct,
             reply,
         });
         share.outcomes.push(outcome);

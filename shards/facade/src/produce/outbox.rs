@@ -51,6 +51,8 @@ pub(super) struct Batch {
     pub(super) pause_ms: u32,
     /// Whether a push with it and others was too large.
     pub(super) goes_alone: bool,
+    /// Whether its topic has direct writes.
+    pub(super) is_direct: bool,
     pub(super) reply: Sender<Outcome>,
 }
 
@@ -239,6 +241,12 @@ impl Outbox {
         line.waiting.push_back(batch);
     }
 
+    /// Whether its next batch is for a direct write.
+    pub(super) fn is_direct(&self) -> bool {
+        let next = self.ready.front().and_then(|index| self.lines.get(index)?.waiting.front());
+        next.is_some_and(|batch| batch.is_direct)
+    }
+
     pub(super) fn is_ready(&self) -> bool {
         !self.ready.is_empty() && self.pushes < PUSHES_MAX
     }
@@ -317,7 +325,7 @@ impl Outbox {
         batches.extend(self.extract(indexes, |batch| batch.credential == credential));
         batches.extend(self.held.remove(&credential).into_iter().flat_map(|(_, held)| held));
         batches.sort_by_key(|batch| batch.arrived_ms);
-        // Once its connection has broken, the memory of a batch is no longer charged to anybody.
+        // Without its connection, a batch's memory is charged to nobody. With `acks=0`, a connection outlives its client.
         batches.retain(|batch| !batch.reply.is_canceled());
         batches.iter_mut().for_each(|batch| batch.pause_ms = batch.pause_ms.max(pause.length_ms));
         let mut held = VecDeque::from(batches);

@@ -31,7 +31,8 @@ use super::{
 };
 use crate::{Backend, FacadeConfig, queen::Call};
 
-/// No push begins while an executor has this many in flight, or bodies of this size.
+/// No push begins while an executor has this many in flight, or bodies of this size. Topics with direct writes count
+/// apart, so that their uploads hold up no others.
 const PUSHES_MAX: usize = 16;
 const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
 
@@ -48,9 +49,6 @@ const DESCRIPTION_BYTES: usize = 112;
 /// A batch waits for room for this long even if its request's timeout is shorter.
 const WAIT_MIN_MS: u64 = 10_000;
 
-/// A batch with `acks=0` that has been held for this long is dropped if other requests need its memory.
-const UNACKED_HOLD_MIN_MS: u64 = 300_000;
-
 /// What the log says about a Queen that does not check sequence numbers.
 const UNCHECKED: &str = "a batch that an idempotent producer repeats may be stored twice; once every broker and facade is \
                          upgraded, turn on the store feature of this name";
@@ -58,38 +56,61 @@ const UNCHECKED: &str = "a batch that an idempotent producer repeats may be stor
 /// The batches of the topics that belong to an executor, and their producers.
 pub(crate) struct Producers {
     outboxes: RefCell<HashMap<QueueId, Outbox>>,
-    /// The topics that may have something to push, each once, in the order of their turns.
-    turns: RefCell<VecDeque<QueueId>>,
     pub(super) windows: RefCell<Windows>,
     /// Whether Queen has checked the sequence number of the last batch that had one.
     is_checked: Cell<bool>,
     is_sending: Cell<bool>,
-    pushes: Cell<usize>,
-    in_flight_bytes: Cell<usize>,
+    plain: Lane,
+    direct: Lane,
+    /// Which of them had the last turn.
+    was_direct: Cell<bool>,
     in_flight_bytes_max: usize,
     /// Half the smallest body of several batches that Queen has found too large.
     lowered_shared_bytes: Cell<Option<usize>>,
 }
 
+/// The pushes of plain topics, or of those with direct writes.
+#[derive(Default)]
+struct Lane {
+    /// The topics that may have something to push, each once, in the order of their turns.
+    turns: RefCell<VecDeque<QueueId>>,
+    /// The pushes in flight, and the size of their bodies.
+    pushes: Cell<usize>,
+    bytes: Cell<usize>,
+}
+
 impl Producers {
-    /// Under a memory limit, the windows of all executors get a sixteenth of it, and so do their pushes.
+    /// Under a memory limit, the windows of all executors get a sixteenth of it, and so do their pushes of each kind.
     pub(crate) fn new(config: &FacadeConfig, executors: usize) -> Self {
         let share = |bytes: usize| config.kafka.within_limit(bytes * executors) / executors;
         Self {
             outboxes: RefCell::default(),
-            turns: RefCell::default(),
             windows: RefCell::new(Windows::new(share(WINDOWS_MAX * WINDOW_BYTES) / WINDOW_BYTES)),
             is_checked: Cell::new(false),
             is_sending: Cell::new(false),
-            pushes: Cell::new(0),
-            in_flight_bytes: Cell::new(0),
+            plain: Lane::default(),
+            direct: Lane::default(),
+            was_direct: Cell::new(false),
             in_flight_bytes_max: share(IN_FLIGHT_BYTES_MAX),
             lowered_shared_bytes: Cell::new(None),
         }
     }
 
-    fn has_room(&self) -> bool {
-        self.pushes.get() < PUSHES_MAX && self.in_flight_bytes.get() < self.in_flight_bytes_max
+    fn lane(&self, is_direct: bool) -> &Lane {
+        if is_direct { &self.direct } else { &self.plain }
+    }
+
+    /// Whether a lane has a topic to push, and room for that.
+    fn is_ready(&self, lane: &Lane) -> bool {
+        lane.pushes.get() < PUSHES_MAX && lane.bytes.get() < self.in_flight_bytes_max && !lane.turns.borrow().is_empty()
+    }
+
+    /// Takes the topic whose turn it is. If both lanes are ready, they alternate.
+    fn next_topic(&self) -> Option<QueueId> {
+        let was_direct = self.was_direct.get();
+        let is_direct = [!was_direct, was_direct].into_iter().find(|&is_direct| self.is_ready(self.lane(is_direct)))?;
+        self.was_direct.set(is_direct);
+        self.lane(is_direct).turns.borrow_mut().pop_front()
     }
 
     fn shared_bytes_max(&self) -> usize {
@@ -102,7 +123,7 @@ impl Producers {
         let outbox = outboxes.entry(topic).or_default();
         let result = change(outbox);
         if outbox.is_ready() && !std::mem::replace(&mut outbox.has_turn, true) {
-            self.turns.borrow_mut().push_back(topic);
+            self.lane(outbox.is_direct()).turns.borrow_mut().push_back(topic);
         }
         if outbox.is_empty() && !outbox.has_turn {
             outboxes.remove(&topic);
@@ -141,15 +162,15 @@ pub(super) fn submit(backend: &Rc<Backend>, batches: Vec<Batch>) {
 /// executor get into the first push.
 fn resume(backend: &Rc<Backend>) {
     let producers = &backend.producers;
-    if producers.has_room() && !producers.turns.borrow().is_empty() && !producers.is_sending.replace(true) {
+    let is_ready = producers.is_ready(&producers.plain) || producers.is_ready(&producers.direct);
+    if is_ready && !producers.is_sending.replace(true) {
         rt::spawn_local(send_all(Rc::clone(backend))).detach();
     }
 }
 
 async fn send_all(backend: Rc<Backend>) {
     let producers = &backend.producers;
-    let next_topic = || producers.has_room().then(|| producers.turns.borrow_mut().pop_front()).flatten();
-    while let Some(topic) = next_topic() {
+    while let Some(topic) = producers.next_topic() {
         let Load { mut batches, indexes, .. } = producers.change(topic, |outbox| {
             outbox.has_turn = false;
             let (windows, is_clustered) = (&producers.windows.borrow(), backend.config.kafka.cluster.is_some());
@@ -170,8 +191,9 @@ async fn send_all(backend: Rc<Backend>) {
         producers.change(topic, |outbox| outbox.put_back(rest));
         match body {
             Ok((body, _)) => {
-                producers.pushes.update(|pushes| pushes + 1);
-                producers.in_flight_bytes.update(|bytes| bytes + body.len());
+                let lane = producers.lane(batches[0].is_direct);
+                lane.pushes.update(|pushes| pushes + 1);
+                lane.bytes.update(|bytes| bytes + body.len());
                 rt::spawn_local(push(Rc::clone(&backend), topic, body, batches, indexes)).detach();
                 // The push leaves before the next body is built.
                 rt::yield_now().await;
@@ -215,8 +237,9 @@ async fn push(backend: Rc<Backend>, topic: QueueId, body: Vec<u8>, mut batches: 
     rt::set_tenant(batches[0].credential.tenant.turn_key());
     let answer = backend.queen.call(&batches[0].credential, Call::post("/api/v1/push", body)).await;
     let pushed = async { read_answer(&answer?, &batches).await }.await;
-    producers.pushes.update(|pushes| pushes - 1);
-    producers.in_flight_bytes.update(|bytes| bytes - body_bytes);
+    let lane = producers.lane(batches[0].is_direct);
+    lane.pushes.update(|pushes| pushes - 1);
+    lane.bytes.update(|bytes| bytes - body_bytes);
     match pushed {
         Ok(Pushed::Each(verdicts)) => note_verdicts(&backend, batches, verdicts),
         Ok(Pushed::QueueIsGone) => producers.fail(batches, &Failure::Partition(PartitionError::UnknownTopic)),
@@ -258,10 +281,7 @@ fn note_verdicts(backend: &Backend, batches: Vec<Batch>, verdicts: Vec<Verdict>)
 /// Keeps the batches of a throttled push for another try, unless their clients need the answer before that.
 fn hold(backend: &Rc<Backend>, topic: QueueId, batches: Vec<Batch>, indexes: &[u32], refusal: Refusal, pause_ms: u32) {
     let (now_ms, is_short) = (backend.shards.now_ms(), backend.shards.facade().kafka.is_short_of_memory());
-    let must_end = |batch: &Batch| match batch.expects_answer() {
-        true => is_short || backend.shards.is_stopping(),
-        false => is_short && batch.arrived_ms + UNACKED_HOLD_MIN_MS <= now_ms,
-    };
+    let must_end = |batch: &Batch| batch.expects_answer() && (is_short || backend.shards.is_stopping());
     let until_ms = now_ms + u64::from(pause_ms);
     let timer = rt::spawn_local(end_pause(Rc::clone(backend), topic, batches[0].credential.clone(), until_ms));
     let pause = Pause { until_ms, length_ms: pause_ms, refusal: refusal.clone(), timer };

@@ -25,18 +25,22 @@ impl Needs {
             Api::Metadata | Api::DescribeTopicPartitions => (Access::Open, &[(Topic, Describe)]),
             Api::FindCoordinator => (Access::Open, &[(Group, Describe), (TransactionalId, Describe)]),
 
-            Api::DescribeConfigs => (Access::Read, &[(Topic, DescribeConfigs), (Cluster, DescribeConfigs)]),
+            Api::DescribeConfigs => {
+                (Access::Read, &[(Topic, DescribeConfigs), (Cluster, DescribeConfigs), (Group, DescribeConfigs)])
+            }
             Api::DescribeProducers => (Access::Read, &[(Topic, Read)]),
             Api::ListTransactions => (Access::Read, &[(TransactionalId, Describe)]),
             Api::DescribeTransactions => (Access::Read, &[(TransactionalId, Describe), (Topic, Describe)]),
             Api::ListGroups => (Access::Read, &[(Group, Describe), (Cluster, Describe)]),
             Api::DescribeGroups => (Access::Read, &[(Group, Describe)]),
-            Api::ConsumerGroupDescribe => (Access::Read, &[(Group, Describe), (Topic, Describe)]),
+            Api::ConsumerGroupDescribe | Api::ShareGroupDescribe => {
+                (Access::Read, &[(Group, Describe), (Topic, Describe)])
+            }
             Api::DescribeLogDirs
             | Api::DescribeAcls
             | Api::DescribeUserScramCredentials
             | Api::ListPartitionReassignments => (Access::Read, &[(Cluster, Describe)]),
-            Api::DescribeClientQuotas => (Access::Read, &[(Cluster, DescribeConfigs)]),
+            Api::DescribeClientQuotas | Api::ListConfigResources => (Access::Read, &[(Cluster, DescribeConfigs)]),
 
             Api::Produce => (Access::Push, &[(Topic, Write), (TransactionalId, Write)]),
             Api::InitProducerId => (Access::Push, &[(Cluster, IdempotentWrite), (TransactionalId, Write)]),
@@ -48,18 +52,24 @@ impl Needs {
             Api::CreateTopics => (Access::ReadWrite, &[(Topic, Create)]),
             Api::CreatePartitions => (Access::ReadWrite, &[(Topic, Alter)]),
             Api::AlterConfigs | Api::IncrementalAlterConfigs => {
-                (Access::ReadWrite, &[(Topic, AlterConfigs), (Cluster, AlterConfigs)])
+                (Access::ReadWrite, &[(Topic, AlterConfigs), (Cluster, AlterConfigs), (Group, AlterConfigs)])
             }
             Api::JoinGroup | Api::SyncGroup | Api::Heartbeat | Api::LeaveGroup => (Access::ReadWrite, &[(Group, Read)]),
-            Api::ConsumerGroupHeartbeat => (Access::ReadWrite, &[(Group, Read), (Topic, Describe)]),
-            Api::OffsetCommit => (Access::ReadWrite, &[(Group, Read), (Topic, Read)]),
-            Api::OffsetFetch => (Access::ReadWrite, &[(Group, Describe), (Topic, Describe)]),
+            Api::ConsumerGroupHeartbeat | Api::ShareGroupHeartbeat => {
+                (Access::ReadWrite, &[(Group, Read), (Topic, Describe)])
+            }
+            Api::OffsetCommit | Api::ShareFetch | Api::ShareAcknowledge | Api::AlterShareGroupOffsets => {
+                (Access::ReadWrite, &[(Group, Read), (Topic, Read)])
+            }
+            Api::OffsetFetch | Api::DescribeShareGroupOffsets => {
+                (Access::ReadWrite, &[(Group, Describe), (Topic, Describe)])
+            }
             Api::AddOffsetsToTxn => (Access::ReadWrite, &[(Group, Read), (TransactionalId, Write)]),
             Api::TxnOffsetCommit => (Access::ReadWrite, &[(Group, Read), (TransactionalId, Write), (Topic, Read)]),
 
             Api::DeleteTopics | Api::DeleteRecords => (Access::Admin, &[(Topic, Delete)]),
             Api::DeleteGroups => (Access::Admin, &[(Group, Delete)]),
-            Api::OffsetDelete => (Access::Admin, &[(Group, Delete), (Topic, Read)]),
+            Api::OffsetDelete | Api::DeleteShareGroupOffsets => (Access::Admin, &[(Group, Delete), (Topic, Read)]),
             Api::CreateAcls | Api::DeleteAcls | Api::AlterUserScramCredentials | Api::ElectLeaders => {
                 (Access::Admin, &[(Cluster, Alter)])
             }

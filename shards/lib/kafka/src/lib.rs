@@ -11,6 +11,7 @@ pub mod group;
 pub mod registry;
 pub mod sasl;
 pub mod session;
+pub mod share_session;
 pub mod topic;
 pub mod transaction;
 pub mod validate;

@@ -138,6 +138,9 @@ impl Membership {
     /// One heartbeat of a crashed broker may still arrive. With more, it is alive.
     const DUPLICATE_FENCES_MAX: usize = 2;
 
+    /// The time between heartbeats for which a stopping broker waits.
+    const AWAITED_PAUSE_MS: u64 = 100;
+
     /// A broker that has not sent a heartbeat yet. `epoch` is that of its process in the mesh, or a random number.
     #[must_use]
     pub fn new(own: KafkaNode, epoch: u64, timing: Timing) -> Self {
@@ -202,13 +205,17 @@ impl Membership {
         RegistryStatus::Member(self.view.insert(view).clone())
     }
 
-    /// How long to wait after this answer. The next heartbeat comes early if a row is about to expire or be overdue.
+    /// How long to wait after this answer. The next heartbeat comes early if a row is about to expire or be overdue, or if a
+    /// broker has just left: that one waits for some heartbeats before it closes its port.
     #[must_use]
-    pub fn pause_ms(&self, rows: &[NodeRow]) -> u64 {
+    pub fn pause_ms(&self, rows: &[NodeRow], sent_ms: u64) -> u64 {
+        let mut departed = self.view.iter().flat_map(|view| &view.departed);
+        let is_awaited = departed.any(|(_, left_ms)| sent_ms < left_ms + self.timing.heartbeat_ms);
         let overdue_ms = rows.iter().filter_map(|row| self.overdue_in_ms(row)).filter(|&in_ms| in_ms > 0);
         rows.iter()
             .map(|row| row.lease_us.unsigned_abs() / 1000 + 1)
             .chain(overdue_ms)
+            .chain(is_awaited.then_some(Self::AWAITED_PAUSE_MS))
             .fold(self.timing.heartbeat_ms, u64::min)
     }
 }
@@ -249,6 +256,17 @@ mod tests {
     }
 
     #[test]
+    fn heartbeats_come_early_for_one_interval_after_a_broker_has_left() {
+        let mut membership = membership();
+        let rows = [1, 2].map(|id| NodeRow { id, ..membership.row.clone() });
+        let pauses_ms = [(2, 0), (1, 1000), (1, 1900), (1, 2000)].map(|(live, now_ms)| {
+            membership.answered(&rows[..live], now_ms, now_ms);
+            membership.pause_ms(&rows[..live], now_ms)
+        });
+        assert_eq!(pauses_ms, [1000, 100, 100, 1000]);
+    }
+
+    #[test]
     fn leaders_leave_a_broker_only_if_the_mesh_has_lost_it_and_its_heartbeat_is_overdue() {
         let mut membership = membership();
         let mut leading = |peers: &[u64], age_ms: i64| {
@@ -257,7 +275,7 @@ mod tests {
             membership.note_peers(peers);
             let RegistryStatus::Member(view) = membership.answered(&rows, 0, 0) else { panic!("not a member") };
             assert_eq!(view.coordinator("orders-consumer", 0).unwrap().id, 2);
-            (view.leading().nodes().len(), membership.pause_ms(&rows))
+            (view.leading().nodes().len(), membership.pause_ms(&rows, 0))
         };
         assert_eq!(leading(&[], 2000), (2, 1000), "there is no mesh");
         assert_eq!(leading(&[8], 2000), (2, 1000), "the mesh hears it");

@@ -1,5 +1,7 @@
-//! A group of either type. It is of the type `consumer` while it has a member with that protocol, and classic while it
+//! A group of any type. It is of the type `consumer` while it has a member with that protocol, and classic while it
 //! has only classic ones. Without members it stays as it was.
+//!
+//! Only a group that has never had members can become a share group, and then it stays one.
 
 use std::{collections::HashSet, mem};
 
@@ -32,6 +34,8 @@ pub enum Description {
     Classic(describe_groups::Group<'static>),
     /// For ConsumerGroupDescribe.
     Consumer(consumer_group_describe::Group<'static>),
+    /// For ShareGroupDescribe, which has a part of these fields.
+    Share(consumer_group_describe::Group<'static>),
 }
 
 #[derive(Debug)]
@@ -70,7 +74,45 @@ impl<T: Copy> AnyGroup<T> {
         Self { classic_config, consumer_config, kind, replies: Vec::new() }
     }
 
-    /// The group of a snapshot of either type.
+    /// The same for a share group. The caller keeps the requests of classic members and offset commits away from it.
+    pub fn new_share(classic_config: GroupConfig, consumer_config: ConsumerConfig, epoch: i32) -> Self {
+        let kind = Kind::Consumer(Box::new(ConsumerGroup::new_share(consumer_config, epoch, 0)));
+        Self { classic_config, consumer_config, kind, replies: Vec::new() }
+    }
+
+    /// Makes it a share group, unless it is one.
+    ///
+    /// # Errors
+    /// It has had members of another type.
+    pub fn make_share(&mut self) -> Result<(), KafkaError> {
+        match &mut self.kind {
+            Kind::Consumer(group) if group.is_share() => {}
+            Kind::Classic(classic) if classic.is_vacant() && classic.generation == 0 => {
+                self.replies.append(&mut classic.replies);
+                let group = ConsumerGroup::new_share(self.consumer_config, 0, classic.revision + 1);
+                self.kind = Kind::Consumer(Box::new(group));
+            }
+            _ => return Err(self.is_not(GroupType::Share)),
+        }
+        Ok(())
+    }
+
+    /// Its type.
+    pub fn group_type(&self) -> GroupType {
+        match &self.kind {
+            Kind::Classic(_) => GroupType::Classic,
+            Kind::Consumer(group) if group.is_share() => GroupType::Share,
+            Kind::Consumer(_) => GroupType::Consumer,
+        }
+    }
+
+    fn is_not(&self, wanted: GroupType) -> KafkaError {
+        let (found, wanted) = (self.group_type().name(), wanted.name());
+        let message = format_args!("This is a {found} group, not a {wanted} group: use another group.id, or delete it");
+        KafkaError::new(ErrorCode::GROUP_ID_NOT_FOUND, message)
+    }
+
+    /// The group of a snapshot of any type.
     pub fn restore(
         classic_config: GroupConfig,
         consumer_config: ConsumerConfig,
@@ -107,7 +149,7 @@ impl<T: Copy> AnyGroup<T> {
         }
     }
 
-    /// Handles a ConsumerGroupHeartbeat. The caller sends the outcome once the current revision is stored.
+    /// Handles a heartbeat of a `consumer` or share group. The caller sends the outcome once the current revision is stored.
     ///
     /// # Errors
     /// Those of the protocol.
@@ -117,6 +159,12 @@ impl<T: Copy> AnyGroup<T> {
         found: &Found,
         now_ms: u64,
     ) -> Result<consumer_group_heartbeat::Response<'static>, KafkaError> {
+        match (heartbeat.group_type, self.group_type()) {
+            (GroupType::Share, GroupType::Classic) if !heartbeat.is_join() => return Err(unknown_member()),
+            (GroupType::Share, _) => self.make_share()?,
+            (wanted, GroupType::Share) => return Err(self.is_not(wanted)),
+            _ => {}
+        }
         let response = match &mut self.kind {
             Kind::Consumer(group) => group.heartbeat(heartbeat, found, now_ms)?,
             Kind::Classic(classic) if heartbeat.is_join() => {
@@ -282,6 +330,7 @@ impl<T: Copy> AnyGroup<T> {
     pub fn protocol_type(&self) -> &str {
         match &self.kind {
             Kind::Classic(group) => group.protocol_type(),
+            Kind::Consumer(group) if group.is_share() => GroupType::Share.name(),
             Kind::Consumer(_) => PROTOCOL_TYPE,
         }
     }
@@ -293,10 +342,7 @@ impl<T: Copy> AnyGroup<T> {
             members: self.members() as u32,
             generation: self.generation(),
             protocol_type: self.protocol_type().into(),
-            group_type: match self.kind {
-                Kind::Classic(_) => GroupType::Classic,
-                Kind::Consumer(_) => GroupType::Consumer,
-            },
+            group_type: self.group_type(),
         }
     }
 
@@ -309,6 +355,7 @@ impl<T: Copy> AnyGroup<T> {
     pub fn describe(&self) -> Option<Description> {
         (self.members() > 0).then(|| match &self.kind {
             Kind::Classic(group) => Description::Classic(group.describe()),
+            Kind::Consumer(group) if group.is_share() => Description::Share(group.describe_share()),
             Kind::Consumer(group) => Description::Consumer(group.describe()),
         })
     }

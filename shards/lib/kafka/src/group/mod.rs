@@ -16,6 +16,7 @@ mod members;
 mod messages;
 mod profile;
 mod rebalance;
+pub mod roster;
 mod snapshot;
 mod sync;
 

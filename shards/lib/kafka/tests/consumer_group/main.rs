@@ -1,6 +1,7 @@
 //! Tests of groups with `group.protocol=consumer`, and a coordinator for them that has its topics in memory.
 
 mod assignors;
+mod share;
 mod simulation;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -87,10 +88,10 @@ impl Coordinator {
         self.group.consumer_heartbeat(&heartbeat, &found, self.now_ms)
     }
 
-    /// The group, if it has the type `consumer` and members.
+    /// The group, if it is not classic and has members.
     fn describe(&self) -> Option<consumer_group_describe::Group<'static>> {
         match self.group.describe()? {
-            Description::Consumer(group) => Some(group),
+            Description::Consumer(group) | Description::Share(group) => Some(group),
             Description::Classic(_) => None,
         }
     }

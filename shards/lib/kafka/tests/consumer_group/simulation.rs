@@ -383,7 +383,9 @@ impl World {
 fn member_ids(group: &AnyGroup<usize>) -> Vec<String> {
     match group.describe() {
         Some(Description::Classic(group)) => group.members.into_iter().map(|member| member.member_id.into()).collect(),
-        Some(Description::Consumer(group)) => group.members.into_iter().map(|member| member.member_id.into()).collect(),
+        Some(Description::Consumer(group) | Description::Share(group)) => {
+            group.members.into_iter().map(|member| member.member_id.into()).collect()
+        }
         None => Vec::new(),
     }
 }

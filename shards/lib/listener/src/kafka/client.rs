@@ -25,6 +25,7 @@ use super::{
     Authority, Host, Kafka, Listener,
     deliveries::Deliveries,
     handlers::{IdleFetch, ProducerState, SaslState},
+    share_sessions::OpenedSessions,
     storage::{Credential, Storage},
     throttle::Throttle,
     unknown_topics::UnknownTopics,
@@ -63,6 +64,7 @@ pub(super) struct Client<'k, H: Host> {
     pub(super) topic: Cell<Option<Arc<str>>>,
     /// Those of its running request.
     pub(super) unknown_topics: UnknownTopics,
+    pub(super) share_sessions: OpenedSessions,
     sessions: RefCell<Sessions>,
 }
 
@@ -104,6 +106,7 @@ impl<'k, H: Host> Client<'k, H> {
             wait: Cell::new(Wait::For(Cause::Store)),
             topic: Cell::new(None),
             unknown_topics: UnknownTopics::default(),
+            share_sessions: OpenedSessions::default(),
             sessions: RefCell::default(),
         }
     }

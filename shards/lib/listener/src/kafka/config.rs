@@ -35,6 +35,8 @@ pub struct KafkaConfig {
     pub transaction_timeout_max_ms: u32,
     /// The kind of database, which tools show as the log directory.
     pub store: &'static str,
+    /// Why the broker makes no direct writes, if it makes none. A facade does not know.
+    pub direct_writes_obstacle: Option<&'static str>,
     /// The width of a topic that was not declared with one (`QUEEN_KAFKA_DEFAULT_PARTITIONS`).
     pub default_partitions: DefaultWidth,
     /// Whether a client creates a topic by asking for it (`QUEEN_KAFKA_AUTO_CREATE_TOPICS`).

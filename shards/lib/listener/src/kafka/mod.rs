@@ -25,6 +25,7 @@ mod logins;
 mod observation;
 mod pacing;
 mod registry;
+mod share_sessions;
 mod shared;
 pub mod storage;
 #[cfg(test)]

@@ -73,7 +73,7 @@ impl RequestTimes {
         let took_us = started.elapsed().as_micros() as u64;
         self.by_api.resize_with(Api::ALL.len(), TimeHistogram::default);
         self.by_api[api as usize].record(took_us, 1);
-        if !matches!(api, Api::Fetch | Api::JoinGroup | Api::SyncGroup) {
+        if !matches!(api, Api::Fetch | Api::ShareFetch | Api::JoinGroup | Api::SyncGroup) {
             self.without_waits.record(took_us, 1);
         }
     }

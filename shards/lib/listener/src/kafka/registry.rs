@@ -24,6 +24,10 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a broker that leaves looks whether the others know.
 const DEPARTURE_INTERVAL: Duration = Duration::from_millis(50);
 
+/// After this many heartbeats, a broker knows that another has left. The first may have read the registry too early, the
+/// second has not, and the third shows that the answer to the second has arrived.
+const DEPARTURE_HEARTBEATS: usize = 3;
+
 /// What the heartbeats have met, for the log.
 struct Contact {
     /// Until when it is no fault to be without a lease: at the start, and while an older row has to expire.
@@ -69,22 +73,22 @@ impl<H: Host> Kafka<H> {
         }
     }
 
-    /// Ends this broker's lease in the registry, and returns when each other one has sent a heartbeat since. Until then it
-    /// serves its groups, unless their next coordinators fence it.
+    /// Ends this broker's lease in the registry, and returns when all others know. Until then it serves its groups, unless
+    /// their next coordinators fence it.
     async fn until_others_know(&self, row: &NodeRow) -> Result<(), Refusal> {
         let ended = NodeRow { lease_us: 0, ..row.clone() };
         let renew = || self.storage().renew_node(&self.config.cluster_id, ended.clone());
         renew().await?;
-        // A heartbeat that was under way during the first write may have missed it. Every heartbeat raises its fence.
-        let mut uninformed = renew().await?;
-        uninformed.retain(|other| other.id != row.id);
-        while !uninformed.is_empty() {
-            rt::sleep(DEPARTURE_INTERVAL).await;
-            let rows = renew().await?;
-            uninformed.retain(|other| rows.iter().any(|now| (now.id, now.fence) == (other.id, other.fence)));
+        let mut rows = renew().await?;
+        for _ in 0..DEPARTURE_HEARTBEATS {
+            let mut awaited = Vec::from_iter(rows.iter().filter(|other| other.id != row.id).cloned());
+            while !awaited.is_empty() {
+                rt::sleep(DEPARTURE_INTERVAL).await;
+                rows = renew().await?;
+                // Every heartbeat raises its fence.
+                awaited.retain(|other| rows.iter().any(|now| (now.id, now.fence) == (other.id, other.fence)));
+            }
         }
-        // The last answer has yet to reach its broker.
-        rt::sleep(DEPARTURE_INTERVAL).await;
         Ok(())
     }
 
@@ -132,7 +136,8 @@ impl<H: Host> Kafka<H> {
                     return;
                 }
             }
-            rt::timeout(Duration::from_millis(membership.pause_ms(&rows)), self.host.until_peers_change()).await;
+            rt::timeout(Duration::from_millis(membership.pause_ms(&rows, sent_ms)), self.host.until_peers_change())
+                .await;
         }
     }
 

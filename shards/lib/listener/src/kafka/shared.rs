@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use queen_fabric::budget::Pool;
 use queen_kafka::registry::{Duplicate, View};
 
-use super::{KafkaConfig, departure::Departure, groups::GroupUsage};
+use super::{KafkaConfig, departure::Departure, groups::GroupUsage, share_sessions::ShareSessions};
 use crate::net::requests::Turns;
 
 /// The node's state for Kafka's clients.
@@ -22,9 +22,14 @@ pub struct KafkaShared {
     pub(super) in_advance: Pool,
     /// The number of partitions in all fetch sessions.
     pub(super) session_partitions: AtomicUsize,
+    pub(super) share_sessions: ShareSessions,
     /// Who may complete a frame, and who may serve a request, when memory is short.
     pub(super) reading_turns: Turns,
     pub(super) serving_turns: Turns,
+    /// Who may keep a Produce with `acks=0` beyond the limit, by the hash of its credential.
+    pub(super) holding_turns: Vec<Turns>,
+    /// The bytes that are kept with those turns.
+    pub(super) holding: Pool,
     /// The first shard replaces it after every heartbeat.
     pub(super) view: ArcSwap<View>,
     /// The highest fence that has stopped a write. The next heartbeat gets a higher one, whatever the clock says.
@@ -48,8 +53,11 @@ impl KafkaShared {
             buffered: Pool::new(config.max_buffered_bytes),
             in_advance: Pool::new(config.max_buffered_bytes / 4),
             session_partitions: AtomicUsize::new(0),
+            share_sessions: ShareSessions::new(config),
             reading_turns: Turns::default(),
             serving_turns: Turns::default(),
+            holding_turns: (0..1024).map(|_| Turns::default()).collect(),
+            holding: Pool::new(config.max_buffered_bytes),
             view: ArcSwap::from_pointee(View::new(config.node.clone(), config.cluster.is_some())),
             fence_seen: AtomicI64::new(0),
             sends_clients_away: AtomicBool::new(false),

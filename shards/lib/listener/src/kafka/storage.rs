@@ -6,9 +6,10 @@ use std::{borrow::Cow, collections::HashMap, fmt, net::SocketAddr, ops::Deref, r
 use queen_auth::{Edit, EditError, Edited, Principal, Roles, Users};
 use queen_contracts::DurableUsage;
 use queen_ids::TenantId;
-use queen_kafka::topic::StoredOffsets;
+use queen_kafka::{config::Configs, topic::StoredOffsets};
 use queen_model::{
     bound::Arrival,
+    groups::GroupAction,
     id::{PartitionId, QueueId},
     kafka::{
         groups::{GroupId, GroupWrite, NodeRow, Presence, TakenGroup, Takeover},
@@ -16,6 +17,7 @@ use queen_model::{
             BatchOffsets, ConsumeEntry, PartitionBatches, PartitionError, ProducePart, TopicPartition, TopicRow,
             TopicUpdate,
         },
+        share::{ShareAnswer, ShareRequest},
         time::TimeTarget,
         transactions::{
             ActiveProducer, ListedTransaction, ProduceTransaction, StagedOffsets, TransactionAnswer,
@@ -216,6 +218,27 @@ pub struct GroupWritten {
     pub lacks_snapshot: bool,
 }
 
+/// The configs that are set on a group.
+#[derive(Debug, Default)]
+pub struct GroupConfigs {
+    /// By name.
+    pub values: Configs,
+    /// The version at which they were read.
+    pub version: u64,
+}
+
+/// What is left for a group in a partition.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Backlog {
+    /// The lowest unfinished offset.
+    pub start: u64,
+    /// The number of records that are unfinished or undelivered.
+    pub lag: u64,
+}
+
+const NO_SHARE_GROUPS: Refusal =
+    Refusal { cause: Cause::Forbidden, message: Cow::Borrowed("there are no share groups here") };
+
 /// Topics, records, groups, transactions and the registry of brokers. Each shard has its own instance.
 ///
 /// A call that a client causes carries the credential of its connection. Two kinds serve several connections of a
@@ -389,6 +412,11 @@ pub trait Storage: 'static {
         max_bytes: usize,
     ) -> Result<PerPartition<PartitionBatches>, Refusal>;
 
+    /// Acknowledges and claims records for a member of a share group. Acks count during maintenance, when nothing is claimed.
+    async fn share(&self, _: ShareRequest) -> Result<ShareAnswer, Refusal> {
+        Err(Refusal::new(Cause::Forbidden, "Share groups need the broker's own Kafka listener"))
+    }
+
     /// Finds a record by its timestamp, in a partition that has the row `id`.
     async fn find_by_time(
         &self,
@@ -466,6 +494,42 @@ pub trait Storage: 'static {
         with_offsets: Option<Duration>,
         without_offsets: Duration,
     ) -> Result<Vec<GroupId>, Refusal>;
+
+    /// Whether to advertise share groups. That waits for nothing. While storage does not know yet, it says yes: a share
+    /// consumer that reconnects would take a no as final.
+    fn may_have_share_groups(&self) -> bool {
+        false
+    }
+
+    /// Whether share groups are on. Only then are the next five methods called.
+    async fn has_share_groups(&self) -> Result<bool, Refusal> {
+        Ok(false)
+    }
+
+    /// The configs of a group, which need not exist.
+    async fn group_configs(&self, _: &Credential, _name: &str) -> Result<GroupConfigs, Refusal> {
+        Err(NO_SHARE_GROUPS)
+    }
+
+    /// Replaces them. Returns `false` if they have another version by now.
+    async fn configure_group(&self, _: &Credential, _name: &str, _: GroupConfigs) -> Result<bool, Refusal> {
+        Err(NO_SHARE_GROUPS)
+    }
+
+    /// The names of the groups that have configs.
+    async fn configured_groups(&self, _: &Credential) -> Result<Vec<Arc<str>>, Refusal> {
+        Err(NO_SHARE_GROUPS)
+    }
+
+    /// A group's backlog in each partition of a topic that has a row.
+    async fn backlogs(&self, _group: &Arc<str>, _: &TopicRow) -> Result<HashMap<PartitionId, Backlog>, Refusal> {
+        Err(NO_SHARE_GROUPS)
+    }
+
+    /// Changes a group in one topic, as an operator does. Returns whether there was anything to change.
+    async fn change_group(&self, _: &GroupId, _topic: Arc<str>, _: GroupAction) -> Result<bool, Refusal> {
+        Err(NO_SHARE_GROUPS)
+    }
 
     /// Whether transactions are on. They never go off again, and `false` shows what any broker had done at the time of
     /// the call.

@@ -48,7 +48,8 @@ pub(super) struct Throttle {
     paused_until_ms: Cell<Millis>,
     /// Whether it has produced, and its last pause covers all that its tenant owed then.
     is_in_step: Cell<bool>,
-    has_delayed_unacked: Cell<bool>,
+    /// Whether it has produced with `acks=0`. Then records that the client takes for sent may wait in the socket.
+    pub(super) has_unacked: Cell<bool>,
     /// Until when its [long wait](has_long_wait) is reported.
     reported_until_ms: Cell<Millis>,
     /// Whether storage has throttled the last produce request that it has answered.
@@ -58,16 +59,6 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    /// Whether a request with `acks=0` has been delayed. Then records that the client takes for sent may wait in the socket.
-    pub(super) fn has_delayed_unacked(&self) -> bool {
-        self.has_delayed_unacked.get()
-    }
-
-    /// Notes that a produce request, or those behind it, have to wait.
-    pub(super) fn note_delay(&self, expects_answer: bool) {
-        self.has_delayed_unacked.update(|has_delayed| has_delayed || !expects_answer);
-    }
-
     /// Whether requests that [carry messages](carries_messages) have to wait now.
     pub(super) fn is_paused(&self, now_ms: Millis) -> bool {
         now_ms < self.paused_until_ms.get()
@@ -87,7 +78,7 @@ impl Throttle {
 
 /// Whether a frame is a Produce or a Fetch. A pause holds back no other request, unless that is behind one of these.
 pub(super) fn carries_messages(frame: &[u8]) -> bool {
-    [Api::Produce, Api::Fetch].iter().any(|api| frame.starts_with(&api.key().to_be_bytes()))
+    [Api::Produce, Api::Fetch, Api::ShareFetch].iter().any(|api| frame.starts_with(&api.key().to_be_bytes()))
 }
 
 /// Whether a client's next produce request would wait for longer than any pause. It had better not be read yet, and is
@@ -221,7 +212,6 @@ impl<'c, H: Host> Admission<'c, H> {
         if let Some(limit) = limit {
             delays::report(self.client, limit, topic, time_ms);
         }
-        self.client.throttle.note_delay(self.expects_answer);
         self.client.pause(Duration::from_millis(time_ms)).await;
         let has_left = self.expects_answer && self.client.is_leaving.get() && !self.client.kafka.host.is_stopping();
         if has_left { Err(Hangup::Routine("it has left while it was throttled")) } else { Ok(()) }

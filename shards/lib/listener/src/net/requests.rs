@@ -9,7 +9,7 @@ use std::{
     rc::Rc,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -30,6 +30,9 @@ const OVERDRAFT_MIN_BYTES: u64 = 4 * 1024 * 1024;
 /// A shard's requests to ephemeral queues may always hold this much, because requests that wait for a stalled store can fill the
 /// budget and its overdraft.
 const EPHEMERAL_MIN_BYTES: u64 = 1024 * 1024;
+
+/// The first in line for a [`Turn`] loses its place if it has not asked for this long.
+const PLACE_KEPT_MS: u64 = 20;
 
 /// A shard's part of the budget.
 #[derive(Debug)]
@@ -152,7 +155,15 @@ impl Drop for Reservation {
 
 /// The right to go on beyond the budget, which one holder on the node has at a time. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct Turns(Arc<AtomicBool>);
+pub struct Turns(Arc<Line>);
+
+#[derive(Debug, Default)]
+struct Line {
+    is_taken: AtomicBool,
+    /// Since when the first in line has waited, and until when it keeps that place. A race between shards only changes the order.
+    first_since_ms: AtomicU64,
+    first_until_ms: AtomicU64,
+}
 
 /// Dropping it passes the right on.
 #[derive(Debug)]
@@ -161,13 +172,25 @@ pub struct Turn(Turns);
 impl Turns {
     /// `None` while another has the turn.
     pub fn take(&self) -> Option<Turn> {
-        (!self.0.swap(true, Ordering::Relaxed)).then(|| Turn(self.clone()))
+        (!self.0.is_taken.swap(true, Ordering::Relaxed)).then(|| Turn(self.clone()))
+    }
+
+    /// Also `None` while another has waited longer. Waiters poll, so otherwise a busy holder would always take the turn back.
+    pub fn take_in_order(&self, since_ms: u64, now_ms: u64) -> Option<Turn> {
+        let Line { first_since_ms, first_until_ms, .. } = &*self.0;
+        if first_since_ms.load(Ordering::Relaxed) < since_ms && now_ms < first_until_ms.load(Ordering::Relaxed) {
+            return None;
+        }
+        let turn = self.take();
+        first_since_ms.store(since_ms, Ordering::Relaxed);
+        first_until_ms.store(if turn.is_some() { 0 } else { now_ms + PLACE_KEPT_MS }, Ordering::Relaxed);
+        turn
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        self.0.0.store(false, Ordering::Relaxed);
+        self.0.0.is_taken.store(false, Ordering::Relaxed);
     }
 }
 
@@ -241,6 +264,20 @@ mod tests {
         large.iter_mut().for_each(|large| large.resize(8 * MIB));
         large[0].resize(7 * MIB);
         assert!(!a.has_room_for_small());
+    }
+
+    #[test]
+    fn the_turn_goes_to_the_longest_waiter_unless_that_has_stopped_asking() {
+        let turns = Turns::default();
+        let gets_turn = |since_ms, now_ms| turns.take_in_order(since_ms, now_ms).is_some();
+        let held = turns.take();
+        assert!(!gets_turn(2, 5) && !gets_turn(1, 5));
+        drop(held);
+        assert!(!gets_turn(2, 6) && gets_turn(1, 6) && gets_turn(2, 6));
+        let held = turns.take();
+        assert!(!gets_turn(7, 7));
+        drop(held);
+        assert!(!gets_turn(8, 8) && gets_turn(8, 7 + PLACE_KEPT_MS));
     }
 
     #[test]

@@ -4,7 +4,8 @@ use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
     future::poll_fn,
-    task::{Poll, Waker},
+    ops::Deref,
+    task::{Context, Poll, Waker},
 };
 
 /// Hands out a limited number of permits to the tasks of one executor.
@@ -15,8 +16,8 @@ pub struct Semaphore {
 }
 
 /// A permit, or a place among those who wait for one. Dropping it gives up either.
-pub struct Permit<'s> {
-    semaphore: &'s Semaphore,
+pub struct Permit<S: Deref<Target = Semaphore>> {
+    semaphore: S,
     ticket: Option<u64>,
 }
 
@@ -27,27 +28,45 @@ impl Semaphore {
     }
 
     /// Waits for a permit, behind those who wait already.
-    pub async fn acquire(&self) -> Permit<'_> {
-        if let Some(free) = self.free.get().checked_sub(1) {
-            self.free.set(free);
-            return Permit { semaphore: self, ticket: None };
-        }
-        let ticket = self.next_ticket.replace(self.next_ticket.get() + 1);
-        self.waiting.borrow_mut().insert(ticket, Waker::noop().clone());
-        let permit = Permit { semaphore: self, ticket: Some(ticket) };
-        poll_fn(|cx| match self.waiting.borrow_mut().get_mut(&ticket) {
-            Some(waker) => {
-                waker.clone_from(cx.waker());
-                Poll::Pending
-            }
-            None => Poll::Ready(()),
-        })
-        .await;
+    pub async fn acquire(&self) -> Permit<&Self> {
+        let permit = Permit::request(self);
+        poll_fn(|cx| permit.poll_granted(cx)).await;
         permit
     }
 }
 
-impl Drop for Permit<'_> {
+impl<S: Deref<Target = Semaphore>> Permit<S> {
+    /// Takes a free permit, or else a place behind those who wait.
+    pub fn request(semaphore: S) -> Self {
+        if let Some(free) = semaphore.free.get().checked_sub(1) {
+            semaphore.free.set(free);
+            return Self { semaphore, ticket: None };
+        }
+        let ticket = semaphore.next_ticket.replace(semaphore.next_ticket.get() + 1);
+        semaphore.waiting.borrow_mut().insert(ticket, Waker::noop().clone());
+        Self { semaphore, ticket: Some(ticket) }
+    }
+
+    /// Whether it was requested from this semaphore.
+    pub fn is_from(&self, semaphore: &Semaphore) -> bool {
+        std::ptr::eq(&raw const *self.semaphore, semaphore)
+    }
+
+    /// Whether its wait is over.
+    pub fn is_granted(&self) -> bool {
+        self.ticket.is_none_or(|ticket| !self.semaphore.waiting.borrow().contains_key(&ticket))
+    }
+
+    /// Ready once it is.
+    pub fn poll_granted(&self, cx: &Context<'_>) -> Poll<()> {
+        let mut waiting = self.semaphore.waiting.borrow_mut();
+        let Some(waker) = self.ticket.and_then(|ticket| waiting.get_mut(&ticket)) else { return Poll::Ready(()) };
+        waker.clone_from(cx.waker());
+        Poll::Pending
+    }
+}
+
+impl<S: Deref<Target = Semaphore>> Drop for Permit<S> {
     fn drop(&mut self) {
         let mut waiting = self.semaphore.waiting.borrow_mut();
         if self.ticket.is_some_and(|ticket| waiting.remove(&ticket).is_some()) {

@@ -165,6 +165,11 @@ impl Stream {
         }
     }
 
+    /// Whether TLS has decrypted something that is not read yet.
+    pub(crate) fn has_plaintext(&self) -> bool {
+        matches!(self, Self::Tls(tls) if tls.session.as_ref().is_some_and(|session| !session.wants_read()))
+    }
+
     /// Whether the kernel may have something to read at this moment.
     pub fn may_read_now(&self) -> bool {
         self.tcp().may_read_now()
@@ -283,8 +288,8 @@ impl TlsStream {
             if let Some(n) = self.read_plaintext(buffer)? {
                 return Poll::Ready(Ok(n));
             }
-            // Handshake records have to go out before more is read.
-            ready!(self.poll_flush(cx))?;
+            // Handshake records have to go out before more is read. What a peer has sent before it left can still be read.
+            ready!(self.poll_flush(cx)).or_else(|error| if self.is_handshaking() { Err(error) } else { Ok(()) })?;
             ready!(self.poll_records(cx))?;
         }
     }

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Cause, SlowRequest};
+use super::{Cause, Parts, SlowRequest};
 
 /// For how long a request is kept.
 pub const WINDOW: Duration = Duration::from_secs(600);
@@ -58,12 +58,17 @@ impl List {
 }
 
 /// At most `limit` requests, slowest first. If there are more, the causes take turns, each with its slowest.
-pub fn select<R: Borrow<SlowRequest>>(mut requests: Vec<R>, limit: usize) -> Vec<R> {
-    let slowest_first = |request: &R| Reverse(request.borrow().parts.total());
+pub fn select<R: Borrow<SlowRequest>>(requests: Vec<R>, limit: usize) -> Vec<R> {
+    select_by(requests, limit, |request: &R| request.borrow().parts)
+}
+
+/// The same for requests in any form.
+pub fn select_by<R>(mut requests: Vec<R>, limit: usize, parts_of: impl Fn(&R) -> Parts) -> Vec<R> {
+    let slowest_first = |request: &R| Reverse(parts_of(request).total());
     requests.sort_by_cached_key(slowest_first);
     let mut counts = [0; Cause::ALL.len()];
     let with_rank = |request: R| {
-        let count = &mut counts[request.borrow().parts.cause() as usize];
+        let count = &mut counts[parts_of(&request).cause() as usize];
         *count += 1;
         (*count, request)
     };

@@ -19,10 +19,9 @@ use queen_ids::TenantId;
 use queen_runtime::Timeline;
 
 use self::list::List;
-pub(crate) use self::stopwatch::Parts;
 pub use self::{
-    list::{WINDOW, select},
-    stopwatch::{Cause, Stopwatch},
+    list::{WINDOW, select, select_by},
+    stopwatch::{Cause, Parts, Stopwatch},
 };
 
 /// A response of this size takes a while to make and to write, so its request is timed until it is written.

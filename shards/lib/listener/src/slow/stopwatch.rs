@@ -37,7 +37,8 @@ impl Cause {
 /// The time of each cause.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Parts {
-    ns: [u64; Cause::ALL.len()],
+    /// In the order of [`Cause::ALL`].
+    pub ns: [u64; Cause::ALL.len()],
 }
 
 impl Parts {

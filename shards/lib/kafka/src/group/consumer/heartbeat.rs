@@ -39,6 +39,9 @@ impl ConsumerGroup {
         let (id, previous_id) =
             (MemberId::from(&*heartbeat.member.member_id), previous.map(|member| member.id.clone()));
         self.enroll(&id, declared, previous_id.as_deref(), found, now_ms)?;
+        if self.is_share() {
+            return Ok(self.answer_share_member(heartbeat, now_ms));
+        }
         self.compute_targets(&id, now_ms);
         let reads = match &heartbeat.owned {
             Some(owned) if heartbeat.is_join() => Reads::Exactly(owned),

@@ -7,6 +7,8 @@
 //!
 //! Classic consumers may be members too, so that a running group can change its protocol. [`AnyGroup`](super::AnyGroup)
 //! is the way in.
+//!
+//! A share group is the same machine without targets: see `share.rs`.
 
 mod assignors;
 mod classic;
@@ -18,6 +20,7 @@ mod partitions;
 mod pattern;
 mod reconcile;
 mod request;
+mod share;
 mod snapshot;
 mod subscriptions;
 
@@ -32,6 +35,7 @@ use members::{Declaration, Member, Members, Progress};
 pub use pattern::Pattern;
 use queen_wire::kafka::{ErrorCode, Uuid};
 pub use request::Heartbeat;
+pub use share::SHARE_ASSIGNOR;
 use subscriptions::Subscriptions;
 pub use subscriptions::{Found, Lookup, PARTITIONS_MAX, Subscription, TOPICS_MAX, TopicShape};
 
@@ -204,6 +208,8 @@ impl ConsumerGroup {
     pub(super) fn state(&self) -> ConsumerState {
         if self.members.is_empty() {
             ConsumerState::Empty
+        } else if self.is_share() {
+            ConsumerState::Stable
         } else if self.assignment_epoch != self.epoch {
             ConsumerState::Assigning
         } else if self.members.settled_at(self.epoch) < self.members.len() {
@@ -230,7 +236,7 @@ impl ConsumerGroup {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        size_of::<Self>() + self.declared_bytes() + self.members.partition_bytes()
+        size_of::<Self>() + self.declared_bytes() + self.members.partition_bytes() + self.subscriptions.assigned_bytes()
     }
 
     pub(super) fn subscribed_topics(&self) -> HashSet<&str> {

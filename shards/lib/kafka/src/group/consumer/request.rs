@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use queen_model::kafka::groups::GroupType;
 use queen_wire::kafka::{ErrorCode, consumer_group_heartbeat::Request};
 
 use super::{AWAY, Assignor, JOINING, Pattern, Subscription, partitions::Partitions};
@@ -13,6 +14,8 @@ const OWN_ID_VERSION: i16 = 1;
 /// A heartbeat. What is `None` is as the member has said before.
 #[derive(Clone, Debug)]
 pub struct Heartbeat {
+    /// The type of group that the sender expects. It is `consumer` unless the caller changes it.
+    pub group_type: GroupType,
     pub(super) member: MemberRef,
     pub(super) epoch: i32,
     pub(super) client_id: String,
@@ -44,6 +47,7 @@ impl Heartbeat {
         request.subscribed_topic_regex.map(Pattern::new).transpose()?;
         let member_id = if request.member_id.is_empty() { format!("{entropy:032x}") } else { request.member_id.into() };
         Ok(Self {
+            group_type: GroupType::Consumer,
             member: MemberRef { member_id, instance_id: request.instance_id.map(str::to_owned) },
             epoch: request.member_epoch,
             client_id,

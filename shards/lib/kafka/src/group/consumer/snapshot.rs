@@ -30,13 +30,16 @@ use crate::group::{
 /// An older broker cannot read this format, and the members then join again. So the protocol needs no store feature.
 const FORMAT: u8 = 2;
 
+/// That of a share group, whose members have no partitions of their own.
+const SHARE_FORMAT: u8 = 3;
+
 impl ConsumerGroup {
     /// The group's snapshot, or nothing if it has no members.
     pub(in crate::group) fn snapshot(&self) -> Vec<u8> {
         if self.members.is_empty() {
             return Vec::new();
         }
-        let mut out = vec![FORMAT];
+        let mut out = vec![if self.is_share() { SHARE_FORMAT } else { FORMAT }];
         out.put_i32(self.epoch);
         out.put_i32(self.assignment_epoch);
         put_bytes(&mut out, self.assignor.name().as_bytes());
@@ -60,13 +63,15 @@ impl ConsumerGroup {
     /// The group of a snapshot. Each member has its whole session timeout to come back. `None` if the bytes are not a
     /// snapshot.
     pub(in crate::group) fn restore(config: ConsumerConfig, snapshot: &[u8], now_ms: u64) -> Option<Self> {
-        let input = &mut Input(snapshot.strip_prefix(&[FORMAT])?);
+        let [format @ (FORMAT | SHARE_FORMAT), ref rest @ ..] = *snapshot else { return None };
+        let input = &mut Input(rest);
         let epoch = input.number()?.try_into().ok()?;
+        let empty = if format == FORMAT { Self::new(config, epoch) } else { Self::new_share(config, epoch, 0) };
         let mut group = Self {
             assignment_epoch: input.number()?.try_into().ok()?,
             assignor: Assignor::named(input.text()?).ok()?,
             topic_names: input.list(read_topic)?.into_iter().collect(),
-            ..Self::new(config, epoch)
+            ..empty
         };
         let listed = input.list(read_subscription)?;
         let subscriptions = Vec::from_iter(listed.iter().map(|(subscription, _)| Arc::clone(subscription)));
@@ -88,7 +93,7 @@ impl ConsumerGroup {
         let members = &self.members;
         members.get(id).is_none()
             && members.get_static(declared.instance_id.as_deref()).is_none()
-            && (!declared.is_classic() || members.has_common_protocol(&declared.profile, None))
+            && (!declared.is_classic() || !self.is_share() && members.has_common_protocol(&declared.profile, None))
             && !progress.revoking.overlaps(&progress.assigned)
             && !progress.held().any(|partition| members.is_held(partition))
             && progress

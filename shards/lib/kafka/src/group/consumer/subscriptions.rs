@@ -19,6 +19,10 @@ pub const PARTITIONS_MAX: usize = 250_000;
 /// The most pairs of a member and a topic that it subscribes to. An assignment may visit each.
 const PAIRS_MAX: usize = 5_000_000;
 
+/// In a share group, whose description has every partition for every member, each partition counts as a pair. The name and
+/// id of a topic take as much memory as this many.
+const SHARED_TOPIC_PAIRS: usize = 100;
+
 /// Named topics are looked up at least this often, if heartbeats come as often.
 const NAMED_LOOKUP_MS: u64 = 1000;
 
@@ -97,9 +101,29 @@ pub struct Subscriptions {
     entries: BTreeMap<Arc<Subscription>, Entry>,
     memory_bytes: usize,
     pairs: usize,
+    /// Whether each member is assigned all partitions of its topics.
+    assigns_all: bool,
 }
 
 impl Subscriptions {
+    pub fn of_share_group() -> Self {
+        Self { assigns_all: true, ..Self::default() }
+    }
+
+    pub fn assigns_all(&self) -> bool {
+        self.assigns_all
+    }
+
+    /// The memory of those assignments, while they are all in responses.
+    pub fn assigned_bytes(&self) -> usize {
+        if self.assigns_all { self.pairs * size_of::<i32>() } else { 0 }
+    }
+
+    /// The topics of a member's subscription.
+    pub fn topics_of(&self, subscription: &Subscription) -> &[TopicShape] {
+        &self.entries[subscription].topics
+    }
+
     pub fn memory_bytes(&self) -> usize {
         self.memory_bytes
     }
@@ -147,13 +171,13 @@ impl Subscriptions {
     ) -> Result<Arc<Subscription>, KafkaError> {
         let shared = match self.entries.get_key_value(subscription) {
             Some((shared, entry)) => {
-                check_pairs(self.pairs + entry.topics.len())?;
+                self.check_pairs(self.pairs + self.pairs_of(&entry.topics))?;
                 Arc::clone(shared)
             }
             None => {
                 // The group has changed since it was asked for its lookups. The client tries again.
                 let topics = found.get(subscription).ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
-                check_pairs(self.pairs + topics.len())?;
+                self.check_pairs(self.pairs + self.pairs_of(topics))?;
                 self.check_topics(subscription, topics)?;
                 self.memory_bytes += subscription.memory_bytes() + topic_bytes(topics);
                 self.entries.insert(Arc::clone(subscription), Entry { topics: topics.clone(), members: 0, due_ms: 0 });
@@ -162,14 +186,14 @@ impl Subscriptions {
         };
         let entry = self.entries.get_mut(subscription).expect("it was there, or has been added");
         entry.members += 1;
-        self.pairs += entry.topics.len();
+        self.pairs += self.pairs_of(self.topics_of(subscription));
         Ok(shared)
     }
 
     pub fn release(&mut self, subscription: &Subscription) {
+        self.pairs -= self.pairs_of(self.topics_of(subscription));
         let entry = self.entries.get_mut(subscription).expect("the member was counted");
         entry.members -= 1;
-        self.pairs -= entry.topics.len();
         if entry.members == 0 {
             self.memory_bytes -= subscription.memory_bytes() + topic_bytes(&entry.topics);
             self.entries.remove(subscription);
@@ -181,8 +205,8 @@ impl Subscriptions {
         let Some(entry) = self.entries.get(subscription).filter(|entry| entry.topics != topics) else {
             return Ok(false);
         };
-        let pairs = self.pairs + entry.members * topics.len() - entry.members * entry.topics.len();
-        check_pairs(pairs)?;
+        let pairs = self.pairs + entry.members * self.pairs_of(topics) - entry.members * self.pairs_of(&entry.topics);
+        self.check_pairs(pairs)?;
         self.check_topics(subscription, topics)?;
         let entry = self.entries.get_mut(subscription).expect("it was just found");
         let before = mem::replace(&mut entry.topics, topics.to_vec());
@@ -206,11 +230,18 @@ impl Subscriptions {
         }
         Ok(())
     }
-}
 
-fn check_pairs(pairs: usize) -> Result<(), KafkaError> {
-    if pairs > PAIRS_MAX {
-        return Err(too_large(format_args!("{PAIRS_MAX} pairs of a member and a topic that it subscribes to")));
+    /// What one member with these topics counts.
+    fn pairs_of(&self, topics: &[TopicShape]) -> usize {
+        let shared = topics.iter().map(|topic| SHARED_TOPIC_PAIRS + topic.width as usize);
+        if self.assigns_all { shared.sum() } else { topics.len() }
     }
-    Ok(())
+
+    fn check_pairs(&self, pairs: usize) -> Result<(), KafkaError> {
+        if pairs > PAIRS_MAX {
+            let what = if self.assigns_all { "partition" } else { "topic" };
+            return Err(too_large(format_args!("{PAIRS_MAX} pairs of a member and a {what} that it subscribes to")));
+        }
+        Ok(())
+    }
 }

@@ -11,10 +11,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use queen_fabric::budget::Pool;
+use queen_fabric::budget::{Pool, PoolPermit};
 use queen_wire::kafka::{Api, DecodeError, LENGTH_BYTES, next_frame};
 
-use crate::kafka::throttle;
+use crate::kafka::{host::Millis, throttle};
 use crate::net::{
     budget::ResourceCounter,
     requests::{RequestBudget, Reservation, Turn, Turns},
@@ -111,15 +111,27 @@ pub(super) struct Input {
     /// The size of all that, and of the frames that are being served.
     held: usize,
     reservation: Reservation,
-    /// Present while it exceeds the limit to complete a frame.
-    turn: Option<Turn>,
+    /// Present while it exceeds the limit to complete a frame, or, with a permit, to keep one.
+    turn: Option<(Turn, Option<PoolPermit>)>,
+    /// When the incomplete frame first needed the turn.
+    waiting_since_ms: Option<Millis>,
 }
 
 impl Input {
     pub(super) fn new(memory: Rc<RequestMemory>) -> Self {
         let reservation = memory.budget.reservation();
-        let (frames, partial) = Default::default();
-        Self { memory, frames, partial, advance_bytes: 0, was_large: false, held: 0, reservation, turn: None }
+        let (frames, partial, turn, waiting_since_ms) = Default::default();
+        Self {
+            memory,
+            frames,
+            partial,
+            advance_bytes: 0,
+            was_large: false,
+            held: 0,
+            reservation,
+            turn,
+            waiting_since_ms,
+        }
     }
 
     pub(super) fn has_partial_frame(&self) -> bool {
@@ -143,13 +155,27 @@ impl Input {
         self.turn.is_none() && bytes >= RESERVED_BYTES && frames.any(throttle::carries_messages)
     }
 
-    /// Whether more may be read.
-    pub(super) fn reserve(&mut self) -> ReadLimit {
+    /// Whether more may be read. Storage may hold a request with `acks=0` for any time. So, while `holding` has room, that
+    /// trades the node's turn for its credential's `own`, which only the produce requests of that credential wait for.
+    pub(super) fn reserve<'t>(
+        &mut self,
+        has_unacked: bool,
+        holding: &Pool,
+        own: impl Fn() -> &'t Turns,
+        now_ms: Millis,
+    ) -> ReadLimit {
         let has_requests = self.held > self.partial.len();
         let is_short = self.memory.is_short();
         if !is_short {
             // Its request may have to wait for long, and other shards may need the turn.
             self.turn = None;
+        } else if matches!(self.turn, Some((_, None)))
+            && has_requests
+            && has_unacked
+            && holding.free() > 0
+            && let Some(turn) = own().take()
+        {
+            self.turn = Some((turn, Some(PoolPermit::charge(holding, self.held as u64))));
         }
         if is_short && self.held < RESERVED_BYTES && self.frames.len() < REQUESTS_MAX {
             return ReadLimit::Available(RESERVED_BYTES - self.held);
@@ -158,7 +184,10 @@ impl Input {
             return ReadLimit::ConnectionIsFull;
         }
         if is_short && self.turn.is_none() {
-            self.turn = self.memory.turns.take();
+            if !self.is_receiving(Api::Produce) || own().take().is_some() {
+                let since_ms = *self.waiting_since_ms.get_or_insert(now_ms);
+                self.turn = self.memory.turns.take_in_order(since_ms, now_ms).map(|turn| (turn, None));
+            }
             if self.turn.is_none() {
                 return ReadLimit::NodeIsFull;
             }
@@ -249,6 +278,7 @@ impl Input {
     }
 
     fn complete_frame(&mut self) {
+        self.waiting_since_ms = None;
         self.was_large = self.partial.len() >= LARGE_FRAME_BYTES;
         self.frames.push_back(Bytes::from(mem::take(&mut self.partial)).slice(LENGTH_BYTES..));
         self.end_advance();
@@ -346,6 +376,8 @@ mod tests {
 
     #[test]
     fn when_memory_is_short_one_connection_at_a_time_completes_its_frame() {
+        let own = Turns::default();
+        let reserve = |input: &mut Input| input.reserve(false, &Pool::new(0), || &own, 0);
         // Kafka's own limit, and the node's.
         for memory in [memory(RESERVED_BYTES, 1 << 30), memory(1 << 30, RESERVED_BYTES as u64)] {
             let [mut first, mut second, mut quiet] = [(); 3].map(|()| Input::new(Rc::clone(&memory)));
@@ -353,11 +385,11 @@ mod tests {
                 input.push(&[1; RESERVED_BYTES], usize::MAX).unwrap();
             }
             assert!(
-                [first.reserve(), second.reserve(), quiet.reserve()]
+                [&mut first, &mut second, &mut quiet].map(reserve)
                     == [ReadLimit::Available(usize::MAX), ReadLimit::NodeIsFull, ReadLimit::Available(RESERVED_BYTES)]
             );
             drop(first);
-            assert!(second.reserve() == ReadLimit::Available(usize::MAX) && memory.used() == RESERVED_BYTES);
+            assert!(reserve(&mut second) == ReadLimit::Available(usize::MAX) && memory.used() == RESERVED_BYTES);
         }
     }
 }

@@ -10,6 +10,7 @@ mod timing;
 use std::{
     collections::VecDeque,
     future::poll_fn,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     io, mem,
     net::SocketAddr,
     rc::Rc,
@@ -64,7 +65,7 @@ const MEMORY_CHECK_MS: u64 = 5;
 /// How long a client has to read its last response. Some lose it if the connection closes at once.
 const LINGER: Duration = Duration::from_millis(100);
 
-/// How long a stopping broker goes on reading from a producer with `acks=0` that it has delayed.
+/// How long a stopping broker goes on reading from a producer with `acks=0` that has requests in progress.
 const BACKLOG_MS: u64 = 2000;
 
 /// What a request costs of the budget, besides its parts and its bytes.
@@ -140,6 +141,7 @@ pub(super) async fn serve(kafka: &Rc<Kafka<impl Host>>, stream: Stream, address:
     match ended {
         Ok(()) => connection.linger().await,
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            drop(connection);
             let hint = match error.get_ref().and_then(|error| error.downcast_ref()) {
                 Some(rustls::Error::InvalidCertificate(_)) => {
                     "a client's certificate must be a valid one of version 3 from the client CA, and allow client authentication"
@@ -148,8 +150,13 @@ pub(super) async fn serve(kafka: &Rc<Kafka<impl Host>>, stream: Stream, address:
             };
             kafka.warn(address.ip(), "TLS failed on the Kafka port", format_args!("{error}; {hint}"));
         }
-        Err(error) => tracing::debug!(target: LOG_TARGET, from = %address, %error, "Kafka connection ended"),
+        Err(error) => {
+            drop(connection);
+            tracing::debug!(target: LOG_TARGET, from = %address, %error, "Kafka connection ended");
+        }
     }
+    // The connection is dropped, so neither its socket nor a claim in progress outlasts this.
+    client.share_sessions.close(kafka).await;
 }
 
 impl<'c, H: Host> Connection<'c, H> {
@@ -163,7 +170,8 @@ impl<'c, H: Host> Connection<'c, H> {
             return Poll::Ready(Err(io::Error::other("only other brokers have the database")));
         }
         if host.is_stopping() {
-            let backlog_ms = if self.client.throttle.has_delayed_unacked() { BACKLOG_MS } else { 0 };
+            let is_busy = self.input.held_bytes() > 0;
+            let backlog_ms = if is_busy && self.client.throttle.has_unacked.get() { BACKLOG_MS } else { 0 };
             if *self.last_read_ms.get_or_insert(now_ms + backlog_ms) <= now_ms {
                 self.client.is_leaving.set(true);
             }
@@ -265,11 +273,15 @@ impl<'c, H: Host> Connection<'c, H> {
             self.pause_until(client.throttle.wake_ms(now_ms));
             return Ok(false);
         }
-        let room_bytes = match self.input.reserve() {
+        let shared = client.kafka.shared();
+        let (turns, hasher) = (&shared.holding_turns, BuildHasherDefault::<DefaultHasher>::new());
+        let own_turns = || &turns[hasher.hash_one(client.credential()) as usize % turns.len()];
+        let has_unacked = client.throttle.has_unacked.get();
+        let room_bytes = match self.input.reserve(has_unacked, &shared.holding, own_turns, now_ms) {
             ReadLimit::Available(bytes) => bytes,
             ReadLimit::ConnectionIsFull => return Ok(false),
             ReadLimit::NodeIsFull => {
-                if self.stream.may_read_now() {
+                if self.stream.has_plaintext() || self.stream.may_read_now() {
                     // The delay is not the client's fault.
                     self.active_ms = Some(now_ms);
                 }
@@ -287,7 +299,7 @@ impl<'c, H: Host> Connection<'c, H> {
         let read = match self.input.poll_read(cx, &mut self.stream, &mut scratch, room_bytes, bytes_max) {
             Poll::Pending => return Ok(false),
             // A producer with acks=0 may be long gone when its requests have their turn.
-            Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::ConnectionReset && self.has_requests() => Ok(0),
+            Poll::Ready(Err(error)) if error.raw_os_error().is_some() && self.has_requests() => Ok(0),
             Poll::Ready(read) => read?,
         };
         if let Some(timing) = &mut self.timing {
@@ -425,7 +437,7 @@ impl<'c, H: Host> Connection<'c, H> {
         match written {
             Poll::Pending => return Ok(false),
             // The client has gone, but the rest of its records may still be read.
-            Poll::Ready(Err(_)) if self.client.throttle.has_delayed_unacked() => self.output = Output::default(),
+            Poll::Ready(Err(_)) if self.client.throttle.has_unacked.get() => self.output = Output::default(),
             Poll::Ready(written) => written?,
         }
         self.active_ms = Some(now_ms);

@@ -62,6 +62,8 @@ pub(in crate::kafka) enum GroupRequest {
     },
     /// Deletes offsets, by topic.
     DeleteOffsets(Vec<(String, Vec<OffsetWrite>)>),
+    /// Sets the offsets of a share group without members.
+    AlterShareOffsets(Vec<OffsetWrite>),
     Describe,
     Delete,
     /// Only starts the coordinator, if the group has members.
@@ -101,6 +103,20 @@ impl GroupRequest {
         }
     }
 
+    /// The code with which a share group refuses it, if it is only for the other types.
+    pub(super) fn refusal_by_share_group(&self) -> Option<ErrorCode> {
+        match self {
+            Self::Join(_) => Some(ErrorCode::INCONSISTENT_GROUP_PROTOCOL),
+            Self::Sync(_) | Self::Heartbeat { .. } | Self::Leave(_) => Some(ErrorCode::UNKNOWN_MEMBER_ID),
+            Self::CheckFetch { .. } | Self::Commit { .. } | Self::Stage { .. } | Self::DeleteOffsets(_) => {
+                Some(ErrorCode::GROUP_ID_NOT_FOUND)
+            }
+            Self::ConsumerHeartbeat(_) | Self::AlterShareOffsets(_) | Self::Describe | Self::Delete | Self::Load => {
+                None
+            }
+        }
+    }
+
     /// The answer of a group without members, if that needs no coordinator.
     pub(super) fn answer_without_members(&self) -> Option<GroupResult> {
         const UNKNOWN: ErrorCode = ErrorCode::UNKNOWN_MEMBER_ID;
@@ -114,7 +130,12 @@ impl GroupRequest {
             Self::Leave(members) => Some(Ok(GroupAnswer::Codes(vec![UNKNOWN; members.len()]))),
             Self::Describe => Some(Ok(GroupAnswer::Description(None))),
             Self::Load | Self::CheckFetch { .. } => Some(Ok(GroupAnswer::Done)),
-            Self::Join(_) | Self::Commit { .. } | Self::Stage { .. } | Self::DeleteOffsets(_) | Self::Delete => None,
+            Self::Join(_)
+            | Self::Commit { .. }
+            | Self::Stage { .. }
+            | Self::DeleteOffsets(_)
+            | Self::AlterShareOffsets(_)
+            | Self::Delete => None,
         }
     }
 }

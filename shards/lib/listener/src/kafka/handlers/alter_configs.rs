@@ -1,19 +1,20 @@
-//! AlterConfigs, which replaces all configs of a topic, and IncrementalAlterConfigs, which changes some.
+//! AlterConfigs, which replaces all configs of a topic or a group, and IncrementalAlterConfigs, which changes some.
 
 use queen_kafka::{
     KafkaError,
-    config::{self, Configs},
+    config::{self, Configs, Definition},
 };
 use queen_wire::kafka::{alter_configs as whole, incremental_alter_configs as incremental};
 
 use super::{
     Call, Host,
-    describe_configs::{TOPIC, resource_of},
-    for_each, remove_repeats,
+    describe_configs::{GROUP, TOPIC, resource_of},
+    for_each, group_configs, remove_repeats,
     users::invalid,
 };
 
-/// The operation that puts a config back to its default.
+/// The operations that set a config, and that put it back to its default.
+const SET: i8 = 0;
 const DELETE: i8 = 1;
 
 pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: whole::Request<'a>) -> whole::Response<'a> {
@@ -25,7 +26,9 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: whole::Req
             repeated.contains(&key) || !remove_repeats(&mut resource.configs, |config| config.name).await.is_empty();
         let altered = alter(call, key, has_repeats, request.validate_only, |configs| {
             configs.clear();
-            resource.configs.iter().try_for_each(|config| config::set(configs, config.name, config.value))
+            resource.configs.iter().try_for_each(|config| {
+                config::alter(configs, definition(resource.resource_type, config.name)?, SET, config.value)
+            })
         });
         describe(key, altered.await)
     });
@@ -44,16 +47,20 @@ pub(super) async fn serve_incremental<'a>(
             repeated.contains(&key) || !remove_repeats(&mut resource.configs, |config| config.name).await.is_empty();
         let altered = alter(call, key, has_repeats, request.validate_only, |configs| {
             resource.configs.iter().try_for_each(|config| {
-                match config::alter(configs, config.name, config.config_operation, config.value) {
+                match definition(resource.resource_type, config.name) {
                     // The name is unknown, so it is not set. Tools remove configs that only older Kafkas have.
                     Err(_) if config.config_operation == DELETE => Ok(()),
-                    altered => altered,
+                    found => config::alter(configs, found?, config.config_operation, config.value),
                 }
             })
         });
         describe(key, altered.await)
     });
     incremental::Response { throttle_time_ms: 0, responses: responses.await }
+}
+
+fn definition(resource_type: i8, name: &str) -> Result<Definition, KafkaError> {
+    if resource_type == GROUP { config::group::named(name) } else { Definition::named(name) }
 }
 
 async fn alter(
@@ -67,8 +74,11 @@ async fn alter(
     if has_repeats {
         return Err(invalid("A request can name each resource and each config once"));
     }
+    if resource_type == GROUP {
+        return group_configs::alter(call, name, validate_only, change).await;
+    }
     if resource_type != TOPIC {
-        return Err(invalid("Only topics can be altered; the broker's settings are environment variables"));
+        return Err(invalid("Only topics and groups can be altered; the broker's settings are environment variables"));
     }
     let default_ms = call.kafka.config.default_retention_ms;
     let change = |configs: &mut Configs| {

@@ -5,7 +5,7 @@ use queen_wire::kafka::{
     api_versions::{ApiVersion, FinalizedFeature, Request, Response, SupportedFeature},
 };
 
-use super::{Call, Host};
+use super::{Call, Host, share_group};
 use crate::kafka::storage::Storage;
 
 const LOG_TARGET: &str = "queen_data::kafka::handlers::api_versions";
@@ -19,6 +19,9 @@ const TRANSACTION_LEVEL: i16 = 2;
 
 /// The features with their levels. The second says that groups may have the type `consumer` (KIP-848).
 const FEATURES: [(&str, i16); 2] = [(TRANSACTION_FEATURE, TRANSACTION_LEVEL), ("group.version", 1)];
+
+/// The feature that says that there are share groups (KIP-932).
+const SHARE_FEATURE: (&str, i16) = ("share.version", 1);
 
 /// These are only listed by a broker with users. Tools hide their pages for what is not listed.
 const NEED_USERS: [Api; 4] = [
@@ -42,13 +45,16 @@ pub(super) async fn serve(call: Call<'_, impl Host>, request: Request<'_>) -> Re
         max_version_level: level,
         min_version_level: level,
     };
-    let is_listed = |api: &Api| call.storage().users().is_some() || !NEED_USERS.contains(api);
+    let (has_users, has_shares) = (call.storage().users().is_some(), call.storage().may_have_share_groups());
+    let is_listed =
+        |api: &Api| (has_users || !NEED_USERS.contains(api)) && (has_shares || !share_group::is_needed_for(*api));
+    let features = FEATURES.into_iter().chain(has_shares.then_some(SHARE_FEATURE));
     Response {
         api_keys: Api::ALL.iter().copied().filter(is_listed).map(versions).collect(),
-        supported_features: FEATURES.map(supported).into(),
+        supported_features: features.clone().map(supported).collect(),
         // Clients take the features with the highest epoch, so it has to rise whenever they change.
-        finalized_features_epoch: 2,
-        finalized_features: FEATURES.map(finalized).into(),
+        finalized_features_epoch: 2 + i64::from(has_shares),
+        finalized_features: features.map(finalized).collect(),
         ..Response::default()
     }
 }

@@ -5,7 +5,10 @@
 use queen_auth::{Resource, ResourceType};
 use queen_kafka::{
     KafkaError,
-    group::{Description, GroupState, consumer::Assignor},
+    group::{
+        Description, GroupState,
+        consumer::{Assignor, SHARE_ASSIGNOR},
+    },
 };
 use queen_model::kafka::groups::{GroupType, Presence};
 use queen_wire::kafka::{
@@ -40,7 +43,7 @@ pub(super) async fn serve<'a>(call: Call<'_, impl Host>, mut request: Request<'a
 }
 
 async fn describe_if_allowed(call: Call<'_, impl Host>, name: &str) -> Result<Group<'static>, KafkaError> {
-    let group = entry(name, describe(call, name).await?)?;
+    let group = entry(name, call.group_type(), describe(call, name).await?)?;
     let assignments = group.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
     let topics = assignments.flat_map(|assignment| &assignment.topic_partitions).map(|topic| &*topic.topic_name);
     if call.allows_each(ResourceType::Topic, topics).await?.contains(&false) {
@@ -50,16 +53,18 @@ async fn describe_if_allowed(call: Call<'_, impl Host>, name: &str) -> Result<Gr
     Ok(group)
 }
 
-fn entry(name: &str, described: Described) -> Result<Group<'static>, KafkaError> {
-    match described {
-        Described::Live(Description::Consumer(group)) => Ok(group),
-        Described::Empty(Presence { group_type: GroupType::Consumer, generation, .. }) => Ok(Group {
+fn entry(name: &str, wanted: GroupType, described: Described) -> Result<Group<'static>, KafkaError> {
+    let assignor = if wanted == GroupType::Share { SHARE_ASSIGNOR } else { Assignor::default().name() };
+    match (described, wanted) {
+        (Described::Live(Description::Consumer(group)), GroupType::Consumer)
+        | (Described::Live(Description::Share(group)), GroupType::Share) => Ok(group),
+        (Described::Empty(Presence { group_type, generation, .. }), _) if group_type == wanted => Ok(Group {
             group_state: GroupState::Empty.name().into(),
             group_epoch: generation,
             assignment_epoch: generation,
-            assignor_name: Assignor::default().name().into(),
+            assignor_name: assignor.into(),
             ..Group::default()
         }),
-        _ => Err(of_other_type(name, GroupType::Consumer)),
+        _ => Err(of_other_type(name, wanted)),
     }
 }

@@ -2,6 +2,7 @@
 
 use queen_auth::Resource;
 use queen_kafka::{KafkaError, group::consumer::Heartbeat};
+use queen_model::kafka::groups::GroupType;
 use queen_runtime::random;
 use queen_wire::kafka::{
     ErrorCode,
@@ -42,7 +43,12 @@ async fn beat<H: Host>(
     let (client_id, client_host) = (client_id.unwrap_or_default().to_owned(), format!("/{}", call.client.address.ip()));
     let (version, entropy) = (call.version, u128::from_ne_bytes(random::bytes()));
     let owned = request.topic_partitions.iter().flatten().map(|topic| topic.partitions.len()).sum();
-    let heartbeat = pacing::sliced(owned, || Heartbeat::new(request, version, client_id, client_host, entropy)).await?;
+    let mut heartbeat =
+        pacing::sliced(owned, || Heartbeat::new(request, version, client_id, client_host, entropy)).await?;
+    heartbeat.group_type = call.group_type();
+    if heartbeat.group_type == GroupType::Share && heartbeat.is_join() {
+        call.check_share_group(request.group_id).await?;
+    }
     if H::Storage::CHECKS_RIGHTS && heartbeat.is_join() && call.own_group(request.group_id).await.is_ok() {
         call.storage().note_group(&call.credential(), request.group_id);
     }

@@ -56,7 +56,9 @@ async fn create_topic<'a, H: Host>(
     let id = if validate_only {
         QueueId::default()
     } else {
-        create(call, name, options.clone()).await?.ok_or_else(exists)?
+        let id = create(call, name, options.clone()).await?.ok_or_else(exists)?;
+        call.warn_of_ignored_configs(name, &options);
+        id
     };
     if width.is_none() && !validate_only {
         call.kafka.topics.note_default_width(name);

@@ -1,4 +1,4 @@
-//! DescribeConfigs: the configs of topics, and the broker's settings under Kafka's names.
+//! DescribeConfigs: the configs of topics and groups, and the broker's settings under Kafka's names.
 
 use std::borrow::Cow;
 
@@ -8,18 +8,22 @@ use queen_kafka::{
     config::{self, Definition, Kind, Source},
     topic::{TopicRef, check_name, is_internal},
 };
-use queen_model::{kafka::transactions::ID_EXPIRY_US, options::QueueOptions};
+use queen_model::{
+    kafka::transactions::ID_EXPIRY_US,
+    options::{DIRECT_WRITES, QueueOptions},
+};
 use queen_wire::kafka::{
     ErrorCode,
     describe_configs::{Config, Request, RequestResource, Response, ResponseResource, Synonym},
 };
 
-use super::{Call, Frame, Host, for_each, remove_repeats};
+use super::{Call, Frame, Host, for_each, group_configs, remove_repeats};
 use crate::kafka::topics::Freshness;
 
 /// The types of resources.
 pub(super) const TOPIC: i8 = 2;
-const BROKER: i8 = 4;
+pub(super) const BROKER: i8 = 4;
+pub(super) const GROUP: i8 = 32;
 
 type Entry = (Definition, Cow<'static, str>, Source);
 
@@ -49,7 +53,11 @@ pub(super) async fn serve(call: Call<'_, impl Host>, mut request: Request<'_>) -
 
 /// What rules call a resource with configs.
 pub(super) fn resource_of(resource_type: i8, name: &str) -> Resource<'_> {
-    if resource_type == TOPIC { Resource::Topic(name) } else { Resource::Cluster }
+    match resource_type {
+        TOPIC => Resource::Topic(name),
+        GROUP => Resource::Group(name),
+        _ => Resource::Cluster,
+    }
 }
 
 async fn entries(call: Call<'_, impl Host>, resource: &RequestResource<'_>) -> Result<Vec<Entry>, KafkaError> {
@@ -61,13 +69,24 @@ async fn entries(call: Call<'_, impl Host>, resource: &RequestResource<'_>) -> R
                 check_name(name)?;
             }
             let topic = call.topic(&TopicRef::Name(name.into()), Freshness::Confirmed).await?;
-            return Ok(config::describe(&topic.get().row.queue.options).collect());
+            return Ok(topic_entries(&topic.get().row.queue.options, call.kafka.config.direct_writes_obstacle));
         }
+        GROUP => return Ok(config::group::describe(group_configs::read(call, name).await?.values).collect()),
         BROKER if name.is_empty() || name == id.to_string() => return Ok(broker_entries(call)),
         BROKER => format!("Unexpected broker id, expected {id} or empty string, but received {name}"),
-        other => format!("Resource type {other} has no configs: ask for a topic (2) or a broker (4)"),
+        other => format!("Resource type {other} has no configs: ask for a topic (2), a broker (4) or a group (32)"),
     };
     Err(KafkaError::new(ErrorCode::INVALID_REQUEST, message))
+}
+
+/// If `direct.writes` is ignored, its documentation is the reason.
+fn topic_entries(options: &QueueOptions, direct_writes_obstacle: Option<&'static str>) -> Vec<Entry> {
+    let reason = options.why_not_direct(direct_writes_obstacle);
+    let entries = config::describe(options).map(|(definition, value, source)| {
+        let documentation = reason.filter(|_| definition.name == DIRECT_WRITES).unwrap_or(definition.documentation);
+        (Definition { documentation, ..definition }, value, source)
+    });
+    entries.collect()
 }
 
 fn broker_entries(call: Call<'_, impl Host>) -> Vec<Entry> {

@@ -61,8 +61,16 @@ impl<H: Host> Call<'_, H> {
             _ => elements * ELEMENT_BYTES,
         };
         // These have small responses, or shorten them when memory is short.
-        let is_routine = matches!(R::API, Api::Produce | Api::Fetch | Api::Heartbeat | Api::ConsumerGroupHeartbeat)
-            && body.len() <= UNCHARGED_BYTES;
+        let is_routine = matches!(
+            R::API,
+            Api::Produce
+                | Api::Fetch
+                | Api::ShareFetch
+                | Api::ShareAcknowledge
+                | Api::Heartbeat
+                | Api::ConsumerGroupHeartbeat
+                | Api::ShareGroupHeartbeat
+        ) && body.len() <= UNCHARGED_BYTES;
         let mut is_admitted = is_routine && bytes <= UNCHARGED_BYTES || self.admit(bytes, memory);
         if let Some(request) = request.filter(|_| is_admitted) {
             return Ok(request);

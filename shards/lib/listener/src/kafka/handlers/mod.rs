@@ -4,6 +4,7 @@ mod acls;
 mod add_offsets_to_txn;
 mod add_partitions_to_txn;
 mod alter_configs;
+mod alter_share_group_offsets;
 mod api_versions;
 mod client_quotas;
 mod consumer_group_describe;
@@ -12,19 +13,23 @@ mod create_partitions;
 mod create_topics;
 mod delete_groups;
 mod delete_records;
+mod delete_share_group_offsets;
 mod delete_topics;
 mod describe_cluster;
 mod describe_configs;
 mod describe_groups;
 mod describe_log_dirs;
 mod describe_producers;
+mod describe_share_group_offsets;
 mod describe_topic_partitions;
 mod describe_transactions;
 mod end_txn;
 mod fetch;
 mod find_coordinator;
+mod group_configs;
 mod init_producer_id;
 mod leadership;
+mod list_config_resources;
 mod list_groups;
 mod list_offsets;
 mod list_transactions;
@@ -38,6 +43,8 @@ mod produce;
 mod rights;
 mod sasl;
 mod scram_credentials;
+mod share_fetch;
+mod share_group;
 mod throttled;
 mod transaction;
 mod txn_offset_commit;
@@ -53,7 +60,7 @@ use queen_ids::TenantId;
 use queen_kafka::{KafkaError, topic::TopicRef};
 use queen_model::{
     kafka::groups::{GroupId, Presence},
-    options::OptionsPatch,
+    options::{OptionsPatch, QueueOptions},
     row::{QUEUE_MODE, QueueRow},
 };
 use queen_runtime as rt;
@@ -73,6 +80,8 @@ use crate::{
     audit::{AUDIT_TARGET, TEXT_BYTES_MAX},
     net::budget::Charge,
 };
+
+const LOG_TARGET: &str = "queen_data::kafka::handlers";
 
 /// The maximum number of topics or groups that one request creates or deletes.
 const CHANGES_MAX: usize = 10_000;
@@ -208,10 +217,13 @@ async fn dispatch<'c>(
     if call.needs_consent() {
         Box::pin(call.ask_for_consent()).await;
     }
+    if share_group::is_needed_for(api) {
+        Box::pin(share_group::check_served(call)).await?;
+    }
     // Boxed, so that the future of a produce request is not as large as that of the largest handler.
     macro_rules! run {
-        ($handler:path $(, $more:expr)?) => {
-            Box::pin($handler(call, call.decode(body, memory).await? $(, $more)?)).await
+        ($handler:path $(, $more:expr)*) => {
+            Box::pin($handler(call, call.decode(body, memory).await? $(, $more)*)).await
         };
     }
     macro_rules! serve {
@@ -230,6 +242,8 @@ async fn dispatch<'c>(
             ..Default::default()
         }),
         Api::Fetch => run!(fetch::serve, call.quota(Flow::Consume, client_id)),
+        Api::ShareFetch => run!(share_fetch::serve, client_id, call.quota(Flow::Consume, client_id)),
+        Api::ShareAcknowledge => serve!(share_fetch::serve_acknowledge),
         Api::JoinGroup => {
             return Ok(Box::pin(membership::serve_join(call, &call.decode(body, memory).await?, client_id)).await);
         }
@@ -242,10 +256,12 @@ async fn dispatch<'c>(
         Api::DescribeTopicPartitions => call.respond(&run!(describe_topic_partitions::serve)?).await,
         Api::OffsetFetch => call.respond(&run!(offset_fetch::serve)?).await,
         Api::ConsumerGroupHeartbeat => call.respond(&run!(consumer_group_heartbeat::serve, client_id)).await,
+        Api::ShareGroupHeartbeat => call.respond(&run!(share_group::serve_heartbeat, client_id)).await,
         Api::AddOffsetsToTxn => serve!(add_offsets_to_txn::serve),
         Api::AddPartitionsToTxn => serve!(add_partitions_to_txn::serve),
         Api::AlterClientQuotas => serve!(client_quotas::serve_alter),
         Api::AlterConfigs => serve!(alter_configs::serve),
+        Api::AlterShareGroupOffsets => serve!(alter_share_group_offsets::serve),
         Api::AlterUserScramCredentials => serve!(scram_credentials::serve_alter),
         Api::ApiVersions => serve!(api_versions::serve),
         Api::ConsumerGroupDescribe => serve!(consumer_group_describe::serve),
@@ -255,6 +271,7 @@ async fn dispatch<'c>(
         Api::DeleteAcls => run!(acls::serve_delete),
         Api::DeleteGroups => serve!(delete_groups::serve),
         Api::DeleteRecords => serve!(delete_records::serve),
+        Api::DeleteShareGroupOffsets => serve!(delete_share_group_offsets::serve),
         Api::DeleteTopics => serve!(delete_topics::serve),
         Api::DescribeAcls => run!(acls::serve_describe),
         Api::DescribeClientQuotas => {
@@ -263,6 +280,7 @@ async fn dispatch<'c>(
         Api::DescribeCluster => serve!(describe_cluster::serve),
         Api::DescribeConfigs => run!(describe_configs::serve),
         Api::DescribeGroups => serve!(describe_groups::serve),
+        Api::DescribeShareGroupOffsets => serve!(describe_share_group_offsets::serve),
         Api::DescribeTransactions => serve!(describe_transactions::serve),
         Api::DescribeUserScramCredentials => {
             run!(scram_credentials::serve_describe)
@@ -274,6 +292,7 @@ async fn dispatch<'c>(
         Api::IncrementalAlterConfigs => serve!(alter_configs::serve_incremental),
         Api::InitProducerId => serve!(init_producer_id::serve),
         Api::LeaveGroup => serve!(membership::serve_leave),
+        Api::ListConfigResources => serve!(list_config_resources::serve),
         Api::ListGroups => serve!(list_groups::serve),
         Api::ListOffsets => serve!(list_offsets::serve),
         Api::ListPartitionReassignments => serve!(leadership::serve_reassignments),
@@ -281,6 +300,7 @@ async fn dispatch<'c>(
         Api::OffsetCommit => serve!(offset_commit::serve),
         Api::OffsetDelete => serve!(offset_delete::serve),
         Api::OffsetForLeaderEpoch => serve!(leadership::serve_epochs),
+        Api::ShareGroupDescribe => serve!(share_group::serve_describe),
         Api::TxnOffsetCommit => serve!(txn_offset_commit::serve),
     };
     match (api, client.throttle.asked_ms.get().min(throttle::BRAKE_MS)) {
@@ -428,10 +448,19 @@ impl<'c, H: Host> Call<'c, H> {
                 async || self.storage().configure_topic(&self.credential(), queue.clone(), patch.clone()).await;
             if self.unthrottled(configure).await.map_err(|refusal| self.refused(refusal))? {
                 self.audit(name, ErrorCode::NONE);
-                return self.topic(&topic, Freshness::Confirmed).await.map(drop);
+                let changed = self.topic(&topic, Freshness::Confirmed).await?;
+                self.warn_of_ignored_configs(name, &changed.get().row.queue.options);
+                return Ok(());
             }
         }
         Err(KafkaError::new(ErrorCode::REQUEST_TIMED_OUT, "Other requests keep changing this topic; try again"))
+    }
+
+    /// Kafka's responses have no place for a warning, so it goes to the log.
+    fn warn_of_ignored_configs(self, topic: &str, options: &QueueOptions) {
+        if let Some(reason) = options.why_not_direct(self.kafka.config.direct_writes_obstacle) {
+            tracing::warn!(target: LOG_TARGET, topic, "direct.writes is stored and shown, but ignored: {reason}");
+        }
     }
 
     /// The group with this name, if there can be one.
@@ -482,9 +511,11 @@ impl<'c, H: Host> Call<'c, H> {
         );
         let code = match (refusal.cause, self.api) {
             (_, Api::OffsetCommit | Api::OffsetDelete | Api::TxnOffsetCommit) => refusal_code(refusal.clone()),
+            (_, Api::AlterShareGroupOffsets | Api::DeleteShareGroupOffsets) => refusal_code(refusal.clone()),
             (Cause::Forbidden, _) if is_about_transactional_id => transaction::FORBIDDEN,
             _ if is_about_transactional_id => UNAVAILABLE,
             (Cause::Forbidden, _) => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
+            (_, Api::ShareFetch | Api::ShareAcknowledge) => ErrorCode::KAFKA_STORAGE_ERROR,
             (_, Api::Produce) => ErrorCode::NOT_ENOUGH_REPLICAS,
             (_, Api::Fetch | Api::ListOffsets | Api::OffsetForLeaderEpoch | Api::DescribeProducers) => {
                 ErrorCode::NOT_LEADER_OR_FOLLOWER

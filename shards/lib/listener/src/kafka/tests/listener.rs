@@ -94,6 +94,7 @@ fn config(listen: SocketAddr) -> KafkaConfig {
         offsets_retention: None,
         transaction_timeout_max_ms: 900_000,
         default_retention_ms: None,
+        direct_writes_obstacle: None,
         store: "memory",
         default_partitions: DefaultWidth::Set(1),
         auto_creates_topics: true,

@@ -513,6 +513,7 @@ impl Storage for Memory {
         let taken = state.groups.get(&takeover.group).map(|group| TakenGroup {
             fence: None,
             generation: group.presence.generation,
+            group_type: group.presence.group_type,
             snapshot: group.snapshot.clone(),
         });
         Ok(Ok(taken.unwrap_or_default()))

@@ -18,7 +18,7 @@ use futures_util::{StreamExt, stream};
 use queen_coop as coop;
 use queen_kafka::group::{AnyGroup, GroupState, consumer::Found};
 use queen_model::kafka::{
-    groups::{GroupId, GroupWrite, OffsetWrite, PRESENCE_US, Presence, TakenGroup, Takeover},
+    groups::{GroupId, GroupType, GroupWrite, OffsetWrite, PRESENCE_US, Presence, TakenGroup, Takeover},
     transactions::StagedOffsets,
 };
 use queen_runtime as rt;
@@ -184,14 +184,15 @@ impl<'k, H: Host> Coordinator<'k, H> {
         // The fence is read first. So it is never from a heartbeat that has shown the group to be another broker's.
         let takeover = Takeover { group: self.id.clone(), fence: kafka.next_fence(), by: kafka.takeover_name() };
         kafka.check_coordinator(&name)?;
-        let TakenGroup { fence, generation, snapshot } =
+        let TakenGroup { fence, generation, group_type, snapshot } =
             self.unless_fenced(kafka.storage().take_group(&self.credential, takeover).await)?;
         if snapshot.len() > USUAL_BYTES && !kafka.has_group_memory(tenant, self.usage) {
             kafka.warn(None, "cannot load a Kafka group", "the members of all groups take too much memory");
             return Err(UNAVAILABLE);
         }
         let (classic, consumer) = (kafka.config.groups, kafka.config.consumer_groups);
-        self.group = AnyGroup::new(classic, consumer, generation);
+        let empty = if group_type == GroupType::Share { AnyGroup::new_share } else { AnyGroup::new };
+        self.group = empty(classic, consumer, generation);
         let restore = |_: &mut Self| AnyGroup::restore(classic, consumer, &snapshot, kafka.host.now_ms());
         if let Some(group) = self.sliced(snapshot.len() > USUAL_BYTES, restore).await {
             tracing::info!(

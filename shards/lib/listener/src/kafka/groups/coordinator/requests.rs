@@ -2,6 +2,7 @@
 
 use futures_channel::oneshot::Sender;
 use queen_kafka::group::consumer::{Found, Heartbeat, PARTITIONS_MAX};
+use queen_model::kafka::groups::GroupType;
 use queen_wire::kafka::{ErrorCode, consumer_protocol::PROTOCOL_TYPE};
 
 use super::{Coordinator, USUAL_BYTES, partitions_of};
@@ -23,6 +24,9 @@ impl<H: Host> Coordinator<'_, H> {
         sender: Sender<GroupResult>,
         now_ms: Millis,
     ) {
+        if let (GroupType::Share, Some(code)) = (self.group.group_type(), request.refusal_by_share_group()) {
+            return answer(sender, Err(code));
+        }
         let has_memory = self.kafka.has_group_memory(self.id.tenant, self.usage);
         if let Some(mut found) = found {
             // New topics and subscriptions take memory too. Members keep those that they have.
@@ -110,6 +114,14 @@ impl<H: Host> Coordinator<'_, H> {
                 self.after_write.push((sender, GroupAnswer::Codes(codes.collect())));
             }
             GroupRequest::DeleteOffsets(_) | GroupRequest::Delete => answer(sender, Err(ErrorCode::NON_EMPTY_GROUP)),
+            GroupRequest::AlterShareOffsets(offsets) => match group.make_share() {
+                Ok(()) if group.members() == 0 => {
+                    self.offsets.extend(offsets);
+                    self.after_write.push((sender, GroupAnswer::Done));
+                }
+                Ok(()) => answer(sender, Err(ErrorCode::NON_EMPTY_GROUP)),
+                Err(error) => answer(sender, Err(error.code)),
+            },
             GroupRequest::Describe => answer(sender, Ok(GroupAnswer::Description(group.describe()))),
             GroupRequest::Load => answer(sender, Ok(GroupAnswer::Done)),
         }

@@ -26,7 +26,7 @@ use queen_model::kafka::{
 };
 use queen_runtime as rt;
 use queen_wire::kafka::{
-    ErrorCode, Records, append_fetch_response,
+    ErrorCode, Records, ResponseBody, append_fetch_response,
     fetch::{Request, Response, ResponsePartition, ResponseTopic},
 };
 
@@ -43,10 +43,10 @@ use crate::{
     net::budget::Charge,
 };
 
-const WAIT_MAX_MS: i32 = 30_000;
+pub(super) const WAIT_MAX_MS: i32 = 30_000;
 
 /// The maximum size of the batches in a response. The first batch is sent whatever its size.
-const RESPONSE_BYTES_MAX: i32 = 32 * 1024 * 1024;
+pub(super) const RESPONSE_BYTES_MAX: i32 = 32 * 1024 * 1024;
 
 /// The maximum number of partitions that one fetch reads, because storage holds them in memory meanwhile.
 const READS_MAX: usize = 4096;
@@ -377,9 +377,19 @@ async fn respond(
     }
     let session_id = call.client.with_sessions(|sessions, room| sessions.put_back(set, room));
     let bytes = responses.iter().map(|topic| 64 + 48 * topic.partitions.len()).sum();
-    let (mut fields, Call { version, correlation_id, .. }) = (Vec::with_capacity(bytes), call);
     let response = Response { throttle_time_ms: call.throttle_time_ms(), session_id, responses, ..Response::default() };
-    let encode = || append_fetch_response(&mut fields, version, correlation_id, &response);
+    encode(call, &response, bytes, records).await
+}
+
+/// Encodes a response whose fields take about `bytes`, and puts these batches in the places of its external records.
+pub(super) async fn encode<'a>(
+    call: Call<'_, impl Host>,
+    response: &impl ResponseBody<'a>,
+    bytes: usize,
+    records: Vec<Vec<Bytes>>,
+) -> Vec<Bytes> {
+    let (mut fields, Call { version, correlation_id, .. }) = (Vec::with_capacity(bytes), call);
+    let encode = || append_fetch_response(&mut fields, version, correlation_id, response);
     let gaps = rt::sliced(bytes / coop::UNIT_BYTES, encode).await;
     let (fields, mut chunks, mut start) = (Bytes::from(fields), Vec::new(), 0);
     for (gap, slices) in gaps.into_iter().zip(records) {

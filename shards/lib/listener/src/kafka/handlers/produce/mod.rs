@@ -53,9 +53,6 @@ use crate::{
 /// The memory that it takes to name a bad record in a response.
 const RECORD_ERROR_BYTES: usize = 100;
 
-/// How long batches with `acks=0` wait for their topics while storage is throttled. Nobody would send them again.
-const UNACKED_TIMEOUT: Duration = Duration::from_secs(300);
-
 /// What a connection remembers of its producer.
 #[derive(Default)]
 pub(in crate::kafka) struct ProducerState {
@@ -144,8 +141,9 @@ struct Origin {
 pub(super) async fn check(call: Call<'_, impl Host>, request: Request<'_>, frame: &Bytes) -> Draft {
     // The answer has to reach the client before its own timer ends.
     let (acks, timeout) = (request.acks, Duration::from_millis(request.timeout_ms.max(0) as u64 * 9 / 10));
-    let mut draft = Draft { acks, timeout: if acks == 0 { UNACKED_TIMEOUT } else { timeout }, ..Draft::default() };
+    let mut draft = Draft { acks, timeout: if acks == 0 { Duration::MAX } else { timeout }, ..Draft::default() };
     (draft.rights_version, draft.quota_bytes) = (admission::rights_version(call), frame.len() as u64);
+    call.client.throttle.has_unacked.update(|has_unacked| has_unacked || acks == 0);
     // Some clients send an empty id for none.
     let transactional_id = request.transactional_id.filter(|name| !name.is_empty());
     if let Some(name) = transactional_id {
@@ -175,7 +173,7 @@ pub(super) async fn serve<'c, H: Host>(
         match call.storage().append(&call.credential(), transaction, parts, timeout) {
             Ok(appended) => {
                 submitted = Some(appended);
-                draft.note_pause(call, admission.confirm(draft.quota.as_ref(), draft.quota_bytes));
+                draft.note_pause(admission.confirm(draft.quota.as_ref(), draft.quota_bytes));
             }
             Err(refusal) => draft.refuse_all(call, refusal),
         }
@@ -294,7 +292,7 @@ impl Draft {
             else {
                 return found;
             };
-            self.note_pause(call, pause_ms);
+            self.note_pause(pause_ms);
             let pause = Duration::from_millis(pause_ms.into());
             if pause > self.timeout || call.kafka.host.is_stopping() {
                 return Err(KafkaError { code: ErrorCode::REQUEST_TIMED_OUT, ..error.clone() });
@@ -315,11 +313,8 @@ impl Draft {
         Ok(())
     }
 
-    fn note_pause(&mut self, call: Call<'_, impl Host>, pause_ms: u32) {
-        if pause_ms > 0 {
-            call.client.throttle.note_delay(self.acks != 0);
-            self.response.throttle_time_ms = self.response.throttle_time_ms.max(pause_ms.cast_signed());
-        }
+    fn note_pause(&mut self, pause_ms: u32) {
+        self.response.throttle_time_ms = self.response.throttle_time_ms.max(pause_ms.cast_signed());
     }
 
     /// The entries for the bad records of a batch. A few compressed bytes may have thousands, so beyond the first they
@@ -374,7 +369,7 @@ impl Draft {
             }
         };
         self.refund(call, |place| results[place].is_err_and(|error| error != PartitionError::InDoubt));
-        self.note_pause(call, pause_ms);
+        self.note_pause(pause_ms);
         call.client.throttle.was_held.set(pause_ms > 0);
         let mut refusals: BTreeMap<_, _> = refusals.into_iter().collect();
         for (place, (origin, result)) in self.origins.iter().zip(results).enumerate() {

@@ -1,7 +1,9 @@
-//! Topic configs: the names that Apache Kafka 4.1 knows, `write.caching` and `sla`, their valid values, and what they
-//! mean for a queue.
+//! Topic configs: the names that Apache Kafka 4.1 knows, `write.caching`, `direct.writes` and `sla`, their valid values,
+//! and what they mean for a queue.
 //!
 //! All of them are accepted and kept, because applications declare their topics with them. Only some have an effect.
+
+pub mod group;
 
 use std::{borrow::Cow, collections::BTreeMap, convert::Infallible};
 
@@ -15,7 +17,7 @@ use queen_wire::kafka::ErrorCode;
 
 use crate::KafkaError;
 
-/// The configs that were set on a topic, by name.
+/// The configs that were set on a topic or a group, by name.
 pub type Configs = BTreeMap<String, String>;
 
 const VALUE_BYTES_MAX: usize = 4096;
@@ -39,6 +41,8 @@ pub enum Kind {
     List(&'static [&'static str]),
     /// A target for deliveries.
     Target,
+    /// Where a share group starts.
+    StartAt,
 }
 
 impl Kind {
@@ -47,7 +51,7 @@ impl Kind {
     pub fn type_code(self) -> i8 {
         match self {
             Self::Boolean => 1,
-            Self::Word(_) | Self::Target => 2,
+            Self::Word(_) | Self::Target | Self::StartAt => 2,
             Self::Int(..) => 3,
             Self::Long(_) => 5,
             Self::Ratio => 6,
@@ -62,6 +66,7 @@ impl Kind {
             Self::Int(min, max) => value.parse().is_ok_and(|number: i32| (min..=max).contains(&number)),
             Self::Long(min) => value.parse().is_ok_and(|number: i64| number >= min),
             Self::Target => Target::parse(value).is_some(),
+            Self::StartAt => group::StartAt::parse(value).is_some(),
             Self::Ratio => value.parse().is_ok_and(|number: f64| (0.0..=1.0).contains(&number)),
             Self::List(words) => words.is_empty() || items(value).all(|item| words.contains(&item)),
         }
@@ -74,6 +79,7 @@ impl Kind {
             Self::Int(min, max) => format!("an integer from {min} to {max}"),
             Self::Long(min) => format!("an integer of at least {min}"),
             Self::Target => Target::EXPECTED.to_owned(),
+            Self::StartAt => "earliest, latest or a duration such as by_duration:PT1H".to_owned(),
             Self::Ratio => "a number from 0 to 1".to_owned(),
             Self::List([]) => format!("a list of at most {VALUE_BYTES_MAX} bytes"),
             Self::List(words) => format!("a list of {}", words.join(", ")),
@@ -85,7 +91,7 @@ fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
-/// A topic config.
+/// A config.
 #[derive(Clone, Copy, Debug)]
 pub struct Definition {
     /// Its name.
@@ -117,7 +123,11 @@ impl Definition {
         Self { broker_name: Some(name), ..self }
     }
 
-    fn named(name: &str) -> Result<Self, KafkaError> {
+    /// The topic config with this name.
+    ///
+    /// # Errors
+    /// `INVALID_CONFIG`
+    pub fn named(name: &str) -> Result<Self, KafkaError> {
         let found = DEFINITIONS.iter().find(|definition| definition.name == name).copied();
         found.ok_or_else(|| invalid(format_args!("Unknown topic config name: {name}")))
     }
@@ -212,6 +222,12 @@ const WRITE_CACHING: Definition = Definition::enforced(
     "false",
     "Whether records are acknowledged before the disk has them. A power failure or a crash of the database then loses the newest.",
 );
+const DIRECT_WRITES: Definition = Definition::enforced(
+    options::DIRECT_WRITES,
+    Kind::Boolean,
+    "false",
+    "Whether large batches go straight to object storage. It takes PostgreSQL, tiering in mode move, and a topic without compaction.",
+);
 const SLA: Definition = Definition {
     documentation: "The share of records that consumers should get within a time. The broker counts those that miss it.",
     ..Definition::kept(options::SLA, Kind::Target)
@@ -226,6 +242,7 @@ const DEFINITIONS: &[Definition] = &[
     Definition::kept("compression.type", Kind::Word(CODECS)).or("producer"),
     Definition::kept("compression.zstd.level", Kind::Int(-131_072, 22)),
     DELETE_RETENTION_MS.on_broker("log.cleaner.delete.retention.ms"),
+    DIRECT_WRITES,
     Definition::kept("file.delete.delay.ms", Kind::Long(0)),
     Definition::kept("flush.messages", Kind::Long(1)),
     Definition::kept("flush.ms", Kind::Long(0)),
@@ -272,17 +289,24 @@ pub fn is_only_kept(name: &str) -> bool {
 /// # Errors
 /// `INVALID_CONFIG` for an unknown name or a wrong value.
 pub fn set(configs: &mut Configs, name: &str, value: Option<&str>) -> Result<(), KafkaError> {
-    let kind = Definition::named(name)?.kind;
-    let value =
-        value.ok_or_else(|| invalid(format_args!("Null value not supported for topic configs: {name}")))?.trim();
+    set_defined(configs, Definition::named(name)?, value)
+}
+
+fn set_defined(
+    configs: &mut Configs,
+    Definition { name, kind, .. }: Definition,
+    value: Option<&str>,
+) -> Result<(), KafkaError> {
+    let value = value.ok_or_else(|| invalid(format_args!("Null value not supported for configs: {name}")))?.trim();
     if value.len() > VALUE_BYTES_MAX || !kind.accepts(value) {
         return Err(invalid(format_args!(
             "Invalid value {value:.40} for configuration {name}: must be {}",
             kind.expected()
         )));
     }
-    // The log and the stores compare it with `true`.
-    let value = if name == WRITE_CACHING.name { value.to_ascii_lowercase() } else { value.to_owned() };
+    // The log and the stores compare these with `true`.
+    let is_switch = [WRITE_CACHING.name, DIRECT_WRITES.name].contains(&name);
+    let value = if is_switch { value.to_ascii_lowercase() } else { value.to_owned() };
     configs.insert(name.to_owned(), value);
     Ok(())
 }
@@ -291,12 +315,17 @@ pub fn set(configs: &mut Configs, name: &str, value: Option<&str>) -> Result<(),
 ///
 /// # Errors
 /// As for [`set`], and `INVALID_REQUEST` for an unknown operation.
-pub fn alter(configs: &mut Configs, name: &str, operation: i8, value: Option<&str>) -> Result<(), KafkaError> {
+pub fn alter(
+    configs: &mut Configs,
+    definition: Definition,
+    operation: i8,
+    value: Option<&str>,
+) -> Result<(), KafkaError> {
     const SET: i8 = 0;
     const DELETE: i8 = 1;
     const APPEND: i8 = 2;
     const SUBTRACT: i8 = 3;
-    let definition = Definition::named(name)?;
+    let name = definition.name;
     match (operation, definition.kind, value) {
         (DELETE, ..) => {
             configs.remove(name);
@@ -307,9 +336,9 @@ pub fn alter(configs: &mut Configs, name: &str, operation: i8, value: Option<&st
                 .filter(|item| operation == APPEND || items(given).all(|other| other != *item));
             let added = items(given).filter(|item| operation == APPEND && !definition.lists(item, configs));
             let list = kept.chain(added).collect::<Vec<_>>().join(",");
-            set(configs, name, Some(&list))
+            set_defined(configs, definition, Some(&list))
         }
-        (SET, ..) | (APPEND | SUBTRACT, Kind::List(_), _) => set(configs, name, value),
+        (SET, ..) | (APPEND | SUBTRACT, Kind::List(_), _) => set_defined(configs, definition, value),
         (APPEND | SUBTRACT, ..) => Err(invalid(format_args!("{name} is not a list: set it instead"))),
         _ => Err(KafkaError::new(ErrorCode::INVALID_REQUEST, "The operation must be 0 (set) to 3 (subtract)")),
     }
@@ -441,6 +470,8 @@ pub enum Source {
     Broker = 4,
     /// It was not set.
     Default = 5,
+    /// It was set on the group.
+    Group = 8,
 }
 
 /// The configs to report for a queue: those that are set, and those that have a default.
@@ -513,7 +544,10 @@ mod tests {
     }
 
     fn altered(options: &QueueOptions, name: &str, operation: i8, value: &str) -> QueueOptions {
-        patch(options, |configs| alter(configs, name, operation, Some(value))).unwrap().apply(options, "", "").0
+        patch(options, |configs| alter(configs, Definition::named(name)?, operation, Some(value)))
+            .unwrap()
+            .apply(options, "", "")
+            .0
     }
 
     fn reported_bytes(options: &QueueOptions) -> (String, Source) {
