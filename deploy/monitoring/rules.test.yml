@@ -5,6 +5,202 @@ rule_files: [rules.yml]
 evaluation_interval: 1m
 
 tests:
+  - name: 400 of 401 messages in time keep the SLA, although two brokers have only the overdue one
+    interval: 1m
+    input_series:
+      - series: 'queen_queue_sla_messages_total{job="queen", instance="a", kind="durable", queue="q"}'
+        values: 0 400x89
+      - series: 'queen_queue_sla_missed_total{job="queen", instance="a", kind="durable", queue="q"}'
+        values: 0x90
+      - series: 'queen_queue_sla_overdue_messages{job="queen", instance="a", kind="durable", queue="q"}'
+        values: 1x90
+      - series: 'queen_queue_sla_target_ratio{job="queen", instance="a", kind="durable", queue="q"}'
+        values: 0.99x90
+      - series: 'queen_queue_sla_messages_total{job="queen", instance="b", kind="durable", queue="q"}'
+        values: 0x90
+      - series: 'queen_queue_sla_missed_total{job="queen", instance="b", kind="durable", queue="q"}'
+        values: 0x90
+      - series: 'queen_queue_sla_overdue_messages{job="queen", instance="b", kind="durable", queue="q"}'
+        values: 1x90
+      - series: 'queen_queue_sla_target_ratio{job="queen", instance="b", kind="durable", queue="q"}'
+        values: 0.99x90
+      - series: 'queen_queue_sla_messages_total{job="queen", instance="c", kind="durable", queue="q"}'
+        values: 0x90
+      - series: 'queen_queue_sla_missed_total{job="queen", instance="c", kind="durable", queue="q"}'
+        values: 0x90
+      - series: 'queen_queue_sla_overdue_messages{job="queen", instance="c", kind="durable", queue="q"}'
+        values: 1x90
+      - series: 'queen_queue_sla_target_ratio{job="queen", instance="c", kind="durable", queue="q"}'
+        values: 0.99x90
+      - series: 'queen_queue_sla_burn_rate{job="queen", instance="b", kind="durable", queue="q", window="5m"}'
+        values: 100x90
+      - series: 'queen_queue_sla_burn_rate{job="queen", instance="b", kind="durable", queue="q", window="1h"}'
+        values: 100x90
+    promql_expr_test:
+      - expr: max(queen:sla_burn_rate{window="1h"})
+        eval_time: 20m
+        exp_samples:
+          - labels: '{}'
+            value: 0.2494
+      - expr: count by (alertname) (ALERTS{alertname=~"QueenSla.*", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: []
+
+  - name: Misses at one broker fire once for the cluster, and a broker that is down is named
+    interval: 1m
+    input_series:
+      - series: 'queen_queue_sla_messages_total{job="queen", instance="a", kind="durable", queue="q"}'
+        values: 0+10x90
+      - series: 'queen_queue_sla_missed_total{job="queen", instance="a", kind="durable", queue="q"}'
+        values: 0x90
+      - series: 'queen_queue_sla_overdue_messages{job="queen", instance="a", kind="durable", queue="q"}'
+        values: 0x90
+      - series: 'queen_queue_sla_target_ratio{job="queen", instance="a", kind="durable", queue="q"}'
+        values: 0.99x90
+      - series: 'queen_queue_sla_messages_total{job="queen", instance="b", kind="durable", queue="q"}'
+        values: 0+10x90
+      - series: 'queen_queue_sla_missed_total{job="queen", instance="b", kind="durable", queue="q"}'
+        values: 0+10x90
+      - series: 'queen_queue_sla_overdue_messages{job="queen", instance="b", kind="durable", queue="q"}'
+        values: 0x90
+      - series: 'queen_queue_sla_target_ratio{job="queen", instance="b", kind="durable", queue="q"}'
+        values: 0.99x90
+      - series: 'up{job="queen", instance="c"}'
+        values: 0x90
+      - series: 'up{job="queen-other", instance="d"}'
+        values: 0x90
+    promql_expr_test:
+      - expr: max(queen:sla_burn_rate{window="1h"})
+        eval_time: 20m
+        exp_samples:
+          - labels: '{}'
+            value: 50
+      - expr: count by (alertname) (ALERTS{alertname=~"QueenSla.*", alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - labels: '{alertname="QueenSlaBurnsFast"}'
+            value: 1
+          - labels: '{alertname="QueenSlaMissed"}'
+            value: 1
+    alert_rule_test:
+      - alertname: QueenSlaMissed
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: queen, kind: durable, queue: q}
+            exp_annotations:
+              summary: In the last hour, 50 times as many messages of q were late as its SLA allows
+              description: >-
+                Run `queen check sla`. If the burn rate of five minutes is below 1, the cause is over.
+                c is down, so its latest deliveries are not counted.
+
+  - name: A restart does not clear the hour of an SLA
+    interval: 1m
+    input_series:
+      - series: 'queen_queue_sla_messages_total{job="queen", instance="a", kind="durable", queue="q"}'
+        values: 0 100x3 stale _ 0x80
+      - series: 'queen_queue_sla_missed_total{job="queen", instance="a", kind="durable", queue="q"}'
+        values: 0 5x3 stale _ 0x80
+      - series: 'queen_queue_sla_target_ratio{job="queen", instance="a", kind="durable", queue="q"}'
+        values: 0.99x4 stale _ 0.99x80
+      - series: 'queen_queue_sla_messages_total{job="queen", instance="b", kind="durable", queue="q"}'
+        values: 0x90
+      - series: 'queen_queue_sla_missed_total{job="queen", instance="b", kind="durable", queue="q"}'
+        values: 0x90
+      - series: 'queen_queue_sla_overdue_messages{job="queen", instance="b", kind="durable", queue="q"}'
+        values: 0x90
+      - series: 'queen_queue_sla_target_ratio{job="queen", instance="b", kind="durable", queue="q"}'
+        values: 0.99x90
+    promql_expr_test:
+      - expr: max(queen:sla_burn_rate{window="1h"})
+        eval_time: 6m
+        exp_samples:
+          - labels: '{}'
+            value: 5
+      - expr: count by (alertname) (ALERTS{alertname=~"QueenSla.*", alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - labels: '{alertname="QueenSlaMissed"}'
+            value: 1
+      - expr: count by (alertname) (ALERTS{alertname=~"QueenSla.*", alertstate="firing"})
+        eval_time: 65m
+        exp_samples: []
+
+  - name: A new target clears the hour of an SLA
+    interval: 1m
+    input_series:
+      - series: 'queen_queue_sla_messages_total{job="queen", instance="a", kind="durable", queue="q"}'
+        values: 0 100x3 0x80
+      - series: 'queen_queue_sla_missed_total{job="queen", instance="a", kind="durable", queue="q"}'
+        values: 0 5x3 0x80
+      - series: 'queen_queue_sla_overdue_messages{job="queen", instance="a", kind="durable", queue="q"}'
+        values: 0x90
+      - series: 'queen_queue_sla_target_ratio{job="queen", instance="a", kind="durable", queue="q"}'
+        values: 0.99x90
+      - series: 'queen_queue_sla_target_seconds{job="queen", instance="a", kind="durable", queue="q"}'
+        values: 1x4 2x80
+    promql_expr_test:
+      - expr: max(queen:sla_burn_rate{window="1h"})
+        eval_time: 4m
+        exp_samples:
+          - labels: '{}'
+            value: 5
+      - expr: max(queen:sla_burn_rate{window="1h"})
+        eval_time: 5m
+        exp_samples:
+          - labels: '{}'
+            value: 0
+
+  - name: Deliveries before the first scrape count, and an SLA is kept with its budget used up
+    interval: 1m
+    input_series:
+      - series: 'queen_queue_sla_messages_total{job="queen", instance="a", kind="durable", queue="q"}'
+        values: 9999x90
+      - series: 'queen_queue_sla_missed_total{job="queen", instance="a", kind="durable", queue="q"}'
+        values: 0x90
+      - series: 'queen_queue_sla_overdue_messages{job="queen", instance="a", kind="durable", queue="q"}'
+        values: 1x90
+      - series: 'queen_queue_sla_target_ratio{job="queen", instance="a", kind="durable", queue="q"}'
+        values: 0.9999x90
+    promql_expr_test:
+      - expr: max(queen:sla_burn_rate{window="1h"})
+        eval_time: 20m
+        exp_samples:
+          - labels: '{}'
+            value: 1
+      - expr: count by (alertname) (ALERTS{alertname=~"QueenSla.*", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: []
+
+  - name: Overdue messages add up unless the brokers share a database
+    interval: 1m
+    input_series:
+      - series: 'queen_queue_sla_overdue_messages{job="queen", instance="a", kind="durable", queue="q"}'
+        values: 3
+      - series: 'queen_queue_sla_overdue_messages{job="queen", instance="b", kind="durable", queue="q"}'
+        values: 3
+      - series: 'queen_queue_sla_overdue_messages{job="queen", instance="a", kind="ephemeral", queue="q"}'
+        values: 3
+      - series: 'queen_queue_sla_overdue_messages{job="queen", instance="b", kind="ephemeral", queue="q"}'
+        values: 3
+      - series: 'queen_queue_sla_overdue_messages{job="queen-sqlite", instance="a", kind="durable", queue="q"}'
+        values: 3
+      - series: 'queen_queue_sla_overdue_messages{job="queen-sqlite", instance="b", kind="durable", queue="q"}'
+        values: 3
+      - series: 'queen_store_size_bytes{job="queen-sqlite", instance="a"}'
+        values: 1
+      - series: 'queen_store_size_bytes{job="queen-sqlite", instance="b"}'
+        values: 1
+    promql_expr_test:
+      - expr: queen:sla_overdue
+        eval_time: 0m
+        exp_samples:
+          - labels: 'queen:sla_overdue{job="queen", kind="durable", queue="q"}'
+            value: 3
+          - labels: 'queen:sla_overdue{job="queen", kind="ephemeral", queue="q"}'
+            value: 6
+          - labels: 'queen:sla_overdue{job="queen-sqlite", kind="durable", queue="q"}'
+            value: 6
+
   - name: QueenSlaBurnsFast needs both windows, and QueenSlaMissed the hour
     interval: 1m
     input_series:
@@ -662,6 +858,21 @@ tests:
         eval_time: 40m
         exp_samples:
           - labels: 'ALERTS{alertname="QueenTierObjectLost", alertstate="firing", severity="critical", job="queen", reason="missing"}'
+            value: 1
+
+  - name: QueenDirectWritesFallBack fires for a lasting fallback, and not for that of a failover
+    interval: 1m
+    input_series:
+      - series: 'queen_tier_direct_fallbacks_total{job="queen", instance="a"}'
+        values: 0x10 100 200 300x6 400+100x30
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertname="QueenDirectWritesFallBack", alertstate="firing"}[19m])
+        eval_time: 19m
+        exp_samples: []
+      - expr: ALERTS{alertname="QueenDirectWritesFallBack", alertstate="firing"}
+        eval_time: 40m
+        exp_samples:
+          - labels: 'ALERTS{alertname="QueenDirectWritesFallBack", alertstate="firing", severity="warning", job="queen", instance="a"}'
             value: 1
 
   - name: QueenTierReadsFail fires only after the change

@@ -3,13 +3,68 @@
 # Each cluster, and each broker that is in none, needs a Prometheus job of its own whose name begins with "queen".
 # After a change, run: promtool test rules rules.test.yml
 groups:
-  - name: queen-latency
+  # The verdict of `queen check sla`, from the counters of all brokers. The Grafana board uses it too.
+  - name: queen-sla
     rules:
+      - record: queen:sla_target_changes
+        labels: {window: 5m}
+        expr: changes(queen_queue_sla_target_seconds[5m]) + changes(queen_queue_sla_target_ratio[5m])
+      - record: queen:sla_target_changes
+        labels: {window: 1h}
+        expr: changes(queen_queue_sla_target_seconds[1h]) + changes(queen_queue_sla_target_ratio[1h])
+      # What each broker has counted in a window. That is its counter's increase, with two exceptions: a new target starts
+      # afresh, and a series that began in the window includes what came before its first scrape.
+      - record: queen:sla_messages
+        labels: {window: 5m}
+        expr: >-
+          (queen_queue_sla_messages_total and ignoring (window) queen:sla_target_changes{window="5m"} > 0)
+          or (max_over_time(queen_queue_sla_messages_total[5m]) unless last_over_time(queen_queue_sla_messages_total[1h] offset 5m))
+            > increase(queen_queue_sla_messages_total[5m])
+          or increase(queen_queue_sla_messages_total[5m])
+      - record: queen:sla_messages
+        labels: {window: 1h}
+        expr: >-
+          (queen_queue_sla_messages_total and ignoring (window) queen:sla_target_changes{window="1h"} > 0)
+          or (max_over_time(queen_queue_sla_messages_total[1h]) unless last_over_time(queen_queue_sla_messages_total[1h] offset 1h))
+            > increase(queen_queue_sla_messages_total[1h])
+          or increase(queen_queue_sla_messages_total[1h])
+      - record: queen:sla_missed
+        labels: {window: 5m}
+        expr: >-
+          (queen_queue_sla_missed_total and ignoring (window) queen:sla_target_changes{window="5m"} > 0)
+          or (max_over_time(queen_queue_sla_missed_total[5m]) unless last_over_time(queen_queue_sla_missed_total[1h] offset 5m))
+            > increase(queen_queue_sla_missed_total[5m])
+          or increase(queen_queue_sla_missed_total[5m])
+      - record: queen:sla_missed
+        labels: {window: 1h}
+        expr: >-
+          (queen_queue_sla_missed_total and ignoring (window) queen:sla_target_changes{window="1h"} > 0)
+          or (max_over_time(queen_queue_sla_missed_total[1h]) unless last_over_time(queen_queue_sla_missed_total[1h] offset 1h))
+            > increase(queen_queue_sla_missed_total[1h])
+          or increase(queen_queue_sla_missed_total[1h])
+      # Ephemeral queues and SQLite stores add up. PostgreSQL counts once, as the brokers that deliver the queue see it.
+      - record: queen:sla_overdue
+        expr: >-
+          sum by (job, tenant, kind, queue) (
+            queen_queue_sla_overdue_messages unless (
+              queen_queue_sla_overdue_messages{kind="durable"} unless on (job, instance) queen_store_size_bytes))
+          or min by (job, tenant, kind, queue) (queen_queue_sla_overdue_messages and ignoring (window) queen:sla_messages > 0)
+          or max by (job, tenant, kind, queue) (queen_queue_sla_overdue_messages)
+          or max by (job, tenant, kind, queue) (0 * queen_queue_sla_target_ratio)
+      # Rounded, so that a budget which is exactly used up gives 1. Queues that the metrics do not name have no counters, so
+      # the worst broker decides for them.
+      - record: queen:sla_burn_rate
+        expr: >-
+          round(
+            (sum by (job, tenant, kind, queue, window) (queen:sla_missed) + ignoring (window) group_left queen:sla_overdue)
+            / clamp_min(
+              sum by (job, tenant, kind, queue, window) (queen:sla_messages) + ignoring (window) group_left queen:sla_overdue, 1)
+            / ignoring (window) group_left () (1 - max by (job, tenant, kind, queue) (queen_queue_sla_target_ratio)),
+            0.0001)
+          or max by (job, tenant, kind, queue, window) (queen_queue_sla_burn_rate unless ignoring (window) queen_queue_sla_messages_total)
       - alert: QueenSlaBurnsFast
         # In both windows. At this rate, an hour takes 2 % of the error budget of 30 days.
-        expr: >-
-          max by (job, tenant, kind, queue) (
-            min by (job, instance, tenant, kind, queue) (queen_queue_sla_burn_rate)) > 14.4
+        expr: min by (job, tenant, kind, queue) (queen:sla_burn_rate) > 14.4
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -17,13 +72,21 @@ groups:
           description: >-
             Run `queen check sla`. If messages are overdue, consumers are dead or too few: see `queen group lag`. If none
             are, run `queen slow`.
+            {{- range printf "up{job=%q} == 0" $labels.job | query | sortByLabel "instance" }}
+            {{ .Labels.instance }} is down, so its latest deliveries are not counted.{{ end }}
       - alert: QueenSlaMissed
-        expr: max by (job, tenant, kind, queue) (queen_queue_sla_burn_rate{window="1h"}) > 1
+        expr: max by (job, tenant, kind, queue) (queen:sla_burn_rate{window="1h"}) > 1
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "In the last hour, {{ $value | humanize }} times as many messages of {{ $labels.queue }} were late as its SLA allows"
-          description: Run `queen check sla`. If the burn rate of five minutes is below 1, the cause is over.
+          description: >-
+            Run `queen check sla`. If the burn rate of five minutes is below 1, the cause is over.
+            {{- range printf "up{job=%q} == 0" $labels.job | query | sortByLabel "instance" }}
+            {{ .Labels.instance }} is down, so its latest deliveries are not counted.{{ end }}
+
+  - name: queen-latency
+    rules:
       - alert: QueenSlowDeliveries
         expr: histogram_quantile(0.99, sum by (job, kind, le) (rate(queen_delivery_seconds_bucket[5m]))) > 0.02
         for: 10m
@@ -316,6 +379,15 @@ groups:
           description: >-
             Consumers cannot get past its messages. The broker's log names it, and `queen tier check --read` finds all
             of them. Put it back from the bucket's versions or its replica.
+      - alert: QueenDirectWritesFallBack
+        expr: increase(queen_tier_direct_fallbacks_total[2m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Direct writes of {{ $labels.instance }} fall back to the database"
+          description: >-
+            Nothing is lost, but producers are slower, and their bytes load PostgreSQL and its WAL. `queen status` at
+            this broker says why. Check the object store, and the database's free space.
       - alert: QueenTierReadsFail
         expr: increase(queen_tier_read_errors_total{reason="unavailable"}[2m]) > 0
         for: 5m

@@ -1,15 +1,18 @@
 //! The error budget of a target: how many messages have missed it lately, and what follows from that.
 
-use crate::Target;
+use serde::{Deserialize, Serialize};
 
-const MINUTE_US: u64 = 60_000_000;
+use crate::{Hour, Target};
+
+pub(crate) const MINUTE_US: u64 = 60_000_000;
 
 /// The two windows, in minutes. Both include the running one.
-const LONG_MINUTES: u64 = 60;
-const SHORT_MINUTES: u64 = 5;
+pub(crate) const LONG_MINUTES: u64 = 60;
+pub(crate) const SHORT_MINUTES: u64 = 5;
 
 /// Messages that were delivered for the first time or dropped before that, once for each consumer group.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "[u64; 2]", into = "[u64; 2]")]
 pub struct Tally {
     /// All of them.
     pub messages: u64,
@@ -17,8 +20,20 @@ pub struct Tally {
     pub missed: u64,
 }
 
+impl From<[u64; 2]> for Tally {
+    fn from([messages, missed]: [u64; 2]) -> Self {
+        Self { messages, missed }
+    }
+}
+
+impl From<Tally> for [u64; 2] {
+    fn from(tally: Tally) -> Self {
+        [tally.messages, tally.missed]
+    }
+}
+
 impl Tally {
-    fn plus(self, other: Self) -> Self {
+    pub(crate) fn plus(self, other: Self) -> Self {
         Self { messages: self.messages + other.messages, missed: self.missed + other.missed }
     }
 }
@@ -27,6 +42,7 @@ impl Tally {
 #[derive(Debug)]
 pub(crate) struct Budget {
     target: Target,
+    since_us: u64,
     total: Tally,
     /// A ring that ends with `last_minute`.
     minutes: [Tally; LONG_MINUTES as usize],
@@ -34,8 +50,8 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    pub(crate) fn new(target: Target) -> Self {
-        Self { target, total: Tally::default(), minutes: [Tally::default(); _], last_minute: 0 }
+    pub(crate) fn new(target: Target, since_us: u64) -> Self {
+        Self { target, since_us, total: Tally::default(), minutes: [Tally::default(); _], last_minute: 0 }
     }
 
     pub(crate) fn target(&self) -> Target {
@@ -53,14 +69,14 @@ impl Budget {
         }
     }
 
-    pub(crate) fn compliance(&self, overdue: Option<u64>, now_us: u64) -> Compliance {
-        let end = (now_us / MINUTE_US).max(self.last_minute) + 1;
-        let window = |length| {
-            let minutes = end.saturating_sub(length)..=self.last_minute;
-            minutes.fold(Tally::default(), |sum, minute| sum.plus(self.minutes[place(minute)]))
-        };
-        let (last_5m, last_1h) = (window(SHORT_MINUTES), window(LONG_MINUTES));
-        Compliance { target: self.target, total: self.total, last_5m, last_1h, overdue }
+    pub(crate) fn read(&self, overdue: Option<u64>, now_us: u64) -> (Compliance, Hour) {
+        let now_us = now_us.max(self.last_minute * MINUTE_US);
+        let recent = (now_us / MINUTE_US + 1).saturating_sub(LONG_MINUTES)..=self.last_minute;
+        let minutes = recent.map(|minute| (minute, self.minutes[place(minute)])).filter(|(_, of)| of.messages > 0);
+        let hour =
+            Hour { target: self.target, since_us: self.since_us, read_us: now_us, now_us, minutes: minutes.collect() };
+        let [last_5m, last_1h] = hour.windows();
+        (Compliance { target: self.target, total: self.total, last_5m, last_1h, overdue }, hour)
     }
 }
 
@@ -68,7 +84,7 @@ fn place(minute: u64) -> usize {
     (minute % LONG_MINUTES) as usize
 }
 
-/// How well a queue keeps its target at this broker.
+/// How well a queue keeps its target, at one broker or in a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compliance {
     /// The target.
@@ -130,6 +146,13 @@ impl Compliance {
         self.target.burn_rate(window.missed + overdue, window.messages + overdue)
     }
 
+    /// Orders queues from the best to the worst.
+    #[must_use]
+    pub fn urgency(&self) -> (State, u64) {
+        // Numbers that are not negative have the order of their bits.
+        (self.state(), self.burn_rate(self.last_5m).to_bits())
+    }
+
     /// The verdict.
     #[must_use]
     pub fn state(&self) -> State {
@@ -148,7 +171,7 @@ mod tests {
     use super::*;
 
     fn budget() -> Budget {
-        Budget::new(Target::parse("99.9% within 5ms").expect("a target"))
+        Budget::new(Target::parse("99.9% within 5ms").expect("a target"), 0)
     }
 
     #[test]
@@ -156,7 +179,7 @@ mod tests {
         let mut budget = budget();
         budget.count(999, false, 0);
         budget.count(1, true, 0);
-        let states = [Some(0), Some(1), None].map(|overdue| budget.compliance(overdue, 0).state());
+        let states = [Some(0), Some(1), None].map(|overdue| budget.read(overdue, 0).0.state());
         assert_eq!(states, [State::Kept, State::Missed, State::Unknown]);
     }
 
@@ -165,10 +188,10 @@ mod tests {
         let mut budget = budget();
         budget.count(1_000_000, false, 0);
         budget.count(1, true, 10 * MINUTE_US);
-        let states = [14, 15, 60, 70].map(|minute| budget.compliance(Some(0), minute * MINUTE_US).state());
+        let states = [14, 15, 60, 70].map(|minute| budget.read(Some(0), minute * MINUTE_US).0.state());
         assert_eq!(states, [State::Burning, State::Kept, State::Missed, State::Idle]);
         budget.count(2, false, 6010 * MINUTE_US);
-        let later = budget.compliance(Some(0), 6010 * MINUTE_US);
+        let later = budget.read(Some(0), 6010 * MINUTE_US).0;
         assert_eq!((later.last_1h, later.total.missed), (Tally { messages: 2, missed: 0 }, 1));
     }
 }

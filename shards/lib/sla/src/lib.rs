@@ -4,9 +4,14 @@
 //! microseconds on the caller's monotonic clock.
 
 mod budget;
+pub mod cluster;
+mod hour;
 mod meter;
+mod rates;
 mod target;
 
 pub use budget::{Compliance, State, Tally};
+pub use hour::Hour;
 pub use meter::{BOUNDS_US, Meter, Reading, Selection, Size, Traffic};
+pub use rates::{Rates, VIEWED_MAX};
 pub use target::Target;

@@ -1,10 +1,14 @@
-//! The counters of one queue. They take some 150 bytes, and 1 KiB more with a target.
+//! The counters of one queue. They take some 200 bytes, and 1 KiB more with a target.
 
 use std::{ops::AddAssign, sync::Arc};
 
 use queen_ids::TenantId;
 
-use crate::{Compliance, Target, budget::Budget};
+use crate::{
+    Compliance, Hour, Tally, Target,
+    budget::Budget,
+    rates::{RateWindow, Rates},
+};
 
 /// Upper bounds of the buckets of a queue's delivery times. They are few, because each is a series for every queue.
 pub const BOUNDS_US: [u64; 11] =
@@ -46,10 +50,12 @@ pub enum Selection {
     All,
     /// Those with a target.
     WithTarget,
+    /// The same, without making the store look for targets that other brokers have set.
+    WithKnownTarget,
 }
 
 /// A queue's meter at one moment.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reading {
     /// The queue's tenant.
     pub tenant: TenantId,
@@ -61,17 +67,24 @@ pub struct Reading {
     pub size: Option<Size>,
     /// How well it keeps its target, if it has one.
     pub sla: Option<Compliance>,
+    /// The minutes behind that.
+    pub hour: Option<Hour>,
+    /// Whether it is a durable queue that is known to have no consumer group.
+    pub lacks_groups: bool,
+    /// Whether more may be overdue: the broker has not watched a replay for long enough to know that it stands still.
+    pub is_provisional: bool,
 }
 
 /// Adds the reading of another part of the same queue.
 impl AddAssign for Reading {
-    fn add_assign(&mut self, Self { traffic, size, sla, .. }: Self) {
+    fn add_assign(&mut self, Self { traffic, size, sla, hour, .. }: Self) {
         self.traffic.pushed += traffic.pushed;
         self.traffic.expired_leases += traffic.expired_leases;
         self.traffic.deliveries.iter_mut().zip(traffic.deliveries).for_each(|(sum, count)| *sum += count);
         self.traffic.waited_us = self.traffic.waited_us.saturating_add(traffic.waited_us);
         self.size.iter_mut().zip(size).for_each(|(sum, size)| *sum += size);
         self.sla.iter_mut().zip(sla).for_each(|(sum, sla)| *sum += sla);
+        self.hour.iter_mut().zip(hour).for_each(|(sum, hour)| sum.merge(&hour, Tally::plus));
     }
 }
 
@@ -79,6 +92,7 @@ impl AddAssign for Reading {
 #[derive(Debug, Default)]
 pub struct Meter {
     traffic: Traffic,
+    window: RateWindow,
     budget: Option<Box<Budget>>,
 }
 
@@ -90,9 +104,9 @@ impl Meter {
     }
 
     /// Sets or removes the target. A different one starts with a full budget.
-    pub fn set_target(&mut self, target: Option<Target>) {
+    pub fn set_target(&mut self, target: Option<Target>, now_us: u64) {
         if target != self.target() {
-            self.budget = target.map(|target| Box::new(Budget::new(target)));
+            self.budget = target.map(|target| Box::new(Budget::new(target, now_us)));
         }
     }
 
@@ -103,13 +117,15 @@ impl Meter {
 
     /// Counts a push.
     #[inline]
-    pub fn pushed(&mut self, size: Size) {
+    pub fn pushed(&mut self, size: Size, now_us: u64) {
+        self.window.advance(&self.traffic, now_us);
         self.traffic.pushed += size;
     }
 
     /// Counts messages that a group gets for the first time.
     #[inline]
     pub fn delivered(&mut self, messages: u64, waited_us: u64, now_us: u64) {
+        self.window.advance(&self.traffic, now_us);
         self.traffic.deliveries[BOUNDS_US.iter().take_while(|&&bound_us| bound_us < waited_us).count()] += messages;
         self.traffic.waited_us = self.traffic.waited_us.saturating_add(waited_us.saturating_mul(messages));
         if let Some(budget) = &mut self.budget {
@@ -124,6 +140,12 @@ impl Meter {
         }
     }
 
+    /// The queue's recent rates.
+    #[must_use]
+    pub fn rates(&self, now_us: u64) -> Rates {
+        self.window.rates(&self.traffic, now_us)
+    }
+
     /// Whether it is among the selected ones.
     #[must_use]
     pub fn is_in(&self, selection: Selection) -> bool {
@@ -133,7 +155,16 @@ impl Meter {
     /// Reads it, given the queue's [overdue](Compliance::overdue) messages.
     #[must_use]
     pub fn read(&self, tenant: TenantId, queue: Arc<str>, overdue: Option<u64>, now_us: u64) -> Reading {
-        let sla = self.budget.as_ref().map(|budget| budget.compliance(overdue, now_us));
-        Reading { tenant, queue, traffic: self.traffic, size: None, sla }
+        let (sla, hour) = self.budget.as_ref().map(|budget| budget.read(overdue, now_us)).unzip();
+        Reading {
+            tenant,
+            queue,
+            traffic: self.traffic,
+            size: None,
+            sla,
+            hour,
+            lacks_groups: false,
+            is_provisional: false,
+        }
     }
 }

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 const MILLION: u64 = 1_000_000;
 const PPM_PER_PERCENT: u64 = 10_000;
 const WITHIN_MAX_US: u64 = 24 * 3600 * MILLION;
@@ -18,7 +20,7 @@ const UNITS: [(&str, u64); 7] = [
 ];
 
 /// The share of messages that has to be delivered within a time, written like `99.9% within 5ms`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Target {
     share_ppm: u64,
     within_us: u64,

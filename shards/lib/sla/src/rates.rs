@@ -1,0 +1,108 @@
+//! A queue's recent rates. No timer is needed: the first event of each period notes where the counters stood before it.
+
+use std::iter::Sum;
+
+use serde::{Deserialize, Serialize};
+
+use crate::Traffic;
+
+/// Rates are averages over the current period and the one before.
+const PERIOD_US: u64 = 10_000_000;
+
+/// A new meter's counts are spread over at least this time.
+const SPAN_US_MIN: u64 = 1_000_000;
+
+/// How many queues get a meter beyond an engine's limit, because their rates were asked for.
+pub const VIEWED_MAX: usize = 64;
+
+/// What has gone through a queue per second, in the last 10 to 20 seconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize, Serialize)]
+pub struct Rates {
+    /// Pushed messages.
+    pub pushed: f64,
+    /// Their bytes.
+    pub pushed_bytes: f64,
+    /// First deliveries to each group.
+    pub delivered: f64,
+}
+
+impl Sum for Rates {
+    fn sum<I: Iterator<Item = Self>>(parts: I) -> Self {
+        parts.fold(Self::default(), |sum, part| Self {
+            pushed: sum.pushed + part.pushed,
+            pushed_bytes: sum.pushed_bytes + part.pushed_bytes,
+            delivered: sum.delivered + part.delivered,
+        })
+    }
+}
+
+/// The counters at the beginning of a period, in the order of [`Rates`].
+#[derive(Clone, Copy, Debug, Default)]
+struct Mark {
+    at_us: u64,
+    counts: [u64; 3],
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RateWindow {
+    previous: Mark,
+    current: Mark,
+    /// The end of the current period. 0 before the first event.
+    end_us: u64,
+}
+
+fn counts(traffic: &Traffic) -> [u64; 3] {
+    [traffic.pushed.messages, traffic.pushed.bytes, traffic.deliveries.iter().sum()]
+}
+
+impl RateWindow {
+    /// To be called before the traffic changes.
+    #[inline]
+    pub(crate) fn advance(&mut self, traffic: &Traffic, now_us: u64) {
+        if now_us >= self.end_us {
+            self.begin_period(counts(traffic), now_us);
+        }
+    }
+
+    #[cold]
+    fn begin_period(&mut self, counts: [u64; 3], now_us: u64) {
+        let mark = |at_us| Mark { at_us, counts };
+        (self.previous, self.current) = match self.end_us {
+            0 => (mark(now_us), mark(now_us)),
+            end_us if now_us - end_us < PERIOD_US => (self.current, mark(end_us)),
+            _ => (mark(now_us - PERIOD_US), mark(now_us)),
+        };
+        self.end_us = self.current.at_us.saturating_add(PERIOD_US);
+    }
+
+    pub(crate) fn rates(mut self, traffic: &Traffic, now_us: u64) -> Rates {
+        self.advance(traffic, now_us);
+        let (counts, span_us) = (counts(traffic), now_us.saturating_sub(self.previous.at_us).max(SPAN_US_MIN));
+        let rate = |at: usize| (counts[at] - self.previous.counts[at]) as f64 * 1e6 / span_us as f64;
+        Rates { pushed: rate(0), pushed_bytes: rate(1), delivered: rate(2) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Meter, Size};
+
+    const SECOND_US: u64 = 1_000_000;
+
+    #[test]
+    fn a_steady_rate_is_right_from_the_first_second_and_falls_to_zero_after_it() {
+        let mut meter = Meter::default();
+        for second in 103..148 {
+            meter.pushed(Size { messages: 5, bytes: 50 }, second * SECOND_US);
+            meter.delivered(2, 0, second * SECOND_US);
+            assert_eq!(
+                meter.rates((second + 1) * SECOND_US),
+                Rates { pushed: 5.0, pushed_bytes: 50.0, delivered: 2.0 }
+            );
+        }
+        assert_eq!(meter.rates(168 * SECOND_US), Rates::default());
+        meter.delivered(30, 0, 500 * SECOND_US);
+        assert_eq!(meter.rates(505 * SECOND_US), Rates { delivered: 2.0, ..Rates::default() });
+    }
+}
