@@ -48,6 +48,7 @@ pub(super) fn data_config(
         shutdown_grace_ms: settings.process.shutdown_grace_ms,
         health_needs_store: settings.process.health_needs_store,
         has_job_options: settings.storage.has_job_options,
+        direct_writes_obstacle: settings.direct_writes_obstacle(),
         spools_on_maintenance: settings.spool.on_maintenance,
         rembus,
         kafka,

@@ -178,7 +178,9 @@ impl Launcher {
         let listening = Arc::downgrade(&self.listening);
         let node = Arc::clone(&self.node);
         let index = node.roles.iter().position(|line| line.role == name).expect("a line for every role");
-        let running = Executor::spawn(&format!("queen-{name}"), self.options(cpu), move || async move {
+        // The helper threads need what the roles leave of their cores.
+        let options = ExecutorOptions { busy_spin: Duration::ZERO, ..self.options(cpu) };
+        let running = Executor::spawn(&format!("queen-{name}"), options, move || async move {
             let _end = end;
             rt::name_task(name);
             let _signs = rt::spawn_local(async move {

@@ -49,7 +49,7 @@ pub(super) fn config(settings: &Settings, ports: &[ReservedPort], tls: Vec<Optio
     if settings.kafka.forwards_sni_host {
         tracing::warn!("QUEEN_KAFKA_FORWARD_SNI_HOST has no effect: the listener makes no HTTP requests");
     }
-    Arc::new(config)
+    Arc::new(KafkaConfig { direct_writes_obstacle: settings.direct_writes_obstacle(), ..config })
 }
 
 /// The listeners in front of the kind of storage that `store` names. `ports` and `tls` have an item for each.
@@ -90,6 +90,7 @@ pub(super) fn listeners(
         offsets_retention: kafka.offsets_retention_minutes.map(Duration::from_mins),
         transaction_timeout_max_ms: kafka.transaction_timeout_max_ms as u32,
         store,
+        direct_writes_obstacle: None,
         default_partitions: kafka.default_width,
         auto_creates_topics: kafka.auto_creates_topics,
         default_retention_ms: kafka.default_retention_ms,

@@ -87,6 +87,7 @@ pub(super) fn cluster(
         me: config.node.me.clone(),
         secret,
         is_store_shared: matches!(settings.storage.config(), DatabaseConfig::Postgres(_)),
+        member_ttl_ms: settings.ephemeral.member_ttl_ms,
         tls: tls_to_peers(settings)?,
     }))
 }

@@ -62,6 +62,9 @@ use crate::{
 const SPIN_FROM_CPUS: usize = 4;
 const SPIN_DEFAULT_US: u64 = 50;
 
+/// How long a shard polls instead while requests keep coming. Of 5,000 random arrivals a second, under 1 % follow a longer gap.
+const BUSY_SPIN_US: u64 = 1000;
+
 /// Serves until the stop flag is set and the requests in flight are finished.
 pub fn run(ready: Ready) -> Exit {
     finish(Program::Broker, serve(ready))
@@ -241,8 +244,14 @@ fn executor_options(settings: &Settings, available: &Available, roles: &Roles) -
         || available.quota.is_some()
         || !roles.shared_cpus().is_empty()
         || settings.facade.is_child;
+    let (spin_us, busy_spin_us) = match settings.cores.spin_us {
+        Some(fixed_us) => (fixed_us, fixed_us),
+        None if shares_cores => (0, 0),
+        None => (SPIN_DEFAULT_US, BUSY_SPIN_US),
+    };
     ExecutorOptions {
-        spin: Duration::from_micros(settings.cores.spin_us.unwrap_or(if shares_cores { 0 } else { SPIN_DEFAULT_US })),
+        spin: Duration::from_micros(spin_us),
+        busy_spin: Duration::from_micros(busy_spin_us),
         counts_iowait: settings.cores.counts_iowait,
         ..ExecutorOptions::default()
     }

@@ -285,9 +285,9 @@ pub(super) const TABLE: &[Setting] = &[
     ),
     setting(
         "QUEEN_SPIN_US",
-        Unset::Derived("50 from four cores on; 0 with fewer, or under a CPU quota"),
+        Unset::Derived("50, and up to 1000 under steady load; 0 below four cores, or under a CPU quota"),
         Kind::OptionalInteger { min: 0, max: 10_000, field: field!(cores.spin_us) },
-        "How long an idle shard polls before it sleeps, which costs CPU time and reduces latency.",
+        "How long an idle shard polls before it sleeps, which costs CPU time and reduces latency. A value fixes it.",
     )
     .with_unit("µs"),
     setting(
@@ -1024,7 +1024,7 @@ pub(super) const TABLE: &[Setting] = &[
         "ms",
         10..=600_000,
         kafka.consumer_heartbeat_ms,
-        "How often a member with `group.protocol=consumer` sends a heartbeat, by which it learns of its partitions."
+        "How often a member with `group.protocol=consumer` or of a share group sends a heartbeat, by which it learns of its partitions."
     ),
     integer!(
         "QUEEN_KAFKA_GROUP_CONSUMER_SESSION_TIMEOUT_MS",

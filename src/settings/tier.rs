@@ -3,9 +3,9 @@
 use std::{path::Path, time::Duration};
 
 use queen_bucket::{BucketConfig, Credentials, Endpoint, Keys, Location, OpenError, Region};
-use queen_store::{TierConfig, TierMode};
+use queen_store::{DatabaseConfig, TierConfig, TierMode};
 
-use super::{Contradiction, Secret, SettingError};
+use super::{Contradiction, Secret, SettingError, Settings};
 
 const URL: &str = "QUEEN_TIER_URL";
 const ENDPOINT: &str = "QUEEN_TIER_ENDPOINT";
@@ -52,6 +52,20 @@ pub struct Tier {
     pub delete_after_s: u64,
     /// `QUEEN_TIER_ORPHAN_AFTER_S`: how long an upload may stay unfinished.
     pub orphan_after_s: u64,
+}
+
+impl Settings {
+    /// Why this broker ignores the queue option `directWrites`, if it does.
+    #[must_use]
+    pub fn direct_writes_obstacle(&self) -> Option<&'static str> {
+        if matches!(self.storage.config(), DatabaseConfig::Sqlite) {
+            Some("it has no effect without PostgreSQL")
+        } else if self.tier.url.is_none() {
+            Some("it has no effect without tiering; set QUEEN_TIER_URL")
+        } else {
+            (self.tier.mode != TierMode::Move).then_some("it has no effect without QUEEN_TIER_MODE=move")
+        }
+    }
 }
 
 impl Tier {

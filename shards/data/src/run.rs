@@ -66,6 +66,7 @@ pub async fn run(mut init: ShardInit, stop: impl Future<Output = ()>, listening:
     if shard.node.cluster.is_some() {
         rt::spawn_local(Rc::clone(&peers).hand_over()).detach();
         rt::spawn_local(Rc::clone(&peers).refresh_declarations()).detach();
+        rt::spawn_local(Rc::clone(&edge).replicate_slas()).detach();
     }
     edge.rembus.start();
     if is_store_reachable {
@@ -84,6 +85,7 @@ pub async fn run(mut init: ShardInit, stop: impl Future<Output = ()>, listening:
         // The ports stay open until the end, because peers may connect to ask for partitions that are to come to them.
         edge.rembus.end_links().await;
         edge.drain(deadline_ms).await;
+        edge.hand_over_slas(deadline_ms).await;
         ports.close().await;
     } else {
         ports.close().await;

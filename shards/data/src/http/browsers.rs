@@ -19,15 +19,18 @@ impl Edge {
         self.check_host(request)?;
         let from = &request.provenance;
         // Other pages may link to the live page, which holds no data.
-        if !from.is_foreign() || route == Route::Page || request.authorization.is_some_and(is_bearer) {
+        if !from.is_foreign() || route == Route::Page {
             return Ok(());
         }
-        let is_allowed = match &self.node.config.allowed_origins {
-            Some(origins) => origins.grant(from.origin).is_some(),
-            // The proxy may have rules of its own.
-            None => from.is_forwarded,
-        };
-        if is_allowed { Ok(()) } else { Err(foreign_origin()) }
+        let origins = self.node.config.allowed_origins.as_ref();
+        if origins.is_some_and(|origins| origins.grant(from.origin).is_some()) {
+            return Ok(());
+        }
+        // A proxy may have CORS rules of its own.
+        let is_trusted = request.authorization.is_some_and(is_bearer) || origins.is_none() && from.is_forwarded;
+        // But forms get past those, and a proxy may turn a cookie into a token. JSON shows that a preflight has passed.
+        let needs_preflight = matches!(route, Route::Redrive | Route::ReleaseLease | Route::SeekGroup);
+        if is_trusted && (from.is_json || !needs_preflight) { Ok(()) } else { Err(foreign_origin()) }
     }
 
     /// The same for a request that opens a link. Browsers apply no CORS to a WebSocket, so only listed origins pass.

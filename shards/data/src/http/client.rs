@@ -1,25 +1,85 @@
-//! What a connection remembers of its client on a broker with users: its address, its certificate, and the rights on
-//! which its pending response relies.
+//! What a connection remembers of its client between requests: its open calls, its name as a holder of leases, and on a broker
+//! with users its address, its certificate, and the rights on which its pending response relies.
 
 use std::{
     cell::{OnceCell, RefCell},
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     rc::Rc,
+    sync::Arc,
 };
 
 use queen_auth::{Denial, Identity, Refusal, Subject, Users};
 use queen_ephemeral::Millis;
+use queen_ids::TenantId;
 use queen_listener::{kafka::unix_ms, net::stream::Stream};
+use queen_model::leases::{Holder, truncated_name};
 
 use super::guard::Guard;
 use crate::shard::{
     Shard,
+    calls::OpenCalls,
     error::{ApiError, Code},
 };
 
-/// The client of a connection. Without users it stays empty.
+/// The client of a connection.
 #[derive(Default)]
-pub(crate) struct Client(OnceCell<Box<Known>>);
+pub(crate) struct Client {
+    /// Without users it stays empty.
+    known: OnceCell<Box<Known>>,
+    pub(super) calls: KeptCalls,
+    pub(super) holder: KeptHolder,
+}
+
+/// The caller of a connection's last durable pop. Its next pop then needs no system call and no allocation.
+#[derive(Default)]
+pub(crate) struct KeptHolder(RefCell<Option<Arc<Holder>>>);
+
+impl KeptHolder {
+    pub(super) fn get(&self, identity: Option<&Identity>, address: &dyn Fn() -> Option<SocketAddr>) -> Arc<Holder> {
+        let (user, mut kept) = (identity.and_then(|identity| identity.subject.as_deref()), self.0.borrow_mut());
+        // Behind a proxy, a connection has many callers.
+        kept.take_if(|holder| holder.user.as_deref() != user.map(truncated_name));
+        Arc::clone(kept.get_or_insert_with(|| Holder::new("http", address(), user, None)))
+    }
+}
+
+/// A connection's open calls, while neither a handler nor a response has them.
+#[derive(Default)]
+pub(crate) struct KeptCalls(RefCell<Option<Box<CallsOfCaller>>>);
+
+/// Open calls, and who has made them. Behind a proxy, a connection has many callers.
+pub(crate) struct CallsOfCaller {
+    pub(super) open: OpenCalls,
+    tenant: TenantId,
+    identity: Option<Rc<Identity>>,
+}
+
+impl KeptCalls {
+    /// Takes the calls of this caller. Those of another are cancelled.
+    pub(super) fn take_for(
+        &self,
+        tenant: TenantId,
+        identity: Option<&Rc<Identity>>,
+        shard: &Shard,
+    ) -> Box<CallsOfCaller> {
+        let own = self.take().filter(|calls| calls.tenant == tenant && calls.identity.as_ref() == identity);
+        own.unwrap_or_else(|| {
+            Box::new(CallsOfCaller { open: OpenCalls::new(shard), tenant, identity: identity.cloned() })
+        })
+    }
+
+    pub(super) fn take(&self) -> Option<Box<CallsOfCaller>> {
+        self.0.take()
+    }
+
+    pub(super) fn keep(&self, calls: Box<CallsOfCaller>) {
+        self.0.replace(Some(calls));
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.borrow().as_ref().is_none_or(|calls| calls.open.is_empty())
+    }
+}
 
 struct Known {
     host: Option<IpAddr>,
@@ -41,7 +101,7 @@ struct Pending {
 
 impl Client {
     fn known(&self, stream: &Stream) -> &Known {
-        self.0.get_or_init(|| {
+        self.known.get_or_init(|| {
             let host = stream.tcp().peer_addr().ok().map(|address| address.ip());
             let (certified, pending) = Default::default();
             Box::new(Known { host, subject: stream.client_certificate(), certified, pending })
@@ -69,7 +129,7 @@ impl Client {
 
     /// Keeps the guard of a request until its response is written. It was checked in this generation of the users.
     pub(super) fn await_response(&self, guard: Guard, generation: u64, shard: &Shard) {
-        let (Some(known), Some(principal)) = (self.0.get(), guard.principal()) else { return };
+        let (Some(known), Some(principal)) = (self.known.get(), guard.principal()) else { return };
         // The wait of a JWT outlasts it, as it does without users.
         let expires_s = principal.identity().expires_s.filter(|_| principal.identity().proof.is_some());
         let ends_ms = expires_s.map_or(Millis::MAX, |expires_s| {
@@ -80,15 +140,25 @@ impl Client {
 
     /// Until when that request may wait, unless the rules change. `None` if its wait has to end now.
     pub(super) fn may_wait_until(&self, shard: &Shard) -> Option<Millis> {
-        let Some(mut pending) = self.0.get().map(|known| known.pending.borrow_mut()) else { return Some(Millis::MAX) };
+        let Some(mut pending) = self.known.get().map(|known| known.pending.borrow_mut()) else {
+            return Some(Millis::MAX);
+        };
         let Some(pending) = &mut *pending else { return Some(Millis::MAX) };
         pending.check(shard);
         (pending.verdict == Ok(true)).then_some(pending.ends_ms)
     }
 
+    /// Why that request may not get what it has waited for.
+    pub(super) fn refusal(&self, shard: &Shard) -> Option<ApiError> {
+        let mut pending = self.known.get()?.pending.borrow_mut();
+        let pending = pending.as_mut()?;
+        pending.check(shard);
+        pending.verdict.clone().err()
+    }
+
     /// Ends that request. Returns its guard, and what [`Guard::check_again`] says.
     pub(super) fn take_pending(&self, shard: &Shard) -> Option<(Guard, Result<bool, ApiError>)> {
-        let mut pending = self.0.get()?.pending.take()?;
+        let mut pending = self.known.get()?.pending.take()?;
         pending.check(shard);
         Some((pending.guard, pending.verdict))
     }

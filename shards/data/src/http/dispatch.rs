@@ -13,7 +13,7 @@ use crate::{
         admission::{AdmissionError, Caller},
         audit::AuditEntry,
         browsers::PREFLIGHT_LINES,
-        call::{Call, Extra, Frame, HandlerOutcome, ResponseBuffer},
+        call::{Call, Extra, Frame, HandlerOutcome, HeadNotes, ResponseBuffer},
         client::Client,
         guard::Guard,
         ignored::ignored_parameters,
@@ -39,6 +39,25 @@ fn extra(
     (!header_lines.is_empty() || audit.is_some()).then(|| Rc::new(Extra { header_lines, audit }))
 }
 
+/// The route of a request, and the [`extra`] of its response.
+#[inline]
+fn look_up<'r>(
+    edge: &Edge,
+    request: &Request<'r>,
+    notes: Option<&HeadNotes>,
+    stream: &Stream,
+) -> (RouteMatch<'r>, Option<Rc<Extra>>) {
+    if let Some(route) = notes.and_then(|notes| notes.plain_route.get()) {
+        return (RouteMatch::Route { route, segments: [None; 3] }, None);
+    }
+    let route_match = resolve(request.method, request.path);
+    let extra = extra(edge, route_match.route(), request, || stream.tcp().peer_addr().ok());
+    if let (Some(notes), RouteMatch::Route { route, segments: [None, ..] }, None) = (notes, &route_match, &extra) {
+        notes.plain_route.set(Some(*route));
+    }
+    (route_match, extra)
+}
+
 fn audit(frame: &Frame) -> Option<&AuditEntry> {
     frame.extra.as_ref()?.audit.as_deref()
 }
@@ -49,12 +68,13 @@ impl Edge {
     pub(crate) fn handle(
         self: &Rc<Self>,
         request: &Request<'_>,
+        notes: Option<&HeadNotes>,
         now: Instant,
         stream: &Stream,
         (counted, client): (&ConnectionTenant, &Client),
         out: &mut ResponseBuffer,
     ) -> (Route, HandlerOutcome) {
-        let route_match = resolve(request.method, request.path);
+        let (route_match, extra) = look_up(self, request, notes, stream);
         let route = route_match.route();
         let frame = Frame {
             route,
@@ -62,7 +82,7 @@ impl Edge {
             keep_alive: request.keep_alive && !self.node.is_stopping(),
             http10: request.http10,
             head_only: request.method == Method::Head,
-            extra: extra(self, route, request, || stream.tcp().peer_addr().ok()),
+            extra,
         };
         rt::name_task(route.name());
         self.last_tenant.set(None);
@@ -76,7 +96,7 @@ impl Edge {
             return (route, HandlerOutcome::Done);
         }
         let mark = out.mark();
-        let (header_lines, mut admitted) = (Cell::default(), None);
+        let (header_lines, counts_for, mut admitted) = (Cell::default(), Cell::new(route), None);
         let handled = self.caller_of(request, route, stream, client).and_then(|caller| {
             let segments = match route_match {
                 RouteMatch::Route { segments, .. } => segments,
@@ -121,6 +141,8 @@ impl Edge {
             let frame = frame.clone();
             let call = Call {
                 request,
+                notes,
+                counts_for: &counts_for,
                 tenant,
                 identity,
                 guard: Guard::new(principal, route),
@@ -132,6 +154,8 @@ impl Edge {
                 json_depth_max: self.node.config.json_depth_max,
                 header_lines: &header_lines,
                 client: &|| stream.tcp().peer_addr().ok(),
+                calls: &client.calls,
+                holder: &client.holder,
             };
             let Some(generation) = generation else { return Ok(self.dispatch(&call, out)?) };
             let handled = self.dispatch(&call, out)?;
@@ -167,7 +191,7 @@ impl Edge {
         out.charge_since(mark, self, &frame);
         // Only now, because other requests may have been handled in a pause.
         self.last_tenant.set(admitted);
-        (route, handled)
+        (counts_for.get(), handled)
     }
 
     fn dispatch(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> Result<HandlerOutcome, ApiError> {

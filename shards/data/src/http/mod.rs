@@ -24,6 +24,7 @@ mod handler;
 pub(crate) mod ignored;
 pub(crate) mod links;
 pub(crate) mod listener;
+pub(crate) mod members;
 pub(crate) mod observe;
 mod overflow;
 pub(crate) mod page;

@@ -205,6 +205,10 @@ fn append_type(out: &mut Vec<u8>, kind: Kind) {
             member(out, "type").plain("array");
             member(out, "items").object(|out| append_type(out, Kind::Object(members)));
         }
+        Kind::Integers => {
+            member(out, "type").plain("array");
+            member(out, "items").object(|out| append_type(out, Kind::Integer(0)));
+        }
         Kind::Texts => {
             member(out, "type").plain("array");
             member(out, "items").object(|out| append_type(out, Kind::Text));
@@ -451,6 +455,7 @@ impl RouteWriter<'_> {
             Kind::Object(_) => "object",
             Kind::Objects(_) => "array of objects",
             Kind::Texts => "array of strings",
+            Kind::Integers => "array of integers",
         };
         let required = if field.is_required { ", required" } else { "" };
         let _ = writeln!(self.text, "| `{path}` | {kind}{required} | {} |", field.meaning);

@@ -7,12 +7,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::future::join_all;
 use queen_contracts::Feature;
+use queen_fabric::members::Member;
 use queen_ids::{GroupKey, QueueKey, TenantId};
 use queen_runtime::timeout;
-use queen_wire::peer::{Answer, Ask};
+use queen_wire::peer::{Answer, Ask, Request};
 
-use super::{convert, link::ConnectionLost};
+use super::{convert, link::ConnectionLost, reports::REPORT_TIMEOUT};
 use crate::{
     peers::Peers,
     shard::{
@@ -51,36 +53,47 @@ impl Peers {
     pub(super) async fn broadcast(&self, tenant: TenantId, ask: Ask) -> Vec<(Arc<str>, Result<Answer, ApiError>)> {
         let members = self.mesh.members().clone();
         let Some(members) = members else { return Vec::new() };
-        let others: Vec<_> = members.members.iter().filter(|member| !members.is_me(member)).collect();
-        let request = convert::request(tenant, ask);
-        let sent: Vec<_> =
-            others.iter().map(|member| self.links.to(member).and_then(|link| link.ask(&request))).collect();
-        let until = Instant::now() + ANSWER_TIMEOUT;
-        let mut answers = Vec::with_capacity(sent.len());
-        for (member, sent) in others.into_iter().zip(sent) {
-            let answer = match sent {
-                Err(error) if error.code == Code::EphemeralForwardFailed => {
-                    Err(ApiError::forward_failed("The node cannot be reached"))
-                }
-                Err(error) => Err(error),
-                Ok(mut sent) => {
-                    let left = until.saturating_duration_since(Instant::now());
-                    match timeout(left, poll_fn(|cx| sent.poll(cx))).await {
-                        Some(Ok(Answer::Refused(refusal))) => Err(convert::local_error(refusal)),
-                        Some(Ok(answer)) => Ok(answer),
-                        Some(Err(ConnectionLost)) => {
-                            Err(ApiError::forward_failed("The connection was lost before the node answered"))
-                        }
-                        None => {
-                            let seconds = ANSWER_TIMEOUT.as_secs();
-                            Err(ApiError::forward_failed(&format!("The node did not answer within {seconds} s")))
-                        }
-                    }
-                }
-            };
-            answers.push((Arc::clone(&member.id), answer));
+        let request = &convert::request(tenant, ask);
+        let others = members.members.iter().filter(|member| !members.is_me(member));
+        join_all(others.map(|member| async move { (Arc::clone(&member.id), self.ask_one(member, request).await) }))
+            .await
+    }
+
+    async fn ask_one(&self, member: &Member, request: &Request) -> Result<Answer, ApiError> {
+        let mut sent = self.links.to(member).and_then(|link| link.ask(request)).map_err(|error| match error.code {
+            Code::EphemeralForwardFailed => ApiError::forward_failed("The node cannot be reached"),
+            _ => error,
+        })?;
+        let (link, until, mut answer) = (sent.link(), Instant::now() + ANSWER_TIMEOUT, None);
+        let left = |until: Instant| until.saturating_duration_since(Instant::now());
+        if matches!(request.ask, Ask::Depth { .. } | Ask::Queues { .. }) {
+            // A long listing may take the whole timeout, but only at a member that shows signs of life.
+            let hung_at = link.probe_for_view() + self.hung_after();
+            answer = timeout(left(until.min(hung_at)), poll_fn(|cx| sent.poll(cx))).await;
+            if answer.is_none() && link.is_hung_for(self.hung_after()) {
+                return Err(ApiError::forward_failed("The node does not respond"));
+            }
         }
-        answers
+        if answer.is_none() {
+            answer = timeout(left(until), poll_fn(|cx| sent.poll(cx))).await;
+        }
+        match answer {
+            Some(Ok(Answer::Refused(refusal))) => Err(convert::local_error(refusal)),
+            Some(Ok(answer)) => Ok(answer),
+            Some(Err(ConnectionLost)) => {
+                Err(ApiError::forward_failed("The connection was lost before the node answered"))
+            }
+            None => {
+                let seconds = ANSWER_TIMEOUT.as_secs();
+                Err(ApiError::forward_failed(&format!("The node did not answer within {seconds} s")))
+            }
+        }
+    }
+
+    /// After how long a silence views give up on a member: a fifth of its TTL, and no less than a report may take.
+    pub(super) fn hung_after(&self) -> Duration {
+        let ttl_ms = self.node.cluster.as_ref().map_or(0, |cluster| cluster.member_ttl_ms);
+        Duration::from_millis(ttl_ms / 5).max(REPORT_TIMEOUT)
     }
 }
 

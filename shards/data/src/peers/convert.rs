@@ -40,7 +40,8 @@ pub(crate) fn access_to(ask: &peer::Ask) -> Option<Access> {
         | peer::Ask::Declare(_)
         | peer::Ask::Chunk(_)
         | peer::Ask::Inquire { .. }
-        | peer::Ask::Knows { .. } => None,
+        | peer::Ask::Knows { .. }
+        | peer::Ask::Report(_) => None,
     }
 }
 
@@ -145,7 +146,7 @@ pub(super) fn peer_results(results: AckResults) -> Vec<(String, peer::AckOutcome
 }
 
 /// An error of this node as a refusal for another one.
-pub(super) fn peer_refusal(error: &ApiError) -> Refusal {
+pub(crate) fn peer_refusal(error: &ApiError) -> Refusal {
     Refusal { code: error.code.word().to_owned(), message: error.message.clone(), retry_after_s: error.retry_after_s() }
 }
 

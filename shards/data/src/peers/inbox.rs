@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use queen_coop as coop;
-use queen_ephemeral::{Millis, WaiterId, inbox::GeneratedName, reply_to_bytes};
+use queen_ephemeral::{InboxId, Millis, WaiterId, inbox::GeneratedName, reply_to_bytes};
 use queen_ids::{QueueKey, TenantId};
 use queen_runtime as rt;
 
@@ -68,13 +68,15 @@ impl Peers {
         };
         let owner = self.owner_of(tenant, queue, partition);
         let push = || {
-            let push = if payload.len() <= coop::STEP_BYTES
+            if payload.len() <= coop::STEP_BYTES
                 && owner == Owner::Local
                 && self.owner(tenant, queue, partition) == self.id()
             {
                 match self.push_request_here(now_ms, tenant, queue, partition, payload, reply_to)? {
-                    Pushed::Now(_) => return Ok(()),
-                    Pushed::Held(answer) => self.follow_moves(answer.into_reply(self)),
+                    Pushed::Now(_) => {}
+                    Pushed::Held(answer) => {
+                        self.finish_push(inbox, self.follow_moves(answer.into_reply(self)).outcome())
+                    }
                 }
             } else {
                 let key = QueueKey { tenant, queue: queue.to_owned() };
@@ -84,17 +86,8 @@ impl Peers {
                 coop::pausable(|| coop::append(&mut bytes, payload));
                 let ask =
                     PushAsk { key, partition: partition.to_owned(), bytes, ends, reply_to: Some(reply_to.to_owned()) };
-                self.route_push(owner, Box::new(ask))?
-            };
-            let peers = Rc::clone(self);
-            rt::spawn_local(async move {
-                let Outcome::Refused(refusal) = push.outcome().await else { return };
-                let waiter = peers.engine.borrow_mut().close_inbox(inbox);
-                if let Some(waiter) = waiter {
-                    peers.outlet.give(waiter, WaitResult::Refused(refusal));
-                }
-            })
-            .detach();
+                self.finish_push(inbox, self.forward_call(&owner, Box::new(ask))?);
+            }
             Ok(())
         };
         push().inspect_err(|_| {
@@ -102,5 +95,18 @@ impl Peers {
             self.engine.borrow_mut().close_inbox(inbox);
             self.outlet.waiters().borrow_mut().remove(waiter);
         })
+    }
+
+    /// Awaits the push of a request in a task, and ends the request if it is refused.
+    fn finish_push(self: &Rc<Self>, inbox: InboxId, push: impl Future<Output = Outcome> + 'static) {
+        let peers = Rc::clone(self);
+        rt::spawn_local(async move {
+            let Outcome::Refused(refusal) = push.await else { return };
+            let waiter = peers.engine.borrow_mut().close_inbox(inbox);
+            if let Some(waiter) = waiter {
+                peers.outlet.give(waiter, WaitResult::Refused(refusal));
+            }
+        })
+        .detach();
     }
 }

@@ -16,6 +16,7 @@ use std::{
 use queen_coop as coop;
 use queen_fabric::members::Member;
 use queen_ids::TenantId;
+use queen_listener::net::semaphore::Semaphore;
 use queen_runtime::{self as rt, Notify, timeout};
 use queen_wire::{
     mesh::Secret,
@@ -28,6 +29,7 @@ use super::{
     dial::dial,
     pipe::{FRAME_UNITS, Pipe},
     relay,
+    reports::REPORTS_MAX,
 };
 use crate::{
     peers::Peers,
@@ -89,6 +91,8 @@ pub(crate) struct Link {
     generation: Cell<u64>,
     /// When the last frame arrived, or when the first request was sent after all others had been answered.
     silent_since: Cell<Instant>,
+    /// When a view sent a probe, if no frame has arrived since.
+    probed_at: Cell<Option<Instant>>,
     /// Notified when there is something to send.
     wake: Notify,
     /// Whether the current outage was logged.
@@ -103,6 +107,10 @@ pub(crate) struct Link {
     lost: Notify,
     /// The declarations that were not announced over it.
     pub(super) missed: Missed,
+    /// The half of its credit that calls and their replies may use.
+    pub(super) calls: Rc<Semaphore>,
+    /// The part of its credit that reports may use.
+    pub(super) reports: Semaphore,
 }
 
 /// Receives the answer to a request.
@@ -133,6 +141,7 @@ impl Link {
             connection: RefCell::default(),
             generation: Cell::new(0),
             silent_since: Cell::new(Instant::now()),
+            probed_at: Cell::new(None),
             wake: Notify::default(),
             is_outage_logged: Cell::new(false),
             connecting_until: Cell::new(Some(Instant::now() + FIRST_CONNECT_MAX)),
@@ -140,6 +149,8 @@ impl Link {
             is_replaced: Cell::new(false),
             lost: Notify::default(),
             missed: Missed::default(),
+            calls: Rc::new(Semaphore::new(Limits::default().credit as usize / 2)),
+            reports: Semaphore::new(REPORTS_MAX),
         }
     }
 
@@ -156,6 +167,11 @@ impl Link {
     /// Whether it is up, and not about to be closed.
     pub(super) fn is_preferred(&self) -> bool {
         self.is_up() && !self.is_replaced.get()
+    }
+
+    /// Whether it is up, and takes no push until an earlier request is answered.
+    pub(super) fn lacks_credit(&self) -> bool {
+        self.is_up() && self.connection.borrow().as_ref().is_some_and(|connection| connection.credit() == 0)
     }
 
     pub(super) fn set_replaced(&self, is_replaced: bool) {
@@ -224,6 +240,19 @@ impl Link {
         self.ask(&convert::request(TenantId::DEFAULT, ask)).ok()
     }
 
+    /// Sends a probe, unless one is unanswered. Returns when that was sent. So views in a row wait only once for a hung member.
+    pub(super) fn probe_for_view(self: &Rc<Self>) -> Instant {
+        if self.probed_at.get().is_none() {
+            self.probed_at.set(self.probe().map(|_| Instant::now()));
+        }
+        self.probed_at.get().unwrap_or_else(Instant::now)
+    }
+
+    /// Whether nothing has arrived for `time` after such a probe.
+    pub(super) fn is_hung_for(&self, time: Duration) -> bool {
+        self.probed_at.get().is_some_and(|at| at.elapsed() >= time)
+    }
+
     /// Checks the connection if the mesh has lost another one to the same member. `losses` is how many it has lost so
     /// far. A firewall that has silently dropped that connection has probably dropped this one as well.
     pub(super) fn note_losses(self: &Rc<Self>, losses: u64) {
@@ -273,6 +302,7 @@ impl Link {
         if self.secret.take().is_some() {
             self.lost.notify();
         }
+        self.probed_at.set(None);
         self.generation.set(self.generation.get() + 1);
         for slot in ended.into_iter().flat_map(Dialing::end) {
             slot.put(Err(ConnectionLost));
@@ -497,6 +527,7 @@ impl LinkDriver<'_> {
                     start += consumed;
                     coop::spend(FRAME_UNITS);
                     self.link.silent_since.set(Instant::now());
+                    self.link.probed_at.set(None);
                     if let Some(DialingEvent::Answer { token, answer, .. }) = event {
                         token.put(Ok(answer));
                     }

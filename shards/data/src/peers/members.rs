@@ -1,6 +1,6 @@
 //! This shard's tasks for the mesh: one follows the members of the cluster, the other one receives messages of peers.
 
-use std::{future::poll_fn, rc::Rc, sync::Arc};
+use std::{future::poll_fn, rc::Rc, sync::Arc, time::Instant};
 
 use queen_contracts::mesh::{MeshAnswer, MeshAsk, mesh_role_id};
 use queen_fabric::port::Incoming;
@@ -28,6 +28,7 @@ impl Peers {
             let before = self.mesh.members.replace(Some(Arc::clone(&members)));
             if self.node.cluster.is_some() {
                 self.note_previous_owners(before.as_deref(), &members);
+                self.lost_members.update(before.as_deref(), &members, Instant::now());
                 self.links.update(&self, &members);
                 // A member that is gone may not have announced its last changes.
                 if before.is_some_and(|before| {

@@ -9,6 +9,7 @@
 //!   partition has arrived ([`deferrals`]).
 //! - Operations on a whole queue go to all members ([`broadcast`]): resets, [`declarations`], and listings
 //!   ([`shares`]).
+//! - Views of the whole cluster ask each member for [`reports`].
 //!
 //! Declarations pass through here on a single node as well. The HTTP handlers and the shard's pump call this layer
 //! through [`Peers`].
@@ -30,6 +31,7 @@ mod members;
 mod pipe;
 mod placement;
 mod relay;
+mod reports;
 mod request;
 mod reused_inbox;
 mod serve;
@@ -44,10 +46,17 @@ use queen_ids::GroupKey;
 
 #[cfg(test)]
 pub(crate) use self::convert::access_to;
-pub(crate) use self::{acks::AckOwner, inbox::InboxRequest, serve::serve, shares::ClusterTotal};
+pub(crate) use self::{
+    acks::AckOwner,
+    convert::peer_refusal,
+    inbox::InboxRequest,
+    reports::{Missing, Reporter},
+    serve::serve,
+    shares::ClusterTotal,
+};
 use self::{
-    declarations::Declarations, deferrals::Deferrals, handover::Handover, links::Links, reused_inbox::InboxHolders,
-    wait_lists::WaitLists,
+    declarations::Declarations, deferrals::Deferrals, handover::Handover, links::Links, reports::LostMembers,
+    reused_inbox::InboxHolders, wait_lists::WaitLists,
 };
 use crate::shard::Shard;
 
@@ -58,6 +67,7 @@ use crate::shard::Shard;
 pub(crate) struct Peers {
     shard: Rc<Shard>,
     links: Links,
+    pub(crate) lost_members: LostMembers,
     handover: Handover,
     deferrals: Deferrals,
     declarations: Declarations,
@@ -79,6 +89,7 @@ impl Peers {
         Self {
             shard,
             links: Links::default(),
+            lost_members: LostMembers::default(),
             handover: Handover::default(),
             deferrals: Deferrals::default(),
             declarations: Declarations::default(),

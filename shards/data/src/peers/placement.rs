@@ -5,7 +5,9 @@
 
 use std::rc::Rc;
 
+use futures_util::FutureExt;
 use queen_cluster::{Owner, owner_of};
+use queen_ephemeral::inbox;
 use queen_fabric::port::Reply;
 use queen_ids::{PartitionKey, TenantId};
 
@@ -19,6 +21,9 @@ use crate::{
         protocol::{AckAsk, Answer, Ask, PopAsk, PushAsk, RequestAsk},
     },
 };
+
+/// What a request or a reply takes on its way to another shard or node, besides its payload.
+const FORWARDING_BYTES: usize = 1024;
 
 impl Peers {
     /// The owner of a partition or an inbox.
@@ -41,11 +46,33 @@ impl Peers {
 
     /// Sends a push to the owner of its partition.
     pub(crate) fn route_push(self: &Rc<Self>, owner: Owner, push: Box<PushAsk>) -> Result<Operation, ApiError> {
+        if owner != Owner::Local && inbox::is_inbox(&push.key.queue) {
+            return Ok(Operation::detached(self.forward_call(&owner, push)?, true));
+        }
+        self.send_push(&owner, push)
+    }
+
+    /// The same for a request or a reply, which may have to wait for its turn on a link. Await it in a task: a connection
+    /// whose client does not read would never end that turn.
+    pub(super) fn forward_call(
+        self: &Rc<Self>,
+        owner: &Owner,
+        push: Box<PushAsk>,
+    ) -> Result<impl Future<Output = Outcome> + use<>, ApiError> {
+        let mut memory = self.requests.reservation();
+        memory.set_ephemeral(true);
+        // Its size is no reason to refuse it: the body that it came in had room.
+        if !memory.try_resize(FORWARDING_BYTES) {
+            return Err(ApiError::buffered());
+        }
+        memory.resize(FORWARDING_BYTES + push.bytes.len());
+        Ok(self.send_push(owner, push)?.outcome().inspect(|_| drop(memory)))
+    }
+
+    fn send_push(self: &Rc<Self>, owner: &Owner, push: Box<PushAsk>) -> Result<Operation, ApiError> {
         match owner {
             Owner::Local => Ok(self.follow_moves(self.ask_owner(Ask::Push(push))?)),
-            Owner::Remote(_) | Owner::Pending => {
-                RoutedRequest::start(self, push.key.tenant, convert::peer_push(*push)?, None)
-            }
+            Owner::Remote(_) | Owner::Pending => RoutedRequest::start_push(self, *push),
         }
     }
 
@@ -78,22 +105,18 @@ impl Peers {
                 Reply { answer: Answer::Moved(ask), .. } => peers.route_again(*ask),
                 reply => return reply.into(),
             };
-            match routed {
-                Ok(operation) => operation.outcome().await,
-                Err(error) => Outcome::Refused(error),
-            }
+            Outcome::of(routed).await
         };
         Operation::Steps { outcome: Box::pin(outcome), needs_peer: false }
     }
 
     fn route_again(self: &Rc<Self>, ask: Ask) -> Result<Operation, ApiError> {
-        let (tenant, ask) = match ask {
-            Ask::Push(push) => (push.key.tenant, convert::peer_push(*push)?),
-            Ask::PushShared(push) => (push.key.tenant, convert::peer_push((*push).into())?),
-            Ask::Pop(pop) => (pop.key.tenant, convert::peer_pop(*pop)),
+        match ask {
+            Ask::Push(push) => self.route_push(Owner::Pending, push),
+            Ask::PushShared(push) => RoutedRequest::start_push(self, (*push).into()),
+            Ask::Pop(pop) => RoutedRequest::start(self, pop.key.tenant, convert::peer_pop(*pop), None),
             other => unreachable!("no shard returns {other:?}"),
-        };
-        RoutedRequest::start(self, tenant, ask, None)
+        }
     }
 
     /// Sends acks to the owners of their partitions.

@@ -11,9 +11,10 @@ use std::{
 };
 
 use queen_cluster::{Redirect, Redirects, Rejection};
-use queen_ephemeral::Millis;
+use queen_ephemeral::{Millis, inbox::GeneratedName};
 use queen_fabric::members::Member;
 use queen_ids::TenantId;
+use queen_listener::net::semaphore::{Permit, Semaphore};
 use queen_runtime::Deadline;
 use queen_wire::peer::{Answer, Ask, Request};
 
@@ -34,6 +35,9 @@ use crate::{
     },
 };
 
+/// How long a call pauses if it has its turn, but other requests have all credit, as the inquiries of a handover may.
+const CREDIT_PAUSE_MS: Millis = 5;
+
 /// The request and its current stage. If it is dropped, the answer is discarded.
 pub(super) struct RoutedRequest {
     peers: Rc<Peers>,
@@ -46,6 +50,9 @@ pub(super) struct RoutedRequest {
     stage: Stage,
     /// Present while a pop without a partition waits for another node.
     watch: Option<LocalWatch>,
+    /// One batch may have more calls than a link has credit. So they take turns, and leave credit to other clients.
+    is_of_call: bool,
+    turn: Option<Permit<Rc<Semaphore>>>,
 }
 
 enum Stage {
@@ -56,6 +63,8 @@ enum Stage {
     /// A pop from any partition of a queue, and the owner of the queue's default partition. This node is asked first,
     /// because it may own other partitions of the queue.
     LocalFirst(OwnerReply, Member),
+    /// The request waits for its turn on a link, and is then routed again.
+    Queued,
     /// Another node serves the request.
     Remote(OutstandingRequest),
     /// The request is routed again after a pause.
@@ -89,6 +98,16 @@ impl RoutedRequest {
         ask: Ask,
         permit: Option<ParkedPermit>,
     ) -> Result<Operation, ApiError> {
+        Self::new(peers, tenant, ask, permit).into_operation()
+    }
+
+    /// The same for a push.
+    pub(super) fn start_push(peers: &Rc<Peers>, push: protocol::PushAsk) -> Result<Operation, ApiError> {
+        let (tenant, is_of_call) = (push.key.tenant, push.is_of_call());
+        Self { is_of_call, ..Self::new(peers, tenant, convert::peer_push(push)?, None) }.into_operation()
+    }
+
+    fn new(peers: &Rc<Peers>, tenant: TenantId, ask: Ask, permit: Option<ParkedPermit>) -> Self {
         let now_ms = peers.now_ms();
         let (wait_ms, waits_for_messages) = match &ask {
             Ask::Pop(pop) => (pop.wait_ms, pop.wait_ms > 0),
@@ -96,7 +115,7 @@ impl RoutedRequest {
             _ => (0, false),
         };
         let wait_ends_ms = now_ms + wait_ms;
-        let mut routed = Self {
+        Self {
             peers: Rc::clone(peers),
             request: convert::request(tenant, ask),
             redirects: Redirects::new(now_ms, waits_for_messages.then_some(wait_ends_ms)),
@@ -104,9 +123,14 @@ impl RoutedRequest {
             _permit: permit,
             stage: Stage::Paused(Deadline::default()),
             watch: None,
-        };
-        routed.route()?;
-        Ok(Operation::Remote(Box::new(routed)))
+            is_of_call: false,
+            turn: None,
+        }
+    }
+
+    fn into_operation(mut self) -> Result<Operation, ApiError> {
+        self.route()?;
+        Ok(Operation::Remote(Box::new(self)))
     }
 
     /// Sends the request to the owner of its partition, as this node knows the members now.
@@ -118,7 +142,7 @@ impl RoutedRequest {
         self.proceed(sent)
     }
 
-    fn route_to_owner(&self) -> Result<Stage, Failure> {
+    fn route_to_owner(&mut self) -> Result<Stage, Failure> {
         let tenant = self.request.tenant;
         let (queue, partition) = convert::routing_key(&self.request.ask).expect("routed requests name a queue");
         match self.peers.owner_of(tenant, queue, partition.unwrap_or(DEFAULT_PARTITION)) {
@@ -135,7 +159,7 @@ impl RoutedRequest {
         }
     }
 
-    fn route_acks(&self) -> Result<Stage, Failure> {
+    fn route_acks(&mut self) -> Result<Stage, Failure> {
         let protocol::Ask::Ack(acks) = self.local_ask() else { unreachable!("only acks are routed here") };
         match self.peers.owner_of_acks(&acks) {
             AckOwner::Local => self.ask_shard(),
@@ -167,11 +191,20 @@ impl RoutedRequest {
     }
 
     /// Sends the request to another node.
-    fn send(&self, to: &Member) -> Result<Stage, Failure> {
+    fn send(&mut self, to: &Member) -> Result<Stage, Failure> {
         self.send_over(&self.peers.links.to(to)?)
     }
 
-    fn send_over(&self, link: &Rc<Link>) -> Result<Stage, Failure> {
+    fn send_over(&mut self, link: &Rc<Link>) -> Result<Stage, Failure> {
+        if self.is_of_call {
+            self.turn.take_if(|turn| !turn.is_from(&link.calls));
+            if !self.turn.get_or_insert_with(|| Permit::request(Rc::clone(&link.calls))).is_granted() {
+                return Ok(Stage::Queued);
+            }
+            if link.lacks_credit() {
+                return Ok(self.pause_until(self.peers.now_ms() + CREDIT_PAUSE_MS));
+            }
+        }
         match link.ask(&self.request) {
             Ok(sent) => {
                 self.peers.metrics.counters_mut().forwarded += 1;
@@ -240,6 +273,13 @@ impl RoutedRequest {
         }
     }
 
+    /// Whether it is a request whose generated inbox, which is on this shard, has been closed.
+    fn has_call_ended(&self) -> bool {
+        let Ask::Push(push) = &self.request.ask else { return false };
+        let name = push.reply_to.as_deref().and_then(GeneratedName::parse);
+        name.is_some_and(|name| !self.peers.engine.borrow().is_inbox_open(name.inbox))
+    }
+
     fn local_pop(&self) -> protocol::PopAsk {
         let protocol::Ask::Pop(pop) = self.local_ask() else { unreachable!("only pops lack a partition") };
         *pop
@@ -273,6 +313,10 @@ impl RoutedRequest {
                         protocol::Answer::Moved(_) => self.proceed(Err(ApiError::owner_moved().into())),
                         _ => return Poll::Ready(reply.into()),
                     }
+                }
+                Stage::Queued => {
+                    ready!(self.turn.as_ref().expect("it waits for one").poll_granted(cx));
+                    if self.has_call_ended() { Err(ApiError::no_reply()) } else { self.route() }
                 }
                 Stage::Remote(sent) => match ready!(sent.poll(cx)) {
                     Ok(Answer::Pushed(messages)) => return Poll::Ready(Outcome::Pushed(messages)),

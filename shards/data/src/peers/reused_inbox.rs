@@ -6,7 +6,6 @@
 
 use std::{
     cell::RefCell,
-    future::poll_fn,
     hash::{BuildHasher, RandomState},
     rc::Rc,
 };
@@ -76,8 +75,7 @@ impl Peers {
         let question = PushAsk { key, partition: partition.to_owned(), bytes: Vec::new(), ends: Vec::new(), reply_to };
         async move {
             let owner = peers.owner_of(tenant, &question.key.queue, &question.partition);
-            let mut asked = peers.route_push(owner, Box::new(question))?;
-            let is_undelivered = match poll_fn(|cx| asked.poll(cx)).await {
+            let is_undelivered = match peers.route_push(owner, Box::new(question))?.outcome().await {
                 // An older node cannot tell.
                 Outcome::Refused(error) if error != convert::local_error(Refusal::unsupported()) => return Err(error),
                 outcome => matches!(outcome, Outcome::Pushed(1)),

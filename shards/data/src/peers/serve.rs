@@ -30,11 +30,11 @@ use queen_wire::{
 };
 
 use super::{
-    DEFAULT_PARTITION, Owner, PATH, administer, convert,
+    DEFAULT_PARTITION, Owner, PATH, Reporter, administer, convert,
     deferrals::Barrier,
     link::SILENCE_TIMEOUT,
     pipe::{FRAME_UNITS, Pipe},
-    relay,
+    relay, reports,
 };
 use crate::{
     peers::Peers,
@@ -58,6 +58,7 @@ const SECRET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A link that another node has opened, with its outstanding requests.
 struct AcceptedLink {
     peers: Rc<Peers>,
+    reporter: Rc<dyn Reporter>,
     connection: RefCell<Accepted<DeliveryClaim>>,
     /// The tasks that wait for answers, by the request's number. Dropping a task cancels the request.
     tasks: RefCell<HashMap<u32, Task<()>>>,
@@ -73,18 +74,19 @@ struct AcceptedLink {
 
 /// Serves a connection that was upgraded to the protocol of peer links, until either end closes it. `early` has the
 /// bytes that were already read after the upgrade request.
-pub(crate) async fn serve(peers: &Rc<Peers>, stream: &mut Stream, early: Vec<u8>) {
+pub(crate) async fn serve(peers: &Rc<Peers>, reporter: Rc<dyn Reporter>, stream: &mut Stream, early: Vec<u8>) {
     rt::name_task("peer link");
     peers.accepted_links.set(peers.accepted_links.get() + 1);
-    serve_link(peers, stream, early).await;
+    serve_link(peers, reporter, stream, early).await;
     peers.accepted_links.set(peers.accepted_links.get() - 1);
 }
 
-async fn serve_link(peers: &Rc<Peers>, stream: &mut Stream, early: Vec<u8>) {
+async fn serve_link(peers: &Rc<Peers>, reporter: Rc<dyn Reporter>, stream: &mut Stream, early: Vec<u8>) {
     let Some(cluster) = &peers.node.cluster else { return };
     let (secret, id) = (cluster.secret(), &*cluster.me.server_id);
     let link = Rc::new(AcceptedLink {
         peers: Rc::clone(peers),
+        reporter,
         connection: RefCell::new(Accepted::new(secret.clone(), id, rt::random::salt(), Limits::default())),
         tasks: RefCell::default(),
         pieces: RefCell::default(),
@@ -298,6 +300,9 @@ impl AcceptedLink {
         {
             return Err(ApiError::ignores_cluster_users());
         }
+        if let Ask::Report(ask) = request.ask {
+            return Ok(Dispatch::Task(Box::pin(reports::serve(Rc::clone(&self.reporter), tenant, ask))));
+        }
         if administer::is_broadcast(&request.ask) {
             return administer::dispatch(peers, tenant, request.ask);
         }
@@ -404,6 +409,7 @@ impl AcceptedLink {
             | protocol::Answer::Observed(_)
             | protocol::Answer::Reported(_)
             | protocol::Answer::Meters(_)
+            | protocol::Answer::Rates(_)
             | protocol::Answer::Slowest(_)
             | protocol::Answer::Edited(_)
             | protocol::Answer::KafkaGroup(_)

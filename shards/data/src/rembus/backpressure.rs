@@ -48,6 +48,7 @@ impl Backpressure {
     }
 
     /// If an output is a publication to a subscriber that is a bottleneck: that one, and the size.
+    #[inline]
     pub(super) fn met_by(&self, output: &Output) -> Option<(Bottleneck, usize)> {
         let Output::Send { link, message, .. } = output else { return None };
         let bottleneck = Bottleneck::Subscriber(*link);
@@ -97,6 +98,9 @@ impl Rembus {
                     outbox.bytes() + PROGRESS_BYTES as usize / 2 <= bytes || !outbox.is_near_limit(&self.shard.node);
             }
             earlier.get_or_insert((rt::poll_started(), outbox.bytes()));
+        }
+        if !keeps_up && self.links.borrow().contains_key(&link) {
+            self.warn(format_args!("link {:x} reads too slowly: publishers no longer wait for it", link.0));
         }
         outbox.end_catching_up(keeps_up);
         self.report(LinkEvent::Behind(link, false));

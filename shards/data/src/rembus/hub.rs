@@ -6,7 +6,7 @@ use std::{
     rc::Rc,
     sync::Arc,
     task::{Context, Poll},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use queen_coop as coop;
@@ -76,6 +76,8 @@ pub(super) struct Hub {
     may_lack_room: Cell<bool>,
     /// Empty, and kept to reuse its memory.
     spare_outputs: Cell<Vec<Output>>,
+    /// If the last event was a message: when the poll began that has reported it. No other task runs within a poll.
+    message_poll: Cell<Option<Instant>>,
     pub(super) backpressure: Backpressure,
 }
 
@@ -119,9 +121,10 @@ impl Hub {
             persister: Persister::default(),
             joined: RefCell::default(),
             is_debugging: Cell::new(false),
-            outputs: (0..shard.lanes.shards()).map(|_| Rc::default()).collect(),
+            outputs: (0..shard.lanes.shards()).map(|_| Relay::new(shard)).collect(),
             may_lack_room: Cell::new(false),
             spare_outputs: Cell::default(),
+            message_poll: Cell::new(None),
             backpressure: Backpressure::default(),
         }
     }
@@ -136,10 +139,15 @@ impl Hub {
     }
 
     /// Logs a frame, if an administrator wants to see them. Pins are secrets.
+    #[inline]
     fn log(&self, direction: &str, link: LinkId, message: &[u8]) {
-        if !self.is_debugging.get() {
-            return;
+        if self.is_debugging.get() {
+            Self::log_frame(direction, link, message);
         }
+    }
+
+    #[cold]
+    fn log_frame(direction: &str, link: LinkId, message: &[u8]) {
         let text = match Frame::read(message) {
             Ok(Frame::Register { name, .. }) => format!("a registration of {name}"),
             Ok(_) if message.len() > LOGGED_BYTES_MAX => format!("a frame of {} bytes", message.len()),
@@ -222,18 +230,25 @@ impl Rembus {
     pub(super) fn report(self: &Rc<Self>, event: LinkEvent) {
         coop::spend_bytes(EVENT_WORK_BYTES);
         let Some(hub) = &self.hub else { return self.events.add(event) };
-        let (router, now_ms) = (&hub.router, self.shard.clock.millis(rt::poll_started()));
+        let (router, poll) = (&hub.router, rt::poll_started());
+        let now_ms = || self.shard.clock.millis(poll);
+        let follows_message = hub.message_poll.take() == Some(poll);
         let sender = hub.link_tenants.note(&event);
         match event {
-            LinkEvent::Accepted(link, grant) => router.borrow_mut().accepted(link, grant, now_ms),
+            LinkEvent::Accepted(link, grant) => router.borrow_mut().accepted(link, grant, now_ms()),
             LinkEvent::Message(link, message) => {
                 hub.log("from", link, &message);
-                router.borrow_mut().receive(link, &message, now_ms);
+                hub.message_poll.set(Some(poll));
+                if follows_message {
+                    router.borrow_mut().receive_next(link, message);
+                } else {
+                    router.borrow_mut().receive(link, &message, now_ms());
+                }
             }
-            LinkEvent::Answered(link) => router.borrow_mut().answered(link, now_ms),
-            LinkEvent::Silent(link, is_silent) => router.borrow_mut().set_silent(link, is_silent, now_ms),
-            LinkEvent::TokenEnded(link) => router.borrow_mut().token_ended(link, now_ms),
-            LinkEvent::Closed(link) => router.borrow_mut().closed(link, now_ms),
+            LinkEvent::Answered(link) => router.borrow_mut().answered(link, now_ms()),
+            LinkEvent::Silent(link, is_silent) => router.borrow_mut().set_silent(link, is_silent, now_ms()),
+            LinkEvent::TokenEnded(link) => router.borrow_mut().token_ended(link, now_ms()),
+            LinkEvent::Closed(link) => router.borrow_mut().closed(link, now_ms()),
             LinkEvent::Behind(link, true) => hub.backpressure.begin(Bottleneck::Subscriber(link)),
             LinkEvent::Behind(link, false) => self.end_bottleneck(Bottleneck::Subscriber(link)),
             LinkEvent::Pushed { .. } => unreachable!("pushes are reported in slices"),

@@ -42,6 +42,7 @@ impl AsRef<[u8]> for Charged {
 }
 
 /// Makes a message of about this size. `None` if it is large and there is no room for it.
+#[inline]
 pub(super) fn charged(node: &Node, bytes: usize, make: impl FnOnce() -> Vec<u8>) -> Option<Bytes> {
     if bytes < LARGE_BYTES {
         Some(make().into())
@@ -100,7 +101,12 @@ pub(super) fn is_getting_short(node: &Node) -> bool {
     node.unsent.used() > node.config.max_unsent_bytes / 4
 }
 
-/// Whether half of the budget for unsent responses is used. Receivers that lag may not use the other half.
+/// Whether half of the budget for unsent responses is used. Slow receivers may not use the other half.
 pub(super) fn is_short(node: &Node) -> bool {
     node.unsent.used() > node.config.max_unsent_bytes / 2
+}
+
+/// Whether three quarters of it are used. The third is for what is on its way while publishers are being paused.
+pub(super) fn is_very_short(node: &Node) -> bool {
+    node.unsent.used() > node.config.max_unsent_bytes / 4 * 3
 }

@@ -107,7 +107,7 @@ impl Rembus {
             hub: (shard.id() == 0).then(|| Hub::new(&shard)),
             links: RefCell::default(),
             last_link: Cell::new(0),
-            events: Rc::default(),
+            events: Relay::new(&shard),
             dropped: Default::default(),
             translations: Translations::default(),
             fan_out: Rc::default(),

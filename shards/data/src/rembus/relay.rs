@@ -22,6 +22,8 @@ pub(super) struct Relay<T> {
     waiting: RefCell<Vec<T>>,
     /// Size of the messages in it.
     bytes: Cell<usize>,
+    /// Beyond this size, whatever fills the relay waits.
+    batch_bytes: usize,
     changed: Notify,
     /// The tasks that wait until there is room.
     blocked: RefCell<Vec<Waker>>,
@@ -29,14 +31,14 @@ pub(super) struct Relay<T> {
 
 /// Something that crosses a lane in batches.
 pub(super) trait Relayed: Sized {
-    /// Its size for the relay's limit, in bytes.
-    fn bytes(&self) -> usize;
+    /// Its size for the relay's limit, in bytes, without what it shares with the item before it.
+    fn bytes(&self, before: Option<&Self>) -> usize;
 
     fn batch(items: Vec<Self>) -> RelayBatch;
 }
 
 impl Relayed for LinkEvent {
-    fn bytes(&self) -> usize {
+    fn bytes(&self, _: Option<&Self>) -> usize {
         let message_bytes = match self {
             Self::Message(_, message) => message.len(),
             Self::Pushed { args, .. } => args.iter().map(|args| size_of_val(args) + args.len()).sum(),
@@ -51,9 +53,11 @@ impl Relayed for LinkEvent {
 }
 
 impl Relayed for Output {
-    fn bytes(&self) -> usize {
-        // A large message is shared by many links, and charged once.
-        memory::uncharged_bytes::<Self>(if let Self::Send { message, .. } = self { message } else { &[] })
+    fn bytes(&self, before: Option<&Self>) -> usize {
+        let Self::Send { message, .. } = self else { return size_of::<Self>() };
+        // A large message counts once for all its receivers.
+        let is_shared = matches!(before, Some(Self::Send { message: other, .. }) if other.as_ptr() == message.as_ptr());
+        if is_shared { memory::uncharged_bytes::<Self>(message) } else { size_of::<Self>() + message.len() }
     }
 
     fn batch(items: Vec<Self>) -> RelayBatch {
@@ -61,8 +65,10 @@ impl Relayed for Output {
     }
 }
 
-/// Beyond this many bytes, whatever fills the relay waits.
-const BATCH_BYTES: usize = 256 << 10;
+/// The batches of all shards take this part of the budget for unsent responses, and each at most this many bytes. Several
+/// of them still reach a subscriber after it has asked for a pause, and have to fit.
+const BUDGET_PARTS: usize = 64;
+const BATCH_BYTES_MAX: usize = 256 << 10;
 
 /// Pushes over HTTP cannot wait, and are refused beyond this many.
 const BYTES_MAX: usize = 16 << 20;
@@ -70,24 +76,24 @@ const BYTES_MAX: usize = 16 << 20;
 /// The pause after a lane was full.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
-impl<T> Default for Relay<T> {
-    fn default() -> Self {
-        Self {
+impl<T: Relayed> Relay<T> {
+    pub(super) fn new(shard: &Shard) -> Rc<Self> {
+        let part_bytes = shard.node.config.max_unsent_bytes as usize / BUDGET_PARTS / shard.lanes.shards();
+        Rc::new(Self {
+            batch_bytes: part_bytes.min(BATCH_BYTES_MAX),
             waiting: RefCell::default(),
             bytes: Cell::default(),
             changed: Notify::default(),
             blocked: RefCell::default(),
-        }
+        })
     }
-}
 
-impl<T: Relayed> Relay<T> {
     pub(super) fn is_full(&self) -> bool {
         self.bytes.get() > BYTES_MAX
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.bytes.get() <= BATCH_BYTES
+        self.bytes.get() <= self.batch_bytes
     }
 
     /// Ready while more may be added. Links that wait here are not closed for a lack of memory.
@@ -100,8 +106,9 @@ impl<T: Relayed> Relay<T> {
     }
 
     pub(super) fn add(&self, item: T) {
-        self.bytes.set(self.bytes.get() + item.bytes());
-        self.waiting.borrow_mut().push(item);
+        let mut waiting = self.waiting.borrow_mut();
+        self.bytes.set(self.bytes.get() + item.bytes(waiting.last()));
+        waiting.push(item);
         self.changed.notify();
     }
 

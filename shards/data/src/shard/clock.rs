@@ -16,13 +16,13 @@ pub(crate) struct Clock {
     boot: Instant,
     /// When the engine's clock was stopped. `None` while it runs.
     stopped: Cell<Option<Instant>>,
-    /// The total time for which the engine's clock stood still, without the current stop.
-    stood: Cell<Duration>,
+    /// The boot, plus the time for which the engine's clock stood still before the current stop.
+    engine_zero: Cell<Instant>,
 }
 
 impl Clock {
     pub(crate) fn starting_at(boot: Instant) -> Self {
-        Self { boot, stopped: Cell::new(None), stood: Cell::default() }
+        Self { boot, stopped: Cell::new(None), engine_zero: Cell::new(boot) }
     }
 
     /// Milliseconds since boot.
@@ -47,14 +47,14 @@ impl Clock {
 
     fn engine_time(&self, at: Instant) -> Duration {
         let at = self.stopped.get().map_or(at, |stopped| at.min(stopped));
-        at.checked_sub(self.stood.get()).unwrap_or(self.boot).saturating_duration_since(self.boot)
+        at.saturating_duration_since(self.engine_zero.get())
     }
 
     /// The first instant at which [`engine_millis`](Self::engine_millis) reads `at_ms`. `None` while the engine's clock
     /// stands still.
     pub(crate) fn engine_instant(&self, at_ms: Millis) -> Option<Instant> {
         let runs = self.stopped.get().is_none();
-        runs.then(|| self.boot + Duration::from_millis(at_ms) + self.stood.get())
+        runs.then(|| self.engine_zero.get() + Duration::from_millis(at_ms))
     }
 
     /// Stops the engine's clock, or lets it continue.
@@ -62,7 +62,7 @@ impl Clock {
         match (self.stopped.get(), runs) {
             (None, false) => self.stopped.set(Some(now)),
             (Some(stopped), true) => {
-                self.stood.set(self.stood.get() + now.saturating_duration_since(stopped));
+                self.engine_zero.update(|zero| zero + now.saturating_duration_since(stopped));
                 self.stopped.set(None);
             }
             (None, true) | (Some(_), false) => {}

@@ -67,6 +67,8 @@ pub struct DataConfig {
     pub health_needs_store: bool,
     /// Whether `retryDelay`, `maxSize` and `priority` take effect (`QUEEN_JOB_OPTIONS`).
     pub has_job_options: bool,
+    /// Why `directWrites` has no effect at this broker, if it has none.
+    pub direct_writes_obstacle: Option<&'static str>,
     /// Whether pushes are spooled during push maintenance (`QUEEN_SPOOL_ON_MAINTENANCE`).
     pub spools_on_maintenance: bool,
     /// How Rembus components are served.

@@ -98,6 +98,8 @@ codes! {
     CleanupPolicy 409 "cleanup_policy" None;
     /// The partition has no such message, or the message has no dead letter.
     MessageNotFound 404 "message_not_found" None;
+    /// The cluster has no broker with this id.
+    MemberNotFound 404 "member_not_found" None;
     /// Another request already waits at the inbox that the requester chose.
     InboxInUse 409 "inbox_in_use" None;
     /// The tenant has no such user, or the user has no such credential.
@@ -144,6 +146,8 @@ codes! {
     OwnerMoved 503 "owner_moved" Some(1);
     /// The node that owns the partition could not be reached.
     EphemeralForwardFailed 503 "ephemeral_forward_failed" Some(1);
+    /// The broker whose view was asked for did not answer, or runs an older release.
+    MemberUnavailable 503 "member_unavailable" Some(1);
     /// An operator has switched push maintenance on, and the request cannot be spooled.
     Maintenance 503 "maintenance" Some(5);
     /// The push had to be spooled, and the broker's spool is at its limit or cannot write to its disk.

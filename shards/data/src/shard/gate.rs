@@ -176,10 +176,20 @@ impl Admission {
         std::mem::take(&mut self.0)
     }
 
-    /// The same for the ephemeral write that `operation` makes, whose outcome settles the charge.
+    /// The same for the ephemeral push that `operation` makes, whose outcome settles the charge.
     pub(crate) fn sent_as(self, operation: Operation) -> Operation {
+        self.settled_by(operation, &[Code::EphemeralForwardFailed])
+    }
+
+    /// The same for a request, which may also be refused while it waits for its reply.
+    pub(crate) fn sent_as_request(self, operation: Operation) -> Operation {
+        use Code::{EphemeralDisabled, EphemeralForwardFailed, FeatureGated, NoReply};
+        self.settled_by(operation, &[EphemeralForwardFailed, NoReply, EphemeralDisabled, FeatureGated])
+    }
+
+    fn settled_by(self, operation: Operation, uncertain: &'static [Code]) -> Operation {
         let charge = self.sent();
-        if charge.0.is_some() { Operation::Charged(Box::new(operation), charge) } else { operation }
+        if charge.0.is_some() { Operation::Charged(Box::new(operation), charge, uncertain) } else { operation }
     }
 }
 

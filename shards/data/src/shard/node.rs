@@ -67,6 +67,8 @@ pub struct Cluster {
     pub secret: Arc<ArcSwap<Secret>>,
     /// Whether all nodes keep declarations, grants and switches in one database.
     pub is_store_shared: bool,
+    /// How long a member may be silent before it is dropped.
+    pub member_ttl_ms: u64,
     /// How to verify peers whose HTTP port speaks TLS.
     pub tls: Arc<ClientConfig>,
 }
@@ -179,6 +181,9 @@ pub struct Node {
     pub(crate) broken_links: super::broken_links::BrokenLinks,
     /// What the first shard has last gathered for the live report.
     pub(crate) live_snapshot: ArcSwapOption<Snapshot>,
+    /// What it has last gathered from all members.
+    pub(crate) cluster_snapshot: ArcSwapOption<super::live::cluster::ClusterSnapshot>,
+    pub(crate) cluster_slow: ArcSwapOption<super::live::slow::ClusterSlow>,
     /// In the order of `roles`.
     loads: Box<[Load]>,
     health: Health,
@@ -240,6 +245,8 @@ impl Node {
             rembus_texts: SkipMap::new(),
             handed: HandoverCounts::default(),
             live_snapshot: ArcSwapOption::empty(),
+            cluster_snapshot: ArcSwapOption::empty(),
+            cluster_slow: ArcSwapOption::empty(),
             loads: roles.iter().map(|_| Load::default()).collect(),
             health: Health::new(roles.len(), data_shards),
             config,

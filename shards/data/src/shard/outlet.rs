@@ -83,7 +83,7 @@ impl ResponseSink {
 
     /// Gives a waiter its result.
     pub(crate) fn give(&self, waiter: WaiterId, given: WaitResult) {
-        let (destination, given) = self.waiters.borrow_mut().answer(waiter, given);
+        let (destination, given) = self.waiters.borrow_mut().answer(waiter, given, &self.node.unsent);
         match (destination, given) {
             (Destination::Shard(ticket), Some(given)) => self.port.answer(ticket, given.into()),
             (Destination::Connection(Some(waker)), _) => rt::wake_within_budget(waker),

@@ -104,8 +104,9 @@ impl Shard {
     /// a [permit](Self::park_permit).
     pub(crate) fn ask_owner(self: &Rc<Self>, ask: Ask) -> Result<OwnerReply, ApiError> {
         let of_partition = |key: &QueueKey, partition: &str| Some(self.owner(key.tenant, &key.queue, partition));
-        let (to, waits) = match &ask {
-            Ask::Push(push) => (of_partition(&push.key, &push.partition), false),
+        let (to, is_bounded) = match &ask {
+            // One batch may have more calls than a lane has credits. The budget for requests bounds them, or their link.
+            Ask::Push(push) => (of_partition(&push.key, &push.partition), push.is_of_call()),
             Ask::PushShared(push) => (of_partition(&push.key, &push.partition), false),
             Ask::Inquire(key) => (Some(self.owner(key.tenant, &key.queue, &key.partition)), false),
             Ask::Pop(pop) => {
@@ -123,7 +124,7 @@ impl Shard {
             other => unreachable!("{other:?} names no queue"),
         };
         match (to, ask) {
-            (Some(to), ask) if waits => Ok(OwnerReply::One(self.lanes.ask_parked(to, ask))),
+            (Some(to), ask) if is_bounded => Ok(OwnerReply::One(self.lanes.ask_parked(to, ask))),
             (Some(to), ask) => self.ask(to, ask).map(OwnerReply::One),
             (None, Ask::Pop(pop)) => Ok(OwnerReply::Several(Box::pin(Rc::clone(self).pop_any_part(*pop)))),
             (None, Ask::Ack(ack)) => self.ack_in_pieces(*ack),

@@ -8,12 +8,14 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+use futures_channel::oneshot;
 use futures_util::future::LocalBoxFuture;
 use queen_coop::UNIT_BYTES;
 use queen_ephemeral::WaiterId;
 use queen_fabric::port::Reply as AnswerOf;
 use queen_ids::TenantId;
 use queen_listener::net::tenant::TenantPermit;
+use queen_runtime as rt;
 
 use crate::shard::{
     Shard,
@@ -41,8 +43,8 @@ pub(crate) enum Operation {
     Steps { outcome: LocalBoxFuture<'static, Outcome>, needs_peer: bool },
     /// The operation has ended with this result.
     Ended(Option<Outcome>),
-    /// A write that is refunded if it is refused.
-    Charged(Box<Operation>, Charge),
+    /// A write that is refunded if it is refused. With one of these codes it may have been stored, and is not.
+    Charged(Box<Operation>, Charge, &'static [Code]),
 }
 
 /// A result that is still to come.
@@ -68,6 +70,14 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
+    /// The result of an operation, or the error that has kept it from starting.
+    pub(crate) async fn of(started: Result<Operation, ApiError>) -> Self {
+        match started {
+            Ok(operation) => operation.outcome().await,
+            Err(error) => Self::Refused(error),
+        }
+    }
+
     /// The result of a pop that found no messages.
     pub(crate) fn nothing() -> Self {
         Self::Popped(Messages::default(), None)
@@ -94,13 +104,6 @@ impl Outcome {
         Self::Refused(ApiError::unsent())
     }
 
-    /// Whether it is certain that a write has stored nothing. A request may be refused while it waits for its reply.
-    fn is_refusal(&self) -> bool {
-        use Code::{EphemeralDisabled, EphemeralForwardFailed, FeatureGated, NoReply};
-        let Self::Refused(error) = self else { return false };
-        !matches!(error.code, EphemeralForwardFailed | NoReply | EphemeralDisabled | FeatureGated)
-    }
-
     /// About the [work](queen_coop) of rendering it.
     pub(crate) fn units(&self) -> usize {
         match self {
@@ -121,9 +124,16 @@ impl Outcome {
 }
 
 impl Operation {
+    /// One that a task completes, whether it is polled or not.
+    pub(crate) fn detached(work: impl Future<Output = Outcome> + 'static, needs_peer: bool) -> Self {
+        let (respond, response) = oneshot::channel();
+        rt::spawn_local(async { drop(respond.send(work.await)) }).detach();
+        Self::Steps { outcome: Box::pin(async { response.await.expect("the task runs to its end") }), needs_peer }
+    }
+
     /// The operation without its charge.
     pub(crate) fn uncharged(&self) -> &Self {
-        if let Self::Charged(operation, _) = self { operation } else { self }
+        if let Self::Charged(operation, ..) = self { operation } else { self }
     }
 
     /// Whether the operation may wait at another node. When this node stops, its engines end their own waits, but not
@@ -149,9 +159,9 @@ impl Operation {
                 WaitResult::Replied(payload) => Outcome::Replied(payload),
                 WaitResult::Refused(error) => Outcome::Refused(error),
             }),
-            Self::Charged(operation, charge) => {
+            Self::Charged(operation, charge, uncertain) => {
                 let outcome = ready!(operation.poll(cx));
-                charge.settle(|| outcome.is_refusal());
+                charge.settle(|| matches!(&outcome, Outcome::Refused(error) if !uncertain.contains(&error.code)));
                 Poll::Ready(outcome)
             }
             Self::Ended(outcome) => Poll::Ready(outcome.take().expect("an operation is not polled after its result")),
@@ -198,6 +208,7 @@ impl From<AnswerOf<DataProtocol>> for Outcome {
             | Answer::Observed(_)
             | Answer::Reported(_)
             | Answer::Meters(_)
+            | Answer::Rates(_)
             | Answer::Slowest(_)
             | Answer::Edited(_)
             | Answer::KafkaGroup(_)

@@ -7,7 +7,9 @@
 use std::{num::NonZeroU32, sync::Arc};
 
 use bytes::Bytes;
-use queen_ephemeral::{AckOutcome, AckStatus, Claim, Part, PartitionSnapshot, Pop, QueueOptions, WokenPops};
+use queen_ephemeral::{
+    AckOutcome, AckStatus, Claim, Part, PartitionSnapshot, Pop, QueueOptions, WokenPops, inbox::is_inbox,
+};
 use queen_fabric::{ShardId, port::Protocol};
 use queen_ids::{GroupKey, PartitionKey, QueueKey, TenantId};
 use queen_listener::{
@@ -219,6 +221,8 @@ pub enum Answer {
     Reported(Box<ShardReport>),
     /// The readings of a shard's meters.
     Meters(Vec<queen_sla::Reading>),
+    /// A queue's recent rates, unless it is measured only from now on.
+    Rates(Option<Box<queen_sla::Rates>>),
     /// A batch of messages has arrived.
     Taken,
     /// What the group's coordinator has answered.
@@ -297,6 +301,12 @@ impl From<SharedPush> for PushAsk {
 }
 
 impl PushAsk {
+    /// Whether it is a request or a reply. These come in large batches. A question about a request is neither: replies wait
+    /// for its answer, so it must not wait behind them.
+    pub(crate) fn is_of_call(&self) -> bool {
+        is_inbox(&self.key.queue) || self.reply_to.is_some() && !self.ends.is_empty()
+    }
+
     /// Copies payloads, and spends as it does.
     pub(crate) fn copy<'p>(key: QueueKey, partition: String, payloads: impl Iterator<Item = &'p [u8]> + Clone) -> Self {
         let mut bytes = Vec::with_capacity(payloads.clone().map(<[u8]>::len).sum());

@@ -6,14 +6,16 @@
 
 use std::{
     collections::HashMap,
+    rc::Rc,
     task::{Context, Poll, Waker},
 };
 
 use queen_ephemeral::{InboxId, ParkId, WaiterId};
 use queen_fabric::port::Ticket;
+use queen_listener::net::budget::UnsentBudget;
 use slab::Slab;
 
-use crate::shard::{error::ApiError, reply::PopResult};
+use crate::shard::{calls::EndedCalls, error::ApiError, reply::PopResult};
 
 /// The waiter of a pop that does not wait. Its caller takes the result right after the engine call, so it has no entry.
 pub(crate) const IMMEDIATE: WaiterId = WaiterId(u64::MAX);
@@ -21,6 +23,8 @@ pub(crate) const IMMEDIATE: WaiterId = WaiterId(u64::MAX);
 enum Waiter {
     /// A connection of this shard waits.
     Connection { place: Option<WaiterPosition>, waker: Option<Waker> },
+    /// One of its many calls waits.
+    Call { place: Option<WaiterPosition>, id: u64, ended: Rc<EndedCalls> },
     /// The result for a connection of this shard is ready.
     Answered(WaitResult),
     /// Another shard waits.
@@ -67,6 +71,11 @@ impl Waiters {
         WaiterId(self.entries.insert(Waiter::Connection { place: None, waker: None }) as u64)
     }
 
+    /// The same for one of its calls, whose id is put on `ended` with its result.
+    pub(super) fn add_for_call(&mut self, id: u64, ended: Rc<EndedCalls>) -> WaiterId {
+        WaiterId(self.entries.insert(Waiter::Call { place: None, id, ended }) as u64)
+    }
+
     /// Adds an entry for a request of another shard.
     pub(crate) fn add_for_shard(&mut self, ticket: Ticket) -> WaiterId {
         let key = self.entries.insert(Waiter::Shard { ticket, place: None });
@@ -77,17 +86,28 @@ impl Waiters {
     /// Records where the engine keeps the waiter.
     pub(crate) fn set_position(&mut self, waiter: WaiterId, at: WaiterPosition) {
         match &mut self.entries[waiter.0 as usize] {
-            Waiter::Connection { place, .. } | Waiter::Shard { place, .. } => *place = Some(at),
+            Waiter::Connection { place, .. } | Waiter::Call { place, .. } | Waiter::Shard { place, .. } => {
+                *place = Some(at);
+            }
             Waiter::Answered(_) => unreachable!("the engine does not keep a waiter that it has answered"),
         }
     }
 
     /// Takes the engine's result for a waiter. For a connection of this shard, the result stays in the table. For
     /// another shard, it is returned with the ticket.
-    pub(crate) fn answer(&mut self, waiter: WaiterId, given: WaitResult) -> (Destination, Option<WaitResult>) {
+    pub(crate) fn answer(
+        &mut self,
+        waiter: WaiterId,
+        given: WaitResult,
+        unsent: &UnsentBudget,
+    ) -> (Destination, Option<WaitResult>) {
         let key = waiter.0 as usize;
         match std::mem::replace(&mut self.entries[key], Waiter::Answered(given)) {
             Waiter::Connection { waker, .. } => (Destination::Connection(waker), None),
+            Waiter::Call { id, ended, .. } => {
+                let Waiter::Answered(given) = &mut self.entries[key] else { unreachable!("just inserted") };
+                (Destination::Connection(ended.add(id, given, unsent)), None)
+            }
             Waiter::Shard { ticket, .. } => {
                 self.tickets.remove(&ticket);
                 let Waiter::Answered(given) = self.entries.remove(key) else { unreachable!("just inserted") };
@@ -115,6 +135,7 @@ impl Waiters {
                 }
                 Poll::Pending
             }
+            Waiter::Call { .. } => Poll::Pending,
             Waiter::Answered(_) => {
                 let Waiter::Answered(given) = self.entries.remove(key) else { unreachable!("just matched") };
                 Poll::Ready(given)
@@ -126,9 +147,11 @@ impl Waiters {
     /// Removes the entry of a connection that does not wait any more. Returns what the caller has to undo.
     pub(crate) fn abandon(&mut self, waiter: WaiterId) -> AbandonedWaiter {
         match self.entries.remove(waiter.0 as usize) {
-            Waiter::Connection { place: Some(place), .. } => AbandonedWaiter::Waiting(place),
+            Waiter::Connection { place: Some(place), .. } | Waiter::Call { place: Some(place), .. } => {
+                AbandonedWaiter::Waiting(place)
+            }
             Waiter::Answered(given) => AbandonedWaiter::Answered(given),
-            Waiter::Connection { place: None, .. } | Waiter::Shard { .. } => {
+            Waiter::Connection { .. } | Waiter::Call { .. } | Waiter::Shard { .. } => {
                 unreachable!("a connection abandons only waiters that the engine keeps or has answered")
             }
         }
@@ -140,7 +163,7 @@ impl Waiters {
         let key = self.tickets.remove(&ticket)?;
         match self.entries.remove(key) {
             Waiter::Shard { place, .. } => place,
-            Waiter::Connection { .. } | Waiter::Answered(_) => unreachable!("tickets belong to other shards"),
+            _ => unreachable!("tickets belong to other shards"),
         }
     }
 }

@@ -1,9 +1,12 @@
 //! The answers about the consumer groups of durable queues.
 
-use super::shape::{
-    Entry,
-    Kind::{self, Boolean, Count, Is, List, Map, Number, OrNull, Text, Time, Uuid, Word},
-    always, maybe, null, shape,
+use super::{
+    queues::UNFINISHED,
+    shape::{
+        Entry,
+        Kind::{self, Boolean, Count, Is, List, Map, Number, OrNull, Text, Time, Uuid, Word},
+        always, maybe, null, shape,
+    },
 };
 
 const KIND: Entry =
@@ -27,9 +30,14 @@ const LISTED_GROUP: Kind = shape(
         always("partitionCursors", Count, "The number of partitions in which it has a cursor."),
         always("partitionsWithLag", Count, "The number of partitions that have messages for it."),
         always("totalLag", Count, "The number of messages that it has yet to consume."),
+        UNFINISHED,
         always("maxTimeLag", Count, "The age of the oldest of them in seconds, or 0."),
         always("state", Text, "Kafka's state, or `Lagging` (over 300 s), `Stable`, or `Dead` (has consumed nothing)."),
-        maybe("groupType", Word(&["classic", "consumer"]), "Of a Kafka group: its `group.protocol`."),
+        maybe(
+            "groupType",
+            Word(&["classic", "consumer", "share"]),
+            "Of a Kafka group: its `group.protocol`, or `share`.",
+        ),
         always("storage", Word(&["segments"]), "How messages are stored."),
         CONFLATION,
         always(
@@ -75,6 +83,7 @@ const POSITION: Kind = shape(
         always("timeLagSeconds", Count, "The age of the oldest of them, or 0."),
         always("leaseActive", Boolean, "Whether the lease is in force."),
         null("lastConsumedAt"),
+        UNFINISHED,
         maybe("delayedUntil", Time, "There while the partition waits for the retry of a message."),
     ],
 );

@@ -4,8 +4,8 @@ use super::{
     node::{CPU, DATABASE_STATE, MEMBER_ADDRESS, ROLE, VERSION},
     shape::{
         Entry::{self, AllOf},
-        Kind::{self, Boolean, Count, List, Number, Object, OrNull, Text, Uuid, Word},
-        always, shape,
+        Kind::{self, Any, Boolean, Count, Is, List, Number, Object, OrNull, Text, Uuid, Word},
+        always, maybe, shape,
     },
 };
 
@@ -19,6 +19,23 @@ const QUEUE_KIND: Entry = always("kind", Word(&["ephemeral", "durable"]), "The k
 
 const OLDEST_AGE: Entry =
     always("oldestAgeMs", OrNull(&Count), "The age of the oldest message that waits. Null if none does.");
+
+const MISSING_MEMBERS: Kind = List(&shape(
+    "MissingMember",
+    "A broker whose part an answer lacks.",
+    &[
+        always("id", Text, "Its id."),
+        always("reason", Word(&["noAnswer", "olderRelease"]), "Why it is missing."),
+        always("error", Text, "The same for people."),
+    ],
+));
+
+pub(super) const MISSING: Entry = always("missing", MISSING_MEMBERS, "The members whose part is missing.");
+
+const OF_CLUSTER: &[Entry] = &[
+    maybe("cluster", Is(true), "Only with `cluster=true`. An older broker ignores that parameter, and lacks this."),
+    maybe("missing", MISSING_MEMBERS, "With `cluster=true`, the members whose part is missing."),
+];
 
 const PERCENTILES: Kind = shape(
     "Percentiles",
@@ -133,7 +150,7 @@ const SLA_WINDOW: Kind = shape(
 
 const SLA: Kind = shape(
     "LiveSla",
-    "A queue with the option `sla`, and how well it keeps that at this broker.",
+    "A queue with the option `sla`, and how well it keeps that at this broker, or with `cluster=true` in the cluster.",
     &[
         TENANT,
         QUEUE_KIND,
@@ -157,7 +174,20 @@ const SLA: Kind = shape(
 const MEMBER: Kind = shape(
     "LiveMember",
     "A broker of the cluster.",
-    &[AllOf(MEMBER_ADDRESS), always("isSelf", Boolean, "Whether it is this one.")],
+    &[
+        AllOf(MEMBER_ADDRESS),
+        always("isSelf", Boolean, "Whether it is this one."),
+        maybe(
+            "requestsPerSecond",
+            OrNull(&Number),
+            "With `cluster=true`, its mean of five seconds. Null if it is missing.",
+        ),
+        maybe(
+            "status",
+            Any,
+            "With `cluster=true`, its own live view without `history`, `queues`, `groups` and `slas`. Null if it is missing.",
+        ),
+    ],
 );
 
 const REFUSAL: Kind = shape(
@@ -173,8 +203,10 @@ const REFUSAL: Kind = shape(
 
 pub(crate) const LIVE: Kind = shape(
     "LiveView",
-    "This broker now and in the last minutes. Durable queues and groups are those of its database.",
+    "This broker now and in the last minutes. Durable queues and groups are those of its database. With `cluster=true`, \
+     messages, latency, history, queues, groups, SLAs and refusals are those of all members.",
     &[
+        AllOf(OF_CLUSTER),
         SERVER_ID,
         VERSION,
         NOW,
@@ -239,6 +271,28 @@ pub(crate) const LIVE: Kind = shape(
     ],
 );
 
+const RATES: Kind = shape(
+    "QueueRates",
+    "What has gone through a queue per second, in the last 10 to 20 seconds.",
+    &[
+        always("pushed", Number, "Pushed messages."),
+        always("pushedBytes", Number, "Their bytes."),
+        always("delivered", Number, "First deliveries to each group."),
+    ],
+);
+
+pub(crate) const QUEUE_VIEW: Kind = shape(
+    "LiveQueueView",
+    "One queue, over all members.",
+    &[
+        always("queue", Text, "Its name."),
+        QUEUE_KIND,
+        always("rates", OrNull(&RATES), "Null if a member measures the queue only from now on: ask again."),
+        always("sla", OrNull(&SLA), "Null if it has no target, or the broker is too busy to tell."),
+        MISSING,
+    ],
+);
+
 const PARTS: Kind = shape(
     "SlowParts",
     "Where the time of a request went, in microseconds.",
@@ -257,6 +311,7 @@ const SLOW_REQUEST: Kind = shape(
     "SlowRequest",
     "A request that took long.",
     &[
+        maybe("serverId", Text, "With `cluster=true`, the broker that served it."),
         always("atMs", Count, "When it ended, in milliseconds since 1970."),
         always("shard", Count, "The data shard of its connection."),
         always("protocol", Word(&["http", "kafka"]), "Its protocol."),
@@ -277,8 +332,15 @@ const SLOW_REQUEST: Kind = shape(
 
 pub(crate) const SLOW: Kind = shape(
     "SlowRequestList",
-    "This broker's slowest requests.",
+    "The slowest requests of a broker, or of the cluster.",
     &[
+        AllOf(OF_CLUSTER),
+        maybe("brokers", List(&Text), "With `cluster=true`, the ids of the members that have answered."),
+        maybe(
+            "members",
+            List(&Object(&[always("id", Text, "Its id."), always("httpAddr", Text, "Its address.")])),
+            "With `cluster=true`, all members.",
+        ),
         SERVER_ID,
         NOW,
         always("windowSeconds", Count, "How long a request is kept."),

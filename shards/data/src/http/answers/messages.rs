@@ -165,6 +165,31 @@ pub(crate) const LETTERS_DELETED: Kind = shape(
     ],
 );
 
+const LETTER_ERROR: Kind = shape(
+    "DeadLetterErrorCount",
+    "An error, and how many dead letters have it.",
+    &[
+        always("errorId", Text, "The first 32 hex digits of the SHA-256 of its whole text."),
+        always("error", Text, "Its first 256 bytes."),
+        always("truncated", Boolean, "Whether it is longer."),
+        always("count", Count, "The number of its dead letters."),
+    ],
+);
+
+pub(crate) const LETTER_ERRORS: Kind = shape(
+    "DeadLetterErrors",
+    "A queue's dead letters, counted by error.",
+    &[
+        always("queue", Text, "The queue."),
+        always("counted", Count, "The number of dead letters that this request has counted."),
+        always("errors", List(&LETTER_ERROR), "At most 100, the most frequent first."),
+        always("other", Count, "The number of counted letters that are not in `errors`."),
+        always("exact", Boolean, "False with more than 1,000 different errors. Then each `count` is a lower bound."),
+        always("start", Text, "The `after` of a redrive that leaves out what has failed since this count."),
+        always("next", OrNull(&Text), "If the counts are partial, the `after` for the rest. Null otherwise."),
+    ],
+);
+
 pub(crate) const REDRIVEN: Kind = shape(
     "DeadLettersRedriven",
     "The result of putting dead letters back.",
@@ -172,6 +197,11 @@ pub(crate) const REDRIVEN: Kind = shape(
         always("queue", Text, "The queue that they are from."),
         always("redriven", Count, "The number of dead letters that were put back."),
         REMAINING,
+        maybe(
+            "next",
+            OrNull(&Text),
+            "With an error: the `after` of the next request, or null at the end. Until then, `remaining` is at least 1.",
+        ),
     ],
 );
 

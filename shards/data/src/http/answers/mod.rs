@@ -10,6 +10,7 @@ pub(crate) mod consuming;
 pub(crate) mod ephemeral;
 pub(crate) mod errors;
 pub(crate) mod groups;
+pub(crate) mod holders;
 pub(crate) mod keys;
 pub(crate) mod live;
 pub(crate) mod locks;

@@ -94,6 +94,20 @@ const COMPACTION: Kind = shape(
     ],
 );
 
+const DIRECT_WRITES: Kind = shape(
+    "DirectWritesStatus",
+    "The large batches of queues with `directWrites`, at this broker since its start.",
+    &[
+        always("uploads", Count, "The batches that went straight to the bucket."),
+        always("bytes", Count, "Their size."),
+        always("repeatedUploads", Count, "Those of them with a segment that had to be written again."),
+        always("fallbacks", Count, "The batches that went to the database instead."),
+        always("fallbackBytes", Count, "Their size."),
+        always("fallingBack", Boolean, "Whether batches go to the database now."),
+        always("reason", OrNull(&Text), "Why they do, or null."),
+    ],
+);
+
 const TIER: Kind = shape(
     "TierStatus",
     "The bucket with old messages. Objects and sizes are those of all brokers, and reads this broker's since its start.",
@@ -108,7 +122,11 @@ const TIER: Kind = shape(
         always("objects", Count, "The objects that are in use."),
         always("bytes", Count, "Their size."),
         always("liveBytes", Count, "How much of that was still needed at the last look."),
-        always("openObjects", Count, "The objects whose upload has not ended."),
+        always(
+            "openObjects",
+            Count,
+            "The objects whose upload has not ended, including those reserved for direct writes.",
+        ),
         always("condemnedObjects", Count, "The objects that wait for their deletion."),
         always("condemnedBytes", Count, "Their size."),
         always("localBytes", Count, "The local size that is compared with the limit."),
@@ -117,6 +135,7 @@ const TIER: Kind = shape(
         always("failedReads", Count, "Reads that the bucket did not serve."),
         always("missingReads", Count, "Reads that have found their object missing."),
         always("damagedReads", Count, "Reads that have found it damaged."),
+        maybe("directWrites", DIRECT_WRITES, "Direct writes. Missing for a broker of an older release."),
     ],
 );
 

@@ -38,9 +38,11 @@ pub(super) const KAFKA_PAYLOAD: Entry =
 pub(super) const COMMON_OPTIONS: &[Entry] = &[
     always("leaseTime", Integer, "Seconds that a message waits for its ack."),
     always("retryLimit", Integer, "How often a message is tried again before it is a dead letter."),
+    maybe("leaseMode", Word(&["message"]), "There if each message has a lease of its own."),
     maybe("deliveryLimit", Count, "If set: the failures and expired leases that make a dead letter."),
     maybe("retentionBytes", Count, "If set: the size limit of each partition."),
     maybe("sla", Text, "The target for its deliveries, if it has one."),
+    maybe("directWrites", Is(true), "There if the queue asks for large batches to go straight to object storage."),
     maybe("writeCaching", Is(true), "There if writes are answered before the disk has them."),
     maybe("backoffMs", Count, "If set: the delay after a message's first failure."),
     maybe("backoffFactor", Count, "If set: what each further failure multiplies the delay by."),
@@ -128,6 +130,21 @@ pub(super) const PARTITION_COUNT: Entry = always("partitions", Count, "The numbe
 
 const RETAINED_BYTES: Entry = always("retainedBytes", Count, "The stored size of its messages, after compression.");
 
+pub(super) const UNFINISHED: Entry = maybe(
+    "unfinished",
+    shape(
+        "UnfinishedMessages",
+        "Messages that were delivered with leases of their own, and are neither completed nor dead letters.",
+        &[
+            always("leased", Count, "Those that a consumer holds."),
+            always("delayed", Count, "Those that wait for the end of a delay."),
+            always("due", Count, "Those that the next pops deliver again."),
+            always("fullPartitions", Count, "The partitions that have 2,000 of them, and so deliver only retries."),
+        ],
+    ),
+    "With leases per message: there while some are unfinished.",
+);
+
 pub(super) const COUNTS: Kind = shape(
     "MessageCounts",
     "Numbers of messages, by state.",
@@ -135,6 +152,7 @@ pub(super) const COUNTS: Kind = shape(
         TOTAL,
         PENDING,
         PROCESSING,
+        UNFINISHED,
         always("completed", Count, "The stored messages that are neither pending nor dead letters."),
         null("failed"),
         always("deadLetter", Count, "The dead letters."),

@@ -5,6 +5,10 @@ use std::{
     task::{Context, Poll},
 };
 
+use futures_util::{
+    FutureExt,
+    future::{LocalBoxFuture, join_all},
+};
 use queen_wire::json::write::{Value, member};
 
 use crate::{
@@ -15,6 +19,9 @@ use crate::{
         protocol::{AckResults, PopAsk},
     },
 };
+
+/// Up to this many running pushes are all polled at each wake. More are worth an allocation each, for their own wakers.
+const POLLED_TOGETHER_MAX: usize = 128;
 
 /// One part of an exchange.
 pub(crate) enum Part {
@@ -36,6 +43,10 @@ impl Part {
         true
     }
 
+    async fn finished(self) -> Self {
+        if let Self::Waiting(operation) = self { Self::Done(operation.outcome().await) } else { self }
+    }
+
     fn outcome(self) -> Outcome {
         match self {
             Self::Done(outcome) => outcome,
@@ -49,15 +60,24 @@ pub(crate) struct Exchange {
     edge: Rc<Edge>,
     acks: Option<Part>,
     pushes: Option<Vec<Part>>,
+    /// Has the pushes instead, while many of them run.
+    many_pushes: Option<LocalBoxFuture<'static, Vec<Part>>>,
+    push_count: usize,
     pop: Option<Part>,
     has_needed_peer: bool,
 }
 
 impl Exchange {
-    pub(crate) fn new(edge: &Rc<Edge>, acks: Option<Part>, pushes: Option<Vec<Part>>, pop: Option<Part>) -> Self {
+    pub(crate) fn new(edge: &Rc<Edge>, acks: Option<Part>, mut pushes: Option<Vec<Part>>, pop: Option<Part>) -> Self {
         let mut parts = acks.iter().chain(pushes.iter().flatten()).chain(&pop);
         let has_needed_peer = parts.any(|part| matches!(part, Part::Waiting(operation) if operation.needs_peer()));
-        Self { edge: Rc::clone(edge), acks, pushes, pop, has_needed_peer }
+        let push_count = pushes.as_ref().map_or(0, Vec::len);
+        let many_pushes = pushes
+            .take_if(|pushes| {
+                pushes.iter().filter(|push| matches!(push, Part::Waiting(_))).count() > POLLED_TOGETHER_MAX
+            })
+            .map(|pushes| join_all(pushes.into_iter().map(Part::finished)).boxed_local());
+        Self { edge: Rc::clone(edge), acks, pushes, many_pushes, push_count, pop, has_needed_peer }
     }
 
     /// Whether a part of it was sent to another node.
@@ -67,14 +87,17 @@ impl Exchange {
 
     /// The number of its pushes.
     pub(super) fn items(&self) -> usize {
-        self.pushes.as_ref().map_or(0, Vec::len)
+        self.push_count
     }
 
-    /// Ready once every part is done. Polls all the others each time, so that each of them can wake the task.
+    /// Ready once every part is done.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ExchangeResult> {
+        if let Some(Poll::Ready(pushes)) = self.many_pushes.as_mut().map(|pushes| pushes.poll_unpin(cx)) {
+            (self.pushes, self.many_pushes) = (Some(pushes), None);
+        }
         let parts = self.acks.iter_mut().chain(self.pushes.iter_mut().flatten()).chain(&mut self.pop);
         let waiting = parts.map(|part| part.poll(cx)).filter(|done| !done).count();
-        if waiting > 0 {
+        if waiting > 0 || self.many_pushes.is_some() {
             return Poll::Pending;
         }
         if let Some(Part::Deferred(pop)) = self.pop.take_if(|pop| matches!(pop, Part::Deferred(_))) {
@@ -176,11 +199,13 @@ impl ExchangeBody<'_> {
     }
 }
 
-/// Appends `{"status":…,"error":…,"code":…}`.
-fn append_error(value: Value<'_>, ApiError { code, message, .. }: &ApiError) {
-    value.object(|out| {
-        member(out, "status").number(code.status().into());
-        member(out, "error").text(message);
-        member(out, "code").plain(code.word());
-    });
+fn append_error(value: Value<'_>, error: &ApiError) {
+    value.object(|out| append_error_members(out, error));
+}
+
+/// Appends `"status":…,"error":…,"code":…` to an object.
+pub(super) fn append_error_members(out: &mut Vec<u8>, ApiError { code, message, .. }: &ApiError) {
+    member(out, "status").number(code.status().into());
+    member(out, "error").text(message);
+    member(out, "code").plain(code.word());
 }

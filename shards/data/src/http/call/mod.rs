@@ -2,6 +2,8 @@
 //! [`ResponseBuffer`] or returns a [`PendingResponse`], which the connection waits for.
 
 mod exchange;
+mod head_notes;
+mod lines;
 pub(super) mod out;
 mod pending;
 
@@ -15,11 +17,14 @@ use queen_wire::{body::Context, http::Request, target::Query};
 
 pub(crate) use self::{
     exchange::{Exchange, Part},
+    head_notes::HeadNotes,
+    lines::ReplyLines,
     out::{Buffers, Extra, Frame, Mark, ResponseBuffer, empty},
     pending::{Completion, PendingResponse, StoreResult, StoreWork, WaitKind, Wish, Work},
 };
 use crate::{
     http::{
+        client::{KeptCalls, KeptHolder},
         guard::Guard,
         ignored::{ignored_members, ignored_value},
         reply::{Reply, ReplySender, StopSignal, reply_channel},
@@ -63,6 +68,10 @@ impl From<HandlerOutcome> for HandlerResult {
 /// A request for a handler, with what was found out about it.
 pub(crate) struct Call<'r> {
     pub(crate) request: &'r Request<'r>,
+    /// Present for most pipelined requests.
+    pub(crate) notes: Option<&'r HeadNotes>,
+    /// The route that a response counts for if it is complete at once. At first it is that of the frame.
+    pub(crate) counts_for: &'r Cell<Route>,
     pub(crate) tenant: TenantId,
     /// The identity in the token. `None` if the request needs no token.
     pub(crate) identity: Option<Rc<Identity>>,
@@ -81,6 +90,9 @@ pub(crate) struct Call<'r> {
     pub(super) header_lines: &'r Cell<String>,
     /// Finds the address of the client.
     pub(crate) client: &'r dyn Fn() -> Option<SocketAddr>,
+    /// The open calls of its connection.
+    pub(crate) calls: &'r KeptCalls,
+    pub(crate) holder: &'r KeptHolder,
 }
 
 /// The parsers of bodies report the members that they ignore, and the response names them.

@@ -289,10 +289,14 @@ impl ResponseBuffer {
         self.refused.0.iter_mut().zip(other.refused.0).for_each(|(count, more)| *count += more);
     }
 
+    pub(super) fn count_refusal(&mut self, code: Code) {
+        self.refused.0[code as usize] += 1;
+    }
+
     /// Writes a complete response.
     pub(crate) fn reply(&mut self, frame: &Frame, reply: &Reply) {
         if let Some(code) = reply.code {
-            self.refused.0[code as usize] += 1;
+            self.count_refusal(code);
         }
         let frame = &frame.with_header_lines(&reply.header_lines);
         let head = Head {
@@ -307,9 +311,8 @@ impl ResponseBuffer {
 
     /// Writes a JSON response with the body that `render` appends.
     pub(crate) fn with_body(&mut self, frame: &Frame, status: u16, render: impl FnOnce(&mut Vec<u8>) + Send) {
-        let (Self { bytes, body, .. }, head) = (self, head(frame, status, ContentType::Json));
-        body.clear();
-        coop::pausable(|| {
+        let head = head(frame, status, ContentType::Json);
+        self.assemble(|body, bytes| {
             render(body);
             if body.len() > KEEP_BYTES && !head.body_omitted {
                 response::write_head(bytes, &head, body.len());
@@ -318,6 +321,13 @@ impl ResponseBuffer {
                 response::write(bytes, &head, body);
             }
         });
+    }
+
+    /// Calls `write` with empty scratch space for a body, and with the responses so far. It may pause.
+    pub(super) fn assemble(&mut self, write: impl FnOnce(&mut Vec<u8>, &mut Vec<u8>) + Send) {
+        let Self { bytes, body, .. } = self;
+        body.clear();
+        coop::pausable(|| write(body, bytes));
         empty(body);
     }
 
@@ -431,7 +441,7 @@ fn begin_popped(frame: &Frame, queue: &str, messages_bytes: usize, around: &mut 
     }
 }
 
-fn head(frame: &Frame, status: u16, content_type: ContentType) -> Head<'_> {
+pub(super) fn head(frame: &Frame, status: u16, content_type: ContentType) -> Head<'_> {
     let extra = frame.extra.as_deref();
     if let Some(audit) = extra.and_then(|extra| extra.audit.as_ref()) {
         audit.log(status);

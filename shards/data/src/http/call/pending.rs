@@ -96,6 +96,7 @@ impl PendingResponse {
         let items = match &self.work {
             // The payload is in its queue by now, and counts there.
             Work::Operation(operation) if matches!(operation.uncharged(), Operation::Waiting(_)) => return 0,
+            Work::Calls { .. } => return 0,
             Work::Operation(_) => 0,
             Work::Task(_, items) => *items,
             Work::Stored(stored) => stored.items() + stored.growth_bytes() / ITEM_BYTES,
@@ -122,7 +123,7 @@ impl PendingResponse {
                         receiver.ask_to_stop();
                         self.waits = WaitKind::Ended;
                     }
-                    Work::Operation(_) | Work::Exchange(_) => {}
+                    Work::Operation(_) | Work::Exchange(_) | Work::Calls { .. } => {}
                 }
                 return;
             }
@@ -144,6 +145,8 @@ pub(crate) enum Work {
     Task(ReplyReceiver, usize),
     /// Several operations with one response.
     Exchange(Box<Exchange>),
+    /// The connection's open calls. If their batch is pipelined, the next request ends the response.
+    Calls { is_pipelined: bool },
 }
 
 /// A request that the store role has not answered yet. Dropping it cancels the request.
@@ -187,7 +190,7 @@ impl Work {
         match self {
             Self::Operation(operation) => operation.is_elsewhere(),
             Self::Exchange(_) => true,
-            Self::Stored(_) | Self::Task(..) => false,
+            Self::Stored(_) | Self::Task(..) | Self::Calls { .. } => false,
         }
     }
 
@@ -197,6 +200,7 @@ impl Work {
             Self::Stored(stored) => stored.poll(cx).map(Completion::Stored),
             Self::Task(receiver, _) => receiver.poll(cx).map(Completion::Reply),
             Self::Exchange(exchange) => exchange.poll(cx).map(|result| Completion::Exchange(Box::new(result))),
+            Self::Calls { .. } => unreachable!("the connection streams their results"),
         }
     }
 }

@@ -17,7 +17,7 @@ const BODY_BYTES_MAX: usize = 384;
 const TARGET_BYTES_MAX: usize = 1024;
 
 /// The members of bodies that list items, each with a queue.
-const LISTS: [&str; 4] = ["items", "pushes", "entries", "operations"];
+const LISTS: [&str; 5] = ["items", "pushes", "requests", "entries", "operations"];
 
 /// The part of a request that names its queue: the beginning of its body, or else its path and query.
 #[derive(Default)]

@@ -159,7 +159,7 @@ impl Connection {
             self.next = Next::Close;
             return HandlerOutcome::Done;
         }
-        let (route, mut handled) = edge.handle(&request, now, &self.stream, (&self.tenant, &self.client), out);
+        let (route, mut handled) = edge.handle(&request, None, now, &self.stream, (&self.tenant, &self.client), out);
         if let HandlerOutcome::Pending(pending) = &handled {
             let times = Handled { request: &request, route, started: now, ended: Instant::now() };
             self.timing.parked(&edge, &self.stream, &times, pending);

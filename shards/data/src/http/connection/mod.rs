@@ -6,6 +6,7 @@
 //! responses that the socket does not accept at once.
 
 mod affinity;
+mod calls;
 mod end;
 mod excerpt;
 mod head;
@@ -33,7 +34,7 @@ use queen_listener::{
     slow::Cause,
 };
 use queen_runtime as rt;
-use queen_wire::http::{CONTINUE, Decoded, Method, Phase};
+use queen_wire::http::{CONTINUE, Decoded, Method, Phase, Pipeline};
 
 pub(super) use self::late::LateConnection;
 use self::{
@@ -48,7 +49,7 @@ use self::{
 use crate::{
     http::{
         Edge,
-        call::{Frame, HandlerOutcome, PendingResponse, ResponseBuffer, out::Unsent},
+        call::{Frame, HandlerOutcome, HeadNotes, PendingResponse, ResponseBuffer, out::Unsent},
         client::Client,
         links::AdmittedLink,
         observe::is_probe,
@@ -101,7 +102,7 @@ pub(crate) async fn serve(
                 connection.timer.disarm();
                 drop(connection.late.take());
                 // Links are boxed, or every connection's task would have their size.
-                return Box::pin(peers::serve(&edge, &mut connection.stream, early)).await;
+                return Box::pin(peers::serve(&edge, Rc::<Edge>::clone(&edge), &mut connection.stream, early)).await;
             }
             Next::Link(link) => {
                 let early = connection.input.take_rest();
@@ -202,17 +203,12 @@ impl Connection {
     /// Reads, serves and writes. Ready once all responses are written and something else is next.
     fn poll_serve(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Abort>> {
         loop {
-            if std::mem::take(&mut self.unsent.is_deferred) {
-                // The end of the turn wakes this task, so it needs no timeout.
-                return Poll::Pending;
-            }
-            if self.poll_unsent(cx)?.is_pending() {
-                return self.check_timeout(cx, Activity::Write);
-            }
+            ready!(self.poll_flush(cx))?;
             match self.next {
                 Next::Read if self.input.has_ended => self.next = Next::Close,
                 Next::Read
                     if self.input.is_between_requests()
+                        && self.client.calls.is_empty()
                         && let Some((to, origin)) = self.affinity.take_move()
                         && !self.edge.node.is_stopping() =>
                 {
@@ -343,8 +339,10 @@ impl Connection {
         let edge = Rc::clone(&self.edge);
         let mut consumed = 0;
         let mut started = Instant::now();
+        let mut pipeline = Pipeline::<HeadNotes>::default();
         let next = loop {
-            match self.input.decoder.decode(&bytes[consumed..], &edge.limits) {
+            let (decoded, notes) = pipeline.decode(&mut self.input.decoder, &bytes[consumed..], &edge.limits);
+            match decoded {
                 Decoded::NeedMore { consumed: taken } => {
                     consumed += taken;
                     if consumed == bytes.len() && self.input.decoder.phase() == Phase::Idle {
@@ -417,8 +415,10 @@ impl Connection {
                         break defer(UnverifiedRequest::new(&edge, &request, weight, started, 0), started, out);
                     }
                     let keep_alive = request.keep_alive && !edge.node.is_stopping();
+                    // Handlers would ask the socket, which does not know that TLS has ended.
+                    let notes = notes.filter(|_| !self.input.has_ended);
                     let (route, outcome) =
-                        edge.handle(&request, started, &self.stream, (&self.tenant, &self.client), out);
+                        edge.handle(&request, notes, started, &self.stream, (&self.tenant, &self.client), out);
                     self.affinity.note(&edge);
                     consumed += taken;
                     // The next request gets its own timeout. Only the pieces of one request share a timeout.

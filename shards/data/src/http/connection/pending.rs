@@ -12,7 +12,7 @@ use queen_runtime as rt;
 use super::{Abort, Connection, timeout::Activity};
 use crate::{
     http::{
-        call::{Completion, PendingResponse, ResponseBuffer, WaitKind},
+        call::{Completion, PendingResponse, ResponseBuffer, WaitKind, Work},
         routes::Route,
     },
     shard::reply::Messages,
@@ -22,7 +22,9 @@ impl Connection {
     /// Waits for a response and writes it. Reads ahead in the meantime, to notice if the client disconnects.
     pub(super) async fn await_response(&mut self, mut pending: Box<PendingResponse>) -> Result<(), Abort> {
         self.timer.disarm();
-        if let Some(large) = poll_fn(|cx| self.poll_response(cx, &mut pending)).await? {
+        if let Work::Calls { is_pipelined } = pending.work {
+            Box::pin(self.stream_replies(&pending, is_pipelined)).await?;
+        } else if let Some(large) = poll_fn(|cx| self.poll_response(cx, &mut pending)).await? {
             let completed = Instant::now();
             Box::pin(self.in_slices(|this, out| this.respond(&pending, *large, completed, out))).await?;
         }

@@ -138,7 +138,7 @@ impl Timing {
         }
         let watch = self.watch.take();
         // Reports about the node ask all shards and roles. They would fill the list as long as somebody looks at it.
-        if parked.route.surface() == Surface::Node {
+        if parked.route.surface() == Surface::Node || parked.route.has(Tag::OfPage) {
             return;
         }
         let mut watch = watch.map_or_else(|| Stopwatch::new(started), |watch| *watch);

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use queen_listener::{net::budget::Charge, slow::Cause};
 use queen_runtime as rt;
 
-use super::{Abort, Connection};
+use super::{Abort, Connection, timeout::Activity};
 use crate::http::call::{Buffers, ResponseBuffer, out};
 
 impl Connection {
@@ -59,8 +59,20 @@ impl Connection {
         Ok(())
     }
 
+    /// Ready once all responses so far are written.
+    pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Abort>> {
+        if std::mem::take(&mut self.unsent.is_deferred) {
+            // The end of the turn wakes this task, so it needs no timeout.
+            return Poll::Pending;
+        }
+        if self.poll_unsent(cx)?.is_pending() {
+            return self.check_timeout(cx, Activity::Write);
+        }
+        Poll::Ready(Ok(()))
+    }
+
     /// Writes buffered responses.
-    pub(super) fn poll_unsent(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Abort>> {
+    fn poll_unsent(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Abort>> {
         let unsent = &mut self.unsent;
         while unsent.written < unsent.bytes.len() {
             self.timing.writing(&self.edge.slow, Cause::Socket);

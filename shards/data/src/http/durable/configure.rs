@@ -17,7 +17,8 @@ use queen_model::{
     id::QueueId,
     kafka::topic_json::KafkaOptions,
     options::{
-        Change, Indexing, OptionsPatch, QueueOptions, SLA, TopicOptions, TopicPatch, WRITE_CACHING, namespace_and_task,
+        Change, DIRECT_WRITES, Indexing, OptionsPatch, QueueOptions, SLA, TopicOptions, TopicPatch, WRITE_CACHING,
+        namespace_and_task,
     },
     request::{Answer, Failure, Request},
     row::QueueRow,
@@ -47,6 +48,7 @@ const CREATION_PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct ConfigurePlan {
     asked: Box<OptionsPatch>,
     has_job_options: bool,
+    direct_writes_obstacle: Option<&'static str>,
     /// Whether the broker has a key.
     has_key: bool,
     /// Whether the store has the feature for encryption.
@@ -70,10 +72,15 @@ impl Edge {
         let plan = ConfigurePlan {
             asked: patch.clone(),
             has_job_options: self.node.config.has_job_options,
+            direct_writes_obstacle: self.direct_writes_obstacle(),
             has_key: self.node.config.has_encryption_key,
             has_feature: self.has_feature(Feature::Encryption),
             shows_options: call.guard.allows(Operation::DescribeConfigs, Resource::Topic(&queue)),
         };
+        // An older broker would misread the cursors of such a queue.
+        if patch.has_message_leases == Change::Set(true) && !self.has_feature(Feature::SharedLeases) {
+            patch.has_message_leases = Change::Keep;
+        }
         let is_conditional = id.is_some() || patch.topic.based_on.is_some();
         let (creation, change) = (call.guard.check_create(&queue), check_change(&call.guard, &queue, &patch));
         let may_create = creation.is_ok();
@@ -112,6 +119,11 @@ impl Edge {
             };
             Ok(plan.reply(&row))
         }))
+    }
+
+    fn direct_writes_obstacle(&self) -> Option<&'static str> {
+        let lacks_feature = !self.has_feature(Feature::BodiesApart);
+        self.node.config.direct_writes_obstacle.or(lacks_feature.then_some("it needs the store feature bodiesApart"))
     }
 
     /// Creates a queue, or finds that the patch would not change it. `None` if it would.
@@ -279,7 +291,7 @@ fn topic_configs(given: &durable::KafkaConfigs<'_>) -> Result<Vec<(String, Optio
     let configs = given.iter().map(|(name, value)| {
         let result = match value {
             Some(value) => config::set(&mut checked, name, Some(value)),
-            None => config::alter(&mut checked, name, DELETE, None),
+            None => config::Definition::named(name).and_then(|it| config::alter(&mut checked, it, DELETE, None)),
         };
         let invalid = |message| ApiError::bad_request(format!("in `kafkaConfigs`: {message}"));
         result.map_err(|error| invalid(error.message.unwrap_or_default()))?;
@@ -296,6 +308,7 @@ fn patch(configure: durable::Configure<'_>) -> Result<OptionsPatch, ApiError> {
         replace: configure.replace,
         namespace: text(configure.namespace),
         task: text(configure.task),
+        has_message_leases: configure.has_message_leases.map_or(Change::Keep, change),
         topic: TopicPatch {
             indexing: match configure.ranked {
                 Some(Given::Value(true)) => Some(Indexing::Ranked),
@@ -369,12 +382,11 @@ fn set_number(patch: &mut OptionsPatch, number: Number, given: Given<i64>) {
 }
 
 fn set_switch(patch: &mut OptionsPatch, switch: Switch, given: Given<bool>) {
+    let as_config = |name: &str| (name.to_owned(), (given == Given::Value(true)).then(|| "true".to_owned()));
     let option = match switch {
-        Switch::WriteCaching => {
-            // It comes last, so it wins over `kafkaConfigs`.
-            let value = (given == Given::Value(true)).then(|| "true".to_owned());
-            return patch.topic.configs.push((WRITE_CACHING.to_owned(), value));
-        }
+        // These come last, so they win over `kafkaConfigs`.
+        Switch::WriteCaching => return patch.topic.configs.push(as_config(WRITE_CACHING)),
+        Switch::DirectWrites => return patch.topic.configs.push(as_config(DIRECT_WRITES)),
         Switch::DeadLetterQueue => &mut patch.dead_letter_queue,
         Switch::DlqAfterMaxRetries => &mut patch.dlq_after_max_retries,
         Switch::EncryptionEnabled => &mut patch.encryption_enabled,
@@ -387,7 +399,11 @@ fn set_switch(patch: &mut OptionsPatch, switch: Switch, given: Given<bool>) {
 impl ConfigurePlan {
     /// The response, which names the options that were asked for in vain.
     pub(super) fn reply(&self, row: &QueueRow) -> Reply {
-        let broker = Broker { has_job_options: self.has_job_options, encrypts: self.has_key && self.has_feature };
+        let broker = Broker {
+            has_job_options: self.has_job_options,
+            encrypts: self.has_key && self.has_feature,
+            direct_writes_obstacle: self.direct_writes_obstacle,
+        };
         let header_lines = ignored_line(ineffective_options(&self.asked, &row.options, broker)).into();
         Reply { header_lines, ..Reply::object(200, |body| self.append(body, row)) }
     }
@@ -399,6 +415,9 @@ impl ConfigurePlan {
         if let Some(reason) = self.why_not_encrypted().filter(|_| self.asked.encryption_enabled == Change::Set(true)) {
             let queue = &*row.name;
             tracing::warn!(queue, "encryptionEnabled is stored and shown, but payloads are not encrypted: {reason}");
+        }
+        if let Some(reason) = row.options.why_not_direct(self.direct_writes_obstacle) {
+            tracing::warn!(queue = &*row.name, "directWrites is stored and shown, but ignored: {reason}");
         }
         if row.options.is_retention_overruled() {
             let queue = &*row.name;
@@ -482,8 +501,14 @@ pub(super) fn append_optional(body: &mut Vec<u8>, options: &QueueOptions) {
     if let Some(target) = options.sla() {
         member(body, "sla").text(&target.to_string());
     }
+    if options.leases_messages() {
+        member(body, "leaseMode").plain("message");
+    }
     if options.write_caching() {
         member(body, "writeCaching").boolean(true);
+    }
+    if options.asks_for_direct_writes() {
+        member(body, "directWrites").boolean(true);
     }
     for (name, limit) in [("deliveryLimit", options.delivery_limit), ("retentionBytes", options.retention_bytes)] {
         if limit > 0 {
@@ -513,6 +538,7 @@ mod tests {
             "retryLimit":2,"delayedProcessing":3,"windowBuffer":4,"minPopWaitTime":5,"dedupWindowSeconds":6,
             "retentionSeconds":7,"completedRetentionSeconds":8,"maxWaitTimeSeconds":9,"priority":10,"ttl":11,
             "maxSize":12,"retryDelay":13,"retentionSinkHoldMaxSeconds":14,"deliveryLimit":15,"deadLetterQueue":false,
+            "leaseMode":"message",
             "retentionBytes":16000000000,"backoffMs":17,"backoffFactor":18,"backoffMaxMs":19,"backoffJitterPercent":20,
             "dlqAfterMaxRetries":false,"encryptionEnabled":true,"retentionEnabled":true,"retentionSinkHold":true}}"#;
         let patch = patch(parse_configure(body, 8).expect("a configuration")).expect("a patch");
@@ -524,6 +550,7 @@ mod tests {
             QueueOptions {
                 topic: Default::default(),
                 lease_s: 1,
+                has_message_leases: true,
                 retry_limit: 2,
                 delivery_limit: 15,
                 delayed_s: 3,

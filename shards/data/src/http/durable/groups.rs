@@ -14,7 +14,7 @@ use queen_wire::{
     target::Query,
 };
 
-use super::{paging, render::append_time_with_zone};
+use super::{paging, render::append_time_with_zone, resources::append_unfinished};
 use crate::http::handler::{Call, Edge, Frame, HandlerResult, ResponseBuffer, Route};
 
 /// The most rows of an answer, and how many it has without a `limit`.
@@ -119,6 +119,7 @@ fn append_sum(sum: &GroupSum, kafka: Option<&Presence>, value: Value<'_>) {
         member(body, "partitionCursors").number(sum.cursors);
         member(body, "partitionsWithLag").number(sum.behind);
         member(body, "totalLag").number(sum.pending);
+        append_unfinished(body, sum.unfinished);
         member(body, "maxTimeLag").number(seconds(sum.age_us));
         member(body, "state").text(kafka.map_or(state, |kafka| &kafka.state));
         if let Some(kafka) = kafka {
@@ -188,6 +189,7 @@ fn append_position(value: Value<'_>, row: &GroupPosition) {
         member(body, "timeLagSeconds").number(seconds(row.age_us));
         member(body, "leaseActive").boolean(row.is_leased);
         member(body, "lastConsumedAt").null();
+        append_unfinished(body, row.unfinished);
         if let Some(until_us) = row.delayed_until_us {
             member(body, "delayedUntil").time_with_ms(until_us);
         }
@@ -211,7 +213,17 @@ mod tests {
             GroupRow { group: group.into(), mode: "all".into(), from_us: 0, created_us: 1_500_000, conflation: true };
         let row = (group != QUEUE_MODE).then_some(row);
         let (queue, group) = ("q".into(), group.into());
-        let sum = GroupSum { queue, group, row, cursors: 3, behind: 2, pending: 9, age_us, consumed };
+        let sum = GroupSum {
+            queue,
+            group,
+            row,
+            cursors: 3,
+            behind: 2,
+            pending: 9,
+            age_us,
+            consumed,
+            unfinished: Default::default(),
+        };
         text(|body| append_sum(&sum, None, Value::new(body)))
     }
 
@@ -252,6 +264,7 @@ mod tests {
             next: 0,
             run_end: None,
             delayed_until_us: None,
+            unfinished: Default::default(),
         };
         let partition = r#""workerId":"22222222-2222-2222-2222-222222222222","totalConsumed":4,"offsetLag":2,"timeLagSeconds":9,"leaseActive":true,"lastConsumedAt":null}"#;
         let rows = [row("a\"", "p"), row("a\"", "r"), row("b", "p")];

@@ -1,19 +1,22 @@
 //! Finds the options of a call to `configure` that are accepted and have no effect, for `x-queen-ignored`.
 
 use queen_kafka::config;
-use queen_model::options::{Change, OptionsPatch, QueueOptions};
+use queen_model::options::{CLEANUP_POLICY, Change, DIRECT_WRITES, OptionsPatch, QueueOptions};
 
 /// What options depend on, beside each other.
 #[derive(Clone, Copy)]
 pub(super) struct Broker {
     pub(super) has_job_options: bool,
     pub(super) encrypts: bool,
+    pub(super) direct_writes_obstacle: Option<&'static str>,
 }
 
 const NEEDS_SWITCH: &str = "it needs QUEEN_JOB_OPTIONS=true";
 const NEEDS_BACKOFF: &str = "it needs backoffMs";
 const NEEDS_RETENTION: &str = "it needs retentionEnabled";
 const NEEDS_DELETE: &str = "cleanup.policy lacks delete";
+const NEEDS_SHARED_LEASES: &str = "it needs the store feature shared-leases; once every broker is upgraded turn that on \
+                                   with PUT /api/v1/system/features and set the option again";
 const NO_EFFECT: &str = "it has no effect";
 
 /// A note for each such option. `now` are the queue's options after the call.
@@ -32,6 +35,7 @@ pub(super) fn ineffective_options(asked: &OptionsPatch, now: &QueueOptions, brok
             "it needs QUEEN_JOB_OPTIONS=true; backoffMs does not",
         ),
         ("retryDelay", is_on(asked.retry_delay_ms) && has_backoff, "backoffMs wins over it"),
+        ("leaseMode", asked.has_message_leases == Change::Set(true) && !now.leases_messages(), NEEDS_SHARED_LEASES),
         ("maxSize", is_on(asked.max_size) && lacks_switch, NEEDS_SWITCH),
         ("priority", is_on(asked.priority) && lacks_switch, NEEDS_SWITCH),
         ("backoffFactor", is_on(asked.backoff.factor) && !has_backoff, NEEDS_BACKOFF),
@@ -71,6 +75,9 @@ pub(super) fn ineffective_options(asked: &OptionsPatch, now: &QueueOptions, brok
     let mut found: Vec<_> =
         cases.into_iter().filter(|(_, applies, _)| *applies).map(|(name, _, why)| (name, why)).collect();
     found.dedup_by_key(|(name, _)| *name);
+    if topic.configs.iter().any(|(name, _)| name == DIRECT_WRITES || name == CLEANUP_POLICY) {
+        found.extend(now.why_not_direct(broker.direct_writes_obstacle).map(|why| ("directWrites", why)));
+    }
     let configs = topic.configs.iter().filter(|(name, value)| value.is_some() && config::is_only_kept(name));
     let all = found.into_iter().chain(configs.map(|(name, _)| (&**name, NO_EFFECT)));
     all.map(|(name, why)| format!("{name} ({why})")).collect()

@@ -235,7 +235,7 @@ mod tests {
     }
 
     fn group(name: &str, next: u64, leased: Option<(u64, i64)>) -> GroupProgress {
-        GroupProgress { group: name.into(), next, leased }
+        GroupProgress { group: name.into(), next, leased, spans: Default::default() }
     }
 
     fn text(append: impl FnOnce(&mut Vec<u8>)) -> String {

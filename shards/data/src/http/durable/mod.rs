@@ -12,10 +12,13 @@ mod delete;
 mod fetch;
 mod group_changes;
 mod groups;
+mod holders;
 mod ineffective;
 mod kafka_groups;
+mod kafka_members;
 mod keys;
 mod lease;
+mod letter_errors;
 mod letters;
 mod lock_break;
 mod locks;
@@ -64,6 +67,7 @@ use queen_model::{
 };
 use queen_wire::{body::BodyError, name, target};
 
+pub(super) use self::holders::WhoHolds;
 pub(super) use self::queue_sums::SharedSums;
 use self::{
     ack::AckPlan,
@@ -456,7 +460,7 @@ impl Edge {
             Request::TaggedTopic(topic) => topic.max_wait_ms,
             _ => 0,
         };
-        let asked = self.store.ask_parked(request);
+        let asked = self.store.ask_parked(request)?;
         Ok(Work::Stored(self.store_work(Source::Own(asked), items, plan, Some((permit, wait_ms)))))
     }
 

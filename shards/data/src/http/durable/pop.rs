@@ -5,8 +5,9 @@ use std::{rc::Rc, sync::Arc};
 use queen_auth::{Flow, Operation, Quota, Resource};
 use queen_model::{
     id::Uuid,
-    request::{Conflation, FacadeRule, PopRequest, Popped, Request, Scope, Start},
+    request::{Conflation, FacadeRule, Leasing, PopRequest, Popped, Request, Scope, Start},
     row::QUEUE_MODE,
+    stream::StreamQuery,
 };
 use queen_wire::{
     durable::{self, PopQuery},
@@ -45,6 +46,7 @@ pub(super) struct PopPlan {
     conflates: bool,
     /// Partitions and batch of the pop, if the broker chose one of them.
     autopilot: Option<(u32, u32)>,
+    is_batch_default: bool,
     plain_payloads: Option<bool>,
 }
 
@@ -114,10 +116,16 @@ fn parse_pop(call: &Call<'_>, quota: Option<Quota>) -> Result<(PopRequest, PopPl
         group: Arc::clone(&group),
         conflates: query.conflation == Some(true),
         autopilot: query.autopilot.then_some((query.partitions, query.batch)),
+        is_batch_default: query.is_batch_default,
         plain_payloads: call.plain_payloads().map_err(|error| error.message)?,
     };
     let (batch, bytes_max) =
         quota.map_or((query.batch, None), |it| it.pop_limits(query.batch, METADATA_BYTES + group.len()));
+    let leasing = match query.is_batch_default {
+        _ if StreamQuery::is_group(&group) => Leasing::Partition,
+        true => Leasing::ByQueueSingly,
+        false => Leasing::ByQueue,
+    };
     let pop = PopRequest {
         tenant: call.tenant,
         scope,
@@ -134,6 +142,7 @@ fn parse_pop(call: &Call<'_>, quota: Option<Quota>) -> Result<(PopRequest, PopPl
             durable::Start::From(us) => Start::From(us),
         }),
         conflation: query.conflation,
+        leasing,
         acks_renew: query.is_batch_default,
         yields_to_kafka: query.group.is_some() && !query.takeover,
         facades: match query.group {
@@ -141,6 +150,7 @@ fn parse_pop(call: &Call<'_>, quota: Option<Quota>) -> Result<(PopRequest, PopPl
             Some(_) if query.takeover => FacadeRule::Follow,
             Some(_) => FacadeRule::Yield,
         },
+        holder: (!query.auto_ack).then(|| call.holder.get(call.identity.as_deref(), call.client)),
         clearance: call.guard.clearance(),
     };
     Ok((pop, plan))
@@ -223,6 +233,8 @@ impl PopPlan {
                 member(body, "conflationConflict").boolean(true);
             }
             if let Some((partitions, batch)) = self.autopilot {
+                let leases_messages = popped.runs.first().is_some_and(|run| run.retried.is_some());
+                let batch = if leases_messages && self.is_batch_default { 1 } else { batch };
                 member(body, "autopilot").object(|body| {
                     member(body, "partitions").number(partitions.into());
                     member(body, "batch").number(batch.into());
@@ -255,7 +267,14 @@ mod tests {
     };
 
     fn plan() -> PopPlan {
-        PopPlan { plain_payloads: None, queue: Some("q".into()), group: "g".into(), conflates: false, autopilot: None }
+        PopPlan {
+            plain_payloads: None,
+            queue: Some("q".into()),
+            group: "g".into(),
+            conflates: false,
+            autopilot: None,
+            is_batch_default: false,
+        }
     }
 
     fn claimed(count: usize) -> Run {

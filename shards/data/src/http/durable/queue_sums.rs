@@ -96,6 +96,7 @@ impl Sum {
         self.counts.total += queue.counts.total;
         self.counts.pending += queue.counts.pending;
         self.counts.processing += queue.counts.processing;
+        self.counts.unfinished += queue.counts.unfinished;
         self.counts.dead += queue.counts.dead;
     }
 }

@@ -252,6 +252,7 @@ pub(super) mod tests {
             number: 3,
             plain_payloads: false,
             redelivered_below: u64::MAX,
+            retried: None,
             failures: Failures::default(),
             slices,
         }

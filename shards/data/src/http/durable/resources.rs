@@ -8,7 +8,7 @@ use queen_coop as coop;
 use queen_model::{
     clearance::Clearance,
     id::QueueId,
-    read::{Counts, Depth, PartitionLag, PartitionStats, QueueStats},
+    read::{Counts, Depth, PartitionLag, PartitionStats, QueueStats, Unfinished},
     row::QueueRow,
 };
 use queen_wire::{
@@ -147,6 +147,7 @@ pub(super) fn append_counts(body: &mut Vec<u8>, name: &str, counts: Counts) {
         member(body, "total").number(counts.total);
         member(body, "pending").number(counts.pending);
         member(body, "processing").number(counts.processing);
+        append_unfinished(body, counts.unfinished);
         member(body, "completed").number(completed(counts));
         member(body, "failed").null();
         member(body, "deadLetter").number(counts.dead);
@@ -163,6 +164,18 @@ pub(super) fn append_identity(body: &mut Vec<u8>, row: &QueueRow) {
     member(body, "namespace").text(&row.namespace);
     member(body, "task").text(&row.task);
     member(body, "createdAt").time_with_ms(row.created_us);
+}
+
+/// Appends `unfinished`, if leases per message have left any.
+pub(super) fn append_unfinished(body: &mut Vec<u8>, unfinished: Unfinished) {
+    if unfinished.messages() > 0 {
+        member(body, "unfinished").object(|body| {
+            member(body, "leased").number(unfinished.leased);
+            member(body, "delayed").number(unfinished.delayed);
+            member(body, "due").number(unfinished.due);
+            member(body, "fullPartitions").number(unfinished.full_cursors);
+        });
+    }
 }
 
 fn append_segments(body: &mut Vec<u8>, queue: &QueueStats) {
@@ -270,7 +283,8 @@ pub(super) mod tests {
         String::from_utf8(body).expect("text")
     }
 
-    pub(in crate::http::durable) const COUNTS: Counts = Counts { total: 10, pending: 4, processing: 2, dead: 1 };
+    pub(in crate::http::durable) const COUNTS: Counts =
+        Counts { total: 10, pending: 4, processing: 2, dead: 1, unfinished: Unfinished::NONE };
 
     #[test]
     fn the_cached_list_of_queues_has_no_segments() {

@@ -106,6 +106,7 @@ fn append_sums(body: &mut Vec<u8>, queues: &[QueueSummary], from_us: i64, to_us:
         counts.total += queue.counts.total;
         counts.pending += queue.counts.pending;
         counts.processing += queue.counts.processing;
+        counts.unfinished += queue.counts.unfinished;
         counts.dead += queue.counts.dead;
     }
     member(body, "timeRange").object(|body| {

@@ -12,6 +12,7 @@ mod push;
 pub(crate) mod reads;
 mod reply;
 pub(crate) mod request;
+mod requests;
 pub(crate) mod reset;
 
 use queen_ephemeral::QUEUE_MODE;

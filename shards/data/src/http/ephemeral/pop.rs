@@ -28,15 +28,33 @@ const METADATA_BYTES: usize = 160;
 
 impl Edge {
     pub(crate) fn pop(self: &Rc<Self>, call: &Call<'_>, out: &mut ResponseBuffer) -> HandlerResult {
-        let query = PopQuery::parse(call.request.query)?;
-        let pop = self.pop_request(call, &query)?;
-        let waits = pop.wait_ms > 0;
-        if !waits && self.is_local(&pop) {
-            return self.pop_immediately(call, pop, out);
-        }
-        let operation = self.pending_pop(call, pop)?;
+        let query = match call.notes {
+            Some(notes) => notes.pop_query(call.request.query)?,
+            None => &PopQuery::parse(call.request.query)?,
+        };
+        let pop = self.pop_request(call, query)?;
+        let may_wait = pop.wait_ms > 0;
         let (route, waits) =
-            if waits { (Route::WaitingPop, WaitKind::ForMessages) } else { (Route::Pop, WaitKind::No) };
+            if may_wait { (Route::WaitingPop, WaitKind::ForMessages) } else { (Route::Pop, WaitKind::No) };
+        let operation = match self.pop_immediately(call, pop)? {
+            Some(Popped::Delivered) if self.outlet.immediate().borrow().large.is_some() => {
+                Operation::Ended(Some(self.take_immediate()))
+            }
+            Some(Popped::Delivered) => {
+                let mut immediate = self.outlet.immediate().borrow_mut();
+                let claimed = immediate.claim.take().map(DeliveryClaim::ThisShard);
+                out.popped(&call.frame, pop.queue, &immediate.messages, claimed);
+                empty(&mut immediate.messages);
+                call.counts_for.set(route);
+                return Ok(HandlerOutcome::Done);
+            }
+            Some(Popped::Empty) if !may_wait => {
+                out.popped(&call.frame, pop.queue, &[], None);
+                return Ok(HandlerOutcome::Done);
+            }
+            Some(Popped::Empty) | None => self.pending_pop(call, pop)?,
+            Some(Popped::Parked(_)) => unreachable!("a pop that does not wait is not parked"),
+        };
         Ok(call.pending_as(route, operation, waits, pop.queue))
     }
 
@@ -74,22 +92,22 @@ impl Edge {
         if self.is_local(&pop) && !may_move { self.pop_or_park(call, pop) } else { self.route_pop(pop_ask(&pop)) }
     }
 
-    fn pop_immediately(self: &Rc<Self>, call: &Call<'_>, pop: Pop<'_>, out: &mut ResponseBuffer) -> HandlerResult {
-        match self.pop_here(call.now_ms, pop, IMMEDIATE)? {
-            Popped::Delivered if self.outlet.immediate().borrow().large.is_some() => {
-                let popped = Operation::Ended(Some(self.take_immediate()));
-                return Ok(call.pending_as(Route::Pop, popped, WaitKind::No, pop.queue));
+    /// Takes what this shard's engine has at the moment. `None` if the pop cannot be served that way.
+    ///
+    /// A pop that may wait tries this only in a pipeline, where it saves a write for each response.
+    fn pop_immediately(self: &Rc<Self>, call: &Call<'_>, pop: Pop<'_>) -> Result<Option<Popped>, ApiError> {
+        let _permit = match call.notes {
+            _ if pop.wait_ms == 0 && self.is_local(&pop) => None,
+            Some(notes)
+                if self.is_local(&pop)
+                    && self.engine.borrow().serves_at_once(pop.tenant, pop.queue)
+                    && !*notes.has_client_ended.get_or_init(call.has_client_ended) =>
+            {
+                Some(self.park_permit(pop.tenant)?)
             }
-            Popped::Delivered => {
-                let mut immediate = self.outlet.immediate().borrow_mut();
-                let claimed = immediate.claim.take().map(DeliveryClaim::ThisShard);
-                out.popped(&call.frame, pop.queue, &immediate.messages, claimed);
-                empty(&mut immediate.messages);
-            }
-            Popped::Empty => out.popped(&call.frame, pop.queue, &[], None),
-            Popped::Parked(_) => unreachable!("a pop that does not wait is not parked"),
-        }
-        Ok(HandlerOutcome::Done)
+            _ => return Ok(None),
+        };
+        self.pop_here(call.now_ms, Pop { wait_ms: 0, ..pop }, IMMEDIATE).map(Some)
     }
 
     /// Pops without waiting. The messages are in memory of their own, so the caller can keep them.

@@ -7,7 +7,6 @@ use queen_auth::{Operation::Write, Resource::Topic};
 use queen_coop as coop;
 use queen_ephemeral::{SharedPayloads, inbox};
 use queen_ids::QueueKey;
-use queen_runtime as rt;
 use queen_wire::body::{ITEMS_MAX, PushBody, Span, parse_push};
 
 use crate::{
@@ -205,9 +204,9 @@ impl Publications {
             PushProgress::Done(messages) => Operation::Ended(Some(Outcome::Pushed(messages))),
             PushProgress::Forwarded(operation) => operation,
         };
-        let ((respond, response), (end, ended)) = (oneshot::channel(), oneshot::channel());
+        let (end, ended) = oneshot::channel();
         let (needs_peer, before) = (operation.needs_peer(), self.last.replace(ended));
-        rt::spawn_local(async move {
+        let published = async move {
             let outcome = operation.outcome().await;
             if let Some(before) = before {
                 let _ended = before.await;
@@ -216,10 +215,8 @@ impl Publications {
                 publish();
             }
             drop(end);
-            let _client_has_gone = respond.send(outcome);
-        })
-        .detach();
-        let outcome = Box::pin(async { response.await.expect("the task runs to its end") });
-        PushProgress::Forwarded(Operation::Steps { outcome, needs_peer })
+            outcome
+        };
+        PushProgress::Forwarded(Operation::detached(published, needs_peer))
     }
 }

@@ -49,10 +49,7 @@ impl Edge {
         let edge = Rc::clone(self);
         let send = async move |push: PushAsk| {
             let owner = edge.owner_of(push.key.tenant, &push.key.queue, &push.partition);
-            match edge.route_push(owner, Box::new(push)) {
-                Ok(operation) => operation.outcome().await,
-                Err(error) => Outcome::Refused(error),
-            }
+            Outcome::of(edge.route_push(owner, Box::new(push))).await
         };
         let outcome = Box::pin(async move {
             let (key, partition) = (reply.key.clone(), reply.partition.clone());

@@ -7,10 +7,13 @@
 use std::rc::Rc;
 
 use queen_auth::{Operation::Write, Resource::Topic};
-use queen_ephemeral::inbox::{self, GeneratedName};
+use queen_ephemeral::{
+    WaiterId,
+    inbox::{self, GeneratedName},
+};
 use queen_fabric::slice::slice;
 use queen_ids::QueueKey;
-use queen_wire::body::parse_request;
+use queen_wire::body::{RequestBody, parse_request};
 
 use crate::{
     http::handler::{ApiError, Call, Code, Edge, HandlerResult, WaitKind},
@@ -25,6 +28,17 @@ use crate::{
 impl Edge {
     pub(crate) fn request(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
         let body = parse_request(call.request.body, call)?;
+        let operation = self.start_request(call, &body, &|| self.outlet.waiters().borrow_mut().add_for_connection())?;
+        Ok(call.pending_as(call.frame.route, operation, WaitKind::ForReply, ""))
+    }
+
+    /// Admits a request, opens its inbox and pushes it. Calls `add_waiter` if the inbox is on this shard.
+    pub(super) fn start_request(
+        self: &Rc<Self>,
+        call: &Call<'_>,
+        body: &RequestBody<'_>,
+        add_waiter: &dyn Fn() -> WaiterId,
+    ) -> Result<Operation, ApiError> {
         let user = call.guard.principal().filter(|_| body.reply_to.is_some());
         let request = InboxRequest {
             tenant: call.tenant,
@@ -63,12 +77,12 @@ impl Edge {
                 self.route_request(&inbox_owner, Box::new(ask(name)), permit)?
             }
             _ => {
-                let waiter = self.outlet.waiters().borrow_mut().add_for_connection();
+                let waiter = add_waiter();
                 self.request_here(call.now_ms, &request, waiter)?;
                 Operation::Waiting(EngineWait::new(waiter, permit))
             }
         };
-        Ok(call.pending_as(call.frame.route, admission.sent_as(operation), WaitKind::ForReply, ""))
+        Ok(admission.sent_as_request(operation))
     }
 }
 

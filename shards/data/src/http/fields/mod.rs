@@ -4,7 +4,7 @@
 mod access;
 mod streams;
 
-use self::Kind::{Any, Boolean, Integer, Number, Object, Objects, Text, Texts, Word};
+use self::Kind::{Any, Boolean, Integer, Integers, Number, Object, Objects, Text, Texts, Word};
 pub(crate) use self::{access::*, streams::*};
 
 /// A query parameter, or a member of a JSON object in a body.
@@ -35,6 +35,8 @@ pub(crate) enum Kind {
     Objects(&'static [Field]),
     /// An array of strings.
     Texts,
+    /// An array of whole numbers from 0 on.
+    Integers,
 }
 
 pub(super) const fn field(name: &'static str, kind: Kind, meaning: &'static str) -> Field {
@@ -54,6 +56,8 @@ const GROUP: Field =
 const CONSUMER_GROUP: Field = field("consumerGroup", Text, "The same as `group`.");
 const WAIT: Field = field("wait", Boolean, "Whether to wait for a message if there is none.");
 const TIMEOUT: Field = field("timeout", Integer(0), "The longest wait in milliseconds; 30,000 by default.");
+const REPLY_TIMEOUT: Field =
+    field("timeout", Integer(1), "The longest wait for the reply in milliseconds; 30,000 by default.");
 const AUTO_ACK: Field = field(
     "autoAck",
     Boolean,
@@ -110,8 +114,22 @@ pub(crate) const REQUEST: &[Field] = &[
     QUEUE,
     PARTITION,
     PAYLOAD,
-    field("timeout", Integer(1), "The longest wait for the reply in milliseconds; 30,000 by default."),
+    REPLY_TIMEOUT,
     field("replyTo", Text, "An inbox that the requester chooses, a name under `_inbox.`."),
+];
+
+const CALL_ID: Field =
+    required("id", Integer(0), "It comes back with the result. Each open call of a connection needs its own.");
+
+/// The body of a batch of requests.
+pub(crate) const REQUESTS: &[Field] = &[
+    required("requests", Objects(&[CALL_ID, QUEUE, PARTITION, PAYLOAD, REPLY_TIMEOUT]), "At most 10,000."),
+    field(
+        "pipelined",
+        Boolean,
+        "Whether the connection's next request ends the response. The calls that are still open then pass to the next batch.",
+    ),
+    field("cancel", Integers, "Such calls of earlier batches, which end at once with `no_reply`."),
 ];
 
 /// The body of an exchange.
@@ -167,7 +185,11 @@ const DURABLE_GROUP_ALIAS: Field = field("group", Text, "The same as `consumerGr
 pub(crate) const DURABLE_POP: &[Field] = &[
     DURABLE_GROUP,
     DURABLE_GROUP_ALIAS,
-    field("batch", Integer(0), "The most messages to return; 200 by default. Without it, acks renew the lease."),
+    field(
+        "batch",
+        Integer(0),
+        "The most messages to return; 200 by default, or 1 with leases per message. Without it, acks renew the lease.",
+    ),
     field("partitions", Integer(0), "The most partitions to take messages from; 1 by default, 0 is no limit."),
     WAIT,
     TIMEOUT,
@@ -251,7 +273,7 @@ const ACK_MEMBERS: [Field; 6] = [
     field(
         "transactionId",
         Text,
-        "The message's transaction id. Completing a message also completes those before it in its partition.",
+        "The message's transaction id. Under a partition's lease, completing a message also completes those before it.",
     ),
     field("partitionId", Text, "The id of its partition."),
     field(
@@ -452,6 +474,11 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
                 "Seconds that a message waits for its ack; 300 by default, and 60 in a queue that a push or a pop has made.",
             ),
             field(
+                "leaseMode",
+                Word(&["partition", "message"]),
+                "`partition`, the default, keeps the order. With `message`, many consumers of a group work on one partition.",
+            ),
+            field(
                 "retryLimit",
                 Integer(0),
                 "How often a message is tried again before it is a dead letter; 3 by default.",
@@ -513,6 +540,11 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
                 "writeCaching",
                 Boolean,
                 "Whether pushes, pops and acks are answered before the disk has them. A power failure or a crash of PostgreSQL then loses the newest. It is the topic config `write.caching`, and false by default.",
+            ),
+            field(
+                "directWrites",
+                Boolean,
+                "Whether large batches go straight to object storage, and only their rows to the database. It needs PostgreSQL, tiering in mode `move`, and a queue without compaction. It is the topic config `direct.writes`, and false by default.",
             ),
             field(
                 "deadLetterQueue",
@@ -671,6 +703,17 @@ pub(crate) const DELETE_GROUP: &[Field] = &[field(
      default.",
 )];
 
+/// The query of a queue's leases.
+pub(crate) const LEASES: &[Field] = &[
+    field("group", Text, "Only the leases of this consumer group."),
+    field("partition", Text, "Only what leases hold of this partition."),
+    field("limit", Integer(1), "The most leases; 100 by default, and at most 1,000."),
+    field("after", Integer(0), "The `next` of the answer before."),
+];
+
+/// The query of a Kafka group's members.
+pub(crate) const KAFKA_MEMBERS: &[Field] = &[field("queue", Text, "Only their partitions of this queue.")];
+
 /// The body of a seek.
 pub(crate) const SEEK: &[Field] = &[
     field("toEnd", Boolean, "True moves the group behind the newest message."),
@@ -722,6 +765,18 @@ pub(crate) const LETTERS: &[Field] = &[
     field("after", Text, "The `pagination.next` of the page before, for as many pages as there are."),
 ];
 
+const ERROR_ID: Field = field("errorId", Text, "Only dead letters whose error has this id.");
+
+/// The query of the counts of dead letters by error.
+pub(crate) const LETTER_ERRORS: &[Field] = &[
+    QUEUE,
+    LETTER_GROUP,
+    DURABLE_GROUP_ALIAS,
+    field("partition", Text, "Only dead letters of this partition."),
+    ERROR_ID,
+    field("after", Text, "The `next` of the answer before, to count the letters that it has left out."),
+];
+
 /// The body of a request that puts dead letters back.
 pub(crate) const REDRIVE: &[Field] = &[
     QUEUE,
@@ -729,6 +784,13 @@ pub(crate) const REDRIVE: &[Field] = &[
     DURABLE_GROUP_ALIAS,
     field("partition", Text, "Only dead letters of this partition."),
     field("ids", Texts, "Only dead letters with these ids, at most 500."),
+    field("error", Text, "Only dead letters with exactly this error, of at most 64 KiB."),
+    ERROR_ID,
+    field(
+        "after",
+        Text,
+        "With an error: the `start` of a count, or the `next` of the answer before. Later failures stay.",
+    ),
     field("toQueue", Text, "The queue to put them into; the one that they are from by default."),
     field("groupOnly", Boolean, "Whether only `consumerGroup` gets them again. By default every group does."),
     LETTER_LIMIT,
@@ -763,18 +825,32 @@ pub(crate) const MESSAGES: &[Field] = &[
 pub(crate) const READY: &[Field] =
     &[field("for", Word(&["durable"]), "Whether the store of the durable queues has to be reachable as well.")];
 
+const OF_CLUSTER: Field = field("cluster", Boolean, "Whether to show the whole cluster instead of this broker.");
+
+const OF_MEMBER: Field = field("member", Text, "The id of a broker to show instead of this one. Not with `cluster`.");
+
 /// The query of the live view.
 pub(crate) const LIVE: &[Field] = &[
     field("sinceMs", Integer(0), "Only the points of `history` after this time, in milliseconds since 1970."),
     field("slaQueue", Text, "Only the queues with this name in `slas`."),
+    OF_CLUSTER,
+    OF_MEMBER,
 ];
 
+/// The query of one queue's rates and SLA.
+pub(crate) const LIVE_QUEUE: &[Field] =
+    &[QUEUE, field("kind", Word(&["durable", "ephemeral"]), "The kind of the queue; durable by default.")];
+
 /// The query of the slowest requests.
-pub(crate) const SLOW: &[Field] = &[field(
-    "limit",
-    Integer(1),
-    "The most requests to return; 100 by default. If there are more, each cause gets its share.",
-)];
+pub(crate) const SLOW: &[Field] = &[
+    field(
+        "limit",
+        Integer(1),
+        "The most requests to return; 100 by default. If there are more, each cause gets its share.",
+    ),
+    OF_CLUSTER,
+    OF_MEMBER,
+];
 
 /// The body of a switch.
 pub(crate) const SWITCH: &[Field] = &[required("enabled", Boolean, "Whether it is on from now on.")];

@@ -16,17 +16,23 @@ mod probes;
 mod process;
 mod prometheus;
 mod queues;
+mod scope;
 mod slow;
 mod tier;
 mod transactions;
 
 use std::{rc::Rc, sync::Arc};
 
+pub(crate) use live::sla_replication::KeepSlas;
 pub(crate) use probes::is_probe;
 use queen_auth::{Access, Authenticator, Operation, ResourceType, Rights};
 use queen_fabric::ShardId;
 use queen_wire::response::ContentType;
 
+pub(super) use self::{
+    live::{LiveQuery, ShareQuestion, queue::RatesQuestion},
+    slow::SlowQuestion,
+};
 use crate::{
     http::handler::{ApiError, Call, Edge, HandlerOutcome, Reply, Route},
     shard::{

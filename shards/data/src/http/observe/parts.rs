@@ -142,6 +142,8 @@ impl PartsReport {
     }
 
     pub(super) fn write_families(&self, page: &mut Page) {
+        let help = "Commits of pushes, pops and acks. Requests that wait at the same time share one.";
+        page.single("queen_store_commits_total", help, self.store.commits);
         let help = "Writes that were retried because another broker had written the same row first.";
         page.single("queen_store_conflicts_total", help, self.store.conflicts);
         let help = "Appends that the database put behind those of other brokers, without a retry.";

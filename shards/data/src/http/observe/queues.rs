@@ -41,33 +41,61 @@ pub(super) fn delivery_times(page: &mut Page, shards: &[Observation], store: &St
 /// labels.
 pub(super) fn backlogs(page: &mut Page, node: &Node, backlogs: &Backlogs) {
     let has_tenants = node.config.tenancy_header;
-    let mut family = |name: &str, help: &str, value: fn(&Backlog) -> f64| {
+    let mut family = |name: &str, help: &str, value: fn(&Backlog) -> Option<f64>| {
         page.family(name, "gauge", help);
         for of in &backlogs.groups {
+            let Some(value) = value(&of.backlog) else { continue };
             let (queue, group, tenant) = (Label(&of.queue), Label(&of.group), of.tenant.to_string());
             let labels: [(&str, &dyn Display); 3] = [("queue", &queue), ("group", &group), ("tenant", &tenant)];
-            page.sample(name, &labels[..if has_tenants { 3 } else { 2 }], value(&of.backlog));
+            page.sample(name, &labels[..if has_tenants { 3 } else { 2 }], value);
         }
-        if let Some(rest) = &backlogs.rest {
-            page.sample(name, &[("queue", &""), ("group", &"")], value(rest));
+        if let Some(value) = backlogs.rest.as_ref().and_then(value) {
+            page.sample(name, &[("queue", &""), ("group", &"")], value);
         }
     };
     family(
         "queen_durable_oldest_message_age_seconds",
         "Age of the oldest message that the consumer group has not consumed; 0 if there is none. Counted at intervals, \
          over all brokers.",
-        |backlog| backlog.oldest_age_us as f64 / 1e6,
+        |backlog| Some(backlog.oldest_age_us as f64 / 1e6),
     );
     family(
         "queen_durable_pending_messages",
         "Messages that the consumer group has not consumed. Counted at intervals, over all brokers.",
-        |backlog| backlog.pending as f64,
+        |backlog| Some(backlog.pending as f64),
     );
     family(
         "queen_durable_dead_letters",
         "Dead letters of the consumer group. Counted at intervals, over all brokers.",
-        |backlog| backlog.dead as f64,
+        |backlog| Some(backlog.dead as f64),
     );
+    family(
+        "queen_durable_leased_messages",
+        "With leases per message: those that the group's consumers hold. Counted at intervals, over all brokers. Absent while \
+         none is leased, delayed or due.",
+        |backlog| if_unfinished(backlog, backlog.unfinished.leased),
+    );
+    family(
+        "queen_durable_delayed_messages",
+        "With leases per message: those that wait for the end of a delay. Counted like the leased ones.",
+        |backlog| if_unfinished(backlog, backlog.unfinished.delayed),
+    );
+    family(
+        "queen_durable_due_messages",
+        "With leases per message: those that wait for a consumer to take them again. Counted like the leased ones.",
+        |backlog| if_unfinished(backlog, backlog.unfinished.due),
+    );
+    family(
+        "queen_durable_full_partitions",
+        "Partitions that deliver only retries to the group, because 2,000 messages are leased, delayed or due. Counted like \
+         those.",
+        |backlog| if_unfinished(backlog, backlog.unfinished.full_cursors),
+    );
+}
+
+/// Groups with partition leases would otherwise more than double their series, with zeros.
+fn if_unfinished(backlog: &Backlog, count: u64) -> Option<f64> {
+    (backlog.unfinished.messages() > 0).then_some(count as f64)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The part of the reports about object storage. It is made of figures in memory, so no report waits for the bucket.
 
-use queen_contracts::tier::{TierFigures, TierPhase};
+use queen_contracts::tier::{DirectFigures, TierFigures, TierPhase};
 use queen_wire::json::write::member;
 
 use super::exposition::Page;
@@ -29,11 +29,26 @@ pub(super) fn append(tier: &TierFigures, body: &mut Vec<u8>) {
         ("damagedReads", tier.damaged_reads),
     ];
     append_counts(body, &reads);
+    member(body, "directWrites").object(|body| append_direct(&tier.direct, body));
+}
+
+fn append_direct(direct: &DirectFigures, body: &mut Vec<u8>) {
+    let counts = [
+        ("uploads", direct.objects),
+        ("bytes", direct.bytes),
+        ("repeatedUploads", direct.skipped_objects),
+        ("fallbacks", direct.fallback_batches),
+        ("fallbackBytes", direct.fallback_bytes),
+    ];
+    append_counts(body, &counts);
+    member(body, "fallingBack").boolean(direct.problem.is_some());
+    member(body, "reason").or_null(direct.problem.as_deref(), |value, problem| value.text(problem));
 }
 
 pub(super) fn write_families(tier: &TierFigures, page: &mut Page) {
     write_state(tier, page);
     write_work(tier, page);
+    write_direct(&tier.direct, page);
 }
 
 fn write_state(tier: &TierFigures, page: &mut Page) {
@@ -82,4 +97,31 @@ fn write_work(tier: &TierFigures, page: &mut Page) {
     for (reason, reads) in errors {
         page.sample(name, &[("reason", &reason)], reads);
     }
+}
+
+fn write_direct(direct: &DirectFigures, page: &mut Page) {
+    page.singles(&[
+        ("queen_tier_direct_uploads_total", "Batches that went straight to the bucket.", direct.objects),
+        ("queen_tier_direct_bytes_total", "Bytes that went straight to the bucket.", direct.bytes),
+        (
+            "queen_tier_direct_repeated_uploads_total",
+            "Direct uploads with a segment that had to be written again, as after a conflict between brokers.",
+            direct.skipped_objects,
+        ),
+        (
+            "queen_tier_direct_fallbacks_total",
+            "Batches that were meant for the bucket, and went to the database.",
+            direct.fallback_batches,
+        ),
+        (
+            "queen_tier_direct_fallback_bytes_total",
+            "Bytes that were meant for the bucket, and went to the database.",
+            direct.fallback_bytes,
+        ),
+        (
+            "queen_tier_direct_falling_back",
+            "1 while direct writes fall back to the database.",
+            direct.problem.is_some().into(),
+        ),
+    ]);
 }

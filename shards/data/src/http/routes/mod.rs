@@ -60,7 +60,7 @@ impl Route {
 
     /// Whether the time of its requests is mostly a wait that their clients have asked for.
     pub(crate) fn waits_by_wish(self) -> bool {
-        self.row().waiting_name == Some(self.name()) || self == Self::Request
+        self.row().waiting_name == Some(self.name()) || matches!(self, Self::Request | Self::Requests)
     }
 
     /// Whether it changes nothing.
@@ -80,7 +80,7 @@ impl Route {
     fn with(self, method: Method) -> Option<Self> {
         let paths = self.row().paths;
         let allows = |route: &&Self| route.row().paths == paths && route.row().methods.allow(method);
-        if allows(&&self) { Some(self) } else { Self::ALL.iter().find(allows).copied() }
+        if self.row().methods.allow(method) { Some(self) } else { Self::ALL.iter().find(allows).copied() }
     }
 }
 

@@ -107,6 +107,11 @@ routes! {
     Request "request" Ephemeral Post ["/api/v1/ephemeral/request"], body REQUEST,
         => request(call), role ReadWrite, audit No, quota Produce, rights [Queue(Write)],
         answer Json(&ephemeral::REPLY), 200 r#"{"reply":{"squared":49}}"#;
+    /// Makes many requests at once. The response has a line for each as soon as it ends, in any order: `id` and `reply`, or `id`,
+    /// `status`, `error`, `code` and maybe `retryAfterMs`.
+    Requests "requests" Ephemeral Post ["/api/v1/ephemeral/requests"], body REQUESTS,
+        => requests(call), role ReadWrite, audit No, quota Produce, rights [Parts] as "Write on the queue of each request",
+        answer Text(&["application/x-ndjson"]), 200 "";
     /// Acknowledges, pushes and pops in one call, in this order. Each part succeeds or fails on its own.
     Exchange "exchange" Ephemeral Post ["/api/v1/ephemeral/exchange"], body EXCHANGE,
         waits WaitingExchange "exchange_wait",
@@ -150,13 +155,15 @@ routes! {
         => durable_pop(call, out), role ReadWrite, audit No, quota Consume, rights [Queue(Read), Group(Read), Clearance]
         as "Read on the queue and on the group, and Create if the queue does not exist", errors [400] POP,
         answer Json(&consuming::POPPED), 200 r#"{"success":true,"queue":"orders","partition":"eu","partitionId":"01a22c71-876f-7782-b533-e4d9568608bb","leaseId":"01a22c71-883a-7e60-b423-f19a512e55f3","consumerGroup":"billing","messages":[],"partitionsClaimed":1}"#, 204 "";
-    /// Says what became of one message. Completing it also completes the messages before it in its partition.
+    /// Says what became of one message. Completing it also completes the messages before it in its partition, unless
+    /// the queue has leases per message.
     DurableAck "durable_ack" Durable Post ["/api/v1/ack"], body DURABLE_ACK,
         => durable_ack(call), role ReadWrite, audit No, quota No, rights [Group(Read), Clearance]
         as "Read on the queue and on the group",
         answer Json(&consuming::ACKED), 200 r#"[{"index":0,"transactionId":"order-8","success":true,"error":null,"leaseReleased":true,"dlq":false,"noop":false}]"#;
     /// Says what became of several messages. Completing one also completes those before it in its partition, unless one
-    /// of them fails in the same call: then that one and all after it come back.
+    /// of them fails in the same call: then that one and all after it come back. With leases per message, each ack
+    /// settles only its own.
     DurableAckBatch "durable_ack_batch" Durable Post ["/api/v1/ack/batch"], body DURABLE_ACKS,
         => durable_ack_batch(call, out), role ReadWrite, audit No, quota No, rights [Group(Read), Clearance]
         as "Read on the queue and on the group",
@@ -307,6 +314,20 @@ routes! {
         => seek_consumer_group(call), role ReadWrite, audit Line, quota No, rights [Queue(Read), Group(Read)],
         errors [404] SEEK,
         answer Json(&groups::MOVED), 200 r#"{"success":true,"consumerGroup":"billing","queueName":"orders","partitionsUpdated":3,"seekToEnd":false,"targetTimestamp":"2026-11-30T05:00:00Z"}"#;
+    /// Lists the live leases of a queue, the oldest first, and who has taken each at any broker of the cluster.
+    Leases "leases" Durable Read ["/api/v1/resources/queues/:queue/leases"], query LEASES, tags [OfPage],
+        => list_leases(call), role Read, audit No, quota No, rights [Queue(Describe), Group(Describe), Clearance]
+        as "Describe on the queue, and on the group if one is named; it leaves out the groups without Describe",
+        answer Json(&holders::LEASES), 200 r#"{"queue":"orders","leases":[{"id":"5be0c1d2a47f9e1300065f0a3c1b2d50","group":"billing","takenAt":"2026-11-30T05:41:44.750Z","ageMs":93000,"expiresAt":"2026-11-30T05:46:44.750Z","expiresInMs":207000,"messages":3,"partitionCount":1,"partitions":[{"partition":"eu","firstOffset":5,"lastOffset":7,"messages":3}],"holder":{"broker":"a","protocol":"http","address":"10.0.0.7:51234","user":"worker","client":null}}],"more":false,"next":null,"missing":[]}"#;
+    /// Ends a listed lease without moving its group. Its messages are delivered again at once, and lose no attempt.
+    ReleaseLease "lease_release" Durable Post ["/api/v1/consumer-groups/:group/queues/:queue/leases/:id/release"],
+        => release_lease(call), role ReadWrite, audit Line, quota No, rights [Queue(Read), Group(Read)],
+        answer Json(&holders::RELEASED), 200 r#"{"success":true,"consumerGroup":"billing","queueName":"orders","released":true,"partitions":1,"messages":3}"#;
+    /// Lists the members of a Kafka group with their partitions, whichever broker coordinates it.
+    GroupMembers "group_members" Durable Read ["/api/v1/consumer-groups/:group/members"], query KAFKA_MEMBERS, tags [OfPage],
+        => list_kafka_members(call), role Read, audit No, quota No, rights [Group(Describe), Clearance]
+        as "Describe on the group; it leaves out the queues without Describe",
+        answer Json(&holders::MEMBERS), 200 r#"{"group":"billing","members":[{"clientId":"billing-1","host":"10.0.0.7","instanceId":null,"assignment":[{"queue":"orders","partitions":[0,1]}]}],"more":false}"#;
     /// Sets where a consumer group starts in partitions that are new to it.
     SubscribeGroup "group_subscription" Durable Post ["/api/v1/consumer-groups/:group/subscription"], body SUBSCRIPTION,
         => subscribe_consumer_group(call), role ReadWrite, audit Line, quota No, rights [Group(Read), Clearance]
@@ -354,6 +375,10 @@ routes! {
     Letters "dlq" Durable Read ["/api/v1/dlq"], query LETTERS,
         => letters(call), role Read, audit No, quota No, rights [Filter(Read)],
         answer Json(&messages::LETTERS), 200 r#"{"messages":[{"id":"01a22c74-1c0e-7b3a-9c55-6a1f0f6f7f10","transactionId":"order-8","partitionId":"01a22c71-876f-7782-b533-e4d9568608bb","queue":"orders","partition":"eu","consumerGroup":"billing","errorMessage":"no such customer","retryCount":3,"data":{"order":8},"producerSub":null,"createdAt":"2026-11-30T05:44:44.750Z","failedAt":"2026-11-30T05:44:44.750Z"}],"pagination":{"limit":100,"offset":0,"next":null},"total":1}"#;
+    /// Counts a queue's dead letters by error. It stops after 2 seconds, and then `next` leads to the rest.
+    LetterErrors "dlq_errors" Durable Read ["/api/v1/dlq/errors"], query LETTER_ERRORS, tags [OfPage],
+        => letter_errors(call), role Read, audit No, quota No, rights [Queue(Read)],
+        answer Json(&messages::LETTER_ERRORS), 200 r#"{"queue":"orders","counted":3,"errors":[{"errorId":"81d292cf57bc42423bff666c618b7aa7","error":"no such customer","truncated":false,"count":3}],"other":0,"exact":true,"start":"1796017304750000-0-0-00000000-0000-0000-0000-000000000000","next":null}"#;
     /// Deletes the dead letters that match. `remaining` counts those that are left, up to 10,000.
     DeleteLetters "dlq_delete" Durable Delete ["/api/v1/dlq"], query DELETE_LETTERS,
         => delete_letters(call), role ReadWrite, audit Line, quota No, rights [Queue(Delete)],
@@ -564,7 +589,7 @@ routes! {
     Page "page" Node Read ["/"], tags [OfPage],
         => page(call, out), role Open, audit No, quota No, rights [],
         answer Text(&["text/html"]), 200 "";
-    /// A script or style sheet of the live page. It never needs a token.
+    /// A script or style sheet of the live page. It never needs a token. 307 sends an older release's page on to its own broker.
     PageFile "page_file" Node Read ["/page/:file"], tags [Etag, NoToken, OfPage],
         => page_file(call, out), role Open, audit No, quota No, rights [],
         answer Text(&["text/javascript", "text/css", "image/svg+xml", "text/plain"]), 200 "";
@@ -608,6 +633,10 @@ routes! {
     Live "live" Node Read ["/api/v1/live"], query LIVE, tags [NamesQueues, OfPage],
         => live(call), role Read, audit No, quota No, rights [],
         answer Json(&live::LIVE), 200 "";
+    /// Shows the rates and the SLA of one queue in the whole cluster. The rates of a queue that does not exist are 0.
+    LiveQueue "live_queue" Durable Read ["/api/v1/live/queue"], query LIVE_QUEUE, tags [OfPage],
+        => live_queue(call), role Read, audit No, quota No, rights [Queue(Describe)],
+        answer Json(&live::QUEUE_VIEW), 200 r#"{"queue":"orders","kind":"durable","rates":{"pushed":12.5,"pushedBytes":1300,"delivered":12.1},"sla":null,"missing":[]}"#;
     /// Lists this broker's slowest requests of the last ten minutes, the slowest first, with where their time went.
     Slow "slow" Node Read ["/api/v1/slow"], query SLOW, tags [NamesQueues, OfPage],
         => slow_requests(call), role Read, audit No, quota No, rights [],

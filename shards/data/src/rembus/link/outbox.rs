@@ -111,12 +111,13 @@ pub(in crate::rembus) struct Outbox {
 impl Outbox {
     /// Queues a message, for which the link has to be [woken](Self::wake). Returns false if it is dropped, because the peer
     /// does not read fast enough.
+    #[inline]
     pub(in crate::rembus) fn send(&self, node: &Node, message: Bytes, is_droppable: bool) -> bool {
         if self.close.get().is_some() {
             return true;
         }
         let bytes = self.bytes.get();
-        if is_droppable && (bytes > UNSENT_BYTES_MAX || bytes > BEHIND_BYTES && memory::is_short(node)) {
+        if is_droppable && bytes > BEHIND_BYTES && self.is_beyond_limit(node) {
             return false;
         }
         if bytes > 2 * UNSENT_BYTES_MAX {
@@ -144,7 +145,18 @@ impl Outbox {
         true
     }
 
+    /// Whether further publications for this link are dropped. While publishers pause for it, its limit is higher, because
+    /// those on other shards keep sending until they learn of the pause.
+    fn is_beyond_limit(&self, node: &Node) -> bool {
+        let lacks_memory = match self.pace.get() {
+            Pace::Slow => memory::is_short(node),
+            Pace::KeepingUp | Pace::CatchingUp => self.bytes.get() > 2 * BEHIND_BYTES && memory::is_very_short(node),
+        };
+        lacks_memory || self.is_full()
+    }
+
     /// Has the link write its messages, and spends what its first turn will take.
+    #[inline]
     pub(in crate::rembus) fn wake(&self) {
         if !self.is_woken.replace(true) {
             let bytes = self.bytes.get() + self.messages.borrow().len() * MESSAGE_WORK_BYTES;
@@ -154,11 +166,13 @@ impl Outbox {
     }
 
     /// Takes the next message, unless it has to wait for a client quota.
+    #[inline]
     pub(super) fn take_admitted(&self, now_ms: impl Fn() -> u64) -> Option<Entry> {
         let has_to_wait = |(frame, _): &Entry| !self.throttle.admits(Flow::Consume, frame, now_ms);
         if self.messages.borrow().front().is_some_and(has_to_wait) { None } else { self.take() }
     }
 
+    #[inline]
     fn take(&self) -> Option<Entry> {
         let mut messages = self.messages.borrow_mut();
         let Some(entry) = messages.pop_front() else {
@@ -202,6 +216,7 @@ impl Outbox {
     }
 
     /// Returns whether its publishers have to wait from now on, until [`end_catching_up`](Self::end_catching_up).
+    #[inline]
     pub(in crate::rembus) fn begins_catching_up(&self, node: &Node) -> bool {
         let begins = self.pace.get() == Pace::KeepingUp && self.is_near_limit(node);
         if begins {

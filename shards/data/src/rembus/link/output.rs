@@ -189,6 +189,7 @@ impl Output {
     }
 
     /// Appends the next piece of a payload, and keeps the rest.
+    #[inline]
     fn append_piece(&mut self, mut rest: Rest) {
         let bytes = rest.payload.len().min(WRITE_BYTES);
         websocket::append_payload(&mut self.buffer, &rest.payload[..bytes], rest.mask);

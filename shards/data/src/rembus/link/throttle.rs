@@ -71,6 +71,7 @@ impl Throttle {
     }
 
     /// Returns a frame from the peer if it may go on. Otherwise it is held, and the link must read no more.
+    #[inline]
     pub(super) fn pass(&self, frame: Bytes, now_ms: impl Fn() -> u64) -> Option<Bytes> {
         if self.admits(Flow::Produce, &frame, now_ms) {
             return Some(frame);

@@ -13,9 +13,11 @@ use queen_coop as coop;
 use queen_model::{
     clearance::Clearance,
     id::Uuid,
+    leases::Holder,
     record::Record,
     request::{
-        Ack, AckRequest, AckStatus, Answer, ExtendRequest, FacadeRule, PopRequest, Popped, Request, Scope, Start,
+        Ack, AckRequest, AckStatus, Answer, ExtendRequest, FacadeRule, Leasing, PopRequest, Popped, Request, Scope,
+        Start,
     },
 };
 use queen_rembus::{frame::FrameId, router::Sent};
@@ -82,6 +84,12 @@ impl DurableSubscription {
         }
     }
 
+    fn holder(&self, rembus: &Rembus) -> Arc<Holder> {
+        let router = rembus.hub().router.borrow();
+        let (grant, address) = router.link_of_subscriber(&self.name).unzip();
+        Holder::new("rembus", address.flatten(), grant.and_then(|grant| grant.subject.as_deref()), Some(&self.name))
+    }
+
     async fn pop(&self, rembus: &Rc<Rembus>) -> Option<Popped> {
         let rights = rembus.hub().router.borrow().rights_of_subscriber(&self.name);
         let request = PopRequest {
@@ -96,8 +104,10 @@ impl DurableSubscription {
             lease_s: Some(LEASE_S as i64),
             start: Some(self.start),
             conflation: None,
+            leasing: Leasing::Partition,
             acks_renew: false,
             yields_to_kafka: false,
+            holder: Some(self.holder(rembus)),
             facades: FacadeRule::Ignore,
             // Or the pop would create the queue again after its deletion.
             clearance: rights.map_or_else(Clearance::default, |rights| Clearance::new(rights, Access::ReadWrite)),

@@ -335,8 +335,7 @@ impl Rembus {
         let owner = self.shard.owner_of(tenant, &key.queue, DEFAULT_PARTITION);
         let ends = vec![bytes.len()];
         let ask = PushAsk { key, partition: DEFAULT_PARTITION.to_owned(), bytes, ends, reply_to: None };
-        let mut operation = admission.sent_as(self.shard.route_push(owner, Box::new(ask))?);
-        match poll_fn(|cx| operation.poll(cx)).await {
+        match admission.sent_as(self.shard.route_push(owner, Box::new(ask))?).outcome().await {
             Outcome::Refused(error) => Err(error),
             _ => Ok(()),
         }

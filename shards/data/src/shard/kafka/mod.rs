@@ -1,6 +1,7 @@
 //! Runs the Kafka listener on a data shard: lends it the shard's clock, budgets and lanes, and in [`storage`] the store
 //! role.
 
+mod group_configs;
 mod others;
 mod storage;
 mod tokens;

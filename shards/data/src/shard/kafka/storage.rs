@@ -12,8 +12,8 @@ use queen_contracts::{
     queries::{
         Output, Query,
         reads::{
-            FindSegmentAt, GetQueueRow, HasSnapshot, ListGroups, ListIdle, ListPartitionBytes, ListTopics,
-            ListUnattended,
+            FindSegmentAt, GetQueueRow, HasSnapshot, ListGroups, ListIdle, ListPartitionBytes, ListPositions,
+            ListTopics, ListUnattended,
         },
         writes::{RemoveNode, RenewNode, TakeGroup},
     },
@@ -23,14 +23,14 @@ use queen_ids::TenantId;
 use queen_kafka::topic::StoredOffsets;
 use queen_listener::{
     kafka::storage::{
-        Appended, Bearer, Cause, Credential, Debt, Fenced, GroupList, GroupWritten, Login, PerPartition, Refusal,
-        Scope, Staging, Storage, TimedOffset, TopicList, TopicResult,
+        Appended, Backlog, Bearer, Cause, Credential, Debt, Fenced, GroupConfigs, GroupList, GroupWritten, Login,
+        PerPartition, Refusal, Scope, Staging, Storage, TimedOffset, TopicList, TopicResult,
     },
     net::shared_reads::SharedReads,
 };
 use queen_model::{
     bound::Arrival,
-    groups::{GroupAction, GroupChange},
+    groups::{GroupAction, GroupChange, PartitionPageKey, PositionsPage},
     id::{PartitionId, QueueId},
     kafka::{
         facade_keys::{NAMESPACE, Width, width_key},
@@ -39,6 +39,7 @@ use queen_model::{
             ConsumeEntry, ConsumeRequest, PartitionBatches, PartitionError, ProducePart, ProduceRequest,
             TopicPartition, TopicRequest, TopicRow, TopicUpdate, TopicWait, index_of,
         },
+        share::{ShareAnswer, ShareRequest},
         time::TimeTarget,
         transactions::{
             ActiveProducer, ListedTransaction, ProduceTransaction, StagedOffsets, TransactionAnswer,
@@ -54,7 +55,7 @@ use queen_model::{
 };
 use queen_runtime as rt;
 
-use super::tokens::Tokens;
+use super::{group_configs, tokens::Tokens};
 use crate::shard::users::EditAsk;
 use crate::shard::{
     Shard,
@@ -68,6 +69,9 @@ const MAINTENANCE: Refusal =
 
 const UNAVAILABLE: Refusal =
     Refusal { cause: Cause::Unavailable, message: Cow::Borrowed("The broker's database is unavailable; try again") };
+
+/// How many partitions have their backlogs read at a time.
+const PAGE_PARTITIONS: u32 = 500;
 
 /// The store role, as one shard reaches it.
 pub(crate) struct StoreRole {
@@ -242,6 +246,10 @@ impl Storage for StoreRole {
         Ok(payload_of!(Answer::Consumed, self.ask(request).await?))
     }
 
+    async fn share(&self, request: ShareRequest) -> Result<ShareAnswer, Refusal> {
+        Ok(payload_of!(Answer::Shared, self.ask(Request::Share(Box::new(request))).await?))
+    }
+
     async fn find_by_time(
         &self,
         _: &Credential,
@@ -338,6 +346,58 @@ impl Storage for StoreRole {
         let micros = |duration: Duration| duration.as_micros() as i64;
         let (with_offsets_us, without_offsets_us) = (with_offsets.map(micros), micros(without_offsets));
         self.query(ListIdle { after, with_offsets_us, without_offsets_us }).await
+    }
+
+    fn may_have_share_groups(&self) -> bool {
+        self.shard.grants.features().is_none_or(|on| on.contains(Feature::SharedLeases))
+    }
+
+    async fn has_share_groups(&self) -> Result<bool, Refusal> {
+        self.shard.confirm_feature(Feature::SharedLeases).await.ok_or(UNAVAILABLE)
+    }
+
+    async fn group_configs(&self, credential: &Credential, name: &str) -> Result<GroupConfigs, Refusal> {
+        group_configs::read(&self.shard, credential.tenant, name).await.map_err(refusal)
+    }
+
+    async fn configure_group(
+        &self,
+        credential: &Credential,
+        name: &str,
+        configs: GroupConfigs,
+    ) -> Result<bool, Refusal> {
+        if configs.version == 0 {
+            self.shard.check_durable_storage(credential.tenant, 0).map_err(not_admitted)?;
+            if self.configured_groups(credential).await?.len() >= group_configs::GROUPS_MAX {
+                let message = format!("At most {} groups can have configs: delete some", group_configs::GROUPS_MAX);
+                return Err(Refusal::new(Cause::Forbidden, message));
+            }
+        }
+        group_configs::write(&self.shard, credential.tenant, name, configs).await.map_err(refusal)
+    }
+
+    async fn configured_groups(&self, credential: &Credential) -> Result<Vec<Arc<str>>, Refusal> {
+        group_configs::list(&self.shard, credential.tenant).await.map_err(refusal)
+    }
+
+    async fn backlogs(&self, group: &Arc<str>, topic: &TopicRow) -> Result<HashMap<PartitionId, Backlog>, Refusal> {
+        let (QueueRow { tenant, name, .. }, mut backlogs) = (&topic.queue, HashMap::new());
+        let mut next = Some(PartitionPageKey { queue: Arc::clone(name), partition: 0 });
+        // A page runs on into the next queues, so the first is no longer than it has to be.
+        let mut limit = PAGE_PARTITIONS.min(topic.partitions + 1);
+        while let Some(after) = next.filter(|place| place.queue == *name) {
+            let page = PositionsPage { tenant: *tenant, group: Some(Arc::clone(group)), after, limit };
+            let found = self.query(ListPositions { page }).await?;
+            backlogs.extend(found.rows.iter().map(|row| (row.id, Backlog { start: row.next, lag: row.pending })));
+            (next, limit) = (found.end, PAGE_PARTITIONS);
+        }
+        Ok(backlogs)
+    }
+
+    async fn change_group(&self, group: &GroupId, topic: Arc<str>, action: GroupAction) -> Result<bool, Refusal> {
+        let change = GroupChange { tenant: group.tenant, group: Arc::clone(&group.name), queue: Some(topic), action };
+        let changed = payload_of!(Answer::GroupChanged, self.ask(Request::ChangeGroup(change)).await?);
+        Ok(changed.cursors + changed.registrations > 0)
     }
 
     async fn has_transactions(&self, _: &Credential) -> Result<bool, Refusal> {

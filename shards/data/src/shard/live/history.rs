@@ -1,15 +1,20 @@
 //! What a node has done in each second of the last ten minutes.
 //!
 //! The histograms of all shards are added up before percentiles are taken. They are kept for a minute, which takes some
-//! 300 KB under load and 1 MB at most. Of older seconds only the percentiles are kept, in 64 KB. An idle second takes
-//! nothing.
+//! 300 KB under load and 1 MB at most. Older seconds keep their percentiles, and their histograms as JSON for the
+//! cluster's history: a few bytes for each bucket that is not empty. An idle second takes nothing.
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    sync::Arc,
     time::Duration,
 };
 
 use queen_contracts::observation::Latencies;
+use serde::{Deserialize, Serialize};
+use serde_json::value::{RawValue, to_raw_value};
+
+use super::figures::{Histogram, runs};
 
 /// The length of the history.
 pub(crate) const HISTORY_S: u64 = 600;
@@ -115,11 +120,47 @@ impl Summary {
 /// One second of the history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Point {
-    /// Its end, in seconds since the node's boot.
+    /// Its end, in seconds since the node's boot, or since 1970 in a cluster's history.
     pub(crate) second: u64,
     pub(crate) requests: Summary,
     pub(crate) deliveries: Summary,
     pub(crate) by_protocol: [u64; 3],
+}
+
+impl Point {
+    pub(super) fn of(second: u64, activity: &Activity) -> Self {
+        let (requests, deliveries) = (Summary::of(&activity.requests), Summary::of(&activity.deliveries));
+        Self { second, requests, deliveries, by_protocol: activity.by_protocol }
+    }
+}
+
+/// One second with its histograms, as it is sent to other members.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct PackedSecond {
+    /// Its end, in seconds since the node's boot.
+    pub(crate) second: u64,
+    by_protocol: [u64; 3],
+    /// The [`Histogram`]s of requests and deliveries. Their JSON is smaller than they are.
+    times: Box<RawValue>,
+}
+
+impl PackedSecond {
+    pub(super) fn of(second: u64, activity: &Activity) -> Self {
+        let times = to_raw_value(&[runs(&activity.requests), runs(&activity.deliveries)]);
+        Self { second, by_protocol: activity.by_protocol, times: times.expect("numbers are valid JSON") }
+    }
+
+    pub(crate) fn histogram_bytes(&self) -> usize {
+        self.times.get().len()
+    }
+
+    pub(super) fn add_to(&self, sum: &mut Activity) {
+        let json = self.times.get();
+        // Parsing numbers is much slower than copying them.
+        queen_coop::spend_bytes(queen_coop::UNIT_BYTES + 16 * json.len());
+        let (Histogram(requests), Histogram(deliveries)) = serde_json::from_str(json).unwrap_or_default();
+        sum.add(&Activity { requests, deliveries, by_protocol: self.by_protocol, refusals: Refusals::new() });
+    }
 }
 
 /// The history of a node.
@@ -128,6 +169,8 @@ pub(crate) struct History {
     /// The last second that is closed. Its point and those before it no longer change, as readers may have seen them.
     closed: u64,
     points: VecDeque<Point>,
+    /// One for each point.
+    seconds: VecDeque<Arc<PackedSecond>>,
     /// The seconds of the window, of which the last one or two are open.
     window: BTreeMap<u64, Activity>,
     refusals: Refusals,
@@ -147,14 +190,13 @@ impl History {
         let closed = uptime.saturating_sub(GRACE).as_secs().max(self.closed);
         while self.points.front().is_some_and(|point| point.second + HISTORY_S <= closed) {
             self.points.pop_front();
+            self.seconds.pop_front();
         }
         let first = (self.closed + 1).max((closed + 1).saturating_sub(HISTORY_S));
-        self.points.extend(self.window.range(first..closed + 1).map(|(&second, activity)| Point {
-            second,
-            requests: Summary::of(&activity.requests),
-            deliveries: Summary::of(&activity.deliveries),
-            by_protocol: activity.by_protocol,
-        }));
+        for (&second, activity) in self.window.range(first..closed + 1) {
+            self.points.push_back(Point::of(second, activity));
+            self.seconds.push_back(Arc::new(PackedSecond::of(second, activity)));
+        }
         self.window.retain(|second, _| second + WINDOW_S > closed + 1);
         self.closed = closed;
     }
@@ -167,6 +209,11 @@ impl History {
     /// The closed seconds in which anything happened, oldest first.
     pub(crate) fn points(&self) -> &VecDeque<Point> {
         &self.points
+    }
+
+    /// The same seconds with their histograms.
+    pub(crate) fn seconds(&self) -> &VecDeque<Arc<PackedSecond>> {
+        &self.seconds
     }
 
     /// The sum of the last [`WINDOW_S`] seconds, including the running one.

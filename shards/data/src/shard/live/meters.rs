@@ -89,8 +89,7 @@ fn ranked(pages: Vec<(QueueKind, Vec<Reading>)>) -> Vec<QueueReading> {
     }
     for (name, (_, reading)) in sums {
         coop::spend(1);
-        // Numbers that are not negative have the order of their bits.
-        let (kind, urgency) = (name.1, reading.sla.map(|sla| (sla.state(), sla.burn_rate(sla.last_5m).to_bits())));
+        let (kind, urgency) = (name.1, reading.sla.map(|sla| sla.urgency()));
         ranks.insert((Reverse((urgency, reading.traffic.pushed.messages)), name), (kind, reading));
     }
     ranks.into_values().inspect(|_| coop::spend(1)).collect()

@@ -2,12 +2,17 @@
 //!
 //! All the time, each shard sends the first one what it has done in the last second, unless that is nothing. The first
 //! shard keeps the [`history`] of these. Only while somebody looks does it ask the shards for their [`queues`] and the
-//! store for its own, and it leaves the result in the node as a [`Snapshot`] for all readers.
+//! store for its own, and it leaves the result in the node as a [`Snapshot`] for all readers. [`cluster`] adds up
+//! the snapshots of all members.
 
+pub(crate) mod cluster;
+pub(crate) mod figures;
 pub(crate) mod history;
 pub(crate) mod load;
 pub(crate) mod meters;
 mod queues;
+mod slas;
+pub(crate) mod slow;
 
 use std::{
     cell::{Cell, RefCell},
@@ -23,7 +28,9 @@ use queen_contracts::{
 };
 
 use self::{
-    history::{Activity, History, Point},
+    cluster::ClusterHistory,
+    figures::Figures,
+    history::{Activity, History, PackedSecond, Point},
     meters::QueueReading,
     queues::EphemeralLeaders,
 };
@@ -33,12 +40,27 @@ use self::{
 pub enum LiveAsk {
     /// To the first shard: add this to the history.
     Record(Sample),
-    /// To the first shard: renew the snapshot, unless it is fresh.
-    Refresh,
+    /// To the first shard: renew a view, unless it is fresh.
+    Refresh(View),
     /// From the first shard: send a [`ShardReport`].
     Report,
     /// From any shard: read the meters of its queues.
     Meters(queen_sla::Selection),
+    /// From any shard, with a credit: read the rates of one queue.
+    Rates(queen_ids::TenantId, Arc<str>),
+    /// To the first shard: keep these SLA counts of other brokers.
+    KeepSlas(Vec<queen_sla::cluster::Replica>),
+}
+
+/// What the first shard gathers for all readers.
+#[derive(Clone, Copy, Debug)]
+pub enum View {
+    /// This broker's live report.
+    Broker,
+    /// The cluster's live report.
+    Cluster,
+    /// The cluster's slowest requests.
+    ClusterSlow,
 }
 
 /// What a shard has done since its last sample.
@@ -82,21 +104,30 @@ pub(crate) struct Snapshot {
     /// The last second of the history, and the points of those seconds in which anything happened.
     pub(crate) last_second: u64,
     pub(crate) points: VecDeque<Point>,
+    pub(crate) seconds: VecDeque<Arc<PackedSecond>>,
+    pub(crate) figures: Figures,
+    pub(crate) ranking: Ranking,
     pub(crate) figures_json: Vec<u8>,
+    /// The spool, timers and the other parts that a cluster does not add up.
+    pub(crate) parts_json: Vec<u8>,
     /// The lists that have names of queues.
     pub(crate) lists_json: Vec<u8>,
     /// The queues with a target, the worst first. `None` until all roles have answered once.
     pub(crate) slas: Option<Arc<Vec<QueueReading>>>,
+    pub(crate) sla_share: Option<Arc<queen_sla::cluster::Share>>,
 }
 
 /// A shard's state for the live report.
 #[derive(Default)]
 pub(crate) struct Live {
     pub(crate) sampler: RefCell<Sampler>,
-    /// Requests of this shard that wait for a new snapshot.
-    pub(crate) refresh: SharedWait,
+    /// Requests of this shard that wait for a renewal, for each [`View`].
+    pub(crate) refreshes: [SharedWait; 3],
+    /// Only the first shard has one. Taken out while it is renewed.
+    pub(crate) cluster_history: Cell<ClusterHistory>,
     /// It stays empty on all shards but the first.
     pub(crate) collector: RefCell<Collector>,
+    sla_replicas: slas::SlaReplicas,
     /// Taken out while they are counted.
     leaders: Cell<Option<EphemeralLeaders>>,
 }
@@ -134,7 +165,7 @@ pub(crate) struct Collector {
     pub(crate) store_figures: Source<queen_contracts::observation::StoreFigures>,
     /// The store role's deliveries that are in the history.
     pub(crate) store_deliveries: Source<Latencies>,
-    pub(crate) slas: Source<Arc<Vec<QueueReading>>>,
+    pub(crate) slas: Source<(Arc<Vec<QueueReading>>, Arc<queen_sla::cluster::Share>)>,
 }
 
 /// The last answer of another role. One that hangs is asked only once, and its old answer is shown meanwhile.

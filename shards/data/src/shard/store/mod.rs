@@ -28,7 +28,7 @@ use queen_runtime as rt;
 
 use crate::shard::{
     Shard,
-    error::ApiError,
+    error::{ApiError, Code},
     gate::{Admission, Charge},
     protocol::payload_of,
 };
@@ -89,8 +89,7 @@ impl StoreLane {
 
     /// Sends a request that is answered soon. An error means that the lane is full.
     pub(crate) fn ask(&self, ask: StoreAsk) -> Result<Asked<StoreProtocol>, ApiError> {
-        assert!(!needs_admission(&ask), "messages have to pass the gate");
-        self.send(ask)
+        self.send(without_messages(ask)?)
     }
 
     /// The same for a client's write. The caller settles the charge by [`is_refusal`].
@@ -118,20 +117,21 @@ impl StoreLane {
 
     /// Sends a request that may stay unanswered for long. If it is a client's, the caller holds a
     /// [`ParkedPermit`](crate::shard::pending::ParkedPermit).
-    pub(crate) fn ask_parked(&self, request: Request) -> Asked<StoreProtocol> {
-        self.ask_for_report(StoreAsk::Log(Box::new(request)))
+    pub(crate) fn ask_parked(&self, request: Request) -> Result<Asked<StoreProtocol>, ApiError> {
+        Ok(self.port.ask_parked(self.role(), without_messages(StoreAsk::Log(Box::new(request)))?))
     }
 
     /// Sends a request without a credit, so that it gets through while the store has too much to do. The caller limits
     /// their number.
     pub(crate) fn ask_for_report(&self, ask: StoreAsk) -> Asked<StoreProtocol> {
-        assert!(!needs_admission(&ask), "messages have to pass the gate");
+        assert!(!matches!(ask, StoreAsk::Log(_) | StoreAsk::Push(_)), "a request to the log is no report");
         self.port.ask_parked(self.role(), ask)
     }
 
     /// Sends a request for a task of this shard, at once. The future waits for the answer, however long it takes.
     pub(crate) fn request(&self, request: Request) -> impl Future<Output = Result<Answer, Failure>> + use<> {
-        self.ask_parked(request).map(|answered| logged(answered.answer))
+        let asked = self.ask_parked(request).map_err(|error| Failure::Unavailable(error.to_string().into()));
+        async move { logged(asked?.await.answer) }
     }
 
     /// Sends a query for a task of this shard, at once. A caller that keeps the room must not wait for another read.
@@ -216,18 +216,22 @@ impl StoreLane {
     /// Makes messages that did not reach their client available again, before their lease expires.
     pub(crate) fn requeue(&self, leased: LeasedMessages) {
         let LeasedMessages { tenant, group, lease, partitions } = leased;
-        let asked = self.ask_parked(Request::Requeue { tenant, group, lease, partitions });
+        let asked = self.request(Request::Requeue { tenant, group, lease, partitions });
         // The answer does not matter: if this fails, the messages are available again once the lease expires.
         rt::spawn_local(async move { drop(asked.await) }).detach();
     }
 }
 
-fn needs_admission(ask: &StoreAsk) -> bool {
-    let StoreAsk::Log(request) = ask else { return matches!(ask, StoreAsk::Push(_)) };
-    match &**request {
-        Request::Transaction(transaction) => DurableUsage::of_transaction(transaction) != DurableUsage::default(),
-        request => matches!(request, Request::Push(_) | Request::Produce(_)),
-    }
+/// Refuses what may only be sent with an [`Admission`].
+fn without_messages(ask: StoreAsk) -> Result<StoreAsk, ApiError> {
+    let is_write = match &ask {
+        StoreAsk::Log(request) => match &**request {
+            Request::Transaction(transaction) => DurableUsage::of_transaction(transaction) != DurableUsage::default(),
+            request => matches!(request, Request::Push(_) | Request::Produce(_)),
+        },
+        ask => matches!(ask, StoreAsk::Push(_)),
+    };
+    if is_write { Err(ApiError::new(Code::Internal, "A bug in the broker: a write was not admitted")) } else { Ok(ask) }
 }
 
 /// Whether it is certain that nothing of a write was stored.

@@ -3,6 +3,7 @@
 //! Each page of letters is one transaction: the log pushes the messages and removes their letters, or does neither. So a
 //! request can be cut off at any point and sent again, and no message is lost or doubled.
 
+mod by_error;
 mod one_group;
 
 use std::{
@@ -26,16 +27,19 @@ use queen_model::{
     clearance::Clearance,
     id::{Uuid, message_id},
     kafka::{batch::NO_TIME, envelope::EnvelopeReader},
-    letter::{LetterPage, LetterPlace, LetterRow, LetterSelection},
+    letter::{LetterPage, LetterRow, LetterSelection},
     placement::{Subject, placement_of},
     record::{Record, Records, decode},
     request::{Answer, PushPart, PushPartResult, Pushed, Request},
     row::QueueRow,
-    timer::DEAD_OFFSET,
     transaction::{Committed, Rollback, TransactionOutcome, TransactionRequest},
 };
-use queen_wire::{durable, json::write::member};
+use queen_wire::{
+    durable::{self, ErrorId},
+    json::write::{Value, member},
+};
 
+use super::letter_errors::{cursor, parse_cursor};
 use crate::{
     http::{
         handler::{ApiError, Call, Code, Edge, Guard, HandlerResult, Reply},
@@ -116,6 +120,7 @@ impl Edge {
     ) -> HandlerResult {
         let not_a_uuid = || ApiError::bad_request("`ids` must be ids of dead letters, which are UUIDs");
         let ids = request.ids.as_ref().map(|ids| ids.iter().map(|id| Uuid::parse(id)).collect::<Option<Vec<_>>>());
+        let (after, until_us) = parse_cursor(request.after.as_deref())?;
         let mut settling = Settling {
             edge: Rc::clone(self),
             selection: LetterSelection {
@@ -124,12 +129,14 @@ impl Edge {
                 partition: request.partition.as_deref().map(Arc::from),
                 group: request.group.as_deref().map(Arc::from),
                 ids: ids.map(|ids| ids.ok_or_else(not_a_uuid)).transpose()?,
-                after: LetterPlace::default(),
-                until_us: None,
+                after,
+                until_us,
             },
+            error: request.error,
             action,
             limit: request.limit.unwrap_or(u64::MAX),
             settled: 0,
+            started: Instant::now(),
         };
         Ok(call.respond_until_stopped(|stop| async move {
             let remaining = settling.run(&stop).await.map_err(|error| settling.explain(error))?;
@@ -137,6 +144,10 @@ impl Edge {
                 member(body, "queue").text(&settling.selection.queue);
                 member(body, settling.action.word()).number(settling.settled);
                 member(body, "remaining").number(remaining);
+                if settling.error.is_some() {
+                    let next = (remaining > 0).then(|| cursor(settling.selection.after, settling.selection.until_us));
+                    member(body, "next").or_null(next, Value::plain);
+                }
             }))
         }))
     }
@@ -298,20 +309,22 @@ fn pushes(queue: &Arc<str>, letters: &[LetterRow], only_for: Option<&str>) -> (V
     (parts, ids)
 }
 
-/// Whether two letters are of the same message, which two groups gave up. Those of timers all have the same offset.
 fn is_same_message(one: &LetterRow, other: &LetterRow) -> bool {
-    (one.number, one.letter.offset) == (other.number, other.letter.offset) && one.letter.offset != DEAD_OFFSET
+    one.place().is_of_same_message(other.place())
 }
 
 /// Dead letters that are put back or deleted page by page.
 struct Settling {
     edge: Rc<Edge>,
     selection: LetterSelection,
+    /// Only the selected letters with this error.
+    error: Option<ErrorId>,
     action: Action,
     /// The most letters to settle.
     limit: u64,
     /// The number of letters that are settled.
     settled: u64,
+    started: Instant,
 }
 
 impl Settling {
@@ -319,16 +332,30 @@ impl Settling {
     /// are left, up to [`REMAINING_MAX`]. Letters that arrive meanwhile do not count: a message that fails again at
     /// once would keep this busy.
     async fn run(&mut self, stop: &StopSignal) -> Result<u64, ApiError> {
-        let started = Instant::now();
         if let Action::PutBack { only_for: Some(group), .. } = &self.action {
             self.edge.check_group_only(group).await?;
         }
+        if let Some(error) = self.error {
+            return self.settle_by_error(error, stop).await;
+        }
+        if self.settle_pages(stop).await? {
+            return Ok(0);
+        }
+        self.edge.query(CountLetters { selection: self.selection.clone(), limit: REMAINING_MAX }).await
+    }
+
+    fn must_end(&self, stop: &StopSignal) -> bool {
+        self.settled >= self.limit || self.started.elapsed() >= TIME_MAX || stop.is_set()
+    }
+
+    /// Returns whether it has settled all of the selection.
+    async fn settle_pages(&mut self, stop: &StopSignal) -> Result<bool, ApiError> {
         while self.settled < self.limit {
             let _turn = match self.action {
                 Action::PutBack { .. } => Some(self.edge.serial.redrives.turn().await),
                 Action::Delete => None,
             };
-            if started.elapsed() >= TIME_MAX || stop.is_set() {
+            if self.must_end(stop) {
                 break;
             }
             let left = self.limit - self.settled;
@@ -336,7 +363,7 @@ impl Settling {
                 Action::PutBack { .. } => self.next_messages(left).await?,
                 Action::Delete => self.next_letters(left.min(PAGE_LETTERS_MAX.into()) as u32, None).await?,
             };
-            let Some(last) = page.rows.last() else { return Ok(0) };
+            let Some(last) = page.rows.last() else { return Ok(true) };
             // If another request has settled some of them, the others are read again.
             let settled = self.edge.settle(self.selection.tenant, &page.rows, &self.action).await?;
             let Some(settled) = settled else { continue };
@@ -344,10 +371,10 @@ impl Settling {
             self.selection.after = last.place();
             self.selection.until_us.get_or_insert(page.now_us);
             if !page.more {
-                return Ok(0);
+                return Ok(true);
             }
         }
-        self.edge.query(CountLetters { selection: self.selection.clone(), limit: REMAINING_MAX }).await
+        Ok(false)
     }
 
     async fn next_letters(&self, limit: u32, max_bytes: Option<u32>) -> Result<(LetterPage, Reservation), ApiError> {

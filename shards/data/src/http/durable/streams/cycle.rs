@@ -180,7 +180,7 @@ impl Edge {
             payload_of!(Answer::Transaction, self.write_log(admission, Request::Transaction(Box::new(request))).await?);
         self.metrics.transaction(matches!(outcome, TransactionOutcome::Committed(_)));
         match outcome {
-            TransactionOutcome::RolledBack(rollback) => rolled_back(&rollback),
+            TransactionOutcome::RolledBack(rollback) => rolled_back(&rollback, plan.group.as_deref()),
             TransactionOutcome::Committed(committed) if is_flush && committed.wrote_nothing => Ok(already_flushed()),
             TransactionOutcome::Committed(committed) => {
                 let pushed = committed.pushes.iter().flat_map(|part| &part.messages);
@@ -293,8 +293,12 @@ fn already_flushed() -> Reply {
     unsuccessful("already_flushed", why)
 }
 
-fn rolled_back(rollback: &Rollback) -> Result<Reply, ApiError> {
+fn rolled_back(rollback: &Rollback, group: Option<&str>) -> Result<Reply, ApiError> {
     let (reason, why) = match rollback {
+        Rollback::Lease { .. } if group.is_some_and(|group| !StreamQuery::is_group(group)) => (
+            "bad_lease",
+            "invalid or expired lease (if the source has leaseMode=message, the group's name has to begin with `streams.`)",
+        ),
         Rollback::Lease { .. } => ("bad_lease", "invalid or expired lease"),
         Rollback::Ack { refusal: AckRefusal::NoConsumer, .. } => ("unknown_partition", "there is no such partition"),
         Rollback::Ack { .. } => ("ack_rejected", "`ack.transactionId` is not among the leased messages"),

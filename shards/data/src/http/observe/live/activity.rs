@@ -12,7 +12,7 @@ use super::COLLECTOR;
 use crate::{
     http::{
         handler::{Code, Edge, Route},
-        routes::Surface,
+        routes::{Surface, Tag},
     },
     shard::{
         live::{
@@ -75,7 +75,7 @@ impl Edge {
         self.metrics.for_each_route(|route, latencies: &Latencies| {
             let route = Route::ALL[route];
             // Those who watch the broker are not its load.
-            if route.surface() != Surface::Node && route != Route::ListLocks {
+            if route.surface() != Surface::Node && !route.has(Tag::OfPage) {
                 activity.by_protocol[Protocol::Http as usize] += latencies.count();
                 if !route.waits_by_wish() {
                     activity.requests.add(latencies);

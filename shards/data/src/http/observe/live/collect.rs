@@ -15,13 +15,12 @@ use queen_contracts::{
 use queen_fabric::ShardId;
 use queen_listener::kafka::unix_ms;
 use queen_runtime as rt;
-use queen_sla::Selection;
 
 use super::render;
 use crate::{
     http::handler::Edge,
     shard::{
-        live::{LiveAsk, ShardGauges, ShardReport, Snapshot, Source},
+        live::{LiveAsk, ShardGauges, ShardReport, Snapshot, Source, figures::Figures},
         protocol::{Answer, payload_of},
     },
 };
@@ -95,8 +94,8 @@ impl Edge {
 
     async fn collect_slas(self: Rc<Self>) {
         if self.live.collector.borrow_mut().slas.begin_asking() {
-            let meters = self.read_meters(Selection::WithTarget).await;
-            self.live.collector.borrow_mut().slas.answered(Arc::new(meters.readings));
+            let (readings, share) = self.read_slas().await;
+            self.live.collector.borrow_mut().slas.answered((Arc::new(readings), Arc::new(share)));
         }
     }
 
@@ -113,19 +112,27 @@ impl Edge {
         let rankings = reports.flatten().map(|(_, ranking)| ranking).chain(store.map(|store| &store.ranking));
         let ranking = Ranking::merged(rankings);
         let unix_ms_at = |at: Instant| boot_ms + at.saturating_duration_since(self.node.boot).as_millis() as u64;
-        let mut figures_json = render::figures(&collector.history, &shards, store, taken, unix_ms_at);
+        let counted_at_ms = store.and_then(|store| store.counted_at).map(unix_ms_at);
+        let figures = Figures::of(&collector.history, &shards, store, counted_at_ms);
+        let mut parts_json = Vec::new();
         let store_figures = collector.store_figures.latest.clone().unwrap_or_default();
-        self.parts_report(store_figures, shards.iter().map(|shard| shard.locks)).append(&mut figures_json);
+        self.parts_report(store_figures, shards.iter().map(|shard| shard.locks)).append(&mut parts_json);
+        let (slas, sla_share) = collector.slas.latest.clone().unzip();
         Snapshot {
-            figures_json,
+            figures_json: render::figures(&figures, unix_ms_at(taken)),
+            parts_json,
             lists_json: render::lists(&ranking, self.node.config.tenancy_header),
-            slas: collector.slas.latest.clone(),
+            slas,
+            sla_share,
             taken,
             boot_ms,
             is_store_shared: store.map(|store| store.is_shared),
             shards,
             last_second: collector.history.last_second(),
             points: collector.history.points().clone(),
+            seconds: collector.history.seconds().clone(),
+            figures,
+            ranking,
         }
     }
 }

@@ -1,22 +1,36 @@
 //! `/api/v1/live`: what the live page shows. All readers share a snapshot, which the first shard renews on demand.
 //!
-//! [`activity`] feeds the history, [`collect`] makes a snapshot, and [`render`] has the JSON.
+//! [`activity`] feeds the history, [`collect`] makes a snapshot of this broker and [`cluster`] one of all members,
+//! [`refresh`] decides when, and [`render`] has the JSON.
 
 mod activity;
+mod cluster;
 mod collect;
+pub(super) mod queue;
+mod refresh;
 mod render;
+pub(super) mod sla_replication;
 mod slas;
 
-use std::{rc::Rc, sync::Arc, time::Duration};
+use std::rc::Rc;
 
 use queen_fabric::{ShardId, port::Ticket};
+use queen_ids::TenantId;
 use queen_runtime as rt;
 use queen_wire::target::Query;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 
+pub(crate) use self::cluster::ShareQuestion;
+use self::refresh::too_busy;
+use super::scope::Scope;
 use crate::{
-    http::handler::{ApiError, Call, Code, Edge, HandlerResult},
+    http::{
+        handler::{ApiError, Call, Code, Edge, HandlerResult, Reply},
+        members::Question,
+    },
     shard::{
-        live::{LiveAsk, Snapshot},
+        live::LiveAsk,
         protocol::{Answer, Ask},
     },
 };
@@ -24,11 +38,22 @@ use crate::{
 /// The shard that keeps the history and makes the snapshots.
 const COLLECTOR: ShardId = 0;
 
-/// For how long a snapshot is served. A page that asks once a second then sees a change within two.
-const FRESH: Duration = Duration::from_millis(500);
+/// What a reader wants of the live report, and may see. As a [`Question`], it asks another member for its own report.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct LiveQuery {
+    since_ms: Option<u64>,
+    sla_queue: Option<String>,
+    shows_names: bool,
+}
 
-/// For how long requests wait for a new snapshot, before they get the old one.
-const PATIENCE: Duration = Duration::from_secs(1);
+impl Question for LiveQuery {
+    const KIND: &str = "live";
+    type Report = Box<RawValue>;
+
+    async fn answer(self, edge: &Rc<Edge>, _: TenantId) -> Result<Self::Report, ApiError> {
+        edge.live_here(&self).await.and_then(render::raw)
+    }
+}
 
 impl Edge {
     /// Answers with the latest snapshot, after renewing it if it is old.
@@ -38,13 +63,24 @@ impl Edge {
             ApiError::new(Code::BadRequest, "sinceMs must be a whole number of milliseconds since 1970")
         })?;
         let sla_queue = call.parameter("slaQueue")?.map(String::from);
-        let (edge, shows_names) = (Rc::clone(self), self.shows_names(call));
+        let query = LiveQuery { since_ms, sla_queue, shows_names: self.shows_names(call) };
+        let (edge, scope) = (Rc::clone(self), self.scope_of(call)?);
         Ok(call.respond_with(async move {
-            let snapshot = edge.fresh_snapshot().await;
-            let snapshot =
-                snapshot.ok_or_else(|| ApiError::overloaded("The first shard is too busy to make a report"))?;
-            Ok(render::answer(&edge, &snapshot, since_ms, shows_names, sla_queue.as_deref()))
+            match scope {
+                Scope::Local => edge.live_here(&query).await,
+                Scope::Member(id) => Ok(Reply::json(200, edge.ask_member(&id, &query).await?.get().into())),
+                Scope::Cluster => {
+                    let cluster = edge.fresh_cluster().await?;
+                    let own = edge.node.live_snapshot.load_full().ok_or_else(too_busy)?;
+                    Ok(render::cluster_answer(&edge, &own, &cluster, &query).await)
+                }
+            }
         }))
+    }
+
+    async fn live_here(self: &Rc<Self>, query: &LiveQuery) -> Result<Reply, ApiError> {
+        let snapshot = self.fresh_snapshot().await.ok_or_else(too_busy)?;
+        Ok(render::answer(self, &snapshot, query))
     }
 
     /// Serves another shard.
@@ -56,39 +92,21 @@ impl Edge {
                     edge.record(&sample);
                     Answer::Taken
                 }
-                LiveAsk::Refresh => {
-                    edge.fresh_snapshot().await;
+                LiveAsk::Refresh(view) => {
+                    edge.refresh(view).await;
+                    Answer::Taken
+                }
+                LiveAsk::KeepSlas(replicas) => {
+                    edge.import_slas(replicas).await;
                     Answer::Taken
                 }
                 LiveAsk::Meters(selection) => Answer::Meters(edge.read_meters_here(selection).await),
+                LiveAsk::Rates(tenant, queue) => Answer::Rates(edge.rates_here(tenant, &queue).map(Box::new)),
                 LiveAsk::Report => Answer::Reported(Box::new(edge.report_here().await)),
             };
             edge.lanes.answer(ticket, answer);
         };
         rt::spawn_local(serve).detach();
-    }
-
-    /// A fresh snapshot if one can be had in time, or else the last one.
-    async fn fresh_snapshot(self: &Rc<Self>) -> Option<Arc<Snapshot>> {
-        if let Some(fresh) = self.node.live_snapshot.load_full().filter(|snapshot| snapshot.taken.elapsed() < FRESH) {
-            return Some(fresh);
-        }
-        if self.live.refresh.begin() {
-            let edge = Rc::clone(self);
-            rt::spawn_local(async move {
-                if edge.id() == COLLECTOR {
-                    edge.renew_snapshot().await;
-                } else {
-                    edge.ask_live(COLLECTOR, LiveAsk::Refresh).await;
-                }
-                edge.live.refresh.end();
-            })
-            .detach();
-        }
-        if let Some((renewed, patience)) = self.live.refresh.join(PATIENCE) {
-            let _in_time = rt::timeout(patience, renewed).await;
-        }
-        self.node.live_snapshot.load_full()
     }
 
     /// Asks another shard. This takes no credit, so that it gets through under overload: a shard has at most one request

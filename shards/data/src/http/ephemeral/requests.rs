@@ -1,0 +1,58 @@
+//! POST requests: starts a batch of calls, each like a [`request`](super::request) with a generated inbox. They join the
+//! connection's [open calls](crate::shard::calls), whose results it then streams.
+
+use std::rc::Rc;
+
+use hashbrown::HashSet;
+use queen_coop as coop;
+use queen_wire::body::{RequestsBody, parse_requests};
+
+use crate::{
+    http::handler::{ApiError, Call, Code, Edge, HandlerResult, Route, WaitKind, Work},
+    shard::calls::OpenCalls,
+};
+
+impl Edge {
+    pub(crate) fn requests(self: &Rc<Self>, call: &Call<'_>) -> HandlerResult {
+        let body = parse_requests(call.request.body, call)?;
+        let mut calls = call.calls.take_for(call.tenant, call.identity.as_ref(), self);
+        let started = self.start_calls(call, &body, &mut calls.open);
+        call.calls.keep(calls);
+        started?;
+        // Each call has answered for itself.
+        call.guard.checklist.waive();
+        Ok(call.pending_as(Route::Requests, Work::Calls { is_pipelined: body.is_pipelined }, WaitKind::ForReply, ""))
+    }
+
+    /// After an error, nothing of the batch is done.
+    fn start_calls(
+        self: &Rc<Self>,
+        call: &Call<'_>,
+        body: &RequestsBody<'_>,
+        calls: &mut OpenCalls,
+    ) -> Result<(), ApiError> {
+        check_ids(body, calls)?;
+        calls.reserve(body.requests.len(), self)?;
+        for &id in &body.cancel {
+            coop::pausable(|| coop::spend(1));
+            calls.cancel(id);
+        }
+        for (id, request) in &body.requests {
+            coop::pausable(|| coop::spend(1));
+            call.guard.checklist.restart(Route::Request.row().rights);
+            calls.start(*id, self, |add_waiter| self.start_request(call, request, add_waiter));
+        }
+        Ok(())
+    }
+}
+
+fn check_ids(body: &RequestsBody<'_>, calls: &OpenCalls) -> Result<(), ApiError> {
+    let (ascend, mut seen) = (body.requests.is_sorted_by(|a, b| a.0 < b.0), HashSet::new());
+    match body.requests.iter().find(|(id, _)| calls.has(*id) || !ascend && !seen.insert(*id)) {
+        Some((id, _)) => {
+            let message = format!("`id` {id} is in use: each open call of a connection needs its own");
+            Err(ApiError::new(Code::EphemeralBadRequest, message))
+        }
+        None => Ok(()),
+    }
+}
