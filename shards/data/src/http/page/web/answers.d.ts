@@ -63,8 +63,26 @@ export interface History {
   rates: { http: Series; kafka: Series; rembus: Series };
 }
 
+export interface Missing {
+  id: string;
+  reason: "noAnswer" | "olderRelease";
+}
+
+/** The optional members come with `cluster=true`. */
+export interface Member {
+  id: string;
+  httpAddr: string | null;
+  requestsPerSecond?: number | null;
+  status?: Status | null;
+}
+
+/** One broker's own report. */
+export type Status = Omit<Live, "history" | "queues" | "groups" | "slas">;
+
 /** GET /api/v1/live */
 export interface Live {
+  cluster?: boolean;
+  missing?: Missing[];
   serverId: string;
   version: string;
   nowMs: number;
@@ -81,7 +99,7 @@ export interface Live {
   groups: LiveGroup[];
   slas?: LiveSla[] | null;
   countedAtMs: number | null;
-  members: { id: string; httpAddr: string | null; isSelf: boolean }[];
+  members: Member[];
   refusals: { protocol: string; code: string; total: number; lastMinute: number }[];
   spool: Spool;
   compaction: { runs: number; removedMessages: number; failingPartitions: number };
@@ -107,6 +125,7 @@ export interface Tier {
   failedReads: number;
   missingReads: number;
   damagedReads: number;
+  directWrites?: { uploads: number; bytes: number; fallbacks: number; fallingBack: boolean; reason: string | null };
 }
 
 export interface Spool {
@@ -152,6 +171,7 @@ export interface Timer {
 }
 
 export interface SlowRequest {
+  serverId?: string;
   atMs: number;
   shard: number;
   protocol: string;
@@ -167,6 +187,7 @@ export interface SlowRequest {
 
 /** GET /api/v1/slow */
 export interface Slow {
+  cluster?: boolean;
   serverId: string;
   windowSeconds: number;
   thresholdUs: number;
@@ -182,18 +203,85 @@ export interface EphemeralDepth {
   failed: { node: string }[];
 }
 
+export interface Unfinished {
+  leased: number;
+  delayed: number;
+  due: number;
+  fullPartitions: number;
+}
+
 export interface Counts {
   total: number;
   pending: number;
   processing: number;
+  unfinished?: Unfinished;
   deadLetter: number;
 }
 
 /** GET /api/v1/resources/queues/:queue */
 export interface DurableQueue {
+  options?: Record<string, unknown>;
   retainedBytes: number;
   totals: Counts;
   partitions: { name: string; stats: Counts }[];
+}
+
+/** GET /api/v1/live/queue */
+export interface QueueTraffic {
+  rates: { pushed: number; pushedBytes: number; delivered: number } | null;
+  sla: LiveSla | null;
+  missing: Missing[];
+}
+
+export interface Lease {
+  id: string;
+  group: string;
+  takenAt: string;
+  ageMs: number;
+  expiresInMs: number;
+  messages: number;
+  partitionCount: number;
+  partitions: { partition: string }[];
+  holder: { broker: string; protocol: string; address: string | null; user: string | null; client: string | null } | null;
+}
+
+/** GET /api/v1/resources/queues/:queue/leases */
+export interface Leases {
+  leases: Lease[];
+  more: boolean;
+  next: unknown;
+  missing: Missing[];
+}
+
+/** A row of GET /api/v1/consumer-groups/:group/members */
+export interface KafkaMember {
+  clientId: string | null;
+  host: string | null;
+  instanceId: string | null;
+  assignment: { partitions: number[] }[];
+}
+
+export interface ErrorCount {
+  errorId: string;
+  error: string;
+  truncated: boolean;
+  count: number;
+}
+
+/** GET /api/v1/dlq/errors */
+export interface ErrorCounts {
+  counted: number;
+  errors: ErrorCount[];
+  other: number;
+  exact: boolean;
+  start: string;
+  next: string | null;
+}
+
+/** POST /api/v1/dlq/redrive */
+export interface Redriven {
+  redriven: number;
+  next: string | null;
 }
 
 /** A row of GET /api/v1/consumer-groups */
@@ -203,6 +291,7 @@ export interface DurableGroup {
   queueName: string;
   totalLag: number;
   maxTimeLag: number;
+  unfinished?: Unfinished;
 }
 
 /** A row of GET /api/v1/messages, or of GET /api/v1/dlq, which has the optional members in place of `status`. */

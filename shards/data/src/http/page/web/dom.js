@@ -54,6 +54,11 @@ export function addRemark(panel) {
   return remark;
 }
 
+/** A list of labels, each with its text. @param {string[][]} rows */
+export function facts(rows) {
+  return element("dl", "facts", ...rows.flatMap(([label, text]) => [element("dt", "", label), element("dd", "", text)]));
+}
+
 /** A row of figures with labels. */
 export class Figures {
   #list;
@@ -75,6 +80,11 @@ export class Figures {
     }
     setText(value, text);
     return value;
+  }
+
+  /** @param {string} label */
+  has(label) {
+    return this.#values.has(label);
   }
 
   clear() {

@@ -1,5 +1,9 @@
 // Numbers, times and names as people read them.
 
+/** @import { ErrorCount, Lease, LiveSla } from "./answers.js" */
+
+export const SLA_TONES = { idle: "faint", kept: "good", unknown: "faint", burning: "warning", missed: "bad" };
+
 /** Stands for a figure that does not exist. */
 export const NONE = "–";
 
@@ -44,6 +48,22 @@ export function age(ms) {
   return ms !== null && ms < 1 ? "< 1 ms" : duration(ms === null ? null : ms * 1000);
 }
 
+/** @param {number} seconds */
+export function uptime(seconds) {
+  return duration(Math.max(seconds, 1) * 1e6);
+}
+
+/** @param {number | null} share */
+export function load(share) {
+  return share === null ? NONE : `${Math.round(share * 100)} %`;
+}
+
+/** Rounded down, so that 100 % means all. @param {LiveSla} sla */
+export function shareInTime({ last1h: { messages, missed }, overdue }) {
+  const all = messages + (overdue ?? 0);
+  return all === 0 ? NONE : `${Math.floor(((messages - missed) * 1e6) / all) / 1e4} %`;
+}
+
 /** @param {number} bytes */
 export function size(bytes) {
   return inUnits(bytes, [
@@ -58,6 +78,11 @@ export function size(bytes) {
 /** 12,345. @param {number | null} value */
 export function count(value) {
   return value === null ? NONE : GROUPED.format(value);
+}
+
+/** 1 message, 2 messages. @param {number} value @param {string} noun */
+export function counted(value, noun) {
+  return `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
 }
 
 /** 12.3k. @param {number | null} value */
@@ -89,6 +114,28 @@ export function protocol(word) {
 /** @param {string | null} name */
 export function group(name) {
   return name === null || name === "__QUEUE_MODE__" ? "(no group)" : name;
+}
+
+/** The address comes first, so that no name can push it out of sight. @param {Lease["holder"]} who */
+export function holder(who) {
+  if (!who) return "unknown";
+  return [who.address, who.user, who.client].filter(Boolean).join(" · ") || `a local ${protocol(who.protocol)} client`;
+}
+
+/** @param {Lease} lease */
+export function partitions({ partitions, partitionCount }) {
+  const rest = partitionCount - partitions.length;
+  return partitions.map(({ partition }) => partition).join(", ") + (rest > 0 ? ` and ${count(rest)} more` : "");
+}
+
+/** @param {ErrorCount} row */
+export function error({ error, truncated }) {
+  return truncated ? `${error}…` : error || "no reason given";
+}
+
+/** The warning for brokers that gave no report. Empty if there are none. @param {string[]} ids */
+export function lacking(ids) {
+  return ids.length > 0 ? `This may be incomplete: there is no report from ${ids.join(", ")}.` : "";
 }
 
 /** A text with escapes for its invisible characters, so that it cannot pass for another. @param {string} text */

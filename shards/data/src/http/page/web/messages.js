@@ -1,10 +1,10 @@
 // The newest messages or dead letters of a durable queue. They may be large, so they are read on request only.
 
 /** @import { Envelope, Message } from "./answers.js" */
-/** @import { Address } from "./queue.js" */
+/** @import { Address } from "./links.js" */
 
 import { asApiError, get } from "./api.js";
-import { addRemark, element, setText } from "./dom.js";
+import { addRemark, byId, element, facts, setText } from "./dom.js";
 import * as format from "./format.js";
 
 const MESSAGES_MAX = 20;
@@ -37,6 +37,7 @@ export class MessageList {
     this.#remark = addRemark(panel);
     const refresh = element("button", "", "Refresh");
     refresh.addEventListener("click", () => this.#load());
+    byId("queue").addEventListener("refresh", () => this.#load());
     this.#remark.after(refresh);
     panel.append(this.#list);
   }
@@ -95,20 +96,19 @@ function entry(message) {
     element("span", isFailed ? "state warning" : "state", state.slice(0, PREVIEW_CHARS_MAX)),
   );
   const details = element("details", "", summary);
-  const unfold = () => details.append(facts(message, record?.facts ?? []), block(payload));
+  const unfold = () => details.append(factsOf(message, record?.facts ?? []), block(payload));
   details.addEventListener("toggle", unfold, { once: true });
   return details;
 }
 
 /** @param {Message} message @param {string[][]} more */
-function facts({ partition, transactionId, consumerGroup, errorMessage, retryCount, headers = {} }, more) {
+function factsOf({ partition, transactionId, consumerGroup, errorMessage, retryCount, headers = {} }, more) {
   const all = [["Partition", partition], ["Transaction id", transactionId], ...more];
   for (const [name, value] of Object.entries(headers)) all.push([`Header ${name.slice(0, PREVIEW_CHARS_MAX)}`, value]);
   if (consumerGroup !== undefined) {
     all.push(["Group", format.group(consumerGroup)], ["Retries", String(retryCount)], ["Error", errorMessage ?? ""]);
   }
-  const cells = all.flatMap(([label, text]) => [element("dt", "", label), element("dd", "", shortened(text))]);
-  return element("dl", "facts", ...cells);
+  return facts(all.map(([label, text]) => [label, shortened(text)]));
 }
 
 /** @param {string} payload */

@@ -5,8 +5,9 @@
 
 import { Chart } from "./chart.js";
 import { Figures, addRemark, byId, setText } from "./dom.js";
+import { brokersOf, isCluster } from "./feed.js";
 import * as format from "./format.js";
-import { linkToQueue } from "./queue.js";
+import { linkToQueue } from "./links.js";
 import { Table, bar } from "./table.js";
 
 /** From this age on a waiting message is highlighted. */
@@ -39,8 +40,6 @@ const RATES = {
   format: format.compact,
   isLogarithmic: false,
 };
-
-const SLA_TONES = { idle: "faint", kept: "good", unknown: "faint", burning: "warning", missed: "bad" };
 
 const totals = new Figures(byId("totals"));
 const charts = {
@@ -93,8 +92,8 @@ const slas = new Table(byId("slas"), {
   columns: [
     { title: "Queue", style: "name", text: (row) => row.name, tag: tenantTag, link: linkToQueue },
     { title: "Target", style: "name faint wide", text: (row) => row.target },
-    { title: "State", style: "kind", text: (row) => row.state, tone: (row) => SLA_TONES[row.state] },
-    { title: "In time, 1 h", style: "number wide", text: shareInTime },
+    { title: "State", style: "kind", text: (row) => row.state, tone: (row) => format.SLA_TONES[row.state] },
+    { title: "In time, 1 h", style: "number wide", text: format.shareInTime },
     { title: "Overdue", style: "number wide", text: (row) => format.shortCount(row.overdue) },
     burnColumn("Burn, 5 min", "last5m"),
     burnColumn("Burn, 1 h", "last1h"),
@@ -115,7 +114,7 @@ const cores = new Table(byId("cores"), {
     {
       title: "Load",
       style: "load",
-      text: (row) => (row.load === null ? format.NONE : `${Math.round(row.load * 100)} %`),
+      text: (row) => format.load(row.load),
       picture: ({ load }) => bar([{ share: load ?? 0, style: (load ?? 0) >= BUSY ? "amber" : "violet" }]),
     },
     {
@@ -144,15 +143,6 @@ const refusals = new Table(byId("refusals"), {
   ],
 });
 
-/** @type {Table<Live["members"][number]>} */
-const members = new Table(byId("members"), {
-  key: (row) => [row.id],
-  columns: [
-    { title: "Broker", style: "name", text: (row) => row.id, tag: (row) => (row.isSelf ? "this one" : "") },
-    { title: "Address", style: "name faint", text: (row) => row.httpAddr ?? format.NONE },
-  ],
-});
-
 /**
  * @template {LiveQueue | LiveGroup} Row
  * @returns {import("./table.js").Column<Row>}
@@ -176,12 +166,6 @@ function burnColumn(title, span) {
   };
 }
 
-/** Rounded down, so that 100 % means all. @param {LiveSla} row */
-function shareInTime({ last1h: { messages, missed }, overdue }) {
-  const all = messages + (overdue ?? 0);
-  return all === 0 ? format.NONE : `${Math.floor(((messages - missed) * 1e6) / all) / 1e4} %`;
-}
-
 /** With few cores, the mesh and the store run inside a data shard. @param {Core} core */
 function placeOf({ role, shard, cpu }) {
   if (role !== "data" && shard !== null) return `in data ${shard}`;
@@ -203,17 +187,21 @@ export function showOverview(live, points) {
   byId("slas").hidden = !live.slas?.length;
   slas.show(live.slas ?? [], "");
   cores.show(live.cores, "");
-  members.show(live.members, "This broker runs alone.");
+  byId("overview").classList.toggle("cluster", isCluster(live));
   refusals.show(live.refusals, "Nothing was refused since the start.");
   const listed = queueCount > live.queues.length ? `${live.queues.length} of ${format.count(queueCount)}, ` : "";
-  const isStale = live.database.state === "disconnected";
+  const isStale = brokersOf(live).every(({ database }) => database.state === "disconnected");
   const counted = live.countedAtMs === null ? "" : `, counted at ${format.clock(live.countedAtMs)}`;
   setText(queuesRemark, isStale ? `durable ones are stale${counted}` : `${listed}oldest message first`);
   setText(groupsRemark, isStale ? `durable ones are stale${counted}` : "furthest behind first");
 }
 
 /** @param {Live} live */
-function showTotals({ messages, queueCount, database, uptimeSeconds }) {
+function showTotals(live) {
+  const { messages, queueCount, members } = live;
+  const brokers = brokersOf(live);
+  const { database } = brokers.find(({ database }) => database.state !== "connected") ?? brokers[0];
+  if (totals.has("Brokers") !== isCluster(live)) totals.clear();
   totals.set("Pushed", format.count(messages.pushed));
   totals.set("Popped", format.count(messages.popped));
   totals.set("Durable queues", format.count(queueCount.durable));
@@ -221,7 +209,12 @@ function showTotals({ messages, queueCount, database, uptimeSeconds }) {
   const kind = database.kind === "postgres" ? "PostgreSQL" : "SQLite";
   const store = totals.set("Database", database.kind && database.state === "connected" ? kind : database.state);
   store.classList.toggle("bad", database.state !== "connected");
-  totals.set("Uptime", format.duration(Math.max(uptimeSeconds, 1) * 1e6));
+  if (isCluster(live)) {
+    const reporting = totals.set("Brokers", `${brokers.length} of ${members.length}`);
+    reporting.classList.toggle("warning", brokers.length < members.length);
+  } else {
+    totals.set("Uptime", format.uptime(live.uptimeSeconds));
+  }
 }
 
 /** @param {Live} live @param {Point[]} points */

@@ -1,6 +1,6 @@
-// The panels of the spool, timers, locks, encryption, compaction and tiering. Each is shown once the broker uses it.
+// The panels of the spool, timers, locks, encryption, compaction and tiering. Each is shown once a broker uses it.
 
-/** @import { Live, Page, Permit, Tier } from "./answers.js" */
+/** @import { Live, Page, Permit, Status, Tier } from "./answers.js" */
 
 import { asApiError, get } from "./api.js";
 import { Figures, addRemark, byId, element, setText } from "./dom.js";
@@ -43,6 +43,7 @@ const parts = {
   encryption: new Part("encryption"),
   compaction: new Part("compaction"),
   tier: new Part("tier"),
+  direct: new Part("direct"),
   locks: new Part("locks"),
 };
 
@@ -62,54 +63,94 @@ const permits = new Table(byId("locks"), {
   ],
 });
 
-let permitsRemark = "";
+let permitsRemark = "reading the holders";
 
-/** @param {Live} live */
-export function showParts({ spool, timers, locks, encryption, compaction, tier }) {
-  parts.spool.show(spool.buffered + spool.bytes + spool.drained > 0 || spool.state !== "healthy", "of this broker", [
-    ["Waiting", format.count(spool.pendingMessages), spool.state === "stalled"],
-    ["Size", `${format.size(spool.bytes)} of ${format.size(spool.maxBytes)}`, spool.state === "full"],
+/**
+ * The figures of several brokers as one: numbers are added up, and all else is the first broker's.
+ * @template {object} Report
+ * @param {Report[]} all
+ * @param {(keyof Report)[]} largest Numbers that must not be added, such as those of a shared database.
+ * @returns {Report}
+ */
+function merged(all, largest = []) {
+  const entries = Object.entries(all[0]).map(([name, first]) => {
+    if (typeof first !== "number") return [name, first];
+    const key = /** @type {keyof Report} */ (name);
+    const values = all.map((figures) => Number(figures[key] ?? 0));
+    return [name, largest.includes(key) ? Math.max(...values) : values.reduce((sum, value) => sum + value)];
+  });
+  return Object.fromEntries(entries);
+}
+
+/** @param {Status[]} brokers */
+export function showParts(brokers) {
+  const isShared = brokers.some(({ database }) => database.kind === "postgres");
+  const whose = brokers.length > 1 ? "all brokers" : "this broker";
+  const spool = merged(brokers.map(({ spool }) => spool));
+  const states = brokers.map(({ spool }) => spool.state).filter((state) => state !== "healthy");
+  parts.spool.show(spool.buffered + spool.bytes + spool.drained + states.length > 0, `of ${whose}`, [
+    ["Waiting", format.count(spool.pendingMessages), states.includes("stalled")],
+    ["Size", `${format.size(spool.bytes)} of ${format.size(spool.maxBytes)}`, states.includes("full")],
     ["Drained", format.count(spool.drained)],
     ["Set aside", format.count(spool.failedFiles), spool.failedFiles > 0],
   ]);
+  const timers = merged(brokers.map(({ timers }) => timers), isShared ? ["overdueMs", "pending"] : ["overdueMs"]);
   parts.timers.show(timers.pending + timers.scheduled + timers.fired > 0, timers.firing ? "" : "paused", [
     ["Pending", format.count(timers.pending)],
     ["Overdue", format.age(timers.overdueMs || null), timers.overdueMs >= OVERDUE_MS],
-    ["Fired here", format.count(timers.fired)],
+    ["Fired", format.count(timers.fired)],
     ["Dead letters", format.count(timers.dead), timers.dead > 0],
   ]);
-  const inUse = encryption.keysInUse ?? [];
-  const isKeyMissing = inUse.some(({ missing }) => missing);
-  parts.encryption.show(encryption.presentKey !== null || inUse.length > 0, inUse.map(({ id }) => id).join(", "), [
-    ["Present key", encryption.presentKey ?? format.NONE],
-    ["Keys in use", format.count(inUse.length), isKeyMissing],
-    ["Queues with plaintext", format.count(encryption.queuesWithPlaintext)],
-  ]);
-  parts.compaction.show(compaction.runs + compaction.failingPartitions > 0, "by this broker", [
+  const compaction = merged(brokers.map(({ compaction }) => compaction));
+  parts.compaction.show(compaction.runs + compaction.failingPartitions > 0, `by ${whose}`, [
     ["Runs", format.count(compaction.runs)],
     ["Messages removed", format.count(compaction.removedMessages)],
     ["Failing partitions", format.count(compaction.failingPartitions), compaction.failingPartitions > 0],
   ]);
-  showTier(tier);
-  parts.locks.show(locks.acquired + locks.refused + locks.renewed > 0, permitsRemark, [
+  const locks = merged(brokers.map(({ locks }) => locks));
+  parts.locks.show(locks.acquired + locks.refused + locks.renewed > 0, `counts of ${whose}, ${permitsRemark}`, [
     ["Acquired", format.count(locks.acquired)],
     ["Refused", format.count(locks.refused)],
     ["Renewed", format.count(locks.renewed)],
     ["Lost", format.count(locks.lost), locks.lost > 0],
     ["Guards lost", format.count(locks.lostGuards)],
   ]);
+  showEncryption(brokers.map(({ encryption }) => encryption), isShared);
+  showTier(brokers.flatMap(({ tier }) => tier ?? []), isShared);
   byId("parts").hidden = !byId("parts").querySelector("section:not([hidden])");
 }
 
-/** @param {Tier | undefined} tier */
-function showTier(tier) {
-  if (!tier) {
+/** @param {Status["encryption"][]} all @param {boolean} isShared */
+function showEncryption(all, isShared) {
+  const present = [...new Set(all.flatMap(({ presentKey }) => presentKey ?? []))];
+  const keys = all.flatMap(({ keysInUse }) => keysInUse ?? []);
+  const inUse = [...new Set(keys.map(({ id }) => id))];
+  parts.encryption.show(present.length + inUse.length > 0, inUse.join(", "), [
+    ["Present key", present.join(", ") || format.NONE],
+    ["Keys in use", format.count(inUse.length), keys.some(({ missing }) => missing)],
+    ["Queues with plaintext", format.count(merged(all, isShared ? ["queuesWithPlaintext"] : []).queuesWithPlaintext)],
+  ]);
+}
+
+/** @param {Tier[]} all @param {boolean} isShared */
+function showTier(all, isShared) {
+  const direct = all.flatMap(({ directWrites }) => directWrites ?? []);
+  const isFallingBack = direct.some(({ fallingBack }) => fallingBack);
+  const { uploads, bytes, fallbacks } = merged([{ uploads: 0, bytes: 0, fallbacks: 0 }, ...direct]);
+  parts.direct.show(uploads + fallbacks > 0, isFallingBack ? "falling back to the database" : "", [
+    ["Uploads", format.count(uploads)],
+    ["Uploaded", format.size(bytes)],
+    ["Fallbacks", format.count(fallbacks), isFallingBack],
+  ]);
+  if (all.length === 0) {
     parts.tier.show(false, "", []);
     return;
   }
+  const tier = merged(all, isShared ? ["bytes", "objects", "localBytes", "localBytesMax"] : []);
+  const { phase } = all.find(({ phase }) => phase !== "following") ?? tier;
   const limit = tier.localBytesMax === null ? "" : ` of ${format.size(tier.localBytesMax)}`;
   const lostReads = tier.missingReads + tier.damagedReads;
-  parts.tier.show(true, `${tier.location}, ${tier.phase}`, [
+  parts.tier.show(true, `${tier.location}, ${phase}`, [
     ["In the bucket", format.size(tier.bytes)],
     ["Objects", format.count(tier.objects)],
     ["Local", format.size(tier.localBytes) + limit, tier.localBytes > (tier.localBytesMax ?? Infinity)],
@@ -129,7 +170,7 @@ export async function pollPermits({ database, locks, queues }, timeoutMs) {
     const { rows, truncated } = await get("locks", { query: { limit: String(PERMITS_MAX) }, timeoutMs });
     permits.show(rows, "No lock is held.");
     const whose = queues.some(({ tenant }) => tenant) ? "of the default tenant" : "of all brokers";
-    permitsRemark = `counts of this broker, ${truncated ? `the first ${PERMITS_MAX} ` : ""}holders ${whose}`;
+    permitsRemark = `${truncated ? `the first ${PERMITS_MAX} ` : ""}holders ${whose}`;
   } catch (error) {
     permitsRemark = `stale: ${asApiError(error).message}`;
   }

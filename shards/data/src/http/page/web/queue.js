@@ -1,16 +1,22 @@
-// The view of one queue, and its address in the fragment of the URL. Nothing that it asks for takes a lease.
+// The view of one queue. Nothing that it asks for takes a lease. `traffic`, `holders`, `letters` and `messages` have the
+// panels that need requests of their own.
 
-/** @import { DurableGroup, DurableQueue, EphemeralDepth, Kind, Page, Timer } from "./answers.js" */
+/** @import { DurableGroup, DurableQueue, EphemeralDepth, Kind, Page, Timer, Unfinished } from "./answers.js" */
+/** @import { Address } from "./links.js" */
 
-import { ApiError, asApiError, get } from "./api.js";
-import { Figures, addRemark, byId, replaceText, setText } from "./dom.js";
+import { proposeSeek } from "./actions.js";
+import { asApiError, get, path } from "./api.js";
+import { Figures, addRemark, byId, element, isSelected, setText } from "./dom.js";
 import * as format from "./format.js";
+import { watchKafkaMembers, watchLeases } from "./holders.js";
+import { watchErrors } from "./letters.js";
+import { linkToQueue } from "./links.js";
 import { MessageList } from "./messages.js";
-import { Poller } from "./poller.js";
 import { Table } from "./table.js";
+import { watchTraffic } from "./traffic.js";
+import { Watch } from "./watch.js";
 
-/** @typedef {{name: string, kind: Kind | null, tenant: string | null}} Address Without a kind, either will do. */
-/** @typedef {{name: string, tag: string, lag: number, ageMs: number | null}} Group */
+/** @typedef {{name: string, tag: string, lag: number, ageMs: number | null, isKafka?: boolean}} Group */
 /** @typedef {{name: string, pending: number}} Partition */
 /**
  * @typedef {object} Reading
@@ -19,29 +25,23 @@ import { Table } from "./table.js";
  * @property {Group[]} groups
  * @property {Partition[]} partitions
  * @property {Page<Timer>} [timers]
+ * @property {Record<string, unknown>} [options] Missing if the reader may not see them, or the broker lacks them.
  * @property {string} problem
  */
-
-const PAUSE_MS_MIN = 5000;
-const PAUSE_MS_MAX = 120_000;
-
-/** The pause is this many times as long as the reading took, so that a huge queue is counted less often. */
-const PAUSE_FACTOR = 20;
 
 const ROWS_MAX = 100;
 
 const view = byId("queue");
-const problem = byId("queue-problem");
 const totals = new Figures(byId("queue-totals"));
 const groupsRemark = addRemark(byId("queue-groups"));
 const partitionsRemark = addRemark(byId("queue-partitions"));
-const poller = new Poller(refresh);
+const options = new Figures(byId("queue-options").appendChild(element("dl", "options")));
 
-/** @type {Table<Group>} */
+/** @type {Table<Group & {address: Address}>} */
 const groups = new Table(byId("queue-groups"), {
   key: (row) => [row.name],
   columns: [
-    { title: "Group", style: "name", text: (row) => format.group(row.name), tag: (row) => row.tag },
+    { title: "Group", style: "name", text: (row) => format.group(row.name), tag: (row) => (row.isKafka ? "Kafka" : row.tag) },
     { title: "Lag", style: "number", text: (row) => format.shortCount(row.lag) },
     {
       title: "Oldest",
@@ -49,6 +49,7 @@ const groups = new Table(byId("queue-groups"), {
       // The broker gives whole seconds here.
       text: (row) => (row.ageMs === 0 ? "< 1 s" : format.age(row.ageMs)),
     },
+    { title: "Action", style: "action durable-only", text: () => "Seek", act: (row) => proposeSeek(row.address, row) },
   ],
 });
 
@@ -86,67 +87,53 @@ const lists = [
   new MessageList(byId("queue-letters"), "dlq", {}, "There are no dead letters."),
 ];
 
-/** @type {Address | null} */
-let shown = null;
+/** The groups of the open queue, the furthest behind first. @type {Group[]} */
+let knownGroups = [];
 
-/** @param {Address} address */
-export function linkToQueue({ name, kind, tenant }) {
-  return `#${new URLSearchParams({ queue: name, ...(kind && { kind }), ...(tenant && { tenant }) })}`;
-}
-
-/** @param {string} fragment @returns {Address | null} */
-export function addressIn(fragment) {
-  const { queue, kind, tenant } = Object.fromEntries(new URLSearchParams(fragment.slice(1)));
-  if (!queue) return null;
-  return { name: queue, kind: kind === "durable" || kind === "ephemeral" ? kind : null, tenant: tenant || null };
-}
+const counts = new Watch(view, {
+  read,
+  show: showReading,
+  explain: ({ status, message }) => (status === 404 ? "There is no such queue" : message),
+});
+const traffic = watchTraffic();
+const durablePanels = [
+  watchLeases(),
+  watchKafkaMembers(() => knownGroups.filter(({ isKafka }) => isKafka).map(({ name }) => name)),
+  watchErrors(() => knownGroups.slice(0, ROWS_MAX).map(({ name }) => name)),
+];
 
 /** Shows a queue, or none. @param {Address | null} address */
 export function showQueue(address) {
-  shown = address;
   view.hidden = address === null;
-  if (!address) return;
-  getSelection()?.removeAllRanges();
   delete view.dataset.kind;
-  view.classList.remove("stale");
   totals.clear();
-  replaceText(problem, "");
-  setText(byId("queue-name"), address.name);
+  byId("queue-options").hidden = true;
+  setText(byId("queue-name"), address?.name ?? "");
   setText(byId("queue-kind"), "");
-  poller.wake();
+  for (const panel of durablePanels) panel.open(null);
+  traffic.open(address?.kind ? address : null);
+  counts.open(address);
 }
 
-async function refresh() {
-  const address = shown;
-  if (!address) return null;
-  const startedMs = performance.now();
-  try {
-    const reading = await read(address);
-    if (address === shown) showReading(address, reading);
-  } catch (error) {
-    const failure = asApiError(error);
-    if (address === shown) showFailure(failure);
-    // Asking again would only add to the broker's refusals. A new token opens the view anew.
-    return failure.status >= 400 && failure.status < 500 ? null : PAUSE_MS_MIN;
-  }
-  return Math.min(Math.max((performance.now() - startedMs) * PAUSE_FACTOR, PAUSE_MS_MIN), PAUSE_MS_MAX);
+/** Starts the panels that had to wait for the first reading. @param {Address} address @param {Kind} kind */
+function openPanels(address, kind) {
+  const hadKind = address.kind !== null;
+  view.dataset.kind = address.kind = kind;
+  history.replaceState(null, "", linkToQueue(address));
+  if (!hadKind) traffic.open(address);
+  if (kind === "durable") for (const panel of [...durablePanels, ...lists]) panel.open(address);
 }
 
-/** @param {Address} address @param {Reading} reading */
-function showReading(address, reading) {
-  if (!view.dataset.kind) {
-    view.dataset.kind = address.kind = reading.kind;
-    history.replaceState(null, "", linkToQueue(address));
-    if (reading.kind === "durable") lists.forEach((list) => list.open(address));
-  }
-  view.classList.remove("stale");
+/** @param {Reading} reading @param {Address} address */
+function showReading(reading, address) {
+  knownGroups = reading.groups.sort((one, other) => other.lag - one.lag);
+  if (!view.dataset.kind) openPanels(address, reading.kind);
+  byId("queue-members").hidden = !knownGroups.some(({ isKafka }) => isKafka);
   const tenant = address.tenant ? ` of tenant ${address.tenant}` : "";
   setText(byId("queue-kind"), `${reading.kind} queue${tenant}, as of ${format.clock(Date.now())}`);
-  replaceText(problem, reading.problem);
   for (const [label, text] of reading.totals) totals.set(label, text);
-  reading.groups.sort((one, other) => other.lag - one.lag);
   reading.partitions.sort((one, other) => other.pending - one.pending);
-  groups.show(reading.groups.slice(0, ROWS_MAX), "No group has read this queue.");
+  groups.show(knownGroups.slice(0, ROWS_MAX).map((group) => ({ ...group, address })), "No group has read this queue.");
   partitions.show(reading.partitions.slice(0, ROWS_MAX), "No partitions.");
   /** @param {unknown[]} rows */
   const listed = (rows) => (rows.length > ROWS_MAX ? `${ROWS_MAX} of ${format.count(rows.length)}, ` : "");
@@ -155,18 +142,22 @@ function showReading(address, reading) {
   byId("queue-timers").hidden = !reading.timers?.rows.length;
   timers.show(reading.timers?.rows ?? [], "");
   setText(timersRemark, reading.timers?.truncated ? `the first ${ROWS_MAX} by key` : "by key");
+  if (reading.options) showOptions(Object.entries(reading.options));
+  return reading.problem;
 }
 
-/** @param {ApiError} failure */
-function showFailure({ status, message }) {
-  const stale = view.dataset.kind ? " The figures are stale." : "";
-  view.classList.add("stale");
-  replaceText(problem, `${status === 404 ? "There is no such queue" : message}.${stale}`);
+/** @param {[name: string, value: unknown][]} entries */
+function showOptions(entries) {
+  byId("queue-options").hidden = false;
+  // An option that was unset is no longer listed.
+  if (!isSelected(byId("queue-options"))) options.clear();
+  for (const [name, value] of entries.sort(([one], [other]) => one.localeCompare(other))) {
+    options.set(name, typeof value === "string" ? value : JSON.stringify(value));
+  }
 }
 
 /** @param {Address} address @returns {Promise<Reading>} */
 async function read(address) {
-  if (/^\.\.?$/.test(address.name)) throw new ApiError(400, "", "A browser cannot put this name into a path");
   if (address.kind === "ephemeral") return readEphemeral(address);
   try {
     return await readDurable(address);
@@ -178,11 +169,14 @@ async function read(address) {
 
 /** @param {Address} address @returns {Promise<Reading>} */
 async function readEphemeral({ name, tenant }) {
-  /** @type {EphemeralDepth} */
-  const depth = await get(`ephemeral/queues/${encodeURIComponent(name)}/depth`, { query: { cluster: "true" }, tenant });
-  const missing = depth.failed.map(({ node }) => node).join(", ");
+  /** @type {[EphemeralDepth, Reading["options"]]} */
+  const [depth, options] = await Promise.all([
+    get(path`ephemeral/queues/${name}/depth`, { query: { cluster: "true" }, tenant }),
+    readEphemeralOptions(name, tenant),
+  ]);
   return {
     kind: "ephemeral",
+    options,
     totals: [
       ["Pending", format.count(depth.pending)],
       ["In memory", format.size(depth.bytes)],
@@ -195,18 +189,30 @@ async function readEphemeral({ name, tenant }) {
       ageMs: null,
     })),
     partitions: depth.partitions.map(({ partition, pending }) => ({ name: partition, pending })),
-    problem: missing && `These figures lack the brokers that did not answer: ${missing}.`,
+    problem: format.lacking(depth.failed.map(({ node }) => node)),
   };
+}
+
+/** No route shows one such queue, but the list can begin just before it. @param {string} name @param {string | null} tenant */
+async function readEphemeralOptions(name, tenant) {
+  const after = name.replace(/.$/su, (last) => String.fromCodePoint(Math.max((last.codePointAt(0) ?? 0) - 1, 0), 0x10ffff));
+  /** @type {{queues: {queue: string, options?: Reading["options"]}[]} | null} */
+  const list = await get("ephemeral/queues", { query: { after, limit: "10" }, tenant }).catch(() => null);
+  return list?.queues.find(({ queue }) => queue === name)?.options;
 }
 
 /** @param {Address} address @returns {Promise<Reading>} */
 async function readDurable({ name, tenant }) {
   /** @type {Page<Timer>} */
-  const timers = await get(`timers/${encodeURIComponent(name)}`, { query: { limit: String(ROWS_MAX) }, tenant });
+  const timers = await get(path`timers/${name}`, { query: { limit: String(ROWS_MAX) }, tenant }).catch((error) => {
+    // Timers need Read, but the counts only Describe.
+    if (asApiError(error).status !== 403) throw error;
+    return { rows: [], truncated: false };
+  });
   /** @type {DurableQueue} */
   let queue;
   try {
-    queue = await get(`resources/queues/${encodeURIComponent(name)}`, { tenant });
+    queue = await get(path`resources/queues/${name}`, { tenant });
   } catch (error) {
     if (timers.rows.length === 0 || asApiError(error).status !== 404) throw error;
     const problem = "The queue does not exist yet. The first timer that fires makes it.";
@@ -215,11 +221,16 @@ async function readDurable({ name, tenant }) {
   // A page of this list ends with a whole queue. This one begins before the queue's first partition.
   /** @type {DurableGroup[]} */
   const sums = await get("consumer-groups", { query: { after: `0:${name}`, limit: "1" }, tenant });
+  const full = sums
+    .filter((sum) => sum.queueName === name && sum.unfinished?.fullPartitions)
+    .map((sum) => format.group(sum.name))
+    .join(", ");
   return {
     kind: "durable",
     totals: [
       ["Pending", format.count(queue.totals.pending)],
       ["Leased", format.count(queue.totals.processing)],
+      ...waitingTotals(queue.totals.unfinished),
       ["Dead letters", format.count(queue.totals.deadLetter)],
       ["Stored messages", format.count(queue.totals.total)],
       ["Stored size", format.size(queue.retainedBytes)],
@@ -229,12 +240,23 @@ async function readDurable({ name, tenant }) {
       .filter(({ queueName }) => queueName === name)
       .map((sum) => ({
         name: sum.name,
-        tag: sum.kind === "kafka" ? "Kafka" : "",
+        tag: "",
+        isKafka: sum.kind === "kafka",
         lag: sum.totalLag,
         ageMs: sum.totalLag > 0 ? sum.maxTimeLag * 1000 : null,
       })),
     partitions: queue.partitions.map(({ name, stats }) => ({ name, pending: stats.pending })),
     timers,
-    problem: "",
+    options: queue.options,
+    problem: full && `A partition has 2,000 unfinished messages, and delivers only retries to: ${full}.`,
   };
+}
+
+/** Figures that are shown once stay, so they have to return to 0. @param {Unfinished | undefined} unfinished */
+function waitingTotals(unfinished) {
+  if (!unfinished && !totals.has("Due")) return [];
+  return [
+    ["Delayed", format.count(unfinished?.delayed ?? 0)],
+    ["Due", format.count(unfinished?.due ?? 0)],
+  ];
 }

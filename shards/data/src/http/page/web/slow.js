@@ -22,10 +22,11 @@ const remark = addRemark(panel);
 
 /** @type {Table<SlowRequest>} */
 const table = new Table(panel, {
-  key: (row) => [row.atMs, row.shard, row.route, row.totalUs],
+  key: (row) => [row.serverId, row.atMs, row.shard, row.route, row.totalUs],
   foldedRows: 12,
   columns: [
     { title: "At", style: "time faint wide", text: (row) => format.timeOfDay(row.atMs) },
+    { title: "Broker", style: "name faint wide cluster-only", text: (row) => row.serverId ?? "" },
     {
       title: "Request",
       style: "name",
@@ -74,6 +75,10 @@ export function showSlow({ requests, windowSeconds, thresholdUs }) {
   table.show(requests, `No request took more than ${format.duration(thresholdUs)} in ${span}.`);
   setText(remark, `of ${span}`);
   key.hidden = requests.length === 0;
+}
+
+export function clearSlow() {
+  table.show([], "Loading…");
 }
 
 /** @param {string} message */

@@ -1,17 +1,21 @@
-// What the reader has to know before any figure: whether the figures are current, and what is wrong with the broker.
+// What the reader has to know before any figure: whether the figures are current, and what is wrong.
 
 /** @import { ApiError } from "./api.js" */
-/** @import { Live } from "./answers.js" */
+/** @import { Live, Status } from "./answers.js" */
 /** @import { Feed } from "./feed.js" */
 
 import { byId, element, replaceText } from "./dom.js";
-import { HISTORY_MS } from "./feed.js";
+import { HISTORY_MS, brokersOf, isCluster } from "./feed.js";
 import { clock, visible } from "./format.js";
+import { linkToQueue } from "./links.js";
 
-/** @typedef {["bad" | "warning" | "info", string]} Notice */
+/** @typedef {[tone: "bad" | "warning" | "info", text: string, link?: string]} Notice */
 
 /** How long the page says that another broker has answered. */
 const OTHER_BROKER_MS = 60_000;
+
+/** So many queues that miss their SLA get a line each. */
+const SLA_LINES_MAX = 3;
 
 /** @param {Feed} feed @param {ApiError | null} failure Why the last poll failed. */
 export function showStatus(feed, failure) {
@@ -19,12 +23,11 @@ export function showStatus(feed, failure) {
   const isPaused = feed.live !== null && !failure && getSelection()?.isCollapsed === false;
   byId("state").className = tone;
   replaceText(byId("state"), isPaused ? `${word} · selection paused` : word);
-  replaceText(byId("server"), feed.live?.serverId ?? "");
-  document.title = [tone !== "good" && word, feed.live && visible(feed.live.serverId), "Queen"]
-    .filter(Boolean)
-    .join(" · ");
+  const subject = feed.live && isCluster(feed.live) ? "Cluster" : (feed.member ?? feed.live?.serverId ?? "");
+  replaceText(byId("server"), subject);
+  document.title = [tone !== "good" && word, visible(subject), "Queen"].filter(Boolean).join(" · ");
   document.body.classList.toggle("stale", failure !== null);
-  showNotices(failure ? failureNotices(feed, failure) : brokerNotices(feed));
+  showNotices(failure ? failureNotices(feed, failure) : feedNotices(feed));
 }
 
 /** Whether only another token helps. @param {ApiError} failure */
@@ -35,8 +38,10 @@ export function needsToken({ status, code }) {
 /** @param {Feed} feed @param {ApiError | null} failure */
 function stateOf({ live }, failure) {
   if (failure) return needsToken(failure) ? ["warning", "Token needed"] : ["bad", "No answer"];
-  if (live?.health === "healthy") return ["good", "Healthy"];
-  return ["warning", live?.health === "stopping" ? "Stopping" : "Degraded"];
+  const states = live ? brokersOf(live).map(({ health }) => health) : [];
+  const isComplete = !live?.missing?.some(({ reason }) => reason === "noAnswer");
+  if (isComplete && states.every((health) => health === "healthy")) return ["good", "Healthy"];
+  return ["warning", states.every((health) => health === "stopping") ? "Stopping" : "Degraded"];
 }
 
 /** @param {Feed} feed @param {ApiError} failure @returns {Notice[]} */
@@ -48,49 +53,72 @@ function failureNotices({ live }, failure) {
 }
 
 /** @param {Feed} feed @returns {Notice[]} */
-function brokerNotices({ live, restartedAtMs, other }) {
+function feedNotices({ live, member, restartedAtMs, otherAtMs }) {
   if (!live) return [];
-  /** @type {Notice[]} */
-  const notices = [];
-  if (live.database.state === "disconnected") {
-    notices.push(["bad", "The database cannot be reached. Durable queues fail, and their figures are stale."]);
-  }
-  if (live.database.state === "full") {
-    notices.push(["bad", "The disk is full, so durable pushes fail. Delete queues, or free space on it."]);
-  }
-  if (live.health === "stopping") notices.push(["warning", "The broker is stopping."]);
-  if (live.maintenance.push) notices.push(["warning", "Push maintenance is on: durable pushes are spooled or refused."]);
-  if (live.maintenance.pop) notices.push(["warning", "Pop maintenance is on: durable pops are paused."]);
-  notices.push(...partNotices(live));
-  const missed = (live.slas ?? []).filter(({ state }) => state === "missed");
-  if (missed.length > 0) {
-    const who = missed.length === 1 ? `The queue ${visible(missed[0].name)} misses its` : "Several queues miss their";
-    notices.push(["bad", `${who} SLA.`]);
-  }
-  if (restartedAtMs !== null && live.nowMs - restartedAtMs < HISTORY_MS) {
+  const notices = [...slaNotices(live), ...memberNotices(live)];
+  if (restartedAtMs !== null && live.nowMs - restartedAtMs < HISTORY_MS && !isCluster(live)) {
     notices.push(["info", `The broker restarted at ${clock(restartedAtMs)}. Charts and totals begin there.`]);
   }
-  if (other && live.nowMs - other.atMs < OTHER_BROKER_MS) {
-    const text = `More than one broker has answered here. These figures are from ${live.serverId}.`;
-    notices.push(["info", `${text} Open a broker's own address to stay with it.`]);
+  if (otherAtMs !== null && live.nowMs - otherAtMs < OTHER_BROKER_MS) {
+    const ids = brokersOf(live).map(({ serverId }) => serverId);
+    notices.push(["info", `The brokers at this address do not report as one cluster. These figures are from ${ids.join(", ")}.`]);
   }
-  if (live.version !== byId("version").textContent) {
+  if (member !== null) return notices;
+  if (!live.cluster) {
+    notices.push(["warning", `${live.serverId} runs an older release, and shows only its own figures.`]);
+  } else if (brokersOf(live).every(({ version }) => version !== byId("version").textContent)) {
     notices.push(["info", `The broker has the version ${live.version} now. Reload to get its page.`]);
   }
   return notices;
 }
 
 /** @param {Live} live @returns {Notice[]} */
-function partNotices({ spool, timers, locks, encryption, maintenance, tier }) {
+function slaNotices({ slas }) {
+  const missed = (slas ?? []).filter(({ state }) => state === "missed");
+  /** @type {Notice[]} */
+  const notices = missed.map((row) => ["bad", `The queue ${row.name} misses its SLA.`, linkToQueue(row)]);
+  if (notices.length <= SLA_LINES_MAX) return notices;
+  return [...notices.slice(0, SLA_LINES_MAX - 1), ["bad", "More queues miss their SLA. The overview lists them."]];
+}
+
+/** Who is missing, and one line for each trouble with the brokers that have it. @param {Live} live @returns {Notice[]} */
+function memberNotices(live) {
+  // The text of the error depends on the broker that was asked, and would flicker.
+  /** @type {Notice[]} */
+  const notices = (live.missing ?? []).map(({ id, reason }) =>
+    reason === "olderRelease"
+      ? ["warning", `${id} runs an older release. The figures lack its share.`]
+      : ["bad", `${id} does not answer. The figures lack its share.`],
+  );
+  /** @type {Map<string, {tone: Notice[0], ids: string[]}>} */
+  const troubles = new Map();
+  for (const broker of brokersOf(live)) {
+    for (const [tone, text] of troublesOf(broker)) {
+      troubles.set(text, { tone, ids: [...(troubles.get(text)?.ids ?? []), broker.serverId] });
+    }
+  }
+  for (const [text, { tone, ids }] of troubles) notices.push([tone, isCluster(live) ? `${ids.join(", ")}: ${text}` : text]);
+  return notices;
+}
+
+/** @param {Status} broker @returns {Notice[]} */
+function troublesOf({ health, database: { state }, spool, timers, locks, encryption, maintenance, tier }) {
+  const direct = tier?.directWrites;
   const lostReads = tier ? tier.missingReads + tier.damagedReads : 0;
   const missing = (encryption.keysInUse ?? []).filter((key) => key.missing).map(({ id }) => id);
   /** @type {[boolean, ...Notice][]} */
   const cases = [
+    [state === "disconnected", "bad", "The database cannot be reached. Durable queues fail, and their figures are stale."],
+    [state === "full", "bad", "The disk is full, so durable pushes fail. Delete queues, or free space on it."],
+    [health === "stopping", "warning", "The broker is stopping."],
+    [maintenance.push, "warning", "Push maintenance is on: durable pushes are spooled or refused."],
+    [maintenance.pop, "warning", "Pop maintenance is on: durable pops are paused."],
     [missing.length > 0, "bad", `This broker lacks the encryption key ${missing.join(", ")}. Queues that need it fail.`],
     [spool.state === "full", "bad", "The spool is full, so pushes that need it fail."],
     [spool.state === "stalled", "bad", "The spool does not drain. The broker's log says why."],
     [lostReads > 0, "bad", "Reads have found objects in the bucket missing or damaged. Run queen tier check --read."],
     [Boolean(tier?.problem), "warning", `Tiering has stopped: ${visible(tier?.problem ?? "")}`],
+    [Boolean(direct?.fallingBack), "warning", `Direct writes fall back to the database: ${direct?.reason}`],
     [spool.failedFiles > 0, "warning", "The spool has set pushes aside. They are not stored until an operator acts."],
     [!timers.firing && !maintenance.push, "warning", "Timers are paused."],
     [!timers.scheduling, "warning", "The scheduling of timers is switched off."],
@@ -103,7 +131,9 @@ function partNotices({ spool, timers, locks, encryption, maintenance, tier }) {
 function showNotices(notices) {
   const list = byId("notices");
   const shown = [...list.children];
-  const wanted = notices.map(([tone, text]) => element("p", `notice ${tone}`, text));
+  const wanted = notices.map(([tone, text, href]) =>
+    element("p", `notice ${tone}`, href ? Object.assign(element("a", "", text), { href }) : text),
+  );
   for (const old of shown) if (!wanted.some((notice) => notice.isEqualNode(old))) old.remove();
   list.append(...wanted.filter((notice) => !shown.some((old) => old.isEqualNode(notice))));
 }

@@ -12,6 +12,7 @@ import { count, visible } from "./format.js";
  * @property {(row: Row) => string} [tone] A class that depends on the row.
  * @property {(row: Row) => string} [tag] A faint word after the text.
  * @property {(row: Row) => string} [link] Where the text leads. It has to follow from the row's key.
+ * @property {(row: Row) => void} [act] Makes the text a button that does this.
  * @property {(row: Row) => HTMLElement} [picture] Drawn before the text.
  */
 
@@ -32,7 +33,7 @@ export class Table {
 
   /**
    * @param {HTMLElement} panel
-   * @param {{columns: Column<Row>[], key: (row: Row) => unknown[], foldedRows?: number}} options
+   * @param {{columns: Column<NoInfer<Row>>[], key: (row: Row) => unknown[], foldedRows?: number}} options
    */
   constructor(panel, { columns, key, foldedRows = 8 }) {
     this.#columns = columns;
@@ -94,8 +95,9 @@ export class Table {
 
   /** @param {Row} row */
   #newLine(row) {
-    const cells = this.#columns.map(({ link }) => {
-      const text = link ? Object.assign(element("a", "text"), { href: link(row) }) : element("span", "text");
+    const cells = this.#columns.map(({ link, act }) => {
+      const text = element(link ? "a" : act ? "button" : "span", "text");
+      if (link) text.setAttribute("href", link(row));
       return element("td", "", element("div", "", text, element("span", "tag")));
     });
     return element("tr", "", ...cells);
@@ -116,6 +118,7 @@ function fill(cell, column, row) {
   setText(tag, column.tag?.(row) ?? "");
   // A name may be cut off.
   if (column.style?.includes("name")) text.title = visible(content);
+  if (column.act) text.onclick = () => column.act?.(row);
   if (column.picture) {
     text.previousElementSibling?.remove();
     text.before(column.picture(row));

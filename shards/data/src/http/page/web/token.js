@@ -55,7 +55,7 @@ export function watchTokenForm(onNewToken) {
 /** @param {{status: number, code: string, message: string}} refusal A 401 or a 403. */
 export function askForToken({ status, code, message }) {
   let text = `The broker refused the token. ${message}.`;
-  if (code === "auth_required") text = "It needs the role read-only, or admin if the broker has tenants.";
+  if (code === "auth_required") text = "Looking needs the role read-only, or admin with tenants. Actions need read-write.";
   else if (code === "token_expired") text = "The token has expired. Paste a new one.";
   else if (status === 403) text = `This token may not see the overview. ${message}.`;
   replaceText(problem, text);
