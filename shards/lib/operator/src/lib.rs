@@ -14,6 +14,7 @@ mod error;
 mod group;
 mod lock;
 pub mod manual;
+mod members;
 mod message;
 pub mod output;
 mod queue;
@@ -42,8 +43,7 @@ const SHARED_HEADING: &str = "Common options";
 /// Each has its texts where it is defined.
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Show a broker at a glance: health, latency, cores, members
-    Status,
+    Status(status::Status),
     #[command(subcommand)]
     Queue(queue::Command),
     Push(message::Push),
@@ -149,7 +149,7 @@ pub fn run(matches: &ArgMatches) -> ExitCode {
 impl Command {
     fn run(self, context: &Context) -> Result {
         let has_tenant = match &self {
-            Self::Status | Self::Maintenance(_) | Self::Features(_) | Self::Slow(_) => false,
+            Self::Status(_) | Self::Maintenance(_) | Self::Features(_) | Self::Slow(_) => false,
             Self::Timer(command) => command.has_tenant(),
             _ => true,
         };
@@ -157,7 +157,7 @@ impl Command {
             context.client.check_tenant()?;
         }
         match self {
-            Self::Status => status::run(context),
+            Self::Status(status) => status.run(context),
             Self::Queue(command) => command.run(context),
             Self::Push(push) => push.run(context),
             Self::Pop(pop) => pop.run(context),

@@ -26,6 +26,9 @@ const CAUSES: [(&str, &str); 7] = [
     ("peer", "waiting for another broker"),
 ];
 
+/// How long an older member may take when it is asked directly. Behind a load balancer its address may lead nowhere.
+const OLDER_MEMBER_TIMEOUT: Duration = Duration::from_millis(750);
+
 /// Show the slowest requests of the last minutes, and where their time went
 ///
 /// The cause is the largest part of a request's time. A wait that the client asked for, as in a pop, does not count.
@@ -34,7 +37,7 @@ pub(crate) struct Slow {
     /// How many requests to show
     #[arg(short = 'n', long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..))]
     limit: u16,
-    /// Ask all members, at the addresses that they have for each other. Exits with 1 if one cannot be asked
+    /// Show the requests of all members. Exits with 1 if one is missing
     #[arg(long)]
     cluster: bool,
 }
@@ -47,6 +50,19 @@ struct Report {
     window_seconds: u64,
     threshold_us: u64,
     requests: Vec<Map<String, Value>>,
+    /// The members that it covers. `None` if it is the report of one broker.
+    brokers: Option<Vec<String>>,
+    #[serde(default)]
+    members: Vec<Member>,
+    #[serde(default)]
+    missing: Vec<Missing>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Missing {
+    id: String,
+    reason: String,
+    error: String,
 }
 
 #[derive(Debug, Deserialize)]
@@ -63,15 +79,16 @@ struct Member {
 
 impl Slow {
     pub(crate) fn run(self, context: &Context) -> Result {
-        let own = self.ask(&context.client)?;
+        let own = self.ask(&context.client, self.cluster)?;
         let (window_s, threshold_us) = (own.window_seconds, own.threshold_us);
-        let others = if self.cluster { self.ask_others(&context.client, &own.server_id)? } else { Vec::new() };
+        let others = if self.cluster { self.ask_others(&context.client, &own)? } else { Vec::new() };
         let (mut brokers, mut requests, mut failed) = (Vec::new(), Vec::new(), Vec::new());
         for (id, report) in [(own.server_id.clone(), Ok(own))].into_iter().chain(others) {
             match report {
                 Ok(report) => {
+                    brokers.push(id.clone());
+                    brokers.extend(report.brokers.iter().flatten().filter(|other| **other != id).cloned());
                     requests.extend(report.into_rows());
-                    brokers.push(id);
                 }
                 Err(error) => failed.push(json!({ "serverId": id, "error": error.to_string() })),
             }
@@ -100,31 +117,48 @@ impl Slow {
         if failed.is_empty() { Ok(()) } else { Err(Error::Failed(missing.collect::<Vec<_>>().join(". "))) }
     }
 
-    fn ask(&self, client: &Client) -> Result<Report> {
-        client.get(&format!("/api/v1/slow?limit={}", self.limit))
+    fn ask(&self, client: &Client, of_cluster: bool) -> Result<Report> {
+        client.get(&format!("/api/v1/slow?limit={}{}", self.limit, if of_cluster { "&cluster=true" } else { "" }))
     }
 
-    /// Asks all members but one at the same time, so that their timeouts do not add up.
-    fn ask_others(&self, client: &Client, own_id: &str) -> Result<Vec<(String, Result<Report>)>> {
-        let Members { members } = client.get(crate::status::LIVE)?;
-        let ask = |member: &Member| match self.ask(&client.member(&member.http_addr)?)? {
+    /// The members that a broker's report lacks. Older releases exchange no reports, so they are asked directly.
+    fn ask_others(&self, client: &Client, own: &Report) -> Result<Vec<(String, Result<Report>)>> {
+        if own.brokers.is_none() {
+            let Members { members } = client.get(crate::status::LIVE)?;
+            let others = members.iter().filter(|member| member.id != own.server_id);
+            return Ok(self.ask_directly(client, others, client.timeout()));
+        }
+        let (older, silent): (Vec<_>, Vec<_>) = own.missing.iter().partition(|of| of.reason == "olderRelease");
+        let older = own.members.iter().filter(|member| older.iter().any(|of| of.id == member.id));
+        let mut reports = self.ask_directly(client, older, OLDER_MEMBER_TIMEOUT);
+        reports.extend(silent.iter().map(|of| (of.id.clone(), Err(Error::Failed(of.error.clone())))));
+        Ok(reports)
+    }
+
+    /// Asks members at the same time, so that their timeouts do not add up.
+    fn ask_directly<'m>(
+        &self,
+        client: &Client,
+        members: impl Iterator<Item = &'m Member>,
+        timeout: Duration,
+    ) -> Vec<(String, Result<Report>)> {
+        let ask = |member: &Member| match self.ask(&client.member(&member.http_addr, timeout)?, false)? {
             report if report.server_id == member.id => Ok(report),
             report => Err(Error::Failed(format!("{} has answered at {}", report.server_id, member.http_addr))),
         };
-        Ok(thread::scope(|scope| {
-            let others = members.iter().filter(|member| member.id != own_id);
-            let asked: Vec<_> = others.map(|member| scope.spawn(move || (member.id.clone(), ask(member)))).collect();
+        thread::scope(|scope| {
+            let asked: Vec<_> = members.map(|member| scope.spawn(move || (member.id.clone(), ask(member)))).collect();
             asked.into_iter().map(|asked| asked.join().expect("asking does not panic")).collect()
-        }))
+        })
     }
 }
 
 impl Report {
-    /// The requests, each with its broker and with its age by that broker's clock.
+    /// The requests, each with its broker and with its age by the report's clock.
     fn into_rows(self) -> impl Iterator<Item = Value> {
-        self.requests.into_iter().map(move |request| {
+        self.requests.into_iter().map(move |mut request| {
+            request.entry("serverId").or_insert_with(|| json!(self.server_id));
             let mut row = Value::Object(request);
-            row["serverId"] = json!(self.server_id);
             row["ageSeconds"] = json!(row["atMs"].as_u64().map(|at_ms| self.now_ms.saturating_sub(at_ms) / 1000));
             row
         })

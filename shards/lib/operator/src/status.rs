@@ -1,4 +1,4 @@
-//! `queen status`: one broker at a glance.
+//! `queen status`: a broker or a cluster at a glance.
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use crate::{
     Context,
     client::Client,
-    error::Result,
+    error::{Error, Result},
     output::{
         cells::{self, elements, micros, plain, seconds},
         counted, note,
@@ -33,7 +33,36 @@ impl Health {
     }
 }
 
-pub(crate) fn run(context: &Context) -> Result {
+/// Show a broker at a glance: health, latency, cores, members
+#[derive(Debug, clap::Args)]
+pub(crate) struct Status {
+    /// Show the sums of all members, and the health of each. Exits with 1 if one is missing
+    #[arg(long)]
+    cluster: bool,
+}
+
+impl Status {
+    pub(crate) fn run(self, context: &Context) -> Result {
+        if self.cluster { show_cluster(context) } else { show_broker(context) }
+    }
+}
+
+fn show_cluster(context: &Context) -> Result {
+    let mut live: Map<String, Value> = context.client.get(&format!("{LIVE}&cluster=true"))?;
+    if !live.contains_key("cluster") {
+        let fault =
+            "this broker runs an older release, which cannot show the cluster: upgrade it, or leave out --cluster";
+        return Err(Error::Failed(fault.into()));
+    }
+    live.remove("history");
+    live.insert("url".to_owned(), context.client.url().into());
+    let status = Value::Object(live);
+    context.report(&status, || cluster_text(&status))?;
+    let missing = crate::members::missing(&status);
+    if missing.is_empty() { Ok(()) } else { Err(Error::Failed(missing.join(". "))) }
+}
+
+fn show_broker(context: &Context) -> Result {
     let client = &context.client;
     let health = Health::of(client)?;
     let mut status = json!({
@@ -77,17 +106,6 @@ fn text(status: &Value) -> String {
             ("Tiering", "/tier", tier),
         ],
     );
-    let latency = ["requests", "deliveries"].into_iter().filter(|of| status["latency"][of].is_object());
-    let latency = cells::section(
-        &latency.map(|of| json!({ "of": of, "is": status["latency"][of] })).collect(),
-        &[
-            ("LAST MINUTE", "/of", plain),
-            ("COUNT", "/is/count", plain),
-            ("P50", "/is/p50Us", micros),
-            ("P99", "/is/p99Us", micros),
-            ("P99.9", "/is/p999Us", micros),
-        ],
-    );
     let cores = cells::section(
         &status["cores"],
         &[
@@ -100,7 +118,74 @@ fn text(status: &Value) -> String {
         ],
     );
     let members = cells::section(&status["members"], &[("MEMBER", "/id", plain), ("ADDRESS", "/httpAddr", plain)]);
-    let refusals = cells::section(
+    [summary, latency(status), cores, members, refusals(status)].concat()
+}
+
+fn cluster_text(status: &Value) -> String {
+    let summary = cells::fields(
+        status,
+        &[
+            ("URL", "/url", plain),
+            ("Members", "", answering),
+            ("Durable queues", "/queueCount/durable", plain),
+            ("Ephemeral queues", "/queueCount/ephemeral", plain),
+            ("Pushed", "/messages/pushed", plain),
+            ("Popped", "/messages/popped", plain),
+        ],
+    );
+    let members = cells::section(
+        &status["members"],
+        &[
+            ("MEMBER", "/id", plain),
+            ("ADDRESS", "/httpAddr", plain),
+            ("VERSION", "/status/version", plain),
+            ("UPTIME", "/status/uptimeSeconds", seconds),
+            ("REQUESTS/S", "/requestsPerSecond", plain),
+            ("P99", "/status/latency/requests/p99Us", micros),
+            ("BUSIEST CORE", "/status/cores", highest_load),
+            ("HEALTH", "/status", member_health),
+        ],
+    );
+    [summary, latency(status), members, refusals(status)].concat()
+}
+
+fn answering(status: &Value) -> String {
+    let members = elements(&status["members"]);
+    format!("{} of {} answered", members.iter().filter(|member| member["status"].is_object()).count(), members.len())
+}
+
+fn highest_load(cores: &Value) -> String {
+    percent(&elements(cores).iter().filter_map(|core| core["load"].as_f64()).reduce(f64::max).into())
+}
+
+fn member_health(status: &Value) -> String {
+    if status.is_null() {
+        return "missing".to_owned();
+    }
+    let store = status["database"]["state"].as_str().filter(|state| *state != "connected");
+    let paused = ["push", "pop"].into_iter().filter(|of| status["maintenance"][of] == true);
+    let mut remarks = vec![health(status)];
+    remarks.extend(store.map(|state| format!("the store is {state}")));
+    remarks.extend(paused.map(|of| format!("{of} maintenance is on")));
+    remarks.join("; ")
+}
+
+fn latency(status: &Value) -> String {
+    let latency = ["requests", "deliveries"].into_iter().filter(|of| status["latency"][of].is_object());
+    cells::section(
+        &latency.map(|of| json!({ "of": of, "is": status["latency"][of] })).collect(),
+        &[
+            ("LAST MINUTE", "/of", plain),
+            ("COUNT", "/is/count", plain),
+            ("P50", "/is/p50Us", micros),
+            ("P99", "/is/p99Us", micros),
+            ("P99.9", "/is/p999Us", micros),
+        ],
+    )
+}
+
+fn refusals(status: &Value) -> String {
+    cells::section(
         &status["refusals"],
         &[
             ("REFUSED", "/code", plain),
@@ -108,8 +193,7 @@ fn text(status: &Value) -> String {
             ("LAST MINUTE", "/lastMinute", plain),
             ("TOTAL", "/total", plain),
         ],
-    );
-    [summary, latency, cores, members, refusals].concat()
+    )
 }
 
 fn health(status: &Value) -> String {
@@ -198,6 +282,9 @@ pub(crate) fn warnings(live: &Value) -> Vec<String> {
     let tier = &live["tier"];
     if !tier["problem"].is_null() {
         warnings.push(format!("tiering has stopped: {}", plain(&tier["problem"])));
+    }
+    if tier["directWrites"]["fallingBack"] == true {
+        warnings.push(format!("direct writes fall back to the database: {}", plain(&tier["directWrites"]["reason"])));
     }
     if let lost @ 1.. = count(&tier["missingReads"]) + count(&tier["damagedReads"]) {
         let reads = counted(lost, "read");

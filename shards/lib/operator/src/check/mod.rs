@@ -1,8 +1,9 @@
-//! `queen check`: health, lag, latency and SLAs, by the conventions of monitoring plugins.
+//! `queen check`: health, lag, latency, SLAs and dead letters, by the conventions of monitoring plugins.
 //!
 //! The result is one line on stdout, with performance data behind a `|`, and the exit code. A broker that cannot be
 //! reached is critical for its health, and leaves lag and latency unknown: one outage should page once.
 
+mod dlq;
 mod lag;
 mod sla;
 
@@ -15,7 +16,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use self::{lag::Lag, sla::Sla};
+use self::{dlq::Dlq, lag::Lag, sla::Sla};
 use crate::{
     client::Client,
     error::{Error, Result},
@@ -28,7 +29,7 @@ use crate::{
 const LATENCY_WARNING: Duration = Duration::from_millis(100);
 const LATENCY_CRITICAL: Duration = Duration::from_secs(1);
 
-/// Check health, lag, latency or SLAs, as a monitoring plugin
+/// Check health, lag, latency, SLAs or dead letters, as a monitoring plugin
 ///
 /// Prints one line with performance data, also in a pipe. --output json prints a document instead. Exit codes: 0 OK,
 /// 1 warning, 2 critical, 3 unknown, which includes a wrong command line. A value has to exceed a threshold to count.
@@ -48,6 +49,7 @@ pub(crate) enum Command {
     Lag(Lag),
     Latency(Latency),
     Sla(Sla),
+    Dlq(Dlq),
 }
 
 /// Check a percentile of a broker's latency in the last minute
@@ -172,6 +174,7 @@ impl Command {
         let (name, verdict) = match self {
             Self::Health { members } => ("health", client.and_then(|client| health(&client, members)).or_else(outage)),
             Self::Lag(lag) => ("lag", client.and_then(|client| lag.judge(&client))),
+            Self::Dlq(dlq) => ("dlq", client.and_then(|client| dlq.judge(&client))),
             Self::Latency(latency) => ("latency", client.and_then(|client| latency.judge(&client))),
             Self::Sla(sla) => ("sla", client.and_then(|client| sla.judge(&client))),
         };

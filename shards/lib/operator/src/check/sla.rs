@@ -3,11 +3,13 @@
 use std::{thread, time::Duration};
 
 use serde::Deserialize;
+use serde_json::Value;
 
 use super::{Metric, State, Verdict};
 use crate::{
     client::{Client, escaped},
     error::{Error, Result},
+    members,
     output::counted,
     status::LIVE,
 };
@@ -16,10 +18,10 @@ use crate::{
 const RETRIES: usize = 6;
 const RETRY_PAUSE: Duration = Duration::from_millis(600);
 
-/// Check whether queues keep their option sla at a broker
+/// Check whether queues keep their option sla, over all brokers of the cluster
 ///
 /// The burn rate says how many times as many messages are late as the target allows. That includes those which still wait.
-/// The worst queue decides. The result is unknown if no queue has a target.
+/// The worst queue decides. The result is unknown if no queue has a target, or if all is well but a member does not answer.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Sla {
     /// Only the queues with this name, of all tenants
@@ -34,6 +36,9 @@ pub(crate) struct Sla {
     /// The result for a queue without messages in the last hour
     #[arg(long, value_name = "STATE", default_value = "ok")]
     idle: State,
+    /// Count only this broker's deliveries since its start. A shared database's overdue messages still count in full
+    #[arg(long)]
+    local: bool,
 }
 
 fn burn_rate(text: &str) -> std::result::Result<f64, &'static str> {
@@ -43,6 +48,8 @@ fn burn_rate(text: &str) -> std::result::Result<f64, &'static str> {
 #[derive(Deserialize)]
 struct Live {
     slas: Option<Vec<Row>>,
+    #[serde(flatten)]
+    rest: Value,
 }
 
 #[derive(Deserialize)]
@@ -67,33 +74,50 @@ struct Window {
 
 impl Sla {
     pub(super) fn judge(&self, client: &Client) -> Result<Verdict> {
+        let (mut verdict, mut live) = self.judge_now(client)?;
         for _ in 0..RETRIES {
-            match self.judge_now(client)? {
-                Verdict { state: State::Unknown, .. } => thread::sleep(RETRY_PAUSE),
-                verdict => return Ok(verdict),
+            if verdict.state != State::Unknown || !members::missing(&live).is_empty() {
+                break;
+            }
+            thread::sleep(RETRY_PAUSE);
+            (verdict, live) = self.judge_now(client)?;
+        }
+        for member in members::missing(&live) {
+            verdict.summary += &format!("; {member}");
+            if verdict.state == State::Ok {
+                verdict.state = State::Unknown;
             }
         }
-        self.judge_now(client)
+        if !self.local && live["cluster"] != true && live["members"].get(1).is_some() {
+            verdict.summary += "; this broker runs an older release, and counts only its own deliveries";
+        }
+        Ok(verdict)
     }
 
-    fn judge_now(&self, client: &Client) -> Result<Verdict> {
+    /// The verdict on what the broker reports, and the rest of its report.
+    fn judge_now(&self, client: &Client) -> Result<(Verdict, Value)> {
+        let scope = if self.local { "" } else { "&cluster=true" };
         let query = self.queue.as_ref().map(|queue| format!("&slaQueue={}", escaped(queue))).unwrap_or_default();
-        let Live { slas: Some(rows) } = client.get(&format!("{LIVE}{query}"))? else {
+        let Live { slas: Some(rows), rest } = client.get(&format!("{LIVE}{scope}{query}"))? else {
             let causes = "it is of an older release, is too busy, or names no queues without a token";
             return Err(Error::Failed(format!("{} reports no SLAs: {causes}", client.url())));
         };
+        Ok((self.worst_of(&rows), rest))
+    }
+
+    fn worst_of(&self, rows: &[Row]) -> Verdict {
         // Of equal ones this takes the last, and the broker lists the worst first. A known miss matters more than a doubt.
         let urgency = |of: &Verdict| (of.state == State::Critical, of.state == State::Warning, of.state);
         let verdicts: Vec<_> = rows.iter().rev().map(|row| self.verdict_on(row)).collect();
         let failing = verdicts.iter().filter(|verdict| verdict.state != State::Ok).count() as u64;
         let Some(mut worst) = verdicts.into_iter().max_by_key(urgency) else {
             let name = self.queue.as_ref().map(|queue| format!(" {queue:?}")).unwrap_or_default();
-            return Ok(Verdict::bare(State::Unknown, format!("no queue{name} has the option sla")));
+            return Verdict::bare(State::Unknown, format!("no queue{name} has the option sla"));
         };
         if failing > 1 {
             worst.summary += &format!("; also not OK: {}", counted(failing - 1, "other queue"));
         }
-        Ok(worst)
+        worst
     }
 
     fn verdict_on(&self, row: &Row) -> Verdict {

@@ -202,7 +202,7 @@ impl Client {
     }
 
     /// The same caller at another member of the cluster, by the address that the broker has for it.
-    pub(crate) fn member(&self, address: &str) -> Result<Self> {
+    pub(crate) fn member(&self, address: &str, timeout: Duration) -> Result<Self> {
         let unusable = |why| Error::Failed(format!("its address {address} {why}: ask it with --url"));
         let url = options::base_url(address).map_err(|_| unusable("is no URL"))?;
         if is_local(&url) && !is_local(&self.url) {
@@ -211,7 +211,7 @@ impl Client {
         if self.token.is_some() && is_encrypted(&self.url) && !is_encrypted(&url) {
             return Err(unusable("would get the token without TLS"));
         }
-        Self::connect(url, None, self.token.clone(), self.tenant.clone(), self.ca_file.clone(), self.timeout)
+        Self::connect(url, None, self.token.clone(), self.tenant.clone(), self.ca_file.clone(), timeout)
     }
 
     pub(crate) fn url(&self) -> &str {
@@ -410,9 +410,9 @@ mod tests {
 
     #[test]
     fn a_member_does_not_get_the_token_in_the_clear_or_at_the_wrong_machine() {
-        assert!(client("https://a.example").member("https://b.example:6632").is_ok());
-        assert!(client("https://a.example").member("http://b.example:6632").is_err());
-        assert!(client("http://a.example").member("http://127.0.0.1:6632").is_err());
-        assert!(client("http://localhost").member("http://[::1]:6632").is_ok());
+        assert!(client("https://a.example").member("https://b.example:6632", Duration::ZERO).is_ok());
+        assert!(client("https://a.example").member("http://b.example:6632", Duration::ZERO).is_err());
+        assert!(client("http://a.example").member("http://127.0.0.1:6632", Duration::ZERO).is_err());
+        assert!(client("http://localhost").member("http://[::1]:6632", Duration::ZERO).is_ok());
     }
 }

@@ -1,5 +1,7 @@
 //! `queen group`: how far the consumer groups of durable queues are behind, and moving and deleting them.
 
+mod holders;
+mod release;
 mod rm;
 mod show;
 
@@ -26,7 +28,7 @@ use crate::{
 
 const GROUPS: &str = "/api/v1/consumer-groups";
 
-/// List, show, move and delete consumer groups
+/// List, show, move and delete consumer groups, and release their leases
 ///
 /// These are the groups of durable queues, Kafka's too. Consumers without a group are the group __QUEUE_MODE__.
 /// `queen queue show` has the groups of an ephemeral queue.
@@ -49,6 +51,7 @@ pub(crate) enum Command {
         #[arg(short, long)]
         queue: Option<String>,
     },
+    Release(release::Release),
     Seek(Seek),
     #[command(alias = "delete")]
     Rm(rm::Rm),
@@ -139,6 +142,9 @@ pub(crate) struct Group {
     /// The age of the oldest message that it has yet to consume.
     #[serde(rename(deserialize = "maxTimeLag"))]
     pub(crate) lag_seconds: u64,
+    /// With leases per message: how many are leased, delayed and due.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unfinished: Option<Value>,
     /// What only `show` prints.
     #[serde(flatten, skip_serializing)]
     details: Details,
@@ -194,12 +200,21 @@ fn each_position(client: &Client, group: &str, queue: Option<&str>, mut visit: i
                 visit(json!({
                     "queue": name, "partition": row["partition"], "lag": row["offsetLag"],
                     "lagSeconds": row["timeLagSeconds"], "consumed": row["totalConsumed"], "leased": row["leaseActive"],
-                    "delayedUntil": row["delayedUntil"],
+                    "delayedUntil": row["delayedUntil"], "unfinished": row["unfinished"],
                 }))?;
             }
         }
         Ok(())
     })
+}
+
+/// The cell for the messages that have leases of their own.
+fn unfinished(counts: &Value) -> String {
+    if counts.is_null() {
+        return plain(counts);
+    }
+    let full = if counts["fullPartitions"] == 0 { "" } else { " (full)" };
+    format!("{} leased, {} delayed, {} due{full}", counts["leased"], counts["delayed"], counts["due"])
 }
 
 fn missing(group: &str, queue: Option<&str>) -> Error {
@@ -212,6 +227,7 @@ impl Command {
         match self {
             Self::Ls { queue } => show_list(context, queue.as_deref()),
             Self::Lag { group, queue } => show_lag(context, &group, queue.as_deref()),
+            Self::Release(release) => release.run(context),
             Self::Seek(seek) => seek.run(context),
             Self::Show(show) => show.run(context),
             Self::Rm(rm) => rm.run(context),
@@ -246,7 +262,9 @@ fn mark_starting(client: &Client, groups: &mut [Group]) -> Result {
         if !queues_at_work.contains_key(&row.group) {
             let queues = queues_at_work.entry(row.group.clone()).or_default();
             each_position(client, &row.group, None, |position| {
-                let is_at_work = position["leased"] == true || !position["delayedUntil"].is_null();
+                let is_at_work = position["leased"] == true
+                    || !position["delayedUntil"].is_null()
+                    || !position["unfinished"].is_null();
                 queues.extend(is_at_work.then(|| plain(&position["queue"])));
                 Ok(())
             })?;
@@ -259,7 +277,7 @@ fn mark_starting(client: &Client, groups: &mut [Group]) -> Result {
 }
 
 fn show_lag(context: &Context, group: &str, queue: Option<&str>) -> Result {
-    let columns: [(_, _, cells::Cell); 7] = [
+    let columns: [(_, _, cells::Cell); 8] = [
         ("QUEUE", "/queue", plain),
         ("PARTITION", "/partition", plain),
         ("LAG", "/lag", plain),
@@ -267,6 +285,7 @@ fn show_lag(context: &Context, group: &str, queue: Option<&str>) -> Result {
         ("CONSUMED", "/consumed", plain),
         ("LEASED", "/leased", plain),
         ("RETRY AT", "/delayedUntil", plain),
+        ("UNFINISHED", "/unfinished", unfinished),
     ];
     let (mut listing, mut lag, mut oldest_s) = (Listing::new(context.format, "partitions", &columns), 0, 0);
     each_position(&context.client, group, queue, |row| {

@@ -79,6 +79,7 @@ pub(crate) struct Totals {
     pub(crate) total: u64,
     pub(crate) pending: u64,
     pub(crate) processing: u64,
+    pub(crate) unfinished: Option<Value>,
     pub(crate) dead_letter: u64,
 }
 
@@ -222,7 +223,16 @@ impl KindArgs {
 
     /// The one queue that the name and the flags mean. It never chooses between two.
     pub(crate) fn find(self, client: &Client, name: &str) -> Result<Option<Queue>> {
-        let durable = self.read(Kind::Durable, || Durable::find(client, name))?.flatten();
+        self.find_beside(self.find_durable(client, name)?, client, name)
+    }
+
+    /// The first step of [`find`](Self::find), which waits for no other broker.
+    pub(super) fn find_durable(self, client: &Client, name: &str) -> Result<Option<Durable>> {
+        Ok(self.read(Kind::Durable, || Durable::find(client, name))?.flatten())
+    }
+
+    /// The second step, with the result of the first.
+    pub(super) fn find_beside(self, durable: Option<Durable>, client: &Client, name: &str) -> Result<Option<Queue>> {
         let ephemeral = self.read(Kind::Ephemeral, || Ephemeral::find(client, name))?.flatten();
         if durable.is_some() && ephemeral.is_some() {
             let fault =

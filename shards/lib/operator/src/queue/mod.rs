@@ -1,15 +1,18 @@
 //! `queen queue`: lists, shows, changes, purges and deletes queues of both kinds.
 
+mod activity;
 mod lookup;
 pub(crate) mod offsets;
 mod purge;
 mod set;
 mod values;
 
+use std::thread;
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-pub(crate) use self::lookup::{Contents, Durable, Ephemeral, Kind, KindArgs, Queue, missing};
+pub(crate) use self::lookup::{Contents, Durable, Ephemeral, Kind, KindArgs, Queue, Totals, missing};
 use crate::{
     Context,
     client::{Client, Request, escaped},
@@ -37,7 +40,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         kind: KindArgs,
     },
-    /// Show a queue with its options, groups and partitions
+    /// Show a queue with its rates, SLA, options, groups, dead letters by error and partitions
     Show {
         /// The queue
         #[arg(value_parser = crate::not_empty)]
@@ -141,15 +144,27 @@ fn list(context: &Context, kinds: KindArgs) -> Result {
 }
 
 fn show(context: &Context, name: &str, kinds: KindArgs) -> Result {
-    let queue = kinds.require(&context.client, name)?;
+    let client = &context.client;
+    let durable = kinds.find_durable(client, name)?;
+    let kind = kinds.named().unwrap_or(if durable.is_some() { Kind::Durable } else { Kind::Ephemeral });
+    let read_rates = || activity::read_rates(client, name, kind);
+    let read_depth = || if kind == Kind::Ephemeral { Ephemeral::depth(client, name, None) } else { Ok(Value::Null) };
+    // All at once, because each may wait for a hung member.
+    let (queue, [rates, depth]) = thread::scope(|scope| {
+        let reads = [scope.spawn(read_rates), scope.spawn(read_depth)];
+        (kinds.find_beside(durable, client, name), reads.map(|read| read.join().expect("a read does not panic")))
+    });
+    let queue = queue?.ok_or_else(|| missing(kinds.named(), name))?;
     let (Queue::Durable(Durable { options, .. }) | Queue::Ephemeral(Ephemeral { options, .. })) = &queue;
     if options.is_empty() {
         note("the broker does not show the queue's options: they need the right DescribeConfigs");
     }
-    let (queue, partitions) = match queue {
-        Queue::Durable(queue) => describe_durable(&context.client, name, queue)?,
-        Queue::Ephemeral(queue) => describe_ephemeral(&context.client, &queue)?,
+    let (mut queue, partitions) = match queue {
+        Queue::Durable(queue) => describe_durable(client, name, queue)?,
+        Queue::Ephemeral(queue) => describe_ephemeral(&queue, &depth?),
     };
+    let missing = activity::add_rates(rates, read_rates, &mut queue);
+    let errors = activity::add_errors(client, name, &mut queue);
     if context.format == Format::Table {
         let summary = cells::fields(
             &queue,
@@ -161,8 +176,14 @@ fn show(context: &Context, name: &str, kinds: KindArgs) -> Result {
                 ("Messages", "/messages", plain),
                 ("Pending", "/pending", plain),
                 ("Leased", "/leased", plain),
+                ("Delayed", "/unfinished/delayed", plain),
+                ("Due", "/unfinished/due", plain),
+                ("Full partitions", "/unfinished/fullPartitions", plain),
                 ("Dead letters", "/deadLetters", plain),
                 ("Size", "/bytes", size),
+                ("Pushed", "/rates", activity::pushed),
+                ("Delivered", "/rates/delivered", activity::per_second),
+                ("SLA", "/sla", activity::sla),
                 ("Dropped when full", "/dropped/bounds", plain),
                 ("Dropped by age", "/dropped/ttl", plain),
                 ("Dropped after retries", "/dropped/retry", plain),
@@ -173,7 +194,7 @@ fn show(context: &Context, name: &str, kinds: KindArgs) -> Result {
             &[("GROUP", "/group", plain), ("LAG", "/lag", plain), ("OLDEST", "/lagSeconds", seconds)],
         );
         let gap = if partitions.is_empty() { "" } else { "\n" };
-        output::print(&format!("{summary}{}{groups}{gap}", options_table(&queue["options"])))?;
+        output::print(&format!("{summary}{missing}{}{groups}{errors}{gap}", options_table(&queue["options"])))?;
     }
     let columns: [(_, _, cells::Cell); 3] =
         [("PARTITION", "/name", plain), ("MESSAGES", "/messages", plain), ("PENDING", "/pending", plain)];
@@ -197,13 +218,13 @@ fn describe_durable(client: &Client, name: &str, mut queue: Durable) -> Result<D
     let queue = json!({
         "name": name, "kind": Kind::Durable, "createdAt": queue.created_at, "messages": totals.total,
         "pending": totals.pending, "leased": totals.processing, "deadLetters": totals.dead_letter,
+        "unfinished": totals.unfinished,
         "bytes": retained_bytes, "options": queue.options, "groups": group::list(client, None, Some(name))?,
     });
     Ok((queue, partitions.collect()))
 }
 
-fn describe_ephemeral(client: &Client, queue: &Ephemeral) -> Result<Description> {
-    let depth = Ephemeral::depth(client, &queue.queue, None)?;
+fn describe_ephemeral(queue: &Ephemeral, depth: &Value) -> Description {
     let groups = elements(&depth["groups"]).iter().map(|row| json!({ "group": row["group"], "lag": row["pending"] }));
     let partitions = elements(&depth["partitions"]).iter().map(|row| {
         let pending = row["pending"].as_u64().unwrap_or(0);
@@ -214,7 +235,7 @@ fn describe_ephemeral(client: &Client, queue: &Ephemeral) -> Result<Description>
         "pending": queue.depth, "bytes": queue.bytes, "dropped": queue.drops, "options": queue.options,
         "groups": groups.collect::<Value>(),
     });
-    Ok((queue, partitions.collect()))
+    (queue, partitions.collect())
 }
 
 /// A paragraph with the options, by the names that `set` takes.

@@ -25,6 +25,7 @@ const DURABLE_OPTIONS: &[&str] = &[
     "dedupWindowSeconds",
     "delayedProcessing",
     "deliveryLimit",
+    "directWrites",
     "dlqAfterMaxRetries",
     "encryptionEnabled",
     "kafkaFirstWidth",
@@ -32,6 +33,7 @@ const DURABLE_OPTIONS: &[&str] = &[
     "kafkaPartitions",
     "kafkaPayload",
     "kafkaWidth",
+    "leaseMode",
     "leaseTime",
     "maxSize",
     "maxWaitTimeSeconds",
@@ -183,6 +185,11 @@ impl Set {
         // A broker shows the options that it knows, also those that it ignores.
         let names = self.options.iter().filter_map(|(name, _)| name.split('.').next());
         let unknown: Vec<_> = names.filter(|name| answer.ignores(name) && !options.contains_key(*name)).collect();
+        if unknown == ["leaseMode"] {
+            let fault = "the broker has applied all but leaseMode: once every broker is upgraded, run \
+                         `queen features enable shared-leases`, and set it again";
+            return Err(Error::Failed(fault.into()));
+        }
         if !unknown.is_empty() {
             let fault =
                 format!("the broker is of an older release, and has applied all but this: {}", unknown.join(", "));

@@ -10,6 +10,7 @@ pub(super) const KAFKA_CONFIGS: &str = "kafkaConfigs.";
 
 const BOOLEANS: &[&str] = &[
     "deadLetterQueue",
+    "directWrites",
     "dlqAfterMaxRetries",
     "encryptionEnabled",
     "retentionEnabled",

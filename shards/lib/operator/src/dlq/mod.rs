@@ -3,15 +3,19 @@
 //! A change is bounded by the letters that were counted for its question. So letters that arrive meanwhile stay, and a
 //! message that fails again at once cannot keep a redrive going.
 
+mod errors;
+
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::ControlFlow,
     time::Duration,
 };
 
+use queen_wire::durable::ErrorId;
 use serde::{Deserialize, Serialize};
-use serde_json::{json, value::RawValue};
+use serde_json::{Value, json, value::RawValue};
 
+pub(crate) use self::errors::ErrorCounts;
 use crate::{
     Context,
     client::{Client, Request, Retry},
@@ -32,7 +36,7 @@ const REDRIVE_TIME: Duration = Duration::from_secs(10);
 /// How much of an error and of a payload a list shows.
 const PREVIEW_COLUMNS: usize = 40;
 
-/// List, show, put back and delete dead letters
+/// List, count, show, put back and delete dead letters
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// List dead letters, the newest first
@@ -46,6 +50,14 @@ pub(crate) enum Command {
         /// Only the newest N
         #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
         limit: Option<u64>,
+    },
+    /// Count a queue's dead letters by error, the most frequent first
+    Errors {
+        /// The queue
+        #[arg(value_parser = crate::not_empty)]
+        queue: String,
+        #[command(flatten)]
+        filter: Filter,
     },
     /// Show a dead letter with its headers and its whole payload
     Show {
@@ -84,6 +96,12 @@ pub(crate) struct Filter {
     /// Only those of this partition
     #[arg(short, long, value_parser = crate::not_empty)]
     partition: Option<String>,
+    /// Only those with exactly this error
+    #[arg(long, value_name = "TEXT", conflicts_with = "error_id")]
+    error: Option<String>,
+    /// Only those whose error has this id, as in `queen dlq errors`
+    #[arg(long, value_name = "ID")]
+    error_id: Option<ErrorId>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -96,7 +114,7 @@ pub(crate) struct Selection {
     ids: Vec<String>,
     #[command(flatten)]
     filter: Filter,
-    /// Only the oldest N
+    /// Only the oldest N. A redrive by error takes the first N, partition by partition
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,
     /// Do not ask
@@ -142,12 +160,14 @@ struct Settled {
     count: u64,
     #[serde(default)]
     remaining: u64,
+    next: Option<String>,
 }
 
 impl Command {
     pub(crate) fn run(self, context: &Context) -> Result {
         match self {
             Self::Ls { queue, filter, limit } => list(context, queue.as_deref(), &filter, limit.unwrap_or(u64::MAX)),
+            Self::Errors { queue, filter } => errors::list(context, &queue, &filter),
             Self::Show { queue, id } => show(context, &queue, &id),
             Self::Redrive { selection, to, group_only } => selection.redrive(context, to.as_deref(), group_only),
             Self::Rm { selection } => selection.delete(context),
@@ -156,6 +176,10 @@ impl Command {
 }
 
 impl Filter {
+    fn error(&self) -> Option<ErrorId> {
+        self.error.as_deref().map(ErrorId::of).or(self.error_id)
+    }
+
     /// Visits the letters, the newest first. Only one page of them is in memory.
     fn each(
         &self,
@@ -166,13 +190,14 @@ impl Filter {
         if let Some(queue) = queue {
             Durable::require(client, queue)?;
         }
-        let mut after = None;
+        let (mut after, error) = (None, self.error());
         loop {
             let request = Request::get(DLQ).with("limit", Some("1000")).with("queue", queue);
             let request = request.with("consumerGroup", self.group.as_deref()).with("after", after.as_deref());
             let page: Page = client.call(&request.retrying(Retry::Briefly))?;
             for letter in page.messages {
-                let is_wanted = self.partition.as_ref().is_none_or(|partition| letter.partition == *partition);
+                let is_wanted = self.partition.as_ref().is_none_or(|partition| letter.partition == *partition)
+                    && error.is_none_or(|error| ErrorId::of(&letter.error) == error);
                 if is_wanted && visit(letter)?.is_break() {
                     return Ok(());
                 }
@@ -297,6 +322,9 @@ impl Selection {
     /// Lets the broker select the letters, for a caller who may delete them but not read them.
     fn delete_unseen(&self, client: &Client) -> Result<u64> {
         let Self { queue, filter, .. } = self;
+        if filter.error().is_some() {
+            return Err(Error::Failed("--error and --error-id need the right to read the queue".into()));
+        }
         if self.limit.is_some() {
             return Err(Error::Failed("--limit needs the right to read the queue, to find its oldest letters".into()));
         }
@@ -307,7 +335,7 @@ impl Selection {
         let delete = |ids: Option<&str>| -> Result<u64> {
             let request = Request::delete(DLQ).with("queue", Some(queue)).with("ids", ids);
             let request = request.with("group", filter.group.as_deref()).with("partition", filter.partition.as_deref());
-            let Settled { count, remaining } = client.call(&request.waiting(REDRIVE_TIME))?;
+            let Settled { count, remaining, .. } = client.call(&request.waiting(REDRIVE_TIME))?;
             if remaining > 0 {
                 output::note(&format!("at least {} left: repeat it for the rest", counted(remaining, "dead letter")));
             }
@@ -323,51 +351,12 @@ impl Selection {
     fn redrive(&self, context: &Context, to: Option<&str>, group_only: bool) -> Result {
         let only_for = self.filter.group.as_deref().filter(|_| group_only);
         let (queue, to) = (&self.queue, to.unwrap_or(&self.queue));
-        // Only ids that were asked for are needed, and there may be too many others to keep.
-        let id_of = |id: String| (!self.ids.is_empty()).then(|| id.into_boxed_str());
-        let found = self.find(&context.client, |letter| (letter.partition.into_boxed_str(), id_of(letter.id)))?;
-        let (total, mut partitions) = (found.len() as u64, BTreeMap::<_, (u64, Vec<_>)>::new());
-        for (partition, id) in found {
-            let (count, ids) = partitions.entry(partition).or_default();
-            *count += 1;
-            ids.extend(id);
+        let mut redrive = Redrive { client: &context.client, selection: self, to, only_for, total: 0, redriven: 0 };
+        match self.filter.error().filter(|_| self.ids.is_empty()) {
+            Some(error) => redrive.by_error(error)?,
+            None => redrive.by_partition()?,
         }
-        if total > 0 {
-            let new = if Durable::find(&context.client, to)?.is_none() { "new " } else { "" };
-            let letters = counted(total, "dead letter");
-            let whom =
-                only_for.map_or_else(|| "all its groups".to_owned(), |group| format!("the group {group:?} only"));
-            confirm(&format!("move {letters} of {queue:?} into the {new}queue {to:?}, for {whom}"), self.yes)?;
-        }
-        let (mut redriven, progress) = (0, Progress::items("putting back", Some(total)));
-        // The broker goes by offsets, which keeps the order. So the letters that were counted come before newer ones.
-        for (partition, (count, ids)) in &partitions {
-            let mut body = json!({ "queue": queue, "partition": partition });
-            if group_only {
-                body["groupOnly"] = json!(true);
-            } else {
-                body["toQueue"] = json!(to);
-            }
-            if let Some(group) = &self.filter.group {
-                body["consumerGroup"] = json!(group);
-            }
-            if !self.ids.is_empty() {
-                body["ids"] = json!(ids);
-            }
-            let mut left = *count;
-            while left > 0 {
-                body["limit"] = left.min(REDRIVE_STEP).into();
-                let request = Request::post(&format!("{DLQ}/redrive"), body.to_string()).waiting(REDRIVE_TIME);
-                let settled = context.client.call::<Settled>(&request.retrying(Retry::IfRefused));
-                let rest =
-                    |error: Error| error.and(&format!("{redriven} of {total} were put back: repeat it for the rest"));
-                let count = settled.map_err(rest)?.count;
-                left = if count == 0 { 0 } else { left.saturating_sub(count) };
-                redriven += count;
-                progress.set(redriven);
-            }
-        }
-        drop(progress);
+        let Redrive { total, redriven, .. } = redrive;
         if redriven < total {
             let left = counted(total - redriven, "dead letter");
             output::note(&format!("{left} not put back by this command; `queen dlq ls` shows what is left"));
@@ -375,5 +364,75 @@ impl Selection {
         let whom = only_for.map(|group| format!(", for the group {group:?} only")).unwrap_or_default();
         let line = format!("Put {} back into {to:?}{whom}", counted(redriven, "dead letter"));
         context.say(&json!({ "queue": queue, "toQueue": to, "redriven": redriven }), &line)
+    }
+}
+
+/// A redrive, and how far it has come.
+struct Redrive<'a> {
+    client: &'a Client,
+    selection: &'a Selection,
+    to: &'a str,
+    only_for: Option<&'a str>,
+    /// The number of letters that the user has agreed to.
+    total: u64,
+    redriven: u64,
+}
+
+impl Redrive<'_> {
+    fn by_partition(&mut self) -> Result {
+        // Only ids that were asked for are needed, and there may be too many others to keep.
+        let id_of = |id: String| (!self.selection.ids.is_empty()).then(|| id.into_boxed_str());
+        let found = self.selection.find(self.client, |letter| (letter.partition.into_boxed_str(), id_of(letter.id)))?;
+        let (total, mut partitions) = (found.len() as u64, BTreeMap::<_, (u64, Vec<_>)>::new());
+        for (partition, id) in found {
+            let (count, ids) = partitions.entry(partition).or_default();
+            *count += 1;
+            ids.extend(id);
+        }
+        let progress = self.begin(total, "")?;
+        // The broker goes by offsets, which keeps the order. So the letters that were counted come before newer ones.
+        for (partition, (mut left, ids)) in partitions {
+            let ids = Some(ids).filter(|ids| !ids.is_empty());
+            while left > 0 {
+                let body = json!({ "partition": partition, "ids": ids, "limit": left.min(REDRIVE_STEP) });
+                let count = self.send(body, &progress)?.count;
+                left = if count == 0 { 0 } else { left.saturating_sub(count) };
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks whether to put back so many letters, which `which` may describe further.
+    fn begin(&mut self, total: u64, which: &str) -> Result<Progress> {
+        let Self { client, selection: Selection { queue, yes, .. }, to, only_for, .. } = *self;
+        if total > 0 {
+            let new = if Durable::find(client, to)?.is_none() { "new " } else { "" };
+            let letters = counted(total, "dead letter");
+            let whom =
+                only_for.map_or_else(|| "all its groups".to_owned(), |group| format!("the group {group:?} only"));
+            confirm(&format!("move {letters} of {queue:?}{which} into the {new}queue {to:?}, for {whom}"), *yes)?;
+        }
+        self.total = total;
+        Ok(Progress::items("putting back", Some(total)))
+    }
+
+    /// Sends one request. `body` has what differs between them.
+    fn send(&mut self, mut body: Value, progress: &Progress) -> Result<Settled> {
+        body["queue"] = json!(self.selection.queue);
+        body["consumerGroup"] = json!(self.selection.filter.group);
+        if self.only_for.is_some() {
+            body["groupOnly"] = json!(true);
+        } else {
+            body["toQueue"] = json!(self.to);
+        }
+        let request = Request::post(&format!("{DLQ}/redrive"), body.to_string()).waiting(REDRIVE_TIME);
+        let settled: Settled = self.client.call(&request.retrying(Retry::IfRefused)).map_err(|error| {
+            let is_older = error.to_string().starts_with("unknown option");
+            let error = if is_older { error.and("this broker is of an older release") } else { error };
+            error.and(&format!("{} of {} were put back: repeat it for the rest", self.redriven, self.total))
+        })?;
+        self.redriven += settled.count;
+        progress.set(self.redriven);
+        Ok(settled)
     }
 }
