@@ -34,7 +34,7 @@ const HTTP: &[&[&str]] = &[
     &["admission"],
     &["call", "handler"],
     // The handlers.
-    &["access", "auth_check", "durable", "ephemeral", "features", "observe", "page", "switches", "system"],
+    &["access", "auth_check", "durable", "ephemeral", "features", "members", "observe", "page", "switches", "system"],
     &["dispatch", "links", "overflow"],
     &["connection"],
     &["listener"],

@@ -1,4 +1,5 @@
-//! The published Rust client, unmodified, against the broker that `QUEEN_BIN` names. `./test clients` runs this.
+//! The published Rust client, unmodified, and our own (`thin`), against the broker that `QUEEN_BIN` names.
+//! `./test clients` runs this.
 
 #[path = "../broker/mesh/cluster.rs"]
 #[expect(dead_code, reason = "most of it is for the tests of the mesh")]
@@ -9,4 +10,6 @@ mod common;
 
 mod ephemeral;
 mod mesh;
+mod message_leases;
+mod thin;
 mod tls;

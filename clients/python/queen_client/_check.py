@@ -1,0 +1,23 @@
+"""Checks of arguments. Each returns the value to use."""
+
+import math
+
+# The broker's limits.
+WAIT_MAX_S = 300
+BATCH_MAX = 10_000
+
+
+def seconds(name: str, value: float, least: float = 0, most: float = WAIT_MAX_S) -> float:
+    if not least <= value <= most or value == math.inf:
+        raise ValueError(f"`{name}` must be a finite number of seconds from {least} to {most}, not {value!r}")
+    return value
+
+
+def lease(value: float) -> int:
+    return math.ceil(seconds("lease", value, 1, math.inf))
+
+
+def count(name: str, value: int) -> int:
+    if not (isinstance(value, int) and 1 <= value <= BATCH_MAX):
+        raise ValueError(f"`{name}` must be an integer from 1 to {BATCH_MAX}, not {value!r}")
+    return value

@@ -1,0 +1,106 @@
+"""The public API. It adds calls and workers to the operations of `Queues`."""
+
+import asyncio
+import ssl
+from collections.abc import Callable, Iterable
+from typing import Any, Self
+
+from . import _check as check
+from ._brokers import Brokers
+from ._calls import Caller
+from ._connection import Address
+from ._message import Message
+from ._queues import Queues
+from ._serve import Server
+from ._work import Consumer
+from ._workers import OWNER, Workers
+
+
+class Client(Queues):
+    """A client for one broker or cluster, to be shared by the tasks of one event loop. All times are in seconds.
+
+    `urls` are `http://HOST:PORT`, `https://HOST:PORT` or `unix:///PATH`. The first is used until it fails, then the next.
+    `token` is a JWT or an API key. `tls` replaces the default context, for a private CA or a client certificate.
+    `timeout` is the default for calls. Other operations are retried for that long, and each attempt may take a third.
+
+    Operations raise `Error`, or `TypeError` or `ValueError` for a wrong argument.
+    """
+
+    def __init__(
+        self,
+        urls: str | Iterable[str],
+        *,
+        token: str | None = None,
+        tls: ssl.SSLContext | None = None,
+        timeout: float = 30,
+    ) -> None:
+        addresses = [Address(url, token, tls) for url in ([urls] if isinstance(urls, str) else urls)]
+        if not addresses:
+            raise ValueError("`urls` is empty")
+        super().__init__(Brokers(addresses, check.seconds("timeout", timeout, 0.001)))
+        self._workers = Workers(timeout)
+        self._caller: Caller | None = None
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Lets `serve` and `work` finish their messages and return. Other operations then fail with `closed`.
+
+        In a handler it returns at once, and the client closes when the handlers have finished.
+        """
+        self._workers.stop()
+        if OWNER.get() is self._workers:
+            self._closing = asyncio.create_task(self._close())
+        else:
+            await self._close()
+
+    async def _close(self) -> None:
+        try:
+            await self._workers.wait()
+        finally:
+            self._brokers.close()
+            if self._caller:
+                await self._caller.close()
+
+    async def call(
+        self, queue: str, payload: Any, *, partition: str | None = None, timeout: float | None = None
+    ) -> Any:
+        """Sends a request to an ephemeral queue and returns the reply. Without one in time, the code is `no_reply`."""
+        if self._caller is None:
+            self._caller = Caller(self._brokers)
+        timeout_s = self._brokers.timeout_s if timeout is None else check.seconds("timeout", timeout, 0.001)
+        return await self._caller.call(queue, payload, partition, timeout_s)
+
+    async def serve(
+        self, queue: str, handler: Callable[[Any], Any], *, partition: str | None = None, concurrency: int = 64
+    ) -> None:
+        """Replies to each request with `handler(payload)`, which may be async. An exception is logged, and sends no reply.
+
+        It outlives outages. When it is cancelled, it first finishes the requests that it has, within the client's timeout.
+        """
+        await self._workers.run(
+            Server(self._brokers, queue, partition, handler, check.count("concurrency", concurrency)).run
+        )
+
+    async def work(
+        self,
+        queue: str,
+        handler: Callable[[Message], object],
+        *,
+        group: str | None = None,
+        concurrency: int = 1,
+        lease: float = 30,
+    ) -> None:
+        """Runs `handler(message)` for each message of a durable queue, and renews its lease while the handler awaits.
+
+        A return completes the message, and an exception fails it. An `Error` with `retry_after` delays the next attempt.
+        Only different partitions are handled concurrently. It outlives outages and stops as `serve` does.
+        """
+        consumer = Consumer(
+            self._brokers, self, queue, group, handler, check.count("concurrency", concurrency), check.lease(lease)
+        )
+        await self._workers.run(consumer.run)

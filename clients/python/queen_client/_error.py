@@ -1,0 +1,46 @@
+"""The one error type, and which errors allow another attempt."""
+
+import logging
+
+log = logging.getLogger("queen_client")
+
+
+class Error(Exception):
+    """An operation has failed.
+
+    `code` is the broker's error code, or one of the client's own, which its README lists. `status` is the HTTP status
+    if there was one, and `retry_after` the seconds that the broker asks to wait.
+    """
+
+    def __init__(self, code: str, message: str, status: int | None = None, retry_after: float | None = None) -> None:
+        super().__init__(code, message, status, retry_after)
+        self.code, self.message, self.status, self.retry_after = code, message, status, retry_after
+
+    def __str__(self) -> str:
+        return f"{self.code}: {self.message}"
+
+
+def closed() -> Error:
+    return Error("closed", "the client is closed")
+
+
+def is_unserved(error: Error) -> bool:
+    """Whether the request had no effect, and another broker may take it."""
+    return error.code in (
+        "unreachable",
+        "tls",
+        "no_such_route",
+        "overloaded",
+        "ephemeral_unavailable",
+        "auth_unavailable",
+    )
+
+
+def is_outage(error: Error) -> bool:
+    """Whether the broker or the way to it has failed. The request may have had its effect."""
+    return error.code in ("unreachable", "connection_lost", "timeout") or (error.status or 0) >= 500
+
+
+def is_about_body(error: Error) -> bool:
+    """Whether a single item may be why a whole batch was refused."""
+    return error.status in (400, 403, 413)

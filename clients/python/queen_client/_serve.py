@@ -1,0 +1,159 @@
+"""The worker's side of request and reply.
+
+Each `exchange` sends the replies that are ready and pops the next requests. Replies that become ready while it waits go
+out on another connection. Each request has its own task and context.
+"""
+
+import asyncio
+import inspect
+from collections.abc import Callable
+from contextvars import copy_context
+from time import monotonic
+from typing import Any
+
+from ._brokers import Brokers
+from ._error import Error, is_about_body, log
+from ._wire import EXCHANGED, Job, decode, encode
+from ._workers import POP_WAIT_S, outlive
+
+ROUTE = b"ephemeral/exchange"
+REPLIES_BYTES_MAX = 1 << 20
+# Once the handlers of a batch have kept the loop busy for this long, their replies go before the next handler.
+HOLD_MAX_S = 0.005
+
+
+class Server:
+    def __init__(
+        self, brokers: Brokers, queue: str, partition: str | None, handler: Callable[[Any], Any], concurrency: int
+    ) -> None:
+        self._brokers, self._queue, self._handler, self._concurrency = brokers, queue, handler, concurrency
+        self._loop = asyncio.get_running_loop()
+        pop = {"queue": queue, "wait": True, "timeout": POP_WAIT_S * 1000, "autoAck": True}
+        self._pop_members = encode(pop if partition is None else {**pop, "partition": partition})[1:-1]
+        # By the id of their job.
+        self._handlers: dict[int, asyncio.Task[None]] = {}
+        self._replies: list[bytes] = []
+        self._sender: asyncio.Task[None] | None = None
+        self._hold_until = 0.0
+        # Handlers wait here while overdue replies are sent.
+        self._gate = asyncio.Lock()
+        self._progress = asyncio.Event()
+        self._is_popping = False
+
+    async def run(self, stop: asyncio.Event) -> None:
+        self._context = copy_context()
+        try:
+            try:
+                await self._pop_until(stop)
+            except Error:
+                await self._finish()
+                raise
+            await self._finish()
+        finally:
+            self._is_popping = False
+            tasks = [task for task in (*self._handlers.values(), self._sender) if task]
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _pop_until(self, stop: asyncio.Event) -> None:
+        while not stop.is_set():
+            replies = self._take_replies()
+            room = self._concurrency - len(self._handlers) - len(self._replies)
+            if not room:
+                await self._next_progress()
+                continue
+            self._is_popping = True
+            if self._replies:
+                self._send_soon()
+            body = b'{"pushes":[%b],"pop":{%b,"batch":%d}}' % (b",".join(replies), self._pop_members, room)
+            try:
+                refusal = await self._brokers.request(
+                    ROUTE, body, self._on_response, is_repeatable=False, wait_s=POP_WAIT_S, stop=stop
+                )
+            except Error as error:
+                if replies and is_about_body(error):
+                    await self._on_refusal(replies, error)
+                else:
+                    await outlive(error, self._queue)
+            else:
+                if refusal:
+                    if refusal.status == 503:
+                        self._brokers.fail_over(self._brokers.current)
+                    await outlive(refusal, self._queue)
+
+    async def _finish(self) -> None:
+        while self._handlers or self._replies or self._sender:
+            self._send_soon()
+            await self._next_progress()
+
+    async def _next_progress(self) -> None:
+        self._progress.clear()
+        await self._progress.wait()
+
+    def _on_response(self, body: bytes) -> Error | None:
+        """Returns the pop's error. Handlers start before `_pop_until` wakes, so quick replies catch its exchange."""
+        exchanged = decode(EXCHANGED, body)
+        for push in exchanged.pushes:
+            if push.code:
+                log.warning("a reply of %r has failed: %s", self._queue, push.as_error())
+        if exchanged.messages:
+            self._is_popping, self._hold_until = False, monotonic() + HOLD_MAX_S
+            for job in exchanged.messages:
+                # `create_task` and a generated name cost a lone call several percent.
+                task = asyncio.Task(self._handle(job), loop=self._loop, name="handler", context=self._context.copy())
+                self._handlers[id(job)] = task
+        return exchanged.pop_error.as_error() if exchanged.pop_error else None
+
+    async def _handle(self, job: Job) -> None:
+        try:
+            if self._gate.locked() or (self._replies and monotonic() > self._hold_until):
+                await self._send_overdue()
+            reply = self._handler(job.payload)
+            if inspect.isawaitable(reply):
+                reply = await reply
+            if job.reply_to is not None:
+                self._replies.append(encode({"queue": job.reply_to, "messages": ({"payload": reply},)}))
+        except (Exception, asyncio.CancelledError):  # noqa: BLE001 - a handler may raise anything
+            log.exception("the handler of %r has failed", self._queue)
+        finally:
+            del self._handlers[id(job)]
+            self._progress.set()
+        if self._is_popping:
+            self._send_soon()
+
+    async def _send_overdue(self) -> None:
+        async with self._gate:
+            if self._replies and monotonic() > self._hold_until:
+                await self._send(self._take_replies())
+                self._hold_until = monotonic() + HOLD_MAX_S
+
+    def _take_replies(self) -> list[bytes]:
+        taken, self._replies = self._replies, []
+        while (half := len(taken) // 2) and sum(map(len, taken)) > REPLIES_BYTES_MAX:
+            taken, self._replies = taken[:half], taken[half:] + self._replies
+        return taken
+
+    def _send_soon(self) -> None:
+        if self._replies and not self._sender:
+            self._sender = self._loop.create_task(self._send_all())
+
+    async def _send_all(self) -> None:
+        while self._replies:
+            await self._send(self._take_replies())
+        self._sender = None
+        self._progress.set()
+
+    async def _send(self, replies: list[bytes]) -> None:
+        body = b'{"pushes":[%b]}' % b",".join(replies)
+        try:
+            await self._brokers.request(ROUTE, body, self._on_response, is_repeatable=False)
+        except Error as error:
+            await self._on_refusal(replies, error)
+
+    async def _on_refusal(self, replies: list[bytes], error: Error) -> None:
+        if is_about_body(error) and (half := len(replies) // 2):
+            await self._send(replies[:half])
+            await self._send(replies[half:])
+        else:
+            log.warning("%d replies of %r have failed: %s", len(replies), self._queue, error)

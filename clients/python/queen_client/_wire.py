@@ -1,0 +1,88 @@
+"""The JSON of the broker's responses. Those of request and reply have types, which decode faster."""
+
+import decimal
+import json
+from typing import Any, TypeVar
+
+import msgspec
+from msgspec.json import Decoder
+
+from ._error import Error
+
+T = TypeVar("T")
+
+encode = msgspec.json.Encoder().encode
+
+
+class Shape(msgspec.Struct, rename="camel", gc=False):
+    pass
+
+
+class Outcome(Shape):
+    """A line of `requests`, the result of a part of `exchange`, or the body of an error."""
+
+    id: int = -1
+    reply: Any = None
+    open: int | None = None
+    status: int | None = None
+    code: str | None = None
+    error: str = ""
+    retry_after_ms: int | None = None
+
+    def as_error(self) -> Error:
+        retry_after = None if self.retry_after_ms is None else self.retry_after_ms / 1000
+        return Error(self.code or "bad_response", self.error, self.status, retry_after)
+
+
+class Job(Shape):
+    payload: Any
+    reply_to: str | None = None
+
+
+class Exchanged(Shape):
+    pushes: tuple[Outcome, ...] = ()
+    messages: tuple[Job, ...] = ()
+    pop_error: Outcome | None = None
+
+
+OUTCOME = Decoder(Outcome)
+EXCHANGED = Decoder(Exchanged)
+ANY = Decoder()
+
+
+def decode(decoder: Decoder[T], text: bytes) -> T:
+    try:
+        try:
+            return decoder.decode(text)
+        except (msgspec.DecodeError, ValueError):
+            # The broker passes on JSON that msgspec refuses, such as 1e999 or half a surrogate pair. One such payload
+            # must not fail the others in its response.
+            value: T = msgspec.convert(json.loads(text, parse_int=_integer), decoder.type)
+            return value
+    except (msgspec.DecodeError, ValueError, RecursionError) as cause:
+        raise Error("bad_response", f"{cause}, in {text[:200]!r}") from None
+
+
+def decode_lines(text: bytes) -> list[Outcome]:
+    try:
+        return OUTCOME.decode_lines(text)
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        return [decode(OUTCOME, line) for line in text.splitlines()]
+
+
+def refusal(status: int, body: bytes, retry_after: float | None) -> Error:
+    """The error of a response, which may be a proxy's."""
+    try:
+        outcome = decode(OUTCOME, body)
+    except Error:
+        outcome = Outcome()
+    return Error(
+        outcome.code or "bad_response", outcome.error or f"status {status}: {body[:200]!r}", status, retry_after
+    )
+
+
+def _integer(digits: str) -> int | decimal.Decimal:
+    try:
+        return int(digits)
+    except ValueError:  # Python limits the number of digits
+        return decimal.Decimal(digits)

@@ -1,0 +1,122 @@
+//! The task that owns a client's calls and their connections. It ends with the client.
+
+use std::{
+    future::poll_fn,
+    mem::take,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use futures_util::{FutureExt, future::BoxFuture};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, Interval, MissedTickBehavior, interval, sleep},
+};
+
+use super::{Backlog, OpenCall, link::Link};
+use crate::{
+    Result,
+    brokers::{Brokers, CONNECTIONS_MAX},
+};
+
+/// How often cancelled and overdue calls are looked for. That saves each call a timer.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
+
+struct Dispatcher {
+    brokers: Arc<Brokers>,
+    receiver: mpsc::UnboundedReceiver<OpenCall>,
+    received: Vec<OpenCall>,
+    backlog: Backlog,
+    links: Vec<Link>,
+    opening: Option<BoxFuture<'static, Result<Link>>>,
+    sweeps: Interval,
+}
+
+pub(super) fn start(brokers: Arc<Brokers>) -> mpsc::UnboundedSender<OpenCall> {
+    let (sender, receiver) = mpsc::unbounded_channel();
+    let mut sweeps = interval(SWEEP_INTERVAL);
+    sweeps.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (received, backlog, links, opening) = Default::default();
+    let mut dispatcher = Dispatcher { brokers, receiver, received, backlog, links, opening, sweeps };
+    tokio::spawn(poll_fn(move |context| dispatcher.poll(context)));
+    sender
+}
+
+impl Dispatcher {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        while let Poll::Ready(count) = self.receiver.poll_recv_many(context, &mut self.received, usize::MAX) {
+            if count == 0 {
+                return Poll::Ready(());
+            }
+            self.backlog.calls.extend(self.received.drain(..));
+        }
+        // A runtime with several threads runs this task right after the first caller. Let the other runnable ones go
+        // first.
+        if !self.backlog.calls.is_empty() && self.backlog.calls.len() < take(&mut self.backlog.woken) {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let mut is_sweep_due = false;
+        let is_idle = self.links.is_empty() && self.opening.is_none() && self.backlog.calls.is_empty();
+        while !is_idle && self.sweeps.poll_tick(context).is_ready() {
+            is_sweep_due = true;
+        }
+        loop {
+            self.links.retain_mut(|link| link.poll(context, &mut self.backlog).is_pending());
+            if take(&mut is_sweep_due) {
+                self.sweep();
+            } else if !self.dispatch() && !self.open_link(context) {
+                return Poll::Pending;
+            }
+        }
+    }
+
+    /// Queues a batch on a link, and returns whether it could.
+    fn dispatch(&mut self) -> bool {
+        let Some(first) = self.backlog.calls.front() else { return false };
+        let now = Instant::now();
+        let Some(link) = self.links.iter_mut().find(|link| link.takes(first, now)) else { return false };
+        link.send(&mut self.backlog, now);
+        true
+    }
+
+    /// Opens a link if calls wait for one, and returns whether an attempt has ended.
+    fn open_link(&mut self, context: &mut Context<'_>) -> bool {
+        if self.opening.is_none() && !self.backlog.calls.is_empty() && self.links.len() < CONNECTIONS_MAX {
+            let brokers = Arc::clone(&self.brokers);
+            let pause =
+                self.backlog.failures.as_ref().map_or(Duration::ZERO, |(count, error)| brokers.backoff(*count, error));
+            self.opening = Some(Box::pin(async move {
+                if !pause.is_zero() {
+                    sleep(pause).await;
+                }
+                Link::open(brokers).await
+            }));
+        }
+        let Some(Poll::Ready(result)) = self.opening.as_mut().map(|link| link.poll_unpin(context)) else {
+            return false;
+        };
+        self.opening = None;
+        match result {
+            Ok(link) => self.links.push(link),
+            Err(error) if error.is_transient || !self.brokers.have_all_failed(self.backlog.failure_count() + 1) => {
+                self.backlog.note_failure(error);
+            }
+            Err(error) => {
+                self.backlog.failures = None;
+                self.backlog.calls.drain(..).for_each(|call| call.end(Err(error.clone())));
+            }
+        }
+        true
+    }
+
+    fn sweep(&mut self) {
+        let now = Instant::now();
+        self.links.retain_mut(|link| link.sweep(now));
+        for call in take(&mut self.backlog.calls) {
+            let call = self.backlog.end_if_late(call, now);
+            self.backlog.calls.extend(call);
+        }
+    }
+}

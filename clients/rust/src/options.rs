@@ -1,0 +1,138 @@
+//! The options of a client, and of each operation.
+
+use std::{sync::Arc, time::Duration};
+
+use crate::rustls::ClientConfig;
+
+/// Where a client connects, and as whom.
+#[derive(Clone)]
+#[must_use]
+pub struct Config {
+    pub(crate) urls: Vec<String>,
+    pub(crate) token: Option<String>,
+    pub(crate) tls: Option<Arc<ClientConfig>>,
+    pub(crate) timeout: Duration,
+}
+
+impl Config {
+    /// The brokers of one cluster, in the order of failover: `http://host:port`, `https://host:port` or `unix:///path`.
+    pub fn new(urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self {
+            urls: urls.into_iter().map(Into::into).collect(),
+            token: None,
+            tls: None,
+            timeout: Duration::from_secs(30),
+        }
+    }
+
+    /// The bearer token of every request.
+    pub fn token(self, token: impl Into<String>) -> Self {
+        Self { token: Some(token.into()), ..self }
+    }
+
+    /// For a private CA or a client certificate. By default, `https` trusts the system's CAs, or `SSL_CERT_FILE`.
+    pub fn tls(self, tls: impl Into<Arc<ClientConfig>>) -> Self {
+        Self { tls: Some(tls.into()), ..self }
+    }
+
+    /// The time that an operation has for all its attempts, on top of a pop's wait. 30 s by default, and a day at most.
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout: timeout.min(Duration::from_hours(24)), ..self }
+    }
+}
+
+impl<T: AsRef<str>> From<T> for Config {
+    fn from(url: T) -> Self {
+        Self::new([url.as_ref()])
+    }
+}
+
+/// Defines types that hold a queue's name and optional values, with a setter for each.
+macro_rules! options {
+    ($($name:ident for $method:ident { $($(#[$doc:meta])* $option:ident: $type:ty,)* })*) => {$(
+        #[doc = concat!("The options of [`", stringify!($method), "`](crate::Client::", stringify!($method), ").")]
+        #[derive(Clone, Copy, Debug)]
+        #[must_use]
+        pub struct $name<'a> {
+            pub(crate) queue: &'a str,
+            $(pub(crate) $option: Option<$type>,)*
+        }
+
+        impl<'a> $name<'a> {
+            /// The defaults, for this queue.
+            pub fn new(queue: &'a str) -> Self {
+                Self { queue, $($option: None,)* }
+            }
+
+            $($(#[$doc])*
+            pub fn $option(self, $option: $type) -> Self {
+                Self { $option: Some($option), ..self }
+            })*
+        }
+
+        impl<'a, T: AsRef<str> + ?Sized> From<&'a T> for $name<'a> {
+            fn from(queue: &'a T) -> Self {
+                Self::new(queue.as_ref())
+            }
+        }
+    )*};
+}
+
+options! {
+    Call for call {
+        /// The request's partition, instead of `Default`.
+        partition: &'a str,
+        /// How long to wait for the reply, instead of the client's timeout. Five minutes at most.
+        timeout: Duration,
+    }
+    Serve for serve {
+        /// Takes only this partition's requests.
+        partition: &'a str,
+        /// The most handlers that run at a time; 64 by default.
+        concurrency: usize,
+    }
+    Push for push {
+        /// The message's partition, instead of `Default`.
+        partition: &'a str,
+        /// The message's headers, as names and values.
+        headers: &'a [(&'a str, &'a str)],
+        /// The id by which the partition drops duplicates; a new UUID by default.
+        transaction_id: &'a str,
+    }
+    Pop for pop {
+        /// The consumer group. A new one begins at the oldest message.
+        group: &'a str,
+        /// Takes only this partition's messages.
+        partition: &'a str,
+        /// The most messages to return; 1 by default.
+        batch: usize,
+        /// How long to wait if there is no message; not at all by default, and five minutes at most.
+        wait: Duration,
+        /// The length of the lease, rounded up to seconds; the queue's `leaseTime` by default.
+        lease: Duration,
+    }
+    Work for work {
+        /// The consumer group. A new one begins at the oldest message.
+        group: &'a str,
+        /// The most handlers that run at a time, each on another partition; 1 by default.
+        concurrency: usize,
+        /// How long the message of a dead worker stays leased, rounded up to seconds; 30 s by default.
+        lease: Duration,
+    }
+    PushEphemeral for push_ephemeral {
+        /// The message's partition, instead of `Default`.
+        partition: &'a str,
+    }
+    PopEphemeral for pop_ephemeral {
+        /// The consumer group.
+        group: &'a str,
+        /// Takes only this partition's messages.
+        partition: &'a str,
+        /// The most messages to return; 1 by default.
+        batch: usize,
+        /// How long to wait if there is no message; not at all by default, and five minutes at most.
+        wait: Duration,
+        /// Whether delivery counts as the ack; false by default.
+        auto_ack: bool,
+    }
+}

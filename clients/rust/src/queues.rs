@@ -1,0 +1,255 @@
+//! Push, pop and ack, on both kinds of queues.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Display,
+    time::{Duration, SystemTime},
+};
+
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use ring::rand::{SecureRandom, SystemRandom};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json, value::RawValue};
+
+use crate::{
+    Client, Error, Pop, PopEphemeral, Push, PushEphemeral, Result,
+    brokers::{Request, Retry, WAIT_MAX},
+    json::{append, append_payload, append_queue, ephemeral_push, parse},
+};
+
+/// A popped message, of either kind of queue.
+#[derive(Clone, Debug)]
+pub struct Message {
+    /// The transaction id of a durable message, or the id of an ephemeral one.
+    pub id: String,
+    /// Its queue.
+    pub queue: String,
+    /// Its partition.
+    pub partition: String,
+    /// Its headers that are text. Ephemeral messages have none.
+    pub headers: BTreeMap<String, String>,
+    /// How often it was delivered, this time included.
+    pub attempts: u32,
+    payload: Box<RawValue>,
+    group: Option<String>,
+    /// Only a durable message has one.
+    lease: Option<Lease>,
+}
+
+#[derive(Clone, Debug)]
+struct Lease {
+    id: String,
+    partition_id: String,
+}
+
+impl Message {
+    /// Parses the payload. Fails with `bad_payload` if it is no `T`.
+    pub fn payload<'a, T: Deserialize<'a>>(&'a self) -> Result<T> {
+        serde_json::from_str(self.payload.get()).map_err(|error| Error::new("bad_payload", error))
+    }
+}
+
+#[derive(Deserialize)]
+struct Popped {
+    messages: Vec<Delivery>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Delivery {
+    id: String,
+    transaction_id: Option<String>,
+    partition: String,
+    partition_id: Option<String>,
+    lease_id: Option<String>,
+    #[serde(alias = "deliveryAttempt")]
+    attempts: u32,
+    #[serde(alias = "data")]
+    payload: Box<RawValue>,
+    #[serde(default)]
+    headers: Value,
+}
+
+impl Client {
+    /// Stores a message in a durable queue or the broker's spool, and returns its transaction id. Retries carry the
+    /// same id, so they store it once unless the queue has `dedupWindowSeconds` 0.
+    ///
+    /// # Errors
+    /// After `timeout`, `connection_lost` or a 5xx, it may be stored. To push again safely then, choose the id
+    /// yourself.
+    pub async fn push<'a>(&self, queue: impl Into<Push<'a>>, payload: &(impl Serialize + ?Sized)) -> Result<String> {
+        let options = queue.into();
+        if options.transaction_id == Some("") {
+            return Err(Error::invalid_input("the transaction id is empty"));
+        }
+        let id = options.transaction_id.map_or_else(uuid_v7, str::to_owned);
+        let mut body = Vec::new();
+        append_queue(&mut body, r#"{"items":[{"#, options.queue, options.partition);
+        append(&mut body, r#","transactionId":"#, &id);
+        if let Some(headers @ [_, ..]) = options.headers {
+            for (index, (name, value)) in headers.iter().enumerate() {
+                append(&mut body, if index == 0 { r#","headers":{"# } else { "," }, name);
+                append(&mut body, ":", value);
+            }
+            body.push(b'}');
+        }
+        append_payload(&mut body, r#","payload":"#, payload, "}]}")?;
+        let result = &self.post("push", &body, None).await?[0];
+        match result["status"].as_str() {
+            Some("queued" | "duplicate" | "buffered") => Ok(id),
+            _ => Err(Error::new(result["code"].as_str().unwrap_or("bad_response"), format!("not stored: {result}"))),
+        }
+    }
+
+    /// Leases messages of one partition of a durable queue. They come back unless they get an [`ack`](Self::ack) in
+    /// time.
+    pub async fn pop<'a>(&self, queue: impl Into<Pop<'a>>) -> Result<Vec<Message>> {
+        self.pop_durable(queue.into(), Retry::Transient).await
+    }
+
+    pub(crate) async fn pop_durable(&self, options: Pop<'_>, retry: Retry) -> Result<Vec<Message>> {
+        if options.queue.is_empty() || options.partition == Some("") {
+            return Err(Error::invalid_input("the name of the queue or the partition is empty"));
+        }
+        let partition = optional("/partition/", options.partition.map(encoded));
+        let lease = optional("&leaseSeconds=", options.lease.map(whole_seconds));
+        let route = format!("pop/queue/{}{partition}?subscriptionMode=all{lease}", encoded(options.queue));
+        self.pop_at(&route, options, retry).await
+    }
+
+    /// Adds a message to an ephemeral queue. After `timeout`, `connection_lost` or a 5xx, it may have been added.
+    pub async fn push_ephemeral<'a>(
+        &self,
+        queue: impl Into<PushEphemeral<'a>>,
+        payload: &(impl Serialize + ?Sized),
+    ) -> Result<()> {
+        let options = queue.into();
+        let body = ephemeral_push(options.queue, options.partition, payload)?;
+        self.brokers.send(Request { route: "ephemeral/push", body: &body, ..Request::default() }).await.map(drop)
+    }
+
+    /// Leases messages of an ephemeral queue, or takes them with `auto_ack`.
+    pub async fn pop_ephemeral<'a>(&self, queue: impl Into<PopEphemeral<'a>>) -> Result<Vec<Message>> {
+        let PopEphemeral { queue, group, partition, batch, wait, auto_ack } = queue.into();
+        let query = optional("&partition=", partition.map(encoded)) + &optional("&autoAck=", auto_ack);
+        let route = format!("ephemeral/pop?queue={}{query}", encoded(queue));
+        self.pop_at(&route, Pop { queue, group, partition, batch, wait, lease: None }, Retry::NoEffect).await
+    }
+
+    /// Adds the parameters that both kinds of pops have, and pops.
+    async fn pop_at(&self, route: &str, options: Pop<'_>, retry: Retry) -> Result<Vec<Message>> {
+        if options.batch == Some(0) {
+            return Err(Error::invalid_input("the batch must be at least 1"));
+        }
+        let wait = options.wait.unwrap_or_default().min(WAIT_MAX);
+        let group = optional("&group=", options.group.map(encoded));
+        let route = format!("{route}{group}&batch={}", options.batch.unwrap_or(1));
+        let body = self.brokers.send(Request { route: &route, retry, wait, ..Request::default() }).await?;
+        let deliveries = if body.is_empty() { Vec::new() } else { parse::<Popped>(&body)?.messages };
+        let message = |delivery: Delivery| Message {
+            id: delivery.transaction_id.unwrap_or(delivery.id),
+            queue: options.queue.to_owned(),
+            partition: delivery.partition,
+            headers: text_headers(&delivery.headers),
+            attempts: delivery.attempts,
+            payload: delivery.payload,
+            group: options.group.map(str::to_owned),
+            lease: delivery.lease_id.zip(delivery.partition_id).map(|(id, partition_id)| Lease { id, partition_id }),
+        };
+        Ok(deliveries.into_iter().map(message).collect())
+    }
+
+    /// Completes a message. Under the lease of a durable partition, that also completes the earlier ones.
+    ///
+    /// # Errors
+    /// `lease_lost` if its lease has ended: by expiry, or by an earlier attempt of this ack whose response was lost.
+    pub async fn ack(&self, message: &Message) -> Result<()> {
+        self.settle(message, "completed", None, None).await
+    }
+
+    /// Fails a message, which is redelivered while it has retries left. A dead letter keeps the `error`. `retry_after`
+    /// replaces the backoff of a durable queue, and is `invalid_input` for an ephemeral one. Fails like
+    /// [`ack`](Self::ack).
+    pub async fn nack(&self, message: &Message, error: &str, retry_after: Option<Duration>) -> Result<()> {
+        self.settle(message, "failed", Some(error), retry_after).await
+    }
+
+    async fn settle(
+        &self,
+        message: &Message,
+        status: &str,
+        error: Option<&str>,
+        delay: Option<Duration>,
+    ) -> Result<()> {
+        let Message { id, queue, group, .. } = message;
+        if let Some(lease) = &message.lease {
+            let body = json!({
+                "transactionId": id, "partitionId": lease.partition_id, "leaseId": lease.id, "group": group,
+                "status": status, "error": error,
+                "retryAfterMs": delay.map(|delay| delay.as_millis().min(i64::MAX as u128) as u64),
+            });
+            return check_lease(&self.post("ack", body.to_string().as_bytes(), None).await?[0]);
+        }
+        if delay.is_some() {
+            return Err(Error::invalid_input("an ephemeral message cannot be delayed"));
+        }
+        let body = json!({ "queue": queue, "group": group, "acks": [{ "id": id, "status": status }] }).to_string();
+        // The id names no lease, so a repeated nack could fail the message's next delivery.
+        let retry = if error.is_some() { Retry::NoEffect } else { Retry::Transient };
+        let request = Request { route: "ephemeral/ack", body: body.as_bytes(), retry, ..Request::default() };
+        match parse::<Value>(&self.brokers.send(request).await?)?["results"][0]["outcome"].as_str() {
+            Some("acked" | "redelivered") => Ok(()),
+            Some("unavailable") => Err(Error::new("ephemeral_forward_failed", "the message's broker is unreachable")),
+            _ => Err(Error::new("lease_lost", "the lease has ended")),
+        }
+    }
+
+    /// Makes the lease of a durable message last so long from now.
+    pub(crate) async fn extend(&self, message: &Message, length: Duration) -> Result<()> {
+        let lease = message.lease.as_ref().ok_or_else(|| Error::bad_response("a message has no lease"))?;
+        let route = format!("lease/{}/extend", encoded(&lease.id));
+        let body = json!({ "seconds": whole_seconds(length) }).to_string();
+        check_lease(&self.post(&route, body.as_bytes(), Some(length / 2)).await?)
+    }
+
+    /// Sends a request that is safe to repeat.
+    async fn post(&self, route: &str, body: &[u8], timeout: Option<Duration>) -> Result<Value> {
+        parse(
+            &self.brokers.send(Request { route, body, retry: Retry::Transient, timeout, wait: Duration::ZERO }).await?,
+        )
+    }
+}
+
+fn check_lease(result: &Value) -> Result<()> {
+    let cause = result["error"].as_str().unwrap_or("the lease has ended");
+    if result["success"] == true { Ok(()) } else { Err(Error::new("lease_lost", cause)) }
+}
+
+/// Headers come as an object, or as a list from a queue with `"kafkaPayload":"plain"`.
+fn text_headers(headers: &Value) -> BTreeMap<String, String> {
+    let members = headers.as_object().into_iter().flatten().map(|(name, value)| (Some(name.as_str()), value));
+    let items = headers.as_array().into_iter().flatten().map(|header| (header["key"].as_str(), &header["value"]));
+    members.chain(items).filter_map(|(name, value)| Some((name?.to_owned(), value.as_str()?.to_owned()))).collect()
+}
+
+fn encoded(name: &str) -> impl Display {
+    utf8_percent_encode(name, NON_ALPHANUMERIC)
+}
+
+fn optional(prefix: &str, value: Option<impl Display>) -> String {
+    value.map(|value| format!("{prefix}{value}")).unwrap_or_default()
+}
+
+pub(crate) fn whole_seconds(lease: Duration) -> u64 {
+    lease.as_millis().div_ceil(1000).clamp(1, i32::MAX as u128) as u64
+}
+
+/// The broker deduplicates such ids without reading its store, because they begin with their time.
+fn uuid_v7() -> String {
+    let mut random = [0; 16];
+    SystemRandom::new().fill(&mut random).expect("the system has random numbers");
+    let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+    let bits = now_ms << 80 | 0x7000_8000_0000_0000_0000 | u128::from_ne_bytes(random) & 0x0fff_3fff_ffff_ffff_ffff;
+    let hex = format!("{bits:032x}");
+    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
+}
