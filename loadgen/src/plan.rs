@@ -33,6 +33,8 @@ pub struct Plan {
     pub replicas: Option<usize>,
     /// How long a worker of `jobs` takes for each.
     pub work: Duration,
+    /// What a lease of `jobs` holds in Queen's durable queues.
+    pub lease_mode: LeaseMode,
     /// When requests are sent.
     pub pacing: Pacing,
     /// The length of the measured part, which follows the warm-up.
@@ -60,7 +62,7 @@ pub struct Plan {
     pub parked: usize,
     /// How many partitions the messages of one push go to, round-robin. 1 is a push to a single partition.
     pub across: usize,
-    /// Messages that are pushed before a `durable-pop` or `durable-push` begins, evenly to all partitions.
+    /// Messages that are pushed before `durable-pop`, `durable-push` or `jobs` begins, evenly to all partitions.
     pub prefill: usize,
     /// The sizes of payloads.
     pub size: Size,
@@ -261,6 +263,15 @@ pub enum Pacing {
     /// Each request follows the answer to the last one. Blind to stalls, because the requests that a stall delays never
     /// fall due.
     Closed,
+}
+
+/// The option `leaseMode` of a durable queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaseMode {
+    /// A partition has one lease at a time.
+    Partition,
+    /// Several workers share a partition.
+    Message,
 }
 
 /// How due times are spaced.

@@ -145,6 +145,7 @@ fn an_error_names_the_invalid_flag() {
         ("push --target redis://127.0.0.1:1 --driver durable", ["--target", "--driver"]),
         ("push --target nats://127.0.0.1:1 --driver queen", ["--target", "--driver"]),
         ("push --work 1ms", ["--work", "jobs"]),
+        ("push --lease-mode message", ["--lease-mode", "jobs"]),
         ("push --replicas 3", ["--replicas", "Kafka"]),
         ("push --user a", ["--user", "API key"]),
         ("push --sasl plain", ["--sasl", "Kafka"]),

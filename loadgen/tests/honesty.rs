@@ -12,7 +12,7 @@ use std::{
 use loadgen::{
     Outcome, Plan,
     outcome::Findings,
-    plan::{Arrivals, DriverKind, Pacing, Scenario, Size, Spread, Style, Target},
+    plan::{Arrivals, DriverKind, LeaseMode, Pacing, Scenario, Size, Spread, Style, Target},
     run::{self, RunError, Running, Snapshot},
 };
 use queen_testing::{eventually, free_port, short_or_long};
@@ -43,6 +43,7 @@ fn plan(scenario: Scenario, address: SocketAddr) -> Plan {
         leaders: None,
         replicas: None,
         work: Duration::ZERO,
+        lease_mode: LeaseMode::Partition,
         pacing: OPEN,
         duration: Duration::from_secs(messages()) / RATE_PER_S as u32,
         warmup: Duration::ZERO,

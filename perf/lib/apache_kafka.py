@@ -15,12 +15,9 @@ from .children import HOST, Child, Failed, free_port
 from .need import need_commands, target_dir
 
 VERSION = "4.1.1"
-ARTIFACTS = (
-    ("org.apache.kafka", "kafka_2.13", VERSION),
-    ("org.apache.kafka", "kafka-tools", VERSION),
-    ("org.apache.kafka", "connect-mirror", VERSION),
-    ("org.slf4j", "slf4j-simple", "1.7.36"),
-)
+# Share groups are only a preview in `VERSION`.
+SHARE_VERSION = "4.4.0"
+MODULES = {VERSION: ("kafka_2.13", "kafka-tools", "connect-mirror"), SHARE_VERSION: ("kafka_2.13", "kafka-tools")}
 
 # The heap and the collector that Kafka's own start script chooses.
 SERVER_OPTIONS = ("-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35")
@@ -40,17 +37,19 @@ SINGLE_NODE = {
 }
 
 
-def jars():
+def jars(version=VERSION):
     """The directory of the jars. Fetches them with Maven if they are missing."""
     need_commands({"javac": "default-jdk-headless", "mvn": "maven"})
-    directory = target_dir() / "kafka" / f"jars-{VERSION}"
-    named = {f"{name}-{version}.jar" for _, name, version in ARTIFACTS}
+    directory = target_dir() / "kafka" / f"jars-{version}"
+    artifacts = [("org.apache.kafka", name, version) for name in MODULES[version]]
+    artifacts.append(("org.slf4j", "slf4j-simple", "1.7.36"))
+    named = {f"{name}-{number}.jar" for _, name, number in artifacts}
     if all((directory / name).exists() for name in named):
         return directory
-    print(f"fetching Apache Kafka {VERSION} into {directory}", flush=True)
+    print(f"fetching Apache Kafka {version} into {directory}", flush=True)
     directory.mkdir(parents=True, exist_ok=True)
     coordinates = "<groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version>".format
-    dependencies = "".join(f"<dependency>{coordinates(*artifact)}</dependency>" for artifact in ARTIFACTS)
+    dependencies = "".join(f"<dependency>{coordinates(*artifact)}</dependency>" for artifact in artifacts)
     with tempfile.TemporaryDirectory(dir=directory.parent) as scratch:
         pathlib.Path(scratch, "pom.xml").write_text(
             f"<project><modelVersion>4.0.0</modelVersion>{coordinates('queen', 'jars', 1)}"
@@ -63,9 +62,9 @@ def jars():
     return directory
 
 
-def java(main_class, *arguments, options=()):
+def java(main_class, *arguments, options=(), version=VERSION):
     """The command that runs a class from the jars. `options` are for the JVM."""
-    return ["java", *options, "-cp", f"{jars()}/*", main_class, *map(str, arguments)]
+    return ["java", *options, "-cp", f"{jars(version)}/*", main_class, *map(str, arguments)]
 
 
 def run(command, directory):
@@ -77,12 +76,13 @@ def run(command, directory):
 class ApacheKafka(Child):
     """A node that is ready for clients at `address`. `properties` override its settings; `cpu` confines it."""
 
-    def __init__(self, properties=None, cpu=None):
+    def __init__(self, properties=None, cpu=None, version=VERSION):
+        self.version = version
         self.port = free_port()
         self.address = f"{HOST}:{self.port}"
         self._scratch = tempfile.TemporaryDirectory(prefix="kafka-")
         file = self._format_storage(properties or {})
-        super().__init__("Apache Kafka", java("kafka.Kafka", file, options=SERVER_OPTIONS), cpu=cpu)
+        super().__init__("Apache Kafka", java("kafka.Kafka", file, options=SERVER_OPTIONS, version=version), cpu=cpu)
         try:
             self.wait_until(lambda: "Kafka Server started" in self.output_text())
         except BaseException:
@@ -108,5 +108,5 @@ class ApacheKafka(Child):
         file = directory / "kafka.properties"
         file.write_text("".join(f"{name}={value}\n" for name, value in properties.items()))
         cluster_id = base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
-        run(java("kafka.tools.StorageTool", "format", f"--cluster-id={cluster_id}", "-c", file), directory)
+        run(java("kafka.tools.StorageTool", "format", f"--cluster-id={cluster_id}", "-c", file, version=self.version), directory)
         return file

@@ -29,14 +29,14 @@ def environment(**settings):
     return kept | settings
 
 
-def start_broker(binary, data_dir, data_cpus, store=None):
+def start_broker(binary, data_dir, data_cpus, store=None, spin_us=None):
     """Starts the broker on a free port, with a data shard on each of these cores. `store` has PostgreSQL's settings."""
     settings = {
         "PORT": "0",
         "QUEEN_BIND_ADDR": HOST,
         "QUEEN_DATA_DIR": str(data_dir),
         "QUEEN_DATA_CPUS": str(data_cpus),
-        "QUEEN_SPIN_US": "" if data_cpus == "" else "0",
+        "QUEEN_SPIN_US": "" if data_cpus == "" else str(spin_us or 0),
         # The broker logs next to nothing after its start.
         "LOG_LEVEL": "info",
     }

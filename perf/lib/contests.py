@@ -12,6 +12,9 @@ PEERS = ("redis", "nats", "queen-engine", "rembus")
 # The contests that are compared with a baseline unless others are selected.
 BASELINE_CONTESTS = ("request-reply-8", "verbs-8", "push", "batches", "durable-batches", "parked")
 
+# How long a busy shard spins by default. With fewer than four cores it takes the setting.
+SPIN_US = 1000
+
 # The names of the metrics in reports.
 METRICS = {
     "p50": "median",
@@ -22,6 +25,7 @@ METRICS = {
     "with_store_us": "server and PostgreSQL CPU per message",
     "peak_bytes": "peak memory",
     "bytes_each": "memory of each",
+    "commits_each": "commits per job",
     "interval_us": "time per message",
 }
 
@@ -39,8 +43,10 @@ class Side:
     load: tuple = ()
     # The script in perf/wrk with which wrk generates the load, instead of loadgen.
     script: str = None
-    # For durable queues: postgres (with a new database for each run) or sqlite.
+    # For durable queues: postgres (with a new database for each run) or sqlite. For nats: jetstream.
     store: str = None
+    # For queen and baseline: QUEEN_SPIN_US, if the shards are to spin.
+    spin_us: int = None
 
 
 @dataclasses.dataclass(frozen=True)
@@ -73,6 +79,10 @@ class Contest:
     parked: int = None
     # If set, flood.py sends this many publications, instead of loadgen.
     publications: int = None
+    subscribers: int = 1
+    # If set, the client libraries of this language make calls, instead of loadgen.
+    language: str = None
+    in_flight: int = 1
 
     def among(self, missing, placements):
         """The same contest without the missing servers, and only in the given placements.
@@ -130,6 +140,19 @@ def by_the_verbs(pairs):
     )
 
 
+def by_a_client(language, in_flight, rate_at_least, *limits):
+    return Contest(
+        f"{language}-{in_flight}",
+        f"calls of 128 bytes through one {language.title()} client, {in_flight} in flight",
+        (),
+        (queen(), Side("nats", "nats")),
+        (Limit("interval_us", 1 / rate_at_least, "nats"), *limits),
+        (PINNED,),
+        language=language,
+        in_flight=in_flight,
+    )
+
+
 def rembus_calls(callers, limit):
     """Compares calls of Rembus components with our own requests, and with the published broker."""
     return Contest(
@@ -151,6 +174,20 @@ def rembus_publications(subscribers):
         f"publications of a Rembus component to {subscribers} {'subscriber' if subscribers == 1 else 'subscribers'}",
         ("fan-out", "--groups", str(subscribers)),
         (queen("--driver", "rembus"), Side("rembus", "rembus")),
+    )
+
+
+def rembus_flood(name, publications, subscribers):
+    whom = "one subscriber" if subscribers == 1 else f"{subscribers} subscribers"
+    return Contest(
+        name,
+        f"{publications:,} publications of 128 bytes to {whom}, sent without waiting",
+        (),
+        (queen(), Side("nats", "nats")),
+        (Limit("cpu_us", 0.8, "nats"),),
+        (PINNED,),
+        publications=publications,
+        subscribers=subscribers,
     )
 
 
@@ -222,6 +259,18 @@ def many_partitions(name, title, many, at_least):
     return Contest(f"durable-{name}", f"durable: {title}", DURABLE_BATCHES, sides, limits, (FREE,))
 
 
+def workers(name, title, *load):
+    """Compares leases per message on SQLite with JetStream. Both sync a push before they confirm it."""
+    return Contest(
+        name,
+        f"64 workers with empty jobs on one partition, {title}",
+        ("jobs", "--connections", "64", "--partitions", "1", "--work", "0s", "--size", "128", *load),
+        (Side("queen", "queen", load=("--lease-mode", "message"), store="sqlite"), Side("jetstream", "nats", store="jetstream")),
+        (Limit("interval_us", 1.0, "jetstream"), Limit("commits_each", 0.25)),
+        (FREE,),
+    )
+
+
 MANY = 100_000
 IN_MANY = ("--partitions", str(MANY), "--prefill", str(MANY))
 DURABLE_BATCHES = ("durable-push", "--connections", "8", "--batch", "100", "--size", "256")
@@ -286,6 +335,23 @@ CONTESTS = (
         pace=("--rate", "5000"),
     ),
     Contest(
+        "verbs-spinning",
+        "open loop at 5,000 per second on a spinning shard, request and reply of 128 bytes, 8 pairs",
+        ("request-reply", "--pairs", "8", "--size", "128"),
+        (
+            dataclasses.replace(queen("--style", "verbs"), spin_us=SPIN_US),
+            queen("--style", "verbs", name="sleeping"),
+            Side("nats", "nats"),
+        ),
+        (Limit("p50", 0.7, "nats"), Limit("p99", 0.6, "nats")),
+        (PINNED,),
+        pace=("--rate", "5000"),
+    ),
+    by_a_client("python", 1, 1.4),
+    by_a_client("python", 64, 1.5),
+    by_a_client("rust", 1, 1.2),
+    by_a_client("rust", 64, 1.5, Limit("cpu_us", 0.6, "nats")),
+    Contest(
         "push",
         "push of one message of 256 bytes, 16 connections",
         PUSH,
@@ -299,19 +365,20 @@ CONTESTS = (
         (queen(), Side("redis", "redis"), Side("queen-engine", "queen-engine")),
         (Limit("cpu_us", 1 / 3, "queen-engine"),),
     ),
+    Contest(
+        "pipelines",
+        "single pushes and pops of 128 bytes in pipelines of 64, 4 connections each",
+        ("push-pop", "--connections", "4", "--depth", "64", "--size", "128"),
+        (queen(), Side("redis", "redis")),
+        (Limit("interval_us", 1 / 0.9, "redis"),),
+        (PINNED,),
+    ),
     rembus_calls(1, Limit("p50", 1.3, "request")),
     # That is at least 0.8 times the rate.
     rembus_calls(16, Limit("interval_us", 1.25, "request")),
     *map(rembus_publications, (1, 10)),
-    Contest(
-        "rembus-flood",
-        "ten million publications of 100 bytes to one subscriber, sent without waiting",
-        (),
-        (queen(), Side("nats", "nats")),
-        (Limit("cpu_us", 1.4, "nats"),),
-        (PINNED,),
-        publications=10_000_000,
-    ),
+    rembus_flood("rembus-flood", 3_000_000, 1),
+    rembus_flood("rembus-flood-10", 500_000, 10),
     two_shards(64, (Limit("cpu_us", 1.25, "one-shard"),)),
     two_shards(8, ()),
     shards_by_the_verbs("own-queues", 16, "own", (Limit("cpu_us", 1.15, "one-shard"),)),
@@ -347,4 +414,6 @@ CONTESTS = (
         (PINNED,),
     ),
     *DURABLE,
+    workers("workers", "while 64 producers push them"),
+    workers("workers-backlog", "from a backlog", "--prefill", "20000"),
 )

@@ -10,7 +10,7 @@ import tempfile
 import time
 import urllib.request
 
-from .apache_kafka import ApacheKafka
+from .apache_kafka import VERSION, ApacheKafka
 from .broker import environment, listening
 from .children import HOST, TICKS_PER_S, Child, Failed, answers, free_port
 from .disk import DISK
@@ -159,7 +159,7 @@ class Kafka(Server):
     # The JVM optimises a method only after many thousands of calls.
     warm_up_s = 35
 
-    def __init__(self, name, running):
+    def __init__(self, name, running, version=VERSION):
         self.name = name
         self.directory = running.enter_context(tempfile.TemporaryDirectory())
         # By default the files of a deleted topic are removed a minute later, during another server's turn.
@@ -168,7 +168,7 @@ class Kafka(Server):
         properties["log.retention.check.interval.ms"] = 60_000
         if name == "kafka-fsync":
             properties["log.flush.interval.messages"] = 1
-        self.child = running.enter_context(ApacheKafka(properties))
+        self.child = running.enter_context(ApacheKafka(properties, version=version))
         self.port = self.child.port
 
 

@@ -2,6 +2,7 @@
 
 import contextlib
 import glob
+import json
 import os
 import pathlib
 import pwd
@@ -134,6 +135,14 @@ def nats_server():
 def start_nats(program, cpu):
     port = free_port()
     return ready(Child("nats", [program, "-a", HOST, "-p", port], cpu=cpu), port, b"", b"INFO")
+
+
+def start_jetstream(program, cpu, directory):
+    """Starts NATS with streams in `directory`, which it syncs after each write."""
+    port, config = free_port(), directory / "nats.conf"
+    directory.mkdir()
+    config.write_text(json.dumps({"jetstream": {"store_dir": str(directory), "sync_interval": "always"}}, indent=1))
+    return ready(Child("nats", [program, "-a", HOST, "-p", port, "-c", config], cpu=cpu), port, b"", b"INFO")
 
 
 def start_rembus(python, cpu):

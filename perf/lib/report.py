@@ -147,7 +147,7 @@ def figures(run):
 
 def command_text(turns, contest, placement, side, rounds):
     """The command that generated the load of a side, so that it can be repeated."""
-    if contest.publications:
+    if contest.publications or contest.language:
         return f"perf/compare --only {contest.name}"
     if side.script:
         return f"wrk -t1 -c16 -s perf/wrk/{side.script}"
@@ -161,7 +161,7 @@ def plot(plots, contest, placement, rounds, plot_with):
     """Plots all sides of the round in which ours had its median latency. Returns the name of the file, or None."""
     is_first_placement = placement == contest.placements[0]
     number = median_round([measured[contest.sides[0].name].get("p50") for measured in rounds])
-    if not is_first_placement or number is None:
+    if not is_first_placement or number is None or contest.language:
         return None
     # A side without a latency, such as wrk's, has no curve.
     reports = [run["report"] for run in rounds[number].values() if run.get("p50") and "report" in run]
@@ -242,7 +242,7 @@ def contest_section(contest):
     title = contest["title"][0].upper() + contest["title"][1:]
     lines = ["", f"## {title}, {contest['placement']}", ""]
     commands = list(dict.fromkeys(f"`{command}`" for command in contest["commands"].values()))
-    is_open_loop = "--rate" in commands[0] or "perf/compare" in commands[0]
+    is_open_loop = "--rate" in commands[0] or "flood" in commands[0]
     lines += [", ".join(commands) + ("" if is_open_loop else f". {CLOSED_LOOP}"), ""]
     measured = {metric for values in contest["medians"].values() for metric, value in values.items() if value}
     # The rate column already shows the time per message.
@@ -268,6 +268,8 @@ def figure(metric, value):
         return "—"
     if metric == "peak_bytes":
         return f"{value / MIB:,.1f} MiB"
+    if metric == "commits_each":
+        return f"{value:.3f}"
     if metric == "bytes_each":
         return f"{value:,.0f} bytes"
     return f"{value / 1000:,.2f} ms" if value >= 10_000 else f"{value:,.1f} µs"

@@ -11,11 +11,13 @@ import subprocess
 import threading
 
 from .broker import exchange, record_answers, start_broker, start_floor
+from .calls import call
 from .children import HOST, Failed
 from .contests import PINNED
 from .flood import flood
 from .neighbours import Neighbour
 from .numbers import median
+from .peers import start_jetstream
 from .place import ROOT
 
 SERVER_CPU, LOAD_CPU = 0, 1
@@ -46,6 +48,8 @@ class Tools:
     baseline: pathlib.Path = None
     # The neighbour in durable contests.
     beside: str = None
+    # The command of each language's caller and worker.
+    clients: dict = None
 
 
 @dataclasses.dataclass(frozen=True)
@@ -111,23 +115,32 @@ class Turns:
             if contest.publications:
                 undo.callback(os.sched_setaffinity, 0, os.sched_getaffinity(0))
                 os.sched_setaffinity(0, {LOAD_CPU})
-                return flood(side.server, server.port, server.cpu_s, contest.publications)
+                return flood(side.server, server.port, server.cpu_s, contest.publications, contest.subscribers)
+            if contest.language:
+                program, cpu = self.tools.clients[contest.language], LOAD_CPU if placement == PINNED else None
+                return call(program, server, url(side, server), contest.in_flight, self.timing.measured_s, cpu)
             if side.script:
                 return self.run_wrk(server, placement, side.script)
             if contest.parked:
                 with ParkedMemory(server, contest.parked) as memory:
                     measured = self.run_loadgen(contest, placement, side, pace, server, report)
                 return measured | {"bytes_each": memory.bytes_each}
-            return self.run_loadgen(contest, placement, side, pace, server, report)
+            measured = self.run_loadgen(contest, placement, side, pace, server, report)
+            if contest.load[0] == "jobs" and side.server == "queen":
+                jobs = scraped(server, "queen_process_ack_messages_total")
+                measured["commits_each"] = scraped(server, "queen_store_commits_total") / jobs if jobs else None
+            return measured
 
     def server(self, side, placement, directory, database):
         cpu = SERVER_CPU if placement == PINNED else None
         if side.server in ("queen", "baseline"):
             binary = self.tools.broker if side.server == "queen" else self.tools.baseline
-            return start_broker(binary, directory / f"data-{side.name}", side.data_cpus, database)
+            return start_broker(binary, directory / f"data-{side.name}", side.data_cpus, database, side.spin_us)
         if side.server == "floor":
             on_a_core = [] if cpu is None else ["--cpu", cpu]
             return start_floor(self.tools.floor, *on_a_core, "--answers", self.recorded_answers())
+        if side.store == "jetstream":
+            return start_jetstream(self.tools.peers.nats, cpu, directory / f"data-{side.name}")
         return self.tools.peers.start(side.server, cpu, database)
 
     def recorded_answers(self):
@@ -143,14 +156,14 @@ class Turns:
         """The command that generates the load, without its target and pacing."""
         cpus = ["--cpus", str(LOAD_CPU)] if placement == PINNED else []
         # A backlog is measured from its first message on, until it is empty.
-        is_backlog = contest.load[0] == "durable-pop"
+        is_backlog = contest.load[0] == "durable-pop" or (contest.load[0] == "jobs" and "--prefill" in contest.load)
         warmup_s, measured_s = (0, BACKLOG_MAX_S) if is_backlog else (self.timing.warmup_s, self.timing.measured_s)
         times = ["--warmup", f"{warmup_s:g}s", "--duration", f"{measured_s:g}s"]
         return ["loadgen", *contest.load, *side.load, *times, *cpus]
 
     def run_loadgen(self, contest, placement, side, pace, server, report):
         command = [self.tools.loadgen, *self.load_command(contest, placement, side)[1:], *pace, "--quiet"]
-        command += ["--target", f"{SCHEMES.get(side.server, 'http')}://{HOST}:{server.port}"]
+        command += ["--target", url(side, server)]
         if side.store == "postgres":
             command += ["--postgres-pid", self.tools.peers.cluster().server.pid]
         command += ["--server-pid", server.pid, "--json", report, "--plot", report.with_suffix(".svg")]
@@ -195,8 +208,7 @@ class ParkedMemory:
         self.thread = threading.Thread(target=self.check)
 
     def parked(self):
-        metrics = exchange(self.server.port, "GET", "/metrics/prometheus").decode()
-        return int(re.search(r"^queen_parked_long_polls (\d+)$", metrics, re.MULTILINE).group(1))
+        return scraped(self.server, "queen_parked_long_polls")
 
     def check(self):
         while not self.is_over.wait(self.CHECK_INTERVAL_S):
@@ -213,6 +225,16 @@ class ParkedMemory:
     def __exit__(self, *_):
         self.is_over.set()
         self.thread.join()
+
+
+def scraped(server, name):
+    """The value of one of the broker's metrics."""
+    metrics = exchange(server.port, "GET", "/metrics/prometheus").decode()
+    return int(re.search(rf"^{name} (\d+)$", metrics, re.MULTILINE).group(1))
+
+
+def url(side, server):
+    return f"{SCHEMES.get(side.server, 'http')}://{HOST}:{server.port}"
 
 
 def measurement(report, path):

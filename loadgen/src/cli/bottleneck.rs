@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Outcome, Plan,
-    plan::{DriverKind, Scenario},
+    plan::{DriverKind, LeaseMode, Scenario},
 };
 
 /// An executor that is busier than this is saturated.
@@ -38,7 +38,8 @@ impl Bottleneck {
         let half = Duration::from_nanos(outcome.latency_ns.mean() as u64 / 2);
         // More connections do not help against a broker that is away.
         let has_failures = !outcome.retries.is_empty() || outcome.errors.contains_key("not_connected");
-        let leases_max = if plan.driver == DriverKind::Durable { plan.queues * plan.partitions } else { usize::MAX };
+        let leases_partitions = plan.driver == DriverKind::Durable && plan.lease_mode == LeaseMode::Partition;
+        let leases_max = if leases_partitions { plan.queues * plan.partitions } else { usize::MAX };
         let workers = plan.connections.max(plan.queues).min(leases_max);
         let work_share = plan.work.div_duration_f64(outcome.measured) * outcome.done as f64 / workers as f64;
         if plan.scenario == Scenario::Jobs && work_share > WORK_SHARE_MAX {

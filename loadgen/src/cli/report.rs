@@ -16,7 +16,7 @@ use super::{
 use crate::{
     Outcome, Plan,
     outcome::Second as MeasuredSecond,
-    plan::{Arrivals, Pacing, Scenario, Size, Spread},
+    plan::{Arrivals, DriverKind, Pacing, Scenario, Size, Spread},
 };
 
 /// A report, as in its JSON file. Counts cover the measured part, except `lost`, `duplicated`, `reordered` and
@@ -185,6 +185,8 @@ pub struct Parameters {
     pub replicas: Option<usize>,
     /// `--work`, for `jobs`.
     pub work_s: Option<f64>,
+    /// `--lease-mode`, for `jobs` on Queen's durable queues.
+    pub lease_mode: Option<String>,
     /// `--seed`.
     pub seed: u64,
     /// `--cpus`.
@@ -357,6 +359,8 @@ impl Parameters {
                 Size::File(path) => format!("@{}", path.display()),
             },
             replicas: plan.driver.has_replicas().then(|| plan.replicas()),
+            lease_mode: (plan.scenario == Scenario::Jobs && plan.driver == DriverKind::Durable)
+                .then(|| plan.lease_mode.keyword().into()),
             work_s: (plan.scenario == Scenario::Jobs).then_some(plan.work.as_secs_f64()),
             seed: plan.seed,
             cpus: plan.cpus.clone(),

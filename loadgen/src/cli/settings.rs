@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     access::Mechanism,
-    plan::{Arrivals, DriverKind, Pacing, Plan, Scenario, Size, Spread, Style, TopicConfigs},
+    plan::{Arrivals, DriverKind, LeaseMode, Pacing, Plan, Scenario, Size, Spread, Style, TopicConfigs},
 };
 
 /// Everything that a flag or a key of a TOML file can set. What is not set has a default.
@@ -120,8 +120,8 @@ pub struct Settings {
     #[arg(long, value_name = "N")]
     #[serde(deserialize_with = "as_flag")]
     pub across: Option<NonZeroUsize>,
-    /// Messages to push before durable-pop or durable-push begins, evenly to all partitions [default: 100000 for
-    /// durable-pop, 0 for durable-push]
+    /// Messages to push before durable-pop, durable-push or jobs begins, evenly to all partitions. jobs then pushes no
+    /// more [default: 100000 for durable-pop, otherwise 0]
     #[arg(long, value_name = "N")]
     #[serde(deserialize_with = "as_flag")]
     pub prefill: Option<usize>,
@@ -145,6 +145,11 @@ pub struct Settings {
     #[arg(long, value_name = "TIME")]
     #[serde(deserialize_with = "as_flag")]
     pub work: Option<Time>,
+    /// The leaseMode of Queen's queues in jobs: partition, or message, with which the workers share one partition
+    /// [default: partition]
+    #[arg(long, value_name = "MODE")]
+    #[serde(deserialize_with = "as_flag")]
+    pub lease_mode: Option<LeaseMode>,
     /// Declares ephemeral queues as sharded, which spreads their partitions over the broker's cores
     #[arg(long)]
     pub sharded: bool,
@@ -224,6 +229,7 @@ impl Settings {
             topic_configs: self.topic_configs.or(base.topic_configs),
             replicas: self.replicas.or(base.replicas),
             work: self.work.or(base.work),
+            lease_mode: self.lease_mode.or(base.lease_mode),
             sharded: self.sharded || base.sharded,
             style: self.style.or(base.style),
             seed: self.seed.or(base.seed),
@@ -253,6 +259,11 @@ impl Settings {
             DriverKind::Nats if is_durable => DriverKind::JetStream,
             driver => driver,
         };
+        if self.lease_mode.is_some() && (scenario, driver) != (Scenario::Jobs, DriverKind::Durable) {
+            return Err(CliError::Conflict(
+                "only jobs at an http:// target has lease modes: leave out --lease-mode".into(),
+            ));
+        }
         if self.work.is_some() && scenario != Scenario::Jobs {
             return Err(CliError::Conflict(
                 "only the scenario jobs has workers that take time: leave out --work".into(),
@@ -271,8 +282,9 @@ impl Settings {
         }
         let number = |setting: Option<NonZeroUsize>, default| setting.map_or(default, NonZeroUsize::get);
         let connections = number(self.connections, 16);
-        // A partition has one lease at a time.
-        let default_partitions = if scenario == Scenario::Jobs { connections.saturating_mul(4) } else { 1 };
+        let lease_mode = self.lease_mode.unwrap_or(LeaseMode::Partition);
+        let leases_partitions = scenario == Scenario::Jobs && lease_mode == LeaseMode::Partition;
+        let default_partitions = if leases_partitions { connections.saturating_mul(4) } else { 1 };
         Ok(Plan {
             scenario,
             driver,
@@ -281,6 +293,7 @@ impl Settings {
             leaders: None,
             replicas: self.replicas.map(NonZeroUsize::get),
             work: self.work.map_or(Duration::from_millis(10), |time| *time),
+            lease_mode,
             pacing,
             duration,
             warmup: self.warmup.map_or(Duration::from_secs(2), |time| *time),

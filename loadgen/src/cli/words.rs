@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 
 use crate::{
     access::Mechanism,
-    plan::{Arrivals, DriverKind, Scenario, Size, Spread, Style, TopicConfigs},
+    plan::{Arrivals, DriverKind, LeaseMode, Scenario, Size, Spread, Style, TopicConfigs},
 };
 
 /// The text of a value is invalid. The message completes a sentence that has named the flag.
@@ -97,6 +97,11 @@ impl FromStr for Mechanism {
 impl Keyword for Arrivals {
     const KIND: &'static str = "arrival distribution";
     const KEYWORDS: &'static [(&'static str, Self)] = &[("constant", Self::Constant), ("poisson", Self::Poisson)];
+}
+
+impl Keyword for LeaseMode {
+    const KIND: &'static str = "lease mode";
+    const KEYWORDS: &'static [(&'static str, Self)] = &[("partition", Self::Partition), ("message", Self::Message)];
 }
 
 impl Keyword for Style {
@@ -202,7 +207,7 @@ macro_rules! from_str_by_keyword {
     )*};
 }
 
-from_str_by_keyword!(Scenario, DriverKind, Arrivals, Style, Check);
+from_str_by_keyword!(Scenario, DriverKind, Arrivals, LeaseMode, Style, Check);
 
 impl FromStr for AllowedFailures {
     type Err = ParseError;

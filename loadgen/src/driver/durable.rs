@@ -12,13 +12,15 @@ use super::{
     exchange::{END_OF_HEAD, Exchange, post_head},
     scan::{string_after, value},
 };
-use crate::{Plan, payload};
+use crate::{Plan, payload, plan::LeaseMode};
 
 /// The kind of a request. It determines how the answer is parsed.
 #[derive(Clone, Copy, Debug)]
 enum RequestKind {
     /// Only the status of the response matters.
     Plain,
+    /// A broker may accept `leaseMode` without effect, and the run would then measure something else.
+    MessageLeases,
     Push,
     Pop,
     Ack,
@@ -38,6 +40,7 @@ pub(super) struct Durable {
     /// Whether messages have ids, so that a retry stores none twice.
     has_ids: bool,
     lease: Option<Duration>,
+    lease_mode: LeaseMode,
 }
 
 impl Durable {
@@ -51,11 +54,12 @@ impl Durable {
             body: Vec::new(),
             has_ids: false,
             lease: None,
+            lease_mode: LeaseMode::Partition,
         }
     }
 
     pub(super) fn with_options_of(self, plan: &Plan) -> Self {
-        Self { has_ids: plan.has_ids(), lease: plan.lease(), ..self }
+        Self { has_ids: plan.has_ids(), lease: plan.lease(), lease_mode: plan.lease_mode, ..self }
     }
 
     fn send_without_body(&mut self, method_and_path: &str, out: &mut Vec<u8>) -> AnswerCount {
@@ -126,6 +130,10 @@ impl Driver for Durable {
         _overflow: OverflowPolicy,
         out: &mut Vec<u8>,
     ) -> AnswerCount {
+        if let (Some(lease), LeaseMode::Message) = (self.lease, self.lease_mode) {
+            let body = format!(r#"{{"queue":"{queue}","leaseTime":{},"leaseMode":"message"}}"#, lease.as_secs());
+            return self.post(RequestKind::MessageLeases, "/api/v1/configure", body.as_bytes(), out);
+        }
         let options = self.lease.map(|lease| format!(r#"{{"leaseTime":{}}}"#, lease.as_secs()));
         self.configure(queue, options.as_deref().unwrap_or("{}"), out)
     }
@@ -178,7 +186,10 @@ impl Driver for Durable {
                 RequestKind::Ack if memmem::find(body, b"\"success\":false").is_some() => {
                     return on(Event::Refused { code: "ack_refused" });
                 }
-                RequestKind::Plain | RequestKind::Ack => 0,
+                RequestKind::MessageLeases if memmem::find(body, b"\"leaseMode\"").is_none() => {
+                    return on(Event::Refused { code: "lease_mode_ignored" });
+                }
+                RequestKind::Plain | RequestKind::MessageLeases | RequestKind::Ack => 0,
                 // A message that is `buffered` does not count as pushed. A `duplicate` was stored by an earlier attempt.
                 RequestKind::Push => {
                     let repeated = self.has_ids.then(|| memmem::find_iter(body, b"\"status\":\"duplicate\"").count());

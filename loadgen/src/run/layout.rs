@@ -29,6 +29,7 @@ pub(super) fn lay_out(plan: &Plan, executors: usize, run: u32) -> Layout {
         Scenario::DurablePush => &[FlowKind::Log],
         Scenario::DurablePop => &[FlowKind::Backlog],
         Scenario::DurablePipe => &[FlowKind::Pipe],
+        Scenario::Jobs if plan.prefill > 0 => &[FlowKind::Backlog],
         Scenario::Jobs => &[FlowKind::Jobs],
         Scenario::Mixed => &[FlowKind::PushPop, FlowKind::RequestReply, FlowKind::FanOut],
     };

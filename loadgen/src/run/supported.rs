@@ -58,9 +58,6 @@ pub(super) fn check(plan: &Plan) -> Result<(), RunError> {
     if plan.replicas.is_some() && !plan.driver.has_replicas() {
         return refuse("only Kafka's topics and JetStream's streams have replicas: leave out --replicas".into());
     }
-    if plan.prefill > 0 && plan.scenario == Scenario::Jobs {
-        return refuse("jobs begins with empty queues: leave out --prefill".into());
-    }
     if plan.is_sharded && plan.driver != DriverKind::Queen {
         return refuse("only Queen's ephemeral queues can be sharded: leave out --sharded".into());
     }

@@ -124,7 +124,7 @@ class Server:
 class Queen(Server):
     """The broker, on a new database of `postgres` unless that is None."""
 
-    def __init__(self, program: pathlib.Path, postgres: Any, cpu: int, running: contextlib.ExitStack, needs: Needs):
+    def __init__(self, program: pathlib.Path, postgres: Any, cpu: int | str, running: contextlib.ExitStack, needs: Needs):
         super().__init__(running)
         self.program, self.postgres, self.cpu, self.has_tls = program, postgres, cpu, needs.has_tls
         self.kafka_port, self.port = free_port(), free_port()

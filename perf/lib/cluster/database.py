@@ -44,6 +44,10 @@ class Database:
         self._running.callback(self._server.stop, signal.SIGQUIT)
         wait_for_output([self._server], "ready to accept")
 
+    @property
+    def pid(self) -> int:
+        return int(self._server.pid)
+
     def stop(self, with_signal: signal.Signals) -> None:
         self._server.process.send_signal(with_signal)
         self._server.process.wait(60)

@@ -17,7 +17,7 @@ from .results import Setup
 
 SCRIPTS = ROOT / "perf"
 # What the measured programs are built from.
-SOURCES = ("src", "shards", "loadgen", "perf/floor", "build.rs", "Cargo.toml", "Cargo.lock", ".cargo")
+SOURCES = ("src", "shards", "clients", "loadgen", "perf/floor", "build.rs", "Cargo.toml", "Cargo.lock", ".cargo")
 
 
 def setup_of(broker: pathlib.Path, rounds: int, seconds: float) -> Setup:
@@ -32,8 +32,8 @@ def setup_of(broker: pathlib.Path, rounds: int, seconds: float) -> Setup:
     if not commit:
         raise Failed(f"{broker} was built at {built_at[1]}, which this repository does not have")
     profile = broker.parent.name
-    if profile not in ("dist", "release"):
-        raise Failed(f"cannot tell how {broker} was built; it has to be in Cargo's directory dist or release")
+    if profile not in ("packaged", "dist", "release"):
+        raise Failed(f"cannot tell how {broker} was built; it has to be in the directory packaged, dist or release")
     return Setup(commit, profile, machine_text(machine()), rounds, seconds)  # type: ignore[no-untyped-call]
 
 

@@ -7,10 +7,15 @@ COMPARE = "compare --broker {broker} --loadgen {loadgen} --floor {floor} --round
 PINNED = COMPARE + " --placements pinned"
 FREE = COMPARE + " --placements free --peers="
 
+# This part has a section of its own, which can be written without the others.
+FAST_PATHS = "fast-paths"
+
 PARTS = {
     "open-loop": PINNED + " --seconds {tail_seconds} --peers nats --only verbs-open",
     "ephemeral": PINNED + " --seconds {seconds} --peers nats,redis"
     " --only verbs-1,verbs-8,verbs-64,request-reply-8,request-reply-64,push,batches,parked",
+    FAST_PATHS: PINNED + " --rust-calls {rust_calls} --seconds {double_seconds} --peers nats,redis"
+    " --only python-1,python-64,rust-1,rust-64,verbs-spinning,pipelines,rembus-flood,rembus-flood-10",
     "shards": FREE + " --seconds {seconds} --only two-shards-own-queues,two-shards-random-queues",
     "sizing": "sizing --broker {broker} --loadgen {loadgen} --rounds {rounds} --seconds {seconds}",
     "rembus": PINNED + " --seconds {seconds} --peers rembus --only rembus-calls-16,rembus-publications-10",

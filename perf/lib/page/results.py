@@ -3,7 +3,7 @@
 import dataclasses
 import json
 import pathlib
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Any
 
 from ..children import Failed
@@ -16,7 +16,7 @@ class Setup:
     """What all figures of the page have in common."""
 
     commit: str
-    # Cargo's, such as `dist`.
+    # Cargo's, such as `dist`, or `packaged` for what ./release has built.
     profile: str
     machine: str
     rounds: int
@@ -74,10 +74,10 @@ def check_setup(directory: pathlib.Path, parts: Iterable[str], setup: Setup) -> 
                     raise Failed(f"the result of {part} has {name} {value}, not {wanted}; measure all parts again")
 
 
-def load(directory: pathlib.Path) -> Results:
-    """The results of all parts. Fails if one is missing, or their setups differ."""
-    if missing := [part for part in PARTS if not path(directory, part).exists()]:
+def load(directory: pathlib.Path, parts: Collection[str] = tuple(PARTS)) -> Results:
+    """The results of these parts. Fails if one is missing, or their setups differ."""
+    if missing := [part for part in parts if not path(directory, part).exists()]:
         raise Failed(f"{directory} lacks results, so no page is written; measure them with --only {','.join(missing)}")
-    setup, _ = read(directory, next(iter(PARTS)))
-    check_setup(directory, PARTS, setup)
-    return Results(setup, {part: read(directory, part)[1] for part in PARTS})
+    setup, _ = read(directory, next(iter(parts)))
+    check_setup(directory, parts, setup)
+    return Results(setup, {part: read(directory, part)[1] for part in parts})

@@ -9,6 +9,7 @@ from ..cluster import record
 from ..cluster.tables.mesh import MESSAGE_BYTES, MOVED_MESSAGES
 from .chart import Panel
 from .figures import Figure, Unit, factor, megabytes, micros, millis, number, seconds, size, table
+from .parts import FAST_PATHS
 from .results import Results
 
 
@@ -63,7 +64,7 @@ def introduction(results: Results) -> Blocks:
     yield f"""
     # Performance
 
-    The broker's latency, throughput and cost, beside other brokers. All figures are from this command, with the
+    The broker's latency, throughput and cost, beside other brokers. Unless a section names another, figures are from this command, with the
     `{setup.profile}` build of commit {setup.commit}, on {setup.machine}:
 
     ```bash
@@ -114,6 +115,39 @@ def beside_redis(results: Results) -> Blocks:
     """
     loads = {"8 pairs": "request-reply-8", "64 pairs": "request-reply-64"}
     yield table(["full load", *COLUMNS], side_rows(results, loads, REDIS))
+
+
+def fast_paths(results: Results) -> Blocks:
+    setup = results.setup
+    yield f"""
+    ## Clients, pipelines and spinning
+
+    Messages have 128 bytes, and the peers are NATS {version(results, FAST_PATHS, "nats")} and Redis {version(results, FAST_PATHS, "redis")}.
+    `perf/report --fast-paths --rounds {setup.rounds} --seconds {setup.seconds:g}` measures this section, here with the
+    `{setup.profile}` build of commit {setup.commit}, on {setup.machine}.
+
+    All calls share one client: `queen-client`, or else nats-py and async-nats. The caller and the worker share a core.
+    """
+    loads = {f"{name}, {count}": f"{name.lower()}-{count}" for name in ("Python", "Rust") for count in (1, 64)}
+    yield table(["calls in flight", *COLUMNS], side_rows(results, loads, NATS))
+    yield """
+    From four cores on, a shard spins while requests keep coming, which trades CPU time for latency. Here `QUEEN_SPIN_US`
+    switches that on and off. The load is an open loop of 5,000 round trips per second over 8 pairs.
+    """
+    sides = {"Queen, spinning": "queen", "Queen, not spinning": "sleeping", "NATS": "nats"}
+    rows = ([name, *(cell(results, "verbs-spinning", side, of) for of in ("p50", "p99", CPU))] for name, side in sides.items())
+    yield table(["open loop", "median", "p99", "CPU per round trip"], rows)
+    yield "These senders do not wait for each response. Publications are counted once for each subscriber."
+    streams = {
+        "single pushes and pops in pipelines of 64, beside Redis": ("pipelines", "redis"),
+        "Rembus publications to 1 subscriber, beside NATS": ("rembus-flood", "nats"),
+        "to 10 subscribers": ("rembus-flood-10", "nats"),
+    }
+    rows = (
+        [load, *(cell(results, contest, side, metric) for metric in (RATE, CPU) for side in ("queen", peer))]
+        for load, (contest, peer) in streams.items()
+    )
+    yield table(["", "per second, Queen", "peer", "CPU for each, Queen", "peer"], rows)
 
 
 def neighbours(results: Results) -> Blocks:
@@ -328,6 +362,7 @@ SECTIONS = (
     introduction,
     beside_nats,
     beside_redis,
+    fast_paths,
     neighbours,
     ephemeral,
     durable,

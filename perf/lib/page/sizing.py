@@ -93,7 +93,7 @@ def page(results: Results) -> Iterator[str]:
     | One shard, by an ephemeral queue | More queues, or partitions in a [sharded](../guide/ephemeral.md#one-queue-on-all-cores) one |
     | The first shard, by Rembus | [Linked brokers](rembus.md), since each has one router |
     | The store role, or a thread of SQLite | Larger batches. Then a [cluster](cluster.md) on PostgreSQL, where each broker has a store role |
-    | PostgreSQL | [Several clusters](scaling.md) |
+    | PostgreSQL | [Direct writes, or several clusters](scaling.md) |
 
     Cores beyond the computed number add nothing to that load. Several brokers on one large machine can use them. Give each its own
     with `taskset` or systemd's `CPUAffinity=`. `QUEEN_DATA_CPUS` alone would leave their stores on the same core.

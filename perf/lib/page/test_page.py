@@ -136,6 +136,11 @@ class Page(unittest.TestCase):
         self.assertAlmostEqual(float(theirs.get("width")) / float(ours.get("width")), 5, places=1)
         self.assertIn("| a backup | 12 ms | 4 ms |  | push |\n| batches | 6 ms | 2 ms | 10 ms | none |", files[PAGE])
 
+    def test_a_section_that_is_written_alone_names_its_own_commit_and_changes_no_other(self):
+        page = render.files(sample(), README)[PAGE]
+        newer = Results(dataclasses.replace(SETUP, commit="fedc"), {"fast-paths": compared("fast-paths")})
+        self.assertEqual(render.with_fast_paths(newer, page), "fedc".join(page.rsplit(SETUP.commit, 1)))
+
     def test_a_peers_faults_are_shown(self):
         found = sample()
         found.parts["ephemeral"]["faults"] = ["nats: 3 lost"]
@@ -175,7 +180,7 @@ class Runs(unittest.TestCase):
             return int(output.name == failing)
 
         with mock.patch.object(measure, "exit_code", script), contextlib.redirect_stdout(io.StringIO()):
-            measure.run(parts, dict.fromkeys(("broker", "loadgen", "floor"), "program"), setup, self.directory)
+            measure.run(parts, dict.fromkeys(("broker", "loadgen", "floor", "rust_calls"), "program"), setup, self.directory)
 
     def test_a_failed_part_leaves_no_result_and_can_be_repeated_alone(self):
         self.measure(list(PARTS), failing="edge")

@@ -1,4 +1,6 @@
 //! Pops jobs with a lease, takes the plan's time for each, and acknowledges them. A job counts when its ack is answered.
+//!
+//! In a backlog the pops are paced, and a job's latency counts from when its pop was due.
 
 use std::sync::Arc;
 
@@ -7,12 +9,17 @@ use crate::{
     check::Arrival,
     driver::{Batch, Driver, Event, Source},
     payload::Header,
-    run::{core::Core, flow::Flow, shared::nanos},
+    run::{
+        core::Core,
+        flow::{Flow, FlowKind},
+        shared::nanos,
+    },
 };
 
 /// One worker.
 pub(super) struct JobWorker {
     flow: Arc<Flow>,
+    pacer: usize,
     slot: usize,
     queue: usize,
     /// The jobs that it holds, and what their acks need.
@@ -24,6 +31,8 @@ pub(super) struct JobWorker {
     is_ack_in_doubt: bool,
     /// The request in flight, and when it was sent.
     request: Option<(Request, u64)>,
+    /// In a backlog: when its last pop was due.
+    pop_due_ns: Option<u64>,
 }
 
 #[derive(Clone, Copy)]
@@ -34,11 +43,15 @@ enum Request {
 
 const REFUSAL_PAUSE_NS: u64 = 1_000_000;
 
+/// The end of a run waits for the last pops of a backlog.
+const BACKLOG_WAIT_MS: u64 = 100;
+
 impl JobWorker {
-    pub(super) fn new(flow: usize, slot: usize, queue: usize, core: &Core) -> Self {
-        let flow = Arc::clone(&core.flows[flow]);
+    pub(super) fn new(pacer: usize, slot: usize, queue: usize, core: &Core) -> Self {
+        let flow = Arc::clone(&core.flows[pacer]);
         Self {
             flow,
+            pacer,
             slot,
             queue,
             jobs: Vec::new(),
@@ -46,6 +59,7 @@ impl JobWorker {
             free_at_ns: 0,
             is_ack_in_doubt: false,
             request: None,
+            pop_due_ns: None,
         }
     }
 
@@ -56,7 +70,14 @@ impl JobWorker {
             if matches!(arrival, Ok(Arrival::InOrder | Arrival::Late)) {
                 core.recorder.received(job.due_ns, core.now_ns, 1);
                 self.flow.gaps.serve(0, job.key as usize, job.due_ns, core.now_ns);
+                if self.pop_due_ns.is_some() {
+                    core.recorder.sent(job.due_ns, 1);
+                    self.flow.note_popped(1, core.now_ns);
+                }
             }
+        }
+        if self.pop_due_ns.is_some() && self.flow.is_backlog_popped() {
+            core.shared.end_at(core.now_ns);
         }
     }
 
@@ -75,7 +96,8 @@ impl Role for JobWorker {
             Event::Message { payload, reply_to: Some(receipt) } => {
                 self.receipts.add(|out| out.extend_from_slice(receipt));
                 self.free_at_ns = self.free_at_ns.max(core.now_ns).saturating_add(nanos(core.plan.work));
-                let Some(job) = verified_header(payload, &self.flow) else { return };
+                let Some(mut job) = verified_header(payload, &self.flow) else { return };
+                job.due_ns = self.pop_due_ns.unwrap_or(job.due_ns);
                 self.flow.gaps.serve(0, job.key as usize, job.due_ns, core.now_ns);
                 self.flow.gaps.extend_service(job.key as usize, self.free_at_ns);
                 self.jobs.push(job);
@@ -110,8 +132,13 @@ impl Role for JobWorker {
         if core.now_ns < self.free_at_ns {
             core.wake_at(self.slot, self.free_at_ns);
         } else if self.receipts.is_empty() {
+            if self.flow.kind == FlowKind::Backlog {
+                let Some(due_ns) = core.take(self.pacer, self.slot) else { return };
+                self.pop_due_ns = Some(due_ns);
+            }
+            let wait_ms = if self.pop_due_ns.is_some() { BACKLOG_WAIT_MS } else { POP_WAIT_MS };
             let (queue, partitions) = (&self.flow.queues[self.queue], self.flow.partitions);
-            driver.pop(Source { queue, partitions, partitions_max: 1, group: None }, core.plan.batch, POP_WAIT_MS, out);
+            driver.pop(Source { queue, partitions, partitions_max: 1, group: None }, core.plan.batch, wait_ms, out);
             self.is_ack_in_doubt = false;
             self.request = Some((Request::Pop, core.now_ns));
         } else {
@@ -124,6 +151,10 @@ impl Role for JobWorker {
     fn on_loss(&mut self, _loss: &Loss, _core: &mut Core) -> u64 {
         self.is_ack_in_doubt |= matches!(self.request, Some((Request::Ack, _)));
         u64::from(self.request.take().is_some())
+    }
+
+    fn is_busy(&self) -> bool {
+        self.request.is_some() || !self.receipts.is_empty()
     }
 
     fn deadline_ns(&self, timeout_ns: u64) -> Option<u64> {

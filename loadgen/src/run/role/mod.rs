@@ -21,7 +21,7 @@ use self::{
 };
 use super::{
     core::Core,
-    flow::{ConnectionSpec, FlowKind, Job},
+    flow::{ConnectionSpec, Job},
     sizes::Sizes,
 };
 use crate::{
@@ -105,7 +105,7 @@ pub(super) fn new(spec: &ConnectionSpec, slot: usize, sizes: Sizes, core: &Core)
         Job::Fill { producer, ref queues } => {
             Box::new(Filler::new(spec.flow, slot, producer, queues.clone(), sizes, core))
         }
-        Job::Pop { queue, .. } if flow.kind == FlowKind::Jobs => Box::new(JobWorker::new(spec.flow, slot, queue, core)),
+        Job::Pop { queue, .. } if core.plan.lease().is_some() => Box::new(JobWorker::new(spec.flow, slot, queue, core)),
         Job::Pop { queue, group, partition } => per_leader::consumer(&flow.queues[queue], core, || {
             Box::new(Popper::new(spec.flow, slot, queue, group, partition, core))
         }),

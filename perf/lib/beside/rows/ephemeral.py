@@ -75,6 +75,28 @@ def exchange(queen: Queen, size: int) -> Step:
     return asking(queen, "ephemeral/exchange", {"pushes": pushes}, b'"pushed":1', size)
 
 
+def calls(queen: Queen, size: int, depth: int = 1) -> Step:
+    """`depth` batches of calls on one connection, and a worker that replies to as many as it has popped."""
+    caller, payload, count = queen.link(), noise(100), size * depth
+    batches = ([{"id": n, "queue": "n", "payload": payload} for n in chunk] for chunk in chunks(count, size))
+    built = b"".join(http.request("ephemeral/requests", {"requests": batch, "pipelined": True}) for batch in batches)
+    pop = {"queue": "n", "batch": 1000, "autoAck": True, "wait": True}
+
+    def step() -> None:
+        caller.send(built)
+        left = count
+        replies: list[object] = []
+        while left:
+            popped = queen.call("ephemeral/exchange", {"pushes": replies, "pop": pop})
+            expect(popped, b'"replyTo"')
+            replies = [{"queue": inbox.decode(), "messages": ONE} for inbox in re.findall(rb'"replyTo":"([^"]+)', popped)]
+            left -= len(replies)
+        queen.call("ephemeral/exchange", {"pushes": replies})
+        expect(b"".join(http.response(caller) for _ in range(depth)), b'"reply"', count)
+
+    return step
+
+
 def queue_list(queen: Queen, size: int) -> Step:
     spread(queen, size, "queue")
     return asking(queen, "ephemeral/queues", None, b':"n', size)
@@ -184,6 +206,7 @@ ROWS = [
     Row("malformed", "documents of {} MB with a wrong last byte", malformed, 8, 4, size_max=64),
     Row("acks", "ephemeral acks of {} messages", acks, 10_000, 4, size_max=BATCH_MAX),
     Row("exchange", "exchanges that push to {} queues", exchange, 1000, 10),
+    Row("calls", "batches of {} calls", calls, 5000, 4, size_max=BATCH_MAX),
     Row("queue-list", "lists of {} queues", queue_list, 10_000, 2, nats=nats.subscription_list),
     Row("depth", "the depth of {} ephemeral partitions", depth, 10_000, 4, size_max=100_000),
     Row("ephemeral-group", "a new group on {} ephemeral partitions", new_group, 50_000, size_max=100_000),

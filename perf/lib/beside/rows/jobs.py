@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 
 from ...children import Failed
-from .. import kafka
+from .. import http, kafka
 from ..link import TIMEOUT_S
 from ..row import Row, Step, asking, chunks, duration_s, in_turn
 from ..servers import Child, Needs, Queen, environment, until
@@ -113,6 +113,26 @@ def lease_expiry(queen: Queen, size: int) -> Step:
         pop_all("autoAck=true")
 
     return step
+
+
+def message_lease_expiry(queen: Queen, size: int) -> Step:
+    """Each message gets a lease of its own. The workers return when all have ended, so one claim finds them all."""
+    durable.configure(queen, leaseMode="message")
+    durable.fill(queen, size)
+    workers, lease_s = [queen.link() for _ in range(64)], 10
+
+    def pop_all(query: str) -> None:
+        pop, offsets = http.request(f"pop/queue/n?batch=1&wait=true&{query}"), set[int]()
+        for chunk in chunks(size, len(workers)):
+            for worker in workers[: len(chunk)]:
+                worker.send(pop)
+            offsets.update(json.loads(http.response(one, b"200"))["messages"][0]["offset"] for one in workers[: len(chunk)])
+        if len(offsets) < size:
+            raise Failed(f"only {len(offsets)} of {size} messages were leased at the same time")
+
+    pop_all(f"leaseSeconds={lease_s}")
+    time.sleep(lease_s)
+    return lambda: pop_all("leaseSeconds=600")
 
 
 def spool_drain(queen: Queen, size: int) -> Step:
@@ -229,6 +249,7 @@ ROWS = [
     Row("retention", "retention in {} partitions", retention, 20_000, needs=FREQUENT_RETENTION, is_cleanup=True),
     Row("key-expiry", "{} keys that expire", key_expiry, 20_000, needs=FREQUENT_RETENTION, is_cleanup=True),
     Row("durable-lease-expiry", "leases on {} partitions that expire", lease_expiry, 5000),
+    Row("message-lease-expiry", "{} leases in one partition that expire", message_lease_expiry, 2000, size_max=2000),
     Row("spool-drain", "draining {} messages of 1 KB from the spool", spool_drain, 50_000, is_spooled=True),
     Row("compaction", "compaction of {} updates", compaction, 1_500_000, is_cleanup=True),
     Row("rewrite", "copying the live quarter out of {} MB of files", rewrite, 400, is_sqlite_only=True),

@@ -1,0 +1,102 @@
+#!/usr/bin/env python3
+"""Request and reply through the Python clients of Queen and NATS, on asyncio's own event loop.
+
+usage: calls.py queen|nats serve URL
+       calls.py queen|nats call URL IN_FLIGHT SECONDS PAYLOAD_BYTES
+
+It needs `pip install clients/python nats-py`. Queen's payload is a JSON string, and that of NATS is bytes.
+"""
+
+import asyncio
+import json
+import sys
+import time
+from collections.abc import Awaitable, Callable
+
+import nats
+from nats.aio.msg import Msg
+from queen_client import Client
+
+QUEUE = "echo"
+TIMEOUT_S = 30
+WARMUP_S = 0.5
+
+# Makes one call with this text, and returns whether the reply is the same.
+Echo = Callable[[str], Awaitable[bool]]
+
+
+async def serve(peer: str, url: str) -> None:
+    async def echo(payload: object) -> object:
+        return payload
+
+    async def respond(message: Msg) -> None:
+        await connection.publish(message.reply, message.data)
+
+    if peer == "queen":
+        print("ready", flush=True)
+        await Client(url).serve(QUEUE, echo)
+    else:
+        connection = await nats.connect(url)
+        await connection.subscribe(QUEUE, queue="workers", cb=respond)
+        await connection.flush()
+        print("ready", flush=True)
+        await asyncio.Event().wait()
+
+
+async def load(echo: Echo, in_flight: int, seconds: float, payload_bytes: int) -> list[float]:
+    """Returns the seconds that each call took."""
+    latencies: list[float] = []
+    end = time.perf_counter() + seconds
+
+    async def repeat(number: int) -> None:
+        while (began := time.perf_counter()) < end:
+            number += in_flight
+            if not await echo(str(number).zfill(payload_bytes)):
+                raise RuntimeError(f"call {number} got another reply")
+            latencies.append(time.perf_counter() - began)
+
+    await asyncio.gather(*map(repeat, range(in_flight)))
+    return latencies
+
+
+async def measure(echo: Echo, in_flight: int, seconds: float, payload_bytes: int) -> None:
+    await load(echo, in_flight, WARMUP_S, payload_bytes)
+    print("start", flush=True)
+    began = time.perf_counter()
+    latencies = await load(echo, in_flight, seconds, payload_bytes)
+    result = {"calls": len(latencies), "seconds": time.perf_counter() - began}
+    latencies.sort()
+    for percent in 50, 99:
+        result[f"p{percent}_us"] = round(latencies[len(latencies) * percent // 100] * 1e6, 1)
+    print(json.dumps(result), flush=True)
+
+
+async def call(peer: str, url: str, in_flight: int, seconds: float, payload_bytes: int) -> None:
+    async def at_queen(text: str) -> bool:
+        reply: str = await client.call(QUEUE, text)
+        return reply == text
+
+    async def at_nats(text: str) -> bool:
+        data = text.encode()
+        return (await connection.request(QUEUE, data, TIMEOUT_S)).data == data
+
+    if peer == "queen":
+        async with Client(url, timeout=TIMEOUT_S) as client:
+            await measure(at_queen, in_flight, seconds, payload_bytes)
+    else:
+        async with await nats.connect(url) as connection:
+            await measure(at_nats, in_flight, seconds, payload_bytes)
+
+
+def main() -> None:
+    match sys.argv[1:]:
+        case ["queen" | "nats" as peer, "serve", url]:
+            asyncio.run(serve(peer, url))
+        case ["queen" | "nats" as peer, "call", url, in_flight, seconds, payload_bytes]:
+            asyncio.run(call(peer, url, int(in_flight), float(seconds), int(payload_bytes)))
+        case _:
+            sys.exit(__doc__)
+
+
+if __name__ == "__main__":
+    main()
