@@ -280,9 +280,9 @@ def store(request):
 class Oracle(ApacheKafka):
     """Apache Kafka, which a test connects to as to a node."""
 
-    def __init__(self, properties=None):
+    def __init__(self, properties=None, **options):
         # The tests' records are older than its retention, so its clean-up must not start.
-        super().__init__({"log.initial.task.delay.ms": 3_600_000, **(properties or {})})
+        super().__init__({"log.initial.task.delay.ms": 3_600_000, **(properties or {})}, **options)
 
     def _format_storage(self, properties):
         # It only shows this config if it is set.

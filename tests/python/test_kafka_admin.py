@@ -141,7 +141,7 @@ def test_transactions_that_are_off_are_refused_for_good(start_node):
         assert answer.error_code == Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
 
 
-def test_share_groups_are_refused_for_good(group):
+def test_there_is_no_coordinator_of_share_state(group):
     assert group.coordinator(key_type=SHARE_KEY).error_code == Code.INVALID_REQUEST
 
 

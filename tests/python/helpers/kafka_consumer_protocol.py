@@ -12,7 +12,7 @@ from kafka_wire import GROUP, TOPIC, frame, ok, request
 HEARTBEAT_KEY, DESCRIBE_KEY = 68, 69
 LEAVING, AWAY = -1, -2
 
-# A schema is a format of `struct`, str, UUID, a list with the schema of its items, a dictionary of fields, or a tuple
+# A schema is a format of `struct`, str, bytes, UUID, a list with the schema of its items, a dictionary of fields, or a tuple
 # with a dictionary that may be null. These are those of version 1.
 IDS = [{"topic_id": uuid.UUID, "partitions": [">i"]}]
 NAMED = {"topic_partitions": [{"topic_id": uuid.UUID, "topic_name": str, "partitions": [">i"]}]}
@@ -72,6 +72,8 @@ def read(schema, stream):
         return uuid.UUID(bytes=stream.read(16))
     if (length := read_varint(stream) - 1) < 0:
         return None
+    if schema is bytes:
+        return stream.read(length)
     return stream.read(length).decode() if schema is str else [read(schema[0], stream) for _ in range(length)]
 
 

@@ -11,26 +11,31 @@ from conftest import TIMEOUT_S, eventually
 from kafka_clients import BUILT, JARS, QUICK_START, SOURCE
 from kafka_wire import GROUP, TOPIC
 
+from perf.lib.apache_kafka import SHARE_VERSION
+
+JAVA = ["java", QUICK_START, "-Xmx128m", "-XX:+UseSerialGC", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"]
 MEMBER_PROGRAMS = {
     "confluent-kafka": [sys.executable, SOURCE / "python/member.py"],
-    "kafka-clients": [
-        "java", QUICK_START, "-Xmx128m", "-XX:+UseSerialGC", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
-        "-cp", f"{JARS}/*:{BUILT}/java", "Member",
-    ],
+    "kafka-clients": [*JAVA, "-cp", f"{JARS}/*:{BUILT}/java", "Member"],
     "franz-go": [BUILT / "franz-go-member"],
+}
+SHARE_PROGRAMS = {
+    "confluent-kafka": [sys.executable, SOURCE / "python/share_member.py"],
+    "kafka-clients": [*JAVA, "-cp", f"{BUILT}/jars-{SHARE_VERSION}/*:{BUILT}/java", "ShareMember"],
+    "franz-go": [BUILT / "franz-go-share"],
 }
 # So that members learn of a change soon.
 QUICK_HEARTBEATS = {"QUEEN_KAFKA_GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS": "200"}
 
 
 class RunningMember:
-    """A process. `protocol` is consumer, cooperative or eager. A topic that begins with ^ is a regular expression."""
+    """A process. `protocol` is consumer, cooperative, eager or share. A topic that begins with ^ is a regular expression."""
 
     def __init__(self, events_path, client, nodes, topic=TOPIC, group=GROUP, protocol="consumer", instance_id=None):
         environment = os.environ | {"KAFKA_BOOTSTRAP": ",".join(node.address for node in nodes)}
         environment |= {"KAFKA_INSTANCE_ID": instance_id} if instance_id else {}
         with events_path.open("w") as output:
-            command = [*MEMBER_PROGRAMS[client], topic, group, protocol]
+            command = [*(SHARE_PROGRAMS if protocol == "share" else MEMBER_PROGRAMS)[client], topic, group, protocol]
             self._process = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=output)
         self._output, self._partial_line = events_path.open(), ""
         self._values, self._partitions, self._changes = [], set(), []

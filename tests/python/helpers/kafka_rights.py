@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from typing import NamedTuple
 
 import kafka_consumer_protocol as consumer
+import kafka_shares as shares
 from kafka_batches import batch
 from kafka_groups import JOIN_FIELDS
 from kafka_transactions import TRANSACTIONAL
@@ -44,6 +45,7 @@ API_NAMES = {
     for name, kind in MESSAGES.items() if name.endswith("Request") and hasattr(kind, "API_KEY")
 }
 API_NAMES |= {consumer.HEARTBEAT_KEY: "ConsumerGroupHeartbeat", consumer.DESCRIBE_KEY: "ConsumerGroupDescribe"}
+API_NAMES |= {key: name for name, (key, *_) in shares.APIS.items()}
 
 
 class Rule(NamedTuple):
@@ -157,6 +159,10 @@ def simple(name, needs, make=lambda _: {}, version=None):
     return Probe(name, needs, lambda names: request(name.split()[0], version, **make(names)))
 
 
+def share(api, needs, make=lambda _: {}):
+    return Probe(api, needs, lambda names: shares.message(api, **member(names), epoch=9, **make(names)))
+
+
 def transactional_produce(names):
     message = produce_request({0: batch(b"a", attributes=TRANSACTIONAL, producer=77, sequence=0)}, names.topic)
     message.transactional_id = names.transaction
@@ -186,6 +192,10 @@ def configs(kind, name):
 QUOTA = {"entity": [{"entity_type": "user", "entity_name": "nobody"}], "ops": [{"key": "producer_byte_rate", "value": 1.0}]}
 
 # None of them changes what a later one finds, except the last two.
+def list_resources(*types):
+    return request("ListConfigResources", version=1, resource_types=list(types))
+
+
 PROBES = [
     Probe("Produce", {TOPIC: WRITE}, lambda names: produce_request({0: batch(b"a")}, names.topic)),
     Probe("Produce in a transaction", {TRANSACTION: WRITE, TOPIC: WRITE}, transactional_produce),
@@ -205,11 +215,15 @@ PROBES = [
     simple("DeleteRecords", {TOPIC: DELETE}, lambda names: {"topics": offsets(names), "timeout_ms": 60_000}),
     Probe("DescribeConfigs", {TOPIC: DESCRIBE_CONFIGS}, lambda names: configs_request(names.topic)),
     Probe("DescribeConfigs of a broker", {CLUSTER: DESCRIBE_CONFIGS}, lambda _: configs_request("0", kind=BROKER_RESOURCE)),
+    Probe("DescribeConfigs of a group", {GROUP: DESCRIBE_CONFIGS}, lambda names: configs_request(
+        names.group, kind=shares.GROUP_RESOURCE)),
+    Probe("ListConfigResources", {CLUSTER: DESCRIBE_CONFIGS}, lambda _: list_resources()),
     *(
         probe
         for api in ("AlterConfigs", "IncrementalAlterConfigs")
         for probe in (
             simple(api, {TOPIC: ALTER_CONFIGS}, lambda names: configs(TOPIC_RESOURCE, names.topic)),
+            simple(f"{api} of a group", {GROUP: ALTER_CONFIGS}, lambda names: configs(shares.GROUP_RESOURCE, names.group)),
             simple(f"{api} of a broker", {CLUSTER: ALTER_CONFIGS}, lambda _: configs(BROKER_RESOURCE, "")),
         )
     ),
@@ -226,6 +240,14 @@ PROBES = [
     simple("DescribeGroups", {GROUP: DESCRIBE}, lambda names: {
         "groups": [names.group], "include_authorized_operations": True}),
     simple("ListGroups", {}),
+    share("ShareGroupHeartbeat", {GROUP: READ, TOPIC: DESCRIBE}, lambda names: {"topics": [names.topic]}),
+    share("ShareGroupDescribe", {GROUP: DESCRIBE}, lambda names: {"group_ids": [names.group]}),
+    # These two name topics by id, in a session. test_kafka_share_crossings.py checks the rights on those.
+    share("ShareFetch", {GROUP: READ}, lambda _: shares.FETCH_FIELDS),
+    share("ShareAcknowledge", {GROUP: READ}, lambda _: {"topics": []}),
+    share("DescribeShareGroupOffsets", {GROUP: DESCRIBE}, lambda names: {"groups": [{"group_id": names.group}]}),
+    share("AlterShareGroupOffsets", {GROUP: READ}, lambda _: {"topics": []}),
+    share("DeleteShareGroupOffsets", {GROUP: DELETE}, lambda _: {"topics": []}),
     simple("OffsetCommit", {GROUP: READ, TOPIC: READ}, lambda names: {"group_id": names.group, "topics": offsets(names)}),
     simple("OffsetFetch", {GROUP: DESCRIBE, TOPIC: DESCRIBE}, lambda names: {"groups": [
         {"group_id": names.group, "topics": indexes(names)}]}),

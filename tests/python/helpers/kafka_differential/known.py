@@ -76,11 +76,9 @@ GROUP_APIS = (
     "JoinGroup|SyncGroup|Heartbeat|LeaveGroup|DescribeGroups|DeleteGroups|OffsetFetch|OffsetDelete|"
     "ConsumerGroupHeartbeat|ConsumerGroupDescribe"
 )
-# Reassignments, delegation tokens, quotas, SCRAM, the quorum, features, share groups, and what brokers send each other.
-UNSERVED_KEYS = (27, 34, 38, 39, 40, 41, 45, 48, 49, 50, 51, 55, 57, 64, 74, *range(76, 82), *range(83, 88), 90, 91, 92)
-UNSERVED_FEATURES = (
-    "metadata.version", "kraft.version", "eligible.leader.replicas.version", "share.version", "streams.version",
-)
+# Reassignments, delegation tokens, quotas, SCRAM, the quorum, features, and what brokers send each other.
+UNSERVED_KEYS = (27, 34, 38, 39, 40, 41, 45, 48, 49, 50, 51, 55, 57, 64, 80, 81, *range(83, 88))
+UNSERVED_FEATURES = ("metadata.version", "kraft.version", "eligible.leader.replicas.version", "streams.version")
 CONFIGS_WITHOUT_EFFECT = (
     "compression.gzip.level", "compression.lz4.level", "compression.zstd.level", "file.delete.delay.ms",
     "flush.messages", "flush.ms", "follower.replication.throttled.replicas", "index.interval.bytes",
@@ -95,6 +93,7 @@ HARMLESS_VALUES = (
 
 # Reasons that several entries share.
 UNSERVED = "What the broker does not serve is not listed, and clients do without."
+PREVIEW = "Share groups are only a preview in this version of Apache Kafka."
 ONCE = "What a request names twice is answered once, so that a short request cannot ask for a huge answer."
 EACH = "A partition that a request names twice gets an answer each time. Apache Kafka drops one of them."
 LENIENT = "A field that makes no difference here is not checked."
@@ -121,9 +120,11 @@ CLUSTER = (
     Known(UNSERVED, "ApiVersions", r"api_keys\[66\]\.max_version", 2, 1),
     Known(
         "Features cannot be turned down.", "ApiVersions",
-        r"supported_features\[(transaction|group)\.version\]\.min_version", 0, OneOf(1, 2),
+        r"supported_features\[(transaction|group|share)\.version\]\.min_version", 0, OneOf(1, 2),
     ),
-    Known("Features cannot be turned down.", "ApiVersions", "finalized_features_epoch", ANY, OneOf(1, 2)),
+    Known("Features cannot be turned down.", "ApiVersions", "finalized_features_epoch", ANY, 3),
+    Known(PREVIEW, "ApiVersions", r"api_keys\[(78|79|90)\]\.max_version", OneOf(0, 1), OneOf(1, 2)),
+    Known(PREVIEW, "ApiVersions", r"(supported|finalized)_features\[share\.version\]", MISSING, PRESENT),
     Known(
         "Apache Kafka hides features from version 3 if they can be turned off.", "ApiVersions",
         r"supported_features\[(transaction|group)\.version\]", MISSING, PRESENT,

@@ -137,6 +137,8 @@ class Run:
 
     def unsent_versions(self):
         listed = {(api, version) for api, versions in self._brokers.versions.items() for version in versions}
+        # test_kafka_share_*.py compare these with a later Apache Kafka.
+        listed = {(api, version) for api, version in listed if "Share" not in api and api != "ListConfigResources"}
         return sorted(listed - set(self.sent) - {("Produce", version) for version in range(3)})
 
     def summary(self):
