@@ -95,6 +95,15 @@ fn a_large_request_and_its_reply_are_copied_in_slices_on_any_shard() {
 }
 
 #[test]
+fn a_large_batch_of_calls_starts_and_ends_in_slices_on_any_shard() {
+    let (_broker, mut client) = start(2);
+    let calls = (0..5000).map(|id| json!({"id": id, "queue": format!("q{}", id % 8), "payload": id, "timeout": 100}));
+    let response = client.post("/api/v1/ephemeral/requests", json!({"requests": Vec::from_iter(calls)}).to_string());
+    assert_eq!(response.text().lines().filter(|line| line.contains("no_reply")).count(), 5000);
+    assert_polls_were_short(&mut client);
+}
+
+#[test]
 fn a_small_reply_does_not_overtake_a_large_one() {
     let (broker, mut client) = start(1);
     let (mut requester, large) = (broker.connect(), "x".repeat(300_000));

@@ -169,6 +169,13 @@ impl Actor {
         self.record(method, route, target, &answer)
     }
 
+    /// Records one member of an answer about a queue, whose others depend on the time.
+    fn get_member(&mut self, route: &str, queue: &str, member: &str) {
+        let answer = send_as(&mut self.client, self.tenant, "GET", &format!("{route}?queue={queue}"), &Value::Null);
+        self.routes.insert(format!("GET {route}"));
+        self.transcript.push(format!("GET {route} of {queue}: {} {}", answer.status, answer.json()[member]));
+    }
+
     fn record(&mut self, method: &str, route: &str, target: &str, answer: &Response) -> Value {
         let body = if answer.body.is_empty() { Value::Null } else { answer.json() };
         self.routes.insert(format!("{method} {route}"));
@@ -279,6 +286,9 @@ impl Actor {
                 // A request that times out without a reply, on a queue that no other step uses.
                 let body = json!({ "queue": "unanswered", "payload": payload, "timeout": 1 });
                 self.send("POST", "/api/v1/ephemeral/request", "/api/v1/ephemeral/request", &body);
+                let body =
+                    json!({ "requests": [{ "id": 1, "queue": "unanswered", "payload": payload, "timeout": 1 }] });
+                self.send("POST", "/api/v1/ephemeral/requests", "/api/v1/ephemeral/requests", &body);
                 self.send(
                     "POST",
                     "/api/v1/ephemeral/reset",
@@ -441,7 +451,7 @@ impl Actor {
         self.group_turns += 1;
         match self.group_turns % 6 {
             0 => {
-                for route in ["", "/lagging?minLagSeconds=3600", "/:group"] {
+                for route in ["", "/lagging?minLagSeconds=3600", "/:group", "/:group/members"] {
                     let target = format!("{groups}{}", route.replace(":group", group));
                     let route = format!("{groups}{}", route.split('?').next().unwrap_or_default());
                     self.send("GET", &route, &target, &Value::Null);
@@ -461,6 +471,10 @@ impl Actor {
                 let (route, target) =
                     (format!("{groups}/:group/queues/:queue"), format!("{groups}/{group}/queues/{queue}"));
                 self.send("POST", &format!("{route}/seek"), &format!("{target}/seek"), &to_end);
+                let release = format!("{target}/leases/{:032}/release", 0);
+                self.send("POST", &format!("{route}/leases/:id/release"), &release, &Value::Null);
+                let leases = "/api/v1/resources/queues/:queue/leases";
+                self.send("GET", leases, &format!("{}?group={group}", leases.replace(":queue", queue)), &Value::Null);
                 let (route, target) = (format!("{route}/partitions/:partition"), format!("{target}/partitions/p1"));
                 self.send("POST", &format!("{route}/seek"), &format!("{target}/seek"), &json!({ "offset": 0 }));
                 let (route, target) =
@@ -498,6 +512,8 @@ impl Actor {
     fn use_letters(&mut self) {
         let queue = self.random.pick(&["orders", "x.y"]);
         let letters = self.send("GET", "/api/v1/dlq", "/api/v1/dlq", &Value::Null);
+        self.get_member("/api/v1/dlq/errors", queue, "errors");
+        self.get_member("/api/v1/live/queue", queue, "sla");
         let messages = self.send("GET", "/api/v1/messages", "/api/v1/messages?limit=5", &Value::Null);
         let route = "/api/v1/messages/:partition/:transaction";
         for (method, suffix, rows) in [("GET", "", &messages), ("DELETE", "", &letters), ("POST", "/retry", &letters)] {

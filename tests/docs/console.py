@@ -174,6 +174,7 @@ class Session:
             "PATH": os.pathsep.join([
                 os.path.dirname(sys.executable), os.path.dirname(os.path.abspath(os.environ["QUEEN_BIN"])), os.environ["PATH"],
             ]),
+            "PYTHONPATH": str(pathlib.Path(__file__).resolve().parents[2] / "clients/python"),
             "PYTHONUNBUFFERED": "1",
             "QUEEN_URL": f"http://localhost:{port}",
         }

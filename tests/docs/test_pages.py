@@ -37,6 +37,10 @@ class Pages(unittest.TestCase):
             page = (ROOT / "docs/kafka/facade.md").read_text()
             console.run(page.replace(":9092", f":{reserved.getsockname()[1]}"), port)
 
+    def test_the_guide_shows_the_rust_program_that_cargo_compiles(self):
+        program = (ROOT / "clients/rust/README.md").read_text().split("```rust,no_run")[1].split("```")[0]
+        self.assertIn(program, (ROOT / "docs/start/request-and-reply.md").read_text())
+
     def test_relative_links_lead_somewhere(self):
         self.assert_none([problem for page in prose.pages(ROOT) for problem in prose.dead_links(page, ROOT)])
 

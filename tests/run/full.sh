@@ -3,7 +3,7 @@
 
 readonly FULL_PARTS=(
     long pauses shards simulation fuzz client kill cuts standby upgrade storage tier spool encryption timers jobs engine cluster faults
-    crowd access api answers operator page boards package rembus glommio kafka kernels loadgen
+    leases crowd access api answers operator page boards package rembus glommio kafka kernels loadgen
 )
 
 # The releases that a cluster can be upgraded from, and be taken back to. The first has no Kafka port.
@@ -45,12 +45,15 @@ storage     thousands of simulated power failures of the embedded store, the sto
             off and switched, on both databases, on epoll and on tmpfs, and the long tests of files, space, write caching and
             stalls; needs Go 1.21 or newer (within an hour)
 tier        old messages in SeaweedFS: 10 GB through three brokers, a kill at every step of an upload and a deletion, outages
-            of a minute, and the way back; needs micromamba, and 35 GB of disk (half an hour)
+            of a minute, and the way back; direct writes, also beside the last release and a million objects;
+            needs micromamba, and 35 GB of disk (half an hour)
 spool       PostgreSQL stopped under load 20 times, with a broker that is killed while it spools and drains (seven minutes)
 encryption  all tests of encryption at rest, and a change of the key on three brokers under load (three minutes, and some to
             build a release once)
 timers      timers and locks at two brokers, through kills, pauses, outages and wrong clocks (six minutes)
 jobs        all tests of the subject jobs, with their long forms and with 0.2.0 as older broker
+leases      leases per message over HTTP, beside the last release, and in share groups: with Apache Kafka as oracle, its tools,
+            and three published clients through rolling restarts; needs Go 1.21 or newer
 engine      a published queen-engine as a peer of the mesh, installed from crates.io below target/ once
 cluster     owners of ephemeral queues stopped under load, and whole clusters restarted, 50 times in each way; ten
             rolling restarts without a failed request
@@ -65,7 +68,7 @@ answers     the same 4,000 generated requests to a published queen-engine and to
 api         thousands of generated requests, valid and not: every answer is one that /openapi.json describes (two minutes)
 operator    all tests of the commands of queen: also completions in their shells, the man page, and restores of a release's
             directory (five minutes, and some to build that release once)
-page        the live page in Chromium (two minutes)
+page        the live page in Chromium, also beside an older release
 boards      the alerts under promtool, and every query of the Grafana board in a real Prometheus (a minute)
 package     ./release, and its deb and tar file in a clean Debian, under systemd and under runc; and cargo install --git of the
             last commit. Needs root and Debian (within an hour)
@@ -247,9 +250,10 @@ full_storage() {
 
 full_tier() {
     need_seaweedfs
+    build_older "${RELEASES[-1]}"
     build_all
     shorten_path
-    python_tests tests/python/storage/test_tier*.py
+    QUEEN_LAST_RELEASE_BIN="$TARGET/older/${RELEASES[-1]}/queen" python_tests tests/python/storage/test_tier*.py
 }
 
 full_spool() {
@@ -276,6 +280,16 @@ full_jobs() {
     QUEEN_BEFORE_USERS_BIN="$TARGET/older/${RELEASES[2]}/queen" python_tests -n 2 tests/python/jobs
 }
 
+full_leases() {
+    need_kafka_clients
+    build_older "${RELEASES[-1]}"
+    build_all
+    shorten_path
+    QUEEN_LAST_RELEASE_BIN="$TARGET/older/${RELEASES[-1]}/queen" \
+        python_tests --timeout 0 tests/python/{jobs/test_jobs_message_*,kafka/test_kafka_share_*,storage/test_stored_spans}.py \
+        tests/python/storage/test_upgrade.py::test_the_last_release_shares_cursors_until_leases_per_message_are_on
+}
+
 full_answers() {
     build_broker
     "$PYTHON" -m tests.answers --broker "$TARGET/quick/queen" --queen-engine "$(engine)"
@@ -296,7 +310,7 @@ full_operator() {
     need_packages man-db zsh fish
     build_older "${RELEASES[0]}"
     build_all
-    QUEEN_OLDER_BIN="$TARGET/older/${RELEASES[0]}/queen" python_tests -n 2 tests/python/operator/test_{command*,slow}.py \
+    QUEEN_OLDER_BIN="$TARGET/older/${RELEASES[0]}/queen" python_tests -n 2 tests/python/operator/test_{command*,sla*,slow}.py \
         tests/python/storage/test_restore.py
 }
 
@@ -310,8 +324,9 @@ full_loadgen() {
 full_page() {
     need_packages chromium
     "$PYTHON" -m pip install --quiet --disable-pip-version-check "playwright==1.*"
+    build_older "${RELEASES[3]}"
     build_all
-    python_tests tests/python/operator/test_{live,page*}.py
+    QUEEN_LAST_RELEASE_BIN="$TARGET/older/${RELEASES[3]}/queen" python_tests tests/python/operator/test_{live,page*}.py
 }
 
 full_boards() {
@@ -323,7 +338,7 @@ full_boards() {
 full_package() {
     need_packages binutils debhelper debootstrap git iproute2 lintian runc strace systemd-container
     ./release
-    QUEEN_RELEASE_DIR="$TARGET/packages" QUEEN_BIN="$TARGET/dist/queen" \
+    QUEEN_RELEASE_DIR="$TARGET/packages" QUEEN_BIN="$TARGET/packaged/queen" \
         python_tests --timeout 0 tests/python/operator/test_{package*,notify}.py
 }
 

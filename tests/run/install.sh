@@ -5,6 +5,7 @@ readonly PYTHON="$TARGET/python/bin/python"
 readonly PYTHON_PACKAGES=(
     "queen-mq==2.6.*" "rembus==0.8.*" "pytest==8.*" "pytest-xdist==3.*" "pytest-timeout==2.*" "openapi-spec-validator==0.*"
     "confluent-kafka==2.16.*" "kafka-python==3.0.*" "aiokafka==0.15.*" "crc32c==2.*" "pyyaml==6.*" "opentelemetry-sdk==1.*"
+    "httptools==0.9.*" "msgspec==0.23.*" "flit_core>=3.11,<5"
 )
 # The package rembus needs it.
 readonly PYTHON_MINOR_MIN=11
@@ -43,6 +44,7 @@ need_debian() {
     python3 -c 'import ensurepip, venv' 2>/dev/null || missing+=(python3-venv)
     command -v openssl >/dev/null || missing+=(openssl)
     command -v pgrep >/dev/null || missing+=(procps)
+    command -v git >/dev/null || missing+=(git)
     command -v curl >/dev/null || missing+=(curl)
     command -v strace >/dev/null || missing+=(strace)
     command -v kcat >/dev/null || missing+=(kcat)
@@ -58,7 +60,7 @@ need_debian() {
 need_python() {
     python3 -c "import sys; sys.exit(sys.version_info < (3, $PYTHON_MINOR_MIN))" ||
         fail "$(python3 --version) is too old for the published clients: python3 has to be 3.$PYTHON_MINOR_MIN or newer"
-    local works='import aiokafka, confluent_kafka, crc32c, kafka, openapi_spec_validator, opentelemetry.sdk.trace, pytest, pytest_timeout, queen, rembus, xdist, yaml; queen.Queen'
+    local works='import aiokafka, confluent_kafka, crc32c, flit_core, httptools, kafka, msgspec, openapi_spec_validator, opentelemetry.sdk.trace, pytest, pytest_timeout, queen, rembus, xdist, yaml; queen.Queen'
     "$PYTHON" -c "$works" 2>/dev/null && return
     say "installing ${PYTHON_PACKAGES[*]} below target/"
     rm -rf "$TARGET/python"

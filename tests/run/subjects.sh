@@ -11,7 +11,7 @@ rembus     Rembus components
 kafka      the Kafka port, with the cases that also run against the facade
 facade     queen-kafka, alone and as the broker's child
 access     users, rules, tokens, roles, tenants and TLS
-clients    the published clients of the HTTP API, and the examples
+clients    our own and the published clients of the HTTP API, and the examples
 operator   the command, the doctor, the live page, health, metrics and deployment files
 http       the HTTP API as a whole: parsers, hostile input, limits and memory
 runtime    executors, drivers and lanes
@@ -37,6 +37,7 @@ is_wanted() {
     case $1 in
     loadgen/* | perf/* | */testing/* | tests/runner/* | tests/layers/*) subject=tools ;;
     docs/* | tests/docs/* | */readme/* | */reference/*) subject=docs ;;
+    clients/* | tests/python/clients/*) subject=clients ;;
     tests/python/jobs/*) subject="jobs" ;;
     *facade* | src/child/*) subject=facade ;;
     *rembus* | */links/* | */values/* | */component/*) subject=rembus ;;

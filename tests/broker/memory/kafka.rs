@@ -81,6 +81,15 @@ impl<'a> Shape<'a> {
                 let partitions = self.indexes(|partition| of!(fetch::RequestPartition, partition, partition_max_bytes: i32::MAX));
                 of!(fetch::RequestTopic, topic, partitions)
             })),
+            Api::ShareFetch | Api::ShareAcknowledge => {
+                let partitions = self.indexes(|partition_index| of!(share_fetch::RequestPartition, partition_index));
+                let topics = self.each(|_| of!(share_fetch::RequestTopic, partitions: partitions.clone()));
+                let (group_id, member_id) = (Some("shared"), Some("member"));
+                match api {
+                    Api::ShareFetch => request!(share_fetch, group_id, member_id, max_records: i32::MAX, topics),
+                    _ => request!(share_acknowledge, group_id, member_id, share_session_epoch: 1, topics),
+                }
+            }
             Api::ListOffsets => request!(list_offsets, topics: self.each(|name| {
                 let partitions = self.indexes(|partition_index| of!(list_offsets::RequestPartition, partition_index));
                 of!(list_offsets::RequestTopic, name, partitions)
@@ -109,6 +118,26 @@ impl<'a> Shape<'a> {
             Api::ConsumerGroupHeartbeat => request!(consumer_group_heartbeat, group_id, member_id: names[0],
                 rebalance_timeout_ms: 1, subscribed_topic_names: Some(names.clone()), topic_partitions: Some(Vec::new())),
             Api::ConsumerGroupDescribe => request!(consumer_group_describe, group_ids: names),
+            Api::ShareGroupHeartbeat => request!(share_group_heartbeat, group_id: "share-members", member_id: names[0],
+                subscribed_topic_names: Some(names.clone())),
+            Api::ShareGroupDescribe => request!(share_group_describe, group_ids: names),
+            Api::DescribeShareGroupOffsets => {
+                let topic =
+                    |topic_name| of!(describe_share_group_offsets::RequestTopic, topic_name, partitions: numbers());
+                request!(describe_share_group_offsets, groups: {
+                    vec![of!(describe_share_group_offsets::RequestGroup, group_id: "share", topics: Some(self.each(topic)))]
+                })
+            }
+            Api::AlterShareGroupOffsets => {
+                request!(alter_share_group_offsets, group_id: "share", topics: self.each(|topic_name| {
+                    let partitions = self.indexes(|partition_index| of!(alter_share_group_offsets::RequestPartition, partition_index));
+                    of!(alter_share_group_offsets::RequestTopic, topic_name, partitions)
+                }))
+            }
+            Api::DeleteShareGroupOffsets => request!(delete_share_group_offsets, group_id: "share", topics: {
+                self.each(|topic_name| of!(delete_share_group_offsets::RequestTopic, topic_name))
+            }),
+            Api::ListConfigResources => request!(list_config_resources, resource_types: self.each(|_| 2)),
             Api::ListGroups => request!(list_groups, states_filter: names),
             Api::SaslHandshake => request!(sasl_handshake, mechanism: names[0]),
             Api::ApiVersions => request!(api_versions, client_software_name: names[0]),

@@ -102,6 +102,9 @@ class Case:
     def request(self):
         return self.post("request", {"queue": self.queue, "payload": LARGE, "timeout": self.reply_wait_ms})
 
+    def requests(self):
+        return self.post("requests", {"requests": [{"id": 1, "queue": self.queue, "payload": LARGE, "timeout": self.reply_wait_ms}]})
+
     def produce(self):
         answer = self.node.connect(self.user.key).ask(produce_request({0: batch(LARGE.encode())}, self.queue))
         return produced(answer)[0].error_code or None
@@ -131,7 +134,7 @@ class Case:
 
 
 LETTERS, TIMERS = ["redrive", "retry"], ["timer", "timer_in_transaction"]
-PUSHES, EPHEMERAL = ["push", "batches", "transaction", "cycle"], ["ephemeral_push", "exchange", "request"]
+PUSHES, EPHEMERAL = ["push", "batches", "transaction", "cycle"], ["ephemeral_push", "exchange", "request", "requests"]
 HTTP = PUSHES + LETTERS + TIMERS + EPHEMERAL
 
 
@@ -241,7 +244,7 @@ async def test_a_write_that_is_stored_is_charged(node):
         before, case.reply_wait_ms = case.stored(), 1
         if way in LETTERS:
             case.operator.ok("PUT", LIMITS, {"maxBytesPerSec": RATE})
-        assert await case.write() == ("no_reply" if way == "request" else None), way
+        assert await case.write() == ("no_reply" if way in ("request", "requests") else None), way
         eventually(f"the {way}", lambda case=case, before=before: case.stored() == before + 1)
         assert case.is_charged(), way
 

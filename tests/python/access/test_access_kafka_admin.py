@@ -230,22 +230,22 @@ def test_a_producer_over_its_quota_is_answered_and_then_paused_and_its_connectio
     assert ok(produced(other.receive())[0]).base_offset == 3
 
 
-def test_a_fetch_has_ten_seconds_of_its_quota_or_one_batch_and_the_next_is_empty(site):
+@pytest.mark.parametrize(("rate", "batches"), [(1000, 2), (100, 1)])
+def test_a_fetch_has_ten_seconds_of_its_quota_or_one_batch_and_the_next_is_empty(site, rate, batches):
     ok(site.admin.create())
     site.set_rules(Rule(READ, TOPIC, "orders"))
     for _ in range(5):
         site.admin.append(batch(bytes(4000)))
-    for rate, batches in (1000, 2), (100, 1):
-        site.operator.set_quota("test", consumerByteRate=rate)
-        wire = site.node.connect(site.key)
-        first = wire.ask(fetch_request({0: 0}, session_epoch=0))
-        assert (len(values(fetched(first)[0].records)), first.throttle_time_ms) == (batches, 0)
-        second = ok(wire.ask(fetch_request({0: batches}, session_id=first.session_id, session_epoch=1)))
-        assert (second.responses, second.session_id) == ([], first.session_id) and second.throttle_time_ms > 0
-        third = ok(site.node.connect(site.key).ask(fetch_request({0: 0}, session_epoch=0)))
-        assert (third.responses, third.session_id) == ([], 0) and third.throttle_time_ms > 0
-        wire.send(fetch_request({0: 0}))
-        assert wire.stays_silent()
+    site.operator.set_quota("test", consumerByteRate=rate)
+    wire = site.node.connect(site.key)
+    first = wire.ask(fetch_request({0: 0}, session_epoch=0))
+    assert (len(values(fetched(first)[0].records)), first.throttle_time_ms) == (batches, 0)
+    second = ok(wire.ask(fetch_request({0: batches}, session_id=first.session_id, session_epoch=1)))
+    assert (second.responses, second.session_id) == ([], first.session_id) and second.throttle_time_ms > 0
+    third = ok(site.node.connect(site.key).ask(fetch_request({0: 0}, session_epoch=0)))
+    assert (third.responses, third.session_id) == ([], 0) and third.throttle_time_ms > 0
+    wire.send(fetch_request({0: 0}))
+    assert wire.stays_silent()
 
 
 def test_a_request_that_waits_for_its_quota_obeys_a_revocation(site):

@@ -90,6 +90,8 @@ MORE_PROBES = [
     simple("CreateTopics of a new one", {}, lambda names: {"topics": [new_topic(f"{names.topic}.x")], "validate_only": True}),
     Probe("Metadata that creates", {}, lambda names: metadata_request([f"{names.topic}.y"], create=True)),
 ]
+# This version of Apache Kafka has share groups turned off.
+COMMON_PROBES = [probe for probe in PROBES if "Share" not in probe.api]
 LISTS = {"Metadata of all", "DescribeTopicPartitions of all", "ListGroups", "ListTransactions", "OffsetFetch of all"}
 
 
@@ -133,15 +135,15 @@ def test_seeded_rules_and_requests_get_the_verdicts_of_apache_kafka(reference, s
         prepare(site.admin, site.user, names, rules)
         reference.settle("CreateTopics", None)
         used = [Names(topic, choose.choice(names), choose.choice(names)) for topic in names]
-        for probe in MORE_PROBES + PROBES:
+        for probe in MORE_PROBES + COMMON_PROBES:
             for chosen in used:
                 theirs, ours = (verdict(probe, probe.ask(wire, chosen), names) for wire in (user, site.user))
                 outcomes.add((probe.name, bool(theirs[0])))
                 if theirs != ours:
                     differences.append(f"seed {seed}, {probe.name} of {chosen}: Kafka {theirs}, ours {ours}")
     assert not differences, "\n".join(differences)
-    assert {(probe.name, is_refused) for probe in PROBES if probe.needs for is_refused in (True, False)} <= outcomes
-    record_property("verdicts", len(SEEDS) * 3 * len(MORE_PROBES + PROBES))
+    assert {(probe.name, is_refused) for probe in COMMON_PROBES if probe.needs for is_refused in (True, False)} <= outcomes
+    record_property("verdicts", len(SEEDS) * 3 * len(MORE_PROBES + COMMON_PROBES))
 
 
 def login(key):

@@ -1,17 +1,23 @@
 """What a client quota and the other limits hold back, and what they charge, at the listener and at a facade."""
 
+import fcntl
+import signal
+import termios
+
 import pytest
 from conftest import eventually
+from credentials import certify
 from kafka_batches import batch
 from kafka_groups import Group
 from kafka_rights import SETTINGS, TOPIC, TRANSACTION, WRITE, Rule, Site
 from kafka_transactions import TRANSACTIONAL
-from kafka_wire import LATEST, Code, ok, produce_request, produced
+from kafka_wire import LATEST, Code, ok, produce_request, produced, request
 from users import OPERATOR_KEY
 
 TENANT_QUOTA = "/api/v1/system/durable/quota/00000000-0000-0000-0000-000000000001"
 PRODUCES = 'queen_kafka_requests_total{api="Produce"}'
 BOUNDED = {"queue": "orders", "options": {"maxSize": 1}}
+UNBOUNDED = {"queue": "orders", "options": {"maxSize": 0}}
 ORDERS, OTHER = Rule(WRITE, TOPIC, "orders"), Rule(WRITE, TOPIC, "other")
 
 
@@ -26,6 +32,12 @@ def site(start_node):
 @pytest.fixture
 def facade(site, start_facade):
     return start_facade(site.node.url, QUEEN_KAFKA_SASL="plain")
+
+
+def tls_settings(directory):
+    certify(directory)
+    files = {"ca": "ca.pem", "QUEEN_KAFKA_TLS_CERT": "broker.pem", "QUEEN_KAFKA_TLS_KEY": "key.pem"}
+    return {name: str(directory / file) for name, file in files.items()}
 
 
 def outcome(wire, records, **options):
@@ -148,3 +160,67 @@ def test_a_batch_that_a_facade_holds_is_refused_when_its_rule_is_removed(site, f
     facade.wait_for_log("throttled by the maxSize")
     site.set_rules()
     assert produced(wire.receive())[0].error_code == Code.TOPIC_AUTHORIZATION_FAILED
+
+
+@pytest.mark.parametrize("has_tls", [False, True])
+@pytest.mark.parametrize("is_facade", [False, True])
+def test_the_held_records_of_a_producer_without_acks_outlive_it(start_node, start_facade, tmp_path, is_facade, has_tls):
+    tls = tls_settings(tmp_path) if has_tls else {}
+    site = Site(start_node(**SETTINGS, **tls, QUEEN_JOB_OPTIONS="true"))
+    ok(site.admin.create())
+    site.operator.ok("POST", "/api/v1/configure", BOUNDED)
+    server = start_facade(site.node.url, QUEEN_KAFKA_SASL="plain", **tls) if is_facade else site.node
+    wire, values = server.connect(OPERATOR_KEY), [b"%0500d" % number for number in range(50)]
+    first, *backlog = (produce_request({0: batch(value)}, acks=0) for value in values)
+    # Closing with an unread response resets the connection, so the next response cannot be sent.
+    wire.send(first, request("ApiVersions", 0))
+    eventually("the response", lambda: not wire.stays_silent())
+    server._process.send_signal(signal.SIGSTOP)
+    wire.send(request("ApiVersions", 0), *backlog)
+    eventually("an empty socket", lambda: not any(fcntl.ioctl(wire.socket, termios.TIOCOUTQ, bytes(4))))
+    wire.socket.close()
+    server._process.send_signal(signal.SIGCONT)
+    eventually("the wait", lambda: any("maxSize" in line and "throttled" in line for line in server.log))
+    site.operator.ok("POST", "/api/v1/configure", UNBOUNDED)
+    eventually("all records", lambda: site.admin.ends() == {0: len(values)})
+    assert site.admin.values() == values
+
+
+@pytest.mark.parametrize("partitions", [2, 4], ids=["once", "twice"])
+def test_held_records_that_fill_the_memory_of_a_facade_stop_only_their_own_producers(site, start_facade, partitions):
+    facade = start_facade(site.node.url, QUEEN_KAFKA_SASL="plain", QUEEN_KAFKA_MAX_BUFFERED_BYTES=str(1 << 20))
+    ok(site.admin.create("other"))
+    site.admin.grow(partitions)
+    site.set_rules(ORDERS, OTHER)
+    site.operator.ok("POST", "/api/v1/configure", BOUNDED)
+    site.user.append(batch(b"first"))
+    held, same_user = facade.connect(site.key), facade.connect(site.key)
+    held.send(produce_request(dict.fromkeys(range(partitions), batch(bytes(700_000))), acks=0))
+    facade.wait_for_log("throttled by the maxSize")
+    # One token in a thousand shares its turn with the held one.
+    others = [facade.connect(site.operator.add_user(name, roles=["read-write"]).key) for name in ("ann", "bob")]
+    for wire in same_user, *others:
+        wire.send(produce_request({0: batch(bytes(40_000))}, "other"))
+    ok(produced(eventually("a response", lambda: [wire for wire in others if not wire.stays_silent()])[0].receive())[0])
+    assert same_user.stays_silent()
+    held.socket.close()
+    site.operator.ok("POST", "/api/v1/configure", UNBOUNDED)
+    ok(produced(same_user.receive())[0])
+    eventually("all records", lambda: site.admin.ends() == dict.fromkeys(range(partitions), 1) | {0: 2})
+
+
+@pytest.mark.full
+def test_records_without_acks_wait_for_more_than_five_minutes_of_full_memory(site, start_facade, tmp_path):
+    settings = {"QUEEN_KAFKA_SASL": "plain", "QUEEN_KAFKA_MAX_BUFFERED_BYTES": str(1 << 20), **tls_settings(tmp_path)}
+    facade = start_facade(site.node.url, **settings)
+    site.admin.grow(2)
+    site.operator.ok("POST", "/api/v1/configure", BOUNDED)
+    site.user.append(batch(b"first"))
+    held, unread = facade.connect(site.key), facade.connect(site.key)
+    held.send(produce_request(dict.fromkeys([0, 1], batch(bytes(700_000))), acks=0))
+    facade.wait_for_log("throttled by the maxSize")
+    # The end of this frame waits in the TLS session, and the socket is empty.
+    unread.send(request("ApiVersions", 0), produce_request({0: batch(bytes(20_000))}, acks=0))
+    assert held.stays_silent(310)
+    site.operator.ok("POST", "/api/v1/configure", UNBOUNDED)
+    eventually("all records", lambda: site.admin.ends() == {0: 3, 1: 1})

@@ -250,6 +250,15 @@ async def test_what_is_withheld_from_a_replay_comes_when_the_right_returns(broke
     assert [await next_heard(ann) for _ in range(2)] == [[1], [2]]
 
 
+async def test_a_subscriber_that_does_not_ack_is_listed_as_the_holder_of_its_lease(broker, operator):
+    operator.ok("POST", "/api/v1/configure", {"queue": "news"})
+    ann = await subscribe(await link(broker, user(operator, "ann", read=["news"], names=["ann"]), "ann"), "news", msg_from=MISSED)
+    push(operator, "news", 0)
+    assert await ann.receive_kind(PUBLICATION)
+    [lease] = await eventually_async("its lease", lambda: operator.ok("GET", "/api/v1/resources/queues/news/leases")["leases"])
+    assert lease["holder"].items() >= {"protocol": "rembus", "address": "127.0.0.1", "user": "ann", "client": "ann"}.items()
+
+
 async def test_a_replay_creates_its_queue_only_with_the_right_to(broker, operator):
     ann = await link(broker, user(operator, "ann", read=["news"], names=["ann"]), "ann")
     _, _, status, why = await ann.command("subscribe", "news", msg_from=MISSED)

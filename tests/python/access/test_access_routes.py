@@ -15,7 +15,8 @@ OPEN = {"auth_me", "auth_check", "page", "page_file", "openapi", "livez", "ready
 SKIPPED = {"metrics", "prometheus"}
 # The traffic of applications, and what changes nothing. Every other route that is not a GET is audited.
 UNAUDITED = {
-    "push", "ack", "request", "exchange", "durable_push", "durable_ack", "durable_ack_batch", "transaction", "lease_extend",
+    "push", "ack", "request", "requests", "exchange",
+    "durable_push", "durable_ack", "durable_ack_batch", "transaction", "lease_extend",
     "keys", "key_put", "key_delete", "locks", "timers", "timer_cancel", "trace", "stream_cycle", "stream_claim",
     "fetch", "partitions_changed", "stream_state", "stream_partitions", "stats_refresh", "auth_check",
 }
@@ -34,6 +35,7 @@ def requests(message):
         "pop": f"queue={HIDDEN}",
         "ack": queue | {"acks": [{"id": "x"}]},
         "request": queue | {"payload": 1, "timeout": 1},
+        "requests": {"requests": [queue | {"id": 1, "payload": 1, "timeout": 1}]},
         "exchange": {"pushes": [one], "pop": queue},
         "configure": queue | {"options": {}},
         "reset": queue,
@@ -56,6 +58,8 @@ def requests(message):
         "group_subscription": {"subscriptionTimestamp": "2026-01-01T00:00:00Z"},
         "trace": {name: message[name] for name in ("transactionId", "partitionId")} | {"data": {}},
         "dlq_delete": f"queue={HIDDEN}",
+        "dlq_errors": f"queue={HIDDEN}",
+        "live_queue": f"queue={HIDDEN}",
         "dlq_redrive": queue,
         "stream_register": STREAM,
         "stream_state": stream | {"partition_id": message["partitionId"]},
@@ -169,6 +173,8 @@ def test_a_user_without_rights_is_refused_or_shown_nothing_on_every_route(tmp_pa
 
 def is_filtered(name, operation, answer):
     """Whether a success is right for a user without rights."""
+    if name == "requests":
+        return answer["code"] == "forbidden"
     if name == "exchange":
         return [part["code"] for part in (*answer["pushes"], answer["popError"])] == ["forbidden"] * 2
     return "leaves out" in operation.get("x-queen-rights", "") and HIDDEN not in json.dumps(answer)

@@ -82,6 +82,24 @@ def test_programs_the_live_page_tokens_and_proxies_are_served_as_ever(default):
     assert send(default, "GET", "/", {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "navigate"}).status == 200
 
 
+@pytest.mark.parametrize("route", [
+    "dlq/redrive", "consumer-groups/g/queues/q/seek", "consumer-groups/g/queues/q/partitions/p/seek",
+    "consumer-groups/g/queues/q/leases/1/release",
+])
+def test_a_proxy_opens_the_dashboards_actions_only_to_requests_that_need_a_preflight(default, route):
+    def refuses(headers):
+        return is_refused(send(default, "POST", f"/api/v1/{route}", headers, "{}"))
+
+    for added in {"X-Forwarded-For": "192.0.2.1"}, {"Authorization": "Bearer of-a-cookie"}:
+        for page in *FROM_A_PAGE, {"Origin": FOREIGN, "Content-Type": "text/plain; application/json"}:
+            assert refuses(page | added), page
+        assert not refuses(added)
+        assert not refuses(added | {"Origin": APP, "Content-Type": "Application/JSON; charset=utf-8"})
+    assert refuses({"Origin": FOREIGN, "Content-Type": "application/json"})
+    assert refuses({"Origin": FOREIGN, "Sec-Fetch-Site": "cross-site", "X-Queen-Page": "1"})
+    assert not refuses({"Origin": "http://name-at-the-proxy.example", "X-Queen-Page": "1"})
+
+
 def test_an_allowed_origin_gets_its_preflight_and_can_read_answers_and_errors(listing):
     preflight = send(listing, "OPTIONS", PUSH, {"Origin": APP, "Access-Control-Request-Method": "POST"})
     assert preflight.status == 204 and "authorization" in preflight.getheader("access-control-allow-headers")

@@ -71,6 +71,8 @@ def test_every_answer_is_described_and_everything_described_is_answered(start_no
     eventually("a tenant's usage", lambda: operator.get("system/durable/usage?limit=1")["tenants"])
     second.kill()
     tours.ephemeral_queues_without_a_member(operator)
+    tours.leases_without_a_member(operator)
+    tours.views_without_a_member(operator)
     without_the_database(operator, database)
 
     assert description.unseen_answers() == set()

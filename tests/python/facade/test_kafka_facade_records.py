@@ -2,6 +2,7 @@
 
 import gzip
 import os
+import select
 import signal
 import socket
 import struct
@@ -31,6 +32,7 @@ from kafka_wire import (
 
 BODY_BYTES_MAX = 256 << 10
 PUSH_ITEMS_MAX = 20_000
+PUSHES_IN_FLIGHT_MAX = 16
 DEFAULT_WIDTH = 6
 BROKEN = error(500, "The database has gone", "internal")
 
@@ -83,6 +85,26 @@ def pipeline(wire, topic, batches):
     """Sends a request for each batch at once, and returns the answers for partition 0."""
     wire.send(*(produce_request({0: one}, topic) for one in batches))
     return [produced(wire.receive())[0] for _ in batches]
+
+
+def test_pushes_that_wait_for_uploads_leave_room_for_plain_topics(proxy, start_facade):
+    facade = start_facade(proxy.url, QUEEN_KAFKA_SASL="plain", QUEEN_DATA_CPUS=str(min(os.sched_getaffinity(0))))
+
+    def overtakes():
+        key, plain, direct = proxy.issue(), new_name(), [new_name() for _ in range(PUSHES_IN_FLIGHT_MAX)]
+        wire, waiting = facade.connect(key.token), []
+        for name in plain, *direct:
+            ok(wire.create(name, 1, {"direct.writes": str(name != plain)}))
+        with key.answered(None, PUSH):
+            for name in direct:
+                waiting.append(facade.connect(key.token))
+                waiting[-1].send(produce_request({0: batch(b"a")}, name))
+            eventually("all pushes", lambda: len(proxy.calls_of(key, PUSH)) >= len(direct))
+        is_stored = wire.produce(batch(b"b"), topic=plain).error_code == 0
+        return is_stored and not select.select([one.socket for one in waiting], [], [], 0)[0]
+
+    # On a stalled machine, the waiting pushes may time out first.
+    assert any(overtakes() for _ in range(3))
 
 
 def test_a_batch_that_does_not_fit_one_push_is_too_large_and_the_others_are_stored(wire, topic):

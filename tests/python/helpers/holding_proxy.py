@@ -18,7 +18,7 @@ class HoldingProxy:
         self._server, self._listener = (server.hostname, server.port), socket.create_server(("127.0.0.1", 0))
         self.url = url.replace(f":{server.port}/", f":{self._listener.getsockname()[1]}/") + "?sslmode=disable"
         self.has_held, self._plan, self._sockets = threading.Event(), [], [self._listener]
-        self._watched = {}
+        self._watched, self._held = {}, []
         # The speed of each connection, if it is limited.
         self.bytes_per_s = None
         threading.Thread(target=self._accept, daemon=True).start()
@@ -26,6 +26,13 @@ class HoldingProxy:
     def hold(self, marker, part):
         """Holds the next connection that sends `marker`, from its `request`, its last `sync`, its `commit`, or its `answer` on."""
         self._plan.append((marker, part))
+
+    def cut_held(self):
+        """Ends the connections that are held, and holds no others."""
+        self._plan.clear()
+        while self._held:
+            with contextlib.suppress(OSError):
+                self._held.pop().shutdown(socket.SHUT_RDWR)
 
     def watch(self, marker):
         """Returns a list that gets each piece of data with `marker` that the broker sends from now on."""
@@ -57,6 +64,7 @@ class HoldingProxy:
                 if self._plan and self._plan[0][0] in data:
                     part = self._plan.pop()[1]
                     is_held.set()
+                    self._held += [source, sink]
                     self.has_held.set()
                     data = {"request": b"", "sync": data.removesuffix(SYNC), "commit": data.removesuffix(COMMIT), "answer": data}[part]
                 while self.bytes_per_s and len(data) > PIECE_BYTES:

@@ -17,7 +17,7 @@ FOREVER = {"ns": "shop", "forever": True}
 # Every option that an answer only has if it is set.
 RARE_OPTIONS = {
     "sla": "99% within 1s", "backoffMs": 1000, "backoffFactor": 3, "backoffMaxMs": 60_000, "backoffJitterPercent": 10,
-    "deliveryLimit": 5, "retentionBytes": 1 << 30, "writeCaching": True, "kafkaPartitions": "numbered", "kafkaWidth": 2,
+    "deliveryLimit": 5, "retentionBytes": 1 << 30, "writeCaching": True, "directWrites": True, "kafkaPartitions": "numbered", "kafkaWidth": 2,
     "kafkaPayload": "plain", "kafkaPartitioner": "hash", "kafkaConfigs": {"max.message.bytes": "100000"},
 }
 
@@ -65,6 +65,7 @@ def ephemeral_queues(api):
         [request] = api.get("ephemeral/pop?queue=squares&wait=true&autoAck=true")["messages"]
         api.post("ephemeral/push", {"queue": request["replyTo"], "messages": [{"payload": 49}]})
         reply.result()
+    api.post("ephemeral/requests", {"requests": [{"id": 1, "queue": "squares", "payload": 7, "timeout": 1}]})
 
 
 def ephemeral_queues_without_a_member(api):
@@ -73,6 +74,13 @@ def ephemeral_queues_without_a_member(api):
     api.get("ephemeral/queues?cluster=true")
     api.get("ephemeral/queues/jobs/depth?cluster=true")
     api.delete("ephemeral/queue/jobs")
+
+
+def views_without_a_member(api):
+    """Needs a cluster with a member that cannot be reached."""
+    push(api, "watched")
+    for route in "live?cluster=true", "slow?cluster=true", "live/queue?queue=watched":
+        eventually("a missing member", lambda route=route: api.get(route)["missing"])
 
 
 def pushes_and_pops(api):
@@ -233,6 +241,19 @@ def queues_and_groups(api):
     api.post("ack", ack_of(message, "failed") | {"retryAfterMs": 600_000})
     api.get("consumer-groups/billing")
 
+    api.post("configure", {"queue": "thumbnails", "options": {"leaseMode": "message"}})
+    push(api, "thumbnails")
+    [job] = pop(api, "thumbnails", "workers")
+    for target in (
+        "resources/queues/thumbnails", "status/queues/thumbnails", "consumer-groups", "consumer-groups/workers",
+        f"messages/{address(job)}",
+    ):
+        api.get(target)
+
+    [lease] = api.get("resources/queues/thumbnails/leases")["leases"]
+    api.post(f"consumer-groups/workers/queues/thumbnails/leases/{lease['id']}/release")
+    pop(api, "thumbnails", "workers")
+
     group = "consumer-groups/billing"
     api.post(f"{group}/queues/mail/seek", {"timestamp": "2020-01-01T00:00:00Z"})
     api.post(f"{group}/queues/mail/partitions/0/seek", {"toEnd": True})
@@ -243,6 +264,12 @@ def queues_and_groups(api):
     api.delete("consumer-groups/by-namespace")
     for _ in range(2):
         api.delete("resources/queues/mail")
+
+
+def leases_without_a_member(api):
+    push(api, "held")
+    pop(api, "held", "workers")
+    api.get("resources/queues/held/leases")
 
 
 def logs(api):
@@ -267,12 +294,15 @@ def dead_letters(api):
     acks = [ack_of(message, "dlq") | {"error": "no such customer"} for message in messages]
     api.post("ack/batch", {"consumerGroup": "billing", "acknowledgments": acks})
     api.get("dlq?queue=refunds&limit=1")
+    api.get("dlq/errors?queue=refunds")
+    api.get("live/queue?queue=refunds")
     retried, deleted = (f"messages/{address(message)}" for message in messages[:2])
     api.get(retried)
     for status in 200, 404:
         api.post(f"{retried}/retry", status=status)
         api.delete(deleted, status=status)
     api.post("dlq/redrive", {"queue": "refunds", "limit": 1})
+    api.post("dlq/redrive", {"queue": "refunds", "error": "another"})
     api.delete("dlq?queue=refunds")
 
 
@@ -333,6 +363,7 @@ def kafka_records_and_groups(api):
     for target in (
         f"messages?queue={TOPIC}&kafka=plain", f"messages/{address(message)}?kafka=plain", "consumer-groups",
         f"consumer-groups/{GROUP}", "resources/queues?view=groups", f"resources/queues?view=offsets&group={GROUP}",
+        f"consumer-groups/{GROUP}/members",
     ):
         api.get(target)
 
@@ -355,7 +386,7 @@ def what_takes_time(api):
 
     def slow_requests():
         push(api, "bulk", 2000)
-        return api.get("slow?limit=3")["requests"]
+        return api.get("slow?limit=3")["requests"] and api.get("slow?cluster=true")["requests"]
 
     eventually("a slow request", slow_requests)
 

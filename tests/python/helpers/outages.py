@@ -50,6 +50,15 @@ class Postgres:
             self._control("start", "-l", self._data / "../log", "-o", f"-p {urllib.parse.urlsplit(self.url).port}")
         eventually("the database", lambda: node.state()["bufferStats"]["dbHealthy"])
 
+    def make_standby(self):
+        """From its next start on."""
+        (self._data / "standby.signal").touch()
+
+    def promote(self):
+        """Waits until it runs, and makes it a primary with a new timeline."""
+        command = ["psql", "-qX", self.url, "-c", "SELECT pg_promote()"]
+        eventually("the promotion", lambda: subprocess.run(command, capture_output=True, check=False).returncode == 0)
+
     def _control(self, *arguments):
         owner = {"user": "postgres", "group": "postgres"} if os.geteuid() == 0 else {}
         command = [self._control_program, "-D", self._data, *arguments]

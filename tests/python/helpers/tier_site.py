@@ -27,6 +27,17 @@ SMALL_OBJECTS = {"QUEEN_TIER_MEMORY_BYTES": str(4 << 20)}
 KAFKA_STORAGE_ERROR = 56
 # Bodies move, and objects go, as soon as they can.
 EAGER = {"QUEEN_TIER_AFTER_S": "1", "QUEEN_TIER_DELETE_AFTER_S": "0", "RETENTION_INTERVAL_MS": "200"}
+QUICK_ORPHANS = {"QUEEN_TIER_ORPHAN_AFTER_S": "3"}
+# Holds the commits with a certain change until the sequence is used. A sequence, because every transaction sees its change at once.
+GATE = """
+CREATE SEQUENCE public.gate;
+CREATE FUNCTION public.wait_at_gate() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+    WHILE NOT (SELECT is_called FROM public.gate) LOOP PERFORM pg_sleep(0.02); END LOOP;
+    RETURN NULL;
+END $$;
+CREATE CONSTRAINT TRIGGER gate AFTER {} INITIALLY DEFERRED FOR EACH ROW WHEN ({}) EXECUTE FUNCTION public.wait_at_gate()
+"""
+WAITING = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
 
 
 def noise(count, size_bytes=LARGE_BYTES, seed=0):
@@ -102,6 +113,9 @@ class TierNode(Node):
 
     def tier(self):
         return self.get("/status")["tier"]
+
+    def state(self):
+        return self.call("GET", "system/maintenance")
 
     def wait_for(self, **fields):
         """Waits until `tier` in /status has these fields, and returns it."""

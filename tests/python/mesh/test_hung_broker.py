@@ -92,6 +92,7 @@ async def test_a_rembus_link_moves_to_its_next_address_and_stays_there(start, ti
     exposer = await Link.open(below)
     await exposer.command("expose", "work")
     await eventually_awaited("the route", lambda: has_route(hung))
+    await eventually_async("the login", lambda: count_logged(below, "joined the broker above"))
     hung._process.send_signal(signal.SIGSTOP)
     started = time.monotonic()
     await eventually_awaited("the new route", lambda: has_route(spare))

@@ -23,9 +23,9 @@ FILES = ROOT / "deploy/monitoring"
 BOARD = json.loads((FILES / "grafana.json").read_text())
 VARIABLES = {variable["name"]: variable for variable in BOARD["templating"]["list"]}
 QUERIES = [target["expr"] for panel in BOARD["panels"] for target in panel.get("targets", [])]
-RULES = {
-    rule["alert"]: rule for group in yaml.safe_load((FILES / "rules.yml").read_text())["groups"] for rule in group["rules"]
-}
+ALL_RULES = [rule for group in yaml.safe_load((FILES / "rules.yml").read_text())["groups"] for rule in group["rules"]]
+RULES = {rule["alert"]: rule for rule in ALL_RULES if "alert" in rule}
+RECORDS = {rule["record"]: rule["expr"] for rule in ALL_RULES if "record" in rule}
 SELECTOR = re.compile(r"\b(queen_\w+|up)\b(?:\{([^}]*)\})?")
 MATCHER = re.compile(r'(\w+)(=~?)"([^"]*)"')
 # Prometheus adds these.
@@ -85,8 +85,13 @@ def scraped(tmp_path):
     print("".join(broker.log))
 
 
+def expanded(query):
+    """A query with the expressions of recording rules in place of their names."""
+    return re.sub(r"queen:\w+", lambda name: f"({expanded(RECORDS[name[0]])})", query)
+
+
 def series_in(text):
-    return {name.removesuffix("_bucket") for name, _ in SELECTOR.findall(text)}
+    return {name.removesuffix("_bucket") for name, _ in SELECTOR.findall(expanded(text))}
 
 
 def filled(query, sla=VARIABLES["sla"]["current"]["value"]):
@@ -130,9 +135,10 @@ def test_panels_use_the_chosen_data_source_and_do_not_overlap():
 def test_every_series_and_label_of_the_board_and_the_rules_is_in_a_live_scrape(scraped):
     scraped.work()
     eventually("counted backlogs", lambda: "queen_durable_pending_messages" in scraped.scrape())
+    eventually("counted overdue messages", lambda: "queen_queue_sla_overdue_messages" in scraped.scrape())
     live = scraped.scrape() | {"up": [{}]}
     # Each query with the text that shows its labels.
-    uses = [(rule["expr"], rule["annotations"]["summary"]) for rule in RULES.values()]
+    uses = [(expanded(rule["expr"]), rule["annotations"]["summary"]) for rule in RULES.values()]
     uses += [(filled(VARIABLES[name]["query"]), "") for name in TARGET_LABELS]
     for target in (target for panel in BOARD["panels"] for target in panel.get("targets", [])):
         uses += [(filled(target["expr"], sla["value"]), target["legendFormat"]) for sla in VARIABLES["sla"]["options"]]
@@ -199,11 +205,13 @@ def test_prometheus_answers_every_query_of_the_board_and_evaluates_every_rule(sc
     def rules():
         return {rule["name"]: rule for group in prometheus("rules")["groups"] for rule in group["rules"]}
 
-    for query in QUERIES:
+    [down] = [query for query in QUERIES if query.startswith("up{")]
+    for query in {*QUERIES, *RECORDS} - {down}:
         eventually(query, lambda query=query: has_a_number(query))
     # The certificate lasts for two days.
     eventually("an alert", lambda: rules()["QueenCertificateExpires"]["state"] == "firing")
-    assert {name: rule["health"] for name, rule in rules().items()} == dict.fromkeys(RULES, "ok")
+    assert {name: rule["health"] for name, rule in rules().items()} == dict.fromkeys(RULES | RECORDS, "ok")
     assert rules()["QueenDown"]["state"] == rules()["QueenMembersDiffer"]["state"] == "inactive"
     scraped.kill()
     eventually("the broker to be missed", lambda: rules()["QueenDown"]["state"] == "pending")
+    assert prometheus("query", query=filled(down))["result"]

@@ -9,6 +9,7 @@ import unicodedata
 import uuid
 
 import pytest
+from cluster_views import output
 from command import IDS, Cli, forward, lines, server, three_brokers
 from conftest import TIMEOUT_S, eventually
 from kafka_batches import Record, batch
@@ -373,6 +374,24 @@ def test_a_group_shows_its_lag_and_can_be_moved(clis, queue, group):
     assert a.json("group", "seek", "new", queue, "--to", "start", "--create", "--yes")["lag"] == 5
 
 
+@covers("group release")
+def test_a_lease_is_chosen_by_its_partition_or_its_id_unless_it_is_the_only_one(nodes, clis, queue):
+    a, b, c = clis
+    for partition in "eu", "us", "asia":
+        a.json("push", queue, 1, 2, "-p", partition)
+        nodes[0].call("GET", f"pop/queue/{queue}/partition/{partition}?group={queue}&subscriptionMode=all&batch=2&leaseSeconds=600")
+    assert re.search(rf"{queue} +eu:0-1 .* 127.0.0.1:\d+ ", a.terminal("group", "show", queue))
+    release, oldest = ("group", "release", queue, queue), b.json("group", "show", queue)["leases"][0]["id"]
+    assert f"--lease {oldest}" in b.error(*release, "-y")
+    assert "127.0.0.1" in a.error(*release, "-p", "us")
+    assert b.json(*release, "-p", "us", "-y")["messages"] == 2
+    assert [cli.json(*release, "--lease", oldest, "-y")["released"] for cli in (b, c)] == [True, False]
+    assert "Released 2 messages in 1 partition" in c.terminal(*release, "-y")
+    assert "has no lease" in a.error(*release, "-y")
+    assert "there is no group" in a.error("group", "release", "typo", queue, "-y")
+    assert a.json("group", "show", queue)["lag"] == 6
+
+
 @covers("group show")
 def test_a_group_with_its_first_lease_is_starting_for_people_and_dead_for_programs(nodes, clis, queue):
     a, b, c = clis
@@ -462,6 +481,30 @@ def test_dead_letters_are_shown_put_back_and_deleted(nodes, clis, queue):
     assert a.json("dlq", "redrive", queue, "-g", "g", "--yes")["redriven"] == 3
     assert (b.payloads("pop", queue, "-g", "g", "--all"), b.payloads("tail", f"{queue}2")) == ([0, 2, 4], [3])
     assert "there is no durable queue" in a.error("dlq", "ls", "typo")
+
+
+@covers("dlq errors", "check dlq")
+def test_dead_letters_are_counted_checked_and_put_back_by_error(nodes, clis, queue):
+    a, b, c = clis
+    a.json("push", queue, 1, 2, 3)
+    assert b.run("check", "dlq", "-q", queue)[0] == "QUEEN DLQ OK - no dead letters in 1 queue | letters=0;0;;0\n"
+    give_up(nodes[0], queue, error="a|b\nc")
+    a.json("push", queue, 4, 5)
+    give_up(nodes[0], queue, error="timeout")
+    rows = b.json("dlq", "errors", queue)["errors"]
+    assert [(row["error"], row["count"]) for row in rows] == [("a|b\nc", 3), ("timeout", 2)]
+    assert c.json("queue", "show", queue)["deadLetterErrors"]["errors"] == rows
+    summary = f'"{queue}" has 5 dead letters, 3 with the error "a\\u007cb\\nc"'
+    assert b.run("check", "dlq", "-q", queue, code=1)[0] == f"QUEEN DLQ WARNING - {summary} | letters=5;0;;0\n"
+    for code, flags in (0, ["-q", queue, "-c", 5]), (2, ["-c", 4]), (3, ["-q", "typo"]):
+        b.run("check", "dlq", *flags, code=code)
+    assert len(c.json("dlq", "ls", queue, "--error", "timeout")["deadLetters"]) == 2
+    assert "exactly this error" in c.run("dlq", "redrive", queue, "--error", "time")[1]
+    assert f'2 dead letters of "{queue}" with the error "timeout"' in c.error("dlq", "redrive", queue, "--error", "timeout")
+    assert a.json("dlq", "redrive", queue, "--error", "timeout", "-n", 1, "-y")["redriven"] == 1
+    assert c.json("dlq", "rm", queue, "--error", "timeout", "-y")["deleted"] == 1
+    assert a.json("dlq", "redrive", queue, "--error-id", rows[0]["errorId"], "-y")["redriven"] == 3
+    assert a.payloads("pop", queue, "-g", "g", "--all") == [4, 1, 2, 3]
 
 
 @covers("maintenance show", "maintenance on", "maintenance off", "check health")
@@ -605,17 +648,17 @@ def test_check_sla_finds_a_target_that_was_set_at_another_broker(clis, queue):
 def test_slow_asks_one_broker_or_all(nodes, clis, queue):
     clis[1].json("push", queue, "--text", "--whole", stdin=b"x" * 2_000_000)
     assert clis[0].json("slow")["brokers"] == ["a"]
-    report = clis[0].json("slow", "--cluster", "-n", 1000)
+    report = json.loads(output(clis[0], "slow", "--cluster", "-n", 1000))
     took = [request["totalUs"] for request in report["requests"]]
     assert (report["brokers"], report["failed"], took) == (IDS, [], sorted(took, reverse=True))
     assert "b" in {request["serverId"] for request in report["requests"]}
     assert re.search(r"TOOK +CAUSE.*\n.* \d+ %", clis[1].terminal("slow", "-n", 1))
 
-    def with_a_wrong_address(request, body):
-        status, headers, answer = forward(nodes[0].url, request.path, body)
+    def older_with_a_wrong_address(request, body):
+        status, headers, answer = forward(nodes[0].url, request.path.replace("&cluster=true", ""), body)
         return status, headers, answer.replace(nodes[2].url.encode(), nodes[1].url.encode())
 
-    with server(with_a_wrong_address) as url:
+    with server(older_with_a_wrong_address) as url:
         partial = Cli(url).json("slow", "--cluster", code=1)
     assert (partial["brokers"], [member["serverId"] for member in partial["failed"]]) == (["a", "b"], ["c"])
 
@@ -645,6 +688,7 @@ def test_escape_sequences_stay_text_on_the_terminal(nodes, clis, queue):
         ["pop", name, "-g", name], ["tail", name], ["tail", name, "--raw"], ["queue", "ls"], ["queue", "show", name],
         ["queue", "set", name, f"task={name}"], ["group", "ls"], ["group", "lag", name], ["group", "show", name], ["dlq", "ls", queue],
         ["dlq", "show", queue, letter["id"]], ["check", "lag", "-q", name, "-c", "1h"],
+        ["dlq", "errors", queue], ["queue", "show", queue], ["check", "dlq", "-q", queue, "-c", 9],
     ]
     screens = [cli.terminal(*command, *form) for command in commands for form in ([], ["-o", "json"])]
     screens += [

@@ -99,6 +99,20 @@ def test_dead_letters_are_deleted_without_the_right_to_read_them(site):
     assert [deleter.json("dlq", "rm", "failed", *some, "-y")["deleted"] for some in selections] == [0, 0, 1, 1]
 
 
+def test_errors_need_the_right_to_read_and_a_redrive_by_error_is_audited(site):
+    site.bury("errors")
+    by_error = "errors", "--error", "Retries exhausted", "-y"
+    deleter, reader = (site.user(f"--operation {operation} --queue errors") for operation in ("delete", "read"))
+    shown = deleter.json("queue", "show", "errors")
+    assert shown["rates"] and (shown["deadLetters"], shown["deadLetterErrors"]) == (1, None)
+    assert '"errors" has 1 dead letter |' in deleter.run("check", "dlq", code=1)[0]
+    assert "right to read" in deleter.error("dlq", "rm", *by_error)
+    [row] = reader.json("dlq", "errors", "errors")["errors"]
+    assert "does not allow" in reader.error("dlq", "redrive", *by_error)
+    assert site.user("--operation read,write --queue errors").json("dlq", "redrive", *by_error)["redriven"] == 1
+    assert row["errorId"] in site.audited()
+
+
 def test_a_reader_sees_the_headers_of_a_dead_letter(site):
     letter, reader = site.bury("letters"), site.user("--consumer letters")
     assert '{"type":"paid"}' in reader.terminal("dlq", "show", "letters", letter)

@@ -113,7 +113,7 @@ def test_it_follows_the_leaders_of_apache_kafka(site):
 def test_it_runs_on_nats_and_jetstream(site):
     cluster = site.jetstream(str(nats_server()))
     flags = cluster.flags["nats"]
-    for scenario in "push-pop", "request-reply --depth 8", "durable-pop --prefill 5", "durable-pipe", "jobs --batch 5":
+    for scenario in "push-pop", "request-reply --depth 8", "durable-pop --prefill 5", "durable-pipe", "jobs --batch 5", "jobs --prefill 5":
         assert passes(start(site, scenario, flags))["received"] == 5, scenario
     assert "needs a login" in refusal(start(site, "push", flags[:4], QUEEN_TOKEN=PASSWORD))
     assert "use nats+tls://" in refusal(start(site, "push", ["--target", flags[1].replace("+tls", "")]))

@@ -1,5 +1,7 @@
 """The live page as the broker serves it: its files, their headers, and who may have them."""
 
+import base64
+import hashlib
 import re
 import urllib.error
 import urllib.request
@@ -34,15 +36,19 @@ def fetch(url, method="GET", **headers):
 
 
 def test_every_file_that_the_page_names_is_served_without_a_token(url):
-    wanted = set(re.findall(r'(?:src|href)="page/([^"]+)"', fetch(url)[2]))
+    html = fetch(url)[2]
+    build, prefetched = re.search(r'data-build="(\d+)" data-files="([^"]+)"', html).groups()
+    wanted = {f"{build}.main.js", *re.findall(r'(?:src|href)="page/([^"]+)"', html)}
     served = set()
     while wanted - served:
         name = min(wanted - served)
         status, headers, text = fetch(f"{url}/page/{name}")
         assert (status, headers.get_content_type()) == (200, TYPES[Path(name).suffix]), name
+        assert ("immutable" in headers["cache-control"]) == name.startswith(build), name
         served.add(name)
         wanted.update(re.findall(r'^import .* from "\./([^"]+)";$', text, re.MULTILINE))
-    assert served >= {path.name for path in WEB.glob("*.js")}
+    assert served >= {f"{build}.{name}" for name in prefetched.split()}
+    assert {*prefetched.split(), "loader.js"} >= {path.name for path in WEB.glob("*.js")}
     assert fetch(f"{url}/api/v1/live")[0] == fetch(f"{url}/api/v1/slow")[0] == 401
 
 
@@ -59,6 +65,9 @@ def test_the_browser_is_told_to_trust_the_broker_only(url, path):
     headers = fetch(url + path)[1]
     policy = dict(rule.split(" ", 1) for rule in headers["content-security-policy"].split("; "))
     assert policy["default-src"] == policy["frame-ancestors"] == policy["base-uri"] == "'none'"
+    [loader] = re.findall(r'<script type="module">(.*?)</script>', fetch(url)[2], re.DOTALL)
+    digest = base64.b64encode(hashlib.sha256(loader.encode()).digest()).decode()
+    assert policy.pop("script-src") == f"'self' 'sha256-{digest}'"
     assert set(policy.values()) == {"'none'", "'self'", "'script'"}
     assert (headers["x-content-type-options"], headers["cache-control"]) == ("nosniff", "no-cache")
 
@@ -72,7 +81,7 @@ def test_a_cached_file_is_sent_again_only_if_it_is_from_another_build(url):
     assert fetch(f"{url}/page/main.js", if_none_match='"1"')[::2] == (200, text)
 
 
-@pytest.mark.parametrize("name", ["nothing.js", "index.html", "..%2Fmod.rs"])
+@pytest.mark.parametrize("name", ["nothing.js", "1.main.js", "index.html", "..%2Fmod.rs"])
 def test_other_files_do_not_exist(url, name):
     status, _, body = fetch(f"{url}/page/{name}")
     assert status == 404 and "no_such_route" in body

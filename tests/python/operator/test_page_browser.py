@@ -1,135 +1,26 @@
-"""The live page in Chromium. In every test it must ask nothing but the broker, send only GET, and log no error."""
+"""The live page in Chromium. test_page_cluster.py and test_page_actions.py have more."""
 
 import contextlib
-import http.server
 import json
 import subprocess
-import threading
 import time
 import urllib.error
 import urllib.parse
 import urllib.request
 
-import chromium
 import pytest
+from confluent_kafka import Consumer
 from conftest import TIMEOUT_S
-from credentials import SECRET, TENANTS, token
+from credentials import TENANTS, token
+from dashboard import SCRIPT, TOKENS, fail, pop, proxy, push
+from job_site import HOUR_MS, Jobs
 from kafka_batches import Record, batch
 from kafka_node import OPERATOR
 from kafka_wire import TOPIC
+from tier_direct import DirectSite, Writer
+from tier_s3 import MemoryBucket, error
 
 pytestmark = pytest.mark.full
-
-TOKENS = {"JWT_ENABLED": "true", "JWT_SECRET": SECRET}
-SCRIPT = "<script>window.broken=1</script><img src=x onerror=window.broken=1>"
-
-
-class Tab:
-    """A page, and what it has asked for and logged."""
-
-    def __init__(self, page, url):
-        self.page, self.url = page, url
-        self.requests, self.errors = [], []
-        # Chromium logs every request that fails.
-        self.expects_failures = False
-        page.set_default_timeout(TIMEOUT_S * 1000)
-        page.on("request", lambda request: self.requests.append(request))
-        page.on("pageerror", lambda error: self.errors.append(error.stack))
-        page.on("console", lambda line: line.type in ("error", "warning") and self.errors.append(line.text))
-
-    def sees(self, selector, text=""):
-        found = self.page.locator(selector, has_text=text).locator("visible=true").first
-        found.wait_for()
-        return found
-
-    def open_queue(self, name):
-        self.page.get_by_label("Queue name").fill(name)
-        self.page.keyboard.press("Enter")
-
-    def give_token(self, text):
-        self.page.get_by_label("Token", exact=True).fill(text)
-        self.page.keyboard.press("Enter")
-
-    def polls(self):
-        return [request for request in self.requests if "/api/v1/live" in request.url]
-
-    def wait_for_polls(self, count):
-        for _ in range(count):
-            self.page.wait_for_event("requestfinished", lambda request: "/api/v1/live" in request.url)
-
-    def fits(self):
-        return self.page.evaluate("document.documentElement.scrollWidth <= innerWidth")
-
-    def check(self):
-        assert [request for request in self.requests if not request.url.startswith(self.url + "/")] == []
-        assert {request.method for request in self.requests} == {"GET"}
-        assert [line for line in self.errors if not (self.expects_failures and "Failed to load resource" in line)] == []
-
-
-@pytest.fixture(scope="module")
-def browser():
-    with chromium.launch() as browser:
-        yield browser
-
-
-@pytest.fixture
-def open_tab(browser, start_node):
-    """Opens pages. It names `start_node` so that they are checked while the brokers still run."""
-    tabs = []
-
-    def open_tab(url, fragment="", width=1400, **options):
-        tabs.append(Tab(browser.new_page(viewport={"width": width, "height": 900}, **options), url))
-        tabs[-1].page.goto(f"{url}/{fragment}")
-        return tabs[-1]
-
-    yield open_tab
-    for tab in tabs:
-        tab.page.close()
-        tab.check()
-
-
-@contextlib.contextmanager
-def proxy(prefix, brokers):
-    """A reverse proxy with a path prefix. It passes requests to the first of `brokers`, a list that may change."""
-
-    class Handler(http.server.BaseHTTPRequestHandler):
-        def do_GET(self):
-            try:
-                answer = urllib.request.urlopen(brokers[0].url + self.path.removeprefix(prefix), timeout=TIMEOUT_S)
-            except urllib.error.HTTPError as error:
-                answer = error
-            except OSError:
-                return self.send_error(502)
-            with answer:
-                self.send_response(answer.status)
-                for name, value in answer.headers.items():
-                    self.send_header(name, value)
-                self.end_headers()
-                self.wfile.write(answer.read())
-
-    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        yield f"http://127.0.0.1:{server.server_port}{prefix}"
-        server.shutdown()
-
-
-def push(node, kind, queue, payloads):
-    if kind == "durable":
-        node.push(*payloads, queue=queue)
-    else:
-        node.call("POST", "ephemeral/push", {"queue": queue, "messages": [{"payload": each} for each in payloads]})
-
-
-def pop(node, queue, group):
-    query = urllib.parse.urlencode({"consumerGroup": group, "subscriptionMode": "all", "batch": 1})
-    return node.call("GET", f"pop/queue/{urllib.parse.quote(queue, safe='')}?{query}")["messages"][0]
-
-
-def fail(node, queue, group, error):
-    """Makes a dead letter of the next message."""
-    message = pop(node, queue, group)
-    ack = {name: message[name] for name in ("transactionId", "partitionId", "leaseId", "consumerGroup")}
-    assert node.call("POST", "ack", {**ack, "status": "dlq", "error": error})[0]["dlq"]
 
 
 @pytest.mark.parametrize("kind", ["ephemeral", "durable"])
@@ -211,6 +102,19 @@ def test_a_queue_has_its_own_address_and_looking_at_it_takes_nothing(store, star
     tab.page.go_back()
     tab.sees("#queues")
     assert (pop(node, "a", "group-of-a")["data"], pop(node, "b", "new")["data"]) == ("a-second", "b-first")
+
+
+def test_a_queue_shows_its_unfinished_messages_and_the_group_that_is_full(node, open_tab):
+    jobs = Jobs(node.url)
+    jobs.configure(leaseMode="message", leaseTime=3600)
+    jobs.push(*map(str, range(2000)))
+    first, second, *_ = jobs.pop(batch=2000)
+    jobs.ack(first, "retry", retryAfterMs=HOUR_MS)
+    jobs.ack(second, "retry")
+    tab = open_tab(node.url)
+    tab.open_queue(jobs.queue)
+    tab.sees("#queue-totals", "Delayed1Due1")
+    tab.sees("#queue-problem", "only retries to: workers")
 
 
 def test_a_queue_that_is_not_listed_opens_by_name(node, open_tab):
@@ -369,7 +273,7 @@ def test_behind_a_balancer_with_a_path_prefix_it_stays_with_one_broker_until_tha
     one, other = (start_node(QUEEN_SERVER_ID=name) for name in ("one", "other"))
     push(one, "durable", "of-one", ["hello"])
     brokers = [one, other]
-    with proxy("/tools/queen", brokers) as url:
+    with proxy(lambda _: brokers[0], "/tools/queen") as url:
         tab = open_tab(url)
         tab.expects_failures = True
         tab.sees("#queues a", "of-one")
@@ -416,3 +320,31 @@ def test_the_page_shows_whether_each_sla_is_kept(node, open_tab, width):
     assert "orders" in tab.sees("#slas tr", "kept").inner_text()
     tab.sees("#notices", "misses its SLA")
     assert tab.fits()
+    tab.sees("#notices a").click()
+    tab.sees("#queue-traffic", "SLAmissed")
+    tab.sees("#queue-options", "sla99% within 1")
+    assert tab.page.locator("#queue-leases").is_hidden()
+
+
+def test_a_queue_shows_the_members_of_its_kafka_groups(node, wire, open_tab):
+    wire.append(batch(b"1"))
+    settings = {"bootstrap.servers": node.address, "group.id": "billing", "auto.offset.reset": "earliest"}
+    with contextlib.closing(Consumer(settings | {"client.id": SCRIPT})) as consumer:
+        consumer.subscribe([TOPIC])
+        consumer.commit(consumer.poll(TIMEOUT_S), asynchronous=False)
+        tab = open_tab(node.url, f"#queue={TOPIC}")
+        assert "127.0.0.10, 1, 2" in tab.sees("#queue-members tr", f"billing{SCRIPT}").text_content()
+        tab.photograph("kafka")
+
+
+def test_it_warns_while_direct_writes_fall_back_to_the_database(tmp_path, database, open_tab):
+    with MemoryBucket() as bucket, DirectSite(tmp_path, database, bucket) as site:
+        writer = Writer(site, site.start())
+        writer.write_direct()
+        bucket.intercept = lambda _: (403, error("AccessDenied"))
+        assert not writer.write()
+        tab = open_tab(writer.node.url)
+        tab.sees("#notices", "Direct writes fall back to the database: ")
+        tab.sees("#direct dd.warning")
+        tab.photograph("direct")
+        tab.page.close()

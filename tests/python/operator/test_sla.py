@@ -98,6 +98,13 @@ def test_messages_behind_a_dead_consumers_lease_are_overdue_and_a_replay_is_not_
     wait_for(node, "missed", 0, 0, 72)
 
 
+def test_messages_behind_a_hung_worker_are_overdue_even_if_they_are_older_than_its_group(node):
+    node.configure(sla=TIGHT, leaseTime=600)
+    node.push(1, 2, 3)
+    assert len(node.pop("batch=1")) == 1
+    eventually("two overdue messages", lambda: (row := sla(node)) and (row["state"], row["overdue"]) == ("missed", 2))
+
+
 def test_a_retry_in_smaller_batches_counts_no_message_again(node):
     node.configure(sla=LOOSE)
     node.pop()

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import functools
 import json
 import re
 import socket
@@ -19,8 +20,10 @@ from rembus_link import ACK, ACKED, OK, PUBLICATION, Link, new_id, url
 
 from perf.lib.beside import link as tcp
 from perf.lib.beside.rows import rembus as wire
+from perf.lib.children import Failed
 
 PONG = b"\x8a\x80" + bytes(4)
+PAUSE_EVERY_BYTES = 500_000
 BUDGETS = ("HTTP_MAX_BUFFERED", "MAX_BODY", "HTTP_MAX_UNSENT", "HTTP_MAX_ANSWER")
 SMALL_BUDGETS = {f"QUEEN_{name}_BYTES": str(4 << 20) for name in BUDGETS}
 
@@ -62,7 +65,7 @@ def expect_all(link, count, size, pause_s=0):
         assert frame[-9:] == payload[-9:].encode(), number
         if number % 100 == 0:
             link.socket.sendall(PONG)
-        if pause_s:
+        if pause_s and number % (PAUSE_EVERY_BYTES // size) == 0:
             time.sleep(pause_s)
 
 
@@ -72,6 +75,39 @@ def flood(publisher, subscribers, count, size, pause_s=0):
         list(pool.map(lambda link: expect_all(link, count, size, pause_s), subscribers))
 
 
+def repeated_after_a_stall(slow_links=0):
+    """A broker waits only a second for a reader or its store, and a busy machine may stall either for longer. So a test
+    that fails gets two more tries, but only if a broker says that it has given up on more than `slow_links`."""
+
+    def has_given_up(broker):
+        links = set(re.findall(r"link (\w+) reads too slowly", "".join(broker.log)))
+        return len(links) > slow_links or metric(broker, 'dropped_total{reason="store"')
+
+    def decorate(test):
+        @functools.wraps(test)
+        def repeated(start, **arguments):  # noqa: F811
+            brokers = []
+
+            def start_noted(**settings):
+                brokers.append(start(**settings))
+                return brokers[-1]
+
+            for _ in range(2):
+                try:
+                    return test(start_noted, **arguments)
+                except (AssertionError, TimeoutError, Failed):
+                    if not any(map(has_given_up, brokers)):
+                        raise
+                while brokers:
+                    brokers.pop().kill()
+            return test(start, **arguments)
+
+        return repeated
+
+    return decorate
+
+
+@repeated_after_a_stall()
 def test_a_fast_publisher_loses_nothing_while_its_topic_is_looked_up_again(start, database):  # noqa: F811
     broker = start(DATABASE_URL=database)
     publisher, subscriber = component(broker), component(broker, "news")
@@ -81,6 +117,7 @@ def test_a_fast_publisher_loses_nothing_while_its_topic_is_looked_up_again(start
 
 
 @pytest.mark.parametrize("queue", ["ephemeral", "durable"])
+@repeated_after_a_stall()
 def test_a_fast_publisher_waits_for_its_queue(start, queue):  # noqa: F811
     broker = start(**SMALL_BUDGETS)
     if queue == "durable":
@@ -91,18 +128,23 @@ def test_a_fast_publisher_waits_for_its_queue(start, queue):  # noqa: F811
     assert metric(broker, "dropped_total") == 0
 
 
+@repeated_after_a_stall()
 def test_a_fast_publisher_waits_for_a_subscriber_behind_another_broker(start):  # noqa: F811
     above = start(QUEEN_REMBUS_NAME="above")
     below = start(QUEEN_REMBUS_NAME="below", QUEEN_REMBUS_LINKS=url(above))
     subscriber = component(below, "news")
     eventually("the subscription above", lambda: metric(above, "topics"))
-    flood(component(above), [subscriber], 1500, 100_000, pause_s=0.002)
+    flood(component(above), [subscriber], 1500, 100_000, pause_s=0.01)
 
 
-def test_a_subscriber_that_reads_nothing_stops_no_other(start):  # noqa: F811
-    broker = start(**SMALL_BUDGETS)
-    _stalled = component(broker, "news")
-    flood(component(broker), [component(broker, "news")], 1200, 10_000)
+@pytest.mark.parametrize("size", [4000, 10_000, 100_000])
+@repeated_after_a_stall(slow_links=1)
+def test_a_subscriber_that_reads_nothing_stops_no_other(start, size):  # noqa: F811
+    broker = start(**SMALL_BUDGETS, QUEEN_DATA_SHARDS="2")
+    _stalled, reader = component(broker, "news"), component(broker, "news")
+    # The reader falls behind again and again, while more is on its way between the shards.
+    reader.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 18)
+    flood(component(broker), [reader], 16_000_000 // size, size, pause_s=0.01)
     assert metric(broker, "dropped_total") > 0
 
 

@@ -93,7 +93,6 @@ def test_a_store_keeps_its_bucket_across_a_restart_of_its_server(tmp_path, own_s
     with Site(tmp_path, own_server) as site:
         node = with_an_object(site)
         before = owner(site)["instance"]
-        node.state = lambda: node.call("GET", "system/maintenance")
         with Postgres(own_server).away(node):
             pass
         eventually("the new instance", lambda: owner(site)["instance"] != before)

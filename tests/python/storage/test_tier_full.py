@@ -26,7 +26,19 @@ from tier_checks import (
     check_readers_wait_for_a_missing_or_damaged_object,
 )
 from tier_proxy import AFTER, BEFORE, HALFWAY, Proxy
-from tier_site import KAFKA_STORAGE_ERROR, NEVER_S, SMALL_OBJECTS, SeaweedBucket, Site, digests, noise, seaweed  # noqa: F401
+from tier_site import (  # noqa: F401
+    GATE,
+    KAFKA_STORAGE_ERROR,
+    NEVER_S,
+    QUICK_ORPHANS,
+    SMALL_OBJECTS,
+    WAITING,
+    SeaweedBucket,
+    Site,
+    digests,
+    noise,
+    seaweed,
+)
 
 # ruff: noqa: F811
 
@@ -36,7 +48,6 @@ LOG_BYTES = int(os.getenv("QUEEN_TEST_TIER_BYTES", "10_000_000_000"))
 OUTAGE_S = float(os.getenv("QUEEN_TEST_TIER_OUTAGE_S", "60"))
 RECORD_BYTES, WIDTH = 1_000_000, 6
 ON_POSTGRES = pytest.mark.parametrize("site", ["postgres"], indirect=True)
-QUICK_ORPHANS = {"QUEEN_TIER_ORPHAN_AFTER_S": "3"}
 
 
 @pytest.fixture(params=["sqlite", "postgres"])
@@ -276,16 +287,6 @@ DELETION_COMMITS = {
     "the verdict": ("UPDATE ON queen.object", "NEW.state = 'condemned'"),
     "the removed row": ("DELETE ON queen.object", "true"),
 }
-# A sequence, because every transaction sees its change at once.
-GATE = """
-CREATE SEQUENCE public.gate;
-CREATE FUNCTION public.wait_at_gate() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
-    WHILE NOT (SELECT is_called FROM public.gate) LOOP PERFORM pg_sleep(0.02); END LOOP;
-    RETURN NULL;
-END $$;
-CREATE CONSTRAINT TRIGGER gate AFTER {} INITIALLY DEFERRED FOR EACH ROW WHEN ({}) EXECUTE FUNCTION public.wait_at_gate()
-"""
-WAITING = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
 
 
 @ON_POSTGRES

@@ -1,15 +1,19 @@
 """A store of a release, with all its features and data of every kind, opens whole, and still does there afterwards."""
 
 import contextlib
+import json
 import os
 import subprocess
 
 import pytest
-from conftest import TIMEOUT_S, eventually
+from cluster_views import LIVE, SLOW, output, view
+from command import Cli
+from conftest import TIMEOUT_S, Broker, eventually
 from encrypted_queues import KEY, OLD_KEY, configure, messages
 from job_site import HOUR_MS, SWITCH, Jobs, names
 from kafka_batches import Record, batch
 from kafka_compaction import EAGER, read
+from kafka_configs import replace_configs
 from kafka_node import HttpNode, Node
 from kafka_transactions import Brokers, Producer
 from kafka_wire import ok
@@ -225,6 +229,20 @@ def test_users_wait_for_their_feature_which_then_keeps_older_releases_out(store,
         Caller(admin.url, ann.key).ok("GET", "/auth/me")
 
 
+def test_the_last_release_keeps_the_option_for_direct_writes_and_refuses_to_set_it(tmp_path, database):
+    with Site(tmp_path, database) as site:
+        node = site.start(QUEEN_STORE_FEATURES="bodiesApart")
+        node.fill([], configs={"direct.writes": "true"})
+        replace(node, os.environ["QUEEN_LAST_RELEASE_BIN"])
+        node.configure(leaseTime=7)
+        ok(replace_configs(node.connect(), "segment.ms", "5"))
+        assert "Unknown topic config" in replace_configs(node.connect(), "direct.writes", "false").error_message
+        ended = node.run("queue", "set", "other", "directWrites=true", "--url", node.url)
+        assert ended.returncode == 1 and "older release" in ended.stderr
+        replace(node)
+        assert node.connect().configs()["direct.writes"] == "true"
+
+
 def test_users_jobs_and_streams_open_after_an_upgrade_and_after_going_back(store, tmp_path):
     older = os.environ["QUEEN_LAST_RELEASE_BIN"]
     node = HttpNode(tmp_path, older, **store, **USERS, **SWITCH)
@@ -243,7 +261,7 @@ def test_users_jobs_and_streams_open_after_an_upgrade_and_after_going_back(store
 @pytest.mark.parametrize("is_upgrade", [True, False], ids=["upgrade", "back"])
 def test_frames_that_are_not_applied_are_replayed_by_the_other_version(tmp_path, faults, is_upgrade):
     writer, reader = [os.environ["QUEEN_LAST_RELEASE_BIN"], None][::1 if is_upgrade else -1]
-    embedded = Store(tmp_path / "data", QUEEN_BODY_FILE_BYTES=str(4 << 20), **SWITCH)
+    embedded = Store(tmp_path / "data", QUEEN_BODY_FILE_BYTES=str(4 << 20), QUEEN_STORE_FEATURES="bodiesApart,journal", **SWITCH)
     try:
         embedded.start(program=writer, **faults.settings)
         embedded.append(0)
@@ -271,7 +289,81 @@ def test_frames_that_are_not_applied_are_replayed_by_the_other_version(tmp_path,
         embedded.kill()
 
 
+def test_the_sla_check_says_what_it_lacks_beside_the_last_release(start_node, database):
+    older, newer, _ = start_mesh(start_node, database, [os.environ["QUEEN_LAST_RELEASE_BIN"], None, None])
+    older.configure(sla="99% within 1h")
+    assert "counts only its own deliveries" in Cli(older.url).run("check", "sla")[0]
+    eventually("its name", lambda: "is missing: it runs an older release" in Cli(newer.url).run("check", "sla", code=3)[0])
+    assert newer.stop() == 0
+
+
 def test_the_last_release_writes_the_same_partition(start_node, database):
     nodes = start_mesh(start_node, database, [os.environ["QUEEN_LAST_RELEASE_BIN"], None, None])
     assert all(compete_with_pushes(nodes, 6000))
     assert nodes[1].metric("queen_store_moved_appends_total")
+
+
+def test_the_last_release_is_named_in_the_views_of_the_cluster_and_keeps_its_links(start_node, database):
+    older, newer, _ = start_mesh(start_node, database, [os.environ["QUEEN_LAST_RELEASE_BIN"], None, None])
+    logged = len(newer.log)
+    for path in LIVE, SLOW:
+        view(newer, path, missing={"queen-1": "olderRelease"})
+    output(Cli(newer.url), "status", "--cluster", code=1, says="queen-1 is missing: it runs an older release")
+    assert "older release" in Cli(older.url).error("status", "--cluster")
+    for node in older, newer:
+        assert len(json.loads(output(Cli(node.url), "slow", "--cluster"))["brokers"]) == 3
+    assert not [line for line in newer.log[logged:] if "is down" in line]
+
+
+def test_the_last_release_shares_cursors_until_leases_per_message_are_on(store, tmp_path):
+    older, enable = os.environ["QUEEN_LAST_RELEASE_BIN"], ("PUT", "system/features", {"enable": ["shared-leases"]})
+    nodes = {}
+
+    def at(program):
+        """On PostgreSQL both run side by side. On SQLite they take turns."""
+        if program not in nodes:
+            if nodes and not store:
+                nodes.popitem()[1].kill()
+            nodes[program] = HttpNode(tmp_path / str(len(nodes)), program, **store)
+        return Jobs(nodes[program].url)
+
+    try:
+        at(older).configure(leaseTime=HOUR_S)
+        at(older).push(*"abcdef")
+        [first] = at(older).pop()
+        assert "shared-leases" in at(None).configure(leaseMode="message").ignored
+        assert at(None).pop() == []
+        at(None).ack(first)
+        [second] = at(None).await_pop()
+        at(older).ack(second)
+        third, fourth = at(older).await_pop(batch=2)
+        assert at(older).pending() == at(None).pending() == 4
+        if store:
+            assert at(None).send(*enable).status == 409
+            assert nodes.pop(older).stop() == 0
+        jobs = at(None)
+        eventually("the feature", lambda: jobs.send(*enable).status == 200)
+        assert not jobs.configure(leaseMode="message").ignored
+        assert names(jobs.await_pop()) == ["e"], "the older broker's lease lasts, and no longer holds the partition"
+        jobs.ack(fourth)
+        assert jobs.pending() == 3
+        jobs.ack(third)
+    finally:
+        for node in nodes.values():
+            node.kill()
+            print("".join(node.log))
+    environment = {"PORT": "0", "QUEEN_BIND_ADDR": "127.0.0.1", "QUEEN_DATA_DIR": tmp_path / "0", **store}
+    refused = subprocess.run(older, env=environment, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+    assert refused.returncode == 2 and '"shared-leases"' in refused.stderr
+
+
+def test_the_last_release_refuses_a_redrive_by_error(tmp_path, request):
+    older = Broker(tmp_path, program=os.environ["QUEEN_LAST_RELEASE_BIN"])
+    request.addfinalizer(older.kill)
+    jobs = Jobs(older.url)
+    jobs.push("a")
+    jobs.ack(*jobs.await_pop(), "dlq")
+    for error in {"error": "timeout"}, {"errorId": "0" * 32}:
+        assert jobs.send("POST", "dlq/redrive", {"queue": jobs.queue} | error).status == 400
+    assert "older release" in Cli(jobs.url).error("dlq", "redrive", jobs.queue, "--error", "timeout", "-y")
+    assert Cli(jobs.url).json("dlq", "redrive", jobs.queue, "-y")["redriven"] == 1

@@ -269,6 +269,7 @@ pub const ROUTES: &[Route] = routes! {
     "lease_extend" => [post(&format!("lease/{}/extend", tenant(0)), json!({ "seconds": 1 }))];
 
     "dlq" site => { site.dead_letters("dead", 10, MB); [get("dlq?queue=dead&limit=1000").at_least(7 * MB)] };
+    "dlq_errors" site => { site.dead_letters("counted", 10, MB); [get("dlq/errors?queue=counted")] };
     "dlq_redrive" site => {
         site.dead_letters("redriven", site.large_partitions(), site.payload_bytes);
         [post("dlq/redrive", json!({ "queue": "redriven" }))]
@@ -318,6 +319,12 @@ pub const ROUTES: &[Route] = routes! {
         site.wide_queue();
         [post("consumer-groups/g/queues/wide/partitions/p#/seek", json!({ "toEnd": true }))]
     };
+    "leases" site => { site.wide_queue(); [get("resources/queues/wide/leases?limit=1000")] };
+    "lease_release" site => {
+        site.wide_queue();
+        [post("consumer-groups/s#/queues/wide/leases/00000000000000000000000000000000/release", Value::Null)]
+    };
+    "group_members" => [get("consumer-groups/s#/members")];
     "group_subscription" => [post("consumer-groups/s#/subscription", json!({ "subscriptionTimestamp": "2020-01-01T00:00:00Z" }))];
     "queue_group_delete" => [delete("consumer-groups/s#/queues/large")];
     "durable_group_delete" => [delete("consumer-groups/s#")];
@@ -334,6 +341,10 @@ pub const ROUTES: &[Route] = routes! {
     "ack" => [post("ephemeral/ack", json!({ "queue": "e", "acks": vec![json!({ "id": noise(100) }); 1000] }))];
     // Nobody replies.
     "request" => [post("ephemeral/request", json!({ "queue": "asked", "payload": noise(20_000), "timeout": 100 })).or(504)];
+    "requests" => [(10_000, 1), (100, 20_000)].map(|(calls, bytes)| {
+        let call = |id| json!({ "id": id, "queue": format!("asked{}", id % 50), "payload": noise(bytes), "timeout": 100 });
+        post("ephemeral/requests", json!({ "requests": Vec::from_iter((0..calls).map(call)) }))
+    });
     "queues" site => { site.ephemeral_queues(); ["", "?cluster=true"].map(|query| get(&format!("ephemeral/queues{query}"))) };
     "depth" site => {
         site.ephemeral_queues();
@@ -395,6 +406,7 @@ pub const ROUTES: &[Route] = routes! {
     "system_metrics" => [get("analytics/system-metrics")];
     "worker_metrics" => [get("analytics/worker-metrics")];
     "live" => [get("live")];
+    "live_queue" => [get("live/queue?queue=q&kind=ephemeral")];
     "slow" => [get("slow")];
 
     "durable_delete" site => { site.wide_queue(); [delete("resources/queues/wide")] };
