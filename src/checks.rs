@@ -150,7 +150,7 @@ mod tests {
         assert!(entries >= Some(raise_open_files().min(100_000)), "{entries:?}");
     }
 
-    /// A limit of 64 KiB of locked memory used to be reported as "Cannot allocate memory".
+    /// The kernel's error is only "Cannot allocate memory".
     #[test]
     fn too_little_locked_memory_names_the_limit_and_what_is_needed() {
         let text = too_little_locked(64, 3, 89 * 1024).to_string();

@@ -110,7 +110,7 @@ fn a_broker_whose_disk_is_too_full_for_pops_is_not_ready() {
     });
 }
 
-/// The DELETE that would have made room used to fail for lack of room.
+/// The DELETE itself needs some room, which is reserved for it.
 #[test]
 #[ignore = "needs user namespaces: ./test --all"]
 fn deleting_a_queue_on_a_full_disk_makes_room_for_pushes() {
@@ -127,7 +127,7 @@ fn queues_can_be_deleted_after_another_program_has_filled_the_disk() {
     });
 }
 
-/// The space reserved for deletions used to be taken by other programs, or by the positions of new groups.
+/// Otherwise nothing could be deleted to make room.
 #[test]
 #[ignore = "needs user namespaces: ./test --all"]
 fn other_programs_and_new_groups_cannot_use_the_space_reserved_for_deletions() {

@@ -39,7 +39,7 @@ fn every_limit_has_its_own_error_code_and_existing_queues_keep_working() {
     assert_eq!(client.pop("queue=q&batch=10&group=a").len(), 2);
 }
 
-/// A pop with a wrong group name used to block the queue, and no error named that group.
+/// A pop with a wrong group name creates a group that nobody reads, which can block the queue.
 #[test]
 fn a_full_queue_names_the_group_that_blocks_it_and_works_once_that_is_deleted() {
     let broker = Broker::start(&[]);
@@ -189,7 +189,7 @@ fn a_push_past_the_rate_limit_gets_429_with_retry_after() {
     eventually("a push within the rate", || (client.try_push("q", &[json!(1)]).status == 201).then_some(()));
 }
 
-/// With more than 16 KiB behind a waiting pop the connection used to be closed without an answer to either request.
+/// Both requests are answered, even with more than 16 KiB behind the waiting pop.
 #[test]
 fn requests_of_any_size_can_wait_behind_a_waiting_pop() {
     let broker = Broker::start(&[]);
@@ -241,7 +241,7 @@ fn attempts(response: &Response) -> Vec<u64> {
     body["messages"].as_array().expect("messages").iter().filter_map(|message| message["attempts"].as_u64()).collect()
 }
 
-/// Responses that clients did not read used to be kept without a limit: 60 of 14 MB took 850 MB.
+/// Otherwise clients that do not read could use up the broker's memory.
 #[test]
 fn unread_responses_stay_within_their_memory_budget() {
     // A response is charged after it is built, and the allocator keeps freed memory for a second. On two shards that
@@ -318,7 +318,7 @@ fn a_response_larger_than_the_budget_is_sent_if_it_is_the_only_one() {
     assert_eq!(client.get(pop).json()["messages"][0]["data"], 1);
 }
 
-/// A client that read 2 KB a second used to keep a response in memory for as long as it liked.
+/// Otherwise a client could keep a response in memory for as long as it likes.
 #[test]
 fn a_slow_reader_is_disconnected_and_its_messages_are_requeued() {
     let broker = Broker::start(&[("QUEEN_HTTP_IDLE_TIMEOUT_MS", "1000"), ("QUEEN_HTTP_MIN_READ_RATE", "1000000")]);

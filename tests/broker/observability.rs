@@ -313,8 +313,7 @@ fn the_depth_of_a_missing_queue_is_404() {
     assert_eq!(response.failure(), (404, "ephemeral_queue_not_found".to_owned()));
 }
 
-/// The kernel counts io_uring polls in flight as disk waits. Each shard's core used to show about 95 % iowait, which
-/// set off alarms.
+/// The kernel can count io_uring polls in flight as disk waits, which would set off alarms on an idle host.
 #[test]
 fn an_idle_broker_does_not_show_up_as_iowait() {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").expect("a kernel");

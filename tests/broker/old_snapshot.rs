@@ -42,7 +42,7 @@ fn count(client: &mut Connection) {
     assert_eq!(counted.json()["results"][0]["applied"], true, "{counted:?}");
 }
 
-/// Every read used to visit all versions of a cursor that the snapshot kept: 1,600 blocks a message after a minute.
+/// A read must not visit all versions of a cursor that the snapshot keeps.
 #[test]
 #[ignore = "slow: ./test --full faults"]
 fn the_cost_per_message_does_not_grow_beside_an_old_snapshot() {

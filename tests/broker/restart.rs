@@ -203,8 +203,7 @@ fn a_stop_disconnects_a_client_that_never_pauses() {
     });
 }
 
-/// A stop used to close connections while the next request was on its way or in the kernel's buffers. Clients saw an
-/// empty reply.
+/// That includes requests that are on their way or in the kernel's buffers when the stop begins.
 #[test]
 fn a_stop_answers_every_request() {
     let mut broker = Broker::start(&[LONG_GRACE]);
@@ -253,7 +252,7 @@ fn a_stop_answers_every_request() {
     });
 }
 
-/// The message used to stay leased for as long as the client had asked for.
+/// The message does not stay leased for as long as the client asked for.
 #[test]
 fn a_message_that_is_unread_at_the_end_of_the_grace_period_is_available_after_the_restart() {
     let mut broker = Broker::start(&[("QUEEN_SHUTDOWN_GRACE_MS", "300")]);

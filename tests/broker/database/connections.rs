@@ -9,8 +9,7 @@ use crate::common::{Database, eventually};
 pub const CONNECTIONS: &str = "SELECT count(*) FROM pg_stat_activity JOIN pg_stat_ssl USING (pid)
     WHERE datname = current_database() AND application_name LIKE 'queen %'";
 
-/// Nearly all requests used to wait 5 s for connections that the server refused, and were answered 503. So was
-/// `/health`.
+/// Neither requests nor `/health` wait for further connections that the server refuses.
 #[test]
 #[ignore = "needs PostgreSQL: ./test --all"]
 fn requests_share_the_only_connection_that_the_role_may_open() {

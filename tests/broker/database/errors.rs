@@ -5,8 +5,8 @@ use serde_json::json;
 use super::{assert_unavailable, push, start};
 use crate::common::{Database, Random, eventually};
 
-/// The broker used to answer such an error with 400, as if it were the client's fault. Clients never retry those, so
-/// the message was lost. Nothing was logged, and `/health` reported nothing.
+/// A 400 would blame the client, which would not retry, and the message would be lost. The error also has to show in
+/// the log and in `/health`.
 #[test]
 #[ignore = "needs PostgreSQL: ./test --all"]
 fn a_revoked_privilege_is_a_store_error_until_it_is_granted_again() {
@@ -81,8 +81,8 @@ fn a_restored_schema_is_used_once_it_is_complete() {
     assert_eq!((pushed.status, &pushed.json()[0]["offset"]), (201, &json!(3)), "{pushed:?}");
 }
 
-/// A full disk still accepts small rows, and a missing column affects only the statements that write it. `/health` used
-/// to report nothing while every push failed.
+/// A full disk still accepts small rows, and a missing column affects only the statements that write it. `/health` has
+/// to report that pushes fail although other statements succeed.
 #[test]
 #[ignore = "needs PostgreSQL: ./test --all"]
 fn the_broker_is_degraded_while_the_server_rejects_messages() {
@@ -123,7 +123,7 @@ fn the_broker_is_degraded_while_the_server_rejects_messages() {
     }
 }
 
-/// The pop used to try again at once to create its group's cursor, without end, and was never answered.
+/// The pop is answered instead of retrying for ever.
 #[test]
 #[ignore = "needs PostgreSQL: ./test --all"]
 fn a_pop_fails_if_its_cursor_cannot_be_created() {

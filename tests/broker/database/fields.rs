@@ -162,8 +162,7 @@ fn encoded(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02X}")).collect()
 }
 
-/// Input that the database rejected used to be reported as the client's fault, and other requests failed with it. Now
-/// it is rejected before it reaches the database.
+/// Invalid input is rejected before it reaches the database, where other requests could fail with it.
 #[test]
 #[ignore = "needs PostgreSQL: ./test --all"]
 fn no_client_input_makes_a_statement_fail() {

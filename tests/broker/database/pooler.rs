@@ -82,15 +82,14 @@ fn all_pushes_succeed(settings: &str) {
     assert_eq!(database.sql("SELECT sum(next - base) FROM queen.segment"), (8 * each).to_string());
 }
 
-/// By default PgBouncer rejects a connection that sets options at startup. The broker used to answer 503 for ever.
+/// By default PgBouncer rejects a connection that sets options at startup.
 #[test]
 #[ignore = "needs PostgreSQL and PgBouncer: ./test --all"]
 fn brokers_work_through_a_pooler_that_rejects_startup_options() {
     all_pushes_succeed("");
 }
 
-/// PgBouncer can be configured to ignore them. Then brokers used to execute each other's prepared statements, and most
-/// pushes failed.
+/// PgBouncer can be configured to ignore them. Brokers must not execute each other's prepared statements then.
 #[test]
 #[ignore = "needs PostgreSQL and PgBouncer: ./test --all"]
 fn brokers_work_through_a_pooler_that_ignores_startup_options() {

@@ -3,8 +3,7 @@
 use super::{push, start};
 use crate::common::{Broker, Database, eventually};
 
-/// The broker used to be unable to start with such a role: PostgreSQL checks the right to create schemas before it sees
-/// that the schema exists.
+/// PostgreSQL checks the right to create schemas before it sees that the schema exists.
 #[test]
 #[ignore = "needs PostgreSQL: ./test --all"]
 fn a_role_that_owns_the_schema_does_not_need_the_right_to_create_schemas() {
@@ -29,7 +28,7 @@ fn a_role_that_may_only_read_and_write_uses_the_schema_of_another_role() {
     assert_eq!(push(&mut start(&app).connect(), "q").status, 201);
 }
 
-/// The log used to say only "permission denied" and left the remedy to the reader.
+/// PostgreSQL's "permission denied" does not say what to do.
 #[test]
 #[ignore = "needs PostgreSQL: ./test --all"]
 fn the_log_names_the_statement_that_grants_the_missing_rights() {
@@ -41,7 +40,7 @@ fn the_log_names_the_statement_that_grants_the_missing_rights() {
     assert_eq!(push(&mut broker.connect(), "q").status, 201);
 }
 
-/// Each retry used to log PostgreSQL's notice that the schema already exists.
+/// For example PostgreSQL's notice that the schema already exists, which each retry would repeat.
 #[test]
 #[ignore = "needs PostgreSQL: ./test --all"]
 fn notices_about_the_brokers_own_statements_are_not_logged() {

@@ -143,8 +143,7 @@ fn a_failure_without_a_lease_counts_too() {
     }
 }
 
-/// A message that had failed and then succeeded used to leave its retry count to the next one. That became a dead
-/// letter at its first failure, and its delivery attempt was wrong.
+/// A message that fails and then succeeds does not pass its retry count or its delivery attempt on to the next one.
 #[test]
 fn every_message_has_its_full_number_of_retries() {
     let broker = Broker::start(&[]);
@@ -163,7 +162,7 @@ fn every_message_has_its_full_number_of_retries() {
     assert_eq!(dead_letters(&mut client, "q"), 0);
 }
 
-/// Each used to use up the retries of the other, and the cursor passed the first one without a dead letter.
+/// Neither uses up the retries of the other, and the cursor passes neither without a dead letter.
 #[test]
 fn two_messages_that_always_fail_become_dead_letters_independently() {
     let broker = Broker::start(&[]);

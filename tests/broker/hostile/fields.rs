@@ -146,8 +146,7 @@ fn a_message_without_a_payload_fails_the_whole_push() {
     fixture.assert_unharmed();
 }
 
-/// Clients check the code. Malformed bodies and invalid fields used to have different codes, so clients had to know
-/// both.
+/// Clients check the code, so malformed bodies and invalid fields have the same one.
 #[test]
 fn every_family_of_routes_has_one_code_for_all_invalid_requests() {
     let fixture = Fixture::new();

@@ -73,7 +73,7 @@ fn a_confirmed_declaration_or_deletion_applies_on_every_node() {
     }
 }
 
-/// An unused group used to block the queue on every node that owned a partition.
+/// An unused group can block the queue on every node that owns a partition.
 #[test]
 fn a_group_is_deleted_on_every_node_or_the_error_names_the_one_that_was_not_reached() {
     let mut cluster = three_nodes(&[("QUEEN_EPHEMERAL_MEMBER_TTL_MS", "60000")]);

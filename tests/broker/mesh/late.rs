@@ -34,8 +34,8 @@ fn assert_overloaded(client: &mut Connection, what: &str) {
     assert!(client.is_closed_by_peer(), "{what}");
 }
 
-/// A stopping broker used to close the connections of late clients without an answer. Clients took that for a network
-/// error and tried the same broker again.
+/// A stopping broker answers late clients. If it just closed their connections, they would take that for a network
+/// error and try the same broker again.
 fn check_late_clients(mut broker: Broker) {
     // With an ephemeral message, the stop would wait seven seconds for a peer that can take it.
     let push = json!({ "items": [{ "queue": "q", "payload": "x".repeat(100) }] }).to_string();

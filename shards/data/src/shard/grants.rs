@@ -443,7 +443,7 @@ mod tests {
         TenantUsage { bytes, queues: 1 }
     }
 
-    /// The first shard that received a limit used to draw on all of it, before the others had counted what they held.
+    /// Otherwise the first shard that receives a limit would draw on all of it.
     #[test]
     fn nobody_draws_on_a_limit_before_every_shard_has_counted() {
         let (pools, tenant) = (TenantPools::default(), TenantId([7; 16]));

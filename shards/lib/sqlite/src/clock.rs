@@ -136,7 +136,7 @@ mod tests {
         assert_eq!(clock.safe_us(), third.now_us());
     }
 
-    /// The clock used to stand still until the system clock had caught up, and no lease or delay ended meanwhile.
+    /// If it waited for the system clock to catch up, no lease or delay would end meanwhile.
     #[test]
     fn the_clock_runs_on_when_the_system_clock_is_set_back() {
         const STEP_US: i64 = 600_000_000;

@@ -52,7 +52,7 @@ impl Writer<'_> {
     }
 }
 
-/// Each write used to read all versions of the cursor and of the lane since the snapshot.
+/// A write must not read all versions of the cursor and of the lane since the snapshot.
 #[test]
 #[ignore = "needs PostgreSQL: ./test --all"]
 fn writes_stay_cheap_beside_an_old_snapshot() {

@@ -231,7 +231,7 @@ mod tests {
         assert!(index.covers(0));
     }
 
-    /// Another broker's segments used to make everything be loaded again.
+    /// Another broker's segments must not cause everything to be loaded again.
     #[test]
     fn a_gap_is_filled_without_what_is_on_both_sides() {
         let mut index = Index::starting_at(10, 100);

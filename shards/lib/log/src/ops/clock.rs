@@ -180,7 +180,7 @@ mod tests {
         assert_eq!(clock.mono_of(1_000, 110), 110);
     }
 
-    /// An earlier reading used to be ignored for 10 s, and new leases expired at once during that time.
+    /// If the earlier reading were ignored, new leases would expire at once.
     #[test]
     fn a_clock_that_was_set_back_counts_at_once() {
         let mut clock = StoreClock::default();

@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(apply_acks(&at(0, 3, 0, 0), 3, &[(1, Retry), (1, Failed)]), update(0, failures(1, 1), true, None));
     }
 
-    /// The count of a message that had failed and then succeeded used to pass on to the next one.
+    /// The count of a message that fails and then succeeds does not pass on to the next one.
     #[test]
     fn each_message_has_a_failure_count_of_its_own() {
         let (passed, reached) = (at(0, 5, 0, 3), at(0, 5, 2, 3));
@@ -244,7 +244,7 @@ mod tests {
         unreachable!("runs have no end")
     }
 
-    /// The message that failed last used to be given up, and the cursor passed the other one without a dead letter.
+    /// Otherwise the cursor would pass the lower one without a dead letter.
     #[test]
     fn the_lowest_of_several_failing_messages_is_given_up_first() {
         for retry_limit in [0, 1, 3, 100] {

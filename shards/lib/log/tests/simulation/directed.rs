@@ -379,8 +379,7 @@ fn a_log_continues_where_the_store_ends_after_a_loss() {
     assert_eq!(offset(&node.push(0, &["c"])), 2, "its id was lost with it");
 }
 
-/// After a failover that lost commits, retried messages used to be reported as duplicates of messages that no longer
-/// existed.
+/// After a failover that lost commits, a retry is not a duplicate of a message that no longer exists.
 #[test]
 fn lost_messages_are_queued_again_and_those_that_exist_are_duplicates() {
     let sent = ["a", "b", "c", "d"];
@@ -456,8 +455,7 @@ fn a_pop_that_waits_after_lost_messages_gets_those_that_replace_them() {
     assert_eq!(payload(&popped), "x");
 }
 
-/// For 10 s after the store's clock was set back, new leases used to expire at once: messages were delivered twice, and
-/// acks refused.
+/// If it expired at once, messages would be delivered twice and acks refused.
 #[test]
 fn a_lease_granted_after_the_clock_was_set_back_holds() {
     let mut node = Node::new(1);
@@ -469,8 +467,7 @@ fn a_lease_granted_after_the_clock_was_set_back_holds() {
     assert!(node.ack(0, QUEUE_MODE, popped.runs[0].partition_id, "a", popped.lease).result.is_ok());
 }
 
-/// A lease of 5 s used to last for nine minutes after the store's clock was set back by ten, also if the broker had
-/// restarted.
+/// Setting the store's clock back does not extend a lease, even if the broker restarts.
 #[test]
 fn a_lease_expires_on_time_although_the_clock_was_set_back() {
     const LEASE_US: u64 = 5_000_000;
@@ -492,7 +489,7 @@ fn a_lease_expires_on_time_although_the_clock_was_set_back() {
     }
 }
 
-/// A broker that had been idle used to judge leases by the time that it knew before the store's clock was set back.
+/// The store's clock may have been set back since the broker last read it.
 #[test]
 fn an_idle_broker_asks_for_the_time_before_it_judges_a_lease() {
     let mut node = Node::new(2);
@@ -507,8 +504,8 @@ fn an_idle_broker_asks_for_the_time_before_it_judges_a_lease() {
     assert_eq!(messages(&mut node, token), Some(0), "it is leased");
 }
 
-/// An idle broker used to compare the time in an id with the time that it knew before the store's clock was set back.
-/// Other brokers then took the segment for too old to have that id.
+/// The time in an id must be compared with the store's current time. Otherwise other brokers would consider the segment
+/// too old to have that id.
 #[test]
 fn an_id_pushed_to_an_idle_broker_after_the_clock_was_set_back_is_found_by_another() {
     let mut node = Node::new(2);
@@ -557,7 +554,7 @@ fn a_new_group_gets_messages_stored_after_the_clock_was_set_back() {
     assert_eq!(payload(&popped), "b");
 }
 
-/// Each pop of one old message used to decode its whole segment again.
+/// Otherwise each pop of one old message would decode its whole segment again.
 #[test]
 fn groups_that_read_old_messages_one_at_a_time_keep_their_segment_cached() {
     const SEGMENTS: usize = 100;
@@ -978,7 +975,7 @@ fn a_claim_in_commit_is_delivered_although_pops_are_paused() {
     assert_eq!(messages(&mut node, popping), Some(1));
 }
 
-/// The pop that needed the cursor used to be woken and to plan the same write again, endlessly and without an answer.
+/// The pop must not plan the same write again and again without ever answering.
 #[test]
 fn a_pop_whose_cursor_cannot_be_written_fails_or_waits() {
     let (refused, unavailable) = (StoreFailure::Refused("no".into()), StoreFailure::Unavailable("no".into()));
@@ -1006,8 +1003,7 @@ fn a_pop_whose_cursor_cannot_be_written_fails_or_waits() {
     }
 }
 
-/// A commit contains rows of many clients. One row that the store refused used to fail all of them, whenever its client
-/// retried.
+/// A commit contains rows of many clients, so one refused row must not fail the others.
 #[test]
 fn a_refused_row_fails_only_its_own_request() {
     let mut node = Node::new(1);

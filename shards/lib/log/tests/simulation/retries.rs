@@ -61,7 +61,7 @@ impl Consumer {
     }
 }
 
-/// The cursor used to count failures without their message, so they counted against whichever message failed next.
+/// The cursor records which message its failure count belongs to.
 #[test]
 fn a_message_is_given_up_only_for_its_own_failures() {
     for seed in 0..short_or_long(8, 100) {
@@ -105,8 +105,7 @@ fn a_message_is_given_up_only_for_its_own_failures() {
     }
 }
 
-/// Messages that failed in turn used to use up each other's retries, and the cursor passed one with the dead letter of
-/// another.
+/// Messages that fail in turn do not use up each other's retries, and each gets its own dead letter.
 #[test]
 fn no_failing_message_is_passed_without_a_dead_letter() {
     for seed in 0..short_or_long(8, 100) {

@@ -106,7 +106,7 @@ pub async fn messages_are_listed_from_the_newest_on(rig: &Rig) {
     }
 }
 
-/// A row used to count as leased if anything in its partition was.
+/// A lease elsewhere in its partition does not make a row count as leased.
 pub async fn only_the_leased_run_is_being_processed(rig: &Rig) {
     let partition = rig.partition("q").await;
     push(rig, &partition, 0, &[None; 6]).await;
