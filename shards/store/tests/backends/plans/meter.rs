@@ -79,7 +79,7 @@ impl<'a> Meter<'a> {
             assert!(!statements.is_empty(), "no plan was logged for {title}");
             for statement in statements {
                 let mut findings = Vec::new();
-                self.check(&statement["Plan"], ROWS_EXTRA + ROWS_PER_ITEM * items as f64, &mut findings);
+                self.check(&statement["Plan"], ROWS_EXTRA + ROWS_PER_ITEM * items as f64, false, &mut findings);
                 if !findings.is_empty() {
                     let text = statement["Query Text"].as_str().expect("a text");
                     self.excess.borrow_mut().push(format!("{title}: {findings:#?}\n{text:.200}"));
@@ -112,9 +112,13 @@ impl<'a> Meter<'a> {
     }
 
     /// Checks a step of a plan, and those below it.
-    fn check(&self, step: &Value, rows_max: f64, findings: &mut Vec<String>) {
+    fn check(&self, step: &Value, rows_max: f64, is_intersected: bool, findings: &mut Vec<String>) {
         let number = |name: &str| step[name].as_f64().unwrap_or_default();
-        let per_loop = number("Actual Rows") + number("Rows Removed by Filter") + number("Rows Removed by Join Filter");
+        // A bitmap also has dead row versions, for as long as other tests' transactions keep them. The heap scan above it
+        // counts the live ones, except those that an intersection has dropped.
+        let is_counted_above = step["Node Type"] == "Bitmap Index Scan" && !is_intersected;
+        let counts = ["Actual Rows", "Rows Removed by Filter", "Rows Removed by Join Filter"];
+        let per_loop: f64 = if is_counted_above { 0.0 } else { counts.map(number).iter().sum() };
         let rows = per_loop.max(1.0) * number("Actual Loops");
         if rows > rows_max {
             findings.push(format!("{rows} rows in {} {} {}", step["Node Type"], step["Alias"], step["Index Name"]));
@@ -126,7 +130,7 @@ impl<'a> Meter<'a> {
             findings.push(format!("all of {index} is searched for {condition}"));
         }
         for below in step["Plans"].as_array().into_iter().flatten() {
-            self.check(below, rows_max, findings);
+            self.check(below, rows_max, is_intersected || step["Node Type"] == "BitmapAnd", findings);
         }
     }
 }
