@@ -34,7 +34,8 @@ impl Shard {
         (readings, share)
     }
 
-    /// What this process has counted, followed by the replicas that it holds if those are wanted.
+    /// What this process has counted, followed by the replicas that it holds if those are wanted. It also expires old
+    /// replicas, so a broker without peers calls it too.
     pub(crate) async fn export_slas(&self, with_replicas: bool) -> Vec<Replica> {
         let (readings, replicas) = self.read_with_replicas(Selection::WithKnownTarget).await;
         let process = self.node.boot_epoch;

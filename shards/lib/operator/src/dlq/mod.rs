@@ -402,7 +402,7 @@ impl Redrive<'_> {
         Ok(())
     }
 
-    /// Asks whether to put back so many letters, which `which` may describe further.
+    /// Asks the user to confirm a redrive. `which` describes the filter, if there is one.
     fn begin(&mut self, total: u64, which: &str) -> Result<Progress> {
         let Self { client, selection: Selection { queue, yes, .. }, to, only_for, .. } = *self;
         if total > 0 {

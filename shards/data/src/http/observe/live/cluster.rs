@@ -85,10 +85,10 @@ impl Edge {
         let (node, started, mut history) = (&*self.node, Instant::now(), self.live.cluster_history.take());
         let snapshot = loop {
             let (asked, question) = (Instant::now(), ShareQuestion { now_ms: unix_ms(), cached: history.cached() });
-            let reports = self.ask_members(TenantId::DEFAULT, question).await;
-            let snapshot = rt::sliced(usize::MAX, || merge(node, reports, &mut history, asked)).await;
+            let mut reports = self.ask_members(TenantId::DEFAULT, question).await;
+            rt::sliced(usize::MAX, || move_seconds(&mut reports, &mut history)).await;
             if !history.is_behind() || started.elapsed() > CATCH_UP_MAX {
-                break snapshot;
+                break rt::sliced(usize::MAX, || merge(node, reports, &history, asked)).await;
             }
         };
         self.live.cluster_history.set(history);
@@ -96,14 +96,18 @@ impl Edge {
     }
 }
 
-fn merge(
-    node: &Node,
-    mut reports: Vec<MemberReport<LiveShare>>,
-    history: &mut ClusterHistory,
-    asked: Instant,
-) -> ClusterSnapshot {
+/// Moves the members' new seconds into the history.
+fn move_seconds(reports: &mut [MemberReport<LiveShare>], history: &mut ClusterHistory) {
     let take = |of: &mut LiveShare| HistoryShare { seconds: mem::take(&mut of.history.seconds), ..of.history };
     history.update(reports.iter_mut().map(|of| (Arc::clone(&of.id), of.report.as_mut().ok().map(take))));
+}
+
+fn merge(
+    node: &Node,
+    reports: Vec<MemberReport<LiveShare>>,
+    history: &ClusterHistory,
+    asked: Instant,
+) -> ClusterSnapshot {
     let shares = Vec::from_iter(reports.iter().filter_map(|of| Some((&*of.id, of.report.as_ref().ok()?))));
     let ClusterSum { figures, totals, ranking } = ClusterSum::of(&shares, history, asked);
     let slas = slas::merge(shares.iter().map(|(_, share)| share.slas.as_ref()));
