@@ -218,7 +218,7 @@ fn partitions_of_a_dead_owner_start_empty_at_another_node() {
     }
 }
 
-/// The text was cut out of another node's JSON, and a backslash in the queue's name was doubled.
+/// An error from another node must not be escaped twice, which would double a backslash in the queue's name.
 #[test]
 fn an_error_names_the_queue_alike_through_every_node() {
     let cluster = three_nodes(&[]);
