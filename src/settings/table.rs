@@ -135,13 +135,15 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_UNIX_SOCKET",
         Unset::Derived("none"),
         Kind::Text(field!(listen.unix_socket)),
-        "The path of a Unix socket that serves the same as the port, without TLS. Everybody who can enter its directory may connect.",
+        "The path of a Unix socket that serves the same API as the port, without TLS. Everybody who can enter its \
+         directory may connect.",
     ),
     setting(
         "QUEEN_TLS_CERT",
         Unset::Derived("none: plain HTTP"),
         Kind::PemFile(field!(listen.tls_certificate)),
-        "A PEM file with the port's certificate and those above it. With this and the key, the port accepts TLS and nothing else. SIGHUP reloads both.",
+        "A PEM file with the port's certificate chain. With this and the key, the port accepts TLS and nothing else. \
+         SIGHUP reloads both.",
     ),
     setting(
         "QUEEN_TLS_KEY",
@@ -153,7 +155,8 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_TLS_CLIENT_CA",
         Unset::Derived("none"),
         Kind::PemFile(field!(listen.tls_client_ca)),
-        "A PEM file with the authorities whose certificates clients of the HTTP port may show in place of a token. It needs `QUEEN_USERS`; SIGHUP reads it again.",
+        "A PEM file with the CAs for client certificates, which HTTP clients may present instead of a token. It needs \
+         `QUEEN_USERS`; SIGHUP reloads it.",
     ),
     integer!(
         "QUEEN_MAX_BODY_BYTES",
@@ -177,7 +180,8 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         1_024..=17_592_186_044_416,
         http.max_unsent_bytes,
-        "Memory for answers that clients have not read yet; beyond that, 503 `overloaded`, and messages return to their queues. The default shrinks under a memory limit."
+        "Memory for responses that clients have not read yet; beyond that, 503 `overloaded`, and messages return to \
+         their queues. The default shrinks under a memory limit."
     ),
     integer!(
         "QUEEN_HTTP_MAX_ANSWER_BYTES",
@@ -185,7 +189,8 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         1_024..=1_073_741_824,
         http.max_answer_bytes,
-        "The most payload bytes that one pop or fetch returns; the first message is always returned. The default shrinks under a memory limit."
+        "The maximum number of payload bytes that one pop or fetch returns; the first message is always returned. The \
+         default shrinks under a memory limit."
     ),
     integer!(
         "QUEEN_HTTP_MIN_READ_RATE",
@@ -193,13 +198,15 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes/s",
         1..=1_073_741_824,
         http.min_read_rate,
-        "How fast a client has to read an answer, measured over QUEEN_HTTP_IDLE_TIMEOUT_MS; a slower one is disconnected, and its messages return to their queues."
+        "How fast a client has to read a response, measured over QUEEN_HTTP_IDLE_TIMEOUT_MS; a slower one is \
+         disconnected, and its messages return to their queues."
     ),
     setting(
         "QUEEN_HTTP_MAX_CONNECTIONS",
         Unset::Derived("from the open-file limit"),
         Kind::OptionalInteger { min: 1, max: 100_000_000, field: field!(http.max_connections) },
-        "The most connections at the same time; further ones get 503 `overloaded`. The number is logged at boot.",
+        "The maximum number of connections at the same time; further ones get 503 `overloaded`. The number is logged \
+         at boot.",
     ),
     integer!(
         "QUEEN_HTTP_HEADER_TIMEOUT_MS",
@@ -207,7 +214,7 @@ pub(super) const TABLE: &[Setting] = &[
         "ms",
         10..=3_600_000,
         http.header_timeout_ms,
-        "The most time from a request's first byte to the end of its head; after that, 408 `request_timeout`."
+        "The timeout from a request's first byte to the end of its headers; after that, 408 `request_timeout`."
     ),
     integer!(
         "QUEEN_HTTP_IDLE_TIMEOUT_MS",
@@ -215,7 +222,7 @@ pub(super) const TABLE: &[Setting] = &[
         "ms",
         10..=86_400_000,
         http.idle_timeout_ms,
-        "How long a connection may be idle; one with a waiting pop is not."
+        "How long a connection may be idle. A connection with a waiting pop does not count as idle."
     ),
     integer!(
         "QUEEN_JSON_DEPTH_MAX",
@@ -231,7 +238,7 @@ pub(super) const TABLE: &[Setting] = &[
         "timers",
         0..=1_000_000_000_000,
         http.timers_max,
-        "The most pending timers of a tenant; beyond that, 429 `timer_limit_exceeded`."
+        "The maximum number of pending timers of a tenant; beyond that, 429 `timer_limit_exceeded`."
     ),
     integer!(
         "QUEEN_SLOW_THRESHOLD_US",
@@ -239,19 +246,21 @@ pub(super) const TABLE: &[Setting] = &[
         "µs",
         100..=60_000_000,
         http.slow_threshold_us,
-        "A request that takes this long may enter the list of `queen slow`. A pop's wish to wait does not count."
+        "A request that takes this long may enter the list of `queen slow`. Long-poll time is excluded."
     ),
     setting(
         "QUEEN_TENANCY_HEADER",
         Unset::Value("false"),
         Kind::Boolean(field!(http.tenancy_header)),
-        "Whether there are tenants. The token names the tenant if tokens are required, otherwise the header `x-queen-tenant` does, with a UUID. Without tenants, everything belongs to the default tenant.",
+        "Whether multi-tenancy is on. The token names the tenant if tokens are required, otherwise the header \
+         `x-queen-tenant` does, with a UUID. Without tenants, everything belongs to the default tenant.",
     ),
     setting(
         "QUEEN_ALLOWED_ORIGINS",
         Unset::Derived("none, except through a proxy"),
         Kind::Origins(field!(http.allowed_origins)),
-        "The web pages that may use the broker, and get CORS: origins such as `https://app.example`, separated by commas, or `none`, or `*`. Other pages get 403 `forbidden`.",
+        "The browser origins that may use the broker and get CORS headers, such as `https://app.example`, separated \
+         by commas, or `none`, or `*`. Other origins get 403 `forbidden`, unless they send a bearer token.",
     ),
     setting(
         "QUEEN_ALLOWED_HOSTS",
@@ -269,38 +278,41 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_DATA_SHARDS",
         Unset::Derived("one for each of those cores, as far as the memory allows"),
         Kind::OptionalInteger { min: 1, max: 1024, field: field!(cores.shards) },
-        "The number of data shards. More than there are cores for them share those, which is only of use in tests.",
+        "The number of data shards. With more shards than cores they share cores, which is only useful in tests.",
     ),
     setting(
         "QUEEN_MESH_CPU",
-        Unset::Derived("a core of its own from four cores on"),
+        Unset::Derived("a core of its own with four or more cores"),
         Kind::Cpu(field!(cores.mesh)),
-        "The core of the mesh role.",
+        "The core of the mesh role, which keeps track of the other brokers.",
     ),
     setting(
         "QUEEN_STORE_CPU",
-        Unset::Derived("a core of its own from four cores on"),
+        Unset::Derived("a core of its own with four or more cores"),
         Kind::Cpu(field!(cores.store)),
-        "The core of the store role.",
+        "The core of the store role, which serves the durable queues.",
     ),
     setting(
         "QUEEN_SPIN_US",
         Unset::Derived("50, and up to 1000 under steady load; 0 below four cores, or under a CPU quota"),
         Kind::OptionalInteger { min: 0, max: 10_000, field: field!(cores.spin_us) },
-        "How long an idle shard polls before it sleeps, which costs CPU time and reduces latency. A value fixes it.",
+        "How long an idle shard polls before it sleeps, which costs CPU time and reduces latency. Setting it turns \
+         the automatic adjustment off.",
     )
     .with_unit("µs"),
     setting(
         "QUEEN_IO",
         Unset::Value("auto"),
         Kind::Driver(field!(cores.driver)),
-        "What shards wait for sockets with: `io_uring`, `epoll`, or `auto`, which takes io_uring where it is allowed, and otherwise epoll with a warning.",
+        "The I/O backend for sockets: `io_uring`, `epoll`, or `auto`, which takes io_uring where it is allowed, and \
+         otherwise epoll with a warning.",
     ),
     setting(
         "QUEEN_COUNT_IOWAIT",
         Unset::Value("false"),
         Kind::Boolean(field!(cores.counts_iowait)),
-        "Whether idle shards count as waiting for I/O, as they always do before Linux 6.15. Some machines keep the clock of a core higher then.",
+        "Whether idle shards count as iowait, as they always do before Linux 6.15. On some machines that keeps the \
+         CPU frequency higher.",
     ),
     setting(
         "QUEEN_DATA_DIR",
@@ -320,7 +332,8 @@ pub(super) const TABLE: &[Setting] = &[
         "ms",
         0..=3_600_000,
         process.drain_ms,
-        "How long a broker that is told to stop serves as before, while `/readyz` is 503 already. Load balancers need this time to notice."
+        "How long a broker keeps serving after SIGTERM, while `/readyz` already returns 503. Load balancers need this \
+         time to notice."
     ),
     integer!(
         "QUEEN_SHUTDOWN_GRACE_MS",
@@ -384,12 +397,12 @@ pub(super) const TABLE: &[Setting] = &[
         "connections",
         1..=1_000,
         storage.pool_size,
-        "How many batches can commit in parallel. Eight more connections do everything else, or eleven with Kafka's \
-         transactions."
+        "The number of PostgreSQL connections for commits. The broker opens more for other work: see \
+         `docs/operate/postgresql.md`."
     ),
     setting(
         "QUEEN_PG_PREPARE",
-        Unset::Derived("found out with each connection"),
+        Unset::Derived("detected for each connection"),
         Kind::OptionalBoolean(field!(storage.named_statements)),
         "Whether statements are prepared by name. That does not work behind a pooler that hands out connections per transaction.",
     ),
@@ -449,8 +462,8 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_SPOOL_ON_OUTAGE",
         Unset::Value("false"),
         Kind::Boolean(field!(spool.on_outage)),
-        "Whether HTTP pushes are spooled while PostgreSQL is away. Otherwise they get 503 `store_unavailable`, and \
-         clients try another broker.",
+        "Whether HTTP pushes are spooled while PostgreSQL is unavailable. Otherwise they get 503 `store_unavailable`, \
+         and clients try another broker.",
     ),
     setting(
         "QUEEN_TIER_URL",
@@ -498,7 +511,8 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_TIER_CLOUD_CREDENTIALS",
         Unset::Value("false"),
         Kind::Boolean(field!(tier.has_cloud_credentials)),
-        "Whether keys come from the `AWS_*` variables, the role of the pod or task, or the machine's metadata service instead. Without this, none of them is asked.",
+        "Whether keys come from the `AWS_*` variables, the role of the pod or task, or the machine's metadata service \
+         instead. Otherwise none of these is used.",
     ),
     setting(
         "QUEEN_TIER_MODE",
@@ -527,7 +541,8 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes/s",
         1_048_576..=17_592_186_044_416,
         tier.min_bytes_per_s,
-        "The least rate that bodies are moved to the bucket at, if the machines can. It is 1.5 times the rate at which new ones come, if that is more. A higher rate shortens a backlog, and costs producers latency."
+        "Uploads are throttled to this rate, or to 1.5 times the incoming rate if that is more. A higher rate clears \
+         a backlog sooner, but adds latency for producers."
     ),
     integer!(
         "QUEEN_TIER_MEMORY_BYTES",
@@ -535,7 +550,8 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         4_194_304..=17_592_186_044_416,
         tier.memory_bytes,
-        "Memory for uploads and for reads from the bucket. An object has a sixteenth of it, from 1 to 64 MiB. The default shrinks under a memory limit."
+        "Memory for uploads and for reads from the bucket. The object size is a sixteenth of it, from 1 to 64 MiB. \
+         The default shrinks under a memory limit."
     ),
     integer!(
         "QUEEN_TIER_DELETE_AFTER_S",
@@ -563,7 +579,8 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_JOB_OPTIONS",
         Unset::Value("false"),
         Kind::Boolean(field!(storage.has_job_options)),
-        "Whether the queue options `retryDelay`, `maxSize` and `priority` take effect. Set it alike on all brokers of a cluster.",
+        "Whether the queue options `retryDelay`, `maxSize` and `priority` take effect. Use the same value on all \
+         brokers of a cluster.",
     ),
     integer!(
         "POP_WAIT_MAX_INTERVAL_MS",
@@ -587,7 +604,8 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         65_536..=1_073_741_824,
         storage.files.file_bytes,
-        "The size of the files in which the embedded store keeps its journal and large writes. Space is freed in whole files, and none is made unless the disk has room for two and 32 MiB."
+        "The size of the files in which the embedded store keeps its journal and large writes. Space is freed in \
+         whole files, and none is made unless the disk has room for two files plus 32 MiB."
     ),
     integer!(
         "QUEEN_BODY_GROUP_BYTES",
@@ -603,7 +621,8 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         0..=17_592_186_044_416,
         storage.pg_body_group_bytes,
-        "The size from which a commit's messages go into a table of bodies on PostgreSQL. Smaller commits are faster with them in their rows, but pass through the WAL again when they are removed."
+        "The size from which a commit's messages go into a body table on PostgreSQL. Smaller commits store them \
+         inline, which is faster, but they pass through the WAL again when they are removed."
     ),
     setting(
         "QUEEN_ACCEPT_LOST_BODIES",
@@ -625,7 +644,7 @@ pub(super) const TABLE: &[Setting] = &[
         "ms",
         100..=3_600_000,
         storage.cache_refresh_interval_ms,
-        "How often PostgreSQL is checked for switches and grants that were set through other brokers."
+        "How often PostgreSQL is checked for switches, grants and queue options that were set through other brokers."
     ),
     setting(
         "QUEEN_METRICS_SUM_LANES",
@@ -639,7 +658,8 @@ pub(super) const TABLE: &[Setting] = &[
         "",
         0..=100_000,
         storage.metrics_queues_max,
-        "The most queues, or pairs of a durable queue and a consumer group, that a family of metrics names. Backlogs and sizes of all others are summed up."
+        "The maximum number of queues, or pairs of a durable queue and a consumer group, that get their own series in \
+         a metric. Backlogs and sizes of all others are summed up."
     ),
     integer!(
         "QUEEN_EPHEMERAL_MAX_BYTES",
@@ -647,7 +667,8 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         65_536..=17_592_186_044_416,
         ephemeral.max_bytes,
-        "Memory of this node for ephemeral messages, payloads and records, approximately; beyond that, 503 `ephemeral_unavailable`. The default shrinks under a memory limit."
+        "This broker's approximate memory limit for ephemeral messages, including bookkeeping; beyond that, 503 \
+         `ephemeral_unavailable`. The default shrinks under a memory limit."
     ),
     integer!(
         "QUEEN_EPHEMERAL_QUEUE_MAX_BYTES",
@@ -655,7 +676,7 @@ pub(super) const TABLE: &[Setting] = &[
         "bytes",
         1..=17_592_186_044_416,
         ephemeral.queue_max_bytes,
-        "Maximum and default of a queue's `maxBytes`, counted in payload bytes."
+        "Maximum and default of an ephemeral queue's `maxBytes`, counted in payload bytes."
     ),
     integer!(
         "QUEEN_EPHEMERAL_QUEUE_MAX_LENGTH",
@@ -663,7 +684,7 @@ pub(super) const TABLE: &[Setting] = &[
         "messages",
         1..=1_000_000_000,
         ephemeral.queue_max_length,
-        "Maximum and default of a queue's `maxLength`."
+        "Maximum and default of an ephemeral queue's `maxLength`."
     ),
     integer!(
         "QUEEN_EPHEMERAL_LEASE_S",
@@ -671,7 +692,7 @@ pub(super) const TABLE: &[Setting] = &[
         "s",
         1..=86_400,
         ephemeral.lease_s,
-        "Default of a queue's `leaseSeconds`."
+        "Default of an ephemeral queue's `leaseSeconds`."
     ),
     integer!(
         "QUEEN_EPHEMERAL_RETRY_LIMIT",
@@ -679,7 +700,7 @@ pub(super) const TABLE: &[Setting] = &[
         "attempts",
         1..=65_535,
         ephemeral.retry_limit,
-        "Default of a queue's `retryLimit`: a message whose last attempt is not acked is dropped."
+        "Default of an ephemeral queue's `retryLimit`: a message whose last attempt is not acked is dropped."
     ),
     integer!(
         "QUEEN_EPHEMERAL_IMPLICIT_IDLE_S",
@@ -687,7 +708,7 @@ pub(super) const TABLE: &[Setting] = &[
         "s",
         1..=31_536_000,
         ephemeral.implicit_idle_s,
-        "A queue that was never declared is removed after it was empty and not popped for this time."
+        "An undeclared ephemeral queue is removed once it has been empty and without pops for this long."
     ),
     integer!(
         "QUEEN_EPHEMERAL_GROUP_IDLE_S",
@@ -695,13 +716,13 @@ pub(super) const TABLE: &[Setting] = &[
         "s",
         0..=31_536_000,
         ephemeral.group_idle_s,
-        "A consumer group without a lease is removed after it was not popped for this time; 0 keeps it."
+        "An ephemeral consumer group without a lease is removed once it has not popped for this long; 0 keeps it."
     ),
     setting(
         "QUEEN_EPHEMERAL_KEEP_DECLARED_GROUPS",
         Unset::Value("false"),
         Kind::Boolean(field!(ephemeral.keep_declared_groups)),
-        "Whether the consumer groups of declared queues stay however long they are idle.",
+        "Whether the consumer groups of declared queues are kept even when idle.",
     ),
     integer!(
         "QUEEN_EPHEMERAL_MEMBER_TTL_MS",
@@ -709,7 +730,7 @@ pub(super) const TABLE: &[Setting] = &[
         "ms",
         100..=3_600_000,
         ephemeral.member_ttl_ms,
-        "A node of the cluster that is silent for this time loses its partitions."
+        "A broker that is silent for this long loses its ephemeral partitions to the others."
     ),
     integer!(
         "QUEEN_EPHEMERAL_MAX_QUEUES",
@@ -717,7 +738,7 @@ pub(super) const TABLE: &[Setting] = &[
         "queues",
         1..=1_000_000_000,
         ephemeral.max_queues,
-        "The most queues on this node; beyond that, 429 `queue_limit`."
+        "The maximum number of ephemeral queues on this broker; beyond that, 429 `queue_limit`."
     ),
     integer!(
         "QUEEN_EPHEMERAL_MAX_PARTITIONS_PER_QUEUE",
@@ -725,7 +746,7 @@ pub(super) const TABLE: &[Setting] = &[
         "partitions",
         1..=100_000_000,
         ephemeral.max_partitions_per_queue,
-        "The most partitions of one queue; beyond that, 429 `partition_limit`."
+        "The maximum number of partitions of one ephemeral queue; beyond that, 429 `partition_limit`."
     ),
     integer!(
         "QUEEN_EPHEMERAL_MAX_GROUPS_PER_QUEUE",
@@ -733,7 +754,7 @@ pub(super) const TABLE: &[Setting] = &[
         "groups",
         1..=65_535,
         ephemeral.max_groups_per_queue,
-        "The most consumer groups of one queue; beyond that, 429 `group_limit`."
+        "The maximum number of consumer groups of one ephemeral queue; beyond that, 429 `group_limit`."
     ),
     integer!(
         "QUEEN_EPHEMERAL_MAX_PARKED",
@@ -741,7 +762,7 @@ pub(super) const TABLE: &[Setting] = &[
         "pops",
         1..=1_000_000_000,
         ephemeral.max_parked,
-        "The most pops, acquires and requests that wait on this node; beyond that, 429 `parked_limit`."
+        "The maximum number of pops, acquires and requests that wait on this broker; beyond that, 429 `parked_limit`."
     ),
     integer!(
         "QUEEN_EPHEMERAL_RATE",
@@ -749,13 +770,13 @@ pub(super) const TABLE: &[Setting] = &[
         "messages/s",
         0..=1_000_000_000,
         ephemeral.rate,
-        "How many messages a tenant may push per second; beyond that, 429 `rate_limited`. 0 is no limit."
+        "How many ephemeral messages a tenant may push per second; beyond that, 429 `rate_limited`. 0 is no limit."
     ),
     setting(
         "QUEEN_EPHEMERAL_BURST",
         Unset::Derived("twice the rate"),
         Kind::OptionalInteger { min: 1, max: 2_000_000_000, field: field!(ephemeral.burst) },
-        "How many messages a tenant may push at once before the rate applies.",
+        "How many ephemeral messages a tenant may push at once before the rate applies.",
     )
     .with_unit("messages"),
     setting(
@@ -768,7 +789,9 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_MESH_PEERS",
         Unset::Derived("none"),
         Kind::Peers(field!(mesh.peers)),
-        "The other brokers of the cluster, separated by commas: hosts, or host:port if their mesh port differs. Without any, the broker neither listens for peers nor dials them. The file may have one on each line, and SIGHUP reads it again.",
+        "The other brokers of the cluster, separated by commas: hosts, or host:port if their mesh port differs. \
+         Without any, the broker neither listens for peers nor dials them. The file may have one on each line, and \
+         SIGHUP reloads it.",
     )
     .with_aliases(&["QUEEN_UDP_PEERS"]),
     setting(
@@ -800,25 +823,28 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_SYNC_SECRET",
         Unset::Derived("none"),
         Kind::Secret(field!(mesh.secret)),
-        "The secret that peers authenticate with, the same on all brokers. Without it there is no authentication, and no broker is a member of another's cluster. SIGHUP reads its file again. It is never shown.",
+        "The secret that peers authenticate with, the same on all brokers. Without it there is no authentication, and \
+         each broker serves its ephemeral queues alone. SIGHUP reloads its file. It is never shown.",
     ),
     setting(
         "QUEEN_SYNC_SECRET_PREVIOUS",
         Unset::Derived("none"),
         Kind::PreviousSecret(field!(mesh.previous_secret)),
-        "The secret before QUEEN_SYNC_SECRET, which is accepted too while the brokers get the new one, one after the other. SIGHUP reads its file again, which may be empty. It is never shown.",
+        "The previous QUEEN_SYNC_SECRET, which is still accepted during a rotation. SIGHUP reloads its file, which \
+         may be empty. It is never shown.",
     ),
     setting(
         "QUEEN_MESH_LEGACY_HELLO",
         Unset::Derived("true without QUEEN_SYNC_SECRET, else false"),
         Kind::OptionalBoolean(field!(mesh.legacy_hello)),
-        "Whether the handshake of queen-engine is used and accepted, which can be replayed. Such peers get hints and are no members.",
+        "Whether to use and accept queen-engine's handshake, which is open to replay attacks. Such peers get \
+         notifications, but do not become cluster members.",
     ),
     setting(
         "QUEEN_PEER_TLS_CA",
         Unset::Derived("the system's"),
         Kind::PemFile(field!(mesh.peer_tls_ca)),
-        "A PEM file with the authorities that verify the certificates of peers whose HTTP port uses TLS.",
+        "A PEM file with the CAs to trust for peers whose HTTP port uses TLS, and for `wss://` Rembus links.",
     ),
     setting(
         "QUEEN_SYNC_ENABLED",
@@ -840,7 +866,8 @@ pub(super) const TABLE: &[Setting] = &[
         "ms",
         100..=3_600_000,
         mesh.dead_threshold_ms,
-        "After this time without a frame, a peer is shown as dead and its connection is closed. So is a connection that takes nothing for this time."
+        "After this time without a frame, a peer is shown as dead and its connection is closed. So is a connection \
+         whose writes are blocked for this long."
     ),
     setting(
         "QUEEN_REMBUS_ADDR",
@@ -858,7 +885,8 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_REMBUS_POLICY",
         Unset::Value("first_up"),
         Kind::Policy(field!(rembus.policy)),
-        "Which of several components that implement a method gets a call: the first that can be reached, each in turn, or the one with the fewest calls.",
+        "Which of several components that implement a method gets a call: `first_up` (the first reachable one), \
+         `round_robin`, or `less_busy` (the one with the fewest calls).",
     ),
     setting(
         "QUEEN_REMBUS_OVERWRITE",
@@ -876,7 +904,8 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_REMBUS_LINKS",
         Unset::Derived("none"),
         Kind::Text(field!(rembus.links)),
-        "Rembus brokers above this one, such as `ws://one:8338`. A space separates brokers, and a comma several addresses of the same one.",
+        "Upstream Rembus brokers, such as `ws://one:8338`. A space separates brokers, and a comma several addresses \
+         of the same one.",
     ),
     setting(
         "QUEEN_REMBUS_ADMINS",
@@ -886,7 +915,7 @@ pub(super) const TABLE: &[Setting] = &[
     ),
     setting(
         "QUEEN_REMBUS_AUTHENTICATED",
-        Unset::Derived("as JWT_ENABLED"),
+        Unset::Derived("true with JWT_ENABLED or QUEEN_USERS"),
         Kind::OptionalBoolean(field!(rembus.authenticated)),
         "Whether a Rembus component has to prove its name with a key before it is served.",
     ),
@@ -894,7 +923,7 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_REMBUS_LOOPBACK_OPEN",
         Unset::Value("false"),
         Kind::Boolean(field!(rembus.loopback_open)),
-        "Whether Rembus components on the broker's own machine are spared that proof.",
+        "Whether Rembus components on the broker's own machine are exempt from that proof.",
     ),
     setting(
         "QUEEN_REMBUS_PIN",
@@ -906,7 +935,8 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_REMBUS_KEY",
         Unset::Derived("none"),
         Kind::PemFile(field!(rembus.key)),
-        "A PEM file with the private key that proves this broker's name to Rembus brokers above it: RSA, or on the curve P-256.",
+        "A PEM file with the private key that proves this broker's name to upstream Rembus brokers: RSA, or on the \
+         curve P-256.",
     ),
     setting(
         "QUEEN_KAFKA",
@@ -932,7 +962,8 @@ pub(super) const TABLE: &[Setting] = &[
         "",
         1..=100_000,
         kafka.default_partitions,
-        "The number of partitions that a topic gets, for good, if it is not created with one. With `--kafka` the default is 8, except for queues from earlier releases."
+        "The partition count of a topic that is created without one. Changing this does not affect topics whose count \
+         is stored. With `--kafka` the default is 8, except for queues from earlier releases."
     ),
     setting(
         "QUEEN_KAFKA_AUTO_CREATE_TOPICS",
@@ -946,7 +977,7 @@ pub(super) const TABLE: &[Setting] = &[
         "",
         16..=1_000_000,
         kafka.max_connections,
-        "Open Kafka connections; further ones are closed at once."
+        "The limit on open Kafka connections; further ones are closed at once."
     ),
     integer!(
         "QUEEN_KAFKA_MAX_BUFFERED_BYTES",
@@ -968,7 +999,7 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_KAFKA_TLS_CERT",
         Unset::Derived("none"),
         Kind::PemFile(field!(kafka.tls_certificate)),
-        "A PEM file with the certificate chain of the Kafka port, which then speaks TLS; SIGHUP reads it again.",
+        "A PEM file with the certificate chain of the Kafka port, which then speaks TLS; SIGHUP reloads it.",
     ),
     setting(
         "QUEEN_KAFKA_TLS_KEY",
@@ -980,7 +1011,8 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_KAFKA_TLS_CLIENT_CA",
         Unset::Derived("none"),
         Kind::PemFile(field!(kafka.tls_client_ca)),
-        "A PEM file with the authorities whose certificates Kafka's clients may show in place of a SASL login. It needs `QUEEN_USERS`, and the facade refuses it; SIGHUP reads it again.",
+        "A PEM file with the CAs for client certificates, which Kafka clients may present instead of a SASL login. It \
+         needs `QUEEN_USERS`, and the facade refuses it; SIGHUP reloads it.",
     ),
     setting(
         "QUEEN_KAFKA_SASL",
@@ -992,7 +1024,9 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_KAFKA_EXTRA_LISTENERS",
         Unset::Derived("none"),
         Kind::Listeners(field!(kafka.extra_listeners)),
-        "Up to 8 more ports for Kafka's clients, separated by semicolons. Each is `NAME addr=IP:PORT advertised=HOST:PORT`, optionally with `sasl=`, `cert=`, `key=` and `client_ca=`. It takes none of these from the first listener.",
+        "Up to 8 more ports for Kafka's clients, separated by semicolons. Each is `NAME addr=IP:PORT \
+         advertised=HOST:PORT`, optionally with `sasl=`, `cert=`, `key=` and `client_ca=`. It inherits none of these \
+         from the first listener.",
     ),
     integer!(
         "QUEEN_KAFKA_GROUP_JOIN_DELAY_MS",
@@ -1054,8 +1088,8 @@ pub(super) const TABLE: &[Setting] = &[
         "transactions",
         1..=1_000_000,
         kafka.transactions_open_max,
-        "The most Kafka transactions that a tenant has open at a time, over all brokers; for a facade, the most in its \
-         process. A producer that would begin another has to wait."
+        "The maximum number of Kafka transactions that a tenant has open at a time, over all brokers; for a facade, \
+         the most in its process. A producer that would begin another has to wait."
     ),
     integer!(
         "QUEEN_KAFKA_TXN_MAX_TIMEOUT_MS",
@@ -1097,7 +1131,8 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_KAFKA_FORWARD_SNI_HOST",
         Unset::Value("false"),
         Kind::Boolean(field!(kafka.forwards_sni_host)),
-        "Whether the name that a client has dialled by TLS is the `Host` of its calls to Queen, for a proxy that routes by it. It needs TLS.",
+        "Whether the facade sends a client's TLS server name (SNI) as the `Host` of its calls to Queen, for a proxy \
+         that routes by it. It needs TLS.",
     ),
     setting(
         "QUEEN_KAFKA_EMBEDDED",
@@ -1129,7 +1164,8 @@ pub(super) const TABLE: &[Setting] = &[
         "QUEEN_TOKEN",
         Unset::Derived("none"),
         Kind::Token(field!(facade.token)),
-        "The token of the facade's calls, unless a connection has shown its own by SASL; never shown. A cluster of facades needs it for its registry.",
+        "The token of the facade's calls, unless a connection has sent its own by SASL; never shown. A cluster of \
+         facades needs it for its registry.",
     ),
     setting(
         "QUEEN_KAFKA_DEDUPLICATE",
@@ -1153,7 +1189,8 @@ pub(super) const TABLE: &[Setting] = &[
         "records",
         1..=1_000_000_000,
         facade.transaction_records,
-        "The most records of one transaction through the facade; beyond that, MESSAGE_TOO_LARGE. More than 50000 count as 50000."
+        "The maximum number of records of one transaction through the facade; beyond that, MESSAGE_TOO_LARGE. More \
+         than 50000 count as 50000."
     ),
     integer!(
         "QUEEN_KAFKA_TXN_MAX_STAGED_BYTES",
@@ -1227,7 +1264,7 @@ pub(super) const TABLE: &[Setting] = &[
         "JWT_ROLE_CLAIM",
         Unset::Derived("the claims role and roles"),
         Kind::Text(field!(jwt.role_claim)),
-        "The claim that has a token's roles. Dots lead into objects, as in `realm_access.roles`.",
+        "The claim that has a token's roles. Dots select nested claims, as in `realm_access.roles`.",
     ),
     setting(
         "JWT_SKIP_PATHS",

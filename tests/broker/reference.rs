@@ -12,8 +12,9 @@ use crate::common::{Broker, Issuer, Response, SECRET, eventually};
 fn the_reference_is_up_to_date() {
     let settings = Command::new(env!("CARGO_BIN_EXE_queen")).arg("--help-markdown").output().expect("the broker runs");
     let settings = format!(
-        "# Settings\n\nEvery setting is an environment variable. `queen --check-config` shows what is in force, and names \
-         what is wrong. A size or a duration may have a [unit](../operate/command.md#values), as in `64MiB` or `30s`.\n\n{}",
+        "# Settings\n\nEvery setting is an environment variable. `queen --check-config` prints the values in effect \
+         and reports invalid ones. `queen` is the broker, and `queen-kafka` the [facade](../kafka/facade.md). \
+         A size or a duration may have a [unit](../operate/command.md#values), as in `64MiB` or `30s`.\n\n{}",
         String::from_utf8(settings.stdout).expect("text")
     );
     let mut pages = vec![
@@ -61,8 +62,8 @@ fn metrics_markdown() -> String {
     let page = eventually("the metrics of the mesh", || Some(client.get("/metrics/prometheus")).filter(has_peer));
     let mut text = String::from(
         "# Metrics\n\n\
-         `/metrics/prometheus` has these, in the text format of Prometheus. Some are there only if what they count is \
-         switched on, such as TLS.\n\n| metric | type | meaning |\n|---|---|---|\n",
+         `/metrics/prometheus` serves these in the Prometheus text format. Some appear only if their feature, such as \
+         TLS, is on.\n\n| metric | type | meaning |\n|---|---|---|\n",
     );
     let mut help = None;
     for line in page.text().lines() {

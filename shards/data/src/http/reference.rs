@@ -346,14 +346,17 @@ fn index_page() -> String {
     }
     text.push_str(
         "\n## What all routes share\n\n\
-         - Requests and responses are JSON, unless a route names another media type. Later releases may add members to any \
+         - Requests and responses are JSON, unless a route names another media type. Durable pushes and transactions \
+         also take [binary bodies](../../guide/clients.md#binary-bodies). Later releases may add members to any \
          response, and values to any enumeration.\n\
          - In a path, `:name` is one percent-encoded segment, and `*name` is the rest of the path with its slashes. A \
          trailing slash makes another path.\n\
          - A GET route also accepts HEAD, except for the pops.\n\
+         - The response header `x-queen-ignored` names parameters and members that were accepted but had no effect.\n\
          - An error has a body with `error` for people and `code` for programs. [Errors](../errors.md) lists the codes and \
          their statuses.\n\
-         - Roles apply only if [tokens](../../operate/access.md) are required. The paths in `JWT_SKIP_PATHS` need no token.\n\
+         - Roles apply only if [tokens](../../operate/access.md) or users are turned on. \
+         The paths in `JWT_SKIP_PATHS` need no token.\n\
          - With [users](../../operate/users.md), rules can give the rights of a route in place of its role. A rule that \
          denies one of them wins over the role.\n",
     );
@@ -496,9 +499,10 @@ fn common_count(left: &[Field], right: &[Field]) -> usize {
 pub fn errors_markdown() -> String {
     let mut text = String::from(
         "# Errors\n\n\
-         Every error has a body such as `{\"error\":\"Not Found\",\"code\":\"no_such_route\"}`. `error` is for people and \
-         may change; `code` is for programs and stays. A few errors have a `hint` at what was probably meant. Where a retry can help, the answer says after how many seconds in \
-         `Retry-After`.\n\n\
+         An error has a body such as `{\"error\":\"Not Found\",\"code\":\"no_such_route\"}`. `error` is for people and \
+         may change; `code` is for programs and is stable. A few errors add a `hint`. The last column is the \
+         `Retry-After` header. An error without it can still be temporary, as most 429s are: retry those with backoff. \
+         A failed ack or a rolled-back transaction can have status 200, so check `success` too.\n\n\
          | status | code | meaning | retry after |\n|---|---|---|---|\n",
     );
     let mut codes: Vec<_> = Code::all().collect();

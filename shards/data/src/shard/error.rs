@@ -42,7 +42,8 @@ struct Row {
 }
 
 codes! {
-    /// The request's head is malformed, or the body or query of a request that is not an ephemeral one is invalid.
+    /// The request line, a header, the query or the body is invalid. Ephemeral routes have their own code for the last
+    /// two.
     BadRequest 400 "bad_request" None;
     /// The body or query of an ephemeral request is malformed, or one of its fields is missing or out of range.
     EphemeralBadRequest 400 "ephemeral_bad_request" None;
@@ -50,27 +51,28 @@ codes! {
     BadBody 400 "bad_body" None;
     /// Plain HTTP on a port that speaks TLS.
     TlsRequired 400 "tls_required" None;
-    /// A call on keys is invalid. `reason` says in a word why.
+    /// A call on keys is invalid. `reason` says why.
     KvBadRequest 400 "kv_bad_request" None;
-    /// A call on locks is invalid. `reason` says in a word why.
+    /// A call on locks is invalid. `reason` says why.
     LocksBadRequest 400 "locks_bad_request" None;
-    /// A call on timers is invalid. `reason` says in a word why.
+    /// A call on timers is invalid. `reason` says why.
     TimersBadRequest 400 "timers_bad_request" None;
     /// `x-queen-tenant` is not a UUID.
     BadTenant 400 "bad_tenant" None;
-    /// The request carries no token.
+    /// The request has no credential.
     AuthRequired 401 "auth_required" None;
-    /// The token is malformed, is not signed with a trusted key, or is meant for another service.
+    /// The credential is malformed, unknown or revoked, is not signed with a trusted key, or is meant for another
+    /// service.
     InvalidToken 401 "invalid_token" None;
-    /// The token has expired.
+    /// The credential has expired.
     TokenExpired 401 "token_expired" None;
-    /// The token does not permit this request.
+    /// The caller's roles or rules do not permit this request, or its `Origin` or `Host` is not allowed.
     Forbidden 403 "forbidden" None;
     /// The tenant has no grant for ephemeral queues.
     FeatureGated 403 "feature_gated" None;
     /// The tenant's grant is used up.
     EphemeralQuotaExceeded 403 "ephemeral_quota_exceeded" None;
-    /// The tenant stores as much in durable queues as it may.
+    /// The tenant has reached its storage quota for durable queues.
     StorageQuotaExceeded 403 "storage_quota_exceeded" None;
     /// A timer's delay is longer than 90 days.
     TimerHorizonExceeded 403 "timer_horizon_exceeded" None;
@@ -80,19 +82,20 @@ codes! {
     NoSuchRoute 404 "no_such_route" None;
     /// The path exists, but not with this method.
     MethodNotAllowed 405 "method_not_allowed" None;
-    /// The ephemeral queue does not exist on this node.
+    /// The ephemeral queue does not exist on this broker.
     EphemeralQueueNotFound 404 "ephemeral_queue_not_found" None;
     /// The tenant has no grant, or no limits for durable queues.
     QuotaNotFound 404 "quota_not_found" None;
-    /// The tenant has no such durable queue.
+    /// The durable queue does not exist or has another id than the request expects. A seek also gets this if the queue
+    /// has no partition.
     QueueNotFound 404 "queue_not_found" None;
     /// The durable queue has no such partition.
     PartitionNotFound 404 "partition_not_found" None;
-    /// The consumer group has live Kafka members, which would not notice a pop or a seek.
+    /// The consumer group has live Kafka members, which would not notice a pop, a seek or a `groupOnly` redrive.
     KafkaMembers 409 "kafka_members" None;
-    /// `ifAbsent` does not hold: the tenant has a durable queue with this name. Nothing was changed.
+    /// The request has `ifAbsent`, and the durable queue exists. Nothing was changed.
     QueueExists 409 "queue_exists" None;
-    /// `ifOptions` does not hold: the queue has other options. Nothing was changed.
+    /// The queue's options differ from `ifOptions`. Nothing was changed.
     OptionsChanged 409 "options_changed" None;
     /// The queue's `cleanup.policy` does not allow its messages to be deleted.
     CleanupPolicy 409 "cleanup_policy" None;
@@ -110,57 +113,62 @@ codes! {
     UsersOff 409 "users_off" None;
     /// The tenant has reached its limit of users, rules or client quotas, or a user its limit of credentials.
     AccessLimit 429 "access_limit" None;
-    /// A broker that does not know the feature uses the store.
+    /// The store is in use by an older broker that does not support the feature.
     OlderBroker 409 "older_broker" None;
     /// `If-Match` or another conditional header does not hold, or the route cannot check it. Nothing was changed.
     PreconditionFailed 412 "precondition_failed" None;
-    /// The message is larger than its queue may ever hold, or a key or its value is longer than allowed.
+    /// A request body, message, timer payload, key or value exceeds its size limit.
     PayloadTooLarge 413 "payload_too_large" None;
-    /// The request asks for another version of WebSocket than 13.
+    /// The request asks for a WebSocket version other than 13.
     UpgradeRequired 426 "upgrade_required" None;
-    /// An ephemeral queue with the policy `reject` has reached its limits, or a push would exceed a durable one's `maxSize`.
+    /// An ephemeral queue with the policy `reject` has reached its limits, or a push would exceed a durable one's
+    /// `maxSize`. Only the durable queue sends `Retry-After`, of 1 s.
     QueueFull 429 "queue_full" None;
-    /// The tenant pushes faster than its rate allows.
+    /// The tenant's rate limit or a client quota is exceeded. `Retry-After` is the actual wait, rounded up, so it can
+    /// be more than 1 s.
     RateLimited 429 "rate_limited" Some(1);
-    /// The tenant has as many pending timers as `QUEEN_TIMERS_MAX` allows, or as many bytes in them as it may store.
+    /// The tenant's pending timers have reached `QUEEN_TIMERS_MAX` or its storage quota.
     TimerLimitExceeded 429 "timer_limit_exceeded" None;
-    /// The node has reached its limit of queues.
+    /// The broker has reached its limit of ephemeral queues.
     QueueLimit 429 "queue_limit" None;
-    /// The queue has reached its limit of partitions.
+    /// The ephemeral queue has reached its limit of partitions.
     PartitionLimit 429 "partition_limit" None;
-    /// The queue has reached its limit of consumer groups.
+    /// The ephemeral queue has reached its limit of consumer groups.
     GroupLimit 429 "group_limit" None;
-    /// The node or the tenant has reached its limit of waiting pops and acquires.
+    /// The broker or the tenant has reached its limit of waiting requests, or the connection its limit of 10,000 open
+    /// calls.
     ParkedLimit 429 "parked_limit" None;
     /// The tenant has reached its limit of connections, so this one is closed.
     TenantConnectionLimit 429 "tenant_connection_limit" Some(1);
-    /// A bug in the broker: it has not checked a right that the route needs, so it does not serve the request.
+    /// A bug in the broker: a handler skipped an access or admission check, so the request was refused.
     Internal 500 "internal_error" None;
-    /// No reply arrived in time.
+    /// No reply arrived in time, or the call was cancelled, or its reply was dropped for lack of memory.
     NoReply 504 "no_reply" None;
-    /// The node's memory for ephemeral messages is used up, or the store cannot be reached.
+    /// The memory for ephemeral messages is used up, the store is unreachable, or the broker is starting or stopping.
     EphemeralUnavailable 503 "ephemeral_unavailable" Some(1);
     /// An operator has switched ephemeral queues off.
     EphemeralDisabled 503 "ephemeral_disabled" Some(5);
     /// The partition's owner changed during the request.
     OwnerMoved 503 "owner_moved" Some(1);
-    /// The node that owns the partition could not be reached.
+    /// The broker that owns the partition could not be reached.
     EphemeralForwardFailed 503 "ephemeral_forward_failed" Some(1);
-    /// The broker whose view was asked for did not answer, or runs an older release.
+    /// The broker named in `member` did not respond, or runs an older release.
     MemberUnavailable 503 "member_unavailable" Some(1);
     /// An operator has switched push maintenance on, and the request cannot be spooled.
     Maintenance 503 "maintenance" Some(5);
     /// The push had to be spooled, and the broker's spool is at its limit or cannot write to its disk.
     SpoolFull 503 "spool_full" Some(5);
-    /// The keys for the verification of tokens cannot be fetched.
+    /// Signing keys cannot be fetched, or users and rules are not loaded yet. Also if the store or a peer has users and
+    /// this broker lacks `QUEEN_USERS`.
     AuthUnavailable 503 "auth_unavailable" Some(1);
-    /// The store of the durable queues cannot be reached.
+    /// The database or the bucket is unreachable or too slow, or the disk is full. A write may have been stored all the
+    /// same.
     StoreUnavailable 503 "store_unavailable" Some(1);
-    /// The store did not serve a call on keys. `reason` says in a word why.
+    /// The store did not serve a call on keys. `reason` says why.
     KvUnavailable 503 "kv_unavailable" Some(1);
     /// An operator has switched keys and locks off.
     KvDisabled 503 "kv_disabled" Some(5);
-    /// The store did not serve a call on timers. `reason` says in a word why.
+    /// The store did not serve a call on timers. `reason` says why.
     TimersUnavailable 503 "timers_unavailable" Some(1);
     /// An operator has switched the scheduling of timers off, or the store feature `timers` is not on.
     TimersDisabled 503 "timers_disabled" Some(5);
@@ -168,11 +176,11 @@ codes! {
     StreamsDisabled 503 "streams_disabled" Some(5);
     /// The stream's query is registered with another `config_hash`. Nothing was changed.
     StreamChanged 409 "stream_changed" None;
-    /// A value of a stream's state, or all that a read of it finds, is larger than allowed.
+    /// A value in a stream's state, or the result of a state read, exceeds its size limit.
     StateTooLarge 413 "state_too_large" None;
     /// The tenant has reached its limit of stream queries.
     StreamLimit 429 "stream_limit" None;
-    /// A lane or the node's buffers are full, or the node is stopping and accepts no more clients.
+    /// An internal queue or a memory budget is full, or the broker is at its connection limit or is stopping.
     Overloaded 503 "overloaded" Some(1);
 }
 

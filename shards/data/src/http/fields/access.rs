@@ -19,7 +19,8 @@ pub(crate) const OPERATIONS: &[&str] = &[
     "idempotentWrite",
 ];
 
-const LIMIT: Field = field("limit", Kind::Integer(1), "The most to list; 1,000 by default, and 10,000 at most.");
+const LIMIT: Field =
+    field("limit", Kind::Integer(1), "The maximum number of rows to return; 1,000 by default, and 10,000 at most.");
 const ROLES: Field =
     field("roles", Kind::Texts, "What it may do without a rule: `read-only`, `write-only`, `read-write` or `admin`.");
 const PASSWORD: Field = field("password", Kind::Any, "Its password for both kinds of SCRAM, or null for none.");
@@ -27,7 +28,7 @@ const SUBJECTS: Field =
     field("subjects", Kind::Texts, "The subjects of its client certificates, as in `CN=ann,O=shop`.");
 const TTL: Field = field("ttlSeconds", Kind::Integer(1), "For how long the API key works; for ever by default.");
 
-pub(crate) const USERS: &[Field] = &[field("after", Kind::Text, "`next` of the page before."), LIMIT];
+pub(crate) const USERS: &[Field] = &[field("after", Kind::Text, "`next` of the previous page."), LIMIT];
 pub(crate) const USER: &[Field] = &[ROLES, PASSWORD, SUBJECTS];
 pub(crate) const NEW_USER: &[Field] = &[
     required("name", Kind::Text, "Its name, of at most 255 bytes."),

@@ -52,9 +52,9 @@ const PARTITION: Field = field("partition", Text, "The partition's name; `Defaul
 const ANY_PARTITION: Field = field("partition", Text, "Only messages of this partition.");
 const PAYLOAD: Field = required("payload", Any, "Any JSON value. It arrives exactly as it was sent.");
 const GROUP: Field =
-    field("group", Text, "The consumer group. Consumers without one share the messages among all of them.");
+    field("group", Text, "The consumer group. Consumers without one compete for the messages, as one default group.");
 const CONSUMER_GROUP: Field = field("consumerGroup", Text, "The same as `group`.");
-const WAIT: Field = field("wait", Boolean, "Whether to wait for a message if there is none.");
+const WAIT: Field = field("wait", Boolean, "Whether to wait for a message if there is none; false by default.");
 const TIMEOUT: Field = field("timeout", Integer(0), "The longest wait in milliseconds; 30,000 by default.");
 const REPLY_TIMEOUT: Field =
     field("timeout", Integer(1), "The longest wait for the reply in milliseconds; 30,000 by default.");
@@ -63,7 +63,7 @@ const AUTO_ACK: Field = field(
     Boolean,
     "Whether delivery counts as the ack. Otherwise messages come back when their lease ends without one.",
 );
-const BATCH: Field = field("batch", Integer(1), "The most messages to return; 1 by default.");
+const BATCH: Field = field("batch", Integer(1), "The maximum number of messages to return; 1 by default.");
 const CLUSTER: Field = field("cluster", Boolean, "Whether to sum over all brokers of the cluster.");
 
 const POP_MEMBERS: [Field; 8] = [QUEUE, ANY_PARTITION, GROUP, CONSUMER_GROUP, BATCH, WAIT, TIMEOUT, AUTO_ACK];
@@ -81,7 +81,12 @@ pub(crate) const DEPTH: &[Field] = &[GROUP, CONSUMER_GROUP, CLUSTER];
 
 /// The query of the ephemeral listing.
 pub(crate) const QUEUES: &[Field] = &[
-    field("limit", Integer(1), "The most queues to return; all by default."),
+    field(
+        "limit",
+        Integer(1),
+        "The maximum number of queues to return. By default, as many as fit into one response; `more` says if that is \
+         not all.",
+    ),
     field("after", Text, "Only queues whose names come after this one."),
     CLUSTER,
 ];
@@ -105,7 +110,7 @@ pub(crate) const ACK: &[Field] = &[
                 "`completed` by default. `failed` and `retry` return the message. So does `unread`, which uses up no attempt.",
             ),
         ]),
-        "The messages that were dealt with.",
+        "The messages to acknowledge.",
     ),
 ];
 
@@ -129,7 +134,7 @@ pub(crate) const REQUESTS: &[Field] = &[
         Boolean,
         "Whether the connection's next request ends the response. The calls that are still open then pass to the next batch.",
     ),
-    field("cancel", Integers, "Such calls of earlier batches, which end at once with `no_reply`."),
+    field("cancel", Integers, "The ids of open calls of earlier batches to cancel. They end at once with `no_reply`."),
 ];
 
 /// The body of an exchange.
@@ -146,12 +151,12 @@ const SLA: Field = field(
 );
 
 const EPHEMERAL_OPTIONS: Kind = Object(&[
-    field("maxBytes", Integer(0), "The most payload bytes in the queue."),
-    field("maxLength", Integer(0), "The most messages in the queue."),
+    field("maxBytes", Integer(0), "The maximum number of payload bytes in the queue."),
+    field("maxLength", Integer(0), "The maximum number of messages in the queue."),
     field("policy", Word(&["reject", "dropOldest"]), "What happens to a push that exceeds either."),
     field("ttlSeconds", Integer(0), "The age at which a message is dropped; 0 keeps it."),
     field("leaseSeconds", Integer(0), "How long a message waits for its ack before it comes back."),
-    field("retryLimit", Integer(0), "How often a message is delivered before it is dropped."),
+    field("retryLimit", Integer(0), "How many times a message is delivered before it is dropped."),
     SLA,
     field("sharded", Boolean, "Whether its partitions are spread over all shards. This is fixed once it is declared."),
     field(
@@ -188,9 +193,14 @@ pub(crate) const DURABLE_POP: &[Field] = &[
     field(
         "batch",
         Integer(0),
-        "The most messages to return; 200 by default, or 1 with leases per message. Without it, acks renew the lease.",
+        "The maximum number of messages to return; 200 by default, or 1 with leases per message. If it is not given, \
+         acks also renew the lease.",
     ),
-    field("partitions", Integer(0), "The most partitions to take messages from; 1 by default, 0 is no limit."),
+    field(
+        "partitions",
+        Integer(0),
+        "The maximum number of partitions to take messages from; 1 by default, 0 is no limit.",
+    ),
     WAIT,
     TIMEOUT,
     AUTO_ACK,
@@ -202,15 +212,24 @@ pub(crate) const DURABLE_POP: &[Field] = &[
          partition it holds for that partition only.",
     ),
     field("subscriptionFrom", Text, "Where a new group begins: `now`, or a time such as `2026-11-30T02:47:04Z`."),
-    field("conflation", Boolean, "Whether to return only the newest message of each partition."),
+    field(
+        "conflation",
+        Boolean,
+        "Whether to return only the newest message of each partition. It needs a group, and cannot be used with \
+         `autoAck`.",
+    ),
     field("takeover", Boolean, "Whether to pop although the group has live Kafka members."),
     KAFKA,
-    field("autopilot", Boolean, "Whether the broker chooses `batch` and `partitions`."),
+    field(
+        "autopilot",
+        Boolean,
+        "Changes the defaults of `batch` to 100 and of `partitions` to 8. A pop of one partition ignores it.",
+    ),
     field("namespace", Text, "Without a queue in the path: messages of all queues of this namespace."),
     field("task", Text, "Without a queue in the path: messages of all queues of this task."),
 ];
 
-const IF_QUEUE_ID: Field = field("ifQueueId", Text, "The id that the queue must have. Otherwise the answer is 404.");
+const IF_QUEUE_ID: Field = field("ifQueueId", Text, "The id that the queue must have. Otherwise the response is 404.");
 const IF_QUEUE_IDS: Field = field(
     "ifQueueIds",
     Object(&[]),
@@ -219,7 +238,8 @@ const IF_QUEUE_IDS: Field = field(
 const KAFKA_TIMESTAMP: Field = field(
     "kafkaTimestamp",
     Integer(-1),
-    "The `t` of the payload, if that is the envelope of a Kafka record. Searches by time then find the messages of this partition by their `t`.",
+    "If the payload is the envelope of a Kafka record: its timestamp `t`. Searches by time in this partition then use \
+     these timestamps.",
 );
 
 pub(super) const HEADERS: Field = field(
@@ -249,22 +269,26 @@ pub(crate) const DURABLE_PUSH: &[Field] = &[
     field(
         "spool",
         Boolean,
-        "Whether the messages may be `buffered`; true by default, but for a push with `ifQueueIds` or `kafkaBatches`.",
+        "Whether the messages may be `buffered`; true by default, except for a push with `ifQueueIds` or \
+         `kafkaBatches`.",
     ),
     field(
         "kafkaBatches",
         Objects(&[
-            required("count", Integer(1), "How many of the next items it has. They are for one partition."),
+            required("count", Integer(1), "The number of consecutive items in the batch, all for one partition."),
             field("producerId", Integer(0), "The id of its idempotent producer. It needs the next two members."),
             field("epoch", Integer(0), "That producer's epoch."),
             field("sequence", Integer(0), "The sequence number of its first record."),
             field(
                 "hasPredecessor",
                 Boolean,
-                "Whether it is out of order in a partition that does not know its producer; false by default.",
+                "Whether to refuse the batch as out of order if the partition does not know its producer; false by \
+                 default.",
             ),
         ]),
-        "Divides all items into Kafka's batches, as a facade does. With the store feature `facade-idempotence`, each is stored only if it is its producer's next. The results have no ids, and only the first of a batch has `offset` or `code`.",
+        "Divides all items into Kafka's batches, as a facade does. With the store feature `facade-idempotence`, each \
+         is stored only if it has its producer's next sequence number. The results have no ids, and only the first of \
+         a batch has `offset` or `code`.",
     ),
     IF_QUEUE_IDS,
 ];
@@ -279,7 +303,8 @@ const ACK_MEMBERS: [Field; 6] = [
     field(
         "status",
         Text,
-        "`completed`, `failed`, `dlq` or `retry`, which does not count as an attempt. Letter case does not matter.",
+        "`completed`, `failed`, `dlq` or `retry`. A `retry` does not count as an attempt. Letter case does not \
+         matter.",
     ),
     field("leaseId", Text, "The lease that the pop returned."),
     field("error", Text, "Why it failed. A dead letter keeps it."),
@@ -326,14 +351,14 @@ const KEY_OP: &[Field] = &[
     NAMESPACE,
     field("key", Text, "The key, of up to 512 bytes."),
     field("keys", Texts, "The keys of `getMany`."),
-    field("prefix", Text, "How the keys of `getPrefix` begin. A transaction cannot use it."),
-    field("after", Text, "Only keys after this one: the `nextAfter` of the page before."),
-    field("limit", Integer(1), "The most keys of `getPrefix`; 100 by default, and at most 1,000."),
+    field("prefix", Text, "The key prefix for `getPrefix`. A transaction cannot use it."),
+    field("after", Text, "Only keys after this one: the `nextAfter` of the previous page."),
+    field("limit", Integer(1), "The maximum number of keys of `getPrefix`; 100 by default, and at most 1,000."),
     field("keysOnly", Boolean, "Whether `getPrefix` leaves out the values."),
     VALUE,
     field("delta", Any, "The number that `incr` adds. A key that does not exist counts as 0."),
-    field("min", Any, "The lowest result of `incr`. Otherwise it has no effect."),
-    field("max", Any, "The highest result of `incr`. Otherwise it has no effect."),
+    field("min", Any, "`incr` is not applied if its result would be below this."),
+    field("max", Any, "`incr` is not applied if its result would be above this."),
     KEY_TTL,
     FOREVER,
     EXPECT,
@@ -360,24 +385,31 @@ pub(crate) const LOCKS: &[Field] = &[required(
         required("op", Word(&["acquire", "renew", "release", "get"]), "What to do."),
         required("name", Text, "The lock: 1 to 256 bytes, without `#` and control characters."),
         field("ttlSeconds", Integer(1), "The permit's lifetime from now on. `acquire` and `renew` need it."),
-        field("owner", Text, "Who asks, in up to 256 bytes. With it, an `acquire` or `renew` is safe to send again."),
-        field("limit", Integer(1), "Of `acquire`: the number of permits, up to 1,024; 1 by default."),
+        field(
+            "owner",
+            Text,
+            "The holder's name, of up to 256 bytes. With it, an `acquire` or `renew` is safe to send again.",
+        ),
+        field("limit", Integer(1), "For `acquire`: the number of permits, up to 1,024; 1 by default."),
         field(
             "maxWaitMs",
             Integer(0),
-            "Of an `acquire` that is the call's only operation: the longest wait for a permit, in milliseconds; 0 by default, and at most 300,000.",
+            "For an `acquire` that is the call's only operation: the longest wait for a permit, in milliseconds; 0 by \
+             default, and at most 300,000.",
         ),
         field("token", Integer(1), "The permit's latest token. `renew` and `release` need it."),
-        field("slot", Integer(0), "Of `renew` and `release`: the permit's slot; 0 by default."),
+        field("slot", Integer(0), "For `renew` and `release`: the permit's slot; 0 by default."),
     ]),
-    "Up to 64 operations, each on another lock, with 4,096 slots together.",
+    "Up to 64 operations, each on a different lock, with 4,096 slots together.",
 )];
 
-const ROWS: Field = field("limit", Integer(1), "The most rows to return; 100 by default, and 1,000 at most.");
-const NEXT_AFTER: Field = field("after", Text, "The `nextAfter` of the page before.");
+const ROWS: Field =
+    field("limit", Integer(1), "The maximum number of rows to return; 100 by default, and 1,000 at most.");
+const NEXT_AFTER: Field = field("after", Text, "The `nextAfter` of the previous page.");
 
 /// The query of the list of locks.
-pub(crate) const LOCK_LIST: &[Field] = &[field("prefix", Text, "Only locks whose names begin so."), NEXT_AFTER, ROWS];
+pub(crate) const LOCK_LIST: &[Field] =
+    &[field("prefix", Text, "Only locks whose names have this prefix."), NEXT_AFTER, ROWS];
 
 const TIMER_OP: &[Field] = &[
     required("op", Word(&["schedule", "reschedule", "cancel"]), "What to do. The first two do the same."),
@@ -394,13 +426,14 @@ const TIMER_OP: &[Field] = &[
 
 /// The body of a call on timers.
 pub(crate) const TIMERS: &[Field] =
-    &[required("operations", Objects(TIMER_OP), "Up to 256 operations, each on another timer.")];
+    &[required("operations", Objects(TIMER_OP), "Up to 256 operations, each on a different timer.")];
 
 /// The query of the list of timers.
 pub(crate) const TIMER_LIST: &[Field] = &[NEXT_AFTER, ROWS];
 
 /// The query of a cancel.
-pub(crate) const CANCEL_TIMER: &[Field] = &[field("txn", Text, "Comes back if the timer is `absent`.")];
+pub(crate) const CANCEL_TIMER: &[Field] =
+    &[field("txn", Text, "It is echoed in the response if the timer is `absent`.")];
 
 /// The body that switches keys and timers. It needs one of its members.
 pub(crate) const KEYS_TIMERS: &[Field] = &[
@@ -440,7 +473,7 @@ pub(crate) const TRANSACTION: &[Field] = &[
     ),
     field("requiredLeases", Texts, "Leases that have to be valid, or nothing is committed."),
     field("kv", Objects(KEY_OP), "Up to 64 operations on 256 keys. The `guard` of a lock is one of them."),
-    field("timers", Objects(TIMER_OP), "Up to 256 operations, each on another timer."),
+    field("timers", Objects(TIMER_OP), "Up to 256 operations, each on a different timer."),
     IF_QUEUE_IDS,
 ];
 
@@ -452,18 +485,19 @@ pub(crate) const EXTEND: &[Field] =
 pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
     QUEUE,
     field("namespace", Text, "A name that several queues share, for pops across them."),
-    field("task", Text, "Another such name."),
+    field("task", Text, "A second shared name, used like `namespace`."),
     field("mode", Text, "`replace` sets options that are not named back to their defaults."),
     field(
         "ifAbsent",
         Boolean,
-        "Only creates the queue, with the defaults of one that a push makes. If it exists, the answer is 409.",
+        "Only creates the queue, with the defaults of one that a push makes. If it exists, the response is 409.",
     ),
     IF_QUEUE_ID,
     field(
         "ifOptions",
         Object(&[]),
-        "The `options` that `view=topic` has shown. If the queue's width, topic configs or retention differ by now, the answer is 409.",
+        "The `options` that `view=topic` has shown. If the queue's partition count, topic configs or retention differ \
+         by now, the response is 409.",
     ),
     field(
         "options",
@@ -481,7 +515,7 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
             field(
                 "retryLimit",
                 Integer(0),
-                "How often a message is tried again before it is a dead letter; 3 by default.",
+                "How many times a message is retried before it becomes a dead letter; 3 by default.",
             ),
             field(
                 "deliveryLimit",
@@ -491,7 +525,8 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
             field(
                 "backoffMs",
                 Integer(0),
-                "Milliseconds that a message waits after its first failure, with its partition. 0, the default, is off.",
+                "Milliseconds that a message waits after its first failure. Its partition waits too, unless the queue \
+                 has leases per message. 0, the default, is off.",
             ),
             field(
                 "backoffFactor",
@@ -524,10 +559,23 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
                 "With `QUEEN_JOB_OPTIONS`: a pop over several queues takes the higher priority first; 0 by default.",
             ),
             field("delayedProcessing", Integer(0), "Seconds until a pushed message can be popped."),
-            field("windowBuffer", Integer(0), "Seconds that messages are gathered before they can be popped."),
+            field(
+                "windowBuffer",
+                Integer(0),
+                "Seconds that messages are gathered before they can be popped. A partition with 100 waiting messages \
+                 is released early.",
+            ),
             field("minPopWaitTime", Integer(0), "Milliseconds that a waiting pop gathers messages."),
-            field("dedupWindowSeconds", Integer(0), "How long a `transactionId` is remembered, in seconds."),
-            field("retentionEnabled", Boolean, "Whether messages are removed by age."),
+            field(
+                "dedupWindowSeconds",
+                Integer(0),
+                "How long a `transactionId` is remembered, in seconds; 3,600 by default.",
+            ),
+            field(
+                "retentionEnabled",
+                Boolean,
+                "Whether `retentionSeconds` and `completedRetentionSeconds` apply; false by default.",
+            ),
             field("retentionSeconds", Integer(0), "The age at which a message is removed."),
             field("completedRetentionSeconds", Integer(0), "The age at which a consumed message is removed."),
             field(
@@ -555,32 +603,38 @@ pub(crate) const DURABLE_CONFIGURE: &[Field] = &[
             field(
                 "kafkaPartitions",
                 Word(&["numbered", "ranked"]),
-                "Whether Kafka's partition n has the name n or is the n-th. It can be set once.",
+                "Whether Kafka's partition n is the partition named n (`numbered`), or the queue's n-th partition \
+                 (`ranked`). It can be set once.",
             ),
             field(
                 "kafkaPartitioner",
                 Word(&["none", "hash"]),
                 "With `hash`, a push without a numbered partition goes to one, by the hash of its partition's name.",
             ),
-            field("kafkaPayload", Word(&["envelope", "plain"]), "How Kafka's records come over HTTP."),
+            field(
+                "kafkaPayload",
+                Word(&["envelope", "plain"]),
+                "Whether HTTP consumers get Kafka's records in envelopes or as plain values.",
+            ),
             field(
                 "kafkaWidth",
                 Integer(1),
                 "The number of partitions for Kafka's clients, at most 100,000. A lower one than before has no effect.",
             ),
-            field("kafkaFirstWidth", Integer(1), "The same, but only if the queue has no width yet."),
+            field("kafkaFirstWidth", Integer(1), "The same, but only if the queue has no partition count yet."),
             field(
                 "kafkaConfigs",
                 Object(&[]),
                 "Kafka's topic configs to set, or with `null` to remove. Retention follows them, unless the call names it too.",
             ),
         ]),
-        "What to change. `null` is the default.",
+        "The options to change; `null` resets one. Besides those below, `encryptionEnabled` encrypts payloads at \
+         rest, and `maxWaitTimeSeconds` removes messages of that age, even without `retentionEnabled`.",
     ),
 ];
 
 const SINCE_TAG: Field =
-    field("since", Text, "The `tag` of the last answer. Partitions that have not changed since may be left out.");
+    field("since", Text, "The `tag` of the last response. Partitions that have not changed since may be left out.");
 
 /// The query of a durable queue.
 pub(crate) const DURABLE_QUEUE: &[Field] = &[
@@ -624,22 +678,40 @@ pub(crate) const FETCH: &[Field] = &[
                 Any,
                 "In place of `offset`, in all entries: finds the first message from this time on, in milliseconds since 1970, or with `\"max\"` the latest.",
             ),
-            field("maxBytes", Integer(0), "The most payload bytes of this partition."),
+            field(
+                "maxBytes",
+                Integer(0),
+                "The maximum number of payload bytes from this partition; 1 MiB by default, and at most 8 MiB.",
+            ),
         ]),
         "The partitions to read, 1 to 1,024.",
     ),
     field(
         "watch",
         Object(&[QUEUE, SINCE_TAG]),
-        "In place of `entries`: answers as `view=topic` does, and any new message ends the wait too.",
+        "In place of `entries`: responds like a GET of the queue with `view=topic`, and any new message ends the wait \
+         too.",
     ),
-    field("missing", Word(&["error", "empty"]), "What a partition is that no push has made yet; an error by default."),
+    field(
+        "missing",
+        Word(&["error", "empty"]),
+        "How to report a partition that does not exist yet; `error` by default.",
+    ),
     field("positions", Boolean, "Whether each entry also has `nextOffset`, `lastStableOffset` and `logEndOffset`."),
     field("peek", Boolean, "Whether to leave this read out of the queue's SLA and delivery times."),
     IF_QUEUE_IDS,
-    field("maxWaitMs", Integer(0), "The longest wait for `minBytes`, in milliseconds; 0 by default."),
+    field(
+        "maxWaitMs",
+        Integer(0),
+        "The longest wait for `minBytes`, in milliseconds; 0 by default, and at most 30,000.",
+    ),
     field("minBytes", Integer(0), "The fewest bytes that end the wait; 1 by default."),
-    field("maxBytes", Integer(0), "The most payload bytes of the whole answer."),
+    field(
+        "maxBytes",
+        Integer(0),
+        "The maximum number of payload bytes in the response; 8 MiB by default, and at most \
+         `QUEEN_HTTP_MAX_ANSWER_BYTES` or 64 MiB, whichever is less.",
+    ),
 ];
 
 /// The body of a call for changed partitions.
@@ -648,16 +720,20 @@ pub(crate) const CHANGED: &[Field] = &[required(
     Objects(&[
         QUEUE,
         field("since", Text, "Only partitions that were written to from this time on."),
-        field("after", Text, "The `next` of the page before."),
-        field("limit", Integer(1), "The most partitions; 1,000 by default."),
+        field("after", Text, "The `next` of the previous page."),
+        field("limit", Integer(1), "The maximum number of partitions; 1,000 by default and at most."),
     ]),
     "The queues, at most 1,024.",
 )];
 
 /// The query of the durable listing.
 pub(crate) const DURABLE_QUEUES: &[Field] = &[
-    field("stats", Text, "`cached` leaves out what would have to be counted."),
-    field("after", Text, "Where the page begins. A list that is too long for one answer has it in the header `Link`."),
+    field("stats", Text, "`cached` leaves out the `segments` of each queue."),
+    field(
+        "after",
+        Text,
+        "Where the page begins. A list that is too long for one response has it in the header `Link`.",
+    ),
     field(
         "view",
         Word(&["topic", "offsets", "groups"]),
@@ -673,10 +749,10 @@ pub(crate) const DURABLE_DEPTH: &[Field] = &[GROUP, CONSUMER_GROUP];
 /// The query of the list of partitions.
 pub(crate) const PARTITIONS: &[Field] = &[
     field("queue", Text, "Only partitions of this queue."),
-    field("limit", Integer(0), "The most partitions; 610 by default."),
+    field("limit", Integer(0), "The maximum number of partitions; 610 by default."),
 ];
 
-const LIMIT: Field = field("limit", Integer(1), "The most rows to return.");
+const LIMIT: Field = field("limit", Integer(1), "The maximum number of rows to return.");
 const AFTER: Field =
     field("after", Text, "Where the page begins. The `Link` header of the previous page has the value.");
 const OFFSET: Field = field("offset", Integer(0), "How many rows to skip, up to 10,000.");
@@ -706,9 +782,9 @@ pub(crate) const DELETE_GROUP: &[Field] = &[field(
 /// The query of a queue's leases.
 pub(crate) const LEASES: &[Field] = &[
     field("group", Text, "Only the leases of this consumer group."),
-    field("partition", Text, "Only what leases hold of this partition."),
-    field("limit", Integer(1), "The most leases; 100 by default, and at most 1,000."),
-    field("after", Integer(0), "The `next` of the answer before."),
+    field("partition", Text, "Only the leases on this partition."),
+    field("limit", Integer(1), "The maximum number of leases; 100 by default, and at most 1,000."),
+    field("after", Integer(0), "The `next` of the previous response."),
 ];
 
 /// The query of a Kafka group's members.
@@ -716,7 +792,7 @@ pub(crate) const KAFKA_MEMBERS: &[Field] = &[field("queue", Text, "Only their pa
 
 /// The body of a seek.
 pub(crate) const SEEK: &[Field] = &[
-    field("toEnd", Boolean, "True moves the group behind the newest message."),
+    field("toEnd", Boolean, "True moves the group past the newest message."),
     field("timestamp", Text, "Moves the group to the first message from this time on, in ISO 8601."),
     field("offset", Integer(0), "Moves the group to this offset. Only in one partition."),
 ];
@@ -740,8 +816,8 @@ pub(crate) const PAGE: &[Field] = &[LIMIT, OFFSET];
 
 /// The query of the status.
 pub(crate) const STATUS: &[Field] = &[
-    field("from", Text, "The `from` of `timeRange` in the answer; an hour ago by default."),
-    field("to", Text, "The `to` of `timeRange` in the answer; now by default."),
+    field("from", Text, "The `from` of `timeRange` in the response; an hour ago by default."),
+    field("to", Text, "The `to` of `timeRange` in the response; now by default."),
 ];
 
 /// The query of the queues' counts.
@@ -753,16 +829,17 @@ pub(crate) const QUEUE_STATUSES: &[Field] = &[
 ];
 
 const LETTER_GROUP: Field = field("consumerGroup", Text, "Only dead letters of this consumer group.");
-const LETTER_LIMIT: Field = field("limit", Integer(1), "The most dead letters; all that match by default.");
+const LETTER_LIMIT: Field =
+    field("limit", Integer(1), "The maximum number of dead letters; all that match by default.");
 
 /// The query of the list of dead letters.
 pub(crate) const LETTERS: &[Field] = &[
     field("queue", Text, "Only dead letters of this queue."),
     LETTER_GROUP,
     DURABLE_GROUP_ALIAS,
-    field("limit", Integer(0), "The most dead letters; 100 by default, at most 1,000."),
+    field("limit", Integer(0), "The maximum number of dead letters; 100 by default, at most 1,000."),
     OFFSET,
-    field("after", Text, "The `pagination.next` of the page before, for as many pages as there are."),
+    field("after", Text, "The `pagination.next` of the previous page. Unlike `offset`, it has no limit."),
 ];
 
 const ERROR_ID: Field = field("errorId", Text, "Only dead letters whose error has this id.");
@@ -774,7 +851,7 @@ pub(crate) const LETTER_ERRORS: &[Field] = &[
     DURABLE_GROUP_ALIAS,
     field("partition", Text, "Only dead letters of this partition."),
     ERROR_ID,
-    field("after", Text, "The `next` of the answer before, to count the letters that it has left out."),
+    field("after", Text, "The `next` of the previous response, to count the letters that it has left out."),
 ];
 
 /// The body of a request that puts dead letters back.
@@ -789,7 +866,8 @@ pub(crate) const REDRIVE: &[Field] = &[
     field(
         "after",
         Text,
-        "With an error: the `start` of a count, or the `next` of the answer before. Later failures stay.",
+        "With `error` or `errorId`: the `start` from `/api/v1/dlq/errors`, or the `next` of the previous response. \
+         Newer dead letters are left alone.",
     ),
     field("toQueue", Text, "The queue to put them into; the one that they are from by default."),
     field("groupOnly", Boolean, "Whether only `consumerGroup` gets them again. By default every group does."),
@@ -817,7 +895,7 @@ pub(crate) const MESSAGES: &[Field] = &[
     field("status", Text, "`pending`, `processing`, `completed` or `dead_letter`."),
     field("from", Text, "The earliest time, such as `2026-11-30T02:47:04Z`; an hour ago by default."),
     field("to", Text, "The latest time."),
-    field("limit", Integer(0), "The most messages; 200 by default, at most 1,000."),
+    field("limit", Integer(0), "The maximum number of messages; 200 by default, at most 1,000."),
     OFFSET,
 ];
 
@@ -846,7 +924,7 @@ pub(crate) const SLOW: &[Field] = &[
     field(
         "limit",
         Integer(1),
-        "The most requests to return; 100 by default. If there are more, each cause gets its share.",
+        "The maximum number of requests to return; 100 by default. If there are more, each cause gets its share.",
     ),
     OF_CLUSTER,
     OF_MEMBER,
@@ -864,27 +942,27 @@ pub(crate) const FEATURES: &[Field] = &[
 /// The body of a tenant's grant.
 pub(crate) const GRANT: &[Field] = &[
     field("enabled", Boolean, "Whether the tenant may use ephemeral queues; true by default."),
-    field("maxBytes", Integer(1), "The most payload bytes at a time."),
-    field("maxQueues", Integer(1), "The most queues at a time."),
-    field("maxMsgsPerSec", Integer(1), "The most messages pushed per second."),
+    field("maxBytes", Integer(1), "The maximum number of payload bytes at a time."),
+    field("maxQueues", Integer(1), "The maximum number of queues at a time."),
+    field("maxMsgsPerSec", Integer(1), "The maximum number of messages pushed per second."),
 ];
 
 /// The body of a tenant's limits for durable queues.
 pub(crate) const DURABLE_LIMITS: &[Field] = &[
-    field("maxMsgsPerSec", Integer(1), "The most messages pushed per second."),
-    field("maxBytesPerSec", Integer(1), "The most bytes of messages pushed per second."),
-    field("maxStoredBytes", Integer(1), "The most bytes of messages stored at a time."),
-    field("maxConnections", Integer(1), "The most connections to each broker, of all protocols."),
+    field("maxMsgsPerSec", Integer(1), "The maximum number of messages pushed per second."),
+    field("maxBytesPerSec", Integer(1), "The maximum number of bytes of messages pushed per second."),
+    field("maxStoredBytes", Integer(1), "The maximum number of bytes of messages stored at a time."),
+    field("maxConnections", Integer(1), "The maximum number of connections to each broker, of all protocols."),
     field(
         "maxWaitingPops",
         Integer(1),
-        "The most pops, fetches and requests that wait at each broker, on queues of either kind.",
+        "The maximum number of pops, fetches and requests that wait at each broker, on queues of either kind.",
     ),
-    field("maxSpoolBytes", Integer(1), "The most bytes in each broker's spool."),
+    field("maxSpoolBytes", Integer(1), "The maximum number of bytes in each broker's spool."),
 ];
 
 /// The query of what tenants have used of durable queues.
 pub(crate) const DURABLE_USAGE: &[Field] = &[
-    field("limit", Integer(1), "The most tenants to return; 1,000 by default and at most."),
+    field("limit", Integer(1), "The maximum number of tenants to return; 1,000 by default and at most."),
     field("after", Text, "Only tenants after this one."),
 ];

@@ -17,7 +17,7 @@ pub(crate) const STREAM_QUERY: &[Field] = &[
     required(
         "config_hash",
         Text,
-        "Identifies its operators. Another one than the registered one gets 409 without `reset`.",
+        "Identifies its operators. If it differs from the registered hash, the response is 409 unless `reset` is set.",
     ),
     field("reset", Boolean, "True deletes the query's state. Its consumer group stays where it is."),
 ];
@@ -37,7 +37,7 @@ pub(crate) const STREAM_CYCLE: &[Field] = &[
     field(
         "state_ops",
         Objects(&[
-            required("type", Word(&["upsert", "delete"]), "What becomes of the row."),
+            required("type", Word(&["upsert", "delete"]), "What to do with the row."),
             required("key", Text, "Its key, of up to 2,048 bytes."),
             field("value", Any, "For `upsert`: any JSON value of up to 16 MiB."),
         ]),
@@ -69,16 +69,16 @@ pub(crate) const STREAM_CYCLE: &[Field] = &[
     field(
         "release_lease",
         Boolean,
-        "True, the default, completes all leased messages and ends the lease. False keeps it, and completes `count` of \
-         them, but none behind the last of those that has the `transactionId`.",
+        "True, the default, completes all leased messages and ends the lease. False keeps it, and completes `count` \
+         of them, but stops at the last of those that has `ack.transactionId`.",
     ),
 ];
 
 pub(crate) const STREAM_PARTITIONS: &[Field] = &[
     QUERY_ID,
     field("untouched_for_ms", Integer(0), "Only partitions whose newest row is at least this old."),
-    field("after", Text, "The `next` of the page before."),
-    field("limit", Integer(1), "The most partitions to look at; 1,000 by default, at most 10,000."),
+    field("after", Text, "The `next` of the previous page."),
+    field("limit", Integer(1), "The maximum number of partitions to look at; 1,000 by default, at most 10,000."),
 ];
 
 pub(crate) const STREAM_CLAIM: &[Field] = &[

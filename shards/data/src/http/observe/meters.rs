@@ -111,12 +111,13 @@ fn traffic(page: &mut Page, named: &[(Labels, &Reading)]) {
         page.family(name, "counter", help);
         named.iter().for_each(|(labels, of)| labels.sample(page, name, None, value(of.traffic.pushed)));
     };
-    counter("queen_queue_pushed_messages_total", "Messages that the queue has taken, by any protocol.", |of| {
+    counter("queen_queue_pushed_messages_total", "Messages that the queue has accepted, by any protocol.", |of| {
         of.messages
     });
-    counter("queen_queue_pushed_bytes_total", "Bytes of the messages that the queue has taken.", |of| of.bytes);
+    counter("queen_queue_pushed_bytes_total", "Bytes of the messages that the queue has accepted.", |of| of.bytes);
     let name = "queen_queue_expired_leases_total";
-    let help = "Leases that expired before their ack: one for each ephemeral message, or for each durable partition at its next pop.";
+    let help = "Leases that expired before their ack. Each ephemeral message counts once. A durable lease counts once per \
+         partition, usually at the next pop.";
     page.family(name, "counter", help);
     named.iter().for_each(|(labels, of)| labels.sample(page, name, None, of.traffic.expired_leases));
     let help = "As queen_delivery_seconds, for one queue and without its delayedProcessing.";
@@ -143,19 +144,20 @@ fn targets(page: &mut Page, named: &[(Labels, &Reading)]) {
     family("queen_queue_sla_target_seconds", "gauge", "The time in the queue's option sla.", |sla| {
         Some(sla.target.within_us() as f64 / 1e6)
     });
-    family("queen_queue_sla_target_ratio", "gauge", "The share in the queue's option sla.", |sla| {
+    family("queen_queue_sla_target_ratio", "gauge", "The percentage in the queue's option sla, from 0 to 1.", |sla| {
         Some(sla.target.ratio())
     });
     family(
         "queen_queue_sla_messages_total",
         "counter",
-        "First deliveries to each group since the target was set, and ephemeral messages that were dropped before theirs.",
+        "First deliveries to each group since the target was set, plus messages that were dropped, removed or skipped \
+         before delivery.",
         |sla| Some(sla.total.messages as f64),
     );
     family(
         "queen_queue_sla_missed_total",
         "counter",
-        "Those of queen_queue_sla_messages_total that were late or dropped.",
+        "Messages that were delivered too late, or were dropped, removed or skipped before delivery.",
         |sla| Some(sla.total.missed as f64),
     );
     family(
@@ -168,9 +170,11 @@ fn targets(page: &mut Page, named: &[(Labels, &Reading)]) {
 
 fn burn_rates(page: &mut Page, named: &[(Labels, &Reading)], rest: &[QueueReading]) {
     let name = "queen_queue_sla_burn_rate";
-    page.family(name, "gauge",
-        "How many times as many messages are missed or overdue as the target allows, in the last 5m or 1h. Without a queue's \
-         name, the highest of all that have none here.",
+    page.family(
+        name,
+        "gauge",
+        "The share of missed and overdue messages divided by the error budget, over 5m or 1h. It counts only this \
+         broker's deliveries. An empty queue label has the highest rate of the unlisted queues.",
     );
     let mut window = |label: &str, tally: fn(&Compliance) -> Tally| {
         let rate = |of: &Reading| of.sla.map(|sla| sla.burn_rate(tally(&sla)));

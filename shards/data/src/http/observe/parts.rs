@@ -146,7 +146,7 @@ impl PartsReport {
         page.single("queen_store_commits_total", help, self.store.commits);
         let help = "Writes that were retried because another broker had written the same row first.";
         page.single("queen_store_conflicts_total", help, self.store.conflicts);
-        let help = "Appends that the database put behind those of other brokers, without a retry.";
+        let help = "Appends that the database placed after those of other brokers, without a retry.";
         page.single("queen_store_moved_appends_total", help, self.store.moved_appends);
         self.write_spool(page);
         self.write_timers(page);
@@ -165,7 +165,7 @@ impl PartsReport {
         page.singles(&[
             (
                 "queen_spool_healthy",
-                "Whether the spool takes pushes, and drains when it may.",
+                "Whether the spool accepts pushes and its draining is not stalled.",
                 spool.is_healthy().into(),
             ),
             (
@@ -176,9 +176,13 @@ impl PartsReport {
             ("queen_spool_bytes", "Size of the spool's files, including those that are set aside.", spool.bytes),
             ("queen_spool_limit_bytes", "The size at which the spool refuses pushes.", spool.bytes_max),
             ("queen_spool_failed_files", "Files that the spool has set aside for an operator.", spool.failed_files),
-            ("queen_spool_buffered_messages_total", "Messages that the spool has taken.", spool.buffered_total),
-            ("queen_spool_drained_messages_total", "Messages that it has handed to the database.", spool.drained_total),
-            ("queen_spool_rejected_pushes_total", "Pushes that it could not write.", spool.rejected_total),
+            ("queen_spool_buffered_messages_total", "Messages written to the spool.", spool.buffered_total),
+            (
+                "queen_spool_drained_messages_total",
+                "Messages moved from the spool to the database.",
+                spool.drained_total,
+            ),
+            ("queen_spool_rejected_pushes_total", "Pushes that the spool could not write.", spool.rejected_total),
         ]);
         let name = "queen_spool_set_aside_records_total";
         page.family(name, "counter", "Spooled pushes that were set aside: damaged, or refused by the database.");
@@ -196,18 +200,18 @@ impl PartsReport {
                 "Whether timers fire: 0 if switched off, or in push maintenance.",
                 self.is_firing.into(),
             ),
-            ("queen_timers_scheduled_total", "Timers that were scheduled, also in place of others.", timers.scheduled),
+            ("queen_timers_scheduled_total", "Timers that were scheduled or rescheduled.", timers.scheduled),
             ("queen_timers_cancelled_total", "Timers that were cancelled.", timers.cancelled),
             ("queen_timers_fired_total", "Timers whose message this broker has stored.", timers.fired),
             (
                 "queen_timers_duplicates_total",
-                "Timers whose partition had their transaction id already.",
+                "Timers whose message was dropped as a duplicate of its transaction id.",
                 timers.duplicates,
             ),
-            ("queen_timers_postponed_total", "Attempts to fire that have failed and are repeated.", timers.postponed),
+            ("queen_timers_postponed_total", "Attempts to fire that have failed and are retried.", timers.postponed),
             ("queen_timers_dead_total", "Timers that have become dead letters.", timers.dead),
         ]);
-        let help = "For how long the first timer has been due; 0 if none is.";
+        let help = "How long the oldest due timer has been waiting; 0 if none is.";
         page.single("queen_timers_overdue_seconds", help, timers.overdue_us as f64 / 1e6);
     }
 
@@ -232,7 +236,7 @@ impl PartsReport {
                 "Keys that the store needs. More than 1 during a rotation.",
                 keys.in_use.len() as u64,
             ),
-            ("queen_encryption_keys_missing", "Those of them that this broker lacks.", missing),
+            ("queen_encryption_keys_missing", "Keys that the store needs and this broker lacks.", missing),
             (
                 "queen_encryption_plaintext_queues",
                 "Queues with encryptionEnabled that may have payloads which are not encrypted.",

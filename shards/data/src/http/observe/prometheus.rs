@@ -100,7 +100,7 @@ fn process_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     let samples = sum(|shard| shard.counters.lag_samples).max(1);
     page.single(
         "queen_event_loop_lag_avg_milliseconds",
-        "Average delay of timers since the start.",
+        "Average delay of the event loop in waking a task, since the broker started.",
         format_args!("{:.3}", sum(|shard| shard.counters.lag_us) as f64 / samples as f64 / 1000.0),
     );
 }
@@ -162,14 +162,14 @@ fn disk_families(page: &mut Page, node: &Node) {
     if usage.free_bytes != queen_contracts::store::DiskUsage::UNKNOWN_BYTES {
         page.single("queen_store_free_bytes", help, usage.free_bytes);
     }
-    let help = "Size of the database, its write-ahead log and the files of bodies. With SQLite only.";
+    let help = "Size of the database, its write-ahead log and the body files. With SQLite only.";
     page.single("queen_store_size_bytes", help, usage.store_bytes);
     let files = usage.body_files;
     let help = "Sealed files of message bodies. With SQLite only.";
     page.single("queen_store_sealed_files", help, files.sealed);
     let help = "Size of the sealed files of message bodies. With SQLite only.";
     page.single("queen_store_sealed_bytes", help, files.sealed_bytes);
-    let help = "The part of the sealed files that stored messages take. With SQLite only.";
+    let help = "Live bytes in the sealed files. With SQLite only.";
     page.single("queen_store_sealed_live_bytes", help, files.live_bytes);
     let help = "Message bodies that were moved so that their files could be removed. With SQLite only.";
     page.single("queen_store_rewritten_bytes_total", help, files.rewritten_bytes);
@@ -199,8 +199,16 @@ fn durable_families(page: &mut Page, node: &Node, shards: &[Observation]) {
         page.sample(name, &[("kind", &kind)], count);
     }
     let is_on = |index: usize| u8::from(shards.iter().any(|shard| shard.maintenance[index]));
-    page.single("queen_maintenance_mode_enabled", "Whether durable pushes are spooled or refused.", is_on(0));
-    page.single("queen_pop_maintenance_mode_enabled", "Whether durable pops get no messages.", is_on(1));
+    page.single(
+        "queen_maintenance_mode_enabled",
+        "1 during push maintenance, when durable pushes are spooled or refused.",
+        is_on(0),
+    );
+    page.single(
+        "queen_pop_maintenance_mode_enabled",
+        "1 during pop maintenance, when durable pops get no messages.",
+        is_on(1),
+    );
     page.single(
         "queen_store_requests_in_flight",
         "Requests that the store role has not answered yet, including those that wait for messages.",
@@ -208,7 +216,7 @@ fn durable_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     );
     page.single(
         "queen_store_credits_refused_total",
-        "Requests refused because the lane to the store had no credits left.",
+        "Requests refused because a shard had too many in flight to the store.",
         sum(|shard| shard.store.peers.iter().map(|peer| peer.credits_refused).sum()),
     );
 }
@@ -252,7 +260,7 @@ fn ephemeral_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     );
     page.single(
         "queen_ephemeral_forwarded_total",
-        "Requests forwarded to another node.",
+        "Requests forwarded to another broker.",
         sum(|shard| shard.counters.forwarded),
     );
     page.single(
@@ -272,7 +280,7 @@ fn ephemeral_families(page: &mut Page, node: &Node, shards: &[Observation]) {
     );
     page.single(
         "queen_ephemeral_max_bytes",
-        "Bytes that the node may use for ephemeral queues.",
+        "Bytes that the broker may use for ephemeral queues.",
         node.config.ephemeral_max_bytes,
     );
     page.single("queen_ephemeral_queues", "Ephemeral queues.", sum(|shard| shard.engine.queues));
@@ -297,7 +305,7 @@ fn kafka_families(page: &mut Page, shards: &[Observation]) {
     single("queen_kafka_produced_bytes_total", "Bytes of acknowledged Kafka batches.", |kafka| kafka.produced.bytes);
     single("queen_kafka_fetched_bytes_total", "Bytes of fetched Kafka batches.", |kafka| kafka.fetched_bytes);
     single("queen_kafka_groups", "Kafka groups with members on this broker.", |kafka| kafka.groups);
-    single("queen_kafka_group_members", "The members of those groups.", |kafka| kafka.members);
+    single("queen_kafka_group_members", "Members of Kafka groups on this broker.", |kafka| kafka.members);
     single("queen_kafka_rebalances_total", "Completed rebalances of Kafka groups.", |kafka| kafka.rebalances);
     single("queen_kafka_nodes", "Live Kafka brokers; 0 while the registry cannot be reached.", |kafka| kafka.nodes);
     let mut labelled = |name, label, meaning, of: fn(&KafkaObservation) -> &BTreeMap<&'static str, u64>| {
@@ -358,10 +366,10 @@ fn rembus_families(page: &mut Page, shards: &[Observation]) {
         ("queen_rembus_links", "Open links of Rembus components and brokers.", sum(|load| load.links)),
         (
             "queen_rembus_names",
-            "Names of Rembus components and brokers, also of those that are away.",
+            "Names of Rembus components and brokers, including disconnected ones.",
             sum(|load| load.names),
         ),
-        ("queen_rembus_topics", "Topics that Rembus components implement or want.", sum(|load| load.topics)),
+        ("queen_rembus_topics", "Topics that Rembus components implement or subscribe to.", sum(|load| load.topics)),
         ("queen_rembus_calls", "Calls of Rembus components that were not answered yet.", sum(|load| load.calls)),
     ]);
     let name = "queen_rembus_dropped_total";
@@ -407,7 +415,7 @@ fn mesh_families(page: &mut Page, mesh: &Report) {
         mesh.by_previous_secret,
     );
     let name = "queen_mesh_server_alive";
-    page.family(name, "gauge", "Whether a broker that has sent frames has sent some recently.");
+    page.family(name, "gauge", "Whether a known peer has sent frames recently.");
     for sender in &mesh.senders {
         page.sample(name, &[("server_id", &sender.server_id)], u8::from(sender.is_alive));
     }
@@ -448,7 +456,7 @@ fn shard_families(page: &mut Page, shards: &[Observation]) {
     count("queen_shard_accepted_total", "Connections accepted.", |s| s.counters.accepted);
     count(
         "queen_shard_refused_connections_total",
-        "Connections refused because the node had reached its maximum.",
+        "Connections refused because the broker had reached its maximum.",
         |s| s.counters.refused,
     );
     count(
@@ -459,7 +467,7 @@ fn shard_families(page: &mut Page, shards: &[Observation]) {
     count("queen_shard_malformed_requests_total", "Connections closed because of an invalid HTTP request.", |s| {
         s.counters.malformed
     });
-    count("queen_shard_parked_pops", "Pops waiting in the engine.", |s| s.engine.parked);
+    count("queen_shard_parked_pops", "Ephemeral pops waiting on the shard.", |s| s.engine.parked);
     count(
         "queen_shard_waiting_connections",
         "Connections whose pop or request is waiting, on this shard or another.",
@@ -519,16 +527,20 @@ fn lane_families(page: &mut Page, shards: &[Observation], are_summed: bool) {
     per_lane(
         "queen_shard_lane_depth",
         "gauge",
-        "Envelopes in the lane. Beyond 16 shards, the families of lanes leave out zeros.",
+        "Entries in a lane, which is the queue from one shard to another. With more than 16 shards, lane metrics omit \
+         zeros.",
         |peer| peer.lane_depth as u64,
     );
-    per_lane("queen_shard_lane_backlog", "gauge", "Envelopes that are waiting for room in the lane.", |peer| {
+    per_lane("queen_shard_lane_backlog", "gauge", "Entries that are waiting for room in the lane.", |peer| {
         peer.outbox_length as u64
     });
     per_lane("queen_shard_lane_full_total", "counter", "Times that the lane was full.", |peer| peer.full_events);
-    per_lane("queen_shard_credits_refused_total", "counter", "Requests refused for lack of credits.", |peer| {
-        peer.credits_refused
-    });
+    per_lane(
+        "queen_shard_credits_refused_total",
+        "counter",
+        "Requests refused because too many were in flight to the other shard.",
+        |peer| peer.credits_refused,
+    );
 }
 
 fn request_durations(page: &mut Page, shards: &[Observation]) {

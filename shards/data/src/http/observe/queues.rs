@@ -27,8 +27,8 @@ pub(super) fn delivery_times(page: &mut Page, shards: &[Observation], store: &St
         name,
         "histogram",
         "Time from a push to the first delivery of the message to each consumer group, or to each Kafka consumer. \
-         Redeliveries are not counted, nor are durable messages that are older than the group, nor replays. Without the \
-         option sla, all that is older than a group's last seek is taken for a replay.",
+         Redeliveries are not counted, nor are durable messages that are older than the group, nor replays. Without \
+         the option sla, every message older than a group's last seek counts as a replay.",
     );
     let mut ephemeral = TimeHistogram::default();
     shards.iter().for_each(|shard| ephemeral.add(&shard.delivered));
@@ -71,24 +71,25 @@ pub(super) fn backlogs(page: &mut Page, node: &Node, backlogs: &Backlogs) {
     );
     family(
         "queen_durable_leased_messages",
-        "With leases per message: those that the group's consumers hold. Counted at intervals, over all brokers. Absent while \
-         none is leased, delayed or due.",
+        "With leases per message: messages that the group's consumers hold. Counted at intervals, over all brokers. \
+         Absent while none is leased, delayed or due.",
         |backlog| if_unfinished(backlog, backlog.unfinished.leased),
     );
     family(
         "queen_durable_delayed_messages",
-        "With leases per message: those that wait for the end of a delay. Counted like the leased ones.",
+        "With leases per message: messages that wait for the end of a delay. Counted at intervals, over all brokers.",
         |backlog| if_unfinished(backlog, backlog.unfinished.delayed),
     );
     family(
         "queen_durable_due_messages",
-        "With leases per message: those that wait for a consumer to take them again. Counted like the leased ones.",
+        "With leases per message: messages that wait for a consumer to take them again. Counted at intervals, over \
+         all brokers.",
         |backlog| if_unfinished(backlog, backlog.unfinished.due),
     );
     family(
         "queen_durable_full_partitions",
-        "Partitions that deliver only retries to the group, because 2,000 messages are leased, delayed or due. Counted like \
-         those.",
+        "Partitions that deliver only retries to the group, because 2,000 messages are leased, delayed or due. \
+         Counted at intervals, over all brokers.",
         |backlog| if_unfinished(backlog, backlog.unfinished.full_cursors),
     );
 }

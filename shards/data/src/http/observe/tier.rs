@@ -53,7 +53,7 @@ pub(super) fn write_families(tier: &TierFigures, page: &mut Page) {
 
 fn write_state(tier: &TierFigures, page: &mut Page) {
     let (name, counts) = ("queen_tier_phase", &tier.counts);
-    page.family(name, "gauge", "What this broker does about the bucket: 1 for its phase, 0 for the others.");
+    page.family(name, "gauge", "This broker's tiering phase: 1 for the current one, 0 for the others.");
     for phase in TierPhase::ALL {
         page.sample(name, &[("phase", &phase.name())], u8::from(phase == tier.phase));
     }
@@ -70,7 +70,7 @@ fn write_state(tier: &TierFigures, page: &mut Page) {
     page.singles(&[
         (
             "queen_tier_live_bytes",
-            "Bytes in sealed objects that were still needed at the last look.",
+            "Bytes in sealed objects that were still needed at the last check.",
             counts.live_bytes,
         ),
         ("queen_tier_local_bytes", "The local size that is compared with its limit.", tier.local_bytes),
@@ -86,10 +86,10 @@ fn write_work(tier: &TierFigures, page: &mut Page) {
         ("queen_tier_uploaded_objects_total", "Objects that this broker has uploaded.", tier.uploaded_objects),
         ("queen_tier_uploaded_bytes_total", "Bytes that this broker has uploaded.", tier.uploaded_bytes),
         ("queen_tier_deleted_objects_total", "Objects that this broker has deleted.", tier.deleted_objects),
-        ("queen_tier_recalled_bytes_total", "Bytes that it has brought back to the database.", tier.recalled_bytes),
-        ("queen_tier_failed_steps_total", "Steps of tiering that have failed and are repeated.", tier.failed_steps),
-        ("queen_tier_reads_total", "Ranges that this broker has asked the bucket for.", tier.reads),
-        ("queen_tier_read_bytes_total", "Bytes that readers have taken of those ranges.", tier.read_bytes),
+        ("queen_tier_recalled_bytes_total", "Bytes recalled from the bucket to the database.", tier.recalled_bytes),
+        ("queen_tier_failed_steps_total", "Steps of tiering that have failed and are retried.", tier.failed_steps),
+        ("queen_tier_reads_total", "Range reads that this broker has sent to the bucket.", tier.reads),
+        ("queen_tier_read_bytes_total", "Bytes that readers have consumed from range reads.", tier.read_bytes),
     ]);
     let name = "queen_tier_read_errors_total";
     page.family(name, "counter", "Failed reads: the bucket was unavailable, or an object is missing or damaged.");

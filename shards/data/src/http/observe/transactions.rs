@@ -43,13 +43,14 @@ impl TransactionReport {
         let TransactionCounts { open, committed, aborted, timed_out } = self.counts;
         let help = "Kafka transactions that have not ended, over all brokers.";
         page.single("queen_kafka_open_transactions", help, open.count);
-        let help = "Age of the oldest of them; 0 if there is none. Readers of committed records wait for it.";
+        let help =
+            "Age of the oldest open Kafka transaction; 0 if there is none. Readers of committed records wait for it.";
         page.single("queen_kafka_oldest_transaction_age_seconds", help, open.oldest_age_us as f64 / 1e6);
         let name = "queen_kafka_transactions_total";
         page.family(name, "counter", "Kafka transactions that this broker has ended, by result.");
         page.sample(name, &[("result", &"committed")], committed);
         page.sample(name, &[("result", &"aborted")], aborted);
-        let help = "Those among the aborted ones whose time was over.";
+        let help = "Kafka transactions that were aborted because they timed out.";
         page.single("queen_kafka_transaction_timeouts_total", help, timed_out);
         let name = "queen_store_feature_enabled";
         page.family(name, "gauge", "Whether a feature of the store is on. Absent until the store was read.");

@@ -95,11 +95,11 @@ routes! {
         => push(call, out), role Push, audit No, quota Produce, rights [Queue(Write)]
         as "Write on the queue; for a reply, Read on the queue of its request",
         answer Json(&ephemeral::PUSHED), 201 r#"{"pushed":1}"#;
-    /// Takes messages from a queue, and waits for some if there are none.
+    /// Takes messages from a queue. With `wait=true` it waits for some.
     Pop "pop" Ephemeral Get ["/api/v1/ephemeral/pop"], query POP, waits WaitingPop "pop_wait", tags [Undoable],
         => pop(call, out), role ReadWrite, audit No, quota Consume, rights [Queue(Read), Group(Read)],
         answer Json(&ephemeral::POPPED), 200 r#"{"queue":"jobs","messages":[{"id":"e:1a22af92e9b69b56:Default:0","partition":"Default","attempts":1,"payload":{"n":7}}]}"#;
-    /// Says what became of messages.
+    /// Acknowledges messages.
     Ack "ack" Ephemeral Post ["/api/v1/ephemeral/ack"], body ACK,
         => ack(call, out), role ReadWrite, audit No, quota No, rights [Queue(Read), Group(Read)],
         answer Json(&ephemeral::ACKED), 200 r#"{"results":[{"id":"e:1a22af92e9b69b56:Default:0","outcome":"acked"}]}"#;
@@ -144,26 +144,28 @@ routes! {
         => depth(call), role Read, audit No, quota No, rights [Queue(Describe), Group(Describe)]
         as "Describe on the queue, and on the group if one is named",
         answer Json(&ephemeral::DEPTH), 200 r#"{"queue":"jobs","group":null,"tier":"implicit","pending":0,"partitionsPending":0,"bytes":0,"partitions":[],"groups":[]}"#;
-    /// Stores messages. They are on disk when the answer arrives: in the store, or in the broker's spool if they are `buffered`.
+    /// Stores messages. Unless the queue has `writeCaching`, they are on disk when the response arrives: in the store,
+    /// or in the broker's spool if they are `buffered`.
     DurablePush "durable_push" Durable Post ["/api/v1/push"], body DURABLE_PUSH, tags [OnlyPushes],
         => durable_push(call, out), role Push, audit No, quota Produce, rights [Queue(Write)]
         as "Write on each queue, and Create on one that does not exist",
         answer Json(&consuming::PUSHED), 201 r#"[{"index":0,"message_id":"01a22c71-8773-7000-8000-010000000000","transaction_id":"order-8","queueName":"orders","status":"queued","offset":0}]"#;
-    /// Leases messages to a consumer, and waits for some if there are none. 204 if there are none.
+    /// Leases messages to a consumer. With `wait=true` it waits for some. 204 if there are none, but 200 for a group
+    /// that conflates.
     DurablePop "durable_pop" Durable Get ["/api/v1/pop/queue/:queue", "/api/v1/pop/queue/:queue/partition/:partition",
         "/api/v1/pop"], query DURABLE_POP, waits DurableWaitingPop "durable_pop_wait", tags [Undoable],
         => durable_pop(call, out), role ReadWrite, audit No, quota Consume, rights [Queue(Read), Group(Read), Clearance]
         as "Read on the queue and on the group, and Create if the queue does not exist", errors [400] POP,
         answer Json(&consuming::POPPED), 200 r#"{"success":true,"queue":"orders","partition":"eu","partitionId":"01a22c71-876f-7782-b533-e4d9568608bb","leaseId":"01a22c71-883a-7e60-b423-f19a512e55f3","consumerGroup":"billing","messages":[],"partitionsClaimed":1}"#, 204 "";
-    /// Says what became of one message. Completing it also completes the messages before it in its partition, unless
-    /// the queue has leases per message.
+    /// Acknowledges one message. Completing it also completes the messages before it in its partition, unless the queue
+    /// has leases per message.
     DurableAck "durable_ack" Durable Post ["/api/v1/ack"], body DURABLE_ACK,
         => durable_ack(call), role ReadWrite, audit No, quota No, rights [Group(Read), Clearance]
         as "Read on the queue and on the group",
         answer Json(&consuming::ACKED), 200 r#"[{"index":0,"transactionId":"order-8","success":true,"error":null,"leaseReleased":true,"dlq":false,"noop":false}]"#;
-    /// Says what became of several messages. Completing one also completes those before it in its partition, unless one
-    /// of them fails in the same call: then that one and all after it come back. With leases per message, each ack
-    /// settles only its own.
+    /// Acknowledges several messages. Completing one also completes those before it in its partition, unless one of
+    /// them fails in the same call: then that one and all after it come back. With leases per message, each ack settles
+    /// only its own message.
     DurableAckBatch "durable_ack_batch" Durable Post ["/api/v1/ack/batch"], body DURABLE_ACKS,
         => durable_ack_batch(call, out), role ReadWrite, audit No, quota No, rights [Group(Read), Clearance]
         as "Read on the queue and on the group",
@@ -193,8 +195,8 @@ routes! {
         => keys(call, out), role ReadWrite, audit LockBreaks, quota No, rights [Items]
         as "Read on each key, and Write too for a change", errors [400, 412, 413, 503] KEYS,
         answer Json(&keys::WRITTEN), 200 r#"{"index":0,"op":"delete","applied":true,"key":"order-8","value":{"step":2},"version":1796017304750000}"#;
-    /// Acquires, renews and releases locks and the permits of semaphores, in one commit. What is not granted is in the results,
-    /// and the status is 200 either way.
+    /// Acquires, renews and releases locks and the permits of semaphores, in one commit. The status is 200 even if a
+    /// lock is not granted, so check the results.
     Locks "locks" Durable Post ["/api/v1/locks"], body LOCKS, waits WaitingLock "locks_wait",
         => locks(call, out), role ReadWrite, audit No, quota No, rights [Items]
         as "those of its keys in the namespace `queen-locks`", errors [400, 503] KEYS,
@@ -232,7 +234,8 @@ routes! {
     DurableConfigure "durable_configure" Durable Post ["/api/v1/configure"], body DURABLE_CONFIGURE,
         => durable_configure(call), role ReadWrite, audit Line, quota No,
         rights [AnyOf(&[Queue(Create), Queue(AlterConfigs), Queue(Alter), Queue(Write)])]
-        as "Create on a new queue, or if nothing changes; otherwise AlterConfigs, Alter for its width, or Write for its first width",
+        as "Create on a new queue, or if nothing changes; otherwise AlterConfigs, Alter to change its Kafka \
+             partition count, or Write to set the first one",
         answer Json(&queues::CONFIGURED), 200 r#"{"configured":true,"queueId":"01a22c71-875d-7a41-8c0e-3f1b6d2a9e57","queue":"orders","namespace":"","task":"","partitionId":null,"storage":"segments","options":{"leaseTime":300,"retryLimit":3,"delayedProcessing":0,"windowBuffer":0,"minPopWaitTime":0,"dedupWindowSeconds":3600,"retentionSeconds":0,"completedRetentionSeconds":0,"maxWaitTimeSeconds":0,"priority":0,"ttl":3600,"maxSize":0,"retryDelay":1000,"retentionSinkHoldMaxSeconds":0,"deadLetterQueue":true,"dlqAfterMaxRetries":true,"encryptionEnabled":false,"retentionEnabled":false,"retentionSinkHold":false}}"#;
     /// Describes a queue.
     DurableQueue "durable_queue" Durable Read ["/api/v1/resources/queues/:queue"], query DURABLE_QUEUE,
@@ -248,7 +251,8 @@ routes! {
     DurableDelete "durable_delete" Durable Delete ["/api/v1/resources/queues/:queue"],
         => durable_delete(call), role Admin, audit Line, quota No, rights [Queue(Delete)],
         answer Json(&queues::DELETED), 200 r#"{"deleted":true,"existed":true,"queue":"orders"}"#;
-    /// Reads messages by offset, without a lease. It also finds offsets by time, or waits for the ends of partitions to move.
+    /// Reads messages by offset, without a lease. It also finds offsets by time, or waits for a queue's high watermarks
+    /// to change.
     Fetch "fetch" Durable Post ["/api/v1/fetch"], query PAYLOADS, body FETCH, waits WaitingFetch "fetch_wait",
         tags [Undoable],
         => fetch(call), role ReadWrite, audit No, quota Consume, rights [AnyOf(&[Queue(Read), Queue(Describe)])]
@@ -308,7 +312,7 @@ routes! {
         query DELETE_GROUP,
         => delete_consumer_group(call), role Admin, audit Line, quota No, rights [Group(Delete), Queue(Read)],
         answer Json(&groups::DELETED), 200 r#"{"success":true,"consumerGroup":"billing","queueName":"orders","deletedPartitions":3,"metadataDeleted":true}"#;
-    /// Moves a consumer group to another place in a queue or in one partition. Its leases end.
+    /// Moves a consumer group to another position in a queue or in one partition, and revokes its leases there.
     SeekGroup "group_seek" Durable Post ["/api/v1/consumer-groups/:group/queues/:queue/seek",
         "/api/v1/consumer-groups/:group/queues/:queue/partitions/:partition/seek"], body SEEK, tags [QueueInPath],
         => seek_consumer_group(call), role ReadWrite, audit Line, quota No, rights [Queue(Read), Group(Read)],
@@ -319,7 +323,8 @@ routes! {
         => list_leases(call), role Read, audit No, quota No, rights [Queue(Describe), Group(Describe), Clearance]
         as "Describe on the queue, and on the group if one is named; it leaves out the groups without Describe",
         answer Json(&holders::LEASES), 200 r#"{"queue":"orders","leases":[{"id":"5be0c1d2a47f9e1300065f0a3c1b2d50","group":"billing","takenAt":"2026-11-30T05:41:44.750Z","ageMs":93000,"expiresAt":"2026-11-30T05:46:44.750Z","expiresInMs":207000,"messages":3,"partitionCount":1,"partitions":[{"partition":"eu","firstOffset":5,"lastOffset":7,"messages":3}],"holder":{"broker":"a","protocol":"http","address":"10.0.0.7:51234","user":"worker","client":null}}],"more":false,"next":null,"missing":[]}"#;
-    /// Ends a listed lease without moving its group. Its messages are delivered again at once, and lose no attempt.
+    /// Ends a listed lease without moving its group. Its messages are delivered again at once, without using up an
+    /// attempt.
     ReleaseLease "lease_release" Durable Post ["/api/v1/consumer-groups/:group/queues/:queue/leases/:id/release"],
         => release_lease(call), role ReadWrite, audit Line, quota No, rights [Queue(Read), Group(Read)],
         answer Json(&holders::RELEASED), 200 r#"{"success":true,"consumerGroup":"billing","queueName":"orders","released":true,"partitions":1,"messages":3}"#;
@@ -367,7 +372,7 @@ routes! {
         => buffer_status(call, out), role Read, audit No, quota No, rights [Clearance]
         as "none, but it leaves out the counts without Describe on all queues",
         answer Json(&status::BUFFERS), 200 r#"{"pending":0,"failed":0,"dbHealthy":true,"worker":0}"#;
-    /// Changes nothing: every answer counts anew, so there are no counts to refresh.
+    /// Changes nothing: it exists only for compatibility.
     RefreshStats "stats_refresh" Durable Post ["/api/v1/stats/refresh"],
         => refresh_stats(call, out), role Admin, audit No, quota No, rights [Cluster(Alter)],
         answer Json(&status::REFRESHED), 200 r#"{"engine":"segments","queuesUpdated":0,"segPartitions":0,"namespaces":{"namespacesUpdated":0},"tasks":{"tasksUpdated":0},"system":{"systemUpdated":0},"refreshedAt":"2026-11-30T05:41:44.750Z"}"#;
@@ -394,7 +399,7 @@ routes! {
     Messages "messages" Durable Read ["/api/v1/messages"], query MESSAGES,
         => messages(call, out), role Read, audit No, quota No, rights [Filter(Read)],
         answer Json(&messages::MESSAGES), 200 r#"{"messages":[],"mode":{"type":"none","hasQueueMode":false,"busGroupsCount":0},"total":0,"more":false}"#;
-    /// Shows a message, and what became of it in each group.
+    /// Shows a message, and its status in each group.
     Message "message" Durable Read ["/api/v1/messages/:partition/:transaction"], query PAYLOADS,
         => message(call), role Read, audit No, quota No, rights [Partition(Read)],
         answer Json(&messages::MESSAGE), 200 r#"{"id":"01a22c71-8773-7000-8000-010000000000","transactionId":"order-8","partitionId":"01a22c71-876f-7782-b533-e4d9568608bb","partition":"eu","queue":"orders","queuePath":"orders/eu","namespace":"orders","task":"","status":"pending","traceId":null,"producerSub":null,"createdAt":"2026-11-30T05:41:44.750Z","leaseExpiresAt":null,"data":{"order":8},"payload":{"order":8},"isEncrypted":false,"errorMessage":null,"retryCount":0,"mode":{"type":"none","hasQueueMode":false,"busGroupsCount":0},"queueConfig":{"leaseTime":60,"retryLimit":3,"retryDelay":1000,"ttl":3600,"priority":0},"consumerGroups":[]}"#;
@@ -451,7 +456,7 @@ routes! {
     Users "users" Users Read ["/api/v1/access/users"], query USERS,
         => list_users(call), role Read, audit No, quota No, rights [Cluster(Describe)],
         answer Json(&access::USERS), 200 r#"{"users":[{"name":"shop","roles":[],"keys":[{"id":"5f0c2a9e41b7d368","createdAt":"2026-11-30T05:41:44.000Z","expiresAt":null}],"scram":[],"subjects":[]}],"next":null}"#;
-    /// Adds a user. Its API key is in this answer only.
+    /// Adds a user. Its API key is in this response only.
     AddUser "user_add" Users Post ["/api/v1/access/users"], body NEW_USER,
         => change_user(call), role Admin, audit User, quota No, rights [Cluster(Alter)],
         answer Json(&access::NEW_USER), 201 r#"{"name":"shop","roles":[],"keys":[{"id":"5f0c2a9e41b7d368","createdAt":"2026-11-30T05:41:44.000Z","expiresAt":null}],"scram":[],"subjects":[],"apiKey":"queen_5f0c2a9e41b7d368_…"}"#;
@@ -467,7 +472,7 @@ routes! {
     DeleteUser "user_delete" Users Delete ["/api/v1/access/users/:user"],
         => change_user(call), role Admin, audit Line, quota No, rights [Cluster(Alter)],
         answer Json(&access::USER_DELETED), 200 r#"{"name":"shop","deleted":true,"rules":1}"#;
-    /// Gives a user another API key, which is in this answer only.
+    /// Gives a user another API key, which is in this response only.
     AddApiKey "api_key_add" Users Post ["/api/v1/access/users/:user/keys"], body API_KEY,
         => change_api_keys(call), role Admin, audit Line, quota No, rights [Cluster(Alter)],
         answer Json(&access::NEW_KEY), 201 r#"{"id":"5f0c2a9e41b7d368","createdAt":"2026-11-30T05:41:44.000Z","expiresAt":null,"apiKey":"queen_5f0c2a9e41b7d368_…"}"#;
@@ -539,7 +544,7 @@ routes! {
     DeleteDurableQuota "durable_quota_delete" System Delete ["/api/v1/system/durable/quota/:tenant"],
         => durable_quota(call), role Admin, audit Line, quota No, rights [],
         answer Json(&system::QUOTA_DELETED), 200 r#"{"tenant":"11111111-1111-4111-8111-111111111111","deleted":true}"#;
-    /// Counts what tenants have asked of durable queues, over all brokers. Some seconds may be missing.
+    /// Shows each tenant's usage of durable queues, over all brokers. The last few seconds may be missing.
     DurableUsage "durable_usage" System Read ["/api/v1/system/durable/usage"], query DURABLE_USAGE,
         => durable_usage(call), role Admin, audit No, quota No, rights [],
         answer Json(&system::USAGE), 200 r#"{"tenants":[{"tenant":"11111111-1111-4111-8111-111111111111","requests":3,"messages":2,"bytes":96}],"next":null}"#;
@@ -547,10 +552,11 @@ routes! {
     Maintenance "maintenance" System Read ["/api/v1/system/maintenance"],
         => maintenance(call), role Admin, audit No, quota No, rights [],
         answer Json(&system::MAINTENANCE), 200 r#"{"maintenanceMode":false,"popMaintenanceMode":false,"bufferedMessages":0,"bufferHealthy":true,"bufferStats":{"pendingCount":0,"failedCount":0,"dbHealthy":true,"failedFiles":{"count":0,"totalBytes":0,"totalMB":0,"failoverCount":0,"qos0Count":0}}}"#;
-    /// Switches push maintenance on or off. While it is on, pushes go to the spool, and other writers of messages get 503.
+    /// Switches push maintenance on or off. While it is on, HTTP pushes go to the spool by default, and other writers
+    /// of messages get 503.
     SwitchMaintenance "maintenance_switch" System Post ["/api/v1/system/maintenance"], body SWITCH,
         => maintenance(call), role Admin, audit Line, quota No, rights [],
-        answer Json(&system::PUSH_MAINTENANCE), 200 r#"{"maintenanceMode":true,"bufferedMessages":0,"bufferHealthy":true,"message":"Push maintenance is on: durable pushes get a 503 until it is off"}"#;
+        answer Json(&system::PUSH_MAINTENANCE), 200 r#"{"maintenanceMode":true,"bufferedMessages":0,"bufferHealthy":true,"message":"Push maintenance is on: durable pushes are spooled until it is off"}"#;
     /// Says whether durable pops are paused for maintenance.
     PopMaintenance "pop_maintenance" System Read ["/api/v1/system/maintenance/pop"],
         => pop_maintenance(call), role Admin, audit No, quota No, rights [],
@@ -563,7 +569,7 @@ routes! {
     KeysTimersState "kv_timers_state" System Read ["/api/v1/system/kv-timers"],
         => switch_keys_and_timers(call), role Admin, audit No, quota No, rights [],
         answer Json(&timers::SWITCHES), 200 r#"{"kvEnabled":true,"timersScheduleEnabled":true,"timersFireEnabled":true,"quotaAgeMs":null,"quotaHot":0,"quotaTenants":0}"#;
-    /// Switches them off or on, on all brokers with the same store.
+    /// Switches keys, locks and timers on or off, on all brokers with the same store.
     SwitchKeysTimers "kv_timers_switch" System Post ["/api/v1/system/kv-timers"], body KEYS_TIMERS,
         => switch_keys_and_timers(call), role Admin, audit Line, quota No, rights [],
         answer Json(&timers::SWITCHES), 200 r#"{"kvEnabled":true,"timersScheduleEnabled":true,"timersFireEnabled":false,"quotaAgeMs":null,"quotaHot":0,"quotaTenants":0}"#;
@@ -571,9 +577,9 @@ routes! {
     Features "features" System Read ["/api/v1/system/features"],
         => features(call), role Admin, audit No, quota No, rights [],
         answer Json(&system::FEATURES), 200 r#"{"features":[{"name":"kafka-transactions","enabled":false,"disabling":false,"description":"Kafka producers with a transactional.id"}]}"#;
-    /// Turns features of the store on or off for all brokers. Older brokers refuse a store that has one. While such a broker is
-    /// connected, the answer is 409 `older_broker`. Only `bodiesApart` and `journal` can be turned off. Each is `disabling`, and stays
-    /// `enabled`, until older brokers can read all that is stored.
+    /// Turns features of the store on or off for all brokers. Older brokers refuse a store that has one. While such a
+    /// broker is connected, the response is 409 `older_broker`. Only `bodiesApart` and `journal` can be turned off.
+    /// Such a feature shows as both `disabling` and `enabled` until older brokers can read all that is stored.
     ChangeFeatures "features_change" System Put ["/api/v1/system/features"], body FEATURES,
         => features(call), role Admin, audit Line, quota No, rights [],
         answer Json(&system::FEATURES), 200 r#"{"features":[{"name":"kafka-transactions","enabled":true,"disabling":false,"description":"Kafka producers with a transactional.id"}]}"#;
@@ -585,11 +591,12 @@ routes! {
     MeshStats "mesh_stats" System Read ["/internal/api/shared-state/stats", "/internal/api/inter-instance/stats"],
         => mesh_stats(call), role Admin, audit No, quota No, rights [],
         answer Json(&system::MESH), 200 r#"{"enabled":false,"reason":"no_peers","maintenance_mode":false,"pop_maintenance_mode":false}"#;
-    /// The live page, for browsers.
+    /// The dashboard, for browsers.
     Page "page" Node Read ["/"], tags [OfPage],
         => page(call, out), role Open, audit No, quota No, rights [],
         answer Text(&["text/html"]), 200 "";
-    /// A script or style sheet of the live page. It never needs a token. 307 sends an older release's page on to its own broker.
+    /// A script, style sheet or icon of the dashboard. A 307 redirects the dashboard of an older release to its own
+    /// broker.
     PageFile "page_file" Node Read ["/page/:file"], tags [Etag, NoToken, OfPage],
         => page_file(call, out), role Open, audit No, quota No, rights [],
         answer Text(&["text/javascript", "text/css", "image/svg+xml", "text/plain"]), 200 "";
@@ -597,15 +604,16 @@ routes! {
     OpenApi "openapi" Node Read ["/openapi.json"],
         => openapi(call), role Open, audit No, quota No, rights [],
         answer Json(&node::OPENAPI), 200 "";
-    /// Says whether every part of the broker makes progress: 503 names what stands still.
+    /// Says whether every part of the broker makes progress: a 503 names the stalled parts.
     Livez "livez" Node Read ["/livez"], tags [NoToken],
         => livez(call, out), role Open, audit No, quota No, rights [], errors [503] NOT_ALIVE,
         answer Json(&node::LIVENESS), 200 r#"{"status":"alive"}"#;
-    /// Says whether the broker takes clients: 503 while it starts and from SIGTERM on.
+    /// Says whether the broker accepts clients. 503 while it starts or stops, or has to refuse clients for the reason
+    /// in `degraded`.
     Ready "readyz" Node Read ["/readyz"], query READY, tags [NoToken],
         => readyz(call, out), role Open, audit No, quota No, rights [], errors [503] NOT_READY,
         answer Json(&node::READINESS), 200 r#"{"status":"ready"}"#;
-    /// Says whether the broker is well, or what is degraded.
+    /// Says whether the broker is healthy, or what is degraded.
     Health "health" Node Read ["/health"],
         => health(call, out), role Open, audit No, quota No, rights [], errors [503] NOT_HEALTHY,
         answer Json(&node::HEALTH), 200 r#"{"status":"healthy","database":"connected","engine":"thread-per-core","version":"0.4.0"}"#;
@@ -613,7 +621,7 @@ routes! {
     Status "status" Node Read ["/status"],
         => report(call), role Read, audit No, quota No, rights [],
         answer Json(&node::STATUS), 200 "";
-    /// Shows the counters of each shard.
+    /// Shows this broker's totals as JSON: requests, messages, memory and CPU time.
     Metrics "metrics" Node Read ["/metrics"],
         => report(call), role Read, audit No, quota No, rights [],
         answer Json(&node::METRICS), 200 r#"{"uptime":0.435,"requests":{"total":146,"rate":146.0},"messages":{"total":45,"rate":45.0},"database":{"poolSize":1,"idleConnections":1,"waitingRequests":0},"memory":{"rss":42086400,"heapTotal":42086400,"heapUsed":384,"external":0,"arrayBuffers":0},"cpu":{"user":110000,"system":50000}}"#;
@@ -629,7 +637,8 @@ routes! {
     WorkerMetrics "worker_metrics" Node Read ["/api/v1/analytics/worker-metrics"],
         => report(call), role Read, audit No, quota No, rights [],
         answer Json(&status::WORKER_METRICS), 200 r#"{"timeRange":{"from":"2026-11-30T05:00:00Z","to":"2026-11-30T06:00:00Z"},"bucketMinutes":60,"pointCount":1,"summary":{"totalPushRequests":13,"totalPopRequests":14,"totalAckRequests":4,"totalPushMessages":22,"totalPopMessages":15,"totalAckMessages":8},"timeSeries":[{"timestamp":"2026-11-30T05:00:00Z","pushMessages":22}],"workers":[{"workerId":0,"totalPushRequests":13,"totalPopRequests":14,"totalAckRequests":4,"totalPushMessages":22,"totalPopMessages":15,"totalAckMessages":8}],"queues":[]}"#;
-    /// Shows what the live page shows: latency, rates, cores, the queues and groups that are furthest behind, and refusals.
+    /// Returns the dashboard's data: latency, rates, cores, the queues and groups that are furthest behind, and
+    /// refusals.
     Live "live" Node Read ["/api/v1/live"], query LIVE, tags [NamesQueues, OfPage],
         => live(call), role Read, audit No, quota No, rights [],
         answer Json(&live::LIVE), 200 "";
