@@ -212,6 +212,9 @@ CONFIGS = (
         PRESENT,
     ),
     Known(
+        "Apache Kafka has no direct writes.", "CreateTopics|DescribeConfigs", r"configs\[direct\.writes\]", MISSING, PRESENT,
+    ),
+    Known(
         "Records are kept for ever by default.", "CreateTopics|DescribeConfigs", r"configs\[retention\.ms\]\.value",
         "604800000", "-1", when=is_default,
     ),
