@@ -98,7 +98,8 @@ class Client(Queues):
         """Runs `handler(message)` for each message of a durable queue, and renews its lease while the handler awaits.
 
         A return completes the message, and an exception fails it. An `Error` with `retry_after` delays the next attempt.
-        Only different partitions are handled concurrently. It outlives outages and stops as `serve` does.
+        Messages of one partition are handled one at a time, unless the queue has leases per message.
+        It outlives outages and stops as `serve` does.
         """
         consumer = Consumer(
             self._brokers, self, queue, group, handler, check.count("concurrency", concurrency), check.lease(lease)
