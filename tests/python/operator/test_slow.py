@@ -97,10 +97,9 @@ def message(queue, payload=b"1"):
     return b'{"queue":%s,"messages":[{"payload":%s}]}' % (json.dumps(queue).encode(), payload)
 
 
-def large_message():
-    """A body of 64 MiB."""
-    payload = b"[" + b'"ab",' * (13 << 20)
-    return message("large", payload[: (63 << 20) // 5 * 5 + 1] + b"0]").ljust(64 << 20)
+def large_message(mib):
+    """A body of this size that is slow to parse. For 64 MiB, a debug build on a busy machine needs longer than a client waits."""
+    return message("large", b"[" + b'"ab",' * (mib * 200_000) + b"0]").ljust(mib << 20)
 
 
 def trickle(node, body, target=PUSH, pause_s=HOLD_S, headers=None):
@@ -197,9 +196,9 @@ def test_the_time_before_a_sleeping_shard_gets_its_core_shows_as_kernel(start, d
 
 
 # A thread that shares its core with two others all the time spends more time without it than at work.
-@pytest.mark.parametrize("cause", ["cause_beside_kernel", pytest.param("cause", marks=pytest.mark.full)])
-def test_a_body_of_64_mib_shows_as_work(start, cause):
-    node, body = start(), large_message()
+@pytest.mark.parametrize(("mib", "cause"), [(2, "cause_beside_kernel"), pytest.param(64, "cause", marks=pytest.mark.full)])
+def test_a_large_body_shows_as_work(start, mib, cause):
+    node, body = start(), large_message(mib)
     with connect(node) as sender:
 
         def push():
@@ -207,8 +206,8 @@ def test_a_body_of_64_mib_shows_as_work(start, cause):
             sender.request("POST", PUSH, body)
             sender.getresponse().read()
 
-        large = listed(node, push, route="push", queue="large", bytes=64 << 20, **{cause: "work"})
-        assert large["partsUs"]["work"] > 5_000
+        large = listed(node, push, route="push", queue="large", bytes=len(body), **{cause: "work"})
+        assert large["partsUs"]["work"] > 80 * mib
 
 
 def test_a_request_behind_a_large_one_on_its_connection_shows_as_turn(start):
@@ -248,23 +247,29 @@ def test_a_kafka_frame_that_trickles_shows_as_socket(start):
 
 @pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs two data shards")
 def test_a_request_for_a_shard_that_is_busy_shows_as_lane(start):
-    node, body = start(QUEEN_DATA_CPUS=",".join(map(str, sorted(os.sched_getaffinity(0))[:2]))), large_message()
+    node, body = start(QUEEN_DATA_CPUS=",".join(map(str, sorted(os.sched_getaffinity(0))[:2]))), large_message(64)
+    is_sent = False
 
     def pushes():
+        nonlocal is_sent
         # The kernel chooses the shard of each connection, and the hash of its name that of each queue.
-        with connect(node) as sender, contextlib.ExitStack() as victims:
+        with contextlib.ExitStack() as victims:
             for _ in range(6):
                 victim = victims.enter_context(connect(node))
                 victims.enter_context(running(
                     lambda victim=victim: [call(victim, "POST", PUSH, message(f"jobs-{number}")) for number in range(8)]
                 ))
-            sender.request("POST", PUSH, body)
-            # Small requests go first, so on overloaded cores the large one ends only after them.
-            select.select([sender.sock], [], [], 10 * HOLD_S)
-            victims.close()
-            sender.getresponse().read()
+            if not is_sent:
+                sender.request("POST", PUSH, body)
+                is_sent = True
+            # The large request only has to keep its shard busy, so the test never waits for its end.
+            if select.select([sender.sock], [], [], 10 * HOLD_S)[0]:
+                sender.getresponse().read()
+                sender.close()
+                is_sent = False
 
-    listed(node, pushes, 10_000, cause="lane", route="push")
+    with connect(node) as sender:
+        listed(node, pushes, 10_000, cause="lane", route="push")
 
 
 def test_a_client_that_reads_slowly_shows_as_socket(start):
