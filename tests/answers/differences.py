@@ -55,6 +55,7 @@ KNOWN = (
     added("Clients since 2.0 know where a message is.", "(GET /api/v1/pop|POST /api/v1/(push|messages))", "offset"),
     added("Clients since 2.0 know how often a message was delivered.", "GET /api/v1/pop", "deliveryAttempt"),
     added("Later versions of the broker have two more options.", "POST /api/v1/configure", "retentionSinkHold(MaxSeconds)?"),
+    added("A queue's details have its options.", "GET /api/v1/resources/queues/", "options"),
     added("Long lists have a cursor.", "GET", "next", "more"),
     added("A group says whether it is queue mode.", "GET /api/v1/consumer-groups", "kind"),
     added("A rollback names the operation.", "POST /api/v1/transaction", "failedIndex", "detail"),
